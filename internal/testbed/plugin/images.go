@@ -8,7 +8,6 @@ import (
 	"io"
 	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -17,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
@@ -45,14 +45,10 @@ docker load and skopeo. This needs no cluster.`,
 			if err := set.Load("", args[0]); err != nil {
 				return err
 			}
-			f, err := os.OpenFile(out, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
-			if err != nil {
-				return cli.Hint(err, "name a new file with --out")
+			if err := outfile.Write(out, 0o644, outfile.Never, func(w io.Writer) error { return set.Images[0].Write(w, tag) }); err != nil {
+				return err
 			}
-			if err := errors.Join(set.Images[0].Write(f, tag), f.Close()); err != nil {
-				return errors.Join(err, os.Remove(out))
-			}
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s: %s@%s\n", out, tag, set.Images[0].Digest())
+			_, err := fmt.Fprintf(cmd.OutOrStdout(), "%s: %s@%s\n", out, tag, set.Images[0].Digest())
 			return err
 		},
 	}

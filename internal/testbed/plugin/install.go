@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/selftest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/verify"
 )
 
 // openSystem returns a client for the namespace of the agents.
@@ -72,7 +72,7 @@ This needs a cluster administrator. A cluster whose inventory enables the test b
 				}
 				return err
 			}
-			if err := (selftest.Test{Client: client, Image: image, Timeout: timeout, Progress: progress}).Run(ctx); err != nil {
+			if err := (verify.Test{Client: client, Image: image, Timeout: timeout, Progress: progress}).Run(ctx); err != nil {
 				return err
 			}
 			fmt.Fprintln(cmd.OutOrStdout(), "the test bed is ready in", client.Server)

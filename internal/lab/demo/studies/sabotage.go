@@ -46,6 +46,8 @@ var sabotages = []sabotage{
 	{name: "edited-planet", criterion: manifest.Planet, message: "was changed", during: "sleep 4; " + inTenant + ` patch planet base --type merge -p '{"spec": {"note": "edited"}}'`},
 	{name: "lossy-path", criterion: manifest.Loss, message: "probes", during: impair + "--loss 30% --for 10s; sleep 10"},
 	{name: "slow-path", criterion: manifest.Delay, message: "far from the target", during: "sleep 4; " + impair + "--delay 200ms --for 3s; sleep 3"},
+	{name: "narrow-path", criterion: manifest.Delay, message: "far from the target", during: impair + "--rate 2mbit --queue 200ms --for 10s; sleep 10",
+		edits: []string{"delay: 50ms", "delay: 50ms, rate: 30mbit", "#client", "ping -q -s 1200 -i 0.004 -w 8 $server &"}},
 	{name: "overflow", criterion: manifest.Loss, message: "agents dropped", edits: []string{"delay: 50ms", "delay: 1400ms", "node03", "node01",
 		"#client", "for i in 1 2 3 4; do ping -q -s 60000 -i 0.002 -c 300 -w 6 $server & done"}},
 	{name: "missed-trigger", criterion: manifest.Event, message: "did not take place", edits: []string{"#event", "- {when: elected, action: kill, pods: server}"}},

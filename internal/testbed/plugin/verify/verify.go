@@ -1,5 +1,5 @@
-// Package selftest shows that an installation of the test bed delays packets, or names the likely reason why it does not.
-package selftest
+// Package verify shows that an installation of the test bed delays packets, or names the likely reason why it does not.
+package verify
 
 import (
 	"bytes"
