@@ -1,6 +1,7 @@
 package udp
 
 import (
+	"cmp"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/codel"
@@ -11,6 +12,7 @@ import (
 type aqm struct {
 	codel    codel.State
 	owed     bool          // a mark or drop is due
+	first    time.Duration // the delay when it rose above the target
 	bytes    int           // since the delay rose above the target, up to loadedBytes
 	delay    time.Duration // of the present message once the queue has stood for codel.Interval, else 0
 	messages int           // since then
@@ -23,6 +25,8 @@ const (
 	// passed a queue that is above the target. Fewer are late because the process got no CPU.
 	minInterval = 5 * time.Millisecond
 	loadedBytes = 512 << 10
+	// A backlog shrinks if its delay has fallen by more than this part of the time. It keeps CoDel's usual interval.
+	shrinkPart = 4
 	// The limits for senders that do not slow down, once the queue has stood for codel.Interval. Long
 	// datagrams are dropped first, which makes room for short ones.
 	maxBulkDelay = 20 * time.Millisecond
@@ -47,7 +51,9 @@ const (
 // message notes how long a message has waited, before its datagrams are judged. rtt is that of its sender, 0 if not known.
 func (a *aqm) message(now, delay, rtt time.Duration, size int) {
 	interval := codel.Interval
-	if rtt > 0 && a.loaded() {
+	// After a pause of the process the delay is high at once, and falls as fast as the reader catches up.
+	shrinks := delay < a.first-a.codel.Above(now)/shrinkPart
+	if rtt > 0 && a.loaded() && !shrinks {
 		interval = min(max(2*rtt, minInterval), interval)
 	}
 	signal := a.codel.Signals(now, delay, receiveTarget, interval, false)
@@ -55,6 +61,7 @@ func (a *aqm) message(now, delay, rtt time.Duration, size int) {
 		*a = aqm{codel: a.codel}
 		return
 	}
+	a.first = cmp.Or(a.first, delay)
 	a.owed, a.bytes = a.owed || signal, min(a.bytes+size, loadedBytes)
 	if a.codel.Above(now) >= codel.Interval {
 		a.delay, a.messages = delay, min(a.messages, floodMessages)+1

@@ -13,6 +13,7 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 	const ms = time.Millisecond
 	for name, row := range map[string]struct {
 		delay, lasts, rtt time.Duration
+		falls             time.Duration // the delay, each millisecond
 		emptyEvery        int
 		size              int
 		tos               byte
@@ -28,6 +29,7 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 		"flood of short packets":       {delay: 60 * ms, lasts: 1300 * ms, size: 116, drops: 200},
 		"nearby sender on a busy host": {delay: 30 * ms, lasts: 90 * ms, rtt: ms, size: 1400},
 		"nearby sender at full speed":  {delay: 30 * ms, lasts: 20 * ms, rtt: ms, size: 64 << 10, drops: 3},
+		"backlog of a pause":           {delay: 100 * ms, falls: 2 * ms, lasts: 50 * ms, rtt: ms, size: 64 << 10},
 		"distant sender at full speed": {delay: 30 * ms, lasts: 90 * ms, rtt: 50 * ms, size: 64 << 10},
 		"short packets on a busy host": {delay: 60 * ms, lasts: 300 * ms, size: 116},
 	} {
@@ -39,7 +41,7 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 			if row.emptyEvery > 0 && i%row.emptyEvery == 0 {
 				a.empty()
 			}
-			a.message(time.Duration(i)*ms, row.delay, row.rtt, row.size)
+			a.message(time.Duration(i)*ms, row.delay-time.Duration(i)*row.falls, row.rtt, row.size)
 			counts[a.judge(row.size, row.tos)]++
 		}
 		if counts[mark] != row.marks || counts[drop] != row.drops {
