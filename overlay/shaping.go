@@ -21,6 +21,9 @@ type Shaping struct {
 	Upload int64
 	// Auto finds a limit for each peer from the delay of its path. Upload must be zero.
 	Auto bool
+	// Minimum is the least limit that Auto sets for a peer, in the unit and range of Upload. Zero means 256 kbit/s.
+	// It must be zero without Auto.
+	Minimum int64
 }
 
 // Bounds of Shaping.Upload.
@@ -47,6 +50,8 @@ func (s Shaping) check(device DeviceKind, datapath Datapath) error {
 		return nil
 	case s.Auto && s.Upload != 0:
 		return errors.New("shaping: want a rate or auto, not both")
+	case s.Minimum != 0 && (!s.Auto || s.Minimum < MinUpload || s.Minimum > MaxUpload):
+		return fmt.Errorf("shaping: minimum of %d bit/s: want auto, and %s to %s", s.Minimum, planet.FormatRate(MinUpload), planet.FormatRate(MaxUpload))
 	case !s.Auto && (s.Upload < MinUpload || s.Upload > MaxUpload):
 		return fmt.Errorf("shaping: upload of %d bit/s: want %s to %s", s.Upload, planet.FormatRate(MinUpload), planet.FormatRate(MaxUpload))
 	case device == DeviceNone:
@@ -81,6 +86,8 @@ type QueueStatus struct {
 	// Rate is the limit in bits a second; missing without one. For all peers it is Shaping.Upload, for one what
 	// Shaping.Auto found.
 	Rate int64 `json:"rateBitsPerSecond,omitempty"`
+	// Bottleneck says that the limit which Shaping.Auto found for a peer has held packets back within the last second.
+	Bottleneck bool `json:"bottleneck,omitempty"`
 	// Delay is a moving average of the time that packets wait, 0 when idle. For all peers it is the longest.
 	Delay time.Duration `json:"delayNanos"`
 	// Bytes is the backlog.
@@ -106,6 +113,7 @@ func (m *Mesh) addQueues(s *Status) {
 	for _, r := range m.registry.All() {
 		if stats, ok := state.Peers[r.WireGuard]; ok {
 			byID[r.ID.String()] = queueStatus(stats)
+			byID[r.ID.String()].Bottleneck = m.shaping.IsBottleneck(r.ID)
 			all.Delay, all.Bytes = max(all.Delay, stats.Delay), all.Bytes+stats.Bytes
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -89,7 +90,7 @@ func TestShapingEndsBufferbloat(t *testing.T) {
 			}
 			s := p.b.Status()
 			all, peer := s.Self.Queue, s.Peers[0].Queue
-			if s.Self.Shaping != shaping.String() || all.Rate != shaping.Upload || (peer.Rate > 0) != shaping.Auto ||
+			if s.Self.Shaping != shaping.String() || all.Rate != shaping.Upload || (peer.Rate > 0) != shaping.Auto || peer.Bottleneck != shaping.Auto ||
 				all.Delay == 0 || all.Drops == 0 || peer.Drops != all.Drops || s.Counters["queue.codel"] == 0 {
 				t.Errorf("%v: status has shaping %q, queues %+v and %+v", shaping, s.Self.Shaping, all, peer)
 			}
@@ -97,6 +98,33 @@ func TestShapingEndsBufferbloat(t *testing.T) {
 		if err := p.b.SetShaping(overlay.Shaping{Upload: 1}); err == nil || p.b.Status().Self.Shaping != "1.9mbit" {
 			t.Errorf("a rate that is too low: error %v, shaping %q", err, p.b.Status().Self.Shaping)
 		}
+	})
+}
+
+func TestAutoLeavesALineWithVaryingDelayAlone(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
+		if err := p.b.SetShaping(overlay.Shaping{Auto: true}); err != nil {
+			t.Fatal(err)
+		}
+		const duration, step = 15 * time.Second, 2 * time.Millisecond
+		var line sync.WaitGroup
+		line.Go(func() { // five times a second the delay moves to another value, slowly enough to reorder nothing
+			random, extra, goal := rand.New(rand.NewPCG(1, 2)), time.Duration(0), time.Duration(0)
+			for i := range duration / step {
+				if i%100 == 0 {
+					goal = time.Duration(random.Int64N(int64(30 * time.Millisecond)))
+				}
+				extra += min(max(goal-extra, -step/2), step/2)
+				p.network.SetLink(underlay(1), underlay(0), overlaytest.Link{Delay: 20*time.Millisecond + extra, Rate: 100e6 / 8})
+				time.Sleep(step)
+			}
+		})
+		if _, mbit := p.flood(duration); mbit < 0.9*3.1 {
+			t.Errorf("%.2f of 3.1 Mbit/s arrive; queue %+v", mbit, p.b.Status().Peers[0].Queue)
+		}
+		line.Wait()
 	})
 }
 
@@ -111,6 +139,7 @@ func TestShapingIsRefusedWhereItWouldHaveNoEffect(t *testing.T) {
 	for _, cfg := range []overlay.Config{
 		{Device: overlay.DeviceTUN, Datapath: overlay.DatapathKernel, Shaping: auto},
 		{Shaping: overlay.Shaping{Auto: true, Upload: 1e6}}, {Shaping: overlay.Shaping{Upload: -1}},
+		{Shaping: overlay.Shaping{Upload: 2e6, Minimum: 1e6}}, {Shaping: overlay.Shaping{Auto: true, Minimum: 1}},
 	} {
 		if cfg.Store = new(overlay.MemStore); cfg.Validate() == nil {
 			t.Errorf("%+v is valid with data path %q", cfg.Shaping, cfg.Datapath)

@@ -35,8 +35,13 @@ func shapingText(s overlay.Status) string {
 	}
 	var rates []string
 	for _, p := range s.Peers {
-		if p.Queue != nil && p.Queue.Rate > 0 {
-			rates = append(rates, fmt.Sprintf("%.1fmbit to %s", float64(p.Queue.Rate)/1e6, p.Gateway))
+		if p.Queue == nil || p.Queue.Rate == 0 {
+			continue
+		}
+		if rate := fmt.Sprintf("%.1fmbit to %s", float64(p.Queue.Rate)/1e6, p.Gateway); p.Queue.Bottleneck {
+			rates = slices.Insert(rates, 0, rate+" (bottleneck)")
+		} else {
+			rates = append(rates, rate)
 		}
 	}
 	if len(rates) == 0 {

@@ -16,6 +16,10 @@ func TestQueueForPeople(t *testing.T) {
 		"no shaping" + figures: {Self: overlay.SelfStatus{Queue: queue}},
 		"shaping auto, no limit needed now" + figures: {Self: overlay.SelfStatus{Queue: queue, Shaping: "auto"}},
 		"shaping auto: 47.5mbit to gw-b" + figures:    {Self: overlay.SelfStatus{Queue: queue, Shaping: "auto"}, Peers: peers},
+		"shaping auto: 2.0mbit to gw-c (bottleneck), 47.5mbit to gw-b" + figures: {
+			Self:  overlay.SelfStatus{Queue: queue, Shaping: "auto"},
+			Peers: append(peers, overlay.PeerStatus{Gateway: "gw-c", Queue: &overlay.QueueStatus{Rate: 2e6, Bottleneck: true}}),
+		},
 		"shaped to 47mbit" + figures + "; relayed traffic is not shaped": {
 			Self: overlay.SelfStatus{Queue: queue, Shaping: "47mbit", Relaying: make([]overlay.RelayStatus, 1)},
 		},

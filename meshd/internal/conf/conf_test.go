@@ -146,6 +146,8 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"datapath", "datapath: kernal\n", `f:1: datapath: "kernal"; want kernel`},
 		{"rate without a unit", "shaping: {upload: 47}\n", "f:1: shaping.upload: \"47\"; want " + wantUpload},
 		{"rate too low", "shaping: {upload: 47kbit}\n", "f:1: shaping.upload: \"47kbit\"; want " + wantUpload},
+		{"minimum too low", "shaping: {upload: auto, minimum: 2kbit}\n", "f:1: shaping.minimum: \"2kbit\"; want " + wantMinimum},
+		{"minimum of a fixed rate", "shaping: {minimum: 2mbit, upload: 47mbit}\n", "f:1: shaping.minimum: has no effect with upload: 47mbit; want upload: auto, or no minimum"},
 		{"shaping in the kernel", "datapath: kernel\nshaping: {upload: auto}\n", "f:2: shaping: does not work with datapath: kernel; want datapath: userspace, or shaping on the uplink with tc"},
 		{"datapath without an interface", "datapath: kernel\ndevice: none\n", "f:1: datapath: kernel does not work with device: none; want device: tun, or datapath: auto"},
 		{"relay", "relay: yes\n", `f:1: relay: "yes"; want auto or off`},

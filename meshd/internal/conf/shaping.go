@@ -12,31 +12,44 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-const wantUpload = "auto, off, or a rate from 64kbit to 1000gbit, such as 47mbit"
+const (
+	wantUpload  = "auto, off, or a rate from 64kbit to 1000gbit, such as 47mbit"
+	wantMinimum = "a rate from 64kbit to 1000gbit, such as 2mbit"
+)
 
 // shaping reads the key of that name.
 func (p *parser) shaping(out *overlay.Shaping) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
-		p.Mapping(n, field, "\"upload:\" below it", yamldoc.Required("upload", wantUpload, yamldoc.Parsed(&p.Reader, out, wantUpload, parseUpload)))
+		var minimum int64
+		p.Mapping(n, field, "\"upload:\" below it",
+			yamldoc.Required("upload", wantUpload, yamldoc.Parsed(&p.Reader, out, wantUpload, parseUpload)),
+			yamldoc.Optional("minimum", yamldoc.Parsed(&p.Reader, &minimum, wantMinimum, parseRate)))
+		out.Minimum = minimum
 	}
 }
 
 func parseUpload(text string) (overlay.Shaping, error) {
-	text = strings.ToLower(strings.ReplaceAll(text, " ", ""))
-	if text == "auto" || text == "off" {
+	if text = strings.ToLower(strings.TrimSpace(text)); text == "auto" || text == "off" {
 		return overlay.Shaping{Auto: text == "auto"}, nil
 	}
-	rate, ok := planet.ParseRate(text)
+	rate, err := parseRate(text)
+	return overlay.Shaping{Upload: rate}, err
+}
+
+func parseRate(text string) (int64, error) {
+	rate, ok := planet.ParseRate(strings.ToLower(strings.ReplaceAll(text, " ", "")))
 	if !ok || rate < overlay.MinUpload {
-		return overlay.Shaping{}, os.ErrInvalid
+		return 0, os.ErrInvalid
 	}
-	return overlay.Shaping{Upload: rate}, nil
+	return rate, nil
 }
 
 // checkShaping refuses shaping where it would have no effect.
 func (p *parser) checkShaping(c *Config) {
 	switch {
 	case c.Shaping == overlay.Shaping{}:
+	case c.Shaping.Minimum != 0 && !c.Shaping.Auto:
+		p.Fault("shaping.minimum", "has no effect with upload: "+c.Shaping.String(), "upload: auto, or no minimum")
 	case c.Device == overlay.DeviceNone:
 		p.Fault("shaping", "does not work with device: none", "device: tun or netstack, or no shaping")
 	case c.Datapath == overlay.DatapathKernel, c.Datapath == overlay.DatapathWireGuardGo:

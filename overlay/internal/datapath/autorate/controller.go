@@ -1,30 +1,38 @@
 package autorate
 
 import (
+	"cmp"
 	"math"
 	"slices"
 	"time"
 )
 
-// MinRate is the least rate of a Controller, in bits a second.
+// MinRate is the default of Controller.Min, in bits a second.
 const MinRate = 256_000
 
 const (
 	// A queue is a delay above the threshold in queueSamples probes in a row. The threshold is CoDel's target plus
-	// twice the jitter of the path, plus the serialization delay of one packet: on a slow line a probe waits that
+	// the variation of the path, plus the serialization delay of one packet: on a slow line a probe waits that
 	// long behind a packet that was sent with it, at any rate.
 	queueSamples = 3
 	minThreshold = 5 * time.Millisecond
-	maxThreshold = 30 * time.Millisecond
 	packetBits   = 1500 * 8
+	// A queue has drained when the delay is this much below the threshold.
+	hysteresis = minThreshold / 2
 	// rateSamples is the most probes over which the delivery rate is measured.
 	rateSamples = 8
+	// A delay that our rate does not explain is a queue only if it is well above the threshold, or has lasted for patience.
+	patience = time.Second
+	// Capacities agree if they differ by less than this share.
+	agreement = 0.25
 
 	// While a queue drains, the rate is drainShare of the capacity, less a hundredth for each hundredth of
 	// drainTime that the queue is long, and at least half. Afterwards it starts from cruiseShare.
 	drainShare  = 0.92
 	drainTime   = 200 * time.Millisecond
 	cruiseShare = 0.95
+	// Above nearShare of a trusted capacity, a queue is expected.
+	nearShare = 0.97
 	// maxCut bounds the decrease within one drain, which may be in vain.
 	maxCut = 16
 	// maxGrowth is how far the rate grows without a queue before the limit is removed.
@@ -41,29 +49,40 @@ const (
 //
 // When a queue builds, the rate at which packets arrive is the capacity. The Controller sends less until the queue has
 // drained, then just below the capacity, and then increases the rate, slowly at first, until a queue builds again.
+// A decrease that does not lower the delay is undone.
 type Controller struct {
 	Estimator
+	// Min is the least limit in bits a second; 0 means MinRate.
+	Min int64
 
-	rate      float64 // bits a second; 0: no limit
-	capacity  float64
-	confirmed bool // the last two drains agree on it
-
-	last   Sample
-	queued []Sample // the last ones in a row above the threshold
-	jitter time.Duration
+	limit
+	last      Sample
+	gap       time.Duration // between last and its predecessor
+	queued    []Sample      // the last ones in a row above the threshold
+	since     time.Duration // the beginning of that row, or the last variation in it
+	variation variation
 
 	drain     drain
-	failures  int           // drains in a row that did not end
-	growth    time.Duration // time at the limit since the last drain
+	failures  int // drains in a row that did not end
 	limitedAt time.Duration
 	suspended time.Duration // until then
+}
+
+// limit is the state that a drain changes.
+type limit struct {
+	rate      float64 // bits a second; 0: no limit
+	capacity  float64
+	confirmed bool          // the last two drains agree on it
+	trusted   bool          // this capacity or the previous one was confirmed: the delay follows our load
+	doubtful  bool          // the only drain so far began with a delay that may have been variation
+	growth    time.Duration // time at the limit since the last drain
 }
 
 // drain is the time from a decrease until the queue is gone.
 type drain struct {
 	active   bool
 	began    time.Duration
-	before   float64 // the capacity that the previous drain found
+	before   limit
 	measured float64 // the capacity by the probes that were sent before the decrease
 	peak     time.Duration
 	samples  int
@@ -74,61 +93,109 @@ func (c *Controller) Rate() int64 {
 	if c.rate == 0 {
 		return 0
 	}
-	return int64(max(c.rate, MinRate))
+	return int64(max(c.rate, c.minimum()))
 }
+
+func (c *Controller) minimum() float64 { return float64(cmp.Or(c.Min, MinRate)) }
 
 // Add takes the next probe.
 func (c *Controller) Add(p Probe) {
 	s := c.Sample(p)
+	fall := c.variation.add(s)
 	above := s.Delay > c.threshold()
-	if !above {
-		c.queued = c.queued[:0]
-	} else if c.queued = append(c.queued, s); len(c.queued) > rateSamples {
-		c.queued = slices.Delete(c.queued, 0, 1)
+	if !c.drain.active && (!above || c.paused(s)) {
+		c.queued, c.since = c.queued[:0], s.Sent
 	}
-	if len(c.queued) < queueSamples && !c.drain.active {
-		c.jitter += (min((s.Delay-c.last.Delay).Abs(), maxThreshold) - c.jitter) / 32
+	if fall > minThreshold {
+		c.since = s.Sent
 	}
+	if above || c.drain.active {
+		c.queued = append(c.queued[max(len(c.queued)+1-rateSamples, 0):], s)
+	}
+	drained := s.Delay <= c.threshold()-hysteresis
 	switch {
-	case c.drain.active && !above:
-		c.failures = 0
-		c.endDrain(s)
-	case c.drain.active:
+	case c.drain.active && c.stalled() == queueSamples-1:
+		c.undo(s)
+	case c.drain.active && !drained:
 		c.continueDrain(s)
+	case c.drain.active && c.endedByItself(s, fall):
+		c.undo(s)
+	case c.drain.active:
+		c.endDrain(s)
 	case s.Sent < c.suspended:
-	case len(c.queued) >= queueSamples:
+	case c.doubtful && len(c.queued) >= queueSamples && c.rate < c.capacity: // the delay returns although we send less
+		c.limit = limit{}
+	case c.isQueue(s):
 		c.beginDrain(s)
 	case !above && c.rate > 0:
 		c.grow(s)
 	}
-	c.last = s
+	c.last, c.gap = s, s.Sent-c.last.Sent
 }
 
 func (c *Controller) threshold() time.Duration {
-	threshold := min(minThreshold+2*c.jitter, maxThreshold)
+	threshold := minThreshold + c.variation.value
 	if c.capacity > 0 {
 		threshold += time.Duration(packetBits / c.capacity * float64(time.Second))
 	}
 	return threshold
 }
 
+// paused reports whether the traffic has paused before a sample for so long that the queue may have run empty. What
+// arrived meanwhile is less than the capacity.
+func (c *Controller) paused(s Sample) bool {
+	return s.Sent-c.last.Sent > c.last.Delay+2*c.gap
+}
+
+// isQueue reports whether the delay calls for a decrease. A delay that our rate does not explain gets time to end by
+// itself, which shows the variation.
+func (c *Controller) isQueue(s Sample) bool {
+	if len(c.queued) < queueSamples {
+		return false
+	}
+	first := c.queued[len(c.queued)-queueSamples]
+	if s.Delay < first.Delay-minThreshold || c.stalled() > 0 { // it drains by itself
+		return false
+	}
+	tolerated := minThreshold + maxVariation
+	switch {
+	case c.trusted && s.Limited && c.rate > c.capacity*nearShare:
+		return true
+	case c.trusted && s.Sent-c.limitedAt < unusedTime: // when the capacity falls, TCP no longer reaches the limit
+		tolerated = min(tolerated, 2*c.threshold())
+	case s.Limited:
+		tolerated = min(tolerated, 2*(c.threshold()+c.variation.most))
+	}
+	return min(first.Delay, s.Delay) > tolerated || s.Sent-c.since > patience
+}
+
+// stalled counts those of the last probes that arrived almost together with their predecessor, because the link had
+// held both back. The rate at which packets arrive around such a stall is not the capacity.
+func (c *Controller) stalled() (n int) {
+	for i := max(len(c.queued)-queueSamples+1, 1); i < len(c.queued); i++ {
+		if first, second := c.queued[i-1], c.queued[i]; first.Delay-second.Delay > (second.Sent-first.Sent)*4/5 {
+			n++
+		}
+	}
+	return n
+}
+
 func (c *Controller) beginDrain(s Sample) {
 	c.queued = slices.Delete(c.queued, 0, len(c.queued)-queueSamples)
-	if s.Delay < c.queued[0].Delay-minThreshold { // it drains by itself, as after a pause of the link
-		return
-	}
-	c.drain = drain{active: true, began: s.Sent + s.RTT, before: c.capacity}
+	c.drain = drain{active: true, began: s.Sent + s.RTT, before: c.limit}
 	c.continueDrain(s)
 }
 
 func (c *Controller) continueDrain(s Sample) {
-	d, delivered := &c.drain, max(deliveryRate(c.queued[0], s), MinRate)
+	d, delivered := &c.drain, max(deliveryRate(c.queued[0], s), c.minimum())
 	d.peak = max(d.peak, s.Delay)
 	d.samples++
 	switch {
 	case d.measured == 0, s.Sent <= d.began && s.Delay >= c.last.Delay:
 		c.capacity, d.measured = delivered, delivered
-	case s.Sent > d.began && s.Delay > maxThreshold: // a full buffer drops packets, so less arrives than was measured
+	case s.Sent <= d.began:
+	case s.Delay > minThreshold+maxVariation, // a full buffer drops packets, so less arrives than was measured
+		!s.Limited && delivered < c.rate*nearShare && d.before.trusted && s.Delay > c.queued[0].Delay-hysteresis: // the queue stands below the limit: the capacity has fallen again
 		c.capacity = min(max(delivered, d.measured/maxCut), d.measured)
 	}
 	c.rate = c.capacity * max(drainShare-float64(s.Delay)/float64(drainTime), 0.5)
@@ -136,16 +203,33 @@ func (c *Controller) continueDrain(s Sample) {
 		return
 	}
 	// Sending less has not helped: the route has changed, or the queue is that of other traffic.
-	c.Reset(s.Sent, slices.MinFunc(c.queued, func(a, b Sample) int { return int(a.RTT.Microseconds() - b.RTT.Microseconds()) }).RTT)
-	c.capacity, c.queued = d.measured, c.queued[:0]
-	c.endDrain(s)
+	c.Reset(s.Sent, slices.MinFunc(c.queued, func(a, b Sample) int { return cmp.Compare(a.RTT, b.RTT) }).RTT)
+	c.undo(s)
+	c.variation.top = Sample{}
+	if s.Delay <= minThreshold+maxVariation { // too short for a buffer that other traffic keeps full
+		return
+	}
 	if c.failures++; c.failures > 1 {
 		c.rate, c.suspended = 0, s.Sent+suspension
 	}
 }
 
+// endedByItself reports whether the delay of a drain has fallen faster than the decrease explains. No queue drains
+// faster than the clock.
+func (c *Controller) endedByItself(s Sample, fall time.Duration) bool {
+	return max(fall, c.last.Delay-s.Delay-(s.Sent-c.last.Sent)) > max(c.drain.peak/2, minThreshold)
+}
+
+// undo ends a drain that has not helped.
+func (c *Controller) undo(s Sample) {
+	c.limit, c.drain, c.queued, c.limitedAt = c.drain.before, drain{}, c.queued[:0], s.Sent
+}
+
 func (c *Controller) endDrain(s Sample) {
-	c.confirmed = math.Abs(c.capacity-c.drain.before) < c.capacity/4
+	c.failures, c.queued = 0, c.queued[:0]
+	c.doubtful = c.drain.before.rate == 0 && c.drain.peak <= minThreshold+maxVariation
+	c.confirmed = math.Abs(c.capacity-c.drain.before.capacity) < c.capacity*agreement
+	c.trusted = c.confirmed || c.drain.before.confirmed
 	c.drain, c.growth, c.limitedAt, c.rate = drain{}, 0, s.Sent, c.capacity*cruiseShare
 }
 

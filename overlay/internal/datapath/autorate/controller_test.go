@@ -17,6 +17,11 @@ type path struct {
 	jitter   time.Duration
 	reverse  time.Duration                         // queueing delay on the way back
 	foreign  func(now time.Duration) time.Duration // delay that other traffic causes; may be nil
+	cross    func(now time.Duration) float64       // bits a second of other traffic in the modem; may be nil
+	fading   func(now time.Duration) float64       // replaces capacity; may be nil
+	pauses   func(now time.Duration) bool          // the hosts send nothing; may be nil
+	uneven   float64                               // share by which the demand varies from one 20 ms to the next
+	window   time.Duration                         // the hosts fill the modem only up to this delay, as TCP does; 0: no bound
 	drift    float64                               // of the peer's clock
 	old      bool                                  // the peer sends no time
 
@@ -25,14 +30,16 @@ type path struct {
 	now     time.Duration
 	queue   float64 // bits
 	sent    float64
+	surge   float64
 	probed  float64
 	pending []Probe
 }
 
 // result is of one run.
 type result struct {
-	p95  time.Duration // of the modem's delay
-	used float64       // share of the capacity
+	p95    time.Duration // of the modem's delay
+	used   float64       // share of the capacity
+	passed float64       // share of what would have arrived without a limit
 }
 
 func (p *path) run(d time.Duration) result {
@@ -41,19 +48,37 @@ func (p *path) run(d time.Duration) result {
 		p.Reset(0, p.rtt)
 	}
 	var delays []time.Duration
-	delivered := 0.0
+	var delivered, capacity, possible float64
 	for end := p.now + d; p.now < end; p.now += ms {
-		rate := p.demand
+		if p.uneven > 0 && p.now%(20*ms) == 0 {
+			p.surge = between(p.random, -p.uneven, p.uneven)
+		}
+		demand, cross := p.demand*(1+p.surge), 0.0
+		if p.pauses != nil && p.pauses(p.now) {
+			demand = 0
+		}
+		if p.cross != nil {
+			cross = p.cross(p.now)
+		}
+		if p.fading != nil {
+			p.capacity = p.fading(p.now)
+		}
+		if p.window > 0 && p.queue/p.capacity >= p.window.Seconds() {
+			demand = min(demand, p.capacity)
+		}
+		rate := demand
 		if limit := float64(p.Rate()); limit > 0 {
 			rate = min(rate, limit)
 		}
 		p.sent += rate / 1000
-		leaving := min(p.queue+rate/1000, p.capacity/1000)
-		p.queue, delivered = min(p.queue+rate/1000-leaving, p.capacity/4), delivered+leaving
+		waiting := p.queue + (rate+cross)/1000
+		leaving := min(waiting, p.capacity/1000)
+		p.queue = min(waiting-leaving, p.capacity/4)
+		delivered, capacity, possible = delivered+leaving-cross/1000, capacity+p.capacity/1000, possible+min(demand, p.capacity-cross)/1000
 		delay := time.Duration(p.queue / p.capacity * 1e9)
 		delays = append(delays, delay)
 		if p.now%(20*ms) == 0 && p.sent-p.probed >= 8*8192 {
-			p.probe(delay, rate < p.demand)
+			p.probe(delay, rate < demand)
 		}
 		for len(p.pending) > 0 && p.pending[0].Sent+p.pending[0].RTT <= p.now {
 			p.Add(p.pending[0])
@@ -61,7 +86,7 @@ func (p *path) run(d time.Duration) result {
 		}
 	}
 	slices.Sort(delays)
-	return result{delays[len(delays)*95/100], delivered / d.Seconds() / p.capacity}
+	return result{delays[len(delays)*95/100], delivered / capacity, delivered / possible}
 }
 
 func (p *path) probe(delay time.Duration, limited bool) {
@@ -114,6 +139,16 @@ func TestControllerFollowsTheCapacity(t *testing.T) {
 	}
 }
 
+// TCP slows down by itself when the capacity falls, so the limit is not reached while its queue stands.
+func TestStandingQueueBelowTheLimitIsDrained(t *testing.T) {
+	for phase := range 30 {
+		p := path{capacity: 50e6, demand: 200e6, rtt: ms, jitter: 3 * ms, window: 30 * ms}
+		p.run(15*time.Second + time.Duration(phase)*86*ms)
+		p.capacity = 25e6
+		p.run(10*time.Second).check(t, "halved", 15*ms, 0.9)
+	}
+}
+
 func TestQueueInTheOtherDirectionCausesNoLimit(t *testing.T) {
 	p := path{capacity: 50e6, demand: 5e6, rtt: 20 * ms, jitter: ms}
 	p.run(time.Second)
@@ -139,13 +174,34 @@ func TestDelayThatIsNotOursDoesNotStarveThePath(t *testing.T) {
 func TestLimitFromOneDelaySpikeEnds(t *testing.T) {
 	p := path{capacity: 50e6, demand: 5e6, rtt: 20 * ms, jitter: ms}
 	p.run(time.Second)
-	p.foreign = func(time.Duration) time.Duration { return 20 * ms }
+	p.foreign = func(time.Duration) time.Duration { return 100 * ms }
 	if p.run(300 * ms); p.Rate() == 0 {
 		t.Fatal("no limit during the spike")
 	}
 	p.foreign = nil
-	if p.run(5 * time.Second); p.Rate() != 0 {
+	if p.run(200 * ms); p.Rate() != 0 {
 		t.Errorf("limit %d remains", p.Rate())
+	}
+}
+
+func TestDecreaseThatDoesNotHelpIsUndone(t *testing.T) {
+	for _, demand := range []float64{25e6, 100e6} {
+		p := path{capacity: 50e6, demand: demand, rtt: 20 * ms, jitter: ms}
+		p.run(10 * time.Second)
+		before := p.Rate()
+		p.foreign = func(time.Duration) time.Duration { return 80 * ms }
+		if p.run(2 * time.Second); (p.Rate() == 0) != (before == 0) || p.Rate() < before*9/10 {
+			t.Errorf("demand %.0f: limit %d after a route change, %d before", demand, p.Rate(), before)
+		}
+	}
+}
+
+func TestLimitKeepsItsMinimum(t *testing.T) {
+	p := path{capacity: 50e6, demand: 25e6, rtt: 20 * ms, jitter: ms, Controller: Controller{Min: 20e6}}
+	p.run(time.Second)
+	p.foreign = func(time.Duration) time.Duration { return 80 * ms }
+	if p.run(time.Second); p.Rate() != p.Min {
+		t.Errorf("limit %d, want %d", p.Rate(), p.Min)
 	}
 }
 

@@ -32,6 +32,11 @@ func deliveryRate(first, last Sample) float64 {
 	return float64(last.Bytes-first.Bytes) * 8 / span.Seconds()
 }
 
+// sendRate is what was sent between two probes, in bits a second.
+func sendRate(first, last Sample) float64 {
+	return deliveryRate(Sample{Probe: first.Probe}, Sample{Probe: last.Probe})
+}
+
 // baseWindow is how long the least RTT is remembered, at least: a route may change.
 const baseWindow = 5 * time.Minute
 

@@ -47,8 +47,9 @@ type Config struct {
 
 // Setting is overlay.Shaping.
 type Setting struct {
-	Upload int64
-	Auto   bool
+	Upload  int64
+	Auto    bool
+	Minimum int64
 }
 
 // Service shapes while Run does. Its methods are safe for concurrent use.
@@ -71,6 +72,7 @@ type pathState struct {
 	detector   autorate.Detector
 	pending    []pendingProbe // oldest first
 	last       autorate.Probe // that was sent
+	limited    time.Time      // when the rate last held packets back
 	paced      uint64         // fq.Stats.Paced at that time
 }
 
@@ -109,6 +111,14 @@ func (s *Service) Set(setting Setting) {
 		p.controller, p.detector = autorate.Controller{Estimator: p.controller.Estimator}, autorate.Detector{}
 	}
 	s.clearWarningLocked()
+}
+
+// IsBottleneck reports whether the automatic rate of a peer has held packets back within the last second.
+func (s *Service) IsBottleneck(peer trust.GatewayID) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	p := s.paths[peer]
+	return p != nil && p.controller.Rate() > 0 && time.Since(p.limited) < time.Second
 }
 
 // Run probes until ctx ends.
@@ -163,6 +173,9 @@ func (s *Service) expect(load wgdev.Load, current path.Path) (challenge [16]byte
 		s.cfg.Queues.SetPeerRate(p.key, 0)
 	}
 	p.last, p.paced = autorate.Probe{Sent: now, Bytes: load.Sent, Limited: load.Paced != p.paced}, load.Paced
+	if p.last.Limited {
+		p.limited = time.Now()
+	}
 	if len(p.pending) == maxPending {
 		p.pending = slices.Delete(p.pending, 0, 1)
 	}
@@ -188,6 +201,7 @@ func (s *Service) ProbeReply(peer trust.GatewayID, reply link.Probe) bool {
 	probe.RTT, probe.Arrived = now-probe.Sent, time.Duration(reply.Time)*time.Microsecond
 	p.pending = slices.Delete(p.pending, 0, i+1)
 	if s.setting.Auto {
+		p.controller.Min = s.setting.Minimum
 		p.controller.Add(probe)
 		s.cfg.Queues.SetPeerRate(p.key, p.controller.Rate())
 	} else if bloat, found := p.detector.Add(p.controller.Sample(probe)); found {
