@@ -246,7 +246,7 @@ func (m *Mesh) buildTransports() (err error) {
 		Self: m.self.ID, Seed: binary.BigEndian.Uint64(m.self.ID[8:]), Loopback: m.cfg.Device != DeviceTUN,
 		MTUSizes: mtu.ProbeSizes(m.cfg.MTU), MTURelayed: mtu.Relayed(m.cfg.MTU) + mtu.Overhead,
 		Allowed: e.candidateAllowed, OnChange: e.pathChanged, OnBoot: e.bootSeen, OnObserved: e.observed,
-		Metered: m.cfg.Metered, Untranslated: e.untranslated,
+		Metered: m.cfg.Metered, AwaitUse: m.port.AwaitUse, Untranslated: e.untranslated,
 		Logger: log,
 	})
 	m.prober.SetRules(proberRules(m.cfg.Paths))

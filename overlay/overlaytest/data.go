@@ -27,6 +27,7 @@ type traffic struct {
 
 	mu    sync.Mutex        // guards all below
 	sent  map[[2]int]unseen // by index
+	quiet bool              // the test sends the packets
 	count map[string]int    // packets that arrived, by the site that got them
 }
 
@@ -115,7 +116,7 @@ func (t *traffic) send(i, j int) {
 	now := time.Now()
 	t.mu.Lock()
 	u := t.sent[key]
-	if works == 0 || from.Site == to.Site || t.world.paired(from) {
+	if t.quiet || works == 0 || from.Site == to.Site || t.world.paired(from) {
 		delete(t.sent, key)
 		t.mu.Unlock()
 		return

@@ -2,6 +2,7 @@ package overlaytest
 
 import (
 	"context"
+	"encoding/binary"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -97,6 +98,54 @@ func TestIdleMeteredGatewayUsesLessThan20MBADay(t *testing.T) {
 				}
 				if !w.Gateway(2).Mesh().Status().Self.Metered || !w.peer(0, 2).Metered {
 					t.Error("the status does not show the setting")
+				}
+			})
+		})
+	}
+}
+
+// Gateway 0 pings the metered gateway 2, which is behind a carrier's NAT. docs/nat.md has the logged figures.
+func TestProbesOfAMeteredGatewayFollowItsTraffic(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	symmetric := []NATOptions{{Timeout: 30 * time.Second, Mapping: AddressAndPortDependent, Ports: ChangePorts}}
+	direct := WorldOptions{Gateways: 3, Carrier: WireGuard, Behind: map[int][]NATOptions{2: symmetric}}
+	relayed := WorldOptions{Gateways: 3, Carrier: WireGuard, Behind: map[int][]NATOptions{1: symmetric, 2: symmetric}}
+	for name, row := range map[string]struct {
+		world      WorldOptions
+		from, size int
+		every      time.Duration
+		most       float64 // MB a day, with the pings
+	}{
+		"every 30 s":          {direct, 0, 84, 30 * time.Second, 10},
+		"every 10 s":          {direct, 0, 84, 10 * time.Second, 16},
+		"every second":        {direct, 0, 84, time.Second, 80},
+		"long, every 10 s":    {direct, 0, 1200, 10 * time.Second, 42},
+		"relayed, every 10 s": {relayed, 1, 84, 10 * time.Second, 32},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inMeteredWorld(t, row.world, []int{2}, func(t *testing.T, w *meteredWorld) {
+				w.traffic.mu.Lock()
+				w.traffic.quiet = true
+				w.traffic.mu.Unlock()
+				send := func(i, j int) {
+					p := append(packet(w.Gateway(i).Prefixes[0], w.Gateway(j).Prefixes[0], i, j), make([]byte, row.size-28)...)
+					binary.BigEndian.PutUint16(p[2:], uint16(len(p))) //nolint:gosec // below the MTU
+					w.Gateway(i).device().Inject(p)
+				}
+				const window, delay = 4 * time.Minute, 50 * time.Millisecond
+				for range 2 { // the second window counts
+					w.bytes.Store(0)
+					for range window / row.every {
+						send(row.from, 2)
+						time.Sleep(delay) // virtual
+						send(2, row.from)
+						time.Sleep(row.every - delay) // virtual
+					}
+				}
+				mb := float64(w.bytes.Load()) * float64(24*time.Hour/window) / 1e6
+				if t.Logf("%.1f MB a day", mb); mb > row.most {
+					t.Errorf("want %.0f at most", row.most)
 				}
 			})
 		})

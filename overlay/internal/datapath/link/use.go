@@ -43,6 +43,13 @@ func (e *Endpoint) Sent(longest int) {
 	}
 }
 
+// AwaitUse has the next packet to a peer reported to Users.Any. Safe for concurrent use.
+func (p *Port) AwaitUse(peer trust.GatewayID) {
+	if pe := p.peer(peer); pe != nil {
+		pe.endpoint.use.any.Store(false)
+	}
+}
+
 // Long returns a counter that changes if long packets were sent to a peer since the last call. Safe
 // for concurrent use.
 func (p *Port) Long(peer trust.GatewayID) uint32 {

@@ -15,19 +15,24 @@ func (pe *peer) choose(now time.Time) {
 	if a != was {
 		pe.measure(now)
 	}
-	pe.watch.needed = (pe.wary || pe.guarded) && pe.busy(now)
-	pe.watch.paused = pe.meteredIdle(now)
+	pe.noteUse(now)
 	pe.watch.busy = pe.guarded && pe.watch.needed
 	pe.watch.note(a != nil && a.alive(), now)
 	switch {
 	case answered && !pe.watch.alive:
-		pe.away = now
+		pe.away, pe.mtu = now, mtuSearch{} // the path may return with another MTU
 	case !answered && pe.watch.alive && now.Sub(pe.away) >= signAfter:
 		pe.prober.sweep.sign(pe.id, now)
 	}
 	if pe.watch.urgent() && (!urgent || a != was) && a.alive() && a.waiting == nil {
 		a.due = earliest(a.due, now)
 	}
+}
+
+// noteUse watches a path or not, as its traffic demands.
+func (pe *peer) noteUse(now time.Time) {
+	pe.watch.needed = (pe.wary || pe.guarded) && pe.busy(now)
+	pe.watch.paused = pe.meteredIdle(now)
 }
 
 func (pe *peer) pick(now time.Time) {

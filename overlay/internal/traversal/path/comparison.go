@@ -92,6 +92,9 @@ func (t *tally) count() (outage bool) {
 func (p *Prober) Active(id trust.GatewayID, rate float64) {
 	p.withLivePath(id, func(a *address, now time.Time) {
 		pe := a.peer
+		if pe.metered() && rate < meteredActiveRate {
+			return
+		}
 		if pe.active = now; rate >= loadedRate {
 			pe.loaded = now
 		}

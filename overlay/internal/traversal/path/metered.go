@@ -2,14 +2,17 @@ package path
 
 import "time"
 
-// A path is metered if the gateway at either end pays for its uplink by volume. While it carries packets it is probed
-// like any other. While it is idle it rests (rest.go) in a mesh of any size, also if it is watched.
+// A path is metered if the gateway at either end pays for its uplink by volume. A packet makes its next probe due as on
+// any other path, so it gets one probe for each packet at most. Once that is answered it is idle, and rests (rest.go) in a mesh of any size, also if it is watched.
 // docs/decisions/0004-path-probes.md has the arithmetic.
 const (
 	// meteredLeast and meteredShare give the pause between probes of an idle metered path: meteredShare for each
 	// peer, so that probes and replies are 6 MB a day at most, but at least meteredLeast.
 	meteredLeast = time.Minute
 	meteredShare = 10 * time.Second
+	// meteredActiveRate is the traffic, in bytes a second, from which loss is measured and the MTU is confirmed as on
+	// other paths. That costs about 1.8 kB/s for both ends.
+	meteredActiveRate = 16 << 10
 )
 
 func (pe *peer) metered() bool { return pe.prober.cfg.Metered || pe.traits.Metered }

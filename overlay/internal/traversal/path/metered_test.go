@@ -105,6 +105,30 @@ func TestFirstPacketFindsADeadMeteredPath(t *testing.T) {
 	}
 }
 
+func TestWatchedMeteredPathGetsOneProbeForEachPacketAtMost(t *testing.T) {
+	t.Parallel()
+	for every, want := range map[time.Duration][2]uint64{10 * time.Second: {10, 11}, time.Second: {100, 101}, 50 * time.Millisecond: {400, 450}} {
+		synctest.Test(t, func(t *testing.T) {
+			a, b := idlePair(t, Config{Metered: true}, Traits{KnowsMetered: true})
+			a.prober.Watch([]trust.GatewayID{b.id})
+			pass(time.Second)
+			got := uint64(0)
+			for range 100 * time.Second / every {
+				before := a.prober.Counters().Proven
+				a.prober.Used(b.id)
+				pass(every)
+				got += a.prober.Counters().Proven - before
+			}
+			if got < want[0] || got > want[1] {
+				t.Errorf("a packet every %v: %d probes in 100 s, want %d to %d", every, got, want[0], want[1])
+			}
+			a.net.setDark("192.0.2.2", true)
+			a.prober.Used(b.id)
+			until(t, 750*time.Millisecond, "the failure", func() bool { return !a.path(b).Alive })
+		})
+	}
+}
+
 func TestPeerThatSeesANATBecomesTheReflector(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

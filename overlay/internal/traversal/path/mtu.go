@@ -9,14 +9,15 @@ import (
 // Path MTU discovery. A path with a small MTU drops longer packets, often without ICMP. So the path of
 // a peer that is sent long packets is measured with probes that must not be fragmented: the longest
 // first, which most paths pass, and if that gets no reply, all sizes at once. While long packets are
-// sent, the size that passed is confirmed every few seconds.
+// sent, the size that passed is confirmed every few seconds, however often they pause.
 
 // mtuSearch is a measurement. Guarded by Prober.mu.
 type mtuSearch struct {
-	of    *address // nil: nothing is measured
-	due   time.Time
+	of    *address  // nil: nothing is measured
+	due   time.Time // zero: it waits for the next long packet
+	ended time.Time // the last confirmation
 	since time.Time // of the last search from the longest size on
-	want  int       // size that is asked for first
+	want  int       // size that is asked for first; 0 between two confirmations
 	all   bool      // want is silent: all sizes are asked for
 	tries int
 	best  int // that was answered
@@ -61,10 +62,15 @@ func (p *Prober) Measure(id trust.GatewayID) {
 // measure begins a measurement if one is worth it.
 func (pe *peer) measure(now time.Time) {
 	a, m := pe.path, &pe.mtu
-	if a == nil || a.relay != nil && pe.prober.cfg.MTURelayed == 0 || !a.alive() || m.of == a || !pe.sendsLong() {
+	if a == nil || a.relay != nil && pe.prober.cfg.MTURelayed == 0 || !a.alive() {
 		return
 	}
-	*m = mtuSearch{of: a, due: now, since: now, want: pe.prober.longest(a)}
+	switch {
+	case m.of == a && m.due.IsZero():
+		m.due = now
+	case m.of != a && pe.sendsLong():
+		*m = mtuSearch{of: a, due: now, since: now, want: pe.prober.longest(a)}
+	}
 }
 
 // longest is the size that a search begins with.
@@ -77,7 +83,7 @@ func (p *Prober) longest(a *address) int {
 
 // answered notes that a size passed.
 func (m *mtuSearch) answered(at *attempt, now time.Time) {
-	if at.at != m.of {
+	if at.at != m.of || m.want == 0 {
 		return
 	}
 	if m.best = max(m.best, at.size); m.best >= m.want {
@@ -97,13 +103,18 @@ func (pe *peer) mtuWakes() time.Time {
 func (p *Prober) mtuProbes(pe *peer, now time.Time) []*attempt {
 	m := &pe.mtu
 	switch {
-	case m.of == nil || m.due.After(now):
+	case m.of == nil || m.due.IsZero() || m.due.After(now):
 		return nil
 	case m.of != pe.path || !m.of.alive():
 		*m = mtuSearch{}
 		return nil
+	case m.want == 0:
+		if !pe.confirmMTU(now) {
+			return nil
+		}
 	case m.best >= m.want, m.all && m.tries == mtuTries:
-		return p.concluded(pe, now)
+		p.concluded(pe, now)
+		return nil
 	case m.tries == mtuTries:
 		m.all, m.tries = true, 0
 	}
@@ -121,21 +132,28 @@ func (p *Prober) mtuProbes(pe *peer, now time.Time) []*attempt {
 	return out
 }
 
-// concluded takes the result over, and asks again later if long packets are still sent.
-func (p *Prober) concluded(pe *peer, now time.Time) []*attempt {
+// concluded takes the result over, and plans its confirmation.
+func (p *Prober) concluded(pe *peer, now time.Time) {
 	m := &pe.mtu
 	if m.best > 0 && m.of.mtu != m.best {
 		m.of.mtu = m.best
 		p.publish(pe)
 	}
-	if !pe.sendsLong() {
-		*m = mtuSearch{}
-		return nil
+	*m = mtuSearch{of: m.of, due: now.Add(mtuWatch), ended: now, since: m.since}
+}
+
+// confirmMTU begins a confirmation if long packets were sent since the last one, and reports whether it has.
+func (pe *peer) confirmMTU(now time.Time) bool {
+	m := &pe.mtu
+	switch {
+	case pe.metered() && !pe.isActive(now) && now.Sub(m.ended) < meteredLeast:
+		m.due = now.Add(mtuWatch)
+	case !pe.sendsLong():
+		m.due = time.Time{}
+	case m.of.mtu == 0 || now.Sub(m.since) >= mtuAgain:
+		m.since, m.want = now, pe.prober.longest(m.of)
+	default:
+		m.want = m.of.mtu
 	}
-	next := mtuSearch{of: m.of, due: now.Add(mtuWatch), since: m.since, want: m.of.mtu}
-	if next.want == 0 || now.Sub(m.since) >= mtuAgain {
-		next.since, next.want = now, p.longest(m.of)
-	}
-	*m = next
-	return nil
+	return m.want > 0
 }

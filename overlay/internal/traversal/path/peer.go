@@ -29,6 +29,8 @@ type peer struct {
 	guarded bool      // see Prober.WatchWhileBusy
 	wary    bool      // see Prober.SetBackupUplink
 	used    time.Time // the last reported packet to it
+	// uses counts the reported packets, and confirmed those before the last answered probe of the path.
+	uses, confirmed uint64
 
 	wakes  time.Time // when it wants attention; its key in Prober.table
 	slot   int       // in Prober.table
@@ -342,6 +344,10 @@ func (pe *peer) answered(at *attempt, now time.Time) {
 		a.longLoss -= a.longLoss / 16
 		pe.mtu.answered(at, now)
 	} else {
+		if a == pe.path {
+			pe.confirmed = max(pe.confirmed, at.uses)
+			pe.noteUse(now)
+		}
 		pe.measure(now)
 		a.plainAnswered(now)
 	}

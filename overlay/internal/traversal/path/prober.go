@@ -39,6 +39,9 @@ type Config struct {
 	// is sent.
 	Keepalive func(via.Path)
 
+	// AwaitUse makes the next packet to a peer call Used, as each probe does. It must not call the Prober, and may be nil.
+	AwaitUse func(trust.GatewayID)
+
 	// Measured gets the smoothed RTT of a path after each reply. It must not call the Prober, and may be nil.
 	Measured func(via.Path, time.Duration)
 
@@ -179,7 +182,8 @@ type attempt struct {
 	at        *address
 	size      int
 	sent      time.Time
-	measures  bool // its loss counts
+	uses      uint64 // of the peer, before it
+	measures  bool   // its loss counts
 	purpose   purpose
 	answered  *bool // of a sample
 }

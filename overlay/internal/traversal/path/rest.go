@@ -78,25 +78,45 @@ func (p *Prober) Used(id trust.GatewayID) {
 func (p *Prober) use(pe *peer, now time.Time) {
 	was := pe.busy(now)
 	pe.used, p.used = now, now
+	pe.uses++
 	if was {
 		return
 	}
 	pe.watch.needed, pe.watch.paused = pe.wary || pe.guarded, false
 	for _, a := range pe.addresses {
+		if pe.metered() && pe.watch.alive && a != pe.path { // it is probed as soon as the path misses a reply
+			continue
+		}
 		if a.proven && a.burst == 0 && (!a.dead || p.large() || pe.metered()) {
 			a.due = earliest(a.due, a.last.Add(pe.interval(a, now)))
 		}
+	}
+	if a := pe.path; pe.metered() && p.reflector.peer == pe && a.alive() && a.burst == 0 && !a.sought() {
+		a.due = earliest(a.due, a.last.Add(pe.asReflector(now)))
 	}
 	p.schedule(pe, now)
 	p.pokeIfEarlier()
 }
 
-// busy reports whether packets were sent to a peer lately. A metered path is idle as early as is safe: after two probes.
+// busy reports whether packets were sent to a peer lately. A metered path with little traffic is idle as soon as a
+// probe after its last packet is answered.
 func (pe *peer) busy(now time.Time) bool {
 	if pe.metered() {
-		return now.Sub(pe.used) < 2*pe.prober.pathInterval()
+		return now.Sub(pe.used) < 2*pe.prober.pathInterval() && (pe.uses != pe.confirmed || pe.isActive(now))
 	}
 	return now.Sub(pe.used) < busyFor
+}
+
+// awaitRelayedUse has the next packet through a metered relay reported, because the relay is being probed.
+func (p *Prober) awaitRelayedUse(relay *peer) {
+	if p.cfg.AwaitUse == nil || relay.watch.relaying == 0 || !relay.metered() {
+		return
+	}
+	for _, pe := range p.peers {
+		if pe.path != nil && pe.path.relay == relay {
+			p.cfg.AwaitUse(pe.id)
+		}
+	}
 }
 
 // restInterval is the longest pause between probes of the path of a peer.

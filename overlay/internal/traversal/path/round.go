@@ -106,6 +106,7 @@ func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*attempt) []*att
 			p.counters.Proven++
 			at := p.begin(&attempt{peer: pe, at: a, size: probeSize}, now)
 			a.probed(at)
+			p.awaitRelayedUse(pe)
 			probes = append(probes, at)
 			for _, framed := range a.framedProbes(now) {
 				p.counters.Proven++
@@ -265,7 +266,7 @@ func earliestSet(a, b time.Time) time.Time {
 // begin gives an attempt its challenge.
 func (p *Prober) begin(a *attempt, now time.Time) *attempt {
 	_, _ = rand.Read(a.challenge[:]) // never fails (crypto/rand)
-	a.sent, a.at.kept = now, now
+	a.sent, a.at.kept, a.uses = now, now, a.peer.uses
 	a.measures = a.at.proven && a.size == probeSize && a.purpose == plain
 	p.outstanding[a.challenge] = a
 	p.sent = append(p.sent, a)
