@@ -151,7 +151,7 @@ func (s *Service) Run(ctx context.Context) error {
 	var negotiations sync.WaitGroup
 	defer negotiations.Wait()
 	idle := rate.NewLimiter(rate.Every(idleInterval), burst)
-	for s.cfg.Device != nil && loop.Sleep(ctx, s.cfg.Registry.Scale(interval/2+rand.N(interval))) {
+	for s.cfg.Device != nil && loop.Sleep(ctx, loop.Coarse(s.cfg.Registry.Scale(interval/2+rand.N(interval)))) {
 		stats, started := sync.OnceValue(s.cfg.Device.Stats), 0
 		for _, r := range s.cfg.Registry.All() {
 			if started == burst || r.Capabilities&record.Preshares == 0 || !s.cfg.Peers.Alive(r.ID) {

@@ -9,6 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // linkPollInterval is how soon a change of the interface is noticed if its netlink notification was
@@ -91,7 +93,7 @@ func (e *tunEvents) run() {
 		case <-e.stop:
 			return
 		case <-news:
-		case <-time.After(linkPollInterval):
+		case <-time.After(loop.Coarse(linkPollInterval)):
 		}
 	}
 }

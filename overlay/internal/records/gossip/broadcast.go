@@ -12,16 +12,24 @@ import (
 // it has nothing to say itself, which after many have joined takes a minute, and as long as an
 // attacker likes.
 func (g *Gossip) spread(ctx context.Context) {
-	ticker := time.NewTicker(g.cfg.Tuning.Gossip)
+	ticker := time.NewTicker(g.cfg.Tuning.Gossip) // it wakes nothing while no goroutine waits for it
 	defer ticker.Stop()
 	for {
+		for g.queue.len() == 0 {
+			select {
+			case <-g.queued:
+			case <-ctx.Done():
+				return
+			}
+			select {
+			case <-ticker.C: // that round is over
+			default:
+			}
+		}
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():
 			return
-		}
-		if g.queue.len() == 0 {
-			continue
 		}
 		for _, id := range g.draw(g.cfg.Tuning.GossipNodes) {
 			g.tell(id)

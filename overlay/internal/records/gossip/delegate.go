@@ -3,10 +3,12 @@ package gossip
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/hashicorp/memberlist"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // delegate is what memberlist calls, mostly with its own locks held: the
@@ -20,8 +22,19 @@ func (d *delegate) NodeMeta(int) []byte { return nil }
 // is known.
 func (d *delegate) NotifyMsg([]byte) {}
 
-// GetBroadcasts has nothing for memberlist's packets: spread sends our messages.
-func (d *delegate) GetBroadcasts(int, int) [][]byte { return nil }
+// GetBroadcasts has nothing for memberlist's packets: spread sends our messages. It holds up a gossip round in which
+// memberlist has nothing to say either, so that an idle gateway does not wake up five times a second. Only such a round
+// offers a whole packet, and it holds no lock (gossip and getBroadcasts in memberlist).
+func (d *delegate) GetBroadcasts(_, limit int) [][]byte {
+	if limit == packetBuffer-compoundOverhead {
+		select {
+		case <-d.news:
+		case <-d.transport.done:
+		case <-time.After(loop.Coarse(time.Second)): // memberlist does not announce its own suspicions
+		}
+	}
+	return nil
+}
 
 // LocalState is empty: records travel by anti-entropy, which does not depend on memberlist.
 func (d *delegate) LocalState(bool) []byte { return nil }
@@ -37,6 +50,7 @@ var (
 // NotifyAlive is called for every member before memberlist accepts it. The filter has checked it
 // already, but its record may have gone since.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
+	signal(d.news)
 	if !d.transport.filter.isNode(n.Name, n.Addr, n.Port) || len(n.Meta) > MaxMeta {
 		return errNotMember
 	}
@@ -65,6 +79,7 @@ func (d *delegate) note(n *memberlist.Node, alive bool) {
 	d.hints[id] = alive
 	d.mu.Unlock()
 	signal(d.hintsNow)
+	signal(d.news)
 }
 
 // deliverHints passes notes on, one at a time.

@@ -128,6 +128,8 @@ type Gossip struct {
 
 	users    chan userMessage
 	joinNow  chan struct{} // capacity 1: joins is not empty
+	queued   chan struct{} // capacity 1: queue is not empty
+	news     chan struct{} // capacity 1: memberlist may have something to broadcast
 	hintsNow chan struct{} // capacity 1: hints is not empty
 
 	mu    sync.Mutex // guards the rest
@@ -162,6 +164,8 @@ func New(cfg Config) (*Gossip, error) {
 		log:      log,
 		users:    make(chan userMessage, maxQueuedUsers),
 		joinNow:  make(chan struct{}, 1),
+		queued:   make(chan struct{}, 1),
+		news:     make(chan struct{}, 1),
 		hintsNow: make(chan struct{}, 1),
 		joins:    make(map[trust.GatewayID]struct{}),
 		hints:    make(map[trust.GatewayID]bool),
@@ -224,7 +228,10 @@ func (g *Gossip) settings() *memberlist.Config {
 }
 
 // Packet takes a packet that a peer sent; b is not kept. It never blocks.
-func (g *Gossip) Packet(peer trust.GatewayID, b []byte) { g.inbox.packet(peer, b) }
+func (g *Gossip) Packet(peer trust.GatewayID, b []byte) {
+	g.inbox.packet(peer, b)
+	signal(g.news)
+}
 
 // Stream serves a stream of type gossip that a peer opened, until it is over
 // or ctx ends, and closes it.
@@ -257,6 +264,7 @@ func (g *Gossip) Broadcast(b []byte, key string) error {
 		return fmt.Errorf("broadcast of %d bytes: %w", len(b), ErrTooLarge)
 	}
 	g.queue.add(key, b)
+	signal(g.queued)
 	return nil
 }
 

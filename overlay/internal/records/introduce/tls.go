@@ -67,7 +67,7 @@ func (i *Introducer) RunTLS(ctx context.Context) error {
 	var metered meteredRounds
 	for wait := tlsAfter; loop.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
 		if !i.cfg.Prober.NeedsTLS() {
-			wait = tlsAfter
+			wait = loop.Coarse(2*tlsAfter) / 2 // it is doubled
 			continue
 		}
 		each(ctx, metered.thin(i, wait, i.unreachableTLS()), i.introduce)

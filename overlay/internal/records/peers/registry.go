@@ -227,7 +227,7 @@ const recordInterval = time.Second
 
 // Run accepts the records that the rate limit deferred, so that the newest takes effect even if no peer resends it.
 func (g *Registry) Run(ctx context.Context) error {
-	for loop.Sleep(ctx, recordInterval) {
+	for loop.Sleep(ctx, loop.Coarse(recordInterval)) {
 		for _, r := range g.book.ReleaseDeferred(time.Now()) {
 			g.report.Count("record.accepted")
 			g.accept(r, FromRateLimit)

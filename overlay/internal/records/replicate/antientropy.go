@@ -199,6 +199,9 @@ func (e *AntiEntropy) syncAll(ctx context.Context, partners []trust.GatewayID) b
 // pause is the time until a loop's next exchange. The largest meshes double it, which the connection outlasts.
 func (e *AntiEntropy) pause() time.Duration {
 	mean := min(e.cfg.Registry.Scale(interval), 2*interval)
+	if e.cfg.Registry.Len() <= 2 { // the loops of both gateways all compare the same pair: together once in an interval
+		mean *= 2 * loops
+	}
 	return mean/2 + rand.N(mean)
 }
 

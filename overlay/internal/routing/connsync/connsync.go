@@ -103,7 +103,7 @@ func (s *Service) wait(ctx context.Context, pause time.Duration) bool {
 	select {
 	case <-ctx.Done():
 	case <-s.changed:
-	case <-time.After(pause):
+	case <-time.After(loop.Coarse(pause)):
 	}
 	return ctx.Err() == nil
 }

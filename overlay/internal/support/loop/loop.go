@@ -49,6 +49,16 @@ func (t Trigger) Fire() {
 // Sleep is sleep.For as the condition of a loop: it reports whether ctx is still live.
 func Sleep(ctx context.Context, d time.Duration) bool { return sleep.For(ctx, d) == nil }
 
+// Coarse returns a pause near d that ends at a full second. Loops that poll use it, so that an idle gateway wakes up
+// once for all of them, as with round_jiffies in Linux.
+func Coarse(d time.Duration) time.Duration {
+	now := time.Now()
+	if pause := now.Add(d).Round(time.Second).Sub(now); pause > 0 {
+		return pause
+	}
+	return now.Truncate(time.Second).Add(time.Second).Sub(now)
+}
+
 // scaleAbove is the number of gateways up to which a pass over all of them costs next to nothing.
 const scaleAbove = 200
 

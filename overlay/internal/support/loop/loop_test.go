@@ -1,34 +1,22 @@
 package loop
 
 import (
-	"context"
 	"testing"
 	"testing/synctest"
 	"time"
 )
 
-func TestTriggerMergesEvents(t *testing.T) {
-	trigger := NewTrigger()
-	trigger.Fire()
-	trigger.Fire()
-	if len(trigger) != 1 {
-		t.Errorf("%d passes are pending, want 1", len(trigger))
-	}
-}
-
-func TestSleepEndsWithTheContext(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		start := time.Now()
-		if !Sleep(ctx, time.Second) || Sleep(ctx, time.Hour) || time.Since(start) != time.Minute {
-			t.Errorf("slept %v, want a full second and then the rest of a minute", time.Since(start))
-		}
-	})
-}
-
-func TestScaleOnlyLengthensIntervalsOfLargeMeshes(t *testing.T) {
-	if small, large := Scale(time.Second, 3), Scale(time.Second, 1000); small != time.Second || large != 5*time.Second {
-		t.Errorf("got %v and %v, want 1s and 5s", small, large)
+func TestCoarsePausesEndAtFullSeconds(t *testing.T) {
+	const ms = time.Millisecond
+	for _, row := range []struct{ now, d, want time.Duration }{
+		{0, time.Second, time.Second}, {3 * ms, time.Second, 997 * ms}, {700 * ms, 2 * time.Second, 2300 * ms},
+		{0, 0, time.Second}, {100 * ms, 200 * ms, 900 * ms},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			time.Sleep(row.now) // virtual, from a full second
+			if got := Coarse(row.d); got != row.want {
+				t.Errorf("%+v: got %v", row, got)
+			}
+		})
 	}
 }

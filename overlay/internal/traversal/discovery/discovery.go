@@ -96,7 +96,7 @@ func (s *Service) Run(ctx context.Context) error {
 			var again <-chan time.Time
 			if s.cfg.Host.Managed() {
 				s.UpdateBypass(ctx)
-				again = time.After(s.cfg.Registry.Scale(bypassInterval))
+				again = time.After(loop.Coarse(s.cfg.Registry.Scale(bypassInterval)))
 			}
 			select {
 			case <-ctx.Done():

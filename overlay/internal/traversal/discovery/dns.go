@@ -146,7 +146,7 @@ func (s *Service) RunDNS(ctx context.Context) error {
 				}
 			}
 		}
-		if !loop.Sleep(ctx, tick) {
+		if !loop.Sleep(ctx, loop.Coarse(tick)) {
 			return nil
 		}
 	}

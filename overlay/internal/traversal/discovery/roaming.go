@@ -8,6 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // Peers send to this gateway's old endpoint until it tells them the new one. The prober detects a new NAT address
@@ -43,7 +44,7 @@ type Device interface {
 
 const (
 	// suspendInterval is how often the wall clock is read; a jump of minSuspend or more is a suspend.
-	suspendInterval = 500 * time.Millisecond
+	suspendInterval = time.Second
 	minSuspend      = 3 * time.Second
 	// sessionSuspend is the suspend after which WireGuard sessions are restarted. Their timers use CLOCK_MONOTONIC,
 	// which stops meanwhile (clock_gettime(2)), so the peer expires them first. A session that only receives is
@@ -70,16 +71,12 @@ func (s *Service) RunSuspendWatch(ctx context.Context) error {
 
 // watchSuspend calls resumed whenever the wall clock has advanced while this process did not run, until ctx ends.
 func watchSuspend(ctx context.Context, wall func() time.Time, resumed func(time.Duration)) {
-	tick := time.NewTicker(suspendInterval)
-	defer tick.Stop()
 	for {
-		before := wall()
-		select {
-		case <-ctx.Done():
+		before, pause := wall(), loop.Coarse(suspendInterval)
+		if !loop.Sleep(ctx, pause) {
 			return
-		case <-tick.C:
 		}
-		if d := wall().Sub(before) - suspendInterval; d >= minSuspend {
+		if d := wall().Sub(before) - pause; d >= minSuspend {
 			resumed(d)
 		}
 	}

@@ -393,6 +393,9 @@ func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, bo
 	p.publish(pe)
 	p.schedule(pe, now)
 	p.pokeIfEarlier()
+	if p.untilNext(now) > 2*missAfter { // the process is awake now, and need not wake up for the timeout of this reply
+		p.poke()
+	}
 	return true
 }
 

@@ -105,7 +105,7 @@ func (f *Failover) Run(ctx context.Context) error {
 	for {
 		pause := checkInterval/2 + rand.N(checkInterval)
 		if len(f.multiPath) == 0 { // there is nothing to fail over to
-			pause = f.cfg.Registry.Scale(pause)
+			pause = loop.Coarse(f.cfg.Registry.Scale(pause))
 		}
 		select {
 		case <-ctx.Done():
