@@ -125,7 +125,7 @@ func (pe *peer) worthComparing(now time.Time) bool {
 	if !lossy && !slow {
 		return false
 	}
-	relays := pe.prober.relaysTo(pe)
+	relays := slices.DeleteFunc(pe.prober.relaysTo(pe), func(r *peer) bool { return r.traits.Metered })
 	if lossy {
 		return len(relays) > 0 || slices.ContainsFunc(pe.addresses, func(b *address) bool { return b != a && b.alive() })
 	}
@@ -192,7 +192,7 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*attempt) {
 func (pe *peer) comparable(now time.Time) (out []tally) {
 	relayed := 0
 	for _, a := range slices.SortedStableFunc(slices.Values(pe.addresses), (*address).compare) {
-		if !a.proven || a.dead && now.Sub(a.last) > comparisonPause || a.via.IsTLS() || a.defect() == Blocked {
+		if !a.proven || a.dead && now.Sub(a.last) > comparisonPause || a.via.IsTLS() || a.defect() == Blocked || a.throughMetered() && a != pe.path {
 			continue
 		}
 		if a.relay != nil && a != pe.path && a.own == NoDefect {

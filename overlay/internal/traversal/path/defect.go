@@ -44,8 +44,10 @@ func (a *address) defect() Defect { return max(a.own, a.remote) }
 func (a *address) grade() int {
 	switch {
 	case a.test.open && a != a.peer.path:
-		return 3
+		return 4
 	case a.defect() == Blocked:
+		return 3
+	case a.throughMetered():
 		return 2
 	case a.defect() != NoDefect:
 		return 1

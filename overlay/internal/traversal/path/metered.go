@@ -28,3 +28,17 @@ func (pe *peer) meteredInterval() time.Duration {
 	}
 	return max(meteredLeast, time.Duration(len(pe.prober.peers))*meteredShare)
 }
+
+// throughMetered reports whether a third site pays for what a path carries. Only a blocked path is worse.
+func (a *address) throughMetered() bool { return a != nil && a.relay != nil && a.relay.traits.Metered }
+
+// leaveMeteredRelays has the peers behind metered relays look for others, because an unmetered relay answers now.
+func (p *Prober) leaveMeteredRelays(now time.Time) {
+	for _, pe := range p.peers {
+		if pe.path.throughMetered() {
+			pe.seeks = seeks{due: now}
+			p.schedule(pe, now)
+		}
+	}
+	p.pokeIfEarlier()
+}

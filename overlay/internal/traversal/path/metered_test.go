@@ -146,3 +146,21 @@ func TestPeerThatSeesANATBecomesTheReflector(t *testing.T) {
 		}
 	})
 }
+
+func TestMeteredRelayIsTheLastChoice(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n, a, b, relays := apart(t)
+		metered, other := via.Relayed(relays[0].id, b.id).Name(), via.Relayed(relays[1].id, b.id).Name()
+		a.prober.SetTraits(relays[0].id, Traits{Metered: true, KnowsMetered: true}) // the nearer one
+		pass(30 * time.Second)
+		if !a.isAt(b, other)() {
+			t.Fatalf("path %+v", a.path(b))
+		}
+		n.setDark("203.0.113.2", true)
+		until(t, 2*time.Second, "the metered relay", a.isAt(b, metered))
+		pass(time.Hour) // the search for relays has backed off
+		n.setDark("203.0.113.2", false)
+		until(t, 20*time.Second, "the other relay", a.isAt(b, other))
+	})
+}

@@ -163,6 +163,9 @@ func (pe *peer) relays(now time.Time) {
 	if p := pe.prober; near && !pe.near && p.relays[pe.id] && len(p.relaysTo(pe)) == 0 {
 		p.seekAgain(now) // until now there was no relay to try
 	}
+	if p := pe.prober; near && !pe.near && p.relays[pe.id] && !pe.traits.Metered {
+		p.leaveMeteredRelays(now)
+	}
 	pe.near = near
 }
 
@@ -218,11 +221,12 @@ func (pe *peer) seek(now time.Time) {
 }
 
 // compare probes a peer through further relays: the sum of both legs counts, and the nearest relay may
-// lie in the wrong direction. One with a higher RTT than the peer cannot be better.
+// lie in the wrong direction. One with a higher RTT than the peer cannot be better, unless the path is
+// through a metered relay.
 func (pe *peer) compare(now time.Time) {
 	all := pe.prober.relaysTo(pe)
 	for _, r := range all[:min(len(all), relaysCompared)] {
-		if r.leg().rtt < pe.path.rtt && pe.find(via.Relayed(r.id, pe.id)) == nil {
+		if !r.traits.Metered && (r.leg().rtt < pe.path.rtt || pe.path.throughMetered()) && pe.find(via.Relayed(r.id, pe.id)) == nil {
 			pe.through(r, 0, now)
 		}
 	}
@@ -242,7 +246,7 @@ func (pe *peer) keepBest(now time.Time) {
 	})
 }
 
-// relaysTo returns the gateways that may bring packets to a peer, the nearest first.
+// relaysTo returns the gateways that may bring packets to a peer, the nearest first and metered ones last.
 func (p *Prober) relaysTo(pe *peer) []*peer {
 	var out []*peer
 	for id := range p.relays {
@@ -251,6 +255,12 @@ func (p *Prober) relaysTo(pe *peer) []*peer {
 		}
 	}
 	slices.SortFunc(out, func(a, b *peer) int {
+		if a.traits.Metered != b.traits.Metered {
+			if a.traits.Metered {
+				return 1
+			}
+			return -1
+		}
 		return cmp.Or(cmp.Compare(a.leg().rtt, b.leg().rtt), a.id.Compare(b.id))
 	})
 	return out
