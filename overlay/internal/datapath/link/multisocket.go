@@ -45,9 +45,15 @@ func (o *multiSocket) write(bufs [][]byte, to conn.Endpoint, options udp.Options
 		if path := via.Named(e.addr); path.IsSecondPort() {
 			return udp.Result{Taken: len(bufs), Lost: o.of.secondPorts.send(path, bufs)}, nil
 		}
-		if o.of.tunnels == nil || !o.of.tunnels.Send(via.Named(e.addr), bufs) {
-			o.of.counters.noPath.Add(uint64(len(bufs)))
+		if len(bufs) > 0 && !isData(bufs[0]) { // also the probes and handshakes that this gateway relays
+			options.Class = udp.Control
 		}
+		if o.of.tunnels != nil {
+			if taken, ok := o.of.tunnels.Send(via.Named(e.addr), bufs, options.Class); ok {
+				return udp.Result{Taken: taken}, nil
+			}
+		}
+		o.of.counters.noPath.Add(uint64(len(bufs)))
 		return udp.All(len(bufs), nil)
 	}
 	return o.socket.write(bufs, to, options)
@@ -57,6 +63,10 @@ func (o *multiSocket) wait(to conn.Endpoint, flow uint64) {
 	if e, ok := to.(*relayed); ok {
 		relay, _ := o.of.direct(e.relay)
 		to, flow = relay.endpoint, flowOf(e.peer)
+	}
+	if e, ok := to.(*tlsEndpoint); ok && o.of.tunnels != nil {
+		o.of.tunnels.Wait(via.Named(e.addr))
+		return
 	}
 	o.socket.wait(to, flow)
 }

@@ -13,17 +13,20 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
 const (
-	// shortDatagram is the length up to which datagrams go first: probes, gossip,
-	// acknowledgements and keystrokes, not full packets.
-	shortDatagram = 300
-	// shortQueue and longQueue are how many wait for the connection: what a path of 100 ms
-	// carries at 50 Mbit/s. More would only be late.
-	shortQueue = 128
-	longQueue  = 512
+	// controlQueue and dataQueue are how many datagrams of these classes wait for the connection. The latter is what a
+	// path of 100 ms carries at 50 Mbit/s; more would only be late.
+	controlQueue = 128
+	dataQueue    = 512
+	// deviceQueue is short, so that the backlog of udp.Queued stays in the flow queues of the device.
+	deviceQueue = 24
+	// roomWait is the longest wait of udp.Sender.WaitWritable.
+	roomWait = 10 * time.Millisecond
 
 	bufferSize = 16 << 10 // the longest record of TLS
 )
@@ -34,40 +37,55 @@ type tunnel struct {
 	path via.Path
 	end  netip.AddrPort // the address of the other end
 
-	short, long chan *[]byte
+	control, data, queued chan *[]byte // by udp.Class; each keeps its order
+	room                  loop.Trigger // queued is at most half full
 }
 
 var datagrams = sync.Pool{New: func() any { return new([]byte) }}
 
 func newTunnel(l *Pool, way via.Path, end netip.AddrPort) *tunnel {
-	return &tunnel{of: l, path: way, end: end, short: make(chan *[]byte, shortQueue), long: make(chan *[]byte, longQueue)}
+	return &tunnel{
+		of: l, path: way, end: end, room: loop.NewTrigger(),
+		control: make(chan *[]byte, controlQueue), data: make(chan *[]byte, dataQueue), queued: make(chan *[]byte, deviceQueue),
+	}
 }
 
-// push queues a datagram. Of the short ones the newest are kept, of the others the oldest.
-func (c *tunnel) push(b []byte) {
+// push queues a datagram, and reports false if it is left to the caller, which only udp.Queued is. Of control datagrams
+// the newest are kept, of data the oldest.
+func (c *tunnel) push(b []byte, class udp.Class) bool {
 	d := datagrams.Get().(*[]byte)
 	*d = append((*d)[:0], b...)
-	if len(b) > shortDatagram {
-		select {
-		case c.long <- d:
-		default:
+	switch class {
+	case udp.Queued:
+		return offer(c.queued, d)
+	case udp.Data:
+		if !offer(c.data, d) {
 			c.of.dropped.Add(1)
-			datagrams.Put(d)
 		}
-		return
+	case udp.Control:
+		for len(c.control) == controlQueue {
+			select {
+			case old := <-c.control:
+				c.of.dropped.Add(1)
+				datagrams.Put(old)
+			default:
+			}
+		}
+		if !offer(c.control, d) {
+			c.of.dropped.Add(1)
+		}
 	}
-	for {
-		select {
-		case c.short <- d:
-			return
-		default:
-		}
-		select {
-		case old := <-c.short:
-			c.of.dropped.Add(1)
-			datagrams.Put(old)
-		default:
-		}
+	return true
+}
+
+// offer queues d if there is room, and frees it if not.
+func offer(queue chan<- *[]byte, d *[]byte) bool {
+	select {
+	case queue <- d:
+		return true
+	default:
+		datagrams.Put(d)
+		return false
 	}
 }
 
@@ -155,7 +173,7 @@ func (c *tunnel) read(conn *tls.Conn, admit func([]byte) bool) error {
 	}
 }
 
-// write sends what is queued, the short ones first. An error ends the connection, and the
+// write sends what is queued, control datagrams first. An error ends the connection, and the
 // reader reports why.
 func (c *tunnel) write(ctx context.Context, conn *tls.Conn) {
 	w := bufio.NewWriterSize(conn, bufferSize)
@@ -163,13 +181,17 @@ func (c *tunnel) write(ctx context.Context, conn *tls.Conn) {
 	for {
 		var d *[]byte
 		select {
-		case d = <-c.short:
+		case d = <-c.control:
 		default:
 			select {
 			case <-ctx.Done():
 				return
-			case d = <-c.short:
-			case d = <-c.long:
+			case d = <-c.control:
+			case d = <-c.data:
+			case d = <-c.queued:
+				if len(c.queued) <= deviceQueue/2 {
+					c.room.Fire()
+				}
 			}
 		}
 		binary.BigEndian.PutUint16(length[:], uint16(len(*d))) //nolint:gosec // Send refuses what is longer
@@ -178,7 +200,7 @@ func (c *tunnel) write(ctx context.Context, conn *tls.Conn) {
 			_, err = w.Write(*d)
 		}
 		datagrams.Put(d)
-		if err == nil && len(c.short)+len(c.long) == 0 {
+		if err == nil && len(c.control)+len(c.data)+len(c.queued) == 0 {
 			err = w.Flush()
 		}
 		if err != nil {

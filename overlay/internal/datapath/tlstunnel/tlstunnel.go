@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -121,19 +122,33 @@ func (l *Pool) End(way via.Path) netip.AddrPort {
 	return cmp.Or(l.servers[way], l.older[way])
 }
 
-// Send sends datagrams, and reports whether the path exists. What exceeds the queue of the connection
-// is dropped, as in a network.
-func (l *Pool) Send(way via.Path, bufs [][]byte) bool {
+// Send sends datagrams as a socket does, and returns how many it has taken and whether the path exists. A full queue
+// leaves the rest of udp.Queued to the caller, and drops datagrams of other classes.
+func (l *Pool) Send(way via.Path, bufs [][]byte, class udp.Class) (taken int, ok bool) {
 	c := l.find(way)
 	if c == nil {
-		return false
+		return len(bufs), false
 	}
-	for _, b := range bufs {
-		if len(b) <= MaxDatagram {
-			c.push(b)
+	for i, b := range bufs {
+		if len(b) <= MaxDatagram && !c.push(b, class) {
+			return i, true
 		}
 	}
-	return true
+	return len(bufs), true
+}
+
+// Wait returns when a connection has room for udp.Queued again, and after 10 ms at the latest.
+func (l *Pool) Wait(way via.Path) {
+	l.mu.Lock()
+	c := l.open[way]
+	l.mu.Unlock()
+	for late := time.After(roomWait); c != nil && len(c.queued) > deviceQueue/2; {
+		select {
+		case <-c.room:
+		case <-late:
+			return
+		}
+	}
 }
 
 // Dropped is how many datagrams found the queue of their connection full.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -39,6 +40,11 @@ func newEnd(t *testing.T, ours func([]byte) bool) *end {
 	}})
 	t.Cleanup(e.Close)
 	return e
+}
+
+func (e *end) send(way via.Path, bufs [][]byte) bool {
+	_, ok := e.Send(way, bufs, udp.Data)
+	return ok
 }
 
 func (e *end) received() []received {
@@ -78,7 +84,7 @@ func TestDatagramsGoBothWays(t *testing.T) {
 		t.Fatalf("way %v leads to %v", way, client.End(way))
 	}
 	long := string(bytes.Repeat([]byte("long"), MaxDatagram/4))
-	if !client.Send(way, [][]byte{[]byte("one"), {}, []byte(long), make([]byte, MaxDatagram+1)}) {
+	if !client.send(way, [][]byte{[]byte("one"), {}, []byte(long), make([]byte, MaxDatagram+1)}) {
 		t.Fatal("no way")
 	}
 	testwait.True(t, "datagrams", func() bool { return len(server.received()) == 3 })
@@ -87,7 +93,7 @@ func TestDatagramsGoBothWays(t *testing.T) {
 		t.Errorf("got %.99v", got)
 	}
 	back := got[0].from
-	if !server.Send(via.Named(back), [][]byte{[]byte("answer")}) {
+	if !server.send(via.Named(back), [][]byte{[]byte("answer")}) {
 		t.Fatal("no way back")
 	}
 	testwait.True(t, "answer", func() bool { return len(client.received()) == 1 })
@@ -95,8 +101,8 @@ func TestDatagramsGoBothWays(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 	client.Close()
-	testwait.True(t, "end of the way back", func() bool { return !server.Send(via.Named(back), [][]byte{[]byte("late")}) })
-	if client.Send(way, nil) {
+	testwait.True(t, "end of the way back", func() bool { return !server.send(via.Named(back), [][]byte{[]byte("late")}) })
+	if client.send(way, nil) {
 		t.Error("a way after Close")
 	}
 }
@@ -105,14 +111,14 @@ func TestConnectionIsMadeAnew(t *testing.T) {
 	server, client := newEnd(t, nil), newEnd(t, nil)
 	at, end := server.listen(t, "127.0.0.1:0")
 	way := client.To(at)
-	client.Send(way, [][]byte{[]byte("before")})
+	client.send(way, [][]byte{[]byte("before")})
 	testwait.True(t, "first", func() bool { return len(server.received()) == 1 })
 	end()
 	server.Close()
 	again := newEnd(t, nil)
 	again.listen(t, at.String())
 	testwait.True(t, "first after the restart", func() bool {
-		client.Send(way, [][]byte{[]byte("after")})
+		client.send(way, [][]byte{[]byte("after")})
 		return len(again.received()) > 0
 	})
 }
@@ -136,7 +142,7 @@ func TestStrangersAreNotHeard(t *testing.T) {
 	}
 	local := via.TLS(netip.MustParseAddrPort(conn.LocalAddr().String()))
 	testwait.True(t, "look at both", func() bool { return judged.Load() == 2 })
-	if server.Send(local, [][]byte{[]byte("x")}) || len(server.received()) != 0 {
+	if server.send(local, [][]byte{[]byte("x")}) || len(server.received()) != 0 {
 		t.Errorf("a stranger was heard: %+v", server.received())
 	}
 	if _, err := conn.Write(slices.Concat(frame("ours"), frame("stranger"))); err != nil {
@@ -183,22 +189,49 @@ func isTimeout(err error) bool {
 	return ok && e.Timeout()
 }
 
-// Probes pass what fills the connection.
-func TestShortOnesOvertake(t *testing.T) {
-	c := newTunnel(New(Config{}), via.Named(netip.AddrPort{}), netip.AddrPort{})
-	for i := range 2 * longQueue {
-		c.push(fmt.Append(make([]byte, shortDatagram), i))
+func TestFullQueueDropsByClass(t *testing.T) {
+	c := newTunnel(New(Config{}), via.Path{}, netip.AddrPort{})
+	for i := range dataQueue + 1 {
+		c.push(fmt.Append(nil, i), udp.Data)
 	}
-	for i := range shortQueue + 1 {
-		c.push(fmt.Append(nil, i))
+	for i := range controlQueue + 1 {
+		c.push(fmt.Append(nil, i), udp.Control)
 	}
-	if len(c.long) != longQueue || len(c.short) != shortQueue {
-		t.Fatalf("%d long and %d short ones wait", len(c.long), len(c.short))
+	for i := range deviceQueue + 1 {
+		if got := c.push(nil, udp.Queued); got != (i < deviceQueue) {
+			t.Errorf("packet %d of the device is taken: %v", i, got)
+		}
 	}
-	if first := string(*<-c.short); first != "1" {
-		t.Errorf("the oldest probe is %q", first)
+	if probe, packet := string(*<-c.control), string(*<-c.data); probe != "1" || packet != "0" || c.of.Dropped() != 2 {
+		t.Errorf("the oldest probe is %q, the oldest packet %q; %d dropped", probe, packet, c.of.Dropped())
 	}
-	if first := string((*<-c.long)[shortDatagram:]); first != "0" {
-		t.Errorf("the oldest packet is %q", first)
+}
+
+func TestPacketsStayInOrderAndOnlyControlOvertakes(t *testing.T) {
+	for _, class := range []udp.Class{udp.Data, udp.Queued} {
+		server, client := newEnd(t, nil), newEnd(t, nil)
+		l, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		way, want := client.To(netip.MustParseAddrPort(l.Addr().String())), []string{"probe"}
+		var rest [][]byte
+		for i := range 4 * deviceQueue {
+			rest = append(rest, fmt.Append(make([]byte, i%2*1200), i))
+			want = append(want, string(rest[i]))
+		}
+		taken, _ := client.Send(way, rest, class) // they wait for the handshake
+		client.Send(way, [][]byte{[]byte("probe")}, udp.Control)
+		go func() { _ = server.Serve(t.Context(), l) }() // ends with the test
+		for rest = rest[taken:]; len(rest) > 0; rest = rest[taken:] {
+			client.Wait(way)
+			taken, _ = client.Send(way, rest, class)
+		}
+		testwait.True(t, "all datagrams", func() bool { return len(server.received()) == len(want) })
+		for i, got := range server.received() {
+			if got.text != want[i] {
+				t.Fatalf("class %d: datagram %d is out of order", class, i)
+			}
+		}
 	}
 }

@@ -13,7 +13,7 @@ const (
 	lostTime = 5 * time.Second
 	// unsentMost is what the system takes before it has sent it, in bytes: what waits there
 	// cannot be overtaken.
-	unsentMost = 64 << 10
+	unsentMost = 16 << 10
 )
 
 // tune makes a connection notice its end, and keep short what waits in the system
