@@ -7,9 +7,10 @@ import (
 	"strings"
 )
 
-// linkDrops are the counters of the UDP port that are about data packets.
+// linkDrops are the counters of the UDP port that are about data packets, or about what a relay refuses.
 var linkDrops = []string{
 	"link.packet_errors", "link.send_buffer_full", "link.receive_buffer_full", "link.receive_delay", "link.congestion_mark", "link.tls_queue_full",
+	"link.tls_refused", "link.relay_limited",
 }
 
 // notDrops are the counters of the device that count packets which went on.

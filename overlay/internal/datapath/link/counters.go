@@ -41,6 +41,7 @@ type Counters struct {
 	ReceiveDelay      uint64 `json:"receive_delay"`       // packet that waited too long in the receive buffer
 	ReceiveBufferFull uint64 `json:"receive_buffer_full"` // datagram, or coalesced batch, for which the receive buffer had no room
 	TLSQueueFull      uint64 `json:"tls_queue_full"`      // datagram for a TLS connection whose queue is full
+	TLSRefused        uint64 `json:"tls_refused"`         // TLS connection above the limit of its address or its member
 
 	Relayed      uint64 `json:"relayed"`       // relayed between other gateways
 	RelayRefused uint64 `json:"relay_refused"` // to be relayed by, or delivered by, a gateway that is not a relay
@@ -67,15 +68,15 @@ type counters struct {
 // Counters returns the totals so far. Safe for concurrent use.
 func (p *Port) Counters() Counters {
 	c := &p.counters
-	var tlsQueueFull uint64
+	var tlsQueueFull, tlsRefused uint64
 	if p.tunnels != nil {
-		tlsQueueFull = p.tunnels.Dropped()
+		tlsQueueFull, tlsRefused = p.tunnels.Dropped(), p.tunnels.Refused()
 	}
 	buffer := p.sock.counters()
 	return Counters{
 		ReceiveDelay: buffer.Delayed, ReceiveMarked: buffer.Marked, ReceiveBufferFull: buffer.BufferFull,
-		TLSQueueFull: tlsQueueFull,
-		Probes:       c.probes.Load(), Replies: c.replies.Load(), Gossip: c.gossip.Load(), Stream: c.stream.Load(),
+		TLSQueueFull: tlsQueueFull, TLSRefused: tlsRefused,
+		Probes: c.probes.Load(), Replies: c.replies.Load(), Gossip: c.gossip.Load(), Stream: c.stream.Load(),
 		ProbesSent: c.probesSent.Load(), GossipSent: c.gossipSent.Load(), StreamSent: c.streamSent.Load(),
 		SendErrors: c.sendErrors.Load(), ReceiveErrors: c.receiveErrors.Load(),
 		Short: c.short.Load(), Oversize: c.oversize.Load(), Type: c.typ.Load(), Version: c.version.Load(), Tag: c.tag.Load(),

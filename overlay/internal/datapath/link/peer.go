@@ -195,6 +195,9 @@ func (pe *peer) setKeysLocked(agreed []*pairKeys, own trust.BootID) error {
 func (p *Port) RemovePeer(id trust.GatewayID) {
 	defer p.hops.note(id, netip.AddrPort{})
 	defer p.secondPorts.forget(id, via.Path{})
+	if p.tunnels != nil {
+		p.tunnels.Expel(id)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e := p.endpoints[id]; e != nil {

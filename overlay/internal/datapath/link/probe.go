@@ -288,6 +288,9 @@ func (p *Port) receiveReply(owner keyOwner, pr Probe, from conn.Endpoint) {
 		return
 	}
 	p.counters.replies.Add(1)
+	if way := pathOf(from); way.IsTLS() && p.tunnels != nil {
+		p.tunnels.Identify(way, owner.peer.id)
+	}
 	owner.peer.hear(owner.keys)
 	p.follow(owner.peer, from)
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
@@ -36,6 +37,9 @@ type tunnel struct {
 	of   *Pool
 	path via.Path
 	end  netip.AddrPort // the address of the other end
+
+	stop   context.CancelFunc // ends an accepted connection; nil for others
+	member trust.GatewayID    // see Pool.Identify; guarded by Pool.mu
 
 	control, data, queued chan *[]byte // by udp.Class; each keeps its order
 	room                  loop.Trigger // queued is at most half full

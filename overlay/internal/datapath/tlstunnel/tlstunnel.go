@@ -9,7 +9,6 @@ package tlstunnel
 import (
 	"cmp"
 	"context"
-	"crypto/tls"
 	"errors"
 	"log/slog"
 	"net"
@@ -19,17 +18,13 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
 const (
 	// MaxDatagram is the longest that is carried, in bytes.
 	MaxDatagram = 1<<16 - 1
-
-	// maxAccepted limits accepted connections in total, and maxOfOne those from one address: a site
-	// has few gateways.
-	maxAccepted = 512
-	maxOfOne    = 16
 
 	// maxServers is how many remote ends are remembered at least, and half as many as at most: a relay
 	// may announce ever new ones. A caller that still needs one names it again.
@@ -66,15 +61,16 @@ type Pool struct {
 	stop context.CancelFunc
 	wg   sync.WaitGroup
 
-	dropped atomic.Uint64
+	dropped, refused atomic.Uint64
 
 	mu       sync.Mutex // guards the fields below
 	closed   bool
-	servers  map[via.Path]netip.AddrPort // the remote ends to dial, by path
-	older    map[via.Path]netip.AddrPort // servers, when that was full last
-	open     map[via.Path]*tunnel        // by path
-	accepted map[netip.Addr]int          // by client network
-	total    int                         // of accepted
+	servers  map[via.Path]netip.AddrPort   // the remote ends to dial, by path
+	older    map[via.Path]netip.AddrPort   // servers, when that was full last
+	open     map[via.Path]*tunnel          // by path
+	accepted map[netip.Addr]int            // anonymous connections, by client network
+	total    int                           // of accepted
+	members  map[trust.GatewayID][]*tunnel // oldest first
 }
 
 // New makes Pool without any connection.
@@ -82,6 +78,7 @@ func New(cfg Config) *Pool {
 	l := &Pool{
 		cfg: cfg, log: cfg.Logger,
 		servers: make(map[via.Path]netip.AddrPort), open: make(map[via.Path]*tunnel), accepted: make(map[netip.Addr]int),
+		members: make(map[trust.GatewayID][]*tunnel),
 	}
 	if l.log == nil {
 		l.log = slog.New(slog.DiscardHandler)
@@ -216,45 +213,4 @@ func (l *Pool) Serve(ctx context.Context, listener net.Listener) error {
 		pause = time.Millisecond
 		l.take(conn, cfg)
 	}
-}
-
-// take serves an accepted connection, within the limits.
-func (l *Pool) take(conn net.Conn, cfg *tls.Config) {
-	remote, ok := conn.RemoteAddr().(*net.TCPAddr)
-	if !ok {
-		_ = conn.Close()
-		return
-	}
-	end := netip.AddrPortFrom(remote.AddrPort().Addr().Unmap(), remote.AddrPort().Port())
-	who := network(end.Addr())
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.closed || l.total >= maxAccepted || l.accepted[who] >= maxOfOne {
-		_ = conn.Close()
-		return
-	}
-	l.total++
-	l.accepted[who]++
-	c := newTunnel(l, via.TLS(end), end)
-	l.wg.Go(func() { // ends with the connection, or with Close
-		if err := c.serve(l.ctx, tls.Server(conn, cfg)); err != nil {
-			l.log.Debug("connection over TLS ended", "endpoint", end, "err", err)
-		}
-		l.forget(c)
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.total--
-		if l.accepted[who]--; l.accepted[who] == 0 {
-			delete(l.accepted, who)
-		}
-	})
-}
-
-// network is the unit of the per-client limit: in IPv6 one host has a whole /64.
-func network(a netip.Addr) netip.Addr {
-	if a.Is4() {
-		return a
-	}
-	p, _ := a.WithZone("").Prefix(64) // never fails
-	return p.Addr()
 }

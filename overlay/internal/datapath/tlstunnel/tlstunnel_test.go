@@ -15,6 +15,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -174,6 +175,9 @@ func TestOneHostHasFewConnections(t *testing.T) {
 		t.Errorf("%d connections are open, want %d", got, maxOfOne)
 	}
 	server.Pool.mu.Unlock()
+	if got := server.Refused(); got != 4 {
+		t.Errorf("%d refusals are counted, want 4", got)
+	}
 	for _, c := range open {
 		_ = c.Close()
 	}
@@ -182,6 +186,33 @@ func TestOneHostHasFewConnections(t *testing.T) {
 		defer server.Pool.mu.Unlock()
 		return server.Pool.total == 0 && len(server.accepted) == 0
 	})
+}
+
+func TestMembersAreLimitedByIdentity(t *testing.T) {
+	server := newEnd(t, nil)
+	at, _ := server.listen(t, "127.0.0.1:0")
+	connect := func(member byte) via.Path {
+		client, before := newEnd(t, nil), len(server.received())
+		client.send(client.To(at), [][]byte{{member}})
+		testwait.True(t, "a connection", func() bool { return len(server.received()) > before })
+		back := via.Named(server.received()[before].from)
+		server.Identify(back, trust.GatewayID{member})
+		return back
+	}
+	var ways []via.Path
+	for member := range byte(maxOfOne + 4) {
+		ways = append(ways, connect(1+member))
+	}
+	for range maxOfMember {
+		connect(1)
+	}
+	server.Expel(trust.GatewayID{2})
+	testwait.True(t, "the end of the oldest connection and of the expelled member's", func() bool {
+		return !server.send(ways[0], nil) && !server.send(ways[1], nil)
+	})
+	if !server.send(ways[2], nil) || server.Refused() != 1 {
+		t.Errorf("another member is cut off, or %d refusals are counted", server.Refused())
+	}
 }
 
 func isTimeout(err error) bool {
