@@ -95,6 +95,9 @@ func (l *Lab) Meshd(ctx context.Context, host string, args ...string) (string, e
 	return l.world.Host(host).Run(ctx, l.meshd, args...)
 }
 
+// Program is the path of the meshd that commands are typed with.
+func (l *Lab) Program() string { return l.meshd }
+
 // Use has later commands typed with another meshd. No other call may be under way.
 func (l *Lab) Use(meshd string) { l.meshd = meshd }
 

@@ -144,7 +144,8 @@ func warnUnrouted(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, g
 // explainJoin is explain with a hint for an issuer that does not answer.
 func explainJoin(err error, p *paths) error {
 	if errors.Is(err, overlay.ErrNoPath) || errors.Is(err, context.DeadlineExceeded) || isTimeout(err) {
-		return cli.Hint(err, "check that meshd runs there (meshd status) and that no firewall blocks UDP to these addresses")
+		return cli.Hint(err, "check that meshd runs there (meshd status) and that no firewall blocks UDP to these addresses; "+
+			"a site that has only an HTTP proxy needs HTTPS_PROXY here, and relayTLS: 443 there")
 	}
 	return explain(err, p)
 }

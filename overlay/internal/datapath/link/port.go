@@ -153,7 +153,7 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 	if cfg.TLS && cfg.ListenPacket == nil {
 		out.inbox = newInbox(sock.lanes())
 		p.secondPorts = &secondPorts{inbox: out.inbox, of: make(map[via.Path]*secondPort)}
-		p.tunnels = tlstunnel.New(tlstunnel.Config{Receive: out.inbox.put, Ours: p.tagged, Logger: p.log})
+		p.tunnels = tlstunnel.New(tlstunnel.Config{Receive: out.inbox.put, Ours: p.tagged, Proxy: tlstunnel.ProxyFromEnvironment, Logger: p.log})
 	}
 	p.sock = out
 	if cfg.Shared {

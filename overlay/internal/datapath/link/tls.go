@@ -33,6 +33,14 @@ func (p *Port) TLSPath(server netip.AddrPort) via.Path {
 // HasTLS reports whether paths over TLS are enabled.
 func (p *Port) HasTLS() bool { return p.tunnels != nil }
 
+// ProxyError says why the last TLS connection through the HTTP proxy of HTTPS_PROXY failed; nil if it did not.
+func (p *Port) ProxyError() error {
+	if p.tunnels == nil {
+		return nil
+	}
+	return p.tunnels.ProxyError()
+}
+
 // Remote is the remote address of a path over TLS or from a second port; the zero value if unknown.
 func (p *Port) Remote(way via.Path) netip.AddrPort {
 	if p.tunnels == nil || way.IsSecondPort() {

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/netip"
 	"sync"
 	"time"
@@ -97,7 +96,7 @@ func offer(queue chan<- *[]byte, d *[]byte) bool {
 func (c *tunnel) dial(ctx context.Context) error {
 	making, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
-	conn, err := (&net.Dialer{}).DialContext(making, "tcp", c.end.String())
+	conn, err := c.of.connect(making, c.end)
 	if err != nil {
 		return err
 	}

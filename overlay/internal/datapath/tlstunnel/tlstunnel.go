@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"net/url"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -48,6 +49,8 @@ type Config struct {
 	// Ours reports whether a datagram shows that its sender knows the mesh. Connections of
 	// others end unless they begin with one; nil: all do.
 	Ours func(b []byte) bool
+	// Proxy returns the HTTP proxy for a server, or nil for none. It may be nil.
+	Proxy func(server netip.AddrPort) (*url.URL, error)
 	// Logger may be nil for silence.
 	Logger *slog.Logger
 }
@@ -65,6 +68,7 @@ type Pool struct {
 
 	mu       sync.Mutex // guards the fields below
 	closed   bool
+	proxyErr error
 	servers  map[via.Path]netip.AddrPort   // the remote ends to dial, by path
 	older    map[via.Path]netip.AddrPort   // servers, when that was full last
 	open     map[via.Path]*tunnel          // by path

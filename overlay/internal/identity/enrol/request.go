@@ -52,7 +52,11 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 	lookup, cancel := context.WithTimeout(ctx, seedTimeout)
 	paths := discovery.JoinPaths(lookup, t.Seeds, opts.ListenPacket == nil, port.TLSPath) // also TLS: a firewall may block UDP
 	cancel()
-	return askSeeds(ctx, streams, t, identity, paths)
+	reply, err := askSeeds(ctx, streams, t, identity, paths)
+	if proxyErr := port.ProxyError(); err != nil && proxyErr != nil {
+		err = fmt.Errorf("%w; %w", err, proxyErr)
+	}
+	return reply, err
 }
 
 // askSeeds sends the encrypted request on all paths until one brings a reply. [Server.Handle] is the other end.

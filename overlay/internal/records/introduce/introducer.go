@@ -59,6 +59,7 @@ type Prober interface {
 type Port interface {
 	LastProbed(trust.GatewayID) time.Time // when a peer last sent a probe
 	HasTLS() bool
+	ProxyError() error
 	ServeTLS(context.Context, net.Listener) error
 }
 

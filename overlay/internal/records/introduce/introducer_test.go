@@ -27,6 +27,7 @@ type stub struct {
 }
 
 func (s stub) LastProbed(trust.GatewayID) time.Time                { return s.probed }
+func (stub) ProxyError() error                                     { return nil }
 func (stub) HasTLS() bool                                          { return true }
 func (stub) ServeTLS(context.Context, net.Listener) error          { return nil }
 func (stub) LocalPort() uint16                                     { return 17946 }

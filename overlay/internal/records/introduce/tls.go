@@ -67,10 +67,18 @@ func (i *Introducer) RunTLS(ctx context.Context) error {
 	var metered meteredRounds
 	for wait := tlsAfter; loop.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
 		if !i.cfg.Prober.NeedsTLS() {
+			i.cfg.Report.Warn("proxy", "")
 			wait = loop.Coarse(2*tlsAfter) / 2 // it is doubled
 			continue
 		}
 		each(ctx, metered.thin(i, wait, i.unreachableTLS()), i.introduce)
+		err := i.cfg.Port.ProxyError()
+		for _, alive := range i.cfg.Peers.All() {
+			if alive {
+				err = nil
+			}
+		}
+		i.cfg.Report.WarnIf("proxy", "no peer answers over UDP or TLS", err)
 	}
 	return nil
 }

@@ -1,0 +1,100 @@
+package tlstunnel
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"time"
+
+	"golang.org/x/net/http/httpproxy"
+)
+
+const (
+	// proxyTime bounds the attempt through a proxy, so that a join has time left for a direct connection.
+	proxyTime = 4 * time.Second
+	// maxProxyReply bounds the header of a proxy's reply, in bytes.
+	maxProxyReply = 16 << 10
+)
+
+// ProxyFromEnvironment is a Config.Proxy that follows HTTPS_PROXY and NO_PROXY, as net/http does.
+func ProxyFromEnvironment(server netip.AddrPort) (*url.URL, error) {
+	env := httpproxy.FromEnvironment()
+	proxy, _ := env.ProxyFunc()(&url.URL{Scheme: "https", Host: server.String()}) // fails only for the scheme http
+	// httpproxy ignores a value that it cannot parse, or takes a part of the credentials for the host.
+	set, _ := (&httpproxy.Config{HTTPSProxy: env.HTTPSProxy}).ProxyFunc()(&url.URL{Scheme: "https", Host: "relay.invalid"})
+	if env.HTTPSProxy != "" && set == nil || proxy != nil && (proxy.Scheme != "http" || len(proxy.Path) > 1 || proxy.RawQuery+proxy.Fragment != "") {
+		return nil, errors.New("HTTPS_PROXY is not valid: want http://[USER:PASSWORD@]HOST:PORT, with special characters percent-encoded")
+	}
+	return proxy, nil
+}
+
+// ProxyError says why the last connection through a proxy failed; nil if it did not. It has no credentials.
+func (l *Pool) ProxyError() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.proxyErr
+}
+
+// connect opens a TCP connection to a server: through the proxy if there is one, and directly if that fails. A host may
+// have a proxy for downloads that does not lead to the relay.
+func (l *Pool) connect(ctx context.Context, server netip.AddrPort) (net.Conn, error) {
+	if l.cfg.Proxy != nil {
+		var conn net.Conn
+		proxy, err := l.cfg.Proxy(server)
+		if proxy != nil {
+			if conn, err = throughProxy(ctx, proxy, server); err != nil {
+				err = fmt.Errorf("HTTP proxy %s does not connect to %v: %w", proxy.Host, server, err)
+			}
+		}
+		if conn != nil || err != nil {
+			l.mu.Lock()
+			l.proxyErr = err
+			l.mu.Unlock()
+		}
+		if conn != nil {
+			return conn, nil
+		}
+	}
+	return new(net.Dialer).DialContext(ctx, "tcp", server.String())
+}
+
+// throughProxy opens a tunnel with CONNECT (RFC 9110, section 9.3.6) and basic authentication (RFC 7617).
+func throughProxy(ctx context.Context, proxy *url.URL, server netip.AddrPort) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, proxyTime)
+	defer cancel()
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(proxy.Hostname(), cmp.Or(proxy.Port(), "80")))
+	if err != nil {
+		return nil, err
+	}
+	keep := context.AfterFunc(ctx, func() { _ = conn.Close() }) // also at a return with an error
+	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: server.String()}, Host: server.String(), Header: http.Header{}}
+	if proxy.User != nil {
+		password, _ := proxy.User.Password()
+		request.Header.Set("Proxy-Authorization", "Basic "+base64.StdEncoding.EncodeToString([]byte(proxy.User.Username()+":"+password)))
+	}
+	if err := request.Write(conn); err != nil {
+		return nil, err
+	}
+	// Nothing follows the header until the client has begun its handshake, so the buffer keeps no data.
+	reply, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxProxyReply)), request) //nolint:bodyclose // the body is the tunnel
+	switch {
+	case err != nil:
+		return nil, cmp.Or(ctx.Err(), err)
+	case reply.StatusCode == http.StatusProxyAuthRequired:
+		return nil, errors.New("status 407: want the right USER:PASSWORD in HTTPS_PROXY, and a proxy that accepts basic authentication")
+	case reply.StatusCode/100 != 2:
+		return nil, fmt.Errorf("status %d %s: want a proxy that allows CONNECT to that address and port, and a relay with relayTLS there",
+			reply.StatusCode, http.StatusText(reply.StatusCode))
+	case !keep():
+		return nil, ctx.Err()
+	}
+	return conn, nil
+}
