@@ -119,3 +119,24 @@ func TestSitesBehindSymmetricNATsUseRelays(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+// The router before gw1 stops passing the flow of the gateway's port, probes included.
+func TestStuckFlowIsReplacedByAnotherSourcePort(t *testing.T) {
+	t.Parallel()
+	topology, gateways := behindRelays()
+	lab := newLab(t, topology)
+	if err := lab.Up(testwait.Context(t), "planet", []meshlab.Gateway{gateways[0], gateways[2]}); err != nil { // gw3, gw1
+		t.Fatal(err)
+	}
+	hosts := netlab.PingOptions{Hosts: []string{"h1", "h3"}}
+	mustBeFull(t, lab, hosts)
+	mustRun(t, lab, "r1", "nft", "table inet stuck { chain c { type filter hook forward priority filter; iifname home0 udp sport 17946 drop; }; }")
+	mustBeFull(t, lab, hosts)
+	if err := lab.Stop(testwait.Context(t), "gw1"); err != nil {
+		t.Fatal(err)
+	}
+	if err := lab.Run(testwait.Context(t), "gw1"); err != nil {
+		t.Fatal(err)
+	}
+	mustBeFull(t, lab, hosts)
+}

@@ -16,7 +16,8 @@ import (
 // another flow: a socket with an ephemeral port, connected to one peer. It has no batching and no offloads.
 
 const (
-	// secondPortIdle is how long a socket stays open after its last probe. The prober's longest pause is 25 s.
+	// secondPortIdle is how long a socket stays open without a datagram from the peer. The next probe opens another
+	// one, in case this flow is stuck too. The prober's longest pause on a path that answers is 25 s.
 	secondPortIdle = time.Minute
 	// secondPortWait bounds the time that a full send buffer delays the sender.
 	secondPortWait = 5 * time.Millisecond
@@ -39,7 +40,7 @@ type secondPort struct {
 }
 
 // SecondPort returns the path to an address of a peer from another UDP port, and forgets an earlier one to
-// another address. The socket is open while the path is probed. Without real sockets there is no such path.
+// another address. The socket is open while the path is probed and answers. Without real sockets there is no such path.
 func (p *Port) SecondPort(id trust.GatewayID, to netip.AddrPort) via.Path {
 	s := p.secondPorts
 	if s == nil {
@@ -68,7 +69,7 @@ func (s *secondPorts) find(path via.Path) secondPort {
 	return secondPort{}
 }
 
-// keepOpen opens the socket of a path if necessary, and keeps it open for secondPortIdle.
+// keepOpen opens the socket of a path if necessary.
 func (s *secondPorts) keepOpen(path via.Path) error {
 	if s == nil || !path.IsSecondPort() {
 		return nil
@@ -90,17 +91,22 @@ func (s *secondPorts) keepOpen(path via.Path) error {
 		sp.conn = c
 		s.running.Go(func() { s.read(sp, c, path) }) // ends with the socket or its deadline
 	}
-	return sp.conn.SetReadDeadline(time.Now().Add(secondPortIdle))
+	return nil
 }
 
 func (s *secondPorts) read(sp *secondPort, c *net.UDPConn, path via.Path) {
 	buf := make([]byte, 1<<16)
-	for {
+	var extended time.Time
+	for heard := true; ; {
+		if now := time.Now(); heard && now.Sub(extended) > time.Second {
+			extended = now
+			_ = c.SetReadDeadline(now.Add(secondPortIdle)) // fails only if it is closed, which Read reports
+		}
 		n, err := c.Read(buf)
 		if errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}
-		if err == nil { // else ICMP about a datagram of ours
+		if heard = err == nil; heard { // else ICMP about a datagram of ours
 			s.inbox.put(buf[:n], path)
 		}
 	}

@@ -19,7 +19,7 @@ const (
 	Probed                   // a probe of the peer came from there, which may be a replay
 	Relayed                  // a path through another gateway, see relay.go
 	OverTLS                  // a path over TLS, see relay.go
-	SecondPort               // a path from another source port, see blocked.go
+	SecondPort               // a path from another source port, see blocked.go and stuck.go
 )
 
 // String returns the name of the source.

@@ -54,6 +54,7 @@ func (p *Prober) round() time.Duration {
 		}
 		pe.choose(now)
 		p.publish(pe)
+		pe.probeAroundStuckFlow(now)
 		probes = p.probeDuePeer(pe, now, probes)
 		resting = pe.keepOpen(now, resting)
 		p.schedule(pe, now)
