@@ -113,9 +113,7 @@ func (o *output) failure() error {
 func execute(ctx context.Context, root *cobra.Command) error {
 	requireSubcommand(root)
 	acceptDays(root)
-	// A group is runnable to cobra (requireSubcommand), but its usage shall not offer to run it alone.
-	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(),
-		"{{if .Runnable}}", "{{if and .Runnable (not .HasAvailableSubCommands)}}", 1))
+	root.SetUsageFunc(withoutBareGroups(root.UsageFunc()))
 	own := false
 	watchHooks(root, &own)
 	cmd, err := root.ExecuteContextC(ctx)
@@ -123,6 +121,19 @@ func execute(ctx context.Context, root *cobra.Command) error {
 		return err
 	}
 	return usageError(cmd, err)
+}
+
+// withoutBareGroups keeps usage from offering to run a group alone, although a group is runnable to cobra
+// (requireSubcommand). A usage template would do the same, but makes the linker keep every exported method.
+func withoutBareGroups(usage func(*cobra.Command) error) func(*cobra.Command) error {
+	return func(cmd *cobra.Command) error {
+		if cmd.HasAvailableSubCommands() {
+			run, runE := cmd.Run, cmd.RunE
+			cmd.Run, cmd.RunE = nil, nil
+			defer func() { cmd.Run, cmd.RunE = run, runE }()
+		}
+		return usage(cmd)
+	}
 }
 
 // watchHooks wraps the functions through which a command can return an error, so that *own tells whether one did.

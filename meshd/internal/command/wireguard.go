@@ -410,9 +410,8 @@ func (w *wireguardCommand) printScript(cmd *cobra.Command) error {
 			return err
 		}
 	}
-	text, err := vyos.CheckScript("meshd wireguard --check-script", w.checked, prefixes)
-	fmt.Fprint(cmd.OutOrStdout(), text)
-	return err
+	fmt.Fprint(cmd.OutOrStdout(), vyos.CheckScript("meshd wireguard --check-script", w.checked, prefixes))
+	return nil
 }
 
 // maxImportErrors bounds the output for a file of another kind, in which every line is an error.

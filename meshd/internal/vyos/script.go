@@ -5,13 +5,10 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
-	"text/template"
 )
 
 //go:embed check.sh.tmpl
 var checkText string
-
-var checkTemplate = template.Must(template.New("check").Option("missingkey=error").Parse(checkText))
 
 // CheckScript is a POSIX shell script for the router that tests the tunnels
 // and moves the routes to the first one that works. It runs on any Linux with
@@ -36,7 +33,7 @@ func (r *Router) CheckScript() (string, error) {
 		}
 		tunnels = append(tunnels, CheckedTunnel{t.Interface, far})
 	}
-	return CheckScript("meshd vyos --check-script for "+r.names(), tunnels, through)
+	return CheckScript("meshd vyos --check-script for "+r.names(), tunnels, through), nil
 }
 
 // CheckedTunnel is a tunnel as the failover script sees it.
@@ -47,14 +44,12 @@ type CheckedTunnel struct {
 
 // CheckScript is the script for tunnels of any kind, the preferred one first. by says
 // what printed it.
-func CheckScript(by string, tunnels []CheckedTunnel, prefixes []netip.Prefix) (string, error) {
+func CheckScript(by string, tunnels []CheckedTunnel, prefixes []netip.Prefix) string {
 	words := make([]string, len(tunnels))
 	for i, t := range tunnels {
 		words[i] = t.Interface + "," + t.Far.String()
 	}
-	var b strings.Builder
-	err := checkTemplate.Execute(&b, map[string]string{"By": by, "Tunnels": strings.Join(words, " "), "Prefixes": joinPrefixes(prefixes)})
-	return b.String(), err
+	return strings.NewReplacer("{{.By}}", by, "{{.Tunnels}}", strings.Join(words, " "), "{{.Prefixes}}", joinPrefixes(prefixes)).Replace(checkText)
 }
 
 func joinPrefixes(list []netip.Prefix) string {
