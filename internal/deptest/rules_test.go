@@ -78,9 +78,9 @@ var rules = []rule{
 		allow: []string{"overlay/openvpn/...", "internal/sleep", "overlay/internal/datapath/udp", "overlay/internal/datapath/tunif", "internal/atomicfile"},
 	},
 	{
-		name:  "udp and tunif import only offload, codel and nonblock from this module",
+		name:  "udp and tunif import only offload, codel, nonblock and memlimit from this module",
 		scope: []string{"overlay/internal/datapath/udp", "overlay/internal/datapath/tunif", "overlay/internal/datapath/offload"}, local: true,
-		allow: []string{"overlay/internal/datapath/offload", "overlay/internal/datapath/codel", "overlay/internal/datapath/nonblock"},
+		allow: []string{"overlay/internal/datapath/offload", "overlay/internal/datapath/codel", "overlay/internal/datapath/nonblock", "internal/memlimit"},
 	},
 	{
 		name:  "shared packages and the network lab do not import the library",

@@ -9,6 +9,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/planetmesh/planetmesh/internal/memlimit"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
@@ -100,7 +101,7 @@ func (p *Port) hop(id trust.GatewayID) *net.UDPConn {
 		p.counters.noHop.Add(1)
 		return nil
 	}
-	_ = c.SetReadBuffer(hopBuffer) // what the host allows
+	_ = c.SetReadBuffer(memlimit.Scale(hopBuffer)) // what the host allows
 	h.of[id] = c
 	h.running.Go(func() { p.fromKernel(c, pe.endpoint) }) // ends with the socket
 	return c

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/memlimit"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
@@ -87,7 +88,7 @@ func (s *secondPorts) keepOpen(path via.Path) error {
 		if err != nil {
 			return err
 		}
-		_ = c.SetReadBuffer(hopBuffer) // what the host allows
+		_ = c.SetReadBuffer(memlimit.Scale(hopBuffer)) // what the host allows
 		sp.conn = c
 		s.running.Go(func() { s.read(sp, c, path) }) // ends with the socket or its deadline
 	}

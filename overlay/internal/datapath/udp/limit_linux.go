@@ -1,6 +1,10 @@
 package udp
 
-import "time"
+import (
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/memlimit"
+)
 
 // limit is the size of a send buffer. It follows the rate at which the interface drains the buffer, so
 // that the queue there is bounded in time.
@@ -30,12 +34,14 @@ const (
 	rateWindow = 50 * time.Millisecond
 )
 
-func newLimit(class Class) limit { return limit{class: class, size: limits[class].first} }
+func newLimit(class Class) limit {
+	return limit{class: class, size: min(limits[class].first, memlimit.Scale(maxLimit))}
+}
 
 func (l *limit) backlogged() bool { return !l.since.IsZero() }
 
 // drained notes that a full buffer has run empty: the interface could have sent more.
-func (l *limit) drained() { l.size, l.since = min(2*l.size, maxLimit), time.Time{} }
+func (l *limit) drained() { l.size, l.since = min(2*l.size, memlimit.Scale(maxLimit)), time.Time{} }
 
 // full notes that the buffer is full. What it took since it was full before is what the interface sent.
 func (l *limit) full(now time.Time) {
@@ -46,7 +52,7 @@ func (l *limit) full(now time.Time) {
 		}
 		// By half at most: after a cut the buffer takes less than the interface sends.
 		holds := float64(l.sent) * limits[l.class].holds.Seconds() / elapsed.Seconds()
-		l.size = int(min(max(holds, float64(l.size/2), minLimit), maxLimit))
+		l.size = int(min(max(holds, float64(l.size/2), minLimit), float64(memlimit.Scale(maxLimit))))
 	}
 	l.since, l.sent = now, 0
 }

@@ -12,6 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/internal/memlimit"
 )
 
 const (
@@ -39,8 +41,8 @@ const preferPublic = 0x2
 // faster may fail.
 func prepare(fd uintptr, v6 bool) error {
 	s := int(fd)
-	setBuffer(s, unix.SO_RCVBUFFORCE, unix.SO_RCVBUF, bufferSize)
-	setBuffer(s, unix.SO_SNDBUFFORCE, unix.SO_SNDBUF, bufferSize)
+	setBuffer(s, unix.SO_RCVBUFFORCE, unix.SO_RCVBUF, memlimit.Scale(bufferSize))
+	setBuffer(s, unix.SO_SNDBUFFORCE, unix.SO_SNDBUF, memlimit.Scale(bufferSize))
 	if err := prepareSending(s, v6); err != nil {
 		return err
 	}

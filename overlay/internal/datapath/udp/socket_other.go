@@ -5,6 +5,8 @@ package udp
 import (
 	"net"
 	"syscall"
+
+	"github.com/planetmesh/planetmesh/internal/memlimit"
 )
 
 const batchSize = 1
@@ -27,8 +29,8 @@ type socket struct {
 func newSocket(c *net.UDPConn, _ bool, _ *Config) *socket {
 	s := &socket{conn: c}
 	s.raw, _ = c.SyscallConn() // fails for no connection only
-	_ = c.SetReadBuffer(bufferSize)
-	_ = c.SetWriteBuffer(bufferSize)
+	_ = c.SetReadBuffer(memlimit.Scale(bufferSize))
+	_ = c.SetWriteBuffer(memlimit.Scale(bufferSize))
 	return s
 }
 

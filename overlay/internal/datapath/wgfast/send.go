@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/memlimit"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
@@ -72,7 +73,7 @@ func newSender(d *Device) *sender {
 		device: d, socket: udp.SenderOf(d.bind), seed: maphash.MakeSeed(),
 		sealers: min(runtime.GOMAXPROCS(0), maxSealers), loaded: make(chan struct{}, 1),
 	}
-	s.queues = fq.New[*Peer](queueMemory, s.drop)
+	s.queues = fq.New[*Peer](memlimit.Scale(queueMemory), s.drop)
 	s.worker = s.work
 	return s
 }
