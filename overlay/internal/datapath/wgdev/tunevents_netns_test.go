@@ -70,6 +70,9 @@ func TestTUNTellsOfUpDownAndMTU(t *testing.T) {
 	next(tun.EventUp)
 	ip(t, "link set pm0 mtu 1300")
 	next(tun.EventMTUUpdate)
+	if mtu, err := d.MTU(); mtu != 1300 || err != nil {
+		t.Errorf("MTU %d, %v; want 1300", mtu, err)
+	}
 	ip(t, "link set pm0 down")
 	next(tun.EventDown)
 	if err := d.Close(); err != nil {
