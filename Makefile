@@ -37,8 +37,9 @@ WITH_MESHD := MESHD=$(CURDIR)/bin/meshd
 # The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
 AGENTS   ?= amd64 arm64
 PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
-# What make dist builds, and where to. linux/arm is ARMv7.
-DIST_PLATFORMS ?= linux/amd64 linux/arm64 linux/arm darwin/amd64 darwin/arm64
+# What make dist builds, and where to. linux/arm is ARMv7, and linux/mipsle needs no FPU. ROUTERS get only meshd.
+ROUTERS  := linux/mipsle linux/riscv64
+DIST_PLATFORMS ?= linux/amd64 linux/arm64 linux/arm $(ROUTERS) darwin/amd64 darwin/arm64
 DIST     ?= dist
 LINTER   := $(PLANETMESH_CACHE)/tools/golangci-lint
 # The other modules only wrap outside programs for the laboratory; make vet checks those too.
@@ -73,11 +74,13 @@ agents: ## kubeinit and meshd for hosts of other platforms, as bin/NAME-linux-AR
 planet-agents: ## planet-agent for test bed nodes of other platforms, as bin/planet-agent-linux-ARCH (AGENTS="amd64 arm64")
 	for p in $(filter-out $(NATIVE),$(addprefix linux-,$(AGENTS))); do GOOS=linux GOARCH=$${p#*-} $(PLANET_AGENT) -ldflags '-w $(STAMP)' -o $(CURDIR)/bin/planet-agent-$$p .; done
 
+DIST_BUILD = GOOS=$${p%-*} GOARCH=$${p$(hash)*-} GOARM=7 GOMIPS=softfloat $(STATIC) -ldflags '-s -w -buildid= $(STAMP)' -o bin/dist/$$p/
+hash := \#
+
 # The binaries for this machine print the unit and the completions. packaging/ is a module of its own.
 dist: ## reproducible packages, tarballs, container images, SBOMs and checksums in dist/ (DIST_PLATFORMS=linux/amd64)
-	for p in $(sort $(NATIVE) $(subst /,-,$(DIST_PLATFORMS))); do \
-		GOOS=$${p%-*} GOARCH=$${p#*-} GOARM=7 $(STATIC) -ldflags '-s -w -buildid= $(STAMP)' -o bin/dist/$$p/ $$([ $${p%-*} = linux ] || [ $$p = $(NATIVE) ] && echo ./meshd) ./kubeinit ./kubeinit/kubectl-planet; \
-	done
+	for p in $(sort $(NATIVE) $(subst /,-,$(filter linux/%,$(DIST_PLATFORMS)))); do $(DIST_BUILD) ./meshd; done
+	for p in $(sort $(NATIVE) $(subst /,-,$(filter-out $(ROUTERS),$(DIST_PLATFORMS)))); do $(DIST_BUILD) ./kubeinit ./kubeinit/kubectl-planet; done
 	for p in $(subst /,-,$(filter linux/amd64 linux/arm64,$(DIST_PLATFORMS))); do \
 		GOOS=linux GOARCH=$${p#*-} $(PLANET_AGENT) -ldflags '-s -w -buildid= $(STAMP)' -o $(CURDIR)/bin/dist/$$p/ .; \
 	done

@@ -18,7 +18,7 @@ import (
 func (r *release) images() error {
 	var errs []error
 	for _, p := range r.platforms {
-		if p.os == "linux" {
+		if p.os == "linux" && !p.router() {
 			errs = append(errs, r.image(meshd, p, oci.ImageConfig{
 				Entrypoint: []string{"/usr/bin/meshd"}, Cmd: []string{"run"}, Env: []string{"PATH=/usr/bin"},
 				Volumes: map[string]struct{}{"/var/lib/meshd": {}}, ExposedPorts: map[string]struct{}{"17946/udp": {}},

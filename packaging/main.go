@@ -55,17 +55,25 @@ var (
 type platform struct{ os, arch string }
 
 // runsNodes reports whether Kubernetes has builds for the platform.
-func (p platform) runsNodes() bool { return p.os == "linux" && p.arch != "arm" }
+func (p platform) runsNodes() bool {
+	return p.os == "linux" && (p.arch == "amd64" || p.arch == "arm64")
+}
+
+// router reports whether the platform gets only the tarball of meshd.
+func (p platform) router() bool {
+	return p.os == "linux" && (p.arch == "mipsle" || p.arch == "riscv64")
+}
 
 // archNames are Debian's and RPM's names of a GOARCH; arm is ARMv7.
 var archNames = map[string]struct{ deb, rpm string }{"amd64": {"amd64", "x86_64"}, "arm64": {"arm64", "aarch64"}, "arm": {"armhf", "armv7hl"}}
 
 func parsePlatform(text string) (platform, error) {
 	system, arch, _ := strings.Cut(text, "/")
-	if _, known := archNames[arch]; !known || system != "linux" && (system != "darwin" || arch == "arm") {
-		return platform{}, fmt.Errorf("platform %q; want linux/amd64, linux/arm64, linux/arm, darwin/amd64 or darwin/arm64", text)
+	p := platform{system, arch}
+	if _, known := archNames[arch]; !p.router() && (!known || system != "linux" && (system != "darwin" || arch == "arm")) {
+		return platform{}, fmt.Errorf("platform %q; want linux/amd64, linux/arm64, linux/arm, linux/mipsle, linux/riscv64, darwin/amd64 or darwin/arm64", text)
 	}
-	return platform{system, arch}, nil
+	return p, nil
 }
 
 // release is the input of all formats.
@@ -117,6 +125,9 @@ func (r *release) run(platforms []string, out string) error {
 				return err
 			}
 		}
+		if p.router() {
+			continue
+		}
 		if err := errors.Join(r.pack(kubeinit, p), r.pack(kubectlPlanet, p)); err != nil {
 			return err
 		}
@@ -127,13 +138,13 @@ func (r *release) run(platforms []string, out string) error {
 	return r.write(out)
 }
 
-// pack adds the SBOM, the tarball and, for Linux, the packages of a program.
+// pack adds the SBOM, the tarball and, for Linux except on routers, the packages of a program.
 func (r *release) pack(prog program, p platform) error {
 	files, err := r.files(prog, p)
 	if err == nil {
 		err = errors.Join(r.sbom(prog, p), r.tarball(prog, p, files))
 	}
-	if err == nil && p.os == "linux" {
+	if err == nil && p.os == "linux" && !p.router() {
 		err = r.packages(prog, p, files)
 	}
 	if err != nil {

@@ -5,6 +5,7 @@ package exampletest
 import (
 	"io/fs"
 	"os"
+	"os/exec"
 	"path"
 	"path/filepath"
 	"regexp"
@@ -47,6 +48,7 @@ var checks = []struct {
 	{"*/cluster.yaml", parsedIn("kubeinit/internal/inventory")},
 	{"*/meshd.service", equalTo(meshunit.Text(meshunit.Program))}, // meshd's integration tests run systemd-analyze on it
 	{"*/keepalived.conf", equalTo(meshlab.Keepalived)},            // meshlab's integration tests run keepalived with it
+	{"openwrt/meshd.init", startsMeshdUnderProcd},
 	{"experiments/*.yaml", parsedIn("internal/testbed/plugin")},
 	{"kubernetes-secret/*.yaml", setsTheVariablesOfItsProgram},
 	{"monitoring/*", parsedIn("meshd/internal/metrics")},
@@ -78,6 +80,17 @@ func linksEveryExample(t *testing.T, _, _, text string) {
 	for _, e := range entries {
 		if e.IsDir() && !strings.Contains(text, "]("+e.Name()+")") {
 			t.Errorf("no link to %s", e.Name())
+		}
+	}
+}
+
+// startsMeshdUnderProcd runs the script with functions that print their arguments in place of procd's.
+func startsMeshdUnderProcd(t *testing.T, _, _, text string) {
+	const procd = `for f in open_instance set_param close_instance send_signal; do eval "procd_$f() { echo $f \"\$@\"; }"; done`
+	out, err := exec.CommandContext(t.Context(), "sh", "-euc", procd+"\n"+text+"start_service; reload_service").CombinedOutput()
+	for _, want := range []string{"open_instance\nset_param command /usr/bin/meshd run\n", "close_instance\nsend_signal meshd * HUP\n"} {
+		if err != nil || !strings.Contains(string(out), want) {
+			t.Errorf("the script printed %q, %v; want %q", out, err, want)
 		}
 	}
 }

@@ -1,0 +1,7 @@
+# /etc/meshd/meshd.yaml on OpenWrt. Install it before meshd init or meshd join.
+
+# The default is below /var, which OpenWrt keeps in RAM: the keys would be lost at the next boot.
+state: /etc/meshd/state
+
+# The kernel's WireGuard if kmod-wireguard is installed. It has assembly code for the CPUs of routers.
+datapath: auto
