@@ -50,9 +50,11 @@ var checks = []struct {
 	{"*/keepalived.conf", equalTo(meshlab.Keepalived)},            // meshlab's integration tests run keepalived with it
 	{"openwrt/meshd.init", startsMeshdUnderProcd},
 	{"experiments/*.yaml", parsedIn("internal/testbed/plugin")},
+	{"studies/*.yaml", parsedIn("internal/testbed/plugin")},
 	{"kubernetes-secret/*.yaml", setsTheVariablesOfItsProgram},
 	{"monitoring/*", parsedIn("meshd/internal/metrics")},
-	{"planets/*.json", func(t *testing.T, _, name, text string) {
+	{"studies/root.sh", func(t *testing.T, _, _, text string) { must(t, exec.Command("sh", "-n", "-c", text).Run()) }}, // make e2e-studies runs it
+	{"*/*.json", func(t *testing.T, _, name, text string) {
 		_, err := planet.Parse(name, []byte(text))
 		must(t, err)
 	}},

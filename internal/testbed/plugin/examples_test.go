@@ -10,7 +10,9 @@ func TestExamplesAreValid(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("found no example: %v", err)
 	}
-	for _, file := range files {
+	studies, err := filepath.Glob("../../../examples/studies/*.yaml")
+	must(t, err)
+	for _, file := range append(files, studies...) {
 		e, _, err := load(file)
 		must(t, err)
 		if checked, err := e.Check(); err != nil || len(checked.Warnings) > 0 {

@@ -236,3 +236,12 @@ func TestPodsThatThePlanetOrTheEventsWouldMissAreRefused(t *testing.T) {
 		})
 	}
 }
+
+func TestAcceptedLossDoesNotExcuseTheDelay(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := judged(t, "  accept: [loss]\n  retries: 0\n")
+		c.rtt, c.damage = 2*c.rtt, strings.Repeat(fmt.Sprintf("10.0.0.0,%d,0\n", time.Now().Add(20*time.Second).UnixMicro()), 20)+
+			strings.Repeat(fmt.Sprintf("10.0.0.0,%d,200000\n", time.Now().Add(10*time.Second).UnixMicro()), 20)
+		mustExit(t.Context(), t, c, 3, "run test.yaml --set pods=2", "the loss of 1 of 1", "invalid: the delay of 1 of 1")
+	})
+}

@@ -116,9 +116,14 @@ func (r *Record) judge() {
 	}
 	_, total := rtt.Count(r.Network)
 	for _, c := range []manifest.Criterion{manifest.Delay, manifest.Loss} {
-		outside := slices.DeleteFunc(slices.Clone(r.Network), func(p rtt.Pair) bool { return p.Verdict != rtt.Outside || p.Lossy != (c == manifest.Loss) })
+		outside := slices.DeleteFunc(slices.Clone(r.Network), func(p rtt.Pair) bool {
+			if c == manifest.Loss {
+				return !p.Lossy
+			}
+			return p.Verdict != rtt.Outside || p.Lossy && !p.Delayed // release 0.3.0 recorded only the verdict
+		})
 		if len(outside) > 0 {
-			r.warn(c, "the %s of %d of %d pairs of pods is outside the tolerance; %s; see network.csv", c, len(outside), total, outside[0].Explain())
+			r.warn(c, "the %s of %d of %d pairs of pods is outside the tolerance; %s; see network.csv", c, len(outside), total, outside[0].Explain(c == manifest.Loss))
 		}
 	}
 	for _, p := range r.Pods {

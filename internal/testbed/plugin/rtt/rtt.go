@@ -35,15 +35,16 @@ type Pair struct {
 	Lost         int     `json:"lost"`
 	Partitioned  bool    `json:"partitioned"` // the target is that no probe is answered
 	Deviant      int     `json:"deviant"`     // probes whose RTT was far from the target
-	Lossy        bool    `json:"lossy"`       // the loss, and not the RTT, is outside the tolerance
+	Lossy        bool    `json:"lossy"`       // the loss is outside the tolerance
+	Delayed      bool    `json:"delayed"`     // the RTT is outside the tolerance
 	Verdict      Verdict `json:"verdict"`
 }
 
-// Explain says what is wrong with a pair that is outside the tolerance.
-func (p Pair) Explain() string {
+// Explain says what is wrong with the loss, or else with the RTT, of a pair that is outside the tolerance.
+func (p Pair) Explain(loss bool) string {
 	target, measured := p.Describe()
 	switch pair := p.From + " and " + p.To; {
-	case p.Lossy:
+	case loss:
 		return fmt.Sprintf("%s lost %d of %d probes", pair, p.Lost, p.Sent)
 	case p.FromLocation == p.ToLocation && p.TargetMs == 0:
 		return fmt.Sprintf("%s are in the same site, and their real path has an RTT of %s", pair, measured)
@@ -209,16 +210,16 @@ func (p *Pair) evaluate(s setting, mode planetapi.DelayMode, samples []sidecar.S
 	p.Deviant, stretch = count(samples, func(x sidecar.Sample) bool {
 		return x.RTT > 0 && !within(x.RTT, tolerance+2*jitter+max(maxLocal, target/10))
 	})
-	delayed := !within(median, tolerance) || stretch || p.Deviant >= max(minDeviant, p.Sent/10+1)
+	p.Delayed = median > 0 && !within(median, tolerance) || stretch || p.Deviant >= max(minDeviant, p.Sent/10+1)
 	// Four standard deviations of the binomial distribution, widened for loss in bursts.
 	_, outage := count(samples, func(x sidecar.Sample) bool { return x.RTT == 0 })
 	expected := loss * float64(p.Sent)
 	allowed := max(minDeviant-1, float64(p.Sent)/200) + 4*math.Sqrt(expected*(1-loss)*2*max(0.5, s.there.Burst, s.back.Burst))
 	p.Lossy = float64(lost) < expected-allowed || float64(lost) > expected+allowed || outage && loss == 0 || median == 0
 	if p.Partitioned {
-		p.Lossy, delayed = median > 0, false
+		p.Lossy, p.Delayed = median > 0, false
 	}
-	if p.Verdict = OK; p.Lossy || delayed {
+	if p.Verdict = OK; p.Lossy || p.Delayed {
 		p.Verdict = Outside
 	}
 }
