@@ -32,8 +32,9 @@ type supervisor struct {
 		HTTPGet json.RawMessage
 	}
 
-	done     int // orders
-	hook     int // the process of preStop, while it runs
+	done     int  // orders
+	hook     int  // the process of preStop, while it runs
+	ending   bool // the kubelet has sent SIGTERM
 	signals  chan os.Signal
 	pid      int // 0: the program is down
 	counters counters
@@ -99,10 +100,8 @@ func (s *supervisor) main() (code int, err error) {
 	s.note(Entry{Stopped: &code})
 	// The kubelet would restart the program if the container ended now.
 	err = errors.Join(err, lock.Close())
-	for sig := range s.signals {
-		if terminates(sig) {
-			break
-		}
+	for !s.ending {
+		s.ending = terminates(<-s.signals)
 	}
 	return 0, err
 }
@@ -132,6 +131,9 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 		if err != nil {
 			return 1, false, err
 		}
+		if s.ending && s.pid == 0 { // the signal came while an order ended the program
+			return 0, false, nil
+		}
 		if time.Since(counted) >= time.Second {
 			counted = time.Now()
 			s.count()
@@ -160,7 +162,7 @@ func (s *supervisor) apply(action Action) error {
 	case Pause:
 		s.signalAll(unix.SIGSTOP)
 	case Restart:
-		if s.terminate(); !s.killDue() {
+		if s.terminate(); !s.killDue() && !s.ending {
 			return s.start()
 		}
 	case Start:
@@ -209,7 +211,7 @@ func (s *supervisor) wait(d time.Duration) (code int, ended bool) {
 		case <-timeout:
 			return 0, false
 		case sig := <-s.signals:
-			if s.pid == 0 && terminates(sig) {
+			if s.ending = s.ending || sig == unix.SIGTERM; s.pid == 0 && terminates(sig) {
 				return 0, true
 			}
 			if sig != unix.SIGCHLD && s.pid != 0 {

@@ -85,6 +85,7 @@ func (p testPod) command(args ...string) *exec.Cmd {
 	p.must(err)
 	cmd := exec.CommandContext(p.Context(), self, args...)
 	cmd.Dir, cmd.Env = string(p.volumes), append(os.Environ(), rootVariable+"="+string(p.volumes), UIDVariable+"=uid")
+	cmd.WaitDelay = testwait.Deadline
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	return cmd
 }
@@ -232,6 +233,18 @@ func TestKillEndsTheGracePeriodOfARestart(t *testing.T) {
 	p.await(logPath, "up", 1)
 	p.order(Control{Orders: []Order{{time.Now(), Restart}, {time.Now().Add(time.Second), Kill}}})
 	if p.await(journalPath, `"order":2`, 1); p.read(logPath) != "up\n" {
+		t.Errorf("the program has started again: %q", p.read(logPath))
+	}
+}
+
+func TestSIGTERMDuringARestartEndsTheContainer(t *testing.T) {
+	p := newPod(t)
+	container := p.supervise(`trap 'echo term; [ -e once ] && exit; touch once' TERM; echo up; while :; do sleep 0.05; done`, "--grace=1h")
+	p.await(logPath, "up", 1)
+	p.order(Control{Orders: []Order{{time.Now(), Restart}}})
+	p.await(logPath, "term", 1)
+	p.must(container.Process.Signal(syscall.SIGTERM))
+	if p.await(journalPath, `"exit":0`, 1); strings.Count(p.read(logPath), "up") != 1 {
 		t.Errorf("the program has started again: %q", p.read(logPath))
 	}
 }
