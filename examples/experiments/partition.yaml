@@ -1,7 +1,7 @@
 # Three pods ping each other while Kyoto is cut off for four seconds. Two of the three pairs have that outage.
 #
 #   kubectl planet run partition.yaml
-apiVersion: planetmesh.io/v1alpha2
+apiVersion: planetmesh.io/v1alpha1
 kind: Experiment
 metadata: {name: partition}
 spec:
@@ -34,6 +34,6 @@ spec:
       containers:
         - name: ping
           image: $(planet.image)
-          args: [ping, --for, 18s, --series]
+          args: [ping, --for, 13s, --series]
           resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {cpu: 200m, memory: 64Mi}}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}

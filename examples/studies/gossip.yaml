@@ -32,4 +32,4 @@ spec:
               me=$(awk -v me=$HOSTNAME '$1 == me {print $2}' /planet/peers)
               serf agent -node $HOSTNAME -bind $me -retry-interval 1s $(awk 'NR <= 3 {print "-retry-join", $2}' /planet/peers) |
                 awk '{print; fflush()}
-                  $5 == "EventMemberFailed:" {print "failed_member," substr($6, 6) "," systime() >>"/outputs/metrics.csv"; fflush("")}'
+                  sub(/.*EventMemberFailed: serf-/, "") {print "failed_member," $1 "," systime() >>"/outputs/metrics.csv"; fflush("")}'
