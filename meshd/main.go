@@ -2,7 +2,7 @@
 // WireGuard. The commands are in internal/command, and the daemon that "meshd run" starts is in
 // internal/daemon.
 //
-// docs/meshd-commands.md is the command reference, and docs/configuration.md describes
+// docs/reference/meshd-commands.md is the command reference, and docs/reference/configuration.md describes
 // meshd.yaml.
 package main
 

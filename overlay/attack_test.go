@@ -214,7 +214,7 @@ func (a *attacker) mustIntroduce(to netip.AddrPort, raw []byte) {
 	}
 }
 
-// Kinds of anti-entropy messages (docs/protocol.md, section 4).
+// Kinds of anti-entropy messages (docs/dev/protocol.md, section 4).
 const (
 	kindSummary     = 1
 	kindDigest      = 2

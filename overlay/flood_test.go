@@ -68,7 +68,7 @@ func (o *outsider) received(wait time.Duration) (packets, bytes int) {
 	}
 }
 
-// tagged makes a datagram with the tag of a mesh (docs/protocol.md, section 3),
+// tagged makes a datagram with the tag of a mesh (docs/dev/protocol.md, section 3),
 // as everybody can who has seen a ticket.
 func tagged(mesh trust.MeshID, typ, version byte, payload []byte) []byte {
 	key := trust.Hash("tag-key", mesh[:])

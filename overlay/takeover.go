@@ -31,7 +31,7 @@ func (m *Mesh) CloseForTakeover() (map[string]*os.File, error) {
 	return m.fds.Files(), err
 }
 
-// takeoverState is what a process tells its successor beside the descriptors (docs/protocol.md, "Takeover").
+// takeoverState is what a process tells its successor beside the descriptors (docs/dev/protocol.md, "Takeover").
 type takeoverState struct {
 	Version   int                 `json:"version"`
 	Gateway   string              `json:"gateway"` // its ID

@@ -42,10 +42,10 @@ func (r *release) files(prog program, p platform) ([]file, error) {
 		add("share/bash-completion/completions/"+name, 0o644)(r.ask(prog, "completion", "bash"))
 		add("share/zsh/site-functions/_"+name, 0o644)(r.ask(prog, "completion", "zsh"))
 		add("share/fish/vendor_completions.d/"+name+".fish", 0o644)(r.ask(prog, "completion", "fish"))
-		add(fmt.Sprintf("share/man/man%s/%s.%[1]s.gz", prog.section, name), 0o644)(r.manPage(name, prog.section, prog.summary, name+"-commands.md"))
+		add(fmt.Sprintf("share/man/man%s/%s.%[1]s.gz", prog.section, name), 0o644)(r.manPage(name, prog.section, prog.summary, "reference/"+name+"-commands.md"))
 	}
 	if prog == meshd {
-		add("share/man/man5/meshd.yaml.5.gz", 0o644)(r.manPage("meshd.yaml", "5", "configuration of meshd", "configuration.md"))
+		add("share/man/man5/meshd.yaml.5.gz", 0o644)(r.manPage("meshd.yaml", "5", "configuration of meshd", "reference/configuration.md"))
 	}
 	add(doc+"copyright", 0o644)([]byte(copyright), nil)
 	add(doc+noticesFile, 0o644)(r.notices(prog, p))

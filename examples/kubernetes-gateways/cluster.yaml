@@ -1,4 +1,4 @@
-# One Kubernetes cluster across the two sites of examples/two-sites. docs/kubeinit-inventory.md has every key.
+# One Kubernetes cluster across the two sites of examples/two-sites. docs/reference/kubeinit-inventory.md has every key.
 # The mesh is up, and hosts accept SSH, as root unless ssh: says otherwise.
 # Nodes have containerd, kubeadm, kubelet and kubectl installed.
 #

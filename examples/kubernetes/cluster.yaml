@@ -1,4 +1,4 @@
-# One Kubernetes cluster on three empty machines in two sites; see docs/kubeinit-tutorial.md.
+# One Kubernetes cluster on three empty machines in two sites; see docs/kubernetes/tutorial.md.
 # Replace the SSH addresses. Each nodeIP is any unused address: the host gets it inside the mesh.
 #
 #   kubeinit check -f cluster.yaml

@@ -11,7 +11,7 @@ import (
 )
 
 func TestArchitectureListsExactlyThePackagesOfOverlay(t *testing.T) {
-	_, components, _ := strings.Cut(manual(t)["docs/architecture.md"], "\n## Components\n")
+	_, components, _ := strings.Cut(manual(t)["docs/dev/architecture.md"], "\n## Components\n")
 	components, _, _ = strings.Cut(components, "\n## ")
 	var listed, present []string
 	group := ""
@@ -36,6 +36,6 @@ func TestArchitectureListsExactlyThePackagesOfOverlay(t *testing.T) {
 		t.Fatal(err)
 	}
 	if slices.Sort(listed); !slices.Equal(listed, present) {
-		t.Errorf("docs/architecture.md lists\n%q, overlay/internal has\n%q", listed, present)
+		t.Errorf("docs/dev/architecture.md lists\n%q, overlay/internal has\n%q", listed, present)
 	}
 }

@@ -87,7 +87,7 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	}
 }
 
-// Comments cite a page, a numbered section of it, or a heading: "docs/protocol.md,
+// Comments cite a page, a numbered section of it, or a heading: "docs/dev/protocol.md,
 // section 2", "docs/security.md, Clocks".
 func TestCommentsCitePagesAndHeadingsThatExist(t *testing.T) {
 	var (

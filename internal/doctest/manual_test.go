@@ -42,8 +42,12 @@ func TestIndexHasFourPartsAndEveryPage(t *testing.T) {
 		t.Errorf("docs/README.md has the parts %q, want %q", got, want)
 	}
 	for name := range pages {
-		index := path.Join(path.Dir(name), "README.md")
-		if strings.HasPrefix(name, "docs/") && name != index && !strings.Contains(pages[index], "]("+path.Base(name)+")") {
+		index := "docs/README.md"
+		if path.Dir(name) == "docs/decisions" {
+			index = "docs/decisions/README.md"
+		}
+		link, below := strings.CutPrefix(name, path.Dir(index)+"/")
+		if below && name != index && !strings.Contains(pages[index], "]("+link+")") {
 			t.Errorf("%s does not list %s", index, name)
 		}
 	}
@@ -71,13 +75,14 @@ func TestStandardTermsLeadToTheirPage(t *testing.T) {
 		"docs/wan-emulation.md":   {[]string{"WAN emulation", "latency", "loss", "bandwidth"}, nil},
 		"docs/performance.md":     {[]string{"throughput", "latency", "CPU", "scalability"}, nil},
 		"docs/comparison.md":      {[]string{"Tailscale", "NetBird", "Nebula", "kubespray"}, nil},
-		"docs/protocol.md":        {nil, []string{"fragment", "failure report", "encrypted"}},
+		"docs/dev/protocol.md":    {nil, []string{"fragment", "failure report", "encrypted"}},
 		// kubeinit has several pages, and any of them may be the one.
-		"docs/kubeinit*.md": {[]string{"air-gap", "bastion", "rollback"}, []string{"idempotent", "preflight", "smoke test", "etcd snapshot"}},
+		"docs/kubernetes/*.md":           {[]string{"air-gap", "bastion", "rollback"}, []string{"idempotent", "preflight", "etcd snapshot"}},
+		"docs/dev/kubeinit-internals.md": {nil, []string{"smoke test"}},
 	} {
 		var titles, text string
 		for other, page := range pages {
-			if ok, _ := path.Match(name, other); ok && (name == other || !strings.HasSuffix(other, "-commands.md")) {
+			if ok, _ := path.Match(name, other); ok {
 				titles += strings.Join(headings(page), "\n") + "\n"
 				text += prose(page) + "\n"
 			}

@@ -42,7 +42,7 @@ const (
 )
 
 // calm is how long nothing must have happened to a path before its death is a
-// fault: a probe interval, its repetitions and timeouts (docs/protocol.md,
+// fault: a probe interval, its repetitions and timeouts (docs/dev/protocol.md,
 // section 3), and a handshake.
 const calm = 20 * time.Second
 

@@ -7,7 +7,7 @@
 //	make robustness SEEDS=1 SEED=4711 TESTFLAGS=-v          # that seed again, with its steps
 //	make robustness TESTFLAGS=bin/robustness/4711.json      # a shrunk scenario
 //
-// docs/robustness.md describes the invariants and their exclusions.
+// docs/dev/robustness.md describes the invariants and their exclusions.
 package main
 
 import (

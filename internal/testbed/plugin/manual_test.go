@@ -7,8 +7,8 @@ import (
 )
 
 func TestExperimentsOfTheManualAreValid(t *testing.T) {
-	for _, page := range []string{"experiments.md", "first-experiment.md", "testbed-images.md"} {
-		text, err := os.ReadFile("../../../docs/" + page)
+	for _, page := range []string{"experiments.md", "tutorial.md", "images.md"} {
+		text, err := os.ReadFile("../../../docs/testbed/" + page)
 		must(t, err)
 		found := false
 		for _, block := range strings.Split(string(text), "```yaml\n")[1:] {

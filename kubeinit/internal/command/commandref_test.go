@@ -8,5 +8,5 @@ import (
 )
 
 func TestCommandReferenceIsCurrent(t *testing.T) {
-	clitest.Reference(t, newRoot(), "../../../docs/kubeinit-commands.md", golden.Updating())
+	clitest.Reference(t, newRoot(), "../../../docs/reference/kubeinit-commands.md", golden.Updating())
 }

@@ -72,12 +72,12 @@ func TestManualListsEveryFinding(t *testing.T) {
 		}
 	}
 	var listed []string
-	for _, m := range regexp.MustCompile("(?m)^\\| `([a-z0-9-]+)` \\| .+ \\| .+ \\|$").FindAllStringSubmatch(mustReadText(t, "../../../docs/kubeinit-faults.md"), -1) {
+	for _, m := range regexp.MustCompile("(?m)^\\| `([a-z0-9-]+)` \\| .+ \\| .+ \\|$").FindAllStringSubmatch(mustReadText(t, "../../../docs/reference/kubeinit-faults.md"), -1) {
 		listed = append(listed, m[1])
 	}
 	slices.Sort(listed)
 	if diff := cmp.Diff(slices.Sorted(maps.Keys(inCode)), listed); diff != "" {
-		t.Errorf("IDs in the code (-) and in docs/kubeinit-faults.md (+):\n%s", diff)
+		t.Errorf("IDs in the code (-) and in docs/reference/kubeinit-faults.md (+):\n%s", diff)
 	}
 }
 
@@ -93,7 +93,7 @@ func mustReadText(t *testing.T, name string) string {
 // TestTutorialShowsTheExample: apart from comments, the tutorial's inventory is the example's.
 func TestTutorialShowsTheExample(t *testing.T) {
 	example := regexp.MustCompile(`(?m)^ *#.*\n`).ReplaceAllString(mustReadText(t, "../../../examples/kubernetes/cluster.yaml"), "")
-	if block := "```yaml\n" + strings.TrimSpace(example) + "\n```"; !strings.Contains(mustReadText(t, "../../../docs/kubeinit-tutorial.md"), block) {
-		t.Errorf("docs/kubeinit-tutorial.md lacks\n%s", block)
+	if block := "```yaml\n" + strings.TrimSpace(example) + "\n```"; !strings.Contains(mustReadText(t, "../../../docs/kubernetes/tutorial.md"), block) {
+		t.Errorf("docs/kubernetes/tutorial.md lacks\n%s", block)
 	}
 }

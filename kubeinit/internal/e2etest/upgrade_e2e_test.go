@@ -41,7 +41,7 @@ hosts:
   - {name: node02, site: site20, nodeIP: 192.168.20.102, roles: [worker]}
 `
 
-// shopDeployment follows docs/kubeinit-operations.md: its pods run on several nodes, and keep serving while they
+// shopDeployment follows docs/kubernetes/operations.md: its pods run on several nodes, and keep serving while they
 // terminate.
 const shopDeployment = `
 apiVersion: apps/v1

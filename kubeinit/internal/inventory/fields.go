@@ -18,7 +18,7 @@ import (
 const (
 	maxHosts    = 1000
 	maxSites    = 64
-	maxPrefixes = 64  // per site; the limit of a mesh record (docs/protocol.md, section 2)
+	maxPrefixes = 64  // per site; the limit of a mesh record (docs/dev/protocol.md, section 2)
 	maxNames    = 100 // in one certificate
 	maxPerHost  = 64  // labels, taints, roles
 )

@@ -11,17 +11,17 @@ import (
 )
 
 func TestCommandReferenceIsCurrent(t *testing.T) {
-	clitest.Reference(t, newRoot(), "../../../docs/meshd-commands.md", golden.Updating())
+	clitest.Reference(t, newRoot(), "../../../docs/reference/meshd-commands.md", golden.Updating())
 }
 
 // The fields of each output are checked in internal/ctl, where its type is.
 func TestEveryCommandWithJSONIsDocumented(t *testing.T) {
-	page := readDoc(t, "control-socket.md")
+	page := readDoc(t, "reference/control-socket.md")
 	var check func(*cobra.Command)
 	check = func(cmd *cobra.Command) {
 		hasFlag, listed := cmd.Flags().Lookup("json") != nil, strings.Contains(page, "\n| `"+cmd.CommandPath()+"` |")
 		if hasFlag != listed && !cmd.Hidden {
-			t.Errorf("%s: has --json: %v; listed in docs/control-socket.md: %v", cmd.CommandPath(), hasFlag, listed)
+			t.Errorf("%s: has --json: %v; listed in docs/reference/control-socket.md: %v", cmd.CommandPath(), hasFlag, listed)
 		}
 		for _, sub := range cmd.Commands() {
 			check(sub)

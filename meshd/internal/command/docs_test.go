@@ -20,7 +20,7 @@ func readDoc(t *testing.T, name string) string {
 }
 
 func TestDocumentedConfigurationHasNoFaults(t *testing.T) {
-	for name, least := range map[string]int{"configuration.md": 3, "wireguard.md": 2, "keepalived.md": 1, "wan-emulation.md": 1, "rootless.md": 2, "monitoring.md": 1} {
+	for name, least := range map[string]int{"reference/configuration.md": 3, "wireguard.md": 2, "keepalived.md": 1, "wan-emulation.md": 1, "rootless.md": 2, "monitoring.md": 1} {
 		blocks := strings.Split(readDoc(t, name), "```yaml\n")[1:]
 		if len(blocks) < least {
 			t.Errorf("docs/%s has %d yaml blocks, want at least %d", name, len(blocks), least)
@@ -38,7 +38,7 @@ func TestDocumentedCommandsAndFlagsExist(t *testing.T) {
 	command := regexp.MustCompile("(?:^|[`$;&] *|    )meshd ([a-z]+)([^\n`|#&]*)")
 	flag := regexp.MustCompile(`--([a-z-]+)`)
 	for _, name := range []string{
-		"../README.md", "tutorial.md", "configuration.md", "operations.md", "troubleshooting.md", "upgrading.md", "trust.md",
+		"../README.md", "tutorial.md", "reference/configuration.md", "operations.md", "troubleshooting.md", "upgrading.md", "trust.md",
 		"organisations.md", "policy.md", "keepalived.md", "nat.md", "wireguard.md", "wan-emulation.md", "security.md", "rootless.md",
 	} {
 		matches := command.FindAllStringSubmatch(readDoc(t, name), -1)

@@ -15,7 +15,7 @@ import (
 )
 
 // maxTicket bounds what is read from standard input: a ticket object of 8 KiB
-// (docs/protocol.md, section 2) and a seed in base64, doubled.
+// (docs/dev/protocol.md, section 2) and a seed in base64, doubled.
 const maxTicket = 32 << 10
 
 // readTicket reads standard input until it holds a complete ticket, so that a user who pastes

@@ -1,7 +1,7 @@
 // Package conf reads meshd.yaml, the configuration of a gateway, and checks it
 // as a whole: all errors are reported at once, and each names its line.
 //
-// docs/configuration.md is the reference of the format.
+// docs/reference/configuration.md is the reference of the format.
 package conf
 
 import (

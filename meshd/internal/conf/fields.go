@@ -17,7 +17,7 @@ import (
 )
 
 // Bounds of values. Those of lists are the limits of a record
-// (docs/protocol.md, section 2), the others those of Linux and package overlay.
+// (docs/dev/protocol.md, section 2), the others those of Linux and package overlay.
 const (
 	minMTU       = 1280 // RFC 8200, section 5
 	maxMTU       = 65455
@@ -245,7 +245,7 @@ type lan struct {
 }
 
 // lan notes a prefix that overlaps one that was seen, or that no certificate can
-// grant (docs/protocol.md, section 2, Gateway certificate). The certificate
+// grant (docs/dev/protocol.md, section 2, Gateway certificate). The certificate
 // itself is not known here.
 func (p *parser) lan(seen *[]lan, field string, prefix netip.Prefix) bool {
 	least := 8

@@ -18,7 +18,7 @@ import (
 
 func readReference(t *testing.T) string {
 	t.Helper()
-	b, err := os.ReadFile("../../../docs/control-socket.md")
+	b, err := os.ReadFile("../../../docs/reference/control-socket.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func TestReferenceListsExactlyTheRoutes(t *testing.T) {
 	slices.Sort(served)
 	slices.Sort(documented)
 	if diff := cmp.Diff(served, documented); diff != "" {
-		t.Errorf("docs/control-socket.md (-served +documented):\n%s", diff)
+		t.Errorf("docs/reference/control-socket.md (-served +documented):\n%s", diff)
 	}
 }
 
@@ -73,7 +73,7 @@ func TestReferenceListsEveryField(t *testing.T) {
 			}
 		}
 		if len(fewest) > 0 {
-			t.Errorf("docs/control-socket.md lacks the fields %q of %v", fewest, typ)
+			t.Errorf("docs/reference/control-socket.md lacks the fields %q of %v", fewest, typ)
 		}
 	}
 }

@@ -6,7 +6,7 @@
 //	go run ./internal/lab/sim/trust -log FILE...               # shrunk schedules, with the gateways' logs
 //	go run ./internal/lab/sim/trust -defects                   # does it find the defects in ./defects?
 //
-// docs/simulator.md describes the invariants and their exclusions.
+// docs/dev/simulator.md describes the invariants and their exclusions.
 package main
 
 import (

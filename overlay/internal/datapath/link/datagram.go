@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
-// Datagrams that are not WireGuard (docs/protocol.md, section 3):
+// Datagrams that are not WireGuard (docs/dev/protocol.md, section 3):
 //
 //	0      1         2                10
 //	+------+---------+-----------------+------

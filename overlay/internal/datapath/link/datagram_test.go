@@ -455,7 +455,7 @@ func TestGossipOfOldStartEndsSoon(t *testing.T) {
 }
 
 func TestKeysAreThoseOfTheProtocol(t *testing.T) {
-	// Computed by a second implementation, in Python, from docs/protocol.md.
+	// Computed by a second implementation, in Python, from docs/dev/protocol.md.
 	mesh := trust.MeshID(bytes.Repeat([]byte{0x11}, 32))
 	own := func(id, l, w byte) OwnKeys {
 		return OwnKeys{

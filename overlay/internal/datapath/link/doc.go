@@ -1,4 +1,4 @@
-// Package link is the one UDP port of a gateway (docs/protocol.md, section 3).
+// Package link is the one UDP port of a gateway (docs/dev/protocol.md, section 3).
 //
 // A [Port] owns the socket and shares it between three users:
 //

@@ -182,7 +182,7 @@ func FuzzDivert(f *testing.F) {
 			t.Errorf("size %d left of %d bytes, wireguard %t", sizes[0], len(d), isWireGuard(d))
 		}
 		after := a.Counters()
-		// A NAT keepalive (RFC 3948) is normal traffic: docs/protocol.md says that it is not counted.
+		// A NAT keepalive (RFC 3948) is normal traffic: docs/dev/protocol.md says that it is not counted.
 		silent := len(d) == 0 || string(d) == "\xff"
 		if counted := before != after; sizes[0] == 0 && counted == silent {
 			t.Errorf("datagram %x: counted %t, want %t", d, counted, !silent)

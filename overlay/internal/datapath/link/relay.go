@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
-// A relayed datagram (docs/protocol.md, section 6). Its seal is that of gossip between the
+// A relayed datagram (docs/dev/protocol.md, section 6). Its seal is that of gossip between the
 // two ends of this leg, over everything and with nothing inside: what is relayed has been
 // sealed for its receiver.
 //

@@ -1,5 +1,5 @@
 // Package stream carries streams between gateways: QUIC connections whose two ends have proven an
-// identity key (docs/protocol.md, section 4).
+// identity key (docs/dev/protocol.md, section 4).
 //
 // # Authentication
 //

@@ -9,7 +9,7 @@ import (
 
 var errFrame = errors.New("message has a forbidden length")
 
-// readMessage reads one message of docs/protocol.md, section 4:
+// readMessage reads one message of docs/dev/protocol.md, section 4:
 //
 //	0          4
 //	+----------+---------

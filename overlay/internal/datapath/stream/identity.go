@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
-// alpn is the application protocol of docs/protocol.md, section 4.
+// alpn is the application protocol of docs/dev/protocol.md, section 4.
 const alpn = "planetmesh/1"
 
 // serverName keeps the address of the other end out of the first packet. It is never read.

@@ -18,7 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
-// Stream types of docs/protocol.md, section 4: the first byte of a stream.
+// Stream types of docs/dev/protocol.md, section 4: the first byte of a stream.
 const (
 	TypeIntroduction byte = 1
 	TypeEnrolment    byte = 2
@@ -27,7 +27,7 @@ const (
 	TypeAPI          byte = 5
 )
 
-// Largest messages of docs/protocol.md, sections 2 and 4, in bytes.
+// Largest messages of docs/dev/protocol.md, sections 2 and 4, in bytes.
 const (
 	MaxIntroduction  = 16 << 10
 	MaxEnrolRequest  = 4 << 10
@@ -88,7 +88,7 @@ type Limit struct {
 	Bytes    int64         // that may be read
 }
 
-// defaultLimits are the numbers of docs/protocol.md, section 4. The API limit is a request and a response.
+// defaultLimits are the numbers of docs/dev/protocol.md, section 4. The API limit is a request and a response.
 var defaultLimits = map[byte]Limit{
 	TypeAntiEntropy: {30 * time.Second, 16 << 20},
 	TypeGossip:      {10 * time.Second, 4 << 20},

@@ -21,7 +21,7 @@
 // # Endpoints
 //
 // A peer is created with the virtual endpoint that [Config].EndpointText names, and never roams. The
-// conn.Bind maps the virtual endpoint to the peer's validated path (docs/protocol.md, section 3).
+// conn.Bind maps the virtual endpoint to the peer's validated path (docs/dev/protocol.md, section 3).
 //
 // # Handshakes
 //

@@ -9,7 +9,7 @@ import (
 
 const fileSequence = "sequence"
 
-// Both from docs/protocol.md, section 2.
+// Both from docs/dev/protocol.md, section 2.
 const (
 	sequenceBlock = 1024    // numbers reserved by one fsync
 	maxSequence   = 1 << 62 // the first number that is not allowed

@@ -1,6 +1,6 @@
 // Package state reads and writes the state directory of a gateway: keys, certificate chain, sequence numbers and
 // the last known time. Identity is the verified result, and its Store the one write path (journal.go).
-// docs/protocol.md has the file formats.
+// docs/dev/protocol.md has the file formats.
 package state
 
 import (

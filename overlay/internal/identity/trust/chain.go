@@ -82,7 +82,7 @@ type Certificate struct {
 	object      wire.Object
 }
 
-// Limits of lists (docs/protocol.md, section 2).
+// Limits of lists (docs/dev/protocol.md, section 2).
 const (
 	MaxGrants    = 64
 	maxRanges    = 64

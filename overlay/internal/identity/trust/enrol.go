@@ -34,7 +34,7 @@ type EnrolReply struct {
 // EnrolStatus is the result of a request.
 type EnrolStatus uint8
 
-// The answers (docs/protocol.md, section 2).
+// The answers (docs/dev/protocol.md, section 2).
 const (
 	EnrolGranted       EnrolStatus = 1
 	EnrolUsed          EnrolStatus = 2
@@ -47,7 +47,7 @@ const (
 	EnrolExhausted EnrolStatus = 7
 )
 
-// Labels of the sealing (docs/protocol.md, section 2).
+// Labels of the sealing (docs/dev/protocol.md, section 2).
 const (
 	infoRequest = "planetmesh/1/enrol-request\x00"
 	infoReply   = "planetmesh/1/enrol-reply\x00"
@@ -56,13 +56,13 @@ const (
 // sealedHeader is ticket ID and redeemer gateway ID, in the clear.
 const sealedHeader = 32
 
-// MaxSealedRequest bounds a sealed request (docs/protocol.md, section 4).
+// MaxSealedRequest bounds a sealed request (docs/dev/protocol.md, section 4).
 const MaxSealedRequest = 4 << 10
 
-// MaxSealedReply bounds a sealed reply (docs/protocol.md, section 4).
+// MaxSealedReply bounds a sealed reply (docs/dev/protocol.md, section 4).
 const MaxSealedReply = 64 << 10
 
-// maxReason bounds the text of a reply (docs/protocol.md, section 2).
+// maxReason bounds the text of a reply (docs/dev/protocol.md, section 2).
 const maxReason = 512
 
 var (

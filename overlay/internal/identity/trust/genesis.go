@@ -49,7 +49,7 @@ type Epoch struct {
 	object       wire.Object
 }
 
-// hash is H(label, parts…) of docs/protocol.md.
+// hash is H(label, parts…) of docs/dev/protocol.md.
 func hash(label string, parts ...[]byte) [32]byte {
 	h := sha256.New()
 	_, _ = h.Write([]byte("planetmesh/1/" + label + "\x00"))
@@ -59,7 +59,7 @@ func hash(label string, parts ...[]byte) [32]byte {
 	return [32]byte(h.Sum(nil))
 }
 
-// Hash is H(label, parts…) of docs/protocol.md, for packages that hash other
+// Hash is H(label, parts…) of docs/dev/protocol.md, for packages that hash other
 // things in the same way.
 func Hash(label string, parts ...[]byte) [32]byte { return hash(label, parts...) }
 
@@ -255,7 +255,7 @@ func OverlayBlock(mesh MeshID) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(a), 48)
 }
 
-// OverlayAddr derives the overlay address of an identity (docs/protocol.md, section 2): it needs no
+// OverlayAddr derives the overlay address of an identity (docs/dev/protocol.md, section 2): it needs no
 // allocation, and no other identity can have it.
 func OverlayAddr(mesh MeshID, organisation string, identity IdentityKey) netip.Addr {
 	a := OverlayBlock(mesh).Addr().As16()
@@ -282,7 +282,7 @@ var forbidden = []struct {
 	{netip.MustParsePrefix("ff00::/8"), "multicast (RFC 4291)"},
 }
 
-// The shortest prefixes that may be granted (docs/protocol.md, section 2): a shorter
+// The shortest prefixes that may be granted (docs/dev/protocol.md, section 2): a shorter
 // one would draw half of the internet to one gateway.
 const (
 	minBits4 = 8

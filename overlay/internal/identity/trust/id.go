@@ -6,7 +6,7 @@ import (
 	"fmt"
 )
 
-// MeshID names a mesh: the hash of its genesis (docs/protocol.md, section 2).
+// MeshID names a mesh: the hash of its genesis (docs/dev/protocol.md, section 2).
 // The zero value names no mesh. Comparable; safe for concurrent use.
 type MeshID [32]byte
 

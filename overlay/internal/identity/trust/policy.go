@@ -36,7 +36,7 @@ func (s PolicyStamp) Time() time.Time { return time.Unix(int64(binary.BigEndian.
 // SameText reports whether two policies have the same rules.
 func (s PolicyStamp) SameText(other PolicyStamp) bool { return bytes.Equal(s[12:], other[12:]) }
 
-// epochOverlap is how long after its start an epoch's OverlapUntil lies (docs/protocol.md).
+// epochOverlap is how long after its start an epoch's OverlapUntil lies (docs/dev/protocol.md).
 const epochOverlap = 31 * 24 * time.Hour
 
 // MissedPolicy reports whether a recovery has missed a policy: it was signed under a root CA that is now replaced,

@@ -358,7 +358,7 @@ func (s *Revocations) Raw() [][]byte {
 	return out
 }
 
-// Digest is the part of an anti-entropy summary (docs/protocol.md, section 4):
+// Digest is the part of an anti-entropy summary (docs/dev/protocol.md, section 4):
 // equal for two sets exactly if they hold the same entries.
 func (s *Revocations) Digest() [32]byte {
 	s.mu.Lock()

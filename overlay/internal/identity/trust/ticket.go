@@ -39,7 +39,7 @@ type Ticket struct {
 	seed func() [32]byte
 }
 
-// ticketPrefix begins every ticket's text (docs/protocol.md, section 2).
+// ticketPrefix begins every ticket's text (docs/dev/protocol.md, section 2).
 const ticketPrefix = "pm1-"
 
 // maxTicketText bounds what is decoded: 8 KiB and the seed in base64.

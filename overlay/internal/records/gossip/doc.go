@@ -1,6 +1,6 @@
 // Package gossip spreads small messages between gateways and reports when one of them seems to have
 // failed or joined. It is hashicorp's memberlist with a custom transport and an input filter
-// (docs/protocol.md, section 5).
+// (docs/dev/protocol.md, section 5).
 //
 // # Membership is only a hint
 //

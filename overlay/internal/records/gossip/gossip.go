@@ -18,10 +18,10 @@ import (
 )
 
 const (
-	// Port is the port that every member says it has (docs/protocol.md, section 5). Nothing listens on
+	// Port is the port that every member says it has (docs/dev/protocol.md, section 5). Nothing listens on
 	// it.
 	Port = 7946
-	// MaxPacket is the largest packet given to Config.Send, in bytes (docs/protocol.md, section 5).
+	// MaxPacket is the largest packet given to Config.Send, in bytes (docs/dev/protocol.md, section 5).
 	MaxPacket = 1190
 	// MaxBroadcast is the largest message that Broadcast takes, in bytes: alone in a compound message it fills a packet.
 	MaxBroadcast = MaxPacket - compoundOverhead - broadcastOverhead
@@ -111,7 +111,7 @@ func pick[T comparable](v *T, fallback T) {
 	}
 }
 
-// protocolVersion is the version of memberlist's protocol that we speak (docs/protocol.md, section 5).
+// protocolVersion is the version of memberlist's protocol that we speak (docs/dev/protocol.md, section 5).
 const protocolVersion = 5
 
 // Gossip is one member. New starts nothing; Run works until its context ends.

@@ -1,5 +1,5 @@
 // Package introduce makes gateways known to each other. An introduction is a QUIC handshake in which both sides
-// present their record, boot ID and revocations (docs/protocol.md, section 3). It runs over UDP, or over TLS where
+// present their record, boot ID and revocations (docs/dev/protocol.md, section 3). It runs over UDP, or over TLS where
 // UDP is blocked.
 package introduce
 

@@ -13,7 +13,7 @@ import (
 // A peer may answer this gateway's probes and yet have no path to it: a symmetric NAT maps this gateway to an address
 // that the peer does not know, or the peer gave up during a one-way outage. Only a new introduction repairs that. It
 // comes from the NAT's address, and the handshake validates that source; a probe could be a replay and moves no path
-// (docs/protocol.md, section 3).
+// (docs/dev/protocol.md, section 3).
 
 const (
 	// oneWayInterval is the mean interval of the search for peers that send no probes.

@@ -1,5 +1,5 @@
 // Package peerapi is the RPC between gateways: one JSON request and one response on an authenticated stream
-// (docs/protocol.md, section 4). Other components implement the operations.
+// (docs/dev/protocol.md, section 4). Other components implement the operations.
 package peerapi
 
 import (

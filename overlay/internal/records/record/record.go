@@ -1,5 +1,5 @@
 // Package record has the signed announcements that gateways gossip: codec, verification, and the store
-// of accepted records (docs/protocol.md, section 2).
+// of accepted records (docs/dev/protocol.md, section 2).
 //
 // It is pure: times are arguments, nothing is read or written.
 package record
@@ -80,7 +80,7 @@ const (
 	CopiesAllFlows Capabilities = 1 << 21 // hands over conntrack entries whatever their ports
 )
 
-// Limits (docs/protocol.md, section 2).
+// Limits (docs/dev/protocol.md, section 2).
 const (
 	MaxRoutes    = 64
 	MaxEndpoints = 8

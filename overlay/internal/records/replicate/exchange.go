@@ -17,7 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
 )
 
-// The kinds of anti-entropy messages (docs/protocol.md, section 4).
+// The kinds of anti-entropy messages (docs/dev/protocol.md, section 4).
 const (
 	kindSummary     = 1
 	kindDigest      = 2

@@ -1,4 +1,4 @@
-// Package replicate keeps the records and revocations of all gateways equal (docs/protocol.md, section 4).
+// Package replicate keeps the records and revocations of all gateways equal (docs/dev/protocol.md, section 4).
 //
 // [Broadcaster] spreads a change by gossip within seconds, but may lose it. [AntiEntropy] compares two registries
 // over a stream and guarantees convergence. Neither trusts what it receives: [Broadcaster.Receive] and

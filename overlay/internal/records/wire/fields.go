@@ -1,5 +1,5 @@
 // Package wire is the one canonical encoding of everything that is signed: a
-// sequence of numbered fields inside an object (docs/protocol.md, sections 1
+// sequence of numbered fields inside an object (docs/dev/protocol.md, sections 1
 // and 2), and the framing of messages on streams (section 4).
 package wire
 
@@ -14,7 +14,7 @@ import (
 )
 
 // critical is the bit of a tag that lets unknown fields refuse an object
-// (docs/protocol.md, section 1).
+// (docs/dev/protocol.md, section 1).
 const critical = 0x8000
 
 // ErrFormat is behind every error of a decoder.

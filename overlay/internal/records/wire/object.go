@@ -5,7 +5,7 @@ import (
 	"encoding/binary"
 )
 
-// Type says what an object is (docs/protocol.md, section 2).
+// Type says what an object is (docs/dev/protocol.md, section 2).
 type Type uint8
 
 // The types of objects.
@@ -27,13 +27,13 @@ const (
 	RenewalReply   Type = 21
 )
 
-// Version is the version of every object (docs/protocol.md, section 2).
+// Version is the version of every object (docs/dev/protocol.md, section 2).
 const Version = 1
 
 // headerLen is type, version and body length.
 const headerLen = 6
 
-// kind is what the table of docs/protocol.md, section 2 says of a type.
+// kind is what the table of docs/dev/protocol.md, section 2 says of a type.
 type kind struct {
 	label      string
 	signatures int

@@ -107,7 +107,7 @@ func TestDecodeRefuses(t *testing.T) {
 	}
 }
 
-// TestLimitsAreThoseOfTheProtocol knows the table of docs/protocol.md, section
+// TestLimitsAreThoseOfTheProtocol knows the table of docs/dev/protocol.md, section
 // 2: the largest body passes, one byte more is refused before it is read.
 func TestLimitsAreThoseOfTheProtocol(t *testing.T) {
 	for typ, row := range map[Type]struct{ limit, signatures int }{

@@ -10,7 +10,7 @@
 // Ownership follows from grants alone, never from who announces a prefix or
 // who answers. A site is an organisation and a site name. Of two sites with
 // overlapping grants, equal or one inside the other, the one with the better
-// claim wins (docs/protocol.md, section 2): every route of the other that
+// claim wins (docs/dev/protocol.md, section 2): every route of the other that
 // overlaps the winning grant is left out everywhere and shown as a [Conflict].
 // The claim of a site to a prefix is the best of the grants of its gateways
 // that cover the prefix. So two routes of different sites never overlap, unless

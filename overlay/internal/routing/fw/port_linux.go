@@ -83,7 +83,7 @@ func matchWireGuard() []expr.Any {
 	}
 }
 
-// matchFramedProbe matches a probe in the frame of a WireGuard message (docs/protocol.md, section 3).
+// matchFramedProbe matches a probe in the frame of a WireGuard message (docs/dev/protocol.md, section 3).
 func matchFramedProbe() []expr.Any {
 	return []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: udpPayload + 4, Len: 2},

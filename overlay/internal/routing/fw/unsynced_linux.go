@@ -11,7 +11,7 @@ import (
 
 const (
 	// clientPorts is the lowest port that a gateway of 0.3.0 takes for that of a client. It hands over no conntrack
-	// entries of outbound connections from these ports to lower ones (docs/protocol.md).
+	// entries of outbound connections from these ports to lower ones (docs/dev/protocol.md).
 	clientPorts = 32768
 	// assured is IPS_ASSURED of linux/netfilter/nf_conntrack_common.h: a TCP connection has had an answer other than a
 	// reset, and a further segment.

@@ -34,7 +34,7 @@ func (h Host) Validate() error {
 	return nil
 }
 
-// zone is what one gateway publishes (docs/protocol.md, section 4). It is immutable. The zero value has no names.
+// zone is what one gateway publishes (docs/dev/protocol.md, section 4). It is immutable. The zero value has no names.
 type zone struct {
 	Hosts  []Host `json:"hosts,omitempty"`
 	Server bool   `json:"server,omitempty"` // the gateway passes queries for other names to a DNS server of its site

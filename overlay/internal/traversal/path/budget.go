@@ -95,7 +95,7 @@ const (
 	burstProbes = 6
 	burstGap    = 200 * time.Millisecond
 
-	// challengeLife is how long a reply may take (docs/protocol.md, section 3).
+	// challengeLife is how long a reply may take (docs/dev/protocol.md, section 3).
 	challengeLife = 5 * time.Second
 
 	// A validated address that fell silent is probed at an interval of deadPart of the silence, at

@@ -9,7 +9,7 @@ import (
 
 // Defect is what is wrong with a path that answers probes. A path with a defect is used only if there
 // is none without. Each gateway reports the defects that it found in its probe replies, so that both
-// ends leave a path and return to it together. The values are those of docs/protocol.md, section 3.
+// ends leave a path and return to it together. The values are those of docs/dev/protocol.md, section 3.
 type Defect uint8
 
 // The defects, in ascending severity.

@@ -2,7 +2,7 @@
 // answer, and the best path to each.
 //
 // A [Prober] is given candidates: addresses at which a gateway may be. It probes them
-// (docs/protocol.md, section 3) and trusts only replies: a reply that echoes an outstanding challenge
+// (docs/dev/protocol.md, section 3) and trusts only replies: a reply that echoes an outstanding challenge
 // under the key of the pair validates that this identity is behind that address. One validated address
 // of a peer is its path.
 //

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
-// probeSize is the length of ordinary probes in bytes (docs/protocol.md,
+// probeSize is the length of ordinary probes in bytes (docs/dev/protocol.md,
 // section 3).
 const probeSize = 128
 

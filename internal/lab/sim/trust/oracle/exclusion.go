@@ -2,7 +2,7 @@ package oracle
 
 import "time"
 
-// Exclusion is a case in which a promise cannot be kept. docs/simulator.md explains each.
+// Exclusion is a case in which a promise cannot be kept. docs/dev/simulator.md explains each.
 type Exclusion string
 
 // The exclusions of Removal, Ownership, TicketUse and Bounded.
