@@ -1,47 +1,48 @@
-// Package simulated shows how to test code that uses a mesh. Package overlaytest runs real gateways over an in-memory
-// network, and testing/synctest runs them in virtual time: no sockets, no privileges, and no waiting.
+// Package simulated shows how to test code that uses a mesh. Package meshtest runs a real gateway for each site of a
+// planet file, over an in-memory network and in virtual time: no privileges, and no waiting.
 package simulated
 
 import (
+	"net/http"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
-	"github.com/planetmesh/planetmesh/overlay/overlaytest"
+	"github.com/planetmesh/planetmesh/overlay/meshtest"
 )
 
-// peersUp stands for the code under test.
-func peersUp(mesh *overlay.Mesh) (n int) {
-	for _, peer := range mesh.Status().Peers {
-		if peer.State == overlay.PeerUp {
-			n++
-		}
+// healthy stands for the code under test.
+func healthy(client *http.Client, site string) bool {
+	client.Timeout = 5 * time.Second
+	response, err := client.Get("http://" + site + "/")
+	if err != nil {
+		return false
 	}
-	return n
+	defer response.Body.Close()
+	return response.StatusCode == http.StatusOK
 }
 
-func TestMeshRecoversFromAPartition(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		world := overlaytest.NewWorld(t, overlaytest.WorldOptions{Gateways: 5})
-		defer world.Close()
-		expect := func(when string, want int) {
+func TestHealthCheckFollowsAPartition(t *testing.T) {
+	meshtest.Run(t, "planet.json", func(t *testing.T, p *meshtest.Planet) {
+		listener, err := p.Gateway("kyoto").Listen("tcp", ":80")
+		if err != nil {
+			t.Fatal(err)
+		}
+		server := &http.Server{Handler: http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}), ReadHeaderTimeout: time.Minute}
+		go func() { _ = server.Serve(listener) }() // ends with the gateway
+		expect := func(when string, want bool) {
 			t.Helper()
-			if got := peersUp(world.Gateway(0).Mesh()); got != want {
-				t.Errorf("%s: %d peers are up, want %d", when, got, want)
+			if got := healthy(p.Gateway("zurich").HTTPClient(), "kyoto"); got != want {
+				t.Errorf("%s: healthy is %v, want %v", when, got, want)
 			}
 		}
 
-		world.StartAll()
-		world.MustConverge(time.Minute)
-		expect("after the start", 4)
+		expect("after the start", true)
 
-		world.Partition([]int{0, 1}) // from the other three
-		time.Sleep(2 * time.Minute)  // virtual time
-		expect("during the partition", 1)
+		p.Partition([]string{"kyoto"})
+		expect("during the partition", false)
 
-		world.Heal()
-		world.MustConverge(time.Minute)
-		expect("after the partition", 4)
+		p.Heal()
+		time.Sleep(time.Minute) // virtual time
+		expect("after the partition", true)
 	})
 }

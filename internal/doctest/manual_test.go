@@ -166,7 +166,7 @@ func TestTroubleshootingQuotesRealMessages(t *testing.T) {
 
 func TestLibraryGuideNamesRealIdentifiers(t *testing.T) {
 	declared := tokens(t, token.IDENT, "overlay", "planet")
-	used := regexp.MustCompile(`\b(?:overlay|overlaytest|meshnet|planet|[Mm]esh|g|w)\.([A-Z]\w*)`)
+	used := regexp.MustCompile(`\b(?:overlay|overlaytest|meshnet|meshtest|planet|[Mm]esh|g|w)\.([A-Z]\w*)`)
 	pages := manual(t)
 	for _, name := range []string{"README.md", "docs/library.md", "docs/wan-emulation.md"} {
 		for _, m := range used.FindAllStringSubmatch(pages[name], -1) {

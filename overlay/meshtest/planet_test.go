@@ -1,0 +1,184 @@
+package meshtest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+const cities = "../../examples/studies/cities.json"
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+func serveEcho(g *meshnet.Gateway) {
+	l := must(g.Listen("tcp", ":7"))
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			go func() { _, _ = io.Copy(c, c); _ = c.Close() }()
+		}
+	}()
+}
+
+func roundTrip(c net.Conn) (time.Duration, error) {
+	began := time.Now()
+	_ = c.SetDeadline(began.Add(time.Minute))
+	_, err := c.Write([]byte{1})
+	if err == nil {
+		_, err = c.Read(make([]byte, 1))
+	}
+	return time.Since(began), err
+}
+
+// call returns the RTT of a new connection to an echo server.
+func call(g *meshnet.Gateway, host string) (time.Duration, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	defer cancel()
+	c, err := g.DialContext(ctx, "tcp", net.JoinHostPort(host, "7"))
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+	return roundTrip(c)
+}
+
+func TestRoundTripsAreThoseOfTheFile(t *testing.T) {
+	Run(t, cities, func(t *testing.T, p *Planet) {
+		for _, site := range p.Sites() {
+			serveEcho(p.Gateway(site))
+		}
+		for pair, link := range must(planet.Load(cities)).At(0) {
+			for _, host := range []string{pair.To, p.Gateway(pair.To).Addrs()[1].String()} {
+				if rtt, err := call(p.Gateway(pair.From), host); err != nil || (rtt-2*link.Delay).Abs() > 2*time.Millisecond {
+					t.Errorf("%s to %s: got %v, %v; want %v", pair.From, host, rtt, err, 2*link.Delay)
+				}
+			}
+		}
+	})
+}
+
+// The third site would be a relay around the outage.
+func TestTimelineBeginsWithTheTest(t *testing.T) {
+	ab := planet.Pair{From: "a", To: "b"}
+	file := &planet.Planet{
+		Sites:   []planet.Site{{Name: "c"}, {Name: "a"}, {Name: "b"}},
+		Changes: []planet.Change{{Pair: ab, Link: planet.Link{Loss: 1}}, {At: time.Minute, Pair: ab, Link: planet.Link{Delay: 70 * time.Millisecond}}},
+	}
+	RunWith(t, Options{Planet: file}, func(t *testing.T, p *Planet) {
+		serveEcho(p.Gateway("b"))
+		if _, err := call(p.Gateway("a"), "b"); err == nil {
+			t.Error("a reaches b during the outage")
+		}
+		time.Sleep(2 * time.Minute)
+		if rtt, err := call(p.Gateway("a"), "b"); err != nil || rtt.Round(10*time.Millisecond) != 140*time.Millisecond {
+			t.Errorf("after the outage: got %v, %v; want 140ms", rtt, err)
+		}
+	})
+}
+
+func TestPartitionSeparatesOnlyTheGroups(t *testing.T) {
+	Run(t, cities, func(t *testing.T, p *Planet) {
+		serveEcho(p.Gateway("tokyo"))
+		p.Partition([]string{"tokyo", "sydney"})
+		if _, err := call(p.Gateway("sydney"), "tokyo"); err != nil {
+			t.Errorf("within a group: %v", err)
+		}
+		if _, err := call(p.Gateway("virginia"), "tokyo"); err == nil {
+			t.Error("virginia reaches tokyo across the partition")
+		}
+		p.Heal()
+		time.Sleep(time.Minute)
+		if _, err := call(p.Gateway("virginia"), "tokyo"); err != nil {
+			t.Errorf("after the partition: %v", err)
+		}
+	})
+}
+
+func TestPeersSeeAStopAtOnceAndACrashAtTheRestart(t *testing.T) {
+	Run(t, cities, func(t *testing.T, p *Planet) {
+		addrs := p.Gateway("virginia").Addrs()
+		connect := func() net.Conn {
+			serveEcho(p.Gateway("virginia"))
+			c := must(p.Gateway("tokyo").DialContext(t.Context(), "tcp", "virginia:7"))
+			must(roundTrip(c))
+			return c
+		}
+		c := connect()
+		if err := p.Stop("virginia"); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
+			t.Errorf("after Stop: got %v, want EOF", err)
+		}
+
+		p.Start("virginia")
+		c = connect()
+		p.Crash("virginia")
+		_ = c.SetDeadline(time.Now().Add(10 * time.Second))
+		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("after Crash: got %v, want a timeout", err)
+		}
+		if got := p.Start("virginia").Addrs(); !slices.Equal(got, addrs) {
+			t.Errorf("got the addresses %v, want %v", got, addrs)
+		}
+		if _, err := roundTrip(c); !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("after the restart: got %v, want a reset", err)
+		}
+		connect()
+	})
+}
+
+// recorder keeps the message that ends a test.
+type recorder struct {
+	testing.TB
+	message string
+}
+
+func (r *recorder) Fatal(args ...any) { r.Fatalf("%s", fmt.Sprint(args...)) }
+
+func (r *recorder) Fatalf(format string, args ...any) {
+	r.message = fmt.Sprintf(format, args...)
+	runtime.Goexit()
+}
+
+func TestMistakesEndTheTestWithTheirCause(t *testing.T) {
+	for _, c := range []struct {
+		sites []planet.Site
+		do    func(*Planet)
+		want  string
+	}{
+		{nil, nil, "at least one site"},
+		{[]planet.Site{{Name: "a"}, {Name: "São_Paulo"}}, nil, "site São_Paulo: "},
+		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.Partition([]string{"b"}) }, `no site "b"; want one of [a]`},
+		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.Start("a") }, "call Stop or Crash first"},
+		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.Crash("a"); p.Gateway("a") }, "call Start first"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			r, done := &recorder{TB: t}, make(chan struct{})
+			go func() {
+				defer close(done)
+				c.do(newPlanet(r, Options{Planet: &planet.Planet{Sites: c.sites}}))
+			}()
+			if <-done; !strings.Contains(r.message, c.want) {
+				t.Errorf("got %q, want %q", r.message, c.want)
+			}
+		})
+	}
+}
