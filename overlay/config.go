@@ -109,6 +109,10 @@ type Config struct {
 	// zero means DefaultMTU.
 	MTU int
 
+	// SocketMemory limits the bytes by which all TCP buffers of DeviceNetstack together grow beyond their minimum
+	// (docs/sockets.md). Zero means 128 MiB, or less on a small machine. Ignored by other devices.
+	SocketMemory int
+
 	// Port is the UDP port; zero means DefaultPort for a TUN device and a
 	// free port for others.
 	Port uint16
@@ -266,6 +270,9 @@ func (c Config) Validate() error {
 	}
 	if c.MTU != 0 && (c.MTU < mtu.Min || c.MTU > mtu.Max) {
 		invalid("mtu %d: want %d to %d", c.MTU, mtu.Min, mtu.Max)
+	}
+	if c.SocketMemory < 0 {
+		invalid("socket memory %d: want 0 or more bytes", c.SocketMemory)
 	}
 	if n := len(c.Endpoints) + len(c.EndpointNames); n > trust.MaxEndpoints {
 		invalid("endpoints: %d, want at most %d", n, trust.MaxEndpoints)

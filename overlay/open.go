@@ -301,6 +301,7 @@ func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 		Kind:         wgdev.Kind(m.cfg.Device),
 		MTU:          m.cfg.MTU,
 		Addresses:    []netip.Addr{m.self.Overlay},
+		SocketMemory: m.cfg.SocketMemory,
 		Bind:         m.port.Bind(),
 		Egress:       m.egress,
 		ShortBuffers: true,

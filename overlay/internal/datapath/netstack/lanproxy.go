@@ -110,7 +110,7 @@ func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuff
 	p.mu.Unlock()
 
 	syn := pkt.Clone()
-	taken := tcp.NewForwarder(p.stack.stack, 0, 1, func(r *tcp.ForwarderRequest) { // in a goroutine, which ends with ctx
+	taken := tcp.NewForwarder(p.stack.stack, minReceiveBuffer, 1, func(r *tcp.ForwarderRequest) { // in a goroutine, which ends with ctx
 		defer end()
 		host, err := p.connect(ctx, "tcp", id)
 		if err != nil && !netcopy.IsRefused(err) {

@@ -51,6 +51,7 @@ type Stack struct {
 	link       *link
 	ipv4, ipv6 stack.NetworkEndpoint
 	acl        acl
+	memory     memory
 	stepper    *stepper // nil outside of a testing/synctest bubble
 
 	closing     chan struct{} // closed when the sockets end; packets still flow
@@ -90,6 +91,7 @@ func New(mtu int, addresses []netip.Addr) (*Stack, error) {
 		listeners: make(map[*tcpListener]struct{}),
 	}
 	s.local.Store(newLocalAddresses(nil, nil, nil))
+	s.SetMemoryLimit(0)
 	s.stepper = startStepper(s.stack)
 	if err := s.configure(); err != nil {
 		return nil, errors.Join(fmt.Errorf("configure: %w", errno(err)), s.close())
@@ -106,8 +108,8 @@ func (s *Stack) configure() (err tcpip.Error) {
 		// No RACK: gVisor's loses a quarter of the throughput at a bottleneck (TestBottleneckIsFilled), and much CPU time.
 		new(tcpip.TCPRecovery(0)),
 		new(tcpip.TCPTimeWaitTimeoutOption(timeWait)),
-		&tcpip.TCPSendBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: tcp.DefaultSendBufferSize, Max: maxBuffer},
-		&tcpip.TCPReceiveBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: tcp.DefaultReceiveBufferSize, Max: maxBuffer},
+		&tcpip.TCPSendBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: minSendBuffer, Max: maxBuffer},
+		&tcpip.TCPReceiveBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: minReceiveBuffer, Max: maxBuffer},
 	} {
 		if err := s.stack.SetTransportProtocolOption(tcp.ProtocolNumber, option); err != nil {
 			return err

@@ -30,6 +30,10 @@ type tcpConn struct {
 	source bytes.Reader      // of the Write that has the turn
 	sink   tcpip.SliceWriter // of the Read that has the turn
 
+	sendBuffer, receiveBuffer tcpBuffer
+	readSinceWrite            atomic.Int64 // bytes
+	sendTuningOff             bool         // guarded by the turn of Write
+
 	inbound    bool // the peer has opened it
 	readClosed atomic.Bool
 	doubted    atomic.Bool // the peer restarted or was removed
@@ -43,6 +47,7 @@ type tcpConn struct {
 func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network string, remote netip.AddrPort, inbound bool) *tcpConn {
 	local, _ := ep.GetLocalAddress() // never fails
 	c := &tcpConn{inbound: inbound, conn: conn{s.newSocket(ep, network, net.TCPAddrFromAddrPort(addrPort(local)), net.TCPAddrFromAddrPort(remote))}}
+	c.sendBuffer.least, c.receiveBuffer.least = minSendBuffer, minReceiveBuffer
 	c.watch(queue, c)
 	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) // fails only if the stack is closed
 	s.mu.Lock()
@@ -64,6 +69,8 @@ func (c *tcpConn) NotifyEvent(events waiter.EventMask) {
 
 func (c *tcpConn) forgetIfEnded() {
 	if c.closing.Load() && c.ended() {
+		c.stack.memory.release(&c.sendBuffer)
+		c.stack.memory.release(&c.receiveBuffer)
 		c.stack.mu.Lock()
 		defer c.stack.mu.Unlock()
 		delete(c.stack.conns, c.ep)
@@ -94,7 +101,7 @@ func (c *tcpConn) Read(b []byte) (n int, err error) {
 		switch err.(type) {
 		case nil:
 			n = got.Count
-			c.ep.ModerateRecvBuf(n)
+			c.tuneReceiveBuffer(n)
 		case *tcpip.ErrClosedForReceive:
 			return io.EOF
 		case *tcpip.ErrWouldBlock:
@@ -121,7 +128,7 @@ func (c *tcpConn) Write(b []byte) (n int, err error) {
 		defer c.source.Reset(nil)
 		for {
 			c.source.Reset(b[n:])
-			written, err := c.ep.Write(&c.source, tcpip.WriteOptions{})
+			written, err := c.writeLimited()
 			if n += int(written); err != nil || n == len(b) {
 				return result("write", err)
 			}
@@ -150,16 +157,18 @@ func (c *tcpConn) closeWrite() tcpip.Error {
 	return c.ep.Shutdown(tcpip.ShutdownWrite)
 }
 
-// noteBacklog finds out whether data is not yet acknowledged. gVisor has no SIOCOUTQ, but a socket with a send
-// buffer of one byte is writable only if it is empty.
-func (c *tcpConn) noteBacklog() {
+// noteBacklog finds out whether data is not yet acknowledged.
+func (c *tcpConn) noteBacklog() { c.backlog.Store(!c.sendQueueBelow(1)) }
+
+// sendQueueBelow reports whether fewer than n bytes are not yet acknowledged, or the sending half is closed. gVisor has
+// no SIOCOUTQ, but a socket is writable only if its queue is shorter than its send buffer.
+func (c *tcpConn) sendQueueBelow(n int64) bool {
 	ep := c.ep.(*tcp.Endpoint)
 	ep.LockUser() // stops the tuning of the buffer
 	defer ep.UnlockUser()
-	size := ep.SocketOptions().GetSendBufferSize()
-	ep.SocketOptions().SetSendBufferSize(1, false)
-	c.backlog.Store(ep.Readiness(waiter.WritableEvents)&waiter.WritableEvents == 0)
-	ep.SocketOptions().SetSendBufferSize(size, false)
+	defer ep.SocketOptions().SetSendBufferSize(ep.SocketOptions().GetSendBufferSize(), false)
+	ep.SocketOptions().SetSendBufferSize(n, false)
+	return ep.Readiness(waiter.WritableEvents)&waiter.WritableEvents != 0
 }
 
 // Close returns at once, and the stack goes on to deliver what was written; see Stack.Shutdown. With a positive

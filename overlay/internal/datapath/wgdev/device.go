@@ -128,6 +128,8 @@ type Config struct {
 	MTU int
 	// Addresses of the InProcess network stack; see netstack.Stack.SetAddresses.
 	Addresses []netip.Addr
+	// SocketMemory of the InProcess network stack; see netstack.Stack.SetMemoryLimit.
+	SocketMemory int
 	// Device for Given. The device that Open returns owns it and closes it,
 	// also when Open fails.
 	Device tun.Device
@@ -253,6 +255,7 @@ func open(c Config, newDriver driverFactory) (Device, error) {
 		if err != nil {
 			return nil, fmt.Errorf("open network stack: %w", err)
 		}
+		s.SetMemoryLimit(c.SocketMemory)
 		return openUserspace(c, s.TUN(), s, mtu, newDriver)
 	case Given:
 		if c.MTU == 0 {

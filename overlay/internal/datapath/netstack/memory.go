@@ -1,0 +1,182 @@
+package netstack
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
+	"gvisor.dev/gvisor/pkg/waiter"
+
+	"github.com/planetmesh/planetmesh/internal/memlimit"
+)
+
+const (
+	// defaultMemory lets seven buffers grow to maxBuffer at once.
+	defaultMemory = 128 << 20
+	// Every connection has these buffers, whatever the limit. The receive buffer is Linux' default (tcp_rmem in tcp(7)).
+	// gVisor offers half of it as the window.
+	minSendBuffer    = 64 << 10
+	minReceiveBuffer = 128 << 10
+	// bulkBuffer is what a buffer grows to at once in a bulk transfer: gVisor's default, from which it tunes quickly.
+	bulkBuffer = 1 << 20
+	// bulkRead is how many bytes without a Write in between make a bulk transfer.
+	bulkRead = 16 << 10
+	// idleCheckPause is the least time between two searches for idle buffers.
+	idleCheckPause = time.Second
+)
+
+// memory limits the sum by which the TCP buffers of a stack exceed their minimum. gVisor limits only each buffer.
+//
+// A buffer may be as large as the memory that then stays free, so new connections find room and busy ones converge
+// to equal shares (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches").
+type memory struct {
+	limit, used atomic.Int64
+	checked     atomic.Pointer[time.Time] // the last search for idle buffers
+
+	mu sync.Mutex // held while used changes; guards tcpBuffer.released
+}
+
+// tcpBuffer is the send or the receive buffer of a connection.
+type tcpBuffer struct {
+	least    int64
+	wanted   int64        // the size without a limit; guarded by the turn of its direction
+	charged  atomic.Int64 // its part of memory.used
+	active   atomic.Bool  // it was used since the last search for idle buffers
+	fixed    atomic.Bool  // the program has set the size
+	released bool
+}
+
+// SetMemoryLimit limits the growth of all TCP buffers together, in bytes. Zero means 128 MiB, or less on a small machine.
+func (s *Stack) SetMemoryLimit(bytes int) {
+	s.memory.limit.Store(int64(cmp.Or(bytes, memlimit.Scale(defaultMemory))))
+}
+
+// charge accounts for a buffer that may hold size bytes.
+func (m *memory) charge(b *tcpBuffer, size int64) {
+	extra := max(size-b.least, 0)
+	if extra == b.charged.Load() {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !b.released {
+		m.used.Add(extra - b.charged.Swap(extra))
+	}
+}
+
+// release frees the memory of a buffer whose connection has ended.
+func (m *memory) release(b *tcpBuffer) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	b.released = true
+	m.used.Add(-b.charged.Swap(0))
+}
+
+// allowedSize returns the size that a buffer should have. size is its present size, which gVisor's tuning may have raised.
+func (s *Stack) allowedSize(b *tcpBuffer, size int64) int64 {
+	b.active.Store(true)
+	b.wanted = max(b.wanted, size)
+	if b.wanted-b.least > b.charged.Load() {
+		s.checkIdleBuffers()
+	}
+	free := s.memory.limit.Load() - s.memory.used.Load() + b.charged.Load()
+	return min(b.wanted, b.least+max(free/2, 0))
+}
+
+// checkIdleBuffers stops charging for buffers that are empty and unused. An idle receive buffer keeps its size, because
+// the window was offered (RFC 9293, section 3.8.6), and is charged again once it has data.
+func (s *Stack) checkIdleBuffers() {
+	last := s.memory.checked.Load()
+	if last != nil && time.Since(*last) < idleCheckPause || !s.memory.checked.CompareAndSwap(last, new(time.Now())) {
+		return
+	}
+	s.mu.Lock()
+	conns := slices.Collect(maps.Values(s.conns))
+	s.mu.Unlock()
+	for _, c := range conns {
+		if b := &c.sendBuffer; !b.active.Swap(false) && b.charged.Load() > 0 && !c.sending() && c.sendQueueBelow(b.least) {
+			s.memory.charge(b, 0)
+		}
+		if b := &c.receiveBuffer; !b.active.Swap(false) && !b.fixed.Load() {
+			size := c.ep.SocketOptions().GetReceiveBufferSize()
+			if c.ep.Readiness(waiter.ReadableEvents)&waiter.ReadableEvents == 0 {
+				size = 0
+			}
+			s.memory.charge(b, size)
+		}
+	}
+}
+
+// tuneReceiveBuffer resizes the receive buffer after a Read of n bytes.
+func (c *tcpConn) tuneReceiveBuffer(n int) {
+	b, ep := &c.receiveBuffer, c.ep.(*tcp.Endpoint)
+	if b.fixed.Load() {
+		return
+	}
+	before := ep.SocketOptions().GetReceiveBufferSize()
+	ep.ModerateRecvBuf(n)
+	tuned := ep.SocketOptions().GetReceiveBufferSize()
+	if c.readSinceWrite.Add(int64(n)) >= bulkRead || tuned > b.least {
+		b.wanted = max(b.wanted, bulkBuffer)
+	}
+	// The buffer shrinks by no more than was read, so that it still holds the window that was offered.
+	size := max(c.stack.allowedSize(b, tuned), before-min(int64(n), before/8))
+	c.stack.memory.charge(b, size)
+	if size == tuned {
+		return
+	}
+	// Only with notify does gVisor reopen a closed window. It then turns its tuning off (OnSetReceiveBufferSize in
+	// pkg/tcpip/transport/tcp).
+	ep.SocketOptions().SetReceiveBufferSize(size, true)
+	ep.LockUser()
+	defer ep.UnlockUser()
+	ep.RcvAutoParams.Disabled = b.fixed.Load()
+}
+
+// writeLimited queues as much of the source as the send buffer may hold.
+func (c *tcpConn) writeLimited() (int64, tcpip.Error) {
+	b, ep := &c.sendBuffer, c.ep.(*tcp.Endpoint)
+	c.readSinceWrite.Store(0)
+	if b.fixed.Load() {
+		return ep.Write(&c.source, tcpip.WriteOptions{})
+	}
+	tuned := ep.SocketOptions().GetSendBufferSize()
+	size := c.stack.allowedSize(b, tuned)
+	if size < b.wanted && !c.sendTuningOff {
+		// gVisor would raise the size again at each ACK. Its tuning cannot be turned on again, so only the limit remains.
+		ep.OnSetSendBufferSize(size)
+		c.sendTuningOff, b.wanted = true, maxBuffer
+	}
+	if size != tuned {
+		ep.LockUser() // see sendQueueBelow
+		ep.SocketOptions().SetSendBufferSize(size, false)
+		ep.UnlockUser()
+	}
+	written, err := ep.Write(&c.source, tcpip.WriteOptions{})
+	if written > 0 { // so the queue is no longer than size
+		c.stack.memory.charge(b, size)
+	}
+	if _, full := err.(*tcpip.ErrWouldBlock); full && b.wanted < bulkBuffer {
+		b.wanted, err = bulkBuffer, nil // the caller tries again
+	}
+	return written, err
+}
+
+// SetReadBuffer exempts the buffer from the limit of the stack.
+func (c *tcpConn) SetReadBuffer(bytes int) error {
+	c.receiveBuffer.fixed.Store(true)
+	c.stack.memory.release(&c.receiveBuffer)
+	return c.conn.SetReadBuffer(bytes)
+}
+
+// SetWriteBuffer exempts the buffer from the limit of the stack.
+func (c *tcpConn) SetWriteBuffer(bytes int) error {
+	c.sendBuffer.fixed.Store(true)
+	c.stack.memory.release(&c.sendBuffer)
+	return c.conn.SetWriteBuffer(bytes)
+}
