@@ -146,7 +146,7 @@ func TestOverlayHasNoHeavyDependencies(t *testing.T) {
 	if !slices.Contains(out, "net/netip") {
 		t.Fatalf("go list -deps ./overlay/... gave %d packages without net/netip: %q", len(out), out)
 	}
-	// Two that the rules refuse as direct imports do come in: go-metrics through memberlist, flag through other libraries.
+	// Package flag, which the rules refuse as a direct import, does come in through other libraries.
 	for _, p := range out {
 		if matchAny(heavy, p) {
 			t.Errorf("./overlay/... depends on %s", p)
@@ -256,6 +256,7 @@ func TestEachRuleRefusesAnImport(t *testing.T) {
 		{"overlay/ledger.go", "os", false},
 		{"overlay/internal/records/gossip/gossip.go", "github.com/hashicorp/memberlist", false},
 		{"overlay/internal/traversal/path/path.go", "github.com/hashicorp/memberlist", true},
+		{"overlay/mesh.go", "github.com/hashicorp/go-metrics", true},
 		{"overlay/internal/routing/hostnet/route.go", "github.com/vishvananda/netlink", false},
 		{"overlay/internal/datapath/wgdev/device.go", "github.com/vishvananda/netlink", true},
 		{"overlay/mesh_netns_test.go", "github.com/vishvananda/netlink", true},

@@ -48,8 +48,8 @@ var rules = []rule{
 		except: append([]string{"examples/..."}, testSupport...), local: true, deny: testSupport,
 	},
 	{
-		name:  "the public test package does not import internal/lab",
-		scope: []string{"overlay/overlaytest"}, local: true, deny: []string{"internal/lab/..."},
+		name:  "the public test packages do not import internal/lab",
+		scope: []string{"overlay/meshtest", "overlay/overlaytest"}, local: true, deny: []string{"internal/lab/..."},
 	},
 	{
 		name:   "shipped code does not import package testing",
@@ -95,7 +95,7 @@ var rules = []rule{
 	},
 	{
 		name:  "the library has no flags, metrics, SSH, YAML or Kubernetes",
-		scope: []string{"overlay/..."}, deny: slices.Concat(heavy, []string{"flag", "expvar", "github.com/hashicorp/go-metrics/..."}),
+		scope: []string{"overlay/..."}, deny: slices.Concat(heavy, []string{"flag", "expvar"}),
 	},
 	{
 		name:  "pure packages use no sockets, files or netlink",
@@ -106,7 +106,7 @@ var rules = []rule{
 		except: []string{"overlay/internal/routing/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
 	},
 	{
-		name:   "only gossip uses memberlist",
-		except: []string{"overlay/internal/records/gossip/..."}, tests: true, deny: []string{"github.com/hashicorp/memberlist/..."},
+		name:   "only gossip uses memberlist, and labels its metrics",
+		except: []string{"overlay/internal/records/gossip/..."}, tests: true, deny: []string{"github.com/hashicorp/memberlist/...", "github.com/hashicorp/go-metrics/..."},
 	},
 }

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	metrics "github.com/hashicorp/go-metrics"
 	"github.com/hashicorp/memberlist"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
@@ -222,6 +223,9 @@ func (g *Gossip) settings() *memberlist.Config {
 	c.RetransmitMult, c.SuspicionMult = t.Retransmit, t.Suspicion
 	c.AwarenessMaxMultiplier = 4
 	c.Logger = slog.NewLogLogger(g.log.Handler(), slog.LevelDebug)
+	// memberlist 0.7.0 always writes to the global sink of go-metrics. The label separates these series from those of the
+	// program's own memberlist.
+	c.MetricLabels = []metrics.Label{{Name: "library", Value: "planetmesh"}}
 	d := (*delegate)(g)
 	c.Delegate, c.Events, c.Alive = d, d, d
 	return c
