@@ -69,7 +69,7 @@ func openFamily(open opener, network string, addr netip.Addr, port uint16, cfg *
 		addr = netip.Addr{}
 	}
 	c, err := open(network, netip.AddrPortFrom(addr, port))
-	if errors.Is(err, syscall.EAFNOSUPPORT) {
+	if err = portableListenError(err); errors.Is(err, syscall.EAFNOSUPPORT) {
 		return nil, nil
 	}
 	if err != nil {
@@ -95,7 +95,7 @@ func listen(network string, local netip.AddrPort) (*net.UDPConn, error) {
 		if err := c.Close(); err != nil {
 			return nil, err
 		}
-		if c, err = listenOnce(network, netip.AddrPortFrom(local.Addr(), port)); !errors.Is(err, syscall.EADDRINUSE) {
+		if c, err = listenOnce(network, netip.AddrPortFrom(local.Addr(), port)); !errors.Is(portableListenError(err), syscall.EADDRINUSE) {
 			return c, err
 		}
 	}
@@ -197,7 +197,7 @@ func (c *Conn) Send(bufs [][]byte, to *Endpoint) (int, error) {
 }
 
 // SendWhole sends a control datagram with fragmentation forbidden, on this host too. If it exceeds the MTU
-// of the first link, the error is syscall.EMSGSIZE. The cached path MTU is ignored.
+// of the first link, the error is the system's EMSGSIZE. Linux and Windows ignore the cached path MTU.
 func (c *Conn) SendWhole(b []byte, to *Endpoint) error {
 	s, err := c.family(to)
 	if err != nil {

@@ -4,6 +4,7 @@ package udp
 
 import (
 	"net"
+	"sync"
 	"syscall"
 
 	"github.com/planetmesh/planetmesh/internal/memlimit"
@@ -24,11 +25,16 @@ type refusals struct{}
 type socket struct {
 	conn *net.UDPConn
 	raw  syscall.RawConn
+	v6   bool
+
+	// fragments is held for writing while the socket forbids fragmentation, and for reading by all other sends.
+	fragments sync.RWMutex
 }
 
-func newSocket(c *net.UDPConn, _ bool, _ *Config) *socket {
-	s := &socket{conn: c}
+func newSocket(c *net.UDPConn, v6 bool, _ *Config) *socket {
+	s := &socket{conn: c, v6: v6}
 	s.raw, _ = c.SyscallConn() // fails for no connection only
+	_ = s.allowFragments(true) // sendWhole reports a system without the option
 	_ = c.SetReadBuffer(memlimit.Scale(bufferSize))
 	_ = c.SetWriteBuffer(memlimit.Scale(bufferSize))
 	return s
@@ -36,7 +42,13 @@ func newSocket(c *net.UDPConn, _ bool, _ *Config) *socket {
 
 func (s *socket) port() uint16 { return uint16(s.conn.LocalAddr().(*net.UDPAddr).Port) }
 
-func (s *socket) send(bufs [][]byte, e *Endpoint, _ Options) (r Result, err error) {
+func (s *socket) send(bufs [][]byte, e *Endpoint, _ Options) (Result, error) {
+	s.fragments.RLock()
+	defer s.fragments.RUnlock()
+	return s.sendLocked(bufs, e)
+}
+
+func (s *socket) sendLocked(bufs [][]byte, e *Endpoint) (r Result, err error) {
 	r.Taken = len(bufs)
 	for _, b := range bufs {
 		if _, e := s.conn.WriteToUDPAddrPort(b, e.to); e != nil {
@@ -47,8 +59,22 @@ func (s *socket) send(bufs [][]byte, e *Endpoint, _ Options) (r Result, err erro
 	return r, err
 }
 
+// sendWhole sends a control datagram with fragmentation forbidden.
 func (s *socket) sendWhole(b []byte, e *Endpoint) (Result, error) {
-	return s.send([][]byte{b}, e, Options{})
+	s.fragments.Lock()
+	defer s.fragments.Unlock()
+	if err := s.allowFragments(false); err != nil {
+		return All(1, err)
+	}
+	defer func() { _ = s.allowFragments(true) }() // worked before
+	return s.sendLocked([][]byte{b}, e)
+}
+
+func (s *socket) allowFragments(may bool) (err error) {
+	if e := s.raw.Control(func(fd uintptr) { err = allowFragments(fd, s.v6, may) }); e != nil {
+		return e
+	}
+	return err
 }
 
 func (*socket) waitWritable(*Endpoint, uint64) {}
