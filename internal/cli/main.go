@@ -47,6 +47,8 @@ func (s Std) Getenv(name string) string {
 // Main changes root (streams, error handling, wrapped run functions and flags), so root is used once. Commands find the
 // Std again with StdOf.
 func Main(ctx context.Context, root *cobra.Command, args []string, std Std) int {
+	defer enableEscapes(std.Out)()
+	defer enableEscapes(std.Err)()
 	out := &output{w: std.Out}
 	std.Out = out
 	root.SetIn(std.In)

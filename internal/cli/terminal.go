@@ -2,16 +2,22 @@ package cli
 
 import (
 	"io"
+	"os"
 
 	"github.com/spf13/cobra"
+	"golang.org/x/term"
 )
 
 // IsTerminal reports whether stream (a reader or writer) is a terminal, so that colours and redrawn lines make sense.
 // What is not an open file is not a terminal, and neither is /dev/null.
 func IsTerminal(stream any) bool {
 	f, ok := stream.(interface{ Fd() uintptr })
-	return ok && isTerminal(f.Fd())
+	return ok && term.IsTerminal(int(f.Fd()))
 }
+
+// OpenTerminal opens the terminal of the process, for a prompt while standard input is redirected. Windows needs write
+// access to turn the echo off.
+func OpenTerminal() (*os.File, error) { return os.OpenFile(terminalPath, os.O_RDWR, 0) }
 
 // AwaitInput runs read on standard input, and returns early at Ctrl-C.
 func AwaitInput[T any](cmd *cobra.Command, read func(io.Reader) (T, error)) (none T, _ error) {

@@ -1,7 +1,9 @@
-//go:build !linux
+//go:build !windows
 
 package cli
 
-// isTerminal is always false here: both commands are built for Linux, and plain output works
-// everywhere.
-func isTerminal(uintptr) bool { return false }
+// terminalPath is the controlling terminal (POSIX, "Directory Structure and Devices").
+const terminalPath = "/dev/tty"
+
+// enableEscapes does nothing: terminals interpret escape sequences.
+func enableEscapes(any) (restore func()) { return func() {} }

@@ -49,7 +49,7 @@ func readSecret(cmd *cobra.Command, prompt string) (string, error) {
 	terminal, ok := cmd.InOrStdin().(*os.File)
 	if _, exhausted := cmd.InOrStdin().(exhaustedInput); exhausted {
 		var err error
-		if terminal, err = os.Open("/dev/tty"); err != nil {
+		if terminal, err = cli.OpenTerminal(); err != nil {
 			return "", cli.Hint(fmt.Errorf("cannot ask for the %s: there is no terminal", prompt), "give it on standard input, in the line after the file")
 		}
 		defer terminal.Close()
