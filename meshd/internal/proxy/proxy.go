@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // dialTimeout bounds a connection attempt. It exceeds the time that a dial of the mesh waits for a gateway.
@@ -32,6 +33,7 @@ type Mesh interface {
 	Listen(network, address string) (net.Listener, error)
 	ListenPacket(network, address string) (net.PacketConn, error)
 	Addrs() []netip.Addr
+	Status() overlay.Status
 	ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, network, address string) (net.Conn, error)) (stop func(), err error)
 }
 
@@ -48,6 +50,7 @@ func (e *Error) Unwrap() error { return e.Err }
 type Set struct {
 	log     *slog.Logger
 	auth    conf.ProxyAuth
+	status  func() overlay.Status
 	stop    context.CancelFunc
 	running sync.WaitGroup
 }
@@ -55,7 +58,7 @@ type Set struct {
 // Start opens all listeners of c, or none and returns an *Error. They run until Close.
 func Start(mesh Mesh, c conf.Proxies, log *slog.Logger) (*Set, error) {
 	ctx, stop := context.WithCancel(context.Background())
-	s := &Set{log: log, auth: c.Auth, stop: stop}
+	s := &Set{log: log, auth: c.Auth, status: mesh.Status, stop: stop}
 	if err := s.start(ctx, mesh, c); err != nil {
 		s.Close()
 		return nil, err

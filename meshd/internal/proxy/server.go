@@ -59,8 +59,8 @@ func (s *Set) serveProxy(ctx context.Context, l net.Listener, dial dialFunc) {
 	})
 }
 
-// httpHandler serves CONNECT and requests for http:// URLs (RFC 9112, section 3.2). Every web page can make a browser
-// send any other request to a loopback port, so those are refused.
+// httpHandler serves CONNECT, requests for http:// URLs (RFC 9112, section 3.2) and the PAC file. Every web page can make
+// a browser send any other request to a loopback port, so those are refused.
 func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial dialFunc) http.HandlerFunc {
 	badGateway := func(w http.ResponseWriter, _ *http.Request, err error) {
 		http.Error(w, "meshd: "+err.Error(), http.StatusBadGateway)
@@ -72,6 +72,8 @@ func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial
 	}
 	return func(w http.ResponseWriter, r *http.Request) {
 		switch {
+		case r.Method == http.MethodGet && r.URL.Host == "" && r.URL.Path == pacPath:
+			s.servePAC(w, r)
 		case s.auth.Required() && !s.auth.Accepts(basicCredentials(r.Header.Get("Proxy-Authorization"))):
 			w.Header().Set("Proxy-Authenticate", `Basic realm="meshd"`)
 			http.Error(w, "meshd: this proxy needs a user name and a password", http.StatusProxyAuthRequired)

@@ -1,0 +1,87 @@
+package proxy
+
+import (
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// pacPath is where the proxy serves its proxy auto-configuration (PAC) file.
+const pacPath = "/proxy.pac"
+
+// pacScript keeps to ECMAScript 3, for Windows. It passes only addresses to isInNet, which would look up a name in DNS.
+// isInNetEx is an extension (Microsoft Learn, "IPv6-Aware Proxy Helper API Definitions").
+const pacScript = `function FindProxyForURL(url, host) {
+	var mesh = %s, i;
+	host = host.toLowerCase().replace(/^\[|[\].]$/g, "");
+	if (dnsDomainIs(host, mesh.domain)) return mesh.proxy;
+	for (i = 0; i < mesh.names.length; i++)
+		if (host == mesh.names[i]) return mesh.proxy;
+	if (/^\d+\.\d+\.\d+\.\d+$/.test(host))
+		for (i = 0; i < mesh.ipv4.length; i++)
+			if (isInNet(host, mesh.ipv4[i][0], mesh.ipv4[i][1])) return mesh.proxy;
+	if (host.indexOf(":") >= 0 && typeof isInNetEx != "undefined")
+		for (i = 0; i < mesh.ipv6.length; i++)
+			if (isInNetEx(host, mesh.ipv6[i])) return mesh.proxy;
+	return "DIRECT";
+}
+`
+
+// pacTable is the variable mesh of pacScript.
+type pacTable struct {
+	Proxy  string         `json:"proxy"`
+	Domain string         `json:"domain"`
+	Names  []string       `json:"names"`
+	IPv4   [][2]string    `json:"ipv4"` // address and netmask
+	IPv6   []netip.Prefix `json:"ipv6"`
+}
+
+// servePAC serves a file that sends a browser's requests for the mesh to the proxy, and all others directly.
+//
+// Web pages must not read the file. The content type keeps them from loading it as a script, and the check of the
+// host from DNS rebinding. Browsers fetch the file without a password, so with proxyAuth it has only the domain.
+func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
+	at, err := netip.ParseAddrPort(strings.Replace(r.Host, "localhost:", "127.0.0.1:", 1))
+	if err != nil {
+		http.Error(w, "meshd: request this file by address and port, such as http://127.0.0.1:1080"+pacPath, http.StatusForbidden)
+		return
+	}
+	status := s.status()
+	table := pacTable{"PROXY " + at.String(), "." + status.Mesh.Name + ".internal", []string{}, [][2]string{}, []netip.Prefix{}}
+	if !s.auth.Required() {
+		table.addMembers(status)
+	}
+	text, _ := json.Marshal(table) // strings and prefixes always encode
+	w.Header().Set("Content-Type", "application/x-ns-proxy-autoconfig")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Cache-Control", "no-cache")
+	fmt.Fprintf(w, pacScript, text)
+}
+
+// addMembers adds the installed routes, the overlay addresses, and the single-label names of this organisation. With any
+// other name, a member could attract the requests for a host of the internet or of the local network.
+func (t *pacTable) addMembers(status overlay.Status) {
+	for _, p := range status.Peers {
+		t.IPv6 = append(t.IPv6, netip.PrefixFrom(p.Overlay, 128))
+		if p.Organisation == status.Self.Organisation {
+			t.Names = append(t.Names, p.Site, p.Gateway)
+		}
+	}
+	slices.Sort(t.Names)
+	t.Names = slices.DeleteFunc(slices.Compact(t.Names), func(name string) bool { return name == "localhost" || strings.Contains(name, ".") })
+	for _, r := range status.Routes {
+		switch {
+		case r.Local:
+		case r.Prefix.Addr().Is4():
+			t.IPv4 = append(t.IPv4, [2]string{r.Prefix.Addr().String(), net.IP(net.CIDRMask(r.Prefix.Bits(), 32)).String()})
+		default:
+			t.IPv6 = append(t.IPv6, r.Prefix)
+		}
+	}
+}

@@ -1,0 +1,72 @@
+package proxy
+
+import (
+	"io"
+	"log/slog"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func (*fakeMesh) Status() overlay.Status {
+	return overlay.Status{
+		Mesh: overlay.MeshStatus{Name: "planet"},
+		Peers: []overlay.PeerStatus{
+			{Site: "zurich", Gateway: "gw-zurich", Overlay: netip.MustParseAddr("fd00::2")},
+			{Site: "bank.example", Gateway: "localhost", Overlay: netip.MustParseAddr("fd00::3")},
+			{Site: "printer", Gateway: "gw-printer", Overlay: netip.MustParseAddr("fd00::4"), Organisation: "other"},
+		},
+		Routes: []overlay.RouteStatus{
+			{Prefix: netip.MustParsePrefix("192.168.10.0/23")},
+			{Prefix: netip.MustParsePrefix("192.168.20.0/24"), Local: true},
+			{Prefix: netip.MustParsePrefix("2001:db8::/48")},
+		},
+	}
+}
+
+func TestPACFileHasTheMeshAndNoForeignNames(t *testing.T) {
+	at, _ := startProxy(t, newMesh(nil))
+	response := must(new(http.Transport).RoundTrip(must(http.NewRequest(http.MethodGet, "http://"+at+"/proxy.pac", nil))))
+	defer response.Body.Close()
+	want := `{"proxy":"PROXY ` + at + `","domain":".planet.internal","names":["gw-zurich","zurich"],"ipv4":[["192.168.10.0","255.255.254.0"]],` +
+		`"ipv6":["fd00::2/128","fd00::3/128","fd00::4/128","2001:db8::/48"]}`
+	if got := string(must(io.ReadAll(response.Body))); !strings.Contains(got, want) {
+		t.Errorf("got %s\nwant the table %s", got, want)
+	}
+	if h := response.Header; h.Get("Content-Type") != "application/x-ns-proxy-autoconfig" || h.Get("X-Content-Type-Options") != "nosniff" {
+		t.Errorf("a web page can load the file as a script: %v", h)
+	}
+}
+
+func TestPACFileIsNotForWebPagesOrUsersWithoutThePassword(t *testing.T) {
+	for _, c := range []struct {
+		host, auth string
+		code       int
+		want       string
+	}{
+		{"localhost:1080", "", http.StatusOK, `"zurich"`},
+		{"[::1]:1080", "", http.StatusOK, `"PROXY [::1]:1080"`},
+		{"page.example:1080", "", http.StatusForbidden, "by address and port"},
+		{"page.localhost:1080", "", http.StatusForbidden, "by address and port"},
+		{"127.0.0.1:1080", "auth", http.StatusOK, `"domain":".planet.internal","names":[],"ipv4":[],"ipv6":[]}`},
+	} {
+		s := &Set{log: slog.New(slog.DiscardHandler), status: newMesh(nil).Status, auth: conf.ProxyAuth{File: c.auth}}
+		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/proxy.pac", nil)
+		r.Host = c.host
+		if s.httpHandler(t.Context(), nil, nil)(w, r); w.Code != c.code || !strings.Contains(w.Body.String(), c.want) {
+			t.Errorf("%s: got %d %s, want %d %s", c.host, w.Code, w.Body, c.code, c.want)
+		}
+	}
+}
+
+func TestPACFileOfAHostInTheMeshIsProxied(t *testing.T) {
+	at, _ := startProxy(t, newMesh(nil))
+	if got := exchange(t, at, "GET http://10.0.0.1:80/proxy.pac HTTP/1.0\r\n\r\n"); strings.Contains(got, "FindProxyForURL") {
+		t.Errorf("got the file of the proxy: %s", got)
+	}
+}
