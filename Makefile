@@ -37,9 +37,9 @@ WITH_MESHD := MESHD=$(CURDIR)/bin/meshd
 # The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
 AGENTS   ?= amd64 arm64
 PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
-# What make dist builds, and where to. linux/arm is ARMv7, and linux/mipsle needs no FPU. ROUTERS get only meshd.
+# What make dist builds, and where to. linux/arm is ARMv7, and linux/mipsle needs no FPU. ROUTERS and Windows get only meshd.
 ROUTERS  := linux/mipsle linux/riscv64
-DIST_PLATFORMS ?= linux/amd64 linux/arm64 linux/arm $(ROUTERS) darwin/amd64 darwin/arm64
+DIST_PLATFORMS ?= linux/amd64 linux/arm64 linux/arm $(ROUTERS) darwin/amd64 darwin/arm64 windows/amd64
 DIST     ?= dist
 LINTER   := $(PLANETMESH_CACHE)/tools/golangci-lint
 # The other modules only wrap outside programs for the laboratory; make vet checks those too.
@@ -79,8 +79,8 @@ hash := \#
 
 # The binaries for this machine print the unit and the completions. packaging/ is a module of its own.
 dist: ## reproducible packages, tarballs, container images, SBOMs and checksums in dist/ (DIST_PLATFORMS=linux/amd64)
-	for p in $(sort $(NATIVE) $(subst /,-,$(filter linux/%,$(DIST_PLATFORMS)))); do $(DIST_BUILD) ./meshd; done
-	for p in $(sort $(NATIVE) $(subst /,-,$(filter-out $(ROUTERS),$(DIST_PLATFORMS)))); do $(DIST_BUILD) ./kubeinit ./kubeinit/kubectl-planet; done
+	for p in $(sort $(NATIVE) $(subst /,-,$(DIST_PLATFORMS))); do $(DIST_BUILD) ./meshd; done
+	for p in $(sort $(NATIVE) $(subst /,-,$(filter-out $(ROUTERS) windows/%,$(DIST_PLATFORMS)))); do $(DIST_BUILD) ./kubeinit ./kubeinit/kubectl-planet; done
 	for p in $(subst /,-,$(filter linux/amd64 linux/arm64,$(DIST_PLATFORMS))); do \
 		GOOS=linux GOARCH=$${p#*-} $(PLANET_AGENT) -ldflags '-s -w -buildid= $(STAMP)' -o $(CURDIR)/bin/dist/$$p/ .; \
 	done

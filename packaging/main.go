@@ -1,5 +1,5 @@
 // Packaging turns the binaries that make dist has built into the files of a release: .deb and .rpm packages, tarballs,
-// container images, SBOMs and checksums. The output depends only on the binaries, the source tree and -date.
+// zip files, container images, SBOMs and checksums. The output depends only on the binaries, the source tree and -date.
 //
 //	packaging -source DIR -bin DIR -out DIR -date RFC3339 OS/ARCH...
 //
@@ -67,13 +67,15 @@ func (p platform) router() bool {
 // archNames are Debian's and RPM's names of a GOARCH; arm is ARMv7.
 var archNames = map[string]struct{ deb, rpm string }{"amd64": {"amd64", "x86_64"}, "arm64": {"arm64", "aarch64"}, "arm": {"armhf", "armv7hl"}}
 
+// releasable are the platforms that a release can have.
+var releasable = []string{"linux/amd64", "linux/arm64", "linux/arm", "linux/mipsle", "linux/riscv64", "darwin/amd64", "darwin/arm64", "windows/amd64"}
+
 func parsePlatform(text string) (platform, error) {
 	system, arch, _ := strings.Cut(text, "/")
-	p := platform{system, arch}
-	if _, known := archNames[arch]; !p.router() && (!known || system != "linux" && (system != "darwin" || arch == "arm")) {
-		return platform{}, fmt.Errorf("platform %q; want linux/amd64, linux/arm64, linux/arm, linux/mipsle, linux/riscv64, darwin/amd64 or darwin/arm64", text)
+	if !slices.Contains(releasable, text) {
+		return platform{}, fmt.Errorf("platform %q; want one of %s", text, strings.Join(releasable, ", "))
 	}
-	return p, nil
+	return platform{system, arch}, nil
 }
 
 // release is the input of all formats.
@@ -120,12 +122,10 @@ func (r *release) run(platforms []string, out string) error {
 	}
 	r.version = words[i-1]
 	for _, p := range r.platforms {
-		if p.os == "linux" {
-			if err := r.pack(meshd, p); err != nil {
-				return err
-			}
+		if err := r.pack(meshd, p); err != nil {
+			return err
 		}
-		if p.router() {
+		if p.router() || p.os == "windows" {
 			continue
 		}
 		if err := errors.Join(r.pack(kubeinit, p), r.pack(kubectlPlanet, p)); err != nil {
@@ -138,8 +138,12 @@ func (r *release) run(platforms []string, out string) error {
 	return r.write(out)
 }
 
-// pack adds the SBOM, the tarball and, for Linux except on routers, the packages of a program.
+// pack adds the SBOM, the tarball and, for Linux except on routers, the packages of a program. Windows gets a zip file
+// in place of the tarball.
 func (r *release) pack(prog program, p platform) error {
+	if p.os == "windows" {
+		return errors.Join(r.sbom(prog, p), r.zip(prog, p))
+	}
 	files, err := r.files(prog, p)
 	if err == nil {
 		err = errors.Join(r.sbom(prog, p), r.tarball(prog, p, files))
@@ -154,6 +158,9 @@ func (r *release) pack(prog program, p platform) error {
 }
 
 func (r *release) binary(prog program, p platform) string {
+	if p.os == "windows" {
+		prog.name += ".exe"
+	}
 	return filepath.Join(r.bin, p.os+"-"+p.arch, prog.name)
 }
 

@@ -20,7 +20,7 @@ func (r *release) tarball(prog program, p platform, files []file) error {
 		return err
 	}
 	files = append(files, file{"share/doc/" + prog.name + "/LICENSE", 0o644, ours})
-	if prog == meshd {
+	if prog == meshd && p.os == "linux" {
 		unit, err := r.ask(meshd, "unit", "--program", "/usr/local/bin/meshd")
 		if err != nil {
 			return err
