@@ -227,6 +227,7 @@ func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
 		DSCP:         m.cfg.CopyDSCP,
 		ECN:          m.cfg.Datapath != DatapathWireGuardGo && m.datapath.Kind != router.DatapathKernel,
 		Egress:       m.egress,
+		FewSockets:   m.cfg.Device != DeviceTUN,
 		Files:        m.fds,
 		Logger:       m.report.Log,
 	}

@@ -18,6 +18,9 @@ type Config struct {
 	Offload offload.Switches
 	// DSCP lets the DSCP of a batch into the outer header. Without it only the ECN field gets there.
 	DSCP bool
+	// FewSockets opens two send sockets for each address family instead of 32, on Linux. It is for a port that shares the
+	// descriptor limit of another program, and seldom has a backlog to more destinations.
+	FewSockets bool
 	// Files keeps the receiving sockets open for the next process, and has those of the previous one. It may be nil.
 	Files Files
 	// IsData tells data from control datagrams. With it, data that stands in the receive buffer is marked

@@ -14,7 +14,10 @@ import (
 // through further sockets on the same port, which a destination keeps for as long as it has a backlog.
 
 // sendSockets is their number for each address family. Further destinations with a backlog share one buffer.
-const sendSockets = 32
+const (
+	sendSockets    = 32
+	fewSendSockets = 2 // with Config.FewSockets
+)
 
 // maxWait is the longest that WaitWritable blocks, and so the longest that it delays Close.
 const maxWait = 10 * time.Millisecond

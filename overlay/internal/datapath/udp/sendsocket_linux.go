@@ -18,11 +18,15 @@ var (
 // socket has SO_REUSEADDR only meanwhile, so the port stays ours alone. If they cannot be opened, as when
 // descriptors run out, there are fewer or none. They are not opened on demand, because by then the thread
 // may be in another network namespace.
-func openSendSockets(receiver int, port uint16, v6 bool) (all []*sendBuffer) {
+func openSendSockets(receiver int, port uint16, v6, few bool) (all []*sendBuffer) {
 	if enable(receiver, unix.SOL_SOCKET, unix.SO_REUSEADDR) != nil {
 		return nil
 	}
-	for range sendSockets {
+	n := sendSockets
+	if few {
+		n = fewSendSockets
+	}
+	for range n {
 		fd, err := openSendSocket(port, v6)
 		if err != nil {
 			break

@@ -122,7 +122,7 @@ func newSocket(c *net.UDPConn, v6 bool, cfg *Config) *socket {
 		_ = enable(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL)
 		s.sendSize, _ = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF)
 		if c.LocalAddr().(*net.UDPAddr).IP.IsUnspecified() {
-			s.buffers.all = openSendSockets(fd, s.port(), v6)
+			s.buffers.all = openSendSockets(fd, s.port(), v6, cfg.FewSockets)
 		}
 	})
 	return s

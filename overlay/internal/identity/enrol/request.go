@@ -32,7 +32,7 @@ const (
 // request opens a temporary port and returns the issuer's reply.
 func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, opts Options) (*trust.EnrolReply, error) {
 	port, err := link.Open(ctx, link.Config{
-		Mesh: t.Root.ID(), Own: link.OwnKeys{}, Port: opts.Port, ListenPacket: opts.ListenPacket, TLS: true, Logger: opts.Logger,
+		Mesh: t.Root.ID(), Own: link.OwnKeys{}, Port: opts.Port, ListenPacket: opts.ListenPacket, TLS: true, FewSockets: true, Logger: opts.Logger,
 	})
 	if err != nil {
 		return nil, err
