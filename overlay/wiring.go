@@ -163,6 +163,7 @@ func (e events) Gossip(peer GatewayID, _ trust.BootID, b []byte) {
 func (e events) peerUsed(id GatewayID) {
 	e.m.prober.Used(id)
 	e.m.health.Used(id)
+	e.m.psk.Used(id)
 	e.m.reconciler.PeerUsed(id)
 }
 

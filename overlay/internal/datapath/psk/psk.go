@@ -40,6 +40,9 @@ const (
 	idleInterval = time.Minute
 	// idleBytes is more traffic than the handshakes after a start.
 	idleBytes = 2 << 10
+	// activeFor is how long after a reported packet the counters of a peer are read. The port reports one packet after
+	// each probe, and a path in use is probed every 25 s at most.
+	activeFor = 30 * time.Second
 	// rekeyTimeout is how long WireGuard waits for a handshake (WireGuard paper, section 6.1). A handshake that
 	// completes later than this after a key was installed has used that key.
 	rekeyTimeout = 5 * time.Second
@@ -66,7 +69,8 @@ type Config struct {
 
 // Service negotiates and renews the keys. Safe for concurrent use.
 type Service struct {
-	cfg Config
+	cfg  Config
+	used sync.Map // the time of the last call of Used, by gateway ID; not under mu, because the device calls Used
 
 	mu    sync.Mutex // guards peers and its values; held while the device is called
 	peers map[trust.GatewayID]*peer
@@ -107,6 +111,7 @@ func (s *Service) Protects(id trust.GatewayID, handshake time.Time) bool {
 // Forget removes the key of a peer that has restarted or is gone. The peer may still have the key, for example if
 // the restart was that of a clone, so this side negotiates again.
 func (s *Service) Forget(id trust.GatewayID) {
+	s.used.Delete(id)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if p := s.peers[id]; p != nil {
@@ -114,6 +119,9 @@ func (s *Service) Forget(id trust.GatewayID) {
 		_ = s.cfg.Device.Preshare(id, [32]byte{}) // the next negotiation overwrites it in any case
 	}
 }
+
+// Used reports a packet to a peer.
+func (s *Service) Used(id trust.GatewayID) { s.used.Store(id, time.Now()) }
 
 // HandshakeFails reports that a peer answers probes and completes no handshake. It may have another key.
 func (s *Service) HandshakeFails(id trust.GatewayID) {
@@ -185,6 +193,10 @@ func (s *Service) due(r *record.Record, stats func() map[trust.ExchangeKey]wgdev
 	}
 	if !p.uncertain {
 		if !smallerID || now.Sub(p.last) < keyLifetime {
+			return nil
+		}
+		// Reading the counters visits all peers, so it waits for traffic or for the turn of an idle peer.
+		if at, ok := s.used.Load(r.ID); (!ok || now.Sub(at.(time.Time)) > activeFor) && idle.Tokens() < 1 {
 			return nil
 		}
 		// Do not disturb the first handshake.

@@ -71,11 +71,13 @@ func (f *fast) set(changes engine.Changes) error {
 func (f *fast) Initiator(b []byte) (trust.ExchangeKey, bool) { return initiationSender(f.private, b) }
 
 func (f *fast) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
-	return reportStats(f, report)
+	return f.dev.Counters(func(key wgfast.Key, rx, tx uint64, at time.Time) { report(trust.ExchangeKey(key), rx, tx, at) })
 }
 
 func (f *fast) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
-	return lastHandshakes(f)
+	last := make(map[trust.ExchangeKey]time.Time)
+	err := f.Stats(func(key trust.ExchangeKey, _, _ uint64, at time.Time) { last[key] = at })
+	return func(key trust.ExchangeKey) (time.Time, bool) { at, ok := last[key]; return at, ok }, err
 }
 
 func (f *fast) states() (map[trust.ExchangeKey]*state, error) {

@@ -30,13 +30,30 @@ func (d *Device) Peers() ([]PeerState, error) {
 	}
 	out := make([]PeerState, 0, len(d.peers))
 	for key, p := range d.peers {
-		s := PeerState{Public: key, Endpoint: p.endpoint.DstToString(), Rx: p.rx.Load(), Tx: p.tx.Load(), Allowed: allowed[p]}
-		if at := p.shaken.Load(); at != 0 {
-			s.Handshake = time.Unix(0, at)
-		}
-		out = append(out, s)
+		out = append(out, PeerState{Public: key, Endpoint: p.endpoint.DstToString(), Rx: p.rx.Load(), Tx: p.tx.Load(), Handshake: p.lastHandshake(), Allowed: allowed[p]})
 	}
 	return out, nil
+}
+
+// Counters reports the bytes and the last handshake of each peer. Unlike Peers it does not visit the routes. report must
+// not call the device. The error is ErrClosed.
+func (d *Device) Counters(report func(key Key, rx, tx uint64, handshake time.Time)) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.closed {
+		return ErrClosed
+	}
+	for key, p := range d.peers {
+		report(key, p.rx.Load(), p.tx.Load(), p.lastHandshake())
+	}
+	return nil
+}
+
+func (p *Peer) lastHandshake() time.Time {
+	if at := p.shaken.Load(); at != 0 {
+		return time.Unix(0, at)
+	}
+	return time.Time{}
 }
 
 // WriteState writes the state as wg(8) reads it, the private key included
