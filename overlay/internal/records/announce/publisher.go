@@ -232,6 +232,7 @@ func (p *Publisher) Draft() record.Record {
 		Capabilities: record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered | record.CopiesAllFlows | record.RelayData,
 		Policy:       p.cfg.Registry.PolicyStamp(),
 	}
+	r.Capabilities |= record.ComparesDigests
 	if p.cfg.Names != nil {
 		r.Names = p.cfg.Names()
 	}

@@ -78,6 +78,8 @@ const (
 	RelayData      Capabilities = 1 << 24 // accepts relayed transport messages whose seal leaves out the payload
 	HasLocalACL    Capabilities = 1 << 20 // enforces local rules or the strict default beside the signed ACL
 	CopiesAllFlows Capabilities = 1 << 21 // hands over conntrack entries whatever their ports
+
+	ComparesDigests Capabilities = 1 << 28 // compares records in buckets, and reads digests of up to 4 MiB
 )
 
 // Limits (docs/dev/protocol.md, section 2).

@@ -135,8 +135,9 @@ func (e *AntiEntropy) takeQuota(id trust.GatewayID, n int) int {
 	return n
 }
 
-// Forget drops the quota of a gateway that is no longer a peer.
+// Forget drops the quota and the warning of a gateway that is no longer a peer.
 func (e *AntiEntropy) Forget(id trust.GatewayID) {
+	e.cfg.Report.Warn(digestCause(id), "")
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	delete(e.quotas, id)

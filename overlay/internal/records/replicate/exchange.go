@@ -2,9 +2,7 @@ package replicate
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"math/rand/v2"
 	"net"
@@ -25,6 +23,8 @@ const (
 	kindWant        = 4
 	kindRevocations = 5
 	kindBuckets     = 6
+	kindChecksums   = 7
+	kindDiffering   = 8
 )
 
 const (
@@ -34,6 +34,8 @@ const (
 	maxBatch        = 16 << 10
 	maxExchange     = 16 << 20
 	exchangeTimeout = 30 * time.Second
+	// maxRecordBytes leaves room in an exchange for revocations and the digest. A later exchange has the other records.
+	maxRecordBytes = maxExchange - maxDigest - 4*maxMessage
 )
 
 var errOrder = errors.New("anti-entropy: message out of order")
@@ -71,7 +73,7 @@ func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
 	if err := x.sendRevocations(); err != nil {
 		return nil, err
 	}
-	if err := x.send(kindDigest, encodeDigest(x.registry.Digest())); err != nil {
+	if err := x.sendDigest(); err != nil {
 		return nil, err
 	}
 	if err := x.receiveRevocations(); err != nil {
@@ -110,22 +112,17 @@ func (x *exchange) respond() error {
 	if err := x.receiveRevocations(); err != nil {
 		return err
 	}
-	b, err := x.receive(kindDigest)
+	records, want, err := x.receiveDigest()
 	if err != nil {
 		return err
 	}
-	digest, err := decodeDigest(b)
-	if err != nil {
-		return err
-	}
-	records, want := x.registry.Newer(digest)
 	if err := x.sendRevocations(); err != nil {
 		return err
 	}
 	if err := x.sendRecords(records); err != nil {
 		return err
 	}
-	if err := x.send(kindWant, encodeWant(want)); err != nil {
+	if err := x.send(kindWant, encodeWant(atMost(x, want, maxWant))); err != nil {
 		return err
 	}
 	return x.receiveRecords()
@@ -153,16 +150,26 @@ func (x *exchange) receive(kind byte) ([]byte, error) {
 	return b[1:], nil
 }
 
+// atMost returns up to n elements of a list, from a random one on, so that repeated exchanges cover all.
+func atMost[T any](x *exchange, list []T, n int) []T {
+	if len(list) == 0 {
+		return nil
+	}
+	if len(list) > n {
+		x.of.cfg.Report.Count("entropy.limited")
+	}
+	from := rand.IntN(len(list))
+	return slices.Concat(list[from:], list[:from])[:min(n, len(list))]
+}
+
 // sendRecords sends records in batches, and then an empty message. It starts at a random one, so that a new gateway
 // that syncs with several peers has all records when each peer has sent a part.
 func (x *exchange) sendRecords(records []*record.Record) error {
-	if n := len(records); n > 0 {
-		from := rand.IntN(n)
-		records = slices.Concat(records[from:], records[:from])
-	}
-	if n := x.of.takeQuota(x.peer, len(records)); n < len(records) {
+	records = atMost(x, records, x.of.takeQuota(x.peer, len(records)))
+	size := 0
+	if i := slices.IndexFunc(records, func(r *record.Record) bool { size += len(r.Raw); return size > maxRecordBytes }); i >= 0 {
 		x.of.cfg.Report.Count("entropy.limited")
-		records = records[:n]
+		records = records[:i]
 	}
 	if by, ok := x.registry.ReplacedBy(x.peer); ok {
 		records = append(records, by)
@@ -200,53 +207,4 @@ func (x *exchange) receiveRecords() error {
 			_, _ = x.registry.Offer(raw, peers.FromAntiEntropy) // an invalid one is counted, and the exchange goes on
 		}
 	}
-}
-
-// digestEntrySize is gateway ID ‖ generation ‖ sequence ‖ 16 bytes of hash.
-const digestEntrySize = 16 + 8 + 8 + 16
-
-func encodeDigest(entries []record.DigestEntry) []byte {
-	b := make([]byte, 0, len(entries)*digestEntrySize)
-	for _, e := range entries {
-		b = append(b, e.ID[:]...)
-		b = binary.BigEndian.AppendUint64(b, e.Order.Generation)
-		b = binary.BigEndian.AppendUint64(b, e.Order.Sequence)
-		b = append(b, e.Hash[:]...)
-	}
-	return b
-}
-
-func decodeDigest(b []byte) ([]record.DigestEntry, error) {
-	if len(b)%digestEntrySize != 0 {
-		return nil, fmt.Errorf("digest of %d bytes: want a multiple of %d", len(b), digestEntrySize)
-	}
-	out := make([]record.DigestEntry, 0, len(b)/digestEntrySize)
-	for ; len(b) > 0; b = b[digestEntrySize:] {
-		var e record.DigestEntry
-		copy(e.ID[:], b)
-		e.Order.Generation = binary.BigEndian.Uint64(b[16:])
-		e.Order.Sequence = binary.BigEndian.Uint64(b[24:])
-		copy(e.Hash[:], b[32:])
-		out = append(out, e)
-	}
-	return out, nil
-}
-
-func encodeWant(ids []trust.GatewayID) []byte {
-	b := make([]byte, 0, len(ids)*16)
-	for _, id := range ids {
-		b = append(b, id[:]...)
-	}
-	return b
-}
-
-func decodeWant(b []byte) ([]trust.GatewayID, error) {
-	if len(b)%16 != 0 {
-		return nil, fmt.Errorf("want of %d bytes: want a multiple of 16", len(b))
-	}
-	out := make([]trust.GatewayID, 0, len(b)/16)
-	for ; len(b) > 0; b = b[16:] {
-		out = append(out, trust.GatewayID(b[:16]))
-	}
-	return out, nil
 }
