@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 )
 
-// maxExpired bounds the records of Expired to what one delegation may have running. The newest stay.
-const maxExpired = 2048
+// MaxExpired bounds the records of Expired to what one delegation may have running. The newest stay.
+const MaxExpired = 2048
 
 // Expired returns the last records of the members whose certificates have expired and can still be renewed, sorted
 // by ByName. They give no access: introductions go to their endpoints, and a recovery keeps these members.
@@ -38,7 +38,12 @@ func (g *Registry) updateExpired(more []*record.Record) []*record.Record {
 	g.expired = nil
 	for _, r := range all {
 		c := r.Chain.Certificate
-		if !taken[nameOf(r)] && !r.Left && !c.Ephemeral && !g.Revoked(r.Chain) && now.Before(c.NotAfter.Add(state.RenewalGrace)) && len(g.expired) < maxExpired {
+		switch {
+		case taken[nameOf(r)] || r.Left || c.Ephemeral || g.Revoked(r.Chain) || !now.Before(c.NotAfter.Add(state.RenewalGrace)):
+		case len(g.expired) == MaxExpired:
+			g.report.Count("record.expired-evicted")
+			g.report.Log.Warn("too many expired members, so a recovery would not keep the oldest", "peer", c.Gateway, "site", c.Site)
+		default:
 			g.expired, taken[nameOf(r)] = append(g.expired, r), true
 		}
 	}

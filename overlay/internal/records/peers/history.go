@@ -28,8 +28,8 @@ const (
 	seenInterval = 24 * time.Hour
 	// historyKept is how long a former member stays in the history: at least as long as its revocation is replicated.
 	historyKept = 31*24*time.Hour + seenInterval
-	// maxHistory bounds the history to what eight full organisations have running.
-	maxHistory = 8 * maxExpired
+	// MaxHistory bounds the history to what eight full organisations have running.
+	MaxHistory = 8 * MaxExpired
 )
 
 // Member is what the history keeps of a gateway, also after its record is gone.
@@ -125,7 +125,10 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 		return
 	}
 	next := memberOf(r, g.self.Now())
-	before, knownOrganisation := g.history.put(next)
+	before, knownOrganisation, evicted := g.history.put(next)
+	if evicted {
+		g.report.Count("history.evicted")
+	}
 	if !audit {
 		return
 	}
@@ -141,15 +144,17 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 	}
 }
 
-// put stores a member, and returns its previous entry and whether its organisation had an entry.
-func (h *history) put(next Member) (before Member, knownOrganisation bool) {
+// put stores a member, and returns its previous entry, whether its organisation had an entry, and whether the oldest
+// member had to make room.
+func (h *history) put(next Member) (before Member, knownOrganisation, evicted bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if m := h.members[next.memberName]; m != nil {
 		before = *m
-	} else if len(h.members) >= maxHistory {
+	} else if len(h.members) >= MaxHistory {
 		oldest := slices.MinFunc(slices.Collect(maps.Values(h.members)), func(a, b *Member) int { return a.Seen.Compare(b.Seen) })
 		delete(h.members, oldest.memberName)
+		evicted = true
 	}
 	if strings.HasSuffix(next.Gateway, "*") { // the latest addresses of the series
 		all := slices.Concat(before.Prefixes, cidr.Without(next.Prefixes, before.Prefixes))
@@ -164,7 +169,7 @@ func (h *history) put(next Member) (before Member, knownOrganisation bool) {
 		h.members[next.memberName], h.granted, h.unsaved = new(next), nil, true
 	}
 	knownOrganisation, h.organisations[next.Organisation] = h.organisations[next.Organisation], true
-	return before, knownOrganisation
+	return before, knownOrganisation, evicted
 }
 
 // expire drops the members that were last seen more than historyKept ago. It reports whether there is a change to store.
