@@ -48,13 +48,15 @@ type Member struct {
 	Issuer   bool           `json:"issuer,omitempty"`
 	// Ephemeral says that it is a member only while it runs.
 	Ephemeral bool `json:"ephemeral,omitempty"`
+	// Leaf says that it is a leaf; see TicketRequest.
+	Leaf bool `json:"leaf,omitempty"`
 	// NotAfter is the expiry of the certificate that it runs with. It is missing if the gateway never ran, or
 	// has been down past that expiry.
 	NotAfter time.Time `json:"notAfter,omitzero"`
 }
 
 func publicMember(m ca.Member) Member {
-	return Member{Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes, Relay: m.Relay, Issuer: m.Issuer, NotAfter: m.NotAfter, Ephemeral: m.Ephemeral}
+	return Member{Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes, Relay: m.Relay, Issuer: m.Issuer, NotAfter: m.NotAfter, Ephemeral: m.Ephemeral, Leaf: m.Leaf}
 }
 
 // Members returns the gateways that this or another issuer of the organisation certified, by site and name.
@@ -69,10 +71,11 @@ type TicketStatus struct {
 	Expiry   time.Time      `json:"expiry"`
 	Used     time.Time      `json:"used,omitzero"` // when its last use was spent
 
-	// Uses, Ephemeral and Pooled are as in TicketRequest. Uses is missing for one; Prefixes has the pool.
+	// Uses, Ephemeral, Pooled and Leaf are as in TicketRequest. Uses is missing for one; Prefixes has the pool.
 	Uses      int  `json:"uses,omitempty"`
 	Ephemeral bool `json:"ephemeral,omitempty"`
 	Pooled    bool `json:"pooled,omitempty"`
+	Leaf      bool `json:"leaf,omitempty"`
 	// Joins is how many uses of such a ticket are spent, and Members how many of those gateways are in the mesh.
 	Joins   uint64 `json:"joins,omitempty"`
 	Members int    `json:"members,omitempty"`

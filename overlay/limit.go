@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/leaves"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
@@ -26,6 +27,8 @@ func (m *Mesh) Limits() []Limit {
 		{"acl_bytes", len(acl.Text), policy.MaxText},
 		{"lan_routes", len(m.LANRoutes()), router.MaxLANRoutes},
 		{"names", m.names.Published(), MaxNames},
+		{"leaves", m.leaves.Count(), record.MaxLeaves},
+		{"leaf_sessions", m.leaves.Sessions(), leaves.MaxSessions},
 	}
 	if issuer := m.membership.Issuer(); issuer != nil {
 		for _, l := range issuer.Limits(m.self.Now()) {

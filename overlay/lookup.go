@@ -99,7 +99,7 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 
 // knowsMembers reports whether this gateway has had the records of all members, or knows of no gateway to ask for them.
 func (m *Mesh) knowsMembers() bool {
-	return m.antiEntropy.Synced() || len(m.self.Seeds) == 0 && m.registry.Len() <= 1
+	return m.antiEntropy.Synced() || len(m.leaves.Homes()) > 0 || len(m.self.Seeds) == 0 && m.registry.Len() <= 1
 }
 
 // lookupResult is what is known about a host at one moment.
@@ -121,8 +121,9 @@ func (m *Mesh) unresolved(host string, found lookupResult, cause error) error {
 	return &UnreachableError{Host: host, Reason: found.err.Error(), Err: cause, is: ErrUnknownGateway}
 }
 
-// lookUp waits for nothing but the names that a site publishes.
+// lookUp waits for nothing but the directory of leaves and the names that a site publishes.
 func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
+	m.leaves.Find(ctx, canonicalName(q.host))
 	found := lookupResult{subject: q.host}
 	addr, gateways := m.owners(q.host)
 	addrs := []netip.Addr{addr}
@@ -139,6 +140,7 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 	}
 	for _, a := range addrs {
 		if a != addr {
+			m.leaves.Find(ctx, a.String())
 			_, gateways = m.owners(a.String())
 		}
 		found.known = found.known || len(gateways) > 0

@@ -23,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/gossip"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/introduce"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/leaves"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/replicate"
@@ -78,6 +79,8 @@ type Mesh struct {
 	introducer  *introduce.Introducer
 	antiEntropy *replicate.AntiEntropy
 	broadcaster *replicate.Broadcaster
+	leaves      *leaves.Service
+	unrouted    leaves.Unrouted
 	reconciler  *reconcile.Reconciler
 	acl         *acl.Service
 	connsync    *connsync.Service
@@ -163,6 +166,7 @@ func (m *Mesh) start() {
 		{"save", m.saver.Run},
 		{"save audit log", m.report.AuditSaver().Run},
 		{"anti-entropy", m.antiEntropy.Run},
+		{"leaves", m.leaves.Run},
 		{"dns", m.discovery.RunDNS},
 		{"introduce", m.introducer.Run},
 		{"discovery", m.discovery.Run},

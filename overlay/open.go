@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -22,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/gossip"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/introduce"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/leaves"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/replicate"
@@ -72,7 +74,7 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 
 func newMesh(ctx context.Context, cfg Config) *Mesh {
 	m := &Mesh{cfg: cfg, hooks: simhook.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}), lans: new(router.LANs)}
-	m.trust = Trust{m}
+	m.trust, m.unrouted = Trust{m}, leaves.NewUnrouted()
 	_, _ = rand.Read(m.boot[:]) // never fails (crypto/rand)
 	return m
 }
@@ -183,6 +185,9 @@ func (m *Mesh) load() (last lastRun, err error) {
 	if m.self, err = state.Load(m.cfg.Store, m.cfg.Now); err != nil {
 		return last, err
 	}
+	if m.self.Certificate().Leaf && m.cfg.Device == DeviceTUN {
+		return last, fmt.Errorf("a leaf has no TUN interface; use the device netstack, or a ticket that makes no leaves: %w", ErrUnsupported)
+	}
 	store := m.self.Store
 	m.report = telemetry.New(m.cfg.Logger.With("gateway", m.self.Certificate().Gateway), m.cfg.Now, store)
 	if m.registry, err = peers.OpenRegistry(m.self, m.report, m.hooks.Records, events{m}); err != nil {
@@ -250,7 +255,7 @@ func (m *Mesh) buildTransports() (err error) {
 		Self: m.self.ID, Seed: binary.BigEndian.Uint64(m.self.ID[8:]), Loopback: m.cfg.Device != DeviceTUN,
 		MTUSizes: mtu.ProbeSizes(m.cfg.MTU), MTURelayed: mtu.Relayed(m.cfg.MTU) + mtu.Overhead,
 		Allowed: e.candidateAllowed, OnChange: e.pathChanged, OnBoot: e.bootSeen, OnObserved: e.observed,
-		Metered: m.cfg.Metered, AwaitUse: m.port.AwaitUse, Untranslated: e.untranslated,
+		Metered: m.cfg.Metered, Leaf: m.self.Certificate().Leaf, AwaitUse: m.port.AwaitUse, Untranslated: e.untranslated,
 		Logger: log,
 	})
 	m.prober.SetRules(proberRules(m.cfg.Paths))
@@ -262,15 +267,17 @@ func (m *Mesh) buildTransports() (err error) {
 		Conn: m.port.StreamConn(), Identity: m.self.Keys.Identity,
 		Introduce: e.introduction, Verify: e.introduced, Enrol: e.enrolment,
 		Path: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: e.peerStopped,
-		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: e.antiEntropyStream, stream.TypeGossip: e.gossipStream, stream.TypeAPI: e.apiStream},
-		Logger:   log,
+		Handlers: map[byte]stream.Handler{
+			stream.TypeAntiEntropy: e.antiEntropyStream, stream.TypeGossip: e.gossipStream, stream.TypeAPI: e.apiStream, stream.TypeDirectory: e.directoryStream,
+		},
+		Logger: log,
 	})
 	if err != nil {
 		return err
 	}
 	crowd := replicate.Crowd{Registry: m.registry, Peers: m.peers}
 	m.gossip, err = gossip.New(gossip.Config{
-		Self: m.self.ID, Addr: m.registry.OverlayAddr, Crowd: crowd, Monitored: crowd.Monitored,
+		Self: m.self.ID, Addr: crowd.Addr, Outside: m.registry.OnDemand, Crowd: crowd, Monitored: crowd.Monitored,
 		Send: e.SendGossip, Open: e.openGossipStream, OnUser: e.gossipReceived, OnHint: e.memberChanged,
 		Logger: log,
 	})
@@ -310,6 +317,7 @@ func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 		PrivateKey:   m.self.Keys.WireGuard,
 		EndpointText: m.port.EndpointText,
 		Library:      m.cfg.Datapath == DatapathWireGuardGo,
+		NoRoute:      m.unrouted.Report,
 		Logger:       m.report.Log,
 	}
 	if m.cfg.Device == DeviceTUN {
@@ -341,6 +349,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		Routes: recordRoutes(cfg.Routes), Relay: cfg.Relaying.limits(), Preshares: preshares, Software: cfg.Software, Metered: cfg.Metered,
 		CarriesData: cfg.Device != DeviceNone || m.hooks.Device != nil,
 		Names:       e.namesDigest,
+		Homes:       e.homes,
 		Exports:     last.exports,
 		Attached:    cfg.behindAttachment,
 
@@ -355,15 +364,20 @@ func (m *Mesh) buildServices(last lastRun) {
 	m.introducer = introduce.New(introduce.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Port: m.port, Prober: m.prober, Streams: m.streams,
 		Discovery: m.discovery, Publisher: m.publisher, Renewer: m.membership, Listener: e, Boot: m.boot, TLSPort: cfg.Relaying.TLS,
+		Admit: e.admit, Attached: e.attached,
 	})
 	replication := replicate.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Streams: m.streams, Gossip: m.gossip}
 	m.antiEntropy, m.broadcaster = replicate.NewAntiEntropy(replication), replicate.NewBroadcaster(replication)
+	m.leaves = leaves.New(leaves.Config{
+		Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, API: m.api, Publisher: m.publisher, Introducer: m.introducer,
+		AntiEntropy: m.antiEntropy, Directory: replicate.NewDirectoryAntiEntropy(replication), Unrouted: m.unrouted, Listener: e, Metered: cfg.Metered,
+	})
 	meter := acl.NewMeter(report)
 	m.reconciler = reconcile.New(reconcile.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, LANs: m.lans, Device: m.device,
 		Discovery: m.discovery, Publisher: m.publisher, Listener: e, MTU: cfg.MTU, Adopted: m.datapath.Adopted,
 		Accept: engineImports(cfg.Accept, cfg.Imports), Strict: cfg.Strict, ResolverFiles: reconcile.ResolverFiles,
-		Exports: m.site.Exports, Learn: cfg.Routing.Learn, Observer: meter,
+		Exports: m.site.Exports, Called: m.leaves.Called, Learn: cfg.Routing.Learn, Observer: meter,
 		Redistribute: cfg.Routing.Redistribute, Map: cfg.Map.table(), AttachedPrefixes: cfg.AttachedPrefixes,
 	})
 	m.acl = acl.New(acl.Config{

@@ -77,6 +77,9 @@ type SelfStatus struct {
 	Excluded Exclusion `json:"excluded,omitempty"`
 	// Ephemeral says that this gateway is a member only while it runs; see TicketRequest.
 	Ephemeral bool `json:"ephemeral,omitempty"`
+	// Leaf says that this member is a leaf, and Homes names the gateways that serve it now.
+	Leaf  bool     `json:"leaf,omitempty"`
+	Homes []string `json:"homes,omitempty"`
 
 	// Address is the grant that it has from a pool; missing without one.
 	Address netip.Addr `json:"address,omitzero"`
@@ -165,6 +168,8 @@ type PeerStatus struct {
 	// Intermittent says that it may be down without a fault: it is ephemeral, or a laptop or program that has single
 	// addresses only and is neither an issuer nor a relay.
 	Intermittent bool `json:"intermittent,omitempty"`
+	// Leaf says that it is a leaf, which is listed only during a session. A leaf lists gateways in the same way.
+	Leaf bool `json:"leaf,omitempty"`
 	// Metered says that its uplink is paid by volume.
 	Metered bool `json:"metered,omitempty"`
 	// PostQuantum says that the WireGuard session has a preshared key from ML-KEM-768.
@@ -347,6 +352,7 @@ func (m *Mesh) Self() SelfStatus {
 		Sequence: own.Sequence, NAT: NATKind(m.discovery.NAT()), Drained: m.lans.Drained(),
 		Ephemeral: c.Ephemeral, Address: c.Address.Addr(), CANotAfter: chain.Delegation.NotAfter, Map: slices.Clone(m.cfg.Map),
 	}
+	s.Leaf, s.Homes = c.Leaf, append(s.Homes, convert(m.leaves.Homes(), m.registry.NameOf)...)
 	if m.cfg.Device == DeviceTUN {
 		s.Interface, s.Datapath, s.DatapathWhy = m.device.Name(), Datapath(m.datapath.Kind), m.datapath.Why
 	}
@@ -377,15 +383,15 @@ func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 	slices.SortFunc(records, peers.ByName)
 	for _, r := range records {
 		c := r.Chain.Certificate
-		if r.ID == m.self.ID || c.Ephemeral && (r.Left || !r.ValidAt(now) || m.registry.Revoked(r.Chain)) {
+		if r.ID == m.self.ID || !m.leaves.IsPeer(r) || c.Ephemeral && (r.Left || !r.ValidAt(now) || m.registry.Revoked(r.Chain)) {
 			continue
 		}
 		p := PeerStatus{
 			Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Overlay: r.Overlay, State: PeerKnown, Organisation: r.Chain.Delegation.Organisation,
 			Endpoints: r.Endpoints, Software: r.Software, Generation: c.Generation, Sequence: r.Sequence, NotAfter: c.NotAfter, Ephemeral: c.Ephemeral,
 		}
-		p.Issuer, p.Metered = m.registry.IsIssuer(r), r.Capabilities&record.Metered != 0
 		p.Intermittent = m.registry.Intermittent(r)
+		p.Leaf, p.Issuer, p.Metered = c.Leaf, m.registry.IsIssuer(r), r.Capabilities&record.Metered != 0
 		if to, ok := m.prober.Path(r.ID); ok {
 			p.Path, p.RTT, p.Loss, p.LastSeen, p.TLS = m.peers.NextHop(to), to.RTT, to.Loss, to.Proven, to.Via.IsTLS()
 			if p.Relayed = !to.Relay.IsZero(); p.Relayed {

@@ -49,6 +49,9 @@ type TicketRequest struct {
 	// Pool, in place of Prefixes, grants each gateway one address of this prefix. The site must have no other
 	// kind of gateway.
 	Pool netip.Prefix
+	// Leaf makes ephemeral members that pay only for the peers that they use: each keeps sessions with two gateways,
+	// and connects to other members on demand (docs/leaves.md). It excludes Prefixes and Relay.
+	Leaf bool
 }
 
 // Ticket is a join token, for one use unless Uses says otherwise. Its text is all that a machine needs to join, so it prints as "[redacted]"
@@ -70,6 +73,9 @@ func (t Ticket) Uses() int { return cmp.Or(t.t.Uses, 1) }
 
 // Ephemeral reports whether its gateways are ephemeral members; see TicketRequest.
 func (t Ticket) Ephemeral() bool { return t.t.Ephemeral }
+
+// Leaf reports whether its members are leaves; see TicketRequest.
+func (t Ticket) Leaf() bool { return t.t.Leaf }
 
 // Pool returns the prefix of which each gateway is granted one address; the zero value if there is none.
 func (t Ticket) Pool() netip.Prefix {

@@ -59,6 +59,10 @@ func (m *Mesh) unreachable(host string, cause error) error {
 		return e
 	}
 	addr, named := m.owners(host)
+	if why := m.leaves.Obstacle(named...); why != nil {
+		e.is, e.Reason = ErrNoPath, why.Error()
+		return e
+	}
 	if len(named) == 0 && !m.knowsMembers() {
 		e.is, e.Reason = ErrNoPath, "this gateway does not know the host, and no other gateway has sent it the members of the mesh since its start"
 		return e

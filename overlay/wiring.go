@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -31,7 +32,14 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	if m.hooks.Accepted != nil {
 		m.hooks.Accepted(r)
 	}
-	m.peers.Set(r)
+	if m.leaves.IsPeer(r) {
+		m.peers.Set(r)
+	}
+	if r.Leaf() { // nothing of a leaf is stored or gossiped
+		m.reconciler.Trigger()
+		return
+	}
+	m.leaves.GatewayAccepted(r)
 	m.membership.RecordAccepted(r)
 	m.connsync.RecordAccepted(r)
 	if r.Policy != (trust.PolicyStamp{}) || len(m.registry.RolledBack()) > 0 {
@@ -44,6 +52,8 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	m.saver.Dirty.Fire()
 	m.broadcaster.ForwardRecord(r, from)
 }
+
+func (e events) LeafAccepted(r *record.Record) { e.m.leaves.LeafAccepted(r) }
 
 func (e events) GatewayRemoved(id GatewayID) {
 	m := e.m
@@ -60,6 +70,7 @@ func (e events) GatewayRemoved(id GatewayID) {
 
 func (e events) RevocationsAdded(raws [][]byte) {
 	e.m.broadcaster.SendRevocations(raws)
+	e.m.leaves.RevocationsAdded()
 	e.m.publisher.CheckMembership()
 	e.m.membership.Trigger()
 }
@@ -82,6 +93,7 @@ func (e events) PeerRemoved(id GatewayID) {
 	e.m.discovery.Forget(id)
 	e.m.streams.Disconnect(id)
 	e.m.antiEntropy.Forget(id)
+	e.m.leaves.PeerRemoved(id)
 	e.m.psk.Forget(id)
 	e.m.names.Forget(id)
 	e.m.resetOrphans()
@@ -91,6 +103,9 @@ func (e events) PeerRemoved(id GatewayID) {
 func (e events) PeerAlive(id GatewayID, alive bool) {
 	if e.m.hooks.Reachable != nil {
 		e.m.hooks.Reachable(id, alive)
+	}
+	if awaited := e.m.leaves.PeerAlive(id, alive); awaited {
+		e.m.reconciler.Expedite()
 	}
 	if alive {
 		e.m.membership.PeerUp(id)
@@ -164,6 +179,7 @@ func (e events) peerUsed(id GatewayID) {
 	e.m.prober.Used(id)
 	e.m.health.Used(id)
 	e.m.psk.Used(id)
+	e.m.leaves.Used(id)
 	e.m.reconciler.PeerUsed(id)
 }
 
@@ -235,7 +251,14 @@ func (e events) streamPath(id GatewayID) (via.Path, bool) {
 func (e events) antiEntropyStream(_ context.Context, peer GatewayID, s stream.Stream) {
 	e.m.antiEntropy.Serve(peer, s)
 }
+func (e events) directoryStream(_ context.Context, peer GatewayID, s stream.Stream) {
+	e.m.leaves.ServeDirectory(peer, s)
+}
 func (e events) gossipStream(ctx context.Context, peer GatewayID, s stream.Stream) {
+	if e.m.registry.OnDemand(peer) {
+		e.m.report.Count("leaf.gossip-refused")
+		return
+	}
 	e.m.gossip.Stream(ctx, peer, s)
 }
 func (e events) apiStream(ctx context.Context, peer GatewayID, s stream.Stream) {
@@ -244,8 +267,15 @@ func (e events) apiStream(ctx context.Context, peer GatewayID, s stream.Stream) 
 
 // From gossip: gossip.Config.
 
-func (e events) gossipReceived(from GatewayID, b []byte) { e.m.broadcaster.Receive(from, b) }
-func (e events) memberChanged(peer GatewayID, _ bool)    { e.m.prober.ProbeAll(peer) }
+func (e events) gossipReceived(from GatewayID, b []byte) {
+	if b[0] == byte(wire.Signal) {
+		e.m.leaves.Receive(from, b)
+	} else {
+		e.m.broadcaster.Receive(from, b)
+	}
+}
+
+func (e events) memberChanged(peer GatewayID, _ bool) { e.m.prober.ProbeAll(peer) }
 
 func (e events) openGossipStream(ctx context.Context, peer GatewayID) (net.Conn, error) {
 	return e.m.streams.OpenStream(ctx, peer, stream.TypeGossip)
@@ -306,6 +336,12 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.acl.HandleRollback(ctx, from, req, resp)
 	case peerapi.OpPingable:
 		return m.acl.HandlePingable(ctx, from, req, resp)
+	case peerapi.OpWatch:
+		return m.leaves.HandleWatch(ctx, from, req, resp)
+	case peerapi.OpRegister:
+		return m.leaves.HandleRegister(ctx, from, req, resp)
+	case peerapi.OpConnect:
+		return m.leaves.HandleConnect(ctx, from, req, resp)
 	case peerapi.OpFlows:
 		return m.connsync.HandleFlows(ctx, from, req, resp)
 	case peerapi.OpVerdict:
@@ -336,10 +372,15 @@ func (e events) BypassChanged() {
 
 // From the publisher: announce.Listener.
 
-func (e events) Endpoints() []netip.AddrPort      { return e.m.discovery.Endpoints() }
-func (e events) TLSPort() uint16                  { return e.m.introducer.TLSPort() }
-func (e events) namesDigest() [32]byte            { return e.m.names.Digest() }
-func (e events) RecordPublished(r *record.Record) { e.m.broadcaster.SendRecord(r) }
+func (e events) Endpoints() []netip.AddrPort { return e.m.discovery.Endpoints() }
+func (e events) TLSPort() uint16             { return e.m.introducer.TLSPort() }
+func (e events) namesDigest() [32]byte       { return e.m.names.Digest() }
+func (e events) homes() []GatewayID          { return e.m.leaves.Homes() }
+
+func (e events) RecordPublished(r *record.Record) {
+	e.m.broadcaster.SendRecord(r)
+	e.m.leaves.RecordPublished(r)
+}
 
 func (e events) LocalRoutesChanged() {
 	_ = e.m.reconciler.UpdateStack() // the next pass reports an error
@@ -349,13 +390,29 @@ func (e events) LocalRoutesChanged() {
 // From the introducer: introduce.Listener.
 
 func (e events) IntroductionAnswered(ctx context.Context, id GatewayID) {
+	if e.m.registry.OnDemand(id) { // a leaf syncs when it attaches
+		return
+	}
 	if err := e.m.antiEntropy.Sync(ctx, id); err != nil {
 		e.m.report.Log.Debug("first anti-entropy exchange failed", "peer", id.Short(), "err", err)
 	}
 	e.m.gossip.Join([]GatewayID{id})
 }
 
-func (e events) PeerStarted() { e.m.antiEntropy.Trigger() }
+func (e events) PeerStarted()             { e.m.antiEntropy.Trigger() }
+func (e events) admit(id GatewayID) error { return e.m.leaves.Admit(id) }
+func (e events) attached() bool           { return e.m.leaves.Attached() }
+
+// From the sessions of leaves: leaves.Listener.
+
+func (e events) HomeAttached() { e.m.acl.Trigger() }
+
+func (e events) Remotes() []netip.Addr {
+	if stack := e.m.device.Netstack(); stack != nil {
+		return stack.Remotes()
+	}
+	return nil
+}
 
 // From the reconciler: reconcile.Listener.
 

@@ -34,7 +34,8 @@ prefixes. Keep it secret until it is used. Run this on an issuer.
 With --uses, one ticket serves a Deployment, an autoscaling group or a CI matrix. Its gateways are
 named SITE-1, SITE-2 and so on. With --pool, each is granted one address of the pool. With
 --ephemeral, each has a certificate of ten minutes, renews it while it runs, and disappears from
-the mesh when it stops.
+the mesh when it stops. With --leaf, each is an ephemeral member without a TUN interface that keeps
+sessions with two gateways and connects to other members on demand: for thousands of programs.
 
 The running daemon issues the ticket. If none runs, it is issued from the state directory and needs
 the addresses at which this gateway will be reachable: "endpoints" in the configuration, or
@@ -50,7 +51,7 @@ stands for its only gateway.
   meshd ticket --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16`,
 		Args: cobra.NoArgs,
 		PreRun: func(cmd *cobra.Command, _ []string) {
-			if !req.Pool.IsValid() && !req.Ephemeral {
+			if !req.Pool.IsValid() && !req.Ephemeral && !req.Leaf {
 				require(cmd, "prefix")
 			}
 		},
@@ -95,6 +96,7 @@ stands for its only gateway.
 	flags.DurationVar(&req.TTL, "ttl", overlay.DefaultTicketTTL, "how long gateways can join with the ticket, such as 2h or 90d")
 	flags.Var((*usesFlag)(&req.Uses), "uses", "let `N` gateways join in all, or \"unlimited\" (default 1)")
 	flags.BoolVar(&req.Ephemeral, "ephemeral", false, "make members that disappear when they stop")
+	flags.BoolVar(&req.Leaf, "leaf", false, "make ephemeral members that connect to other members on demand")
 	flags.Var((*poolFlag)(&req.Pool), "pool", "grant each gateway one address of this `CIDR`, in place of --prefix")
 	flags.BoolVar(&req.Relay, "relay", false, "allow the new gateway to relay between gateways without a direct path; it needs a public address")
 	flags.StringVar(&req.For, "for", "", "bind the ticket to an identity `KEY`, which meshd key prints on the new gateway")
@@ -105,10 +107,12 @@ stands for its only gateway.
 	flags.StringVar(&req.SitePrefix, "site-prefix", "", sitePrefixHelp)
 	cmd.MarkFlagsOneRequired("site", "gateway", "org")
 	cmd.MarkFlagsRequiredTogether("org", "site-prefix")
-	for _, other := range []string{"site", "gateway", "uses", "ephemeral", "pool"} {
+	for _, other := range []string{"site", "gateway", "uses", "ephemeral", "pool", "leaf"} {
 		cmd.MarkFlagsMutuallyExclusive("org", other)
 	}
 	cmd.MarkFlagsMutuallyExclusive("pool", "prefix")
+	cmd.MarkFlagsMutuallyExclusive("leaf", "prefix")
+	cmd.MarkFlagsMutuallyExclusive("leaf", "relay")
 	for _, spelling := range []*cobra.Command{newTicketList("list"), newTicketCancel()} {
 		spelling.Hidden = true
 		cmd.AddCommand(spelling)
@@ -144,7 +148,7 @@ func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []ne
 
 // widen adds prefixes to the grant of a member and prints the result.
 func widen(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
-	for _, name := range []string{"ttl", "relay", "for", "endpoint", "uses", "ephemeral", "pool"} {
+	for _, name := range []string{"ttl", "relay", "for", "endpoint", "uses", "ephemeral", "pool", "leaf"} {
 		if cmd.Flags().Changed(name) {
 			return cli.Hint(cli.Usage(fmt.Errorf("--%s applies only to tickets, which need --site", name)), "meshd ticket --help")
 		}

@@ -43,6 +43,9 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	if t.ID != "" { // a daemon of 0.2.0 sends none
 		fmt.Fprintf(w, "its ID is %.8s; to cancel it: meshd tickets cancel %.8s\n", t.ID, t.ID)
 	}
+	if t.Leaf {
+		fmt.Fprintln(w, "its members are leaves: programs that embed the mesh, or meshd with \"device: netstack\"")
+	}
 	fmt.Fprintln(w, "next,", next)
 	return nil
 }

@@ -137,7 +137,9 @@ func ticketState(t overlay.TicketStatus, now time.Time) string {
 	if t.Uses != 0 {
 		state += fmt.Sprintf(", %d of %s uses", t.Joins, usesText(t.Uses))
 	}
-	if t.Ephemeral {
+	if t.Leaf {
+		state += fmt.Sprintf(", leaves, %d running", t.Members)
+	} else if t.Ephemeral {
 		state += fmt.Sprintf(", ephemeral, %d running", t.Members)
 	}
 	return state

@@ -180,6 +180,7 @@ type TicketRequest struct {
 	Uses      int          `json:"uses,omitempty"`
 	Ephemeral bool         `json:"ephemeral,omitempty"`
 	Pool      netip.Prefix `json:"pool,omitzero"`
+	Leaf      bool         `json:"leaf,omitempty"`
 }
 
 // Overlay is the request as package overlay has it.
@@ -201,6 +202,7 @@ type Ticket struct {
 	Uses      int              `json:"uses,omitempty"` // missing for one
 	Ephemeral bool             `json:"ephemeral,omitempty"`
 	Pooled    bool             `json:"pooled,omitempty"`
+	Leaf      bool             `json:"leaf,omitempty"`
 	Existing  []overlay.Member `json:"existing,omitempty"`
 }
 
@@ -215,7 +217,7 @@ func TicketOf(t overlay.Ticket) Ticket {
 		Expiry:   t.Expiry(),
 		Seeds:    t.Seeds(),
 
-		ID: t.ID(), Ephemeral: t.Ephemeral(), Pooled: t.Pool().IsValid(), Existing: t.Existing(),
+		ID: t.ID(), Ephemeral: t.Ephemeral(), Pooled: t.Pool().IsValid(), Leaf: t.Leaf(), Existing: t.Existing(),
 	}
 	if t.Uses() != 1 {
 		out.Uses = t.Uses()

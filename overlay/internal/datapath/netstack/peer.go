@@ -44,6 +44,16 @@ func (s *Stack) connections() iter.Seq[connection] {
 	}
 }
 
+// Remotes returns the remote address of each open TCP connection.
+func (s *Stack) Remotes() (remotes []netip.Addr) {
+	for c := range s.connections() {
+		if c.ep.EndpointState() != tcp.StateTimeWait {
+			remotes = append(remotes, c.remote.Addr())
+		}
+	}
+	return remotes
+}
+
 // Probe makes the connections to the hosts of a gateway that restarted send a segment. A host that has lost
 // its connection answers with a reset. One that has kept it, such as a host of a LAN, is not disturbed.
 func (s *Stack) Probe(behindGateway func(netip.Addr) bool) {

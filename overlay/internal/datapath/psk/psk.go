@@ -14,6 +14,7 @@ import (
 	"context"
 	"crypto/mlkem"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -51,6 +52,8 @@ const (
 	tryFor             = rekeyTimeout + 2*time.Second
 	resyncPause        = time.Minute
 	longestResyncPause = 16 * time.Minute
+	// forgottenFor is how long Forget is remembered. The other side has dropped its session and its key by then.
+	forgottenFor = 10 * time.Minute
 	// maxAlternatives bounds the keys of failed negotiations that are kept.
 	maxAlternatives = 3
 )
@@ -72,8 +75,9 @@ type Service struct {
 	cfg  Config
 	used sync.Map // the time of the last call of Used, by gateway ID; not under mu, because the device calls Used
 
-	mu    sync.Mutex // guards peers and its values; held while the device is called
-	peers map[trust.GatewayID]*peer
+	mu     sync.Mutex // guards peers and its values; held while the device is called
+	peers  map[trust.GatewayID]*peer
+	pruned time.Time
 }
 
 // peer is the state of the key for one run of a peer.
@@ -160,6 +164,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer negotiations.Wait()
 	idle := rate.NewLimiter(rate.Every(idleInterval), burst)
 	for s.cfg.Device != nil && loop.Sleep(ctx, loop.Coarse(s.cfg.Registry.Scale(interval/2+rand.N(interval)))) {
+		s.prune()
 		stats, started := sync.OnceValue(s.cfg.Device.Stats), 0
 		for _, r := range s.cfg.Registry.All() {
 			if started == burst || r.Capabilities&record.Preshares == 0 || !s.cfg.Peers.Alive(r.ID) {
@@ -172,6 +177,20 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// prune drops the state of members that have had no record for a while. Leaves come and go all the time.
+func (s *Service) prune() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if time.Since(s.pruned) < forgottenFor {
+		return
+	}
+	s.pruned = time.Now()
+	maps.DeleteFunc(s.peers, func(id trust.GatewayID, p *peer) bool {
+		_, known := s.cfg.Registry.Get(id)
+		return !known && p.first.IsZero() && time.Since(p.retry) > forgottenFor
+	})
 }
 
 // due returns the state of a peer if this side should initiate now: it has the smaller ID, or is uncertain of the key.
@@ -239,7 +258,7 @@ func (s *Service) negotiate(ctx context.Context, id trust.GatewayID, p *peer) er
 	_, err = s.cfg.API.Ask(ctx, id, peerapi.Request{Op: peerapi.OpPreshare, Object: confirmation(key)})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.peers[id].uncertain = true; s.peers[id] != p {
+	if s.peerLocked(id).uncertain = true; s.peers[id] != p {
 		return err
 	}
 	if err != nil { // the peer may have installed it

@@ -164,6 +164,8 @@ type Config struct {
 	// Start, if not nil, keeps a TUN device from reading packets until it is closed. An interface that was taken
 	// over is up, and has packets waiting.
 	Start <-chan struct{}
+	// NoRoute is wgfast.Config.NoRoute. The other drivers do not call it.
+	NoRoute func(netip.Addr)
 	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
 }

@@ -26,7 +26,7 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	log := newLogger(c.Logger)
 	dev, err := wgfast.New(wgfast.Config{
 		Interface: t, Bind: bind, Compact: c.Kind == InProcess && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
-		Offload: c.Offload, Egress: c.Egress,
+		Offload: c.Offload, Egress: c.Egress, NoRoute: c.NoRoute,
 		Trouble: func(what string, err error) { log.Errorf("%s: %v", what, err) },
 	})
 	if err != nil {

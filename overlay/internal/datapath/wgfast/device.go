@@ -36,6 +36,8 @@ type Config struct {
 	Private Key
 	// Trouble is called for errors that no call can return, often many in a row. It may be nil.
 	Trouble func(what string, err error)
+	// NoRoute is called with the destination of packets that no peer has. It must not block, and may be nil.
+	NoRoute func(netip.Addr)
 }
 
 // Device is a WireGuard device. Its methods are safe for concurrent use.
@@ -47,6 +49,7 @@ type Device struct {
 	tun      tun.Device
 	bind     conn.Bind
 	report   func(string, error)
+	noRoute  func(netip.Addr)
 	began    time.Time
 	longest  int // packet that the interface gives
 	mtu      atomic.Int32
@@ -95,7 +98,7 @@ func New(c Config) (*Device, error) {
 		return nil, errors.Join(err, c.Interface.Close())
 	}
 	d := &Device{
-		identity: id, guard: newGuard(&id.public), tun: c.Interface, bind: c.Bind, report: c.Trouble,
+		identity: id, guard: newGuard(&id.public), tun: c.Interface, bind: c.Bind, report: c.Trouble, noRoute: c.NoRoute,
 		began: time.Now(), index: index{owners: make(map[uint32]owner)}, calls: make(chan call, maxCalls), peers: make(map[Key]*Peer),
 	}
 	if d.longest = maxPacket; c.Compact {

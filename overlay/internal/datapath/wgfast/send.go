@@ -75,7 +75,9 @@ func (s *sender) classify(frames []*frame) {
 	)
 	for _, f := range frames {
 		if to := Destination(f.packet); to != last {
-			last, peer = to, s.device.routes.find(to)
+			if last, peer = to, s.device.routes.find(to); peer == nil && s.device.noRoute != nil {
+				s.device.noRoute(to)
+			}
 		}
 		if f.peer = peer; peer != nil {
 			f.Flow, f.ECT = egress.FlowHash(s.seed, f.packet), trafficClass(f.packet)&udp.ECNMask != udp.NotECT

@@ -29,6 +29,7 @@ type certifyRequest struct {
 	relay         bool
 	ticket        [16]byte // zero means none
 	ephemeral     bool
+	leaf          bool
 	use           uint64
 	address       netip.Prefix
 }
@@ -42,6 +43,9 @@ func (i *Issuer) Renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 // RenewAs is Renew for a new identity key. The old one is renewed too, until the member has shown the new one.
 func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (next trust.Chain, err error) {
 	c, origin := chain.Certificate, originOf(chain.Certificate)
+	if c.Leaf {
+		return i.renewLeaf(chain, identity, now)
+	}
 	err = i.update(now, func(l *ledger) error {
 		if c.Ephemeral {
 			next, err = i.renewEphemeralLocked(chain, identity, now)
@@ -148,6 +152,7 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 		Ephemeral:  req.ephemeral,
 		Use:        req.use,
 		Address:    req.address,
+		Leaf:       req.leaf,
 	}
 	if c.NotAfter.After(i.delegation.NotAfter) {
 		c.NotAfter = i.delegation.NotAfter

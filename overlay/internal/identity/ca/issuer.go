@@ -191,7 +191,7 @@ func (i *Issuer) records() []*record.Record {
 	if i.cfg.Registry == nil {
 		return nil
 	}
-	return i.cfg.Registry.All()
+	return append(i.cfg.Registry.Find(func(r *record.Record) bool { return !r.Leaf() }), i.cfg.Registry.Directory().All()...)
 }
 
 func (i *Issuer) revoked(chain trust.Chain) bool {

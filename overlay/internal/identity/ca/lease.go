@@ -27,12 +27,13 @@ type lease struct {
 	Address  netip.Prefix `json:"address,omitzero"`
 	Until    time.Time    `json:"until"`          // peers accept its certificates
 	Left     bool         `json:"left,omitempty"` // its last record says so
+	Leaf     bool         `json:"leaf,omitempty"` // see renewLeaf
 }
 
 func leaseOf(c *trust.Certificate) lease {
 	return lease{
 		Ticket: hex.EncodeToString(c.Ticket[:]), Identity: key(c.Identity), Use: c.Use, Gateway: c.Gateway, Address: c.Address,
-		Until: c.AcceptedUntil().UTC(),
+		Until: c.AcceptedUntil().UTC(), Leaf: c.Leaf,
 	}
 }
 
@@ -75,7 +76,7 @@ func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest
 	}
 	next := certifyRequest{
 		gateway: slot.Gateway, site: t.Site, prefixes: t.Prefixes, identity: req.Identity, relay: t.Relay, ticket: req.TicketID,
-		ephemeral: t.Ephemeral, use: slot.Use, address: slot.Address,
+		ephemeral: t.Ephemeral, leaf: t.Leaf, use: slot.Use, address: slot.Address,
 	}
 	if t.Pooled {
 		next.prefixes = []netip.Prefix{slot.Address}
@@ -93,7 +94,7 @@ func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest
 	}
 	l.putLease(chain.Certificate)
 	l.countUse(chain.Certificate, now)
-	return i.grant(chain.Certificate.Raw())
+	return i.withHomes(i.grant(chain.Certificate.Raw()), chain)
 }
 
 // countUse raises the count of a ticket to the use that made a certificate.
@@ -114,7 +115,9 @@ func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
 // freeSlotLocked returns the first name and address of a ticket that nothing holds. The first, because a reused
 // name supersedes the record that gateways of release 0.2.0 keep for two more hours.
 func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (lease, error) {
-	if g := i.cfg.Registry; g != nil && t.Ephemeral && g.Running(i.delegation) >= record.MaxPerDelegation*3/4 {
+	if g := i.cfg.Registry; g != nil && t.Leaf && i.leaves() >= record.MaxLeaves {
+		return lease{}, fmt.Errorf("the organisation has %d leaves, which is the limit", record.MaxLeaves)
+	} else if g != nil && t.Ephemeral && !t.Leaf && g.Running(i.delegation) >= record.MaxPerDelegation*3/4 {
 		return lease{}, fmt.Errorf("the organisation has %d gateways, and keeps the remaining places for permanent ones", record.MaxPerDelegation*3/4)
 	}
 	if err := i.checkCapacityLocked(now); err != nil && !t.Ephemeral {
@@ -128,7 +131,7 @@ func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (leas
 	case t.Pooled:
 		return lease{}, fmt.Errorf("no address of %v is free, of %d; %s", t.Prefixes[0], t.Slots(t.Prefixes), advice)
 	case t.Reusable():
-		return lease{}, fmt.Errorf("no name from %s-1 to %s-%d is free; %s", t.Gateway, t.Gateway, trust.MaxSlots, advice)
+		return lease{}, fmt.Errorf("no name from %s-1 to %s-%d is free; %s", t.Gateway, t.Gateway, t.Slots(t.Prefixes), advice)
 	}
 	return lease{}, fmt.Errorf("the name %s is not free; %s", t.Gateway, advice)
 }
@@ -217,7 +220,7 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 	}
 	next, err := i.signEphemeralLocked(certifyRequest{
 		gateway: c.Gateway, site: c.Site, prefixes: c.Prefixes(), identity: identity, relay: t.Relay, ticket: c.Ticket,
-		ephemeral: true, use: c.Use, address: c.Address,
+		ephemeral: true, leaf: c.Leaf, use: c.Use, address: c.Address,
 	}, c.Generation, now)
 	if err == nil && t.Owner == l.id {
 		l.putLease(next.Certificate)
@@ -248,7 +251,7 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 			if r != nil && (!synced || s.Left) {
 				s.Left = r.Left
 			}
-			over := r == nil && now.After(s.Until) && (synced || s.Left)
+			over := r == nil && now.After(s.Until) && (synced || s.Left) && !(s.Leaf && l.missesRenewals())
 			if !over && (m == nil || m.live() && !m.Ran) {
 				kept = append(kept, s)
 			}

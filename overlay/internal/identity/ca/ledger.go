@@ -34,10 +34,11 @@ type ledger struct {
 	leases    []lease
 
 	// Not stored.
-	term    uint32  // of the issuing key
-	session string  // random; versions count within it
-	version *uint64 // increases with every change
-	retired bool    // the store has the ledger of a later issuing key
+	term    uint32    // of the issuing key
+	session string    // random; versions count within it
+	version *uint64   // increases with every change
+	opened  time.Time // when this run made or loaded it
+	retired bool      // the store has the ledger of a later issuing key
 }
 
 // rows is the encoding of a ledger's tables, or of a part of them.
@@ -67,6 +68,7 @@ func newLedger(d *trust.Delegation) *ledger {
 		members: newTable[key, *member](v), tickets: newTable[string, *ledgerTicket](v), organisations: newTable[string, organisation](v),
 		removedNames: newTable[string, removedName](v), carried: newTable[string, flag](v),
 		id: randomHex(), nextGrant: 1, promised: make(map[string][]TicketStatus), term: termOf(d), session: randomHex(), version: v,
+		opened: time.Now(),
 	}
 }
 

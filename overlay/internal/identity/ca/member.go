@@ -16,11 +16,12 @@ type Member struct {
 	Prefixes          []netip.Prefix
 	Relay, Issuer     bool
 	NotAfter          time.Time
-	Ephemeral         bool
+	Ephemeral, Leaf   bool
 
 	Identity   trust.IdentityKey
 	Origin     trust.IdentityKey // as in certificates
 	generation uint64
+	ticket     [16]byte
 }
 
 // Members returns the gateways of the ledger and those known only from their records. A gateway that was replaced
@@ -52,7 +53,7 @@ func (i *Issuer) membersLocked() []Member {
 			all[originOf(c)] = Member{
 				Gateway: c.Gateway, Site: c.Site, Prefixes: cidr.Normalize(slices.Concat(stored.Prefixes, c.Prefixes())), Relay: c.Permissions&trust.MayRelay != 0,
 				NotAfter: c.NotAfter, Issuer: r.Issues || stored.Issuer, Identity: c.Identity, generation: max(stored.generation, c.Generation),
-				Ephemeral: c.Ephemeral,
+				Ephemeral: c.Ephemeral, Leaf: c.Leaf, ticket: c.Ticket,
 			}
 		}
 	}

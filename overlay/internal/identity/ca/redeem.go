@@ -127,7 +127,7 @@ func (i *Issuer) grant(certificate []byte) trust.EnrolReply {
 	for _, r := range i.unrevokedRecords() {
 		if r.Issues && r.Chain.Delegation.Kin(i.delegation) {
 			issuers = append(issuers, r)
-		} else {
+		} else if !r.Leaf() {
 			others = append(others, r)
 		}
 	}

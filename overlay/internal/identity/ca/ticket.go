@@ -44,6 +44,7 @@ type TicketStatus struct {
 	Uses      int    `json:"uses,omitempty"`
 	Ephemeral bool   `json:"ephemeral,omitempty"`
 	Pooled    bool   `json:"pooled,omitempty"`
+	Leaf      bool   `json:"leaf,omitempty"`
 	Joins     uint64 `json:"joins,omitempty"`
 	Members   int    `json:"members,omitempty"`
 }
@@ -180,7 +181,7 @@ func (l *ledger) invalidated(t *ledgerTicket) bool {
 func (t *ledgerTicket) status(id string) TicketStatus {
 	return TicketStatus{
 		ID: id, Gateway: t.Gateway, Site: t.Site, Prefixes: slices.Clone(t.Prefixes), Expiry: t.Expiry, Used: t.Redeemed,
-		Uses: t.Uses, Ephemeral: t.Ephemeral, Pooled: t.Pooled, Joins: t.Joins,
+		Uses: t.Uses, Ephemeral: t.Ephemeral, Pooled: t.Pooled, Leaf: t.Leaf, Joins: t.Joins,
 	}
 }
 

@@ -31,6 +31,7 @@ type TicketRequest struct {
 	Uses       int
 	Ephemeral  bool
 	Pool       netip.Prefix
+	Leaf       bool
 }
 
 // requestError is ErrTicketRequest with the text of its cause.
@@ -46,7 +47,7 @@ func (r TicketRequest) row(d *trust.Delegation, mesh trust.MeshID, now time.Time
 		Gateway: r.Gateway, Site: r.Site, Prefixes: cidr.Sorted(r.Prefixes), Relay: r.Relay, SitePrefix: r.SitePrefix,
 		Expiry: now.Add(cmp.Or(r.TTL, DefaultTicketTTL)).Truncate(time.Second),
 	}
-	if t.Ephemeral, t.Pooled = r.Ephemeral, r.Pool != (netip.Prefix{}); t.Pooled {
+	if t.Leaf, t.Ephemeral, t.Pooled = r.Leaf, r.Ephemeral || r.Leaf, r.Pool != (netip.Prefix{}); t.Pooled {
 		t.Prefixes = []netip.Prefix{r.Pool}
 	}
 	if r.Uses != 0 && r.Uses != 1 {
@@ -65,6 +66,8 @@ func (r TicketRequest) row(d *trust.Delegation, mesh trust.MeshID, now time.Time
 		return nil, invalid("%d uses: want 1 to %d, or unlimited", r.Uses, trust.MaxUses)
 	case t.Pooled && len(r.Prefixes) > 0:
 		return nil, invalid("a ticket has a pool or prefixes, not both")
+	case t.Leaf && (len(r.Prefixes) > 0 || r.Relay):
+		return nil, invalid("a leaf has no LAN and does not relay: want a pool or no prefix, and no relay")
 	case t.Reusable() && t.Bound != nil:
 		return nil, invalid("a ticket that is bound to one key has one use")
 	case r.SitePrefix != "" && t.Admission != trust.Admission{}:
@@ -148,6 +151,9 @@ func (i *Issuer) checkAdmissionLocked(t *ledgerTicket, self trust.GatewayID, now
 		}
 	}
 	for _, r := range i.unrevokedRecords() {
+		if t.Leaf && r.ID != self && i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&record.KnowsLeaves == 0 {
+			return invalid("issuer %s runs an earlier release, which cannot renew leaves: upgrade it", r.Chain.Certificate.Gateway)
+		}
 		if (t.Ephemeral || t.Pooled) && r.ID != self && i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&record.RenewsPooled == 0 {
 			return invalid("issuer %s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it", r.Chain.Certificate.Gateway)
 		}

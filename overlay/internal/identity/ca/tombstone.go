@@ -45,6 +45,10 @@ func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal
 			return t.Identity == nil && (t.Redeemed.IsZero() || t.Ephemeral) && !stays(t.Gateway, t.Site)
 		}),
 	}
+	// The revocation of a ticket covers its leaves, which may be more than the quota of revocations.
+	r.Members = slices.DeleteFunc(r.Members, func(m Member) bool {
+		return m.Leaf && slices.ContainsFunc(r.Tickets, func(t TicketStatus) bool { return t.ID == hex.EncodeToString(m.ticket[:]) })
+	})
 	switch {
 	case len(r.Members)+len(r.Tickets) == 0:
 		return Removal{}, fmt.Errorf("no gateway or site %q was certified here: %w", name, peers.ErrUnknownGateway)

@@ -78,9 +78,10 @@ func (s *Service) HandleRenewalRequest(ctx context.Context, raw []byte) ([]byte,
 	return s.answerRenewal(ctx, raw, true)
 }
 
-// HandleRenewExpired answers peerapi.OpRenewExpired, with which a member forwards a RenewalRequest.
-func (s *Service) HandleRenewExpired(ctx context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) (err error) {
-	resp.Object, err = s.answerRenewal(ctx, req.Object, false)
+// HandleRenewExpired answers peerapi.OpRenewExpired, with which a member forwards a RenewalRequest, or a leaf sends its own.
+func (s *Service) HandleRenewExpired(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) (err error) {
+	r, known := s.registry.Get(from)
+	resp.Object, err = s.answerRenewal(ctx, req.Object, known && r.Leaf())
 	return err
 }
 
@@ -93,9 +94,14 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, forward bool) (
 		s.report.Count("renewal.refused")
 		return nil, err
 	}
-	reply, err := s.checkRenewal(q)
+	var reply trust.RenewalReply
+	if q.Chain.Certificate.Leaf {
+		reply, err = s.answerLeaf(ctx, q.Chain, raw, forward)
+	} else {
+		reply, err = s.checkRenewal(q)
+	}
 	switch i := s.Issuer(); {
-	case err != nil:
+	case err != nil || q.Chain.Certificate.Leaf:
 	case i != nil && i.Delegation().Kin(q.Chain.Delegation) && !s.registry.Revoked(s.self.Chain()):
 		reply, err = s.renewExpired(ctx, q.Chain, raw)
 	case forward:

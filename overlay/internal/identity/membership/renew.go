@@ -97,6 +97,9 @@ func (s *Service) Resume() error {
 
 // renew gets the next certificate from this gateway's issuing key, or else from any issuer.
 func (s *Service) renew(ctx context.Context) error {
+	if s.self.Certificate().Leaf {
+		return s.renewLeaf(ctx)
+	}
 	if i := s.Issuer(); i != nil {
 		chain, err := i.Renew(s.self.Chain(), s.self.Now())
 		if err != nil {

@@ -164,6 +164,9 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 	if c, was := chain.Certificate, old.Certificate; c.Site != was.Site { // the ACL rules for this site would not apply
 		return fmt.Errorf("renewed certificate is for site %s, want %s", c.Site, was.Site)
 	}
+	if chain.Certificate.Leaf != old.Certificate.Leaf {
+		return errors.New("a renewed certificate cannot make a leaf of a gateway, or a gateway of a leaf")
+	}
 	adopted, err := adoptionOf(s.Store, chain)
 	if err != nil {
 		return err

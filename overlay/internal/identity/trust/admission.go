@@ -20,6 +20,8 @@ type Admission struct {
 	Ephemeral bool `json:"ephemeral,omitempty"`
 	// Pooled says that the ticket's only prefix is an address pool, of which each gateway is granted one address.
 	Pooled bool `json:"pooled,omitempty"`
+	// Leaf makes the certificates those of leaves. It implies Ephemeral.
+	Leaf bool `json:"leaf,omitempty"`
 }
 
 // Values of Admission.Uses.
@@ -32,10 +34,21 @@ const (
 // organisation, so that a stolen ticket leaves room for the others.
 const MaxSlots = 1024
 
+// MaxLeafSlots is MaxSlots for a ticket of leaves.
+const MaxLeafSlots = 16384
+
+func (a Admission) maxSlots() int {
+	if a.Leaf {
+		return MaxLeafSlots
+	}
+	return MaxSlots
+}
+
 // The bits of field 18 of a ticket.
 const (
 	flagEphemeral = 1 << iota
 	flagPooled
+	flagLeaf
 )
 
 // Reusable reports whether the ticket admits more than one gateway.
@@ -49,10 +62,10 @@ func (a Admission) Allows(n uint64) bool {
 // Slots returns how many gateways of a ticket with these prefixes can be members at a time.
 func (a Admission) Slots(prefixes []netip.Prefix) int {
 	if !a.Pooled {
-		return MaxSlots
+		return a.maxSlots()
 	}
 	first, last := usableOffsets(prefixes[0])
-	return last - first + 1
+	return min(last-first+1, a.maxSlots())
 }
 
 // Slot returns the name and the grants of slot n, from 1 to Slots, of a ticket with this name and these prefixes.
@@ -78,9 +91,9 @@ func usableOffsets(pool netip.Prefix) (first, last int) {
 	case size <= 2:
 		return 0, size - 1
 	case pool.Addr().Is4():
-		return 1, min(size-2, MaxSlots)
+		return 1, size - 2
 	}
-	return 1, min(size-1, MaxSlots)
+	return 1, size - 1
 }
 
 // admits reports whether the name and the grants of a certificate are those of one slot of the ticket.
@@ -106,15 +119,18 @@ func (a Admission) encode(w *wire.Writer) {
 	if a.Pooled {
 		flags |= flagPooled
 	}
+	if a.Leaf {
+		flags |= flagLeaf
+	}
 	w.Uint8(18, flags)
 }
 
 // decodeAdmission reads the last fields of a ticket, and refuses terms that contradict the others.
 func (t *Ticket) decodeAdmission(r *wire.Reader) {
 	uses, flags := int(int32(r.Uint32(17))), r.Uint8(18)
-	t.Admission = Admission{Uses: uses, Ephemeral: flags&flagEphemeral != 0, Pooled: flags&flagPooled != 0}
+	t.Admission = Admission{Uses: uses, Ephemeral: flags&flagEphemeral != 0, Pooled: flags&flagPooled != 0, Leaf: flags&flagLeaf != 0}
 	switch {
-	case uses == 1, uses < UnlimitedUses, flags&^(flagEphemeral|flagPooled) != 0:
+	case uses == 1, uses < UnlimitedUses, flags&^(flagEphemeral|flagPooled|flagLeaf) != 0, t.Leaf && !t.Ephemeral:
 		r.Fail(fmt.Errorf("%w: %d uses, flags %#x", ErrFormat, uses, flags))
 	case t.Pooled && len(t.Prefixes) != 1:
 		r.Fail(fmt.Errorf("%w: pool of %d prefixes", ErrFormat, len(t.Prefixes)))

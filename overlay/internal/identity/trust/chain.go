@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -77,6 +78,7 @@ type Certificate struct {
 	Ephemeral   bool         // short-lived, in no ledger, and not renewed once it has expired
 	Use         uint64       // which use of a reusable ticket made the gateway; zero: not known
 	Address     netip.Prefix // the grant that is the gateway's own address from a pool, not a LAN; zero: none
+	Leaf        bool         // takes no part in gossip, and opens sessions on demand; implies Ephemeral
 	raw         []byte
 	hash        [32]byte
 	object      wire.Object
@@ -206,6 +208,9 @@ func (c Certificate) Sign(mesh MeshID, d *Delegation, issuer ed25519.PrivateKey)
 	if c.Address.IsValid() {
 		w.Optional(15, wire.AppendPrefix(nil, c.Address))
 	}
+	if c.Leaf { // critical: a gateway that does not know leaves would gossip their records
+		w.Uint8(16, 1)
+	}
 	raw, err := encode(wire.Certificate, mesh, &w, issuer)
 	if err != nil {
 		return nil, wrap("certificate", err)
@@ -243,6 +248,11 @@ func DecodeCertificate(raw []byte) (*Certificate, error) {
 	address, err := wire.DecodePrefixes(r.Optional(15), 1)
 	if r.Fail(err); len(address) == 1 {
 		c.Address = address[0]
+	}
+	leaf := r.Uint8(16)
+	hasLAN := slices.ContainsFunc(c.Grants, func(g Grant) bool { return g.Prefix != c.Address || !g.Prefix.IsSingleIP() })
+	if c.Leaf = leaf != 0; c.Leaf && (leaf != 1 || !c.Ephemeral || c.Permissions != 0 || hasLAN) {
+		r.Fail(fmt.Errorf("%w: a leaf is ephemeral, does not relay, and is granted only its own address", ErrFormat))
 	}
 	if err := r.Close(); err != nil {
 		return nil, wrap("certificate", err)

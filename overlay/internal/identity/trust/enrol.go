@@ -254,6 +254,8 @@ func VerifyReply(t *Ticket, identity IdentityKey, reply *EnrolReply) (Chain, err
 		return Chain{}, fmt.Errorf("certificate is by another issuer than the ticket: %w", ErrTicketMismatch)
 	case c.Ephemeral != t.Ephemeral:
 		return Chain{}, fmt.Errorf("certificate and ticket are not both ephemeral: %w", ErrTicketMismatch)
+	case c.Leaf != t.Leaf:
+		return Chain{}, fmt.Errorf("certificate and ticket are not both for a leaf: %w", ErrTicketMismatch)
 	case !grants:
 		return Chain{}, fmt.Errorf("certificate grants other prefixes: %w", ErrTicketMismatch)
 	}

@@ -62,7 +62,8 @@ type Config struct {
 	Metered     bool                          // the uplink is paid by volume
 	Standalone  bool                          // the initial value of SetStandalone
 	Software    string
-	Names       func() [32]byte // returns record.Record.Names; may be nil
+	Names       func() [32]byte          // returns record.Record.Names; may be nil
+	Homes       func() []trust.GatewayID // returns record.Record.Homes; may be nil
 
 	LearnedPriority uint16 // of the routes that Learn finds
 }
@@ -172,7 +173,7 @@ func (p *Publisher) PublishIfChanged() error {
 	p.mu.Unlock()
 	if last != nil && !superseded && slices.Equal(last.Endpoints, next.Endpoints) && slices.Equal(last.Routes, next.Routes) && last.TLS == next.TLS &&
 		slices.Equal(last.Attached, next.Attached) && slices.Equal(last.NextHops, next.NextHops) && last.Capabilities == next.Capabilities &&
-		last.Policy == next.Policy && last.Names == next.Names && last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
+		slices.Equal(last.Homes, next.Homes) && last.Policy == next.Policy && last.Names == next.Names && last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
 		return nil
 	}
 	return p.Publish()
@@ -232,7 +233,10 @@ func (p *Publisher) Draft() record.Record {
 		Capabilities: record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered | record.CopiesAllFlows | record.RelayData,
 		Policy:       p.cfg.Registry.PolicyStamp(),
 	}
-	r.Capabilities |= record.ComparesDigests
+	r.Capabilities |= record.ComparesDigests | record.KnowsLeaves
+	if p.cfg.Homes != nil {
+		r.Homes = p.cfg.Homes()
+	}
 	if p.cfg.Names != nil {
 		r.Names = p.cfg.Names()
 	}
@@ -241,6 +245,9 @@ func (p *Publisher) Draft() record.Record {
 	}
 	if p.cfg.Metered {
 		r.Capabilities |= record.Metered
+	}
+	if r.Serves() && p.cfg.Registry.Directory().Len() > 0 {
+		r.Capabilities |= record.HasLeaves
 	}
 	if p.cfg.Registry.HasLocalPolicy() {
 		r.Capabilities |= record.HasLocalACL

@@ -51,6 +51,8 @@ type Config struct {
 	Self trust.GatewayID
 	// Addr returns the overlay address of a gateway that has a stored record and is not revoked.
 	Addr func(peer trust.GatewayID) (netip.Addr, bool)
+	// Outside reports whether a peer that Addr does not know may send messages for OnUser. nil: none may.
+	Outside func(peer trust.GatewayID) bool
 	// Send sends a packet of at most MaxPacket bytes to a peer, as a datagram: it may get lost. It must not block and not keep b.
 	Send func(peer trust.GatewayID, b []byte) error
 	// Open opens a stream of type gossip to a peer.
@@ -174,6 +176,7 @@ func New(cfg Config) (*Gossip, error) {
 	f := &filter{self: cfg.Self, name: cfg.Self.String(), addr: cfg.Addr, count: &g.count}
 	g.transport = newTransport(cfg, f, self)
 	g.inbox = newInbox(f, g.transport.packets, g.users)
+	g.inbox.outside = cfg.Outside
 	return g, nil
 }
 

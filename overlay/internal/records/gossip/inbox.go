@@ -27,6 +27,7 @@ type inbox struct {
 	filter  *filter
 	packets chan<- *memberlist.Packet
 	users   chan<- userMessage
+	outside func(trust.GatewayID) bool // Config.Outside
 
 	mu    sync.Mutex // guards peers
 	peers map[trust.GatewayID]*rates
@@ -44,7 +45,7 @@ func (i *inbox) packet(peer trust.GatewayID, b []byte) {
 	count := i.filter.count
 	count.add(packetsIn)
 	addr, ok := i.filter.addr(peer)
-	if !ok || peer == i.filter.self {
+	if !ok && (i.outside == nil || !i.outside(peer)) || peer == i.filter.self {
 		count.add(dropPeer)
 		return
 	}
@@ -63,6 +64,10 @@ func (i *inbox) packet(peer trust.GatewayID, b []byte) {
 		i.passUsers(peer, v.users, limits, now)
 	}
 	if len(v.messages) == 0 {
+		return
+	}
+	if !ok {
+		count.add(dropPeer)
 		return
 	}
 	if v.indirects > 0 && !limits.indirects.AllowN(now, v.indirects) {

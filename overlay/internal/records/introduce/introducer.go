@@ -20,6 +20,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
@@ -85,6 +87,11 @@ type Config struct {
 	Renewer   Renewer
 	Listener  Listener
 
+	// Admit may refuse a verified member that is a leaf, or the peer of a leaf. nil admits all.
+	Admit func(trust.GatewayID) error
+	// Attached reports that a leaf has no use for seeds and stored peers now. It may be nil.
+	Attached func() bool
+
 	Boot    trust.BootID
 	TLSPort uint16 // the TCP port on which a relay accepts peers; 0: none
 }
@@ -110,6 +117,11 @@ func (i *Introducer) Run(ctx context.Context) error {
 	defer func() { _ = rounds.Wait() }() // no round returns an error
 	var metered meteredRounds
 	for wait := minPause; ; wait = min(2*wait, maxPause) {
+		for i.cfg.Attached != nil && i.cfg.Attached() {
+			if wait = minPause; !loop.Sleep(ctx, loop.Coarse(2*minPause)) {
+				return nil
+			}
+		}
 		over, paths := make(chan struct{}), metered.thin(i, wait, i.unreachable())
 		rounds.Go(func() error { // ends with ctx
 			defer close(over)
@@ -130,6 +142,15 @@ func (i *Introducer) Run(ctx context.Context) error {
 		case <-time.After(wait/2 + rand.N(wait)):
 		}
 	}
+}
+
+// Reach introduces this member at the endpoints of a gateway, and returns when all have answered or failed.
+func (i *Introducer) Reach(ctx context.Context, r *record.Record) {
+	to := r.Endpoints
+	if validated, _, _ := i.cfg.Peers.EndpointsOf(r.ID); validated.IsValid() && !slices.Contains(to, validated) {
+		to = append(slices.Clone(to), validated)
+	}
+	each(ctx, i.cfg.Discovery.DirectPaths(slices.Clone(to)), i.introduce)
 }
 
 // each calls dial for all paths concurrently and waits for the last.

@@ -70,7 +70,12 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 	if err := registry.OfferVerified(r, peers.FromIntroduction); err != nil {
 		return trust.GatewayID{}, err
 	}
-	if i.cfg.Peers.BootSeen(r.ID, intro.Boot) {
+	if i.cfg.Admit != nil {
+		if err := i.cfg.Admit(r.ID); err != nil {
+			return trust.GatewayID{}, err
+		}
+	}
+	if i.cfg.Peers.BootSeen(r.ID, intro.Boot) && !r.Leaf() {
 		i.cfg.Listener.PeerStarted()
 	}
 	i.cfg.Peers.Introduced(r.ID, from)

@@ -50,6 +50,8 @@ func (f EphemeralFilter) permits(op string) bool {
 		return true
 	case OpPolicy, OpRollback: // the member enforces the ACL itself
 		return true
+	case OpWatch, OpRegister, OpConnect:
+		return true
 	case OpNames, OpResolve:
 		return !f.Strict
 	}

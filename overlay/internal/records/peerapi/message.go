@@ -47,6 +47,11 @@ const (
 	OpVerdict  = "verdict"  // evaluates the ACL for a flow
 	OpPingable = "pingable" // asks which of Hosts the gateway whose ID is Object may ping
 
+	// Package leaves.
+	OpWatch    = "watch"    // waits at a home gateway for what is new after Since
+	OpRegister = "register" // delivers the record of a leaf (Object) to a home gateway
+	OpConnect  = "connect"  // requests the records for Host, and has those members open a session with the sender
+
 	// Package connsync.
 	OpFlows = "flows" // requests the flows in the conntrack table, within a site
 )
@@ -67,6 +72,8 @@ type Request struct {
 	Flow    Flow   `json:"flow,omitzero"`
 	Carried []byte `json:"carried,omitempty"` // keys of certificate chains, 32 bytes each
 	Copies  bool   `json:"copies,omitempty"`  // OpFlows: also the entries that the receiver has copied
+	Host    string `json:"host,omitempty"`    // a name, an address or a gateway ID
+	Since   uint64 `json:"since,omitempty"`   // Version of the last response
 }
 
 // Response is the wire format of all responses. API sets V and Error.
@@ -89,6 +96,9 @@ type Response struct {
 	Trace Trace     `json:"trace,omitzero"`
 
 	Flows []TrackedFlow `json:"flows,omitempty"`
+
+	Records [][]byte `json:"records,omitempty"`
+	Version uint64   `json:"version,omitempty"`
 }
 
 // TrackedFlow is a conntrack entry of a TCP connection or a UDP flow.

@@ -23,13 +23,16 @@ func (g *Registry) All() []*record.Record { return g.book.All() }
 // Len returns the number of records.
 func (g *Registry) Len() int { return g.book.Len() }
 
+// Size returns the number of gateways. Leaves do not count.
+func (g *Registry) Size() int { return g.book.Size() }
+
 // Running returns how many gateways of d's organisation answer probes.
 func (g *Registry) Running(d *trust.Delegation) int { return g.book.Running(d) }
 
 // Supersedes reports whether r takes the place of another gateway with its name.
 func (g *Registry) Supersedes(r, other *record.Record) bool { return g.book.Supersedes(r, other) }
 
-// Draw returns up to n random other gateways for which fits is true.
+// Draw returns up to n random other gateways for which fits is true, and no leaves.
 func (g *Registry) Draw(n int, fits func(trust.GatewayID) bool) []trust.GatewayID {
 	return g.book.Draw(n, fits)
 }
@@ -54,7 +57,7 @@ func (g *Registry) Newer(theirs []record.DigestEntry) (send []*record.Record, wa
 func (g *Registry) Equivocators() int { return len(g.book.Equivocations()) }
 
 // Large reports whether the settings of docs/decisions/0009-large-meshes.md apply.
-func (g *Registry) Large() bool { return g.book.Len()-1 > path.Large }
+func (g *Registry) Large() bool { return g.Size()-1 > path.Large }
 
 // Metered reports whether the traffic with a gateway is paid by volume, at that gateway or at this one.
 func (g *Registry) Metered(id trust.GatewayID) bool {

@@ -22,6 +22,7 @@ func ReadRegistry(self *state.Identity) (*Registry, error) {
 type noListener struct{}
 
 func (noListener) RecordAccepted(*record.Record, Source) {}
+func (noListener) LeafAccepted(*record.Record)           {}
 func (noListener) OwnRecordSeen(*record.Record)          {}
 func (noListener) GatewayRemoved(trust.GatewayID)        {}
 func (noListener) RevocationsAdded([][]byte)             {}

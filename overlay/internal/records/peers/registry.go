@@ -28,6 +28,7 @@ const (
 	FromAntiEntropy  Source = "anti-entropy"
 	FromGossip       Source = "gossip"
 	FromIntroduction Source = "introduction"
+	FromLookup       Source = "lookup"
 	FromRateLimit    Source = "rate limit" // it came too soon after the last one and had to wait
 )
 
@@ -35,6 +36,8 @@ const (
 type RegistryListener interface {
 	// RecordAccepted reports the new current record of another gateway.
 	RecordAccepted(*record.Record, Source)
+	// LeafAccepted reports the new current record of another leaf in the directory.
+	LeafAccepted(*record.Record)
 	// OwnRecordSeen reports a valid record of this gateway that is newer than any that this run signed.
 	OwnRecordSeen(*record.Record)
 	// GatewayRemoved reports a gateway whose certificate was revoked or has expired.
@@ -51,6 +54,7 @@ type Registry struct {
 	listener RegistryListener
 
 	book            *record.Book
+	directory       *record.Book // of leaves; see leaves.go
 	revocations     *trust.Revocations
 	archive         *trust.Revocations // see fileExpired
 	stored          [][]byte           // records of the last run, until Restore
@@ -81,6 +85,9 @@ func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record
 	g.book.Share(memo)
 	g.archive = g.revocations.Archive(state.RenewalGrace)
 	g.book.Consult(g)
+	g.directory = record.NewDirectory(self.Root, self.ID)
+	g.directory.Share(memo)
+	g.directory.Consult(g)
 	g.rollbacks.last, g.rollbacks.pending = make(map[trust.GatewayID]*record.Record), make(map[trust.GatewayID]*record.Record)
 	g.loadHistory()
 	if err := state.LoadJSON(self.Store, state.FileSigners, &g.signers.list); err != nil {
@@ -134,7 +141,9 @@ func (g *Registry) Save() error {
 	var raws [][]byte
 	expired := g.Expired()
 	for _, r := range append(g.book.All(), expired...) {
-		raws = append(raws, r.Raw)
+		if !r.Leaf() || r.ID == g.self.ID {
+			raws = append(raws, r.Raw)
+		}
 	}
 	g.expiredSaved.Store(int64(len(expired))) // the caller repeats a failed write
 	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
@@ -143,6 +152,9 @@ func (g *Registry) Save() error {
 // Offer verifies a received record, keeps it if it is the newest of its gateway, and notifies the listener.
 func (g *Registry) Offer(raw []byte, from Source) (*record.Record, error) {
 	verdict, r, err := g.book.Offer(raw, g.self.Now(), time.Now())
+	if errors.Is(err, record.ErrLeaf) {
+		verdict, r, err = g.directory.Offer(raw, g.self.Now(), time.Now())
+	}
 	g.handle(verdict, r, err, from)
 	return r, err
 }
@@ -155,6 +167,11 @@ func (g *Registry) Verify(raw []byte) (*record.Record, error) {
 // OfferVerified is Offer for the result of Verify, from the gateway itself. That gateway is running, so it takes
 // the place of one that is not if its organisation has too many.
 func (g *Registry) OfferVerified(r *record.Record, from Source) error {
+	if r.Leaf() {
+		verdict, current, err := g.directory.OfferVerified(r, time.Now())
+		g.handle(verdict, current, err, from)
+		return err
+	}
 	evicted, ok := g.book.MakeRoom(r)
 	verdict, current, err := g.book.OfferVerified(r, time.Now())
 	if ok {
@@ -213,7 +230,9 @@ func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, f
 }
 
 func (g *Registry) accept(r *record.Record, from Source) {
-	if r.ID != g.self.ID {
+	if r.Leaf() {
+		g.listener.LeafAccepted(r)
+	} else if r.ID != g.self.ID {
 		g.remember(r, from != FromDisk)
 		g.followSigner(r)
 		g.rollbacks.observe(r)
@@ -228,7 +247,7 @@ const recordInterval = time.Second
 // Run accepts the records that the rate limit deferred, so that the newest takes effect even if no peer resends it.
 func (g *Registry) Run(ctx context.Context) error {
 	for loop.Sleep(ctx, loop.Coarse(recordInterval)) {
-		for _, r := range g.book.ReleaseDeferred(time.Now()) {
+		for _, r := range append(g.book.ReleaseDeferred(time.Now()), g.directory.ReleaseDeferred(time.Now())...) {
 			g.report.Count("record.accepted")
 			g.accept(r, FromRateLimit)
 		}
@@ -242,6 +261,7 @@ func (g *Registry) Expire() (unsaved bool) {
 	for _, id := range g.expireRecords(now) {
 		g.listener.GatewayRemoved(id)
 	}
+	g.directory.Expire(now)
 	g.revocations.Expire(now)
 	for _, r := range g.book.All() {
 		g.reportExpired(r)

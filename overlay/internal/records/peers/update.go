@@ -150,7 +150,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 		t.registry.book.SetRunning(id, alive)
 		t.listener.PeerAlive(id, alive)
 	}
-	if first {
+	if first && !r.Leaf() {
 		t.listener.PeerReached()
 	}
 	switch {

@@ -27,15 +27,15 @@ func (b *Book) Running(d *trust.Delegation) (n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, e := range b.entries {
-		if (e.running || e.record.ID == b.self) && sharesLimit(e.record, d) {
+		if (e.running || e.record.ID == b.self) && b.sharesLimit(e.record, d) {
 			n++
 		}
 	}
 	return n
 }
 
-func sharesLimit(r *Record, d *trust.Delegation) bool {
-	return r.Chain.Delegation.Number == d.Number && r.Chain.Delegation.Epoch == d.Epoch
+func (b *Book) sharesLimit(r *Record, d *trust.Delegation) bool {
+	return b.replicates(r) && r.Chain.Delegation.Number == d.Number && r.Chain.Delegation.Epoch == d.Epoch
 }
 
 // admitLocked reports whether there is room for a new gateway, if need be in the place of a revoked one.
@@ -65,12 +65,16 @@ func (b *Book) MakeRoom(r *Record) (trust.GatewayID, bool) {
 
 // victimLocked reports whether r's delegation is at its limit, and then returns the spare record that expires first.
 func (b *Book) victimLocked(r *Record, spare func(*entry) bool) (full bool, victim *Record) {
-	if len(b.entries) < MaxPerDelegation {
+	limit := MaxPerDelegation
+	if b.directory {
+		limit = MaxLeaves
+	}
+	if len(b.entries)-b.copies < limit {
 		return false, nil
 	}
 	n, wanted := 0, !b.revoked(r)
 	for _, other := range b.sorted {
-		if !sharesLimit(other, r.Chain.Delegation) {
+		if !b.sharesLimit(other, r.Chain.Delegation) {
 			continue
 		}
 		if n++; wanted && other.ID != b.self && spare(b.entries[other.ID]) &&
@@ -78,7 +82,7 @@ func (b *Book) victimLocked(r *Record, spare func(*entry) bool) (full bool, vict
 			victim = other
 		}
 	}
-	if n < MaxPerDelegation {
+	if n < limit {
 		return false, nil
 	}
 	return true, victim

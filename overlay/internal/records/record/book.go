@@ -22,6 +22,7 @@ type Book struct {
 	self        trust.GatewayID
 	memo        *Memo       // nil: none
 	revocations Revocations // nil: none
+	directory   bool        // see NewDirectory
 
 	mu         sync.Mutex // guards all below
 	entries    map[trust.GatewayID]*entry
@@ -33,6 +34,7 @@ type Book struct {
 	summary    *[32]byte                     // of sorted; nil: to be made
 	waiting    map[trust.GatewayID]struct{}  // entries with a next
 	grants     grantIndex                    // of all records
+	copies     int                           // how many records are not replicated
 }
 
 // entry is what the book knows of one gateway.
@@ -90,7 +92,7 @@ func NewBook(root *trust.Root, self trust.GatewayID) *Book {
 // Offer verifies a record that came from outside and takes it in if it is newer than what the book
 // has. The record that it returns is the one that the verdict is about, and verified: with Known and
 // Older it is the book's, with Accepted it can be a newer one that the rate limit had held back. It is
-// nil only with Refused; the error is then one of package trust's or ErrFull.
+// nil only with Refused; the error is then one of package trust's, ErrFull or ErrLeaf.
 //
 // now is the time for validity checks. tick measures time for the rate limit: it must come from a
 // clock that never goes back or stands still, whatever happens to now.
@@ -99,12 +101,15 @@ func (b *Book) Offer(raw []byte, now, tick time.Time) (Verdict, *Record, error) 
 	if v, r := b.seen(sum, tick); r != nil {
 		return v, r, nil
 	}
-	if r := b.recall(sum); r != nil && b.root.ValidAt(r.Chain, now) == nil {
+	if r := b.recall(sum); r != nil && !b.misfiled(r) && b.root.ValidAt(r.Chain, now) == nil {
 		return b.OfferVerified(r, tick)
 	}
 	r, err := Decode(raw)
 	if err != nil {
 		return Refused, nil, err
+	}
+	if b.misfiled(r) {
+		return Refused, nil, ErrLeaf
 	}
 	r.sum = sum
 	if newer := b.newerThan(r); newer != nil {
@@ -358,7 +363,16 @@ func (b *Book) putLocked(e *entry, r *Record) {
 	b.raws[r.sum] = r.ID
 	b.names[r.name()] = append(b.names[r.name()], r.ID)
 	b.grants.add(r, 1)
-	b.summary = nil
+	b.countLocked(r, 1)
+}
+
+// countLocked notes that a record was added (1) or removed (-1).
+func (b *Book) countLocked(r *Record, n int) {
+	if b.replicates(r) {
+		b.summary = nil
+	} else {
+		b.copies += n
+	}
 }
 
 // placeLocked is where a gateway stands in sorted, or would.
@@ -370,6 +384,7 @@ func (b *Book) placeLocked(id trust.GatewayID) int {
 func (b *Book) unindexLocked(r *Record) {
 	delete(b.raws, r.sum)
 	b.grants.add(r, -1)
+	b.countLocked(r, -1)
 	ids := slices.DeleteFunc(b.names[r.name()], func(id trust.GatewayID) bool { return id == r.ID })
 	if b.names[r.name()] = ids; len(ids) == 0 {
 		delete(b.names, r.name())
@@ -384,7 +399,6 @@ func (b *Book) removeLocked(id trust.GatewayID) {
 	b.sorted = slices.Delete(b.sorted, at, at+1)
 	delete(b.entries, id)
 	delete(b.proofs, id)
-	b.summary = nil
 }
 
 func (b *Book) supersedeLocked(ids []trust.GatewayID) {
@@ -457,7 +471,7 @@ func (b *Book) All() []*Record {
 func (b *Book) Draw(n int, fits func(trust.GatewayID) bool) (out []trust.GatewayID) {
 	for all := b.All(); len(all) > 0 && len(out) < n; {
 		i, last := rand.IntN(len(all)), len(all)-1
-		if fits(all[i].ID) {
+		if b.replicates(all[i]) && fits(all[i].ID) {
 			out = append(out, all[i].ID)
 		}
 		all[i], all = all[last], all[:last]

@@ -19,7 +19,7 @@ func (r *Record) digest() DigestEntry {
 
 // Digest returns an entry for every record, ascending by gateway ID.
 func (b *Book) Digest() []DigestEntry {
-	records := b.All()
+	records := b.replicated()
 	out := make([]DigestEntry, len(records))
 	for i, r := range records {
 		out[i] = r.digest()
@@ -34,8 +34,9 @@ func (b *Book) Summary() [32]byte {
 	if b.summary == nil {
 		all := make([]byte, 0, len(b.entries)*(len(trust.GatewayID{})+sha256.Size))
 		for _, r := range b.sorted {
-			all = append(all, r.ID[:]...)
-			all = append(all, r.BodyHash[:]...)
+			if b.replicates(r) {
+				all = append(append(all, r.ID[:]...), r.BodyHash[:]...)
+			}
 		}
 		sum := trust.Hash("records", all)
 		b.summary = &sum
@@ -50,7 +51,7 @@ func (b *Book) Newer(theirs []DigestEntry) (send []*Record, want []trust.Gateway
 	for _, d := range theirs {
 		have[d.ID] = d
 	}
-	for _, r := range b.All() {
+	for _, r := range b.replicated() {
 		d, ok := have[r.ID]
 		delete(have, r.ID)
 		mine := r.digest()

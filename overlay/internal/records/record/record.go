@@ -37,6 +37,7 @@ type Record struct {
 	Names             [32]byte          // SHA-256 of the host names that it publishes; zero: none
 	Attached          []Attached        // at most MaxAttached
 	NextHops          []netip.Addr      // its addresses in its LANs, through which Attached are reached; at most MaxNextHops
+	Homes             []trust.GatewayID // of a leaf: the gateways that pass calls on to it; at most MaxHomes
 
 	// What follows is set by Decode and ignored by Sign.
 
@@ -80,6 +81,8 @@ const (
 	CopiesAllFlows Capabilities = 1 << 21 // hands over conntrack entries whatever their ports
 
 	ComparesDigests Capabilities = 1 << 28 // compares records in buckets, and reads digests of up to 4 MiB
+	KnowsLeaves     Capabilities = 1 << 29 // accepts the certificates of leaves, and sessions with them
+	HasLeaves       Capabilities = 1 << 30 // serves leaves, and its directory is not empty
 )
 
 // Limits (docs/dev/protocol.md, section 2).
@@ -154,6 +157,7 @@ func (r Record) Sign(mesh trust.MeshID, identity ed25519.PrivateKey) ([]byte, er
 	}
 	w.Optional(21, encodeAttached(r.Attached))
 	w.Optional(22, encodeNextHops(r.NextHops))
+	w.Optional(23, encodeHomes(r.Homes))
 	body, err := w.Bytes()
 	if err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -199,6 +203,7 @@ func Decode(raw []byte) (*Record, error) {
 	}
 	attached := r.Optional(21)
 	rec.NextHops = decodeNextHops(r.Optional(22))
+	rec.Homes = decodeHomes(r.Optional(23))
 	r.Fail(rec.checkForm(flags))
 	if err := r.Close(); err != nil {
 		return nil, fmt.Errorf("record: %w", err)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -45,11 +46,22 @@ const (
 // AntiEntropy compares the registry with those of random peers and updates both sides. Safe for concurrent use.
 type AntiEntropy struct {
 	cfg     Config
+	records recordSet
+	kind    byte // of its streams
 	trigger loop.Trigger
 	synced  atomic.Bool
 
 	mu     sync.Mutex // guards quotas; only the registry is called under it
 	quotas map[trust.GatewayID]quota
+}
+
+// recordSet is what an exchange compares: the gateways of the registry, or its directory of leaves.
+type recordSet interface {
+	Get(trust.GatewayID) (*record.Record, bool)
+	Size() int
+	Summary() [32]byte
+	Digest() []record.DigestEntry
+	Newer([]record.DigestEntry) ([]*record.Record, []trust.GatewayID)
 }
 
 // quota is a leaky bucket of the records that were sent to one peer.
@@ -60,7 +72,20 @@ type quota struct {
 
 // NewAntiEntropy returns an AntiEntropy. It can serve and open exchanges without Run.
 func NewAntiEntropy(cfg Config) *AntiEntropy {
-	return &AntiEntropy{cfg: cfg, trigger: loop.NewTrigger(), quotas: make(map[trust.GatewayID]quota)}
+	return &AntiEntropy{cfg: cfg, records: cfg.Registry, kind: stream.TypeAntiEntropy, trigger: loop.NewTrigger(), quotas: make(map[trust.GatewayID]quota)}
+}
+
+// NewDirectoryAntiEntropy returns an AntiEntropy for the directory of leaves. The caller chooses partners, and does not call Run.
+func NewDirectoryAntiEntropy(cfg Config) *AntiEntropy {
+	e := NewAntiEntropy(cfg)
+	e.records, e.kind = cfg.Registry.Directory(), stream.TypeDirectory
+	return e
+}
+
+// Summary is equal at two members if an exchange has nothing to do.
+func (e *AntiEntropy) Summary() []byte {
+	records, revocations := e.records.Summary(), e.cfg.Registry.RevocationSummary()
+	return append(records[:], revocations[:]...)
 }
 
 // Trigger starts exchanges now, because a gateway has introduced itself or has answered for the first time.
@@ -77,7 +102,7 @@ func (e *AntiEntropy) Sync(ctx context.Context, peer trust.GatewayID) error {
 
 // sync also returns the gateways whose records the peer lacked.
 func (e *AntiEntropy) sync(ctx context.Context, peer trust.GatewayID) ([]trust.GatewayID, error) {
-	conn, err := e.cfg.Streams.OpenStream(ctx, peer, stream.TypeAntiEntropy)
+	conn, err := e.cfg.Streams.OpenStream(ctx, peer, e.kind)
 	if err != nil {
 		return nil, err
 	}
@@ -126,7 +151,7 @@ func (e *AntiEntropy) takeQuota(id trust.GatewayID, n int) int {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	q, now, all := e.quotas[id], time.Now(), e.cfg.Registry.Len()
+	q, now, all := e.quotas[id], time.Now(), e.records.Size()
 	q.used = max(0, q.used-float64(all)*now.Sub(q.at).Seconds()/quotaRefill.Seconds())
 	q.at = now
 	n = max(0, min(n, 2*all+quotaExtra-int(q.used)))
@@ -145,6 +170,9 @@ func (e *AntiEntropy) Forget(id trust.GatewayID) {
 
 // Run opens exchanges until ctx ends. Partners come from the registry, whatever memberlist's view is.
 func (e *AntiEntropy) Run(ctx context.Context) error {
+	if e.cfg.Self.Certificate().Leaf { // its home gateways tell it when to sync
+		return nil
+	}
 	var wg sync.WaitGroup
 	if e.cfg.Registry.Metered(e.cfg.Self.ID) {
 		wg.Go(func() { e.runMetered(ctx) })
@@ -164,7 +192,7 @@ func (e *AntiEntropy) loop(ctx context.Context) {
 		if left > 0 && len(partners) == 1 && fits(partners[0]) {
 			return left
 		}
-		partners, left = registry.Draw(1, fits), min(registry.Len()/gatewaysPerReuse, maxReuse)
+		partners, left = registry.Draw(1, fits), min(registry.Size()/gatewaysPerReuse, maxReuse)
 		return left/2 + rand.N(left+1)
 	}
 	for left := 0; ; left-- {
@@ -190,13 +218,13 @@ func (e *AntiEntropy) loop(ctx context.Context) {
 func (e *AntiEntropy) syncAll(ctx context.Context, partners []trust.GatewayID) bool {
 	registry, ok := e.cfg.Registry, true
 	for _, peer := range partners {
-		before := registry.Len()
+		before := registry.Size()
 		if err := e.Sync(ctx, peer); err != nil && ctx.Err() == nil {
 			ok = false
 			e.cfg.Report.Count("entropy.failed")
 			e.cfg.Report.Log.Debug("anti-entropy failed", "peer", peer.Short(), "err", err)
 		}
-		if registry.Large() && registry.Len() > before { // more gateways may be joining
+		if registry.Large() && registry.Size() > before { // more gateways may be joining
 			e.Trigger()
 		}
 	}
@@ -206,7 +234,7 @@ func (e *AntiEntropy) syncAll(ctx context.Context, partners []trust.GatewayID) b
 // pause is the time until a loop's next exchange. The largest meshes double it, which the connection outlasts.
 func (e *AntiEntropy) pause() time.Duration {
 	mean := min(e.cfg.Registry.Scale(interval), 2*interval)
-	if e.cfg.Registry.Len() <= 2 { // the loops of both gateways all compare the same pair: together once in an interval
+	if e.cfg.Registry.Size() <= 2 { // the loops of both gateways all compare the same pair: together once in an interval
 		mean *= 2 * loops
 	}
 	return mean/2 + rand.N(mean)

@@ -3,6 +3,7 @@ package replicate
 import (
 	"context"
 	"math/rand/v2"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -55,7 +56,11 @@ func (b *Broadcaster) Receive(from trust.GatewayID, payload []byte) {
 }
 
 // SendRecord broadcasts a record. One that is too large for a datagram spreads by anti-entropy only.
-func (b *Broadcaster) SendRecord(r *record.Record) { b.send(r.Raw, r.ID.String()) }
+func (b *Broadcaster) SendRecord(r *record.Record) {
+	if !r.Leaf() {
+		b.send(r.Raw, r.ID.String())
+	}
+}
 
 // ForwardRecord broadcasts a record that the registry has accepted.
 func (b *Broadcaster) ForwardRecord(r *record.Record, from peers.Source) {
@@ -73,12 +78,15 @@ func (b *Broadcaster) SendRevocations(raws [][]byte) {
 
 // SendSuspicion broadcasts that a peer has stopped answering, unless that was just reported.
 func (b *Broadcaster) SendSuspicion(id trust.GatewayID) {
-	if payload, err := trust.EncodeSuspicion(id); err == nil && b.cfg.Peers.Suspect(id, false) {
+	if payload, err := trust.EncodeSuspicion(id); err == nil && !b.cfg.Registry.OnDemand(id) && b.cfg.Peers.Suspect(id, false) {
 		b.send(payload, "suspicion "+id.String())
 	}
 }
 
 func (b *Broadcaster) send(payload []byte, key string) {
+	if b.cfg.Self.Certificate().Leaf {
+		return
+	}
 	if err := b.cfg.Gossip.Broadcast(payload, key); err != nil {
 		b.cfg.Report.Count("gossip.not-broadcast")
 	}
@@ -90,6 +98,8 @@ func (b *Broadcaster) receiveSuspicion(from trust.GatewayID, payload []byte) {
 	switch {
 	case err != nil:
 		b.cfg.Report.Count("suspicion.format")
+	case reporter == trust.GatewayID{} && b.cfg.Registry.OnDemand(from):
+		b.cfg.Report.Count("suspicion.leaf")
 	case reporter != trust.GatewayID{}:
 		b.receiveStandbyReport(from, reporter, id)
 	case b.cfg.Peers.Suspect(id, true):
@@ -117,7 +127,7 @@ const rejoinInterval = 2 * time.Second
 // Run repairs memberlist's view until ctx ends, because memberlist never heals a partition by itself. Each pass
 // joins one peer that answers probes but is no member, and probes one member that does not answer.
 func (b *Broadcaster) Run(ctx context.Context) error {
-	for loop.Sleep(ctx, loop.Coarse(b.cfg.Registry.Scale(rejoinInterval/2+rand.N(rejoinInterval)))) {
+	for !b.cfg.Self.Certificate().Leaf && loop.Sleep(ctx, loop.Coarse(b.cfg.Registry.Scale(rejoinInterval/2+rand.N(rejoinInterval)))) {
 		members := make(map[trust.GatewayID]bool)
 		for _, id := range b.cfg.Gossip.Members() {
 			members[id] = true
@@ -126,7 +136,7 @@ func (b *Broadcaster) Run(ctx context.Context) error {
 		size := Crowd{b.cfg.Registry, b.cfg.Peers}.Size()
 		for id, alive := range b.cfg.Peers.All() {
 			switch {
-			case alive && !members[id] && gossip.Near(b.cfg.Self.ID, id, size):
+			case alive && !members[id] && gossip.Near(b.cfg.Self.ID, id, size) && !b.cfg.Registry.OnDemand(id):
 				absent = append(absent, id)
 			case !alive && members[id] && !b.cfg.Registry.Metered(id):
 				down = append(down, id)
@@ -156,7 +166,15 @@ func (c Crowd) Size() int {
 	if !c.Registry.Large() {
 		return 0
 	}
-	return c.Registry.Len()
+	return c.Registry.Size()
+}
+
+// Addr is gossip.Config.Addr. memberlist knows no leaves, and that of a leaf knows no other member.
+func (c Crowd) Addr(id trust.GatewayID) (netip.Addr, bool) {
+	if c.Registry.OnDemand(id) {
+		return netip.Addr{}, false
+	}
+	return c.Registry.OverlayAddr(id)
 }
 
 // Draw returns up to n random peers that answer probes.

@@ -103,3 +103,19 @@ func TestOnlyRecordsFromCatchingUpAreRateLimited(t *testing.T) {
 		}
 	})
 }
+
+func TestLeafIsUnknownToMemberlistAndItsSuspicionsAreDropped(t *testing.T) {
+	b, l, two, calls := newBroadcaster()
+	l.SetPath(two, "192.0.2.9:17946", true)
+	g := l.CA.Gateway("app-1", "app")
+	g.Renew(func(c *trust.Certificate) { c.Ephemeral, c.Leaf = true, true })
+	leaf := l.Add(g.Record())
+	l.Registry.Activate(leaf)
+	b.Receive(leaf.ID, statetest.Must(trust.EncodeSuspicion(two)))
+	b.SendRecord(leaf)
+	b.SendSuspicion(leaf.ID)
+	calls.Want(t, "gossip from and about a leaf")
+	if _, known := (Crowd{l.Registry, l.Table}).Addr(leaf.ID); known {
+		t.Error("memberlist accepts messages from and about a leaf")
+	}
+}

@@ -50,7 +50,7 @@ func checksums(digest []record.DigestEntry) []byte {
 
 // sendDigest lists the versions of the records that may differ from those of the peer.
 func (x *exchange) sendDigest() error {
-	digest, limit, warning := x.registry.Digest(), MaxComparedWithOld, ""
+	digest, limit, warning := x.records.Digest(), MaxComparedWithOld, ""
 	switch r, ok := x.registry.Get(x.peer); {
 	case ok && r.Capabilities&record.ComparesDigests != 0:
 		if limit = MaxCompared; len(digest) <= checksumsAbove {
@@ -84,7 +84,7 @@ func (x *exchange) receiveDigest() (send []*record.Record, want []trust.GatewayI
 	b, err := wire.ReadFrame(x.in, maxDigest)
 	if err == nil && len(b) == 1+buckets*bucketSum && b[0] == kindChecksums {
 		differing = new(bucketSet)
-		mine, theirs := checksums(x.registry.Digest()), b[1:]
+		mine, theirs := checksums(x.records.Digest()), b[1:]
 		for n := range buckets {
 			if at := n * bucketSum; !bytes.Equal(mine[at:][:bucketSum], theirs[at:][:bucketSum]) {
 				differing.add(n)
@@ -104,7 +104,7 @@ func (x *exchange) receiveDigest() (send []*record.Record, want []trust.GatewayI
 	if err != nil {
 		return nil, nil, err
 	}
-	send, want = x.registry.Newer(digest)
+	send, want = x.records.Newer(digest)
 	return slices.DeleteFunc(send, func(r *record.Record) bool { return differing != nil && !differing.has(r.ID) }), want, nil
 }
 

@@ -86,7 +86,7 @@ func TestMalformedAnswerToChecksumsEndsTheExchange(t *testing.T) {
 	a.cfg.Streams = peerapitest.Pipe(func(_ trust.GatewayID, c net.Conn) {
 		x := b.newExchange(a.cfg.Self.ID, c)
 		_, _ = x.receive(kindSummary)
-		_ = x.send(kindSummary, x.summary())
+		_ = x.send(kindSummary, b.Summary())
 		_ = x.receiveRevocations()
 		_, err := x.receive(kindChecksums)
 		asked <- err

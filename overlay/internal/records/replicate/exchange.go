@@ -44,6 +44,7 @@ var errOrder = errors.New("anti-entropy: message out of order")
 type exchange struct {
 	of       *AntiEntropy
 	registry *peers.Registry
+	records  recordSet
 	peer     trust.GatewayID
 	conn     net.Conn
 	in       io.Reader // conn, limited to maxExchange
@@ -54,12 +55,12 @@ type exchange struct {
 
 func (e *AntiEntropy) newExchange(peer trust.GatewayID, conn net.Conn) *exchange {
 	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout))
-	return &exchange{of: e, registry: e.cfg.Registry, peer: peer, conn: conn, in: io.LimitReader(conn, maxExchange)}
+	return &exchange{of: e, registry: e.cfg.Registry, records: e.records, peer: peer, conn: conn, in: io.LimitReader(conn, maxExchange)}
 }
 
 // initiate is the side that opened the stream. It returns the gateways whose records the peer requested.
 func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
-	mine := x.summary()
+	mine := x.of.Summary()
 	if err := x.send(kindSummary, mine); err != nil {
 		return nil, err
 	}
@@ -91,7 +92,7 @@ func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
 	}
 	var records []*record.Record
 	for _, id := range wanted {
-		if r, ok := x.registry.Get(id); ok {
+		if r, ok := x.records.Get(id); ok {
 			records = append(records, r)
 		}
 	}
@@ -104,7 +105,7 @@ func (x *exchange) respond() error {
 	if err != nil {
 		return err
 	}
-	mine := x.summary()
+	mine := x.of.Summary()
 	if err := x.send(kindSummary, mine); err != nil || bytes.Equal(mine, theirs) {
 		return err
 	}
@@ -126,12 +127,6 @@ func (x *exchange) respond() error {
 		return err
 	}
 	return x.receiveRecords()
-}
-
-// summary is the hashes that both sides compare first.
-func (x *exchange) summary() []byte {
-	records, revocations := x.registry.Summary(), x.registry.RevocationSummary()
-	return append(records[:], revocations[:]...)
 }
 
 func (x *exchange) send(kind byte, body []byte) error {

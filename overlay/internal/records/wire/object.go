@@ -25,6 +25,9 @@ const (
 
 	RenewalRequest Type = 20
 	RenewalReply   Type = 21
+
+	// Signal begins the gossip messages of package leaves, which are not objects.
+	Signal Type = 22
 )
 
 // Version is the version of every object (docs/dev/protocol.md, section 2).

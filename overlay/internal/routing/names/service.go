@@ -130,7 +130,7 @@ func (s *Service) labelled(name string) []*record.Record {
 	defer s.mu.Unlock()
 	if s.indexed != summary {
 		s.indexed, s.byLabel = summary, make(map[string][]*record.Record)
-		for _, r := range slices.DeleteFunc(s.cfg.Registry.All(), s.isSelf) {
+		for _, r := range s.cfg.Registry.Find(func(r *record.Record) bool { return !s.isSelf(r) && !r.Leaf() }) {
 			s.byLabel[label(r)] = append(s.byLabel[label(r)], r)
 		}
 	}

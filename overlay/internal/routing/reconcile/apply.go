@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
 )
@@ -90,10 +91,20 @@ func newPeers(had, want engine.Desired) (out []engine.Peer) {
 
 // initiate starts a handshake with each new peer. Both sides do so: the handshake of the side that was configured
 // last reaches a device that knows its key, so no packet waits for WireGuard's retry after 5 s.
+//
+// The initiator can send half a round trip before the responder, so the initiation of a caller may arrive first.
 func (c *Reconciler) initiate(added []engine.Peer) {
 	for _, p := range added {
-		if err := c.cfg.Device.Initiate(p.WireGuard); err != nil {
-			c.cfg.Report.Log.Debug("handshake not started", "peer", p.Name, "err", err)
+		start := func() {
+			if err := c.cfg.Device.Initiate(p.WireGuard); err != nil {
+				c.cfg.Report.Log.Debug("handshake not started", "peer", p.Name, "err", err)
+			}
+		}
+		if c.cfg.Called != nil && c.cfg.Called(p.ID) {
+			to, _ := c.cfg.Listener.Path(p.ID)
+			time.AfterFunc(to.RTT/2+loop.Debounce, start)
+		} else {
+			start()
 		}
 	}
 }

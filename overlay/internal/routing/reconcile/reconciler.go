@@ -65,6 +65,8 @@ type Config struct {
 	Listener  Listener
 	Observer  policy.Observer // of the ACL; may be nil
 
+	// Called reports whether a new peer has asked for the session, and so has the first packet. Nil means never.
+	Called func(trust.GatewayID) bool
 	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
 	Exports func() bool
 

@@ -21,7 +21,7 @@ const (
 // reachability asks peers whether they reach the gateways that do not answer here. If so, those run, and UDP is blocked.
 func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Result) {
 	silent := slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
-		return r.ID == s.cfg.Self.ID || s.alive(r) || s.cfg.Registry.Intermittent(r)
+		return r.ID == s.cfg.Self.ID || s.alive(r) || s.cfg.Registry.Intermittent(r) || s.cfg.Registry.OnDemand(r.ID)
 	})
 	if len(silent) == 0 || s.cfg.Clock().Sub(s.cfg.Started) < settling {
 		return out

@@ -152,5 +152,5 @@ func (pe *peer) watchedInterval() time.Duration {
 	if pe.guarded { // few watch it
 		return max(watchedLeast, cost)
 	}
-	return max(watchedLeast, cost, time.Duration(len(p.peers))*watchedShare)
+	return max(watchedLeast, cost, time.Duration(p.gateways())*watchedShare)
 }

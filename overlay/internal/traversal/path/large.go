@@ -15,7 +15,7 @@ const (
 	sweepMost = 3 * time.Second
 )
 
-func (p *Prober) large() bool { return len(p.peers) > Large }
+func (p *Prober) large() bool { return p.gateways() > Large }
 
 // sleeps reports whether the path of a peer is idle and unwatched in a large mesh.
 func (pe *peer) sleeps(now time.Time) bool {
@@ -25,7 +25,7 @@ func (pe *peer) sleeps(now time.Time) bool {
 // seekPatience is how long a new peer may be silent before relays are tried. It answers once it
 // knows us, which takes the longer the more it has to learn.
 func (p *Prober) seekPatience() time.Duration {
-	return seekAfter * time.Duration(max(1, len(p.peers)/(4*Large)))
+	return seekAfter * time.Duration(max(1, p.gateways()/(4*Large)))
 }
 
 // WatchWhileBusy names the peers that are watched while their paths carry packets: all of them, each time.
@@ -73,3 +73,6 @@ func (p *Prober) OnStandbyReport(id trust.GatewayID) {
 	p.schedule(pe, now)
 	p.pokeIfEarlier()
 }
+
+// gateways is the number of peers that are not leaves. All gateways have about the same, and so probe at the same rate.
+func (p *Prober) gateways() int { return len(p.peers) - len(p.leaves) }

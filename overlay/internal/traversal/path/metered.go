@@ -29,7 +29,7 @@ func (pe *peer) meteredInterval() time.Duration {
 	if !pe.metered() || !pe.traits.KnowsMetered {
 		return 0
 	}
-	return max(meteredLeast, time.Duration(len(pe.prober.peers))*meteredShare)
+	return max(meteredLeast, time.Duration(pe.prober.gateways())*meteredShare)
 }
 
 // dispensable reports whether a metered peer does without a silent direct address: another path works, and carries

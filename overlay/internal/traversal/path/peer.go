@@ -391,7 +391,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	switch {
 	case a.dead && pe.sleeps(now):
 		// Random, or after a partition no gateway would probe for minutes.
-		return pathLeast + a.part(2*time.Duration(len(pe.prober.peers))*deadShare*a.lostFor(now))
+		return pathLeast + a.part(2*time.Duration(pe.prober.gateways())*deadShare*a.lostFor(now))
 	case a.dead:
 		d = a.deadInterval(now)
 	case a.test.open:
@@ -415,7 +415,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 
 // pathInterval is the pause between probes of a path in use.
 func (p *Prober) pathInterval() time.Duration {
-	return min(max(pathLeast, time.Duration(len(p.peers))*pathShare), pathMost)
+	return min(max(pathLeast, time.Duration(p.gateways())*pathShare), pathMost)
 }
 
 // deadInterval is the pause between probes of an address that does not answer
@@ -425,7 +425,7 @@ func (a *address) deadInterval(now time.Time) time.Duration {
 	if !a.last.IsZero() {
 		silent = now.Sub(a.last)
 	}
-	most := max(pathLeast, time.Duration(len(a.peer.prober.peers))*deadShare)
+	most := max(pathLeast, time.Duration(a.peer.prober.gateways())*deadShare)
 	if a.peer.meteredIdle(now) {
 		most = max(most, pathMost)
 	}

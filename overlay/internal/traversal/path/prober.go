@@ -51,6 +51,9 @@ type Config struct {
 	// Metered says that this gateway's uplink is paid by volume; see metered.go.
 	Metered bool
 
+	// Leaf says that this member is a leaf; see Traits.Leaf.
+	Leaf bool
+
 	// Untranslated reports whether a reflexive address is one of this host, and the caller calls Moved when that
 	// changes; nil: never. It must not call the Prober.
 	Untranslated func(netip.AddrPort) bool
@@ -154,6 +157,7 @@ type Prober struct {
 	mu          sync.Mutex // guards the fields below; never held over sends and callbacks
 	peers       map[trust.GatewayID]*peer
 	relays      map[trust.GatewayID]bool
+	leaves      map[trust.GatewayID]bool
 	tlsPaths    map[trust.GatewayID][]via.Path // to relays, over TLS
 	rules       map[string]Rule                // by Rule.To
 	guarded     []*peer
@@ -205,6 +209,7 @@ func New(cfg Config) *Prober {
 		wake:        make(chan struct{}, 1),
 		peers:       make(map[trust.GatewayID]*peer),
 		relays:      make(map[trust.GatewayID]bool),
+		leaves:      make(map[trust.GatewayID]bool),
 		tlsPaths:    make(map[trust.GatewayID][]via.Path),
 		outstanding: make(map[[16]byte]*attempt),
 		limits:      newLimits(cfg.Budget),
@@ -276,6 +281,7 @@ func (p *Prober) RemovePeer(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
 		delete(p.peers, id)
+		delete(p.leaves, id)
 		delete(p.tlsPaths, id)
 		p.table.remove(pe)
 		for _, a := range pe.addresses {

@@ -221,7 +221,7 @@ func (pe *peer) seek(now time.Time) {
 	pe.probeAroundFilter(s.done, now)
 	s.due = now.Add(min(seekPause<<min(s.done, 10), seekRest))
 	if pe.path != nil && pe.sleeps(now) {
-		s.due = s.due.Add(pe.path.part(time.Duration(len(p.peers)) * deadShare))
+		s.due = s.due.Add(pe.path.part(time.Duration(p.gateways()) * deadShare))
 	}
 	s.done++
 }

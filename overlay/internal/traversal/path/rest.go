@@ -51,7 +51,7 @@ func (p *Prober) OnSuspicion(id trust.GatewayID) {
 		pe.watch.recheck.open = true // a failover waits for the result
 	}
 	p.probeNow(p.peers[id], now)
-	if len(p.peers) <= restAbove || now.Sub(p.rollCall) < rollCallPause {
+	if p.gateways() <= restAbove || now.Sub(p.rollCall) < rollCallPause {
 		return
 	}
 	p.rollCall = now
@@ -125,7 +125,10 @@ func (pe *peer) restInterval() time.Duration {
 	if !pe.mayRest {
 		return p.pathInterval()
 	}
-	return max(p.pathInterval(), pe.meteredInterval(), time.Duration(len(p.peers)-restAbove+max(0, len(p.peers)-restTwiceAbove))*restShare)
+	if pe.traits.Leaf || p.cfg.Leaf {
+		return max(pathMost, pe.meteredInterval())
+	}
+	return max(p.pathInterval(), pe.meteredInterval(), time.Duration(p.gateways()-restAbove+max(0, p.gateways()-restTwiceAbove))*restShare)
 }
 
 // rested is the pause between probes of an address that has the pause d while packets are sent.

@@ -39,6 +39,8 @@ type Traits struct {
 	ReportsDefects bool
 	// Metered says that its uplink is paid by volume, and KnowsMetered that it expects few probes on such a path.
 	Metered, KnowsMetered bool
+	// Leaf says that it is a leaf. An idle path with a leaf at either end rests in a mesh of any size.
+	Leaf bool
 }
 
 // SetTraits describes a peer. Call it before the first SetPeer, or a forbidden path may be probed.
@@ -47,7 +49,11 @@ func (p *Prober) SetTraits(id trust.GatewayID, t Traits) {
 	defer p.mu.Unlock()
 	now := time.Now()
 	pe := p.peerOrNew(id, now)
-	pe.traits = t
+	if pe.traits = t; t.Leaf {
+		p.leaves[id] = true
+	} else {
+		delete(p.leaves, id)
+	}
 	pe.applyRule(now)
 }
 

@@ -106,6 +106,7 @@ type stub struct{ calls *Calls }
 func (s stub) RecordAccepted(r *record.Record, _ peers.Source) {
 	s.calls.Add("accepted " + r.Chain.Certificate.Site)
 }
+func (s stub) LeafAccepted(*record.Record)    { s.calls.Add("leaf accepted") }
 func (s stub) OwnRecordSeen(*record.Record)   { s.calls.Add("own record") }
 func (s stub) GatewayRemoved(trust.GatewayID) { s.calls.Add("gateway removed") }
 func (s stub) RevocationsAdded([][]byte)      { s.calls.Add("revocations") }

@@ -1,0 +1,82 @@
+package ca
+
+import (
+	"crypto/ed25519"
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+)
+
+func leafTicket(pool string) TicketRequest {
+	return TicketRequest{Site: "app", Uses: trust.UnlimitedUses, Leaf: true, Pool: netip.MustParsePrefix(pool)}
+}
+
+func TestRenewalOfALeafWritesNothingAndOutlastsARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFounder(t).followClock()
+		wait := func(d time.Duration) { time.Sleep(d); f.elapse(d, true) }
+		ticket := f.ticketFor(leafTicket("10.200.0.1/32"))
+		r := f.wantJoin(ticket, "app-1 [10.200.0.1/32]")
+		wait(EphemeralLifetime)
+		f.local.Store.Full.Store(true)
+		next, err := f.Renew(r.chain, f.now)
+		if err != nil || !next.Certificate.Leaf {
+			t.Fatalf("renewal with a full disk: %v", err)
+		}
+		f.local.Store.Full.Store(false)
+		f.restart()
+		wait(EphemeralLifetime)
+		f.wantNoJoin("while the renewed certificate is valid", ticket, trust.EnrolExhausted)
+		wait(leaseTime - EphemeralLifetime)
+		f.wantJoin(ticket, "app-1 [10.200.0.1/32]")
+		if _, err := f.Renew(next, f.now); err == nil {
+			t.Error("an expired leaf was renewed")
+		}
+	})
+}
+
+func TestLeafOfACancelledTicketIsNotRenewed(t *testing.T) {
+	f := newFounder(t).followClock()
+	ticket := f.ticketFor(leafTicket("10.200.0.0/16"))
+	r := f.wantJoin(ticket, "app-1 [10.200.0.1/32]")
+	if got := ticket.Parsed.Slots(ticket.Parsed.Prefixes); got != trust.MaxLeafSlots {
+		t.Errorf("the ticket has %d slots", got)
+	}
+	statetest.Must(f.CancelTicket(f.Tickets()[0].ID))
+	if _, err := f.Renew(r.chain, f.now); err == nil {
+		t.Error("no error")
+	}
+}
+
+func TestJoinRefusesACertificateOfAnotherKindThanTheTicket(t *testing.T) {
+	f := newFounder(t).followClock()
+	ticket := f.ticketFor(leafTicket("10.200.0.0/16"))
+	c := *f.wantJoin(ticket, "app-1 [10.200.0.1/32]").chain.Certificate
+	c.Leaf = false
+	reply := f.grant(statetest.Must(c.Sign(f.local.Self.Mesh, f.delegation, f.key)).Raw())
+	if _, err := trust.VerifyReply(ticket.Parsed, c.Identity, &reply); !errors.Is(err, trust.ErrTicketMismatch) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestTicketOfLeavesIsRefusedWhileAnIssuerIsOlder(t *testing.T) {
+	f := newFounder(t).followClock()
+	r := f.wantJoin(f.ticketFor(TicketRequest{Site: "two", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.2.0.0/16")}}), "gw-two [10.2.0.0/16]")
+	old := record.Record{
+		Chain: r.chain, Sequence: 1, WireGuard: trust.ExchangeKey{1}, Link: trust.ExchangeKey{2}, Capabilities: record.RenewsPooled,
+		IssuerProof: ed25519.Sign(f.key, trust.IssuerProof(f.local.Self.Mesh, state.PublicKey(r.keys.Identity))),
+	}
+	statetest.Must(f.local.Registry.Offer(statetest.Must(old.Sign(f.local.Self.Mesh, r.keys.Identity)), peers.FromGossip))
+	if _, err := f.NewTicket(leafTicket("10.200.0.0/16"), f.local.Self, seeds, f.now); !errors.Is(err, ErrTicketRequest) || !strings.Contains(err.Error(), "gw-two") {
+		t.Errorf("got %v", err)
+	}
+}

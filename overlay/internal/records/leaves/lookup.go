@@ -1,0 +1,181 @@
+package leaves
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+)
+
+const (
+	// maxTargets bounds the members with which one name or address opens sessions.
+	maxTargets = 4
+	// lookupPause is the least time between two lookups of one host.
+	lookupPause = 500 * time.Millisecond
+	// askedGateways is how many gateways a lookup asks in turn. The first may have just started, or have failed.
+	askedGateways = 2
+)
+
+// Unrouted carries the destinations of packets for which the device has no peer.
+type Unrouted chan netip.Addr
+
+// NewUnrouted returns an Unrouted for Config.
+func NewUnrouted() Unrouted { return make(Unrouted, maxCalls) }
+
+// Report does not block. It drops the destination if too many wait, and the next packet reports it again.
+func (u Unrouted) Report(to netip.Addr) {
+	select {
+	case u <- to:
+	default:
+	}
+}
+
+// lookup is the latest request for a host.
+type lookup struct {
+	began time.Time
+	done  chan struct{}
+}
+
+// Find opens the sessions that packets to a host need. host is an address, a gateway ID, the name of a member or site, or a
+// DNS name of the mesh, in lower case. When Find returns, the registry has the members; their paths may take longer.
+func (s *Service) Find(ctx context.Context, host string) {
+	if !s.meshHasLeaves() {
+		return
+	}
+	if own := s.cfg.Publisher.Own(); s.matcher(host)(own) && !(s.leaf && own.Chain.Certificate.Site == host) {
+		return
+	}
+	if s.leaf && time.Since(s.started) < 2*attachTimeout {
+		s.await(ctx, 2*attachTimeout-time.Since(s.started), func() bool { return !s.cutOff() })
+	}
+	known := s.preferOwn(s.cfg.Registry.Find(s.matcher(host)), s.cfg.Self.Chain().Delegation)
+	_, err := netip.ParseAddr(host)
+	settled, opened := false, 0
+	for _, r := range known {
+		if !r.Leaf() && s.leaf && opened < maxTargets && s.open(r.ID, (*session).use) == nil {
+			opened++
+			s.needSite(r)
+		}
+		// A leaf of this organisation may have the name that is known only from another.
+		settled = settled || (!r.Leaf() || s.cfg.Peers.Alive(r.ID)) && (err == nil || s.cfg.Registry.SameOrganisation(r))
+	}
+	if settled {
+		return
+	}
+	s.mu.Lock()
+	maps.DeleteFunc(s.lookups, func(_ string, l *lookup) bool { return time.Since(l.began) >= lookupPause })
+	l, running := s.lookups[host]
+	if !running {
+		l = &lookup{time.Now(), make(chan struct{})}
+		s.lookups[host] = l
+	}
+	s.mu.Unlock()
+	if !running {
+		s.connect(ctx, host, func(se *session, now time.Time) { se.use(now); se.dialled(now) }, len(known) == 0)
+		close(l.done)
+	}
+	select {
+	case <-l.done:
+	case <-ctx.Done():
+	}
+}
+
+// meshHasLeaves reports whether a lookup can have a result.
+func (s *Service) meshHasLeaves() bool {
+	return s.leaf || s.cfg.Registry.Directory().Len() > 0 || len(s.cfg.Registry.Find(hasLeaves)) > 0
+}
+
+func hasLeaves(r *record.Record) bool { return r.Capabilities&record.HasLeaves != 0 }
+
+// connect has the members for a host called, and opens sessions with them. A gateway that has the directory asks
+// other gateways only with doubt.
+func (s *Service) connect(ctx context.Context, host string, why func(*session, time.Time), doubt bool) {
+	var found []*record.Record
+	if s.serves {
+		found, _ = s.callMembers(s.cfg.Publisher.Own(), host)
+	}
+	if len(found) == 0 && (doubt || !s.serves) {
+		found = s.ask(ctx, host)
+	}
+	for _, r := range found {
+		if s.open(r.ID, why) == nil {
+			s.cfg.Prober.ProbeAll(r.ID)
+		}
+	}
+}
+
+// ask sends peerapi.OpConnect, and returns the verified members of the first answer that has any for the host.
+func (s *Service) ask(ctx context.Context, host string) (found []*record.Record) {
+	servers := s.Homes()
+	for _, r := range peers.Sample(s.cfg.Registry.Find(func(r *record.Record) bool { return s.isServer(r) && (s.leaf || hasLeaves(r)) }), MaxSessions) {
+		if !slices.Contains(servers, r.ID) && s.cfg.Peers.Alive(r.ID) {
+			servers = append(servers, r.ID)
+		}
+	}
+	matches := s.matcher(host)
+	for _, id := range servers[:min(len(servers), askedGateways)] {
+		asking, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
+		resp, err := s.cfg.API.Ask(asking, id, peerapi.Request{Op: peerapi.OpConnect, Host: host})
+		if cancel(); err != nil && ctx.Err() == nil {
+			s.cfg.Report.Count("leaf.lookup-failed")
+			s.cfg.Prober.ProbeCurrent(id)
+		}
+		if found = slices.DeleteFunc(s.offer(resp.Records, maxTargets), func(r *record.Record) bool { return !matches(r) }); len(found) > 0 {
+			break
+		}
+	}
+	return found
+}
+
+// offer gives up to n records to the registry, and returns the members that it has accepted.
+func (s *Service) offer(raws [][]byte, n int) (accepted []*record.Record) {
+	for _, raw := range raws[:min(len(raws), n)] {
+		if r, err := s.cfg.Registry.Offer(raw, peers.FromLookup); err == nil { // the registry counts a bad one
+			accepted = append(accepted, r)
+		}
+	}
+	return accepted
+}
+
+// isServer reports whether a gateway answers the requests of this member.
+func (s *Service) isServer(r *record.Record) bool {
+	return r.Serves() && s.cfg.Registry.SameOrganisation(r)
+}
+
+// matcher returns the test for the members that a host of Find may mean.
+func (s *Service) matcher(host string) func(*record.Record) bool {
+	if addr, err := netip.ParseAddr(host); err == nil {
+		return func(r *record.Record) bool { return hasAddress(r, addr.Unmap()) }
+	}
+	id, _ := trust.ParseGatewayID(host)
+	inZone, isDNS := strings.CutSuffix("."+host, "."+s.cfg.Self.Root.Genesis.Name+".internal")
+	return func(r *record.Record) bool {
+		c := r.Chain.Certificate
+		return r.ID == id || c.Gateway == host || c.Site == host || isDNS && !c.Leaf && strings.HasSuffix(inZone, "."+c.Site)
+	}
+}
+
+func hasAddress(r *record.Record, addr netip.Addr) bool {
+	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route record.Route) bool { return route.Prefix.Contains(addr) })
+}
+
+func addressOf(r *record.Record) func(netip.Addr) bool {
+	return func(addr netip.Addr) bool { return hasAddress(r, addr) }
+}
+
+// preferOwn returns the valid members of a list, and only those of one organisation if it has any.
+func (s *Service) preferOwn(list []*record.Record, own *trust.Delegation) []*record.Record {
+	list = slices.DeleteFunc(list, func(r *record.Record) bool { return !s.valid(r) })
+	foreign := func(r *record.Record) bool { return !r.Chain.Delegation.Kin(own) }
+	if slices.ContainsFunc(list, func(r *record.Record) bool { return !foreign(r) }) {
+		return slices.DeleteFunc(list, foreign)
+	}
+	return list
+}
