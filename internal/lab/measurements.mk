@@ -51,6 +51,13 @@ bin/tools/shapepod-0.3.0: $(PODSHAPER)/testdata/shapepod/main.go
 bench-ephemeral: ## state, memory and join time of an issuer over a year of 1,000 ephemeral joins a day; four minutes
 	go test -run '^$$' -bench YearOfEphemeralJoins -benchtime 1x -timeout 60m ./overlay/internal/identity/ca
 
+# go test would print a line of its own after the summary.
+LEAVES  ?= 100 1000 10000
+RUNNING ?= 1000
+bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulated leaves, of which RUNNING (1000) keep running
+	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
+	bin/tools/leaves.test -leaves '$(LEAVES)' -running $(RUNNING) -doc $(DOCS)/performance.md
+
 bench-kube: bin/meshd bin/kubeinit ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
 	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/performance.md)
 
