@@ -44,7 +44,7 @@ func (s *Service) RecordAccepted(r *record.Record) {
 // PeerUp starts a round of Run if a peer is a former issuer: until its tombstones are fetched, the gateways that it
 // has removed keep their access. It also starts a renewal that is due, if the peer can grant it.
 func (s *Service) PeerUp(id trust.GatewayID) {
-	if s.needsIssuer() && s.isOwnIssuer(id) {
+	if s.needsIssuer() && (s.isOwnIssuer(id) || s.self.Certificate().Leaf) { // a leaf renews through any gateway
 		s.issuerUp.Fire()
 	}
 	if i := s.Issuer(); i != nil && i.Delegation().Epoch > 0 && slices.Contains(i.FormerIssuers(), id) {
