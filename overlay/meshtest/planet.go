@@ -48,8 +48,6 @@ type Options struct {
 const (
 	// setUpTimeout bounds the wait until all gateways reach each other.
 	setUpTimeout = 5 * time.Minute
-	// settle lets new peers install their preshared key. Both then start a handshake, and crossing handshakes lose packets.
-	settle = 30 * time.Second
 	// linger lets packets in flight arrive, and the timeouts of closed gateways expire. A bubble must not end earlier.
 	linger = 2 * planet.MaxDelay
 )
@@ -97,7 +95,6 @@ func newPlanet(t testing.TB, o Options) *Planet {
 	p.check(p.network.SetDistances(lossless, hosts))
 	p.check(p.createMesh())
 	p.check(p.awaitPeers())
-	time.Sleep(settle)
 
 	p.running.Go(func() { // ends with the test
 		err := o.Planet.Play(t.Context(), 0, func(_ time.Duration, links planet.Table) error { return p.network.SetDistances(links, hosts) })

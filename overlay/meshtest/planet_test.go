@@ -10,6 +10,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -71,6 +72,34 @@ func TestRoundTripsAreThoseOfTheFile(t *testing.T) {
 				}
 			}
 		}
+	})
+}
+
+// In their first minute, peers agree on a preshared key and then repeat their handshake.
+func TestNewPeersLoseNoPacket(t *testing.T) {
+	const datagrams = 600
+	Run(t, cities, func(t *testing.T, p *Planet) {
+		var flows sync.WaitGroup
+		for pair := range must(planet.Load(cities)).At(0) {
+			in := must(p.Gateway(pair.To).ListenPacket("udp", ":0"))
+			out := must(p.Gateway(pair.From).DialContext(t.Context(), "udp", in.LocalAddr().String()))
+			flows.Go(func() {
+				for range datagrams {
+					must(out.Write([]byte{1}))
+					time.Sleep(50 * time.Millisecond)
+				}
+			})
+			flows.Go(func() {
+				_ = in.SetReadDeadline(time.Now().Add(time.Minute))
+				for i := range datagrams {
+					if _, _, err := in.ReadFrom(make([]byte, 1)); err != nil {
+						t.Errorf("%v: %d of %d datagrams arrived", pair, i, datagrams)
+						return
+					}
+				}
+			})
+		}
+		flows.Wait()
 	})
 }
 

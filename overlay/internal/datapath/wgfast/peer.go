@@ -158,15 +158,10 @@ func (p *Peer) rotateLocked(s *session) {
 		p.next, p.previous = s, nil
 		return
 	}
-	current := p.current.Load()
+	// With a session in next, wireguard-go drops the current one. After handshakes that cross, the peer sends
+	// under the current session for another round trip, so all three stay.
 	p.dropLocked(p.previous)
-	if p.next != nil {
-		p.dropLocked(current)
-		p.previous, p.next = p.next, nil
-	} else {
-		p.previous = current
-	}
-	p.current.Store(s)
+	p.previous = p.current.Swap(s)
 }
 
 func (p *Peer) dropLocked(s *session) {
