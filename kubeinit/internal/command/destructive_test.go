@@ -26,7 +26,7 @@ var (
 
 // A new command or flag fails this test until it is declared harmless, or is behind the guard and in the manual.
 func TestEveryCommandAndFlagIsHarmlessOrListed(t *testing.T) {
-	text := mustReadText(t, "../../../docs/kubernetes/safety.md")
+	text := mustReadText(t, "../../../docs/reference/kubeinit-safety.md")
 	page, _, _ := strings.Cut(text, "\n## Backup first")
 	_, outputs, _ := strings.Cut(text, "\n## Output files")
 	inTable := func(section, command string) bool {
