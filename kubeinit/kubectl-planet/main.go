@@ -1,5 +1,5 @@
 // Kubectl-planet is the plug-in "kubectl planet": it runs, collects and repeats experiments on a cluster that has the
-// Planet resource. docs/testbed/experiments.md is its manual.
+// Planet resource. docs/reference/experiments.md is its manual.
 package main
 
 import "github.com/planetmesh/planetmesh/internal/testbed/plugin"

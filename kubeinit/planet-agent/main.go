@@ -1,6 +1,6 @@
 // Planet-agent enforces Planet resources in a Kubernetes cluster. It is the entry point of the test bed's
 // only image: the DaemonSet, the controller and the sidecars of experiments run its subcommands.
-// docs/testbed/planet.md describes the program.
+// docs/reference/planet-resource.md describes the program.
 package main
 
 import "github.com/planetmesh/planetmesh/internal/testbed/agent"

@@ -1,6 +1,6 @@
 // Package planetapi defines the Kubernetes resource Planet, and holds the manifest that installs it.
 // It needs no Kubernetes library, so kubeinit, kubectl-planet and planet-agent all use it.
-// docs/testbed/planet.md describes the resource.
+// docs/reference/planet-resource.md describes the resource.
 package planetapi
 
 import (

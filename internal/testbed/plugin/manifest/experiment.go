@@ -1,5 +1,5 @@
 // Package manifest reads experiment files, and renders the Kubernetes objects of each run.
-// docs/testbed/experiments.md describes the format.
+// docs/reference/experiments.md describes the format.
 package manifest
 
 import (
@@ -40,7 +40,7 @@ const APIVersion = planetapi.Group + "/v1alpha2"
 // Criterion is something that a valid run meets.
 type Criterion string
 
-// The criteria. docs/testbed/experiments.md has their thresholds.
+// The criteria. docs/reference/experiments.md has their thresholds.
 const (
 	Planet     Criterion = "planet"
 	Delay      Criterion = "delay"

@@ -1,5 +1,5 @@
 // Package results holds what an experiment has produced: its directory, from which it resumes, the statistics, the
-// reports, and the archive, from which it is repeated. docs/testbed/experiments.md lists the files.
+// reports, and the archive, from which it is repeated. docs/reference/experiments.md lists the files.
 package results
 
 import (
