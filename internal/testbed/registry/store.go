@@ -1,6 +1,6 @@
 // Package registry brings a user's images to the nodes without an outside registry. A pod in the user's namespace stores
 // the blobs, and the agent of each node offers them to the container runtime on the loopback address. Everything is
-// addressed by its digest, which the runtime verifies, so no user can replace an image. docs/testbed/images.md has the design.
+// addressed by its digest, which the runtime verifies, so no user can replace an image. docs/reference/experiments.md has the design.
 package registry
 
 import (

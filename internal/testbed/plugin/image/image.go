@@ -1,5 +1,5 @@
 // Package image makes container images from local files, and uploads them to a cluster.
-// docs/testbed/images.md describes the sources.
+// docs/reference/experiments.md describes the sources.
 package image
 
 import (
