@@ -46,6 +46,8 @@ func (r *release) files(prog program, p platform) ([]file, error) {
 	}
 	if prog == meshd {
 		add("share/man/man5/meshd.yaml.5.gz", 0o644)(r.manPage("meshd.yaml", "5", "configuration of meshd", "reference/configuration.md"))
+		pages, err := r.manual(doc)
+		files, errs = append(files, pages...), append(errs, err)
 	}
 	add(doc+"copyright", 0o644)([]byte(copyright), nil)
 	add(doc+noticesFile, 0o644)(r.notices(prog, p))

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -70,14 +71,18 @@ func (r *release) nfpm(format nfpm.Packager, name string, prog program, arch str
 			Source: source, Destination: target, Type: kind, FileInfo: &contents.ContentFileInfo{Mode: mode, MTime: r.date},
 		})
 	}
+	owned := make(map[string]bool) // rpm removes only the directories that a package lists
 	for i, f := range files {
+		for dir := path.Dir(f.path); strings.HasPrefix(dir, "share/doc/") && !owned[dir]; dir = path.Dir(dir) {
+			owned[dir] = true
+			add("", "/usr/"+dir, contents.TypeDir, 0o755)
+		}
 		source := filepath.Join(dir, fmt.Sprint(i))
 		if err := os.WriteFile(source, f.data, 0o600); err != nil {
 			return err
 		}
 		add(source, "/usr/"+f.path, contents.TypeFile, f.mode)
 	}
-	add("", "/usr/share/doc/"+prog.name, contents.TypeDir, 0o755)
 	if prog == meshd {
 		add("", "/etc/meshd", contents.TypeDir, 0o755)
 		script := func(name string) string { return filepath.Join(r.source, "packaging", "scripts", name) }

@@ -42,6 +42,9 @@ One site creates the mesh; every other site joins it with a ticket:
 Commands that print data take --json. In place of a file, "-" is standard input. Durations take days,
 as in 7d.
 
+Hints name pages of the manual, such as docs/nat.md. The packages install these pages below
+/usr/share/doc/meshd, and https://github.com/planetmesh/planetmesh has them too.
+
 Tab completion in bash (other shells: meshd completion --help):
 
   source <(meshd completion bash)
