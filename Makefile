@@ -127,7 +127,7 @@ ci: deps build ## everything that CI runs; root
 SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
 	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = race fuzz robustness sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
-SHARD_3 = demo-kube demo-testbed e2e-testbed e2e-studies e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
+SHARD_3 = demo-kube demo-testbed e2e-tutorials e2e-testbed e2e-studies e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
 SHARD_4 = demo-disaster e2e-second-year conformance $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
 KUBE_PART    := e2e-kube,PART=
 KUBE_DAY_TWO := operations recovery apt upgrade
@@ -361,6 +361,11 @@ e2e-studies: native ## etcd, a file server and Serf against predictions, and ver
 	.ci/deps busybox etcd ip nft serf && go build -o bin/lab/ ./internal/lab/demo/testbed ./internal/lab/demo/studies
 	rm -rf bin/lab/root && examples/studies/root.sh bin/lab
 	bin/lab/testbed -exec $(CURDIR)/bin/lab/studies $(TESTFLAGS)
+
+e2e-tutorials: ## the commands on the pages of the three tutorials, from the files of make dist (TESTFLAGS='-only mesh'); root, Debian
+	.ci/deps busybox ip nft ping && rm -rf bin/lab/tutorials
+	$(MAKE) --no-print-directory dist DIST_PLATFORMS=$(subst -,/,$(NATIVE)) DIST=bin/lab/tutorials
+	go run ./internal/lab/demo/tutorials -dist bin/lab/tutorials $(TESTFLAGS)
 
 # A part is the tests whose names begin with the part's name: TestInstall... for install. The part "other" is all the rest.
 # The parts apt and upgrade build further versions of Kubernetes.

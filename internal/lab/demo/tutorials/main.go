@@ -1,0 +1,56 @@
+//go:build linux
+
+// Command tutorials is make e2e-tutorials. It reads the commands from the pages of the three tutorials, and runs them
+// in sequence on laboratory machines, with the files of make dist.
+//
+// page.go describes how a page marks commands, their output and files. cluster.go lists what the laboratory has to do
+// differently from the pages.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"path/filepath"
+
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
+)
+
+// The pages, relative to the root of the repository.
+const (
+	meshPage       = "docs/tutorial.md"
+	kubernetesPage = "docs/kubernetes/tutorial.md"
+	testbedPage    = "docs/testbed/tutorial.md"
+)
+
+var (
+	dist    = flag.String("dist", "dist", "`DIR` with the files of make dist")
+	only    = flag.String("only", "", "run only the `PART` mesh or cluster; the cluster has the tutorials of Kubernetes and of the test bed")
+	collect = flag.String("collect", "", "`DIR` for the logs of the cluster's machines after a failure")
+)
+
+func main() { harness.Main("e2e-tutorials", run) }
+
+func run(ctx context.Context, out io.Writer) error {
+	if *only != "" && *only != "mesh" && *only != "cluster" {
+		return fmt.Errorf("-only %s: want mesh or cluster", *only)
+	}
+	packages, err := filepath.Abs(*dist)
+	if err != nil {
+		return err
+	}
+	r := &reader{out: out}
+	var leftovers []string
+	if *only != "cluster" {
+		err = followMesh(ctx, r, packages)
+	}
+	if *only != "mesh" && err == nil {
+		leftovers, err = followCluster(ctx, r, packages)
+	}
+	if err := errors.Join(append(r.mismatches, err)...); err != nil {
+		return err
+	}
+	return harness.Conclude(out, fmt.Sprintf("e2e-tutorials: pages %d, commands %d,", r.pages, r.commands), leftovers)
+}
