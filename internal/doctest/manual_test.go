@@ -35,9 +35,9 @@ func prose(page string) string {
 	return strings.Join(strings.Fields(codeSpan.ReplaceAllString(page, "")), " ")
 }
 
-func TestIndexHasFourPartsAndEveryPage(t *testing.T) {
+func TestIndexIsOrderedByReaderAndHasEveryPage(t *testing.T) {
 	pages := manual(t)
-	want := []string{"Tutorials", "How-to guides", "Reference", "Explanation"}
+	want := []string{"For mesh operators", "For Go developers", "For cluster administrators", "For researchers", "Reference", "Internals"}
 	if got := headings(pages["docs/README.md"])[1:]; !slices.Equal(got, want) {
 		t.Errorf("docs/README.md has the parts %q, want %q", got, want)
 	}
