@@ -184,6 +184,20 @@ type Config struct {
 	// those of the mesh. It needs DeviceTUN, without KeepHost.
 	Map PrefixMap
 
+	// SNAT lists the announced prefixes whose hosts see this gateway's address as the source of connections from the
+	// mesh and from attached peers, so that the replies need no route. 0.0.0.0/0 and ::/0 stand for all prefixes of a
+	// family. It needs DeviceTUN, without KeepHost. SetSNAT changes it later.
+	SNAT []netip.Prefix
+
+	// OfferExit forwards traffic from the mesh and from attached peers to the internet, if the certificate permits
+	// that. It needs DeviceTUN, without KeepHost.
+	OfferExit bool
+
+	// ExitNode is the site through which the LANs and the attached peers of this gateway, or the sockets of
+	// DeviceNetstack, reach the internet. A site of another organisation is ORGANISATION/SITE. While that site is no
+	// exit or is down, they do not reach the internet. Empty means none. It does not work with KeepHost or OfferExit.
+	ExitNode string
+
 	// Routing exchanges routes with a routing daemon on this host.
 	Routing Routing
 
@@ -296,7 +310,7 @@ func (c Config) Validate() error {
 		}
 	}
 	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), validatePaths(c.Paths))
-	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkRouting(), c.checkBoundary())
+	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkSNAT(c.SNAT), c.checkExit(), c.checkRouting(), c.checkBoundary())
 	if err := CheckACL(c.ACL); err != nil {
 		invalid("acl: %v", err)
 	}

@@ -62,6 +62,10 @@ type Config struct {
 
 	// ACL has the local rules, which precede the signed ACL.
 	ACL []string
+	// SNAT, OfferExit and ExitNode are those of overlay.Config.
+	SNAT      []netip.Prefix
+	OfferExit bool
+	ExitNode  string
 	// Strict is overlay.Config.Strict.
 	Strict bool
 	// TrustEphemeral lists the sites whose ephemeral members have the rights of permanent members.
@@ -166,6 +170,9 @@ func (c *Config) Overlay() overlay.Config {
 		Routes:        c.Announce,
 		Imports:       c.Accept,
 		Map:           c.Map,
+		SNAT:          c.SNAT,
+		OfferExit:     c.OfferExit,
+		ExitNode:      c.ExitNode,
 		Routing:       c.Routing,
 		KeepHost:      c.KeepHost,
 		PortMapping:   c.PortMapping,

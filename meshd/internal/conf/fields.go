@@ -62,6 +62,9 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		yamldoc.Optional("trustEphemeral", p.trustEphemeral(&c.TrustEphemeral)),
 		yamldoc.Optional("policySigners", p.policySigners(&c.PolicySigners)),
 		yamldoc.Optional("map", p.prefixMap(&c.Map)),
+		yamldoc.Optional("snat", p.snat(&c.SNAT)),
+		yamldoc.Optional("offerExit", p.Bool(&c.OfferExit)),
+		yamldoc.Optional("exitNode", p.exitNode(&c.ExitNode)),
 		yamldoc.Optional("routing", p.routing(&c.Routing)),
 		yamldoc.Optional("dns", p.dns(&c.DNS)),
 		yamldoc.Optional("openvpn", func(n *yaml.Node, f string) { attachments = p.openvpn(n, f) }),
@@ -106,6 +109,8 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		c.WireGuard = append(c.WireGuard, w.WireGuard)
 	}
 	p.checkMap(c)
+	p.checkSNAT(c)
+	p.checkExit(c)
 	p.checkRouting(c)
 }
 

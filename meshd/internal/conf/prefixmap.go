@@ -35,8 +35,8 @@ func (p *parser) prefixMap(out *overlay.PrefixMap) yamldoc.Read {
 }
 
 func (p *parser) checkMap(c *Config) {
-	if len(c.Map) > 0 && (c.Device != overlay.DeviceTUN || c.KeepHost) {
-		p.Fault("map", "needs meshd's nftables table", `"device: tun", without keepHost`)
+	if len(c.Map) > 0 {
+		p.needTable(c, "map")
 	}
 	attached := func(m overlay.PrefixMapping, name string, prefixes []netip.Prefix) {
 		if slices.ContainsFunc(prefixes, m.LAN.Overlaps) || slices.ContainsFunc(prefixes, m.Mesh.Overlaps) {

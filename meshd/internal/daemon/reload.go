@@ -72,6 +72,7 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	merged.Shaping, merged.Paths = c.Shaping, c.Paths
 	merged.OpenVPN, merged.WireGuard = c.OpenVPN, c.WireGuard
 	merged.DNS, merged.ACL = c.DNS, c.ACL
+	merged.SNAT = c.SNAT
 	next := g.plan(&merged, old.sets, "")
 	if err := cmp.Or(next.addsUngranted(old), next.breaks(old), g.checkKeysRetired(old.conf, &merged), g.mesh.CheckShaping(c.Shaping)); err != nil {
 		return err
@@ -84,7 +85,8 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	if err := errors.Join(g.mesh.SetImports(c.Accept), g.mesh.SetPaths(c.Paths)); err != nil {
 		return errors.Join(err, g.attachments.Apply(ctx, old.desired()))
 	}
-	_ = g.mesh.SetACL(c.ACL) // package conf has checked the rules
+	_ = g.mesh.SetSNAT(c.SNAT) // fails only if device or keepHost has changed, which needs a restart
+	_ = g.mesh.SetACL(c.ACL)   // package conf has checked the rules
 	g.mesh.TestBed().SetAllow(c.ImpairAllow)
 	_ = g.mesh.SetShaping(c.Shaping) // checked above
 	g.dns.Set(c.DNS)
@@ -127,6 +129,8 @@ func needRestart(old, next *conf.Config) []string {
 		{"trustEphemeral", old.TrustEphemeral, next.TrustEphemeral},
 		{"policySigners", old.PolicySigners, next.PolicySigners},
 		{"map", old.Map, next.Map},
+		{"offerExit", old.OfferExit, next.OfferExit},
+		{"exitNode", old.ExitNode, next.ExitNode},
 		{"routing", old.Routing, next.Routing},
 		{"log.format", old.Log.Format, next.Log.Format},
 	} {

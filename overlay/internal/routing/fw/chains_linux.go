@@ -35,7 +35,7 @@ func comments(d Desired, chains []chainRules) []string {
 func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all := f.forwarding(d, others)
 	all = append(all, mapChains(f.link, d, others)...)
-	all = slices.Concat(all, icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
+	all = slices.Concat(all, snatChains(f.link, d), icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
@@ -94,15 +94,13 @@ func restrictions(link string, d Desired, others translation) (jumps [][]expr.An
 	if len(d.Attached) == 0 {
 		return jumps, chains
 	}
-	links := []string{link}
 	for _, a := range d.Attached {
-		links = append(links, a.Link)
 		jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, a.Link), jumpTo("attached")))
 		for _, s := range d.outbound.blocked {
 			jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyOIFNAME, a.Link), matchLink(expr.MetaKeyIIFNAME, s.Link), matchAddress(s.Prefix, source), jumpTo(rejectChain)))
 		}
 	}
-	return jumps, append(chains, restrictTo("attached", links, slices.Concat(d.Prefixes, d.AttachedElsewhere), came))
+	return jumps, append(chains, restrictTo("attached", d.tunnels(link), slices.Concat(d.Prefixes, d.AttachedElsewhere), came))
 }
 
 // clampAttached are the clamps of an attached interface.

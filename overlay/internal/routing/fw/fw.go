@@ -36,6 +36,8 @@
 // overlay interface. And it gives what others masquerade an address that other sites and attached
 // peers accept from this gateway.
 //
+// The chains "tunnel-source" and "hide-source" masquerade what comes out of the overlay or from an attached interface.
+//
 // Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
@@ -137,6 +139,9 @@ type Desired struct {
 	AttachedElsewhere []netip.Prefix
 	// ViaLAN are those of AttachedElsewhere that this host routes through another gateway of the site.
 	ViaLAN []netip.Prefix
+	// Masquerade are the parts of Prefixes whose hosts see this host as the source of connections out of the overlay
+	// and from Attached.
+	Masquerade []netip.Prefix
 	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
 	Ports Ports
 	// Unjoined are senders whose packets all stay at the port of the gateway.
@@ -258,7 +263,7 @@ const (
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere, d.Masquerade))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.Unsynced, d.OtherSites))
 	}

@@ -35,11 +35,7 @@ func mapChains(link string, d Desired, others translation) []chainRules {
 	}
 	in, out := nat("map-in", nftables.ChainHookPrerouting, mapDestinations), nat("map-out", nftables.ChainHookPostrouting, mapSources)
 	last := nat("map-in-last", nftables.ChainHookPrerouting, mapDestinationsLast)
-	links := []string{link}
-	for _, a := range d.Attached {
-		links = append(links, a.Link)
-	}
-	for _, l := range links {
+	for _, l := range d.tunnels(link) {
 		for _, e := range d.Map {
 			from, translate := matchLink(expr.MetaKeyIIFNAME, l), mapTo(e.LAN, destination, expr.NATTypeDestNAT)
 			if others.any {

@@ -73,6 +73,7 @@ type Config struct {
 	Map              netmap.Table
 	Redistribute     bool           // a routing daemon redistributes the attached prefixes too
 	AttachedPrefixes []netip.Prefix // the initial value of SetAttachedPrefixes
+	SNAT             []netip.Prefix // the initial value of SetSNAT
 
 	Accept        []engine.Import // the initial value of SetImports
 	Strict        bool            // overlay.Config.Strict
@@ -106,13 +107,14 @@ type Reconciler struct {
 	lan              []hostnet.LANRoute
 	attachments      []site.Attachment
 	attachedPrefixes []netip.Prefix
+	snat             []netip.Prefix
 	accept           []engine.Import
 }
 
 // New returns a Reconciler that has applied nothing yet.
 func New(cfg Config) *Reconciler {
 	c := &Reconciler{cfg: cfg, dirty: loop.NewTrigger(), pace: newPace(), accept: slices.Clone(cfg.Accept)}
-	c.attachedPrefixes = slices.Clone(cfg.AttachedPrefixes)
+	c.attachedPrefixes, c.snat = slices.Clone(cfg.AttachedPrefixes), slices.Clone(cfg.SNAT)
 	c.applied.Store(new(applied))
 	c.site.Store(new(site.Model))
 	if cfg.Adopted {

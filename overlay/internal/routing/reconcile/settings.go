@@ -30,6 +30,14 @@ func (c *Reconciler) SetAttachedPrefixes(prefixes []netip.Prefix) {
 	c.Trigger()
 }
 
+// SetSNAT replaces overlay.Config.SNAT.
+func (c *Reconciler) SetSNAT(prefixes []netip.Prefix) {
+	c.mu.Lock()
+	c.snat = slices.Clone(prefixes)
+	c.mu.Unlock()
+	c.Trigger()
+}
+
 // CheckLANRoutes reports why routes are invalid or cannot be installed now. It changes nothing.
 func (c *Reconciler) CheckLANRoutes(routes []hostnet.LANRoute) error {
 	return errors.Join(router.ValidateLANRoutes(routes, c.cfg.Self.Granted()), c.cfg.Host.CheckLAN(routes))

@@ -38,9 +38,9 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 	self := c.cfg.Self
 	chain := self.Chain()
 	c.mu.Lock()
-	attachments, configured := c.attachments, c.attachedPrefixes
+	attachments, configured, snat := c.attachments, c.attachedPrefixes, c.snat
 	c.mu.Unlock()
-	m := &site.Model{Attachments: attachments, Map: c.cfg.Map, Self: site.Member{
+	m := &site.Model{Attachments: attachments, Map: c.cfg.Map, SNAT: snat, Self: site.Member{
 		ID: self.ID, Name: chain.Certificate.Gateway, Alive: true,
 		Placement: site.Placement{Site: site.Of(chain), Standalone: chain.Certificate.Address.IsValid() || c.cfg.Publisher.Standalone()},
 		Overlay:   self.Overlay, Granted: self.Granted(), Attached: site.AttachedOf(attachments, configured),
@@ -77,6 +77,14 @@ func (c *Reconciler) publishSite(m *site.Model) {
 			Cause: fmt.Sprintf("the other gateways of this site do not learn %d prefixes of attached peers, because a record holds %d", omitted, record.MaxAttached),
 			Fix:   "attach some of the peers to another gateway",
 		})
+	}
+	for _, p := range m.SNAT {
+		if p.Bits() > 0 && !slices.ContainsFunc(m.Self.Granted, p.Overlaps) {
+			found = append(found, finding.Finding{
+				Cause: fmt.Sprintf("snat has no effect for %v, because this gateway is granted no address of that prefix", p),
+				Fix:   "list prefixes that this gateway announces; for a mapped LAN, list its prefix in the mesh",
+			})
+		}
 	}
 	c.cfg.Report.Set("site", append(found, c.inactiveSources(m)...)...)
 }

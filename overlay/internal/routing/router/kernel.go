@@ -247,7 +247,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
 	d.NoGROList = h.kernelPort.Load() != nil
 	errs = append(errs, h.setUnreachable(facts, want, inSite.unreachable), h.net.Apply(ctx, d))
-	h.leaks.flushMisrouted(slices.Concat(routed, want.Announced), append(slices.Clone(want.Announced), d.Addresses...))
+	h.leaks.flushMisrouted(slices.Concat(routed, cidr.Difference(want.Announced, want.Site.Masqueraded())), append(slices.Clone(want.Announced), d.Addresses...))
 	h.applied.Store(&want)
 	h.aclInstalled(&want)
 	return errors.Join(errs...)

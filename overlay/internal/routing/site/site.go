@@ -21,7 +21,12 @@ type Model struct {
 	Attachments []Attachment
 	// Map translates between the LANs of this gateway and the mesh.
 	Map netmap.Table
+	// SNAT is overlay.Config.SNAT.
+	SNAT []netip.Prefix
 }
+
+// Masqueraded returns the announced prefixes whose hosts see this gateway as the source of connections from the mesh.
+func (m *Model) Masqueraded() []netip.Prefix { return cidr.Intersect(m.SNAT, m.Self.Announced) }
 
 // Attachment is overlay.Attachment, which documents the fields: the interface of a tunnel to attached peers.
 type Attachment struct {

@@ -78,9 +78,17 @@ func Subtract(p netip.Prefix, list []netip.Prefix) []netip.Prefix {
 	if CoveredBy(p, list) {
 		return nil
 	}
-	if !slices.ContainsFunc(list, p.Overlaps) {
+	if list = slices.DeleteFunc(slices.Clone(list), func(q netip.Prefix) bool { return !p.Overlaps(q) }); len(list) == 0 {
 		return []netip.Prefix{p}
 	}
 	low, high := netip.PrefixFrom(p.Addr(), p.Bits()+1), netip.PrefixFrom(Last(p), p.Bits()+1).Masked()
 	return append(Subtract(low, list), Subtract(high, list)...)
+}
+
+// Difference returns the addresses of a that are not in b, as prefixes.
+func Difference(a, b []netip.Prefix) (out []netip.Prefix) {
+	for _, p := range a {
+		out = append(out, Subtract(p, b)...)
+	}
+	return out
 }

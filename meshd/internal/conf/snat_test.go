@@ -1,0 +1,35 @@
+package conf
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+)
+
+func TestSNATAndExits(t *testing.T) {
+	for text, want := range map[string]string{
+		"snat: true":                               "[0.0.0.0/0 ::/0] false",
+		"snat: false\nofferExit: true":             "[] true",
+		"snat: [10.1.0.0/16, 'fd01::/64']":         "[10.1.0.0/16 fd01::/64]",
+		"exitNode: kyoto-u/main\ndevice: netstack": "false kyoto-u/main",
+
+		"snat: yes":                  "meshd.yaml:1: snat: ",
+		"snat: [10.1.0.1/16]":        "meshd.yaml:1: snat[0]: ",
+		"snat: true\nkeepHost: true": "meshd.yaml:1: snat: needs meshd's nftables table",
+		"snat: [10.1.0.0/24]\nmap: {10.1.0.0/24: 10.2.0.0/24}": "10.1.0.0/24 is mapped",
+
+		"offerExit: true\ndevice: netstack": "meshd.yaml:1: offerExit: needs meshd's nftables table",
+		"exitNode: Zurich":                  "meshd.yaml:1: exitNode: ",
+		"exitNode: zurich\nkeepHost: true":  "meshd.yaml:1: exitNode: needs meshd's nftables table",
+		"exitNode: zurich\nofferExit: true": "does not work with offerExit",
+	} {
+		c, err := Parse("meshd.yaml", []byte(text))
+		got := fmt.Sprint(err)
+		if err == nil {
+			got = fmt.Sprintln(c.Overlay().SNAT, c.Overlay().OfferExit, c.Overlay().ExitNode)
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
+}

@@ -1,0 +1,42 @@
+package fw
+
+import (
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+)
+
+// snatChains masquerade the connections that come out of a tunnel and go to Desired.Masquerade. The ACL has seen their
+// real source by then. Attached peers see real sources too, also through another gateway of the site.
+//
+// The postrouting hook knows the incoming interface since Linux 5.5 (commit 28f8bfd1ac94).
+func snatChains(link string, d Desired) []chainRules {
+	if len(d.Masquerade) == 0 {
+		return nil
+	}
+	base := chainRules{chain: &nftables.Chain{
+		Name: "tunnel-source", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: new(nftables.ChainPriority(beforeSourceNAT + 1)),
+	}}
+	hide := chainRules{chain: &nftables.Chain{Name: "hide-source"}}
+	for _, l := range d.tunnels(link) {
+		base.rules = append(base.rules, slices.Concat(matchLink(expr.MetaKeyIIFNAME, l), jumpTo(hide.chain.Name)))
+		hide.rules = append(hide.rules, slices.Concat(matchLink(expr.MetaKeyOIFNAME, l), decide(expr.VerdictReturn)))
+	}
+	for _, p := range d.AttachedElsewhere {
+		hide.rules = append(hide.rules, slices.Concat(matchAddress(p, destination), decide(expr.VerdictReturn)))
+	}
+	for _, p := range d.Masquerade {
+		hide.rules = append(hide.rules, append(matchAddress(p, destination), &expr.Counter{}, &expr.Masq{}))
+	}
+	return []chainRules{base, hide}
+}
+
+// tunnels returns the overlay interface and the attached interfaces.
+func (d Desired) tunnels(link string) []string {
+	links := []string{link}
+	for _, a := range d.Attached {
+		links = append(links, a.Link)
+	}
+	return links
+}
