@@ -23,7 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
-// attacks are the rows of docs/security.md. Each is made on gateway 0 with the keys of member 3.
+// attacks are the rows of docs/dev/security-tests.md. Each is made on gateway 0 with the keys of member 3.
 var attacks = []struct {
 	name, counter, audit string
 	make                 func(w *world, m *attacker)
@@ -99,14 +99,14 @@ var attacks = []struct {
 func TestAttacksFailAreCountedAndAudited(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
-	doc, err := os.ReadFile("../docs/security.md")
+	doc, err := os.ReadFile("../docs/dev/security-tests.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, a := range attacks {
 		t.Run(a.name, func(t *testing.T) {
 			if row := fmt.Sprintf("| %s | `%s` | %s |", a.name, a.counter, a.audit); !strings.Contains(string(doc), row) {
-				t.Errorf("docs/security.md lacks %s", row)
+				t.Errorf("docs/dev/security-tests.md lacks %s", row)
 			}
 			synctest.Test(t, func(t *testing.T) {
 				w, m := newSiege(t, 4)

@@ -50,7 +50,7 @@ const (
 	// outside audit: see docs/security.md.
 	DatapathUserspace Datapath = "userspace"
 	// DatapathWireGuardGo is the reference implementation, wireguard-go, in this process. It is
-	// slower (docs/performance.md), and works with any device.
+	// slower (docs/dev/benchmarks.md), and works with any device.
 	DatapathWireGuardGo Datapath = "wireguard-go"
 )
 

@@ -217,3 +217,15 @@ func TestMessagesNamePagesThatExist(t *testing.T) {
 func isPointer(page string) bool {
 	return strings.HasPrefix(page, "This page has moved to ") && strings.Count(page, "\n") == 1
 }
+
+// The benchmarks write their tables into one page, and the summary repeats some figures of that page.
+func TestPerformanceSummaryHasTheMeasuredFigures(t *testing.T) {
+	pages := manual(t)
+	figure := regexp.MustCompile(`[0-9]+(?:[.,][0-9]+)*`)
+	measured := figure.FindAllString(pages["docs/dev/benchmarks.md"], -1)
+	for _, f := range figure.FindAllString(prose(pages["docs/performance.md"]), -1) {
+		if !slices.Contains(measured, f) {
+			t.Errorf("docs/performance.md has the figure %s, which is not in docs/dev/benchmarks.md", f)
+		}
+	}
+}

@@ -1,24 +1,24 @@
-# Benchmarks and experiments, included by the Makefile. Most rewrite a table in docs/performance.md;
+# Benchmarks and experiments, included by the Makefile. Most rewrite a table in docs/dev/benchmarks.md;
 # DOCS=DIR names a copy to write to.
 
 ##@ Measurements: throughput and CPU
 
 bench: deps ## throughput, CPU time and latency compared with other tunnels (SECTIONS=lan,cpu,bloated,long,cores; EARLIER=PROGRAM: and with another meshd); root, 25 minutes
-	$(NETNS_RUN) ./internal/lab/bench $(if $(SECTIONS),-sections $(SECTIONS)) $(if $(EARLIER),-earlier $(EARLIER),-out $(DOCS)/performance.md)
+	$(NETNS_RUN) ./internal/lab/bench $(if $(SECTIONS),-sections $(SECTIONS)) $(if $(EARLIER),-earlier $(EARLIER),-out $(DOCS)/dev/benchmarks.md)
 
 bench-relay: deps ## the relayed and the direct path of make bench SECTIONS=cpu; root, a minute
 	$(NETNS_RUN) ./internal/lab/bench -sections cpu -variants meshd,meshd-relay -forms gso,all-single
 
 bench-openvpn: deps ## our OpenVPN endpoint compared with OpenVPN; root, minutes
-	$(NETNS_RUN) ./internal/lab/bench -out $(DOCS)/performance.md -suite endpoint
+	$(NETNS_RUN) ./internal/lab/bench -out $(DOCS)/dev/benchmarks.md -suite endpoint
 
 bench-engine: deps ## our WireGuard implementation compared with wireguard-go; root, minutes
-	$(NETNS_RUN) ./internal/lab/bench -out $(DOCS)/performance.md -suite engine
+	$(NETNS_RUN) ./internal/lab/bench -out $(DOCS)/dev/benchmarks.md -suite engine
 
 bench-embed: ## the Go library compared with wireguard-go's netstack and tsnet; root, four minutes once they are built
 	.ci/deps ip nft && $(STATIC) -o bin/tools/embed/ ./internal/lab/bench/embed/planetmesh
 	cd internal/lab/bench/embed/rivals && $(STATIC) -o $(CURDIR)/bin/tools/embed/ ./...
-	$(NETNS_RUN) ./internal/lab/bench/embed -doc $(DOCS)/performance.md
+	$(NETNS_RUN) ./internal/lab/bench/embed -doc $(DOCS)/dev/benchmarks.md
 
 bench-crowd: bin/meshd ## memory and CPU time of a meshd with 1,000 idle peers; root, four minutes
 	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
@@ -56,20 +56,20 @@ LEAVES  ?= 100 1000 10000
 RUNNING ?= 1000
 bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulated leaves, of which RUNNING (1000) keep running
 	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
-	bin/tools/leaves.test -leaves '$(LEAVES)' -running $(RUNNING) -doc $(DOCS)/performance.md
+	bin/tools/leaves.test -leaves '$(LEAVES)' -running $(RUNNING) -doc $(DOCS)/dev/benchmarks.md
 
 bench-kube: bin/meshd bin/kubeinit ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
-	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/performance.md)
+	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/dev/benchmarks.md)
 
-sim-report: ## convergence and scaling in the simulator; up to two hours, less what docs/sim-figures.jsonl has
-	go run -buildvcs=true ./internal/lab/sim -report $(DOCS)/performance.md
+sim-report: ## convergence and scaling in the simulator; up to two hours, less what docs/dev/sim-figures.jsonl has
+	go run -buildvcs=true ./internal/lab/sim -report $(DOCS)/dev/benchmarks.md
 
 sim-real: bin/meshd ## twelve real gateways compared with the simulator's model of them; root, minutes
-	.ci/deps ip ping nft && $(NETNS_RUN) ./internal/lab/sim/real -doc $(DOCS)/performance.md
+	.ci/deps ip ping nft && $(NETNS_RUN) ./internal/lab/sim/real -doc $(DOCS)/dev/benchmarks.md
 
 ##@ Measurements: NAT traversal, failover, keys, ACLs, OpenVPN
 
-PATHS := .ci/deps ip keepalived nft tayga && $(NETNS_RUN) ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md
+PATHS := .ci/deps ip keepalived nft tayga && $(NETNS_RUN) ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/dev/benchmarks.md
 
 nat-table: bin/meshd ## NAT traversal for every pair of NAT types; root, minutes
 	$(PATHS) $@
@@ -88,7 +88,7 @@ openvpn-table: deps ## make openvpn, with its results into INTEROP_LOG; root, mi
 
 ##@ Measurements: network emulation
 
-PATHS_BENCH := .ci/deps ip nft && $(NETNS_RUN) ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md -beside 6
+PATHS_BENCH := .ci/deps ip nft && $(NETNS_RUN) ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/dev/benchmarks.md -beside 6
 
 bench-impair: bin/meshd ## accuracy of emulated latency, loss and rate; root, three minutes
 	$(PATHS_BENCH) $@
@@ -115,5 +115,5 @@ experiment: bin/meshd bin/kubeinit ## start time of COUNTS containers at DELAYS 
 	.ci/deps ip nft && go run ./internal/lab/experiment -runs $(RUNS) -counts $(COUNTS) -delays $(DELAYS) -manifest $(MANIFEST:examples/experiment/%=internal/lab/experiment/%) -out $(OUT)
 
 SIZES ?= 50 100 200 400 717 1353
-planet: ## simulate meshes of SIZES gateways with real-world latencies, into OUT; docs/performance.md gives the durations
+planet: ## simulate meshes of SIZES gateways with real-world latencies, into OUT; docs/dev/benchmarks.md gives the durations
 	for n in $(SIZES); do GOGC=$${GOGC:-200} go -C internal/lab/demo/whole-planet test -tags crowd -run Growth -timeout 0 -gateways $$n -out $(abspath $(OUT)); done

@@ -104,7 +104,7 @@ func TestIdleMeteredGatewayUsesLessThan20MBADay(t *testing.T) {
 	}
 }
 
-// Gateway 0 pings the metered gateway 2, which is behind a carrier's NAT. docs/nat.md has the logged figures.
+// Gateway 0 pings the metered gateway 2, which is behind a carrier's NAT. docs/dev/benchmarks.md has the logged figures.
 func TestProbesOfAMeteredGatewayFollowItsTraffic(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
@@ -167,7 +167,7 @@ func TestMeteredGatewayCatchesUpOnWhatGossipLost(t *testing.T) {
 	})
 }
 
-// Gateway 0 sends to a site whose active gateway crashes. docs/nat.md has the logged times.
+// Gateway 0 sends to a site whose active gateway crashes. docs/dev/benchmarks.md has the logged times.
 func TestFailoverOverMeteredUplinks(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()

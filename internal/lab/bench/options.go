@@ -34,7 +34,7 @@ type options struct {
 }
 
 // defaultOut is what a complete run changes.
-const defaultOut = "docs/performance.md"
+const defaultOut = "docs/dev/benchmarks.md"
 
 // parse reads the command line. Only a complete run writes a file without
 // being told to; one that compares with another build is not for the manual.

@@ -4,7 +4,7 @@
 // with kubeinit, and with a script that runs the same commands of kubeadm on the
 // same machines one after another.
 //
-//	go run ./internal/lab/bench/kube -doc docs/performance.md
+//	go run ./internal/lab/bench/kube -doc docs/dev/benchmarks.md
 //
 // Every single measurement is done in a fresh laboratory. It needs root, 4 GiB of
 // memory, bin/kubeinit and bin/meshd, and the first time half an hour.

@@ -1,5 +1,5 @@
 // Package figures describes what the simulator measures: cases, what came of
-// them, and the part of docs/performance.md that shows it.
+// them, and the part of docs/dev/benchmarks.md that shows it.
 //
 // A [Case] says which system is measured in which scenario, with how many
 // gateways and from which seed; its [Setup] is the same for every system. What

@@ -36,7 +36,7 @@ const Bound = 60 * time.Second
 
 // Limits of what one gateway may use, in calm. They grow with the number of
 // gateways, since each knows all others: 41 kB and 14 goroutines per pair were
-// measured at 30 gateways (docs/performance.md), of which connections that idle
+// measured at 30 gateways (docs/dev/benchmarks.md), of which connections that idle
 // for up to a minute are most.
 const (
 	heapBase, heapPerPeer         = 4 << 20, 128 << 10

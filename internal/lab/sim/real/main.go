@@ -3,7 +3,7 @@
 // Real measures real meshd processes in network namespaces in the cases of the
 // simulator, and the simulator in the same cases beside them.
 //
-//	go run ./internal/lab/sim/real -doc docs/performance.md
+//	go run ./internal/lab/sim/real -doc docs/dev/benchmarks.md
 //
 // For each seed it builds a world of gateways on one underlay, whose links have the
 // delay, jitter and loss that the seed gives to the simulator, and measures a

@@ -1,4 +1,4 @@
-// Package egress is the one send path of a gateway (docs/queueing.md). A [Sender] has the queues of package fq, their
+// Package egress is the one send path of a gateway (docs/dev/queueing.md). A [Sender] has the queues of package fq, their
 // rate limits, and the goroutines that empty them.
 //
 // Package wgfast queues the packets for its peers here before it encrypts them. All other traffic has an [Outlet]: what

@@ -77,7 +77,7 @@ func NewSender() *Sender {
 // Now is the clock of the queues.
 func (s *Sender) Now() time.Duration { return time.Since(s.began) + 1 }
 
-// Counters returns the drops by reason, and the ECN marks. The names are stable: docs/queueing.md explains them.
+// Counters returns the drops by reason, and the ECN marks. The names are stable: docs/reference/queueing.md explains them.
 func (s *Sender) Counters() (byName map[string]uint64, drops, marks uint64) {
 	codel, overflow, expired, marks := s.drops[fq.Congested].Load(), s.drops[fq.Overflow].Load(), s.drops[fq.Expired].Load(), s.marks.Load()
 	return map[string]uint64{"codel": codel, "overflow": overflow, "expired": expired, "ecn_marked": marks}, codel + overflow + expired, marks

@@ -17,7 +17,7 @@ const (
 	sendCounters
 )
 
-// sendCounterNames are stable: docs/queueing.md explains them.
+// sendCounterNames are stable: docs/reference/queueing.md explains them.
 var sendCounterNames = [sendCounters]string{
 	dropNoSession: "no_session", dropNoRoute: "no_route", dropBadOffload: "malformed", dropSocketClosed: "socket_closed",
 }

@@ -91,7 +91,7 @@ const (
 	MaxEndpoints = 8
 )
 
-// Tolerance is how far two clocks may differ (docs/security.md, Clocks).
+// Tolerance is how far two clocks may differ (docs/reference/security.md, Clocks).
 const Tolerance = 2 * time.Hour
 
 // EphemeralTolerance replaces Tolerance at the expiry of an ephemeral certificate, whose name and address wait for it.
@@ -436,7 +436,7 @@ func (root *Root) ValidAt(ch Chain, now time.Time) error {
 	return nil
 }
 
-// Claim orders overlapping grants of different sites (docs/security.md, Prefix ownership).
+// Claim orders overlapping grants of different sites (docs/reference/security.md, Prefix ownership).
 type Claim struct {
 	Delegation uint64
 	Grant      uint64

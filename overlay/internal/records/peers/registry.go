@@ -241,7 +241,7 @@ func (g *Registry) accept(r *record.Record, from Source) {
 	}
 }
 
-// recordInterval is the rate at which a gateway may change its record (docs/security.md).
+// recordInterval is the rate at which a gateway may change its record (docs/reference/security.md).
 const recordInterval = time.Second
 
 // Run accepts the records that the rate limit deferred, so that the newest takes effect even if no peer resends it.

@@ -70,7 +70,7 @@ func (v Verdict) String() string {
 	return names[v]
 }
 
-// Changes accepted per identity (docs/security.md, Resource limits).
+// Changes accepted per identity (docs/reference/security.md, Resource limits).
 const (
 	changesPerSecond = 1
 	changesBurst     = 10

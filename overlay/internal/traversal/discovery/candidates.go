@@ -83,7 +83,7 @@ func (s *Service) TLSPaths(r *record.Record) []via.Path {
 
 // TLSEndpoints returns the endpoints of a relay whose addresses may be dialled over TLS, and the private addresses that
 // may not. A private address may belong to any host here, so the relay's word is not enough: it must be that of a seed,
-// or the one at which the relay last answered a probe (docs/security.md).
+// or the one at which the relay last answered a probe (docs/reference/security.md).
 func (s *Service) TLSEndpoints(r *record.Record) (allowed []netip.AddrPort, refused []netip.Addr) {
 	if r.TLS == 0 || !peers.Relays(r) {
 		return nil, nil

@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// rules decide which underlay addresses may be a peer's endpoint (docs/security.md).
+// rules decide which underlay addresses may be a peer's endpoint (docs/reference/security.md).
 type rules struct {
 	overlay netip.Prefix // of all overlay addresses
 	site    string       // of this gateway
