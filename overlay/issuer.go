@@ -46,6 +46,9 @@ type Member struct {
 	Prefixes []netip.Prefix `json:"prefixes"`
 	Relay    bool           `json:"relay,omitempty"`
 	Issuer   bool           `json:"issuer,omitempty"`
+	// Exit and Domains are as in Roles.
+	Exit    bool     `json:"exit,omitempty"`
+	Domains []string `json:"domains,omitempty"`
 	// Ephemeral says that it is a member only while it runs.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 	// Leaf says that it is a leaf; see TicketRequest.
@@ -56,8 +59,28 @@ type Member struct {
 }
 
 func publicMember(m ca.Member) Member {
-	return Member{Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes, Relay: m.Relay, Issuer: m.Issuer, NotAfter: m.NotAfter, Ephemeral: m.Ephemeral, Leaf: m.Leaf}
+	return Member{
+		Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes, Issuer: m.Issuer, NotAfter: m.NotAfter, Ephemeral: m.Ephemeral, Leaf: m.Leaf,
+		Relay: m.Roles.Relay, Exit: m.Roles.Exit, Domains: m.Roles.Domains,
+	}
 }
+
+// Roles returns the roles of the certificate that the member runs with.
+func (m Member) Roles() Roles { return Roles{m.Relay, m.Exit, m.Domains} }
+
+// Roles are what a certificate permits apart from prefixes. JSON-stable.
+type Roles struct {
+	// Relay permits the gateway to forward encrypted packets between two gateways that have no direct path.
+	Relay bool `json:"relay,omitempty"`
+	// Exit permits the gateway to carry the traffic of other sites to the internet.
+	Exit bool `json:"exit,omitempty"`
+	// Domains are the DNS domains for which its site answers: at most 16, of 63 characters each. A domain belongs to
+	// one site. Results are in lower case, without the final dot.
+	Domains []string `json:"domains,omitempty"`
+}
+
+// String is empty without roles, and otherwise like "relay, domain corp.example".
+func (r Roles) String() string { return ca.Roles(r).String() }
 
 // Members returns the gateways that this or another issuer of the organisation certified, by site and name.
 func (i *Issuer) Members() []Member { return convert(i.issuer.Members(), publicMember) }
@@ -120,14 +143,20 @@ func (i *Issuer) Remove(name string) (Removal, error) {
 	return publicRemoval(i.service.Revoke(i.issuer, name))
 }
 
-// WidenRequest says which prefixes are added to the grant of a member.
+// WidenRequest says which prefixes and roles are added to the grant of a member, or withdrawn. It names at least one.
 type WidenRequest struct {
 	// Gateway is the name of the member. Required.
 	Gateway string
 	// Site guards against mistakes: if it is not empty, the member must belong to that site.
 	Site string
-	// Prefixes are what it may announce in addition; at least one. A prefix replaces the granted ones that it covers.
+	// Prefixes are what it may announce in addition. A prefix replaces the granted ones that it covers.
 	Prefixes []netip.Prefix
+	// Roles are refused while an issuer of the organisation runs release 0.3.0 or an earlier one.
+	Roles Roles
+}
+
+func (r WidenRequest) internal() ca.WidenRequest {
+	return ca.WidenRequest{Gateway: r.Gateway, Site: r.Site, Prefixes: r.Prefixes, Roles: ca.Roles(r.Roles)}
 }
 
 // Widened is the result of a change to a grant.
@@ -141,9 +170,15 @@ type Widened struct {
 	// Pending says why the member does not have its new certificate yet; nil if it has. The member gets it when
 	// it is reachable again, or renews.
 	Pending error
+	// Roles are all that the member has from now on, and ChangedRoles those that the request has granted or withdrawn.
+	Roles, ChangedRoles Roles
 }
 
-// WidenGrant lets a member that this gateway certified announce more prefixes. The wider grant is on disk before it
+func publicChange(c ca.GrantChange, err error) (Widened, error) {
+	return Widened{c.Gateway, c.Site, c.Prefixes, c.Added, c.Pending, Roles(c.Roles), Roles(c.ChangedRoles)}, publicError(err)
+}
+
+// WidenGrant lets a member that this gateway certified announce more prefixes, or take roles. The wider grant is on disk before it
 // returns; nothing is withdrawn. The member, which may be this gateway, is told to fetch a certificate of the next
 // generation, without an interruption. If it cannot be reached, that is Widened.Pending and not an error. ctx bounds
 // telling it.
@@ -151,20 +186,23 @@ type Widened struct {
 // Errors: ErrNotIssuer without an issuing key, ErrUnknownGateway if the member was not certified here, an
 // *OverlapError if another site holds a prefix, or what is wrong with the request.
 func (m *Mesh) WidenGrant(ctx context.Context, req WidenRequest) (Widened, error) {
-	change, err := m.membership.Widen(ctx, ca.WidenRequest(req))
-	return Widened(change), publicError(err)
+	return publicChange(m.membership.Widen(ctx, req.internal()))
 }
 
 // WidenGrant is Mesh.WidenGrant for the state of a gateway that is not running. If that gateway is the member, it has
 // the new certificate on return. Errors are those of Mesh.WidenGrant, and ErrStateInUse if the gateway is running.
 func WidenGrant(store Store, req WidenRequest) (Widened, error) {
-	change, err := ca.WidenOffline(store, ca.WidenRequest(req))
-	return Widened(change), publicError(err)
+	return publicChange(ca.WidenOffline(store, req.internal()))
 }
 
 // Narrow withdraws whole grants from a member, as Mesh.WidenGrant adds them. They are free for other sites once the
 // member runs with its new certificate. A member that does not fetch it must be revoked.
 func (i *Issuer) Narrow(ctx context.Context, gateway string, prefixes []netip.Prefix) (Widened, error) {
-	change, err := i.service.Narrow(ctx, i.issuer, gateway, prefixes)
-	return Widened(change), publicError(err)
+	return i.Withdraw(ctx, WidenRequest{Gateway: gateway, Prefixes: prefixes})
+}
+
+// Withdraw is Narrow for prefixes and roles. To withdraw a role that the member does not have is no error. A member
+// that does not fetch its new certificate keeps the roles until the old certificate expires or is revoked.
+func (i *Issuer) Withdraw(ctx context.Context, req WidenRequest) (Widened, error) {
+	return publicChange(i.service.Narrow(ctx, i.issuer, req.internal()))
 }

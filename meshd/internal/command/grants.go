@@ -20,20 +20,43 @@ import (
 )
 
 func newGrants() *cobra.Command {
-	cmd := newListing("grants", "List the prefixes granted to each gateway, add some, or release some", (*ctl.Client).Grants)
-	cmd.AddCommand(newGrantsAdd(), changing(new(paths), &cobra.Command{
-		Use: "release GATEWAY|SITE CIDR...", Short: "Remove prefixes from a gateway's grant; it stays a member", Args: nameAndPrefixes,
-		SuggestFor: []string{"remove", "delete"},
-	}, checkRelease))
+	cmd := newListing("grants", "List the prefixes and roles of each gateway, add some, or release some", (*ctl.Client).Grants)
+	var roles overlay.Roles
+	cmd.AddCommand(newGrantsAdd(), changing(new(paths), withRoles(&roles, &cobra.Command{
+		Use: "release GATEWAY|SITE [CIDR...]", Short: "Remove prefixes or roles from a gateway's grant; it stays a member",
+		Aliases: []string{"remove"}, SuggestFor: []string{"delete"},
+		Example: "  meshd grants release gw-20 10.128.64.0/18\n  meshd grants release gw-20 --relay",
+	}), func(t *target, args []string) (change, error) { return checkRelease(t, args, roles) }))
 	return cmd
 }
 
-var nameAndPrefixes = cobra.MatchAll(cobra.MinimumNArgs(2), func(_ *cobra.Command, args []string) error {
-	if _, err := parsePrefixes(args[1:]); err != nil {
-		return errors.New(strings.ReplaceAll(err.Error(), "--prefix ", "")) // these are not flags
+// withRoles adds the flags of roles to a command whose arguments are a name and prefixes.
+func withRoles(roles *overlay.Roles, cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().BoolVar(&roles.Relay, "relay", false, "the role of relaying between gateways without a direct path")
+	cmd.Flags().BoolVar(&roles.Exit, "exit", false, "the role of carrying the traffic of other sites to the internet")
+	cmd.Flags().StringArrayVar(&roles.Domains, "domain", nil, "the DNS domain `NAME`, for which the site answers; may be repeated")
+	cmd.Args = cobra.MatchAll(cobra.MinimumNArgs(1), func(_ *cobra.Command, args []string) error {
+		if len(args) == 1 && roles.String() == "" {
+			return errors.New("want a CIDR, --relay, --exit or --domain NAME")
+		}
+		if _, err := parsePrefixes(args[1:]); err != nil {
+			return errors.New(strings.ReplaceAll(err.Error(), "--prefix ", "")) // these are not flags
+		}
+		return nil
+	})
+	return cmd
+}
+
+// grantText lists prefixes and roles.
+func grantText(prefixes []netip.Prefix, roles overlay.Roles) string {
+	switch {
+	case roles.String() == "":
+		return joinPrefixes(prefixes)
+	case len(prefixes) == 0:
+		return roles.String()
 	}
-	return nil
-})
+	return joinPrefixes(prefixes) + ", " + roles.String()
+}
 
 // addedGrants is the output of meshd grants add.
 type addedGrants struct {
@@ -43,17 +66,18 @@ type addedGrants struct {
 
 func newGrantsAdd() *cobra.Command {
 	var p paths
+	var roles overlay.Roles
 	cmd := &cobra.Command{
-		Use: "add GATEWAY|SITE CIDR...", Short: "Grant a member, or every gateway of a site, more prefixes", Args: nameAndPrefixes,
+		Use: "add GATEWAY|SITE [CIDR...]", Short: "Grant a member, or every gateway of a site, more prefixes or roles",
 		Long: `Add extends the grant of an existing member, which may be this gateway. Run it on an issuer. Nothing
 is removed from the grant; a prefix that covers others replaces them. The member gets its new
 certificate at once and without interruption, or when it reconnects.
 
 If no daemon runs, it works on the state directory, and takes only the name of a gateway.`,
-		Example: "  meshd grants add gw-20 10.128.64.0/18",
+		Example: "  meshd grants add gw-20 10.128.64.0/18\n  meshd grants add 20 --relay --domain corp.example",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
-			done, err := addGrants(cmd.Context(), &p, args[0], prefixes)
+			done, err := addGrants(cmd.Context(), &p, ctl.GrantRequest{Gateway: args[0], Prefixes: prefixes, Roles: roles})
 			if errors.Is(err, overlay.ErrUnknownGateway) || isUnknown(err) {
 				err = cli.Hint(err, "meshd grants lists the members; a new gateway needs a ticket: meshd ticket --help")
 			} else {
@@ -71,7 +95,7 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 	}
 	p.addState(cmd)
 	p.addRun(cmd)
-	return withJSON(cmd)
+	return withJSON(withRoles(&roles, cmd))
 }
 
 // membersNamed returns the members that the name of a gateway or a site means. Without a daemon it returns the name.
@@ -84,14 +108,14 @@ func membersNamed(ctx context.Context, p *paths, name string) ([]string, error) 
 	return memberResolver(all.Members).gateways(name), err
 }
 
-// addGrants extends the grant of each gateway that name means. With an error it returns those that were extended.
-func addGrants(ctx context.Context, p *paths, name string, prefixes []netip.Prefix) (done []ctl.Grant, _ error) {
-	names, err := membersNamed(ctx, p, name)
+// addGrants extends the grant of each gateway that req.Gateway means. With an error it returns those that were extended.
+func addGrants(ctx context.Context, p *paths, req ctl.GrantRequest) (done []ctl.Grant, _ error) {
+	names, err := membersNamed(ctx, p, req.Gateway)
 	if err != nil {
 		return nil, err
 	}
-	for _, gateway := range names {
-		g, err := makeGrant(ctx, p, ctl.GrantRequest{Gateway: gateway, Prefixes: prefixes})
+	for _, req.Gateway = range names {
+		g, err := makeGrant(ctx, p, req)
 		if err != nil {
 			return done, err
 		}
@@ -119,7 +143,7 @@ func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, 
 	if err != nil {
 		return ctl.Grant{}, err
 	}
-	w, err := overlay.WidenGrant(overlay.OpenDir(c.State), overlay.WidenRequest{Gateway: req.Gateway, Prefixes: req.Prefixes})
+	w, err := overlay.WidenGrant(overlay.OpenDir(c.State), req.Overlay())
 	if errors.Is(err, overlay.ErrStateInUse) {
 		return ctl.Grant{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}
@@ -127,11 +151,11 @@ func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, 
 }
 
 func printGrant(w io.Writer, g ctl.Grant) {
-	if len(g.Added) == 0 {
-		fmt.Fprintf(w, "gateway %s of site %s had that already: %s\n", g.Gateway, g.Site, joinPrefixes(g.Prefixes))
+	if len(g.Added) == 0 && g.ChangedRoles.String() == "" {
+		fmt.Fprintf(w, "gateway %s of site %s had that already: %s\n", g.Gateway, g.Site, grantText(g.Prefixes, g.Roles))
 	} else {
 		fmt.Fprintf(w, "granted %s to gateway %s of site %s, which has now %s\n",
-			joinPrefixes(g.Added), g.Gateway, g.Site, joinPrefixes(g.Prefixes))
+			grantText(g.Added, g.ChangedRoles), g.Gateway, g.Site, grantText(g.Prefixes, g.Roles))
 	}
 	printPending(w, g)
 }
@@ -145,7 +169,7 @@ func printPending(w io.Writer, g ctl.Grant) {
 	fmt.Fprintln(w, "it gets it within two minutes after it is reached again, at the latest when it renews; nothing is left to do")
 }
 
-func checkRelease(t *target, args []string) (change, error) {
+func checkRelease(t *target, args []string, roles overlay.Roles) (change, error) {
 	prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
 	named, err := t.members(args[0])
 	if err != nil {
@@ -165,10 +189,14 @@ func checkRelease(t *target, args []string) (change, error) {
 	var effects, report []string
 	for _, name := range slices.Sorted(maps.Keys(granted)) {
 		lost := slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !slices.Contains(granted[name], p) })
-		if len(lost) == 0 {
+		if roles.String() != "" { // also if its certificate lacks them: the ledger may have them already
+			effects = append(effects, fmt.Sprintf("%s will lose these roles, if it has them: %s.", name, roles), when(roles.Relay, relayedThrough(t.Status, name)))
+		} else if len(lost) == 0 {
 			continue
 		}
-		requests = append(requests, ctl.GrantRequest{Gateway: name, Prefixes: lost})
+		if requests = append(requests, ctl.GrantRequest{Gateway: name, Prefixes: lost, Roles: roles}); len(lost) == 0 {
+			continue
+		}
 		effects = append(effects,
 			fmt.Sprintf("%s will lose %s, and stop announcing it. Another site can then be granted it.", name, joinPrefixes(lost)),
 			when(len(lost) == len(granted[name]), "It has no other prefix."),
@@ -191,11 +219,17 @@ func checkRelease(t *target, args []string) (change, error) {
 	}, nil
 }
 
+// relayedThrough is the effect of the loss of a relay on this gateway, or empty.
+func relayedThrough(s ctl.Status, relay string) string {
+	users := gatewayNames(peers(s, func(p overlay.PeerStatus) bool { return p.Relay == relay }))
+	return when(len(users) > 0, fmt.Sprintf("This gateway reaches %s through %s, and will need another relay.", abbreviate(users), relay))
+}
+
 func releaseReport(g ctl.Grant) string {
-	report := fmt.Sprintf("gateway %s of site %s has now %v\n", g.Gateway, g.Site, g.Prefixes)
+	report := fmt.Sprintf("gateway %s of site %s has now %v%s\n", g.Gateway, g.Site, g.Prefixes, when(g.Roles.String() != "", ", "+g.Roles.String()))
 	if g.Pending == "" {
 		return report + "the gateway has its certificate; nothing is left to do"
 	}
 	return report + "the gateway does not have its certificate yet: " + printable(g.Pending) +
-		"\nit can announce the released prefixes until it is reached again; to end that now: meshd remove " + g.Gateway
+		"\nit keeps what was released until it is reached again or its certificate expires; to end that now: meshd remove " + g.Gateway
 }

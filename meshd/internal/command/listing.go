@@ -29,13 +29,13 @@ func printListing(w io.Writer, h ctl.Listing, colour bool) {
 	at := func(t time.Time) string { return t.Local().Format(cli.TimeLayout) }
 	if len(h.Members) > 0 {
 		t := new(table)
-		t.head("SITE", "GATEWAY", "CERTIFIED UNTIL", "PREFIXES")
+		t.head("SITE", "GATEWAY", "CERTIFIED UNTIL", "PREFIXES AND ROLES")
 		for _, m := range h.Members {
 			until := styled("not heard of", poor)
 			if !m.NotAfter.IsZero() {
 				until = text(at(m.NotAfter))
 			}
-			t.add(text(m.Site), text(m.Gateway), until, text(joinPrefixes(m.Prefixes)))
+			t.add(text(m.Site), text(m.Gateway), until, text(grantText(m.Prefixes, m.Roles())))
 		}
 		t.print(w, colour)
 	}

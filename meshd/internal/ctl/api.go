@@ -98,7 +98,11 @@ type GrantRequest struct {
 	Gateway  string         `json:"gateway"`
 	Site     string         `json:"site,omitempty"`
 	Prefixes []netip.Prefix `json:"prefixes"`
+	Roles    overlay.Roles  `json:"roles,omitzero"`
 }
+
+// Overlay is the request of package overlay.
+func (r GrantRequest) Overlay() overlay.WidenRequest { return overlay.WidenRequest(r) }
 
 // Grant is what a member may announce now; see overlay.Widened.
 type Grant struct {
@@ -108,11 +112,14 @@ type Grant struct {
 	Prefixes []netip.Prefix `json:"prefixes"`
 	Added    []netip.Prefix `json:"added"`
 	Pending  string         `json:"pending,omitempty"` // why it does not have the certificate yet
+
+	Roles        overlay.Roles `json:"roles,omitzero"`
+	ChangedRoles overlay.Roles `json:"changedRoles,omitzero"`
 }
 
 // GrantOf is the JSON form of w.
 func GrantOf(w overlay.Widened) Grant {
-	g := Grant{Version: Version, Gateway: w.Gateway, Site: w.Site, Prefixes: w.Prefixes, Added: w.Added}
+	g := Grant{Version: Version, Gateway: w.Gateway, Site: w.Site, Prefixes: w.Prefixes, Added: w.Added, Roles: w.Roles, ChangedRoles: w.ChangedRoles}
 	if g.Added == nil {
 		g.Added = []netip.Prefix{}
 	}

@@ -74,11 +74,11 @@ func (s *Server) narrow(r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	w, err := issuer.Narrow(r.Context(), req.Gateway, req.Prefixes)
+	w, err := issuer.Withdraw(r.Context(), req.Overlay())
 	return GrantOf(w), err
 }
 
-// Narrow removes prefixes from the grant of a member.
+// Narrow removes prefixes and roles from the grant of a member.
 func (c *Client) Narrow(ctx context.Context, req GrantRequest) (out Grant, err error) {
 	return out, c.do(ctx, http.MethodDelete, "/v1/grants", req, &out)
 }

@@ -391,7 +391,7 @@ func (s *Server) grant(r *http.Request) (any, error) {
 	if err := readBody(r, &req); err != nil {
 		return nil, err
 	}
-	w, err := s.Mesh.WidenGrant(r.Context(), overlay.WidenRequest{Gateway: req.Gateway, Site: req.Site, Prefixes: req.Prefixes})
+	w, err := s.Mesh.WidenGrant(r.Context(), req.Overlay())
 	if err != nil {
 		return nil, err
 	}

@@ -74,7 +74,7 @@ func (l *ledger) learn(c *trust.Certificate, now time.Time) {
 
 // has reports whether a member is known to have shown c or a later certificate.
 func (m *member) has(c *trust.Certificate) bool {
-	if m == nil || !m.Ran || m.From < c.Generation || m.Until.Before(c.NotAfter) {
+	if m == nil || !m.Ran || m.From < c.Generation || m.Until.Before(c.NotAfter) || !m.Roles.knows(c) {
 		return false
 	}
 	if m.ended() || m.From > c.Generation {
@@ -100,7 +100,7 @@ func (g grant) grantedAgainBy(later trust.Grant) bool {
 func (m *member) differences(c *trust.Certificate, now time.Time) *member {
 	out := &member{
 		terms:      terms{c.Generation, c.Gateway, c.Site, key(c.Identity), c.Permissions&trust.MayRelay != 0},
-		Generation: c.Generation, Until: c.NotAfter.UTC(), Grants: make(map[netip.Prefix]grant),
+		Generation: c.Generation, Until: c.NotAfter.UTC(), Grants: make(map[netip.Prefix]grant), Roles: roleTableOf(c),
 	}
 	if m == nil {
 		m = new(member)

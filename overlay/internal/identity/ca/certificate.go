@@ -157,9 +157,11 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if c.NotAfter.After(i.delegation.NotAfter) {
 		c.NotAfter = i.delegation.NotAfter
 	}
-	if req.relay {
-		c.Permissions |= trust.MayRelay
+	m := &member{terms: terms{Site: req.site, Relay: req.relay}}
+	if row := i.ledger.members.rows[key(cmp.Or(req.origin, req.identity))]; row != nil && row.Site == req.site {
+		m.Roles = row.Roles
 	}
+	i.setRolesLocked(&c, m)
 	if _, err := rand.Read(c.Serial[:]); err != nil {
 		return trust.Chain{}, err
 	}

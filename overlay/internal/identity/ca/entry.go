@@ -21,6 +21,7 @@ type member struct {
 	Until      time.Time              `json:"until,omitzero"`       // the latest expiry of its certificates
 	Ran        bool                   `json:"ran,omitempty"`        // it has shown a certificate
 	Grants     map[netip.Prefix]grant `json:"grants,omitempty"`
+	Roles      roleTable              `json:"roles,omitempty"` // overrides terms.Relay
 
 	// Each of these is the last term (see termOf) in which the gateway did so, or zero.
 	Issued     uint32 `json:"issued,omitempty"`     // it had an issuing key
@@ -50,7 +51,7 @@ func (m *member) join(other *member) *member {
 		terms: m.terms, Generation: max(m.Generation, other.Generation), Until: latest(m.Until, other.Until), Ran: m.Ran || other.Ran,
 		Issued: max(m.Issued, other.Issued), HandedOver: max(m.HandedOver, other.HandedOver),
 		Removed: max(m.Removed, other.Removed), Replaced: max(m.Replaced, other.Replaced), Recovered: max(m.Recovered, other.Recovered),
-		Ended: latest(m.Ended, other.Ended), Grants: cloned(m.Grants),
+		Ended: latest(m.Ended, other.Ended), Grants: cloned(m.Grants), Roles: m.Roles.join(other.Roles),
 	}
 	if a, b := m.terms, other.terms; cmp.Or(cmp.Compare(b.From, a.From), bytes.Compare(a.Identity[:], b.Identity[:]),
 		cmp.Compare(b.Gateway, a.Gateway), cmp.Compare(b.Site, a.Site), compareBools(b.Relay, a.Relay)) > 0 {

@@ -18,6 +18,7 @@ type WidenRequest struct {
 	Gateway  string
 	Site     string
 	Prefixes []netip.Prefix
+	Roles    Roles
 }
 
 // GrantChange is overlay.Widened.
@@ -27,6 +28,8 @@ type GrantChange struct {
 	Prefixes []netip.Prefix
 	Added    []netip.Prefix
 	Pending  error
+
+	Roles, ChangedRoles Roles
 }
 
 var errNotRunning = errors.New("this gateway does not run; the member is told when it does")
@@ -44,7 +47,7 @@ func WidenOffline(store state.Store, req WidenRequest) (GrantChange, error) {
 			out.Pending = errNotRunning
 			return out, nil
 		}
-		if len(cidr.Without(out.Prefixes, self.Granted())) == 0 {
+		if len(cidr.Without(out.Prefixes, self.Granted())) == 0 && i.HasCurrentRoles(self.Certificate()) {
 			return out, nil
 		}
 		chain, err := i.Renew(self.Chain(), now)
@@ -55,12 +58,12 @@ func WidenOffline(store state.Store, req WidenRequest) (GrantChange, error) {
 	})
 }
 
-// Widen adds prefixes to a member's entry in the ledger, from which its next certificate is made. It also returns
+// Widen adds prefixes and roles to a member's entry in the ledger, from which its next certificate is made. It also returns
 // the member's identity.
 func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.IdentityKey, error) {
 	var none trust.IdentityKey
-	if len(req.Prefixes) == 0 {
-		return GrantChange{}, none, errors.New("widen grant: want at least one prefix")
+	if len(req.Prefixes)+len(req.Roles.list()) == 0 {
+		return GrantChange{}, none, errors.New("widen grant: want at least one prefix or role")
 	}
 	for _, p := range req.Prefixes {
 		if err := trust.CheckGrant(p, trust.OverlayBlock(i.cfg.Root.ID())); err != nil {
@@ -73,12 +76,9 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		if slices.ContainsFunc(i.membersLocked(), func(m Member) bool { return m.Ephemeral && m.Gateway == req.Gateway }) {
 			return fmt.Errorf("%s is an ephemeral member, and has only what its ticket grants", req.Gateway)
 		}
-		origin, m, err := l.holder(req.Gateway)
+		origin, m, err := l.holder(req.Gateway, req.Site)
 		if err != nil {
 			return err
-		}
-		if req.Site != "" && req.Site != m.Site {
-			return fmt.Errorf("gateway %s is of site %s, not of site %s", req.Gateway, m.Site, req.Site)
 		}
 		identity = trust.IdentityKey(m.Identity)
 		out = GrantChange{Gateway: req.Gateway, Site: m.Site, Added: cidr.Without(cidr.Normalize(req.Prefixes), m.prefixes())}
@@ -89,8 +89,8 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		if n := len(out.Prefixes); n > trust.MaxGrants {
 			return fmt.Errorf("gateway %s would have %d prefixes, want at most %d", req.Gateway, n, trust.MaxGrants)
 		}
-		if len(out.Added) == 0 {
-			return nil
+		if err := i.changeRolesLocked(origin, req.Roles, true, &out, now); err != nil || len(out.Added) == 0 {
+			return err
 		}
 		// A dry run: the ledger must not hold grants that cannot be signed.
 		chain, err := i.signLocked(certifyRequest{
@@ -114,11 +114,11 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 	return out, identity, nil
 }
 
-// Narrow is the opposite of Widen: it withdraws whole grants.
-func (i *Issuer) Narrow(gateway string, prefixes []netip.Prefix) (out GrantChange, identity trust.IdentityKey, _ error) {
-	now := i.now()
+// Narrow is the opposite of Widen: it withdraws whole grants, and roles.
+func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.IdentityKey, _ error) {
+	now, gateway, prefixes := i.now(), req.Gateway, req.Prefixes
 	err := i.update(now, func(l *ledger) error {
-		origin, m, err := l.holder(gateway)
+		origin, m, err := l.holder(gateway, req.Site)
 		if err != nil {
 			return err
 		}
@@ -130,7 +130,7 @@ func (i *Issuer) Narrow(gateway string, prefixes []netip.Prefix) (out GrantChang
 		}
 		l.members.put(origin, m.withdrawal(slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, prefixes) }), now))
 		out, identity = GrantChange{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}, trust.IdentityKey(m.Identity)
-		return nil
+		return i.changeRolesLocked(origin, req.Roles, false, &out, now)
 	})
 	if err != nil {
 		return GrantChange{}, trust.IdentityKey{}, err
@@ -203,11 +203,15 @@ func (i *Issuer) nextGrantsLocked(m *member, c *trust.Certificate, now time.Time
 	return cidr.Sorted(out[:min(len(out), trust.MaxGrants)]) // two issuers may each have granted up to the limit
 }
 
-// holder returns the member that has a name.
-func (l *ledger) holder(name string) (key, *member, error) {
+// holder returns the member that has a name. An empty site means any.
+func (l *ledger) holder(name, site string) (key, *member, error) {
 	origin, ok := l.holders()[name]
 	if !ok {
 		return key{}, nil, fmt.Errorf("no gateway %q was certified here: %w", name, peers.ErrUnknownGateway)
 	}
-	return origin, l.members.rows[origin], nil
+	m := l.members.rows[origin]
+	if site != "" && site != m.Site {
+		return key{}, nil, fmt.Errorf("gateway %s is of site %s, not of site %s", name, m.Site, site)
+	}
+	return origin, m, nil
 }

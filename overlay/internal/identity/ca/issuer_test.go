@@ -146,7 +146,7 @@ func TestRenewalHasTheNextGenerationAndFollowsTheLedger(t *testing.T) {
 	if got, want := next.Certificate.Prefixes(), prefixes("10.2.0.0/16", "10.22.0.0/16"); !slices.Equal(got, want) {
 		t.Errorf("grants %v, want %v", got, want)
 	}
-	if _, _, err := f.Narrow("gw-two", two); err != nil {
+	if _, _, err := f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: two}); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := f.NextGrants(next.Certificate), prefixes("10.22.0.0/16"); !slices.Equal(got, want) {

@@ -135,6 +135,11 @@ func (r rows) check() error {
 		if m == nil || origin == (key{}) {
 			return errors.New("a member has no identity")
 		}
+		for role := range m.Roles {
+			if err := role.Check(); err != nil {
+				return fmt.Errorf("gateway %.64q has an invalid role", m.Gateway)
+			}
+		}
 		for p := range m.Grants {
 			if !p.IsValid() {
 				return fmt.Errorf("gateway %.64q has an invalid prefix", m.Gateway)

@@ -73,7 +73,7 @@ func TestLedgerFileLosesAndAddsNothing(t *testing.T) {
 	f := newFounder(t)
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())
 	statetest.Must(f.RenewAs(chain, state.PublicKey(newKeys().Identity), f.now))
-	_, _, err := f.Narrow("gw-two", two)
+	_, _, err := f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: two})
 	f.redeem(f.mustTicket("three", "10.3.0.0/16"), newKeys())
 	f.mustRemove("three")
 	statetest.Must(f.CancelTicket(fmt.Sprintf("%x", f.mustTicket("four").Parsed.ID)))
@@ -213,7 +213,7 @@ func TestTombstoneIsPrunedOnlyWhenNoIssuerCanRenewItsMember(t *testing.T) {
 func TestWithdrawalOutlastsAPartitionBetweenIssuers(t *testing.T) {
 	f := newFounder(t)
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())
-	if _, _, err := f.Narrow("gw-two", two); err != nil {
+	if _, _, err := f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: two}); err != nil {
 		t.Fatal(err)
 	}
 	otherIssuerValidFor := func(d time.Duration) {
@@ -239,11 +239,11 @@ func TestLaterCertificateCorrectsTheGrantsOfABackup(t *testing.T) {
 	change := func(_ GrantChange, _ trust.IdentityKey, err error) {
 		chain = statetest.Must(f.Renew(statetest.Must(chain, err), f.now))
 	}
-	change(f.Narrow("gw-two", two))
+	change(f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: two}))
 	backup := f.second()
 	pull(backup, f.Issuer, FirstPage)
 	change(f.Widen(WidenRequest{Gateway: "gw-two", Prefixes: two}, f.now))
-	change(f.Narrow("gw-two", prefixes("10.22.0.0/16")))
+	change(f.Narrow(WidenRequest{Gateway: "gw-two", Prefixes: prefixes("10.22.0.0/16")}))
 	if got := statetest.Must(backup.Renew(chain, f.now)).Certificate.Prefixes(); len(got) != 1 || got[0] != two[0] {
 		t.Errorf("grants %v, want %v", got, two)
 	}

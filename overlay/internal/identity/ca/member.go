@@ -14,7 +14,8 @@ import (
 type Member struct {
 	Gateway, Site, ID string
 	Prefixes          []netip.Prefix
-	Relay, Issuer     bool
+	Roles             Roles
+	Issuer            bool
 	NotAfter          time.Time
 	Ephemeral, Leaf   bool
 
@@ -38,7 +39,7 @@ func (i *Issuer) membersLocked() []Member {
 	for origin, m := range l.members.rows {
 		if h := l.members.rows[holders[m.Gateway]]; m.live() && h != nil && (h == m || !h.Ran && h.Generation-m.Generation > successorLead/2) {
 			all[origin] = Member{
-				Gateway: m.Gateway, Site: m.Site, Prefixes: m.prefixes(), Relay: m.Relay, Issuer: m.Issued == l.term,
+				Gateway: m.Gateway, Site: m.Site, Prefixes: m.prefixes(), Roles: rolesIn(i.nextRolesLocked(m)), Issuer: m.Issued == l.term,
 				Identity: trust.IdentityKey(m.Identity), generation: m.Generation,
 			}
 		}
@@ -51,7 +52,7 @@ func (i *Issuer) membersLocked() []Member {
 		if r.Chain.Delegation.Kin(i.delegation) && !l.members.rows[originOf(c)].removed() {
 			stored := all[originOf(c)]
 			all[originOf(c)] = Member{
-				Gateway: c.Gateway, Site: c.Site, Prefixes: cidr.Normalize(slices.Concat(stored.Prefixes, c.Prefixes())), Relay: c.Permissions&trust.MayRelay != 0,
+				Gateway: c.Gateway, Site: c.Site, Prefixes: cidr.Normalize(slices.Concat(stored.Prefixes, c.Prefixes())), Roles: RolesOf(c),
 				NotAfter: c.NotAfter, Issuer: r.Issues || stored.Issuer, Identity: c.Identity, generation: max(stored.generation, c.Generation),
 				Ephemeral: c.Ephemeral, Leaf: c.Leaf, ticket: c.Ticket,
 			}

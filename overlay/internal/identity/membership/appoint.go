@@ -52,6 +52,9 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	if r.Capabilities&record.RenewsPooled == 0 && slices.ContainsFunc(i.Tickets(), func(t ca.TicketStatus) bool { return t.Ephemeral || t.Pooled }) {
 		return fmt.Errorf("%s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it first", r.Chain.Certificate.Gateway)
 	}
+	if r.Capabilities&record.RenewsRoles == 0 && i.ChangedRoles() {
+		return fmt.Errorf("%s runs an earlier release, which would undo the changes of relays, exits and domains: upgrade it first", r.Chain.Certificate.Gateway)
+	}
 	rootKey, err := ca.LoadRootKey(s.self.Store, s.self.Root)
 	if err != nil {
 		return err

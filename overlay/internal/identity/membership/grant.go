@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
 
-// Widen adds prefixes to a member's grant and tells the member to fetch its new certificate.
+// Widen adds prefixes and roles to a member's grant and tells the member to fetch its new certificate.
 func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChange, error) {
 	if err := loop.Closed(s.stopped); err != nil {
 		return ca.GrantChange{}, err
@@ -41,23 +41,33 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 		s.report.Log.Info("grant widened", "peer", out.Gateway, "site", out.Site, "routes", out.Added)
 		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "granted %v", out.Added)
 	}
-	out.Pending = s.deliverGrants(ctx, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
+	s.auditRoles(out, "granted")
+	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
 	return out, nil
 }
 
 // Narrow withdraws grants of a member at i and tells the member to fetch its new certificate.
-func (s *Service) Narrow(ctx context.Context, i *ca.Issuer, gateway string, prefixes []netip.Prefix) (ca.GrantChange, error) {
+func (s *Service) Narrow(ctx context.Context, i *ca.Issuer, req ca.WidenRequest) (ca.GrantChange, error) {
 	if err := s.checkCurrent(i); err != nil {
 		return ca.GrantChange{}, err
 	}
-	out, identity, err := i.Narrow(gateway, prefixes)
+	out, identity, err := i.Narrow(req)
 	if err != nil {
 		return ca.GrantChange{}, err
 	}
-	s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "gives up %v", prefixes)
+	if len(req.Prefixes) > 0 {
+		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "gives up %v", req.Prefixes)
+	}
+	s.auditRoles(out, "gives up")
 	s.ledgerChanged()
-	out.Pending = s.deliverGrants(ctx, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
+	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
 	return out, nil
+}
+
+func (s *Service) auditRoles(change ca.GrantChange, verb string) {
+	if roles := change.ChangedRoles.String(); roles != "" {
+		s.report.Audit(telemetry.Certified, change.Gateway, change.Site, "%s %s", verb, roles)
+	}
 }
 
 // remind tells live members to renew if their grants have changed while they were down or the message was lost,
@@ -77,8 +87,8 @@ func (s *Service) remind(ctx context.Context) {
 		}
 		var err error
 		switch next := i.NextGrants(c); {
-		case !sameGrants(next, c.Prefixes()):
-			err = s.deliverGrants(ctx, r.ID, next)
+		case !sameGrants(next, c.Prefixes()) || !i.HasCurrentRoles(c):
+			err = s.deliverGrants(ctx, i, r.ID, next)
 		case r.ID != s.self.ID && ca.NotYetValid(c, s.self.Now()):
 			err = s.askToRenew(ctx, r.ID)
 		}
@@ -88,10 +98,11 @@ func (s *Service) remind(ctx context.Context) {
 	}
 }
 
-// deliverGrants makes a gateway renew unless its certificate grants these prefixes. An error says why it has not yet.
-func (s *Service) deliverGrants(ctx context.Context, id trust.GatewayID, prefixes []netip.Prefix) error {
+// deliverGrants makes a gateway renew unless its certificate grants these prefixes and its current roles. An error
+// says why it has not yet.
+func (s *Service) deliverGrants(ctx context.Context, i *ca.Issuer, id trust.GatewayID, prefixes []netip.Prefix) error {
 	if id == s.self.ID {
-		if sameGrants(prefixes, s.self.Granted()) {
+		if sameGrants(prefixes, s.self.Granted()) && i.HasCurrentRoles(s.self.Certificate()) {
 			return nil
 		}
 		return s.renew(ctx)
@@ -100,7 +111,7 @@ func (s *Service) deliverGrants(ctx context.Context, id trust.GatewayID, prefixe
 	if !ok {
 		return fmt.Errorf("no record of it is known: %w", peers.ErrNoPath)
 	}
-	if sameGrants(prefixes, r.Chain.Certificate.Prefixes()) {
+	if sameGrants(prefixes, r.Chain.Certificate.Prefixes()) && i.HasCurrentRoles(r.Chain.Certificate) {
 		return nil
 	}
 	return s.askToRenew(ctx, id)

@@ -167,13 +167,13 @@ func (s *Service) planRecovery(kept []*record.Record, issuers map[trust.GatewayI
 	sum, shown := sha256.New(), make(map[string]bool)
 	for _, r := range kept {
 		c := r.Chain.Certificate
-		m := ca.Member{Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Prefixes: c.Prefixes(), Relay: c.Permissions&trust.MayRelay != 0, NotAfter: c.NotAfter}
+		m := ca.Member{Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Prefixes: c.Prefixes(), Roles: ca.RolesOf(c), NotAfter: c.NotAfter}
 		m.Issuer = issuers[r.ID] || r == kept[0]
 		o := ca.OrganisationOf(r.Chain.Delegation)
 		if o.Name != "" && !shown[fmt.Sprint(o)] {
 			out.Organisations, shown[fmt.Sprint(o)] = append(out.Organisations, o), true
 		}
-		fmt.Fprintln(sum, m.Gateway, m.Site, m.ID, m.Prefixes, m.Relay, m.Issuer, o)
+		fmt.Fprintln(sum, m.Gateway, m.Site, m.ID, m.Prefixes, m.Roles, m.Issuer, o)
 		if out.Members = append(out.Members, m); r.ID != s.self.ID && !s.peers.Alive(r.ID) {
 			out.Behind = append(out.Behind, m.Gateway)
 		}

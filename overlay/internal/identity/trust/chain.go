@@ -82,6 +82,10 @@ type Certificate struct {
 	raw         []byte
 	hash        [32]byte
 	object      wire.Object
+
+	Exit    bool            // may carry the traffic of other sites to the internet
+	Domains []string        // the DNS domains of its site: sorted, in lower case, without the final dot
+	Changed map[Role]uint64 // the Unix time at which an issuer last granted or withdrew each role
 }
 
 // Limits of lists (docs/dev/protocol.md, section 2).
@@ -211,6 +215,7 @@ func (c Certificate) Sign(mesh MeshID, d *Delegation, issuer ed25519.PrivateKey)
 	if c.Leaf { // critical: a gateway that does not know leaves would gossip their records
 		w.Uint8(16, 1)
 	}
+	w.Optional(17, c.encodeRoles())
 	raw, err := encode(wire.Certificate, mesh, &w, issuer)
 	if err != nil {
 		return nil, wrap("certificate", err)
@@ -254,6 +259,7 @@ func DecodeCertificate(raw []byte) (*Certificate, error) {
 	if c.Leaf = leaf != 0; c.Leaf && (leaf != 1 || !c.Ephemeral || c.Permissions != 0 || hasLAN) {
 		r.Fail(fmt.Errorf("%w: a leaf is ephemeral, does not relay, and is granted only its own address", ErrFormat))
 	}
+	r.Fail(c.decodeRoles(r.Optional(17)))
 	if err := r.Close(); err != nil {
 		return nil, wrap("certificate", err)
 	}

@@ -44,9 +44,12 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 	case !i.cfg.Port.HasTLS():
 		report.Warn("tls", "relayTLS has no effect: this program has a network of its own")
 		return nil
-	case !i.cfg.Publisher.Relays():
-		report.Warn("tls", "relayTLS has no effect: this gateway may not relay; fix: relay: auto, and a ticket made with --relay")
-		return nil
+	}
+	for !i.cfg.Publisher.Relays() { // an issuer can grant the role at any time
+		report.Warn("tls", "relayTLS has no effect: this gateway may not relay; fix: relay: auto, and on an issuer: meshd grants add GATEWAY --relay")
+		if !loop.Sleep(ctx, loop.Retry) {
+			return nil
+		}
 	}
 	for {
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", ":"+strconv.Itoa(int(i.cfg.TLSPort)))
