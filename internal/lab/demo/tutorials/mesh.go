@@ -37,13 +37,16 @@ func twoSites() netlab.Topology {
 	}
 }
 
-// meshSteps are those of the page, for this machine's CPU architecture.
+// meshSteps are those of the page, as the laboratory runs them.
 func meshSteps() ([]step, error) {
 	steps, err := readPage(meshPage)
 	if err != nil {
 		return nil, err
 	}
-	return steps, adapt(steps, []replacement{{"amd64", runtime.GOARCH}})
+	return steps, adapt(steps, []replacement{
+		{"amd64", runtime.GOARCH},
+		{"meshd issuer add gw-lagos", "meshd issuer add gw-lagos --yes"}, // there is no terminal for the question
+	})
 }
 
 // followMesh follows the tutorial of the mesh on two Debian machines that have the package in root's home directory.
