@@ -5,35 +5,37 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// Import is an entry of the import filter.
+// Import is an entry of the import filter, for a prefix or for a domain. A filter that is not empty imports only the
+// domains that it lists. It restricts the routes if it lists a prefix.
 type Import struct {
 	// Prefix accepts the routes that lie within it.
-	Prefix netip.Prefix `json:"prefix"`
+	Prefix netip.Prefix `json:"prefix,omitzero"`
 	// From is the organisation that must announce them; the founder's has the name of the mesh. Grants of other
 	// organisations then win no conflict against these routes here. Empty means any organisation.
 	From string `json:"from,omitempty"`
+	// Domain accepts the granted DNS domains that lie within it, in place of Prefix. It is in lower case, without the final dot.
+	Domain string `json:"domain,omitempty"`
 }
 
 // SetAccept replaces the import filter: it sets Config.Accept and empties Config.Imports.
-func (m *Mesh) SetAccept(accept []netip.Prefix) error {
-	return m.setImports(engineImports(accept, nil))
-}
+func (m *Mesh) SetAccept(accept []netip.Prefix) error { return m.SetImports(allImports(accept, nil)) }
 
 // SetImports replaces the import filter: it sets Config.Imports and empties Config.Accept.
-func (m *Mesh) SetImports(imports []Import) error { return m.setImports(engineImports(nil, imports)) }
-
-func (m *Mesh) setImports(imports []engine.Import) error {
+func (m *Mesh) SetImports(imports []Import) error {
 	if err := cmp.Or(loop.Closed(m.stopped), checkImports(imports)); err != nil {
 		return err
 	}
-	m.reconciler.SetImports(imports)
+	m.reconciler.SetImports(engineImports(nil, imports))
+	m.names.SetImports(domainImports(nil, imports))
 	return nil
 }
 
@@ -41,19 +43,32 @@ func (m *Mesh) setImports(imports []engine.Import) error {
 // start with Config.Strict. A strict gateway announces other grants only if Config.Routes or SetRoutes lists them.
 func (m *Mesh) InitialGrants() []netip.Prefix { return m.publisher.InitialGrants() }
 
-func engineImports(accept []netip.Prefix, imports []Import) []engine.Import {
-	return append(convert(accept, func(p netip.Prefix) engine.Import { return engine.Import{Prefix: p} }),
-		convert(imports, func(i Import) engine.Import { return engine.Import(i) })...)
+func allImports(accept []netip.Prefix, imports []Import) []Import {
+	return append(convert(accept, func(p netip.Prefix) Import { return Import{Prefix: p} }), imports...)
 }
 
-func checkImports(imports []engine.Import) error {
+func engineImports(accept []netip.Prefix, imports []Import) []engine.Import {
+	prefixes := slices.DeleteFunc(allImports(accept, imports), func(i Import) bool { return i.Domain != "" })
+	return convert(prefixes, func(i Import) engine.Import { return engine.Import{Prefix: i.Prefix, From: i.From} })
+}
+
+func domainImports(accept []netip.Prefix, imports []Import) []names.Import {
+	return convert(allImports(accept, imports), func(i Import) names.Import { return names.Import{Domain: i.Domain, From: i.From} })
+}
+
+func checkImports(imports []Import) error {
 	var errs []error
 	for _, i := range imports {
-		if p := i.Prefix; !p.IsValid() || p != p.Masked() {
+		switch p := i.Prefix; {
+		case i.Domain != "" && p.IsValid():
+			errs = append(errs, fmt.Errorf("accept %v and %q: want a prefix or a domain in one entry", p, i.Domain))
+		case i.Domain != "":
+			errs = append(errs, CheckDomain(i.Domain))
+		case !p.IsValid() || p != p.Masked():
 			errs = append(errs, fmt.Errorf("accept %v: want a prefix without host bits", p))
 		}
 		if err := wire.CheckName(i.From); i.From != "" && err != nil {
-			errs = append(errs, fmt.Errorf("accept %v from %q: %w", i.Prefix, i.From, err))
+			errs = append(errs, fmt.Errorf("accept %s from %q: %w", cmp.Or(i.Domain, i.Prefix.String()), i.From, err))
 		}
 	}
 	return errors.Join(errs...)
@@ -61,7 +76,7 @@ func checkImports(imports []engine.Import) error {
 
 // checkBoundary validates the settings that say what other gateways may do here.
 func (c Config) checkBoundary() error {
-	errs := []error{checkImports(engineImports(c.Accept, c.Imports))}
+	errs := []error{checkImports(allImports(c.Accept, c.Imports))}
 	for _, site := range c.TrustEphemeral {
 		for _, name := range strings.SplitN(site, "/", 2) {
 			if err := wire.CheckName(name); err != nil {

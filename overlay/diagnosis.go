@@ -40,7 +40,7 @@ func (m *Mesh) Diagnose(ctx context.Context) Diagnosis {
 //
 // Errors: ErrUnknownGateway for a name, ErrInvalidFlow for an address that is not that of one host.
 func (m *Mesh) Trace(ctx context.Context, host string, port uint16) (Diagnosis, error) {
-	if m.names.InDomain(canonicalName(host)) && len(m.named(host)) == 0 {
+	if m.names.Resolves(canonicalName(host)) && len(m.named(host)) == 0 {
 		addrs, err := m.resolve(ctx, query{host: host, limited: true, unreached: true})
 		if err != nil {
 			return Diagnosis{}, err

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -22,10 +23,22 @@ type Names struct {
 	// Hosts has an entry for each address of each name. Those outside the gateway's grant are left out, with a
 	// warning in Status.
 	Hosts []HostName
-	// Server is a DNS server of this site, which this gateway queries for all other names of the site and for
-	// the reverse names of its grant. Zero means none.
+	// Server is a DNS server of this site, which this gateway queries for all other names of the site, for its granted
+	// domains and for the reverse names of its grant. Zero means none.
 	Server netip.AddrPort
+	// BackupServers are queried if Server has no answer.
+	BackupServers []netip.AddrPort
+	// Domains are the granted domains that other sites may query. Empty means all of them, or none with Config.Strict.
+	Domains []string
+	// Gateway publishes the addresses of this gateway in its LANs under its name, beside its overlay address.
+	Gateway bool
+	// Upstream resolve the names outside the mesh and the granted domains, for attached peers and as an exit node.
+	// Empty means the servers in /etc/resolv.conf.
+	Upstream []netip.AddrPort
 }
+
+// CheckDomain says why a name cannot be a granted domain.
+func CheckDomain(name string) error { return names.CheckDomain(name) }
 
 // HostName is a name with one of its addresses. JSON-stable.
 type HostName struct {
@@ -37,7 +50,20 @@ type HostName struct {
 func (h HostName) Validate() error { return names.Host(h).Validate() }
 
 func (n Names) settings() names.Settings {
-	return names.Settings{Hosts: convert(n.Hosts, func(h HostName) names.Host { return names.Host(h) }), Server: n.Server}
+	servers := n.BackupServers
+	if n.Server != (netip.AddrPort{}) {
+		servers = append([]netip.AddrPort{n.Server}, servers...)
+	}
+	hosts := convert(n.Hosts, func(h HostName) names.Host { return names.Host(h) })
+	return names.Settings{Hosts: hosts, Gateway: n.Gateway, Servers: servers, Domains: n.Domains, Upstream: n.Upstream}
+}
+
+// resolverFile returns the resolv.conf(5) of the host; none for a gateway in a simulated network.
+func (c Config) resolverFile() string {
+	if c.ListenPacket != nil {
+		return ""
+	}
+	return reconcile.ResolverFiles[0]
 }
 
 // SiteNames are the names of one site. JSON-stable.
@@ -47,6 +73,14 @@ type SiteNames struct {
 	Hosts      []HostName `json:"hosts"`                // sorted, with the names of its gateways
 	Server     bool       `json:"server,omitempty"`     // its own DNS server answers for other names
 	Incomplete bool       `json:"incomplete,omitempty"` // its current names could not be fetched
+
+	Domains []GrantedDomain `json:"domains,omitempty"`
+}
+
+// GrantedDomain is a DNS domain that an issuer has granted to a site. JSON-stable.
+type GrantedDomain struct {
+	Name    string `json:"name"`
+	Refused string `json:"refused,omitempty"` // why this gateway does not send its queries to the site
 }
 
 // DNS returns the name service of this gateway.
@@ -54,6 +88,9 @@ func (m *Mesh) DNS() DNS { return DNS{m} }
 
 // Domain returns MESH.internal.
 func (d DNS) Domain() string { return d.m.names.Domain() }
+
+// GrantedDomains returns the domains of other sites that this gateway imports, sorted, for split DNS.
+func (d DNS) GrantedDomains() []string { return d.m.names.Domains() }
 
 // Publish replaces Config.Names: all, or none if one is invalid or there are too many. Other sites follow within seconds.
 func (d DNS) Publish(n Names) error {
@@ -70,12 +107,14 @@ func (d DNS) Publish(n Names) error {
 func (d DNS) List(ctx context.Context) []SiteNames {
 	return convert(d.m.names.List(ctx), func(s names.Site) SiteNames {
 		hosts := convert(s.Hosts, func(h names.Host) HostName { return HostName(h) })
-		return SiteNames{Site: s.Name, Zone: s.Origin, Hosts: hosts, Server: s.Server, Incomplete: s.Incomplete}
+		domains := convert(s.Domains, func(d names.Domain) GrantedDomain { return GrantedDomain(d) })
+		return SiteNames{Site: s.Name, Zone: s.Origin, Hosts: hosts, Server: s.Server, Incomplete: s.Incomplete, Domains: domains}
 	})
 }
 
 // Serve answers DNS queries on both sockets until ctx ends, which returns nil, or until one fails. It closes both.
-// It refuses clients outside this host, this site and the mesh, and all names outside the mesh.
+// It refuses clients outside this host, this site and the mesh. It resolves names outside the mesh and the granted
+// domains only for attached peers, and with an exit node for all clients at this site.
 func (d DNS) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
 	return d.m.names.Serve(ctx, udp, tcp)
 }
@@ -90,7 +129,7 @@ func (d DNS) Redirect(listeners []netip.AddrPort) (stop func() error, err error)
 	return func() error { return d.m.host.RedirectDNS(nil) }, nil
 }
 
-// IsLocal reports whether an address belongs to this gateway's LANs, or is its overlay address.
+// IsLocal reports whether an address belongs to this gateway's LANs, or is its overlay address or a tunnel address.
 func (d DNS) IsLocal(a netip.Addr) bool { return d.m.names.IsLocal(a) }
 
 // ReverseZones returns up to limit zones below in-addr.arpa and ip6.arpa for split DNS: those of the overlay

@@ -30,7 +30,7 @@ const (
 // Lookup returns one address of a host: the overlay address of a gateway, or of the first gateway of a site that is
 // up. Resolver returns all. Case and a final dot do not matter, and names of this gateway's organisation come
 // before those of others. A name does not pass to another organisation within 31 days.
-// HOST.SITE.MESH.internal is a name that a site publishes; this host's resolver is never queried.
+// HOST.SITE.MESH.internal and the names in a granted domain come from their site; this host's resolver is never queried.
 // It waits for the gateway as a dial does, and needs no network stack.
 //
 // The error is an *UnreachableError or ErrClosed.
@@ -107,7 +107,7 @@ type lookupResult struct {
 	reached []netip.Addr // to which packets get
 	known   bool         // a member has the host, or may publish it
 	subject string       // what unreachable can explain: the host, or the first address of a published name
-	err     error        // why a name below MESH.internal has no address
+	err     error        // why a name of a site has no address
 }
 
 // unresolved says why a host has no reachable address. cause ended the waiting, or is nil.
@@ -128,7 +128,7 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 	addr, gateways := m.owners(q.host)
 	addrs := []netip.Addr{addr}
 	if name := canonicalName(q.host); !addr.IsValid() {
-		if len(gateways) > 0 || !m.names.InDomain(name) {
+		if len(gateways) > 0 || !m.names.Resolves(name) {
 			found.reached, found.known = m.addressesOf(gateways, q.spread), len(gateways) > 0
 			return found
 		}
@@ -151,7 +151,7 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 	return found
 }
 
-// published returns the addresses of a name below MESH.internal. IPv4 comes first if this gateway announces an IPv4 prefix.
+// published returns the addresses of a name that a site answers for. IPv4 comes first if this gateway announces an IPv4 prefix.
 func (m *Mesh) published(ctx context.Context, name string, spread bool) ([]netip.Addr, error) {
 	addrs, err := m.names.Lookup(ctx, name)
 	if spread {

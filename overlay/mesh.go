@@ -168,6 +168,8 @@ func (m *Mesh) start() {
 		{"anti-entropy", m.antiEntropy.Run},
 		{"leaves", m.leaves.Run},
 		{"dns", m.discovery.RunDNS},
+		{"dns forwarding", m.names.RunPipelines},
+		{"dns checks", m.names.RunChecks},
 		{"introduce", m.introducer.Run},
 		{"discovery", m.discovery.Run},
 		{"port mapping", m.discovery.RunPortMapping},

@@ -269,6 +269,7 @@ func (m *Mesh) buildTransports() (err error) {
 		Path: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: e.peerStopped,
 		Handlers: map[byte]stream.Handler{
 			stream.TypeAntiEntropy: e.antiEntropyStream, stream.TypeGossip: e.gossipStream, stream.TypeAPI: e.apiStream, stream.TypeDirectory: e.directoryStream,
+			stream.TypeDNS: e.dnsStream,
 		},
 		Logger: log,
 	})
@@ -391,8 +392,9 @@ func (m *Mesh) buildServices(last lastRun) {
 	}
 	m.connsync = connsync.New(syncing)
 	m.names = names.New(names.Config{
-		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Routes: m.reconciler, Host: m.host,
-		Map: cfg.Map.table(), Settings: cfg.Names.settings(),
+		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Streams: m.streams, Routes: m.reconciler, Host: m.host,
+		Map: cfg.Map.table(), Settings: cfg.Names.settings(), Accept: domainImports(cfg.Accept, cfg.Imports), Strict: cfg.Strict,
+		ResolverFile: cfg.resolverFile(), OfferExit: cfg.OfferExit, ExitNode: cfg.ExitNode,
 	})
 	m.psk = psk.New(psk.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Device: presharer})
 	m.shaping = shaping.New(shaping.Config{

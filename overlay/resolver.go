@@ -19,7 +19,7 @@ type Resolver func(ctx context.Context, network, host string) ([]netip.Addr, err
 //   - A gateway has its overlay address. A program or a member with an address from a pool also has the single
 //     addresses (/32 and /128) that it announces.
 //   - A site has the addresses of its gateways. If all of them are such members, they are replicas and come in random order.
-//   - HOST.SITE.MESH.internal has its published addresses, in random order within each family.
+//   - HOST.SITE.MESH.internal, or a name in a granted domain, has its published addresses, in random order within each family.
 func (m *Mesh) Resolver() Resolver {
 	return func(ctx context.Context, network, host string) ([]netip.Addr, error) {
 		return m.resolve(ctx, query{host: host, network: network, limited: true, spread: true})

@@ -264,6 +264,9 @@ func (e events) gossipStream(ctx context.Context, peer GatewayID, s stream.Strea
 func (e events) apiStream(ctx context.Context, peer GatewayID, s stream.Stream) {
 	e.m.api.Serve(ctx, peer, s)
 }
+func (e events) dnsStream(ctx context.Context, peer GatewayID, s stream.Stream) {
+	e.m.names.ServeStream(ctx, peer, s)
+}
 
 // From gossip: gossip.Config.
 

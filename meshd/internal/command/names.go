@@ -32,6 +32,13 @@ func printNames(w io.Writer, n ctl.Names, colour bool) {
 		if site.Server {
 			t.add(text("*."+site.Zone), text("from the site's DNS server"))
 		}
+		for _, d := range site.Domains {
+			if d.Refused == "" {
+				t.add(text("*."+d.Name), text("from the DNS server of site "+site.Site))
+			} else {
+				t.add(text("*."+d.Name), styled(fmt.Sprintf("not imported from site %s: %s", site.Site, d.Refused), poor))
+			}
+		}
 		if site.Incomplete {
 			warnings = append(warnings, fmt.Sprintf("names of site %s may be missing or out of date: a gateway of it does not answer", site.Site))
 		}

@@ -1,8 +1,10 @@
 package conf
 
 import (
+	"cmp"
 	"encoding/hex"
 	"regexp"
+	"slices"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -28,21 +30,28 @@ func (p *parser) trustEphemeral(out *[]string) yamldoc.Read {
 	}
 }
 
-// accept reads the import filter. An entry is a prefix, or a prefix with the organisation that must announce it.
+// accept reads the import filter. An entry is a prefix, or a prefix or a domain with the organisation that must announce it.
 func (p *parser) accept(n *yaml.Node, field string) (out []overlay.Import) {
 	first := map[string]string{}
 	p.List(n, field, "a list of prefixes", maxAccept, func(n *yaml.Node, field string) {
 		var entry overlay.Import
 		prefix := func(n *yaml.Node, f string) { entry.Prefix, _ = p.Prefix(n, f) }
 		if n.Kind == yaml.MappingNode {
+			subject := yamldoc.Required("prefix", "\"prefix:\" with "+yamldoc.WantPrefix+", or \"domain:\"", prefix)
+			for pair := range slices.Chunk(n.Content, 2) {
+				if pair[0].Value == "domain" {
+					subject = yamldoc.Required("domain", wantDomain, p.domain(&entry.Domain))
+				}
+			}
 			p.Mapping(n, field, "",
-				yamldoc.Required("prefix", "\"prefix:\" with "+yamldoc.WantPrefix, prefix),
+				subject,
 				yamldoc.Optional("from", p.Matched(&entry.From, "the name of an organisation in lower case", organisationName.MatchString)),
 			)
 		} else {
 			prefix(n, field)
 		}
-		if entry.Prefix.IsValid() && p.Unique(first, strings.TrimSuffix(entry.Prefix.String()+" from "+entry.From, " from "), field, "each prefix once") {
+		key := strings.TrimSuffix(cmp.Or(entry.Domain, entry.Prefix.String())+" from "+entry.From, " from ")
+		if (entry.Prefix.IsValid() || entry.Domain != "") && p.Unique(first, key, field, "each prefix once") {
 			out = append(out, entry)
 		}
 	})

@@ -20,7 +20,9 @@ type DNS struct {
 	Resolved  bool               // configure split DNS in systemd-resolved
 	Hosts     []overlay.HostName // published
 	HostsFile string             // has further ones
-	Server    netip.AddrPort     // answers for the site's other names
+	Servers   []netip.AddrPort   // answer for the site's other names and for its domains
+	Domains   []string           // the granted domains that other sites may query
+	Upstream  []netip.AddrPort   // resolve all other names
 	Explicit  bool               // the file has the key listen
 }
 
@@ -29,7 +31,9 @@ const DNSPort = 53
 
 const (
 	maxDNSListen   = 16
-	wantDNSAddress = "ADDRESS or ADDRESS:PORT, such as 192.168.10.1 or 127.0.0.1:5353"
+	maxDNSServers  = 3 // a query is sent to no more, as with MAXNS in resolv.conf(5)
+	wantDomain     = "a domain in lower case, such as corp.example"
+	wantDNSAddress = "ADDRESS or ADDRESS:PORT, such as 192.168.10.1 or 127.0.0.1:1053"
 )
 
 func (p *parser) dns(out *DNS) yamldoc.Read {
@@ -40,7 +44,9 @@ func (p *parser) dns(out *DNS) yamldoc.Read {
 			yamldoc.Optional("resolved", p.Bool(&out.Resolved)),
 			yamldoc.Optional("hosts", p.hostNames(&out.Hosts)),
 			yamldoc.Optional("hostsFile", p.Path(&out.HostsFile)),
-			yamldoc.Optional("server", yamldoc.Parsed(&p.Reader, &out.Server, wantDNSAddress, parseDNSAddress)),
+			yamldoc.Optional("server", p.dnsAddresses(&out.Servers, wantDNSAddress+", or a list of them", maxDNSServers)),
+			yamldoc.Optional("domains", p.domains(&out.Domains)),
+			yamldoc.Optional("upstream", p.dnsAddresses(&out.Upstream, wantDNSAddress+", or a list of them", maxDNSServers)),
 		)
 	}
 }
@@ -52,11 +58,31 @@ func (p *parser) dnsListen(out *DNS) yamldoc.Read {
 		if out.Auto = n.Value == "auto"; out.Auto || n.Value == "off" {
 			return
 		}
+		p.dnsAddresses(&out.Listen, want, maxDNSListen)(n, field)
+	}
+}
+
+func (p *parser) domains(out *[]string) yamldoc.Read {
+	return func(n *yaml.Node, field string) {
+		p.oneOrList(n, field, wantDomain, maxAccept, func(n *yaml.Node, field string) {
+			var domain string
+			p.domain(&domain)(n, field)
+			*out = append(*out, domain)
+		})
+	}
+}
+
+func (p *parser) domain(out *string) yamldoc.Read {
+	return p.Matched(out, wantDomain, func(text string) bool { return overlay.CheckDomain(text) == nil })
+}
+
+func (p *parser) dnsAddresses(out *[]netip.AddrPort, want string, most int) yamldoc.Read {
+	return func(n *yaml.Node, field string) {
 		first := map[string]string{}
-		p.oneOrList(n, field, want, maxDNSListen, func(n *yaml.Node, field string) {
+		p.oneOrList(n, field, want, most, func(n *yaml.Node, field string) {
 			var at netip.AddrPort
 			if yamldoc.Parsed(&p.Reader, &at, want, parseDNSAddress)(n, field); at.IsValid() && p.Unique(first, at.String(), field, "each address once") {
-				out.Listen = append(out.Listen, at)
+				*out = append(*out, at)
 			}
 		})
 	}
@@ -130,7 +156,11 @@ func (p *parser) checkDNS(c *Config) {
 	if c.DNS.Resolved && (c.Device != overlay.DeviceTUN || !c.DNS.Auto) {
 		p.Fault("dns.resolved", "needs a listener on the interface of the mesh", `"device: tun" and "listen: auto"`)
 	}
-	if slices.Contains(c.DNS.Listen, c.DNS.Server) {
+	own := func(server netip.AddrPort) bool { return slices.Contains(c.DNS.Listen, server) }
+	if slices.ContainsFunc(c.DNS.Servers, own) {
 		p.Fault("dns.server", "is an address that meshd listens on", "another DNS server of this site")
+	}
+	if slices.ContainsFunc(c.DNS.Upstream, own) {
+		p.Fault("dns.upstream", "is an address that meshd listens on", "a recursive resolver")
 	}
 }

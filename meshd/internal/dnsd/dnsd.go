@@ -25,6 +25,7 @@ const interval = 2 * time.Second
 // Mesh is the part of overlay.DNS that a Server uses.
 type Mesh interface {
 	Domain() string
+	GrantedDomains() []string
 	Publish(overlay.Names) error
 	Serve(context.Context, net.PacketConn, net.Listener) error
 	Redirect([]netip.AddrPort) (stop func() error, err error)

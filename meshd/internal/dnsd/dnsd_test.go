@@ -43,6 +43,7 @@ func TestHostsFileIsFollowed(t *testing.T) {
 		}
 		for _, step := range []struct{ text, names, warning string }{
 			{"127.0.0.1 localhost\nfe00::0 ip6-localnet\nff02::1 ip6-allnodes\n10.0.0.5\tNAS files # disks\r\n", "[{nas 10.0.0.5} {files 10.0.0.5}]", "[]"},
+			{"# old Mac\r10.0.0.5 nas\r10.0.0.6 pc\r", "[{nas 10.0.0.5} {pc 10.0.0.6}]", "[]"},
 			{"10.0.0.6 nas\n10.0.0.300 pc\n", "[{nas 10.0.0.6}]", "hosts:2: want an address"},
 			{"10.0.0.7 my_pc pc\n", "[{pc 10.0.0.7}]", `hosts:1: name "my_pc"`},
 			{strings.Repeat("10.0.0.8 x\n", overlay.MaxNames+1), "[{pc 10.0.0.7}]", "has 1025 names"},

@@ -41,7 +41,11 @@ func (f *hostsFile) names(c conf.DNS) (names overlay.Names, found []overlay.Find
 	for _, problem := range f.problems {
 		found = append(found, overlay.Finding{Check: "hosts-file", Cause: problem + "; it is not published", Fix: "correct or remove that line"})
 	}
-	return overlay.Names{Hosts: slices.Concat(c.Hosts, f.hosts), Server: c.Server}, found
+	names = overlay.Names{Hosts: slices.Concat(c.Hosts, f.hosts), Gateway: c.Auto || c.Explicit, Domains: c.Domains, Upstream: c.Upstream}
+	if len(c.Servers) > 0 {
+		names.Server, names.BackupServers = c.Servers[0], c.Servers[1:]
+	}
+	return names, found
 }
 
 func (f *hostsFile) update(room int) error {
@@ -74,6 +78,9 @@ func (f *hostsFile) update(room int) error {
 	return nil
 }
 
+// lineEnds converts the line ends of other systems.
+var lineEnds = strings.NewReplacer("\r\n", "\n", "\r", "\n")
+
 // parseHosts reads the format of hosts(5). It skips the loopback, link-local and multicast addresses that every such
 // file has.
 func parseHosts(file, text string) (hosts []overlay.HostName, problems []string) {
@@ -83,7 +90,7 @@ func parseHosts(file, text string) (hosts []overlay.HostName, problems []string)
 			problems = append(problems, fmt.Sprintf("%s:%d: %v", file, n, err))
 		}
 	}
-	for line := range strings.Lines(strings.TrimPrefix(text, "\ufeff")) {
+	for line := range strings.Lines(lineEnds.Replace(strings.TrimPrefix(text, "\ufeff"))) {
 		n++
 		line, _, _ = strings.Cut(line, "#")
 		words := strings.Fields(strings.ToLower(line))

@@ -64,7 +64,7 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Findin
 		} else if !c.Auto || !errors.Is(err, syscall.EADDRNOTAVAIL) {
 			found = append(found, overlay.Finding{
 				Check: "dns-listen", Cause: fmt.Sprintf("DNS queries to %v are not answered: %v", at, err),
-				Fix: "set dns.listen to a free port of this host, such as 127.0.0.1:5353, and let its DNS server forward to that (docs/dns.md); " +
+				Fix: "set dns.listen to a free port of this host, such as 127.0.0.1:1053, and let its DNS server forward to that (docs/dns.md); " +
 					"if that server is gone, run meshd reload",
 			})
 		}

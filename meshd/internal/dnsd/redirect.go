@@ -39,7 +39,7 @@ func (r *redirection) close() {
 func notRedirected(err error) overlay.Finding {
 	return overlay.Finding{
 		Check: "dns-listen", Cause: "DNS queries are not answered, because meshd cannot share port 53 with other DNS servers: " + err.Error(),
-		Fix: `set dns.listen: "auto" takes port 53, 127.0.0.1:5353 suits a host with a DNS server, and "off" only publishes names`,
+		Fix: `set dns.listen: "auto" takes port 53, 127.0.0.1:1053 suits a host with a DNS server, and "off" only publishes names`,
 	}
 }
 

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// maxReverseZones stays below the 256 domains of a link (LINK_SEARCH_DOMAINS_MAX in systemd's resolved-link.h).
-	maxReverseZones = 250
+	// maxDomains stays below the 256 domains of a link (LINK_SEARCH_DOMAINS_MAX in systemd's resolved-link.h).
+	maxDomains = 250
 	// resolvedRetry is the pause after a failure, and resolvedTimeout bounds one attempt.
 	resolvedRetry   = 10 * time.Second
 	resolvedTimeout = 5 * time.Second
@@ -29,7 +29,7 @@ type resolved struct {
 	next    time.Time // no attempt before
 }
 
-// splitDNS makes systemd-resolved send the queries for the mesh, and no others, to the listener on the mesh's interface.
+// splitDNS makes systemd-resolved send the queries for the mesh and the granted domains, and no others, to the listener on the mesh's interface.
 func (s *Server) splitDNS(ctx context.Context, c conf.DNS) []overlay.Finding {
 	r := &s.resolved
 	if !c.Resolved {
@@ -69,7 +69,11 @@ func (s *Server) resolvedCommands() ([][]string, error) {
 		return nil, err
 	}
 	domains := []string{"domain", s.link, "~" + s.mesh.Domain()}
-	for _, zone := range s.mesh.ReverseZones(maxReverseZones) {
+	granted := s.mesh.GrantedDomains()
+	if len(granted) > maxDomains {
+		return nil, fmt.Errorf("the other sites have %d domains, and an interface takes %d; list those that this host needs in accept", len(granted), maxDomains)
+	}
+	for _, zone := range append(granted, s.mesh.ReverseZones(maxDomains-len(granted))...) {
 		domains = append(domains, "~"+zone)
 	}
 	for _, at := range s.local(addrs) {

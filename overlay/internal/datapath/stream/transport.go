@@ -26,6 +26,7 @@ const (
 	TypeGossip       byte = 4
 	TypeAPI          byte = 5
 	TypeDirectory    byte = 6
+	TypeDNS          byte = 7
 )
 
 // Largest messages of docs/dev/protocol.md, sections 2 and 4, in bytes.
@@ -95,6 +96,7 @@ var defaultLimits = map[byte]Limit{
 	TypeDirectory:   {30 * time.Second, 16 << 20},
 	TypeGossip:      {10 * time.Second, 4 << 20},
 	TypeAPI:         {60 * time.Second, 1<<20 + 64<<10},
+	TypeDNS:         {30 * time.Second, 64 << 20},
 }
 
 // fallbackLimit is for stream types that this package does not know by name.

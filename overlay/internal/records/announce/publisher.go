@@ -238,6 +238,7 @@ func (p *Publisher) Draft() record.Record {
 		r.Homes = p.cfg.Homes()
 	}
 	if p.cfg.Names != nil {
+		r.Capabilities |= record.PipelinesDNS
 		r.Names = p.cfg.Names()
 	}
 	if p.cfg.ECN {

@@ -39,7 +39,7 @@ const (
 
 	// Package names.
 	OpNames   = "names"   // requests the zone whose SHA-256 is Object
-	OpResolve = "resolve" // passes a DNS query (Object) to the DNS server of the receiver's site
+	OpResolve = "resolve" // passes a DNS query (Object) to the DNS server of the receiver's site, or to an exit node
 
 	// Package acl.
 	OpPolicy   = "policy"   // requests the signed ACL, within an organisation

@@ -114,7 +114,7 @@ func (a *API) AskAll(ctx context.Context, timeout time.Duration, records []*reco
 		wg.Go(func() {
 			if out := &results[i]; r.ID != a.cfg.Self.ID {
 				out.Response, out.Err = a.Ask(ctx, r.ID, req(i))
-			} else if out.Err = a.handle(ctx, r.ID, req(i), &out.Response); out.Err != nil {
+			} else if out.Err = a.Handle(ctx, r.ID, req(i), &out.Response); out.Err != nil {
 				out.Response = Response{}
 			}
 		})
@@ -139,7 +139,7 @@ func (a *API) Serve(ctx context.Context, from trust.GatewayID, conn net.Conn) {
 	if err := json.Unmarshal(b, &req); err != nil {
 		a.cfg.Report.Count("api.refused")
 		resp.Error = "not a request"
-	} else if err := a.handle(ctx, from, req, &resp); err != nil {
+	} else if err := a.Handle(ctx, from, req, &resp); err != nil {
 		resp = Response{V: version, Error: err.Error()}
 	}
 	_ = conn.SetDeadline(time.Now().Add(2 * Timeout)) // OpMeasure outlasts the first deadline
@@ -151,7 +151,8 @@ func (a *API) Serve(ctx context.Context, from trust.GatewayID, conn net.Conn) {
 	}
 }
 
-func (a *API) handle(ctx context.Context, from trust.GatewayID, req Request, resp *Response) error {
+// Handle answers a request of an authenticated peer that has arrived on another type of stream, or one of this gateway.
+func (a *API) Handle(ctx context.Context, from trust.GatewayID, req Request, resp *Response) error {
 	err := a.cfg.Handler.Handle(ctx, from, req, resp)
 	if errors.Is(err, errUnknownOp) {
 		a.cfg.Report.Count("api.refused")

@@ -78,6 +78,7 @@ const (
 	Standalone     Capabilities = 1 << 16 // is not connected to the networks of its site, and reaches them through the mesh
 	RenewsRoles    Capabilities = 1 << 18 // as an issuer, keeps the roles of a certificate when it renews
 	RelayData      Capabilities = 1 << 24 // accepts relayed transport messages whose seal leaves out the payload
+	PipelinesDNS   Capabilities = 1 << 25 // answers DNS queries on a stream of type 7
 	HasLocalACL    Capabilities = 1 << 20 // enforces local rules or the strict default beside the signed ACL
 	CopiesAllFlows Capabilities = 1 << 21 // hands over conntrack entries whatever their ports
 

@@ -2,6 +2,7 @@ package names
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -20,8 +21,8 @@ const (
 	parallelFetches = 16
 )
 
-// cached is the last zone of another gateway.
-type cached struct {
+// fetchedZone is the last zone of another gateway.
+type fetchedZone struct {
 	zone  atomic.Pointer[zone] // nil before the first fetch
 	turn  chan struct{}        // holds one token: its holder fetches
 	after time.Time            // guarded by turn: no fetch before
@@ -33,18 +34,19 @@ type source struct {
 	zone *zone
 }
 
-// Forget drops the zone of a gateway that is no peer any more.
+// Forget drops the zone and the state of a gateway that is no peer any more.
 func (s *Service) Forget(id trust.GatewayID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.fetched, id)
+	maps.DeleteFunc(s.forwarders, func(f forwarder, _ *forwarderState) bool { return f.gateway == id })
 }
 
-func (s *Service) cache(id trust.GatewayID) *cached {
+func (s *Service) lastZone(id trust.GatewayID) *fetchedZone {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.fetched[id] == nil {
-		s.fetched[id] = &cached{turn: make(chan struct{}, 1)}
+		s.fetched[id] = &fetchedZone{turn: make(chan struct{}, 1)}
 	}
 	return s.fetched[id]
 }
@@ -75,7 +77,7 @@ func (s *Service) known(gateways []*record.Record) (sources []source, missing []
 		if s.isSelf(r) {
 			z = s.published()
 		} else if r.Names != [32]byte{} {
-			if last := s.cache(r.ID).zone.Load(); last != nil {
+			if last := s.lastZone(r.ID).zone.Load(); last != nil {
 				z = last
 			}
 		}
@@ -96,7 +98,7 @@ func (s *Service) known(gateways []*record.Record) (sources []source, missing []
 
 // fetch gets the zone that a record stands for. Concurrent queries share one request.
 func (s *Service) fetch(ctx context.Context, r *record.Record) {
-	c := s.cache(r.ID)
+	c := s.lastZone(r.ID)
 	select {
 	case c.turn <- struct{}{}:
 		defer func() { <-c.turn }()

@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // Site is the names of one site.
@@ -16,7 +18,8 @@ type Site struct {
 	Origin     string // SITE.MESH.internal
 	Hosts      []Host // sorted
 	Server     bool   // its own DNS server answers for other names
-	Incomplete bool   // the current zone of one of its gateways could not be fetched
+	Domains    []Domain
+	Incomplete bool // the current zone of one of its gateways could not be fetched
 }
 
 // List returns the names of all sites, sorted. It fetches the zones that are not current.
@@ -34,16 +37,17 @@ func (s *Service) List(ctx context.Context) []Site {
 		group.Go(func() error { sites[i] = s.list(ctx, name); return nil })
 	}
 	_ = group.Wait()
-	return slices.DeleteFunc(sites, func(site Site) bool { return site.Name == "" })
+	return slices.DeleteFunc(sites, func(listed Site) bool { return listed.Name == "" })
 }
 
-func (s *Service) list(ctx context.Context, name string) (site Site) {
+func (s *Service) list(ctx context.Context, name string) (out Site) {
 	sources, complete := s.load(ctx, s.site(name))
 	for _, g := range sources {
-		site.Name, site.Origin = g.Chain.Certificate.Site, strings.TrimSuffix(s.origin(g.Record), ".")
-		site.Hosts, site.Server = slices.AppendSeq(site.Hosts, g.hosts), site.Server || g.zone.Server
+		out.Domains = s.domains().granted[site.Of(g.Chain)]
+		out.Name, out.Origin = g.Chain.Certificate.Site, strings.TrimSuffix(s.origin(g.Record), ".")
+		out.Hosts, out.Server = slices.AppendSeq(out.Hosts, g.hosts), out.Server || g.zone.Server
 	}
-	slices.SortFunc(site.Hosts, func(a, b Host) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Addr.Compare(b.Addr)) })
-	site.Hosts, site.Incomplete = slices.Compact(site.Hosts), !complete
-	return site
+	slices.SortFunc(out.Hosts, func(a, b Host) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Addr.Compare(b.Addr)) })
+	out.Hosts, out.Incomplete = slices.Compact(out.Hosts), !complete
+	return out
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
@@ -23,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
@@ -41,7 +43,10 @@ type gateway struct {
 	mesh     *mesh
 	down     bool
 	requests atomic.Int32
-	forged   []byte // replaces each response
+	streams  atomic.Int32 // that it has opened for queries
+	forged   []byte       // replaces each response
+
+	capabilities record.Capabilities
 }
 
 func newMesh(t *testing.T) *mesh {
@@ -49,7 +54,11 @@ func newMesh(t *testing.T) *mesh {
 }
 
 func (m *mesh) add(name, site, prefix string, mapping ...netmap.Entry) *gateway {
-	g := &gateway{Local: peerstest.Open(m.ca, m.ca.Gateway(name, site, prefix)), mesh: m}
+	return m.open(m.ca.Gateway(name, site, prefix), mapping...)
+}
+
+func (m *mesh) open(member *statetest.Gateway, mapping ...netmap.Entry) *gateway {
+	g := &gateway{Local: peerstest.Open(m.ca, member), mesh: m, capabilities: record.PipelinesDNS}
 	api := m.network.Add(m.t.Context(), g.Self, g.Report, func(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 		g.requests.Add(1)
 		switch resp.Object = g.forged; {
@@ -60,9 +69,18 @@ func (m *mesh) add(name, site, prefix string, mapping ...netmap.Entry) *gateway 
 		}
 		return g.HandleResolve(ctx, from, req, resp)
 	})
-	g.Service = New(Config{Self: g.Self, Report: g.Report, Registry: g.Registry, Peers: m, API: api, Routes: m, Host: m, Map: mapping})
+	g.Service = New(Config{Self: g.Self, Report: g.Report, Registry: g.Registry, Peers: m, API: api, Streams: g, Routes: m, Host: m, Map: mapping})
 	m.gateways = append(m.gateways, g)
+	go func() { _ = g.RunPipelines(m.t.Context()) }()
 	return g
+}
+
+func (g *gateway) OpenStream(ctx context.Context, peer trust.GatewayID, typ byte) (stream.Stream, error) {
+	g.streams.Add(1)
+	return peerapitest.Pipe(func(_ trust.GatewayID, conn net.Conn) {
+		at := slices.IndexFunc(g.mesh.gateways, func(other *gateway) bool { return other.Self.ID == peer })
+		g.mesh.gateways[at].ServeStream(g.mesh.t.Context(), g.Self.ID, conn)
+	}).OpenStream(ctx, peer, typ)
 }
 
 func (m *mesh) Alive(id trust.GatewayID) bool {
@@ -79,8 +97,12 @@ func (m *mesh) Owner(a netip.Addr) (trust.GatewayID, bool) {
 }
 
 func (*mesh) Admits(a netip.Addr) bool { return a.String() == container }
-func (*mesh) Routes() []netip.Prefix   { return nil }
-func (m *mesh) Site() *site.Model      { return &m.model }
+func (*mesh) LANAddresses(granted []netip.Prefix) []netip.Addr {
+	return []netip.Addr{granted[0].Addr().Next()}
+}
+
+func (*mesh) Routes() []netip.Prefix { return nil }
+func (m *mesh) Site() *site.Model    { return &m.model }
 
 // hosts reads pairs of a name and an address.
 func hosts(text string) (out []Host) {
@@ -96,7 +118,7 @@ func (g *gateway) publish(s Settings) {
 }
 
 func (g *gateway) announce(digest [32]byte) {
-	raw := g.Gateway.Record(func(r *record.Record) { r.Names = digest })
+	raw := g.Gateway.Record(func(r *record.Record) { r.Names, r.Capabilities = digest, g.capabilities })
 	for _, other := range g.mesh.gateways {
 		if other != g {
 			other.Add(raw)
@@ -127,24 +149,31 @@ func TestAnswers(t *testing.T) {
 	m := newMesh(t)
 	one, two := m.add("gw-one", "one", "10.1.0.0/16"), m.add("gw-two", "two", "10.2.0.0/16")
 	one.publish(Settings{Hosts: hosts("pc 10.1.0.9")})
-	two.publish(Settings{Hosts: hosts("nas.lan 10.2.0.5 nas 10.2.0.5 nas 10.2.0.6 db.two.planet.internal 10.2.0.7")})
+	two.publish(Settings{Gateway: true, Hosts: hosts("nas.lan 10.2.0.5 nas 10.2.0.5 nas 10.2.0.6 db.two.planet.internal 10.2.0.7")})
 	for question, want := range map[string]string{
-		"NAS.Two.planet.internal A":       "NOERROR 10.2.0.5 10.2.0.6",
-		"db.two.planet.internal A":        "NOERROR 10.2.0.7",
-		"pc.one.planet.internal A":        "NOERROR 10.1.0.9",
-		"gw-two.two.planet.internal AAAA": "NOERROR " + two.Self.Overlay.String(),
-		"nas.two.planet.internal AAAA":    "NOERROR",
-		"lan.two.planet.internal A":       "NOERROR",
-		"two.planet.internal A":           "NOERROR",
-		"planet.internal A":               "NOERROR",
-		"nas.one.planet.internal A":       "NXDOMAIN",
-		"nas.three.planet.internal A":     "NXDOMAIN",
-		"10.2.0.5 PTR":                    "NOERROR nas.two.planet.internal.",
-		"10.2.0.99 PTR":                   "NXDOMAIN",
-		"192.0.2.1 PTR":                   "REFUSED",
-		"example.org A":                   "REFUSED",
-		"nas.two.other.internal A":        "REFUSED",
-		"two.planet.internal AXFR":        "REFUSED",
+		"NAS.Two.planet.internal A":                "NOERROR 10.2.0.5 10.2.0.6",
+		"db.two.planet.internal A":                 "NOERROR 10.2.0.7",
+		"pc.one.planet.internal A":                 "NOERROR 10.1.0.9",
+		"gw-two.two.planet.internal AAAA":          "NOERROR " + two.Self.Overlay.String(),
+		"nas.two.planet.internal AAAA":             "NOERROR",
+		"lan.two.planet.internal A":                "NOERROR",
+		"two.planet.internal A":                    "NOERROR",
+		"planet.internal A":                        "NOERROR",
+		"nas.one.planet.internal A":                "NXDOMAIN",
+		"nas.three.planet.internal A":              "NXDOMAIN",
+		"10.2.0.5 PTR":                             "NOERROR nas.two.planet.internal.",
+		"gw-two.two.planet.internal A":             "NOERROR 10.2.0.1",
+		"planet.internal NS":                       "NOERROR planet.internal.",
+		"2.10.in-addr.arpa NS":                     "NOERROR 2.10.in-addr.arpa.",
+		"0.2.10.in-addr.arpa A":                    "NOERROR",
+		"b._dns-sd._udp.0.0.2.10.in-addr.arpa PTR": "NXDOMAIN",
+		"x.2.10.in-addr.arpa PTR":                  "NXDOMAIN",
+		"10.in-addr.arpa NS":                       "REFUSED",
+		"10.2.0.99 PTR":                            "NXDOMAIN",
+		"192.0.2.1 PTR":                            "REFUSED",
+		"example.org A":                            "REFUSED",
+		"nas.two.other.internal A":                 "REFUSED",
+		"two.planet.internal AXFR":                 "REFUSED",
 	} {
 		one.want(lan, question, want)
 	}
@@ -286,24 +315,27 @@ func TestSitesOwnServerAnswersOnlyForItsZone(t *testing.T) {
 
 	m := newMesh(t)
 	one, two := m.add("gw-one", "one", "10.1.0.0/16"), m.add("gw-two", "two", "10.2.0.0/24", mapped)
-	two.publish(Settings{Server: netip.MustParseAddrPort(tcp.Addr().String())})
+	two.publish(Settings{Servers: []netip.AddrPort{netip.MustParseAddrPort(tcp.Addr().String())}})
 	one.want(lan, "www.two.planet.internal A", "NOERROR nas.two.planet.internal. 10.2.0.5")
 	two.want("192.168.1.9", "www.two.planet.internal A", "NOERROR nas.two.planet.internal. 192.168.1.5")
 	one.want(lan, "bank.two.planet.internal A", "NOERROR")
 	one.want(lan, "10.2.0.5 PTR", "NOERROR nas.two.planet.internal.")
 	one.want(lan, "typo.two.planet.internal A", "NXDOMAIN")
 	for _, name := range []string{"example.org.", "pc.one.planet.internal.", "9.0.1.10.in-addr.arpa."} {
-		req := peerapi.Request{Object: statetest.Must(new(dns.Msg).SetQuestion(name, dns.TypeA).Pack())}
+		req := peerapi.Request{Object: statetest.Must(question{name: name, kind: dns.TypeA}.query(false).Pack())}
 		if err := two.HandleResolve(t.Context(), one.Self.ID, req, new(peerapi.Response)); !errors.Is(err, errNotOurs) {
 			t.Errorf("a peer asks for %s: got %v", name, err)
 		}
 	}
 	two.forged = statetest.Must((&dns.Msg{Answer: []dns.RR{
-		statetest.Must(dns.NewRR("pc.one.planet.internal. A 10.2.0.6")), statetest.Must(dns.NewRR("www.two.planet.internal. A 127.0.0.1")),
+		statetest.Must(dns.NewRR("pc.one.planet.internal. A 10.2.0.6")), statetest.Must(dns.NewRR("ftp.two.planet.internal. A 127.0.0.1")),
 	}}).Pack())
-	one.want(lan, "www.two.planet.internal A", "NOERROR")
+	one.want(lan, "ftp.two.planet.internal A", "NOERROR")
 	two.down = true
-	one.want(lan, "www.two.planet.internal A", "SERVFAIL")
+	one.want(lan, "mail.two.planet.internal A", "SERVFAIL")
+	if n := one.Report.Counters()["dns.peer-failed"]; n != 1 {
+		t.Errorf("%d failures are counted, want 1", n)
+	}
 }
 
 func TestServeTruncatesOverUDP(t *testing.T) {
@@ -350,7 +382,7 @@ func TestReverseNamesRoundTrip(t *testing.T) {
 			b[i] = byte(random.Uint32())
 		}
 		a, _ := netip.AddrFromSlice(b)
-		if got, ok := parseReverse(reverseName(a)); !ok || got != a {
+		if got, ok := parseReverse(reverseName(a)); !ok || got != cidr.Host(a) {
 			t.Fatalf("%v: got %v, %v", a, got, ok)
 		}
 		if got, ok := parseReverse("0" + reverseName(a)); ok {

@@ -14,30 +14,66 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 )
 
-// Settings are the names that a gateway publishes, with the addresses that they have in its LAN.
+// Settings are the fields of overlay.Names, which documents them. Hosts have the addresses of the LAN.
 type Settings struct {
-	Hosts  []Host
-	Server netip.AddrPort // answers for the other names of the site; zero: none
+	Hosts    []Host
+	Gateway  bool
+	Servers  []netip.AddrPort
+	Domains  []string
+	Upstream []netip.AddrPort
 }
 
 // Validate returns the first error in s.
 func (s Settings) Validate() error {
-	if a := s.Server.Addr(); s.Server != (netip.AddrPort{}) && (!a.IsValid() || a.IsUnspecified() || a.IsMulticast() || s.Server.Port() == 0) {
-		return fmt.Errorf("dns server %v: want the address and port of one host", s.Server)
+	for _, server := range slices.Concat(s.Servers, s.Upstream) {
+		if a := server.Addr(); !a.IsValid() || a.IsUnspecified() || a.IsMulticast() || server.Port() == 0 {
+			return fmt.Errorf("dns server %v: want the address and port of one host", server)
+		}
+	}
+	for _, domain := range s.Domains {
+		if err := CheckDomain(domain); err != nil {
+			return err
+		}
 	}
 	return checkHosts(s.Hosts)
 }
 
-// Set replaces the published names by valid settings. Peers learn of them with the next record.
+// Set replaces the settings by valid ones. Peers learn of the names with the next record.
 func (s *Service) Set(settings Settings) {
-	settings.Hosts = slices.Clone(settings.Hosts)
+	settings.Hosts, settings.Domains = slices.Clone(settings.Hosts), slices.Clone(settings.Domains)
+	settings.Servers, settings.Upstream = slices.Clone(settings.Servers), slices.Clone(settings.Upstream)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.settings, s.builtFor = settings, nil
+	s.changedLocked()
 }
 
-// Digest returns what this gateway's record says about its names: zero without any.
-func (s *Service) Digest() [32]byte { return s.published().digest }
+// changedLocked drops what was derived from the settings.
+func (s *Service) changedLocked() {
+	s.changes.Add(1)
+	s.cache.clear()
+	s.recheck.Fire()
+}
+
+func (s *Service) current() Settings {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.settings
+}
+
+// Digest returns what this gateway's record says about its names: zero without any. It notices new addresses of the host.
+func (s *Service) Digest() [32]byte {
+	var addrs []netip.Addr
+	if s.current().Gateway {
+		addrs = s.cfg.Host.LANAddresses(s.cfg.Self.Granted())
+	}
+	s.mu.Lock()
+	if !slices.Equal(addrs, s.addrs) {
+		s.addrs, s.builtFor = addrs, nil
+	}
+	s.mu.Unlock()
+	return s.published().digest
+}
 
 // Published returns how many of MaxHosts are used.
 func (s *Service) Published() int { return len(s.published().Hosts) }
@@ -63,25 +99,30 @@ func (s *Service) published() *zone {
 			hosts = append(hosts, Host{name, addr})
 		}
 	}
-	s.cfg.Report.Set("names", leftOut(left)...)
-	if z := newZone(hosts, s.settings.Server.IsValid()); z.digest != s.own.digest {
+	for _, addr := range s.addrs {
+		if h := (Host{self.Chain.Certificate.Gateway, s.cfg.Map.ToMesh(addr)}); h.Validate() == nil && !slices.Contains(hosts, h) && len(hosts) < MaxHosts {
+			hosts = append(hosts, h)
+		}
+	}
+	s.cfg.Report.Set("names", summarise("some names are not published: ", left, "correct or remove them; a site names only its own hosts")...)
+	s.recheck.Fire() // a new certificate may have other domains
+	if z := newZone(hosts, len(s.settings.Servers) > 0); z.digest != s.own.digest {
 		s.own, s.previous = z, s.own
 	}
 	s.builtFor = self.Chain.Certificate
 	return s.own
 }
 
-func leftOut(reasons []string) []finding.Finding {
+// summarise returns one finding that names the first few of a list of faults; none for an empty list.
+func summarise(intro string, faults []string, fix string) []finding.Finding {
 	const some = 3
-	if len(reasons) == 0 {
+	if faults = slices.Compact(faults); len(faults) == 0 {
 		return nil
 	}
-	if more := len(reasons) - some; more > 0 {
-		reasons = append(reasons[:some], fmt.Sprintf("%d more", more))
+	if more := len(faults) - some; more > 0 {
+		faults = append(faults[:some], fmt.Sprintf("%d more", more))
 	}
-	return []finding.Finding{{
-		Cause: "some names are not published: " + strings.Join(reasons, ", "), Fix: "correct or remove them; a site names only its own hosts",
-	}}
+	return []finding.Finding{{Cause: intro + strings.Join(faults, "; "), Fix: fix}}
 }
 
 // HandleNames answers peerapi.OpNames.

@@ -8,13 +8,13 @@ import (
 	"strings"
 
 	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
-const (
-	// ttl is how many seconds resolvers keep an answer, and negativeTTL that a name does not exist (RFC 2308).
-	ttl         = 30
-	negativeTTL = 5
-)
+// maxAliases is the length of the longest chain of CNAME records, as max-query-restarts in unbound.conf(5).
+const maxAliases = 11
 
 // The errors of Lookup.
 var (
@@ -22,27 +22,73 @@ var (
 	ErrUnavailable = errors.New("the names of its site cannot be fetched: its gateway or its DNS server does not answer")
 )
 
-// answer is the result of a question, with the addresses of the mesh.
-type answer struct {
-	rcode   int
-	records []dns.RR
+// scope says which other names, those outside the mesh and the granted domains, a client may resolve.
+type scope int
+
+const (
+	noOtherNames  scope = iota
+	aliasTargets        // those to which a CNAME record of the mesh leads
+	allOtherNames       // the gateway is the client's resolver
+)
+
+// zoneKind says who answers for a name.
+type zoneKind int
+
+const (
+	otherZone   zoneKind = iota // the upstream servers, or the exit node
+	siteZone                    // SITE.MESH.internal, or MESH.internal itself
+	reverseZone                 // of addresses of the mesh
+	grantedZone                 // the DNS server of the site with the domain
+)
+
+// authority is the zone of a name. Comparable.
+type authority struct {
+	kind zoneKind
+	zone string
 }
 
-// InDomain reports whether a name in lower case, without the final dot, lies below MESH.internal.
-func (s *Service) InDomain(name string) bool { return strings.HasSuffix(name+".", "."+s.domain) }
+// authorityOf returns the zone of a name in lower case. No granted domain overrides the names of the mesh.
+func (s *Service) authorityOf(name string) authority {
+	if dns.IsSubDomain(s.domain, name) {
+		start, _ := dns.PrevLabel(name, dns.CountLabel(s.domain)+1)
+		return authority{siteZone, name[start:]}
+	}
+	if p, _ := parseReverse(name); p.IsValid() && s.inMesh(p.Addr()) && s.inMesh(cidr.Last(p)) {
+		return authority{reverseZone, reverseApex(p)}
+	}
+	if domain := s.domains().longest(name); domain != "" {
+		return authority{grantedZone, domain}
+	}
+	return authority{otherZone, "."}
+}
 
-// Lookup returns the addresses that a name for which InDomain is true has in the mesh, IPv4 first.
+func (s *Service) inMesh(a netip.Addr) bool {
+	_, routed := s.cfg.Routes.Owner(a)
+	return routed || s.cfg.Self.Block.Contains(a)
+}
+
+// Resolves reports whether Lookup answers for a name in lower case, without the final dot: it lies below MESH.internal or
+// in a granted domain, or it has a dot and this gateway has an exit node.
+func (s *Service) Resolves(name string) bool {
+	_, valid := dns.IsDomainName(name)
+	return valid && (s.authorityOf(name+".").kind != otherZone || s.cfg.ExitNode != "" && strings.Contains(name, "."))
+}
+
+// Lookup returns the addresses that a name for which Resolves is true has in the mesh, IPv4 first.
 func (s *Service) Lookup(ctx context.Context, name string) (addrs []netip.Addr, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	err := ErrNotFound
+	err, may := ErrNotFound, noOtherNames
+	if s.cfg.ExitNode != "" {
+		may = allOtherNames
+	}
 	for _, kind := range []uint16{dns.TypeA, dns.TypeAAAA} {
-		a := s.forward(ctx, dns.Question{Name: name + ".", Qtype: kind, Qclass: dns.ClassINET})
+		a := s.resolve(ctx, question{name: name + ".", kind: kind}, may)
 		if a.rcode == dns.RcodeServerFailure {
 			err = ErrUnavailable
 		}
 		for _, rr := range a.records {
-			if addr, ok := addressOf(rr); ok {
+			if addr, _ := addressOf(rr); addr.IsValid() {
 				addrs = append(addrs, addr)
 			}
 		}
@@ -53,131 +99,75 @@ func (s *Service) Lookup(ctx context.Context, name string) (addrs []netip.Addr, 
 	return addrs, nil
 }
 
-// forward answers a question for MESH.internal or a name below it, in lower case.
-func (s *Service) forward(ctx context.Context, q dns.Question) answer {
-	if q.Name == s.domain {
-		if q.Qtype == dns.TypeSOA {
-			return answer{records: []dns.RR{s.soa(s.domain)}}
+// resolve answers a question, and follows CNAME records (RFC 1034, section 4.3.2). Each record comes from the authority
+// of its name, so no server answers for the target of an alias in another zone.
+func (s *Service) resolve(ctx context.Context, q question, may scope) (result answer) {
+	for aliases := 0; ; {
+		at := s.authorityOf(q.name)
+		switch {
+		case at.kind != otherZone || may == allOtherNames:
+		case aliases == 0:
+			return refused
+		case may == noOtherNames:
+			return result
 		}
-		return answer{}
-	}
-	relative := strings.TrimSuffix(q.Name, "."+s.domain)
-	dot := strings.LastIndexByte(relative, '.')
-	host := relative[:max(dot, 0)]
-	sources, complete := s.load(ctx, s.site(relative[dot+1:]))
-	var addrs []netip.Addr
-	exists := host == "" && len(sources) > 0 // also as an empty non-terminal (RFC 8020)
-	for _, g := range sources {
-		for h := range g.hosts {
-			if h.Name == host {
-				addrs = append(addrs, h.Addr)
-			}
-			exists = exists || strings.HasSuffix(h.Name, "."+host)
+		a := s.ask(ctx, q, at)
+		if !isFinal(a.rcode) {
+			return answer{rcode: a.rcode}
 		}
-	}
-	if len(addrs) == 0 {
-		a := s.unlisted(ctx, q, sources, complete)
-		if exists && a.rcode == dns.RcodeNameError {
-			a.rcode = dns.RcodeSuccess
-		}
-		return a
-	}
-	var a answer
-	slices.SortFunc(addrs, netip.Addr.Compare)
-	for _, addr := range slices.Compact(addrs) {
-		if rr := addressRecord(q.Name, addr, ttl); q.Qtype == rr.Header().Rrtype || q.Qtype == dns.TypeANY {
-			a.records = append(a.records, rr)
-		}
-	}
-	return a
-}
-
-// reverse answers a question for the reverse name of an address of the mesh. Only the site to which the address is
-// routed can name it.
-func (s *Service) reverse(ctx context.Context, q dns.Question, addr netip.Addr) answer {
-	id, routed := s.cfg.Routes.Owner(addr)
-	owner, known := s.cfg.Registry.Get(id)
-	if id == s.cfg.Self.ID {
-		owner, known = s.self(), true
-	}
-	if !routed || !known {
-		return answer{rcode: dns.RcodeRefused}
-	}
-	gateways := s.site(label(owner))
-	if len(gateways) == 0 || !gateways[0].Chain.Delegation.Kin(owner.Chain.Delegation) {
-		return answer{rcode: dns.RcodeNameError}
-	}
-	sources, complete := s.load(ctx, gateways)
-	name := "" // the first of those with the fewest labels: hosts files list nas.lan before nas
-	for _, g := range sources {
-		for h := range g.hosts {
-			if h.Addr == addr && (name == "" || strings.Count(h.Name, ".") < strings.Count(name, ".")) {
-				name = h.Name
+		a.keep(func(name string) bool { return s.authorityOf(name) == at })
+		result.records = append(result.records, a.records...)
+		end := q.name
+		for ; !q.wants(dns.TypeCNAME) && a.alias(end) != ""; end = a.alias(end) {
+			if aliases++; aliases > maxAliases {
+				s.cfg.Report.Count("dns.alias-loop")
+				return serverFailure
 			}
 		}
-	}
-	switch {
-	case name == "":
-		return s.unlisted(ctx, q, sources, complete)
-	case q.Qtype != dns.TypePTR && q.Qtype != dns.TypeANY:
-		return answer{}
-	}
-	return answer{records: []dns.RR{&dns.PTR{Hdr: header(q.Name, dns.TypePTR, ttl), Ptr: name + "." + s.origin(owner)}}}
-}
-
-// unlisted answers for a name that is in no zone of a site.
-func (s *Service) unlisted(ctx context.Context, q dns.Question, sources []source, complete bool) answer {
-	servers := slices.DeleteFunc(slices.Clone(sources), func(g source) bool { return !g.zone.Server })
-	switch {
-	case len(servers) > 0:
-		return s.delegate(ctx, q, servers)
-	case !complete:
-		return answer{rcode: dns.RcodeServerFailure}
-	}
-	return answer{rcode: dns.RcodeNameError}
-}
-
-func header(name string, kind uint16, seconds uint32) dns.RR_Header {
-	return dns.RR_Header{Name: name, Rrtype: kind, Class: dns.ClassINET, Ttl: seconds}
-}
-
-// soa carries the TTL of negative answers. No secondary server reads its other numbers.
-func (s *Service) soa(zone string) dns.RR {
-	return &dns.SOA{
-		Hdr: header(zone, dns.TypeSOA, negativeTTL), Ns: s.domain, Mbox: "nobody.invalid.",
-		Serial: 1, Refresh: ttl, Retry: ttl, Expire: ttl, Minttl: negativeTTL,
-	}
-}
-
-func addressRecord(name string, a netip.Addr, seconds uint32) dns.RR {
-	if a.Is4() {
-		return &dns.A{Hdr: header(name, dns.TypeA, seconds), A: a.AsSlice()}
-	}
-	return &dns.AAAA{Hdr: header(name, dns.TypeAAAA, seconds), AAAA: a.AsSlice()}
-}
-
-// addressOf returns the address of an A or AAAA record. It is invalid if the record has no data.
-func addressOf(rr dns.RR) (a netip.Addr, isAddress bool) {
-	switch rr := rr.(type) {
-	case *dns.A:
-		a, _ = netip.AddrFromSlice(rr.A.To4())
-	case *dns.AAAA:
-		a, _ = netip.AddrFromSlice(rr.AAAA)
-	default:
-		return a, false
-	}
-	return a, true
-}
-
-// translate applies a prefix mapping to the address records, and gives the records for the name from the name to.
-func translate(records []dns.RR, mapping func(netip.Addr) netip.Addr, from, to string) {
-	for i, rr := range records {
-		h := rr.Header()
-		if strings.EqualFold(h.Name, from) {
-			h.Name = to
+		recursed := at.kind == otherZone && s.authorityOf(end) == at
+		if end != q.name && !a.has(end, q.kind) && !recursed {
+			q.name = end
+			continue
 		}
-		if a, _ := addressOf(rr); a.IsValid() {
-			records[i] = addressRecord(h.Name, mapping(a), h.Ttl)
+		result.rcode, result.authority = a.rcode, a.authority
+		if len(a.records) == 0 && !a.hasSOA() && at.kind != otherZone {
+			result.authority = append(result.authority, soa(s.apexOf(at)))
 		}
+		return result
 	}
+}
+
+// apexOf returns the owner of the SOA record of a zone. The sites share that of MESH.internal.
+func (s *Service) apexOf(at authority) string {
+	if at.kind == siteZone {
+		return s.domain
+	}
+	return at.zone
+}
+
+// ask has a question answered by the authority of its name.
+func (s *Service) ask(ctx context.Context, q question, at authority) answer {
+	switch at.kind {
+	case siteZone:
+		return s.listed(ctx, q)
+	case reverseZone:
+		return s.reverse(ctx, q)
+	case grantedZone:
+		return s.askSite(ctx, q, at, s.domains().holders[at.zone])
+	}
+	if s.cfg.ExitNode == "" {
+		return s.askUpstream(ctx, q)
+	}
+	return s.askSite(ctx, q, at, s.exitGateways())
+}
+
+// exitGateways returns the gateways of the chosen exit node that an issuer has permitted to be an exit.
+func (s *Service) exitGateways() []*record.Record {
+	org, name, qualified := strings.Cut(s.cfg.ExitNode, "/")
+	if !qualified {
+		org, name = s.cfg.Registry.OrganisationOf(s.self()), org
+	}
+	return slices.DeleteFunc(slices.Clone(s.labelled(siteLabel(name))), func(r *record.Record) bool {
+		return !r.Chain.Certificate.Exit || s.cfg.Registry.OrganisationOf(r) != org || !s.isMember(r)
+	})
 }

@@ -17,22 +17,50 @@ func reverseName(a netip.Addr) string {
 	return name
 }
 
-// parseReverse is the inverse of reverseName.
-func parseReverse(name string) (netip.Addr, bool) {
-	var b []byte
-	if digits, ok := strings.CutSuffix(name, ".in-addr.arpa."); ok {
-		for _, octet := range slices.Backward(strings.Split(digits, ".")) {
-			n, _ := strconv.ParseUint(octet, 10, 8)
-			b = append(b, byte(n))
-		}
-	} else if digits, ok := strings.CutSuffix(name, ".ip6.arpa."); ok && len(digits) == 63 {
-		for i := 62; i > 0; i -= 4 {
-			n, _ := strconv.ParseUint(digits[i:i+1]+digits[i-2:i-1], 16, 8)
-			b = append(b, byte(n))
+// labelBits returns how many bits of an address one label of its reverse name has.
+func labelBits(a netip.Addr) int {
+	if a.Is4() {
+		return 8
+	}
+	return 4
+}
+
+// reversePrefixName returns the name of a prefix whose length is a multiple of labelBits.
+func reversePrefixName(p netip.Prefix) string {
+	name := reverseName(p.Addr())
+	return name[dns.Split(name)[(p.Addr().BitLen()-p.Bits())/labelBits(p.Addr())]:]
+}
+
+// reverseApex returns the zone of the name of a prefix. A resolver may forward a zone of any length to the gateway, so
+// every prefix but a single address is a zone.
+func reverseApex(p netip.Prefix) string {
+	return reversePrefixName(netip.PrefixFrom(p.Addr(), min(p.Bits(), p.Addr().BitLen()-labelBits(p.Addr()))))
+}
+
+// parseReverse returns the longest prefix within whose reverse name a name in lower case lies, and whether the two
+// names are equal. The prefix is invalid for any other name.
+func parseReverse(name string) (p netip.Prefix, exact bool) {
+	b, base, step := make([]byte, 4), 10, 8
+	digits, ok := strings.CutSuffix(name, ".in-addr.arpa.")
+	if !ok {
+		b, base, step = make([]byte, 16), 16, 4
+		if digits, ok = strings.CutSuffix(name, ".ip6.arpa."); !ok {
+			return p, false
 		}
 	}
-	a, ok := netip.AddrFromSlice(b)
-	return a, ok && reverseName(a) == name // which refuses all that did not parse
+	labels, bits := dns.SplitDomainName(digits), 0
+	for _, label := range slices.Backward(labels) {
+		n, err := strconv.ParseUint(label, base, step)
+		if err != nil || strconv.FormatUint(n, base) != label || bits == 8*len(b) {
+			break
+		}
+		bits += step
+		b[(bits-1)/8] |= byte(n << (-bits & 7))
+	}
+	if a, _ := netip.AddrFromSlice(b); bits > 0 && !a.Is4In6() {
+		return netip.PrefixFrom(a, bits), bits == step*len(labels)
+	}
+	return p, false
 }
 
 // ReverseZones returns the reverse zones of the overlay addresses and of the other sites' prefixes, up to a limit.
@@ -45,18 +73,15 @@ func (s *Service) ReverseZones(limit int) (zones []string) {
 	return zones
 }
 
-// reverseZones returns the zones that cover exactly p, without the final dot. A label is 8 bits of IPv4 or 4 of IPv6.
+// reverseZones returns the zones that cover exactly p, without the final dot.
 func reverseZones(p netip.Prefix) (zones []string) {
-	step := 4
-	if p.Addr().Is4() {
-		step = 8
-	}
+	step := labelBits(p.Addr())
 	bits := max((p.Bits()+step-1)/step*step, step)
 	for n := range 1 << (bits - p.Bits()) {
 		b := p.Addr().AsSlice()
 		b[(bits-1)/8] |= byte(n << (-bits & 7))
 		a, _ := netip.AddrFromSlice(b)
-		zones = append(zones, strings.Join(dns.SplitDomainName(reverseName(a))[(a.BitLen()-bits)/step:], "."))
+		zones = append(zones, strings.TrimSuffix(reversePrefixName(netip.PrefixFrom(a, bits)), "."))
 	}
 	return zones
 }

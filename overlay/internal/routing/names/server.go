@@ -5,7 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
-	"strings"
+	"syscall"
 	"time"
 
 	"github.com/miekg/dns"
@@ -13,40 +13,27 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 const (
 	// udpSize is the largest UDP message: the minimum MTU of IPv6 less the headers.
 	udpSize = 1280 - 40 - 8
-	// maxQueries and maxConnections bound what waits for an answer on one pair of sockets.
-	maxQueries     = 1024
+	// maxQueries bounds what waits for an answer on a UDP socket, and maxPipelined on each of maxConnections.
+	maxQueries     = 8192
+	maxPipelined   = 32
 	maxConnections = 128
+	// receiveBuffer holds a burst of some thousand queries, if net.core.rmem_max allows.
+	receiveBuffer = 2 << 20
+	// idleTimeout closes a connection without queries (RFC 7766, section 6.2.3). It exceeds pipelineLife.
+	idleTimeout = 8 * time.Second
 )
 
 // Serve answers DNS queries on two sockets until ctx ends, which returns nil, or until one fails. It closes both.
 func (s *Service) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
 	group, serving := errgroup.WithContext(ctx)
-	pending := make(chan struct{}, maxQueries)
-	for _, server := range []*dns.Server{{PacketConn: udp, UDPSize: udpSize}, {Listener: netutil.LimitListener(timedListener{tcp}, maxConnections)}} {
-		server.MsgInvalidFunc = func([]byte, error) { s.cfg.Report.Count("dns.malformed") }
-		server.Handler = dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
-			select {
-			case pending <- struct{}{}:
-				defer func() { <-pending }()
-			default:
-				s.cfg.Report.Count("dns.limited")
-				return
-			}
-			client, _ := netip.ParseAddrPort(w.RemoteAddr().String()) // an invalid one is refused
-			reply := s.Answer(serving, client.Addr().Unmap(), query)
-			reply.Truncate(sizeLimit(query, server.Listener != nil))
-			_ = w.WriteMsg(reply) // the client asks again
-		})
-		server.NotifyStartedFunc = func() { // Shutdown fails before this
-			group.Go(func() error { <-serving.Done(); return server.Shutdown() })
-		}
-		group.Go(server.ActivateAndServe)
-	}
+	s.serveUDP(serving, group, udp)
+	group.Go(func() error { return s.serveTCP(serving, group, netutil.LimitListener(tcp, maxConnections)) })
 	err := group.Wait()
 	_ = errors.Join(udp.Close(), tcp.Close()) // a server that has started has closed its socket
 	if ctx.Err() != nil {
@@ -55,51 +42,87 @@ func (s *Service) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listene
 	return err
 }
 
-// timedListener gives writes a deadline, which package dns does not: a client that does not read would block Shutdown.
-type timedListener struct{ net.Listener }
-
-func (l timedListener) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
-	if err != nil {
-		return nil, err
+func (s *Service) serveUDP(ctx context.Context, group *errgroup.Group, conn net.PacketConn) {
+	if socket, ok := conn.(*net.UDPConn); ok {
+		_ = socket.SetReadBuffer(receiveBuffer) // the default serves as well, with shorter bursts
 	}
-	return timedConn{conn}, nil
+	pending := make(chan struct{}, maxQueries)
+	server := &dns.Server{PacketConn: conn, UDPSize: udpSize, MsgInvalidFunc: func([]byte, error) { s.cfg.Report.Count("dns.malformed") }}
+	server.MsgAcceptFunc = func(h dns.Header) dns.MsgAcceptAction { // the rejections of package dns lack the OPT record
+		if dns.DefaultMsgAcceptFunc(h) == dns.MsgIgnore {
+			return dns.MsgIgnore
+		}
+		return dns.MsgAccept
+	}
+	server.Handler = dns.HandlerFunc(func(w dns.ResponseWriter, query *dns.Msg) {
+		select {
+		case pending <- struct{}{}:
+			defer func() { <-pending }()
+		default:
+			s.cfg.Report.Count("dns.limited")
+			return
+		}
+		reply, limit := s.Answer(ctx, clientAddr(w.RemoteAddr()), query), dns.MinMsgSize
+		if opt := query.IsEdns0(); opt != nil {
+			limit = min(int(opt.UDPSize()), udpSize)
+		}
+		reply.Truncate(limit)
+		_ = w.WriteMsg(reply) // the client asks again
+	})
+	server.NotifyStartedFunc = func() { // Shutdown fails before this
+		group.Go(func() error { <-ctx.Done(); return server.Shutdown() })
+	}
+	group.Go(server.ActivateAndServe)
 }
 
-type timedConn struct{ net.Conn }
-
-func (c timedConn) Write(b []byte) (int, error) {
-	_ = c.SetWriteDeadline(time.Now().Add(queryTimeout)) // the write fails too
-	n, err := c.Conn.Write(b)
-	if err != nil {
-		_ = c.Close() // a part of a message may have been sent
+// serveTCP replaces the server of package dns, which answers the queries of a connection one after the other.
+func (s *Service) serveTCP(ctx context.Context, group *errgroup.Group, listener net.Listener) error {
+	defer context.AfterFunc(ctx, func() { _ = listener.Close() })()
+	for {
+		conn, err := listener.Accept()
+		if errors.Is(err, syscall.EMFILE) && loop.Sleep(ctx, retransmitAfter) {
+			continue
+		} else if err != nil {
+			return err
+		}
+		group.Go(func() error {
+			defer conn.Close()
+			answerPipelined(ctx, conn, make(chan struct{}, maxPipelined), func(ctx context.Context, b []byte) []byte {
+				query := new(dns.Msg)
+				if query.Unpack(b) != nil || query.Response {
+					s.cfg.Report.Count("dns.malformed")
+					return answer{rcode: dns.RcodeFormatError}.pack(0)
+				}
+				reply := s.Answer(ctx, clientAddr(conn.RemoteAddr()), query)
+				reply.Truncate(dns.MaxMsgSize)
+				b, _ = reply.Pack() // the client asks again
+				return b
+			})
+			return nil
+		})
 	}
-	return n, err
 }
 
-func sizeLimit(query *dns.Msg, tcp bool) int {
-	if tcp {
-		return dns.MaxMsgSize
-	}
-	if opt := query.IsEdns0(); opt != nil {
-		return min(int(opt.UDPSize()), udpSize)
-	}
-	return dns.MinMsgSize
+// clientAddr returns an invalid address, which Answer refuses, for a client without an IP address.
+func clientAddr(a net.Addr) netip.Addr {
+	client, _ := netip.ParseAddrPort(a.String())
+	return client.Addr().Unmap()
 }
 
-// Answer returns the reply to a query. It refuses clients that may not use the mesh, and names outside
-// the mesh: it never recurses. Clients in the LANs get the LAN addresses of mapped hosts; attached peers, whose packets
-// are translated, get those of the mesh.
+// Answer returns the reply to a query. It refuses clients that may not use the mesh. Names outside the mesh and the
+// granted domains are resolved only for attached peers, and with an exit node for all clients at this site. Clients in
+// the LANs get the LAN addresses of mapped hosts; attached peers, whose packets are translated, get those of the mesh.
 func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg) *dns.Msg {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	reply, opt := new(dns.Msg).SetReply(query), query.IsEdns0()
 	if opt != nil {
-		reply.SetEdns0(udpSize, false)
+		reply.SetEdns0(udpSize, opt.Do()) // RFC 3225, section 3
 	}
 	_, inMesh := s.cfg.Routes.Owner(client)
 	attached := s.cfg.Routes.Site().Locate(client).Kind == site.AttachedPeer
 	local := client.IsLoopback() || !attached && s.IsLocal(client) || !attached && !inMesh && s.cfg.Host.Admits(client)
+	q, supported := questionOf(query)
 	switch {
 	case !local && !attached && !inMesh:
 		s.cfg.Report.Count("dns.client-refused")
@@ -110,40 +133,36 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 		reply.Rcode = dns.RcodeFormatError
 	case opt != nil && opt.Version() != 0:
 		reply.Rcode = dns.RcodeBadVers
-	case !isSupported(query.Question[0]):
+	case !supported:
 		reply.Rcode = dns.RcodeRefused
+	case attached || local && s.cfg.ExitNode != "":
+		s.fill(ctx, reply, q, local, allOtherNames)
+	case local:
+		s.fill(ctx, reply, q, local, aliasTargets)
 	default:
-		s.fill(ctx, reply, local)
+		s.fill(ctx, reply, q, local, noOtherNames)
 	}
 	return reply
 }
 
-// isSupported refuses other classes, and zone transfers.
-func isSupported(q dns.Question) bool {
-	return q.Qclass == dns.ClassINET && q.Qtype != dns.TypeAXFR && q.Qtype != dns.TypeIXFR
-}
-
 // fill answers the question of a reply.
-func (s *Service) fill(ctx context.Context, reply *dns.Msg, local bool) {
+func (s *Service) fill(ctx context.Context, reply *dns.Msg, q question, local bool, may scope) {
 	mapping := s.cfg.Map
 	if !local {
 		mapping = nil
 	}
-	q, a, zone := reply.Question[0], answer{rcode: dns.RcodeRefused}, s.domain
-	q.Name = dns.CanonicalName(q.Name)
-	if addr, ok := parseReverse(q.Name); ok {
-		_, zone, _ = strings.Cut(q.Name, ".")
-		addr = mapping.ToMesh(addr)
-		q.Name = reverseName(addr)
-		a = s.reverse(ctx, q, addr)
-	} else if dns.IsSubDomain(s.domain, q.Name) {
-		a = s.forward(ctx, q)
+	asked := q.name
+	if p, _ := parseReverse(q.name); p.IsValid() {
+		q.name = q.name[:len(q.name)-len(reversePrefixName(p))] + reversePrefixName(netip.PrefixFrom(mapping.ToMesh(p.Addr()), p.Bits()))
 	}
-	translate(a.records, mapping.ToLAN, q.Name, reply.Question[0].Name) // resolvers may compare the case
-	reply.Rcode, reply.Answer, reply.Authoritative = a.rcode, a.records, isFinal(a.rcode)
+	a := s.resolve(ctx, q, may)
+	a.translate(mapping.ToLAN, q.name, reply.Question[0].Name) // resolvers may compare the case
+	if p, _ := parseReverse(asked); asked != q.name && len(a.authority) > 0 {
+		a.authority = []dns.RR{soa(reverseApex(p))}
+	}
+	kind := s.authorityOf(q.name).kind
+	reply.Rcode, reply.Answer, reply.Ns = a.rcode, a.records, a.authority
+	reply.Authoritative = isFinal(a.rcode) && (kind == siteZone || kind == reverseZone)
 	// Stub resolvers try their next server if recursion is not available, also for a final answer.
-	reply.RecursionAvailable = reply.Authoritative
-	if reply.Authoritative && len(a.records) == 0 {
-		reply.Ns = []dns.RR{s.soa(zone)}
-	}
+	reply.RecursionAvailable = isFinal(a.rcode) || may == allOtherNames
 }

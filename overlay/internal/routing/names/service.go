@@ -4,13 +4,18 @@
 // A gateway's signed record has the SHA-256 of its zone. Other gateways fetch the zone when a query first needs it, so
 // names cost nothing where they are not used. The names in a zone are relative to the site in the certificate, and
 // only addresses within the certificate's grants count.
+//
+// All other questions are forwarded, by one mechanism with one cache: to the gateways of the site that has the name or is
+// granted its domain, to an exit node, or to the upstream servers of this gateway (docs/reference/dns.md).
 package names
 
 import (
+	"context"
 	"net/netip"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
@@ -20,18 +25,30 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
 
-// queryTimeout bounds the work on one query. Stub resolvers give up after 5 s (RES_TIMEOUT in resolv.conf(5)).
-const queryTimeout = 4 * time.Second
+const (
+	// queryTimeout bounds the work on one query. Stub resolvers give up after 5 s (RES_TIMEOUT in resolv.conf(5)).
+	queryTimeout = 4 * time.Second
+	// checkInterval is the pause of RunChecks, and recheckInterval its pause while a server does not answer.
+	checkInterval   = time.Minute
+	recheckInterval = 5 * time.Second
+)
 
 // Routes is the part of reconcile.Reconciler that knows whose an address is.
 type Routes interface {
 	Owner(netip.Addr) (trust.GatewayID, bool)
 	Routes() []netip.Prefix
 	Site() *site.Model
+}
+
+// LocalHost is the part of router.Host that knows the interfaces.
+type LocalHost interface {
+	Admits(netip.Addr) bool
+	LANAddresses([]netip.Prefix) []netip.Addr
 }
 
 // Config has the dependencies and settings of a Service.
@@ -41,45 +58,80 @@ type Config struct {
 	Registry *peers.Registry
 	Peers    interface{ Alive(trust.GatewayID) bool } // peers.Table
 	API      *peerapi.API
+	Streams  peerapi.Streams
 	Routes   Routes
-	Host     interface{ Admits(netip.Addr) bool } // router.Host
+	Host     LocalHost
 
-	Map      netmap.Table
-	Settings Settings // the initial value of Set
+	Map          netmap.Table
+	Settings     Settings // the initial value of Set
+	Accept       []Import // the initial value of SetImports
+	ResolverFile string   // the host's resolv.conf(5); empty: none
+	// As in overlay.Config.
+	Strict, OfferExit bool
+	ExitNode          string
 }
 
 // Service is the publisher and the resolver of a gateway. Safe for concurrent use.
 type Service struct {
-	cfg       Config
-	domain    string        // MESH.internal, with the final dot
-	exchanges chan struct{} // a token for each query to the site's DNS server
+	cfg     Config
+	domain  string // MESH.internal, with the final dot
+	cache   cache
+	wanted  chan pipelineRequest // to RunPipelines
+	recheck loop.Trigger         // of RunChecks
+	table   atomic.Pointer[domainTable]
+	changes atomic.Uint64 // outdates table
 
-	mu       sync.Mutex // guards all below
-	settings Settings
-	builtFor *trust.Certificate // nil if own is out of date
-	own      *zone
-	previous *zone // for peers that do not have the newest record yet
-	fetched  map[trust.GatewayID]*cached
-	byLabel  map[string][]*record.Record // of the other gateways
-	indexed  [32]byte                    // the summary of the registry that byLabel has
+	mu         sync.Mutex // guards all below
+	settings   Settings
+	accept     []Import
+	addrs      []netip.Addr       // of this gateway in its LANs, if they are published
+	builtFor   *trust.Certificate // nil if own is out of date
+	own        *zone
+	previous   *zone // for peers that do not have the newest record yet
+	fetched    map[trust.GatewayID]*fetchedZone
+	forwarders map[forwarder]*forwarderState
+	byLabel    map[string][]*record.Record // of the other gateways
+	indexed    [32]byte                    // the summary of the registry that byLabel has
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
 	s := &Service{
-		cfg: cfg, domain: cfg.Self.Root.Genesis.Name + ".internal.", exchanges: make(chan struct{}, maxExchanges),
-		own: new(zone), previous: new(zone), fetched: make(map[trust.GatewayID]*cached),
+		cfg: cfg, domain: cfg.Self.Root.Genesis.Name + ".internal.", wanted: make(chan pipelineRequest), recheck: loop.NewTrigger(),
+		own: new(zone), previous: new(zone), fetched: make(map[trust.GatewayID]*fetchedZone), forwarders: make(map[forwarder]*forwarderState),
 	}
 	s.Set(cfg.Settings)
+	s.SetImports(cfg.Accept)
 	return s
+}
+
+// RunChecks keeps the findings about domains and DNS servers current, until ctx ends.
+func (s *Service) RunChecks(ctx context.Context) error {
+	for {
+		s.changes.Add(1) // certificates expire, and the host's search list changes
+		s.domains()
+		s.checkDomains()
+		pause := checkInterval
+		if s.checkServers(ctx) {
+			pause = recheckInterval
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.recheck:
+		case <-time.After(loop.Coarse(pause)):
+		}
+	}
 }
 
 // Domain returns MESH.internal.
 func (s *Service) Domain() string { return strings.TrimSuffix(s.domain, ".") }
 
-// IsLocal reports whether an address is at this site: in a grant or a mapped LAN of this gateway, or its overlay address.
+// IsLocal reports whether an address is at this site: in a grant or a mapped LAN of this gateway, its overlay address, or
+// its address in the tunnel of an attached peer.
 func (s *Service) IsLocal(a netip.Addr) bool {
-	return holds(s.self(), s.cfg.Map.ToMesh(a))
+	return holds(s.self(), s.cfg.Map.ToMesh(a)) ||
+		slices.ContainsFunc(s.cfg.Routes.Site().Attachments, func(tunnel site.Attachment) bool { return slices.Contains(tunnel.Local, a) })
 }
 
 // self stands for this gateway's record, which is up to a second behind its names and its certificate.
@@ -94,7 +146,9 @@ func holds(r *record.Record, a netip.Addr) bool {
 
 // label returns the one DNS label of a gateway's site. With dots, site a.b would own a name in the zone of site b.
 // No site name has an underscore.
-func label(r *record.Record) string { return strings.ReplaceAll(r.Chain.Certificate.Site, ".", "_") }
+func label(r *record.Record) string { return siteLabel(r.Chain.Certificate.Site) }
+
+func siteLabel(name string) string { return strings.ReplaceAll(name, ".", "_") }
 
 // origin returns the name of the zone of a gateway's site, with the final dot.
 func (s *Service) origin(r *record.Record) string { return label(r) + "." + s.domain }
@@ -102,10 +156,9 @@ func (s *Service) origin(r *record.Record) string { return label(r) + "." + s.do
 // site returns the gateways of the site with a label. If several organisations have such a site, this gateway's
 // organisation owns the name, or else the organisation that would own a contested prefix.
 func (s *Service) site(name string) (gateways []*record.Record) {
-	now := s.cfg.Self.Now()
 	for _, r := range append(s.labelled(name), s.self()) {
 		switch {
-		case label(r) != name || r.Left || !r.ValidAt(now) || s.cfg.Registry.Revoked(r.Chain):
+		case label(r) != name || !s.isMember(r):
 		case len(gateways) == 0 || s.precedes(r, gateways[0]):
 			gateways = []*record.Record{r}
 		case peers.SameSite(r.Chain, gateways[0].Chain):
@@ -113,6 +166,10 @@ func (s *Service) site(name string) (gateways []*record.Record) {
 		}
 	}
 	return gateways
+}
+
+func (s *Service) isMember(r *record.Record) bool {
+	return !r.Left && r.ValidAt(s.cfg.Self.Now()) && !s.cfg.Registry.Revoked(r.Chain)
 }
 
 // precedes reports whether the organisation of a has the better right to a label than that of b.

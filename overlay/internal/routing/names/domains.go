@@ -1,0 +1,260 @@
+package names
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+)
+
+// Import is an entry of the accept list: a domain without the final dot, and the organisation that must have granted it.
+// An entry for a prefix has no domain.
+type Import struct{ Domain, From string }
+
+// Domain is a domain that a site is granted.
+type Domain struct {
+	Name    string
+	Refused string // why this gateway does not send the site its queries; empty if it does
+}
+
+// CheckDomain says why no certificate can have a domain.
+func CheckDomain(name string) error {
+	if wire.CheckName(name) != nil {
+		return fmt.Errorf("domain %.70q: want up to 63 lower-case letters, digits and hyphens, in labels joined by dots", name)
+	}
+	return nil
+}
+
+// privateDomains do not exist in the public DNS: those of RFC 6762, appendix G, and of RFC 6761 and RFC 8375.
+var privateDomains = []string{"internal.", "intranet.", "private.", "corp.", "home.", "lan.", "local.", "test.", "home.arpa."}
+
+// domainTable says which site answers for a granted domain. It is immutable. Its names have the final dot.
+type domainTable struct {
+	version domainVersion
+	holders map[string][]*record.Record // the gateways that answer, those of this site first
+	granted map[site.ID][]Domain
+}
+
+// domainVersion identifies the inputs of a domainTable.
+type domainVersion struct {
+	records  [32]byte
+	self     *trust.Certificate
+	settings uint64
+}
+
+// longest returns the longest domain that contains a name, or "".
+func (t *domainTable) longest(name string) string {
+	for at, end := 0, len(t.holders) == 0; !end; at, end = dns.NextLabel(name, at) {
+		if t.holders[name[at:]] != nil {
+			return name[at:]
+		}
+	}
+	return ""
+}
+
+// belongsTo reports whether the site of a gateway answers for a name.
+func (t *domainTable) belongsTo(g *record.Record, name string) bool {
+	return slices.ContainsFunc(t.holders[t.longest(name)], func(r *record.Record) bool { return peers.SameSite(r.Chain, g.Chain) })
+}
+
+func withinAny(name string, domains []string) bool {
+	return slices.ContainsFunc(domains, func(domain string) bool { return dns.IsSubDomain(domain, name) })
+}
+
+// SetImports replaces the accept list.
+func (s *Service) SetImports(accept []Import) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.accept = slices.Clone(accept)
+	s.changedLocked()
+}
+
+// Domains returns the domains for which other sites answer, sorted and without the final dot.
+func (s *Service) Domains() (domains []string) {
+	t := s.domains()
+	for _, domain := range slices.Sorted(maps.Keys(t.holders)) {
+		if !t.belongsTo(s.self(), domain) {
+			domains = append(domains, strings.TrimSuffix(domain, "."))
+		}
+	}
+	return domains
+}
+
+// served returns the domains for which this gateway asks the DNS server of its site, with the final dot. A strict
+// gateway serves only those that its settings list, so that no issuer opens further names of the site to the mesh.
+func (s *Service) served() (domains []string) {
+	listed := s.current().Domains
+	for _, domain := range s.cfg.Self.Certificate().Domains {
+		if slices.Contains(listed, domain) || len(listed) == 0 && !s.cfg.Strict {
+			domains = append(domains, domain+".")
+		}
+	}
+	return domains
+}
+
+func (s *Service) domains() *domainTable {
+	version := domainVersion{s.cfg.Registry.Summary(), s.cfg.Self.Certificate(), s.changes.Load()}
+	t := s.table.Load()
+	if t == nil || t.version != version {
+		t = s.buildDomains(version)
+		s.table.Store(t)
+	}
+	return t
+}
+
+// buildDomains applies the boundary of this site to the granted domains, as package engine does to prefixes. This
+// gateway's organisation has the best claim, then the founder's, and then that with the lowest number.
+func (s *Service) buildDomains(version domainVersion) *domainTable {
+	t := &domainTable{version, make(map[string][]*record.Record), make(map[site.ID][]Domain)}
+	self := s.self()
+	gateways := slices.DeleteFunc(append([]*record.Record{self}, slices.DeleteFunc(s.cfg.Registry.All(), s.isSelf)...), func(r *record.Record) bool {
+		return len(r.Chain.Certificate.Domains) == 0 || !s.isMember(r)
+	})
+	slices.SortStableFunc(gateways, func(a, b *record.Record) int { return slices.Compare(s.claim(a), s.claim(b)) })
+	s.mu.Lock()
+	filter := domainFilter{accept: s.accept, strict: s.cfg.Strict}
+	s.mu.Unlock()
+	if len(gateways) > 0 {
+		filter.search = s.resolverConfig().Search
+	}
+	var conflicts, risks []string
+	for _, r := range gateways {
+		org, own := s.cfg.Registry.OrganisationOf(r), peers.SameSite(r.Chain, self.Chain)
+		for _, granted := range r.Chain.Certificate.Domains {
+			accepted, refusal := []string{granted + "."}, ""
+			if !own || s.cfg.Strict && !slices.Contains(s.served(), granted+".") {
+				accepted, refusal = filter.accepted(org, granted+".")
+			}
+			for _, domain := range accepted {
+				if enclosing := t.longest(domain); enclosing != "" {
+					if rival := s.cfg.Registry.OrganisationOf(t.holders[enclosing][0]); rival != org && filter.pinned(org, domain) <= filter.pinned(rival, domain) {
+						refusal = fmt.Sprintf("it lies within %s of organisation %s", strings.TrimSuffix(enclosing, "."), rival)
+						conflicts = append(conflicts, fmt.Sprintf("%s of organisation %s is not used, because %s", granted, org, refusal))
+						continue
+					} else if rival != org {
+						delete(t.holders, domain)
+					}
+				}
+				t.holders[domain] = append(t.holders[domain], r)
+				if risk := filter.risk(domain); risk != "" && !s.cfg.Registry.SameOrganisation(r) {
+					risks = append(risks, fmt.Sprintf("%s of organisation %s %s", granted, org, risk))
+				}
+			}
+			if id, d := site.Of(r.Chain), (Domain{granted, refusal}); !slices.Contains(t.granted[id], d) {
+				t.granted[id] = append(t.granted[id], d)
+			}
+		}
+	}
+	s.cfg.Report.Set("domain conflict", summarise("", conflicts, "let an issuer withdraw one of the grants, or list the domain with its organisation in accept")...)
+	s.cfg.Report.Set("risky import/domains", summarise("domains of other organisations take queries that may not be meant for the mesh: ", risks,
+		"list the domains to import in accept, or set strict: true")...)
+	return t
+}
+
+// claim orders the gateways that are granted domains: those of this site, of this organisation, and of the others.
+func (s *Service) claim(r *record.Record) []uint64 {
+	switch {
+	case peers.SameSite(r.Chain, s.cfg.Self.Chain()):
+		return []uint64{0}
+	case s.cfg.Registry.SameOrganisation(r):
+		return []uint64{1}
+	}
+	return []uint64{2, min(uint64(len(r.Chain.Delegation.Organisation)), 1), uint64(r.Chain.Delegation.Number)}
+}
+
+// checkDomains warns of this gateway's domains that other sites cannot resolve.
+func (s *Service) checkDomains() {
+	var found []finding.Finding
+	settings, granted, served := s.current(), s.cfg.Self.Certificate().Domains, s.served()
+	if len(served) > 0 && len(settings.Servers) == 0 {
+		found = append(found, finding.Finding{
+			Cause: "queries for " + strings.Join(granted, ", ") + " fail at this gateway, which knows no DNS server for them",
+			Fix:   "set dns.server to the DNS server of this site",
+		})
+	}
+	for _, domain := range granted {
+		if !slices.Contains(served, domain+".") {
+			found = append(found, finding.Finding{
+				Note: true, Cause: "this gateway is granted the domain " + domain + ", and refuses queries for it", Fix: "to answer them, list the domain in dns.domains",
+			})
+		}
+	}
+	for _, domain := range settings.Domains {
+		if !slices.Contains(granted, domain) {
+			found = append(found, finding.Finding{
+				Cause: "dns.domains lists " + domain + ", which this gateway is not granted",
+				Fix:   fmt.Sprintf("on an issuer: meshd grants add %s --domain %s", s.cfg.Self.Certificate().Gateway, domain),
+			})
+		}
+	}
+	s.cfg.Report.Set("dns domain", found...)
+}
+
+// domainFilter says which domains of other sites this gateway imports.
+type domainFilter struct {
+	accept []Import // if it is not empty, it decides alone
+	strict bool     // refuses the domains that have a risk
+	search []string // the search list of this host
+}
+
+// accepted returns the parts of an organisation's domain that are imported, or why there are none.
+func (f domainFilter) accepted(org, domain string) (parts []string, refusal string) {
+	if len(f.accept) == 0 {
+		if risk := f.risk(domain); f.strict && risk != "" {
+			return nil, fmt.Sprintf("it %s, which strict imports only with an accept list", risk)
+		}
+		return []string{domain}, ""
+	}
+	if f.lists(org, domain) {
+		return []string{domain}, ""
+	}
+	for _, i := range f.accept {
+		if part := i.Domain + "."; i.Domain != "" && dns.IsSubDomain(domain, part) && f.lists(org, part) && !slices.Contains(parts, part) {
+			parts = append(parts, part)
+		}
+	}
+	if len(parts) == 0 {
+		return nil, "it is not within the accept list"
+	}
+	return parts, ""
+}
+
+func (f domainFilter) lists(org, domain string) bool {
+	return slices.ContainsFunc(f.accept, func(i Import) bool {
+		return i.Domain != "" && dns.IsSubDomain(i.Domain+".", domain) && (i.From == "" || i.From == org)
+	})
+}
+
+// pinned returns the length of the longest entry of the accept list that has a domain from an organisation by name.
+func (f domainFilter) pinned(org, domain string) (length int) {
+	for _, i := range f.accept {
+		if i.From == org && dns.IsSubDomain(i.Domain+".", domain) {
+			length = max(length, len(i.Domain))
+		}
+	}
+	return length
+}
+
+// risk says why a domain may take queries that are not meant for the mesh, or returns "".
+func (f domainFilter) risk(domain string) string {
+	i := slices.IndexFunc(f.search, func(search string) bool {
+		return search != "." && (dns.IsSubDomain(domain, dns.Fqdn(search)) || dns.IsSubDomain(dns.Fqdn(search), domain))
+	})
+	switch {
+	case len(f.accept) > 0:
+	case i >= 0:
+		return fmt.Sprintf("overlaps %s, a search domain of this host", f.search[i])
+	case !withinAny(domain, privateDomains):
+		return "is a public domain"
+	}
+	return ""
+}

@@ -1,0 +1,171 @@
+package names
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/miekg/dns"
+)
+
+// question is a question of class IN, with its name in lower case. Comparable.
+type question struct {
+	name string
+	kind uint16
+	// The bits DO and CD, which a validating resolver behind the gateway needs (RFC 4035, section 3.2).
+	dnssecOK, checkingDisabled bool
+}
+
+// questionOf returns the question of a query. It refuses other classes, and zone transfers.
+func questionOf(query *dns.Msg) (_ question, supported bool) {
+	if len(query.Question) != 1 {
+		return question{}, false
+	}
+	q, opt := query.Question[0], query.IsEdns0()
+	return question{dns.CanonicalName(q.Name), q.Qtype, opt != nil && opt.Do(), query.CheckingDisabled},
+		q.Qclass == dns.ClassINET && q.Qtype != dns.TypeAXFR && q.Qtype != dns.TypeIXFR
+}
+
+// query returns a message with a random ID.
+func (q question) query(recursive bool) *dns.Msg {
+	m := new(dns.Msg).SetQuestion(q.name, q.kind).SetEdns0(udpSize, q.dnssecOK)
+	m.RecursionDesired, m.CheckingDisabled = recursive, q.checkingDisabled
+	return m
+}
+
+// wants reports whether records of a type answer the question.
+func (q question) wants(kind uint16) bool { return q.kind == kind || q.kind == dns.TypeANY }
+
+// answer is the result of a question, with the addresses of the mesh.
+type answer struct {
+	rcode     int
+	records   []dns.RR
+	authority []dns.RR
+}
+
+var (
+	serverFailure = answer{rcode: dns.RcodeServerFailure}
+	nameError     = answer{rcode: dns.RcodeNameError}
+	refused       = answer{rcode: dns.RcodeRefused}
+)
+
+func isFinal(rcode int) bool { return rcode == dns.RcodeSuccess || rcode == dns.RcodeNameError }
+
+// answerOf returns the data of a reply. It leaves out referrals, which would lead resolvers past the gateway.
+func answerOf(reply *dns.Msg) answer {
+	noData := func(rr dns.RR) bool {
+		h := rr.Header()
+		return h.Class != dns.ClassINET || h.Rrtype == dns.TypeOPT || h.Rrtype == dns.TypeTSIG
+	}
+	a := answer{reply.Rcode, slices.DeleteFunc(reply.Answer, noData), slices.DeleteFunc(reply.Ns, func(rr dns.RR) bool {
+		signature, signs := rr.(*dns.RRSIG)
+		return noData(rr) || rr.Header().Rrtype == dns.TypeNS || signs && signature.TypeCovered == dns.TypeNS
+	})}
+	a.limitTTL(maxTTL)
+	return a
+}
+
+func unpackAnswer(b []byte) (answer, error) {
+	reply := new(dns.Msg)
+	err := reply.Unpack(b)
+	return answerOf(reply), err
+}
+
+// pack returns a reply without a question. It is SERVFAIL if the answer does not fit into a message.
+func (a answer) pack(id uint16) []byte {
+	b, err := (&dns.Msg{MsgHdr: dns.MsgHdr{Id: id, Response: true, Rcode: a.rcode}, Compress: true, Answer: a.records, Ns: a.authority}).Pack()
+	if err != nil || len(b) > dns.MaxMsgSize {
+		return serverFailure.pack(id)
+	}
+	return b
+}
+
+func (a answer) all() []dns.RR { return slices.Concat(a.records, a.authority) }
+
+func (a answer) hasSOA() bool {
+	return slices.ContainsFunc(a.authority, func(rr dns.RR) bool { return rr.Header().Rrtype == dns.TypeSOA })
+}
+
+// has reports whether the answer has a record of a name and a type.
+func (a answer) has(name string, kind uint16) bool {
+	return slices.ContainsFunc(a.records, func(rr dns.RR) bool { return rr.Header().Rrtype == kind && strings.EqualFold(rr.Header().Name, name) })
+}
+
+// alias returns the target of the CNAME record of a name, in lower case, or "".
+func (a answer) alias(name string) string {
+	for _, rr := range a.records {
+		if c, ok := rr.(*dns.CNAME); ok && strings.EqualFold(c.Hdr.Name, name) {
+			return dns.CanonicalName(c.Target)
+		}
+	}
+	return ""
+}
+
+func (a answer) limitTTL(seconds uint32) {
+	for _, rr := range a.all() {
+		rr.Header().Ttl = min(rr.Header().Ttl, seconds)
+	}
+}
+
+// keep removes the records whose names fail a test.
+func (a *answer) keep(test func(name string) bool) {
+	fails := func(rr dns.RR) bool { return !test(dns.CanonicalName(rr.Header().Name)) }
+	a.records, a.authority = slices.DeleteFunc(a.records, fails), slices.DeleteFunc(a.authority, fails)
+}
+
+// translate applies a prefix mapping to the address records, and gives the records for the name from the name to.
+func (a answer) translate(mapping func(netip.Addr) netip.Addr, from, to string) {
+	for i, rr := range a.records {
+		h := rr.Header()
+		if strings.EqualFold(h.Name, from) {
+			h.Name = to
+		}
+		if addr, _ := addressOf(rr); addr.IsValid() {
+			a.records[i] = addressRecord(h.Name, mapping(addr), h.Ttl)
+		}
+	}
+}
+
+func header(name string, kind uint16, seconds uint32) dns.RR_Header {
+	return dns.RR_Header{Name: name, Rrtype: kind, Class: dns.ClassINET, Ttl: seconds}
+}
+
+// soa carries the TTL of negative answers. Its names are those of a locally served zone (RFC 6303, section 3), and no
+// secondary server reads its other numbers.
+func soa(zone string) dns.RR {
+	return &dns.SOA{
+		Hdr: header(zone, dns.TypeSOA, negativeTTL), Ns: zone, Mbox: "nobody.invalid.",
+		Serial: 1, Refresh: ttl, Retry: ttl, Expire: ttl, Minttl: negativeTTL,
+	}
+}
+
+// apex answers for the name of a zone of the mesh.
+func apex(q question) (a answer) {
+	if q.wants(dns.TypeSOA) {
+		a.records = append(a.records, soa(q.name))
+	}
+	if q.wants(dns.TypeNS) {
+		a.records = append(a.records, &dns.NS{Hdr: header(q.name, dns.TypeNS, ttl), Ns: q.name})
+	}
+	return a
+}
+
+func addressRecord(name string, a netip.Addr, seconds uint32) dns.RR {
+	if a.Is4() {
+		return &dns.A{Hdr: header(name, dns.TypeA, seconds), A: a.AsSlice()}
+	}
+	return &dns.AAAA{Hdr: header(name, dns.TypeAAAA, seconds), AAAA: a.AsSlice()}
+}
+
+// addressOf returns the address of an A or AAAA record. It is invalid if the record has no data.
+func addressOf(rr dns.RR) (a netip.Addr, isAddress bool) {
+	switch rr := rr.(type) {
+	case *dns.A:
+		a, _ = netip.AddrFromSlice(rr.A.To4())
+	case *dns.AAAA:
+		a, _ = netip.AddrFromSlice(rr.AAAA)
+	default:
+		return a, false
+	}
+	return a, true
+}

@@ -1,0 +1,251 @@
+package names
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"math"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+)
+
+// pipelineLife is how long a stream takes new queries. The next stream costs no round trip, and follows a new path. It
+// exceeds queryTimeout, so that two streams to a peer are open at most.
+const pipelineLife = 5 * time.Second
+
+// pipeline is a stream that carries many queries to a gateway, and their replies in any order (RFC 7766, section 6.2.1.1).
+type pipeline struct {
+	peer  trust.GatewayID
+	calls chan call
+	full  chan struct{} // closed when it takes no more queries
+	ended chan struct{} // closed when no more replies come
+	err   error         // why; set before ended is closed
+
+	mu      sync.Mutex // guards pending
+	pending map[uint16]chan<- []byte
+}
+
+type call struct {
+	query []byte
+	reply chan []byte // has room for the reply
+}
+
+// askPipelined sends a packed query to a gateway and returns the reply. It repeats the query as peerapi.API.Ask does.
+func (s *Service) askPipelined(ctx context.Context, peer trust.GatewayID, query []byte) ([]byte, error) {
+	for retried := false; ; {
+		p, c := s.pipelineTo(ctx, peer), call{query, make(chan []byte, 1)}
+		if p == nil {
+			return nil, ctx.Err()
+		}
+		select {
+		case p.calls <- c:
+		case <-p.full:
+			continue
+		case <-p.ended:
+		case <-ctx.Done():
+		}
+		select {
+		case reply := <-c.reply:
+			return reply, nil
+		case <-p.ended:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+		if len(c.reply) > 0 {
+			return <-c.reply, nil
+		}
+		if retried || !stream.Retryable(p.err) {
+			return nil, p.err
+		}
+		retried = true
+	}
+}
+
+// pipelineTo returns the stream for new queries to a peer; nil if ctx ends first.
+func (s *Service) pipelineTo(ctx context.Context, peer trust.GatewayID) *pipeline {
+	reply := make(chan *pipeline, 1)
+	select {
+	case s.wanted <- pipelineRequest{peer, reply}:
+		return <-reply
+	case <-ctx.Done():
+		return nil
+	}
+}
+
+type pipelineRequest struct {
+	peer  trust.GatewayID
+	reply chan<- *pipeline
+}
+
+// RunPipelines owns the streams that carry queries to other gateways, until ctx ends.
+func (s *Service) RunPipelines(ctx context.Context) error {
+	var running sync.WaitGroup
+	defer running.Wait()
+	current, retired := make(map[trust.GatewayID]*pipeline), make(chan *pipeline)
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case p := <-retired:
+			if current[p.peer] == p {
+				delete(current, p.peer)
+			}
+		case r := <-s.wanted:
+			if p := current[r.peer]; p == nil || isClosed(p.full) || isClosed(p.ended) {
+				p = &pipeline{peer: r.peer, calls: make(chan call), full: make(chan struct{}), ended: make(chan struct{}), pending: make(map[uint16]chan<- []byte)}
+				current[r.peer] = p
+				running.Go(func() {
+					p.run(ctx, s.cfg.Streams)
+					select {
+					case retired <- p:
+					case <-ctx.Done():
+					}
+				})
+			}
+			r.reply <- current[r.peer]
+		}
+	}
+}
+
+func isClosed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}
+
+func (p *pipeline) run(ctx context.Context, streams peerapi.Streams) {
+	ctx, cancel := context.WithTimeout(ctx, pipelineLife+2*queryTimeout)
+	defer cancel()
+	conn, err := streams.OpenStream(ctx, p.peer, stream.TypeDNS)
+	if err != nil {
+		p.err = err
+		close(p.ended)
+		return
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	var sender sync.WaitGroup
+	sender.Go(func() { p.send(conn) })
+	p.err = p.receive(conn)
+	close(p.ended)
+	_ = conn.Close() // ends a write
+	sender.Wait()
+}
+
+// send numbers the queries, and writes them until the stream is too old or has used all IDs.
+func (p *pipeline) send(conn stream.Stream) {
+	expiry := time.NewTimer(pipelineLife)
+	defer expiry.Stop()
+	for id, expired := uint16(0), false; id < math.MaxUint16 && !expired; id++ {
+		select {
+		case <-p.ended:
+			return
+		case <-expiry.C:
+			expired = true
+		case c := <-p.calls:
+			p.mu.Lock()
+			p.pending[id] = c.reply
+			p.mu.Unlock()
+			if writeMessage(conn, id, c.query) != nil {
+				<-p.ended // receive fails too, and knows why
+				return
+			}
+		}
+	}
+	close(p.full)
+	_ = conn.CloseWrite() // the peer ends the stream after its last reply
+}
+
+func (p *pipeline) receive(conn io.Reader) error {
+	for {
+		reply, err := readMessage(conn)
+		if err != nil {
+			return err
+		}
+		id := binary.BigEndian.Uint16(reply)
+		p.mu.Lock()
+		waiting := p.pending[id]
+		delete(p.pending, id)
+		p.mu.Unlock()
+		if waiting != nil {
+			waiting <- reply
+		}
+	}
+}
+
+// ServeStream answers the queries of a gateway on a stream of type stream.TypeDNS, each as a request peerapi.OpResolve.
+func (s *Service) ServeStream(ctx context.Context, from trust.GatewayID, conn net.Conn) {
+	answerPipelined(ctx, conn, make(chan struct{}, maxPending), func(ctx context.Context, query []byte) []byte {
+		var resp peerapi.Response
+		if s.cfg.API.Handle(ctx, from, peerapi.Request{Op: peerapi.OpResolve, Object: query}, &resp) != nil {
+			return refused.pack(0)
+		}
+		return resp.Object
+	})
+}
+
+// answerPipelined answers the queries of a connection concurrently, until the client is done or idle. A query waits for
+// a token in slots. A nil reply is not sent.
+func answerPipelined(ctx context.Context, conn net.Conn, slots chan struct{}, answer func(context.Context, []byte) []byte) {
+	var answering sync.WaitGroup
+	var writing sync.Mutex
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	defer answering.Wait()
+	for conn.SetReadDeadline(time.Now().Add(idleTimeout)) == nil {
+		query, err := readMessage(conn)
+		if err != nil {
+			return
+		}
+		slots <- struct{}{} // its holders end within queryTimeout and one write
+		answering.Go(func() {
+			defer func() { <-slots }()
+			reply := answer(ctx, query)
+			if reply == nil {
+				return
+			}
+			writing.Lock()
+			defer writing.Unlock()
+			_ = conn.SetWriteDeadline(time.Now().Add(queryTimeout)) // the write fails too
+			if writeMessage(conn, binary.BigEndian.Uint16(query), reply) != nil {
+				_ = conn.Close() // a part of the message may have been sent
+			}
+		})
+	}
+}
+
+// headerSize is the length of the header of a DNS message, which begins with the ID (RFC 1035, section 4.1.1).
+const headerSize = 12
+
+var errShortMessage = errors.New("a DNS message is shorter than its header")
+
+// readMessage reads a message after its length (RFC 1035, section 4.2.2).
+func readMessage(r io.Reader) ([]byte, error) {
+	var length uint16
+	if err := binary.Read(r, binary.BigEndian, &length); err != nil {
+		return nil, err
+	}
+	if length < headerSize {
+		return nil, errShortMessage
+	}
+	b, err := io.ReadAll(io.LimitReader(r, int64(length))) // memory grows with what arrives
+	if err == nil && len(b) < int(length) {
+		err = io.ErrUnexpectedEOF
+	}
+	return b, err
+}
+
+// writeMessage writes a message of at most dns.MaxMsgSize bytes with another ID.
+func writeMessage(w io.Writer, id uint16, message []byte) error {
+	b := binary.BigEndian.AppendUint16(make([]byte, 0, 2+len(message)), uint16(len(message)))
+	_, err := w.Write(append(binary.BigEndian.AppendUint16(b, id), message[2:]...))
+	return err
+}
