@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"io"
 	"os"
 
@@ -18,6 +19,16 @@ func IsTerminal(stream any) bool {
 // OpenTerminal opens the terminal of the process, for a prompt while standard input is redirected. Windows needs write
 // access to turn the echo off.
 func OpenTerminal() (*os.File, error) { return os.OpenFile(terminalPath, os.O_RDWR, 0) }
+
+// Width returns the number of columns of a terminal, and 0 for any other stream, whose lines must not be folded.
+func Width(stream any) int {
+	const usual = 80 // a serial console reports no size
+	if !IsTerminal(stream) {
+		return 0
+	}
+	columns, _, _ := term.GetSize(int(stream.(interface{ Fd() uintptr }).Fd()))
+	return cmp.Or(max(columns, 0), usual)
+}
 
 // AwaitInput runs read on standard input, and returns early at Ctrl-C.
 func AwaitInput[T any](cmd *cobra.Command, read func(io.Reader) (T, error)) (none T, _ error) {

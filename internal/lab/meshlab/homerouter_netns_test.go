@@ -43,13 +43,13 @@ func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
 	})
 	var text string
 	testwait.Until(t, func() error {
-		if text = mustMeshd(t, lab, "gw", "", "status"); !strings.Contains(text, "forwarded  from 25.0.0.1:17946 by router 192.168.1.1 (") {
+		if text = mustMeshd(t, lab, "gw", "", "status"); !strings.Contains(text, "port mapping  from 25.0.0.1:17946 by router 192.168.1.1 (") {
 			return errors.New("status:\n" + text)
 		}
 		return nil
 	})
 	testwait.Minimum(t, "mappings that the router granted before PCP timed out", strings.Count(text, "(pcp), "), 1)
-	if text := mustMeshd(t, lab, "far", "", "status"); !strings.Contains(text, "forwarded  no: this host has a public address itself\n") {
+	if text := mustMeshd(t, lab, "far", "", "status"); !strings.Contains(text, "port mapping  not needed: this host has a public address\n") {
 		t.Errorf("status of who needs no router:\n%s", text)
 	}
 	if w := mustStatus(t, lab, "gw").Warnings; len(w) > 0 {

@@ -44,7 +44,7 @@ func TestDrillAfterTheTheftOfTheFounder(t *testing.T) {
 	_, _, err = w.WaitFull(ctx, netlab.PingOptions{}, nil)
 	w.must(err)
 	w.losesNothing(ctx, "new issuers and a new authority", func() {
-		says("gw-b", "", "status", "warning: only gw-old")
+		says("gw-b", "", "status", "gw-old; to add a second issuer")
 		says("gw-old", "", "issuer add gw-a", "nothing was changed")
 		says("gw-old", "", "issuer add gw-a --yes", "issuers: gw-a, gw-old")
 		says("gw-a", "", "remove gw-old --stolen --yes", "meshd recover --stolen --without gw-old")

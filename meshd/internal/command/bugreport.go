@@ -124,7 +124,7 @@ func printWritten(w io.Writer, result written, colour bool) {
 		fmt.Fprintln(w, "it has the names and addresses of the mesh; --anonymise replaces them")
 	}
 	for _, text := range result.Missing {
-		fmt.Fprintf(w, "%s %s\n", paint("missing:", dim, colour), wrapped("missing: ", printable(text)))
+		fmt.Fprintf(w, "%s %s\n", paint("missing:", dim, colour), wrapped(w, "missing: ", printable(text)))
 	}
 	fmt.Fprintf(w, "next: read it before you share it: tar -xOf %s | less\n", shellWord(result.File))
 }

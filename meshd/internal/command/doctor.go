@@ -103,7 +103,7 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 
 func printReport(w io.Writer, r doctor.Report, colour bool) {
 	field := func(label string, st style, text string) {
-		fmt.Fprintf(w, "%s%s\n", paint(fmt.Sprintf("%-9s", label), st, colour), wrapped(strings.Repeat(" ", 9), printable(text)))
+		fmt.Fprintf(w, "%s%s\n", paint(fmt.Sprintf("%-9s", label), st, colour), wrapped(w, strings.Repeat(" ", 9), printable(text)))
 	}
 	if len(r.Stages) > 0 {
 		printStages(w, r.Diagnosis, colour)
@@ -143,7 +143,7 @@ func printStages(w io.Writer, d overlay.Diagnosis, colour bool) {
 	fmt.Fprintf(w, "%s to %v\n\n", what, d.Flow.To)
 	for _, s := range d.Stages {
 		state := paint(fmt.Sprintf("%-9s", printable(s.State)), map[string]style{"ok": good, "failed": bad, "unknown": poor}[s.State], colour)
-		fmt.Fprintf(w, "%s%-13s%s\n", state, printable(s.Name), wrapped(strings.Repeat(" ", 22), printable(s.Text)))
+		fmt.Fprintf(w, "%s%-13s%s\n", state, printable(s.Name), wrapped(w, strings.Repeat(" ", 22), printable(s.Text)))
 	}
 	fmt.Fprintln(w)
 }

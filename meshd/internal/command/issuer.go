@@ -144,7 +144,7 @@ func issuers(s ctl.Status) string {
 	case up == 0:
 		return list + "; if that is for good: " + replace
 	case len(names) == 1:
-		return "warning: only " + list + " renews certificates (" + add + ")"
+		return list + "; to add a second issuer: " + add
 	default:
 		return list
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -19,11 +20,8 @@ import (
 type table struct {
 	rows  [][]cell
 	right []bool // columns aligned to the right
-	fits  bool   // into the width of a page: see fold
+	fits  bool   // into the width of a terminal: see fold
 }
-
-// pageWidth is the default width of a terminal, in characters.
-const pageWidth = 80
 
 // foldIndent is in front of the columns that did not fit beside the others.
 const foldIndent = "    "
@@ -83,8 +81,8 @@ func (t *table) print(w io.Writer, colour bool) {
 	}
 	widths := t.widths()
 	lines := [][2]int{{0, len(widths)}}
-	if t.fits {
-		lines = fold(widths)
+	if columns := cli.Width(w); t.fits && columns > 0 {
+		lines = fold(widths, columns)
 	}
 	var b strings.Builder
 	for _, row := range t.rows {
@@ -130,21 +128,30 @@ func (t *table) widths() []int {
 // dropEmpty removes columns without any value.
 func (t *table) dropEmpty() {
 	for i := len(t.rows[0]) - 1; i >= 0 && len(t.rows) > 1; i-- {
-		if slices.ContainsFunc(t.rows[1:], func(row []cell) bool { return row[i].text != noValue }) {
-			continue
+		if !slices.ContainsFunc(t.rows[1:], func(row []cell) bool { return row[i].text != noValue }) {
+			t.dropColumn(i)
 		}
-		for n := range t.rows {
-			t.rows[n] = slices.Delete(t.rows[n], i, i+1)
-		}
-		t.right = slices.Delete(t.right, i, i+1)
 	}
 }
 
-// fold divides columns among as many lines as a page needs: from and to of each.
-func fold(widths []int) (lines [][2]int) {
+func (t *table) dropColumn(i int) {
+	for n := range t.rows {
+		t.rows[n] = slices.Delete(t.rows[n], i, i+1)
+	}
+	t.right = slices.Delete(t.right, i, i+1)
+}
+
+// folds reports whether a row would take several lines.
+func (t *table) folds(w io.Writer) bool {
+	t.dropEmpty()
+	return cli.Width(w) > 0 && len(fold(t.widths(), cli.Width(w))) > 1
+}
+
+// fold divides columns among as many lines as a terminal needs: from and to of each.
+func fold(widths []int, columns int) (lines [][2]int) {
 	from, length := 0, 0
 	for i, width := range widths {
-		if i > from && length+2+width > pageWidth {
+		if i > from && length+2+width > columns {
 			lines = append(lines, [2]int{from, i})
 			from, length = i, len(foldIndent)-2
 		}
@@ -156,34 +163,27 @@ func fold(widths []int) (lines [][2]int) {
 	return append(lines, [2]int{from, len(widths)})
 }
 
-// wrapped breaks text into lines of a page. The first stands behind label, the
-// others below its end. A command that ends the text is not broken if it fits a line, so that it can be pasted.
-func wrapped(label, text string) string {
-	indent := utf8.RuneCountInString(label)
-	lines, length := []string{""}, indent
-	words := strings.Split(text, " ")
-	if i := strings.LastIndex(text, ": meshd "); i >= 0 && !strings.ContainsAny(text[i:], ";,") && indent+len(text[i+2:]) <= pageWidth {
-		words = append(strings.Split(text[:i+1], " "), text[i+2:])
+// unbroken matches the next part of a text that stays on one line: the fix of a finding, which may be any command; a
+// command within a sentence; a count with what it counts; or else a word.
+var unbroken = regexp.MustCompile(`^(?:fix[:,] .*|\(?(?:meshd|systemctl|journalctl|sysctl|ip|nft|ip6?tables|ufw|firewall-cmd|ethtool|modprobe|chmod|chown) .*?(?:[;:,.)] |$)|\d+ \S+\.\S+ ?|\S* ?)`)
+
+// wrapped breaks text into the lines of a terminal, and leaves it whole for any other writer. The first line stands
+// behind label, the others below its end. A command is never broken, so that it can be pasted.
+func wrapped(w io.Writer, label, text string) string {
+	columns, indent := cli.Width(w), utf8.RuneCountInString(label)
+	if columns == 0 {
+		return text
 	}
-	for i := len(words) - 2; i > 0; i-- { // in a list of counts, a number stays with what it counts
-		if strings.HasSuffix(words[i-1], ",") && words[i] != "" && strings.Trim(words[i], "0123456789") == "" {
-			words = slices.Replace(words, i, i+2, words[i]+" "+words[i+1])
+	lines := []string{""}
+	for text != "" {
+		part := text[:max(len(unbroken.FindString(text)), 1)]
+		last := &lines[len(lines)-1]
+		if text = text[len(part):]; *last != "" && indent+utf8.RuneCountInString(strings.TrimRight(*last+part, " ")) > columns {
+			*last = strings.TrimRight(*last, " ")
+			lines = append(lines, strings.TrimLeft(part, " "))
+		} else {
+			*last += part
 		}
-	}
-	for i, word := range words {
-		n := utf8.RuneCountInString(word)
-		last := len(lines) - 1
-		switch {
-		case i == 0:
-			lines[0], length = word, length+n
-		case length+1+n > pageWidth:
-			lines, length = append(lines, word), indent+n
-		default:
-			lines[last], length = lines[last]+" "+word, length+1+n
-		}
-	}
-	for i, line := range lines {
-		lines[i] = strings.TrimRight(line, " ")
 	}
 	return strings.Join(lines, "\n"+strings.Repeat(" ", indent))
 }
@@ -267,7 +267,7 @@ func printLines(w io.Writer, lines []string, colour bool) {
 	}
 	fmt.Fprintln(w)
 	for _, line := range lines {
-		fmt.Fprintf(w, "%s %s\n", paint("warning:", poor, colour), wrapped("warning: ", printable(line)))
+		fmt.Fprintf(w, "%s %s\n", paint("warning:", poor, colour), wrapped(w, "warning: ", printable(line)))
 	}
 }
 

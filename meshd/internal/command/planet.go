@@ -125,7 +125,7 @@ func summarisePlanet(p *planet.Planet, at time.Duration) planetSummary {
 
 func printPlanet(w io.Writer, p planetSummary, colour bool) {
 	fmt.Fprintf(w, "%d sites, %d links and changes%s\n", len(p.Sites), p.Links, when(p.Duration > 0, " over "+p.Duration.String()))
-	fmt.Fprintln(w, when(p.Note != "", wrapped("", printable(p.Note))+"\n"))
+	fmt.Fprintln(w, when(p.Note != "", wrapped(w, "", printable(p.Note))+"\n"))
 	t := new(table)
 	t.head("SITE", "REACHES", "MIN RTT", "MEDIAN", "MAX")
 	for _, s := range p.Sites {

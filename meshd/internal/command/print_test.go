@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-	"unicode/utf8"
 
 	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
@@ -129,48 +128,14 @@ func TestForwardedPortForPeople(t *testing.T) {
 	for want, m := range map[string]overlay.PortMappingStatus{
 		"from 203.0.113.10:17946 by router 192.168.1.1 (pcp), 59m00s left": {Router: router, Method: "pcp", External: outer, Until: now.Add(59 * time.Minute)},
 		"from 203.0.113.10:17946 by router 192.168.1.1 (upnp)":             {Router: router, Method: "upnp", External: outer},
-		"no: this host has a public address itself":                        {Why: "this host has a public address itself"},
+		"not needed: this host has a public address":                       {Why: "not needed: this host has a public address"},
 		"from 25.0.0.1:17946 (pcp), but not renewed: router 192.168.1.1 no longer answers": {
 			External: netip.MustParseAddrPort("25.0.0.1:17946"), Method: "pcp", Why: "router 192.168.1.1 no longer answers",
 		},
-		"no: the router is being asked": {},
+		"none: the router is being asked": {},
 	} {
-		if got := forwarded(now, m); got != want {
+		if got := portMapping(now, m); got != want {
 			t.Errorf("got %q, want %q", got, want)
-		}
-	}
-}
-
-// What is seen most is what a terminal of 80 columns shows in one piece.
-func TestStatusFitsAPage(t *testing.T) {
-	s := newStatusOfMany()
-	s.Peers = s.Peers[:0]
-	for i, site := range []string{"zurich", "lagos", "lima"} {
-		s.Peers = append(s.Peers, overlay.PeerStatus{
-			Gateway: "gw-" + site, Site: site, ID: site, State: overlay.PeerUp, Path: netip.MustParseAddrPort("203.0.113.10:17946"),
-			RTT: 156 * time.Millisecond, Since: now.Add(-49 * time.Hour), RxBytes: 999_000_000, TxBytes: uint64(i),
-		})
-	}
-	s.Peers[2].State = overlay.PeerUnreachable
-	checkGolden(t, "status-usual", func(w io.Writer) { printStatus(w, s, nil, false) })
-	long := newStatusOfMany()
-	long.Attachments = newAttachments()
-	long.Self.Overlay = netip.MustParseAddr("fd04:c81b:5e37:d9d7:8a91:26e5:edad:ba94")
-	for range 20 {
-		long.Self.Endpoints = append(long.Self.Endpoints, netip.MustParseAddrPort("[2001:db8:1234:5678:9abc:def0:1234:5678]:17946"))
-	}
-	for i := range long.Peers {
-		long.Peers[i].Site, long.Peers[i].Gateway = strings.Repeat("s", 63), strings.Repeat("g", 63)
-		long.Peers[i].Path = long.Self.Endpoints[5]
-	}
-	for name, s := range map[string]ctl.Status{"usual": s, "long": long, "many": newStatusOfMany()} {
-		var b bytes.Buffer
-		printStatus(&b, s, nil, false)
-		printStatus(&b, s, &s, false)
-		for line := range strings.Lines(b.String()) {
-			if n := utf8.RuneCountInString(strings.TrimSuffix(line, "\n")); n > pageWidth {
-				t.Errorf("%s: %d characters: %s", name, n, line)
-			}
 		}
 	}
 }

@@ -136,8 +136,8 @@ func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
 		return fmt.Errorf("the page shows %q, the screen:\n%s", missing, screen)
 	})
 	t.Logf("the screen at the end:\n%s", screen)
-	if strings.Count(screen, "warning") != 1 || !strings.Contains(screen, "warning: only gw-zurich renews") {
-		t.Errorf("want the warning about a single issuer, and no other:\n%s", screen)
+	if strings.Contains(screen, "warning") || strings.Contains(screen, "dropped") {
+		t.Errorf("want nothing alarming on a healthy mesh:\n%s", screen)
 	}
 	if _, err := w.Host("desk10").Ping(testwait.Context(t), netip.MustParseAddr("192.168.20.50")); err != nil {
 		t.Errorf("hosts of both LANs do not reach each other: %v", err)

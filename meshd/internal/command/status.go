@@ -104,7 +104,11 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	// Names and addresses of peers are validated on receipt. Control characters are replaced here
 	// all the same.
 	field := func(name, text string) {
-		fmt.Fprintf(w, "%s%s\n", paint(fmt.Sprintf("%-11s", name), dim, colour), wrapped(strings.Repeat(" ", 11), printable(text)))
+		if text == "" {
+			return
+		}
+		label := fmt.Sprintf("%-14s", name)
+		fmt.Fprintf(w, "%s%s\n", paint(label, dim, colour), wrapped(w, label, printable(text)))
 	}
 	self := s.Self
 	up, members := countPeers(s)
@@ -112,17 +116,13 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	field("gateway", fmt.Sprintf("%s of site %s  up %s%s", self.Gateway, self.Site, age(s.Time, self.Started), role(self)))
 	field("overlay", fmt.Sprintf("%s  %s", self.Overlay, device(self)))
 	if self.Datapath != "" {
-		field("data path", fmt.Sprintf("%s: %s", self.Datapath, self.DatapathWhy))
+		field("data path", fmt.Sprintf("%s (%s)", self.Datapath, self.DatapathWhy))
 	}
-	if line := queueLine(s.Status); line != "" {
-		field("queue", line)
-	}
+	field("queue", queueLine(s.Status))
 	if len(self.OffloadsOff) > 0 {
 		field("offloads", "off: "+strings.Join(self.OffloadsOff, ", "))
 	}
-	if line := packetDrops(s.Counters); line != "" {
-		field("dropped", line)
-	}
+	field("dropped", packetDrops(s.Counters))
 	field("announces", routeList(self.Routes))
 	for _, m := range self.Map {
 		field("maps", fmt.Sprintf("%v as %v", m.LAN, m.Mesh))
@@ -134,36 +134,29 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		}
 		field("route sets", strings.Join(words, ", "))
 	}
-	field("reached", fmt.Sprintf("udp port %d at %s", self.Port, endpointList(self.Endpoints)))
-	if kind := natWords[self.NAT]; kind != "" {
-		field("behind", kind)
-	}
+	field("endpoints", ownEndpoints(self))
+	field("NAT", natWords[self.NAT])
 	if m := self.PortMapping; m != nil {
-		field("forwarded", forwarded(s.Time, *m))
+		field("port mapping", portMapping(s.Time, *m))
 	}
-	if line := meteredLine(s.Status); line != "" {
-		field("metered", line)
-	}
-	if len(self.Relaying) > 0 {
-		field("relays", relaying(self.Relaying))
-	}
+	field("metered", meteredLine(s.Status))
+	field("relays", relaying(self.Relaying))
 	if self.Excluded == "" {
-		field("certified", fmt.Sprintf("until %s (%s)", self.NotAfter.Local().Format(cli.TimeLayout), remaining(s.Time, self.NotAfter)))
+		field("certificate", fmt.Sprintf("valid until %s (%s)", self.NotAfter.Local().Format(cli.TimeLayout), remaining(s.Time, self.NotAfter)))
 	} else {
-		field("certified", "no: this gateway was "+string(self.Excluded))
+		field("certificate", "not valid: this gateway was "+string(self.Excluded))
 	}
-	if line := postQuantum(s.Peers); line != "" {
-		field("secrecy", line)
-	}
-	if self.Organisation != "" {
-		field("belongs to", self.Organisation)
-	}
+	field("post-quantum", postQuantum(s.Peers))
+	field("organisation", self.Organisation)
 	if len(self.Issuers) > 0 && self.Excluded == "" {
 		field("issuers", issuers(s))
 	}
 	if len(s.Peers) > 0 {
 		fmt.Fprintln(w)
 		t := peerTable(s, before)
+		if t.folds(w) && !slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return !strings.HasPrefix(p.Gateway, "gw-"+p.Site) }) {
+			t.dropColumn(0) // the names of the gateways contain those of their sites
+		}
 		t.print(w, colour)
 		printPathReasons(w, s.Peers)
 	}
@@ -174,7 +167,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	}
 	printLines(w, slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s))), colour)
 	if next := nextStep(s); next != "" {
-		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped("next: ", next))
+		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped(w, "next: ", next))
 	}
 }
 
@@ -211,14 +204,14 @@ func countPeers(s ctl.Status) (up, members int) {
 
 // natWords say what a NAT means.
 var natWords = map[overlay.NATKind]string{
-	overlay.NATUnknown:   "a NAT",
-	overlay.NATCone:      "a NAT that uses one public port for all peers",
-	overlay.NATSymmetric: "a symmetric NAT: most sites behind NATs are reached through a relay",
+	overlay.NATUnknown:   "yes; the type is not known yet",
+	overlay.NATCone:      "cone: one public port for all peers",
+	overlay.NATSymmetric: "symmetric: most sites behind NATs are reached through a relay",
 }
 
 func role(self overlay.SelfStatus) string {
 	if self.Issuer && self.Excluded == "" {
-		return "  makes tickets"
+		return "  issuer"
 	}
 	return ""
 }
@@ -245,21 +238,29 @@ func routeList(routes []overlay.Route) string {
 }
 
 func endpointList(endpoints []netip.AddrPort) string {
-	if len(endpoints) == 0 {
-		return "no known address"
-	}
 	words := make([]string, len(endpoints))
 	for i, e := range endpoints {
 		words[i] = e.String()
 	}
-	return strings.Join(words, ", ")
+	return cmp.Or(strings.Join(words, ", "), "no known address")
 }
 
-// forwarded says whether the router forwards the port.
-func forwarded(now time.Time, m overlay.PortMappingStatus) string {
+// ownEndpoints names the local port too, unless an endpoint has it.
+func ownEndpoints(self overlay.SelfStatus) string {
+	list := endpointList(self.Endpoints)
+	if slices.ContainsFunc(self.Endpoints, func(e netip.AddrPort) bool { return e.Port() == self.Port }) {
+		return list
+	}
+	return fmt.Sprintf("%s (local UDP port %d)", list, self.Port)
+}
+
+// portMapping says whether the router forwards the port.
+func portMapping(now time.Time, m overlay.PortMappingStatus) string {
 	switch {
+	case strings.HasPrefix(m.Why, "not needed"):
+		return m.Why
 	case !m.External.IsValid():
-		return "no: " + cmp.Or(m.Why, "the router is being asked")
+		return "none: " + cmp.Or(m.Why, "the router is being asked")
 	case m.Why != "":
 		return fmt.Sprintf("from %s (%s), but not renewed: %s", m.External, m.Method, m.Why)
 	case m.Until.IsZero():
@@ -327,7 +328,9 @@ func stateCell(p overlay.PeerStatus) cell {
 	switch p.State {
 	case overlay.PeerUp:
 		return styled(string(p.State), good)
-	case overlay.PeerKnown, overlay.PeerLeft:
+	case overlay.PeerKnown:
+		return styled("not connected", poor)
+	case overlay.PeerLeft:
 		return styled(string(p.State), poor)
 	default:
 		return styled(string(p.State), bad)
@@ -351,7 +354,7 @@ func printPathReasons(w io.Writer, peers []overlay.PeerStatus) {
 			}
 		}
 		if len(names) > 0 {
-			fmt.Fprintf(w, "path %s\n", wrapped("path ", printable(reason.text+": "+strings.Join(names, ", "))))
+			fmt.Fprintf(w, "path %s\n", wrapped(w, "path ", printable(reason.text+": "+strings.Join(names, ", "))))
 		}
 	}
 }
@@ -437,11 +440,11 @@ func postQuantum(peers []overlay.PeerStatus) string {
 	case len(with)+len(without) == 0:
 		return ""
 	case len(without) == 0:
-		return "post-quantum in every session"
+		return "in every session"
 	case len(with) == 0:
-		return "post-quantum in no session yet"
+		return "in no session yet"
 	case len(with) < len(without):
-		return "post-quantum only with " + strings.Join(with, ", ")
+		return "only with " + strings.Join(with, ", ")
 	}
-	return "post-quantum, but not with " + strings.Join(without, ", ")
+	return "in every session but with " + strings.Join(without, ", ")
 }

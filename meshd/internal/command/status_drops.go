@@ -13,15 +13,18 @@ var linkDrops = []string{
 	"link.tls_refused", "link.relay_limited",
 }
 
-// notDrops are the counters of the device that count packets which went on.
-var notDrops = []string{"datapath.offload_refused", "queue.ecn_marked"}
+// notFaults are the counters of the device that rise in a healthy mesh: packets that went on, the work of the AQM,
+// handshakes that cross or outlive a restart, and the multicast packets that a host sends on every interface.
+var notFaults = []string{
+	"datapath.offload_refused", "queue.ecn_marked", "queue.codel", "datapath.handshake_invalid", "datapath.unknown_session", "queue.no_route",
+}
 
-// packetDrops lists the data path's drops by reason; "" if there are none.
+// packetDrops lists the drops of the data path that point to a fault, by reason; "" if there are none.
 func packetDrops(counters map[string]uint64) string {
 	var words []string
 	for _, name := range slices.Sorted(maps.Keys(counters)) {
 		drop := strings.HasPrefix(name, "datapath.") || strings.HasPrefix(name, "queue.") || slices.Contains(linkDrops, name)
-		if drop && !slices.Contains(notDrops, name) && counters[name] > 0 {
+		if drop && !slices.Contains(notFaults, name) && counters[name] > 0 {
 			words = append(words, fmt.Sprintf("%d %s", counters[name], name))
 		}
 	}

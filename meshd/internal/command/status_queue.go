@@ -15,8 +15,11 @@ const mostShaped = 5
 // queueLine describes shaping and the send queues; empty if the data path has none.
 func queueLine(s overlay.Status) string {
 	q := s.Self.Queue
-	if q == nil {
+	switch {
+	case q == nil:
 		return ""
+	case s.Self.Shaping == "" && q.Drops+q.Marks == 0:
+		return shapingText(s)
 	}
 	return fmt.Sprintf("%s; delay %v, %d dropped, %d ECN-marked", shapingText(s), q.Delay.Round(100*time.Microsecond), q.Drops, q.Marks)
 }

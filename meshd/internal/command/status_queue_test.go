@@ -13,6 +13,7 @@ func TestQueueForPeople(t *testing.T) {
 	peers := []overlay.PeerStatus{{Gateway: "gw-a"}, {Gateway: "gw-b", Queue: &overlay.QueueStatus{Rate: 47_520_000}}}
 	for want, s := range map[string]overlay.Status{
 		"":                     {},
+		"no shaping":           {Self: overlay.SelfStatus{Queue: new(overlay.QueueStatus)}},
 		"no shaping" + figures: {Self: overlay.SelfStatus{Queue: queue}},
 		"shaping auto, no limit needed now" + figures: {Self: overlay.SelfStatus{Queue: queue, Shaping: "auto"}},
 		"shaping auto: 47.5mbit to gw-b" + figures:    {Self: overlay.SelfStatus{Queue: queue, Shaping: "auto"}, Peers: peers},
@@ -27,12 +28,5 @@ func TestQueueForPeople(t *testing.T) {
 		if got := queueLine(s); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
-	}
-}
-
-func TestCountStaysOnTheLineOfItsCounter(t *testing.T) {
-	got := wrapped("dropped    ", "5 datapath.congestion_mark, 2 datapath.handshake_invalid, 3 queue.no_route")
-	if want := "5 datapath.congestion_mark, 2 datapath.handshake_invalid,\n           3 queue.no_route"; got != want {
-		t.Errorf("got %q, want %q", got, want)
 	}
 }

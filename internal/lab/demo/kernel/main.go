@@ -120,7 +120,7 @@ func (d *demo) join(ctx context.Context) error {
 			}
 			enter = "echo '" + ticket + "' | meshd join -"
 		}
-		text, err := m.run(ctx, enter+" >/dev/null 2>&1; "+start+"; meshd status | grep '^data path' | sed 's/:$//'")
+		text, err := m.run(ctx, enter+" >/dev/null 2>&1; "+start+"; meshd status | grep '^data path'")
 		if err != nil {
 			return err
 		}

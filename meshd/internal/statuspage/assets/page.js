@@ -352,10 +352,10 @@ function renderHistory(gateways) {
 // Tables
 
 const stateKinds = {up: 'up', known: 'down', unreachable: 'down', expired: 'down', down: 'down', connecting: 'warn'};
-const stateBadge = item => item.blocked ? badge('down', 'blocked') : badge(stateKinds[item.state] ?? '', item.state);
+const stateBadge = item => item.blocked ? badge('down', 'blocked') : badge(stateKinds[item.state] ?? '', item.state === 'known' ? 'not connected' : item.state);
 const eventKinds = {'peer-up': 'up', 'peer-down': 'down', 'route-removed': 'warn', 'route-moved': 'warn', 'conflict': 'down', 'refused': 'warn', 'duplicate': 'down'};
 const partOf = (shown, all) => shown < all ? `${shown} of ${all}; use the filter to find others` : '';
-const trafficColumns = [['Received', p => scaled(p.rxBytes, 'B'), 'number'], ['Sent', p => scaled(p.txBytes, 'B'), 'number']];
+const trafficColumns = [['Received', p => scaled(p.rxBytes, 'B'), 'number detail'], ['Sent', p => scaled(p.txBytes, 'B'), 'number detail']];
 
 function renderTables() {
   const {gateways, counts, routes = [], attachments = [], events} = state.view, empty = $('filter').value.trim() && 'Nothing matches the filter.';
@@ -367,14 +367,14 @@ function renderTables() {
   patch($('peers'), table(peers, [
     ['Gateway', p => h('button', {class: 'link', 'data-select': p.id, 'aria-pressed': p.id === state.selected}, p.gateway)],
     ['State', stateBadge],
-    ['Site', p => p.organisation ? `${p.site} (${p.organisation})` : p.site],
-    ['For', p => age(p.since), 'number'],
+    ['Site', p => p.organisation ? `${p.site} (${p.organisation})` : p.site, 'detail'],
+    ['For', p => age(p.since), 'number detail'],
     ['RTT', p => p.state === 'up' && millis((p.rttNanos ?? 0) / 1e6), 'number'],
-    ['Loss', p => p.state === 'up' && percent(p.loss * 100), 'number'],
-    ['Queue', p => p.queue && millis(p.queue.delayNanos / 1e6), 'number'],
+    ['Loss', p => p.state === 'up' && percent(p.loss * 100), 'number detail'],
+    ['Queue', p => p.queue && millis(p.queue.delayNanos / 1e6), 'number detail'],
     ...trafficColumns,
     ['Path', p => p.trouble ?? pathText(p) + (p.pathReason && p.pathReason !== 'direct' ? ` (${p.pathReason})` : ''), 'text'],
-    ['Software', p => p.software],
+    ['Software', p => p.software, 'detail'],
   ], empty || 'No other gateway has joined yet. Make a ticket for one with: meshd ticket', p => p.id === state.selected ? 'selected' : ''));
   if (focused) $('peers').querySelector(`[data-select="${CSS.escape(focused)}"]`)?.focus({preventScroll: true}); // its row may have moved
 

@@ -52,12 +52,12 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 		return d, nil
 	}
 	d.Kind = DatapathUserspace
-	err := errors.New("the configuration says so")
+	err := errors.New("default")
 	d.Adopted = cfg.Inherited
 	switch {
 	case cfg.Want == DatapathUserspace:
 	case cfg.Want == DatapathWireGuardGo:
-		d.Kind = DatapathWireGuardGo
+		d.Kind, err = DatapathWireGuardGo, errors.New("configured")
 	case cfg.Inherited:
 		err = errors.New("the TUN device of the previous process was taken over")
 	default:

@@ -181,7 +181,7 @@ func (m *Mapper) step(ctx context.Context) {
 	}
 	switch {
 	case !inner(m.at.Local):
-		m.tell(State{Gateway: m.at.Gateway, Why: "this host has a public address itself"})
+		m.tell(State{Gateway: m.at.Gateway, Why: "not needed: this host has a public address"})
 	case !m.at.Gateway.IsValid():
 		m.tell(State{Why: "this host has no default gateway for IPv4"})
 	case time.Now().Before(m.due):
