@@ -23,7 +23,11 @@ After=network-online.target
 [Service]
 Type=notify
 ExecStart=PROGRAM run
-ExecReload=/bin/kill -HUP $MAINPID
+ExecReload=PROGRAM reload
+# The log has its own levels. Any other line on standard error is an error.
+StandardOutput=null
+StandardError=journal
+SyslogLevel=err
 Restart=on-failure
 RestartSec=5
 WatchdogSec=60
@@ -66,7 +70,7 @@ WantedBy=multi-user.target
 
 // Text is the unit for a program, which is an absolute path.
 func Text(program string) string {
-	return strings.Replace(text, "PROGRAM", quoted(program), 1)
+	return strings.ReplaceAll(text, "PROGRAM", quoted(program))
 }
 
 // quoted writes a path as the first word of ExecStart= (systemd.service(5), Command lines;

@@ -71,8 +71,8 @@ func fix(err error, p *paths) string {
 			"and put \"map: {%v: THAT_PREFIX}\" into its meshd.yaml (docs/overlapping-lans.md)", overlap.Site, overlap.Other, overlap.Prefix)
 	}
 	if settings, ok := errors.AsType[*overlay.SettingsError](err); ok {
-		return "on the host: nsenter -t PID -n sysctl -w " + strings.Join(settings.Settings, " ") +
-			", with the PID of a process of this container; permanently: docker run --sysctl " + strings.Join(settings.Settings, " --sysctl ")
+		return "with --network host, run on the host: sysctl -w " + strings.Join(settings.Settings, " ") + "; /etc/sysctl.d keeps the settings. " +
+			"For a container with a network of its own: docker run --sysctl " + strings.Join(settings.Settings, " --sysctl ")
 	}
 	if errors.Is(err, overlay.ErrNoStandby) {
 		return "meshd status shows whether the standby gateway is up; it must announce the same prefixes, have a link to the LAN, and not be drained itself"
@@ -166,6 +166,8 @@ func stateFix(err error, p *paths) string {
 		return "the unit makes the file system read-only; add ReadWritePaths=" + p.dir + " to [Service] with systemctl edit meshd"
 	case errors.Is(err, syscall.EROFS):
 		return "use a writable --state DIR"
+	case isStateFile(err, p.dir) && errors.Is(err, fs.ErrPermission) && os.Geteuid() == 0: // the unit drops CAP_DAC_OVERRIDE
+		return "root must be the owner of " + shellWord(p.dir) + " and its files, also after a restore: chown -R root: " + shellWord(p.dir)
 	case isStateFile(err, p.dir) && errors.Is(err, fs.ErrPermission):
 		return "run this as the owner of " + shellWord(p.dir) + ", usually root (sudo)"
 	}

@@ -41,7 +41,7 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{&attach.Error{Name: "r30", Err: os.ErrExist}, "\"device:\" of r30"},
 		{&attach.Error{Name: "r30", Err: errors.ErrUnsupported}, "modprobe tun"},
 		{&overlay.OverlapError{Prefix: prefix, Other: prefix, Site: "20"}, "ask site 20 to release 10.0.0.0/8"},
-		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "sysctl -w a=1 b=1, with"},
+		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "with --network host, run on the host: sysctl -w a=1 b=1;"},
 		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "docker run --sysctl a=1 --sysctl b=1"},
 		{fmt.Errorf("%w: write: no space left on device", overlay.ErrTicketRefused), "with the same ticket"},
 		{ctl.ErrNotRunning, "meshd run --config m.yaml --state s --run r"},

@@ -23,6 +23,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/meshunit"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
@@ -71,10 +72,12 @@ func New(cfg Config) *Daemon {
 	level := new(slog.LevelVar)
 	level.Set(cfg.Initial.Log.Level)
 	options := &slog.HandlerOptions{Level: level}
-	var handler slog.Handler = slog.NewTextHandler(cfg.Log, options)
-	if cfg.Initial.Log.Format == conf.LogJSON {
-		handler = slog.NewJSONHandler(cfg.Log, options)
-	}
+	handler := systemd.LogHandler(cfg.Log, func(w io.Writer) slog.Handler {
+		if cfg.Initial.Log.Format == conf.LogJSON {
+			return slog.NewJSONHandler(w, options)
+		}
+		return slog.NewTextHandler(w, options)
+	})
 	return &Daemon{cfg: cfg, level: level, log: slog.New(handler)}
 }
 
@@ -188,10 +191,16 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 
 // warnings are added to those of the mesh in the status.
 func (d *Daemon) warnings(g *gateway) []overlay.Finding {
-	if warning := d.reloadWarning.Load(); warning != nil {
-		return append(findings("reload", *warning), g.warnings()...)
+	found := g.warnings()
+	if d.cfg.Service != nil && systemd.RunsDisabled(os.DirFS("/"), meshunit.Name) {
+		found = append(found, overlay.Finding{
+			Check: "unit-disabled", Note: true, Cause: "the unit is not enabled, so meshd does not start at the next boot", Command: "systemctl enable meshd",
+		})
 	}
-	return g.warnings()
+	if warning := d.reloadWarning.Load(); warning != nil {
+		return append(findings("reload", *warning), found...)
+	}
+	return found
 }
 
 // absolute returns the absolute path of a file, and "" for "".

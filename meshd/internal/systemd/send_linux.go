@@ -2,8 +2,10 @@ package systemd
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -27,4 +29,14 @@ func sendFile(conn *net.UnixConn, message string, f *os.File) error {
 		})
 	})
 	return errors.Join(err, waitErr, sendErr)
+}
+
+// isJournal reports whether a file is the stream that $JOURNAL_STREAM names (systemd.exec(5)).
+func isJournal(f *os.File) bool {
+	info, err := f.Stat()
+	if err != nil {
+		return false
+	}
+	stat, ok := info.Sys().(*syscall.Stat_t)
+	return ok && os.Getenv("JOURNAL_STREAM") == fmt.Sprintf("%d:%d", stat.Dev, stat.Ino)
 }

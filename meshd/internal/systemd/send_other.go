@@ -9,3 +9,5 @@ import (
 )
 
 func sendFile(*net.UnixConn, string, *os.File) error { return errors.ErrUnsupported }
+
+func isJournal(*os.File) bool { return false }
