@@ -30,7 +30,7 @@ func (r *Report) AddLog(ctx context.Context, name string) error {
 			err = errors.New("the journal has no entries")
 		}
 		if err != nil {
-			err = fmt.Errorf("%w; name the daemon's log with --log FILE", err)
+			err = fmt.Errorf("%w; name the daemon's log with --log FILE, or for a container: docker logs meshd 2>&1 | docker exec -i meshd meshd bugreport --log - -o - >report.tar.gz", err)
 		}
 		r.AddText("log.txt", text, err)
 		return nil
@@ -80,6 +80,9 @@ func (r *Report) AddHost(ctx context.Context) {
 	for _, p := range programs {
 		words := strings.Fields(p[1])
 		text, err := output(ctx, words[0], words[1:]...)
+		if read := withoutIP[p[0]]; read != nil && errors.Is(err, exec.ErrNotFound) {
+			text, err = read()
+		}
 		r.AddText(p[0], ruleComment.ReplaceAllStringFunc(text, func(comment string) string {
 			if strings.HasPrefix(comment, `comment "planetmesh `) {
 				return comment

@@ -1,0 +1,17 @@
+package bugreport
+
+import (
+	"slices"
+	"testing"
+)
+
+func TestHostWithoutIproute2(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	r := New()
+	r.AddHost(t.Context())
+	for name := range withoutIP {
+		if !slices.Contains(r.Contents(), name) {
+			t.Errorf("%s is missing: %q", name, r.Missing())
+		}
+	}
+}

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package bugreport
+
+var withoutIP map[string]func() (string, error)
