@@ -70,7 +70,7 @@ var options = []optionRule{
 		fix:    "a point-to-point tunnel: ifconfig with both addresses on the router, and a static key or tls-client",
 	},
 	{
-		names: "server server-bridge server-ipv6 push push-remove push-reset push-continuation iroute iroute-ipv6 ifconfig-pool ifconfig-pool-linear ifconfig-pool-persist ifconfig-ipv6-pool ifconfig-push ifconfig-push-constraint ifconfig-ipv6-push " +
+		names: "server server-bridge server-ipv6 push-remove push-reset push-continuation iroute iroute-ipv6 ifconfig-pool ifconfig-pool-linear ifconfig-pool-persist ifconfig-ipv6-pool ifconfig-push ifconfig-push-constraint ifconfig-ipv6-push " +
 			"client-to-client duplicate-cn client-connect client-disconnect client-crresponse client-config-dir ccd-exclusive learn-address max-clients max-routes-per-client stale-routes-check connect-freq connect-freq-initial hash-size bcast-buffers " +
 			"auth-user-pass-verify auth-user-pass-optional username-as-common-name client-cert-not-required verify-client-cert auth-gen-token auth-gen-token-secret opt-verify override-username " +
 			"vlan-accept vlan-pvid vlan-tagging force-tls-key-material-export disable port-share",
@@ -96,6 +96,7 @@ var options = []optionRule{
 	{names: "tls-exit", warn: "ends the router's openvpn when the gateway cannot be reached", fix: "remove it"},
 	{names: "remap-usr1", warn: "changes what a restart does; with SIGTERM the router's openvpn exits permanently when the gateway is down for a while", fix: "remove it"},
 	{names: "redirect-gateway redirect-private block-ipv6", warn: "sends the router's other traffic into the tunnel; the gateway passes what goes to the mesh and drops the rest", fix: "routes to the prefixes of the mesh instead"},
+	{names: "push", warn: "has no effect, because the gateway pulls no options", fix: "the router's networks in the prefixes of the entry"},
 	{names: "shaper", warn: "limits what the router sends, in bytes per second"},
 	{names: "tls-verify plugin", warn: "may refuse the gateway by rules of its own"},
 	{names: "crl-verify", warn: "the gateway's certificate must not be in that list; the gateway itself has none"},
