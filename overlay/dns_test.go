@@ -35,3 +35,22 @@ func TestProgramResolvesTheNamesThatASitePublishes(t *testing.T) {
 		}
 	})
 }
+
+// The gateways have no DNS server, so each counts the queries that reach it as refused.
+func TestLeafSendsQueriesToTheSiteWithTheLongestDomain(t *testing.T) {
+	withLeaves(t, 4, func(t *testing.T, w *leafMesh) {
+		leaf := w.join(w.ticket)
+		time.Sleep(5 * time.Second) // virtual, as below
+		domain := "corp.example"
+		for _, g := range w.gateways {
+			_, err := w.gateways[0].WidenGrant(t.Context(), overlay.WidenRequest{Gateway: g.name(), Roles: overlay.Roles{Domains: []string{domain}}})
+			w.must(err)
+			time.Sleep(10 * time.Second)
+			before := g.Status().Counters["api.refused"]
+			if _, err := leaf.Lookup(t.Context(), "dc."+domain); !errors.Is(err, overlay.ErrNoPath) || g.Status().Counters["api.refused"] == before {
+				t.Errorf("no query for %s has reached %s: %v", domain, g.name(), err)
+			}
+			domain = "x." + domain
+		}
+	})
+}

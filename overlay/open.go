@@ -391,11 +391,15 @@ func (m *Mesh) buildServices(last lastRun) {
 		syncing.Table = table
 	}
 	m.connsync = connsync.New(syncing)
-	m.names = names.New(names.Config{
+	resolving := names.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Streams: m.streams, Routes: m.reconciler, Host: m.host,
 		Map: cfg.Map.table(), Settings: cfg.Names.settings(), Accept: domainImports(cfg.Accept, cfg.Imports), Strict: cfg.Strict,
 		ResolverFile: cfg.resolverFile(), OfferExit: cfg.OfferExit, ExitNode: cfg.ExitNode,
-	})
+	}
+	if self.Certificate().Leaf {
+		resolving.Find = m.leaves.Find
+	}
+	m.names = names.New(resolving)
 	m.psk = psk.New(psk.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Device: presharer})
 	m.shaping = shaping.New(shaping.Config{
 		Report: report, Registry: registry, Prober: m.prober, Port: m.port, Egress: m.egress, Queues: wgdev.QueuesOf(m.device),

@@ -44,7 +44,7 @@ type lookup struct {
 }
 
 // Find opens the sessions that packets to a host need. host is an address, a gateway ID, the name of a member or site, or a
-// DNS name of the mesh, in lower case. When Find returns, the registry has the members; their paths may take longer.
+// DNS name of the mesh or of a granted domain, in lower case. When Find returns, the registry has the members; their paths may take longer.
 func (s *Service) Find(ctx context.Context, host string) {
 	if !s.meshHasLeaves() {
 		return
@@ -66,7 +66,8 @@ func (s *Service) Find(ctx context.Context, host string) {
 		// A leaf of this organisation may have the name that is known only from another.
 		settled = settled || (!r.Leaf() || s.cfg.Peers.Alive(r.ID)) && (err == nil || s.cfg.Registry.SameOrganisation(r))
 	}
-	if settled {
+	// A site that a leaf does not know yet may have a longer domain.
+	if settled && !(s.leaf && slices.ContainsFunc(known, func(r *record.Record) bool { return hasDomainOf(r, host) })) {
 		return
 	}
 	s.mu.Lock()
@@ -158,8 +159,12 @@ func (s *Service) matcher(host string) func(*record.Record) bool {
 	inZone, isDNS := strings.CutSuffix("."+host, "."+s.cfg.Self.Root.Genesis.Name+".internal")
 	return func(r *record.Record) bool {
 		c := r.Chain.Certificate
-		return r.ID == id || c.Gateway == host || c.Site == host || isDNS && !c.Leaf && strings.HasSuffix(inZone, "."+c.Site)
+		return r.ID == id || c.Gateway == host || c.Site == host || !c.Leaf && (isDNS && strings.HasSuffix(inZone, "."+c.Site) || hasDomainOf(r, host))
 	}
+}
+
+func hasDomainOf(r *record.Record, name string) bool {
+	return slices.ContainsFunc(r.Chain.Certificate.Domains, func(domain string) bool { return trust.InDomain(name, domain) })
 }
 
 func hasAddress(r *record.Record, addr netip.Addr) bool {

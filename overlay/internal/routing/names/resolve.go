@@ -103,6 +103,7 @@ func (s *Service) Lookup(ctx context.Context, name string) (addrs []netip.Addr, 
 // of its name, so no server answers for the target of an alias in another zone.
 func (s *Service) resolve(ctx context.Context, q question, may scope) (result answer) {
 	for aliases := 0; ; {
+		s.find(ctx, strings.TrimSuffix(q.name, "."))
 		at := s.authorityOf(q.name)
 		switch {
 		case at.kind != otherZone || may == allOtherNames:
@@ -137,6 +138,12 @@ func (s *Service) resolve(ctx context.Context, q question, may scope) (result an
 	}
 }
 
+func (s *Service) find(ctx context.Context, host string) {
+	if s.cfg.Find != nil {
+		s.cfg.Find(ctx, host)
+	}
+}
+
 // apexOf returns the owner of the SOA record of a zone. The sites share that of MESH.internal.
 func (s *Service) apexOf(at authority) string {
 	if at.kind == siteZone {
@@ -158,15 +165,16 @@ func (s *Service) ask(ctx context.Context, q question, at authority) answer {
 	if s.cfg.ExitNode == "" {
 		return s.askUpstream(ctx, q)
 	}
-	return s.askSite(ctx, q, at, s.exitGateways())
+	return s.askSite(ctx, q, at, s.exitGateways(ctx))
 }
 
 // exitGateways returns the gateways of the chosen exit node that an issuer has permitted to be an exit.
-func (s *Service) exitGateways() []*record.Record {
+func (s *Service) exitGateways(ctx context.Context) []*record.Record {
 	org, name, qualified := strings.Cut(s.cfg.ExitNode, "/")
 	if !qualified {
 		org, name = s.cfg.Registry.OrganisationOf(s.self()), org
 	}
+	s.find(ctx, name)
 	return slices.DeleteFunc(slices.Clone(s.labelled(siteLabel(name))), func(r *record.Record) bool {
 		return !r.Chain.Certificate.Exit || s.cfg.Registry.OrganisationOf(r) != org || !s.isMember(r)
 	})

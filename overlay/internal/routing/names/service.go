@@ -61,6 +61,8 @@ type Config struct {
 	Streams  peerapi.Streams
 	Routes   Routes
 	Host     LocalHost
+	// Find makes the gateways for a site or a DNS name peers of a leaf. Nil for other members.
+	Find func(ctx context.Context, host string)
 
 	Map          netmap.Table
 	Settings     Settings // the initial value of Set
