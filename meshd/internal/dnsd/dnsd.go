@@ -97,7 +97,12 @@ func (s *Server) Close() {
 func (s *Server) run(ctx context.Context) {
 	defer s.redirection.close()
 	var c conf.DNS
+	var moved chan struct{} // nil until a listener follows the addresses
 	for {
+		if c.Auto && s.link != "" && moved == nil {
+			moved = make(chan struct{}, 1)
+			s.running.Go(func() { watchAddresses(ctx, moved) })
+		}
 		var again <-chan time.Time
 		if c.Auto || len(c.Listen) > 0 || c.HostsFile != "" {
 			again = time.After(interval)
@@ -106,6 +111,8 @@ func (s *Server) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-again:
+			s.apply(ctx, c, false)
+		case <-moved:
 			s.apply(ctx, c, false)
 		case next := <-s.changes:
 			clear(s.occupied)
