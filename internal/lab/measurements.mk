@@ -23,6 +23,9 @@ bench-embed: ## the Go library compared with wireguard-go's netstack and tsnet; 
 bench-crowd: bin/meshd ## memory and CPU time of a meshd with 1,000 idle peers; root, four minutes
 	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
 
+bench-dns: bin/meshd ## answers to 2,000 uncached DNS queries a second for the domain of a site 100 ms away; root, half a minute
+	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags integration -run '^$$' -bench DNSRate -benchtime 1x ./internal/lab/meshlab
+
 bench-monitoring: bin/meshd ## time of a scrape and CPU time of an open status page, with 1,000 peers; root, five minutes
 	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags crowd -run '^$$' -bench Monitoring -benchtime 1x -timeout 20m ./overlay
 

@@ -56,7 +56,9 @@ func TestNamesWithRealResolvers(t *testing.T) {
 	dnsmasq := func(host, config string) *netlab.Process {
 		return start(host, "dnsmasq", "--no-daemon", "--no-resolv", "--no-hosts", "--stop-dns-rebind", "--bogus-priv", "--conf-file="+mustWrite(t, lab, host, "dnsmasq.conf", config))
 	}
-	dnsmasq("nas", recipe(t, "dnsmasq-zone")+"addn-hosts="+mustWrite(t, lab, "nas", "hosts", "192.168.10.8 leased\n")+"\n")
+	dnsmasq("nas", recipe(t, "dnsmasq-zone")+"local=/corp.example/\nhost-record=dc.corp.example,192.168.10.5\ncname=ldap.zurich.planet.internal,dc.corp.example\naddn-hosts="+mustWrite(t, lab, "nas", "hosts", "192.168.10.8 leased\n")+"\n")
+
+	mustRun(t, lab, "zurich", meshd, "grants", "add", "zurich", "--domain", "corp.example")
 
 	resolves := func(server string) {
 		t.Helper()
@@ -79,8 +81,10 @@ func TestNamesWithRealResolvers(t *testing.T) {
 	mustPrint(t, lab, "laptop", "status: REFUSED", "dig -r @192.168.20.1 nas.zurich.planet.internal") // from the internet
 	mustPrint(t, lab, "lima", "files.zurich.planet.internal", meshd+" names")
 
-	forwarder := dnsmasq("pc", recipe(t, "dnsmasq"))
+	forwarder := dnsmasq("pc", recipe(t, "dnsmasq")+recipe(t, "dnsmasq-domain"))
 	resolves("127.0.0.1")
+	mustPrint(t, lab, "pc", "192.168.10.5", "dig -r +short @127.0.0.1 dc.corp.example")
+	mustPrint(t, lab, "pc", "dc.corp.example.\n192.168.10.5", "dig -r +short @127.0.0.1 ldap.zurich.planet.internal")
 	if err := forwarder.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -102,6 +106,7 @@ func TestNamesWithRealResolvers(t *testing.T) {
 	defer web.Close()
 	go func() { _ = web.Serve(listener) }()
 	mustPrint(t, lab, "laptop", "hello nas.zurich.planet.internal", "curl -qsS --noproxy none --proxy socks5h://127.0.0.1:1080 http://nas.zurich.planet.internal/")
+	mustPrint(t, lab, "laptop", "hello dc.corp.example", "curl -qsS --noproxy none --proxy socks5h://127.0.0.1:1080 http://dc.corp.example/")
 
 	mustWrite(t, lab, "zurich", "hosts", "192.168.10.77 files\n")
 	mustPrint(t, lab, "pc", "192.168.10.77", "dig -r +short @192.168.20.1 files.zurich.planet.internal")
@@ -121,6 +126,7 @@ func TestNamesWithRealResolvers(t *testing.T) {
 	mustRun(t, lab, "lima", meshd, "reload")
 	mustPrint(t, lab, "lima", "192.168.10.5", "dig -r +short @127.0.0.53 nas.zurich.planet.internal")
 	mustPrint(t, lab, "lima", "nas.zurich.planet.internal.", "dig -r +short @127.0.0.53 -x 192.168.10.5")
+	mustPrint(t, lab, "lima", "192.168.10.5", "dig -r +short @127.0.0.53 dc.corp.example")
 	mustPrint(t, lab, "lima", "): no", "resolvectl default-route pm0")
 	mustWrite(t, lab, "lima", "meshd.yaml", "")
 	mustRun(t, lab, "lima", meshd, "reload")

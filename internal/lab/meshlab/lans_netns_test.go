@@ -41,7 +41,7 @@ func lanTopology(sites ...lanSite) netlab.Topology {
 }
 
 // mustWrite writes a file into the private directory of a host and returns its path.
-func mustWrite(t *testing.T, lab *meshlab.Lab, host, name, text string) string {
+func mustWrite(t testing.TB, lab *meshlab.Lab, host, name, text string) string {
 	t.Helper()
 	h := lab.World().Host(host)
 	path := filepath.Join(h.Dir(), name)
@@ -52,7 +52,7 @@ func mustWrite(t *testing.T, lab *meshlab.Lab, host, name, text string) string {
 }
 
 // mustEnrol starts a gateway with a configuration. Host zurich founds the mesh planet. Prefixes are separated by spaces.
-func mustEnrol(t *testing.T, lab *meshlab.Lab, host, site, prefixes, config string) {
+func mustEnrol(t testing.TB, lab *meshlab.Lab, host, site, prefixes, config string) {
 	const founder = "zurich"
 	t.Helper()
 	ctx, g := testwait.Context(t), meshlab.Gateway{Host: host, Site: site}

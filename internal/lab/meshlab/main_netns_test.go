@@ -42,7 +42,7 @@ func build(m *testing.M) int {
 }
 
 // newLab starts a world without any gateway; its end is checked for leftovers.
-func newLab(t *testing.T, topology netlab.Topology) *meshlab.Lab {
+func newLab(t testing.TB, topology netlab.Topology) *meshlab.Lab {
 	t.Helper()
 	lab, err := meshlab.Start(t.Context(), topology, meshd)
 	if err != nil {
