@@ -56,7 +56,7 @@ func (m *Mesh) resetOrphans() {
 	}
 	members := sync.OnceValue(m.registry.Members)
 	stack.Reset(func(addr netip.Addr) bool {
-		return !slices.Contains(stack.Addresses(), addr) && !slices.ContainsFunc(members(), func(r *record.Record) bool {
+		return !slices.Contains(stack.Addresses(), addr) && !m.usesExit(addr) && !slices.ContainsFunc(members(), func(r *record.Record) bool {
 			return r.Overlay == addr || !m.self.Block.Contains(addr) && announces(r, addr)
 		})
 	})

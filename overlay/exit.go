@@ -3,9 +3,11 @@ package overlay
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 func (c Config) checkExit() error {
@@ -25,4 +27,24 @@ func (c Config) checkExit() error {
 		}
 	}
 	return nil
+}
+
+// usesExit reports whether an address belongs to Config.ExitNode, because no member announces it.
+func (m *Mesh) usesExit(addr netip.Addr) bool {
+	if !m.reconciler.Site().UsesExit(addr) {
+		return false
+	}
+	_, routed := m.reconciler.PeerFor(addr)
+	return !routed
+}
+
+// exitTrouble says why the device does not send packets for an address to a live exit, or returns "".
+func (m *Mesh) exitTrouble(addr netip.Addr) string {
+	switch exit := m.reconciler.Desired().Exit; {
+	case exit.Trouble != "":
+		return exit.Trouble
+	case !cidr.CoveredBy(cidr.Host(addr), exit.Prefixes):
+		return "its gateway has no uplink for this address family, or the address is granted to a site"
+	}
+	return ""
 }

@@ -124,6 +124,9 @@ func (m *Mesh) unresolved(host string, found lookupResult, cause error) error {
 // lookUp waits for nothing but the directory of leaves and the names that a site publishes.
 func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 	m.leaves.Find(ctx, canonicalName(q.host))
+	if exit := m.reconciler.Site().ExitNode.Name; exit != "" {
+		m.leaves.Find(ctx, exit)
+	}
 	found := lookupResult{subject: q.host}
 	addr, gateways := m.owners(q.host)
 	addrs := []netip.Addr{addr}
@@ -143,8 +146,9 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 			m.leaves.Find(ctx, a.String())
 			_, gateways = m.owners(a.String())
 		}
-		found.known = found.known || len(gateways) > 0
-		if q.unreached || m.isLocal(a) || slices.ContainsFunc(gateways, func(r *record.Record) bool { return m.isUp(r.ID) && m.routesVia(r.ID, a) }) {
+		viaExit := m.usesExit(a)
+		found.known = found.known || len(gateways) > 0 || viaExit
+		if q.unreached || m.isLocal(a) || viaExit && m.exitTrouble(a) == "" || slices.ContainsFunc(gateways, func(r *record.Record) bool { return m.isUp(r.ID) && m.routesVia(r.ID, a) }) {
 			found.reached = append(found.reached, a)
 		}
 	}

@@ -380,7 +380,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		Accept: engineImports(cfg.Accept, cfg.Imports), Strict: cfg.Strict, ResolverFiles: reconcile.ResolverFiles,
 		Exports: m.site.Exports, Called: m.leaves.Called, Learn: cfg.Routing.Learn, Observer: meter,
 		Redistribute: cfg.Routing.Redistribute, Map: cfg.Map.table(), AttachedPrefixes: cfg.AttachedPrefixes,
-		SNAT: cfg.SNAT,
+		SNAT: cfg.SNAT, OfferExit: cfg.OfferExit, ExitNode: cfg.ExitNode,
 	})
 	m.acl = acl.New(acl.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Reconciler: m.reconciler, Membership: m.membership,

@@ -64,6 +64,12 @@ type SelfStatus struct {
 	// Map is Config.Map.
 	Map PrefixMap `json:"map,omitempty"`
 
+	// OffersExit says that this gateway forwards to the internet now.
+	OffersExit bool `json:"offersExit,omitempty"`
+	// ExitNode is Config.ExitNode, and ExitGateway its gateway that is in use; that is missing while there is none.
+	ExitNode    string `json:"exitNode,omitempty"`
+	ExitGateway string `json:"exitGateway,omitempty"`
+
 	// OffloadsOff names the offloads that Config.Offload or the kernel version has turned off.
 	OffloadsOff []string `json:"offloadsOff,omitempty"`
 
@@ -352,6 +358,7 @@ func (m *Mesh) Self() SelfStatus {
 		Sequence: own.Sequence, NAT: NATKind(m.discovery.NAT()), Drained: m.lans.Drained(),
 		Ephemeral: c.Ephemeral, Address: c.Address.Addr(), CANotAfter: chain.Delegation.NotAfter, Map: slices.Clone(m.cfg.Map),
 	}
+	s.OffersExit, s.ExitNode, s.ExitGateway = m.reconciler.Site().Self.Exit != 0, m.cfg.ExitNode, m.reconciler.Desired().Exit.Name
 	s.Leaf, s.Homes = c.Leaf, append(s.Homes, convert(m.leaves.Homes(), m.registry.NameOf)...)
 	if m.cfg.Device == DeviceTUN {
 		s.Interface, s.Datapath, s.DatapathWhy = m.device.Name(), Datapath(m.datapath.Kind), m.datapath.Why

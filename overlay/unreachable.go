@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,6 +62,10 @@ func (m *Mesh) unreachable(host string, cause error) error {
 	addr, named := m.owners(host)
 	if why := m.leaves.Obstacle(named...); why != nil {
 		e.is, e.Reason = ErrNoPath, why.Error()
+		return e
+	}
+	if len(named) == 0 && m.usesExit(addr) {
+		e.is, e.Reason = ErrNoPath, fmt.Sprintf("exit node %s: %s", m.cfg.ExitNode, cmp.Or(m.exitTrouble(addr), "it is up, and the host does not answer or is not reached through an exit"))
 		return e
 	}
 	if len(named) == 0 && !m.knowsMembers() {

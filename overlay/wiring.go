@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
@@ -366,7 +367,12 @@ func (e events) Rank(addr netip.Addr) (shared, first bool) { return e.m.site.Ran
 
 // From endpoint discovery: discovery.Listener.
 
-func (e events) EndpointsChanged() { e.m.publisher.Trigger() }
+func (e events) EndpointsChanged() {
+	e.m.publisher.Trigger()
+	if e.m.cfg.OfferExit { // an exit closes its own endpoints
+		e.m.reconciler.Trigger()
+	}
+}
 
 func (e events) BypassChanged() {
 	e.m.port.ClearSources()
@@ -411,10 +417,15 @@ func (e events) attached() bool           { return e.m.leaves.Attached() }
 func (e events) HomeAttached() { e.m.acl.Trigger() }
 
 func (e events) Remotes() []netip.Addr {
-	if stack := e.m.device.Netstack(); stack != nil {
-		return stack.Remotes()
+	stack := e.m.device.Netstack()
+	if stack == nil {
+		return nil
 	}
-	return nil
+	remotes := stack.Remotes()
+	if exit, ok := e.m.registry.Get(e.m.reconciler.Desired().Exit.Peer); ok && slices.ContainsFunc(remotes, e.m.usesExit) {
+		remotes = append(remotes, exit.Overlay)
+	}
+	return remotes
 }
 
 // From the reconciler: reconcile.Listener.
@@ -435,6 +446,7 @@ func (e events) Applied(d engine.Desired) {
 
 func (e events) CertificateChanged(before []netip.Prefix) error {
 	e.m.acl.Trigger()
+	e.m.reconciler.Trigger()
 	return e.m.publisher.CertificateChanged(before)
 }
 

@@ -47,7 +47,7 @@ func explainDefaultRoute(err error) error {
 	if !refusedDefaultRoute.MatchString(err.Error()) {
 		return err
 	}
-	return cli.Hint(err, "a default route through another site (an exit node) is not supported: each site uses its own uplink for the internet; name the prefixes of the LANs instead")
+	return cli.Hint(err, "a default route through another site needs no prefix: name the prefixes of the LANs, and set offerExit and exitNode (docs/exit-nodes.md)")
 }
 
 // fix returns what to type or do about err, or "" if no fix is known.

@@ -38,6 +38,9 @@ func newWireGuard() *cobra.Command {
 configuration): a file for wg-quick and the mobile apps, commands for VyOS and RouterOS, or the form
 fields of OPNsense. Keys are printed only with --show-key or --qr. "list" prints the configured peers.
 
+The file of a phone or laptop covers the private address ranges, so it stays valid when a site joins,
+and names this gateway as DNS server if "dns:" is configured. With --exit it sends all traffic.
+
 For a router with tunnels to two gateways, run it with --pair on each gateway. If the router cannot
 fail over by itself, install the script that --check-script prints.
 
@@ -74,6 +77,8 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 	flags.StringVar(&w.format, "for", string(wgpeer.Quick), "`SOFTWARE` of the peer: "+strings.Join(formats, ", "))
 	flags.BoolVar(&w.qr, "qr", false, "print the file as a QR code for a phone, including its private key")
 	flags.BoolVar(&w.showKey, "show-key", false, "include the keys stored on this gateway, which are secret")
+	flags.BoolVar(&w.exit, "exit", false, "send all traffic of the phone through the tunnel, and to the internet through this site's exit")
+	flags.StringVar(&w.dns, "dns", "", "`ADDRESS` of the phone's DNS server, or none (default: this gateway)")
 	flags.StringVar(&w.gateway, "gateway", "", "`ADDRESS` or host name at which the peer reaches this gateway")
 	flags.StringVar(&w.device, "interface", "", "`NAME` of the interface on the peer")
 	flags.StringVar(&w.pair, "pair", "", "role of this tunnel on a router with two: preferred or standby")
@@ -96,7 +101,8 @@ type wireguardCommand struct {
 	paths                paths
 	format, pair         string
 	gateway, device      string
-	qr, showKey          bool
+	qr, showKey, exit    bool
+	dns                  string
 	checkScript          bool
 	newKey, restoreKey   bool
 	retired              bool
@@ -121,6 +127,15 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 				errs.add("--%s %s", name, why)
 			}
 		}
+	}
+	if len(args) != 1 || w.newKey || w.restoreKey || w.pair != "" || w.format != string(wgpeer.Quick) {
+		refuse("is only for the wg-quick file of a peer with one tunnel", "exit", "dns")
+	}
+	if w.exit {
+		refuse("cannot be used with --exit", "prefix")
+	}
+	if _, err := netip.ParseAddr(w.dns); err != nil && w.dns != "" && w.dns != "none" {
+		errs.add("--dns %q: want an address, or none", w.dns)
 	}
 	if !w.retired {
 		refuse("needs --retired or list", "json")
@@ -262,7 +277,7 @@ func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.W
 	if o.Gateway = w.gatewayAddress(ctx, c); o.Gateway == "" && o.Listen == 0 {
 		return nil, cli.Hint(errors.New("the address at which the peer reaches this gateway is unknown"), "--gateway ADDRESS, or \"endpoints:\" in the configuration")
 	}
-	if o.Prefixes == nil {
+	if o.Prefixes == nil && !w.exit {
 		var err error
 		o.Prefixes, err = prefixesFor(ctx, &w.paths, configuredPeers(c), func(prefix netip.Prefix) bool {
 			return slices.ContainsFunc(p.Prefixes, func(own netip.Prefix) bool { return overlay.TakesFrom(own, prefix) })
@@ -271,7 +286,7 @@ func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.W
 			return nil, err
 		}
 	}
-	return o, nil
+	return o, w.completeDevice(ctx, c, p, o)
 }
 
 func (w *wireguardCommand) interfaceName() string {

@@ -29,7 +29,7 @@ const pacScript = `function FindProxyForURL(url, host) {
 	if (host.indexOf(":") >= 0 && typeof isInNetEx != "undefined")
 		for (i = 0; i < mesh.ipv6.length; i++)
 			if (isInNetEx(host, mesh.ipv6[i])) return mesh.proxy;
-	return "DIRECT";
+	return mesh.exit ? mesh.proxy : "DIRECT";
 }
 `
 
@@ -40,9 +40,11 @@ type pacTable struct {
 	Names  []string       `json:"names"`
 	IPv4   [][2]string    `json:"ipv4"` // address and netmask
 	IPv6   []netip.Prefix `json:"ipv6"`
+	Exit   bool           `json:"exit,omitempty"` // the proxy has an exit node
 }
 
-// servePAC serves a file that sends a browser's requests for the mesh to the proxy, and all others directly.
+// servePAC serves a file that sends a browser's requests for the mesh to the proxy, and all others directly or, with
+// an exit node, to the proxy too.
 //
 // Web pages must not read the file. The content type keeps them from loading it as a script, and the check of the
 // host from DNS rebinding. Browsers fetch the file without a password, so with proxyAuth it has only the domain.
@@ -53,7 +55,7 @@ func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	status := s.status()
-	table := pacTable{"PROXY " + at.String(), "." + status.Mesh.Name + ".internal", []string{}, [][2]string{}, []netip.Prefix{}}
+	table := pacTable{"PROXY " + at.String(), "." + status.Mesh.Name + ".internal", []string{}, [][2]string{}, []netip.Prefix{}, status.Self.ExitNode != ""}
 	if !s.auth.Required() {
 		table.addMembers(status)
 	}

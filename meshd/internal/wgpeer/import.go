@@ -106,7 +106,7 @@ func (f *file) losses() (notes []*Fault) {
 		}
 	}
 	if devices && !f.masquerades { // the host's firewall may do it, as with PiVPN
-		notes = append(notes, &Fault{0, "a full tunnel is not supported", noInternet})
+		notes = append(notes, &Fault{0, "a full tunnel needs an exit", noInternet})
 	}
 	return notes
 }
@@ -152,7 +152,7 @@ func (f *file) write(b *strings.Builder, im *Imported, p *filePeer, name, base s
 	case len(behind) == 0:
 		f.faults = append(f.faults, &Fault{p.line, name + " has no AllowedIPs", "--prefix CIDR with what is behind it"})
 	case slices.ContainsFunc(behind, func(p netip.Prefix) bool { return p.Bits() == 0 }):
-		f.faults = append(f.faults, &Fault{p.line, "everything is behind " + name + " (AllowedIPs = 0.0.0.0/0 or ::/0), but a default route through another site is not supported", "--prefix CIDR with what really is behind it"})
+		f.faults = append(f.faults, &Fault{p.line, "everything is behind " + name + " (AllowedIPs = 0.0.0.0/0 or ::/0), but only a gateway of the mesh can be an exit", "--prefix CIDR with what really is behind it"})
 	}
 	words := make([]string, len(behind))
 	for i, prefix := range behind {

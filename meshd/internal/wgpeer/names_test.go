@@ -96,7 +96,7 @@ func TestChangedNameGetsANote(t *testing.T) {
 	want := `the peer "Jürgen" is imported as Jrgen
 the peer "Анна" is imported as wg0-peer2
 the peer "Ben" is imported as Ben-5
-a full tunnel is not supported`
+a full tunnel needs an exit`
 	if got := Faults(im.Notes).Error(); got != want {
 		t.Errorf("notes:\n%s\nwant:\n%s", got, want)
 	}

@@ -19,6 +19,9 @@ func (o *Remote) quick(p *printer) {
 	}
 	p.line("PrivateKey = %s", key)
 	p.line("Address = %s", strings.Join(singles(o.Addresses), ", "))
+	if o.DNS.IsValid() {
+		p.line("DNS = %v", o.DNS)
+	}
 	if o.Listen != 0 {
 		p.line("ListenPort = %d", o.Listen)
 	}

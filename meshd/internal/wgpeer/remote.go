@@ -26,6 +26,7 @@ type Remote struct {
 	Far       []netip.Addr   // of the gateway inside the tunnel
 	Prefixes  []netip.Prefix // of the mesh
 	Rank      Rank
+	DNS       netip.Addr // the DNS server of a phone or laptop; zero: none
 }
 
 // Rank is the place of a tunnel among those of one router to two gateways.
@@ -113,6 +114,9 @@ func (o *Remote) allowed() []string {
 	var out []string
 	for _, a := range o.Far {
 		out = append(out, single(a))
+	}
+	if o.DNS.IsValid() && !slices.Contains(o.Far, o.DNS) && !slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return p.Contains(o.DNS) }) {
+		out = append(out, single(o.DNS))
 	}
 	for _, p := range o.Prefixes {
 		out = append(out, p.String())

@@ -73,6 +73,7 @@ type Publisher struct {
 	cfg        Config
 	stale      loop.Trigger
 	standalone atomic.Bool
+	exit       atomic.Uint64 // see SetExit
 
 	publishing sync.Mutex // held from taking a sequence number until the registry has the record
 

@@ -18,6 +18,13 @@ func (p *Publisher) SetStandalone(standalone bool) {
 // Standalone returns what SetStandalone set.
 func (p *Publisher) Standalone() bool { return p.standalone.Load() }
 
+// SetExit sets the capabilities record.ExitsIPv4 and record.ExitsIPv6.
+func (p *Publisher) SetExit(families record.Capabilities) {
+	if p.exit.Swap(uint64(families)) != uint64(families) {
+		p.Trigger()
+	}
+}
+
 // SetAttached replaces the prefixes of the attached peers, and the LAN addresses through which the other gateways of the
 // site reach those peers. It returns how many prefixes the record omits; disconnected prefixes are omitted first.
 func (p *Publisher) SetAttached(list []record.Attached, nextHops []netip.Addr) (omitted int) {
@@ -48,6 +55,7 @@ func (p *Publisher) draftSite(r *record.Record) {
 	if p.Standalone() {
 		r.Capabilities |= record.Standalone
 	}
+	r.Capabilities |= record.Capabilities(p.exit.Load())
 	granted := r.Chain.Certificate.Prefixes() // may have shrunk since SetAttached
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -103,6 +103,9 @@ func (g *Registry) PolicyMember(m site.Member) policy.Member {
 	for _, a := range m.Attached {
 		out.Attached = append(out.Attached, a.Prefix)
 	}
+	if m.Exit != 0 {
+		out.NotInternet = cidr.Normalize(slices.Concat(site.Private, m.Granted))
+	}
 	return out
 }
 

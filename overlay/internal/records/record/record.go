@@ -81,6 +81,8 @@ const (
 	PipelinesDNS   Capabilities = 1 << 25 // answers DNS queries on a stream of type 7
 	HasLocalACL    Capabilities = 1 << 20 // enforces local rules or the strict default beside the signed ACL
 	CopiesAllFlows Capabilities = 1 << 21 // hands over conntrack entries whatever their ports
+	ExitsIPv4      Capabilities = 1 << 22 // forwards IPv4 packets to the internet; counts only if its certificate has the role of an exit
+	ExitsIPv6      Capabilities = 1 << 23 // the same for IPv6
 
 	ComparesDigests Capabilities = 1 << 28 // compares records in buckets, and reads digests of up to 4 MiB
 	KnowsLeaves     Capabilities = 1 << 29 // accepts the certificates of leaves, and sessions with them

@@ -24,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -49,6 +50,7 @@ type Listener interface {
 type Reconciler interface {
 	Owner(netip.Addr) (trust.GatewayID, bool)
 	Site() *site.Model
+	Desired() engine.Desired
 	Trigger()
 }
 

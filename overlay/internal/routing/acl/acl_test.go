@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -168,3 +169,5 @@ func TestDenialsAreCountedAndLoggedAtALimitedRate(t *testing.T) {
 		}
 	})
 }
+
+func (grants) Desired() engine.Desired { return engine.Desired{} }

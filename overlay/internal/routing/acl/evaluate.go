@@ -131,13 +131,21 @@ func (s *Service) attachedPeer(m site.Member, addr netip.Addr) netip.Prefix {
 }
 
 // judgeOf returns the record of the gateway whose rules a flow meets: that of its destination, or that of its source if
-// it leads from an attached peer to a LAN of this site.
+// it leads from an attached peer to a LAN of this site. For the internet it is this gateway's exit.
 func (s *Service) judgeOf(f peerapi.Flow) (*record.Record, error) {
 	model := s.cfg.Reconciler.Site()
 	if to := model.Locate(f.To); model.Locate(f.From).Kind == site.AttachedPeer && to.Kind == site.Network && !to.Member.Standalone && !model.Self.Standalone {
 		return s.gatewayOf(f.From)
 	}
-	return s.gatewayOf(f.To)
+	r, err := s.gatewayOf(f.To)
+	exit := s.cfg.Reconciler.Desired().Exit.Peer
+	if model.Self.Exit != 0 {
+		exit = s.cfg.Self.ID
+	}
+	if at, ok := s.cfg.Registry.Get(exit); ok && err != nil && site.IsInternet(f.To) {
+		return at, nil
+	}
+	return r, err
 }
 
 // gatewayOf returns the record of the gateway to which addr is routed.

@@ -258,7 +258,7 @@ func (s *Service) between(near, far netip.Addr, local []netip.Prefix) bool {
 		return false
 	}
 	_, routed := s.cfg.Routes.PeerFor(far)
-	return routed || s.cfg.Routes.Site().Locate(far).Kind == site.AttachedPeer
+	return routed || s.cfg.Routes.Site().UsesExit(far) || s.cfg.Routes.Site().Locate(far).Kind == site.AttachedPeer
 }
 
 // HandleFlows implements peerapi.OpFlows.

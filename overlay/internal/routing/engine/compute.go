@@ -27,6 +27,7 @@ func Compute(in Inputs) Desired {
 		c.listAttached(a)
 	}
 	c.chooseRoutes()
+	c.chooseExit()
 	c.finish()
 	return c.out
 }

@@ -58,7 +58,7 @@ func (o Op) String() string {
 // without one and never has two; only where a WireGuard key goes to another
 // gateway its old peer has to go first.
 func Diff(before, after Desired) Changes {
-	before.Peers, after.Peers = differing(before.Peers, after.Peers)
+	before.Peers, after.Peers = differing(before.devicePeers(), after.devicePeers())
 	type slot struct { // the gateway is part of it: it decides the endpoint
 		id  trust.GatewayID
 		key trust.ExchangeKey

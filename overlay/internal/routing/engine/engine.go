@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // Inputs is everything that Compute looks at. Compute changes nothing in it.
@@ -25,6 +26,8 @@ type Inputs struct {
 	Alive map[trust.GatewayID]bool
 	// Imports restricts which routes are installed.
 	Imports ImportFilter
+	// ExitNode is the site that is to carry the packets for the internet; zero means none.
+	ExitNode site.ID
 	// Local are the prefixes that this host cannot route into the overlay.
 	Local []Local
 	// Overlay is the block of the overlay addresses. The zero value does not
@@ -50,6 +53,8 @@ type Announcement struct {
 	Attached []netip.Prefix
 	// Standalone is that of site.Placement.
 	Standalone bool
+	// Exit is what it may and does forward to the internet.
+	Exit site.Exit
 	// Left marks a gateway that left the mesh: no peer and no routes, but its
 	// grants count.
 	Left bool
@@ -89,6 +94,8 @@ type Desired struct {
 	// Routes are the prefixes of other sites, ascending by prefix. Each
 	// prefix is there once.
 	Routes []Route
+	// Exit is the peer for the internet.
+	Exit Exit
 	// Held are the prefixes of other sites that belong into the overlay, with and without a path
 	// there, ascending: packets for them must not follow a default route.
 	Held []netip.Prefix

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
@@ -26,12 +27,6 @@ type ImportFilter struct {
 	Resolvers []netip.Addr
 }
 
-// private are the ranges of RFC 1918, the shared address space of RFC 6598, and the unique local addresses of RFC 4193.
-var private = []netip.Prefix{
-	netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("172.16.0.0/12"), netip.MustParsePrefix("192.168.0.0/16"),
-	netip.MustParsePrefix("100.64.0.0/10"), netip.MustParsePrefix("fc00::/7"),
-}
-
 // Risk says why a route for p may capture traffic that is not meant for the mesh, or returns "". A prefix has no risk
 // once the operator has written an accept list.
 func (f ImportFilter) Risk(p netip.Prefix) string {
@@ -39,7 +34,7 @@ func (f ImportFilter) Risk(p netip.Prefix) string {
 	case len(f.Accept) > 0:
 	case i >= 0:
 		return fmt.Sprintf("contains %v, a DNS server of this host", f.Resolvers[i])
-	case !cidr.CoveredBy(p, private):
+	case !cidr.CoveredBy(p, site.Private):
 		return "is a public prefix"
 	}
 	return ""

@@ -35,7 +35,7 @@ func comments(d Desired, chains []chainRules) []string {
 func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all := f.forwarding(d, others)
 	all = append(all, mapChains(f.link, d, others)...)
-	all = slices.Concat(all, snatChains(f.link, d), icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
+	all = slices.Concat(all, snatChains(f.link, d), exitClientChains(f.link, d.ExitClient), icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
@@ -88,6 +88,8 @@ func restrictions(link string, d Desired, others translation) (jumps [][]expr.An
 	if others.any {
 		came = cameTo(d)
 	}
+	toInternet, jumps, chains := exitChains(d.Exit)
+	came = append(came, toInternet...)
 	jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("inbound")),
 		slices.Concat(matchLink(expr.MetaKeyOIFNAME, link), jumpTo("outbound")))
 	chains = append(chains, restrictTo("inbound", nil, d.Prefixes, came), outboundChain(d, others), rejectSource(!d.missing.has(featureReject)))

@@ -37,6 +37,7 @@
 // peers accept from this gateway.
 //
 // The chains "tunnel-source" and "hide-source" masquerade what comes out of the overlay or from an attached interface.
+// The chains "internet" and "from-uplink" are those of an exit, and chain "exit-replies" is that of its clients.
 //
 // Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
@@ -142,6 +143,10 @@ type Desired struct {
 	// Masquerade are the parts of Prefixes whose hosts see this host as the source of connections out of the overlay
 	// and from Attached.
 	Masquerade []netip.Prefix
+	// Exit is what this host forwards to the internet.
+	Exit Exit
+	// ExitClient is set if this host sends to the internet through an exit node.
+	ExitClient ExitClient
 	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
 	Ports Ports
 	// Unjoined are senders whose packets all stay at the port of the gateway.
@@ -159,6 +164,21 @@ type Desired struct {
 	dns      []netip.AddrPort // see RedirectDNS
 	missing  features         // what the table must do without
 	logGroup uint16           // the NFLOG group for dropped sources; 0 for none
+}
+
+// Exit lets connections out of the overlay and from attached interfaces go to the internet, masqueraded. The zero value
+// lets none.
+type Exit struct {
+	Uplinks  []string
+	Internet []netip.Prefix
+	// RepliesOnly are the uplinks, each with an address family, that forward only because of the exit.
+	RepliesOnly []Subnet
+}
+
+// ExitClient gives hostnet.ReplyMark to the packets of connections that came in from outside of the mesh.
+type ExitClient struct {
+	Enabled bool
+	Uplinks []string // without those that are a LAN too
 }
 
 // features is a set of nftables features that a kernel may lack.
@@ -263,7 +283,7 @@ const (
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere, d.Masquerade))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere, d.Masquerade, d.Exit, d.ExitClient))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.Unsynced, d.OtherSites))
 	}

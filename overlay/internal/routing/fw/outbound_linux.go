@@ -28,6 +28,9 @@ func outboundChain(d Desired, others translation) chainRules {
 	for _, a := range d.Attached { // their endpoints check the sources
 		pass(matchLink(expr.MetaKeyIIFNAME, a.Link))
 	}
+	for _, uplink := range d.Exit.Uplinks {
+		pass(slices.Concat(matchLink(expr.MetaKeyIIFNAME, uplink), matchReply(), matchStatus(ctSourceNAT, true)))
+	}
 	if others.any { // published ports, port forwards and Kubernetes services
 		pass(matchStatus(ctDestinationNAT, true))
 	}

@@ -7,12 +7,12 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// snatChains masquerade the connections that come out of a tunnel and go to Desired.Masquerade. The ACL has seen their
-// real source by then. Attached peers see real sources too, also through another gateway of the site.
+// snatChains masquerade the connections that come out of a tunnel and go to Desired.Masquerade or to the internet. The ACL
+// has seen their real source by then. Attached peers see real sources too, also through another gateway of the site.
 //
 // The postrouting hook knows the incoming interface since Linux 5.5 (commit 28f8bfd1ac94).
 func snatChains(link string, d Desired) []chainRules {
-	if len(d.Masquerade) == 0 {
+	if len(d.Masquerade)+len(d.Exit.Uplinks) == 0 {
 		return nil
 	}
 	base := chainRules{chain: &nftables.Chain{
@@ -28,6 +28,12 @@ func snatChains(link string, d Desired) []chainRules {
 	}
 	for _, p := range d.Masquerade {
 		hide.rules = append(hide.rules, append(matchAddress(p, destination), &expr.Counter{}, &expr.Masq{}))
+	}
+	for _, p := range d.Prefixes { // a LAN may be on the uplink
+		hide.rules = append(hide.rules, slices.Concat(matchAddress(p, destination), decide(expr.VerdictReturn)))
+	}
+	for _, uplink := range d.Exit.Uplinks {
+		hide.rules = append(hide.rules, append(matchLink(expr.MetaKeyOIFNAME, uplink), &expr.Counter{}, &expr.Masq{}))
 	}
 	return []chainRules{base, hide}
 }

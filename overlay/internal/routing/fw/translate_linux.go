@@ -155,6 +155,11 @@ const (
 	ctDestinationNAT = 1 << 5
 )
 
+// matchReply matches the packets that answer a connection, also with an ICMP error.
+func matchReply() []expr.Any {
+	return []expr.Any{&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{ctReply}}}
+}
+
 // matchStatus matches connections that have, or do not have, a bit of their
 // status.
 func matchStatus(bit uint32, set bool) []expr.Any {
@@ -174,10 +179,7 @@ func matchStatus(bit uint32, set bool) []expr.Any {
 // containers, and for answers to what this host masqueraded.
 func cameTo(d Desired) [][]expr.Any {
 	pass := &expr.Verdict{Kind: expr.VerdictReturn}
-	rules := [][]expr.Any{slices.Concat([]expr.Any{
-		&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{ctReply}},
-	}, matchStatus(ctSourceNAT, true), []expr.Any{pass})}
+	rules := [][]expr.Any{slices.Concat(matchReply(), matchStatus(ctSourceNAT, true), []expr.Any{pass})}
 	prefixes := slices.Clone(d.Prefixes)
 	for _, e := range d.Map {
 		prefixes = append(prefixes, e.Mesh)

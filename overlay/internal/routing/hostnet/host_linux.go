@@ -36,6 +36,8 @@ type Host struct {
 	unsaved bool          // guarded by turn; the disk was full, and journal is ahead of it
 	bypass  []BypassRoute // guarded by turn; those that stand, replaced whole
 
+	withoutExit bool // guarded by turn; SetExit has found or left no rule and no route
+
 	preferred atomic.Pointer[map[netip.Addr]BypassRoute]
 }
 
@@ -268,6 +270,11 @@ func (h *Host) applySettings(own netlink.Link, d Desired) error {
 	}
 	if err != nil {
 		return errors.Join(append(errs, err)...)
+	}
+	for _, name := range d.ValidMark {
+		if l, err := h.link(name); err == nil {
+			w = append(w, wish{key: setting4(name, srcValidMark), value: "1", index: l.Attrs().Index})
+		}
 	}
 	if d.NoGROList {
 		more, err := h.withoutGROList()

@@ -24,6 +24,12 @@ func (*Host) SetBypass(context.Context, Facts, []uint16, []netip.Addr, []netip.P
 	return false, unsupported()
 }
 
+// SetExit returns an error that matches errors.ErrUnsupported.
+func (*Host) SetExit(context.Context, Exit) error { return unsupported() }
+
+// ForwardsForOthers knows of no setting.
+func (*Host) ForwardsForOthers(string, netip.Prefix) bool { return false }
+
 // SetScope does nothing.
 func (*Host) SetScope([]netip.Prefix) {}
 

@@ -207,6 +207,8 @@ type Desired struct {
 	// Forward4 and Forward6 say for which families. With both false, or
 	// without a name in Forward, no setting is touched.
 	Forward4, Forward6 bool
+	// ValidMark names the interfaces on which the reverse path filter takes the mark of a packet into account.
+	ValidMark []string
 	// NoGROList turns the feature rx-gro-list off on every interface that has it on.
 	NoGROList bool
 	// Proxy are the hosts for which this one answers on a LAN. They need forwarding on that interface.

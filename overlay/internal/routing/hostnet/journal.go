@@ -255,6 +255,7 @@ const (
 	forwarding      = "forwarding"
 	forceForwarding = "force_forwarding"
 	acceptRA        = "accept_ra"
+	srcValidMark    = "src_valid_mark"
 	groList         = "rx-gro-list" // netdev_features_strings in net/ethtool/common.c
 
 	allForwarding6 = setting("net/ipv6/conf/all/forwarding")
@@ -312,7 +313,7 @@ func (s setting) ours() bool {
 	family, link, leaf := parts[1], parts[3], parts[4]
 	switch {
 	case family == "ipv4":
-		return leaf == forwarding && validLinkName(link)
+		return (leaf == forwarding || leaf == srcValidMark) && validLinkName(link)
 	case family == ethtool:
 		return leaf == groList && validLinkName(link)
 	case family == proxyFamily:

@@ -108,7 +108,7 @@ func (h *Host) othersNeed(c change, now string) (why string, err error) {
 	switch {
 	case now != c.new:
 		return "another process has changed it since", nil
-	case c.key.isFeature(), c.key.isProxy():
+	case c.key.isFeature(), c.key.isProxy(), c.key.leaf() == srcValidMark:
 		return "", nil
 	case now == mark:
 		return "", nil // no other program writes that value

@@ -28,6 +28,7 @@ func (m Mesh) Owner(site string) string {
 // Warnings names the rules that have no effect in the mesh as it is now, by the index of each in rules.
 func (m Mesh) Warnings(rules []Rule) map[int]string {
 	addresses := make(map[Who][]netip.Prefix)
+	hasExit := slices.ContainsFunc(m.Members, func(s Member) bool { return s.Organisation == m.Organisation && s.NotInternet != nil })
 	for _, s := range m.Members {
 		for _, w := range []Who{{Organisation: s.Organisation}, {Site: s.Site}, {Organisation: s.Organisation, Site: s.Site}} {
 			addresses[w] = append(addresses[w], s.Prefixes...)
@@ -55,7 +56,7 @@ func (m Mesh) Warnings(rules []Rule) map[int]string {
 			warnings[i] = fmt.Sprintf("the mesh has no site or organisation %s now", from.name())
 		case r.To.Named() && addresses[Who{Organisation: m.Organisation, Site: r.To.Site}] == nil:
 			warnings[i] = fmt.Sprintf("this organisation has no site %s now", r.To.Site)
-		case r.To.Prefix.IsValid() && !slices.ContainsFunc(addresses[Who{Organisation: m.Organisation}], r.To.Prefix.Overlaps):
+		case r.To.Prefix.IsValid() && (!hasExit || r.To.Prefix.Addr().IsPrivate()) && !slices.ContainsFunc(addresses[Who{Organisation: m.Organisation}], r.To.Prefix.Overlaps):
 			warnings[i] = fmt.Sprintf("this organisation is granted no address in %v now, and its rules do not filter connections to other organisations", r.To.Prefix)
 		default:
 			if j := slices.IndexFunc(rules[:i], func(e Rule) bool {

@@ -13,6 +13,7 @@ type Member struct {
 	Granted            []netip.Prefix
 	Attached           []netip.Prefix // of its OpenVPN routers and WireGuard peers
 	Standalone         bool           // site.Placement.Standalone
+	NotInternet        []netip.Prefix // of an exit: the destinations that may be at its site; nil for other members
 }
 
 // is reports whether a name stands for the member.
@@ -58,10 +59,7 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 		}
 	}
 	f := Filter{Groups: make(map[Who][]netip.Prefix)}
-	for _, r := range rules {
-		if r.To.Site != "" && r.To.Site != self.Site {
-			continue
-		}
+	for _, r := range self.rulesOf(rules) {
 		f.Rules = append(f.Rules, r)
 		if self.Standalone && self.hasOnlyAddresses() && slices.ContainsFunc(self.Granted, r.To.Prefix.Overlaps) {
 			alias := r
@@ -77,6 +75,23 @@ func At(self Member, rules []Rule, senders []Member) Filter {
 		}
 	}
 	return f
+}
+
+// rulesOf returns the rules whose destination may be behind the member. A rule that allows connections to the site of an
+// exit does not allow them to the internet, and a rule that denies them denies both.
+func (m Member) rulesOf(all []Rule) (out []Rule) {
+	for _, r := range all {
+		switch {
+		case r.To.Site != "" && r.To.Site != m.Site:
+		case r.To.Site != "" && r.Allow && m.NotInternet != nil:
+			for _, r.To.Prefix = range m.NotInternet {
+				out = append(out, r)
+			}
+		default:
+			out = append(out, r)
+		}
+	}
+	return out
 }
 
 func (f Filter) addGroup(w Who, named []netip.Prefix, single []Member) {

@@ -66,6 +66,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		Exported:  c.exported(model, want),
 		Announced: model.Self.Announced,
 		Address:   c.cfg.Self.Certificate().Address,
+		ViaExit:   want.Exit.Prefixes,
 		RouteMTU:  routeMTU,
 		LAN:       lan,
 		Filter:    filter,
@@ -73,6 +74,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		Held:      held,
 	})
 	c.publishSite(model)
+	c.publishExit(model, had.Exit, want.Exit)
 	c.cfg.Discovery.CheckRoaming()
 	if err != nil {
 		return fmt.Errorf("configure host: %w", err)
@@ -137,6 +139,9 @@ func (c *Reconciler) routeMTUs(d engine.Desired) map[netip.Prefix]int {
 	for _, r := range d.Routes {
 		add(r.Peer, r.Prefix)
 	}
+	for _, p := range d.Exit.Prefixes {
+		add(d.Exit.Peer, p)
+	}
 	for _, p := range d.Peers {
 		if p.Overlay.IsValid() {
 			add(p.ID, netip.PrefixFrom(p.Overlay, 128))
@@ -153,6 +158,9 @@ func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 		if r, ok := c.cfg.Registry.Get(p.ID); ok {
 			if end := r.Chain.Certificate.AcceptedUntil(); end.Before(own) {
 				out = append(out, fw.Expiry{At: end, Prefixes: p.Allowed})
+				if p.ID == d.Exit.Peer {
+					out = append(out, fw.Expiry{At: end, Prefixes: d.Exit.Prefixes})
+				}
 			}
 		}
 	}
@@ -163,7 +171,7 @@ func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 // both the old and the new peers, so that no packet is evaluated with an unknown source site.
 func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes bool) policy.Filter {
 	registry := c.cfg.Registry
-	rules, before := registry.Rules(), c.senders
+	rules, before := slices.Concat(c.exitRules(c.Site()), registry.Rules()), c.senders
 	if c.senders = nil; len(rules) == 0 {
 		return policy.Filter{}
 	}
@@ -177,6 +185,9 @@ func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes
 			sender.Prefixes = want.Peers[i].Allowed
 			c.senders = append(c.senders, sender)
 		}
+	}
+	if len(want.Exit.Prefixes) > 0 {
+		c.senders = append(c.senders, policy.Member{Site: internet, Prefixes: want.Exit.Prefixes})
 	}
 	unsynced := slices.ContainsFunc(c.Site().Redundant(), func(m site.Member) bool {
 		r, ok := registry.Get(m.ID)

@@ -53,6 +53,7 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 		Overlay:       c.cfg.Self.Block,
 		Announcements: buf.announcements,
 		Proven:        buf.validated,
+		ExitNode:      c.exitNode(),
 	}
 	in.Imports = c.importFilter()
 	c.warnOfRisks(in)
@@ -86,9 +87,10 @@ func (c *Reconciler) refreshHost(all []engine.Announcement) {
 	_ = c.cfg.Host.Refresh(granted) // Host.Apply reads again, and returns the error
 }
 
-// Learn has the publisher announce what routing daemons know, before the first record: after a takeover, that must
-// not withdraw it.
+// Learn has the publisher announce the exit and what routing daemons know, before the first record: after a takeover,
+// that must not withdraw them.
 func (c *Reconciler) Learn() {
+	c.cfg.Publisher.SetExit(record.Capabilities(c.offeredExit()))
 	if c.cfg.Learn {
 		c.refreshHost(nil)
 		c.learn()
@@ -135,6 +137,7 @@ func announcement(r *record.Record) engine.Announcement {
 		WireGuard:  r.WireGuard,
 		Overlay:    r.Overlay,
 		Left:       r.Left,
+		Exit:       site.ExitOf(r),
 		Standalone: site.PlacementOf(r).Standalone,
 	}
 	for _, g := range c.Grants {

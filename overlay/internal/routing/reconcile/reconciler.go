@@ -74,6 +74,8 @@ type Config struct {
 	Redistribute     bool           // a routing daemon redistributes the attached prefixes too
 	AttachedPrefixes []netip.Prefix // the initial value of SetAttachedPrefixes
 	SNAT             []netip.Prefix // the initial value of SetSNAT
+	OfferExit        bool           // overlay.Config.OfferExit
+	ExitNode         string         // overlay.Config.ExitNode
 
 	Accept        []engine.Import // the initial value of SetImports
 	Strict        bool            // overlay.Config.Strict

@@ -37,10 +37,8 @@ func Cleanup(cfg CleanupConfig) error {
 		return err
 	}
 	attached := attachments{dir: cfg.Dir, log: cfg.Log}
-	errs := []error{host.Close(), attached.cleanUp()}
-	if !cfg.Restart {
-		errs = append(errs, hostnet.NewGuard(cfg.Interface, cfg.Log).Set(nil))
-	}
+	leaks := leakGuard{guard: hostnet.NewGuard(cfg.Interface, cfg.Log), owned: true}
+	errs := []error{leaks.close(host, cfg.Restart), host.Close(), attached.cleanUp()}
 	if !cfg.KeepHost {
 		if _, err := fw.Open(fw.Config{Link: cfg.Interface, Logger: cfg.Log}); !errors.Is(err, errors.ErrUnsupported) { // deletes the table
 			errs = append(errs, err)

@@ -61,7 +61,7 @@ func otherSites(want State, facts hostnet.Facts) (out []netip.Prefix) {
 			local = append(local, a.Prefix.Masked(), cidr.Host(a.Prefix.Addr()))
 		}
 	}
-	for _, route := range want.Routes {
+	for _, route := range slices.Concat(want.Routes, want.ViaExit) {
 		out = append(out, cidr.Subtract(route, slices.DeleteFunc(slices.Clone(local), func(p netip.Prefix) bool { return !cidr.Covers(route, p) }))...)
 	}
 	return out
@@ -118,7 +118,7 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 		filter, flow := want.Filter, policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}
 		switch {
 		case isRemote(c.From) && !isAttached(c.From):
-		case isAttached(c.From) && (isAttached(c.To) || !isRemote(c.To)):
+		case isAttached(c.From) && (isAttached(c.To) || !isRemote(c.To) && !want.Site.UsesExit(c.To)):
 			filter, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.To)
 		case isAttached(c.NATTo):
 			filter, flow.From, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.NATFrom), c.NATTo

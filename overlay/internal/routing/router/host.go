@@ -95,6 +95,7 @@ type State struct {
 	Routes    []netip.Prefix       // routed into the overlay
 	Exported  []netip.Prefix       // those of Routes and of the attachments that a routing daemon is to redistribute
 	Announced []netip.Prefix       // behind this gateway
+	ViaExit   []netip.Prefix       // what the device sends to the exit node now
 	Address   netip.Prefix         // from a pool, for the interface if it is announced; zero: none
 	RouteMTU  map[netip.Prefix]int // of the routes whose MTU is below the interface's
 	LAN       []hostnet.LANRoute

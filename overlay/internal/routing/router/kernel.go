@@ -195,7 +195,8 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		}
 	}
 	onHost, mapped := h.Facts(), h.mapped(want)
-	h.fw.apply(h.firewallRules(want, onHost)) // first: the device has its peers, and forwards as soon as it is up and routed
+	rules := h.firewallRules(want, onHost)
+	h.fw.apply(rules) // first: the device has its peers, and forwards as soon as it is up and routed
 	facts, inSite := withMapped(onHost, mapped), routeSite(want, onHost)
 	d := hostnet.Desired{MTU: want.MTU}
 	if facts.IPv6 {
@@ -242,11 +243,12 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	}
 	if !h.cfg.KeepHost {
 		enableForwarding(&d, facts, lans)
+		enableExit(&d, rules, want.Site.Self.Exit, facts.IPv6)
 		d.Proxy = proxies(facts, attached)
 	}
 	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
 	d.NoGROList = h.kernelPort.Load() != nil
-	errs = append(errs, h.setUnreachable(facts, want, inSite.unreachable), h.net.Apply(ctx, d))
+	errs = append(errs, h.setUnreachable(facts, want, inSite.unreachable), h.net.SetExit(ctx, h.exitRouting(want, onHost)), h.net.Apply(ctx, d))
 	h.leaks.flushMisrouted(slices.Concat(routed, cidr.Difference(want.Announced, want.Site.Masqueraded())), append(slices.Clone(want.Announced), d.Addresses...))
 	h.applied.Store(&want)
 	h.aclInstalled(&want)
@@ -285,7 +287,7 @@ func (h *kernel) Run(ctx context.Context) error {
 }
 
 func (h *kernel) Close(restart bool) error {
-	err := errors.Join(h.fw.close(), h.attached.close(), h.leaks.close(restart), h.net.Close())
+	err := errors.Join(h.fw.close(), h.attached.close(), h.leaks.close(h.net, restart), h.net.Close())
 	if err != nil || restart || !h.leaks.owned {
 		return err
 	}

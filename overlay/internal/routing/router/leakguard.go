@@ -1,6 +1,8 @@
 package router
 
 import (
+	"context"
+	"errors"
 	"log/slog"
 	"net/netip"
 	"slices"
@@ -77,11 +79,11 @@ func (l *leakGuard) flushMisrouted(routed, sources []netip.Prefix) {
 	}
 }
 
-// close deletes the unreachable routes unless the gateway restarts. Those of an earlier run stay if this run never
-// installed its own.
-func (l *leakGuard) close(restart bool) error {
+// close deletes the unreachable routes and the policy routing for an exit node, unless the gateway restarts. Those of an
+// earlier run stay if this run never installed its own.
+func (l *leakGuard) close(host *hostnet.Host, restart bool) error {
 	if restart || !l.owned {
 		return nil
 	}
-	return l.guard.Set(nil)
+	return errors.Join(l.guard.Set(nil), host.SetExit(context.Background(), hostnet.Exit{}))
 }

@@ -51,7 +51,7 @@ func mapWarnings(table netmap.Table, want State) (found []finding.Finding) {
 			})
 		}
 		for _, r := range want.Filter.Rules {
-			if to := r.To.Prefix; to.IsValid() && to.Overlaps(e.LAN) && !cidr.Covers(to, e.Mesh) {
+			if to := r.To.Prefix; to.IsValid() && !r.To.Named() && to.Overlaps(e.LAN) && !cidr.Covers(to, e.Mesh) {
 				found = append(found, finding.Finding{
 					Cause: fmt.Sprintf("%s of the ACL names %v, and does not match this site's hosts in %v: they are mapped", r.Place(), to, e.LAN),
 					Fix:   fmt.Sprintf("if it is meant for them, name their addresses in %v", e.Mesh),

@@ -11,15 +11,16 @@ import (
 
 // firewallRules derives the nftables table from a state. onHost are the facts without the mapping.
 func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
-	mapped, attached, granted := h.mapped(want), want.Site.Attachments, want.Site.Self.Granted
+	mapped, attached := h.mapped(want), want.Site.Attachments
 	inSite := routeSite(want, onHost)
 	rules := fw.Desired{
 		MTU: want.MTU, Restrict: true, Address: want.Overlay, Map: mapped,
-		Prefixes: mapped.OnHost(want.Announced), Granted: h.cfg.Map.Within(granted...).OnHost(granted),
+		Prefixes: mapped.OnHost(want.Announced), Granted: h.grantedOnHost(want),
 		Networks: localNetworks(onHost, attached), Remote: want.Routes, Far: firstIPv4(want.Routes),
 		Attached: clampRules(attached), AttachedElsewhere: inSite.elsewhere, Masquerade: mapped.OnHost(want.Site.Masqueraded()),
 		Policy: want.Filter, OtherSites: otherSites(want, onHost), Unjoined: h.cfg.Port.FragmentedPeers(),
 	}
+	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
 	for _, r := range inSite.viaLAN {
 		rules.ViaLAN = append(rules.ViaLAN, r.Prefix)
 	}

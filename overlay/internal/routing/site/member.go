@@ -50,13 +50,15 @@ type Member struct {
 	Attached []record.Attached
 	// NextHops are its addresses in its LANs, if it has attached peers. They are not mapped.
 	NextHops []netip.Addr
+	// Exit is what it forwards to the internet now.
+	Exit Exit
 }
 
 // MemberOf returns the member that a verified record describes, at any site.
 func MemberOf(r *record.Record) Member {
 	m := Member{
 		ID: r.ID, Name: r.Chain.Certificate.Gateway, Placement: PlacementOf(r),
-		Overlay: r.Overlay, Granted: r.Chain.Certificate.Prefixes(), Attached: r.Attached, NextHops: r.NextHops,
+		Overlay: r.Overlay, Granted: r.Chain.Certificate.Prefixes(), Attached: r.Attached, NextHops: r.NextHops, Exit: ExitOf(r),
 	}
 	for _, route := range r.Routes {
 		m.Announced = append(m.Announced, route.Prefix)

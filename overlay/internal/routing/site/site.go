@@ -23,6 +23,8 @@ type Model struct {
 	Map netmap.Table
 	// SNAT is overlay.Config.SNAT.
 	SNAT []netip.Prefix
+	// ExitNode is the site through which this gateway sends to the internet; zero means none.
+	ExitNode ID
 }
 
 // Masqueraded returns the announced prefixes whose hosts see this gateway as the source of connections from the mesh.

@@ -7,13 +7,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 )
 
-func prefixes(list ...string) (out []netip.Prefix) {
-	for _, p := range list {
-		out = append(out, netip.MustParsePrefix(p))
-	}
-	return out
-}
-
 func TestLocate(t *testing.T) {
 	addr := netip.MustParseAddr
 	attachments := []Attachment{{Interface: "ov-r", Local: []netip.Addr{addr("10.90.0.1")}, Peers: []netip.Addr{addr("10.90.0.2")}, Prefixes: prefixes("10.30.0.0/24")}}

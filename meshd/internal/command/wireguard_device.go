@@ -1,0 +1,55 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/wgpeer"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// completeDevice adds the routes and the DNS server that a phone or laptop needs.
+func (w *wireguardCommand) completeDevice(ctx context.Context, c *conf.Config, p *conf.WireGuard, o *wgpeer.Remote) error {
+	device := len(p.Hosts()) == len(p.Prefixes) && w.format == string(wgpeer.Quick) && o.Rank == wgpeer.Alone
+	if o.DNS, _ = netip.ParseAddr(w.dns); w.dns == "" && (device || w.exit) {
+		o.DNS = w.dnsServer(ctx, c, o)
+	}
+	switch {
+	case w.exit && !c.OfferExit && c.ExitNode == "":
+		return cli.Hint(errors.New("this gateway is no exit and uses none, so the peer would not reach the internet"), `add "offerExit: true" or "exitNode: SITE" to the configuration (docs/exit-nodes.md)`)
+	case w.exit && w.dns == "" && !o.DNS.IsValid():
+		return cli.Hint(errors.New("this gateway answers no DNS queries of the peer, so the peer would resolve no names"), `add "dns: {listen: auto}" to the configuration and run meshd reload, or give --dns ADDRESS`)
+	case w.exit:
+		o.SendAll()
+	case device && w.prefixes == nil:
+		o.Summarise()
+	}
+	return nil
+}
+
+// dnsServer returns an address at which the running daemon answers the DNS queries of a peer, or the zero value.
+func (w *wireguardCommand) dnsServer(ctx context.Context, c *conf.Config, o *wgpeer.Remote) netip.Addr {
+	status, err := w.paths.client().Status(ctx)
+	if err != nil {
+		return netip.Addr{}
+	}
+	addrs, _ := net.InterfaceAddrs() // without them only the tunnel's addresses are left
+	candidates := slices.Clone(o.Far)
+	for _, a := range addrs {
+		p, err := netip.ParsePrefix(a.String())
+		if err == nil && slices.ContainsFunc(status.Self.Routes, func(r overlay.Route) bool { return r.Prefix.Contains(c.Map.ToMesh(p.Addr())) }) {
+			candidates = append(candidates, p.Addr())
+		}
+	}
+	for _, a := range candidates {
+		if o.HasFamilyOf(a) && (c.DNS.Auto || slices.Contains(c.DNS.Listen, netip.AddrPortFrom(a, conf.DNSPort))) {
+			return c.Map.ToMesh(a)
+		}
+	}
+	return netip.Addr{}
+}
