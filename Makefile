@@ -125,7 +125,7 @@ ci: deps build ## everything that CI runs; root
 # The shards of test-all. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-%),
 # and a target in SKIP stands for all its variants.
 SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
-	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
+	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-migrate e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = race fuzz robustness sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
 SHARD_3 = demo-kube demo-testbed e2e-tutorials e2e-testbed e2e-studies e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
 SHARD_4 = demo-disaster e2e-second-year conformance $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
@@ -295,6 +295,9 @@ e2e-released: deps bin/meshd ## rolling upgrade of a mesh from every release; ro
 
 e2e-monitoring: bin/meshd ## Prometheus scrapes a mesh, promtool fires each alert, Chromium shows the status page (SCREENSHOTS=DIR); root, minutes
 	.ci/deps chromium ip keepalived nft openvpn prometheus promtool && $(WITH_MESHD) SCREENSHOTS=$(abspath $(SCREENSHOTS)) $(NETNS_TEST) -tags 'integration monitoring' -count=1 -v -timeout 30m ./meshd/internal/monitor
+
+e2e-migrate: bin/meshd ## meshd replaces a hub with OpenVPN, WireGuard and dnsmasq by the commands of docs/migrate-from-openvpn.md; root
+	.ci/deps dig dnsmasq ip nft openvpn wg wireguard-go && $(NETNS_RUN) ./internal/lab/demo/tutorials -migrate bin/meshd
 
 # systemd-resolved is unpacked and not installed: its package would take over this machine's /etc/resolv.conf.
 e2e-dns: ## the recipes of docs/dns.md with the real dig, dnsmasq, Unbound and systemd-resolved; root, Debian

@@ -5,6 +5,8 @@
 //
 // page.go describes how a page marks commands, their output and files. cluster.go lists what the laboratory has to do
 // differently from the pages.
+//
+// With -migrate it is make e2e-migrate, and follows the guide "Migrate from OpenVPN" instead.
 package main
 
 import (
@@ -22,18 +24,23 @@ import (
 const (
 	meshPage       = "docs/tutorial.md"
 	kubernetesPage = "docs/kubernetes/tutorial.md"
+	migratePage    = "docs/migrate-from-openvpn.md"
 	testbedPage    = "docs/testbed/tutorial.md"
 )
 
 var (
 	dist    = flag.String("dist", "dist", "`DIR` with the files of make dist")
 	only    = flag.String("only", "", "run only the `PART` mesh or cluster; the cluster has the tutorials of Kubernetes and of the test bed")
+	migrate = flag.String("migrate", "", "follow only the guide to migration, with this `PROGRAM` as meshd")
 	collect = flag.String("collect", "", "`DIR` for the logs of the cluster's machines after a failure")
 )
 
 func main() { harness.Main("e2e-tutorials", run) }
 
 func run(ctx context.Context, out io.Writer) error {
+	if *migrate != "" {
+		return followMigration(ctx, &reader{out: out}, *migrate)
+	}
 	if *only != "" && *only != "mesh" && *only != "cluster" {
 		return fmt.Errorf("-only %s: want mesh or cluster", *only)
 	}
