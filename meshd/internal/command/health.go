@@ -29,9 +29,9 @@ func newHealth() *cobra.Command {
 		Use:   "health",
 		Short: "Health check for keepalived and load balancers",
 		Long: `Health prints one line. It succeeds while this gateway is not drained, does not deny all new connections
-for lack of the current ACL, and at least one peer answers or there is no peer. With --prefix it succeeds while
-this is the active gateway of its site for that prefix; then the LAN's virtual IP address belongs here
-(docs/keepalived.md).
+for lack of the current ACL, is not seen to forward nothing, and at least one peer answers or there is no peer.
+With --prefix it succeeds while this is the active gateway of its site for that prefix; then the LAN's virtual
+IP address belongs here (docs/keepalived.md).
 
 It always fails on a gateway that was removed or replaced, has left, or whose certificate has expired.`,
 		Args: cobra.NoArgs,
@@ -77,10 +77,13 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		return "", fmt.Errorf("the certificate of this gateway expired at %s", end.Local().Format(cli.TimeLayout))
 	}
 	up, members := countPeers(s)
-	var closed string // no failure with prefixes: other sites still send them here, and the site's own connections work
+	var closed string // no failure with prefixes: the LAN must follow the other sites, which still send them here
 	for _, f := range s.Findings {
-		if f.Check == "policy-missing" {
-			closed = "; " + failsClosed
+		switch f.Check {
+		case "policy-missing":
+			closed += "; " + failsClosed
+		case "not-forwarding":
+			closed += "; " + f.Cause
 		}
 	}
 	var carried []string
@@ -101,7 +104,7 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		return "", errors.New("this gateway is drained")
 	}
 	if closed != "" {
-		return "", errors.New(failsClosed)
+		return "", errors.New(strings.TrimPrefix(closed, "; "))
 	}
 	if up == 0 && members > 0 {
 		return "", errors.New("no other gateway answers")

@@ -36,6 +36,9 @@ func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all := f.forwarding(d, others)
 	all = append(all, mapChains(f.link, d, others)...)
 	all = slices.Concat(all, snatChains(f.link, d), exitClientChains(f.link, d.ExitClient), icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
+	if d.CountTransit {
+		all = append(all, transitChains(f.link)...)
+	}
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}

@@ -55,6 +55,8 @@
 //
 // The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //
+// The chains that begin with "transit-" count what a gateway with a standby forwards (docs/dev/forwarding-test.md).
+//
 // There are no named sets: old programs that list all sets, as in images of kube-proxy, crash on those
 // of newer ones.
 //
@@ -157,6 +159,8 @@ type Desired struct {
 	Policy policy.Filter
 	// OtherSites are the addresses of Remote that are not of this site or host. Only a Policy with Attached needs them.
 	OtherSites []netip.Prefix
+	// CountTransit adds the counters of Firewall.Transit.
+	CountTransit bool
 	// Expiries end the access of peers to and from the overlay.
 	Expiries []Expiry
 
@@ -289,6 +293,9 @@ func (d Desired) digest() string {
 	}
 	if len(d.Map) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))
+	}
+	if d.CountTransit {
+		sum = sha256.Sum256(fmt.Append(sum[:], "transit"))
 	}
 	for _, e := range d.Expiries {
 		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))

@@ -25,6 +25,9 @@ func (*Firewall) Repair() error { return unsupported() }
 // CountHits has no rule to count.
 func (*Firewall) CountHits() error { return nil }
 
+// Transit returns an error that matches errors.ErrUnsupported.
+func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0, unsupported() }
+
 // Unprotected has no ACL to report on.
 func (*Firewall) Unprotected() error { return nil }
 

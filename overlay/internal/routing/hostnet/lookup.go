@@ -1,6 +1,7 @@
 package hostnet
 
 import (
+	"net"
 	"net/netip"
 	"strconv"
 
@@ -14,7 +15,18 @@ type Neighbour struct {
 	Interface string
 	// Failed says that the host has not answered the last requests for its link-layer address.
 	Failed bool
+	// Static says that an administrator has set MAC.
+	Static bool
+	MAC    MAC
 }
+
+// InjectorPrefix begins the names of the TAP interfaces that inject packets.
+const InjectorPrefix = "pmprobe"
+
+// MAC is an Ethernet address.
+type MAC [6]byte
+
+func (m MAC) String() string { return net.HardwareAddr(m[:]).String() }
 
 // DeleteCommand returns the command that deletes the route, or "" for the route to a connected network and for one
 // that a routing daemon would install again.

@@ -43,7 +43,9 @@ func (f Facts) Neighbours() ([]Neighbour, error) {
 	var found []Neighbour
 	for _, e := range entries {
 		if a := addrOf(e.IP); a.IsGlobalUnicast() && e.State != netlink.NUD_NONE && e.State&netlink.NUD_NOARP == 0 {
-			found = append(found, Neighbour{a, names[e.LinkIndex], e.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0})
+			n := Neighbour{Addr: a, Interface: names[e.LinkIndex], Failed: e.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0, Static: e.State&netlink.NUD_PERMANENT != 0}
+			copy(n.MAC[:], e.HardwareAddr)
+			found = append(found, n)
 		}
 	}
 	return found, nil

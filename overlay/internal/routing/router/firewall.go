@@ -28,9 +28,11 @@ type firewall struct {
 
 	repair, diagnose loop.Trigger
 	aclChanged       loop.Trigger
-	denies           atomic.Bool // the ACL has a deny rule
-	warning          sync.Mutex  // held by warnUnannounced, so that an older result is never reported last
-	last             *fw.Desired // used by the goroutine of Host.Apply only
+	rulesChanged     atomic.Bool // since watchTransit has last looked
+
+	denies  atomic.Bool // the ACL has a deny rule
+	warning sync.Mutex  // held by warnUnannounced, so that an older result is never reported last
+	last    *fw.Desired // used by the goroutine of Host.Apply only
 }
 
 const (
@@ -153,7 +155,7 @@ func (f *firewall) run(ctx context.Context, check func()) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		err := fw.Watch(ctx, func() { f.repair.Fire(); f.diagnose.Fire() })
+		err := fw.Watch(ctx, func() { f.repair.Fire(); f.diagnose.Fire(); f.rulesChanged.Store(true) })
 		if ctx.Err() == nil {
 			f.report.Log.Warn("cannot watch the firewall; changes are detected late", "err", err)
 		}

@@ -25,6 +25,7 @@ type kernel struct {
 	attached    attachments
 	leaks       leakGuard
 	own         ownAddresses
+	paired      atomic.Bool            // another gateway of the site announces one of its LANs
 	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
 	applied     atomic.Pointer[State]  // nil before the first Apply
 	installed   atomic.Pointer[State]  // applied, once nftables has its rules
@@ -283,6 +284,9 @@ func (h *kernel) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	wg.Go(func() { h.fw.run(ctx, h.check) })
+	if h.fw.table != nil {
+		wg.Go(func() { h.watchTransit(ctx) })
+	}
 	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
 }
 

@@ -34,6 +34,7 @@ const (
 // The zero value is ready. Safe for concurrent use.
 type LANs struct {
 	drained, isolated atomic.Bool
+	blocked           [2]atomic.Bool // this gateway is seen to forward no IPv4, or no IPv6
 
 	mu   sync.Mutex // guards all below
 	lans map[netip.Prefix]*lanState
@@ -132,13 +133,17 @@ func (l *LANs) SetIsolated(isolated bool) bool { return l.isolated.Swap(isolated
 func (l *LANs) Priority(p netip.Prefix, configured uint16) uint16 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if s := l.lans[p]; s != nil && s.lost || l.isolated.Load() {
+	if s := l.lans[p]; s != nil && s.lost || l.isolated.Load() || l.isBlocked(p) {
 		return LastResort
 	}
 	if l.Drained() {
 		return max(configured, DrainedPriority)
 	}
 	return configured
+}
+
+func (l *LANs) isBlocked(p netip.Prefix) bool {
+	return p.Addr().Is4() && l.blocked[0].Load() || p.Addr().Is6() && l.blocked[1].Load()
 }
 
 // Due returns the time until Host.Apply must run for a grace or hold-down to expire, at most limit.
@@ -156,6 +161,8 @@ func (l *LANs) Why(p netip.Prefix) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch s := l.lans[p]; {
+	case (s == nil || !s.lost) && l.isBlocked(p):
+		return "announced as a last resort: this gateway was seen to forward nothing"
 	case (s == nil || !s.lost) && l.Drained():
 		return "announced as a last resort: this gateway is drained"
 	case (s == nil || !s.lost) && l.isolated.Load():

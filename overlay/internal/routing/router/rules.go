@@ -28,6 +28,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		rules.Ports, rules.Expiries = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}, want.Expiries()
 	}
 	rules.Source = h.sourceAddress(want, onHost)
+	rules.CountTransit = h.paired.Load()
 	if !rules.Source.IsValid() && h.fw.table != nil {
 		translateOwnPackets(&rules, onHost, want.Announced)
 	}
@@ -45,7 +46,7 @@ func (h *kernel) sourceAddress(want State, onHost hostnet.Facts) netip.Addr {
 	if a := want.Address.Addr(); a.Is4() && slices.Contains(want.Announced, want.Address) {
 		ofHost = a
 	}
-	if h.updateOwnAddresses(facts, want.Site.Self) {
+	if h.paired.Store(h.updateOwnAddresses(facts, want.Site.Self)); h.paired.Load() {
 		return cmp.Or(ofHost, ofLink)
 	}
 	return cmp.Or(ofLink, ofHost)

@@ -1,0 +1,59 @@
+//go:build integration
+
+package meshlab_test
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// Site 10 has two gateways. A strict firewall and an ACL stay in force at the active one, and a fault is added to them.
+func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T) {
+	t.Parallel()
+	const table = "nft add table inet t; nft 'add chain inet t c { type filter hook %s; }'; nft 'add rule inet t c %s'"
+	for name, fault := range map[string][2]string{
+		"forward":     {fmt.Sprintf(table, "forward priority 0; policy drop", "counter"), "nft delete table inet t"},
+		"prerouting":  {fmt.Sprintf(table, "prerouting priority raw", "iifname pm0 drop"), "nft delete table inet t"},
+		"postrouting": {fmt.Sprintf(table, "postrouting priority 0", "oifname pm0 drop"), "nft delete table inet t"},
+		"ip rule":     {"ip rule add iif pm0 blackhole", "ip rule del iif pm0 blackhole"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			lab := newPods(t)
+			addSecond(t, lab)
+			mustMeshd(t, lab, "gw10", "deny from any to any tcp\ndeny from any to any udp\n", "policy", "set", "-", "--yes")
+			active := "gw10"
+			if mustStatus(t, lab, "gw10b").Self.ID < mustStatus(t, lab, active).Self.ID {
+				active = "gw10b"
+			}
+			gateway := mustStatus(t, lab, active).Self.Gateway
+			await := func(yields bool) {
+				t.Helper()
+				testwait.Until(t, func() error {
+					mustRun(t, lab, "gw30", "sh", "-c", "ping -c1 -W0.2 192.168.10.101 || true")
+					warned := slices.ContainsFunc(mustStatus(t, lab, active).Findings, func(f overlay.Finding) bool { return f.Check == "not-forwarding" })
+					used := slices.ContainsFunc(mustStatus(t, lab, "gw30").Routes, func(r overlay.RouteStatus) bool {
+						return r.Prefix.String() == "192.168.10.0/24" && r.Gateway == gateway
+					})
+					if warned != yields || used == yields {
+						return fmt.Errorf("%s: warns %t, is used %t", gateway, warned, used)
+					}
+					return nil
+				})
+			}
+			await(false)
+			mustRun(t, lab, active, "nft", "add table inet strict; add chain inet strict c { type filter hook forward priority 1; policy drop; }; add rule inet strict c ct state established accept")
+			mustRun(t, lab, active, "sh", "-ec", fault[0])
+			await(true)
+			if name == "forward" { // a strict firewall without state drops the test packets too
+				mustRun(t, lab, active, "nft", "flush chain inet strict c; add rule inet strict c tcp dport 443 accept; add rule inet strict c tcp sport 443 accept")
+			}
+			mustRun(t, lab, active, "sh", "-ec", fault[1])
+			await(false) // although the strict firewall drops every ping
+		})
+	}
+}

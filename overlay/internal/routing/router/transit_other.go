@@ -1,0 +1,5 @@
+//go:build !linux
+
+package router
+
+func sendTest(string, []testFlow) error { return ErrUnsupported }
