@@ -225,6 +225,7 @@ func (o *OpenVPN) Endpoint() openvpn.Config {
 		c.Static = &openvpn.Static{Key: o.Keys.Static, Direction: o.KeyDirection, Cipher: o.Cipher}
 		return c
 	}
+	c.ExitNotify = !o.NoExitNotify // only for a peer that has offered cc-exit, from OpenVPN 2.6 on, which restarts and does not exit
 	c.TLS = o.endpointTLS()
 	for _, cipher := range o.DataCiphers {
 		c.Insecure = c.Insecure || cipher == openvpn.CipherNone

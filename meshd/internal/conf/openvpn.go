@@ -37,10 +37,11 @@ type OpenVPN struct {
 	Fragment     int  // bytes; 0 means off
 	TLS          *TLS // nil in mode static
 
-	Ping        time.Duration
-	PingRestart time.Duration
-	Renegotiate time.Duration // 0 means never
-	ExitNotify  bool
+	Ping         time.Duration
+	PingRestart  time.Duration
+	Renegotiate  time.Duration // 0 means never
+	ExitNotify   bool
+	NoExitNotify bool // the file says false; without the key, only the TLS modes notify
 
 	Prefixes []netip.Prefix // behind the router
 	Priority uint16         // of their routes
@@ -159,7 +160,10 @@ func (p *parser) attachment(a *attachment, n *yaml.Node) {
 		yamldoc.Optional("ping", p.duration(&a.Ping, time.Second, time.Hour)),
 		yamldoc.Optional("pingRestart", p.duration(&a.PingRestart, 2*time.Second, 24*time.Hour)),
 		yamldoc.Optional("renegotiate", p.duration(&a.Renegotiate, 0, 7*24*time.Hour)),
-		yamldoc.Optional("exitNotify", p.Bool(&a.ExitNotify)),
+		yamldoc.Optional("exitNotify", func(n *yaml.Node, f string) {
+			p.Bool(&a.ExitNotify)(n, f)
+			a.NoExitNotify = !a.ExitNotify
+		}),
 		yamldoc.Required("prefixes", "\"prefixes:\" with what is behind the router, such as 192.168.30.0/24",
 			func(n *yaml.Node, f string) { a.Prefixes = p.attachedPrefixes(n, f) }),
 		yamldoc.Optional("priority", yamldoc.Number(r, &a.Priority, 0, math.MaxUint16)),
