@@ -17,7 +17,7 @@ import (
 )
 
 func newRemove() *cobra.Command {
-	var stolen, org bool
+	var stolen, org, unseen bool
 	cmd := &cobra.Command{
 		Use:     "remove GATEWAY|SITE",
 		Aliases: []string{"revoke"},
@@ -32,9 +32,13 @@ prefixes can be reused at once.`,
 	}
 	cmd.Flags().BoolVar(&stolen, "stolen", false, "its keys were stolen: refuse if revoking would not lock the attacker out")
 	cmd.Flags().BoolVar(&org, "org", false, "revoke an organisation; run this on the gateway with the root CA key")
+	cmd.Flags().BoolVar(&unseen, "unseen", false, "with --org: revoke the name although this gateway knows no such organisation")
 	return changing(new(paths), cmd, func(t *target, args []string) (change, error) {
 		if org {
-			return checkRemoveOrganisation(t, args[0])
+			return checkRemoveOrganisation(t, args[0], unseen)
+		}
+		if unseen {
+			return change{}, cli.Usage(errors.New("--unseen needs --org"))
 		}
 		return checkRemove(t, args[0], stolen)
 	})
@@ -124,7 +128,7 @@ func (t *target) revocationOf(match func(overlay.PeerStatus) bool, report string
 	})
 }
 
-func checkRemoveOrganisation(t *target, name string) (change, error) {
+func checkRemoveOrganisation(t *target, name string, unseen bool) (change, error) {
 	ctx := t.cmd.Context()
 	if err := cmp.Or(t.CheckMember(), t.CheckRootKey("meshd certificate request --remove --org "+shellWord(name))); err != nil {
 		return change{}, err
@@ -132,14 +136,21 @@ func checkRemoveOrganisation(t *target, name string) (change, error) {
 	if isRevokedOrganisation(t.Status, name) {
 		return change{unchanged: "organisation " + name + " was removed already"}, nil
 	}
+	if name == cmp.Or(t.Self.Organisation, t.Mesh.Name) {
+		return change{}, cli.Hint(fmt.Errorf("%s is the organisation of this gateway", name), "meshd organisations lists the others")
+	}
 	// Writing the signing request checks the name, and changes nothing.
 	if _, err := ctl.Request.Do(ctx, t.client, overlay.PaperRequest{Organisation: overlay.Organisation{Name: name}, Remove: true}); err != nil {
 		return change{}, cli.Hint(err, "meshd organisations lists them")
 	}
 	theirs := func(p overlay.PeerStatus) bool { return p.Organisation == name }
 	gateways, report := strings.Join(gatewayNames(peers(t.Status, theirs)), ", "), name+" is removed"
+	if gateways == "" && !unseen {
+		return change{}, cli.Hint(fmt.Errorf("no gateway of an organisation %q is known; nothing was changed", name),
+			"meshd organisations lists them; if its gateways have never run or are long gone, add --unseen")
+	}
 	if gateways == "" {
-		gateways, report = "NONE is known", "the name "+name+" is revoked; no known gateway was removed\nif it is mistyped: meshd organisations lists them"
+		gateways, report = "NONE is known", "the name "+name+" is revoked; no known gateway was removed"
 	}
 	return change{
 		effects: []string{
