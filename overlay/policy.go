@@ -3,6 +3,7 @@ package overlay
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -24,6 +25,9 @@ var (
 
 	// ErrInvalidFlow says that a Flow has an unknown protocol, or a port that does not go with it.
 	ErrInvalidFlow = acl.ErrInvalidFlow
+
+	// ErrNothingToConfirm says that the ACL was confirmed, replaced or rolled back already, or was set at another issuer.
+	ErrNothingToConfirm = acl.ErrNothingToConfirm
 )
 
 // Policy is the ACL of an organisation: which sources may open connections to its sites (docs/policy.md). JSON-stable.
@@ -38,6 +42,9 @@ type Policy struct {
 
 	Sites map[string]string `json:"sites,omitempty"` // the organisation to which the allow rules bind the name of a site
 	Local []string          `json:"local,omitempty"` // what this gateway enforces beside Text: Config.ACL, and the default of Config.Strict
+
+	// RollbackAt is the deadline of SetPolicyUnconfirmed, at the issuer that has signed Text.
+	RollbackAt time.Time `json:"rollbackAt,omitzero"`
 }
 
 // Flow describes the first packet of a connection. JSON-stable.
@@ -109,7 +116,20 @@ func (t *Trust) CheckPolicy(file, text string) (warnings []string, _ error) {
 // SetPolicy replaces the ACL of this gateway's organisation, whose gateways enforce it within seconds.
 //
 // Errors: ErrNotIssuer, ErrClosed, those of CheckPolicy, or the error of the store.
-func (t *Trust) SetPolicy(text string) error { return t.m.acl.Set(text) }
+func (t *Trust) SetPolicy(text string) error { return t.m.acl.Set(text, 0) }
+
+// SetPolicyUnconfirmed is SetPolicy for an ACL that may lock the operator out. Unless ConfirmPolicy is called within
+// the given time, this gateway signs the last confirmed ACL again, also after a restart. A later SetPolicy at any
+// issuer cancels the rollback.
+func (t *Trust) SetPolicyUnconfirmed(text string, within time.Duration) error {
+	if within <= 0 {
+		return fmt.Errorf("time to confirm the policy %v: want more than zero", within)
+	}
+	return t.m.acl.Set(text, within)
+}
+
+// ConfirmPolicy cancels the rollback of SetPolicyUnconfirmed. Errors: ErrNothingToConfirm, ErrClosed, or that of the store.
+func (t *Trust) ConfirmPolicy() error { return t.m.acl.Confirm() }
 
 // Judge evaluates the ACL for a flow at the gateway of its destination. A gateway of another organisation answers
 // only for flows that come from this one.

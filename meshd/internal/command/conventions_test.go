@@ -67,6 +67,7 @@ var withoutJSON = map[string]string{
 	"meshd join":                "it prints instructions",
 	"meshd planet export":       "it prints a file",
 	"meshd planet import":       "it writes a JSON file",
+	"meshd policy confirm":      "it prints no data",
 	"meshd record":              "it writes a JSON file",
 	"meshd run":                 "it has --log-format json",
 	"meshd unit":                "it prints a file",

@@ -6,8 +6,10 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -22,6 +24,7 @@ func newPolicy() *cobra.Command {
 	set := changing(&p, &cobra.Command{
 		Use: "set FILE", Short: "Replace the ACL of this organisation; run this on one of its issuers", Args: cobra.ExactArgs(1),
 	}, checkSetPolicy)
+	set.Flags().Duration(confirmFlag, 0, "roll back unless meshd policy confirm runs within this time, such as 5m")
 	clearAll := changing(&p, &cobra.Command{
 		Use: "clear", Short: "Remove all rules of the ACL, which allows every connection", Args: cobra.NoArgs,
 	}, checkClearPolicy)
@@ -44,11 +47,36 @@ organisation. The first matching rule decides; if none matches, the connection i
   deny from any to site:zurich
   test deny from org:kyoto-u to site:zurich tcp 443`,
 	}
-	cmd.AddCommand(set, clearAll, show, hits, newPolicyVerdict())
+	cmd.AddCommand(set, newPolicyConfirm(), clearAll, show, hits, newPolicyVerdict())
+	return cmd
+}
+
+const confirmFlag = "confirm-within"
+
+func newPolicyConfirm() *cobra.Command {
+	var p paths
+	cmd := &cobra.Command{
+		Use: "confirm", Short: "Keep the ACL that was set here with --confirm-within", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			_, err := ctl.ConfirmPolicy.Do(cmd.Context(), p.client(), ctl.None{})
+			if remote, ok := errors.AsType[*ctl.Error](err); ok && remote.Status == http.StatusConflict {
+				return cli.Hint(err, "it may have been rolled back; meshd policy show prints the policy in effect and its issuer")
+			}
+			if err == nil {
+				fmt.Fprintln(cmd.OutOrStdout(), "the policy is confirmed, and will not be rolled back")
+			}
+			return explain(err, &p)
+		},
+	}
+	p.addRun(cmd)
 	return cmd
 }
 
 func checkSetPolicy(t *target, args []string) (change, error) {
+	within, _ := t.cmd.Flags().GetDuration(confirmFlag)
+	if within <= 0 && t.cmd.Flags().Changed(confirmFlag) {
+		return change{}, cli.Usage(fmt.Errorf("--%s %v: want a time above zero, such as 5m", confirmFlag, within))
+	}
 	if err := t.CheckIssuer(); err != nil {
 		return change{}, err
 	}
@@ -56,14 +84,14 @@ func checkSetPolicy(t *target, args []string) (change, error) {
 	if err != nil {
 		return change{}, err
 	}
-	return replacePolicy(t, next)
+	return replacePolicy(t, next, within)
 }
 
 func checkClearPolicy(t *target, _ []string) (change, error) {
 	if err := t.CheckIssuer(); err != nil {
 		return change{}, err
 	}
-	return replacePolicy(t, ctl.Text{})
+	return replacePolicy(t, ctl.Text{}, 0)
 }
 
 func readPolicy(cmd *cobra.Command, file string) (ctl.Text, error) {
@@ -74,7 +102,7 @@ func readPolicy(cmd *cobra.Command, file string) (ctl.Text, error) {
 	return ctl.Text{Text: string(b), File: inputName(file)}, err
 }
 
-func replacePolicy(t *target, next ctl.Text) (change, error) {
+func replacePolicy(t *target, next ctl.Text, confirmWithin time.Duration) (change, error) {
 	ctx := t.cmd.Context()
 	warnings, err := ctl.CheckPolicy.Do(ctx, t.client, next)
 	if err != nil {
@@ -90,12 +118,14 @@ func replacePolicy(t *target, next ctl.Text) (change, error) {
 	return change{
 		effects: append(policyDiff(now.Text, next.Text),
 			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections that it denies stop.", now.Organisation),
-			when(strings.TrimSpace(next.Text) == "", "It has no rules: every connection from the mesh will be allowed.")),
+			when(strings.TrimSpace(next.Text) == "", "It has no rules: every connection from the mesh will be allowed."),
+			when(confirmWithin == 0 && !now.RollbackAt.IsZero(), "The policy in effect is not confirmed. This cancels its rollback.")),
 		act: func() error {
-			_, err := ctl.SetPolicy.Do(ctx, t.client, next)
+			_, err := ctl.SetPolicy.Do(ctx, t.client, ctl.NewPolicy{Text: next, ConfirmWithin: confirmWithin})
 			return err
 		},
-		verify: acknowledged("it is signed" + when(same, " again, and no rule has changed") + "; meshd policy show names gateways that do not have it yet"),
+		verify: acknowledged("it is signed" + when(same, " again, and no rule has changed") + "; meshd policy show names gateways that do not have it yet" +
+			when(confirmWithin > 0, fmt.Sprintf("\nit is rolled back in %v, unless you run here: meshd policy confirm", confirmWithin))),
 	}, nil
 }
 
@@ -161,6 +191,9 @@ func printPolicy(out, notes io.Writer, p overlay.Policy) {
 		if organisation := p.Sites[site]; organisation != p.Organisation {
 			fmt.Fprintf(notes, "allow rules for site:%s match only that site of %s\n", printable(site), printable(organisation))
 		}
+	}
+	if !p.RollbackAt.IsZero() {
+		fmt.Fprintf(notes, "it is rolled back at %s, unless you run here: meshd policy confirm\n", p.RollbackAt.Local().Format(cli.TimeLayout))
 	}
 	if len(p.Behind) > 0 {
 		fmt.Fprintln(notes, "not yet at:", strings.Join(p.Behind, ", "))

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net/http"
 	"strings"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -43,6 +44,12 @@ type Text struct {
 	File string `json:"file,omitempty"` // for messages about a policy
 }
 
+// NewPolicy is the request of SetPolicy.
+type NewPolicy struct {
+	Text
+	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"` // 0 means that it needs no confirmation
+}
+
 // FlowTest asks for the verdict on a flow.
 type FlowTest struct {
 	overlay.Flow
@@ -73,11 +80,21 @@ var (
 		warnings, err := t.CheckPolicy(in.File, in.Text)
 		return warnings, badRequest(err)
 	}}
-	SetPolicy = Call[Text, None]{"PUT " + pathPolicy, func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
-		if _, err := t.CheckPolicy(cmp.Or(in.File, "policy"), in.Text); err != nil {
+	SetPolicy = Call[NewPolicy, None]{"PUT " + pathPolicy, func(_ context.Context, t *overlay.Trust, in NewPolicy) (None, error) {
+		if _, err := t.CheckPolicy(cmp.Or(in.File, "policy"), in.Text.Text); err != nil {
 			return None{}, badRequest(err)
 		}
-		return None{}, t.SetPolicy(in.Text)
+		if in.ConfirmWithin != 0 {
+			return None{}, t.SetPolicyUnconfirmed(in.Text.Text, in.ConfirmWithin)
+		}
+		return None{}, t.SetPolicy(in.Text.Text)
+	}}
+	ConfirmPolicy = Call[None, None]{"POST " + pathPolicy + "/confirm", func(_ context.Context, t *overlay.Trust, _ None) (None, error) {
+		err := t.ConfirmPolicy()
+		if errors.Is(err, overlay.ErrNothingToConfirm) {
+			err = &requestError{http.StatusConflict, err.Error()}
+		}
+		return None{}, err
 	}}
 	TestPolicy = Call[FlowTest, overlay.Verdict]{"POST " + pathVerdict, func(ctx context.Context, t *overlay.Trust, in FlowTest) (overlay.Verdict, error) {
 		if in.Policy == nil {
@@ -123,7 +140,7 @@ var (
 
 var calls = []interface {
 	route(*overlay.Trust) (string, endpoint)
-}{Policy, PolicyHits, CheckPolicy, SetPolicy, TestPolicy, ExportAuthority, ImportAuthority, DeleteAuthority, Request, Install, RemoveOrganisation, Rotate}
+}{Policy, PolicyHits, CheckPolicy, SetPolicy, ConfirmPolicy, TestPolicy, ExportAuthority, ImportAuthority, DeleteAuthority, Request, Install, RemoveOrganisation, Rotate}
 
 func badRequest(err error) error {
 	if err == nil {

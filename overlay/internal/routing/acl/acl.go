@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/plaintext"
@@ -78,6 +79,9 @@ type Service struct {
 	cfg     Config
 	trigger loop.Trigger
 
+	loadTrial sync.Once
+	trial     atomic.Pointer[trial] // as in the store; changed under Membership.HoldKeys
+
 	mu    sync.Mutex // guards local
 	local []policy.Rule
 }
@@ -99,6 +103,7 @@ type Status struct {
 	Missing      string
 	Sites        map[string]string
 	Local        []string
+	RollbackAt   time.Time
 }
 
 // Status returns the current ACL and the gateways of the organisation that do not enforce it.
@@ -110,6 +115,9 @@ func (s *Service) Status() Status {
 		out.Local = append(out.Local, r.Text)
 	}
 	out.Local = slices.Compact(out.Local)
+	if t, open := s.openTrial(); open {
+		out.RollbackAt = t.Deadline
+	}
 	if err := registry.PolicyMissing(); err != nil {
 		out.Missing = err.Error()
 	}
@@ -212,8 +220,9 @@ func (s *Service) checkLocal() error {
 	return fmt.Errorf("%s: %s", local[first].Place(), warnings[first])
 }
 
-// Set signs a new ACL and makes it the current one. Only an issuer can.
-func (s *Service) Set(text string) error {
+// Set signs a new ACL and makes it the current one. Only an issuer can. Unless confirmWithin is zero, it is rolled
+// back if Confirm is not called in time.
+func (s *Service) Set(text string, confirmWithin time.Duration) error {
 	defer s.cfg.Membership.HoldKeys()() // also gives each version a later time
 	if err := loop.Closed(s.cfg.Stopped); err != nil {
 		return err
@@ -231,9 +240,11 @@ func (s *Service) Set(text string) error {
 			last = state.Latest(last, r.Policy.Time())
 		}
 	}
-	return s.sign(trust.Policy{
-		Text: signed, By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)),
-	}, s.cfg.Registry.StorePolicy)
+	next := trust.Policy{Text: signed, By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)).Truncate(time.Second)}
+	if confirmWithin != 0 {
+		return s.signOnTrial(next, confirmWithin)
+	}
+	return s.sign(next, s.cfg.Registry.StorePolicy)
 }
 
 // sign signs an ACL and gives it to the registry through accept.
@@ -259,7 +270,7 @@ func (s *Service) Run(ctx context.Context) error {
 			return nil
 		case <-s.trigger:
 			backoff, triggered = time.Second, time.Now()
-		case <-time.After(backoff):
+		case <-time.After(min(backoff, s.superviseTrial())):
 			backoff = min(2*backoff, loop.Upkeep)
 		}
 		err := s.update(ctx)

@@ -106,12 +106,12 @@ func TestNewerACLIsFetchedFromAPeerThatKnowsThisGateway(t *testing.T) {
 
 func TestOnlyARunningIssuerSetsTheACL(t *testing.T) {
 	s, calls := newService(t, peerstest.New(), peerapitest.Network{})
-	if err := s.Set(""); !errors.Is(err, ca.ErrNotIssuer) {
+	if err := s.Set("", 0); !errors.Is(err, ca.ErrNotIssuer) {
 		t.Errorf("got %v, want %v", err, ca.ErrNotIssuer)
 	}
 	stopped := make(chan struct{})
 	close(stopped)
-	if err := New(Config{Stopped: stopped, Membership: s.cfg.Membership}).Set(""); !errors.Is(err, loop.ErrClosed) {
+	if err := New(Config{Stopped: stopped, Membership: s.cfg.Membership}).Set("", 0); !errors.Is(err, loop.ErrClosed) {
 		t.Errorf("got %v, want %v", err, loop.ErrClosed)
 	}
 	calls.Want(t, "refused")

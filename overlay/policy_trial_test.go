@@ -1,0 +1,54 @@
+package overlay_test
+
+import (
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func TestUnconfirmedPolicyIsRolledBackAlsoAfterARestart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newTrio(t)
+		defer w.stop()
+		const good, bad, worse = "deny from any to any tcp 23", "deny from any to any tcp", "deny from any to any"
+		issuer := func() *overlay.Trust { return w.meshes[0].Trust() }
+		after := func(d time.Duration, want string) {
+			t.Helper()
+			time.Sleep(d) // virtual
+			if got := w.meshes[2].Trust().Policy().Text; got != want {
+				t.Fatalf("the policy is %q, want %q", got, want)
+			}
+		}
+		w.must(issuer().SetPolicyUnconfirmed(good, time.Minute))
+		w.must(issuer().ConfirmPolicy())
+		w.restart(0)
+		after(2*time.Minute, good)
+
+		w.must(issuer().SetPolicyUnconfirmed(bad, time.Minute))
+		w.must(issuer().SetPolicyUnconfirmed(worse, 2*time.Minute))
+		w.restart(0)
+		after(110*time.Second, worse)
+		if issuer().Policy().RollbackAt.IsZero() {
+			t.Error("the deadline is not shown")
+		}
+		after(15*time.Second, good)
+		if err := issuer().ConfirmPolicy(); !errors.Is(err, overlay.ErrNothingToConfirm) {
+			t.Errorf("a late confirmation: %v", err)
+		}
+
+		w.must(issuer().SetPolicyUnconfirmed(worse, time.Minute))
+		w.mustPolice(0, bad)
+		after(2*time.Minute, bad)
+
+		w.must(issuer().SetPolicyUnconfirmed(worse, time.Minute))
+		after(10*time.Second, worse)
+		w.must(w.meshes[0].Close())
+		after(2*time.Minute, worse)
+		w.restart(0)
+		after(30*time.Second, bad)
+	})
+}
