@@ -85,6 +85,13 @@ func Joined(store Store, ticket Ticket) (JoinResult, bool) {
 	return JoinResult(r), ok
 }
 
+// Existing describes the gateway in a store, however it was made. The gateway may be running. A store that cannot be
+// read counts as empty.
+func Existing(store Store) (JoinResult, bool) {
+	r, ok := enrol.Existing(store)
+	return JoinResult(r), ok
+}
+
 // JoinKey returns the public key that Join will use with a store, for TicketRequest.For and PaperRequest.For.
 // It returns ErrStateExists if the store holds a gateway.
 func JoinKey(store Store) (string, error) { return enrol.PublicKey(store) }

@@ -52,6 +52,10 @@ type TicketRequest struct {
 	// Leaf makes ephemeral members that pay only for the peers that they use: each keeps sessions with two gateways,
 	// and connects to other members on demand (docs/leaves.md). It excludes Prefixes and Relay.
 	Leaf bool
+
+	// Exit and Domains are as in Roles. They need a ticket for one permanent gateway.
+	Exit    bool
+	Domains []string
 }
 
 // Ticket is a join token, for one use unless Uses says otherwise. Its text is all that a machine needs to join, so it prints as "[redacted]"

@@ -54,6 +54,7 @@ var checks = []struct {
 	{"kubernetes-secret/*.yaml", setsTheVariablesOfItsProgram},
 	{"monitoring/*", parsedIn("meshd/internal/metrics")},
 	{"studies/root.sh", func(t *testing.T, _, _, text string) { must(t, exec.Command("sh", "-n", "-c", text).Run()) }}, // make e2e-studies runs it
+	{"ansible/*", func(*testing.T, string, string, string) {}},                                                         // make e2e-ansible
 	{"*/*.json", func(t *testing.T, _, name, text string) {
 		_, err := planet.Parse(name, []byte(text))
 		must(t, err)

@@ -1,6 +1,8 @@
 package command
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"io"
 
@@ -15,6 +17,7 @@ func newInit() *cobra.Command {
 		p                paths
 		req              overlay.InitRequest
 		prefixes, ranges []string
+		ifMissing        bool
 	)
 	cmd := &cobra.Command{
 		Use:   "init --mesh NAME --site SITE --prefix CIDR...",
@@ -38,6 +41,9 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 			if err != nil {
 				return err
 			}
+			if old, ok := overlay.Existing(overlay.OpenDir(c.State)); ok && ifMissing {
+				return checkFounded(cmd.OutOrStdout(), req, old)
+			}
 			result, err := overlay.Init(overlay.OpenDir(c.State), req)
 			if err != nil {
 				return explain(err, &p)
@@ -56,10 +62,21 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 	flags.StringVar(&req.Organisation.Name, "org", "", "for a multi-party root CA: `NAME` of this organisation")
 	flags.StringVar(&req.Organisation.SitePrefix, "site-prefix", "", sitePrefixHelp)
 	flags.StringArrayVar(&ranges, "range", nil, "`CIDR` of an address range of the organisation; may be repeated")
+	flags.BoolVar(&ifMissing, "if-missing", false, "succeed without a change if this machine is that gateway of that mesh already")
 	cmd.MarkFlagsRequiredTogether("authority", "org", "site-prefix", "range")
 	p.addState(cmd)
 	require(cmd, "mesh", "site", "prefix")
 	return cmd
+}
+
+// checkFounded compares a repeated request with the gateway that exists.
+func checkFounded(w io.Writer, req overlay.InitRequest, old overlay.JoinResult) error {
+	is := fmt.Sprintf("this machine is gateway %s of site %s in mesh %s", old.Gateway, old.Site, old.Mesh)
+	if old.Mesh != req.Mesh || old.Site != req.Site || old.Gateway != cmp.Or(req.Gateway, "gw-"+req.Site) {
+		return cli.Hint(errors.New(is+"; nothing was changed"), "correct --mesh, --site or --gateway, or use another state directory")
+	}
+	fmt.Fprintf(w, "already founded: %s, with %s; nothing was changed\n", is, ticketGrant(old.Prefixes, false))
+	return nil
 }
 
 func printInit(w io.Writer, p *paths, dir string, req overlay.InitRequest, result overlay.InitResult) {

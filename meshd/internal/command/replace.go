@@ -1,6 +1,7 @@
 package command
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -16,8 +17,8 @@ func newReplace() *cobra.Command {
 	var p paths
 	cmd := &cobra.Command{
 		Use: "replace GATEWAY|SITE", Short: "Print a ticket for a machine that replaces a gateway", Args: cobra.ExactArgs(1),
-		Long: `Replace prints a ticket with the name, site and prefixes of a gateway, and cancels this issuer's
-earlier unused tickets for that name. The old machine keeps forwarding until the new one runs.`,
+		Long: `Replace prints a ticket with the name, site, prefixes and roles of a gateway, and cancels this
+issuer's earlier unused tickets for that name. The old machine keeps forwarding until the new one runs.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			t, err := newTarget(cmd, &p)
 			if err == nil {
@@ -31,7 +32,6 @@ earlier unused tickets for that name. The old machine keeps forwarding until the
 }
 
 func replace(t *target, name string) error {
-	ctx := t.cmd.Context()
 	machines, err := t.members(name)
 	if err != nil {
 		return err
@@ -42,29 +42,37 @@ func replace(t *target, name string) error {
 	if name == t.Self.Gateway {
 		return cli.Hint(errors.New("an issuer cannot replace itself: the new machine would not be an issuer"), "run this on another issuer; to add one: "+addIssuerCommand(t.Status))
 	}
-	// Listed first and cancelled last, so that a refused request changes nothing.
-	earlier, err := t.client.Tickets(ctx)
-	if err != nil {
-		return err
-	}
 	m := machines[len(machines)-1]
-	ticket, err := t.client.Ticket(ctx, ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay})
+	ticket, notes, err := soleTicket(t.cmd.Context(), t.client, ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay, Exit: m.Exit, Domains: m.Domains})
 	if err != nil {
 		return err
 	}
-	notes := replacementEffects(t, machines)
+	printEffects(t.cmd.ErrOrStderr(), append(replacementEffects(t, machines), notes...))
+	return printTicket(t.cmd, ticket)
+}
+
+// soleTicket makes a ticket, and cancels this issuer's other open tickets for its gateway. notes says which.
+func soleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) (ticket ctl.Ticket, notes []string, _ error) {
+	// Listed first and cancelled last, so that a refused request changes nothing.
+	earlier, err := client.Tickets(ctx)
+	if err == nil {
+		ticket, err = client.Ticket(ctx, req)
+	}
+	if err != nil {
+		return ticket, nil, err
+	}
+	name := req.Gateway
 	for _, old := range earlier.Tickets {
 		if old.Gateway != name || !old.Used.IsZero() || time.Now().After(old.Expiry) {
 			continue
 		}
 		note := fmt.Sprintf("The earlier ticket %.8s for %s is cancelled.", old.ID, name)
-		if _, err := t.client.Cancel(ctx, old.ID); err != nil {
+		if _, err := client.Cancel(ctx, old.ID); err != nil {
 			note = fmt.Sprintf("WARNING: the earlier ticket %.8[1]s for %[2]s is not cancelled: %[3]v; meshd tickets cancel %.8[1]s", old.ID, name, err)
 		}
 		notes = append(notes, note)
 	}
-	printEffects(t.cmd.ErrOrStderr(), notes)
-	return printTicket(t.cmd, ticket)
+	return ticket, notes, nil
 }
 
 func replacementEffects(t *target, machines []overlay.Member) []string {

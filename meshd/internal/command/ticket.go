@@ -24,6 +24,7 @@ func newTicket() *cobra.Command {
 		p                   paths
 		req                 ctl.TicketRequest
 		prefixes, endpoints []string
+		ifMissing           bool
 	)
 	cmd := &cobra.Command{
 		Use:   "ticket --site SITE --prefix CIDR... | ticket --site SITE --pool CIDR | ticket --gateway NAME|SITE --prefix CIDR...",
@@ -64,10 +65,13 @@ stands for its only gateway.
 				return cli.Usage(errors.New("--org and --site-prefix must not be empty"))
 			}
 			if req.Site == "" {
-				return widen(cmd, &p, ctl.GrantRequest{Gateway: req.Gateway, Prefixes: req.Prefixes})
+				return widen(cmd, &p, ctl.GrantRequest{Gateway: req.Gateway, Prefixes: req.Prefixes, Roles: overlay.Roles{Relay: req.Relay, Exit: req.Exit, Domains: req.Domains}})
 			}
 			if req.TTL <= 0 {
 				return cli.Usage(fmt.Errorf("--ttl %v: want a time to live above zero, such as 24h", req.TTL))
+			}
+			if ifMissing {
+				return explain(ticketIfMissing(cmd, &p, req), &p)
 			}
 			seeds, names, err := parseEndpoints(endpoints)
 			if err != nil {
@@ -99,6 +103,9 @@ stands for its only gateway.
 	flags.BoolVar(&req.Leaf, "leaf", false, "make ephemeral members that connect to other members on demand")
 	flags.Var((*poolFlag)(&req.Pool), "pool", "grant each gateway one address of this `CIDR`, in place of --prefix")
 	flags.BoolVar(&req.Relay, "relay", false, "allow the new gateway to relay between gateways without a direct path; it needs a public address")
+	flags.BoolVar(&req.Exit, "exit", false, "allow the new gateway to carry the traffic of other sites to the internet")
+	flags.StringArrayVar(&req.Domains, "domain", nil, "grant its site the DNS domain `NAME`; may be repeated")
+	flags.BoolVar(&ifMissing, "if-missing", false, "print no ticket if the gateway is a member, and otherwise cancel its earlier tickets; needs the daemon")
 	flags.StringVar(&req.For, "for", "", "bind the ticket to an identity `KEY`, which meshd key prints on the new gateway")
 	flags.StringArrayVar(&endpoints, "endpoint", nil, "`ADDRESS:PORT` or NAME:PORT of this gateway, if no daemon runs; may be repeated")
 	p.addState(cmd)
@@ -111,6 +118,9 @@ stands for its only gateway.
 		cmd.MarkFlagsMutuallyExclusive("org", other)
 	}
 	cmd.MarkFlagsMutuallyExclusive("pool", "prefix")
+	for _, other := range []string{"org", "uses", "ephemeral", "leaf", "endpoint"} {
+		cmd.MarkFlagsMutuallyExclusive("if-missing", other)
+	}
 	cmd.MarkFlagsMutuallyExclusive("leaf", "prefix")
 	cmd.MarkFlagsMutuallyExclusive("leaf", "relay")
 	for _, spelling := range []*cobra.Command{newTicketList("list"), newTicketCancel()} {
@@ -148,7 +158,10 @@ func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []ne
 
 // widen adds prefixes to the grant of a member and prints the result.
 func widen(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
-	for _, name := range []string{"ttl", "relay", "for", "endpoint", "uses", "ephemeral", "pool", "leaf"} {
+	if req.Roles.String() != "" {
+		return cli.Hint(cli.Usage(errors.New("--relay, --exit and --domain apply only to tickets, which need --site")), "to change a member: meshd grants add --help")
+	}
+	for _, name := range []string{"ttl", "if-missing", "for", "endpoint", "uses", "ephemeral", "pool", "leaf"} {
 		if cmd.Flags().Changed(name) {
 			return cli.Hint(cli.Usage(fmt.Errorf("--%s applies only to tickets, which need --site", name)), "meshd ticket --help")
 		}

@@ -188,6 +188,9 @@ type TicketRequest struct {
 	Ephemeral bool         `json:"ephemeral,omitempty"`
 	Pool      netip.Prefix `json:"pool,omitzero"`
 	Leaf      bool         `json:"leaf,omitempty"`
+
+	Exit    bool     `json:"exit,omitempty"`
+	Domains []string `json:"domains,omitempty"`
 }
 
 // Overlay is the request as package overlay has it.

@@ -27,7 +27,8 @@ type certifyRequest struct {
 	identity      trust.IdentityKey
 	origin        trust.IdentityKey // the identity with which the gateway joined; zero means identity
 	relay         bool
-	ticket        [16]byte // zero means none
+	roles         []trust.Role // of the ticket, for the first certificate
+	ticket        [16]byte     // zero means none
 	ephemeral     bool
 	leaf          bool
 	use           uint64
@@ -161,6 +162,7 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if row := i.ledger.members.rows[key(cmp.Or(req.origin, req.identity))]; row != nil && row.Site == req.site {
 		m.Roles = row.Roles
 	}
+	m.Roles = m.Roles.join(m.Roles.changes(req.roles, true, now))
 	i.setRolesLocked(&c, m)
 	if _, err := rand.Read(c.Serial[:]); err != nil {
 		return trust.Chain{}, err

@@ -132,6 +132,7 @@ type ledgerTicket struct {
 	Owner      string         `json:"owner,omitempty"`      // the ID of the only ledger that redeems it
 	By         key            `json:"by,omitzero"`          // the member that has that ledger
 	Made       time.Time      `json:"made,omitzero"`        // of a reusable one
+	Roles      []trust.Role   `json:"roles,omitempty"`      // other than Relay
 	trust.Admission
 
 	Identity    []byte    `json:"identity,omitempty"` // the identity that redeemed it

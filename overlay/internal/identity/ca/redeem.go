@@ -2,6 +2,7 @@ package ca
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ed25519"
 	"encoding/hex"
 	"errors"
@@ -92,12 +93,12 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	if entry.SitePrefix != "" {
 		return i.admitOrganisationLocked(id, entry, req.Identity, now)
 	}
-	if err := i.checkFreeLocked(entry.Site, entry.Prefixes, now); err != nil {
+	if err := cmp.Or(i.checkFreeLocked(entry.Site, entry.Prefixes, now), i.checkRolesLocked(entry.Site, nil, entry.Roles, now)); err != nil {
 		return refuse(err.Error())
 	}
 	chain, err := i.certifyLocked(certifyRequest{
 		gateway: entry.Gateway, site: entry.Site, prefixes: entry.Prefixes, identity: req.Identity,
-		relay: entry.Relay, ticket: req.TicketID, address: i.addressLocked(entry),
+		relay: entry.Relay, roles: entry.Roles, ticket: req.TicketID, address: i.addressLocked(entry),
 	}, now)
 	if err != nil {
 		return refuse(err.Error())

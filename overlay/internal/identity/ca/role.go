@@ -187,8 +187,8 @@ func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *G
 		return nil
 	}
 	err := i.checkIssuersKnowRolesLocked()
-	if granted && err == nil {
-		err = i.checkRolesLocked(m.Site, slices.Concat(held, list), list, now)
+	if granted {
+		err = i.checkRolesLocked(m.Site, held, list, now)
 	}
 	if err != nil {
 		return err
@@ -207,12 +207,15 @@ func (i *Issuer) checkIssuersKnowRolesLocked() error {
 	return nil
 }
 
-// checkRolesLocked refuses to add roles to a gateway of a site. all are the roles that the gateway would have.
-func (i *Issuer) checkRolesLocked(site string, all, added []trust.Role, now time.Time) error {
+// checkRolesLocked refuses to add roles to a gateway of a site that holds others.
+func (i *Issuer) checkRolesLocked(site string, held, added []trust.Role, now time.Time) error {
+	if len(added) == 0 {
+		return nil
+	}
 	if slices.Contains(added, trust.RoleRelay) && i.delegation.Permissions&trust.MayRelay == 0 {
 		return invalid("the gateways of organisation %s may not relay", i.delegation.Organisation)
 	}
-	if n := len(rolesIn(all).Domains); n > trust.MaxDomains {
+	if n := len(rolesIn(slices.Concat(held, added)).Domains); n > trust.MaxDomains {
 		return invalid("the gateway would have %d domains, want at most %d", n, trust.MaxDomains)
 	}
 	for _, domain := range rolesIn(added).Domains {
@@ -220,7 +223,7 @@ func (i *Issuer) checkRolesLocked(site string, all, added []trust.Role, now time
 			return invalid("domain %q: %w", domain, err)
 		}
 	}
-	return nil
+	return i.checkIssuersKnowRolesLocked()
 }
 
 // checkDomainLocked refuses a domain of another site. Within an organisation, one site may have a subdomain of another.

@@ -2,6 +2,7 @@ package ca
 
 import (
 	"crypto/ed25519"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -97,6 +98,24 @@ func TestRolesAreRefusedWhileAnIssuerIsOlderOrACertificateHasTheDomain(t *testin
 		if _, _, err := f.Widen(WidenRequest{Gateway: "gw-one", Roles: domain}, f.now); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
+		domain = Roles{Exit: true}
 		r.IssuerProof = ed25519.Sign(f.key, trust.IssuerProof(f.local.Self.Mesh, state.PublicKey(keys.Identity)))
+	}
+}
+
+func TestTicketGrantsRolesUnlessAnotherSiteHasTakenTheDomain(t *testing.T) {
+	f := newFounder(t)
+	ticket := func(site string) Ticket {
+		return f.ticketFor(TicketRequest{Site: site, Exit: true, Domains: []string{"corp.example"}})
+	}
+	first, second := ticket("two"), ticket("three")
+	_, chain := f.redeem(first, newKeys())
+	if got := fmt.Sprint(chain.Certificate.Roles()); got != "[corp.example. exit]" {
+		t.Errorf("the first certificate has %s", got)
+	}
+	f.wantRoles("renewed", f.Issuer, chain, "[corp.example. exit]")
+	f.wantStatus("the domain is taken", second, newKeys(), trust.EnrolRefused)
+	if _, err := f.NewTicket(TicketRequest{Site: "ci", Ephemeral: true, Exit: true}, f.local.Self, seeds, f.now); !errors.Is(err, ErrTicketRequest) {
+		t.Errorf("an ephemeral exit: %v", err)
 	}
 }

@@ -97,7 +97,7 @@ func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seed
 		if entry.Gateway == "" {
 			entry.Gateway = i.freeNameLocked(entry.Site, now)
 		}
-		err = i.checkAdmissionLocked(entry, self.ID, now)
+		err = cmp.Or(i.checkAdmissionLocked(entry, self.ID, now), i.checkRolesLocked(entry.Site, nil, entry.Roles, now))
 	}
 	if err != nil {
 		return Ticket{}, err

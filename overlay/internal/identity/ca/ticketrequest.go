@@ -32,6 +32,8 @@ type TicketRequest struct {
 	Ephemeral  bool
 	Pool       netip.Prefix
 	Leaf       bool
+	Exit       bool
+	Domains    []string
 }
 
 // requestError is ErrTicketRequest with the text of its cause.
@@ -45,7 +47,7 @@ func invalid(format string, args ...any) error { return requestError{fmt.Errorf(
 func (r TicketRequest) row(d *trust.Delegation, mesh trust.MeshID, now time.Time) (*ledgerTicket, error) {
 	t := &ledgerTicket{
 		Gateway: r.Gateway, Site: r.Site, Prefixes: cidr.Sorted(r.Prefixes), Relay: r.Relay, SitePrefix: r.SitePrefix,
-		Expiry: now.Add(cmp.Or(r.TTL, DefaultTicketTTL)).Truncate(time.Second),
+		Expiry: now.Add(cmp.Or(r.TTL, DefaultTicketTTL)).Truncate(time.Second), Roles: Roles{Exit: r.Exit, Domains: r.Domains}.list(),
 	}
 	if t.Leaf, t.Ephemeral, t.Pooled = r.Leaf, r.Ephemeral || r.Leaf, r.Pool != (netip.Prefix{}); t.Pooled {
 		t.Prefixes = []netip.Prefix{r.Pool}
@@ -68,6 +70,8 @@ func (r TicketRequest) row(d *trust.Delegation, mesh trust.MeshID, now time.Time
 		return nil, invalid("a ticket has a pool or prefixes, not both")
 	case t.Leaf && (len(r.Prefixes) > 0 || r.Relay):
 		return nil, invalid("a leaf has no LAN and does not relay: want a pool or no prefix, and no relay")
+	case len(t.Roles) > 0 && (!t.plain() || r.SitePrefix != ""):
+		return nil, invalid("an exit or a domain needs a ticket for one permanent gateway, without a pool")
 	case t.Reusable() && t.Bound != nil:
 		return nil, invalid("a ticket that is bound to one key has one use")
 	case r.SitePrefix != "" && t.Admission != trust.Admission{}:

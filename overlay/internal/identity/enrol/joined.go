@@ -31,3 +31,12 @@ type readOnly struct{ state.Store }
 
 func (readOnly) Save(string, []byte) error { return errors.ErrUnsupported }
 func (readOnly) Delete(string) error       { return errors.ErrUnsupported }
+
+// Existing returns the gateway in a store, which may be running.
+func Existing(store state.Store) (Result, bool) {
+	self, err := state.Load(readOnly{store}, time.Now)
+	if err != nil {
+		return Result{}, false
+	}
+	return resultOf(self.Root, self.Certificate()), true
+}
