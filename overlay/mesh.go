@@ -37,6 +37,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/measure"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/overview"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/wanemu"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/failover"
@@ -91,6 +92,7 @@ type Mesh struct {
 	health      *health.Monitor
 	wanemu      *wanemu.Service
 	measure     *measure.Service
+	overview    *overview.Service
 	diagnose    *diagnose.Service
 
 	stop      context.CancelFunc
@@ -191,6 +193,7 @@ func (m *Mesh) start() {
 		{"acl counters", m.acl.RunCounters},
 		{"conntrack sync", m.connsync.Run},
 		{"preshared keys", m.psk.Run},
+		{"shared findings", m.overview.Run},
 		{"session health", m.health.Run},
 		{"unfinished recovery", m.membership.RunRecovery},
 		{"rotate", m.membership.AwaitRotation},

@@ -36,6 +36,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/measure"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/overview"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/wanemu"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/failover"
@@ -351,6 +352,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		CarriesData: cfg.Device != DeviceNone || m.hooks.Device != nil,
 		Names:       e.namesDigest,
 		Homes:       e.homes,
+		HasWarnings: e.hasWarnings,
 		Exports:     last.exports,
 		Attached:    cfg.behindAttachment,
 
@@ -419,6 +421,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		}
 	}
 	m.measure = measure.New(measuring)
+	m.overview = overview.New(overview.Config{Self: self.ID, Report: report, Registry: registry, Peers: m.peers, API: m.api, Changed: e.AnnouncementChanged})
 	m.diagnose = diagnose.New(diagnose.Config{
 		Self: self, Report: report, Registry: registry, API: m.api, Prober: m.prober, Reconciler: m.reconciler, ACL: m.acl, Host: m.host, Site: m.site,
 		Device: m.device, Network: m.ownNetwork(), Map: cfg.Map.table(), Clock: cfg.Now, Started: m.started, Interface: cfg.Interface, MTU: cfg.MTU,

@@ -104,6 +104,8 @@ type SelfStatus struct {
 	// PortMapping says whether the router forwards the port; missing if it is not asked.
 	PortMapping *PortMappingStatus `json:"portMapping,omitempty"`
 
+	// Relays says that this gateway has the relay role, and that Config.Relaying does not turn it off.
+	Relays bool `json:"relays,omitempty"`
 	// Relaying is what this gateway relayed in the last minutes.
 	Relaying []RelayStatus `json:"relaying,omitempty"`
 
@@ -169,6 +171,10 @@ type PeerStatus struct {
 
 	// Issuer says that it is an intermediate CA of its organisation.
 	Issuer bool `json:"issuer,omitempty"`
+	// Relays says that it offers to relay between gateways without a direct path.
+	Relays bool `json:"relays,omitempty"`
+	// HasWarnings says that it is up, is of this organisation, and has warnings: see Mesh.PeerFindings.
+	HasWarnings bool `json:"hasWarnings,omitempty"`
 	// Ephemeral says that it is a member only while it runs, and is not listed afterwards.
 	Ephemeral bool `json:"ephemeral,omitempty"`
 	// Intermittent says that it may be down without a fault: it is ephemeral, or a laptop or program that has single
@@ -360,6 +366,7 @@ func (m *Mesh) Self() SelfStatus {
 	}
 	s.OffersExit, s.ExitNode, s.ExitGateway = m.reconciler.Site().Self.Exit != 0, m.cfg.ExitNode, m.reconciler.Desired().Exit.Name
 	s.Leaf, s.Homes = c.Leaf, append(s.Homes, convert(m.leaves.Homes(), m.registry.NameOf)...)
+	s.Relays = m.publisher.Relays()
 	if m.cfg.Device == DeviceTUN {
 		s.Interface, s.Datapath, s.DatapathWhy = m.device.Name(), Datapath(m.datapath.Kind), m.datapath.Why
 	}
@@ -425,6 +432,8 @@ func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 		case validated:
 			p.State = PeerUnreachable
 		}
+		p.Relays = peers.Relays(r)
+		p.HasWarnings = p.State == PeerUp && r.Capabilities&record.HasWarnings != 0 && !c.Ephemeral && m.registry.SameOrganisation(r)
 		if st, ok := stats[r.WireGuard]; ok {
 			p.RxBytes, p.TxBytes, p.LastHandshake = st.Rx, st.Tx, st.LastHandshake
 			p.PostQuantum = m.psk.Protects(r.ID, st.LastHandshake)

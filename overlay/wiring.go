@@ -328,6 +328,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.diagnose.HandleTime(ctx, from, req, resp)
 	case peerapi.OpTrace:
 		return m.diagnose.HandleTrace(ctx, from, req, resp)
+	case peerapi.OpFindings:
+		return m.overview.HandleFindings(ctx, from, req, resp)
 	case peerapi.OpImpair:
 		return m.wanemu.HandleImpair(ctx, from, req, resp)
 	case peerapi.OpNames:
@@ -384,6 +386,7 @@ func (e events) BypassChanged() {
 func (e events) Endpoints() []netip.AddrPort { return e.m.discovery.Endpoints() }
 func (e events) TLSPort() uint16             { return e.m.introducer.TLSPort() }
 func (e events) namesDigest() [32]byte       { return e.m.names.Digest() }
+func (e events) hasWarnings() bool           { return e.m.overview.HasWarnings() }
 func (e events) homes() []GatewayID          { return e.m.leaves.Homes() }
 
 func (e events) RecordPublished(r *record.Record) {

@@ -68,7 +68,7 @@ Exit code 0 means no warnings (notes do not count), 3 warnings, and 1 that it co
 	cmd.Flags().Uint16Var(&req.Port, "port", 0, "TCP `PORT` of that host to connect to (default: ping it)")
 	p.addState(cmd)
 	p.addRun(cmd)
-	return withJSON(cmd)
+	return withJSON(withAllGateways(&p, cmd))
 }
 
 // examine runs the checks. A destination that is no name in the mesh is looked up in DNS.

@@ -57,7 +57,7 @@ func statusWithMismatch(ctx context.Context, client *ctl.Client) (ctl.Status, er
 	if err != nil {
 		return ctl.Status{}, err
 	}
-	s, err := client.Status(ctx)
+	s, err := client.StatusWithPeerFindings(ctx)
 	s.Warnings = append(s.Warnings, mismatch(about)...)
 	return s, err
 }
@@ -165,7 +165,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		t := attachmentTable(s, before)
 		t.print(w, colour)
 	}
-	printLines(w, slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s))), colour)
+	printLines(w, slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s)), peerWarnings(s)), colour)
 	if next := nextStep(s); next != "" {
 		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped(w, "next: ", next))
 	}

@@ -66,6 +66,8 @@ type Status struct {
 	Attachments []attach.Status   `json:"attachments,omitempty"` // in the order of the configuration
 	RouteSets   []routeset.Status `json:"routeSets,omitempty"`   // in the order of their names
 	RootCA      *overlay.RootCA   `json:"rootCA,omitempty"`      // missing before 0.3.0
+
+	PeerFindings []overlay.GatewayFindings `json:"peerFindings,omitempty"` // only on request
 }
 
 // RouteSetStore keeps route sets. All methods must be safe for concurrent use.

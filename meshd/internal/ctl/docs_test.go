@@ -32,6 +32,7 @@ func TestReferenceListsExactlyTheRoutes(t *testing.T) {
 		Reload:    func() (Reloaded, error) { return Reloaded{}, nil },
 		Drain:     func(context.Context, bool) error { return nil },
 		Diagnoser: new(overlay.Mesh),
+		Overview:  new(overlay.Mesh),
 		Names:     overlay.DNS{}.List,
 	}
 	served := append(slices.Collect(maps.Keys(full.endpoints())), routeEvents)

@@ -80,6 +80,8 @@ type Server struct {
 	Reload func() (Reloaded, error)
 	// Diagnoser is the mesh; nil means that there is no such request.
 	Diagnoser Diagnoser
+	// Overview asks the gateways of the organisation for their findings; may be nil.
+	Overview Overview
 	// Warnings is what is degraded beside the mesh; nil means nothing.
 	Warnings func() []overlay.Finding
 }
@@ -178,7 +180,7 @@ func (s *Server) endpoints() map[string]endpoint {
 		about.Version = Version
 		return about, nil
 	})
-	add("GET /v1/status", func(*http.Request) (any, error) { return s.status(), nil })
+	add("GET /v1/status", s.getStatus)
 	add("GET /v1/routes", func(*http.Request) (any, error) { return s.routes(), nil })
 	add("GET /v1/matrix", func(r *http.Request) (any, error) { return s.Mesh.Matrix(r.Context()), nil })
 	add("POST /v1/matrix/hosts", s.hosts)
@@ -206,6 +208,9 @@ func (s *Server) endpoints() map[string]endpoint {
 	}
 	if s.Diagnoser != nil {
 		add("POST "+pathDiagnose, s.diagnose)
+	}
+	if s.Overview != nil {
+		add("GET "+pathFindings, func(r *http.Request) (any, error) { return Findings{Version, s.Overview.AllFindings(r.Context())}, nil })
 	}
 	if s.Names != nil {
 		add("GET "+pathNames, s.names)

@@ -19,6 +19,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -26,6 +27,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/meshunit"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -150,8 +152,13 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 		Map:         g.mesh.Self().Map,
 		Reload:      func() (ctl.Reloaded, error) { return d.reload(ctx, g) },
 		Diagnoser:   g.mesh,
+		Overview:    g.mesh,
 		Warnings:    func() []overlay.Finding { return d.warnings(g) },
 	}
+	g.mesh.ShareFindings(func() []overlay.Finding {
+		s := server.Status()
+		return slices.Concat(s.Findings, doctor.OfStatus(s))
+	})
 	monitoring, err := d.startMonitoring(g, server)
 	if err != nil {
 		return err

@@ -31,6 +31,9 @@ func notes(s ctl.Status) (found []overlay.Finding) {
 		note("path-mtu", "none is needed, unless keepHost keeps meshd from clamping the TCP MSS",
 			"the path MTU to %s is below %d, down to %d; meshd has adapted the routes", names(peers), s.Self.MTU, smallest.MTU)
 	}
+	if peers := up(s, func(p overlay.PeerStatus) bool { return p.HasWarnings }); len(peers) > 0 {
+		note("peer-warnings", "meshd doctor --all shows them", "there are warnings at %s", names(peers))
+	}
 	if n := len(s.Unreachable); n > 0 {
 		u, more := s.Unreachable[0], ""
 		if n > 1 {
@@ -39,7 +42,7 @@ func notes(s ctl.Status) (found []overlay.Finding) {
 		note("unreachable-route", "none is needed, unless such addresses are in use outside the mesh: then list the prefixes to import in accept",
 			"packets for %v of site %s are rejected (%s)%s", u.Prefix, u.Site, u.Reason, more)
 	}
-	return append(found, ofIssuers(s)...)
+	return slices.Concat(found, ofIssuers(s), ofRelays(s))
 }
 
 // up returns the peers that answer and fit.

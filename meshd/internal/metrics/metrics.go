@@ -51,7 +51,16 @@ func (fs *families) addSelf(s ctl.Status, software string) {
 		"software", software, "datapath", string(self.Datapath), "nat", string(self.NAT))...)
 	fs.gauge("member", "0 if this gateway was revoked or replaced, or has left the mesh; otherwise 1.").set(oneIf(self.Excluded == ""))
 	fs.gauge("drained", "1 while this gateway is drained.").set(oneIf(self.Drained))
-	fs.gauge("warnings", "Number of warnings in meshd status.").set(float64(len(s.Warnings)))
+	byCheck := make(map[string]uint64)
+	for _, f := range s.Findings {
+		if !f.Note {
+			byCheck[f.Check]++
+		}
+	}
+	if len(byCheck) == 0 {
+		byCheck[""] = 0
+	}
+	fs.gauge("warnings", "Number of warnings in meshd status, by check; 0 without the label if there is none.").setEach(byCheck, "check")
 	fs.gauge("issuers", "Gateways that can renew the certificate of this gateway.").set(float64(len(self.Issuers)))
 	remaining := fs.gauge("certificate_remaining_seconds", "Time until the certificate of this gateway, or the issuing key of its intermediate CA, expires.")
 	remaining.set(self.NotAfter.Sub(s.Time).Seconds(), labels("certificate", "gateway")...)

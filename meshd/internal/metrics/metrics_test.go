@@ -46,7 +46,7 @@ func newStatus() fixed {
 	laptop.Intermittent = true
 	return fixed{ctl.Status{
 		Status: overlay.Status{
-			Time: now, Mesh: overlay.MeshStatus{Name: "planet"}, Warnings: []string{"one"},
+			Time: now, Mesh: overlay.MeshStatus{Name: "planet"}, Findings: []overlay.Finding{{Check: "rp-filter"}, {Check: "nat", Note: true}},
 			Self: overlay.SelfStatus{
 				Gateway: "gw-a", Site: "a", Datapath: overlay.DatapathUserspace, NAT: overlay.NATCone, Issuers: []string{"gw-a"},
 				NotAfter: now.Add(time.Hour), CANotAfter: now.Add(2 * time.Hour), Queue: &overlay.QueueStatus{Rate: 16e6, Delay: 4 * time.Millisecond, Bytes: 1500},

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/metrics"
 	"github.com/planetmesh/planetmesh/meshd/internal/statuspage"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -70,7 +71,7 @@ func Start(cfg Config) (*Server, error) {
 		stop()
 		return nil, fmt.Errorf("%w: %w", ErrListen, err)
 	}
-	page := statuspage.New(cfg.Mesh, cfg.Source.Status)
+	page := statuspage.New(cfg.Mesh, func() ctl.Status { return cfg.Source.Status().WithPeerFindings(ctx, cfg.Mesh) })
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", metrics.Handler(cfg.Source, cfg.Software))
 	mux.Handle("GET /", page)

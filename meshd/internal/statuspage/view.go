@@ -3,6 +3,7 @@ package statuspage
 import (
 	"cmp"
 	"encoding/hex"
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -83,6 +84,16 @@ func (p *Page) view(text, peer string) view {
 		Conflicts: s.Conflicts, Refused: s.Refused[:min(len(s.Refused), maxRoutes)], Attachments: s.Attachments,
 		History: p.history.samples(peer),
 		Events:  slices.DeleteFunc(p.history.recentEvents(), func(e overlay.Event) bool { return !f.matches(e.Prefix, e.Gateway, e.Site) }),
+	}
+	for _, g := range s.PeerFindings {
+		for _, found := range g.Findings {
+			if !found.Note {
+				v.Warnings = append(slices.Clip(v.Warnings), fmt.Sprintf("%s, %s: %s", g.Gateway, found.Check, found.Cause))
+			}
+		}
+		if g.Unknown != "" {
+			v.Warnings = append(slices.Clip(v.Warnings), g.Gateway+" has warnings that could not be fetched: "+g.Unknown)
+		}
 	}
 	v.Gateways, v.Counts.MatchingPeers = selectGateways(s, f)
 	v.Routes, v.Counts.MatchingRoutes = selectRoutes(s, f)

@@ -65,6 +65,8 @@ type Config struct {
 	Names       func() [32]byte          // returns record.Record.Names; may be nil
 	Homes       func() []trust.GatewayID // returns record.Record.Homes; may be nil
 
+	HasWarnings func() bool // the value of record.HasWarnings; nil means false
+
 	LearnedPriority uint16 // of the routes that Learn finds
 }
 
@@ -241,6 +243,9 @@ func (p *Publisher) Draft() record.Record {
 	if p.cfg.Names != nil {
 		r.Capabilities |= record.PipelinesDNS
 		r.Names = p.cfg.Names()
+	}
+	if p.cfg.HasWarnings != nil && p.cfg.HasWarnings() {
+		r.Capabilities |= record.HasWarnings
 	}
 	if p.cfg.ECN {
 		r.Capabilities |= record.PropagatesECN

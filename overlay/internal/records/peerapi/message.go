@@ -34,6 +34,9 @@ const (
 	OpTime  = "time"  // requests the time of the host's clock
 	OpTrace = "trace" // asks whether Flow stops at the gateway of its destination
 
+	// Package overview.
+	OpFindings = "findings" // requests the warnings and notes, within an organisation; Object of the response has them in JSON
+
 	// Package wanemu.
 	OpImpair = "impair" // changes and lists impairments
 

@@ -1,0 +1,95 @@
+package command
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// withAllGateways adds --all to meshd doctor.
+func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
+	all, local := cmd.Flags().Bool("all", false, "show the findings and the version of every gateway of this organisation"), cmd.RunE
+	for _, name := range []string{"to", "port", "from", "udp"} {
+		if cmd.Flags().Lookup(name) != nil {
+			cmd.MarkFlagsMutuallyExclusive("all", name)
+		}
+	}
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !*all {
+			return local(cmd, args)
+		}
+		found, err := p.client().Findings(cmd.Context())
+		if err != nil {
+			return explain(err, p)
+		}
+		faulty := slices.DeleteFunc(slices.Clone(found.Gateways), func(g overlay.GatewayFindings) bool { return !g.Down && len(warningChecks(g)) == 0 })
+		if err := printResult(cmd, found, printAllFindings); err != nil || len(faulty) == 0 {
+			return err
+		}
+		return cli.Faults(errors.New("problems found at " + counted(len(faulty), "gateway")))
+	}
+	return cmd
+}
+
+// warningChecks returns the names of the checks that warn, sorted.
+func warningChecks(g overlay.GatewayFindings) (checks []string) {
+	for _, f := range g.Findings {
+		if !f.Note {
+			checks = append(checks, f.Check)
+		}
+	}
+	slices.Sort(checks)
+	return slices.Compact(checks)
+}
+
+// printAllFindings prints a line for each gateway, and then each warning once, with the gateways that have it.
+func printAllFindings(w io.Writer, all ctl.Findings, colour bool) {
+	t := new(table)
+	t.head("SITE", "GATEWAY", "SOFTWARE", "WARNINGS")
+	var warnings []overlay.Finding
+	at := make(map[overlay.Finding][]string)
+	for _, g := range all.Gateways {
+		state := styled("none", good)
+		switch checks := warningChecks(g); {
+		case g.Down:
+			state = styled(g.Unknown, bad)
+		case g.Unknown != "":
+			state = styled("unknown: "+g.Unknown, dim)
+		case len(checks) > 0:
+			state = styled(strings.Join(checks, ", "), poor)
+		}
+		t.add(text(g.Site), text(g.Gateway), text(cmp.Or(g.Software, "unknown")), state)
+		for _, f := range g.Findings {
+			if at[f] = append(at[f], g.Gateway); !f.Note && len(at[f]) == 1 {
+				warnings = append(warnings, f)
+			}
+		}
+	}
+	if t.print(w, colour); len(warnings) == 0 {
+		return
+	}
+	for i, f := range warnings {
+		warnings[i].Check, warnings[i].Command, warnings[i].Host = f.Check+" at "+abbreviate(at[f]), "meshd doctor", at[f][0]
+	}
+	fmt.Fprintln(w)
+	printReport(w, doctor.Report{Diagnosis: overlay.Diagnosis{Findings: warnings}}, colour)
+}
+
+// peerWarnings returns the line of meshd status about the other gateways that have warnings, or none.
+func peerWarnings(s ctl.Status) []string {
+	names := gatewayNames(peers(s, func(p overlay.PeerStatus) bool { return p.HasWarnings }))
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{"there are warnings at " + abbreviate(names) + "; to see them: meshd doctor --all"}
+}
