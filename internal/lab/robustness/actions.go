@@ -99,6 +99,9 @@ func (r *run) setUp(ctx context.Context) error {
 	if each(scenario.Router, r.startRouter); err == nil {
 		err = r.startMesh(ctx)
 	}
+	if err == nil {
+		err = r.grantDomains(ctx)
+	}
 	each(scenario.Phone, r.startPhone)
 	return err
 }

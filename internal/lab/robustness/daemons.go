@@ -72,10 +72,6 @@ func hostName(e scenario.Endpoint, family int) string {
 	return fmt.Sprintf("%s-v%d", e.Name, 4+2*family)
 }
 
-func domainName(f scenario.Flow) string {
-	return fmt.Sprintf("%s.%s.%s.internal", hostName(f.To, f.Family), f.To.SiteName, scenario.MeshName)
-}
-
 // plan configures all daemons. An issuer comes before the other daemons of its organisation.
 func (r *run) plan() {
 	endpoints := r.scenario.Endpoints()
@@ -94,7 +90,7 @@ func (r *run) plan() {
 		}
 		for i, name := range s.Gateways() {
 			d := r.addDaemon(name, s.Name(), s, grant)
-			d.set("port: %d\ndns: {listen: auto, hosts: {%s}}", meshPort+i, strings.Join(hosts, ", "))
+			d.set("port: %d\ndns: {listen: auto, hosts: {%s}%s}", meshPort+i, strings.Join(hosts, ", "), domainSettings(s))
 			if s.N == scenario.Hub.N {
 				d.set("relayTLS: 443")
 			}

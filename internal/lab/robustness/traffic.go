@@ -310,7 +310,7 @@ func (t *traffic) resolve(ctx context.Context, p *probe) (netip.Addr, error) {
 	case len(answer.Answer) == 0:
 		return netip.Addr{}, errors.New(dns.RcodeToString[answer.Rcode])
 	}
-	return netip.ParseAddr(dns.Field(answer.Answer[0], 1))
+	return netip.ParseAddr(dns.Field(answer.Answer[len(answer.Answer)-1], 1))
 }
 
 // ended reports whether a TCP connection has failed for good.

@@ -41,6 +41,7 @@ const (
 	Rootless   Value = "rootless"         // a rootless member with a site of its own
 	Office     Value = "rootless-in-site" // a rootless member that has joined the site itself
 	Ephemeral  Value = "ephemeral"
+	Domain     Value = "domain" // a granted DNS domain, whose names the flows to the site resolve
 	absent     Value = ""
 )
 
@@ -70,6 +71,7 @@ var dimensions = [][]choice{
 	{{absent, 3, nil}, {Rootless, 1, nil}, {Office, 1, nil}},
 	{{absent, 4, nil}, {Ephemeral, 1, nil}},
 	{{absent, 1, nil}, {AtStandby, 1, []Value{Pair, Phone + "|" + Router}}},
+	{{absent, 1, nil}, {Domain, 1, []Value{Current}}},
 }
 
 // Scenario is a mesh and what happens to it.
