@@ -129,6 +129,10 @@ func (d DNS) Redirect(listeners []netip.AddrPort) (stop func() error, err error)
 	return func() error { return d.m.host.RedirectDNS(nil) }, nil
 }
 
+// HostChanged yields a value, for one reader, after the addresses or routes of this host have changed. It needs
+// DeviceTUN without KeepHost.
+func (d DNS) HostChanged() <-chan struct{} { return d.m.hostChanged }
+
 // IsLocal reports whether an address belongs to this gateway's LANs, or is its overlay address or a tunnel address.
 func (d DNS) IsLocal(a netip.Addr) bool { return d.m.names.IsLocal(a) }
 

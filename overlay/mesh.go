@@ -33,6 +33,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
@@ -86,6 +87,7 @@ type Mesh struct {
 	acl         *acl.Service
 	connsync    *connsync.Service
 	names       *names.Service
+	hostChanged loop.Trigger // for DNS.HostChanged
 	psk         *psk.Service
 	egress      *egress.Sender
 	shaping     *shaping.Service

@@ -32,6 +32,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
@@ -76,6 +77,7 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 func newMesh(ctx context.Context, cfg Config) *Mesh {
 	m := &Mesh{cfg: cfg, hooks: simhook.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}), lans: new(router.LANs)}
 	m.trust, m.unrouted = Trust{m}, leaves.NewUnrouted()
+	m.hostChanged = loop.NewTrigger()
 	_, _ = rand.Read(m.boot[:]) // never fails (crypto/rand)
 	return m
 }

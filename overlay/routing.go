@@ -34,3 +34,7 @@ func (c Config) checkRouting() error {
 	}
 	return nil
 }
+
+// DescribeHost lists the network configuration of this Linux host for a bug report, under the keys addresses, routes,
+// rules and rules6. It needs no mesh, and the form of the text may change. After an error, some parts are empty.
+func DescribeHost() (map[string]string, error) { return hostnet.Describe() }

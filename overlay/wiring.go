@@ -359,6 +359,7 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 // From the host: router.Listener.
 
 func (e events) HostChanged() {
+	e.m.hostChanged.Fire()
 	e.m.port.ClearSources()
 	e.m.reconciler.Trigger()
 	e.m.publisher.Trigger()

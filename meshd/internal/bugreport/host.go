@@ -12,7 +12,10 @@ import (
 	"regexp"
 	"runtime"
 	"strings"
+	"sync"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 const (
@@ -77,11 +80,15 @@ func (r *Report) AddHost(ctx context.Context) {
 	if tables, _ := os.ReadFile("/proc/net/ip_tables_names"); len(tables) > 0 {
 		programs = append(programs, [2]string{"iptables-legacy.txt", "iptables-legacy-save"})
 	}
+	described := sync.OnceValues(overlay.DescribeHost)
 	for _, p := range programs {
 		words := strings.Fields(p[1])
 		text, err := output(ctx, words[0], words[1:]...)
-		if read := withoutIP[p[0]]; read != nil && errors.Is(err, exec.ErrNotFound) {
-			text, err = read()
+		if errors.Is(err, exec.ErrNotFound) { // as in the container image
+			parts, _ := described() // a part that is missing keeps its error
+			if part := parts[strings.TrimSuffix(p[0], ".txt")]; part != "" {
+				text, err = part, nil
+			}
 		}
 		r.AddText(p[0], ruleComment.ReplaceAllStringFunc(text, func(comment string) string {
 			if strings.HasPrefix(comment, `comment "planetmesh `) {

@@ -29,6 +29,7 @@ type Mesh interface {
 	Publish(overlay.Names) error
 	Serve(context.Context, net.PacketConn, net.Listener) error
 	Redirect([]netip.AddrPort) (stop func() error, err error)
+	HostChanged() <-chan struct{}
 	IsLocal(netip.Addr) bool
 	ReverseZones(limit int) []string
 }
@@ -97,11 +98,10 @@ func (s *Server) Close() {
 func (s *Server) run(ctx context.Context) {
 	defer s.redirection.close()
 	var c conf.DNS
-	var moved chan struct{} // nil until a listener follows the addresses
 	for {
-		if c.Auto && s.link != "" && moved == nil {
-			moved = make(chan struct{}, 1)
-			s.running.Go(func() { watchAddresses(ctx, moved) })
+		var moved <-chan struct{} // so that a VRRP address has a listener as soon as it arrives
+		if c.Auto && s.link != "" {
+			moved = s.mesh.HostChanged()
 		}
 		var again <-chan time.Time
 		if c.Auto || len(c.Listen) > 0 || c.HostsFile != "" {

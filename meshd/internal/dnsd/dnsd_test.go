@@ -2,6 +2,7 @@ package dnsd
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -57,6 +58,33 @@ func TestHostsFileIsFollowed(t *testing.T) {
 			if names, warnings := fmt.Sprint(mesh.names.Load().Hosts), fmt.Sprint(s.Warnings()); names != step.names || !strings.Contains(warnings, step.warning) {
 				t.Errorf("%.40q: names %s, warnings %s; want %s, %s", step.text, names, warnings, step.names, step.warning)
 			}
+		}
+	})
+}
+
+// movingHost counts how often the server compares its listeners with the addresses of the host.
+type movingHost struct {
+	fakeMesh
+	changed     chan struct{}
+	comparisons atomic.Int32
+}
+
+func (h *movingHost) HostChanged() <-chan struct{} { return h.changed }
+
+func (h *movingHost) Redirect([]netip.AddrPort) (func() error, error) {
+	h.comparisons.Add(1)
+	return nil, errors.ErrUnsupported
+}
+
+func TestListenersFollowAChangeOfTheHostAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		host := &movingHost{changed: make(chan struct{}, 1)}
+		s := Start(host, conf.DNS{Auto: true}, "pm0", slog.New(slog.DiscardHandler))
+		defer s.Close()
+		before := host.comparisons.Load()
+		host.changed <- struct{}{}
+		if synctest.Wait(); host.comparisons.Load() == before {
+			t.Error("the change waits for the next interval")
 		}
 	})
 }

@@ -1,6 +1,7 @@
-package bugreport
+package hostnet
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"strings"
@@ -9,15 +10,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// withoutIP reads the parts of a report from the kernel where iproute2 is not installed, as in the container image.
-var withoutIP = map[string]func() (string, error){
-	"addresses.txt": addresses,
-	"routes.txt":    routes,
-	"rules.txt":     func() (string, error) { return rules(netlink.FAMILY_V4) },
-	"rules6.txt":    func() (string, error) { return rules(netlink.FAMILY_V6) },
+// maxDescribed bounds the text of the routes: a router may have a million.
+const maxDescribed = 4 << 20
+
+// Describe implements overlay.DescribeHost.
+func Describe() (map[string]string, error) {
+	var errs [4]error
+	parts := make(map[string]string)
+	parts["addresses"], errs[0] = describeAddresses()
+	parts["routes"], errs[1] = describeRoutes()
+	parts["rules"], errs[2] = describeRules(netlink.FAMILY_V4)
+	parts["rules6"], errs[3] = describeRules(netlink.FAMILY_V6)
+	return parts, errors.Join(errs[:]...)
 }
 
-func addresses() (string, error) {
+func describeAddresses() (string, error) {
 	links, err := net.Interfaces()
 	var b strings.Builder
 	for _, l := range links {
@@ -27,20 +34,20 @@ func addresses() (string, error) {
 	return b.String(), err
 }
 
-func routes() (string, error) {
+func describeRoutes() (string, error) {
 	var b strings.Builder
 	allTables := &netlink.Route{Table: unix.RT_TABLE_UNSPEC}
 	err := netlink.RouteListFilteredIter(netlink.FAMILY_ALL, allTables, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
 		fmt.Fprintf(&b, "%v type %d proto %d metric %d\n", r, r.Type, int(r.Protocol), r.Priority)
-		return b.Len() < maxText
+		return b.Len() < maxDescribed
 	})
-	if b.Len() >= maxText {
-		b.WriteString(cutOff)
+	if b.Len() >= maxDescribed {
+		b.WriteString("[cut off]\n")
 	}
 	return b.String(), err
 }
 
-func rules(family int) (string, error) {
+func describeRules(family int) (string, error) {
 	list, err := netlink.RuleList(family)
 	var b strings.Builder
 	for _, r := range list {

@@ -9,7 +9,7 @@ func TestHostWithoutIproute2(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	r := New()
 	r.AddHost(t.Context())
-	for name := range withoutIP {
+	for _, name := range []string{"addresses.txt", "routes.txt", "rules.txt"} {
 		if !slices.Contains(r.Contents(), name) {
 			t.Errorf("%s is missing: %q", name, r.Missing())
 		}

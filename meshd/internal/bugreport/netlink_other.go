@@ -1,5 +1,0 @@
-//go:build !linux
-
-package bugreport
-
-var withoutIP map[string]func() (string, error)

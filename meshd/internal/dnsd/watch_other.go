@@ -1,7 +1,0 @@
-//go:build !linux
-
-package dnsd
-
-import "context"
-
-func watchAddresses(context.Context, chan<- struct{}) {}
