@@ -168,7 +168,7 @@ bin/tools/meshd-%:
 vulncheck: ## known vulnerabilities in the code that the shipped programs call; needs the internet
 	for m in . $(AGENT_MAIN); do go -C $$m run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...; done
 
-limits: ## write the table of size limits in docs/requirements.md from the constants
+limits: ## write the table of size limits in docs/reference/requirements.md from the constants
 	WRITE_LIMITS=1 go test -count=1 -run ManualHasTheSizeLimits ./overlay
 
 lint-workflows: ## check .github/workflows with actionlint

@@ -110,7 +110,7 @@ type Config struct {
 	MTU int
 
 	// SocketMemory limits the bytes by which all TCP buffers of DeviceNetstack together grow beyond their minimum
-	// (docs/sockets.md). Zero means 128 MiB, or less on a small machine. Ignored by other devices.
+	// (docs/reference/sockets.md). Zero means 128 MiB, or less on a small machine. Ignored by other devices.
 	SocketMemory int
 
 	// Port is the UDP port; zero means DefaultPort for a TUN device and a

@@ -18,7 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// TestManualHasTheSizeLimitsOfTheCode compares the table in docs/requirements.md with the constants. "make limits" writes it.
+// TestManualHasTheSizeLimitsOfTheCode compares the table in docs/reference/requirements.md with the constants. "make limits" writes it.
 func TestManualHasTheSizeLimitsOfTheCode(t *testing.T) {
 	unlisted := make(map[string]int)
 	for _, l := range mustOpen(t, overlay.Config{Store: mustInit(t, "a", "10.1.0.1/32"), Device: overlay.DeviceNone, LocalAddrs: loopback}).Limits() {
@@ -66,7 +66,7 @@ func TestManualHasTheSizeLimitsOfTheCode(t *testing.T) {
 	if len(unlisted) > 0 {
 		t.Errorf("the table lacks these results of Mesh.Limits: %v", unlisted)
 	}
-	const page, target = "../docs/requirements.md", "make limits"
+	const page, target = "../docs/reference/requirements.md", "make limits"
 	if os.Getenv("WRITE_LIMITS") != "" {
 		if err := generated.Write(page, target, table); err != nil {
 			t.Fatal(err)

@@ -68,7 +68,7 @@ func TestStandardTermsLeadToTheirPage(t *testing.T) {
 		"docs/trust.md":           {[]string{"certificate", "revocation", "revoke", "key rotation", "recovery", "audit log"}, []string{"certificate authority", "root CA", "intermediate CA", "renew", "replicate"}},
 		"docs/organisations.md":   {[]string{"offline root CA", "multi-party", "M of N"}, []string{"certificate signing request"}},
 		"docs/security.md":        {[]string{"threat model", "audit", "attacker", "post-quantum"}, []string{"unauthenticated host", "denial of service"}},
-		"docs/requirements.md":    {[]string{"requirements", "ports", "firewall", "IPv6", "dual-stack"}, nil},
+		"docs/reference/requirements.md":    {[]string{"requirements", "ports", "firewall", "IPv6", "dual-stack"}, nil},
 		"docs/troubleshooting.md": {[]string{"troubleshooting", "clock skew", "latency", "MTU"}, []string{"fix"}},
 		"docs/operations.md":      {[]string{"systemd", "monitor", "logs", "subnet", "back up"}, nil},
 		"docs/upgrading.md":       {[]string{"rolling upgrade", "downgrade", "rollback"}, nil},
