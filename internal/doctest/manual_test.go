@@ -63,19 +63,19 @@ func TestStandardTermsLeadToTheirPage(t *testing.T) {
 			[]string{"NAT traversal", "hole punching", "STUN", "CGNAT", "relay", "failover", "multi-WAN", "uplink failover", "endpoint discovery", "port mapping", "MTU", "fragmentation", "hold-down", "backoff"},
 			[]string{"next hop", "symmetric NAT"},
 		},
-		"docs/keepalived.md":      {[]string{"high availability", "VRRP", "failover", "standby", "drain"}, []string{"hold-down"}},
-		"docs/policy.md":          {[]string{"access control", "ACL"}, []string{"firewall"}},
-		"docs/trust.md":           {[]string{"certificate", "revocation", "revoke", "key rotation", "recovery", "audit log"}, []string{"certificate authority", "root CA", "intermediate CA", "renew", "replicate"}},
-		"docs/organisations.md":   {[]string{"offline root CA", "multi-party", "M of N"}, []string{"certificate signing request"}},
-		"docs/security.md":        {[]string{"threat model", "audit", "attacker", "post-quantum"}, []string{"unauthenticated host", "denial of service"}},
-		"docs/reference/requirements.md":    {[]string{"requirements", "ports", "firewall", "IPv6", "dual-stack"}, nil},
-		"docs/troubleshooting.md": {[]string{"troubleshooting", "clock skew", "latency", "MTU"}, []string{"fix"}},
-		"docs/operations.md":      {[]string{"systemd", "monitor", "logs", "subnet", "back up"}, nil},
-		"docs/upgrading.md":       {[]string{"rolling upgrade", "downgrade", "rollback"}, nil},
-		"docs/wan-emulation.md":   {[]string{"WAN emulation", "latency", "loss", "bandwidth"}, nil},
-		"docs/performance.md":     {[]string{"throughput", "latency", "CPU", "scalability"}, nil},
-		"docs/comparison.md":      {[]string{"Tailscale", "NetBird", "Nebula", "kubespray"}, nil},
-		"docs/dev/protocol.md":    {nil, []string{"fragment", "failure report", "encrypted"}},
+		"docs/keepalived.md":             {[]string{"high availability", "VRRP", "failover", "standby", "drain"}, []string{"hold-down"}},
+		"docs/policy.md":                 {[]string{"access control", "ACL"}, []string{"firewall"}},
+		"docs/trust.md":                  {[]string{"certificate", "revocation", "revoke", "key rotation", "recovery", "audit log"}, []string{"certificate authority", "root CA", "intermediate CA", "renew", "replicate"}},
+		"docs/organisations.md":          {[]string{"offline root CA", "multi-party", "M of N"}, []string{"certificate signing request"}},
+		"docs/security.md":               {[]string{"threat model", "audit", "attacker", "post-quantum"}, []string{"unauthenticated host", "denial of service"}},
+		"docs/reference/requirements.md": {[]string{"requirements", "ports", "firewall", "IPv6", "dual-stack"}, nil},
+		"docs/troubleshooting.md":        {[]string{"troubleshooting", "clock skew", "latency", "MTU"}, []string{"fix"}},
+		"docs/operations.md":             {[]string{"systemd", "monitor", "logs", "subnet", "back up"}, nil},
+		"docs/upgrading.md":              {[]string{"rolling upgrade", "downgrade", "rollback"}, nil},
+		"docs/wan-emulation.md":          {[]string{"WAN emulation", "latency", "loss", "bandwidth"}, nil},
+		"docs/performance.md":            {[]string{"throughput", "latency", "CPU", "scalability"}, nil},
+		"docs/comparison.md":             {[]string{"Tailscale", "NetBird", "Nebula", "tsnet", "kubespray", "test bed"}, nil},
+		"docs/dev/protocol.md":           {nil, []string{"fragment", "failure report", "encrypted"}},
 		// kubeinit has several pages, and any of them may be the one.
 		"docs/kubernetes/*.md":           {[]string{"air-gap", "bastion", "rollback"}, []string{"idempotent", "preflight", "etcd snapshot"}},
 		"docs/dev/kubeinit-internals.md": {nil, []string{"smoke test"}},
@@ -168,7 +168,7 @@ func TestLibraryGuideNamesRealIdentifiers(t *testing.T) {
 	declared := tokens(t, token.IDENT, "overlay", "planet")
 	used := regexp.MustCompile(`\b(?:overlay|overlaytest|meshnet|meshtest|planet|[Mm]esh|g|w)\.([A-Z]\w*)`)
 	pages := manual(t)
-	for _, name := range []string{"README.md", "docs/library.md", "docs/wan-emulation.md"} {
+	for _, name := range []string{"README.md", "docs/library.md", "docs/reference/library.md", "docs/reference/planet-files.md"} {
 		for _, m := range used.FindAllStringSubmatch(pages[name], -1) {
 			if !slices.Contains(declared, m[1]) {
 				t.Errorf("%s names %s, which is not in the code", name, m[0])
