@@ -42,6 +42,7 @@ func TestManualHasTheSizeLimitsOfTheCode(t *testing.T) {
 		{"its revocations", trust.RevocationQuota, "`meshd remove` fails with an error"},
 		{"members of one ticket at a time", trust.MaxSlots, "joins are refused; the issuer warns from 80 %"},
 		{"leaves of one ticket at a time", trust.MaxLeafSlots, "the same"},
+		{"address pools of its tickets for leaves", record.MaxPools, "new tickets are refused"},
 		{"leaves of an organisation", gauge("leaves"), "joins are refused"},
 		{"sessions of a gateway with leaves, and of a leaf", gauge("leaf_sessions"), "leaves attach to other gateways, and dials fail; the status warns"},
 		{"records that one anti-entropy exchange compares", replicate.MaxCompared, "the next exchange continues (`entropy.limited`)"},

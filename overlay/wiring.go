@@ -390,6 +390,15 @@ func (e events) namesDigest() [32]byte       { return e.m.names.Digest() }
 func (e events) hasWarnings() bool           { return e.m.overview.HasWarnings() }
 func (e events) homes() []GatewayID          { return e.m.leaves.Homes() }
 
+func (e events) LedgerChanged() { e.m.publisher.Trigger() }
+
+func (e events) pools() []netip.Prefix {
+	if i := e.m.membership.Issuer(); i != nil {
+		return i.LeafPools()
+	}
+	return nil
+}
+
 func (e events) RecordPublished(r *record.Record) {
 	e.m.broadcaster.SendRecord(r)
 	e.m.leaves.RecordPublished(r)

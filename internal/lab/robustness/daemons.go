@@ -34,7 +34,7 @@ type daemon struct {
 	program        string
 	ticket         string
 	grant          []netip.Prefix
-	pool           bool     // the grant is a pool for ephemeral members
+	pool           string   // if the grant is a pool: the flag of its ticket
 	announce       string   // the line of meshd.yaml, or empty for the default
 	config         []string // the other lines
 }
@@ -147,8 +147,13 @@ var configurations = map[scenario.Value]func(*run, scenario.Endpoint){
 	},
 	scenario.Rootless: (*run).configureRootless,
 	scenario.Office:   (*run).configureRootless,
+	scenario.Leaf: func(r *run, e scenario.Endpoint) {
+		r.configureRootless(e)
+		d := r.daemon(e.Name)
+		d.grant, d.pool = subnets(e.Mesh, 24), "--leaf"
+	},
 	scenario.Ephemeral: func(r *run, e scenario.Endpoint) {
-		r.addDaemon(e.Name, e.SiteName, e.Site, subnets(e.Mesh, 24)).pool = true
+		r.addDaemon(e.Name, e.SiteName, e.Site, subnets(e.Mesh, 24)).pool = "--ephemeral"
 	},
 }
 
@@ -267,10 +272,10 @@ func (r *run) join(ctx context.Context, d *daemon) (err error) {
 	case d == issuer:
 		issuer, join = r.daemons[0], append(join, identity...)
 		identity = []string{"--org", d.site.Org(), "--site-prefix", d.site.Label(""), "--prefix", fmt.Sprintf("10.%d.0.0/16", d.site.N), "--prefix", fmt.Sprintf("fd00:%d::/32", d.site.N)}
-	case d.pool:
-		identity = []string{"--site", d.siteName, "--uses", "2", "--ephemeral", "--pool", d.grant[0].String()}
+	case d.pool != "":
+		identity = []string{"--site", d.siteName, "--uses", "2", d.pool, "--pool", d.grant[0].String()}
 	}
-	if first := d.siteName + "-1"; d.pool && d.name != first {
+	if first := d.siteName + "-1"; d.pool != "" && d.name != first {
 		d.ticket = r.daemon(first).ticket
 	} else if issuer != nil {
 		if d.ticket, err = r.insist(ctx, issuer, "", append([]string{"ticket", "--state", stateDir}, identity...)...); err != nil {

@@ -279,7 +279,7 @@ func (t *traffic) connect(ctx context.Context, p *probe) (conn net.Conn, err err
 		port -= 38000
 	}
 	switch {
-	case p.From.Is(scenario.Rootless, scenario.Office):
+	case p.From.Netstack():
 		to = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(forwardedPorts+p.id))
 	case p.ByName:
 		addr, err := t.resolve(ctx, p)

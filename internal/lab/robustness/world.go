@@ -190,6 +190,7 @@ var placements = map[scenario.Value]func(b *builder, e scenario.Endpoint, i int)
 	scenario.Phone:      (*builder).attachedPeer,
 	scenario.Router:     (*builder).attachedPeer,
 	scenario.Rootless:   (*builder).member,
+	scenario.Leaf:       (*builder).member,
 	scenario.Office:     (*builder).member,
 	scenario.Ephemeral:  (*builder).member,
 }

@@ -159,7 +159,7 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 // Evaluator returns the meshd whose "policy test" must agree with the packets of a flow, or the empty string.
 func (m *Model) Evaluator(f scenario.Flow) string {
 	at := m.daemon(f.To)
-	if f.To.Is(scenario.Ephemeral) { // an ephemeral member has no right to this request
+	if f.To.Is(scenario.Ephemeral, scenario.Leaf) { // an ephemeral member has no right to this request
 		at = f.To.Site.Issuer()
 	}
 	// The command judges all addresses of a site's name together, and 0.3.0 allows everything inside a site.

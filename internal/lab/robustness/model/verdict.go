@@ -53,9 +53,9 @@ func (m *Model) Encrypted(f scenario.Flow) bool {
 	if to := m.sites[f.To.Site.N]; f.To.Is(scenario.Resolver) || f.To.Is(scenario.Management) && (!to.granted || slices.Contains(to.unknownTo, f.From.Site.N)) {
 		return false
 	}
-	// 0.3.0 has no unreachable route for a revoked site, nor for the attached peers and rootless members of its own site.
+	// 0.3.0 has no unreachable route for leaves and revoked sites, nor for the attached peers and rootless members of its own site.
 	leaks := func(at, other scenario.Endpoint) bool {
-		return old(at) && (m.revoked(at) || m.revoked(other) || (other.Attached() || other.Is(scenario.Office)) && at.Site.N == other.Site.N) || old(other) && other.Attached()
+		return old(at) && (other.Is(scenario.Leaf) || m.revoked(at) || m.revoked(other) || (other.Attached() || other.Is(scenario.Office)) && at.Site.N == other.Site.N) || old(other) && other.Attached()
 	}
 	return !leaks(f.From, f.To) && !leaks(f.To, f.From)
 }
@@ -104,6 +104,16 @@ var exclusions = []exclusion{
 		attached := f.From.Attached() || f.To.Attached()
 		return m.sites[f.From.Site.N].withdrawn && (inSite(f) && attached || f.ByName && f.From.Attached() && r.Verdict == Must)
 	}},
+	{"a leaf opens no new session while it reaches no gateway of its organisation", func(m *Model, f scenario.Flow, r Result) bool {
+		homeless := func(e scenario.Endpoint) bool {
+			s := m.sites[e.Site.N]
+			return e.Is(scenario.Leaf) && e.Site.Has(scenario.OwnOrg) && (s.cut || s.down && !e.Site.Has(scenario.Pair))
+		}
+		return r.Verdict == Must && !f.Established && (homeless(f.From) || homeless(f.To))
+	}},
+	{"0.3.0 refuses the certificates of leaves", func(_ *Model, f scenario.Flow, _ Result) bool {
+		return f.From.Is(scenario.Leaf) && old(f.To) || old(f.From) && f.To.Is(scenario.Leaf)
+	}},
 	{"0.3.0 neither filters nor always routes between a site's LAN, attached peers and rootless members", func(_ *Model, f scenario.Flow, r Result) bool {
 		// A container's connection ends with its masqueraded conntrack entry, which a restart deletes.
 		routed := !f.From.Site.Has(scenario.Pair) && !f.From.Is(scenario.Office, scenario.Container) && !f.To.Is(scenario.Office)
@@ -118,7 +128,7 @@ var exclusions = []exclusion{
 		return f.ByName && old(f.From) && noAnswer && r.Verdict == Must || f.Overlay() && old(f.To)
 	}},
 	{"0.3.0 guesses the direction of an established flow from its ports", func(m *Model, f scenario.Flow, r Result) bool {
-		guessed := f.Protocol == "udp" || f.LowPort || f.Port >= 32768 || f.From.Is(scenario.Rootless, scenario.Office)
+		guessed := f.Protocol == "udp" || f.LowPort || f.Port >= 32768 || f.From.Netstack()
 		hasACL := len(m.enforced[m.daemon(f.From)]) > 0
 		return f.Established && guessed && (old(f.To) && r.Reason == Denied || old(f.From) && r.Reason == Allowed && hasACL)
 	}},

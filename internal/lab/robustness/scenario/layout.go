@@ -113,7 +113,10 @@ func (e Endpoint) Is(kinds ...Value) bool { return slices.Contains(kinds, e.Kind
 func (e Endpoint) InMesh() bool { return !e.Is(Outsider, Guest, Resolver) }
 
 // Member reports whether the endpoint runs a meshd of its own.
-func (e Endpoint) Member() bool { return e.Is(Rootless, Office, Ephemeral) }
+func (e Endpoint) Member() bool { return e.Netstack() || e.Is(Ephemeral) }
+
+// Netstack reports whether the endpoint is a member without a TUN interface.
+func (e Endpoint) Netstack() bool { return e.Is(Rootless, Office, Leaf) }
 
 // Attached reports whether the endpoint has a tunnel to a gateway.
 func (e Endpoint) Attached() bool { return e.Is(Phone, Router) }
@@ -147,6 +150,7 @@ func (sc Scenario) Endpoints() []Endpoint {
 		add(s.Has(Router), Router, "branch", "main", attachAt, s.Addrs(RouterSubnet, 1), Addrs{})
 		add(s.Has(Rootless), Rootless, "laptop", "home", s.Label("laptop"), s.Addrs(RootlessSubnet, 1), Addrs{})
 		add(s.Has(Office), Office, "laptop", "main", s.Label("laptop"), s.Addrs(RootlessSubnet, 1), Addrs{})
+		add(s.Has(Leaf), Leaf, "app-1", "app", s.Label("app-1"), Addrs{s.Addrs(RootlessSubnet, 1)[0]}, Addrs{})
 		for i := 1; i <= 2; i++ {
 			name := fmt.Sprint("ci-", i)
 			add(s.Has(Ephemeral), Ephemeral, name, "ci", s.Label(name), Addrs{s.Addrs(PoolSubnet, i)[0]}, Addrs{})
@@ -213,9 +217,9 @@ func (sc Scenario) Flows() (flows []Flow) {
 				}
 				r := random(sc.Seed, from.Name+to.Name+protocol)
 				f := Flow{From: from, To: to, Protocol: protocol, Port: pick(r, Ports), Family: r.IntN(2), ByName: r.IntN(3) == 0, LowPort: r.IntN(3) == 0}
-				rootless := from.Is(Rootless, Office)
+				rootless := from.Netstack()
 				f.LowPort = f.LowPort && !rootless
-				f.ByName = f.ByName && !f.Local() && (rootless && to.Is(Rootless, Host) || from.Is(Host, Container, Phone) && to.Is(Host, Phone, Router))
+				f.ByName = f.ByName && !f.Local() && (rootless && to.Is(Rootless, Leaf, Host) || from.Is(Host, Container, Phone) && to.Is(Host, Phone, Router))
 				if !from.Mesh[1].IsValid() || !to.Mesh[1].IsValid() {
 					f.Family = 0
 				}

@@ -11,7 +11,7 @@ import (
 // Value is a property of a site, a kind of endpoint, or a kind of event.
 type Value string
 
-// The values of a site. Container, Phone, Router, Rootless, Office and Ephemeral each add endpoints to the site.
+// The values of a site. Container, Phone, Router, Rootless, Office, Leaf and Ephemeral each add endpoints to the site.
 const (
 	Single     Value = "one-gateway"
 	Pair       Value = "pair"
@@ -40,6 +40,7 @@ const (
 	Router     Value = "openvpn-router"
 	Rootless   Value = "rootless"         // a rootless member with a site of its own
 	Office     Value = "rootless-in-site" // a rootless member that has joined the site itself
+	Leaf       Value = "leaf"
 	Ephemeral  Value = "ephemeral"
 	Domain     Value = "domain" // a granted DNS domain, whose names the flows to the site resolve
 	absent     Value = ""
@@ -68,7 +69,7 @@ var dimensions = [][]choice{
 	{{absent, 2, nil}, {Container, 1, nil}},
 	{{absent, 3, nil}, {Phone, 2, nil}},
 	{{absent, 2, nil}, {Router, 1, nil}},
-	{{absent, 3, nil}, {Rootless, 1, nil}, {Office, 1, nil}},
+	{{absent, 3, nil}, {Rootless, 1, nil}, {Office, 1, nil}, {Leaf, 1, []Value{Current}}},
 	{{absent, 4, nil}, {Ephemeral, 1, nil}},
 	{{absent, 1, nil}, {AtStandby, 1, []Value{Pair, Phone + "|" + Router}}},
 	{{absent, 1, nil}, {Domain, 1, []Value{Current}}},

@@ -2,11 +2,13 @@ package ca
 
 import (
 	"bytes"
+	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 // renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, so it does not write the ledger: the
@@ -28,6 +30,24 @@ func (l *ledger) missesRenewals() bool {
 // leaves returns how many leaves of this organisation have a record that is not revoked.
 func (i *Issuer) leaves() int {
 	return len(i.cfg.Registry.Directory().Find(func(r *record.Record) bool { return r.Chain.Delegation.Kin(i.delegation) && !i.revoked(r.Chain) }))
+}
+
+// LeafPools returns the address pools of the tickets for leaves. Two issuers that made tickets at the same time can exceed
+// the limit, which NewTicket enforces.
+func (i *Issuer) LeafPools() []netip.Prefix {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	pools := i.ledger.leafPools()
+	return pools[:min(len(pools), record.MaxPools)]
+}
+
+func (l *ledger) leafPools() (pools []netip.Prefix) {
+	for _, t := range l.tickets.rows {
+		if t.Leaf && t.Pooled && !t.Cancelled {
+			pools = append(pools, t.Prefixes...)
+		}
+	}
+	return cidr.Normalize(pools)
 }
 
 // withHomes adds the records of the preferred home gateways to the reply to a leaf, which then needs no session with the issuer.

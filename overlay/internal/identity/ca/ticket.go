@@ -14,6 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 // DefaultTicketTTL is overlay.DefaultTicketTTL.
@@ -89,6 +91,9 @@ func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seed
 	err := i.checkCapacityLocked(now)
 	if err != nil {
 		return Ticket{}, err
+	}
+	if entry.Leaf && len(cidr.Normalize(append(i.ledger.leafPools(), entry.Prefixes...))) > record.MaxPools {
+		return Ticket{}, fmt.Errorf("the tickets for leaves have %d pools, which is the limit; cancel one with meshd tickets cancel", record.MaxPools)
 	}
 	if entry.SitePrefix != "" {
 		entry.Gateway = entry.Site

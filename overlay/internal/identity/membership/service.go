@@ -32,6 +32,8 @@ type Listener interface {
 	Endpoints() []netip.AddrPort
 	// AwaitPortMapping returns when the first port mapping attempt is over, or the mesh has ended.
 	AwaitPortMapping()
+	// LedgerChanged reports that the tickets may have changed, whose pools an issuer announces.
+	LedgerChanged()
 	// Deliver returns when a peer has this gateway's current record.
 	Deliver(ctx context.Context, peer trust.GatewayID) error
 }
@@ -201,6 +203,9 @@ func (s *Service) Run(ctx context.Context) error {
 		s.collectTombstones(ctx)
 		if s.expireLeases(s.pullLedgers(ctx)); s.retryLedger.Swap(false) {
 			backoff = min(backoff, loop.Retry)
+		}
+		if s.Issuer() != nil {
+			s.listener.LedgerChanged()
 		}
 		loop.Sleep(ctx, s.registry.Scale(roundPause))
 	}

@@ -36,6 +36,7 @@ func (*gateway) Endpoints() []netip.AddrPort {
 	return []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:17946")}
 }
 func (*gateway) AwaitPortMapping()                              {}
+func (*gateway) LedgerChanged()                                 {}
 func (*gateway) Deliver(context.Context, trust.GatewayID) error { return nil }
 
 func (g *gateway) handle(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {

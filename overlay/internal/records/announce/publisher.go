@@ -64,6 +64,7 @@ type Config struct {
 	Software    string
 	Names       func() [32]byte          // returns record.Record.Names; may be nil
 	Homes       func() []trust.GatewayID // returns record.Record.Homes; may be nil
+	Pools       func() []netip.Prefix    // returns record.Record.Pools; may be nil
 
 	HasWarnings func() bool // the value of record.HasWarnings; nil means false
 
@@ -176,7 +177,8 @@ func (p *Publisher) PublishIfChanged() error {
 	p.mu.Unlock()
 	if last != nil && !superseded && slices.Equal(last.Endpoints, next.Endpoints) && slices.Equal(last.Routes, next.Routes) && last.TLS == next.TLS &&
 		slices.Equal(last.Attached, next.Attached) && slices.Equal(last.NextHops, next.NextHops) && last.Capabilities == next.Capabilities &&
-		slices.Equal(last.Homes, next.Homes) && last.Policy == next.Policy && last.Names == next.Names && last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
+		slices.Equal(last.Homes, next.Homes) && slices.Equal(last.Pools, next.Pools) &&
+		last.Policy == next.Policy && last.Names == next.Names && last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
 		return nil
 	}
 	return p.Publish()
@@ -239,6 +241,9 @@ func (p *Publisher) Draft() record.Record {
 	r.Capabilities |= record.ComparesDigests | record.KnowsLeaves
 	if p.cfg.Homes != nil {
 		r.Homes = p.cfg.Homes()
+	}
+	if p.cfg.Pools != nil {
+		r.Pools = p.cfg.Pools()
 	}
 	if p.cfg.Names != nil {
 		r.Capabilities |= record.PipelinesDNS

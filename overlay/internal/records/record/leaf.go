@@ -2,9 +2,12 @@ package record
 
 import (
 	"errors"
+	"net/netip"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 const (
@@ -12,6 +15,8 @@ const (
 	MaxLeaves = 2 * trust.MaxLeafSlots
 	// MaxHomes bounds Record.Homes.
 	MaxHomes = 3
+	// MaxPools bounds Record.Pools.
+	MaxPools = 32
 )
 
 // ErrLeaf says that a record is that of another leaf, and belongs into the directory.
@@ -42,6 +47,15 @@ func decodeHomes(b []byte) (homes []trust.GatewayID) {
 		homes = append(homes, trust.GatewayID(id))
 	}
 	return homes
+}
+
+// decodePools returns the pools within the ranges of an organisation, and nothing for a malformed field.
+func decodePools(b []byte, ranges []netip.Prefix) []netip.Prefix {
+	pools, err := wire.DecodePrefixes(b, MaxPools)
+	if err != nil || len(pools) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(pools, func(p netip.Prefix) bool { return !cidr.CoveredBy(p, ranges) })
 }
 
 // NewDirectory returns an empty book for the records of leaves. A book of NewBook has the gateways, and copies of the

@@ -38,6 +38,7 @@ type Record struct {
 	Attached          []Attached        // at most MaxAttached
 	NextHops          []netip.Addr      // its addresses in its LANs, through which Attached are reached; at most MaxNextHops
 	Homes             []trust.GatewayID // of a leaf: the gateways that pass calls on to it; at most MaxHomes
+	Pools             []netip.Prefix    // of an issuer: the address pools of its tickets for leaves, ascending; at most MaxPools
 
 	// What follows is set by Decode and ignored by Sign.
 
@@ -163,6 +164,7 @@ func (r Record) Sign(mesh trust.MeshID, identity ed25519.PrivateKey) ([]byte, er
 	w.Optional(21, encodeAttached(r.Attached))
 	w.Optional(22, encodeNextHops(r.NextHops))
 	w.Optional(23, encodeHomes(r.Homes))
+	w.Optional(30, wire.Prefixes(r.Pools))
 	body, err := w.Bytes()
 	if err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -209,6 +211,7 @@ func Decode(raw []byte) (*Record, error) {
 	attached := r.Optional(21)
 	rec.NextHops = decodeNextHops(r.Optional(22))
 	rec.Homes = decodeHomes(r.Optional(23))
+	pools := r.Optional(30)
 	r.Fail(rec.checkForm(flags))
 	if err := r.Close(); err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -217,6 +220,7 @@ func Decode(raw []byte) (*Record, error) {
 		return nil, fmt.Errorf("record: %w", err)
 	}
 	rec.Attached = decodeAttached(attached, rec.Chain.Certificate.Grants)
+	rec.Pools = decodePools(pools, rec.Chain.Delegation.Ranges)
 	return rec, nil
 }
 

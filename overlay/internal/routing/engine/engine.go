@@ -99,6 +99,8 @@ type Desired struct {
 	// Held are the prefixes of other sites that belong into the overlay, with and without a path
 	// there, ascending: packets for them must not follow a default route.
 	Held []netip.Prefix
+	// Pools are the prefixes of leaves, which are routed into the overlay without a peer. Compute leaves them to its caller.
+	Pools []netip.Prefix
 	// Standby are announcements that are not in use though nothing is wrong
 	// with them, ascending by prefix, best first.
 	Standby []Standby

@@ -34,20 +34,25 @@ func (c *Reconciler) Unreachable() []Unreachable {
 	return nil
 }
 
-// held returns the prefixes that must not follow a default route. It leaves out a prefix that contains a validated
-// endpoint or a seed, unless the host has a more specific route to it: that gateway would be cut off.
-func (c *Reconciler) held(in engine.Inputs, d engine.Desired) []netip.Prefix {
+// cutsOff returns the test for a prefix that contains a validated endpoint or a seed to which the host has no more specific
+// route. A route for that prefix would cut the gateway off.
+func (c *Reconciler) cutsOff() func(netip.Prefix) bool {
 	addrs := slices.Concat(c.cfg.Peers.ValidatedEndpoints(), c.cfg.Discovery.Seeds())
 	host := func(a netip.AddrPort) netip.Addr { return a.Addr().Unmap() }
 	slices.SortFunc(addrs, func(a, b netip.AddrPort) int { return host(a).Compare(host(b)) })
-	cutsOff := func(p netip.Prefix) bool {
+	return func(p netip.Prefix) bool {
 		return slices.ContainsFunc(cidr.Within(p, addrs, host), func(a netip.AddrPort) bool { return !c.cfg.Host.Keeps(host(a), p) })
 	}
-	held := slices.DeleteFunc(slices.Clone(d.Held), cutsOff)
+}
+
+// held returns the prefixes that must not follow a default route.
+func (c *Reconciler) held(in engine.Inputs, d engine.Desired) []netip.Prefix {
+	cutsOff := c.cutsOff()
+	held := slices.DeleteFunc(slices.Concat(d.Held, d.Pools), func(p netip.Prefix) bool { return p == c.cfg.Self.Block || cutsOff(p) })
 
 	// An unreachable route inside a routed prefix would win by the longest match.
 	var routable bart.Lite
-	for _, p := range d.Held {
+	for _, p := range slices.Concat(d.Held, d.Pools) {
 		routable.Insert(p)
 	}
 	facts := c.cfg.Host.Facts()

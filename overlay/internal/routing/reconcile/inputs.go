@@ -84,6 +84,9 @@ func (c *Reconciler) refreshHost(all []engine.Announcement) {
 			granted = append(granted, g.Prefix)
 		}
 	}
+	for _, r := range c.cfg.Registry.Find(hasPools) {
+		granted = append(granted, r.Pools...)
+	}
 	_ = c.cfg.Host.Refresh(granted) // Host.Apply reads again, and returns the error
 }
 

@@ -71,6 +71,11 @@ func routedPrefixes(d engine.Desired, extra int) []netip.Prefix {
 	for _, r := range d.Routes {
 		out = append(out, r.Prefix)
 	}
+	for _, p := range d.Pools {
+		if _, routed := findRoute(d, p); !routed {
+			out = append(out, p)
+		}
+	}
 	return out
 }
 

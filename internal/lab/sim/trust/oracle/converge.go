@@ -200,9 +200,15 @@ func (o *Oracle) notServed(now time.Time, m *member, known knowledge) string {
 	if left := m.notAfter.Sub(now); left < 0 || left < fresh && !m.ephemeral() {
 		return fmt.Sprintf("%v is not renewed: its certificate ends in %.1f days", m, left.Hours()/24)
 	}
+	if m.leaf() { // it has sessions only with its home gateways
+		if len(o.group(m, talk)) == 1 {
+			return fmt.Sprintf("the leaf %v has no home gateway", m)
+		}
+		return ""
+	}
 	issuers := o.issuersOf(now, m)
 	for _, other := range o.running() {
-		if other == m || o.unserved(now, other) != "" || !slices.Contains(o.issuersOf(now, other), issuers[0]) {
+		if other == m || other.leaf() || o.unserved(now, other) != "" || !slices.Contains(o.issuersOf(now, other), issuers[0]) {
 			continue
 		}
 		if state := other.view.Peers[m.view.ID]; state != up {

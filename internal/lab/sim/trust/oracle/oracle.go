@@ -152,6 +152,8 @@ func (m *member) dials(now time.Time, other *member) bool { return now.Sub(m.met
 
 func (m *member) ephemeral() bool { return m.ticket != nil && m.ticket.Ephemeral }
 
+func (m *member) leaf() bool { return m.ticket != nil && m.ticket.Leaf }
+
 func (m *member) removedIn(k knowledge) bool {
 	return slices.ContainsFunc(m.removals, func(r removal) bool { return k.has(r.fact) })
 }

@@ -293,7 +293,7 @@ func (d *drawer) reuse() {
 func (d *drawer) pool() {
 	at, t := d.issuer(), d.next()
 	s := schedule.Step{Op: schedule.Pool, At: at.number, Ticket: t, Site: d.next(), Prefix: d.next(), Uses: 2 + d.rand.IntN(2), Ephemeral: !d.chance(4)}
-	if !d.step(s) {
+	if s.Leaf = s.Ephemeral && t%2 == 0; !d.step(s) {
 		return
 	}
 	for range 1 + d.rand.IntN(s.Uses+1) {

@@ -110,7 +110,7 @@ func (w *world) makeTicket(m *machine, s schedule.Step) error {
 	name := schedule.SiteName(s.Site)
 	req := release.TicketRequest{Site: name, Gateway: name, Prefixes: []netip.Prefix{schedule.Prefix(s.Prefix)}, TTL: 20 * schedule.Day}
 	if s.Op == schedule.Pool {
-		req.Prefixes, req.Pool, req.Uses, req.Ephemeral = nil, schedule.Prefix(s.Prefix), s.Uses, s.Ephemeral
+		req.Prefixes, req.Pool, req.Uses, req.Ephemeral, req.Leaf = nil, schedule.Prefix(s.Prefix), s.Uses, s.Ephemeral, s.Leaf
 	}
 	t := &ticket{issuer: m, ephemeral: s.Ephemeral}
 	err := w.command(m, func(_ context.Context, g release.Gateway) (err error) {

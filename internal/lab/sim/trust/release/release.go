@@ -89,6 +89,7 @@ type TicketRequest struct {
 	SitePrefix string       `json:",omitzero"`
 	Uses       int          `json:",omitzero"`
 	Ephemeral  bool         `json:",omitzero"`
+	Leaf       bool         `json:",omitzero"`
 	Pool       netip.Prefix `json:",omitzero"`
 }
 

@@ -76,6 +76,7 @@ type Step struct {
 	Without []int         `json:"without,omitempty"` // the members that a recovery revokes
 
 	Ephemeral   bool `json:"ephemeral,omitempty"`
+	Leaf        bool `json:"leaf,omitempty"`     // with Ephemeral
 	Previous    bool `json:"previous,omitempty"` // the joining machine runs the previous release
 	Stolen      bool `json:"stolen,omitempty"`
 	KeepIssuers bool `json:"keepIssuers,omitempty"`
@@ -132,7 +133,7 @@ func (s Step) String() string {
 		set  bool
 		text string
 	}{
-		{len(s.Without) > 0, "without" + machines(s.Without)}, {s.Ephemeral, "ephemeral"}, {s.Previous, "previous release"},
+		{len(s.Without) > 0, "without" + machines(s.Without)}, {s.Ephemeral, "ephemeral"}, {s.Leaf, "leaves"}, {s.Previous, "previous release"},
 		{s.Stolen, "stolen"}, {s.KeepIssuers, "keep issuers"}, {s.Hurry, "and at once"},
 	} {
 		if option.set {
