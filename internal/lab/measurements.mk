@@ -56,10 +56,14 @@ bench-ephemeral: ## state, memory and join time of an issuer over a year of 1,00
 
 # go test would print a line of its own after the summary.
 LEAVES  ?= 100 1000 10000
-RUNNING ?= 1000
-bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulated leaves, of which RUNNING (1000) keep running
+RUNNING ?= 200
+bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulated leaves; above 1000, RUNNING (200) keep running; half an hour
 	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
-	bin/tools/leaves.test -leaves '$(LEAVES)' -running $(RUNNING) -doc $(DOCS)/dev/benchmarks.md
+	bin/tools/leaves.test -test.run CostOfLeaves -leaves '$(LEAVES)' -running $(RUNNING) -doc $(DOCS)/dev/benchmarks.md
+
+bench-leaves-real: bin/meshd ## the workload of bench-leaves with 500 processes in network namespaces; root, 8 GiB, ten minutes
+	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
+	.ci/netadmin bin/tools/leaves.test -test.run RealLeaves -doc $(DOCS)/dev/benchmarks.md
 
 bench-kube: bin/meshd bin/kubeinit ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
 	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/dev/benchmarks.md)

@@ -31,7 +31,7 @@ import (
 
 var (
 	sizes   = flag.String("leaves", "100 1000 10000", "the numbers of leaves, each at least 50")
-	running = flag.Int("running", 1000, "how many leaves keep running; the others crash once they are attached")
+	running = flag.Int("running", 200, "how many keep running in a run of more than 1,000 leaves; the others crash once they are attached")
 	window  = flag.Duration("window", 5*time.Minute, "how long idle traffic is measured; the default has one renewal of each leaf")
 	doc     = flag.String("doc", "", "the page into which the table is written")
 )
@@ -120,7 +120,10 @@ type world struct {
 
 func measure(t *testing.T, n int) result {
 	w := &world{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: rtt / 2}, Seed: 1})}
-	r, empty := result{running: min(n, *running)}, heap()
+	r, empty := result{running: n}, heap()
+	if n > 1000 { // a running leaf costs about a second of CPU time
+		r.running = min(n, *running)
+	}
 	defer func() {
 		crash(slices.Concat(w.leaves, w.gateways))
 		time.Sleep(5 * time.Minute) // memberlist's timers end
@@ -221,16 +224,25 @@ func (w *world) open(host *overlaytest.Host, store overlay.Store) (member, error
 	}
 	l, err := m.Listen("tcp", ":7")
 	if err == nil {
-		go func() {
-			for c, err := l.Accept(); err == nil; c, err = l.Accept() {
-				go func() {
-					_, _ = io.CopyBuffer(struct{ io.Writer }{c}, struct{ io.Reader }{c}, make([]byte, 16))
-					_ = c.Close()
-				}()
-			}
-		}()
+		go serveEcho(l)
 	}
 	return member{m, host}, err
+}
+
+func serveEcho(l net.Listener) {
+	for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+		go func() {
+			_, _ = io.CopyBuffer(struct{ io.Writer }{c}, struct{ io.Reader }{c}, make([]byte, 16))
+			_ = c.Close()
+		}()
+	}
+}
+
+func echo(c net.Conn, timeout time.Duration) error {
+	_ = c.SetDeadline(time.Now().Add(timeout))
+	_, _ = c.Write([]byte{1}) // the read fails too
+	_, err := c.Read(make([]byte, 1))
+	return err
 }
 
 // joinLeaves returns when n more leaves are attached.
@@ -311,9 +323,7 @@ func countEchoes(conns []net.Conn) int {
 			continue
 		}
 		wg.Go(func() {
-			_ = c.SetDeadline(time.Now().Add(5 * time.Second))
-			_, _ = c.Write([]byte{1}) // the read fails too
-			if _, err := c.Read(make([]byte, 1)); err == nil {
+			if echo(c, 5*time.Second) == nil {
 				n.Add(1)
 			}
 		})

@@ -41,6 +41,8 @@ func (m *Model) demand(f scenario.Flow) Result {
 		return Result{MustNot, "the meshd of an end is down"}
 	case !m.announced(f.From) || !m.announced(f.To):
 		return Result{MustNot, NotAnnounced}
+	case f.ByName && f.From.Is(scenario.Leaf) && !f.To.Member() && f.To.Site.Has(scenario.Strict):
+		return Result{MustNot, "a strict gateway gives ephemeral members no host names"}
 	case !m.allows(m.daemon(f.To), f):
 		return Result{MustNot, Denied}
 	}

@@ -1,0 +1,163 @@
+//go:build crowd && linux
+
+package leaves
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/internal/lab/generated"
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+)
+
+var (
+	meshd      = flag.String("meshd", "bin/meshd", "the program of TestRealLeaves")
+	realLeaves = flag.Int("real", 500, "how many processes TestRealLeaves starts as leaves")
+)
+
+const (
+	// leafHosts share the leaves. With a namespace for each leaf, the ARP entries would exceed the default of gc_thresh3, which is 1,024.
+	leafHosts = 10
+	// forwardedPorts is the first local port that a leaf forwards to a partner.
+	forwardedPorts = 10000
+)
+
+// realLeaf is a meshd with device netstack. It exposes the echo server of its host.
+type realLeaf struct {
+	host    *netlab.Host
+	process *netlab.Process
+}
+
+// TestRealLeaves repeats the workload of TestCostOfLeaves with a process for each member, in network namespaces and real time.
+func TestRealLeaves(t *testing.T) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(netlab.Elevate())
+	ctx, n := t.Context(), *realLeaves
+	topology := netlab.Topology{Nets: []netlab.Net{{Name: "wan", Prefixes: []netip.Prefix{netip.MustParsePrefix("203.0.113.0/24")}}}}
+	var sites []meshlab.Gateway
+	for i := range gateways + leafHosts {
+		name, addr := fmt.Sprint("host", i), netip.MustParsePrefix(fmt.Sprintf("203.0.113.%d/24", i+1))
+		topology.Hosts = append(topology.Hosts, netlab.HostSpec{Name: name, NoIPv6: i >= gateways, Interfaces: []netlab.Iface{{Net: "wan", Name: "wan0", Addrs: []netip.Prefix{addr}}}})
+		sites = append(sites, meshlab.Gateway{Host: name, Site: fmt.Sprint("site", i), Prefixes: []netip.Prefix{netip.MustParsePrefix(fmt.Sprintf("10.0.%d.1/32", i))}})
+	}
+	lab, err := meshlab.Start(ctx, topology, *meshd)
+	must(err)
+	defer func() { must(lab.Close()) }()
+	must(lab.Up(ctx, "lab", sites[:gateways]))
+	ticket, err := lab.Ticket(ctx, "host0", meshlab.Gateway{Site: "app"}, "--leaf", "--uses", "unlimited", "--pool", "10.200.0.0/16")
+	must(err)
+	var hosts []*netlab.Host
+	for _, s := range sites[gateways:] {
+		hosts = append(hosts, lab.World().Host(s.Host))
+		l, err := lab.World().Host(s.Host).Listen(ctx, "tcp", "127.0.0.1:7")
+		must(err)
+		defer l.Close()
+		go serveEcho(l)
+	}
+
+	began, leaves := time.Now(), make([]realLeaf, n)
+	for i := range leaves { // one after the other, so that leaf i is app-(i+1)
+		leaves[i], err = startRealLeaf(ctx, lab, hosts[i%leafHosts], ticket, i, n)
+		must(err)
+	}
+	joining := time.Since(began)
+
+	conns := make([]net.Conn, n*partners)
+	var dials errgroup.Group
+	dials.SetLimit(8)
+	for i := range conns {
+		dials.Go(func() error {
+			c, err := leaves[i/partners].host.Dial(ctx, "tcp", fmt.Sprint("127.0.0.1:", forwardedPorts+i))
+			if err == nil && echo(c, 30*time.Second) == nil {
+				conns[i] = c
+			}
+			return err
+		})
+	}
+	must(dials.Wait())
+	time.Sleep(min(*window, time.Minute))
+	before := sentBy(t, hosts)
+	time.Sleep(*window)
+	traffic := (sentBy(t, hosts) - before) / window.Seconds() / float64(n)
+	var memory float64
+	for _, l := range leaves {
+		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", l.process.Pid()))
+		must(err)
+		kib, err := strconv.ParseFloat(string(regexp.MustCompile(`RssAnon:\s+(\d+)`).FindSubmatch(status)[1]), 64)
+		must(err)
+		memory += kib / float64(n)
+	}
+	dialled := countEchoes(conns)
+	if dialled != len(conns) {
+		t.Fatalf("%d of %d connections echo", dialled, len(conns))
+	}
+
+	began = time.Now()
+	_, err = lab.Meshd(ctx, "host0", "remove", "app-2", "--yes")
+	must(err)
+	_ = conns[0].SetDeadline(began.Add(time.Minute))
+	_, _ = io.ReadAll(conns[0])
+	revocation := time.Since(began).Round(10 * time.Millisecond)
+
+	table := "| leaves | all joined after | dials | leaf: anonymous RSS, KiB | idle B/s | revocation |\n|" + strings.Repeat("---:|", 6) + "\n" +
+		fmt.Sprintf("| %d | %v | %d/%d | %.0f | %.0f | %v |\n", n, joining.Round(time.Second), dialled, len(conns), memory, traffic, revocation)
+	if fmt.Print(table); *doc != "" {
+		must(generated.Write(*doc, "make bench-leaves-real", table+"\n"+generated.Machine()+"."))
+	}
+}
+
+// startRealLeaf returns when leaf i of n has joined, and its process has started.
+func startRealLeaf(ctx context.Context, lab *meshlab.Lab, host *netlab.Host, ticket string, i, n int) (realLeaf, error) {
+	dir := fmt.Sprintf("%s/leaf%d", host.Dir(), i)
+	config := fmt.Sprintf("device: netstack\nport: %d\nportMapping: off\nexpose: [{port: 7}]\nforward:\n", 20000+i)
+	for p := range partners {
+		config += fmt.Sprintf("  - {listen: %d, to: 'app-%d:7'}\n", forwardedPorts+i*partners+p, (i+1+p)%n+1)
+	}
+	if err := host.WriteFile(dir+".yaml", []byte(config), 0o600); err != nil {
+		return realLeaf{}, err
+	}
+	join := host.Command(ctx, lab.Program(), "join", "-", "--state", dir, "--config", dir+".yaml")
+	join.Stdin = strings.NewReader(ticket)
+	if out, err := join.CombinedOutput(); err != nil {
+		return realLeaf{}, fmt.Errorf("leaf %d: %w: %s", i, err, out)
+	}
+	process, err := host.Start(ctx, lab.Program(), "run", "--state", dir, "--run", dir+".run", "--config", dir+".yaml")
+	if err != nil {
+		return realLeaf{}, err
+	}
+	return realLeaf{host, process}, meshlab.Await(ctx, func() error {
+		_, err := host.Run(ctx, "test", "-S", dir+".run/meshd.sock")
+		return err
+	})
+}
+
+// sentBy returns the IP bytes that hosts have sent. The counters of an interface include the Ethernet header.
+func sentBy(t *testing.T, hosts []*netlab.Host) (bytes float64) {
+	for _, h := range hosts {
+		out, err := h.Run(t.Context(), "awk", `/wan0:/ { printf "%.0f", $10 - 14 * $11 }`, "/proc/net/dev")
+		n, notANumber := strconv.ParseFloat(out, 64)
+		if err != nil || notANumber != nil {
+			t.Fatal(err, notANumber)
+		}
+		bytes += n
+	}
+	return bytes
+}
