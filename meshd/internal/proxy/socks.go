@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/netcopy"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // SOCKS version 5 (RFC 1928), with the command CONNECT, and with a password (RFC 1929) or no authentication.
@@ -32,6 +33,7 @@ const (
 	addressIPv6    = 4
 
 	replySucceeded          = 0 // section 6
+	replyNotAllowed         = 2
 	replyHostUnreachable    = 4
 	replyRefused            = 5
 	replyCommandUnsupported = 7
@@ -50,6 +52,8 @@ func socksConnect(ctx context.Context, r *bufio.Reader, w io.Writer, auth conf.P
 	switch {
 	case err == nil:
 		socksReply(w, replySucceeded)
+	case errors.Is(err, overlay.ErrDenied):
+		socksReply(w, replyNotAllowed)
 	case netcopy.IsRefused(err):
 		socksReply(w, replyRefused)
 	default:

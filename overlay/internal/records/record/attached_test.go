@@ -26,3 +26,11 @@ func TestInvalidFieldsAboutAttachedPeersAreIgnored(t *testing.T) {
 		}
 	}
 }
+
+func TestPoolOutsideTheRangesOfTheOrganisationIsIgnored(t *testing.T) {
+	w := newWorld(t)
+	raw := w.newGateway(t, 1).sign(t, 1, func(r *Record) { r.Pools = []netip.Prefix{prefix("10.200.0.0/16"), prefix("192.168.0.0/16")} })
+	if got, err := Verify(w.root, raw, now); err != nil || !slices.Equal(got.Pools, []netip.Prefix{prefix("10.200.0.0/16")}) {
+		t.Errorf("got %+v, %v", got, err)
+	}
+}

@@ -19,7 +19,7 @@ const maxAliases = 11
 // The errors of Lookup.
 var (
 	ErrNotFound    = errors.New("no site publishes this name")
-	ErrUnavailable = errors.New("the names of its site cannot be fetched: its gateway or its DNS server does not answer")
+	ErrUnavailable = errors.New("the names of its site cannot be fetched: its gateway or its DNS server does not answer, or that gateway is strict and this member ephemeral")
 )
 
 // scope says which other names, those outside the mesh and the granted domains, a client may resolve.

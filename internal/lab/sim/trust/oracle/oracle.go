@@ -147,8 +147,14 @@ func (m *member) String() string { return fmt.Sprintf("m%d (%s)", m.machine, m.n
 // learn adds a fact that is on the member's disk.
 func (m *member) learn(f fact) { m.memory, m.disk = m.memory.with(f), m.disk.with(f) }
 
-// dials reports whether m introduces itself to another member. It does so only at addresses that have answered.
-func (m *member) dials(now time.Time, other *member) bool { return now.Sub(m.met[other]) < grace }
+// dials reports whether m introduces itself to another member. It does so only at addresses that have answered. The
+// previous release drops an address with the expired record.
+func (m *member) dials(now time.Time, other *member) bool {
+	if m.view != nil && m.view.Previous {
+		return now.Sub(m.met[other]) < previousRevocationLasts
+	}
+	return now.Sub(m.met[other]) < grace
+}
 
 func (m *member) ephemeral() bool { return m.ticket != nil && m.ticket.Ephemeral }
 
