@@ -270,3 +270,14 @@ func TestFilesAreServedAndNeedNothingFromOutside(t *testing.T) {
 		}
 	}
 }
+
+func TestPageShowsTheWarningsOfOtherGateways(t *testing.T) {
+	found := []overlay.GatewayFindings{
+		{Gateway: "gw-a", Findings: []overlay.Finding{{Check: "rp-filter", Cause: "strict"}, {Check: "nat", Note: true}}},
+		{Gateway: "gw-b", Unknown: "timeout"},
+	}
+	p := New(new(fakeMesh), func() ctl.Status { return ctl.Status{PeerFindings: found} })
+	if got, want := p.view("", "").Warnings, []string{"gw-a, rp-filter: strict", "gw-b has warnings that could not be fetched: timeout"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
