@@ -103,6 +103,10 @@ func (r *run) setUp(ctx context.Context) error {
 		err = r.grantDomains(ctx)
 	}
 	each(scenario.Phone, r.startPhone)
+	each(scenario.Internet, func(ctx context.Context, e scenario.Endpoint) error {
+		_, err := r.insist(ctx, r.daemon(e.Daemon), "", "grants", "add", e.Daemon, "--exit", "--state", stateDir)
+		return err
+	})
 	return err
 }
 
@@ -154,7 +158,7 @@ func (r *run) awaitStateSync(ctx context.Context, s scenario.Site) {
 		return r.traffic.hosts[s.Gateways()[1]].do(func() error {
 			entries, err := netlink.ConntrackTableList(netlink.ConntrackTable, netlink.FAMILY_ALL)
 			for _, p := range r.traffic.active() {
-				if !p.Established || p.want.Verdict != model.Must || p.From.Name != s.Label("host") || p.To.Site.N == s.N || !p.To.InMesh() {
+				if !p.Established || p.want.Verdict != model.Must || p.From.Name != s.Label("host") || p.To.Site.N == s.N || p.To.Is(scenario.Resolver) {
 					continue
 				}
 				port := netip.MustParseAddrPort(p.conn.LocalAddr().String()).Port()
@@ -219,9 +223,10 @@ func (r *run) routeLAN(s scenario.Site, i int) (err error) {
 	}
 	return r.traffic.hosts[name].do(func() error {
 		for family, next := range valid(s.LAN(scenario.GatewayHost + i)) {
-			to := meshRanges[family]
-			dst := &net.IPNet{IP: to.Addr().AsSlice(), Mask: net.CIDRMask(to.Bits(), to.Addr().BitLen())}
-			err = errors.Join(err, netlink.RouteReplace(&netlink.Route{Dst: dst, Gw: next.AsSlice()}))
+			for _, to := range tunnelled(s, family) {
+				dst := &net.IPNet{IP: to.Addr().AsSlice(), Mask: net.CIDRMask(to.Bits(), to.Addr().BitLen())}
+				err = errors.Join(err, netlink.RouteReplace(&netlink.Route{Dst: dst, Gw: next.AsSlice()}))
+			}
 		}
 		return err
 	})

@@ -69,7 +69,9 @@ func (r *run) startPhone(ctx context.Context, e scenario.Endpoint) error {
 		}
 	}
 	for family := range valid(e.Mesh) {
-		fmt.Fprintf(&settings, "allowed_ip=%v\n", meshRanges[family])
+		for _, p := range tunnelled(e.Site, family) {
+			fmt.Fprintf(&settings, "allowed_ip=%v\n", p)
+		}
 	}
 	// The device gets no events, so it opens its socket only here, inside the phone's namespace.
 	err = r.lab.World().Host(e.Name).Do(func() error {
@@ -88,7 +90,10 @@ func (r *run) startPhone(ctx context.Context, e scenario.Endpoint) error {
 func addressScript(e scenario.Endpoint, link string) string {
 	var b strings.Builder
 	for family, addr := range valid(e.Mesh) {
-		fmt.Fprintf(&b, "; ip address add %v dev %s nodad 2>/dev/null; ip route add %v dev %[2]s", addr, link, meshRanges[family])
+		fmt.Fprintf(&b, "; ip address add %v dev %s nodad 2>/dev/null", addr, link)
+		for _, p := range tunnelled(e.Site, family) {
+			fmt.Fprintf(&b, "; ip route add %v dev %s", p, link)
+		}
 	}
 	return b.String()
 }

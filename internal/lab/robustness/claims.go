@@ -63,6 +63,9 @@ func (r *run) checkClaims(ctx context.Context, step scenario.Step) (findings []f
 		}
 		passes := p.want.Verdict == model.Must
 		decided := p.want.Reason == model.Allowed || p.want.Reason == model.Denied
+		if source, ok := r.traffic.checkSource(p); passes && !ok {
+			findings = append(findings, p.finding("source", fmt.Sprint("arrives from ", source)))
+		}
 		// Only these steps change the ACL.
 		if at := r.model.Evaluator(p.Flow); decided && at != "" && (step.Op == scenario.Setup || step.Op == scenario.SetACL) {
 			if allowed, err := r.policyTest(ctx, r.daemon(at), p.Flow); err != nil || allowed != passes {
@@ -71,7 +74,7 @@ func (r *run) checkClaims(ctx context.Context, step scenario.Step) (findings []f
 		}
 		// The hub's host is always in the mesh, so the other end is the cause of these reasons.
 		unrouted := p.From.Site.N == scenario.Hub.N && (p.want.Reason == model.NotAnnounced || p.want.Reason == model.Revoked)
-		if p.From.Is(scenario.Host) && p.From.Site.N != p.To.Site.N && (decided || unrouted) {
+		if p.From.Is(scenario.Host) && p.From.Site.N != p.To.Site.N && !p.To.Is(scenario.Internet) && (decided || unrouted) {
 			gateway := r.model.Active(p.From.Site)
 			var err error
 			if tables[gateway] == nil {
@@ -96,6 +99,19 @@ func (r *run) checkClaims(ctx context.Context, step scenario.Step) (findings []f
 		}
 	}
 	return findings
+}
+
+// checkSource reports whether the latest payload has come from a gateway, if SNAT mode or an exit node has to translate it.
+func (t *traffic) checkSource(p *probe) (source netip.Addr, ok bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch {
+	case p.To.Is(scenario.Internet):
+		return p.source, p.source == underlay(publicHost(scenario.Hub, 0), true)[p.Family]
+	case p.Masqueraded():
+		return p.source, p.source == p.To.Site.LAN(scenario.GatewayHost)[p.Family] || p.source == p.To.Site.LAN(scenario.GatewayHost + 1)[p.Family]
+	}
+	return p.source, true
 }
 
 // policyTest asks whether the ACL allows a flow. The command takes the names of members, and the control socket does not.

@@ -97,6 +97,10 @@ func (r *run) plan() {
 			if s.Has(scenario.Pair) {
 				d.announce = "announce: " + list(fmt.Sprintf("{prefix: '%%v', priority: %d}", 10+10*i), meshLAN(s))
 			}
+			if s.Has(scenario.SNAT) && !r.lacksStrict {
+				d.set("snat: true")
+			}
+			r.chooseExit(d)
 			if s.Has(scenario.Beside) {
 				d.set("endpoints: ['%v:%d']", underlay(publicHost(s, i), false)[0], meshPort+i)
 			}
@@ -127,6 +131,12 @@ func (r *run) addDaemon(name, siteName string, s scenario.Site, grant []netip.Pr
 	return d
 }
 
+func (r *run) chooseExit(d *daemon) {
+	if d.site.Has(scenario.ViaExit) && !r.lacksStrict {
+		d.set("exitNode: %s/%s", scenario.MeshName, scenario.Hub.Name())
+	}
+}
+
 func (r *run) daemon(name string) *daemon {
 	return r.daemons[slices.IndexFunc(r.daemons, func(d *daemon) bool { return d.name == name })]
 }
@@ -145,6 +155,7 @@ var configurations = map[scenario.Value]func(*run, scenario.Endpoint){
 		r.daemon(e.Daemon).set("openvpn: [{name: branch, mode: static, listen: ':%d', tunnel: {%s}, key: branch.key, cipher: AES-256-CBC, auth: SHA256, prefixes: %s}]",
 			openVPNPort, tunnel, list("'%v'", subnets(e.Mesh, 24)))
 	},
+	scenario.Internet: func(r *run, e scenario.Endpoint) { r.daemon(e.Daemon).set("offerExit: true") },
 	scenario.Rootless: (*run).configureRootless,
 	scenario.Office:   (*run).configureRootless,
 	scenario.Leaf: func(r *run, e scenario.Endpoint) {
@@ -160,6 +171,7 @@ var configurations = map[scenario.Value]func(*run, scenario.Endpoint){
 // configureRootless exposes the ports of a member, and forwards a local port for each of its flows.
 func (r *run) configureRootless(e scenario.Endpoint) {
 	d := r.addDaemon(e.Name, e.SiteName, e.Site, prefixes(e.Mesh, 32, 128))
+	r.chooseExit(d)
 	d.set("device: netstack\nexpose:")
 	for _, port := range scenario.Ports {
 		d.set("  - {port: %d, protocol: tcp}\n  - {port: %[1]d, protocol: udp}", port)

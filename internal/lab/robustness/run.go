@@ -21,7 +21,7 @@ import (
 // settings are the same for all runs.
 type settings struct {
 	meshd, released string        // the programs
-	lacksStrict     bool          // meshd does not know the key "strict"; the model is not told
+	lacksStrict     bool          // meshd knows neither "strict" nor later keys; the model is not told
 	patience        time.Duration // how long an operation, and the mesh after it, may take
 	keepGoing       bool          // a finding does not end the run, unless an operation has failed
 	logf            func(format string, args ...any)

@@ -118,7 +118,7 @@ func (t *traffic) serveTCP(ctx context.Context, at string, listener *net.TCPList
 				if err != nil {
 					return
 				}
-				t.received(at, line, func(b []byte) { conn.Write(b) }) //nolint:errcheck // the sender misses the echo
+				t.received(at, conn.RemoteAddr().(*net.TCPAddr).AddrPort(), line, func(b []byte) { conn.Write(b) }) //nolint:errcheck // the sender misses the echo
 			}
 		}()
 	}
@@ -131,7 +131,7 @@ func (t *traffic) serveUDP(ctx context.Context, at string, conn *net.UDPConn) {
 		if err != nil {
 			return
 		}
-		t.received(at, buffer[:n], func(b []byte) { conn.WriteToUDPAddrPort(b, from) }) //nolint:errcheck // the sender misses the echo
+		t.received(at, from, buffer[:n], func(b []byte) { conn.WriteToUDPAddrPort(b, from) }) //nolint:errcheck // the sender misses the echo
 	}
 }
 

@@ -52,11 +52,12 @@ type probe struct {
 	broken bool
 
 	// The receivers share the other fields, under traffic.mu.
-	forbiddenFrom int    // the first round whose payload must not arrive; 0 while a change is under way
-	encryptedFrom int    // the first round whose payload must not be on the underlay; likewise
-	arrivals      int    // of payloads at the receiver
-	lastRound     int    // of the latest payload
-	push          func() // has the receiver send first on the connection of that payload
+	forbiddenFrom int        // the first round whose payload must not arrive; 0 while a change is under way
+	encryptedFrom int        // the first round whose payload must not be on the underlay; likewise
+	arrivals      int        // of payloads at the receiver
+	lastRound     int        // of the latest payload
+	source        netip.Addr // of that payload
+	push          func()     // has the receiver send first on the connection of that payload
 }
 
 // traffic sends the flows of a scenario, receives them, and watches the underlay.
@@ -143,11 +144,11 @@ func (t *traffic) inspect(data []byte, seen func(p *probe, round int)) {
 }
 
 // received records a payload at an endpoint, and echoes that payload.
-func (t *traffic) received(at string, data []byte, reply func([]byte)) {
+func (t *traffic) received(at string, from netip.AddrPort, data []byte, reply func([]byte)) {
 	t.inspect(data, func(p *probe, round int) {
 		p.arrivals++
 		if round > p.lastRound {
-			p.lastRound, p.push = round, func() { reply([]byte("push\n")) }
+			p.lastRound, p.source, p.push = round, from.Addr().Unmap(), func() { reply([]byte("push\n")) }
 		}
 		if at != p.To.Name {
 			t.violations = append(t.violations, p.finding("packets", "arrived at "+at))
@@ -161,7 +162,8 @@ func (t *traffic) received(at string, data []byte, reply func([]byte)) {
 // tapped records a packet of the underlay.
 func (t *traffic) tapped(at string, packet []byte) {
 	t.inspect(packet, func(p *probe, round int) {
-		if p.encryptedFrom != 0 && round >= p.encryptedFrom {
+		atExit := p.To.Is(scenario.Internet) && at == p.To.Daemon
+		if !atExit && p.encryptedFrom != 0 && round >= p.encryptedFrom {
 			t.violations = append(t.violations, p.finding("leak", "the payload or its echo is in clear on the uplink of "+at))
 		}
 	})

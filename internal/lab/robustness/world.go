@@ -28,6 +28,14 @@ const (
 // meshRanges contain the addresses of all sites.
 var meshRanges = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("fd00::/16")}
 
+// tunnelled returns the ranges of one family that the hosts and attached peers of a site send to its gateway.
+func tunnelled(s scenario.Site, family int) []netip.Prefix {
+	if s.Has(scenario.ViaExit) {
+		return []netip.Prefix{meshRanges[family], subnets(scenario.Web, 24)[family]}
+	}
+	return meshRanges[family : family+1]
+}
+
 func underlay(host int, dualStack bool) (addrs scenario.Addrs) {
 	addrs[0] = netip.AddrFrom4([4]byte{203, 0, 113, byte(host)})
 	if dualStack {
@@ -99,7 +107,8 @@ func topology(sc scenario.Scenario) netlab.Topology {
 		b.site(s)
 	}
 	// The hub does not pass on what it attracts with a public range.
-	b.Host(scenario.Hub.Issuer()).Firewall += chain("hub", "filter", "forward", "iifname pm0 oifname wan0 drop")
+	b.Host(scenario.Hub.Issuer()).Firewall += chain("hub", "filter", "forward",
+		fmt.Sprintf("ip daddr %v accept\nip6 daddr %v accept", scenario.Web[0], scenario.Web[1]), "iifname pm0 oifname wan0 drop")
 	for i, e := range sc.Endpoints() {
 		if place := placements[e.Kind]; place != nil {
 			place(&b, e, i)
@@ -171,6 +180,11 @@ func (b *builder) connect(host string, s scenario.Site, public scenario.Addrs) {
 // placements add the host of each kind of endpoint. i is unique among the endpoints.
 var placements = map[scenario.Value]func(b *builder, e scenario.Endpoint, i int){
 	scenario.Resolver: func(b *builder, e scenario.Endpoint, _ int) { b.plug(e.Name, "public", "eth0", e.Local) },
+	scenario.Internet: func(b *builder, e scenario.Endpoint, _ int) {
+		next := scenario.Addrs{e.Local[0].Prev(), e.Local[1].Prev()}
+		b.plug(e.Name, e.Name, "eth0", e.Local).Gateways = valid(next)
+		b.plug(providerHost, e.Name, "web0", next).Forward = true
+	},
 	scenario.Host:     (*builder).inLAN,
 	scenario.Outsider: (*builder).inLAN,
 	scenario.Container: func(b *builder, e scenario.Endpoint, _ int) {

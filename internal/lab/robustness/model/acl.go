@@ -13,7 +13,10 @@ import (
 // allowed, except that a strict site denies other organisations.
 func (m *Model) allows(daemon string, f scenario.Flow) bool {
 	for _, rule := range m.enforced[daemon] {
-		w := append(strings.Fields(rule), "", "") // ACTION from SOURCE to DESTINATION [PROTOCOL [PORTS]]
+		w := append(strings.Fields(rule), "", "")                                              // ACTION from SOURCE to DESTINATION [PROTOCOL [PORTS]]
+		if w[0] == "allow" && strings.HasPrefix(w[4], "site:") && f.To.Is(scenario.Internet) { // only a denial includes an exit's internet
+			continue
+		}
 		if names(w[2], f.From, f) && names(w[4], f.To, f) && (w[5] == "" || w[5] == f.Protocol) && hasPort(w[6], f.Port) {
 			return w[0] == "allow"
 		}

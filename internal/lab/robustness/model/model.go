@@ -39,11 +39,12 @@ type site struct {
 
 // Model is the state of a mesh after the steps that it was given.
 type Model struct {
-	daemons       map[string]scenario.Endpoint // each meshd, by name; a gateway is of the kind Gateway
-	sites         map[int]*site
-	signed        map[string][]string // the last ACL of each organisation
-	enforced      map[string][]string // the ACL of each meshd
-	publicGranted bool
+	daemons        map[string]scenario.Endpoint // each meshd, by name; a gateway is of the kind Gateway
+	sites          map[int]*site
+	signed         map[string][]string // the last ACL of each organisation
+	enforced       map[string][]string // the ACL of each meshd
+	publicGranted  bool
+	changedGateway int // the site whose gateway the last step has replaced, or 0
 }
 
 // New returns the model of a scenario before its first event.
@@ -69,6 +70,12 @@ func New(sc scenario.Scenario) *Model {
 // Apply changes the state by one step.
 func (m *Model) Apply(step scenario.Step) {
 	s, preferred := m.sites[step.Site.N], step.Site.Gateways()[0]
+	m.changedGateway = 0
+	if slices.Contains([]scenario.Op{
+		scenario.Restart, scenario.Restore, scenario.Kill, scenario.Start, scenario.Drain, scenario.Undrain, scenario.Cut, scenario.Heal,
+	}, step.Op) {
+		m.changedGateway = step.Site.N
+	}
 	switch step.Op {
 	case scenario.SetACL:
 		// DNS queries stay allowed, so that a flow by name has the verdict of the flow by address.

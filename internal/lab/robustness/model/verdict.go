@@ -88,6 +88,9 @@ var exclusions = []exclusion{
 		}
 		return (r.Reason == Allowed || inSite(f)) && (onStandby(f.From) || onStandby(f.To))
 	}},
+	{"a masqueraded connection depends on the address and the NAT table of one gateway", func(m *Model, f scenario.Flow, r Result) bool {
+		return f.Established && f.Masqueraded() && r.Verdict == Must && m.changedGateway == f.To.Site.N
+	}},
 	{"after a partition, the standby may still have an older ACL", func(m *Model, f scenario.Flow, r Result) bool {
 		inLAN := f.To.Is(scenario.Host, scenario.Gateway, scenario.Container)
 		return r.Reason == Denied && inLAN && slices.ContainsFunc(f.To.Site.Gateways(), func(name string) bool { return m.allows(name, f) })

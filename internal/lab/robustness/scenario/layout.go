@@ -16,6 +16,7 @@ const (
 	Guest      Value = "guest"      // a host of a guest network, which the gateway masquerades by source
 	Management Value = "management" // a host behind another interface of the preferred gateway
 	Resolver   Value = "resolver"   // a public service behind the default route
+	Internet   Value = "internet"   // a public service that a site reaches through its exit node
 )
 
 // Name is the name of the site in the mesh.
@@ -50,6 +51,9 @@ func (s Site) Issuer() string {
 
 // Addrs is an IPv4 address and, unless the second element is zero, an IPv6 address.
 type Addrs [2]netip.Addr
+
+// Web has the addresses of the endpoint of the kind Internet.
+var Web = Addrs{netip.MustParseAddr("192.0.2.80"), netip.MustParseAddr("2001:db8:80::80")}
 
 // Subnet is the third byte of a site's IPv4 addresses, and the third group of its IPv6 addresses.
 type Subnet int
@@ -110,7 +114,7 @@ type Endpoint struct {
 func (e Endpoint) Is(kinds ...Value) bool { return slices.Contains(kinds, e.Kind) }
 
 // InMesh reports whether the endpoint is, or can become, part of the mesh.
-func (e Endpoint) InMesh() bool { return !e.Is(Outsider, Guest, Resolver) }
+func (e Endpoint) InMesh() bool { return !e.Is(Outsider, Guest, Resolver, Internet) }
 
 // Member reports whether the endpoint runs a meshd of its own.
 func (e Endpoint) Member() bool { return e.Netstack() || e.Is(Ephemeral) }
@@ -121,9 +125,12 @@ func (e Endpoint) Netstack() bool { return e.Is(Rootless, Office, Leaf) }
 // Attached reports whether the endpoint has a tunnel to a gateway.
 func (e Endpoint) Attached() bool { return e.Is(Phone, Router) }
 
-// Endpoints returns the public resolver, and the endpoints of all sites.
+// Endpoints returns the public services, and the endpoints of all sites.
 func (sc Scenario) Endpoints() []Endpoint {
 	all := []Endpoint{{Name: "isp", Kind: Resolver, Mesh: only("198.51.100.53"), Local: only("198.51.100.53")}}
+	if sc.UsesExit() {
+		all = append(all, Endpoint{"web", Internet, Hub, Hub.Name(), Hub.Issuer(), Web, Web})
+	}
 	for _, s := range sc.AllSites() {
 		add := func(present bool, kind Value, name, site, daemon string, mesh, local Addrs) {
 			if local == (Addrs{}) {
@@ -177,6 +184,9 @@ type Flow struct {
 func (f Flow) Local() bool {
 	return f.From.Site.N == f.To.Site.N && f.From.Is(Host, Container) && f.To.Is(Host, Container, Gateway)
 }
+
+// Masqueraded reports whether the destination must see a gateway of its site as the source.
+func (f Flow) Masqueraded() bool { return f.To.Site.Has(SNAT) && f.To.Is(Host) && !f.Local() }
 
 // Overlay reports whether the flow runs between overlay addresses, because the name of a member stands for that address.
 func (f Flow) Overlay() bool { return f.ByName && f.To.Member() }
@@ -234,12 +244,14 @@ func (sc Scenario) Flows() (flows []Flow) {
 func tested(from, to Endpoint) bool {
 	sameSite := from.Site.N == to.Site.N
 	switch {
-	case from.Name == to.Name, from.Is(Resolver), to.Is(Outsider, Guest):
+	case from.Name == to.Name, from.Is(Resolver, Internet), to.Is(Outsider, Guest):
 		return false
 	case from.Is(Gateway): // only a WireGuard interface has no address of its own
 		return sameSite && to.Is(Phone) && from.Site.Has(Current)
+	case to.Is(Internet):
+		return from.Site.Has(ViaExit) && from.Is(Host, Phone, Router, Rootless, Office)
 	case to.Is(Resolver):
-		return from.Is(Host, Container, Outsider, Guest)
+		return from.Is(Container, Outsider, Guest) || from.Is(Host) && !from.Site.Has(ViaExit)
 	case from.Is(Guest) && sameSite:
 		return to.Attached()
 	case from.Is(Outsider, Guest, Management):

@@ -33,6 +33,8 @@ const (
 	Released   Value = "0.3.0"
 	Defaults   Value = "defaults"
 	Strict     Value = "strict"
+	SNAT       Value = "snat"
+	ViaExit    Value = "via-exit" // the gateways and rootless members use the hub as their exit node
 	AtStandby  Value = "attached-at-standby"
 	Host       Value = "lan-host"
 	Container  Value = "container"
@@ -73,6 +75,8 @@ var dimensions = [][]choice{
 	{{absent, 4, nil}, {Ephemeral, 1, nil}},
 	{{absent, 1, nil}, {AtStandby, 1, []Value{Pair, Phone + "|" + Router}}},
 	{{absent, 1, nil}, {Domain, 1, []Value{Current}}},
+	{{absent, 2, nil}, {SNAT, 1, []Value{Current}}},
+	{{absent, 2, nil}, {ViaExit, 1, []Value{Current}}},
 }
 
 // Scenario is a mesh and what happens to it.
@@ -111,6 +115,11 @@ func (sc Scenario) Site(n int) Site {
 		}
 	}
 	return Site{}
+}
+
+// UsesExit reports whether a site uses the hub as its exit node.
+func (sc Scenario) UsesExit() bool {
+	return slices.ContainsFunc(sc.Sites, func(s Site) bool { return s.Has(ViaExit) })
 }
 
 // AllSites returns the hub and the other sites.
