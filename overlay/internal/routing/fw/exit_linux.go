@@ -6,6 +6,7 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 )
@@ -49,5 +50,29 @@ func exitClientChains(link string, c ExitClient) []chainRules {
 	for _, uplink := range c.Uplinks {
 		replies.rules = append(replies.rules, slices.Concat(matchLink(expr.MetaKeyIIFNAME, uplink), mark))
 	}
-	return []chainRules{replies}
+	return append(exitErrorChains(link, c), replies)
+}
+
+// The offsets of the quoted packet's destination in an ICMP error (RFC 792) and in an ICMPv6 error (RFC 4443).
+const quotedDestination4, quotedDestination6 = 8 + 16, 8 + 24
+
+// exitErrorChains drop this host's ICMP errors about replies that came through the exit. They would take the uplink, and
+// show the server the public address of the site and a part of the packet.
+func exitErrorChains(link string, c ExitClient) []chainRules {
+	local := restrictTo("exit-error", []string{link}, c.Local, nil)
+	output := chainRules{chain: baseChain("exit-errors", nftables.ChainHookOutput, *nftables.ChainPriorityFilter), rules: [][]expr.Any{
+		slices.Concat(matchReply(), decide(expr.VerdictAccept)),
+	}}
+	for _, p := range c.Senders {
+		protocol, offset := byte(unix.IPPROTO_ICMP), uint32(quotedDestination4)
+		if p.Addr().Is6() {
+			protocol, offset = unix.IPPROTO_ICMPV6, quotedDestination6
+		}
+		output.rules = append(output.rules, slices.Concat([]expr.Any{
+			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{protocol}},
+			&expr.Ct{Key: expr.CtKeySTATE, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, expr.CtStateBitRELATED)},
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: uint32(p.Addr().BitLen() / 8)},
+		}, matchPrefix(p), jumpTo(local.chain.Name)))
+	}
+	return []chainRules{local, output}
 }

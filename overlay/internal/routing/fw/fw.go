@@ -182,7 +182,9 @@ type Exit struct {
 // ExitClient gives hostnet.ReplyMark to the packets of connections that came in from outside of the mesh.
 type ExitClient struct {
 	Enabled bool
-	Uplinks []string // without those that are a LAN too
+	Uplinks []string       // without those that are a LAN too
+	Senders []netip.Prefix // whose connections to the internet use the exit
+	Local   []netip.Prefix // the destinations that are not the internet
 }
 
 // features is a set of nftables features that a kernel may lack.

@@ -17,6 +17,9 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 	if h.fw.table == nil || !client.Enabled && want.Site.Self.Exit == 0 {
 		return exit, client
 	}
+	if client.Enabled {
+		client.Senders, client.Local = cidr.Sorted(h.grantedOnHost(want)), cidr.Normalize(slices.Concat(site.Private, h.exitRouting(want, onHost).Except))
+	}
 	lans := hostnet.Desired{LAN: want.LAN}
 	enableForwarding(&lans, onHost, h.mapped(want).OnHost(want.Announced))
 	for _, r := range onHost.Uplinks() {
