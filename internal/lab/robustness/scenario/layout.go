@@ -249,7 +249,7 @@ func tested(from, to Endpoint) bool {
 	case from.Is(Gateway): // only a WireGuard interface has no address of its own
 		return sameSite && to.Is(Phone) && from.Site.Has(Current)
 	case to.Is(Internet):
-		return from.Site.Has(ViaExit) && from.Is(Host, Phone, Router, Rootless, Office)
+		return from.Site.Has(ViaExit) && (from.Is(Host) || from.Attached() || from.Netstack())
 	case to.Is(Resolver):
 		return from.Is(Container, Outsider, Guest) || from.Is(Host) && !from.Site.Has(ViaExit)
 	case from.Is(Guest) && sameSite:
