@@ -235,7 +235,7 @@ demo-trust: bin/meshd ## sites join and renew after the first issuer is lost; a 
 
 FAULTS ?=
 demo-doctor: bin/meshd ## meshd doctor names ten random faults, and its fixes end them (SEED=, FAULTS=all); root or user namespaces, minutes
-	.ci/deps ip iptables nft ps script && $(NETNS_RUN) ./internal/lab/demo/doctor -meshd bin/meshd -seed $(SEED) -faults '$(FAULTS)'
+	.ci/deps ip iptables nft ps script tc && $(NETNS_RUN) ./internal/lab/demo/doctor -meshd bin/meshd -seed $(SEED) -faults '$(FAULTS)'
 
 demo-embed: bin/meshd ## members without root: a Go program, curl through meshd's proxy, and a raft cluster; root or user namespaces
 	go -C internal/lab/embedtest build -o $(CURDIR)/bin/lab/demomember ./demomember

@@ -5,7 +5,9 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
 )
 
@@ -20,32 +22,77 @@ type Diagnosis struct {
 
 // Stage is one step of a packet towards its destination. JSON-stable.
 type Stage struct {
-	// Name is route, forwarding, acl, path, far-gateway or far-lan; for a host of this site, the last one is lan.
+	// Name is route, forwarding, acl, path, far-gateway, far-lan, return or near-lan; for a destination at this site,
+	// lan replaces those from acl to far-lan.
 	Name string `json:"name"`
 	// State is ok, failed or unknown.
 	State string `json:"state"`
 	Text  string `json:"text"`
+	// Machine is the gateway, or the address of the host in whose LAN the stage is; missing for path.
+	Machine string `json:"machine,omitempty"`
 }
 
 // Diagnose checks the host again, which updates Status.Findings, and returns the findings that the status does not
 // have because they take packets: it asks up to 32 peers for their clocks and paths, pings them with large packets, and
-// has the hosts in the LAN's neighbour cache pinged from here and from another site. It takes up to 10 s.
+// measures their loss, and tests the return routes of the hosts in the LAN's neighbour cache. It takes up to 10 s.
 func (m *Mesh) Diagnose(ctx context.Context) Diagnosis {
 	result := m.diagnose.Run(ctx)
 	return Diagnosis{Findings: convert(result.Findings, publicFinding), Skipped: result.Skipped, MTU: result.MTU}
 }
 
-// Trace follows a TCP connection from this gateway to a port of a host, or a ping if port is 0, and says where its
-// packets stop. The host is an address, or a name as for Lookup. It takes up to 15 s.
-//
-// Errors: ErrUnknownGateway for a name, ErrInvalidFlow for an address that is not that of one host.
+// Listener is a port on which the program of a gateway receives packets.
+type Listener struct {
+	Name   string         // for the operator
+	Addr   netip.AddrPort // without an address, it is on all addresses
+	TCP    bool           // and not UDP
+	Public bool           // its clients are in the underlay, and not in a LAN
+}
+
+// DiagnoseListeners returns the firewall rules of this host that close the ports of listeners. It needs DeviceTUN.
+func (m *Mesh) DiagnoseListeners(listeners []Listener) []Finding {
+	if !m.host.Managed() {
+		return nil
+	}
+	return convert(m.diagnose.Listeners(convert(listeners, func(l Listener) diagnose.Listener { return diagnose.Listener(l) })), publicFinding)
+}
+
+// TraceRequest is the flow that Mesh.TraceFlow follows.
+type TraceRequest struct {
+	// From is the source. If To is at another site it is a host of this site, and the zero value chooses one. If To is at
+	// this site it may be anywhere, and the zero value is this gateway.
+	From netip.Addr
+	To   string // an address, or a name as for Lookup
+	Port uint16 // of TCP; 0 means a ping
+	UDP  bool   // Port is one of UDP
+}
+
+// Trace is TraceFlow for a TCP connection to a port of a host, or for a ping if port is 0.
 func (m *Mesh) Trace(ctx context.Context, host string, port uint16) (Diagnosis, error) {
+	return m.TraceFlow(ctx, TraceRequest{To: host, Port: port})
+}
+
+// TraceFlow sends a few packets of a flow as if they came from its source, observes them and their replies at both
+// gateways, and says where they stop. It takes up to 20 s.
+//
+// Errors: ErrUnknownGateway for a name, ErrInvalidFlow for an address that is not that of one host, for two address
+// families, and for UDP without a port.
+func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, error) {
+	host, from := req.To, req.From.Unmap()
+	flow := peerapi.Flow{Protocol: "tcp", Port: req.Port}
+	switch {
+	case req.UDP && req.Port == 0:
+		return Diagnosis{}, fmt.Errorf("%w: UDP needs a port", ErrInvalidFlow)
+	case req.UDP:
+		flow.Protocol = "udp"
+	case req.Port == 0:
+		flow.Protocol = "icmp"
+	}
 	if m.names.Resolves(canonicalName(host)) && len(m.named(host)) == 0 {
 		addrs, err := m.resolve(ctx, query{host: host, limited: true, unreached: true})
 		if err != nil {
 			return Diagnosis{}, err
 		}
-		host = addrs[0].String()
+		host = addrs[max(0, slices.IndexFunc(addrs, func(a netip.Addr) bool { return from.IsValid() && a.Is4() == from.Is4() }))].String()
 	}
 	to, err := netip.ParseAddr(host)
 	if err != nil {
@@ -58,7 +105,11 @@ func (m *Mesh) Trace(ctx context.Context, host string, port uint16) (Diagnosis, 
 	if to = to.Unmap(); !to.IsGlobalUnicast() || to.Zone() != "" {
 		return Diagnosis{}, fmt.Errorf("%w: %q is not the address of a host of the mesh", ErrInvalidFlow, host)
 	}
-	t := m.diagnose.Trace(ctx, m.cfg.Map.ToMesh(to), port)
+	if from.IsValid() && (!from.IsGlobalUnicast() || from.Zone() != "" || from.Is4() != to.Is4() || from == to) {
+		return Diagnosis{}, fmt.Errorf("%w: the source %v is not another host in the address family of %v", ErrInvalidFlow, from, to)
+	}
+	flow.From, flow.To = m.cfg.Map.ToMesh(from), m.cfg.Map.ToMesh(to)
+	t := m.diagnose.Trace(ctx, flow)
 	return Diagnosis{
 		Findings: convert(t.Findings, publicFinding), Skipped: t.Skipped, MTU: t.MTU, Flow: Flow(t.Flow),
 		Stages: convert(t.Stages, func(s diagnose.Stage) Stage { return Stage(s) }),
@@ -68,7 +119,7 @@ func (m *Mesh) Trace(ctx context.Context, host string, port uint16) (Diagnosis, 
 // ownNetwork returns what sends this gateway's own packets into the mesh.
 func (m *Mesh) ownNetwork() diagnose.Network {
 	if m.cfg.Device == DeviceTUN && m.hooks.Device == nil {
-		return diagnose.Mapped{Host: diagnose.Kernel{Dialer: new(net.Dialer)}, Map: m.cfg.Map.table()}
+		return diagnose.Mapped{Network: diagnose.Kernel{Dialer: new(net.Dialer)}, Map: m.cfg.Map.table()}
 	}
 	return diagnose.Dialer(m.DialContext)
 }

@@ -251,6 +251,7 @@ func (m *Mesh) finish(cause error) {
 
 // closeDataPath closes device, host and port. For a takeover it leaves them in the kernel.
 func (m *Mesh) closeDataPath(takeover bool) error {
+	m.diagnose.Close()
 	var err error
 	if takeover {
 		err = m.saveTakeover()

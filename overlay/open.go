@@ -428,5 +428,6 @@ func (m *Mesh) buildServices(last lastRun) {
 	m.diagnose = diagnose.New(diagnose.Config{
 		Self: self, Report: report, Registry: registry, API: m.api, Prober: m.prober, Reconciler: m.reconciler, ACL: m.acl, Host: m.host, Site: m.site,
 		Device: m.device, Network: m.ownNetwork(), Map: cfg.Map.table(), Clock: cfg.Now, Started: m.started, Interface: cfg.Interface, MTU: cfg.MTU,
+		Probe: m.measure.Probe, KeepHost: cfg.KeepHost,
 	})
 }

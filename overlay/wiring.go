@@ -328,6 +328,10 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.diagnose.HandleTime(ctx, from, req, resp)
 	case peerapi.OpTrace:
 		return m.diagnose.HandleTrace(ctx, from, req, resp)
+	case peerapi.OpObserve:
+		return m.diagnose.HandleObserve(ctx, from, req, resp)
+	case peerapi.OpObserved:
+		return m.diagnose.HandleObserved(ctx, from, req, resp)
 	case peerapi.OpFindings:
 		return m.overview.HandleFindings(ctx, from, req, resp)
 	case peerapi.OpImpair:

@@ -2,7 +2,10 @@
 // output of meshd doctor are both made of findings.
 package finding
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // Finding is overlay.Finding, which documents the fields.
 type Finding struct {
@@ -40,4 +43,22 @@ func Command(words ...string) string {
 		}
 	}
 	return strings.Join(quoted, " ")
+}
+
+// acknowledgedPrefix begins the cause of an acknowledged finding.
+const acknowledgedPrefix = "acknowledged: "
+
+// Matches reports whether an acknowledgement is about the finding. An acknowledgement is the name of a check,
+// optionally followed by a space and a part of the cause.
+func (f Finding) Matches(acknowledgement string) bool {
+	check, words, _ := strings.Cut(acknowledgement, " ")
+	return f.Check == check && strings.Contains(f.Cause, words)
+}
+
+// Acknowledged returns the finding as a note without a fix if one of the acknowledgements matches, and else unchanged.
+func (f Finding) Acknowledged(acknowledgements []string) Finding {
+	if !slices.ContainsFunc(acknowledgements, f.Matches) {
+		return f
+	}
+	return Finding{Check: f.Check, Note: true, Cause: acknowledgedPrefix + strings.TrimPrefix(f.Cause, acknowledgedPrefix)}
 }

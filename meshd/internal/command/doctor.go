@@ -8,7 +8,9 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"net/netip"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -22,23 +24,26 @@ import (
 
 func newDoctor() *cobra.Command {
 	var (
-		p   paths
-		req ctl.DiagnoseRequest
+		p    paths
+		req  ctl.DiagnoseRequest
+		from string
 	)
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "Diagnose this gateway or one destination, and print the fixes",
-		Long: `Doctor checks this gateway, and prints the cause of each problem with its fix. It changes nothing. It
-checks forwarding, rp_filter, firewalls, conntrack, routes, UDP reachability, NAT, MTU, clocks, the
-return routes of LAN hosts, certificates, issuers and the disk, and shows every warning of the daemon.
-For that it pings peers and the LAN hosts in the neighbour cache. If meshd is not running, it says what
-keeps it from starting.
+		Long: `Doctor checks this gateway, and prints the cause of each problem with its fix. It leaves no change
+behind. It checks forwarding, rp_filter, firewalls, conntrack, routes, UDP reachability, NAT, loss,
+MTU, clocks, the return routes of LAN hosts, certificates, issuers, the configuration and the disk,
+and shows every warning of the daemon. For that it pings peers and the LAN hosts in the neighbour
+cache. If meshd is not running, it says what keeps it from starting. Findings under "acknowledged:"
+in meshd.yaml count as notes.
 
-With --to it follows a ping, or with --port a TCP connection, from this gateway to one host: route,
-forwarding, ACL, path, the far gateway and the far LAN. It names the stage at which packets stop.
+With --to it sends a ping, or with --port a TCP or UDP flow, as if a host of the LAN had sent it. Both
+gateways observe the packets and their replies, and doctor names the machine, the stage and the rule
+at which they stop. What no gateway has seen is unknown.
 
 Exit code 0 means no warnings (notes do not count), 3 warnings, and 1 that it could not check.`,
-		Example: "  meshd doctor\n  meshd doctor --to 192.168.20.7 --port 22",
+		Example: "  meshd doctor\n  meshd doctor --to 192.168.20.7 --port 22\n  meshd doctor --from 192.168.10.5 --to 192.168.20.53 --port 53 --udp",
 		Args: func(_ *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return cli.Usage(fmt.Errorf("%q: name a destination with --to HOST, and its port with --port PORT", args[0]))
@@ -46,10 +51,16 @@ Exit code 0 means no warnings (notes do not count), 3 warnings, and 1 that it co
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if flags := cmd.Flags(); req.To == "" && (flags.Changed("to") || flags.Changed("port")) {
+			if flags := cmd.Flags(); req.To == "" && (flags.Changed("to") || flags.Changed("port") || flags.Changed("from") || req.UDP) {
 				return cli.Usage(errors.New("want --to HOST: an address, a host name, a gateway or a site"))
 			} else if req.Port == 0 && flags.Changed("port") {
 				return cli.Usage(errors.New("--port 0: want 1 to 65535"))
+			} else if req.UDP && req.Port == 0 {
+				return cli.Usage(errors.New("--udp needs --port PORT"))
+			} else if addr, err := netip.ParseAddr(from); err == nil {
+				req.From = addr
+			} else if flags.Changed("from") {
+				return cli.Usage(fmt.Errorf("--from %q: want the address of one host", from))
 			}
 			if _, _, err := net.SplitHostPort(req.To); err == nil || strings.Contains(req.To, "/") {
 				return cli.Usage(fmt.Errorf("--to %q: want one host, without prefix length or port; give a port with --port PORT", req.To))
@@ -66,6 +77,8 @@ Exit code 0 means no warnings (notes do not count), 3 warnings, and 1 that it co
 	}
 	cmd.Flags().StringVar(&req.To, "to", "", "follow packets to `HOST`: an address, a host name, a gateway or a site")
 	cmd.Flags().Uint16Var(&req.Port, "port", 0, "TCP `PORT` of that host to connect to (default: ping it)")
+	cmd.Flags().BoolVar(&req.UDP, "udp", false, "the port is one of UDP")
+	cmd.Flags().StringVar(&from, "from", "", "send the packets in the name of the host with `ADDRESS` (default: a host of the LAN)")
 	p.addState(cmd)
 	p.addRun(cmd)
 	return withJSON(withAllGateways(&p, cmd))
@@ -83,8 +96,9 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 			p.dir = with.dir
 			return c, err
 		},
-		Hint:  func(err error) string { return fix(err, p) },
-		Start: "meshd run" + p.flags() + runFlag(p) + " &",
+		Hint:   func(err error) string { return fix(err, p) },
+		Start:  "meshd run" + p.flags() + runFlag(p) + " &",
+		Reload: "meshd reload" + runFlag(p),
 	}
 	if usesSystemd(os.DirFS("/")) && p.flags()+runFlag(p) == "" {
 		d.Start, d.Restart = p.startCommand(), ctl.RestartCommand
@@ -95,7 +109,8 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 		if lookupErr != nil || len(addrs) == 0 {
 			return report, cli.Hint(fmt.Errorf("%q is not an address, a gateway or site of the mesh, or a name in DNS", req.To), "meshd status lists sites and gateways")
 		}
-		req.To = addrs[0].Unmap().String()
+		sameFamily := func(a netip.Addr) bool { return req.From.IsValid() && a.Unmap().Is4() == req.From.Is4() }
+		req.To = addrs[max(0, slices.IndexFunc(addrs, sameFamily))].Unmap().String()
 		return d.Examine(ctx, req)
 	}
 	return report, err
@@ -127,7 +142,9 @@ func printReport(w io.Writer, r doctor.Report, colour bool) {
 	for _, text := range r.Skipped {
 		field("skipped", dim, text)
 	}
-	if r.Warnings() == 0 {
+	if r.Warnings() == 0 && slices.ContainsFunc(r.Stages, func(s overlay.Stage) bool { return s.State == "unknown" }) {
+		fmt.Fprintf(w, "%s: no problems found in the stages that are known\n", printable(r.Gateway))
+	} else if r.Warnings() == 0 {
 		fmt.Fprintf(w, "%s: %s\n", printable(r.Gateway), paint("no problems found", good, colour))
 	}
 }
@@ -135,7 +152,7 @@ func printReport(w io.Writer, r doctor.Report, colour bool) {
 func printStages(w io.Writer, d overlay.Diagnosis, colour bool) {
 	what := "ping"
 	if d.Flow.Port != 0 {
-		what = fmt.Sprintf("TCP port %d", d.Flow.Port)
+		what = fmt.Sprintf("%s port %d", strings.ToUpper(printable(d.Flow.Protocol)), d.Flow.Port)
 	}
 	if d.Flow.From.IsValid() {
 		what += " from " + d.Flow.From.String()

@@ -72,6 +72,8 @@ type Config struct {
 	TrustEphemeral []string
 	// PolicySigners lists the issuers whose ACLs this gateway accepts.
 	PolicySigners []overlay.GatewayID
+	// Acknowledged lists the findings that count as notes.
+	Acknowledged []string
 	// Offload has the switches of GSO and GRO.
 	Offload overlay.Offload
 	// CopyDSCP copies the DSCP of packets to the outer header.

@@ -52,8 +52,9 @@ func TestEverySettingIsRead(t *testing.T) {
 		Offload: overlay.Offload{UDPGSO: overlay.OffloadOff, UDPGRO: overlay.OffloadOn, TUNGSO: overlay.OffloadAuto}, CopyDSCP: true, Metered: true,
 		Log: Log{Level: slog.LevelDebug, Format: LogJSON}, Metrics: Metrics{Port: 9946},
 
-		ACL:    []string{"deny from org:kyoto-u to any tcp 22,23"},
-		Strict: true, TrustEphemeral: []string{"ci", "kyoto-u/kyoto-ci"},
+		ACL:          []string{"deny from org:kyoto-u to any tcp 22,23"},
+		Acknowledged: []string{"single-issuer", "foreign-firewall ip filter FORWARD"},
+		Strict:       true, TrustEphemeral: []string{"ci", "kyoto-u/kyoto-ci"},
 
 		Shaping: overlay.Shaping{Upload: 47_500_000},
 		Paths:   []overlay.PathRule{{To: "*", Use: overlay.PathUseDirect}, {To: "lima", Use: overlay.PathUseRelay, Via: "gw-zurich"}},
@@ -120,7 +121,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"key of another program", "listenPort: 1\n", "f:1: listenPort: unknown key; want port"},
 		{
 			"unknown key far from all", "colour: blue\n",
-			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, relayRate, paths, endpoints, seeds, announce, accept, acl, strict, trustEphemeral, policySigners, map, snat, offerExit, exitNode, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN",
+			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, relayRate, paths, endpoints, seeds, announce, accept, acl, strict, trustEphemeral, policySigners, map, snat, offerExit, exitNode, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, acknowledged, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN",
 		},
 		{"unknown key below another", "log:\n  levle: info\n", "f:2: log.levle: unknown key; want level"},
 		{"relay of a direct path", "paths:\n  - {to: lima, use: direct, via: gw-zurich}\n", `f:2: paths[0].via: names a relay, but the rule has use: direct; want "use: relay", or no "via:"`},
@@ -128,7 +129,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"duplicate key", "port: 1\nmtu: 1400\nport: 2\n", "f:3: port: is already in line 1; want each key once"},
 		{"import from a site", "accept: [{prefix: 10.0.0.0/8, from: a/b}]\n", `f:1: accept[0].from: "a/b"; want the name of an organisation in lower case`},
 		{"signer by name", "policySigners: [gw-lima]\n", `f:1: policySigners[0]: "gw-lima"; want the ID of an issuer, 32 hex digits, as in meshd status --json`},
-		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, relayRate, paths, endpoints, seeds, announce, accept, acl, strict, trustEphemeral, policySigners, map, snat, offerExit, exitNode, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"},
+		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, relayRate, paths, endpoints, seeds, announce, accept, acl, strict, trustEphemeral, policySigners, map, snat, offerExit, exitNode, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, acknowledged, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"},
 
 		{"port too large", "port: 65536\n", "f:1: port: 65536; want a number from 1 to 65535"},
 		{"port zero", "port: 0\n", "f:1: port: 0; want a number from 1 to 65535"},

@@ -75,6 +75,7 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		yamldoc.Optional("shaping", p.shaping(&c.Shaping)),
 		yamldoc.Optional("certificateLifetime", p.duration(&c.CertificateLifetime, overlay.MinCertificateLifetime, overlay.MaxCertificateLifetime)),
 		yamldoc.Optional("metrics", yamldoc.Parsed(r, &c.Metrics, WantMetrics, ParseMetrics)),
+		yamldoc.Optional("acknowledged", p.acknowledged(&c.Acknowledged)),
 		yamldoc.Optional("keepHost", p.Bool(&c.KeepHost)),
 		yamldoc.Optional("log", func(n *yaml.Node, f string) {
 			level := func(l slog.Level) string { return strings.ToLower(l.String()) }

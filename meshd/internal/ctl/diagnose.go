@@ -3,6 +3,7 @@ package ctl
 import (
 	"context"
 	"net/http"
+	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -10,13 +11,15 @@ import (
 // Diagnoser is the part of overlay.Mesh that checks on request.
 type Diagnoser interface {
 	Diagnose(context.Context) overlay.Diagnosis
-	Trace(ctx context.Context, host string, port uint16) (overlay.Diagnosis, error)
+	TraceFlow(context.Context, overlay.TraceRequest) (overlay.Diagnosis, error)
 }
 
-// DiagnoseRequest asks for overlay.Mesh.Trace or, without a destination, for overlay.Mesh.Diagnose.
+// DiagnoseRequest asks for overlay.Mesh.TraceFlow or, without a destination, for overlay.Mesh.Diagnose.
 type DiagnoseRequest struct {
-	To   string `json:"to,omitempty"`   // an address, a gateway or a site
-	Port uint16 `json:"port,omitempty"` // of TCP; 0 means a ping
+	To   string     `json:"to,omitempty"`   // an address, a gateway or a site
+	Port uint16     `json:"port,omitempty"` // of TCP; 0 means a ping
+	UDP  bool       `json:"udp,omitempty"`  // the port is one of UDP
+	From netip.Addr `json:"from,omitzero"`  // the source
 }
 
 const pathDiagnose = "/v1/diagnose"
@@ -27,9 +30,9 @@ func (s *Server) diagnose(r *http.Request) (any, error) {
 	case err != nil:
 		return nil, err
 	case req.To != "":
-		return s.Diagnoser.Trace(r.Context(), req.To, req.Port)
-	case req.Port != 0:
-		return nil, &requestError{http.StatusBadRequest, `a port without "to"`}
+		return s.Diagnoser.TraceFlow(r.Context(), overlay.TraceRequest{From: req.From, To: req.To, Port: req.Port, UDP: req.UDP})
+	case req != DiagnoseRequest{}:
+		return nil, &requestError{http.StatusBadRequest, `a port or a source without "to"`}
 	}
 	return s.Diagnoser.Diagnose(r.Context()), nil
 }

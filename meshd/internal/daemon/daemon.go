@@ -24,6 +24,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/internal/meshunit"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -67,6 +68,7 @@ type Daemon struct {
 
 	reloading     sync.Mutex             // held from reading the configuration until it is applied
 	reloadWarning atomic.Pointer[string] // why the last reload failed; nil if it succeeded
+	loaded        atomic.Pointer[loadedFile]
 }
 
 // New returns a Daemon. It starts nothing.
@@ -80,7 +82,9 @@ func New(cfg Config) *Daemon {
 		}
 		return slog.NewTextHandler(w, options)
 	})
-	return &Daemon{cfg: cfg, level: level, log: slog.New(handler)}
+	d := &Daemon{cfg: cfg, level: level, log: slog.New(handler)}
+	d.loaded.Store(newLoadedFile(cfg.Initial))
+	return d
 }
 
 // Run runs the gateway until ctx ends, which returns nil, or until the mesh or the control
@@ -114,6 +118,7 @@ func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan o
 		}
 		return c, err
 	}
+	g.mesh.SetAcknowledged(c.Acknowledged)
 	s := g.mesh.Status()
 	d.log.Info("gateway started", "gateway", s.Self.Gateway, "site", s.Self.Site, "mesh", s.Mesh.Name, "port", s.Self.Port)
 
@@ -151,7 +156,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 		Names:       g.mesh.DNS().List,
 		Map:         g.mesh.Self().Map,
 		Reload:      func() (ctl.Reloaded, error) { return d.reload(ctx, g) },
-		Diagnoser:   g.mesh,
+		Diagnoser:   diagnoser{g.mesh, d, g},
 		Overview:    g.mesh,
 		Warnings:    func() []overlay.Finding { return d.warnings(g) },
 	}
@@ -205,7 +210,10 @@ func (d *Daemon) warnings(g *gateway) []overlay.Finding {
 		})
 	}
 	if warning := d.reloadWarning.Load(); warning != nil {
-		return append(findings("reload", *warning), found...)
+		found = append(findings("reload", *warning), found...)
+	}
+	for i, f := range found {
+		found[i] = overlay.Finding(finding.Finding(f).Acknowledged(g.current.Load().conf.Acknowledged))
 	}
 	return found
 }

@@ -50,6 +50,7 @@ func (d *Daemon) loadAndApply(ctx context.Context, g *gateway) (none ctl.Reloade
 		return none, err
 	}
 	d.level.Set(next.Log.Level)
+	d.loaded.Store(newLoadedFile(next))
 	restart := needRestart(d.cfg.Initial, next)
 	for _, key := range restart {
 		d.log.Warn("changed setting takes effect at the next start", "key", key)
@@ -73,6 +74,7 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	merged.OpenVPN, merged.WireGuard = c.OpenVPN, c.WireGuard
 	merged.DNS, merged.ACL = c.DNS, c.ACL
 	merged.SNAT = c.SNAT
+	merged.Acknowledged = c.Acknowledged
 	next := g.plan(&merged, old.sets, "")
 	if err := cmp.Or(next.addsUngranted(old), next.breaks(old), g.checkKeysRetired(old.conf, &merged), g.mesh.CheckShaping(c.Shaping)); err != nil {
 		return err
@@ -89,6 +91,7 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	_ = g.mesh.SetACL(c.ACL)   // package conf has checked the rules
 	g.mesh.TestBed().SetAllow(c.ImpairAllow)
 	_ = g.mesh.SetShaping(c.Shaping) // checked above
+	g.mesh.SetAcknowledged(c.Acknowledged)
 	g.dns.Set(c.DNS)
 	g.current.Store(next)
 	_ = g.syncKeys(&merged) // the status warns; a removed peer has lost its access all the same

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
@@ -25,7 +26,7 @@ type Daemon interface {
 	Diagnose(context.Context, ctl.DiagnoseRequest) (overlay.Diagnosis, error)
 }
 
-// Doctor examines the gateway of this host. It changes nothing.
+// Doctor examines the gateway of this host. It leaves no change behind.
 type Doctor struct {
 	Daemon Daemon
 	// Software is the name and version of this program, as its daemon would give them.
@@ -36,6 +37,8 @@ type Doctor struct {
 	Hint func(error) string
 	// Start and Restart are shell commands for the daemon. Restart is empty without a service manager.
 	Start, Restart string
+	// Reload is the shell command that reloads its configuration.
+	Reload string
 }
 
 // Report is what Doctor has found: warnings first, then notes. JSON-stable.
@@ -122,14 +125,17 @@ func (d Doctor) running(ctx context.Context, r *Report, about ctl.About, req ctl
 			r.add(overlay.Finding{Check: "warning", Cause: w})
 		}
 	}
+	var acknowledged []string // a flow that fails does so whatever the operator has accepted
 	if req.To == "" {
-		r.Findings = slices.Concat(s.Findings, r.Findings, OfStatus(s), notes(s))
+		r.Findings = slices.Concat(s.Findings, r.Findings, OfStatus(s), notes(s), ofDrops(s.Counters))
 		if len(silent(s)) > 0 && len(Missing(s)) == 0 && s.Self.Excluded == "" {
 			r.skip("%d peers have not answered yet: meshd has just started", len(silent(s)))
 		}
-		if _, err := d.Load(about.Config); errors.Is(err, fs.ErrPermission) {
+		if c, err := d.Load(about.Config); err == nil {
+			acknowledged = c.Acknowledged
+		} else if errors.Is(err, fs.ErrPermission) {
 			r.skip("the configuration: %v", err)
-		} else if err != nil {
+		} else {
 			r.add(d.badConfig("the next start or reload will fail: ", err)...)
 		}
 		r.add(exposedKeys(about.State)...)
@@ -138,7 +144,20 @@ func (d Doctor) running(ctx context.Context, r *Report, about ctl.About, req ctl
 	for i := range r.Findings {
 		d.complete(&r.Findings[i], s, about, diagnosis.MTU)
 	}
+	r.acknowledge(acknowledged)
 	return nil
+}
+
+// acknowledge turns the findings that the operator has accepted into notes, and names the entries that match none.
+func (r *Report) acknowledge(entries []string) {
+	for _, entry := range entries {
+		if !slices.ContainsFunc(r.Findings, func(f overlay.Finding) bool { return finding.Finding(f).Matches(entry) }) {
+			r.skip("%q under \"acknowledged:\" matches no finding", entry)
+		}
+	}
+	for i, f := range r.Findings {
+		r.Findings[i] = overlay.Finding(finding.Finding(f).Acknowledged(entries))
+	}
 }
 
 // complete adds what only the whole status, or this command, knows about a finding.
@@ -148,6 +167,12 @@ func (d Doctor) complete(f *overlay.Finding, s ctl.Status, about ctl.About, mtu 
 		f.Note = f.Note && len(Missing(s)) == 0 && len(indirect(s)) == 0
 	case "ipv6":
 		f.Note = !slices.ContainsFunc(s.Routes, func(r overlay.RouteStatus) bool { return r.Prefix.Addr().Is6() && !r.Prefix.IsSingleIP() })
+	case "restart-pending":
+		f.Command = d.Restart
+	case "reload-pending":
+		f.Command = d.Reload
+	case "unannounced-source":
+		f.Fix = strings.Replace(f.Fix, "grants add GATEWAY", "grants add "+s.Self.Gateway, 1)
 	case "membership":
 		f.Fix = s.Decommission()
 	case "mtu":

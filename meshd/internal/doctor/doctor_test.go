@@ -40,6 +40,9 @@ func TestFindingsFollowFromTheStatus(t *testing.T) {
 		"(udp-port-filtered) (nat)": func(d *daemon) {
 			d.Findings, d.Self.NAT, d.Peers[1].State, d.Peers[1].Intermittent = filtered, overlay.NATSymmetric, overlay.PeerUnreachable, true
 		},
+		"(packet-drops)": func(d *daemon) {
+			d.Counters = map[string]uint64{"datapath.source_not_allowed": 100, "link.receive_buffer_full": 3}
+		},
 		"(nat)":                 func(d *daemon) { d.Self.NAT = overlay.NATSymmetric },
 		"(path-mtu)":            func(d *daemon) { d.Peers[0].MTU = 1312 },
 		"(single-issuer)":       func(d *daemon) { d.Self.Issuers, d.Peers[0].Issuer = d.Self.Issuers[:1], false },

@@ -22,11 +22,12 @@ type Reporter struct {
 	now   func() time.Time
 	audit audit
 
-	mu       sync.Mutex                   // guards all below
-	counters map[string]uint64            // refusals and drops, by reason
-	findings map[string][]finding.Finding // by cause
-	watchers map[*watcher]struct{}
-	closed   bool
+	mu           sync.Mutex                   // guards all below
+	counters     map[string]uint64            // refusals and drops, by reason
+	findings     map[string][]finding.Finding // by cause
+	acknowledged []string
+	watchers     map[*watcher]struct{}
+	closed       bool
 }
 
 // New returns a Reporter that continues the audit log in store. A damaged audit log is a warning, not an error.
@@ -100,12 +101,21 @@ func (r *Reporter) Counters() map[string]uint64 {
 	return maps.Clone(r.counters)
 }
 
+// Acknowledge replaces the acknowledgements that Findings applies (finding.Finding.Acknowledged).
+func (r *Reporter) Acknowledge(acknowledgements []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.acknowledged = slices.Clone(acknowledgements)
+}
+
 // Findings returns the current warnings and notes, sorted by cause.
 func (r *Reporter) Findings() (findings []finding.Finding) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, cause := range slices.Sorted(maps.Keys(r.findings)) {
-		findings = append(findings, r.findings[cause]...)
+		for _, f := range r.findings[cause] {
+			findings = append(findings, f.Acknowledged(r.acknowledged))
+		}
 	}
 	return findings
 }

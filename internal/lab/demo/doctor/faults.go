@@ -1,6 +1,10 @@
 package main
 
-import "github.com/planetmesh/planetmesh/internal/lab/netlab"
+import (
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+)
 
 // fault is one thing to break. Sites zurich, kyoto and lagos have 10.0.1.0/24, 10.0.2.0/24 and 10.0.3.0/24, with the
 // gateway at .1 and a host at .9. Nothing here changes a setting that is not the network namespace's own: a full
@@ -14,6 +18,10 @@ type fault struct {
 	gateway, args string // where doctor runs
 	check         string // that must name it
 	note          bool
+
+	stage  string // with --to: the only one that may fail
+	flow   bool   // the fault breaks TCP from zurich to port 443 of kyoto, and doctor's commands must restore that flow
+	manual bool   // the fix takes a decision, so doctor has no command, and undo stands for the operator
 }
 
 var singleIssuer = fault{name: "a single issuer", gateway: "gw-zurich", check: "single-issuer", note: true}
@@ -36,9 +44,12 @@ const (
 	resetRules    = "ip rule del priority 100; ip rule del priority 99 || true"
 	resetHost     = "ip route flush via 10.0.2.1; ip route replace default via 10.0.2.1"
 	toKyoto       = "--to 10.0.2.9"
+	toHTTPS       = toKyoto + " --port 443"
 )
 
-var faults = []fault{
+var faults = slices.Concat(ofGateways, ofFlows)
+
+var ofGateways = []fault{
 	singleIssuer,
 
 	firewall("nftables drops forwarded packets by default", "forward", "policy drop", "foreign-firewall"),
@@ -60,7 +71,7 @@ var faults = []fault{
 		inject: "iptables -A INPUT -p tcp --dport 22 -j ACCEPT; iptables -A INPUT -p udp -j DROP", undo: "iptables -F INPUT",
 	},
 	{
-		name: "the far gateway's firewall", host: "gw-kyoto", gateway: "gw-zurich", args: toKyoto, check: "far-gateway",
+		name: "the far gateway's firewall", host: "gw-kyoto", gateway: "gw-zurich", args: toHTTPS, check: "firewall-rule", stage: "far-gateway", flow: true,
 		inject: "iptables -A FORWARD -j DROP", undo: "iptables -F FORWARD",
 	},
 	{

@@ -85,6 +85,7 @@ func (d *demo) paste(ctx context.Context, host, command string) error {
 type report struct {
 	text     string
 	findings []finding
+	failed   []string // stages
 }
 
 type finding struct {
@@ -94,12 +95,17 @@ type finding struct {
 
 var findingText = regexp.MustCompile(`(?m)^(warning|note) +(\S+)\n(?:  .*\n)*?(?:  run on (.+):\n +(.+)\n)?\n`)
 
+var failedStage = regexp.MustCompile(`(?m)^failed +(\S+)`)
+
 func (d *demo) doctor(ctx context.Context, host, args string) (report, error) {
 	out, err := d.World().Host(host).Command(ctx, "sh", "-c", setPath+"exec meshd doctor "+args).CombinedOutput()
 	r, warnings := report{text: string(out)}, false
 	for _, m := range findingText.FindAllStringSubmatch(r.text, -1) {
 		r.findings = append(r.findings, finding{check: m[2], host: m[3], command: m[4], note: m[1] == "note"})
 		warnings = warnings || m[1] == "warning"
+	}
+	for _, m := range failedStage.FindAllStringSubmatch(r.text, -1) {
+		r.failed = append(r.failed, m[1])
 	}
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == 3 && warnings || err == nil && !warnings {
 		return r, nil

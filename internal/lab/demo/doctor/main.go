@@ -12,9 +12,11 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"net"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
@@ -58,6 +60,17 @@ func run(ctx context.Context, meshd string, out io.Writer) (err error) {
 	if err := d.install(ctx, meshd); err != nil {
 		return err
 	}
+	if _, err := d.sh(ctx, "zurich", "ip address add 10.0.11.9/24 dev eth0"); err != nil { // for the fault of a VLAN
+		return err
+	}
+	service, err := w.World().Host("kyoto").Listen(ctx, "tcp", ":443")
+	if err != nil {
+		return err
+	}
+	var serving sync.WaitGroup
+	defer serving.Wait()
+	defer service.Close()
+	serving.Go(func() { echo(service) })
 	// A mesh has a single issuer only at its start.
 	rest := slices.DeleteFunc(slices.Clone(chosen), func(f fault) bool { return f.name == singleIssuer.name })
 	if len(rest) < len(chosen) {
@@ -115,6 +128,9 @@ func (d *demo) healthy(ctx context.Context) error {
 		if i%2 == 1 {
 			args = fmt.Sprintf("--to 10.0.%d.9", i/2%3+1)
 		}
+		if args == toKyoto && i > len(d.Sites) {
+			host, args = "gw-lagos", "--from 10.0.3.9 "+toHTTPS
+		}
 		r, err := d.doctor(ctx, host, args)
 		if err != nil {
 			return err
@@ -138,14 +154,29 @@ func (d *demo) try(ctx context.Context, f fault) error {
 	if err := errors.Join(err, setLink(f.uplink)); err != nil {
 		return fmt.Errorf("inject %s: %w", f.name, err)
 	}
-	if err := d.nameAndFix(ctx, f); err != nil {
+	undo := sync.OnceValue(func() error {
+		_, err := d.sh(ctx, cmp.Or(f.host, f.gateway), f.undo)
+		return errors.Join(err, setLink(netlab.Link{}))
+	})
+	if err := d.nameAndFix(ctx, f, undo); err != nil {
 		fmt.Fprintln(d.out, "FAILED:", err)
 	}
-	_, err = d.sh(ctx, cmp.Or(f.host, f.gateway), f.undo)
-	return errors.Join(err, setLink(netlab.Link{}), d.await(ctx, func() error { return d.connected(ctx) }))
+	return errors.Join(undo(), d.await(ctx, func() error { return errors.Join(d.connected(ctx), d.flows(ctx)) }))
 }
 
-func (d *demo) nameAndFix(ctx context.Context, f fault) error {
+func (d *demo) nameAndFix(ctx context.Context, f fault, undo func() error) error {
+	works := d.connected
+	if f.flow {
+		works = d.flows
+		if err := d.await(ctx, func() error {
+			if works(ctx) == nil {
+				return errors.New("the fault does not break the flow")
+			}
+			return nil
+		}); err != nil {
+			return err
+		}
+	}
 	var r report
 	if err := d.await(ctx, func() (err error) {
 		if r, err = d.doctor(ctx, f.gateway, f.args); err == nil && !r.has(f.check, f.note) {
@@ -155,12 +186,12 @@ func (d *demo) nameAndFix(ctx context.Context, f fault) error {
 	}); err != nil {
 		return err
 	}
-	d.named++
-	if err := d.connected(ctx); err != nil {
-		fmt.Fprintln(d.out, err)
-	}
 	fmt.Fprintf(d.out, "%s$ meshd doctor %s\n%s\n", f.gateway, f.args, r.text)
-	if err := d.follow(ctx, f.gateway, r, func(check string) bool { return check == f.check || check == "not-running" }); err != nil {
+	if f.stage != "" && !slices.Equal(r.failed, []string{f.stage}) {
+		return fmt.Errorf("the stages %v have failed, want %s", r.failed, f.stage)
+	}
+	d.named++
+	if err := d.fix(ctx, f, r, undo); err != nil {
 		return err
 	}
 	if err := d.await(ctx, func() error {
@@ -171,13 +202,65 @@ func (d *demo) nameAndFix(ctx context.Context, f fault) error {
 		if err != nil {
 			return err
 		}
-		return d.connected(ctx)
+		return works(ctx)
 	}); err != nil {
 		return err
 	}
 	d.fixed++
-	fmt.Fprintln(d.out, "fixed: doctor finds no problem, and all hosts reach each other")
+	fmt.Fprintln(d.out, "fixed: doctor finds no problem, and the packets pass")
 	return nil
+}
+
+// fix runs doctor's commands. A rule may drop the replies of a flow too, which doctor sees once the requests pass.
+func (d *demo) fix(ctx context.Context, f fault, r report, undo func() error) error {
+	if f.manual {
+		fmt.Fprintf(d.out, "the operator decides: %s\n", cmp.Or(f.undo, "repair the link"))
+		return undo()
+	}
+	wanted := func(check string) bool { return check == f.check || check == "not-running" }
+	err := d.follow(ctx, f.gateway, r, wanted)
+	if err == nil && f.flow {
+		if r, err = d.doctor(ctx, f.gateway, f.args); err == nil {
+			err = d.follow(ctx, f.gateway, r, wanted)
+		}
+	}
+	return err
+}
+
+// echo sends back what each connection sends, until the listener is closed. Then it closes the connections.
+func echo(l net.Listener) {
+	var connections sync.WaitGroup
+	defer connections.Wait()
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	for {
+		conn, err := l.Accept()
+		if err != nil {
+			return
+		}
+		context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })
+		connections.Go(func() {
+			defer conn.Close()
+			_, _ = io.Copy(conn, conn)
+		})
+	}
+}
+
+// flows sends two full segments from zurich to port 443 of kyoto, and reads them back.
+func (d *demo) flows(ctx context.Context) error {
+	deadline, data := time.Now().Add(time.Second), make([]byte, 3000)
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	conn, err := d.World().Host("zurich").Dial(ctx, "tcp", "10.0.2.9:443")
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(deadline)
+	if _, err = conn.Write(data); err == nil {
+		_, err = io.ReadFull(conn, data)
+	}
+	return err
 }
 
 // follow runs the commands of some findings as printed. If one is meshd doctor on another gateway, it follows that too.

@@ -29,6 +29,7 @@ policySigners: [010000000000000000000000000000ef]
 acl:
   - deny from org:kyoto-u to any tcp 22,23
 strict: true
+acknowledged: [single-issuer, foreign-firewall ip filter FORWARD]
 trustEphemeral: [ci, kyoto-u/kyoto-ci]
 metrics: overlay:9946
 shaping: {upload: 47.5Mbit}

@@ -32,7 +32,10 @@ const (
 
 	// Package diagnose.
 	OpTime  = "time"  // requests the time of the host's clock
-	OpTrace = "trace" // asks whether Flow stops at the gateway of its destination
+	OpTrace = "trace" // asks whether a warning of the destination's gateway may stop Flow
+
+	OpObserve  = "observe"  // asks that gateway to observe the packets of Flow; the response has their token
+	OpObserved = "observed" // ends the observation with Token, and requests its result
 
 	// Package overview.
 	OpFindings = "findings" // requests the warnings and notes, within an organisation; Object of the response has them in JSON
@@ -74,9 +77,10 @@ type Request struct {
 	Back    bool   `json:"back,omitempty"`   // the receiver should send the same request in return
 	Flow    Flow   `json:"flow,omitzero"`
 	Carried []byte `json:"carried,omitempty"` // keys of certificate chains, 32 bytes each
-	Copies  bool   `json:"copies,omitempty"`  // OpFlows: also the entries that the receiver has copied
-	Host    string `json:"host,omitempty"`    // a name, an address or a gateway ID
-	Since   uint64 `json:"since,omitempty"`   // Version of the last response
+	Token   uint32 `json:"token,omitempty"`
+	Copies  bool   `json:"copies,omitempty"` // OpFlows: also the entries that the receiver has copied
+	Host    string `json:"host,omitempty"`   // a name, an address or a gateway ID
+	Since   uint64 `json:"since,omitempty"`  // Version of the last response
 }
 
 // Response is the wire format of all responses. API sets V and Error.
@@ -118,6 +122,19 @@ type Trace struct {
 	Checks  []string   `json:"checks,omitempty"`  // the names of the checks that say so
 	Absent  bool       `json:"absent,omitempty"`  // the destination does not answer ARP or NDP
 	NextHop netip.Addr `json:"nextHop,omitzero"`  // to which the destination must send its replies
+
+	Token    uint32     `json:"token,omitempty"`   // of OpObserve; those below are of OpObserved
+	Arrived  bool       `json:"arrived,omitempty"` // a packet has come out of the tunnel
+	Replied  bool       `json:"replied,omitempty"` // a reply has entered the tunnel
+	Local    bool       `json:"local,omitempty"`   // the destination is the gateway itself
+	Findings []Observed `json:"findings,omitempty"`
+}
+
+// Observed is a finding about an observed flow. It has no fix, so that no peer can suggest a command.
+type Observed struct {
+	Check string `json:"check"`
+	Note  bool   `json:"note,omitempty"`
+	Cause string `json:"cause"`
 }
 
 // Cell is an overlay.MatrixCell with its destination, a gateway or a host.

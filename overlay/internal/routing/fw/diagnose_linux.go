@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 
 	"github.com/google/nftables"
@@ -13,28 +14,36 @@ import (
 	"github.com/planetmesh/planetmesh/internal/finding"
 )
 
-// Diagnose returns the firewall chains of others that drop packets which are
-// forwarded into or out of the overlay interface. It reads the rules and
-// follows a new TCP connection through them, once in each direction; it changes
-// nothing. What it cannot decide, such as rules about particular addresses,
-// makes a finding uncertain. The interface need not exist. Errors are those of
-// Open, except ErrForeignTable; findings that were made before an error are
-// returned with it.
-func Diagnose(link string) ([]Finding, error) {
+// Diagnose returns the firewall chains of others that drop the packets which are
+// forwarded between the overlay interface, or an attached one, and all of the LANs'
+// interfaces. It reads the rules and follows a new TCP connection through them, once
+// in each direction; it changes nothing. What it cannot decide, such as rules about
+// particular addresses, makes a finding uncertain. The interfaces need not exist.
+// Errors are those of Open, except ErrForeignTable; findings that were made before
+// an error are returned with it.
+func Diagnose(link string, attached, lans []string) (found []Finding, err error) {
+	for _, own := range append([]string{link}, attached...) {
+		more, e := diagnoseLink(link, own, lans)
+		found, err = append(found, more...), errors.Join(err, e)
+	}
+	return found, err
+}
+
+func diagnoseLink(overlay, link string, lans []string) ([]Finding, error) {
 	if err := checkLink(link); err != nil {
 		return nil, fmt.Errorf("firewall: %w", err)
 	}
 	var found []Finding
 	for _, l := range []legacy{legacy4, legacy6} {
-		if f, ok := diagnoseLegacy(l, link); ok {
+		if f, ok := diagnoseLegacy(l, link, lans); ok {
 			found = append(found, f)
 		}
 	}
-	more, err := diagnoseChains(link, func(rs *ruleset, base *nftables.Chain) (Finding, bool) {
+	more, err := diagnoseChains(overlay, func(rs *ruleset, base *nftables.Chain) (Finding, bool) {
 		if !isAt(base, nftables.ChainHookForward) {
 			return Finding{}, false
 		}
-		return diagnoseChain(rs, base, link)
+		return diagnoseChain(rs, base, link, lans)
 	})
 	found = append(found, more...)
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) { // without nftables there are no nftables rules
@@ -80,7 +89,7 @@ func (k kernel) diagnose(link string, check chainCheck) ([]Finding, error) {
 
 // diagnoseLegacy looks at the rules of the old iptables interface. A table that
 // is there and cannot be read is enough for an uncertain finding.
-func diagnoseLegacy(l legacy, link string) (Finding, bool) {
+func diagnoseLegacy(l legacy, link string, lans []string) (Finding, bool) {
 	if !slices.Contains(legacyTables(l), "filter") {
 		return Finding{}, false
 	}
@@ -92,7 +101,7 @@ func diagnoseLegacy(l legacy, link string) (Finding, bool) {
 			Fix: insertCommands(l.command, "FORWARD", link, true, true),
 		}, true
 	}
-	f, ok := diagnoseChain(rs, base, link)
+	f, ok := diagnoseChain(rs, base, link, lans)
 	f.Family = l.command
 	return f, ok
 }
@@ -108,12 +117,12 @@ func isAt(c *nftables.Chain, hook *nftables.ChainHook) bool {
 
 // diagnoseChain follows packets of both directions and of every family that
 // the chain sees.
-func diagnoseChain(rs *ruleset, base *nftables.Chain, link string) (Finding, bool) {
+func diagnoseChain(rs *ruleset, base *nftables.Chain, link string, lans []string) (Finding, bool) {
 	f := Finding{Family: familyName(base.Table.Family), Table: base.Table.Name, Chain: base.Name}
 	var in, out bool
 	var why string
 	for _, p := range packetsFor(base.Table.Family, link) {
-		o := rs.follow(base, p)
+		o := rs.followToAll(base, p, lans)
 		if !o.drop {
 			continue
 		}
@@ -134,6 +143,36 @@ func diagnoseChain(rs *ruleset, base *nftables.Chain, link string) (Finding, boo
 	return f, true
 }
 
+// followToAll follows a packet with each LAN as the interface that it lacks. Only a drop for all LANs counts.
+func (rs *ruleset) followToAll(base *nftables.Chain, p packet, lans []string) (all outcome) {
+	if len(lans) == 0 {
+		return rs.follow(base, p)
+	}
+	for _, lan := range lans {
+		q := p
+		if p.in == "" {
+			q.in, q.inIndex = lan, indexOf(lan)
+		} else {
+			q.out, q.outIndex = lan, indexOf(lan)
+		}
+		o := rs.follow(base, q)
+		if !o.drop {
+			return o
+		}
+		all = outcome{drop: true, maybe: all.maybe || o.maybe, why: o.why}
+	}
+	return all
+}
+
+// indexOf returns the index of an interface, or 0 if there is none of that name.
+func indexOf(link string) uint32 {
+	i, err := net.InterfaceByName(link)
+	if err != nil {
+		return 0
+	}
+	return uint32(i.Index)
+}
+
 func direction(in, out bool, link string) string {
 	switch {
 	case in && out:
@@ -152,6 +191,10 @@ func familyName(f nftables.TableFamily) string {
 		return "ip6"
 	case nftables.TableFamilyINet:
 		return "inet"
+	case nftables.TableFamilyNetdev:
+		return "netdev"
+	case nftables.TableFamilyBridge:
+		return "bridge"
 	}
 	return fmt.Sprint(byte(f))
 }

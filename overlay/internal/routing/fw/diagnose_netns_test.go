@@ -235,7 +235,7 @@ func TestDiagnoseSaysWhatReallyHappens(t *testing.T) {
 
 func diagnose(t *testing.T) []Finding {
 	t.Helper()
-	found, err := Diagnose("pm0")
+	found, err := Diagnose("pm0", nil, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -5,17 +5,18 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/google/nftables"
-	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
-// DiagnosePort returns the firewall chains of others that drop the first UDP packet between a peer and the gateway's
-// port on one of its uplinks, in either direction. Unlike Diagnose it returns only what is certain: a chain with a rule
-// that may accept the packet, such as one about source addresses, is left out.
-func DiagnosePort(link string, port uint16, uplinks []Uplink) ([]Finding, error) {
+// DiagnosePort returns the firewall chains of others that drop the first packet for a port on some interfaces. Unlike
+// Diagnose it returns only what is certain: a chain with a rule that may accept the packet, such as one about source
+// addresses, is left out.
+func DiagnosePort(link string, port Port, uplinks []Uplink) ([]Finding, error) {
 	var found []Finding
 	for _, l := range []legacy{legacy4, legacy6} {
 		if !slices.Contains(legacyTables(l), "filter") {
@@ -45,34 +46,39 @@ func DiagnosePort(link string, port uint16, uplinks []Uplink) ([]Finding, error)
 	return append(found, more...), err
 }
 
-func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port uint16, uplinks []Uplink) (Finding, bool) {
+func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplinks []Uplink) (f Finding, found bool) {
 	for _, u := range uplinks {
-		p, family := packet{family: unix.NFPROTO_IPV4, udp: port}, nftables.TableFamilyIPv4
-		if u.Addr.Is6() {
-			p.family, family = unix.NFPROTO_IPV6, nftables.TableFamilyIPv6
+		p, protocol := packet{family: familyOf(cidr.Host(u.Addr)), udp: port.Number}, "UDP"
+		if port.TCP {
+			p.udp, p.tcp, protocol = 0, port.Number, "TCP"
 		}
-		what := fmt.Sprintf("to UDP port %d on %s", port, u.Name)
+		what := fmt.Sprintf("%s port %d on %s", protocol, port.Number, u.Name)
 		if out {
-			p.out, p.outIndex, p.from = u.Name, uint32(u.Index), u.Addr
-			what = fmt.Sprintf("from UDP port %d on %s", port, u.Name)
+			p.out, p.outIndex, p.from, what = u.Name, uint32(u.Index), u.Addr, "from "+what
 		} else {
-			p.in, p.inIndex, p.to = u.Name, uint32(u.Index), u.Addr
+			p.in, p.inIndex, p.to, what = u.Name, uint32(u.Index), u.Addr, "to "+what
 		}
-		if base.Table.Family != family && base.Table.Family != nftables.TableFamilyINet {
+		if !(foreignChain{rs, base}).sees(p) || out && !port.Sends {
 			continue
 		}
-		if o := rs.follow(base, p); o.drop && !o.maybe {
-			return Finding{
+		switch o := rs.follow(base, p); {
+		case o.drop && !o.maybe && !found:
+			found, f = true, Finding{
 				Family: familyName(base.Table.Family), Table: base.Table.Name, Chain: base.Name, Certain: true,
-				Why: o.why + " drops packets " + what, Fix: openPortCommand(rs, base, out, port),
-			}, true
+				Why: o.why + " drops packets " + what, Fix: openPortCommand(rs, base, out, strings.ToLower(protocol), port.Number),
+			}
+		case (!o.drop || o.maybe) && port.Any:
+			return Finding{}, false
 		}
 	}
-	return Finding{}, false
+	if port.Any { // the operator decides on which interface
+		f.Fix = ""
+	}
+	return f, found
 }
 
 // openPortCommand returns the command that lets the port's packets pass, for the tool that manages the chain.
-func openPortCommand(rs *ruleset, base *nftables.Chain, out bool, port uint16) string {
+func openPortCommand(rs *ruleset, base *nftables.Chain, out bool, protocol string, port uint16) string {
 	number, match := strconv.Itoa(int(port)), "dport"
 	if out {
 		match = "sport"
@@ -82,13 +88,13 @@ func openPortCommand(rs *ruleset, base *nftables.Chain, out bool, port uint16) s
 	ufw := isFilter && (rs.has(base, "ufw-user-input") || rs.has(base, "ufw6-user-input"))
 	switch {
 	case base.Table.Name == "firewalld" && !out:
-		return "firewall-cmd --permanent --add-port=" + number + "/udp && firewall-cmd --reload"
+		return "firewall-cmd --permanent --add-port=" + number + "/" + protocol + " && firewall-cmd --reload"
 	case ufw && out:
 		return "ufw prepend allow out proto udp from any port " + number
 	case ufw:
-		return "ufw prepend allow " + number + "/udp"
+		return "ufw prepend allow " + number + "/" + protocol
 	case isFilter:
-		return finding.Command(iptables, "-I", base.Name, "-p", "udp", "--"+match, number, "-j", "ACCEPT")
+		return finding.Command(iptables, "-I", base.Name, "-p", protocol, "--"+match, number, "-j", "ACCEPT")
 	}
-	return insertRule(base, "udp "+match+" "+number)
+	return insertRule(base, protocol+" "+match+" "+number)
 }

@@ -30,7 +30,7 @@ func TestBlockedPortIsNamedOnlyWhenThatIsCertain(t *testing.T) {
 		ufw + "iptables-nft -A ufw-user-input -p udp --dport 17946 -j ACCEPT": "",
 	} {
 		sh(t, rules)
-		found, err := DiagnosePort("pm0", 17946, []Uplink{{Name: "wan0", Index: 9, Addr: netip.MustParseAddr("192.0.2.1")}})
+		found, err := DiagnosePort("pm0", Port{Number: 17946, Sends: true}, []Uplink{{Name: "wan0", Index: 9, Addr: netip.MustParseAddr("192.0.2.1")}})
 		if err != nil || len(found) != min(1, len(want)) || want != "" && found[0].Fix != want {
 			t.Errorf("%s:\nfound %v, %v; want %q", rules, found, err, want)
 		}

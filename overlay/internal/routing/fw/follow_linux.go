@@ -22,7 +22,6 @@ type packet struct {
 	unmarked          bool       // it carries no mark
 	udp               uint16     // source and destination port; 0: it is forwarded
 	tcp               uint16     // destination port; 0 is not known
-	icmp              bool       // it is a ping instead
 }
 
 // outcome is what a chain does with a packet. With neither accept nor drop it
@@ -82,8 +81,7 @@ type walk struct {
 	p     packet
 	left  int
 	drops []dropRule
-	maybe bool           // some rule may have accepted it
-	nat   *nftables.Rule // the last that source found to translate
+	maybe bool // some rule may have accepted it
 }
 
 func (w *walk) chain(c *nftables.Chain, depth int) outcome {
@@ -272,10 +270,6 @@ func (p packet) protocol() value {
 		return value{kind: exactly, data: []byte{unix.IPPROTO_UDP}}
 	case p.tcp != 0:
 		return value{kind: exactly, data: []byte{unix.IPPROTO_TCP}}
-	case p.icmp && p.family == unix.NFPROTO_IPV6:
-		return value{kind: exactly, data: []byte{unix.IPPROTO_ICMPV6}}
-	case p.icmp:
-		return value{kind: exactly, data: []byte{unix.IPPROTO_ICMP}}
 	}
 	return value{kind: l4proto}
 }

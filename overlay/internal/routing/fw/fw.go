@@ -60,6 +60,8 @@
 // There are no named sets: old programs that list all sets, as in images of kube-proxy, crash on those
 // of newer ones.
 //
+// A Tracer has a table of its own for a few seconds, in which it shows what netfilter does with some packets.
+//
 // Watch reports changes, and Repair restores the table: at once the first times, then with backoff, so
 // that two programs do not fight.
 //
@@ -308,6 +310,9 @@ func (d Desired) digest() string {
 // tableVersion changes whenever the same desired state is made into other rules.
 const tableVersion = "8"
 
+// rejectChain counts and rejects the packets whose source may not enter the overlay.
+const rejectChain = "reject-source"
+
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "
 
@@ -323,21 +328,18 @@ type Uplink struct {
 	Addr  netip.Addr
 }
 
-// Flow is a forwarded TCP connection or, with port 0, a ping. Only To must be known.
-type Flow struct {
-	In, Out  string // interfaces
-	From, To netip.Addr
-	Port     uint16
-}
-
-// SourceNAT is a foreign chain that translates the source of a flow. It has no Why.
-type SourceNAT struct {
-	Finding
-	To netip.Addr // the zero value for a masquerade, or if it is not known
+// Port is a port on which this host receives packets.
+type Port struct {
+	Number uint16
+	TCP    bool
+	// Sends says that this host also sends the first packet from the port, as it does to its peers.
+	Sends bool
+	// Any says that the port is of use if it is open on any interface, and not only if it is open on all.
+	Any bool
 }
 
 // Finding is a foreign firewall chain that drops packets which are forwarded
-// into or out of the overlay, or those of the gateway's UDP port.
+// into or out of the overlay, or those of a Port.
 type Finding struct {
 	// Family and Table are the nftables names, as in `nft list table`.
 	// For rules of the old iptables kernel interface the family is

@@ -53,16 +53,28 @@ func (*Firewall) Generation() uint64 { return 0 }
 func (*Firewall) Detach() error { return nil }
 
 // Diagnose returns an error that matches errors.ErrUnsupported.
-func Diagnose(string) ([]Finding, error) { return nil, unsupported() }
+func Diagnose(string, []string, []string) ([]Finding, error) { return nil, unsupported() }
 
 // DiagnosePort returns an error that matches errors.ErrUnsupported.
-func DiagnosePort(string, uint16, []Uplink) ([]Finding, error) { return nil, unsupported() }
+func DiagnosePort(string, Port, []Uplink) ([]Finding, error) { return nil, unsupported() }
 
-// DiagnoseFlow returns an error that matches errors.ErrUnsupported.
-func DiagnoseFlow(string, Flow) ([]Finding, error) { return nil, unsupported() }
+// Tracer does not exist on this system.
+type Tracer struct{}
 
-// DiagnoseNAT returns an error that matches errors.ErrUnsupported.
-func DiagnoseNAT(string, Flow, netip.Prefix) ([]SourceNAT, error) { return nil, unsupported() }
+// Trace returns an error that matches errors.ErrUnsupported.
+func Trace(TraceConfig) (*Tracer, error) { return nil, unsupported() }
+
+// Read has no event to read.
+func (*Tracer) Read() {}
+
+// Passages returns an error that matches errors.ErrUnsupported.
+func (*Tracer) Passages() ([]Passage, error) { return nil, unsupported() }
+
+// Close has nothing to remove.
+func (*Tracer) Close() error { return nil }
+
+// RemoveTraces has nothing to remove.
+func RemoveTraces(string) error { return nil }
 
 // Marks returns an error that matches errors.ErrUnsupported.
 func Marks(string) (uint32, error) { return 0, unsupported() }

@@ -19,7 +19,7 @@ func TestLinkNamesThatCouldBecomeCommandsAreRefused(t *testing.T) {
 		if _, err := Open(Config{Link: bad}); err == nil {
 			t.Errorf("Open accepts link %q", bad)
 		}
-		if _, err := Diagnose(bad); err == nil {
+		if _, err := Diagnose(bad, nil, nil); err == nil {
 			t.Errorf("Diagnose accepts link %q", bad)
 		}
 	}

@@ -75,11 +75,9 @@ func (w *walk) source(c *nftables.Chain, depth int) (fate, then) {
 // sourceBy says what a rule that matches does.
 func (w *walk) sourceBy(r *nftables.Rule, m *matcher, depth int) (fate, then) {
 	if slices.ContainsFunc(r.Exprs, masquerades) {
-		w.nat = r
 		return masquerade, end
 	}
 	if slices.ContainsFunc(r.Exprs, translatesSource) {
-		w.nat = r
 		return translated, end
 	}
 	v, ok := verdictOf(r)

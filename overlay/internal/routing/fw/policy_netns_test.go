@@ -33,7 +33,7 @@ func TestACLHoldsWhileTheRulesetIsFlushed(t *testing.T) {
 	if err := f.Unprotected(); err != nil {
 		t.Fatal(err)
 	}
-	if found, err := Diagnose("pm0"); err != nil || found != nil {
+	if found, err := Diagnose("pm0", nil, nil); err != nil || found != nil {
 		t.Errorf("our tables are diagnosed: %v, %v", found, err)
 	}
 	if marks, err := Marks("pm0"); err != nil || marks != 0 {

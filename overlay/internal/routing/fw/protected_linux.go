@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"strings"
 
 	"github.com/google/nftables"
 	"golang.org/x/sys/unix"
@@ -96,4 +97,6 @@ func (f *Firewall) Unprotected() error {
 func protectedName(link string) string { return TableName(link) + "/acl" }
 
 // isOurs reports whether a table is one of the two of an overlay interface.
-func isOurs(table, link string) bool { return table == TableName(link) || table == protectedName(link) }
+func isOurs(table, link string) bool {
+	return table == TableName(link) || table == protectedName(link) || strings.HasPrefix(table, tracePrefix(link))
+}

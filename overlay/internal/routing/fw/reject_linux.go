@@ -6,9 +6,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// rejectChain counts and rejects the packets whose source may not enter the overlay.
-const rejectChain = "reject-source"
-
 // Codes of ICMP's "destination unreachable". With them a host gives up at once, and tries its next address.
 const (
 	icmpProhibited     = 13 // communication administratively prohibited (RFC 1812, section 5.2.7.1)

@@ -26,7 +26,7 @@ func (m *matcher) xtMatch(e *expr.Match) answer {
 			return answerOf(info.DstPorts[0] <= port && port <= info.DstPorts[1])
 		}
 	case *xt.AddrTypeV1:
-		if p := m.walk.p; p.udp != 0 && p.to.IsValid() && info.Source == 0 && info.Flags == 0 { // it is for this host
+		if p := m.walk.p; (p.udp != 0 || p.tcp != 0) && p.to.IsValid() && info.Source == 0 && info.Flags == 0 { // it is for this host
 			return answerOf(info.Dest&uint16(xt.AddrTypeLocal) != 0)
 		}
 	case *xt.Comment:

@@ -9,3 +9,9 @@ func RouteTo(_, _ netip.Addr) (HostRoute, error) { return HostRoute{}, unsupport
 
 // Neighbours returns an error that matches errors.ErrUnsupported.
 func (Facts) Neighbours() ([]Neighbour, error) { return nil, unsupported() }
+
+// Counters has no counter to return.
+func Counters() map[string]uint64 { return nil }
+
+// IPsecPolicies has no policy to return.
+func IPsecPolicies(_, _ netip.Addr) []string { return nil }

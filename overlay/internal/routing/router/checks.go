@@ -50,7 +50,11 @@ func (h *kernel) check() {
 	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
 	c.neighbours, _ = facts.Neighbours() // without them fewer sources are tried
 	h.endDenied()
-	h.fw.checkForeignRules()
+	var attached []string
+	for _, a := range clampRules(want.Site.Attachments) {
+		attached = append(attached, a.Link)
+	}
+	h.fw.checkForeignRules(attached, slices.DeleteFunc(c.lans().Forward, func(link string) bool { return slices.Contains(attached, link) }))
 	h.fw.checkPolicyRouting(onHost.Announced)
 	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())
 	h.checkMap(*want)

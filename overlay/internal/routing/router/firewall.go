@@ -30,9 +30,10 @@ type firewall struct {
 	aclChanged       loop.Trigger
 	rulesChanged     atomic.Bool // since watchTransit has last looked
 
-	denies  atomic.Bool // the ACL has a deny rule
-	warning sync.Mutex  // held by warnUnannounced, so that an older result is never reported last
-	last    *fw.Desired // used by the goroutine of Host.Apply only
+	denies   atomic.Bool  // the ACL has a deny rule
+	warning  sync.Mutex   // held by warnUnannounced, so that an older result is never reported last
+	networks []fw.Network // guarded by warning
+	last     *fw.Desired  // used by the goroutine of Host.Apply only
 }
 
 const (
@@ -47,6 +48,9 @@ const (
 // openFirewall deletes the table of the last run or, with cfg.Adopt, keeps it until it is replaced.
 func openFirewall(cfg Config) (*firewall, error) {
 	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger(), aclChanged: loop.NewTrigger()}
+	if err := fw.RemoveTraces(f.link); err != nil {
+		f.report.Log.Debug("cannot remove the traces of the last run", "err", err)
+	}
 	if cfg.KeepHost {
 		return f, nil
 	}
@@ -65,6 +69,9 @@ func openFirewall(cfg Config) (*firewall, error) {
 // apply installs the table. run keeps it intact.
 func (f *firewall) apply(want fw.Desired) {
 	f.last = &want
+	f.warning.Lock()
+	f.networks = want.Networks
+	f.warning.Unlock()
 	f.denies.Store(want.Policy.Denies())
 	if f.table != nil {
 		f.warn(f.table.Apply(want))
@@ -115,7 +122,7 @@ func (f *firewall) warnUnannounced() {
 	if n := f.table.TakeRejected(); n > 0 {
 		f.report.Add("firewall.source-rejected", n)
 	}
-	f.report.Set(CheckUnannounced, append(blockedWarnings(f.table.Blocked(), f.link), droppedWarnings(f.table.Dropped(), f.link)...)...)
+	f.report.Set(CheckUnannounced, append(blockedWarnings(f.table.Blocked(), f.link), droppedWarnings(f.table.Dropped(), f.networks, f.link)...)...)
 }
 
 func (f *firewall) warnUnenforced(err error) {
@@ -208,9 +215,9 @@ func waitForRules(ctx context.Context, changed loop.Trigger, pause, retry time.D
 	return true
 }
 
-// checkForeignRules warns of other firewalls that drop what this gateway forwards.
-func (f *firewall) checkForeignRules() {
-	findings, err := fw.Diagnose(f.link)
+// checkForeignRules warns of other firewalls that drop everything which this gateway forwards in one direction.
+func (f *firewall) checkForeignRules(attached, lans []string) {
+	findings, err := fw.Diagnose(f.link, attached, lans)
 	if err != nil {
 		f.report.Log.Debug("cannot read foreign firewalls", "err", err)
 		if len(findings) == 0 {
@@ -223,7 +230,7 @@ func (f *firewall) checkForeignRules() {
 // checkPort notes other firewalls that drop the gateway's UDP. That is no warning, because behind a stateful firewall
 // a gateway still reaches all peers that accept its first packet.
 func (f *firewall) checkPort(port uint16, uplinks []fw.Uplink) {
-	findings, err := fw.DiagnosePort(f.link, port, uplinks)
+	findings, err := fw.DiagnosePort(f.link, fw.Port{Number: port, Sends: true}, uplinks)
 	if err != nil {
 		f.report.Log.Debug("cannot read foreign firewalls", "err", err)
 		return
@@ -231,12 +238,17 @@ func (f *firewall) checkPort(port uint16, uplinks []fw.Uplink) {
 	f.report.Set(CheckPort, chainFindings("a firewall of this host blocks the mesh's UDP port", true, findings)...)
 }
 
+// chainFindings describes chains. An uncertain one may be a correct list of allowed flows, so it is a note without a command.
 func chainFindings(heading string, note bool, chains []fw.Finding) (found []finding.Finding) {
 	for _, c := range chains {
-		found = append(found, finding.Finding{
+		f := finding.Finding{
 			Note: note, Cause: fmt.Sprintf("%s: %s %s %s: %s", heading, c.Family, c.Table, c.Chain, c.Why),
 			Fix: "accept these packets, also in the firewall's saved rules", Command: c.Fix,
-		})
+		}
+		if !c.Certain {
+			f.Note, f.Command, f.Fix = true, "", "none is needed if the firewall accepts the flows that are in use; meshd doctor --from HOST --to HOST --port PORT tests a flow"
+		}
+		found = append(found, f)
 	}
 	return found
 }

@@ -52,7 +52,7 @@ func blockedWarnings(blocked []fw.Subnet, link string) (found []finding.Finding)
 }
 
 // droppedWarnings names the other sources whose packets the filter has dropped.
-func droppedWarnings(sources []netip.Addr, link string) []finding.Finding {
+func droppedWarnings(sources []netip.Addr, networks []fw.Network, link string) []finding.Finding {
 	if len(sources) == 0 {
 		return nil
 	}
@@ -60,8 +60,15 @@ func droppedWarnings(sources []netip.Addr, link string) []finding.Finding {
 	for _, a := range sources {
 		names = append(names, a.String())
 	}
+	network := "NETWORK"
+	for _, n := range networks {
+		if at := slices.IndexFunc(n.Subnets, func(p netip.Prefix) bool { return p.Contains(sources[0]) }); at >= 0 {
+			network = n.Subnets[at].String()
+		}
+	}
 	return []finding.Finding{{
 		Cause: "packets for other sites were dropped in the last minutes, because their sources are not announced: " + strings.Join(names, ", "),
-		Fix:   fmt.Sprintf("to let a network in, announce it, or add a source NAT rule that names the mesh's interface (-s NETWORK -o %s -j MASQUERADE)", link),
+		Fix: fmt.Sprintf("to let a network in, grant it (meshd grants add GATEWAY %s on an issuer) and announce it, "+
+			"or add a source NAT rule that names the mesh's interface (-s %[1]s -o %s -j MASQUERADE)", network, link),
 	}}
 }

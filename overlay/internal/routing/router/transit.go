@@ -108,7 +108,7 @@ func (h *kernel) forwards(seen fw.Transit) bool {
 	if seen.Entered == seen.Left {
 		return false
 	}
-	chains, err := fw.Diagnose(h.cfg.Interface)
+	chains, err := fw.Diagnose(h.cfg.Interface, nil, nil)
 	return !slices.ContainsFunc(chains, func(c fw.Finding) bool { return c.Certain }) && (len(chains) > 0 || err != nil)
 }
 

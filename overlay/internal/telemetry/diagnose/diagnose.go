@@ -1,5 +1,5 @@
 // Package diagnose has the checks of meshd doctor that send packets or ask peers, and so run only on request: clocks,
-// UDP reachability, MTU, the return routes of LAN hosts, and the trace of one destination. Checks that only read the
+// UDP reachability, loss, MTU, the return routes of LAN hosts, and the trace of one destination. Checks that only read the
 // host are in package router, and run all the time.
 package diagnose
 
@@ -45,7 +45,6 @@ type Reconciler interface {
 // ACL is the part of acl.Service that evaluates flows.
 type ACL interface {
 	Evaluate(context.Context, peerapi.Flow) (peerapi.Verdict, error)
-	Pingable(ctx context.Context, requester trust.GatewayID, hosts []netip.Addr) []netip.Addr
 	Permits(from *record.Record, f peerapi.Flow) bool
 }
 
@@ -79,19 +78,24 @@ type Config struct {
 	Site       Site
 	Device     Device
 	Network    Network
+	Probe      func(context.Context, trust.GatewayID) error // one round trip on the path to a peer
 
 	Map       netmap.Table     // that of Network, if it is Mapped
 	Clock     func() time.Time // of the host, which Self.Now may correct
 	Started   time.Time        // by Clock
 	Interface string
 	MTU       int
+	KeepHost  bool
 }
 
 // Service checks on request; it has no background loop. Safe for concurrent use.
-type Service struct{ cfg Config }
+type Service struct {
+	cfg     Config
+	watches *watches
+}
 
 // New returns a Service.
-func New(cfg Config) *Service { return &Service{cfg} }
+func New(cfg Config) *Service { return &Service{cfg, newWatches()} }
 
 // Result is what checks have found, and what they could not check.
 type Result struct {
@@ -122,7 +126,7 @@ func (s *Service) Run(ctx context.Context) (all Result) {
 		all.skip("clocks and MTU of %d of the %d peers that are up: run meshd doctor there", len(up)-maxPeers, len(up))
 		up = up[:maxPeers]
 	}
-	checks := []func(context.Context, []*record.Record) Result{s.clocks, s.certificates, s.reachability, s.mtus, s.lanHosts, s.sourceNAT}
+	checks := []func(context.Context, []*record.Record) Result{s.clocks, s.certificates, s.reachability, s.losses, s.mtus, s.lanHosts, s.translations}
 	for _, r := range each(checks, func(check func(context.Context, []*record.Record) Result) Result { return check(ctx, up) }) {
 		all.add(r.Findings...)
 		all.Skipped, all.MTU = append(all.Skipped, r.Skipped...), max(all.MTU, r.MTU)
@@ -152,7 +156,11 @@ func (s *Service) alive(r *record.Record) bool {
 
 // ask sends one request to a peer.
 func (s *Service) ask(ctx context.Context, r *record.Record, req peerapi.Request) (peerapi.Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+	timeout := peerapi.Timeout
+	if req.Op == peerapi.OpObserve || req.Op == peerapi.OpObserved { // they are work, and the path may be the fault
+		timeout *= 2
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	resp, err := s.cfg.API.Ask(ctx, r.ID, req)
 	if err != nil && !strings.HasPrefix(err.Error(), "peer api: ") { // which marks an error in the peer's answer

@@ -1,6 +1,7 @@
 package diagnose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,7 +10,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
-	"syscall"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -27,6 +28,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
 )
 
@@ -42,17 +44,24 @@ type gateway struct {
 
 	skew       time.Duration
 	old        bool              // it lacks the operations of this package
+	previous   bool              // it is of release 0.3.0, which does not observe
 	silent     []trust.GatewayID // peers without a path
 	lost       []netip.Addr      // hosts that do not answer it
 	neighbours []hostnet.Neighbour
-	dropsFrom  string                // the interface from which its firewall forwards nothing
-	noWayBack  bool                  // it routes nothing into the mesh
-	pathMTU    int                   // 0: none
-	hostMTU    int                   // of all but overlay addresses; 0: none
-	nat        map[string]netip.Addr // the new source of what leaves by an interface
-	dial       error                 // of every connection
-	forged     *peerapi.Trace        // replaces its answer
-	echoes     chan netip.Addr       // every ping that it sends
+	noWayBack  bool  // it routes nothing into the mesh
+	pathMTU    int   // 0: none
+	hostMTU    int   // of all but overlay addresses; 0: none
+	lossEvery  int32 // it loses every nth probe; 0: none
+	probes     atomic.Int32
+	blind      bool                   // it cannot capture packets
+	alter      func(*flowtrace.Fates) // changes what it observes of a healthy flow
+	answers    *flowtrace.Answers     // of every host; nil: all are answered
+	examined   []flowtrace.Host
+	observing  atomic.Int32
+	keptHost   bool            // at the last observation
+	dial       error           // of every connection
+	forged     *peerapi.Trace  // replaces its answer
+	echoes     chan netip.Addr // every ping that it sends
 }
 
 // newMesh returns gateways 1 to 3 of one organisation, and 4 of another.
@@ -70,7 +79,7 @@ func newMesh(t *testing.T) []*gateway {
 		g.service = New(Config{
 			Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Prober: g, Reconciler: g, Host: g, Site: g, Device: g, Network: g,
 			ACL:   acl.New(acl.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Reconciler: g}),
-			Clock: func() time.Time { return time.Now().Add(g.skew) }, Started: time.Now().Add(-time.Hour), Interface: "pm0", MTU: 1420,
+			Clock: func() time.Time { return time.Now().Add(g.skew) }, Started: time.Now().Add(-time.Hour), Interface: "pm0", MTU: 1420, Probe: g.probe,
 		})
 		all, records = append(all, g), append(records, l.Gateway.Record(func(r *record.Record) { r.Routes = []record.Route{{Prefix: netip.MustParsePrefix(prefix)}} }))
 	}
@@ -90,18 +99,18 @@ func (g *gateway) handle(ctx context.Context, from trust.GatewayID, req peerapi.
 	switch {
 	case req.Op == peerapi.OpVerdict:
 		return g.service.cfg.ACL.(*acl.Service).HandleVerdict(ctx, from, req, resp)
-	case req.Op == peerapi.OpHosts:
-		for _, host := range req.Hosts {
-			resp.Cells = append(resp.Cells, peerapi.Cell{Host: host, State: map[bool]string{false: cellUp, true: cellDown}[slices.Contains(g.lost, host)]})
-		}
 	case req.Op == peerapi.OpRow:
 		for _, r := range g.service.answering() {
 			resp.Cells = append(resp.Cells, peerapi.Cell{Gateway: r.ID.String(), State: cellUp})
 		}
-	case g.old:
+	case g.old, g.previous && req.Op != peerapi.OpTrace && req.Op != peerapi.OpTime:
 		return peerapi.ErrUnknownOp(req.Op)
 	case g.forged != nil:
 		resp.Trace = *g.forged
+	case req.Op == peerapi.OpObserve:
+		return g.service.HandleObserve(ctx, from, req, resp)
+	case req.Op == peerapi.OpObserved:
+		return g.service.HandleObserved(ctx, from, req, resp)
 	case req.Op == peerapi.OpTrace:
 		return g.service.HandleTrace(ctx, from, req, resp)
 	default:
@@ -147,18 +156,62 @@ func (g *gateway) Echo(ctx context.Context, to netip.Addr, size int) error {
 	return ctx.Err()
 }
 
-func (g *gateway) Drops(_ string, f fw.Flow) ([]fw.Finding, error) {
-	if g.dropsFrom == "pm0" && f.In == "pm0" || g.dropsFrom == "lan0" && f.Out == "pm0" {
-		return []fw.Finding{{Family: "ip", Table: "filter", Chain: "FORWARD", Why: "rule 1 of chain FORWARD"}}, nil
+func (g *gateway) probe(context.Context, trust.GatewayID) error {
+	if n := g.probes.Add(1); g.lossEvery > 0 && n%g.lossEvery == 0 {
+		return context.DeadlineExceeded
 	}
-	return nil, nil
+	return nil
 }
 
-func (g *gateway) Translates(_ string, f fw.Flow, sources netip.Prefix) ([]fw.SourceNAT, error) {
-	if to, ok := g.nat[f.Out]; ok && sources.Contains(f.From) {
-		return []fw.SourceNAT{{To: to, Finding: fw.Finding{Fix: "exempt " + sources.String()}}}, nil
+type sender struct{}
+
+func (sender) Send([]byte) error { return nil }
+func (sender) Close() error      { return nil }
+
+func (*gateway) Sender(string, hostnet.MAC, netip.Addr) (flowtrace.Sender, error) {
+	return sender{}, nil
+}
+
+type observer struct {
+	*gateway
+	fates flowtrace.Fates
+}
+
+func (o observer) Captured() flowtrace.Fates { return o.fates }
+func (o observer) Finish() flowtrace.Observation {
+	o.observing.Add(-1)
+	return flowtrace.Observation{Fates: o.fates}
+}
+
+// Observe sees a flow from 10.1.0.2 to 10.2.0.9 and its reply pass, unless alter says otherwise.
+func (g *gateway) Observe(cfg flowtrace.Config) (Observer, error) {
+	if g.blind {
+		return nil, errors.ErrUnsupported
 	}
-	return nil, nil
+	o, in, out := observer{gateway: g}, "lan0", "pm0"
+	if g.own == addr("10.2.0.1") && !cfg.Contain {
+		in, out = out, in
+	}
+	request := flowtrace.Packet{Kind: flowtrace.Request, TTL: 60, From: netip.MustParseAddrPort("10.1.0.2:40000"), To: netip.AddrPortFrom(addr("10.2.0.9"), cfg.Port)}
+	reply := flowtrace.Packet{Kind: flowtrace.Reply, TTL: 60, From: request.To, To: request.From}
+	o.fates[flowtrace.Request] = flowtrace.Fate{In: in, Out: out, Routed: out, First: request, Last: request, Hook: fw.Postrouting, Passed: true}
+	o.fates[flowtrace.Reply] = flowtrace.Fate{In: out, Out: in, Routed: in, First: reply, Last: reply, Hook: fw.Postrouting, Passed: true}
+	if g.alter != nil {
+		g.alter(&o.fates)
+	}
+	g.keptHost = cfg.KeepHost
+	g.observing.Add(1)
+	return o, nil
+}
+
+var hostMAC, routerMAC = hostnet.MAC{2, 9}, hostnet.MAC{2, 254}
+
+func (g *gateway) Examine(_ context.Context, _ flowtrace.Config, hosts []flowtrace.Host) ([]flowtrace.Answers, error) {
+	if g.blind {
+		return nil, errors.ErrUnsupported
+	}
+	g.examined = append(g.examined, hosts...)
+	return slices.Repeat([]flowtrace.Answers{*cmp.Or(g.answers, &flowtrace.Answers{Sent: true, Own: true, Remote: true})}, len(hosts)), nil
 }
 
 func (g *gateway) Rank(a netip.Addr) (shared, first bool) {
@@ -166,10 +219,14 @@ func (g *gateway) Rank(a netip.Addr) (shared, first bool) {
 	return false, id == g.Self.ID
 }
 
-func (g *gateway) DialContext(context.Context, string, string) (net.Conn, error) { return nil, g.dial }
-func (g *gateway) Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error)         { return g.neighbours, nil }
-func (*gateway) Stats() map[trust.ExchangeKey]wgdev.PeerStats                    { return nil }
-func (*gateway) Desired() engine.Desired                                         { return engine.Desired{} }
+func (g *gateway) DialContext(context.Context, string, string) (net.Conn, error) {
+	conn, _ := net.Pipe()
+	return conn, g.dial
+}
+
+func (g *gateway) Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error) { return g.neighbours, nil }
+func (*gateway) Stats() map[trust.ExchangeKey]wgdev.PeerStats            { return nil }
+func (*gateway) Desired() engine.Desired                                 { return engine.Desired{} }
 func (g *gateway) Site() *site.Model {
 	return &site.Model{Self: site.Member{Placement: site.Placement{Site: site.Of(g.Self.Chain())}}}
 }
@@ -219,24 +276,17 @@ func TestRunNamesTheCause(t *testing.T) {
 		}, "", ""},
 		{"MTU black hole", func(m []*gateway) { m[2].pathMTU = 1380 }, "mtu", ""},
 		{"a peer that drops pings", func(m []*gateway) { m[2].lost = []netip.Addr{m[1].Self.Overlay} }, "", "MTU to gw1"},
-		{"replies go elsewhere", func(m []*gateway) { m[1].lost = []netip.Addr{host} }, "return-route 10.2.0.9 " + routesOfSite2, ""},
-		{"a rule drops the peer's pings", func(m []*gateway) { m[1].lost, m[2].dropsFrom = []netip.Addr{host}, "pm0" }, "firewall-rule", ""},
-		{"a rule may drop the replies", func(m []*gateway) { m[1].lost, m[2].dropsFrom = []netip.Addr{host}, "lan0" }, "firewall-rule\nreturn-route 10.2.0.9 " + routesOfSite2, ""},
+		{"replies go elsewhere", func(m []*gateway) { m[2].answers = &flowtrace.Answers{Sent: true, Own: true} }, "return-route 10.2.0.9 " + routesOfSite2, ""},
+		{"a path loses a third", func(m []*gateway) { m[2].lossEvery = 3 }, "packet-loss", ""},
+		{"a path loses one probe", func(m []*gateway) { m[2].lossEvery = 100 }, "", ""},
+		{"no packet socket", func(m []*gateway) { m[2].blind = true }, "", "the return routes of LAN hosts"},
 		{"one peer does not answer", func(m []*gateway) { delete(m[4].network, m[4].Self.ID) }, "", "the clock of gw4: it does not answer"},
 		{"the uplink has just failed", func(m []*gateway) { clear(m[2].network) }, "peer-down", "it does not answer"},
-		{"a host that answers no ping", func(m []*gateway) { m[1].lost, m[2].lost = []netip.Addr{host}, []netip.Addr{host} }, "", ""},
-		{"a peer that does not reach the LAN", func(m []*gateway) { m[1].lost = []netip.Addr{host, m[2].own} }, "", "the return route of 10.2.0.9"},
-		{"a host that the ACL hides", func(m []*gateway) {
-			m[1].lost = []netip.Addr{host}
-			m[2].setPolicy(t, "deny from any to 10.2.0.9")
-		}, "", "the return route of 10.2.0.9"},
-		{"only another organisation is up", func(m []*gateway) {
-			m[2].silent, m[4].silent, m[4].lost = []trust.GatewayID{m[1].Self.ID, m[3].Self.ID}, []trust.GatewayID{m[1].Self.ID, m[3].Self.ID}, []netip.Addr{host}
-		}, "", "no other site of this organisation"},
+		{"a host that answers no ping", func(m []*gateway) { m[2].answers = &flowtrace.Answers{Sent: true, ARP: []hostnet.MAC{hostMAC}} }, "", ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m := newMesh(t)
-			m[2].neighbours = []hostnet.Neighbour{{Addr: host, Interface: "lan0"}}
+			m[2].neighbours = []hostnet.Neighbour{{Addr: host, Interface: "lan0", MAC: hostMAC}}
 			tt.fault(m)
 			got := m[2].service.Run(t.Context())
 			if skipped := strings.Join(got.Skipped, "\n"); summary(got) != tt.want || !strings.Contains(skipped, tt.skipped) || tt.skipped == "" && skipped != "" {
@@ -251,13 +301,14 @@ func TestRunNamesTheCause(t *testing.T) {
 
 func TestSourceNATIsAWarningOnlyIfPeersDropItsPackets(t *testing.T) {
 	for _, tt := range []struct {
-		out  string
-		to   netip.Addr
+		to   string
 		note bool
-	}{{"pm0", netip.Addr{}, true}, {"pm0", addr("10.2.0.1"), true}, {"pm0", addr("192.0.2.1"), false}, {"lan0", addr("192.0.2.1"), true}} {
+	}{{"10.1.0.1:1", true}, {"192.0.2.1:1", false}} {
 		synctest.Test(t, func(t *testing.T) {
-			g := newMesh(t)[2]
-			g.nat = map[string]netip.Addr{tt.out: tt.to}
+			g := newMesh(t)[1]
+			g.alter = func(f *flowtrace.Fates) {
+				f[flowtrace.Request].Last.From, f[flowtrace.Request].Changes = netip.MustParseAddrPort(tt.to), []fw.Rule{{Action: "SNAT"}}
+			}
 			if got := g.service.Run(t.Context()).Findings; len(got) != 1 || got[0].Check != "source-nat" || got[0].Note != tt.note {
 				t.Errorf("%+v: found %+v", tt, got)
 			}
@@ -272,79 +323,6 @@ func TestOverdueRenewalsOfTheOwnOrganisationAreNamed(t *testing.T) {
 		time.Sleep(time.Until(c.NotAfter) - c.NotAfter.Sub(c.NotBefore)/5)
 		if got, want := summary(m[1].service.certificates(t.Context(), nil)), "certificate-expiring gw2 meshd doctor\ncertificate-expiring gw3 meshd doctor"; !strings.HasSuffix(got, want) {
 			t.Errorf("found %q, want %q", got, want)
-		}
-	})
-}
-
-func TestTraceNamesTheStage(t *testing.T) {
-	host := addr("10.2.0.9")
-	lose := func(gateways ...*gateway) {
-		for _, g := range gateways {
-			g.lost = []netip.Addr{host}
-		}
-	}
-	for _, tt := range []struct {
-		name        string
-		port        uint16
-		fault       func(m []*gateway)
-		stage, want string
-	}{
-		{"healthy", 0, func([]*gateway) {}, "far-lan ok", ""},
-		{"ACL", 0, func(m []*gateway) { m[2].setPolicy(t, "deny from site:s1 to any") }, "acl failed", "acl-denied"},
-		{"no path", 0, func(m []*gateway) { m[1].silent = []trust.GatewayID{m[2].Self.ID} }, "path failed", "peer-down gw2 meshd doctor"},
-		{"MTU", 0, func(m []*gateway) { m[1].pathMTU = 1300 }, "path failed", "mtu"},
-		{"MTU of the far host", 0, func(m []*gateway) { m[1].hostMTU = 1300 }, "far-lan failed", "host-mtu"},
-		{"MTU, and the far gateway drops pings", 0, func(m []*gateway) { m[1].pathMTU, m[1].lost = 1300, []netip.Addr{m[2].Self.Overlay} }, "path failed", "mtu"},
-		{"masquerade", 0, func(m []*gateway) { m[1].nat = map[string]netip.Addr{"pm0": {}} }, "far-lan ok", "source-nat exempt 10.1.0.0/16"},
-		{"SNAT to a foreign address", 0, func(m []*gateway) { lose(m[1]); m[1].nat = map[string]netip.Addr{"pm0": addr("192.0.2.1")} }, "forwarding failed", "source-nat exempt 10.1.0.0/16"},
-		{"a warning about the path", 0, func(m []*gateway) { m[1].Report.Warn("lossy path/gw2", "the path to gw2 loses 9%") }, "far-lan ok", "lossy-path"},
-		{"far firewall", 0, func(m []*gateway) { lose(m[1]); m[2].Report.Warn("foreign firewall", "x") }, "far-gateway failed", "far-gateway gw2 meshd doctor"},
-		{"a rule of the far firewall", 22, func(m []*gateway) { m[1].dial, m[2].dropsFrom = context.DeadlineExceeded, "pm0" }, "far-gateway failed", "far-gateway"},
-		{"a rule of the far firewall rejects", 22, func(m []*gateway) { m[1].dial, m[2].dropsFrom = syscall.ECONNREFUSED, "pm0" }, "far-gateway failed", "far-gateway"},
-		{"a rule of this firewall", 0, func(m []*gateway) { m[1].dropsFrom = "lan0" }, "far-lan ok", "firewall-rule"},
-		{"no route back", 0, func(m []*gateway) { lose(m[1]); m[2].noWayBack = true }, "far-gateway failed", "far-gateway gw2 meshd doctor --to 10.1.0.1"},
-		{"return route", 0, func(m []*gateway) { lose(m[1]) }, "far-lan failed", "return-route 10.2.0.9 " + routesOfSite2},
-		{"return route behind an old gateway", 0, func(m []*gateway) { lose(m[1]); m[2].old = true }, "far-lan failed", "return-route"},
-		{"host off", 0, func(m []*gateway) { lose(m[1], m[2]) }, "far-lan failed", "host-down"},
-		{"port closed", 22, func(m []*gateway) { m[1].dial = syscall.ECONNREFUSED }, "far-lan failed", "port-closed"},
-		{"port filtered", 22, func(m []*gateway) { m[1].dial = context.DeadlineExceeded }, "far-lan failed", "host-firewall"},
-		{"no device", 22, func(m []*gateway) { m[1].dial = errors.ErrUnsupported }, "far-lan unknown", ""},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			m := newMesh(t)
-			tt.fault(m)
-			got := m[1].service.Trace(t.Context(), host, tt.port)
-			if last := got.Stages[len(got.Stages)-1]; last.Name+" "+last.State != tt.stage || summary(got.Result) != tt.want {
-				t.Errorf("%s: stages %v with %q, want %s with %q", tt.name, got.Stages, summary(got.Result), tt.stage, tt.want)
-			}
-			if m[2].old && !strings.Contains(strings.Join(got.Skipped, ""), "too old") {
-				t.Errorf("%s: skipped %q, want what could not be asked", tt.name, got.Skipped)
-			}
-		})
-	}
-}
-
-func TestClosedPortInTheOwnLANIsNoHostThatIsDown(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := newMesh(t)
-		m[1].dial = syscall.ECONNREFUSED
-		if got := summary(m[1].service.Trace(t.Context(), addr("10.1.0.9"), 22).Result); got != "port-closed" {
-			t.Errorf("found %q, want port-closed", got)
-		}
-	})
-}
-
-func TestAnswerOfTheFarGatewayItselfSaysNothingAboutItsLAN(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m := newMesh(t)
-		for _, want := range []string{"far-lan unknown", "far-gateway failed"} {
-			for _, to := range []netip.Addr{m[2].Self.Overlay, m[2].own} {
-				got := m[1].service.Trace(t.Context(), to, 0)
-				if last := got.Stages[len(got.Stages)-1]; last.Name+" "+last.State != want {
-					t.Errorf("to %v: stages %v, want %s", to, got.Stages, want)
-				}
-			}
-			m[2].Report.Warn("foreign firewall", "x")
 		}
 	})
 }
@@ -381,26 +359,15 @@ func TestFarGatewayAnswersOnlyWhatTheACLAllows(t *testing.T) {
 		if tt.want == nil && (!errors.Is(err, errNotPermitted) || !reflect.ValueOf(resp).IsZero()) || tt.want != nil && !reflect.DeepEqual(resp.Trace, *tt.want) {
 			t.Errorf("%s: %+v, %v; want %+v", tt.name, resp.Trace, err, tt.want)
 		}
+		if err := far.service.HandleObserve(t.Context(), tt.from, peerapi.Request{Flow: tt.flow}, &resp); (tt.want == nil) != errors.Is(err, errNotPermitted) {
+			t.Errorf("%s: the request to observe gives %v", tt.name, err)
+		}
 	}
-	if n, refused := len(far.echoes), far.Report.Counters()["api.refused"]; n != 0 || refused != 9 {
-		t.Errorf("sent %d pings and counted %d refusals, want 0 and 9", n, refused)
+	if n, refused := len(far.echoes), far.Report.Counters()["api.refused"]; n != 0 || refused != 18 {
+		t.Errorf("sent %d pings and counted %d refusals, want 0 and 18", n, refused)
 	}
-}
-
-func TestTextOfAFarGatewayIsNeverShownAsAFix(t *testing.T) {
-	const text = "$(reboot)"
-	for _, forged := range []peerapi.Trace{
-		{Blocked: true, Checks: []string{text, "forwarding"}},
-		{NextHop: addr("fe80::1%" + text)},
-		{NextHop: addr("192.0.2.66")}, // not its own
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			m := newMesh(t)
-			m[1].lost, m[2].forged = []netip.Addr{addr("10.2.0.9")}, &forged
-			got := m[1].service.Trace(t.Context(), addr("10.2.0.9"), 0)
-			if all := fmt.Sprint(got); len(got.Findings) != 1 || strings.Contains(all, text) || strings.Contains(got.Findings[0].Command, "via") {
-				t.Errorf("%+v gives %s", forged, all)
-			}
-		})
+	running := far.observing.Load()
+	if far.service.Close(); running != 2 || far.observing.Load() != 0 {
+		t.Errorf("%d observations before Close and %d afterwards, want 2 and 0", running, far.observing.Load())
 	}
 }

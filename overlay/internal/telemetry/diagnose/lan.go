@@ -2,19 +2,17 @@ package diagnose
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/flowtrace"
 )
 
 // blocking are the checks whose warnings mean that a gateway may not forward between its LAN and the mesh.
@@ -30,31 +28,33 @@ const (
 	maxPrefixes = 64
 )
 
-// lanHosts checks the return routes of the LAN hosts in the neighbour cache. Routers that this host uses are left out:
-// the one to the internet is often in the LAN, and needs no route to the mesh for itself.
-func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Result) {
+// knownHosts returns the hosts in the neighbour cache for which this gateway is the active one, ascending, with their
+// addresses in the mesh. Routers that this host uses are left out: the one to the internet is often in the LAN, and
+// needs no route to the mesh for itself.
+func (s *Service) knownHosts() (hosts []netip.Addr) {
 	facts := s.cfg.Host.Facts()
 	neighbours, _ := s.cfg.Network.Neighbours(facts) // a gateway without them routes no LAN
-	var hosts []netip.Addr
+	routers := facts.Routers()
 	for _, n := range neighbours {
-		isRouter := slices.Contains(facts.Routers(), s.cfg.Map.ToLAN(n.Addr))
-		if _, active := s.cfg.Site.Rank(n.Addr); active && !n.Failed && !isRouter && !s.isGateway(s.cfg.Map.ToLAN(n.Addr)) {
-			hosts = append(hosts, n.Addr)
+		host := s.cfg.Map.ToMesh(n.Addr)
+		if _, active := s.cfg.Site.Rank(host); active && !n.Failed && !slices.Contains(routers, n.Addr) && !s.isGateway(n.Addr) {
+			hosts = append(hosts, host)
 		}
 	}
 	slices.SortFunc(hosts, netip.Addr.Compare)
-	if hosts = slices.Compact(hosts); len(hosts) > maxHosts {
+	return slices.Compact(hosts)
+}
+
+// lanHosts checks the return routes of knownHosts.
+func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Result) {
+	hosts := s.knownHosts()
+	if len(hosts) > maxHosts {
 		out.skip("the return routes of %d of %d LAN hosts: use meshd doctor --to HOST", len(hosts)-maxHosts, len(hosts))
 		hosts = hosts[:maxHosts]
 	}
-	answers := each(hosts, func(host netip.Addr) bool { return s.echo(ctx, host, 0, smallTimeout/2) == nil })
-	var answering []netip.Addr
-	for i, host := range hosts {
-		if answers[i] {
-			answering = append(answering, host)
-		}
+	for _, is6 := range []bool{false, true} {
+		s.returnRoutes(ctx, &out, up, slices.DeleteFunc(slices.Clone(hosts), func(a netip.Addr) bool { return a.Is6() != is6 }))
 	}
-	s.returnRoutes(ctx, &out, up, answering)
 	return out
 }
 
@@ -65,64 +65,42 @@ func (s *Service) isGateway(addr netip.Addr) bool {
 	})
 }
 
-// returnRoutes has a gateway of another site ping hosts that answer this gateway. A host that does not answer there,
-// while this gateway's address in its network does, sends its replies elsewhere.
+// returnRoutes pings hosts of one address family from this gateway's address, and from an address of another site.
 func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Record, hosts []netip.Addr) {
 	if len(hosts) == 0 {
 		return
 	}
-	at := slices.IndexFunc(up, func(r *record.Record) bool { // other organisations are not told the addresses of hosts
-		return s.cfg.Registry.SameOrganisation(r) && !peers.SameSite(r.Chain, s.cfg.Self.Chain()) && !r.Chain.Certificate.Ephemeral && len(r.Routes) > 0
-	})
-	switch {
-	case at < 0:
-		out.skip("the return routes of LAN hosts: no other site of this organisation is up")
-		return
-	case len(s.warnings(blocking)) > 0:
-		out.skip("the return routes of LAN hosts: fix the warnings about this host first")
+	remote := s.remoteHost(up, hosts[0])
+	if !remote.IsValid() {
+		out.skip("the return routes of %v and the other LAN hosts: no other site with such addresses is up", hosts[0])
 		return
 	}
-	peer, own := up[at], make(map[netip.Addr]hostnet.HostRoute)
-	targets := slices.Clone(hosts)
+	var neighbours []neighbour
+	var examined []flowtrace.Host
 	for _, host := range hosts {
-		if r, err := s.cfg.Network.Route(host); err == nil && r.Source.IsValid() {
-			if own[host] = r; !slices.Contains(targets, r.Source) {
-				targets = append(targets, r.Source)
-			}
-		}
+		n := s.neighbour(s.cfg.Map.ToLAN(host), s.linkTo(host))
+		n.Remote = remote
+		neighbours, examined = append(neighbours, n), append(examined, n.Host)
 	}
-	states, err := s.pingFrom(ctx, peer, s.cfg.ACL.Pingable(ctx, peer.ID, targets))
+	config := flowtrace.Config{Probe: flowtrace.Probe{Protocol: "icmp", Token: newToken()}, IPv6: remote.Is6(), Link: s.cfg.Interface}
+	answers, err := s.cfg.Network.Examine(ctx, config, examined)
 	if err != nil {
-		out.skip("the return routes of LAN hosts: %s was asked to ping them: %s", nameOf(peer), peerapi.Explain(err))
-		return
+		out.skip("the return routes of LAN hosts: %v", err)
 	}
-	var unknown []string
-	for _, host := range hosts {
-		switch r := own[host]; {
-		case states[host] == cellUp:
-		case states[host] != cellDown || states[r.Source] != cellUp:
-			unknown = append(unknown, host.String())
-		case len(out.Findings) < maxNamed:
-			out.add(s.whyNoReply(peer, host, r)...)
+	for i, a := range answers {
+		if f := s.explainHost(neighbours[i], a, true, false); len(out.Findings) < maxNamed && (f.Check == checkReturnRoute || f.Command != "") {
+			out.add(s.withOwnRoutes(f, hosts[i]))
 		}
-	}
-	if len(unknown) > 0 {
-		out.skip("the return route of %s: %s may not or cannot ping into that network", list(unknown), nameOf(peer))
 	}
 }
 
-// whyNoReply explains why a host, to which this gateway has route r, does not answer a peer. A firewall that drops
-// the host's own pings may still pass replies, so both causes are named then.
-func (s *Service) whyNoReply(peer *record.Record, host netip.Addr, r hostnet.HostRoute) (found []finding.Finding) {
-	if at := slices.IndexFunc(peer.Routes, func(r record.Route) bool { return r.Prefix.Addr().Is4() == host.Is4() && !r.Prefix.IsSingleIP() }); at >= 0 {
-		remote := peer.Routes[at].Prefix.Addr().Next()
-		if found = s.rulesIntoLAN(remote, host, 0, r); len(found) > 0 {
-			return found
-		}
-		found = s.firewallRules(fw.Flow{In: r.Interface, Out: s.cfg.Interface, From: host, To: remote})
+// withOwnRoutes is withRoutes for a host of this site. Where another gateway may get the replies, a missing one is a note.
+func (s *Service) withOwnRoutes(f finding.Finding, host netip.Addr) finding.Finding {
+	if shared, _ := s.cfg.Site.Rank(host); shared && f.Check == checkReturnRoute {
+		f.Note, f.Cause = true, f.Cause+"; or they go to the site's other gateway"
 	}
-	own := s.cfg.Self.Certificate()
-	return append(found, s.repliesElsewhere(s.cfg.Map.ToLAN(host), s.nextHopFor(host, r), own.Gateway, nameOf(peer), own.Site))
+	r, _ := s.cfg.Network.Route(host) // without a route there is no next hop
+	return s.withRoutes(f, s.cfg.Map.ToLAN(host), s.nextHopFor(host, r), s.cfg.Self.Certificate().Site)
 }
 
 // nextHopFor returns the address through which a host, to which this gateway has route r, must send to the mesh. It is
@@ -134,28 +112,10 @@ func (s *Service) nextHopFor(host netip.Addr, r hostnet.HostRoute) netip.Addr {
 	return s.cfg.Map.ToLAN(r.Source)
 }
 
-// pingFrom has a peer ping hosts, and a second time those that did not answer. It returns a state for each.
-func (s *Service) pingFrom(ctx context.Context, peer *record.Record, hosts []netip.Addr) (map[netip.Addr]string, error) {
-	states := make(map[netip.Addr]string)
-	for try := 0; try < 2 && len(hosts) > 0; try++ {
-		resp, err := s.ask(ctx, peer, peerapi.Request{Op: peerapi.OpHosts, Hosts: hosts})
-		if err != nil {
-			return nil, err
-		}
-		for _, c := range resp.Cells {
-			states[c.Host] = c.State
-		}
-		hosts = slices.DeleteFunc(slices.Clone(hosts), func(host netip.Addr) bool { return states[host] != cellDown })
-	}
-	return states, nil
-}
-
-// repliesElsewhere describes a host of a site that answers its own gateway, but not a remote one.
-func (s *Service) repliesElsewhere(host, nextHop netip.Addr, gateway, remote, site string) finding.Finding {
-	f := finding.Finding{
-		Check: "return-route",
-		Cause: fmt.Sprintf("%v answers its gateway %s, but not %s: it sends its replies to another router, or its firewall accepts only its own network", host, gateway, remote),
-		Fix:   "route the other sites' prefixes through " + gateway + " (or the site's virtual address): on that host, on its default router, or by DHCP option 121",
+// withRoutes adds to a finding about the return route of a host the commands that route other sites through nextHop.
+func (s *Service) withRoutes(f finding.Finding, host, nextHop netip.Addr, site string) finding.Finding {
+	if f.Check != checkReturnRoute && f.Check != checkAsymmetric {
+		return f
 	}
 	var prefixes []netip.Prefix
 	for _, r := range s.cfg.Registry.Members() {

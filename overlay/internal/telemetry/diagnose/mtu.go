@@ -29,18 +29,18 @@ func (s *Service) echo(ctx context.Context, to netip.Addr, size int, timeout tim
 	return s.cfg.Network.Echo(ctx, to, size)
 }
 
-// largest returns the largest size that gets an answer from a host that answers small packets: the MTU of the device,
-// one of usualMTUs, or 0 for none of them.
-func (s *Service) largest(ctx context.Context, to netip.Addr) int {
-	if s.echo(ctx, to, s.cfg.MTU, largeTimeout) == nil {
-		return s.cfg.MTU
+// largest returns the largest size that gets an answer from a host that answers small packets: most, one of usualMTUs,
+// or 0 for none of them.
+func (s *Service) largest(ctx context.Context, to netip.Addr, most int) int {
+	if s.echo(ctx, to, most, largeTimeout) == nil {
+		return most
 	}
-	sizes := slices.Concat([]int{s.cfg.MTU}, slices.DeleteFunc(slices.Clone(usualMTUs), func(n int) bool { return n >= s.cfg.MTU }), []int{0})
+	sizes := slices.Concat([]int{most}, slices.DeleteFunc(slices.Clone(usualMTUs), func(n int) bool { return n >= most }), []int{0})
 	passed := each(sizes, func(size int) bool { return s.echo(ctx, to, size, largeTimeout) == nil })
 	if i := slices.Index(passed, true); i >= 0 {
 		return sizes[i]
 	}
-	return s.cfg.MTU // the host has stopped answering, which says nothing about sizes
+	return most // the host has stopped answering, which says nothing about sizes
 }
 
 // mtus sends packets of the device's MTU through the tunnels.
@@ -55,7 +55,7 @@ func (s *Service) mtus(ctx context.Context, up []*record.Record) (out Result) {
 		case err != nil:
 			return noAnswer
 		}
-		return s.largest(ctx, r.Overlay)
+		return s.largest(ctx, r.Overlay, s.cfg.MTU)
 	}) {
 		switch {
 		case size == unsupported:

@@ -3,11 +3,12 @@ package diagnose
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/measure"
 )
 
@@ -17,14 +18,22 @@ type Network interface {
 	Route(to netip.Addr) (hostnet.HostRoute, error)
 	// Neighbours returns the ARP and NDP caches.
 	Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error)
-	// Drops returns the chains of other firewalls that drop a forwarded flow. link is the mesh's interface.
-	Drops(link string, f fw.Flow) ([]fw.Finding, error)
-	// Translates returns the chains of other firewalls that rewrite the source of a forwarded flow, which is one of sources.
-	Translates(link string, f fw.Flow, sources netip.Prefix) ([]fw.SourceNAT, error)
+	// Sender is flowtrace.NewSender.
+	Sender(link string, from hostnet.MAC, to netip.Addr) (flowtrace.Sender, error)
+	// Observe is flowtrace.Observe.
+	Observe(flowtrace.Config) (Observer, error)
+	// Examine is flowtrace.Examine.
+	Examine(context.Context, flowtrace.Config, []flowtrace.Host) ([]flowtrace.Answers, error)
 	// Echo pings with IP packets of size bytes, 0 for small ones, until one is answered or ctx ends.
 	Echo(ctx context.Context, to netip.Addr, size int) error
 	// DialContext opens a connection.
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// Observer is flowtrace.Observer.
+type Observer interface {
+	Captured() flowtrace.Fates
+	Finish() flowtrace.Observation
 }
 
 // Kernel is the Network of a gateway with a TUN device.
@@ -38,12 +47,17 @@ func (Kernel) Route(to netip.Addr) (hostnet.HostRoute, error) {
 // Neighbours implements Network.
 func (Kernel) Neighbours(f hostnet.Facts) ([]hostnet.Neighbour, error) { return f.Neighbours() }
 
-// Drops implements Network.
-func (Kernel) Drops(link string, f fw.Flow) ([]fw.Finding, error) { return fw.DiagnoseFlow(link, f) }
+// Sender implements Network.
+func (Kernel) Sender(link string, from hostnet.MAC, to netip.Addr) (flowtrace.Sender, error) {
+	return flowtrace.NewSender(link, from, to)
+}
 
-// Translates implements Network.
-func (Kernel) Translates(link string, f fw.Flow, sources netip.Prefix) ([]fw.SourceNAT, error) {
-	return fw.DiagnoseNAT(link, f, sources)
+// Observe implements Network.
+func (Kernel) Observe(cfg flowtrace.Config) (Observer, error) { return flowtrace.Observe(cfg) }
+
+// Examine implements Network.
+func (Kernel) Examine(ctx context.Context, cfg flowtrace.Config, hosts []flowtrace.Host) ([]flowtrace.Answers, error) {
+	return flowtrace.Examine(ctx, cfg, hosts)
 }
 
 // Echo implements Network.
@@ -65,12 +79,17 @@ func (Dialer) Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error) {
 	return nil, errors.ErrUnsupported
 }
 
-// Drops implements Network.
-func (Dialer) Drops(string, fw.Flow) ([]fw.Finding, error) { return nil, errors.ErrUnsupported }
+var errNoTUN = fmt.Errorf("that needs device tun: %w", errors.ErrUnsupported)
 
-// Translates implements Network.
-func (Dialer) Translates(string, fw.Flow, netip.Prefix) ([]fw.SourceNAT, error) {
-	return nil, errors.ErrUnsupported
+// Sender implements Network.
+func (Dialer) Sender(string, hostnet.MAC, netip.Addr) (flowtrace.Sender, error) { return nil, errNoTUN }
+
+// Observe implements Network.
+func (Dialer) Observe(flowtrace.Config) (Observer, error) { return nil, errNoTUN }
+
+// Examine implements Network.
+func (Dialer) Examine(context.Context, flowtrace.Config, []flowtrace.Host) ([]flowtrace.Answers, error) {
+	return nil, errNoTUN
 }
 
 // Echo implements Network.

@@ -1,9 +1,11 @@
 package diagnose
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -15,17 +17,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/flowtrace"
 )
 
 // Stage is overlay.Stage.
 type Stage struct {
-	Name  string
-	State string
-	Text  string
+	Name    string
+	State   string
+	Text    string
+	Machine string
 }
 
 // The names and states of stages, which overlay.Stage documents.
@@ -36,6 +38,8 @@ const (
 	stagePath       = "path"
 	stageFarGateway = "far-gateway"
 	stageFarLAN     = "far-lan"
+	stageReturn     = "return"
+	stageNearLAN    = "near-lan"
 	stageLAN        = "lan"
 
 	passed  = "ok"
@@ -57,20 +61,25 @@ type Trace struct {
 type tracer struct {
 	*Service
 	Trace
+	chosen bool // the operator has named the source
 	far    *record.Record
 	prefix netip.Prefix // of far, with the destination
-	reply  error        // of the probe: nil for an answer
-	size   int          // of the largest ping that the destination answers, if it answers pings
+
+	here     *crossing     // nil if this gateway cannot observe
+	there    peerapi.Trace // the answer of far
+	watched  bool          // far has observed the flow
+	unasked  error         // why far has not observed the flow
+	reply    error         // nil if the flow was accepted; else errLost, a refusal, or why it was not sent
+	tooLarge bool          // large packets reach far, and not the destination
 }
 
-// Trace follows a TCP connection to a port, or with port 0 a ping, from this gateway to a host. It takes up to 15 s.
-func (s *Service) Trace(ctx context.Context, to netip.Addr, port uint16) Trace {
+var errLost = errors.New("no answer")
+
+// Trace follows a flow whose source may be missing. It takes up to 20 s.
+func (s *Service) Trace(ctx context.Context, flow peerapi.Flow) Trace {
 	s.cfg.Host.Check()
-	t := &tracer{Service: s, Trace: Trace{Flow: peerapi.Flow{To: to, Protocol: "icmp"}}}
-	if port != 0 {
-		t.Flow.Protocol, t.Flow.Port = "tcp", port
-	}
-	for _, stage := range []func(context.Context) bool{t.route, t.forwarding, t.acl, t.path, t.farGateway} {
+	t := &tracer{Service: s, Trace: Trace{Flow: flow}, chosen: flow.From.IsValid()}
+	for _, stage := range []func(context.Context) bool{t.route, t.forwarding, t.acl, t.path, t.farGateway, t.farLAN, t.back} {
 		if !stage(ctx) {
 			break
 		}
@@ -79,7 +88,18 @@ func (s *Service) Trace(ctx context.Context, to netip.Addr, port uint16) Trace {
 }
 
 func (t *tracer) stage(name, state, format string, args ...any) bool {
-	t.Stages = append(t.Stages, Stage{name, state, fmt.Sprintf(format, args...)})
+	machine := t.name()
+	switch name {
+	case stageACL, stageFarGateway:
+		machine = nameOf(t.far)
+	case stagePath:
+		machine = ""
+	case stageLAN, stageFarLAN:
+		machine = t.Flow.To.String()
+	case stageNearLAN:
+		machine = t.Flow.From.String()
+	}
+	t.Stages = append(t.Stages, Stage{name, state, fmt.Sprintf(format, args...), machine})
 	return true
 }
 
@@ -93,13 +113,35 @@ func (t *tracer) stop(name, text string, findings ...finding.Finding) bool {
 	return false
 }
 
+// stopsAt adds the findings of an observation, and reports whether one of them fails a stage: that of a LAN, or else
+// that of a gateway.
+func (t *tracer) stopsAt(gateway, lan string, findings []finding.Finding) bool {
+	t.add(findings...)
+	at := slices.IndexFunc(findings, isWarning)
+	if at < 0 {
+		return false
+	}
+	stage, where := gateway, ""
+	if lanFixes[findings[at].Check] != "" && lan != gateway {
+		stage, where = lan, " or in its LAN"
+	}
+	t.stage(stage, failed, "%s", findings[at].Check)
+	last := &t.Stages[len(t.Stages)-1]
+	last.Text = "the flow stops at " + last.Machine + where + ": " + last.Text
+	if check := findings[at].Check; last.Machine == t.name() && (check == checkRouting || check == checkFirewallRule && findings[at].Command == "") {
+		t.add(t.warnings(blocking)...) // which may have the command
+	}
+	return true
+}
+
 func (t *tracer) route(ctx context.Context) bool {
 	to := t.Flow.To
-	id, routed := t.cfg.Reconciler.PeerFor(to)
-	for _, r := range t.cfg.Registry.Members() {
-		if p := announces(r, to); routed && r.ID == id || !routed && (p.Bits() > t.prefix.Bits() || p.IsValid() && p == t.prefix && r.ID == t.cfg.Self.ID) {
-			t.far, t.prefix = r, p
-		}
+	id, routed := t.peerFor(to)
+	if t.far = t.announcer(to); routed {
+		t.far, _ = t.cfg.Registry.Get(id)
+	}
+	if t.far != nil {
+		t.prefix = announces(t.far, to)
 	}
 	unreachable := t.cfg.Reconciler.Unreachable()
 	switch at := slices.IndexFunc(unreachable, func(u reconcile.Unreachable) bool { return u.Prefix.Contains(to) }); {
@@ -116,19 +158,26 @@ func (t *tracer) route(ctx context.Context) bool {
 		})
 	case !routed && peers.SameSite(t.far.Chain, t.cfg.Self.Chain()):
 		t.stage(stageRoute, passed, "%v is at this site", t.prefix)
-		return t.forwarding(ctx) && t.ownLAN(ctx)
+		return t.ownLAN(ctx)
+	case t.chosen && t.linkTo(t.Flow.From) == t.cfg.Interface:
+		return t.stop(stageRoute, "the flow does not pass this gateway", finding.Finding{
+			Check: "no-route", Cause: fmt.Sprintf("neither %v nor %v is at this site", t.Flow.From, to), Fix: "run this command on the gateway of one of the two",
+		})
 	}
 	refused := t.cfg.Reconciler.Desired().Refused
 	if at := slices.IndexFunc(refused, func(r engine.Refused) bool { return r.Prefix.Contains(to) }); at >= 0 && !routed {
 		return t.stop(stageRoute, "the route is not installed", t.collision(fmt.Sprintf("%v of %s is not installed here: %s", refused[at].Prefix, refused[at].Name, refused[at].Reason)))
 	}
 	if !routed && !t.alive(t.far) {
-		return t.stage(stageRoute, passed, "%v is announced by %s", t.prefix, nameOf(t.far))
+		return t.stage(stageRoute, passed, "%v is announced by %s", t.prefix, nameOf(t.far)) && t.path(ctx)
+	}
+	if !t.prefix.IsValid() {
+		return t.stage(stageRoute, passed, "the default route, through the exit node %s", nameOf(t.far))
 	}
 	switch r, err := t.cfg.Network.Route(to); {
 	case routed && errors.Is(err, errors.ErrUnsupported):
 	case routed && err == nil && r.Interface == t.cfg.Interface:
-		t.Flow.From = r.Source
+		t.Flow.From = cmp.Or(t.Flow.From, r.Source)
 	default:
 		cause := fmt.Sprintf("this host refuses packets for %v, although %s announces %v", to, nameOf(t.far), t.prefix)
 		if err == nil {
@@ -155,100 +204,236 @@ func (t *tracer) collision(cause string) finding.Finding {
 	return f
 }
 
-// forwarding seldom ends the trace: the probe is this host's own packet, and may pass where those of the LAN do not.
-func (t *tracer) forwarding(context.Context) bool {
-	found := t.warnings(blocking)
-	if len(found) == 0 {
-		found = t.ownRules()
+// forwarding sends the flow, which both gateways observe, and says whether it has entered the tunnel.
+func (t *tracer) forwarding(ctx context.Context) bool {
+	own := t.ownSource()
+	if !t.chosen {
+		t.Flow.From = cmp.Or(t.lanSource(), own)
 	}
-	nat := t.ownNAT()
-	dropped := slices.IndexFunc(nat, func(f finding.Finding) bool { return !f.Note })
-	if dropped >= 0 { // the probe is rewritten too, and its loss would say nothing about later stages
-		return t.stop(stageForwarding, "this gateway rewrites the source", append(found, nat[dropped])...)
+	if !t.Flow.From.IsValid() {
+		return t.stop(stageForwarding, "the source is not accepted", finding.Finding{
+			Check: "no-source", Cause: "this gateway has no IPv4 prefix, and other sites accept only granted sources",
+			Fix: "grant it a prefix or an address: meshd grants add GATEWAY CIDR on an issuer",
+		})
 	}
-	t.add(nat...)
+	err := t.observe(ctx, true)
+	if err != nil && !t.chosen && t.Flow.From != own && own.IsValid() {
+		t.skip("the packets of LAN hosts, in place of which this gateway sends its own: %v", err)
+		t.Flow.From = own
+		err = t.observe(ctx, true)
+	}
+	if err != nil {
+		return t.unobserved(ctx, err)
+	}
+	if t.stopsAt(stageForwarding, stageForwarding, t.here.requests()) {
+		return false
+	}
+	if f := t.here.Fates[flowtrace.Request]; f.Out == "" {
+		return t.notSent(stageForwarding)
+	}
+	return t.stage(stageForwarding, passed, "%s", t.crossed(t.here.in, t.here.out))
+}
+
+// crossed says through which interfaces packets were seen to pass this gateway.
+func (t *tracer) crossed(in, out string) string {
 	switch {
-	case len(found) > 0:
-		t.stop(stageForwarding, "this gateway may drop the packets of its LAN", found...)
-	case t.cfg.Host.Managed():
-		t.stage(stageForwarding, passed, "no firewall rule or setting of this host is known to drop them")
+	case in == "" && out == "":
+		return "the packets stay on " + t.name()
+	case in == "":
+		return fmt.Sprintf("the packets of %s itself leave through %s", t.name(), out)
+	case out == "":
+		return fmt.Sprintf("the packets enter %s on %s and are delivered", t.name(), in)
+	}
+	return fmt.Sprintf("the packets enter %s on %s and leave through %s", t.name(), in, out)
+}
+
+// notSent ends a trace whose packets were not seen at all.
+func (t *tracer) notSent(stage string) bool {
+	t.stage(stage, unknown, "no packet could be sent")
+	t.add(t.warnings(blocking)...)
+	t.add(found(checkNoAnswer, "the packets from %v did not enter %s: the interface towards that address may be down", t.Flow.From, t.name()))
+	return false
+}
+
+// ownSource returns the address from which this gateway's own packets reach the destination, or the zero value.
+func (t *tracer) ownSource() netip.Addr {
+	if isGranted(t.own(), t.Flow.From) {
+		return t.Flow.From
+	}
+	for _, p := range t.cfg.Self.Granted() {
+		if p.Addr().Is4() == t.Flow.To.Is4() && t.Flow.To != t.far.Overlay {
+			return p.Addr()
+		}
+	}
+	if t.Flow.To.Is6() {
+		return t.cfg.Self.Overlay
+	}
+	return netip.Addr{}
+}
+
+// lanSource returns a host whose packets stand for those of the LAN, or the zero value.
+func (t *tracer) lanSource() netip.Addr {
+	hosts := t.knownHosts()
+	for _, lan := range t.lans() {
+		hosts = append(hosts, hostOf(lan), hostOf(lan).Next())
+	}
+	for _, host := range hosts {
+		if _, active := t.cfg.Site.Rank(host); !active || host.Is4() != t.Flow.To.Is4() || t.Flow.To == t.far.Overlay || !t.cfg.Host.Managed() {
+			continue
+		}
+		if link := t.linkTo(host); link != "" && link != noInterface && link != t.cfg.Interface {
+			return host
+		}
+	}
+	return netip.Addr{}
+}
+
+// observe sends the flow and watches it here and, if remote, at the far gateway.
+func (t *tracer) observe(ctx context.Context, remote bool) error {
+	c := t.cross(t.Flow, newToken())
+	sender, err := c.sender()
+	if err != nil {
+		return err
+	}
+	defer sender.Close()
+	var rtt time.Duration
+	t.unasked = errNoAnswer
+	if p, _ := t.cfg.Prober.Path(t.far.ID); remote && p.Alive {
+		var resp peerapi.Response
+		if resp, t.unasked = t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpObserve, Flow: t.Flow}); t.unasked == nil {
+			c.config.Token, t.watched = resp.Trace.Token, true
+		}
+		rtt = p.RTT
+	}
+	if err = c.run(ctx, sender, rtt); t.watched {
+		var resp peerapi.Response
+		resp, t.unasked = t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpObserved, Token: c.config.Token})
+		t.there, t.watched = resp.Trace, t.unasked == nil && err == nil
+	}
+	if err != nil {
+		return err
+	}
+	if t.here = c; !c.answered() {
+		t.reply = errLost
+	}
+	if c.Untraced != nil {
+		t.skip("the firewall rules of %s: %v", t.name(), c.Untraced)
+	}
+	return nil
+}
+
+// unobserved is forwarding for a gateway that cannot observe. It sends its own ping, or opens a connection and closes it.
+func (t *tracer) unobserved(ctx context.Context, why error) bool {
+	if t.unasked = why; t.cfg.Host.Managed() || t.chosen {
+		t.stage(stageForwarding, unknown, "%s cannot observe packets: %v", t.name(), why)
+		t.add(t.warnings(blocking)...)
+	}
+	ctx, cancel := context.WithTimeout(ctx, smallTimeout)
+	defer cancel()
+	switch {
+	case t.Flow.Protocol == "udp" || t.chosen && t.linkTo(t.Flow.From) != "":
+		t.reply = errors.ErrUnsupported
+	case t.Flow.Protocol == "icmp":
+		t.reply = t.cfg.Network.Echo(ctx, t.Flow.To, 0)
+	default:
+		var conn net.Conn
+		if conn, t.reply = t.cfg.Network.DialContext(ctx, "tcp", netip.AddrPortFrom(t.Flow.To, t.Flow.Port).String()); t.reply == nil {
+			_ = conn.Close() // it has answered
+		}
 	}
 	return true
 }
 
-// sharesLAN reports whether the destination is reached without the mesh.
-func (t *tracer) sharesLAN() bool {
-	return t.cfg.Reconciler.Site().Self.SharesLAN(site.PlacementOf(t.far))
-}
-
-// ownRules returns the firewall rules of this host that drop the flow when it is forwarded. For a remote destination,
-// the gateway's address in the LAN stands for the hosts there.
-func (t *tracer) ownRules() []finding.Finding {
-	f := t.Flow
-	if t.sharesLAN() {
-		r, err := t.cfg.Network.Route(f.To)
-		if err != nil {
-			return nil
-		}
-		return t.rulesIntoLAN(netip.Addr{}, f.To, f.Port, r)
-	}
-	lan := t.interfaceWith(f.From)
-	if !f.From.IsValid() || f.From == t.cfg.Self.Overlay || lan == t.cfg.Interface { // no LAN host has such a source
-		return nil
-	}
-	return t.firewallRules(fw.Flow{In: lan, Out: t.cfg.Interface, From: f.From, To: f.To, Port: f.Port})
-}
-
-// ownLAN is the last stage for a host of this site.
+// ownLAN has the stages for a destination at this site.
 func (t *tracer) ownLAN(ctx context.Context) bool {
-	switch err := t.probe(ctx, t.Flow.Port); {
-	case errors.Is(err, errors.ErrUnsupported):
-		t.stage(stageLAN, unknown, "this gateway cannot send such a probe")
+	if r, err := t.cfg.Network.Route(t.Flow.To); !t.chosen && err == nil {
+		t.Flow.From = r.Source
+	}
+	err := errors.New("it has no route to the host")
+	if t.Flow.From.IsValid() || !t.cfg.Host.Managed() {
+		err = t.observe(ctx, false)
+	}
+	if err != nil {
+		return t.unobserved(ctx, err) && t.answer(stageLAN)
+	}
+	c := t.here
+	if !c.Fates[flowtrace.Request].Seen() {
+		return t.notSent(stageForwarding)
+	}
+	if t.stopsAt(stageForwarding, stageForwarding, c.requests()) {
 		return false
-	case netcopy.IsRefused(err):
-		return t.portClosed(stageLAN)
-	case err != nil:
-		return t.stop(stageLAN, "no answer", finding.Finding{
-			Check: "host-down", Cause: fmt.Sprintf("%v does not answer this gateway: %v", t.Flow.To, err), Fix: "check its address, that it runs, and its firewall",
-		})
 	}
-	var result Result
-	if _, active := t.cfg.Site.Rank(t.Flow.To); active && t.echo(ctx, t.Flow.To, 0, smallTimeout) == nil {
+	findings := c.server(ctx, true)
+	for i, f := range findings {
+		findings[i] = t.withOwnRoutes(f, t.Flow.To)
+	}
+	if !slices.ContainsFunc(findings, func(f finding.Finding) bool { return gatewayFixes[f.Check] != "" }) {
+		t.stage(stageForwarding, passed, "%s", t.crossed(c.in, c.out))
+	}
+	if _, active := t.cfg.Site.Rank(t.Flow.To); active && c.answered() && !t.chosen && c.out != "" {
+		var result Result
 		t.returnRoutes(ctx, &result, t.answering(), []netip.Addr{t.Flow.To})
+		findings, t.Skipped = result.Findings, append(t.Skipped, result.Skipped...)
 	}
-	if t.Skipped = result.Skipped; len(result.Findings) > 0 {
-		return t.stop(stageLAN, "its replies to other sites do not come back", result.Findings...)
+	return !t.stopsAt(stageForwarding, stageLAN, findings) && t.answer(stageLAN) && t.back(ctx)
+}
+
+// answer is the stage of the destination, if nothing has explained a missing reply.
+func (t *tracer) answer(stage string) bool {
+	switch to := t.Flow.To; {
+	case t.reply == nil:
+		return t.stage(stage, passed, "%v answers", to)
+	case netcopy.IsRefused(t.reply):
+		t.stage(stage, unknown, "the flow is refused, and no gateway has seen by whom")
+		t.add(found(checkPortClosed, "%v, or a firewall on the way, refuses connections to TCP port %d", to, t.Flow.Port))
+	case errors.Is(t.reply, errors.ErrUnsupported):
+		t.stage(stage, unknown, "not tested: this gateway cannot send such packets; without device tun, give a TCP port with --port")
+	case t.Flow.Protocol == "udp":
+		t.stage(stage, unknown, "%v sends no reply, as many UDP services do for a datagram that they do not understand", to)
+	default:
+		t.stage(stage, unknown, "no reply comes back, and where the packets stop was not seen")
+		if !slices.ContainsFunc(t.Findings, isWarning) {
+			t.add(found(checkNoAnswer, "%v does not answer, and no gateway has seen where the flow stops", to))
+		}
 	}
-	t.stage(stageLAN, passed, "%v answers", t.Flow.To)
 	return false
 }
 
-func (t *tracer) portClosed(stage string) bool {
-	return t.stop(stage, "the port is closed", finding.Finding{
-		Check: "port-closed", Cause: fmt.Sprintf("%v is reached, and refuses connections to TCP port %d", t.Flow.To, t.Flow.Port),
-		Fix: "start the service, or let it listen on that address",
-	})
+// back has the stages of the replies: through this gateway, and at the source if the operator has named it.
+func (t *tracer) back(ctx context.Context) bool {
+	c := t.here
+	if c == nil || t.stopsAt(stageReturn, stageReturn, c.replies()) {
+		return false
+	}
+	reply, inLAN := c.Fates[flowtrace.Reply], c.in != "" && c.in != t.cfg.Interface
+	var findings []finding.Finding
+	if inLAN && !c.clientResets && (t.chosen || reply.Out == "") {
+		findings = c.client(ctx)
+	}
+	if slices.ContainsFunc(findings, func(f finding.Finding) bool { return gatewayFixes[f.Check] != "" }) {
+		return !t.stopsAt(stageReturn, stageNearLAN, findings)
+	}
+	if reply.Out == "" && c.in != "" {
+		t.stage(stageReturn, passed, "the replies pass %s up to %s", t.name(), c.in)
+	} else {
+		t.stage(stageReturn, passed, "%s", strings.Replace(t.crossed(c.out, c.in), "packets", "replies", 1))
+	}
+	for i, f := range findings {
+		findings[i] = t.withOwnRoutes(f, t.Flow.From)
+	}
+	switch {
+	case !inLAN || !t.chosen || t.stopsAt(stageReturn, stageNearLAN, findings):
+	case c.clientResets || c.clientPings:
+		t.stage(stageNearLAN, passed, "%v sends its packets for %v to %s", t.Flow.From, t.Flow.To, t.name())
+	default:
+		t.stage(stageNearLAN, unknown, "%v answers no test of its routes", t.Flow.From)
+	}
+	return false
 }
 
 func (t *tracer) acl(ctx context.Context) bool {
 	if !t.alive(t.far) {
 		return t.stage(stageACL, unknown, "%s cannot be asked", nameOf(t.far))
-	}
-	own := &record.Record{Chain: t.cfg.Self.Chain(), Overlay: t.cfg.Self.Overlay}
-	if !isGranted(own, t.Flow.From) && t.Flow.To != t.far.Overlay { // take the address of a host of the LAN
-		for _, p := range t.cfg.Self.Granted() {
-			if p.Addr().Is4() == t.Flow.To.Is4() && !isGranted(own, t.Flow.From) {
-				t.Flow.From = p.Addr()
-			}
-		}
-	}
-	if !isGranted(own, t.Flow.From) && t.Flow.To.Is4() {
-		return t.stop(stageACL, "the source is not accepted", finding.Finding{
-			Check: "no-source", Cause: "this gateway has no IPv4 prefix, and other sites accept only granted sources",
-			Fix: "grant it a prefix or an address: meshd ticket --gateway NAME --prefix CIDR on an issuer",
-		})
-	} else if !isGranted(own, t.Flow.From) {
-		t.Flow.From = own.Overlay
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 	defer cancel()
@@ -263,7 +448,7 @@ func (t *tracer) acl(ctx context.Context) bool {
 	case v.Allow:
 		return t.stage(stageACL, passed, "allowed by %s: %s", v.Organisation, rule)
 	}
-	allow := fmt.Sprintf("allow from site:%s to %v %s", t.cfg.Self.Certificate().Site, t.Flow.To, t.Flow.Protocol)
+	allow := fmt.Sprintf("allow from %v to %v %s", t.Flow.From, t.Flow.To, t.Flow.Protocol)
 	if t.Flow.Port != 0 {
 		allow += fmt.Sprintf(" %d", t.Flow.Port)
 	}
@@ -271,20 +456,6 @@ func (t *tracer) acl(ctx context.Context) bool {
 		Check: "acl-denied", Cause: fmt.Sprintf("the ACL of %s denies it at %s: %s", v.Organisation, nameOf(t.far), rule),
 		Fix: fmt.Sprintf("if it should pass, put %q before that rule, and run meshd policy set on an issuer of %s", allow, v.Organisation),
 	})
-}
-
-// probe sends a ping, or opens a connection and closes it.
-func (t *tracer) probe(ctx context.Context, port uint16) error {
-	if port == 0 {
-		return t.echo(ctx, t.Flow.To, 0, smallTimeout)
-	}
-	ctx, cancel := context.WithTimeout(ctx, smallTimeout)
-	defer cancel()
-	conn, err := t.cfg.Network.DialContext(ctx, "tcp", netip.AddrPortFrom(t.Flow.To, port).String())
-	if err == nil {
-		_ = conn.Close() // it has answered
-	}
-	return err
 }
 
 func (t *tracer) path(ctx context.Context) bool {
@@ -304,7 +475,6 @@ func (t *tracer) path(ctx context.Context) bool {
 			t.add(f)
 		}
 	}
-	t.reply = t.probe(ctx, t.Flow.Port)
 	session, known := t.cfg.Device.Stats()[t.far.WireGuard]
 	if t.lost() && known && time.Since(session.LastHandshake) > sessionLifetime {
 		return t.stop(stagePath, "no WireGuard session", doctorOn(t.far, finding.Finding{
@@ -312,10 +482,18 @@ func (t *tracer) path(ctx context.Context) bool {
 			Fix: "look for a firewall on the path that drops WireGuard; relayTLS avoids it (docs/nat.md)",
 		}))
 	}
-	if t.reply == nil && t.Flow.Port == 0 {
-		if t.size = t.largest(ctx, t.Flow.To); t.size < t.cfg.MTU && !t.tunnelPassesLarge(ctx) {
-			return false
-		}
+	if loss := t.losses(ctx, []*record.Record{t.far}).Findings; len(loss) > 0 {
+		t.stop(stagePath, "the underlay loses packets", loss...)
+		return t.reply == nil || t.there.Arrived // there may be a second fault
+	}
+	if missing := t.lostInTunnel(); missing != "" {
+		return t.stop(stagePath, "the tunnel loses the packets", append(t.warnings([]string{"impair"}), finding.Finding{
+			Check: "tunnel-loss", Cause: missing + ", although probes pass between the two",
+			Fix: "see the dropped packets and impairments in meshd status on both gateways, and look for a filter in the underlay that drops WireGuard packets",
+		})...)
+	}
+	if !t.passesLarge(ctx) {
+		return false
 	}
 	kind := "direct"
 	if !p.Relay.IsZero() {
@@ -326,147 +504,59 @@ func (t *tracer) path(ctx context.Context) bool {
 	return t.stage(stagePath, passed, "%s, RTT %v, loss %.0f%%", kind, p.RTT.Round(10*time.Microsecond), 100*p.Loss)
 }
 
-// tunnelPassesLarge pings the far gateway itself, after large packets for the destination were lost. It ends the trace
-// unless they pass that far.
-func (t *tracer) tunnelPassesLarge(ctx context.Context) bool {
-	f := t.blackHole(t.Flow.To.String(), t.size)
+// lostInTunnel describes a packet that one gateway has seen enter the tunnel, and the other has not seen arrive.
+func (t *tracer) lostInTunnel() string {
+	const text = "%s sends the %s into the tunnel, and they do not arrive at %s"
+	shared, active := t.cfg.Site.Rank(t.Flow.From)
+	switch {
+	case !t.watched || !t.cfg.Registry.SameOrganisation(t.far) || t.there.Blocked || !t.lost():
+	case !t.there.Arrived:
+		return fmt.Sprintf(text, t.name(), "packets", nameOf(t.far))
+	case t.there.Replied && (!shared || active): // else the replies go to the active gateway
+		return fmt.Sprintf(text, nameOf(t.far), "replies", t.name())
+	}
+	return ""
+}
+
+// passesLarge pings a destination that has answered with the largest packets of the flow. If they are lost it pings
+// the far gateway itself, and ends the trace unless they pass that far.
+func (t *tracer) passesLarge(ctx context.Context) bool {
+	most := t.cfg.MTU
+	if t.here != nil {
+		if reply := t.here.Fates[flowtrace.Reply].First; reply.MSS > 0 {
+			most = min(most, reply.MSS+2*20) // with the headers of IPv4 and TCP; IPv6 has 20 bytes more
+		}
+	}
+	if t.reply != nil || t.there.Blocked || t.echo(ctx, t.Flow.To, 0, smallTimeout/2) != nil {
+		return true
+	}
+	size := t.largest(ctx, t.Flow.To, most)
+	if size == most {
+		return true
+	}
+	f := t.blackHole(t.Flow.To.String(), size)
 	if t.Flow.To != t.far.Overlay {
 		switch answers := each([]int{t.cfg.MTU, 0}, func(size int) bool { return t.echo(ctx, t.far.Overlay, size, smallTimeout) == nil }); {
 		case answers[0]:
+			t.tooLarge = true
 			return true
 		case !answers[1]:
 			f.Cause += fmt.Sprintf("; %s itself answers no ping, so the lower MTU may also be in its LAN", nameOf(t.far))
 		}
 	}
-	t.MTU = t.size
+	t.MTU = size
 	return t.stop(stagePath, "large packets are lost", f)
 }
 
-// lost reports whether the probe was sent and nothing came back.
+// lost reports whether the flow was sent and nothing came back.
 func (t *tracer) lost() bool {
+	if t.here != nil {
+		return !t.here.Fates[flowtrace.Reply].Seen() && !t.here.Fates[flowtrace.Error].Seen()
+	}
 	return t.reply != nil && !errors.Is(t.reply, errors.ErrUnsupported) && !netcopy.IsRefused(t.reply)
 }
 
 // mentions reports whether the cause of a finding has the name of a gateway as a word.
 func mentions(f finding.Finding, gateway string) bool {
 	return slices.Contains(strings.FieldsFunc(f.Cause, func(r rune) bool { return strings.ContainsRune(" ,:;()", r) }), gateway)
-}
-
-// farGateway asks the destination's gateway, and goes on to its LAN.
-func (t *tracer) farGateway(ctx context.Context) bool {
-	name := nameOf(t.far)
-	resp, err := t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpTrace, Flow: t.Flow})
-	answer := resp.Trace
-	itself := t.Flow.To == t.far.Overlay || t.Flow.To == answer.NextHop // its answer says nothing about forwarding
-	switch {
-	case t.reply == nil && t.Flow.Port == 0 && t.size < t.cfg.MTU:
-		t.stage(stageFarGateway, passed, "%s answers packets of %d bytes", name, t.cfg.MTU)
-		return t.stop(stageFarLAN, "large packets are lost", finding.Finding{
-			Check: "host-mtu",
-			Cause: fmt.Sprintf("packets of %d bytes reach %s, but %v answers only smaller ones: it or a link in that LAN has a lower MTU, or a firewall drops large pings", t.cfg.MTU, name, t.Flow.To),
-			Fix:   fmt.Sprintf("give that host, the switches and the LAN interface of %s the same MTU", name),
-		})
-	case t.reply == nil && !itself:
-		t.stage(stageFarGateway, passed, "%s passes packets in both directions", name)
-		return t.stage(stageFarLAN, passed, "%v answers", t.Flow.To)
-	case t.reply == nil && len(answer.Checks) > 0:
-		return t.stop(stageFarGateway, name+" answers, but may drop the packets of its LAN", t.farProblem(answer.Checks))
-	case t.reply == nil:
-		t.stage(stageFarGateway, passed, "%s answers", name)
-		return t.stage(stageFarLAN, unknown, "not tested: that address is the gateway's own; give --to the address of a LAN host")
-	case err != nil:
-		t.stage(stageFarGateway, unknown, "%s did not say: %s", name, peerapi.Explain(err))
-		t.skip("the firewall, forwarding and routes of %s: %s; read meshd status there", name, peerapi.Explain(err))
-	case answer.Blocked:
-		return t.stop(stageFarGateway, name+" drops the packets or their replies", t.farProblem(answer.Checks))
-	case len(answer.Checks) > 0:
-		t.stage(stageFarGateway, passed, "%s reports problems that do not concern its own address%s", name, reasons(answer.Checks))
-	default:
-		t.stage(stageFarGateway, passed, "%s reports no problem on its host", name)
-	}
-	if !isGranted(t.far, answer.NextHop) || answer.NextHop.Is4() != t.Flow.To.Is4() {
-		answer.NextHop = netip.Addr{}
-	}
-	return t.farLAN(ctx, answer, err == nil)
-}
-
-// farProblem is the finding for the failed checks of the far gateway, with the command that explains them there.
-func (t *tracer) farProblem(checks []string) finding.Finding {
-	name := nameOf(t.far)
-	f := doctorOn(t.far, finding.Finding{
-		Check: "far-gateway", Cause: name + " reports a problem on its host" + reasons(checks), Fix: "its operator gets the cause and the fix there",
-	})
-	switch {
-	case slices.Contains(checks, checkFirewallRule):
-		f.Cause = fmt.Sprintf("a firewall of %s does not forward %s", name, describe(t.Flow.From, t.Flow.To, t.Flow.Port))
-		f.Fix, f.Command, f.Host = "if they should pass, accept them in its forward chain: see nft list ruleset or iptables-save there", "", ""
-	case slices.Equal(checks, []string{checkNoRouteBack}): // without --to, a route for a part of a prefix is at most a note
-		f.Command += " --to " + t.Flow.From.String()
-	}
-	return f
-}
-
-// reasons lists those checks of an answer that this release knows, so that no text of the peer is shown.
-func reasons(checks []string) string {
-	known := slices.DeleteFunc(append([]string{checkNoRouteBack, checkNoRoute}, blocking...), func(c string) bool { return !slices.Contains(checks, c) })
-	if len(known) == 0 {
-		return ""
-	}
-	return ": " + strings.Join(known, ", ")
-}
-
-// farLAN says why the destination has not answered. asked is false if its gateway may still be the cause.
-func (t *tracer) farLAN(ctx context.Context, answer peerapi.Trace, asked bool) bool {
-	to, name := t.Flow.To, nameOf(t.far)
-	stop := func(text string, f finding.Finding) bool {
-		if !asked {
-			text, f.Cause = text+", or "+name+" drops the packets", f.Cause+"; or "+name+", which could not be asked, does not forward"
-		}
-		return t.stop(stageFarLAN, text, f)
-	}
-	switch {
-	case netcopy.IsRefused(t.reply):
-		return t.portClosed(stageFarLAN)
-	case t.lost() && (to == t.far.Overlay || to == answer.NextHop):
-		return t.stop(stageFarLAN, "no answer", finding.Finding{
-			Check: "host-firewall", Cause: fmt.Sprintf("%v is %s itself, which does not answer there", to, name),
-			Fix: "accept these packets from the mesh interface in its input firewall; an overlay address also needs IPv6",
-		})
-	}
-	pings := make(chan bool, 1)
-	go func() { pings <- t.lost() && t.Flow.Port != 0 && t.probe(ctx, 0) == nil }() // ends within smallTimeout
-	states, _ := t.pingFrom(ctx, t.far, []netip.Addr{to})                           // an error leaves the state unknown
-	switch pinged := <-pings; {
-	case pinged:
-		return stop("the port is filtered", finding.Finding{
-			Check: "host-firewall", Cause: fmt.Sprintf("%v answers pings, but not at TCP port %d: a firewall on it or in front of it drops them", to, t.Flow.Port),
-			Fix: fmt.Sprintf("accept that port from %v there", t.Flow.From),
-		})
-	case answer.Absent && states[to] != cellUp:
-		return stop("the host is not there", finding.Finding{
-			Check: "host-down", Cause: fmt.Sprintf("%v does not answer ARP or neighbour discovery in the LAN of %s", to, name), Fix: "check its address, its cable and that it runs",
-		})
-	case !t.lost():
-		t.skip("whether %v answers this gateway, which cannot send such a probe; with device netstack, give --port", to)
-		return t.stage(stageFarLAN, unknown, "pinged by %s: %s", name, map[string]string{cellUp: "it answers", cellDown: "no answer", "": "not possible"}[answerOf(states[to])])
-	case states[to] == cellUp:
-		return stop("the host's replies do not come back", t.repliesElsewhere(to, answer.NextHop, name, t.cfg.Self.Certificate().Gateway, t.far.Chain.Certificate.Site))
-	case states[to] == cellDown:
-		return stop("no answer", finding.Finding{
-			Check: "host-down", Cause: fmt.Sprintf("%v does not answer the pings of its own gateway %s either", to, name),
-			Fix: "check its address and that it runs; if its firewall drops pings, try a TCP port with --port",
-		})
-	}
-	t.skip("whether %v answers its own gateway: %s may not or cannot ping it for this one", to, name)
-	return stop("no answer", finding.Finding{
-		Check: "host-down", Cause: fmt.Sprintf("%v does not answer", to), Fix: "check that it runs, its firewall, and that it sends its replies to " + name,
-	})
-}
-
-// answerOf returns the state of a cell if it is an answer, and else "".
-func answerOf(state string) string {
-	if state != cellUp && state != cellDown {
-		return ""
-	}
-	return state
 }

@@ -75,6 +75,12 @@ func (s *Service) explainLoss(ctx context.Context, to netip.Addr, loss error) er
 	return fmt.Errorf("the path answers, the data path does not: %w", loss)
 }
 
+// Probe sends one probe on the current path to a gateway, and waits for its reply.
+func (s *Service) Probe(ctx context.Context, id trust.GatewayID) error {
+	_, err := s.probe(ctx, id)
+	return err
+}
+
 // probe measures one round trip on the current path.
 func (s *Service) probe(ctx context.Context, id trust.GatewayID) (time.Duration, error) {
 	p, ok := s.cfg.Prober.Path(id)

@@ -1,0 +1,89 @@
+package daemon
+
+import (
+	"bytes"
+	"context"
+	"net/netip"
+	"os"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// diagnoser adds to the checks of the mesh those about the daemon's ports and its configuration file.
+type diagnoser struct {
+	*overlay.Mesh
+	daemon  *Daemon
+	gateway *gateway
+}
+
+// Diagnose implements ctl.Diagnoser.
+func (d diagnoser) Diagnose(ctx context.Context) overlay.Diagnosis {
+	result := d.Mesh.Diagnose(ctx)
+	result.Findings = append(result.Findings, d.DiagnoseListeners(listeners(d.gateway.current.Load().conf, d.Self().Overlay))...)
+	result.Findings = append(result.Findings, d.daemon.pending()...)
+	return result
+}
+
+// listeners returns the ports that a configuration opens, besides the mesh's own and those on loopback.
+func listeners(c *conf.Config, overlayAddr netip.Addr) (all []overlay.Listener) {
+	add := func(l overlay.Listener) {
+		if l.Addr.Port() != 0 && !slices.Contains(all, l) {
+			all = append(all, l)
+		}
+	}
+	anyAddr := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(netip.Addr{}, port) }
+	add(overlay.Listener{Name: "relayTLS", Addr: anyAddr(c.RelayTLS), TCP: true, Public: true})
+	for _, o := range c.OpenVPN {
+		if o.Transport != openvpn.TCPConnect && o.Remote == "" { // else this end sends first, and a stateful firewall passes the replies
+			add(overlay.Listener{Name: "router " + o.Name, Addr: o.Listen, TCP: o.Transport == openvpn.TCPListen, Public: true})
+		}
+	}
+	for _, w := range c.WireGuard {
+		if w.Endpoint == "" {
+			add(overlay.Listener{Name: "WireGuard peers", Addr: anyAddr(w.Port), Public: true})
+		}
+	}
+	if c.DNS.Auto {
+		add(overlay.Listener{Name: "DNS", Addr: anyAddr(conf.DNSPort)})
+	}
+	for _, at := range c.DNS.Listen {
+		add(overlay.Listener{Name: "DNS", Addr: at})
+	}
+	if c.Metrics.OnOverlay() {
+		add(overlay.Listener{Name: "metrics", Addr: netip.AddrPortFrom(overlayAddr, c.Metrics.Port), TCP: true})
+	}
+	return all
+}
+
+// loadedFile is the configuration of the start or of the last reload, with the text of its file at that time.
+type loadedFile struct {
+	conf *conf.Config
+	text []byte
+}
+
+func newLoadedFile(c *conf.Config) *loadedFile {
+	text, _ := os.ReadFile(c.File) // there may be none
+	return &loadedFile{c, text}
+}
+
+// pending returns a warning if the configuration file has settings that are not in effect. Doctor reports a faulty file.
+func (d *Daemon) pending() []overlay.Finding {
+	next, err := d.cfg.Load()
+	if err != nil {
+		return nil
+	}
+	if keys := needRestart(d.cfg.Initial, next); len(keys) > 0 {
+		return []overlay.Finding{{
+			Check: "restart-pending", Cause: "the running meshd does not have these settings of " + next.File + ": " + strings.Join(keys, ", "), Fix: "restart meshd",
+		}}
+	}
+	if last := d.loaded.Load(); d.reloadWarning.Load() != nil || bytes.Equal(last.text, newLoadedFile(next).text) || reflect.DeepEqual(last.conf, next) {
+		return nil
+	}
+	return []overlay.Finding{{Check: "reload-pending", Cause: next.File + " has changed since meshd has read it", Fix: "reload the configuration"}}
+}

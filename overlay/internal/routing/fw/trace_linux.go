@@ -1,0 +1,252 @@
+package fw
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Tracer follows packets through netfilter with nftables tracing (net/netfilter/nf_tables_trace.c, since Linux 4.6).
+// Its table has a chain at the beginning and at the end of each hook. The first chain sets nftrace, after which the
+// kernel reports each chain that the packet passes and each rule that matches, also those of iptables-nft. A packet
+// that enters a hook and does not reach its end without such a report was dropped by something else, such as
+// iptables-legacy. Not safe for concurrent use.
+type Tracer struct {
+	link     string
+	table    *nftables.Table
+	events   int // the socket
+	counted  map[Rule]legacyCounter
+	passages []*Passage
+	byID     map[uint32]*Passage
+	err      error // events were lost
+}
+
+const (
+	// inetIngress is NF_INET_INGRESS of linux/netfilter.h, since Linux 5.10.
+	inetIngress = 5
+	// tracedPerSecond bounds the packets of each Word, because the kernel sends dozens of messages for a packet.
+	tracedPerSecond = 100
+	// The verdicts of linux/netfilter.h that end the passage of a packet, and NF_VERDICT_MASK.
+	verdictDrop, verdictStolen, verdictQueue, verdictMask = 0, 2, 3, 0xff
+	// endSuffix ends the name of the chain at the end of a hook.
+	endSuffix = "-end"
+)
+
+var hookNumbers = map[Hook]nftables.ChainHook{
+	Ingress: inetIngress, Prerouting: unix.NF_INET_PRE_ROUTING, Input: unix.NF_INET_LOCAL_IN,
+	Forward: unix.NF_INET_FORWARD, Output: unix.NF_INET_LOCAL_OUT, Postrouting: unix.NF_INET_POST_ROUTING,
+}
+
+// Trace installs the table of a Tracer. The errors are those of Open.
+func Trace(cfg TraceConfig) (*Tracer, error) {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_NETFILTER)
+	if err != nil {
+		return nil, fmt.Errorf("trace: %w", kernelError(err))
+	}
+	t := &Tracer{
+		link: cfg.Link, events: fd, counted: legacyCounters(), byID: make(map[uint32]*Passage),
+		table: &nftables.Table{Family: nftables.TableFamilyINet, Name: fmt.Sprintf("%s%08x", tracePrefix(cfg.Link), rand.Uint32())},
+	}
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 4<<20) // Read notices an overflow
+	if err = unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1 << (unix.NFNLGRP_NFTRACE - 1)}); err == nil {
+		if err = t.install(cfg); err != nil { // without the ingress hook
+			cfg.Links = nil
+			err = t.install(cfg)
+		}
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("trace: %w", kernelError(err)), unix.Close(fd))
+	}
+	return t, nil
+}
+
+func (t *Tracer) install(cfg TraceConfig) error {
+	c, err := kernel{}.conn()
+	if err != nil {
+		return err
+	}
+	family := byte(unix.NFPROTO_IPV4)
+	if cfg.IPv6 {
+		family = unix.NFPROTO_IPV6
+	}
+	c.AddTable(t.table)
+	add := func(name string, hook Hook, priority nftables.ChainPriority, device string, action []expr.Any) {
+		chain := baseChain(name, new(hookNumbers[hook]), priority)
+		chain.Table, chain.Device = t.table, device
+		c.AddChain(chain)
+		for _, w := range cfg.Words {
+			if action != nil {
+				c.AddRule(&nftables.Rule{Table: t.table, Chain: chain, Exprs: slices.Concat(matchFamily(family), []expr.Any{
+					&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: w.Offset, Len: 4},
+					&expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint32(nil, w.Value)},
+				}, action)})
+			}
+		}
+	}
+	trace := []expr.Any{
+		&expr.Limit{Type: expr.LimitTypePkts, Rate: tracedPerSecond, Unit: expr.LimitTimeSecond, Burst: tracedPerSecond},
+		&expr.Immediate{Register: 1, Data: []byte{1}}, &expr.Meta{Key: expr.MetaKeyNFTRACE, SourceRegister: true, Register: 1},
+		&expr.Verdict{Kind: expr.VerdictAccept},
+	}
+	for i, link := range cfg.Links {
+		add(fmt.Sprint(Ingress, "-", i), Ingress, math.MinInt32, link, trace)
+	}
+	for hook := Prerouting; hook <= Postrouting; hook++ {
+		var contain []expr.Any
+		if cfg.Contain && hook == Postrouting {
+			contain = slices.Concat(matchLink(expr.MetaKeyOIFNAME, cfg.Link), decide(expr.VerdictDrop))
+		}
+		add(hook.String(), hook, math.MinInt32, "", trace)
+		add(hook.String()+endSuffix, hook, math.MaxInt32-1, "", contain) // conntrack confirms its entries last
+	}
+	return c.Flush()
+}
+
+// Close deletes the table.
+func (t *Tracer) Close() error {
+	return errors.Join(unix.Close(t.events), deleteTables(func(name string) bool { return name == t.table.Name }))
+}
+
+// RemoveTraces deletes the tables of Tracers that a killed process has left.
+func RemoveTraces(link string) error {
+	return deleteTables(func(name string) bool { return strings.HasPrefix(name, tracePrefix(link)) })
+}
+
+func deleteTables(named func(string) bool) error {
+	c, err := kernel{}.conn()
+	if err != nil {
+		return err
+	}
+	tables, err := c.ListTablesOfFamily(nftables.TableFamilyINet)
+	for _, table := range tables {
+		if named(table.Name) {
+			c.DelTable(table)
+		}
+	}
+	return kernelError(errors.Join(err, c.Flush()))
+}
+
+// Read takes the waiting events from the socket. It must be called often enough for the socket's buffer.
+func (t *Tracer) Read() {
+	for b := make([]byte, 4096); ; {
+		switch n, err := unix.Read(t.events, b); {
+		case errors.Is(err, unix.EAGAIN):
+			return
+		case err != nil:
+			t.err = fmt.Errorf("read the trace: %w", err)
+			return
+		case n > unix.NLMSG_HDRLEN+nfgenmsgLen:
+			t.add(decodeTraceEvent(nftables.TableFamily(b[unix.NLMSG_HDRLEN]), b[unix.NLMSG_HDRLEN+nfgenmsgLen:n]))
+		}
+	}
+}
+
+// traceEvent is a message NFT_MSG_TRACE. Only the first event of a base chain has headers and interfaces.
+type traceEvent struct {
+	Rule
+	id, kind, mark, out uint32
+	verdict             int32
+	headers             []byte
+}
+
+func decodeTraceEvent(family nftables.TableFamily, attributes []byte) traceEvent {
+	e := traceEvent{Rule: Rule{Family: familyName(family)}, verdict: int32(expr.VerdictContinue)}
+	d, err := netlink.NewAttributeDecoder(attributes)
+	if err != nil {
+		return e
+	}
+	numbers := map[uint16]*uint32{unix.NFTA_TRACE_ID: &e.id, unix.NFTA_TRACE_TYPE: &e.kind, unix.NFTA_TRACE_MARK: &e.mark, unix.NFTA_TRACE_OIF: &e.out}
+	for d.ByteOrder = binary.BigEndian; d.Next(); {
+		switch d.Type() {
+		case unix.NFTA_TRACE_TABLE:
+			e.Table = d.String()
+		case unix.NFTA_TRACE_CHAIN:
+			e.Chain = d.String()
+		case unix.NFTA_TRACE_RULE_HANDLE:
+			e.Handle = d.Uint64()
+		case unix.NFTA_TRACE_NETWORK_HEADER, unix.NFTA_TRACE_TRANSPORT_HEADER:
+			e.headers = append(e.headers, d.Bytes()...)
+		case unix.NFTA_TRACE_POLICY:
+			e.Policy, e.verdict = true, d.Int32()
+		case unix.NFTA_TRACE_VERDICT:
+			if v, ok := decodeVerdict(d.Bytes()); ok {
+				e.verdict = int32(v.Kind)
+			}
+		default:
+			if number := numbers[d.Type()]; number != nil {
+				*number = d.Uint32()
+			}
+		}
+	}
+	return e
+}
+
+// add assigns an event to its packet. The kernel derives the ID from the address of the packet's buffer, so a
+// retransmission may have the same ID. The ID changes where a bridge passes a packet up, which begins a further Passage.
+func (t *Tracer) add(e traceEvent) {
+	p, checkpoint, hook := t.byID[e.id], e.Table == t.table.Name, Postrouting
+	for checkpoint && hook > Ingress && !strings.HasPrefix(e.Chain, hook.String()) {
+		hook--
+	}
+	end := strings.HasSuffix(e.Chain, endSuffix)
+	if checkpoint && !end && e.kind == unix.NFT_TRACETYPE_RULE && (p == nil || hook <= p.Hook) {
+		p = &Passage{First: e.headers}
+		t.byID[e.id], t.passages = p, append(t.passages, p)
+	}
+	if p == nil || checkpoint && hook < p.Hook || !checkpoint && strings.HasPrefix(e.Table, tracePrefix(t.link)) {
+		return // the packet of another trace, or the same buffer after IPsec
+	}
+	if p.Mark = e.mark; len(e.headers) > 0 {
+		p.Last, p.Out = e.headers, cmp.Or(int(e.out), p.Out)
+	}
+	e.Ours = isOurs(e.Table, t.link)
+	switch verdict := e.verdict & verdictMask; {
+	case checkpoint:
+		p.Hook, p.Passed, p.Drops = hook, end, nil // a queue has returned the packet
+	case e.verdict >= 0 && (verdict == verdictDrop || verdict == verdictStolen || verdict == verdictQueue):
+		p.Drops = []Rule{e.Rule}
+	case e.kind == unix.NFT_TRACETYPE_RULE && !e.Ours:
+		p.Changes = append(p.Changes, e.Rule) // Passages keeps those with an action
+	}
+}
+
+// Passages returns the packets so far. It fails if events were lost, or if another program has deleted the table.
+func (t *Tracer) Passages() (all []Passage, _ error) {
+	t.Read()
+	c, err := kernel{}.conn()
+	if err != nil {
+		return nil, err
+	}
+	chains, err := c.ListChains()
+	if err == nil && !slices.ContainsFunc(chains, func(c *nftables.Chain) bool { return c.Table.Name == t.table.Name }) {
+		err = errors.New("another program has flushed the ruleset")
+	}
+	if err := errors.Join(err, t.err); err != nil {
+		return nil, err
+	}
+	rs, risen := newRuleset(c, chains), legacyRisen(t.counted)
+	for _, found := range t.passages {
+		p := *found
+		p.Drops, p.Changes = rs.describe(p.Drops), slices.DeleteFunc(rs.describe(p.Changes), func(r Rule) bool { return r.Action == "" })
+		unexplained := !p.Passed && len(p.Drops) == 0
+		for _, r := range risen {
+			if r.Action != "" {
+				p.Changes = append(p.Changes, r.Rule)
+			} else if unexplained && r.hooks&(1<<hookNumbers[p.Hook]) != 0 && r.ipv6 == (len(p.First) > 0 && p.First[0]>>4 == 6) {
+				p.Drops = append(p.Drops, r.Rule)
+			}
+		}
+		all = append(all, p)
+	}
+	return all, nil
+}

@@ -1,0 +1,124 @@
+package fw
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+)
+
+// describe completes the rules of a trace with their positions, actions and managing programs.
+func (rs *ruleset) describe(rules []Rule) []Rule {
+	rules = slices.Clone(rules)
+	for i := range rules {
+		r := &rules[i]
+		for _, c := range rs.chains {
+			if familyName(c.Table.Family) != r.Family || c.Table.Name != r.Table {
+				continue
+			}
+			if c.Hooknum != nil && slices.Contains(builtinChains, c.Name) && slices.Contains([]string{"raw", "mangle", "nat", "filter", "security"}, r.Table) {
+				r.Iptables = rs.iptables(c)
+			}
+			if c.Name != r.Chain || r.Policy || r.Ours {
+				continue
+			}
+			if at := slices.IndexFunc(rs.rulesOf(c), func(other *nftables.Rule) bool { return other.Handle == r.Handle }); at >= 0 {
+				r.Position, r.Action = at+1, actionOf(rs.rulesOf(c)[at])
+			}
+		}
+	}
+	return rules
+}
+
+// builtinChains are the base chains of iptables, in the order of their hook numbers.
+var builtinChains = []string{"PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"}
+
+// changingTargets are the targets of iptables that change where a packet goes, or how conntrack treats the packet.
+var changingTargets = []string{"DNAT", "REDIRECT", "TPROXY", "SNAT", "MASQUERADE", "NETMAP", "MARK", "CONNMARK", "HMARK", "NOTRACK", "CT", "TTL", "HL"}
+
+// actionOf returns one of changingTargets, "rewrite" for another change of a header, or "".
+func actionOf(r *nftables.Rule) (action string) {
+	for _, e := range r.Exprs {
+		switch e := e.(type) {
+		case *expr.NAT:
+			action = map[expr.NATType]string{expr.NATTypeSourceNAT: "SNAT", expr.NATTypeDestNAT: "DNAT"}[e.Type]
+		case *expr.Masq:
+			action = "MASQUERADE"
+		case *expr.Redir:
+			action = "REDIRECT"
+		case *expr.Notrack:
+			action = "NOTRACK"
+		case *expr.Meta:
+			if e.SourceRegister && e.Key == expr.MetaKeyMARK {
+				action = "MARK"
+			}
+		case *expr.Payload:
+			if e.OperationType == expr.PayloadWrite {
+				action = "rewrite"
+			}
+		case *expr.Target:
+			if slices.Contains(changingTargets, e.Name) {
+				action = e.Name
+			}
+		}
+	}
+	return action
+}
+
+// legacyCounter is a rule of iptables-legacy that drops or changes packets.
+type legacyCounter struct {
+	Rule
+	ipv6    bool
+	hooks   uint32 // a bit for each hook from which the rule is reached
+	packets uint64
+}
+
+// legacyCounters reads such rules from the tables that are loaded. struct ipt_entry and struct ip6t_entry have the
+// hooks in comefrom, after the two offsets, and end with the counters of packets and bytes.
+func legacyCounters() map[Rule]legacyCounter {
+	all := make(map[Rule]legacyCounter)
+	for _, l := range []legacy{legacy4, legacy6} {
+		for _, table := range legacyTables(l) {
+			info, b, _ := l.load(table) // a rule that cannot be read is not named
+			entries, _ := l.split(b)
+			r := Rule{Family: l.command, Table: table, Iptables: l.command}
+			for _, e := range entries {
+				r.Position, r.Policy, r.Action = r.Position+1, false, ""
+				for hook, name := range builtinChains {
+					if info.hooks&(1<<hook) != 0 && e.at == int(info.entry[hook]) {
+						r.Chain, r.Position = name, 1
+					}
+					r.Policy = r.Policy || info.hooks&(1<<hook) != 0 && e.at == int(info.underflow[hook])
+				}
+				switch {
+				case e.target == "ERROR":
+					r.Chain, r.Position = text(e.data), 0
+					continue
+				case slices.Contains(changingTargets, e.target):
+					r.Action = e.target
+				case e.target == "REJECT", e.target == "NFQUEUE":
+				case e.target != "" || len(e.data) < 4 || int32(binary.NativeEndian.Uint32(e.data)) != -verdictDrop-1:
+					continue
+				}
+				all[r] = legacyCounter{r, l.family == nftables.TableFamilyIPv6, binary.NativeEndian.Uint32(e.head[l.offsets+4:]), binary.NativeEndian.Uint64(e.head[l.header-16:])}
+			}
+		}
+	}
+	return all
+}
+
+// legacyRisen returns the rules that have counted packets since an earlier reading.
+func legacyRisen(before map[Rule]legacyCounter) (risen []legacyCounter) {
+	for r, now := range legacyCounters() {
+		if old, ok := before[r]; ok && now.packets > old.packets {
+			risen = append(risen, now)
+		}
+	}
+	slices.SortFunc(risen, func(a, b legacyCounter) int {
+		return cmp.Or(strings.Compare(a.Table+a.Chain, b.Table+b.Chain), a.Position-b.Position)
+	})
+	return risen
+}
