@@ -6,6 +6,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 // Resolver has the methods of net.Resolver that return addresses, for libraries that look up a host before they dial.
@@ -51,4 +53,30 @@ func (r Resolver) LookupHost(ctx context.Context, host string) ([]string, error)
 func (r Resolver) LookupIPAddr(ctx context.Context, host string) ([]net.IPAddr, error) {
 	addrs, err := r.LookupNetIP(ctx, "ip", host)
 	return convert(addrs, func(a netip.Addr) net.IPAddr { return net.IPAddr{IP: a.AsSlice()} }), err
+}
+
+// Destinations are the names and addresses that a dial looks for in the mesh, for split tunnelling.
+type Destinations struct {
+	Domains  []string       // MESH.internal, and then the granted domains that this gateway imports
+	Names    []string       // of the sites and gateways of this organisation, sorted
+	Prefixes []netip.Prefix // the accepted prefixes of other sites, the pools of leaves and the overlay addresses, sorted
+	Default  bool           // all other destinations go to an exit node
+}
+
+// Destinations includes the members that are down, and on a leaf the gateways with which it has no session.
+func (m *Mesh) Destinations() Destinations {
+	want := m.reconciler.Desired()
+	d := Destinations{
+		Domains:  append([]string{m.names.Domain()}, m.names.Domains()...),
+		Prefixes: cidr.Sorted(slices.Concat(want.Held, want.Pools, []netip.Prefix{m.self.Block})),
+		Default:  m.cfg.ExitNode != "",
+	}
+	for _, r := range m.registry.Members() {
+		if r.ID != m.self.ID && m.registry.SameOrganisation(r) {
+			d.Names = append(d.Names, r.Chain.Certificate.Site, r.Chain.Certificate.Gateway)
+		}
+	}
+	slices.Sort(d.Names)
+	d.Names = slices.Compact(d.Names)
+	return d
 }

@@ -20,7 +20,8 @@ const pacPath = "/proxy.pac"
 const pacScript = `function FindProxyForURL(url, host) {
 	var mesh = %s, i;
 	host = host.toLowerCase().replace(/^\[|[\].]$/g, "");
-	if (dnsDomainIs(host, mesh.domain)) return mesh.proxy;
+	for (i = 0; i < mesh.domains.length; i++)
+		if (dnsDomainIs("." + host, "." + mesh.domains[i])) return mesh.proxy;
 	for (i = 0; i < mesh.names.length; i++)
 		if (host == mesh.names[i]) return mesh.proxy;
 	if (/^\d+\.\d+\.\d+\.\d+$/.test(host))
@@ -35,29 +36,29 @@ const pacScript = `function FindProxyForURL(url, host) {
 
 // pacTable is the variable mesh of pacScript.
 type pacTable struct {
-	Proxy  string         `json:"proxy"`
-	Domain string         `json:"domain"`
-	Names  []string       `json:"names"`
-	IPv4   [][2]string    `json:"ipv4"` // address and netmask
-	IPv6   []netip.Prefix `json:"ipv6"`
-	Exit   bool           `json:"exit,omitempty"` // the proxy has an exit node
+	Proxy   string         `json:"proxy"`
+	Domains []string       `json:"domains"`
+	Names   []string       `json:"names"`
+	IPv4    [][2]string    `json:"ipv4"` // address and netmask
+	IPv6    []netip.Prefix `json:"ipv6"`
+	Exit    bool           `json:"exit,omitempty"` // the proxy has an exit node
 }
 
 // servePAC serves a file that sends a browser's requests for the mesh to the proxy, and all others directly or, with
 // an exit node, to the proxy too.
 //
 // Web pages must not read the file. The content type keeps them from loading it as a script, and the check of the
-// host from DNS rebinding. Browsers fetch the file without a password, so with proxyAuth it has only the domain.
+// host from DNS rebinding. Browsers fetch the file without a password, so with proxyAuth it has only MESH.internal.
 func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
 	at, err := netip.ParseAddrPort(strings.Replace(r.Host, "localhost:", "127.0.0.1:", 1))
 	if err != nil {
 		http.Error(w, "meshd: request this file by address and port, such as http://127.0.0.1:1080"+pacPath, http.StatusForbidden)
 		return
 	}
-	status := s.status()
-	table := pacTable{"PROXY " + at.String(), "." + status.Mesh.Name + ".internal", []string{}, [][2]string{}, []netip.Prefix{}, status.Self.ExitNode != ""}
+	d := s.destinations()
+	table := pacTable{"PROXY " + at.String(), d.Domains[:1], []string{}, [][2]string{}, []netip.Prefix{}, d.Default}
 	if !s.auth.Required() {
-		table.addMembers(status)
+		table.add(d)
 	}
 	text, _ := json.Marshal(table) // strings and prefixes always encode
 	w.Header().Set("Content-Type", "application/x-ns-proxy-autoconfig")
@@ -66,24 +67,15 @@ func (s *Set) servePAC(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, pacScript, text)
 }
 
-// addMembers adds the installed routes, the overlay addresses, and the single-label names of this organisation. With any
-// other name, a member could attract the requests for a host of the internet or of the local network.
-func (t *pacTable) addMembers(status overlay.Status) {
-	for _, p := range status.Peers {
-		t.IPv6 = append(t.IPv6, netip.PrefixFrom(p.Overlay, 128))
-		if p.Organisation == status.Self.Organisation {
-			t.Names = append(t.Names, p.Site, p.Gateway)
-		}
-	}
-	slices.Sort(t.Names)
-	t.Names = slices.DeleteFunc(slices.Compact(t.Names), func(name string) bool { return name == "localhost" || strings.Contains(name, ".") })
-	for _, r := range status.Routes {
-		switch {
-		case r.Local:
-		case r.Prefix.Addr().Is4():
-			t.IPv4 = append(t.IPv4, [2]string{r.Prefix.Addr().String(), net.IP(net.CIDRMask(r.Prefix.Bits(), 32)).String()})
-		default:
-			t.IPv6 = append(t.IPv6, r.Prefix)
+// add leaves out the names with a dot. With such a name, a member could attract the requests for a host of the internet.
+func (t *pacTable) add(d overlay.Destinations) {
+	t.Domains = d.Domains
+	t.Names = slices.DeleteFunc(append(t.Names, d.Names...), func(name string) bool { return name == "localhost" || strings.Contains(name, ".") })
+	for _, p := range d.Prefixes {
+		if p.Addr().Is4() {
+			t.IPv4 = append(t.IPv4, [2]string{p.Addr().String(), net.IP(net.CIDRMask(p.Bits(), 32)).String()})
+		} else {
+			t.IPv6 = append(t.IPv6, p)
 		}
 	}
 }

@@ -13,19 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-func (*fakeMesh) Status() overlay.Status {
-	return overlay.Status{
-		Mesh: overlay.MeshStatus{Name: "planet"},
-		Peers: []overlay.PeerStatus{
-			{Site: "zurich", Gateway: "gw-zurich", Overlay: netip.MustParseAddr("fd00::2")},
-			{Site: "bank.example", Gateway: "localhost", Overlay: netip.MustParseAddr("fd00::3")},
-			{Site: "printer", Gateway: "gw-printer", Overlay: netip.MustParseAddr("fd00::4"), Organisation: "other"},
-		},
-		Routes: []overlay.RouteStatus{
-			{Prefix: netip.MustParsePrefix("192.168.10.0/23")},
-			{Prefix: netip.MustParsePrefix("192.168.20.0/24"), Local: true},
-			{Prefix: netip.MustParsePrefix("2001:db8::/48")},
-		},
+func (*fakeMesh) Destinations() overlay.Destinations {
+	return overlay.Destinations{
+		Domains: []string{"planet.internal", "corp.example"}, Names: []string{"bank.example", "gw-zurich", "localhost", "zurich"},
+		Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/23"), netip.MustParsePrefix("2001:db8::/48")},
 	}
 }
 
@@ -33,8 +24,8 @@ func TestPACFileHasTheMeshAndNoForeignNames(t *testing.T) {
 	at, _ := startProxy(t, newMesh(nil))
 	response := must(new(http.Transport).RoundTrip(must(http.NewRequest(http.MethodGet, "http://"+at+"/proxy.pac", nil))))
 	defer response.Body.Close()
-	want := `{"proxy":"PROXY ` + at + `","domain":".planet.internal","names":["gw-zurich","zurich"],"ipv4":[["192.168.10.0","255.255.254.0"]],` +
-		`"ipv6":["fd00::2/128","fd00::3/128","fd00::4/128","2001:db8::/48"]}`
+	want := `{"proxy":"PROXY ` + at + `","domains":["planet.internal","corp.example"],"names":["gw-zurich","zurich"],"ipv4":[["192.168.10.0","255.255.254.0"]],` +
+		`"ipv6":["2001:db8::/48"]}`
 	if got := string(must(io.ReadAll(response.Body))); !strings.Contains(got, want) {
 		t.Errorf("got %s\nwant the table %s", got, want)
 	}
@@ -53,9 +44,9 @@ func TestPACFileIsNotForWebPagesOrUsersWithoutThePassword(t *testing.T) {
 		{"[::1]:1080", "", http.StatusOK, `"PROXY [::1]:1080"`},
 		{"page.example:1080", "", http.StatusForbidden, "by address and port"},
 		{"page.localhost:1080", "", http.StatusForbidden, "by address and port"},
-		{"127.0.0.1:1080", "auth", http.StatusOK, `"domain":".planet.internal","names":[],"ipv4":[],"ipv6":[]}`},
+		{"127.0.0.1:1080", "auth", http.StatusOK, `"domains":["planet.internal"],"names":[],"ipv4":[],"ipv6":[]}`},
 	} {
-		s := &Set{log: slog.New(slog.DiscardHandler), status: newMesh(nil).Status, auth: conf.ProxyAuth{File: c.auth}}
+		s := &Set{log: slog.New(slog.DiscardHandler), destinations: newMesh(nil).Destinations, auth: conf.ProxyAuth{File: c.auth}}
 		w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/proxy.pac", nil)
 		r.Host = c.host
 		if s.httpHandler(t.Context(), nil, nil)(w, r); w.Code != c.code || !strings.Contains(w.Body.String(), c.want) {

@@ -33,7 +33,7 @@ type Mesh interface {
 	Listen(network, address string) (net.Listener, error)
 	ListenPacket(network, address string) (net.PacketConn, error)
 	Addrs() []netip.Addr
-	Status() overlay.Status
+	Destinations() overlay.Destinations
 	ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, network, address string) (net.Conn, error)) (stop func(), err error)
 }
 
@@ -48,17 +48,17 @@ func (e *Error) Unwrap() error { return e.Err }
 
 // Set is the running proxies of a gateway.
 type Set struct {
-	log     *slog.Logger
-	auth    conf.ProxyAuth
-	status  func() overlay.Status
-	stop    context.CancelFunc
-	running sync.WaitGroup
+	log          *slog.Logger
+	auth         conf.ProxyAuth
+	destinations func() overlay.Destinations
+	stop         context.CancelFunc
+	running      sync.WaitGroup
 }
 
 // Start opens all listeners of c, or none and returns an *Error. They run until Close.
 func Start(mesh Mesh, c conf.Proxies, log *slog.Logger) (*Set, error) {
 	ctx, stop := context.WithCancel(context.Background())
-	s := &Set{log: log, auth: c.Auth, status: mesh.Status, stop: stop}
+	s := &Set{log: log, auth: c.Auth, destinations: mesh.Destinations, stop: stop}
 	if err := s.start(ctx, mesh, c); err != nil {
 		s.Close()
 		return nil, err

@@ -84,7 +84,7 @@ func start(t *testing.T, mesh Mesh, c conf.Proxies) {
 // startProxy returns the address of a SOCKS5 and HTTP proxy.
 func startProxy(t *testing.T, mesh Mesh) (string, *Set) {
 	ctx, stop := context.WithCancel(t.Context())
-	s := &Set{log: slog.New(slog.DiscardHandler), status: mesh.Status, stop: stop}
+	s := &Set{log: slog.New(slog.DiscardHandler), destinations: mesh.Destinations, stop: stop}
 	l := must(host{}.Listen("tcp", "127.0.0.1:0"))
 	s.serveProxy(ctx, l, mesh.DialContext)
 	t.Cleanup(s.Close)

@@ -12,9 +12,6 @@ import (
 // pools returns the prefixes in which leaves have their addresses, as far as this host can route them into the mesh. A
 // packet for a leaf without a session then reaches the device, which has the leaf looked up.
 func (c *Reconciler) pools(in engine.Inputs) (out []netip.Prefix) {
-	if !c.cfg.Host.Managed() {
-		return nil
-	}
 	for _, r := range c.cfg.Registry.Find(hasPools) {
 		if out = append(out, c.cfg.Self.Block); c.cfg.Registry.IsIssuer(r) && r.ValidAt(c.cfg.Self.Now()) {
 			for _, p := range r.Pools {
@@ -25,10 +22,10 @@ func (c *Reconciler) pools(in engine.Inputs) (out []netip.Prefix) {
 	if out == nil {
 		return nil
 	}
-	cutsOff := c.cutsOff()
+	cutsOff, lans := c.cutsOff(), cidr.Without(c.cfg.Self.Granted(), []netip.Prefix{c.cfg.Self.Certificate().Address})
 	return slices.DeleteFunc(cidr.Sorted(out), func(p netip.Prefix) bool {
 		_, collides := c.cfg.Host.Collision(p)
-		return p != c.cfg.Self.Block && (collides || cutsOff(p) || slices.ContainsFunc(c.cfg.Self.Granted(), p.Overlaps))
+		return p != c.cfg.Self.Block && (collides || cutsOff(p) || slices.ContainsFunc(lans, p.Overlaps))
 	})
 }
 
