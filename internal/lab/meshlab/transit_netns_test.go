@@ -16,7 +16,7 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 	t.Parallel()
 	const table = "nft add table inet t; nft 'add chain inet t c { type filter hook %s; }'; nft 'add rule inet t c %s'"
 	for name, fault := range map[string][2]string{
-		"forward":     {fmt.Sprintf(table, "forward priority 0; policy drop", "counter"), "nft delete table inet t"},
+		"forward":     {fmt.Sprintf(table, "forward priority 0; policy drop", "iifname docker0 accept"), "nft delete table inet t"},
 		"prerouting":  {fmt.Sprintf(table, "prerouting priority raw", "iifname pm0 drop"), "nft delete table inet t"},
 		"postrouting": {fmt.Sprintf(table, "postrouting priority 0", "oifname pm0 drop"), "nft delete table inet t"},
 		"ip rule":     {"ip rule add iif pm0 blackhole", "ip rule del iif pm0 blackhole"},

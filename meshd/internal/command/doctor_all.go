@@ -20,9 +20,7 @@ import (
 func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
 	all, local := cmd.Flags().Bool("all", false, "show the findings and the version of every gateway of this organisation"), cmd.RunE
 	for _, name := range []string{"to", "port", "from", "udp"} {
-		if cmd.Flags().Lookup(name) != nil {
-			cmd.MarkFlagsMutuallyExclusive("all", name)
-		}
+		cmd.MarkFlagsMutuallyExclusive("all", name)
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if !*all {

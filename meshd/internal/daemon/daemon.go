@@ -162,7 +162,11 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 	}
 	g.mesh.ShareFindings(func() []overlay.Finding {
 		s := server.Status()
-		return slices.Concat(s.Findings, doctor.OfStatus(s))
+		derived := doctor.OfStatus(s)
+		for i, f := range derived {
+			derived[i] = overlay.Finding(finding.Finding(f).Acknowledged(g.current.Load().conf.Acknowledged))
+		}
+		return slices.Concat(s.Findings, derived)
 	})
 	monitoring, err := d.startMonitoring(g, server)
 	if err != nil {

@@ -55,7 +55,7 @@ func redirectTAP(fd int, link string) (netlink.Link, error) {
 	redirect.MirredAction = netlink.TCA_INGRESS_REDIR
 	index, ingress := tap.Attrs().Index, netlink.MakeHandle(0xffff, 0)
 	return tap, errors.Join(
-		netlink.LinkSetHardwareAddr(tap, tap.Attrs().HardwareAddr), // udev replaces an address that nobody has set
+		netlink.LinkSetHardwareAddr(tap, tap.Attrs().HardwareAddr), // udev replaces an address that the kernel has chosen
 		netlink.QdiscAdd(&netlink.Ingress{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: index, Handle: ingress, Parent: netlink.HANDLE_INGRESS}}),
 		netlink.FilterAdd(&netlink.U32{FilterAttrs: netlink.FilterAttrs{LinkIndex: index, Parent: ingress, Protocol: unix.ETH_P_ALL}, Actions: []netlink.Action{redirect}}),
 		netlink.LinkSetUp(tap))

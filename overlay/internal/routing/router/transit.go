@@ -108,7 +108,8 @@ func (h *kernel) forwards(seen fw.Transit) bool {
 	if seen.Entered == seen.Left {
 		return false
 	}
-	chains, err := fw.Diagnose(h.cfg.Interface, nil, nil)
+	_, lans := h.testedLANs(*h.applied.Load()) // what Docker accepts for its own bridges does not count
+	chains, err := fw.Diagnose(h.cfg.Interface, nil, lans)
 	return !slices.ContainsFunc(chains, func(c fw.Finding) bool { return c.Certain }) && (len(chains) > 0 || err != nil)
 }
 
