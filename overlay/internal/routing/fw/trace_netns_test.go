@@ -22,13 +22,13 @@ func traced(t *testing.T, lan *peer, to netip.AddrPort) Passage {
 	}
 	defer tracer.Close()
 	if err := lan.do(func() error {
-		conn, err := net.Dial("udp", to.String())
+		conn, err := net.ListenUDP("udp", nil)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
-		_, _ = conn.Write([]byte("other")) // must not be traced
-		_, err = conn.Write([]byte{1, 2, 3, 4})
+		_, _ = conn.WriteToUDPAddrPort([]byte("other"), to) // must not be traced
+		_, err = conn.WriteToUDPAddrPort([]byte{1, 2, 3, 4}, to)
 		return err
 	}); err != nil {
 		t.Fatal(err)

@@ -32,7 +32,7 @@ const (
 	checkNoRoute     = "no-route-to-host"
 )
 
-// watchLimit ends an observation whose result nobody fetches.
+// watchLimit ends an observation whose result the requester does not fetch.
 const watchLimit = 10 * time.Second
 
 // watches are the observations for peers. Their rates and watchLimit bound their number: 18 of this organisation, 4 of others.

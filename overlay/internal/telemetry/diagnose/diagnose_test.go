@@ -48,6 +48,7 @@ type gateway struct {
 	silent     []trust.GatewayID // peers without a path
 	lost       []netip.Addr      // hosts that do not answer it
 	neighbours []hostnet.Neighbour
+	snat       []netip.Prefix
 	noWayBack  bool  // it routes nothing into the mesh
 	pathMTU    int   // 0: none
 	hostMTU    int   // of all but overlay addresses; 0: none
@@ -228,7 +229,7 @@ func (g *gateway) Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error) { retur
 func (*gateway) Stats() map[trust.ExchangeKey]wgdev.PeerStats            { return nil }
 func (*gateway) Desired() engine.Desired                                 { return engine.Desired{} }
 func (g *gateway) Site() *site.Model {
-	return &site.Model{Self: site.Member{Placement: site.Placement{Site: site.Of(g.Self.Chain())}}}
+	return &site.Model{SNAT: g.snat, Self: site.Member{Announced: g.Self.Granted(), Placement: site.Placement{Site: site.Of(g.Self.Chain())}}}
 }
 
 func (*gateway) Facts() hostnet.Facts { return hostnet.Facts{} }
@@ -277,6 +278,9 @@ func TestRunNamesTheCause(t *testing.T) {
 		{"MTU black hole", func(m []*gateway) { m[2].pathMTU = 1380 }, "mtu", ""},
 		{"a peer that drops pings", func(m []*gateway) { m[2].lost = []netip.Addr{m[1].Self.Overlay} }, "", "MTU to gw1"},
 		{"replies go elsewhere", func(m []*gateway) { m[2].answers = &flowtrace.Answers{Sent: true, Own: true} }, "return-route 10.2.0.9 " + routesOfSite2, ""},
+		{"SNAT mode needs no return route", func(m []*gateway) {
+			m[2].answers, m[2].snat = &flowtrace.Answers{Sent: true, Own: true}, m[2].Self.Granted()
+		}, "", ""},
 		{"a path loses a third", func(m []*gateway) { m[2].lossEvery = 3 }, "packet-loss", ""},
 		{"a path loses one probe", func(m []*gateway) { m[2].lossEvery = 100 }, "", ""},
 		{"no packet socket", func(m []*gateway) { m[2].blind = true }, "", "the return routes of LAN hosts"},

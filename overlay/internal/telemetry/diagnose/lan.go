@@ -67,7 +67,8 @@ func (s *Service) isGateway(addr netip.Addr) bool {
 
 // returnRoutes pings hosts of one address family from this gateway's address, and from an address of another site.
 func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Record, hosts []netip.Addr) {
-	if len(hosts) == 0 {
+	masqueraded := s.cfg.Reconciler.Site().Masqueraded() // in SNAT mode a host needs no return route
+	if hosts = slices.DeleteFunc(hosts, func(a netip.Addr) bool { return cidr.CoveredBy(cidr.Host(a), masqueraded) }); len(hosts) == 0 {
 		return
 	}
 	remote := s.remoteHost(up, hosts[0])
