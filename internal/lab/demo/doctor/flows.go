@@ -98,6 +98,6 @@ var ofFlows = []fault{
 func inputFirewall() fault {
 	f := setting("an input firewall closes the port of relayTLS", "port-filtered", "relayTLS", "8443", "systemctl restart meshd", "systemctl restart meshd")
 	inject, undo := chain("inet", "input", `policy drop; ct state established accept; iifname != "wan0" accept; udp dport 17946 accept; meta l4proto { icmp, ipv6-icmp } accept`)
-	f.gateway, f.inject, f.undo = near, f.inject+"; "+inject, undo+"; "+f.undo // only the founder may relay
+	f.inject, f.undo = f.inject+"; "+inject, undo+"; "+f.undo
 	return f
 }
