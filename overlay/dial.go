@@ -25,6 +25,9 @@ const (
 	maxAttemptDelay = 2 * time.Second
 )
 
+// maxTried bounds the addresses that one dial tries.
+const maxTried = 64
+
 // synTimeout is the time until TCP repeats a SYN (RFC 6298, section 2.1).
 const synTimeout = time.Second
 
@@ -51,16 +54,28 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 	if err != nil || host == "" {
 		return stack.DialContext(ctx, network, address) // which knows what is wrong
 	}
-	addrs, err := m.resolve(ctx, query{host: host, network: network, limited: true, spread: true})
+	q := query{host: host, network: network, limited: true, spread: true}
+	addrs, err := m.resolve(ctx, q)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
-	if len(addrs) == 1 || !strings.HasPrefix(network, "tcp") {
-		return m.dialAddr(ctx, stack, network, host, addrs[0], port)
-	}
-	return firstConnection(ctx, addrs, m.attemptDelay, func(ctx context.Context, to netip.Addr) (net.Conn, error) {
+	dial := func(ctx context.Context, to netip.Addr) (net.Conn, error) {
 		return m.dialAddr(ctx, stack, network, host, to, port)
-	})
+	}
+	if _, notAnAddress := netip.ParseAddr(host); notAnAddress == nil || !strings.HasPrefix(network, "tcp") {
+		return dial(ctx, addrs[0])
+	}
+	conn, err := firstConnection(ctx, addrs, m.attemptDelay, dial)
+	// The name may have further members: those to which this gateway had no path yet, and leaves that it did not know.
+	for q.tried = addrs; err != nil && !errors.Is(err, ErrDenied) && len(q.tried) < maxTried && len(m.named(host)) > 0; q.tried = append(q.tried, addrs...) {
+		if addrs, _ = m.resolve(ctx, q); len(addrs) == 0 || ctx.Err() != nil {
+			break
+		}
+		if conn, failed := firstConnection(ctx, addrs, m.attemptDelay, dial); failed == nil {
+			return conn, nil
+		}
+	}
+	return conn, err
 }
 
 // firstConnection dials the addresses in order, each when an earlier attempt has failed or the delay of the last one
@@ -114,20 +129,32 @@ func (m *Mesh) dialAddr(ctx context.Context, stack *netstack.Stack, network, hos
 			cancel(err)
 		}
 	}).Stop()
+	defer time.AfterFunc(dialTimeout, func() { // TCP would repeat its SYN for two minutes
+		if id, routed := m.reconciler.PeerFor(to); routed && !m.peers.Alive(id) {
+			cancel(ErrNoPath)
+		}
+	}).Stop()
 	conn, err := stack.DialContext(ctx, network, net.JoinHostPort(to.String(), port))
 	op, failed := errors.AsType[*net.OpError](err)
 	noAnswer := isTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 	switch {
 	case !failed:
+	case errors.Is(context.Cause(ctx), ErrNoPath):
+		op.Err = m.unreachable(m.subject(host, to), nil)
 	case errors.Is(context.Cause(ctx), ErrDenied):
 		op.Err = context.Cause(ctx)
 	case noAnswer && !errors.Is(err, ErrNoIPv4) && !m.isLocal(to):
-		if len(m.named(host)) == 0 {
-			host = to.String()
-		}
-		op.Err = m.unreachable(host, op.Err)
+		op.Err = m.unreachable(m.subject(host, to), op.Err)
 	}
 	return conn, err
+}
+
+// subject returns host if that names gateways, and else its address.
+func (m *Mesh) subject(host string, to netip.Addr) string {
+	if len(m.named(host)) == 0 {
+		return to.String()
+	}
+	return host
 }
 
 // source returns the address from which this gateway's dials of a family come; not valid if it has none.

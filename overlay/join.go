@@ -54,6 +54,7 @@ type JoinResult struct {
 	Prefixes  []netip.Prefix
 	NotAfter  time.Time
 	Ephemeral bool // see TicketRequest
+	Leaf      bool // see TicketRequest
 }
 
 // Join enrols a new gateway: it generates keys, has them certified with a ticket, and stores a gateway that Open can

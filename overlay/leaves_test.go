@@ -39,6 +39,7 @@ type node struct {
 	host   *overlaytest.Host
 	store  *overlay.MemStore
 	inside simhook.Inside
+	echo   net.Listener
 }
 
 func withLeaves(t *testing.T, gateways int, test func(*testing.T, *leafMesh)) {
@@ -48,7 +49,7 @@ func withLeaves(t *testing.T, gateways int, test func(*testing.T, *leafMesh)) {
 		w := &leafMesh{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: leafRTT / 2}})}
 		w.gateways = []*node{(&node{w: w, host: w.network.Host(w.address()), store: mustInit(t, "site0", "10.0.0.1/32")}).start()}
 		for i := 1; i < gateways; i++ {
-			w.gateways = append(w.gateways, w.join(w.newTicket(overlay.TicketRequest{Site: fmt.Sprint("site", i), Prefixes: mustPrefixes(t, fmt.Sprintf("10.%d.0.1/32", i))})))
+			w.gateways = append(w.gateways, w.join(w.newTicket(overlay.TicketRequest{Site: fmt.Sprint("site", i), Prefixes: mustPrefixes(t, fmt.Sprintf("10.%d.0.0/24", i))})))
 		}
 		w.ticket = w.newTicket(overlay.TicketRequest{Site: "app", Uses: overlay.UnlimitedUses, Leaf: true, Pool: netip.MustParsePrefix("10.200.0.0/16")})
 		time.Sleep(5 * time.Second)
@@ -124,7 +125,7 @@ func (n *node) start() *node {
 			go func() { _, _ = io.Copy(c, c); _ = c.Close() }()
 		}
 	}()
-	n.Mesh = m
+	n.Mesh, n.echo = m, l
 	return n
 }
 
@@ -228,7 +229,7 @@ func TestDestinationsOfALeafNeedNoSession(t *testing.T) {
 		time.Sleep(5 * time.Second)
 		d := a.Destinations()
 		if got, want := fmt.Sprint(d.Domains, d.Names, d.Prefixes[:len(d.Prefixes)-1]),
-			"[test.internal] [gw-site0 gw-site1 gw-site2 site0 site1 site2] [10.0.0.1/32 10.1.0.1/32 10.2.0.1/32 10.200.0.0/16]"; got != want {
+			"[test.internal] [gw-site0 gw-site1 gw-site2 site0 site1 site2] [10.0.0.1/32 10.1.0.0/24 10.2.0.0/24 10.200.0.0/16]"; got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	})

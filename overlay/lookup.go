@@ -57,6 +57,8 @@ type query struct {
 	limited   bool   // the timeouts of a dial apply
 	spread    bool   // replicas come in random order
 	unreached bool   // the addresses of a published name need not be reachable
+
+	tried []netip.Addr // the members with these addresses have failed, and do not count
 }
 
 // resolve waits until an address of a host is reachable, and returns all that are, in the order for a dial.
@@ -74,6 +76,9 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 		patience := dialTimeout
 		if !found.known && complete {
 			patience = dialUnknown
+		}
+		if len(q.tried) > 0 && !found.known && complete {
+			patience = 0
 		}
 		if ctx.Err() != nil || q.limited && (time.Since(began) >= patience || m.publisher.Excluded()) {
 			return nil, m.unresolved(q.host, found, ctx.Err())
@@ -123,7 +128,7 @@ func (m *Mesh) unresolved(host string, found lookupResult, cause error) error {
 
 // lookUp waits for nothing but the directory of leaves and the names that a site publishes.
 func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
-	m.leaves.Find(ctx, canonicalName(q.host))
+	m.leaves.Find(ctx, canonicalName(q.host), q.tried...)
 	if exit := m.reconciler.Site().ExitNode.Name; exit != "" {
 		m.leaves.Find(ctx, exit)
 	}
@@ -131,7 +136,8 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 	addr, gateways := m.owners(q.host)
 	addrs := []netip.Addr{addr}
 	if name := canonicalName(q.host); !addr.IsValid() {
-		if len(gateways) > 0 || !m.names.Resolves(name) {
+		if len(gateways) > 0 || len(q.tried) > 0 || !m.names.Resolves(name) {
+			gateways = slices.DeleteFunc(gateways, func(r *record.Record) bool { return len(q.tried) > 0 && !m.worthTrying(r, q.tried) })
 			found.reached, found.known = m.addressesOf(gateways, q.spread), len(gateways) > 0
 			return found
 		}
@@ -153,6 +159,13 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 		}
 	}
 	return found
+}
+
+// worthTrying reports whether a member has none of some addresses, and is up or may be up in a moment.
+func (m *Mesh) worthTrying(r *record.Record, tried []netip.Addr) bool {
+	starting := m.self.Now().Sub(m.started).Abs() < dialTimeout/2
+	return !slices.ContainsFunc(tried, func(a netip.Addr) bool { return announces(r, a) }) &&
+		(r.ID == m.self.ID || m.isUp(r.ID) || starting || m.leaves.Opening(r.ID))
 }
 
 // published returns the addresses of a name that a site answers for. IPv4 comes first if this gateway announces an IPv4 prefix.

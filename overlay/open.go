@@ -402,7 +402,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		ResolverFile: cfg.resolverFile(), OfferExit: cfg.OfferExit, ExitNode: cfg.ExitNode,
 	}
 	if self.Certificate().Leaf {
-		resolving.Find = m.leaves.Find
+		resolving.Find = func(ctx context.Context, host string) { m.leaves.Find(ctx, host) }
 	}
 	m.names = names.New(resolving)
 	m.psk = psk.New(psk.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Device: presharer})

@@ -71,7 +71,7 @@ func (m *Mesh) Destinations() Destinations {
 		Prefixes: cidr.Sorted(slices.Concat(want.Held, want.Pools, []netip.Prefix{m.self.Block})),
 		Default:  m.cfg.ExitNode != "",
 	}
-	for _, r := range m.registry.Members() {
+	for _, r := range m.registry.MembersOfAllSites() {
 		if r.ID != m.self.ID && m.registry.SameOrganisation(r) {
 			d.Names = append(d.Names, r.Chain.Certificate.Site, r.Chain.Certificate.Gateway)
 		}

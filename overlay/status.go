@@ -33,12 +33,23 @@ type Status struct {
 
 	// Unreachable are the prefixes that this host rejects although no route of the mesh has them; only with DeviceTUN.
 	Unreachable []UnreachableStatus `json:"unreachable,omitempty"`
+	// Pools are the prefixes that are routed into the mesh for leaves, and LeafSites the sites of the known leaves.
+	Pools     []netip.Prefix   `json:"pools,omitempty"`
+	LeafSites []LeafSiteStatus `json:"leafSites,omitempty"`
 }
 
 // MeshStatus names the mesh.
 type MeshStatus struct {
 	Name string `json:"name"`
 	ID   string `json:"id"`
+}
+
+// LeafSiteStatus is a site that has leaves. Peers has only the leaves with a session.
+type LeafSiteStatus struct {
+	Site         string       `json:"site"`
+	Organisation string       `json:"organisation,omitempty"`
+	Leaves       int          `json:"leaves"`
+	Example      []netip.Addr `json:"example"` // the overlay address of one leaf, and its address from a pool
 }
 
 // SelfStatus describes this gateway.
@@ -460,6 +471,11 @@ func (m *Mesh) addRoutes(s *Status) {
 		s.Routes = append(s.Routes, RouteStatus{Prefix: r.Prefix, Site: r.Site, Gateway: r.Name, Standby: r.Standby, Why: r.Why})
 	}
 	slices.SortFunc(s.Routes, func(a, b RouteStatus) int { return a.Prefix.Compare(b.Prefix) })
+	s.Pools = slices.Clone(desired.Pools)
+	for _, l := range m.registry.LeafSites() {
+		addrs := slices.DeleteFunc([]netip.Addr{l.Overlay, l.Chain.Certificate.Address.Addr()}, func(a netip.Addr) bool { return !a.IsValid() })
+		s.LeafSites = append(s.LeafSites, LeafSiteStatus{l.Chain.Certificate.Site, l.Chain.Delegation.Organisation, l.Leaves, addrs})
+	}
 	for _, u := range m.reconciler.Unreachable() {
 		s.Unreachable = append(s.Unreachable, UnreachableStatus(u))
 	}

@@ -38,7 +38,7 @@ type site struct {
 type Options struct {
 	// Planet has the sites and links. Required.
 	Planet *planet.Planet
-	// Seed selects the packets that are lost or delayed.
+	// Seed is that of the losses and the jitter. Runs with one seed still differ, because keys and the order of goroutines do.
 	Seed uint64
 	// Configure changes the configuration of a gateway before each start, for example its Logger. It may be nil.
 	Configure func(site string, c *overlay.Config)

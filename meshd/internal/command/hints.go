@@ -220,6 +220,8 @@ func hostFix(err error, _ *paths) string {
 		return "modprobe wireguard; on a kernel without that module set \"datapath: wireguard-go\" or \"datapath: userspace\""
 	case errors.Is(err, errors.ErrUnsupported) && strings.Contains(err.Error(), "shaping:"):
 		return "set \"datapath: userspace\" and restart meshd; a reload does not change the data path"
+	case errors.Is(err, errors.ErrUnsupported) && strings.Contains(err.Error(), "a leaf has no TUN"):
+		return "set \"device: netstack\", or run with --device netstack"
 	case errors.Is(err, errors.ErrUnsupported):
 		return "routing a LAN needs \"device: tun\" and a kernel with TUN support (modprobe tun)"
 	}

@@ -79,6 +79,11 @@ func hostAddresses(s ctl.Status, edges []netip.Addr, word string) (hosts, overla
 			overlays = append(overlays, g.Overlay)
 		}
 	}
+	for _, l := range s.LeafSites {
+		if l.Site == site && overlays == nil {
+			overlays, hosts = l.Example[:1], append(hosts, l.Example[1:]...)
+		}
+	}
 	if hosts == nil && overlays == nil {
 		return nil, nil, cli.Hint(cli.Usage(fmt.Errorf("%q: want an address, a site or a gateway", word)), "meshd status lists sites and gateways")
 	}

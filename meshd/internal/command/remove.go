@@ -76,7 +76,15 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 		effects = append(effects, when(len(users) > 0, fmt.Sprintf("%s is the relay to %s, which then need another one.", relay.Gateway, abbreviate(gatewayNames(users)))))
 	}
 	report := name + " is removed"
-	if len(removal.Members) == 0 {
+	leaves := 0
+	for _, ticket := range removal.Tickets {
+		if ticket.Leaf {
+			leaves += ticket.Members
+		}
+	}
+	if leaves > 0 {
+		effects = append(effects, fmt.Sprintf("That includes all leaves of these tickets, of which %d are running.", leaves))
+	} else if len(removal.Members) == 0 {
 		effects, report = []string{"\nNo gateway has joined with these tickets. They will be cancelled."}, "the tickets of "+name+" are cancelled"
 	}
 	return change{

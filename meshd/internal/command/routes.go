@@ -37,6 +37,9 @@ func printRoutes(w io.Writer, r ctl.Routes, colour bool) {
 	} else {
 		t.print(w, colour)
 	}
+	if len(r.Pools) > 0 {
+		fmt.Fprintf(w, "routed for leaves: %s\n", joinPrefixes(r.Pools))
+	}
 	for _, u := range r.Unreachable {
 		fmt.Fprintf(w, "unreachable %v of site %s: %s\n", u.Prefix, printable(u.Site), printable(u.Reason))
 	}

@@ -72,6 +72,11 @@ an ordinary user without --state and without a configuration.`,
 			if err := joinFromEnvironment(cmd, &p, c); err != nil {
 				return err
 			}
+			if c.File == "" { // the ticket may have made a leaf
+				if c, err = flags.load(p); err != nil {
+					return err
+				}
+			}
 			return explain(runDaemon(cmd.Context(), service, p, flags, c, cmd.ErrOrStderr()), &p)
 		},
 	}
@@ -130,6 +135,11 @@ func (f runFlags) load(p paths) (*conf.Config, error) {
 	c, err := p.load()
 	if err != nil {
 		return nil, err
+	}
+	if c.File == "" && f.device == "" {
+		if member, _ := overlay.Existing(overlay.OpenDir(c.State)); member.Leaf {
+			c.Device = overlay.DeviceNetstack
+		}
 	}
 	return c, f.apply(c)
 }

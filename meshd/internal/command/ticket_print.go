@@ -46,6 +46,9 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	if t.Leaf {
 		fmt.Fprintln(w, "its members are leaves: programs that embed the mesh, or meshd with \"device: netstack\"")
 	}
+	if t.Leaf && t.Pooled {
+		fmt.Fprintln(w, "all gateways route its pool into the mesh from now on")
+	}
 	fmt.Fprintln(w, "next,", next)
 	return nil
 }

@@ -138,6 +138,7 @@ type Routes struct {
 	Conflicts []overlay.ConflictStatus `json:"conflicts,omitempty"`
 	Refused   []overlay.RefusedStatus  `json:"refused,omitempty"`
 	Known     []netip.Prefix           `json:"known,omitempty"` // overlay.Mesh.KnownPrefixes; missing before 0.4.0
+	Pools     []netip.Prefix           `json:"pools,omitempty"`
 
 	Unreachable []overlay.UnreachableStatus `json:"unreachable,omitempty"`
 }

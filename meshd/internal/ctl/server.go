@@ -274,7 +274,7 @@ func (s *Server) routes() Routes {
 	if routes == nil {
 		routes = []overlay.RouteStatus{}
 	}
-	out := Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused, Unreachable: status.Unreachable}
+	out := Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused, Unreachable: status.Unreachable, Pools: status.Pools}
 	if s.Known != nil {
 		out.Known = s.Known()
 	}

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"gvisor.dev/gvisor/pkg/buffer"
+	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
@@ -44,11 +45,16 @@ func (s *Stack) connections() iter.Seq[connection] {
 	}
 }
 
-// Remotes returns the remote address of each open TCP connection.
+// Remotes returns the remote address of each open TCP connection and connected UDP socket.
 func (s *Stack) Remotes() (remotes []netip.Addr) {
-	for c := range s.connections() {
-		if c.ep.EndpointState() != tcp.StateTimeWait {
-			remotes = append(remotes, c.remote.Addr())
+	for _, registered := range s.stack.RegisteredEndpoints() {
+		if ep, ok := registered.(*tcp.Endpoint); ok && ep.EndpointState() == tcp.StateTimeWait {
+			continue
+		}
+		if ep, ok := registered.(tcpip.Endpoint); ok {
+			if remote := netipAddr(ep.Info().(*stack.TransportEndpointInfo).ID.RemoteAddress); remote.IsValid() {
+				remotes = append(remotes, remote)
+			}
 		}
 	}
 	return remotes

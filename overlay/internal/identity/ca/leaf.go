@@ -11,9 +11,23 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
-// renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, so it does not write the ledger: the
-// new end of the lease reaches the disk with the next write.
+// renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, so it writes the ledger only once a minute,
+// with a time that no certificate of that minute outlasts. The new end of a lease reaches the disk with the next write.
 func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
+	until := now.Add(EphemeralLifetime + trust.EphemeralTolerance)
+	i.mu.Lock()
+	covered := !i.ledger.leafHorizon.Before(until)
+	i.mu.Unlock()
+	if !covered {
+		err := i.update(now, func(l *ledger) error {
+			l.leafHorizon = latest(l.leafHorizon, until.Add(time.Minute).UTC())
+			*l.version++
+			return nil
+		})
+		if err != nil {
+			return trust.Chain{}, err
+		}
+	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if i.ledger.retired {
@@ -22,9 +36,19 @@ func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now ti
 	return i.renewEphemeralLocked(chain, identity, now)
 }
 
-// missesRenewals reports whether a certificate of a leaf that was signed before this run can still be valid.
-func (l *ledger) missesRenewals() bool {
-	return time.Since(l.opened) <= EphemeralLifetime+trust.EphemeralTolerance
+// withLease adds the leaf of a name that is known only from its lease: it has stopped, or this issuer has just started.
+func (i *Issuer) withLease(members []Member, name string) []Member {
+	for _, s := range i.ledger.leases {
+		t, identity := i.ledger.tickets.rows[s.Ticket], trust.IdentityKey(s.Identity)
+		if s.Leaf && s.Gateway == name && t != nil && !t.Cancelled && !i.ledger.members.rows[s.Identity].ended() &&
+			!slices.ContainsFunc(members, func(m Member) bool { return m.Identity == identity }) {
+			members = append(members, Member{
+				Gateway: name, Site: t.Site, ID: trust.IDOf(i.cfg.Root.ID(), identity).String(), Identity: identity,
+				NotAfter: latest(s.Until, i.ledger.unsavedUntil), Ephemeral: true, Leaf: true,
+			})
+		}
+	}
+	return members
 }
 
 // leaves returns how many leaves of this organisation have a record that is not revoked.

@@ -20,23 +20,30 @@ func leafTicket(pool string) TicketRequest {
 	return TicketRequest{Site: "app", Uses: trust.UnlimitedUses, Leaf: true, Pool: netip.MustParsePrefix(pool)}
 }
 
-func TestRenewalOfALeafWritesNothingAndOutlastsARestart(t *testing.T) {
+func TestRenewalsOfLeavesWriteOnceAMinuteAndOutlastARestart(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFounder(t).followClock()
 		wait := func(d time.Duration) { time.Sleep(d); f.elapse(d, true) }
 		ticket := f.ticketFor(leafTicket("10.200.0.1/32"))
 		r := f.wantJoin(ticket, "app-1 [10.200.0.1/32]")
-		wait(EphemeralLifetime)
+		wait(EphemeralLifetime - time.Minute)
+		statetest.Must(f.Renew(r.chain, f.now))
+		wait(time.Minute)
 		f.local.Store.Full.Store(true)
 		next, err := f.Renew(r.chain, f.now)
 		if err != nil || !next.Certificate.Leaf {
 			t.Fatalf("renewal with a full disk: %v", err)
 		}
 		f.local.Store.Full.Store(false)
+		time.Sleep(EphemeralLifetime) // the issuer is down
+		f.now = f.now.Add(EphemeralLifetime)
 		f.restart()
-		wait(EphemeralLifetime)
+		wait(trust.EphemeralTolerance - time.Second)
 		f.wantNoJoin("while the renewed certificate is valid", ticket, trust.EnrolExhausted)
-		wait(leaseTime - EphemeralLifetime)
+		if r, err := f.PlanRemoval("app-1", trust.IdentityKey{}); err != nil || len(r.Members) != 1 {
+			t.Errorf("removal of a leaf without a record: %+v, %v", r, err)
+		}
+		wait(time.Minute)
 		f.wantJoin(ticket, "app-1 [10.200.0.1/32]")
 		if _, err := f.Renew(next, f.now); err == nil {
 			t.Error("an expired leaf was renewed")

@@ -251,7 +251,7 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 			if r != nil && (!synced || s.Left) {
 				s.Left = r.Left
 			}
-			over := r == nil && now.After(s.Until) && (synced || s.Left) && !(s.Leaf && l.missesRenewals())
+			over := r == nil && now.After(s.Until) && (synced || s.Left) && (!s.Leaf || now.After(l.unsavedUntil))
 			if !over && (m == nil || m.live() && !m.Ran) {
 				kept = append(kept, s)
 			}

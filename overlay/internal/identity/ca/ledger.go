@@ -33,12 +33,14 @@ type ledger struct {
 	clock     pruneClock
 	leases    []lease
 
+	leafHorizon time.Time // no renewal of a leaf is accepted after it
+
 	// Not stored.
-	term    uint32    // of the issuing key
-	session string    // random; versions count within it
-	version *uint64   // increases with every change
-	opened  time.Time // when this run made or loaded it
-	retired bool      // the store has the ledger of a later issuing key
+	term         uint32    // of the issuing key
+	session      string    // random; versions count within it
+	version      *uint64   // increases with every change
+	unsavedUntil time.Time // leafHorizon at the start: the leases of leaves may last until then
+	retired      bool      // the store has the ledger of a later issuing key
 }
 
 // rows is the encoding of a ledger's tables, or of a part of them.
@@ -59,7 +61,9 @@ type ledgerFile struct {
 	Promised map[string][]TicketStatus `json:"promised,omitempty"`
 	Clock    pruneClock                `json:"clock,omitzero"`
 	Leases   []lease                   `json:"leases,omitempty"`
-	Rows     rows                      `json:"rows"`
+
+	LeafHorizon time.Time `json:"leafHorizon,omitzero"`
+	Rows        rows      `json:"rows"`
 }
 
 func newLedger(d *trust.Delegation) *ledger {
@@ -68,7 +72,6 @@ func newLedger(d *trust.Delegation) *ledger {
 		members: newTable[key, *member](v), tickets: newTable[string, *ledgerTicket](v), organisations: newTable[string, organisation](v),
 		removedNames: newTable[string, removedName](v), carried: newTable[string, flag](v),
 		id: randomHex(), nextGrant: 1, promised: make(map[string][]TicketStatus), term: termOf(d), session: randomHex(), version: v,
-		opened: time.Now(),
 	}
 }
 
@@ -109,6 +112,7 @@ func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
 	}
 	l := newLedger(d)
 	l.id, l.nextGrant, l.promised, l.clock, l.leases = f.ID, f.NextGrant, cloned(f.Promised), f.Clock, f.Leases
+	l.leafHorizon, l.unsavedUntil = f.LeafHorizon, f.LeafHorizon
 	l.merge(f.Rows)
 	l.mergeLegacy(f.legacyLedger)
 	for id, t := range f.Tickets {
@@ -125,7 +129,8 @@ func (l *ledger) encode() ([]byte, error) {
 	maps.DeleteFunc(own, func(_ string, t *ledgerTicket) bool { return t.Owner != l.id || t.Cancelled || !t.plain() })
 	return json.Marshal(ledgerFile{
 		ID: l.id, NextGrant: l.nextGrant, legacyLedger: l.legacy(), Tickets: own, Promised: l.promised, Clock: l.clock, Leases: l.leases,
-		Rows: rows{l.members.rows, l.tickets.rows, l.organisations.rows, l.removedNames.rows, l.carried.rows},
+		LeafHorizon: l.leafHorizon,
+		Rows:        rows{l.members.rows, l.tickets.rows, l.organisations.rows, l.removedNames.rows, l.carried.rows},
 	})
 }
 

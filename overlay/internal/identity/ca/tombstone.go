@@ -36,14 +36,14 @@ func (i *Issuer) PlanRemoval(name string, self trust.IdentityKey) (Removal, erro
 }
 
 func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal, error) {
-	members := i.membersLocked()
+	members := i.withLease(i.membersLocked(), name)
 	single := slices.ContainsFunc(members, func(m Member) bool { return m.Gateway == name })
 	stays := func(gateway, site string) bool { return gateway != name && (single || site != name) }
 	r := Removal{
 		Members: slices.DeleteFunc(members, func(m Member) bool { return stays(m.Gateway, m.Site) }),
-		Tickets: i.ledger.listTickets(func(t *ledgerTicket) bool {
+		Tickets: i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool {
 			return t.Identity == nil && (t.Redeemed.IsZero() || t.Ephemeral) && !stays(t.Gateway, t.Site)
-		}),
+		})),
 	}
 	// The revocation of a ticket covers its leaves, which may be more than the quota of revocations.
 	r.Members = slices.DeleteFunc(r.Members, func(m Member) bool {

@@ -49,12 +49,13 @@ type Result struct {
 	Prefixes  []netip.Prefix
 	NotAfter  time.Time
 	Ephemeral bool
+	Leaf      bool
 }
 
 func resultOf(root *trust.Root, c *trust.Certificate) Result {
 	return Result{
 		Mesh: root.Genesis.Name, MeshID: root.ID(), Gateway: c.Gateway, Site: c.Site,
-		GatewayID: trust.IDOf(root.ID(), c.Identity), Prefixes: c.Prefixes(), NotAfter: c.NotAfter, Ephemeral: c.Ephemeral,
+		GatewayID: trust.IDOf(root.ID(), c.Identity), Prefixes: c.Prefixes(), NotAfter: c.NotAfter, Ephemeral: c.Ephemeral, Leaf: c.Leaf,
 	}
 }
 

@@ -97,9 +97,23 @@ func (s *Service) runHome(ctx context.Context) {
 	}
 }
 
-// claim returns the preferred gateway among those with the fewest failures, or nil if none is due.
+// answering returns the gateways that could serve this leaf and answer its probes, as a seed does after an introduction.
+func (s *Service) answering() []*record.Record {
+	return slices.DeleteFunc(s.cfg.Registry.Find(s.isServer), func(r *record.Record) bool { return !s.cfg.Peers.Alive(r.ID) })
+}
+
+// hasBetterChoice reports whether a leaf without a home gateway has not tried one that answers.
+func (s *Service) hasBetterChoice() bool {
+	answering := s.answering()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.homes) == 0 && slices.ContainsFunc(answering, func(r *record.Record) bool { return s.candidates[r.ID] == nil })
+}
+
+// claim returns the preferred gateway among those with the fewest failures, or nil if none is due. A leaf without a home
+// gateway takes any that answers.
 func (s *Service) claim(detach context.CancelFunc) *record.Record {
-	all := s.cfg.Registry.HomesFor(s.cfg.Self.Chain())
+	all, answering := s.cfg.Registry.HomesFor(s.cfg.Self.Chain()), s.answering()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	maps.DeleteFunc(s.candidates, func(_ trust.GatewayID, c *candidate) bool {
@@ -107,6 +121,9 @@ func (s *Service) claim(detach context.CancelFunc) *record.Record {
 	})
 	of := func(r *record.Record) *candidate { return cmp.Or(s.candidates[r.ID], new(candidate)) }
 	slices.SortStableFunc(all, func(a, b *record.Record) int { return cmp.Compare(of(a).failures, of(b).failures) })
+	if len(s.homes) == 0 {
+		all = append(answering, all...)
+	}
 	for _, r := range all {
 		if c := of(r); c.detach == nil && time.Since(c.failed) >= min(time.Second/2<<min(c.failures, 8), longestRetry) {
 			c.detach, s.candidates[r.ID] = detach, c
@@ -133,9 +150,9 @@ func (s *Service) attach(ctx context.Context, r *record.Record) error {
 	introducing, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() { s.cfg.Introducer.Reach(introducing, r) }) // behind a NAT, the gateway is called through another instead
-	alive := s.await(ctx, attachTimeout, func() bool { return s.cfg.Peers.Alive(r.ID) })
+	s.await(ctx, attachTimeout, func() bool { return s.cfg.Peers.Alive(r.ID) || s.hasBetterChoice() })
 	stop()
-	if wg.Wait(); !alive {
+	if wg.Wait(); !s.cfg.Peers.Alive(r.ID) {
 		return errSilent
 	}
 	for since := uint64(0); ; {

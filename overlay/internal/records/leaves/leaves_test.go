@@ -193,12 +193,12 @@ func TestLeafVerifiesTheAnswerToALookup(t *testing.T) {
 		"revoked":         {"revoked", revoked.Record(knowsLeaves)},
 	} {
 		answer = c.answer
-		if m.connect(t.Context(), c.host, (*session).use, true); m.Sessions() > 0 {
+		if m.connect(t.Context(), target{host: c.host}, (*session).use, true); m.Sessions() > 0 {
 			t.Fatalf("%s: a session was opened", name)
 		}
 	}
 	answer = valid.Record(knowsLeaves)
-	if m.connect(t.Context(), "db", (*session).use, true); !m.has(valid) {
+	if m.connect(t.Context(), target{host: "db"}, (*session).use, true); !m.has(valid) {
 		t.Error("no session with a valid leaf")
 	}
 }

@@ -2,6 +2,7 @@ package leaves
 
 import (
 	"context"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -19,6 +20,9 @@ const (
 	maxTargets = 4
 	// lookupPause is the least time between two lookups of one host.
 	lookupPause = 500 * time.Millisecond
+	// A name with fewer than maxReplicas sessions is looked up again after resampleAfter, while it is in use.
+	maxReplicas   = 16
+	resampleAfter = 5 * time.Second
 	// askedGateways is how many gateways a lookup asks in turn. The first may have just started, or have failed.
 	askedGateways = 2
 )
@@ -37,7 +41,13 @@ func (u Unrouted) Report(to netip.Addr) {
 	}
 }
 
-// lookup is the latest request for a host.
+// target is what a lookup asks for: the members for a host, except those with one of some addresses.
+type target struct {
+	host   string
+	except []netip.Addr
+}
+
+// lookup is the latest request for a target.
 type lookup struct {
 	began time.Time
 	done  chan struct{}
@@ -45,46 +55,72 @@ type lookup struct {
 
 // Find opens the sessions that packets to a host need. host is an address, a gateway ID, the name of a member or site, or a
 // DNS name of the mesh or of a granted domain, in lower case. When Find returns, the registry has the members; their paths may take longer.
-func (s *Service) Find(ctx context.Context, host string) {
+// If host is a site of replicas, those with an address in tried do not count.
+func (s *Service) Find(ctx context.Context, host string, tried ...netip.Addr) {
 	if !s.meshHasLeaves() {
 		return
 	}
-	if own := s.cfg.Publisher.Own(); s.matcher(host)(own) && !(s.leaf && own.Chain.Certificate.Site == host) {
+	if own := s.cfg.Publisher.Own(); s.hostMatcher(host)(own) && !(s.leaf && own.Chain.Certificate.Site == host) {
 		return
 	}
 	if s.leaf && time.Since(s.started) < 2*attachTimeout {
 		s.await(ctx, 2*attachTimeout-time.Since(s.started), func() bool { return !s.cutOff() })
 	}
-	known := s.preferOwn(s.cfg.Registry.Find(s.matcher(host)), s.cfg.Self.Chain().Delegation)
+	known := s.preferOwn(s.cfg.Registry.Find(s.hostMatcher(host)), s.cfg.Self.Chain().Delegation)
 	_, err := netip.ParseAddr(host)
-	settled, opened := false, 0
+	settled, opened, replicas := false, 0, target{host: host}
 	for _, r := range known {
 		if !r.Leaf() && s.leaf && opened < maxTargets && s.open(r.ID, (*session).use) == nil {
 			opened++
 			s.needSite(r)
+		}
+		if c := r.Chain.Certificate; c.Ephemeral && c.Site == host && c.Gateway != host {
+			if slices.ContainsFunc(tried, addressOf(r)) {
+				continue
+			}
+			replicas.except = append(replicas.except, r.Overlay)
 		}
 		// A leaf of this organisation may have the name that is known only from another.
 		settled = settled || (!r.Leaf() || s.cfg.Peers.Alive(r.ID)) && (err == nil || s.cfg.Registry.SameOrganisation(r))
 	}
 	// A site that a leaf does not know yet may have a longer domain.
 	if settled && !(s.leaf && slices.ContainsFunc(known, func(r *record.Record) bool { return hasDomainOf(r, host) })) {
+		s.resample(replicas)
 		return
 	}
+	key := fmt.Sprint(host, slices.SortedFunc(slices.Values(tried), netip.Addr.Compare))
 	s.mu.Lock()
 	maps.DeleteFunc(s.lookups, func(_ string, l *lookup) bool { return time.Since(l.began) >= lookupPause })
-	l, running := s.lookups[host]
+	l, running := s.lookups[key]
 	if !running {
 		l = &lookup{time.Now(), make(chan struct{})}
-		s.lookups[host] = l
+		s.lookups[key] = l
 	}
 	s.mu.Unlock()
 	if !running {
-		s.connect(ctx, host, func(se *session, now time.Time) { se.use(now); se.dialled(now) }, len(known) == 0)
+		s.connect(ctx, target{host, tried}, (*session).dial, len(known) == 0)
 		close(l.done)
 	}
 	select {
 	case <-l.done:
 	case <-ctx.Done():
+	}
+}
+
+// resample has further replicas of a site looked up in the background, so that later dials spread over new ones too.
+func (s *Service) resample(t target) {
+	if len(t.except) == 0 || len(t.except) >= maxReplicas {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	maps.DeleteFunc(s.sampled, func(_ string, at time.Time) bool { return time.Since(at) >= resampleAfter })
+	if _, recent := s.sampled[t.host]; !recent {
+		select {
+		case s.resamples <- t:
+			s.sampled[t.host] = time.Now()
+		default: // the next dial repeats it
+		}
 	}
 }
 
@@ -97,13 +133,13 @@ func hasLeaves(r *record.Record) bool { return r.Capabilities&record.HasLeaves !
 
 // connect has the members for a host called, and opens sessions with them. A gateway that has the directory asks
 // other gateways only with doubt.
-func (s *Service) connect(ctx context.Context, host string, why func(*session, time.Time), doubt bool) {
+func (s *Service) connect(ctx context.Context, t target, why func(*session, time.Time), doubt bool) {
 	var found []*record.Record
 	if s.serves {
-		found, _ = s.callMembers(s.cfg.Publisher.Own(), host)
+		found, _ = s.callMembers(s.cfg.Publisher.Own(), t)
 	}
 	if len(found) == 0 && (doubt || !s.serves) {
-		found = s.ask(ctx, host)
+		found = s.ask(ctx, t)
 	}
 	for _, r := range found {
 		if s.open(r.ID, why) == nil {
@@ -113,17 +149,19 @@ func (s *Service) connect(ctx context.Context, host string, why func(*session, t
 }
 
 // ask sends peerapi.OpConnect, and returns the verified members of the first answer that has any for the host.
-func (s *Service) ask(ctx context.Context, host string) (found []*record.Record) {
+func (s *Service) ask(ctx context.Context, t target) (found []*record.Record) {
 	servers := s.Homes()
 	for _, r := range peers.Sample(s.cfg.Registry.Find(func(r *record.Record) bool { return s.isServer(r) && (s.leaf || hasLeaves(r)) }), MaxSessions) {
 		if !slices.Contains(servers, r.ID) && s.cfg.Peers.Alive(r.ID) {
 			servers = append(servers, r.ID)
 		}
 	}
-	matches := s.matcher(host)
+	matches, answered := s.matcher(t), false
+	defer func() { s.lookupFailed.Store(!answered && ctx.Err() == nil) }()
 	for _, id := range servers[:min(len(servers), askedGateways)] {
 		asking, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
-		resp, err := s.cfg.API.Ask(asking, id, peerapi.Request{Op: peerapi.OpConnect, Host: host})
+		resp, err := s.cfg.API.Ask(asking, id, peerapi.Request{Op: peerapi.OpConnect, Host: t.host, Hosts: t.except})
+		answered = answered || err == nil
 		if cancel(); err != nil && ctx.Err() == nil {
 			s.cfg.Report.Count("leaf.lookup-failed")
 			s.cfg.Prober.ProbeCurrent(id)
@@ -150,8 +188,13 @@ func (s *Service) isServer(r *record.Record) bool {
 	return r.Serves() && s.cfg.Registry.SameOrganisation(r)
 }
 
-// matcher returns the test for the members that a host of Find may mean.
-func (s *Service) matcher(host string) func(*record.Record) bool {
+// matcher returns the test for the members that a target may mean.
+func (s *Service) matcher(t target) func(*record.Record) bool {
+	matches := s.hostMatcher(t.host)
+	return func(r *record.Record) bool { return matches(r) && !slices.ContainsFunc(t.except, addressOf(r)) }
+}
+
+func (s *Service) hostMatcher(host string) func(*record.Record) bool {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return func(r *record.Record) bool { return hasAddress(r, addr.Unmap()) }
 	}

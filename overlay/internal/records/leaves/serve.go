@@ -145,7 +145,7 @@ func (s *Service) HandleConnect(ctx context.Context, from trust.GatewayID, req p
 		s.cfg.Report.Count("api.limited")
 		return errLimited
 	}
-	found, lead := s.callMembers(caller, req.Host)
+	found, lead := s.callMembers(caller, target{req.Host, req.Hosts[:min(len(req.Hosts), peerapi.MaxHosts)]})
 	for _, r := range found {
 		resp.Records = append(resp.Records, r.Raw)
 	}
@@ -157,8 +157,8 @@ func (s *Service) HandleConnect(ctx context.Context, from trust.GatewayID, req p
 
 // callMembers tells the members for a host that a caller wants a session. It returns them, and the delay to the nearest
 // home gateway.
-func (s *Service) callMembers(caller *record.Record, host string) (found []*record.Record, lead time.Duration) {
-	registry, matches := s.cfg.Registry, s.matcher(host)
+func (s *Service) callMembers(caller *record.Record, t target) (found []*record.Record, lead time.Duration) {
+	registry, matches := s.cfg.Registry, s.matcher(t)
 	other := func(r *record.Record) bool { return r.ID != caller.ID && matches(r) }
 	found = registry.Directory().Find(other)
 	if caller.Leaf() {
@@ -195,13 +195,13 @@ func (s *Service) callMembers(caller *record.Record, host string) (found []*reco
 }
 
 // deliver passes a call to its target: this gateway, or a leaf that is attached here.
-func (s *Service) deliver(caller, target trust.GatewayID) {
-	if target == s.cfg.Self.ID {
+func (s *Service) deliver(caller, callee trust.GatewayID) {
+	if callee == s.cfg.Self.ID {
 		s.answer(caller)
 		return
 	}
 	queued := false
-	s.update(target, func(se *session, _ time.Time) {
+	s.update(callee, func(se *session, _ time.Time) {
 		se.calls = slices.DeleteFunc(se.calls, func(c call) bool { return c.caller == caller })
 		if queued = len(se.calls) < maxCallers; queued {
 			s.version++

@@ -10,6 +10,7 @@ import (
 	"context"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -48,7 +49,7 @@ type Introducer interface {
 type Listener interface {
 	// SendGossip sends a packet of package gossip to a peer.
 	SendGossip(trust.GatewayID, []byte) error
-	// Remotes returns the addresses with which the program has TCP connections.
+	// Remotes returns the addresses with which the program has TCP connections or connected UDP sockets.
 	Remotes() []netip.Addr
 	// HomeAttached reports that a leaf has one more home gateway, which may have a newer ACL.
 	HomeAttached()
@@ -78,6 +79,8 @@ type Service struct {
 	started      time.Time
 
 	due, unregistered, unsynced loop.Trigger // wake runSessions, runRegistration and runDirectory
+	resamples                   chan target
+	lookupFailed                atomic.Bool // no gateway answered the last lookup
 	floods, connects            *rate.Limiter
 	syncing                     sync.Mutex // lets one home gateway at a time bring a leaf up to date
 	switching                   sync.Mutex // held while a session is opened, updated or closed
@@ -85,7 +88,8 @@ type Service struct {
 	mu       sync.Mutex // guards all below and the sessions; nothing is called under it
 	sessions map[trust.GatewayID]*session
 	lookups  map[string]*lookup
-	changed  chan struct{} // closed and replaced when a peer answers or a leaf is up to date
+	sampled  map[string]time.Time // see resample
+	changed  chan struct{}        // closed and replaced when a peer answers or a leaf is up to date
 
 	// Of a leaf.
 	homes      []trust.GatewayID
@@ -107,6 +111,7 @@ func New(cfg Config) *Service {
 		due: loop.NewTrigger(), unregistered: loop.NewTrigger(), unsynced: loop.NewTrigger(),
 		floods: rate.NewLimiter(floodRate, 2*floodRate), connects: newConnectLimit(),
 		sessions: make(map[trust.GatewayID]*session), lookups: make(map[string]*lookup), candidates: make(map[trust.GatewayID]*candidate),
+		resamples: make(chan target, maxCalls), sampled: make(map[string]time.Time),
 		changed: make(chan struct{}), version: version, urgent: version,
 	}
 }

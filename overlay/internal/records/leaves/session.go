@@ -44,7 +44,7 @@ const (
 var (
 	errNoMember = errors.New("it is not a member of the mesh")
 	errTooOld   = errors.New("that gateway runs an earlier release, which does not accept leaves; fix: upgrade it")
-	errCutOff   = errors.New("this leaf reaches no gateway that serves leaves, and so cannot learn of revocations")
+	errCutOff   = errors.New("this leaf reaches no gateway that serves leaves, and so learns neither of members nor of revocations")
 	errFull     = fmt.Errorf("this member has %d sessions of leaves, which is the limit; fix: add gateways or replicas", MaxSessions)
 )
 
@@ -68,6 +68,7 @@ type session struct {
 }
 
 func (se *session) use(now time.Time)    { se.used, se.needed, se.awaited = now, now, true }
+func (se *session) dial(now time.Time)   { se.use(now); se.dialled(now) }
 func (se *session) need(now time.Time)   { se.needed, se.awaited = now, true }
 func (se *session) keep(now time.Time)   { se.kept = now }
 func (se *session) called(now time.Time) { se.kept, se.awaited = now, true }
@@ -106,6 +107,12 @@ func (s *Service) Called(id trust.GatewayID) (called bool) {
 	return called
 }
 
+// Opening reports whether the session with a member is so new that its path may still be on the way.
+func (s *Service) Opening(id trust.GatewayID) (opening bool) {
+	s.update(id, func(se *session, now time.Time) { opening = now.Sub(se.opened) < attachTimeout })
+	return opening
+}
+
 // Admit opens a session for a member that has introduced itself, if it takes one.
 func (s *Service) Admit(id trust.GatewayID) error {
 	if _, leaf := s.cfg.Registry.Directory().Get(id); !leaf && !s.leaf {
@@ -118,7 +125,7 @@ func (s *Service) Admit(id trust.GatewayID) error {
 // why no lookup is possible.
 func (s *Service) Obstacle(members ...*record.Record) (err error) {
 	cutOff := s.cutOff()
-	if cutOff {
+	if cutOff || s.leaf && s.lookupFailed.Load() {
 		err = errCutOff
 	}
 	for _, r := range members {
@@ -246,6 +253,9 @@ func (s *Service) runSessions(ctx context.Context) {
 				background(func() { s.Find(ctx, to.String()) })
 			}
 			continue
+		case t := <-s.resamples:
+			background(func() { s.connect(ctx, t, (*session).dial, false) })
+			continue
 		case <-s.due:
 		case <-next:
 		}
@@ -255,7 +265,7 @@ func (s *Service) runSessions(ctx context.Context) {
 		}
 		calls, introductions := s.maintain()
 		for _, id := range calls {
-			background(func() { s.connect(ctx, id.String(), (*session).dialled, true) })
+			background(func() { s.connect(ctx, target{host: id.String()}, (*session).dialled, true) })
 		}
 		for _, id := range introductions {
 			background(func() { s.introduce(ctx, id) })
@@ -274,7 +284,7 @@ func (s *Service) introduce(ctx context.Context, id trust.GatewayID) {
 	_, _ = s.cfg.API.Ask(ctx, id, peerapi.Request{Op: peerapi.OpTime})
 }
 
-// scanConnections counts an open TCP connection as use, so that either end can send at any time.
+// scanConnections counts a connected socket as use, so that either end can send at any time.
 func (s *Service) scanConnections() {
 	remotes := s.cfg.Listener.Remotes()
 	slices.SortFunc(remotes, netip.Addr.Compare)

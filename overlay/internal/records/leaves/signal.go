@@ -68,12 +68,12 @@ func (s *Service) receiveClose(from trust.GatewayID) {
 }
 
 // receiveCall accepts a call only from a gateway that serves the caller's organisation.
-func (s *Service) receiveCall(from, caller, target trust.GatewayID) {
+func (s *Service) receiveCall(from, caller, callee trust.GatewayID) {
 	sender, valid := s.member(from)
 	r, ok := s.member(caller)
 	if !ok || !valid || !sender.Serves() || !sender.Chain.Delegation.Kin(r.Chain.Delegation) || s.leaf {
 		s.cfg.Report.Count("leaf.signal-refused")
 		return
 	}
-	s.deliver(caller, target)
+	s.deliver(caller, callee)
 }

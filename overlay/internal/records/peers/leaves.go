@@ -2,10 +2,13 @@ package peers
 
 import (
 	"bytes"
+	"cmp"
+	"maps"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // The records of leaves are in a directory of their own, which is kept in memory only. The other methods of a Registry
@@ -34,10 +37,41 @@ func (g *Registry) OnDemand(id trust.GatewayID) bool {
 	return id != g.self.ID && (g.self.Certificate().Leaf || known && r.Leaf())
 }
 
-// HomesFor returns the gateways that can serve the leaf with a certificate, the preferred one first.
+// HomesFor returns the gateways that can serve the leaf with a certificate, the preferred one first. Laptops and
+// programs come last.
 func (g *Registry) HomesFor(leaf trust.Chain) []*record.Record {
 	all := g.book.Find(func(r *record.Record) bool { return r.Serves() && r.Chain.Delegation.Kin(leaf.Delegation) })
-	return Rendezvous(slices.DeleteFunc(all, func(r *record.Record) bool { return g.Revoked(r.Chain) }), leaf.Certificate.Identity[:])
+	all = Rendezvous(slices.DeleteFunc(all, func(r *record.Record) bool { return g.Revoked(r.Chain) }), leaf.Certificate.Identity[:])
+	intermittent := slices.DeleteFunc(slices.Clone(all), func(r *record.Record) bool { return !g.Intermittent(r) })
+	return append(slices.DeleteFunc(all, g.Intermittent), intermittent...)
+}
+
+// LeafSite is a site that has leaves, with the first of them.
+type LeafSite struct {
+	*record.Record
+	Leaves int
+}
+
+// LeafSites returns the sites of the leaves in the directory that are members now, sorted by ByName.
+func (g *Registry) LeafSites() []LeafSite {
+	sites, now := make(map[site.ID]LeafSite), g.self.Now()
+	for _, r := range g.directory.All() {
+		if id := site.Of(r.Chain); !r.Left && r.ValidAt(now) && !g.Revoked(r.Chain) {
+			sites[id] = LeafSite{cmp.Or(sites[id].Record, r), sites[id].Leaves + 1}
+		}
+	}
+	return slices.SortedFunc(maps.Values(sites), func(a, b LeafSite) int { return ByName(a.Record, b.Record) })
+}
+
+// MembersOfAllSites is Members, with one leaf for each site whose leaves have no session with this gateway.
+func (g *Registry) MembersOfAllSites() []*record.Record {
+	members := g.Members()
+	for _, s := range g.LeafSites() {
+		if !slices.ContainsFunc(members, func(r *record.Record) bool { return site.Of(r.Chain) == site.Of(s.Chain) }) {
+			members = append(members, s.Record)
+		}
+	}
+	return members
 }
 
 // Rendezvous sorts gateways by a hash of a key and their ID (highest random weight, as in RFC 2991, section 4). Keys

@@ -138,7 +138,7 @@ func (s *Service) Status() Status {
 // mesh returns the members that a policy is checked against.
 func (s *Service) mesh() policy.Mesh {
 	m := policy.Mesh{Organisation: s.cfg.Registry.OwnOrganisation()}
-	for _, r := range s.cfg.Registry.Members() {
+	for _, r := range s.cfg.Registry.MembersOfAllSites() {
 		m.Members = append(m.Members, s.cfg.Registry.PolicyMember(s.member(r)))
 	}
 	return m
@@ -152,7 +152,7 @@ func (s *Service) parse(file, text string) (*policy.File, error) {
 		return nil, err
 	}
 	owners := make(map[string]string)
-	for _, r := range s.cfg.Registry.Members() {
+	for _, r := range s.cfg.Registry.MembersOfAllSites() {
 		owners[r.Chain.Certificate.Site] = s.cfg.Registry.OrganisationOf(r)
 	}
 	current := s.cfg.Registry.Policy()

@@ -30,6 +30,10 @@ func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict
 	if err != nil {
 		return peerapi.Verdict{}, err
 	}
+	// A leaf may have no session with this gateway, and knows few sources. Its rules are those of its organisation.
+	if at.Leaf() && at.ID != s.cfg.Self.ID && s.cfg.Registry.SameOrganisation(at) && at.Capabilities&record.HasLocalACL == 0 {
+		return s.Try("policy", s.cfg.Registry.Policy().Source, f)
+	}
 	req, resp := peerapi.Request{Op: peerapi.OpVerdict, Flow: f}, peerapi.Response{}
 	if at.ID == s.cfg.Self.ID {
 		err = s.HandleVerdict(ctx, at.ID, req, &resp)
@@ -156,6 +160,11 @@ func (s *Service) gatewayOf(addr netip.Addr) (*record.Record, error) {
 	}
 	if r, ok := s.cfg.Registry.Get(id); ok && routed {
 		return r, nil
+	}
+	for _, r := range s.cfg.Registry.Directory().Find(func(r *record.Record) bool { return r.Overlay == addr || r.Chain.Certificate.Address.Contains(addr) }) {
+		if !r.Left && r.ValidAt(s.cfg.Self.Now()) && !s.cfg.Registry.Revoked(r.Chain) { // a leaf without a session
+			return r, nil
+		}
 	}
 	return nil, fmt.Errorf("no route of the mesh leads to %v: %w", addr, peers.ErrUnknownGateway)
 }

@@ -26,7 +26,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	defer scratchPool.Put(buf)
 	in := c.inputs(buf)
 	want, model := engine.Compute(in), c.buildSite(in)
-	want.Pools = c.pools(in)
+	c.addPools(in, &want)
 	c.site.Store(model)
 	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now())) // before the routes move
 	had := c.Desired()

@@ -9,24 +9,39 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
-// pools returns the prefixes in which leaves have their addresses, as far as this host can route them into the mesh. A
+// addPools adds the prefixes in which leaves have their addresses, as far as this host can route them into the mesh. A
 // packet for a leaf without a session then reaches the device, which has the leaf looked up.
-func (c *Reconciler) pools(in engine.Inputs) (out []netip.Prefix) {
-	for _, r := range c.cfg.Registry.Find(hasPools) {
-		if out = append(out, c.cfg.Self.Block); c.cfg.Registry.IsIssuer(r) && r.ValidAt(c.cfg.Self.Now()) {
-			for _, p := range r.Pools {
-				out = in.Imports.AppendAccepted(out, r.Chain.Delegation.Organisation, p)
+func (c *Reconciler) addPools(in engine.Inputs, d *engine.Desired) {
+	records := c.cfg.Registry.Find(hasPools)
+	if len(records) == 0 {
+		return
+	}
+	pools := []netip.Prefix{c.cfg.Self.Block}
+	cutsOff, lans := c.cutsOff(), cidr.Without(c.cfg.Self.Granted(), []netip.Prefix{c.cfg.Self.Certificate().Address})
+	for _, r := range records {
+		if !c.cfg.Registry.IsIssuer(r) || !r.ValidAt(c.cfg.Self.Now()) {
+			continue
+		}
+		for _, pool := range r.Pools {
+			for _, p := range in.Imports.AppendAccepted(nil, r.Chain.Delegation.Organisation, pool) {
+				reason, collides := c.cfg.Host.Collision(p)
+				switch {
+				case collides:
+				case cutsOff(p):
+					reason = "covers the endpoint of a gateway"
+				case slices.ContainsFunc(lans, p.Overlaps):
+					reason = "overlaps a grant of this gateway"
+				default:
+					pools = append(pools, p)
+					continue
+				}
+				cert := r.Chain.Certificate
+				d.Refused = append(d.Refused, engine.Refused{Prefix: p, Peer: r.ID, Name: cert.Gateway, Site: cert.Site, Reason: "this pool of leaves " + reason})
 			}
 		}
 	}
-	if out == nil {
-		return nil
-	}
-	cutsOff, lans := c.cutsOff(), cidr.Without(c.cfg.Self.Granted(), []netip.Prefix{c.cfg.Self.Certificate().Address})
-	return slices.DeleteFunc(cidr.Sorted(out), func(p netip.Prefix) bool {
-		_, collides := c.cfg.Host.Collision(p)
-		return p != c.cfg.Self.Block && (collides || cutsOff(p) || slices.ContainsFunc(lans, p.Overlaps))
-	})
+	d.Pools = cidr.Sorted(pools)
+	slices.SortStableFunc(d.Refused, func(a, b engine.Refused) int { return a.Prefix.Compare(b.Prefix) })
 }
 
 // hasPools reports whether a record shows that the mesh has leaves. Their overlay addresses count as a pool.

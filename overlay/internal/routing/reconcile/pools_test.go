@@ -34,4 +34,7 @@ func TestOnlyTheAcceptedPoolsOfAnIssuerAreRouted(t *testing.T) {
 	f.c.SetImports(nil)
 	host.deleted = false
 	want("with a route of the host")
+	if !slices.ContainsFunc(f.c.Desired().Refused, func(r engine.Refused) bool { return r.Prefix == pool }) {
+		t.Errorf("refused: %v, want the pool", f.c.Desired().Refused)
+	}
 }
