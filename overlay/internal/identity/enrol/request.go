@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	mathrand "math/rand/v2"
+	"net"
 	"sync"
 	"time"
 
@@ -90,6 +91,9 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, i
 			return reply, nil
 		}
 		if errors.Is(proxyErr(), tlstunnel.ErrInvalidProxy) || !loop.Sleep(ctx, roundPause/2+mathrand.N(roundPause)) {
+			if errors.Is(last, net.ErrClosed) { // as all errors of a quic-go connection are; a caller would take its own gateway for closed
+				last = errors.New(last.Error())
+			}
 			return nil, fmt.Errorf("no answer from %v: %w: %w", t.Seeds, peers.ErrNoPath, last)
 		}
 	}
