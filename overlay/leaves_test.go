@@ -189,6 +189,12 @@ func TestLeafHasSessionsOnlyWithItsHomesAndWhatItUses(t *testing.T) {
 			}
 		}
 
+		time.Sleep(5 * time.Second)
+		failed := make(map[*node]uint64) // pair may have closed a leaf during an exchange
+		for _, g := range w.gateways {
+			failed[g] = count(g.Mesh, "entropy.failed")
+		}
+
 		timed := func() time.Duration {
 			began := time.Now()
 			defer a.dial(b.name()).Close()
@@ -216,7 +222,7 @@ func TestLeafHasSessionsOnlyWithItsHomesAndWhatItUses(t *testing.T) {
 		}
 		b.dial(a.Self().Overlay.String())
 		for _, n := range append(w.gateways, a, b) {
-			if s := n.Status(); len(s.Warnings) > 0 || s.Counters["introduction.knocks"] > 0 || s.Counters["entropy.failed"] > 0 {
+			if s := n.Status(); len(s.Warnings) > 0 || s.Counters["introduction.knocks"] > 0 || s.Counters["entropy.failed"] > failed[n] {
 				t.Errorf("%s: %q, %v", n.name(), s.Warnings, s.Counters)
 			}
 		}

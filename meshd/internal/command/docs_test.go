@@ -39,7 +39,8 @@ func TestDocumentedCommandsAndFlagsExist(t *testing.T) {
 	flag := regexp.MustCompile(`--([a-z-]+)`)
 	for _, name := range []string{
 		"../README.md", "tutorial.md", "reference/configuration.md", "operations.md", "troubleshooting.md", "upgrading.md", "trust.md",
-		"organisations.md", "policy.md", "keepalived.md", "nat.md", "wireguard.md", "wan-emulation.md", "security.md", "rootless.md",
+		"organisations.md", "policy.md", "keepalived.md", "nat.md", "wireguard.md", "wan-emulation.md", "rootless.md",
+		"dns.md", "exit-nodes.md", "migrate-from-openvpn.md",
 	} {
 		matches := command.FindAllStringSubmatch(readDoc(t, name), -1)
 		if len(matches) < 3 {
