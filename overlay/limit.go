@@ -10,7 +10,7 @@ import (
 
 // Limit is the current use of one size limit.
 type Limit struct {
-	Name string // stable; docs/monitoring.md lists the names
+	Name string // stable; docs/reference/metrics.md lists the names
 	Used int
 	Max  int
 }

@@ -118,7 +118,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} uses over 80 % of the limit {{ $labels.limit }}"
-          description: "docs/monitoring.md lists the limits."
+          description: "docs/reference/metrics.md lists the limits."
 
       - alert: MeshdWarning
         expr: meshd_warnings > 0

@@ -183,7 +183,7 @@ tests:
           - exp_labels: {severity: warning, instance: gw-a, limit: acl_rules}
             exp_annotations:
               summary: "gw-a uses over 80 % of the limit acl_rules"
-              description: "docs/monitoring.md lists the limits."
+              description: "docs/reference/metrics.md lists the limits."
 
   - interval: 1m
     input_series:

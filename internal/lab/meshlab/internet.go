@@ -123,7 +123,7 @@ func (w *Internet) RunAll(ctx context.Context) error {
 
 // keepAlive starts keepalived, which runs no program below a directory that everybody may write to.
 func (w *Internet) keepAlive(ctx context.Context, host string, n int) error {
-	conf := strings.NewReplacer("192.168.2.", fmt.Sprintf("10.0.%d.", n), "eth1", "lan0", "/usr/local", "/run").Replace(Keepalived)
+	conf := strings.NewReplacer("192.168.2.", fmt.Sprintf("10.0.%d.", n), "eth1", "lan0", "/usr/bin", "/run/bin").Replace(Keepalived)
 	// On a busy machine, starting the check can take longer than its timeout. The check has a limit of its own for meshd.
 	conf = strings.Replace(conf, "timeout 1", "timeout 60", 1)
 	h := w.world.Host(host)

@@ -107,17 +107,17 @@ func TestMetricsFollowTheConventionsOfPrometheus(t *testing.T) {
 var metricName = regexp.MustCompile(`\b(meshd|process)_[a-z_]+`)
 
 func TestEveryMetricIsDocumented(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/monitoring.md")
+	page, err := os.ReadFile("../../../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	text := scrape(t, newStatus())
 	for _, m := range regexp.MustCompile(`# TYPE (meshd_\w+)`).FindAllStringSubmatch(text, -1) {
 		if !strings.Contains(string(page), fmt.Sprintf("`%s`", m[1])) {
-			t.Errorf("docs/monitoring.md lacks %s", m[1])
+			t.Errorf("docs/reference/metrics.md lacks %s", m[1])
 		}
 	}
-	checkExported(t, "docs/monitoring.md", string(page))
+	checkExported(t, "docs/reference/metrics.md", string(page))
 }
 
 func checkExported(t *testing.T, file, text string) {
