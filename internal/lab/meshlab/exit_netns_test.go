@@ -72,6 +72,7 @@ func mustAnswerWithTheSource(t *testing.T, h *netlab.Host) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
+	//nolint:errcheck // it ends with the socket, and a lost answer fails the query
 	go dns.ActivateAndServe(nil, conn, dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) {
 		m := new(dns.Msg).SetReply(q)
 		m.RecursionAvailable = true

@@ -77,15 +77,16 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		return "", fmt.Errorf("the certificate of this gateway expired at %s", end.Local().Format(cli.TimeLayout))
 	}
 	up, members := countPeers(s)
-	var closed string // no failure with prefixes: the LAN must follow the other sites, which still send them here
+	var causes []string // no failure with prefixes: the LAN must follow the other sites, which still send them here
 	for _, f := range s.Findings {
 		switch f.Check {
 		case "policy-missing":
-			closed += "; " + failsClosed
+			causes = append(causes, "; "+failsClosed)
 		case "not-forwarding":
-			closed += "; " + f.Cause
+			causes = append(causes, "; "+f.Cause)
 		}
 	}
+	closed := strings.Join(causes, "")
 	var carried []string
 	for _, prefix := range prefixes {
 		switch carrier := activeGateway(s, prefix); carrier {

@@ -146,7 +146,8 @@ func measure(t *testing.T, n int) result {
 	var extra []time.Duration
 	for i := range 11 {
 		from, to := w.leaves[i], w.leaves[len(w.leaves)-1-i]
-		extra = append(extra, w.timeDial(from, to)-w.timeDial(from, to))
+		first := w.timeDial(from, to)
+		extra = append(extra, first-w.timeDial(from, to))
 	}
 	slices.Sort(extra)
 	r.firstDial = float64(extra[len(extra)/2]) / float64(rtt)

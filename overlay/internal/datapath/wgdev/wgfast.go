@@ -130,6 +130,8 @@ func Drops(d Device) map[string]uint64 {
 	return nil
 }
 
+var _ driverFactory = (*fast)(nil)
+
 func (f *fast) preshare(key trust.ExchangeKey, secret [32]byte) error {
 	f.dev.Preshare(wgfast.Key(key), secret)
 	return nil

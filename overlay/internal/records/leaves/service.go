@@ -151,21 +151,21 @@ func (s *Service) Count() int {
 	return len(s.cfg.Registry.Directory().Find(s.cfg.Registry.SameOrganisation))
 }
 
-// await waits until ok returns true, and reports whether it did before the timeout.
-func (s *Service) await(ctx context.Context, timeout time.Duration, ok func() bool) bool {
+// await waits until ok returns true, or the timeout is over.
+func (s *Service) await(ctx context.Context, timeout time.Duration, ok func() bool) {
 	for over := time.After(timeout); ; {
 		s.mu.Lock()
 		changed := s.changed
 		s.mu.Unlock()
 		if ok() {
-			return true
+			return
 		}
 		select {
 		case <-changed:
 		case <-over:
-			return false
+			return
 		case <-ctx.Done():
-			return false
+			return
 		}
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// ReplyMark, in the bits of MarkMask of a packet's mark, exempts the packet from Exit.
+// ReplyMark exempts a packet from Exit. It takes the bits of MarkMask in the packet's mark.
 const ReplyMark = RouteProtocol << 24
 
 // Exit is the policy routing of a gateway that has chosen an exit node. The zero value has no rules.

@@ -70,7 +70,7 @@ func (s *Service) inBailiwick(from *record.Record, q question, a answer, inDomai
 		ok := dns.IsSubDomain(origin, rr.Header().Name)
 		switch rr := rr.(type) {
 		case *dns.A, *dns.AAAA:
-			addr, _ := addressOf(rr)
+			addr := addressOf(rr)
 			ok = ok && holds(from, addr)
 		case *dns.PTR:
 			ok = dns.IsSubDomain(origin, rr.Ptr) || inDomain(dns.CanonicalName(rr.Ptr))

@@ -120,7 +120,7 @@ func (a answer) translate(mapping func(netip.Addr) netip.Addr, from, to string) 
 		if strings.EqualFold(h.Name, from) {
 			h.Name = to
 		}
-		if addr, _ := addressOf(rr); addr.IsValid() {
+		if addr := addressOf(rr); addr.IsValid() {
 			a.records[i] = addressRecord(h.Name, mapping(addr), h.Ttl)
 		}
 	}
@@ -157,15 +157,13 @@ func addressRecord(name string, a netip.Addr, seconds uint32) dns.RR {
 	return &dns.AAAA{Hdr: header(name, dns.TypeAAAA, seconds), AAAA: a.AsSlice()}
 }
 
-// addressOf returns the address of an A or AAAA record. It is invalid if the record has no data.
-func addressOf(rr dns.RR) (a netip.Addr, isAddress bool) {
+// addressOf returns the address of an A or AAAA record. It is invalid for another type, and for a record without data.
+func addressOf(rr dns.RR) (a netip.Addr) {
 	switch rr := rr.(type) {
 	case *dns.A:
 		a, _ = netip.AddrFromSlice(rr.A.To4())
 	case *dns.AAAA:
 		a, _ = netip.AddrFromSlice(rr.AAAA)
-	default:
-		return a, false
 	}
-	return a, true
+	return a
 }

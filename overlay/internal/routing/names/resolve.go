@@ -88,7 +88,7 @@ func (s *Service) Lookup(ctx context.Context, name string) (addrs []netip.Addr, 
 			err = ErrUnavailable
 		}
 		for _, rr := range a.records {
-			if addr, _ := addressOf(rr); addr.IsValid() {
+			if addr := addressOf(rr); addr.IsValid() {
 				addrs = append(addrs, addr)
 			}
 		}
