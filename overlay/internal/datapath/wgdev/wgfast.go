@@ -130,7 +130,7 @@ func Drops(d Device) map[string]uint64 {
 	return nil
 }
 
-var _ driverFactory = (*fast)(nil)
+var _ fullDriver = (*fast)(nil)
 
 func (f *fast) preshare(key trust.ExchangeKey, secret [32]byte) error {
 	f.dev.Preshare(wgfast.Key(key), secret)
