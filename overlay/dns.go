@@ -32,7 +32,7 @@ type Names struct {
 	Domains []string
 	// Gateway publishes the addresses of this gateway in its LANs under its name, beside its overlay address.
 	Gateway bool
-	// Upstream resolve the names outside the mesh and the granted domains, for attached peers and as an exit node.
+	// Upstream resolve the names outside the mesh and the granted domains, for all clients at this site and as an exit node.
 	// Empty means the servers in /etc/resolv.conf.
 	Upstream []netip.AddrPort
 }

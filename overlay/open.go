@@ -397,7 +397,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	}
 	m.connsync = connsync.New(syncing)
 	resolving := names.Config{
-		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Streams: m.streams, Routes: m.reconciler, Host: m.host,
+		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Streams: m.streams, Routes: m.reconciler, Host: m.host, ACL: m.acl,
 		Map: cfg.Map.table(), Settings: cfg.Names.settings(), Accept: domainImports(cfg.Accept, cfg.Imports), Strict: cfg.Strict,
 		ResolverFile: cfg.resolverFile(), OfferExit: cfg.OfferExit, ExitNode: cfg.ExitNode,
 	}

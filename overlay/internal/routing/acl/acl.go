@@ -137,7 +137,7 @@ func (s *Service) Status() Status {
 
 // mesh returns the members that a policy is checked against.
 func (s *Service) mesh() policy.Mesh {
-	m := policy.Mesh{Organisation: s.cfg.Registry.OwnOrganisation()}
+	m := policy.Mesh{Organisation: s.cfg.Registry.OwnOrganisation(), Internet: site.Internet}
 	for _, r := range s.cfg.Registry.MembersOfAllSites() {
 		m.Members = append(m.Members, s.cfg.Registry.PolicyMember(s.member(r)))
 	}

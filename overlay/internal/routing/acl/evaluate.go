@@ -93,6 +93,18 @@ func (s *Service) Permits(from *record.Record, f peerapi.Flow) bool {
 	return err == nil && s.match(s.cfg.Registry.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self).Allow
 }
 
+// PermitsInternet reports whether the ACL of this exit allows a member any TCP or UDP flow to the internet.
+func (s *Service) PermitsInternet(from *record.Record) bool {
+	registry, self := s.cfg.Registry, s.cfg.Reconciler.Site().Self
+	sender := registry.PolicyMember(s.member(from))
+	filter := policy.At(registry.PolicyMember(self), registry.Rules(), []policy.Member{sender})
+	if !filter.Denies() {
+		return true
+	}
+	public := slices.DeleteFunc(slices.Concat(self.Granted, s.cfg.Reconciler.Desired().Held), func(p netip.Prefix) bool { return p.Addr().IsPrivate() })
+	return self.Exit != 0 && filter.AllowsAny(sender.Prefixes, cidr.Difference(site.Internet, public))
+}
+
 // member returns the member of a record. For this gateway it has all attached peers, which a record may not.
 func (s *Service) member(r *record.Record) site.Member {
 	if r.ID == s.cfg.Self.ID {

@@ -18,12 +18,12 @@ import (
 var errNotOurs = errors.New("no DNS server of this site answers for that name")
 
 // HandleResolve answers peerapi.OpResolve.
-func (s *Service) HandleResolve(ctx context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+func (s *Service) HandleResolve(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	query := new(dns.Msg)
 	if query.Unpack(req.Object) != nil {
 		query = new(dns.Msg) // has no question
 	}
-	a, err := s.answerGateway(ctx, query)
+	a, err := s.answerGateway(ctx, from, query)
 	if err != nil {
 		s.cfg.Report.Count("api.refused")
 		return err
@@ -34,7 +34,7 @@ func (s *Service) HandleResolve(ctx context.Context, _ trust.GatewayID, req peer
 
 // answerGateway answers the query of a gateway. With the bit RD, the query is for other names, which only an exit node
 // resolves. Without it, the query is for this site's zone, its domains or the reverse names of its grants.
-func (s *Service) answerGateway(ctx context.Context, query *dns.Msg) (answer, error) {
+func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query *dns.Msg) (answer, error) {
 	q, supported := questionOf(query)
 	self, servers, domains := s.self(), s.current().Servers, s.served()
 	ours := func(name string) bool { return withinAny(name, domains) }
@@ -43,7 +43,7 @@ func (s *Service) answerGateway(ctx context.Context, query *dns.Msg) (answer, er
 	case !supported:
 	case query.RecursionDesired:
 		if s.cfg.OfferExit && self.Chain.Certificate.Exit && !dns.IsSubDomain(s.domain, q.name) {
-			return s.askUpstream(ctx, q), nil
+			return s.answerAsExit(ctx, from, q), nil
 		}
 	case len(servers) == 0:
 	case exact && p.IsSingleIP() && holds(self, p.Addr()):

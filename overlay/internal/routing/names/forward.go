@@ -111,9 +111,11 @@ func (s *Service) askSite(ctx context.Context, q question, at authority, gateway
 		}
 	}
 	return s.cache.get(ctx, key, func() answer {
-		return s.forward(ctx, "dns.peer-failed", alive, func(ctx context.Context, f forwarder) (answer, error) {
+		denied := false
+		result := s.forward(ctx, "dns.peer-failed", alive, func(ctx context.Context, f forwarder) (answer, error) {
 			a, err := s.askGateway(ctx, f, q.query(at.kind == otherZone))
 			if err != nil || !isFinal(a.rcode) {
+				denied = denied || at.kind == otherZone && a.rcode == dns.RcodeRefused
 				return a, cmp.Or(err, errFailed)
 			}
 			if g := records[f.gateway]; at.kind == siteZone || at.kind == reverseZone {
@@ -124,12 +126,16 @@ func (s *Service) askSite(ctx context.Context, q question, at authority, gateway
 			}
 			return a, nil
 		})
+		if denied && !isFinal(result.rcode) {
+			return refused
+		}
+		return result
 	})
 }
 
 func (s *Service) askGateway(ctx context.Context, f forwarder, query *dns.Msg) (answer, error) {
 	if f.gateway == s.cfg.Self.ID {
-		return s.answerGateway(ctx, query)
+		return s.answerGateway(ctx, f.gateway, query)
 	}
 	packed, err := query.Pack()
 	if err != nil {

@@ -113,7 +113,7 @@ func TestGrantedDomainsAndAliases(t *testing.T) {
 		"www.corp.example A":           "NOERROR 203.0.113.80",
 		"_ldap._tcp.corp.example SRV":  "NOERROR 0 0 389 dc.corp.example.",
 		"typo.corp.example A":          "NXDOMAIN",
-		"notcorp.example A":            "REFUSED",
+		"cdn.example.net A":            "NOERROR 198.51.100.7",
 		"pc.lab.corp.example A":        "NOERROR 10.3.0.5",
 		"test.corp.example A":          "NOERROR pc.lab.corp.example. 10.3.0.5",
 		"lab.two.planet.internal A":    "NOERROR pc.lab.corp.example. 10.3.0.5",
@@ -129,6 +129,7 @@ func TestGrantedDomainsAndAliases(t *testing.T) {
 	} {
 		one.want(lan, question, want)
 	}
+	two.want("10.2.0.9", "notcorp.example A", "REFUSED")
 	one.want("10.3.0.9", "shop.corp.example A", "NOERROR cdn.example.net.")
 	noData := one.Answer(t.Context(), netip.MustParseAddr(lan), new(dns.Msg).SetQuestion("files.two.planet.internal.", dns.TypeAAAA))
 	if len(noData.Answer) != 1 || len(noData.Ns) != 1 {
@@ -198,13 +199,16 @@ func TestStrictGatewayServesOnlyListedDomains(t *testing.T) {
 	one.want(lan, "dc.corp.example A", "NOERROR 10.2.0.10")
 }
 
-func TestOtherNamesAreOnlyForAttachedPeers(t *testing.T) {
+func TestOtherNamesAreOnlyForClientsAtTheSite(t *testing.T) {
 	m := newMesh(t)
 	m.attachPhone()
 	one, two := m.granted("one", 1), m.granted("two", 2)
 	upstream := newServer(t, "www.example.org. A 198.51.100.7", "evil.example.org. CNAME nas.one.planet.internal.", "nas.one.planet.internal. A 198.51.100.66")
+	for _, client := range []string{lan, "127.0.0.1", container} { // without Upstream
+		one.want(client, "www.example.org A", "REFUSED")
+	}
 	one.publish(Settings{Hosts: hosts("nas 10.1.0.5"), Upstream: append(closedPort(t), upstream.at...)})
-	for _, client := range []string{lan, "127.0.0.1", container, "10.2.0.9", "192.0.2.1"} {
+	for _, client := range []string{"10.2.0.9", "192.0.2.1"} {
 		one.want(client, "www.example.org A", "REFUSED")
 	}
 	req := peerapi.Request{Object: statetest.Must(question{name: "www.example.org.", kind: dns.TypeA}.query(true).Pack())}
@@ -216,7 +220,8 @@ func TestOtherNamesAreOnlyForAttachedPeers(t *testing.T) {
 	if n := upstream.queries.Load(); n != 1 {
 		t.Errorf("the upstream server has %d queries, want 1", n)
 	}
-	one.want(lan, "www.example.org A", "REFUSED") // although it is cached
+	one.want(lan, "www.example.org A", "NOERROR 198.51.100.7")
+	one.want("10.2.0.9", "www.example.org A", "REFUSED") // although it is cached
 	one.want(phone, "evil.example.org A", "NOERROR nas.one.planet.internal. 10.1.0.5")
 
 	one.publish(Settings{Upstream: closedPort(t)})
@@ -266,12 +271,40 @@ func TestExitNodeResolvesOtherNamesOrNobodyDoes(t *testing.T) {
 			if _, err := one.Lookup(t.Context(), "www.example.org"); !one.Resolves("www.example.org") || (err == nil) != (tc.want != "SERVFAIL") {
 				t.Errorf("Lookup: %v", err)
 			}
-			_, err := two.answerGateway(t.Context(), question{name: "www.example.org.", kind: dns.TypeA}.query(true))
+			_, err := two.answerGateway(t.Context(), one.Self.ID, question{name: "www.example.org.", kind: dns.TypeA}.query(true))
 			if serves := tc.offers && tc.roles != nil; (err == nil) != serves || local.queries.Load() > 0 {
 				t.Errorf("the exit node answers with %v, and %d queries have leaked", err, local.queries.Load())
 			}
 		})
 	}
+}
+
+func TestExitNodeRevealsOnlyThePublicDNSToPermittedMembers(t *testing.T) {
+	m := newMesh(t)
+	one, two, three := m.granted("one", 1), m.granted("two", 2, "exit", "corp.example"), m.granted("three", 3)
+	one.cfg.ExitNode, three.cfg.ExitNode, two.cfg.OfferExit, two.cfg.Strict, m.offline = "two", "two", true, true, "three"
+	one.SetImports([]Import{{}})
+	one.publish(Settings{})
+	three.publish(Settings{})
+	two.publish(Settings{Upstream: newServer(t,
+		"www.example.org. A 198.51.100.7", "www.example.org. A 192.168.99.2", "www.example.org. AAAA fd99::2", "www.example.org. HTTPS 1 . ipv4hint=192.168.99.2",
+		"alias.example.org. CNAME dc.corp.example.", "dc.corp.example. TXT secret", "vault.lan. TXT secret", "listed.example.org. A 127.0.0.2",
+		"2.99.168.192.in-addr.arpa. PTR vault.lan.", "7.100.51.198.in-addr.arpa. PTR www.example.org.",
+	).at})
+	for question, want := range map[string]string{
+		"www.example.org A":     "NOERROR 198.51.100.7",
+		"www.example.org AAAA":  "NOERROR",
+		"www.example.org HTTPS": "NOERROR",
+		"listed.example.org A":  "NOERROR 127.0.0.2",
+		"alias.example.org TXT": "NOERROR dc.corp.example.",
+		"dc.corp.example TXT":   "REFUSED",
+		"vault.lan TXT":         "NXDOMAIN",
+		"192.168.99.2 PTR":      "NXDOMAIN",
+		"198.51.100.7 PTR":      "NOERROR www.example.org.",
+	} {
+		one.want(lan, question, want)
+	}
+	three.want("10.3.0.9", "www.example.org A", "REFUSED")
 }
 
 // The server replies only when it has all queries, so they must be pending at the same time.

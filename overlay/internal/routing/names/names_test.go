@@ -35,6 +35,7 @@ type mesh struct {
 	network  peerapitest.Network
 	gateways []*gateway
 	model    site.Model
+	offline  string // the site to which the ACL denies the internet
 }
 
 type gateway struct {
@@ -69,7 +70,7 @@ func (m *mesh) open(member *statetest.Gateway, mapping ...netmap.Entry) *gateway
 		}
 		return g.HandleResolve(ctx, from, req, resp)
 	})
-	g.Service = New(Config{Self: g.Self, Report: g.Report, Registry: g.Registry, Peers: m, API: api, Streams: g, Routes: m, Host: m, Map: mapping})
+	g.Service = New(Config{Self: g.Self, Report: g.Report, Registry: g.Registry, Peers: m, API: api, Streams: g, Routes: m, Host: m, ACL: m, Map: mapping})
 	m.gateways = append(m.gateways, g)
 	go func() { _ = g.RunPipelines(m.t.Context()) }()
 	return g
@@ -95,6 +96,8 @@ func (m *mesh) Owner(a netip.Addr) (trust.GatewayID, bool) {
 	}
 	return trust.GatewayID{}, false
 }
+
+func (m *mesh) PermitsInternet(r *record.Record) bool { return r.Chain.Certificate.Site != m.offline }
 
 func (*mesh) Admits(a netip.Addr) bool { return a.String() == container }
 func (*mesh) LANAddresses(granted []netip.Prefix) []netip.Addr {

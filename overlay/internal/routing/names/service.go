@@ -61,6 +61,7 @@ type Config struct {
 	Streams  peerapi.Streams
 	Routes   Routes
 	Host     LocalHost
+	ACL      interface{ PermitsInternet(*record.Record) bool } // acl.Service
 	// Find makes the gateways for a site or a DNS name peers of a leaf. Nil for other members.
 	Find func(ctx context.Context, host string)
 

@@ -13,6 +13,7 @@ import (
 type Mesh struct {
 	Organisation string // whose policy it is
 	Members      []Member
+	Internet     []netip.Prefix // the destinations of an exit, unless a member is granted them
 }
 
 // Owner returns the organisation that has a site, or "".
@@ -80,7 +81,11 @@ func (f *File) Check(m Mesh) (warnings []string, _ error) {
 			warnings = append(warnings, fmt.Sprintf("%s:%d: %s", f.Name, r.Line, found[i]))
 		}
 	}
-	t := tester{file: f, steps: maxSteps, tried: make(map[int]bool), failed: make(map[int]error)}
+	var granted []netip.Prefix
+	for _, member := range m.Members {
+		granted = append(granted, member.Granted...)
+	}
+	t := tester{file: f, internet: cidr.Difference(m.Internet, granted), steps: maxSteps, tried: make(map[int]bool), failed: make(map[int]error)}
 	for _, to := range m.Members {
 		for _, from := range m.Members {
 			if len(f.Tests) > 0 && to.Organisation == m.Organisation && t.steps >= 0 {
@@ -107,23 +112,31 @@ func (f *File) Check(m Mesh) (warnings []string, _ error) {
 
 // tester runs the tests of a file. Its maps are by line.
 type tester struct {
-	file   *File
-	steps  int
-	tried  map[int]bool
-	failed map[int]error
+	file     *File
+	internet []netip.Prefix
+	steps    int
+	tried    map[int]bool
+	failed   map[int]error
 }
 
 // between runs the tests for all connections from one member to another that a gateway filters.
 func (t *tester) between(from, to Member) {
-	var ends [][2]netip.Prefix
 	inside := from.Organisation == to.Organisation && from.Site == to.Site && !from.Standalone && !to.Standalone
-	for _, source := range slices.Concat(from.Prefixes, from.Attached) {
-		for _, destination := range slices.Concat(to.Prefixes, to.Attached) {
-			attached := slices.Contains(from.Attached, source) || slices.Contains(to.Attached, destination)
-			if source != destination && source.Addr().Is4() == destination.Addr().Is4() && (attached || !inside) {
-				ends = append(ends, [2]netip.Prefix{source, destination})
+	pairs := func(destinations []netip.Prefix) (ends [][2]netip.Prefix) {
+		for _, source := range slices.Concat(from.Prefixes, from.Attached) {
+			for _, destination := range destinations {
+				attached := slices.Contains(from.Attached, source) || slices.Contains(to.Attached, destination)
+				if source != destination && source.Addr().Is4() == destination.Addr().Is4() && (attached || !inside) {
+					ends = append(ends, [2]netip.Prefix{source, destination})
+				}
 			}
 		}
+		return ends
+	}
+	toSite := pairs(slices.Concat(to.Prefixes, to.Attached))
+	toAll := toSite
+	if to.NotInternet != nil {
+		toAll = slices.Concat(toSite, pairs(t.internet))
 	}
 	at := func(rules []Rule) Filter {
 		t.steps -= len(rules)
@@ -135,6 +148,10 @@ func (t *tester) between(from, to Member) {
 	var filter *Filter
 	tests := at(t.file.Tests)
 	for _, test := range tests.Rules {
+		ends := toAll
+		if test.To.Site != "" {
+			ends = toSite
+		}
 		for _, set := range tests.covered(test, ends) {
 			if filter == nil {
 				filter = new(at(t.file.Rules))

@@ -39,7 +39,7 @@ func member(organisation, site, overlay string, granted ...string) Member {
 }
 
 func newMesh() Mesh {
-	return Mesh{"planet", []Member{
+	return Mesh{Organisation: "planet", Members: []Member{
 		member("planet", "zurich", "fd00::1", "10.1.0.0/24"), member("planet", "lima", "fd00::2", "10.2.0.0/24"), member("uni", "uni-main", "fd00::3", "10.3.0.0/24"),
 	}}
 }
@@ -190,6 +190,34 @@ func TestSearchAgreesWithMatch(t *testing.T) {
 			if flow, found := f.find(set, allow, new(maxSteps)); found != verdicts[allow] || found && f.Match(flow).Allow != allow {
 				t.Fatalf("%+v in %v: found %v: %v", f.Rules, set, found, flow)
 			}
+		}
+	}
+}
+
+func TestTestsCoverTheInternetAtAnExit(t *testing.T) {
+	m := newMesh()
+	m.Internet, m.Members[0].NotInternet = []netip.Prefix{netip.MustParsePrefix("203.0.113.0/24")}, m.Members[0].Granted
+	for text, want := range map[string]string{
+		"allow from any to any\ntest deny from site:lima to 203.0.113.80 tcp 25":                                "line 1 allows tcp from 10.2.0.0 to 203.0.113.80 port 25",
+		"allow from any to site:zurich\ndeny from any to any\ntest allow from site:lima to 203.0.113.80 tcp 25": "line 2 denies",
+		"allow from any to 203.0.113.0/24\ndeny from any to any\ntest deny from site:lima to site:zurich":       "[] <nil>",
+	} {
+		if got := fmt.Sprint(mustParse(t, text).Check(m)); !strings.Contains(got, want) {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
+}
+
+func TestAllowsAny(t *testing.T) {
+	m, internet := newMesh(), []netip.Prefix{netip.MustParsePrefix("203.0.113.0/24"), netip.MustParsePrefix("2000::/3")}
+	exit, lima := m.Members[0], m.Members[1]
+	exit.NotInternet = exit.Granted
+	for rule, want := range map[string]bool{
+		"allow from site:lima to any tcp 443": true, "allow from 10.2.0.9 to 203.0.113.80 udp 123": true,
+		"allow from site:lima to site:zurich": false, "allow from org:uni to any": false, "allow from any to any icmp": false,
+	} {
+		if got := At(exit, mustParse(t, rule+"\ndeny from any to any").Rules, []Member{lima}).AllowsAny(lima.Prefixes, internet); got != want {
+			t.Errorf("%s: got %v", rule, got)
 		}
 	}
 }

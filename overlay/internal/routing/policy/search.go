@@ -119,3 +119,22 @@ func (f Filter) AllowsPing(from netip.Prefix, to netip.Addr) bool {
 	_, denied := f.find(allFlows(from, cidr.Host(to), ICMP), false, new(math.MaxInt))
 	return !denied
 }
+
+// AllowsAny reports whether some TCP or UDP flow between two lists of prefixes is allowed. It gives up, with false,
+// after some milliseconds of work.
+func (f Filter) AllowsAny(from, to []netip.Prefix) bool {
+	steps := maxSteps / 100
+	for _, source := range from {
+		for _, destination := range to {
+			for _, p := range []Protocol{TCP, UDP} {
+				if source.Addr().Is4() != destination.Addr().Is4() {
+					break
+				}
+				if _, found := f.find(allFlows(source, destination, p), true, &steps); found {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
