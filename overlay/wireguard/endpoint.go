@@ -26,7 +26,7 @@ type Endpoint struct {
 	port    uint16
 	own     PublicKey
 	lookup  func(ctx context.Context, network, host string) ([]netip.Addr, error)
-	refused atomic.Uint64
+	refused struct{ ipv4, ipv6 atomic.Uint64 }
 	full    atomic.Uint64
 	sources sources
 	changes chan struct{} // capacity 1
@@ -91,7 +91,7 @@ func Open(c Config) (*Endpoint, error) {
 	}
 	e.dev, err = wgdev.OpenPlain(wgdev.PlainConfig{
 		Name: c.Interface, MTU: c.MTU, Port: c.Port, Bind: countingBind{udp.New(), &e.full, &e.sources}, PrivateKey: private, Device: c.Device,
-		Shape: c.Shape, Refused: func() { e.refused.Add(1) }, Logger: c.Logger,
+		Shape: c.Shape, Refused: e.countRefused, Logger: c.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -331,7 +331,8 @@ func (e *Endpoint) Status() Status {
 	seen := e.dev.Peers()
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	s := Status{Port: e.port, PublicKey: e.own, Refused: e.refused.Load(), SendBufferFull: e.full.Load(), Peers: make([]PeerStatus, len(e.peers))}
+	ipv6 := e.refused.ipv6.Load()
+	s := Status{Port: e.port, PublicKey: e.own, Refused: e.refused.ipv4.Load() + ipv6, RefusedIPv6: ipv6, SendBufferFull: e.full.Load(), Peers: make([]PeerStatus, len(e.peers))}
 	for i, p := range e.peers {
 		d := seen[trust.ExchangeKey(p.PublicKey)]
 		out := PeerStatus{
@@ -351,6 +352,14 @@ func (e *Endpoint) Status() Status {
 		s.Peers[i] = out
 	}
 	return s
+}
+
+func (e *Endpoint) countRefused(ipv6 bool) {
+	if ipv6 {
+		e.refused.ipv6.Add(1)
+	} else {
+		e.refused.ipv4.Add(1)
+	}
 }
 
 // Wait returns when the Endpoint has ended: nil after Close, else the cause.

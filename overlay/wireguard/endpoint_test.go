@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -88,7 +89,7 @@ func TestTwoEndsCarryPacketsAndKnowOfEachOther(t *testing.T) {
 	a, b, psk, port := NewPrivateKey(), NewPrivateKey(), NewPrivateKey(), freePort(t)
 	server := newEnd(t, "pmt-a", port, a, Peer{Name: "phone", PublicKey: b.Public(), PresharedKey: psk, Allowed: prefixes("10.9.0.2/32")})
 	phone := newEnd(t, "pmt-b", 0, b, Peer{
-		Name: "gateway", PublicKey: a.Public(), PresharedKey: psk, Allowed: prefixes("10.0.0.0/8"),
+		Name: "gateway", PublicKey: a.Public(), PresharedKey: psk, Allowed: prefixes("10.0.0.0/8", "::/0"),
 		Endpoint: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port).String(),
 	})
 	if got := phone.send(t, "10.9.0.2", "10.1.0.1", server); got != "10.9.0.2" {
@@ -109,6 +110,8 @@ func TestTwoEndsCarryPacketsAndKnowOfEachOther(t *testing.T) {
 	if n := server.Status().Refused; n != 1 {
 		t.Errorf("%d packets from a foreign source are counted, want 1", n)
 	}
+	phone.tap.Inject(slices.Concat([]byte{0x60, 0, 0, 0, 0, 0, 59, 255}, netip.MustParseAddr("fe80::1").AsSlice(), netip.IPv6LinkLocalAllRouters().AsSlice()))
+	testwait.True(t, "a refusal of IPv6", func() bool { s := server.Status(); return s.RefusedIPv6 == 1 && s.Refused == 2 })
 	for len(server.got) > 0 {
 		if source := <-server.got; source == "10.9.0.3" {
 			t.Error("a packet from a foreign source passed")

@@ -9,8 +9,10 @@ import (
 type Status struct {
 	Port      uint16 // UDP port; 0 if it was not chosen by the Config
 	PublicKey PublicKey
-	Refused   uint64       // packets with a source outside their peer's allowed IPs
-	Peers     []PeerStatus // in the order of SetPeers
+	Refused   uint64 // packets with a source outside their peer's allowed IPs
+	// RefusedIPv6 is the part of Refused that is IPv6. It includes the router solicitations of idle peers.
+	RefusedIPv6 uint64
+	Peers       []PeerStatus // in the order of SetPeers
 
 	// SendBufferFull counts the packets that were dropped because the interface of their peer was too slow.
 	SendBufferFull uint64

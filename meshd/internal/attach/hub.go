@@ -245,7 +245,7 @@ func (h *hub) status() []Status {
 		}
 	}
 	// For all peers together: WireGuard does not attribute them.
-	dropped := map[string]uint64{DropSource: all.Refused, DropSendBuffer: all.SendBufferFull}
+	dropped := map[string]uint64{DropSource: all.Refused - all.RefusedIPv6, DropIPv6Source: all.RefusedIPv6, DropSendBuffer: all.SendBufferFull}
 	if maps.DeleteFunc(dropped, func(_ string, n uint64) bool { return n == 0 }); len(dropped) > 0 {
 		out[0].Dropped = dropped
 	}

@@ -62,6 +62,10 @@ const (
 	DropLinkLocal = "linklocal" // from a link-local or unspecified IPv6 address
 )
 
+// DropIPv6Source is DropSource for the IPv6 packets of WireGuard peers. wireguard-go does not report their address, so
+// it includes what DropLinkLocal counts for a router.
+const DropIPv6Source = "ipv6_source"
+
 // DropSendBuffer is the reason for packets to WireGuard peers that found the send buffer full.
 const DropSendBuffer = "send_buffer_full"
 

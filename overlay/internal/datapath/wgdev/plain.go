@@ -54,7 +54,7 @@ type PlainConfig struct {
 	// Shape is wireguard.Config.Shape.
 	Shape func(egress.ReadFunc) egress.ReadFunc
 	// Refused is called for each packet whose source is outside its peer's allowed IPs. It may be nil.
-	Refused func()
+	Refused func(ipv6 bool)
 	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
 }

@@ -13,7 +13,7 @@ import (
 
 // refusals learns from wireguard-go's log what it has refused, since it has no counters for that.
 type refusals struct {
-	source func() // called for a source outside the allowed IPs
+	source func(ipv6 bool) // called for a source outside the allowed IPs
 
 	mu    sync.Mutex // guards stale
 	stale map[*device.Peer]time.Time
@@ -28,9 +28,9 @@ const (
 // tai64Epoch is the TAI64 label of the start of Unix time (tai64n/tai64n.go).
 const tai64Epoch = 1<<62 + 10
 
-func newRefusals(source func()) *refusals {
+func newRefusals(source func(ipv6 bool)) *refusals {
 	if source == nil {
-		source = func() {}
+		source = func(bool) {}
 	}
 	return &refusals{source: source, stale: make(map[*device.Peer]time.Time)}
 }
@@ -40,7 +40,7 @@ func (r *refusals) from(l *device.Logger) *device.Logger {
 	return &device.Logger{Errorf: l.Errorf, Verbosef: func(format string, args ...any) {
 		switch {
 		case strings.Contains(format, logDisallowed):
-			r.source()
+			r.source(strings.HasPrefix(format, "IPv6"))
 		case strings.Contains(format, logReplay) && len(args) == 2:
 			peer, _ := args[0].(*device.Peer)
 			if stamp, ok := args[1].(tai64n.Timestamp); ok {
