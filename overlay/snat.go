@@ -9,14 +9,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// SetSNAT replaces Config.SNAT. Established connections keep their source address. It returns the errors of
-// Config.Validate, and ErrClosed.
+// SetSNAT replaces Config.SNAT, and waits until the host has been configured with all current settings. Established
+// connections keep their source address. It returns the errors of Config.Validate, and ErrClosed.
 func (m *Mesh) SetSNAT(prefixes []netip.Prefix) error {
 	if err := cmp.Or(loop.Closed(m.stopped), m.cfg.checkSNAT(prefixes)); err != nil {
 		return err
 	}
 	m.reconciler.SetSNAT(prefixes)
-	return nil
+	select {
+	case <-m.reconciler.NextPass():
+		return nil
+	case <-m.stopped:
+		return ErrClosed
+	}
 }
 
 func (c Config) checkSNAT(prefixes []netip.Prefix) error {

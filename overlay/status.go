@@ -80,6 +80,12 @@ type SelfStatus struct {
 	// ExitNode is Config.ExitNode, and ExitGateway its gateway that is in use; that is missing while there is none.
 	ExitNode    string `json:"exitNode,omitempty"`
 	ExitGateway string `json:"exitGateway,omitempty"`
+	// ExitFamilies has "IPv4" and "IPv6" if this gateway, or else ExitGateway, forwards that family to the internet.
+	ExitFamilies []string `json:"exitFamilies,omitempty"`
+	// SNAT has the announced prefixes to which Config.SNAT applies.
+	SNAT []netip.Prefix `json:"snat,omitempty"`
+	// Domains are the DNS domains that this gateway is granted.
+	Domains []string `json:"domains,omitempty"`
 
 	// OffloadsOff names the offloads that Config.Offload or the kernel version has turned off.
 	OffloadsOff []string `json:"offloadsOff,omitempty"`
@@ -375,7 +381,9 @@ func (m *Mesh) Self() SelfStatus {
 		Sequence: own.Sequence, NAT: NATKind(m.discovery.NAT()), Drained: m.lans.Drained(),
 		Ephemeral: c.Ephemeral, Address: c.Address.Addr(), CANotAfter: chain.Delegation.NotAfter, Map: slices.Clone(m.cfg.Map),
 	}
-	s.OffersExit, s.ExitNode, s.ExitGateway = m.reconciler.Site().Self.Exit != 0, m.cfg.ExitNode, m.reconciler.Desired().Exit.Name
+	model, exit := m.reconciler.Site(), m.reconciler.Desired().Exit
+	s.OffersExit, s.ExitNode, s.ExitGateway = model.Self.Exit != 0, m.cfg.ExitNode, exit.Name
+	s.ExitFamilies, s.SNAT, s.Domains = (model.Self.Exit | exit.Families).Names(), model.Masqueraded(), slices.Clone(c.Domains)
 	s.Leaf, s.Homes = c.Leaf, append(s.Homes, convert(m.leaves.Homes(), m.registry.NameOf)...)
 	s.Relays = m.publisher.Relays()
 	if m.cfg.Device == DeviceTUN {

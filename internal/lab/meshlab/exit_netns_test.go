@@ -176,6 +176,75 @@ func TestExitCarriesOnlyTheInternetAndFailsClosed(t *testing.T) {
 	}
 }
 
+// lima routes IPv6 without conntrack, as most routers do, so meshd's table is the first to track the older flows.
+func TestOnlyConnectionsFromTheInternetKeepTheUplink(t *testing.T) {
+	t.Parallel()
+	const pc = "2001:db8:2::5"
+	lab, ctx := newExitLab(t), testwait.Context(t)
+	mustRun(t, lab, "zurich", meshd, "grants", "add", "gw-zurich", "--exit", "--state", lab.StateDir("zurich"))
+	mustRun(t, lab, "lima", "sh", "-ec", "nft delete table inet own; ip address add 2001:db8:2::1/64 dev lan0 nodad")
+	mustRun(t, lab, "pc", "sh", "-ec", "ip address del fd02::5/64 dev eth0; ip address add "+pc+"/64 dev eth0 nodad; ip route replace ::/0 via 2001:db8:2::1")
+	mustRun(t, lab, "isp", "ip", "route", "add", "2001:db8:2::/64", "via", "2001:db8::2", "src", web6)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	dial := func(network string) net.Conn {
+		c, err := lab.World().Host("pc").Dial(ctx, network, "["+web6+"]:81")
+		must(err)
+		t.Cleanup(func() { c.Close() })
+		return c
+	}
+	listener, err := lab.World().Host("isp").Listen(ctx, "tcp", "["+web6+"]:81")
+	must(err)
+	defer listener.Close()
+	udpServer, err := lab.World().Host("isp").ListenPacket(ctx, "udp", "["+web6+"]:81")
+	must(err)
+	defer udpServer.Close()
+	tcp, udp := dial("tcp"), dial("udp")
+	tcpServer, err := listener.Accept()
+	must(err)
+	defer tcpServer.Close()
+
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24 2001:db8:2::/64", "exitNode: zurich")
+	mustBeSeenAs(t, lab, "pc", web6, "2001:db8::1")
+	mustRun(t, lab, "lima", "nft", "table ip6 watch { chain c { type filter hook postrouting priority 0; oifname wan0 th dport 81 counter; }; }")
+	_, err = tcpServer.Write([]byte{0})
+	must(err)
+	_, err = udpServer.WriteTo([]byte{0}, udp.LocalAddr())
+	must(err)
+	for _, c := range []net.Conn{tcp, udp} {
+		must(c.SetDeadline(time.Now().Add(testwait.Deadline)))
+		_, err = c.Read(make([]byte, 1))
+		must(err)
+		_, _ = c.Write([]byte{0}) // the exit may have reset the connection
+	}
+	mustBeSeenAs(t, lab, "isp", pc, web6)
+	if got := mustRun(t, lab, "lima", "nft", "list", "table", "ip6", "watch"); !strings.Contains(got, "packets 0 ") {
+		t.Errorf("older flows bypass the exit:\n%s", got)
+	}
+}
+
+func TestPublicPrefixesOfSitesDoNotNeedTheExit(t *testing.T) {
+	t.Parallel()
+	const nas = "2001:db8:1::5"
+	lab := newExitLab(t)
+	mustRun(t, lab, "zurich", "sh", "-ec", "ip address add 2001:db8:1::1/64 dev lan0 nodad; ip route del default")
+	mustRun(t, lab, "nas", "sh", "-ec", "ip address add "+nas+"/64 dev eth0 nodad; ip route add ::/0 via 2001:db8:1::1")
+	mustRun(t, lab, "zurich", meshd, "grants", "add", "gw-zurich", "2001:db8:1::/64", "--exit", "--state", lab.StateDir("zurich"))
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24 fd02::/64", "exitNode: zurich")
+	mustPrint(t, lab, "lima", "the IPv4 internet is unreachable through the exit node zurich", meshd+" status")
+	mustPrint(t, lab, "lima", "zurich through gw-zurich, for IPv6", meshd+" status")
+	mustPrint(t, lab, "lima", "through the exit node gw-zurich", meshd+" doctor --to "+web6+" --from fd02::5")
+	mustRun(t, lab, "zurich", "ip", "route", "del", "::/0")
+	mustPrint(t, lab, "lima", "zurich, which is unavailable", meshd+" status")
+	mustBeSeenAs(t, lab, "pc", nas, "fd02::5")
+	mustBeSeenAs(t, lab, "nas", "fd02::5", nas)
+	mustNotReach(t, lab, "without an exit", "pc", web4, web6)
+}
+
 func TestProxyUsesTheExit(t *testing.T) {
 	t.Parallel()
 	lab := newExitLab(t)
@@ -185,4 +254,10 @@ func TestProxyUsesTheExit(t *testing.T) {
 	mustPrint(t, lab, "laptop", "2001:db8::1", curl+"["+web6+"]")
 	mustPrint(t, lab, "laptop", "203.0.113.1", curl+web4)
 	mustPrint(t, lab, "laptop", "curl: (", curl+ispPrivate)
+
+	mustRun(t, lab, "zurich", "nft", "table ip own { chain c { type filter hook forward priority 0; oifname wan0 drop; }; }")
+	testwait.True(t, "the warning of the exit", func() bool {
+		mustPrint(t, lab, "laptop", "curl: (", curl+web4)
+		return strings.Contains(mustRun(t, lab, "zurich", meshd, "status"), "this exit forwards no IPv4 packets")
+	})
 }

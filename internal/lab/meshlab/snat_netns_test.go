@@ -85,7 +85,10 @@ func TestSNATServesHostsWithoutARouteToTheMesh(t *testing.T) {
 	mustBeSeenAs(t, lab, "pc", "192.168.1.5", "10.200.2.5")
 	mustWrite(t, lab, "lima", "meshd.yaml", mapped+"snat: ['fd02::/64', 10.9.0.0/16]")
 	mustRun(t, lab, "lima", meshd, "reload")
-	mustBeSeenAs(t, lab, "nas", "10.200.2.5", "192.168.1.5")
+	if seen, err := sourceSeen(t, lab, "nas", "10.200.2.5"); seen != "192.168.1.5" {
+		t.Errorf("the first connection after the reload has the source %q: %v", seen, err)
+	}
 	mustBeSeenAs(t, lab, "nas", "fd02::5", "fd02::1")
+	mustPrint(t, lab, "lima", "SNAT          to fd02::/64", meshd+" status")
 	mustPrint(t, lab, "lima", "snat has no effect for 10.9.0.0/16", meshd+" status")
 }

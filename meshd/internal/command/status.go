@@ -127,6 +127,11 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	for _, m := range self.Map {
 		field("maps", fmt.Sprintf("%v as %v", m.LAN, m.Mesh))
 	}
+	if len(self.SNAT) > 0 {
+		field("SNAT", "to "+strings.ReplaceAll(strings.Trim(fmt.Sprint(self.SNAT), "[]"), " ", ", "))
+	}
+	field("domains", strings.Join(self.Domains, ", "))
+	field("exit node", exitLine(self))
 	if len(s.RouteSets) > 0 {
 		words := make([]string, len(s.RouteSets))
 		for i, set := range s.RouteSets {
@@ -169,6 +174,19 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if next := nextStep(s); next != "" {
 		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped(w, "next: ", next))
 	}
+}
+
+// exitLine names the exit that this gateway offers or has chosen; "" if there is none.
+func exitLine(self overlay.SelfStatus) string {
+	switch families := strings.Join(self.ExitFamilies, " and "); {
+	case self.OffersExit:
+		return "this gateway, for " + families
+	case self.ExitGateway != "":
+		return fmt.Sprintf("%s through %s, for %s", self.ExitNode, self.ExitGateway, families)
+	case self.ExitNode != "":
+		return self.ExitNode + ", which is unavailable"
+	}
+	return ""
 }
 
 // meteredLine names the gateways with a metered uplink; "" if there are none.

@@ -87,11 +87,11 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	if err := errors.Join(g.mesh.SetImports(c.Accept), g.mesh.SetPaths(c.Paths)); err != nil {
 		return errors.Join(err, g.attachments.Apply(ctx, old.desired()))
 	}
-	_ = g.mesh.SetSNAT(c.SNAT) // fails only if device or keepHost has changed, which needs a restart
-	_ = g.mesh.SetACL(c.ACL)   // package conf has checked the rules
+	_ = g.mesh.SetACL(c.ACL) // package conf has checked the rules
 	g.mesh.TestBed().SetAllow(c.ImpairAllow)
 	_ = g.mesh.SetShaping(c.Shaping) // checked above
 	g.mesh.SetAcknowledged(c.Acknowledged)
+	_ = g.mesh.SetSNAT(c.SNAT) // waits for the settings above too; fails only if device or keepHost has changed, which needs a restart
 	g.dns.Set(c.DNS)
 	g.current.Store(next)
 	_ = g.syncKeys(&merged) // the status warns; a removed peer has lost its access all the same

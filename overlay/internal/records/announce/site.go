@@ -18,7 +18,7 @@ func (p *Publisher) SetStandalone(standalone bool) {
 // Standalone returns what SetStandalone set.
 func (p *Publisher) Standalone() bool { return p.standalone.Load() }
 
-// SetExit sets the capabilities record.ExitsIPv4 and record.ExitsIPv6.
+// SetExit sets the capabilities record.ExitsIPv4, record.ExitsIPv6 and record.HasExitNode.
 func (p *Publisher) SetExit(families record.Capabilities) {
 	if p.exit.Swap(uint64(families)) != uint64(families) {
 		p.Trigger()

@@ -85,6 +85,7 @@ const (
 	CopiesAllFlows Capabilities = 1 << 21 // hands over conntrack entries whatever their ports
 	ExitsIPv4      Capabilities = 1 << 22 // forwards IPv4 packets to the internet; counts only if its certificate has the role of an exit
 	ExitsIPv6      Capabilities = 1 << 23 // the same for IPv6
+	HasExitNode    Capabilities = 1 << 35 // sends the internet traffic of its site to an exit node
 
 	ComparesDigests Capabilities = 1 << 28 // compares records in buckets, and reads digests of up to 4 MiB
 	KnowsLeaves     Capabilities = 1 << 29 // accepts the certificates of leaves, and sessions with them

@@ -1,6 +1,8 @@
 package engine
 
 import (
+	"cmp"
+	"math"
 	"net/netip"
 	"slices"
 
@@ -13,6 +15,8 @@ import (
 type Exit struct {
 	Peer trust.GatewayID
 	Name string
+	// Families are those that the gateway offers.
+	Families site.Exit
 	// Prefixes are the internet without the addresses of the mesh. They are not in Peer.Allowed, because they say
 	// nothing about who has sent a packet. The device has both lists.
 	Prefixes []netip.Prefix
@@ -21,6 +25,7 @@ type Exit struct {
 }
 
 // chooseExit picks a gateway of the exit's site as chooseRoutes does for a prefix, by the best priority of its routes.
+// The number of working address families comes before the priority.
 func (c *computation) chooseExit() {
 	if c.in.ExitNode == (site.ID{}) {
 		return
@@ -50,14 +55,31 @@ func (c *computation) chooseExit() {
 	if len(offers) == 0 {
 		return
 	}
-	best := slices.MinFunc(offers, compareOffers)
+	best := slices.MinFunc(offers, func(a, b offer) int {
+		return cmp.Or(first(a.usable, b.usable), first(a.alive, b.alive), cmp.Compare(workingFamilies(b.from), workingFamilies(a.from)), compareOffers(a, b))
+	})
 	if c.out.Exit.Trouble = ""; !best.usable || !best.alive {
 		c.out.Exit.Trouble = "its gateway " + best.from.Name + " does not answer"
 	}
 	if best.usable {
 		offered := slices.DeleteFunc(slices.Clone(site.Internet), func(p netip.Prefix) bool { return !best.from.Exit.Has(p) })
+		c.out.Exit.Families = best.from.Exit
 		c.out.Exit.Peer, c.out.Exit.Name, c.out.Exit.Prefixes = best.from.ID, best.from.Name, cidr.Difference(offered, granted)
 	}
+}
+
+// yielding is router.DrainedPriority. A gateway that is drained or does not forward announces this value or a higher one.
+const yielding = math.MaxUint16 - 1
+
+// workingFamilies counts the address families that a gateway offers as an exit, and in which it does not yield.
+func workingFamilies(a *Announcement) (n int) {
+	for _, family := range site.Families {
+		routes := slices.DeleteFunc(slices.Clone(a.Routes), func(r AnnouncedRoute) bool { return !family.Has(r.Prefix) })
+		if a.Exit&family != 0 && max(bestPriority(routes), bestPriority(a.Routes)) < yielding {
+			n++
+		}
+	}
+	return n
 }
 
 func bestPriority(routes []AnnouncedRoute) (best uint16) {

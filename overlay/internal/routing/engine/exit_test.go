@@ -13,6 +13,9 @@ func TestExitIsAGatewayOfTheChosenSiteThatOffersIt(t *testing.T) {
 		a.Exit, a.Routes[0].Priority = site.ExitFor(prefix("0.0.0.0/0")), priority
 		return a
 	}
+	dual, blocked := exit(1, "hq", 9), exit(1, "hq", yielding+1)
+	dual.Exit |= site.IPv6
+	blocked.Routes = append(blocked.Routes, AnnouncedRoute{Prefix: prefix("fd01::/64")})
 	foreign := exit(1, "hq", 0)
 	foreign.Org = "other"
 	for name, c := range map[string]struct {
@@ -22,6 +25,8 @@ func TestExitIsAGatewayOfTheChosenSiteThatOffersIt(t *testing.T) {
 	}{
 		"preferred":            {others: []Announcement{exit(1, "hq", 9), exit(2, "hq", 1)}, want: "hq-c"},
 		"standby":              {others: []Announcement{exit(1, "hq", 9), exit(2, "hq", 1)}, dead: 2, want: "hq-b"},
+		"more families":        {others: []Announcement{dual, exit(2, "hq", 1)}, want: "hq-b"},
+		"yields for IPv4":      {others: []Announcement{blocked, exit(2, "hq", 1)}, want: "hq-c"},
 		"no offer":             {others: []Announcement{gateway(1, "hq", "192.168.1.0/24")}},
 		"another site":         {others: []Announcement{exit(1, "lima", 0)}},
 		"another organisation": {others: []Announcement{foreign}},

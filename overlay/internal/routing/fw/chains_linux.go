@@ -35,7 +35,7 @@ func comments(d Desired, chains []chainRules) []string {
 func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all := f.forwarding(d, others)
 	all = append(all, mapChains(f.link, d, others)...)
-	all = slices.Concat(all, snatChains(f.link, d), exitClientChains(f.link, d.ExitClient), icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
+	all = slices.Concat(all, snatChains(f.link, d), exitCounterChains(f.link, d), exitClientChains(f.link, d.ExitClient), icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
 	if d.CountTransit {
 		all = append(all, transitChains(f.link)...)
 	}

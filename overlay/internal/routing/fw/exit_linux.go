@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 )
 
 // exitChains returns the chains of an exit. toInternet are the last rules before the drop of the chains "inbound" and
@@ -28,9 +29,51 @@ func exitChains(e Exit) (toInternet, jumps [][]expr.Any, chains []chainRules) {
 	return toInternet, jumps, []chainRules{internet, replies}
 }
 
+// The chains that count the packets for the internet: those that our forward chain has accepted, and those that have passed
+// every rule of the host. Their last two rules count IPv4 and IPv6.
+const exitOffered, exitPassed = "exit-offered", "exit-passed"
+
+func exitCounterChains(link string, d Desired) (chains []chainRules) {
+	if len(d.Exit.Uplinks) == 0 {
+		return nil
+	}
+	count := []expr.Any{&expr.Counter{}}
+	add := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) {
+		base, counters := chainRules{chain: baseChain(name+"-hook", hook, priority)}, chainRules{chain: &nftables.Chain{Name: name}}
+		for _, in := range d.tunnels(link) {
+			for _, out := range d.Exit.Uplinks {
+				base.rules = append(base.rules, slices.Concat(matchLink(expr.MetaKeyIIFNAME, in), matchLink(expr.MetaKeyOIFNAME, out), jumpTo(name)))
+			}
+		}
+		for _, p := range d.Prefixes { // a LAN may be on the uplink
+			counters.rules = append(counters.rules, slices.Concat(matchAddress(p, destination), count, decide(expr.VerdictReturn)))
+		}
+		counters.rules = append(counters.rules, slices.Concat(matchFamily(unix.NFPROTO_IPV4), count), slices.Concat(matchFamily(unix.NFPROTO_IPV6), count))
+		chains = append(chains, base, counters)
+	}
+	add(exitOffered, nftables.ChainHookForward, *nftables.ChainPriorityMangle+1)
+	add(exitPassed, nftables.ChainHookPostrouting, afterAll)
+	return chains
+}
+
+// ExitTransit returns Offered and Inbound of the IPv4 and IPv6 packets for the internet. They are zero without Desired.Exit,
+// and if the table cannot be read.
+func (f *Firewall) ExitTransit() (out [2]Transit) {
+	f.turn <- struct{}{}
+	defer func() { <-f.turn }()
+	offered, _ := f.readCounters(exitOffered)
+	passed, _ := f.readCounters(exitPassed)
+	if n := len(offered) - len(out); n >= 0 && len(passed) == len(offered) {
+		for family := range out {
+			out[family] = Transit{Offered: offered[n+family], Inbound: passed[n+family]}
+		}
+	}
+	return out
+}
+
 // exitClientChains keep the connections that came in by an uplink, as through a forwarded port, on that uplink. The
-// incoming packets need the mark for the reverse path filter. An entry with a mark of the ACL may have begun with a
-// packet from the exit, so its replies get no mark.
+// incoming packets need the mark for the reverse path filter. The direction of a conntrack entry does not show who has
+// opened the connection, so its replies get the mark only after DNAT or with hostnet.MarkInbound.
 func exitClientChains(link string, c ExitClient) []chainRules {
 	if !c.Enabled {
 		return nil
@@ -43,14 +86,40 @@ func exitClientChains(link string, c ExitClient) []chainRules {
 		},
 		&expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1},
 	}
+	inbound := inboundChain(c)
 	replies := chainRules{chain: baseChain("exit-replies", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter), rules: [][]expr.Any{
 		slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), decide(expr.VerdictAccept)),
-		slices.Concat(matchReply(), matchConnMark(0), mark),
+		slices.Concat(matchStatus(confirmed, false), jumpTo(inbound.chain.Name)),
+		slices.Concat(matchReply(), matchConnMark(hostnet.MarkInbound), mark),
+		slices.Concat(matchReply(), matchConnMark(0), matchStatus(ctDestinationNAT, true), mark),
 	}}
 	for _, uplink := range c.Uplinks {
 		replies.rules = append(replies.rules, slices.Concat(matchLink(expr.MetaKeyIIFNAME, uplink), mark))
 	}
-	return append(exitErrorChains(link, c), replies)
+	return append(exitErrorChains(link, c), inbound, replies)
+}
+
+// lastSystemPort ends the ports of servers, from which no client picks its source port (RFC 6335, section 6).
+const lastSystemPort = 1023
+
+// inboundChain judges the first packet that conntrack sees of a connection from the internet. A TCP segment without SYN
+// or a datagram may come from the server of a connection that is older than the entry.
+func inboundChain(c ExitClient) chainRules {
+	inbound := chainRules{chain: &nftables.Chain{Name: "exit-inbound"}}
+	for _, p := range slices.Concat(c.Local, c.Senders) {
+		inbound.rules = append(inbound.rules, slices.Concat(matchAddress(p, source), decide(expr.VerdictReturn)))
+	}
+	for _, opens := range [][]expr.Any{
+		slices.Concat(matchTCP(), matchTCPFlags(tcpSYN|tcpACK, tcpSYN)),
+		matchRule(policy.Rule{Protocol: policy.ICMP}), matchRule(policy.Rule{Protocol: policy.ICMPv6}), // only a request makes an entry
+		append(matchRule(policy.Rule{Protocol: policy.UDP, Low: 1, High: lastSystemPort}),
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: sourcePort, Len: 2},
+			&expr.Cmp{Op: expr.CmpOpGt, Register: 1, Data: binary.BigEndian.AppendUint16(nil, lastSystemPort)}),
+	} {
+		inbound.rules = append(inbound.rules, slices.Concat(opens, setConnMark(hostnet.MarkInbound)))
+	}
+	inbound.rules = append(inbound.rules, markMidstream(nil, hostnet.MarkRecheck)) // also after DNAT
+	return inbound
 }
 
 // The offsets of the quoted packet's destination in an ICMP error (RFC 792) and in an ICMPv6 error (RFC 4443).

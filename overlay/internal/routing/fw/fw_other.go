@@ -25,6 +25,9 @@ func (*Firewall) Repair() error { return unsupported() }
 // CountHits has no rule to count.
 func (*Firewall) CountHits() error { return nil }
 
+// ExitTransit returns no packets.
+func (*Firewall) ExitTransit() (out [2]Transit) { return out }
+
 // Transit returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0, unsupported() }
 

@@ -17,6 +17,8 @@ const (
 	MarkReply Mark = (RouteProtocol + 1) << 24
 	// MarkDenied stops the packets of both directions.
 	MarkDenied Mark = (RouteProtocol + 2) << 24
+	// MarkInbound says that a host of the internet has opened the connection past the exit node. The ACL ignores it.
+	MarkInbound Mark = (RouteProtocol + 4) << 24
 )
 
 // Midstream reports whether the entry began in the middle of its connection, so that its source may be the server.

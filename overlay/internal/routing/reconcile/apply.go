@@ -22,6 +22,12 @@ import (
 
 // apply is one pass: it computes the desired state and applies the difference.
 func (c *Reconciler) apply(ctx context.Context) error {
+	c.mu.Lock()
+	if c.nextPass != nil {
+		defer close(c.nextPass)
+		c.nextPass = nil
+	}
+	c.mu.Unlock()
 	buf := scratchPool.Get().(*scratch)
 	defer scratchPool.Put(buf)
 	in := c.inputs(buf)

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
@@ -77,9 +78,16 @@ func (c *Reconciler) exitRules(m *site.Model) (rules []policy.Rule) {
 	return rules
 }
 
+func (c *Reconciler) exitCapabilities(offered site.Exit) record.Capabilities {
+	if c.cfg.ExitNode != "" {
+		return record.HasExitNode
+	}
+	return record.Capabilities(offered)
+}
+
 // publishExit has the record state what this gateway offers, and warns if offerExit or exitNode does not work.
 func (c *Reconciler) publishExit(m *site.Model, had, exit engine.Exit) {
-	c.cfg.Publisher.SetExit(record.Capabilities(m.Self.Exit))
+	c.cfg.Publisher.SetExit(c.exitCapabilities(m.Self.Exit))
 	if exit.Name != had.Name {
 		c.cfg.Report.Log.Info("exit changed", "site", m.ExitNode.Name, "peer", exit.Name)
 	}
@@ -93,10 +101,39 @@ func (c *Reconciler) publishExit(m *site.Model, had, exit engine.Exit) {
 	case exit.Trouble != "":
 		warn(fmt.Sprintf("the internet is unreachable through the exit node %s: %s", c.cfg.ExitNode, exit.Trouble),
 			"that site needs a running gateway with offerExit: true and meshd grants add GATEWAY --exit; or remove exitNode here")
+		found[0].Note = time.Since(c.started) < adoptionTime // the first probes are under way
+	case c.cfg.ExitNode != "" && exit.Families != site.IPv4|site.IPv6:
+		missing := exit.Families ^ (site.IPv4 | site.IPv6)
+		warn(fmt.Sprintf("the %v internet is unreachable through the exit node %s: its gateway %s has no %[1]v default route", missing, c.cfg.ExitNode, exit.Name),
+			"give "+exit.Name+" that default route, or choose another exit node")
+		found[0].Note = missing == site.IPv6 && !slices.ContainsFunc(m.Self.Granted, func(p netip.Prefix) bool { return missing.Has(p) && site.IsInternet(p.Addr()) })
 	}
 	if c.cfg.ExitNode != "" && c.cfg.Host.Managed() && m.Self.Standalone && len(m.Self.Attached) == 0 {
 		warn("exitNode has no effect, because this member has no LAN, and the programs of this host use its uplink",
 			"use device: netstack with proxy, or connect this host as a WireGuard peer (docs/exit-nodes.md)")
 	}
 	c.cfg.Report.Set("exit", found...)
+	c.cfg.Report.Set("gateways differ", c.differences(m)...)
+}
+
+// differences warns of the gateways of this LAN with which a failover would change the internet access or the domains.
+func (c *Reconciler) differences(m *site.Model) (found []finding.Finding) {
+	for _, other := range m.Redundant() {
+		r, ok := c.cfg.Registry.Get(other.ID)
+		if !ok || !other.Alive {
+			continue
+		}
+		differ := func(what string, here, there any, fix string) {
+			if fmt.Sprint(here) != fmt.Sprint(there) {
+				found = append(found, finding.Finding{
+					Cause: fmt.Sprintf("the gateways of this site differ in %s, which shows at a failover: %v here, and %v at %s", what, here, there, other.Name), Fix: fix,
+				})
+			}
+		}
+		set := map[bool]string{true: "set", false: "not set"}
+		differ("exitNode", set[c.cfg.ExitNode != ""], set[r.Capabilities&record.HasExitNode != 0], "set the same exitNode on both gateways")
+		differ("what they offer as an exit", m.Self.Exit, other.Exit, "give both gateways offerExit: true, meshd grants add GATEWAY --exit and the same default routes")
+		differ("their granted domains", c.cfg.Self.Certificate().Domains, r.Chain.Certificate.Domains, "on an issuer: meshd grants add GATEWAY --domain NAME")
+	}
+	return found
 }

@@ -93,7 +93,7 @@ func (c *Reconciler) refreshHost(all []engine.Announcement) {
 // Learn has the publisher announce the exit and what routing daemons know, before the first record: after a takeover,
 // that must not withdraw them.
 func (c *Reconciler) Learn() {
-	c.cfg.Publisher.SetExit(record.Capabilities(c.offeredExit()))
+	c.cfg.Publisher.SetExit(c.exitCapabilities(c.offeredExit()))
 	if c.cfg.Learn {
 		c.refreshHost(nil)
 		c.learn()

@@ -91,6 +91,7 @@ type Reconciler struct {
 	cfg     Config
 	dirty   loop.Trigger
 	pace    *pace
+	started time.Time
 	adopted adoptedSessions
 	applied atomic.Pointer[applied]    // never nil
 	site    atomic.Pointer[site.Model] // never nil
@@ -111,11 +112,12 @@ type Reconciler struct {
 	attachedPrefixes []netip.Prefix
 	snat             []netip.Prefix
 	accept           []engine.Import
+	nextPass         chan struct{} // see NextPass; nil while no caller waits
 }
 
 // New returns a Reconciler that has applied nothing yet.
 func New(cfg Config) *Reconciler {
-	c := &Reconciler{cfg: cfg, dirty: loop.NewTrigger(), pace: newPace(), accept: slices.Clone(cfg.Accept)}
+	c := &Reconciler{cfg: cfg, dirty: loop.NewTrigger(), pace: newPace(), started: time.Now(), accept: slices.Clone(cfg.Accept)}
 	c.attachedPrefixes, c.snat = slices.Clone(cfg.AttachedPrefixes), slices.Clone(cfg.SNAT)
 	c.applied.Store(new(applied))
 	c.site.Store(new(site.Model))
@@ -127,6 +129,18 @@ func New(cfg Config) *Reconciler {
 
 // Trigger schedules a pass. A missed event only delays its effect until the next resync.
 func (c *Reconciler) Trigger() { c.dirty.Fire() }
+
+// NextPass schedules a pass with the current settings, and returns a channel that is closed when that pass has ended.
+func (c *Reconciler) NextPass() <-chan struct{} {
+	defer c.Expedite()
+	defer c.Trigger()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.nextPass == nil {
+		c.nextPass = make(chan struct{})
+	}
+	return c.nextPass
+}
 
 // ApplyFirst applies the first state. Call it before Run.
 func (c *Reconciler) ApplyFirst(ctx context.Context) error {

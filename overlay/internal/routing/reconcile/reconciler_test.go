@@ -3,13 +3,16 @@ package reconcile
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
@@ -233,5 +236,34 @@ func TestHostIsToldWhenCertificatesExpire(t *testing.T) {
 	if len(got) != 2 || !got[0].At.Equal(f.Self.Certificate().NotAfter.Add(trust.Tolerance)) || got[0].Prefixes[0].Bits() != 0 ||
 		!got[1].At.Equal(end.Add(trust.Tolerance)) || !slices.Contains(got[1].Prefixes, prefix) {
 		t.Errorf("got %v, want everything with this gateway's certificate and %v with that of its owner", got, prefix)
+	}
+}
+
+func TestGatewaysOfASiteThatDifferAreAFinding(t *testing.T) {
+	f := newFixture(t)
+	standby := f.CA.Gateway("gw-standby", f.Self.Certificate().Site, f.Self.Granted()[0].String())
+	standby.Renew(func(c *trust.Certificate) { c.Exit, c.Domains = true, []string{"corp.example"} })
+	r := f.Add(standby.Record(func(r *record.Record) { r.Capabilities = record.CarriesData | record.ExitsIPv4 }))
+	f.SetPath(r.ID, "192.0.2.10:17946", true)
+	f.Table.KeyValidated(r.ID, r.WireGuard)
+	f.c.cfg.ExitNode = "two"
+	f.mustApply(t)
+	got := fmt.Sprint(f.Report.Findings())
+	for _, want := range []string{"set here, and not set at gw-standby", "nothing here, and IPv4 at gw-standby", "[] here, and [corp.example] at gw-standby"} {
+		if !strings.Contains(got, want) {
+			t.Errorf("findings %s, want %q", got, want)
+		}
+	}
+}
+
+func TestUnavailableExitIsNoWarningDuringTheStart(t *testing.T) {
+	f := newFixture(t)
+	f.c.cfg.ExitNode = "two"
+	for _, warns := range []bool{false, true} {
+		f.mustApply(t)
+		if got := slices.ContainsFunc(f.Report.Findings(), func(f finding.Finding) bool { return f.Check == "exit" && !f.Note }); got != warns {
+			t.Errorf("findings %v, want a warning: %t", f.Report.Findings(), warns)
+		}
+		f.c.started = f.c.started.Add(-adoptionTime)
 	}
 }

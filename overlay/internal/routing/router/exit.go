@@ -1,13 +1,17 @@
 package router
 
 import (
+	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // exitRules returns what the nftables table needs at an exit and at a gateway that has chosen one. onHost are the facts
@@ -91,11 +95,45 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 			local = append(local, a.Prefix.Masked())
 		}
 	}
-	e.Unreachable, e.Except = site.Global, cidr.Intersect(local, site.Global)
+	// The main table has an unreachable route behind the route of each held prefix. A default route gives no such protection.
+	held := slices.DeleteFunc(want.Held(), func(p netip.Prefix) bool { return p.Bits() == 0 || p.Addr().IsPrivate() })
+	e.Unreachable, e.Except = site.Global, cidr.Intersect(append(local, held...), site.Global)
 	for _, p := range routable(onHost, slices.Clone(site.Global)) {
 		if i := slices.IndexFunc(want.ViaExit, p.Overlaps); i >= 0 {
 			e.Routes = append(e.Routes, hostnet.Route{Prefix: p, MTU: want.RouteMTU[want.ViaExit[i]]})
 		}
 	}
 	return e
+}
+
+// exitMemory is how many samples without packets end the warning of watchExit.
+const exitMemory = 60
+
+// watchExit warns while the host drops all packets of a family that the exit has accepted for the internet, until ctx
+// ends. The gateway does not yield, because a strict firewall may have denied the only flows.
+func (h *kernel) watchExit(ctx context.Context) {
+	var last [2]fw.Transit
+	var failures, idle [2]int
+	for loop.Sleep(ctx, transitSample) {
+		var now [2]fw.Transit
+		if want := h.applied.Load(); want != nil && want.Site.Self.Exit != 0 {
+			now = h.fw.table.ExitTransit()
+		}
+		var found []finding.Finding
+		for i, family := range site.Families {
+			if idle[i]++; now[i].Inbound > last[i].Inbound || idle[i] > exitMemory {
+				failures[i], idle[i] = 0, 0
+			} else if now[i].Offered > last[i].Offered {
+				failures[i], idle[i] = failures[i]+1, 0
+			}
+			if failures[i] >= transitFailures {
+				found = append(found, finding.Finding{
+					Cause: fmt.Sprintf("this exit forwards no %v packets to the internet: a firewall of this host has dropped all recent packets", family),
+					Fix:   "let the firewall forward from the tunnels to the uplink; until then, meshd drain moves the traffic to a standby",
+				})
+			}
+		}
+		last = now
+		h.cfg.Report.Set("exit/forwarding", found...)
+	}
 }

@@ -286,6 +286,7 @@ func (h *kernel) Run(ctx context.Context) error {
 	wg.Go(func() { h.fw.run(ctx, h.check) })
 	if h.fw.table != nil {
 		wg.Go(func() { h.watchTransit(ctx) })
+		wg.Go(func() { h.watchExit(ctx) })
 	}
 	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
 }

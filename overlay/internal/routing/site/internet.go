@@ -1,8 +1,10 @@
 package site
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
@@ -37,6 +39,22 @@ func IsInternet(addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), I
 // Exit is the set of address families that a member forwards to the internet. It is zero for a member that is no exit.
 type Exit record.Capabilities
 
+// The sets with one family.
+const (
+	IPv4 = Exit(record.ExitsIPv4)
+	IPv6 = Exit(record.ExitsIPv6)
+)
+
+// Families lists IPv4 and IPv6. It must not be changed.
+var Families = [...]Exit{IPv4, IPv6}
+
+// Names returns the names of the families.
+func (e Exit) Names() []string {
+	return map[Exit][]string{IPv4: {"IPv4"}, IPv6: {"IPv6"}, IPv4 | IPv6: {"IPv4", "IPv6"}}[e]
+}
+
+func (e Exit) String() string { return cmp.Or(strings.Join(e.Names(), " and "), "nothing") }
+
 // ExitOf returns what a record offers, if its certificate permits that.
 func ExitOf(r *record.Record) Exit {
 	if !r.Chain.Certificate.Exit {
@@ -48,9 +66,9 @@ func ExitOf(r *record.Record) Exit {
 // ExitFor returns the set with the family of p.
 func ExitFor(p netip.Prefix) Exit {
 	if p.Addr().Is4() {
-		return Exit(record.ExitsIPv4)
+		return IPv4
 	}
-	return Exit(record.ExitsIPv6)
+	return IPv6
 }
 
 // Has reports whether the family of p is in the set.

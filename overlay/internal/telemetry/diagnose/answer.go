@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/flowtrace"
 )
 
@@ -244,6 +245,9 @@ func (s *Service) announcer(addr netip.Addr) (best *record.Record) {
 // peerFor returns the peer to which an address is routed. The default route to an exit node does not take this site's networks.
 func (s *Service) peerFor(addr netip.Addr) (trust.GatewayID, bool) {
 	id, routed := s.cfg.Reconciler.PeerFor(addr)
+	if exit := s.cfg.Reconciler.Desired().Exit; !routed && cidr.CoveredBy(cidr.Host(addr), exit.Prefixes) {
+		id, routed = exit.Peer, true
+	}
 	if r, ok := s.cfg.Registry.Get(id); routed && ok && announces(r, addr).Bits() <= 0 && s.inLAN(s.cfg.Map.ToLAN(addr)) {
 		return trust.GatewayID{}, false
 	}

@@ -15,6 +15,11 @@ import (
 // farGateway says what the destination's gateway has observed. One that has not observed is asked for its warnings.
 func (t *tracer) farGateway(ctx context.Context) bool {
 	name := nameOf(t.far)
+	if !t.prefix.IsValid() && t.reply == nil {
+		return t.stage(stageFarGateway, passed, "%s passes packets to the internet and back", name)
+	} else if !t.prefix.IsValid() { // a gateway observes only flows to its own prefixes
+		return t.stage(stageFarGateway, unknown, "an exit does not observe flows to the internet; see meshd status on %s", name)
+	}
 	if !t.watched {
 		resp, err := t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpTrace, Flow: t.Flow})
 		if t.there = resp.Trace; err != nil {

@@ -151,6 +151,12 @@ func (t *tracer) route(ctx context.Context) bool {
 			Check: "no-route", Cause: fmt.Sprintf("no gateway announces a prefix with %v, and %v of site %s has an unreachable route: %s", to, u.Prefix, u.Site, u.Reason),
 			Fix: "announce it at that site; if the address lies outside the mesh, list the prefixes to import in accept, or add a route for it",
 		})
+	case t.far == nil && t.cfg.Reconciler.Site().UsesExit(to):
+		return t.stop(stageRoute, "the exit node is unavailable", finding.Finding{
+			Check: "exit", Fix: "run meshd status on the gateways of that site",
+			Cause: fmt.Sprintf("the exit node %s does not take packets for %v: %s", t.cfg.Reconciler.Site().ExitNode.Name, to,
+				cmp.Or(t.cfg.Reconciler.Desired().Exit.Trouble, "its gateway has no default route for this address family")),
+		})
 	case t.far == nil:
 		return t.stop(stageRoute, "no route", finding.Finding{
 			Check: "no-route", Cause: fmt.Sprintf("no gateway announces a prefix with %v", to),
