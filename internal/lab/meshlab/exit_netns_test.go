@@ -240,9 +240,9 @@ func TestPublicPrefixesOfSitesDoNotNeedTheExit(t *testing.T) {
 	mustPrint(t, lab, "lima", "through the exit node gw-zurich", meshd+" doctor --to "+web6+" --from fd02::5")
 	mustRun(t, lab, "zurich", "ip", "route", "del", "::/0")
 	mustPrint(t, lab, "lima", "zurich, which is unavailable", meshd+" status")
+	mustNotReach(t, lab, "without an exit", "pc", web4, web6)
 	mustBeSeenAs(t, lab, "pc", nas, "fd02::5")
 	mustBeSeenAs(t, lab, "nas", "fd02::5", nas)
-	mustNotReach(t, lab, "without an exit", "pc", web4, web6)
 }
 
 func TestProxyUsesTheExit(t *testing.T) {
