@@ -14,7 +14,7 @@ gateways:
       mesh_site: zurich
       mesh_prefixes: [192.168.10.0/24]
       mesh_relay: true
-      mesh_domains: [corp.example]
+      # mesh_domains: [corp.example] # needs dns.server in the meshd.yaml of this gateway
     gw-lagos:
       mesh_site: lagos
       mesh_prefixes: [192.168.20.0/24]

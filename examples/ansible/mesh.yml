@@ -17,6 +17,26 @@
   tasks:
     - when: inventory_hostname == mesh_founder
       block:
+        - name: Ask whether the first gateway runs already
+          ansible.builtin.command: meshd status
+          register: status
+          changed_when: false
+          failed_when: false
+          check_mode: false
+        # meshd init prints the recovery secret only once.
+        - name: Prove that mesh_recovery_file can be written
+          ansible.builtin.shell: |
+            set -e
+            file={{ mesh_recovery_file | expanduser | quote }}
+            if [ -e "$file" ]; then cat "$file" >/dev/null; : >>"$file"; fi
+            probe=$(mktemp "$file.XXXXXX")
+            trap 'rm "$probe"' EXIT
+            echo probe >"$probe"
+          delegate_to: localhost
+          become: false
+          when: status.rc != 0
+          changed_when: false
+          check_mode: false
         - name: Create the root CA and the first gateway
           ansible.builtin.command: >-
             meshd init --if-missing --mesh {{ mesh_name }} --site {{ mesh_site }} --gateway {{ inventory_hostname }}
@@ -71,6 +91,8 @@
 - name: Grant prefixes and roles, and set the ACL
   hosts: gateways
   gather_facts: false
+  module_defaults:
+    ansible.builtin.command: {removes: /} # makes --check report a command as a change instead of skipping it
   vars:
     member: "{{ (grants.stdout | from_json).members | selectattr('gateway', '==', inventory_hostname) | last }}"
     # Prefixes are only added, because other programs, such as kubeinit, add some too.
@@ -85,7 +107,7 @@
     - name: Wait until the founder reaches every gateway
       ansible.builtin.command: meshd ping {{ inventory_hostname }} --count 1
       delegate_to: "{{ mesh_founder }}"
-      when: inventory_hostname != mesh_founder
+      when: inventory_hostname != mesh_founder and not ansible_check_mode
       register: ping
       until: ping.rc == 0
       retries: 20
@@ -97,6 +119,14 @@
       run_once: true
       register: grants
       changed_when: false
+      failed_when: grants.rc != 0 and not ansible_check_mode
+      check_mode: false
+    - when: ansible_check_mode and (grants.rc != 0 or inventory_hostname not in (grants.stdout | from_json).members | map(attribute='gateway'))
+      block:
+        - name: Report a gateway that is not a running member yet
+          ansible.builtin.debug: {msg: The gateway would be started as a member and get its roles.}
+          changed_when: true
+        - ansible.builtin.meta: end_host
     - name: Withdraw the roles that the inventory does not have
       ansible.builtin.command: meshd grants release --yes {{ inventory_hostname }} {{ held | difference(wanted) | join(' ') }}
       delegate_to: "{{ mesh_founder }}"
@@ -118,12 +148,27 @@
           ansible.builtin.command: meshd policy show --json
           register: policy
           changed_when: false
-        - when: (policy.stdout | from_json).text | trim != mesh_policy | trim
+          check_mode: false
+        # An interrupted run leaves the ACL unconfirmed.
+        - when: (policy.stdout | from_json).text | trim != mesh_policy | trim or (policy.stdout | from_json).unconfirmed | default(false)
           block:
             - name: Set the ACL, with a rollback
               ansible.builtin.command:
                 cmd: meshd policy set - --yes --confirm-within 5m
                 stdin: "{{ mesh_policy }}"
                 stdin_add_newline: false
-            - name: Confirm the ACL if the founder can still be reached
+            - name: Wait until every gateway enforces the ACL
+              ansible.builtin.command: meshd policy show --json
+              register: enforced
+              until: enforced.rc == 0 and not (enforced.stdout | from_json).behind | default([]) | intersect(groups.gateways)
+              retries: 30
+              delay: 1
+              when: not ansible_check_mode
+              changed_when: false
+            - name: Reach every gateway again, also outside --limit
+              ansible.builtin.ping:
+              delegate_to: "{{ item }}"
+              loop: "{{ groups.gateways }}"
+              timeout: 60
+            - name: Confirm the ACL
               ansible.builtin.command: meshd policy confirm

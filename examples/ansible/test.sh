@@ -1,5 +1,6 @@
 #!/bin/bash
-# Runs mesh.yml against three gateways in network namespaces: twice, and again after a change of the inventory.
+# Runs mesh.yml against three gateways in network namespaces: twice, and again after a change of the inventory
+# and an interrupted run.
 # It needs root, ansible-playbook, ip, ping and nft. Usage: test.sh PATH/TO/meshd
 set -euo pipefail
 if [ $$ != 1 ]; then # all processes, mounts and namespaces end with this script
@@ -51,17 +52,20 @@ END
   chmod +x $lab/$host/python
   printf 'ansible_connection: local\nansible_python_interpreter: %s\n' $lab/$host/python >$lab/host_vars/$host.yml
 done
-cp "$here/inventory.yml" $lab/
+sed 's/# mesh_domains/mesh_domains/' "$here/inventory.yml" >$lab/inventory.yml
 
 # play runs the playbook, and prints the number of changes.
 play() {
   LC_ALL=C.UTF-8 ANSIBLE_HOME=$lab/home ANSIBLE_REMOTE_TMP=$lab/home/remote ANSIBLE_PIPELINING=1 \
-    ansible-playbook -i $lab/inventory.yml "$here/mesh.yml" </dev/null >$lab/log 2>&1 || { cat $lab/log >&2; exit 1; }
+    ansible-playbook -i $lab/inventory.yml "$here/mesh.yml" "$@" </dev/null >$lab/log 2>&1 || { cat $lab/log >&2; exit 1; }
   grep -o 'changed=[0-9]*' $lab/log | awk -F= '{ n += $2 } END { print n }'
 }
 fail() { cat $lab/log; on gw-zurich meshd grants; echo "ansible: $1"; exit 1; }
 state() { on gw-zurich sh -c 'meshd grants --json; meshd tickets --json; meshd policy show --json'; }
 
+if (play -e mesh_recovery_file=$lab/missing/secret) 2>/dev/null || [ -e $lab/gw-zurich/lib/meshd ]; then
+  fail "the mesh was founded although its recovery secret cannot be saved"
+fi
 first=$(play)
 on gw-lima ping -c1 -w30 192.168.20.1 >/dev/null || fail "lima does not reach lagos"
 grep -q 'RECOVERY SECRET' $lab/recovery-secret.txt || fail "the recovery secret was not saved"
@@ -70,6 +74,12 @@ second=$(play)
 [ "$second" = 0 ] && [ "$before" = "$(state)" ] || fail "the second run has changed something"
 
 sed -i 's/mesh_domains: .*/mesh_exit: true/' $lab/inventory.yml
+on gw-zurich sh -c 'meshd policy show | meshd policy set - --yes --confirm-within 1h' >/dev/null 2>&1 # as an interrupted run leaves it
+before=$(on gw-zurich meshd grants --json)
+planned=$(play --check)
+[ "$before" = "$(on gw-zurich meshd grants --json)" ] || fail "--check has changed something"
 third=$(play)
+[ "$planned" = "$third" ] || fail "--check has reported $planned changes, and the run has made $third"
+[[ $(state) != *rollbackAt* ]] || fail "the policy of an interrupted run is still unconfirmed"
 timeout 30 sh -c 'until on gw-zurich meshd grants | grep -q "gw-zurich .*, relay, exit$"; do sleep 0.2; done' || fail "the roles do not follow the inventory"
-echo "ansible: changes in the first run $first, in the second $second, after two edits $third"
+echo "ansible: changes in the first run $first, in the second $second, after two edits and an interrupted run $third"
