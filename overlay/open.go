@@ -355,6 +355,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		Names:       e.namesDigest,
 		Homes:       e.homes,
 		HasWarnings: e.hasWarnings,
+		Unconfirmed: e.unconfirmed,
 		Pools:       e.pools,
 		Exports:     last.exports,
 		Attached:    cfg.behindAttachment,

@@ -45,6 +45,8 @@ type Policy struct {
 
 	// RollbackAt is the deadline of SetPolicyUnconfirmed, at the issuer that has signed Text.
 	RollbackAt time.Time `json:"rollbackAt,omitzero"`
+	// Unconfirmed says at every gateway that the issuer By rolls Text back unless it is confirmed there.
+	Unconfirmed bool `json:"unconfirmed,omitempty"`
 }
 
 // Flow describes the first packet of a connection. JSON-stable.
@@ -120,7 +122,7 @@ func (t *Trust) SetPolicy(text string) error { return t.m.acl.Set(text, 0) }
 
 // SetPolicyUnconfirmed is SetPolicy for an ACL that may lock the operator out. Unless ConfirmPolicy is called within
 // the given time, this gateway signs the last confirmed ACL again, also after a restart. A later SetPolicy at any
-// issuer cancels the rollback.
+// issuer cancels the rollback. The call fails while the ACL of another issuer is unconfirmed.
 func (t *Trust) SetPolicyUnconfirmed(text string, within time.Duration) error {
 	if within <= 0 {
 		return fmt.Errorf("time to confirm the policy %v: want more than zero", within)

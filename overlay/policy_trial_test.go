@@ -52,3 +52,20 @@ func TestUnconfirmedPolicyIsRolledBackAlsoAfterARestart(t *testing.T) {
 		after(30*time.Second, bad)
 	})
 }
+
+func TestSecondIssuerDoesNotRollBackToAnUnconfirmedPolicy(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newTrio(t)
+		defer w.stop()
+		first, second, other := w.meshes[0].Trust(), w.meshes[1].Trust(), w.meshes[2].Trust()
+		w.must(first.AddIssuer(t.Context(), "gw-site1"))
+		time.Sleep(time.Minute) // virtual
+		w.must(first.SetPolicyUnconfirmed("deny from any to any", time.Hour))
+		w.until(time.Minute, "all know of the rollback", func() bool { return second.Policy().Unconfirmed && other.Policy().Unconfirmed })
+		w.refuses(second.SetPolicyUnconfirmed("deny from any to any tcp", time.Minute), "not confirmed")
+		w.must(first.ConfirmPolicy())
+		w.until(time.Minute, "the confirmation is known", func() bool { return !second.Policy().Unconfirmed })
+		w.must(second.SetPolicyUnconfirmed("deny from any to any tcp", time.Minute))
+	})
+}

@@ -392,6 +392,7 @@ func (e events) Endpoints() []netip.AddrPort { return e.m.discovery.Endpoints() 
 func (e events) TLSPort() uint16             { return e.m.introducer.TLSPort() }
 func (e events) namesDigest() [32]byte       { return e.m.names.Digest() }
 func (e events) hasWarnings() bool           { return e.m.overview.HasWarnings() }
+func (e events) unconfirmed() bool           { return e.m.acl.AwaitsConfirmation() }
 func (e events) homes() []GatewayID          { return e.m.leaves.Homes() }
 
 func (e events) LedgerChanged() { e.m.publisher.Trigger() }

@@ -119,7 +119,7 @@ func replacePolicy(t *target, next ctl.Text, confirmWithin time.Duration) (chang
 		effects: append(policyDiff(now.Text, next.Text),
 			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections that it denies stop.", now.Organisation),
 			when(strings.TrimSpace(next.Text) == "", "It has no rules: every connection from the mesh will be allowed."),
-			when(confirmWithin == 0 && !now.RollbackAt.IsZero(), "The policy in effect is not confirmed. This cancels its rollback.")),
+			when(confirmWithin == 0 && now.Unconfirmed, "The policy in effect is not confirmed. This cancels its rollback.")),
 		act: func() error {
 			_, err := ctl.SetPolicy.Do(ctx, t.client, ctl.NewPolicy{Text: next, ConfirmWithin: confirmWithin})
 			return err
@@ -194,6 +194,8 @@ func printPolicy(out, notes io.Writer, p overlay.Policy) {
 	}
 	if !p.RollbackAt.IsZero() {
 		fmt.Fprintf(notes, "it is rolled back at %s, unless you run here: meshd policy confirm\n", p.RollbackAt.Local().Format(cli.TimeLayout))
+	} else if p.Unconfirmed {
+		fmt.Fprintf(notes, "it is not confirmed, and is rolled back unless you run on %s: meshd policy confirm\n", p.By)
 	}
 	if len(p.Behind) > 0 {
 		fmt.Fprintln(notes, "not yet at:", strings.Join(p.Behind, ", "))

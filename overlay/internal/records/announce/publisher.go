@@ -67,6 +67,7 @@ type Config struct {
 	Pools       func() []netip.Prefix    // returns record.Record.Pools; may be nil
 
 	HasWarnings func() bool // the value of record.HasWarnings; nil means false
+	Unconfirmed func() bool // the value of record.PolicyUnconfirmed; nil means false
 
 	LearnedPriority uint16 // of the routes that Learn finds
 }
@@ -251,6 +252,9 @@ func (p *Publisher) Draft() record.Record {
 	}
 	if p.cfg.HasWarnings != nil && p.cfg.HasWarnings() {
 		r.Capabilities |= record.HasWarnings
+	}
+	if p.cfg.Unconfirmed != nil && p.cfg.Unconfirmed() {
+		r.Capabilities |= record.PolicyUnconfirmed
 	}
 	if p.cfg.ECN {
 		r.Capabilities |= record.PropagatesECN

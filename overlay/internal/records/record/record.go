@@ -87,6 +87,8 @@ const (
 	ExitsIPv6      Capabilities = 1 << 23 // the same for IPv6
 	HasExitNode    Capabilities = 1 << 35 // sends the internet traffic of its site to an exit node
 
+	PolicyUnconfirmed Capabilities = 1 << 31 // rolls back the policy of Record.Policy unless it is confirmed
+
 	ComparesDigests Capabilities = 1 << 28 // compares records in buckets, and reads digests of up to 4 MiB
 	KnowsLeaves     Capabilities = 1 << 29 // accepts the certificates of leaves, and sessions with them
 	HasLeaves       Capabilities = 1 << 30 // serves leaves, and its directory is not empty

@@ -104,6 +104,7 @@ type Status struct {
 	Sites        map[string]string
 	Local        []string
 	RollbackAt   time.Time
+	Unconfirmed  bool
 }
 
 // Status returns the current ACL and the gateways of the organisation that do not enforce it.
@@ -118,6 +119,7 @@ func (s *Service) Status() Status {
 	if t, open := s.openTrial(); open {
 		out.RollbackAt = t.Deadline
 	}
+	out.Unconfirmed = !out.RollbackAt.IsZero() || s.unconfirmedElsewhere()
 	if err := registry.PolicyMissing(); err != nil {
 		out.Missing = err.Error()
 	}

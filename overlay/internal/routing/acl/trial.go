@@ -3,11 +3,13 @@ package acl
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
@@ -38,6 +40,20 @@ func (s *Service) openTrial() (trial, bool) {
 	return t, !t.Deadline.IsZero() && p.By == s.cfg.Self.Certificate().Gateway && !p.Time.Before(t.First) && !p.Time.After(t.Last)
 }
 
+// AwaitsConfirmation is the value of record.PolicyUnconfirmed.
+func (s *Service) AwaitsConfirmation() bool {
+	_, open := s.openTrial()
+	return open
+}
+
+// unconfirmedElsewhere reports whether another issuer rolls back the current ACL unless it is confirmed there.
+func (s *Service) unconfirmedElsewhere() bool {
+	p := s.cfg.Registry.Policy()
+	return slices.ContainsFunc(s.cfg.Registry.Issuers(), func(r *record.Record) bool {
+		return r.ID != s.cfg.Self.ID && r.Capabilities&record.PolicyUnconfirmed != 0 && r.Policy == p.Stamp
+	})
+}
+
 func (s *Service) saveTrial(t trial) (err error) {
 	if t.Deadline.IsZero() {
 		err = s.cfg.Self.Store.Delete(fileTrial)
@@ -47,6 +63,7 @@ func (s *Service) saveTrial(t trial) (err error) {
 	if err == nil {
 		s.trial.Store(&t)
 		s.cfg.Report.Set("policy rollback")
+		s.cfg.Listener.PolicyChanged()
 		s.Trigger()
 	}
 	return err
@@ -56,6 +73,10 @@ func (s *Service) saveTrial(t trial) (err error) {
 func (s *Service) signOnTrial(next trust.Policy, within time.Duration) error {
 	if err := s.cfg.Registry.PolicyMissing(); err != nil {
 		return fmt.Errorf("this gateway has no policy to roll back to: %w", err)
+	}
+	if s.unconfirmedElsewhere() { // only that issuer has the last confirmed ACL
+		return fmt.Errorf("the policy in effect is not confirmed, so it is no policy to roll back to: confirm it on %s, wait for its rollback, or set the new policy there",
+			s.cfg.Registry.Policy().By)
 	}
 	before, open := s.openTrial()
 	t := before
