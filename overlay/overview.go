@@ -18,7 +18,7 @@ type GatewayFindings struct {
 	Findings []Finding `json:"findings,omitempty"`
 	// Unknown says why the findings are not known; missing if the gateway has answered.
 	Unknown string `json:"unknown,omitempty"`
-	// Down says that the gateway does not answer probes, and is not PeerStatus.Intermittent.
+	// Down says that the gateway does not answer, and is not PeerStatus.Intermittent.
 	Down bool `json:"down,omitempty"`
 }
 

@@ -28,6 +28,9 @@ func TestWarningsOfAGatewayAreSeenInItsOrganisationOnly(t *testing.T) {
 		check.Store("peer-down")
 		w.until(time.Minute, "a warning about a peer does not count", func() bool { return !peerStatus(w.meshes[0], "gw-site1").HasWarnings })
 		w.must(w.meshes[2].Close())
+		if g := w.meshes[0].AllFindings(t.Context())[2]; !g.Down || g.Unknown != "it does not answer" {
+			t.Errorf("a gateway that has just stopped: %+v", g)
+		}
 		w.until(time.Minute, "a stopped gateway is down", func() bool { return w.meshes[0].AllFindings(t.Context())[2].Down })
 	})
 }

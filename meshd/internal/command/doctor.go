@@ -142,8 +142,14 @@ func printReport(w io.Writer, r doctor.Report, colour bool) {
 	for _, text := range r.Skipped {
 		field("skipped", dim, text)
 	}
-	if r.Warnings() == 0 && slices.ContainsFunc(r.Stages, func(s overlay.Stage) bool { return s.State == "unknown" }) {
-		fmt.Fprintf(w, "%s: no problems found in the stages that are known\n", printable(r.Gateway))
+	var unknown []string
+	for _, s := range r.Stages {
+		if s.State == "unknown" {
+			unknown = append(unknown, s.Name+when(s.Machine != "", " at "+s.Machine))
+		}
+	}
+	if r.Warnings() == 0 && len(unknown) > 0 {
+		fmt.Fprintf(w, "%s: no problems found in the stages that are known; unknown: %s\n", printable(r.Gateway), printable(strings.Join(unknown, ", ")))
 	} else if r.Warnings() == 0 {
 		fmt.Fprintf(w, "%s: %s\n", printable(r.Gateway), paint("no problems found", good, colour))
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -190,7 +191,7 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 	for _, name := range slices.Sorted(maps.Keys(granted)) {
 		lost := slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !slices.Contains(granted[name], p) })
 		if roles.String() != "" { // also if its certificate lacks them: the ledger may have them already
-			effects = append(effects, fmt.Sprintf("%s will lose these roles, if it has them: %s.", name, roles), when(roles.Relay, relayedThrough(t.Status, name)))
+			effects = append(effects, fmt.Sprintf("%s will lose these roles, if it has them: %s.", name, roles))
 		} else if len(lost) == 0 {
 			continue
 		}
@@ -201,6 +202,14 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 			fmt.Sprintf("%s will lose %s, and stop announcing it. Another site can then be granted it.", name, joinPrefixes(lost)),
 			when(len(lost) == len(granted[name]), "It has no other prefix."),
 			"Its route sets and attached routers within that stop working, and its status warns while its meshd.yaml names it.")
+	}
+	relays := doctor.Relays(t.Status)
+	if left := slices.DeleteFunc(slices.Clone(relays), func(name string) bool { _, ok := granted[name]; return ok }); roles.Relay && len(left) < len(relays) {
+		m, err := t.client.Matrix(t.cmd.Context())
+		if err != nil {
+			return change{}, err
+		}
+		effects = append(effects, relayLoss(m, left)...)
 	}
 	return change{
 		effects: effects,
@@ -219,10 +228,21 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 	}, nil
 }
 
-// relayedThrough is the effect of the loss of a relay on this gateway, or empty.
-func relayedThrough(s ctl.Status, relay string) string {
-	users := gatewayNames(peers(s, func(p overlay.PeerStatus) bool { return p.Relay == relay }))
-	return when(len(users) > 0, fmt.Sprintf("This gateway reaches %s through %s, and will need another relay.", abbreviate(users), relay))
+// relayLoss returns the effects of having only the relays that are left. A matrix does not say which relay a pair uses.
+func relayLoss(m overlay.Matrix, left []string) []string {
+	var pairs []string
+	for i, row := range m.Cells {
+		for j, c := range row[:i] {
+			if c.Relayed || m.Cells[j][i].Relayed {
+				pairs = append(pairs, m.Gateways[j].Gateway+" with "+m.Gateways[i].Gateway)
+			}
+		}
+	}
+	rest := "No other gateway relays: gateways without a direct path will be disconnected."
+	if len(left) > 0 {
+		rest = "The remaining relays are: " + abbreviate(left) + "."
+	}
+	return []string{when(len(pairs) > 0, "These pairs depend on a relay: "+abbreviate(pairs)+"."), rest}
 }
 
 func releaseReport(g ctl.Grant) string {

@@ -286,3 +286,21 @@ func TestShellWordSurvivesAShell(t *testing.T) {
 		}
 	}
 }
+
+func TestLossOfARelayNamesThePairsOfOtherGateways(t *testing.T) {
+	m := overlay.Matrix{Gateways: []overlay.MatrixGateway{{Gateway: "a"}, {Gateway: "b"}}, Cells: [][]overlay.MatrixCell{{{}, {Relayed: true}}, {{}, {}}}}
+	if got := strings.Join(relayLoss(m, nil), " "); !strings.Contains(got, "a with b. No other gateway relays") {
+		t.Error(got)
+	}
+}
+
+func TestPeerTableShowsOnlyOtherVersions(t *testing.T) {
+	for theirs, want := range map[string]bool{software(): false, "meshd 0.3.0": true} {
+		var out strings.Builder
+		s := overlay.Status{Peers: []overlay.PeerStatus{{Gateway: "b", Software: theirs}}}
+		peerTable(ctl.Status{Status: s}, nil).print(&out, false)
+		if strings.Contains(out.String(), "SOFTWARE") != want || strings.Contains(out.String(), theirs) != want {
+			t.Error(out.String())
+		}
+	}
+}

@@ -319,7 +319,7 @@ func peerTable(s ctl.Status, before *ctl.Status) *table {
 	if before != nil {
 		rx, tx = ">RX/s", ">TX/s"
 	}
-	t.head("SITE", "GATEWAY", "STATE", ">AGE", ">RTT", ">LOSS", ">MTU", rx, tx, "PATH")
+	t.head("SITE", "GATEWAY", "STATE", ">AGE", ">RTT", ">LOSS", ">MTU", rx, tx, "PATH", "SOFTWARE")
 	losses := slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.Loss > 0 })
 	for _, p := range s.Peers {
 		rtt, loss, mtu := text(""), text(""), text("")
@@ -334,7 +334,7 @@ func peerTable(s ctl.Status, before *ctl.Status) *table {
 		}
 		received, sent := traffic(p, s, before)
 		t.add(text(p.Site), text(p.Gateway), stateCell(p), text(age(s.Time, p.Since)), rtt, loss, mtu,
-			text(short(received)), text(short(sent)), text(pathOf(p)))
+			text(short(received)), text(short(sent)), text(pathOf(p)), text(when(p.Software != software(), p.Software)))
 	}
 	return t
 }

@@ -42,7 +42,8 @@ func notes(s ctl.Status) (found []overlay.Finding) {
 		note("unreachable-route", "none is needed, unless such addresses are in use outside the mesh: then list the prefixes to import in accept",
 			"packets for %v of site %s are rejected (%s)%s", u.Prefix, u.Site, u.Reason, more)
 	}
-	return slices.Concat(found, ofIssuers(s), ofRelays(s))
+	_, relays := ofRelays(s)
+	return slices.Concat(found, ofIssuers(s), relays)
 }
 
 // up returns the peers that answer and fit.

@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -17,8 +18,19 @@ func TestSingleRelayIsNotedFromThreeSitesOn(t *testing.T) {
 		"a second relay":   {[]overlay.PeerStatus{{Site: "b"}, {Site: "c", Relays: true}}, 0},
 		"that was revoked": {[]overlay.PeerStatus{{Site: "b"}, {Site: "c"}, {Site: "d", Relays: true, State: overlay.PeerRevoked}}, 1},
 	} {
-		if got := ofRelays(ctl.Status{Status: overlay.Status{Self: overlay.SelfStatus{Site: "a", Relays: true}, Peers: c.peers}}); len(got) != c.want {
+		if _, got := ofRelays(ctl.Status{Status: overlay.Status{Self: overlay.SelfStatus{Site: "a", Relays: true}, Peers: c.peers}}); len(got) != c.want {
 			t.Errorf("%s: got %v", name, got)
 		}
+	}
+}
+
+func TestOnlyRelayInUseIsAWarningAndNoRelayIsANote(t *testing.T) {
+	s := ctl.Status{Status: overlay.Status{Time: time.Now(), Peers: []overlay.PeerStatus{{Site: "b", Relays: true}, {Site: "c", State: overlay.PeerUp, Relayed: true}}}}
+	if warnings, notes := ofRelays(s); len(warnings) != 1 || warnings[0].Note || len(notes) != 0 {
+		t.Errorf("a relay in use: %v and %v", warnings, notes)
+	}
+	s.Peers[0].Relays = false
+	if warnings, notes := ofRelays(s); len(warnings) != 0 || len(notes) != 1 || notes[0].Check != "no-relay" {
+		t.Errorf("no relay: %v and %v", warnings, notes)
 	}
 }

@@ -20,9 +20,10 @@ const (
 )
 
 // OfStatus returns the warnings that follow from a status and are not among its Warnings: colliding routes, missing
-// peers, attachments that are down and route sets that are not in effect. meshd status prints their causes.
+// peers, a single relay in use, attachments that are down and route sets that are not in effect. meshd status prints their causes.
 func OfStatus(s ctl.Status) []overlay.Finding {
-	return slices.Concat(OfRoutes(s.Conflicts, s.Refused), ofPeers(s), ofAttachments(s.Attachments), OfRouteSets(s.RouteSets))
+	relays, _ := ofRelays(s)
+	return slices.Concat(OfRoutes(s.Conflicts, s.Refused), ofPeers(s), relays, ofAttachments(s.Attachments), OfRouteSets(s.RouteSets))
 }
 
 // Causes returns the cause of each finding.

@@ -62,6 +62,10 @@ var ofFlows = []fault{
 		name: "flow: a VLAN that is not granted", gateway: near, args: "--from 10.0.11.9 " + toHTTPS, stage: "forwarding", check: "unannounced-source", manual: true,
 		inject: "ip address add 10.0.11.1/24 dev lan0", undo: "meshd grants add gw-zurich 10.0.11.0/24",
 	},
+	inChain("flow: a rule in the ingress hook", near, "forwarding", "firewall-rule", "netdev", "ingress device lan0", "tcp dport 443 drop"),
+	broken("flow: strict rp_filter and a stale route to the source", near, "forwarding", "rp-filter",
+		"sysctl -w net.ipv4.conf.lan0.rp_filter=1; ip route add 10.0.1.9 via 192.0.2.254 dev wan0 onlink",
+		"sysctl -w net.ipv4.conf.lan0.rp_filter=0; ip route flush 10.0.1.9").fromZurich(),
 
 	broken("flow: a mistyped site in the ACL", near, "acl", "acl-denied", setACL(`allow from site:zurih to any\ndeny from any to any\n`), setACL(allowAll)).byHand(),
 	broken("flow: the far site announces nothing", far, "route", "no-route", "echo 'announce: []' >>meshd.yaml; meshd reload", "sed -i /^announce/d meshd.yaml; meshd reload").byHand(),

@@ -183,12 +183,18 @@ func (c hostChecks) reversePath() (found []finding.Finding) {
 			if source == internetHost {
 				from = "the internet"
 			}
-			found = append(found, finding.Finding{
+			f := finding.Finding{
 				Note:    source == internetHost || !slices.Contains(lans, i.Name),
 				Cause:   fmt.Sprintf("strict rp_filter on %s drops packets from %s, because the route back leaves through %s", i.Name, from, back),
-				Fix:     "use loose mode, also in /etc/sysctl.d; or correct that route",
+				Fix:     "correct that route; if it is intended, use loose mode for the whole interface, also in /etc/sysctl.d",
 				Command: sysctlCommand(2, path),
-			})
+			}
+			// With loose mode, the replies to a host of the LAN would still go to a router on the other interface.
+			connected := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Contains(source) })
+			if r, ok := c.facts.Overrides(source, netip.PrefixFrom(source, 1)); ok && connected && r.Interface == back && r.NextHop.IsValid() && r.DeleteCommand() != "" {
+				f.Fix, f.Command = "delete that route, which leads away from a directly connected host", r.DeleteCommand()
+			}
+			found = append(found, f)
 		}
 	}
 	return found

@@ -34,6 +34,7 @@ const (
 	checkIPsec          = "ipsec-policy"
 	checkTrafficControl = "traffic-control"
 	checkNeighbour      = "neighbour"
+	checkNextHop        = "next-hop"
 	checkUntracked      = "untracked"
 	checkNotForwarded   = "not-forwarded"
 )
@@ -47,6 +48,7 @@ var gatewayFixes = map[string]string{
 	checkIPsec:              "if the mesh replaces that IPsec tunnel, remove its connection from the IKE daemon; ip xfrm policy lists the policies",
 	checkTrafficControl:     "see tc -s filter show dev INTERFACE ingress (or egress) and tc -s qdisc show dev INTERFACE, and for a bridge its ebtables rules",
 	checkNeighbour:          "see ip neighbour and ip link: delete a wrong entry, and let ARP pass in arptables and nftables",
+	checkNextHop:            "correct the next hop of that route; if the route is right, check that router and its cable",
 	checkUntracked:          "let conntrack track the traffic of the mesh: remove the NOTRACK rule, or limit it to other interfaces",
 	checkNotForwarded:       "follow the flow on that gateway itself, where doctor also traces the firewall",
 	router.CheckUnannounced: "if the source is meant to reach other sites, grant and announce its network",
@@ -199,7 +201,7 @@ func (c *crossing) dropped(f flowtrace.Fate) finding.Finding {
 		drop = found(checkUntracked, "%s; the flow is exempted from conntrack%s, so its replies count as new connections", drop.Cause, by(notrack))
 	case r.Ours:
 		drop.Fix = "that is meshd's own table: see meshd policy test for the ACL, and meshd routes for the announced prefixes"
-	case len(f.Drops) == 1 && f.Last.Kind != flowtrace.TooBig && f.Hook > fw.Ingress && r.Family != "bridge" && r.Family != "netdev":
+	case len(f.Drops) == 1 && f.Last.Kind != flowtrace.TooBig && r.Family != "bridge" && (!reply || f.Hook > fw.Ingress && r.Family != "netdev"): // a reply may need conntrack
 		m := c.match(f.Last, reply)
 		if drop.Command = r.Accept(m); drop.Command != "" && f.Last.Kind == flowtrace.Request && f.Hook == fw.Forward && r.Policy {
 			m.From, m.To, m.Reply = netip.PrefixFrom(m.To, m.To.BitLen()), m.From.Addr(), true
@@ -234,8 +236,12 @@ func (c *crossing) sourceNAT(f flowtrace.Fate) []finding.Finding {
 	default:
 		nat.Note, nat.Cause = true, nat.Cause+", so the destination does not see the address of the host"
 	}
+	m := c.match(flowtrace.Packet{From: f.First.From, To: f.Last.To}, false)
+	if c.config.Contain { // the packet stands for all traffic of its subnet into the mesh
+		m = fw.Match{From: cmp.Or(c.subnetOf(from), m.From), Out: c.out}
+	}
 	if len(rules) == 1 {
-		nat.Command = rules[0].Accept(fw.Match{From: cmp.Or(c.subnetOf(from), netip.PrefixFrom(from, from.BitLen())), Out: c.out})
+		nat.Command = rules[0].Accept(m)
 	}
 	return []finding.Finding{nat}
 }

@@ -143,6 +143,9 @@ func (g *gateway) PeerFor(a netip.Addr) (trust.GatewayID, bool) {
 }
 
 func (g *gateway) Route(to netip.Addr) (hostnet.HostRoute, error) {
+	if to == addr("192.168.9.9") {
+		return hostnet.HostRoute{}, errors.New("network is unreachable")
+	}
 	if _, remote := g.PeerFor(to); remote && !g.noWayBack {
 		return hostnet.HostRoute{Interface: "pm0", Source: g.own}, nil
 	}

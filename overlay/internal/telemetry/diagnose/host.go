@@ -165,6 +165,9 @@ func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, must bool)
 	case len(a.ARP) == 1 && !n.resolved():
 		return found(checkNeighbour, "%s answers ARP on %s, but the kernel of %s does not resolve that address", hop, n.Link, name)
 	case !left || silent && len(a.ARP) == 0 && n.resolved() && n.Hop.Is4():
+		if n.Hop != n.Addr {
+			return found(checkNextHop, "%s routes %s through %v, which does not answer ARP or neighbour discovery on %s", name, host, n.Hop, n.Link)
+		}
 		return found(checkHostDown, "%s does not answer ARP or neighbour discovery on %s of %s", hop, n.Link, name)
 	case a.Remote && a.Resent && a.Back != a.Direct:
 		return found(checkAsymmetric, "asymmetric routing: %s sends packets to %s directly, but the host sends those for %v through the router %v. "+

@@ -79,7 +79,7 @@ var errLost = errors.New("no answer")
 func (s *Service) Trace(ctx context.Context, flow peerapi.Flow) Trace {
 	s.cfg.Host.Check()
 	t := &tracer{Service: s, Trace: Trace{Flow: flow}, chosen: flow.From.IsValid()}
-	for _, stage := range []func(context.Context) bool{t.route, t.forwarding, t.acl, t.path, t.farGateway, t.farLAN, t.back} {
+	for _, stage := range []func(context.Context) bool{t.source, t.route, t.forwarding, t.acl, t.path, t.farGateway, t.farLAN, t.back} {
 		if !stage(ctx) {
 			break
 		}
@@ -132,6 +132,28 @@ func (t *tracer) stopsAt(gateway, lan string, findings []finding.Finding) bool {
 		t.add(t.warnings(blocking)...) // which may have the command
 	}
 	return true
+}
+
+// source ends the trace if the operator has named a source whose packets cannot arrive on any interface.
+func (t *tracer) source(context.Context) bool {
+	if !t.chosen || !t.cfg.Host.Managed() || t.linkTo(t.Flow.From) != noInterface {
+		return true
+	}
+	return t.stop(stageRoute, "no route to the source", finding.Finding{
+		Check: "no-route", Cause: fmt.Sprintf("%s has no route to the source %v, and no other gateway announces that address", t.name(), t.Flow.From),
+		Fix: "correct the address after --from; if it is right, give this gateway a route to that network",
+	})
+}
+
+// warnings leaves out the command for loose mode, which would admit more than the flow on a whole interface.
+func (t *tracer) warnings(checks []string) []finding.Finding {
+	all := t.Service.warnings(checks)
+	for i, f := range all {
+		if f.Check == router.CheckReversePath && strings.HasPrefix(f.Command, "sysctl") {
+			all[i].Command = ""
+		}
+	}
+	return all
 }
 
 func (t *tracer) route(ctx context.Context) bool {
@@ -428,13 +450,32 @@ func (t *tracer) back(ctx context.Context) bool {
 		findings[i] = t.withOwnRoutes(f, t.Flow.From)
 	}
 	switch {
-	case !inLAN || !t.chosen || t.stopsAt(stageReturn, stageNearLAN, findings):
+	case !inLAN:
+	case !t.chosen:
+		t.skip("the routes and the firewall of the source host, which --from names")
+	case t.stopsAt(stageReturn, stageNearLAN, findings):
 	case c.clientResets || c.clientPings:
-		t.stage(stageNearLAN, passed, "%v sends its packets for %v to %s", t.Flow.From, t.Flow.To, t.name())
+		t.untestedSource(fmt.Sprintf("routes %v through %s", t.Flow.To, t.name()))
 	default:
-		t.stage(stageNearLAN, unknown, "%v answers no test of its routes", t.Flow.From)
+		t.untestedSource("answers no test of its routes")
 	}
 	return false
+}
+
+// untestedSource is the stage of a source in whose name the flow was sent, so that its own firewall has had no part.
+func (t *tracer) untestedSource(seen string) {
+	t.stage(stageNearLAN, unknown, "%v %s; whether its own firewall passes the flow was not seen", t.Flow.From, seen)
+	f := finding.Finding{
+		Check: "source-untested", Note: true, Cause: fmt.Sprintf("%s has sent the flow in the name of %v, and has seen no flow of that host itself", t.name(), t.Flow.From),
+		Fix: "try the flow on that host; if it fails there, look at the host's firewall, for the flow and for its replies",
+	}
+	switch to := t.Flow.To.String(); t.Flow.Protocol {
+	case "tcp":
+		f.Host, f.Command = t.Flow.From.String(), finding.Command("nc", "-vz", "-w", "3", to, fmt.Sprint(t.Flow.Port))
+	case "icmp":
+		f.Host, f.Command = t.Flow.From.String(), finding.Command("ping", "-c", "3", to)
+	}
+	t.add(f)
 }
 
 func (t *tracer) acl(ctx context.Context) bool {

@@ -75,6 +75,12 @@ func TestTraceNamesMachineAndStage(t *testing.T) {
 			"forwarding failed gw1", "firewall-rule iptables -t filter -I FORWARD -s 10.1.0.2/32 -d 10.2.0.9 -p tcp --dport 22 -j ACCEPT"},
 		{"a rule here drops the reply", "tcp", func(m []*gateway) { m[1].alter = stopsIn(flowtrace.Reply, fw.Forward, false, forwardRule) },
 			"return failed gw1", "firewall-rule iptables -t filter -I FORWARD -s 10.2.0.9/32 -d 10.1.0.2 -p tcp --sport 22 '!' --syn -j ACCEPT"},
+		{"SNAT here", "tcp", func(m []*gateway) {
+			m[1].alter = func(f *flowtrace.Fates) {
+				f[flowtrace.Request].Last.From = netip.MustParseAddrPort("192.0.2.1:40000")
+				f[flowtrace.Request].Changes = []fw.Rule{{Table: "nat", Chain: "POSTROUTING", Action: "SNAT", Iptables: "iptables"}}
+			}
+		}, "forwarding failed gw1", "source-nat iptables -t nat -I POSTROUTING -s 10.1.0.2/32 -d 10.2.0.9 -p tcp --dport 22 -j ACCEPT"},
 		{"tc here", "tcp", func(m []*gateway) { m[1].alter = stopsIn(flowtrace.Request, fw.Postrouting, true) }, "forwarding failed gw1", "traffic-control"},
 		{"routing there", "tcp", func(m []*gateway) { m[1].alter, m[2].alter = noReply, stopsIn(flowtrace.Reply, fw.Prerouting, true) }, "far-gateway failed gw2", "routing" + there},
 		{"lost in the tunnel", "tcp", func(m []*gateway) {
@@ -219,5 +225,28 @@ func TestTextOfAFarGatewayIsNeverShownAsAFix(t *testing.T) {
 				t.Errorf("%+v gives %s", forged, all)
 			}
 		})
+	}
+}
+
+func TestFlowInTheNameOfAHostSaysNothingAboutItsFirewall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		got := newMesh(t)[1].service.Trace(t.Context(), peerapi.Flow{From: addr("10.1.0.2"), To: addr("10.2.0.9"), Protocol: "tcp", Port: 22})
+		if outcome(got) != "near-lan unknown 10.1.0.2" || !strings.Contains(summary(got.Result), "10.1.0.2 nc -vz -w 3 10.2.0.9 22") {
+			t.Errorf("%+v", got)
+		}
+	})
+}
+
+func TestDeadNextHopIsNotBlamedOnTheHost(t *testing.T) {
+	n := neighbour{Host: flowtrace.Host{Addr: addr("10.2.0.9"), Hop: addr("10.2.1.254"), Link: "lan0"}}
+	if f := newMesh(t)[2].service.explainHost(n, flowtrace.Answers{Sent: true}, false, true); f.Check != checkNextHop || gatewayFixes[f.Check] == "" {
+		t.Errorf("%+v", f)
+	}
+}
+
+func TestSourceWithoutARouteIsAProblem(t *testing.T) {
+	got := newMesh(t)[1].service.Trace(t.Context(), peerapi.Flow{From: addr("192.168.9.9"), To: addr("10.2.0.9"), Protocol: "icmp"})
+	if outcome(got) != "route failed gw1" || summary(got.Result) != "no-route" {
+		t.Errorf("%+v", got)
 	}
 }

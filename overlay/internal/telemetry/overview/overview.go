@@ -59,7 +59,7 @@ type Gateway struct {
 	asked    time.Time
 }
 
-// ErrDown is the Err of a gateway that does not answer probes.
+// ErrDown is the Err of a gateway that does not answer probes, or the request for its findings.
 var ErrDown = errors.New("it does not answer")
 
 // Service answers for this gateway and asks the others. Safe for concurrent use.
@@ -203,9 +203,13 @@ func (s *Service) ask(ctx context.Context, records []*record.Record, cache map[t
 }
 
 func (s *Service) fetch(ctx context.Context, id trust.GatewayID) ([]finding.Finding, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
+	asking, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
 	defer cancel()
-	resp, err := s.cfg.API.Ask(ctx, id, peerapi.Request{Op: peerapi.OpFindings})
+	resp, err := s.cfg.API.Ask(asking, id, peerapi.Request{Op: peerapi.OpFindings})
+	if err != nil && !peerapi.IsUnknownOp(err) && ctx.Err() == nil {
+		s.cfg.Report.Log.Debug("peer has not sent its findings", "peer", s.cfg.Registry.NameOf(id), "err", err)
+		err = ErrDown
+	}
 	if err != nil {
 		return nil, err
 	}
