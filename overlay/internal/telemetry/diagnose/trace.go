@@ -465,17 +465,14 @@ func (t *tracer) back(ctx context.Context) bool {
 // untestedSource is the stage of a source in whose name the flow was sent, so that its own firewall has had no part.
 func (t *tracer) untestedSource(seen string) {
 	t.stage(stageNearLAN, unknown, "%v %s; whether its own firewall passes the flow was not seen", t.Flow.From, seen)
-	f := finding.Finding{
-		Check: "source-untested", Note: true, Cause: fmt.Sprintf("%s has sent the flow in the name of %v, and has seen no flow of that host itself", t.name(), t.Flow.From),
-		Fix: "try the flow on that host; if it fails there, look at the host's firewall, for the flow and for its replies",
-	}
-	switch to := t.Flow.To.String(); t.Flow.Protocol {
+	test := "run the application there"
+	switch t.Flow.Protocol {
 	case "tcp":
-		f.Host, f.Command = t.Flow.From.String(), finding.Command("nc", "-vz", "-w", "3", to, fmt.Sprint(t.Flow.Port))
+		test = fmt.Sprintf("run there: nc -vz -w 3 %v %d", t.Flow.To, t.Flow.Port)
 	case "icmp":
-		f.Host, f.Command = t.Flow.From.String(), finding.Command("ping", "-c", "3", to)
+		test = fmt.Sprintf("run there: ping -c 3 %v", t.Flow.To)
 	}
-	t.add(f)
+	t.skip("the firewall of %v, in whose name %s has sent the flow; to test it, %s", t.Flow.From, t.name(), test)
 }
 
 func (t *tracer) acl(ctx context.Context) bool {

@@ -231,7 +231,7 @@ func TestTextOfAFarGatewayIsNeverShownAsAFix(t *testing.T) {
 func TestFlowInTheNameOfAHostSaysNothingAboutItsFirewall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		got := newMesh(t)[1].service.Trace(t.Context(), peerapi.Flow{From: addr("10.1.0.2"), To: addr("10.2.0.9"), Protocol: "tcp", Port: 22})
-		if outcome(got) != "near-lan unknown 10.1.0.2" || !strings.Contains(summary(got.Result), "10.1.0.2 nc -vz -w 3 10.2.0.9 22") {
+		if outcome(got) != "near-lan unknown 10.1.0.2" || len(got.Findings) > 0 || !strings.Contains(fmt.Sprint(got.Skipped), "nc -vz -w 3 10.2.0.9 22") {
 			t.Errorf("%+v", got)
 		}
 	})
