@@ -354,6 +354,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.leaves.HandleConnect(ctx, from, req, resp)
 	case peerapi.OpFlows:
 		return m.connsync.HandleFlows(ctx, from, req, resp)
+	case peerapi.OpForwarding:
+		return m.connsync.HandleForwarding(from, m.lans.Forwarding(), resp)
 	case peerapi.OpVerdict:
 		return m.acl.HandleVerdict(ctx, from, req, resp)
 	}
@@ -371,6 +373,10 @@ func (e events) HostChanged() {
 
 func (e events) AnnouncementChanged()                      { e.m.publisher.Trigger() }
 func (e events) Rank(addr netip.Addr) (shared, first bool) { return e.m.site.Rank(addr) }
+
+func (e events) OthersForwarding(ctx context.Context) [][2]peerapi.Forwarding {
+	return e.m.connsync.AskForwarding(ctx)
+}
 
 // From endpoint discovery: discovery.Listener.
 

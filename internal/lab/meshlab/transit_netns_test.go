@@ -19,6 +19,7 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 		"forward":     {fmt.Sprintf(table, "forward priority 0; policy drop", "iifname docker0 accept"), "nft delete table inet t"},
 		"prerouting":  {fmt.Sprintf(table, "prerouting priority raw", "iifname pm0 drop"), "nft delete table inet t"},
 		"postrouting": {fmt.Sprintf(table, "postrouting priority 0", "oifname pm0 drop"), "nft delete table inet t"},
+		"qdisc":       {"tc qdisc add dev eth1 root pfifo limit 0", ""},
 		"ip rule":     {"ip rule add iif pm0 blackhole", "ip rule del iif pm0 blackhole"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -34,6 +35,11 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 			await := func(yields bool) {
 				t.Helper()
 				testwait.Until(t, func() error {
+					for host, address := range map[string]string{"gw10": "192.168.10.1", "gw10b": "192.168.10.2"} { // as keepalived does
+						if _, err := meshdOn(t, lab, host, "", "health", "--prefix", "192.168.10.0/24"); err == nil {
+							mustRun(t, lab, "master01", "ip", "route", "replace", "default", "via", address)
+						}
+					}
 					mustRun(t, lab, "gw30", "sh", "-c", "ping -c1 -W0.2 192.168.10.101 || true")
 					warned := slices.ContainsFunc(mustStatus(t, lab, active).Findings, func(f overlay.Finding) bool { return f.Check == "not-forwarding" })
 					used := slices.ContainsFunc(mustStatus(t, lab, "gw30").Routes, func(r overlay.RouteStatus) bool {
@@ -46,14 +52,17 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 				})
 			}
 			await(false)
-			mustRun(t, lab, active, "nft", "add table inet strict; add chain inet strict c { type filter hook forward priority 1; policy drop; }; add rule inet strict c ct state established accept")
+			mustRun(t, lab, active, "nft", "add table inet strict; add chain inet strict c { type filter hook forward priority 1; policy drop; }; add rule inet strict c ct state established accept; add rule inet strict c ip daddr 192.168.10.101 accept")
 			mustRun(t, lab, active, "sh", "-ec", fault[0])
 			await(true)
+			if fault[1] == "" { // no test packet sees the repair
+				return
+			}
 			if name == "forward" { // a strict firewall without state drops the test packets too
 				mustRun(t, lab, active, "nft", "flush chain inet strict c; add rule inet strict c tcp dport 443 accept; add rule inet strict c tcp sport 443 accept")
 			}
 			mustRun(t, lab, active, "sh", "-ec", fault[1])
-			await(false) // although the strict firewall drops every ping
+			await(false)
 		})
 	}
 }

@@ -59,7 +59,8 @@ const (
 	OpConnect  = "connect"  // requests the records for Host, and has those members open a session with the sender
 
 	// Package connsync.
-	OpFlows = "flows" // requests the flows in the conntrack table, within a site
+	OpFlows      = "flows"      // requests the flows in the conntrack table, within a site
+	OpForwarding = "forwarding" // asks whether the traffic of the last seconds has passed, within a site
 )
 
 // MaxHosts is the maximum length of Request.Hosts.
@@ -102,10 +103,18 @@ type Response struct {
 	Time  time.Time `json:"time,omitzero"`
 	Trace Trace     `json:"trace,omitzero"`
 
-	Flows []TrackedFlow `json:"flows,omitempty"`
+	Flows      []TrackedFlow  `json:"flows,omitempty"`
+	Forwarding *[2]Forwarding `json:"forwarding,omitempty"` // IPv4 and IPv6
 
 	Records [][]byte `json:"records,omitempty"`
 	Version uint64   `json:"version,omitempty"`
+}
+
+// Forwarding is what has happened in the last seconds to the traffic of one address family at a gateway.
+type Forwarding struct {
+	Works bool `json:"works,omitempty"` // packets have passed in both directions
+	Sends bool `json:"sends,omitempty"` // packets have passed into the mesh
+	Fails bool `json:"fails,omitempty"` // the traffic has failed, or the gateway yields
 }
 
 // TrackedFlow is a conntrack entry of a TCP connection or a UDP flow.

@@ -136,6 +136,9 @@ func TestFlowsAreRefusedToOtherSitesAndLimited(t *testing.T) {
 		if err := services[0].HandleFlows(t.Context(), id, peerapi.Request{}, &resp); !errors.Is(err, errOtherSite) || resp.Flows != nil {
 			t.Errorf("%v got %d flows, %v", id, len(resp.Flows), err)
 		}
+		if err := services[0].HandleForwarding(id, new([2]peerapi.Forwarding), &resp); !errors.Is(err, errOtherSite) || resp.Forwarding != nil {
+			t.Errorf("%v got %v, %v", id, resp.Forwarding, err)
+		}
 	}
 	if err := services[0].HandleFlows(t.Context(), locals[1].Self.ID, peerapi.Request{}, &resp); err != nil || len(resp.Flows) != maxFlows {
 		t.Errorf("the standby got %d flows, %v", len(resp.Flows), err)

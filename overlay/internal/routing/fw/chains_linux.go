@@ -37,7 +37,7 @@ func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all = append(all, mapChains(f.link, d, others)...)
 	all = slices.Concat(all, snatChains(f.link, d), exitCounterChains(f.link, d), exitClientChains(f.link, d.ExitClient), icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
 	if d.CountTransit {
-		all = append(all, transitChains(f.link)...)
+		all = append(all, allTransitChains(f.link, d.Policy.Denies())...)
 	}
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)

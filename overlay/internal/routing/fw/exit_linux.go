@@ -56,16 +56,16 @@ func exitCounterChains(link string, d Desired) (chains []chainRules) {
 	return chains
 }
 
-// ExitTransit returns Offered and Inbound of the IPv4 and IPv6 packets for the internet. They are zero without Desired.Exit,
+// ExitTransit returns Offered and Passed of the IPv4 and IPv6 packets for the internet. They are zero without Desired.Exit,
 // and if the table cannot be read.
-func (f *Firewall) ExitTransit() (out [2]Transit) {
+func (f *Firewall) ExitTransit() (out [2]Direction) {
 	f.turn <- struct{}{}
 	defer func() { <-f.turn }()
 	offered, _ := f.readCounters(exitOffered)
 	passed, _ := f.readCounters(exitPassed)
 	if n := len(offered) - len(out); n >= 0 && len(passed) == len(offered) {
 		for family := range out {
-			out[family] = Transit{Offered: offered[n+family], Inbound: passed[n+family]}
+			out[family] = Direction{Offered: int64(offered[n+family]), Passed: int64(passed[n+family])}
 		}
 	}
 	return out

@@ -55,7 +55,7 @@
 //
 // The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //
-// The chains that begin with "transit-" count what a gateway with a standby forwards (docs/dev/forwarding-test.md).
+// The chains that begin with "transit-" count what the gateway forwards (docs/dev/forwarding-test.md).
 //
 // There are no named sets: old programs that list all sets, as in images of kube-proxy, crash on those
 // of newer ones.
@@ -299,7 +299,7 @@ func (d Desired) digest() string {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))
 	}
 	if d.CountTransit {
-		sum = sha256.Sum256(fmt.Append(sum[:], "transit"))
+		sum = sha256.Sum256(fmt.Append(sum[:], "transit 2"))
 	}
 	for _, e := range d.Expiries {
 		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))

@@ -26,7 +26,7 @@ func (*Firewall) Repair() error { return unsupported() }
 func (*Firewall) CountHits() error { return nil }
 
 // ExitTransit returns no packets.
-func (*Firewall) ExitTransit() (out [2]Transit) { return out }
+func (*Firewall) ExitTransit() (out [2]Direction) { return out }
 
 // Transit returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0, unsupported() }

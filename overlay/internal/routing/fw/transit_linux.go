@@ -14,40 +14,59 @@ import (
 const (
 	beforeAll nftables.ChainPriority = math.MinInt32 + 1
 	afterAll  nftables.ChainPriority = math.MaxInt32 - 1
+	// afterDefrag follows NF_IP_PRI_CONNTRACK_DEFRAG, so that prerouting counts a datagram once, as the input hook does.
+	afterDefrag nftables.ChainPriority = -400 + 1
 )
 
-// transitChains count the packets for Transit. Each chain has its rules for IPv4, then the same for IPv6.
-func transitChains(link string) []chainRules {
+// transitChains count the packets of one family for Transit.
+func transitChains(link string, acl bool, family byte) []chainRules {
 	const udpHeader = 8
-	test := func(payload string) []expr.Any {
-		return []expr.Any{
-			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_UDP}},
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: udpHeader, Len: uint32(len(payload))},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte(payload)},
-		}
+	icmp, unreachable := byte(unix.IPPROTO_ICMP), byte(3) // RFC 792
+	if family == unix.NFPROTO_IPV6 {
+		icmp, unreachable = unix.IPPROTO_ICMPV6, 1 // RFC 4443
 	}
-	chain := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...[]expr.Any) chainRules {
-		c := chainRules{chain: baseChain(name, hook, priority)}
-		for _, family := range []byte{unix.NFPROTO_IPV4, unix.NFPROTO_IPV6} {
-			for _, r := range rules {
-				c.rules = append(c.rules, slices.Concat(matchFamily(family), r))
-			}
-		}
-		return c
+	protocol := func(number byte) []expr.Any {
+		return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{number}}}
 	}
-	count, drop := []expr.Any{&expr.Counter{}}, []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}}
+	carries := func(number byte, offset uint32, b ...byte) []expr.Any {
+		return append(protocol(number),
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: uint32(len(b))},
+			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: b})
+	}
+	count := func(matches ...[]expr.Any) []expr.Any {
+		return slices.Concat(matchFamily(family), slices.Concat(matches...), []expr.Any{&expr.Counter{}})
+	}
+	test := func(payload string, oif []expr.Any) []expr.Any {
+		return append(count(oif, carries(unix.IPPROTO_UDP, udpHeader, []byte(payload)...)), &expr.Verdict{Kind: expr.VerdictDrop})
+	}
 	in, out := matchLink(expr.MetaKeyIIFNAME, link), matchLink(expr.MetaKeyOIFNAME, link)
-	// Before Linux 5.5 postrouting does not know the incoming interface, and only the test packets count.
-	forwarded := []expr.Any{&expr.Meta{Key: expr.MetaKeyIIF, Register: 1}, &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)}}
-	return []chainRules{
-		chain("transit-offered", nftables.ChainHookPrerouting, beforeAll, slices.Concat(in, count)),
-		chain("transit-entered", nftables.ChainHookForward, beforeAll, slices.Concat(test(testPayload), count)),
-		chain("transit-left", nftables.ChainHookForward, afterAll, slices.Concat(test(testPayload), count)),
-		chain("transit-passed", nftables.ChainHookPostrouting, afterAll,
-			slices.Concat(test(TestInbound), drop), slices.Concat(out, test(TestOutbound), drop), slices.Concat(test(TestOutbound), drop),
-			slices.Concat(in, count), slices.Concat(out, forwarded, count)),
+	all := []chainRules{
+		{baseChain("transit-offered", nftables.ChainHookPrerouting, afterDefrag), [][]expr.Any{count(in)}},
+		{baseChain("transit-local", nftables.ChainHookInput, beforeAll), [][]expr.Any{count(in)}},
+		{baseChain("transit-entered", nftables.ChainHookForward, beforeAll), [][]expr.Any{count(in), count(out)}},
+		{baseChain("transit-left", nftables.ChainHookForward, afterAll), [][]expr.Any{
+			count(in), count(out), count(in, protocol(unix.IPPROTO_TCP)), count(in, protocol(icmp)),
+		}},
+		// Before Linux 5.5 postrouting does not know the incoming interface.
+		{baseChain("transit-passed", nftables.ChainHookPostrouting, afterAll), [][]expr.Any{
+			test(TestInbound, nil), test(TestOutbound, out), test(TestOutbound, nil), count(out), count(out, carries(icmp, 0, unreachable)),
+		}},
 	}
+	if acl { // around both copies of the chain "arriving"; this order of reading never underestimates the denials
+		all = append(all,
+			chainRules{baseChain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2), [][]expr.Any{count(in)}},
+			chainRules{baseChain("transit-judged", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle-1), [][]expr.Any{count(in)}})
+	}
+	return all
+}
+
+// allTransitChains returns chains that have their rules for IPv4, then the same for IPv6.
+func allTransitChains(link string, acl bool) []chainRules {
+	all := transitChains(link, acl, unix.NFPROTO_IPV4)
+	for i, c := range transitChains(link, acl, unix.NFPROTO_IPV6) {
+		all[i].rules = append(all[i].rules, c.rules...)
+	}
+	return all
 }
 
 // Transit returns the counters of IPv4 and IPv6, and the Generation of the table that has them. It needs Desired.CountTransit.
@@ -55,7 +74,7 @@ func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 	f.turn <- struct{}{}
 	defer func() { <-f.turn }()
 	var counters [2][]uint64
-	for _, c := range transitChains(f.link) {
+	for _, c := range allTransitChains(f.link, f.desired != nil && f.desired.Policy.Denies()) {
 		n, err := f.readCounters(c.chain.Name)
 		if err != nil {
 			return out, 0, fmt.Errorf("read the counters of chain %s: %w", c.chain.Name, err)
@@ -65,8 +84,14 @@ func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 		}
 		counters[0], counters[1] = append(counters[0], n[:len(n)/2]...), append(counters[1], n[len(n)/2:]...)
 	}
-	for family, n := range counters { // in the order of the rules; n[5] has the test packets that were routed past the overlay
-		out[family] = Transit{Offered: n[0], Entered: n[1], Left: n[2], Inbound: n[3] + n[6], Outbound: n[4] + n[7]}
+	for family, c := range counters {
+		c = append(c, 0, 0)                                 // without an ACL
+		n := func(rule int) int64 { return int64(c[rule]) } // in the order of the rules; 10 has the test packets that were routed past the overlay
+		out[family] = Transit{
+			In:       Direction{Offered: n(0) - n(1) - (n(14) - n(13)), Entered: n(2), Left: n(4), Passed: n(4), Tests: n(8)},
+			Out:      Direction{Offered: n(3), Entered: n(3), Left: n(5), Passed: n(11), Tests: n(9)},
+			Requests: n(6) + n(7), Unreachable: n(12),
+		}
 	}
 	return out, f.installed, nil
 }

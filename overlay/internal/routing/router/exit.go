@@ -112,16 +112,16 @@ const exitMemory = 60
 // watchExit warns while the host drops all packets of a family that the exit has accepted for the internet, until ctx
 // ends. The gateway does not yield, because a strict firewall may have denied the only flows.
 func (h *kernel) watchExit(ctx context.Context) {
-	var last [2]fw.Transit
+	var last [2]fw.Direction
 	var failures, idle [2]int
 	for loop.Sleep(ctx, transitSample) {
-		var now [2]fw.Transit
+		var now [2]fw.Direction
 		if want := h.applied.Load(); want != nil && want.Site.Self.Exit != 0 {
 			now = h.fw.table.ExitTransit()
 		}
 		var found []finding.Finding
 		for i, family := range site.Families {
-			if idle[i]++; now[i].Inbound > last[i].Inbound || idle[i] > exitMemory {
+			if idle[i]++; now[i].Passed > last[i].Passed || idle[i] > exitMemory {
 				failures[i], idle[i] = 0, 0
 			} else if now[i].Offered > last[i].Offered {
 				failures[i], idle[i] = failures[i]+1, 0

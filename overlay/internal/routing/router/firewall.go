@@ -28,7 +28,6 @@ type firewall struct {
 
 	repair, diagnose loop.Trigger
 	aclChanged       loop.Trigger
-	rulesChanged     atomic.Bool // since watchTransit has last looked
 
 	denies   atomic.Bool  // the ACL has a deny rule
 	warning  sync.Mutex   // held by warnUnannounced, so that an older result is never reported last
@@ -162,7 +161,7 @@ func (f *firewall) run(ctx context.Context, check func()) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() {
-		err := fw.Watch(ctx, func() { f.repair.Fire(); f.diagnose.Fire(); f.rulesChanged.Store(true) })
+		err := fw.Watch(ctx, func() { f.repair.Fire(); f.diagnose.Fire() })
 		if ctx.Err() == nil {
 			f.report.Log.Warn("cannot watch the firewall; changes are detected late", "err", err)
 		}

@@ -122,6 +122,8 @@ type Listener interface {
 	AnnouncementChanged()
 	// Rank reports whether another gateway of the site announces a prefix with addr, and whether this one is preferred.
 	Rank(addr netip.Addr) (shared, first bool)
+	// OthersForwarding asks the other gateways of the site for LANs.Forwarding, and returns the answers that arrive.
+	OthersForwarding(context.Context) [][2]Forwarding
 }
 
 // Config is the configuration of a Host.

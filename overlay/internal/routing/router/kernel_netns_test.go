@@ -3,6 +3,7 @@
 package router
 
 import (
+	"context"
 	"errors"
 	"net/netip"
 	"os/exec"
@@ -28,6 +29,8 @@ func (alone) FragmentedPeers() []netip.AddrPort    { return nil }
 func (alone) HostChanged()                         {}
 func (alone) AnnouncementChanged()                 {}
 func (alone) Rank(netip.Addr) (shared, first bool) { return false, true }
+
+func (alone) OthersForwarding(context.Context) [][2]Forwarding { return nil }
 
 // onGateway runs test in the namespace of a gateway that has the LAN 10.1.0.0/24, a default route, and the interfaces
 // pm0 and wg0. The state announces nothing. Host.Run is not called, so only the calls of the test change the host.

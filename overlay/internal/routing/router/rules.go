@@ -28,7 +28,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		rules.Ports, rules.Expiries = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}, want.Expiries()
 	}
 	rules.Source = h.sourceAddress(want, onHost)
-	rules.CountTransit = h.paired.Load()
+	rules.CountTransit = true
 	if !rules.Source.IsValid() && h.fw.table != nil {
 		translateOwnPackets(&rules, onHost, want.Announced)
 	}

@@ -2,10 +2,10 @@ package router
 
 import (
 	"context"
-	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
@@ -18,99 +18,58 @@ import (
 // CheckTransit names the warning of a gateway that was seen to forward nothing. It is stable.
 const CheckTransit = "not-forwarding"
 
-// The timers of the forwarding test (docs/dev/forwarding-test.md).
+// transitSample is the time between two readings of the counters; transitIdle is that of a single gateway without failures.
 const (
-	transitSample   = time.Second
-	transitFailures = 3                // tests in a row that must fail
-	transitPause    = 10 * time.Second // after any other test
-	transitFlows    = 4                // in one test, so that a rule against some hosts does not decide it
+	transitSample = time.Second
+	transitIdle   = 5 * time.Second
+	transitFlows  = 4 // in one test, so that a rule against some hosts does not decide it
 )
 
-// transitState decides from the tests whether one address family is blocked.
-type transitState struct {
-	lanState           // lost and the hold-down; since is when the tests began to pass again
-	suspect  bool      // a test is wanted
-	failures int       // in a row
-	next     time.Time // no test starts earlier
-}
-
-// observe takes the counters of one sample, and reports whether to start a test. changed says that the rules have changed.
-func (s *transitState) observe(now time.Time, seen fw.Transit, changed bool) bool {
-	if seen.Inbound > 0 && seen.Outbound > 0 {
-		s.conclude(now, true)
-		return false
-	}
-	s.suspect = s.suspect || s.lost || changed || seen.Offered+seen.Outbound > 0
-	return s.suspect && !now.Before(s.next)
-}
-
-// conclude takes the result of a test.
-func (s *transitState) conclude(now time.Time, forwards bool) {
-	switch {
-	case !forwards:
-		s.failures, s.since = s.failures+1, time.Time{}
-		if !s.lost && s.failures >= transitFailures {
-			s.lost = true
-			s.penalise(now)
-		}
-	case s.lost && s.since.IsZero():
-		s.failures, s.since = 0, now
-	default:
-		s.failures, s.suspect, s.lost = 0, false, s.lost && now.Sub(s.since) < s.hold
-	}
-}
-
-// watchTransit makes a gateway with a standby yield while it is seen to forward nothing, until ctx ends.
+// watchTransit reports a gateway that is seen to forward nothing, and makes it yield to a standby that does, until ctx ends.
 func (h *kernel) watchTransit(ctx context.Context) {
 	var (
 		states     [2]transitState // IPv4 and IPv6
-		testing    [2]bool
 		last       [2]fw.Transit
 		generation uint64
 	)
-	for loop.Sleep(ctx, transitSample) {
-		if !h.paired.Load() {
-			states, testing = [2]transitState{}, [2]bool{}
-			h.setBlocked(states)
-			continue
-		}
+	for pause := transitSample; loop.Sleep(ctx, pause); {
 		counters, current, err := h.fw.table.Transit()
-		if err != nil || current != generation { // a new table counts from zero, and may have missed the test
-			last, generation, testing = counters, current, [2]bool{}
+		if err != nil {
 			continue
 		}
-		changed, now := h.fw.rulesChanged.Swap(false), time.Now()
-		for family, c := range counters {
-			s, was := &states[family], last[family]
-			seen := fw.Transit{Offered: c.Offered - was.Offered, Inbound: c.Inbound - was.Inbound, Outbound: c.Outbound - was.Outbound, Entered: c.Entered - was.Entered, Left: c.Left - was.Left}
-			if testing[family] {
-				if s.conclude(now, h.forwards(seen)); s.failures == 0 || s.lost {
-					s.next = now.Add(transitPause)
-				}
-				seen = fw.Transit{} // the test packets are no reason for another test
-			}
-			if testing[family] = s.observe(now, seen, changed); testing[family] {
-				if testing[family] = h.startTest(family == 1); !testing[family] {
-					s.next = now.Add(transitPause)
-				}
-			}
+		if current != generation { // a new table counts from zero, and may have missed a test
+			last, generation, states[0].testing, states[1].testing = [2]fw.Transit{}, current, false, false
 		}
-		last = counters
-		h.setBlocked(states)
+		paired, dropsAll := h.paired.Load(), sync.OnceValue(h.dropsAll)
+		answers := sync.OnceValue(func() [][2]Forwarding { return h.cfg.Listener.OthersForwarding(ctx) })
+		for family, c := range counters {
+			states[family].step(time.Now(), transitSampled{
+				Transit: c.Since(&last[family]), paired: paired, dropsAll: dropsAll,
+				test: func() bool { return h.startTest(family == 1) },
+				others: func() (all Forwarding, answered bool) {
+					for _, a := range answers() {
+						all = Forwarding{Works: all.Works || a[family].Works, Sends: all.Sends || a[family].Sends, Fails: all.Fails || a[family].Fails}
+					}
+					return all, len(answers()) > 0
+				},
+			})
+		}
+		h.publishTransit(states)
+		if pause = transitSample; !paired && states[0].dropped+states[1].dropped == 0 {
+			pause = transitIdle
+		}
 	}
 }
 
-// forwards judges a test. A chain of the forward hook that accepts some flows and drops the test is merely strict.
-func (h *kernel) forwards(seen fw.Transit) bool {
-	if seen.Inbound > 0 && seen.Outbound > 0 {
-		return true
-	}
-	if seen.Entered == seen.Left {
+// dropsAll reports whether a chain of the forward hook certainly drops all new connections of one direction.
+func (h *kernel) dropsAll() bool {
+	want := h.applied.Load()
+	if want == nil {
 		return false
 	}
-	_, lans := h.testedLANs(*h.applied.Load()) // what Docker accepts for its own bridges does not count
-	chains, err := fw.Diagnose(h.cfg.Interface, nil, lans)
-	return !slices.ContainsFunc(chains, func(c fw.Finding) bool { return c.Certain }) && (len(chains) > 0 || err != nil)
+	_, lans := h.testedLANs(*want)                       // what Docker accepts for its own bridges does not count
+	chains, _ := fw.Diagnose(h.cfg.Interface, nil, lans) // a chain that cannot be read is not certain
+	return slices.ContainsFunc(chains, func(c fw.Finding) bool { return c.Certain })
 }
 
 // startTest sends test packets, and reports whether it could.
@@ -133,9 +92,7 @@ func (h *kernel) startTest(ipv6 bool) bool {
 	}
 	err := sendTest(h.cfg.Interface, flows)
 	if err != nil {
-		h.cfg.Report.Set("forwarding test", finding.Finding{Note: true, Cause: "this gateway cannot test whether it forwards, and would not yield to its standby: " + err.Error()})
-	} else {
-		h.cfg.Report.Set("forwarding test")
+		h.cfg.Report.Log.Debug("cannot send test packets", "err", err)
 	}
 	return err == nil
 }
@@ -185,23 +142,22 @@ func randomHost(prefixes []netip.Prefix, ipv6 bool) (netip.Addr, string) {
 	return a, route.Interface
 }
 
-// setBlocked publishes the verdicts.
-func (h *kernel) setBlocked(states [2]transitState) {
-	var found []finding.Finding
-	changed := false
+// publishTransit sets the priorities, the warnings and the answer to the other gateways of the site.
+func (h *kernel) publishTransit(states [2]transitState) {
+	var (
+		found      []finding.Finding
+		forwarding [2]Forwarding
+		changed    bool
+	)
 	for family, name := range []string{"IPv4", "IPv6"} {
 		s := states[family]
-		changed = h.cfg.LANs.blocked[family].Swap(s.lost) != s.lost || changed
-		switch {
-		case s.lost && s.failures > 0:
-			found = append(found, finding.Finding{
-				Cause: "this gateway forwards no " + name + " packets between its LAN and the mesh, not even those of an established test flow; the other gateways of this site are preferred",
-				Fix:   "follow the other warnings; meshd doctor --to HOST shows where packets stop",
-			})
-		case s.lost:
-			found = append(found, finding.Finding{Cause: fmt.Sprintf("this gateway forwards %s packets again, and takes its prefixes back after a hold-down of %v", name, s.hold)})
+		forwarding[family] = s.forwarding(time.Now())
+		changed = h.cfg.LANs.blocked[family].Swap(s.yields()) != s.yields() || changed
+		if cause := s.warning(name); cause != "" {
+			found = append(found, finding.Finding{Cause: cause, Fix: "follow the other warnings; meshd doctor --to HOST shows where packets stop"})
 		}
 	}
+	h.cfg.LANs.forwarding.Store(&forwarding)
 	if h.cfg.Report.Set(CheckTransit, found...); changed {
 		h.cfg.Listener.AnnouncementChanged()
 	}
