@@ -127,7 +127,9 @@ func diagnoseChain(rs *ruleset, base *nftables.Chain, link string, lans []string
 			continue
 		}
 		in, out = in || p.in == link, out || p.out == link
-		f.Certain = f.Certain || !o.maybe
+		f.Certain4 = f.Certain4 || !o.maybe && p.family == unix.NFPROTO_IPV4
+		f.Certain6 = f.Certain6 || !o.maybe && p.family == unix.NFPROTO_IPV6
+		f.Certain = f.Certain4 || f.Certain6
 		if why == "" {
 			why = o.why
 		}

@@ -350,6 +350,8 @@ type Finding struct {
 	// Certain is false if some rule accepts a part of the packets, or may
 	// do so, or if the rules could not be read.
 	Certain bool
+	// Certain4 and Certain6 are Certain for one address family. Only Diagnose sets them.
+	Certain4, Certain6 bool
 	// Why is one line for people.
 	Why string
 	// Fix is the exact command to type in a shell.

@@ -40,12 +40,13 @@ func (h *kernel) watchTransit(ctx context.Context) {
 		if current != generation { // a new table counts from zero, and may have missed a test
 			last, generation, states[0].testing, states[1].testing = [2]fw.Transit{}, current, false, false
 		}
-		paired, dropsAll := h.paired.Load(), sync.OnceValue(h.dropsAll)
+		paired := h.paired.Load()
 		answers := sync.OnceValue(func() [][2]Forwarding { return h.cfg.Listener.OthersForwarding(ctx) })
 		for family, c := range counters {
 			states[family].step(time.Now(), transitSampled{
-				Transit: c.Since(&last[family]), paired: paired, dropsAll: dropsAll,
-				test: func() bool { return h.startTest(family == 1) },
+				Transit: c.Since(&last[family]), paired: paired,
+				dropsAll: sync.OnceValue(func() bool { return h.dropsAll(family == 1) }),
+				test:     func() bool { return h.startTest(family == 1) },
 				others: func() (all Forwarding, answered bool) {
 					for _, a := range answers() {
 						all = Forwarding{Works: all.Works || a[family].Works, Sends: all.Sends || a[family].Sends, Fails: all.Fails || a[family].Fails}
@@ -61,15 +62,15 @@ func (h *kernel) watchTransit(ctx context.Context) {
 	}
 }
 
-// dropsAll reports whether a chain of the forward hook certainly drops all new connections of one direction.
-func (h *kernel) dropsAll() bool {
+// dropsAll reports whether a chain of the forward hook certainly drops all new connections of a family in one direction.
+func (h *kernel) dropsAll(ipv6 bool) bool {
 	want := h.applied.Load()
 	if want == nil {
 		return false
 	}
 	_, lans := h.testedLANs(*want)                       // what Docker accepts for its own bridges does not count
 	chains, _ := fw.Diagnose(h.cfg.Interface, nil, lans) // a chain that cannot be read is not certain
-	return slices.ContainsFunc(chains, func(c fw.Finding) bool { return c.Certain })
+	return slices.ContainsFunc(chains, func(c fw.Finding) bool { return c.Certain4 && !ipv6 || c.Certain6 && ipv6 })
 }
 
 // startTest sends test packets, and reports whether it could.
