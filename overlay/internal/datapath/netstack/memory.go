@@ -112,6 +112,20 @@ func (s *Stack) checkIdleBuffers() {
 	}
 }
 
+// startReceiveBuffer gives a new connection bulkBuffer while such buffers fill a quarter of the limit at most. A peer can
+// then deliver a message and exit before the first Read.
+func (c *tcpConn) startReceiveBuffer() {
+	c.stack.mu.Lock()
+	open := int64(len(c.stack.conns))
+	c.stack.mu.Unlock()
+	if (open+1)*bulkBuffer <= c.stack.memory.limit.Load()/4 {
+		c.receiveBuffer.wanted = bulkBuffer
+		c.tuneReceiveBuffer(0)
+		c.receiveBuffer.active.Store(false) // it is idle and empty
+		c.stack.memory.charge(&c.receiveBuffer, 0)
+	}
+}
+
 // tuneReceiveBuffer resizes the receive buffer after a Read of n bytes.
 func (c *tcpConn) tuneReceiveBuffer(n int) {
 	b, ep := &c.receiveBuffer, c.ep.(*tcp.Endpoint)

@@ -48,6 +48,7 @@ func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network strin
 	local, _ := ep.GetLocalAddress() // never fails
 	c := &tcpConn{inbound: inbound, conn: conn{s.newSocket(ep, network, net.TCPAddrFromAddrPort(addrPort(local)), net.TCPAddrFromAddrPort(remote))}}
 	c.sendBuffer.least, c.receiveBuffer.least = minSendBuffer, minReceiveBuffer
+	c.startReceiveBuffer()
 	c.watch(queue, c)
 	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) // fails only if the stack is closed
 	s.mu.Lock()
