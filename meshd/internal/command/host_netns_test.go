@@ -97,7 +97,7 @@ func TestHostileHostIsNamedAndLeftAlone(t *testing.T) {
 		{
 			"unreadable key",
 			`chmod 000 state/identity.key; exec setpriv --bounding-set=-dac_override,-dac_read_search --inh-caps=-dac_override,-dac_read_search "$meshd" run --state state`,
-			[]string{"state/identity.key: permission denied", "hint: run this as the owner of "},
+			[]string{"state/identity.key: permission denied", "hint: root must be the owner of "},
 		},
 		{
 			"key that others may read",
