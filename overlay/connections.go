@@ -43,7 +43,7 @@ func (m *Mesh) drainUntil(ctx context.Context, stall time.Duration) error {
 func (m *Mesh) probeConnections(id GatewayID) {
 	r, known := m.registry.Get(id)
 	if stack := m.device.Netstack(); stack != nil && known {
-		stack.Probe(func(addr netip.Addr) bool { return announces(r, addr) })
+		stack.Probe(func(addr netip.Addr) bool { return r.HasAddress(addr) })
 	}
 }
 
@@ -57,7 +57,7 @@ func (m *Mesh) resetOrphans() {
 	members := sync.OnceValue(m.registry.Members)
 	stack.Reset(func(addr netip.Addr) bool {
 		return !slices.Contains(stack.Addresses(), addr) && !m.usesExit(addr) && !slices.ContainsFunc(members(), func(r *record.Record) bool {
-			return r.Overlay == addr || !m.self.Block.Contains(addr) && announces(r, addr)
+			return r.Overlay == addr || !m.self.Block.Contains(addr) && r.HasAddress(addr)
 		})
 	})
 }

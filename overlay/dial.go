@@ -173,19 +173,7 @@ func (m *Mesh) owners(host string) (netip.Addr, []*record.Record) {
 		return addr, m.named(host)
 	}
 	addr = addr.Unmap()
-	return addr, slices.DeleteFunc(m.registry.Members(), func(r *record.Record) bool { return r.ID == m.self.ID || !announces(r, addr) })
-}
-
-func announces(r *record.Record, addr netip.Addr) bool {
-	if r.Overlay == addr {
-		return true
-	}
-	for _, route := range r.Routes {
-		if route.Prefix.Contains(addr) {
-			return true
-		}
-	}
-	return false
+	return addr, slices.DeleteFunc(m.registry.Members(), func(r *record.Record) bool { return r.ID == m.self.ID || !r.HasAddress(addr) })
 }
 
 // isLocal reports whether addr is that of this gateway, or behind it.

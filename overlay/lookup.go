@@ -164,7 +164,7 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 // worthTrying reports whether a member has none of some addresses, and is up or may be up in a moment.
 func (m *Mesh) worthTrying(r *record.Record, tried []netip.Addr) bool {
 	starting := m.self.Now().Sub(m.started).Abs() < dialTimeout/2
-	return !slices.ContainsFunc(tried, func(a netip.Addr) bool { return announces(r, a) }) &&
+	return !slices.ContainsFunc(tried, func(a netip.Addr) bool { return r.HasAddress(a) }) &&
 		(r.ID == m.self.ID || m.isUp(r.ID) || starting || m.leaves.Opening(r.ID))
 }
 

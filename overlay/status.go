@@ -416,7 +416,7 @@ func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 	slices.SortFunc(records, peers.ByName)
 	for _, r := range records {
 		c := r.Chain.Certificate
-		if r.ID == m.self.ID || !m.leaves.IsPeer(r) || c.Ephemeral && (r.Left || !r.ValidAt(now) || m.registry.Revoked(r.Chain)) {
+		if r.ID == m.self.ID || !m.leaves.IsPeer(r) || c.Ephemeral && !m.registry.IsMember(r) {
 			continue
 		}
 		p := PeerStatus{

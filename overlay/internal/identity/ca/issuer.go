@@ -36,7 +36,7 @@ var ErrNotIssuer = errors.New("this gateway holds no issuing key")
 
 // Listener receives the outcome of Issuer.Redeem and must not call the Issuer. membership.Service implements it.
 type Listener interface {
-	TicketRedeemed(gateway, site string, ephemeral bool)
+	TicketRedeemed(Member) // with Gateway, Site, Ephemeral and Leaf
 	TicketRefused(reason string)
 }
 
@@ -187,19 +187,30 @@ func (i *Issuer) SignPolicy(p trust.Policy) ([]byte, error) {
 	return p.Sign(i.cfg.Root.ID(), i.key)
 }
 
+// records returns those of all gateways and leaves. A join or a renewal calls recordsWith instead.
 func (i *Issuer) records() []*record.Record {
 	if i.cfg.Registry == nil {
 		return nil
 	}
-	return append(i.cfg.Registry.Find(func(r *record.Record) bool { return !r.Leaf() }), i.cfg.Registry.Directory().All()...)
+	return append(i.recordsWith(), i.cfg.Registry.Directory().All()...)
+}
+
+// recordsWith returns the records of all gateways, and of the leaves that have one of some names or addresses.
+func (i *Issuer) recordsWith(hosts ...string) []*record.Record {
+	if i.cfg.Registry == nil {
+		return nil
+	}
+	return append(i.cfg.Registry.Find(func(r *record.Record) bool { return !r.Leaf() }), i.cfg.Registry.Directory().Leaves(hosts...)...)
 }
 
 func (i *Issuer) revoked(chain trust.Chain) bool {
 	return i.cfg.Registry != nil && i.cfg.Registry.Revoked(chain)
 }
 
-func (i *Issuer) unrevokedRecords() []*record.Record {
-	return slices.DeleteFunc(i.records(), func(r *record.Record) bool { return i.revoked(r.Chain) })
+func (i *Issuer) unrevokedRecords() []*record.Record { return i.unrevoked(i.records()) }
+
+func (i *Issuer) unrevoked(records []*record.Record) []*record.Record {
+	return slices.DeleteFunc(records, func(r *record.Record) bool { return i.revoked(r.Chain) })
 }
 
 // IsRevoked reports whether peers would reject any certificate from this issuer for an identity.

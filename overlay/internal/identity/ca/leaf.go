@@ -12,7 +12,7 @@ import (
 )
 
 // renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, so it writes the ledger only once a minute,
-// with a time that no certificate of that minute outlasts. The new end of a lease reaches the disk with the next write.
+// with a time that no certificate of that minute outlasts. The new end of a lease reaches the disk with the next write of its file.
 func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
 	until := now.Add(EphemeralLifetime + trust.EphemeralTolerance)
 	i.mu.Lock()
@@ -38,9 +38,9 @@ func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now ti
 
 // withLease adds the leaf of a name that is known only from its lease: it has stopped, or this issuer has just started.
 func (i *Issuer) withLease(members []Member, name string) []Member {
-	for _, s := range i.ledger.leases {
+	for _, s := range i.ledger.findLeases(leaseKey{gateway: name}) {
 		t, identity := i.ledger.tickets.rows[s.Ticket], trust.IdentityKey(s.Identity)
-		if s.Leaf && s.Gateway == name && t != nil && !t.Cancelled && !i.ledger.members.rows[s.Identity].ended() &&
+		if s.Leaf && t != nil && !t.Cancelled && !i.ledger.members.rows[s.Identity].ended() &&
 			!slices.ContainsFunc(members, func(m Member) bool { return m.Identity == identity }) {
 			members = append(members, Member{
 				Gateway: name, Site: t.Site, ID: trust.IDOf(i.cfg.Root.ID(), identity).String(), Identity: identity,

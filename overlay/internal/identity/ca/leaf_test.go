@@ -3,7 +3,9 @@ package ca
 import (
 	"crypto/ed25519"
 	"errors"
+	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -49,6 +51,54 @@ func TestRenewalsOfLeavesWriteOnceAMinuteAndOutlastARestart(t *testing.T) {
 			t.Error("an expired leaf was renewed")
 		}
 	})
+}
+
+func TestJoinWritesNoMoreWithManyLeavesAndTheirLeasesOutlastARestart(t *testing.T) {
+	f := newFounder(t).followClock()
+	ticket := f.ticketFor(leafTicket("10.200.0.0/24"))
+	join := func(n int) *runner { return f.wantJoin(ticket, fmt.Sprintf("app-%d [10.200.0.%[1]d/32]", n)) }
+	var runners []*runner
+	var sizes []int
+	for n := range 3*maxRecentLeaves + 2 {
+		runners, sizes = append(runners, join(n+1)), append(sizes, len(statetest.Must(f.local.Store.Load(fileLedger))))
+	}
+	if first, all := slices.Max(sizes[:maxRecentLeaves]), slices.Max(sizes); all > first*11/10 {
+		t.Errorf("a join wrote up to %d bytes at first, and then %d", first, all)
+	}
+	f.restart()
+	join(len(runners) + 1)
+	f.elapse(time.Minute, true)
+	if _, chain := f.redeem(ticket, runners[0].keys); chain.Certificate.Gateway != "app-1" {
+		t.Errorf("a repeated join gives %s", chain.Certificate.Gateway)
+	}
+	statetest.Must(f.Renew(runners[1].chain, f.now))
+	f.restart()
+	f.elapse(leaseTime-time.Minute, true)
+	join(len(runners) + 2) // any leaf may have renewed before the restart
+	statetest.Must(f.Renew(statetest.Must(f.Renew(runners[2].chain, f.now.Add(-time.Minute))), f.now))
+	f.elapse(3*time.Minute, true)
+	join(1)
+	join(2)
+	join(4)
+}
+
+func TestRecordOfALeafHoldsItsAddressWhenTheLeasesAreDamaged(t *testing.T) {
+	f := newFounder(t).followClock()
+	ticket := f.ticketFor(leafTicket("10.200.0.0/24"))
+	first := f.wantJoin(ticket, "app-1 [10.200.0.1/32]")
+	for range maxRecentLeaves {
+		f.redeem(ticket, statetest.Must(state.NewKeys()))
+	}
+	statetest.Must(f.Renew(first.chain, f.now))
+	statetest.Must(0, f.local.Store.Save(fileLeaves, []byte("[{")))
+	f.restart()
+	f.wantWarning("issuer.leaves")
+	statetest.Must(0, f.announce(first, runs))
+	f.wantJoin(ticket, "app-2 [10.200.0.2/32]")
+	var overlap *OverlapError
+	if _, err := f.NewTicket(TicketRequest{Site: "two", Prefixes: first.chain.Certificate.Prefixes()}, f.local.Self, seeds, f.now); !errors.As(err, &overlap) {
+		t.Errorf("a ticket for the address of a leaf: %v", err)
+	}
 }
 
 func TestLeafOfACancelledTicketIsNotRenewed(t *testing.T) {

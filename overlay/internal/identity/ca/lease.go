@@ -56,12 +56,13 @@ func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest
 	l := i.ledger
 	var slot lease
 	var err error
-	retry := slices.IndexFunc(l.leases, func(s lease) bool { return s.Ticket == id && s.Identity == key(req.Identity) && !now.After(s.Until) })
+	own := l.findLeases(leaseKey{identity: key(req.Identity)})
+	retry := slices.IndexFunc(own, func(s *lease) bool { return s.Ticket == id && !now.After(s.Until) })
 	switch m := l.members.rows[key(req.Identity)]; {
 	case m.ended() || i.IsRevoked(req.Identity):
 		return refuse(errRemoved.Error())
 	case retry >= 0:
-		slot = l.leases[retry]
+		slot = *own[retry]
 	case m != nil:
 		return refuse("these keys belong to the member " + m.Gateway + "; join with an empty state directory")
 	case now.After(t.Expiry):
@@ -115,7 +116,7 @@ func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
 // freeSlotLocked returns the first name and address of a ticket that nothing holds. The first, because a reused
 // name supersedes the record that gateways of release 0.2.0 keep for two more hours.
 func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (lease, error) {
-	if g := i.cfg.Registry; g != nil && t.Leaf && i.leaves() >= record.MaxLeaves {
+	if g := i.cfg.Registry; g != nil && t.Leaf && g.Directory().Len() >= record.MaxLeaves && i.leaves() >= record.MaxLeaves {
 		return lease{}, fmt.Errorf("the organisation has %d leaves, which is the limit", record.MaxLeaves)
 	} else if g != nil && t.Ephemeral && !t.Leaf && g.Running(i.delegation) >= record.MaxPerDelegation*3/4 {
 		return lease{}, fmt.Errorf("the organisation has %d gateways, and keeps the remaining places for permanent ones", record.MaxPerDelegation*3/4)
@@ -163,7 +164,7 @@ func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter
 			hold(m.Gateway, m.prefixes()...)
 		}
 	}
-	for _, r := range i.unrevokedRecords() {
+	for _, r := range i.unrevoked(i.recordsWith()) {
 		if c := r.Chain.Certificate; r.ValidAt(now) {
 			hold(c.Gateway, c.Prefixes()...)
 		}
@@ -174,23 +175,50 @@ func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter
 		}
 	}
 	return func(yield func(lease) bool) {
-		for n := range t.Slots(t.Prefixes) {
+		slots, start, found := t.Slots(t.Prefixes), l.leaves.cursor[id], false
+		for n := range slots {
+			n = (start + n) % slots
 			name, prefixes := t.Slot(n+1, t.Gateway, t.Prefixes)
 			slot := lease{Gateway: name}
 			if t.Pooled {
 				slot.Address = prefixes[0]
 			}
-			if !names[name] && !addresses[slot.Address] && !slices.ContainsFunc(wider, slot.Address.Overlaps) && !yield(slot) {
+			if names[name] || addresses[slot.Address] || slices.ContainsFunc(wider, slot.Address.Overlaps) ||
+				slices.ContainsFunc(i.leavesInLocked(slot, now), func(leaf string) bool { return !replaces || leaf != t.Gateway }) {
+				continue
+			}
+			if t.Leaf && id != "" && !found {
+				l.leaves.cursor[id], found = n, true
+			}
+			if !yield(slot) {
 				return
 			}
 		}
 	}
 }
 
+// leavesInLocked returns the names of the leaves that have the name or address of a slot, by a record or by fileLeaves.
+func (i *Issuer) leavesInLocked(slot lease, now time.Time) (names []string) {
+	for _, k := range slot.keys() {
+		for _, s := range i.ledger.leaves.index[k] {
+			names = append(names, s.Gateway)
+		}
+	}
+	if i.cfg.Registry == nil {
+		return names
+	}
+	for _, r := range i.unrevoked(i.cfg.Registry.Directory().Leaves(slot.Gateway, slot.Address.Addr().String())) {
+		if c := r.Chain.Certificate; r.ValidAt(now) && (c.Gateway == slot.Gateway || c.Site != slot.Gateway) {
+			names = append(names, c.Gateway)
+		}
+	}
+	return names
+}
+
 // signEphemeralLocked signs a certificate above a generation. Generations follow the clock, so that a later holder
 // of a name supersedes all earlier ones, of which nothing is stored.
 func (i *Issuer) signEphemeralLocked(req certifyRequest, above uint64, now time.Time) (trust.Chain, error) {
-	for _, r := range i.records() {
+	for _, r := range i.recordsWith(req.gateway) {
 		if c := r.Chain.Certificate; c.Gateway == req.gateway && i.sharesLedger(r.Chain.Delegation) {
 			above = max(above, c.Generation)
 		}
@@ -202,9 +230,8 @@ func (i *Issuer) signEphemeralLocked(req certifyRequest, above uint64, now time.
 func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
 	l, c := i.ledger, chain.Certificate
 	t := l.tickets.rows[hex.EncodeToString(c.Ticket[:])]
-	rival := func(s lease) bool {
-		return s.Identity != key(c.Identity) && !now.After(s.Until) && (s.Gateway == c.Gateway || s.Address.IsValid() && s.Address == c.Address)
-	}
+	leases := append(l.findLeases(leaseKey{gateway: c.Gateway}), l.findLeases(leaseKey{address: c.Address})...)
+	rival := func(s *lease) bool { return s.Identity != key(c.Identity) && !now.After(s.Until) }
 	_, permanent := l.holders()[c.Gateway]
 	switch {
 	case identity != c.Identity:
@@ -215,17 +242,22 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 		return trust.Chain{}, errors.New("the ticket of this ephemeral member was cancelled, or is not known here")
 	case l.members.rows[key(identity)].ended() || i.revoked(chain):
 		return trust.Chain{}, errRemoved
-	case permanent || slices.ContainsFunc(l.leases, rival):
+	case permanent || slices.ContainsFunc(leases, rival):
 		return trust.Chain{}, fmt.Errorf("the name or address of %s went to another gateway", c.Gateway)
 	}
 	next, err := i.signEphemeralLocked(certifyRequest{
 		gateway: c.Gateway, site: c.Site, prefixes: c.Prefixes(), identity: identity, relay: t.Relay, ticket: c.Ticket,
 		ephemeral: true, leaf: c.Leaf, use: c.Use, address: c.Address,
 	}, c.Generation, now)
-	if err == nil && t.Owner == l.id {
+	if err != nil || t.Owner != l.id {
+		return next, err
+	}
+	if n := slices.IndexFunc(leases, func(s *lease) bool { return s.Leaf && s.Identity == key(c.Identity) }); n >= 0 {
+		leases[n].Until, leases[n].Left = latest(leases[n].Until, next.Certificate.AcceptedUntil().UTC()), false
+	} else {
 		l.putLease(next.Certificate)
 	}
-	return next, err
+	return next, nil
 }
 
 // ExpireLeases frees the names and addresses that no valid certificate has. synced says that this gateway has the
@@ -233,7 +265,7 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 // renewed the rest.
 func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 	i.mu.Lock()
-	none := len(i.ledger.leases) == 0
+	none := len(i.ledger.leases)+len(i.ledger.leaves.all) == 0
 	i.mu.Unlock()
 	if none {
 		return nil
@@ -245,20 +277,26 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 				valid[key(r.Chain.Certificate.Identity)] = r
 			}
 		}
-		var kept []lease
-		for _, s := range l.leases {
-			r, m := valid[s.Identity], l.members.rows[s.Identity]
-			if r != nil && (!synced || s.Left) {
-				s.Left = r.Left
+		expire := func(leases []lease) (kept []lease, changed bool) {
+			for _, s := range leases {
+				r, m := valid[s.Identity], l.members.rows[s.Identity]
+				if r != nil && (!synced || s.Left) {
+					s.Left = r.Left
+				}
+				over := r == nil && now.After(s.Until) && (synced || s.Left) && (!s.Leaf || now.After(l.unsavedUntil))
+				if !over && (m == nil || m.live() && !m.Ran) {
+					kept = append(kept, s)
+				}
 			}
-			over := r == nil && now.After(s.Until) && (synced || s.Left) && (!s.Leaf || now.After(l.unsavedUntil))
-			if !over && (m == nil || m.live() && !m.Ran) {
-				kept = append(kept, s)
+			if changed = !slices.Equal(kept, leases); changed {
+				clear(l.leaves.cursor)
+				*l.version++
 			}
+			return kept, changed
 		}
-		if !slices.Equal(kept, l.leases) {
-			l.leases = kept
-			*l.version++
+		l.leases, _ = expire(l.leases)
+		if kept, changed := expire(l.leaves.all); changed {
+			l.leaves = newLeafLeases(kept)
 		}
 		return nil
 	})
@@ -267,6 +305,9 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 // ticketWarningsLocked names this issuer's reusable tickets that will soon refuse a join, or do. One for permanent
 // members is made to be used up.
 func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
+	if l := i.ledger; l.leaves.damaged != nil && now.Before(l.unsavedUntil) {
+		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another", l.leaves.damaged, l.unsavedUntil.Format(time.DateTime)))
+	}
 	for _, s := range i.ticketsLocked() {
 		t := i.ledger.tickets.rows[s.ID]
 		if t.Owner != i.ledger.id || !t.Reusable() || now.After(t.Expiry) || !t.Ephemeral && !t.Redeemed.IsZero() {
@@ -278,7 +319,9 @@ func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 		slots := t.Slots(t.Prefixes)
 		taken := slots
 		for range i.freeSlotsLocked(s.ID, t, now) {
-			taken--
+			if taken--; taken*5 < slots*4 {
+				break
+			}
 		}
 		if taken*5 >= slots*4 && t.Redeemed.IsZero() {
 			warn("%d of %d names and addresses are taken, and joins fail when all are: make a ticket with a larger pool", taken, slots)
@@ -309,7 +352,7 @@ func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {
 
 // hasMembersLocked reports whether a lease or a record has a certificate of a ticket that has not expired.
 func (i *Issuer) hasMembersLocked(id string, now time.Time) bool {
-	all := slices.Clone(i.ledger.leases)
+	all := slices.Collect(i.ledger.allLeases())
 	for _, r := range i.records() {
 		all = append(all, leaseOf(r.Chain.Certificate))
 	}

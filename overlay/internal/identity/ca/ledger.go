@@ -32,6 +32,7 @@ type ledger struct {
 	promised  map[string][]TicketStatus // the open tickets of issuers of release 0.2.0, by their gateway IDs
 	clock     pruneClock
 	leases    []lease
+	leaves    *leafLeases
 
 	leafHorizon time.Time // no renewal of a leaf is accepted after it
 
@@ -72,6 +73,7 @@ func newLedger(d *trust.Delegation) *ledger {
 		members: newTable[key, *member](v), tickets: newTable[string, *ledgerTicket](v), organisations: newTable[string, organisation](v),
 		removedNames: newTable[string, removedName](v), carried: newTable[string, flag](v),
 		id: randomHex(), nextGrant: 1, promised: make(map[string][]TicketStatus), term: termOf(d), session: randomHex(), version: v,
+		leaves: newLeafLeases(nil),
 	}
 }
 
@@ -96,7 +98,8 @@ func loadLedger(store state.Store, d *trust.Delegation) (*ledger, error) {
 		_ = store.Save(fileLedger+".damaged", b) // a full disk must not keep the gateway from starting
 		return newLedger(d), nil
 	}
-	return l, nil
+	l.leaves, err = loadLeafLeases(store)
+	return l, err
 }
 
 func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
@@ -212,6 +215,7 @@ func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 			*l = before
 		}
 	}()
+	l.moveLeafLeases() // before change, so that fileLeaves never has a lease whose use the ledger has not counted
 	i.catchUpLocked(now)
 	if err := change(l); err != nil {
 		return err
@@ -220,6 +224,9 @@ func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 		return nil
 	}
 	b, err := l.encode()
+	if err == nil && l.leaves != before.leaves {
+		err = state.SaveJSON(i.cfg.Store, fileLeaves, l.leaves.all)
+	}
 	if err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 )
 
 // OverlapError is overlay.OverlapError.
@@ -35,7 +36,13 @@ func (i *Issuer) checkFreeLocked(site string, prefixes []netip.Prefix, now time.
 	if e := i.ledger.overlap(site, prefixes, now); e != nil {
 		return e
 	}
-	for _, r := range i.unrevokedRecords() {
+	var records []*record.Record
+	if len(prefixes) == 1 && prefixes[0].IsSingleIP() {
+		records = i.recordsWith(prefixes[0].Addr().String())
+	} else if len(prefixes) > 0 {
+		records = i.records()
+	}
+	for _, r := range i.unrevoked(records) {
 		c := r.Chain.Certificate
 		if c.Site == site || !r.ValidAt(now) || i.ledger.members.rows[originOf(c)].removed() {
 			continue

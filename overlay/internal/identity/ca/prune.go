@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 )
 
 const (
@@ -88,20 +89,21 @@ func (i *Issuer) pruneLocked(now time.Time) {
 		l.pruneGrants(origin, m, cutoff)
 	}
 	// For a week a join learns that its ticket has expired. Ephemeral members are renewed through their ticket.
-	inUse := make(map[string]bool)
-	for _, s := range l.leases {
-		inUse[s.Ticket] = inUse[s.Ticket] || l.members.rows[s.Identity] == nil
-	}
-	for _, r := range i.records() {
-		if c := r.Chain.Certificate; c.Ephemeral {
-			inUse[hex.EncodeToString(c.Ticket[:])] = true
+	inUse := func(id string) bool {
+		for s := range l.allLeases() {
+			if s.Ticket == id && l.members.rows[s.Identity] == nil {
+				return true
+			}
 		}
+		return slices.ContainsFunc(i.records(), func(r *record.Record) bool {
+			return r.Chain.Certificate.Ephemeral && hex.EncodeToString(r.Chain.Certificate.Ticket[:]) == id
+		})
 	}
 	l.tickets.deleteFunc(func(id string, t *ledgerTicket) bool {
 		if t.Ephemeral && t.Cancelled { // a partitioned issuer may still renew its members
-			return t.Expiry.Before(cutoff) && !inUse[id]
+			return t.Expiry.Before(cutoff) && !inUse(id)
 		}
-		return now.After(t.Expiry.Add(week)) && !inUse[id]
+		return now.After(t.Expiry.Add(week)) && !inUse(id)
 	})
 	maps.DeleteFunc(l.promised, func(_ string, tickets []TicketStatus) bool {
 		return !slices.ContainsFunc(tickets, func(t TicketStatus) bool { return now.Before(t.Expiry.Add(trust.Tolerance)) })

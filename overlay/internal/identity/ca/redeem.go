@@ -53,9 +53,9 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 	case before != after:
 		admitted = true
 		if c, err := trust.DecodeCertificate(reply.Certificate); err == nil {
-			i.cfg.Listener.TicketRedeemed(c.Gateway, c.Site, c.Ephemeral)
+			i.cfg.Listener.TicketRedeemed(Member{Gateway: c.Gateway, Site: c.Site, Ephemeral: c.Ephemeral, Leaf: c.Leaf})
 		} else {
-			i.cfg.Listener.TicketRedeemed(after.Gateway, after.Site, false) // an organisation
+			i.cfg.Listener.TicketRedeemed(Member{Gateway: after.Gateway, Site: after.Site}) // an organisation
 		}
 	}
 	return reply, admitted
@@ -125,10 +125,10 @@ func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing tru
 func (i *Issuer) grant(certificate []byte) trust.EnrolReply {
 	reply := trust.EnrolReply{Status: trust.EnrolGranted, Delegation: i.delegation.Raw(), Certificate: certificate}
 	var issuers, others []*record.Record // a strict gateway accepts ACLs from the issuers that it starts with
-	for _, r := range i.unrevokedRecords() {
+	for _, r := range i.unrevoked(i.recordsWith()) {
 		if r.Issues && r.Chain.Delegation.Kin(i.delegation) {
 			issuers = append(issuers, r)
-		} else if !r.Leaf() {
+		} else {
 			others = append(others, r)
 		}
 	}

@@ -109,7 +109,14 @@ func (l *ledger) checkSize() error {
 // CatchUp merges the certificates and revocations of the registry into the ledger, and prunes it. It returns an
 // event for each gateway name that went to another machine.
 func (i *Issuer) CatchUp(now time.Time) ([]telemetry.Event, error) {
-	return i.updateNames(now, func(*ledger) error { return nil })
+	return i.updateNames(now, func(l *ledger) error {
+		for _, r := range i.records() {
+			if r.Leaf() && i.sharesLedger(r.Chain.Delegation) { // catchUpLocked reads the gateways alone
+				l.countUse(r.Chain.Certificate, now)
+			}
+		}
+		return nil
+	})
 }
 
 // updateNames is update. It reports the names that a member loses to one that was not meant to replace it.

@@ -42,13 +42,16 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 	return t, err
 }
 
-// TicketRedeemed implements ca.Listener. Ephemeral members are too many for the audit log.
-func (s *Service) TicketRedeemed(gateway, site string, ephemeral bool) {
-	s.report.Log.Info("ticket redeemed", "peer", gateway, "site", site)
-	if !ephemeral {
-		s.report.Emit(telemetry.Event{Kind: telemetry.Redeemed, Gateway: gateway, Site: site})
+// TicketRedeemed implements ca.Listener. Ephemeral members are too many for the audit log. The join of a leaf waits
+// for the next round of Run, which reads all leases.
+func (s *Service) TicketRedeemed(m ca.Member) {
+	s.report.Log.Info("ticket redeemed", "peer", m.Gateway, "site", m.Site)
+	if !m.Ephemeral {
+		s.report.Emit(telemetry.Event{Kind: telemetry.Redeemed, Gateway: m.Gateway, Site: m.Site})
 	}
-	s.ledgerChanged()
+	if !m.Leaf {
+		s.ledgerChanged()
+	}
 }
 
 // TicketRefused implements ca.Listener.

@@ -75,7 +75,7 @@ func (s *Service) Find(ctx context.Context, host string, tried ...netip.Addr) {
 			s.needSite(r)
 		}
 		if c := r.Chain.Certificate; c.Ephemeral && c.Site == host && c.Gateway != host {
-			if slices.ContainsFunc(tried, addressOf(r)) {
+			if slices.ContainsFunc(tried, r.HasAddress) {
 				continue
 			}
 			replicas.except = append(replicas.except, r.Overlay)
@@ -191,12 +191,12 @@ func (s *Service) isServer(r *record.Record) bool {
 // matcher returns the test for the members that a target may mean.
 func (s *Service) matcher(t target) func(*record.Record) bool {
 	matches := s.hostMatcher(t.host)
-	return func(r *record.Record) bool { return matches(r) && !slices.ContainsFunc(t.except, addressOf(r)) }
+	return func(r *record.Record) bool { return matches(r) && !slices.ContainsFunc(t.except, r.HasAddress) }
 }
 
 func (s *Service) hostMatcher(host string) func(*record.Record) bool {
 	if addr, err := netip.ParseAddr(host); err == nil {
-		return func(r *record.Record) bool { return hasAddress(r, addr.Unmap()) }
+		return func(r *record.Record) bool { return r.HasAddress(addr.Unmap()) }
 	}
 	id, _ := trust.ParseGatewayID(host)
 	inZone, isDNS := strings.CutSuffix("."+host, "."+s.cfg.Self.Root.Genesis.Name+".internal")
@@ -208,14 +208,6 @@ func (s *Service) hostMatcher(host string) func(*record.Record) bool {
 
 func hasDomainOf(r *record.Record, name string) bool {
 	return slices.ContainsFunc(r.Chain.Certificate.Domains, func(domain string) bool { return trust.InDomain(name, domain) })
-}
-
-func hasAddress(r *record.Record, addr netip.Addr) bool {
-	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route record.Route) bool { return route.Prefix.Contains(addr) })
-}
-
-func addressOf(r *record.Record) func(netip.Addr) bool {
-	return func(addr netip.Addr) bool { return hasAddress(r, addr) }
 }
 
 // preferOwn returns the valid members of a list, and only those of one organisation if it has any.

@@ -160,11 +160,7 @@ func (s *Service) HandleConnect(ctx context.Context, from trust.GatewayID, req p
 func (s *Service) callMembers(caller *record.Record, t target) (found []*record.Record, lead time.Duration) {
 	registry, matches := s.cfg.Registry, s.matcher(t)
 	other := func(r *record.Record) bool { return r.ID != caller.ID && matches(r) }
-	if id, err := trust.ParseGatewayID(t.host); err != nil {
-		found = registry.Directory().Find(other)
-	} else if r, ok := registry.Directory().Get(id); ok && other(r) { // a session repeats this call while its peer is silent
-		found = append(found, r)
-	}
+	found = slices.DeleteFunc(registry.Directory().Leaves(t.host), func(r *record.Record) bool { return !other(r) })
 	if caller.Leaf() {
 		found = append(found, registry.Find(func(r *record.Record) bool { return !r.Leaf() && other(r) })...)
 	}

@@ -143,7 +143,7 @@ func (s *Service) member(id trust.GatewayID) (*record.Record, bool) {
 }
 
 func (s *Service) valid(r *record.Record) bool {
-	return r.ID != s.cfg.Self.ID && !r.Left && r.ValidAt(s.cfg.Self.Now()) && !s.cfg.Registry.Revoked(r.Chain)
+	return r.ID != s.cfg.Self.ID && s.cfg.Registry.IsMember(r)
 }
 
 // Count returns how many leaves of this organisation the directory has.

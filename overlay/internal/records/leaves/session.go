@@ -289,7 +289,7 @@ func (s *Service) scanConnections() {
 	remotes := s.cfg.Listener.Remotes()
 	slices.SortFunc(remotes, netip.Addr.Compare)
 	for _, addr := range slices.Compact(remotes) {
-		for _, r := range s.cfg.Registry.Find(func(r *record.Record) bool { return hasAddress(r, addr) }) {
+		for _, r := range s.cfg.Registry.Find(func(r *record.Record) bool { return r.HasAddress(addr) }) {
 			if !s.update(r.ID, (*session).use) && s.leaf && s.valid(r) && s.Obstacle(r) == nil {
 				_ = s.open(r.ID, (*session).use) // counted
 			}

@@ -59,7 +59,7 @@ func (s *Service) receiveClose(from trust.GatewayID) {
 	switch {
 	case !known || !s.cfg.Registry.OnDemand(from):
 		s.cfg.Report.Count("leaf.signal-refused")
-	case slices.ContainsFunc(s.cfg.Listener.Remotes(), addressOf(r)):
+	case slices.ContainsFunc(s.cfg.Listener.Remotes(), r.HasAddress):
 		s.update(from, (*session).use)
 		s.cfg.Prober.ProbeCurrent(from)
 	default:

@@ -54,9 +54,9 @@ type LeafSite struct {
 
 // LeafSites returns the sites of the leaves in the directory that are members now, sorted by ByName.
 func (g *Registry) LeafSites() []LeafSite {
-	sites, now := make(map[site.ID]LeafSite), g.self.Now()
+	sites := make(map[site.ID]LeafSite)
 	for _, r := range g.directory.All() {
-		if id := site.Of(r.Chain); !r.Left && r.ValidAt(now) && !g.Revoked(r.Chain) {
+		if id := site.Of(r.Chain); g.IsMember(r) {
 			sites[id] = LeafSite{cmp.Or(sites[id].Record, r), sites[id].Leaves + 1}
 		}
 	}

@@ -71,6 +71,11 @@ func (g *Registry) Metered(id trust.GatewayID) bool {
 // Scale is loop.Scale for the size of this mesh.
 func (g *Registry) Scale(d time.Duration) time.Duration { return loop.Scale(d, g.book.Len()) }
 
+// IsMember reports whether a record is valid now, is not revoked, and does not say that its gateway has left.
+func (g *Registry) IsMember(r *record.Record) bool {
+	return !r.Left && r.ValidAt(g.self.Now()) && !g.Revoked(r.Chain)
+}
+
 // Members returns the records of the gateways that have not left and are not revoked, sorted by ByName.
 func (g *Registry) Members() []*record.Record {
 	records := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return r.Left || g.Revoked(r.Chain) })

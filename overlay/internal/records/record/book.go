@@ -34,6 +34,7 @@ type Book struct {
 	summary    *[32]byte                     // of sorted; nil: to be made
 	waiting    map[trust.GatewayID]struct{}  // entries with a next
 	grants     grantIndex                    // of all records
+	hosts      map[host][]*Record            // of a directory
 	copies     int                           // how many records are not replicated
 }
 
@@ -363,6 +364,9 @@ func (b *Book) putLocked(e *entry, r *Record) {
 	b.raws[r.sum] = r.ID
 	b.names[r.name()] = append(b.names[r.name()], r.ID)
 	b.grants.add(r, 1)
+	for _, h := range b.hostsOf(r) {
+		b.hosts[h] = append(b.hosts[h], r)
+	}
 	b.countLocked(r, 1)
 }
 
@@ -384,6 +388,12 @@ func (b *Book) placeLocked(id trust.GatewayID) int {
 func (b *Book) unindexLocked(r *Record) {
 	delete(b.raws, r.sum)
 	b.grants.add(r, -1)
+	for _, h := range b.hostsOf(r) {
+		at := slices.Index(b.hosts[h], r)
+		if b.hosts[h] = slices.Delete(b.hosts[h], at, at+1); len(b.hosts[h]) == 0 {
+			delete(b.hosts, h)
+		}
+	}
 	b.countLocked(r, -1)
 	ids := slices.DeleteFunc(b.names[r.name()], func(id trust.GatewayID) bool { return id == r.ID })
 	if b.names[r.name()] = ids; len(ids) == 0 {

@@ -62,8 +62,45 @@ func decodePools(b []byte, ranges []netip.Prefix) []netip.Prefix {
 // leaves that are peers. It leaves those copies out of Size, Summary, Digest, Newer and Draw.
 func NewDirectory(root *trust.Root, self trust.GatewayID) *Book {
 	b := NewBook(root, self)
-	b.directory = true
+	b.directory, b.hosts = true, make(map[host][]*Record)
 	return b
+}
+
+// host is a name or an address.
+type host struct {
+	name string
+	addr netip.Addr
+}
+
+// hostsOf returns the keys of a record in the index of a directory.
+func (b *Book) hostsOf(r *Record) []host {
+	if !b.directory {
+		return nil
+	}
+	c := r.Chain.Certificate
+	all := slices.Compact([]host{{name: c.Gateway}, {name: c.Site}, {addr: r.Overlay}, {addr: c.Address.Addr()}})
+	return slices.DeleteFunc(all, func(h host) bool { return h == host{} })
+}
+
+// Leaves returns the records of a directory that have one of some hosts as their ID, name, site or address, without a search.
+func (b *Book) Leaves(hosts ...string) (found []*Record) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, name := range hosts {
+		if addr, err := netip.ParseAddr(name); err == nil {
+			found = append(found, b.hosts[host{addr: addr.Unmap()}]...)
+		} else if id, err := trust.ParseGatewayID(name); err == nil && b.entries[id] != nil {
+			found = append(found, b.entries[id].record)
+		} else {
+			found = append(found, b.hosts[host{name: name}]...)
+		}
+	}
+	return found
+}
+
+// HasAddress reports whether an address is the overlay address of the member, or in one of its routes.
+func (r *Record) HasAddress(addr netip.Addr) bool {
+	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route Route) bool { return route.Prefix.Contains(addr) })
 }
 
 // replicates reports whether a record is one of those that the book has in common with its peers.

@@ -23,7 +23,8 @@ var ErrInvalidFlow = errors.New("invalid flow")
 // Evaluate asks the gateway of a flow's destination, which may be this one, whether its ACL allows the flow.
 func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict, error) {
 	f.From, f.To = f.From.Unmap(), f.To.Unmap()
-	if _, err := parseFlow(f); err != nil {
+	flow, err := parseFlow(f)
+	if err != nil {
 		return peerapi.Verdict{}, err
 	}
 	at, err := s.judgeOf(f)
@@ -32,7 +33,7 @@ func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict
 	}
 	// A leaf may have no session with this gateway, and knows few sources. Its rules are those of its organisation.
 	if at.Leaf() && at.ID != s.cfg.Self.ID && s.cfg.Registry.SameOrganisation(at) && at.Capabilities&record.HasLocalACL == 0 {
-		return s.Try("policy", s.cfg.Registry.Policy().Source, f)
+		return s.verdictAt(at, s.cfg.Registry.SignedRules(), flow)
 	}
 	req, resp := peerapi.Request{Op: peerapi.OpVerdict, Flow: f}, peerapi.Response{}
 	if at.ID == s.cfg.Self.ID {
@@ -69,21 +70,28 @@ func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error
 	f.From, f.To = f.From.Unmap(), f.To.Unmap()
 	flow, invalid := parseFlow(f)
 	draft, syntax := s.parse(file, text)
-	source, noSource := s.gatewayOf(f.From)
 	at, noDestination := s.judgeOf(f)
-	if err := cmp.Or(invalid, syntax, noDestination, noSource); err != nil {
+	if err := cmp.Or(invalid, syntax, noDestination); err != nil {
 		return peerapi.Verdict{}, err
 	}
-	organisation := s.cfg.Registry.OrganisationOf(at)
 	if !s.cfg.Registry.SameOrganisation(at) {
-		return peerapi.Verdict{}, fmt.Errorf("%w: %v belongs to organisation %s, which has its own policy", ErrInvalidFlow, f.To, organisation)
+		return peerapi.Verdict{}, fmt.Errorf("%w: %v belongs to organisation %s, which has its own policy", ErrInvalidFlow, f.To, s.cfg.Registry.OrganisationOf(at))
 	}
 	rules := draft.Rules
 	if at.ID == s.cfg.Self.ID {
 		rules = s.cfg.Registry.WithLocalRules(rules)
 	}
+	return s.verdictAt(at, rules, flow)
+}
+
+// verdictAt evaluates rules in place of another member.
+func (s *Service) verdictAt(at *record.Record, rules []policy.Rule, flow policy.Flow) (peerapi.Verdict, error) {
+	source, err := s.gatewayOf(flow.From)
+	if err != nil {
+		return peerapi.Verdict{}, err
+	}
 	verdict := s.match(rules, flow, s.member(source), s.member(at))
-	verdict.Gateway, verdict.Organisation = at.Chain.Certificate.Gateway, organisation
+	verdict.Gateway, verdict.Organisation = at.Chain.Certificate.Gateway, s.cfg.Registry.OrganisationOf(at)
 	return verdict, nil
 }
 
@@ -173,8 +181,8 @@ func (s *Service) gatewayOf(addr netip.Addr) (*record.Record, error) {
 	if r, ok := s.cfg.Registry.Get(id); ok && routed {
 		return r, nil
 	}
-	for _, r := range s.cfg.Registry.Directory().Find(func(r *record.Record) bool { return r.Overlay == addr || r.Chain.Certificate.Address.Contains(addr) }) {
-		if !r.Left && r.ValidAt(s.cfg.Self.Now()) && !s.cfg.Registry.Revoked(r.Chain) { // a leaf without a session
+	for _, r := range s.cfg.Registry.Directory().Leaves(addr.String()) {
+		if s.cfg.Registry.IsMember(r) { // a leaf without a session
 			return r, nil
 		}
 	}

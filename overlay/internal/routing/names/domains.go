@@ -117,7 +117,7 @@ func (s *Service) buildDomains(version domainVersion) *domainTable {
 	t := &domainTable{version, make(map[string][]*record.Record), make(map[site.ID][]Domain)}
 	self := s.self()
 	gateways := slices.DeleteFunc(append([]*record.Record{self}, slices.DeleteFunc(s.cfg.Registry.All(), s.isSelf)...), func(r *record.Record) bool {
-		return len(r.Chain.Certificate.Domains) == 0 || !s.isMember(r)
+		return len(r.Chain.Certificate.Domains) == 0 || !s.cfg.Registry.IsMember(r)
 	})
 	slices.SortStableFunc(gateways, func(a, b *record.Record) int { return slices.Compare(s.claim(a), s.claim(b)) })
 	s.mu.Lock()

@@ -176,6 +176,6 @@ func (s *Service) exitGateways(ctx context.Context) []*record.Record {
 	}
 	s.find(ctx, name)
 	return slices.DeleteFunc(slices.Clone(s.labelled(siteLabel(name))), func(r *record.Record) bool {
-		return !r.Chain.Certificate.Exit || s.cfg.Registry.OrganisationOf(r) != org || !s.isMember(r)
+		return !r.Chain.Certificate.Exit || s.cfg.Registry.OrganisationOf(r) != org || !s.cfg.Registry.IsMember(r)
 	})
 }

@@ -161,7 +161,7 @@ func (s *Service) origin(r *record.Record) string { return label(r) + "." + s.do
 func (s *Service) site(name string) (gateways []*record.Record) {
 	for _, r := range append(s.labelled(name), s.self()) {
 		switch {
-		case label(r) != name || !s.isMember(r):
+		case label(r) != name || !s.cfg.Registry.IsMember(r):
 		case len(gateways) == 0 || s.precedes(r, gateways[0]):
 			gateways = []*record.Record{r}
 		case peers.SameSite(r.Chain, gateways[0].Chain):
@@ -169,10 +169,6 @@ func (s *Service) site(name string) (gateways []*record.Record) {
 		}
 	}
 	return gateways
-}
-
-func (s *Service) isMember(r *record.Record) bool {
-	return !r.Left && r.ValidAt(s.cfg.Self.Now()) && !s.cfg.Registry.Revoked(r.Chain)
 }
 
 // precedes reports whether the organisation of a has the better right to a label than that of b.

@@ -138,9 +138,9 @@ func (s *Site) Rank(a netip.Addr) (shared, first bool) {
 
 // others returns the valid records of the other gateways of this site.
 func (s *Site) others() []*record.Record {
-	own, now := s.cfg.Self.Chain(), s.cfg.Self.Now()
+	own := s.cfg.Self.Chain()
 	return slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
-		return r.ID == s.cfg.Self.ID || r.Left || site.Of(r.Chain) != site.Of(own) || !r.ValidAt(now) || s.cfg.Registry.Revoked(r.Chain)
+		return r.ID == s.cfg.Self.ID || site.Of(r.Chain) != site.Of(own) || !s.cfg.Registry.IsMember(r)
 	})
 }
 
