@@ -12,6 +12,7 @@ import (
 	"net/netip"
 	"os"
 	"runtime"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -42,7 +43,7 @@ const (
 	rtt      = 100 * time.Millisecond
 	// timedJoins is how many of the last joins are measured, within joinWindow.
 	timedJoins = 40
-	joinWindow = 20 * time.Second
+	joinWindow = 5 * time.Second
 	// joinsAtOnce stays below the handshakes that an issuer accepts at a time.
 	joinsAtOnce = 48
 )
@@ -88,7 +89,8 @@ func TestCostOfLeaves(t *testing.T) {
 		}
 	}
 	first, last := results[0], results[len(results)-1]
-	heap, traffic, join := last.leafHeap/first.leafHeap, last.leafTraffic/first.leafTraffic, last.joinBytes/first.joinBytes
+	heap, traffic := last.leafHeap/first.leafHeap, last.leafTraffic/first.leafTraffic
+	join := max(last.joinBytes/first.joinBytes, float64(last.joinCPU)/float64(first.joinCPU))
 	if max(heap, traffic, join) > 1.5 {
 		t.Error("want a growth of at most 1.5")
 	}
@@ -129,18 +131,12 @@ func measure(t *testing.T, n int) result {
 		time.Sleep(5 * time.Minute) // memberlist's timers end
 	}()
 	w.found()
+	began := time.Now()
 	w.joinLeaves(n-r.running, false)
 	w.joinLeaves(r.running-timedJoins, true)
-	time.Sleep(min(*window, time.Minute))
-
-	// What the gateways send in a quiet window is subtracted. The other leaves take no part in a join.
-	quiet, quietCPU := cost(w.gateways, func() { time.Sleep(joinWindow) })
-	busy, busyCPU := cost(w.gateways, func() {
-		over := time.After(joinWindow)
-		w.joinLeaves(timedJoins, true)
-		<-over
-	})
-	r.joinBytes, r.joinCPU = (busy-quiet+sent(w.leaves[len(w.leaves)-timedJoins:]))/timedJoins, (busyCPU-quietCPU)/timedJoins
+	t.Logf("%d leaves joined in %v of virtual time", n-timedJoins, time.Since(began).Round(time.Second))
+	time.Sleep(time.Minute)
+	r.joinBytes, r.joinCPU = w.costOfAJoin()
 
 	// The median of some pairs, which have no session yet.
 	var extra []time.Duration
@@ -178,6 +174,22 @@ func measure(t *testing.T, n int) result {
 	rest := heap()
 	r.leafHeap, r.gatewayHeap = (all-rest)/float64(r.running), (rest-empty)/gateways
 	return r
+}
+
+// costOfAJoin returns the bytes that the gateways and a new leaf send, and the CPU time of all members. It subtracts the
+// mean of a quiet window before and after the joins. The garbage collector pauses, because one cycle costs more than all joins.
+func (w *world) costOfAJoin() (float64, time.Duration) {
+	runtime.GC()
+	defer debug.SetGCPercent(debug.SetGCPercent(-1))
+	before, beforeCPU := cost(w.gateways, func() { time.Sleep(joinWindow) })
+	busy, busyCPU := cost(w.gateways, func() {
+		over := time.After(joinWindow)
+		w.joinLeaves(timedJoins, true)
+		<-over
+	})
+	busy += sent(w.leaves[len(w.leaves)-timedJoins:])
+	after, afterCPU := cost(w.gateways, func() { time.Sleep(joinWindow) })
+	return (busy - (before+after)/2) / timedJoins, (busyCPU - (beforeCPU+afterCPU)/2) / timedJoins
 }
 
 func (w *world) must(err error) {
