@@ -412,13 +412,7 @@ func TestRevokedLeafLosesItsConnectionsWithinFiveSeconds(t *testing.T) {
 				}
 				w.must(err)
 				w.within(5*time.Second-time.Since(began), "the connections end", func() bool { return ended(conns[0]) && ended(conns[1]) })
-				if _, err := doomed.try(a.name(), 15*time.Second); err == nil {
-					t.Error("a revoked leaf connects again")
-				}
-				if _, err := a.try(name, 15*time.Second); !errors.Is(err, overlay.ErrUnknownGateway) {
-					t.Errorf("a dial to a revoked leaf: %v", err)
-				}
-				w.within(2*time.Minute, "the revoked leaf ends", func() bool {
+				w.within(5*time.Second, "the revoked leaf ends", func() bool {
 					select {
 					case <-doomed.Done():
 						return errors.Is(doomed.Wait(), overlay.ErrEphemeralEnded)
@@ -426,6 +420,12 @@ func TestRevokedLeafLosesItsConnectionsWithinFiveSeconds(t *testing.T) {
 						return false
 					}
 				})
+				if _, err := doomed.try(a.name(), 15*time.Second); err == nil {
+					t.Error("a revoked leaf connects again")
+				}
+				if _, err := a.try(name, 15*time.Second); !errors.Is(err, overlay.ErrUnknownGateway) {
+					t.Errorf("a dial to a revoked leaf: %v", err)
+				}
 			})
 		})
 	}

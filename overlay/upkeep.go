@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"context"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
@@ -9,7 +10,13 @@ import (
 // upkeep drops what has expired and renews certificates.
 func (m *Mesh) upkeep(ctx context.Context) error {
 	audited := make(map[string]uint64)
-	for loop.Sleep(ctx, loop.Upkeep) {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(loop.Upkeep):
+		case <-m.publisher.OnRemoval():
+		}
 		m.report.AuditFloods(audited, m.streams.Counters(), m.gossip.Counters())
 		if m.registry.Expire() {
 			m.saver.Dirty.Fire()
@@ -21,5 +28,4 @@ func (m *Mesh) upkeep(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
 }

@@ -48,5 +48,10 @@ func (p *Publisher) CheckMembership() {
 		why = "this gateway was " + why + ", and announces nothing"
 	}
 	p.cfg.Report.Warn("membership", why)
-	p.Trigger()
+	if p.Trigger(); exclusion == Removed {
+		p.removed.Fire()
+	}
 }
+
+// OnRemoval returns a channel that fires once when this gateway learns of its revocation.
+func (p *Publisher) OnRemoval() <-chan struct{} { return p.removed }

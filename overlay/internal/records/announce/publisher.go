@@ -91,11 +91,12 @@ type Publisher struct {
 	published *record.Record
 	duplicate duplicateDetector
 	exclusion Exclusion
+	removed   loop.Trigger
 }
 
 // New returns a Publisher that has not published yet.
 func New(cfg Config) *Publisher {
-	p := &Publisher{cfg: cfg, stale: loop.NewTrigger(), routes: slices.Clone(cfg.Routes), allGrants: cfg.Routes == nil}
+	p := &Publisher{cfg: cfg, stale: loop.NewTrigger(), removed: loop.NewTrigger(), routes: slices.Clone(cfg.Routes), allGrants: cfg.Routes == nil}
 	if p.allGrants {
 		p.routes = p.defaultRoutes()
 	}
