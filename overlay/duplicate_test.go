@@ -63,6 +63,21 @@ func TestPeersWarnOfACloneUntilItHasStopped(t *testing.T) {
 	})
 }
 
+func TestOriginalHearsOfItsCloneFromAPeer(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newClone(t)
+		defer w.stop()
+		told := func() bool {
+			return slices.ContainsFunc(w.meshes[1].Status().Warnings, func(s string) bool { return strings.Contains(s, "gets answers from two machines") })
+		}
+		w.until(30*time.Second, "the original names the clone", told)
+		w.must(w.meshes[3].Close())
+		w.meshes[3] = nil
+		w.until(time.Minute, "that warning ends", func() bool { return !told() })
+	})
+}
+
 func TestOriginalWorksOnAfterItsCloneStopped(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()

@@ -94,6 +94,8 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 	case !p.Alive:
 	case p.Duplicate:
 		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
+	case p.SeesDuplicate:
+		duplicate = fmt.Sprintf("duplicate identity: gateway %s gets answers from two machines with the keys of this gateway; stop the copy", m.cfg.Registry.NameOf(id))
 	case p.Defect == path.Blocked:
 		text = fmt.Sprintf("WireGuard packets to or from gateway %s do not pass, although probes do, and no other path works; "+
 			"fix: allow WireGuard in the firewalls between the sites, or add a relay, with relayTLS if %[1]s is the relay", m.cfg.Registry.NameOf(id))

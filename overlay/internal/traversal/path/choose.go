@@ -96,7 +96,7 @@ func (pe *peer) current() (Path, bool) {
 	p := Path{Via: a.via, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
 	p.Watched = pe.watch.on || pe.watch.busy || p.Alive && !p.Steady
 	p.IdleDown = !p.Alive && pe.sleeps(time.Now())
-	p.Duplicate = !pe.watch.twin.IsZero()
+	p.Duplicate, p.SeesDuplicate = !pe.watch.twin.IsZero(), pe.watch.twinSeen
 	p.Relay, p.Defect, p.Avoided = a.relayID(), a.defect(), pe.avoided()
 	if leg := pe.leg(); leg != nil && leg != a {
 		p.Leg = leg.via

@@ -20,6 +20,10 @@ const (
 	Blocked         // WireGuard packets do not pass; see blocked.go
 )
 
+// duplicateFlag is added to the defect in a reply while two machines answer with the identity of its receiver. Neither
+// machine can see that. Release 0.3.0 ignores a report with this flag.
+const duplicateFlag Defect = 0x80
+
 const (
 	// The hold-down of a defect doubles, up to longestDefectHold, if it returns within defectMemory.
 	longestDefectHold = time.Hour
@@ -77,9 +81,10 @@ func (p *Prober) OnReport(id trust.GatewayID, challenge [16]byte, d Defect) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	at := p.outstanding[challenge]
-	if at == nil || at.peer.id != id || at.at.gone || d > Blocked {
+	if at == nil || at.peer.id != id || at.at.gone || d&^duplicateFlag > Blocked {
 		return
 	}
+	at.peer.watch.twinSeen, d = d&duplicateFlag != 0, d&^duplicateFlag
 	was := at.at.defect()
 	if at.at.remote = d; d == Blocked && was != Blocked {
 		at.peer.foundBlocked(at.at, time.Now())
@@ -89,13 +94,22 @@ func (p *Prober) OnReport(id trust.GatewayID, challenge [16]byte, d Defect) {
 // Answer says whether a probe that came over a path gets a reply, and which defect that reports. A
 // path that a rule forbids gets none. Neither does a blocked path of a peer that does not understand
 // reports, since only that makes it leave the path.
-func (p *Prober) Answer(id trust.GatewayID, from via.Path) (_ Defect, reply bool) {
+func (p *Prober) Answer(id trust.GatewayID, from via.Path) (d Defect, reply bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
 	if pe == nil {
 		return NoDefect, true
 	}
+	if d, reply = pe.answer(from); !reply {
+		p.counters.Withheld++
+	} else if !pe.watch.twin.IsZero() {
+		d |= duplicateFlag
+	}
+	return d, reply
+}
+
+func (pe *peer) answer(from via.Path) (_ Defect, reply bool) {
 	a := pe.find(from)
 	switch {
 	case !pe.permits(from):
@@ -108,7 +122,6 @@ func (p *Prober) Answer(id trust.GatewayID, from via.Path) (_ Defect, reply bool
 	case (a == pe.path || !pe.watch.alive) && time.Since(a.changed) >= withholdFor:
 		return a.own, true
 	}
-	p.counters.Withheld++
 	return NoDefect, false
 }
 

@@ -25,6 +25,7 @@ type watch struct {
 	paused   bool // it is metered and idle
 	recheck  recheck
 	twin     time.Time // until then two machines are taken to have the peer's identity; zero: one has
+	twinSeen bool      // the last reply of the peer had duplicateFlag
 	relaying int       // paths that are relayed through the peer
 }
 

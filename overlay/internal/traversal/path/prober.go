@@ -115,8 +115,9 @@ type Path struct {
 	// IdleDown says that the path does not answer and that this is not urgent: the mesh is large, and
 	// the path is idle and not watched.
 	IdleDown bool
-	// Duplicate says that two machines with the peer's identity have answered recently.
-	Duplicate bool
+	// Duplicate says that two machines with the peer's identity have answered recently, and SeesDuplicate that the
+	// peer reports the same of this gateway.
+	Duplicate, SeesDuplicate bool
 	// Relay is the gateway through which the path leads; the zero ID: none.
 	Relay trust.GatewayID
 	// Leg is the path without a relay that was left for a defect. It still carries what the peer relays,
@@ -417,7 +418,7 @@ func (p *Prober) event(f func()) { p.events = append(p.events, f) }
 // publish queues OnChange if what it last said about pe is no longer so.
 func (p *Prober) publish(pe *peer) {
 	now, ok := pe.current()
-	said := published{via: now.Via, alive: now.Alive, steady: now.Steady, duplicate: now.Duplicate, mtu: now.MTU, ok: ok, leg: now.Leg, defect: now.Defect, avoided: now.Avoided}
+	said := published{via: now.Via, alive: now.Alive, steady: now.Steady, duplicate: now.Duplicate || now.SeesDuplicate, mtu: now.MTU, ok: ok, leg: now.Leg, defect: now.Defect, avoided: now.Avoided}
 	if said == pe.said {
 		return
 	}
