@@ -1,6 +1,7 @@
 package replicate
 
 import (
+	"bytes"
 	"context"
 	"math/rand/v2"
 	"net/netip"
@@ -51,7 +52,17 @@ func (b *Broadcaster) Receive(from trust.GatewayID, payload []byte) {
 			b.cfg.Report.Log.Debug("revocation refused", "err", err)
 		}
 	default:
-		_, _ = b.cfg.Registry.Offer(payload, peers.FromGossip) // the registry counts refusals
+		if r, err := b.cfg.Registry.Offer(payload, peers.FromGossip); err == nil && r.ID == from { // the registry counts refusals
+			b.correct(r, payload)
+		}
+	}
+}
+
+// correct broadcasts the current record of a gateway that has sent a superseded record of its own. That gateway was
+// restored or cloned, and none of its changes takes effect until it has seen the current record.
+func (b *Broadcaster) correct(r *record.Record, sent []byte) {
+	if current, ok := b.cfg.Registry.Get(r.ID); ok && !bytes.Equal(current.Raw, sent) && current.Order().Compare(r.Order()) >= 0 && b.bulk.Allow() {
+		b.SendRecord(current)
 	}
 }
 

@@ -55,6 +55,18 @@ func TestSuspicionIsProbedAndForwardedOnce(t *testing.T) {
 	})
 }
 
+func TestGatewayThatSendsASupersededRecordOfItsOwnGetsTheCurrentOne(t *testing.T) {
+	b, l, other, calls := newBroadcaster()
+	g := l.CA.Gateway("gw-three", "three", "10.3.0.0/16")
+	old := l.Add(g.Record())
+	current := l.Add(g.Record())
+	b.Receive(other, old.Raw)
+	b.Receive(old.ID, current.Raw)
+	calls.Want(t, "a forwarded record, and the current record")
+	b.Receive(old.ID, old.Raw)
+	calls.Want(t, "a superseded record", "record")
+}
+
 func TestFirstToDetectAFailureBroadcastsIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b, _, two, calls := newBroadcaster()
