@@ -86,7 +86,7 @@ func (c *Campus) Connect(ctx context.Context, daemon, protocol string) error {
 			err = errors.Join(err, c.startBIRD(ctx, g.Host, "bird", "bird-"+protocol))
 		}
 	}
-	preferred, unread := Recipe(c.page, "yaml")
+	preferred, unread := Recipe(c.page, "yaml\nannounce:")
 	if err = errors.Join(err, unread); err != nil {
 		return err
 	}
