@@ -78,6 +78,9 @@ func (w *Internet) Found(ctx context.Context) error {
 	for i, s := range w.Sites {
 		for _, host := range s.Gateways() {
 			g := Gateway{Host: host, Site: s.Name, Prefixes: []netip.Prefix{prefixf("10.0.%d.0/24", i+1)}}
+			if s.Laptop {
+				g.Prefixes[0] = prefixf("10.99.0.%d/32", i+1)
+			}
 			var err error
 			if host != founder {
 				err = w.enrol(ctx, founder, g, "--gateway", host, fmt.Sprintf("--relay=%v", s.Relays))

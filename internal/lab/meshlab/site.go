@@ -28,6 +28,8 @@ type Site struct {
 	Pair bool
 	// Relays lets it relay, also over TLS. The first site founds the mesh, and may anyway.
 	Relays bool
+	// Laptop grants it one address in place of its LAN.
+	Laptop bool
 	// Link is the link to the internet, in both directions.
 	Link netlab.Link
 	// Args are further ones of "meshd run".

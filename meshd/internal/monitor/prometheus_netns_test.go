@@ -119,7 +119,7 @@ func dashboardQueries(t *testing.T) (out []string) {
 }
 
 // Prometheus runs on zurich, and finds the others by service discovery. kyoto has an OpenVPN tunnel whose router never
-// connects, and a WireGuard peer. lagos has no interface.
+// connects, and a WireGuard peer. lagos has no interface. The laptop is killed, which must raise no alert.
 func TestPrometheusScrapesAMesh(t *testing.T) {
 	const config = "metrics: overlay:9946\n"
 	ctx := t.Context()
@@ -127,13 +127,15 @@ func TestPrometheusScrapesAMesh(t *testing.T) {
 wireguard: [{name: phone, prefixes: [10.0.2.200/32]}]
 openvpn:
   - {name: router, mode: static, listen: ":1195", tunnel: {local: 10.90.0.1, peer: 10.90.0.2}, key: static.key, cipher: AES-256-CBC, auth: SHA256, prefixes: [10.0.2.128/26]}
-`}, meshlab.Site{Name: "lagos", Config: config + "device: netstack"})
+`}, meshlab.Site{Name: "lagos", Config: config + "device: netstack"}, meshlab.Site{Name: "laptop", Config: "device: netstack", Laptop: true})
 	must(t, w.Shell(ctx, "gw-kyoto", "openvpn --genkey secret static.key"))
 	must(t, w.Found(ctx))
 	must(t, w.RunAll(ctx))
 	p := newPrometheus(t, w.First(), overlayURL(t, w, "gw-zurich"))
-	p.awaitData(`sum(up) == 3`, `sum(meshd_peers{state="up",path="direct"}) == 6`, `meshd_info{instance="gw-lagos",gateway="gw-lagos"}`)
-	for _, site := range w.Sites {
+	p.awaitData(`count(meshd_peer_info{intermittent="true",state="up"}) == 3`)
+	must(t, w.Kill("gw-laptop"))
+	p.awaitData(`count(meshd_peer_info{intermittent="true",state!="up"}) == 3`, `sum(up) == 3`, `sum(meshd_peers{state="up",path="direct"}) == 6`, `meshd_info{instance="gw-lagos",gateway="gw-lagos"}`)
+	for _, site := range w.Sites[:3] {
 		text, err := fetch(ctx, w.First(), "GET", overlayURL(t, w, "gw-"+site.Name)+"/metrics", "")
 		must(t, err)
 		promtool(t, text, "check", "metrics")
