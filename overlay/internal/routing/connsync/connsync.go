@@ -246,10 +246,24 @@ func (s *Service) loosenMapped() error {
 // than Config.Map, and its entry says who has opened it.
 func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
 	from, to := s.cfg.Map.ToMesh(f.From.Addr()), f.To.Addr()
-	if f.Timeout < time.Second || from.Is4() != to.Is4() || from != cmp.Or(f.NATFrom, f.From.Addr()) || s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to) {
+	if f.Timeout < time.Second || f.NATPorts != [2]uint16{} || from.Is4() != to.Is4() || from != cmp.Or(f.NATFrom, f.From.Addr()) || s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to) {
 		return false
 	}
 	return !f.Mark.Midstream() && (s.between(from, to, local) || s.between(to, from, local))
+}
+
+// asForwarded returns a flow that a NAT rule of the host has translated, such as that of a container, as another gateway
+// of the site would forward it: with the new source and the original destination. Without an entry, the ACL and the SNAT
+// mode of that gateway would take its packets for a new connection.
+func (s *Service) asForwarded(f hostnet.Flow) hostnet.Flow {
+	source := cmp.Or(f.NATFrom, f.From.Addr())
+	if source != s.cfg.Map.ToMesh(f.From.Addr()) && f.NATFrom.IsValid() || f.NATPorts[0] != 0 {
+		f.From = netip.AddrPortFrom(s.cfg.Map.ToLAN(source), cmp.Or(f.NATPorts[0], f.From.Port()))
+	}
+	if f.NATPorts = [2]uint16{}; f.NATTo.IsValid() {
+		f.NATTo = s.cfg.Map.ToLAN(f.To.Addr())
+	}
+	return f
 }
 
 // between reports whether near is in the local prefixes and far is routed into the mesh or of an attached peer.
@@ -281,7 +295,7 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req pee
 	var copies []peerapi.TrackedFlow // they get the room that is left
 	seen := 0
 	err := s.cfg.Table.Flows(func(f hostnet.Flow) {
-		switch {
+		switch f = s.asForwarded(f); {
 		case !s.needed(f, granted):
 		case f.Unreplied:
 			// The other gateway may have forwarded the replies to an inbound flow. With UDP, only this entry tells it so.

@@ -97,7 +97,6 @@ func TestStandbyCopiesTheFlowsWhoseInitiatorIsKnown(t *testing.T) {
 		marked(flow("10.2.0.9:444", "10.7.0.5:40000", true, time.Hour), hostnet.MarkAssumed),
 		marked(flow("10.7.0.5:50000", "10.2.0.9:22", true, time.Hour), hostnet.MarkRecheck),
 		flow("10.7.1.5:40000", "10.7.0.5:22", true, time.Hour),         // between two LANs
-		translated("10.7.0.6:40000", "10.7.0.1"),                       // masqueraded
 		flow("192.168.1.6:40000", "10.2.0.9:5004", false, time.Minute), // should be mapped
 		flow("10.2.0.9:701", "10.7.7.6:2049", true, time.Hour),         // should be mapped
 		flow("10.7.0.5:40000", "192.0.2.1:53", false, time.Hour),       // not into the mesh
@@ -105,6 +104,12 @@ func TestStandbyCopiesTheFlowsWhoseInitiatorIsKnown(t *testing.T) {
 		flow("10.7.0.5:40000", "[fd02::9]:53", false, time.Hour))
 	tables[0].flows[1].Timeout = 100 * maxTimeout
 	want = append(want, denied)
+	tables[0].flows = append(tables[0].flows, translated("172.17.0.2:40001", "10.7.0.1"), translated("172.17.0.2:40002", "10.7.7.1")) // of a container
+	published, moved := flow("10.2.0.9:702", "10.7.0.1:8080", true, time.Hour), translated("172.17.0.2:40003", "10.7.0.1")
+	published.NATTo, published.NATPorts, moved.NATPorts = netip.MustParseAddr("172.17.0.2"), [2]uint16{702, 80}, [2]uint16{1024, 5004}
+	tables[0].flows = append(tables[0].flows, published, moved)
+	want = append(want, flow("10.7.0.1:40001", "10.2.0.9:5004", false, time.Minute), translated("192.168.1.1:40002", "10.7.7.1"),
+		flow("10.2.0.9:702", "10.7.0.1:8080", true, time.Hour), flow("10.7.0.1:1024", "10.2.0.9:5004", false, time.Minute))
 	if answered, err := services[1].copy(t.Context()); err != nil || !answered || !slices.Equal(tables[1].flows, want) {
 		t.Errorf("got %v, %v, %v; want %v", tables[1].flows, answered, err, want)
 	}

@@ -12,8 +12,10 @@ type Flow struct {
 	From, To netip.AddrPort
 	// NATFrom and NATTo replace the addresses of From and To. The zero value is no translation.
 	NATFrom, NATTo netip.Addr
-	TCP            bool
-	Mark           Mark
+	// NATPorts replace the ports of From and To, unless both are 0. Add ignores them.
+	NATPorts [2]uint16
+	TCP      bool
+	Mark     Mark
 	// Unreplied says that no reply has passed this host, as with an entry that Add has made. Add ignores it.
 	Unreplied bool
 	// Replaces makes Add replace an entry of the opposite direction, also if that entry did not begin in midstream.

@@ -73,7 +73,10 @@ func (Conntrack) Flows(each func(Flow)) error {
 		if target := e.reply.from.Addr(); target != f.To.Addr() {
 			f.NATTo = target
 		}
-		if e.open && e.reply.from.Port() == f.To.Port() && e.reply.to.Port() == f.From.Port() {
+		if ports := [2]uint16{e.reply.to.Port(), e.reply.from.Port()}; ports != [2]uint16{f.From.Port(), f.To.Port()} {
+			f.NATPorts = ports
+		}
+		if e.open {
 			each(f)
 		}
 	})
