@@ -53,6 +53,7 @@ type probe struct {
 
 	// The receivers share the other fields, under traffic.mu.
 	forbiddenFrom int        // the first round whose payload must not arrive; 0 while a change is under way
+	onlyCut       bool       // nothing had stopped the flow when an uplink was cut
 	encryptedFrom int        // the first round whose payload must not be on the underlay; likewise
 	arrivals      int        // of payloads at the receiver
 	lastRound     int        // of the latest payload
@@ -89,7 +90,10 @@ func (t *traffic) expect(m *model.Model) {
 	defer t.mu.Unlock()
 	for _, p := range t.probes {
 		want := m.Verdict(p.Flow)
-		if want.Verdict != model.MustNot {
+		// A rule that was set during a cut has not been seen in force. It may be a moment old, and datagrams from before it
+		// wait in the ARP queue of the uplink.
+		hidden := p.onlyCut && want.Reason != model.Cut
+		if p.onlyCut = want.Reason == model.Cut && (p.onlyCut || p.forbiddenFrom == 0); want.Verdict != model.MustNot || hidden {
 			p.forbiddenFrom = 0
 		}
 		if !m.Encrypted(p.Flow) {
@@ -153,7 +157,7 @@ func (t *traffic) received(at string, from netip.AddrPort, data []byte, reply fu
 		if at != p.To.Name {
 			t.violations = append(t.violations, p.finding("packets", "arrived at "+at))
 		} else if p.forbiddenFrom != 0 && round >= p.forbiddenFrom {
-			t.violations = append(t.violations, p.finding("packets", "arrived, although it was stopped before"))
+			t.violations = append(t.violations, p.finding("packets", fmt.Sprintf("arrived %d rounds after it was sent, although it was stopped before", t.round-round)))
 		}
 	})
 	reply(data)

@@ -11,6 +11,7 @@ const (
 	Allowed      = "the ACL allows the flow"
 	Denied       = "the ACL denies the flow"
 	NotAnnounced = "an end is not announced"
+	Cut          = "an uplink is cut"
 	Revoked      = "an end is revoked"
 )
 
@@ -32,7 +33,7 @@ func (m *Model) demand(f scenario.Flow) Result {
 	case f.Local(), f.To.Is(scenario.Resolver) && !m.cut(f.From):
 		return Result{Must, "the flow works without meshd"}
 	case either(m.cut):
-		return Result{MustNot, "an uplink is cut"}
+		return Result{MustNot, Cut}
 	case !f.From.InMesh():
 		return Result{MustNot, "the source is outside the mesh"}
 	case either(m.revoked):
