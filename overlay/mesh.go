@@ -98,9 +98,10 @@ type Mesh struct {
 	diagnose    *diagnose.Service
 
 	stop      context.CancelFunc
-	restarts  atomic.Bool // the host keeps the unreachable routes for the next run
-	successor atomic.Bool // the next process takes over the interface and the host's configuration
-	fds       *fdset.Set  // the descriptors for that; nil without a TUN device
+	restarts  atomic.Bool   // the host keeps the unreachable routes for the next run
+	successor atomic.Bool   // the next process takes over the interface and the host's configuration
+	fds       *fdset.Set    // the descriptors for that; nil without a TUN device
+	overloads atomic.Uint64 // of the UDP port, for the netstack
 	unlock    func() error
 	stopped   chan struct{} // closed when the mesh has ended
 	err       error         // valid once stopped is closed

@@ -239,6 +239,9 @@ func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
 		Files:        m.fds,
 		Logger:       m.report.Log,
 	}
+	if m.cfg.Device == DeviceNetstack {
+		cfg.Overloads = &m.overloads
+	}
 	if last := m.registry.LastPort(); cfg.Port == 0 && last != 0 {
 		again := cfg
 		again.Port = last
@@ -314,6 +317,7 @@ func (m *Mesh) openDevice(configured <-chan struct{}) (wgdev.Device, error) {
 		MTU:          m.cfg.MTU,
 		Addresses:    []netip.Addr{m.self.Overlay},
 		SocketMemory: m.cfg.SocketMemory,
+		Overloads:    &m.overloads,
 		Bind:         m.port.Bind(),
 		Egress:       m.egress,
 		ShortBuffers: true,

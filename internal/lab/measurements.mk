@@ -57,7 +57,7 @@ bench-ephemeral: ## state, memory and join time of an issuer over a year of 1,00
 # go test would print a line of its own after the summary.
 LEAVES  ?= 100 1000 10000
 RUNNING ?= 200
-bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulated leaves; above 1000, RUNNING (200) keep running; over an hour
+bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulated leaves; above 1000, RUNNING (200) keep running; 40 CPU minutes
 	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
 	bin/tools/leaves.test -test.run CostOfLeaves -leaves '$(LEAVES)' -running $(RUNNING) -doc $(DOCS)/dev/benchmarks.md
 

@@ -59,8 +59,9 @@ type Config struct {
 	// Egress has the queues of relayed datagrams. The Port closes it. With nil, the Port has queues of its own.
 	Egress *egress.Sender
 
-	// FewSockets is udp.Config.FewSockets.
+	// FewSockets and Overloads are those of udp.Config.
 	FewSockets bool
+	Overloads  *atomic.Uint64
 
 	// Files is udp.Config.Files.
 	Files udp.Files
@@ -181,7 +182,7 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 
 func openSocket(ctx context.Context, cfg *Config, rtts *rttCache) (socket, error) {
 	if cfg.ListenPacket == nil {
-		options := udp.Config{Offload: cfg.Offload, DSCP: cfg.DSCP, IsData: isData, RTT: rtts.of, Files: cfg.Files, FewSockets: cfg.FewSockets}
+		options := udp.Config{Offload: cfg.Offload, DSCP: cfg.DSCP, IsData: isData, RTT: rtts.of, Files: cfg.Files, FewSockets: cfg.FewSockets, Overloads: cfg.Overloads}
 		if cfg.Shared { // some of the datagrams that the kernel would coalesce are for another socket
 			options.Offload.UDPGRO = offload.Off
 		}

@@ -38,6 +38,8 @@ type memory struct {
 	limit, used atomic.Int64
 	checked     atomic.Pointer[time.Time] // the last search for idle buffers
 
+	overloads *atomic.Uint64 // see SetOverloads; nil: none
+
 	mu sync.Mutex // held while used changes; guards tcpBuffer.released
 }
 
@@ -54,6 +56,24 @@ type tcpBuffer struct {
 // SetMemoryLimit limits the growth of all TCP buffers together, in bytes. Zero means 128 MiB, or less on a small machine.
 func (s *Stack) SetMemoryLimit(bytes int) {
 	s.memory.limit.Store(int64(cmp.Or(bytes, memlimit.Scale(defaultMemory))))
+}
+
+// SetOverloads makes the receive windows shrink whenever a counter rises, which says that packets queue for the CPU. A drop
+// would have the same effect at a higher cost: while a gVisor sender repairs a loss, each ACK makes it walk its whole window
+// (SetPipe in pkg/tcpip/transport/tcp), which takes about a second for 8 MiB. Call it before the first connection.
+func (s *Stack) SetOverloads(counter *atomic.Uint64) { s.memory.overloads = counter }
+
+// receiveCeiling returns the largest size of the receive buffer after a Read of n bytes. An overload lowers it by a quarter,
+// and it recovers by a sixteenth with each window of data.
+func (c *tcpConn) receiveCeiling(size int64, n int) int64 {
+	if counter := c.stack.memory.overloads; counter != nil && counter.Load() != c.overloads {
+		c.overloads = counter.Load()
+		if c.ceiling != 0 {
+			c.ceiling = max(min(c.ceiling, size)*3/4, bulkBuffer)
+		}
+	}
+	c.ceiling = min(cmp.Or(c.ceiling, maxBuffer)+int64(n/8), maxBuffer)
+	return c.ceiling
 }
 
 // charge accounts for a buffer that may hold size bytes.
@@ -139,7 +159,7 @@ func (c *tcpConn) tuneReceiveBuffer(n int) {
 		b.wanted = max(b.wanted, bulkBuffer)
 	}
 	// The buffer shrinks by no more than was read, so that it still holds the window that was offered.
-	size := max(c.stack.allowedSize(b, tuned), before-min(int64(n), before/8))
+	size := max(min(c.stack.allowedSize(b, tuned), c.receiveCeiling(before, n)), before-min(int64(n), before/8))
 	c.stack.memory.charge(b, size)
 	if size == tuned {
 		return

@@ -67,6 +67,27 @@ func checkNoDrops(t *testing.T, c net.Conn) {
 	}
 }
 
+func TestOverloadShrinksTheReceiveWindowWithoutDropsUntilItEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, overloads := newDownloads(t, 50*time.Millisecond, 0), new(atomic.Uint64)
+		d.client.SetOverloads(overloads)
+		client, server := d.start(1<<40, 16<<20)
+		size := client.(*tcpConn).ep.SocketOptions().GetReceiveBufferSize
+		before := size()
+		for range 32 {
+			overloads.Add(1)
+			d.read(client, 512<<10)
+		}
+		during := size()
+		d.read(client, 24<<20)
+		if after := size(); before < 4*bulkBuffer || during > bulkBuffer*5/4 || after < 3*bulkBuffer {
+			t.Errorf("the receive buffer has %d bytes before, %d during and %d after an overload", before, during, after)
+		}
+		checkNoDrops(t, client)
+		_, _ = client.Close(), server.Close()
+	})
+}
+
 func TestStalledDownloadsStayWithinTheLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const n, limit = 20, 4 << 20

@@ -33,6 +33,8 @@ type tcpConn struct {
 	sendBuffer, receiveBuffer tcpBuffer
 	readSinceWrite            atomic.Int64 // bytes
 	sendTuningOff             bool         // guarded by the turn of Write
+	ceiling                   int64        // of the receive buffer; guarded by the turn of Read, like overloads
+	overloads                 uint64       // the last value of memory.overloads
 
 	inbound    bool // the peer has opened it
 	readClosed atomic.Bool

@@ -2,6 +2,7 @@ package udp
 
 import (
 	"net/netip"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -51,9 +52,9 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 }
 
 // openIdle opens a Bind that the test reads itself.
-func openIdle(t *testing.T) (b *Bind, self *Endpoint, read func() (datagram []byte, from conn.Endpoint)) {
+func openIdle(t *testing.T, overloads *atomic.Uint64) (b *Bind, self *Endpoint, read func() (datagram []byte, from conn.Endpoint)) {
 	t.Helper()
-	b = NewBind(Config{IsData: func(b []byte) bool { return b[0] == 4 }})
+	b = NewBind(Config{IsData: func(b []byte) bool { return b[0] == 4 }, Overloads: overloads})
 	fns, port, err := b.Open(0)
 	if err != nil {
 		t.Fatal(err)
@@ -91,7 +92,7 @@ func awaitTimestamps(t *testing.T) {
 
 // The sleeps only make datagrams old; longer ones change nothing.
 func TestOverloadDropsDataAndKeepsControl(t *testing.T) {
-	b, self, read := openIdle(t)
+	b, self, read := openIdle(t, nil)
 	awaitTimestamps(t)
 	long := func(first byte) []byte { return append([]byte{first}, make([]byte, bulkSize-1)...) }
 	for _, datagram := range [][]byte{{0x80}, {0x80}, long(4), long(4), {4}, long(0x80)} {
@@ -112,8 +113,23 @@ func TestOverloadDropsDataAndKeepsControl(t *testing.T) {
 	}
 }
 
+func TestOverloadsAreCountedForAReaderThatAsks(t *testing.T) {
+	var overloads atomic.Uint64
+	b, self, read := openIdle(t, &overloads)
+	awaitTimestamps(t)
+	if err := b.Send([][]byte{{4}, {4, 0}, {4, 0, 0}}, self); err != nil {
+		t.Fatal(err)
+	}
+	time.Sleep(2 * receiveTarget)
+	read()
+	time.Sleep(110 * time.Millisecond)
+	if read(); overloads.Load() == 0 || b.Counters() != (Counters{}) {
+		t.Errorf("%d overloads, %+v", overloads.Load(), b.Counters())
+	}
+}
+
 func TestFullReceiveBufferIsCounted(t *testing.T) {
-	b, self, read := openIdle(t)
+	b, self, read := openIdle(t, nil)
 	_ = b.open.Load().v4.raw.Control(func(fd uintptr) { setBuffer(int(fd), unix.SO_RCVBUFFORCE, unix.SO_RCVBUF, 0) })
 	const sent = 50
 	for range sent {

@@ -23,6 +23,9 @@ type Config struct {
 	FewSockets bool
 	// Files keeps the receiving sockets open for the next process, and has those of the previous one. It may be nil.
 	Files Files
+	// Overloads, if set, counts the signals of CoDel, which then marks and drops nothing. It is for a reader that slows the
+	// senders down in another way. The limits for senders that do not slow down stay.
+	Overloads *atomic.Uint64
 	// IsData tells data from control datagrams. With it, data that stands in the receive buffer is marked
 	// with CE or dropped, on Linux. It may be nil.
 	IsData func(datagram []byte) bool

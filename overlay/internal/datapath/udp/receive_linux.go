@@ -183,6 +183,10 @@ func (r *Reader) begin() {
 			rtt = r.socket.rtt(r.bufs[r.next][:m.n], r.from.to)
 		}
 		r.aqm.message(now.Sub(r.began), time.Duration(now.UnixNano()-got.at), rtt, int(m.n))
+		if r.aqm.owed && r.socket.overloads != nil {
+			r.aqm.owed = false
+			r.socket.overloads.Add(1)
+		}
 	}
 }
 

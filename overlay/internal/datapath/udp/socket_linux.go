@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -90,20 +91,21 @@ func setMark(fd uintptr, mark uint32) error {
 
 // socket is the port in one address family.
 type socket struct {
-	conn     *net.UDPConn // receives, and sends control datagrams
-	raw      syscall.RawConn
-	sendSize int // of its send buffer in bytes
-	buffers  sendBuffers
-	v6       bool
-	isData   func([]byte) bool // see Config
-	rtt      func([]byte, netip.AddrPort) time.Duration
-	counters *counters
-	longest  int       // segment that the kernel may be asked to cut; 0: it cannot cut
-	writers  sync.Pool // of *writer
+	conn      *net.UDPConn // receives, and sends control datagrams
+	raw       syscall.RawConn
+	sendSize  int // of its send buffer in bytes
+	buffers   sendBuffers
+	v6        bool
+	isData    func([]byte) bool // see Config
+	rtt       func([]byte, netip.AddrPort) time.Duration
+	overloads *atomic.Uint64
+	counters  *counters
+	longest   int       // segment that the kernel may be asked to cut; 0: it cannot cut
+	writers   sync.Pool // of *writer
 }
 
 func newSocket(c *net.UDPConn, v6 bool, cfg *Config) *socket {
-	s := &socket{conn: c, v6: v6, isData: cfg.IsData, rtt: cfg.RTT, counters: cmp.Or(cfg.counters, new(counters))}
+	s := &socket{conn: c, v6: v6, isData: cfg.IsData, rtt: cfg.RTT, overloads: cfg.Overloads, counters: cmp.Or(cfg.counters, new(counters))}
 	s.writers.New = func() any { return newWriter() }
 	s.raw, _ = c.SyscallConn() // fails for no connection only
 	disabled := cfg.Offload.Resolve()

@@ -11,6 +11,7 @@ import (
 	"net/netip"
 	"os"
 	"regexp"
+	"sync/atomic"
 	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
@@ -130,6 +131,8 @@ type Config struct {
 	Addresses []netip.Addr
 	// SocketMemory of the InProcess network stack; see netstack.Stack.SetMemoryLimit.
 	SocketMemory int
+	// Overloads of that stack; see netstack.Stack.SetOverloads.
+	Overloads *atomic.Uint64
 	// Device for Given. The device that Open returns owns it and closes it,
 	// also when Open fails.
 	Device tun.Device
@@ -258,6 +261,7 @@ func open(c Config, newDriver driverFactory) (Device, error) {
 			return nil, fmt.Errorf("open network stack: %w", err)
 		}
 		s.SetMemoryLimit(c.SocketMemory)
+		s.SetOverloads(c.Overloads)
 		return openUserspace(c, s.TUN(), s, mtu, newDriver)
 	case Given:
 		if c.MTU == 0 {
