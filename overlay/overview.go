@@ -35,8 +35,11 @@ func (m *Mesh) PeerFindings(ctx context.Context) []GatewayFindings {
 
 // ShareFindings makes source the origin of the findings that this organisation can request, in place of
 // Status.Findings. From then on the mesh calls source every few seconds, and sets PeerStatus.HasWarnings at its peers.
-// source must not call AllFindings.
+// source must not call AllFindings. An ephemeral member shares nothing.
 func (m *Mesh) ShareFindings(source func() []Finding) {
+	if m.self.Certificate().Ephemeral {
+		return
+	}
 	m.overview.Share(func() []finding.Finding {
 		return convert(source(), func(f Finding) finding.Finding { return finding.Finding(f) })
 	})

@@ -63,7 +63,7 @@ bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulate
 
 bench-leaves-real: bin/meshd ## the workload of bench-leaves with 500 processes in network namespaces; root, 8 GiB, ten minutes
 	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
-	.ci/netadmin bin/tools/leaves.test -test.run RealLeaves -doc $(DOCS)/dev/benchmarks.md
+	.ci/netadmin bin/tools/leaves.test -test.v -test.run RealLeaves -doc $(DOCS)/dev/benchmarks.md
 
 bench-kube: bin/meshd bin/kubeinit ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
 	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/dev/benchmarks.md)

@@ -16,8 +16,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
@@ -31,6 +29,8 @@ var (
 const (
 	// leafHosts share the leaves. With a namespace for each leaf, the ARP entries would exceed the default of gc_thresh3, which is 1,024.
 	leafHosts = 10
+	// dialPause spreads the dials. The probes of 2,500 new sessions at once would saturate two CPUs.
+	dialPause = 40 * time.Millisecond
 	// forwardedPorts is the first local port that a leaf forwards to a partner.
 	forwardedPorts = 10000
 )
@@ -42,6 +42,7 @@ type realLeaf struct {
 }
 
 // TestRealLeaves repeats the workload of TestCostOfLeaves with a process for each member, in network namespaces and real time.
+// Only the leaves of the first two hosts, which dial each other, keep their connections open and are measured.
 func TestRealLeaves(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
@@ -50,7 +51,10 @@ func TestRealLeaves(t *testing.T) {
 		}
 	}
 	must(netlab.Elevate())
-	ctx, n := t.Context(), *realLeaves
+	ctx, n, group := t.Context(), *realLeaves, *realLeaves/leafHosts*2
+	if n%leafHosts != 0 || group <= 2*partners {
+		t.Fatalf("-real %d: want a multiple of %d above %d", n, leafHosts, partners*leafHosts)
+	}
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "wan", Prefixes: []netip.Prefix{netip.MustParsePrefix("203.0.113.0/24")}}}}
 	var sites []meshlab.Gateway
 	for i := range gateways + leafHosts {
@@ -75,39 +79,44 @@ func TestRealLeaves(t *testing.T) {
 
 	began, leaves := time.Now(), make([]realLeaf, n)
 	for i := range leaves { // one after the other, so that leaf i is app-(i+1)
-		leaves[i], err = startRealLeaf(ctx, lab, hosts[i%leafHosts], ticket, i, n)
-		must(err)
+		leaves[i], err = startRealLeaf(ctx, lab, hosts[i/group*2+i%2], ticket, i, group)
+		if must(err); (i+1)%group == 0 {
+			t.Logf("%d leaves after %v", i+1, time.Since(began).Round(time.Second))
+		}
 	}
 	joining := time.Since(began)
 
-	conns := make([]net.Conn, n*partners)
-	var dials errgroup.Group
-	dials.SetLimit(8)
-	for i := range conns {
-		dials.Go(func() error {
-			c, err := leaves[i/partners].host.Dial(ctx, "tcp", fmt.Sprint("127.0.0.1:", forwardedPorts+i))
-			if err == nil && echo(c, 30*time.Second) == nil {
-				conns[i] = c
-			}
-			return err
-		})
+	conns, dialled := make([]net.Conn, group*partners), 0
+	for i := n*partners - 1; i >= 0; i-- {
+		pause := time.After(dialPause)
+		c, err := leaves[i/partners].host.Dial(ctx, "tcp", fmt.Sprint("127.0.0.1:", forwardedPorts+i))
+		must(err)
+		if err := echo(c, 30*time.Second); err != nil {
+			t.Errorf("dial %d: %v", i, err)
+		} else {
+			dialled++
+		}
+		if <-pause; i < len(conns) {
+			conns[i] = c
+		} else {
+			must(c.Close())
+		}
 	}
-	must(dials.Wait())
-	time.Sleep(min(*window, time.Minute))
-	before := sentBy(t, hosts)
-	time.Sleep(*window)
-	traffic := (sentBy(t, hosts) - before) / window.Seconds() / float64(n)
+	t.Logf("%d dials after %v", dialled, time.Since(began).Round(time.Second))
+	time.Sleep(min(*window, 30*time.Second))
+	before, idle := sentBy(t, hosts[:2]), min(*window, 2*time.Minute)
+	time.Sleep(idle)
+	traffic := (sentBy(t, hosts[:2]) - before) / idle.Seconds() / float64(group)
 	var memory float64
-	for _, l := range leaves {
+	for _, l := range leaves[:group] {
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", l.process.Pid()))
 		must(err)
 		kib, err := strconv.ParseFloat(string(regexp.MustCompile(`RssAnon:\s+(\d+)`).FindSubmatch(status)[1]), 64)
 		must(err)
-		memory += kib / float64(n)
+		memory += kib / float64(group)
 	}
-	dialled := countEchoes(conns)
-	if dialled != len(conns) {
-		t.Fatalf("%d of %d connections echo", dialled, len(conns))
+	if open := countEchoes(conns); open != len(conns) {
+		t.Fatalf("%d of %d connections echo", open, len(conns))
 	}
 
 	began = time.Now()
@@ -118,18 +127,18 @@ func TestRealLeaves(t *testing.T) {
 	revocation := time.Since(began).Round(10 * time.Millisecond)
 
 	table := "| leaves | all joined after | dials | leaf: anonymous RSS, KiB | idle B/s | revocation |\n|" + strings.Repeat("---:|", 6) + "\n" +
-		fmt.Sprintf("| %d | %v | %d/%d | %.0f | %.0f | %v |\n", n, joining.Round(time.Second), dialled, len(conns), memory, traffic, revocation)
+		fmt.Sprintf("| %d | %v | %d/%d | %.0f | %.0f | %v |\n", n, joining.Round(time.Second), dialled, n*partners, memory, traffic, revocation)
 	if fmt.Print(table); *doc != "" {
 		must(generated.Write(*doc, "make bench-leaves-real", table+"\n"+generated.Machine()+"."))
 	}
 }
 
-// startRealLeaf returns when leaf i of n has joined, and its process has started.
+// startRealLeaf returns when leaf i has joined, and its process has started. Its partners are in its group of n.
 func startRealLeaf(ctx context.Context, lab *meshlab.Lab, host *netlab.Host, ticket string, i, n int) (realLeaf, error) {
 	dir := fmt.Sprintf("%s/leaf%d", host.Dir(), i)
 	config := fmt.Sprintf("device: netstack\nport: %d\nportMapping: off\nexpose: [{port: 7}]\nforward:\n", 20000+i)
 	for p := range partners {
-		config += fmt.Sprintf("  - {listen: %d, to: 'app-%d:7'}\n", forwardedPorts+i*partners+p, (i+1+p)%n+1)
+		config += fmt.Sprintf("  - {listen: %d, to: 'app-%d:7'}\n", forwardedPorts+i*partners+p, i/n*n+(i+1+p)%n+1)
 	}
 	if err := host.WriteFile(dir+".yaml", []byte(config), 0o600); err != nil {
 		return realLeaf{}, err
@@ -139,7 +148,7 @@ func startRealLeaf(ctx context.Context, lab *meshlab.Lab, host *netlab.Host, tic
 	if out, err := join.CombinedOutput(); err != nil {
 		return realLeaf{}, fmt.Errorf("leaf %d: %w: %s", i, err, out)
 	}
-	process, err := host.Start(ctx, lab.Program(), "run", "--state", dir, "--run", dir+".run", "--config", dir+".yaml")
+	process, err := host.Start(ctx, "env", "GOMAXPROCS=1", lab.Program(), "run", "--state", dir, "--run", dir+".run", "--config", dir+".yaml")
 	if err != nil {
 		return realLeaf{}, err
 	}
