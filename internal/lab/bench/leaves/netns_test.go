@@ -4,6 +4,7 @@ package leaves
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"io"
@@ -15,6 +16,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
@@ -29,8 +32,10 @@ var (
 const (
 	// leafHosts share the leaves. With a namespace for each leaf, the ARP entries would exceed the default of gc_thresh3, which is 1,024.
 	leafHosts = 10
-	// dialPause spreads the dials. The probes of 2,500 new sessions at once would saturate two CPUs.
-	dialPause = 40 * time.Millisecond
+	// The first measuredHosts have the first of groups groups of leaves. Partners there are on different hosts.
+	measuredHosts, groups = partners + 1, 5
+	// dialPause spreads the dials. The probes of many new sessions at once would saturate two CPUs.
+	dialPause = 100 * time.Millisecond
 	// forwardedPorts is the first local port that a leaf forwards to a partner.
 	forwardedPorts = 10000
 )
@@ -42,7 +47,8 @@ type realLeaf struct {
 }
 
 // TestRealLeaves repeats the workload of TestCostOfLeaves with a process for each member, in network namespaces and real time.
-// Only the leaves of the first two hosts, which dial each other, keep their connections open and are measured.
+// Only the first group has that workload and is measured. The other leaves dial once, and have the lowest CPU priority,
+// because a revocation wakes all leaves at once.
 func TestRealLeaves(t *testing.T) {
 	must := func(err error) {
 		t.Helper()
@@ -51,9 +57,9 @@ func TestRealLeaves(t *testing.T) {
 		}
 	}
 	must(netlab.Elevate())
-	ctx, n, group := t.Context(), *realLeaves, *realLeaves/leafHosts*2
-	if n%leafHosts != 0 || group <= 2*partners {
-		t.Fatalf("-real %d: want a multiple of %d above %d", n, leafHosts, partners*leafHosts)
+	ctx, n, group := t.Context(), *realLeaves, *realLeaves/groups
+	if n%groups != 0 || group <= partners {
+		t.Fatalf("-real %d: want a multiple of %d above %d", n, groups, partners*groups)
 	}
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "wan", Prefixes: []netip.Prefix{netip.MustParsePrefix("203.0.113.0/24")}}}}
 	var sites []meshlab.Gateway
@@ -79,34 +85,50 @@ func TestRealLeaves(t *testing.T) {
 
 	began, leaves := time.Now(), make([]realLeaf, n)
 	for i := range leaves { // one after the other, so that leaf i is app-(i+1)
-		leaves[i], err = startRealLeaf(ctx, lab, hosts[i/group*2+i%2], ticket, i, group)
+		host := hosts[i%measuredHosts]
+		if i >= group {
+			host = hosts[measuredHosts+i%(leafHosts-measuredHosts)]
+		}
+		leaves[i], err = startRealLeaf(ctx, lab, host, ticket, i, group)
 		if must(err); (i+1)%group == 0 {
 			t.Logf("%d leaves after %v", i+1, time.Since(began).Round(time.Second))
 		}
 	}
 	joining := time.Since(began)
 
-	conns, dialled := make([]net.Conn, group*partners), 0
+	conns := make([]net.Conn, group*partners)
+	defer func() {
+		for _, c := range conns {
+			if c != nil {
+				_ = c.Close()
+			}
+		}
+	}()
+	var dials errgroup.Group
+	dials.SetLimit(8)
 	for i := n*partners - 1; i >= 0; i-- {
-		pause := time.After(dialPause)
-		c, err := leaves[i/partners].host.Dial(ctx, "tcp", fmt.Sprint("127.0.0.1:", forwardedPorts+i))
-		must(err)
-		if err := echo(c, 30*time.Second); err != nil {
-			t.Errorf("dial %d: %v", i, err)
-		} else {
-			dialled++
+		if i >= len(conns) && i%partners != 0 {
+			continue
 		}
-		if <-pause; i < len(conns) {
+		dials.Go(func() error {
+			c, err := leaves[i/partners].host.Dial(ctx, "tcp", fmt.Sprint("127.0.0.1:", forwardedPorts+i))
+			if err != nil {
+				return err
+			}
+			if err := echo(c, 30*time.Second); err != nil || i >= len(conns) {
+				return errors.Join(err, c.Close())
+			}
 			conns[i] = c
-		} else {
-			must(c.Close())
-		}
+			return nil
+		})
+		time.Sleep(dialPause)
 	}
-	t.Logf("%d dials after %v", dialled, time.Since(began).Round(time.Second))
+	must(dials.Wait())
+	t.Logf("all dials after %v", time.Since(began).Round(time.Second))
 	time.Sleep(min(*window, 30*time.Second))
-	before, idle := sentBy(t, hosts[:2]), min(*window, 2*time.Minute)
+	before, idle := sentBy(t, hosts[:measuredHosts]), min(*window, time.Minute)
 	time.Sleep(idle)
-	traffic := (sentBy(t, hosts[:2]) - before) / idle.Seconds() / float64(group)
+	traffic := (sentBy(t, hosts[:measuredHosts]) - before) / idle.Seconds() / float64(group)
 	var memory float64
 	for _, l := range leaves[:group] {
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", l.process.Pid()))
@@ -123,11 +145,13 @@ func TestRealLeaves(t *testing.T) {
 	_, err = lab.Meshd(ctx, "host0", "remove", "app-2", "--yes")
 	must(err)
 	_ = conns[0].SetDeadline(began.Add(time.Minute))
-	_, _ = io.ReadAll(conns[0])
+	if _, err := io.ReadAll(conns[0]); errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Fatal("the connection to a revoked leaf stays open\n", meshlab.LogEnd("app-1", leaves[0].process), meshlab.LogEnd("app-2", leaves[1].process))
+	}
 	revocation := time.Since(began).Round(10 * time.Millisecond)
 
-	table := "| leaves | all joined after | dials | leaf: anonymous RSS, KiB | idle B/s | revocation |\n|" + strings.Repeat("---:|", 6) + "\n" +
-		fmt.Sprintf("| %d | %v | %d/%d | %.0f | %.0f | %v |\n", n, joining.Round(time.Second), dialled, n*partners, memory, traffic, revocation)
+	table := "| leaves | all joined after | dials, all answered | leaf: anonymous RSS, KiB | idle B/s | revocation |\n|" + strings.Repeat("---:|", 6) + "\n" +
+		fmt.Sprintf("| %d | %v | %d | %.0f | %.0f | %v |\n", n, joining.Round(time.Second), len(conns)+n-group, memory, traffic, revocation)
 	if fmt.Print(table); *doc != "" {
 		must(generated.Write(*doc, "make bench-leaves-real", table+"\n"+generated.Machine()+"."))
 	}
@@ -148,7 +172,7 @@ func startRealLeaf(ctx context.Context, lab *meshlab.Lab, host *netlab.Host, tic
 	if out, err := join.CombinedOutput(); err != nil {
 		return realLeaf{}, fmt.Errorf("leaf %d: %w: %s", i, err, out)
 	}
-	process, err := host.Start(ctx, "env", "GOMAXPROCS=1", lab.Program(), "run", "--state", dir, "--run", dir+".run", "--config", dir+".yaml")
+	process, err := host.Start(ctx, "env", "GOMAXPROCS=1", "nice", "-n", strconv.Itoa(19*min(i/n, 1)), lab.Program(), "run", "--state", dir, "--run", dir+".run", "--config", dir+".yaml")
 	if err != nil {
 		return realLeaf{}, err
 	}
