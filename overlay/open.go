@@ -284,7 +284,7 @@ func (m *Mesh) buildTransports() (err error) {
 	}
 	crowd := replicate.Crowd{Registry: m.registry, Peers: m.peers}
 	m.gossip, err = gossip.New(gossip.Config{
-		Self: m.self.ID, Addr: crowd.Addr, Outside: m.registry.OnDemand, Crowd: crowd, Monitored: crowd.Monitored,
+		Self: m.self.ID, Addr: crowd.Addr, Outside: m.registry.OnDemand, Alone: m.self.Certificate().Leaf, Crowd: crowd, Monitored: crowd.Monitored,
 		Send: e.SendGossip, Open: e.openGossipStream, OnUser: e.gossipReceived, OnHint: e.memberChanged,
 		Logger: log,
 	})

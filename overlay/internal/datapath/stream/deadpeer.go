@@ -2,6 +2,8 @@ package stream
 
 import (
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // silentFor is how long a connection may send without any answer while one of our
@@ -22,13 +24,15 @@ func (t *Transport) listenTo(c *conn) {
 }
 
 func (t *Transport) awaitSilence(c *conn) {
-	ticker := time.NewTicker(listenEvery)
-	defer ticker.Stop()
 	heard, since := c.q.ConnectionStats(), time.Now()
 	owed := uint64(1) // the acknowledgement of what just came, which gets no reply
-	for {
+	for began := since; ; {
+		pause := listenEvery
+		if owed == 0 && time.Since(began) > silentFor && c.q.ConnectionStats().PacketsSent == heard.PacketsSent {
+			pause = loop.Coarse(time.Second) // an idle stream, such as the long poll of a leaf
+		}
 		select {
-		case <-ticker.C:
+		case <-time.After(pause):
 		case <-c.q.Context().Done():
 			return
 		case <-t.done:

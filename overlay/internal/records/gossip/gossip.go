@@ -53,6 +53,8 @@ type Config struct {
 	Addr func(peer trust.GatewayID) (netip.Addr, bool)
 	// Outside reports whether a peer that Addr does not know may send messages for OnUser. nil: none may.
 	Outside func(peer trust.GatewayID) bool
+	// Alone says that all peers are outside, as for a leaf. It then only sends and receives direct messages.
+	Alone bool
 	// Send sends a packet of at most MaxPacket bytes to a peer, as a datagram: it may get lost. It must not block and not keep b.
 	Send func(peer trust.GatewayID, b []byte) error
 	// Open opens a stream of type gossip to a peer.
@@ -223,6 +225,9 @@ func (g *Gossip) settings() *memberlist.Config {
 	c.GossipInterval, c.GossipNodes = t.Gossip, t.GossipNodes
 	c.PushPullInterval = 0 // see compare
 	c.ProbeInterval, c.ProbeTimeout = t.Probe, t.ProbeWait
+	if g.cfg.Alone {
+		c.GossipInterval, c.ProbeInterval = 0, 0 // no tickers (Memberlist.schedule)
+	}
 	c.RetransmitMult, c.SuspicionMult = t.Retransmit, t.Suspicion
 	c.AwarenessMaxMultiplier = 4
 	c.Logger = slog.NewLogLogger(g.log.Handler(), slog.LevelDebug)
