@@ -147,6 +147,8 @@ type Desired struct {
 	// Masquerade are the parts of Prefixes whose hosts see this host as the source of connections out of the overlay
 	// and from Attached.
 	Masquerade []netip.Prefix
+	// Gateways are the LAN addresses of the other gateways of the site, which see real sources.
+	Gateways []netip.Prefix
 	// Exit is what this host forwards to the internet.
 	Exit Exit
 	// ExitClient is set if this host sends to the internet through an exit node.
@@ -291,7 +293,7 @@ const (
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere, d.Masquerade, d.Exit, d.ExitClient))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.Unsynced, d.OtherSites))
 	}

@@ -8,7 +8,8 @@ import (
 )
 
 // snatChains masquerade the connections that come out of a tunnel and go to Desired.Masquerade or to the internet. The ACL
-// has seen their real source by then. Attached peers see real sources too, also through another gateway of the site.
+// has seen their real source by then. Attached peers see real sources too, also through another gateway of the site, and so does
+// that gateway: while it restarts, the packets of its own connections come through this gateway.
 //
 // The postrouting hook knows the incoming interface since Linux 5.5 (commit 28f8bfd1ac94).
 func snatChains(link string, d Desired) []chainRules {
@@ -23,7 +24,7 @@ func snatChains(link string, d Desired) []chainRules {
 		base.rules = append(base.rules, slices.Concat(matchLink(expr.MetaKeyIIFNAME, l), jumpTo(hide.chain.Name)))
 		hide.rules = append(hide.rules, slices.Concat(matchLink(expr.MetaKeyOIFNAME, l), decide(expr.VerdictReturn)))
 	}
-	for _, p := range d.AttachedElsewhere {
+	for _, p := range slices.Concat(d.AttachedElsewhere, d.Gateways) {
 		hide.rules = append(hide.rules, slices.Concat(matchAddress(p, destination), decide(expr.VerdictReturn)))
 	}
 	for _, p := range d.Masquerade {

@@ -48,7 +48,7 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 	for _, r := range c.cfg.Publisher.Routes() {
 		m.Self.Announced = append(m.Self.Announced, r.Prefix)
 	}
-	if len(m.Self.Attached) > 0 {
+	if len(m.Self.Attached)+len(snat) > 0 {
 		m.Self.NextHops = c.cfg.Host.LANAddresses(m.Self.Announced)
 	}
 	for i := range in.Announcements {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 // firewallRules derives the nftables table from a state. onHost are the facts without the mapping.
@@ -21,6 +22,11 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		Policy: want.Filter, OtherSites: otherSites(want, onHost), Unjoined: h.cfg.Port.FragmentedPeers(),
 	}
 	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
+	for _, other := range want.Site.Others {
+		for _, addr := range other.NextHops {
+			rules.Gateways = append(rules.Gateways, cidr.Host(addr))
+		}
+	}
 	for _, r := range inSite.viaLAN {
 		rules.ViaLAN = append(rules.ViaLAN, r.Prefix)
 	}

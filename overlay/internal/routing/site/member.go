@@ -48,7 +48,7 @@ type Member struct {
 	Announced []netip.Prefix
 	// Attached are the prefixes of its OpenVPN routers and WireGuard peers, without their tunnel addresses.
 	Attached []record.Attached
-	// NextHops are its addresses in its LANs, if it has attached peers. They are not mapped.
+	// NextHops are its addresses in its LANs, if it has attached peers or is in SNAT mode. They are not mapped.
 	NextHops []netip.Addr
 	// Exit is what it forwards to the internet now.
 	Exit Exit
