@@ -195,9 +195,10 @@ func TestJoinBeforeEveryStart(t *testing.T) {
 		joinsAgain(w.stores[member]) // the secret was changed
 		w.start(member)
 
+		killed := w.stores[member].Clone() // after it has stored its revocation, and before it has ended
 		remove("10.200.0.2/32", "ci-2")
-		killed := w.stores[member].Clone()
-		w.awaitEnd(member, time.Minute)
+		w.must(killed.Save("revocations", mustLoad(t, w.stores[0], "revocations")))
+		w.awaitEnd(member, time.Second)
 		mustHoldNoGateway(t, w.stores[member])
 		joinsAgain(w.stores[member])
 		joinsAgain(killed)
