@@ -43,7 +43,7 @@ func (m *Mesh) drainUntil(ctx context.Context, stall time.Duration) error {
 func (m *Mesh) probeConnections(id GatewayID) {
 	r, known := m.registry.Get(id)
 	if stack := m.device.Netstack(); stack != nil && known {
-		stack.Probe(func(addr netip.Addr) bool { return r.HasAddress(addr) })
+		stack.Probe(r.HasAddress)
 	}
 }
 

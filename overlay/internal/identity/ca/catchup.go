@@ -15,7 +15,7 @@ import (
 // was restored from a backup, or that has not been replicated yet.
 func (i *Issuer) catchUpLocked(now time.Time) {
 	l := i.ledger
-	for _, r := range i.recordsWith() {
+	for _, r := range i.gatewayRecords() {
 		switch d := r.Chain.Delegation; {
 		case i.sharesLedger(d):
 			l.learnRecord(r, now)

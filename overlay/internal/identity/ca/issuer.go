@@ -188,11 +188,15 @@ func (i *Issuer) SignPolicy(p trust.Policy) ([]byte, error) {
 }
 
 // records returns those of all gateways and leaves. A join or a renewal calls recordsWith instead.
-func (i *Issuer) records() []*record.Record {
+func (i *Issuer) records() []*record.Record { return append(i.gatewayRecords(), i.leafRecords()...) }
+
+func (i *Issuer) gatewayRecords() []*record.Record { return i.recordsWith() }
+
+func (i *Issuer) leafRecords() []*record.Record {
 	if i.cfg.Registry == nil {
 		return nil
 	}
-	return append(i.recordsWith(), i.cfg.Registry.Directory().All()...)
+	return i.cfg.Registry.Directory().All()
 }
 
 // recordsWith returns the records of all gateways, and of the leaves that have one of some names or addresses.

@@ -95,6 +95,10 @@ func TestRecordOfALeafHoldsItsAddressWhenTheLeasesAreDamaged(t *testing.T) {
 	f.wantWarning("issuer.leaves")
 	statetest.Must(0, f.announce(first, runs))
 	f.wantJoin(ticket, "app-2 [10.200.0.2/32]")
+	for range maxRecentLeaves {
+		f.redeem(ticket, statetest.Must(state.NewKeys()))
+	}
+	f.wantWarning("issuer.leaves") // the new file lacks the lost leases too
 	var overlap *OverlapError
 	if _, err := f.NewTicket(TicketRequest{Site: "two", Prefixes: first.chain.Certificate.Prefixes()}, f.local.Self, seeds, f.now); !errors.As(err, &overlap) {
 		t.Errorf("a ticket for the address of a leaf: %v", err)

@@ -18,10 +18,9 @@ const (
 // leafLeases is the content of fileLeaves, with an index. Thousands of leases in the ledger's own file would make every
 // join copy and write them all. A lease can be in both files, and then the later end counts.
 type leafLeases struct {
-	all     []lease // only renewLeaf changes an element
-	index   map[leaseKey][]*lease
-	cursor  map[string]int // by ticket: where the search for a free slot begins
-	damaged error          // why the file could not be read
+	all    []lease // only renewLeaf changes an element
+	index  map[leaseKey][]*lease
+	cursor map[string]int // by ticket: where the search for a free slot begins
 }
 
 // leaseKey selects leases by one of its fields.
@@ -45,21 +44,25 @@ func newLeafLeases(all []lease) *leafLeases {
 	return l
 }
 
-// loadLeafLeases returns no leases in place of damaged ones: running leaves have records, and get a lease when they renew.
-func loadLeafLeases(store state.Store) (*leafLeases, error) {
+// loadLeafLeases loads no leases in place of damaged ones: running leaves have records, and get a lease when they renew.
+func (l *ledger) loadLeafLeases(store state.Store) error {
 	var all []lease
 	err := state.LoadJSON(store, fileLeaves, &all)
 	if errors.Is(err, state.ErrCorrupt) {
-		l := newLeafLeases(nil)
-		l.damaged = err
-		return l, nil
+		l.leavesDamaged, all, err = err, nil, nil
 	}
-	return newLeafLeases(all), err
+	l.leaves = newLeafLeases(all)
+	return err
 }
 
 // moveLeafLeases moves the leases of leaves out of the ledger's own file if that has too many.
 func (l *ledger) moveLeafLeases() {
-	recent := slices.DeleteFunc(slices.Clone(l.leases), func(s lease) bool { return !s.Leaf })
+	var recent []lease
+	for _, s := range l.leases {
+		if s.Leaf {
+			recent = append(recent, s)
+		}
+	}
 	if len(recent) < maxRecentLeaves {
 		return
 	}

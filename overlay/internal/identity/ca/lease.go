@@ -164,7 +164,7 @@ func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter
 			hold(m.Gateway, m.prefixes()...)
 		}
 	}
-	for _, r := range i.unrevoked(i.recordsWith()) {
+	for _, r := range i.unrevoked(i.gatewayRecords()) {
 		if c := r.Chain.Certificate; r.ValidAt(now) {
 			hold(c.Gateway, c.Prefixes()...)
 		}
@@ -305,8 +305,8 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 // ticketWarningsLocked names this issuer's reusable tickets that will soon refuse a join, or do. One for permanent
 // members is made to be used up.
 func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
-	if l := i.ledger; l.leaves.damaged != nil && now.Before(l.unsavedUntil) {
-		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another", l.leaves.damaged, l.unsavedUntil.Format(time.DateTime)))
+	if l := i.ledger; l.leavesDamaged != nil && now.Before(l.unsavedUntil) {
+		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another", l.leavesDamaged, l.unsavedUntil.Format(time.DateTime)))
 	}
 	for _, s := range i.ticketsLocked() {
 		t := i.ledger.tickets.rows[s.ID]

@@ -42,6 +42,8 @@ type ledger struct {
 	version      *uint64   // increases with every change
 	unsavedUntil time.Time // leafHorizon at the start: the leases of leaves may last until then
 	retired      bool      // the store has the ledger of a later issuing key
+
+	leavesDamaged error // why fileLeaves could not be read at the start
 }
 
 // rows is the encoding of a ledger's tables, or of a part of them.
@@ -98,8 +100,7 @@ func loadLedger(store state.Store, d *trust.Delegation) (*ledger, error) {
 		_ = store.Save(fileLedger+".damaged", b) // a full disk must not keep the gateway from starting
 		return newLedger(d), nil
 	}
-	l.leaves, err = loadLeafLeases(store)
-	return l, err
+	return l, l.loadLeafLeases(store)
 }
 
 func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {

@@ -135,7 +135,7 @@ func (i *Issuer) otherOrganisationsLocked(except *ledgerTicket, now time.Time) (
 		}
 	}
 	out = slices.DeleteFunc(out, i.organisationRevoked)
-	for _, r := range i.unrevoked(i.recordsWith()) {
+	for _, r := range i.unrevoked(i.gatewayRecords()) {
 		if !r.Chain.Delegation.Kin(i.delegation) {
 			out = append(out, OrganisationOf(r.Chain.Delegation))
 		}

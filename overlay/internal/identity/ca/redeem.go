@@ -125,7 +125,7 @@ func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing tru
 func (i *Issuer) grant(certificate []byte) trust.EnrolReply {
 	reply := trust.EnrolReply{Status: trust.EnrolGranted, Delegation: i.delegation.Raw(), Certificate: certificate}
 	var issuers, others []*record.Record // a strict gateway accepts ACLs from the issuers that it starts with
-	for _, r := range i.unrevoked(i.recordsWith()) {
+	for _, r := range i.unrevoked(i.gatewayRecords()) {
 		if r.Issues && r.Chain.Delegation.Kin(i.delegation) {
 			issuers = append(issuers, r)
 		} else {

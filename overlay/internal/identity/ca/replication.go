@@ -110,8 +110,8 @@ func (l *ledger) checkSize() error {
 // event for each gateway name that went to another machine.
 func (i *Issuer) CatchUp(now time.Time) ([]telemetry.Event, error) {
 	return i.updateNames(now, func(l *ledger) error {
-		for _, r := range i.records() {
-			if r.Leaf() && i.sharesLedger(r.Chain.Delegation) { // catchUpLocked reads the gateways alone
+		for _, r := range i.leafRecords() {
+			if i.sharesLedger(r.Chain.Delegation) { // catchUpLocked reads the gateways alone
 				l.countUse(r.Chain.Certificate, now)
 			}
 		}
