@@ -61,7 +61,7 @@ bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulate
 	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
 	bin/tools/leaves.test -test.run CostOfLeaves -leaves '$(LEAVES)' -running $(RUNNING) -doc $(DOCS)/dev/benchmarks.md
 
-bench-leaves-real: bin/meshd ## the workload of bench-leaves with 500 processes in network namespaces; root, 8 GiB, ten minutes
+bench-leaves-real: bin/meshd ## 500 leaves as processes in network namespaces, of which 100 have the workload of bench-leaves; root, 8 GiB, ten minutes
 	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
 	.ci/netadmin bin/tools/leaves.test -test.v -test.run RealLeaves -doc $(DOCS)/dev/benchmarks.md
 

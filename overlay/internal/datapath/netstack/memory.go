@@ -60,7 +60,7 @@ func (s *Stack) SetMemoryLimit(bytes int) {
 
 // SetOverloads makes the receive windows shrink whenever a counter rises, which says that packets queue for the CPU. A drop
 // would have the same effect at a higher cost: while a gVisor sender repairs a loss, each ACK makes it walk its whole window
-// (SetPipe in pkg/tcpip/transport/tcp), which takes about a second for 8 MiB. Call it before the first connection.
+// (SetPipe in pkg/tcpip/transport/tcp), and the stream stalls if the window is large. Call it before the first connection.
 func (s *Stack) SetOverloads(counter *atomic.Uint64) { s.memory.overloads = counter }
 
 // receiveCeiling returns the largest size of the receive buffer after a Read of n bytes. An overload lowers it by a quarter,
