@@ -24,9 +24,11 @@ func (t *Transport) listenTo(c *conn) {
 }
 
 func (t *Transport) awaitSilence(c *conn) {
-	heard, since := c.q.ConnectionStats(), time.Now()
+	heard := c.q.ConnectionStats()
 	owed := uint64(1) // the acknowledgement of what just came, which gets no reply
-	for began := since; ; {
+	// Silence is counted in checks and not by the clock: after a long pause, the first unanswered packet may have just left.
+	var silent time.Duration
+	for began := time.Now(); ; {
 		pause := listenEvery
 		if owed == 0 && time.Since(began) > silentFor && c.q.ConnectionStats().PacketsSent == heard.PacketsSent {
 			pause = loop.Coarse(time.Second) // an idle stream, such as the long poll of a leaf
@@ -39,12 +41,12 @@ func (t *Transport) awaitSilence(c *conn) {
 			return
 		}
 		now := c.q.ConnectionStats()
-		switch {
+		switch silent += listenEvery; {
 		case now.PacketsReceived != heard.PacketsReceived:
-			heard, since, owed = now, time.Now(), 1
+			heard, silent, owed = now, 0, 1
 		case now.PacketsSent <= heard.PacketsSent+owed:
-			heard, since, owed = now, time.Now(), 0
-		case time.Since(since) >= max(silentFor, silentTrips*now.SmoothedRTT):
+			heard, silent, owed = now, 0, 0
+		case silent >= max(silentFor, silentTrips*now.SmoothedRTT):
 			t.count.add(silenced)
 			t.drop(c.q, codeClosed, "no answer")
 			return

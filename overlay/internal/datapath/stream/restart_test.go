@@ -82,6 +82,32 @@ func TestSlowAnswerIsNoSilence(t *testing.T) {
 	})
 }
 
+// The time before a request is no silence either, wherever the request falls between two checks.
+func TestRequestBesideALongPollIsNoSilence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newMemnet(150 * time.Millisecond)
+		holds := func(c *Config) {
+			c.Handlers = map[byte]Handler{TypeAPI: echo, TypeGossip: func(_ context.Context, _ trust.GatewayID, s Stream) { _, _ = s.Read(make([]byte, 1)) }}
+		}
+		a := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
+		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), holds)
+		a.knows(b)
+		for began := time.Duration(0); began < time.Second; began += 50 * time.Millisecond {
+			for pause := 2 * time.Second; pause < 4*time.Second; pause += 100 * time.Millisecond {
+				time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(2*time.Second + began)))
+				poll, err := a.OpenStream(t.Context(), b.id, TypeGossip)
+				if err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(pause)
+				a.mustAsk(t, t.Context(), b.id, []byte("x"))
+				_ = poll.Close()
+			}
+		}
+		mustCount(t, a, "silenced", 0)
+	})
+}
+
 // A peer that moved is dialled at its new address at once, though the old
 // connection knows nothing of that yet; streams on the old one go on.
 func TestPeerThatMovedIsDialledAnew(t *testing.T) {
