@@ -111,6 +111,21 @@ func TestResetProtectsTheLastEtcdData(t *testing.T) {
 	}
 }
 
+func TestDryRunOfAResetOnlyShowsTheLosses(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.installed("m1")
+	s, out := on.session(Consent{})
+	if err := (&Reset{DryRun: true, Options: Options{Yes: true}}).reset(t.Context(), s, nil, true); err != nil {
+		t.Fatal(err) // the backup before a real reset fails here
+	}
+	if !strings.Contains(out.String(), "DESTRUCTIVE on m1") {
+		t.Errorf("it prints\n%s", out)
+	}
+	if _, err := on.fakes["m1"].ReadFile(t.Context(), journal.File); err != nil {
+		t.Errorf("the journal: %v", err)
+	}
+}
+
 func TestResetRefusesAGatewayThatIsANodeElsewhere(t *testing.T) {
 	on := newSite(t, "1.36")
 	on.installed("n1")

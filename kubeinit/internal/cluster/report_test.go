@@ -100,17 +100,20 @@ func TestReportIsKeptOnControlPlanesAndShownFromAny(t *testing.T) {
 	s.write(journal.File, "", "m1", "m2", "n1") // m3 was not touched yet
 	b := s.build()
 	out := s.saveReport(t.Context(), b, runOutcome{result: result(true), err: errors.New("n1 failed")})
-	for _, want := range []string{"run 1 of planet, Kubernetes 1.36.2: failed, 6 changes, 4 hosts", "on m1, m2", "connect 400ms, matrix 12s, decide 90ms, prepare 3s, init 10s, join 5s; whole 1h0m", "reset -f " + s.file + " --yes", "path MTU 1420"} {
+	for _, want := range []string{"run 1 of planet, Kubernetes 1.36.2: failed, 6 changes; the inventory has 4 hosts", "on m1, m2", "connect 400ms, matrix 12s, decide 90ms, prepare 3s, init 10s, join 5s; in total 1h0m", "path MTU 1420"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q in\n%s", want, out)
 		}
+	}
+	if strings.Contains(out, "reset") {
+		t.Errorf("the summary suggests a reset, which would destroy more than this run has made:\n%s", out)
 	}
 	b.kept = true
 	quiet := result(false)
 	for i := range quiet.Steps {
 		quiet.Steps[i].State, quiet.Steps[i].Changes = phase.StateUnchanged, nil
 	}
-	if out := s.saveReport(t.Context(), b, runOutcome{result: quiet}); !strings.Contains(out, "run 2 of planet, Kubernetes 1.36.2: done, 0 changes, 4 hosts") {
+	if out := s.saveReport(t.Context(), b, runOutcome{result: quiet}); !strings.Contains(out, "run 2 of planet, Kubernetes 1.36.2: done, 0 changes; the inventory has 4 hosts") {
 		t.Errorf("of a run that changes nothing:\n%s", out)
 	}
 	for name, want := range map[string]bool{"m1": true, "m2": true, "m3": false, "n1": false} {

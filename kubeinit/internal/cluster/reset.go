@@ -25,12 +25,13 @@ type Reset struct {
 	Hosts   []string // none means the whole cluster
 	Dead    bool     // do not contact the hosts; only remove their Nodes and etcd members
 	NoDrain bool
+	DryRun  bool // only show what would be lost
 }
 
 // Run shows what will be lost and resets the hosts.
 func (r *Reset) Run(ctx context.Context, c Console) error {
 	o := r.sessionConfig()
-	o.check = r.check
+	o.check, o.locked = r.check, !r.DryRun
 	leave := func(s *session) {
 		for _, name := range r.Hosts {
 			delete(s.hosts, name)
@@ -56,7 +57,7 @@ func (r *Reset) Run(ctx context.Context, c Console) error {
 		} else {
 			err = r.reset(ctx, s, r.Hosts, !r.NoDrain)
 		}
-		if err != nil || len(r.Hosts) == 0 {
+		if err != nil || len(r.Hosts) == 0 || r.DryRun {
 			return err
 		}
 		if leave(s); len(s.hosts) < len(left.Hosts) {
@@ -78,7 +79,10 @@ func (r *Reset) check(inv *inventory.Inventory) error {
 	if r.Dead && len(r.Hosts) == 0 {
 		return cli.Usage(errors.New("--dead needs the names of the hosts"))
 	}
-	if !r.Yes && len(r.Hosts) == 0 {
+	if r.Dead && r.DryRun {
+		return cli.Usage(errors.New("--dry-run reads the journals of the hosts, which --dead does not contact"))
+	}
+	if !r.Yes && !r.DryRun && len(r.Hosts) == 0 {
 		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster"), "kubeinit reset -f "+r.File+" --yes"))
 	}
 	return nil
@@ -104,6 +108,12 @@ func (r *Reset) reset(ctx context.Context, s *session, names []string, drain boo
 	survives, err := s.clusterSurvives(ctx, leaving)
 	if err != nil {
 		return err
+	}
+	if r.DryRun {
+		if len(data) > 0 && !survives {
+			s.warn("this would destroy the whole cluster: no other control plane has its etcd data")
+		}
+		return nil
 	}
 	if len(data) > 0 && !survives && !r.Yes {
 		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster: no other control plane has its etcd data; nothing was changed"),

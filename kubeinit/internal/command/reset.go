@@ -9,13 +9,13 @@ import (
 func newReset() *cobra.Command {
 	var r cluster.Reset
 	cmd := &cobra.Command{
-		Use:   "reset -f FILE [HOST...]",
+		Use:   "reset -f FILE [HOST...] [--dry-run]",
 		Short: "Roll back kubeinit's changes on some or all hosts",
 		Long: `Reset removes the hosts from the cluster and restores their state from before kubeinit: files, units, kernel
 parameters, routes, firewall tables. It follows each host's journal, so it also works after an interrupted apply.
 It prints what it destroys, saves a backup before it resets a control plane, drains the named nodes, and deletes
 nothing across a mount point. It refuses hosts of another cluster. Resetting the last control plane destroys the
-cluster, and needs --yes.
+cluster, and needs --yes. For any other host, reset does not ask; --dry-run shows what would be lost.
 
 With --dead the hosts are not contacted: a working control plane removes their Node and
 their etcd member. It refuses a host whose etcd member or kubelet still runs.`,
@@ -27,6 +27,7 @@ their etcd member. It refuses a host whose etcd member or kubelet still runs.`,
 	flags := cmd.Flags()
 	addInventory(cmd, &r.File)
 	flags.BoolVar(&r.Yes, "yes", false, "confirm a reset that destroys the whole cluster")
+	flags.BoolVar(&r.DryRun, "dry-run", false, "show what would be lost, and change nothing")
 	addNoBackup(cmd, &r.Consent)
 	flags.BoolVar(&r.NoDrain, "no-drain", false, "do not evict the pods of the named nodes first")
 	flags.BoolVar(&r.Dead, "dead", false, "the hosts are unreachable and will not come back")

@@ -30,19 +30,14 @@ func Render(w io.Writer, f *File, r *Run) error {
 // Summary is a run in a few lines, for its end.
 func Summary(r *Run) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "run %d of %s, Kubernetes %s: %s, %s, %s\n", r.Number, r.Cluster, dash(r.Kubernetes), r.Result, count(r.Changes, "change"), count(len(r.Hosts), "host"))
+	fmt.Fprintf(&b, "run %d of %s, Kubernetes %s: %s, %s; the inventory has %s\n", r.Number, r.Cluster, dash(r.Kubernetes), r.Result, count(r.Changes, "change"), count(len(r.Hosts), "host"))
 	var parts []string
 	for _, p := range r.Phases {
 		parts = append(parts, string(p.Name)+" "+cli.Took(p.Took))
 	}
-	fmt.Fprintf(&b, "  times: %s; whole %s\n", strings.Join(parts, ", "), cli.Took(r.Took))
+	fmt.Fprintf(&b, "  times: %s; in total %s\n", strings.Join(parts, ", "), cli.Took(r.Took))
 	if m := r.measured(); m != "" {
 		fmt.Fprintf(&b, "  paths: %s\n", m)
-	}
-	for _, u := range r.Undo {
-		if u.Host == "" {
-			fmt.Fprintf(&b, "  undo:  %s   # destroys the whole cluster\n", u.Command)
-		}
 	}
 	return b.String()
 }
