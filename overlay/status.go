@@ -307,7 +307,7 @@ func (p PeerStatus) Trouble(now time.Time) string {
 			text = "it has not answered for " + span(now.Sub(p.Since))
 		}
 		if p.Path.IsValid() {
-			text += ", at " + p.Path.String() + " last"
+			text += "; its last endpoint was " + p.Path.String()
 		}
 		return text
 	}

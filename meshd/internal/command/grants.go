@@ -162,12 +162,16 @@ func printGrant(w io.Writer, g ctl.Grant) {
 }
 
 func printPending(w io.Writer, g ctl.Grant) {
+	left := "nothing is left to do"
+	if g.ChangedRoles.Exit || len(g.ChangedRoles.Domains) > 0 {
+		left = "its meshd.yaml needs" + when(g.ChangedRoles.Exit, ` "offerExit: true"`) + when(len(g.ChangedRoles.Domains) > 0, ` "dns: {server: ADDRESS}"`)
+	}
 	if g.Pending == "" {
-		fmt.Fprintln(w, "the gateway has its certificate; nothing is left to do")
+		fmt.Fprintln(w, "the gateway has its certificate;", left)
 		return
 	}
 	fmt.Fprintf(w, "the gateway does not have its certificate yet: %s\n", printable(g.Pending))
-	fmt.Fprintln(w, "it gets it within two minutes after it is reached again, at the latest when it renews; nothing is left to do")
+	fmt.Fprintln(w, "it gets it within two minutes after it is reached again, at the latest when it renews;", left)
 }
 
 func checkRelease(t *target, args []string, roles overlay.Roles) (change, error) {

@@ -190,7 +190,7 @@ func ticketFix(err error, _ *paths) string {
 	case errors.Is(err, overlay.ErrPoolExhausted):
 		return "try again when members have stopped, or ask for a ticket with a larger pool"
 	case errors.Is(err, overlay.ErrEphemeralEnded):
-		return "join again: meshd join TICKET && meshd run"
+		return "join again: meshd join - && meshd run"
 	case errors.Is(err, overlay.ErrNotIssuer):
 		return "run this on an issuer: where meshd init was run, or a gateway that meshd issuer list names"
 	case errors.Is(err, overlay.ErrNoAuthority):

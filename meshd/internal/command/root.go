@@ -36,7 +36,7 @@ One site creates the mesh; every other site joins it with a ticket:
   site 10$ meshd init --mesh planet --site 10 --prefix 192.168.10.0/24
   site 10$ meshd run &
   site 10$ meshd ticket --site 20 --prefix 192.168.20.0/24
-  site 20$ meshd join TICKET
+  site 20$ meshd join -
   site 20$ meshd run &
 
 Commands that print data take --json. In place of a file, "-" is standard input. Durations take days,

@@ -31,13 +31,13 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	if !cmd.Flags().Changed("run") && usesSystemd(os.DirFS("/")) { // the other machine is probably set up like this one
 		start = " && " + enableUnit
 	}
-	who, next := ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral), "on the other gateway: meshd join TICKET"+start
+	who, next := ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral), "on the other gateway: meshd join -"+start
 	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
-		who, next = "organisation "+t.Site, "on its first gateway: meshd join TICKET --site "+prefix+"NAME --prefix CIDR && "+setStrict+start
+		who, next = "organisation "+t.Site, "on its first gateway: meshd join - --site "+prefix+"NAME --prefix CIDR && "+setStrict+start
 	}
 	uses := "one use"
 	if t.Uses != 0 {
-		uses, next = usesText(t.Uses)+" uses", "on each of them: meshd join TICKET"+start
+		uses, next = usesText(t.Uses)+" uses", "on each of them: meshd join -"+start
 	}
 	fmt.Fprintf(w, "ticket for %s with %s, good until %s, for %s\n", who, ticketGrant(t.Prefixes, t.Pooled), t.Expiry.Local().Format(cli.TimeLayout), uses)
 	if t.ID != "" { // a daemon of 0.2.0 sends none

@@ -84,7 +84,7 @@ func connect(ctx context.Context, lab *meshlab.Lab, out io.Writer) (before, afte
 			return nil, nil, err
 		}
 		fmt.Fprintf(out, "%s…  (%d characters)\n", ticket[:24], len(ticket))
-		show(g.Host, "meshd join TICKET && meshd run &")
+		show(g.Host, "meshd join - && meshd run &")
 		text, err := lab.Join(ctx, g.Host, ticket)
 		if err != nil {
 			return nil, nil, err

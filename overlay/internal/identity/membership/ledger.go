@@ -133,8 +133,9 @@ func (s *Service) reportConflicts(conflicts []telemetry.Event) {
 // warnOfLedger warns of limits that are near, and of issuers that are up but whose ledgers cannot be merged.
 func (s *Service) warnOfLedger(i *ca.Issuer, issuers []*record.Record) {
 	var failing, limits []string
+	revoked := s.registry.Revoked(s.self.Chain()) // has a warning of its own
 	for _, r := range issuers {
-		if at := s.position(r.ID); at.failures >= warnAfter && s.peers.Alive(r.ID) {
+		if at := s.position(r.ID); at.failures >= warnAfter && s.peers.Alive(r.ID) && !revoked {
 			failing = append(failing, fmt.Sprintf("the ledger of issuer %s cannot be merged, so both may assign one name or prefix: %s",
 				r.Chain.Certificate.Gateway, peerapi.Explain(at.err)))
 		}

@@ -51,6 +51,14 @@ func (g *gateway) handle(ctx context.Context, from trust.GatewayID, req peerapi.
 	return peerapi.ErrUnknownOp(req.Op)
 }
 
+// revoke gives the gateway the root CA's revocation of a certificate.
+func (g *gateway) revoke(t *testing.T, c *trust.Certificate) {
+	raw := statetest.Must(trust.Revocation{Kind: trust.RevokeSerial, Target: c.Serial[:], KeepUntil: c.NotAfter.Add(trust.Tolerance), Number: 1}.Sign(g.self.Mesh, g.local.CA.Authority))
+	if err := g.registry.MergeRevocations([][]byte{raw}); err != nil {
+		t.Fatal(err)
+	}
+}
+
 // newPair returns the issuer gw-one and the member gw-two that it enrolled.
 func newPair(t *testing.T) (issuer, member *gateway) {
 	root, network := statetest.NewCA(), peerapitest.Network{}
@@ -144,11 +152,7 @@ func TestOnlyTheIssuerMakesAMemberRenew(t *testing.T) {
 func TestRevokedGatewayGetsNoCertificate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		issuer, member := newPair(t)
-		c := member.self.Certificate()
-		raw := statetest.Must(trust.Revocation{Kind: trust.RevokeSerial, Target: c.Serial[:], KeepUntil: c.NotAfter.Add(trust.Tolerance), Number: 1}.Sign(issuer.self.Mesh, issuer.local.CA.Authority))
-		if err := issuer.registry.MergeRevocations([][]byte{raw}); err != nil {
-			t.Fatal(err)
-		}
+		issuer.revoke(t, member.self.Certificate())
 		if err := member.renew(t.Context()); err == nil || !strings.Contains(err.Error(), peers.ErrUnknownGateway.Error()) {
 			t.Errorf("got %v, want %v", err, peers.ErrUnknownGateway)
 		}
@@ -287,6 +291,11 @@ func TestLedgerThatCannotBeMergedIsAWarning(t *testing.T) {
 			if warnings := issuer.report.Warnings(); (len(warnings) == 1 && strings.Contains(warnings[0], "issuer gw-two")) != (n == warnAfter) {
 				t.Errorf("after %d failures: %q", n, warnings)
 			}
+		}
+		issuer.revoke(t, issuer.self.Certificate())
+		issuer.warnOfLedger(issuer.Issuer(), []*record.Record{r})
+		if warnings := strings.Join(issuer.report.Warnings(), "\n"); strings.Contains(warnings, "ledger") {
+			t.Errorf("a revoked issuer blames the ledger: %s", warnings)
 		}
 	})
 }

@@ -31,7 +31,7 @@ var lanFixes = map[string]string{
 	checkHostDown:     "check its address, its cable and that it runs",
 	checkHostFirewall: "accept the flow in the firewall of that host",
 	checkPortClosed:   "start the service, or let it listen on that address; a firewall of that host can also refuse in this way",
-	checkReturnRoute: "route the other sites' prefixes through the gateway (or the site's virtual address): on that host, on its default router, or by DHCP option 121. " +
+	checkReturnRoute: "route the other sites' prefixes through the gateway (or the site's virtual address): on that host, by DHCP option 121, or on its default router unless that router filters statefully. " +
 		"In a cloud, turn off the source/destination check of the gateway's interface. With \"snat: true\" in the gateway's meshd.yaml, other sites reach the host without either",
 	checkAsymmetric: "set \"snat: true\" in the gateway's meshd.yaml for connections from other sites; or give the host a route through the gateway; " +
 		"or exempt the other sites' prefixes from the router's stateful filter",
