@@ -1,7 +1,7 @@
 # Three pods ping each other while Kyoto is cut off for four seconds. Two of the three pairs have that outage.
 #
 #   kubectl planet run partition.yaml
-apiVersion: planetmesh.io/v1alpha1
+apiVersion: planetmesh.io/v1alpha2
 kind: Experiment
 metadata: {name: partition}
 spec:
@@ -20,7 +20,7 @@ spec:
     - {from: zurich, to: sao-paulo, delay: 95ms}
     - {from: kyoto, to: sao-paulo, delay: 135ms}
   partitions:
-    - {at: 8s, for: $(params.outage), sites: [kyoto]}
+    - {at: 4s, for: $(params.outage), sites: [kyoto]}
 ---
 apiVersion: batch/v1
 kind: Job

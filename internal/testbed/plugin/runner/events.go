@@ -74,7 +74,7 @@ func (w *watcher) advance(ctx context.Context) error {
 		if err := w.planet.begin(ctx, w.start); err != nil {
 			return err
 		}
-		w.printf("  the workload is ready, and the timeline starts")
+		w.printf("  all %d pods are ready, and the timeline starts", w.run.Pods())
 	}
 	// A list of pods is incomplete for a moment when the watch begins again, and would change the choice.
 	if len(w.current) >= w.run.Pods() || time.Since(w.updated) > time.Second/2 {
