@@ -60,7 +60,9 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
 	agent.AddCommand(newAgentBackup())
 	root.AddCommand(agent, &cobra.Command{
 		Use: "version", Short: "Show the version of this program", Args: cobra.NoArgs,
-		Run: func(cmd *cobra.Command, _ []string) { fmt.Fprintln(cmd.OutOrStdout(), root.Name(), "version", root.Version) },
+		Run: func(cmd *cobra.Command, _ []string) {
+			fmt.Fprintln(cmd.OutOrStdout(), root.Name(), "version", root.Version)
+		},
 	})
 	return root
 }
