@@ -21,7 +21,8 @@ func (b bench) failover(ctx context.Context) (string, error) {
 			continue
 		}
 		gaps := make([]time.Duration, *trials)
-		err := each(ctx, len(gaps), func(ctx context.Context, i int) error {
+		// Saturated CPUs raise the RTTs, from which the gateways compute their timeouts.
+		err := each(ctx, len(gaps), max(1, *beside/(gatewaysOf(m.Sites)-1)), func(ctx context.Context, i int) error {
 			return b.world(ctx, m.Sites, line, func(ctx context.Context, w *meshlab.Internet) (err error) {
 				if err := w.Connect(ctx); err != nil {
 					return err
@@ -42,4 +43,14 @@ func (b bench) failover(ctx context.Context) (string, error) {
 		goals.WriteString(goal(p99 <= m.Goal.Seconds(), "%s, p99 within %v", m.Name, m.Goal))
 	}
 	return text.String() + goals.String(), nil
+}
+
+func gatewaysOf(sites []meshlab.Site) int {
+	n := len(sites)
+	for _, s := range sites {
+		if s.Pair {
+			n++
+		}
+	}
+	return n
 }

@@ -82,10 +82,10 @@ func (b bench) world(ctx context.Context, sites []meshlab.Site, link netlab.Link
 	return errors.Join(err, w.Close())
 }
 
-// each does n things, some at a time, until one fails.
-func each(ctx context.Context, n int, f func(ctx context.Context, i int) error) error {
+// each does n things, up to limit at a time, until one fails.
+func each(ctx context.Context, n, limit int, f func(ctx context.Context, i int) error) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.SetLimit(*beside)
+	g.SetLimit(limit)
 	for i := 0; i < n && ctx.Err() == nil; i++ {
 		g.Go(func() error { return f(ctx, i) })
 		time.Sleep(300 * time.Millisecond) // the building of a world is what costs

@@ -95,7 +95,7 @@ func (f *felt) beside(replayed *felt) string {
 }
 
 func (f *felt) feel(ctx context.Context, w *meshlab.Internet) error {
-	err := each(ctx, len(f.arrivals), func(ctx context.Context, i int) (err error) {
+	err := each(ctx, len(f.arrivals), *beside, func(ctx context.Context, i int) (err error) {
 		ends := [2]string{hidden.Changes[i/2].From, hidden.Changes[i/2].To}
 		f.arrivals[i], err = w.World().Send(ctx, netlab.Flow{From: ends[i%2], To: ends[1-i%2], Count: datagrams, Gap: 10 * time.Millisecond, Linger: time.Second})
 		return err

@@ -103,7 +103,7 @@ func (b bench) table(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("no place has %q in its name", *only)
 	}
 	times := make([]time.Duration, len(pairs))
-	err := each(ctx, len(pairs), func(ctx context.Context, n int) error {
+	err := each(ctx, len(pairs), *beside, func(ctx context.Context, n int) error {
 		i, j := pairs[n][0], pairs[n][1]
 		first, direct, err := b.meet(ctx, all[i], all[j])
 		switch {
