@@ -138,6 +138,10 @@ var exclusions = []exclusion{
 		hasACL := len(m.enforced[m.daemon(f.From)]) > 0
 		return f.Established && guessed && (old(f.To) && r.Reason == Denied || old(f.From) && r.Reason == Allowed && hasACL)
 	}},
+	{"0.3.0 applies no new ACL to the open connections from an endpoint that has a bypass route", func(_ *Model, f scenario.Flow, r Result) bool {
+		// Containers have the LAN address of their gateway, which is one of that gateway's endpoints.
+		return f.Established && old(f.To) && r.Reason == Denied && f.From.Is(scenario.Container)
+	}},
 	{"0.3.0 does not notice that a restore has rolled the ACL back", func(m *Model, f scenario.Flow, r Result) bool {
 		return old(f.To) && r.Reason == Denied && m.failsClosed(f.To)
 	}},
