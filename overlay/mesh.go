@@ -121,6 +121,7 @@ type MeshID = trust.MeshID
 // what was written to them. After 5 s without progress it returns ErrUndelivered; see also Shutdown.
 func (m *Mesh) Close() error {
 	undelivered := m.drain()
+	m.connsync.HandOver(context.Background())
 	m.stop()
 	<-m.stopped
 	return cmp.Or(m.err, undelivered)

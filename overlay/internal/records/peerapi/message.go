@@ -73,15 +73,16 @@ type Request struct {
 	Impair ImpairRequest `json:"impair,omitzero"`
 	Survey planet.Survey `json:"survey,omitzero"`
 
-	Object  []byte `json:"object,omitempty"` // a hash, a key or a delegation
-	Cursor  string `json:"cursor,omitempty"` // of the last page of the ledger that was merged
-	Back    bool   `json:"back,omitempty"`   // the receiver should send the same request in return
-	Flow    Flow   `json:"flow,omitzero"`
-	Carried []byte `json:"carried,omitempty"` // keys of certificate chains, 32 bytes each
-	Token   uint32 `json:"token,omitempty"`
-	Copies  bool   `json:"copies,omitempty"` // OpFlows: also the entries that the receiver has copied
-	Host    string `json:"host,omitempty"`   // a name, an address or a gateway ID
-	Since   uint64 `json:"since,omitempty"`  // Version of the last response
+	Object   []byte `json:"object,omitempty"` // a hash, a key or a delegation
+	Cursor   string `json:"cursor,omitempty"` // of the last page of the ledger that was merged
+	Back     bool   `json:"back,omitempty"`   // the receiver should send the same request in return
+	Flow     Flow   `json:"flow,omitzero"`
+	Carried  []byte `json:"carried,omitempty"` // keys of certificate chains, 32 bytes each
+	Token    uint32 `json:"token,omitempty"`
+	Copies   bool   `json:"copies,omitempty"`   // OpFlows: also the entries that the receiver has copied
+	Stopping bool   `json:"stopping,omitempty"` // OpFlows: the receiver copies the sender's entries instead
+	Host     string `json:"host,omitempty"`     // a name, an address or a gateway ID
+	Since    uint64 `json:"since,omitempty"`    // Version of the last response
 }
 
 // Response is the wire format of all responses. API sets V and Error.

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
@@ -44,6 +45,9 @@ const (
 	// maxTimeout after a failover or a start, when it may be the only entry of an idle connection.
 	copyTimeout = 5 * time.Minute
 	maxTimeout  = time.Hour
+
+	// handoverTimeout bounds how long a gateway that stops waits for the last copy. It forwards meanwhile.
+	handoverTimeout = time.Second
 
 	// fileFlows has the outbound TCP connections while the gateway is stopped.
 	fileFlows = "flows"
@@ -82,8 +86,10 @@ type Service struct {
 	cfg     Config
 	changed loop.Trigger
 	listing chan struct{} // holds one token: its holder lists the table for a peer
-	answers int           // copies in this run that got an answer; only Run uses it
-	sources int           // gateways that answered the last copy; only Run uses it
+
+	copying sync.Mutex // guards the fields below; held during a copy
+	answers int        // copies in this run that got an answer
+	sources int        // gateways that answered the last copy
 }
 
 // New returns a Service.
@@ -164,12 +170,27 @@ func (s *Service) restore() error {
 	return errors.Join(s.cfg.Table.Add(flows), s.cfg.Self.Store.Delete(fileFlows))
 }
 
+// HandOver has the other gateways of the site copy the flows once more, before this gateway stops. Without an entry,
+// their ACL and their SNAT mode would take the replies of a new outbound connection for an inbound connection.
+func (s *Service) HandOver(ctx context.Context) {
+	if s.cfg.Table != nil {
+		s.cfg.API.AskAll(ctx, handoverTimeout, s.partners(), peerapi.Same(peerapi.Request{Op: peerapi.OpFlows, Stopping: true}))
+	}
+}
+
+// partners returns the gateways with which this gateway exchanges flows now.
+func (s *Service) partners() []*record.Record {
+	return slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
+		return !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) || s.cfg.Registry.Metered(r.ID) && !s.cfg.Table.Denies()
+	})
+}
+
 // copy asks each gateway once. often is false if there are some and none answers, as with earlier releases, or if
 // the requests cross a metered uplink.
 func (s *Service) copy(ctx context.Context) (often bool, err error) {
-	others := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
-		return !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) || s.cfg.Registry.Metered(r.ID) && !s.cfg.Table.Denies()
-	})
+	s.copying.Lock()
+	defer s.copying.Unlock()
+	others := s.partners()
 	sources, granted, starting, timeout := 0, s.cfg.Self.Granted(), s.answers < startRounds, copyTimeout
 	if starting {
 		timeout = maxTimeout
@@ -284,6 +305,10 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req pee
 	}
 	if s.cfg.Table == nil {
 		return nil
+	}
+	if req.Stopping {
+		_, err := s.copy(ctx)
+		return err
 	}
 	select {
 	case s.listing <- struct{}{}:

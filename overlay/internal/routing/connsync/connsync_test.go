@@ -115,6 +115,14 @@ func TestStandbyCopiesTheFlowsWhoseInitiatorIsKnown(t *testing.T) {
 	}
 }
 
+func TestGatewayThatStopsHandsOverItsNewestFlows(t *testing.T) {
+	_, services, tables := newPair(t)
+	tables[0].flows = []hostnet.Flow{flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour)}
+	if services[0].HandOver(t.Context()); !slices.Equal(tables[1].flows, tables[0].flows) {
+		t.Errorf("the standby has %v, want %v", tables[1].flows, tables[0].flows)
+	}
+}
+
 func TestOutboundConnectionsAreRestoredOnceAfterAReboot(t *testing.T) {
 	_, services, tables := newPair(t)
 	outbound := flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour)
