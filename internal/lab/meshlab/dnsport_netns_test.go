@@ -70,11 +70,7 @@ func mustServeNXDOMAIN(t *testing.T, lab *meshlab.Lab) (stop func()) {
 	handler := dns.HandlerFunc(func(w dns.ResponseWriter, q *dns.Msg) { _ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeNameError)) })
 	go func() { _ = dns.ActivateAndServe(nil, udp, handler) }() // both end with their sockets
 	go func() { _ = dns.ActivateAndServe(tcp, nil, handler) }()
-	return func() {
-		_, _ = udp.Close(), tcp.Close()
-		// A child process of a parallel test holds a copy of the sockets between its fork and its exec.
-		testwait.True(t, "port 53 is free", func() bool { return mustRun(t, lab, "zurich", "ss", "-Hlntu", "sport", "53") == "" })
-	}
+	return func() { _, _ = udp.Close(), tcp.Close() }
 }
 
 // mustGetRcode queries zurich from its LAN and from itself, over both transports and address families.

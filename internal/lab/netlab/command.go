@@ -43,6 +43,9 @@ func (h *Host) Command(ctx context.Context, name string, args ...string) *Cmd {
 
 // Start starts the program, as [exec.Cmd.Start]. The error is [ErrClosed] after the world was closed.
 func (c *Cmd) Start() error {
+	if err := c.host.ports.awaitRelease(c.host); err != nil {
+		return err
+	}
 	done, err := c.host.world.begin()
 	if err != nil {
 		return err

@@ -24,6 +24,7 @@ type Host struct {
 
 	cables map[string]*cable // by the name of the interface
 	nat    *translator       // nil unless it has a NAT with a Kind
+	ports  fixedPorts
 }
 
 // Name is the host's name.
@@ -102,28 +103,12 @@ func (h *Host) Dial(ctx context.Context, network, address string) (net.Conn, err
 
 // Listen listens on the host for stream connections. The address must be literal.
 func (h *Host) Listen(ctx context.Context, network, address string) (net.Listener, error) {
-	var l net.Listener
-	err := h.Do(func() (err error) {
-		l, err = (&net.ListenConfig{}).Listen(ctx, network, address)
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("listen on %s: %w", h.spec.Name, err)
-	}
-	return l, nil
+	return bind(h, address, func() (net.Listener, error) { return (&net.ListenConfig{}).Listen(ctx, network, address) })
 }
 
 // ListenPacket opens a datagram socket on the host. The address must be literal.
 func (h *Host) ListenPacket(ctx context.Context, network, address string) (net.PacketConn, error) {
-	var c net.PacketConn
-	err := h.Do(func() (err error) {
-		c, err = (&net.ListenConfig{}).ListenPacket(ctx, network, address)
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("listen on %s: %w", h.spec.Name, err)
-	}
-	return c, nil
+	return bind(h, address, func() (net.PacketConn, error) { return (&net.ListenConfig{}).ListenPacket(ctx, network, address) })
 }
 
 // ReadFile reads a file as the host sees it. A relative name is below [Host.Dir].
