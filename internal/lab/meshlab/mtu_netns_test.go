@@ -3,7 +3,6 @@
 package meshlab_test
 
 import (
-	"strings"
 	"testing"
 	"time"
 
@@ -28,7 +27,5 @@ func TestTCPPassesAPMTUBlackHole(t *testing.T) {
 		return nil
 	})
 	testwait.Budget(t, "transfer of 1 MiB", mustCopy(t, lab, "h3", "h4", 1<<20), 3*time.Second)
-	if route := mustRun(t, lab, "gw3", "ip", "route", "show", "192.168.4.0/24"); !strings.Contains(route, "mtu 1216") {
-		t.Errorf("the route is %s", route)
-	}
+	mustPrint(t, lab, "gw3", "mtu 1216", "ip route show 192.168.4.0/24")
 }
