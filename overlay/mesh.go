@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -98,7 +99,8 @@ type Mesh struct {
 	diagnose    *diagnose.Service
 
 	stop      context.CancelFunc
-	restarts  atomic.Bool   // the host keeps the unreachable routes for the next run
+	restarts  atomic.Bool // the host keeps the unreachable routes for the next run
+	handOver  sync.Once
 	successor atomic.Bool   // the next process takes over the interface and the host's configuration
 	fds       *fdset.Set    // the descriptors for that; nil without a TUN device
 	overloads atomic.Uint64 // of the UDP port, for the netstack
@@ -121,7 +123,7 @@ type MeshID = trust.MeshID
 // what was written to them. After 5 s without progress it returns ErrUndelivered; see also Shutdown.
 func (m *Mesh) Close() error {
 	undelivered := m.drain()
-	m.connsync.HandOver(context.Background())
+	m.handOver.Do(func() { m.connsync.HandOver(context.Background()) })
 	m.stop()
 	<-m.stopped
 	return cmp.Or(m.err, undelivered)

@@ -173,8 +173,14 @@ func (s *Service) restore() error {
 // HandOver has the other gateways of the site copy the flows once more, before this gateway stops. Without an entry,
 // their ACL and their SNAT mode would take the replies of a new outbound connection for an inbound connection.
 func (s *Service) HandOver(ctx context.Context) {
-	if s.cfg.Table != nil {
-		s.cfg.API.AskAll(ctx, handoverTimeout, s.partners(), peerapi.Same(peerapi.Request{Op: peerapi.OpFlows, Stopping: true}))
+	if s.cfg.Table == nil {
+		return
+	}
+	others := s.partners()
+	for i, result := range s.cfg.API.AskAll(ctx, handoverTimeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows, Stopping: true})) {
+		if result.Err != nil {
+			s.cfg.Report.Log.Warn("the last conntrack sync has failed; the newest connections may be reset", "peer", others[i].Chain.Certificate.Gateway, "err", result.Err)
+		}
 	}
 }
 
