@@ -82,7 +82,7 @@ PATHS := .ci/deps ip keepalived nft tayga && $(NETNS_RUN) ./internal/lab/bench/p
 nat-table: bin/meshd ## NAT traversal for every pair of NAT types; root, minutes
 	$(PATHS) $@
 
-bench-failover: bin/meshd ## failover time of relay, gateway, LAN and uplink, 100 times each; root, 17 minutes
+bench-failover: bin/meshd ## failover time of relay, gateway, LAN and uplink, 100 times each; root, an idle machine
 	$(PATHS) -beside 12 $@
 
 bench-rollover: bin/meshd ## interruption of a transfer during key rotation; root, a minute
