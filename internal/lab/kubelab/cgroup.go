@@ -73,10 +73,14 @@ func parseHierarchies(mountinfo string) []string {
 	return names
 }
 
-// makeCgroups makes a machine's cgroup in every hierarchy.
+// makeCgroups makes a machine's cgroup in every hierarchy. As on a real machine, no cgroup of an earlier boot remains.
+// Otherwise cAdvisor waits three seconds for the task of each former container, and the kubelet starts no pod meanwhile.
 func (l labName) makeCgroups(machine string) (map[string]string, error) {
 	names, err := hierarchies()
 	if err != nil {
+		return nil, err
+	}
+	if err := l.removeCgroups(machine); err != nil {
 		return nil, err
 	}
 	cgroups := make(map[string]string)
@@ -132,11 +136,14 @@ func weigh(top string) error {
 // cgroupTimeout is how long cgroups may take to be empty once their processes were killed; it is milliseconds.
 const cgroupTimeout = 10 * time.Second
 
-// removeCgroups removes the laboratory's cgroups of all machines, including those of an earlier run.
-func (l labName) removeCgroups() error {
+// allMachines selects the cgroups of the whole laboratory.
+const allMachines = ""
+
+// removeCgroups removes the cgroups of a machine, including those of an earlier run.
+func (l labName) removeCgroups(machine string) error {
 	deadline := time.Now().Add(cgroupTimeout)
 	for {
-		err := l.tryRemoveCgroups()
+		err := l.tryRemoveCgroups(machine)
 		if err == nil || !errors.Is(err, errBusy) || time.Now().After(deadline) {
 			return err
 		}
@@ -147,9 +154,9 @@ func (l labName) removeCgroups() error {
 // errBusy is what a cgroup with processes in it answers.
 var errBusy = errors.New("in use")
 
-func (l labName) tryRemoveCgroups() error {
+func (l labName) tryRemoveCgroups(machine string) error {
 	var errs []error
-	for _, dir := range slices.Backward(l.leftCgroups()) { // what is inside comes after what it is in
+	for _, dir := range slices.Backward(l.leftCgroups(machine)) { // what is inside comes after what it is in
 		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("remove cgroup: %w: %w", errBusy, err))
 		}
@@ -157,9 +164,9 @@ func (l labName) tryRemoveCgroups() error {
 	return errors.Join(errs...)
 }
 
-// leftCgroups are the cgroups of the laboratory that there are.
-func (l labName) leftCgroups() []string {
-	tops, _ := filepath.Glob(filepath.Join(cgroupRoot, "*", l.cgroupTop()))
+// leftCgroups lists the existing cgroups of a machine.
+func (l labName) leftCgroups(machine string) []string {
+	tops, _ := filepath.Glob(filepath.Join(cgroupRoot, "*", l.cgroupTop(), machine))
 	var found []string
 	for _, top := range tops {
 		filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error { //nolint:errcheck // what went meanwhile is not left

@@ -15,7 +15,7 @@ func (w *World) Leftovers() []string {
 	if w.net != nil {
 		left = append(left, w.net.Leftovers()...)
 	}
-	for _, dir := range w.lab.leftCgroups() {
+	for _, dir := range w.lab.leftCgroups(allMachines) {
 		left = append(left, "cgroup "+dir)
 	}
 	if w.assets == nil {

@@ -136,7 +136,7 @@ func (w *World) claim() (cache, error) {
 	if w.lock, err = takeLock(c.dir); err != nil {
 		return c, err
 	}
-	return c, errors.Join(w.lab.removeCgroups(), os.RemoveAll(w.runFolder(c)), c.prune(time.Now()))
+	return c, errors.Join(w.lab.removeCgroups(allMachines), os.RemoveAll(w.runFolder(c)), c.prune(time.Now()))
 }
 
 // runFolder is where the machines of the running laboratory write, on the same file system as what they share.
@@ -344,7 +344,7 @@ func (w *World) close() error {
 	if w.net != nil {
 		errs = append(errs, w.net.Close())
 	}
-	errs = append(errs, w.lab.removeCgroups())
+	errs = append(errs, w.lab.removeCgroups(allMachines))
 	if w.assets != nil {
 		errs = append(errs, os.RemoveAll(w.runFolder(w.assets.cache)))
 		if left := w.Leftovers(); len(left) > 0 {
