@@ -85,12 +85,12 @@ func (n *nodeCheck) kubeletReachable(ctx context.Context, plane host.Host) error
 			err = fmt.Errorf("%s: %s: got %q, want %q", plane.Name(), strings.Join(c.Args, " "), strings.TrimSpace(out.Stdout), want)
 		}
 		if err != nil {
-			return cli.Hint(fmt.Errorf("node %s: %s: %w", n.name, what, err), "the control planes must reach port 10250 of "+n.address+": kubeinit check")
+			return fmt.Errorf("node %s: %s: %w", n.name, what, err)
 		}
 		return nil
 	}
 	if err := try("kubelet", "ok", "get", "--raw", "/api/v1/nodes/"+n.name+"/proxy/healthz"); err != nil {
-		return err
+		return cli.Hint(err, "the control planes must reach port 10250 of "+n.address+": kubeinit check")
 	}
 	c := kube.Kubectl("-n", "kube-system", "get", "pods", "-l", "k8s-app=kube-proxy", "--field-selector", "spec.nodeName="+n.name+",status.phase=Running", "-o", "name")
 	out, err := plane.Run(ctx, c)
@@ -106,7 +106,7 @@ func (n *nodeCheck) kubeletReachable(ctx context.Context, plane host.Host) error
 	}
 	logs := try("logs", "", "-n", "kube-system", "logs", pods[0], "--tail", "1")
 	exec := try("exec", "Kubernetes v", "-n", "kube-system", "exec", pods[0], "--", "/usr/local/bin/kube-proxy", "--version")
-	return errors.Join(logs, exec)
+	return cli.Hint(errors.Join(logs, exec), "the kubelet answers, so check whether the container runs: kubectl -n kube-system describe "+pods[0])
 }
 
 // apiReachable checks the path from the node to the API, by the endpoint's name. The kubelet

@@ -98,6 +98,17 @@ func TestCheckNamesNodeCauseAndCommand(t *testing.T) {
 	}
 }
 
+// After a reboot, the pod of kube-proxy has the phase Running before its container has started.
+func TestStoppedContainerIsNotReportedAsABlockedPort(t *testing.T) {
+	for pattern, want := range map[string]string{healthz: "port 10250", logs: "describe pod/kube-proxy-x1", execInto: "describe pod/kube-proxy-x1"} {
+		p, plane, node := newNodeCheck(t)
+		plane.On(pattern, kubetest.Exits(1, "failed"))
+		if got := printed(p.run(t.Context(), node)); !strings.Contains(got, want) {
+			t.Errorf("%s fails: got %q, want %q in it", pattern, got, want)
+		}
+	}
+}
+
 func TestEveryBlockedPathIsNamed(t *testing.T) {
 	p, plane, node := newNodeCheck(t)
 	plane.On(logs, kubetest.Exits(1, "no logs"))
