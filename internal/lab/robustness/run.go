@@ -235,7 +235,7 @@ func (r *run) logs(ctx context.Context) string {
 	var b strings.Builder
 	for _, d := range r.daemons {
 		if process := r.lab.Process(d.name); process != nil {
-			status, _ := r.lab.World().Host(d.name).Run(ctx, "sh", "-c", `cat meshd.yaml; "$0" status; "$0" routes; ip route show table all | grep -v "table local"; nft list ruleset`, d.program)
+			status, _ := r.lab.World().Host(d.name).Run(ctx, "sh", "-c", `cat meshd.yaml; "$0" status; "$0" routes; ip route show table all | grep -v "table local"; nft list ruleset; cat /proc/net/nf_conntrack`, d.program)
 			fmt.Fprintf(&b, "=== %s\n%s\n%s\n", d.name, status, process.Log())
 		}
 	}
