@@ -310,3 +310,28 @@ func TestConntrackEntryAdmitsRepliesButNoNewConnection(t *testing.T) {
 		t.Errorf("a SYN with the ports of an entry is not dropped: %v", err)
 	}
 }
+
+// The gateway would take these drops for a fault of its host, and yield.
+func TestTransitCountsNoPacketOfADeniedConnection(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	client, server := mustDial(t, far, lan, "192.168.20.2:701", "192.168.10.2:2049")
+	f := mustOpen(t, "pm0")
+	mustApply(t, f, Desired{CountTransit: true, Policy: mustFilter(t, "deny from any to any")})
+	from, to := netip.MustParseAddrPort(client.LocalAddr().String()), netip.MustParseAddrPort(client.RemoteAddr().String())
+	if err := (hostnet.Conntrack{}).Add([]hostnet.Flow{{From: from, To: to, TCP: true, Mark: hostnet.MarkDenied, Timeout: time.Hour}}); err != nil {
+		t.Fatal(err)
+	}
+	if passes(server, client, 100*time.Millisecond) || passes(client, server, 100*time.Millisecond) {
+		t.Error("a denied connection goes on")
+	}
+	if got, _, err := f.Transit(); err != nil || got[0].In.Offered > 0 || got[0].Out != (Direction{}) {
+		t.Errorf("got %+v, %v; want no packets", got[0], err)
+	}
+	mustDial(t, lan, far, "192.168.10.2:702", "192.168.20.2:22")
+	if got, _, err := f.Transit(); err != nil || min(got[0].Out.Offered, got[0].Out.Left, got[0].Out.Passed, got[0].In.Passed, got[0].Requests) == 0 {
+		t.Errorf("got %+v, %v; want the packets of the allowed connection", got[0], err)
+	}
+}

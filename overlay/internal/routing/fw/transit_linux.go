@@ -8,6 +8,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 )
 
 // The priorities of the chains that count. Only conntrack's confirmation comes later (NF_IP_PRI_CONNTRACK_CONFIRM).
@@ -60,11 +62,16 @@ func transitChains(link string, acl bool, family byte) []chainRules {
 	return all
 }
 
-// allTransitChains returns chains that have their rules for IPv4, then the same for IPv6.
+// allTransitChains returns chains that have their rules for IPv4, then the same for IPv6. A single rule before those
+// keeps the packets of denied connections out of the counters.
 func allTransitChains(link string, acl bool) []chainRules {
 	all := transitChains(link, acl, unix.NFPROTO_IPV4)
 	for i, c := range transitChains(link, acl, unix.NFPROTO_IPV6) {
 		all[i].rules = append(all[i].rules, c.rules...)
+		if acl && *c.chain.Hooknum == *nftables.ChainHookForward { // the chain "leaving" drops these packets after that hook
+			denied := slices.Concat(matchLink(expr.MetaKeyOIFNAME, link), matchConnMark(hostnet.MarkDenied), []expr.Any{&expr.Counter{}})
+			all[i].rules = slices.Insert(all[i].rules, 0, append(denied, decide(expr.VerdictAccept)...))
+		}
 	}
 	return all
 }
@@ -82,6 +89,7 @@ func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 		if len(n) != len(c.rules) {
 			return out, 0, fmt.Errorf("chain %s has %d counters, want %d", c.chain.Name, len(n), len(c.rules))
 		}
+		n = n[len(n)%2:] // without the rule for denied connections
 		counters[0], counters[1] = append(counters[0], n[:len(n)/2]...), append(counters[1], n[len(n)/2:]...)
 	}
 	for family, c := range counters {
