@@ -52,6 +52,11 @@ func (m *Mesh) SetDrained(ctx context.Context, drained bool) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
+	if drained {
+		m.connsync.HandOver(ctx)
+	} else {
+		m.connsync.TakeOver(ctx)
+	}
 	return m.site.SetDrained(ctx, drained)
 }
 

@@ -416,6 +416,7 @@ func (e events) RecordPublished(r *record.Record) {
 }
 
 func (e events) LocalRoutesChanged() {
+	e.m.connsync.RoutesChanged()
 	_ = e.m.reconciler.UpdateStack() // the next pass reports an error
 	e.m.reconciler.Trigger()
 }

@@ -123,7 +123,8 @@ type TrackedFlow struct {
 	From    netip.AddrPort `json:"from"`
 	To      netip.AddrPort `json:"to"`
 	TCP     bool           `json:"tcp,omitempty"`
-	Seconds uint32         `json:"seconds"` // until it expires
+	Seconds uint32         `json:"seconds"`           // until it expires
+	Replied bool           `json:"replied,omitempty"` // UDP only: the sender has forwarded both directions
 }
 
 // Trace is what a gateway knows about a flow to its site. Another organisation gets only Blocked.

@@ -46,11 +46,13 @@ const (
 	copyTimeout = 5 * time.Minute
 	maxTimeout  = time.Hour
 
-	// handoverTimeout bounds how long a gateway that stops waits for the last copy. It forwards meanwhile.
+	// handoverTimeout bounds how long a planned failover waits for the last copy.
 	handoverTimeout = time.Second
 
 	// fileFlows has the outbound TCP connections while the gateway is stopped.
 	fileFlows = "flows"
+
+	lastSyncFailed = "the last conntrack sync has failed; the newest connections may be reset"
 )
 
 var errOtherSite = errors.New("flows are given only to gateways of this site")
@@ -104,7 +106,10 @@ func (s *Service) RecordAccepted(r *record.Record) {
 	}
 }
 
-// wait returns after a pause or a new record. It returns false if ctx ends.
+// RoutesChanged starts a copy at once, because this gateway may be about to become active.
+func (s *Service) RoutesChanged() { s.changed.Fire() }
+
+// wait returns after a pause or a change of the site. It returns false if ctx ends.
 func (s *Service) wait(ctx context.Context, pause time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -170,8 +175,8 @@ func (s *Service) restore() error {
 	return errors.Join(s.cfg.Table.Add(flows), s.cfg.Self.Store.Delete(fileFlows))
 }
 
-// HandOver has the other gateways of the site copy the flows once more, before this gateway stops. Without an entry,
-// their ACL and their SNAT mode would take the replies of a new outbound connection for an inbound connection.
+// HandOver has the other gateways of the site copy the flows once more, before this gateway stops or is drained.
+// Without an entry, their ACL and their SNAT mode would take the replies of a new outbound connection for an inbound connection.
 func (s *Service) HandOver(ctx context.Context) {
 	if s.cfg.Table == nil {
 		return
@@ -179,8 +184,20 @@ func (s *Service) HandOver(ctx context.Context) {
 	others := s.partners()
 	for i, result := range s.cfg.API.AskAll(ctx, handoverTimeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows, Stopping: true})) {
 		if result.Err != nil {
-			s.cfg.Report.Log.Warn("the last conntrack sync has failed; the newest connections may be reset", "peer", others[i].Chain.Certificate.Gateway, "err", result.Err)
+			s.cfg.Report.Log.Warn(lastSyncFailed, "peer", others[i].Chain.Certificate.Gateway, "err", result.Err)
 		}
+	}
+}
+
+// TakeOver is the reverse of HandOver: this gateway copies the flows of the others, before it becomes active again.
+func (s *Service) TakeOver(ctx context.Context) {
+	if s.cfg.Table == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, handoverTimeout)
+	defer cancel()
+	if _, err := s.copy(ctx); err != nil {
+		s.cfg.Report.Log.Warn(lastSyncFailed, "err", err)
 	}
 }
 
@@ -232,12 +249,12 @@ func (s *Service) copy(ctx context.Context) (often bool, err error) {
 }
 
 func tracked(f hostnet.Flow) peerapi.TrackedFlow {
-	return peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second)}
+	return peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second), Replied: !f.TCP && !f.Unreplied}
 }
 
 // entryFor returns the local copy of a flow.
 func (s *Service) entryFor(f peerapi.TrackedFlow, timeout time.Duration) hostnet.Flow {
-	flow := hostnet.Flow{From: f.From, To: f.To, TCP: f.TCP, Timeout: min(time.Duration(f.Seconds)*time.Second, timeout)}
+	flow := hostnet.Flow{From: f.From, To: f.To, TCP: f.TCP, Unreplied: !f.TCP && !f.Replied, Timeout: min(time.Duration(f.Seconds)*time.Second, timeout)}
 	if mapped := s.cfg.Map.ToMesh(f.From.Addr()); mapped != f.From.Addr() {
 		flow.NATFrom = mapped
 	}

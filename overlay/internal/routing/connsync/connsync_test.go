@@ -123,6 +123,14 @@ func TestGatewayThatStopsHandsOverItsNewestFlows(t *testing.T) {
 	}
 }
 
+func TestGatewayThatReturnsTakesOverTheNewestFlows(t *testing.T) {
+	_, services, tables := newPair(t)
+	tables[1].flows = []hostnet.Flow{flow("10.7.0.5:40000", "10.2.0.9:53", false, time.Minute)}
+	if services[0].TakeOver(t.Context()); !slices.Equal(tables[0].flows, tables[1].flows) {
+		t.Errorf("the gateway has %v, want %v", tables[0].flows, tables[1].flows)
+	}
+}
+
 func TestOutboundConnectionsAreRestoredOnceAfterAReboot(t *testing.T) {
 	_, services, tables := newPair(t)
 	outbound := flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour)
@@ -157,7 +165,7 @@ func TestFlowsAreRefusedToOtherSitesAndLimited(t *testing.T) {
 		t.Errorf("the standby got %d flows, %v", len(resp.Flows), err)
 	}
 	end := netip.MustParseAddrPort("[fd02:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535")
-	if size := len(statetest.Must(json.Marshal(peerapi.TrackedFlow{From: end, To: end, TCP: true, Seconds: 1 << 31}))); (size+1)*maxFlows > peerapi.MaxResponse {
+	if size := len(statetest.Must(json.Marshal(peerapi.TrackedFlow{From: end, To: end, Replied: true, Seconds: 1 << 31}))); (size+1)*maxFlows > peerapi.MaxResponse {
 		t.Errorf("%d flows of %d bytes do not fit", maxFlows, size)
 	}
 }
@@ -183,7 +191,7 @@ func TestInboundUDPFlowIsCopiedWithoutAReply(t *testing.T) {
 	for i := range tables[0].flows {
 		tables[0].flows[i].Unreplied = true
 	}
-	tables[0].flows[1].Mark, services[1].answers = hostnet.MarkDenied, startRounds
+	tables[0].flows[1].Mark, services[1].answers, inbound.Unreplied = hostnet.MarkDenied, startRounds, true
 	if _, err := services[1].copy(t.Context()); err != nil || !slices.Equal(tables[1].flows, []hostnet.Flow{inbound}) {
 		t.Errorf("got %v, %v; want %v", tables[1].flows, err, inbound)
 	}

@@ -6,6 +6,13 @@ import (
 	"time"
 )
 
+// Conntrack is the kernel's connection tracking table, zone 0. Only Linux has such a table.
+type Conntrack struct {
+	// Replaces reports whether Add replaces an entry of the opposite direction with f. replied says whether that entry
+	// has seen both directions. It may be nil.
+	Replaces func(f Flow, replied bool) bool
+}
+
 // Flow is a TCP connection or UDP flow in the conntrack table.
 type Flow struct {
 	// From has sent the first packet.
@@ -18,8 +25,6 @@ type Flow struct {
 	Mark     Mark
 	// Unreplied says that no reply has passed this host, as with an entry that Add has made. Add ignores it.
 	Unreplied bool
-	// Replaces makes Add replace an entry of the opposite direction, also if that entry did not begin in midstream.
-	Replaces bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
 }

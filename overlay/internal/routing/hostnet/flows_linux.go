@@ -30,9 +30,6 @@ const (
 	ctaNATAddr6  = 4
 )
 
-// Conntrack is the kernel's connection tracking table, zone 0.
-type Conntrack struct{}
-
 // flowKey is a conntrack tuple.
 type flowKey struct {
 	from, to netip.AddrPort
@@ -84,8 +81,9 @@ func (Conntrack) Flows(each func(Flow)) error {
 
 // Add makes the kernel track flows that another host has seen begin, so TCP sequence numbers are not checked. An
 // existing entry of the same direction gets the mark of the flow unless it has MarkDenied, and never a shorter timeout.
-// An entry of the opposite direction is replaced if it began in midstream. Add goes on after an error, and returns the first.
-func (Conntrack) Add(flows []Flow) (first error) {
+// An entry of the opposite direction is replaced if it began in midstream, or if Replaces says so. Add goes on after an
+// error, and returns the first.
+func (c Conntrack) Add(flows []Flow) (first error) {
 	missing := make(map[flowKey]Flow, len(flows))
 	for _, f := range flows {
 		missing[f.key()] = f
@@ -101,7 +99,7 @@ func (Conntrack) Add(flows []Flow) (first error) {
 				f.NATFrom, f.NATTo = netip.Addr{}, netip.Addr{} // the kernel refuses to change a translation
 				outdated[e.original] = encodeFlow(f, e.mark)
 			}
-		} else if f, wanted := missing[e.reply]; wanted && (f.Replaces || e.mark.Midstream()) {
+		} else if f, wanted := missing[e.reply]; wanted && (e.mark.Midstream() || c.Replaces != nil && c.Replaces(f, e.replied)) {
 			reversed[e.original] = encodeTuple(nl.CTA_TUPLE_ORIG, e.original)
 		} else {
 			delete(missing, e.reply)

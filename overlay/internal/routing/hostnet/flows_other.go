@@ -4,9 +4,6 @@ package hostnet
 
 import "net/netip"
 
-// Conntrack does not exist on this system.
-type Conntrack struct{}
-
 // Flows returns an error that matches errors.ErrUnsupported.
 func (Conntrack) Flows(func(Flow)) error { return unsupported() }
 

@@ -165,7 +165,29 @@ func (c Conntrack) Denies() bool { return c.host.fw.denies.Load() }
 func (c Conntrack) Add(flows []hostnet.Flow) error {
 	c.host.judging.Lock()
 	defer c.host.judging.Unlock()
-	return c.Conntrack.Add(judged(flows, *cmp.Or(c.host.installed.Load(), &State{Site: new(site.Model)}), c.host.Facts()))
+	want := *cmp.Or(c.host.installed.Load(), &State{Site: new(site.Model)})
+	c.Replaces = func(f hostnet.Flow, replied bool) bool { return !f.TCP && c.prefersCopy(f, replied, want.Site) }
+	return c.Conntrack.Add(judged(flows, want, c.host.Facts()))
+}
+
+// prefersCopy decides between the copy of a UDP flow and a local entry of the opposite direction, as after a failover.
+// Other sites send to the active gateway, so a standby that has seen their packets had the flow first. The flow is
+// therefore outbound if the standby's entry is outbound and has seen a reply. Otherwise the flow counts as inbound.
+func (c Conntrack) prefersCopy(copied hostnet.Flow, replied bool, m *site.Model) bool {
+	local, outbound := localEnd(copied, m)
+	_, active := c.host.cfg.Listener.Rank(local)
+	if outbound {
+		return active && !copied.Unreplied
+	}
+	return active || !replied
+}
+
+// localEnd returns the mesh address of the flow's end at this site, and whether that end has opened the flow.
+func localEnd(f hostnet.Flow, m *site.Model) (addr netip.Addr, outbound bool) {
+	if from := m.Map.ToMesh(f.From.Addr()); cidr.CoveredBy(cidr.Host(from), m.Self.Granted) {
+		return from, true
+	}
+	return f.To.Addr(), false
 }
 
 // judged returns the flows that Conntrack.Add adds, with their marks.
@@ -177,9 +199,7 @@ func judged(flows []hostnet.Flow, want State, facts hostnet.Facts) (out []hostne
 		if f.Mark = 0; revision == hostnet.Deny {
 			f.Mark = hostnet.MarkDenied
 		}
-		outbound := cidr.CoveredBy(cidr.Host(want.Site.Map.ToMesh(f.From.Addr())), want.Site.Self.Granted)
-		f.Replaces = !f.TCP && !outbound // if each gateway has seen one direction of a UDP flow, the flow counts as inbound
-		if revision != hostnet.Keep || !want.Filter.Denies() || outbound {
+		if _, outbound := localEnd(f, want.Site); revision != hostnet.Keep || !want.Filter.Denies() || outbound {
 			out = append(out, f)
 		}
 	}

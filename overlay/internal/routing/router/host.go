@@ -114,7 +114,7 @@ type Port interface {
 	FragmentedPeers() []netip.AddrPort // endpoints whose packets pass through this process on their way to the kernel's WireGuard
 }
 
-// Listener receives the changes of a Host, which holds no lock meanwhile. overlay/wiring.go implements it.
+// Listener receives the changes of a Host, which holds no lock meanwhile, except around Rank. overlay/wiring.go implements it.
 type Listener interface {
 	// HostChanged reports a change of the host's addresses or routes.
 	HostChanged()

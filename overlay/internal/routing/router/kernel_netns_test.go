@@ -3,8 +3,10 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"net"
 	"net/netip"
 	"os/exec"
 	"strings"
@@ -43,7 +45,7 @@ func onGateway(t *testing.T, cfg Config, test func(h Host, want State) error) {
 		}},
 	}).Host("gw")
 	cfg.TUN, cfg.Interface, cfg.Dir, cfg.Report = true, "pm0", gateway.Dir(), peerstest.New().Report
-	cfg.Port, cfg.Listener, cfg.LANs = alone{}, alone{}, new(LANs)
+	cfg.Port, cfg.Listener, cfg.LANs = alone{}, cmp.Or[Listener](cfg.Listener, alone{}), new(LANs)
 	err := gateway.Do(func() error {
 		if err := exec.Command("sh", "-ec", "ip tuntap add pm0 mode tun; ip tuntap add wg0 mode tun").Run(); err != nil {
 			return err
@@ -114,22 +116,59 @@ func TestDeniedConnectionIsStoppedBeforeItsPeerIsAttached(t *testing.T) {
 	})
 }
 
-// Each gateway of a pair has seen one direction of the flow.
-func TestUDPFlowThatBothSidesSeemToHaveOpenedIsInbound(t *testing.T) {
-	onGateway(t, Config{}, func(h Host, want State) error {
-		local, remote := netip.MustParseAddrPort("10.1.0.5:53"), netip.MustParseAddrPort("10.2.0.9:40000")
-		inbound, outbound := hostnet.Flow{From: remote, To: local, Timeout: time.Hour}, hostnet.Flow{From: local, To: remote, Timeout: time.Hour}
-		want.Site.Self.Granted, want.Routes = prefixes("10.1.0.0/24"), prefixes("10.2.0.0/24")
-		table, _ := ConntrackOf(h)
-		err := h.Apply(t.Context(), want)
-		for _, f := range []hostnet.Flow{outbound, inbound, outbound} {
-			err = errors.Join(err, table.Add([]hostnet.Flow{f}))
+// ranked is the Listener of a gateway of a pair.
+type ranked struct {
+	alone
+	active bool
+}
+
+func (r ranked) Rank(netip.Addr) (shared, first bool) { return true, r.active }
+
+// exchange sends a datagram between two addresses of the host, and perhaps a reply.
+func exchange(from, to netip.AddrPort, reply bool) (err error) {
+	ends := [][2]netip.AddrPort{{from, to}}
+	if reply {
+		ends = append(ends, [2]netip.AddrPort{to, from})
+	}
+	for _, e := range ends {
+		c, dialErr := net.DialUDP("udp", net.UDPAddrFromAddrPort(e[0]), net.UDPAddrFromAddrPort(e[1]))
+		if dialErr != nil {
+			return dialErr
 		}
-		var initiators []netip.AddrPort
-		err = errors.Join(err, table.Flows(func(f hostnet.Flow) { initiators = append(initiators, f.From) }))
-		if len(initiators) != 1 || initiators[0] != remote {
-			t.Errorf("the entries begin at %v, want %v", initiators, remote)
-		}
-		return err
-	})
+		_, writeErr := c.Write([]byte{1})
+		err = errors.Join(err, writeErr, c.Close())
+	}
+	return err
+}
+
+func TestGatewaysOfAPairAgreeOnWhoHasOpenedAUDPFlow(t *testing.T) {
+	local, remote := netip.MustParseAddrPort("10.1.0.1:5000"), netip.MustParseAddrPort("10.2.0.9:40000")
+	for name, test := range map[string]struct {
+		active               bool
+		here, want           netip.AddrPort // who has sent first at this gateway, and who counts as the initiator
+		replied, copyReplied bool
+	}{
+		"the standby had the request, and this gateway only the reply":     {active: true, here: local, want: remote},
+		"the standby had the request, and this gateway all later packets":  {active: true, here: local, replied: true, want: remote},
+		"the active gateway had the request, and this gateway the reply":   {here: local, want: remote},
+		"this gateway had the request, and the standby the reply":          {active: true, here: remote, want: remote},
+		"this gateway had the request, and the active gateway all others":  {here: remote, copyReplied: true, want: remote},
+		"an outbound flow has moved here before its copy":                  {active: true, here: remote, replied: true, copyReplied: true, want: local},
+		"an outbound flow has moved to the active gateway before its copy": {here: local, replied: true, copyReplied: true, want: local},
+	} {
+		onGateway(t, Config{Listener: ranked{active: test.active}}, func(h Host, want State) error {
+			there := map[netip.AddrPort]netip.AddrPort{local: remote, remote: local}[test.here]
+			want.Site.Self.Granted, want.Routes = prefixes("10.1.0.0/24"), prefixes("10.2.0.0/24")
+			table, _ := ConntrackOf(h)
+			var initiators []netip.AddrPort
+			err := errors.Join(h.Apply(t.Context(), want), exec.Command("ip", "address", "add", remote.Addr().String(), "dev", "lo").Run(),
+				exchange(test.here, there, test.replied),
+				table.Add([]hostnet.Flow{{From: there, To: test.here, Unreplied: !test.copyReplied, Timeout: time.Hour}}),
+				table.Flows(func(f hostnet.Flow) { initiators = append(initiators, f.From) }))
+			if len(initiators) != 1 || initiators[0] != test.want {
+				t.Errorf("%s: the entries begin at %v, want %v", name, initiators, test.want)
+			}
+			return err
+		})
+	}
 }
