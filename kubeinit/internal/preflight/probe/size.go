@@ -16,6 +16,9 @@ const (
 	copies  = 3    // of each size, so that a bit of loss does not look like a limit
 )
 
+// confirmations is how many times the next size must be lost, one wait apart, before a silent limit counts.
+const confirmations = 4
+
 // maxStall is how long one search waits for a path that passes nothing.
 const maxStall = 10 * time.Second
 
@@ -85,6 +88,7 @@ type sizeSearch struct {
 	seq     uint32
 	wait    time.Duration
 	link    int           // MTU of the interface
+	passed  int           // the largest size that was acknowledged
 	stalled time.Duration // the sum of the waits in which no packet was acknowledged
 }
 
@@ -97,42 +101,50 @@ func (s *sizeSearch) reportedMTU() int {
 	return 0
 }
 
-// mtu searches up to the MTU of the link. A limit that no router speaks of is tried
-// again with more patience, because a busy host looks the same.
+// mtu searches up to the MTU of the link. A limit that no router has reported needs confirmation, because a congested
+// queue also drops long packets and lets short packets pass.
 func (s *sizeSearch) mtu(ctx context.Context, link int) (int, error) {
-	low := MinMTU
-	for range 3 {
-		mtu, err := searchMTU(low, link, s.reportedMTU, func(size int) (bool, error) { return s.try(ctx, size) })
-		if err != nil || mtu == link || s.reportedMTU() != 0 {
+	for {
+		mtu, err := searchMTU(max(s.passed, MinMTU), link, s.reportedMTU, func(size int) (bool, error) { return s.try(ctx, size) })
+		if reported := s.reportedMTU(); err != nil || mtu == link || reported != 0 && mtu >= reported {
 			return mtu, err
 		}
-		s.wait *= 2
-		again := max(mtu+1, MinMTU)
-		if ok, err := s.try(ctx, again); !ok || err != nil {
+		longer := false
+		for n := 0; n < confirmations && !longer && err == nil; n++ {
+			longer, err = s.try(ctx, max(mtu+1, MinMTU))
+		}
+		if !longer {
 			return mtu, err
 		}
-		low = again
 	}
-	return low, nil
 }
 
-// try says whether a packet of so many bytes arrives. Each copy is followed by a short packet, and the size counts as
-// lost only if that one is acknowledged: otherwise the path or the peer is stalled. Until the peer answers again, try
-// sends only short packets. Long packets would fill the peer's socket buffer, and its other measurements would show loss.
+// try says whether a packet of so many bytes arrives. Each copy is followed by a control packet of the largest size that
+// has passed, and the size counts as lost only if the control packet is acknowledged: otherwise the path is congested, or
+// the peer is stalled. Until the peer answers again, try sends only short packets. Long packets would fill the peer's socket
+// buffer, and its other measurements would show loss.
 func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
+	if size <= s.passed {
+		return true, nil
+	}
 	long, longAck := s.probe(size)
 	for stalled := false; ; {
-		short, shortAck := s.probe(0)
+		controlSize := s.passed
+		if stalled {
+			controlSize = 0
+		}
+		control, controlAck := s.probe(controlSize)
 		limit := time.Now().Add(s.wait)
 		for sent := 0; time.Now().Before(limit); sent++ {
 			if sent < copies {
 				if !stalled && errors.Is(s.a.sock.write(long, s.peer.addr), syscall.EMSGSIZE) {
 					return false, nil
 				}
-				s.a.sock.write(short, s.peer.addr) //nolint:errcheck // the same as a loss
+				s.a.sock.write(control, s.peer.addr) //nolint:errcheck // the same as a loss
 			}
 			select {
 			case <-longAck:
+				s.passed = size
 				return true, nil
 			case <-time.After(max(s.wait/16, time.Millisecond)):
 				if reportedMTU := s.reportedMTU(); reportedMTU != 0 && reportedMTU < size {
@@ -142,15 +154,15 @@ func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 				return false, ctx.Err()
 			}
 		}
-		answered := closed(shortAck)
-		if answered && !stalled {
-			return closed(longAck), nil
+		answered := closed(controlAck)
+		if answered && !stalled && !closed(longAck) {
+			return false, nil
 		}
 		if stalled = !answered; stalled {
 			s.stalled += s.wait
 		}
 		if s.stalled > maxStall {
-			return false, fmt.Errorf("path MTU not measured: short packets got no answer either for %v; run check again", maxStall)
+			return false, fmt.Errorf("path MTU not measured: shorter packets got no answer either for %v; run check again", maxStall)
 		}
 	}
 }
@@ -174,8 +186,8 @@ func closed(c <-chan struct{}) bool {
 }
 
 // searchMTU returns the largest size from low to high that passes, 0 if not even low
-// does. It tries what is likely first, then halves. told is what a router has
-// said meanwhile, or 0.
+// does. It tries what is likely first, then halves. reportedMTU returns what a router
+// has reported meanwhile, or 0.
 func searchMTU(low, high int, reportedMTU func() int, passes func(size int) (bool, error)) (int, error) {
 	if high < low {
 		return 0, nil

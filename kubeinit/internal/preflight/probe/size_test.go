@@ -2,6 +2,8 @@ package probe
 
 import (
 	"errors"
+	"fmt"
+	"net"
 	"net/netip"
 	"testing"
 	"time"
@@ -81,5 +83,54 @@ func TestStalledPeerGetsNoMoreLongProbes(t *testing.T) {
 	}
 	if got := g.read().Size.MTU; got != int(long[0].size) {
 		t.Errorf("MTU %d after a late acknowledgement of %d bytes", got, long[0].size)
+	}
+}
+
+// A congested queue drops long packets and lets short packets pass: a FIFO with a byte limit, or the receive buffer of a
+// gateway that has too little CPU.
+func TestCongestionIsNoPathMTU(t *testing.T) {
+	const loopback = 65535
+	for i, c := range []struct {
+		name           string
+		mtu            int
+		after, dropped int // numbers of long packets: the congestion begins after so many, and drops so many
+	}{
+		{"of one size", loopback, 0, copies},
+		{"of the longest and the shortest size", loopback, 0, 3 * copies},
+		{"in front of a black hole", 1400, 0, copies},
+		{"that outlasts the search", 1400, 1, 20 * copies},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			peer, other := mustListenUDP(t, fmt.Sprintf("127.78.7.%d:0", 2*i+2))
+			g, secret := newTestAgent(t, netip.MustParseAddrPort(fmt.Sprintf("127.78.7.%d:0", 2*i+1)), other)
+			long := 0
+			go acknowledgeSizes(peer, newPairKey(secret), func(size int) bool {
+				if size < MinMTU || size > c.mtu {
+					return size < MinMTU
+				}
+				long++
+				return long <= c.after || long > c.after+c.dropped
+			})
+			got := g.ask(Request{Size: &SizeJob{Peer: 1, Run: 9, Wait: int64(20 * time.Millisecond)}})
+			if got.Size == nil || got.Size.MTU != c.mtu {
+				t.Errorf("got %+v, error %q; want MTU %d", got.Size, got.Error, c.mtu)
+			}
+		})
+	}
+}
+
+// acknowledgeSizes answers the probes that pass, until the socket is closed.
+func acknowledgeSizes(peer *net.UDPConn, key *pairKey, passes func(size int) bool) {
+	buf := make([]byte, 65536)
+	for {
+		n, from, err := peer.ReadFromUDPAddrPort(buf)
+		if err != nil {
+			return
+		}
+		if p, err := parsePacket(buf[:n], 1, func(uint16) *pairKey { return key }); err == nil && passes(int(p.size)) {
+			ack := packet{kind: kindSizeAck, from: 1, to: 0, run: p.run, seq: p.seq}
+			peer.WriteToUDPAddrPort(ack.append(nil, key), from) //nolint:errcheck // the same as a loss
+		}
 	}
 }
