@@ -28,7 +28,32 @@ func TestInstallAndReinstall(t *testing.T) {
 		{"InterruptedInitNeedsConsent", interruptedInitNeedsConsent},
 		{"BackupKeepsThePreviousCluster", backupKeepsThePreviousCluster},
 		{"ResetOfOneHost", resetOfOneHost},
+		{"ResetRemovesAllPodSandboxes", resetRemovesAllPodSandboxes},
 	})
+}
+
+// resetRemovesAllPodSandboxes has running sandboxes, and on node01 the state of a kubelet that was stopped while it
+// stopped its pods: the sandboxes have exited, and containerd 2 still has their mounts.
+func resetRemovesAllPodSandboxes(t *testing.T, c *cluster) {
+	const sandboxes = "ls /var/lib/containerd/io.containerd.grpc.v1.cri/sandboxes"
+	c.ensureInstalled()
+	c.deployWeb(3)
+	c.on("node01", "systemctl stop kubelet")
+	// This is the kubelet's order. containerd 2.3 can leak the shim of a sandbox that exits before its containers.
+	for _, kind := range []string{"container", "sandbox"} {
+		running := `ctr -n k8s.io tasks ls -q | grep -Fx "$(ctr -n k8s.io containers ls -q 'labels."io.cri-containerd.kind"==` + kind + `')" || true`
+		c.on("node01", "("+running+") | xargs -n 1 ctr -n k8s.io tasks kill -s KILL")
+		c.await(testwait.Deadline, "each "+kind+" of node01 has exited", func() (string, bool) {
+			tasks := c.on("node01", running)
+			return tasks, tasks == ""
+		})
+	}
+	c.resetAndAssertClean()
+	for _, host := range []string{"master01", "node01", "node02"} {
+		if left := c.on(host, sandboxes); left != "" {
+			t.Errorf("reset leaves sandboxes on %s:\n%s", host, left)
+		}
+	}
 }
 
 func TestInstallResumesAfterAKillInEveryPhase(t *testing.T) {

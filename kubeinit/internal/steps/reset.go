@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -124,10 +126,31 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 	if err := m.leaveEtcd(ctx, h); err != nil {
 		return err
 	}
-	if err := intent.Restore(ctx); err != nil {
+	if err := withResetNetwork(ctx, h, intent.Restore); err != nil {
 		return err
 	}
 	return m.deleteNode(ctx)
+}
+
+// containerd uses the first file of the directory, so the configuration of another pod network has priority over this file.
+const (
+	resetConflistFile = containerd.CNIConfigs + "/zz-kubeinit-reset.conflist"
+	resetConflist     = `{"cniVersion": "0.3.1", "name": "kubeinit-reset", "plugins": [{"type": "loopback"}]}` + "\n"
+)
+
+// withResetNetwork provides a CNI configuration while reset runs, because the pod network is rolled back before kubeadm.
+// Without a configuration, containerd refuses to remove a pod's sandbox (containerd 2.3, internal/cri/server/sandbox_stop.go),
+// and kubeadm reset only warns (kubeadm 1.37, phases/reset/cleanupnode.go). cleanScript removes the pods' links and addresses.
+func withResetNetwork(ctx context.Context, h host.Host, reset func(context.Context) error) error {
+	if _, err := h.Stat(ctx, containerd.CNIConfigs); errors.Is(err, fs.ErrNotExist) { // no pod has had a network
+		return reset(ctx)
+	} else if err != nil {
+		return err
+	}
+	if err := h.WriteFile(ctx, resetConflistFile, []byte(resetConflist), 0o644); err != nil {
+		return err
+	}
+	return errors.Join(reset(ctx), h.Remove(ctx, resetConflistFile))
 }
 
 // observeHost runs observeScript. It fails if a rollback would delete a file that foreign says
