@@ -387,7 +387,7 @@ e2e-kube: native ## kubeinit on real clusters (PART=install, KUBE_RUN=TEST/SCENA
 conformance: bin/meshd bin/kubeinit ## Kubernetes' conformance tests on three sites (TESTFLAGS=-network: only sig-network); root, 40 minutes
 	.ci/deps ip nft openvpn && go run ./internal/lab/demo/conformance $(TESTFLAGS)
 
-e2e-second-year: bin/meshd bin/kubeinit ## failover, renewal, backups and injected faults on the laboratory's second profile; root, 35 minutes
+e2e-second-year: bin/meshd bin/kubeinit ## failover, renewal, backups and injected faults on the laboratory's second profile; root, 70 minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 script && go run ./internal/lab/demo/secondyear $(TESTFLAGS)
 
 include internal/lab/measurements.mk

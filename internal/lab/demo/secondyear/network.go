@@ -137,13 +137,14 @@ func (s *suite) joinVM(ctx context.Context) (err error) {
 	if err := s.Show(ctx, "kubeinit apply -f cluster.yaml --yes --ignore loss-one-way"); err != nil {
 		return err
 	}
-	if err := s.startPod(ctx, "on-"+name, name); err != nil {
+	// The deletion of its Node has removed the first pod on node01.
+	if err := errors.Join(s.startPod(ctx, "on-node01", "node01"), s.startPod(ctx, "on-"+name, name)); err != nil {
 		return err
 	}
 	return s.Show(ctx,
 		"kubectl get nodes -o wide",
 		"kubectl get --raw /api/v1/nodes/"+name+"/proxy/metrics | grep -x 'kubelet_cgroup_version 2'",
-		"kubectl exec on-"+name+" -- /web -get http://$(kubectl get pod/on-node01 -o jsonpath={.status.podIP}):8080/",
+		"kubectl exec on-"+name+" -- /web -get http://$(kubectl get pod/on-node01 -o jsonpath={.status.podIP}):8080/ | grep '^pod=on-node01 '",
 		"kubectl exec on-"+name+" -- /web -get http://"+kubelab.Mirror+"/v2/",
 		"kubeinit status -f cluster.yaml")
 }
