@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -163,7 +164,12 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	case empty, installing:
 		return []phase.Change{install}, nil
 	case interrupted:
-		return []phase.Change{{What: "kubeadm reset, because " + s.Interrupted + " was interrupted", Destroys: m.UndoDestroys()}, install}, nil
+		reset := phase.Change{What: "kubeadm reset, because " + s.Interrupted + " was interrupted"}
+		// init creates the CA before it starts kubeadm. Nothing depends on that CA yet, so its loss needs no consent.
+		if !m.first || !slices.Equal(s.Files, []string{ownership.CAFile}) {
+			reset.Destroys = m.UndoDestroys()
+		}
+		return []phase.Change{reset, install}, nil
 	case joined:
 	}
 	if s.Interrupted != "" {

@@ -62,6 +62,9 @@ func (h *usedHost) Run(ctx context.Context, c host.Command) (host.Output, error)
 		if !h.dead {
 			h.node = markedNode
 		}
+		if strings.HasPrefix(text, "kubeadm init --config") {
+			h.Put(kube.AdminConf, "", 0o600, 0, 0)
+		}
 	case strings.HasPrefix(text, "systemctl is-active --quiet kubeinit-"):
 		return host.Output{}, &host.ExitError{Code: 3}
 	case c.Args[0] == "sh" && c.Args[2] == observeScript:
@@ -195,6 +198,29 @@ func TestInterruptedKubeadmIsResetOnlyWithApproval(t *testing.T) {
 			}
 			if d := p.Destructive(); (len(d) == 1 && strings.Contains(d[0].Changes[0].Destroys, "etcd data")) != (tt.addons == "") {
 				t.Errorf("destructive in the plan: %+v", d)
+			}
+		})
+	}
+}
+
+// kubeinit creates the CA itself, and can be killed before it starts kubeadm.
+func TestUnusedCAIsReplacedWithoutApproval(t *testing.T) {
+	files := []string{kube.AdminConf, ownership.KubeletConf, ownership.EtcdMember}
+	for _, kept := range append([]string{"only the CA"}, files...) {
+		t.Run(kept, func(t *testing.T) {
+			h := newPlane(t, journal.Intended, true)
+			h.node = ""
+			for _, f := range slices.Concat([]string{ownership.EtcdMember + "/snap/db", ownership.EtcdMember + "/snap"}, files) {
+				if !strings.HasPrefix(f, kept) {
+					if err := h.Remove(t.Context(), f); err != nil {
+						t.Fatal(err)
+					}
+				}
+			}
+			p, err := applyStep(t, initStep, false, h)
+			unused := !slices.Contains(files, kept)
+			if (len(p.Destructive()) == 0) != unused || (err == nil) != unused || slices.Contains(h.ran, "kubeadm init --config") != unused {
+				t.Errorf("destructive in the plan: %+v; apply runs %q, %v", p.Destructive(), h.ran, err)
 			}
 		})
 	}
