@@ -33,7 +33,8 @@ func newApply() *cobra.Command {
 		Long: `Apply inspects the hosts, shows the plan, asks for confirmation and makes the changes. It is idempotent: it
 resumes an interrupted run, and changes nothing that already matches the inventory. If kubeadm fails on a host,
 that step is rolled back on that host only. It never resets a host that has joined the cluster. If kubeadm was
-interrupted on a host and left it half installed, the plan says DESTRUCTIVE and needs --allow-reset.`,
+interrupted on a host and left it half installed, the plan says DESTRUCTIVE and needs --allow-reset. A first
+control plane that has only an unused CA needs no consent.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.Run(cmd.Context(), console(cmd)) },
 	}

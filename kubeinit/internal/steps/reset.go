@@ -147,6 +147,11 @@ func withResetNetwork(ctx context.Context, h host.Host, reset func(context.Conte
 	} else if err != nil {
 		return err
 	}
+	if found, err := h.ReadFile(ctx, resetConflistFile); err == nil && string(found) != resetConflist { // the file is not ours
+		return reset(ctx)
+	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
 	if err := h.WriteFile(ctx, resetConflistFile, []byte(resetConflist), 0o644); err != nil {
 		return err
 	}

@@ -2,6 +2,8 @@ package steps
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"slices"
 	"strings"
 	"testing"
@@ -10,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action/actiontest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -293,6 +296,25 @@ func TestControlPlaneKeepsItsDataUntilItHasLeftEtcd(t *testing.T) {
 			_, err := (&phase.Executor{Hosts: hosts}).Undo(t.Context(), ResetSteps(newInput(t, nil).Inventory, hosts), []string{"master01"})
 			if ran := append(staying.ran, leaving.ran...); (err != nil) != tt.noQuorum || !slices.Equal(ran, tt.want) {
 				t.Errorf("%s: reset runs %q, %v; want %q", tt.name, ran, err, tt.want)
+			}
+		})
+	}
+}
+
+func TestResetNetworkRemovesOnlyItsOwnFile(t *testing.T) {
+	for name, found := range map[string]string{"left by a killed reset": resetConflist, "written by someone else": "{}\n"} {
+		t.Run(name, func(t *testing.T) {
+			h := hosttest.NewFake("node01")
+			if err := h.WriteFile(t.Context(), resetConflistFile, []byte(found), 0o644); err != nil {
+				t.Fatal(err)
+			}
+			resets := 0
+			if err := withResetNetwork(t.Context(), h, func(context.Context) error { resets++; return nil }); err != nil || resets != 1 {
+				t.Fatalf("%d resets, %v; want 1", resets, err)
+			}
+			left, err := h.ReadFile(t.Context(), resetConflistFile)
+			if found == resetConflist && !errors.Is(err, fs.ErrNotExist) || found != resetConflist && string(left) != found {
+				t.Errorf("after the reset, the file has %q, %v", left, err)
 			}
 		})
 	}
