@@ -136,19 +136,10 @@ func (c *cluster) assertServicesReachable(pods int) {
 		{"lb", "192.168.20.101:30080"}, {"gw20", "192.168.30.101:30080"}, {"gw30", "192.168.10.101:30080"},
 		{"master02", service + ":8080"}, {"node02", service + ":8080"}, {"node04", service + ":8080"},
 	} {
-		// So many requests miss one of seven pods once in 10,000 times at most.
-		out, err := c.world.Host(from.host).Exec(c.t.Context(), "sh", "-c", "for i in $(seq 80); do curl -sS --max-time 5 http://"+from.address+"/; done")
-		if err != nil {
-			c.t.Errorf("from %s to %s: %v", from.host, from.address, err)
-		}
-		nodes := map[string]bool{}
-		for line := range strings.Lines(out) {
-			_, rest, _ := strings.Cut(line, "node=")
-			name, _, _ := strings.Cut(rest, " ")
-			nodes[name] = true
-		}
-		if strings.Count(out, "\n") != 80 || len(nodes) != pods {
-			c.t.Errorf("from %s to %s: %d answers of 80, of nodes %v", from.host, from.address, strings.Count(out, "\n"), nodes)
+		// kube-proxy may not have the last endpoint yet. Once it has all endpoints, no request may fail.
+		testwait.Until(c.t, func() error { return c.reachAllPods(from.host, from.address, pods) })
+		if err := c.reachAllPods(from.host, from.address, pods); err != nil {
+			c.t.Error(err)
 		}
 	}
 	for node, address := range referenceNodes { // a port of the host leads to the pod there
@@ -157,4 +148,22 @@ func (c *cluster) assertServicesReachable(pods int) {
 			c.t.Errorf("from gw20 to port 8081 of %s: %q, %v", node, out, err)
 		}
 	}
+}
+
+// reachAllPods sends 80 requests to a Service. So many requests miss one of seven pods once in 10,000 times at most.
+func (c *cluster) reachAllPods(from, address string, pods int) error {
+	out, err := c.world.Host(from).Exec(c.t.Context(), "sh", "-c", "for i in $(seq 80); do curl -sS --max-time 5 http://"+address+"/; done")
+	if err != nil {
+		return fmt.Errorf("from %s to %s: %w", from, address, err)
+	}
+	nodes := map[string]bool{}
+	for line := range strings.Lines(out) {
+		_, rest, _ := strings.Cut(line, "node=")
+		name, _, _ := strings.Cut(rest, " ")
+		nodes[name] = true
+	}
+	if answers := strings.Count(out, "\n"); answers != 80 || len(nodes) != pods {
+		return fmt.Errorf("from %s to %s: %d answers of 80, of nodes %v", from, address, answers, nodes)
+	}
+	return nil
 }

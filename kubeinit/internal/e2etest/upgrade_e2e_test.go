@@ -83,6 +83,7 @@ type httpLoad struct {
 }
 
 func (c *cluster) startLoad(service string, hosts ...string) *httpLoad {
+	c.awaitService(service, hosts...)
 	ctx, cancel := context.WithCancel(c.t.Context())
 	l := &httpLoad{cancel: cancel}
 	for _, name := range hosts {

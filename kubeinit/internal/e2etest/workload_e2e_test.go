@@ -3,10 +3,13 @@
 package e2etest
 
 import (
+	"maps"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 const webDaemonSet = `
@@ -35,7 +38,8 @@ spec:
   ports: [{port: 8080, nodePort: 30080}]
 `
 
-// deployWeb runs the web server on all nodes, and returns the names of its pods by node.
+// deployWeb runs the web server on all nodes, and returns the names of its pods by node once the Service answers on
+// each node.
 func (c *cluster) deployWeb(nodes int) map[string]string {
 	c.t.Helper()
 	cmd := c.world.Host("master01").Command(c.t.Context(), "kubectl", "apply", "-f", "-")
@@ -53,7 +57,20 @@ func (c *cluster) deployWeb(nodes int) map[string]string {
 	if len(pods) != nodes {
 		c.t.Fatalf("web runs on %v, want %d nodes", pods, nodes)
 	}
+	c.awaitService(c.kubectl("get", "service", "web", "-o", "jsonpath={.spec.clusterIP}")+":8080", slices.Collect(maps.Keys(pods))...)
 	return pods
+}
+
+// awaitService waits for the first answer of a new Service on each node. kube-proxy rejects connections until it has
+// synchronised the endpoints, and does that at most once a second (minSyncPeriod).
+func (c *cluster) awaitService(address string, nodes ...string) {
+	c.t.Helper()
+	for _, node := range nodes {
+		testwait.Until(c.t, func() error {
+			_, err := c.world.Host(node).Exec(c.t.Context(), "curl", "-fsS", "--max-time", "5", "http://"+address+"/")
+			return err
+		})
+	}
 }
 
 // httpGet sends a request from a pod to port 8080 of an address.
