@@ -62,6 +62,16 @@ const (
 	imageGroup  = "root:x:0:\nnogroup:x:65534:\nuser-defined-in-image:x:1000:\ngroup-defined-in-image:x:50000:user-defined-in-image\n"
 )
 
+// imageShell stands for upstream's ash, whose error messages and environment the tests compare. Debian's ash drops
+// variables with names such as data-1, so bash runs the commands that have such a variable.
+const imageShell = `#!/usr/bin/bash
+mapfile -d '' sh_environ </proc/self/environ
+for sh_variable in "${sh_environ[@]}"; do
+	[[ $sh_variable =~ ^[A-Za-z_][A-Za-z0-9_]*= ]] || exec -a "$0" /usr/bin/bash "$@"
+done
+exec -a "$0" /usr/bin/busybox "$@"
+`
+
 const nginxConfig = "error_log stderr;\nevents {}\nhttp { access_log off; server { listen 80; root /usr/share/nginx/html; } }\n"
 
 // testImages follow the Dockerfiles in the directory upstream, with Debian's programs in the place of Alpine's. The keys
@@ -82,7 +92,8 @@ func (a *Assets) testImages(ctx context.Context, bin, upstream string) (map[stri
 	for applet := range strings.FieldsSeq(applets) {
 		busybox.links["/bin/"+applet] = "/usr/bin/busybox"
 	}
-	busybox.links["/bin/sh"] = "/usr/bin/bash" // Debian's ash drops variables with names such as data-1, which tests look for
+	delete(busybox.links, "/bin/sh")
+	busybox.texts["/bin/sh"] = imageShell
 	tools := with(image{
 		base: &busybox, args: []string{"bash"}, files: map[string]string{"/coredns": a.Program("coredns")},
 		links: map[string]string{"/usr/bin/nc": "nc.openbsd", "/bin/bash": "/usr/bin/bash", "/bin/sh": "/usr/bin/busybox"},

@@ -33,7 +33,7 @@ type image struct {
 	files, links map[string]string
 
 	// The following fields are only for images in a registry.
-	texts map[string]string // the content of further files, by path
+	texts map[string]string // the content of further files, by path; a file that begins with #! is executable
 	dirs  []string          // empty directories
 	args  []string          // the default arguments of entry
 	mode  int64             // further bits of the mode of files, such as set-user-ID
@@ -116,9 +116,7 @@ func (i image) writeLayer(w io.Writer) error {
 		case i.links[name] != "":
 			err = t.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: inside, Linkname: i.links[name], Mode: 0o777, ModTime: imageTime})
 		case i.texts[name] != "":
-			if err = t.WriteHeader(&tar.Header{Name: inside, Mode: 0o644, Size: int64(len(i.texts[name])), ModTime: imageTime}); err == nil {
-				_, err = io.WriteString(t, i.texts[name])
-			}
+			err = writeText(t, inside, i.texts[name])
 		default:
 			err = writeOne(t, inside, i.files[name], i.mode)
 		}
@@ -306,4 +304,16 @@ func findLibrary(root, name string) (string, error) {
 		return "", errors.Join(fmt.Errorf("no library %s in %s", name, root), err)
 	}
 	return strings.TrimPrefix(matches[0], root), nil
+}
+
+func writeText(t *tar.Writer, name, text string) error {
+	header := &tar.Header{Name: name, Mode: 0o644, Size: int64(len(text)), ModTime: imageTime}
+	if strings.HasPrefix(text, "#!") {
+		header.Mode = 0o755
+	}
+	if err := t.WriteHeader(header); err != nil {
+		return err
+	}
+	_, err := io.WriteString(t, text)
+	return err
 }
