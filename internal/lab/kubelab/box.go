@@ -172,6 +172,9 @@ func (b *box) end(ctx context.Context, s syscall.Signal) error {
 	if err := syscall.Kill(b.pid, s); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("host %s: end process 1: %w", b.net.Name(), err)
 	}
+	if err := thaw(b.spec.Cgroups["freezer"]); err != nil {
+		return fmt.Errorf("host %s: %w", b.net.Name(), err)
+	}
 	select {
 	case <-b.proc.Done():
 		return nil

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -155,13 +156,32 @@ func (l labName) removeCgroups(machine string) error {
 var errBusy = errors.New("in use")
 
 func (l labName) tryRemoveCgroups(machine string) error {
-	var errs []error
+	errs := []error{thaw(l.freezer(machine))}
 	for _, dir := range slices.Backward(l.leftCgroups(machine)) { // what is inside comes after what it is in
 		if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			errs = append(errs, fmt.Errorf("remove cgroup: %w: %w", errBusy, err))
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// freezer returns the cgroup of a machine in the freezer hierarchy.
+func (l labName) freezer(machine string) string {
+	return filepath.Join(cgroupRoot, "freezer", l.cgroupTop(), machine)
+}
+
+// thaw thaws a cgroup of the freezer hierarchy and all cgroups below it. runc leaves a cgroup frozen if runc is killed
+// while it starts a container, and a frozen process of cgroup v1 does not act on SIGKILL (Linux, kernel/cgroup/legacy_freezer.c).
+func thaw(top string) error {
+	return filepath.WalkDir(top, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.Name() == "freezer.state" {
+			err = os.WriteFile(path, []byte("THAWED"), 0)
+		}
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ENODEV) {
+			return nil // the cgroup was removed meanwhile
+		}
+		return err
+	})
 }
 
 // leftCgroups lists the existing cgroups of a machine.

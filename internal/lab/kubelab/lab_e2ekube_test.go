@@ -82,11 +82,16 @@ func checkOperator(t *testing.T, w *kubelab.World) {
 	}
 }
 
+// freezeProcess leaves a process in a frozen cgroup, as runc does if it is killed while it starts a container.
+const freezeProcess = `set -e; exec </dev/null >/dev/null 2>&1; mkdir /sys/fs/cgroup/freezer/gone; cd /sys/fs/cgroup/freezer/gone
+sleep 600 & echo $! >cgroup.procs; echo FROZEN >freezer.state`
+
 func TestPowerLossIsSilentAndDisksSurvive(t *testing.T) {
 	w := newWorld(t, kubelab.Options{Hosts: []string{"master01", "master02"}})
 	h := w.Host("master01")
 	mustSSH(t, w, "master01", "echo kept > /etc/kept; echo gone > /run/gone; sync; mkdir -p /sys/fs/cgroup/pids/gone/child; "+
 		"ip link add gone0 type bridge; nft add table inet gone; ip route add 10.9.0.0/16 via 192.168.10.1", "")
+	mustSSH(t, w, "master01", freezeProcess, "")
 	before, err := w.Host("master02").Snapshot(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -116,6 +121,7 @@ func TestPowerLossIsSilentAndDisksSurvive(t *testing.T) {
 	if diff := kubelab.Diff(before, after); diff != nil {
 		t.Errorf("the host beside it is not as it was: %q", diff)
 	}
+	mustSSH(t, w, "master02", freezeProcess, "") // Close must end this process too
 }
 
 // changes are acts on a host, what a snapshot says of them, and how they are undone.

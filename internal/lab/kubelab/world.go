@@ -340,7 +340,7 @@ func (w *World) close() error {
 	if w.lock == nil {
 		return nil // nothing was done yet
 	}
-	var errs []error
+	errs := []error{thaw(w.lab.freezer(allMachines))}
 	if w.net != nil {
 		errs = append(errs, w.net.Close())
 	}
