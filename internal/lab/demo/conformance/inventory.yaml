@@ -7,6 +7,9 @@ cluster:
       [plugins."io.containerd.cri.v1.runtime"]
       restrict_oom_score_adj = true
   kubeProxy: {conntrackMaxPerCore: 0, conntrackMin: 0}  # the size of the table belongs to the laboratory's machine
+  # The garbage collector's tests start pods for half of the capacity, and do not wait until the pods have stopped. All
+  # nodes share the CPUs of one machine, so a capacity of 110 can delay the next test's pods by more than four minutes.
+  kubelet: {maxPods: 50}
 
 sites:
   - {name: site10, prefixes: [192.168.10.0/24], gateways: [gw10]}
