@@ -136,11 +136,7 @@ func (c *cluster) assertServicesReachable(pods int) {
 		{"lb", "192.168.20.101:30080"}, {"gw20", "192.168.30.101:30080"}, {"gw30", "192.168.10.101:30080"},
 		{"master02", service + ":8080"}, {"node02", service + ":8080"}, {"node04", service + ":8080"},
 	} {
-		// kube-proxy may not have the last endpoint yet. Once it has all endpoints, no request may fail.
-		testwait.Until(c.t, func() error { return c.reachAllPods(from.host, from.address, pods) })
-		if err := c.reachAllPods(from.host, from.address, pods); err != nil {
-			c.t.Error(err)
-		}
+		c.assertReachesAllPods(from.host, from.address, pods)
 	}
 	for node, address := range referenceNodes { // a port of the host leads to the pod there
 		out, err := c.world.Host("gw20").Exec(c.t.Context(), "curl", "-sS", "--max-time", "5", "http://"+address+":8081/")
@@ -150,20 +146,25 @@ func (c *cluster) assertServicesReachable(pods int) {
 	}
 }
 
-// reachAllPods sends 80 requests to a Service. So many requests miss one of seven pods once in 10,000 times at most.
-func (c *cluster) reachAllPods(from, address string, pods int) error {
-	out, err := c.world.Host(from).Exec(c.t.Context(), "sh", "-c", "for i in $(seq 80); do curl -sS --max-time 5 http://"+address+"/; done")
-	if err != nil {
-		return fmt.Errorf("from %s to %s: %w", from, address, err)
-	}
-	nodes := map[string]bool{}
-	for line := range strings.Lines(out) {
-		_, rest, _ := strings.Cut(line, "node=")
-		name, _, _ := strings.Cut(rest, " ")
-		nodes[name] = true
-	}
-	if answers := strings.Count(out, "\n"); answers != 80 || len(nodes) != pods {
-		return fmt.Errorf("from %s to %s: %d answers of 80, of nodes %v", from, address, answers, nodes)
-	}
-	return nil
+// assertReachesAllPods sends rounds of 80 requests to a Service until one round reaches all pods, because kube-proxy
+// may not have the last endpoint yet. No request of any round may fail.
+func (c *cluster) assertReachesAllPods(from, address string, pods int) {
+	c.t.Helper()
+	testwait.Until(c.t, func() error {
+		out, err := c.world.Host(from).Exec(c.t.Context(), "sh", "-c", "for i in $(seq 80); do curl -sS --max-time 5 http://"+address+"/; done")
+		nodes := map[string]bool{}
+		for line := range strings.Lines(out) {
+			_, rest, _ := strings.Cut(line, "node=")
+			name, _, _ := strings.Cut(rest, " ")
+			nodes[name] = true
+		}
+		if answers := strings.Count(out, "\n"); err != nil || answers != 80 || nodes[""] {
+			c.t.Errorf("from %s to %s: %d answers of 80, of nodes %v: %v", from, address, answers, nodes, err)
+			return nil
+		}
+		if len(nodes) != pods {
+			return fmt.Errorf("from %s to %s: answers of nodes %v, want %d nodes", from, address, nodes, pods)
+		}
+		return nil
+	})
 }
