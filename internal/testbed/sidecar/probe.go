@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -78,6 +79,7 @@ func ParseSamples(text []byte) (samples []Sample, err error) {
 // socket is a UDP socket with receive timestamps.
 type socket struct {
 	*net.UDPConn
+	raw     syscall.RawConn
 	packet  [ProbeSize + 1]byte
 	control [64]byte
 }
@@ -96,18 +98,30 @@ func listen(at netip.AddrPort) (*socket, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("set SO_TIMESTAMP: %w", err), conn.Close())
 	}
-	return &socket{UDPConn: conn}, nil
+	return &socket{UDPConn: conn, raw: raw}, nil
 }
 
 // receive returns the next probe of a kind, which is valid until the next call, and when the kernel received it.
-func (s *socket) receive(kind string) (packet []byte, from netip.AddrPort, at time.Time, err error) {
+// Unless it may wait, it returns EAGAIN if the socket has no such probe.
+func (s *socket) receive(kind string, wait bool) (packet []byte, from netip.AddrPort, at time.Time, err error) {
 	for {
-		n, controlSize, _, from, err := s.ReadMsgUDPAddrPort(s.packet[:], s.control[:])
-		if err != nil {
+		var n, controlSize int
+		var sender unix.Sockaddr
+		closed := s.raw.Read(func(fd uintptr) bool {
+			n, controlSize, _, sender, err = unix.Recvmsg(int(fd), s.packet[:], s.control[:], 0)
+			return !wait || !errors.Is(err, unix.EAGAIN)
+		})
+		if err = cmp.Or(closed, os.NewSyscallError("recvmsg", err)); err != nil {
 			return nil, from, at, err
 		}
 		if n != ProbeSize || string(s.packet[:seqAt]) != kind {
 			continue
+		}
+		switch a := sender.(type) {
+		case *unix.SockaddrInet4:
+			from = netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
+		case *unix.SockaddrInet6:
+			from = netip.AddrPortFrom(netip.AddrFrom16(a.Addr), uint16(a.Port))
 		}
 		at = time.Now() // if the kernel gives no timestamp
 		messages, _ := unix.ParseSocketControlMessage(s.control[:controlSize])
@@ -126,7 +140,7 @@ func (s *socket) echo(ctx context.Context) error {
 	defer s.Close()
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	for {
-		packet, from, at, err := s.receive(request)
+		packet, from, at, err := s.receive(request, true)
 		if err != nil {
 			return err
 		}
@@ -166,7 +180,6 @@ func probe(ctx context.Context, port uint16, next func() (round, error), report 
 		return err
 	}
 	defer s.Close()
-	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	p := prober{s, map[uint64]Sample{}, report}
 	packet, seq, due := make([]byte, ProbeSize), uint64(0), time.Now()
 	copy(packet, request)
@@ -184,7 +197,7 @@ func probe(ctx context.Context, port uint16, next func() (round, error), report 
 			if due = due.Add(r.interval / time.Duration(max(1, len(r.to)))); time.Since(due) > r.interval {
 				due = time.Now()
 			}
-			if err := p.receiveUntil(due); err != nil {
+			if err := p.collect(ctx, due); err != nil {
 				return err
 			}
 		}
@@ -193,22 +206,24 @@ func probe(ctx context.Context, port uint16, next func() (round, error), report 
 		return err
 	}
 	for len(p.pending) > 0 {
-		if err := p.receiveUntil(time.Now().Add(50 * time.Millisecond)); err != nil {
+		if err := p.collect(ctx, time.Now().Add(50*time.Millisecond)); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// receiveUntil reports the replies that arrive until the deadline, and then the probes that have timed out.
-func (p *prober) receiveUntil(deadline time.Time) error {
+// collect sleeps until the deadline, and reports the replies that have arrived, and then the probes that have timed out.
+// A reply has the kernel's timestamp, so it can wait in the socket, which saves a wake-up for each probe.
+func (p *prober) collect(ctx context.Context, deadline time.Time) error {
+	select {
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	case <-after(max(time.Until(deadline), time.Millisecond)): // overdue probes stay apart
+	}
 	for {
-		// A deadline in the past would leave the replies in the socket's queue unread.
-		if err := p.socket.SetReadDeadline(time.Now().Add(max(time.Until(deadline), time.Millisecond))); err != nil {
-			return err
-		}
-		packet, from, at, err := p.socket.receive(reply)
-		if errors.Is(err, os.ErrDeadlineExceeded) {
+		packet, from, at, err := p.socket.receive(reply, false)
+		if errors.Is(err, unix.EAGAIN) {
 			break
 		}
 		if err != nil {

@@ -45,14 +45,20 @@ func newRecord(v volumes) *cobra.Command {
 	return cmd
 }
 
+// probeTurns is how many intervals pass between two frames of SamplesFile. That file grows all the time and is read only
+// after the run, and each frame costs CPU time in the container runtime, the kubelet and the API server.
+const probeTurns = 10
+
 // record sends frames until its input has ended and the files are complete.
 func (v volumes) record(ctx context.Context, offsets map[string]int64, in io.Reader, out io.Writer) error {
 	ended, w := make(chan error, 1), bufio.NewWriter(out)
 	go func() { ended <- v.takeControls(ctx, in) }()
 	failure := json.NewEncoder(w).Encode(Frame{Time: time.Now()})
-	for last := false; ; {
+	for turn, last := 0, false; ; turn++ {
 		for _, name := range slices.Sorted(maps.Keys(offsets)) {
-			failure = errors.Join(failure, v.send(w, name, offsets))
+			if name != "outputs/"+SamplesFile || turn%probeTurns == 0 || last {
+				failure = errors.Join(failure, v.send(w, name, offsets))
+			}
 		}
 		if err := errors.Join(failure, w.Flush()); err != nil || last {
 			return err
@@ -60,7 +66,7 @@ func (v volumes) record(ctx context.Context, offsets map[string]int64, in io.Rea
 		select {
 		case failure = <-ended:
 			last = true
-		case <-time.After(interval):
+		case <-after(interval):
 		}
 	}
 }

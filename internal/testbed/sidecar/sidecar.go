@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -41,10 +42,12 @@ const (
 func Commands() []*cobra.Command { return volumes("/").commands() }
 
 func (v volumes) commands() []*cobra.Command {
-	return []*cobra.Command{
-		newWait(v), newEcho(v), newProbe(), newOutputs(), newSupervise(v), newRecord(v), newBarrier(v),
-		newSource(), newDownload(), newBlocks(), newPing(),
+	instruments := []*cobra.Command{newWait(v), newEcho(v), newProbe(), newOutputs(), newSupervise(v), newRecord(v), newBarrier(v)}
+	for _, cmd := range instruments {
+		// These commands mostly sleep. With a second CPU, Go wakes a second thread to look for work at every event.
+		cmd.PreRun = func(*cobra.Command, []string) { runtime.GOMAXPROCS(1) }
 	}
+	return append(instruments, newSource(), newDownload(), newBlocks(), newPing())
 }
 
 func newWait(v volumes) *cobra.Command {

@@ -19,6 +19,8 @@ import (
 	"testing/fstest"
 	"testing/synctest"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 var loopback = netip.MustParseAddr("127.0.0.1")
@@ -82,15 +84,41 @@ func TestTimeInTheEchoServerIsSubtractedAndSilenceIsLoss(t *testing.T) {
 		must(t, err)
 	}
 	for len(got) == 0 {
-		must(t, p.receiveUntil(now.Add(-2*time.Hour)))
+		must(t, p.collect(t.Context(), now.Add(-2*time.Hour)))
 	}
 	if len(got) != 1 || got[0].RTT < time.Minute-time.Second || got[0].RTT > time.Hour {
 		t.Errorf("got %v, want one RTT of a minute", got)
 	}
 	p.pending[3] = Sample{To: loopback, Sent: now.Add(-2 * Timeout)}
-	must(t, p.receiveUntil(now))
+	must(t, p.collect(t.Context(), now))
 	if len(got) != 2 || got[1].RTT != 0 || len(p.pending) != 1 {
 		t.Errorf("got %v, pending %v; want the old probe lost", got, p.pending)
+	}
+}
+
+func TestTimeUntilAReplyIsReadIsNotPartOfTheRTT(t *testing.T) {
+	s, port := mustListen(t)
+	var got Sample
+	p := prober{s, map[uint64]Sample{0: {To: loopback, Sent: time.Now().Add(-time.Second)}}, func(s Sample) error { got = s; return nil }}
+	_, err := s.WriteToUDPAddrPort(append([]byte(reply), make([]byte, 16)...), netip.AddrPortFrom(loopback, port))
+	must(t, err)
+	must(t, s.raw.Read(func(fd uintptr) bool {
+		_, _, err := unix.Recvfrom(int(fd), make([]byte, ProbeSize), unix.MSG_PEEK)
+		return err == nil
+	}))
+	arrived := time.Now()
+	must(t, p.collect(t.Context(), arrived.Add(100*time.Millisecond)))
+	if got.RTT == 0 || got.Sent.Round(0).Add(got.RTT).After(arrived) {
+		t.Errorf("got %v for a reply that had arrived at %d", got, arrived.UnixMicro())
+	}
+}
+
+func TestTimerNeverExpiresEarly(t *testing.T) {
+	for _, d := range []time.Duration{-time.Second, 0, 20 * time.Millisecond} {
+		began := time.Now()
+		if took := (<-after(d)).Sub(began); took < d {
+			t.Errorf("a timer of %v expired after %v", d, took)
+		}
 	}
 }
 
@@ -103,7 +131,7 @@ func TestEchoAnswersOnlyRequests(t *testing.T) {
 		_, err := client.WriteToUDPAddrPort(packet, netip.AddrPortFrom(loopback, port))
 		must(t, err)
 	}
-	packet, _, _, err := client.receive(reply)
+	packet, _, _, err := client.receive(reply, true)
 	must(t, err)
 	if seq := binary.BigEndian.Uint64(packet[seqAt:]); seq != 2 {
 		t.Errorf("packet %d was answered", seq)

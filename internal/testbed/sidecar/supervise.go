@@ -206,7 +206,7 @@ func terminates(sig os.Signal) bool {
 // wait forwards signals and reaps processes for a time. It ends early if the program exits, or if the kubelet stops the
 // container while the program is down.
 func (s *supervisor) wait(d time.Duration) (code int, ended bool) {
-	for timeout := time.After(d); ; {
+	for timeout := after(d); ; {
 		select {
 		case <-timeout:
 			return 0, false

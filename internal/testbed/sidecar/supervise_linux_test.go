@@ -3,6 +3,7 @@ package sidecar
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -127,6 +128,28 @@ func TestProgramIsStoppedBeforeItsFilesAreSent(t *testing.T) {
 	}
 	if info, err := os.Stat(p.outputs(MetricsFile)); err != nil || info.Mode()&0o004 == 0 {
 		t.Errorf("another user cannot read the file: %v", err)
+	}
+}
+
+func TestProbesAreSentInBatchesAndAllAtTheEnd(t *testing.T) {
+	p := newPod(t)
+	frames, err := os.Create(filepath.Join(string(p.volumes), "frames"))
+	p.must(err)
+	defer frames.Close()
+	cmd := p.command("record", "uid", "--files=app.log=0,outputs/"+SamplesFile+"=0")
+	cmd.Stdout = frames
+	in, err := cmd.StdinPipe()
+	p.must(errors.Join(err, cmd.Start()))
+	const lines = probeTurns / 2
+	for i := 1; i <= lines; i++ { // a turn for each line
+		p.write(OutputDir+"/"+SamplesFile, strings.Repeat("probe\n", i))
+		p.write(logPath, strings.Repeat("line\n", i))
+		p.await("frames", "line\n", i)
+	}
+	_, err = in.Write([]byte(`{"stop": true}`))
+	p.must(errors.Join(err, cmd.Wait()))
+	if out := p.read("frames"); strings.Count(out, "probe\n") != lines || strings.Count(out, SamplesFile) >= lines {
+		t.Errorf("want %d probes in fewer frames, got:\n%s", lines, out)
 	}
 }
 
