@@ -26,7 +26,8 @@ const (
 	JournalFile = "journal.jsonl" // an Entry on each line
 	ScrapedFile = "scraped.csv"   // like MetricsFile
 	controlFile = "control.json"
-	lockFile    = "lock" // each supervisor holds a shared lock until its program has ended for good
+	deletedFile = "deleted" // exists if the pod is being deleted during the run
+	lockFile    = "lock"    // each supervisor holds a shared lock until its program has ended for good
 )
 
 // Action is what an event does to the processes of a pod.

@@ -55,8 +55,10 @@ func (v volumes) record(ctx context.Context, offsets map[string]int64, in io.Rea
 	go func() { ended <- v.takeControls(ctx, in) }()
 	failure := json.NewEncoder(w).Encode(Frame{Time: time.Now()})
 	for turn, last := 0, false; ; turn++ {
+		_, err := os.Stat(v.run(deletedFile))
+		withProbes := turn%probeTurns == 0 || last || err == nil
 		for _, name := range slices.Sorted(maps.Keys(offsets)) {
-			if name != "outputs/"+SamplesFile || turn%probeTurns == 0 || last {
+			if withProbes || name != "outputs/"+SamplesFile {
 				failure = errors.Join(failure, v.send(w, name, offsets))
 			}
 		}
@@ -151,7 +153,7 @@ func newBarrier(v volumes) *cobra.Command {
 var tcpSettings = []string{"tcp_congestion_control", "tcp_rmem", "tcp_wmem", "tcp_slow_start_after_idle", "tcp_sack", "tcp_ecn", "tcp_timestamps"}
 
 // attend records the TCP settings, and scrapes until ctx ends. If the pod is deleted during the run, it then keeps the
-// sidecar running until record has sent the last output of the programs.
+// sidecar running until record has sent the last probes and the last output of the programs.
 func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) error {
 	e := Entry{TCP: map[string]string{}}
 	for _, name := range tcpSettings {
@@ -170,5 +172,6 @@ func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) e
 		return nil
 	}
 	defer time.Sleep(3 * interval)
-	return v.awaitPrograms(context.WithoutCancel(ctx)) // the kubelet ends the wait after the grace period
+	err := os.WriteFile(v.run(deletedFile), nil, 0o644)
+	return errors.Join(err, v.awaitPrograms(context.WithoutCancel(ctx))) // the kubelet ends the wait after the grace period
 }

@@ -131,8 +131,9 @@ func TestProgramIsStoppedBeforeItsFilesAreSent(t *testing.T) {
 	}
 }
 
-func TestProbesAreSentInBatchesAndAllAtTheEnd(t *testing.T) {
-	p := newPod(t)
+// streamProbes adds a probe and a line of the log in each of several turns of record. It returns the frames before and
+// after the end of the run.
+func (p testPod) streamProbes(turns int) (before, after string) {
 	frames, err := os.Create(filepath.Join(string(p.volumes), "frames"))
 	p.must(err)
 	defer frames.Close()
@@ -140,16 +141,33 @@ func TestProbesAreSentInBatchesAndAllAtTheEnd(t *testing.T) {
 	cmd.Stdout = frames
 	in, err := cmd.StdinPipe()
 	p.must(errors.Join(err, cmd.Start()))
-	const lines = probeTurns / 2
-	for i := 1; i <= lines; i++ { // a turn for each line
+	for i := 1; i <= turns; i++ {
 		p.write(OutputDir+"/"+SamplesFile, strings.Repeat("probe\n", i))
 		p.write(logPath, strings.Repeat("line\n", i))
 		p.await("frames", "line\n", i)
 	}
+	before = p.read("frames")
 	_, err = in.Write([]byte(`{"stop": true}`))
 	p.must(errors.Join(err, cmd.Wait()))
-	if out := p.read("frames"); strings.Count(out, "probe\n") != lines || strings.Count(out, SamplesFile) >= lines {
-		t.Errorf("want %d probes in fewer frames, got:\n%s", lines, out)
+	return before, p.read("frames")
+}
+
+func TestProbesAreSentInBatchesAndAllAtTheEnd(t *testing.T) {
+	const probes = probeTurns / 2
+	if _, out := newPod(t).streamProbes(probes); strings.Count(out, "probe\n") != probes || strings.Count(out, SamplesFile) >= probes {
+		t.Errorf("want %d probes in fewer frames, got:\n%s", probes, out)
+	}
+}
+
+func TestDeletedPodDoesNotHoldProbesBack(t *testing.T) {
+	p := newPod(t)
+	p.order(Control{})
+	deleted, cancel := context.WithCancel(t.Context())
+	cancel()
+	p.must(p.attend(deleted, nil, ""))
+	const probes = probeTurns / 2
+	if out, _ := p.streamProbes(probes); strings.Count(out, "probe\n") < probes-1 { // the last turn may be incomplete
+		t.Errorf("want at least %d probes before the end of the run, got:\n%s", probes-1, out)
 	}
 }
 
