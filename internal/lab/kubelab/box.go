@@ -172,15 +172,14 @@ func (b *box) end(ctx context.Context, s syscall.Signal) error {
 	if err := syscall.Kill(b.pid, s); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("host %s: end process 1: %w", b.net.Name(), err)
 	}
-	if err := thaw(b.spec.Cgroups["freezer"]); err != nil {
-		return fmt.Errorf("host %s: %w", b.net.Name(), err)
-	}
-	select {
-	case <-b.proc.Done():
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("%w: %w", b.fault("does not end"), ctx.Err())
-	}
+	return thawDuring(b.spec.Cgroups["freezer"], func() error {
+		select {
+		case <-b.proc.Done():
+			return nil
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %w", b.fault("does not end"), ctx.Err())
+		}
+	})
 }
 
 // child finds the child of a process: its number here, and the one in the namespace around its own. 0 means that there is none.

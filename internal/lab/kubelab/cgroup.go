@@ -184,6 +184,20 @@ func thaw(top string) error {
 	})
 }
 
+// thawDuring thaws top repeatedly until wait returns, because runc can freeze a cgroup until runc itself has ended.
+func thawDuring(top string, wait func() error) error {
+	done := make(chan error, 1)
+	go func() { done <- wait() }()
+	for {
+		failure := thaw(top)
+		select {
+		case err := <-done:
+			return errors.Join(err, failure)
+		case <-time.After(pollPause):
+		}
+	}
+}
+
 // leftCgroups lists the existing cgroups of a machine.
 func (l labName) leftCgroups(machine string) []string {
 	tops, _ := filepath.Glob(filepath.Join(cgroupRoot, "*", l.cgroupTop(), machine))

@@ -340,9 +340,9 @@ func (w *World) close() error {
 	if w.lock == nil {
 		return nil // nothing was done yet
 	}
-	errs := []error{thaw(w.lab.freezer(allMachines))}
+	var errs []error
 	if w.net != nil {
-		errs = append(errs, w.net.Close())
+		errs = append(errs, thawDuring(w.lab.freezer(allMachines), w.net.Close))
 	}
 	errs = append(errs, w.lab.removeCgroups(allMachines))
 	if w.assets != nil {
