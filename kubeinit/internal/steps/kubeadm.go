@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -165,8 +164,9 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 		return []phase.Change{install}, nil
 	case interrupted:
 		reset := phase.Change{What: "kubeadm reset, because " + s.Interrupted + " was interrupted"}
-		// init creates the CA before it starts kubeadm. Nothing depends on that CA yet, so its loss needs no consent.
-		if !m.first || !slices.Equal(s.Files, []string{ownership.CAFile}) {
+		if unused, err := m.hasOnlyUnusedCA(ctx, h, s); err != nil {
+			return nil, err
+		} else if !unused {
 			reset.Destroys = m.UndoDestroys()
 		}
 		return []phase.Change{reset, install}, nil
@@ -270,6 +270,9 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 	}
 	p, s, err := m.inspect(ctx, h)
 	if err != nil {
+		return err
+	}
+	if err := removeResetNetwork(ctx, h); err != nil { // a killed rollback leaves that file
 		return err
 	}
 	// A retry does not trust a kubeadm that has just failed, however far it came.

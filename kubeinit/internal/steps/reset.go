@@ -126,7 +126,7 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 	if err := m.leaveEtcd(ctx, h); err != nil {
 		return err
 	}
-	if err := withResetNetwork(ctx, h, intent.Restore); err != nil {
+	if err := withResetNetwork(ctx, h, intent.Warn, intent.Restore); err != nil {
 		return err
 	}
 	return m.deleteNode(ctx)
@@ -141,21 +141,32 @@ const (
 // withResetNetwork provides a CNI configuration while reset runs, because the pod network is rolled back before kubeadm.
 // Without a configuration, containerd refuses to remove a pod's sandbox (containerd 2.3, internal/cri/server/sandbox_stop.go),
 // and kubeadm reset only warns (kubeadm 1.37, phases/reset/cleanupnode.go). cleanScript removes the pods' links and addresses.
-func withResetNetwork(ctx context.Context, h host.Host, reset func(context.Context) error) error {
+func withResetNetwork(ctx context.Context, h host.Host, warn func(string), reset func(context.Context) error) error {
 	if _, err := h.Stat(ctx, containerd.CNIConfigs); errors.Is(err, fs.ErrNotExist) { // no pod has had a network
 		return reset(ctx)
 	} else if err != nil {
 		return err
 	}
-	if found, err := h.ReadFile(ctx, resetConflistFile); err == nil && string(found) != resetConflist { // the file is not ours
-		return reset(ctx)
-	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	_, err := h.Stat(ctx, resetConflistFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = h.WriteFile(ctx, resetConflistFile, []byte(resetConflist), 0o644)
+	}
+	if err != nil && warn != nil { // on a full disk, only the reset frees space
+		warn(fmt.Sprintf("the sandboxes of pods may stay in containerd: %v", err))
+	}
+	return errors.Join(reset(ctx), removeResetNetwork(context.WithoutCancel(ctx), h))
+}
+
+// removeResetNetwork removes resetConflistFile if kubeinit wrote the file.
+func removeResetNetwork(ctx context.Context, h host.Host) error {
+	found, err := h.ReadFile(ctx, resetConflistFile)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := h.WriteFile(ctx, resetConflistFile, []byte(resetConflist), 0o644); err != nil {
-		return err
+	if string(found) != resetConflist {
+		return nil
 	}
-	return errors.Join(reset(ctx), h.Remove(ctx, resetConflistFile))
+	return h.Remove(ctx, resetConflistFile)
 }
 
 // observeHost runs observeScript. It fails if a rollback would delete a file that foreign says
@@ -165,17 +176,33 @@ func (m *member) observeHost(ctx context.Context, h host.Host, foreign func(file
 	if err != nil {
 		return "", err
 	}
-	var files []string
-	for line := range strings.Lines(out.Stdout) {
-		if file, ok := strings.CutPrefix(strings.TrimSpace(line), "data "); ok && foreign(file) {
-			files = append(files, file)
-		}
-	}
-	if len(files) > 0 {
+	if files := dataFiles(out.Stdout, foreign); len(files) > 0 {
 		return "", cli.Hint(fmt.Errorf("%s has data that kubeinit did not create and kubeadm reset would delete: %s", h.Name(), strings.Join(files, ", ")),
 			"move it to another directory, then repeat the command")
 	}
 	return out.Stdout, nil
+}
+
+// dataFiles selects among the files that a rollback would delete. seen is the output of observeScript.
+func dataFiles(seen string, selected func(file string) bool) []string {
+	var files []string
+	for line := range strings.Lines(seen) {
+		if file, ok := strings.CutPrefix(strings.TrimSpace(line), "data "); ok && selected(file) {
+			files = append(files, file)
+		}
+	}
+	return files
+}
+
+// hasOnlyUnusedCA reports whether kubeadm reset would delete nothing but the CA that init creates before it starts
+// kubeadm. Nothing depends on that CA yet, so its loss needs no consent.
+func (m *member) hasOnlyUnusedCA(ctx context.Context, h host.Host, s ownership.State) (bool, error) {
+	if !m.first || !slices.Equal(s.Files, []string{ownership.CAFile}) {
+		return false, nil
+	}
+	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", observeScript}})
+	others := dataFiles(out.Stdout, func(file string) bool { return file != ownership.CAFile && file != kube.Dir+"/pki/ca.key" })
+	return err == nil && len(others) == 0, err
 }
 
 // recordCleanup stores the rollback script in the journal. It removes what kubeadm, the

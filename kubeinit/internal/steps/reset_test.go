@@ -6,11 +6,13 @@ import (
 	"io/fs"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/synctest"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action/actiontest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -209,10 +211,14 @@ func TestInterruptedKubeadmIsResetOnlyWithApproval(t *testing.T) {
 // kubeinit creates the CA itself, and can be killed before it starts kubeadm.
 func TestUnusedCAIsReplacedWithoutApproval(t *testing.T) {
 	files := []string{kube.AdminConf, ownership.KubeletConf, ownership.EtcdMember}
-	for _, kept := range append([]string{"only the CA"}, files...) {
+	addedLater := []string{kube.Dir + "/manifests/kube-vip.yaml", kube.Dir + "/pki/oidc-ca.crt", kube.EtcdData + "/default"}
+	for _, kept := range slices.Concat([]string{"only the CA"}, files, addedLater) {
 		t.Run(kept, func(t *testing.T) {
 			h := newPlane(t, journal.Intended, true)
-			h.node = ""
+			h.node, h.observed = "", "data "+ownership.CAFile+"\ndata "+kube.Dir+"/pki/ca.key\n"
+			if slices.Contains(addedLater, kept) {
+				h.observed += "data " + kept + "\n"
+			}
 			for _, f := range slices.Concat([]string{ownership.EtcdMember + "/snap/db", ownership.EtcdMember + "/snap"}, files) {
 				if !strings.HasPrefix(f, kept) {
 					if err := h.Remove(t.Context(), f); err != nil {
@@ -221,7 +227,7 @@ func TestUnusedCAIsReplacedWithoutApproval(t *testing.T) {
 				}
 			}
 			p, err := applyStep(t, initStep, false, h)
-			unused := !slices.Contains(files, kept)
+			unused := kept == "only the CA"
 			if (len(p.Destructive()) == 0) != unused || (err == nil) != unused || slices.Contains(h.ran, "kubeadm init --config") != unused {
 				t.Errorf("destructive in the plan: %+v; apply runs %q, %v", p.Destructive(), h.ran, err)
 			}
@@ -303,19 +309,45 @@ func TestControlPlaneKeepsItsDataUntilItHasLeftEtcd(t *testing.T) {
 
 func TestResetNetworkRemovesOnlyItsOwnFile(t *testing.T) {
 	for name, found := range map[string]string{"left by a killed reset": resetConflist, "written by someone else": "{}\n"} {
-		t.Run(name, func(t *testing.T) {
-			h := hosttest.NewFake("node01")
-			if err := h.WriteFile(t.Context(), resetConflistFile, []byte(found), 0o644); err != nil {
-				t.Fatal(err)
-			}
-			resets := 0
-			if err := withResetNetwork(t.Context(), h, func(context.Context) error { resets++; return nil }); err != nil || resets != 1 {
-				t.Fatalf("%d resets, %v; want 1", resets, err)
-			}
-			left, err := h.ReadFile(t.Context(), resetConflistFile)
-			if found == resetConflist && !errors.Is(err, fs.ErrNotExist) || found != resetConflist && string(left) != found {
-				t.Errorf("after the reset, the file has %q, %v", left, err)
-			}
-		})
+		for verb, run := range map[string]func(*testing.T, *usedHost) error{
+			"interrupted reset": func(t *testing.T, h *usedHost) error {
+				ctx, interrupt := context.WithCancel(t.Context())
+				defer interrupt()
+				return withResetNetwork(ctx, h, nil, func(context.Context) error { interrupt(); return nil })
+			},
+			"apply": func(t *testing.T, h *usedHost) error {
+				_, err := applyStep(t, initStep, true, h)
+				return err
+			},
+		} {
+			t.Run(name+"/"+verb, func(t *testing.T) {
+				h := newPlane(t, journal.Intended, true)
+				h.addons = ""
+				if err := h.WriteFile(t.Context(), resetConflistFile, []byte(found), 0o644); err != nil {
+					t.Fatal(err)
+				}
+				if err := run(t, h); err != nil {
+					t.Error(err)
+				}
+				left, err := h.ReadFile(t.Context(), resetConflistFile)
+				if found == resetConflist && !errors.Is(err, fs.ErrNotExist) || found != resetConflist && string(left) != found {
+					t.Errorf("afterwards the file has %q, %v", left, err)
+				}
+			})
+		}
+	}
+}
+
+// kubeadm reset frees the space of the pods' volumes.
+func TestResetRunsOnAFullDisk(t *testing.T) {
+	h := hosttest.NewFake("node01")
+	if err := h.WriteFile(t.Context(), containerd.CNIConfigs+"/.keep", nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	h.Break(func(op, _ string) error { return map[string]error{"write": syscall.ENOSPC}[op] })
+	resets, warning := 0, ""
+	err := withResetNetwork(t.Context(), h, func(text string) { warning = text }, func(context.Context) error { resets++; return nil })
+	if err != nil || resets != 1 || !strings.Contains(warning, "sandboxes") {
+		t.Errorf("%d resets, warning %q, %v", resets, warning, err)
 	}
 }
