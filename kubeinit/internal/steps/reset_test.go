@@ -313,7 +313,12 @@ func TestResetNetworkRemovesOnlyItsOwnFile(t *testing.T) {
 			"interrupted reset": func(t *testing.T, h *usedHost) error {
 				ctx, interrupt := context.WithCancel(t.Context())
 				defer interrupt()
-				return withResetNetwork(ctx, h, nil, func(context.Context) error { interrupt(); return nil })
+				resets := 0
+				err := withResetNetwork(ctx, h, nil, func(context.Context) error { resets++; interrupt(); return nil })
+				if resets != 1 {
+					t.Errorf("%d resets, want 1", resets)
+				}
+				return err
 			},
 			"apply": func(t *testing.T, h *usedHost) error {
 				_, err := applyStep(t, initStep, true, h)
