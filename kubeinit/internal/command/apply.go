@@ -34,7 +34,7 @@ func newApply() *cobra.Command {
 resumes an interrupted run, and changes nothing that already matches the inventory. If kubeadm fails on a host,
 that step is rolled back on that host only. It never resets a host that has joined the cluster. If kubeadm was
 interrupted on a host and left it half installed, the plan says DESTRUCTIVE and needs --allow-reset. A first
-control plane that has only an unused CA needs no consent.`,
+control plane that has only an unused CA keeps that CA and needs no reset.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.Run(cmd.Context(), console(cmd)) },
 	}

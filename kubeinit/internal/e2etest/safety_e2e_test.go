@@ -43,29 +43,52 @@ func kubeconfigKeepsOtherCredentials(t *testing.T, c *cluster) {
 	c.onOperator(kubectl, "--kubeconfig", "config", "get", "node", "node01")
 }
 
-// kubeadm init is stopped when etcd has data, but the cluster has no add-ons yet.
+// An administrator's files in the kubelet's directory, which kubeadm reset and the rollback empty.
+const (
+	putOlderFiles = `mkdir /var/lib/kubelet; cd /var/lib/kubelet
+mkdir -m 700 seccomp; echo '{}' >'seccomp/an audit.json'; ln -s 'an audit.json' seccomp/default.json; (umask 77; echo '{"auths": {}}' >config.json)`
+	showOlderFiles = `cd /var/lib/kubelet; stat -c '%A %U %N' config.json seccomp seccomp/*; cat config.json seccomp/*`
+)
+
+// The first run is stopped when it has created only the CA, and the second when etcd has data, but the cluster has no add-ons yet.
 func interruptedInitNeedsConsent(t *testing.T, c *cluster) {
 	c.ensureClean()
 	plane := c.world.Host("master01")
-	const hangs = "#!/bin/sh\n[ \"$1 $2\" = 'init --config' ] || exec /usr/bin/kubeadm \"$@\"\n/usr/bin/kubeadm \"$@\" --skip-phases=addon && echo hangs here && sleep 600\n"
-	if err := plane.WriteFile(t.Context(), "/usr/local/bin/kubeadm", []byte(hangs), 0o755); err != nil {
-		t.Fatal(err)
+	older := c.on("master01", putOlderFiles+"\n"+showOlderFiles)
+	for _, kubeadm := range []string{"true", `/usr/bin/kubeadm "$@" --skip-phases=addon`} {
+		hangs := "#!/bin/sh\n[ \"$1 $2\" = 'init --config' ] || exec /usr/bin/kubeadm \"$@\"\n" + kubeadm + " && echo hangs here && sleep 600\n"
+		if err := plane.WriteFile(t.Context(), "/usr/local/bin/kubeadm", []byte(hangs), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if !c.killAt("apply", `"output"`, "hangs here") {
+			t.Fatal("apply ended before")
+		}
+		c.on("master01", "systemctl stop kubeinit-kubeadm-init; rm /usr/local/bin/kubeadm")
 	}
-	if !c.killAt("apply", `"output"`, "hangs here") {
-		t.Fatal("apply ended before")
-	}
-	if _, err := plane.Exec(t.Context(), "sh", "-ec", "systemctl stop kubeinit-kubeadm-init; rm /usr/local/bin/kubeadm"); err != nil {
-		t.Fatal(err)
-	}
+	c.on("master01", "touch /var/lib/kubelet/seccomp/later.json")
 	const loss = "DESTRUCTIVE on master01: kubeadm reset"
-	if code, out := c.kubeinit("apply", "--yes", "--break-lock"); code != cli.ExitUsage || !strings.Contains(out, loss) || !strings.Contains(out, "--allow-reset master01") {
-		t.Fatalf("apply --yes: exit code %d\n%s", code, out)
+	code, out := c.kubeinit("apply", "--yes", "--break-lock")
+	t.Logf("apply --yes:\n%s", out)
+	if code != cli.ExitUsage || !strings.Contains(out, loss) || !strings.Contains(out, "--allow-reset master01") {
+		t.Fatalf("exit code %d, want a demand for consent", code)
+	}
+	if !strings.Contains(out, "later.json") || strings.Contains(out, "audit.json") {
+		t.Error("the plan must name the file that was added, and no file that was saved")
 	}
 	if out := c.mustKubeinit("apply", "--yes", "--allow-reset", "master01"); !strings.Contains(out, loss) || !strings.Contains(out, "saved a backup") {
 		t.Errorf("apply --allow-reset:\n%s", out)
 	}
 	c.installed = true
 	c.assertConverged()
+	if got := c.on("master01", showOlderFiles); got != older {
+		t.Errorf("after kubeadm reset the host has\n%swant\n%s", got, older)
+	}
+	c.mustKubeinit("reset", "--yes", "--no-backup")
+	c.installed = false
+	if got := c.on("master01", showOlderFiles); got != older {
+		t.Errorf("after kubeinit reset the host has\n%swant\n%s", got, older)
+	}
+	c.on("master01", "rm -r /var/lib/kubelet")
 }
 
 // A nightly job goes on writing to the same file after the cluster was reinstalled with another CA.

@@ -38,6 +38,27 @@ func (in *Intent) Restore(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
+// RestoreDeleted restores the saved files of the transaction that no longer exist. It is idempotent.
+func (in *Intent) RestoreDeleted(ctx context.Context) error {
+	tx, err := in.Transaction()
+	if err != nil || tx.State == Undone {
+		return err
+	}
+	for _, b := range slices.Backward(tx.Before) {
+		if b.Type != TypeFile || b.Absent {
+			continue
+		}
+		_, err := in.log.h.Stat(ctx, b.Name)
+		if errors.Is(err, fs.ErrNotExist) {
+			err = restoreFile(ctx, in.log.h, b)
+		}
+		if err != nil {
+			return fmt.Errorf("restore %s: %w", b.Name, err)
+		}
+	}
+	return nil
+}
+
 func (in *Intent) restore(ctx context.Context, b Before) error {
 	h := in.log.h
 	switch b.Type {
@@ -83,7 +104,7 @@ func restoreFile(ctx context.Context, h host.Host, b Before) error {
 	case b.Absent:
 		return removeWithParents(ctx, h, b)
 	case b.Mode.IsDir():
-		return errors.Join(run(ctx, h, "chown", "--", owner, b.Name), run(ctx, h, "chmod", "--", host.Octal(b.Mode), b.Name))
+		return run(ctx, h, "install", "-d", "-m", host.Octal(b.Mode), "-o", strconv.Itoa(b.UID), "-g", strconv.Itoa(b.GID), "--", b.Name)
 	case b.Link != "":
 		return replace(ctx, h, b.Name, []string{"ln", "-s", "-f", "-T", "--", b.Link}, []string{"chown", "-h", "--", owner})
 	case b.Copy == "":

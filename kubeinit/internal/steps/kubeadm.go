@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -108,7 +109,7 @@ func unitOf(verb string) string { return "kubeadm-" + verb }
 type progress int
 
 const (
-	empty       progress = iota // it has no files of a cluster
+	empty       progress = iota // it has no files of a cluster, except for an unused CA
 	installing                  // kubeadm runs
 	interrupted                 // the journal says that kubeadm was interrupted, and the API agrees
 	joined
@@ -131,12 +132,17 @@ func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.
 		return empty, s, c.Err()
 	case running:
 		return installing, s, nil
-	case len(s.Files) == 0:
+	case s.Interrupted == "" && len(s.Files) == 0:
 		return empty, s, nil
 	case s.Interrupted == "":
 		return joined, s, nil
 	case !s.Has(ownership.KubeletConf):
-		return interrupted, s, nil
+		files, err := m.resetLosses(ctx, h, s)
+		files = slices.Compact(slices.Sorted(slices.Values(append(files, s.Files...))))
+		if err == nil && (len(files) == 0 || m.first && slices.Equal(files, unusedCA)) {
+			return empty, s, nil
+		}
+		return interrupted, s, err
 	}
 	finished, err := m.finished(ctx)
 	if finished {
@@ -147,6 +153,9 @@ func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.
 	}
 	return interrupted, s, err
 }
+
+// unusedCA is what init creates before it starts kubeadm. kubeadm uses a CA that exists (kubeadm 1.34, phases/init/certs.go).
+var unusedCA = []string{ownership.CAFile, kube.Dir + "/pki/ca.key"}
 
 // Observe returns what keeps the host from being a node of this cluster.
 func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
@@ -163,13 +172,12 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	case empty, installing:
 		return []phase.Change{install}, nil
 	case interrupted:
-		reset := phase.Change{What: "kubeadm reset, because " + s.Interrupted + " was interrupted"}
-		if unused, err := m.hasOnlyUnusedCA(ctx, h, s); err != nil {
-			return nil, err
-		} else if !unused {
-			reset.Destroys = m.UndoDestroys()
+		reset := phase.Change{What: "kubeadm reset, because " + s.Interrupted + " was interrupted", Destroys: m.UndoDestroys()}
+		files, err := m.resetLosses(ctx, h, s)
+		if len(files) > 0 { // an administrator may have added files since the interruption
+			reset.Destroys += "; " + listByDirectory(files)
 		}
-		return []phase.Change{reset, install}, nil
+		return []phase.Change{reset, install}, err
 	case joined:
 	}
 	if s.Interrupted != "" {
@@ -280,6 +288,9 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 		return m.repair(ctx, h, intent, s)
 	}
 	if p == empty {
+		if err := intent.RestoreDeleted(ctx); err != nil { // an earlier run may have been killed after kubeadm reset
+			return err
+		}
 		if err := m.awaitName(ctx, log); err != nil {
 			return err
 		}
@@ -289,7 +300,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 	}
 	if p == interrupted || p == joined {
 		log("running kubeadm reset to remove an earlier attempt")
-		if err := m.reset(ctx, h, log); err != nil {
+		if err := m.reset(ctx, h, intent, log); err != nil {
 			return err
 		}
 	}

@@ -36,7 +36,7 @@ func resetCommand(controlPlane bool) []string {
 }
 
 // reset removes what an unfinished kubeadm run left, so that it can run again.
-func (m *member) reset(ctx context.Context, h host.Host, log func(string)) error {
+func (m *member) reset(ctx context.Context, h host.Host, intent *journal.Intent, log func(string)) error {
 	if err := releaseVolumes(ctx, h, kubeletFiles, etcdFiles, kube.Dir+"/manifests/*", kube.Dir+"/pki/*"); err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func (m *member) reset(ctx context.Context, h host.Host, log func(string)) error
 		return err
 	}
 	_, err := h.Run(ctx, host.Command{Args: resetCommand(m.node.ControlPlane), Output: log})
-	return err
+	return errors.Join(err, intent.RestoreDeleted(ctx))
 }
 
 // leaveEtcd removes a control plane from etcd before its data is deleted. kubeadm reset only warns
@@ -116,7 +116,7 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 		return err
 	}
 	if !m.node.ControlPlane && slices.Contains(tx.Deletes(), etcdFiles) { // the script of 0.2.0 and older
-		if _, err := m.observeHost(ctx, h, func(file string) bool { return strings.HasPrefix(file, kube.EtcdData) }); err != nil {
+		if _, err := observeHost(ctx, h, func(file string) bool { return strings.HasPrefix(file, kube.EtcdData) }); err != nil {
 			return err
 		}
 	}
@@ -151,6 +151,9 @@ func withResetNetwork(ctx context.Context, h host.Host, warn func(string), reset
 	if errors.Is(err, fs.ErrNotExist) {
 		err = h.WriteFile(ctx, resetConflistFile, []byte(resetConflist), 0o644)
 	}
+	if errors.Is(err, host.ErrLost) { // the executor repeats the rollback
+		return err
+	}
 	if err != nil && warn != nil { // on a full disk, only the reset frees space
 		warn(fmt.Sprintf("the sandboxes of pods may stay in containerd: %v", err))
 	}
@@ -169,49 +172,14 @@ func removeResetNetwork(ctx context.Context, h host.Host) error {
 	return h.Remove(ctx, resetConflistFile)
 }
 
-// observeHost runs observeScript. It fails if a rollback would delete a file that foreign says
-// is not ours.
-func (m *member) observeHost(ctx context.Context, h host.Host, foreign func(file string) bool) (string, error) {
-	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", observeScript}})
-	if err != nil {
-		return "", err
-	}
-	if files := dataFiles(out.Stdout, foreign); len(files) > 0 {
-		return "", cli.Hint(fmt.Errorf("%s has data that kubeinit did not create and kubeadm reset would delete: %s", h.Name(), strings.Join(files, ", ")),
-			"move it to another directory, then repeat the command")
-	}
-	return out.Stdout, nil
-}
-
-// dataFiles selects among the files that a rollback would delete. seen is the output of observeScript.
-func dataFiles(seen string, selected func(file string) bool) []string {
-	var files []string
-	for line := range strings.Lines(seen) {
-		if file, ok := strings.CutPrefix(strings.TrimSpace(line), "data "); ok && selected(file) {
-			files = append(files, file)
-		}
-	}
-	return files
-}
-
-// hasOnlyUnusedCA reports whether kubeadm reset would delete nothing but the CA that init creates before it starts
-// kubeadm. Nothing depends on that CA yet, so its loss needs no consent.
-func (m *member) hasOnlyUnusedCA(ctx context.Context, h host.Host, s ownership.State) (bool, error) {
-	if !m.first || !slices.Equal(s.Files, []string{ownership.CAFile}) {
-		return false, nil
-	}
-	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", observeScript}})
-	others := dataFiles(out.Stdout, func(file string) bool { return file != ownership.CAFile && file != kube.Dir+"/pki/ca.key" })
-	return err == nil && len(others) == 0, err
-}
-
 // recordCleanup stores the rollback script in the journal. It removes what kubeadm, the
 // kubelet, pods and kube-proxy add to the host's current state, so the directories that it
-// empties must be empty now.
+// empties must be empty now, or the journal must have their files.
 func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal.Intent, s ownership.State) error {
-	seen, err := m.observeHost(ctx, h, func(file string) bool {
-		return s.Interrupted == "" && (m.node.ControlPlane || !strings.HasPrefix(file, kube.EtcdData))
-	})
+	seen, err := observeHost(ctx, h, func(file string) bool { return s.Interrupted == "" && m.resetDeletes(file) })
+	if err == nil && s.Interrupted == "" {
+		err = keepOtherFiles(ctx, h, intent)
+	}
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io/fs"
+	"path"
 	"slices"
 	"strings"
 	"syscall"
@@ -32,11 +33,13 @@ const (
 // usedHost is a host of a cluster that has run for a while.
 type usedHost struct {
 	*actiontest.Machine
-	node, addons string // what kubectl prints
-	observed     string // what observeScript prints
-	members      string // what etcdctl member list prints
-	noQuorum     bool   // etcd refuses to remove a member
-	dead         bool   // the kubelet does not register
+	node, addons string   // what kubectl prints
+	observed     string   // what observeScript prints
+	members      string   // what etcdctl member list prints
+	noQuorum     bool     // etcd refuses to remove a member
+	dead         bool     // the kubelet does not register
+	ca           []byte   // what kubeadm creates
+	older        []string // what otherFilesScript prints, and kubeadm reset deletes
 	ran          []string
 }
 
@@ -48,7 +51,16 @@ func (h *usedHost) StopUnit(context.Context, string) error { return nil }
 
 func (h *usedHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
 	text := strings.Join(c.Args, " ")
+	if strings.Contains(text, "kubeadm reset") && !slices.Contains(c.Args, journal.File) {
+		for _, f := range slices.Backward(h.older) {
+			if err := h.Remove(ctx, f); err != nil {
+				return host.Output{}, err
+			}
+		}
+	}
 	switch {
+	case c.Args[0] == "sh" && c.Args[2] == otherFilesScript:
+		return host.Output{Stdout: strings.Join(append(h.older, ""), "\x00")}, nil
 	case strings.HasSuffix(text, "member list"):
 		return host.Output{Stdout: h.members}, nil
 	case strings.Contains(text, "member remove"):
@@ -70,6 +82,9 @@ func (h *usedHost) Run(ctx context.Context, c host.Command) (host.Output, error)
 		if strings.HasPrefix(text, "kubeadm init --config") {
 			h.Put(kube.AdminConf, "", 0o600, 0, 0)
 		}
+		if _, err := h.Stat(ctx, ownership.CAFile); err != nil && strings.HasPrefix(text, "kubeadm init phase certs ca") {
+			h.Put(ownership.CAFile, string(h.ca), 0o644, 0, 0)
+		}
 	case strings.HasPrefix(text, "systemctl is-active --quiet kubeinit-"):
 		return host.Output{}, &host.ExitError{Code: 3}
 	case c.Args[0] == "sh" && c.Args[2] == observeScript:
@@ -86,11 +101,18 @@ func (h *usedHost) Run(ctx context.Context, c host.Command) (host.Output, error)
 // state. It has no journal if that is empty.
 func newPlane(t *testing.T, state journal.Kind, claimed bool) *usedHost {
 	t.Helper()
-	h := &usedHost{Machine: actiontest.New("master01"), node: markedNode, addons: bothAddons}
-	ca := kubetest.NewCA(t).PEM()
+	h := newEmptyPlane(t, state, claimed)
+	h.node, h.addons = markedNode, bothAddons
 	for _, f := range []string{kube.AdminConf, ownership.KubeletConf, ownership.EtcdMember + "/snap/db", ownership.CAFile} {
-		h.Put(f, string(ca), 0o600, 0, 0)
+		h.Put(f, string(h.ca), 0o600, 0, 0)
 	}
+	return h
+}
+
+// newEmptyPlane is like newPlane, but the host has no files of a cluster.
+func newEmptyPlane(t *testing.T, state journal.Kind, claimed bool) *usedHost {
+	t.Helper()
+	h := &usedHost{Machine: actiontest.New("master01"), ca: kubetest.NewCA(t).PEM()}
 	if state == "" {
 		return h
 	}
@@ -106,7 +128,7 @@ func newPlane(t *testing.T, state journal.Kind, claimed bool) *usedHost {
 	check(err)
 	check(intent.Keep(t.Context(), journal.Before{Type: journal.TypeCommand, Name: "kubeadm init", Commands: [][]string{{"sh", "-c", cleanScript("", true)}}}))
 	if claimed {
-		check(intent.Claim(t.Context(), journal.Owner{Cluster: "planet", CA: ownership.Hashes(ca)[0]}))
+		check(intent.Claim(t.Context(), journal.Owner{Cluster: "planet", CA: ownership.Hashes(h.ca)[0]}))
 	}
 	if state == journal.Done {
 		check(intent.Done(t.Context()))
@@ -114,8 +136,8 @@ func newPlane(t *testing.T, state journal.Kind, claimed bool) *usedHost {
 	return h
 }
 
-// applyStep plans and applies one step of a cluster with one control plane, rollback included.
-func applyStep(t *testing.T, id string, approve bool, hosts ...*usedHost) (phase.Plan, error) {
+// findStep returns one step of a cluster with one control plane, and the executor for that step.
+func findStep(t *testing.T, id string, hosts ...*usedHost) (phase.Step, *phase.Executor) {
 	t.Helper()
 	in := newInput(t, func(i *inventory.Inventory) {
 		i.Hosts = slices.DeleteFunc(i.Hosts, func(h inventory.Host) bool { return h.Name == "master02" || h.Name == "master03" })
@@ -126,7 +148,13 @@ func applyStep(t *testing.T, id string, approve bool, hosts ...*usedHost) (phase
 	all := mustAll(t, in)
 	s := all[slices.IndexFunc(all, func(s phase.Step) bool { return s.ID == id })]
 	s.Needs = nil
-	e := &phase.Executor{Hosts: in.Hosts}
+	return s, &phase.Executor{Hosts: in.Hosts}
+}
+
+// applyStep plans and applies the step of findStep, rollback included.
+func applyStep(t *testing.T, id string, approve bool, hosts ...*usedHost) (phase.Plan, error) {
+	t.Helper()
+	s, e := findStep(t, id, hosts...)
 	p, _ := e.Plan(t.Context(), []phase.Step{s}) // Apply finds the same error
 	if approve {
 		e.Approve(p)
@@ -208,30 +236,111 @@ func TestInterruptedKubeadmIsResetOnlyWithApproval(t *testing.T) {
 	}
 }
 
-// kubeinit creates the CA itself, and can be killed before it starts kubeadm.
-func TestUnusedCAIsReplacedWithoutApproval(t *testing.T) {
+// kubeinit creates the CA itself, and can be killed before it starts kubeadm. Other files can be added afterwards.
+func TestOnlyAnUnusedCAResumesWithoutApproval(t *testing.T) {
 	files := []string{kube.AdminConf, ownership.KubeletConf, ownership.EtcdMember}
-	addedLater := []string{kube.Dir + "/manifests/kube-vip.yaml", kube.Dir + "/pki/oidc-ca.crt", kube.EtcdData + "/default"}
-	for _, kept := range slices.Concat([]string{"only the CA"}, files, addedLater) {
-		t.Run(kept, func(t *testing.T) {
-			h := newPlane(t, journal.Intended, true)
-			h.node, h.observed = "", "data "+ownership.CAFile+"\ndata "+kube.Dir+"/pki/ca.key\n"
-			if slices.Contains(addedLater, kept) {
-				h.observed += "data " + kept + "\n"
-			}
-			for _, f := range slices.Concat([]string{ownership.EtcdMember + "/snap/db", ownership.EtcdMember + "/snap"}, files) {
-				if !strings.HasPrefix(f, kept) {
-					if err := h.Remove(t.Context(), f); err != nil {
-						t.Fatal(err)
+	addedLater := []string{kube.Dir + "/manifests/kube-vip.yaml", kube.Dir + "/pki/oidc-ca.crt", kube.EtcdData + "/default", registryLogins}
+	for _, ca := range []string{"with a CA", "with half a CA", "before the CA"} {
+		for _, kept := range slices.Concat([]string{"nothing else"}, files, addedLater) {
+			t.Run(ca+"/"+kept, func(t *testing.T) {
+				h := newPlane(t, journal.Intended, true)
+				removed := slices.Concat([]string{ownership.EtcdMember + "/snap/db", ownership.EtcdMember + "/snap"}, files)
+				h.node, h.observed = "", "data "+ownership.CAFile+"\ndata "+kube.Dir+"/pki/ca.key\n"
+				switch ca {
+				case "with half a CA":
+					h.observed = "data " + ownership.CAFile + "\n"
+				case "before the CA":
+					h.observed, removed = "", append(removed, ownership.CAFile)
+				}
+				if kept == registryLogins {
+					h.older = []string{kept}
+				} else if slices.Contains(addedLater, kept) {
+					h.observed += "data " + kept + "\n"
+				}
+				for _, f := range removed {
+					if !strings.HasPrefix(f, kept) {
+						if err := h.Remove(t.Context(), f); err != nil {
+							t.Fatal(err)
+						}
 					}
 				}
+				p, err := applyStep(t, initStep, false, h)
+				var runs []string
+				if kept == "nothing else" && ca != "with half a CA" {
+					runs = []string{"kubeadm init phase", "kubeadm init --config"}
+				}
+				d := p.Destructive()
+				if (len(d) == 0) != (runs != nil) || (err == nil) != (runs != nil) || !slices.Equal(h.ran, runs) {
+					t.Fatalf("destructive in the plan: %+v; apply runs %q, %v", d, h.ran, err)
+				}
+				if slices.Contains(addedLater, kept) && !strings.Contains(d[0].Changes[0].Destroys, path.Base(kept)) {
+					t.Errorf("the plan does not name %s: %s", kept, d[0].Changes[0].Destroys)
+				}
+			})
+		}
+	}
+}
+
+const (
+	registryLogins = "/var/lib/kubelet/config.json"
+	seccompDir     = "/var/lib/kubelet/seccomp"
+)
+
+// An administrator puts files into the kubelet's directory, which kubeadm reset empties.
+func TestOlderFilesSurviveAReset(t *testing.T) {
+	for name, reset := range map[string]func(*testing.T, *usedHost) error{
+		"rollback": func(t *testing.T, h *usedHost) error {
+			hosts := map[string]host.Host{"master01": h}
+			_, err := (&phase.Executor{Hosts: hosts}).Undo(t.Context(), ResetSteps(newInput(t, nil).Inventory, nil), []string{"master01"})
+			return err
+		},
+		"second attempt": func(t *testing.T, h *usedHost) error {
+			p, err := applyStep(t, initStep, true, h)
+			if d := p.Destructive(); len(d) != 1 || strings.Contains(d[0].Changes[0].Destroys, "/var/lib/kubelet") {
+				t.Errorf("destructive in the plan: %+v; want a reset that loses no saved file", d)
 			}
-			p, err := applyStep(t, initStep, false, h)
-			unused := kept == "only the CA"
-			if (len(p.Destructive()) == 0) != unused || (err == nil) != unused || slices.Contains(h.ran, "kubeadm init --config") != unused {
-				t.Errorf("destructive in the plan: %+v; apply runs %q, %v", p.Destructive(), h.ran, err)
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newEmptyPlane(t, "", false)
+			h.older = []string{registryLogins, seccompDir, seccompDir + "/audit.json"}
+			h.Put(registryLogins, "secret", 0o600, 0, 0)
+			h.Put(seccompDir+"/audit.json", "{}", 0o644, 0, 0)
+			if _, err := h.Run(t.Context(), host.Command{Args: []string{"chmod", "--", "0700", seccompDir}}); err != nil {
+				t.Fatal(err)
+			}
+			log, err := journal.Open(t.Context(), h)
+			if err != nil {
+				t.Fatal(err)
+			}
+			intent, err := log.Begin(t.Context(), initStep, "kubeadm init", nil)
+			if err != nil {
+				t.Fatal(err)
+			}
+			step, _ := findStep(t, initStep, h)
+			if err := step.Action.Apply(journal.With(t.Context(), intent), h, func(string) {}); err != nil { // and is killed
+				t.Fatal(err)
+			}
+			if err := reset(t, h); err != nil || !slices.Contains(h.ran, "rollback") && !slices.Contains(h.ran, "kubeadm reset --force") {
+				t.Fatalf("runs %q, %v", h.ran, err)
+			}
+			for file, mode := range map[string]fs.FileMode{registryLogins: 0o600, seccompDir: fs.ModeDir | 0o700, seccompDir + "/audit.json": 0o644} {
+				if info, err := h.Stat(t.Context(), file); err != nil || info.Mode != mode {
+					t.Errorf("%s has mode %v, %v; want %v", file, info.Mode, err, mode)
+				}
+			}
+			if text, _ := h.ReadFile(t.Context(), registryLogins); string(text) != "secret" {
+				t.Errorf("%s has %q", registryLogins, text)
 			}
 		})
+	}
+}
+
+func TestKubeadmDoesNotStartBesideTooManyOlderFiles(t *testing.T) {
+	h := &usedHost{Machine: actiontest.New("master01"), older: slices.Repeat([]string{registryLogins}, maxOtherFiles+1)}
+	if _, err := applyStep(t, initStep, true, h); err == nil || !strings.Contains(err.Error(), "/var/lib/kubelet") || len(h.ran) > 0 {
+		t.Errorf("apply runs %q, %v", h.ran, err)
 	}
 }
 
@@ -354,5 +463,18 @@ func TestResetRunsOnAFullDisk(t *testing.T) {
 	err := withResetNetwork(t.Context(), h, func(text string) { warning = text }, func(context.Context) error { resets++; return nil })
 	if err != nil || resets != 1 || !strings.Contains(warning, "sandboxes") {
 		t.Errorf("%d resets, warning %q, %v", resets, warning, err)
+	}
+}
+
+// The executor repeats a rollback after a lost connection, but only if the rollback fails.
+func TestResetWaitsForTheCNIConfigurationAfterALostConnection(t *testing.T) {
+	h := hosttest.NewFake("node01")
+	if err := h.WriteFile(t.Context(), containerd.CNIConfigs+"/.keep", nil, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	h.Break(func(op, _ string) error { return map[string]error{"write": host.ErrLost}[op] })
+	resets := 0
+	if err := withResetNetwork(t.Context(), h, nil, func(context.Context) error { resets++; return nil }); !errors.Is(err, host.ErrLost) || resets != 0 {
+		t.Errorf("%d resets, %v", resets, err)
 	}
 }
