@@ -83,7 +83,9 @@ func (l *labHost) Run(ctx context.Context, c host.Command) (host.Output, error) 
 		return host.Output{}, err
 	}
 	go func() { // ends with the command, or with its input
-		io.Copy(in, c.Stdin) //nolint:errcheck // the command may have ended
+		if c.Stdin != nil {
+			io.Copy(in, c.Stdin) //nolint:errcheck // the command may have ended
+		}
 		in.Close()
 	}()
 	done := make(chan struct{})
@@ -418,6 +420,30 @@ func TestFirewallsOfHosts(t *testing.T) {
 	l.run("w1", "nft", table+"add rule inet t i tcp dport 10250 reject with icmpx admin-prohibited")
 	_, findings := l.check()
 	l.want(findings, "port-filtered: m1", "port-refused: m2", "port-unreachable: w1", "probe-filtered: m3")
+}
+
+// kubeadm upgrade outlives a killed run, and restarts etcd while the next run checks the ports.
+func TestServiceThatStopsIsNoFirewall(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	l.run("m3", "nft", "add table inet t; add chain inet t i { type filter hook input priority 0; }; add rule inet t i tcp dport 2380 reject with tcp reset")
+	for _, name := range []string{"m2", "m3"} {
+		etcd, err := l.w.Host(name).Listen(t.Context(), "tcp", netip.AddrPortFrom(l.inv.Host(name).NodeIP, 2380).String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { etcd.Close() })
+		if name == "m2" {
+			l.o.PerHost, l.o.Progress = 1, func(int, int) { etcd.Close() } // m2 has two peers, so one connects later
+		}
+	}
+	_, findings := l.check()
+	l.want(slices.DeleteFunc(slices.Clone(findings), func(f Finding) bool { return f.ID == "port-in-use" || f.ID == "pair-unmeasured" }), "port-refused: m3")
+	if !slices.ContainsFunc(findings, func(f Finding) bool {
+		return f.ID == "pair-unmeasured" && strings.Contains(f.Text, "m2: the service on TCP port 2380")
+	}) {
+		t.Errorf("no finding says that the port was not checked: %s", mustJSON(t, findings))
+	}
 }
 
 func TestFirewallRulesAreEnough(t *testing.T) {

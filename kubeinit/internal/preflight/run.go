@@ -75,7 +75,7 @@ func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Ho
 	if len(inv.Hosts) > probe.MaxPeers {
 		return Report{}, fmt.Errorf("%d hosts, at most %d can be measured", len(inv.Hosts), probe.MaxPeers)
 	}
-	c := &coordinator{inv: inv, options: o.withDefaults()}
+	c := &coordinator{inv: inv, hosts: hosts, options: o.withDefaults()}
 	began := time.Now()
 	c.report = Report{Version: ReportVersion, Cluster: inv.Cluster.Name, Began: began.UTC().Round(0), Hosts: make([]HostReport, len(inv.Hosts))}
 	for i, h := range inv.Hosts {
@@ -84,7 +84,7 @@ func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Ho
 	// Facts come first: later the agents would be among the listening processes.
 	c.each(func(i int) { c.gather(ctx, i, hosts[inv.Hosts[i].Name]) })
 	if o.Agent != nil {
-		c.measureAll(ctx, hosts)
+		c.measureAll(ctx)
 	}
 	c.report.Took = time.Since(began)
 	return c.report, ctx.Err()
@@ -93,6 +93,7 @@ func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Ho
 // coordinator works on one report.
 type coordinator struct {
 	inv     *inventory.Inventory
+	hosts   map[string]host.Host
 	options Options
 	report  Report
 	agents  *probe.Group // by index of the host
@@ -139,12 +140,12 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 	r.Facts = gathered
 }
 
-func (c *coordinator) measureAll(ctx context.Context, hosts map[string]host.Host) {
+func (c *coordinator) measureAll(ctx context.Context) {
 	c.agents = probe.NewGroup(len(c.inv.Hosts), c.options.Timeout)
 	defer c.agents.Close()
 	c.each(func(i int) {
 		if c.inv.Hosts[i].InCluster() && c.report.Hosts[i].Error == "" {
-			c.startAgent(ctx, i, hosts[c.inv.Hosts[i].Name])
+			c.startAgent(ctx, i, c.hosts[c.inv.Hosts[i].Name])
 		}
 	})
 	c.each(func(i int) {
@@ -155,7 +156,7 @@ func (c *coordinator) measureAll(ctx context.Context, hosts map[string]host.Host
 			c.report.Hosts[i].AgentError = plain(err.Error())
 		}
 	})
-	c.measureOutside(ctx, hosts)
+	c.measureOutside(ctx, c.hosts)
 	c.measurePairs(ctx)
 }
 

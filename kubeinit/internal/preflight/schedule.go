@@ -7,9 +7,11 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
@@ -162,10 +164,39 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	if len(job.Ports) == 0 {
 		return
 	}
-	var err error
-	if p.Ports, err = c.agents.Connect(ctx, from, job); err != nil {
+	checks, err := c.agents.Connect(ctx, from, job)
+	if err != nil {
 		m.fail(p, from, err)
 	}
+	for _, check := range checks {
+		if check.State == probe.PortRefused && !check.Agent {
+			if check, err = c.confirmRefusal(ctx, from, to, check.Port); err != nil {
+				m.fail(p, to, err)
+				continue
+			}
+		}
+		p.Ports = append(p.Ports, check)
+	}
+}
+
+// confirmRefusal connects again to the port of a service. The service may have stopped since the agent found the port in use,
+// so a refusal proves a firewall only if the service listens before and after the attempt.
+func (c *coordinator) confirmRefusal(ctx context.Context, from, to int, port uint16) (probe.PortCheck, error) {
+	listens := func() error {
+		out, err := c.hosts[c.inv.Hosts[to].Name].Run(ctx, host.Command{Args: []string{"ss", "-Htln", fmt.Sprintf("sport = :%d", port)}})
+		if err == nil && strings.TrimSpace(out.Stdout) == "" {
+			err = fmt.Errorf("the service on TCP port %d stopped during the check", port)
+		}
+		return err
+	}
+	if err := listens(); err != nil {
+		return probe.PortCheck{}, err
+	}
+	checks, err := c.agents.Connect(ctx, from, probe.ConnectJob{Peer: uint16(to), Ports: []uint16{port}, Wait: int64(c.options.ConnectWait)})
+	if err != nil {
+		return probe.PortCheck{}, err
+	}
+	return checks[0], listens()
 }
 
 // secondRun marks a run that takes the place of the first.
