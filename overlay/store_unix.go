@@ -20,7 +20,10 @@ func lockFile(f *os.File) (unlock func() error, err error) {
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		err = ErrStateInUse
 	}
-	return f.Close, err
+	return func() error {
+		// Close alone keeps the lock while a child process has a copy of the descriptor, until its exec (flock(2)).
+		return errors.Join(syscall.Flock(int(f.Fd()), syscall.LOCK_UN), f.Close())
+	}, err
 }
 
 // createPrivate creates a file that only this user can read.

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 )
 
@@ -58,5 +59,22 @@ func TestGroupOfTheHostIsSharedOutsideAPod(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "kubernetes.invalid")
 	if sharedGroup(system) {
 		t.Errorf("group %d is shared in a pod", system)
+	}
+}
+
+// A duplicate of the descriptor stands for the copy that a child process holds until its exec.
+func TestUnlockWorksWhileAChildProcessHasTheFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "lock")
+	for range 2 {
+		f, err := os.Create(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		inherited, errDup := syscall.Dup(int(f.Fd()))
+		defer syscall.Close(inherited)
+		unlock, errLock := lockFile(f)
+		if err := errors.Join(errDup, errLock, unlock()); err != nil {
+			t.Fatal(err)
+		}
 	}
 }

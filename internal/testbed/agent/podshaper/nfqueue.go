@@ -34,6 +34,7 @@ const (
 	configFlags   = 5
 	flagGSO       = 4
 	commandBind   = 1
+	commandUnbind = 2
 	copyPacket    = 2
 
 	verdictDrop   = 0
@@ -224,4 +225,13 @@ func (q *queue) dropped() (sum uint64) {
 	return sum
 }
 
-func (q *queue) close() error { return errors.Join(unix.Close(q.fd), q.stats.Close()) }
+// close unbinds the queues first, because a child process has a copy of the socket until its exec.
+func (q *queue) close() error {
+	var messages []byte
+	unbind := appendAttribute(nil, configCommand, []byte{commandUnbind, 0, 0, 0})
+	for number := uint16(wholeQueues); number <= uploadQueue; number++ {
+		messages = append(appendHeaders(messages, number, msgConfig, 0, len(unbind)), unbind...)
+	}
+	_, _ = unix.Write(q.fd, messages) // after an error, the queues end with the socket
+	return errors.Join(unix.Close(q.fd), q.stats.Close())
+}

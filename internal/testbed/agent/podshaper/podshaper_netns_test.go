@@ -335,3 +335,16 @@ func TestEndedPodIsNoticed(t *testing.T) {
 		t.Errorf("Attach: %v", err)
 	}
 }
+
+// A child process has a copy of every socket until its exec. This test is serial, so that it copies only its own sockets.
+func TestCloseFreesThePodWhileAChildProcessHasTheSockets(t *testing.T) {
+	n := startNode(t)
+	for _, entry := range must[[]os.DirEntry](t)(os.ReadDir("/proc/self/fd")) {
+		fd := must[int](t)(strconv.Atoi(entry.Name()))
+		if domain, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN); domain == unix.AF_NETLINK {
+			defer unix.Close(must[int](t)(unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)))
+		}
+	}
+	n.close(t)
+	n.shaper = must[*Shaper](t)(NewNamespaces(n.dir).Attach(addresses(n.a)))
+}

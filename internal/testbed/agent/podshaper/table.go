@@ -196,4 +196,9 @@ func (t *table) change(operation func(*nftables.Set, []nftables.SetElement) erro
 	return nil
 }
 
-func (t *table) close() error { return t.conn.CloseLasting() }
+// close deletes the table first, because a child process has a copy of the socket until its exec.
+func (t *table) close() error {
+	t.conn.DelTable(&nftables.Table{Family: t.id, Name: tableName})
+	_ = t.conn.Flush() // after an error, the table ends with the socket
+	return t.conn.CloseLasting()
+}

@@ -80,8 +80,10 @@ func Open(dir string) (_ *Directory, err error) {
 	return d, nil
 }
 
-// Close releases the directory.
-func (d *Directory) Close() error { return errors.Join(d.lock.Close(), d.root.Close()) }
+// Close releases the directory, even if a child process has a copy of the lock's descriptor.
+func (d *Directory) Close() error {
+	return errors.Join(unix.Flock(int(d.lock.Fd()), unix.LOCK_UN), d.lock.Close(), d.root.Close())
+}
 
 func (d *Directory) load() error {
 	if err := d.readJSON(stateFile, &d.State); errors.Is(err, fs.ErrNotExist) {

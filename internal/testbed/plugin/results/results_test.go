@@ -12,6 +12,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
@@ -157,5 +158,18 @@ func TestComparison(t *testing.T) {
 		if c := a.Compare(record("kyoto", tt.now)); c.DeviationPercent != tt.want || !c.SamePlacement || a.Compare(record("lagos", tt.now)).SamePlacement {
 			t.Errorf("%s: got %+v, want %v", name, c, tt.want)
 		}
+	}
+}
+
+// A duplicate of the descriptor stands for the copy that a child process holds until its exec.
+func TestCloseUnlocksWhileAChildProcessHasTheDirectory(t *testing.T) {
+	dir := t.TempDir()
+	for range 2 {
+		d, err := Open(dir)
+		must(t, err)
+		inherited, err := syscall.Dup(int(d.lock.Fd()))
+		must(t, err)
+		defer syscall.Close(inherited)
+		must(t, d.Close())
 	}
 }

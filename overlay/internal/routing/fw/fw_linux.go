@@ -201,9 +201,10 @@ func (f *Firewall) Detach() (err error) {
 	f.closed = true
 	f.drops.close()
 	if t := f.protected.table; t != nil {
-		err = f.files.PutConn(protectedName(f.link), t.conn)
+		err = errors.Join(f.files.PutConn(protectedName(f.link), t.conn), t.conn.Close())
 	}
-	return errors.Join(err, f.protected.close())
+	f.protected = protectedACL{}
+	return err
 }
 
 // remove deletes our table if it exists.

@@ -56,11 +56,15 @@ func (k kernel) inheritOwned(family nftables.TableFamily, name string, fd int) (
 	return &ownedTable{conn: conn, family: family, name: name}, nil
 }
 
-func (t *ownedTable) close() error { return t.conn.Close() }
+// close deletes the table first, because a child process has a copy of the socket until its exec.
+func (t *ownedTable) close() error {
+	_ = t.commit(t.delete()) // after an error, the table ends with the socket
+	return t.conn.Close()
+}
 
 // replace sets the content of the table, in one transaction.
 func (t *ownedTable) replace(chains []chainRules) error {
-	batch := []netlink.Message{t.message(unix.NFT_MSG_DELTABLE, 0, func(*netlink.AttributeEncoder) {}), t.create()}
+	batch := []netlink.Message{t.delete(), t.create()}
 	for _, c := range chains {
 		batch = append(batch, t.chain(c.chain))
 	}
@@ -74,6 +78,10 @@ func (t *ownedTable) replace(chains []chainRules) error {
 
 func (t *ownedTable) create() netlink.Message {
 	return t.message(unix.NFT_MSG_NEWTABLE, netlink.Create|netlink.Excl, func(a *netlink.AttributeEncoder) { a.Uint32(unix.NFTA_TABLE_FLAGS, tableOwner) })
+}
+
+func (t *ownedTable) delete() netlink.Message {
+	return t.message(unix.NFT_MSG_DELTABLE, 0, func(*netlink.AttributeEncoder) {})
 }
 
 // chain adds a chain; a base chain is of type filter, with the policy accept.

@@ -97,6 +97,27 @@ func TestOwnedTableWorksAfterARefusedTransaction(t *testing.T) {
 	}
 }
 
+// A duplicate of the descriptor stands for the copy that a child process holds until its exec.
+func TestOwnedTableIsDeletedWhileAChildProcessHasTheSocket(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	for range 2 {
+		table, err := kernel{}.openOwned(nftables.TableFamilyINet, "owned")
+		if err != nil {
+			t.Fatal(err)
+		}
+		raw, err := table.conn.SyscallConn()
+		if err != nil {
+			t.Fatal(err)
+		}
+		_ = raw.Control(func(fd uintptr) { _, err = unix.Dup(int(fd)) }) // the copy ends with the isolated process
+		if err := errors.Join(err, table.close()); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 func TestAccessEndsWithTheCertificateWithoutThisProcess(t *testing.T) {
 	if !isolated(t) {
 		return
