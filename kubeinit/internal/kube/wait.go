@@ -103,12 +103,21 @@ func (p StaticPod) Wait(ctx context.Context, of *inventory.Host, h host.Host) er
 // WaitListening waits until a process listens on a TCP port.
 func WaitListening(ctx context.Context, timeout time.Duration, h host.Host, port int) error {
 	return Poll(ctx, timeout, func() error {
-		_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", ListensFunc + `listens "$1"`, "kubeinit-listen", strconv.Itoa(port)}})
-		if _, ran := errors.AsType[*host.ExitError](err); ran {
+		listens, err := Listens(ctx, h, port)
+		if err == nil && !listens {
 			return fmt.Errorf("%s: nothing listens on port %d", h.Name(), port)
 		}
 		return err
 	})
+}
+
+// Listens reports whether a process listens on a TCP port.
+func Listens(ctx context.Context, h host.Host, port int) (bool, error) {
+	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", ListensFunc + `listens "$1"`, "kubeinit-listen", strconv.Itoa(port)}})
+	if _, ran := errors.AsType[*host.ExitError](err); ran {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // WaitReady waits until the API server on the control plane h is ready, and with it its

@@ -57,7 +57,7 @@ type labHost struct {
 }
 
 func (l *labHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
-	if c.Args[0] == "sh" && !l.real {
+	if c.Args[0] == "sh" && !l.real && !slices.Contains(c.Args, "kubeinit-listen") {
 		return l.testHost.Run(ctx, c)
 	}
 	args := c.Args
@@ -96,8 +96,8 @@ func (l *labHost) Run(ctx context.Context, c host.Command) (host.Output, error) 
 	err = cmd.Wait()
 	w.Close()
 	<-done
-	if _, ok := errors.AsType[*exec.ExitError](err); ok {
-		err = fmt.Errorf("%w: %s", err, stderr.String())
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok {
+		err = fmt.Errorf("%w: %s", &host.ExitError{Code: exit.ExitCode()}, stderr.String())
 	}
 	return host.Output{Stdout: stdout.String()}, err
 }

@@ -7,11 +7,10 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
@@ -170,33 +169,35 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	}
 	for _, check := range checks {
 		if check.State == probe.PortRefused && !check.Agent {
-			if check, err = c.confirmRefusal(ctx, from, to, check.Port); err != nil {
-				m.fail(p, to, err)
-				continue
-			}
+			p.Ports = append(p.Ports, m.confirmRefusal(ctx, p, from, to, check.Port)...)
+		} else {
+			p.Ports = append(p.Ports, check)
 		}
-		p.Ports = append(p.Ports, check)
 	}
 }
 
 // confirmRefusal connects again to the port of a service. The service may have stopped since the agent found the port in use,
-// so a refusal proves a firewall only if the service listens before and after the attempt.
-func (c *coordinator) confirmRefusal(ctx context.Context, from, to int, port uint16) (probe.PortCheck, error) {
-	listens := func() error {
-		out, err := c.hosts[c.inv.Hosts[to].Name].Run(ctx, host.Command{Args: []string{"ss", "-Htln", fmt.Sprintf("sport = :%d", port)}})
-		if err == nil && strings.TrimSpace(out.Stdout) == "" {
-			err = fmt.Errorf("the service on TCP port %d stopped during the check", port)
+// so the result counts only if the service listens before and after the attempt.
+func (m *measurement) confirmRefusal(ctx context.Context, p *Pair, from, to int, port uint16) []probe.PortCheck {
+	c := m.c
+	listens := func() bool {
+		ok, err := kube.Listens(ctx, c.hosts[c.inv.Hosts[to].Name], int(port))
+		if !ok {
+			m.fail(p, to, cmp.Or(err, fmt.Errorf("the service on TCP port %d stopped during the check", port)))
 		}
-		return err
+		return ok
 	}
-	if err := listens(); err != nil {
-		return probe.PortCheck{}, err
+	if !listens() {
+		return nil
 	}
 	checks, err := c.agents.Connect(ctx, from, probe.ConnectJob{Peer: uint16(to), Ports: []uint16{port}, Wait: int64(c.options.ConnectWait)})
 	if err != nil {
-		return probe.PortCheck{}, err
+		m.fail(p, from, err)
 	}
-	return checks[0], listens()
+	if err != nil || !listens() {
+		return nil
+	}
+	return checks
 }
 
 // secondRun marks a run that takes the place of the first.
