@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
@@ -60,22 +59,13 @@ func (u Upload) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 	if info.Size != u.Size {
 		fresh.From = fmt.Sprintf("%d bytes", info.Size)
 		changes = append(changes, fresh)
-	} else if digest, err := remoteDigest(ctx, h, u.Path); err != nil {
+	} else if digest, err := host.Digest(ctx, h, u.Path); err != nil {
 		return nil, err
 	} else if digest != u.SHA256 {
 		fresh.From = fmt.Sprintf("%d bytes, sha256 %.16s…", info.Size, digest)
 		changes = append(changes, fresh)
 	}
 	return append(changes, differences(u.Path, info, u.mode(), 0, 0)...), nil
-}
-
-func remoteDigest(ctx context.Context, h host.Host, name string) (string, error) {
-	out, err := h.Run(ctx, host.Command{Args: []string{"sha256sum", "--", name}})
-	if err != nil {
-		return "", err
-	}
-	digest, _, _ := strings.Cut(out.Stdout, " ")
-	return strings.TrimPrefix(digest, `\`), nil // a backslash comes before odd file names
 }
 
 // Apply sends the file.

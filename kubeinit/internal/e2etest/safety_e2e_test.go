@@ -45,16 +45,16 @@ func kubeconfigKeepsOtherCredentials(t *testing.T, c *cluster) {
 
 // An administrator's files in the kubelet's directory, which kubeadm reset and the rollback empty.
 const (
-	putOlderFiles = `mkdir /var/lib/kubelet; cd /var/lib/kubelet
+	putOtherFiles = `mkdir /var/lib/kubelet; cd /var/lib/kubelet
 mkdir -m 700 seccomp; echo '{}' >'seccomp/an audit.json'; ln -s 'an audit.json' seccomp/default.json; (umask 77; echo '{"auths": {}}' >config.json)`
-	showOlderFiles = `cd /var/lib/kubelet; stat -c '%A %U %N' config.json seccomp seccomp/*; cat config.json seccomp/*`
+	showOtherFiles = `cd /var/lib/kubelet; stat -c '%A %U %N' config.json seccomp seccomp/*; cat config.json seccomp/*`
 )
 
 // The first run is stopped when it has created only the CA, and the second when etcd has data, but the cluster has no add-ons yet.
 func interruptedInitNeedsConsent(t *testing.T, c *cluster) {
 	c.ensureClean()
 	plane := c.world.Host("master01")
-	older := c.on("master01", putOlderFiles+"\n"+showOlderFiles)
+	older := c.on("master01", putOtherFiles+"\n"+showOtherFiles)
 	for _, kubeadm := range []string{"true", `/usr/bin/kubeadm "$@" --skip-phases=addon`} {
 		hangs := "#!/bin/sh\n[ \"$1 $2\" = 'init --config' ] || exec /usr/bin/kubeadm \"$@\"\n" + kubeadm + " && echo hangs here && sleep 600\n"
 		if err := plane.WriteFile(t.Context(), "/usr/local/bin/kubeadm", []byte(hangs), 0o755); err != nil {
@@ -80,12 +80,12 @@ func interruptedInitNeedsConsent(t *testing.T, c *cluster) {
 	}
 	c.installed = true
 	c.assertConverged()
-	if got := c.on("master01", showOlderFiles); got != older {
+	if got := c.on("master01", showOtherFiles); got != older {
 		t.Errorf("after kubeadm reset the host has\n%swant\n%s", got, older)
 	}
 	c.mustKubeinit("reset", "--yes", "--no-backup")
 	c.installed = false
-	if got := c.on("master01", showOlderFiles); got != older {
+	if got := c.on("master01", showOtherFiles); got != older {
 		t.Errorf("after kubeinit reset the host has\n%swant\n%s", got, older)
 	}
 	c.on("master01", "rm -r /var/lib/kubelet")

@@ -208,3 +208,13 @@ func (f files) Remove(ctx context.Context, name string) error {
 	_, err := f.do(ctx, "remove", name, Command{Args: script(removeScript, name)})
 	return err
 }
+
+// Digest returns the SHA-256 sum of a file of any size, in hexadecimal.
+func Digest(ctx context.Context, h Host, name string) (string, error) {
+	out, err := h.Run(ctx, Command{Args: []string{"sha256sum", "--", name}})
+	if err != nil {
+		return "", err
+	}
+	digest, _, _ := strings.Cut(out.Stdout, " ")
+	return strings.TrimPrefix(digest, `\`), nil // a backslash comes before odd file names
+}

@@ -38,8 +38,8 @@ func (in *Intent) Restore(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// RestoreDeleted restores the saved files of the transaction that no longer exist. It is idempotent.
-func (in *Intent) RestoreDeleted(ctx context.Context) error {
+// RestoreDeleted restores the saved files of the transaction that no longer exist, and logs their names. It is idempotent.
+func (in *Intent) RestoreDeleted(ctx context.Context, log func(string)) error {
 	tx, err := in.Transaction()
 	if err != nil || tx.State == Undone {
 		return err
@@ -50,6 +50,7 @@ func (in *Intent) RestoreDeleted(ctx context.Context) error {
 		}
 		_, err := in.log.h.Stat(ctx, b.Name)
 		if errors.Is(err, fs.ErrNotExist) {
+			log("restoring the saved copy of " + b.Name)
 			err = restoreFile(ctx, in.log.h, b)
 		}
 		if err != nil {
@@ -57,6 +58,20 @@ func (in *Intent) RestoreDeleted(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// Unchanged reports whether a saved file has the content of its copy, so that a restore would lose nothing.
+func (b Before) Unchanged(ctx context.Context, h host.Host) (bool, error) {
+	info, err := h.Stat(ctx, b.Name)
+	if err != nil || b.Absent || info.Mode.Type() != b.Mode.Type() {
+		return false, err
+	}
+	if b.Copy == "" {
+		return info.Link == b.Link, nil
+	}
+	saved, errSaved := host.Digest(ctx, h, path.Join(BeforeDir, b.Copy))
+	found, err := host.Digest(ctx, h, b.Name)
+	return saved == found, errors.Join(errSaved, err)
 }
 
 func (in *Intent) restore(ctx context.Context, b Before) error {

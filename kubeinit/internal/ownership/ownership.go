@@ -38,7 +38,7 @@ type State struct {
 	Started     bool
 	Interrupted string
 	// Saved are the files that the interrupted step saved in the journal.
-	Saved []string
+	Saved []journal.Before
 	// Node is the node name with which kubeadm ran, if Started is set.
 	Node string
 	// Files are those of CAFile, KubeletConf, kube.AdminConf and EtcdMember that exist.
@@ -64,11 +64,7 @@ func Read(ctx context.Context, h host.Host) (State, error) {
 		s.Started, s.Node = true, transactions[i].Host()
 		if transactions[i].State == journal.Intended {
 			s.Interrupted = transactions[i].Step
-			for _, b := range transactions[i].Before {
-				if b.Type == journal.TypeFile {
-					s.Saved = append(s.Saved, b.Name)
-				}
-			}
+			s.Saved = slices.DeleteFunc(transactions[i].Before, func(b journal.Before) bool { return b.Type != journal.TypeFile })
 		}
 	}
 	for _, file := range []string{KubeletConf, kube.AdminConf, EtcdMember, CAFile} {

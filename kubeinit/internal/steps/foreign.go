@@ -54,7 +54,16 @@ func (m *member) resetLosses(ctx context.Context, h host.Host, s ownership.State
 	others, err := otherFiles(ctx, h)
 	lost := map[string]bool{}
 	for _, file := range others {
-		lost[file] = !slices.Contains(s.Saved, file)
+		lost[file] = true
+	}
+	for _, b := range s.Saved {
+		if lost[b.Name] {
+			unchanged, err := b.Unchanged(ctx, h)
+			if err != nil {
+				return nil, err
+			}
+			lost[b.Name] = !unchanged
+		}
 	}
 	others = slices.DeleteFunc(others, func(file string) bool { return !lost[file] || lost[path.Dir(file)] })
 	slices.Sort(others)

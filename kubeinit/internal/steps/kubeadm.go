@@ -172,7 +172,7 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	case empty, installing:
 		return []phase.Change{install}, nil
 	case interrupted:
-		reset := phase.Change{What: "kubeadm reset, because " + s.Interrupted + " was interrupted", Destroys: m.UndoDestroys()}
+		reset := phase.Change{What: "kubeadm reset, because " + s.Interrupted + " was interrupted", Destroys: m.resetDestroys()}
 		files, err := m.resetLosses(ctx, h, s)
 		if len(files) > 0 { // an administrator may have added files since the interruption
 			reset.Destroys += "; " + listByDirectory(files)
@@ -196,8 +196,13 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	return changes, err
 }
 
-// UndoDestroys says what kubeadm reset deletes.
+// UndoDestroys says what the rollback deletes.
 func (m *member) UndoDestroys() string {
+	return m.resetDestroys() + "; files that were added or changed since the first installation in /var/lib/kubelet and /etc/kubernetes/{manifests,pki,*.conf}"
+}
+
+// resetDestroys says what kubeadm reset deletes of the node itself.
+func (m *member) resetDestroys() string {
 	const node = "the node's pods, their emptyDir volumes and its certificates"
 	if m.node.ControlPlane {
 		return "this host's etcd data (all API objects, if no other control plane has them), its copy of the CA keys, " + node
@@ -288,7 +293,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 		return m.repair(ctx, h, intent, s)
 	}
 	if p == empty {
-		if err := intent.RestoreDeleted(ctx); err != nil { // an earlier run may have been killed after kubeadm reset
+		if err := intent.RestoreDeleted(ctx, log); err != nil { // an earlier run may have been killed after kubeadm reset
 			return err
 		}
 		if err := m.awaitName(ctx, log); err != nil {

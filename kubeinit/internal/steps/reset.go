@@ -47,7 +47,7 @@ func (m *member) reset(ctx context.Context, h host.Host, intent *journal.Intent,
 		return err
 	}
 	_, err := h.Run(ctx, host.Command{Args: resetCommand(m.node.ControlPlane), Output: log})
-	return errors.Join(err, intent.RestoreDeleted(ctx))
+	return errors.Join(err, intent.RestoreDeleted(ctx, log))
 }
 
 // leaveEtcd removes a control plane from etcd before its data is deleted. kubeadm reset only warns

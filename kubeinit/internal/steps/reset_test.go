@@ -39,7 +39,7 @@ type usedHost struct {
 	noQuorum     bool     // etcd refuses to remove a member
 	dead         bool     // the kubelet does not register
 	ca           []byte   // what kubeadm creates
-	older        []string // what otherFilesScript prints, and kubeadm reset deletes
+	others       []string // what otherFilesScript prints, and kubeadm reset deletes
 	ran          []string
 }
 
@@ -52,7 +52,7 @@ func (h *usedHost) StopUnit(context.Context, string) error { return nil }
 func (h *usedHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
 	text := strings.Join(c.Args, " ")
 	if strings.Contains(text, "kubeadm reset") && !slices.Contains(c.Args, journal.File) {
-		for _, f := range slices.Backward(h.older) {
+		for _, f := range slices.Backward(h.others) {
 			if err := h.Remove(ctx, f); err != nil {
 				return host.Output{}, err
 			}
@@ -60,7 +60,7 @@ func (h *usedHost) Run(ctx context.Context, c host.Command) (host.Output, error)
 	}
 	switch {
 	case c.Args[0] == "sh" && c.Args[2] == otherFilesScript:
-		return host.Output{Stdout: strings.Join(append(h.older, ""), "\x00")}, nil
+		return host.Output{Stdout: strings.Join(append(h.others, ""), "\x00")}, nil
 	case strings.HasSuffix(text, "member list"):
 		return host.Output{Stdout: h.members}, nil
 	case strings.Contains(text, "member remove"):
@@ -253,7 +253,7 @@ func TestOnlyAnUnusedCAResumesWithoutApproval(t *testing.T) {
 					h.observed, removed = "", append(removed, ownership.CAFile)
 				}
 				if kept == registryLogins {
-					h.older = []string{kept}
+					h.others = []string{kept}
 				} else if slices.Contains(addedLater, kept) {
 					h.observed += "data " + kept + "\n"
 				}
@@ -286,12 +286,49 @@ const (
 	seccompDir     = "/var/lib/kubelet/seccomp"
 )
 
+// killedBesideOtherFiles returns a host with an administrator's files, on which apply was killed after kubeadm init.
+func killedBesideOtherFiles(t *testing.T) *usedHost {
+	t.Helper()
+	h := newEmptyPlane(t, "", false)
+	h.others = []string{registryLogins, seccompDir, seccompDir + "/audit.json"}
+	h.Put(registryLogins, "secret", 0o600, 0, 0)
+	h.Put(seccompDir+"/audit.json", "{}", 0o644, 0, 0)
+	if _, err := h.Run(t.Context(), host.Command{Args: []string{"chmod", "--", "0700", seccompDir}}); err != nil {
+		t.Fatal(err)
+	}
+	applyAndKill(t, h)
+	return h
+}
+
+// applyAndKill applies initStep, leaves its transaction open, and returns the output.
+func applyAndKill(t *testing.T, h *usedHost) (output string) {
+	t.Helper()
+	log, err := journal.Open(t.Context(), h)
+	if err != nil {
+		t.Fatal(err)
+	}
+	intent, err := log.Begin(t.Context(), initStep, "kubeadm init", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	step, _ := findStep(t, initStep, h)
+	if err := step.Action.Apply(journal.With(t.Context(), intent), h, func(line string) { output += line + "\n" }); err != nil {
+		t.Fatal(err)
+	}
+	return output
+}
+
 // An administrator puts files into the kubelet's directory, which kubeadm reset empties.
-func TestOlderFilesSurviveAReset(t *testing.T) {
+func TestOtherFilesSurviveAReset(t *testing.T) {
 	for name, reset := range map[string]func(*testing.T, *usedHost) error{
 		"rollback": func(t *testing.T, h *usedHost) error {
 			hosts := map[string]host.Host{"master01": h}
-			_, err := (&phase.Executor{Hosts: hosts}).Undo(t.Context(), ResetSteps(newInput(t, nil).Inventory, nil), []string{"master01"})
+			e, steps := &phase.Executor{Hosts: hosts}, ResetSteps(newInput(t, nil).Inventory, nil)
+			p, err := e.PlanUndo(t.Context(), steps, []string{"master01"})
+			if d := p.Destructive(); err != nil || len(d) != 1 || !strings.Contains(d[0].Changes[0].Destroys, "/var/lib/kubelet") {
+				t.Errorf("destructive in the plan: %+v, %v; want a warning about later files", d, err)
+			}
+			_, err = e.Undo(t.Context(), steps, []string{"master01"})
 			return err
 		},
 		"second attempt": func(t *testing.T, h *usedHost) error {
@@ -303,25 +340,7 @@ func TestOlderFilesSurviveAReset(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := newEmptyPlane(t, "", false)
-			h.older = []string{registryLogins, seccompDir, seccompDir + "/audit.json"}
-			h.Put(registryLogins, "secret", 0o600, 0, 0)
-			h.Put(seccompDir+"/audit.json", "{}", 0o644, 0, 0)
-			if _, err := h.Run(t.Context(), host.Command{Args: []string{"chmod", "--", "0700", seccompDir}}); err != nil {
-				t.Fatal(err)
-			}
-			log, err := journal.Open(t.Context(), h)
-			if err != nil {
-				t.Fatal(err)
-			}
-			intent, err := log.Begin(t.Context(), initStep, "kubeadm init", nil)
-			if err != nil {
-				t.Fatal(err)
-			}
-			step, _ := findStep(t, initStep, h)
-			if err := step.Action.Apply(journal.With(t.Context(), intent), h, func(string) {}); err != nil { // and is killed
-				t.Fatal(err)
-			}
+			h := killedBesideOtherFiles(t)
 			if err := reset(t, h); err != nil || !slices.Contains(h.ran, "rollback") && !slices.Contains(h.ran, "kubeadm reset --force") {
 				t.Fatalf("runs %q, %v", h.ran, err)
 			}
@@ -337,8 +356,32 @@ func TestOlderFilesSurviveAReset(t *testing.T) {
 	}
 }
 
-func TestKubeadmDoesNotStartBesideTooManyOlderFiles(t *testing.T) {
-	h := &usedHost{Machine: actiontest.New("master01"), older: slices.Repeat([]string{registryLogins}, maxOtherFiles+1)}
+func TestPlanNamesASavedFileThatWasEdited(t *testing.T) {
+	h := killedBesideOtherFiles(t)
+	h.Put(registryLogins, strings.Repeat("x", host.MaxFileSize+1), 0o600, 0, 0) // too large for ReadFile
+	p, _ := applyStep(t, initStep, false, h)
+	if d := p.Destructive(); len(d) != 1 || !strings.HasSuffix(d[0].Changes[0].Destroys, "; "+registryLogins) {
+		t.Errorf("destructive in the plan: %+v; want the loss of only %s", d, registryLogins)
+	}
+}
+
+// The journal does not show whether an interrupted reset or the administrator has deleted the file.
+func TestResumeReportsTheSavedFilesThatItRestores(t *testing.T) {
+	h := killedBesideOtherFiles(t)
+	h.observed, h.others = "", h.others[1:]
+	for _, file := range []string{registryLogins, kube.AdminConf, ownership.CAFile} {
+		if err := h.Remove(t.Context(), file); err != nil {
+			t.Fatal(err)
+		}
+	}
+	log := applyAndKill(t, h)
+	if text, _ := h.ReadFile(t.Context(), registryLogins); string(text) != "secret" || !strings.Contains(log, registryLogins) || strings.Contains(log, seccompDir) {
+		t.Errorf("%s has %q, and the log is %q", registryLogins, text, log)
+	}
+}
+
+func TestKubeadmDoesNotStartBesideTooManyOtherFiles(t *testing.T) {
+	h := &usedHost{Machine: actiontest.New("master01"), others: slices.Repeat([]string{registryLogins}, maxOtherFiles+1)}
 	if _, err := applyStep(t, initStep, true, h); err == nil || !strings.Contains(err.Error(), "/var/lib/kubelet") || len(h.ran) > 0 {
 		t.Errorf("apply runs %q, %v", h.ran, err)
 	}

@@ -267,6 +267,9 @@ func (m *Machine) ReadFile(ctx context.Context, name string) (data []byte, err e
 		if !found || !n.mode.IsRegular() {
 			return &fs.PathError{Op: "read", Path: name, Err: fs.ErrNotExist}
 		}
+		if len(n.data) > host.MaxFileSize {
+			return &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("larger than %d bytes", host.MaxFileSize)}
+		}
 		data = []byte(n.data)
 		return nil
 	})
