@@ -82,6 +82,9 @@ func (w *whenZonesReady) Observe(ctx context.Context, h host.Host) ([]phase.Chan
 	return changes, err
 }
 
+// notReadyTaint stays on a node for a moment after the node is ready, until kube-controller-manager removes the taint.
+const notReadyTaint = "node.kubernetes.io/not-ready"
+
 // zoneWait covers a kubelet that has just got its pod network: the kubelet checks every 5 s, and reports every 10 s.
 // A zone that takes longer is left to dnsSpread.
 const zoneWait = 20 * time.Second
@@ -94,7 +97,7 @@ func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string
 			zone := n.Metadata.Labels[kubeadm.ZoneLabel]
 			if !n.Down() && !slices.ContainsFunc(nodes, func(o kubeobj.Node) bool {
 				return o.Metadata.Labels[kubeadm.ZoneLabel] == zone && o.Status.Conditions.Ready() &&
-					!slices.ContainsFunc(o.Spec.Taints, func(t kubeobj.Taint) bool { return t.Key == "node.kubernetes.io/not-ready" })
+					!slices.ContainsFunc(o.Spec.Taints, func(t kubeobj.Taint) bool { return t.Key == notReadyTaint })
 			}) {
 				return errors.New("no node is ready in zone " + zone)
 			}
@@ -129,7 +132,7 @@ type dnsPlacement struct {
 // (phases/addons/dns/manifests.go).
 func takesDNS(n kubeobj.Node) bool {
 	return n.Status.Conditions.Ready() && !n.Spec.Unschedulable && !n.Lent() && !slices.ContainsFunc(n.Spec.Taints, func(t kubeobj.Taint) bool {
-		return t.Effect != "PreferNoSchedule" && t.Key != "CriticalAddonsOnly" && taintID(t) != taintID(controlPlaneTaint)
+		return t.Effect != "PreferNoSchedule" && t.Key != "CriticalAddonsOnly" && t.Key != notReadyTaint && taintID(t) != taintID(controlPlaneTaint)
 	})
 }
 

@@ -106,6 +106,15 @@ func TestCoreDNSIsScaledWhenAllSitesHaveNodes(t *testing.T) {
 	}
 }
 
+// A node that has just joined is no target for a replica until its verification has seen the node ready.
+func TestCoreDNSIsSpreadWhenAllNodesAreVerified(t *testing.T) {
+	all := mustAll(t, newInput(t, nil))
+	needs := all[slices.IndexFunc(all, func(s phase.Step) bool { return s.ID == "prove/master01/coredns-spread" })].Needs
+	if !slices.Contains(needs, "prove/") {
+		t.Errorf("needs %q", needs)
+	}
+}
+
 func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 	const ready = `"status":{"conditions":[{"type":"Ready","status":"True"}]}`
 	for name, tt := range map[string]struct {
@@ -113,7 +122,8 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 		moves, warnings int
 	}{
 		"free": {`{}`, "b", 1, 0}, "full": {`{}`, "a", 3, 1}, "cordoned": {`{"unschedulable":true}`, "a", 0, 0},
-		"tainted": {`{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, "a", 0, 0},
+		"tainted":    {`{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, "a", 0, 0},
+		"just ready": {`{"taints":[{"key":"node.kubernetes.io/not-ready","effect":"NoSchedule"}]}`, "b", 1, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h, second, warnings := kubetest.NewPlane(t, "master01"), "a", 0

@@ -52,7 +52,7 @@ func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.
 }
 
 // WithVerification returns list followed by the steps that verify the cluster. CoreDNS is spread
-// once it is verified to run.
+// last, because a node that has just joined is ready only then.
 func (b *Builder) WithVerification(list phase.List) phase.List {
 	list = verify.Append(list, verify.Config{
 		Inventory: b.verified(), Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Warn: b.in.Warn,
@@ -63,10 +63,6 @@ func (b *Builder) WithVerification(list phase.List) phase.List {
 	if b.in.Skipped[first] {
 		return list
 	}
-	runs := string(phase.Verify) + "/" + first + "/coredns"
-	if b.in.Inventory.Cluster.CNI.Mode == inventory.CNINone {
-		runs = string(phase.Verify) + "/"
-	}
-	list.Add(phase.Verify, first, "coredns-spread", &dnsSpread{api: b.api, warn: b.in.Warn, replaced: &b.dnsReplaced}, runs)
+	list.Add(phase.Verify, first, "coredns-spread", &dnsSpread{api: b.api, warn: b.in.Warn, replaced: &b.dnsReplaced}, string(phase.Verify)+"/")
 	return list
 }
