@@ -40,6 +40,9 @@ const (
 	verdictDrop, verdictStolen, verdictQueue, verdictMask = 0, 2, 3, 0xff
 	// endSuffix ends the name of the chain at the end of a hook.
 	endSuffix = "-end"
+	// containedClass is the traffic class (skb->priority) of a forwarded packet that a Tracer is going to drop, by which
+	// Transit leaves the packet out. A mark would change what the rules of the host do, and the packet reaches no qdisc.
+	containedClass = 0xfffe706d
 )
 
 var hookNumbers = map[Hook]nftables.ChainHook{
@@ -80,12 +83,12 @@ func (t *Tracer) install(cfg TraceConfig) error {
 		family = unix.NFPROTO_IPV6
 	}
 	c.AddTable(t.table)
-	add := func(name string, hook Hook, priority nftables.ChainPriority, device string, action []expr.Any) {
+	add := func(name string, hook Hook, priority nftables.ChainPriority, device string, actions ...[]expr.Any) {
 		chain := baseChain(name, new(hookNumbers[hook]), priority)
 		chain.Table, chain.Device = t.table, device
 		c.AddChain(chain)
 		for _, w := range cfg.Words {
-			if action != nil {
+			for _, action := range actions {
 				c.AddRule(&nftables.Rule{Table: t.table, Chain: chain, Exprs: slices.Concat(matchFamily(family), []expr.Any{
 					&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: w.Offset, Len: 4},
 					&expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint32(nil, w.Value)},
@@ -102,12 +105,18 @@ func (t *Tracer) install(cfg TraceConfig) error {
 		add(fmt.Sprint(Ingress, "-", i), Ingress, math.MinInt32, link, trace)
 	}
 	for hook := Prerouting; hook <= Postrouting; hook++ {
-		var contain []expr.Any
-		if cfg.Contain && hook == Postrouting {
-			contain = slices.Concat(matchLink(expr.MetaKeyOIFNAME, cfg.Link), decide(expr.VerdictDrop))
+		var first, last [][]expr.Any
+		switch out := matchLink(expr.MetaKeyOIFNAME, cfg.Link); {
+		case cfg.Contain && hook == Forward:
+			first = append(first, slices.Concat(out, []expr.Any{
+				&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, containedClass)},
+				&expr.Meta{Key: expr.MetaKeyPRIORITY, SourceRegister: true, Register: 1},
+			}, trace)) // in one rule, because the event of a second rule would begin a further Passage
+		case cfg.Contain && hook == Postrouting:
+			last = append(last, slices.Concat(out, decide(expr.VerdictDrop)))
 		}
-		add(hook.String(), hook, math.MinInt32, "", trace)
-		add(hook.String()+endSuffix, hook, math.MaxInt32-1, "", contain) // conntrack confirms its entries last
+		add(hook.String(), hook, math.MinInt32, "", append(first, trace)...)
+		add(hook.String()+endSuffix, hook, math.MaxInt32-1, "", last...) // conntrack confirms its entries last
 	}
 	return c.Flush()
 }

@@ -81,6 +81,42 @@ func TestTraceNamesTheRuleAndItsFixOpensOnlyTheFlow(t *testing.T) {
 	}
 }
 
+// The gateway would take such packets for a fault of its host, or for traffic that works.
+func TestTransitCountsNoContainedPacket(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, _ := newWorld(t)
+	f := mustOpen(t, "pm0")
+	mustApply(t, f, Desired{CountTransit: true})
+	tracer, err := Trace(TraceConfig{Link: "pm0", Words: []Word{{8, 0x01020304}}, Contain: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer tracer.Close()
+	if err := lan.do(func() error {
+		conn, err := net.Dial("udp", "192.168.20.2:9")
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		if _, err = conn.Write([]byte{1, 2, 3, 4}); err == nil {
+			_, err = conn.Write([]byte("other"))
+		}
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	testwait.True(t, "both packets have reached the end of postrouting", func() bool {
+		all, err := tracer.Passages()
+		got, _, _ := f.Transit()
+		return err == nil && got[0].Out.Passed > 0 && len(all) == 1 && all[0].Hook == Postrouting && all[0].Passed
+	})
+	if got, _, err := f.Transit(); err != nil || got[0].Out != (Direction{Offered: 1, Entered: 1, Left: 1, Passed: 1}) {
+		t.Errorf("got %+v, %v; want only the other packet", got[0].Out, err)
+	}
+}
+
 func TestTraceOfAKilledProcessIsRemoved(t *testing.T) {
 	if !isolated(t) {
 		return

@@ -1,6 +1,7 @@
 package fw
 
 import (
+	"encoding/binary"
 	"fmt"
 	"math"
 	"slices"
@@ -41,7 +42,9 @@ func transitChains(link string, acl bool, family byte) []chainRules {
 	test := func(payload string, oif []expr.Any) []expr.Any {
 		return append(count(oif, carries(unix.IPPROTO_UDP, udpHeader, []byte(payload)...)), &expr.Verdict{Kind: expr.VerdictDrop})
 	}
-	in, out := matchLink(expr.MetaKeyIIFNAME, link), matchLink(expr.MetaKeyOIFNAME, link)
+	in := matchLink(expr.MetaKeyIIFNAME, link)
+	out := append(matchLink(expr.MetaKeyOIFNAME, link), &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, containedClass)})
 	all := []chainRules{
 		{baseChain("transit-offered", nftables.ChainHookPrerouting, afterDefrag), [][]expr.Any{count(in)}},
 		{baseChain("transit-local", nftables.ChainHookInput, beforeAll), [][]expr.Any{count(in)}},
