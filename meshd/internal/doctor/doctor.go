@@ -164,7 +164,8 @@ func (r *Report) acknowledge(entries []string) {
 func (d Doctor) complete(f *overlay.Finding, s ctl.Status, about ctl.About, mtu int) {
 	switch f.Check {
 	case "udp-port-filtered", "uplink-down", "rp-filter": // harmless while all peers have direct paths
-		f.Note = f.Note && len(Missing(s)) == 0 && len(indirect(s)) == 0
+		avoided := f.Check == "udp-port-filtered" && len(up(s, usesSecondPort)) > 0
+		f.Note = f.Note && len(Missing(s)) == 0 && len(indirect(s)) == 0 && !avoided
 	case "ipv6":
 		f.Note = !slices.ContainsFunc(s.Routes, func(r overlay.RouteStatus) bool { return r.Prefix.Addr().Is6() && !r.Prefix.IsSingleIP() })
 	case "restart-pending":

@@ -37,6 +37,12 @@ func TestFindingsFollowFromTheStatus(t *testing.T) {
 		"(udp-port-filtered)":                func(d *daemon) { d.Findings = filtered },
 		"udp-port-filtered peer-down":        func(d *daemon) { d.Findings, d.Peers[1].State = filtered, overlay.PeerKnown },
 		"udp-port-filtered (no-direct-path)": func(d *daemon) { d.Findings, d.Peers[1].Relayed = filtered, true },
+		"udp-port-filtered": func(d *daemon) {
+			d.Findings, d.Peers[1].Paths = filtered, []overlay.PathStatus{{Kind: "direct"}, {Kind: "second-port", InUse: true}}
+		},
+		"(uplink-down)": func(d *daemon) {
+			d.Findings, d.Peers[1].Paths = []overlay.Finding{{Check: "uplink-down", Note: true}}, []overlay.PathStatus{{Kind: "second-port", InUse: true}}
+		},
 		"(udp-port-filtered) (nat)": func(d *daemon) {
 			d.Findings, d.Self.NAT, d.Peers[1].State, d.Peers[1].Intermittent = filtered, overlay.NATSymmetric, overlay.PeerUnreachable, true
 		},

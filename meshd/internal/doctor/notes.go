@@ -56,6 +56,11 @@ func indirect(s ctl.Status) []overlay.PeerStatus {
 	return up(s, func(p overlay.PeerStatus) bool { return !p.Ephemeral && (p.Relayed || p.TLS) })
 }
 
+// usesSecondPort reports whether a permanent member is reached from the second source port.
+func usesSecondPort(p overlay.PeerStatus) bool {
+	return !p.Ephemeral && slices.ContainsFunc(p.Paths, func(path overlay.PathStatus) bool { return path.InUse && path.Kind == "second-port" })
+}
+
 func names(peers []overlay.PeerStatus) string {
 	var words []string
 	for _, p := range peers[:min(len(peers), maxMissing)] {

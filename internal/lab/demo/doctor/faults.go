@@ -56,6 +56,11 @@ var ofGateways = []fault{
 	firewall("an nftables rule drops what comes from the mesh", "forward", `iifname "pm0" drop`, "foreign-firewall"),
 	firewall("an nftables rule rejects what goes to the mesh", "forward", `ct state established accept; oifname "pm0" reject`, "foreign-firewall"),
 	firewall("nftables drops the UDP port", "input", "udp dport 17946 drop", "udp-port-filtered"),
+	{
+		name: "iptables drops the UDP port, and the second source port is in use", gateway: "gw-kyoto", check: "udp-port-filtered", undo: "iptables -F INPUT",
+		inject: `iptables -A INPUT -p udp --dport 17946 -j DROP
+			until [ "$(meshd status --json | grep -A2 '"second-port"' | grep -c inUse)" = 2 ]; do sleep 1; done`,
+	},
 	firewall("nftables lets only DNS and TCP out", "output", `policy drop; oifname { "lo", "lan0", "pm0" } accept; udp dport 53 accept; meta l4proto tcp accept`, "udp-port-filtered"),
 	{
 		name: "iptables drops forwarded packets by default", gateway: "gw-zurich", check: "foreign-firewall",
