@@ -82,7 +82,8 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		}
 		identity = trust.IdentityKey(m.Identity)
 		out = GrantChange{Gateway: req.Gateway, Site: m.Site, Added: cidr.Without(cidr.Normalize(req.Prefixes), m.prefixes())}
-		if err := i.checkFreeLocked(m.Site, out.Added, now); err != nil {
+		// What the member has already is checked too, because a partitioned issuer may have granted it.
+		if err := i.checkFreeLocked(m.Site, cidr.Normalize(req.Prefixes), now); err != nil {
 			return err
 		}
 		out.Prefixes = cidr.Normalize(slices.Concat(m.prefixes(), out.Added))

@@ -157,6 +157,22 @@ func TestRenewalHasTheNextGenerationAndFollowsTheLedger(t *testing.T) {
 	}
 }
 
+func TestRepeatedGrantReportsAConflictFromAPartition(t *testing.T) {
+	f := newFounder(t)
+	f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
+	f.redeem(f.mustTicket("three", "10.3.0.0/16"), newKeys())
+	other, later := f.second(), WidenRequest{Gateway: "gw-three", Prefixes: prefixes("10.22.0.0/16")}
+	pull(other, f.Issuer, FirstPage)
+	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Prefixes: later.Prefixes}, f.now))
+	mustChange(other.Widen(later, f.now.Add(time.Minute)))
+	mustChange(other.Widen(later, f.now.Add(time.Minute))) // no conflict is known yet
+	pull(other, f.Issuer, FirstPage)
+	_, _, err := other.Widen(later, f.now.Add(time.Minute))
+	if e, ok := errors.AsType[*OverlapError](err); !ok || e.Site != "two" {
+		t.Errorf("got %v, want an *OverlapError that names site two", err)
+	}
+}
+
 func TestFullDiskChangesNoGrantAndMakesNoTicket(t *testing.T) {
 	f := newFounder(t)
 	f.local.Store.Full.Store(true)
