@@ -211,6 +211,9 @@ func (o *Oracle) notServed(now time.Time, m *member, known knowledge) string {
 		if other == m || other.leaf() || o.unserved(now, other) != "" || !slices.Contains(o.issuersOf(now, other), issuers[0]) {
 			continue
 		}
+		if o.displaced(m, other) || o.displaced(other, m) {
+			continue
+		}
 		if state := other.view.Peers[m.view.ID]; state != up {
 			return fmt.Sprintf("%v has %v as %q", other, m, state)
 		}
@@ -221,6 +224,14 @@ func (o *Oracle) notServed(now time.Time, m *member, known knowledge) string {
 		}
 	}
 	return ""
+}
+
+// displaced reports whether a gateway of the previous release may give the name of m to a removed member that was
+// certified again after m had joined. That release orders the records of a name without regard to revocations.
+func (o *Oracle) displaced(m, at *member) bool {
+	return at.view.Previous && slices.ContainsFunc(o.members, func(old *member) bool {
+		return old != m && old.name == m.name && len(old.removals) > 0 && old.certificate > m.joined
+	})
 }
 
 // owns reports whether a claim is the only one on its prefix that can still count.
@@ -284,6 +295,9 @@ func (o *Oracle) count(now time.Time) {
 		case replaced:
 		default:
 			o.Excluded[why]++
+		}
+		if slices.ContainsFunc(o.running(), func(at *member) bool { return at != m && o.displaced(m, at) }) {
+			o.Excluded[NameDisplaced]++
 		}
 		for _, gone := range o.running() {
 			switch {

@@ -29,6 +29,7 @@ const (
 	FromTheFuture Exclusion = "certified by a clock that was more than four weeks ahead"
 	StoppedAhead  Exclusion = "stopped while its clock was far ahead: starts once the stored time is removed"
 	NameTwice     Exclusion = "its name was given twice by issuers that could not reach each other"
+	NameDisplaced Exclusion = "the previous release gives its name to a removed member with a later certificate"
 	OldKeys       Exclusion = "restored from before its key rotation"
 	NotRecovered  Exclusion = "unknown to the gateway that ran a recovery"
 	RenewedBehind Exclusion = "the previous release ran a recovery, and did not know its latest certificate"
