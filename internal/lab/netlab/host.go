@@ -11,6 +11,8 @@ import (
 	"path/filepath"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/exectest"
 )
 
 // privateDir is a host's own directory, on its private /run.
@@ -129,7 +131,7 @@ func (h *Host) WriteFile(name string, data []byte, mode os.FileMode) error {
 		if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 			return err
 		}
-		return os.WriteFile(name, data, mode)
+		return exectest.WriteFile(name, data, mode)
 	})
 }
 

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/planetmesh/planetmesh/internal/exectest"
 	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
@@ -289,7 +290,7 @@ func TestWorldNeedsNoRoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	binary := filepath.Join(dir, "netlab.test")
-	if err := os.WriteFile(binary, program, 0o755); err != nil {
+	if err := exectest.WriteFile(binary, program, 0o755); err != nil {
 		t.Fatal(err)
 	}
 	// The device as udev leaves it (50-udev-default.rules), for the child alone: without udev it is root's.

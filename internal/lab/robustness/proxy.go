@@ -43,9 +43,8 @@ func (r *run) startProxy(ctx context.Context) error {
 	for _, s := range sites {
 		for _, name := range s.Gateways() {
 			d := r.daemon(name)
-			// A shell writes the script: a child of this process could inherit the open file, and exec would fail with ETXTBSY.
-			script := fmt.Sprintf("#!/bin/sh\nNO_PROXY= no_proxy= HTTPS_PROXY=http://%v:%d exec %q \"$@\"", underlay(provider, false)[0], proxyPort, d.program)
-			if _, err := r.lab.World().Host(name).Run(ctx, "sh", "-ec", `printf '%s\n' "$1" >"$0"; chmod +x "$0"`, proxiedProgram, script); err != nil {
+			script := fmt.Sprintf("#!/bin/sh\nNO_PROXY= no_proxy= HTTPS_PROXY=http://%v:%d exec %q \"$@\"\n", underlay(provider, false)[0], proxyPort, d.program)
+			if err := r.lab.World().Host(name).WriteFile(proxiedProgram, []byte(script), 0o755); err != nil {
 				return err
 			}
 			d.program = proxiedProgram

@@ -19,6 +19,8 @@ import (
 
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/knownhosts"
+
+	"github.com/planetmesh/planetmesh/internal/exectest"
 )
 
 // server is an SSH server in this process. It runs commands with this machine's
@@ -84,9 +86,7 @@ func mustWrite(t testing.TB, name, text string, mode os.FileMode) {
 	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	syscall.ForkLock.RLock() // a child of a parallel test that inherits an open script would cause ETXTBSY
-	defer syscall.ForkLock.RUnlock()
-	if err := os.WriteFile(name, []byte(text), mode); err != nil {
+	if err := exectest.WriteFile(name, []byte(text), mode); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -15,10 +15,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/exectest"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/internal/testwait"
@@ -497,10 +497,7 @@ func TestClockThatIsAhead(t *testing.T) {
 	l := newLab(t)
 	dir := t.TempDir()
 	script := "#!/bin/sh\nexec /bin/date -d '+5 seconds' \"$@\"\n"
-	syscall.ForkLock.RLock() // a child of a parallel test that inherits the open file would cause ETXTBSY
-	err := os.WriteFile(filepath.Join(dir, "date"), []byte(script), 0o755)
-	syscall.ForkLock.RUnlock()
-	if err != nil {
+	if err := exectest.WriteFile(filepath.Join(dir, "date"), []byte(script), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	l.hosts["w1"].(*labHost).path = dir
