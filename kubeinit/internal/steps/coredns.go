@@ -82,8 +82,10 @@ func (w *whenZonesReady) Observe(ctx context.Context, h host.Host) ([]phase.Chan
 	return changes, err
 }
 
-// notReadyTaint stays on a node for a moment after the node is ready, until kube-controller-manager removes the taint.
-const notReadyTaint = "node.kubernetes.io/not-ready"
+// justReady reports whether a node is ready, but kube-controller-manager has yet to remove the taint not-ready.
+func justReady(n kubeobj.Node) bool {
+	return n.Status.Conditions.Ready() && slices.ContainsFunc(n.Spec.Taints, func(t kubeobj.Taint) bool { return t.Key == "node.kubernetes.io/not-ready" })
+}
 
 // zoneWait covers a kubelet that has just got its pod network: the kubelet checks every 5 s, and reports every 10 s.
 // A zone that takes longer is left to dnsSpread.
@@ -96,8 +98,7 @@ func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string
 		for _, n := range nodes {
 			zone := n.Metadata.Labels[kubeadm.ZoneLabel]
 			if !n.Down() && !slices.ContainsFunc(nodes, func(o kubeobj.Node) bool {
-				return o.Metadata.Labels[kubeadm.ZoneLabel] == zone && o.Status.Conditions.Ready() &&
-					!slices.ContainsFunc(o.Spec.Taints, func(t kubeobj.Taint) bool { return t.Key == notReadyTaint })
+				return o.Metadata.Labels[kubeadm.ZoneLabel] == zone && o.Status.Conditions.Ready() && !justReady(o)
 			}) {
 				return errors.New("no node is ready in zone " + zone)
 			}
@@ -132,8 +133,22 @@ type dnsPlacement struct {
 // (phases/addons/dns/manifests.go).
 func takesDNS(n kubeobj.Node) bool {
 	return n.Status.Conditions.Ready() && !n.Spec.Unschedulable && !n.Lent() && !slices.ContainsFunc(n.Spec.Taints, func(t kubeobj.Taint) bool {
-		return t.Effect != "PreferNoSchedule" && t.Key != "CriticalAddonsOnly" && t.Key != notReadyTaint && taintID(t) != taintID(controlPlaneTaint)
+		return t.Effect != "PreferNoSchedule" && t.Key != "CriticalAddonsOnly" && taintID(t) != taintID(controlPlaneTaint)
 	})
+}
+
+// nodes lists the nodes when none has just become ready, or after zoneWait. A replica that is deleted earlier would
+// be scheduled in its old zone again.
+func (s *dnsSpread) nodes(ctx context.Context) ([]kubeobj.Node, error) {
+	for end := time.Now().Add(zoneWait); ; {
+		nodes, err := kube.List[kubeobj.Node](ctx, s.api, "nodes")
+		if err != nil || !slices.ContainsFunc(nodes, justReady) || time.Now().After(end) {
+			return nodes, err
+		}
+		if err := sleep.For(ctx, time.Second); err != nil {
+			return nil, err
+		}
+	}
 }
 
 func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
@@ -142,7 +157,7 @@ func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 	if len(pods) == 0 {
 		return p, err
 	}
-	nodes, err := kube.List[kubeobj.Node](ctx, s.api, "nodes")
+	nodes, err := s.nodes(ctx)
 	zoneOf, missing, served := map[string]string{}, map[string]bool{}, map[string]bool{}
 	for _, n := range nodes {
 		zone := n.Metadata.Labels[kubeadm.ZoneLabel]

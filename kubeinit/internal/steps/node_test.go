@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
@@ -117,23 +118,34 @@ func TestCoreDNSIsSpreadWhenAllNodesAreVerified(t *testing.T) {
 
 func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 	const ready = `"status":{"conditions":[{"type":"Ready","status":"True"}]}`
+	const notReady = `{"taints":[{"key":"node.kubernetes.io/not-ready","effect":"NoSchedule"}]}`
 	for name, tt := range map[string]struct {
-		spec, lands     string // of node b, and where the scheduler puts a new pod
+		spec            string        // keeps pods away from node b
+		lasts           time.Duration // until node b takes pods
 		moves, warnings int
 	}{
-		"free": {`{}`, "b", 1, 0}, "full": {`{}`, "a", 3, 1}, "cordoned": {`{"unschedulable":true}`, "a", 0, 0},
-		"tainted":    {`{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, "a", 0, 0},
-		"just ready": {`{"taints":[{"key":"node.kubernetes.io/not-ready","effect":"NoSchedule"}]}`, "b", 1, 0},
+		"free": {`{}`, 0, 1, 0}, "full": {`{}`, time.Hour, 3, 1}, "cordoned": {`{"unschedulable":true}`, time.Hour, 0, 0},
+		"tainted":    {`{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, time.Hour, 0, 0},
+		"just ready": {notReady, 10 * time.Second, 1, 0}, "taint not-ready stays": {notReady, time.Hour, 0, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h, second, warnings := kubetest.NewPlane(t, "master01"), "a", 0
 			node := `{"metadata":{"name":%q,"labels":{"topology.kubernetes.io/zone":%[1]q}},"spec":%s,` + ready + `}`
-			h.OnOutput("kubectl * get nodes *", `{"items":[`+fmt.Sprintf(node, "a", "{}")+","+fmt.Sprintf(node, "b", tt.spec)+`]}`)
+			free := time.Now().Add(tt.lasts)
+			h.On("kubectl * get nodes *", func(context.Context, hosttest.Call) hosttest.Result {
+				spec := "{}"
+				if time.Now().Before(free) {
+					spec = tt.spec
+				}
+				return hosttest.Result{Stdout: `{"items":[` + fmt.Sprintf(node, "a", "{}") + "," + fmt.Sprintf(node, "b", spec) + `]}`}
+			})
 			h.On("kubectl * get pods *", func(context.Context, hosttest.Call) hosttest.Result {
 				return hosttest.Result{Stdout: `{"items":[{"spec":{"nodeName":"a"},` + ready + `},{"metadata":{"name":"two"},"spec":{"nodeName":"` + second + `"},` + ready + `}]}`}
 			})
 			h.On("kubectl * delete pod two *", func(context.Context, hosttest.Call) hosttest.Result {
-				second = tt.lands
+				if !time.Now().Before(free) {
+					second = "b"
+				}
 				return hosttest.Result{}
 			})
 			s := &dnsSpread{api: kube.NewClient(kubetest.Planes(h)), warn: func(string) { warnings++ }, replaced: new(atomic.Bool)}
