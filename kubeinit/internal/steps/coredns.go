@@ -82,9 +82,12 @@ func (w *whenZonesReady) Observe(ctx context.Context, h host.Host) ([]phase.Chan
 	return changes, err
 }
 
+// notReadyTaint is TaintNodeNotReady of k8s.io/api/core/v1.
+const notReadyTaint = "node.kubernetes.io/not-ready"
+
 // justReady reports whether a node is ready, but kube-controller-manager has yet to remove the taint not-ready.
 func justReady(n kubeobj.Node) bool {
-	return n.Status.Conditions.Ready() && slices.ContainsFunc(n.Spec.Taints, func(t kubeobj.Taint) bool { return t.Key == "node.kubernetes.io/not-ready" })
+	return n.Status.Conditions.Ready() && slices.ContainsFunc(n.Spec.Taints, func(t kubeobj.Taint) bool { return t.Key == notReadyTaint })
 }
 
 // zoneWait covers a kubelet that has just got its pod network: the kubelet checks every 5 s, and reports every 10 s.
@@ -117,6 +120,8 @@ type dnsSpread struct {
 	warn func(string) // may be nil
 	// replaced is set if this run replaces the replicas: a plan cannot know where they will start.
 	replaced *atomic.Bool
+	// taintStays is set once a ready node has kept notReadyTaint for longer than zoneWait.
+	taintStays atomic.Bool
 }
 
 // String is the title of the step.
@@ -137,13 +142,22 @@ func takesDNS(n kubeobj.Node) bool {
 	})
 }
 
-// nodes lists the nodes when none has just become ready, or after zoneWait. A replica that is deleted earlier would
-// be scheduled in its old zone again.
+// nodes lists the nodes when none has just become ready. A replica that is deleted earlier would be scheduled in its
+// old zone again. A taint that outlasts zoneWait causes a warning and ends all waiting.
 func (s *dnsSpread) nodes(ctx context.Context) ([]kubeobj.Node, error) {
 	for end := time.Now().Add(zoneWait); ; {
 		nodes, err := kube.List[kubeobj.Node](ctx, s.api, "nodes")
-		if err != nil || !slices.ContainsFunc(nodes, justReady) || time.Now().After(end) {
+		i := slices.IndexFunc(nodes, justReady)
+		if err != nil || i < 0 || s.taintStays.Load() {
 			return nodes, err
+		}
+		if time.Now().After(end) {
+			s.taintStays.Store(true)
+			if s.warn != nil {
+				s.warn("node " + nodes[i].Metadata.Name + " is ready but still has the taint " + notReadyTaint +
+					", so no CoreDNS replica moves to that node; check kube-controller-manager, and run kubeinit apply again")
+			}
+			return nodes, nil
 		}
 		if err := sleep.For(ctx, time.Second); err != nil {
 			return nil, err
@@ -151,13 +165,17 @@ func (s *dnsSpread) nodes(ctx context.Context) ([]kubeobj.Node, error) {
 	}
 }
 
+// read lists the pods last, because a replica can fail during the wait for the nodes.
 func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 	p := dnsPlacement{settled: true}
+	nodes, err := s.nodes(ctx)
+	if err != nil {
+		return p, err
+	}
 	pods, err := kube.List[kubeobj.Pod](ctx, s.api, "pods", "-n", "kube-system", "-l", "k8s-app=kube-dns")
 	if len(pods) == 0 {
 		return p, err
 	}
-	nodes, err := s.nodes(ctx)
 	zoneOf, missing, served := map[string]string{}, map[string]bool{}, map[string]bool{}
 	for _, n := range nodes {
 		zone := n.Metadata.Labels[kubeadm.ZoneLabel]

@@ -122,11 +122,16 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 	for name, tt := range map[string]struct {
 		spec            string        // keeps pods away from node b
 		lasts           time.Duration // until node b takes pods
+		firstFails      bool          // the first replica is not ready from then on
 		moves, warnings int
 	}{
-		"free": {`{}`, 0, 1, 0}, "full": {`{}`, time.Hour, 3, 1}, "cordoned": {`{"unschedulable":true}`, time.Hour, 0, 0},
-		"tainted":    {`{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, time.Hour, 0, 0},
-		"just ready": {notReady, 10 * time.Second, 1, 0}, "taint not-ready stays": {notReady, time.Hour, 0, 0},
+		"free":                        {spec: `{}`, moves: 1},
+		"full":                        {spec: `{}`, lasts: time.Hour, moves: 3, warnings: 1},
+		"cordoned":                    {spec: `{"unschedulable":true}`, lasts: time.Hour},
+		"tainted":                     {spec: `{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, lasts: time.Hour},
+		"just ready":                  {spec: notReady, lasts: 10 * time.Second, moves: 1},
+		"taint not-ready stays":       {spec: notReady, lasts: time.Hour, warnings: 1},
+		"replica fails while waiting": {spec: notReady, lasts: 10 * time.Second, firstFails: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			h, second, warnings := kubetest.NewPlane(t, "master01"), "a", 0
@@ -140,7 +145,11 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 				return hosttest.Result{Stdout: `{"items":[` + fmt.Sprintf(node, "a", "{}") + "," + fmt.Sprintf(node, "b", spec) + `]}`}
 			})
 			h.On("kubectl * get pods *", func(context.Context, hosttest.Call) hosttest.Result {
-				return hosttest.Result{Stdout: `{"items":[{"spec":{"nodeName":"a"},` + ready + `},{"metadata":{"name":"two"},"spec":{"nodeName":"` + second + `"},` + ready + `}]}`}
+				first := ready
+				if tt.firstFails && !time.Now().Before(free) {
+					first = `"status":{}`
+				}
+				return hosttest.Result{Stdout: `{"items":[{"spec":{"nodeName":"a"},` + first + `},{"metadata":{"name":"two"},"spec":{"nodeName":"` + second + `"},` + ready + `}]}`}
 			})
 			h.On("kubectl * delete pod two *", func(context.Context, hosttest.Call) hosttest.Result {
 				if !time.Now().Before(free) {
@@ -149,6 +158,7 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 				return hosttest.Result{}
 			})
 			s := &dnsSpread{api: kube.NewClient(kubetest.Planes(h)), warn: func(string) { warnings++ }, replaced: new(atomic.Bool)}
+			s.replaced.Store(tt.firstFails) // so that the wait is part of Apply
 			changes, err := s.Observe(t.Context(), h)
 			if err == nil && len(changes) > 0 {
 				err = s.Apply(t.Context(), h, func(string) {})
