@@ -4,6 +4,7 @@ package udp
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net"
@@ -149,6 +150,40 @@ func TestLongPacketsPassShortUplinks(t *testing.T) {
 			}
 		})
 	}
+}
+
+// 46 datagrams of 1,424 bytes, the full packets of an uplink with MTU 1460, fit into one UDP message. With its headers,
+// that message is too long for the segmentation offload of an interface.
+func TestFullBatchesKeepSegmentationOffload(t *testing.T) {
+	a, b, _ := line(t, 0, 0)
+	ca, _ := mustListen(t, a)
+	_, in := mustListen(t, b)
+	for _, to := range farSide {
+		before := transmitted(t, a)
+		if n, err := ca.Send(batch(1424), EndpointOf(to)); n != 64 || err != nil {
+			t.Fatalf("to %v: %d of 64 sent: %v", to, n, err)
+		}
+		mustArrive(t, in, 1424)
+		if n := transmitted(t, a) - before; n == 0 || n >= 46 { // two messages, and neighbour discovery
+			t.Errorf("to %v: the interface got 64 datagrams in %d packets", to, n)
+		}
+	}
+}
+
+// transmitted is the packet counter of eth0. A veth interface counts an offloaded message once.
+func transmitted(t *testing.T, h *netlab.Host) int {
+	t.Helper()
+	var links []struct {
+		Stats64 struct{ TX struct{ Packets int } }
+	}
+	out, err := h.Run(t.Context(), "ip", "-json", "-stats", "link", "show", "eth0")
+	if err == nil {
+		err = json.Unmarshal([]byte(out), &links)
+	}
+	if err != nil || len(links) != 1 {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return links[0].Stats64.TX.Packets
 }
 
 func mustArrive(t *testing.T, in <-chan got, size int) {

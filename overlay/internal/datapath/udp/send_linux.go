@@ -13,9 +13,9 @@ const (
 	// maxSegments is how many datagrams may be sent as one: UDP_MAX_SEGMENTS
 	// of the kernel (include/linux/udp.h), 64 until Linux 6.9.
 	maxSegments = 64
-	// maxPayload of them in bytes: 65,535 less the headers of IPv4, which
-	// count there, and of UDP.
-	maxPayload = 1<<16 - 1 - 20 - 8
+	// maxPayload is their total length: 65,535 bytes less the headers of Ethernet with two VLAN tags, IPv6 and UDP.
+	// The kernel segments a longer frame in software (gso_features_check in net/core/dev.c, GSO_LEGACY_MAX_SIZE).
+	maxPayload = 1<<16 - 1 - 22 - 40 - 8
 )
 
 // writer is the memory of one call of send.
