@@ -12,6 +12,7 @@ import (
 )
 
 // Site 10 has two gateways. A strict firewall and an ACL stay in force at the active one, and a fault is added to them.
+// master01 keeps a static route through the active gateway, so the strict firewall also drops real packets while that gateway yields.
 func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T) {
 	t.Parallel()
 	const table = "nft add table inet t; nft 'add chain inet t c { type filter hook %s; }'; nft 'add rule inet t c %s'"
@@ -27,20 +28,22 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 			lab := newPods(t)
 			addSecond(t, lab)
 			mustMeshd(t, lab, "gw10", "deny from any to any tcp\ndeny from any to any udp\n", "policy", "set", "-", "--yes")
-			active := "gw10"
+			active, addresses := "gw10", map[string]string{"gw10": "192.168.10.1", "gw10b": "192.168.10.2"}
 			if mustStatus(t, lab, "gw10b").Self.ID < mustStatus(t, lab, active).Self.ID {
 				active = "gw10b"
 			}
 			gateway := mustStatus(t, lab, active).Self.Gateway
+			mustRun(t, lab, "master01", "ip", "route", "add", "192.168.20.0/24", "via", addresses[active])
 			await := func(yields bool) {
 				t.Helper()
 				testwait.Until(t, func() error {
-					for host, address := range map[string]string{"gw10": "192.168.10.1", "gw10b": "192.168.10.2"} { // as keepalived does
+					for host, address := range addresses { // as keepalived does
 						if _, err := meshdOn(t, lab, host, "", "health", "--prefix", "192.168.10.0/24"); err == nil {
 							mustRun(t, lab, "master01", "ip", "route", "replace", "default", "via", address)
 						}
 					}
 					mustRun(t, lab, "gw30", "sh", "-c", "ping -c1 -W0.2 192.168.10.101 || true")
+					mustRun(t, lab, "master01", "sh", "-c", "ping -c1 -W0.1 192.168.20.1 || true")
 					warned := slices.ContainsFunc(mustStatus(t, lab, active).Findings, func(f overlay.Finding) bool { return f.Check == "not-forwarding" })
 					used := slices.ContainsFunc(mustStatus(t, lab, "gw30").Routes, func(r overlay.RouteStatus) bool {
 						return r.Prefix.String() == "192.168.10.0/24" && r.Gateway == gateway

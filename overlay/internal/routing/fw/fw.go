@@ -301,7 +301,7 @@ func (d Desired) digest() string {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))
 	}
 	if d.CountTransit {
-		sum = sha256.Sum256(fmt.Append(sum[:], "transit 3"))
+		sum = sha256.Sum256(fmt.Append(sum[:], "transit 4"))
 	}
 	for _, e := range d.Expiries {
 		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))

@@ -12,7 +12,7 @@ type Direction struct {
 	Offered       int64 // before the rules of the host, without those that the ACL denies; a lower bound, which can decrease
 	Entered, Left int64 // before and after the rules of the forward hook
 	Passed        int64 // after the last rule; Out also counts the gateway's own packets
-	Tests         int64 // test packets after the last rule
+	Tests         int64 // test packets after the last rule, and those that the forward hook has dropped
 }
 
 // Since returns what was counted after last, and advances last.
@@ -28,7 +28,7 @@ func (p Direction) minus(q Direction) Direction {
 }
 
 // The UDP payloads of test packets. The table drops such a packet after the last rule of the host. A peer that sends
-// one achieves nothing else, because the packet counts only if it would have been forwarded.
+// one achieves nothing else, because the packet counts only where a test packet of the gateway would count.
 const (
 	testPayload  = "planetmesh-test"
 	TestInbound  = testPayload + "i"

@@ -39,19 +39,21 @@ func transitChains(link string, acl bool, family byte) []chainRules {
 	count := func(matches ...[]expr.Any) []expr.Any {
 		return slices.Concat(matchFamily(family), slices.Concat(matches...), []expr.Any{&expr.Counter{}})
 	}
+	isTest := func(payload string) []expr.Any { return carries(unix.IPPROTO_UDP, udpHeader, []byte(payload)...) }
 	test := func(payload string, oif []expr.Any) []expr.Any {
-		return append(count(oif, carries(unix.IPPROTO_UDP, udpHeader, []byte(payload)...)), &expr.Verdict{Kind: expr.VerdictDrop})
+		return append(count(oif, isTest(payload)), &expr.Verdict{Kind: expr.VerdictDrop})
 	}
 	in := matchLink(expr.MetaKeyIIFNAME, link)
 	out := append(matchLink(expr.MetaKeyOIFNAME, link), &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, containedClass)})
+	forwarded := func() [][]expr.Any {
+		return [][]expr.Any{count(in), count(out), count(in, isTest(TestInbound)), count(out, isTest(TestOutbound))}
+	}
 	all := []chainRules{
 		{baseChain("transit-offered", nftables.ChainHookPrerouting, afterDefrag), [][]expr.Any{count(in)}},
 		{baseChain("transit-local", nftables.ChainHookInput, beforeAll), [][]expr.Any{count(in)}},
-		{baseChain("transit-entered", nftables.ChainHookForward, beforeAll), [][]expr.Any{count(in), count(out)}},
-		{baseChain("transit-left", nftables.ChainHookForward, afterAll), [][]expr.Any{
-			count(in), count(out), count(in, protocol(unix.IPPROTO_TCP)), count(in, protocol(icmp)),
-		}},
+		{baseChain("transit-entered", nftables.ChainHookForward, beforeAll), forwarded()},
+		{baseChain("transit-left", nftables.ChainHookForward, afterAll), append(forwarded(), count(in, protocol(unix.IPPROTO_TCP)), count(in, protocol(icmp)))},
 		// Before Linux 5.5 postrouting does not know the incoming interface.
 		{baseChain("transit-passed", nftables.ChainHookPostrouting, afterAll), [][]expr.Any{
 			test(TestInbound, nil), test(TestOutbound, out), test(TestOutbound, nil), count(out), count(out, carries(icmp, 0, unreachable)),
@@ -97,11 +99,11 @@ func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 	}
 	for family, c := range counters {
 		c = append(c, 0, 0)                                 // without an ACL
-		n := func(rule int) int64 { return int64(c[rule]) } // in the order of the rules; 10 has the test packets that were routed past the overlay
+		n := func(rule int) int64 { return int64(c[rule]) } // in the order of the rules; 14 has the test packets that were routed past the overlay
 		out[family] = Transit{
-			In:       Direction{Offered: n(0) - n(1) - (n(14) - n(13)), Entered: n(2), Left: n(4), Passed: n(4), Tests: n(8)},
-			Out:      Direction{Offered: n(3), Entered: n(3), Left: n(5), Passed: n(11), Tests: n(9)},
-			Requests: n(6) + n(7), Unreachable: n(12),
+			In:       Direction{Offered: n(0) - n(1) - (n(18) - n(17)), Entered: n(2), Left: n(6), Passed: n(6), Tests: n(12) + n(4) - n(8)},
+			Out:      Direction{Offered: n(3), Entered: n(3), Left: n(7), Passed: n(15), Tests: n(13) + n(5) - n(9)},
+			Requests: n(10) + n(11), Unreachable: n(16),
 		}
 	}
 	return out, f.installed, nil

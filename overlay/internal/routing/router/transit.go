@@ -38,7 +38,9 @@ func (h *kernel) watchTransit(ctx context.Context) {
 			continue
 		}
 		if current != generation { // a new table counts from zero, and may have missed a test
-			last, generation, states[0].testing, states[1].testing = [2]fw.Transit{}, current, false, false
+			last, generation = [2]fw.Transit{}, current
+			states[0].repeatTest()
+			states[1].repeatTest()
 		}
 		paired := h.paired.Load()
 		answers := sync.OnceValue(func() [][2]Forwarding { return h.cfg.Listener.OthersForwarding(ctx) })

@@ -138,22 +138,28 @@ func (s *transitState) startTrial(now time.Time, in transitSampled) {
 	}
 	s.damping.penalise(now)
 	s.enter(now, phaseTrial)
-	s.nextTest = now
+	s.nextTest, s.testFailed = now, in.dropsAll() // such a chain may be repaired before the first test is judged
 	s.test(now, in)
 }
 
 // test judges the test packets of the last sample, and sends the next. A drop by a forward chain that admits some connections is no failure.
 func (s *transitState) test(now time.Time, in transitSampled) {
-	passes := func(p fw.Direction) bool { return p.Tests > 0 || p.Entered > p.Left }
 	switch {
 	case !s.testing:
-	case !passes(in.In) || !passes(in.Out) || in.dropsAll():
+	case in.In.Tests <= 0 || in.Out.Tests <= 0 || in.dropsAll():
 		s.testFailed, s.repaired = true, time.Time{}
 	case s.testFailed && s.repaired.IsZero():
 		s.repaired = now
 	}
 	if s.testing = false; !now.Before(s.nextTest) {
 		s.testing, s.nextTest = in.test(), now.Add(transitPause)
+	}
+}
+
+// repeatTest discards a test whose counters are lost. The next sample sends another test.
+func (s *transitState) repeatTest() {
+	if s.testing {
+		s.testing, s.nextTest = false, time.Time{}
 	}
 }
 

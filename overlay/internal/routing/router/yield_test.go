@@ -118,3 +118,24 @@ func TestGatewayReturnsAfterARepairAFailureOfTheStandbyOrAnHour(t *testing.T) {
 		}
 	}
 }
+
+func TestGatewayReturnsAfterARepairThatFollowsTheFailoverAtOnce(t *testing.T) {
+	for name, fault := range map[string]func(*yieldRun){
+		"lost test": func(r *yieldRun) {
+			r.run(transitFailures, blackholed)
+			r.repeatTest()
+			r.run(2, fw.Transit{})
+		},
+		"policy drop": func(r *yieldRun) {
+			r.dropsAll = true
+			r.run(transitFailures, refused)
+		},
+	} {
+		r := yieldRun{standby: Forwarding{Works: true}}
+		fault(&r)
+		r.dropsAll, r.testPasses = false, true
+		if r.run(12, fw.Transit{}); r.trials != 1 || r.yields() {
+			t.Errorf("%s: %d trials, yields %t", name, r.trials, r.yields())
+		}
+	}
+}
