@@ -53,12 +53,12 @@ func (o *Oracle) Joined(now time.Time, machine, at, number int, id release.Ident
 	for _, c := range m.claims {
 		issuer.learn(c.granted)
 	}
-	m.met[issuer] = now
+	m.met[issuer], m.byPrevious = now, issuer.view != nil && issuer.view.Previous
 	for _, old := range o.members {
 		if old != m && old.name == m.name && !old.ephemeral() && !known.has(old.certificate) {
 			m.rivals = append(m.rivals, old)
 		}
-		if old != m && old.name == m.name && issuer.view != nil && issuer.view.Previous {
+		if old != m && old.name == m.name && m.byPrevious {
 			old.exclude(replaced) // the previous release stops its renewals at the join, not at the first start
 		}
 	}

@@ -28,7 +28,7 @@ const (
 	AwayTooLong   Exclusion = "expired for more than a year"
 	FromTheFuture Exclusion = "certified by a clock that was more than four weeks ahead"
 	StoppedAhead  Exclusion = "stopped while its clock was far ahead: starts once the stored time is removed"
-	NameTwice     Exclusion = "its name was given twice by issuers that could not reach each other"
+	NameTwice     Exclusion = "its name was given twice by partitioned issuers, or a replaced issuer of the previous release renewed itself"
 	NameDisplaced Exclusion = "the previous release gives its name to a removed member with a later certificate"
 	OldKeys       Exclusion = "restored from before its key rotation"
 	NotRecovered  Exclusion = "unknown to the gateway that ran a recovery"

@@ -230,7 +230,10 @@ func (o *Oracle) renewed(m *member) {
 	m.learn(m.certificate)
 	m.epoch = max(m.epoch, o.epochIn(known))
 	for _, next := range o.members[slices.Index(o.members, m)+1:] {
-		if next.name == m.name && !known.has(next.joined) && !slices.Contains(next.rivals, m) {
+		// An issuer of the previous release renews its own certificate if it lacks the ledger row of its successor,
+		// and that release does not revoke an issuer when it admits the successor.
+		overtakes := m.view.Issuer && m.view.Previous && next.byPrevious
+		if next.name == m.name && (!known.has(next.joined) || overtakes) && !slices.Contains(next.rivals, m) {
 			next.rivals = append(next.rivals, m)
 		}
 	}

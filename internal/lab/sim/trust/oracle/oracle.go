@@ -138,6 +138,7 @@ type member struct {
 	claims       []*claim
 	removals     []removal
 	rivals       []*member // that may keep its name
+	byPrevious   bool      // an issuer of the previous release has admitted it
 
 	excluded Exclusion // why nothing is promised to it any more
 }

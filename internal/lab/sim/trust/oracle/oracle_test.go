@@ -220,3 +220,20 @@ func TestAnExpiredMemberIsExcludedOnlyIfAllThatItHasMetRunThePreviousRelease(t *
 		}
 	}
 }
+
+func TestAReplacedIssuerMayKeepItsNameOnlyIfBothIssuersRanThePreviousRelease(t *testing.T) {
+	for _, previous := range [][2]bool{{false, false}, {true, false}, {false, true}, {true, true}} {
+		m := newMesh()
+		m.views[0].Previous, m.views[2].Previous, m.views[2].Issuer = previous[0], previous[1], true
+		m.ticket(3, "c", 2)
+		id := m.identity("c", 2)
+		id.ID = "successor"
+		m.Joined(m.now, 3, 0, 3, id)
+		m.Converged(m.now)
+		m.views[2].NotAfter = m.now.Add(31 * day)
+		m.Observe(m.now, m.views)
+		if excluded := !m.InGoodStanding(m.now, 3); excluded != (previous[0] && previous[1]) {
+			t.Errorf("previous %v: the successor is excluded: %t", previous, excluded)
+		}
+	}
+}
