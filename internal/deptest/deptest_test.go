@@ -240,6 +240,7 @@ func TestEachRuleRefusesAnImport(t *testing.T) {
 		{"overlay/ticket.go", module + "/internal/plaintext", false},
 		{"overlay/mesh.go", module + "/overlay/openvpn", true},
 		{"overlay/mesh.go", "flag", true},
+		{"overlay/mesh.go", "github.com/gaissmai/bart", true},
 		{"overlay/mesh.go", "go.yaml.in/yaml/v3", true},
 		{"overlay/mesh_test.go", module + "/overlay", false},
 		{"overlay/mesh_test.go", module + "/overlay/overlaytest", false},

@@ -106,6 +106,10 @@ var rules = []rule{
 		except: []string{"overlay/internal/routing/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
 	},
 	{
+		name:   "only lpm uses bart: the compiler instantiates its generic types again in every package that reaches them",
+		except: []string{"overlay/internal/support/lpm"}, tests: true, deny: []string{"github.com/gaissmai/bart/..."},
+	},
+	{
 		name:   "only gossip uses memberlist, and labels its metrics",
 		except: []string{"overlay/internal/records/gossip/..."}, tests: true, deny: []string{"github.com/hashicorp/memberlist/...", "github.com/hashicorp/go-metrics/..."},
 	},

@@ -61,7 +61,7 @@ func TestKernelsOrderDecidesBetweenAForeignRouteAndOurs(t *testing.T) {
 }
 
 // all yields every route, ascending by prefix.
-func (t RouteTable) all() iter.Seq[HostRoute] { return flatten(t.trie().AllSorted()) }
+func (t RouteTable) all() iter.Seq[HostRoute] { return flatten(t.trie().All()) }
 
 func TestDistanceMovesTheMetricAtWhichOtherRoutesWin(t *testing.T) {
 	p := netip.MustParsePrefix("192.168.20.0/24")
