@@ -312,11 +312,11 @@ e2e-routing: ## the OSPF and BGP recipes of docs/routing.md with the real FRR an
 	.ci/deps bird ip nft ping vtysh && go test -tags 'integration routing' -count=1 -v -timeout 30m -run RealRoutingDaemons ./internal/lab/meshlab
 
 firewalls: ## the suggested ufw and firewalld commands, against the real programs; root
-	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && $(NETNS_TEST) -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/routing/fw
-	$(NETNS_TEST) -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/preflight
+	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && $(NETNS_TEST) -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/host/fw
+	$(NETNS_TEST) -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/operations/preflight
 
 packages: ## kubeinit against real apt, dnf, registry and containerd, in a scratch root on loopback; root, Debian
-	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c docker-registry containerd && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit/internal/cluster ./kubeinit/internal/command
+	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c docker-registry containerd && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit/internal/operations/cluster ./kubeinit/internal/command
 
 kernel: ## all tests of the kernel data path, in QEMU; root, minutes
 	.ci/kernel
@@ -382,7 +382,7 @@ e2e-kube: native ## kubeinit on real clusters (PART=install, KUBE_RUN=TEST/SCENA
 	$(if $(filter-out $(KUBE_PARTS),$(PART))$(word 2,$(PART)),$(error PART must be one of: $(KUBE_PARTS)))
 	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64
 	KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m $(if $(KUBE_RUN),-run '$(KUBE_RUN)',$(KUBE_TESTS)) \
-		./kubeinit/internal/e2etest ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
+		./kubeinit/internal/e2etest ./kubeinit/internal/node/isolation ./kubeinit/internal/config/podnet ./kubeinit/internal/operations/steps
 
 conformance: bin/meshd bin/kubeinit ## Kubernetes' conformance tests on three sites (TESTFLAGS=-network: only sig-network); root, 40 minutes
 	.ci/deps ip nft openvpn && go run ./internal/lab/demo/conformance $(TESTFLAGS)

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )

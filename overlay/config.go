@@ -12,11 +12,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 )
 
 // DeviceKind is the kind of network device through which a Mesh sends and receives packets.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
 // ErrUndelivered says that a peer did not acknowledge what was written to a TCP connection before it was closed.

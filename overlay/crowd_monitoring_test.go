@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // BenchmarkMonitoring measures meshd's metrics and status page with 1,000 peers, each of which answers with a full

@@ -18,11 +18,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/diagnose"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // Diagnosis is the result of Mesh.Diagnose or Mesh.Trace. JSON-stable.

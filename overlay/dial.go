@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
 // ErrNoIPv4 says that a program cannot send to an IPv4 address, because its gateway announces no IPv4 prefix and so

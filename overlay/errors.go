@@ -5,14 +5,14 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/failover"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/failover"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
 // The conditions that a caller may want to branch on. Test with errors.Is.

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
 // EventKind says what happened; the values are stable.

@@ -4,8 +4,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // InitRequest describes the mesh that Init creates.

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
 )
 
 // Errors of Issuer, Mesh.Ticket and Mesh.WidenGrant. Test with errors.Is.

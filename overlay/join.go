@@ -9,9 +9,9 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/enrol"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/enrol"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
 // Errors of Join. Test with errors.Is.

@@ -16,8 +16,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/leaves"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 

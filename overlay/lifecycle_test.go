@@ -22,7 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 

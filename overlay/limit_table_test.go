@@ -10,11 +10,11 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
 	"github.com/planetmesh/planetmesh/overlay"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/gossip"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/replicate"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/gossip"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/replicate"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 

@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/introduce"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/introduce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // How long a dial waits for a route, if its context allows.

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // PingResult is the result of one Ping.

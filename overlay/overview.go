@@ -5,8 +5,8 @@ import (
 	"errors"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/overview"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/overview"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // GatewayFindings is what a gateway of this organisation says about itself. JSON-stable.

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
 )
 
 // MaxPaper is the maximum length of the text of a Paper in bytes: 48 KiB.

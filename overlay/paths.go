@@ -6,9 +6,9 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
 )
 
 // PathRule pins the paths to some peers to one kind. It holds for both directions, also towards older gateways.

@@ -8,12 +8,12 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/acl"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/acl"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/measure"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/measure"
 )
 
 // MaxPolicy is the maximum length of an ACL in bytes.

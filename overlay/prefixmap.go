@@ -4,7 +4,7 @@ import (
 	"errors"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 )
 
 // PrefixMapping gives each host of a LAN the address with the same host bits in another prefix of the same length

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // Resolver has the methods of net.Resolver that return addresses, for libraries that look up a host before they dial.

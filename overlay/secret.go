@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/plaintext"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
 // Secret is text that must stay out of logs. Every way to print it gives "[redacted]"; Reveal returns the text.

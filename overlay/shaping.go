@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/shaping"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/shaping"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/planet"
 )

@@ -10,10 +10,10 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
 // Status is a snapshot of what this gateway knows. It does not change after

@@ -9,13 +9,13 @@ import (
 	"path/filepath"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/announce"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
 // CloseForTakeover is CloseToRestart without a gap. It leaves interface, addresses, routes, sysctls and nftables

@@ -8,7 +8,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 func TestInterfaceIsTakenOverOnlyByTheSameGateway(t *testing.T) {

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // DefaultTicketTTL is the lifetime of a ticket whose request sets none: 24 hours.

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // UnreachableError says why a host of the mesh is unreachable. It matches ErrNoPath if its

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/wanemu"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/wanemu"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

@@ -23,9 +23,9 @@ var testSupport = []string{
 
 // pure lists the packages whose results depend on their arguments only: no socket, file or clock.
 var pure = []string{
-	"overlay/internal/routing/engine", "overlay/internal/routing/policy", "overlay/internal/routing/site", "overlay/internal/records/record", "overlay/internal/identity/trust", "overlay/internal/records/wire",
-	"overlay/internal/datapath/codel", "overlay/internal/datapath/fq", "overlay/internal/datapath/autorate", "overlay/internal/support/netmap",
-	"kubeinit/internal/plan", "kubeinit/internal/etcdtune", "internal/natbox", "internal/shaper",
+	"overlay/internal/model/...",
+	"overlay/internal/datapath/codel", "overlay/internal/datapath/fq", "overlay/internal/datapath/autorate",
+	"kubeinit/internal/model/plan", "kubeinit/internal/model/etcdtune", "internal/natbox", "internal/shaper",
 }
 
 // effects is what a pure package must not import. For package time, see TestPurePackagesReadNoClock.
@@ -103,14 +103,14 @@ var rules = []rule{
 	},
 	{
 		name:   "only hostnet and the lab use netlink",
-		except: []string{"overlay/internal/routing/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
+		except: []string{"overlay/internal/host/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
 	},
 	{
 		name:   "only lpm uses bart: the compiler instantiates its generic types again in every package that reaches them",
-		except: []string{"overlay/internal/support/lpm"}, tests: true, deny: []string{"github.com/gaissmai/bart/..."},
+		except: []string{"overlay/internal/model/lpm"}, tests: true, deny: []string{"github.com/gaissmai/bart/..."},
 	},
 	{
 		name:   "only gossip uses memberlist, and labels its metrics",
-		except: []string{"overlay/internal/records/gossip/..."}, tests: true, deny: []string{"github.com/hashicorp/memberlist/...", "github.com/hashicorp/go-metrics/..."},
+		except: []string{"overlay/internal/peering/gossip/..."}, tests: true, deny: []string{"github.com/hashicorp/memberlist/...", "github.com/hashicorp/go-metrics/..."},
 	},
 }

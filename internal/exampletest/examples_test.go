@@ -45,7 +45,7 @@ var checks = []struct {
 	{"*/*.go", func(*testing.T, string, string, string) {}}, // TestGoExamplesWorkOutsideTheModule
 	{"README.md", linksEveryExample},
 	{"*/meshd*.yaml", parsedIn("meshd/internal/conf")},
-	{"*/cluster.yaml", parsedIn("kubeinit/internal/inventory")},
+	{"*/cluster.yaml", parsedIn("kubeinit/internal/model/inventory")},
 	{"*/meshd.service", equalTo(meshunit.Text(meshunit.Program))}, // meshd's integration tests run systemd-analyze on it
 	{"*/keepalived.conf", equalTo(meshlab.Keepalived)},            // meshlab's integration tests run keepalived with it
 	{"openwrt/meshd.init", startsMeshdUnderProcd},

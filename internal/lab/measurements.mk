@@ -52,7 +52,7 @@ bin/tools/shapepod-0.3.0: $(PODSHAPER)/testdata/shapepod/main.go
 		sed s,internal/testbed/agent,kubeinit/planet-agent/internal, $(CURDIR)/$< >shapepod/main.go && $(STATIC) -o $(CURDIR)/$@ ./shapepod
 
 bench-ephemeral: ## state, memory and join time of an issuer over a year of 1,000 ephemeral joins a day; four minutes
-	go test -run '^$$' -bench YearOfEphemeralJoins -benchtime 1x -timeout 60m ./overlay/internal/identity/ca
+	go test -run '^$$' -bench YearOfEphemeralJoins -benchtime 1x -timeout 60m ./overlay/internal/admission/ca
 
 # go test would print a line of its own after the summary.
 LEAVES  ?= 100 1000 10000

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
 // Lie is an attack by a malicious gateway with a valid certificate.

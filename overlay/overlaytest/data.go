@@ -10,8 +10,8 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // RuleData is the invariant that packets between two gateways arrive while the path between them

@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // Gateway is one gateway of a World. Call its methods from the goroutine that owns the World.

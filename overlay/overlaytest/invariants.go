@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // Fault is a violation of an invariant by a gateway.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // lawful gives f a world of four running gateways in which nothing is wrong,

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
 // leanAbove is the number of gateways above which a World saves on what grows with its square:

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/gossip"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/gossip"
 )
 
 func TestOnlyTheStandbyIsBelievedAboutItsMate(t *testing.T) {

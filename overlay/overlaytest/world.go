@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
 // WorldOptions describe a World. The zero value of every field but Gateways is

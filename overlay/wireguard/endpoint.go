@@ -15,7 +15,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // Endpoint is the local end of the tunnels to some peers. Create one with Open. All methods are safe

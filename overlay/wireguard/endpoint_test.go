@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
 )
 
 // end is an Endpoint over a device in memory.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 func TestOnlyARunningClockIsALockout(t *testing.T) {

@@ -36,7 +36,7 @@ var engines = suite{
 }
 
 // wgbenchPackage is the program that is a gateway with either device.
-const wgbenchPackage = "github.com/planetmesh/planetmesh/overlay/internal/support/wgbench"
+const wgbenchPackage = "github.com/planetmesh/planetmesh/overlay/internal/diagnosis/wgbench"
 
 // engine is a way to connect the sites: the first so many sides are ours.
 type engine struct{ ours int }

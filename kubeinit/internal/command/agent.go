@@ -7,10 +7,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/node/apiproxy"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 )
 
 // newAgent returns the hidden commands that kubeinit runs on hosts.

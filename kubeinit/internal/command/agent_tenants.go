@@ -8,11 +8,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/isolation"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/tenant"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/tenant"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/node/apiproxy"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
 )
 
 // newAgentTenants returns the commands that run on the nodes of a test bed.

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
 func newBundle() *cobra.Command {

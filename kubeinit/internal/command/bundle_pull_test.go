@@ -24,7 +24,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
 )
 
 func must[T any](v T, err error) T {

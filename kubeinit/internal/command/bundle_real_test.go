@@ -9,12 +9,12 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/action/actiontest"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action/actiontest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
 func TestRealRegistryImageIsImportedWithItsDigestAndPinned(t *testing.T) {

@@ -21,7 +21,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
 )
 
 // Programs that say what the real ones say.

@@ -3,7 +3,7 @@ package command
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
 func newCerts() *cobra.Command {

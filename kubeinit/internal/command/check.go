@@ -8,10 +8,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
 )
 
 func newCheck() *cobra.Command {

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
 // mustCheck runs check --json, expects exit code 3, and returns the findings.

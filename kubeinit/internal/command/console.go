@@ -11,11 +11,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/report"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/ui"
 )
 
 // console connects an operation to the streams and the environment of a command.

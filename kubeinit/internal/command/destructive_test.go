@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
 // These commands destroy nothing but their output file, and these flags let no command destroy more.

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 )
 
 // runOne runs one command under an empty root command.
@@ -30,7 +30,7 @@ func TestArgumentsAreCheckedBeforeLogin(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", bin)
-	file := filepath.Join("..", "inventory", "testdata", "reference.yaml")
+	file := "../model/inventory/testdata/reference.yaml"
 	for _, tt := range []struct {
 		cmd  func() *cobra.Command
 		args []string
@@ -77,7 +77,7 @@ func TestRestoreRefusesBadFilesBeforeItConnects(t *testing.T) {
 	for _, tt := range []struct{ identity, want string }{
 		{"", ".config/kubeinit/backup.key"}, {plain, "not an age identity file"}, {key, "etcd restore takes a plain etcd snapshot"},
 	} {
-		code, problem := runOne(t, newRestore(), "-f", filepath.Join("..", "inventory", "testdata", "reference.yaml"), "--from", plain, "--identity", tt.identity)
+		code, problem := runOne(t, newRestore(), "-f", "../model/inventory/testdata/reference.yaml", "--from", plain, "--identity", tt.identity)
 		if code == 0 || !strings.Contains(problem, tt.want) {
 			t.Errorf("exit code %d, want %q in\n%s", code, tt.want, problem)
 		}

@@ -40,7 +40,7 @@ func TestMissingInventoryIsAMistake(t *testing.T) {
 }
 
 func TestFirewallRulesNeedNoHost(t *testing.T) {
-	file := filepath.Join("..", "inventory", "testdata", "reference.yaml")
+	file := "../model/inventory/testdata/reference.yaml"
 	for kind, want := range map[string]string{"nft": "tcp dport", "vyos": "set firewall"} {
 		if out, _ := mustRun(t, cli.ExitDone, "check", "-f", file, "--firewall", kind); !strings.Contains(out, want) {
 			t.Errorf("rules for %s:\n%s", kind, out)
@@ -50,7 +50,7 @@ func TestFirewallRulesNeedNoHost(t *testing.T) {
 }
 
 func TestResetOfEverythingWantsAYes(t *testing.T) {
-	file := filepath.Join("..", "inventory", "testdata", "reference.yaml")
+	file := "../model/inventory/testdata/reference.yaml"
 	if _, problem := mustRun(t, cli.ExitUsage, "reset", "-f", file); !strings.Contains(problem, "--yes") {
 		t.Errorf("says %q", problem)
 	}
@@ -59,7 +59,7 @@ func TestResetOfEverythingWantsAYes(t *testing.T) {
 }
 
 func TestDrainOfNoTimeIsAMistake(t *testing.T) {
-	mustRun(t, cli.ExitUsage, "upgrade", "-f", filepath.Join("..", "inventory", "testdata", "reference.yaml"), "--drain-timeout", "-1s")
+	mustRun(t, cli.ExitUsage, "upgrade", "-f", "../model/inventory/testdata/reference.yaml", "--drain-timeout", "-1s")
 }
 
 func TestUnreachableHostIsNamed(t *testing.T) {

@@ -59,12 +59,12 @@ var findingID = regexp.MustCompile(`(?m)(?:\b(?:say|add\w*)\(|\bID: |\bid, [a-z,
 
 // TestManualListsEveryFinding compares the IDs in the manual with those in the code.
 func TestManualListsEveryFinding(t *testing.T) {
-	files, err := filepath.Glob("../preflight/check_*.go")
+	files, err := filepath.Glob("../operations/preflight/check_*.go")
 	if err != nil {
 		t.Fatal(err)
 	}
 	inCode := map[string]bool{"containerd-old": true} // composed from the name of a program
-	for _, name := range append(files, "../preflight/findings.go", "../cluster/manual_steps.go", "../cluster/source.go", "../cluster/upgrade.go") {
+	for _, name := range append(files, "../operations/preflight/findings.go", "../operations/cluster/manual_steps.go", "../operations/cluster/source.go", "../operations/cluster/upgrade.go") {
 		if !strings.HasSuffix(name, "_test.go") {
 			for _, m := range findingID.FindAllStringSubmatch(mustReadText(t, name), -1) {
 				inCode[m[1]] = true

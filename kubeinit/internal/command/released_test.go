@@ -4,9 +4,9 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/status"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/report"
 )
 
 func TestReleasedCommandsAndFlagsStay(t *testing.T) {

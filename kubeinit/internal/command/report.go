@@ -7,8 +7,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/report"
 )
 
 func newReport() *cobra.Command { return newReportWith(console) }

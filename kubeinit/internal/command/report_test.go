@@ -9,12 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/report"
 )
 
 func TestReportFlagsSelectTheRunAndTheFormat(t *testing.T) {

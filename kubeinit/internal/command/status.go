@@ -9,10 +9,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/status"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/report"
 )
 
 func newStatus() *cobra.Command {

@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/status"
 )
 
 func TestWhatANodeSaysOfItselfCannotDriveTheTerminal(t *testing.T) {

@@ -6,8 +6,8 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/tenant"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/tenant"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
 func TestTenantFlagsAreCheckedBeforeAnyHostIsAsked(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
 )
 
 // Scripts of the package kubelet, as Debian's tools would write them.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
 // faultInventory is a part of the reference deployment. The machine lb is an unrelated host on the LAN of site 10.

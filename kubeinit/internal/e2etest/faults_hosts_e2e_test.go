@@ -5,7 +5,7 @@ package e2etest
 import (
 	"strings"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
 // hostFaults are faults of a host itself.

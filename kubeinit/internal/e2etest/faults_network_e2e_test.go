@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
 // portFaults are ports that are closed, by firewalls of hosts and of gateways, or taken.

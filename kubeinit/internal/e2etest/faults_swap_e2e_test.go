@@ -14,7 +14,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
 // swapReturns is a host with two swap files. The host runs in QEMU, because the laboratory's machines share a kernel

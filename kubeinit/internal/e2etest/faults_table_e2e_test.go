@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
 // faultsPage is the variable that names the page whose table a successful run updates. The rows of faults that did not

@@ -11,9 +11,9 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/node/apiproxy"
 )
 
 func TestRecoveryWithThreeControlPlanes(t *testing.T) {

@@ -13,8 +13,8 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // Endpoint is the virtual endpoint of a peer: WireGuard keeps it for ever, and SetPath decides where

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/crypto/blake2s"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // Datagrams that are not WireGuard (docs/dev/protocol.md, section 3):

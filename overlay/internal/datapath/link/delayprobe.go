@@ -1,6 +1,6 @@
 package link
 
-import "github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+import "github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 
 // SendDelayProbe probes a peer on the path of its packets; the reply goes to the handler. The probe measures the
 // underlay, so impairments do not hold it. Without a path nothing is sent. Safe for concurrent use.

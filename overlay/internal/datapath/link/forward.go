@@ -8,7 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // RelayLimits bound the traffic that this gateway relays for others.

@@ -5,8 +5,8 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // A framed probe has the header and the length of a WireGuard message, so that a firewall which filters

@@ -10,7 +10,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/replay"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // Holder is the impairment hook: it may take a probe, a reply or gossip for a peer, and send a copy

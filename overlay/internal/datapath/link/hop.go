@@ -10,7 +10,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/internal/memlimit"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // The kernel's WireGuard can only send whole packets to UDP addresses. A peer that is reached through

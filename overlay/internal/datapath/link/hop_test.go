@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // The kernel itself is in make kernel. Here the port sends in its place, as nftables makes it seem.

@@ -16,8 +16,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/tlstunnel"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // Errors that callers branch on.

@@ -10,8 +10,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // plenty is more than any test sends.

@@ -7,7 +7,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/device"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 func TestHandshakeResponseWaitsForThePath(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // rttCache has the RTTs of the direct paths that were probed last, for the AQM of the receive buffer. Paths with

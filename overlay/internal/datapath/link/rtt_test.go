@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 func TestRTTIsKnownForDirectDataOnly(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/memlimit"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // A filter may match the gateway's UDP port, or a flow that it has classified. The path from a second port is

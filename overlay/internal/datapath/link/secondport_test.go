@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 func TestFramedProbesAndWireGuardPassFromASecondPort(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // oddBind is a bind that opens, reads and sends as the test says.

@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 func TestMain(m *testing.M) {

@@ -9,7 +9,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // tlsEndpoint is the endpoint at the other end of a TLS connection or of a second port. Immutable.

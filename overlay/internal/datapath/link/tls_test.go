@@ -10,7 +10,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 func TestEverythingGoesOverTLS(t *testing.T) {

@@ -3,8 +3,8 @@ package link
 import (
 	"sync/atomic"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // use is what the traffic to a peer says about its path: that it is in use, and that its MTU matters.

@@ -15,7 +15,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
 // wgGateway is a gateway with a WireGuard device on its Port.

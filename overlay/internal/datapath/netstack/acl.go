@@ -10,7 +10,7 @@ import (
 
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
 // A UDP flow is tracked for one to two flowTime after its last packet, the minimum for a NAT (RFC

@@ -12,7 +12,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
 func newClosedACL() *acl {

@@ -10,7 +10,7 @@ import (
 	"math/big"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // alpn is the application protocol of docs/dev/protocol.md, section 4.

@@ -20,8 +20,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 )
 

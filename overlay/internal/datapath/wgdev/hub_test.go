@@ -15,8 +15,8 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // hub is a network between devices of one test: everybody reaches everybody.

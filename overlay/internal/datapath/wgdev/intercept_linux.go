@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 )
 
 // interceptQueue is how many packets wait for this process: 60 ms at 1 Gbit/s.

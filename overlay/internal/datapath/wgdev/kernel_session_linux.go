@@ -7,7 +7,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // syncEndpoints sets the kernel's endpoints to the validated paths. Without a path, as after a

@@ -18,7 +18,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 )
 
 // Gateway n of the tests below has the overlay address fd00::n and, in the

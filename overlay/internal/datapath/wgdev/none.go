@@ -5,8 +5,8 @@ import (
 	"sync"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // none is a Device that forwards nothing. It starts no goroutine, so it may be used in a

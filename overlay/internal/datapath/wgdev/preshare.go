@@ -3,8 +3,8 @@ package wgdev
 import (
 	"errors"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // Presharer is a Device that supports preshared keys (WireGuard paper, section 5.2).

@@ -3,7 +3,7 @@ package wgdev
 import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgfast"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // Queues are the send queues of a device. The methods are those of wgfast.Device, and safe for concurrent use.

@@ -16,8 +16,8 @@ import (
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // Constants of the protocol, as wireguard-go has them.

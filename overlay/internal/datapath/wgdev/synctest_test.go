@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 )
 
 // If this fails, it fails with the whole process: "receive on synctest channel

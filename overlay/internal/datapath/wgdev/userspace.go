@@ -12,8 +12,8 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // userspace is a Device in this process, around a Driver.

@@ -10,8 +10,8 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgfast"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // fast is the driver over package wgfast.

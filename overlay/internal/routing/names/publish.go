@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // Settings are the fields of overlay.Names, which documents them. Hosts have the addresses of the LAN.

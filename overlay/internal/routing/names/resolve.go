@@ -9,8 +9,8 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
 // maxAliases is the length of the longest chain of CNAME records, as max-query-restarts in unbound.conf(5).

@@ -8,7 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // reverseName returns the name of an address below in-addr.arpa (RFC 1035) or ip6.arpa (RFC 3596).

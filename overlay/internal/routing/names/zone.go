@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 )
 
 // ResolverFiles name the DNS servers of a Linux host. The second file has the servers behind the stub listener of

@@ -8,12 +8,12 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
 // scratch is the memory of one pass, reused by the next. Nothing in it is valid after the pass.

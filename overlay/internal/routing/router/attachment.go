@@ -12,11 +12,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
 )
 
 // validateAttachments reports every error in the list. mesh is the name of the overlay interface.

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
 func TestOnlyANewACLEndsThePauseAfterASlowCheck(t *testing.T) {

@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // The names of the checks of the host. They are stable.

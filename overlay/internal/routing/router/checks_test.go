@@ -8,8 +8,8 @@ import (
 	"testing/fstest"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
 // newChecks returns those of a gateway with wan0 and a LAN on eth1.10, and sysctls below net as name=value.

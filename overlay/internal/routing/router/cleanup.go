@@ -8,8 +8,8 @@ import (
 	"net"
 	"path/filepath"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
 // CleanupConfig names a gateway that does not run. The fields are those of Config and DatapathConfig.

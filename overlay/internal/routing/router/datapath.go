@@ -4,8 +4,8 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
 // DatapathKind is overlay.Datapath, which documents the values.

@@ -7,10 +7,10 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 

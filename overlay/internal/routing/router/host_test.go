@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
 func TestImpossibleDatapathIsRefused(t *testing.T) {

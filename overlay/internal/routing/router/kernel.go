@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
 // kernel is the Host of a gateway with a TUN device. It uses netlink and nftables.

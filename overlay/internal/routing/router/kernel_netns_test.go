@@ -15,12 +15,12 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 )
 
 // alone is the Port and the Listener of a gateway without peers.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
 // lanLab is a gateway whose LAN can be in different states, and a clock.

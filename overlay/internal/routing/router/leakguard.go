@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
 // leakGuard keeps packets for the mesh from leaving through an uplink, unencrypted and with the uplink's source

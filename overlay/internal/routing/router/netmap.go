@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 )
 
 // CheckMap is the name of the warnings about Config.Map.

@@ -4,9 +4,9 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
 func (h *kernel) LANAddresses(announced []netip.Prefix) (out []netip.Addr) {

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
 func prefixes(texts ...string) []netip.Prefix {

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // The thresholds and timers of docs/dev/forwarding-test.md.

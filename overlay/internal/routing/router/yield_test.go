@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 )
 
 // Samples of one second.

@@ -1,0 +1,145 @@
+// Package backup writes and reads the file from which a cluster can be restored after the loss
+// of all control planes.
+//
+// The file is a tar archive, encrypted with age (age-encryption.org/v1), so that
+// "age -d | tar x" opens it without kubeinit. It holds backup.json, the control plane's files
+// under their own paths, and last etcd.db.
+package backup
+
+import (
+	"archive/tar"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// format changes when an older kubeinit would misread a backup.
+const format = 1
+
+// Names in the archive.
+const (
+	infoName     = "backup.json"
+	snapshotName = "etcd.db"
+)
+
+// PKI are the files that all control planes share; kubeadm derives all other certificates from
+// them (certsToTransfer in cmd/kubeadm/app/phases/copycerts).
+var PKI = []string{
+	kube.Dir + "/pki/ca.crt", kube.Dir + "/pki/ca.key",
+	kube.Dir + "/pki/front-proxy-ca.crt", kube.Dir + "/pki/front-proxy-ca.key",
+	kube.Dir + "/pki/etcd/ca.crt", kube.Dir + "/pki/etcd/ca.key",
+	kube.Dir + "/pki/sa.pub", kube.Dir + "/pki/sa.key",
+}
+
+// files are all files of a backup. Only encryption.File is optional.
+var files = append([]string{kube.DecisionsFile, encryption.File}, PKI...)
+
+// Info describes a backup.
+type Info struct {
+	Format  int       `json:"format"`
+	Cluster string    `json:"cluster"`
+	Host    string    `json:"host"` // the control plane that it was taken from
+	Time    time.Time `json:"time"`
+
+	cas []string // the hashes of the CA, set by Write
+}
+
+// ErrNoData means that there is nothing to back up.
+var ErrNoData = errors.New("no control plane has etcd data")
+
+// Write writes a backup to w, for at least one recipient. It needs neither the API nor quorum.
+// After an error, the data written to w is unusable.
+func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, w io.Writer, to ...age.Recipient) (Info, error) {
+	info := Info{Format: format, Cluster: inv.Cluster.Name, Time: time.Now().UTC().Truncate(time.Second)}
+	members, err := withData(ctx, inv, hosts)
+	if err != nil {
+		return info, err
+	}
+	var (
+		encrypted io.WriteCloser
+		archive   *tar.Writer
+	)
+	// The files are read between saving and downloading the snapshot, so that the encryption
+	// keys are those of its moment.
+	if _, err := etcd.StreamSnapshot(ctx, inv, members, func(plane host.Host, size int64) (io.Writer, error) {
+		ca, err := plane.ReadFile(ctx, ownership.CAFile)
+		if err != nil {
+			return nil, fmt.Errorf("a backup needs %s: %w", ownership.CAFile, err)
+		}
+		info.Host, info.cas = plane.Name(), ownership.Hashes(ca)
+		if encrypted, err = age.Encrypt(w, append([]age.Recipient{withOrigin{to[0], info.cas}}, to[1:]...)...); err != nil {
+			return nil, err
+		}
+		archive = tar.NewWriter(encrypted)
+		if err := addFiles(ctx, archive, plane, info); err != nil {
+			return nil, err
+		}
+		return archive, archive.WriteHeader(&tar.Header{Name: snapshotName, Size: size, Mode: 0o600, ModTime: info.Time})
+	}); err != nil {
+		return info, err
+	}
+	return info, errors.Join(archive.Close(), encrypted.Close())
+}
+
+// withData returns the reachable control planes that have an etcd database.
+func withData(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (map[string]host.Host, error) {
+	members := map[string]host.Host{}
+	var errs []error
+	for _, h := range kube.NewClient(inv, hosts, "").Hosts() {
+		if _, err := h.Stat(ctx, etcd.Database); err == nil {
+			members[h.Name()] = h
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			errs = append(errs, err)
+		}
+	}
+	switch {
+	case len(members) > 0:
+		return members, nil
+	case len(errs) > 0:
+		return nil, errors.Join(errs...)
+	}
+	return nil, ErrNoData
+}
+
+func addFiles(ctx context.Context, archive *tar.Writer, plane host.Host, info Info) error {
+	add := func(name string, text []byte) error {
+		if err := archive.WriteHeader(&tar.Header{Name: name, Size: int64(len(text)), Mode: 0o600, ModTime: info.Time}); err != nil {
+			return err
+		}
+		_, err := archive.Write(text)
+		return err
+	}
+	text, err := json.Marshal(info)
+	if err != nil {
+		return err
+	}
+	if err := add(infoName, text); err != nil {
+		return err
+	}
+	for _, file := range files {
+		text, err := plane.ReadFile(ctx, file)
+		if file == encryption.File && errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return fmt.Errorf("a backup needs %s: %w", file, err)
+		}
+		if err := add(file[1:], text); err != nil {
+			return err
+		}
+	}
+	return nil
+}

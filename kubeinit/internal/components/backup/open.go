@@ -1,0 +1,131 @@
+package backup
+
+import (
+	"archive/tar"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+
+	"filippo.io/age"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+)
+
+// Backup is a backup that was read and verified.
+type Backup struct {
+	Info
+	Decisions *plan.Decisions
+	// Files are PKI and, if Secrets are encrypted, encryption.File, by their path on a host.
+	Files map[string][]byte
+	// Snapshot decrypts the file again for each reader: no plaintext is written to the
+	// workstation's disk.
+	Snapshot action.Content
+
+	file string
+	keys []age.Identity
+}
+
+// Open reads a whole backup and verifies it.
+func Open(file string, keys ...age.Identity) (*Backup, error) {
+	snapshot, small, err := seekSnapshot(file, keys)
+	if err != nil {
+		return nil, err
+	}
+	if err := snapshot.Close(); err != nil {
+		return nil, err
+	}
+	b := &Backup{Files: small, file: file, keys: keys}
+	if err := json.Unmarshal(small["/"+infoName], &b.Info); err != nil {
+		return nil, fmt.Errorf("not a backup of kubeinit: %s: %w", infoName, err)
+	}
+	if b.Format != format {
+		return nil, fmt.Errorf("the backup has format %d; this kubeinit knows format %d", b.Format, format)
+	}
+	for _, name := range files {
+		if len(small[name]) == 0 && name != encryption.File {
+			return nil, fmt.Errorf("the backup has no %s", name)
+		}
+	}
+	if b.Decisions, err = plan.DecodeDecisions(small[kube.DecisionsFile]); err != nil {
+		return nil, err
+	}
+	b.Snapshot, err = etcd.CheckSnapshot(func() (io.ReadCloser, error) {
+		r, _, err := seekSnapshot(file, keys)
+		return r, err
+	})
+	return b, err
+}
+
+// Contents describes the cluster in the backup's snapshot.
+func (b *Backup) Contents() (c etcd.Contents, err error) {
+	f, err := os.Open(b.file)
+	if err != nil {
+		return c, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return c, err
+	}
+	plain, size, err := age.DecryptReaderAt(f, info.Size(), b.keys...)
+	if err != nil {
+		return c, err
+	}
+	r := io.NewSectionReader(plain, 0, size)
+	for archive := tar.NewReader(r); ; {
+		header, err := archive.Next()
+		if err != nil {
+			return c, err
+		}
+		if header.Name == snapshotName {
+			offset, _ := r.Seek(0, io.SeekCurrent) // a SectionReader knows its offset
+			return etcd.ReadContents(io.NewSectionReader(plain, offset, header.Size))
+		}
+	}
+}
+
+// seekSnapshot returns a reader of the snapshot, and the known files before it.
+func seekSnapshot(file string, keys []age.Identity) (_ io.ReadCloser, small map[string][]byte, err error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return nil, nil, err
+	}
+	snapshot, small, err := readFiles(f, keys)
+	if err != nil {
+		return nil, nil, errors.Join(err, f.Close())
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{snapshot, f}, small, nil
+}
+
+// readFiles decrypts a backup up to the start of the snapshot.
+func readFiles(r io.Reader, keys []age.Identity) (snapshot io.Reader, small map[string][]byte, err error) {
+	plain, err := age.Decrypt(r, keys...)
+	if err != nil {
+		return nil, nil, err
+	}
+	archive, small := tar.NewReader(plain), map[string][]byte{}
+	for {
+		header, err := archive.Next()
+		if err != nil {
+			return nil, nil, fmt.Errorf("damaged, or not a backup of kubeinit: no %s: %w", snapshotName, err)
+		}
+		switch name := "/" + header.Name; {
+		case header.Name == snapshotName:
+			return archive, small, nil
+		case header.Name == infoName || slices.Contains(files, name):
+			if small[name], err = io.ReadAll(io.LimitReader(archive, plan.MaxSize)); err != nil {
+				return nil, nil, fmt.Errorf("damaged: %s: %w", header.Name, err)
+			}
+		}
+	}
+}

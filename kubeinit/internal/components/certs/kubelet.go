@@ -1,0 +1,185 @@
+package certs
+
+import (
+	"context"
+	"crypto"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// A kubelet generates a key and a self-signed kubeletCertificate unless they exist (InitializeTLS
+// in cmd/kubelet/app/server.go), and reloads the files when they change (feature
+// ReloadKubeletServerCertificateFile, on since 1.31).
+const (
+	kubeletCertificate = "/var/lib/kubelet/pki/kubelet.crt"
+	// selfSigned is in the issuer's name of the kubelet's own (client-go, GenerateSelfSignedCertKey).
+	selfSigned = "-ca@"
+
+	caCertificate = kube.Dir + "/pki/ca.crt"
+	caKey         = kube.Dir + "/pki/ca.key"
+)
+
+// A kubelet's certificate is renewed when it has less than kubeadm's one year left, so it always
+// outlasts the control-plane certificates that are renewed with it.
+const (
+	year            = 365 * 24 * time.Hour
+	kubeletLifetime = 2 * year
+)
+
+// Kubelet is the action that gives a kubelet a serving certificate from the cluster's CA, for the
+// name and addresses in the inventory. The private key stays on the node.
+//
+// serverTLSBootstrap is not used: it needs an approver that runs for ever, and without one logs
+// and exec stop working when a certificate expires. Timers renew the certificate instead; see exchangeServing.
+type Kubelet struct {
+	API  *kube.Client
+	Node *inventory.Host
+	// Joins says that the host may have yet to become a node.
+	Joins bool
+}
+
+// String is the title of the step.
+func (Kubelet) String() string { return "serving certificate of the kubelet" }
+
+func (k Kubelet) addresses() []net.IP {
+	all := []net.IP{k.Node.NodeIP.AsSlice()}
+	if k.Node.SecondIP.IsValid() {
+		all = append(all, k.Node.SecondIP.AsSlice())
+	}
+	return all
+}
+
+// Observe reads the certificate. One that an administrator configured or signed is left alone.
+func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	change := []phase.Change{{What: k.String(), To: "signed by the cluster's CA"}}
+	cert, err := readCertificate(ctx, h, kubeletCertificate)
+	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := h.Stat(ctx, kube.Dir+"/kubelet.conf"); !k.Joins || !errors.Is(err, fs.ErrNotExist) {
+			return nil, nil
+		}
+		return change, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if strings.Contains(cert.Issuer.CommonName, selfSigned) {
+		return change, nil
+	}
+	ca, err := readCertificate(ctx, h, caCertificate)
+	if err != nil {
+		return nil, err
+	}
+	ours := cert.CheckSignatureFrom(ca) == nil
+	if ours && (servingDue(cert, ca) || slices.ContainsFunc(k.addresses(), func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil })) {
+		return change, nil
+	}
+	return nil, nil
+}
+
+// Apply signs the kubelet's public key. The CA's key is held in memory only.
+func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
+	old, err := readCertificate(ctx, h, kubeletCertificate)
+	if err != nil {
+		return err
+	}
+	ca, err := readCA(ctx, k.API)
+	if err != nil {
+		return err
+	}
+	text, err := sign(ca, k.template(ca.Leaf), old.PublicKey)
+	if err != nil {
+		return err
+	}
+	return h.WriteFile(ctx, kubeletCertificate, text, 0o644)
+}
+
+// sign returns a certificate in PEM.
+func sign(ca tls.Certificate, template *x509.Certificate, key crypto.PublicKey) ([]byte, error) {
+	der, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, key, ca.PrivateKey)
+	return encode(der), err
+}
+
+// encode converts a certificate from DER to PEM.
+func encode(der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
+}
+
+// readCA reads the CA with its key from a control plane.
+func readCA(ctx context.Context, api *kube.Client) (tls.Certificate, error) {
+	plane, err := api.Plane(ctx)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return readCAOn(ctx, plane)
+}
+
+func readCAOn(ctx context.Context, plane host.Host) (tls.Certificate, error) {
+	certText, errCert := plane.ReadFile(ctx, caCertificate)
+	keyText, errKey := plane.ReadFile(ctx, caKey)
+	if err := errors.Join(errCert, errKey); err != nil {
+		return tls.Certificate{}, err
+	}
+	ca, err := tls.X509KeyPair(certText, keyText)
+	if err != nil {
+		return ca, fmt.Errorf("%s: %s: %w", plane.Name(), caKey, err)
+	}
+	return ca, nil
+}
+
+// template describes the serving certificate.
+func (k Kubelet) template(ca *x509.Certificate) *x509.Certificate {
+	template := &x509.Certificate{
+		Subject:  pkix.Name{CommonName: "system:node:" + k.Node.Name, Organization: []string{"system:nodes"}},
+		DNSNames: []string{k.Node.Name}, IPAddresses: k.addresses(),
+		NotBefore: ca.NotBefore, NotAfter: time.Now().Add(kubeletLifetime), // the workstation's clock may be ahead
+		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		BasicConstraintsValid: true,
+	}
+	if template.NotAfter.After(ca.NotAfter) {
+		template.NotAfter = ca.NotAfter
+	}
+	return template
+}
+
+// Verify observes again.
+func (k Kubelet) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, k) }
+
+// Undo does nothing: the file is removed with the node.
+func (Kubelet) Undo(context.Context, host.Host) error { return nil }
+
+// RenewKubelets renews the serving certificates of the named nodes (all if names is empty) that
+// have less than a year left. It goes on after a node that fails.
+func RenewKubelets(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string, log func(line string)) {
+	api := kube.NewClient(inv, hosts, "")
+	for _, n := range inv.Nodes() {
+		if len(names) > 0 && !slices.Contains(names, n.Name) {
+			continue
+		}
+		k := Kubelet{API: api, Node: n}
+		changes, err := k.Observe(ctx, hosts[n.Name])
+		if len(changes) > 0 {
+			if err = k.Apply(ctx, hosts[n.Name], log); err == nil {
+				log(n.Name + ": renewed the " + k.String())
+			}
+		}
+		if err != nil {
+			log(fmt.Sprintf("warning: %s: the %s was not renewed; kubeinit apply does it later: %v", n.Name, k, err))
+		}
+	}
+}

@@ -1,0 +1,81 @@
+package certs
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
+)
+
+// selfSign returns a CA for ten years and its key, in PEM.
+func selfSign(t *testing.T, name string) (cert, key []byte) {
+	t.Helper()
+	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &x509.Certificate{Subject: pkix.Name{CommonName: name}, IsCA: true, BasicConstraintsValid: true, NotBefore: time.Now(), NotAfter: time.Now().Add(10 * year)}
+	der, err := x509.CreateCertificate(rand.Reader, c, c, &private.PublicKey, private)
+	key, errKey := x509.MarshalECPrivateKey(private)
+	if err := errors.Join(err, errKey); err != nil {
+		t.Fatal(err)
+	}
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: key})
+}
+
+func TestKubeletCertificateIsSignedAndRenewed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := kubetest.NewPlane(t, "master01")
+		inv, hosts, _ := kubetest.Planes(h)
+		ca, key := selfSign(t, "kubernetes")
+		own, _ := selfSign(t, "master01-ca@1700000000")
+		foreign, _ := selfSign(t, "campus")
+		put := func(file string, text []byte) {
+			if err := h.WriteFile(t.Context(), file, text, 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		renewed := func() (lines []string) {
+			RenewKubelets(t.Context(), inv, hosts, nil, func(line string) { lines = append(lines, line) })
+			return lines
+		}
+		if changes, err := (Kubelet{API: kube.NewClient(inv, hosts, ""), Node: &inv.Hosts[0], Joins: true}).Observe(t.Context(), h); len(changes) != 1 {
+			t.Errorf("a host that has yet to join: %v, %v", changes, err)
+		}
+		put(caCertificate, ca)
+		put(caKey, key)
+		put(kubeletCertificate, foreign)
+		if got := renewed(); got != nil {
+			t.Errorf("an administrator's certificate: %q", got)
+		}
+		put(kubeletCertificate, own)
+		roots := x509.NewCertPool()
+		roots.AppendCertsFromPEM(ca)
+		for range 9 {
+			first, second := renewed(), renewed()
+			cert, err := readCertificate(t.Context(), h, kubeletCertificate)
+			if err != nil || len(first) > 1 || second != nil {
+				t.Fatalf("%q, then %q, %v", first, second, err)
+			}
+			time.Sleep(year + time.Hour)
+			if _, err := cert.Verify(x509.VerifyOptions{Roots: roots, DNSName: "192.0.2.1"}); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := cert.Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}}); err == nil {
+				t.Fatal("it is a client certificate too")
+			}
+			if old, _ := parseCertificate(own); !old.PublicKey.(*ecdsa.PublicKey).Equal(cert.PublicKey) {
+				t.Fatal("it is not for the kubelet's key")
+			}
+		}
+	})
+}

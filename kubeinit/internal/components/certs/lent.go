@@ -1,0 +1,50 @@
+package certs
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// NodePairs returns the two key pairs of a node that kubeinit cannot log in to. client identifies its
+// kubelet, and no other, until the given time; the kubelet replaces it with a key of its own when it starts.
+func NodePairs(ctx context.Context, api *kube.Client, node *inventory.Host, until time.Time) (client, serving kubeadm.KeyPair, err error) {
+	ca, err := readCA(ctx, api)
+	if err != nil {
+		return client, serving, err
+	}
+	k := Kubelet{Node: node}
+	if serving, err = newPair(ca, k.template(ca.Leaf)); err != nil {
+		return client, serving, err
+	}
+	template := k.template(ca.Leaf)
+	template.DNSNames, template.IPAddresses, template.NotAfter = nil, nil, until
+	template.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
+	client, err = newPair(ca, template)
+	return client, serving, err
+}
+
+func newPair(ca tls.Certificate, template *x509.Certificate) (kubeadm.KeyPair, error) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return kubeadm.KeyPair{}, err
+	}
+	cert, err := sign(ca, template, key.Public())
+	if err != nil {
+		return kubeadm.KeyPair{}, err
+	}
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	return kubeadm.KeyPair{
+		Certificate: cert,
+		Key:         pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}),
+	}, err
+}

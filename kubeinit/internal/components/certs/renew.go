@@ -1,0 +1,129 @@
+package certs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Renew has kubeadm renew the certificates of the named control planes (all if names is
+// empty), and restarts the components: one host and one pod at a time, each after the previous
+// one is ready. etcd must be healthy before each host. If no API server responds, as when all
+// certificates have expired, there is no availability to protect, and Renew waits only after
+// the last host.
+func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string, log func(line string)) error {
+	var planes []*inventory.Host
+	for _, h := range inv.With(inventory.ControlPlane) {
+		if len(names) == 0 || slices.Contains(names, h.Name) {
+			planes = append(planes, h)
+		}
+	}
+	for _, name := range names {
+		if !slices.ContainsFunc(planes, func(h *inventory.Host) bool { return h.Name == name }) {
+			return cli.Usage(fmt.Errorf("%s is not a control plane", name))
+		}
+	}
+	api := kube.NewClient(inv, hosts, "")
+	_, err := api.Plane(ctx)
+	if errors.Is(err, kube.ErrNoCluster) || ctx.Err() != nil {
+		return err
+	}
+	r := &renewal{api: api, inv: inv, log: log, up: err == nil}
+	if !r.up {
+		log("no API answers: " + err.Error())
+	}
+	for _, h := range planes {
+		if err := r.renew(ctx, h, hosts[h.Name]); err != nil {
+			return fmt.Errorf("renew certificates of %s: %w", h.Name, err)
+		}
+	}
+	if r.up {
+		return nil
+	}
+	for _, h := range planes {
+		if err := kube.WaitReady(ctx, kube.ReadyTimeout, h, hosts[h.Name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *renewal) renew(ctx context.Context, h *inventory.Host, m host.Host) error {
+	if r.up {
+		if err := r.api.CheckEtcd(ctx); err != nil {
+			return err
+		}
+	}
+	if err := r.addNames(ctx, h, m); err != nil {
+		return err
+	}
+	old, err := readCertificate(ctx, m, etcdCertificate)
+	if err != nil {
+		return err
+	}
+	if err := m.WriteFile(ctx, renewingFile, nil, 0o600); err != nil {
+		return err
+	}
+	if _, err := m.Run(ctx, host.Command{Args: []string{"kubeadm", "certs", "renew", "all"}}); err != nil {
+		return err
+	}
+	cert, err := readCertificate(ctx, m, etcdCertificate)
+	if err != nil {
+		return err
+	}
+	if cert.Equal(old) {
+		return fmt.Errorf("%s was not renewed: it is the same as before", etcdCertificate)
+	}
+	r.log(fmt.Sprintf("%s: renewed until %s", h.Name, cert.NotAfter.Format(time.DateOnly)))
+	for _, p := range kube.StaticPods {
+		if err := r.restart(ctx, h, m, p, cert.SerialNumber.Text(16)); err != nil {
+			return fmt.Errorf("restart %s: %w", p.Name, err)
+		}
+		r.log(fmt.Sprintf("%s: %s restarted", h.Name, p.Name))
+	}
+	return m.Remove(ctx, renewingFile)
+}
+
+// restartScript moves a static pod's manifest away until its port is closed, and always moves
+// it back. The manifest is parked on disk, because a copy that is lost in a reboot would
+// remove the pod for good. If the script is killed, the next run picks up the parked manifest.
+const restartScript = kube.ListensFunc + `set -u
+from=$1/manifests/$2.yaml aside=$1/kubeinit-$2.yaml left=$4
+[ -e "$from" ] || [ -e "$aside" ] || { echo "$from is missing" >&2; exit 1; }
+trap '[ ! -e "$aside" ] || mv -f "$aside" "$from"' EXIT
+trap 'exit 1' HUP INT TERM
+[ ! -e "$from" ] || mv -f "$from" "$aside" || exit
+while listens "$3"; do
+	[ "$left" -gt 0 ] || { echo "$2 did not stop" >&2; exit 1; }
+	left=$((left - 1))
+	sleep 1
+done
+`
+
+// restart runs the script as a unit, which outlives the connection. mark differs for each
+// renewal, so that the unit is not mistaken for an earlier one.
+func (r *renewal) restart(ctx context.Context, h *inventory.Host, m host.Host, p kube.StaticPod, mark string) error {
+	_, err := host.RunUnit(ctx, m, "renew-"+p.Name, host.Command{Args: []string{
+		"sh", "-c", restartScript, "kubeinit-renew", "/etc/kubernetes", p.Name, strconv.Itoa(p.Port), strconv.Itoa(kube.StopSeconds), mark,
+	}})
+	if err != nil || !r.up {
+		return err
+	}
+	return p.Wait(ctx, h, m)
+}
+
+// renewal is one run of Renew.
+type renewal struct {
+	api *kube.Client
+	inv *inventory.Inventory
+	log func(string)
+	up  bool // the API responded at the start
+}

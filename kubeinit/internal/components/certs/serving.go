@@ -1,0 +1,104 @@
+package certs
+
+import (
+	"bytes"
+	"context"
+	"crypto/x509"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// servingAnnotation is the annotation of a Node through which the kubelet's serving certificate is renewed. The node puts
+// its certificate there, a control plane replaces the certificate by a newer one for the same key and names, and the node
+// installs the newer one. No side needs SSH or a new right, and a node whose Node was deleted gets nothing. The value is
+// PEM in base64.
+const servingAnnotation = "kubeinit/serving-certificate"
+
+// servingDue reports whether a renewal is due and would extend a certificate.
+func servingDue(cert, ca *x509.Certificate) bool {
+	return time.Until(cert.NotAfter) < year && cert.NotAfter.Before(ca.NotAfter)
+}
+
+// isServing reports whether the CA has signed a certificate for the kubelet of a node, and only for serving.
+func isServing(cert, ca *x509.Certificate, node string) bool {
+	return cert.CheckSignatureFrom(ca) == nil && cert.Subject.CommonName == "system:node:"+node &&
+		slices.Equal(cert.ExtKeyUsage, []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth})
+}
+
+// annotated returns the valid serving certificate in a Node's annotation, or nil.
+func annotated(n *kubeobj.Node, ca *x509.Certificate) *x509.Certificate {
+	text, _ := base64.StdEncoding.DecodeString(n.Metadata.Annotations[servingAnnotation]) // damaged text is no certificate
+	cert, err := parseCertificate(text)
+	if err != nil || !isServing(cert, ca, n.Metadata.Name) {
+		return nil
+	}
+	return cert
+}
+
+func annotate(ctx context.Context, api *kube.Client, node string, certificate []byte) error {
+	_, err := api.Kubectl(ctx, "annotate", "--overwrite", "node", node, servingAnnotation+"="+base64.StdEncoding.EncodeToString(certificate))
+	return err
+}
+
+// exchangeServing is the node's part. It uses the API only while a renewal is due.
+func exchangeServing(ctx context.Context, h host.Host, log func(line string)) error {
+	own, ownErr := readCertificate(ctx, h, kubeletCertificate)
+	if errors.Is(ownErr, fs.ErrNotExist) { // an administrator has configured another file
+		return nil
+	}
+	ca, err := readCertificate(ctx, h, caCertificate)
+	if err := errors.Join(ownErr, err); err != nil || !isServing(own, ca, h.Name()) || !servingDue(own, ca) {
+		return err
+	}
+	api := kube.NodeClient(h)
+	node, err := kube.Get[kubeobj.Node](ctx, api, "node", h.Name())
+	if node == nil {
+		return errors.Join(fmt.Errorf("cannot read the Node %s", h.Name()), err)
+	}
+	switch found := annotated(node, ca); {
+	case found != nil && found.Equal(own):
+		return nil
+	case found != nil && found.NotAfter.After(own.NotAfter) && bytes.Equal(found.RawSubjectPublicKeyInfo, own.RawSubjectPublicKeyInfo):
+		log("installing the kubelet's serving certificate until " + found.NotAfter.Format(time.DateOnly))
+		return h.WriteFile(ctx, kubeletCertificate, encode(found.Raw), 0o644)
+	}
+	log("asking the control planes to renew the kubelet's serving certificate")
+	return annotate(ctx, api, h.Name(), encode(own.Raw))
+}
+
+// signServing is the control plane's part. It grants no name or address that the CA has not granted to that node before.
+func signServing(ctx context.Context, api *kube.Client, log func(line string)) error {
+	nodes, err := kube.List[kubeobj.Node](ctx, api, "nodes")
+	if err != nil || !slices.ContainsFunc(nodes, func(n kubeobj.Node) bool { return n.Metadata.Annotations[servingAnnotation] != "" }) {
+		return err
+	}
+	ca, err := readCA(ctx, api)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, n := range nodes {
+		old := annotated(&n, ca.Leaf)
+		if old == nil || !servingDue(old, ca.Leaf) {
+			continue
+		}
+		template := Kubelet{Node: &inventory.Host{Name: n.Metadata.Name}}.template(ca.Leaf)
+		template.DNSNames, template.IPAddresses = old.DNSNames, old.IPAddresses
+		text, err := sign(ca, template, old.PublicKey)
+		if err == nil {
+			log("renewing the serving certificate of the kubelet on " + n.Metadata.Name)
+			err = annotate(ctx, api, n.Metadata.Name, text)
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}

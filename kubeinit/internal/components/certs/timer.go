@@ -1,0 +1,50 @@
+package certs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Unit names the systemd service and the timer that renew certificates.
+const Unit = "kubeinit-certs"
+
+// RenewOwn is one run of the timer on the node h. A control plane renews its own certificates, and signs the serving
+// certificates of kubelets.
+func RenewOwn(ctx context.Context, cluster string, h host.Host, address netip.Addr, log func(line string)) error {
+	if _, err := h.Stat(ctx, kube.AdminConf); errors.Is(err, fs.ErrNotExist) {
+		return exchangeServing(ctx, h, log)
+	}
+	inv := &inventory.Inventory{Hosts: []inventory.Host{{Name: h.Name(), NodeIP: address, Roles: []inventory.Role{inventory.ControlPlane}}}}
+	api := kube.NewClient(inv, map[string]host.Host{h.Name(): h}, "")
+	return errors.Join(renewPlane(ctx, cluster, inv, h, log), exchangeServing(ctx, h, log), signServing(ctx, api, log), exchangeServing(ctx, h, log))
+}
+
+// renewPlane renews what is due on the control plane h, which is the only host of inv.
+func renewPlane(ctx context.Context, cluster string, inv *inventory.Inventory, h host.Host, log func(line string)) (err error) {
+	hosts := map[string]host.Host{h.Name(): h}
+	due, err := FindDue(ctx, inv, hosts)
+	if err != nil || len(due.Reasons) == 0 {
+		return err
+	}
+	for _, reason := range due.Reasons {
+		log(reason)
+	}
+	if _, err := kube.NewClient(inv, hosts, "").Plane(ctx); err != nil && !due.Broken {
+		return fmt.Errorf("the renewal waits until the API answers, because a restore may be under way: %w", err)
+	}
+	lock, _, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: cluster, Holder: Unit})
+	if err != nil {
+		return err
+	}
+	ctx, release := lock.Hold(ctx)
+	defer func() { err = errors.Join(err, release()) }()
+	return due.Renew(ctx, inv, hosts, log)
+}

@@ -1,0 +1,119 @@
+package encryption
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// installRing writes the key ring to one control plane.
+type installRing struct{ rings *Rings }
+
+// String is the title of the step.
+func (*installRing) String() string { return "file " + File }
+
+// Observe checks that the file exists with mode 0600.
+func (*installRing) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	info, err := h.Stat(ctx, File)
+	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Mode.Perm() != 0o600 {
+		return []phase.Change{{What: "file " + File, To: phase.Secret}}, nil
+	}
+	return nil, err
+}
+
+// Apply writes the file. The journal keeps no previous content: keys are stored nowhere else.
+func (o *installRing) Apply(ctx context.Context, h host.Host, _ func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	made, err := journal.Missing(ctx, h, File)
+	if err != nil {
+		return err
+	}
+	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeFile, Name: File, Absent: true, Made: made}); err != nil {
+		return err
+	}
+	one, err := o.rings.forNew(ctx)
+	if err != nil {
+		return err
+	}
+	text, err := one.encode()
+	if err != nil {
+		return err
+	}
+	return h.WriteFile(ctx, File, text, 0o600)
+}
+
+// Verify observes again.
+func (o *installRing) Verify(ctx context.Context, h host.Host) error {
+	changes, err := o.Observe(ctx, h)
+	if err == nil && len(changes) > 0 {
+		err = fmt.Errorf("%s: no %s", h.Name(), path.Base(File))
+	}
+	return err
+}
+
+// Undo removes it.
+func (*installRing) Undo(ctx context.Context, _ host.Host) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	return intent.Restore(ctx)
+}
+
+// rewriteSecrets encrypts the Secrets of a cluster that stored them in plaintext.
+type rewriteSecrets struct{ rings *Rings }
+
+// String is the title of the step.
+func (*rewriteSecrets) String() string { return "encrypted Secrets" }
+
+// Observe reads the ring's stage. A new cluster starts at the last stage; a running cluster
+// without a ring starts at the first.
+func (e *rewriteSecrets) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	one, err := e.rings.latest(ctx)
+	if err != nil {
+		return nil, err
+	}
+	runs := false
+	if one == nil {
+		if runs, err = e.rings.api.InitialisedElsewhere(ctx, ""); err != nil {
+			return nil, err
+		}
+	}
+	if runs || one != nil && one.next().stage() > one.stage() {
+		return []phase.Change{{What: e.String(), To: "all, rewritten"}}, nil
+	}
+	return nil, nil
+}
+
+// Apply advances the ring to its last stage.
+func (e *rewriteSecrets) Apply(ctx context.Context, _ host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	one, err := e.rings.latest(ctx)
+	if err != nil || one == nil {
+		return errors.Join(err, errors.New("no control plane has "+File))
+	}
+	return e.rings.finish(ctx, *one, log)
+}
+
+// Verify observes again.
+func (e *rewriteSecrets) Verify(ctx context.Context, h host.Host) error {
+	changes, err := e.Observe(ctx, h)
+	if err == nil && len(changes) > 0 {
+		err = errors.New("some Secrets are not encrypted yet")
+	}
+	return err
+}
+
+// Undo does nothing: the change is removed with the cluster.
+func (*rewriteSecrets) Undo(context.Context, host.Host) error { return nil }

@@ -1,0 +1,173 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// leader moves etcd's leadership to the chosen member: the one with the lowest latency to the
+// others, because a write takes a round trip from the leader to its nearest follower. This is
+// a preference: if the member cannot lead, the step only warns. After an election, the next
+// run moves leadership back.
+type leader struct {
+	api    *kube.Client
+	wanted string // host
+	warn   func(string)
+
+	mu          sync.Mutex // guards lastWarning
+	lastWarning string     // the last warning, which is not repeated
+}
+
+// MoveLeader returns the action that moves etcd's leadership to the host wanted. warn may be nil.
+func MoveLeader(api *kube.Client, wanted string, warn func(string)) phase.Action {
+	return &leader{api: api, wanted: wanted, warn: warn}
+}
+
+// Attempts, timeout and poll interval of a leadership transfer.
+const (
+	leaderTries = 3
+	leaderWait  = 20 * time.Second
+	leaderPause = time.Second
+)
+
+// String is the title of the step.
+func (l *leader) String() string { return "etcd leader" }
+
+// Observe reads the current leader.
+func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	plane, err := l.api.Plane(ctx)
+	if errors.Is(err, kube.ErrNoCluster) {
+		if len(l.api.Hosts()) > 0 && l.api.Hosts()[0].Name() == l.wanted {
+			return nil, nil // the first member is the leader
+		}
+		return []phase.Change{{What: l.String(), To: l.wanted}}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	e, err := readClusterState(ctx, l.api, plane)
+	if err != nil {
+		return nil, err
+	}
+	if reason := e.cannotLead(l.wanted); reason != "" {
+		if yet, err := l.joinPending(ctx); err != nil || !yet {
+			fix := "kubeinit status"
+			if e.id(l.wanted) == 0 {
+				fix = "kubeinit apply --redecide chooses another"
+			}
+			l.warnOnce(fmt.Sprintf("%s should be the etcd leader but is not: %s; %s", l.wanted, reason, fix))
+			return nil, err
+		}
+	}
+	if leads := e.leader(); leads != l.wanted {
+		return []phase.Change{{What: l.String(), From: leads, To: l.wanted}}, nil
+	}
+	return nil, nil
+}
+
+// joinPending reports whether the chosen member joins in this run.
+func (l *leader) joinPending(ctx context.Context) (bool, error) {
+	at := slices.IndexFunc(l.api.Hosts(), func(h host.Host) bool { return h.Name() == l.wanted })
+	if at < 0 {
+		return false, nil
+	}
+	_, err := l.api.Hosts()[at].Stat(ctx, kube.AdminConf)
+	if errors.Is(err, fs.ErrNotExist) {
+		return true, nil
+	}
+	return false, err
+}
+
+// warnOnce does not repeat the previous warning.
+func (l *leader) warnOnce(text string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.warn != nil && text != l.lastWarning {
+		l.warn(text)
+	}
+	l.lastWarning = text
+}
+
+// Apply requests the transfer a few times. A repeated refusal, for example because the target
+// lags behind, is not an error: Verify warns.
+func (l *leader) Apply(ctx context.Context, _ host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	plane, err := l.api.Plane(ctx)
+	if err != nil {
+		return err
+	}
+	for try := 1; ; try++ {
+		refusal, err := l.transfer(ctx, plane, log)
+		if err != nil || refusal == nil {
+			return err
+		}
+		log(refusal.Error())
+		if try == leaderTries {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(leaderPause):
+		}
+	}
+}
+
+// transfer makes one attempt. refusal is the leader's reason if it declined.
+func (l *leader) transfer(ctx context.Context, plane host.Host, log func(string)) (refusal, err error) {
+	e, err := readClusterState(ctx, l.api, plane)
+	if err != nil {
+		return nil, err
+	}
+	leads := e.leader()
+	switch {
+	case leads == "":
+		return errors.New("etcd has no leader now"), nil
+	case leads == l.wanted || e.cannotLead(l.wanted) != "":
+		return nil, nil
+	}
+	log(fmt.Sprintf("transferring leadership from %s to %s", leads, l.wanted))
+	_, err = plane.Run(ctx, l.api.EtcdctlCommandOn(leads, "move-leader", strconv.FormatUint(e.id(l.wanted), 16)))
+	if exit, ran := errors.AsType[*host.ExitError](err); ran {
+		return exit, nil
+	}
+	return nil, err
+}
+
+// Verify waits until the member leads, or cannot.
+func (l *leader) Verify(ctx context.Context, h host.Host) error {
+	began := time.Now()
+	for {
+		changes, err := l.Observe(ctx, h)
+		if err == nil && len(changes) == 0 {
+			return nil
+		}
+		if time.Since(began) >= leaderWait {
+			if err == nil {
+				l.warnOnce(fmt.Sprintf("%s is still the etcd leader after a request to transfer to %s; kubeinit apply tries again", changes[0].From, l.wanted))
+			}
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(leaderPause):
+		}
+	}
+}
+
+// Undo does nothing: the cluster works with any leader.
+func (*leader) Undo(context.Context, host.Host) error { return nil }

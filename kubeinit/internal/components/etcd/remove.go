@@ -1,0 +1,80 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// RemoveDead removes the etcd members and Node objects of hosts that will not come back,
+// through a working control plane.
+func RemoveDead(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string) error {
+	a := kube.NewClient(inv, hosts, "")
+	var errs []error
+	for _, name := range names {
+		err := RemoveMember(ctx, a, name, inv.Host(name).NodeIP)
+		if err == nil {
+			_, err = a.Kubectl(ctx, "delete", "node", name, "--ignore-not-found")
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// removeWait covers an election, and the 5 s for which etcd wants its members connected before it
+// allows a change (HealthInterval in server/etcdserver/server.go).
+const removeWait = time.Minute
+
+// RemoveMember removes a host from etcd through another control plane, unless the host is not a member or is the
+// only member. The error matches kube.ErrNoCluster if there is no other control plane.
+func RemoveMember(ctx context.Context, a *kube.Client, name string, address netip.Addr) error {
+	others := a.Without(name)
+	if _, err := others.Plane(ctx); err != nil {
+		return err
+	}
+	// A member that was added and has not started has no name.
+	peer := ", " + PeerURL(address) + ", "
+	err := kube.Poll(ctx, removeWait, func() error {
+		plane, err := others.Plane(ctx)
+		if err != nil {
+			return err
+		}
+		out, err := others.Etcdctl(ctx, plane, "member", "list")
+		members := strings.Split(strings.TrimSpace(out.Stdout), "\n")
+		if err != nil || len(members) == 1 {
+			return err
+		}
+		for _, line := range members {
+			if fields := strings.Split(line, ", "); len(fields) > 2 && (fields[2] == name || fields[2] == "" && strings.Contains(line, peer)) {
+				_, err = others.Etcdctl(ctx, plane, "member", "remove", fields[0])
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("remove etcd member %s: %w", name, err)
+	}
+	return nil
+}
+
+// IsMember reports whether a host is a member of the etcd cluster that serves the API.
+func IsMember(ctx context.Context, a *kube.Client, name string) (bool, error) {
+	plane, err := a.Plane(ctx)
+	if err != nil {
+		return false, err
+	}
+	out, err := a.Etcdctl(ctx, plane, "member", "list", "-w", "json")
+	if err != nil {
+		return false, err
+	}
+	members, err := parseMembers([]byte(out.Stdout))
+	return slices.ContainsFunc(members, func(m memberInfo) bool { return m.Name == name }), err
+}

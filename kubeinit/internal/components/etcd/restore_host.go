@@ -1,0 +1,235 @@
+package etcd
+
+import (
+	"bytes"
+	"context"
+	"path"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+func (r *restoreRun) prepared(ctx context.Context, h host.Host) (bool, error) {
+	state, _, err := r.state(ctx, h)
+	return state == restorePrepared || state == restoreSwitched, err
+}
+
+// minRevisionBump is the minimum by which the new etcd's revision exceeds the snapshot's, so
+// that API watchers notice the change. Kubernetes' documentation advises this value (Operating
+// etcd clusters, Restoring); it is more than a cluster writes in a month. It is not enough if
+// an older snapshot is restored after a newer one: a watcher such as kube-proxy has seen a
+// higher revision and stalls until etcd reaches it. Revisions therefore start at the current
+// time in milliseconds, which grows faster than any cluster writes.
+const minRevisionBump = 1_000_000_000
+
+// revisionTTL is how long an interrupted restore keeps its revision if no host has been
+// prepared yet.
+const revisionTTL = time.Hour
+
+// chooseRevision takes the revision that an earlier run began with: it has to be the same on
+// all members.
+func (r *restoreRun) chooseRevision(begun bool, earlier []int64) {
+	now := time.Now().UnixMilli()
+	r.revision = now
+	for _, e := range earlier {
+		if e > 0 && (begun || now-e < revisionTTL.Milliseconds()) {
+			r.revision = e
+			return
+		}
+	}
+}
+
+// prepareScript unpacks the snapshot for one member, and removes what abandoned restores left.
+const prepareScript = etcdTools + `set -eu
+dir=$2/kubeinit-restore-$3 new=$2/kubeinit-new
+umask 077
+trap 'rm -rf "$new" "$dir.db"; unmount' EXIT
+trap 'exit 1' HUP INT TERM
+utl=$(tool etcdutl)
+rm -rf "$new"
+has=$("$utl" snapshot status -w fields "$dir.db" | sed -n 's/^"Revision" : //p')
+bump=$(($7 - has))
+[ "$bump" -ge "$8" ] || bump=$8
+"$utl" snapshot restore "$dir.db" --data-dir="$new" --name="$4" --initial-advertise-peer-urls="$5" --initial-cluster="$6" --initial-cluster-token="kubeinit-$3" --bump-revision="$bump" --mark-compacted
+for old in "$2"/kubeinit-restore-*; do case $old in "$dir".*) ;; *) rm -rf "$old" ;; esac; done
+sync
+mv "$new" "$dir"
+`
+
+func (r *restoreRun) prepare(ctx context.Context, h host.Host, log func(string)) error {
+	m := r.members[slices.IndexFunc(r.members, func(m restoreMember) bool { return m.h == h })]
+	// Check the tool before an upload that may take minutes.
+	if _, err := h.Run(ctx, r.script("restore-tool", etcdTools+"trap unmount EXIT\ntool etcdutl")); err != nil {
+		return err
+	}
+	if err := h.WriteFile(ctx, path.Join(kube.EtcdData, "kubeinit-restore-"+r.id+".revision"), []byte(strconv.FormatInt(r.revision, 10)), 0o600); err != nil {
+		return err
+	}
+	if err := r.upload(ctx, h, r.Snapshot); err != nil {
+		return err
+	}
+	c := r.script("restore", prepareScript, m.name, m.peer, r.cluster, strconv.FormatInt(r.revision, 10), strconv.Itoa(minRevisionBump))
+	c.Output = log
+	_, err := host.RunUnit(ctx, h, "restore", c)
+	return err
+}
+
+// stopped is also true once the new data is in place, when the pods run again or are about to.
+func (r *restoreRun) stopped(ctx context.Context, h host.Host) (bool, error) {
+	state, runs, err := r.state(ctx, h)
+	return state == restoreSwitched || len(runs) == 0, err
+}
+
+// stopScript parks the manifests and waits until the processes have exited: they close their
+// ports before they have flushed everything. A process must stay away for three polls: the kubelet
+// still restarts a container that it was killing for a failed liveness probe.
+const stopScript = kube.ProcessesFunc + `set -u
+etc=$1 left=$4
+shift 4
+for p; do
+	[ ! -e "$etc/manifests/$p.yaml" ] || mv -f "$etc/manifests/$p.yaml" "$etc/kubeinit-$p.yaml" || exit
+	gone=0
+	while :; do
+		if [ -z "$(processes "$p" "=$etc/pki/")" ]; then
+			gone=$((gone + 1))
+			[ "$gone" -lt 3 ] || break
+		else
+			[ "$left" -gt 0 ] || { echo "$p did not stop" >&2; exit 1; }
+			gone=0 left=$((left - 1))
+		fi
+		sleep 1
+	done
+done
+`
+
+// stop stops the API server first, because it would keep writing until etcd is gone.
+func (r *restoreRun) stop(ctx context.Context, h host.Host, log func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	if err := intent.Keep(ctx, journal.Before{
+		Type: journal.TypeCommand, Name: "manifests that lie aside", Commands: [][]string{{"rm", "-f", parkedManifest("etcd"), parkedManifest("kube-apiserver")}},
+	}); err != nil {
+		return err
+	}
+	c := r.script("restore-stop", stopScript, strconv.Itoa(2*kube.StopSeconds), "kube-apiserver", "etcd")
+	c.Output = log
+	_, err = host.RunUnit(ctx, h, "restore-stop", c)
+	return err
+}
+
+func (r *restoreRun) switched(ctx context.Context, h host.Host) (bool, error) {
+	state, _, err := r.state(ctx, h)
+	return state == restoreSwitched, err
+}
+
+// beforeDir is where a member's old data is kept; the name ends with a timestamp.
+const beforeDir = kube.EtcdData + "/kubeinit-before-…"
+
+// exchangeScript can be killed at any point: it moves the old data only while the new data is
+// present.
+const exchangeScript = `set -eu
+dir=$2/kubeinit-restore-$3
+[ -e "$dir/member" ] || exit 0
+if [ -e "$2/member" ]; then
+	before=$2/kubeinit-before-$(date -u +%Y%m%dT%H%M%SZ)
+	mkdir -m 700 "$before"
+	mv "$2/member" "$before/member"
+	echo "the old data lies in $before"
+fi
+mv "$dir/member" "$2/member"
+sync
+`
+
+func (r *restoreRun) exchange(ctx context.Context, h host.Host, log func(string)) error {
+	if r.Keys != nil {
+		if err := r.replaceKeys(ctx, h); err != nil {
+			return err
+		}
+	}
+	c := r.script("restore-switch", exchangeScript)
+	c.Output = log
+	_, err := h.Run(ctx, c)
+	return err
+}
+
+// replaceKeys installs the snapshot's encryption keys. The current ones stay beside the old data,
+// which is unreadable without them.
+func (r *restoreRun) replaceKeys(ctx context.Context, h host.Host) error {
+	old, err := h.ReadFile(ctx, encryption.File)
+	if err != nil || bytes.Equal(old, r.Keys) {
+		return err
+	}
+	kept := path.Join(kube.EtcdData, "kubeinit-encryption-before-"+time.Now().UTC().Format("20060102T150405Z")+".yaml")
+	if err := h.WriteFile(ctx, kept, old, 0o600); err != nil {
+		return err
+	}
+	return h.WriteFile(ctx, encryption.File, r.Keys, 0o600)
+}
+
+// runs says whether the manifest of a pod is back in its place.
+func (r *restoreRun) runs(pod string) func(context.Context, host.Host) (bool, error) {
+	return func(ctx context.Context, h host.Host) (bool, error) {
+		state, runs, err := r.state(ctx, h)
+		return state == restoreSwitched && slices.Contains(runs, pod), err
+	}
+}
+
+func (r *restoreRun) start(pod string) func(context.Context, host.Host, func(string)) error {
+	return func(ctx context.Context, h host.Host, _ func(string)) error {
+		_, err := h.Run(ctx, host.Command{Args: []string{"mv", "-f", parkedManifest(pod), path.Join(kube.Dir, "manifests", pod+".yaml")}})
+		return err
+	}
+}
+
+func (r *restoreRun) serve(ctx context.Context, h host.Host, log func(string)) error {
+	if err := r.start("kube-apiserver")(ctx, h, log); err != nil {
+		return err
+	}
+	return kube.WaitReady(ctx, kube.ReadyTimeout, r.Inventory.Host(h.Name()), h)
+}
+
+// updateNodes removes the nodes that are dead, and gives members that the snapshot does not
+// know as control planes the labels and taint that kubeadm gives them
+// (cmd/kubeadm/app/phases/markcontrolplane).
+func (r *restoreRun) updateNodes(ctx context.Context, h host.Host, log func(string)) error {
+	for _, m := range r.members {
+		if err := kube.WaitReady(ctx, kube.ReadyTimeout, m.of, m.h); err != nil {
+			return err
+		}
+	}
+	for _, name := range r.Dead {
+		if _, err := h.Run(ctx, kube.Kubectl("delete", "node", name, "--ignore-not-found")); err != nil {
+			return err
+		}
+	}
+	for _, m := range r.members {
+		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error {
+			_, err := h.Run(ctx, kube.Kubectl("label", "--overwrite", "node", m.of.Name, kubeadm.ControlPlaneTaint+"=", "node.kubernetes.io/exclude-from-external-load-balancers="))
+			return err
+		}); err != nil {
+			return err
+		}
+		if m.of.Is(inventory.Worker) {
+			continue
+		}
+		if _, err := h.Run(ctx, kube.Kubectl("taint", "--overwrite", "node", m.of.Name, kubeadm.ControlPlaneTaint+":NoSchedule")); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// end removes the restore's marker files.
+func (r *restoreRun) end(ctx context.Context, h host.Host, _ func(string)) error {
+	_, err := h.Run(ctx, r.script("restore-end", `rm -rf "$2/kubeinit-restore-$3" "$2/kubeinit-restore-$3.revision"`))
+	return err
+}

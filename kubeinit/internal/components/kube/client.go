@@ -1,0 +1,251 @@
+package kube
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io/fs"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Client runs kubectl and etcdctl on whichever control plane responds. Its methods are
+// safe for concurrent use.
+type Client struct {
+	planes  []host.Host                 // the first control plane first
+	ipv6    bool                        // etcd members have IPv6 addresses
+	servers map[string]string           // URL of each control plane's API server, by host name
+	kubelet bool                        // it has the credentials of a kubelet, not admin.conf
+	last    atomic.Pointer[cachedPlane] // nil: none is known
+}
+
+// NewClient returns a client for the control planes of inv that are in hosts. It tries the
+// one named first before the others; first may be empty.
+func NewClient(inv *inventory.Inventory, hosts map[string]host.Host, first string) *Client {
+	a := &Client{servers: map[string]string{}}
+	for _, h := range ControlPlanes(inv, first) {
+		a.ipv6 = h.NodeIP.Is6() // the same for all control planes
+		a.servers[h.Name] = "https://" + netip.AddrPortFrom(h.NodeIP, kubeadm.APIPort).String()
+		if machine := hosts[h.Name]; machine != nil {
+			a.planes = append(a.planes, machine)
+		}
+	}
+	return a
+}
+
+// NodeClient returns a client that runs kubectl on a node, with the credentials of its kubelet. It fails
+// with ErrNoCluster until the node has joined.
+func NodeClient(h host.Host) *Client { return &Client{planes: []host.Host{h}, kubelet: true} }
+
+func (a *Client) kubeconfig() string {
+	if a.kubelet {
+		return KubeletConf
+	}
+	return AdminConf
+}
+
+// runOn runs a command that Kubectl made, with the client's credentials.
+func (a *Client) runOn(ctx context.Context, h host.Host, c host.Command) (host.Output, error) {
+	if at := slices.Index(c.Args, AdminConf); at >= 0 {
+		c.Args = slices.Replace(slices.Clone(c.Args), at, at+1, a.kubeconfig())
+	}
+	out, err := h.Run(ctx, c)
+	if exit, ran := errors.AsType[*host.ExitError](err); ran {
+		err = kubeobj.KubectlError(err, strings.Join(exit.Tail, "\n"))
+	}
+	return out, err
+}
+
+// ControlPlanes returns the control planes of inv, beginning with the one named first.
+func ControlPlanes(inv *inventory.Inventory, first string) []*inventory.Host {
+	all := inv.With(inventory.ControlPlane)
+	if at := slices.IndexFunc(all, func(h *inventory.Host) bool { return h.Name == first }); at > 0 {
+		return slices.Concat(all[at:at+1], all[:at], all[at+1:])
+	}
+	return all
+}
+
+// Hosts returns the connected control planes. The caller must not change the slice.
+func (a *Client) Hosts() []host.Host { return a.planes }
+
+// Without returns a client that does not use the named control plane.
+func (a *Client) Without(name string) *Client {
+	planes := slices.DeleteFunc(slices.Clone(a.planes), func(h host.Host) bool { return h.Name() == name })
+	return &Client{planes: planes, ipv6: a.ipv6, servers: a.servers}
+}
+
+// cachedPlane is a control plane whose API responded.
+type cachedPlane struct {
+	plane host.Host
+	at    time.Time
+}
+
+// cacheTTL is how long a successful readiness probe is reused: kubectl costs 0.2 s of CPU
+// time, and most commands come in quick succession.
+const cacheTTL = 10 * time.Second
+
+// cached returns the control plane that responded within cacheTTL, or nil.
+func (a *Client) cached() host.Host {
+	if g := a.last.Load(); g != nil && time.Since(g.at) < cacheTTL {
+		return g.plane
+	}
+	return nil
+}
+
+// ErrNoCluster is the error of a cluster that does not exist yet.
+var ErrNoCluster = errors.New("no control plane has been initialised")
+
+// Retries of an API that does not respond: it may have just been restarted.
+const (
+	planeTries    = 5
+	RetryInterval = 2 * time.Second
+)
+
+// Plane returns a control plane that has admin.conf and reaches a ready API. The error is
+// ErrNoCluster if none has been initialised, or kubeadm is still running.
+func (a *Client) Plane(ctx context.Context) (host.Host, error) {
+	if h := a.cached(); h != nil {
+		return h, nil
+	}
+	for try := 1; ; try++ {
+		h, err := a.FindPlane(ctx)
+		if err == nil || errors.Is(err, ErrNoCluster) || try == planeTries {
+			return h, err
+		}
+		if sleep.For(ctx, RetryInterval) != nil {
+			return nil, err
+		}
+	}
+}
+
+// FindPlane is one attempt of Plane. It prefers a control plane whose own API server is ready:
+// through the endpoint another server may respond while the local etcd member is unhealthy or
+// removed, and etcdctl runs in that member's pod.
+func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
+	var errs []error
+	var other host.Host
+	for _, h := range a.planes {
+		_, err := h.Stat(ctx, a.kubeconfig())
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err == nil {
+			_, err = a.runOn(ctx, h, Kubectl("get", "--raw", "/readyz"))
+		}
+		if err == nil && len(a.planes) > 1 {
+			if _, ownErr := h.Run(ctx, Kubectl("get", "--raw", "/readyz", "--server", a.servers[h.Name()])); ownErr != nil {
+				if other == nil {
+					other = h
+				}
+				continue
+			}
+		}
+		if err == nil {
+			a.last.Store(&cachedPlane{h, time.Now()})
+			return h, nil
+		}
+		if running, unitErr := KubeadmActive(ctx, h); unitErr == nil && running {
+			continue
+		}
+		errs = append(errs, err)
+	}
+	if other != nil {
+		return other, nil
+	}
+	if len(errs) == 0 {
+		return nil, ErrNoCluster
+	}
+	return nil, errors.Join(errs...)
+}
+
+// InitialisedElsewhere reports whether a control plane other than name belongs to a cluster.
+func (a *Client) InitialisedElsewhere(ctx context.Context, name string) (bool, error) {
+	for _, h := range a.planes {
+		if h.Name() == name {
+			continue
+		}
+		if _, err := h.Stat(ctx, AdminConf); !errors.Is(err, fs.ErrNotExist) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// Kubectl returns a kubectl command that uses admin.conf.
+func Kubectl(args ...string) host.Command {
+	return host.Command{Args: append([]string{"kubectl", "--kubeconfig", AdminConf, "--request-timeout", "15s"}, args...)}
+}
+
+// transientErrors are kubectl's messages for an API that is briefly unavailable: the load
+// balancer reloads, etcd elects a leader, or a server starts.
+var transientErrors = []string{
+	"The connection to the server", "Unable to connect to the server", "(ServiceUnavailable)", "(Timeout)",
+	"etcdserver: leader changed", "etcdserver: request timed out", "TLS handshake timeout", "unexpected EOF", "failed to download openapi",
+}
+
+// Run runs a kubectl command on a control plane and retries transient errors. command is
+// called for each attempt; it must be idempotent. The error matches the kubeobj.Reason of the API server.
+func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Output, error) {
+	for try := 1; ; try++ {
+		known := a.cached()
+		h, err := a.Plane(ctx)
+		if err != nil {
+			return host.Output{}, err
+		}
+		out, err := a.runOn(ctx, h, command())
+		if err == nil {
+			a.last.Store(&cachedPlane{h, time.Now()})
+			return out, nil
+		}
+		a.last.Store(nil)
+		exit, ran := errors.AsType[*host.ExitError](err)
+		if known != nil {
+			// The cached control plane may have failed; probe again.
+			now, err := a.Plane(ctx)
+			if err != nil {
+				return out, err
+			}
+			if now != h && try < planeTries {
+				continue
+			}
+		}
+		if !ran || try >= planeTries || !slices.ContainsFunc(transientErrors, func(words string) bool {
+			return strings.Contains(strings.Join(exit.Tail, "\n"), words)
+		}) {
+			return out, err
+		}
+		if sleep.For(ctx, RetryInterval) != nil {
+			return out, err
+		}
+	}
+}
+
+// Kubectl runs kubectl on a control plane and returns its standard output.
+func (a *Client) Kubectl(ctx context.Context, args ...string) (string, error) {
+	out, err := a.Run(ctx, func() host.Command { return Kubectl(args...) })
+	return out.Stdout, err
+}
+
+// Apply creates or updates API objects with server-side apply.
+func (a *Client) Apply(ctx context.Context, objects []byte) error {
+	return a.Input(ctx, objects, "apply", "--server-side", "--field-manager", "kubeinit", "--force-conflicts")
+}
+
+// Input runs a kubectl command that reads objects from its standard input.
+func (a *Client) Input(ctx context.Context, objects []byte, args ...string) error {
+	_, err := a.Run(ctx, func() host.Command {
+		c := Kubectl(slices.Concat(args, []string{"-f", "-"})...)
+		c.Stdin = bytes.NewReader(objects)
+		return c
+	})
+	return err
+}

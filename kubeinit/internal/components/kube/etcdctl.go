@@ -1,0 +1,66 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+)
+
+// EtcdctlCommand returns an etcdctl command for the etcd pod of a control plane.
+func (a *Client) EtcdctlCommand(h host.Host, args ...string) host.Command {
+	return a.EtcdctlCommandOn(h.Name(), args...)
+}
+
+// EtcdctlCommandOn returns an etcdctl command for the pod of the named member. Beside its own
+// address a member listens on the loopback address of the same family (kubeadm,
+// cmd/kubeadm/app/phases/etcd/local.go, getEtcdCommand).
+func (a *Client) EtcdctlCommandOn(member string, args ...string) host.Command {
+	local := "127.0.0.1"
+	if a.ipv6 {
+		local = "[::1]"
+	}
+	return Kubectl(append([]string{
+		"-n", "kube-system", "exec", "etcd-" + member, "--", "etcdctl",
+		"--endpoints=https://" + local + ":2379", "--cacert=/etc/kubernetes/pki/etcd/ca.crt",
+		"--cert=/etc/kubernetes/pki/etcd/healthcheck-client.crt", "--key=/etc/kubernetes/pki/etcd/healthcheck-client.key",
+	}, args...)...)
+}
+
+// podUnavailable are kubectl's messages for a pod that cannot run a command now.
+var podUnavailable = []string{"(NotFound)", "container not found", "unable to upgrade connection", "error dialing backend", "cannot exec in a stopped"}
+
+// Etcdctl runs etcdctl in the pod of the member on a control plane, and in that of another one
+// if there is none: a member that has just joined has no pod in the API for some seconds.
+func (a *Client) Etcdctl(ctx context.Context, plane host.Host, args ...string) (host.Output, error) {
+	out, err := plane.Run(ctx, a.EtcdctlCommand(plane, args...))
+	exit, ran := errors.AsType[*host.ExitError](err)
+	if !ran || !slices.ContainsFunc(podUnavailable, func(words string) bool { return strings.Contains(strings.Join(exit.Tail, "\n"), words) }) {
+		return out, err
+	}
+	for _, other := range a.planes {
+		if other.Name() == plane.Name() {
+			continue
+		}
+		if next, err := plane.Run(ctx, a.EtcdctlCommandOn(other.Name(), args...)); err == nil {
+			return next, nil
+		}
+	}
+	return out, err
+}
+
+// CheckEtcd returns an error unless all etcd members are healthy, so that one may restart.
+func (a *Client) CheckEtcd(ctx context.Context) error {
+	plane, err := a.Plane(ctx)
+	if err != nil {
+		return err
+	}
+	if _, err := a.Etcdctl(ctx, plane, "endpoint", "health", "--cluster"); err != nil {
+		return cli.Hint(fmt.Errorf("etcd is not healthy: %w", err), "repair etcd first: restarting a member could cost its quorum")
+	}
+	return nil
+}

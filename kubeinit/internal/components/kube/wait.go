@@ -1,0 +1,134 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// ReadyTimeout is how long a control-plane component may take to come back.
+const ReadyTimeout = 5 * time.Minute
+
+// pollInterval is the pause between two attempts of Poll.
+const pollInterval = 2 * time.Second
+
+// progressError is the error of a check that is not finished, but has made progress.
+type progressError struct {
+	error
+	done int
+}
+
+// Unwrap gives the cause.
+func (e *progressError) Unwrap() error { return e.error }
+
+// Progress marks the error of a check with how much is done, such as a number of pods.
+func Progress(done int, err error) error { return &progressError{err, done} }
+
+// Deadline ends a wait that has made no progress for Timeout. The wait begins at the first call
+// of Check.
+type Deadline struct {
+	Timeout time.Duration
+
+	since time.Time
+	most  int // only a new maximum is progress: a pod in a crash loop must not extend the wait
+}
+
+// Check takes the error of an attempt. It returns nil while the wait may go on.
+func (d *Deadline) Check(err error) error {
+	if p, ok := errors.AsType[*progressError](err); ok && p.done > d.most {
+		d.most, d.since = p.done, time.Now()
+	}
+	switch {
+	case d.since.IsZero():
+		d.since = time.Now()
+	case time.Since(d.since) < d.Timeout:
+	case d.most > 0:
+		return fmt.Errorf("no progress for %v: %w", d.Timeout, err)
+	default:
+		return fmt.Errorf("not within %v: %w", d.Timeout, err)
+	}
+	return nil
+}
+
+// Poll calls check until it succeeds. After timeout without Progress it returns the last error.
+func Poll(ctx context.Context, timeout time.Duration, check func() error) error {
+	d := Deadline{Timeout: timeout}
+	for {
+		err := check()
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		if err := d.Check(err); err != nil {
+			return err
+		}
+		if sleep.For(ctx, pollInterval) != nil {
+			return ctx.Err()
+		}
+	}
+}
+
+// StaticPod is a control-plane component with the port that it listens on, and the phase of kubeadm init that writes its
+// manifest.
+type StaticPod struct {
+	Name  string
+	Port  int
+	Phase []string
+}
+
+// StaticPods are in the order of a restart. kubeadm does not allow other ports.
+var StaticPods = []StaticPod{
+	{"etcd", 2379, []string{"etcd", "local"}},
+	{"kube-apiserver", kubeadm.APIPort, []string{"control-plane", "apiserver"}},
+	{"kube-controller-manager", 10257, []string{"control-plane", "controller-manager"}},
+	{"kube-scheduler", 10259, []string{"control-plane", "scheduler"}},
+}
+
+// Wait waits until the pod listens, and the API server of its host is ready.
+func (p StaticPod) Wait(ctx context.Context, of *inventory.Host, h host.Host) error {
+	if err := WaitListening(ctx, ReadyTimeout, h, p.Port); err != nil {
+		return cli.Hint(err, "on "+h.Name()+": journalctl -u kubelet")
+	}
+	return WaitReady(ctx, ReadyTimeout, of, h)
+}
+
+// WaitListening waits until a process listens on a TCP port.
+func WaitListening(ctx context.Context, timeout time.Duration, h host.Host, port int) error {
+	return Poll(ctx, timeout, func() error {
+		listens, err := Listens(ctx, h, port)
+		if err == nil && !listens {
+			return fmt.Errorf("%s: nothing listens on port %d", h.Name(), port)
+		}
+		return err
+	})
+}
+
+// Listens reports whether a process listens on a TCP port.
+func Listens(ctx context.Context, h host.Host, port int) (bool, error) {
+	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", ListensFunc + `listens "$1"`, "kubeinit-listen", strconv.Itoa(port)}})
+	if _, ran := errors.AsType[*host.ExitError](err); ran {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// WaitReady waits until the API server on the control plane h is ready, and with it its
+// etcd member. of is the inventory entry of h.
+func WaitReady(ctx context.Context, timeout time.Duration, of *inventory.Host, h host.Host) error {
+	return Poll(ctx, timeout, func() error { return Ready(ctx, of, h) })
+}
+
+// Ready is one attempt of WaitReady.
+func Ready(ctx context.Context, of *inventory.Host, h host.Host) error {
+	server := netip.AddrPortFrom(of.NodeIP, kubeadm.APIPort).String()
+	_, err := h.Run(ctx, Kubectl("--server", "https://"+server, "get", "--raw", "/readyz"))
+	return err
+}

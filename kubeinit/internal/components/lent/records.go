@@ -1,0 +1,212 @@
+package lent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+)
+
+// Record is what the cluster stores about a lent node, from its invitation until it leaves or is revoked.
+//
+// All API objects of a record are called kubeinit-lent-NAME. A ClusterRole owns the others, so that the
+// node removes them all with one request. That role adds three rights to those of every kubelet: to
+// read its Config, to delete its Node, and to delete the role.
+type Record struct {
+	Config  Config
+	Expires time.Time // of the invitation
+	State   State
+	tokenID string
+	owner   string // UID of the ClusterRole
+}
+
+// State says how far a lent node has come.
+type State string
+
+// The states.
+const (
+	Open    State = "open"    // the invitation can be used
+	Used    State = "used"    // it was redeemed, but there is no Node
+	Expired State = "expired" // it has expired, and there is no Node
+	Joined  State = "joined"
+)
+
+const (
+	rbac      = "rbac.authorization.k8s.io"
+	configKey = "config.json"
+)
+
+func objectName(node string) string  { return "kubeinit-lent-" + node }
+func policyName(node string) string  { return "kubeinit-revoked-" + node }
+func kubeletUser(node string) string { return "system:node:" + node }
+
+// object is a Kubernetes object in JSON.
+type object = map[string]any
+
+// stored is the part of a ConfigMap, a Secret or a ClusterRole that is read.
+type stored struct {
+	Metadata kubeobj.Metadata
+	Data     map[string]string
+}
+
+// List returns the records by name, with their state at now.
+func List(ctx context.Context, api *kube.Client, now time.Time) ([]Record, error) {
+	configs, err := kube.List[stored](ctx, api, "configmaps", "-n", "kube-system", "-l", Label)
+	if err != nil || len(configs) == 0 {
+		return nil, err
+	}
+	out, err := api.Kubectl(ctx, "get", "nodes,secrets", "-n", "kube-system", "-o", "name")
+	if err != nil {
+		return nil, err
+	}
+	exists := strings.Fields(out)
+	var all []Record
+	for _, m := range configs {
+		c, err := decodeConfig(m.Data[configKey])
+		expires, timeErr := time.Parse(time.RFC3339, m.Data["expires"])
+		if err := errors.Join(err, timeErr); err != nil {
+			return nil, fmt.Errorf("ConfigMap kube-system/%s: %w", m.Metadata.Name, err)
+		}
+		r := Record{Config: *c, Expires: expires, State: Used, tokenID: m.Data["token-id"]}
+		for _, o := range m.Metadata.OwnerReferences {
+			r.owner = o.UID
+		}
+		switch {
+		case slices.Contains(exists, "node/"+c.Name):
+			r.State = Joined
+		case !now.Before(expires):
+			r.State = Expired
+		case slices.Contains(exists, "secret/"+secretName(r.tokenID)):
+			r.State = Open
+		}
+		all = append(all, r)
+	}
+	return all, nil
+}
+
+// owned returns an object that is deleted with the record. Only ClusterRoleBindings have no namespace.
+func (r *Record) owned(version, kind, name string, fields object) object {
+	metadata := object{
+		"name": name, "labels": object{Label: "true"},
+		"ownerReferences": []object{{"apiVersion": rbac + "/v1", "kind": "ClusterRole", "name": objectName(r.Config.Name), "uid": r.owner}},
+	}
+	if kind != "ClusterRoleBinding" {
+		metadata["namespace"] = "kube-system"
+	}
+	o := object{"apiVersion": version, "kind": kind, "metadata": metadata}
+	maps.Copy(o, fields)
+	return o
+}
+
+func (r *Record) configMap() object {
+	return r.owned("v1", "ConfigMap", objectName(r.Config.Name), object{"data": object{
+		configKey: string(encode(r.Config)), "expires": r.Expires.UTC().Format(time.RFC3339), "token-id": r.tokenID,
+	}})
+}
+
+// ConfigMap returns the object from which the node's owner upgrades, in JSON.
+func (r *Record) ConfigMap() []byte { return kube.JSON(r.configMap()) }
+
+func rule(group, resource, name string, verbs ...string) object {
+	return object{"apiGroups": []string{group}, "resources": []string{resource}, "resourceNames": []string{name}, "verbs": verbs}
+}
+
+func binding(kind, role, user string) object {
+	return object{
+		"roleRef":  object{"apiGroup": rbac, "kind": kind, "name": role},
+		"subjects": []object{{"apiGroup": rbac, "kind": "User", "name": user}},
+	}
+}
+
+func list(items ...object) []byte {
+	return kube.JSON(object{"apiVersion": "v1", "kind": "List", "items": items})
+}
+
+// Create stores the record of a new invitation, and lifts an earlier revocation of its name.
+func Create(ctx context.Context, api *kube.Client, c Config, token kubeadm.Token, expires time.Time, credentials Credentials) error {
+	name := objectName(c.Name)
+	if err := api.Apply(ctx, kube.JSON(object{
+		"apiVersion": rbac + "/v1", "kind": "ClusterRole", "metadata": object{"name": name, "labels": object{Label: "true"}},
+		"rules": []object{rule("", "configmaps", name, "get"), rule("", "nodes", c.Name, "delete"), rule(rbac, "clusterroles", name, "delete")},
+	})); err != nil {
+		return err
+	}
+	role, err := kube.Get[stored](ctx, api, "clusterrole", name)
+	if role == nil {
+		return errors.Join(fmt.Errorf("cannot read the ClusterRole %s", name), err)
+	}
+	r := &Record{Config: c, Expires: expires, tokenID: token.ID(), owner: role.Metadata.UID}
+	_, secret, _ := strings.Cut(token.Secret(), ".")
+	if err := api.Apply(ctx, list(
+		r.configMap(),
+		r.owned(rbac+"/v1", "ClusterRoleBinding", name, binding("ClusterRole", name, kubeletUser(c.Name))),
+		r.owned(rbac+"/v1", "Role", name, object{"rules": []object{rule("", "secrets", secretName(token.ID()), "get", "delete")}}),
+		r.owned(rbac+"/v1", "RoleBinding", name, binding("Role", name, "system:bootstrap:"+token.ID())),
+		r.owned("v1", "Secret", secretName(token.ID()), object{"type": "bootstrap.kubernetes.io/token", "stringData": object{
+			"token-id": token.ID(), "token-secret": secret, "expiration": expires.UTC().Format(time.RFC3339),
+			"usage-bootstrap-authentication": "true", "description": "invitation for " + c.Name,
+			credentialsKey: string(encode(credentials)),
+		}}),
+	)); err != nil {
+		return err
+	}
+	_, err = api.Kubectl(ctx, "delete", "validatingadmissionpolicybinding,validatingadmissionpolicy", policyName(c.Name), "--ignore-not-found")
+	return err
+}
+
+// Block invalidates the invitation and deletes the Node. Kubernetes cannot revoke a certificate, so an
+// admission policy keeps the kubelet from registering again and from renewing its certificate.
+func (r *Record) Block(ctx context.Context, api *kube.Client) error {
+	const version = "admissionregistration.k8s.io/v1"
+	node := r.Config.Name
+	metadata := object{"name": policyName(node), "labels": object{Label: "true"}}
+	if _, err := api.Kubectl(ctx, "delete", "secret", secretName(r.tokenID), "-n", "kube-system", "--ignore-not-found"); err != nil {
+		return err
+	}
+	if err := api.Apply(ctx, list(
+		object{"apiVersion": version, "kind": "ValidatingAdmissionPolicy", "metadata": metadata, "spec": object{
+			"matchConstraints": object{"resourceRules": []object{{
+				"apiGroups": []string{"", "certificates.k8s.io"}, "apiVersions": []string{"*"}, "operations": []string{"CREATE"},
+				"resources": []string{"nodes", "certificatesigningrequests"},
+			}}},
+			"validations": []object{{
+				"expression": fmt.Sprintf("request.userInfo.username != %q", kubeletUser(node)), "message": "the lent node " + node + " was revoked",
+			}},
+		}},
+		object{"apiVersion": version, "kind": "ValidatingAdmissionPolicyBinding", "metadata": metadata, "spec": object{
+			"policyName": policyName(node), "validationActions": []string{"Deny"},
+		}},
+	)); err != nil {
+		return err
+	}
+	return deleteNode(ctx, api, node)
+}
+
+// Delete removes the record of a node. The garbage collector would do most of it, but later.
+func Delete(ctx context.Context, api *kube.Client, node string) error {
+	_, err := api.Kubectl(ctx, "delete", "rolebinding,role,clusterrolebinding,clusterrole,configmap", objectName(node), "-n", "kube-system", "--ignore-not-found")
+	return err
+}
+
+// ReadConfig returns a node's current Config. The node's kubelet may call it.
+func ReadConfig(ctx context.Context, api *kube.Client, node string) (*Config, error) {
+	m, err := kube.Get[stored](ctx, api, "configmap", objectName(node), "-n", "kube-system")
+	if m == nil {
+		return nil, errors.Join(fmt.Errorf("cannot read the configuration of %s from the cluster", node), err)
+	}
+	c, err := decodeConfig(m.Data[configKey])
+	if err == nil && c.Name != node {
+		err = fmt.Errorf("it is for %s", c.Name)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("ConfigMap kube-system/%s: %w", objectName(node), err)
+	}
+	return c, nil
+}

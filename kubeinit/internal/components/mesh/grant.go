@@ -1,0 +1,77 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// grant permits a gateway to announce the pod range of its site. It is not rolled back: it
+// changes no host, and a gateway without pods does not use it.
+type grant struct {
+	block    netip.Prefix
+	gateways []host.Host // all with meshd, one of which may be the issuer
+}
+
+// String names the prefix.
+func (g *grant) String() string { return "grant of " + g.block.String() }
+
+// has reports whether the gateway may announce the block.
+func (g *grant) has(s meshstatus.Status) bool { return covers(s.Self.Granted, g.block) }
+
+// Observe asks meshd.
+func (g *grant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	s, err := readStatus(ctx, h)
+	if err != nil || g.has(s) {
+		return nil, err
+	}
+	return []phase.Change{{What: g.String(), To: s.Self.Gateway}}, nil
+}
+
+// Apply asks the issuer, if it is one of the hosts.
+func (g *grant) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	s, err := readStatus(ctx, h)
+	if err != nil {
+		return err
+	}
+	args := []string{"meshd", "ticket", "--gateway", s.Self.Gateway, "--prefix", g.block.String()}
+	for _, other := range g.gateways {
+		if issuer, err := readStatus(ctx, other); err != nil || !issuer.Self.Issuer {
+			continue
+		}
+		_, err := other.Run(ctx, host.Command{Args: args, Output: log})
+		return err
+	}
+	return cli.Hint(fmt.Errorf("%s: gateway %s may not announce %s, and no host of the inventory is an issuer", h.Name(), s.Self.Gateway, g.block),
+		"on an issuer: "+host.Quote(args...))
+}
+
+// grantWait is how long a new certificate may take to arrive.
+const grantWait = 30 * time.Second
+
+// Verify waits for the certificate.
+func (g *grant) Verify(ctx context.Context, h host.Host) error {
+	ctx, cancel := context.WithTimeout(ctx, grantWait)
+	defer cancel()
+	for {
+		s, err := readStatus(ctx, h)
+		if err == nil && g.has(s) {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return errors.Join(fmt.Errorf("the new certificate did not arrive in %v", grantWait), err)
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// Undo does nothing.
+func (*grant) Undo(context.Context, host.Host) error { return nil }

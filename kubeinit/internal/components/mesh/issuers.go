@@ -1,0 +1,102 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// secondIssuer chooses the host that becomes the second issuer of a mesh that kubeinit has
+// founded, so that certificates are still renewed when the founder is lost. It returns "" if
+// there is one already, and for other meshes, whose owners choose their issuers.
+//
+// An issuer can admit and revoke any member, so control planes are preferred: they are trusted
+// with the cluster anyway. Among equals, another site than the founder's is preferred.
+func secondIssuer(inv *inventory.Inventory, looks []*hostState, founder *hostState) string {
+	if hasGateways(inv) || founder.mesh != nil && (founder.mesh.Mesh.Name != inv.Cluster.Name || founder.knowsAbsentIssuer(inv, looks)) {
+		return ""
+	}
+	best, bestRank := "", -1
+	for _, l := range looks {
+		if l == founder {
+			continue
+		}
+		if l.issuer {
+			return ""
+		}
+		rank := 0
+		if l.host.Is(inventory.ControlPlane) {
+			rank += 2
+		}
+		if l.host.Site != founder.host.Site {
+			rank++
+		}
+		if rank > bestRank {
+			best, bestRank = l.host.Name, rank
+		}
+	}
+	return best
+}
+
+// knowsAbsentIssuer reports whether a host of the inventory that this run leaves out is an issuer.
+func (l *hostState) knowsAbsentIssuer(inv *inventory.Inventory, looks []*hostState) bool {
+	return slices.ContainsFunc(l.mesh.Self.Issuers, func(name string) bool {
+		return inv.Host(name) != nil && !slices.ContainsFunc(looks, func(o *hostState) bool { return o.host.Name == name })
+	})
+}
+
+// hasGateways reports whether a site has gateways that kubeinit does not install.
+func hasGateways(inv *inventory.Inventory) bool {
+	return slices.ContainsFunc(inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshMeshd && len(s.Gateways) > 0 })
+}
+
+// IsIssuer reports whether a member has an issuer's key.
+func IsIssuer(ctx context.Context, h host.Host) (bool, error) {
+	return fileExists(ctx, h, meshState+"/issuer.key")
+}
+
+// appointment makes a member an issuer. Its key goes away with its membership.
+type appointment struct{ founder host.Host }
+
+// String is the title of the step.
+func (*appointment) String() string { return "second issuer of the mesh" }
+
+// Observe looks for the key.
+func (a *appointment) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	if is, err := IsIssuer(ctx, h); is || err != nil {
+		return nil, err
+	}
+	return []phase.Change{{What: a.String(), To: h.Name() + " may admit, renew and revoke members"}}, nil
+}
+
+// Apply asks the founder, which needs a moment to reach a member whose meshd has just started.
+func (a *appointment) Apply(ctx context.Context, h host.Host, _ func(string)) error {
+	for began := time.Now(); ; {
+		_, err := a.founder.Run(ctx, host.Command{Args: []string{"meshd", "issuer", "add", "--yes", h.Name()}})
+		if _, refused := errors.AsType[*host.ExitError](err); !refused {
+			return err
+		}
+		if time.Since(began) > reachWait {
+			return cli.Hint(fmt.Errorf("make %s an issuer: %w", h.Name(), err), fmt.Sprintf("on %s: meshd ping %s", a.founder.Name(), h.Name()))
+		}
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-time.After(reachPause):
+		}
+	}
+}
+
+// Verify observes again.
+func (a *appointment) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, a) }
+
+// Undo does nothing.
+func (*appointment) Undo(context.Context, host.Host) error { return nil }

@@ -1,0 +1,136 @@
+package mesh
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Issuers are the hosts of an inventory that issue tickets for lent nodes. There is at least one.
+type Issuers []host.Host
+
+// FindIssuers returns the running issuers among the connected hosts.
+func FindIssuers(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (Issuers, error) {
+	found := slices.DeleteFunc(issuers(inv, hosts), func(h host.Host) bool {
+		s, err := readStatus(ctx, h)
+		return err != nil || !s.Self.Issuer
+	})
+	if len(found) == 0 {
+		return nil, cli.Hint(errors.New("no reachable host of the inventory is a running issuer of the mesh"),
+			"start meshd on an issuer, or add one to the inventory; meshd issuer list names them")
+	}
+	return found, nil
+}
+
+// holder is a member or a ticket, as meshd lists them.
+type holder struct {
+	ID, Gateway, Site string
+	Prefixes          []netip.Prefix
+	Expiry, Used      time.Time
+}
+
+// ledger is the output of meshd grants and meshd tickets.
+type ledger struct{ Members, Tickets []holder }
+
+func readLedger(ctx context.Context, issuer host.Host, command string) (l ledger, err error) {
+	out, err := issuer.Run(ctx, host.Command{Args: []string{"meshd", command, "--json"}, Limit: 8 << 20})
+	if err != nil {
+		return l, err
+	}
+	if err := json.Unmarshal([]byte(out.Stdout), &l); err != nil {
+		return l, fmt.Errorf("%s: meshd %s: %w", issuer.Name(), command, err)
+	}
+	return l, nil
+}
+
+// CheckName refuses a name that the mesh has: a ticket for it would replace that member.
+func (is Issuers) CheckName(ctx context.Context, name string) error {
+	l, err := readLedger(ctx, is[0], "grants")
+	if err == nil && slices.ContainsFunc(l.Members, func(m holder) bool { return m.Gateway == name || m.Site == name }) {
+		return cli.Hint(fmt.Errorf("the mesh has a gateway or a site named %s", name), "choose another name; meshd grants on "+is[0].Name()+" lists the members")
+	}
+	return err
+}
+
+// Ticket returns a single-use ticket, which is a secret, for a node that announces its own pods.
+func (is Issuers) Ticket(ctx context.Context, name string, pods netip.Prefix, ttl time.Duration) (string, error) {
+	args := []string{"meshd", "ticket", "--ttl", ttl.String(), "--site", name, "--gateway", name, "--prefix", pods.String()}
+	out, err := is[0].Run(ctx, host.Command{Args: args, Secret: true})
+	if _, refused := errors.AsType[*host.ExitError](err); refused {
+		return "", fmt.Errorf("%s issues no ticket for %s: %s", is[0].Name(), name, strings.TrimPrefix(firstLine(out.Stderr), "error: "))
+	}
+	return strings.TrimSpace(out.Stdout), err
+}
+
+// Revoke cancels the open tickets of a lent node and revokes its membership. The pod range proves that
+// they are this node's.
+func (is Issuers) Revoke(ctx context.Context, name string, pods netip.Prefix) error {
+	ours := func(h holder) bool { return h.Gateway == name && slices.Contains(h.Prefixes, pods) }
+	for _, issuer := range is { // each lists only its own tickets
+		l, err := readLedger(ctx, issuer, "tickets")
+		if err != nil {
+			return err
+		}
+		for _, t := range l.Tickets {
+			if ours(t) && t.Used.IsZero() && time.Now().Before(t.Expiry) {
+				if _, err := issuer.Run(ctx, host.Command{Args: []string{"meshd", "tickets", "cancel", t.ID}}); err != nil {
+					return err
+				}
+			}
+		}
+	}
+	l, err := readLedger(ctx, is[0], "grants")
+	if err == nil && slices.ContainsFunc(l.Members, ours) {
+		_, err = is[0].Run(ctx, host.Command{Args: []string{"meshd", "remove", "--yes", name}})
+	}
+	return err
+}
+
+// JoinWithTicket returns the steps that make a lent node its own gateway. The ticket grants its pod
+// range, and may be empty once the node has joined.
+func JoinWithTicket(inv *inventory.Inventory, h *inventory.Host, program action.Content, ticket string) phase.List {
+	b := &builder{inv: inv}
+	b.member(&Config{Ticket: ticket, Program: func(string) action.Content { return program }}, h)
+	return b.steps.Without(func(s phase.Step) bool { return strings.HasSuffix(s.ID, "/grant") })
+}
+
+// joinWithTicket redeems the ticket of an invitation.
+func (m *membership) joinWithTicket(ctx context.Context, h host.Host) error {
+	out, err := h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(m.mesh.Ticket)})
+	if _, ended := errors.AsType[*host.ExitError](err); !ended {
+		return err
+	}
+	switch {
+	case strings.Contains(out.Stderr, "ticket was refused"):
+		return lent.Refused("its mesh ticket was used or revoked, or has expired")
+	case issuerUnreachable.MatchString(out.Stderr):
+		return cli.Hint(err, fmt.Sprintf("allow outbound UDP port %d, then repeat the command", meshPort))
+	}
+	return err
+}
+
+// IsMember reports whether a host has the state of a mesh member.
+func IsMember(ctx context.Context, h host.Host) (bool, error) {
+	return fileExists(ctx, h, meshState+"/certificate")
+}
+
+// Leave has an issuer revoke a member, which frees its name and prefixes.
+func Leave(ctx context.Context, h host.Host) error {
+	if is, err := IsMember(ctx, h); err != nil || !is {
+		return err
+	}
+	_, err := h.Run(ctx, host.Command{Args: []string{"meshd", "leave", "--yes"}})
+	return err
+}

@@ -1,0 +1,251 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// membership makes a host its own gateway. It founds the mesh, or joins with a ticket that
+// kubeinit passes on from the issuer and never stores.
+type membership struct {
+	mesh   *Config
+	host   *inventory.Host
+	name   string // of a mesh that is founded
+	issuer host.Host
+}
+
+// meshFounded holds the output of meshd init, with the recovery secret, until the workstation
+// has stored that secret.
+const meshFounded = journal.Dir + "/mesh-founded"
+
+// wireGuardSockets is shared with other WireGuard programs; meshd does not remove it.
+const wireGuardSockets = "/run/wireguard"
+
+// String says what the host becomes.
+func (m *membership) String() string {
+	if m.founds() {
+		return "foundation of mesh " + m.name
+	}
+	return "membership in the mesh"
+}
+
+func (m *membership) founds() bool { return m.mesh.Founds && m.mesh.Issuer == m.host.Name }
+
+// Observe checks that meshd has state. Find has checked that it belongs to the right mesh.
+func (m *membership) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	change := []phase.Change{{What: m.String(), To: m.host.NodeIP.String()}}
+	if m.founds() {
+		if there, err := fileExists(ctx, h, meshFounded); err != nil || there {
+			return change, err // the secret is not safe yet
+		}
+	}
+	there, err := fileExists(ctx, h, meshState+"/certificate")
+	if err != nil || there {
+		return nil, err
+	}
+	return change, nil
+}
+
+func fileExists(ctx context.Context, h host.Host, file string) (bool, error) {
+	_, err := h.Stat(ctx, file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// meshRun holds the control socket of meshd.
+const meshRun = "/run/meshd"
+
+// Apply founds or joins.
+func (m *membership) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	remove := []string{"rm", "-rf", "--one-file-system", "--", meshState}
+	if there, err := fileExists(ctx, h, meshState); err != nil {
+		return err
+	} else if there { // without a gateway in it
+		remove = []string{"find", meshState, "-mindepth", "1", "-delete"}
+	}
+	commands := [][]string{ // the unit preserves its runtime directories
+		remove, {"rm", "-f", "--", meshFounded, meshRun + "/lock", meshRun + "/meshd.sock"},
+		{"find", "/run", "-maxdepth", "1", "-path", meshRun, "-empty", "-delete"},
+	}
+	if there, err := fileExists(ctx, h, wireGuardSockets); err != nil {
+		return err
+	} else if !there {
+		commands = append(commands, []string{"find", "/run", "-maxdepth", "1", "-path", wireGuardSockets, "-empty", "-delete"})
+	}
+	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeCommand, Name: m.String(), Commands: commands}); err != nil {
+		return err
+	}
+	if m.founds() {
+		return m.found(ctx, h)
+	}
+	if m.mesh.Issuer == "" {
+		return m.joinWithTicket(ctx, h)
+	}
+	return m.join(ctx, h, log)
+}
+
+// foundScript saves the output of meshd init in a file that only root can read. If an earlier
+// attempt printed no recovery secret, it starts again: no host can have joined.
+const foundScript = `set -eu
+umask 077
+said=$1 state=$2
+shift 2
+if [ -e "$said" ] && ! grep -q '^RECOVERY SECRET' "$said"; then rm -rf --one-file-system -- "$state"; fi
+[ -e "$state/certificate" ] || meshd init "$@" > "$said"
+`
+
+// recoverySecret is the secret in the output of meshd init: 32 bytes (overlay.Init).
+var recoverySecret = regexp.MustCompile(`(?m)^  ([A-Za-z0-9_-]{43})$`)
+
+// meshIDForm is the ID in the same text.
+var meshIDForm = regexp.MustCompile(`(?m)^  mesh ID +([0-9a-f]{16})`)
+
+func (m *membership) found(ctx context.Context, h host.Host) error {
+	args := append([]string{"sh", "-c", foundScript, "kubeinit-found", meshFounded, meshState, "--mesh", m.name}, m.args()...)
+	if _, err := h.Run(ctx, host.Command{Args: args}); err != nil {
+		return err
+	}
+	text, err := h.ReadFile(ctx, meshFounded)
+	if err != nil {
+		return err
+	}
+	secret, id := recoverySecret.FindSubmatch(text), meshIDForm.FindSubmatch(text)
+	if secret == nil || id == nil {
+		return fmt.Errorf("%s: meshd init printed no recovery secret; its output is in %s", h.Name(), meshFounded)
+	}
+	if err := m.mesh.Recovery(m.name+"-"+string(id[1]), string(secret[1])); err != nil {
+		return fmt.Errorf("save the recovery secret of the mesh: %w", err)
+	}
+	return h.Remove(ctx, meshFounded)
+}
+
+// args make the host a site of its own, since gateways of one site share their prefixes and do
+// not route them to each other.
+func (m *membership) args() []string {
+	return []string{"--site", m.host.Name, "--gateway", m.host.Name, "--prefix", hostPrefix(m.host.NodeIP).String()}
+}
+
+// ticketTTL is the lifetime of a ticket, which is used at once.
+const ticketTTL = "10m"
+
+func (m *membership) join(ctx context.Context, h host.Host, log func(string)) error {
+	if err := m.checkNameFree(ctx, time.Now().Add(downWait)); err != nil {
+		return err
+	}
+	out, err := m.issuer.Run(ctx, host.Command{Args: append([]string{"meshd", "ticket", "--ttl", ticketTTL}, m.args()...), Secret: true})
+	if _, refused := errors.AsType[*host.ExitError](err); refused {
+		return m.refusal(out.Stderr)
+	}
+	if err != nil {
+		return err
+	}
+	log("ticket issued by " + m.issuer.Name())
+	out, err = h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(out.Stdout), Output: log})
+	if _, ended := errors.AsType[*host.ExitError](err); ended && issuerUnreachable.MatchString(out.Stderr) {
+		return cli.Hint(fmt.Errorf("%s does not reach its issuer %s on UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err),
+			fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall", meshPort, m.issuer.Name()))
+	}
+	return err
+}
+
+// issuerUnreachable matches the error of meshd join for an issuer that does not respond.
+var issuerUnreachable = regexp.MustCompile(`(?m)^error: .*(no path|deadline exceeded|timed out|timeout)`)
+
+// refusal explains why the issuer refused a ticket. stderr contains no secret.
+func (m *membership) refusal(stderr string) error {
+	said := strings.TrimPrefix(firstLine(stderr), "error: ")
+	hint := "on " + m.issuer.Name() + ": meshd status"
+	if strings.Contains(said, " overlaps ") {
+		hint = fmt.Sprintf("another nodeIP for %s in the inventory; an address stays with the member that had it first", m.host.Name)
+	}
+	return cli.Hint(fmt.Errorf("%s issues no ticket for %s: %s", m.issuer.Name(), m.host.Name, said), hint)
+}
+
+func firstLine(s string) string {
+	line, _, _ := strings.Cut(strings.TrimSpace(s), "\n")
+	return line
+}
+
+// downWait is how long the issuer may still report a member as up that was just reset. Its
+// probes need about four seconds to fail (docs/decisions/0004-path-probes.md).
+const downWait = 15 * time.Second
+
+// checkNameFree fails if another member has the host's name. A member that also has its
+// address is this host before a reinstall; the ticket replaces it unless it is still up at the deadline.
+func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) error {
+	s, err := readStatus(ctx, m.issuer)
+	if err != nil {
+		return err
+	}
+	at := slices.IndexFunc(s.Peers, func(p meshstatus.Peer) bool { return p.Gateway == m.host.Name || p.Site == m.host.Name })
+	if s.Self.Gateway != m.host.Name && s.Self.Site != m.host.Name && at < 0 {
+		return nil
+	}
+	if at >= 0 {
+		p := s.Peers[at]
+		itself := p.Gateway == m.host.Name && p.Site == m.host.Name &&
+			slices.ContainsFunc(s.Routes, func(r meshstatus.Route) bool { return r.Gateway == p.Gateway && r.Prefix == hostPrefix(m.host.NodeIP) })
+		if p.State != "up" && (itself || p.State == "left" || p.State == "expired" || p.State == "revoked") {
+			return nil
+		}
+		if itself && time.Now().Before(deadline) {
+			select {
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			case <-time.After(reachPause):
+			}
+			return m.checkNameFree(ctx, deadline)
+		}
+	}
+	return cli.Hint(fmt.Errorf("the mesh has a member or a site %s already, and it is another machine than the host %s", m.host.Name, m.host.Name),
+		"rename the host in the inventory, or remove the other member: meshd status on "+m.issuer.Name()+" shows where it is")
+}
+
+// Verify observes again.
+func (m *membership) Verify(ctx context.Context, h host.Host) error {
+	changes, err := m.Observe(ctx, h)
+	if err == nil && len(changes) > 0 {
+		err = errors.New("meshd has no state")
+	}
+	return err
+}
+
+// Undo removes the state. The mesh keeps the name and the address for this host.
+func (m *membership) Undo(ctx context.Context, _ host.Host) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	return intent.Restore(ctx)
+}
+
+// memberGrant grants a member its own address. kubeinit's tickets include it; a host that
+// joined with another ticket may lack it.
+type memberGrant struct{ grant }
+
+// Observe reports no change for a host that has not joined yet.
+func (g *memberGrant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	if there, err := fileExists(ctx, h, meshState+"/certificate"); err != nil || !there {
+		return nil, err
+	}
+	return g.grant.Observe(ctx, h)
+}

@@ -1,0 +1,313 @@
+//go:build integration
+
+package mesh
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+)
+
+// deadline is testwait.Deadline in seconds, for ping and timeout.
+var deadline = fmt.Sprint(testwait.Deadline.Seconds())
+
+// namespace is a host of a laboratory as a host.Host: this machine's programs, with files
+// and a network of its own.
+type namespace struct {
+	*netlab.Host
+	t *testing.T
+}
+
+func (n namespace) Close() error { return nil }
+
+func (n namespace) Run(ctx context.Context, c host.Command) (host.Output, error) {
+	// A shell on the host looks for the program, or this machine's would be found.
+	cmd := n.Command(ctx, "/bin/sh", append([]string{"-c", `exec "$@"`, "sh"}, c.Args...)...)
+	cmd.Env = append(os.Environ(), "PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C")
+	var out, errOut bytes.Buffer
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.Stdin, &out, &errOut
+	err := cmd.Run()
+	if exit, ran := errors.AsType[*exec.ExitError](err); ran {
+		err = &host.ExitError{Host: n.Name(), Args: c.Args, Code: exit.ExitCode(), Tail: strings.Split(strings.TrimSpace(errOut.String()), "\n")}
+	}
+	return host.Output{Stdout: out.String(), Stderr: errOut.String()}, err
+}
+
+func (n namespace) ReadFile(_ context.Context, name string) ([]byte, error) {
+	return n.Host.ReadFile(name)
+}
+
+func (n namespace) Stat(_ context.Context, name string) (out host.Info, err error) {
+	return out, n.Do(func() error {
+		info, err := os.Lstat(name)
+		if err != nil {
+			return err
+		}
+		sys := info.Sys().(*syscall.Stat_t)
+		out = host.Info{Mode: info.Mode(), Size: info.Size(), UID: int(sys.Uid), GID: int(sys.Gid)}
+		return nil
+	})
+}
+
+func (n namespace) WriteFile(ctx context.Context, name string, data []byte, mode fs.FileMode) error {
+	return n.Upload(ctx, name, bytes.NewReader(data), int64(len(data)), mode)
+}
+
+func (n namespace) Upload(_ context.Context, name string, r io.Reader, _ int64, mode fs.FileMode) error {
+	data, err := io.ReadAll(r)
+	if err != nil {
+		return err
+	}
+	return n.Do(func() error {
+		return errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name+".new", data, 0o600), os.Chmod(name+".new", mode), os.Rename(name+".new", name))
+	})
+}
+
+func (n namespace) Remove(_ context.Context, name string) error {
+	return n.Do(func() error {
+		if err := os.Remove(name); !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+		return nil
+	})
+}
+
+// systemctl is as much of it as units of one command need.
+const systemctl = `#!/bin/sh
+verb=$1; for unit; do :; done
+file=/etc/systemd/system/$unit run=/run/netlab/$unit
+field() { sed -n "s/^$1=//p" "$file"; }
+case $verb in
+show)
+	[ -e "$file" ] && echo LoadState=loaded || echo LoadState=not-found
+	[ -e "$run.enabled" ] && echo UnitFileState=enabled || echo UnitFileState=disabled
+	[ -e "$run.active" ] && echo ActiveState=active || echo ActiveState=inactive ;;
+enable) : > "$run.enabled" ;;
+disable) rm -f "$run.enabled" ;;
+restart) "$0" stop "$unit" && "$0" start "$unit" ;;
+start)
+	if grep -q ^Type=oneshot "$file"; then eval "$(field ExecStart)" || exit; : > "$run.active"; exit; fi
+	eval "setsid $(field ExecStart) < /dev/null > $run.log 2>&1 & echo \$! > $run.active"
+	for i in $(seq 2400); do /usr/local/bin/meshd status > /dev/null 2>&1 && exit; sleep 0.05; done
+	cat "$run.log" >&2; exit 1 ;;
+stop)
+	if grep -q ^Type=oneshot "$file"; then eval "$(field ExecStop)"
+	else pid=$(cat "$run.active"); kill "$pid"; while [ -e "/proc/$pid/exe" ]; do sleep 0.05; done; fi
+	[ "$(field RuntimeDirectoryPreserve)" = yes ] || for dir in $(field RuntimeDirectory); do rm -rf "/run/$dir"; done
+	rm -f "$run.active" ;;
+esac
+`
+
+// privately gives the host files of its own in the place of this machine's.
+const privately = `set -e
+for dir in /etc /usr/local /var/lib; do
+	own=/run/netlab/files$dir; mkdir -p "$own/upper" "$own/work"
+	mount -t overlay overlay -o "lowerdir=$dir,upperdir=$own/upper,workdir=$own/work" "$dir"
+done
+rm -rf /var/lib/meshd /var/lib/kubeinit /etc/meshd /usr/local/bin/meshd /etc/systemd/system/meshd.service
+mkdir -p /etc/systemd/system
+cat > /usr/local/bin/systemctl
+chmod 755 /usr/local/bin/systemctl
+`
+
+// Three machines without a gateway get meshd, create a mesh and join it. A rollback restores their previous state.
+// Only systemd is replaced by a script.
+func TestRealMeshOfSingleMachines(t *testing.T) {
+	meshd, err := meshlab.Build(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCloud(t)
+	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")}}}}
+	for i, h := range c.inv.Hosts {
+		at := netip.PrefixFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 24)
+		topology.Hosts = append(topology.Hosts, netlab.HostSpec{Name: h.Name, Interfaces: []netlab.Iface{{Net: "underlay", Name: "eth0", Addrs: []netip.Prefix{at}}}})
+		c.inv.Hosts[i].SSH.Address = at.Addr().String()
+	}
+	w := netlabtest.Start(t, topology)
+	before := map[string]string{}
+	for name := range c.hosts {
+		n := namespace{w.Host(name), t}
+		if _, err := n.Run(t.Context(), host.Command{Args: []string{"sh", "-c", privately}, Stdin: strings.NewReader(systemctl)}); err != nil {
+			t.Fatal(err)
+		}
+		c.hosts[name], before[name] = n, n.look()
+	}
+	m := mustFind(t, c)
+	text, err := os.ReadFile(meshd)
+	if err != nil {
+		t.Fatal(err)
+	}
+	u := contentOf("", string(text))
+	m.Program = func(string) action.Content { return action.Content{SHA256: u.SHA256, Size: u.Size, Open: u.Open} }
+	m.Recovery = func(mesh, secret string) error {
+		c.recovery[mesh] = secret
+		return nil
+	}
+	steps := Join(c.inv, c.hosts, m)
+	e := &phase.Executor{Hosts: c.hosts}
+	began := time.Now()
+	if _, err := e.Apply(t.Context(), steps); err != nil {
+		t.Fatal(err)
+	}
+	if err := Await(t.Context(), c.inv, c.hosts); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("three machines are a mesh after %v", time.Since(began).Round(time.Millisecond))
+	if len(c.recovery) != 1 {
+		t.Errorf("recovery secrets: %v", c.recovery)
+	}
+	for _, from := range c.inv.Hosts {
+		for _, to := range c.inv.Hosts {
+			if _, err := w.Host(from.Name).Run(t.Context(), "ping", "-n", "-c", "1", "-w", deadline, "-I", from.NodeIP.String(), to.NodeIP.String()); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+	c.givePods(e)
+	if m := mustFind(t, c); len(m.Outside) > 0 || m.Issuer != "a" || m.Founds {
+		t.Errorf("afterwards: %+v", m)
+	}
+	if r, err := e.Apply(t.Context(), steps); err != nil || len(r.Changes()) > 0 {
+		t.Errorf("another time: %v, %v", r.Changes(), err)
+	}
+	c.addSecondIssuer(e, m)
+	// The second issuer is reset, and comes back under its name.
+	if _, err := e.Undo(t.Context(), nil, []string{"b"}); err != nil {
+		t.Fatal(err)
+	}
+	again := mustFind(t, c)
+	again.Program = m.Program
+	if _, err := e.Apply(t.Context(), Join(c.inv, c.hosts, again)); err != nil {
+		t.Fatal(err)
+	}
+	c.addSecondIssuer(e, m)
+	if _, err := e.Undo(t.Context(), nil, []string{"c", "b", "a"}); err != nil {
+		t.Fatal(err)
+	}
+	for name, was := range before {
+		if diff := cmp.Diff(was, c.hosts[name].(namespace).look()); diff != "" {
+			t.Errorf("%s after reset: -before +after:\n%s", name, diff)
+		}
+	}
+}
+
+// addSecondIssuer runs the mesh phase of an installation, and waits until a third member knows
+// of two issuers.
+func (c *cloud) addSecondIssuer(e *phase.Executor, joined *Config) {
+	c.t.Helper()
+	if err := Await(c.t.Context(), c.inv, c.hosts); err != nil {
+		c.t.Fatal(err)
+	}
+	m := mustFind(c.t, c)
+	m.Program = joined.Program
+	r, err := e.Apply(c.t.Context(), Steps(c.inv, c.hosts, m))
+	if err != nil || len(r.Changes()) != 1 || r.Changes()["mesh/b/issuer"] == nil {
+		c.t.Fatalf("%v, %v; want b to become an issuer", r.Changes(), err)
+	}
+	if m := mustFind(c.t, c); m.SecondIssuer != "" {
+		c.t.Errorf("%s would become a third issuer", m.SecondIssuer)
+	}
+	c.on("c", "timeout", deadline, "sh", "-c", `until [ "$(meshd issuer list)" = "a, b" ]; do sleep 0.2; done`)
+}
+
+// givePods has each machine announce its pods, with the routes and the SNAT that nodes get,
+// and sends packets of full size between their bridges.
+func (c *cloud) givePods(e *phase.Executor) {
+	c.t.Helper()
+	d, _ := plan.Decide(c.inv, plan.Observed{}, nil, plan.Options{})
+	d.MTU = 1420
+	b := &builder{inv: c.inv, hosts: c.hosts}
+	for _, s := range c.inv.Sites {
+		b.memberRanges(s, d)
+	}
+	if r, err := e.Apply(c.t.Context(), b.steps); err != nil || len(r.Changes()) != 6 {
+		c.t.Fatalf("announce pods: %v, %v", r.Changes(), err)
+	}
+	bridge := map[string]string{}
+	for name, pods := range d.NodeRanges {
+		bridge[name] = pods.Addr().Next().String()
+		c.on(name, "ip", "link", "add", podnet.Bridge, "type", "bridge")
+		c.on(name, "ip", "address", "add", bridge[name]+"/24", "dev", podnet.Bridge)
+		c.on(name, "ip", "link", "set", podnet.Bridge, "up")
+		files, err := podnet.Files(podnet.NetworkOf(c.inv, d), name)
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		for _, f := range files[:3] { // routes, table and the script that loads them
+			if err := c.hosts[name].WriteFile(c.t.Context(), f.Path, f.Data, f.Mode); err != nil {
+				c.t.Fatal(err)
+			}
+		}
+		c.on(name, podnet.ScriptFile, "up")
+	}
+	for from := range bridge {
+		for to := range bridge {
+			if from != to {
+				c.on(from, "ping", "-n", "-c", "1", "-w", deadline, "-M", "do", "-s", "1392", "-I", bridge[from], bridge[to])
+			}
+		}
+		c.on(from, podnet.ScriptFile, "check")
+	}
+	for name := range bridge {
+		c.on(name, podnet.ScriptFile, "down")
+	}
+}
+
+func (c *cloud) on(name string, args ...string) {
+	c.t.Helper()
+	if _, err := c.hosts[name].Run(c.t.Context(), host.Command{Args: args}); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// look describes what joining changes.
+func (n namespace) look() string {
+	n.t.Helper()
+	const script = `find /etc/systemd /etc/meshd /usr/local/bin /var/lib/meshd /run/wireguard /run/meshd 2>/dev/null | sort; ip -o address; ip route; ip -6 route; nft list ruleset; grep -rs . /proc/sys/net/ipv4/conf/*/forwarding /proc/sys/net/ipv6/conf/*/forwarding`
+	out, err := n.Run(n.t.Context(), host.Command{Args: []string{"sh", "-c", script}})
+	if _, ended := errors.AsType[*host.ExitError](err); err != nil && !ended {
+		n.t.Fatal(err)
+	}
+	return out.Stdout
+}
+
+func mustFind(t *testing.T, c *cloud) *Config {
+	t.Helper()
+	m, err := Find(t.Context(), c.inv, c.hosts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return m
+}
+
+func TestMain(m *testing.M) {
+	if err := netlab.Elevate(); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	os.Exit(m.Run())
+}

@@ -1,0 +1,183 @@
+package mesh
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"net/netip"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/meshunit"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Config is what the steps need for hosts that are members of the mesh themselves
+// (inventory.MeshNode). Find fills in most of it.
+type Config struct {
+	// Issuer is the host that issues tickets, or that will found the mesh.
+	Issuer string
+	// Ticket is that of an invitation, with which a lent node joins; Issuer is empty then.
+	Ticket string
+	// Founds says that there is no mesh yet.
+	Founds bool
+	// Founder has the root CA key, and makes SecondIssuer an issuer unless that is empty.
+	Founder, SecondIssuer string
+	// Outside are the members that are not in the mesh yet, in the order of the
+	// inventory: nothing can be measured to and from them.
+	Outside []string
+	// Program returns meshd for a host's CPU architecture.
+	Program func(host string) action.Content
+	// Recovery stores the recovery secret of a new mesh, the only means to replace lost CA keys.
+	// The secret must be stored durably when it returns.
+	Recovery func(mesh, secret string) error
+}
+
+// Paths and units on member hosts.
+const (
+	meshState  = "/var/lib/meshd"
+	meshConfig = "/etc/meshd/meshd.yaml"
+	// addressUnit gives a host its address in the mesh.
+	addressUnit = "kubeinit-address.service"
+	unitDir     = "/etc/systemd/system/"
+)
+
+// meshPort is meshd's default port (overlay.DefaultPort).
+const meshPort = 17946
+
+// Join returns the steps that make hosts members of the mesh. They run first, because nothing
+// can be measured between hosts that cannot reach each other. A host that fails is rolled
+// back, except the issuer: other hosts may have joined by then.
+func Join(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phase.List {
+	b := &builder{inv: inv, hosts: hosts}
+	b.members(m)
+	for i := range b.steps {
+		b.steps[i].UndoOnFailure, b.steps[i].Stays = true, b.steps[i].Host == m.Issuer
+	}
+	return b.steps
+}
+
+// Steps returns the mesh phase of an installation: gateways have meshd, and hosts of sites
+// without a gateway are members. m is nil if there are no such hosts.
+func Steps(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phase.List {
+	b := &builder{inv: inv, hosts: hosts}
+	b.gateways()
+	b.members(m)
+	if m != nil && m.SecondIssuer != "" { // not in Join, which ends before the hosts reach each other
+		runs := func(name string) string { return fmt.Sprintf("%s/%s/meshd", phase.Mesh, name) }
+		b.steps.Add(phase.Mesh, m.SecondIssuer, "issuer", &appointment{founder: hosts[m.Founder]}, runs(m.Founder), runs(m.SecondIssuer))
+	}
+	return b.steps
+}
+
+// builder collects steps.
+type builder struct {
+	inv   *inventory.Inventory
+	hosts map[string]host.Host
+	steps phase.List
+}
+
+// members makes the hosts of sites without a gateway members of the mesh.
+func (b *builder) members(m *Config) {
+	if m == nil {
+		return
+	}
+	for _, h := range b.inv.Members() {
+		b.member(m, h)
+	}
+}
+
+func (b *builder) member(m *Config, h *inventory.Host) {
+	add := func(name string, a phase.Action, needs ...string) string {
+		return b.steps.Add(phase.Mesh, h.Name, name, a, needs...)
+	}
+	program := m.Program(h.Name)
+	add("program", action.Upload{Path: meshunit.Program, SHA256: program.SHA256, Size: program.Size, Open: program.Open})
+	address := action.File{Path: unitDir + addressUnit, Content: addressText(h.NodeIP), Unit: addressUnit}
+	add("address.service", address)
+	add("address", action.Unit{Name: addressUnit, Files: []action.File{address}, Enabled: action.Yes, Active: action.Yes})
+	if text := meshdConfig(h); text != "" {
+		add("meshd.yaml", action.Fallback{Upload: contentOf(meshConfig, text)})
+	}
+	unit := action.File{Path: unitDir + meshunit.Name, Content: []byte(meshunit.Text(meshunit.Program)), Unit: meshunit.Name}
+	add("meshd.service", unit)
+	var issuer []string
+	if i := b.inv.Host(m.Issuer); h.Name != m.Issuer && isMember(b.inv, i) {
+		issuer = []string{fmt.Sprintf("%s/%s/meshd", phase.Mesh, i.Name)}
+	}
+	joined := add("membership", &membership{mesh: m, host: h, name: b.inv.Cluster.Name, issuer: b.hosts[m.Issuer]}, issuer...)
+	runs := add("meshd", action.Unit{
+		Name: meshunit.Name, Files: []action.File{unit}, Version: program.SHA256, Enabled: action.Yes, Active: action.Yes,
+	}, joined)
+	add("grant", &memberGrant{grant{block: hostPrefix(h.NodeIP), gateways: issuers(b.inv, b.hosts)}}, runs)
+}
+
+func isMember(inv *inventory.Inventory, h *inventory.Host) bool {
+	return h != nil && inv.Site(h.Site) != nil && inv.Site(h.Site).Mesh == inventory.MeshNode
+}
+
+func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
+
+// addressText is a unit that puts the host's mesh address on the loopback interface. meshd's
+// own interface disappears when meshd exits, which would break connections.
+func addressText(a netip.Addr) []byte {
+	return fmt.Appendf(nil, `# written by kubeinit; changes are overwritten
+[Unit]
+Description=Address of this host in the mesh
+Before=%s kubelet.service
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=/bin/sh -c 'exec ip address replace %[2]s dev lo'
+ExecStop=/bin/sh -c 'exec ip address delete %[2]s dev lo'
+
+[Install]
+WantedBy=multi-user.target
+`, meshunit.Name, hostPrefix(a))
+}
+
+// meshdConfig sets the public endpoint, which meshd cannot discover behind a cloud's NAT. It
+// is empty if no setting is needed.
+func meshdConfig(h *inventory.Host) string {
+	a, err := netip.ParseAddr(h.SSH.Address)
+	public := err == nil && a.IsGlobalUnicast() && !a.IsPrivate() && !cgnatRange.Contains(a) ||
+		err != nil && strings.Contains(h.SSH.Address, ".")
+	if !public || h.SSH.Jump != "" {
+		return ""
+	}
+	at := h.SSH.Address
+	if a.Is6() {
+		at = "[" + at + "]"
+	}
+	return fmt.Sprintf("# written by kubeinit, and left alone from now on\nendpoints:\n  - %q\n", fmt.Sprintf("%s:%d", at, meshPort))
+}
+
+// cgnatRange is the shared address space of carrier-grade NAT (RFC 6598), which some VPNs use
+// too.
+var cgnatRange = netip.MustParsePrefix("100.64.0.0/10")
+
+// contentOf is a small file as an Upload.
+func contentOf(path, text string) action.Upload {
+	sum := sha256.Sum256([]byte(text))
+	return action.Upload{
+		Path: path, SHA256: hex.EncodeToString(sum[:]), Size: int64(len(text)), Mode: 0o644,
+		Open: func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader([]byte(text))), nil },
+	}
+}
+
+// gateways checks that meshd is installed on the gateways.
+func (b *builder) gateways() {
+	for _, s := range b.inv.Sites {
+		if s.Mesh != inventory.MeshMeshd {
+			continue
+		}
+		for _, name := range s.Gateways {
+			b.steps.Add(phase.Mesh, name, "meshd", action.Preinstalled(action.Program{Args: []string{"meshd", "--version"}, Want: "meshd"}))
+		}
+	}
+}

@@ -1,0 +1,219 @@
+// Package ownership decides whether the Kubernetes files on a host belong to the cluster of an
+// inventory. It looks only at the host's journal and files, never at API objects: an
+// administrator may delete those.
+package ownership
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Files that make a host a part of a cluster.
+const (
+	CAFile      = kube.Dir + "/pki/ca.crt"
+	KubeletConf = kube.KubeletConf
+	EtcdMember  = kube.EtcdData + "/member"
+)
+
+// State is what a host's journal and files say about its cluster.
+type State struct {
+	Host  string
+	Owner journal.Owner
+	// Started says that kubeinit ran kubeadm here and has not rolled that back. Interrupted is the
+	// ID of that step if it never ended.
+	Started     bool
+	Interrupted string
+	// Saved are the files that the interrupted step saved in the journal.
+	Saved []journal.Before
+	// Node is the node name with which kubeadm ran, if Started is set.
+	Node string
+	// Files are those of CAFile, KubeletConf, kube.AdminConf and EtcdMember that exist.
+	Files []string
+	// CAs are the hashes of the public keys in CAFile; it has several during a CA rotation.
+	CAs []string
+}
+
+// RanKubeadm reports whether a transaction ran kubeadm init or kubeadm join.
+func RanKubeadm(tx journal.Transaction) bool {
+	return slices.ContainsFunc(tx.Before, func(b journal.Before) bool { return b.Name == "kubeadm init" || b.Name == "kubeadm join" })
+}
+
+// Read inspects a host and changes nothing.
+func Read(ctx context.Context, h host.Host) (State, error) {
+	log, err := journal.Open(ctx, h)
+	if err != nil {
+		return State{}, err
+	}
+	s := State{Host: h.Name(), Owner: log.Owner()}
+	transactions := log.ToUndo()
+	if i := slices.IndexFunc(transactions, RanKubeadm); i >= 0 {
+		s.Started, s.Node = true, transactions[i].Host()
+		if transactions[i].State == journal.Intended {
+			s.Interrupted = transactions[i].Step
+			s.Saved = slices.DeleteFunc(transactions[i].Before, func(b journal.Before) bool { return b.Type != journal.TypeFile })
+		}
+	}
+	for _, file := range []string{KubeletConf, kube.AdminConf, EtcdMember, CAFile} {
+		if file == CAFile {
+			var text []byte
+			text, err = h.ReadFile(ctx, file)
+			s.CAs = Hashes(text)
+		} else {
+			_, err = h.Stat(ctx, file)
+		}
+		if err == nil {
+			s.Files = append(s.Files, file)
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return State{}, err
+		}
+	}
+	return s, nil
+}
+
+// Hashes returns the hashes of the public keys of PEM certificates, in the form of kubeadm's
+// --discovery-token-ca-cert-hash. A CA keeps its hash when its certificate is renewed.
+func Hashes(text []byte) []string {
+	var hashes []string
+	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
+		if c, err := x509.ParseCertificate(block.Bytes); err == nil {
+			hashes = append(hashes, fmt.Sprintf("sha256:%x", sha256.Sum256(c.RawSubjectPublicKeyInfo)))
+		}
+	}
+	return hashes
+}
+
+// Has reports whether the host has one of the files that Read looks for.
+func (s State) Has(file string) bool { return slices.Contains(s.Files, file) }
+
+// Conflict is a host that is not proven to belong to the cluster.
+type Conflict struct{ Host, Text, Fix string }
+
+// Err returns the conflict as an error with a hint.
+func (c *Conflict) Err() error { return cli.Hint(errors.New(c.Text), c.Fix) }
+
+func (s State) conflict(format string, args ...any) *Conflict {
+	return &Conflict{
+		Host: s.Host, Text: s.Host + " " + fmt.Sprintf(format, args...),
+		Fix: fmt.Sprintf("remove %[1]s from the inventory; or, only if that cluster is no longer needed, on %[1]s: kubeadm reset -f", s.Host),
+	}
+}
+
+// Conflict compares a host with its own journal. It returns nil if the host is empty, or is the
+// node of its name in a cluster of this name.
+func (s State) Conflict(cluster string) *Conflict {
+	switch {
+	case s.Owner.Cluster != "" && s.Owner.Cluster != cluster:
+		c := s.conflict("belongs to the cluster %s, not to %s", s.Owner.Cluster, cluster)
+		c.Fix = fmt.Sprintf("remove %[1]s from the inventory; or, with the inventory of %[2]s: kubeinit reset -f FILE %[1]s", s.Host, s.Owner.Cluster)
+		return c
+	case len(s.Files) > 0 && !s.Started:
+		return s.conflict("has files of another cluster, or has lost its journal %s: %s", journal.File, strings.Join(s.Files, ", "))
+	case s.Owner.CA != "" && s.Has(CAFile) && !slices.Contains(s.CAs, s.Owner.CA):
+		c := s.conflict("has another CA in %s than the one that kubeinit installed it with (%.19s)", CAFile, s.Owner.CA)
+		c.Fix += fmt.Sprintf(`. If you rotated the CA, on %s: sed -i '/"name":"cluster %s"/d' %s`, s.Host, cluster, journal.File)
+		return c
+	case s.Node != "" && s.Node != s.Host && (len(s.Files) > 0 || s.Interrupted != ""):
+		c := s.conflict("leads to the machine that joined the cluster as the node %s", s.Node)
+		c.Fix = fmt.Sprintf("correct the SSH address of %s in the inventory. To rename a node, reset it under its old name %s first", s.Host, s.Node)
+		return c
+	}
+	return nil
+}
+
+// Cluster is the state of the nodes and load balancers of an inventory, control planes first.
+type Cluster struct {
+	name   string
+	states []State
+	planes int
+}
+
+// Inspect reads the state of those hosts of inv that are in hosts. Gateways are left out: they
+// may serve several clusters.
+func Inspect(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (Cluster, error) {
+	var planes, others []host.Host
+	for _, h := range inv.Hosts {
+		switch {
+		case hosts[h.Name] == nil:
+		case h.Is(inventory.ControlPlane):
+			planes = append(planes, hosts[h.Name])
+		case h.IsNode() || h.Is(inventory.LoadBalancer):
+			others = append(others, hosts[h.Name])
+		}
+	}
+	all := slices.Concat(planes, others)
+	c := Cluster{name: inv.Cluster.Name, states: make([]State, len(all)), planes: len(planes)}
+	errs := make([]error, len(all))
+	var wg sync.WaitGroup
+	for i, h := range all {
+		wg.Go(func() { c.states[i], errs[i] = Read(ctx, h) })
+	}
+	wg.Wait()
+	return c, errors.Join(errs...)
+}
+
+// DataHosts returns the hosts that hold the cluster's etcd data, also those whose role was changed
+// in the inventory since.
+func (c Cluster) DataHosts() []string {
+	var names []string
+	for i, s := range c.states {
+		if s.Has(EtcdMember) && (i < c.planes || s.Has(kube.AdminConf)) {
+			names = append(names, s.Host)
+		}
+	}
+	return names
+}
+
+// Conflicts returns the hosts that their journals do not prove to be ours, and those that have
+// another CA than the cluster. The cluster's CA is that of the control plane with which most
+// hosts agree.
+func (c Cluster) Conflicts() []*Conflict {
+	var reference State
+	most := 0
+	for _, plane := range c.states[:c.planes] {
+		agree := len(slices.DeleteFunc(slices.Clone(c.states), func(s State) bool { return !s.sharesCA(plane) }))
+		if agree > most && plane.Conflict(c.name) == nil {
+			reference, most = plane, agree
+		}
+	}
+	var conflicts []*Conflict
+	for _, s := range c.states {
+		if own := s.Conflict(c.name); own != nil {
+			conflicts = append(conflicts, own)
+		} else if most > 0 && s.Has(CAFile) && !s.sharesCA(reference) {
+			conflicts = append(conflicts, s.conflict("belongs to another cluster named %s: its CA differs from that of %s", c.name, reference.Host))
+		}
+	}
+	return conflicts
+}
+
+// CheckGateway returns an error if rolling back a gateway's journal would remove it from a
+// cluster: the inventory does not list it as a node, so that is another cluster, or a mistake.
+func CheckGateway(ctx context.Context, h host.Host) error {
+	s, err := Read(ctx, h)
+	if err != nil || !s.Started {
+		return err
+	}
+	return cli.Hint(fmt.Errorf("%s is a node of the cluster %s, but this inventory lists it only as a gateway", s.Host, s.Owner.Cluster),
+		"name the other hosts on the command line, or reset it with an inventory that has it as a node")
+}
+
+func (s State) sharesCA(other State) bool { return SameCA(s.CAs, other.CAs) }
+
+// SameCA reports whether two results of Hashes have a CA in common.
+func SameCA(a, b []string) bool {
+	return slices.ContainsFunc(a, func(ca string) bool { return slices.Contains(b, ca) })
+}

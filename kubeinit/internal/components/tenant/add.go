@@ -1,0 +1,136 @@
+package tenant
+
+import (
+	"bytes"
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
+)
+
+// CheckNew refuses a tenant whose namespace exists, and a cluster that would not isolate it.
+func CheckNew(ctx context.Context, api API, t Tenant) error {
+	installed, err := Installed(ctx, api)
+	if err != nil {
+		return err
+	}
+	if !installed {
+		return cli.Hint(errors.New("the cluster has no test bed"), "set testbed: true under cluster in the inventory, then run kubeinit apply")
+	}
+	nodes, err := Unisolated(ctx, api)
+	if err != nil {
+		return err
+	}
+	if len(nodes) > 0 {
+		return UnisolatedError(nodes)
+	}
+	found, err := list(ctx, api, "namespaces", named(t.Namespace()))
+	switch {
+	case err != nil || len(found) == 0:
+		return err
+	case found[0].Metadata.Labels[Label] == t.Name:
+		return cli.Hint(fmt.Errorf("tenant %s exists", t.Name), "kubeinit tenant update changes its limits or its lifetime, and issues a new kubeconfig")
+	}
+	return cli.Hint(fmt.Errorf("namespace %s exists, and is not a tenant's", t.Namespace()), "choose another name")
+}
+
+// UnisolatedError is the error for the result of Unisolated.
+func UnisolatedError(nodes []string) error {
+	return cli.Hint(fmt.Errorf("these nodes do not isolate tenants: %s", strings.Join(nodes, ", ")),
+		"run kubeinit apply without skipping them; on a lent server, its owner runs kubeinit node upgrade; on the node: journalctl -u "+isolation.Unit)
+}
+
+// quotaTimeout covers the quota controller, which looks for new kinds of objects every 30 s.
+const quotaTimeout = 2 * time.Minute
+
+// Put creates or updates the objects of a tenant, and waits until its quota is in effect. It is idempotent.
+func Put(ctx context.Context, api API, t Tenant) error {
+	if err := errors.Join(CheckName(t.Name), t.Limits.Check()); err != nil {
+		return err
+	}
+	objects, err := t.objects()
+	if err != nil {
+		return err
+	}
+	apply := func() error {
+		_, err := api.Run(ctx, func() host.Command {
+			c := kube.Kubectl("apply", "--server-side", "--field-manager", "kubeinit", "--force-conflicts", "-f", "-")
+			c.Stdin = bytes.NewReader(objects)
+			return c
+		})
+		return err
+	}
+	if err := apply(); err != nil {
+		return err
+	}
+	return kube.Poll(ctx, quotaTimeout, func() error {
+		quotas, err := list(ctx, api, "resourcequotas", "-n", t.Namespace(), named(own))
+		switch {
+		case err != nil:
+			return err
+		case len(quotas) == 0 || !maps.Equal(quotas[0].Spec.Hard, quotas[0].Status.Hard):
+			return errors.New("the quota is not in effect")
+		case quotas[0].Status.Used[planetCount] != "":
+			return nil
+		}
+		// The controller does not know Planets yet, and the API refuses what it cannot count. The controller counts again
+		// when a limit changes, and otherwise only after five minutes.
+		return errors.Join(errors.New("the quota does not count Planets yet"), limit(ctx, api, t, planetCount), apply())
+	})
+}
+
+// limit sets one limit of the quota to 0.
+func limit(ctx context.Context, api API, t Tenant, resource string) error {
+	_, err := kubectl(ctx, api, "patch", "resourcequota", own, "-n", t.Namespace(), "--type=merge", "-p", `{"spec":{"hard":{"`+resource+`":"0"}}}`)
+	return err
+}
+
+// Token is a tenant's credential. It ends at Expires, or when its ServiceAccount is deleted.
+type Token struct {
+	Secret  string    `json:"token"`
+	Expires time.Time `json:"expirationTimestamp"`
+}
+
+// NewToken has the API issue a token. The API server may shorten its lifetime.
+func NewToken(ctx context.Context, api API, t Tenant, ttl time.Duration) (Token, error) {
+	out, err := api.Run(ctx, func() host.Command {
+		c := kube.Kubectl("create", "token", own, "-n", t.Namespace(), "--duration", ttl.Round(time.Second).String(), "-o", "json")
+		c.Secret = true
+		return c
+	})
+	if err != nil {
+		return Token{}, err
+	}
+	var request struct{ Status Token }
+	if json.Unmarshal([]byte(out.Stdout), &request) != nil || request.Status.Secret == "" {
+		return Token{}, errors.New("kubectl create token printed no token")
+	}
+	return request.Status, nil
+}
+
+// Kubeconfig returns the file for a tenant. server is a URL, and ca the cluster's CA in PEM.
+func (t Tenant) Kubeconfig(cluster, server string, ca []byte, token Token) []byte {
+	return fmt.Appendf(nil, `# written by kubeinit for the tenant %[1]s; a secret until %[6]s
+apiVersion: v1
+kind: Config
+clusters:
+- name: %[2]q
+  cluster: {server: %[3]q, certificate-authority-data: %[4]s}
+users:
+- name: %[7]s
+  user: {token: %[5]q}
+contexts:
+- name: %[1]s@%[2]s
+  context: {cluster: %[2]q, user: %[7]s, namespace: %[7]s}
+current-context: %[1]s@%[2]s
+`, t.Name, cluster, server, base64.StdEncoding.EncodeToString(ca), token.Secret, token.Expires.UTC().Format(time.RFC3339), t.Namespace())
+}

@@ -1,0 +1,79 @@
+package action_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action/actiontest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+func TestRollbackSparesAContainerdThatOthersUse(t *testing.T) {
+	const (
+		program  = "/usr/local/bin/containerd"
+		database = "/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db"
+	)
+	for name, tt := range map[string]struct {
+		namespaces           string // empty: containerd does not answer
+		docker               bool
+		keepsData, keepsRest bool
+	}{
+		"only the kubelet":   {namespaces: "k8s.io\n"},
+		"Docker":             {namespaces: "k8s.io\n", docker: true, keepsData: true, keepsRest: true},
+		"nerdctl":            {namespaces: "default\nk8s.io\n", keepsData: true, keepsRest: true},
+		"it does not answer": {keepsData: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := actiontest.New("a")
+			m.SetSysctl("net.ipv4.ip_forward", "0")
+			var steps phase.List
+			steps.Add(phase.Prepare, "a", "sysctl", action.Sysctl{Name: "kubernetes", Values: map[string]string{"net.ipv4.ip_forward": "1"}})
+			steps.Add(phase.Prepare, "a", "program", action.Fallback{Upload: upload(program, "program"), Fills: []string{"/var/lib/containerd"}})
+			steps.Add(phase.Prepare, "a", "file", action.Fallback{Upload: upload("/etc/systemd/system/containerd.service", "unit"), Unit: "containerd.service"})
+			steps.Add(phase.Prepare, "a", "unit", action.Unit{Name: "containerd.service", Enabled: action.Yes, Active: action.Yes})
+			e := &phase.Executor{Hosts: map[string]host.Host{"a": m}}
+			if _, err := e.Apply(t.Context(), steps); err != nil {
+				t.Fatal(err)
+			}
+			m.Put(database, "images and containers", 0o600, 0, 0)
+			m.Put("/run/containerd/containerd.sock", "", 0o600, 0, 0)
+			if tt.docker {
+				m.Put("/usr/bin/dockerd", "", 0o755, 0, 0)
+			}
+			stopped := false
+			m.Handle("ctr", func([]string, []byte) (string, int) {
+				if stopped || tt.namespaces == "" {
+					return "connection refused", 1
+				}
+				return tt.namespaces, 0
+			})
+			e.Events = func(event phase.Event) { stopped = stopped || event.Kind == phase.Undone && !tt.keepsRest }
+			var warnings []string
+			e.Warn = func(text string) { warnings = append(warnings, text) }
+
+			p, err := e.PlanUndo(t.Context(), steps, []string{"a"})
+			if err != nil || (len(p.Destructive()) == 0) != tt.keepsData {
+				t.Errorf("the plan destroys %v, %v", p.Destructive(), err)
+			}
+			if _, err := e.Undo(t.Context(), steps, []string{"a"}); err != nil {
+				t.Fatal(err)
+			}
+			_, noData := m.Stat(t.Context(), database)
+			_, noProgram := m.Stat(t.Context(), program)
+			_, active, _ := journal.UnitState(t.Context(), m, "containerd.service")
+			if (noData == nil) != tt.keepsData || (noProgram == nil) != tt.keepsRest || active != tt.keepsRest {
+				t.Errorf("data: %v; program: %v; active: %t", noData, noProgram, active)
+			}
+			out, err := m.Run(t.Context(), host.Command{Args: []string{"sysctl", "-e", "--", "net.ipv4.ip_forward"}})
+			if err != nil || strings.Contains(out.Stdout, "= 1") != tt.keepsRest {
+				t.Errorf("forwarding: %q, %v", out.Stdout, err)
+			}
+			if strings.Contains(strings.Join(warnings, "\n"), "keeps containerd") != tt.keepsData {
+				t.Errorf("warnings: %q", warnings)
+			}
+		})
+	}
+}

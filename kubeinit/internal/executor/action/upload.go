@@ -1,0 +1,214 @@
+package action
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// Upload is a big file, such as a program or an archive of images, that is known
+// by its digest. It belongs to root.
+type Upload struct {
+	Path   string
+	SHA256 string // in hexadecimal, lower case
+	Size   int64
+	// Mode are the permission bits; 0 means 0755, as for a program.
+	Mode fs.FileMode
+	// Open opens the content. It is called only if the host has another file, and
+	// twice then: nothing is sent before the digest is right.
+	Open func() (io.ReadCloser, error)
+	// Once skips saving the previous file. It is for files in kubeinit's own directory that are named by their
+	// digest.
+	Once bool
+}
+
+func (u Upload) mode() fs.FileMode {
+	if u.Mode == 0 {
+		return 0o755
+	}
+	return u.Mode
+}
+
+// String names the file.
+func (u Upload) String() string { return "file " + u.Path }
+
+// Observe compares digest, mode and owner.
+func (u Upload) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	fresh := phase.Change{What: u.String(), To: fmt.Sprintf("%d bytes, sha256 %.16s…", u.Size, u.SHA256)}
+	info, err := h.Stat(ctx, u.Path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return []phase.Change{fresh}, nil
+	case err != nil:
+		return nil, err
+	case info.Mode&fs.ModeSymlink != 0:
+		fresh.From = "symbolic link to " + info.Link
+		return []phase.Change{fresh}, nil
+	case !info.Mode.IsRegular():
+		return nil, fmt.Errorf("%s: %s exists and is not a regular file (%v)", h.Name(), u.Path, info.Mode)
+	}
+	var changes []phase.Change
+	if info.Size != u.Size {
+		fresh.From = fmt.Sprintf("%d bytes", info.Size)
+		changes = append(changes, fresh)
+	} else if digest, err := host.Digest(ctx, h, u.Path); err != nil {
+		return nil, err
+	} else if digest != u.SHA256 {
+		fresh.From = fmt.Sprintf("%d bytes, sha256 %.16s…", info.Size, digest)
+		changes = append(changes, fresh)
+	}
+	return append(changes, differences(u.Path, info, u.mode(), 0, 0)...), nil
+}
+
+// Apply sends the file.
+func (u Upload) Apply(ctx context.Context, h host.Host, _ func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	if err := u.check(); err != nil {
+		return err
+	}
+	if u.Once {
+		err = intent.Keep(ctx, journal.Before{Type: journal.TypeFile, Name: u.Path, Absent: true})
+	} else {
+		err = intent.KeepFile(ctx, u.Path)
+	}
+	if err != nil {
+		return err
+	}
+	r, err := u.Open()
+	if err != nil {
+		return fmt.Errorf("open the content of %s: %w", u.Path, err)
+	}
+	defer r.Close()
+	return h.Upload(ctx, u.Path, r, u.Size, u.mode())
+}
+
+// check compares the content at hand with the digest.
+func (u Upload) check() error { return checkContent(u.Path, u.SHA256, u.Size, u.Open) }
+
+// checkContent reads a content and compares it with its digest.
+func checkContent(name, digest string, size int64, open func() (io.ReadCloser, error)) error {
+	r, err := open()
+	if err != nil {
+		return fmt.Errorf("open the content of %s: %w", name, err)
+	}
+	defer r.Close()
+	sum := sha256.New()
+	n, err := io.Copy(sum, r)
+	if err != nil {
+		return fmt.Errorf("read the content of %s: %w", name, err)
+	}
+	if is := hex.EncodeToString(sum.Sum(nil)); n != size || is != digest {
+		return fmt.Errorf("the content of %s has %d bytes and sha256 %s instead of %d and %s", name, n, is, size, digest)
+	}
+	return nil
+}
+
+// Verify inspects the host again.
+func (u Upload) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, u) }
+
+// Undo restores the file that was there, or its absence.
+func (u Upload) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
+
+// Fallback is an Upload that is skipped if a file exists at its path or at one of the alternative paths.
+type Fallback struct {
+	Upload
+	// Elsewhere lists the paths at which other installers put the file.
+	Elsewhere []string
+	// Unit is the unit of systemd of which it is a file; empty: of none. It is
+	// stopped before the file goes.
+	Unit string
+	// Fills lists the program's data directories. A rollback deletes the directories that did not exist before.
+	Fills []string
+}
+
+// Observe reports a change only if none of the paths exists.
+func (f Fallback) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	for _, name := range append([]string{f.Path}, f.Elsewhere...) {
+		if there, err := exists(ctx, h, name); err != nil || there {
+			return nil, err
+		}
+	}
+	return f.Upload.Observe(ctx, h)
+}
+
+// exists reports whether a file exists, and follows symbolic links. A manual removal of packages can leave dangling
+// links.
+func exists(ctx context.Context, h host.Host, name string) (bool, error) {
+	info, err := h.Stat(ctx, name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return false, nil
+	case err != nil || info.Mode&fs.ModeSymlink == 0:
+		return err == nil, err
+	}
+	_, err = h.Run(ctx, host.Command{Args: []string{"test", "-e", name}})
+	if _, ran := errors.AsType[*host.ExitError](err); ran {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// Apply sends the file.
+func (f Fallback) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	if err := f.keep(ctx, h, intent); err != nil {
+		return err
+	}
+	if err := f.Upload.Apply(ctx, h, log); err != nil || f.Unit == "" {
+		return err
+	}
+	return run(ctx, h, log, "systemctl", "daemon-reload")
+}
+
+// keep saves the unit's state, and records which of the program's directories do not exist yet.
+func (f Fallback) keep(ctx context.Context, h host.Host, intent *journal.Intent) error {
+	for _, dir := range f.Fills {
+		_, err := h.Stat(ctx, dir)
+		if errors.Is(err, fs.ErrNotExist) {
+			err = intent.Keep(ctx, journal.Before{
+				Type: journal.TypeCommand, Name: "contents of " + dir, Commands: [][]string{{"rm", "-rf", "--one-file-system", "--", dir}},
+			})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if f.Unit == "" {
+		return nil
+	}
+	enabled, active, err := journal.UnitState(ctx, h, f.Unit)
+	if err != nil {
+		return err
+	}
+	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeUnit, Name: f.Unit, Enabled: enabled, Active: active}); err != nil {
+		return err
+	}
+	if err := intent.KeepFile(ctx, f.Path); err != nil {
+		return err
+	}
+	return intent.Keep(ctx, journal.Before{Type: journal.TypeStop, Name: f.Unit, Enabled: enabled, Active: active})
+}
+
+// Verify inspects the host again.
+func (f Fallback) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, f) }
+
+// Content is a file on the workstation that can be uploaded.
+type Content struct {
+	SHA256 string // in hexadecimal
+	Size   int64
+	Open   func() (io.ReadCloser, error)
+}

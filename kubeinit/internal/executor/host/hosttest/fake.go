@@ -1,0 +1,483 @@
+// Package hosttest has an in-memory host.Host for tests.
+package hosttest
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"net"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+)
+
+// Fake is a machine in memory, for tests. It has files and directories, and
+// runs commands that were scripted with On; others end as if there were no such
+// program. It is safe for concurrent use.
+type Fake struct {
+	name string
+
+	mu       sync.Mutex // guards all below, and is not held while a script runs
+	files    map[string]fakeFile
+	scripts  []fakeScript
+	calls    []host.Command
+	breaks   func(op, what string) error
+	units    map[string]*fakeUnit
+	closed   bool
+	canceled chan struct{} // closed with the machine
+}
+
+type fakeFile struct {
+	data []byte
+	info host.Info
+}
+
+type fakeScript struct {
+	pattern string
+	run     func(context.Context, Call) Result
+	start   func() func(line string) string // replaces run; see OnLines
+}
+
+// Call is a command that a Fake is asked to run.
+type Call struct {
+	Host  *Fake
+	Args  []string
+	Env   []string
+	Stdin string
+}
+
+// Result is what a scripted command does.
+type Result struct {
+	Stdout, Stderr string
+	Code           int
+	// Err is returned by Run as it is, such as ErrLost.
+	Err error
+}
+
+var _ host.Host = (*Fake)(nil)
+
+// NewFake returns a machine with the directories / and /etc and no scripts.
+func NewFake(name string) *Fake {
+	f := &Fake{name: name, files: map[string]fakeFile{}, units: map[string]*fakeUnit{}, canceled: make(chan struct{})}
+	f.mkdir("/etc")
+	return f
+}
+
+// On scripts commands whose arguments, joined by spaces, are pattern, in which
+// "*" stands for anything. The script that was added last wins. It must end when
+// its context does.
+func (f *Fake) On(pattern string, script func(context.Context, Call) Result) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.scripts = append(f.scripts, fakeScript{pattern: pattern, run: script})
+}
+
+// OnOutput scripts commands that print something and succeed.
+func (f *Fake) OnOutput(pattern, stdout string) {
+	f.On(pattern, func(context.Context, Call) Result { return Result{Stdout: stdout} })
+}
+
+// OnLines scripts a host.Coprocess, which answers each line of its input with one line, until the input ends.
+// start is called for each run of the command, so that runs at the same time share no state.
+func (f *Fake) OnLines(pattern string, start func() (reply func(line string) string)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.scripts = append(f.scripts, fakeScript{pattern: pattern, start: start})
+}
+
+// Break makes every call that begins ask whether it fails. op is "run", "read", "stat", "write" or "remove"; what
+// is the command or the path. A nil function ends the fault injection.
+func (f *Fake) Break(fails func(op, what string) error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.breaks = fails
+}
+
+// Calls returns the commands that were run, in their order, with their
+// arguments joined by spaces. Units are among them.
+func (f *Fake) Calls() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	out := make([]string, len(f.calls))
+	for i, c := range f.calls {
+		out[i] = strings.Join(c.Args, " ")
+	}
+	return out
+}
+
+// Files returns the content of all regular files, by path.
+func (f *Fake) Files() map[string]string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	out := map[string]string{}
+	for name, file := range f.files {
+		if file.info.Mode.IsRegular() {
+			out[name] = string(file.data)
+		}
+	}
+	return out
+}
+
+// Symlink makes a symbolic link, and the directories that it needs.
+func (f *Fake) Symlink(target, name string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mkdir(path.Dir(name))
+	f.files[name] = fakeFile{info: host.Info{Mode: fs.ModeSymlink | 0o777, Size: int64(len(target)), Link: target}}
+}
+
+// Name returns the name that NewFake got.
+func (f *Fake) Name() string { return f.name }
+
+// Run runs a scripted command.
+func (f *Fake) Run(ctx context.Context, c host.Command) (host.Output, error) {
+	if err := c.Validate(); err != nil {
+		return host.Output{}, fmt.Errorf("%s: %w", f.name, err)
+	}
+	if err := f.begin(ctx, "run", strings.Join(c.Args, " ")); err != nil {
+		return host.Output{}, err
+	}
+	script := f.script(c)
+	if script.start != nil {
+		reply := script.start()
+		for lines := bufio.NewScanner(c.Stdin); lines.Scan(); {
+			c.Output(reply(lines.Text()))
+		}
+		return host.Output{}, nil
+	}
+	var stdin []byte
+	if c.Stdin != nil {
+		var err error
+		if stdin, err = io.ReadAll(c.Stdin); err != nil {
+			return host.Output{}, fmt.Errorf("%s: %s: standard input: %w", f.name, c.Args[0], err)
+		}
+	}
+	ctx, stop := f.bounded(ctx)
+	defer stop()
+	r := script.run(ctx, Call{Host: f, Args: slices.Clone(c.Args), Env: slices.Clone(c.Env), Stdin: string(stdin)})
+	return f.result(ctx, c, r)
+}
+
+// bounded ends with ctx or with the machine.
+func (f *Fake) bounded(ctx context.Context) (context.Context, func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	go func() { // ends with the call
+		select {
+		case <-f.canceled:
+			cancel(net.ErrClosed)
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, func() { cancel(nil) }
+}
+
+// The limits that host.Command and host.ExitError document.
+const (
+	defaultLimit = 1 << 20
+	tailLines    = 20
+)
+
+// result passes output on as a real machine would.
+func (f *Fake) result(ctx context.Context, c host.Command, r Result) (host.Output, error) {
+	var out host.Output
+	var lines []string
+	limit := cmp.Or(max(c.Limit, 0), defaultLimit)
+	keep := func(text string) string {
+		for line := range strings.Lines(text) {
+			line = strings.ToValidUTF8(strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r"), "\ufffd")
+			lines = append(lines, line)
+			if c.Output != nil {
+				c.Output(line)
+			}
+		}
+		out.Truncated = out.Truncated || len(text) > limit
+		return text[:min(len(text), limit)]
+	}
+	out.Stdout = keep(r.Stdout)
+	out.Stderr = keep(r.Stderr)
+	switch {
+	case ctx.Err() != nil:
+		return out, fmt.Errorf("%s: %s: %w", f.name, c.Args[0], context.Cause(ctx))
+	case r.Err != nil:
+		return out, fmt.Errorf("%s: %w", f.name, r.Err)
+	case r.Code != 0:
+		e := &host.ExitError{Host: f.name, Args: c.Args, Code: r.Code}
+		if !c.Secret {
+			e.Tail = lines[max(0, len(lines)-tailLines):]
+		}
+		return out, e
+	}
+	return out, nil
+}
+
+func (f *Fake) script(c host.Command) fakeScript {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.calls = append(f.calls, c)
+	text := strings.Join(c.Args, " ")
+	for _, s := range slices.Backward(f.scripts) {
+		if matches(s.pattern, text) {
+			return s
+		}
+	}
+	return fakeScript{run: func(context.Context, Call) Result {
+		return Result{Stderr: "sh: 1: exec: " + c.Args[0] + ": not found\n", Code: 127}
+	}}
+}
+
+// matches says whether text is pattern, in which "*" stands for anything.
+func matches(pattern, text string) bool {
+	parts := strings.Split(pattern, "*")
+	if len(parts) == 1 {
+		return pattern == text
+	}
+	if !strings.HasPrefix(text, parts[0]) {
+		return false
+	}
+	text = text[len(parts[0]):]
+	last := parts[len(parts)-1]
+	for _, p := range parts[1 : len(parts)-1] {
+		i := strings.Index(text, p)
+		if i < 0 {
+			return false
+		}
+		text = text[i+len(p):]
+	}
+	return strings.HasSuffix(text, last)
+}
+
+// begin is the start of every call.
+func (f *Fake) begin(ctx context.Context, op, what string) error {
+	f.mu.Lock()
+	breaks, closed := f.breaks, f.closed
+	f.mu.Unlock()
+	if closed {
+		return fmt.Errorf("%s: %w", f.name, net.ErrClosed)
+	}
+	if ctx.Err() != nil {
+		return fmt.Errorf("%s: %s %s: %w", f.name, op, what, context.Cause(ctx))
+	}
+	if breaks != nil {
+		if err := breaks(op, what); err != nil {
+			return fmt.Errorf("%s: %s %s: %w", f.name, op, what, err)
+		}
+	}
+	return nil
+}
+
+func (f *Fake) fileError(op, name string, err error) error {
+	return fmt.Errorf("%s: %w", f.name, &fs.PathError{Op: op, Path: name, Err: err})
+}
+
+// ReadFile reads a file, and follows symbolic links.
+func (f *Fake) ReadFile(ctx context.Context, name string) ([]byte, error) {
+	if err := f.file(ctx, "read", name); err != nil {
+		return nil, err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	at := name
+	for range 40 { // as many as Linux follows
+		file, ok := f.files[at]
+		switch {
+		case !ok:
+			return nil, f.fileError("read", name, fs.ErrNotExist)
+		case file.info.Mode&fs.ModeSymlink != 0:
+			if at = path.Join(path.Dir(at), file.info.Link); path.IsAbs(file.info.Link) {
+				at = path.Clean(file.info.Link)
+			}
+		case file.info.Mode.IsDir():
+			return nil, f.fileError("read", name, syscall.EISDIR)
+		case len(file.data) > host.MaxFileSize:
+			return nil, f.fileError("read", name, fmt.Errorf("larger than %d bytes", host.MaxFileSize))
+		default:
+			return bytes.Clone(file.data), nil
+		}
+	}
+	return nil, f.fileError("read", name, fs.ErrNotExist)
+}
+
+func (f *Fake) file(ctx context.Context, op, name string) error {
+	if err := host.CheckPath(f, op, name); err != nil {
+		return err
+	}
+	return f.begin(ctx, op, name)
+}
+
+// Stat describes a file.
+func (f *Fake) Stat(ctx context.Context, name string) (host.Info, error) {
+	if err := f.file(ctx, "stat", name); err != nil {
+		return host.Info{}, err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	file, ok := f.files[name]
+	if !ok {
+		return host.Info{}, f.fileError("stat", name, fs.ErrNotExist)
+	}
+	return file.info, nil
+}
+
+// WriteFile replaces a file.
+func (f *Fake) WriteFile(ctx context.Context, name string, data []byte, mode fs.FileMode) error {
+	return f.Upload(ctx, name, bytes.NewReader(data), int64(len(data)), mode)
+}
+
+// Upload replaces a file with what r gives.
+func (f *Fake) Upload(ctx context.Context, name string, r io.Reader, size int64, mode fs.FileMode) error {
+	if err := f.file(ctx, "write", name); err != nil {
+		return err
+	}
+	data, err := io.ReadAll(r)
+	if err != nil {
+		return f.fileError("write", name, err)
+	}
+	if int64(len(data)) != size {
+		return f.fileError("write", name, fmt.Errorf("%d bytes came instead of %d", len(data), size))
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.files[name].info.Mode.IsDir() {
+		return f.fileError("write", name, syscall.EISDIR)
+	}
+	if !f.mkdir(path.Dir(name)) {
+		return f.fileError("write", name, syscall.ENOTDIR)
+	}
+	f.files[name] = fakeFile{data, host.Info{Mode: mode & (fs.ModePerm | fs.ModeSetuid | fs.ModeSetgid | fs.ModeSticky), Size: size}}
+	return nil
+}
+
+// mkdir makes a directory and those above. It reports false if one of them is
+// something else.
+func (f *Fake) mkdir(name string) bool {
+	for ; ; name = path.Dir(name) {
+		if file, ok := f.files[name]; ok {
+			return file.info.Mode.IsDir()
+		}
+		f.files[name] = fakeFile{info: host.Info{Mode: fs.ModeDir | 0o755}}
+		if name == "/" {
+			return true
+		}
+	}
+}
+
+// Remove removes a file, symbolic link or empty directory.
+func (f *Fake) Remove(ctx context.Context, name string) error {
+	if err := f.file(ctx, "remove", name); err != nil {
+		return err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for other := range maps.Keys(f.files) {
+		if strings.HasPrefix(other, name+"/") {
+			return f.fileError("remove", name, syscall.ENOTEMPTY)
+		}
+	}
+	delete(f.files, name)
+	return nil
+}
+
+// Close makes every further call fail, and ends the calls in progress.
+func (f *Fake) Close() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.closed {
+		f.closed = true
+		close(f.canceled)
+	}
+	return nil
+}
+
+// fakeUnit is a unit of a Fake.
+type fakeUnit struct {
+	program string
+	stop    context.CancelFunc
+	done    chan struct{} // closed when result is there
+	result  Result
+}
+
+// RunUnit is called by host.RunUnit. The scripted command runs on when ctx ends.
+func (f *Fake) RunUnit(ctx context.Context, unit string, c host.Command) (host.Output, error) {
+	u, err := f.unit(ctx, unit, c)
+	if err != nil {
+		return host.Output{}, err
+	}
+	select {
+	case <-u.done:
+	case <-ctx.Done():
+		return host.Output{}, fmt.Errorf("%s: unit kubeinit-%s goes on without us: %w", f.name, unit, context.Cause(ctx))
+	}
+	f.mu.Lock()
+	if f.units[unit] == u {
+		delete(f.units, unit)
+	}
+	f.mu.Unlock()
+	r := u.result
+	r.Stdout, r.Stderr = r.Stdout+r.Stderr, ""
+	return f.result(ctx, c, r)
+}
+
+// unit returns the unit that runs c, or starts it.
+func (f *Fake) unit(ctx context.Context, unit string, c host.Command) (*fakeUnit, error) {
+	if err := f.begin(ctx, "run", strings.Join(c.Args, " ")); err != nil {
+		return nil, err
+	}
+	program := fmt.Sprintf("%q %q", c.Args, c.Env)
+	f.mu.Lock()
+	old := f.units[unit]
+	f.mu.Unlock()
+	if old != nil {
+		running := true
+		select {
+		case <-old.done:
+			running = false
+		default:
+		}
+		switch {
+		case running && old.program != program:
+			return nil, fmt.Errorf("%s: unit kubeinit-%s: %w", f.name, unit, host.ErrUnitBusy)
+		case old.program == program && (running || old.result.Code == 0 && old.result.Err == nil):
+			return old, nil
+		}
+	}
+	var stdin bytes.Buffer
+	if c.Stdin != nil {
+		if _, err := stdin.ReadFrom(c.Stdin); err != nil {
+			return nil, fmt.Errorf("unit kubeinit-%s: standard input: %w", unit, err)
+		}
+	}
+	own, stop := context.WithCancel(context.WithoutCancel(ctx))
+	u := &fakeUnit{program: program, stop: stop, done: make(chan struct{})}
+	f.mu.Lock()
+	f.units[unit] = u
+	f.mu.Unlock()
+	run := f.script(c).run
+	go func() { // ends with the script, which StopUnit can end
+		defer close(u.done)
+		defer stop()
+		u.result = run(own, Call{Host: f, Args: c.Args, Env: c.Env, Stdin: stdin.String()})
+	}()
+	return u, nil
+}
+
+// StopUnit is called by host.StopUnit.
+func (f *Fake) StopUnit(_ context.Context, unit string) error {
+	f.mu.Lock()
+	u := f.units[unit]
+	delete(f.units, unit)
+	f.mu.Unlock()
+	if u != nil {
+		u.stop()
+		<-u.done
+	}
+	return nil
+}

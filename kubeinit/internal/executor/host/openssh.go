@@ -1,0 +1,347 @@
+package host
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/crypto/ssh"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// The user's OpenSSH client makes the connection and authenticates, as a control master
+// (ssh(1), -M). kubeinit opens its sessions through the control socket in proxy mode
+// (PROTOCOL.mux in OpenSSH 7.4 and later), so a command costs no local process.
+
+// masterScript runs ssh until its own standard input ends, which also happens if kubeinit is
+// killed, and then removes the directory $1. Ctrl-C must not end the connection: kubeinit
+// still needs it to stop commands and to release its lock. SIGTERM is repeated, because
+// OpenSSH 9.2 misses one that arrives just before it polls.
+const masterScript = `trap '' INT
+trap : HUP
+dir=$1
+shift
+exec 3<&0
+"$@" </dev/null 3<&- &
+ssh=$!
+{
+	read -r _ <&3
+	trap 'kill $!; wait; exit' TERM
+	while kill "$ssh"; do sleep 0.2 & wait; done
+} 2>/dev/null &
+reader=$!
+exec >/dev/null 2>&1
+wait "$ssh"
+kill "$reader"
+wait
+rm -rf -- "$dir"`
+
+const (
+	// kexTimeout is how long the key exchange may take once the server has sent its version.
+	kexTimeout = 8 * time.Second
+	// masterExit is how long ssh is waited for; it may block on a connection that is stalled.
+	masterExit = 2 * time.Second
+	// socketPoll is how often the control socket is tried while ssh logs in.
+	socketPoll = 5 * time.Millisecond
+	// keysPerLogin stays below sshd's default MaxAuthTries of 6 (sshd_config(5)).
+	keysPerLogin = 5
+)
+
+// attempt is one run of ssh.
+type attempt struct {
+	program     string
+	control     string          // control socket of the jump host; empty: none
+	interactive bool            // ssh may prompt
+	keys        []ssh.PublicKey // keys of the SSH agent to offer, instead of all
+}
+
+// dialOpenSSH logs in without prompts, which works for many hosts in parallel. If that is
+// not enough and a user is there, ssh runs again and may prompt, for one host at a time.
+func (h *SSH) dialOpenSSH(ctx context.Context, program string, via *connection) (*connection, error) {
+	a := attempt{program: program}
+	if via != nil {
+		a.control = via.control
+	}
+	c, err := h.login(ctx, a)
+	if errors.Is(err, errTooManyKeys) && h.config.Key == "" {
+		for keys := range slices.Chunk(h.laterAgentKeys(ctx), keysPerLogin) {
+			a.keys = keys
+			if c, err = h.login(ctx, a); !errors.Is(err, errLoginRefused) {
+				return c, err
+			}
+		}
+		a.keys = nil
+	}
+	if _, maybe := errors.AsType[promptError](err); !maybe || h.config.Prompter == nil || ctx.Err() != nil {
+		return c, err
+	}
+	release, waitErr := h.config.Prompter.acquire(ctx)
+	if waitErr != nil {
+		return nil, err
+	}
+	defer release()
+	fmt.Fprintf(h.config.Prompter.out, "Logging in to %s\n", h.Name())
+	a.interactive = true
+	if c, again := h.login(ctx, a); again == nil {
+		return c, nil
+	}
+	return nil, err // of the first attempt, whose log was kept
+}
+
+// laterAgentKeys returns the keys of the SSH agent that a server disconnects before.
+func (h *SSH) laterAgentKeys(ctx context.Context) []ssh.PublicKey {
+	signers, release, _ := h.agentSigners(ctx) // without them, the first error stands
+	defer release()
+	var keys []ssh.PublicKey
+	for _, s := range signers[min(keysPerLogin, len(signers)):] {
+		keys = append(keys, s.PublicKey())
+	}
+	return keys
+}
+
+// login runs ssh once, and connects to its control socket.
+func (h *SSH) login(ctx context.Context, a attempt) (c *connection, err error) {
+	dir, err := socketDir()
+	if err != nil {
+		return nil, h.errorf("%w", err)
+	}
+	defer func() {
+		if c == nil || c.stop == nil { // otherwise masterScript removes it
+			_ = os.RemoveAll(dir)
+		}
+	}()
+	args, err := h.sshArgs(dir, a)
+	if err != nil {
+		return nil, h.errorf("%w", err)
+	}
+	to, err := h.resolve(ctx, a.program, args)
+	if err != nil {
+		return nil, err
+	}
+	// A master of the user's own has logged in already, perhaps with a second factor.
+	if to.control != "" && h.config.Via == nil && h.config.KnownHosts == "" {
+		if client, err := dialControl(ctx, to.control); err == nil {
+			return &connection{client: client, user: to.user, control: to.control}, nil
+		}
+	}
+	control := filepath.Join(dir, "s")
+	args = append(args, "-l", to.user, "-N", "-S", control, "-oControlMaster=yes", "-oControlPersist=no", "-oClearAllForwardings=yes", "-oPermitLocalCommand=no")
+	m, err := h.startMaster(a, dir, args)
+	if err != nil {
+		return nil, h.errorf("run %s: %w", a.program, err)
+	}
+	client, err := m.await(ctx, control, a.interactive)
+	if err != nil {
+		m.stop()
+		if ctx.Err() != nil {
+			err = fmt.Errorf("connect to %s: %w", to.address(), context.Cause(ctx))
+		} else {
+			err = h.loginError(to, m.log.String(), err)
+		}
+		return nil, h.errorf("%w", err)
+	}
+	return &connection{client: client, user: to.user, control: control, stop: m.stop}, nil
+}
+
+// socketDir makes a private directory. The path of a socket has at most 104 bytes on macOS,
+// of which ssh needs 17 for a temporary suffix, and it appears in a ProxyCommand.
+func socketDir() (string, error) {
+	parent := os.TempDir()
+	if len(parent) > 60 || Quote(parent) != parent || strings.Contains(parent, "%") {
+		parent = "/tmp"
+	}
+	return os.MkdirTemp(parent, "kubeinit-")
+}
+
+// sshArgs writes the configuration file of an attempt, and returns the options of ssh. The
+// first value of an option counts (ssh_config(5)): the inventory's are on the command line,
+// then come the user's and the system's files, and kubeinit's defaults last.
+func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
+	c := h.config
+	var b strings.Builder
+	if !a.interactive {
+		b.WriteString("BatchMode yes\n") // in the file, so that it reaches a ProxyJump too
+	}
+	if c.Home != "" {
+		fmt.Fprintf(&b, "Include %s\n", configWord(h.path("~/.ssh/config")))
+	}
+	fmt.Fprintf(&b, "Include /etc/ssh/ssh_config\nHost %s\nUser %s\nHost *\n", c.Address, inventory.DefaultUser)
+	fmt.Fprintf(&b, "StrictHostKeyChecking yes\nUpdateHostKeys no\nServerAliveInterval %d\nServerAliveCountMax %d\n", max(1, int(c.KeepAlive.Seconds())), missedAlive)
+	// ssh takes the home directory from the user database; kubeinit has always used $HOME.
+	if u, err := user.Current(); c.Home != "" && (err != nil || u.HomeDir != c.Home) {
+		fmt.Fprintf(&b, "UserKnownHostsFile %s\n", configPath(h.path("~/.ssh/known_hosts")))
+		for _, name := range usualKeys {
+			name = h.path("~/.ssh/" + name)
+			if _, err := os.Stat(name); err == nil && c.Key == "" {
+				fmt.Fprintf(&b, "IdentityFile %s\n", configPath(name))
+			}
+		}
+	}
+	file := filepath.Join(dir, "config")
+	args := []string{"-F", file}
+	if c.Port != 0 {
+		args = append(args, "-p", strconv.Itoa(int(c.Port)))
+	}
+	if c.User != "" {
+		args = append(args, "-l", c.User)
+	}
+	if c.Key != "" {
+		args = append(args, "-oIdentitiesOnly=yes", "-oIdentityFile="+configPath(h.path(c.Key)))
+	}
+	for i, key := range a.keys {
+		name := filepath.Join(dir, strconv.Itoa(i)+".pub")
+		if err := os.WriteFile(name, ssh.MarshalAuthorizedKey(key), 0o600); err != nil {
+			return nil, err
+		}
+		args = append(args, "-oIdentitiesOnly=yes", "-i", name)
+	}
+	if c.KnownHosts != "" {
+		args = append(args, "-oUserKnownHostsFile="+configPath(h.path(c.KnownHosts)), "-oGlobalKnownHostsFile=/dev/null", "-oStrictHostKeyChecking=yes")
+	}
+	if a.control != "" { // the inner ProxyCommand keeps ssh from opening a new connection if the socket is gone
+		via := Quote(a.program, "-F", "/dev/null", "-oProxyCommand=false", "-S", a.control)
+		args = append(args, "-oProxyCommand="+strings.ReplaceAll(via, "%", "%%")+" -W '[%h]:%p' jump")
+	}
+	return args, os.WriteFile(file, []byte(b.String()), 0o600)
+}
+
+// configWord quotes an argument for ssh_config.
+func configWord(s string) string { return `"` + s + `"` }
+
+// configPath is configWord for options in which ssh expands tokens.
+func configPath(s string) string { return configWord(strings.ReplaceAll(s, "%", "%%")) }
+
+// target is where ssh would connect, after reading its configuration.
+type target struct {
+	user, hostname, port string
+	knownHosts           string // the file to which new keys are added
+	control              string // the user's ControlPath; empty: none
+	indirect             bool   // ssh-keyscan cannot get its key: there is a proxy or a HostKeyAlias
+}
+
+func (t target) address() string { return net.JoinHostPort(t.hostname, t.port) }
+
+// resolve evaluates the configuration with ssh -G.
+func (h *SSH) resolve(ctx context.Context, program string, args []string) (target, error) {
+	var said bytes.Buffer
+	cmd := exec.CommandContext(ctx, program, append(slices.Clone(args), "-G", "--", h.config.Address)...) //nolint:gosec // the user's ssh
+	cmd.Stderr, cmd.Env = &said, h.sshEnv()
+	out, err := cmd.Output()
+	if err != nil {
+		return target{}, h.errorf("ssh -G %s: %w: %s", h.config.Address, because(ctx, err), strings.Join(messages(said.String()), "; "))
+	}
+	o := map[string]string{}
+	for line := range strings.Lines(string(out)) {
+		key, value, _ := strings.Cut(strings.TrimSpace(line), " ")
+		o[key] = value
+	}
+	t := target{user: o["user"], hostname: o["hostname"], port: o["port"], control: o["controlpath"], knownHosts: h.path(h.config.KnownHosts)}
+	t.indirect = o["proxyjump"]+o["proxycommand"]+o["hostkeyalias"] != ""
+	if t.knownHosts == "" { // a list of absolute paths, which may contain spaces
+		first, _, _ := strings.Cut(strings.ReplaceAll(o["userknownhostsfile"], " ~/", " /"), " /")
+		t.knownHosts = h.path(first)
+	}
+	// An inventory without ssh.user means root, whatever "Host *" says, unless the address
+	// is an alias or ssh.sudo expects another user.
+	if h.config.User == "" && !h.config.Sudo && strings.EqualFold(t.hostname, h.config.Address) && t.user != inventory.DefaultUser {
+		t.user, t.control = inventory.DefaultUser, ""
+	}
+	return t, nil
+}
+
+func (h *SSH) sshEnv() []string {
+	return append(os.Environ(), "SSH_AUTH_SOCK="+h.config.AgentSocket)
+}
+
+// master is a running ssh.
+type master struct {
+	log   *sshLog
+	ended chan struct{}
+	stop  func()
+}
+
+func (h *SSH) startMaster(a attempt, dir string, args []string) (*master, error) {
+	m := &master{log: &sshLog{}, ended: make(chan struct{})}
+	cmd := exec.Command("/bin/sh", append([]string{"-c", masterScript, "kubeinit-ssh", dir, a.program}, args...)...) //nolint:gosec,noctx // it outlives the login
+	cmd.Env, cmd.WaitDelay = h.sshEnv(), masterExit
+	if a.interactive {
+		cmd.Stderr = h.config.Prompter.out
+	} else { // without a terminal, a ProxyCommand cannot prompt either
+		cmd.Args = append(cmd.Args, "-oLogLevel=DEBUG1")
+		cmd.Stderr, cmd.SysProcAttr = m.log, &syscall.SysProcAttr{Setsid: true}
+	}
+	cmd.Args = append(cmd.Args, "--", h.config.Address)
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		return nil, err
+	}
+	if err := cmd.Start(); err != nil {
+		return nil, err
+	}
+	go func() { // ends with ssh
+		_ = cmd.Wait() // the log has the reason
+		close(m.ended)
+	}()
+	m.stop = func() {
+		_ = in.Close() // it may be closed already
+		select {
+		case <-m.ended:
+		case <-time.After(masterExit):
+		}
+	}
+	return m, nil
+}
+
+// errExited means that ssh ended before it had logged in.
+var errExited = errors.New("ssh exited")
+
+// await waits until ssh has logged in, which is when it creates the control socket.
+func (m *master) await(ctx context.Context, control string, interactive bool) (*ssh.Client, error) {
+	tick := time.NewTicker(socketPoll)
+	defer tick.Stop()
+	for began := time.Now(); ; {
+		if client, err := dialControl(ctx, control); err == nil {
+			return client, nil
+		}
+		switch {
+		case m.log.exchangingFor() > kexTimeout:
+			return nil, ErrStalled
+		case !interactive && time.Since(began) > connectTimeout:
+			return nil, fmt.Errorf("no answer in %s", connectTimeout)
+		}
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-m.ended:
+			return nil, errExited
+		case <-tick.C:
+		}
+	}
+}
+
+// dialControl connects to a control master.
+func dialControl(ctx context.Context, socket string) (*ssh.Client, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	if err != nil {
+		return nil, err
+	}
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // the handshake knows no context
+	defer stop()
+	c, channels, requests, err := ssh.NewControlClientConn(conn)
+	if err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return ssh.NewClient(c, channels, requests), nil
+}

@@ -1,0 +1,122 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+)
+
+const (
+	containerdSocket   = "/run/containerd/containerd.sock"
+	containerdDatabase = "/var/lib/containerd/io.containerd.metadata.v1.bolt/meta.db"
+	// unsharedMark records that a rollback has seen containerd without other users, before the rollback stopped containerd.
+	unsharedMark = host.UnitDir + "/containerd-unshared"
+)
+
+var (
+	dockerPrograms = []string{"/usr/bin/dockerd", "/usr/sbin/dockerd", "/usr/local/bin/dockerd"}
+	// containerdFiles are the base names of containerd's unit, programs and packages.
+	containerdFiles = []string{"containerd.service", "containerd", "containerd.io", "containerd-shim-runc-v2", "ctr", "runc"}
+	// forwarding are the kernel parameters without which containers on a bridge lose their network.
+	forwarding = []string{"net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"}
+	// containerdData are the names under which all releases save the absence of containerd's directories.
+	containerdData = []string{"contents of /var/lib/containerd", "contents of /run/containerd"}
+)
+
+// containerdUse says who uses containerd beside the kubelet. The zero value proves that the kubelet is the only user.
+type containerdUse struct {
+	other   string // for example "Docker uses it"
+	unknown bool   // containerd has data, and cannot be queried
+	queried bool
+}
+
+// readContainerdUse changes nothing. Each client of containerd has a namespace of its own, and k8s.io is the kubelet's
+// (containerd, Namespaces and Multi-Tenancy).
+func readContainerdUse(ctx context.Context, h host.Host) (use containerdUse, err error) {
+	exists := func(name string) bool {
+		_, statErr := h.Stat(ctx, name)
+		if !errors.Is(statErr, fs.ErrNotExist) {
+			err = errors.Join(err, statErr)
+		}
+		return statErr == nil
+	}
+	if slices.ContainsFunc(dockerPrograms, exists) {
+		return containerdUse{other: "Docker uses it"}, err
+	}
+	if exists(containerdSocket) {
+		out, runErr := output(ctx, h, "ctr", "--connect-timeout", "10s", "namespaces", "list", "--quiet")
+		if _, ran := errors.AsType[*host.ExitError](runErr); !ran {
+			if others := slices.DeleteFunc(strings.Fields(out), func(name string) bool { return name == "k8s.io" }); len(others) > 0 {
+				use.other = "it has the namespace " + strings.Join(others, ", ")
+			}
+			use.queried = true
+			return use, errors.Join(err, runErr)
+		}
+	}
+	use.unknown = exists(containerdDatabase) && !exists(unsharedMark)
+	return use, err
+}
+
+// ofContainerd reports whether restoring a saved state can stop containerd, or remove its programs or data.
+func (b *Before) ofContainerd() bool {
+	return slices.Contains(containerdData, b.Name) || slices.Contains(containerdFiles, path.Base(b.Name)) && !strings.HasPrefix(b.Name, Dir+"/")
+}
+
+// keeps returns the reason why a saved state of containerd is not restored, or an empty string.
+func (u containerdUse) keeps(b Before) string {
+	if u.unknown && slices.Contains(containerdData, b.Name) {
+		return "containerd does not answer, so other programs may have data there"
+	}
+	return u.other
+}
+
+// spareContainerd reports whether a saved state must not be restored, because other programs may use containerd.
+func (in *Intent) spareContainerd(ctx context.Context, b Before) (bool, error) {
+	forwards := b.Type == TypeCommand && slices.Contains(forwarding, b.Mark)
+	if !b.ofContainerd() && !forwards {
+		return false, nil
+	}
+	h := in.log.h
+	use, err := readContainerdUse(ctx, h)
+	reason := use.keeps(b)
+	switch {
+	case err != nil:
+		return false, err
+	case reason == "" && use.queried && !forwards:
+		return false, h.WriteFile(ctx, unsharedMark, nil, 0o600)
+	case reason == "":
+		return false, nil
+	case forwards:
+		in.warn(h.Name() + " keeps " + b.Mark + " on for the containers of containerd: " + reason)
+		return true, nil
+	case b.Type != TypeStop: // the state of TypeUnit has the same name
+		in.warn(h.Name() + " keeps containerd as it is (" + b.Name + "): " + reason)
+	}
+	if b.Type == TypeUnit && b.Active { // start does nothing to a running unit
+		err = errors.Join(run(ctx, h, "systemctl", "daemon-reload"), run(ctx, h, "systemctl", "start", "--", b.Name))
+	}
+	return true, errors.Join(err, h.Remove(ctx, unsharedMark))
+}
+
+// Losses returns the paths of Deletes that a rollback on h would delete now.
+func (tx *Transaction) Losses(ctx context.Context, h host.Host) ([]string, error) {
+	var lost Transaction
+	for _, b := range tx.Before {
+		if slices.Contains(containerdData, b.Name) {
+			use, err := readContainerdUse(ctx, h)
+			if err != nil {
+				return nil, err
+			}
+			if use.keeps(b) != "" {
+				continue
+			}
+		}
+		lost.Before = append(lost.Before, b)
+	}
+	return lost.Deletes(), nil
+}

@@ -1,0 +1,292 @@
+package journal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+)
+
+// Restore restores all saved states of the transaction in reverse order. It is idempotent, continues after errors,
+// and returns all of them. The caller records the rollback with Undone.
+func (in *Intent) Restore(ctx context.Context) error {
+	tx, err := in.Transaction()
+	if err != nil || tx.State == Undone {
+		return err
+	}
+	var errs []error
+	for _, b := range slices.Backward(tx.Before) {
+		if spared, err := in.spareContainerd(ctx, b); spared || err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		// Checked here, because an earlier command may have stopped the service that had the mounts.
+		if err := CheckUnmounted(ctx, in.log.h, (&Transaction{Before: []Before{b}}).Deletes()...); err != nil {
+			errs = append(errs, err)
+			continue
+		}
+		if err := in.restore(ctx, b); err != nil {
+			errs = append(errs, fmt.Errorf("restore %s %s: %w", b.Type, b.Name, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// RestoreDeleted restores the saved files of the transaction that no longer exist, and logs their names. It is idempotent.
+func (in *Intent) RestoreDeleted(ctx context.Context, log func(string)) error {
+	tx, err := in.Transaction()
+	if err != nil || tx.State == Undone {
+		return err
+	}
+	for _, b := range slices.Backward(tx.Before) {
+		if b.Type != TypeFile || b.Absent {
+			continue
+		}
+		_, err := in.log.h.Stat(ctx, b.Name)
+		if errors.Is(err, fs.ErrNotExist) {
+			log("restoring the saved copy of " + b.Name)
+			err = restoreFile(ctx, in.log.h, b)
+		}
+		if err != nil {
+			return fmt.Errorf("restore %s: %w", b.Name, err)
+		}
+	}
+	return nil
+}
+
+// Unchanged reports whether a saved file has the content of its copy, so that a restore would lose nothing.
+func (b Before) Unchanged(ctx context.Context, h host.Host) (bool, error) {
+	info, err := h.Stat(ctx, b.Name)
+	if err != nil || b.Absent || info.Mode.Type() != b.Mode.Type() {
+		return false, err
+	}
+	if b.Copy == "" {
+		return info.Link == b.Link, nil
+	}
+	saved, errSaved := host.Digest(ctx, h, path.Join(BeforeDir, b.Copy))
+	found, err := host.Digest(ctx, h, b.Name)
+	return saved == found, errors.Join(errSaved, err)
+}
+
+func (in *Intent) restore(ctx context.Context, b Before) error {
+	h := in.log.h
+	switch b.Type {
+	case TypeFile:
+		return restoreFile(ctx, h, b)
+	case TypeBlock:
+		return restoreBlock(ctx, h, b)
+	case TypeUnit:
+		return restoreUnit(ctx, h, b)
+	case TypeStop:
+		return stopUnit(ctx, h, b)
+	case TypeCommand:
+		return restoreByCommands(ctx, h, b, in.warn)
+	}
+	return fmt.Errorf("unknown type %q", b.Type)
+}
+
+func (in *Intent) warn(text string) {
+	if in.Warn != nil {
+		in.Warn(text)
+	}
+}
+
+func restoreByCommands(ctx context.Context, h host.Host, b Before, warn func(string)) error {
+	var errs []error
+	for _, args := range b.Commands {
+		if c, ok := parsePackageCommand(args); ok {
+			errs = append(errs, c.run(ctx, h, b.Name, warn))
+			continue
+		}
+		err := run(ctx, h, args...)
+		if _, ran := errors.AsType[*host.ExitError](err); ran && b.Tolerant {
+			continue
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+func restoreFile(ctx context.Context, h host.Host, b Before) error {
+	owner := fmt.Sprintf("%d:%d", b.UID, b.GID)
+	switch {
+	case b.Absent:
+		return removeWithParents(ctx, h, b)
+	case b.Mode.IsDir():
+		return run(ctx, h, "install", "-d", "-m", host.Octal(b.Mode), "-o", strconv.Itoa(b.UID), "-g", strconv.Itoa(b.GID), "--", b.Name)
+	case b.Link != "":
+		return replace(ctx, h, b.Name, []string{"ln", "-s", "-f", "-T", "--", b.Link}, []string{"chown", "-h", "--", owner})
+	case b.Copy == "":
+		return fmt.Errorf("a file of mode %v cannot be restored", b.Mode)
+	}
+	return replace(ctx, h, b.Name, []string{
+		"install", "-D", "-m", host.Octal(b.Mode), "-o", strconv.Itoa(b.UID), "-g", strconv.Itoa(b.GID), "-T", "--", path.Join(BeforeDir, b.Copy),
+	}, []string{"sync", "--"})
+}
+
+// replace creates a temporary file with commands that take its name as their last argument, and renames the file to
+// name.
+func replace(ctx context.Context, h host.Host, name string, commands ...[]string) error {
+	fresh := name + ".kubeinit-undo"
+	for _, c := range append(commands, []string{"mv", "-f", "-T", "--"}) {
+		args := append(slices.Clone(c), fresh)
+		if c[0] == "mv" {
+			args = append(args, name)
+		}
+		if err := run(ctx, h, args...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// removeWithParents removes a file or directory that a step created, and the parent directories that the step
+// created. Directories that are not empty stay.
+func removeWithParents(ctx context.Context, h host.Host, b Before) error {
+	for _, name := range slices.Backward(append(slices.Clip(b.Made), b.Name)) {
+		info, err := h.Stat(ctx, name)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+			continue
+		case err != nil:
+		case info.Mode.IsDir():
+			err = run(ctx, h, "rmdir", "--ignore-fail-on-non-empty", "--", name)
+		case name == b.Name:
+			err = h.Remove(ctx, name)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func restoreBlock(ctx context.Context, h host.Host, b Before) error {
+	if err := h.Remove(ctx, b.Name+freshSuffix); err != nil {
+		return err
+	}
+	data, err := h.ReadFile(ctx, b.Name)
+	if errors.Is(err, fs.ErrNotExist) && (b.Absent || b.Text == "") {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	text := string(data)
+	if b.Glued && FindBlock(text, b.Mark) != "" && strings.HasSuffix(text, "\n"+FindBlock(text, b.Mark)) {
+		text = text[:BlockAt(text, b.Mark)-1]
+	}
+	if at := b.At; FindBlock(text, b.Mark) == "" && at >= 0 && at < len(text) && (at == 0 || text[at-1] == '\n') {
+		text = text[:at] + b.Text + text[at:]
+	} else {
+		text, _ = PutBlock(text, b.Mark, b.Text)
+	}
+	switch {
+	case text == string(data):
+		return nil
+	case text == "" && b.Absent:
+		return removeWithParents(ctx, h, b)
+	}
+	return Rewrite(ctx, h, b.Name, []byte(text))
+}
+
+// freshSuffix ends the name of a file that is about to replace another.
+const freshSuffix = ".kubeinit-new"
+
+// Rewrite replaces the content of a file atomically, and keeps its mode and owner.
+func Rewrite(ctx context.Context, h host.Host, name string, data []byte) error {
+	info, err := h.Stat(ctx, name)
+	if err != nil {
+		return err
+	}
+	if info.UID == 0 && info.GID == 0 {
+		return h.WriteFile(ctx, name, data, info.Mode)
+	}
+	fresh := name + freshSuffix
+	if err := h.WriteFile(ctx, fresh, data, info.Mode.Perm()&0o700); err != nil {
+		return err
+	}
+	for _, args := range [][]string{
+		{"chown", "--", fmt.Sprintf("%d:%d", info.UID, info.GID), fresh}, {"chmod", "--", host.Octal(info.Mode), fresh}, {"mv", "-f", "-T", "--", fresh, name},
+	} {
+		if err := run(ctx, h, args...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stopUnit stops a unit whose files are about to change back.
+func stopUnit(ctx context.Context, h host.Host, b Before) error {
+	enabled, active, err := UnitState(ctx, h, b.Name)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	if active {
+		errs = append(errs, run(ctx, h, "systemctl", "stop", "--", b.Name))
+	}
+	if enabled == "enabled" && b.Enabled != "enabled" {
+		errs = append(errs, run(ctx, h, "systemctl", "disable", "--", b.Name))
+	}
+	return errors.Join(errs...)
+}
+
+// restoreUnit brings a unit to its former state, after its files are as they
+// were.
+func restoreUnit(ctx context.Context, h host.Host, b Before) error {
+	if err := run(ctx, h, "systemctl", "daemon-reload"); err != nil {
+		return err
+	}
+	enabled, active, err := UnitState(ctx, h, b.Name)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	if b.Enabled == "enabled" && enabled != "enabled" {
+		errs = append(errs, run(ctx, h, "systemctl", "enable", "--", b.Name))
+	}
+	if b.Enabled != "enabled" && enabled == "enabled" {
+		errs = append(errs, run(ctx, h, "systemctl", "disable", "--", b.Name))
+	}
+	switch {
+	case b.Active && !active:
+		errs = append(errs, run(ctx, h, "systemctl", "start", "--", b.Name))
+	case !b.Active && active:
+		errs = append(errs, run(ctx, h, "systemctl", "stop", "--", b.Name))
+	}
+	return errors.Join(errs...)
+}
+
+// UnitState returns a unit's state as systemctl is-enabled prints it, or "not-found", and whether the unit is active
+// or starting.
+func UnitState(ctx context.Context, h host.Host, unit string) (enabled string, active bool, err error) {
+	out, err := h.Run(ctx, host.Command{Args: []string{"systemctl", "show", "--property=LoadState,UnitFileState,ActiveState", "--", unit}})
+	if err != nil {
+		return "", false, err
+	}
+	enabled = "disabled"
+	for line := range strings.Lines(out.Stdout) {
+		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
+		switch {
+		case key == "LoadState" && (value == "not-found" || value == "masked"):
+			enabled = value
+		case key == "UnitFileState" && value != "" && enabled == "disabled":
+			enabled = value
+		case key == "ActiveState":
+			active = slices.Contains([]string{"active", "activating", "reloading", "refreshing"}, value)
+		}
+	}
+	return enabled, active, nil
+}
+
+func run(ctx context.Context, h host.Host, args ...string) error {
+	_, err := h.Run(ctx, host.Command{Args: args})
+	return err
+}

@@ -1,0 +1,94 @@
+package plan
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// LentNode is a worker that its owner installs with an invitation. It is not in the inventory.
+type LentNode struct {
+	Site    string       `json:"site"`
+	Address netip.Addr   `json:"address"`
+	Pods    netip.Prefix `json:"pods"`
+}
+
+// InMesh reports whether the node is its own gateway. Its address is then the first of its pod range,
+// which all other nodes already route into the mesh.
+func (n LentNode) InMesh() bool { return n.Pods.Contains(n.Address) }
+
+// Lend reserves a pod range for a lent node. address is its address in a LAN of the site, or the zero
+// Addr for a node that is its own gateway.
+func (d *Decisions) Lend(inv *inventory.Inventory, name, site string, address netip.Addr) error {
+	c := &decider{inv: inv, out: *d}
+	used := slices.AppendSeq(c.taken(""), maps.Values(d.NodeRanges))
+	bits := inventory.NodeBits(d.PodSupernet)
+	n := LentNode{Site: site, Address: address}
+	if address.IsValid() {
+		if c.chooseBlock(site, 1); len(c.verdicts) > 0 {
+			return errors.New(c.verdicts[0].Reason)
+		}
+		var ok bool
+		if n.Pods, ok = free(d.PodBlocks[site], bits, used); !ok {
+			return fmt.Errorf("pod block %s of site %s has no range left for %s", d.PodBlocks[site], site, name)
+		}
+	} else {
+		// From the end of the supernet, so that whole blocks stay free for sites.
+		used = slices.AppendSeq(used, maps.Values(d.PodBlocks))
+		for i := parts(d.PodSupernet, bits) - 1; i >= 0 && !n.Pods.IsValid(); i-- {
+			if p := part(d.PodSupernet, bits, i); !slices.ContainsFunc(used, p.Overlaps) {
+				n.Pods, n.Address = p, p.Addr().Next()
+			}
+		}
+		if !n.Pods.IsValid() {
+			return fmt.Errorf("pod supernet %s has no range left for %s outside the blocks of the sites", d.PodSupernet, name)
+		}
+	}
+	if d.Lent == nil {
+		d.Lent = map[string]LentNode{}
+	}
+	d.Lent[name] = n
+	return nil
+}
+
+// keepLent carries the lent nodes over, and refuses an inventory that conflicts with one.
+func (d *decider) keepLent() {
+	if d.earlier == nil || len(d.earlier.Lent) == 0 {
+		return
+	}
+	d.out.Lent = maps.Clone(d.earlier.Lent)
+	for _, name := range slices.Sorted(maps.Keys(d.out.Lent)) {
+		n, revoke := d.out.Lent[name], ", or first: kubeinit invite revoke -f FILE "+name
+		for _, h := range d.inv.Hosts {
+			if h.Name == name || h.NodeIP == n.Address {
+				d.refuse(fmt.Sprintf("host %s of the inventory has the name or the address of the lent node %s", h.Name, name), "remove the host from the inventory"+revoke)
+			}
+		}
+		if d.inv.Site(n.Site) == nil {
+			d.refuse(fmt.Sprintf("the lent node %s is in site %s, which is not in the inventory", name, n.Site), "add the site again"+revoke)
+		}
+		for _, s := range d.inv.Sites {
+			own := s.Name == n.Site && !n.InMesh()
+			if s.PodBlock.IsValid() && own != s.PodBlock.Overlaps(n.Pods) {
+				d.refuse(fmt.Sprintf("the pod block %s of site %s conflicts with the pod range %s of the lent node %s", s.PodBlock, s.Name, n.Pods, name), "another podBlock"+revoke)
+			}
+		}
+	}
+}
+
+// checkLent refuses lent nodes that Lend could not have made.
+func (d *Decisions) checkLent() error {
+	ranges := map[string]netip.Prefix{}
+	maps.Copy(ranges, d.NodeRanges)
+	for name, n := range d.Lent {
+		if !masked(n.Pods) || !within(n.Pods, d.PodSupernet) || n.Pods.Bits() != inventory.NodeBits(d.PodSupernet) || !n.Address.IsValid() || n.Address.Zone() != "" {
+			return fmt.Errorf("lent node %s: address %s or pod range %s is invalid", name, n.Address, n.Pods)
+		}
+		ranges[name] = n.Pods
+	}
+	return distinct(ranges)
+}

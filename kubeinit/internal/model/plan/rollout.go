@@ -1,0 +1,137 @@
+package plan
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// The version skew that Kubernetes supports: kubernetes.io/releases/version-skew-policy, and
+// MaximumAllowedMinorVersionKubeletSkew of kubeadm (phases/upgrade/policy.go).
+const (
+	serverSkew  = 1 // minor versions between API servers
+	kubeletSkew = 3 // minor versions by which a kubelet may be older than an API server
+)
+
+// Rollout refuses an upgrade of the cluster that Kubernetes refuses, and one that could
+// not come to its end; it is nil if there is nothing against it. to is the new version,
+// which may lack its patch. Other than for Upgrade, nodes that are not in the inventory
+// count: they stay as they are.
+func Rollout(inv *inventory.Inventory, now Running, to string) *Verdict {
+	r := &rollout{inv: inv, now: now, to: to}
+	for _, check := range []func() *Verdict{r.exists, r.complete, r.servers, r.kubelets} {
+		if v := check(); v != nil {
+			return v
+		}
+	}
+	return nil
+}
+
+// rollout checks one upgrade.
+type rollout struct {
+	inv *inventory.Inventory
+	now Running
+	to  string
+}
+
+// exists wants a cluster that says what it runs.
+func (r *rollout) exists() *Verdict {
+	if len(r.now.APIServers) > 0 && len(r.now.Kubelets) > 0 {
+		return nil
+	}
+	return refusal("kubeinit status shows what is wrong; kubeinit apply builds a cluster", "no control plane of the inventory reports the cluster's version, so nothing can be upgraded")
+}
+
+// complete wants inventory and cluster to have the same nodes, as far as the upgrade
+// would not come to its end.
+func (r *rollout) complete() *Verdict {
+	var missing []string
+	for _, h := range r.inv.Nodes() {
+		if r.now.Kubelets[h.Name] == "" && !r.now.Skipped[h.Name] {
+			missing = append(missing, h.Name)
+		}
+	}
+	if len(missing) > 0 {
+		return refusal(fmt.Sprintf("version: %q in the inventory, then kubeinit apply lets them join; or take them out of the inventory until the upgrade is over", minor(oldest(r.now.APIServers))),
+			"%s in the inventory but not in the cluster", isAre(missing))
+	}
+	for _, name := range slices.Sorted(maps.Keys(r.now.APIServers)) {
+		if r.inv.Host(name) == nil { // kubeadm updates kube-proxy and DNS only when no control plane is behind
+			return refusal(fmt.Sprintf("add it to the inventory again; if it is lost, then kubeinit reset %s --dead", name), "control plane %s is not in the inventory, and would stay behind", name)
+		}
+	}
+	return nil
+}
+
+// servers checks the upgrade path of the API servers.
+func (r *rollout) servers() *Verdict {
+	first, last := oldest(r.now.APIServers), newest(r.now.APIServers)
+	switch {
+	case !fits(last, r.to) && compare(r.to, last) < 0:
+		return refusal(fmt.Sprintf("version: %q in the inventory", minor(last)), "the cluster has Kubernetes %s, and %s is older: downgrades are not supported", last, r.to)
+	case minorOf(last)-minorOf(first) > serverSkew:
+		return refusal("kubeadm upgrade apply on those that are behind, one minor version after another",
+			"API servers run Kubernetes %s and %s, but the version skew policy allows one minor version between them", first, last)
+	case minorOf(r.to)-minorOf(first) > serverSkew:
+		return refusal(stepwise(nextMinor(first), r.to), "the cluster has Kubernetes %s, and the inventory wants %s; %s", first, r.to, skipsNone)
+	}
+	return nil
+}
+
+// kubelets finds nodes whose kubelet is too old for API servers of the new version.
+func (r *rollout) kubelets() *Verdict {
+	var old, strange, lent, ahead []string
+	for _, name := range slices.Sorted(maps.Keys(r.now.Kubelets)) {
+		v := r.now.Kubelets[name]
+		switch {
+		case !fits(v, r.to) && minorOf(v) > minorOf(r.to):
+			ahead = append(ahead, name)
+		case minorOf(r.to)-minorOf(v) <= kubeletSkew:
+		case r.now.Lent[name].Pods.IsValid():
+			lent = append(lent, name)
+		case r.inv.Host(name) == nil:
+			strange = append(strange, name)
+		default:
+			old = append(old, name)
+		}
+	}
+	servers := minor(oldest(r.now.APIServers))
+	switch {
+	case len(ahead) > 0:
+		return refusal(fmt.Sprintf("version: %q in the inventory, or an older kubelet there", minor(newest(r.now.Kubelets))),
+			"the kubelet of %s runs %s, and none may be newer than the API servers, which get %s", strings.Join(ahead, ", "), newest(r.now.Kubelets), r.to)
+	case len(lent) > 0:
+		return refusal("their owners run kubeinit node upgrade; or for each: kubeinit invite revoke -f FILE NAME",
+			"%s lent, and too old for API servers of Kubernetes %s: their kubelets may be %d minor versions behind", isAre(lent), r.to, kubeletSkew)
+	case len(strange) > 0:
+		return refusal(fmt.Sprintf("put %s into the inventory, or kubectl delete node %s", strings.Join(strange, ", "), strings.Join(strange, " ")),
+			"%s not in the inventory, and too old for API servers of Kubernetes %s: their kubelets may be %d minor versions behind", isAre(strange), r.to, kubeletSkew)
+	case len(old) > 0:
+		return refusal(fmt.Sprintf("%s, which upgrades the kubelets; then the same for %s", upgradeIn(servers), r.to),
+			"the kubelets of %s are too old for API servers of Kubernetes %s: they may be %d minor versions behind", strings.Join(old, ", "), r.to, kubeletSkew)
+	}
+	return nil
+}
+
+// oldest and newest are versions among those that run.
+func oldest(running map[string]string) string {
+	return slices.MinFunc(slices.Collect(maps.Values(running)), compare)
+}
+
+func newest(running map[string]string) string {
+	return slices.MaxFunc(slices.Collect(maps.Values(running)), compare)
+}
+
+// minorOf is 37 of "1.37.2".
+func minorOf(version string) int {
+	_, digits, _ := strings.Cut(minor(version), ".")
+	n, err := strconv.Atoi(digits)
+	if err != nil {
+		return 0
+	}
+	return n
+}

@@ -1,0 +1,141 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"maps"
+	"path"
+	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+)
+
+// parallelUploads is how many hosts get the program at the same time.
+const parallelUploads = 4
+
+// uploadAgents uploads kubeinit to the hosts that lack it, and returns a function that removes those uploads.
+func uploadAgents(ctx context.Context, hosts map[string]host.Host, agents programs) (removeAgents func(context.Context) error, err error) {
+	var (
+		mu       sync.Mutex
+		uploaded []host.Host
+		g        errgroup.Group
+	)
+	g.SetLimit(parallelUploads)
+	for name, h := range hosts {
+		p, found := agents[name]
+		if !found {
+			continue
+		}
+		g.Go(func() error {
+			_, err := h.Stat(ctx, p.Path())
+			if err == nil || !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+			mu.Lock()
+			uploaded = append(uploaded, h)
+			mu.Unlock()
+			f, err := p.Open()
+			if err != nil {
+				return err
+			}
+			defer f.Close()
+			return h.Upload(ctx, p.Path(), f, p.Size, 0o755)
+		})
+	}
+	err = g.Wait()
+	removeAgents = func(ctx context.Context) error {
+		var g errgroup.Group
+		for _, h := range uploaded {
+			p := agents[h.Name()]
+			g.Go(func() error {
+				if err := h.Remove(ctx, p.Path()); err != nil {
+					return err
+				}
+				// rmdir removes the directories only if they held nothing but the upload.
+				_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "rmdir " + host.Quote(path.Dir(p.Path())) + " && rmdir " + host.Quote(journal.Dir) + "; true"}})
+				return err
+			})
+		}
+		return g.Wait()
+	}
+	if err != nil {
+		return nil, errors.Join(err, removeAgents(context.WithoutCancel(ctx)))
+	}
+	return removeAgents, nil
+}
+
+// observe gathers the facts of the hosts and probes the paths between them. It first starts the uploaded agents,
+// which also run all later commands.
+func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, agents programs, progress func(done, all int)) (preflight.Report, error) {
+	startAgents(ctx, hosts, agents)
+	skipped := map[string]error{}
+	for _, h := range inv.Hosts {
+		if hosts[h.Name] == nil {
+			skipped[h.Name] = preflight.ErrSkipped
+		}
+	}
+	return preflight.Run(ctx, inv, hosts, preflight.Options{Away: skipped, Agent: agents.probe, Progress: progress})
+}
+
+// observed converts a preflight report to the input of plan.Decide.
+func observed(r *preflight.Report) plan.Observed {
+	o := plan.Observed{Hosts: map[string]plan.HostFacts{}}
+	for _, h := range r.Hosts {
+		if h.Reason == preflight.ReasonSkipped {
+			continue
+		}
+		var f plan.HostFacts
+		if h.Facts != nil {
+			f.Kubernetes = strings.TrimPrefix(h.Facts.Versions["kubeadm"], "v")
+			for _, r := range h.Facts.Routes {
+				if r.Prefix.Bits() == 0 && r.Via.IsValid() {
+					f.Routers = append(f.Routers, r.Via)
+				}
+			}
+		}
+		if h.Agent != nil {
+			f.Fsync = h.Agent.Fsync
+		}
+		o.Hosts[h.Name] = f
+	}
+	for _, p := range r.Pairs {
+		x := plan.Pair{From: p.From, To: p.To, Probes: p.Answered, MTU: p.MTU}
+		if p.RTT != nil {
+			x.P50, x.P99 = p.RTT.P50, p.RTT.P99
+		}
+		o.Pairs = append(o.Pairs, x)
+	}
+	return o
+}
+
+// startAgents starts the uploaded kubeinit binary as an agent on each host. Inspecting a
+// cluster takes hundreds of commands per host, and installing it thousands.
+func startAgents(ctx context.Context, hosts map[string]host.Host, agents programs) {
+	var (
+		wg      sync.WaitGroup
+		mu      sync.Mutex
+		started = make(map[string]host.Host, len(hosts))
+	)
+	for name, h := range hosts {
+		p, found := agents[name]
+		if !found {
+			continue
+		}
+		wg.Go(func() {
+			h := host.StartAgent(ctx, h, []string{p.Path(), "agent", "work"})
+			mu.Lock()
+			defer mu.Unlock()
+			started[name] = h
+		})
+	}
+	wg.Wait()
+	maps.Copy(hosts, started)
+}

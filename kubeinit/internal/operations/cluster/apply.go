@@ -1,0 +1,103 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+)
+
+// Apply installs a cluster, or converges it to the inventory.
+type Apply struct {
+	Options
+	Plan       string // the file of a saved plan that the changes must match; empty means none
+	Redecide   bool   // recompute the decisions from new measurements
+	KeepFailed bool   // do not roll back a host that failed
+}
+
+// Run plans the changes, asks for confirmation and makes the changes.
+func (a *Apply) Run(ctx context.Context, c Console) error {
+	return a.sessionWithSelection().use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := a.renewCertificates(ctx, s); err != nil {
+			return err
+		}
+		return a.converge(ctx, s, buildOptions{})
+	})
+}
+
+// converge plans a build, asks for confirmation and runs the steps.
+func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error {
+	if err := a.join(ctx, s); err != nil {
+		return err
+	}
+	s.watch.lap(phase.Mesh)
+	planned, err := a.planned()
+	if err != nil {
+		return err
+	}
+	o.redecide, o.planned = a.Redecide, planned
+	b, err := newBuild(ctx, s, o)
+	if err != nil {
+		return err
+	}
+	if a.KeepFailed {
+		for i := range b.steps {
+			b.steps[i].UndoOnFailure = false
+		}
+	}
+	r, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts, Parallel: a.Parallel}, b.steps, func(p phase.Plan) error {
+		if err := b.showManualSteps(ctx, false); err != nil {
+			return err
+		}
+		if planned != nil {
+			if len(p.Destructive()) > 0 {
+				s.view.Destructive(p)
+			}
+			return a.compare(planned, b.planFile(p))
+		}
+		return a.confirmPlan(s, p, applyHint)
+	})
+	if !began {
+		return errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))
+	}
+	b.finish(ctx, runOutcome{r, err})
+	if ctx.Err() != nil {
+		return err
+	}
+	return errors.Join(err, b.showManualSteps(ctx, true)) // which may be why it failed
+}
+
+// planned is the plan that was kept, nil if none was named.
+func (a *Apply) planned() (*plan.File, error) {
+	if a.Plan == "" {
+		return nil, nil //nolint:nilnil // there is none
+	}
+	text, err := ReadText(a.Plan, maxPlanFile, "a plan written by kubeinit plan -o")
+	if err != nil {
+		return nil, err
+	}
+	kept, err := plan.DecodeFile(text)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", a.Plan, err)
+	}
+	return kept, nil
+}
+
+// compare refuses a plan that differs from the saved plan.
+func (a *Apply) compare(planned, now *plan.File) error {
+	d := plan.Compare(planned, now)
+	if len(d) == 0 {
+		return nil
+	}
+	lines := make([]string, len(d))
+	for i, x := range d {
+		lines[i] = x.String()
+	}
+	return cli.Hint(fmt.Errorf("plan %s is out of date:\n%s", a.Plan, strings.Join(lines, "\n")), "kubeinit plan -f "+a.File+" -o "+a.Plan)
+}
+
+const applyHint = "kubeinit apply --yes, or kubeinit plan -o PLAN and apply --plan PLAN"

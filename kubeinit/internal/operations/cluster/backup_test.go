@@ -1,0 +1,71 @@
+package cluster
+
+import (
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+)
+
+func TestRestoreFindsItsTarget(t *testing.T) {
+	ours, theirs := string(kubetest.NewCA(t).PEM()), string(kubetest.NewCA(t).PEM())
+	type files map[string]string
+	joined := files{ownership.CAFile: ours, ownership.KubeletConf: "x"}
+	for name, tt := range map[string]struct {
+		plane, worker   files
+		api             bool // the worker reaches one
+		inPlace, resets bool
+		want            string
+	}{
+		"new machine":          {worker: joined},
+		"old API still serves": {worker: joined, api: true, want: "still reaches an API server"},
+		"control plane left":   {plane: joined, worker: joined, api: true, inPlace: true},
+		"foreign worker":       {worker: files{ownership.CAFile: theirs}, want: "w belongs to a cluster with another CA"},
+		"rebuilt by apply":     {plane: files{ownership.CAFile: theirs}, want: "m belongs to a cluster with another CA"},
+		"interrupted early":    {plane: files{ownership.CAFile: ours, steps.RestoringFile: "digest"}, worker: joined, resets: true},
+		"interrupted late":     {plane: files{ownership.CAFile: ours, ownership.KubeletConf: "x", steps.RestoringFile: "digest"}, worker: joined, api: true},
+		"other backup begun":   {plane: files{ownership.CAFile: ours, steps.RestoringFile: "other"}, want: "another backup"},
+		"other rolled back":    {plane: files{steps.RestoringFile: "other"}, worker: joined},
+	} {
+		m, w := hosttest.NewFake("m"), hosttest.NewFake("w")
+		for h, all := range map[*hosttest.Fake]files{m: tt.plane, w: tt.worker} {
+			for file, text := range all {
+				if err := h.WriteFile(t.Context(), file, []byte(text), 0o600); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		if tt.api {
+			w.OnOutput("kubectl *", "ok")
+		}
+		s := &session{hosts: map[string]host.Host{"m": m, "w": w}, inv: &inventory.Inventory{Hosts: []inventory.Host{
+			{Name: "m", Roles: []inventory.Role{inventory.ControlPlane}}, {Name: "w", Roles: []inventory.Role{inventory.Worker}},
+		}}}
+		inPlace, err := restoreTarget(t.Context(), s, &backup.Backup{
+			Decisions: &plan.Decisions{}, Files: map[string][]byte{ownership.CAFile: []byte(ours)}, Snapshot: action.Content{SHA256: "digest"},
+		})
+		if inPlace != tt.inPlace || slices.Contains(s.consent.Reset, "m") != tt.resets || (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%s: in place %t, may reset %q, %v", name, inPlace, s.consent.Reset, err)
+		}
+		if err := checkNotRestoring(t.Context(), s); (err != nil) != (tt.plane[steps.RestoringFile] != "") {
+			t.Errorf("%s: apply says %v", name, err)
+		}
+	}
+}
+
+func TestBackupNeverOverwritesItsKey(t *testing.T) {
+	key := filepath.Join(t.TempDir(), "key")
+	if _, err := (&session{warn: func(string) {}}).saveBackup(t.Context(), key, key, nil); err == nil || !strings.Contains(err.Error(), "overwrite") {
+		t.Error(err)
+	}
+}

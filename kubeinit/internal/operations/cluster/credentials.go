@@ -1,0 +1,112 @@
+package cluster
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kubeconfig"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// IssueKubeconfig writes an administrator's kubeconfig to the file out or, if out is empty, to the console. It returns
+// the name of the context if it has merged the kubeconfig into an existing file.
+func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.KubeconfigOptions) (merged string, err error) {
+	check := func(inv *inventory.Inventory) error {
+		if _, err := o.Check(inv); err != nil || out == "" {
+			return err
+		}
+		return kubeconfig.Check(out)
+	}
+	err = sessionConfig{file: file, check: check}.use(ctx, c, func(ctx context.Context, s *session) error {
+		o.User = holder()
+		text, err := certs.Kubeconfig(ctx, s.inv, s.hosts, o)
+		if err != nil {
+			return err
+		}
+		if out != "" {
+			merged, err = kubeconfig.Save(out, text)
+			return err
+		}
+		_, err = c.Out.Write(text)
+		return err
+	})
+	return merged, err
+}
+
+// RenewCertificates renews the certificates of the named control planes, or of all if there are no names.
+func RenewCertificates(ctx context.Context, c Console, file string, names []string, breakLock bool) error {
+	o := sessionConfig{file: file, locked: true, breakLock: breakLock, check: func(inv *inventory.Inventory) error { return areControlPlanes(inv, names, file) }}
+	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+		due := s.dueCertificates(ctx, func(name string) bool { return len(names) == 0 || slices.Contains(names, name) })
+		due.Planes = nil // all are renewed next
+		kubelets := due.Renew(ctx, s.inv, s.hosts, c.println)
+		if err := certs.Renew(ctx, s.inv, s.hosts, names, c.println); err != nil {
+			return errors.Join(kubelets, err)
+		}
+		certs.RenewKubelets(ctx, s.inv, s.hosts, names, c.println)
+		return kubelets
+	})
+}
+
+// dueCertificates warns of the certificates that have to be renewed on the chosen hosts, and returns those hosts.
+func (s *session) dueCertificates(ctx context.Context, chosen func(name string) bool) certs.Due {
+	hosts := maps.Clone(s.hosts)
+	maps.DeleteFunc(hosts, func(name string, _ host.Host) bool { return s.skipped[name] || !chosen(name) })
+	due, err := certs.FindDue(ctx, s.inv, hosts)
+	if err != nil {
+		s.warn(fmt.Sprintf("the expiry of certificates is unknown: %v", err))
+	}
+	for _, reason := range due.Reasons {
+		s.warn(reason)
+	}
+	return due
+}
+
+func everyHost(string) bool { return true }
+
+// warnOfCertificates is for the runs that renew nothing.
+func (s *session) warnOfCertificates(ctx context.Context) {
+	if len(s.dueCertificates(ctx, everyHost).Reasons) > 0 {
+		s.warn("kubeinit apply renews these certificates first, unless it has --plan")
+	}
+}
+
+// renewCertificates renews the certificates that are due. It precedes the plan, which needs the API. A failure is only a
+// warning, because the run may be what repairs the cause, such as a missing etcd member.
+func (a *Apply) renewCertificates(ctx context.Context, s *session) error {
+	if a.Plan != "" {
+		s.warnOfCertificates(ctx)
+		return nil
+	}
+	if err := checkNotRestoring(ctx, s); err != nil {
+		return err
+	}
+	due := s.dueCertificates(ctx, everyHost)
+	if len(due.Reasons) > 0 && !a.Yes {
+		if err := s.console.Confirm("Renew these certificates, and restart the components that use them?", "kubeinit apply --yes"); err != nil {
+			return err
+		}
+	}
+	if err := due.Renew(ctx, s.inv, s.hosts, s.warn); err != nil {
+		s.warn(fmt.Sprintf("%v; repeat with kubeinit certs renew -f %s", err, s.file))
+	}
+	return ctx.Err()
+}
+
+// RotateSecrets encrypts all Secrets with a new key.
+func RotateSecrets(ctx context.Context, c Console, file string, breakLock bool) error {
+	return sessionConfig{file: file, locked: true, breakLock: breakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.guard(ctx, phase.Plan{}, nil); err != nil {
+			return err
+		}
+		return encryption.Rotate(ctx, s.inv, s.hosts, rand.Reader, c.println)
+	})
+}

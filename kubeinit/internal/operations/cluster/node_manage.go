@@ -1,0 +1,164 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/upgrade"
+)
+
+// Limit applies the limits of CPU and memory, and verifies them.
+func (o *LentServer) Limit(ctx context.Context, c Console) error {
+	return o.onLentServer(ctx, c, func(ctx context.Context, s *server) error { return s.limit(ctx) })
+}
+
+func (s *server) limit(ctx context.Context) error {
+	if err := s.checkJoined(ctx); err != nil {
+		return err
+	}
+	gathered, err := facts.Gather(ctx, s.host)
+	if err != nil {
+		return err
+	}
+	all, err := lent.LimitSteps(s.host.Name(), s.settings.Limits, capacityOf(gathered))
+	if err != nil {
+		return err
+	}
+	if began, err := s.execute(ctx, all, "Pods that do not fit the new limits are stopped.\n"); err != nil || !began {
+		return err
+	}
+	return s.awaitReady(ctx)
+}
+
+// Upgrade brings this server to the cluster's version and configuration.
+func (o *LentServer) Upgrade(ctx context.Context, c Console) error {
+	return o.onLentServer(ctx, c, func(ctx context.Context, s *server) error { return s.upgrade(ctx) })
+}
+
+func (s *server) upgrade(ctx context.Context) error {
+	if err := s.checkJoined(ctx); err != nil {
+		return err
+	}
+	api, name := kube.NodeClient(s.host), s.host.Name()
+	config, err := lent.ReadConfig(ctx, api, name)
+	if err != nil {
+		return cli.Hint(err, "if the operator has revoked this node: kubeinit node leave --offline")
+	}
+	s.settings.Config = *config
+	state, err := api.Kubectl(ctx, "get", "node", name, "--ignore-not-found", "-o", `jsonpath={.status.nodeInfo.kubeletVersion} {.metadata.annotations.kubeinit/upgrading}`)
+	if err != nil {
+		return err
+	}
+	running, unfinished, _ := strings.Cut(state, " ")
+	behind := running != "" && running != "v"+config.Decisions.Versions.Kubernetes || unfinished != ""
+	if behind {
+		if began, err := s.upgradeKubelet(ctx); err != nil || !began {
+			return err
+		}
+	}
+	in, _, err := s.inspect(ctx, false)
+	if err != nil {
+		return err
+	}
+	all, err := steps.LentNode(in)
+	if err != nil {
+		return err
+	}
+	if began, err := s.execute(ctx, all, ""); err != nil || !began {
+		return err
+	}
+	return s.awaitReady(ctx)
+}
+
+// upgradeKubelet reports whether it began.
+func (s *server) upgradeKubelet(ctx context.Context) (bool, error) {
+	in, src, err := s.inspect(ctx, true)
+	if err != nil {
+		return false, err
+	}
+	var o upgrade.Options
+	o.Runtimes, err = src.runtimeUpgrades(ctx, &in, in.Inventory.MinorVersion())
+	if err := errors.Join(err, src.checkInstallable(ctx, in.Decisions.Versions.Kubernetes, func(string) bool { return false })); err != nil {
+		return false, cli.Faults(err)
+	}
+	all, err := upgrade.LentNode(in, o)
+	if err != nil {
+		return false, err
+	}
+	return s.execute(ctx, all, "")
+}
+
+// Leave removes this server from its cluster and rolls back its journal. If offline is set, the cluster is not contacted.
+func (o *LentServer) Leave(ctx context.Context, c Console, offline bool) error {
+	return o.onLentServer(ctx, c, func(ctx context.Context, s *server) error { return s.leave(ctx, offline) })
+}
+
+func (s *server) leave(ctx context.Context, offline bool) error {
+	state, err := s.checkOwner(ctx)
+	if err != nil {
+		return err
+	}
+	c := &s.settings.Config
+	cluster := c.Inventory.Cluster.Name
+	p, err := (&phase.Executor{Hosts: s.hosts}).PlanUndo(ctx, s.resetSteps(), []string{c.Name})
+	if err != nil {
+		return err
+	}
+	s.view.Destructive(p)
+	s.view.Tell("Before you agree", fmt.Sprintf("%s leaves cluster %s, and every change in its journal is rolled back. To join again, it needs a new invitation.\n", c.Name, cluster))
+	if s.DryRun {
+		return nil
+	}
+	if err := s.guard(ctx, p, func() error { return s.console.confirmUnless(s.Yes, "Leave cluster "+cluster+"?") }); err != nil {
+		return err
+	}
+	if !offline && !s.settings.Left && state.Has(ownership.KubeletConf) {
+		if err := s.leaveCluster(ctx); err != nil {
+			return cli.Hint(fmt.Errorf("remove %s from the cluster: %w", c.Name, err), "repeat the command; or restore this server without the cluster: kubeinit node leave --offline")
+		}
+	}
+	if err := s.rollBack(ctx); err != nil {
+		return err
+	}
+	s.view.Close()
+	fmt.Fprintf(s.console.Out, "this server is restored, and no longer lent to cluster %s\n", cluster)
+	if !s.settings.Left {
+		fmt.Fprintf(s.console.Out, "the cluster was not told; unless its operator has done so: kubeinit invite revoke %s -f FILE\n", c.Name)
+	}
+	return nil
+}
+
+// leaveCluster removes the node from the API, and then from the mesh that leads there.
+func (s *server) leaveCluster(ctx context.Context) error {
+	if err := lent.Leave(ctx, s.host, s.warn); err != nil {
+		return err
+	}
+	if s.settings.Config.Node().InMesh() {
+		if err := mesh.Leave(ctx, s.host); err != nil {
+			return err
+		}
+	}
+	s.settings.Left = true
+	return s.settings.Write(ctx, s.host)
+}
+
+func (s *server) resetSteps() []phase.Step {
+	return steps.ResetSteps(&s.settings.Config.Inventory, map[string]host.Host{})
+}
+
+// rollBack restores the server from its journal, and removes that.
+func (s *server) rollBack(ctx context.Context) error {
+	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Command: "kubeinit node leave", Rollback: "kubeinit node leave --offline"}
+	return rollBackHosts(ctx, e, s.resetSteps(), [][]string{{s.host.Name()}})
+}

@@ -1,0 +1,304 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/version"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/report"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/ui"
+)
+
+// Report reads the stored reports, and passes them to show with the run of a number. The number 0 means the last run.
+func Report(ctx context.Context, c Console, inventoryFile string, number int, show func(*report.File, *report.Run) error) (err error) {
+	inv, err := ReadInventory(inventoryFile)
+	if err != nil {
+		return err
+	}
+	hosts, closeAll, err := c.Connect(inv)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, closeAll()) }()
+	host.Login(ctx, slices.Values(controlPlanes(inv, hosts)))
+	kept, errs := readReports(ctx, controlPlanes(inv, hosts))
+	file := report.Merge(kept...)
+	run := file.Last()
+	if run == nil {
+		return noReport(inventoryFile, errs)
+	}
+	for _, err := range errs {
+		if err != nil {
+			c.Warn(string(report.New(err.Error())))
+		}
+	}
+	if number > 0 {
+		if run = file.Run(number); run == nil {
+			return fmt.Errorf("run %d is not kept; the last one is %d, and %d are kept", number, file.Last().Number, len(file.Runs))
+		}
+	}
+	return show(file, run)
+}
+
+// noReport says why there is nothing to show. errs are those of the control planes.
+func noReport(file string, errs []error) error {
+	if err := errors.Join(errs...); err != nil {
+		return err
+	}
+	return cli.Hint(errors.New("no control plane has a report: no apply has changed one yet"), "kubeinit apply -f "+file)
+}
+
+// reportFile is where runs are kept on control planes. The end of the journal removes
+// it, with all of journal.Dir.
+const reportFile = journal.Dir + "/report.json"
+
+// These timeouts bound the saving of a report and the reading of a report from one control plane.
+const (
+	reportWait = 30 * time.Second
+	readWait   = 20 * time.Second
+)
+
+// readReports reads the reports of hosts, and says for each why it has none. Both are
+// nil where none was ever written.
+func readReports(ctx context.Context, hosts []host.Host) ([]*report.File, []error) {
+	ctx, cancel := context.WithTimeout(ctx, readWait)
+	defer cancel()
+	files, errs := make([]*report.File, len(hosts)), make([]error, len(hosts))
+	var wg sync.WaitGroup
+	for i, h := range hosts {
+		wg.Go(func() {
+			text, err := h.ReadFile(ctx, reportFile)
+			if errors.Is(err, fs.ErrNotExist) {
+				return
+			}
+			if err == nil {
+				files[i], err = report.Decode(text)
+			}
+			if err != nil {
+				errs[i] = fmt.Errorf("report of %s: %w", h.Name(), err)
+			}
+		})
+	}
+	wg.Wait()
+	return files, errs
+}
+
+// runOutcome is a run that has ended.
+type runOutcome struct {
+	result phase.Result
+	err    error // of the run
+}
+
+// finish saves the report of a run, and shows the result and the report.
+func (b *build) finish(ctx context.Context, o runOutcome) {
+	show := b.saveReport(ctx, o)
+	b.view.Result(o.result)
+	show()
+}
+
+// saveReport stores the report of a run on the control planes, and returns a function that shows the report. Errors
+// are only warnings, because they do not affect the cluster.
+func (b *build) saveReport(ctx context.Context, o runOutcome) (show func()) {
+	if o.result.Began.IsZero() {
+		return func() {}
+	}
+	began := time.Now()
+	lost := errors.Is(context.Cause(ctx), phase.ErrLockLost)
+	run := b.run(ctx, o)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reportWait)
+	defer cancel()
+	var names []string
+	if lost {
+		b.warn("the report was not saved: " + phase.ErrLockLost.Error())
+	} else {
+		b.complete(ctx, &run)
+		names = appendReport(ctx, controlPlanes(b.inv, b.hosts), &run, b.warn)
+	}
+	text := report.Summary(&run)
+	if len(names) > 0 {
+		on := "on " + strings.Join(names, ", ")
+		b.view.Event(phase.Event{Time: time.Now(), Phase: phase.Report, Kind: phase.PhaseDone, Text: on, Duration: time.Since(began)})
+		text += fmt.Sprintf("  more:  kubeinit report -f %s   # kept %s\n", shellWord(b.file), on)
+	}
+	return func() { b.view.Report(text, &run) }
+}
+
+// appendReport adds a run to the reports on the control planes, and returns the names of the hosts that stored the
+// run. It skips hosts without a journal, which kubeinit has not changed.
+func appendReport(ctx context.Context, controlPlanes []host.Host, run *report.Run, warn func(string)) []string {
+	ours := slices.DeleteFunc(slices.Clone(controlPlanes), func(h host.Host) bool {
+		_, err := h.Stat(ctx, journal.File)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			warn(err.Error())
+		}
+		return err != nil
+	})
+	files, errs := readReports(ctx, ours)
+	all := report.Merge(files...)
+	all.Add(*run)
+	*run = *all.Last()
+	text, err := all.Encode()
+	if err != nil {
+		warn(err.Error())
+		return nil
+	}
+	var wg sync.WaitGroup
+	for i, h := range ours {
+		switch {
+		case errors.Is(errs[i], report.ErrNewer):
+			warn(errs[i].Error() + ": it is left as it is")
+			continue
+		case errs[i] != nil:
+			warn(errs[i].Error() + ": it is replaced")
+		}
+		wg.Go(func() { errs[i] = h.WriteFile(ctx, reportFile, text, 0o600) })
+	}
+	wg.Wait()
+	var names []string
+	for i, h := range ours {
+		if errs[i] == nil {
+			names = append(names, h.Name())
+		} else if !errors.Is(errs[i], report.ErrNewer) {
+			warn("save report: " + errs[i].Error())
+		}
+	}
+	return names
+}
+
+// run builds the report of a run. The report holds no secrets.
+func (b *build) run(ctx context.Context, o runOutcome) report.Run {
+	r := ui.Masked(o.result)
+	run := report.Run{
+		Cluster: report.New(b.inv.Cluster.Name), Began: b.watch.began.UTC().Round(0), Took: time.Since(b.watch.began),
+		Who: report.New(holder()), Kubeinit: report.New(version.String()), Result: report.Done,
+		Kubernetes: report.New(b.decisions.Versions.Kubernetes), Phases: b.watch.phases(&r), Decisions: b.decided(), Pairs: pairs(&b.report),
+	}
+	switch {
+	case ctx.Err() != nil:
+		run.Result = report.Interrupted
+	case o.err != nil:
+		run.Result = report.Failed
+	}
+	reset := "kubeinit reset -f " + shellWord(b.file)
+	for _, h := range b.inv.Hosts {
+		x := b.host(&h, &r)
+		run.Hosts, run.Changes = append(run.Hosts, x), run.Changes+x.Changes
+		run.Undo = append(run.Undo, report.Undo{Host: x.Name, Command: report.New(reset + " " + h.Name)})
+	}
+	run.Undo = append(run.Undo, report.Undo{Command: report.New(reset + " --yes")})
+	for _, f := range r.Failures {
+		run.Failures = append(run.Failures, report.Failure{
+			Step: report.New(f.Step), Host: report.New(f.Host), Error: report.New(f.Error), Command: report.New(f.Command), Code: f.Code,
+			Hint: report.New(f.Hint), Undone: report.News(f.Undone), NotUndone: report.News(f.NotUndone),
+		})
+	}
+	return run
+}
+
+// host is one host of a run.
+func (b *build) host(h *inventory.Host, r *phase.Result) report.Host {
+	x := report.Host{Name: report.New(h.Name), Site: report.New(h.Site), Roles: report.News(h.Roles)}
+	if seen := b.report.Host(h.Name); seen != nil && seen.Facts != nil {
+		describe(&x, seen.Facts, h.IsNode())
+	}
+	var first, last time.Time
+	for _, s := range r.Steps {
+		if s.Host != h.Name || s.Began.IsZero() {
+			continue
+		}
+		if first.IsZero() || s.Began.Before(first) {
+			first = s.Began
+		}
+		if end := s.Began.Add(s.Duration); end.After(last) {
+			last = end
+		}
+		x.Worked += s.Duration
+		if s.State == phase.StateDone {
+			x.Changes += len(s.Changes)
+		}
+	}
+	x.Took = last.Sub(first)
+	return x
+}
+
+// describe notes versions.
+func describe(x *report.Host, f *facts.Facts, node bool) {
+	x.Kernel, x.OS = report.New(f.Kernel), report.New(f.OS)
+	if node {
+		x.Kubernetes, x.Containerd = report.New(f.Versions["kubelet"]), report.New(f.Versions["containerd"])
+	}
+}
+
+// complete reads the versions from the nodes on which the run has installed or upgraded programs.
+func (b *build) complete(ctx context.Context, run *report.Run) {
+	var wg sync.WaitGroup
+	for i := range run.Hosts {
+		x := &run.Hosts[i]
+		h := b.inv.Host(string(x.Name))
+		if h == nil || !h.IsNode() || b.skipped[h.Name] || !b.upgrades && x.Kubernetes != "" && x.Containerd != "" {
+			continue
+		}
+		wg.Go(func() {
+			if gathered, _ := facts.Gather(ctx, b.hosts[h.Name]); gathered != nil { // unknown versions stay empty
+				describe(x, gathered, true)
+			}
+		})
+	}
+	wg.Wait()
+}
+
+// decided converts the decisions for the report.
+func (b *build) decided() report.Decisions {
+	d := &b.decisions
+	out := report.Decisions{
+		Kept: b.kept, First: report.New(d.First), Leader: report.New(d.Leader), Heartbeat: d.EtcdHeartbeat, Election: d.EtcdElection, RTT: d.RTT, MTU: d.MTU,
+		Endpoint: report.New(d.Endpoint.String()), ServiceSubnet: report.New(d.ServiceSubnet.String()), PodSupernet: report.New(d.PodSupernet.String()),
+	}
+	for _, s := range b.inv.Sites {
+		if p, ok := d.PodBlocks[s.Name]; ok {
+			out.Blocks = append(out.Blocks, report.Range{Name: report.New(s.Name), Prefix: report.New(p.String())})
+		}
+	}
+	for _, h := range b.inv.Nodes() {
+		if p, ok := d.NodeRanges[h.Name]; ok {
+			out.Nodes = append(out.Nodes, report.Range{Name: report.New(h.Name), Prefix: report.New(p.String())})
+		}
+	}
+	return out
+}
+
+// pairs converts the network measurements for the report.
+func pairs(r *preflight.Report) []report.Pair {
+	out := make([]report.Pair, 0, len(r.Pairs))
+	for _, p := range r.Pairs {
+		x := report.Pair{From: report.New(p.From), To: report.New(p.To), Sent: p.Sent, Received: p.Received, MTU: p.MTU, Offset: p.Offset}
+		if p.RTT != nil {
+			x.P50, x.P99 = p.RTT.P50, p.RTT.P99
+		}
+		out = append(out, x)
+	}
+	return out
+}
+
+// shellWord is a file's name as an argument of a shell.
+func shellWord(file string) string {
+	file = path.Clean(file)
+	if strings.Trim(file, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._/-") == "" {
+		return file
+	}
+	return host.Quote(file)
+}

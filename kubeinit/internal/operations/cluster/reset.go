@@ -1,0 +1,217 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+)
+
+// Reset removes hosts from a cluster and rolls back their journals.
+type Reset struct {
+	Options
+	Hosts   []string // none means the whole cluster
+	Dead    bool     // do not contact the hosts; only remove their Nodes and etcd members
+	NoDrain bool
+	DryRun  bool // only show what would be lost
+}
+
+// Run shows what will be lost and resets the hosts.
+func (r *Reset) Run(ctx context.Context, c Console) error {
+	o := r.sessionConfig()
+	o.check, o.locked = r.check, !r.DryRun
+	leave := func(s *session) {
+		for _, name := range r.Hosts {
+			delete(s.hosts, name)
+		}
+	}
+	o.reach = func(ctx context.Context, s *session) error {
+		if r.Dead {
+			leave(s)
+		}
+		// Only all control planes together show where the data is.
+		plane := slices.ContainsFunc(r.Hosts, func(name string) bool { return s.inv.Host(name).Is(inventory.ControlPlane) })
+		return s.require(ctx, func(h *inventory.Host) bool {
+			return len(r.Hosts) == 0 || slices.Contains(r.Hosts, h.Name) || plane && h.Is(inventory.ControlPlane)
+		})
+	}
+	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+		left := without(s.inv, r.Hosts)
+		var err error
+		if r.Dead {
+			if err = s.guard(ctx, phase.Plan{}, func() error { return etcd.CheckDead(ctx, kube.NewClient(s.inv, s.hosts, ""), r.Hosts) }); err == nil {
+				err = etcd.RemoveDead(ctx, s.inv, s.hosts, r.Hosts)
+			}
+		} else {
+			err = r.reset(ctx, s, r.Hosts, !r.NoDrain)
+		}
+		if err != nil || len(r.Hosts) == 0 || r.DryRun {
+			return err
+		}
+		if leave(s); len(s.hosts) < len(left.Hosts) {
+			return nil // a host that is down may be an issuer
+		}
+		if lost := mesh.LostIssuer(ctx, left, s.hosts); lost != "" {
+			s.warn(lost)
+		}
+		return nil
+	})
+}
+
+func (r *Reset) check(inv *inventory.Inventory) error {
+	for _, name := range r.Hosts {
+		if inv.Host(name) == nil {
+			return cli.Usage(cli.Hint(fmt.Errorf("%s is not in %s", name, r.File), "if it is a lent node: kubeinit invite revoke "+name+" -f "+r.File))
+		}
+	}
+	if r.Dead && len(r.Hosts) == 0 {
+		return cli.Usage(errors.New("--dead needs the names of the hosts"))
+	}
+	if r.Dead && r.DryRun {
+		return cli.Usage(errors.New("--dry-run reads the journals of the hosts, which --dead does not contact"))
+	}
+	if !r.Yes && !r.DryRun && len(r.Hosts) == 0 {
+		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster"), "kubeinit reset -f "+r.File+" --yes"))
+	}
+	return nil
+}
+
+// reset shows the losses on the named hosts and resets these hosts. No names means all hosts.
+func (r *Reset) reset(ctx context.Context, s *session, names []string, drain bool) error {
+	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Parallel: r.Parallel, Foreign: mesh.OfOtherClusters(s.inv.Cluster.Name)}
+	leaving := slices.Concat(groups(s.inv, names)...)
+	for _, name := range leaving {
+		if h := s.inv.Host(name); !h.IsNode() && !h.Is(inventory.LoadBalancer) {
+			if err := ownership.CheckGateway(ctx, s.hosts[name]); err != nil {
+				return err
+			}
+		}
+	}
+	p, err := e.PlanUndo(ctx, steps.ResetSteps(s.inv, s.hosts), leaving)
+	if err != nil {
+		return err
+	}
+	s.view.Destructive(p)
+	data := s.owned.DataHosts()
+	survives, err := s.clusterSurvives(ctx, leaving)
+	if err != nil {
+		return err
+	}
+	if r.DryRun {
+		if len(data) > 0 && !survives {
+			s.warn("this would destroy the whole cluster: no other control plane has its etcd data")
+		}
+		return nil
+	}
+	if len(data) > 0 && !survives && !r.Yes {
+		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster: no other control plane has its etcd data; nothing was changed"),
+			"kubeinit reset -f "+r.File+" "+strings.Join(names, " ")+" --yes"))
+	}
+	if err := s.guard(ctx, p, nil); err != nil {
+		return err
+	}
+	if !survives {
+		s.revokeLentMembers(ctx)
+		return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, nil), groups(s.inv, names))
+	}
+	if drain {
+		if err := steps.Drain(ctx, without(s.inv, names), s.hosts, leaving, s.warn); err != nil {
+			return err
+		}
+	}
+	return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, s.hosts), groups(s.inv, names))
+}
+
+// clusterSurvives reports whether an etcd member stays when the hosts leave. Data on a disk is no proof:
+// it may be of a member that was removed, or from before a restore.
+func (s *session) clusterSurvives(ctx context.Context, leaving []string) (bool, error) {
+	data := s.owned.DataHosts()
+	staying := slices.DeleteFunc(slices.Clone(data), func(name string) bool { return slices.Contains(leaving, name) })
+	if len(staying) == len(data) {
+		return len(data) > 0, nil
+	}
+	api := kube.NewClient(s.inv, s.hosts, "")
+	for _, name := range staying {
+		is, err := etcd.IsMember(ctx, api, name)
+		if err != nil {
+			return false, cli.Hint(fmt.Errorf("cannot tell whether %s has the cluster's data: %w; nothing was changed", name, err),
+				"after a loss of quorum: kubeinit etcd restore; to give the cluster up: kubeinit reset -f "+s.file+" --yes")
+		}
+		if is {
+			return true, nil
+		}
+	}
+	return false, nil
+}
+
+// rollBackHosts rolls everything back on one group of hosts after another.
+func rollBackHosts(ctx context.Context, e *phase.Executor, all []phase.Step, groups [][]string) error {
+	for _, group := range groups {
+		if _, err := e.Undo(ctx, all, group); err != nil {
+			return err
+		}
+		for _, name := range group {
+			if err := removeJournal(ctx, e.Hosts[name]); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// groups returns the order in which hosts are reset: all workers, then each control plane alone, then load balancers
+// and gateways. The oldest control plane goes last, so that the other control planes can leave etcd.
+func groups(inv *inventory.Inventory, names []string) (out [][]string) {
+	var workers, controlPlanes, others []string
+	for _, h := range inv.Hosts {
+		switch {
+		case len(names) > 0 && !slices.Contains(names, h.Name):
+		case h.Is(inventory.ControlPlane):
+			controlPlanes = append(controlPlanes, h.Name)
+		case h.IsNode():
+			workers = append(workers, h.Name)
+		default:
+			others = append(others, h.Name)
+		}
+	}
+	if len(workers) > 0 {
+		out = append(out, workers)
+	}
+	for _, name := range slices.Backward(controlPlanes) {
+		out = append(out, []string{name})
+	}
+	if len(others) > 0 {
+		out = append(out, others)
+	}
+	return out
+}
+
+// removeJournal removes the journal of a host, unless other clusters still have entries in it.
+func removeJournal(ctx context.Context, h host.Host) error {
+	log, err := journal.Open(ctx, h)
+	if err != nil {
+		return err
+	}
+	if err := log.End(ctx, false); errors.Is(err, journal.ErrNotUndone) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if err := journal.CheckUnmounted(ctx, h, host.UnitDir); err != nil {
+		return err
+	}
+	_, err = h.Run(ctx, host.Command{Args: []string{"rm", "-rf", host.UnitDir}})
+	return err
+}

@@ -1,0 +1,162 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+)
+
+// FromBackup restores a backup, also on new control planes. identity is the key file; empty means the default.
+func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) error {
+	var from *backup.Backup
+	o := r.sessionConfig()
+	o.check = func(inv *inventory.Inventory) (err error) {
+		if err := errors.Join(r.checkDead(inv), r.Selection.check(inv)); err != nil {
+			return err
+		}
+		from, err = openBackup(c.Env, r.From, identity, inv)
+		return err
+	}
+	o.reach = r.reached
+	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+		inPlace, err := restoreTarget(ctx, s, from)
+		if err != nil {
+			return err
+		}
+		s.warn(fmt.Sprintf("the backup is of %s; API changes made since then are lost", from.Time.Format(time.RFC3339)))
+		then, err := from.Contents()
+		if err != nil {
+			return fmt.Errorf("%s: %w", r.From, err)
+		}
+		then.Version = cmp.Or(then.Version, from.Decisions.Versions.Kubernetes)
+		if err := r.compareWithPresent(ctx, s, then, inPlace); err != nil {
+			return err
+		}
+		if inPlace {
+			return r.replaceData(ctx, s, etcd.Restore{Snapshot: from.Snapshot, Keys: from.Files[encryption.File]})
+		}
+		if len(r.Dead) > 0 {
+			return cli.Usage(cli.Hint(errors.New("--dead needs a control plane that is left"), "delete the lost control planes from the inventory instead"))
+		}
+		s.skipped, s.ignored = map[string]bool{}, r.Selection.Ignore
+		for _, h := range s.inv.Hosts {
+			if s.hosts[h.Name] == nil { // reached has warned of it
+				s.skipped[h.Name] = true
+			}
+		}
+		apply := Apply{Options: r.Options}
+		if err := apply.converge(ctx, s, buildOptions{restore: from}); err != nil {
+			return err
+		}
+		s.watch = newStopwatch() // the second run has its own report
+		if err := apply.converge(ctx, s, buildOptions{}); err != nil {
+			return cli.Hint(err, "the data is restored; finish with kubeinit apply -f "+r.File)
+		}
+		return nil
+	})
+}
+
+// openBackup reads a backup, and refuses one that does not fit the inventory.
+func openBackup(env []string, file, identity string, inv *inventory.Inventory) (*backup.Backup, error) {
+	identity, err := identityFile(env, identity)
+	if err != nil {
+		return nil, err
+	}
+	const otherKey = "name the key that the backup was encrypted to with --identity"
+	keys, err := backup.ReadKeys(identity)
+	if err != nil {
+		return nil, cli.Hint(err, otherKey)
+	}
+	from, err := backup.Open(file, keys...)
+	if _, wrong := errors.AsType[*age.NoIdentityMatchError](err); wrong {
+		return nil, cli.Hint(fmt.Errorf("%s cannot be decrypted with %s", file, identity), otherKey)
+	}
+	switch {
+	case err != nil:
+		return nil, cli.Hint(fmt.Errorf("%s: %w", file, err), "use a file written by kubeinit backup; kubeinit etcd restore takes a plain etcd snapshot")
+	case from.Cluster != inv.Cluster.Name:
+		return nil, cli.Hint(fmt.Errorf("%s is a backup of the cluster %s, not of %s", file, from.Cluster, inv.Cluster.Name), "use the inventory of "+from.Cluster)
+	case from.Files[encryption.File] != nil && !inv.Cluster.EncryptSecrets:
+		return nil, cli.Hint(fmt.Errorf("the Secrets in %s are encrypted", file), "set encryptSecrets: true in the inventory")
+	}
+	return from, nil
+}
+
+// restoreTarget reports whether control planes are left whose data is to be replaced. Otherwise
+// the first one is to be rebuilt; an interrupted rebuild resumes on its host. It refuses a node
+// with another CA than the backup's.
+func restoreTarget(ctx context.Context, s *session, from *backup.Backup) (inPlace bool, err error) {
+	cas := ownership.Hashes(from.Files[ownership.CAFile])
+	var worker host.Host
+	resumes := false
+	for _, of := range s.inv.Nodes() {
+		h := s.hosts[of.Name]
+		if h == nil {
+			continue
+		}
+		state, err := ownership.Read(ctx, h)
+		if err != nil {
+			return false, err
+		}
+		if len(state.CAs) > 0 && !ownership.SameCA(state.CAs, cas) {
+			return false, cli.Faults(cli.Hint(fmt.Errorf("%s belongs to a cluster with another CA than the backup's", of.Name),
+				fmt.Sprintf("use a backup of that cluster; or, only if it is no longer needed: kubeinit reset -f %s %s", s.file, of.Name)))
+		}
+		if !of.Is(inventory.ControlPlane) {
+			if state.Has(ownership.KubeletConf) {
+				worker = h
+			}
+			continue
+		}
+		digest, err := h.ReadFile(ctx, steps.RestoringFile)
+		switch {
+		case err != nil && !errors.Is(err, fs.ErrNotExist):
+			return false, err
+		case err == nil && (string(digest) == from.Snapshot.SHA256 || len(state.Files) == 0):
+			from.Decisions.First, resumes = of.Name, len(state.Files) > 0
+			if resumes && !state.Has(ownership.KubeletConf) { // etcd never ran: the host has nothing that the backup lacks
+				s.consent = Consent{Reset: append(s.consent.Reset, of.Name), NoBackup: true}
+			}
+		case err == nil:
+			return false, cli.Hint(fmt.Errorf("%s has an unfinished restore of another backup", of.Name),
+				fmt.Sprintf("finish it with that backup; or kubeinit reset -f %s %s", s.file, of.Name))
+		case len(state.Files) > 0:
+			inPlace = true
+		}
+	}
+	if inPlace || resumes || worker == nil {
+		return inPlace, nil
+	}
+	// Two control planes with one CA and different data would compete for the workers.
+	probe := host.Command{Args: []string{"kubectl", "--kubeconfig", ownership.KubeletConf, "--request-timeout", "5s", "get", "--raw", "/readyz"}}
+	if _, err := worker.Run(ctx, probe); err == nil {
+		return false, cli.Faults(cli.Hint(fmt.Errorf("%s still reaches an API server of this cluster, on a host that is not a control plane in %s", worker.Name(), s.file),
+			"add that host to the inventory, or switch it off for good"))
+	}
+	return false, nil
+}
+
+// checkNotRestoring refuses to work on a cluster whose restore is unfinished.
+func checkNotRestoring(ctx context.Context, s *session) error {
+	for _, h := range controlPlanes(s.inv, s.hosts) {
+		if _, err := h.Stat(ctx, steps.RestoringFile); err == nil {
+			return cli.Hint(fmt.Errorf("a restore on %s is unfinished", h.Name()),
+				fmt.Sprintf("run the same kubeinit restore again; to give it up: kubeinit reset -f %s %s", s.file, h.Name()))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,132 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
+)
+
+// checkSnapshotCA refuses a snapshot that is not proven to be of this cluster.
+func (r *Restore) checkSnapshotCA(ctx context.Context, s *session, then etcd.Contents) error {
+	for _, h := range controlPlanes(s.inv, s.hosts) {
+		state, err := ownership.Read(ctx, h)
+		if err != nil {
+			return err
+		}
+		if len(state.CAs) > 0 && !ownership.SameCA(state.CAs, ownership.Hashes(then.CA)) {
+			return cli.Faults(cli.Hint(fmt.Errorf("%s does not hold the CA of %s, so it is the snapshot of another cluster; nothing was changed", r.From, h.Name()),
+				"use a snapshot of this cluster"))
+		}
+	}
+	return nil
+}
+
+// compareWithPresent warns of the version, the nodes and the tenants in which a snapshot differs from the cluster. It
+// refuses a version that the hosts cannot run. inPlace says that the control planes keep their programs.
+func (r *Restore) compareWithPresent(ctx context.Context, s *session, then etcd.Contents, inPlace bool) error {
+	if err := r.compareVersions(ctx, s, then.Version, inPlace); err != nil {
+		return err
+	}
+	warn := func(text string, names []string) {
+		if len(names) > 0 {
+			s.warn(text + ": " + strings.Join(names, ", "))
+		}
+	}
+	var nodes, namespaces []string
+	plane, err := kube.NewClient(s.inv, s.hosts, "").FindPlane(ctx)
+	if err == nil {
+		var out host.Output
+		out, err = plane.Run(ctx, kube.Kubectl("get", "nodes,namespaces", "-o", "name"))
+		nodes, namespaces = withPrefix(strings.Fields(out.Stdout), "node/"), withPrefix(strings.Fields(out.Stdout), "namespace/")
+	}
+	tenants, tenantsThen := withPrefix(namespaces, isolation.NamespacePrefix), withPrefix(then.Namespaces, isolation.NamespacePrefix)
+	if err != nil {
+		for _, h := range s.inv.Nodes() {
+			nodes = append(nodes, h.Name)
+		}
+		warn("the snapshot has nodes that the inventory does not list", except(then.Nodes, nodes))
+		warn("no API server lists the present tenants; the restore gives access to the tenants of the snapshot", tenantsThen)
+	} else {
+		warn("the restore brings back removed nodes", except(then.Nodes, nodes))
+		warn("the restore brings back removed tenants, whose kubeconfigs work again", except(tenantsThen, tenants))
+		warn("the restore deletes newer tenants", except(tenants, tenantsThen))
+	}
+	warn("the snapshot lacks nodes, whose pods the restore stops", except(nodes, then.Nodes))
+	return nil
+}
+
+// compareVersions follows Kubernetes' version skew policy: an API server reads the data of its own minor version and
+// of the previous minor version, and no kubelet may be newer than the API server.
+func (r *Restore) compareVersions(ctx context.Context, s *session, then string, inPlace bool) error {
+	const (
+		// An interrupted restore has moved the manifest aside.
+		apiServer = `sed -n 's/^ *image: *//p' ` + kube.Dir + `/manifests/kube-apiserver.yaml ` + kube.Dir + `/kubeinit-kube-apiserver.yaml 2>/dev/null; true`
+		kubelet   = `[ ! -e ` + kube.KubeletConf + ` ] || kubelet --version | cut -d ' ' -f 2`
+	)
+	var newer []string
+	for _, of := range s.inv.Nodes() {
+		h, script := s.hosts[of.Name], kubelet
+		if inPlace {
+			script = apiServer
+		}
+		if h == nil || inPlace != of.Is(inventory.ControlPlane) {
+			continue
+		}
+		out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-version"}})
+		if err != nil {
+			return err
+		}
+		m := release.FindStringSubmatch(strings.TrimSpace(out.Stdout))
+		if m == nil || m[1] == then {
+			continue
+		}
+		text := fmt.Sprintf("%s runs Kubernetes %s, and the snapshot is of %s", of.Name, m[1], cmp.Or(then, "an unknown version"))
+		switch ahead := minorOf(m[1]) - minorOf(then); {
+		case then != "" && inPlace && (ahead < 0 || ahead > 1):
+			return cli.Faults(cli.Hint(fmt.Errorf("%s, which it cannot read; nothing was changed", text),
+				fmt.Sprintf("use another file; or reset all nodes, set version: %q in the inventory, and restore a file of kubeinit backup", then)))
+		case then != "" && !inPlace && ahead > 0:
+			newer = append(newer, of.Name)
+		}
+		s.warn(text)
+	}
+	if len(newer) > 0 {
+		return cli.Faults(cli.Hint(fmt.Errorf("the restore would downgrade the kubelets of %s under their running pods; nothing was changed", strings.Join(newer, ", ")),
+			"use a backup from after the upgrade; or give up those pods first: kubeinit reset -f "+r.File+" "+strings.Join(newer, " ")))
+	}
+	return nil
+}
+
+// minorOf returns the 34 of 1.34.4, or 0.
+func minorOf(version string) int {
+	_, rest, _ := strings.Cut(version, ".")
+	minor, _, _ := strings.Cut(rest, ".")
+	n, _ := strconv.Atoi(minor)
+	return n
+}
+
+// withPrefix returns the names that have a prefix, without the prefix.
+func withPrefix(names []string, prefix string) (out []string) {
+	for _, name := range names {
+		if rest, ok := strings.CutPrefix(name, prefix); ok {
+			out = append(out, rest)
+		}
+	}
+	return out
+}
+
+// except returns the names that others lacks.
+func except(names, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(others, name) })
+}

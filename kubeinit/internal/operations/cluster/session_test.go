@@ -1,0 +1,67 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/ui"
+)
+
+// mark is an action that makes a file.
+type mark struct{}
+
+func (mark) String() string { return "mark" }
+
+func (mark) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	if _, err := h.Stat(ctx, "/mark"); err == nil {
+		return nil, nil
+	}
+	return []phase.Change{{What: "mark"}}, nil
+}
+
+func (mark) Apply(ctx context.Context, h host.Host, _ func(string)) error {
+	return h.WriteFile(ctx, "/mark", []byte("x"), 0o600)
+}
+
+func (mark) Verify(context.Context, host.Host) error { return nil }
+
+func (mark) Undo(ctx context.Context, h host.Host) error { return h.Remove(ctx, "/mark") }
+
+func TestHostsAreChangedOnlyAfterConfirmation(t *testing.T) {
+	for _, answer := range []error{errors.New("no"), nil} {
+		on := newSite(t, "1.36")
+		s := &session{inv: on.inv, hosts: on.hosts, console: on.console(io.Discard), view: ui.New(io.Discard, ui.Options{}), watch: newStopwatch()}
+		defer s.view.Close()
+		steps := []phase.Step{{ID: "prepare/m1/mark", Phase: phase.Prepare, Host: "m1", Action: mark{}}}
+		on.fakes["m1"].OnOutput("*", "") // of the journal
+		asked := 0
+		r, began, err := s.change(t.Context(), &phase.Executor{Hosts: s.hosts}, steps, func(p phase.Plan) error {
+			asked = p.Changes()
+			return answer
+		})
+		_, made := on.fakes["m1"].Files()["/mark"]
+		if agreed := answer == nil; asked != 1 || !errors.Is(err, answer) || began != agreed || made != agreed || r.Began.IsZero() == agreed {
+			t.Errorf("answer %v: asked about %d changes, began %t, made %t, %v", answer, asked, began, made, err)
+		}
+	}
+}
+
+func TestWarningsOfTheInventoryAreShown(t *testing.T) {
+	on := newSite(t, "1.36")
+	text, err := os.ReadFile(on.file)
+	if err := errors.Join(err, os.WriteFile(on.file, bytes.Replace(text, []byte("control-plane"), []byte("worker"), 1), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	o := sessionConfig{file: on.file, reach: func(context.Context, *session) error { return nil }}
+	if err := o.use(t.Context(), on.console(&out), func(context.Context, *session) error { return nil }); err != nil || !strings.Contains(out.String(), "2 control planes") {
+		t.Errorf("%v, and the output %q", err, &out)
+	}
+}

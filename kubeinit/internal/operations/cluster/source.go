@@ -1,0 +1,328 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/needs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+)
+
+// packageSource provides the programs of a cluster, from a bundle or from package repositories.
+type packageSource struct {
+	inv    *inventory.Inventory
+	hosts  map[string]host.Host
+	bundle *bundle.Bundle  // nil unless it is the source
+	rpm    map[string]bool // the hosts with dnf, once learn was called
+	client *http.Client    // for the package repository; nil for the default
+}
+
+// newPackageSource opens the bundle, if the inventory names one, and verifies all of it.
+func newPackageSource(inv *inventory.Inventory, hosts map[string]host.Host) (*packageSource, error) {
+	s := &packageSource{inv: inv, hosts: hosts}
+	c := &inv.Cluster
+	if c.Source != inventory.SourceBundle {
+		return s, nil
+	}
+	var err error
+	if s.bundle, err = bundle.Open(c.Bundle); err != nil {
+		return nil, cli.Faults(cli.Hint(fmt.Errorf("cluster.bundle of the inventory: %w", err), "kubeinit bundle create --out "+c.Bundle))
+	}
+	if has := strings.TrimPrefix(s.bundle.Kubernetes, "v"); has != c.Version && !strings.HasPrefix(has, c.Version+".") {
+		return nil, cli.Faults(cli.Hint(
+			fmt.Errorf("cluster.bundle of the inventory: bundle %s has Kubernetes %s, and cluster.version is %s", c.Bundle, has, c.Version),
+			"make another bundle, or correct version: in the inventory"))
+	}
+	return s, nil
+}
+
+// machines maps GOARCH values to the output of uname -m.
+var machines = map[string]string{"amd64": "x86_64", "arm64": "aarch64", "ppc64le": "ppc64le", "s390x": "s390x", "riscv64": "riscv64"}
+
+// bundleFindings checks that the inventory's bundle, if there is a bundle, is intact and has all that the hosts
+// need.
+func bundleFindings(inv *inventory.Inventory, r *preflight.Report) []preflight.Finding {
+	s, err := newPackageSource(inv, nil)
+	if err != nil {
+		return []preflight.Finding{{ID: "bundle-unfit", Severity: preflight.SeverityError, Text: err.Error(), Fix: hintOf(err)}}
+	}
+	return s.findings(r)
+}
+
+// learn notes which hosts have dnf.
+func (s *packageSource) learn(r *preflight.Report) {
+	s.rpm = map[string]bool{}
+	for _, h := range r.Hosts {
+		if h.Facts != nil {
+			s.rpm[h.Name] = h.Facts.RPM()
+		}
+	}
+}
+
+// hintOf returns the fix that an error names, or "".
+func hintOf(err error) string {
+	for ; err != nil; err = errors.Unwrap(err) {
+		if e, ok := err.(*cli.Error); ok && e.Hint != "" {
+			return e.Hint
+		}
+	}
+	return ""
+}
+
+// findings reports the programs that both a host and the bundle lack. It also records which hosts have dnf.
+func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
+	s.learn(r)
+	if s.bundle == nil {
+		return nil
+	}
+	var findings []preflight.Finding
+	say := func(id string, h *inventory.Host, text, fix string) {
+		findings = append(findings, preflight.Finding{ID: id, Severity: preflight.SeverityError, Hosts: []string{h.Name}, Text: h.Name + " " + text, Fix: fix})
+	}
+	for _, h := range s.inv.Nodes() {
+		hr := r.Host(h.Name)
+		if hr == nil || hr.Facts == nil {
+			continue
+		}
+		if want, known := machines[s.bundle.Arch]; known && hr.Facts.Arch != want {
+			say("bundle-unfit", h, fmt.Sprintf("has CPU architecture %s, but bundle %s is for %s", hr.Facts.Arch, s.inv.Cluster.Bundle, want),
+				"kubeinit bundle create --arch ...   # for that architecture")
+			continue
+		}
+		programs := []string{"containerd", "runc"}
+		if s.inv.Cluster.CNI.Mode == inventory.CNIRoutes {
+			programs = append(programs, "nft")
+			missing := slices.DeleteFunc(slices.Clone(hr.Facts.MissingPlugins), func(name string) bool {
+				_, ok := s.bundle.Find(bundle.Plugin, name)
+				return ok || s.debVersion("kubernetes-cni") != "" && !hr.Facts.RPM()
+			})
+			if len(missing) > 0 {
+				say("package-missing", h, fmt.Sprintf("lacks the CNI plug-ins %s, and so does bundle %s", strings.Join(missing, ", "), s.inv.Cluster.Bundle),
+					"kubeinit bundle create --binaries DIR ...   # with the plug-ins in DIR/cni")
+			}
+		}
+		for _, name := range programs {
+			if _, there := hr.Facts.Versions[name]; !there && !s.brings(h, hr.Facts, name) {
+				say("package-missing", h, fmt.Sprintf("has no %s, and neither has bundle %s", name, s.inv.Cluster.Bundle),
+					"kubeinit bundle create --deb ...   # with its package, or install it on "+h.Name)
+			}
+		}
+	}
+	return findings
+}
+
+// debsOf are the Debian packages that contain a program. containerd.io is Docker's.
+var debsOf = map[string][]string{"containerd": {"containerd", "containerd.io"}, "runc": {"runc", "containerd.io"}, "nft": {"nftables"}}
+
+// brings says whether the bundle has a program for a host, as a binary or in a package.
+func (s *packageSource) brings(h *inventory.Host, f *facts.Facts, name string) bool {
+	if _, ok := s.bundle.Find(bundle.Binary, name); ok && s.inv.ContainerdMode(h) != inventory.ContainerdExisting {
+		return true
+	}
+	return !f.RPM() && s.debVersion(debsOf[name]...) != ""
+}
+
+// debVersion is the version of a package of the bundle, without its epoch; empty if
+// there is none. dpkg writes the colon of an epoch as %3a in the names of files.
+func (s *packageSource) debVersion(names ...string) string {
+	for _, f := range s.bundle.Of(bundle.Deb) {
+		if name, rest, _ := strings.Cut(f.Name(), "_"); slices.Contains(names, name) {
+			version, _, _ := strings.Cut(rest, "_")
+			_, after, epoch := strings.Cut(version, "%3a")
+			if epoch {
+				return after
+			}
+			return version
+		}
+	}
+	return ""
+}
+
+// offered returns the Kubernetes version that the source provides, or "" if the source does not determine the
+// version.
+func (s *packageSource) offered(ctx context.Context, earlier *plan.Decisions) (string, error) {
+	switch c := s.inv.Cluster; {
+	case s.bundle != nil:
+		return strings.TrimPrefix(s.bundle.Kubernetes, "v"), nil
+	case !c.Source.Packaged() || earlier != nil:
+		return "", nil
+	case c.PackageRepository != "":
+		return s.published(ctx)
+	case strings.Count(c.Version, ".") > 1:
+		return "", nil
+	}
+	first := controlPlanes(s.inv, s.hosts)[0].Name()
+	minor := s.inv.Cluster.Version + "."
+	versions, err := s.available(ctx, first, "kubeadm", minor)
+	best := -1
+	for _, v := range versions {
+		patch, _, _ := strings.Cut(strings.TrimPrefix(v, minor), "-")
+		if n, err := strconv.Atoi(patch); err == nil {
+			best = max(best, n)
+		}
+	}
+	if err != nil || best >= 0 {
+		return minor + strconv.Itoa(best), err
+	}
+	return "", cli.Faults(cli.Hint(fmt.Errorf("%s: no configured repository has packages of Kubernetes %s", first, s.inv.Cluster.Version),
+		"set packageRepository: https://pkgs.k8s.io under cluster: in the inventory, or add the repository to each node and run apt-get update there"))
+}
+
+func (s *packageSource) repository() bundle.Repository {
+	return bundle.Repository{Base: s.inv.Cluster.PackageRepository, Minor: s.inv.MinorVersion(), Client: s.client}
+}
+
+const repositoryHint = "check version: and packageRepository: in the inventory; this workstation must reach the repository too"
+
+// published is the newest version in the inventory's package repository that fits its version.
+func (s *packageSource) published(ctx context.Context) (string, error) {
+	r, want := s.repository(), s.inv.Cluster.Version
+	patches, err := r.Patches(ctx)
+	if err != nil {
+		return "", cli.Hint(err, repositoryHint)
+	}
+	slices.Sort(patches)
+	for _, patch := range slices.Backward(patches) {
+		if v := fmt.Sprintf("1.%d.%d", r.Minor, patch); v == want || strings.HasPrefix(v, want+".") {
+			return v, nil
+		}
+	}
+	return "", cli.Faults(cli.Hint(fmt.Errorf("%s has no packages of Kubernetes %s", r.URL(false), want), repositoryHint))
+}
+
+// freshMadison is "apt-cache madison $1" with lists that are downloaded to a temporary directory:
+// a new machine has none, and planning must not change it.
+const freshMadison = `d=$(mktemp -d) || exit; trap 'rm -rf "$d"' EXIT; chmod 755 "$d"; mkdir "$d/partial"
+o="-o Dir::State::Lists=$d -o Dir::Cache::pkgcache= -o Dir::Cache::srcpkgcache="
+apt-get -qq $o update >&2; apt-cache $o madison "$1"`
+
+// available lists the versions of a package that begin with prefix and that the repositories of a
+// host offer, without epochs.
+func (s *packageSource) available(ctx context.Context, name, pkg, prefix string) ([]string, error) {
+	// Lines are "kubeadm | 1.37.2-1.1 | https://...".
+	queries := [][]string{{"apt-cache", "madison", pkg}, {"sh", "-c", freshMadison, "kubeinit", pkg}}
+	if s.rpm[name] {
+		queries = [][]string{{"dnf", "-q", "-y", "--disableexcludes=all", "repoquery", "--qf", `%{name} | %{version}-%{release} |\n`, pkg, pkg + ".io"}}
+	}
+	var versions []string
+	for _, args := range queries {
+		out, err := s.hosts[name].Run(ctx, host.Command{Args: args, Env: s.inv.ProxyEnv(s.inv.Host(name))})
+		if err != nil {
+			return nil, err
+		}
+		for line := range strings.Lines(out.Stdout) {
+			if f := strings.Split(line, "|"); len(f) >= 3 {
+				if v := strings.TrimSpace(f[1][strings.IndexByte(f[1], ':')+1:]); strings.HasPrefix(v, prefix) {
+					versions = append(versions, v)
+				}
+			}
+		}
+		if len(versions) > 0 {
+			break
+		}
+	}
+	return versions, nil
+}
+
+// keys downloads the signing keys of the inventory's package repository that the nodes need.
+func (s *packageSource) keys(ctx context.Context) (map[bool][]byte, error) {
+	keys := map[bool][]byte{}
+	for _, h := range s.inv.Nodes() {
+		if rpm, known := s.rpm[h.Name]; known && keys[rpm] == nil && s.inv.Cluster.PackageRepository != "" {
+			var err error
+			if keys[rpm], err = s.repository().Key(ctx, rpm); err != nil {
+				return nil, cli.Hint(err, repositoryHint)
+			}
+		}
+	}
+	return keys, nil
+}
+
+// runtimes finds each node's resolver file, and the version of containerd that the node has or will get.
+func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *steps.Input) error {
+	in.Bundle, in.Containerd, in.NoContainerd, in.ResolvConf = s.bundle, map[string]containerd.Version{}, map[string]bool{}, map[string]string{}
+	s.learn(r)
+	in.AcceptRA, in.RPM, in.NoNFT = map[string]map[string]string{}, s.rpm, map[string]bool{}
+	errs := make([]error, 1)
+	in.RepositoryKeys, errs[0] = s.keys(ctx)
+	for _, h := range s.inv.Nodes() {
+		hr := r.Host(h.Name)
+		if hr == nil || hr.Facts == nil {
+			continue
+		}
+		in.ResolvConf[h.Name], in.AcceptRA[h.Name] = hr.Facts.ResolvConf(), hr.Facts.AcceptRA()
+		_, nft := hr.Facts.Versions["nft"]
+		in.NoNFT[h.Name] = !nft
+		text := hr.Facts.Versions["containerd"]
+		if text == "" {
+			in.NoContainerd[h.Name] = true
+			var err error
+			if text, err = s.runtime(ctx, h.Name); err != nil {
+				errs = append(errs, err)
+				continue
+			}
+		}
+		v, err := containerd.ParseVersion("containerd github.com/containerd/containerd " + text)
+		if err != nil {
+			errs = append(errs, fmt.Errorf("%s: %w", h.Name, err))
+			continue
+		}
+		in.Containerd[h.Name] = v
+	}
+	return errors.Join(errs...)
+}
+
+// runtime is the version of the containerd that a node will get.
+func (s *packageSource) runtime(ctx context.Context, name string) (string, error) {
+	switch {
+	case s.bundle != nil && !s.rpm[name] && s.debVersion(debsOf["containerd"]...) != "": // packages are installed first
+		return s.debVersion(debsOf["containerd"]...), nil
+	case s.bundle != nil && s.bundle.Containerd != "":
+		return s.bundle.Containerd, nil
+	case !s.inv.Cluster.Source.Packaged():
+		return "", cli.Hint(fmt.Errorf("%s: has no containerd", name), "install it there, or use a bundle that includes it")
+	}
+	if !s.rpm[name] { // the candidate respects apt's pinning
+		out, err := s.hosts[name].Run(ctx, host.Command{Args: []string{"apt-cache", "policy", "containerd"}, Env: []string{"LC_ALL=C"}})
+		if err != nil {
+			return "", err
+		}
+		for line := range strings.Lines(out.Stdout) {
+			if version, ok := strings.CutPrefix(strings.TrimSpace(line), "Candidate: "); ok && version != "(none)" {
+				return version[strings.IndexByte(version, ':')+1:], nil
+			}
+		}
+	}
+	versions, err := s.available(ctx, name, "containerd", "")
+	switch {
+	case err != nil:
+		return "", err
+	case len(versions) > 0:
+		return slices.MaxFunc(versions, func(a, b string) int {
+			if needs.Older(a, b) {
+				return -1
+			}
+			if needs.Older(b, a) {
+				return 1
+			}
+			return 0
+		}), nil
+	case s.rpm[name]:
+		return "", cli.Hint(fmt.Errorf("%s: has no containerd, and no configured repository offers it", name),
+			"on "+name+": curl -fo /etc/yum.repos.d/docker-ce.repo https://download.docker.com/linux/rhel/docker-ce.repo")
+	}
+	return "", cli.Hint(fmt.Errorf("%s: has no containerd, and no configured apt repository offers it", name), "apt-get update on "+name+" shows why; or install containerd there")
+}

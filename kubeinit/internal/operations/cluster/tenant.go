@@ -1,0 +1,191 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kubeconfig"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/tenant"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// TenantGrant gives a tenant of a test bed its limits, its lifetime and its kubeconfig.
+type TenantGrant struct {
+	File   string // the path of the inventory
+	Out    string // the file of the kubeconfig; empty means NAME.kubeconfig
+	Server string // the address of the API in the kubeconfig; empty chooses an address
+	Limits tenant.Amounts
+	TTL    time.Duration // 0 keeps the lifetime, and issues no kubeconfig
+}
+
+// Granted is the result of a TenantGrant.
+type Granted struct {
+	Tenant             tenant.Tenant
+	Inventory          *inventory.Inventory
+	Kubeconfig, Server string // the file and the URL in it; empty if no kubeconfig was issued
+}
+
+// Add creates a tenant.
+func (g *TenantGrant) Add(ctx context.Context, c Console, name string, show func(Granted)) error {
+	return withTenants(ctx, c, g.File, func(ctx context.Context, s *session, api *kube.Client) error {
+		t := tenant.Tenant{Name: name, Limits: g.Limits}
+		if err := tenant.CheckNew(ctx, api, t); err != nil {
+			return err
+		}
+		return g.grant(ctx, s, api, t, show)
+	})
+}
+
+// Update changes the limits that are not empty and, with a TTL, the lifetime.
+func (g *TenantGrant) Update(ctx context.Context, c Console, name string, show func(Granted)) error {
+	return withTenants(ctx, c, g.File, func(ctx context.Context, s *session, api *kube.Client) error {
+		is, err := tenant.Find(ctx, api, name, time.Now())
+		switch {
+		case err != nil:
+			return err
+		case is.State == tenant.Removing:
+			return fmt.Errorf("tenant %s is being removed", is.Name)
+		case is.State != tenant.Active && g.TTL == 0:
+			return cli.Hint(fmt.Errorf("tenant %s is %s", is.Name, is.State), "add --ttl")
+		}
+		t, l := is.Tenant, g.Limits
+		t.Limits = tenant.Amounts{
+			CPU: cmp.Or(l.CPU, t.Limits.CPU), Memory: cmp.Or(l.Memory, t.Limits.Memory),
+			Pods: cmp.Or(l.Pods, t.Limits.Pods), Storage: cmp.Or(l.Storage, t.Limits.Storage),
+		}
+		return g.grant(ctx, s, api, t, show)
+	})
+}
+
+// ListTenants passes all tenants to show. It then fails if there are tenants and a node does not isolate them.
+func ListTenants(ctx context.Context, c Console, file string, show func([]tenant.Status) error) error {
+	return withTenants(ctx, c, file, func(ctx context.Context, _ *session, api *kube.Client) error {
+		all, err := tenant.List(ctx, api, time.Now())
+		if err != nil {
+			return err
+		}
+		if err := show(all); err != nil || len(all) == 0 {
+			return err
+		}
+		nodes, err := tenant.Unisolated(ctx, api)
+		if len(nodes) > 0 {
+			return cli.Faults(tenant.UnisolatedError(nodes))
+		}
+		return err
+	})
+}
+
+// RemoveTenant deletes a tenant with its namespace, unless confirm returns an error.
+func RemoveTenant(ctx context.Context, c Console, file, name string, confirm func(tenant.Status) error) error {
+	return withTenants(ctx, c, file, func(ctx context.Context, s *session, api *kube.Client) error {
+		shown, err := tenant.Find(ctx, api, name, time.Now())
+		if err != nil {
+			return err
+		}
+		if err := s.guard(ctx, phase.Plan{}, func() error { return confirm(shown) }); err != nil {
+			return err
+		}
+		t, err := tenant.Find(ctx, api, name, time.Now())
+		if err != nil {
+			return err
+		}
+		if t.UID != shown.UID {
+			return fmt.Errorf("tenant %s was replaced by a new tenant of that name; nothing was changed", name)
+		}
+		if err := tenant.Remove(ctx, api, t); err != nil {
+			return err
+		}
+		fmt.Fprintf(c.Out, "tenant %s is removed\n", t.Name)
+		return nil
+	})
+}
+
+func (g *TenantGrant) kubeconfigFile(t tenant.Tenant) string {
+	return cmp.Or(g.Out, t.Name+".kubeconfig")
+}
+
+// CheckOut refuses to replace anything but an empty file or an earlier kubeconfig of the tenant.
+func (g *TenantGrant) CheckOut(t tenant.Tenant) error {
+	file := g.kubeconfigFile(t)
+	if _, err := os.Stat(filepath.Dir(file)); err != nil {
+		return fmt.Errorf("--out: %w", err)
+	}
+	return outfile.Check(file, kubeconfig.TenantGuard(t.Name, t.Namespace(), nil))
+}
+
+// outsideServer returns an address of the API for a client that is not a node: only nodes resolve the endpoint's
+// name.
+func outsideServer(inv *inventory.Inventory) string {
+	name := inv.With(inventory.ControlPlane)[0].NodeIP.String()
+	balancers := inv.With(inventory.LoadBalancer)
+	if len(balancers) > 0 {
+		name = balancers[0].NodeIP.String()
+	}
+	if len(inv.Cluster.ExternalNames) > 0 {
+		name = inv.Cluster.ExternalNames[0]
+	}
+	if len(balancers) > 0 {
+		return name // with the endpoint's port
+	}
+	if a, err := netip.ParseAddr(name); err == nil {
+		return netip.AddrPortFrom(a, kubeadm.APIPort).String()
+	}
+	return fmt.Sprintf("%s:%d", name, kubeadm.APIPort)
+}
+
+// grant puts a tenant into the cluster and, with a lifetime, writes its kubeconfig.
+func (g *TenantGrant) grant(ctx context.Context, s *session, api *kube.Client, t tenant.Tenant, show func(Granted)) error {
+	put := func() error {
+		return cli.Hint(tenant.Put(ctx, api, t), fmt.Sprintf("kubeinit tenant update %s -f %s --ttl DURATION completes the tenant, and kubeinit tenant remove removes it", t.Name, g.File))
+	}
+	if g.TTL == 0 {
+		if err := put(); err != nil {
+			return err
+		}
+		show(Granted{Tenant: t, Inventory: s.inv})
+		return nil
+	}
+	server, ca, err := certs.Server(ctx, s.inv, api, cmp.Or(g.Server, outsideServer(s.inv)))
+	if err != nil {
+		return err
+	}
+	file := g.kubeconfigFile(t)
+	t.Expires = time.Now().Add(g.TTL).Truncate(time.Second)
+	if err := outfile.Write(file, 0o600, kubeconfig.TenantGuard(t.Name, t.Namespace(), ca), func(w io.Writer) error { // nothing is granted unless the file can be created
+		if err := put(); err != nil {
+			return err
+		}
+		token, err := tenant.NewToken(ctx, api, t, g.TTL)
+		if err != nil {
+			return err
+		}
+		if token.Expires.Before(t.Expires.Add(-time.Minute)) {
+			s.warn("the API server ends the kubeconfig earlier, at " + token.Expires.UTC().Format(time.RFC3339) + "; see service-account-max-token-expiration")
+		}
+		_, err = w.Write(t.Kubeconfig(s.inv.Cluster.Name, server, ca, token))
+		return err
+	}); err != nil {
+		return err
+	}
+	show(Granted{Tenant: t, Inventory: s.inv, Kubeconfig: file, Server: server})
+	return nil
+}
+
+// withTenants runs work with the API of the cluster in an inventory.
+func withTenants(ctx context.Context, c Console, file string, work func(context.Context, *session, *kube.Client) error) error {
+	return sessionConfig{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
+		return work(ctx, s, kube.NewClient(s.inv, s.hosts, ""))
+	})
+}

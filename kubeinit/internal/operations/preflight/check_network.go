@@ -1,0 +1,449 @@
+package preflight
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/etcdtune"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
+)
+
+// Thresholds of findings.
+const (
+	lossWarning    = 0.02 // 4 of 200: TCP slows down, and a single lost datagram does not count
+	lossError      = 0.10 // etcd's heartbeats begin to be missed in a row
+	reorderWarning = 0.05
+	minUsefulMTU   = 1280 // RFC 8200: what every link of IPv6 carries
+)
+
+// network checks the measurements of all pairs.
+func (ck *checker) network() {
+	n := &networkChecker{checker: ck}
+	for i := range ck.inv.Hosts {
+		for k := range ck.inv.Hosts {
+			d := Direction{ck.inv.Hosts[i].Name, ck.inv.Hosts[k].Name}
+			if ck.pairs[d] != nil {
+				n.all = append(n.all, d)
+			}
+		}
+	}
+	n.findClosed()
+	n.unmeasured()
+	n.connectivity()
+	n.tcp()
+	n.loss()
+	n.mtu()
+	n.addresses()
+	n.etcd()
+}
+
+// networkChecker checks the directions that were measured, in the order of the inventory.
+type networkChecker struct {
+	*checker
+	all []Direction
+	// closed are the hosts that no datagram reaches, and TCP does: a firewall of theirs.
+	closed map[string]bool
+}
+
+// findClosed finds the hosts that TCP reaches and UDP does not. Workers try no TCP port of each other, so the
+// result of a host's other pairs is assumed for such a pair.
+func (n *networkChecker) findClosed() {
+	n.closed = make(map[string]bool)
+	for i := range n.inv.Hosts {
+		name := n.inv.Hosts[i].Name
+		to := n.where(func(p *Pair) bool { return p.To == name && p.Sent > 0 })
+		n.closed[name] = len(to) > 0 && !slices.ContainsFunc(to, func(d Direction) bool { return !dead(n.pairs[d]) }) &&
+			slices.ContainsFunc(to, func(d Direction) bool { return n.tcpEither(n.pairs[d]) })
+	}
+}
+
+// filtered reports whether UDP is filtered in this direction, while TCP passes or is assumed to pass.
+func (n *networkChecker) filtered(p *Pair) bool {
+	o := n.opposite(p)
+	untried := len(p.Ports) == 0 && (o == nil || len(o.Ports) == 0)
+	return dead(p) && (n.tcpEither(p) || untried && n.closed[p.To])
+}
+
+// withoutLossy removes the scopes in which heavy loss in every direction could explain the result.
+func (n *networkChecker) withoutLossy(scopes []scope) []scope {
+	return slices.DeleteFunc(scopes, func(s scope) bool {
+		return !slices.ContainsFunc(s.directions, func(d Direction) bool { return !n.lossy(n.pairs[d]) })
+	})
+}
+
+// lossy reports whether the loss in either direction makes the other measurements unreliable.
+func (n *networkChecker) lossy(p *Pair) bool {
+	for _, x := range []*Pair{p, n.opposite(p)} {
+		if x == nil {
+			continue
+		}
+		if l, ok := x.Loss(); ok && l > lossError && !dead(x) {
+			return true
+		}
+	}
+	return false
+}
+
+// where returns the directions that a statement holds for.
+func (n *networkChecker) where(holds func(*Pair) bool) []Direction {
+	var some []Direction
+	for _, d := range n.all {
+		if holds(n.pairs[d]) {
+			some = append(some, d)
+		}
+	}
+	return some
+}
+
+func (n *networkChecker) opposite(p *Pair) *Pair { return n.pairs[Direction{p.To, p.From}] }
+
+// dead says whether nothing at all arrived.
+func dead(p *Pair) bool { return p.Sent > 0 && p.Received == 0 }
+
+// tcpWorks says whether any connection came about, which takes both directions.
+func tcpWorks(p *Pair) bool {
+	return p != nil && slices.ContainsFunc(p.Ports, func(c probe.PortCheck) bool { return c.State == probe.PortOpen || c.State == probe.PortRefused })
+}
+
+func (n *networkChecker) tcpEither(p *Pair) bool { return tcpWorks(p) || tcpWorks(n.opposite(p)) }
+
+func (n *networkChecker) unmeasured() {
+	bad := n.where(func(p *Pair) bool {
+		// A host that has no agent is a finding of its own.
+		o := n.opposite(p)
+		return (p.Error != "" || o != nil && o.Error != "") && n.tookPart(p.From) && n.tookPart(p.To)
+	})
+	for _, s := range n.scopes(bad, n.all, false) {
+		why := ""
+		for _, d := range s.directions {
+			why = cmp.Or(why, n.pairs[d].Error)
+		}
+		n.addNetwork("pair-unmeasured", SeverityWarning, []scope{s}, false, "the path %s could not be measured: "+escape(why), func(*scope) string {
+			return "kubeinit check   # again, when the hosts are less busy"
+		})
+	}
+}
+
+func (n *networkChecker) tookPart(host string) bool {
+	r := n.reports[host]
+	return r.Agent != nil && r.AgentError == ""
+}
+
+// escape makes text safe for a format.
+func escape(s string) string { return strings.ReplaceAll(s, "%", "%%") }
+
+// connectivity finds the pairs that have no connectivity, and the pairs where only UDP is blocked.
+func (n *networkChecker) connectivity() {
+	none := n.where(func(p *Pair) bool {
+		o := n.opposite(p)
+		return o != nil && dead(p) && dead(o) && !n.tcpEither(p) && !n.explained(p)
+	})
+	for _, s := range n.scopes(none, n.all, false) {
+		text := "no connectivity %s"
+		if why := n.pairs[s.directions[0]].SendError; why != "" {
+			text += " (" + escape(why) + ")"
+		}
+		n.addNetwork("path-missing", SeverityError, []scope{s}, false, text, n.routeFix)
+	}
+	filtered := n.where(n.filtered)
+	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, true), true,
+		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so latency, loss and MTU are not known", firewall.ProbePort),
+		func(s *scope) string { return n.openPortFix(s, "udp", firewall.ProbePort) })
+}
+
+// explained says whether another finding says already why nothing passes: an address that is not announced to
+// other sites, or gateways that do not reach each other.
+func (n *networkChecker) explained(p *Pair) bool {
+	from, to := n.siteOf(p.From), n.siteOf(p.To)
+	return from != to && (n.unannounced[p.From] || n.unannounced[p.To] || n.partitioned[[2]string{from, to}] || n.partitioned[[2]string{to, from}])
+}
+
+// routeFix returns the command that diagnoses a missing route.
+func (n *networkChecker) routeFix(s *scope) string {
+	d := s.directions[0]
+	return fmt.Sprintf("on %s: ip route get %s && ping -c 3 %s   # across sites: meshd status on the gateways", d.From, n.inv.Host(d.To).NodeIP, n.inv.Host(d.To).NodeIP)
+}
+
+// openPortFix returns the commands that open a port for the sources of a scope, in each input chain of its targets.
+// If the targets have no such chain, the filter is on the path.
+func (n *networkChecker) openPortFix(s *scope, protocol string, port uint16) string {
+	r := firewall.Rule{Protocol: protocol, Port: port}
+	for _, d := range s.directions {
+		a := n.inv.Host(d.From).NodeIP
+		r.From = append(r.From, netip.PrefixFrom(a, a.BitLen()))
+	}
+	r = firewall.Merge([]firewall.Rule{r})[0]
+	var commands []string
+	hosts := map[string][]string{}
+	for _, name := range s.targets() {
+		f := n.reports[name].Facts
+		if f == nil {
+			continue
+		}
+		var all []string
+		for _, c := range f.InputFilters {
+			if c.Filters(r.From[0].Addr()) {
+				all = append(all, firewall.AcceptIn(f, c, []firewall.Rule{r}))
+			}
+		}
+		if command := strings.Join(all, " && "); command != "" {
+			if hosts[command] == nil {
+				commands = append(commands, command)
+			}
+			hosts[command] = append(hosts[command], name)
+		}
+	}
+	onPath := "a router or provider firewall"
+	if routers := n.routersOf(s); len(routers) > 0 {
+		onPath = "the forward chain of " + list(routers) + ", or of a router in between"
+	}
+	if len(commands) == 0 {
+		return fmt.Sprintf("allow %s port %d from %s to %s in %s   # kubeinit check --firewall nft shows all rules",
+			strings.ToUpper(protocol), port, strings.Join(firewall.FormatPrefixes(r.From), ", "), list(s.targets()), onPath)
+	}
+	for i, c := range commands {
+		commands[i] = "on " + list(hosts[c]) + ": " + c
+	}
+	return strings.Join(commands, "; ") + "   # or in " + onPath + "; kubeinit check --firewall KIND shows all rules"
+}
+
+// routersOf returns the gateways on the paths of a scope, if all paths lead to other sites. The filter may be on
+// these gateways.
+func (n *networkChecker) routersOf(s *scope) []string {
+	var routers []string
+	for _, d := range s.directions {
+		if n.siteOf(d.From) == n.siteOf(d.To) {
+			return nil
+		}
+		for _, host := range []string{d.From, d.To} {
+			if site := n.inv.Site(n.siteOf(host)); site != nil && site.Mesh != inventory.MeshNode {
+				routers = append(routers, site.Gateways...)
+			}
+		}
+	}
+	slices.SortFunc(routers, func(a, b string) int { return n.order[a] - n.order[b] })
+	return slices.Compact(routers)
+}
+
+// tcp checks each port. It skips pairs without connectivity in one or both directions, which have their own
+// finding.
+func (n *networkChecker) tcp() {
+	for _, port := range n.portsTried() {
+		tried := n.where(func(p *Pair) bool { return state(p, port) != "" })
+		for _, kind := range []struct {
+			state probe.PortState
+			id    string
+			text  string
+		}{
+			{probe.PortRefused, "port-refused", "TCP port %d is refused %%s although the port is listening, so a firewall rejects it"},
+			{probe.PortFiltered, "port-filtered", "TCP port %d is filtered %%s: connections get no answer, so a firewall drops them"},
+			{probe.PortUnreachable, "port-unreachable", "TCP port %d is unreachable %%s: a router or a firewall on the path reports this"},
+			{probe.PortForeign, "port-foreign", "TCP port %d is answered by another program %%s: a proxy on the path, or another machine with the same address"},
+			{probe.PortSilent, "port-silent", "TCP port %d accepts connections %%s, but the probe got no answer in time: a host is overloaded, or a proxy holds the connection"},
+		} {
+			bad := n.where(func(p *Pair) bool {
+				o := n.opposite(p)
+				lost := (dead(p) || o != nil && dead(o)) && !n.tcpEither(p)
+				return state(p, port) == kind.state && !lost
+			})
+			scopes := n.scopes(bad, tried, true)
+			if kind.state == probe.PortFiltered || kind.state == probe.PortForeign || kind.state == probe.PortSilent {
+				scopes = n.withoutLossy(scopes)
+			}
+			severity := SeverityError
+			if kind.state == probe.PortSilent { // a timeout proves no fault
+				severity = SeverityWarning
+			}
+			n.addNetwork(kind.id, severity, scopes, true, fmt.Sprintf(kind.text, port), func(s *scope) string {
+				if kind.state == probe.PortForeign || kind.state == probe.PortSilent {
+					return fmt.Sprintf("on %s: ip neigh show && traceroute -T -p %d %s", s.directions[0].From, port, n.inv.Host(s.directions[0].To).NodeIP)
+				}
+				return n.openPortFix(s, "tcp", port)
+			})
+		}
+	}
+}
+
+// portsTried are the ports of all checks, ascending.
+func (n *networkChecker) portsTried() []uint16 {
+	var ports []uint16
+	for _, d := range n.all {
+		for _, c := range n.pairs[d].Ports {
+			ports = append(ports, c.Port)
+		}
+	}
+	slices.Sort(ports)
+	return slices.Compact(ports)
+}
+
+// state is what came of an attempt, empty if there was none.
+func state(p *Pair, port uint16) probe.PortState {
+	for _, c := range p.Ports {
+		if c.Port == port {
+			return c.State
+		}
+	}
+	return ""
+}
+
+// loss checks packet loss and reordering.
+func (n *networkChecker) loss() {
+	over := func(p *Pair, limit float64) bool {
+		l, ok := p.Loss()
+		return ok && l > limit && !n.filtered(p)
+	}
+	for _, level := range []struct {
+		severity Severity
+		above    float64
+		below    float64
+	}{{SeverityError, lossError, 2}, {SeverityWarning, lossWarning, lossError}} {
+		within := func(p *Pair) bool { return over(p, level.above) && !over(p, level.below) }
+		missing := func(p, o *Pair) bool { return o != nil && dead(p) && dead(o) && !n.tcpEither(p) }
+		one := n.where(func(p *Pair) bool {
+			o := n.opposite(p)
+			return within(p) && (o == nil || !over(o, lossWarning))
+		})
+		n.addLoss("loss-one-way", level.severity, one, true, " in one direction only, %s")
+		both := n.where(func(p *Pair) bool {
+			o := n.opposite(p)
+			return o != nil && !missing(p, o) && over(p, lossWarning) && over(o, lossWarning) &&
+				(within(p) || within(o)) && (level.severity == SeverityError || !over(p, lossError) && !over(o, lossError))
+		})
+		n.addLoss("loss-both-ways", level.severity, both, false, " in both directions, %s")
+	}
+	late := n.where(func(p *Pair) bool {
+		return p.Received > 0 && float64(p.Reordered)/float64(p.Received) > reorderWarning
+	})
+	n.addNetwork("reordering", SeverityWarning, n.scopes(late, n.all, true), true,
+		"packets are reordered %s, which TCP treats as loss",
+		func(s *scope) string {
+			return "on the routers of that path: keep each flow on one path (per-flow ECMP, no per-packet balancing)" + where(s)
+		})
+}
+
+func where(s *scope) string { return fmt.Sprintf("; mtr -n %s shows it", s.directions[0].To) }
+
+func (n *networkChecker) addLoss(id string, severity Severity, bad []Direction, directed bool, text string) {
+	for _, s := range n.scopes(bad, n.all, directed) {
+		var worst float64
+		for _, d := range s.directions {
+			l, _ := n.pairs[d].Loss()
+			worst = max(worst, l)
+		}
+		share := fmt.Sprintf("up to %.0f %%%% of the packets are lost", 100*worst)
+		if worst == 1 {
+			share = "all packets are lost"
+		}
+		n.addNetwork(id, severity, []scope{s}, directed, share+text, func(s *scope) string {
+			d := s.directions[0]
+			return fmt.Sprintf("on %s: mtr -n -u -c 200 %s   # then repair or avoid the lossy link", d.From, n.inv.Host(d.To).NodeIP)
+		})
+	}
+}
+
+// mtu checks the path MTUs.
+func (n *networkChecker) mtu() {
+	hole := func(p *Pair) bool {
+		return p != nil && p.Answered > 0 && p.Link > 0 && p.MTU < p.Assumed
+	}
+	measured := n.where(func(p *Pair) bool { return p.Link > 0 })
+	one := n.where(func(p *Pair) bool { return hole(p) && !hole(n.opposite(p)) })
+	n.addMTU("mtu-one-way", one, measured, true, "packets longer than %d bytes are silently dropped %%s, in this direction only (PMTU black hole): large transfers stall")
+	both := n.where(func(p *Pair) bool { return hole(p) && hole(n.opposite(p)) })
+	n.addMTU("mtu-black-hole", both, measured, false, "packets longer than %d bytes are silently dropped %%s (PMTU black hole): large transfers stall")
+	small := n.where(func(p *Pair) bool {
+		return p.Answered > 0 && p.Link > 0 && p.MTU < minUsefulMTU && !hole(p) && !hole(n.opposite(p))
+	})
+	n.addMTU("mtu-small", small, measured, true, "no packets longer than %d bytes pass %%s, and pods need an MTU of at least 1280")
+}
+
+func (n *networkChecker) addMTU(id string, bad, possible []Direction, directed bool, text string) {
+	for _, s := range n.withoutLossy(n.scopes(bad, possible, directed)) {
+		smallest := 1 << 20
+		for _, d := range s.directions {
+			smallest = min(smallest, n.pairs[d].MTU)
+		}
+		n.addNetwork(id, SeverityError, []scope{s}, directed, fmt.Sprintf(text, max(smallest, probe.MinMTU-1)), func(s *scope) string {
+			d := s.directions[0]
+			return fmt.Sprintf("on the routers between: let ICMP \"fragmentation needed\" pass, or on %s: ip route replace %s via ROUTER mtu %d", d.From, n.inv.Host(d.To).NodeIP, max(smallest, probe.MinMTU))
+		})
+	}
+}
+
+// addresses finds source NAT and asymmetric routes.
+func (n *networkChecker) addresses() {
+	rewritten := func(p *Pair) netip.Addr {
+		own := n.inv.Host(p.From).NodeIP
+		if p.SeenAs.IsValid() && p.SeenAs != own {
+			return p.SeenAs
+		}
+		for _, c := range p.Ports {
+			if c.SeenAs.IsValid() && c.SeenAs != own {
+				return c.SeenAs
+			}
+		}
+		return netip.Addr{}
+	}
+	bad := n.where(func(p *Pair) bool { return rewritten(p).IsValid() })
+	for _, s := range n.scopes(bad, n.all, true) {
+		d := s.directions[0]
+		n.addNetwork("source-rewritten", SeverityError, []scope{s}, true,
+			fmt.Sprintf("packets %%s arrive with the source address %s instead of %s: there is NAT on the path", rewritten(n.pairs[d]), n.inv.Host(d.From).NodeIP),
+			func(*scope) string {
+				return fmt.Sprintf("on the router that has %s: exclude the prefixes of the other sites from masquerading (nft list ruleset | grep masquerade)", rewritten(n.pairs[d]))
+			})
+	}
+	uneven := n.where(func(p *Pair) bool {
+		o := n.opposite(p)
+		return o != nil && p.Hops >= 0 && o.Hops >= 0 && p.Hops != o.Hops
+	})
+	for _, s := range n.scopes(uneven, n.all, false) {
+		p := n.pairs[s.directions[0]]
+		n.addNetwork("route-asymmetric", SeverityWarning, []scope{s}, false,
+			fmt.Sprintf("routing is asymmetric %%s: hops from %s to %s: %d, back: %d", p.From, p.To, p.Hops, n.opposite(p).Hops),
+			func(*scope) string {
+				return fmt.Sprintf("on %s: traceroute -n %s   # and back from there; stateful firewalls drop flows that they see in one direction only", p.From, n.inv.Host(p.To).NodeIP)
+			})
+	}
+}
+
+// etcd checks the latency between control planes.
+func (n *networkChecker) etcd() {
+	between := n.where(func(p *Pair) bool {
+		return n.inv.Host(p.From).IsControlPlane() && n.inv.Host(p.To).IsControlPlane()
+	})
+	slow := func(above, upTo time.Duration) []Direction {
+		return slices.DeleteFunc(slices.Clone(between), func(d Direction) bool {
+			r := n.pairs[d].RTT
+			return r == nil || r.P50 <= above || r.P50 > upTo
+		})
+	}
+	const far = 1 << 62
+	refused := SeverityError
+	if n.inv.Cluster.Etcd.AcceptSlow {
+		refused = SeverityWarning
+	}
+	n.addSlow(refused, slow(etcdtune.MaxRTT, far), between, etcdtune.MaxRTT, "API writes take longer than clients wait")
+	n.addSlow(SeverityWarning, slow(etcdtune.GoodRTT, etcdtune.MaxRTT), between, etcdtune.GoodRTT, "every write to the API waits that long")
+}
+
+func (n *networkChecker) addSlow(severity Severity, bad, possible []Direction, limit time.Duration, what string) {
+	for _, s := range n.scopes(bad, possible, false) {
+		var worst time.Duration
+		for _, d := range s.directions {
+			worst = max(worst, n.pairs[d].RTT.P50)
+		}
+		n.addNetwork("etcd-rtt-high", severity, []scope{s}, false,
+			fmt.Sprintf("a round trip takes %s %%s, but etcd needs at most %s: %s", round(worst), limit, what),
+			func(*scope) string {
+				sites := n.controlPlaneSites()
+				return fmt.Sprintf("in the inventory: give the role %s to hosts of one site (%s), or set etcd: {acceptSlow: true}", inventory.ControlPlane, list(sites))
+			})
+	}
+}

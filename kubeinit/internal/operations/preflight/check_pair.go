@@ -1,0 +1,53 @@
+package preflight
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
+)
+
+// nextHop checks that the address through which the nodes of a site route leads to the site's active gateway.
+func (ck *checker) nextHop(s *inventory.Site) {
+	if !s.NextHop.IsValid() {
+		return
+	}
+	var holder, active, withoutVRRP []string
+	used := false
+	for _, h := range ck.inv.Hosts {
+		f := ck.reports[h.Name].Facts
+		switch {
+		case h.Site != s.Name:
+		case f == nil:
+			used = true // as far as is known
+		case !slices.Contains(s.Gateways, h.Name) || f.Mesh == nil:
+			used = used || slices.ContainsFunc(f.Routes, func(r facts.Route) bool { return r.Via == s.NextHop })
+		default:
+			if slices.ContainsFunc(f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr() == s.NextHop }) {
+				holder = append(holder, h.Name)
+			}
+			if contains(f.Mesh.Announced, s.NextHop) && !contains(f.Mesh.Standby, s.NextHop) {
+				active = append(active, h.Name)
+			}
+			if !f.Keepalived {
+				withoutVRRP = append(withoutVRRP, h.Name)
+			}
+		}
+	}
+	switch {
+	case len(holder) == 0 && !used:
+		ck.add("next-hop", SeverityError, slices.Clone(s.Gateways),
+			fmt.Sprintf("no gateway of site %s has its nextHop %v, and no host there routes through that address", s.Name, s.NextHop),
+			"correct nextHop in the inventory, or start keepalived on "+list(s.Gateways))
+	case len(holder) == 0: // a router
+	case len(active) == 1 && !slices.Contains(holder, active[0]):
+		ck.add("next-hop", SeverityError, active,
+			fmt.Sprintf("%s is the active gateway of site %s, but %s has its nextHop %v, so the other sites drop the nodes' packets", active[0], s.Name, list(holder), s.NextHop),
+			"on "+active[0]+": systemctl restart keepalived   # its track script must be meshd health --prefix")
+	case len(withoutVRRP) > 0 && !slices.Contains(withoutVRRP, holder[0]):
+		ck.add("standby-without-vrrp", SeverityWarning, withoutVRRP,
+			fmt.Sprintf("keepalived does not run on %s, so %v would not move there if %s failed", list(withoutVRRP), s.NextHop, holder[0]),
+			"on "+list(withoutVRRP)+": systemctl enable --now keepalived")
+	}
+}

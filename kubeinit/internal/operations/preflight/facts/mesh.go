@@ -1,0 +1,64 @@
+package facts
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
+)
+
+// Mesh is the part of meshd's status that concerns a cluster.
+type Mesh struct {
+	// Name and ID are those of the whole mesh.
+	Name      string         `json:"name,omitempty"`
+	ID        string         `json:"id,omitempty"`
+	Site      string         `json:"site"`
+	Gateway   string         `json:"gateway"`
+	MTU       int            `json:"mtu,omitempty"`
+	Announced []netip.Prefix `json:"announced,omitempty"`
+	Routes    []MeshRoute    `json:"routes,omitempty"`
+	// Standby are the announced prefixes for which another gateway of the site is active.
+	Standby []netip.Prefix `json:"standby,omitempty"`
+	Peers   []MeshPeer     `json:"peers,omitempty"`
+}
+
+// MeshRoute is a prefix of another site.
+type MeshRoute struct {
+	Prefix netip.Prefix `json:"prefix"`
+	Site   string       `json:"site"`
+}
+
+// MeshPeer is another gateway.
+type MeshPeer struct {
+	Gateway string        `json:"gateway"`
+	Site    string        `json:"site"`
+	State   string        `json:"state"`
+	Relayed bool          `json:"relayed,omitempty"`
+	RTT     time.Duration `json:"rttNanos,omitempty"`
+}
+
+func parseMesh(data []byte) (*Mesh, error) {
+	s, err := meshstatus.Decode(data)
+	if err != nil {
+		return nil, fmt.Errorf("status of meshd: %w", err)
+	}
+	if s.Version != 1 {
+		return nil, fmt.Errorf("status of meshd has version %d, want 1", s.Version)
+	}
+	m := &Mesh{Name: s.Mesh.Name, ID: s.Mesh.ID, Site: s.Self.Site, Gateway: s.Self.Gateway, MTU: s.Self.MTU}
+	for _, p := range s.Peers {
+		m.Peers = append(m.Peers, MeshPeer(p))
+	}
+	for _, r := range s.Self.Routes {
+		m.Announced = append(m.Announced, r.Prefix)
+	}
+	for _, r := range s.Routes {
+		if !r.Local {
+			m.Routes = append(m.Routes, MeshRoute{Prefix: r.Prefix, Site: r.Site})
+		} else if r.Carrier != "" && r.Carrier != m.Gateway {
+			m.Standby = append(m.Standby, r.Prefix)
+		}
+	}
+	return m, nil
+}

@@ -1,0 +1,162 @@
+// Package firewall derives the rules that a cluster needs from its inventory, for nftables, iptables, ufw, firewalld and VyOS.
+package firewall
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Kind is the language of rules.
+type Kind string
+
+// The languages that Render supports.
+const (
+	NFT       Kind = "nft"
+	VyOS      Kind = "vyos"
+	UFW       Kind = "ufw"
+	Firewalld Kind = "firewalld"
+)
+
+// Render returns, for each host of the inventory, the rules that let in what the
+// cluster needs, and forward what pods and sites exchange. They accept and drop nothing, so
+// that they fit before any other rules. nft rules are for the hosts and go into a table
+// inet filter with the chains input and forward; vyos prints commands for the router of
+// each site, VyOS 1.4 or later, which let the same through to the hosts behind
+// it. ufw and firewalld are commands for the hosts. The error names an unknown kind.
+func Render(inv *inventory.Inventory, kind Kind) (string, error) {
+	switch kind {
+	case NFT:
+		return renderNFT(inv), nil
+	case VyOS:
+		return renderVyOS(inv), nil
+	case UFW, Firewalld:
+		return renderCommands(inv, kind), nil
+	}
+	return "", fmt.Errorf("firewall %q: want nft, ufw, firewalld or vyos", kind)
+}
+
+// Rule accepts packets. Empty fields mean any.
+type Rule struct {
+	Forward  bool // through the host; otherwise to it
+	comment  string
+	Protocol string // tcp, udp or icmp
+	Port     uint16
+	From, To []netip.Prefix
+}
+
+// rulesOf are the rules of one host. Sources are addresses of hosts, not whole LANs.
+func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
+	var rules []Rule
+	pods := PodRanges(inv)
+	for _, s := range Services() {
+		if s.neededBy == nil || !s.Serves(inv, h) {
+			continue
+		}
+		r := Rule{comment: s.Name, Protocol: "tcp", Port: s.Port}
+		for i := range inv.Hosts {
+			if o := &inv.Hosts[i]; o.Name != h.Name && o.InCluster() && s.neededBy(o) {
+				r.From = append(r.From, netip.PrefixFrom(o.NodeIP, o.NodeIP.BitLen()))
+			}
+		}
+		if s.pods {
+			r.From = append(r.From, pods...)
+		}
+		if h.Is(inventory.LoadBalancer) && !h.IsNode() {
+			r.comment, r.From = s.Name+", also for clients outside of the cluster", nil
+		}
+		if len(r.From) > 0 || h.Is(inventory.LoadBalancer) {
+			rules = append(rules, r)
+		}
+	}
+	if h.InCluster() {
+		others := otherHosts(inv, h)
+		if len(others) > 0 {
+			rules = append(rules,
+				Rule{comment: "measurements of kubeinit check", Protocol: "udp", Port: ProbePort, From: others},
+				Rule{comment: "errors that path MTU discovery needs, and ping", Protocol: "icmp"})
+		}
+	}
+	if h.Is(inventory.Gateway) {
+		rules = append(rules, gatewayRules(inv, h)...)
+	}
+	if site := inv.Site(h.Site); site != nil && site.Mesh == inventory.MeshNode {
+		rules = append(rules, MeshRule())
+	}
+	if h.IsNode() && len(pods) > 0 {
+		rules = append(rules,
+			Rule{Forward: true, comment: "from pods", From: pods},
+			Rule{Forward: true, comment: "to pods", To: pods})
+	}
+	return Merge(rules)
+}
+
+// gatewayRules let a site reach the others.
+func gatewayRules(inv *inventory.Inventory, h *inventory.Host) []Rule {
+	site := inv.Site(h.Site)
+	if site == nil {
+		return nil
+	}
+	var rules []Rule
+	if site.Mesh == inventory.MeshMeshd {
+		rules = append(rules, MeshRule())
+	}
+	own := append(slices.Clone(site.Prefixes), PodRanges(inv)...)
+	return append(rules,
+		Rule{Forward: true, comment: "from this site", From: own},
+		Rule{Forward: true, comment: "to this site", To: own})
+}
+
+// MeshRule opens the UDP port of meshd.
+func MeshRule() Rule {
+	return Rule{comment: "the mesh, if meshd.yaml names no other port", Protocol: "udp", Port: MeshPort}
+}
+
+// PodRanges returns the pod supernets, unless another CNI plug-in routes them.
+func PodRanges(inv *inventory.Inventory) []netip.Prefix {
+	if inv.Cluster.CNI.Mode == inventory.CNINone {
+		return nil
+	}
+	return slices.DeleteFunc([]netip.Prefix{inv.Cluster.PodSupernet, inv.Cluster.SecondPods}, func(p netip.Prefix) bool { return !p.IsValid() })
+}
+
+func otherHosts(inv *inventory.Inventory, h *inventory.Host) []netip.Prefix {
+	var others []netip.Prefix
+	for i := range inv.Hosts {
+		if o := &inv.Hosts[i]; o.Name != h.Name && o.InCluster() {
+			others = append(others, netip.PrefixFrom(o.NodeIP, o.NodeIP.BitLen()))
+		}
+	}
+	return others
+}
+
+// Merge drops rules for a port that an earlier, wider one has opened, and puts sources in order.
+func Merge(rules []Rule) []Rule {
+	var out []Rule
+	for _, r := range rules {
+		slices.SortFunc(r.From, netip.Prefix.Compare)
+		r.From = slices.Compact(r.From)
+		if slices.ContainsFunc(out, func(o Rule) bool {
+			return o.Protocol == r.Protocol && o.Port == r.Port && o.Port != 0 && o.From == nil
+		}) {
+			continue
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
+// FormatPrefixes formats prefixes, and omits the length of a single address.
+func FormatPrefixes(list []netip.Prefix) []string {
+	var out []string
+	for _, p := range list {
+		if p.IsSingleIP() {
+			out = append(out, p.Addr().String())
+		} else {
+			out = append(out, p.String())
+		}
+	}
+	return out
+}

@@ -1,0 +1,96 @@
+package firewall
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Ports of a cluster (TCP; kubernetes.io, "Ports and Protocols").
+const (
+	APIPort        = 6443
+	EtcdClientPort = 2379
+	EtcdPeerPort   = 2380
+	KubeletPort    = 10250
+	ProxyPort      = 7443 // of kubeinit's own API proxy
+	kubeProxyPort  = 10256
+	controllerPort = 10257
+	schedulerPort  = 10259
+)
+
+// ProbePort is the UDP port of agents: that of the API proxy, which
+// uses TCP, so that no further number has to be known in firewalls.
+const ProbePort = ProxyPort
+
+// MeshPort is the UDP port of gateways (overlay.DefaultPort).
+const MeshPort = 17946
+
+// Service is a TCP port that hosts of some roles serve for those of others.
+type Service struct {
+	Port uint16
+	Name string
+	// processes are those that may hold the port, by the beginnings of their names:
+	// the kernel keeps 15 bytes, and kubeinit's binary has a hash behind it.
+	processes []string
+	Serves    func(*inventory.Inventory, *inventory.Host) bool
+	// neededBy is nil for a port that only the host itself uses.
+	neededBy func(*inventory.Host) bool
+	// pods says that pods ask too, with addresses of their own.
+	pods bool
+}
+
+func controlPlaneServes(_ *inventory.Inventory, h *inventory.Host) bool { return h.IsControlPlane() }
+
+func nodeServes(_ *inventory.Inventory, h *inventory.Host) bool { return h.IsNode() }
+
+// balances says whether a host serves the API's endpoint for others by mode.
+func balances(mode inventory.Endpoint) func(*inventory.Inventory, *inventory.Host) bool {
+	return func(i *inventory.Inventory, h *inventory.Host) bool {
+		return h.Is(inventory.LoadBalancer) && !h.IsControlPlane() && endpoint(i) == mode
+	}
+}
+
+func endpoint(i *inventory.Inventory) inventory.Endpoint {
+	if i.Cluster.Endpoint == inventory.EndpointHAProxy {
+		return inventory.EndpointHAProxy
+	}
+	return inventory.EndpointProxy
+}
+
+// Services are all TCP ports of a cluster.
+func Services() []Service {
+	all, controlPlanes := (*inventory.Host).InCluster, (*inventory.Host).IsControlPlane
+	return []Service{
+		{Port: EtcdClientPort, Name: "etcd clients", processes: []string{"etcd"}, Serves: controlPlaneServes, neededBy: controlPlanes},
+		{Port: EtcdPeerPort, Name: "etcd members", processes: []string{"etcd"}, Serves: controlPlaneServes, neededBy: controlPlanes},
+		{Port: APIPort, Name: "API server", processes: []string{"kube-apiserver"}, Serves: controlPlaneServes, neededBy: all, pods: true},
+		{Port: APIPort, Name: "API endpoint", processes: []string{"haproxy"}, Serves: balances(inventory.EndpointHAProxy), neededBy: all, pods: true},
+		{Port: ProxyPort, Name: "API proxy", processes: []string{"kubeinit"}, Serves: balances(inventory.EndpointProxy), neededBy: all},
+		{Port: ProxyPort, Name: "API proxy", processes: []string{"kubeinit"}, Serves: nodeServes},
+		{Port: KubeletPort, Name: "kubelet", processes: []string{"kubelet"}, Serves: nodeServes, neededBy: controlPlanes, pods: true},
+		{Port: kubeProxyPort, Name: "kube-proxy health", processes: []string{"kube-proxy"}, Serves: nodeServes},
+		{Port: controllerPort, Name: "controller manager", processes: []string{"kube-controller"}, Serves: controlPlaneServes},
+		{Port: schedulerPort, Name: "scheduler", processes: []string{"kube-scheduler"}, Serves: controlPlaneServes},
+	}
+}
+
+// MayHold says whether a process is the one that is to serve the port.
+func (s *Service) MayHold(process string) bool {
+	return slices.ContainsFunc(s.processes, func(p string) bool { return strings.HasPrefix(process, p) })
+}
+
+// ListenPorts are the ports of a host that other hosts need, ascending.
+func ListenPorts(i *inventory.Inventory, h *inventory.Host) []uint16 { return DialPorts(i, nil, h) }
+
+// DialPorts are the ports of to that from needs, ascending. A nil from stands for all other hosts.
+func DialPorts(i *inventory.Inventory, from, to *inventory.Host) []uint16 {
+	var ports []uint16
+	for _, s := range Services() {
+		if s.neededBy != nil && s.Serves(i, to) && (from == nil || s.neededBy(from)) {
+			ports = append(ports, s.Port)
+		}
+	}
+	slices.Sort(ports)
+	return slices.Compact(ports)
+}

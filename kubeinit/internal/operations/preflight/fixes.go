@@ -1,0 +1,95 @@
+package preflight
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
+)
+
+// swapServices are services that switch swap on by themselves, without a unit of swap:
+// those of Raspberry Pi OS, of Debian's zram-tools and of Ubuntu's zram-config.
+var swapServices = []string{"dphys-swapfile", "zramswap", "zram-config"}
+
+// disableSwap returns the commands that turn swap off permanently. They first disable the services that create
+// swap. Swap units follow after swapoff, because systemd cannot stop a unit that it has just masked. systemctl
+// cannot mask the administrator's own units, so those are disabled. It cannot disable the units of /etc/fstab and
+// of generators (zram), so those are masked.
+func disableSwap(f *facts.Facts) string {
+	var fix []string
+	for _, s := range swapServices {
+		if u := f.Units[s]; u.Active == "active" || u.Enabled == "enabled" {
+			fix = append(fix, "systemctl disable --now "+s)
+		}
+	}
+	fix = append(fix, "swapoff -a")
+	for _, u := range f.SwapUnits {
+		verb := "mask"
+		if strings.HasPrefix(u.File, "/etc/systemd/system/") {
+			verb = "disable"
+		}
+		fix = append(fix, "systemctl "+verb+" '"+u.Name+"'")
+	}
+	return strings.Join(fix, " && ")
+}
+
+// swapAtBoot returns what turns swap on at the next boot, and the commands that prevent that.
+func swapAtBoot(f *facts.Facts) (sources []string, fix string) {
+	var commands []string
+	if sources = slices.Clone(f.SwapAtBoot); len(sources) > 0 {
+		commands = append(commands, `sed -i -E '/^[^#]*[[:space:]]swap[[:space:]]/s/^/#/' /etc/fstab`)
+	}
+	for _, s := range swapServices {
+		if f.Units[s].Enabled == "enabled" {
+			sources, commands = append(sources, s), append(commands, "systemctl disable "+s)
+		}
+	}
+	return sources, strings.Join(commands, " && ")
+}
+
+// withModule returns the commands that provide a kernel module which modprobe does not find. RHEL 10 and Ubuntu's cloud
+// kernels have some modules in a separate package.
+func withModule(f *facts.Facts, module string) string {
+	switch {
+	case f.RPM():
+		return "dnf install kernel-modules-extra-$(uname -r) && modprobe " + module
+	case slices.Contains(f.OSLike, "ubuntu"):
+		return "apt-get install linux-modules-extra-$(uname -r) && modprobe " + module
+	}
+	return "boot a kernel that has the module, such as the distribution's; then: modprobe " + module
+}
+
+// cmdlineFiles hold the kernel's command line, in one line, on a Raspberry Pi.
+var cmdlineFiles = []string{"/boot/firmware/cmdline.txt", "/boot/cmdline.txt"}
+
+const grubFile = "/etc/default/grub"
+
+// bootWith is what to type so that a host starts with a parameter of the kernel.
+func bootWith(f *facts.Facts, parameter string) string {
+	switch {
+	case slices.Contains(cmdlineFiles, f.BootFile):
+		return fmt.Sprintf("sed -i '1s/$/ %s/' %s && reboot", parameter, f.BootFile)
+	case f.RPM():
+		return "grubby --update-kernel=ALL --args=" + parameter + " && reboot"
+	case f.BootFile == grubFile: // a shell script, of which the last line wins
+		return fmt.Sprintf(`echo 'GRUB_CMDLINE_LINUX="$GRUB_CMDLINE_LINUX %s"' >> %s && update-grub && reboot`, parameter, grubFile)
+	}
+	return "boot with the kernel parameter " + parameter
+}
+
+// withController is what to type so that a host has a controller of cgroups. The
+// firmware of a Raspberry Pi switches that of memory off, which its kernels undo with
+// cgroup_enable; others know only cgroup_disable.
+func withController(f *facts.Facts, controller string) string {
+	off := "cgroup_disable=" + controller
+	switch {
+	case slices.Contains(cmdlineFiles, f.BootFile):
+		return bootWith(f, "cgroup_enable="+controller)
+	case f.RPM():
+		return "grubby --update-kernel=ALL --remove-args=" + off + " && reboot"
+	case f.BootFile == grubFile:
+		return fmt.Sprintf("grep -rl %s %s* | xargs -r sed -i 's/ *%s//g' && update-grub && reboot", off, grubFile, off)
+	}
+	return "cat /sys/fs/cgroup/cgroup.controllers   # boot without " + off
+}

@@ -1,0 +1,162 @@
+package preflight
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/grid"
+)
+
+// Render writes a report as text: matrices of latency, loss and path MTU with one row per source host, and then the
+// findings. colour enables terminal colours. Render returns the error of w.
+func Render(w io.Writer, r *Report, inv *inventory.Inventory, findings []Finding, colour bool) error {
+	p := &renderer{colour: colour}
+	g := grid.New(inMatrix(inv), r.Pairs, func(p *Pair) (string, string) { return p.From, p.To })
+	if g.Size() > 1 {
+		g.Write(&p.text, "round trip, ms", colour, cellRTT)
+		g.Write(&p.text, "packets lost, %", colour, cellLoss)
+		g.Write(&p.text, "path MTU, bytes", colour, cellMTU)
+		p.line(cli.Dim, grid.Legend)
+		p.line("", "")
+	}
+	p.findings(findings)
+	_, err := io.WriteString(w, p.text.String())
+	return err
+}
+
+// renderer collects text.
+type renderer struct {
+	colour bool
+	text   strings.Builder
+}
+
+func (p *renderer) put(colour, text string) {
+	p.text.WriteString(cli.Paint(p.colour && colour != "", colour, text))
+}
+
+func (p *renderer) line(colour, text string) { p.put(colour, text); p.text.WriteByte('\n') }
+
+// inMatrix are the hosts that measure, by site.
+func inMatrix(inv *inventory.Inventory) (hosts []grid.Host) {
+	for _, s := range inv.Sites {
+		for i := range inv.Hosts {
+			if h := &inv.Hosts[i]; h.Site == s.Name && h.InCluster() {
+				hosts = append(hosts, grid.Host{Name: h.Name, Site: h.Site})
+			}
+		}
+	}
+	return hosts
+}
+
+func cellRTT(p *Pair) grid.Cell {
+	switch {
+	case p.RTT == nil && (dead(p) || p.Sent > 0):
+		return grid.Nothing
+	case p.RTT == nil:
+		return grid.Unknown
+	}
+	ms := float64(p.RTT.P50) / float64(time.Millisecond)
+	c := grid.Cell{Text: fmt.Sprintf("%.1f", ms), Value: ms}
+	if ms >= 10 {
+		c.Text = fmt.Sprintf("%.0f", ms)
+	}
+	if ms > 100 {
+		c.Level = grid.Doubtful
+	}
+	return c
+}
+
+func cellLoss(p *Pair) grid.Cell {
+	loss, ok := p.Loss()
+	c := grid.Cell{Text: fmt.Sprintf("%.1f", 100*loss), Value: loss}
+	switch {
+	case !ok:
+		return grid.Unknown
+	case dead(p):
+		return grid.Cell{Text: grid.Nothing.Text, Level: grid.Bad, Value: 1}
+	case loss == 0:
+		c.Text = "0"
+	case loss > lossError:
+		c.Text, c.Level = fmt.Sprintf("%.0f", 100*loss), grid.Bad
+	case loss > lossWarning:
+		c.Level = grid.Doubtful
+	}
+	return c
+}
+
+func cellMTU(p *Pair) grid.Cell {
+	c := grid.Cell{Text: fmt.Sprint(p.MTU), Value: 1 / float64(max(p.MTU, 1))}
+	switch {
+	case p.Link == 0 && dead(p):
+		return grid.Nothing
+	case p.Link == 0:
+		return grid.Unknown
+	case p.MTU == 0:
+		c.Text, c.Level = fmt.Sprintf("<%d", probe.MinMTU), grid.Bad
+	case p.MTU < p.Assumed:
+		c.Text, c.Level = fmt.Sprintf("%d!", p.MTU), grid.Bad
+	case p.MTU < minUsefulMTU:
+		c.Level = grid.Bad
+	}
+	return c
+}
+
+// label is the severity in text output. JSON keeps "fault" for an error.
+func (s Severity) label() string {
+	if s == SeverityError {
+		return "error"
+	}
+	return string(s)
+}
+
+// findings lists the findings with their fixes.
+func (p *renderer) findings(findings []Finding) {
+	if len(findings) == 0 {
+		p.line(cli.Green, "no findings")
+		return
+	}
+	counts := make(map[Severity]int)
+	for _, f := range findings {
+		counts[f.Severity]++
+		colour := map[Severity]string{SeverityError: cli.Red, SeverityWarning: cli.Yellow}[f.Severity]
+		p.put(colour, fmt.Sprintf("%-8s", f.Severity.label()))
+		p.line("", f.Text)
+		p.put(cli.Dim, "  fix   ")
+		p.line("", f.Fix)
+	}
+	p.line("", "")
+	var parts []string
+	for _, s := range []Severity{SeverityError, SeverityWarning, SeverityNote} {
+		if n := counts[s]; n == 1 {
+			parts = append(parts, "1 "+s.label())
+		} else if n > 1 {
+			parts = append(parts, fmt.Sprintf("%d %ss", n, s.label()))
+		}
+	}
+	p.line("", strings.Join(parts, ", "))
+}
+
+// checkOutput is the output of check --json.
+type checkOutput struct {
+	Version  int       `json:"version"`
+	Report   *Report   `json:"report"`
+	Findings []Finding `json:"faults"`
+}
+
+// RenderJSON writes report and findings as one JSON object with the fields version,
+// report and faults. The error is that of w.
+func RenderJSON(w io.Writer, r *Report, findings []Finding) error {
+	if findings == nil {
+		findings = []Finding{}
+	}
+	e := json.NewEncoder(w)
+	e.SetEscapeHTML(false)
+	e.SetIndent("", "  ")
+	return e.Encode(checkOutput{ReportVersion, r, findings})
+}

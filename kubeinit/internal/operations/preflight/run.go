@@ -1,0 +1,192 @@
+package preflight
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
+)
+
+// FixFollows separates the cause from its fix in an error of Options.NoAgent.
+const FixFollows = "; fix: "
+
+// Options of Run. The zero value of each field but Agent means its default.
+type Options struct {
+	// Agent returns the command that runs the agent on a host, such as
+	// {"/var/lib/kubeinit/bin/kubeinit-0123456789abcdef", "agent", "probe"}. If it is
+	// nil, only facts are read.
+	Agent func(host string) []string
+	// Probes is how many round trips are measured for a pair, at most 10000; 0 means
+	// 200, what a 99th percentile needs to stand on two values.
+	Probes int
+	// Interval is the time between two of them; 0 means 2.5 ms, which is 0.4
+	// Mbit/s in each direction.
+	Interval time.Duration
+	// Linger is how long the last answers are waited for; 0 means a second.
+	Linger time.Duration
+	// ConnectWait is how long a TCP connection may take to come about; 0 means 2.5 s,
+	// so that one lost SYN is repeated.
+	ConnectWait time.Duration
+	// PerHost is how many measurements a host takes part in at once; 0 means 3.
+	PerHost int
+	// ProbePort is the agents' UDP port; 0 means ProbePort.
+	ProbePort uint16
+	// Timeout is the limit for one pair, and for the preparation of one agent; 0 means
+	// 30 s. What takes longer is reported, and the others go on.
+	Timeout time.Duration
+	// FsyncDir is where the disk is tried; empty means /var/lib/etcd, or what exists above.
+	FsyncDir string
+	// Away says why hosts that are missing in Run's hosts cannot be worked on: what Reach returned.
+	Away map[string]error
+	// NoAgent says why no agent can be started on hosts of which only the facts are read.
+	NoAgent map[string]error
+	// Progress is told how many pairs are done. It may be nil, is called from one
+	// goroutine at a time and must not block.
+	Progress func(done, all int)
+}
+
+func (o Options) withDefaults() Options {
+	o.Probes = min(cmp.Or(o.Probes, 200), probe.MaxProbes)
+	o.Interval = cmp.Or(o.Interval, 2500*time.Microsecond)
+	o.Linger = cmp.Or(o.Linger, time.Second)
+	o.ConnectWait = cmp.Or(o.ConnectWait, 2500*time.Millisecond)
+	o.PerHost = cmp.Or(o.PerHost, 3)
+	o.ProbePort = cmp.Or(o.ProbePort, firewall.ProbePort)
+	o.Timeout = cmp.Or(o.Timeout, 30*time.Second)
+	o.FsyncDir = cmp.Or(o.FsyncDir, "/var/lib/etcd")
+	return o
+}
+
+// Run reads the facts of all hosts of the inventory and measures between those that the
+// cluster will have (gateways without another role are only looked at). A host
+// that cannot be reached or misbehaves is in the report as such. A host that is missing in hosts
+// counts as one that cannot be reached. The error is ctx's if that ended
+// before the report was complete; it is then not to be used.
+func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, o Options) (Report, error) {
+	if len(inv.Hosts) > probe.MaxPeers {
+		return Report{}, fmt.Errorf("%d hosts, at most %d can be measured", len(inv.Hosts), probe.MaxPeers)
+	}
+	c := &coordinator{inv: inv, hosts: hosts, options: o.withDefaults()}
+	began := time.Now()
+	c.report = Report{Version: ReportVersion, Cluster: inv.Cluster.Name, Began: began.UTC().Round(0), Hosts: make([]HostReport, len(inv.Hosts))}
+	for i, h := range inv.Hosts {
+		c.report.Hosts[i] = HostReport{Name: h.Name, Site: h.Site}
+	}
+	// Facts come first: later the agents would be among the listening processes.
+	c.each(func(i int) { c.gather(ctx, i, hosts[inv.Hosts[i].Name]) })
+	if o.Agent != nil {
+		c.measureAll(ctx)
+	}
+	c.report.Took = time.Since(began)
+	return c.report, ctx.Err()
+}
+
+// coordinator works on one report.
+type coordinator struct {
+	inv     *inventory.Inventory
+	hosts   map[string]host.Host
+	options Options
+	report  Report
+	agents  *probe.Group // by index of the host
+}
+
+// parallelHosts is how many hosts are prepared at once: that many SSH sessions
+// start without one waiting for the other.
+const parallelHosts = 64
+
+// each calls f for all hosts, many at once.
+func (c *coordinator) each(f func(i int)) {
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, parallelHosts)
+	for i := range c.inv.Hosts {
+		slots <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-slots }()
+			f(i)
+		})
+	}
+	wg.Wait()
+}
+
+func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
+	r := &c.report.Hosts[i]
+	if h == nil {
+		r.Error = "no connection"
+		if err := c.options.Away[r.Name]; err != nil {
+			r.setError(err, &c.inv.Hosts[i])
+		}
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
+	defer cancel()
+	gathered, err := facts.Gather(ctx, h)
+	var bad *facts.ParseError
+	switch {
+	case errors.As(err, &bad):
+		r.FactsError = bad.Error()
+	case err != nil:
+		r.setError(err, &c.inv.Hosts[i])
+		return
+	}
+	r.Facts = gathered
+}
+
+func (c *coordinator) measureAll(ctx context.Context) {
+	c.agents = probe.NewGroup(len(c.inv.Hosts), c.options.Timeout)
+	defer c.agents.Close()
+	c.each(func(i int) {
+		if c.inv.Hosts[i].InCluster() && c.report.Hosts[i].Error == "" {
+			c.startAgent(ctx, i, c.hosts[c.inv.Hosts[i].Name])
+		}
+	})
+	c.each(func(i int) {
+		if !c.agents.Started(i) {
+			return
+		}
+		if err := c.agents.Introduce(ctx, i); err != nil {
+			c.report.Hosts[i].AgentError = plain(err.Error())
+		}
+	})
+	c.measureOutside(ctx, c.hosts)
+	c.measurePairs(ctx)
+}
+
+// startAgent starts an agent and has it open its ports.
+func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host) {
+	r, spec := &c.report.Hosts[i], &c.inv.Hosts[i]
+	if err := c.options.NoAgent[r.Name]; err != nil {
+		r.AgentError, r.NoAgent = plain(strings.Replace(err.Error(), r.Name+": ", "", 1)), true
+		return
+	}
+	a, err := c.agents.Start(ctx, h, c.options.Agent(r.Name), spec.NodeIP, probe.Setup{
+		Self: uint16(i), Addr: spec.NodeIP, ProbePort: c.options.ProbePort, Ports: firewall.ListenPorts(c.inv, spec), FsyncDir: c.options.FsyncDir,
+	})
+	if err != nil {
+		r.AgentError = plain(err.Error())
+		return
+	}
+	r.Agent = &AgentReport{
+		ProbePort: a.ProbePort, Listening: a.Listening, Busy: a.Busy, Failed: shorten(a.Failed), Duplicates: a.Duplicates,
+		ClockError: short(a.ClockError), Fsync: time.Duration(a.FsyncNanos), FsyncCount: a.FsyncCount, FsyncError: short(a.FsyncError),
+		ahead: time.Duration(a.ClockNanos),
+	}
+}
+
+// short bounds text from an agent.
+func short(s string) string { return fmt.Sprintf("%.200s", s) }
+
+func shorten(list []string) []string {
+	for i := range list {
+		list[i] = short(list[i])
+	}
+	return list
+}

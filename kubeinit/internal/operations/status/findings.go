@@ -1,0 +1,266 @@
+package status
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/verify"
+)
+
+const (
+	fault   = preflight.SeverityError
+	warning = preflight.SeverityWarning
+
+	// expiryNotice is half of the time for which the renewal has been due when a certificate gets a finding.
+	expiryNotice = 30 * 24 * time.Hour
+	// quotaNotice is the part of etcd's quota, in percent, above which a member gets a warning.
+	quotaNotice = 80
+)
+
+// checker turns the state of a cluster into findings.
+type checker struct {
+	Config
+	api   *kube.Client
+	state *Cluster
+
+	mu       sync.Mutex // guards findings
+	findings []preflight.Finding
+}
+
+// findings judges a cluster. If the API answers, it also tests the add-ons and the network.
+func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []preflight.Finding {
+	k := &checker{Config: c, api: api, state: s, findings: []preflight.Finding{}}
+	k.hosts(ctx)
+	k.preflight(ctx)
+	for _, n := range s.Nodes {
+		k.certificates(n)
+		k.node(n)
+	}
+	for _, m := range s.Manual {
+		if len(m.Missing) > 0 {
+			k.add("pods-by-hand", fault, "", m.Finding(), "type the manual steps that kubeinit status prints")
+		}
+	}
+	if s.Problem != "" {
+		k.add("api-down", fault, "", s.Problem, "fix the other findings first; without a cluster: "+k.kubeinit("apply")+"; after a loss of etcd's quorum: kubeinit etcd restore")
+		return k.findings
+	}
+	k.etcd()
+	k.addons(ctx)
+	k.network(ctx)
+	return k.findings
+}
+
+func (k *checker) add(id string, severity preflight.Severity, name, text, fix string) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.findings = append(k.findings, preflight.Finding{ID: id, Severity: severity, Hosts: strings.Fields(name), Text: text, Fix: fix})
+}
+
+// kubeinit returns a command line for this cluster.
+func (k *checker) kubeinit(command string) string {
+	return "kubeinit " + command + " -f " + host.Quote(k.File)
+}
+
+// comment precedes advice at the end of a fix, so that a shell can run the whole line.
+const comment = "   # "
+
+func (k *checker) certificates(n Node) {
+	if n.unread != nil {
+		if errors.Is(n.unread, certs.ErrDamaged) {
+			k.add("certificate-damaged", fault, n.Name, n.unread.Error(), "restore the file; or, unless this is the only control plane: "+k.kubeinit("reset")+" "+n.Name+", then apply")
+		} else {
+			k.add("not-checked", warning, n.Name, fmt.Sprintf("the expiry of the certificates is unknown: %v", n.unread), k.kubeinit("status"))
+		}
+	}
+	if n.expiries.Interrupted {
+		k.add("certificate-expires", warning, n.Name, n.Name+": a renewal of certificates is unfinished", k.kubeinit("apply"))
+	}
+	for _, kind := range []certs.Kind{certs.CA, certs.ControlPlane, certs.KubeletClient, certs.KubeletServing} {
+		if !n.expiries.EndsWithin(kind, expiryNotice) {
+			continue
+		}
+		severity, fix := fault, k.kubeinit("apply")
+		switch kind {
+		case certs.CA:
+			fix = "follow Kubernetes' guide Manual Rotation of CA Certificates"
+		case certs.KubeletServing: // the kubelet may have been given another file
+			severity = warning
+		}
+		k.add("certificate-expires", severity, n.Name, fmt.Sprintf("%s: the %s certificate %s", n.Name, kind, n.expiries.First[kind]), fix)
+	}
+}
+
+func (k *checker) node(n Node) {
+	switch {
+	case n.Lent: // its owner may switch it off
+		return
+	case !n.Listed:
+		k.add("node-unlisted", fault, n.Name, fmt.Sprintf("node %s is not in the inventory", n.Name), "add it to "+k.File+"; to remove it then: "+k.kubeinit("reset")+" "+n.Name)
+	case k.state.Problem == "" && !n.Joined:
+		k.add("node-missing", fault, n.Name, n.Name+" is not a node", k.kubeinit("apply"))
+	case n.Joined && !n.Ready && k.Hosts[n.Name] == nil:
+		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and unreachable over SSH", n.Name), k.kubeinit("check"))
+		return
+	case n.Joined && !n.Ready:
+		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name), "on "+n.Name+": systemctl restart containerd kubelet"+comment+"if that fails: journalctl -u kubelet -n 20")
+	}
+	if n.EndpointError != "" && n.Joined {
+		k.add("api-unreachable", fault, n.Name, fmt.Sprintf("the API does not answer on %s: %.300s", n.Name, n.EndpointError), k.kubeinit("check"))
+	}
+	for _, p := range n.pressures {
+		k.add("node-pressure", fault, n.Name, fmt.Sprintf("node %s has the condition %s, and evicts pods", n.Name, p), "free that resource on "+n.Name+": kubectl describe node "+n.Name)
+	}
+	for _, name := range n.down {
+		k.add("component-down", fault, n.Name, fmt.Sprintf("%s on %s is not healthy", name, n.Name), k.repairPod(n.Name, name))
+	}
+}
+
+// repairPod is the fix for a static pod that does not run.
+func (k *checker) repairPod(name, pod string) string {
+	return k.kubeinit("apply") + comment + fmt.Sprintf("restores a missing manifest and the inventory's flags; other causes are in /var/log/pods/kube-system_%s-* on %s", pod, name)
+}
+
+func (k *checker) etcd() {
+	var alarms []string
+	for _, m := range k.state.Members {
+		alarms = append(alarms, m.Alarms...)
+		switch {
+		case m.Name == "" || m.Learner:
+			k.add("etcd-member", fault, m.Name, fmt.Sprintf("the etcd member %s has not finished joining", strings.TrimSpace(m.Name+" "+m.ID)), k.kubeinit("apply"))
+		case !m.Answers:
+			k.add("etcd-member", fault, m.Name, fmt.Sprintf("the etcd member %s does not answer", m.Name),
+				k.repairPod(m.Name, "etcd")+"; if the host is lost: "+k.kubeinit("reset")+" --dead "+m.Name)
+		case m.Size > m.Quota/100*quotaNotice:
+			k.add("etcd-size", warning, m.Name, fmt.Sprintf("the etcd database of %s has %d bytes, of which %d are in use, and a quota of %d", m.Name, m.Size, m.InUse, m.Quota),
+				k.kubeinit("etcd defrag")+comment+"if most of the database is in use, raise etcd.quota in the inventory")
+		}
+	}
+	slices.Sort(alarms)
+	for _, alarm := range slices.Compact(alarms) {
+		fix := "reset the control plane of that member, then " + k.kubeinit("apply") + "; or kubeinit restore"
+		if strings.Contains(alarm, etcd.NoSpace) {
+			fix = k.kubeinit("etcd defrag")
+		}
+		for _, m := range k.state.Members { // etcd names a member by its decimal ID
+			id, _ := strconv.ParseUint(m.ID, 16, 64)
+			alarm = strings.Replace(alarm, fmt.Sprint("memberID:", id, " "), m.Name+" has ", 1)
+		}
+		k.add("etcd-alarm", fault, "", "etcd refuses writes: "+strings.Join(strings.Fields(alarm), " "), fix)
+	}
+	for _, h := range k.Inventory.With(inventory.ControlPlane) {
+		joined := slices.ContainsFunc(k.state.Nodes, func(n Node) bool { return n.Name == h.Name && n.Joined })
+		if joined && !slices.ContainsFunc(k.state.Members, func(m etcd.Member) bool { return m.Name == h.Name }) {
+			k.add("etcd-member", fault, h.Name, "the control plane "+h.Name+" is not an etcd member", k.kubeinit("reset")+" "+h.Name+" && "+k.kubeinit("apply"))
+		}
+	}
+}
+
+// addons checks the DaemonSets of kube-proxy and of the NetworkPolicy engine.
+func (k *checker) addons(ctx context.Context) {
+	for _, name := range []string{"kube-proxy", steps.PolicyEngine} {
+		if r, err := k.api.Rollout(ctx, name); err != nil {
+			k.add("not-checked", warning, "", fmt.Sprintf("the state of %s is unknown: %v", name, err), k.kubeinit("status"))
+		} else if r.Starting > 0 {
+			k.add("addon-down", fault, "", fmt.Sprintf("%s is unavailable on %d nodes that are up", name, r.Starting), "kubectl -n kube-system describe daemonset "+name)
+		}
+	}
+	c := k.Inventory.Cluster
+	if c.CNI.Mode != inventory.CNIRoutes || !k.api.Removed(ctx, "daemonset/"+steps.PolicyEngine) {
+		return
+	}
+	policies, err := kube.List[struct{ Metadata kubeobj.Metadata }](ctx, k.api, "networkpolicies", "--all-namespaces")
+	switch {
+	case c.NetworkPolicy:
+		k.add("policy-unenforced", fault, "", "the inventory has networkPolicy: true, but "+steps.PolicyEngine+" is not installed", k.kubeinit("apply"))
+	case err != nil:
+		k.add("not-checked", warning, "", fmt.Sprintf("the NetworkPolicies are unknown: %v", err), k.kubeinit("status"))
+	case len(policies) > 0: // the administrator may run another engine
+		first := policies[0].Metadata
+		k.add("policy-unenforced", warning, "", fmt.Sprintf("kubeinit's pod network does not enforce the cluster's NetworkPolicies, such as %s/%s", first.Namespace, first.Name),
+			"set networkPolicy: true in "+k.File+", then "+k.kubeinit("apply"))
+	}
+}
+
+// provide returns the path of a program on a host. If apply has not installed the program, provide uploads a copy under a
+// name of its own, on which no concurrent apply can come to depend.
+func provide(ctx context.Context, h host.Host, p steps.Program) (string, error) {
+	if p.Open == nil {
+		return "", errors.New("this workstation has no kubeinit for the node's CPU architecture")
+	}
+	if _, err := h.Stat(ctx, p.Path()); !errors.Is(err, fs.ErrNotExist) {
+		return p.Path(), err
+	}
+	content, err := p.Open()
+	if err != nil {
+		return "", err
+	}
+	defer content.Close()
+	file := journal.Dir + "/status-" + rand.Text()
+	return file, h.Upload(ctx, file, content, p.Size, 0o700)
+}
+
+// network runs the network tests of apply between the nodes that are ready.
+func (k *checker) network(ctx context.Context) {
+	if k.Decisions == nil {
+		k.add("not-checked", warning, "", "the pod network and DNS were not tested: no control plane has "+kube.DecisionsFile, k.kubeinit("apply"))
+		return
+	}
+	programs := map[string]string{}
+	for _, n := range k.state.Nodes {
+		switch {
+		case !n.Ready || !n.Listed || n.EndpointError != "":
+		case !k.Decisions.NodeRanges[n.Name].IsValid():
+			k.add("not-checked", warning, n.Name, "the pod network and DNS were not tested on "+n.Name+", which apply has not finished", k.kubeinit("apply"))
+		default:
+			h := k.Hosts[n.Name]
+			file, err := provide(ctx, h, k.Programs[n.Name])
+			if err != nil {
+				k.add("not-checked", warning, n.Name, fmt.Sprintf("the pod network and DNS were not tested on %s: %v", n.Name, err), k.kubeinit("apply"))
+				continue
+			}
+			if programs[n.Name] = file; file != k.Programs[n.Name].Path() {
+				defer h.Remove(context.WithoutCancel(ctx), file) //nolint:errcheck // reset removes a copy that stays
+			}
+		}
+	}
+	inv := *k.Inventory
+	inv.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return h.IsNode() && programs[h.Name] == "" })
+	pods, services := verify.Once(ctx, verify.Config{
+		Inventory: &inv, Decisions: *k.Decisions, Hosts: k.Hosts, API: k.api, Program: func(name string) string { return programs[name] },
+		Warn: func(text string) { k.add("not-checked", warning, "", text, "none, if that was intended") },
+	})
+	k.addErrors("pod-network", pods)
+	k.addErrors("service", services)
+}
+
+// addErrors adds a finding for each of the errors that err joins.
+func (k *checker) addErrors(id string, err error) {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		for _, one := range joined.Unwrap() {
+			k.addErrors(id, one)
+		}
+	} else if hinted, ok := errors.AsType[*cli.Error](err); ok {
+		k.add(id, fault, "", err.Error(), k.kubeinit("apply")+comment+"if that fails: "+hinted.Hint)
+	} else if err != nil {
+		k.add(id, fault, "", err.Error(), k.kubeinit("apply"))
+	}
+}

@@ -1,0 +1,188 @@
+package status
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
+)
+
+// Version is the version of the JSON form of Cluster.
+const Version = 1
+
+// Cluster is the state of a cluster as its hosts report it.
+type Cluster struct {
+	Version int `json:"version"`
+	// Problem is the error if the API could not be queried.
+	Problem string        `json:"problem,omitempty"`
+	Nodes   []Node        `json:"nodes"`   // in the order of the inventory, then others by name
+	Members []etcd.Member `json:"members"` // by name
+	// Manual are outstanding manual steps.
+	Manual []mesh.ManualSteps `json:"byHand,omitempty"`
+	// Findings have the form of those of kubeinit check.
+	Findings []preflight.Finding `json:"faults"`
+}
+
+// Node is a host that is a node, or should be, or is one without being in
+// the inventory.
+type Node struct {
+	Name    string `json:"name"`
+	Listed  bool   `json:"listed"`         // in the inventory
+	Lent    bool   `json:"lent,omitempty"` // installed by its owner, with an invitation
+	Joined  bool   `json:"joined"`
+	Ready   bool   `json:"ready"`
+	Address string `json:"address,omitempty"` // InternalIP
+	Kubelet string `json:"kubelet,omitempty"` // version
+	// Endpoint is the API's response time from this node, in nanoseconds; 0 if it failed with
+	// EndpointError.
+	Endpoint      time.Duration `json:"endpointNanos,omitempty"`
+	EndpointError string        `json:"endpointError,omitempty"`
+	// Certificate is the earliest expiry of the host's certificates; zero if unknown.
+	Certificate time.Time `json:"certificate,omitzero"`
+
+	expiries  certs.Expiries
+	unread    error    // why expiries are incomplete
+	down      []string // the control-plane components that are not healthy
+	pressures []string // conditions such as DiskPressure
+}
+
+// Config names the cluster to read.
+type Config struct {
+	File      string // the path of the inventory, for fixes
+	Inventory *inventory.Inventory
+	Hosts     map[string]host.Host // the reachable hosts
+	Decisions *plan.Decisions      // nil if the cluster has none
+	// Programs are the builds of this kubeinit for the nodes.
+	Programs map[string]steps.Program
+}
+
+// Read queries the hosts and the API. A node that lacks this kubeinit gets a copy for the time of the network tests.
+func Read(ctx context.Context, c Config) (s Cluster, err error) {
+	a := kube.NewClient(c.Inventory, c.Hosts, "")
+	s = Cluster{Version: Version, Nodes: []Node{}, Members: []etcd.Member{}}
+	for _, h := range c.Inventory.Nodes() {
+		s.Nodes = append(s.Nodes, Node{Name: h.Name, Listed: true})
+	}
+	var wg sync.WaitGroup
+	for i, h := range c.Inventory.Nodes() {
+		wg.Go(func() { s.Nodes[i].inspect(ctx, h, c.Hosts[h.Name]) })
+	}
+	wg.Wait()
+	plane, err := a.Plane(ctx)
+	if err == nil {
+		s.Members, err = etcd.ReadMembers(ctx, a, plane)
+		err = errors.Join(err, s.readNodes(ctx, plane))
+	}
+	if err != nil {
+		s.Problem = err.Error()
+	}
+	if c.Decisions != nil {
+		if s.Manual, err = mesh.ReadManualSteps(ctx, c.Inventory, *c.Decisions, c.Hosts); err != nil {
+			return s, err
+		}
+	}
+	s.Findings = findings(ctx, c, a, &s)
+	return s, nil
+}
+
+// UnlistedNodes are the nodes of the cluster that are not in the inventory,
+// ascending. There are none while there is no cluster.
+func UnlistedNodes(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) ([]string, error) {
+	a := kube.NewClient(inv, hosts, "")
+	out, err := a.Kubectl(ctx, "get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name}{"\n"}{end}`)
+	if err != nil {
+		if errors.Is(err, kube.ErrNoCluster) {
+			err = nil
+		}
+		return nil, err
+	}
+	names := slices.DeleteFunc(strings.Fields(out), func(name string) bool { return inv.Host(name) != nil })
+	slices.Sort(names)
+	return names, nil
+}
+
+// healthURLs are where the components beside the API server report their health. kubeadm binds them to this address.
+var healthURLs = map[string]string{"kube-controller-manager": "https://127.0.0.1:10257", "kube-scheduler": "https://127.0.0.1:10259"}
+
+// inspect asks the host itself.
+func (n *Node) inspect(ctx context.Context, of *inventory.Host, h host.Host) {
+	if h == nil {
+		n.EndpointError = "the host is unreachable over SSH"
+		return
+	}
+	began := time.Now()
+	_, err := h.Run(ctx, host.Command{Args: []string{"kubectl", "--kubeconfig", "/etc/kubernetes/kubelet.conf", "--request-timeout", "5s", "get", "--raw", "/readyz"}})
+	if err != nil {
+		n.EndpointError = err.Error()
+	} else {
+		n.Endpoint = time.Since(began)
+	}
+	n.expiries, n.unread = certs.ReadExpiries(ctx, h)
+	for _, c := range n.expiries.First {
+		if n.Certificate.IsZero() || c.NotAfter.Before(n.Certificate) {
+			n.Certificate = c.NotAfter
+		}
+	}
+	if _, err := h.Stat(ctx, kube.AdminConf); err != nil || !of.Is(inventory.ControlPlane) {
+		return
+	}
+	if kube.Ready(ctx, of, h) != nil {
+		n.down = append(n.down, "kube-apiserver")
+	}
+	for _, name := range slices.Sorted(maps.Keys(healthURLs)) { // their serving certificates are self-signed
+		if _, err := h.Run(ctx, kube.Kubectl("--server", healthURLs[name], "--insecure-skip-tls-verify", "get", "--raw", "/healthz")); err != nil {
+			n.down = append(n.down, name)
+		}
+	}
+}
+
+func (s *Cluster) readNodes(ctx context.Context, plane host.Host) error {
+	c := kube.Kubectl("get", "nodes", "-o", "json")
+	c.Limit = 16 << 20
+	out, err := plane.Run(ctx, c)
+	if err != nil {
+		return err
+	}
+	var list struct{ Items []kubeobj.Node }
+	if err := json.Unmarshal([]byte(out.Stdout), &list); err != nil {
+		return fmt.Errorf("%s: kubectl get nodes: %w", plane.Name(), err)
+	}
+	for _, item := range list.Items {
+		at := slices.IndexFunc(s.Nodes, func(n Node) bool { return n.Name == item.Metadata.Name })
+		if at < 0 {
+			s.Nodes = append(s.Nodes, Node{Name: item.Metadata.Name})
+			at = len(s.Nodes) - 1
+		}
+		n := &s.Nodes[at]
+		n.Lent = !n.Listed && item.Metadata.Labels[lent.Label] == "true"
+		n.Joined, n.Kubelet, n.Ready = true, item.Status.NodeInfo.KubeletVersion, item.Status.Conditions.Ready()
+		for _, c := range item.Status.Conditions {
+			if strings.HasSuffix(c.Type, "Pressure") && c.Status == "True" {
+				n.pressures = append(n.pressures, c.Type)
+			}
+		}
+		for _, address := range item.Status.Addresses {
+			if address.Type == "InternalIP" {
+				n.Address = address.Address
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,115 @@
+package steps
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+)
+
+// madeDirs are directories that kubeadm, the kubelet, containerd and the plug-ins
+// make, the innermost first.
+const madeDirs = "/etc/kubernetes /var/lib/kubelet /var/lib/etcd /var/lib/cni /etc/cni/net.d /etc/cni /opt/cni" +
+	" /run/containerd/runc/k8s.io /run/containerd/runc /run/containerd/s /run/netns /run/nri /run/kubernetes /run/systemd/transient /run/systemd/system.control"
+
+// observeScript prints what cleanScript must not remove or has to restore: nftables tables,
+// network links, directories, and kernel parameters that kubelet and kube-proxy set; and the
+// data that it would delete. A line is a kind and a value.
+const observeScript = `
+nft list tables 2>/dev/null | sed 's/^/nft /'
+ls /sys/class/net | sed 's/^/link /'
+for d in ` + madeDirs + `; do [ -e $d ] && echo "dir $d"; done
+for f in net/netfilter/nf_conntrack_max net/netfilter/nf_conntrack_tcp_timeout_established net/netfilter/nf_conntrack_tcp_timeout_close_wait net/ipv4/conf/all/route_localnet net/netfilter/nf_conntrack_tcp_be_liberal vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
+	[ -r /proc/sys/$f ] && echo "sys $f=$(cat /proc/sys/$f)"
+done
+for f in /var/lib/etcd/* /var/lib/kubelet/pods/* /etc/kubernetes/manifests/* /etc/kubernetes/pki/*; do [ -e "$f" ] && [ "$f" != /var/lib/etcd/lost+found ] && echo "data $f"; done
+[ -e /run/xtables.lock ] && echo "dir /run/xtables.lock"
+systemctl is-active --quiet kubelet && echo "active kubelet"
+systemctl is-active --quiet network-online.target && echo "online yes"
+true
+`
+
+// cleanTable defines a shell function that removes the chains of kubelet, kube-proxy and CNI
+// plug-ins from an iptables table, with the rules that jump to them. It succeeds if no rule is
+// left and all policies are accept.
+const cleanTable = `clean_table() {
+	nft -a list $1 $2 $3 2>/dev/null | awk '$1 == "chain" { c = $2 } /(jump|goto) (KUBE|CNI)-/ { print c, $NF }' | while read -r c h; do nft delete rule $2 $3 $c handle $h; done
+	for verb in flush delete; do
+		for c in $(nft list $1 $2 $3 2>/dev/null | awk '$1 == "chain" && $2 ~ /^(KUBE|CNI)-/ { print $2 }'); do nft $verb chain $2 $3 $c; done
+	done
+	! nft list $1 $2 $3 2>/dev/null | grep -vqE '^table |^[[:space:]]+(chain .*\{|type .* policy accept;|\})$|^\}$|^$|^#'
+}
+`
+
+// cleanNetwork removes the links and tables of the pod network, of kubelet and kube-proxy that
+// were not there before. Those of other programs stay, even if they were created later.
+func cleanNetwork(links, tables []string) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "for l in $(cd /sys/class/net && ls cni0/brif pmpods0/brif 2>/dev/null | grep ^veth) cni0 pmpods0 kube-bridge kube-ipvs0 nodelocaldns flannel.1; do\n"+
+		"\tcase ' %s ' in *\" $l \"*) ;; *) ip link delete \"$l\" 2>/dev/null;; esac\ndone\n", strings.Join(links, " "))
+	b.WriteString(cleanTable + "nft list tables 2>/dev/null | while read -r t; do case \"$t\" in\n")
+	for _, t := range tables {
+		fmt.Fprintf(&b, "%s) clean_table $t ;;\n", host.Quote(t))
+	}
+	b.WriteString(`*' kube-proxy'|*' kube-network-policies'|*' cni_hostport'|*' hostport') nft delete $t ;;
+*' filter'|*' nat'|*' mangle'|*' raw'|*' security') clean_table $t && nft delete $t ;;
+esac; done
+`)
+	return b.String()
+}
+
+// cleanScript rolls back kubeadm's changes. seen is the output of observeScript from before
+// them. The script is idempotent and tolerates a partial run of kubeadm. It must not run while
+// volumes are mounted: see releaseVolumes and journal.CheckUnmounted.
+func cleanScript(seen string, controlPlane bool) string {
+	kept := map[string][]string{}
+	for line := range strings.Lines(seen) {
+		kind, value, ok := strings.Cut(strings.TrimSpace(line), " ")
+		if ok {
+			kept[kind] = append(kept[kind], value)
+		}
+	}
+	var b strings.Builder
+	b.WriteString(`if command -v kubeadm >/dev/null && { [ -e /etc/kubernetes/kubelet.conf ] || [ -e /etc/kubernetes/manifests ] || [ -e /var/lib/etcd/member ]; }; then
+	` + strings.Join(resetCommand(controlPlane), " ") + ` --cleanup-tmp-dir >/dev/null 2>&1
+fi
+`)
+	if len(kept["active"]) == 0 {
+		b.WriteString("systemctl stop kubelet 2>/dev/null; systemctl reset-failed kubelet 2>/dev/null\n")
+	}
+	if len(kept["online"]) == 0 { // the kubelet's unit wants it, and starts it along
+		b.WriteString("systemctl stop network-online.target 2>/dev/null\n")
+	}
+	b.WriteString(`for m in $(awk '$2 ~ "^/run/netns/cni-|^/var/run/netns/cni-" {print $2}' /proc/mounts | sort -r); do umount "$m" 2>/dev/null || umount -l "$m"; done
+for n in /run/netns/cni-*; do [ -e "$n" ] && ip netns delete "${n##*/}" 2>/dev/null; done
+`)
+	b.WriteString(cleanNetwork(kept["link"], kept["nft"]))
+	// The kubelet's slices are transient units: they go when they stop. What it
+	// made in hierarchies of cgroup v1 that systemd does not use stays, and so do
+	// the properties that it sets after a boot.
+	b.WriteString(`systemctl stop kubepods.slice 2>/dev/null
+ls -d /run/systemd/system.control/kubepods*.d >/dev/null 2>&1 && rm -rf /run/systemd/system.control/kubepods*.d && systemctl daemon-reload
+for g in /sys/fs/cgroup/kubepods.slice /sys/fs/cgroup/*/kubepods.slice; do [ ! -d "$g" ] || find "$g" -depth -type d -exec rmdir {} + 2>/dev/null; done
+`)
+	b.WriteString("rm -rf /etc/kubernetes/manifests /etc/kubernetes/pki /etc/kubernetes/tmp /etc/kubernetes/*.conf /var/lib/kubelet/* /var/lib/kubelet/.[!.]* /var/lib/cni/* /run/kubernetes /run/kubeinit/kubeadm-*.yaml\n")
+	if controlPlane {
+		b.WriteString("rm -rf " + etcdFiles + "\n")
+	}
+	if !slices.Contains(kept["dir"], "/run/xtables.lock") {
+		b.WriteString("rm -f /run/xtables.lock\n")
+	}
+	for d := range strings.FieldsSeq(madeDirs) {
+		if !slices.Contains(kept["dir"], d) {
+			fmt.Fprintf(&b, "[ ! -e %s ] || rmdir %s 2>/dev/null\n", d, d)
+		}
+	}
+	for _, s := range kept["sys"] {
+		file, value, ok := strings.Cut(s, "=")
+		if ok {
+			fmt.Fprintf(&b, "[ \"$(cat /proc/sys/%s)\" = %s ] || echo %s > /proc/sys/%s\n", file, host.Quote(value), host.Quote(value), file)
+		}
+	}
+	b.WriteString("[ ! -e /etc/kubernetes/kubelet.conf ]\n")
+	return b.String()
+}

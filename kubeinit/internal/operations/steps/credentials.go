@@ -1,0 +1,135 @@
+package steps
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+)
+
+// credentials are the bootstrap token and the certificate key of one run, with which
+// hosts join the cluster. Its methods are safe for concurrent use.
+type credentials struct {
+	api     *kube.Client
+	cluster kubeadm.Cluster
+	node    kubeadm.Node // the first control plane
+	random  io.Reader
+	// invited, unless nil, returns what a lent node joins with; nothing else is used then.
+	invited func(context.Context) (kubeadm.Discovery, error)
+
+	mu    sync.Mutex // guards all below
+	token kubeadm.Token
+	key   kubeadm.CertificateKey
+	known bool               // to the cluster: this run initialised it with them
+	ready *kubeadm.Discovery // nil until hosts can join
+}
+
+// secrets generates the token and the key on first use. The caller holds mu.
+func (c *credentials) secrets() error {
+	if c.token.Secret() != "" {
+		return nil
+	}
+	var err error
+	if c.token, err = kubeadm.NewToken(c.random); err != nil {
+		return err
+	}
+	c.key, err = kubeadm.NewCertificateKey(c.random)
+	return err
+}
+
+// config is the configuration with which a cluster is initialised.
+func (c *credentials) config(n kubeadm.Node) ([]byte, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if err := c.secrets(); err != nil {
+		return nil, err
+	}
+	return kubeadm.Init(c.cluster, n, c.token, c.key)
+}
+
+// discovery makes a token and the certificates known to the cluster, once in
+// this run, and returns what hosts need to join.
+func (c *credentials) discovery(ctx context.Context) (kubeadm.Discovery, error) {
+	if c.invited != nil {
+		return c.invited(ctx)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.ready != nil {
+		return *c.ready, nil
+	}
+	if err := c.secrets(); err != nil {
+		return kubeadm.Discovery{}, err
+	}
+	h, err := c.api.Plane(ctx)
+	if err != nil {
+		return kubeadm.Discovery{}, err
+	}
+	if !c.known {
+		if err := c.publish(ctx, h); err != nil {
+			return kubeadm.Discovery{}, err
+		}
+	}
+	ca, err := h.ReadFile(ctx, "/etc/kubernetes/pki/ca.crt")
+	if err != nil {
+		return kubeadm.Discovery{}, err
+	}
+	if ca, err = kubeadm.Authority(ca); err != nil {
+		return kubeadm.Discovery{}, err
+	}
+	c.ready = &kubeadm.Discovery{Token: c.token, CA: ca, File: kube.ConfigFile("discovery"), Key: c.key}
+	return *c.ready, nil
+}
+
+// initialised notes that the cluster was made with the secrets of this run.
+func (c *credentials) initialised() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.known = true
+}
+
+// publish makes the secrets of this run known to a cluster that is there. The
+// caller holds mu.
+func (c *credentials) publish(ctx context.Context, h host.Host) error {
+	text, err := kubeadm.Init(c.cluster, c.node, c.token, c.key)
+	if err != nil {
+		return err
+	}
+	if err := c.api.Apply(ctx, tokenObject(c.token, time.Now().Add(tokenTTL))); err != nil {
+		return fmt.Errorf("create a bootstrap token: %w", err)
+	}
+	if err := kube.WithConfig(ctx, h, "access", text, func(file string) error {
+		_, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "init", "phase", "upload-certs", "--upload-certs", "--config", file}, Secret: true})
+		return err
+	}); err != nil {
+		return fmt.Errorf("upload certificates: %w", err)
+	}
+	c.known = true
+	return nil
+}
+
+// tokenTTL is how long hosts may join with a token: as long as kubeadm keeps
+// the certificates that it uploads.
+const tokenTTL = 2 * time.Hour
+
+// tokenObject is the Secret of a bootstrap token. Applying it is idempotent, also after init
+// has created it.
+func tokenObject(t kubeadm.Token, until time.Time) []byte {
+	_, secret, _ := strings.Cut(t.Secret(), ".")
+	return kube.JSON(map[string]any{
+		"apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
+		"metadata": map[string]any{"name": "bootstrap-token-" + t.ID(), "namespace": "kube-system"},
+		"stringData": map[string]any{
+			"token-id": t.ID(), "token-secret": secret, "expiration": until.UTC().Format(time.RFC3339),
+			"usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
+			"auth-extra-groups": "system:bootstrappers:kubeadm:default-node-token",
+			"description":       "of kubeinit",
+		},
+	})
+}

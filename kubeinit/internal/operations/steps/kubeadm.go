@@ -1,0 +1,474 @@
+package steps
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// initialise makes the first control plane.
+func (b *Builder) initialise() *credentials {
+	first := b.controlPlanes()[0]
+	c := &credentials{api: b.api, cluster: b.cluster, node: b.node(first), random: b.in.Random}
+	b.steps.Add(phase.Init, first.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(first), first: true, backup: b.backup}, append(needsOf(first.Name), fmt.Sprintf("%s/%s/", phase.Decide, first.Name))...)
+	b.steps.Last().UndoOnFailure, b.steps.Last().Stays = true, true
+	return c
+}
+
+// join adds the other control planes one at a time, and the workers in parallel with them.
+// Workers wait for the second control plane: while it joins, etcd has two members of which one
+// does not respond yet, so writes fail, and the more kubelets try meanwhile the longer each
+// waits.
+func (b *Builder) join(c *credentials) {
+	planes := b.controlPlanes()
+	begun := fmt.Sprintf("%s/%s/kubeadm", phase.Init, planes[0].Name)
+	before := b.steps.Add(phase.Init, planes[0].Name, "kubeadm-config", b.KubeadmConfig(), begun)
+	for i, h := range planes[1:] {
+		before = b.steps.Add(phase.JoinCP, h.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(h)}, append(needsOf(h.Name), fmt.Sprintf("%s/%s/", phase.Decide, h.Name), before)...)
+		b.steps.Last().UndoOnFailure, b.steps.Last().Stays, b.steps.Last().Retry = true, true, planeRetries
+		if i == 0 {
+			begun = before
+		}
+	}
+	for _, h := range b.in.Inventory.Nodes() {
+		if !h.Is(inventory.ControlPlane) {
+			b.steps.Add(phase.Join, h.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(h)}, append(needsOf(h.Name), begun)...)
+			b.steps.Last().UndoOnFailure, b.steps.Last().Stays = true, true
+		}
+	}
+}
+
+// planeRetries is how often a control plane retries its join. kubeadm gives up if etcd, just
+// after a member was added, once fails to list its members within two seconds (listMembers in
+// Kubernetes 1.34).
+const planeRetries = 2
+
+// joined is the step that makes a host a node.
+func (b *Builder) joined(h *inventory.Host) string {
+	p := phase.Join
+	switch {
+	case h.Name == b.controlPlanes()[0].Name:
+		p = phase.Init
+	case h.Is(inventory.ControlPlane):
+		p = phase.JoinCP
+	}
+	return fmt.Sprintf("%s/%s/kubeadm", p, h.Name)
+}
+
+// member runs kubeadm init or kubeadm join on one host. The first host joins too if a cluster
+// exists, as when it was lost and has come back.
+type member struct {
+	api         *kube.Client
+	credentials *credentials // nil if the action is only undone
+	cluster     string       // its name
+	node        kubeadm.Node
+	first       bool
+	backup      *backup.Backup // what init restores; nil for a new cluster
+	failed      bool           // kubeadm failed in this run
+}
+
+// String names the command.
+func (m *member) String() string {
+	if m.first {
+		return "kubeadm init"
+	}
+	return "kubeadm join"
+}
+
+// verb is what kubeadm is to do now.
+func (m *member) verb(ctx context.Context) (string, error) {
+	if !m.first {
+		return "join", nil
+	}
+	if exists, err := m.api.InitialisedElsewhere(ctx, m.node.Name); err != nil || exists {
+		return "join", err
+	}
+	return "init", nil
+}
+
+// unitOf is the name of the transient unit: a killed kubeinit finds it again.
+func unitOf(verb string) string { return "kubeadm-" + verb }
+
+// progress is how far a host has come.
+type progress int
+
+const (
+	empty       progress = iota // it has no files of a cluster, except for an unused CA
+	installing                  // kubeadm runs
+	interrupted                 // the journal says that kubeadm was interrupted, and the API agrees
+	joined
+)
+
+// inspect decides from the journal how far the host has come. The API is asked only whether an
+// interrupted kubeadm finished after all: a missing object alone proves nothing, because an
+// administrator may have deleted it.
+func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.State, error) {
+	running, err := kube.KubeadmActive(ctx, h) // first: the files change while it runs
+	if err != nil {
+		return empty, ownership.State{}, err
+	}
+	s, err := ownership.Read(ctx, h)
+	if err != nil {
+		return empty, s, err
+	}
+	switch c := s.Conflict(m.cluster); {
+	case c != nil:
+		return empty, s, c.Err()
+	case running:
+		return installing, s, nil
+	case s.Interrupted == "" && len(s.Files) == 0:
+		return empty, s, nil
+	case s.Interrupted == "":
+		return joined, s, nil
+	case !s.Has(ownership.KubeletConf):
+		files, err := m.resetLosses(ctx, h, s)
+		files = slices.Compact(slices.Sorted(slices.Values(append(files, s.Files...))))
+		if err == nil && (len(files) == 0 || m.first && slices.Equal(files, unusedCA)) {
+			return empty, s, nil
+		}
+		return interrupted, s, err
+	}
+	finished, err := m.finished(ctx)
+	if finished {
+		return joined, s, nil
+	}
+	if _, ran := errors.AsType[*host.ExitError](err); m.first && (ran || errors.Is(err, kube.ErrNoCluster)) {
+		err = nil // init did not get as far as an API
+	}
+	return interrupted, s, err
+}
+
+// unusedCA is what init creates before it starts kubeadm. kubeadm uses a CA that exists (kubeadm 1.34, phases/init/certs.go).
+var unusedCA = []string{ownership.CAFile, kube.Dir + "/pki/ca.key"}
+
+// Observe returns what keeps the host from being a node of this cluster.
+func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	p, s, err := m.inspect(ctx, h)
+	if err != nil {
+		return nil, err
+	}
+	what := "control plane"
+	if !m.node.ControlPlane {
+		what = "worker"
+	}
+	install := phase.Change{What: "node " + m.node.Name, To: what + " at " + m.node.Address.String()}
+	switch p {
+	case empty, installing:
+		return []phase.Change{install}, nil
+	case interrupted:
+		reset := phase.Change{What: "kubeadm reset, because " + s.Interrupted + " was interrupted", Destroys: m.resetDestroys()}
+		files, err := m.resetLosses(ctx, h, s)
+		if len(files) > 0 { // an administrator may have added files since the interruption
+			reset.Destroys += "; " + listByDirectory(files)
+		}
+		return []phase.Change{reset, install}, err
+	case joined:
+	}
+	if s.Interrupted != "" {
+		// The executor now ends that transaction. A repair must not continue the transaction: if the repair failed,
+		// its rollback would reset the host.
+		return nil, nil
+	}
+	var changes []phase.Change
+	if s.Owner.CA == "" && len(s.CAs) > 0 {
+		changes = append(changes, phase.Change{What: "owner in the journal", To: "cluster " + m.cluster + ", CA " + s.CAs[0]})
+	}
+	registered, err := m.checkJoined(ctx, s)
+	if err == nil && !registered {
+		changes = append(changes, phase.Change{What: "Node " + m.node.Name, To: "registered again, by a restart of the kubelet"})
+	}
+	return changes, err
+}
+
+// UndoDestroys says what the rollback deletes.
+func (m *member) UndoDestroys() string {
+	return m.resetDestroys() + "; files that were added or changed since the first installation in /var/lib/kubelet and /etc/kubernetes/{manifests,pki,*.conf}"
+}
+
+// resetDestroys says what kubeadm reset deletes of the node itself.
+func (m *member) resetDestroys() string {
+	const node = "the node's pods, their emptyDir volumes and its certificates"
+	if m.node.ControlPlane {
+		return "this host's etcd data (all API objects, if no other control plane has them), its copy of the CA keys, " + node
+	}
+	return node
+}
+
+// checkJoined reports whether a host that has joined still has its Node. The error is a
+// difference that apply does not repair.
+func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, error) {
+	name := m.node.Name
+	rejoin := fmt.Sprintf("kubeinit reset -f FILE %s, then apply", name)
+	if !s.Has(ownership.KubeletConf) {
+		return false, cli.Hint(fmt.Errorf("%s has joined the cluster, but %s is missing", name, ownership.KubeletConf),
+			"restore the file; or, unless this is the only control plane: "+rejoin)
+	}
+	if m.node.ControlPlane && !s.Has(kube.AdminConf) && !s.Has(ownership.EtcdMember) {
+		return false, cli.Hint(fmt.Errorf("%s joined as a worker, but the inventory makes it a control plane", name), rejoin)
+	}
+	address, _, err := m.registered(ctx)
+	switch {
+	case errors.Is(err, kube.ErrNoCluster) && m.node.ControlPlane:
+		return false, cli.Hint(fmt.Errorf("%s is a control plane, but %s is missing", name, kube.AdminConf),
+			fmt.Sprintf("on %s: kubeadm init phase kubeconfig admin --kubernetes-version $(kubeadm version -o short) --control-plane-endpoint %s",
+				name, m.credentials.cluster.Endpoint))
+	case errors.Is(err, kube.ErrNoCluster):
+		return false, cli.Hint(fmt.Errorf("%s belongs to a cluster, but no control plane of the inventory does", name),
+			"if the control planes are lost: kubeinit restore -f FILE --from BACKUP; to give that cluster up: kubeinit reset -f FILE "+name)
+	case err != nil:
+		return false, err
+	case address != "" && address != m.node.Addresses():
+		return false, cli.Hint(fmt.Errorf("node %s has InternalIP %s, want %s", name, address, m.node.Addresses()),
+			"correct nodeIP in the inventory; or, unless this is the only control plane: "+rejoin)
+	case m.node.ControlPlane && len(m.api.Hosts()) > 1:
+		// Unlike a deleted Node, a removed etcd member cannot come back with its data.
+		if is, err := etcd.IsMember(ctx, m.api, name); err == nil && !is {
+			return false, cli.Hint(fmt.Errorf("%s was removed from etcd, and still has its old data", name), rejoin)
+		}
+	}
+	return address != "", nil
+}
+
+// registered returns the node's InternalIP (two, separated by a space, with dual-stack), or ""
+// if it has no Node, and the Node's labels as JSON.
+func (m *member) registered(ctx context.Context) (address, labels string, err error) {
+	const form = `{.status.addresses[?(@.type=="InternalIP")].address}{" "}{.metadata.labels}`
+	out, err := m.api.Kubectl(ctx, "get", "node", m.node.Name, "--ignore-not-found", "-o", "jsonpath="+form)
+	address, _, _ = strings.Cut(out, "{")
+	return strings.TrimSpace(address), out[len(address):], err
+}
+
+// finished reports whether an interrupted kubeadm reached its last phase: the Node of a worker,
+// the role label of a control plane, the add-ons of init.
+func (m *member) finished(ctx context.Context) (bool, error) {
+	address, text, err := m.registered(ctx)
+	if err != nil || address == "" || !m.node.ControlPlane {
+		return err == nil && address != "", err
+	}
+	var labels map[string]string
+	if err := json.Unmarshal([]byte(text), &labels); err != nil {
+		return false, fmt.Errorf("labels of node %s: %w", m.node.Name, err)
+	}
+	if _, marked := labels[kubeadm.ControlPlaneTaint]; !marked {
+		return false, nil
+	}
+	if verb, err := m.verb(ctx); err != nil || verb == "join" {
+		return err == nil, err
+	}
+	out, err := m.api.Kubectl(ctx, "-n", "kube-system", "get", "daemonset/kube-proxy", "deployment/coredns", "--ignore-not-found", "-o", "name")
+	return err == nil && len(strings.Fields(out)) == 2, err
+}
+
+// Apply runs kubeadm as a unit that outlives the connection, or repairs a host that has joined.
+func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	p, s, err := m.inspect(ctx, h)
+	if err != nil {
+		return err
+	}
+	if err := removeResetNetwork(ctx, h); err != nil { // a killed rollback leaves that file
+		return err
+	}
+	// A retry does not trust a kubeadm that has just failed, however far it came.
+	if p == joined && !m.failed {
+		return m.repair(ctx, h, intent, s)
+	}
+	if p == empty {
+		if err := intent.RestoreDeleted(ctx, log); err != nil { // an earlier run may have been killed after kubeadm reset
+			return err
+		}
+		if err := m.awaitName(ctx, log); err != nil {
+			return err
+		}
+	}
+	if err := m.recordCleanup(ctx, h, intent, s); err != nil {
+		return err
+	}
+	if p == interrupted || p == joined {
+		log("running kubeadm reset to remove an earlier attempt")
+		if err := m.reset(ctx, h, intent, log); err != nil {
+			return err
+		}
+	}
+	verb, err := m.verb(ctx)
+	if err != nil {
+		return err
+	}
+	if verb == "init" {
+		err = m.init(ctx, h, intent, p == installing, log)
+	} else {
+		err = m.join(ctx, h, intent, log)
+	}
+	_, m.failed = errors.AsType[*host.ExitError](err)
+	return err
+}
+
+// awaitName waits until no Ready Node has the name of an empty host, which kubeadm join would
+// refuse. The Node of a host that was just reset or reinstalled stays Ready for 50 s
+// (kube-controller-manager's --node-monitor-grace-period). One that stays Ready is another
+// machine's, and must not be deleted by a rollback.
+func (m *member) awaitName(ctx context.Context, log func(string)) error {
+	for began, first := time.Now(), true; ; first = false {
+		ready, err := nodeReady(ctx, m.api, m.node.Name)
+		switch {
+		case errors.Is(err, kube.ErrNoCluster):
+			return nil
+		case err != nil || !ready:
+			return err
+		case time.Since(began) > memberWait:
+			return cli.Hint(fmt.Errorf("another machine is a Ready node named %s", m.node.Name), "give this host another name in the inventory, or switch that machine off")
+		case first:
+			log("waiting until the old Node " + m.node.Name + " is no longer Ready")
+		}
+		if err := sleep.For(ctx, 3*memberPause); err != nil {
+			return err
+		}
+	}
+}
+
+// nodeReady reports whether a Node exists and is Ready.
+func nodeReady(ctx context.Context, api *kube.Client, name string) (bool, error) {
+	status, err := api.Kubectl(ctx, "get", "node", name, "--ignore-not-found", "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`)
+	return status == "True", err
+}
+
+// repair records the owner of a host that an older release installed, and registers a deleted
+// Node again: a kubelet registers only when it starts. Pods keep running.
+func (m *member) repair(ctx context.Context, h host.Host, intent *journal.Intent, s ownership.State) error {
+	if s.Owner.CA == "" && len(s.CAs) > 0 {
+		if err := intent.Claim(ctx, journal.Owner{Cluster: m.cluster, CA: s.CAs[0]}); err != nil {
+			return err
+		}
+	}
+	registered, err := m.checkJoined(ctx, s)
+	if err == nil && !registered {
+		_, err = h.Run(ctx, host.Command{Args: []string{"systemctl", "restart", "kubelet.service"}})
+	}
+	return err
+}
+
+// claim records the cluster's name and CA in the host's journal.
+func (m *member) claim(ctx context.Context, intent *journal.Intent, ca []byte) error {
+	hashes := ownership.Hashes(ca)
+	if len(hashes) == 0 {
+		return fmt.Errorf("%s holds no certificate", ownership.CAFile)
+	}
+	return intent.Claim(ctx, journal.Owner{Cluster: m.cluster, CA: hashes[0]})
+}
+
+// init creates the cluster. The CA is made first, so that the journal names it before there is
+// any data. running says that the unit of an earlier run is still at work.
+func (m *member) init(ctx context.Context, h host.Host, intent *journal.Intent, running bool, log func(string)) error {
+	text, err := m.credentials.config(m.node)
+	if err != nil {
+		return err
+	}
+	options := initOptions
+	if m.backup != nil {
+		options = restoreOptions
+	}
+	if running { // with the secrets of that run
+		return m.run(ctx, h, "init", text, log, options...)
+	}
+	if err := kube.WithConfig(ctx, h, "ca", text, func(file string) error {
+		if m.backup != nil {
+			return m.seed(ctx, h, file, log)
+		}
+		_, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "init", "phase", "certs", "ca", "--config", file}})
+		return err
+	}); err != nil {
+		return err
+	}
+	ca, err := h.ReadFile(ctx, ownership.CAFile)
+	if err != nil {
+		return err
+	}
+	if err := m.claim(ctx, intent, ca); err != nil {
+		return err
+	}
+	if err := m.run(ctx, h, "init", text, log, options...); err != nil {
+		return err
+	}
+	m.credentials.initialised()
+	return nil
+}
+
+var initOptions = []string{"--upload-certs", "--skip-token-print", "--skip-certificate-key-print"}
+
+// join adds the host to the cluster.
+func (m *member) join(ctx context.Context, h host.Host, intent *journal.Intent, log func(string)) error {
+	d, err := m.credentials.discovery(ctx)
+	if err != nil {
+		return err
+	}
+	if err := m.claim(ctx, intent, d.CA); err != nil {
+		return err
+	}
+	text, err := kubeadm.Join(m.credentials.cluster, m.node, d)
+	if err != nil {
+		return err
+	}
+	config, err := d.Kubeconfig(m.credentials.cluster)
+	if err != nil {
+		return err
+	}
+	return kube.WithConfig(ctx, h, "discovery", config, func(string) error { return m.run(ctx, h, "join", text, log) })
+}
+
+// run runs a command of kubeadm with its configuration.
+func (m *member) run(ctx context.Context, h host.Host, verb string, text []byte, log func(string), options ...string) error {
+	// The file name is part of the command, so that a running unit is recognised and followed.
+	return kube.WithConfig(ctx, h, verb, text, func(file string) error {
+		args := append([]string{"kubeadm", verb, "--config", file}, options...)
+		if skip := kubeadm.IgnoredPreflightErrors(m.credentials.cluster.Version, m.credentials.cluster.AllowCgroupV1); len(skip) > 0 {
+			args = append(args, "--ignore-preflight-errors="+strings.Join(skip, ","))
+		}
+		_, err := host.RunUnit(ctx, h, unitOf(verb), host.Command{Args: args, Output: log})
+		return err
+	})
+}
+
+// Poll interval and timeout for the node's registration.
+const (
+	memberPause = time.Second
+	memberWait  = 2 * time.Minute
+)
+
+// Verify waits until the API says so.
+func (m *member) Verify(ctx context.Context, h host.Host) error {
+	ctx, cancel := context.WithTimeout(ctx, memberWait)
+	defer cancel()
+	for {
+		address, _, err := m.registered(ctx)
+		switch {
+		case err == nil && address == m.node.Addresses():
+			return nil
+		case err == nil && address != "" && m.backup == nil: // a restored Node has its old address at first
+			return fmt.Errorf("node %s has InternalIP %s, want %s", m.node.Name, address, m.node.Addresses())
+		}
+		select {
+		case <-ctx.Done():
+			return errors.Join(fmt.Errorf("node %s did not register in %v", m.node.Name, memberWait), err)
+		case <-time.After(memberPause):
+		}
+	}
+}

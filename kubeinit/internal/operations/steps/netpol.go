@@ -1,0 +1,170 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// NetworkPolicies are enforced by kube-network-policies of kubernetes-sigs. It evaluates the
+// first packet of each connection after routing and before SNAT (hook postrouting, priority
+// 95), and so needs no pod network of its own: br_netfilter passes it the bridged packets
+// between pods of one node, and all others are routed.
+const (
+	engine    = "kube-network-policies"
+	engineTag = "v1.1.1"
+	// engineDigest is that of the release: kubernetes/k8s.io,
+	// registry.k8s.io/images/k8s-staging-networking/images.yaml.
+	engineDigest = "sha256:fa4a8a823da474dd6efa3bb80347b5ac58376370e1c179c5d3fa462e14b0e465"
+)
+
+// PolicyEngine is the name of the DaemonSet that enforces NetworkPolicies.
+const PolicyEngine = engine
+
+// engineImage returns the image reference. Only the original registry is sure to have the
+// release's digest: a copy made with pull, tag and push has that of one platform.
+func engineImage(c *inventory.Cluster) string {
+	image := "registry.k8s.io/networking/" + engine
+	if c.ImageRepository != "" {
+		image = c.ImageRepository + "/" + engine
+	}
+	image += ":" + engineTag
+	if c.Source != inventory.SourceBundle && c.ImageRepository == "" {
+		image += "@" + engineDigest
+	}
+	return image
+}
+
+// networkPolicy installs or removes the engine.
+func (b *Builder) networkPolicy(after string) {
+	first := b.controlPlanes()[0].Name
+	if !b.in.Inventory.Cluster.NetworkPolicy {
+		b.steps.Add(phase.Policy, first, engine, &noEngine{b.api}, after)
+		return
+	}
+	for _, h := range b.in.Inventory.Nodes() {
+		b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
+	}
+	b.steps.Add(phase.Policy, first, engine, &engineDaemonSet{objects{api: b.api, name: "NetworkPolicy engine", text: engineObjects(engineImage(&b.in.Inventory.Cluster))}}, after)
+}
+
+// checkNFQueue checks that the kernel can hand packets to the engine. nft loads the module.
+func checkNFQueue() phase.Action {
+	return action.Check{Name: "kernel with nft_queue", Test: func(ctx context.Context, h host.Host) error {
+		_, err := h.Run(ctx, host.Command{Args: []string{"modprobe", "--dry-run", "--quiet", "nft_queue"}})
+		if _, ran := errors.AsType[*host.ExitError](err); ran {
+			return cli.Hint(fmt.Errorf("%s: the kernel has no module nft_queue, which NetworkPolicy enforcement needs", h.Name()),
+				"a kernel of the distribution with all its modules (linux-modules-extra, kernel-modules-extra), or no networkPolicy in the inventory")
+		}
+		return err
+	}}
+}
+
+// engineObjects are the engine's ServiceAccount, RBAC rules and DaemonSet.
+func engineObjects(image string) []byte {
+	named := func(kind, version string, more map[string]any) map[string]any {
+		o := map[string]any{"apiVersion": version, "kind": kind, "metadata": map[string]any{"name": engine, "labels": map[string]any{managedBy: "kubeinit"}}}
+		maps.Copy(o, more)
+		return o
+	}
+	inSystem := func(o map[string]any) map[string]any {
+		o["metadata"].(map[string]any)["namespace"] = "kube-system"
+		return o
+	}
+	labels := map[string]any{"k8s-app": engine}
+	dir := func(name, path string) map[string]any {
+		return map[string]any{"name": name, "hostPath": map[string]any{"path": path, "type": "DirectoryOrCreate"}}
+	}
+	list := []string{"list", "watch"}
+	return kube.JSON(map[string]any{"apiVersion": "v1", "kind": "List", "items": []any{
+		named("ClusterRole", "rbac.authorization.k8s.io/v1", map[string]any{"rules": []any{
+			map[string]any{"apiGroups": []string{""}, "resources": []string{"pods", "namespaces"}, "verbs": list},
+			map[string]any{"apiGroups": []string{"networking.k8s.io"}, "resources": []string{"networkpolicies"}, "verbs": list},
+		}}),
+		named("ClusterRoleBinding", "rbac.authorization.k8s.io/v1", map[string]any{
+			"roleRef":  map[string]any{"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": engine},
+			"subjects": []any{map[string]any{"kind": "ServiceAccount", "name": engine, "namespace": "kube-system"}},
+		}),
+		inSystem(named("ServiceAccount", "v1", nil)),
+		inSystem(named("DaemonSet", "apps/v1", map[string]any{"spec": map[string]any{
+			"selector": map[string]any{"matchLabels": labels},
+			"template": map[string]any{"metadata": map[string]any{"labels": labels}, "spec": map[string]any{
+				"hostNetwork": true, "priorityClassName": "system-node-critical", "serviceAccountName": engine,
+				"tolerations": []any{map[string]any{"operator": "Exists"}},
+				"containers": []any{map[string]any{
+					"name": engine, "image": image, "imagePullPolicy": "IfNotPresent",
+					"args":            []string{"/bin/netpol", "--hostname-override=$(NODE)", "--v=0", "--nfqueue-id=98", "--metrics-bind-address=127.0.0.1:9080"},
+					"env":             []any{map[string]any{"name": "NODE", "valueFrom": map[string]any{"fieldRef": map[string]any{"fieldPath": "spec.nodeName"}}}},
+					"resources":       map[string]any{"requests": map[string]any{"cpu": "100m", "memory": "50Mi"}},
+					"securityContext": map[string]any{"privileged": true},
+					"volumeMounts": []any{
+						map[string]any{"name": "nri", "mountPath": "/var/run/nri"},
+						map[string]any{"name": "netns", "mountPath": "/var/run/netns", "mountPropagation": "HostToContainer"},
+					},
+				}},
+				"volumes": []any{dir("nri", "/var/run/nri"), dir("netns", "/var/run/netns")},
+			}},
+		}})),
+	}})
+}
+
+// managedBy labels the objects that kubeinit may remove.
+const managedBy = "app.kubernetes.io/managed-by"
+
+// engineDaemonSet applies the engine's objects and waits for its pods.
+type engineDaemonSet struct{ objects }
+
+// Verify waits until the engine runs on every node.
+func (d *engineDaemonSet) Verify(ctx context.Context, h host.Host) error {
+	if err := d.objects.Verify(ctx, h); err != nil {
+		return err
+	}
+	if err := d.api.WaitRollout(ctx, engine); err != nil {
+		return cli.Hint(fmt.Errorf("NetworkPolicies are not enforced on every node yet: %w", err), "kubectl -n kube-system describe pods -l k8s-app="+engine)
+	}
+	return nil
+}
+
+// noEngine removes an engine that kubeinit installed.
+type noEngine struct{ api *kube.Client }
+
+// String is the title of the step.
+func (*noEngine) String() string { return "no NetworkPolicy engine" }
+
+// Observe checks whether it is installed.
+func (n *noEngine) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	out, err := n.api.Kubectl(ctx, "-n", "kube-system", "get", "daemonset", "-l", managedBy+"=kubeinit", "--field-selector", "metadata.name="+engine, "-o", "name")
+	if errors.Is(err, kube.ErrNoCluster) || err == nil && strings.TrimSpace(out) == "" {
+		return nil, nil
+	}
+	return []phase.Change{{What: "NetworkPolicy engine", From: "installed", To: "removed"}}, err
+}
+
+// Apply removes it. What its pods leave in nftables lets everything pass without them.
+func (n *noEngine) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	for _, what := range []string{"daemonset", "serviceaccount", "clusterrolebinding", "clusterrole"} {
+		if _, err := n.api.Kubectl(ctx, "-n", "kube-system", "delete", what, engine, "--ignore-not-found"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Verify observes again.
+func (n *noEngine) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, n) }
+
+// Undo does nothing: the change is removed with the cluster.
+func (*noEngine) Undo(context.Context, host.Host) error { return nil }

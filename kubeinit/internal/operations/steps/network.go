@@ -1,0 +1,87 @@
+package steps
+
+import (
+	"context"
+	"fmt"
+	"path"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// podNetwork gives the nodes their pod network, and the gateways what they must
+// know about it.
+func (b *Builder) podNetwork() {
+	switch c := b.in.Inventory.Cluster.CNI; c.Mode {
+	case inventory.CNIRoutes:
+	case inventory.CNIManifest:
+		first := b.controlPlanes()[0]
+		b.steps.Add(phase.PodNet, first.Name, "manifest", &objects{api: b.api, name: "manifest " + c.Manifest, text: b.in.Manifest}, b.joined(first))
+		return
+	default:
+		return
+	}
+	routes, err := mesh.PodRoutes(b.in.Inventory, b.in.Hosts, b.in.Decisions, b.network, b.second...)
+	b.fail(err)
+	b.steps = append(b.steps, routes...)
+	for _, h := range b.in.Inventory.Nodes() {
+		b.nodeNetwork(h)
+	}
+}
+
+// nodeNetwork prepares a node's network while it waits for its turn to join; the
+// first host, for which the others wait, comes after that.
+func (b *Builder) nodeNetwork(h *inventory.Host) {
+	files, err := podnet.Files(b.network, h.Name, b.second...)
+	b.fail(err)
+	before, joined := needsOf(h.Name), b.joined(h)
+	if h.Name == b.controlPlanes()[0].Name {
+		before = []string{joined}
+	}
+	add := func(name string, a phase.Action) { b.steps.Add(phase.PodNet, h.Name, name, a, before...) }
+	var others []action.File
+	var conflist action.File
+	for _, f := range files {
+		file := action.File{Path: f.Path, Content: f.Data, Mode: f.Mode}
+		if f.Path == podnet.ConflistFile {
+			conflist = file
+			continue
+		}
+		file.Unit = podnet.Timer
+		others = append(others, file)
+		add(path.Base(f.Path), file)
+	}
+	add("up", &networkUp{files: others, Command: action.Command{
+		Name:     "pod network",
+		Unless:   []string{podnet.ScriptFile, "check"},
+		Do:       [][]string{{podnet.ScriptFile, "up"}},
+		Rollback: [][]string{{podnet.ScriptFile, "down"}},
+	}})
+	add("service", action.Unit{Name: podnet.Service, Enabled: action.Yes})
+	// The node becomes Ready with this. The timer, which only repairs, starts
+	// network-online.target, whose previous state the kubeadm rollback must have recorded by then.
+	up := fmt.Sprintf("%s/%s/up", phase.PodNet, h.Name)
+	configured := b.steps.Add(phase.PodNet, h.Name, path.Base(conflist.Path), conflist, append([]string{joined, up}, b.tenantPlugin(h, before)...)...)
+	b.steps.Add(phase.PodNet, h.Name, "timer", action.Unit{Name: podnet.Timer, Files: others, Enabled: action.Yes, Active: action.Yes}, joined)
+	b.tenantUnits(h, configured)
+}
+
+// networkUp puts routes and SNAT of a node into the kernel.
+type networkUp struct {
+	action.Command
+	files []action.File // that the script reads
+}
+
+// Observe checks the files first: if they change, the script must run.
+func (n *networkUp) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	for _, f := range n.files {
+		if changes, err := f.Observe(ctx, h); err != nil || len(changes) > 0 {
+			return []phase.Change{{What: n.String()}}, err
+		}
+	}
+	return n.Command.Observe(ctx, h)
+}

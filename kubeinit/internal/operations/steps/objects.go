@@ -1,0 +1,99 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// objects applies the fields in text to API objects, and leaves other fields alone.
+type objects struct {
+	api  *kube.Client
+	name string
+	text []byte
+	// amends names the object of kube-system that text only adds to. If it was removed, it stays so.
+	amends string
+}
+
+// String is the title of the step.
+func (o *objects) String() string { return o.name }
+
+// Observe asks the API what would change.
+func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	// kubectl diff compares two API responses, so a status update between them shows as a
+	// difference. Only a persistent difference counts.
+	for try := 1; ; try++ {
+		differs, moved, err := o.differs(ctx)
+		if errors.Is(err, kube.ErrNoCluster) {
+			return []phase.Change{{What: o.name}}, nil
+		}
+		if (err != nil || differs) && o.amends != "" && o.api.Removed(ctx, o.amends) {
+			return nil, nil
+		}
+		if err != nil || !differs {
+			return nil, err
+		}
+		if !moved || try == diffTries {
+			return []phase.Change{{What: o.name}}, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(diffPause):
+		}
+	}
+}
+
+// Attempts and interval for an object that is being updated concurrently.
+const (
+	diffTries = 4
+	diffPause = 500 * time.Millisecond
+)
+
+// movedLine is in the difference if another client wrote the object between the two responses:
+// a dry run keeps its version (DryRunnableStorage in k8s.io/apiserver,
+// pkg/registry/generic/registry/dryrun.go).
+const movedLine = "\n-  resourceVersion: "
+
+// differs asks the API whether putting the objects would change something.
+func (o *objects) differs(ctx context.Context) (differs, moved bool, _ error) {
+	out, err := o.api.Run(ctx, func() host.Command {
+		c := kube.Kubectl("diff", "--server-side", "--field-manager", "kubeinit", "--force-conflicts", "-f", "-")
+		c.Env = []string{"KUBECTL_EXTERNAL_DIFF=diff -U0"}
+		c.Stdin = strings.NewReader(string(o.text))
+		return c
+	})
+	exit, ran := errors.AsType[*host.ExitError](err)
+	if ran && (exit.Code == 1 || errors.Is(err, kubeobj.ErrNotFound)) { // a Node does not exist before its join
+		return true, out.Truncated || strings.Contains(out.Stdout, movedLine), nil
+	}
+	return false, false, err
+}
+
+// Apply sets what differs.
+func (o *objects) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	return o.api.Apply(ctx, o.text)
+}
+
+// Verify asks again.
+func (o *objects) Verify(ctx context.Context, h host.Host) error {
+	changes, err := o.Observe(ctx, h)
+	if err == nil && len(changes) > 0 {
+		err = fmt.Errorf("%s: the API objects still differ", o.name)
+	}
+	return err
+}
+
+// Undo does nothing: the objects are removed with the cluster.
+func (o *objects) Undo(context.Context, host.Host) error { return nil }

@@ -1,0 +1,266 @@
+package steps
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// maxOptionFile is the size of the largest file that an option names: an audit policy
+// has some kilobytes.
+const maxOptionFile = 1 << 20
+
+// options adds the options of the inventory to the cluster, and puts the files that they
+// name on every control plane before its API server starts. A file is named after its
+// content: API servers read most of them only when they start, and another name is
+// another flag.
+func (b *Builder) options() {
+	k := b.in.Inventory.Cluster
+	files, contents := map[string]string{}, map[string][]byte{}
+	for _, name := range slices.Sorted(maps.Keys(k.APIServer)) {
+		from, isText := k.APIServer[name].(string)
+		if !isText || !inventory.APIServerFile(name) {
+			continue
+		}
+		text, err := plaintext.ReadFile(from, maxOptionFile)
+		if err != nil {
+			b.fail(cli.Hint(fmt.Errorf("cluster.apiServer.%s: %s: %w", name, from, err), "name an existing file; a relative path starts at the inventory's directory"))
+			continue
+		}
+		files[name] = fmt.Sprintf("%s/%s-%.8x", kubeadm.OptionDir, name, sha256.Sum256(text))
+		contents[files[name]] = text
+	}
+	b.cluster.APIServer, b.cluster.Kubelet = kubeadm.Flags(k.APIServer, files), k.Kubelet
+	b.encryption()
+	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
+		for _, file := range slices.Sorted(maps.Keys(contents)) {
+			b.steps.Add(phase.Decide, h.Name, path.Base(file), action.File{Path: file, Content: contents[file], Secret: true}, needsOf(h.Name)...)
+		}
+		if k.APIServer["audit-policy-file"] != nil {
+			dir := path.Dir(inventory.AuditLog)
+			b.steps.Add(phase.Decide, h.Name, "audit", action.Command{
+				Name:     "directory of the audit log",
+				Unless:   []string{"test", "-d", dir},
+				Do:       [][]string{{"install", "-d", "-m", "0700", dir}},
+				Rollback: [][]string{{"sh", "-c", "rm -rf " + dir + "; rmdir " + path.Dir(dir) + " 2>/dev/null; true"}},
+			}, needsOf(h.Name)...)
+		}
+	}
+}
+
+// reconfigureOptions applies the inventory's current options to running components, one host
+// at a time, each after the previous one is ready. It returns the last step that restarts a
+// control-plane component.
+func (b *Builder) reconfigureOptions(last string) string {
+	first := b.controlPlanes()[0].Name
+	for _, h := range b.controlPlanes() {
+		for _, of := range []kubeadm.Component{kubeadm.APIServer, kubeadm.ControllerManager} {
+			last = b.steps.Add(phase.Policy, h.Name, "options-"+string(of), &podOptions{api: b.api, cluster: b.cluster, of: h, component: of}, last)
+			b.steps.Last().Exclusive = of == kubeadm.APIServer
+		}
+	}
+	if k := b.in.Inventory.Cluster; k.EncryptSecrets { // every API server knows the key by now
+		last = b.steps.Add(phase.Policy, first, "encrypted", encryption.NewRings(b.api, b.in.Inventory, b.in.Random).Rewrite(), last)
+	}
+	kubelets := b.steps.Add(phase.Policy, first, "options-kubelets", &configMap{
+		api: b.api, name: "kubelet-config", key: "kubelet", amend: b.cluster.AmendKubelet,
+	}, last)
+	turn := newQueue()
+	for _, h := range b.in.Inventory.Nodes() { // a node that fails to join does not block the others
+		b.steps.Add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, queue: turn}, kubelets, b.joined(h))
+	}
+	b.steps.Add(phase.Policy, first, "options-kube-proxy", &configMap{
+		api: b.api, name: "kube-proxy", key: "config.conf", amend: b.cluster.AmendProxy, daemons: "kube-proxy",
+	}, last)
+	return last
+}
+
+func changesOf(diffs []kubeadm.Difference) []phase.Change {
+	var out []phase.Change
+	for _, d := range diffs {
+		out = append(out, phase.Change{What: d.What, From: d.From, To: d.To})
+	}
+	return out
+}
+
+// podOptions sets the flags of a running control-plane component.
+type podOptions struct {
+	api       *kube.Client
+	of        *inventory.Host
+	cluster   kubeadm.Cluster
+	component kubeadm.Component
+}
+
+// String is the title of the step.
+func (o *podOptions) String() string { return "flags of " + string(o.component) }
+
+func (o *podOptions) manifest() string {
+	return path.Join(kube.Dir, "manifests", string(o.component)+".yaml")
+}
+
+// Observe reads the manifest. A control plane that joins in this run gets its own from the
+// ConfigMap kubeadm-config.
+func (o *podOptions) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	text, err := h.ReadFile(ctx, o.manifest())
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	_, _, diffs, err := o.cluster.AmendPod(o.component, text)
+	return changesOf(diffs), err
+}
+
+// optionWait is how long a control-plane component may take to serve with new flags.
+const optionWait = 3 * time.Minute
+
+// Apply changes the manifest, so that the kubelet restarts the pod. If the pod does not come
+// up, the flags are rolled back.
+func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	old, err := h.ReadFile(ctx, o.manifest())
+	if err != nil {
+		return err
+	}
+	text, command, _, err := o.cluster.AmendPod(o.component, old)
+	if err != nil {
+		return err
+	}
+	if err := o.api.CheckEtcd(ctx); err != nil {
+		return err
+	}
+	earlier, err := o.containerLogs(ctx, h)
+	if err != nil {
+		return err
+	}
+	if err := o.replace(ctx, h, text); err != nil {
+		return err
+	}
+	err = o.waitServing(ctx, h, command, earlier)
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	said := lastLogLine(ctx, h, string(o.component))
+	log(o.String() + " are rolled back")
+	if undoErr := o.replace(ctx, h, old); undoErr != nil {
+		return errors.Join(err, undoErr)
+	}
+	return cli.Hint(fmt.Errorf("%s does not run with its new flags, which were rolled back: %s: %w", o.component, said, errors.Join(err, kube.WaitReady(ctx, optionWait, o.of, h))),
+		"correct cluster.apiServer in the inventory, then apply")
+}
+
+// maxStarts is the number of starts that shows a crash loop. The kubelet restarts a container at once, and again after
+// 10 s (Kubernetes, Pod Lifecycle, Container restarts).
+const maxStarts = 3
+
+// waitServing waits until the component runs as command and the host's API server is ready. A crash loop ends the
+// wait. earlier is the result of containerLogs before the manifest changed.
+func (o *podOptions) waitServing(ctx context.Context, h host.Host, command, earlier []string) error {
+	starts := map[string]bool{} // the kubelet deletes old logs
+	err := kube.Poll(ctx, optionWait, func() error {
+		logs, err := o.containerLogs(ctx, h)
+		if err != nil {
+			return err
+		}
+		for _, file := range logs {
+			if !slices.Contains(earlier, file) {
+				starts[file] = true
+			}
+		}
+		if len(starts) >= maxStarts {
+			return nil
+		}
+		if err := runsAs(ctx, h, command); err != nil {
+			return err
+		}
+		if err := kube.Ready(ctx, o.of, h); err != nil {
+			return kube.Progress(1, err)
+		}
+		return nil
+	})
+	if len(starts) >= maxStarts {
+		return fmt.Errorf("%s: the kubelet has started the container %d times", h.Name(), len(starts))
+	}
+	return err
+}
+
+// containerLogs lists the component's log files. Each start of a container has a file of its own, named after the
+// restart count.
+func (o *podOptions) containerLogs(ctx context.Context, h host.Host) ([]string, error) {
+	const script = `ls /var/log/pods/kube-system_"$1"-*/"$1"/*.log 2>/dev/null; true`
+	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-logs", string(o.component)}})
+	return strings.Fields(out.Stdout), err
+}
+
+// replace replaces a manifest atomically: the kubelet watches the directory.
+func (o *podOptions) replace(ctx context.Context, h host.Host, text []byte) error {
+	fresh := path.Join(kube.Dir, "kubeinit-"+string(o.component)+"-new.yaml")
+	if err := h.WriteFile(ctx, fresh, text, 0o600); err != nil {
+		return err
+	}
+	_, err := h.Run(ctx, host.Command{Args: []string{"mv", "-f", fresh, o.manifest()}})
+	return err
+}
+
+// runsAs looks for a process with exactly this command.
+func runsAs(ctx context.Context, h host.Host, command []string) error {
+	const script = `want=$(cat); for f in /proc/[0-9]*/cmdline; do [ "$(tr '\0' '\n' 2>/dev/null <"$f")" != "$want" ] || exit 0; done; exit 1`
+	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-runs-as"}, Stdin: strings.NewReader(strings.Join(command, "\n"))})
+	if _, ran := errors.AsType[*host.ExitError](err); ran {
+		return fmt.Errorf("%s: no %s runs with the new flags", h.Name(), command[0])
+	}
+	return err
+}
+
+// lastLogLine returns the last log line of a control-plane pod. The newest container may have written nothing yet.
+func lastLogLine(ctx context.Context, h host.Host, pod string) string {
+	const script = `for f in $(ls -t /var/log/pods/kube-system_"$1"-*/*/*.log | head -n 2); do tail -n 1 "$f" | cut -d ' ' -f 4- | grep . && break; done`
+	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-last-words", pod}})
+	if text := strings.TrimSpace(out.Stdout); err == nil && text != "" {
+		return text
+	}
+	return "no log output"
+}
+
+// Verify observes again.
+func (o *podOptions) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, o) }
+
+// Undo does nothing: the change is removed with the cluster.
+func (*podOptions) Undo(context.Context, host.Host) error { return nil }
+
+// encryption installs the key rings for Secrets before the API servers start.
+func (b *Builder) encryption() {
+	if b.backup != nil {
+		b.restoreKeys()
+		return
+	}
+	if !b.in.Inventory.Cluster.EncryptSecrets {
+		return
+	}
+	r := encryption.NewRings(b.api, b.in.Inventory, b.in.Random)
+	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
+		b.steps.Add(phase.Decide, h.Name, "encryption", r.Install(), needsOf(h.Name)...)
+	}
+	b.cluster.Encryption = encryption.File
+}

@@ -1,0 +1,198 @@
+package steps
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io/fs"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// kubeletConfig is what a kubelet reads when it starts.
+const kubeletConfig = "/var/lib/kubelet/config.yaml"
+
+// queue changes one host at a time, and stops after the first failure.
+type queue struct {
+	free   chan struct{}
+	failed string // host name; guarded by free
+}
+
+func newQueue() *queue { return &queue{free: make(chan struct{}, 1)} }
+
+// take runs change when it is the host's turn.
+func (q *queue) take(ctx context.Context, host string, change func() error) error {
+	select {
+	case q.free <- struct{}{}:
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	defer func() { <-q.free }()
+	if q.failed != "" {
+		return fmt.Errorf("%s is left unchanged, because %s failed with this change", host, q.failed)
+	}
+	err := change()
+	if err != nil {
+		q.failed = host
+	}
+	return err
+}
+
+// kubeletOptions are fields of the configuration of a node's kubelet.
+type kubeletOptions struct {
+	cluster kubeadm.Cluster
+	queue   *queue
+}
+
+// String is the title of the step.
+func (*kubeletOptions) String() string { return "kubelet configuration" }
+
+// Observe reads the file. A node that joins in this run gets it from the cluster.
+func (k *kubeletOptions) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	text, err := h.ReadFile(ctx, kubeletConfig)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	_, diffs, err := k.cluster.AmendKubelet(text)
+	return changesOf(diffs), err
+}
+
+// kubeletWait is how long a kubelet may take to start; kubeletPort is healthzPort of
+// KubeletConfiguration.
+const (
+	kubeletWait = time.Minute
+	kubeletPort = 10248
+)
+
+// Apply writes the file and restarts the kubelet; pods keep running. If the kubelet does not
+// start, the file is rolled back.
+func (k *kubeletOptions) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	return k.queue.take(ctx, h.Name(), func() error { return k.change(ctx, h, log) })
+}
+
+func (k *kubeletOptions) change(ctx context.Context, h host.Host, log func(string)) error {
+	old, err := h.ReadFile(ctx, kubeletConfig)
+	if err != nil {
+		return err
+	}
+	text, _, err := k.cluster.AmendKubelet(old)
+	if err != nil {
+		return err
+	}
+	err = restartWith(ctx, h, text)
+	if err == nil || ctx.Err() != nil {
+		return err
+	}
+	out, journalErr := h.Run(ctx, host.Command{Args: []string{"journalctl", "-u", "kubelet", "-n", "50", "-o", "cat", "--no-pager"}})
+	said := "no error in the kubelet's log"
+	for line := range strings.Lines(out.Stdout) {
+		if journalErr == nil && strings.Contains(line, "err=") {
+			said = strings.TrimSpace(line)
+		}
+	}
+	log("rolling back the kubelet configuration")
+	return cli.Hint(fmt.Errorf("%s: the kubelet does not start with its new configuration, which was rolled back: %s: %w", h.Name(), said, errors.Join(err, restartWith(ctx, h, old))),
+		"correct cluster.kubelet in the inventory, then apply")
+}
+
+// restartWith restarts a kubelet and waits until it is healthy.
+func restartWith(ctx context.Context, h host.Host, config []byte) error {
+	if err := h.WriteFile(ctx, kubeletConfig, config, 0o644); err != nil {
+		return err
+	}
+	if err := kube.RestartKubelet(ctx, h, nil); err != nil {
+		return err
+	}
+	return kube.WaitListening(ctx, kubeletWait, h, kubeletPort)
+}
+
+// Verify observes again.
+func (k *kubeletOptions) Verify(ctx context.Context, h host.Host) error {
+	return action.Verify(ctx, h, k)
+}
+
+// Undo does nothing: the file goes with the node.
+func (*kubeletOptions) Undo(context.Context, host.Host) error { return nil }
+
+// configMap is a configuration that the cluster keeps in kube-system.
+type configMap struct {
+	api       *kube.Client
+	name, key string
+	amend     func([]byte) ([]byte, []kubeadm.Difference, error)
+	// daemons names the DaemonSet whose pods read it at start; empty: none.
+	daemons string
+}
+
+// String is the title of the step.
+func (c *configMap) String() string { return "ConfigMap " + c.name }
+
+func (c *configMap) amended(ctx context.Context) ([]byte, []kubeadm.Difference, error) {
+	text, err := c.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", c.name, "-o", "jsonpath={.data."+strings.ReplaceAll(c.key, ".", `\.`)+"}")
+	if err != nil {
+		return nil, nil, err
+	}
+	return c.amend([]byte(text))
+}
+
+// Observe compares it. A cluster that this run makes will have it right.
+func (c *configMap) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	_, diffs, err := c.amended(ctx)
+	switch {
+	case errors.Is(err, kube.ErrNoCluster), err != nil && c.api.Removed(ctx, "configmap/"+c.name):
+		return nil, nil
+	case len(diffs) > 0 && c.daemons != "" && c.api.Removed(ctx, "daemonset/"+c.daemons):
+		return nil, nil
+	}
+	return changesOf(diffs), err
+}
+
+// Apply updates the ConfigMap, and an annotation that triggers a rolling restart of its
+// DaemonSet.
+func (c *configMap) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	text, _, err := c.amended(ctx)
+	if err != nil {
+		return err
+	}
+	objects := [][]byte{kube.JSON(map[string]any{
+		"apiVersion": "v1", "kind": "ConfigMap",
+		"metadata": map[string]any{"name": c.name, "namespace": "kube-system"},
+		"data":     map[string]any{c.key: string(text)},
+	})}
+	if c.daemons != "" {
+		mark := map[string]any{"planetmesh.io/config": fmt.Sprintf("%.16x", sha256.Sum256(text))}
+		objects = append(objects, kube.JSON(map[string]any{
+			"apiVersion": "apps/v1", "kind": "DaemonSet",
+			"metadata": map[string]any{"name": c.daemons, "namespace": "kube-system"},
+			"spec":     map[string]any{"template": map[string]any{"metadata": map[string]any{"annotations": mark}}},
+		}))
+	}
+	if err := c.api.Apply(ctx, bytes.Join(objects, []byte("\n---\n"))); err != nil || c.daemons == "" {
+		return err
+	}
+	return c.api.WaitRollout(ctx, c.daemons)
+}
+
+// Verify observes again.
+func (c *configMap) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, c) }
+
+// Undo does nothing: the change is removed with the cluster.
+func (*configMap) Undo(context.Context, host.Host) error { return nil }

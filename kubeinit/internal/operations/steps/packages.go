@@ -1,0 +1,209 @@
+package steps
+
+import (
+	"fmt"
+	"io"
+	"path"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Programs are the Kubernetes binaries that every node has.
+var Programs = []string{"kubeadm", "kubelet", "kubectl"}
+
+// packages provides the Kubernetes binaries and the container runtime on a node: preinstalled,
+// from the bundle, or from its package manager.
+func (b *Builder) packages(h *inventory.Host) {
+	switch b.in.Inventory.Cluster.Source {
+	case inventory.SourceBundle:
+		b.fromBundle(h)
+	case inventory.SourceAPT, inventory.SourcePackages:
+		b.repository(h)
+		b.fromPackages(h)
+	default:
+		b.steps.Add(phase.Prepare, h.Name, "programs", Installed(fmt.Sprintf("v1.%d.", b.cluster.Version.Minor), Programs...))
+	}
+}
+
+// Installed checks that programs of Kubernetes are there in a version.
+func Installed(version string, names ...string) action.Check {
+	arguments := map[string][]string{
+		"kubeadm": {"kubeadm", "version", "-o", "short"},
+		"kubelet": {"kubelet", "--version"},
+		"kubectl": {"kubectl", "version", "--client"},
+	}
+	var all []action.Program
+	for _, n := range names {
+		all = append(all, action.Program{Args: arguments[n], Want: version})
+	}
+	return action.Preinstalled(all...)
+}
+
+// fromPackages installs packages of the decided version, whatever their build, and
+// holds them. containerd and nft come along where they are missing.
+func (b *Builder) fromPackages(h *inventory.Host) {
+	versions := map[string]string{}
+	for _, name := range Programs {
+		versions[name] = strings.TrimPrefix(b.cluster.Version.String(), "v") + "-*"
+	}
+	if b.in.NoContainerd[h.Name] {
+		versions["containerd"] = "*"
+	}
+	if b.in.NoNFT[h.Name] {
+		versions["nftables"] = "*"
+	}
+	b.steps.Add(phase.Prepare, h.Name, "packages", action.Verified{
+		Action: b.Packages(h, action.Packages{Versions: versions}), Check: Installed(b.cluster.Version.String(), Programs...),
+	})
+}
+
+// Packages adapts p to the package manager and the HTTP proxy of a host.
+func (b *Builder) Packages(h *inventory.Host, p action.Packages) phase.Action {
+	p.Env = b.in.Inventory.ProxyEnv(h)
+	if b.in.RPM[h.Name] {
+		return action.RPMs(p)
+	}
+	return p
+}
+
+// repository sets up the package repository of the cluster's minor version, if the inventory asks
+// for it. The source files have the names of kubeadm's installation guide, and so replace one
+// made by hand: apt refuses to work if two entries give a repository different keys.
+func (b *Builder) repository(h *inventory.Host) {
+	r := bundle.Repository{Base: b.in.Inventory.Cluster.PackageRepository, Minor: b.cluster.Version.Minor}
+	if r.Base == "" {
+		return
+	}
+	rpm := b.in.RPM[h.Name]
+	key, file := "/etc/apt/keyrings/kubeinit-kubernetes.asc", "/etc/apt/sources.list.d/kubernetes.list"
+	text := "deb [signed-by=" + key + "] " + r.URL(rpm) + " /\n"
+	if rpm {
+		key, file = "/etc/pki/rpm-gpg/kubeinit-kubernetes.asc", "/etc/yum.repos.d/kubernetes.repo"
+		text = "[kubernetes]\nname=Kubernetes\nbaseurl=" + r.URL(rpm) + "\nenabled=1\ngpgcheck=1\ngpgkey=file://" + key +
+			"\nexclude=kubelet kubeadm kubectl cri-tools kubernetes-cni\n"
+	}
+	b.steps.Add(phase.Prepare, h.Name, "repository-key", action.File{Path: key, Content: b.in.RepositoryKeys[rpm]})
+	b.steps.Add(phase.Prepare, h.Name, "repository", action.File{Path: file, Content: []byte(generated + text)})
+}
+
+// generated heads the files that kubeinit writes.
+const generated = "# written by kubeinit; changes are overwritten\n"
+
+// Where the files of a bundle are installed on a host.
+const (
+	kubernetesBin = "/usr/bin" // the unit of the kubelet names it
+	RuntimeBin    = "/usr/local/bin"
+	pluginBin     = "/opt/cni/bin"
+	kubeletUnit   = "/usr/lib/systemd/system/" + bundle.KubeletUnit
+	runtimeUnit   = "/usr/local/lib/systemd/system/" + bundle.ContainerdUnit
+)
+
+// programDirs and unitDirs are searched for binaries and units that are already installed.
+var (
+	programDirs = []string{"/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"}
+	unitDirs    = []string{"/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"}
+)
+
+func pathsIn(dirs []string, name string) []string {
+	var all []string
+	for _, d := range dirs {
+		all = append(all, d+"/"+name)
+	}
+	return all
+}
+
+// fromBundle installs binaries, CNI plug-ins and units. An existing container runtime is left
+// alone.
+func (b *Builder) fromBundle(h *inventory.Host) {
+	if b.in.Bundle.Kubernetes != b.cluster.Version.String() {
+		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: use kubeinit upgrade to change the version", b.in.Bundle.Kubernetes, b.cluster.Version))
+		return
+	}
+	if debs := b.in.Bundle.Of(bundle.Deb); len(debs) > 0 && !b.in.RPM[h.Name] {
+		var files []action.Upload
+		for _, f := range debs {
+			files = append(files, b.Upload(f, action.DebDir+"/"+f.Name()))
+		}
+		b.steps.Add(phase.Prepare, h.Name, "debs", action.Debs{Files: files})
+	}
+	for _, f := range b.in.Bundle.Of(bundle.Plugin) {
+		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), b.Upload(f, pluginBin+"/"+f.Name()))
+	}
+	for _, f := range b.in.Bundle.Of(bundle.Binary) {
+		if a := b.program(h, f); a != nil {
+			b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
+		}
+	}
+	for _, f := range b.in.Bundle.Of(bundle.Unit) {
+		if a := b.unit(h, f); a != nil {
+			b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
+		}
+	}
+}
+
+// Upload returns the action that uploads a file of the bundle.
+func (b *Builder) Upload(f bundle.File, to string) action.Upload {
+	return action.Upload{
+		Path: to, SHA256: f.SHA256, Size: f.Size, Mode: f.Mode,
+		Open: func() (io.ReadCloser, error) { return b.in.Bundle.Content(f) },
+	}
+}
+
+// installsRuntime says whether the bundle's containerd is for hosts without one.
+func (b *Builder) installsRuntime(h *inventory.Host) bool {
+	return b.in.Bundle.Containerd != "" && b.in.Inventory.ContainerdMode(h) != inventory.ContainerdExisting
+}
+
+// program is the action that puts a program in its place; nil if it is not wanted.
+func (b *Builder) program(h *inventory.Host, f bundle.File) phase.Action {
+	name := f.Name()
+	switch name {
+	case "kubeadm", "kubectl", "kubelet":
+		return action.Verified{Action: b.Upload(f, path.Join(kubernetesBin, name)), Check: Installed(b.cluster.Version.String(), name)}
+	case "containerd", "containerd-shim-runc-v2", "ctr", "runc":
+		if !b.installsRuntime(h) {
+			return nil
+		}
+	}
+	a := action.Fallback{Upload: b.Upload(f, path.Join(RuntimeBin, name)), Elsewhere: pathsIn(programDirs, name)}
+	if name == "containerd" {
+		a.Fills = []string{"/var/lib/containerd", "/run/containerd"}
+	}
+	return a
+}
+
+// unit is the action that puts a file of a unit in its place; nil if it is not
+// wanted.
+func (b *Builder) unit(h *inventory.Host, f bundle.File) phase.Action {
+	switch f.Name() {
+	case bundle.KubeletUnit:
+		return action.Fallback{Upload: b.Upload(f, kubeletUnit), Elsewhere: pathsIn(unitDirs, bundle.KubeletUnit), Unit: bundle.KubeletUnit}
+	case bundle.DropIn:
+		name := bundle.KubeletUnit + ".d/" + bundle.DropIn
+		return action.Fallback{Upload: b.Upload(f, kubeletUnit+".d/"+bundle.DropIn), Elsewhere: pathsIn(unitDirs, name), Unit: bundle.KubeletUnit}
+	case bundle.ContainerdUnit:
+		if b.installsRuntime(h) {
+			// It names our containerd, and is of no use to another one.
+			theirs := append(pathsIn(unitDirs, bundle.ContainerdUnit), "/usr/sbin/containerd", "/usr/bin/containerd")
+			return action.Fallback{Upload: b.Upload(f, runtimeUnit), Elsewhere: theirs, Unit: bundle.ContainerdUnit}
+		}
+	}
+	return nil
+}
+
+// images has containerd import the images of the bundle. containerd runs by then.
+func (b *Builder) images(h *inventory.Host) {
+	if b.in.Inventory.Cluster.Source != inventory.SourceBundle {
+		return
+	}
+	for _, f := range b.in.Bundle.Of(bundle.Image) {
+		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), action.Images{
+			Name: f.Name(), SHA256: f.SHA256, Size: f.Size, Refs: f.Images,
+			Open: func() (io.ReadCloser, error) { return b.in.Bundle.Content(f) },
+		})
+	}
+}

@@ -1,0 +1,83 @@
+package steps
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// prepare makes a host fit for the kubelet.
+func (b *Builder) prepare(h *inventory.Host) {
+	if !h.IsNode() {
+		return
+	}
+	add := func(name string, a phase.Action) { b.steps.Add(phase.Prepare, h.Name, name, a) }
+	add("swap", action.NoSwap())
+	add("overlay", action.Module{Name: "overlay", Sign: "/sys/module/overlay", Stays: true})
+	add("br_netfilter", action.Module{Name: "br_netfilter", Sign: "/proc/sys/net/bridge", Stays: true})
+	var kept []string // these steps run first, because forwarding disables router advertisements
+	if values := b.in.AcceptRA[h.Name]; (h.NodeIP.Is6() || h.SecondIP.Is6()) && len(values) > 0 {
+		kept = append(kept, b.steps.Add(phase.Prepare, h.Name, "advertisements", action.Sysctl{Name: "advertisements", Values: values}))
+	}
+	b.steps.Add(phase.Prepare, h.Name, "sysctl", action.Sysctl{Name: "kubernetes", Values: forwarding(h.NodeIP, h.SecondIP)}, kept...)
+	b.packages(h)
+	b.containerd(h)
+	b.images(h)
+	b.agentImage(h)
+	add("kubelet", action.Unit{Name: "kubelet.service", Enabled: action.Yes})
+}
+
+// forwarding are the kernel parameters that pods need.
+func forwarding(of ...netip.Addr) map[string]string {
+	values := map[string]string{}
+	for _, a := range of {
+		switch {
+		case a.Is6():
+			values["net.ipv6.conf.all.forwarding"], values["net.bridge.bridge-nf-call-ip6tables"] = "1", "1"
+		case a.Is4():
+			values["net.ipv4.ip_forward"], values["net.bridge.bridge-nf-call-iptables"] = "1", "1"
+		}
+	}
+	return values
+}
+
+// proxyDropIn gives containerd the HTTP proxy of its site.
+const proxyDropIn = "/etc/systemd/system/containerd.service.d/kubeinit-proxy.conf"
+
+func (b *Builder) containerd(h *inventory.Host) {
+	unit := action.Unit{Name: "containerd.service", Enabled: action.Yes, Active: action.Yes}
+	version := b.in.Containerd[h.Name]
+	if err := containerd.Supported(b.cluster.Version.Minor, version); err != nil {
+		b.fail(fmt.Errorf("%s: %w", h.Name, err))
+		return
+	}
+	if c := b.in.Inventory.Cluster.Containerd; b.in.Inventory.ContainerdMode(h) != inventory.ContainerdExisting {
+		text, err := containerd.Render(containerd.Config{
+			Version:   version,
+			Sandbox:   kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
+			ExtraTOML: c.ExtraTOML,
+		})
+		b.fail(err)
+		file := action.File{Path: containerd.File, Content: text, Unit: unit.Name}
+		b.steps.Add(phase.Prepare, h.Name, "containerd.toml", file)
+		unit.Files = []action.File{file}
+	}
+	if env := b.in.Inventory.ProxyEnv(h); env != nil {
+		file := action.File{Path: proxyDropIn, Content: []byte(generated + "[Service]\nEnvironment=" + strings.Join(env, " ") + "\n"), Unit: unit.Name}
+		b.steps.Add(phase.Prepare, h.Name, "containerd-proxy", file)
+		unit.Files = append(unit.Files, file)
+	} else {
+		b.steps.Add(phase.Prepare, h.Name, "containerd-proxy", action.Absent{Path: proxyDropIn})
+	}
+	// containerd makes these when it serves kubelets.
+	for _, d := range []string{"/opt/containerd", "/opt/containerd/bin", "/opt/containerd/lib"} {
+		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(d[1:], "/", "-"), action.Directory{Path: d, Mode: 0o711})
+	}
+	b.steps.Add(phase.Prepare, h.Name, "containerd", unit)
+}

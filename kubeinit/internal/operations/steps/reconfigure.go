@@ -1,0 +1,102 @@
+package steps
+
+import (
+	"context"
+	"errors"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// kubeadmConfig updates the ConfigMap kubeadm-config, from which kubeadm configures joining
+// control planes. It must have the current decisions before they join.
+type kubeadmConfig struct {
+	api     *kube.Client
+	cluster kubeadm.Cluster
+}
+
+// KubeadmConfig is the action that updates the ConfigMap kubeadm-config.
+func (b *Builder) KubeadmConfig() phase.Action {
+	return &kubeadmConfig{api: b.api, cluster: b.cluster}
+}
+
+// String is the title of the step.
+func (*kubeadmConfig) String() string { return "ConfigMap kubeadm-config" }
+
+func (r *kubeadmConfig) amended(ctx context.Context) ([]byte, []kubeadm.Difference, error) {
+	text, err := r.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", "kubeadm-config", "-o", "jsonpath={.data.ClusterConfiguration}")
+	if err != nil {
+		return nil, nil, err
+	}
+	return r.cluster.Amend([]byte(text))
+}
+
+// Observe compares it. A cluster that this run makes will have it right.
+func (r *kubeadmConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	_, diffs, err := r.amended(ctx)
+	if errors.Is(err, kube.ErrNoCluster) || err != nil && r.api.Removed(ctx, "configmap/kubeadm-config") {
+		return nil, nil
+	}
+	var changes []phase.Change
+	for _, d := range diffs {
+		changes = append(changes, phase.Change{What: r.String() + ": " + d.What, From: d.From, To: d.To})
+	}
+	return changes, err
+}
+
+// Apply updates the ConfigMap.
+func (r *kubeadmConfig) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	text, _, err := r.amended(ctx)
+	if err != nil {
+		return err
+	}
+	return r.api.Apply(ctx, kube.JSON(map[string]any{
+		"apiVersion": "v1", "kind": "ConfigMap",
+		"metadata": map[string]any{"name": "kubeadm-config", "namespace": "kube-system"},
+		"data":     map[string]any{"ClusterConfiguration": string(text)},
+	}))
+}
+
+// Verify observes again.
+func (r *kubeadmConfig) Verify(ctx context.Context, h host.Host) error {
+	return action.Verify(ctx, h, r)
+}
+
+// Undo does nothing: the change is removed with the cluster.
+func (*kubeadmConfig) Undo(context.Context, host.Host) error { return nil }
+
+// reconfigure applies the current decisions to running control planes, one at a time: etcd's
+// timers and quota, and the API server's certificate names. It begins after the step last, and returns its own last step.
+func (b *Builder) reconfigure(last string) string {
+	for _, h := range b.controlPlanes() {
+		last = b.steps.Add(phase.Policy, h.Name, "etcd-timers", etcd.SetTimers(b.api, h, b.cluster.EtcdFlags()), b.joined(h), last)
+		b.steps.Last().Exclusive = true
+		if len(b.in.Inventory.Cluster.ExternalNames) > 0 {
+			names := certs.AddNames(b.cluster, b.node(h), b.in.Inventory.Cluster.ExternalNames)
+			last = b.steps.Add(phase.Policy, h.Name, "api-names", names, last)
+		}
+	}
+	return last
+}
+
+// leader adds the step that places etcd's leader. A single member needs none.
+func (b *Builder) leader(after string) {
+	planes := b.controlPlanes()
+	if len(planes) < 2 {
+		return
+	}
+	needs := []string{after}
+	for _, h := range planes {
+		needs = append(needs, b.joined(h))
+	}
+	b.steps.Add(phase.Policy, planes[0].Name, "etcd-leader", etcd.MoveLeader(b.api, b.in.Decisions.Leader, b.in.Warn), needs...)
+}

@@ -1,0 +1,158 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// RestoringFile marks the control plane of an unfinished Restore. It holds the snapshot's digest.
+const RestoringFile = journal.Dir + "/restoring"
+
+// Restore returns the steps that rebuild the first control plane from a backup, when no control
+// plane is left, and reconnect the workers. The steps of All then add the other control planes.
+//
+// etcd has its data before an API server starts: a kubelet that reached an empty cluster would
+// stop all its pods.
+func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
+	b, err := NewBuilder(in)
+	if err != nil {
+		return nil, err
+	}
+	b.backup = from
+	b.steps = mesh.Steps(in.Inventory, in.Hosts, in.Mesh)
+	for _, h := range in.Inventory.Hosts {
+		if !in.Skipped[h.Name] {
+			b.prepare(&h)
+			b.proxy(&h)
+		}
+	}
+	first := b.controlPlanes()[0]
+	b.steps.Add(phase.Decide, first.Name, "restoring", action.File{Path: RestoringFile, Content: []byte(from.Snapshot.SHA256)}, needsOf(first.Name)...)
+	b.decide()
+	b.initialise()
+	lost := b.steps.Add(phase.Restore, first.Name, "lost-nodes", restoreAction{"Nodes of the lost control planes", "deleted", b.deleteLost}, b.joined(first))
+	for _, h := range in.Inventory.Nodes() {
+		if !h.Is(inventory.ControlPlane) && !in.Skipped[h.Name] {
+			b.steps.Add(phase.Restore, h.Name, "kubelet", restoreAction{"kubelet", "restarted; pods keep running", reconnect}, append(needsOf(h.Name), lost)...)
+		}
+	}
+	// Not action.Absent: the plan would miss a file that an earlier step writes.
+	b.steps.Add(phase.Restore, first.Name, "end", restoreAction{"restore", "finished", func(ctx context.Context, h host.Host, _ func(string)) error {
+		return h.Remove(ctx, RestoringFile)
+	}}, string(phase.Restore)+"/")
+	return b.withoutSkipped(b.steps), b.Err()
+}
+
+// restoreKeys installs the encryption keys of the backup. If it has none, the steps of All
+// encrypt the Secrets afterwards, as in any running cluster.
+func (b *Builder) restoreKeys() {
+	if keys := b.backup.Files[encryption.File]; keys != nil {
+		first := b.controlPlanes()[0].Name
+		b.steps.Add(phase.Decide, first, "encryption", action.File{Path: encryption.File, Content: keys, Secret: true}, needsOf(first)...)
+		b.cluster.Encryption = encryption.File
+	}
+}
+
+// restoreOptions make kubeadm init accept etcd's data, and leave the add-ons as the backup has them.
+var restoreOptions = []string{"--skip-token-print", "--ignore-preflight-errors=DirAvailable--var-lib-etcd", "--skip-phases=addon"}
+
+// seed puts the backup's PKI and etcd data on an empty host; kubeadm init keeps both. config is
+// kubeadm's configuration file.
+func (m *member) seed(ctx context.Context, h host.Host, config string, log func(string)) error {
+	// This phase pulls the missing images, and checks that etcd's directory is empty.
+	if _, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "init", "phase", "preflight", "--config", config}, Output: log}); err != nil {
+		return err
+	}
+	out, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "config", "images", "list", "--config", config}})
+	if err != nil {
+		return err
+	}
+	images := strings.Fields(out.Stdout)
+	at := slices.IndexFunc(images, func(image string) bool { return strings.Contains(image, "/etcd:") })
+	if at < 0 {
+		return errors.New("kubeadm config images list names no image of etcd")
+	}
+	for _, file := range backup.PKI {
+		mode := fs.FileMode(0o644) // the API proxy reads the CA as an ordinary user
+		if strings.HasSuffix(file, ".key") {
+			mode = 0o600
+		}
+		if err := h.WriteFile(ctx, file, m.backup.Files[file], mode); err != nil {
+			return err
+		}
+	}
+	return etcd.Seed(ctx, h, m.backup.Snapshot, etcd.PeerURL(m.node.Address), images[at], log)
+}
+
+// deleteLost deletes the Nodes and pods of all other control planes. kubeadm join refuses the name
+// of a Node that is Ready, and finds etcd's members by their pods.
+func (b *Builder) deleteLost(ctx context.Context, h host.Host, log func(string)) error {
+	out, err := b.api.Kubectl(ctx, "get", "nodes", "-l", kubeadm.ControlPlaneTaint, "-o", "jsonpath={.items[*].metadata.name}")
+	if err != nil {
+		return err
+	}
+	names := slices.Concat(strings.Fields(out), b.backup.Decisions.ControlPlanes) // a role label may have been removed
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		if name == h.Name() {
+			continue
+		}
+		if _, err := b.api.Kubectl(ctx, "delete", "node", name, "--ignore-not-found"); err != nil {
+			return err
+		}
+		if _, err := b.api.Kubectl(ctx, "-n", "kube-system", "delete", "pods", "--field-selector", "spec.nodeName="+name, "--force", "--wait=false"); err != nil {
+			return err
+		}
+		log("deleted the Node of the lost control plane " + name)
+	}
+	return nil
+}
+
+// reconnect restarts the kubelet of a host that has joined.
+func reconnect(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := h.Stat(ctx, ownership.KubeletConf); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return kube.RestartKubelet(ctx, h, log)
+}
+
+// restoreAction is an idempotent command that is pending until the restore has finished.
+type restoreAction struct {
+	what, to string
+	do       func(context.Context, host.Host, func(string)) error
+}
+
+// String names what changes.
+func (a restoreAction) String() string { return a.what }
+
+// Observe always reports the change.
+func (a restoreAction) Observe(context.Context, host.Host) ([]phase.Change, error) {
+	return []phase.Change{{What: a.what, To: a.to}}, nil
+}
+
+// Apply runs the command.
+func (a restoreAction) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	return a.do(ctx, h, log)
+}
+
+// Verify does nothing: the steps of All verify the cluster.
+func (restoreAction) Verify(context.Context, host.Host) error { return nil }
+
+// Undo does nothing.
+func (restoreAction) Undo(context.Context, host.Host) error { return nil }

@@ -1,0 +1,177 @@
+// Package steps turns an inventory and its decisions into the steps that install a cluster:
+// what must be on each host, and in which order. All is the entry point. Packages mesh, etcd,
+// certs, encryption and verify contribute their own steps and actions.
+package steps
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+)
+
+// Input is what the steps follow from. The same Input gives the same steps.
+type Input struct {
+	Inventory *inventory.Inventory
+	Decisions plan.Decisions
+	// Containerd is the version on each node.
+	Containerd map[string]containerd.Version
+	// NoContainerd are the nodes that have none yet: Containerd is the version that
+	// they are going to have.
+	NoContainerd map[string]bool
+	// RPM are the nodes with dnf, and NoNFT those without the program nft.
+	RPM, NoNFT map[string]bool
+	// RepositoryKeys are the signing keys of Cluster.PackageRepository, by the value of RPM.
+	RepositoryKeys map[bool][]byte
+	// ResolvConf is the resolver file for the pods of each node.
+	ResolvConf map[string]string
+	// AcceptRA are the kernel parameters that keep each node's routes of IPv6.
+	AcceptRA map[string]map[string]string
+	// Bundle is what inventory.SourceBundle takes programs and images from.
+	Bundle *bundle.Bundle
+	// Program returns kubeinit for a host's CPU architecture.
+	Program func(host string) Program
+	// Agent is the image of planet-agent for each node of a test bed.
+	Agent map[string]action.Images
+	// Mesh is about hosts that are members of the mesh themselves; nil if there are none.
+	Mesh *mesh.Config
+	// Manifest is the content of the file of Cluster.CNI.
+	Manifest []byte
+	// Hosts are the connected machines, for steps of one host that ask another
+	// one.
+	Hosts map[string]host.Host
+	// Skipped are the hosts that this run does not change. Hosts may lack them.
+	Skipped map[string]bool
+	// Lent are the records of the cluster's lent nodes.
+	Lent []lent.Record
+	// Owner is nil except on a lent server.
+	Owner *Owner
+	// Random is where secrets come from: crypto/rand.Reader.
+	Random io.Reader
+	// Warn receives warnings, from any goroutine. It may be nil.
+	Warn func(string)
+}
+
+// Program is the kubeinit binary that is uploaded to hosts.
+type Program action.Content
+
+// Path is the binary's path on a host.
+func (p Program) Path() string {
+	return fmt.Sprintf("%s/kubeinit-%.16s", ProgramDir, p.SHA256)
+}
+
+// ProgramDir is where kubeinit keeps its binary on a host.
+const ProgramDir = journal.Dir + "/bin"
+
+// Builder makes the steps of an Input.
+type Builder struct {
+	in      Input
+	cluster kubeadm.Cluster
+	network podnet.Network
+	second  []podnet.Network // the other address family, with dual-stack
+	api     *kube.Client
+	backup  *backup.Backup // nil unless the cluster is restored
+	steps   phase.List
+	errs    []error
+	// reconfigured is the last step that restarts a control-plane component.
+	reconfigured string
+
+	dnsReplaced atomic.Bool // see dnsSpread
+}
+
+// All returns the steps that install the cluster. They are idempotent.
+func All(in Input) ([]phase.Step, error) {
+	b, err := NewBuilder(in)
+	if err != nil {
+		return nil, err
+	}
+	b.steps = mesh.Steps(in.Inventory, in.Hosts, in.Mesh)
+	for _, h := range in.Inventory.Hosts {
+		if !in.Skipped[h.Name] {
+			b.prepare(&h)
+			b.proxy(&h)
+		}
+	}
+	b.decide()
+	secrets := b.initialise()
+	b.join(secrets)
+	b.podNetwork()
+	b.policy(secrets)
+	b.steps = b.WithLentNodes(b.WithVerification(b.withoutSkipped(b.steps)))
+	if err := b.Err(); err != nil {
+		return nil, err
+	}
+	return b.steps, nil
+}
+
+// NewBuilder validates in and returns a builder without steps.
+func NewBuilder(in Input) (*Builder, error) {
+	if in.Inventory.Cluster.Source == inventory.SourceBundle && in.Bundle == nil {
+		return nil, errors.New("source is bundle, but no bundle was given")
+	}
+	c, err := kubeadm.ClusterOf(in.Inventory, in.Decisions)
+	if err != nil {
+		return nil, err
+	}
+	b := &Builder{in: in, cluster: c, network: podnet.NetworkOf(in.Inventory, in.Decisions)}
+	if other := in.Inventory.Second(); other != nil && in.Decisions.Second != nil {
+		b.second = []podnet.Network{podnet.NetworkOf(other, in.Decisions.InSecond())}
+		if err := b.second[0].Check(); err != nil {
+			return nil, err
+		}
+	}
+	b.api = kube.NewClient(in.Inventory, in.Hosts, in.Decisions.First)
+	if in.Owner != nil {
+		b.api = kube.NodeClient(in.Hosts[in.Owner.Settings.Config.Name])
+	}
+	return b, b.network.Check()
+}
+
+// fail records an error that Err returns.
+func (b *Builder) fail(err error) {
+	if err != nil {
+		b.errs = append(b.errs, err)
+	}
+}
+
+// node is a host as kubeadm knows it.
+func (b *Builder) node(h *inventory.Host) kubeadm.Node {
+	labels, _ := kubeadm.KubeletLabels(b.in.Decisions.Labels[h.Name])
+	return kubeadm.Node{
+		Name: h.Name, Address: h.NodeIP, Second: h.SecondIP, Labels: labels, Taints: h.Taints,
+		ControlPlane: h.Is(inventory.ControlPlane), Worker: h.Is(inventory.Worker),
+		ResolvConf: b.resolvConf(h.Name),
+	}
+}
+
+// resolvConf is a node's own file with name servers, if not all nodes have the same: kubeadm
+// checks on the first control plane whether systemd-resolved runs, and writes the path into
+// the configuration of all kubelets (componentconfigs/kubelet.go, Default).
+func (b *Builder) resolvConf(name string) string {
+	for _, other := range b.in.ResolvConf {
+		if other != b.in.ResolvConf[name] {
+			return b.in.ResolvConf[name]
+		}
+	}
+	return ""
+}
+
+// controlPlanes are the control planes, beginning with the one that runs kubeadm init.
+func (b *Builder) controlPlanes() []*inventory.Host {
+	return kube.ControlPlanes(b.in.Inventory, b.in.Decisions.First)
+}

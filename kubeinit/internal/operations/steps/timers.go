@@ -1,0 +1,66 @@
+package steps
+
+import (
+	"encoding/json"
+	"fmt"
+	"path"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// hourly is for services that themselves decide whether their work is due, so that they catch up after downtime.
+const hourly = "OnCalendar=hourly\nRandomizedDelaySec=20min"
+
+// timers lets a node renew its certificates, and a control plane save backups, without the workstation.
+func (b *Builder) timers(h *inventory.Host) {
+	p, last := b.in.Program(h.Name), b.joined(h)
+	add := func(name string, a phase.Action) { last = b.steps.Add(phase.Policy, h.Name, name, a, last) }
+	timer := func(name, description, conditions, when, arguments string) {
+		header := generated + "[Unit]\nDescription=" + description + "\n"
+		files := []action.File{
+			{Path: "/etc/systemd/system/" + name + ".service", Content: fmt.Appendf(nil,
+				"%s%sPartOf=%s.timer\n\n[Service]\nType=oneshot\nExecStart=%s agent %s\nTimeoutStartSec=45min\n", header, conditions, name, p.Path(), arguments)},
+			{Path: "/etc/systemd/system/" + name + ".timer", Content: fmt.Appendf(nil, "%s\n[Timer]\n%s\n\n[Install]\nWantedBy=timers.target\n", header, when)},
+		}
+		for i := range files {
+			files[i].Unit = name + ".timer"
+			add(path.Base(files[i].Path), files[i])
+		}
+		add(name, action.Unit{Name: name + ".timer", Files: files, Enabled: action.Yes, Active: action.Yes})
+	}
+	if b.in.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy { // otherwise the API proxy has installed the program
+		add("program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, Once: true})
+	}
+	renew := fmt.Sprint("renew ", b.cluster.Name, " ", h.Name, " ", h.NodeIP)
+	index := slices.Index(b.controlPlanes(), h)
+	if index < 0 {
+		timer(certs.Unit, "Renew the serving certificate of the kubelet", "", hourly, renew)
+		return
+	}
+	// Each control plane has another hour of the day, and its run ends within that hour, so that no two control planes
+	// restart together. For the same reason, the timer does not catch up after a boot.
+	timer(certs.Unit, "Renew the certificates of this control plane", "", fmt.Sprintf("OnCalendar=*-*-* %02d:17 UTC", (index+1)%24), renew)
+
+	settings, conditions := b.in.Inventory.Cluster.Backup, "ConditionPathExists="+backup.ScheduleFile+"\n"
+	if settings == nil {
+		add("backup.json", action.Absent{Path: backup.ScheduleFile})
+	} else {
+		conditions += "RequiresMountsFor=" + settings.Directory + "\n"
+		schedule, err := json.Marshal(backup.Schedule{Backup: *settings, Cluster: b.cluster.Name, Host: h.Name, Address: h.NodeIP})
+		b.fail(err)
+		add("backup.json", action.File{Path: backup.ScheduleFile, Content: schedule})
+	}
+	timer(backup.Unit, "Save a backup of the cluster if the inventory has scheduled backups", conditions, hourly, "backup "+backup.ScheduleFile)
+	if settings != nil { // after the steps that restart components, and so that a backup that cannot be saved fails the run
+		b.steps.Add(phase.Policy, h.Name, "first-backup", action.Command{
+			Name:   "scheduled backup in " + settings.Directory,
+			Unless: []string{"sh", "-c", `[ "$0" -nt "$1" ] && ` + backup.LastIsIntact, backup.LastFile, backup.ScheduleFile},
+			Do:     [][]string{{"sh", "-c", `systemctl start "$0" || { journalctl -u "$0" -o cat -n 6; exit 1; }`, backup.Unit}},
+		}, last, b.reconfigured)
+	}
+}

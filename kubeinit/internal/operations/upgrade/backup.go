@@ -1,0 +1,101 @@
+package upgrade
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// BackupDir holds etcd snapshots on control planes. Only root can read it.
+const BackupDir = journal.Dir + "/etcd"
+
+// etcdBackup is a snapshot of etcd as it was before an upgrade to a version.
+type etcdBackup struct {
+	api     *kube.Client
+	cluster kubeadm.Cluster
+	of      *inventory.Host
+}
+
+// file is named after the target version.
+func (e *etcdBackup) file() string {
+	return path.Join(BackupDir, "before-"+e.cluster.Version.String()+".db")
+}
+
+// String is the title of the step.
+func (e *etcdBackup) String() string { return "etcd snapshot" }
+
+// Observe asks for a fresh snapshot until kubeadm upgrades the first control plane: an earlier attempt
+// may be months old. From then on a snapshot that exists is kept, as the last one of the old version.
+// kubeadm outlives an interrupted run, and restarts etcd meanwhile.
+func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	p := planeUpgrade{api: e.api, cluster: e.cluster, of: e.of}
+	if from, err := p.runs(ctx, h); err != nil || from == "" {
+		return nil, err
+	}
+	first := e.api.Hosts()[0]
+	from, err := p.runs(ctx, first)
+	if err != nil {
+		return nil, err
+	}
+	running, err := kube.UnitActive(ctx, first, kubeadmUnit)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := h.Stat(ctx, e.file()); (from == "" || running) && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return []phase.Change{{What: e.String(), To: e.file()}}, nil
+}
+
+// keepScript moves a snapshot into place after checking it: its pages, multiples of 512 bytes,
+// are followed by their SHA-256 (etcd's server/etcdserver/api/v3rpc, Snapshot). It then
+// removes the snapshots of earlier upgrades.
+const keepScript = `set -eu
+from=$1 to=$2 dir=${2%/*}
+umask 077
+trap 'rm -f "$from" "$from.part" "$to.part"' EXIT
+trap 'exit 1' HUP INT TERM
+size=$(stat -c %s "$from")
+[ "$((size % 512))" -eq 32 ] || { echo "$from has no digest at its end" >&2; exit 1; }
+is=$(head -c "$((size - 32))" "$from" | sha256sum)
+shall=$(tail -c 32 "$from" | od -An -v -tx1 | tr -d ' \n')
+[ "${is%% *}" = "$shall" ] || { echo "$from is not as etcd wrote it" >&2; exit 1; }
+mkdir -p "$dir"
+cp "$from" "$to.part"
+sync "$to.part"
+mv -f "$to.part" "$to"
+for f in "$dir"/before-*.db; do [ "$f" = "$to" ] || rm -f "$f"; done
+`
+
+// Apply has the member of the host itself write it.
+func (e *etcdBackup) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	file := path.Join(kube.EtcdData, "kubeinit-before.db")
+	if err := etcd.Save(ctx, e.api, h, file); err != nil {
+		always := context.WithoutCancel(ctx)
+		return errors.Join(fmt.Errorf("snapshot: %w", err), h.Remove(always, file), h.Remove(always, file+".part"))
+	}
+	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", keepScript, "kubeinit-backup", file, e.file()}, Output: log})
+	return err
+}
+
+// Verify looks for the file.
+func (e *etcdBackup) Verify(ctx context.Context, h host.Host) error {
+	_, err := h.Stat(ctx, e.file())
+	return err
+}
+
+// Undo does nothing: the snapshot is removed with kubeinit's directory.
+func (*etcdBackup) Undo(context.Context, host.Host) error { return nil }

@@ -1,0 +1,306 @@
+package upgrade
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// Drain says how pods leave a node.
+type Drain struct {
+	// Timeout is how long they may take, and a PodDisruptionBudget may hold them.
+	Timeout time.Duration
+	// Lose also evicts pods without a controller, which are not recreated.
+	Lose bool
+}
+
+// replacement is an action that replaces files or packages of the installation.
+type replacement struct {
+	phase.Action
+	replaced []string
+}
+
+// Apply records no previous state that the journal already has.
+func (r *replacement) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	return r.Action.Apply(journal.With(ctx, intent.Below(r.replaced...)), h, log)
+}
+
+// nodeUpgrade is the upgrade of one node.
+type nodeUpgrade struct {
+	api           *kube.Client
+	cluster       kubeadm.Cluster
+	name, version string
+	ready         bool // it is to be Ready
+	plane         bool // it is a control plane
+}
+
+// cordonAnnotation marks a node that an upgrade has cordoned. A node that an administrator
+// cordoned stays cordoned.
+const cordonAnnotation = "kubeinit/upgrading"
+
+func cordonedByUpgrade(s *kubeobj.Node) bool { return s.Metadata.Annotations[cordonAnnotation] != "" }
+
+func (n *nodeUpgrade) read(ctx context.Context) (*kubeobj.Node, error) {
+	text, err := n.api.Kubectl(ctx, "get", "node", n.name, "-o", "json")
+	if err != nil {
+		return nil, err
+	}
+	s := new(kubeobj.Node)
+	if err := json.Unmarshal([]byte(text), s); err != nil {
+		return nil, fmt.Errorf("node %s: %w", n.name, err)
+	}
+	return s, nil
+}
+
+// behind reports whether the running kubelet is not at the target version.
+func (n *nodeUpgrade) behind(s *kubeobj.Node) bool {
+	return s.Status.NodeInfo.KubeletVersion != n.version
+}
+
+// differs returns a change as long as the kubelet is to be replaced.
+func (n *nodeUpgrade) differs(ctx context.Context, c phase.Change) ([]phase.Change, error) {
+	s, err := n.read(ctx)
+	if err != nil || !n.behind(s) {
+		return nil, err
+	}
+	return []phase.Change{c}, nil
+}
+
+// setSchedulable cordons or uncordons the node, and updates cordonAnnotation in the same
+// write.
+func (n *nodeUpgrade) setSchedulable(ctx context.Context, yes bool) error {
+	mark := any(n.version)
+	if yes {
+		mark = nil
+	}
+	_, err := n.api.Kubectl(ctx, "patch", "node", n.name, "--type", "merge", "-p", string(kube.JSON(map[string]any{
+		"metadata": map[string]any{"annotations": map[string]any{cordonAnnotation: mark}},
+		"spec":     map[string]any{"unschedulable": !yes},
+	})))
+	return err
+}
+
+// drainNode evicts the pods of a node, except those of DaemonSets.
+type drainNode struct {
+	*nodeUpgrade
+	Drain
+}
+
+// String names the command.
+func (d *drainNode) String() string { return "drain node " + d.name }
+
+func (d *drainNode) args(more ...string) []string {
+	args := []string{"drain", d.name, "--ignore-daemonsets", "--delete-emptydir-data"}
+	if d.Lose {
+		args = append(args, "--force")
+	}
+	return append(args, more...)
+}
+
+// Observe also does a dry run, to find blocking pods before anything is upgraded.
+func (d *drainNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	changes, err := d.differs(ctx, phase.Change{What: d.String(), To: "its pods are evicted"})
+	if err != nil || len(changes) == 0 {
+		return nil, err
+	}
+	_, err = d.api.Kubectl(ctx, d.args("--dry-run=client")...)
+	return changes, d.explain(err)
+}
+
+// explain adds a hint for pods that cannot be evicted.
+func (d *drainNode) explain(err error) error {
+	exit, ran := errors.AsType[*host.ExitError](err)
+	if !ran {
+		return err
+	}
+	said := strings.Join(exit.Tail, "\n")
+	switch {
+	case strings.Contains(said, "declare no controller"):
+		err = cli.Hint(err, "delete these pods, or kubeinit upgrade --lose-pods: no controller recreates them")
+	case strings.Contains(said, "disruption budget") || strings.Contains(said, "timeout reached"):
+		err = cli.Hint(err, "kubectl get poddisruptionbudgets -A shows what blocks the eviction; add replicas, or raise --drain-timeout")
+	}
+	return err
+}
+
+// Apply cordons the node once the control plane is healthy, and waits until its pods are
+// evicted.
+func (d *drainNode) Apply(ctx context.Context, _ host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return d.api.CheckEtcd(ctx) }); err != nil {
+		return err
+	}
+	if err := waitEndpointController(ctx, d.api); err != nil {
+		return err
+	}
+	s, err := d.read(ctx)
+	if err != nil {
+		return err
+	}
+	if !s.Spec.Unschedulable {
+		if err := d.setSchedulable(ctx, false); err != nil {
+			return err
+		}
+	}
+	_, err = d.api.Run(ctx, func() host.Command {
+		c := kube.Kubectl(d.args("--timeout", d.Timeout.String())...)
+		c.Output = log
+		return c
+	})
+	return d.explain(err)
+}
+
+// Verify does nothing: kubectl drain has waited.
+func (*drainNode) Verify(context.Context, host.Host) error { return nil }
+
+// Undo uncordons the node; pods that were not evicted stay.
+func (d *drainNode) Undo(ctx context.Context, _ host.Host) error {
+	s, err := d.read(ctx)
+	if err != nil || !cordonedByUpgrade(s) {
+		return err
+	}
+	return d.setSchedulable(ctx, true)
+}
+
+// uncordonNode makes a node schedulable again.
+type uncordonNode struct{ *nodeUpgrade }
+
+// String is the title of the step.
+func (u *uncordonNode) String() string { return "node " + u.name + " is uncordoned" }
+
+// Observe checks whether the upgrade has cordoned the node, or will.
+func (u *uncordonNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	s, err := u.read(ctx)
+	if err != nil || !cordonedByUpgrade(s) && (s.Spec.Unschedulable || !u.behind(s)) {
+		return nil, err
+	}
+	return []phase.Change{{What: u.String()}}, nil
+}
+
+// Apply uncordons the node.
+func (u *uncordonNode) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	return u.setSchedulable(ctx, true)
+}
+
+// Verify observes again.
+func (u *uncordonNode) Verify(ctx context.Context, _ host.Host) error {
+	s, err := u.read(ctx)
+	if err == nil && cordonedByUpgrade(s) {
+		err = fmt.Errorf("node %s is still cordoned", u.name)
+	}
+	return err
+}
+
+// Undo does nothing.
+func (*uncordonNode) Undo(context.Context, host.Host) error { return nil }
+
+// nodeConfig has kubeadm write what the new kubelet of a worker reads, before it runs.
+type nodeConfig struct{ *nodeUpgrade }
+
+// String names the command.
+func (*nodeConfig) String() string { return "kubeadm upgrade node" }
+
+// Observe checks whether the kubelet is yet to be replaced.
+func (c *nodeConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	return c.differs(ctx, phase.Change{What: "kubelet configuration of " + c.name, To: c.version})
+}
+
+// Apply runs kubeadm.
+func (c *nodeConfig) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	return kubeadmUpgrade(ctx, h, c.cluster, log, "node")
+}
+
+// Verify does nothing: the kubelet's restart verifies the result.
+func (*nodeConfig) Verify(context.Context, host.Host) error { return nil }
+
+// Undo does nothing.
+func (*nodeConfig) Undo(context.Context, host.Host) error { return nil }
+
+// kubeadmUpgrade runs kubeadm as a unit that outlives the connection.
+func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log func(string), verb ...string) error {
+	text, err := kubeadm.Upgrade(c)
+	if err != nil {
+		return err
+	}
+	// The file name is part of the command, so that units of different target versions differ.
+	return kube.WithConfig(ctx, h, "upgrade-"+c.Version.String(), text, func(file string) error {
+		args := append(append([]string{"kubeadm", "upgrade"}, verb...), "--config", file)
+		_, err := host.RunUnit(ctx, h, kubeadmUnit, host.Command{Args: args, Output: log})
+		return err
+	})
+}
+
+// kubeletRestart starts the new kubelet. Containers keep running, except those of static pods.
+type kubeletRestart struct{ *nodeUpgrade }
+
+// String is the title of the step.
+func (k *kubeletRestart) String() string { return "kubelet of " + k.name }
+
+// Observe reads the running kubelet's version.
+func (k *kubeletRestart) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	s, err := k.read(ctx)
+	if err != nil || !k.behind(s) {
+		return nil, err
+	}
+	return []phase.Change{{What: k.String(), From: s.Status.NodeInfo.KubeletVersion, To: k.version}}, nil
+}
+
+// Apply restarts it and waits until the API reports the new version.
+func (k *kubeletRestart) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	for _, args := range [][]string{{"systemctl", "daemon-reload"}, {"systemctl", "restart", "kubelet.service"}} {
+		if _, err := h.Run(ctx, host.Command{Args: args, Output: log}); err != nil {
+			return err
+		}
+	}
+	return kube.Poll(ctx, kube.ReadyTimeout, func() error {
+		if err := k.Verify(ctx, h); err != nil || !k.plane {
+			return err
+		}
+		return staticPodsReady(ctx, k.api, k.name)
+	})
+}
+
+// Verify checks that the new kubelet runs and the node is ready.
+func (k *kubeletRestart) Verify(ctx context.Context, _ host.Host) error {
+	s, err := k.read(ctx)
+	if err != nil {
+		return err
+	}
+	fix := "on " + k.name + ": journalctl -u kubelet"
+	if k.behind(s) {
+		return cli.Hint(fmt.Errorf("node %s runs kubelet %s, want %s", k.name, s.Status.NodeInfo.KubeletVersion, k.version), fix)
+	}
+	if k.ready && !s.Status.Conditions.Ready() {
+		return cli.Hint(fmt.Errorf("node %s is not ready", k.name), fix)
+	}
+	return nil
+}
+
+// Undo does nothing: Kubernetes does not support downgrades.
+func (*kubeletRestart) Undo(context.Context, host.Host) error { return nil }

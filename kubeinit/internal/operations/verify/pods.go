@@ -1,0 +1,187 @@
+package verify
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
+)
+
+// podCheck checks that full-size packets pass between the pods of nodes: from the bridge of
+// each to the bridge of others and back, through both gateways.
+type podCheck struct {
+	api     *kube.Client
+	inv     *inventory.Inventory
+	hosts   map[string]host.Host
+	program func(host string) string // kubeinit on the nodes
+	bridges map[string]netip.Addr
+	mtu     int
+}
+
+// A path works if one of podProbes packets is answered. podTimeout limits each request to an agent.
+const (
+	podProbes   = 40
+	podInterval = 200 * time.Millisecond
+	podTimeout  = time.Minute
+)
+
+// podCheck returns nil if there is no pod network of ours, or one node only.
+func (b *checker) podCheck() *podCheck {
+	if b.cfg.Inventory.Cluster.CNI.Mode != inventory.CNIRoutes || len(b.cfg.Inventory.Nodes()) < 2 {
+		return nil
+	}
+	p := &podCheck{
+		api: b.cfg.API, inv: b.cfg.Inventory, hosts: b.cfg.Hosts, program: b.cfg.Program,
+		mtu: b.cfg.Decisions.MTU,
+	}
+	return p.between(b.cfg.Decisions.NodeRanges)
+}
+
+// between returns the same check for other node ranges.
+func (p *podCheck) between(ranges map[string]netip.Prefix) *podCheck {
+	out := *p
+	out.bridges = make(map[string]netip.Addr, len(ranges))
+	for name, r := range ranges {
+		out.bridges[name] = r.Masked().Addr().Next() // the plugin host-local gives the first one to the bridge
+	}
+	return &out
+}
+
+func (p *podCheck) run(ctx context.Context, _ host.Host) error {
+	if _, err := p.api.Plane(ctx); err != nil {
+		return fmt.Errorf("pod network: %w", err)
+	}
+	nodes := p.inv.Nodes()
+	agents := probe.NewGroup(len(nodes), podTimeout)
+	defer agents.Close()
+	// A node whose agent fails is an error of its own, and the paths between the other nodes are still tested.
+	errs := make([]error, len(nodes))
+	eachNode := func(f func(i int, name string) error) {
+		var wg sync.WaitGroup
+		for i, n := range nodes {
+			if errs[i] == nil {
+				wg.Go(func() { errs[i] = f(i, n.Name) })
+			}
+		}
+		wg.Wait()
+	}
+	eachNode(func(i int, name string) error {
+		setup := probe.Setup{Self: uint16(i), Addr: p.bridges[name], ProbePort: firewall.ProbePort, Pods: true}
+		_, err := agents.Start(ctx, p.hosts[name], agentArgs(p.program(name)), setup.Addr, setup)
+		return p.explain(err, name)
+	})
+	eachNode(func(i int, name string) error { return p.explain(agents.Introduce(ctx, i), name) })
+	partners := partners(p.inv)
+	eachNode(func(from int, name string) error {
+		paths := make([]error, len(nodes))
+		var wg sync.WaitGroup
+		for to, peer := range nodes {
+			if agents.Started(to) && slices.Contains(partners[name], peer.Name) {
+				wg.Go(func() {
+					paths[to] = p.explain(p.echo(ctx, agents, from, to, p.bridges[name], p.bridges[peer.Name]), name, peer.Name)
+				})
+			}
+		}
+		wg.Wait()
+		return errors.Join(paths...)
+	})
+	return errors.Join(errs...)
+}
+
+// echo tests one path with full-size requests and replies, and describes how the path fails.
+func (p *podCheck) echo(ctx context.Context, agents *probe.Group, from, to int, source, destination netip.Addr) error {
+	job := probe.EchoJob{
+		Peer: uint16(to), Run: uint64(to), Size: uint16(p.mtu), First: true, Probes: podProbes, Interval: int64(podInterval), Linger: int64(time.Second),
+	}
+	fail := func(format string, args ...any) error {
+		return fmt.Errorf("from %s to %s: %s", source, destination, fmt.Sprintf(format, args...))
+	}
+	e, err := agents.Echo(ctx, from, job)
+	switch {
+	case err != nil:
+		return err
+	case e.Answered > 0 && e.SeenAs == source:
+		return nil
+	case e.Answered == 0 && e.SendError != "":
+		return fail("a packet of %d bytes cannot be sent: %s", p.mtu, e.SendError)
+	case e.Answered == 0 && !e.Cold:
+		return fail("short packets are answered, and none of %d bytes", p.mtu)
+	}
+	count, err := agents.Count(ctx, from, job, e)
+	switch {
+	case err != nil:
+		return err
+	case count.Received == 0:
+		return fail("no packet reaches the peer")
+	case count.From != source:
+		return fail("a NAT changes the source address to %s", count.From)
+	}
+	return fail("packets reach the peer, but no reply arrives")
+}
+
+// explain adds the names of a node and, if there is one, of its peer to an error, which may be nil.
+func (p *podCheck) explain(err error, names ...string) error {
+	if err == nil {
+		return nil
+	}
+	what := strings.Join(append([]string{"pod traffic"}, names[1:]...), " to ")
+	return cli.Hint(fmt.Errorf("node %s: %s: %w", names[0], what, err), p.hint(names...))
+}
+
+// hint names the commands that show the routes of both sites.
+func (p *podCheck) hint(names ...string) string {
+	var gateways []string
+	for _, name := range names {
+		site := p.inv.Site(p.inv.Host(name).Site)
+		for _, g := range site.Gateways {
+			if !slices.Contains(gateways, g) && (site.Mesh != inventory.MeshNode || g == name) {
+				gateways = append(gateways, g)
+			}
+		}
+	}
+	hint := "/etc/kubeinit/podnet check on both nodes"
+	if len(gateways) > 0 {
+		hint += "; meshd routeset list on " + strings.Join(gateways, " and ")
+	}
+	return hint
+}
+
+// partners returns the peers of each node. The first nodes of all sites form a full mesh;
+// every other node pairs with the first node of the next site, which tests its own gateway's
+// route to it. With one site, all pair with its first node.
+func partners(inv *inventory.Inventory) map[string][]string {
+	var firsts []*inventory.Host
+	for _, h := range inv.Nodes() {
+		if !slices.ContainsFunc(firsts, func(f *inventory.Host) bool { return f.Site == h.Site }) {
+			firsts = append(firsts, h)
+		}
+	}
+	out := map[string][]string{}
+	pair := func(a, b *inventory.Host) {
+		out[a.Name] = append(out[a.Name], b.Name)
+		out[b.Name] = append(out[b.Name], a.Name)
+	}
+	for i, f := range firsts {
+		for _, g := range firsts[i+1:] {
+			pair(f, g)
+		}
+	}
+	for _, h := range inv.Nodes() {
+		at := slices.IndexFunc(firsts, func(f *inventory.Host) bool { return f.Site == h.Site })
+		if firsts[at] != h {
+			pair(h, firsts[(at+1)%len(firsts)])
+		}
+	}
+	return out
+}

@@ -1,0 +1,106 @@
+package verify
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
+)
+
+// serviceCheck checks that a node reaches the cluster's DNS and API by the addresses of their
+// Services, as its pods do, and that the cluster's DNS resolves external names.
+type serviceCheck struct {
+	api     *kube.Client
+	program func(host string) string // kubeinit on the node
+	job     probe.ServicesJob
+}
+
+func (b *checker) serviceCheck() *serviceCheck {
+	d := b.cfg.Decisions
+	api := d.ServiceSubnet.Masked().Addr().Next() // the first one, as the API server itself has it
+	return &serviceCheck{api: b.cfg.API, program: b.cfg.Program, job: probe.ServicesJob{
+		DNS: netip.AddrPortFrom(d.DNSService, 53), Name: "kubernetes.default.svc." + d.DNSDomain + ".",
+		API: netip.AddrPortFrom(api, 443), CAFile: "/etc/kubernetes/pki/ca.crt",
+		// With systemd-resolved, the kubelet gives CoreDNS the first file; the second file names only the local stub.
+		ResolvConfs: []string{"/run/systemd/resolve/resolv.conf", "/etc/resolv.conf"},
+	}}
+}
+
+func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
+	// Without a cluster there is nothing to wait for.
+	if _, err := s.api.Plane(ctx); err != nil {
+		return fmt.Errorf("node %s: %w", h.Name(), err)
+	}
+	r, err := probe.CheckServices(ctx, h, agentArgs(s.program(h.Name())), s.job)
+	if err != nil {
+		return fmt.Errorf("node %s: %w", h.Name(), err)
+	}
+	if r.Upstream != "" && !s.forwards(ctx) {
+		r.Upstream = ""
+	}
+	const pods = "kubectl -n kube-system get pods -o wide -l 'k8s-app in (kube-dns, kube-proxy)'"
+	dns := fmt.Sprintf("dns: %s of %s over ", s.job.Name, s.job.DNS)
+	var errs []error
+	for _, c := range []struct{ what, err, hint string }{
+		{dns + "UDP", r.UDP, pods},
+		{dns + "TCP", r.TCP, pods},
+		{"upstream DNS", r.Upstream, "the resolvers must accept queries from the pods of CoreDNS, and have a route back to them: kubectl -n kube-system logs -l k8s-app=kube-dns"},
+		{"api: the API at " + s.job.API.String(), r.API, "kubectl get endpointslices -l kubernetes.io/service-name=kubernetes; " + pods},
+	} {
+		if c.err != "" {
+			errs = append(errs, cli.Hint(fmt.Errorf("node %s: %s: %s", h.Name(), c.what, c.err), c.hint))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// forwards is false if an administrator has made CoreDNS answer only for the cluster's names.
+func (s *serviceCheck) forwards(ctx context.Context) bool {
+	corefile, err := s.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", "coredns", "-o", "jsonpath={.data.Corefile}")
+	return err != nil || forwardAll.MatchString(corefile)
+}
+
+var forwardAll = regexp.MustCompile(`(?m)^\s*forward\s+\.\s`)
+
+// agentArgs returns the command that runs probe.Serve.
+func agentArgs(program string) []string { return []string{program, "agent", "prove"} }
+
+// checkCoreDNS checks that all CoreDNS replicas are up to date and available.
+func checkCoreDNS(ctx context.Context, a *kube.Client) error {
+	plane, err := a.Plane(ctx)
+	if err != nil {
+		return fmt.Errorf("CoreDNS: %w", err)
+	}
+	c := kube.Kubectl("-n", "kube-system", "get", "deployment", "coredns", "-o", "json")
+	out, err := plane.Run(ctx, c)
+	if err != nil {
+		return fmt.Errorf("CoreDNS: %w", err)
+	}
+	said := fmt.Sprintf("(%s: %s)", plane.Name(), strings.Join(c.Args, " "))
+	var d struct {
+		Metadata kubeobj.Metadata
+		Spec     struct{ Replicas int }
+		Status   struct {
+			ObservedGeneration                 int64
+			UpdatedReplicas, AvailableReplicas int
+		}
+	}
+	if err := json.Unmarshal([]byte(out.Stdout), &d); err != nil {
+		return fmt.Errorf("CoreDNS: %w %s", err, said)
+	}
+	if d.Status.ObservedGeneration < d.Metadata.Generation || d.Spec.Replicas < 1 ||
+		min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas) < d.Spec.Replicas {
+		return kube.Progress(min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas), cli.Hint(fmt.Errorf("CoreDNS: %d of %d replicas are up to date and %d available %s", d.Status.UpdatedReplicas, d.Spec.Replicas, d.Status.AvailableReplicas, said),
+			"kubectl -n kube-system describe pods -l k8s-app=kube-dns"))
+	}
+	return nil
+}

@@ -1,0 +1,127 @@
+package report
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/output/grid"
+)
+
+// gridSites is how many sites are shown at most.
+const gridSites = 50
+
+// writeMatrix writes the measurements as matrices, grouped by site. Rows are sources, and columns are destinations.
+func (r *Run) writeMatrix(b *strings.Builder) {
+	g := r.grid()
+	switch {
+	case r.PairsDropped && len(r.Pairs) == 0:
+		b.WriteString("the matrix of this run is no longer stored\n\n")
+		return
+	case g.Size() > gridSites:
+		fmt.Fprintf(b, "the matrix of %d sites is too large to be shown: --json has it\n\n", g.Size())
+		return
+	case g.Size() < 2:
+		return
+	}
+	g.Write(b, "round trip, ms, median/99 %", false, cellRTT)
+	g.Write(b, "packets lost, %", false, cellLoss)
+	g.Write(b, "path MTU, bytes", false, cellMTU)
+	g.Write(b, "clock of the column ahead of that of the row, ms", false, cellOffset)
+	b.WriteString(grid.Legend + "\n\n")
+}
+
+// grid has the hosts between which something was measured.
+func (r *Run) grid() *grid.Grid[Pair] {
+	measured := map[Text]bool{}
+	for _, p := range r.Pairs {
+		measured[p.From], measured[p.To] = true, true
+	}
+	var hosts []grid.Host
+	for _, h := range r.Hosts {
+		if measured[h.Name] {
+			hosts = append(hosts, grid.Host{Name: string(h.Name), Site: string(h.Site)})
+		}
+	}
+	slices.SortStableFunc(hosts, func(a, b grid.Host) int { return strings.Compare(a.Site, b.Site) })
+	return grid.New(hosts, r.Pairs, func(p *Pair) (string, string) { return string(p.From), string(p.To) })
+}
+
+func cellRTT(p *Pair) grid.Cell {
+	switch {
+	case p.P50 > 0:
+		return grid.Cell{Text: milliseconds(p.P50) + "/" + milliseconds(p.P99), Value: float64(p.P50)}
+	case p.Sent > 0:
+		return grid.Nothing
+	}
+	return grid.Unknown
+}
+
+func cellLoss(p *Pair) grid.Cell {
+	switch {
+	case p.Sent <= 0:
+		return grid.Unknown
+	case p.Received <= 0:
+		return grid.Nothing
+	case p.Received >= p.Sent:
+		return grid.Cell{Text: "0"}
+	}
+	lost := 100 * (1 - float64(p.Received)/float64(p.Sent))
+	return grid.Cell{Text: fmt.Sprintf("%.1f", lost), Value: lost}
+}
+
+func cellMTU(p *Pair) grid.Cell {
+	switch {
+	case p.MTU > 0:
+		return grid.Cell{Text: fmt.Sprint(p.MTU), Value: 1 / float64(p.MTU)}
+	case p.Sent > 0 && p.Received <= 0:
+		return grid.Nothing
+	}
+	return grid.Unknown
+}
+
+func cellOffset(p *Pair) grid.Cell {
+	if p.Offset == nil {
+		return grid.Unknown
+	}
+	ms := float64(*p.Offset) / float64(time.Millisecond)
+	text := fmt.Sprintf("%+.1f", ms)
+	if text == "+0.0" || text == "-0.0" {
+		text = "0"
+	}
+	return grid.Cell{Text: text, Value: max(ms, -ms)}
+}
+
+// milliseconds is a duration as a number without its unit.
+func milliseconds(d time.Duration) string {
+	ms := float64(d) / float64(time.Millisecond)
+	if ms >= 9.95 {
+		return fmt.Sprintf("%.0f", ms)
+	}
+	return fmt.Sprintf("%.1f", ms)
+}
+
+// measured is the matrix in a line, empty if nothing was measured.
+func (r *Run) measured() string {
+	var least, most time.Duration
+	mtu, sent, received := 0, 0, 0
+	for i := range r.Pairs {
+		p := &r.Pairs[i]
+		if p.P50 > 0 && (least == 0 || p.P50 < least) {
+			least = p.P50
+		}
+		most = max(most, p.P50)
+		if p.MTU > 0 && (mtu == 0 || p.MTU < mtu) {
+			mtu = p.MTU
+		}
+		if p.Sent > 0 && p.Sent <= maxNumber && p.Received <= p.Sent {
+			sent, received = sent+p.Sent, received+max(p.Received, 0)
+		}
+	}
+	if sent == 0 || most == 0 {
+		return ""
+	}
+	return fmt.Sprintf("round trips %s to %s ms, least path MTU %d, %.2g %% of %d packets lost",
+		milliseconds(least), milliseconds(most), mtu, 100*(1-float64(received)/float64(sent)), sent)
+}

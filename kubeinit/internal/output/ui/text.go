@@ -1,0 +1,175 @@
+package ui
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// stepName is the part of an ID that the host and the phase do not say.
+func stepName(e phase.Event) string {
+	name := strings.TrimPrefix(e.Step, string(e.Phase)+"/")
+	return strings.TrimPrefix(name, e.Host+"/")
+}
+
+// logLine is an event as one line of a log.
+func logLine(e phase.Event) string {
+	host, step := e.Host, string(e.Phase)+"/"+stepName(e)
+	if e.Kind == phase.PhaseDone {
+		host, step = "-", string(e.Phase)
+	}
+	line := e.Time.Format(time.TimeOnly) + " " + host + " " + step
+	if e.Kind == phase.Line {
+		return line + " | " + cli.Plain(e.Text)
+	}
+	line += " " + string(e.Kind)
+	if e.Duration > 0 {
+		line += " (" + cli.Took(e.Duration) + ")"
+	}
+	if e.Text != "" {
+		line += ": " + cli.Plain(e.Text)
+	}
+	if len(e.Changes) > 0 {
+		line += ": " + changesText(e.Changes)
+	}
+	return line
+}
+
+// changesText is what changes, without long values.
+func changesText(changes []phase.Change) string {
+	var out []string
+	for _, c := range changes {
+		text := c.String()
+		if strings.Contains(text, "\n") || len(text) > 120 {
+			text = c.What
+		}
+		out = append(out, cli.Plain(text))
+	}
+	return strings.Join(out, "; ")
+}
+
+// planText formats a plan, with differences line by line.
+func planText(p phase.Plan, color bool) string {
+	var b strings.Builder
+	hosts := map[string]bool{}
+	steps := 0
+	for _, s := range p.Steps {
+		if len(s.Changes) == 0 {
+			continue
+		}
+		steps++
+		hosts[s.Host] = true
+		b.WriteString(cli.Paint(color, cli.Bold, cli.Plain(s.ID)) + "  " + cli.Paint(color, cli.Dim, cli.Plain(s.Action)) + "\n")
+		for _, c := range s.Changes {
+			writeChange(&b, c, color)
+		}
+	}
+	if steps == 0 {
+		return fmt.Sprintf("nothing to do: all %d steps are up to date\n", len(p.Steps))
+	}
+	fmt.Fprintf(&b, "%d changes in %d of %d steps on %d hosts\n", p.Changes(), steps, len(p.Steps), len(hosts))
+	return b.String() + destructiveText(p, color)
+}
+
+// destructiveText lists what a plan destroys. It comes last, next to the prompt.
+func destructiveText(p phase.Plan, color bool) string {
+	var b strings.Builder
+	for _, s := range p.Destructive() {
+		for _, c := range s.Changes {
+			b.WriteString(cli.Paint(color, cli.Red, cli.Plain("DESTRUCTIVE on "+s.Host+": "+c.What)) + "\n")
+			b.WriteString("    will be lost: " + cli.Plain(c.Destroys) + "\n")
+		}
+	}
+	return b.String()
+}
+
+func writeChange(b *strings.Builder, c phase.Change, color bool) {
+	if !strings.Contains(c.To, "\n") && !strings.HasPrefix(c.To, "+") && !strings.HasPrefix(c.To, "-") {
+		b.WriteString("    " + cli.Plain(c.String()) + "\n")
+		return
+	}
+	from := ""
+	if c.From != "" {
+		from = " (" + c.From + ")"
+	}
+	b.WriteString("    " + cli.Plain(c.What+from) + "\n")
+	for line := range strings.Lines(c.To) {
+		line = cli.Plain(line)
+		switch {
+		case strings.HasPrefix(line, "+"):
+			line = cli.Paint(color, cli.Green, line)
+		case strings.HasPrefix(line, "-"):
+			line = cli.Paint(color, cli.Red, line)
+		}
+		b.WriteString("      " + line + "\n")
+	}
+}
+
+// resultText formats a result.
+func resultText(r phase.Result, color bool) string {
+	var b strings.Builder
+	width := 0
+	for _, p := range r.Phases {
+		width = max(width, len(p.Phase))
+	}
+	for _, p := range r.Phases {
+		fmt.Fprintf(&b, "%-*s  %7s  %s\n", width, p.Phase, cli.Took(p.Duration), countText(func(s phase.State) int { return p.Steps[s] }))
+	}
+	for _, f := range r.Failures {
+		writeFailure(&b, f, color)
+	}
+	word := cli.Paint(color, cli.Green, "done")
+	if len(r.Failures) > 0 {
+		word = cli.Paint(color, cli.Red, "failed")
+	} else if r.Count(phase.StateInterrupted) > 0 {
+		word = cli.Paint(color, cli.Yellow, "interrupted")
+	}
+	changes := 0
+	for _, c := range r.Changes() {
+		changes += len(c)
+	}
+	counts := countText(r.Count)
+	if counts == "" {
+		counts = "no steps"
+	}
+	fmt.Fprintf(&b, "%s after %s: %d changes; %s\n", word, cli.Took(r.Duration), changes, counts)
+	return b.String()
+}
+
+// countText says how many steps are in which state.
+func countText(count func(phase.State) int) string {
+	var out []string
+	for _, s := range []phase.State{
+		phase.StateDone, phase.StateUnchanged, phase.StateFailed, phase.StateBlocked, phase.StateInterrupted, phase.StateUndone, phase.StateUndoFailed,
+	} {
+		if n := count(s); n > 0 {
+			out = append(out, fmt.Sprintf("%d %s", n, s))
+		}
+	}
+	return strings.Join(out, ", ")
+}
+
+// writeFailure describes a failure, and what the user can do next.
+func writeFailure(b *strings.Builder, f phase.Failure, color bool) {
+	b.WriteString(cli.Paint(color, cli.Red, "failed: "+cli.Plain(f.Step)) + " on " + cli.Plain(f.Host) + "\n")
+	if f.Command != "" {
+		fmt.Fprintf(b, "    command: %s\n    exit status: %d\n", cli.Plain(f.Command), f.Code)
+	}
+	b.WriteString("    error: " + cli.Plain(f.Error) + "\n")
+	for _, line := range f.Tail {
+		b.WriteString("    | " + cli.Plain(line) + "\n")
+	}
+	switch {
+	case len(f.Undone) > 0:
+		b.WriteString("    rolled back: " + cli.Plain(strings.Join(f.Undone, ", ")) + "\n")
+	case len(f.NotUndone) == 0:
+		b.WriteString("    rolled back: nothing\n")
+	}
+	for _, n := range f.NotUndone {
+		b.WriteString("    " + cli.Paint(color, cli.Red, "not rolled back: ") + cli.Plain(n) + "\n")
+	}
+	b.WriteString("    hint: " + cli.Plain(f.Hint) + "\n")
+}

@@ -1,0 +1,357 @@
+// Package acl signs an organisation's ACL, distributes it among that organisation's gateways, and evaluates it for
+// operators (docs/policy.md). Package policy has the language, peers.Registry the current version, and package
+// reconcile enforces it.
+package acl
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	// syncPause lets many changes share one pass.
+	syncPause = 200 * time.Millisecond
+	// fetchTries is how many peers one pass asks, because a peer may advertise a version that it does not have.
+	fetchTries = 3
+)
+
+var errOtherOrganisation = errors.New("that is the policy of another organisation")
+
+// Listener receives the changes of the ACL. overlay/wiring.go implements it.
+type Listener interface {
+	// PolicyChanged reports that the registry may have a new ACL, to be enforced and advertised in the own record.
+	PolicyChanged()
+}
+
+// Reconciler is the part of reconcile.Reconciler that knows the routes and enforces the ACL.
+type Reconciler interface {
+	Owner(netip.Addr) (trust.GatewayID, bool)
+	Site() *site.Model
+	Desired() engine.Desired
+	Trigger()
+}
+
+// Host is the part of router.Host that has the counters of nftables.
+type Host interface{ CountHits() error }
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Self       *state.Identity
+	Report     *telemetry.Reporter
+	Registry   *peers.Registry
+	Peers      *peers.Table
+	API        *peerapi.API
+	Reconciler Reconciler
+	Host       Host
+	Meter      *Meter
+	Strict     bool // overlay.Config.Strict
+	Membership *membership.Service
+	Listener   Listener
+	Stopped    <-chan struct{} // closed when the mesh has ended
+}
+
+// Service keeps the ACL of this gateway current. Safe for concurrent use.
+type Service struct {
+	cfg     Config
+	trigger loop.Trigger
+
+	loadTrial sync.Once
+	trial     atomic.Pointer[trial] // as in the store; changed under Membership.HoldKeys
+
+	mu    sync.Mutex // guards local
+	local []policy.Rule
+}
+
+// New returns a Service.
+func New(cfg Config) *Service { return &Service{cfg: cfg, trigger: loop.NewTrigger()} }
+
+// Trigger reports that a peer may have a newer ACL, or that this gateway's certificate has changed.
+func (s *Service) Trigger() { s.trigger.Fire() }
+
+// Status is overlay.Policy.
+type Status struct {
+	Organisation string
+	Text         string
+	By           string
+	Time         time.Time
+	Behind       []string
+	TooOld       []string
+	Missing      string
+	Sites        map[string]string
+	Local        []string
+	RollbackAt   time.Time
+	Unconfirmed  bool
+}
+
+// Status returns the current ACL and the gateways of the organisation that do not enforce it.
+func (s *Service) Status() Status {
+	registry := s.cfg.Registry
+	p := registry.Policy()
+	out := Status{Text: p.Source, By: p.By, Time: p.Time, Sites: maps.Clone(p.Sites)}
+	for _, r := range registry.WithLocalRules(nil) {
+		out.Local = append(out.Local, r.Text)
+	}
+	out.Local = slices.Compact(out.Local)
+	if t, open := s.openTrial(); open {
+		out.RollbackAt = t.Deadline
+	}
+	out.Unconfirmed = !out.RollbackAt.IsZero() || s.unconfirmedElsewhere()
+	if err := registry.PolicyMissing(); err != nil {
+		out.Missing = err.Error()
+	}
+	for _, r := range registry.Members() {
+		switch name := r.Chain.Certificate.Gateway; {
+		case r.ID == s.cfg.Self.ID:
+			out.Organisation = registry.OrganisationOf(r)
+		case !registry.SameOrganisation(r):
+		case r.Capabilities&record.EnforcesACL == 0:
+			out.TooOld = append(out.TooOld, name)
+		case p.Stamp.After(r.Policy):
+			out.Behind = append(out.Behind, name)
+		}
+	}
+	return out
+}
+
+// mesh returns the members that a policy is checked against.
+func (s *Service) mesh() policy.Mesh {
+	m := policy.Mesh{Organisation: s.cfg.Registry.OwnOrganisation(), Internet: site.Internet}
+	for _, r := range s.cfg.Registry.MembersOfAllSites() {
+		m.Members = append(m.Members, s.cfg.Registry.PolicyMember(s.member(r)))
+	}
+	return m
+}
+
+// parse reads an ACL and binds its sites. A site stays with the organisation that it has in the current ACL, unless the
+// operator had written that organisation and has removed it.
+func (s *Service) parse(file, text string) (*policy.File, error) {
+	f, err := policy.ParseFile(file, plaintext.Typed(text))
+	if err != nil {
+		return nil, err
+	}
+	owners := make(map[string]string)
+	for _, r := range s.cfg.Registry.MembersOfAllSites() {
+		owners[r.Chain.Certificate.Site] = s.cfg.Registry.OrganisationOf(r)
+	}
+	current := s.cfg.Registry.Policy()
+	bound := maps.Clone(current.Sites)
+	if written, err := policy.ParseFile(file, current.Source); err == nil {
+		maps.DeleteFunc(bound, func(site, _ string) bool { return written.Sites[site] != "" })
+	}
+	f.Bind(func(site string) string { return cmp.Or(bound[site], owners[site]) })
+	return f, nil
+}
+
+// Check returns the syntax errors and failed tests of an ACL, and warnings about rules without effect.
+func (s *Service) Check(file, text string) (warnings []string, err error) {
+	_, warnings, err = s.check(file, text)
+	return warnings, err
+}
+
+// check also returns the text to be signed.
+func (s *Service) check(file, text string) (signed string, warnings []string, _ error) {
+	f, err := s.parse(file, text)
+	if err != nil {
+		return "", nil, err
+	}
+	if warnings, err = f.Check(s.mesh()); err != nil {
+		return "", warnings, err
+	}
+	if strings.TrimSpace(text) != "" && !(policy.Filter{Rules: f.Rules}).Denies() {
+		warnings = append(warnings, file+`: no rule denies anything, so only gateways with "strict: true" restrict connections; end with: deny from any to any`)
+	}
+	signed, err = f.Signed()
+	return signed, warnings, err
+}
+
+// SetLocal replaces the rules that precede the signed ACL.
+func (s *Service) SetLocal(lines []string) error {
+	rules, err := policy.ParseLocal(s.cfg.Registry.OwnOrganisation(), lines)
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !slices.Equal(s.local, rules) {
+		s.cfg.Report.Audit(telemetry.Policy, s.cfg.Self.Certificate().Gateway, "", "its %d local rules are in effect (SHA-256 %x)",
+			len(lines), sha256.Sum256([]byte(strings.Join(lines, "\n"))))
+	}
+	s.local = rules
+	s.cfg.Registry.SetLocalPolicy(rules, s.cfg.Strict)
+	s.Trigger()
+	return nil
+}
+
+// checkLocal returns an error for the first local rule that has no effect in the mesh as it is now.
+func (s *Service) checkLocal() error {
+	s.mu.Lock()
+	local := s.local
+	s.mu.Unlock()
+	if len(local) == 0 {
+		return nil
+	}
+	warnings := s.mesh().Warnings(local)
+	if len(warnings) == 0 {
+		return nil
+	}
+	first := slices.Min(slices.Collect(maps.Keys(warnings)))
+	return fmt.Errorf("%s: %s", local[first].Place(), warnings[first])
+}
+
+// Set signs a new ACL and makes it the current one. Only an issuer can. Unless confirmWithin is zero, it is rolled
+// back if Confirm is not called in time.
+func (s *Service) Set(text string, confirmWithin time.Duration) error {
+	defer s.cfg.Membership.HoldKeys()() // also gives each version a later time
+	if err := loop.Closed(s.cfg.Stopped); err != nil {
+		return err
+	}
+	if s.cfg.Membership.Issuer() == nil {
+		return ca.ErrNotIssuer
+	}
+	signed, _, err := s.check("policy", text)
+	if err != nil {
+		return err
+	}
+	last := s.cfg.Registry.Policy().Time
+	for _, r := range s.cfg.Registry.Issuers() { // also replaces a version that no gateway can fetch any more
+		if r.Policy.Epoch() == s.cfg.Self.Root.Epoch() {
+			last = state.Latest(last, r.Policy.Time())
+		}
+	}
+	next := trust.Policy{Text: signed, By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)).Truncate(time.Second)}
+	if confirmWithin != 0 {
+		return s.signOnTrial(next, confirmWithin)
+	}
+	return s.sign(next, s.cfg.Registry.StorePolicy)
+}
+
+// sign signs an ACL and gives it to the registry through accept.
+func (s *Service) sign(next trust.Policy, accept func(raw []byte) error) error {
+	issuer := s.cfg.Membership.Issuer()
+	if issuer == nil {
+		return ca.ErrNotIssuer
+	}
+	raw, err := issuer.SignPolicy(next)
+	if err != nil {
+		return err
+	}
+	defer s.cfg.Listener.PolicyChanged()
+	return accept(raw)
+}
+
+// Run fetches the ACL from peers whose records advertise a newer one, with exponential backoff, until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	denying, triggered := false, time.Now()
+	for backoff := time.Second; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.trigger:
+			backoff, triggered = time.Second, time.Now()
+		case <-time.After(min(backoff, s.superviseTrial())):
+			backoff = min(2*backoff, loop.Upkeep)
+		}
+		err := s.update(ctx)
+		if err != nil && time.Since(triggered) < peers.PolicyTransit { // so that the gateway fails closed on time
+			backoff = time.Second
+		}
+		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", err)
+		s.cfg.Report.WarnIf("policy signers", "the ACL does not follow the list of its signers", s.cfg.Registry.CheckSigners())
+		s.cfg.Report.WarnIf("local rules", "a rule in acl has no effect", s.checkLocal())
+		missing := s.cfg.Registry.PolicyMissing()
+		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
+			"(bring back a gateway that has it, or run meshd policy set on an issuer)", missing)
+		if denying != (missing != nil) {
+			denying = !denying
+			s.cfg.Reconciler.Trigger()
+		}
+		s.reportRollbacks(ctx)
+		loop.Sleep(ctx, syncPause)
+	}
+}
+
+func (s *Service) update(ctx context.Context) (err error) {
+	current, root, issues := s.cfg.Registry.Policy().Policy, s.cfg.Self.Root, s.cfg.Membership.Issuer() != nil
+	if current.Raw != nil && current.Delegation.Epoch < root.Epoch() && issues {
+		// Gateways refuse an ACL that was signed under a replaced root CA, so sign it again.
+		if current.Time.After(s.cfg.Self.Now()) { // an attacker with the old key may have set the latest possible time
+			current.Time = s.cfg.Self.Now()
+		}
+		defer s.Trigger()
+		return s.sign(current, s.cfg.Registry.OfferPolicy)
+	}
+	ahead := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
+		newer := r.Policy.After(current.Stamp) || issues && root.MissedPolicy(r.Policy, current.Stamp)
+		return !newer || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
+	})
+	for _, r := range peers.Sample(ahead, fetchTries) {
+		if err = s.fetch(ctx, r); err == nil {
+			s.cfg.Listener.PolicyChanged()
+			s.Trigger()
+			break
+		}
+	}
+	return err
+}
+
+func (s *Service) fetch(ctx context.Context, from *record.Record) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*peerapi.Timeout)
+	defer cancel()
+	name := from.Chain.Certificate.Gateway
+	resp, err := s.cfg.API.Ask(ctx, from.ID, peerapi.Request{Op: peerapi.OpPolicy})
+	if err == nil {
+		if err = s.accept(resp.Object); err == nil {
+			return nil
+		}
+		s.cfg.Report.Count("policy.refused")
+		s.cfg.Report.Refuse(name, "%v", err)
+	}
+	return fmt.Errorf("from %s: %w", name, err)
+}
+
+// accept makes a fetched ACL the current one. An issuer signs it again if a recovery has missed it.
+func (s *Service) accept(raw []byte) error {
+	err := s.cfg.Registry.OfferPolicy(raw)
+	if err == nil || s.cfg.Membership.Issuer() == nil {
+		return err
+	}
+	defer s.cfg.Membership.HoldKeys()() // a recovery that is still running may declare the old keys stolen
+	if missed, ok := s.cfg.Registry.MissedPolicy(raw); ok {
+		return s.sign(missed, s.cfg.Registry.OfferPolicy)
+	}
+	return err
+}
+
+// HandlePolicy answers peerapi.OpPolicy, for gateways of this organisation only.
+func (s *Service) HandlePolicy(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
+	if r, ok := s.cfg.Registry.Get(from); !ok || !s.cfg.Registry.SameOrganisation(r) {
+		s.cfg.Report.Count("api.refused")
+		return errOtherOrganisation
+	}
+	resp.Object = s.cfg.Registry.Policy().Raw
+	return nil
+}

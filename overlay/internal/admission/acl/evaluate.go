@@ -1,0 +1,201 @@
+package acl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// ErrInvalidFlow is overlay.ErrInvalidFlow.
+var ErrInvalidFlow = errors.New("invalid flow")
+
+// Evaluate asks the gateway of a flow's destination, which may be this one, whether its ACL allows the flow.
+func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict, error) {
+	f.From, f.To = f.From.Unmap(), f.To.Unmap()
+	flow, err := parseFlow(f)
+	if err != nil {
+		return peerapi.Verdict{}, err
+	}
+	at, err := s.judgeOf(f)
+	if err != nil {
+		return peerapi.Verdict{}, err
+	}
+	// A leaf may have no session with this gateway, and knows few sources. Its rules are those of its organisation.
+	if at.Leaf() && at.ID != s.cfg.Self.ID && s.cfg.Registry.SameOrganisation(at) && at.Capabilities&record.HasLocalACL == 0 {
+		return s.verdictAt(at, s.cfg.Registry.SignedRules(), flow)
+	}
+	req, resp := peerapi.Request{Op: peerapi.OpVerdict, Flow: f}, peerapi.Response{}
+	if at.ID == s.cfg.Self.ID {
+		err = s.HandleVerdict(ctx, at.ID, req, &resp)
+	} else if resp, err = s.cfg.API.Ask(ctx, at.ID, req); err != nil {
+		err = fmt.Errorf("no verdict from %s: %s", at.Chain.Certificate.Gateway, peerapi.Explain(err))
+	}
+	resp.Verdict.Gateway, resp.Verdict.Organisation = at.Chain.Certificate.Gateway, s.cfg.Registry.OrganisationOf(at)
+	return resp.Verdict, err
+}
+
+// HandleVerdict answers peerapi.OpVerdict. Another organisation may ask only about flows from its own sites.
+func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	registry := s.cfg.Registry
+	flow, err := parseFlow(req.Flow)
+	if err != nil {
+		return err
+	}
+	source, err := s.gatewayOf(flow.From)
+	if err != nil {
+		return err
+	}
+	if r, ok := registry.Get(from); !ok || !registry.SameOrganisation(r) && !r.Chain.Delegation.Kin(source.Chain.Delegation) {
+		s.cfg.Report.Count("api.refused")
+		return errOtherOrganisation
+	}
+	resp.Verdict = s.match(registry.Rules(), flow, s.member(source), s.cfg.Reconciler.Site().Self)
+	return nil
+}
+
+// Try evaluates an ACL that is not in effect, as the gateway of a flow's destination would. It knows the local
+// rules of this gateway only.
+func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error) {
+	f.From, f.To = f.From.Unmap(), f.To.Unmap()
+	flow, invalid := parseFlow(f)
+	draft, syntax := s.parse(file, text)
+	at, noDestination := s.judgeOf(f)
+	if err := cmp.Or(invalid, syntax, noDestination); err != nil {
+		return peerapi.Verdict{}, err
+	}
+	if !s.cfg.Registry.SameOrganisation(at) {
+		return peerapi.Verdict{}, fmt.Errorf("%w: %v belongs to organisation %s, which has its own policy", ErrInvalidFlow, f.To, s.cfg.Registry.OrganisationOf(at))
+	}
+	rules := draft.Rules
+	if at.ID == s.cfg.Self.ID {
+		rules = s.cfg.Registry.WithLocalRules(rules)
+	}
+	return s.verdictAt(at, rules, flow)
+}
+
+// verdictAt evaluates rules in place of another member.
+func (s *Service) verdictAt(at *record.Record, rules []policy.Rule, flow policy.Flow) (peerapi.Verdict, error) {
+	source, err := s.gatewayOf(flow.From)
+	if err != nil {
+		return peerapi.Verdict{}, err
+	}
+	verdict := s.match(rules, flow, s.member(source), s.member(at))
+	verdict.Gateway, verdict.Organisation = at.Chain.Certificate.Gateway, s.cfg.Registry.OrganisationOf(at)
+	return verdict, nil
+}
+
+// Permits reports whether the ACL of this site allows a flow that comes from a gateway.
+func (s *Service) Permits(from *record.Record, f peerapi.Flow) bool {
+	flow, err := parseFlow(f)
+	return err == nil && s.match(s.cfg.Registry.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self).Allow
+}
+
+// PermitsInternet reports whether the ACL of this exit allows a member any TCP or UDP flow to the internet.
+func (s *Service) PermitsInternet(from *record.Record) bool {
+	registry, self := s.cfg.Registry, s.cfg.Reconciler.Site().Self
+	sender := registry.PolicyMember(s.member(from))
+	filter := policy.At(registry.PolicyMember(self), registry.Rules(), []policy.Member{sender})
+	if !filter.Denies() {
+		return true
+	}
+	public := slices.DeleteFunc(slices.Concat(self.Granted, s.cfg.Reconciler.Desired().Held), func(p netip.Prefix) bool { return p.Addr().IsPrivate() })
+	return self.Exit != 0 && filter.AllowsAny(sender.Prefixes, cidr.Difference(site.Internet, public))
+}
+
+// member returns the member of a record. For this gateway it has all attached peers, which a record may not.
+func (s *Service) member(r *record.Record) site.Member {
+	if r.ID == s.cfg.Self.ID {
+		return s.cfg.Reconciler.Site().Self
+	}
+	return site.MemberOf(r)
+}
+
+// match returns what rules decide at a gateway about a flow that comes through source.
+func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.Member) peerapi.Verdict {
+	sender := s.cfg.Registry.PolicyMember(source)
+	sender.Prefixes = []netip.Prefix{cidr.Host(flow.From)}
+	filter := policy.At(s.cfg.Registry.PolicyMember(at), rules, []policy.Member{sender})
+	switch {
+	case source.ID != at.ID && (!source.SharesLAN(at.Placement) || flow.From == source.Overlay || flow.To == at.Overlay):
+	case s.attachedPeer(source, flow.From) != s.attachedPeer(at, flow.To):
+		filter = filter.Inside()
+	default:
+		return peerapi.Verdict{Allow: true, Rule: "both are at one site"}
+	}
+	rule := filter.Match(flow)
+	return peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule matches")}
+}
+
+// attachedPeer returns the prefix or tunnel address of an attached peer that has an address of a member's site, or the
+// zero prefix.
+func (s *Service) attachedPeer(m site.Member, addr netip.Addr) netip.Prefix {
+	model := s.cfg.Reconciler.Site()
+	if m.Site != model.Self.Site {
+		model = &site.Model{Self: m}
+	}
+	at := model.Locate(addr)
+	if at.Kind != site.AttachedPeer {
+		return netip.Prefix{}
+	}
+	if i := slices.IndexFunc(at.Member.Attached, func(a record.Attached) bool { return a.Prefix.Contains(addr) }); i >= 0 {
+		return at.Member.Attached[i].Prefix
+	}
+	return cidr.Host(addr)
+}
+
+// judgeOf returns the record of the gateway whose rules a flow meets: that of its destination, or that of its source if
+// it leads from an attached peer to a LAN of this site. For the internet it is this gateway's exit.
+func (s *Service) judgeOf(f peerapi.Flow) (*record.Record, error) {
+	model := s.cfg.Reconciler.Site()
+	if to := model.Locate(f.To); model.Locate(f.From).Kind == site.AttachedPeer && to.Kind == site.Network && !to.Member.Standalone && !model.Self.Standalone {
+		return s.gatewayOf(f.From)
+	}
+	r, err := s.gatewayOf(f.To)
+	exit := s.cfg.Reconciler.Desired().Exit.Peer
+	if model.Self.Exit != 0 {
+		exit = s.cfg.Self.ID
+	}
+	if at, ok := s.cfg.Registry.Get(exit); ok && err != nil && site.IsInternet(f.To) {
+		return at, nil
+	}
+	return r, err
+}
+
+// gatewayOf returns the record of the gateway to which addr is routed.
+func (s *Service) gatewayOf(addr netip.Addr) (*record.Record, error) {
+	id, routed := s.cfg.Reconciler.Owner(addr)
+	if at := s.cfg.Reconciler.Site().Locate(addr); at.Kind == site.AttachedPeer || !routed && at.Member != nil {
+		id, routed = at.Member.ID, true
+	}
+	if r, ok := s.cfg.Registry.Get(id); ok && routed {
+		return r, nil
+	}
+	for _, r := range s.cfg.Registry.Directory().Leaves(addr.String()) {
+		if s.cfg.Registry.IsMember(r) { // a leaf without a session
+			return r, nil
+		}
+	}
+	return nil, fmt.Errorf("no route of the mesh leads to %v: %w", addr, peers.ErrUnknownGateway)
+}
+
+func parseFlow(f peerapi.Flow) (policy.Flow, error) {
+	protocol, err := policy.ParseProtocol(f.Protocol)
+	if err == nil && protocol.HasPorts() != (f.Port != 0) {
+		err = errors.New("want a port for tcp, udp and sctp, and none for icmp")
+	}
+	if err != nil {
+		return policy.Flow{}, fmt.Errorf("%w: %w", ErrInvalidFlow, err)
+	}
+	return policy.Flow{From: f.From, To: f.To, Protocol: protocol, Port: f.Port}, nil
+}

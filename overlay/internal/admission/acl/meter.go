@@ -1,0 +1,116 @@
+package acl
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Meter is the policy.Observer of a gateway: it has the hit counters, and logs denials. Safe for concurrent use.
+type Meter struct {
+	report *telemetry.Reporter
+	limit  *rate.Limiter
+	stale  loop.Trigger // the counters should be read
+
+	mu   sync.Mutex // guards hits
+	hits map[line]uint64
+}
+
+// line names all rules of one line, across changes of other lines.
+type line struct {
+	number int
+	text   string
+}
+
+// NewMeter returns a Meter without hits.
+func NewMeter(report *telemetry.Reporter) *Meter {
+	return &Meter{report: report, limit: rate.NewLimiter(policy.DenialsPerSecond, policy.DenialBurst), stale: loop.NewTrigger(), hits: make(map[line]uint64)}
+}
+
+// Hit implements policy.Observer.
+func (m *Meter) Hit(r policy.Rule, packets uint64) {
+	if !r.Allow {
+		m.report.Add("acl.denied", packets)
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.hits[line{r.Line, r.Text}] += packets; len(m.hits) > 4*policy.MaxRules {
+		m.stale.Fire() // forgets the lines of earlier policies
+	}
+}
+
+// Denied implements policy.Observer.
+func (m *Meter) Denied(c policy.Flow, r policy.Rule) {
+	if m.stale.Fire(); !m.limit.Allow() {
+		return
+	}
+	rule := r.Text
+	if r.Allow { // the rules have changed since the kernel reported the packet
+		rule = "unknown"
+	} else if r.Line != 0 {
+		rule = fmt.Sprintf("line %d: %s", r.Line, r.Text)
+	}
+	m.report.Log.Info("denied by the acl", "from", c.From, "to", c.To, "protocol", c.Protocol.String(), "port", c.Port, "rule", rule)
+}
+
+// Hits is overlay.RuleHits.
+type Hits struct {
+	Line    int
+	Rule    string
+	Packets uint64
+}
+
+// keep returns the counters of some rules, and forgets all others.
+func (m *Meter) keep(rules []policy.Rule) (out []Hits) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	listed := make(map[line]bool)
+	for _, r := range rules {
+		if l := (line{r.Line, r.Text}); !listed[l] {
+			listed[l], out = true, append(out, Hits{r.Line, r.Text, m.hits[l]})
+		}
+	}
+	maps.DeleteFunc(m.hits, func(l line, _ uint64) bool { return !listed[l] })
+	return out
+}
+
+// Hits returns a counter for each line of the rules that this gateway enforces, in their order.
+func (s *Service) Hits() ([]Hits, error) {
+	err := s.cfg.Host.CountHits()
+	return s.cfg.Meter.keep(s.cfg.Registry.Rules()), err
+}
+
+const (
+	// countPause follows a reported denial. It is longer than the gap between two reports, so the counters then
+	// include the denials that the kernel has not reported.
+	countPause = 2 * time.Second / policy.DenialsPerSecond
+	// countShare bounds the CPU time for long policies: the pause is this many times the duration of the last reading.
+	countShare = 50
+)
+
+// RunCounters keeps the counter of denied packets in the status current, until ctx ends.
+func (s *Service) RunCounters(ctx context.Context) error {
+	for pause := countPause; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.cfg.Meter.stale:
+		}
+		if !loop.Sleep(ctx, pause) {
+			return nil
+		}
+		began := time.Now()
+		if _, err := s.Hits(); err != nil {
+			s.cfg.Report.Log.Debug("cannot read the hit counters", "err", err)
+		}
+		pause = max(countPause, countShare*time.Since(began))
+	}
+}

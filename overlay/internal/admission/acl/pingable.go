@@ -1,0 +1,105 @@
+package acl
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// Pingable returns those of hosts that this gateway may ping for a requester: the hosts that the ACL of their site
+// would let the requester ping itself. It asks the gateways whose rules it does not have, and leaves out
+// the hosts of one that does not answer.
+func (s *Service) Pingable(ctx context.Context, requester trust.GatewayID, hosts []netip.Addr) (allowed []netip.Addr) {
+	if requester == s.cfg.Self.ID { // the destination filters this gateway's packets
+		return hosts
+	}
+	from, ok := s.cfg.Registry.Get(requester)
+	if !ok {
+		return nil
+	}
+	foreign := make(map[*record.Record][]netip.Addr)
+	for at, hosts := range s.byGateway(hosts) {
+		switch {
+		case at.ID != s.cfg.Self.ID && at.Capabilities&record.HasLocalACL != 0:
+			foreign[at] = hosts
+		case s.cfg.Registry.SameOrganisation(at):
+			allowed = append(allowed, s.mayPing(from, at, hosts)...)
+		case at.Policy == (trust.PolicyStamp{}):
+			allowed = append(allowed, hosts...)
+		default:
+			foreign[at] = hosts
+		}
+	}
+	gateways := slices.Collect(maps.Keys(foreign))
+	for i, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout/2, gateways, func(i int) peerapi.Request {
+		return peerapi.Request{Op: peerapi.OpPingable, Object: requester[:], Hosts: foreign[gateways[i]]}
+	}) {
+		allowed = append(allowed, slices.DeleteFunc(foreign[gateways[i]], func(host netip.Addr) bool {
+			return !slices.Contains(result.Response.Hosts, host)
+		})...)
+	}
+	return allowed
+}
+
+// HandlePingable answers peerapi.OpPingable. It names only hosts that the asking gateway may ping too, so that it
+// reveals nothing about the others.
+func (s *Service) HandlePingable(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	var id trust.GatewayID
+	if len(req.Object) != len(id) || len(req.Hosts) > peerapi.MaxHosts {
+		return fmt.Errorf("want the ID of a gateway and up to %d hosts", peerapi.MaxHosts)
+	}
+	asker, known := s.cfg.Registry.Get(from)
+	requester, ok := s.cfg.Registry.Get(trust.GatewayID(req.Object))
+	if !known || !ok {
+		return peers.ErrUnknownGateway
+	}
+	for at, hosts := range s.byGateway(req.Hosts) {
+		if s.cfg.Registry.SameOrganisation(at) {
+			resp.Hosts = append(resp.Hosts, s.mayPing(requester, at, s.mayPing(asker, at, hosts))...)
+		}
+	}
+	return nil
+}
+
+// byGateway groups hosts by the gateway to which they are routed, and leaves out those that have none.
+func (s *Service) byGateway(hosts []netip.Addr) map[*record.Record][]netip.Addr {
+	out := make(map[*record.Record][]netip.Addr)
+	for _, host := range hosts {
+		if at, err := s.gatewayOf(host); err == nil {
+			out[at] = append(out[at], host)
+		}
+	}
+	return out
+}
+
+// mayPing returns the hosts behind gateway at, which is of this organisation, that every address of gateway from may
+// ping. Without a grant in the host's address family, from has its overlay address only.
+func (s *Service) mayPing(from, at *record.Record, hosts []netip.Addr) []netip.Addr {
+	if site.PlacementOf(from).SharesLAN(site.PlacementOf(at)) {
+		return hosts
+	}
+	granted, overlay := from.Chain.Certificate.Prefixes(), cidr.Host(from.Overlay)
+	registry := s.cfg.Registry
+	rules := registry.SignedRules()
+	if at.ID == s.cfg.Self.ID {
+		rules = registry.WithLocalRules(rules)
+	}
+	filter := policy.At(registry.PolicyMember(s.member(at)), rules, []policy.Member{registry.PolicyMember(s.member(from))})
+	return slices.DeleteFunc(slices.Clone(hosts), func(host netip.Addr) bool {
+		sources := slices.DeleteFunc(slices.Clone(granted), func(p netip.Prefix) bool { return p.Addr().Is4() != host.Is4() })
+		if len(sources) == 0 {
+			sources = append(sources, overlay)
+		}
+		return slices.ContainsFunc(sources, func(p netip.Prefix) bool { return !filter.AllowsPing(p, host) })
+	})
+}

@@ -1,0 +1,210 @@
+package ca
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// successorLead is how far the generation of a new machine is ahead of the last one with its name. The old machine
+// is renewed until the new one runs, or longer behind a partition, and must not supersede it by that.
+const successorLead = 10000
+
+var errRemoved = errors.New("these keys were removed from the mesh; join with an empty state directory")
+
+// certifyRequest says what a certificate is for.
+type certifyRequest struct {
+	gateway, site string
+	prefixes      []netip.Prefix
+	identity      trust.IdentityKey
+	origin        trust.IdentityKey // the identity with which the gateway joined; zero means identity
+	relay         bool
+	roles         []trust.Role // of the ticket, for the first certificate
+	ticket        [16]byte     // zero means none
+	ephemeral     bool
+	leaf          bool
+	use           uint64
+	address       netip.Prefix
+}
+
+// Renew signs the next certificate for the holder of a chain, which may have expired up to state.RenewalGrace ago.
+// Name, site and permissions stay; the grants follow the ledger.
+func (i *Issuer) Renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
+	return i.RenewAs(chain, chain.Certificate.Identity, now)
+}
+
+// RenewAs is Renew for a new identity key. The old one is renewed too, until the member has shown the new one.
+func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (next trust.Chain, err error) {
+	c, origin := chain.Certificate, originOf(chain.Certificate)
+	if c.Leaf {
+		return i.renewLeaf(chain, identity, now)
+	}
+	err = i.update(now, func(l *ledger) error {
+		if c.Ephemeral {
+			next, err = i.renewEphemeralLocked(chain, identity, now)
+			return err
+		}
+		if !i.renewsLocked(chain) {
+			return errors.New("certificate was issued by another key")
+		}
+		if i.sharesLedger(chain.Delegation) {
+			l.learn(c, now)
+		}
+		if err := i.checkRenewalLocked(chain, identity, now); err != nil {
+			return err
+		}
+		m := l.members.rows[origin]
+		req := certifyRequest{gateway: m.Gateway, site: m.Site, prefixes: i.nextGrantsLocked(m, c, now), identity: identity, relay: m.Relay, ticket: c.Ticket, use: c.Use}
+		if slices.Contains(req.prefixes, c.Address) {
+			req.address = c.Address
+		}
+		if key(identity) != origin {
+			req.origin = trust.IdentityKey(origin)
+		}
+		if next, err = i.signLocked(req, max(m.Generation, c.Generation)+1, now); err != nil {
+			return err
+		}
+		signed := &member{Generation: next.Certificate.Generation, Until: next.Certificate.NotAfter.UTC(), Grants: make(map[netip.Prefix]grant)}
+		for _, g := range next.Certificate.Grants {
+			signed.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].Turn, Number: g.Number}
+		}
+		l.members.put(origin, signed)
+		return nil
+	})
+	if err != nil {
+		return trust.Chain{}, err
+	}
+	return next, nil
+}
+
+// checkRenewalLocked refuses the holder of a chain that is no longer a member.
+func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKey, now time.Time) error {
+	l, c := i.ledger, chain.Certificate
+	m, expired := l.members.rows[originOf(c)], now.After(c.NotAfter.Add(trust.Tolerance))
+	if m == nil || m.removed() || l.members.rows[key(identity)].removed() || l.members.rows[key(c.Identity)].removed() ||
+		expired && c.Generation <= l.removedNames.rows[c.Gateway].Generation {
+		return errRemoved
+	}
+	if now.After(c.NotAfter.Add(state.RenewalGrace)) && !i.isOwn(c) {
+		return fmt.Errorf("the certificate of %s expired more than a year ago; join with a new ticket", c.Gateway)
+	}
+	// Until its successor runs, a replaced machine is renewed, but not early: that would use up the successor's lead.
+	holder, aged := l.members.rows[l.holders()[m.Gateway]], now.Sub(c.NotBefore) >= c.NotAfter.Sub(c.NotBefore)/3
+	standsIn := holder != nil && !holder.Ran && aged && holder.Generation > max(m.Generation, c.Generation)+1
+	if m.ended() || holder != m && !standsIn || m.Identity != key(c.Identity) && m.Identity != key(identity) {
+		return fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
+	}
+	return nil
+}
+
+// isOwn reports whether a certificate is for the gateway that has this issuing key.
+func (i *Issuer) isOwn(c *trust.Certificate) bool {
+	identity, err := state.LoadSigningKey(i.cfg.Store, state.FileIdentity)
+	return err == nil && state.PublicKey(identity) == c.Identity
+}
+
+// certifyLocked signs the first certificate of a gateway, and makes it a member.
+func (i *Issuer) certifyLocked(req certifyRequest, now time.Time) (trust.Chain, error) {
+	l, origin := i.ledger, key(req.identity)
+	if l.members.rows[origin].ended() || i.IsRevoked(req.identity) {
+		return trust.Chain{}, errRemoved
+	}
+	generation := l.removedNames.rows[req.gateway].Generation
+	for other, m := range l.members.rows {
+		if other == origin || m.Gateway == req.gateway {
+			generation = max(generation, m.Generation)
+		}
+	}
+	if generation > 0 {
+		generation += successorLead
+	}
+	chain, err := i.signLocked(req, generation+1, now)
+	if err != nil {
+		return trust.Chain{}, err
+	}
+	l.members.put(origin, l.members.rows[origin].differences(chain.Certificate, now))
+	return chain, nil
+}
+
+// signLocked signs a certificate. It allocates the numbers of its grants and changes no row.
+func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time) (trust.Chain, error) {
+	lifetime := cmp.Or(i.cfg.Lifetime, CertificateLifetime)
+	if req.ephemeral {
+		lifetime = EphemeralLifetime
+	}
+	begin := state.Latest(now.Add(-lifetime/(CertificateLifetime/Backdate)), i.delegation.NotBefore)
+	c := trust.Certificate{
+		Gateway:    req.gateway,
+		Site:       req.site,
+		Identity:   req.identity,
+		Generation: generation,
+		NotBefore:  begin.Truncate(time.Second),
+		NotAfter:   now.Add(lifetime).Truncate(time.Second),
+		Ticket:     req.ticket,
+		Origin:     req.origin,
+		Ephemeral:  req.ephemeral,
+		Use:        req.use,
+		Address:    req.address,
+		Leaf:       req.leaf,
+	}
+	if c.NotAfter.After(i.delegation.NotAfter) {
+		c.NotAfter = i.delegation.NotAfter
+	}
+	m := &member{terms: terms{Site: req.site, Relay: req.relay}}
+	if row := i.ledger.members.rows[key(cmp.Or(req.origin, req.identity))]; row != nil && row.Site == req.site {
+		m.Roles = row.Roles
+	}
+	m.Roles = m.Roles.join(m.Roles.changes(req.roles, true, now))
+	i.setRolesLocked(&c, m)
+	if _, err := rand.Read(c.Serial[:]); err != nil {
+		return trust.Chain{}, err
+	}
+	for _, p := range cidr.Sorted(req.prefixes) {
+		c.Grants = append(c.Grants, trust.Grant{Prefix: p, Number: i.grantNumberLocked(key(cmp.Or(req.origin, req.identity)), req.site, p, now)})
+	}
+	signed, err := c.Sign(i.cfg.Root.ID(), i.delegation, i.key)
+	if err != nil {
+		return trust.Chain{}, err
+	}
+	chain := trust.Chain{Delegation: i.delegation, Certificate: signed}
+	return chain, i.cfg.Root.VerifyChain(chain, now)
+}
+
+// sharesLedger reports whether d delegates to this issuer or to another of the same organisation and root CA epoch.
+func (i *Issuer) sharesLedger(d *trust.Delegation) bool {
+	return d.Kin(i.delegation) && d.Epoch == i.delegation.Epoch && i.cfg.Root.VerifyDelegation(d) == nil
+}
+
+// Renews reports whether this issuer accepts a chain for renewal. A replaced key may have been stolen, so a
+// certificate that it signed counts only for an identity that the recovery kept, and only the ledger says for what.
+func (i *Issuer) Renews(chain trust.Chain) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.renewsLocked(chain)
+}
+
+func (i *Issuer) renewsLocked(chain trust.Chain) bool {
+	c, d := chain.Certificate, chain.Delegation
+	m := i.ledger.members.rows[originOf(c)]
+	return i.sharesLedger(d) || d.Kin(i.delegation) && d.Epoch < i.delegation.Epoch && m != nil && m.Identity == key(c.Identity) && i.cfg.Root.VerifyDelegation(d) == nil
+}
+
+// CarriedOver reports whether the last recovery kept a certificate of the replaced root CA.
+func (i *Issuer) CarriedOver(chain trust.Chain) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return bool(i.ledger.carried.rows[chainKey(chain)]) || chain.Delegation.Epoch < i.delegation.Epoch && i.renewsLocked(chain)
+}
+
+// NotYetValid reports whether peers, with their clock skew, may find that a certificate is not valid yet.
+func NotYetValid(c *trust.Certificate, now time.Time) bool {
+	return now.Before(c.NotBefore.Add(-trust.Tolerance / 2))
+}

@@ -1,0 +1,218 @@
+package ca
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// WidenRequest is overlay.WidenRequest.
+type WidenRequest struct {
+	Gateway  string
+	Site     string
+	Prefixes []netip.Prefix
+	Roles    Roles
+}
+
+// GrantChange is overlay.Widened.
+type GrantChange struct {
+	Gateway  string
+	Site     string
+	Prefixes []netip.Prefix
+	Added    []netip.Prefix
+	Pending  error
+
+	Roles, ChangedRoles Roles
+}
+
+var errNotRunning = errors.New("this gateway does not run; the member is told when it does")
+
+// WidenOffline is Issuer.Widen for the store of a gateway that is not running. If that gateway is the member, it
+// also gets its new certificate.
+func WidenOffline(store state.Store, req WidenRequest) (GrantChange, error) {
+	return offline(store, func(self *state.Identity, i *Issuer) (GrantChange, error) {
+		now := self.Now()
+		out, identity, err := i.Widen(req, now)
+		if err != nil {
+			return GrantChange{}, err
+		}
+		if identity != self.Certificate().Identity {
+			out.Pending = errNotRunning
+			return out, nil
+		}
+		if len(cidr.Without(out.Prefixes, self.Granted())) == 0 && i.HasCurrentRoles(self.Certificate()) {
+			return out, nil
+		}
+		chain, err := i.Renew(self.Chain(), now)
+		if err != nil {
+			return out, err
+		}
+		return out, self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw())
+	})
+}
+
+// Widen adds prefixes and roles to a member's entry in the ledger, from which its next certificate is made. It also returns
+// the member's identity.
+func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.IdentityKey, error) {
+	var none trust.IdentityKey
+	if len(req.Prefixes)+len(req.Roles.list()) == 0 {
+		return GrantChange{}, none, errors.New("widen grant: want at least one prefix or role")
+	}
+	for _, p := range req.Prefixes {
+		if err := trust.CheckGrant(p, trust.OverlayBlock(i.cfg.Root.ID())); err != nil {
+			return GrantChange{}, none, err
+		}
+	}
+	var out GrantChange
+	var identity trust.IdentityKey
+	err := i.update(now, func(l *ledger) error {
+		if slices.ContainsFunc(i.membersLocked(), func(m Member) bool { return m.Ephemeral && m.Gateway == req.Gateway }) {
+			return fmt.Errorf("%s is an ephemeral member, and has only what its ticket grants", req.Gateway)
+		}
+		origin, m, err := l.holder(req.Gateway, req.Site)
+		if err != nil {
+			return err
+		}
+		identity = trust.IdentityKey(m.Identity)
+		out = GrantChange{Gateway: req.Gateway, Site: m.Site, Added: cidr.Without(cidr.Normalize(req.Prefixes), m.prefixes())}
+		// What the member has already is checked too, because a partitioned issuer may have granted it.
+		if err := i.checkFreeLocked(m.Site, cidr.Normalize(req.Prefixes), now); err != nil {
+			return err
+		}
+		out.Prefixes = cidr.Normalize(slices.Concat(m.prefixes(), out.Added))
+		if n := len(out.Prefixes); n > trust.MaxGrants {
+			return fmt.Errorf("gateway %s would have %d prefixes, want at most %d", req.Gateway, n, trust.MaxGrants)
+		}
+		if err := i.changeRolesLocked(origin, req.Roles, true, &out, now); err != nil || len(out.Added) == 0 {
+			return err
+		}
+		// A dry run: the ledger must not hold grants that cannot be signed.
+		chain, err := i.signLocked(certifyRequest{
+			gateway: req.Gateway, site: m.Site, prefixes: out.Prefixes, identity: identity, origin: trust.IdentityKey(origin), relay: m.Relay,
+		}, m.Generation+1, now)
+		if err != nil {
+			return err
+		}
+		change := m.withdrawal(slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return slices.Contains(out.Prefixes, p) }), now)
+		for _, g := range chain.Certificate.Grants {
+			if slices.Contains(out.Added, g.Prefix) {
+				change.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].nextTurn(false, now), Number: g.Number}
+			}
+		}
+		l.members.put(origin, change)
+		return nil
+	})
+	if err != nil {
+		return GrantChange{}, none, err
+	}
+	return out, identity, nil
+}
+
+// Narrow is the opposite of Widen: it withdraws whole grants, and roles.
+func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.IdentityKey, _ error) {
+	now, gateway, prefixes := i.now(), req.Gateway, req.Prefixes
+	err := i.update(now, func(l *ledger) error {
+		origin, m, err := l.holder(gateway, req.Site)
+		if err != nil {
+			return err
+		}
+		granted := cidr.Normalize(m.prefixes())
+		for _, p := range prefixes {
+			if !slices.Contains(granted, p) {
+				return fmt.Errorf("gateway %s has no grant %v: want one of %v", gateway, p, granted)
+			}
+		}
+		l.members.put(origin, m.withdrawal(slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, prefixes) }), now))
+		out, identity = GrantChange{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}, trust.IdentityKey(m.Identity)
+		return i.changeRolesLocked(origin, req.Roles, false, &out, now)
+	})
+	if err != nil {
+		return GrantChange{}, trust.IdentityKey{}, err
+	}
+	return out, identity, nil
+}
+
+// withdrawal returns the row that withdraws prefixes of m, under any number that an issuer has given them until now.
+func (m *member) withdrawal(prefixes []netip.Prefix, now time.Time) *member {
+	out := &member{Grants: make(map[netip.Prefix]grant)}
+	for _, p := range prefixes {
+		g := m.Grants[p]
+		out.Grants[p] = grant{Turn: g.nextTurn(true, now), Number: max(g.Number, firstGrantNumber(now.Add(time.Second))-1), At: now.UTC()}
+	}
+	return out
+}
+
+// firstGrantNumber is the lowest number of a second. So the earlier of two partitioned issuers wins, and a ledger
+// that was reset repeats no number.
+func firstGrantNumber(now time.Time) uint64 { return uint64(now.Unix()) << 24 }
+
+// grantNumberLocked returns the number of a member's grant: the lowest that a gateway of its site has for the
+// prefix, or a new one. It is above any number that was withdrawn from this member.
+func (i *Issuer) grantNumberLocked(origin key, site string, p netip.Prefix, now time.Time) uint64 {
+	l := i.ledger
+	var own, lowest grant
+	if m := l.members.rows[origin]; m != nil {
+		own = m.Grants[p]
+	}
+	if !own.withdrawn() && own.Number != 0 {
+		return own.Number
+	}
+	for _, m := range l.members.rows {
+		if g := m.Grants[p]; m.live() && m.Site == site && !g.withdrawn() && g.Number > own.Number {
+			lowest = lowest.join(grant{Number: g.Number})
+		}
+	}
+	if lowest.Number != 0 {
+		return lowest.Number
+	}
+	number := max(l.nextGrant, own.Number+1, firstGrantNumber(now)|uint64(i.delegation.Key[0])<<16|uint64(i.delegation.Key[1])<<8)
+	l.nextGrant = number + 1
+	return number
+}
+
+// NextGrants returns what the next certificate after c would grant.
+func (i *Issuer) NextGrants(c *trust.Certificate) []netip.Prefix {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	m := i.ledger.members.rows[originOf(c)]
+	if !m.live() || m.Identity != key(c.Identity) {
+		return c.Prefixes()
+	}
+	now := i.now()
+	if !m.has(c) {
+		m = m.join(m.differences(c, now))
+	}
+	return i.nextGrantsLocked(m, c, now)
+}
+
+// nextGrantsLocked returns the grants of m for the certificate after c. What c does not grant now is left out if
+// another site uses it: the ledger may be from a backup, and the member may have been away for months.
+func (i *Issuer) nextGrantsLocked(m *member, c *trust.Certificate, now time.Time) []netip.Prefix {
+	var held []netip.Prefix
+	if !now.After(c.NotAfter.Add(trust.Tolerance)) {
+		held = c.Prefixes()
+	}
+	out := slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !slices.Contains(held, p) && i.inUseLocked(m.Site, p, now) })
+	slices.SortStableFunc(out, func(a, b netip.Prefix) int { return compareBools(m.Grants[a].Shown == 0, m.Grants[b].Shown == 0) })
+	return cidr.Sorted(out[:min(len(out), trust.MaxGrants)]) // two issuers may each have granted up to the limit
+}
+
+// holder returns the member that has a name. An empty site means any.
+func (l *ledger) holder(name, site string) (key, *member, error) {
+	origin, ok := l.holders()[name]
+	if !ok {
+		return key{}, nil, fmt.Errorf("no gateway %q was certified here: %w", name, peers.ErrUnknownGateway)
+	}
+	m := l.members.rows[origin]
+	if site != "" && site != m.Site {
+		return key{}, nil, fmt.Errorf("gateway %s is of site %s, not of site %s", name, m.Site, site)
+	}
+	return origin, m, nil
+}

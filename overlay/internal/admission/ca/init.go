@@ -1,0 +1,135 @@
+package ca
+
+import (
+	"cmp"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// InitRequest says what Init creates. overlay.InitRequest documents the fields.
+type InitRequest struct {
+	Mesh         string
+	First        FirstGateway
+	Now          func() time.Time
+	Authorities  []string
+	Organisation Organisation
+}
+
+// InitResult is what Init created.
+type InitResult struct {
+	MeshID      trust.MeshID
+	Certificate *trust.Certificate
+	Recovery    Secret // empty with a multi-party root CA
+}
+
+// Init creates a root CA, an intermediate CA and the first gateway in an empty store.
+func Init(store state.Store, req InitRequest) (InitResult, error) {
+	unlock, err := state.LockEmpty(store)
+	if err != nil {
+		return InitResult{}, err
+	}
+	result, err := initLocked(store, req)
+	return result, errors.Join(err, unlock())
+}
+
+func initLocked(store state.Store, req InitRequest) (InitResult, error) {
+	now, rootKey, recovery, issuingKey := req.Now(), state.NewSigningKey(), state.NewSigningKey(), state.NewSigningKey()
+	genesis := trust.Genesis{Name: req.Mesh, Authority: state.PublicKey(rootKey), RecoveryHash: trust.RecoveryHash(recovery.Public().(ed25519.PublicKey))}
+	founder, secret, files := unconstrained(), SecretOf(recovery), []state.File{state.KeyFile(state.FileAuthority, rootKey.Seed())}
+	if len(req.Authorities) > 0 {
+		founder, secret, files = req.Organisation, "", nil
+	} else if req.Organisation.Name != "" {
+		return InitResult{}, errors.New("the founder can be a named organisation only if there are several authorities")
+	}
+	unsigned := founder.Delegation(state.PublicKey(issuingKey), 0, now)
+	unsigned.NotBefore = now
+	root, err := newRoot(genesis, req.Authorities, unsigned)
+	if err != nil {
+		return InitResult{}, err
+	}
+	d, err := unsigned.Sign(root.ID(), rootKey)
+	if err != nil {
+		return InitResult{}, err
+	}
+	c, more, err := req.First.Certify(Config{Store: store, Root: root}, issuingKey, d, now)
+	if err == nil {
+		err = state.SaveFiles(store, append(files, more...)...)
+	}
+	if err != nil {
+		return InitResult{}, err
+	}
+	return InitResult{MeshID: root.ID(), Certificate: c, Recovery: secret}, nil
+}
+
+func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation) (*trust.Root, error) {
+	m, err := first.Proposal()
+	if err != nil {
+		return nil, err
+	}
+	for n, text := range authorities {
+		key, err := ParsePublicKey(text)
+		if err != nil || text == "" {
+			return nil, fmt.Errorf("authority %d: want its public key, 32 bytes in base64", n+1)
+		}
+		genesis.RootKeys, genesis.First = append(genesis.RootKeys, key), m.Terms
+	}
+	raw, err := genesis.Encode()
+	if err != nil {
+		return nil, err
+	}
+	root, err := trust.NewRoot(raw, nil)
+	if err != nil {
+		return nil, err
+	}
+	return root, root.CheckTerms(&first)
+}
+
+// FirstGateway is overlay.FirstGateway.
+type FirstGateway struct {
+	Site, Gateway string
+	Prefixes      []netip.Prefix
+}
+
+func (f FirstGateway) name() string { return cmp.Or(f.Gateway, "gw-"+f.Site) }
+
+// Check reports all that is wrong with the first gateway of o, before anything is written.
+func (f FirstGateway) Check(root *trust.Root, o Organisation) error {
+	errs := []error{o.checkInside(f.Site, f.Prefixes), wire.CheckName(f.Site), wire.CheckName(f.name())}
+	for _, p := range f.Prefixes {
+		errs = append(errs, trust.CheckGrant(p, trust.OverlayBlock(root.ID())))
+	}
+	return errors.Join(errs...)
+}
+
+// Certify generates the gateway's keys and certifies them with a new issuing key. It stores the ledger, and returns
+// the other state files for the caller to store in order.
+func (f FirstGateway) Certify(cfg Config, key ed25519.PrivateKey, d *trust.Delegation, now time.Time) (*trust.Certificate, []state.File, error) {
+	o := OrganisationOf(d)
+	keys, err := state.NewKeys()
+	if err := errors.Join(err, f.Check(cfg.Root, o)); err != nil {
+		return nil, nil, err
+	}
+	i := New(cfg, key, d, nil) // not with the ledger of an interrupted attempt, whose gateway had other keys
+	var chain trust.Chain
+	err = i.update(now, func(*ledger) (err error) {
+		chain, err = i.certifyLocked(certifyRequest{gateway: f.name(), site: f.Site, prefixes: f.Prefixes, identity: state.PublicKey(keys.Identity), relay: o.Relay}, now)
+		return err
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	return chain.Certificate, append(keys.Files(),
+		state.KeyFile(state.FileIssuer, key.Seed()),
+		state.File{Name: state.FileGenesis, Data: cfg.Root.Genesis.Raw()},
+		state.File{Name: state.FileIssuing, Data: d.Raw()},
+		state.File{Name: state.FileDelegation, Data: d.Raw()},
+		state.File{Name: state.FileCertificate, Data: chain.Certificate.Raw()}, // last: with it the store holds a gateway
+	), nil
+}

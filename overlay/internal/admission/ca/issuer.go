@@ -1,0 +1,223 @@
+// Package ca is the certificate authority of a mesh, without any network. Init creates the root CA ("authority").
+// Issuer is an intermediate CA: it makes and redeems tickets, signs certificates and revocations, and keeps a ledger
+// of the names and prefixes that it has assigned. SigningRequest goes to root CA keys that are kept offline.
+//
+// Package enrol brings join requests here, and package membership brings renewals and the ledgers of other issuers.
+package ca
+
+import (
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+const (
+	// CertificateLifetime is the default and the maximum for a gateway certificate; gateways renew at half of it.
+	// It bounds how long a gateway that was revoked on the other side of a partition is still trusted on this one.
+	CertificateLifetime = 30 * 24 * time.Hour
+	// Backdate is how long before its signing a certificate becomes valid. The certificates of an issuer whose
+	// clock is ahead by less, such as one that takes local time for UTC, are accepted at once.
+	Backdate = 24 * time.Hour
+	// DelegationLifetime is that of an intermediate CA: the life of a mesh.
+	DelegationLifetime = 10 * 365 * 24 * time.Hour
+)
+
+// ErrNotIssuer is overlay.ErrNotIssuer.
+var ErrNotIssuer = errors.New("this gateway holds no issuing key")
+
+// Listener receives the outcome of Issuer.Redeem and must not call the Issuer. membership.Service implements it.
+type Listener interface {
+	TicketRedeemed(Member) // with Gateway, Site, Ephemeral and Leaf
+	TicketRefused(reason string)
+}
+
+// Config is what an Issuer works with. Store and Root are required.
+type Config struct {
+	Store    state.Store
+	Root     *trust.Root
+	Registry *peers.Registry  // the records and revocations of the mesh; nil means that none are known
+	Listener Listener         // required by Redeem
+	Lifetime time.Duration    // of certificates; zero means CertificateLifetime
+	Now      func() time.Time // for the methods that are not given the time; nil means time.Now
+	Previous *Issuer          // the issuer that this one replaces in a running gateway, if any
+}
+
+// Issuer is an intermediate CA: an issuing key, its delegation by the root CA, and a ledger. Safe for concurrent use.
+type Issuer struct {
+	cfg        Config
+	key        ed25519.PrivateKey
+	delegation *trust.Delegation
+
+	// Both pass from one issuing key of a gateway to the next; see WithLedgerOf.
+	mu     *sync.Mutex // guards *ledger
+	ledger *ledger
+}
+
+// New returns an issuer with an empty ledger. It renews the certificates of the records in kept even if a replaced
+// root CA signed them. Nothing is stored until Save.
+func New(cfg Config, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record) *Issuer {
+	i := &Issuer{cfg: cfg, key: key, delegation: d, mu: new(sync.Mutex), ledger: newLedger(d)}
+	if i.ledger.carryOver(d, kept); cfg.Previous != nil {
+		i.mu = cfg.Previous.mu
+	}
+	return i
+}
+
+// Load returns the issuer in the store, or nil if there is none or its root CA was replaced.
+func Load(cfg Config) (*Issuer, error) {
+	key, err := state.LoadSigningKey(cfg.Store, state.FileIssuer)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil //nolint:nilnil // most gateways are not issuers
+	}
+	if err != nil {
+		return nil, err
+	}
+	raw, err := cfg.Store.Load(state.FileIssuing)
+	if err != nil {
+		return nil, err
+	}
+	d, err := trust.DecodeDelegation(raw)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w: %w", state.FileIssuing, err, state.ErrCorrupt)
+	}
+	if err := cfg.Root.VerifyDelegation(d); err != nil {
+		return nil, fmt.Errorf("%s: %w", state.FileIssuing, err)
+	}
+	if d.Epoch < cfg.Root.Epoch() {
+		return nil, nil //nolint:nilnil // its root CA was replaced
+	}
+	l, err := loadLedger(cfg.Store, d)
+	if err != nil {
+		return nil, err
+	}
+	cfg.Root.Issue(d)
+	return &Issuer{cfg: cfg, key: key, delegation: d, mu: new(sync.Mutex), ledger: l}, nil
+}
+
+// offline locks the store of a gateway that is not running and calls f with its issuer.
+func offline[T any](store state.Store, f func(*state.Identity, *Issuer) (T, error)) (none T, err error) {
+	unlock, err := store.Lock()
+	if err != nil {
+		return none, err
+	}
+	defer func() { err = errors.Join(err, unlock()) }()
+	self, err := state.Load(store, time.Now)
+	if err != nil {
+		return none, err
+	}
+	registry, err := peers.ReadRegistry(self)
+	if err != nil {
+		return none, err
+	}
+	i, err := Load(Config{Store: self.Store, Root: self.Root, Registry: registry, Now: self.Now})
+	if err != nil {
+		return none, err
+	}
+	if i == nil {
+		return none, ErrNotIssuer
+	}
+	return f(self, i)
+}
+
+// WithLedgerOf returns an issuer with the key of i that shares the ledger of the gateway's previous issuing key.
+func (i *Issuer) WithLedgerOf(previous *Issuer) *Issuer {
+	return &Issuer{cfg: i.cfg, key: i.key, delegation: i.delegation, mu: previous.mu, ledger: previous.ledger}
+}
+
+// Save stores key, delegation, ledger and the given files atomically. A new ledger inherits the tombstones of the
+// one in the store, which can no longer be changed afterwards. A recovery calls Save before it extends the root.
+func (i *Issuer) Save(self *state.Identity, more ...state.File) error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	l := i.ledger.clone()
+	old, err := loadLedger(i.cfg.Store, i.delegation)
+	if err != nil {
+		return err
+	}
+	if old.id != l.id {
+		l.inherit(rows{Members: old.members.rows}, i.now())
+		l.removedNames.putAll(old.removedNames.rows)
+	}
+	if c := self.Certificate(); i.delegation.Epoch > i.cfg.Root.Epoch() { // an attacker may have removed this gateway
+		l.members.put(originOf(c), &member{Recovered: l.term - 1})
+	}
+	b, err := l.encode()
+	if err != nil {
+		return err
+	}
+	if err := self.SaveSigned(append(more,
+		state.File{Name: fileLedger, Data: b},
+		state.File{Name: state.FileIssuing, Data: i.delegation.Raw()},
+		state.KeyFile(state.FileIssuer, i.key.Seed()),
+	)...); err != nil {
+		return err
+	}
+	if previous := i.cfg.Previous; previous != nil && previous.ledger != i.ledger {
+		previous.ledger.retired = true
+	}
+	*i.ledger = *l
+	return nil
+}
+
+func (i *Issuer) now() time.Time {
+	if i.cfg.Now == nil {
+		return time.Now()
+	}
+	return i.cfg.Now()
+}
+
+// Key returns the issuing key.
+func (i *Issuer) Key() ed25519.PrivateKey { return i.key }
+
+// Delegation returns the root CA's certificate for the issuing key.
+func (i *Issuer) Delegation() *trust.Delegation { return i.delegation }
+
+// SignPolicy sets the delegation of an ACL and signs it.
+func (i *Issuer) SignPolicy(p trust.Policy) ([]byte, error) {
+	p.Delegation = i.delegation
+	return p.Sign(i.cfg.Root.ID(), i.key)
+}
+
+// records returns those of all gateways and leaves. A join or a renewal calls recordsWith instead.
+func (i *Issuer) records() []*record.Record { return append(i.gatewayRecords(), i.leafRecords()...) }
+
+func (i *Issuer) gatewayRecords() []*record.Record { return i.recordsWith() }
+
+func (i *Issuer) leafRecords() []*record.Record {
+	if i.cfg.Registry == nil {
+		return nil
+	}
+	return i.cfg.Registry.Directory().All()
+}
+
+// recordsWith returns the records of all gateways, and of the leaves that have one of some names or addresses.
+func (i *Issuer) recordsWith(hosts ...string) []*record.Record {
+	if i.cfg.Registry == nil {
+		return nil
+	}
+	return append(i.cfg.Registry.Find(func(r *record.Record) bool { return !r.Leaf() }), i.cfg.Registry.Directory().Leaves(hosts...)...)
+}
+
+func (i *Issuer) revoked(chain trust.Chain) bool {
+	return i.cfg.Registry != nil && i.cfg.Registry.Revoked(chain)
+}
+
+func (i *Issuer) unrevokedRecords() []*record.Record { return i.unrevoked(i.records()) }
+
+func (i *Issuer) unrevoked(records []*record.Record) []*record.Record {
+	return slices.DeleteFunc(records, func(r *record.Record) bool { return i.revoked(r.Chain) })
+}
+
+// IsRevoked reports whether peers would reject any certificate from this issuer for an identity.
+func (i *Issuer) IsRevoked(identity trust.IdentityKey) bool {
+	return identity != trust.IdentityKey{} && i.revoked(trust.Chain{Delegation: i.delegation, Certificate: &trust.Certificate{Identity: identity}})
+}

@@ -1,0 +1,89 @@
+package ca
+
+import (
+	"bytes"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, so it writes the ledger only once a minute,
+// with a time that no certificate of that minute outlasts. The new end of a lease reaches the disk with the next write of its file.
+func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
+	until := now.Add(EphemeralLifetime + trust.EphemeralTolerance)
+	i.mu.Lock()
+	covered := !i.ledger.leafHorizon.Before(until)
+	i.mu.Unlock()
+	if !covered {
+		err := i.update(now, func(l *ledger) error {
+			l.leafHorizon = latest(l.leafHorizon, until.Add(time.Minute).UTC())
+			*l.version++
+			return nil
+		})
+		if err != nil {
+			return trust.Chain{}, err
+		}
+	}
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.ledger.retired {
+		return trust.Chain{}, ErrNotIssuer
+	}
+	return i.renewEphemeralLocked(chain, identity, now)
+}
+
+// withLease adds the leaf of a name that is known only from its lease: it has stopped, or this issuer has just started.
+func (i *Issuer) withLease(members []Member, name string) []Member {
+	for _, s := range i.ledger.findLeases(leaseKey{gateway: name}) {
+		t, identity := i.ledger.tickets.rows[s.Ticket], trust.IdentityKey(s.Identity)
+		if s.Leaf && t != nil && !t.Cancelled && !i.ledger.members.rows[s.Identity].ended() &&
+			!slices.ContainsFunc(members, func(m Member) bool { return m.Identity == identity }) {
+			members = append(members, Member{
+				Gateway: name, Site: t.Site, ID: trust.IDOf(i.cfg.Root.ID(), identity).String(), Identity: identity,
+				NotAfter: latest(s.Until, i.ledger.unsavedUntil), Ephemeral: true, Leaf: true,
+			})
+		}
+	}
+	return members
+}
+
+// leaves returns how many leaves of this organisation have a record that is not revoked.
+func (i *Issuer) leaves() int {
+	return len(i.cfg.Registry.Directory().Find(func(r *record.Record) bool { return r.Chain.Delegation.Kin(i.delegation) && !i.revoked(r.Chain) }))
+}
+
+// LeafPools returns the address pools of the tickets for leaves. Two issuers that made tickets at the same time can exceed
+// the limit, which NewTicket enforces.
+func (i *Issuer) LeafPools() []netip.Prefix {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	pools := i.ledger.leafPools()
+	return pools[:min(len(pools), record.MaxPools)]
+}
+
+func (l *ledger) leafPools() (pools []netip.Prefix) {
+	for _, t := range l.tickets.rows {
+		if t.Leaf && t.Pooled && !t.Cancelled {
+			pools = append(pools, t.Prefixes...)
+		}
+	}
+	return cidr.Normalize(pools)
+}
+
+// withHomes adds the records of the preferred home gateways to the reply to a leaf, which then needs no session with the issuer.
+func (i *Issuer) withHomes(reply trust.EnrolReply, chain trust.Chain) trust.EnrolReply {
+	if !chain.Certificate.Leaf || i.cfg.Registry == nil {
+		return reply
+	}
+	homes := i.cfg.Registry.HomesFor(chain)
+	for _, r := range homes[:min(len(homes), record.MaxHomes)] {
+		if !slices.ContainsFunc(reply.Records, func(raw []byte) bool { return bytes.Equal(raw, r.Raw) }) {
+			reply.Records = append(reply.Records, r.Raw)
+		}
+	}
+	return reply
+}

@@ -1,0 +1,107 @@
+package ca
+
+import (
+	"errors"
+	"iter"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+const (
+	fileLeaves = "issuer.leaves"
+	// maxRecentLeaves is how many leases of leaves the ledger's own file has before they move to fileLeaves.
+	maxRecentLeaves = 64
+)
+
+// leafLeases is the content of fileLeaves, with an index. Thousands of leases in the ledger's own file would make every
+// join copy and write them all. A lease can be in both files, and then the later end counts.
+type leafLeases struct {
+	all    []lease // only renewLeaf changes an element
+	index  map[leaseKey][]*lease
+	cursor map[string]int // by ticket: where the search for a free slot begins
+}
+
+// leaseKey selects leases by one of its fields.
+type leaseKey struct {
+	gateway  string
+	address  netip.Prefix
+	identity key
+}
+
+func (s *lease) keys() []leaseKey {
+	return slices.DeleteFunc([]leaseKey{{gateway: s.Gateway}, {address: s.Address}, {identity: s.Identity}}, func(k leaseKey) bool { return k == leaseKey{} })
+}
+
+func newLeafLeases(all []lease) *leafLeases {
+	l := &leafLeases{all: all, index: make(map[leaseKey][]*lease, 3*len(all)), cursor: make(map[string]int)}
+	for n := range all {
+		for _, k := range all[n].keys() {
+			l.index[k] = append(l.index[k], &all[n])
+		}
+	}
+	return l
+}
+
+// loadLeafLeases loads no leases in place of damaged ones: running leaves have records, and get a lease when they renew.
+func (l *ledger) loadLeafLeases(store state.Store) error {
+	var all []lease
+	err := state.LoadJSON(store, fileLeaves, &all)
+	if errors.Is(err, state.ErrCorrupt) {
+		l.leavesDamaged, all, err = err, nil, nil
+	}
+	l.leaves = newLeafLeases(all)
+	return err
+}
+
+// moveLeafLeases moves the leases of leaves out of the ledger's own file if that has too many.
+func (l *ledger) moveLeafLeases() {
+	var recent []lease
+	for _, s := range l.leases {
+		if s.Leaf {
+			recent = append(recent, s)
+		}
+	}
+	if len(recent) < maxRecentLeaves {
+		return
+	}
+	moved := make(map[[2]leaseKey]*lease)
+	for n, s := range recent {
+		moved[[2]leaseKey{{gateway: s.Gateway}, {identity: s.Identity}}] = &recent[n]
+	}
+	older := slices.DeleteFunc(slices.Clone(l.leaves.all), func(s lease) bool {
+		same := moved[[2]leaseKey{{gateway: s.Gateway}, {identity: s.Identity}}]
+		if same != nil {
+			same.Until = latest(same.Until, s.Until)
+		}
+		return same != nil
+	})
+	cursor := l.leaves.cursor
+	l.leases, l.leaves = slices.DeleteFunc(l.leases, func(s lease) bool { return s.Leaf }), newLeafLeases(append(older, recent...))
+	l.leaves.cursor = cursor
+	*l.version++
+}
+
+// findLeases returns the leases of both files that have a key.
+func (l *ledger) findLeases(k leaseKey) (found []*lease) {
+	for n := range l.leases {
+		if s := &l.leases[n]; s.Gateway == k.gateway || s.Identity == k.identity || s.Address == k.address && k.address.IsValid() {
+			found = append(found, s)
+		}
+	}
+	return append(found, l.leaves.index[k]...)
+}
+
+// allLeases yields the leases of both files.
+func (l *ledger) allLeases() iter.Seq[lease] {
+	return func(yield func(lease) bool) {
+		for _, list := range [][]lease{l.leases, l.leaves.all} {
+			for _, s := range list {
+				if !yield(s) {
+					return
+				}
+			}
+		}
+	}
+}

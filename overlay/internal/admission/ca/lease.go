@@ -1,0 +1,370 @@
+package ca
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"iter"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// EphemeralLifetime is that of an ephemeral certificate. With trust.EphemeralTolerance it bounds how long a member
+// that was killed keeps its name and address; half of it, plus the tolerance, is how long all issuers may be down.
+const EphemeralLifetime = 10 * time.Minute
+
+// lease is a name and address that a reusable, ephemeral or pooled ticket gave to an identity. Only the ticket's
+// issuer has it. It is all that a ledger keeps of an ephemeral member; a permanent one has it until it runs.
+type lease struct {
+	Ticket   string       `json:"ticket"`
+	Identity key          `json:"identity"`
+	Use      uint64       `json:"use"`
+	Gateway  string       `json:"gateway"`
+	Address  netip.Prefix `json:"address,omitzero"`
+	Until    time.Time    `json:"until"`          // peers accept its certificates
+	Left     bool         `json:"left,omitempty"` // its last record says so
+	Leaf     bool         `json:"leaf,omitempty"` // see renewLeaf
+}
+
+func leaseOf(c *trust.Certificate) lease {
+	return lease{
+		Ticket: hex.EncodeToString(c.Ticket[:]), Identity: key(c.Identity), Use: c.Use, Gateway: c.Gateway, Address: c.Address,
+		Until: c.AcceptedUntil().UTC(), Leaf: c.Leaf,
+	}
+}
+
+// putLease records a certificate that was just signed.
+func (l *ledger) putLease(c *trust.Certificate) {
+	next := leaseOf(c)
+	l.leases = slices.DeleteFunc(l.leases, func(old lease) bool {
+		same := old.Identity == next.Identity && old.Gateway == next.Gateway
+		if same {
+			next.Until = latest(next.Until, old.Until)
+		}
+		return same
+	})
+	l.leases = append(l.leases, next)
+	*l.version++
+}
+
+// admitLocked is the end of decideLocked for a reusable, ephemeral or pooled ticket.
+func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest, now time.Time) trust.EnrolReply {
+	l := i.ledger
+	var slot lease
+	var err error
+	own := l.findLeases(leaseKey{identity: key(req.Identity)})
+	retry := slices.IndexFunc(own, func(s *lease) bool { return s.Ticket == id && !now.After(s.Until) })
+	switch m := l.members.rows[key(req.Identity)]; {
+	case m.ended() || i.IsRevoked(req.Identity):
+		return refuse(errRemoved.Error())
+	case retry >= 0:
+		slot = *own[retry]
+	case m != nil:
+		return refuse("these keys belong to the member " + m.Gateway + "; join with an empty state directory")
+	case now.After(t.Expiry):
+		return expired(t, now)
+	case !t.Allows(t.Joins + 1):
+		return trust.EnrolReply{Status: trust.EnrolUsed, Reason: fmt.Sprintf("%d of %d uses are spent", t.Joins, max(t.Uses, 1))}
+	default:
+		if slot, err = i.freeSlotLocked(id, t, now); err != nil {
+			return trust.EnrolReply{Status: trust.EnrolExhausted, Reason: err.Error()}
+		}
+		slot.Use = t.Joins + 1
+	}
+	next := certifyRequest{
+		gateway: slot.Gateway, site: t.Site, prefixes: t.Prefixes, identity: req.Identity, relay: t.Relay, ticket: req.TicketID,
+		ephemeral: t.Ephemeral, leaf: t.Leaf, use: slot.Use, address: slot.Address,
+	}
+	if t.Pooled {
+		next.prefixes = []netip.Prefix{slot.Address}
+	}
+	var chain trust.Chain
+	switch err = i.checkFreeLocked(t.Site, next.prefixes, now); {
+	case err != nil:
+	case t.Ephemeral:
+		chain, err = i.signEphemeralLocked(next, 0, now)
+	default:
+		chain, err = i.certifyLocked(next, now)
+	}
+	if err != nil {
+		return refuse(err.Error())
+	}
+	l.putLease(chain.Certificate)
+	l.countUse(chain.Certificate, now)
+	return i.withHomes(i.grant(chain.Certificate.Raw()), chain)
+}
+
+// countUse raises the count of a ticket to the use that made a certificate.
+func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
+	if c.Use == 0 {
+		return
+	}
+	id := hex.EncodeToString(c.Ticket[:])
+	if t := l.tickets.rows[id]; t != nil && t.Joins < c.Use {
+		used := &ledgerTicket{Joins: c.Use}
+		if !t.Allows(c.Use + 1) {
+			used.Redeemed = now.UTC()
+		}
+		l.tickets.put(id, used)
+	}
+}
+
+// freeSlotLocked returns the first name and address of a ticket that nothing holds. The first, because a reused
+// name supersedes the record that gateways of release 0.2.0 keep for two more hours.
+func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (lease, error) {
+	if g := i.cfg.Registry; g != nil && t.Leaf && g.Directory().Len() >= record.MaxLeaves && i.leaves() >= record.MaxLeaves {
+		return lease{}, fmt.Errorf("the organisation has %d leaves, which is the limit", record.MaxLeaves)
+	} else if g != nil && t.Ephemeral && !t.Leaf && g.Running(i.delegation) >= record.MaxPerDelegation*3/4 {
+		return lease{}, fmt.Errorf("the organisation has %d gateways, and keeps the remaining places for permanent ones", record.MaxPerDelegation*3/4)
+	}
+	if err := i.checkCapacityLocked(now); err != nil && !t.Ephemeral {
+		return lease{}, err
+	}
+	for slot := range i.freeSlotsLocked(id, t, now) {
+		return slot, nil
+	}
+	const advice = "that of an ephemeral member is free a quarter of an hour after it has stopped"
+	switch {
+	case t.Pooled:
+		return lease{}, fmt.Errorf("no address of %v is free, of %d; %s", t.Prefixes[0], t.Slots(t.Prefixes), advice)
+	case t.Reusable():
+		return lease{}, fmt.Errorf("no name from %s-1 to %s-%d is free; %s", t.Gateway, t.Gateway, t.Slots(t.Prefixes), advice)
+	}
+	return lease{}, fmt.Errorf("the name %s is not free; %s", t.Gateway, advice)
+}
+
+// freeSlotsLocked yields the slots of a ticket whose name and address are in no lease, member, valid record or other
+// open ticket. The name of a ticket for one permanent gateway may be that of a member, which it replaces.
+func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter.Seq[lease] {
+	l, names, addresses := i.ledger, make(map[string]bool), make(map[netip.Prefix]bool)
+	replaces := !t.Reusable() && !t.Ephemeral
+	var wider []netip.Prefix
+	hold := func(name string, prefixes ...netip.Prefix) {
+		if replaces && name == t.Gateway {
+			return
+		}
+		names[name] = true
+		for _, p := range prefixes {
+			if p.IsSingleIP() {
+				addresses[p] = true
+			} else if t.Pooled && p.Overlaps(t.Prefixes[0]) {
+				wider = append(wider, p)
+			}
+		}
+	}
+	for _, s := range l.leases {
+		hold(s.Gateway, s.Address)
+	}
+	for _, m := range l.members.rows {
+		if m.live() {
+			hold(m.Gateway, m.prefixes()...)
+		}
+	}
+	for _, r := range i.unrevoked(i.gatewayRecords()) {
+		if c := r.Chain.Certificate; r.ValidAt(now) {
+			hold(c.Gateway, c.Prefixes()...)
+		}
+	}
+	for _, other := range l.openTickets(now) {
+		if other.ID != id && other.Uses == 0 && !other.Pooled {
+			hold(other.Gateway, other.Prefixes...)
+		}
+	}
+	return func(yield func(lease) bool) {
+		slots, start, found := t.Slots(t.Prefixes), l.leaves.cursor[id], false
+		for n := range slots {
+			n = (start + n) % slots
+			name, prefixes := t.Slot(n+1, t.Gateway, t.Prefixes)
+			slot := lease{Gateway: name}
+			if t.Pooled {
+				slot.Address = prefixes[0]
+			}
+			if names[name] || addresses[slot.Address] || slices.ContainsFunc(wider, slot.Address.Overlaps) ||
+				slices.ContainsFunc(i.leavesInLocked(slot, now), func(leaf string) bool { return !replaces || leaf != t.Gateway }) {
+				continue
+			}
+			if t.Leaf && id != "" && !found {
+				l.leaves.cursor[id], found = n, true
+			}
+			if !yield(slot) {
+				return
+			}
+		}
+	}
+}
+
+// leavesInLocked returns the names of the leaves that have the name or address of a slot, by a record or by fileLeaves.
+func (i *Issuer) leavesInLocked(slot lease, now time.Time) (names []string) {
+	for _, k := range slot.keys() {
+		for _, s := range i.ledger.leaves.index[k] {
+			names = append(names, s.Gateway)
+		}
+	}
+	if i.cfg.Registry == nil {
+		return names
+	}
+	for _, r := range i.unrevoked(i.cfg.Registry.Directory().Leaves(slot.Gateway, slot.Address.Addr().String())) {
+		if c := r.Chain.Certificate; r.ValidAt(now) && (c.Gateway == slot.Gateway || c.Site != slot.Gateway) {
+			names = append(names, c.Gateway)
+		}
+	}
+	return names
+}
+
+// signEphemeralLocked signs a certificate above a generation. Generations follow the clock, so that a later holder
+// of a name supersedes all earlier ones, of which nothing is stored.
+func (i *Issuer) signEphemeralLocked(req certifyRequest, above uint64, now time.Time) (trust.Chain, error) {
+	for _, r := range i.recordsWith(req.gateway) {
+		if c := r.Chain.Certificate; c.Gateway == req.gateway && i.sharesLedger(r.Chain.Delegation) {
+			above = max(above, c.Generation)
+		}
+	}
+	return i.signLocked(req, max(above+1, uint64(max(0, now.Unix()))), now)
+}
+
+// renewEphemeralLocked is RenewAs for an ephemeral certificate, whose terms never change.
+func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
+	l, c := i.ledger, chain.Certificate
+	t := l.tickets.rows[hex.EncodeToString(c.Ticket[:])]
+	leases := append(l.findLeases(leaseKey{gateway: c.Gateway}), l.findLeases(leaseKey{address: c.Address})...)
+	rival := func(s *lease) bool { return s.Identity != key(c.Identity) && !now.After(s.Until) }
+	_, permanent := l.holders()[c.Gateway]
+	switch {
+	case identity != c.Identity:
+		return trust.Chain{}, errors.New("an ephemeral member does not rotate its keys; join again")
+	case now.After(c.AcceptedUntil()):
+		return trust.Chain{}, trust.ErrEphemeralExpired
+	case t == nil || t.Cancelled || !t.Ephemeral || !i.sharesLedger(chain.Delegation):
+		return trust.Chain{}, errors.New("the ticket of this ephemeral member was cancelled, or is not known here")
+	case l.members.rows[key(identity)].ended() || i.revoked(chain):
+		return trust.Chain{}, errRemoved
+	case permanent || slices.ContainsFunc(leases, rival):
+		return trust.Chain{}, fmt.Errorf("the name or address of %s went to another gateway", c.Gateway)
+	}
+	next, err := i.signEphemeralLocked(certifyRequest{
+		gateway: c.Gateway, site: c.Site, prefixes: c.Prefixes(), identity: identity, relay: t.Relay, ticket: c.Ticket,
+		ephemeral: true, leaf: c.Leaf, use: c.Use, address: c.Address,
+	}, c.Generation, now)
+	if err != nil || t.Owner != l.id {
+		return next, err
+	}
+	if n := slices.IndexFunc(leases, func(s *lease) bool { return s.Leaf && s.Identity == key(c.Identity) }); n >= 0 {
+		leases[n].Until, leases[n].Left = latest(leases[n].Until, next.Certificate.AcceptedUntil().UTC()), false
+	} else {
+		l.putLease(next.Certificate)
+	}
+	return next, nil
+}
+
+// ExpireLeases frees the names and addresses that no valid certificate has. synced says that this gateway has the
+// records of all other issuers. Without them it frees only those of members that have left: another issuer may have
+// renewed the rest.
+func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
+	i.mu.Lock()
+	none := len(i.ledger.leases)+len(i.ledger.leaves.all) == 0
+	i.mu.Unlock()
+	if none {
+		return nil
+	}
+	return i.update(now, func(l *ledger) error {
+		valid := make(map[key]*record.Record)
+		for _, r := range i.records() {
+			if r.ValidAt(now) {
+				valid[key(r.Chain.Certificate.Identity)] = r
+			}
+		}
+		expire := func(leases []lease) (kept []lease, changed bool) {
+			for _, s := range leases {
+				r, m := valid[s.Identity], l.members.rows[s.Identity]
+				if r != nil && (!synced || s.Left) {
+					s.Left = r.Left
+				}
+				over := r == nil && now.After(s.Until) && (synced || s.Left) && (!s.Leaf || now.After(l.unsavedUntil))
+				if !over && (m == nil || m.live() && !m.Ran) {
+					kept = append(kept, s)
+				}
+			}
+			if changed = !slices.Equal(kept, leases); changed {
+				clear(l.leaves.cursor)
+				*l.version++
+			}
+			return kept, changed
+		}
+		l.leases, _ = expire(l.leases)
+		if kept, changed := expire(l.leaves.all); changed {
+			l.leaves = newLeafLeases(kept)
+		}
+		return nil
+	})
+}
+
+// ticketWarningsLocked names this issuer's reusable tickets that will soon refuse a join, or do. One for permanent
+// members is made to be used up.
+func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
+	if l := i.ledger; l.leavesDamaged != nil && now.Before(l.unsavedUntil) {
+		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another", l.leavesDamaged, l.unsavedUntil.Format(time.DateTime)))
+	}
+	for _, s := range i.ticketsLocked() {
+		t := i.ledger.tickets.rows[s.ID]
+		if t.Owner != i.ledger.id || !t.Reusable() || now.After(t.Expiry) || !t.Ephemeral && !t.Redeemed.IsZero() {
+			continue
+		}
+		warn := func(format string, args ...any) {
+			out = append(out, fmt.Sprintf("ticket %.8s of site %s: ", s.ID, t.Site)+fmt.Sprintf(format, args...))
+		}
+		slots := t.Slots(t.Prefixes)
+		taken := slots
+		for range i.freeSlotsLocked(s.ID, t, now) {
+			if taken--; taken*5 < slots*4 {
+				break
+			}
+		}
+		if taken*5 >= slots*4 && t.Redeemed.IsZero() {
+			warn("%d of %d names and addresses are taken, and joins fail when all are: make a ticket with a larger pool", taken, slots)
+		}
+		if t.Uses > 0 && t.Joins*5 >= uint64(t.Uses)*4 {
+			warn("%d of %d uses are spent: make a new ticket, and cancel this one when it is no longer used", t.Joins, t.Uses)
+		}
+		if t.Ephemeral && t.Joins > 0 && t.Expiry.Sub(now) < min(week, t.Expiry.Sub(t.Made)/5) {
+			warn("it admits no member after %s: make a new ticket", t.Expiry.UTC().Format(time.DateTime))
+		}
+	}
+	return out
+}
+
+// describeLocked adds the number of its members to the status of each reusable, ephemeral or pooled ticket.
+func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {
+	members, now := make(map[string]int), i.now()
+	for _, r := range i.unrevokedRecords() {
+		if c := r.Chain.Certificate; c.Use != 0 && !r.Left && r.ValidAt(now) {
+			members[hex.EncodeToString(c.Ticket[:])]++
+		}
+	}
+	for n, t := range tickets {
+		tickets[n].Members = members[t.ID]
+	}
+	return tickets
+}
+
+// hasMembersLocked reports whether a lease or a record has a certificate of a ticket that has not expired.
+func (i *Issuer) hasMembersLocked(id string, now time.Time) bool {
+	all := slices.Collect(i.ledger.allLeases())
+	for _, r := range i.records() {
+		all = append(all, leaseOf(r.Chain.Certificate))
+	}
+	return slices.ContainsFunc(all, func(s lease) bool { return s.Ticket == id && !now.After(s.Until) })
+}
+
+// addressLocked returns the address from a pool that passes to the machine which replaces a gateway, if any.
+func (i *Issuer) addressLocked(t *ledgerTicket) netip.Prefix {
+	for _, r := range i.records() {
+		if c := r.Chain.Certificate; c.Gateway == t.Gateway && slices.Contains(t.Prefixes, c.Address) {
+			return c.Address
+		}
+	}
+	return netip.Prefix{}
+}

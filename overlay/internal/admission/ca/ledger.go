@@ -1,0 +1,271 @@
+package ca
+
+import (
+	"crypto/rand"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+const fileLedger = "issuer.ledger"
+
+// ledger is the database of an issuer. Its tables are a state-based CRDT that the issuers of an organisation
+// replicate (docs/decisions/0012-replicated-ledger.md). Issuer.update is the only function that changes it.
+type ledger struct {
+	members       table[key, *member]
+	tickets       table[string, *ledgerTicket] // by ID in hex
+	organisations table[string, organisation]
+	removedNames  table[string, removedName]
+	carried       table[string, flag] // the chains of a replaced root CA that a recovery kept, by chainKey
+
+	// Not replicated.
+	id        string                    // 16 random bytes in hex; a ledger that was lost gets another one
+	nextGrant uint64                    // the next grant number
+	promised  map[string][]TicketStatus // the open tickets of issuers of release 0.2.0, by their gateway IDs
+	clock     pruneClock
+	leases    []lease
+	leaves    *leafLeases
+
+	leafHorizon time.Time // no renewal of a leaf is accepted after it
+
+	// Not stored.
+	term         uint32    // of the issuing key
+	session      string    // random; versions count within it
+	version      *uint64   // increases with every change
+	unsavedUntil time.Time // leafHorizon at the start: the leases of leaves may last until then
+	retired      bool      // the store has the ledger of a later issuing key
+
+	leavesDamaged error // why fileLeaves could not be read at the start
+}
+
+// rows is the encoding of a ledger's tables, or of a part of them.
+type rows struct {
+	Members       map[key]*member          `json:"members,omitempty"`
+	Tickets       map[string]*ledgerTicket `json:"tickets,omitempty"`
+	Organisations map[string]organisation  `json:"organisations,omitempty"`
+	RemovedNames  map[string]removedName   `json:"removedNames,omitempty"`
+	Carried       map[string]flag          `json:"carried,omitempty"`
+}
+
+// ledgerFile is the content of fileLedger: the format of release 0.2.0, which can still read it, and the tables.
+type ledgerFile struct {
+	ID        string `json:"epoch"`
+	NextGrant uint64 `json:"nextGrant"`
+	legacyLedger
+	Tickets  map[string]*ledgerTicket  `json:"tickets"` // the plain ones of this ledger that are not cancelled
+	Promised map[string][]TicketStatus `json:"promised,omitempty"`
+	Clock    pruneClock                `json:"clock,omitzero"`
+	Leases   []lease                   `json:"leases,omitempty"`
+
+	LeafHorizon time.Time `json:"leafHorizon,omitzero"`
+	Rows        rows      `json:"rows"`
+}
+
+func newLedger(d *trust.Delegation) *ledger {
+	v := new(uint64)
+	return &ledger{
+		members: newTable[key, *member](v), tickets: newTable[string, *ledgerTicket](v), organisations: newTable[string, organisation](v),
+		removedNames: newTable[string, removedName](v), carried: newTable[string, flag](v),
+		id: randomHex(), nextGrant: 1, promised: make(map[string][]TicketStatus), term: termOf(d), session: randomHex(), version: v,
+		leaves: newLeafLeases(nil),
+	}
+}
+
+func randomHex() string {
+	var b [16]byte
+	_, _ = rand.Read(b[:]) // never fails (crypto/rand)
+	return hex.EncodeToString(b[:])
+}
+
+// loadLedger reads the ledger of any release. In place of a missing or damaged one it returns an empty one with a
+// new ID, which redeems no earlier ticket. What can be read of a damaged one is kept under another name.
+func loadLedger(store state.Store, d *trust.Delegation) (*ledger, error) {
+	b, err := store.Load(fileLedger)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, state.ErrCorrupt) {
+		return newLedger(d), nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	l, err := decodeLedger(b, d)
+	if err != nil {
+		_ = store.Save(fileLedger+".damaged", b) // a full disk must not keep the gateway from starting
+		return newLedger(d), nil
+	}
+	return l, l.loadLeafLeases(store)
+}
+
+func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
+	var f ledgerFile
+	if err := json.Unmarshal(b, &f); err != nil {
+		return nil, err
+	}
+	if id, err := hex.DecodeString(f.ID); err != nil || len(id) != 16 {
+		return nil, errors.New("the ledger has no ID")
+	}
+	if err := errors.Join(f.Rows.check(), rows{Tickets: f.Tickets}.check(), f.check()); err != nil {
+		return nil, err
+	}
+	l := newLedger(d)
+	l.id, l.nextGrant, l.promised, l.clock, l.leases = f.ID, f.NextGrant, cloned(f.Promised), f.Clock, f.Leases
+	l.leafHorizon, l.unsavedUntil = f.LeafHorizon, f.LeafHorizon
+	l.merge(f.Rows)
+	l.mergeLegacy(f.legacyLedger)
+	for id, t := range f.Tickets {
+		t.Owner = l.id
+		if l.tickets.put(id, t); t.SitePrefix != "" && t.Identity != nil {
+			l.organisations.put(t.Site, organisation{t.SitePrefix, t.Prefixes})
+		}
+	}
+	return l, nil
+}
+
+func (l *ledger) encode() ([]byte, error) {
+	own := maps.Clone(l.tickets.rows)
+	maps.DeleteFunc(own, func(_ string, t *ledgerTicket) bool { return t.Owner != l.id || t.Cancelled || !t.plain() })
+	return json.Marshal(ledgerFile{
+		ID: l.id, NextGrant: l.nextGrant, legacyLedger: l.legacy(), Tickets: own, Promised: l.promised, Clock: l.clock, Leases: l.leases,
+		LeafHorizon: l.leafHorizon,
+		Rows:        rows{l.members.rows, l.tickets.rows, l.organisations.rows, l.removedNames.rows, l.carried.rows},
+	})
+}
+
+// check refuses rows that the other methods cannot work with.
+func (r rows) check() error {
+	for origin, m := range r.Members {
+		if m == nil || origin == (key{}) {
+			return errors.New("a member has no identity")
+		}
+		for role := range m.Roles {
+			if err := role.Check(); err != nil {
+				return fmt.Errorf("gateway %.64q has an invalid role", m.Gateway)
+			}
+		}
+		for p := range m.Grants {
+			if !p.IsValid() {
+				return fmt.Errorf("gateway %.64q has an invalid prefix", m.Gateway)
+			}
+		}
+	}
+	for id, t := range r.Tickets {
+		if raw, err := hex.DecodeString(id); err != nil || len(raw) != 16 || t == nil || len(t.Key) != len(key{}) || t.Identity != nil && len(t.Identity) != len(key{}) {
+			return fmt.Errorf("ticket %.64q has an invalid ID or key", id)
+		}
+		if t.Pooled && (len(t.Prefixes) != 1 || !t.Prefixes[0].IsValid() || t.Prefixes[0] != t.Prefixes[0].Masked()) {
+			return fmt.Errorf("ticket %.64q has an invalid pool", id)
+		}
+	}
+	return nil
+}
+
+func (l *ledger) merge(r rows) {
+	l.members.putAll(r.Members)
+	l.tickets.putAll(r.Tickets)
+	l.organisations.putAll(r.Organisations)
+	l.removedNames.putAll(r.RemovedNames)
+	l.carried.putAll(r.Carried)
+}
+
+// between returns the rows that last changed after one version and not after another.
+func (l *ledger) between(after, last uint64) rows {
+	return rows{
+		l.members.between(after, last), l.tickets.between(after, last), l.organisations.between(after, last),
+		l.removedNames.between(after, last), l.carried.between(after, last),
+	}
+}
+
+// versions returns the version of each row, ascending.
+func (l *ledger) versions() []uint64 {
+	out := slices.Collect(maps.Values(l.members.versions))
+	for _, versions := range []map[string]uint64{l.tickets.versions, l.organisations.versions, l.removedNames.versions, l.carried.versions} {
+		out = slices.AppendSeq(out, maps.Values(versions))
+	}
+	slices.Sort(out)
+	return out
+}
+
+func (l *ledger) clone() *ledger {
+	c, v := *l, new(*l.version)
+	c.members, c.tickets, c.organisations = l.members.clone(v), l.tickets.clone(v), l.organisations.clone(v)
+	c.removedNames, c.carried, c.promised, c.version = l.removedNames.clone(v), l.carried.clone(v), maps.Clone(l.promised), v
+	c.leases = slices.Clone(l.leases)
+	return &c
+}
+
+// update is the write path of the ledger. It merges what the mesh has signed, calls change, prunes, and writes the
+// result at most once. After any error the ledger is as it was, so memory is never ahead of the disk. change may
+// call the methods that need the lock; the caller acts on its results only if update returns nil.
+func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	l, before := i.ledger, *i.ledger
+	if l.retired {
+		return ErrNotIssuer
+	}
+	*l = *l.clone()
+	defer func() {
+		if err != nil {
+			*l = before
+		}
+	}()
+	l.moveLeafLeases() // before change, so that fileLeaves never has a lease whose use the ledger has not counted
+	i.catchUpLocked(now)
+	if err := change(l); err != nil {
+		return err
+	}
+	if i.pruneLocked(now); *l.version == *before.version {
+		return nil
+	}
+	b, err := l.encode()
+	if err == nil && l.leaves != before.leaves {
+		err = state.SaveJSON(i.cfg.Store, fileLeaves, l.leaves.all)
+	}
+	if err != nil {
+		return err
+	}
+	return i.cfg.Store.Save(fileLedger, b)
+}
+
+// holders returns, for each name in use, the member that has it.
+func (l *ledger) holders() map[string]key {
+	out := make(map[string]key)
+	for origin, m := range l.members.rows {
+		if other, taken := out[m.Gateway]; m.live() && m.Identity != (key{}) && (!taken || m.outranks(l.members.rows[other])) {
+			out[m.Gateway] = origin
+		}
+	}
+	return out
+}
+
+// open reports whether a ticket can be redeemed, and so reserves its name and prefixes. An ephemeral one reserves them
+// until its last member has run, which no row says.
+func (l *ledger) open(t *ledgerTicket, now time.Time) bool {
+	if t.Ephemeral {
+		now = now.Add(-EphemeralLifetime - trust.EphemeralTolerance)
+	}
+	spent := t.Identity != nil || !t.Redeemed.IsZero() && (!t.Ephemeral || now.After(t.Redeemed))
+	return !spent && !t.Cancelled && !now.After(t.Expiry) && (t.Owner == l.id || !l.members.rows[t.By].ended())
+}
+
+// openTickets returns those of all issuers.
+func (l *ledger) openTickets(now time.Time) (out []TicketStatus) {
+	for id, t := range l.tickets.rows {
+		if l.open(t, now) {
+			out = append(out, t.status(id))
+		}
+	}
+	for _, tickets := range l.promised {
+		out = append(out, slices.DeleteFunc(slices.Clone(tickets), func(t TicketStatus) bool { return now.After(t.Expiry) })...)
+	}
+	return out
+}
+
+func chainKey(chain trust.Chain) string { return fmt.Sprintf("%x", chain.Key()) }

@@ -1,0 +1,145 @@
+package ca
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// legacyLedger is what releases up to 0.2.0 store and replicate. It has no tombstones.
+type legacyLedger struct {
+	Grants   map[string][]legacyGrant  `json:"grants"`   // by site
+	Gateways map[string]*legacyGateway `json:"gateways"` // by name
+	Removed  map[string]uint64         `json:"removed,omitempty"`
+	Carried  map[string]flag           `json:"carried,omitempty"`
+}
+
+type legacyGrant struct {
+	Prefix netip.Prefix `json:"prefix"`
+	Number uint64       `json:"number"`
+}
+
+type legacyGateway struct {
+	Site       string                  `json:"site"`
+	Identity   []byte                  `json:"identity"`
+	Generation uint64                  `json:"generation"`
+	Prefixes   []netip.Prefix          `json:"prefixes"`
+	Relay      bool                    `json:"relay,omitempty"`
+	Until      time.Time               `json:"until,omitzero"`
+	Turns      map[netip.Prefix]uint32 `json:"turns,omitempty"`
+	Origin     trust.IdentityKey       `json:"origin,omitzero"`
+	Issuer     bool                    `json:"issuer,omitempty"`
+}
+
+// Snapshot encodes the ledger for an issuer of release 0.2.0.
+func (i *Issuer) Snapshot(now time.Time) ([]byte, error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	open := slices.DeleteFunc(i.ticketsLocked(), func(t TicketStatus) bool { return !i.ledger.open(i.ledger.tickets.rows[t.ID], now) })
+	return json.Marshal(struct {
+		legacyLedger
+		Open []TicketStatus `json:"open"`
+	}{i.ledger.legacy(), open})
+}
+
+func (l *ledger) legacy() legacyLedger {
+	out := legacyLedger{make(map[string][]legacyGrant), make(map[string]*legacyGateway), make(map[string]uint64), l.carried.rows}
+	numbers := make(map[string]map[netip.Prefix]grant)
+	for name, origin := range l.holders() {
+		m := l.members.rows[origin]
+		g := &legacyGateway{Site: m.Site, Identity: m.Identity[:], Generation: m.From, Prefixes: m.prefixes(), Relay: m.Relay, Until: m.Until, Issuer: m.Issued == l.term}
+		if out.Gateways[name] = g; origin != m.Identity {
+			g.Origin = trust.IdentityKey(origin)
+		}
+		if numbers[m.Site] == nil {
+			numbers[m.Site] = make(map[netip.Prefix]grant)
+		}
+		for p, has := range m.Grants {
+			if has.Turn > 0 {
+				g.Turns = cloned(g.Turns)
+				g.Turns[p] = has.Turn
+			}
+			if !has.withdrawn() && has.Number != 0 {
+				numbers[m.Site][p] = numbers[m.Site][p].join(grant{Number: has.Number})
+			}
+		}
+	}
+	for site, grants := range numbers {
+		for _, p := range (&member{Grants: grants}).prefixes() {
+			out.Grants[site] = append(out.Grants[site], legacyGrant{p, grants[p].Number})
+		}
+	}
+	for name, r := range l.removedNames.rows {
+		out.Removed[name] = r.Generation
+	}
+	for _, m := range l.members.rows {
+		if m.removed() && m.Generation > 0 {
+			out.Removed[m.Gateway] = max(out.Removed[m.Gateway], m.Generation)
+		}
+	}
+	return out
+}
+
+func (old legacyLedger) check() error {
+	for name, g := range old.Gateways {
+		if g == nil || len(g.Identity) != len(key{}) || key(g.Identity) == (key{}) {
+			return fmt.Errorf("gateway %.64q has no identity", name)
+		}
+		if err := (rows{Members: map[key]*member{key(g.Identity): old.member(name)}}).check(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (old legacyLedger) member(name string) *member {
+	g := old.Gateways[name]
+	m := &member{terms: terms{g.Generation, name, g.Site, key(g.Identity), g.Relay}, Generation: g.Generation, Until: g.Until.UTC(), Grants: make(map[netip.Prefix]grant)}
+	for p, turn := range g.Turns {
+		if has := (grant{Turn: turn}); has.withdrawn() {
+			m.Grants[p] = has
+		}
+	}
+	for _, p := range cidr.Sorted(g.Prefixes) {
+		has := grant{Turn: g.Turns[p]}
+		if at := slices.IndexFunc(old.Grants[g.Site], func(n legacyGrant) bool { return n.Prefix == p }); at >= 0 && !has.withdrawn() {
+			has.Number = old.Grants[g.Site][at].Number
+		}
+		m.Grants[p] = has
+	}
+	return m
+}
+
+// mergeLegacy merges a ledger that has passed check.
+func (l *ledger) mergeLegacy(old legacyLedger) {
+	l.carried.putAll(old.Carried)
+	known := make(map[string]uint64)
+	for _, m := range l.members.rows {
+		if m.removed() {
+			known[m.Gateway] = max(known[m.Gateway], m.Generation)
+		}
+	}
+	for name, generation := range old.Removed {
+		if generation > known[name] {
+			l.removedNames.put(name, removedName{Generation: generation})
+		}
+	}
+	for name, g := range old.Gateways {
+		m, origin := old.member(name), cmp.Or(key(g.Origin), key(g.Identity))
+		if g.Issuer {
+			m.Issued = l.term
+		}
+		if had := l.members.rows[origin]; had.ended() {
+			m.Grants = nil
+		} else if had == nil && g.Generation <= l.removedNames.rows[name].Generation && g.Generation > old.Removed[name] {
+			continue // removed at another issuer of that release
+		}
+		l.members.put(origin, m)
+	}
+}

@@ -1,0 +1,72 @@
+package ca
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// Member is a certified gateway. overlay.Member documents the fields that it shares.
+type Member struct {
+	Gateway, Site, ID string
+	Prefixes          []netip.Prefix
+	Roles             Roles
+	Issuer            bool
+	NotAfter          time.Time
+	Ephemeral, Leaf   bool
+
+	Identity   trust.IdentityKey
+	Origin     trust.IdentityKey // as in certificates
+	generation uint64
+	ticket     [16]byte
+}
+
+// Members returns the gateways of the ledger and those known only from their records. A gateway that was replaced
+// is listed until its successor runs.
+func (i *Issuer) Members() []Member {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.membersLocked()
+}
+
+func (i *Issuer) membersLocked() []Member {
+	l, all := i.ledger, make(map[key]Member)
+	holders := l.holders()
+	for origin, m := range l.members.rows {
+		if h := l.members.rows[holders[m.Gateway]]; m.live() && h != nil && (h == m || !h.Ran && h.Generation-m.Generation > successorLead/2) {
+			all[origin] = Member{
+				Gateway: m.Gateway, Site: m.Site, Prefixes: m.prefixes(), Roles: rolesIn(i.nextRolesLocked(m)), Issuer: m.Issued == l.term,
+				Identity: trust.IdentityKey(m.Identity), generation: m.Generation,
+			}
+		}
+	}
+	for _, r := range i.unrevokedRecords() {
+		c := r.Chain.Certificate
+		if c.Ephemeral && (r.Left || !r.ValidAt(i.now())) {
+			continue
+		}
+		if r.Chain.Delegation.Kin(i.delegation) && !l.members.rows[originOf(c)].removed() {
+			stored := all[originOf(c)]
+			all[originOf(c)] = Member{
+				Gateway: c.Gateway, Site: c.Site, Prefixes: cidr.Normalize(slices.Concat(stored.Prefixes, c.Prefixes())), Roles: RolesOf(c),
+				NotAfter: c.NotAfter, Issuer: r.Issues || stored.Issuer, Identity: c.Identity, generation: max(stored.generation, c.Generation),
+				Ephemeral: c.Ephemeral, Leaf: c.Leaf, ticket: c.Ticket,
+			}
+		}
+	}
+	out := make([]Member, 0, len(all))
+	for origin, m := range all {
+		if m.ID = trust.IDOf(i.cfg.Root.ID(), m.Identity).String(); origin != key(m.Identity) {
+			m.Origin = trust.IdentityKey(origin)
+		}
+		out = append(out, m)
+	}
+	slices.SortFunc(out, func(a, b Member) int {
+		return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Gateway, b.Gateway), cmp.Compare(a.generation, b.generation), cmp.Compare(a.ID, b.ID))
+	})
+	return out
+}

@@ -1,0 +1,173 @@
+package ca
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// ErrOrganisationRevoked says that a name cannot be used again.
+var ErrOrganisationRevoked = errors.New("an organisation of this name was removed; choose another name")
+
+// Organisation is overlay.Organisation: the name constraints and address ranges of intermediate CAs.
+type Organisation struct {
+	Name       string
+	SitePrefix string
+	Ranges     []netip.Prefix
+	Relay      bool
+}
+
+// unconstrained returns the founder's organisation.
+func unconstrained() Organisation {
+	return Organisation{Ranges: []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, Relay: true}
+}
+
+// OrganisationOf returns the constraints of a delegation.
+func OrganisationOf(d *trust.Delegation) Organisation {
+	return Organisation{d.Organisation, d.SitePrefix, cidr.Sorted(d.Ranges), d.Permissions&trust.MayRelay != 0}
+}
+
+// Successor returns the constraints for a further issuer of the organisation of d. The founder's are not taken from d,
+// which an attacker with a stolen root CA key may have signed.
+func Successor(d *trust.Delegation) Organisation {
+	if d.Organisation == "" {
+		return unconstrained()
+	}
+	return OrganisationOf(d)
+}
+
+// Delegation returns the unsigned delegation of an issuing key.
+func (o Organisation) Delegation(key [32]byte, epoch uint32, now time.Time) trust.Delegation {
+	d := trust.Delegation{
+		Kind: trust.KindIssuer, Number: trust.NumberOf(o.Name), Key: key, Organisation: o.Name, SitePrefix: o.SitePrefix, Ranges: cidr.Sorted(o.Ranges),
+		NotBefore: now.Add(-Backdate), NotAfter: now.Add(DelegationLifetime), Epoch: epoch,
+	}
+	if o.Name != "" {
+		d.Kind = trust.KindOrganisation
+	}
+	if o.Relay {
+		d.Permissions = trust.MayRelay
+	}
+	return d
+}
+
+// checkInside refuses a site of o that violates its constraints.
+func (o Organisation) checkInside(site string, prefixes []netip.Prefix) error {
+	if !strings.HasPrefix(site, o.SitePrefix) {
+		return fmt.Errorf("site %q: those of organisation %s begin with %q", site, o.Name, o.SitePrefix)
+	}
+	if out := cidr.Without(prefixes, o.Ranges); o.Name != "" && len(out) > 0 {
+		return fmt.Errorf("prefix %v: organisation %s has only %v", out[0], o.Name, o.Ranges)
+	}
+	return nil
+}
+
+// checkOutside refuses a site of another organisation that uses names or addresses of o.
+func (o Organisation) checkOutside(site string, prefixes []netip.Prefix) error {
+	if o.Name == "" {
+		return nil
+	}
+	if strings.HasPrefix(site, o.SitePrefix) {
+		return fmt.Errorf("site name %s conflicts with the site prefix %q of organisation %s", site, o.SitePrefix, o.Name)
+	}
+	if e := firstOverlap("", o.Ranges, prefixes); e != nil {
+		return fmt.Errorf("prefix %v of %s overlaps range %v of organisation %s", e.Prefix, site, e.Other, o.Name)
+	}
+	return nil
+}
+
+// checkDisjoint refuses another organisation that shares its name, site names or addresses with o.
+func (o Organisation) checkDisjoint(other Organisation) error {
+	if other.Name == "" {
+		return nil
+	}
+	if other.Name == o.Name {
+		return fmt.Errorf("organisation %s is there already, or has a ticket", o.Name)
+	}
+	if err := other.checkOutside(o.SitePrefix+"*", o.Ranges); err != nil {
+		return err
+	}
+	return o.checkOutside(other.SitePrefix+"*", nil)
+}
+
+// CheckFree returns an error if the gateways of the records, or their organisations, use names or addresses of o.
+func (o Organisation) CheckFree(records []*record.Record) error {
+	for _, r := range records {
+		if err := o.checkDisjoint(OrganisationOf(r.Chain.Delegation)); err != nil {
+			return err
+		}
+		if err := o.checkOutside(r.Chain.Certificate.Site, r.Chain.Certificate.Prefixes()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// AnyChain stands for every certificate under a delegation, to ask whether all of them are revoked.
+func AnyChain(d trust.Delegation) trust.Chain {
+	return trust.Chain{Delegation: &d, Certificate: new(trust.Certificate)}
+}
+
+func (i *Issuer) organisationRevoked(o Organisation) bool {
+	return i.revoked(AnyChain(o.Delegation([32]byte{}, i.cfg.Root.Epoch(), time.Time{})))
+}
+
+func (t *ledgerTicket) organisation() Organisation {
+	return Organisation{t.Site, t.SitePrefix, t.Prefixes, t.Relay}
+}
+
+// otherOrganisationsLocked includes those that so far have only a ticket, other than except.
+func (i *Issuer) otherOrganisationsLocked(except *ledgerTicket, now time.Time) (out []Organisation) {
+	for name, o := range i.ledger.organisations.rows {
+		out = append(out, Organisation{Name: name, SitePrefix: o.SitePrefix, Ranges: o.Ranges})
+	}
+	for _, t := range i.ledger.tickets.rows {
+		if t != except && t.SitePrefix != "" && i.ledger.open(t, now) {
+			out = append(out, t.organisation())
+		}
+	}
+	out = slices.DeleteFunc(out, i.organisationRevoked)
+	for _, r := range i.unrevoked(i.gatewayRecords()) {
+		if !r.Chain.Delegation.Kin(i.delegation) {
+			out = append(out, OrganisationOf(r.Chain.Delegation))
+		}
+	}
+	return out
+}
+
+// delegateLocked signs, with the root CA key, the delegation that an organisation's ticket describes. It returns
+// an error if the organisation's names or addresses are in use.
+func (i *Issuer) delegateLocked(t *ledgerTicket, key [32]byte, now time.Time) (*trust.Delegation, error) {
+	o, root := t.organisation(), i.cfg.Root
+	rootKey, err := LoadRootKey(i.cfg.Store, root)
+	if err != nil {
+		return nil, err
+	}
+	d, err := o.Delegation(key, root.Epoch(), now).Sign(root.ID(), rootKey)
+	if err != nil {
+		return nil, err
+	}
+	errs := []error{root.CheckTerms(d), o.CheckFree(i.unrevokedRecords())}
+	if i.cfg.Registry != nil && i.cfg.Registry.OrganisationRemoved(o.Name) {
+		errs = append(errs, ErrOrganisationRevoked)
+	}
+	for _, other := range i.otherOrganisationsLocked(t, now) {
+		errs = append(errs, o.checkDisjoint(other))
+	}
+	for _, origin := range i.ledger.holders() {
+		m := i.ledger.members.rows[origin]
+		errs = append(errs, o.checkOutside(m.Site, m.prefixes()))
+	}
+	if e := i.ledger.overlap(o.Name, o.Ranges, now); e != nil {
+		errs = append(errs, e)
+	}
+	return d, cmp.Or(errs...)
+}

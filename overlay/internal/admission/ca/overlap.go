@@ -1,0 +1,106 @@
+package ca
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// OverlapError is overlay.OverlapError.
+type OverlapError struct {
+	Prefix netip.Prefix // what was requested
+	Other  netip.Prefix // what it overlaps
+	Site   string       // the site that holds Other
+}
+
+// Error names both prefixes and the site that holds the other one.
+func (e *OverlapError) Error() string {
+	return fmt.Sprintf("prefix %v overlaps %v, which site %s holds", e.Prefix, e.Other, e.Site)
+}
+
+// checkFreeLocked refuses a site or prefixes outside this issuer's organisation, and those that another
+// organisation or site holds according to the ledger or a record.
+func (i *Issuer) checkFreeLocked(site string, prefixes []netip.Prefix, now time.Time) error {
+	if err := OrganisationOf(i.delegation).checkInside(site, prefixes); err != nil {
+		return err
+	}
+	for _, o := range i.otherOrganisationsLocked(nil, now) {
+		if err := o.checkOutside(site, prefixes); err != nil {
+			return err
+		}
+	}
+	if e := i.ledger.overlap(site, prefixes, now); e != nil {
+		return e
+	}
+	var records []*record.Record
+	if len(prefixes) == 1 && prefixes[0].IsSingleIP() {
+		records = i.recordsWith(prefixes[0].Addr().String())
+	} else if len(prefixes) > 0 {
+		records = i.records()
+	}
+	for _, r := range i.unrevoked(records) {
+		c := r.Chain.Certificate
+		if c.Site == site || !r.ValidAt(now) || i.ledger.members.rows[originOf(c)].removed() {
+			continue
+		}
+		if e := firstOverlap(c.Site, c.Prefixes(), prefixes); e != nil {
+			return e
+		}
+	}
+	return nil
+}
+
+// overlap returns the first conflict of prefixes with a certified gateway or an open ticket of another site.
+func (l *ledger) overlap(site string, prefixes []netip.Prefix, now time.Time) *OverlapError {
+	check := func(otherSite string, others []netip.Prefix) *OverlapError {
+		if otherSite == site {
+			return nil
+		}
+		return firstOverlap(otherSite, others, prefixes)
+	}
+	for _, origin := range l.holders() {
+		m := l.members.rows[origin]
+		if e := check(m.Site, m.prefixes()); e != nil {
+			return e
+		}
+	}
+	for _, t := range l.openTickets(now) {
+		if e := check(t.Site, t.Prefixes); e != nil {
+			return e
+		}
+	}
+	return nil
+}
+
+// inUseLocked reports whether a prefix overlaps the range of another organisation, or a grant in the unexpired
+// certificate of another site.
+func (i *Issuer) inUseLocked(site string, p netip.Prefix, now time.Time) bool {
+	for _, o := range i.ledger.organisations.rows {
+		if slices.ContainsFunc(o.Ranges, p.Overlaps) {
+			return true
+		}
+	}
+	for _, m := range i.ledger.members.rows {
+		for other, g := range m.Grants {
+			if other.Overlaps(p) && m.Site != site && g.Shown != 0 && m.live() && now.Before(m.Until.Add(trust.Tolerance)) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func firstOverlap(site string, held, requested []netip.Prefix) *OverlapError {
+	for _, h := range held {
+		for _, r := range requested {
+			if h.Overlaps(r) {
+				return &OverlapError{Prefix: r, Other: h, Site: site}
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+package ca
+
+import (
+	"encoding/hex"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+const (
+	week = 7 * 24 * time.Hour
+	// maxClockStep is how far a pruneClock advances in a week of the host's clock, or in one jump of it.
+	maxClockStep = 4 * week
+	// retention is how long after its last certificate a member or tombstone is kept.
+	retention = state.RenewalGrace + maxClockStep + Backdate
+)
+
+// pruneClock follows the host's clock in bounded steps, so that a clock that jumps years ahead deletes nothing
+// that still matters.
+type pruneClock struct {
+	Time time.Time `json:"time"`
+	Read time.Time `json:"read"` // the host's clock at the last step
+}
+
+// step reports whether the clock has changed.
+func (c *pruneClock) step(now time.Time) bool {
+	if now = now.UTC(); now.Sub(c.Read).Abs() < week {
+		return false
+	}
+	if next := c.Time.Add(maxClockStep); !c.Time.IsZero() && next.Before(now) {
+		c.Time, c.Read = next, now
+	} else {
+		c.Time, c.Read = now, now
+	}
+	return true
+}
+
+// horizon is the earlier of now and the expiry of the last known certificate of each issuer. An issuer that has
+// been out of reach for longer may still renew a member whose removal it has not heard of.
+func (l *ledger) horizon(now time.Time) time.Time {
+	for _, m := range l.members.rows {
+		if m.live() && m.Issued == l.term && m.Until.Before(now) {
+			now = m.Until
+		}
+	}
+	return now
+}
+
+// validUntil is the latest expiry of a member's certificates, including those that another issuer may have signed
+// before it heard of the tombstone. An issuer can certify itself for as long as its delegation lasts.
+func (l *ledger) validUntil(m *member) time.Time {
+	if m.ended() && m.Issued == l.term {
+		return m.Ended.Add(DelegationLifetime)
+	}
+	return state.Latest(m.Until, m.Ended.Add(CertificateLifetime))
+}
+
+// pruneLocked deletes what can no longer matter. Each issuer prunes for itself, and deletes again what one that is
+// behind sends it.
+func (i *Issuer) pruneLocked(now time.Time) {
+	l := i.ledger
+	if l.clock.step(now) {
+		*l.version++
+	}
+	for origin, m := range l.members.rows {
+		if m.live() && m.Until.IsZero() { // release 0.1.0 did not record it
+			l.members.put(origin, &member{Until: now.Add(CertificateLifetime).UTC()})
+		}
+	}
+	for name, r := range l.removedNames.rows {
+		if r.Since.IsZero() {
+			l.removedNames.put(name, removedName{Since: now.UTC()})
+		}
+	}
+	horizon := l.horizon(l.clock.Time)
+	if horizon.Before(l.clock.Time) {
+		l.renewWithdrawals(horizon)
+	}
+	cutoff := horizon.Add(-retention)
+	l.members.deleteFunc(func(_ key, m *member) bool { return l.validUntil(m).Before(cutoff) })
+	l.removedNames.deleteFunc(func(_ string, r removedName) bool { return r.Since.Add(CertificateLifetime).Before(cutoff) })
+	l.organisations.deleteFunc(func(name string, _ organisation) bool { return i.organisationRevoked(Organisation{Name: name}) })
+	for origin, m := range l.members.rows {
+		l.pruneGrants(origin, m, cutoff)
+	}
+	// For a week a join learns that its ticket has expired. Ephemeral members are renewed through their ticket.
+	inUse := func(id string) bool {
+		for s := range l.allLeases() {
+			if s.Ticket == id && l.members.rows[s.Identity] == nil {
+				return true
+			}
+		}
+		return slices.ContainsFunc(i.records(), func(r *record.Record) bool {
+			return r.Chain.Certificate.Ephemeral && hex.EncodeToString(r.Chain.Certificate.Ticket[:]) == id
+		})
+	}
+	l.tickets.deleteFunc(func(id string, t *ledgerTicket) bool {
+		if t.Ephemeral && t.Cancelled { // a partitioned issuer may still renew its members
+			return t.Expiry.Before(cutoff) && !inUse(id)
+		}
+		return now.After(t.Expiry.Add(week)) && !inUse(id)
+	})
+	maps.DeleteFunc(l.promised, func(_ string, tickets []TicketStatus) bool {
+		return !slices.ContainsFunc(tickets, func(t TicketStatus) bool { return now.Before(t.Expiry.Add(trust.Tolerance)) })
+	})
+}
+
+// renewWithdrawals restarts the retention of the withdrawals that an issuer out of reach may not have heard of. That
+// issuer still signs certificates with their prefixes, so they must not be pruned as soon as it returns.
+func (l *ledger) renewWithdrawals(horizon time.Time) {
+	for origin, m := range l.members.rows {
+		for p, g := range m.Grants {
+			if g.withdrawn() && g.At.Before(l.clock.Time) && g.At.Add(CertificateLifetime).After(horizon) {
+				g.At = l.clock.Time
+				l.members.put(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
+			}
+		}
+	}
+}
+
+// renewLateWithdrawals restarts the retention of the withdrawals in another issuer's rows that are new to this ledger.
+// This issuer has signed their prefixes until now, however long the other one was switched off.
+func (l *ledger) renewLateWithdrawals(theirs map[key]*member) {
+	for origin, m := range theirs {
+		own := l.members.rows[origin]
+		if !own.live() {
+			continue
+		}
+		for p, g := range m.Grants {
+			if had, ok := own.Grants[p]; ok && !had.withdrawn() && g.withdrawn() && g.At.Before(l.clock.Time) {
+				g.At = l.clock.Time
+				l.members.put(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
+			}
+		}
+	}
+}
+
+// pruneGrants drops the grants of a tombstone, and withdrawals that no renewable certificate predates.
+func (l *ledger) pruneGrants(origin key, m *member, cutoff time.Time) {
+	obsolete := func(_ netip.Prefix, g grant) bool {
+		return m.ended() || !g.At.IsZero() && g.At.Add(CertificateLifetime).Before(cutoff)
+	}
+	for p, g := range m.Grants {
+		if obsolete(p, g) {
+			less := *m
+			less.Grants = maps.Clone(m.Grants)
+			maps.DeleteFunc(less.Grants, obsolete)
+			l.members.set(origin, &less)
+			return
+		}
+	}
+}

@@ -1,0 +1,150 @@
+package ca
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/ed25519"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// replyRecords limits the records in a reply. A few are enough to start with, anti-entropy brings the rest, and
+// 4 × 8 KiB fit the message.
+const replyRecords = 4
+
+// Redeem answers an encrypted enrolment request for the gateway self. The reply, which may be a refusal, is encrypted
+// too. admitted says that it has spent a use of a ticket. An error means that the request cannot be answered at all.
+func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (answer []byte, admitted bool, _ error) {
+	req, err := trust.OpenRequest(self.Mesh, self.Keys.Link, sealed)
+	if err != nil {
+		return nil, false, err
+	}
+	reply, admitted := i.decide(req, now)
+	if reply.Delegation == nil {
+		i.cfg.Listener.TicketRefused(fmt.Sprintf("ticket %.4x: %s", req.TicketID[:], reply.Reason))
+	}
+	answer, err = trust.SealReply(self.Mesh, req, sealed, reply)
+	return answer, admitted, err
+}
+
+// decide verifies a request and its ticket, and certifies the new gateway. A certificate leaves the machine only
+// after the ledger is on disk.
+func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.EnrolReply, admitted bool) {
+	id := hex.EncodeToString(req.TicketID[:])
+	var before, after *ledgerTicket
+	err := i.update(now, func(l *ledger) error {
+		before = l.tickets.rows[id]
+		reply = i.decideLocked(id, req, now)
+		if after = l.tickets.rows[id]; reply.Delegation == nil {
+			return errRefused
+		}
+		return nil
+	})
+	switch {
+	case errors.Is(err, errRefused):
+	case err != nil:
+		return refuse(err.Error()), false
+	case before != after:
+		admitted = true
+		if c, err := trust.DecodeCertificate(reply.Certificate); err == nil {
+			i.cfg.Listener.TicketRedeemed(Member{Gateway: c.Gateway, Site: c.Site, Ephemeral: c.Ephemeral, Leaf: c.Leaf})
+		} else {
+			i.cfg.Listener.TicketRedeemed(Member{Gateway: after.Gateway, Site: after.Site}) // an organisation
+		}
+	}
+	return reply, admitted
+}
+
+// errRefused makes update discard the changes of a request that is refused.
+var errRefused = errors.New("refused")
+
+func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time) trust.EnrolReply {
+	l := i.ledger
+	entry := l.tickets.rows[id]
+	if entry == nil || entry.Owner != l.id || l.invalidated(entry) {
+		return trust.EnrolReply{Status: trust.EnrolUnknownTicket, Reason: "the issuer does not know this ticket: its ledger was reset, or the ticket expired long ago or was cancelled"}
+	}
+	// Only the holder of the ticket's seed and of the identity key learns more.
+	if err := req.Verify(i.cfg.Root.ID(), ed25519.PublicKey(entry.Key)); err != nil {
+		return refuse("invalid signature")
+	}
+	if entry.Bound != nil && !bytes.Equal(entry.Bound, req.Identity[:]) {
+		return refuse("the ticket is bound to another identity")
+	}
+	if !entry.plain() {
+		return i.admitLocked(id, entry, req, now)
+	}
+	if by, at := entry.Identity, entry.Redeemed; by != nil && !bytes.Equal(by, req.Identity[:]) {
+		return trust.EnrolReply{Status: trust.EnrolUsed, Reason: fmt.Sprintf("used by %s at %s",
+			trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(by)).Short(), at.UTC().Format(time.DateTime))}
+	}
+	if c, err := trust.DecodeCertificate(entry.Certificate); err == nil && !NotYetValid(c, now) {
+		return i.grant(entry.Certificate) // the reply was lost: the same identity gets the same certificate
+	}
+	if entry.Certificate == nil && now.After(entry.Expiry) {
+		return expired(entry, now)
+	}
+	if entry.SitePrefix != "" {
+		return i.admitOrganisationLocked(id, entry, req.Identity, now)
+	}
+	if err := cmp.Or(i.checkFreeLocked(entry.Site, entry.Prefixes, now), i.checkRolesLocked(entry.Site, nil, entry.Roles, now)); err != nil {
+		return refuse(err.Error())
+	}
+	chain, err := i.certifyLocked(certifyRequest{
+		gateway: entry.Gateway, site: entry.Site, prefixes: entry.Prefixes, identity: req.Identity,
+		relay: entry.Relay, roles: entry.Roles, ticket: req.TicketID, address: i.addressLocked(entry),
+	}, now)
+	if err != nil {
+		return refuse(err.Error())
+	}
+	l.tickets.put(id, &ledgerTicket{Identity: req.Identity[:], Redeemed: now.UTC(), Certificate: chain.Certificate.Raw()})
+	return i.grant(chain.Certificate.Raw())
+}
+
+// admitOrganisationLocked redeems the ticket of an organisation: the key of the request becomes its issuing key.
+func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing trust.IdentityKey, now time.Time) trust.EnrolReply {
+	if t.Certificate == nil {
+		d, err := i.delegateLocked(t, issuing, now)
+		if err != nil {
+			return refuse(err.Error())
+		}
+		i.ledger.tickets.put(id, &ledgerTicket{Identity: issuing[:], Redeemed: now.UTC(), Certificate: d.Raw()})
+		i.ledger.organisations.put(t.Site, organisation{t.SitePrefix, t.Prefixes})
+	}
+	reply := i.grant(nil)
+	reply.Status, reply.Delegation = trust.EnrolDelegated, i.ledger.tickets.rows[id].Certificate
+	return reply
+}
+
+func (i *Issuer) grant(certificate []byte) trust.EnrolReply {
+	reply := trust.EnrolReply{Status: trust.EnrolGranted, Delegation: i.delegation.Raw(), Certificate: certificate}
+	var issuers, others []*record.Record // a strict gateway accepts ACLs from the issuers that it starts with
+	for _, r := range i.unrevoked(i.gatewayRecords()) {
+		if r.Issues && r.Chain.Delegation.Kin(i.delegation) {
+			issuers = append(issuers, r)
+		} else {
+			others = append(others, r)
+		}
+	}
+	for _, r := range append(issuers, others...) {
+		if len(reply.Records) < replyRecords {
+			reply.Records = append(reply.Records, r.Raw)
+		}
+	}
+	return reply
+}
+
+func expired(t *ledgerTicket, now time.Time) trust.EnrolReply {
+	return trust.EnrolReply{Status: trust.EnrolExpired, Reason: fmt.Sprintf("ended %s, it is %s here",
+		t.Expiry.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))}
+}
+
+func refuse(reason string) trust.EnrolReply {
+	return trust.EnrolReply{Status: trust.EnrolRefused, Reason: reason}
+}

@@ -1,0 +1,206 @@
+package ca
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	// FirstPage is the cursor that requests a whole ledger.
+	FirstPage = "0"
+
+	// A page has up to pageRows rows, and fewer if they exceed pageSize: a quarter of a response of the peer API.
+	pageRows = 1024
+	pageSize = 256 << 10
+
+	// maxRows bounds the memory that another issuer can make this one spend.
+	maxRows = 1 << 18
+)
+
+// page is the answer to a cursor: the rows that have changed since, oldest change first.
+type page struct {
+	Rows   rows   `json:"rows"`
+	Cursor string `json:"cursor"`
+	More   bool   `json:"more,omitempty"`
+}
+
+// Merged is the result of Issuer.Merge.
+type Merged struct {
+	Cursor    string // requests the next page; empty if the other issuer runs release 0.2.0
+	More      bool
+	Conflicts []telemetry.Event // one for each gateway name that went to another machine
+}
+
+// Page encodes the next changes after a cursor, for Merge at another issuer. A cursor of an earlier run counts as
+// FirstPage, so a restored ledger is never taken for one that is up to date.
+func (i *Issuer) Page(cursor string) ([]byte, error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.ledger.page(cursor)
+}
+
+func (l *ledger) page(cursor string) ([]byte, error) {
+	var after uint64
+	if version, ok := strings.CutPrefix(cursor, l.session); ok {
+		after, _ = strconv.ParseUint(version, 10, 64) // an invalid one is zero
+	}
+	versions := slices.DeleteFunc(l.versions(), func(v uint64) bool { return v <= after })
+	for n := pageRows; ; n /= 2 {
+		p, last := page{More: len(versions) > n}, *l.version
+		if p.More {
+			last = versions[n-1]
+		}
+		p.Rows, p.Cursor = l.between(after, last), l.session+strconv.FormatUint(last, 10)
+		if b, err := json.Marshal(p); len(b) <= pageSize || n == 1 {
+			return b, err
+		}
+	}
+}
+
+// Merge adds a Page of another issuer to the ledger, or the Snapshot of one that runs release 0.2.0.
+func (i *Issuer) Merge(from trust.GatewayID, raw []byte) (Merged, error) {
+	var in struct {
+		page
+		legacyLedger
+		Open []TicketStatus `json:"open"`
+	}
+	if err := json.Unmarshal(raw, &in); err != nil {
+		return Merged{}, err
+	}
+	if err := cmp.Or(in.Rows.check(), in.check()); err != nil {
+		return Merged{}, err
+	}
+	for _, g := range in.Gateways {
+		g.Issuer = g.Issuer || trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(g.Identity)) == from
+	}
+	conflicts, err := i.updateNames(i.now(), func(l *ledger) error {
+		l.renewLateWithdrawals(in.Rows.Members)
+		l.merge(in.Rows)
+		l.mergeLegacy(in.legacyLedger)
+		if id := from.String(); len(in.Open)+len(l.promised[id]) > 0 && !sameJSON(in.Open, l.promised[id]) {
+			l.promised[id] = in.Open
+			*l.version++
+		}
+		return l.checkSize()
+	})
+	return Merged{in.Cursor, in.More, conflicts}, err
+}
+
+func (l *ledger) size() int {
+	return len(l.members.rows) + len(l.tickets.rows) + len(l.organisations.rows) + len(l.removedNames.rows) + len(l.carried.rows)
+}
+
+func (l *ledger) checkSize() error {
+	if n := l.size(); n > maxRows {
+		return fmt.Errorf("the ledger would have %d entries, want at most %d", n, maxRows)
+	}
+	return nil
+}
+
+// CatchUp merges the certificates and revocations of the registry into the ledger, and prunes it. It returns an
+// event for each gateway name that went to another machine.
+func (i *Issuer) CatchUp(now time.Time) ([]telemetry.Event, error) {
+	return i.updateNames(now, func(l *ledger) error {
+		for _, r := range i.leafRecords() {
+			if i.sharesLedger(r.Chain.Delegation) { // catchUpLocked reads the gateways alone
+				l.countUse(r.Chain.Certificate, now)
+			}
+		}
+		return nil
+	})
+}
+
+// updateNames is update. It reports the names that a member loses to one that was not meant to replace it.
+func (i *Issuer) updateNames(now time.Time, change func(*ledger) error) (conflicts []telemetry.Event, _ error) {
+	i.mu.Lock()
+	before := i.ledger.holders()
+	i.mu.Unlock()
+	err := i.update(now, func(l *ledger) error {
+		if err := change(l); err != nil {
+			return err
+		}
+		for name, origin := range l.holders() {
+			if old, m := l.members.rows[before[name]], l.members.rows[origin]; old.live() && old != m && old.Gateway == name && m.Generation-old.Generation <= successorLead/2 {
+				conflicts = append(conflicts, telemetry.Event{Kind: telemetry.Conflict, Gateway: name, Site: m.Site,
+					Text: "another issuer gave the name to " + trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity)).Short() + ", which keeps it"})
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return conflicts, nil
+}
+
+// FormerIssuers returns the members that were issuers before the root CA key was replaced, and whose tombstones
+// no issuer has fetched since. They may have removed a gateway behind a partition.
+func (i *Issuer) FormerIssuers() (out []trust.GatewayID) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	for _, m := range i.ledger.members.rows {
+		if m.live() && m.Issued < i.ledger.term && m.HandedOver < m.Issued {
+			out = append(out, trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity)))
+		}
+	}
+	return out
+}
+
+// FormerPage is Issuer.Page for the ledger that a former issuer has in its store; d is any current delegation.
+// The store does not change any more, so the cursor is a position in it.
+func FormerPage(store state.Store, d *trust.Delegation, cursor string) ([]byte, error) {
+	old, err := loadLedger(store, d)
+	if err != nil {
+		return nil, err
+	}
+	l := newLedger(d)
+	l.session = old.id
+	for _, origin := range old.tombstones() {
+		l.members.put(origin, old.members.rows[origin])
+	}
+	return l.page(cursor)
+}
+
+// tombstones returns the keys of the tombstones, sorted.
+func (l *ledger) tombstones() (out []key) {
+	for origin, m := range l.members.rows {
+		if m.ended() {
+			out = append(out, origin)
+		}
+	}
+	slices.SortFunc(out, func(a, b key) int { return slices.Compare(a[:], b[:]) })
+	return out
+}
+
+// Inherit is Merge for a FormerPage: it takes only the tombstones. With the last page, or with nil, it records
+// that this former issuer has nothing more to hand over.
+func (i *Issuer) Inherit(from trust.GatewayID, raw []byte) (Merged, error) {
+	var p page
+	if raw != nil {
+		if err := json.Unmarshal(raw, &p); err != nil {
+			return Merged{}, err
+		}
+	}
+	if err := p.Rows.check(); err != nil {
+		return Merged{}, err
+	}
+	now := i.now()
+	return Merged{Cursor: p.Cursor, More: p.More}, i.update(now, func(l *ledger) error {
+		l.inherit(p.Rows, now)
+		for origin, m := range l.members.rows {
+			if !p.More && m.Issued > 0 && trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity)) == from {
+				l.members.put(origin, &member{HandedOver: m.Issued})
+			}
+		}
+		return l.checkSize()
+	})
+}

@@ -1,0 +1,251 @@
+package ca
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// Roles is overlay.Roles.
+type Roles struct {
+	Relay   bool
+	Exit    bool
+	Domains []string
+}
+
+// RolesOf returns the roles that a certificate grants.
+func RolesOf(c *trust.Certificate) Roles {
+	return Roles{c.Permissions&trust.MayRelay != 0, c.Exit, c.Domains}
+}
+
+// String is empty without roles, and otherwise like "relay, domain corp.example".
+func (r Roles) String() string {
+	var words []string
+	if r.Relay {
+		words = append(words, string(trust.RoleRelay))
+	}
+	if r.Exit {
+		words = append(words, string(trust.RoleExit))
+	}
+	for _, d := range r.Domains {
+		words = append(words, "domain "+d)
+	}
+	return strings.Join(words, ", ")
+}
+
+// list returns the roles, with each domain in its canonical form.
+func (r Roles) list() []trust.Role {
+	c := trust.Certificate{Exit: r.Exit}
+	if r.Relay {
+		c.Permissions = trust.MayRelay
+	}
+	for _, d := range r.Domains {
+		c.Domains = append(c.Domains, strings.ToLower(strings.TrimSuffix(d, ".")))
+	}
+	return slices.Compact(c.Roles())
+}
+
+func rolesIn(list []trust.Role) Roles {
+	out := Roles{Relay: slices.Contains(list, trust.RoleRelay), Exit: slices.Contains(list, trust.RoleExit)}
+	for _, r := range list {
+		if domain, ok := r.Domain(); ok {
+			out.Domains = append(out.Domains, domain)
+		}
+	}
+	slices.Sort(out.Domains)
+	return out
+}
+
+// roleTable has the last change of each role of a member. Certificates carry it, so a ledger that was lost, restored
+// or rewritten by release 0.3.0 learns it again.
+type roleTable map[trust.Role]roleChange
+
+type roleChange struct {
+	At      uint64 `json:"at,omitempty"` // Unix time
+	Granted bool   `json:"granted,omitempty"`
+}
+
+// join keeps the later change of each role, and of two at the same time the withdrawal.
+func (t roleTable) join(other roleTable) roleTable {
+	if len(other) == 0 {
+		return t
+	}
+	out := cloned(t)
+	for r, c := range other {
+		if had, ok := out[r]; !ok || c.At > had.At || c.At == had.At && !c.Granted {
+			out[r] = c
+		}
+	}
+	return out
+}
+
+// changes returns the table that grants or withdraws roles, and wins over t even if the clock was ahead before.
+func (t roleTable) changes(roles []trust.Role, granted bool, now time.Time) roleTable {
+	out := make(roleTable)
+	for _, r := range roles {
+		out[r] = roleChange{max(uint64(max(now.Unix(), 0)), min(t[r].At, math.MaxUint64-1)+1), granted}
+	}
+	return out
+}
+
+func roleTableOf(c *trust.Certificate) roleTable {
+	out, granted := make(roleTable), c.Roles()
+	for r, at := range c.Changed {
+		out[r] = roleChange{at, slices.Contains(granted, r)}
+	}
+	return out
+}
+
+// knows reports whether t has every change that a certificate shows.
+func (t roleTable) knows(c *trust.Certificate) bool { return maps.Equal(t, t.join(roleTableOf(c))) }
+
+// nextRolesLocked returns the roles of the next certificate of m, sorted. Partitioned issuers may have granted one
+// domain to two sites, or more domains than a certificate holds: the earlier grants win.
+func (i *Issuer) nextRolesLocked(m *member) (out []trust.Role) {
+	relay, changed := m.Roles[trust.RoleRelay]
+	if (relay.Granted || !changed && m.Relay) && i.delegation.Permissions&trust.MayRelay != 0 {
+		out = append(out, trust.RoleRelay)
+	}
+	if m.Roles[trust.RoleExit].Granted {
+		out = append(out, trust.RoleExit)
+	}
+	var domains []trust.Role
+	for r, c := range m.Roles {
+		if _, isDomain := r.Domain(); isDomain && c.Granted && cmp.Or(i.ledger.siteWith(r), m.Site) == m.Site {
+			domains = append(domains, r)
+		}
+	}
+	slices.SortFunc(domains, func(a, b trust.Role) int { return cmp.Or(cmp.Compare(m.Roles[a].At, m.Roles[b].At), cmp.Compare(a, b)) })
+	out = append(out, domains[:min(len(domains), trust.MaxDomains)]...)
+	slices.Sort(out)
+	return out
+}
+
+// siteWith returns the site that was first granted a domain, or the empty string.
+func (l *ledger) siteWith(domain trust.Role) (site string) {
+	var first uint64
+	for _, m := range l.members.rows {
+		if c := m.Roles[domain]; c.Granted && m.live() && (site == "" || cmp.Or(cmp.Compare(c.At, first), cmp.Compare(m.Site, site)) < 0) {
+			site, first = m.Site, c.At
+		}
+	}
+	return site
+}
+
+// setRolesLocked writes the roles of m into its next certificate.
+func (i *Issuer) setRolesLocked(c *trust.Certificate, m *member) {
+	roles := rolesIn(i.nextRolesLocked(m))
+	if roles.Relay {
+		c.Permissions |= trust.MayRelay
+	}
+	c.Exit, c.Domains, c.Changed = roles.Exit, roles.Domains, make(map[trust.Role]uint64)
+	for r, change := range m.Roles {
+		c.Changed[r] = change.At
+	}
+}
+
+// HasCurrentRoles reports whether the next certificate after c would grant the same roles.
+func (i *Issuer) HasCurrentRoles(c *trust.Certificate) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	m := i.ledger.members.rows[originOf(c)]
+	if !m.live() || m.Identity != key(c.Identity) {
+		return true
+	}
+	if !m.has(c) {
+		m = m.join(m.differences(c, i.now()))
+	}
+	return slices.Equal(i.nextRolesLocked(m), c.Roles())
+}
+
+// ChangedRoles reports whether a role of any member was granted or withdrawn, which release 0.3.0 would undo.
+func (i *Issuer) ChangedRoles() bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return slices.ContainsFunc(slices.Collect(maps.Values(i.ledger.members.rows)), func(m *member) bool { return m.live() && len(m.Roles) > 0 })
+}
+
+// changeRolesLocked grants or withdraws roles of a member, and notes the result in out.
+func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *GrantChange, now time.Time) error {
+	l := i.ledger
+	m := l.members.rows[origin]
+	held := i.nextRolesLocked(m)
+	list := slices.DeleteFunc(roles.list(), func(r trust.Role) bool {
+		if granted {
+			return slices.Contains(held, r)
+		}
+		return !slices.Contains(held, r) && !m.Roles[r].Granted
+	})
+	if out.Roles = rolesIn(held); len(list) == 0 {
+		return nil
+	}
+	err := i.checkIssuersKnowRolesLocked()
+	if granted {
+		err = i.checkRolesLocked(m.Site, held, list, now)
+	}
+	if err != nil {
+		return err
+	}
+	l.members.put(origin, &member{Roles: m.Roles.changes(list, granted, now)})
+	out.Roles, out.ChangedRoles = rolesIn(i.nextRolesLocked(l.members.rows[origin])), rolesIn(list)
+	return nil
+}
+
+func (i *Issuer) checkIssuersKnowRolesLocked() error {
+	for _, r := range i.unrevokedRecords() {
+		if c := r.Chain.Certificate; i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&record.RenewsRoles == 0 && !i.isOwn(c) {
+			return invalid("issuer %s runs an earlier release, which would undo the change when it renews a certificate: upgrade it", c.Gateway)
+		}
+	}
+	return nil
+}
+
+// checkRolesLocked refuses to add roles to a gateway of a site that holds others.
+func (i *Issuer) checkRolesLocked(site string, held, added []trust.Role, now time.Time) error {
+	if len(added) == 0 {
+		return nil
+	}
+	if slices.Contains(added, trust.RoleRelay) && i.delegation.Permissions&trust.MayRelay == 0 {
+		return invalid("the gateways of organisation %s may not relay", i.delegation.Organisation)
+	}
+	if n := len(rolesIn(slices.Concat(held, added)).Domains); n > trust.MaxDomains {
+		return invalid("the gateway would have %d domains, want at most %d", n, trust.MaxDomains)
+	}
+	for _, domain := range rolesIn(added).Domains {
+		if err := i.checkDomainLocked(site, domain, now); err != nil {
+			return invalid("domain %q: %w", domain, err)
+		}
+	}
+	return i.checkIssuersKnowRolesLocked()
+}
+
+// checkDomainLocked refuses a domain of another site. Within an organisation, one site may have a subdomain of another.
+func (i *Issuer) checkDomainLocked(site, domain string, now time.Time) error {
+	role := trust.DomainRole(domain)
+	if err := role.Check(); err != nil {
+		return err
+	}
+	if zone := i.cfg.Root.Genesis.Name + ".internal"; trust.InDomain(domain, zone) {
+		return fmt.Errorf("it lies in %s, the zone of the mesh", zone)
+	}
+	if other := i.ledger.siteWith(role); other != "" && other != site {
+		return fmt.Errorf("site %s has it", other)
+	}
+	for _, r := range i.unrevokedRecords() {
+		c, foreign := r.Chain.Certificate, !r.Chain.Delegation.Kin(i.delegation)
+		for _, d := range c.Domains {
+			overlaps := d == domain || foreign && (trust.InDomain(d, domain) || trust.InDomain(domain, d))
+			if overlaps && c.Site != site && r.ValidAt(now) && !i.ledger.members.rows[originOf(c)].removed() {
+				return fmt.Errorf("gateway %s of site %s has %s in its certificate", c.Gateway, c.Site, d)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,121 @@
+package ca
+
+import (
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+)
+
+func mustChange(change GrantChange, _ trust.IdentityKey, err error) GrantChange {
+	return statetest.Must(change, err)
+}
+
+// wantRoles renews a chain at an issuer, and returns the next one.
+func (f *founder) wantRoles(when string, at *Issuer, chain trust.Chain, want string) trust.Chain {
+	f.t.Helper()
+	next := statetest.Must(at.Renew(chain, f.now))
+	if got := fmt.Sprint(next.Certificate.Roles()); got != want {
+		f.t.Errorf("%s: roles %s, want %s", when, got, want)
+	}
+	return next
+}
+
+func TestRolesOutlastRestartReplicationRecoveryAndAnOldCertificate(t *testing.T) {
+	f := newFounder(t)
+	_, plain := f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
+	all := WidenRequest{Gateway: "gw-two", Roles: Roles{Relay: true, Exit: true, Domains: []string{"Corp.Example."}}}
+	mustChange(f.Widen(all, f.now))
+	if again := mustChange(f.Widen(all, f.now)); len(again.ChangedRoles.list()) > 0 || f.HasCurrentRoles(plain.Certificate) {
+		t.Errorf("the same request again: %+v", again)
+	}
+	f.restart()
+	granted := f.wantRoles("after a restart", f.Issuer, plain, "[corp.example. exit relay]")
+	backup := f.second()
+	pull(backup, f.Issuer, FirstPage)
+	f.wantRoles("at another issuer", backup, plain, "[corp.example. exit relay]")
+	f.wantRoles("with a ledger made from records", New(f.cfg, f.key, f.delegation, []*record.Record{{Chain: granted}}), plain, "[corp.example. exit relay]")
+
+	mustChange(f.Narrow(WidenRequest{Gateway: "gw-two", Roles: Roles{Relay: true, Domains: []string{"corp.example"}}}))
+	withdrawn := f.wantRoles("with the certificate from before the withdrawal", f.Issuer, granted, "[exit]")
+	f.wantRoles("at an issuer that has missed the withdrawal", backup, withdrawn, "[exit]")
+	f.wantRoles("there, with the earlier certificate", backup, granted, "[exit]")
+}
+
+func TestChangesOfRolesAtPartitionedIssuersMerge(t *testing.T) {
+	f := newFounder(t)
+	_, first := f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
+	_, second := f.redeem(f.mustTicket("three", "10.3.0.0/16"), newKeys())
+	mustChange(f.Widen(WidenRequest{Gateway: "gw-three", Roles: Roles{Exit: true}}, f.now))
+	other, domain := f.second(), Roles{Domains: []string{"corp.example"}}
+	pull(other, f.Issuer, FirstPage)
+	mustChange(f.Narrow(WidenRequest{Gateway: "gw-three", Roles: Roles{Exit: true}}))
+	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: domain}, f.now))
+	mustChange(other.Widen(WidenRequest{Gateway: "gw-three", Roles: domain}, f.now.Add(time.Minute)))
+	second = f.wantRoles("in the partition", other, second, "[corp.example. exit]")
+	pull(other, f.Issuer, FirstPage)
+	f.wantRoles("the earlier grant", other, first, "[corp.example.]")
+	f.wantRoles("the later grant", other, second, "[]")
+}
+
+func TestDomainThatCannotBeGrantedIsRefused(t *testing.T) {
+	f := newFounder(t)
+	f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
+	mustChange(f.Widen(WidenRequest{Gateway: "gw-one", Roles: Roles{Domains: []string{"corp.example"}}}, f.now))
+	many := "d0"
+	for n := range trust.MaxDomains {
+		many += fmt.Sprint(" d", n+1)
+	}
+	for domains, want := range map[string]string{
+		"corp.example": "site one has it", "planet.internal": "zone of the mesh", "two.planet.internal": "zone of the mesh",
+		".": "1 to 63 characters", "*.example": "lower-case letters", many: "at most 16",
+	} {
+		if _, _, err := f.Widen(WidenRequest{Gateway: "gw-two", Roles: Roles{Domains: strings.Fields(domains)}}, f.now); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", domains, err, want)
+		}
+	}
+	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: Roles{Domains: []string{"lab.corp.example"}}}, f.now))
+}
+
+func TestRolesAreRefusedWhileAnIssuerIsOlderOrACertificateHasTheDomain(t *testing.T) {
+	f, keys := newFounder(t), newKeys()
+	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16"), keys)
+	domain := Roles{Domains: []string{"corp.example"}}
+	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: domain}, f.now))
+	r := record.Record{Chain: statetest.Must(f.Renew(chain, f.now)), WireGuard: trust.ExchangeKey{1}, Link: trust.ExchangeKey{2}}
+	mustChange(f.Narrow(WidenRequest{Gateway: "gw-two", Roles: domain}))
+	for _, want := range []string{"gw-two of site two has corp.example in its certificate", "issuer gw-two runs an earlier release"} {
+		r.Sequence++
+		statetest.Must(f.local.Registry.Offer(statetest.Must(r.Sign(f.local.Self.Mesh, keys.Identity)), peers.FromGossip))
+		if _, _, err := f.Widen(WidenRequest{Gateway: "gw-one", Roles: domain}, f.now); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+		domain = Roles{Exit: true}
+		r.IssuerProof = ed25519.Sign(f.key, trust.IssuerProof(f.local.Self.Mesh, state.PublicKey(keys.Identity)))
+	}
+}
+
+func TestTicketGrantsRolesUnlessAnotherSiteHasTakenTheDomain(t *testing.T) {
+	f := newFounder(t)
+	ticket := func(site string) Ticket {
+		return f.ticketFor(TicketRequest{Site: site, Exit: true, Domains: []string{"corp.example"}})
+	}
+	first, second := ticket("two"), ticket("three")
+	_, chain := f.redeem(first, newKeys())
+	if got := fmt.Sprint(chain.Certificate.Roles()); got != "[corp.example. exit]" {
+		t.Errorf("the first certificate has %s", got)
+	}
+	f.wantRoles("renewed", f.Issuer, chain, "[corp.example. exit]")
+	f.wantStatus("the domain is taken", second, newKeys(), trust.EnrolRefused)
+	if _, err := f.NewTicket(TicketRequest{Site: "ci", Ephemeral: true, Exit: true}, f.local.Self, seeds, f.now); !errors.Is(err, ErrTicketRequest) {
+		t.Errorf("an ephemeral exit: %v", err)
+	}
+}

@@ -1,0 +1,225 @@
+package ca
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// DefaultTicketTTL is overlay.DefaultTicketTTL.
+const DefaultTicketTTL = 24 * time.Hour
+
+// Package overlay exports and documents these errors.
+var (
+	ErrUnknownTicket = errors.New("unknown ticket")
+	ErrTicketUsed    = errors.New("ticket was used")
+)
+
+// Ticket is a join token. Its holder passes it to enrol.Join, whose request arrives at Issuer.Redeem.
+type Ticket struct {
+	Text     Secret
+	Parsed   *trust.Ticket
+	Existing []Member // see overlay.Ticket.Existing
+}
+
+// TicketStatus is overlay.TicketStatus. Its JSON form is part of ledger and snapshot.
+type TicketStatus struct {
+	ID       string         `json:"id"`
+	Gateway  string         `json:"gateway"`
+	Site     string         `json:"site"`
+	Prefixes []netip.Prefix `json:"prefixes"`
+	Expiry   time.Time      `json:"expiry"`
+	Used     time.Time      `json:"used,omitzero"`
+
+	Uses      int    `json:"uses,omitempty"`
+	Ephemeral bool   `json:"ephemeral,omitempty"`
+	Pooled    bool   `json:"pooled,omitempty"`
+	Leaf      bool   `json:"leaf,omitempty"`
+	Joins     uint64 `json:"joins,omitempty"`
+	Members   int    `json:"members,omitempty"`
+}
+
+// NewTicketOffline is Issuer.NewTicket for the store of a gateway that is not running.
+func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPort) (Ticket, error) {
+	return offline(store, func(self *state.Identity, i *Issuer) (Ticket, error) {
+		return i.NewTicket(req, self, seeds, self.Now())
+	})
+}
+
+// NewTicket signs and stores a ticket that only the gateway self can redeem. seeds are that gateway's endpoints.
+func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time) (Ticket, error) {
+	entry, err := req.row(i.delegation, i.cfg.Root.ID(), now)
+	if err != nil {
+		return Ticket{}, err
+	}
+	if len(seeds) == 0 {
+		return Ticket{}, errors.New("ticket: no endpoint of this gateway is known; name one that the new site can reach")
+	}
+	var ticket Ticket
+	err = i.update(now, func(*ledger) (err error) {
+		ticket, err = i.newTicketLocked(entry, self, seeds, now)
+		return err
+	})
+	if err != nil {
+		return Ticket{}, err
+	}
+	return ticket, nil
+}
+
+func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seeds []netip.AddrPort, now time.Time) (Ticket, error) {
+	var bound trust.IdentityKey
+	copy(bound[:], entry.Bound)
+	entry.Owner, entry.By = i.ledger.id, originOf(self.Certificate())
+	switch {
+	case i.ledger.members.rows[entry.By].removed():
+		return Ticket{}, errors.New("this gateway was removed from the mesh; make the ticket at another issuer")
+	case i.ledger.members.rows[key(bound)].ended():
+		return Ticket{}, errRemoved
+	}
+	err := i.checkCapacityLocked(now)
+	if err != nil {
+		return Ticket{}, err
+	}
+	if entry.Leaf && len(cidr.Normalize(append(i.ledger.leafPools(), entry.Prefixes...))) > record.MaxPools {
+		return Ticket{}, fmt.Errorf("the tickets for leaves have %d pools, which is the limit; cancel one with meshd tickets cancel", record.MaxPools)
+	}
+	if entry.SitePrefix != "" {
+		entry.Gateway = entry.Site
+		_, err = i.delegateLocked(entry, i.delegation.Key, now) // a dry run
+	} else if err = i.checkFreeLocked(entry.Site, entry.Prefixes, now); err == nil {
+		if entry.Gateway == "" {
+			entry.Gateway = i.freeNameLocked(entry.Site, now)
+		}
+		err = cmp.Or(i.checkAdmissionLocked(entry, self.ID, now), i.checkRolesLocked(entry.Site, nil, entry.Roles, now))
+	}
+	if err != nil {
+		return Ticket{}, err
+	}
+	epoch, err := hex.DecodeString(i.ledger.id)
+	if err != nil {
+		return Ticket{}, fmt.Errorf("%s: %w", fileLedger, state.ErrCorrupt)
+	}
+	t := &trust.Ticket{
+		RedeemerIdentity: state.PublicKey(self.Keys.Identity),
+		RedeemerLink:     trust.ExchangeKey(self.Keys.Link.PublicKey().Bytes()),
+		LedgerEpoch:      [16]byte(epoch),
+		Gateway:          entry.Gateway,
+		Site:             entry.Site,
+		Prefixes:         entry.Prefixes,
+		Expiry:           entry.Expiry,
+		Root:             i.cfg.Root,
+		Delegation:       i.delegation,
+		Seeds:            seeds[:min(len(seeds), trust.MaxEndpoints)],
+		Bound:            bound,
+		Epochs:           i.cfg.Root.Epochs(),
+		SitePrefix:       entry.SitePrefix,
+		Admission:        entry.Admission,
+	}
+	if entry.Relay {
+		t.Permissions |= trust.MayRelay
+	}
+	text, err := t.Sign(i.key, rand.Reader)
+	if err != nil {
+		return Ticket{}, err
+	}
+	entry.Key = t.Key[:]
+	i.ledger.tickets.put(hex.EncodeToString(t.ID[:]), entry)
+	existing := slices.DeleteFunc(i.membersLocked(), func(m Member) bool {
+		return m.Ephemeral || m.Site != t.Site && (m.Gateway != t.Gateway || t.Reusable())
+	})
+	return Ticket{Secret(text), t, existing}, nil
+}
+
+// freeNameLocked returns the first of gw-SITE, gw-SITE-2, gw-SITE-3 and so on that is in no ledger entry or record.
+func (i *Issuer) freeNameLocked(site string, now time.Time) string {
+	name, holders, taken := "gw-"+site, i.ledger.holders(), peers.Names(i.unrevokedRecords())
+	for _, t := range i.ledger.openTickets(now) {
+		taken = append(taken, t.Gateway)
+	}
+	for n := 2; holders[name] != (key{}) || slices.Contains(taken, name); n++ {
+		name = fmt.Sprintf("gw-%s-%d", site, n)
+	}
+	return name
+}
+
+// Tickets returns the open, expired and used tickets of this issuer, and the reusable and ephemeral ones of the others,
+// sorted by expiry.
+func (i *Issuer) Tickets() []TicketStatus {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.ticketsLocked()
+}
+
+func (i *Issuer) ticketsLocked() []TicketStatus {
+	return i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool { return t.Owner == i.ledger.id || t.Reusable() || t.Ephemeral }))
+}
+
+// listTickets returns the tickets that match and are not invalidated, sorted by expiry.
+func (l *ledger) listTickets(match func(*ledgerTicket) bool) []TicketStatus {
+	out := []TicketStatus{}
+	for id, t := range l.tickets.rows {
+		if match(t) && !l.invalidated(t) {
+			out = append(out, t.status(id))
+		}
+	}
+	slices.SortFunc(out, func(a, b TicketStatus) int { return cmp.Or(a.Expiry.Compare(b.Expiry), cmp.Compare(a.ID, b.ID)) })
+	return out
+}
+
+// invalidated reports whether a ticket was cancelled, or made a gateway that was removed since.
+func (l *ledger) invalidated(t *ledgerTicket) bool {
+	return t.Cancelled || t.Identity != nil && l.members.rows[key(t.Identity)].removed()
+}
+
+func (t *ledgerTicket) status(id string) TicketStatus {
+	return TicketStatus{
+		ID: id, Gateway: t.Gateway, Site: t.Site, Prefixes: slices.Clone(t.Prefixes), Expiry: t.Expiry, Used: t.Redeemed,
+		Uses: t.Uses, Ephemeral: t.Ephemeral, Pooled: t.Pooled, Leaf: t.Leaf, Joins: t.Joins,
+	}
+}
+
+// CancelOwnTickets invalidates the tickets with uses left that this issuer made. Those of other issuers stay.
+func (i *Issuer) CancelOwnTickets() error {
+	return i.update(i.now(), func(l *ledger) error {
+		for _, t := range l.listTickets(func(t *ledgerTicket) bool { return t.Owner == l.id && t.Redeemed.IsZero() }) {
+			l.cancel(t.ID)
+		}
+		return nil
+	})
+}
+
+// CancelTicket invalidates the one ticket whose ID begins with id, whichever issuer made it.
+func (i *Issuer) CancelTicket(id string) (t TicketStatus, _ error) {
+	err := i.update(i.now(), func(l *ledger) error {
+		all := l.listTickets(func(*ledgerTicket) bool { return true })
+		matches := slices.DeleteFunc(all, func(t TicketStatus) bool { return id == "" || !strings.HasPrefix(t.ID, id) })
+		if len(matches) == 0 {
+			return fmt.Errorf("%w %q: it is mistyped, was cancelled already, or expired long ago", ErrUnknownTicket, id)
+		}
+		if len(matches) > 1 {
+			return fmt.Errorf("%w: %d tickets have an ID that begins with %q", ErrUnknownTicket, len(matches), id)
+		}
+		switch t = i.describeLocked(matches)[0]; {
+		case t.Used.IsZero() || t.Ephemeral:
+		case t.Uses != 0:
+			return fmt.Errorf("%w: it made %d gateways of site %s", ErrTicketUsed, t.Joins, t.Site)
+		default:
+			return fmt.Errorf("%w: it made gateway %s", ErrTicketUsed, t.Gateway)
+		}
+		l.cancel(t.ID)
+		return nil
+	})
+	return t, err
+}

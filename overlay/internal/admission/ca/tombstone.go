@@ -1,0 +1,259 @@
+package ca
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// ErrRemovesItself is overlay.ErrRemovesItself.
+var ErrRemovesItself = errors.New("this gateway renews the certificates of all others, and cannot remove itself")
+
+// revocationMargin is how long a revocation outlasts the certificates that it is for: the gateway may hold a newer
+// one than it has shown, signed while a clock was ahead.
+const revocationMargin = Backdate + trust.Tolerance
+
+// Removal is overlay.Removal.
+type Removal struct {
+	Members []Member
+	Tickets []TicketStatus // unused ones
+}
+
+// PlanRemoval returns what Remove would do. name is that of a gateway or, if no gateway has it, of a site. self is
+// this gateway.
+func (i *Issuer) PlanRemoval(name string, self trust.IdentityKey) (Removal, error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.planRemovalLocked(name, self)
+}
+
+func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal, error) {
+	members := i.withLease(i.membersLocked(), name)
+	single := slices.ContainsFunc(members, func(m Member) bool { return m.Gateway == name })
+	stays := func(gateway, site string) bool { return gateway != name && (single || site != name) }
+	r := Removal{
+		Members: slices.DeleteFunc(members, func(m Member) bool { return stays(m.Gateway, m.Site) }),
+		Tickets: i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool {
+			return t.Identity == nil && (t.Redeemed.IsZero() || t.Ephemeral) && !stays(t.Gateway, t.Site)
+		})),
+	}
+	// The revocation of a ticket covers its leaves, which may be more than the quota of revocations.
+	r.Members = slices.DeleteFunc(r.Members, func(m Member) bool {
+		return m.Leaf && slices.ContainsFunc(r.Tickets, func(t TicketStatus) bool { return t.ID == hex.EncodeToString(m.ticket[:]) })
+	})
+	switch {
+	case len(r.Members)+len(r.Tickets) == 0:
+		return Removal{}, fmt.Errorf("no gateway or site %q was certified here: %w", name, peers.ErrUnknownGateway)
+	case slices.ContainsFunc(r.Members, func(m Member) bool { return m.Identity == self }):
+		return Removal{}, ErrRemovesItself
+	}
+	return r, nil
+}
+
+// Remove makes tombstones of a gateway or a site and cancels its tickets, in one write. SignRevocations then returns
+// the revocations for the mesh.
+func (i *Issuer) Remove(name string, self trust.IdentityKey, now time.Time) (r Removal, err error) {
+	err = i.update(now, func(*ledger) error {
+		if r, err = i.planRemovalLocked(name, self); err == nil {
+			i.releaseLocked(r.Members, r.Tickets, now)
+		}
+		return err
+	})
+	if err != nil {
+		return Removal{}, err
+	}
+	return r, nil
+}
+
+// Release is Remove for the given members and tickets.
+func (i *Issuer) Release(members []Member, tickets []TicketStatus) error {
+	now := i.now()
+	return i.update(now, func(*ledger) error {
+		i.releaseLocked(members, tickets, now)
+		return nil
+	})
+}
+
+func (i *Issuer) releaseLocked(members []Member, tickets []TicketStatus, now time.Time) {
+	l, last := i.ledger, make(map[string]uint64)
+	for _, t := range tickets {
+		l.cancel(t.ID)
+	}
+	for _, m := range members {
+		origin := key(cmp.Or(m.Origin, m.Identity))
+		l.members.put(origin, &member{
+			terms: terms{Gateway: m.Gateway, Site: m.Site, Identity: key(m.Identity)}, Until: m.NotAfter.UTC(), Removed: l.term, Ended: now.UTC(),
+		})
+		last[m.Gateway] = max(last[m.Gateway], l.members.rows[origin].Generation)
+		delete(l.promised, trust.IDOf(i.cfg.Root.ID(), m.Identity).String())
+	}
+	// Earlier machines of these names must not get them back. A successor stays if the machine that it replaces leaves.
+	for origin, m := range l.members.rows {
+		if m.live() && m.Generation < last[m.Gateway] {
+			l.members.put(origin, &member{Removed: l.term, Ended: now.UTC()})
+		}
+	}
+}
+
+func (l *ledger) cancel(id string) {
+	if l.tickets.rows[id] != nil {
+		l.tickets.put(id, &ledgerTicket{Cancelled: true})
+	}
+}
+
+// SignRevocations signs the revocations that the tombstones and cancelled tickets call for, and that the registry
+// lacks. It signs again if a later certificate of a removed member was seen, or the root CA key was replaced, and
+// for as long as an issuer is out of reach.
+func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	// sign revokes a target until a time, unless it is revoked until covered already.
+	sign := func(kind trust.RevocationKind, target []byte, covered, until time.Time) {
+		if i.cfg.Registry.RevokedUntil(i.delegation, kind, target, covered) {
+			return
+		}
+		raw, failed := i.signRevocation(kind, target, until, now)
+		raws, err = append(raws, raw), cmp.Or(err, failed)
+	}
+	l := i.ledger
+	holders, horizon := l.holders(), l.horizon(now)
+	for origin, m := range l.members.rows {
+		until := l.validUntil(m)
+		if !m.ended() || horizon.After(until.Add(trust.Tolerance)) {
+			continue
+		}
+		if h := l.members.rows[holders[m.Gateway]]; !m.removed() && m.Issued != l.term && h != nil && h.Ran && h.outranks(m) {
+			continue // the record of its successor keeps it out
+		}
+		covered := until
+		if horizon.Before(now) && until.Before(now.Add(week)) {
+			covered, until = now.Add(week), now.Add(CertificateLifetime)
+		}
+		// Release 0.1.0 does not know that the identity with which a gateway joined covers its later ones.
+		for _, identity := range slices.Compact([]key{origin, cmp.Or(m.Identity, origin)}) {
+			sign(trust.RevokeIdentity, identity[:], covered, until)
+		}
+	}
+	for id, t := range l.tickets.rows {
+		if until := state.Latest(t.Expiry, now); t.Cancelled && (now.Before(t.Expiry) || t.Ephemeral && i.hasMembersLocked(id, now)) {
+			sign(trust.RevokeTicket, t.cancellation(id), until, until)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return raws, nil
+}
+
+// ProveRemoval returns a new revocation for the holder of a certificate if it has a tombstone, else nil. It tells a
+// gateway of its removal after the revocations in the mesh have expired.
+func (i *Issuer) ProveRemoval(c *trust.Certificate, now time.Time) [][]byte {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if !i.ledger.members.rows[originOf(c)].removed() {
+		return nil
+	}
+	raw, err := i.signRevocation(trust.RevokeIdentity, c.Identity[:], now.Add(CertificateLifetime), now)
+	if err != nil {
+		return nil
+	}
+	return [][]byte{raw}
+}
+
+func (i *Issuer) signRevocation(kind trust.RevocationKind, target []byte, until, now time.Time) ([]byte, error) {
+	return trust.Revocation{
+		Kind: kind, Target: target, Delegation: i.delegation, KeepUntil: until.Add(revocationMargin).Truncate(time.Second),
+		Number: uint64(max(1, now.Unix())), // increases even if the ledger is lost
+	}.Sign(i.cfg.Root.ID(), i.key)
+}
+
+// cancellation is the target of the revocation that tells a restored issuer of a cancelled ticket. It revokes the
+// members of an ephemeral one. No other certificate names it, so permanent members stay.
+func (t *ledgerTicket) cancellation(id string) []byte {
+	raw, _ := hex.DecodeString(id) // rows.check has verified it
+	if t.Ephemeral {
+		return raw
+	}
+	sum := sha256.Sum256(append([]byte("planetmesh/1/cancel\x00"), raw...))
+	return sum[:16]
+}
+
+// learnRevocationsLocked is the reverse of SignRevocations. It ignores revocations under a replaced root CA key,
+// which may have been stolen.
+func (i *Issuer) learnRevocationsLocked(now time.Time) {
+	if i.cfg.Registry == nil {
+		return
+	}
+	l, rotated, cancelled := i.ledger, make(map[key]key), make(map[string]bool)
+	for origin, m := range l.members.rows {
+		if m.Identity != origin {
+			rotated[m.Identity] = origin
+		}
+	}
+	for _, v := range slices.Concat(i.cfg.Registry.RevocationsUnder(i.delegation), i.cfg.Registry.ExpiredRevocationsUnder(i.delegation)) {
+		switch v.Kind {
+		case trust.RevokeTicket:
+			cancelled[string(v.Target)] = true
+		case trust.RevokeIdentity:
+			if target := key(v.Target); target != (key{}) {
+				// The revocation of a replaced member says nothing new, and must not extend itself.
+				if origin := cmp.Or(rotated[target], target); !l.members.rows[origin].ended() {
+					l.members.put(origin, &member{Removed: l.term, Ended: earliest(now, v.KeepUntil.Add(-revocationMargin-CertificateLifetime)).UTC()})
+				}
+			}
+		}
+	}
+	for id, t := range l.tickets.rows {
+		if len(cancelled) > 0 && !t.Cancelled && cancelled[string(t.cancellation(id))] {
+			l.cancel(id)
+		}
+	}
+}
+
+// missedRemovalsLocked returns the names of the members that were revoked under a replaced root CA key. An attacker
+// who gets that key later can sign such a revocation, so the operator decides. Keys that were declared stolen are ignored.
+func (i *Issuer) missedRemovalsLocked() (names []string) {
+	for old := *i.delegation; old.Epoch > 0 && i.cfg.Registry != nil; {
+		if old.Epoch--; i.revoked(AnyChain(old)) {
+			break
+		}
+		for _, v := range slices.Concat(i.cfg.Registry.RevocationsUnder(&old), i.cfg.Registry.ExpiredRevocationsUnder(&old)) {
+			if v.Kind != trust.RevokeIdentity {
+				continue
+			}
+			if m := i.ledger.members.rows[key(v.Target)]; m.live() && m.Recovered < termOf(&old) {
+				names = append(names, m.Gateway)
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// inherit merges the tombstones of a ledger from before the root CA key was replaced. Nothing else of it is
+// trusted, since its issuing key may have been stolen.
+func (l *ledger) inherit(old rows, now time.Time) {
+	for origin, m := range old.Members {
+		if m.ended() {
+			l.members.put(origin, &member{
+				terms: terms{Gateway: m.Gateway, Site: m.Site, Identity: m.Identity}, Ended: earliest(m.Ended, now).UTC(),
+				Until: earliest(m.Until, now.Add(CertificateLifetime)).UTC(), Removed: min(m.Removed, l.term-1), Replaced: min(m.Replaced, l.term-1),
+			})
+		}
+	}
+}
+
+func earliest(a, b time.Time) time.Time {
+	if a.Before(b) {
+		return a
+	}
+	return b
+}

@@ -1,0 +1,189 @@
+// Package enrol is both sides of a join, which turns a ticket into a certificate:
+//
+//  1. [ca.Issuer.NewTicket] makes the ticket, and an operator takes it to the new machine.
+//  2. There [Join] generates keys and sends an encrypted request to the ticket's seeds.
+//  3. At a seed, [Server.Handle] receives it, and forwards it if the ticket is from another gateway.
+//  4. [ca.Issuer.Redeem] checks the ticket and signs the certificate, which Join verifies and stores.
+package enrol
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// Package overlay exports and documents these errors.
+var (
+	ErrTicketExpired = errors.New("ticket has expired")
+	ErrTicketRefused = errors.New("ticket was refused")
+	ErrPoolExhausted = errors.New("the ticket's pool is exhausted")
+)
+
+// Options are overlay.JoinOptions. Now is required.
+type Options struct {
+	Port         uint16
+	ListenPacket func(ctx context.Context, port uint16) (net.PacketConn, error)
+	Logger       *slog.Logger
+	Now          func() time.Time
+	First        ca.FirstGateway
+}
+
+// Result is overlay.JoinResult.
+type Result struct {
+	Mesh      string
+	MeshID    trust.MeshID
+	Gateway   string
+	Site      string
+	GatewayID trust.GatewayID
+	Prefixes  []netip.Prefix
+	NotAfter  time.Time
+	Ephemeral bool
+	Leaf      bool
+}
+
+func resultOf(root *trust.Root, c *trust.Certificate) Result {
+	return Result{
+		Mesh: root.Genesis.Name, MeshID: root.ID(), Gateway: c.Gateway, Site: c.Site,
+		GatewayID: trust.IDOf(root.ID(), c.Identity), Prefixes: c.Prefixes(), NotAfter: c.NotAfter, Ephemeral: c.Ephemeral, Leaf: c.Leaf,
+	}
+}
+
+// Join generates keys, has them certified with a ticket, and writes the gateway to an empty store.
+func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options) (_ Result, err error) {
+	switch {
+	case t == nil:
+		err = errors.New("join: empty ticket")
+	case t.SitePrefix != "":
+		err = opts.First.Check(t.Root, ca.Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes})
+	case opts.First.Site+opts.First.Gateway != "" || len(opts.First.Prefixes) > 0:
+		err = errors.New("join: this ticket names site, gateway and prefixes itself")
+	}
+	if err != nil {
+		return Result{}, err
+	}
+	joined, unlock, err := state.LockForJoin(store, t, opts.Now())
+	if err != nil {
+		return Result{}, err
+	}
+	defer func() { err = errors.Join(err, unlock()) }()
+	if joined != nil {
+		switch removed, err := isRemoved(store, opts.Now); {
+		case err != nil:
+			return Result{}, err
+		case !removed:
+			return resultOf(t.Root, joined), nil
+		case !joined.Ephemeral:
+			return Result{}, fmt.Errorf("%w: %s, which was removed from the mesh", state.ErrExists, joined.Gateway)
+		}
+		if err := state.Forget(store); err != nil {
+			return Result{}, err
+		}
+	}
+	keys, err := loadOrCreateKeys(store)
+	if err != nil {
+		return Result{}, err
+	}
+	reply, err := request(ctx, t, keys.Identity, opts)
+	if err != nil {
+		return Result{}, err
+	}
+	if reply.Status == trust.EnrolDelegated && t.SitePrefix != "" {
+		return joinAsOrganisation(store, t.Root, reply, t.Seeds, opts)
+	}
+	if err := refusal(reply); err != nil {
+		return Result{}, err
+	}
+	chain, err := trust.VerifyReply(t, state.PublicKey(keys.Identity), reply)
+	if err != nil {
+		return Result{}, fmt.Errorf("reply of the issuer: %w", err)
+	}
+	if c := chain.Certificate; state.CheckEphemeral(c, opts.Now()) != nil { // else every start would spend a use
+		return Result{}, fmt.Errorf("the new certificate ends %s, and the clock here says %s: correct this clock or the issuer's",
+			c.NotAfter.Format(time.DateTime), opts.Now().UTC().Format(time.DateTime))
+	}
+	if err := save(store, t, chain, reply); err != nil {
+		return Result{}, err
+	}
+	return resultOf(t.Root, chain.Certificate), nil
+}
+
+// isRemoved reports whether the gateway in a store has received its own revocation.
+func isRemoved(store state.Store, now func() time.Time) (bool, error) {
+	self, err := state.Load(store, now)
+	if err != nil {
+		return false, err
+	}
+	registry, err := peers.ReadRegistry(self)
+	if err != nil {
+		return false, err
+	}
+	return registry.Revoked(self.Chain()), nil
+}
+
+// PublicKey returns the identity key with which Join will ask from an empty store, in base64.
+func PublicKey(store state.Store) (string, error) {
+	unlock, err := state.LockEmpty(store)
+	if err != nil {
+		return "", err
+	}
+	keys, err := loadOrCreateKeys(store)
+	if err := errors.Join(err, unlock()); err != nil {
+		return "", err
+	}
+	return ca.FormatPublicKey(state.PublicKey(keys.Identity)), nil
+}
+
+// loadOrCreateKeys returns the keys of an attempt whose reply was lost, or new ones, which it stores before any use.
+func loadOrCreateKeys(store state.Store) (state.Keys, error) {
+	keys, err := state.LoadKeys(store)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return keys, err // keys that cannot be read are not overwritten
+	}
+	if keys, err = state.NewKeys(); err != nil {
+		return state.Keys{}, err
+	}
+	return keys, state.SaveFiles(store, keys.Files()...)
+}
+
+// refusal returns the error for a reply without a certificate.
+func refusal(reply *trust.EnrolReply) error {
+	switch reply.Status {
+	case trust.EnrolGranted:
+		return nil
+	case trust.EnrolUsed:
+		return fmt.Errorf("%w: %s", ca.ErrTicketUsed, reply.Reason)
+	case trust.EnrolExhausted:
+		return fmt.Errorf("%w: %s", ErrPoolExhausted, reply.Reason)
+	case trust.EnrolExpired:
+		return fmt.Errorf("%w: %s", ErrTicketExpired, reply.Reason)
+	}
+	return fmt.Errorf("%w: %s", ErrTicketRefused, reply.Reason)
+}
+
+// save writes the certificate last: with it the store holds a gateway.
+func save(store state.Store, t *trust.Ticket, chain trust.Chain, reply *trust.EnrolReply) error {
+	seeds, err := json.Marshal(t.Seeds)
+	if err != nil {
+		return err
+	}
+	return state.SaveFiles(store,
+		state.File{Name: state.FileGenesis, Data: t.Root.Genesis.Raw()},
+		state.File{Name: state.FileEpochs, Data: state.EncodeList(t.Epochs)},
+		state.File{Name: state.FileSeeds, Data: seeds},
+		state.File{Name: state.FileRedeemer, Data: t.RedeemerIdentity[:]},
+		state.File{Name: state.FileRecords, Data: state.EncodeList(reply.Records)},
+		state.File{Name: state.FileDelegation, Data: chain.Delegation.Raw()},
+		state.File{Name: state.FileCertificate, Data: chain.Certificate.Raw()},
+	)
+}

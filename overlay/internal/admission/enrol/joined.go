@@ -1,0 +1,42 @@
+package enrol
+
+import (
+	"errors"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// Joined is overlay.Joined. A store that cannot be read counts as not joined; Join then reports the error.
+func Joined(store state.Store, t *trust.Ticket, now func() time.Time) (Result, bool) {
+	self, err := state.Load(readOnly{store}, now)
+	if err != nil || t == nil || self.Mesh != t.Root.ID() {
+		return Result{}, false
+	}
+	chain := self.Chain()
+	// The first gateway of an organisation signs its own certificate, which names no ticket.
+	if chain.Certificate.Ticket != t.ID && (t.SitePrefix == "" || chain.Delegation.Organisation != t.Site) {
+		return Result{}, false
+	}
+	if registry, err := peers.ReadRegistry(self); err != nil || registry.Revoked(chain) {
+		return Result{}, false
+	}
+	return resultOf(self.Root, chain.Certificate), true
+}
+
+// readOnly is a store whose lock another process may hold.
+type readOnly struct{ state.Store }
+
+func (readOnly) Save(string, []byte) error { return errors.ErrUnsupported }
+func (readOnly) Delete(string) error       { return errors.ErrUnsupported }
+
+// Existing returns the gateway in a store, which may be running.
+func Existing(store state.Store) (Result, bool) {
+	self, err := state.Load(readOnly{store}, time.Now)
+	if err != nil {
+		return Result{}, false
+	}
+	return resultOf(self.Root, self.Certificate()), true
+}

@@ -1,0 +1,53 @@
+package enrol
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// JoinSigned creates the first gateway of an organisation from a signed request for the PublicKey of this store.
+// It needs no network.
+func JoinSigned(store state.Store, r ca.SigningRequest, first ca.FirstGateway) (_ Result, err error) {
+	if err := r.CheckSigned(); err != nil {
+		return Result{}, err
+	}
+	unlock, err := state.LockEmpty(store)
+	if err != nil {
+		return Result{}, err
+	}
+	defer func() { err = errors.Join(err, unlock()) }()
+	return joinAsOrganisation(store, r.Root, &trust.EnrolReply{Delegation: r.Payload.Signed}, r.Payload.Seeds, Options{First: first, Now: time.Now})
+}
+
+// joinAsOrganisation makes the key of the request the organisation's issuing key. The gateway gets new keys, which
+// that key certifies.
+func joinAsOrganisation(store state.Store, root *trust.Root, reply *trust.EnrolReply, seeds []netip.AddrPort, opts Options) (Result, error) {
+	d, err := trust.DecodeDelegation(reply.Delegation)
+	if err != nil {
+		return Result{}, err
+	}
+	key, err := state.LoadSigningKey(store, state.FileIdentity)
+	if errors.Is(err, fs.ErrNotExist) || err == nil && state.PublicKey(key) != d.Key {
+		return Result{}, ca.ErrOtherKey
+	}
+	seedFile, badSeeds := json.Marshal(seeds)
+	if err := errors.Join(err, badSeeds); err != nil {
+		return Result{}, err
+	}
+	c, files, err := opts.First.Certify(ca.Config{Store: store, Root: root}, key, d, opts.Now())
+	if err != nil {
+		return Result{}, err
+	}
+	return resultOf(root, c), state.SaveAtomic(store, append([]state.File{
+		{Name: state.FileEpochs, Data: state.EncodeList(root.Epochs())},
+		{Name: state.FileSeeds, Data: seedFile},
+		{Name: state.FileRecords, Data: state.EncodeList(reply.Records)},
+	}, files...)...)
+}

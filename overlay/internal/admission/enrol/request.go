@@ -1,0 +1,132 @@
+package enrol
+
+import (
+	"context"
+	"crypto/ecdh"
+	"crypto/ed25519"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	mathrand "math/rand/v2"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/tlstunnel"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// The joining machine cannot know which seeds it can reach, and most may be private addresses of the other site.
+// So it tries them concurrently, as Happy Eyeballs does.
+const (
+	seedStagger = 500 * time.Millisecond // the head start of each seed over the next
+	seedTimeout = 5 * time.Second        // for one seed
+	roundPause  = 500 * time.Millisecond // between two rounds over all seeds, on average
+)
+
+// request opens a temporary port and returns the issuer's reply.
+func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, opts Options) (*trust.EnrolReply, error) {
+	port, err := link.Open(ctx, link.Config{
+		Mesh: t.Root.ID(), Own: link.OwnKeys{}, Port: opts.Port, ListenPacket: opts.ListenPacket, TLS: true, FewSockets: true, Logger: opts.Logger,
+	})
+	if err != nil {
+		return nil, err
+	}
+	streams, err := stream.New(stream.Config{Conn: port.StreamConn(), Identity: identity, Logger: opts.Logger})
+	if err != nil {
+		return nil, errors.Join(err, port.Close())
+	}
+	running, stop := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = port.Run(running) })
+	wg.Go(func() { _ = streams.Run(running) })
+	defer func() {
+		stop()
+		wg.Wait()
+		_ = port.Close()
+	}()
+	lookup, cancel := context.WithTimeout(ctx, seedTimeout)
+	paths := discovery.JoinPaths(lookup, t.Seeds, opts.ListenPacket == nil, port.TLSPath) // also TLS: a firewall may block UDP
+	cancel()
+	reply, err := askSeeds(ctx, streams, t, identity, paths, port.ProxyError)
+	if proxyErr := port.ProxyError(); err != nil && proxyErr != nil {
+		err = fmt.Errorf("%w; %w", err, proxyErr)
+	}
+	return reply, err
+}
+
+// askSeeds sends the encrypted request on all paths until one brings a reply. [Server.Handle] is the other end.
+// An invalid HTTPS_PROXY ends the attempt after one round, in which UDP and a direct TLS connection may still succeed.
+func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey, paths []via.Path, proxyErr func() error) (*trust.EnrolReply, error) {
+	replyKey, err := ecdh.X25519().GenerateKey(rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	sealed, err := trust.SealRequest(t, identity, replyKey)
+	if err != nil {
+		return nil, err
+	}
+	ask := func(ctx context.Context, seed via.Path) (*trust.EnrolReply, error) {
+		ctx, cancel := context.WithTimeout(ctx, seedTimeout)
+		defer cancel()
+		answer, err := streams.Enrol(ctx, seed, sealed)
+		if err != nil {
+			return nil, err // it names the seed
+		}
+		reply, err := trust.OpenReply(t.Root.ID(), replyKey, sealed, answer)
+		if err != nil {
+			return nil, fmt.Errorf("%v sent a reply that is not from the issuer: %w", seed, err)
+		}
+		return reply, nil
+	}
+	for {
+		reply, last := firstReply(ctx, paths, ask)
+		if last == nil {
+			return reply, nil
+		}
+		if errors.Is(proxyErr(), tlstunnel.ErrInvalidProxy) || !loop.Sleep(ctx, roundPause/2+mathrand.N(roundPause)) {
+			if errors.Is(last, net.ErrClosed) { // as all errors of a quic-go connection are; a caller would take its own gateway for closed
+				last = errors.New(last.Error())
+			}
+			return nil, fmt.Errorf("no answer from %v: %w: %w", t.Seeds, peers.ErrNoPath, last)
+		}
+	}
+}
+
+// firstReply asks all seeds with staggered starts, and returns the first reply or the last error.
+func firstReply(ctx context.Context, seeds []via.Path, ask func(context.Context, via.Path) (*trust.EnrolReply, error)) (*trust.EnrolReply, error) {
+	type result struct {
+		reply *trust.EnrolReply
+		err   error
+	}
+	results := make(chan result, len(seeds))
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for i, seed := range seeds {
+		asking.Go(func() {
+			if !loop.Sleep(ctx, time.Duration(i)*seedStagger) {
+				results <- result{err: ctx.Err()}
+				return
+			}
+			reply, err := ask(ctx, seed)
+			results <- result{reply, err}
+		})
+	}
+	last := errors.New("the ticket names no address")
+	for range seeds {
+		r := <-results
+		if r.err == nil {
+			return r.reply, nil
+		}
+		last = r.err
+	}
+	return nil, last
+}

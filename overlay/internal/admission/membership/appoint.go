@@ -1,0 +1,149 @@
+package membership
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+var errNotCertified = errors.New("the issuing key is stored, and takes effect once the gateway can store a new certificate")
+
+// AddIssuer makes a member an issuer of its organisation. This gateway needs the root CA key.
+func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
+	ids, err := s.registry.Resolve(gateway)
+	if err != nil {
+		return err
+	}
+	if s.registry.NameOf(ids[0]) != gateway && ids[0].String() != gateway {
+		return fmt.Errorf("%q: %w", gateway, peers.ErrUnknownGateway)
+	}
+	return s.appoint(ctx, ids[0])
+}
+
+// appoint asks a member for the public half of a new key (HandleCandidate), signs its delegation and sends that
+// (HandleAppoint). The private key never leaves the member.
+func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
+	i := s.Issuer()
+	if i == nil {
+		return ca.ErrNotIssuer
+	}
+	r, ok := s.registry.Get(id)
+	if !ok || r.Chain.Delegation.Epoch < s.self.Root.Epoch() && !i.CarriedOver(r.Chain) {
+		return fmt.Errorf("the last recovery has not kept it: %w", peers.ErrUnknownGateway)
+	}
+	if s.registry.IsIssuer(r) {
+		return nil
+	}
+	if r.Chain.Certificate.Ephemeral {
+		return fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", r.Chain.Certificate.Gateway)
+	}
+	if r.Capabilities&record.RenewsPooled == 0 && slices.ContainsFunc(i.Tickets(), func(t ca.TicketStatus) bool { return t.Ephemeral || t.Pooled }) {
+		return fmt.Errorf("%s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it first", r.Chain.Certificate.Gateway)
+	}
+	if r.Capabilities&record.RenewsRoles == 0 && i.ChangedRoles() {
+		return fmt.Errorf("%s runs an earlier release, which would undo the changes of relays, exits and domains: upgrade it first", r.Chain.Certificate.Gateway)
+	}
+	rootKey, err := ca.LoadRootKey(s.self.Store, s.self.Root)
+	if err != nil {
+		return err
+	}
+	c := r.Chain.Certificate
+	resp, err := s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpCandidate})
+	if err != nil || len(resp.Object) != ed25519.PublicKeySize {
+		return fmt.Errorf("%s made no key: %s", c.Gateway, peerapi.Explain(err))
+	}
+	d, err := ca.Successor(r.Chain.Delegation).Delegation([32]byte(resp.Object), s.self.Root.Epoch(), s.self.Now()).Sign(s.self.Mesh, rootKey)
+	if err != nil {
+		return err
+	}
+	req := peerapi.Request{Op: peerapi.OpAppoint, Object: d.Raw()}
+	for _, member := range s.registry.Members() {
+		if member.Chain.Delegation.Kin(d) && i.CarriedOver(member.Chain) {
+			req.Carried = append(req.Carried, new(member.Chain.Key())[:]...)
+		}
+	}
+	s.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "appointed here")
+	if _, err := s.api.Ask(ctx, id, req); err != nil {
+		return fmt.Errorf("%s may not be an issuer yet: %w", c.Gateway, err)
+	}
+	return nil
+}
+
+// HandleCandidate answers peerapi.OpCandidate with the public half of a future issuing key.
+func (s *Service) HandleCandidate(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	if err := s.requireIssuer(from, req); err != nil {
+		return err
+	}
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	if s.candidate == nil { // a second request must not invalidate an appointment in progress
+		s.candidate = state.NewSigningKey()
+	}
+	resp.Object = s.candidate.Public().(ed25519.PublicKey)
+	return nil
+}
+
+// HandleAppoint answers peerapi.OpAppoint, which brings the delegation of that key.
+func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req peerapi.Request, _ *peerapi.Response) error {
+	if err := s.requireIssuer(from, req); err != nil {
+		return err
+	}
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	d, err := trust.DecodeDelegation(req.Object)
+	if err != nil {
+		return err
+	}
+	if i := s.Issuer(); i != nil && bytes.Equal(i.Delegation().Raw(), d.Raw()) && !s.outdated() {
+		return s.listener.Deliver(ctx, from) // peerapi.API.Ask repeats a request whose connection was replaced
+	}
+	kept := slices.DeleteFunc(s.registry.All(), func(r *record.Record) bool { return !bytes.Contains(req.Carried, new(r.Chain.Key())[:]) })
+	if err := s.becomeIssuer(ctx, s.candidate, d, kept, s.registry.NameOf(from)); err != nil {
+		s.report.Count("api.refused")
+		return err
+	}
+	s.candidate = nil
+	defer s.pullLedgers(ctx)
+	return s.listener.Deliver(ctx, from)
+}
+
+// becomeIssuer installs an issuing key, in one commit with more. A gateway that is an issuer already keeps its
+// ledger. The caller holds keyMu.
+func (s *Service) becomeIssuer(ctx context.Context, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record, by string, more ...state.File) error {
+	if key == nil || d.Key != state.PublicKey(key) {
+		return fmt.Errorf("this delegation is not for this gateway: %w", ca.ErrOtherKey)
+	}
+	i, root := ca.New(s.issuerConfig(), key, d, kept), s.self.Root
+	if d.Epoch != root.Epoch() || root.VerifyDelegation(d) != nil || !i.Renews(s.self.Chain()) {
+		return errors.New("this delegation is not from the root CA that has certified this gateway")
+	}
+	if now := s.self.Now(); d.NotBefore.After(now.Add(trust.Tolerance)) { // this gateway's clock would follow it
+		return fmt.Errorf("the delegation begins %s, and it is %s here: correct the wrong clock", d.NotBefore.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))
+	}
+	if previous := s.Issuer(); previous != nil {
+		i = i.WithLedgerOf(previous)
+	}
+	if err := i.Save(s.self, more...); err != nil {
+		return err
+	}
+	s.activate(i)
+	c := s.self.Certificate()
+	s.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "appointed by %s", by)
+	if err := s.renew(ctx); err != nil && s.outdated() { // else a concurrent renewal was faster
+		s.stale.Fire()
+		return fmt.Errorf("%w: %w", errNotCertified, err)
+	}
+	return nil
+}

@@ -1,0 +1,46 @@
+package membership
+
+import (
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// RootCA is overlay.RootCA.
+type RootCA struct {
+	KeyHere       bool
+	Parties       int
+	PendingKey    string
+	Organisations []ca.Organisation
+	Revoked       []string
+}
+
+// DescribeRootCA reads the store and the records. It changes nothing and is not audited.
+func (s *Service) DescribeRootCA() RootCA {
+	_, err := ca.LoadRootKey(s.self.Store, s.self.Root)
+	out := RootCA{KeyHere: err == nil, Parties: len(s.self.Root.Genesis.RootKeys)}
+	if key, err := state.LoadSigningKey(s.self.Store, fileCandidate); err == nil {
+		out.PendingKey = ca.FormatPublicKey(state.PublicKey(key))
+	}
+	records := s.registry.All()
+	// An organisation's latest delegation has its current address ranges.
+	slices.SortStableFunc(records, newestDelegationFirst)
+	seen := map[string]bool{"": true}
+	for _, r := range records {
+		switch d := r.Chain.Delegation; {
+		case seen[d.Organisation]:
+		case s.registry.Revoked(ca.AnyChain(*d)):
+			out.Revoked = append(out.Revoked, d.Organisation)
+		default:
+			out.Organisations = append(out.Organisations, ca.OrganisationOf(d))
+		}
+		seen[r.Chain.Delegation.Organisation] = true
+	}
+	return out
+}
+
+func newestDelegationFirst(a, b *record.Record) int {
+	return b.Chain.Delegation.NotBefore.Compare(a.Chain.Delegation.NotBefore)
+}

@@ -1,0 +1,141 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Widen adds prefixes and roles to a member's grant and tells the member to fetch its new certificate.
+func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChange, error) {
+	if err := loop.Closed(s.stopped); err != nil {
+		return ca.GrantChange{}, err
+	}
+	i, err := s.ReadyIssuer(ctx)
+	if err != nil {
+		return ca.GrantChange{}, err
+	}
+	s.pullLedgers(ctx)
+	defer s.ledgerChanged()
+	for _, r := range s.registry.All() {
+		if r.Chain.Certificate.Gateway == req.Gateway && s.registry.SameOrganisation(r) && s.registry.Revoked(r.Chain) &&
+			!slices.ContainsFunc(i.Members(), func(m ca.Member) bool { return m.Gateway == req.Gateway && m.ID != r.ID.String() }) {
+			return ca.GrantChange{}, fmt.Errorf("gateway %s: its certificate was revoked: %w", req.Gateway, peers.ErrUnknownGateway)
+		}
+	}
+	out, identity, err := i.Widen(req, s.self.Now())
+	if err != nil {
+		return ca.GrantChange{}, err
+	}
+	if len(out.Added) > 0 {
+		s.report.Log.Info("grant widened", "peer", out.Gateway, "site", out.Site, "routes", out.Added)
+		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "granted %v", out.Added)
+	}
+	s.auditRoles(out, "granted")
+	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
+	return out, nil
+}
+
+// Narrow withdraws grants of a member at i and tells the member to fetch its new certificate.
+func (s *Service) Narrow(ctx context.Context, i *ca.Issuer, req ca.WidenRequest) (ca.GrantChange, error) {
+	if err := s.checkCurrent(i); err != nil {
+		return ca.GrantChange{}, err
+	}
+	out, identity, err := i.Narrow(req)
+	if err != nil {
+		return ca.GrantChange{}, err
+	}
+	if len(req.Prefixes) > 0 {
+		s.report.Audit(telemetry.Certified, out.Gateway, out.Site, "gives up %v", req.Prefixes)
+	}
+	s.auditRoles(out, "gives up")
+	s.ledgerChanged()
+	out.Pending = s.deliverGrants(ctx, i, trust.IDOf(s.self.Mesh, identity), out.Prefixes)
+	return out, nil
+}
+
+func (s *Service) auditRoles(change ca.GrantChange, verb string) {
+	if roles := change.ChangedRoles.String(); roles != "" {
+		s.report.Audit(telemetry.Certified, change.Gateway, change.Site, "%s %s", verb, roles)
+	}
+}
+
+// remind tells live members to renew if their grants have changed while they were down or the message was lost,
+// or if their certificate is not valid yet because the clock here was ahead.
+func (s *Service) remind(ctx context.Context) {
+	i := s.Issuer()
+	if i == nil {
+		return
+	}
+	for _, r := range s.registry.All() {
+		if ctx.Err() != nil {
+			return
+		}
+		c := r.Chain.Certificate
+		if !s.peers.Alive(r.ID) && r.ID != s.self.ID || s.registry.Revoked(r.Chain) {
+			continue
+		}
+		var err error
+		switch next := i.NextGrants(c); {
+		case !sameGrants(next, c.Prefixes()) || !i.HasCurrentRoles(c):
+			err = s.deliverGrants(ctx, i, r.ID, next)
+		case r.ID != s.self.ID && ca.NotYetValid(c, s.self.Now()):
+			err = s.askToRenew(ctx, r.ID)
+		}
+		if err != nil {
+			s.report.Log.Debug("new certificate not delivered", "peer", c.Gateway, "err", err)
+		}
+	}
+}
+
+// deliverGrants makes a gateway renew unless its certificate grants these prefixes and its current roles. An error
+// says why it has not yet.
+func (s *Service) deliverGrants(ctx context.Context, i *ca.Issuer, id trust.GatewayID, prefixes []netip.Prefix) error {
+	if id == s.self.ID {
+		if sameGrants(prefixes, s.self.Granted()) && i.HasCurrentRoles(s.self.Certificate()) {
+			return nil
+		}
+		return s.renew(ctx)
+	}
+	r, ok := s.registry.Get(id)
+	if !ok {
+		return fmt.Errorf("no record of it is known: %w", peers.ErrNoPath)
+	}
+	if sameGrants(prefixes, r.Chain.Certificate.Prefixes()) && i.HasCurrentRoles(r.Chain.Certificate) {
+		return nil
+	}
+	return s.askToRenew(ctx, id)
+}
+
+func sameGrants(a, b []netip.Prefix) bool { return slices.Equal(cidr.Normalize(a), cidr.Normalize(b)) }
+
+// askToRenew sends the request that HandleWidened answers.
+func (s *Service) askToRenew(ctx context.Context, id trust.GatewayID) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout) // the member makes its own request before it responds
+	defer cancel()
+	_, err := s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpWidened})
+	return err
+}
+
+// HandleWidened answers peerapi.OpWidened by renewing. The request has no content, and only an issuer may send it.
+func (s *Service) HandleWidened(ctx context.Context, from trust.GatewayID, _ peerapi.Request, _ *peerapi.Response) error {
+	if !s.isOwnIssuer(from) {
+		s.report.Count("api.refused")
+		return errors.New("only an issuer of this gateway may ask it to renew")
+	}
+	if s.Issuer() != nil {
+		s.pullLedgers(ctx)
+		return s.renew(ctx)
+	}
+	return s.renewAt(ctx, from)
+}

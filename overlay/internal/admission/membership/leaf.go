@@ -1,0 +1,59 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+)
+
+// A leaf has no session with an issuer. It sends a RenewalRequest to a home gateway, which forwards it.
+
+// renewLeaf gets the next certificate of this leaf.
+func (s *Service) renewLeaf(ctx context.Context) error {
+	request, err := s.RenewalRequest()
+	if err != nil {
+		return err
+	}
+	err = errors.New("no gateway that serves leaves answers")
+	homes := slices.DeleteFunc(s.registry.HomesFor(s.self.Chain()), func(r *record.Record) bool { return !s.peers.Alive(r.ID) })
+	for _, r := range homes[:min(len(homes), record.MaxHomes)] {
+		asking, cancel := context.WithTimeout(ctx, 3*peerapi.Timeout)
+		var resp peerapi.Response
+		resp, err = s.api.Ask(asking, r.ID, peerapi.Request{Op: peerapi.OpRenewExpired, Object: request})
+		if cancel(); err == nil {
+			err = s.acceptReply(resp.Object)
+		}
+		if err == nil {
+			break
+		}
+	}
+	return err
+}
+
+// answerLeaf is answerRenewal for the verified request of a leaf.
+func (s *Service) answerLeaf(ctx context.Context, old trust.Chain, request []byte, forward bool) (reply trust.RenewalReply, err error) {
+	if reply.Revocations = s.registry.RevocationsAgainst(old); len(reply.Revocations) > 0 {
+		return reply, errors.New("this leaf was removed from the mesh")
+	}
+	i, err := s.ReadyIssuer(ctx)
+	if err != nil || !i.Delegation().Kin(old.Delegation) || s.registry.Revoked(s.self.Chain()) {
+		if !forward {
+			return reply, ca.ErrNotIssuer
+		}
+		return s.forwardRenewal(ctx, old, request)
+	}
+	if err := s.limitRenewals(old.Certificate.Gateway); err != nil {
+		return reply, err
+	}
+	chain, err := i.Renew(old, s.self.Now())
+	if err != nil {
+		s.report.Refuse(old.Certificate.Gateway, "no renewal: %v", err)
+		return reply, err
+	}
+	return trust.RenewalReply{Delegation: chain.Delegation.Raw(), Certificate: chain.Certificate.Raw()}, nil
+}

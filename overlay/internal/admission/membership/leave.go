@@ -1,0 +1,85 @@
+package membership
+
+import (
+	"context"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Leave asks another issuer to revoke this gateway, and deletes this gateway's issuing key if it has one.
+func (s *Service) Leave(ctx context.Context) error {
+	if err := loop.Closed(s.stopped); err != nil {
+		return err
+	}
+	if s.self.Certificate().Ephemeral {
+		return errEphemeral
+	}
+	if !s.registry.Revoked(s.self.Chain()) {
+		err := s.tryIssuers(func(id trust.GatewayID) error {
+			ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+			defer cancel()
+			resp, err := s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpLeave})
+			if err != nil {
+				return err
+			}
+			return s.registry.MergeRevocations([][]byte{resp.Object})
+		})
+		if err != nil {
+			return err
+		}
+	}
+	s.issuer.Store(nil)
+	s.self.SetIssuingKey(nil)
+	return s.self.Store.Delete(state.FileIssuer)
+}
+
+// HandleLeave answers peerapi.OpLeave with the revocation of the gateway that asks. It stores the revocation;
+// enforcing it now would close the stream before the response is sent.
+func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
+	s.leaveMu.Lock()
+	defer s.leaveMu.Unlock()
+	i := s.Issuer()
+	if i == nil {
+		return ca.ErrNotIssuer
+	}
+	r, ok := s.registry.Get(from)
+	if !ok || s.registry.Revoked(r.Chain) || !r.Chain.Delegation.Kin(i.Delegation()) {
+		return peers.ErrUnknownGateway
+	}
+	c := r.Chain.Certificate
+	if c.Ephemeral {
+		return errEphemeral
+	}
+	if err := i.Release([]ca.Member{{Gateway: c.Gateway, Site: c.Site, Identity: c.Identity, Origin: c.Origin, NotAfter: c.NotAfter}}, nil); err != nil {
+		return err
+	}
+	fresh, err := s.signRevocations(i)
+	s.leaving = append(s.leaving, fresh...)
+	s.ledgerChanged()
+	proof := s.registry.RevocationsAgainst(r.Chain)
+	if len(proof) == 0 {
+		return err
+	}
+	resp.Object = proof[0]
+	s.report.Audit(telemetry.Removed, c.Gateway, c.Site, "it has left")
+	return nil
+}
+
+// enforceLeaves enforces the revocations of HandleLeave, after a pause for the responses to arrive.
+func (s *Service) enforceLeaves(ctx context.Context) {
+	s.leaveMu.Lock()
+	leaving := s.leaving
+	s.leaving = nil
+	s.leaveMu.Unlock()
+	if len(leaving) > 0 {
+		loop.Sleep(ctx, time.Second)
+		s.registry.EnforceRevocations(leaving)
+	}
+}

@@ -1,0 +1,224 @@
+package membership
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// position is how much of another issuer's ledger is merged.
+type position struct {
+	cursor   string
+	hash     []byte // of the last snapshot, for release 0.2.0
+	failures int    // of the pulls since the last one that succeeded
+	err      error  // of the last pull
+}
+
+// warnAfter is how many pulls in a row must fail for a warning. One or two fail whenever an issuer restarts.
+const warnAfter = 3
+
+// ledgerChanged makes the next round of Run ask the other issuers to pull this ledger.
+func (s *Service) ledgerChanged() {
+	s.unreplicated.Store(true)
+	s.stale.Fire()
+}
+
+// RecordAccepted starts a round of Run if a record is that of an issuer, or has a certificate that the ledger lacks.
+func (s *Service) RecordAccepted(r *record.Record) {
+	if i := s.Issuer(); r.Issues || i != nil && !i.Knows(r) {
+		s.stale.Fire()
+	}
+}
+
+// PeerUp starts a round of Run if a peer is a former issuer: until its tombstones are fetched, the gateways that it
+// has removed keep their access. It also starts a renewal that is due, if the peer can grant it.
+func (s *Service) PeerUp(id trust.GatewayID) {
+	if s.needsIssuer() && (s.isOwnIssuer(id) || s.self.Certificate().Leaf) { // a leaf renews through any gateway
+		s.issuerUp.Fire()
+	}
+	if i := s.Issuer(); i != nil && i.Delegation().Epoch > 0 && slices.Contains(i.FormerIssuers(), id) {
+		s.stale.Fire()
+	}
+}
+
+// OwnRecordSeen takes a record of this gateway that is newer than its state, as after a restore.
+func (s *Service) OwnRecordSeen(r *record.Record) {
+	if i := s.Issuer(); i != nil && !i.Knows(r) {
+		s.report.WarnIf("ledger", "the ledger is behind the mesh", i.Learn(r, s.self.Now()))
+	}
+}
+
+// pullLedgers merges the ledgers of the organisation's other issuers that are up, and signs the revocations that
+// the result calls for. It does not wait for the other issuers: a name or prefix that is assigned twice meanwhile
+// is resolved by a later merge. It reports whether it has the ledgers of all issuers.
+func (s *Service) pullLedgers(ctx context.Context) (complete bool) {
+	i := s.Issuer()
+	if i == nil {
+		s.warnOfLedger(nil, nil)
+		return true
+	}
+	s.reconcile(i) // not after the pulls alone: a removed gateway may be back, and they can take seconds
+	issuers := slices.DeleteFunc(s.registry.Issuers(), func(r *record.Record) bool { return r.ID == s.self.ID })
+	pulled, back := make([]bool, len(issuers)), s.unreplicated.Swap(false)
+	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for n, r := range issuers {
+		if s.peers.Alive(r.ID) {
+			wg.Go(func() { pulled[n] = s.pullLedger(ctx, r.ID, back, i.Merge) == nil })
+		}
+	}
+	if wg.Wait(); len(issuers) > 0 {
+		s.reconcile(i)
+	}
+	s.warnOfLedger(i, issuers)
+	return !slices.Contains(pulled, false)
+}
+
+// pullLedger merges the pages of one issuer that it has not merged yet. back asks that issuer to pull in turn.
+func (s *Service) pullLedger(ctx context.Context, id trust.GatewayID, back bool, merge func(trust.GatewayID, []byte) (ca.Merged, error)) error {
+	at := s.position(id)
+	for more, pages := true, 0; more; pages++ {
+		resp, err := s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpLedger, Object: at.hash, Cursor: at.cursor, Back: back && pages == 0})
+		var m ca.Merged
+		if err == nil && resp.Ledger != nil {
+			m, err = merge(id, resp.Ledger)
+		}
+		if err != nil {
+			s.report.Count("ledger.failed")
+			s.report.Log.Debug("ledger of another issuer not merged", "peer", s.registry.NameOf(id), "err", err)
+			at.failures, at.err = at.failures+1, err
+			if s.merged.Store(id, at); pages > 0 || at.failures < warnAfter {
+				s.stale.Fire()
+			}
+			return err
+		}
+		s.reportConflicts(m.Conflicts)
+		switch at.failures, at.err, more = 0, nil, m.More; {
+		case m.Cursor != "":
+			at.cursor = m.Cursor
+		case resp.Ledger != nil:
+			at.hash = new(sha256.Sum256(resp.Ledger))[:]
+		}
+		s.merged.Store(id, at)
+	}
+	return nil
+}
+
+func (s *Service) position(id trust.GatewayID) position {
+	if at, ok := s.merged.Load(id); ok {
+		return at.(position)
+	}
+	return position{cursor: ca.FirstPage}
+}
+
+func (s *Service) reportConflicts(conflicts []telemetry.Event) {
+	for _, e := range conflicts {
+		s.report.Log.Warn("gateway name went to another machine", "peer", e.Gateway, "err", e.Text)
+		s.report.Emit(e)
+	}
+}
+
+// warnOfLedger warns of limits that are near, and of issuers that are up but whose ledgers cannot be merged.
+func (s *Service) warnOfLedger(i *ca.Issuer, issuers []*record.Record) {
+	var failing, limits []string
+	revoked := s.registry.Revoked(s.self.Chain()) // has a warning of its own
+	for _, r := range issuers {
+		if at := s.position(r.ID); at.failures >= warnAfter && s.peers.Alive(r.ID) && !revoked {
+			failing = append(failing, fmt.Sprintf("the ledger of issuer %s cannot be merged, so both may assign one name or prefix: %s",
+				r.Chain.Certificate.Gateway, peerapi.Explain(at.err)))
+		}
+	}
+	if i != nil {
+		limits = append(i.Warnings(s.self.Now()), s.oldQuotaWarning(i)...)
+	}
+	s.report.Warn("ledger replication", strings.Join(failing, "; "))
+	s.report.Warn("ledger limits", strings.Join(limits, "; "))
+}
+
+// collectTombstones fetches the tombstones of the gateways that were issuers before the root CA key was replaced.
+// After a recovery from theft their ledgers are not trusted.
+func (s *Service) collectTombstones(ctx context.Context) {
+	i := s.Issuer()
+	if i == nil || !s.keyMu.TryLock() { // a recovery in progress has yet to revoke the stolen key
+		return
+	}
+	s.keyMu.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+	defer cancel()
+	for _, id := range i.FormerIssuers() {
+		previous := *i.Delegation()
+		previous.Epoch--
+		var err error
+		switch r, known := s.registry.Get(id); {
+		case id == s.self.ID, s.registry.Revoked(ca.AnyChain(previous)), known && r.Capabilities&record.Tombstones == 0:
+			_, err = i.Inherit(id, nil)
+		case s.peers.Alive(id):
+			err = s.pullLedger(ctx, id, false, i.Inherit)
+			s.merged.Delete(id) // it may become an issuer again, with another ledger
+		}
+		if err != nil {
+			s.report.Log.Debug("tombstones of a former issuer not merged", "peer", s.registry.NameOf(id), "err", err)
+		}
+	}
+}
+
+// HandleLedger answers peerapi.OpLedger with the page after the request's cursor; a former issuer has only
+// tombstones. Release 0.2.0 sends no cursor, and gets a snapshot unless its request has the hash.
+func (s *Service) HandleLedger(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) (err error) {
+	i := s.Issuer()
+	if i == nil && req.Cursor == "" {
+		return ca.ErrNotIssuer
+	}
+	if err := s.requireIssuer(from, req); err != nil {
+		return err
+	}
+	if req.Back {
+		s.stale.Fire()
+	}
+	switch {
+	case i == nil:
+		resp.Ledger, err = ca.FormerPage(s.self.Store, s.self.Chain().Delegation, req.Cursor)
+	case req.Cursor != "":
+		resp.Ledger, err = i.Page(req.Cursor)
+	default:
+		resp.Ledger, err = s.snapshot(i, from, req.Object)
+	}
+	return err
+}
+
+// snapshot returns nil if the ledger has the hash that the other issuer knows.
+func (s *Service) snapshot(i *ca.Issuer, from trust.GatewayID, known []byte) ([]byte, error) {
+	raw, err := i.Snapshot(s.self.Now())
+	var warning string
+	if len(raw) > peerapi.MaxResponse*4/5 {
+		warning = fmt.Sprintf("the ledger has %d KiB, and issuer %s cannot read more than %d KiB: upgrade it", len(raw)>>10, s.registry.NameOf(from), peerapi.MaxResponse>>10)
+	}
+	s.report.Warn("ledger size", warning)
+	if sum := sha256.Sum256(raw); bytes.Equal(sum[:], known) {
+		return nil, err
+	}
+	return raw, err
+}
+
+// requireIssuer refuses a peer that has not shown an issuing key. The root CA may be at another organisation, but
+// only issuers of this organisation get the ledger.
+func (s *Service) requireIssuer(from trust.GatewayID, req peerapi.Request) error {
+	if r, ok := s.registry.Get(from); ok && s.registry.IsIssuer(r) && (req.Op != peerapi.OpLedger || s.registry.SameOrganisation(r)) {
+		return nil
+	}
+	s.report.Count("api.refused")
+	s.report.Refuse(s.registry.NameOf(from), "it is not known as an issuer, and asked for %q", req.Op)
+	return errors.New("only an issuer may ask that")
+}

@@ -1,0 +1,222 @@
+package membership
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// RecoverRequest says how the root CA key is replaced. overlay.RecoverRequest documents the fields.
+type RecoverRequest struct {
+	Secret, Next        ca.Secret
+	Without             []string
+	Stolen, KeepIssuers bool
+	Plan                string
+}
+
+// Recovery is overlay.Recovery.
+type Recovery struct {
+	Members       []ca.Member
+	Plan          string
+	Behind        []string
+	Organisations []ca.Organisation
+}
+
+// Recover replaces the root CA key with the recovery secret, and has the known members renew under the new one.
+// Without req.Plan it only returns the plan.
+func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	if s.self.Certificate().Ephemeral {
+		return Recovery{}, errEphemeral
+	}
+	recovery, err := s.recoveryKey(req.Secret)
+	if err != nil {
+		return Recovery{}, err
+	}
+	kept, dropped, err := s.splitMembers(req.Without)
+	if err := errors.Join(err, s.ending()); err != nil {
+		return Recovery{}, err
+	}
+	issuers, err := s.issuersAfter(kept, req)
+	if err != nil {
+		return Recovery{}, err
+	}
+	out := s.planRecovery(kept, issuers)
+	if req.Plan == "" {
+		return out, nil
+	}
+	if req.Plan != out.Plan {
+		return out, errors.New("the members have changed since they were shown; nothing was done")
+	}
+	next, err := req.Next.SigningKey()
+	if err != nil || next.Equal(recovery) {
+		return out, errors.New("want a new secret for the next recovery")
+	}
+	e := epoch{state.NewSigningKey(), s.self.Root.Epoch() + 1, s.self.Now()}
+	rest, err := s.remainingSteps(e, kept[1:], dropped, issuers, req.Stolen)
+	if err != nil {
+		return out, err
+	}
+	if err := s.beginEpoch(e, recovery, next, kept, rest); err != nil {
+		return out, fmt.Errorf("nothing was changed, and the old secret stays valid: %w", err)
+	}
+	// There is no rollback, and stolen keys must be revoked.
+	behind, err := s.finishRecovery(context.WithoutCancel(ctx), rest, kept[1:], recoveryWait)
+	if out.Behind = peers.Names(behind); err != nil {
+		s.recovering.Fire()
+		return out, fmt.Errorf("%w: %w", ErrRecoveryUnfinished, err)
+	}
+	return out, nil
+}
+
+func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
+	root := s.self.Root
+	if root.Genesis.RootKeys != nil {
+		return nil, errors.New("a mesh of equals has no recovery secret: its authorities sign for a new issuer")
+	}
+	key, err := secret.SigningKey()
+	if err != nil {
+		return nil, err
+	}
+	public, why := key.Public().(ed25519.PublicKey), "it is mistyped, or of another mesh"
+	if root.Recovers(root.Epoch(), public) {
+		return key, nil
+	}
+	for old := range root.Epoch() {
+		if root.Recovers(old, public) {
+			why = "it was used; want the one that the last recovery printed"
+		}
+	}
+	s.report.Refuse("", "recovery secret: %s", why)
+	return nil, fmt.Errorf("%w: %s", ca.ErrRecoverySecret, why)
+}
+
+// splitMembers returns the members that stay, this gateway first, and those that are revoked. A member
+// whose certificate has expired is one of them for as long as it can be renewed.
+func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record, err error) {
+	members := append(s.registry.Members(), s.registry.Expired()...)
+	excluded, err := s.resolveOthers(members, without)
+	for _, r := range members {
+		switch name := r.Chain.Certificate.Gateway; {
+		case r.ID == s.self.ID:
+		case excluded[r.ID], s.registry.SameOrganisation(r) && name == s.self.Certificate().Gateway:
+			dropped = append(dropped, r)
+		case r.Chain.Certificate.Ephemeral: // it ends with its ticket
+		case r.Capabilities&record.Recovers == 0 && r.ValidAt(s.self.Now()):
+			err = errors.Join(err, fmt.Errorf("the version of %s cannot follow a recovery: upgrade it first, or go on without it", name))
+		default:
+			kept = append(kept, r)
+		}
+	}
+	return slices.Insert(kept, 0, &record.Record{ID: s.self.ID, Chain: s.self.Chain()}), dropped, err
+}
+
+// resolveOthers returns the other gateways that have these names or IDs. Each organisation names its own gateways,
+// so a name means one of this organisation if it has one.
+func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map[trust.GatewayID]bool, err error) {
+	ids := make(map[trust.GatewayID]bool)
+	for _, name := range names {
+		named := slices.DeleteFunc(slices.Clone(members), func(r *record.Record) bool {
+			return r.ID == s.self.ID || r.Chain.Certificate.Gateway != name && r.ID.String() != name
+		})
+		if slices.ContainsFunc(named, s.registry.SameOrganisation) {
+			named = slices.DeleteFunc(named, func(r *record.Record) bool { return !s.registry.SameOrganisation(r) })
+		}
+		if len(named) == 0 {
+			err = errors.Join(err, fmt.Errorf("no other member is called %q: %w", name, peers.ErrUnknownGateway))
+		}
+		for _, r := range named {
+			if ids[r.ID] = true; !r.Chain.Delegation.Kin(named[0].Chain.Delegation) {
+				err = errors.Join(err, fmt.Errorf("%q is a name at several organisations, want an ID such as %s: %w", name, r.ID, peers.ErrUnknownGateway))
+			}
+		}
+	}
+	return ids, err
+}
+
+// issuersAfter returns the other gateways that get new issuing keys.
+func (s *Service) issuersAfter(kept []*record.Record, req RecoverRequest) (map[trust.GatewayID]bool, error) {
+	issuers, served := make(map[trust.GatewayID]bool), map[string]bool{s.registry.OrganisationOf(kept[0]): true}
+	for _, r := range kept {
+		if r.Issues && r.ValidAt(s.self.Now()) && (req.KeepIssuers || !s.registry.SameOrganisation(r)) {
+			issuers[r.ID], served[s.registry.OrganisationOf(r)] = true, true
+		}
+	}
+	for _, r := range kept {
+		if name := s.registry.OrganisationOf(r); req.Stolen && !served[name] && r.ValidAt(s.self.Now()) {
+			return nil, fmt.Errorf("organisation %s would have no issuer: recover at one of its gateways, or without them", name)
+		}
+	}
+	return issuers, nil
+}
+
+// planRecovery lists what the new root CA would certify. Plan is a hash of that list.
+func (s *Service) planRecovery(kept []*record.Record, issuers map[trust.GatewayID]bool) (out Recovery) {
+	sum, shown := sha256.New(), make(map[string]bool)
+	for _, r := range kept {
+		c := r.Chain.Certificate
+		m := ca.Member{Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Prefixes: c.Prefixes(), Roles: ca.RolesOf(c), NotAfter: c.NotAfter}
+		m.Issuer = issuers[r.ID] || r == kept[0]
+		o := ca.OrganisationOf(r.Chain.Delegation)
+		if o.Name != "" && !shown[fmt.Sprint(o)] {
+			out.Organisations, shown[fmt.Sprint(o)] = append(out.Organisations, o), true
+		}
+		fmt.Fprintln(sum, m.Gateway, m.Site, m.ID, m.Prefixes, m.Roles, m.Issuer, o)
+		if out.Members = append(out.Members, m); r.ID != s.self.ID && !s.peers.Alive(r.ID) {
+			out.Behind = append(out.Behind, m.Gateway)
+		}
+	}
+	out.Plan = fmt.Sprintf("%x", sum.Sum(nil))
+	return out
+}
+
+// epoch is the root CA that a recovery creates.
+type epoch struct {
+	rootKey ed25519.PrivateKey
+	number  uint32
+	now     time.Time
+}
+
+// overlapUntil is when the last legitimate certificate of the previous epoch has expired.
+func (e epoch) overlapUntil() time.Time { return e.now.Add(ca.CertificateLifetime + ca.Backdate) }
+
+// beginEpoch stores the epoch, its root CA key, a new issuer and the remaining steps in one commit, and then
+// distributes the epoch. After an error nothing has changed.
+func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []*record.Record, rest recoverySteps) error {
+	steps, err := json.Marshal(rest)
+	if err != nil {
+		return err
+	}
+	signed, err := trust.Epoch{
+		Number: e.number, Key: state.PublicKey(e.rootKey), OverlapUntil: e.overlapUntil(),
+		NextRecovery: trust.RecoveryHash(next.Public().(ed25519.PublicKey)), Recovery: state.PublicKey(recovery),
+	}.Sign(s.self.Mesh, recovery, e.rootKey)
+	if err != nil {
+		return err
+	}
+	key := state.NewSigningKey()
+	d, err := ca.Successor(kept[0].Chain.Delegation).Delegation(state.PublicKey(key), e.number, e.now).Sign(s.self.Mesh, e.rootKey)
+	if err != nil {
+		return err
+	}
+	i := ca.New(s.issuerConfig(), key, d, kept)
+	epochs := state.File{Name: state.FileEpochs, Data: state.EncodeList(append(s.self.Root.Epochs(), signed))}
+	if err := i.Save(s.self, epochs, state.KeyFile(state.FileAuthority, e.rootKey.Seed()), state.File{Name: fileRecovery, Data: steps}); err != nil {
+		return err
+	}
+	s.activate(i)
+	_ = s.registry.MergeRevocations([][]byte{signed}) // it is valid and stored
+	return nil
+}

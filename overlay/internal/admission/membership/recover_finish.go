@@ -1,0 +1,185 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// ErrRecoveryUnfinished is overlay.ErrRecoveryUnfinished.
+var ErrRecoveryUnfinished = errors.New("the recovery is stored and the new secret is valid, but it is not finished; the gateway retries by itself")
+
+// fileRecovery holds recoverySteps. It is committed with the new epoch and deleted after the last step.
+const fileRecovery = "recovery"
+
+// How long members have to renew before they count as behind: in Recover, and after a restart, when the network may
+// not be up yet.
+const (
+	recoveryWait = 10 * time.Second
+	resumedWait  = time.Minute
+)
+
+// recoverySteps is what a recovery does after its commit. Every step can be repeated.
+type recoverySteps struct {
+	Epoch   uint32   `json:"epoch"`
+	Without [][]byte `json:"without,omitempty"` // revocations to enforce at once
+	Awaited []string `json:"awaited,omitempty"` // IDs of the members that were up
+	Issuers []string `json:"issuers,omitempty"` // IDs of the members that get issuing keys
+	Stolen  [][]byte `json:"stolen,omitempty"`  // revocations to enforce once the members have renewed
+}
+
+// remainingSteps signs the revocations of a recovery. It keeps those of an earlier one that is not finished.
+func (s *Service) remainingSteps(e epoch, members, dropped []*record.Record, issuers map[trust.GatewayID]bool, stolen bool) (recoverySteps, error) {
+	var earlier recoverySteps
+	err := state.LoadJSON(s.self.Store, fileRecovery, &earlier)
+	steps := recoverySteps{Epoch: e.number, Without: earlier.Without, Stolen: earlier.Stolen}
+	sign := func(v trust.Revocation) []byte {
+		raw, failed := v.Sign(s.self.Mesh, e.rootKey)
+		err = errors.Join(err, failed)
+		return raw
+	}
+	for _, r := range dropped {
+		c := r.Chain.Certificate
+		for _, identity := range slices.Compact([]trust.IdentityKey{c.Identity, cmp.Or(c.Origin, c.Identity)}) {
+			steps.Without = append(steps.Without, sign(trust.Revocation{
+				Kind: trust.RevokeIdentity, Target: identity[:], KeepUntil: e.overlapUntil().Add(2 * trust.Tolerance), Number: 2,
+			}))
+		}
+	}
+	// These outlast every delegation of their epochs, because expired certificates can be renewed. Over the quota the
+	// lowest numbers stay.
+	for old := uint32(0); old < e.number && stolen; old++ {
+		steps.Stolen = append(steps.Stolen, sign(trust.Revocation{
+			Kind: trust.RevokeEpoch, Target: trust.EpochTarget(old), KeepUntil: e.now.Add(ca.DelegationLifetime), Number: 1,
+		}))
+	}
+	for _, r := range members {
+		if s.peers.Alive(r.ID) {
+			steps.Awaited = append(steps.Awaited, r.ID.String())
+		}
+		if issuers[r.ID] {
+			steps.Issuers = append(steps.Issuers, r.ID.String())
+		}
+	}
+	return steps, err
+}
+
+// finishRecovery performs the steps, and returns the members that have not renewed. The caller holds keyMu.
+func (s *Service) finishRecovery(ctx context.Context, steps recoverySteps, members []*record.Record, wait time.Duration) (behind []*record.Record, err error) {
+	_ = s.registry.MergeRevocations(steps.Without) // enforced in any case, and flushed below
+	if steps.Epoch == s.self.Root.Epoch() && s.Issuer() != nil {
+		if s.outdated() {
+			if err := s.renew(ctx); err != nil && s.outdated() { // else a concurrent renewal was faster
+				return members, err
+			}
+		}
+		behind = s.awaitMembers(ctx, steps, members, wait)
+	}
+	if err := cmp.Or(ctx.Err(), loop.Closed(s.stopped)); err != nil {
+		return behind, err
+	}
+	// A full disk here keeps members from renewing. Revoking their epoch would cut them all off.
+	if err := s.self.SaveTime(); err != nil && len(behind) > 0 {
+		return behind, err
+	}
+	if err := errors.Join(s.registry.MergeRevocations(steps.Stolen), s.registry.FlushRevocations()); err != nil {
+		return behind, err
+	}
+	return behind, cmp.Or(s.self.Store.Delete(fileRecovery), s.self.Checkpoint())
+}
+
+// resumeRecovery takes in the revocations of an unfinished recovery before any peer is known, and leaves the other
+// steps to RunRecovery.
+func (s *Service) resumeRecovery() error {
+	var steps recoverySteps
+	if err := state.LoadJSON(s.self.Store, fileRecovery, &steps); err != nil || steps.Epoch == 0 {
+		return err
+	}
+	_, _ = s.registry.StoreRevocations(steps.Without) // finishRecovery flushes them
+	s.recovering.Fire()
+	return nil
+}
+
+// RunRecovery finishes a recovery that a crash or a full disk has interrupted, until ctx ends.
+func (s *Service) RunRecovery(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.recovering:
+		}
+		const unfinished = "the last recovery is not finished, and the keys that it replaced are still accepted"
+		s.report.Warn("recovery", unfinished)
+		for err := s.retryRecovery(ctx); err != nil; err = s.retryRecovery(ctx) {
+			s.report.Warn("recovery", fmt.Sprintf("%s: %v", unfinished, err))
+			if !loop.Sleep(ctx, loop.Retry) {
+				return nil
+			}
+		}
+		s.report.Warn("recovery", "")
+	}
+}
+
+func (s *Service) retryRecovery(ctx context.Context) error {
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	var steps recoverySteps
+	if err := state.LoadJSON(s.self.Store, fileRecovery, &steps); err != nil || steps.Epoch == 0 {
+		return err
+	}
+	members := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool { return r.ID == s.self.ID || r.Chain.Certificate.Ephemeral })
+	_, err := s.finishRecovery(ctx, steps, members, resumedWait)
+	return err
+}
+
+// awaitMembers notifies the other members until all that are or were up have renewed, and once more so that they
+// have each other's new records. It returns those that have not renewed.
+func (s *Service) awaitMembers(ctx context.Context, steps recoverySteps, members []*record.Record, wait time.Duration) []*record.Record {
+	issues := func(r *record.Record) bool { return slices.Contains(steps.Issuers, r.ID.String()) }
+	awaited := func(r *record.Record) bool {
+		return s.peers.Alive(r.ID) || slices.Contains(steps.Awaited, r.ID.String())
+	}
+	notify := func(ctx context.Context, records []*record.Record) {
+		var g errgroup.Group
+		g.SetLimit(32)
+		for _, r := range records {
+			if s.peers.Alive(r.ID) {
+				g.Go(func() error {
+					if err := s.listener.Deliver(ctx, r.ID); err != nil || !issues(r) {
+						return err
+					}
+					return s.appoint(ctx, r.ID)
+				})
+			}
+		}
+		_ = g.Wait() // the members' records show the result
+	}
+	waiting, cancel := context.WithTimeout(ctx, wait)
+	defer cancel()
+	behind := slices.Clone(members)
+	for waiting.Err() == nil && slices.ContainsFunc(behind, awaited) {
+		notify(waiting, behind)
+		loop.Sleep(waiting, roundPause)
+		behind = slices.DeleteFunc(behind, func(r *record.Record) bool {
+			now, ok := s.registry.Get(r.ID)
+			return ok && now.Chain.Delegation.Epoch == steps.Epoch && (now.Issues || !issues(r))
+		})
+	}
+	ctx, cancel = context.WithTimeout(ctx, peerapi.Timeout)
+	defer cancel()
+	notify(ctx, members)
+	loop.Sleep(ctx, roundPause)
+	return behind
+}

@@ -1,0 +1,255 @@
+package membership
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// renewPause is the minimum time between two renewals for age. A gateway whose clock is ahead finds every
+// certificate old.
+const renewPause = 12 * time.Hour
+
+// renewBurst is how many certificates a member gets at once: one for each prefix that can be granted. Each costs
+// a signature and a disk write.
+const renewBurst = 64
+
+// renewIfDue replaces this gateway's certificate at half of its lifetime, or when it can no longer be used.
+func (s *Service) renewIfDue(ctx context.Context) {
+	s.renewMu.Lock()
+	defer s.renewMu.Unlock()
+	c := s.self.Certificate()
+	now := s.self.Now()
+	urgent := s.listener.SequenceExhausted() || s.unusable(now)
+	lifetime := c.NotAfter.Sub(c.NotBefore)
+	// An ephemeral certificate would expire unrenewed if the clock here were some minutes behind.
+	old := s.pastHalfLife() || c.Ephemeral && time.Since(s.lastRenewal) >= lifetime/2
+	if !urgent && (!old || time.Since(s.lastRenewal) < min(renewPause, lifetime/4)) {
+		s.report.Warn("renew", "") // it may have been renewed for another reason
+		return
+	}
+	if s.self.Expired() && s.Issuer() == nil {
+		s.warnUnrenewed(s.errExpired()) // the introducer sends the requests
+		return
+	}
+	err := s.renew(ctx)
+	if err == nil {
+		s.lastRenewal = time.Now()
+	}
+	s.warnUnrenewed(err)
+}
+
+// warnUnrenewed shows the result of a renewal in the status.
+func (s *Service) warnUnrenewed(err error) {
+	c, now := s.self.Certificate(), s.self.Now()
+	if err != nil && now.After(c.NotAfter) {
+		err = fmt.Errorf("%w; it has expired by the clock here, which says %s", err, now.UTC().Format(time.DateTime))
+	}
+	s.report.WarnIf("renew", fmt.Sprintf("certificate ends %s and could not be renewed yet", c.NotAfter.Format(time.DateTime)), err)
+}
+
+// unusable reports whether this gateway's certificate is outdated, has expired, or was signed here while the clock was ahead.
+func (s *Service) unusable(now time.Time) bool {
+	return s.outdated() || s.self.Expired() || s.self.SelfIssued() && ca.NotYetValid(s.self.Certificate(), now)
+}
+
+// outdated reports whether this gateway's certificate is from a replaced root CA. An issuer's certificate must also
+// be signed by its own issuing key: that is how peers recognise it as an issuer.
+func (s *Service) outdated() bool {
+	d, i := s.self.Chain().Delegation, s.Issuer()
+	return d.Epoch < s.self.Root.Epoch() || i != nil && d.Key != i.Delegation().Key
+}
+
+// Resume completes what the last run left unfinished, and lets an issuer replace its own certificate if peers would
+// reject it. Call it before the first record is published; it does not call the listener. A full disk is no error.
+func (s *Service) Resume() error {
+	if err := s.resumeRecovery(); err != nil {
+		return err
+	}
+	s.finishRotation()
+	now, i := s.self.Now(), s.Issuer()
+	if i != nil && !i.IsRevoked(s.self.Certificate().Identity) {
+		_, _ = s.signRevocations(i) // for tombstones whose revocations missed the disk; reconcile repeats it and warns
+	}
+	if i == nil || !s.unusable(now) {
+		return nil
+	}
+	chain, err := i.Renew(s.self.Chain(), now)
+	if err == nil {
+		err = s.store(s.self.Certificate().Gateway, chain)
+	}
+	s.warnUnrenewed(err) // Upkeep retries
+	return nil
+}
+
+// renew gets the next certificate from this gateway's issuing key, or else from any issuer.
+func (s *Service) renew(ctx context.Context) error {
+	if s.self.Certificate().Leaf {
+		return s.renewLeaf(ctx)
+	}
+	if i := s.Issuer(); i != nil {
+		chain, err := i.Renew(s.self.Chain(), s.self.Now())
+		if err != nil {
+			return err
+		}
+		return s.adopt(s.self.Certificate().Gateway, chain)
+	}
+	return s.tryIssuers(func(id trust.GatewayID) error { return s.renewAt(ctx, id) })
+}
+
+func (s *Service) renewAt(ctx context.Context, issuer trust.GatewayID) error {
+	chain, err := s.fetchChain(ctx, issuer, peerapi.Request{Op: peerapi.OpRenew})
+	if err != nil {
+		return err
+	}
+	return s.adopt(s.registry.NameOf(issuer), chain)
+}
+
+// fetchChain requests a certificate chain and does not verify it.
+func (s *Service) fetchChain(ctx context.Context, issuer trust.GatewayID, req peerapi.Request) (trust.Chain, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+	defer cancel()
+	resp, err := s.api.Ask(ctx, issuer, req)
+	delegation, badDelegation := base64.StdEncoding.DecodeString(resp.Delegation)
+	certificate, badCertificate := base64.StdEncoding.DecodeString(resp.Certificate)
+	if err := errors.Join(err, badDelegation, badCertificate); err != nil {
+		return trust.Chain{}, err
+	}
+	return trust.DecodeChain(delegation, certificate)
+}
+
+// adopt verifies a renewed certificate and makes it the current one.
+func (s *Service) adopt(from string, chain trust.Chain) error {
+	before := s.self.Granted()
+	if err := s.store(from, chain); err != nil {
+		return err
+	}
+	return s.listener.CertificateChanged(before)
+}
+
+// store is adopt without the listener.
+func (s *Service) store(from string, chain trust.Chain) error {
+	if err := s.self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw()); err != nil {
+		return err
+	}
+	c := s.self.Certificate()
+	if c.Ephemeral {
+		return nil // too often for log and audit log
+	}
+	s.report.Log.Info("certificate renewed", "generation", c.Generation)
+	s.report.Audit(telemetry.Certified, c.Gateway, c.Site, "renewed by %s until %s", from, c.NotAfter.UTC().Format(time.RFC3339))
+	return nil
+}
+
+// tryIssuers calls ask for the other issuers until it succeeds, first for those that answer probes.
+func (s *Service) tryIssuers(ask func(trust.GatewayID) error) error {
+	var ids []trust.GatewayID
+	for _, r := range s.registry.Issuers() {
+		if r.ID != s.self.ID && s.peers.Alive(r.ID) {
+			ids = slices.Insert(ids, 0, r.ID)
+		} else if r.ID != s.self.ID {
+			ids = append(ids, r.ID)
+		}
+	}
+	if id, ok := s.enrolledBy(); ok && !slices.Contains(ids, id) && s.isOwnIssuer(id) {
+		ids = append(ids, id)
+	}
+	failed := errors.New("no other issuer is known")
+	for n, id := range ids {
+		err := ask(id)
+		if err != nil && !s.peers.Alive(id) {
+			err = fmt.Errorf("it does not answer: %w", err)
+		}
+		switch {
+		case err == nil:
+			return nil
+		case n == 0:
+			failed = fmt.Errorf("issuer %s: %w", s.registry.NameOf(id), err)
+		default:
+			failed = fmt.Errorf("%w; issuer %s: %w", failed, s.registry.NameOf(id), err)
+		}
+	}
+	return failed
+}
+
+// isOwnIssuer reports whether a gateway can renew this gateway's certificate. The founder may run a version whose
+// record does not say so.
+func (s *Service) isOwnIssuer(id trust.GatewayID) bool {
+	if r, ok := s.registry.Get(id); ok && s.registry.IsOwnIssuer(r) {
+		return true
+	}
+	first, ok := s.enrolledBy()
+	return ok && id == first && s.self.Root.Epoch() == 0
+}
+
+// enrolledBy returns the issuer that redeemed this gateway's ticket, if the store names it.
+func (s *Service) enrolledBy() (trust.GatewayID, bool) {
+	b, err := s.self.Store.Load(state.FileRedeemer)
+	if err != nil || len(b) != ed25519.PublicKeySize {
+		return trust.GatewayID{}, false
+	}
+	return trust.IDOf(s.self.Mesh, trust.IdentityKey(b)), true
+}
+
+// HandleRenew answers peerapi.OpRenew and peerapi.OpRotate with the member's next certificate.
+func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	i, err := s.ReadyIssuer(ctx)
+	if err != nil {
+		return err
+	}
+	r, ok := s.registry.Get(from)
+	if !ok || !s.registry.SameOrganisation(r) || s.registry.Revoked(r.Chain) {
+		return peers.ErrUnknownGateway
+	}
+	name := r.Chain.Certificate.Gateway
+	if err := s.limitRenewals(name); err != nil {
+		return err
+	}
+	identity, kind := r.Chain.Certificate.Identity, telemetry.Certified
+	if n := len(identity); req.Op == peerapi.OpRotate {
+		// The zero key means "none" in certificates and the ledger. It has a small order, so a signature proves nothing.
+		if len(req.Object) < n || trust.IdentityKey(req.Object) == (trust.IdentityKey{}) ||
+			!ed25519.Verify(req.Object[:n], trust.RotationProof(s.self.Mesh, identity), req.Object[n:]) {
+			s.report.Count("api.refused")
+			s.report.Refuse(name, "it asked for a key that it does not have")
+			return trust.ErrSignature
+		}
+		identity, kind = trust.IdentityKey(req.Object), telemetry.Rotated
+		defer s.ledgerChanged()
+	}
+	chain, err := i.RenewAs(r.Chain, identity, s.self.Now())
+	if err != nil {
+		s.report.Refuse(name, "no renewal: %v", err)
+		return err
+	}
+	c := chain.Certificate
+	if !c.Ephemeral {
+		s.report.Audit(kind, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
+	}
+	resp.Delegation = base64.StdEncoding.EncodeToString(chain.Delegation.Raw())
+	resp.Certificate = base64.StdEncoding.EncodeToString(c.Raw())
+	return nil
+}
+
+// limitRenewals returns an error if a member has had too many certificates.
+func (s *Service) limitRenewals(name string) error {
+	limit, _ := s.renewals.LoadOrStore(name, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
+	if !limit.(*rate.Limiter).Allow() {
+		s.report.Count("api.limited")
+		return errors.New("too many renewals; there is one more each minute")
+	}
+	return nil
+}

@@ -1,0 +1,120 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// ErrRevokesItself is overlay.ErrRemovesItself.
+var ErrRevokesItself = ca.ErrRemovesItself
+
+// errFlooded cannot follow from tickets, which stop before the quota does.
+var errFlooded = errors.New("peers drop its revocation, because an issuing key of this organisation has signed too many others: recover the mesh")
+
+// Revocation is overlay.Removal.
+type Revocation = ca.Removal
+
+// PlanRevocation returns what Revoke would do. name is that of a gateway or, if no gateway has it, of a site.
+func (s *Service) PlanRevocation(i *ca.Issuer, name string) (Revocation, error) {
+	return i.PlanRemoval(name, s.self.Certificate().Identity)
+}
+
+// Revoke removes a gateway or a site with the key of i, and frees its names and prefixes. The tombstones in the
+// ledger are the removal: after an error of the store nothing has changed, and the revocations follow from them.
+func (s *Service) Revoke(i *ca.Issuer, name string) (Revocation, error) {
+	if err := s.checkCurrent(i); err != nil {
+		return Revocation{}, err
+	}
+	r, err := i.Remove(name, s.self.Certificate().Identity, s.self.Now())
+	if err != nil {
+		return Revocation{}, err
+	}
+	defer s.ledgerChanged()
+	err = s.publishRevocations(i)
+	for _, m := range r.Members {
+		s.report.Audit(telemetry.Removed, m.Gateway, m.Site, "removed here")
+	}
+	for _, m := range r.Members {
+		if !i.IsRevoked(m.Identity) {
+			return Revocation{}, fmt.Errorf("gateway %s is no longer renewed, but: %w", m.Gateway, errors.Join(err, errFlooded))
+		}
+	}
+	return r, nil
+}
+
+// publishRevocations signs and enforces the missing revocations, and waits until a peer that is up has them, or for
+// peerapi.Timeout. They then survive the loss of this gateway's disk.
+func (s *Service) publishRevocations(i *ca.Issuer) error {
+	fresh, err := s.signRevocations(i)
+	s.registry.EnforceRevocations(fresh)
+	ctx, cancel := context.WithTimeout(context.Background(), peerapi.Timeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, id := range s.registry.Draw(catchUpPeers, s.peers.Alive) {
+		wg.Go(func() {
+			if s.listener.Deliver(ctx, id) == nil {
+				cancel()
+			}
+		})
+	}
+	wg.Wait()
+	return err
+}
+
+// reconcile merges what the mesh has signed into the ledger, and publishes the revocations that the ledger calls for.
+func (s *Service) reconcile(i *ca.Issuer) {
+	conflicts, err := i.CatchUp(s.self.Now())
+	s.reportConflicts(conflicts)
+	if !errors.Is(err, ca.ErrNotIssuer) { // a recovery has just replaced it
+		s.report.WarnIf("ledger", "the ledger is behind the mesh", err)
+	}
+	if err != nil {
+		s.retryLedger.Store(true)
+	}
+	if i.IsRevoked(s.self.Certificate().Identity) {
+		return // a removed issuer signs nothing
+	}
+	fresh, err := s.signRevocations(i)
+	s.report.WarnIf("revocations", "removed gateways are not revoked", err)
+	s.registry.EnforceRevocations(fresh)
+}
+
+// signRevocations signs and stores the missing revocations, for the caller to enforce. A failed write is no error:
+// the registry repeats it, and after a restart they are signed again.
+func (s *Service) signRevocations(i *ca.Issuer) (fresh [][]byte, _ error) {
+	s.signMu.Lock()
+	defer s.signMu.Unlock()
+	raws, err := i.SignRevocations(s.self.Now())
+	if len(raws) == 0 {
+		return nil, err
+	}
+	if fresh, _ = s.registry.StoreRevocations(raws); len(fresh) < len(raws) {
+		err = errFlooded
+	}
+	return fresh, err
+}
+
+// oldQuotaWarning names the gateways whose release keeps too few revocations to enforce further removals.
+func (s *Service) oldQuotaWarning(i *ca.Issuer) []string {
+	n := len(s.registry.RevocationsUnder(i.Delegation()))
+	if n < trust.OldRevocationQuota*4/5 {
+		return nil
+	}
+	old := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool { return r.Capabilities&record.Tombstones != 0 })
+	if len(old) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("%d revocations, and %d gateways of an earlier release ignore those beyond %d: upgrade %.200s",
+		n, len(old), trust.OldRevocationQuota, strings.Join(peers.Names(old), ", "))}
+}

@@ -1,0 +1,164 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// fileCandidate is an issuing key whose signing request is pending.
+const fileCandidate = "candidate.key"
+
+// ExportRootKey returns the root CA key, or ca.ErrNoRootKey.
+func (s *Service) ExportRootKey() (ca.Secret, error) {
+	key, err := ca.LoadRootKey(s.self.Store, s.self.Root)
+	if err != nil {
+		return "", err
+	}
+	s.report.Audit(telemetry.Authority, "", "", "its key was read")
+	return ca.SecretOf(key), nil
+}
+
+// KeepRootKey stores the root CA key, or deletes it from the store. Both need the key, so that an operator cannot
+// delete the last copy.
+func (s *Service) KeepRootKey(rootKey ca.Secret, here bool) error {
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	text := "its key has left this machine"
+	key, err := rootKey.SigningKey()
+	switch {
+	case s.ending() != nil:
+		return loop.ErrClosed
+	case s.self.Root.Genesis.RootKeys != nil:
+		return errors.New("in a mesh of equals no gateway holds the authority")
+	case err != nil || !s.self.Root.IsAuthority(state.PublicKey(key)):
+		return trust.ErrNotAuthority
+	case here:
+		text, err = "its key is on this machine now", state.SaveFiles(s.self.Store, state.KeyFile(state.FileAuthority, key.Seed()))
+	default:
+		err = s.self.Store.Delete(state.FileAuthority)
+	}
+	if err == nil {
+		s.report.Audit(telemetry.Authority, "", "", "%s", text)
+	}
+	return err
+}
+
+// Proposal is overlay.PaperRequest: what the root CA is asked to sign.
+type Proposal struct {
+	Organisation ca.Organisation
+	For          string
+	Remove       bool
+}
+
+// NewSigningRequest writes a request to the root CA. Nothing changes until it is signed and installed.
+func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	if err := s.ending(); err != nil {
+		return ca.SigningRequest{}, err
+	}
+	m, err := s.encodeProposal(p)
+	if err != nil {
+		return ca.SigningRequest{}, err
+	}
+	return ca.Payload{Genesis: s.self.Root.Genesis.Raw(), Epochs: s.self.Root.Epochs(), Seeds: s.listener.Endpoints(), Proposal: m}.Verify()
+}
+
+func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
+	o, others, own := p.Organisation, s.registry.Members(), ca.OrganisationOf(s.self.Chain().Delegation)
+	key, err := ca.ParsePublicKey(p.For)
+	switch {
+	case err != nil:
+	case p.Remove && (o.Name == "" || o.Name == own.Name):
+		err = errors.New("want the name of another organisation than this gateway's")
+	case p.Remove:
+		// Its number comes after those of a recovery.
+		return trust.Revocation{Kind: trust.RevokeOrganisation, Target: []byte(o.Name), KeepUntil: s.self.Now().Add(2 * ca.DelegationLifetime), Number: 3}.Proposal()
+	case (o.Name == "") != (p.For == ""):
+		err = errors.New("a new organisation needs both a name and the key of its first machine")
+	case o.Name == "":
+		own.Ranges, own.Relay = cidr.Normalize(slices.Concat(own.Ranges, o.Ranges)), own.Relay || o.Relay
+		o, others = own, slices.DeleteFunc(others, func(r *record.Record) bool { return own.Name == "" || s.registry.SameOrganisation(r) })
+		key, err = s.storedCandidate()
+	}
+	if err := errors.Join(err, o.CheckFree(others)); err != nil {
+		return trust.Proposal{}, err
+	}
+	d := o.Delegation(key, s.self.Root.Epoch(), s.self.Now())
+	if s.registry.OrganisationRemoved(o.Name) {
+		return trust.Proposal{}, ca.ErrOrganisationRevoked
+	}
+	return d.Proposal()
+}
+
+// storedCandidate returns the public half of fileCandidate, which it generates if there is none.
+func (s *Service) storedCandidate() ([32]byte, error) {
+	key, err := state.LoadSigningKey(s.self.Store, fileCandidate)
+	if errors.Is(err, fs.ErrNotExist) {
+		key = state.NewSigningKey()
+		err = state.SaveFiles(s.self.Store, state.KeyFile(fileCandidate, key.Seed()))
+	}
+	if err != nil {
+		return [32]byte{}, err
+	}
+	return state.PublicKey(key), nil
+}
+
+// Install applies a signed request: this gateway becomes an issuer, or an organisation is revoked.
+func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	if err := errors.Join(r.CheckSigned(), s.ending()); err != nil {
+		return err
+	}
+	if r.Root.ID() != s.self.Mesh || r.Root.Epoch() != s.self.Root.Epoch() {
+		return fmt.Errorf("it is for another mesh (%s), or from before a recovery", r.Root.ID().Short())
+	}
+	d, revocation, err := s.self.Root.Read(r.Payload.Proposal)
+	if err != nil {
+		return err
+	}
+	if revocation != nil {
+		if string(revocation.Target) == s.self.Chain().Delegation.Organisation {
+			return errors.New("this gateway cannot distribute its own removal; install it at another organisation")
+		}
+		s.report.Audit(telemetry.Authority, "", "", "organisation %s is removed", revocation.Target)
+		return errors.Join(s.registry.MergeRevocations([][]byte{r.Payload.Signed}), s.registry.FlushRevocations())
+	}
+	key, err := state.LoadSigningKey(s.self.Store, fileCandidate)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := s.becomeIssuer(ctx, key, d, nil, "a signed file", state.Deleted(fileCandidate)); err != nil {
+		return err
+	}
+	s.ledgerChanged()
+	return nil
+}
+
+// RevokeOrganisation requests, signs and installs the revocation of another organisation, with the stored root CA key.
+func (s *Service) RevokeOrganisation(ctx context.Context, name string) error {
+	key, err := ca.LoadRootKey(s.self.Store, s.self.Root)
+	if err != nil {
+		return err
+	}
+	r, err := s.NewSigningRequest(Proposal{Organisation: ca.Organisation{Name: name}, Remove: true})
+	if err != nil {
+		return err
+	}
+	if r, err = r.Sign(ca.SecretOf(key)); err != nil {
+		return err
+	}
+	return s.Install(ctx, r)
+}

@@ -1,0 +1,149 @@
+package membership
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// fileNextIdentity is kept until the rotation is finished, because the issuer's response may be lost.
+const fileNextIdentity = "next-identity.key"
+
+// ErrRotated is overlay.ErrRotated.
+var ErrRotated = errors.New("this gateway has new keys")
+
+// Rotate generates new identity, link and WireGuard keys, has them certified and stores them for the next run.
+// AwaitRotation then ends this run. After an error the old keys stay in use.
+func (s *Service) Rotate(ctx context.Context) error {
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	if err := s.ending(); err != nil {
+		return err
+	}
+	if s.self.Certificate().Ephemeral {
+		return errEphemeral
+	}
+	keys, err := nextKeys(s.self.Store)
+	if err != nil {
+		return err
+	}
+	chain, err := s.certifyNext(ctx, keys.Identity)
+	if err != nil {
+		return err
+	}
+	c, name := chain.Certificate, s.self.Certificate().Gateway
+	own, ok := s.registry.Get(s.self.ID)
+	if !ok {
+		return loop.ErrClosed
+	}
+	next := *own
+	next.Chain, next.Sequence, next.IssuerProof = chain, 1, nil
+	next.Link, next.WireGuard = trust.ExchangeKey(keys.Link.PublicKey().Bytes()), trust.ExchangeKey(keys.WireGuard.PublicKey().Bytes())
+	if s.self.Root.VerifyChain(chain, s.self.Now()) != nil || c.Identity != state.PublicKey(keys.Identity) || c.Gateway != name ||
+		c.Site != own.Chain.Certificate.Site || !next.Supersedes(own) {
+		return errors.New("the issuer's certificate does not match the new key")
+	}
+	raw, err := next.Sign(s.self.Mesh, keys.Identity)
+	if err != nil {
+		return err
+	}
+	if err := s.self.Retire(append(keys.Files(),
+		state.SequenceFile(c.Generation, next.Sequence+1),
+		state.File{Name: state.FileDelegation, Data: chain.Delegation.Raw()},
+		state.File{Name: state.FileCertificate, Data: c.Raw()},
+	)); err != nil {
+		return err
+	}
+	s.report.Audit(telemetry.Rotated, c.Gateway, c.Site, "%s is %s now", s.self.ID.Short(), trust.IDOf(s.self.Mesh, c.Identity).Short())
+	s.nextRecord.Store(&raw)
+	s.finishRotation()
+	s.rotated.Fire()
+	return nil
+}
+
+// ending returns loop.ErrClosed once this run may change no keys: it has stopped, or the store has the keys of the next one.
+func (s *Service) ending() error {
+	if s.nextRecord.Load() != nil {
+		return loop.ErrClosed
+	}
+	return loop.Closed(s.stopped)
+}
+
+// finishRotation cancels an issuer's open tickets, which name its old keys, once the new keys are stored. If that
+// fails, the next start repeats it.
+func (s *Service) finishRotation() {
+	next, err := state.LoadSigningKey(s.self.Store, fileNextIdentity)
+	if current, _ := state.LoadSigningKey(s.self.Store, state.FileIdentity); err != nil || !next.Equal(current) {
+		return
+	}
+	if i := s.Issuer(); i != nil {
+		err = i.CancelOwnTickets()
+	}
+	s.report.WarnIf("rotate", "tickets from before the key rotation do not work, but still reserve their names and prefixes", err)
+	if err == nil {
+		_ = s.self.SaveOrRetry(state.Deleted(fileNextIdentity)) // the status shows a failure
+	}
+}
+
+// AwaitRotation returns ErrRotated after Rotate, or nil when ctx ends.
+func (s *Service) AwaitRotation(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return nil
+	case <-s.rotated:
+		return ErrRotated
+	}
+}
+
+// NextRecord returns the first record of the next run, for peers to have before it starts; nil without a rotation.
+func (s *Service) NextRecord() []byte {
+	if raw := s.nextRecord.Load(); raw != nil {
+		return *raw
+	}
+	return nil
+}
+
+// nextKeys generates keys. The identity key is that of an interrupted rotation, if there was one.
+func nextKeys(store state.Store) (state.Keys, error) {
+	keys, err := state.NewKeys()
+	if err != nil {
+		return keys, err
+	}
+	pending, err := state.LoadSigningKey(store, fileNextIdentity)
+	if current, _ := state.LoadSigningKey(store, state.FileIdentity); errors.Is(err, fs.ErrNotExist) || err == nil && pending.Equal(current) {
+		return keys, state.SaveFiles(store, state.KeyFile(fileNextIdentity, keys.Identity.Seed()))
+	}
+	keys.Identity = pending
+	return keys, err
+}
+
+// certifyNext gets a certificate for the new identity key. An issuer signs its own.
+func (s *Service) certifyNext(ctx context.Context, identity ed25519.PrivateKey) (chain trust.Chain, err error) {
+	i, err := s.ReadyIssuer(ctx) // after a restore, peers may have a later certificate of the old key
+	if errors.Is(err, ca.ErrNotIssuer) {
+		proof := append(new(state.PublicKey(identity))[:], ed25519.Sign(identity, trust.RotationProof(s.self.Mesh, s.self.Certificate().Identity))...)
+		err = s.tryIssuers(func(id trust.GatewayID) (err error) {
+			chain, err = s.fetchChain(ctx, id, peerapi.Request{Op: peerapi.OpRotate, Object: proof})
+			return err
+		})
+	}
+	if i == nil {
+		return chain, err
+	}
+	for _, r := range s.registry.Members() {
+		if s.registry.SameOrganisation(r) && r.Capabilities&record.Recovers == 0 {
+			return chain, fmt.Errorf("the version of %s knows its issuer by the old key alone: upgrade it first", r.Chain.Certificate.Gateway)
+		}
+	}
+	return i.RenewAs(s.self.Chain(), state.PublicKey(identity), s.self.Now())
+}

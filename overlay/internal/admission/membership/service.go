@@ -1,0 +1,218 @@
+// Package membership is the certificate lifecycle of a running gateway: renewal, changes of grants, revocation, key
+// rotation, new issuers, ledger replication between issuers, and recovery of the root CA. Package ca signs; this
+// package decides when, and talks to the other gateways through the peer API.
+package membership
+
+import (
+	"context"
+	"crypto/ed25519"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Listener is what a Service needs from the components above it. overlay/wiring.go implements it.
+type Listener interface {
+	// CertificateChanged reports a new certificate of this gateway, and what the previous one granted.
+	CertificateChanged(before []netip.Prefix) error
+	// SequenceExhausted reports whether the current certificate has no record sequence numbers left.
+	SequenceExhausted() bool
+	// Endpoints returns the endpoints at which a new gateway can reach this one.
+	Endpoints() []netip.AddrPort
+	// AwaitPortMapping returns when the first port mapping attempt is over, or the mesh has ended.
+	AwaitPortMapping()
+	// LedgerChanged reports that the tickets may have changed, whose pools an issuer announces.
+	LedgerChanged()
+	// Deliver returns when a peer has this gateway's current record.
+	Deliver(ctx context.Context, peer trust.GatewayID) error
+}
+
+// Config is what a Service works with.
+type Config struct {
+	Self     *state.Identity
+	Report   *telemetry.Reporter
+	Registry *peers.Registry
+	Peers    *peers.Table
+	API      *peerapi.API
+	Listener Listener
+	Lifetime time.Duration   // of the certificates that this gateway signs; zero means ca.CertificateLifetime
+	Stopped  <-chan struct{} // closed when the mesh has ended
+}
+
+// Service runs on every gateway, issuer or not. Safe for concurrent use.
+type Service struct {
+	self     *state.Identity
+	report   *telemetry.Reporter
+	registry *peers.Registry
+	peers    *peers.Table
+	api      *peerapi.API
+	listener Listener
+	lifetime time.Duration
+	stopped  <-chan struct{}
+
+	issuer   atomic.Pointer[ca.Issuer] // nil without an issuing key
+	renewals sync.Map                  // a *rate.Limiter by gateway name, so that key rotation does not reset it
+
+	stale        loop.Trigger // issuers, their ledgers or revocations may have changed
+	unreplicated atomic.Bool  // the other issuers should pull this ledger
+	merged       sync.Map     // the position in the ledger of each other issuer, by gateway ID
+	retryLedger  atomic.Bool  // a write of the ledger has failed
+	opened       time.Time
+	caughtUp     atomic.Bool // see ReadyIssuer
+	signMu       sync.Mutex  // held while revocations are signed and stored, so that each is signed once
+
+	recovering loop.Trigger // fileRecovery exists, and RunRecovery must finish it
+
+	incomplete time.Time // when an issuer last missed a round of Run, which alone uses it
+
+	rotated    loop.Trigger
+	nextRecord atomic.Pointer[[]byte] // signed with the keys of the next run; nil until Rotate
+
+	issuerUp       loop.Trigger // a renewal is due, and an issuer has begun to answer
+	renewalTried   loop.Trigger // RunRenewal has tried it
+	renewalAwaited atomic.Bool  // AwaitFirstRenewal was called
+
+	renewMu     lock // held by renewIfDue; guards lastRenewal and refusal
+	lastRenewal time.Time
+	refusal     error // the last reply to a renewal request, while the certificate is expired
+
+	leaveMu sync.Mutex // guards leaving
+	leaving [][]byte   // revocations that are stored, and enforced once their gateways have the response
+
+	keyMu     lock               // allows one change of keys at a time; guards candidate
+	candidate ed25519.PrivateKey // the issuing key that HandleCandidate offered; nil before
+}
+
+// Open loads the gateway's issuer, if it has one. It starts nothing and does not call the listener.
+func Open(cfg Config) (*Service, error) {
+	s := &Service{
+		self: cfg.Self, report: cfg.Report, registry: cfg.Registry, peers: cfg.Peers, api: cfg.API, listener: cfg.Listener,
+		lifetime: cfg.Lifetime, stopped: cfg.Stopped, stale: loop.NewTrigger(), rotated: loop.NewTrigger(), recovering: loop.NewTrigger(),
+		opened: time.Now(), renewMu: newLock(), keyMu: newLock(), issuerUp: loop.NewTrigger(), renewalTried: loop.NewTrigger(),
+	}
+	i, err := ca.Load(s.issuerConfig())
+	if err != nil {
+		return nil, err
+	}
+	if i != nil {
+		s.activate(i)
+	}
+	s.caughtUp.Store(i == nil || s.alone(i))
+	return s, nil
+}
+
+func (s *Service) issuerConfig() ca.Config {
+	return ca.Config{
+		Store: s.self.Store, Root: s.self.Root, Registry: s.registry, Listener: s, Lifetime: s.lifetime, Now: s.self.Now, Previous: s.issuer.Load(),
+	}
+}
+
+// activate makes this gateway an issuer.
+func (s *Service) activate(i *ca.Issuer) {
+	s.self.Root.Issue(i.Delegation())
+	s.merged.Clear()
+	s.self.SetIssuingKey(i.Key())
+	s.issuer.Store(i)
+}
+
+// Issuer returns nil without an issuing key, or if the root CA that delegated to it was replaced.
+func (s *Service) Issuer() *ca.Issuer {
+	if i := s.issuer.Load(); i != nil && i.Delegation().Epoch == s.self.Root.Epoch() {
+		return i
+	}
+	return nil
+}
+
+// SyncedIssuer is ReadyIssuer after pulling the ledgers of the other issuers, for up to peerapi.Timeout.
+func (s *Service) SyncedIssuer() (*ca.Issuer, error) {
+	i, err := s.ReadyIssuer(context.Background())
+	if err != nil {
+		return nil, err
+	}
+	if loop.Closed(s.stopped) == nil {
+		s.pullLedgers(context.Background())
+	}
+	return i, nil
+}
+
+// checkCurrent returns an error if an earlier result of SyncedIssuer may no longer change anything.
+func (s *Service) checkCurrent(i *ca.Issuer) error {
+	if s.Issuer() != i {
+		return ca.ErrNotIssuer
+	}
+	return loop.Closed(s.stopped)
+}
+
+// Upkeep renews this gateway's certificate if that is due, and tells members to fetch pending ones. Call it every
+// loop.Upkeep.
+func (s *Service) Upkeep(ctx context.Context) {
+	s.renewIfDue(ctx)
+	s.remind(ctx)
+	s.forgetIdle()
+}
+
+// forgetIdle drops unused rate limits, and the positions in the ledgers of issuers that are gone.
+func (s *Service) forgetIdle() {
+	for name, limit := range s.renewals.Range {
+		if limit.(*rate.Limiter).Tokens() >= renewBurst {
+			s.renewals.Delete(name)
+		}
+	}
+	for id := range s.merged.Range {
+		if _, known := s.registry.Get(id.(trust.GatewayID)); !known {
+			s.merged.Delete(id)
+		}
+	}
+}
+
+// Trigger tells Run that an issuer's record or the revocations have changed.
+func (s *Service) Trigger() { s.stale.Fire() }
+
+// roundPause lets a burst of changes share one round of Run.
+const roundPause = 200 * time.Millisecond
+
+// Run replicates the ledger, enforces the revocations of gateways that have left, and replaces this gateway's
+// certificate after a change of CA keys, until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	for backoff := time.Second; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.stale:
+			backoff = time.Second
+		case <-time.After(backoff):
+			backoff = min(2*backoff, loop.Upkeep)
+		}
+		s.enforceLeaves(ctx)
+		if s.outdated() {
+			s.renewIfDue(ctx)
+		} else {
+			backoff = loop.Upkeep
+		}
+		s.collectTombstones(ctx)
+		if s.expireLeases(s.pullLedgers(ctx)); s.retryLedger.Swap(false) {
+			backoff = min(backoff, loop.Retry)
+		}
+		if s.Issuer() != nil {
+			s.listener.LedgerChanged()
+		}
+		loop.Sleep(ctx, s.registry.Scale(roundPause))
+	}
+}
+
+// HoldKeys waits for a recovery, rotation or appointment to end, and blocks the next one until release is called.
+func (s *Service) HoldKeys() (release func()) {
+	s.keyMu.Lock()
+	return s.keyMu.Unlock
+}

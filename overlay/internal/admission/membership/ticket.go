@@ -1,0 +1,58 @@
+package membership
+
+import (
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// NewTicket makes a ticket with this gateway's endpoints as seeds. enrol.Server.Handle receives its use.
+func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
+	if err := loop.Closed(s.stopped); err != nil {
+		return ca.Ticket{}, err
+	}
+	i, err := s.SyncedIssuer()
+	if err != nil {
+		return ca.Ticket{}, err
+	}
+	s.listener.AwaitPortMapping()
+	if err := ca.CheckPool(req.Pool, s.registry.Members()); err != nil {
+		return ca.Ticket{}, err
+	}
+	ticket, err := i.NewTicket(req, s.self, s.listener.Endpoints(), s.self.Now())
+	if t := ticket.Parsed; err == nil {
+		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %v", t.ID[:], t.Prefixes)
+		s.ledgerChanged()
+	}
+	return ticket, err
+}
+
+// CancelTicket invalidates the ticket of i whose ID begins with id.
+func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error) {
+	if err := s.checkCurrent(i); err != nil {
+		return ca.TicketStatus{}, err
+	}
+	t, err := i.CancelTicket(id)
+	if err == nil {
+		s.report.Log.Info("ticket cancelled", "peer", t.Gateway, "site", t.Site)
+		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.8s cancelled", t.ID)
+		s.report.WarnIf("revocations", "removed gateways are not revoked", s.publishRevocations(i))
+		s.ledgerChanged()
+	}
+	return t, err
+}
+
+// TicketRedeemed implements ca.Listener. Ephemeral members are too many for the audit log. The join of a leaf waits
+// for the next round of Run, which reads all leases.
+func (s *Service) TicketRedeemed(m ca.Member) {
+	s.report.Log.Info("ticket redeemed", "peer", m.Gateway, "site", m.Site)
+	if !m.Ephemeral {
+		s.report.Emit(telemetry.Event{Kind: telemetry.Redeemed, Gateway: m.Gateway, Site: m.Site})
+	}
+	if !m.Leaf {
+		s.ledgerChanged()
+	}
+}
+
+// TicketRefused implements ca.Listener.
+func (s *Service) TicketRefused(reason string) { s.report.Refuse("", "%s", reason) }

@@ -1,0 +1,43 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// caNotice is how long before its end the certificate of an intermediate CA is reported: it may need an offline key.
+const caNotice = 60 * 24 * time.Hour
+
+// certificates finds those that will soon expire. This gateway's own is not among them: package membership warns from
+// the first renewal on that fails.
+func (s *Service) certificates(context.Context, []*record.Record) (out Result) {
+	now := s.cfg.Self.Now()
+	if d := s.cfg.Self.Chain().Delegation; d.NotAfter.Sub(now) < min(caNotice, d.NotAfter.Sub(d.NotBefore)/4) {
+		out.add(finding.Finding{
+			Check: "certificate-expiring", Cause: "the certificate of the intermediate CA that renews this gateway ends " + dateText(d.NotAfter),
+			Fix: "have the root CA sign a new one for that issuer: meshd certificate request --help",
+		})
+	}
+	for _, r := range s.cfg.Registry.Members() {
+		c := r.Chain.Certificate
+		lifetime := c.NotAfter.Sub(c.NotBefore)
+		overdue := now.Sub(c.NotBefore.Add(lifetime / 2)) // a gateway renews at half of the lifetime, with its next upkeep
+		if r.ID == s.cfg.Self.ID || c.Ephemeral || !s.cfg.Registry.SameOrganisation(r) || now.After(c.NotAfter) || overdue < max(lifetime/4, 5*loop.Upkeep) {
+			continue
+		}
+		if len(out.Findings) < maxNamed {
+			out.add(doctorOn(r, finding.Finding{
+				Check: "certificate-expiring", Cause: fmt.Sprintf("the certificate of %s ends %s, and its renewal is overdue", c.Gateway, dateText(c.NotAfter)),
+				Fix: "that gateway must run and reach an issuer",
+			}))
+		}
+	}
+	return out
+}
+
+func dateText(t time.Time) string { return t.UTC().Format("2006-01-02 15:04 MST") }

@@ -1,0 +1,85 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+)
+
+// maxSkew is more than any clock with NTP is off, and well below trust.EphemeralTolerance.
+const maxSkew = time.Minute
+
+// HandleTime answers peerapi.OpTime.
+func (s *Service) HandleTime(_ context.Context, _ trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
+	resp.Time = s.cfg.Clock().UTC()
+	return nil
+}
+
+// clocks compares the clock of this host with its certificate and with the clocks of peers.
+func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) {
+	wrong := func(host, cause string) finding.Finding {
+		return finding.Finding{
+			Check: "clock", Cause: cause, Host: host, Command: "timedatectl set-ntp true",
+			Fix: "synchronise that clock; certificates and tickets tolerate two hours of skew, ephemeral members five minutes",
+		}
+	}
+	if now := s.cfg.Clock(); s.cfg.Self.Now().Sub(now) > maxSkew {
+		out.add(wrong("", "the clock of this host says "+now.UTC().Format(time.DateTime)+" UTC, which is before its certificate was issued"))
+		return out
+	}
+	type answer struct {
+		skew time.Duration
+		err  error
+	}
+	var skewed []finding.Finding
+	var own time.Duration
+	answers, failed := 0, make(map[string][]string)
+	for i, a := range each(up, func(r *record.Record) answer {
+		resp, err := s.ask(ctx, r, peerapi.Request{Op: peerapi.OpTime})
+		return answer{resp.Time.Sub(s.cfg.Clock()), err} // off by at most peerapi.Timeout
+	}) {
+		if a.err != nil {
+			failed[peerapi.Explain(a.err)] = append(failed[peerapi.Explain(a.err)], nameOf(up[i]))
+			continue
+		}
+		if answers++; a.skew.Abs() > maxSkew {
+			own = -max(a.skew, -maxDuration)
+			skewed = append(skewed, wrong(nameOf(up[i]), fmt.Sprintf("the clock of %s is %s that of this host", nameOf(up[i]), skewText(a.skew))))
+		}
+	}
+	switch silent := failed[errNoAnswer.Error()]; {
+	case len(up) > 0 && len(silent) == len(up): // the prober needs some seconds to declare a path down
+		out.add(finding.Finding{
+			Check: "peer-down", Cause: "no peer answers requests, although these count as up: " + list(silent),
+			Fix: "check the uplink, and that UDP passes in both directions; in a few seconds meshd doctor may know more",
+		})
+	case answers == 1 && len(skewed) == 1:
+		skewed[0].Cause += "; either may be the wrong one"
+		out.add(skewed...)
+	case 2*len(skewed) > answers:
+		out.add(wrong("", fmt.Sprintf("the clock of this host is %s those of %d of %d peers", skewText(own), len(skewed), answers)))
+	default:
+		out.add(skewed[:min(len(skewed), maxNamed)]...)
+	}
+	for _, why := range slices.Sorted(maps.Keys(failed)) {
+		out.skip("the clock of %s: %s", list(failed[why]), why)
+	}
+	return out
+}
+
+// maxDuration can be negated.
+const maxDuration = time.Duration(1<<63 - 1)
+
+func skewText(d time.Duration) string {
+	if d < 0 {
+		return d.Abs().Round(time.Second).String() + " behind"
+	}
+	return d.Round(time.Second).String() + " ahead of"
+}

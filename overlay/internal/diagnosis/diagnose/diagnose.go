@@ -1,0 +1,205 @@
+// Package diagnose has the checks of meshd doctor that send packets or ask peers, and so run only on request: clocks,
+// UDP reachability, loss, MTU, the return routes of LAN hosts, and the trace of one destination. Checks that only read the
+// host are in package router, and run all the time.
+package diagnose
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Prober is the part of path.Prober that knows the current paths.
+type Prober interface {
+	Path(trust.GatewayID) (path.Path, bool)
+}
+
+// Reconciler is the part of reconcile.Reconciler that knows the routes.
+type Reconciler interface {
+	Desired() engine.Desired
+	Site() *site.Model
+	Unreachable() []reconcile.Unreachable
+	PeerFor(netip.Addr) (trust.GatewayID, bool)
+}
+
+// ACL is the part of acl.Service that evaluates flows.
+type ACL interface {
+	Evaluate(context.Context, peerapi.Flow) (peerapi.Verdict, error)
+	Permits(from *record.Record, f peerapi.Flow) bool
+}
+
+// Host is the part of router.Host that reads the host.
+type Host interface {
+	Managed() bool
+	Facts() hostnet.Facts
+	Check()
+}
+
+// Site is the part of failover.Site that knows the other gateways of this site.
+type Site interface {
+	Rank(netip.Addr) (shared, first bool)
+}
+
+// Device is the part of wgdev.Device that knows the sessions.
+type Device interface {
+	Stats() map[trust.ExchangeKey]wgdev.PeerStats
+}
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Self       *state.Identity
+	Report     *telemetry.Reporter
+	Registry   *peers.Registry
+	API        *peerapi.API
+	Prober     Prober
+	Reconciler Reconciler
+	ACL        ACL
+	Host       Host
+	Site       Site
+	Device     Device
+	Network    Network
+	Probe      func(context.Context, trust.GatewayID) error // one round trip on the path to a peer
+
+	Map       netmap.Table     // that of Network, if it is Mapped
+	Clock     func() time.Time // of the host, which Self.Now may correct
+	Started   time.Time        // by Clock
+	Interface string
+	MTU       int
+	KeepHost  bool
+}
+
+// Service checks on request; it has no background loop. Safe for concurrent use.
+type Service struct {
+	cfg     Config
+	watches *watches
+}
+
+// New returns a Service.
+func New(cfg Config) *Service { return &Service{cfg, newWatches()} }
+
+// Result is what checks have found, and what they could not check.
+type Result struct {
+	Findings []finding.Finding
+	Skipped  []string
+	MTU      int // the largest that passes, if that is less than the configured one
+}
+
+func (r *Result) add(f ...finding.Finding) { r.Findings = append(r.Findings, f...) }
+
+func (r *Result) skip(format string, args ...any) {
+	r.Skipped = append(r.Skipped, fmt.Sprintf(format, args...))
+}
+
+const (
+	// maxPeers bounds the peers that one run asks or pings.
+	maxPeers = 32
+	// maxNamed bounds the findings of one check, and the names in one text.
+	maxNamed = 8
+)
+
+// Run has the host checked again, which updates the status, and returns the result of the checks of this package.
+// It takes up to 10 s.
+func (s *Service) Run(ctx context.Context) (all Result) {
+	s.cfg.Host.Check()
+	up := s.answering()
+	if len(up) > maxPeers {
+		all.skip("clocks and MTU of %d of the %d peers that are up: run meshd doctor there", len(up)-maxPeers, len(up))
+		up = up[:maxPeers]
+	}
+	checks := []func(context.Context, []*record.Record) Result{s.clocks, s.certificates, s.reachability, s.losses, s.mtus, s.lanHosts, s.translations}
+	for _, r := range each(checks, func(check func(context.Context, []*record.Record) Result) Result { return check(ctx, up) }) {
+		all.add(r.Findings...)
+		all.Skipped, all.MTU = append(all.Skipped, r.Skipped...), max(all.MTU, r.MTU)
+	}
+	return all
+}
+
+// answering returns the peers that answer probes, those of this organisation first.
+func (s *Service) answering() []*record.Record {
+	var own, others []*record.Record
+	for _, r := range s.cfg.Registry.Members() {
+		switch {
+		case !s.alive(r):
+		case s.cfg.Registry.SameOrganisation(r):
+			own = append(own, r)
+		default:
+			others = append(others, r)
+		}
+	}
+	return append(own, others...)
+}
+
+func (s *Service) alive(r *record.Record) bool {
+	p, ok := s.cfg.Prober.Path(r.ID)
+	return ok && p.Alive
+}
+
+// ask sends one request to a peer.
+func (s *Service) ask(ctx context.Context, r *record.Record, req peerapi.Request) (peerapi.Response, error) {
+	timeout := peerapi.Timeout
+	if req.Op == peerapi.OpObserve || req.Op == peerapi.OpObserved { // they are work, and the path may be the fault
+		timeout *= 2
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	resp, err := s.cfg.API.Ask(ctx, r.ID, req)
+	if err != nil && !strings.HasPrefix(err.Error(), "peer api: ") { // which marks an error in the peer's answer
+		err = errNoAnswer
+	}
+	return resp, err
+}
+
+// errNoAnswer replaces the many ways in which QUIC says so.
+var errNoAnswer = errors.New("it does not answer")
+
+// warnings returns the current warnings of some checks.
+func (s *Service) warnings(checks []string) []finding.Finding {
+	return slices.DeleteFunc(s.cfg.Report.Findings(), func(f finding.Finding) bool { return f.Note || !slices.Contains(checks, f.Check) })
+}
+
+// each calls f for all items concurrently, and returns the results in their order.
+func each[In, Out any](items []In, f func(In) Out) []Out {
+	out := make([]Out, len(items))
+	var wg sync.WaitGroup
+	for i, item := range items {
+		wg.Go(func() { out[i] = f(item) })
+	}
+	wg.Wait()
+	return out
+}
+
+func nameOf(r *record.Record) string { return r.Chain.Certificate.Gateway }
+
+// list joins the first names.
+func list(names []string) string {
+	if more := len(names) - maxNamed; more > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), more)
+	}
+	return strings.Join(names, ", ")
+}
+
+// doctorOn makes f say that another gateway has the fix.
+func doctorOn(r *record.Record, f finding.Finding) finding.Finding {
+	f.Command, f.Host = "meshd doctor", nameOf(r)
+	return f
+}

@@ -1,0 +1,140 @@
+package diagnose
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+)
+
+// blocking are the checks whose warnings mean that a gateway may not forward between its LAN and the mesh.
+var blocking = []string{
+	router.CheckFirewall, router.CheckPolicyRouting, router.CheckForwarding, router.CheckReversePath, router.CheckConntrack, router.CheckLANLink,
+	"apply", "membership", "impair",
+}
+
+const (
+	// maxHosts bounds the LAN hosts that one run pings.
+	maxHosts = 32
+	// maxPrefixes bounds the routes in one command.
+	maxPrefixes = 64
+)
+
+// knownHosts returns the hosts in the neighbour cache for which this gateway is the active one, ascending, with their
+// addresses in the mesh. Routers that this host uses are left out: the one to the internet is often in the LAN, and
+// needs no route to the mesh for itself.
+func (s *Service) knownHosts() (hosts []netip.Addr) {
+	facts := s.cfg.Host.Facts()
+	neighbours, _ := s.cfg.Network.Neighbours(facts) // a gateway without them routes no LAN
+	routers := facts.Routers()
+	for _, n := range neighbours {
+		host := s.cfg.Map.ToMesh(n.Addr)
+		if _, active := s.cfg.Site.Rank(host); active && !n.Failed && !slices.Contains(routers, n.Addr) && !s.isGateway(n.Addr) {
+			hosts = append(hosts, host)
+		}
+	}
+	slices.SortFunc(hosts, netip.Addr.Compare)
+	return slices.Compact(hosts)
+}
+
+// lanHosts checks the return routes of knownHosts.
+func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Result) {
+	hosts := s.knownHosts()
+	if len(hosts) > maxHosts {
+		out.skip("the return routes of %d of %d LAN hosts: use meshd doctor --to HOST", len(hosts)-maxHosts, len(hosts))
+		hosts = hosts[:maxHosts]
+	}
+	for _, is6 := range []bool{false, true} {
+		s.returnRoutes(ctx, &out, up, slices.DeleteFunc(slices.Clone(hosts), func(a netip.Addr) bool { return a.Is6() != is6 }))
+	}
+	return out
+}
+
+// isGateway reports whether an address is an endpoint of a peer, such as the standby gateway of this site.
+func (s *Service) isGateway(addr netip.Addr) bool {
+	return slices.ContainsFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
+		return peers.SameSite(r.Chain, s.cfg.Self.Chain()) && slices.ContainsFunc(r.Endpoints, func(e netip.AddrPort) bool { return e.Addr() == addr })
+	})
+}
+
+// returnRoutes pings hosts of one address family from this gateway's address, and from an address of another site.
+func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Record, hosts []netip.Addr) {
+	masqueraded := s.cfg.Reconciler.Site().Masqueraded() // in SNAT mode a host needs no return route
+	if hosts = slices.DeleteFunc(hosts, func(a netip.Addr) bool { return cidr.CoveredBy(cidr.Host(a), masqueraded) }); len(hosts) == 0 {
+		return
+	}
+	remote := s.remoteHost(up, hosts[0])
+	if !remote.IsValid() {
+		out.skip("the return routes of %v and the other LAN hosts: no other site with such addresses is up", hosts[0])
+		return
+	}
+	var neighbours []neighbour
+	var examined []flowtrace.Host
+	for _, host := range hosts {
+		n := s.neighbour(s.cfg.Map.ToLAN(host), s.linkTo(host))
+		n.Remote = remote
+		neighbours, examined = append(neighbours, n), append(examined, n.Host)
+	}
+	config := flowtrace.Config{Probe: flowtrace.Probe{Protocol: "icmp", Token: newToken()}, IPv6: remote.Is6(), Link: s.cfg.Interface}
+	answers, err := s.cfg.Network.Examine(ctx, config, examined)
+	if err != nil {
+		out.skip("the return routes of LAN hosts: %v", err)
+	}
+	for i, a := range answers {
+		if f := s.explainHost(neighbours[i], a, true, false); len(out.Findings) < maxNamed && (f.Check == checkReturnRoute || f.Command != "") {
+			out.add(s.withOwnRoutes(f, hosts[i]))
+		}
+	}
+}
+
+// withOwnRoutes is withRoutes for a host of this site. Where another gateway may get the replies, a missing one is a note.
+func (s *Service) withOwnRoutes(f finding.Finding, host netip.Addr) finding.Finding {
+	if shared, _ := s.cfg.Site.Rank(host); shared && f.Check == checkReturnRoute {
+		f.Note, f.Cause = true, f.Cause+"; or they go to the site's other gateway"
+	}
+	r, _ := s.cfg.Network.Route(host) // without a route there is no next hop
+	return s.withRoutes(f, s.cfg.Map.ToLAN(host), s.nextHopFor(host, r), s.cfg.Self.Certificate().Site)
+}
+
+// nextHopFor returns the address through which a host, to which this gateway has route r, must send to the mesh. It is
+// the zero value if that is not known: behind a router, and at a site whose gateways share a virtual address.
+func (s *Service) nextHopFor(host netip.Addr, r hostnet.HostRoute) netip.Addr {
+	if shared, _ := s.cfg.Site.Rank(host); shared || r.NextHop.IsValid() {
+		return netip.Addr{}
+	}
+	return s.cfg.Map.ToLAN(r.Source)
+}
+
+// withRoutes adds to a finding about the return route of a host the commands that route other sites through nextHop.
+func (s *Service) withRoutes(f finding.Finding, host, nextHop netip.Addr, site string) finding.Finding {
+	if f.Check != checkReturnRoute && f.Check != checkAsymmetric {
+		return f
+	}
+	var prefixes []netip.Prefix
+	for _, r := range s.cfg.Registry.Members() {
+		for _, route := range r.Routes {
+			if p := route.Prefix; r.Chain.Certificate.Site != site && p.Addr().Is4() == host.Is4() && !p.Contains(host) {
+				prefixes = append(prefixes, p)
+			}
+		}
+	}
+	if len(prefixes) > 4*maxPrefixes { // Normalize is quadratic
+		return f
+	}
+	var commands []string
+	for _, p := range cidr.Normalize(prefixes) {
+		commands = append(commands, finding.Command("ip", "route", "replace", p.String(), "via", nextHop.String()))
+	}
+	if nextHop.IsValid() && len(commands) > 0 && len(commands) <= maxPrefixes {
+		f.Command, f.Host = strings.Join(commands, " && "), host.String()
+	}
+	return f
+}

@@ -1,0 +1,86 @@
+package diagnose
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
+)
+
+const (
+	// smallTimeout is how long a host has to answer at all.
+	smallTimeout = 2 * time.Second
+	// largeTimeout is that of each of the two rounds of large packets. The first also starts path MTU discovery.
+	largeTimeout = 3 * time.Second
+)
+
+// usualMTUs are the inner MTUs for an underlay of 1500, 1480, 1440 and 1408 bytes, and the minimum.
+var usualMTUs = []int{1420, 1392, 1360, 1328, mtu.Min}
+
+func (s *Service) echo(ctx context.Context, to netip.Addr, size int, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	return s.cfg.Network.Echo(ctx, to, size)
+}
+
+// largest returns the largest size that gets an answer from a host that answers small packets: most, one of usualMTUs,
+// or 0 for none of them.
+func (s *Service) largest(ctx context.Context, to netip.Addr, most int) int {
+	if s.echo(ctx, to, most, largeTimeout) == nil {
+		return most
+	}
+	sizes := slices.Concat([]int{most}, slices.DeleteFunc(slices.Clone(usualMTUs), func(n int) bool { return n >= most }), []int{0})
+	passed := each(sizes, func(size int) bool { return s.echo(ctx, to, size, largeTimeout) == nil })
+	if i := slices.Index(passed, true); i >= 0 {
+		return sizes[i]
+	}
+	return most // the host has stopped answering, which says nothing about sizes
+}
+
+// mtus sends packets of the device's MTU through the tunnels.
+func (s *Service) mtus(ctx context.Context, up []*record.Record) (out Result) {
+	const noAnswer, unsupported = -1, -2
+	var silent, lossy []string
+	smallest := s.cfg.MTU
+	for i, size := range each(up, func(r *record.Record) int {
+		switch err := s.echo(ctx, r.Overlay, 0, smallTimeout); {
+		case errors.Is(err, errors.ErrUnsupported):
+			return unsupported
+		case err != nil:
+			return noAnswer
+		}
+		return s.largest(ctx, r.Overlay, s.cfg.MTU)
+	}) {
+		switch {
+		case size == unsupported:
+			out.skip("MTU: this gateway cannot ping without device tun and CAP_NET_RAW")
+			return out
+		case size == noAnswer:
+			silent = append(silent, nameOf(up[i]))
+		case size < s.cfg.MTU:
+			lossy, smallest = append(lossy, nameOf(up[i])), min(smallest, size)
+		}
+	}
+	if len(silent) > 0 {
+		out.skip("MTU to %s: no answer to pings through the tunnel; meshd doctor --to NAME says why", list(silent))
+	}
+	if len(lossy) > 0 {
+		out.add(s.blackHole(list(lossy), smallest))
+		out.MTU = smallest
+	}
+	return out
+}
+
+func (s *Service) blackHole(to string, passes int) finding.Finding {
+	f := finding.Finding{Check: "mtu", Cause: fmt.Sprintf("small packets reach %s, but those of %d bytes are lost without an ICMP error", to, s.cfg.MTU)}
+	if f.Fix = fmt.Sprintf("set \"mtu: %d\" in the configuration, and restart meshd", passes); passes == 0 {
+		f.Fix = fmt.Sprintf("not even %d bytes pass: find the link with the low MTU with tracepath, and let ICMP \"packet too big\" pass there", mtu.Min)
+	}
+	return f
+}

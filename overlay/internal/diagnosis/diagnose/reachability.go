@@ -1,0 +1,56 @@
+package diagnose
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+)
+
+const (
+	// settling is how long after its start a gateway may lack paths to peers that are up.
+	settling = 10 * time.Second
+	// maxRows bounds the peers that are asked for their paths, each of which may have thousands.
+	maxRows = 4
+)
+
+// reachability asks peers whether they reach the gateways that do not answer here. If so, those run, and UDP is blocked.
+func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Result) {
+	silent := slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
+		return r.ID == s.cfg.Self.ID || s.alive(r) || s.cfg.Registry.Intermittent(r) || s.cfg.Registry.OnDemand(r.ID)
+	})
+	if len(silent) == 0 || s.cfg.Clock().Sub(s.cfg.Started) < settling {
+		return out
+	}
+	up = up[:min(len(up), maxRows)]
+	reachedBy := make(map[string][]string)
+	for i, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, up, peerapi.Same(peerapi.Request{Op: peerapi.OpRow})) {
+		if result.Err != nil {
+			out.skip("which gateways %s reaches: %s", nameOf(up[i]), peerapi.Explain(result.Err))
+		}
+		for _, c := range result.Response.Cells {
+			if c.State == cellUp && !slices.Contains(reachedBy[c.Gateway], nameOf(up[i])) {
+				reachedBy[c.Gateway] = append(reachedBy[c.Gateway], nameOf(up[i]))
+			}
+		}
+	}
+	for _, r := range silent {
+		if names := reachedBy[r.ID.String()]; len(names) > 0 && len(out.Findings) < maxNamed {
+			out.add(finding.Finding{
+				Check: "udp-blocked", Cause: fmt.Sprintf("%s answers %s, but not this gateway: a firewall or NAT between the two drops UDP, unless one of them forbids the path under \"paths:\"", nameOf(r), list(names)),
+				Fix: "open or forward the UDP port at one of the two sites, or let a gateway that both reach relay (docs/nat.md)",
+			})
+		}
+	}
+	return out
+}
+
+// The values of peerapi.Cell.State that are an answer.
+const (
+	cellUp   = "up"
+	cellDown = "down"
+)

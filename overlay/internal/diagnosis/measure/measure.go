@@ -1,0 +1,77 @@
+// Package measure answers questions about reachability, latency, loss and bandwidth: ping, the all-pairs matrix, and
+// the surveys from which package planet makes a recording. Its results do not affect path selection.
+package measure
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/wanemu"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Port is the part of link.Port that sends probes.
+type Port interface {
+	SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, size int) error
+	NeedMTU(trust.GatewayID)
+}
+
+// Prober is the part of path.Prober that knows the current paths.
+type Prober interface {
+	Path(trust.GatewayID) (path.Path, bool)
+}
+
+// ACL is the part of acl.Service that says which echo requests are allowed.
+type ACL interface {
+	Pingable(ctx context.Context, requester trust.GatewayID, hosts []netip.Addr) []netip.Addr
+	Evaluate(context.Context, peerapi.Flow) (peerapi.Verdict, error)
+}
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Self       *state.Identity
+	Report     *telemetry.Reporter
+	Registry   *peers.Registry
+	Peers      *peers.Table
+	Port       Port
+	Prober     Prober
+	API        *peerapi.API
+	Reconciler *reconcile.Reconciler
+	ACL        ACL
+	WANEmu     *wanemu.Service
+	Stopped    <-chan struct{} // closed when the mesh has ended
+	MTU        int             // of the device
+
+	// Echo is ICMPEcho for a gateway with a TUN device. nil means that this gateway cannot send echo requests.
+	Echo func(ctx context.Context, to netip.Addr) (time.Duration, error)
+}
+
+// Service measures on request; it has no background loop. Safe for concurrent use.
+type Service struct {
+	cfg Config
+
+	echoes  atomic.Int32 // in progress for OpHosts, each with a socket
+	surveys atomic.Int32 // in progress for OpMeasure
+
+	mu      sync.Mutex                // guards pending
+	pending map[[16]byte]pendingProbe // by challenge
+}
+
+// New returns a Service.
+func New(cfg Config) *Service {
+	if cfg.Echo == nil {
+		cfg.Echo = func(context.Context, netip.Addr) (time.Duration, error) { return 0, errors.ErrUnsupported }
+	}
+	return &Service{cfg: cfg, pending: make(map[[16]byte]pendingProbe)}
+}

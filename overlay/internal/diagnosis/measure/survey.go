@@ -1,0 +1,176 @@
+package measure
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/wanemu"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+const (
+	maxProbeRate = 2000            // per second and survey: 2.5 Mbit/s
+	maxSurveys   = 4               // at a time: two recordings, whose surveys overlap
+	probeTimeout = 3 * time.Second // a later reply counts as lost
+
+	// Bandwidth is estimated from packet trains: back-to-back probes that fit every MTU and that the bottleneck spaces out.
+	trainProbes, trainProbeSize, trains = 48, 1024, 3
+)
+
+// Survey asks every gateway to measure its paths to all other sites.
+func (s *Service) Survey(ctx context.Context, survey planet.Survey) (planet.Findings, error) {
+	if err := survey.Check(); err != nil {
+		return planet.Findings{}, err
+	}
+	gateways, sites := s.cfg.Registry.Members(), make(map[string]bool)
+	for _, r := range gateways {
+		sites[r.Chain.Certificate.Site] = true
+	}
+	out, req := planet.Findings{Absent: make(map[string]string)}, peerapi.Request{Op: peerapi.OpMeasure, Survey: survey}
+	for i, result := range s.cfg.API.AskAll(ctx, planet.Window+probeTimeout+wanemu.Timeout, gateways, peerapi.Same(req)) {
+		c := gateways[i].Chain.Certificate
+		if slices.ContainsFunc(result.Response.Series, func(series planet.Series) bool { return !plausible(survey, series) }) {
+			result.Err = errors.New("its measurements are impossible")
+		}
+		if result.Err != nil {
+			out.Absent[c.Gateway] = peerapi.Explain(result.Err)
+			continue
+		}
+		for _, series := range result.Response.Series {
+			if series.From = c.Site; sites[series.To] && series.To != c.Site { // a gateway reports only for its own site
+				out.Series = append(out.Series, series)
+			}
+		}
+	}
+	return out, ctx.Err()
+}
+
+func plausible(survey planet.Survey, series planet.Series) bool {
+	return len(series.RTTs) == survey.Probes && planet.Link{MTU: series.MTU, Rate: series.Rate}.Check() == nil &&
+		!slices.ContainsFunc(series.RTTs, func(rtt time.Duration) bool { return rtt < 0 || rtt > probeTimeout })
+}
+
+// HandleMeasure answers peerapi.OpMeasure. Measuring bandwidth saturates the uplink, so it needs permission to impair.
+func (s *Service) HandleMeasure(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	if err := req.Survey.Check(); err != nil {
+		return err
+	}
+	defer s.surveys.Add(-1)
+	if s.surveys.Add(1) > maxSurveys {
+		s.cfg.Report.Count("api.limited")
+		return errors.New("busy with other recordings")
+	}
+	targets := slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
+		return r.Chain.Certificate.Site == s.cfg.Self.Certificate().Site
+	})
+	if req.Survey.Bandwidth {
+		if err := s.cfg.WANEmu.Authorize(from); err != nil {
+			return fmt.Errorf("bandwidth: %w", err)
+		}
+		resp.Series = s.bandwidth(ctx, targets)
+		return nil
+	}
+	if least := time.Duration(len(targets)) * time.Second / maxProbeRate; req.Survey.Gap < least {
+		return fmt.Errorf("probes to %d gateways: want them %v or more apart", len(targets), least)
+	}
+	resp.Series = make([]planet.Series, len(targets))
+	var wg sync.WaitGroup
+	for i, r := range targets {
+		wg.Go(func() { resp.Series[i] = s.latency(ctx, r, req.Survey) })
+	}
+	wg.Wait()
+	return ctx.Err()
+}
+
+// latency measures round-trip times, loss and the path MTU to one gateway.
+func (s *Service) latency(ctx context.Context, r *record.Record, survey planet.Survey) planet.Series {
+	s.cfg.Port.NeedMTU(r.ID)
+	out := planet.Series{To: r.Chain.Certificate.Site, RTTs: make([]time.Duration, survey.Probes)}
+	loop.Sleep(ctx, rand.N(min(survey.Gap, time.Second))) // without jitter all probes of the mesh would queue behind each other
+	for i, t := range s.roundTrips(ctx, r.ID, survey.Probes, survey.Gap, link.ProbeSize) {
+		if rtt := t.received.Sub(t.sent); !t.received.IsZero() && rtt <= probeTimeout {
+			out.RTTs[i] = max(1, rtt)
+		}
+	}
+	p, _ := s.cfg.Prober.Path(r.ID)
+	if p = s.cfg.WANEmu.LimitMTU(r.ID, p); p.MTU > 0 && p.MTU < s.cfg.MTU+mtu.Overhead {
+		out.MTU = p.MTU + wanemu.OuterHeaders
+	}
+	return out
+}
+
+// roundTrip is one probe; received is zero if it was lost.
+type roundTrip struct{ sent, received time.Time }
+
+func (s *Service) roundTrips(ctx context.Context, id trust.GatewayID, n int, gap time.Duration, size int) []roundTrip {
+	out, replies, start := make([]roundTrip, n), make([]<-chan time.Time, n), time.Now()
+	for i := 0; i < n && ctx.Err() == nil; i++ {
+		loop.Sleep(ctx, time.Duration(i)*gap-time.Since(start))
+		challenge := link.MeasuringChallenge()
+		replies[i] = s.expect(id, challenge)
+		defer s.forget(challenge)
+		p, _ := s.cfg.Prober.Path(id)
+		out[i].sent = time.Now()
+		_ = s.cfg.Port.SendProbe(id, p.Via, challenge, size) // an error shows as loss
+	}
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	for i, reply := range replies {
+		select {
+		case out[i].received = <-reply:
+		case <-ctx.Done():
+			if len(reply) > 0 {
+				out[i].received = <-reply
+			}
+		}
+	}
+	return out
+}
+
+// bandwidth takes the median of several trains. They start at random times, because two that share a link look slower.
+func (s *Service) bandwidth(ctx context.Context, targets []*record.Record) []planet.Series {
+	var wg sync.WaitGroup
+	rates := make([][trains]int64, len(targets))
+	for i, r := range targets {
+		for k := range time.Duration(trains) {
+			wg.Go(func() {
+				const slot = planet.Window / trains
+				loop.Sleep(ctx, k*slot+rand.N(slot*3/4))
+				rates[i][k] = trainRate(s.roundTrips(ctx, r.ID, trainProbes, 0, trainProbeSize))
+			})
+		}
+	}
+	wg.Wait()
+	out := make([]planet.Series, len(targets))
+	for i, r := range targets {
+		slices.Sort(rates[i][:])
+		out[i] = planet.Series{To: r.Chain.Certificate.Site, Rate: rates[i][trains/2]}
+	}
+	return out
+}
+
+// trainRate returns bits per second, or 0 if the path was not clearly slower than the sender.
+func trainRate(train []roundTrip) int64 {
+	sending := train[len(train)-1].sent.Sub(train[0].sent)
+	train = slices.DeleteFunc(train, func(t roundTrip) bool { return t.received.IsZero() })
+	if len(train) < 8 {
+		return 0
+	}
+	slices.SortFunc(train, func(a, b roundTrip) int { return a.received.Compare(b.received) })
+	arriving := train[len(train)-1].received.Sub(train[0].received)
+	if arriving <= max(2*sending, time.Millisecond) {
+		return 0
+	}
+	return int64(float64((len(train)-1)*(trainProbeSize+wanemu.OuterHeaders)*8)/arriving.Seconds()) / 1000 * 1000
+}

@@ -1,0 +1,219 @@
+// Package overview shares the findings of each gateway within its organisation. A record says only whether its gateway
+// has warnings. The findings are fetched when an operator looks, so they cost no traffic otherwise.
+package overview
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unicode"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	// samplePause is the interval at which a gateway looks at its own findings. Its record follows two equal samples.
+	samplePause = 5 * time.Second
+	// answerAge is how long the own findings are reused, which bounds the work that peers can cause.
+	answerAge = time.Second
+	// cacheAge is how long Warned reuses the answer of a peer.
+	cacheAge = 15 * time.Second
+
+	maxRequests = 32 // at a time
+	maxWarned   = 64 // gateways that Warned asks
+	maxFindings = 32 // of one gateway
+	maxText     = 600
+)
+
+// aboutPeers are the checks that many gateways report at once about another one. They do not change the record.
+var aboutPeers = []string{"peer-down", "peer-stopped", "silent-gateways", "route-conflict", "fork"}
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Self     trust.GatewayID
+	Report   *telemetry.Reporter
+	Registry *peers.Registry
+	Peers    *peers.Table
+	API      *peerapi.API
+	Changed  func() // HasWarnings has another result
+}
+
+// Gateway is what one gateway has answered.
+type Gateway struct {
+	Record   *record.Record
+	Findings []finding.Finding
+	Err      error
+	asked    time.Time
+}
+
+// ErrDown is the Err of a gateway that does not answer probes, or the request for its findings.
+var ErrDown = errors.New("it does not answer")
+
+// Service answers for this gateway and asks the others. Safe for concurrent use.
+type Service struct {
+	cfg    Config
+	shared loop.Trigger
+	warns  atomic.Bool
+
+	reading sync.Mutex // guards source, own and read; held while source runs
+	source  func() []finding.Finding
+	own     []finding.Finding
+	read    time.Time
+
+	mu    sync.Mutex // guards cache
+	cache map[trust.GatewayID]Gateway
+}
+
+// New returns a Service that answers with the findings of cfg.Report.
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, shared: loop.NewTrigger(), source: cfg.Report.Findings}
+}
+
+// Share replaces the source of the own findings, and lets Run begin.
+func (s *Service) Share(source func() []finding.Finding) {
+	s.reading.Lock()
+	defer s.reading.Unlock()
+	s.source, s.read = source, time.Time{}
+	s.shared.Fire()
+}
+
+func (s *Service) findings() []finding.Finding {
+	s.reading.Lock()
+	defer s.reading.Unlock()
+	if time.Since(s.read) >= answerAge {
+		s.own, s.read = s.source(), time.Now()
+	}
+	return s.own
+}
+
+// HasWarnings is the value of record.HasWarnings.
+func (s *Service) HasWarnings() bool { return s.warns.Load() }
+
+// Run updates HasWarnings from the first call of Share until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+	case <-s.shared:
+	}
+	for last := false; loop.Sleep(ctx, s.cfg.Registry.Scale(samplePause)); {
+		warns := slices.ContainsFunc(s.findings(), func(f finding.Finding) bool { return !f.Note && !slices.Contains(aboutPeers, f.Check) })
+		if warns == last && s.warns.Swap(warns) != warns {
+			s.cfg.Changed()
+		}
+		last = warns
+	}
+	return nil
+}
+
+// HandleFindings answers peerapi.OpFindings, for gateways of this organisation only.
+func (s *Service) HandleFindings(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) (err error) {
+	if r, ok := s.cfg.Registry.Get(from); !ok || !s.cfg.Registry.SameOrganisation(r) {
+		s.cfg.Report.Count("api.refused")
+		return errors.New("findings are shared only within an organisation")
+	}
+	resp.Object, err = json.Marshal(bounded(s.findings()))
+	return err
+}
+
+// bounded returns the first warnings and then notes, as short printable texts. It leaves out the commands, because an
+// operator must not paste what another machine has written.
+func bounded(all []finding.Finding) (out []finding.Finding) {
+	clean := func(text string) string {
+		return strings.Map(func(r rune) rune {
+			if !unicode.IsPrint(r) {
+				return '?'
+			}
+			return r
+		}, text[:min(len(text), maxText)])
+	}
+	for _, notes := range []bool{false, true} {
+		for _, f := range all {
+			if f.Note == notes && len(out) < maxFindings {
+				out = append(out, finding.Finding{Check: clean(f.Check), Note: f.Note, Cause: clean(f.Cause), Fix: clean(f.Fix)})
+			}
+		}
+	}
+	return out
+}
+
+// members returns the permanent members of this organisation, by site and name.
+func (s *Service) members() []*record.Record {
+	return slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
+		return r.Chain.Certificate.Ephemeral || !s.cfg.Registry.SameOrganisation(r)
+	})
+}
+
+// All asks every permanent member of this organisation, including this gateway.
+func (s *Service) All(ctx context.Context) []Gateway { return s.ask(ctx, s.members(), nil) }
+
+// Warned asks the peers that are up and whose records say that they have warnings.
+func (s *Service) Warned(ctx context.Context) []Gateway {
+	records := slices.DeleteFunc(s.members(), func(r *record.Record) bool {
+		return r.Capabilities&record.HasWarnings == 0 || !s.cfg.Peers.Alive(r.ID)
+	})
+	s.mu.Lock()
+	cache := s.cache
+	s.mu.Unlock()
+	out := s.ask(ctx, records[:min(len(records), maxWarned)], cache)
+	cache = make(map[trust.GatewayID]Gateway)
+	for _, g := range out {
+		cache[g.Record.ID] = g
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.cache = cache
+	return out
+}
+
+func (s *Service) ask(ctx context.Context, records []*record.Record, cache map[trust.GatewayID]Gateway) []Gateway {
+	out := make([]Gateway, len(records))
+	var group errgroup.Group
+	group.SetLimit(maxRequests)
+	for i, r := range records {
+		out[i] = Gateway{Record: r, asked: time.Now()}
+		switch g := &out[i]; {
+		case r.ID == s.cfg.Self:
+			g.Findings = bounded(s.findings())
+		case !s.cfg.Peers.Alive(r.ID):
+			g.Err = ErrDown
+		case time.Since(cache[r.ID].asked) < cacheAge:
+			*g = cache[r.ID]
+		default:
+			group.Go(func() error {
+				g.Findings, g.Err = s.fetch(ctx, r.ID)
+				return nil
+			})
+		}
+	}
+	_ = group.Wait() // each Gateway has its error
+	return out
+}
+
+func (s *Service) fetch(ctx context.Context, id trust.GatewayID) ([]finding.Finding, error) {
+	asking, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
+	defer cancel()
+	resp, err := s.cfg.API.Ask(asking, id, peerapi.Request{Op: peerapi.OpFindings})
+	if err != nil && !peerapi.IsUnknownOp(err) && ctx.Err() == nil {
+		s.cfg.Report.Log.Debug("peer has not sent its findings", "peer", s.cfg.Registry.NameOf(id), "err", err)
+		err = ErrDown
+	}
+	if err != nil {
+		return nil, err
+	}
+	var found []finding.Finding
+	err = json.Unmarshal(resp.Object, &found)
+	return bounded(found), err
+}

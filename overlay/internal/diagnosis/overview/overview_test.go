@@ -1,0 +1,34 @@
+package overview
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
+)
+
+func TestFindingsOfAPeerAreBoundedPrintableAndHaveNoCommand(t *testing.T) {
+	notes := slices.Repeat([]finding.Finding{{Note: true}}, 2*maxFindings)
+	got := bounded(append(notes, finding.Finding{Check: "a\x1b[2J", Cause: strings.Repeat("x", 2*maxText), Fix: "b\nc", Command: "reboot", Host: "gw-1"}))
+	if want := (finding.Finding{Check: "a?[2J", Cause: strings.Repeat("x", maxText), Fix: "b?c"}); len(got) != maxFindings || got[0] != want {
+		t.Errorf("got %d findings, first %+v", len(got), got[0])
+	}
+}
+
+func TestFindingsAreRefusedOutsideTheOrganisation(t *testing.T) {
+	l := peerstest.New()
+	s := New(Config{Self: l.Self.ID, Report: l.Report, Registry: l.Registry})
+	colleague := l.Add(l.CA.Gateway("gw-two", "two").Record())
+	l.CA.Organisation("kyoto-u")
+	outsider := l.Add(l.CA.Gateway("gw-kyoto", "kyoto").Record())
+	for id, answers := range map[trust.GatewayID]bool{colleague.ID: true, outsider.ID: false, {1}: false} {
+		var resp peerapi.Response
+		if err := s.HandleFindings(t.Context(), id, peerapi.Request{}, &resp); (err == nil) != answers || (resp.Object != nil) != answers {
+			t.Errorf("%s: got %q, %v", l.Registry.NameOf(id), resp.Object, err)
+		}
+	}
+}

@@ -1,0 +1,76 @@
+// Package simhook has the hooks through which simulations reach into a mesh: its device, its memberlist
+// traffic and its decisions. The hooks travel in the context that Open gets, so that they are not part
+// of the public configuration. Production programs never set any.
+package simhook
+
+import (
+	"context"
+	"crypto/ecdh"
+	"net"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// Hooks are called by the goroutines of a mesh, several at a time; they must
+// be quick and must not call it back. Each may be nil.
+type Hooks struct {
+	// Device opens the WireGuard device; nil means wgdev.Open.
+	Device func(wgdev.Config) (wgdev.Device, error)
+	// GossipIn returns what memberlist gets in place of a packet that a peer sent.
+	GossipIn func(peer trust.GatewayID, b []byte) [][]byte
+	// GossipOut returns what goes to a peer in place of a packet of memberlist.
+	GossipOut func(peer trust.GatewayID, b []byte) [][]byte
+	// Accepted is called for every record of another gateway that became the current one.
+	Accepted func(*record.Record)
+	// Applied is called for every desired state that was applied.
+	Applied func(engine.Desired)
+	// Reachable is called when a peer starts or stops answering probes.
+	Reachable func(peer trust.GatewayID, alive bool)
+	// Records and Agree spare the gateways of a large world the public-key work that grows with
+	// the square of their number.
+	Records *record.Memo
+	Agree   func(*ecdh.PrivateKey, *ecdh.PublicKey) ([]byte, error)
+	// Opened gets the inside of the mesh before anything of it runs.
+	Opened func(Inside)
+}
+
+// Inside exposes the internal state of a mesh. Its methods are safe for concurrent use.
+type Inside interface {
+	// ID is the own gateway.
+	ID() trust.GatewayID
+	// Records are the current records, the own one included, ascending by ID.
+	Records() []*record.Record
+	// Summary is equal for two meshes exactly if their Records are.
+	Summary() [32]byte
+	// Desired is the state that was put into effect last.
+	Desired() engine.Desired
+	// Answers reports whether a peer answers probes.
+	Answers(peer trust.GatewayID) bool
+	// Device is the WireGuard device.
+	Device() wgdev.Device
+	// SendGossip sends a packet as memberlist would.
+	SendGossip(peer trust.GatewayID, b []byte) error
+	// OpenStream opens a stream of a type to a peer.
+	OpenStream(ctx context.Context, peer trust.GatewayID, kind byte) (net.Conn, error)
+	// Sign returns the own record after change, signed, without accepting or gossiping it. The caller
+	// manages sequence numbers.
+	Sign(change func(*record.Record)) ([]byte, error)
+}
+
+type key struct{}
+
+// NewContext returns a context that carries hooks to Open.
+func NewContext(ctx context.Context, h *Hooks) context.Context {
+	return context.WithValue(ctx, key{}, h)
+}
+
+// FromContext returns the hooks of ctx; without any, those that do nothing.
+func FromContext(ctx context.Context) *Hooks {
+	if h, ok := ctx.Value(key{}).(*Hooks); ok {
+		return h
+	}
+	return &Hooks{}
+}

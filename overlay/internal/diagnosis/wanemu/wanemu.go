@@ -1,0 +1,295 @@
+// Package wanemu adds delay, loss, rate limits and MTU limits to what a gateway sends (docs/wan-emulation.md). It decides
+// which peers may request an impairment and which traffic it matches; package impair shapes the packets.
+package wanemu
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/impair"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// OuterHeaders is the size of the IPv4 and UDP headers. A planet.Link includes them in its MTU, also on IPv6 paths.
+const OuterHeaders = 20 + 8
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Self       *state.Identity
+	Report     *telemetry.Reporter
+	Registry   *peers.Registry
+	Port       Port
+	Device     wgdev.Device
+	API        *peerapi.API
+	Reconciler *reconcile.Reconciler
+	Allow      []string // overlay.Config.ImpairAllow
+	Virtual    bool     // the underlay is simulated in this process
+}
+
+// Port is the part of link.Port that diverts datagrams to the shaper.
+type Port interface{ Hold(*link.Holder) }
+
+// Service holds the impairments of this gateway, in memory only. While there are none, it is not on the packet path.
+// Safe for concurrent use.
+type Service struct {
+	cfg     Config
+	trigger loop.Trigger
+	shaper  atomic.Pointer[impair.Shaper] // nil without rules
+
+	mu      sync.Mutex // guards all below; held during a change
+	allow   []string
+	rules   map[string]rule // by To
+	stopped bool
+}
+
+// rule is an impairment in effect.
+type rule struct {
+	peerapi.Impairment
+	by    requester
+	until time.Time
+}
+
+// requester is the gateway that requested an impairment.
+type requester struct {
+	gateway, organisation string
+	local                 bool        // it is this gateway
+	chain                 trust.Chain // of another gateway; its revocation ends the impairment
+}
+
+// New returns a Service without impairments.
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, trigger: loop.NewTrigger(), allow: slices.Clone(cfg.Allow)}
+}
+
+// Trigger reports that routes or peers may have changed.
+func (s *Service) Trigger() { s.trigger.Fire() }
+
+// SetAllow replaces the organisations that may impair this gateway. The impairments of all others end.
+func (s *Service) SetAllow(organisations []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.allow = slices.Clone(organisations)
+	s.Trigger()
+}
+
+// Authorize returns nil if a gateway may impair this one. It counts and audits a refusal.
+func (s *Service) Authorize(from trust.GatewayID) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, err := s.authorizeLocked(from)
+	return err
+}
+
+func (s *Service) authorizeLocked(from trust.GatewayID) (requester, error) {
+	if from == s.cfg.Self.ID {
+		return requester{gateway: s.cfg.Self.Certificate().Gateway, local: true}, nil
+	}
+	r, ok := s.cfg.Registry.Get(from)
+	if !ok {
+		return requester{}, peers.ErrUnknownGateway
+	}
+	by := requester{gateway: r.Chain.Certificate.Gateway, organisation: s.cfg.Registry.OrganisationOf(r), chain: r.Chain}
+	if !s.allowsLocked(by) {
+		s.cfg.Report.Count("impair.refused")
+		s.cfg.Report.Refuse(by.gateway, "it may not impair here")
+		return by, fmt.Errorf("not allowed; its meshd.yaml would need: impair: {allow: [%s]}", by.organisation)
+	}
+	return by, nil
+}
+
+func (s *Service) allowsLocked(by requester) bool {
+	allowed := slices.Contains(s.allow, Everywhere) || slices.Contains(s.allow, by.organisation)
+	return by.local || allowed && !s.cfg.Registry.Revoked(by.chain)
+}
+
+// HandleImpair answers peerapi.OpImpair. It makes all changes of a request or none. Any peer may list impairments.
+func (s *Service) HandleImpair(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if req.Impair.Clear || len(req.Impair.Impairments) > 0 {
+		if err := s.changeLocked(from, req.Impair); err != nil {
+			return err
+		}
+	}
+	if shaper := s.shaper.Load(); shaper != nil {
+		counts := shaper.Counts()
+		for _, to := range slices.Sorted(maps.Keys(s.rules)) {
+			r, c := s.rules[to], counts[to]
+			resp.Impairments = append(resp.Impairments, peerapi.ImpairmentStatus{
+				Impairment: r.Impairment, By: r.by.gateway, Left: time.Until(r.until), Packets: c.Packets, Lost: c.Lost, Overflow: c.Overflow,
+			})
+		}
+	}
+	return nil
+}
+
+func (s *Service) changeLocked(from trust.GatewayID, req peerapi.ImpairRequest) error {
+	by, err := s.authorizeLocked(from)
+	switch {
+	case req.Clear && len(s.rules) == 0: // nothing to clear, so no permission is needed
+		return nil
+	case s.stopped:
+		return loop.ErrClosed
+	case err != nil:
+		return err
+	}
+	if err := s.check(req); err != nil {
+		return err
+	}
+	rules := make(map[string]rule)
+	if len(req.Impairments) > 0 {
+		maps.Copy(rules, s.rules)
+	}
+	for _, i := range req.Impairments {
+		switch i.From = ""; {
+		case !req.Clear:
+			rules[i.To] = rule{Impairment: i, by: by, until: time.Now().Add(req.For)}
+		case i.To == "":
+			clear(rules)
+		default:
+			delete(rules, i.To)
+		}
+	}
+	if len(rules) > MaxImpairments {
+		return fmt.Errorf("%d impairments: want %d at most", len(rules), MaxImpairments)
+	}
+	defer s.Trigger()
+	return s.applyLocked(rules)
+}
+
+// applyLocked puts rules into effect. If the shaper refuses them, the previous rules stay.
+func (s *Service) applyLocked(rules map[string]rule) (err error) {
+	if len(rules) > 0 {
+		if err = s.shapeLocked(rules); err != nil {
+			rules = s.rules
+		}
+	}
+	if shaper := s.shaper.Load(); shaper != nil && len(rules) == 0 {
+		s.cfg.Port.Hold(nil)
+		s.shaper.Store(nil)
+		err = errors.Join(err, shaper.Close())
+	}
+	var warning []finding.Finding
+	for to, r := range rules {
+		warning = []finding.Finding{{Cause: "what this gateway sends is impaired on purpose (meshd impair show)", Command: "meshd impair clear"}}
+		if _, had := s.rules[to]; !had {
+			s.cfg.Report.Log.Info("impairment begins", "to", to, "link", r.Link.String(), "peer", r.by.gateway)
+		}
+	}
+	for to := range s.rules {
+		if _, stays := rules[to]; !stays {
+			s.cfg.Report.Log.Info("impairment ends", "to", to)
+		}
+	}
+	if !maps.EqualFunc(rules, s.rules, func(a, b rule) bool { return a.Link.MTU == b.Link.MTU }) {
+		s.cfg.Reconciler.Trigger()
+	}
+	s.rules = rules
+	s.cfg.Report.Set("impair", warning...)
+	return err
+}
+
+func (s *Service) shapeLocked(rules map[string]rule) error {
+	if s.shaper.Load() == nil {
+		shaper, err := impair.Open(s.cfg.Device, s.cfg.Virtual)
+		if err != nil {
+			return err
+		}
+		s.shaper.Store(shaper)
+		s.cfg.Port.Hold(new(link.Holder(shaper.Hold)))
+	}
+	return s.shaper.Load().Set(classify(rules, s.cfg.Reconciler.Desired(), s.cfg.Self.Certificate().Site))
+}
+
+// classify assigns prefixes and peers to rules. It also lists routes without a rule, which may lie within an impaired one.
+func classify(rules map[string]rule, d engine.Desired, ownSite string) impair.Plan {
+	plan := impair.Plan{Links: make(map[impair.Class]planet.Link), Prefixes: make(map[netip.Prefix]impair.Class), Peers: make(map[trust.GatewayID]impair.Peer)}
+	var named []netip.Prefix
+	for _, r := range rules {
+		if p, class := prefixOf(r.Impairment), (impair.Class{Rule: r.To}); p.IsValid() {
+			plan.Links[class], plan.Prefixes[p], named = r.Link, class, append(named, p)
+		}
+	}
+	addRoute := func(p netip.Prefix, peer trust.GatewayID) {
+		if p.IsValid() && !cidr.CoveredBy(p, named) {
+			plan.Prefixes[p] = plan.Peers[peer].Class
+		}
+	}
+	for _, p := range d.Peers {
+		r, ok := rules[p.Site]
+		if !ok {
+			r, ok = rules[Everywhere]
+		}
+		if class := (impair.Class{Rule: r.To, Site: p.Site}); ok && p.Site != ownSite {
+			plan.Links[class], plan.Peers[p.ID] = r.Link, impair.Peer{Class: class, Control: r.Control}
+		}
+		addRoute(netip.PrefixFrom(p.Overlay, 128), p.ID)
+	}
+	for _, r := range d.Routes {
+		addRoute(r.Prefix, r.Peer)
+	}
+	return plan
+}
+
+// LimitMTU returns the path to a peer with the MTU of its impairment, if that is lower. It takes no lock of s.
+func (s *Service) LimitMTU(id trust.GatewayID, p path.Path) path.Path {
+	if shaper := s.shaper.Load(); shaper != nil {
+		if limit := shaper.MTU(id) - OuterHeaders; limit > 0 && (p.MTU == 0 || limit < p.MTU) {
+			p.MTU = limit
+		}
+	}
+	return p
+}
+
+// Run follows route changes and ends impairments that have expired or are no longer allowed. When ctx ends, all do.
+func (s *Service) Run(ctx context.Context) error {
+	var expiry <-chan time.Time
+	for stopped := false; !stopped; {
+		select {
+		case <-ctx.Done():
+			stopped = true
+		case <-s.trigger:
+		case <-expiry:
+		}
+		expiry = s.refresh(stopped)
+	}
+	return nil
+}
+
+func (s *Service) refresh(stopped bool) (expiry <-chan time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.stopped = stopped; len(s.rules) == 0 {
+		return nil
+	}
+	rules, next := make(map[string]rule), MaxDuration
+	for to, r := range s.rules {
+		if left := time.Until(r.until); left > 0 && !stopped && s.allowsLocked(r.by) {
+			rules[to], next = r, min(next, left)
+		}
+	}
+	if err := s.applyLocked(rules); err != nil {
+		s.cfg.Report.Log.Error("cannot update impairments; all are cleared", "err", errors.Join(err, s.applyLocked(nil)))
+	}
+	return time.After(next)
+}

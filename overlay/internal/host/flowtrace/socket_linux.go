@@ -1,0 +1,121 @@
+package flowtrace
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"golang.org/x/net/bpf"
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+)
+
+// capture is a packet socket on all interfaces. It sees a packet arrive before tc and netfilter do, and leave after
+// the qdisc (__netif_receive_skb_core and xmit_one in net/core/dev.c).
+type capture struct{ in, out int } // a socket does not see the packets that it sends
+
+const (
+	// snapLength covers the headers that parse reads.
+	snapLength = 96
+	// maxFrames bounds the work of one reading.
+	maxFrames = 256
+)
+
+func openCapture(cfg Config, arp bool) (*capture, error) {
+	program, err := bpf.Assemble(filter(cfg, arp))
+	if err != nil {
+		return nil, err
+	}
+	var instructions []unix.SockFilter
+	for _, i := range program {
+		instructions = append(instructions, unix.SockFilter{Code: i.Op, Jt: i.Jt, Jf: i.Jf, K: i.K})
+	}
+	c := &capture{-1, -1}
+	for _, fd := range []*int{&c.in, &c.out} {
+		if *fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0); err != nil {
+			c.close()
+			return nil, fmt.Errorf("open a packet socket, which needs CAP_NET_RAW and AF_PACKET in the unit's RestrictAddressFamilies: %w", err)
+		}
+	}
+	err = errors.Join(
+		unix.SetsockoptSockFprog(c.in, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(instructions)), Filter: &instructions[0]}),
+		unix.Bind(c.in, &unix.SockaddrLinklayer{Protocol: htons(unix.ETH_P_ALL)}))
+	if err != nil {
+		c.close()
+		return nil, fmt.Errorf("capture packets: %w", err)
+	}
+	return c, nil
+}
+
+// filter accepts the packets with a word of the probe. A load beyond the end of a packet rejects that packet.
+func filter(cfg Config, arp bool) []bpf.Instruction {
+	accept, reject := bpf.RetConstant{Val: snapLength}, bpf.RetConstant{}
+	family, skipHeader := uint32(unix.ETH_P_IP), bpf.Instruction(bpf.LoadMemShift{})
+	if cfg.IPv6 {
+		family, skipHeader = unix.ETH_P_IPV6, bpf.LoadConstant{Dst: bpf.RegX, Val: header6}
+	}
+	program := []bpf.Instruction{bpf.LoadExtension{Num: bpf.ExtProto}}
+	if arp {
+		program = append(program, bpf.JumpIf{Val: unix.ETH_P_ARP, SkipFalse: 1}, accept)
+	}
+	program = append(program, bpf.JumpIf{Val: family, SkipTrue: 1}, reject, skipHeader)
+	for _, w := range cfg.words(cfg.IPv6) {
+		program = append(program, bpf.LoadIndirect{Off: w.Offset, Size: 4}, bpf.JumpIf{Val: w.Value, SkipFalse: 1}, accept)
+	}
+	return append(program, reject)
+}
+
+func htons(n uint16) uint16 { return binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, n)) }
+
+// frames yields the waiting frames, except those that a switch has flooded although they are for another host.
+func (c *capture) frames(yield func(frame) bool) {
+	b := make([]byte, snapLength)
+	for range maxFrames {
+		n, from, err := unix.Recvfrom(c.in, b, 0)
+		at, ok := from.(*unix.SockaddrLinklayer)
+		if err != nil || !ok {
+			return
+		}
+		f := frame{at.Ifindex, at.Pkttype == unix.PACKET_OUTGOING, at.Protocol == htons(unix.ETH_P_ARP), hostnet.MAC(at.Addr[:]), b[:n]}
+		if at.Pkttype != unix.PACKET_OTHERHOST && !yield(f) {
+			return
+		}
+	}
+}
+
+// send sends an IP or ARP packet to a neighbour.
+func (c *capture) send(link int, to hostnet.MAC, packet []byte) {
+	protocol := map[byte]uint16{0: unix.ETH_P_ARP, 4: unix.ETH_P_IP, 6: unix.ETH_P_IPV6}[packet[0]>>4]
+	at := &unix.SockaddrLinklayer{Ifindex: link, Protocol: htons(protocol), Halen: uint8(len(to))}
+	copy(at.Addr[:], to[:])
+	_ = unix.Sendto(c.out, packet, 0, at) // the caller sees whether the packet leaves
+}
+
+func (c *capture) close() { _, _ = unix.Close(c.in), unix.Close(c.out) }
+
+// NewSender returns a Sender of packets for an address. They arrive on an interface from a neighbour, or with the
+// interface "" they are this host's own.
+func NewSender(link string, from hostnet.MAC, to netip.Addr) (Sender, error) {
+	if link != "" {
+		return hostnet.Inject(link, from)
+	}
+	family, s := unix.AF_INET6, rawSender{to: &unix.SockaddrInet6{Addr: to.As16()}}
+	if to.Is4() {
+		family, s.to = unix.AF_INET, &unix.SockaddrInet4{Addr: to.As4()}
+	}
+	var err error
+	if s.fd, err = unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.IPPROTO_RAW); err != nil {
+		return nil, fmt.Errorf("open a raw socket, which needs CAP_NET_RAW: %w", err)
+	}
+	return s, nil
+}
+
+type rawSender struct {
+	fd int
+	to unix.Sockaddr
+}
+
+func (s rawSender) Send(packet []byte) error { return unix.Sendto(s.fd, packet, 0, s.to) }
+func (s rawSender) Close() error             { return unix.Close(s.fd) }

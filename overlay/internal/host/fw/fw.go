@@ -1,0 +1,376 @@
+// Package fw keeps one nftables table of our own for an overlay interface, and diagnoses foreign
+// firewall rules that block the overlay.
+//
+// The table clamps the maximum segment size of TCP connections that are forwarded into and out of the
+// overlay, because the hosts at both ends do not know that the path MTU is below that of their LAN. On
+// request it also limits what packets out of the overlay may be forwarded to. Its base chain "forward"
+// is at the priority of mangle:
+//
+//	oifname LINK, SYN            maximum segment size to that of the route
+//	iifname LINK, SYN            the same; the kernel looks at the route back, too
+//	iifname LINK, SYN, IPv4      ... and at most MTU - 40
+//	iifname LINK, SYN, IPv6      ... and at most MTU - 60
+//	iifname LINK                 jump to chain "inbound", if restricted
+//	oifname LINK                 jump to chain "outbound", if restricted
+//
+// Every attached interface has rules of the same kind, with its own number in both directions, and a
+// jump to chain "attached" instead of "inbound".
+//
+// The rules with a number hold where the route back leads elsewhere, as with several gateways at one
+// site. The kernel only ever lowers a segment size.
+//
+// Chain "inbound" returns for the allowed destinations and drops the rest, and so does chain
+// "attached", for which the overlay and other attached interfaces are allowed too. An accept of ours
+// would not help against a foreign chain that drops: every base chain of a hook has to let a packet
+// pass. Diagnose names such chains and what to type.
+//
+// Chain "outbound" returns for the sources that may enter the overlay. Chain "reject-source" rejects the rest
+// (docs/routing.md#which-sources-enter-the-mesh).
+//
+// Where other programs do NAT on this host, the chains also return for packets whose destination was
+// allowed when they came: for published ports
+// of containers, and for answers to what this host masqueraded. A second base chain, "source", is just
+// before the rules that translate sources; the first chain that translates decides. It translates the
+// sources of this site to themselves when they go into the overlay, so that a rule which masquerades
+// everything does not hide them. That is left out for the sources of a foreign rule that names the
+// overlay interface. And it gives what others masquerade an address that other sites and attached
+// peers accept from this gateway.
+//
+// The chains "tunnel-source" and "hide-source" masquerade what comes out of the overlay or from an attached interface.
+// The chains "internet" and "from-uplink" are those of an exit, and chain "exit-replies" is that of its clients.
+//
+// Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
+// of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
+//
+// The chains "arriving" and "leaving" track connections for the ACL. An ACL that denies something adds the chains
+// "ongoing", "judged" and "judged-drop", and one for each name in it. With attached interfaces it also adds
+// "judged-site" and the chains that end in "-attached".
+// A second table has a copy of these and of "inbound", "outbound" and "attached", which no other process can delete
+// (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
+//
+// The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
+// gateway without an announced address.
+//
+// The chains "map-in", "map-in-last", "map-out", "map-guard" and "map-transit" translate mapped LANs 1:1 (docs/overlapping-lans.md).
+//
+// The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
+//
+// The chains that begin with "transit-" count what the gateway forwards (docs/dev/forwarding-test.md).
+//
+// There are no named sets: old programs that list all sets, as in images of kube-proxy, crash on those
+// of newer ones.
+//
+// A Tracer has a table of its own for a few seconds, in which it shows what netfilter does with some packets.
+//
+// Watch reports changes, and Repair restores the table: at once the first times, then with backoff, so
+// that two programs do not fight.
+//
+// Everything happens in the network namespace of the calling thread.
+package fw
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
+)
+
+// TableName returns the name of our table, of family inet, for an overlay
+// interface.
+func TableName(link string) string { return "planetmesh-" + link }
+
+// ErrForeignTable says that a table with our name exists that we did not make.
+// It is left alone.
+var ErrForeignTable = errors.New("table of that name was created by another program")
+
+// ErrClosed is returned by Apply after Close.
+var ErrClosed = errors.New("firewall closed")
+
+// Config says whose firewall it is.
+type Config struct {
+	// Link is the name of the overlay interface. It need not exist. Required.
+	Link string
+	// Keep leaves the table of an earlier run in force until Apply replaces it.
+	Keep bool
+	// Files has the owner of the ACL's table after a takeover, and gets it from Detach. It may be nil.
+	Files *fdset.Set
+	// LogDrops lets the kernel report dropped sources to WatchDrops.
+	LogDrops bool
+	// Logger gets what is worth telling; nil discards it.
+	Logger *slog.Logger
+}
+
+// Desired is the whole state of our table.
+type Desired struct {
+	// MTU of the overlay interface in bytes, for the clamp that does not
+	// depend on a route; 0 for none. At least 576.
+	MTU int
+	// Restrict says that packets out of the overlay are forwarded to
+	// Prefixes only, and packets into it from allowed sources only. Packets for
+	// and from this host itself are not concerned.
+	Restrict bool
+	// Prefixes are the destinations that are allowed with Restrict, normally
+	// what this site announces. Without Restrict they mean nothing.
+	Prefixes []netip.Prefix
+	// Granted are the prefixes that may become Prefixes.
+	Granted []netip.Prefix
+	// Address is that of the overlay interface in IPv6. What comes for it and
+	// is translated, as for a published port of a container, may pass.
+	Address netip.Addr
+	// Source is the IPv4 address that other sites and attached peers see where a foreign rule masquerades one of
+	// Networks. Other sites must accept it from this gateway. Not valid: the kernel chooses an address.
+	Source netip.Addr
+	// Own are addresses of this host that are translated to Source too.
+	Own []netip.Prefix
+	// ErrorSource replaces the source of this host's ICMP errors into the overlay, if it is an IPv4 address.
+	ErrorSource netip.Addr
+	// Remote are the prefixes that are routed into the overlay.
+	Remote []netip.Prefix
+	// Networks are directly connected. With Restrict, those of containers may enter the overlay besides Prefixes.
+	Networks []Network
+	// Far is an address in the overlay: rules may be about where packets go.
+	Far netip.Addr
+	// Attached are interfaces with routers behind them.
+	Attached []Attached
+	// AttachedElsewhere are the prefixes of peers at the other gateways of the site. Attached may send to them.
+	AttachedElsewhere []netip.Prefix
+	// ViaLAN are those of AttachedElsewhere that this host routes through another gateway of the site.
+	ViaLAN []netip.Prefix
+	// Masquerade are the parts of Prefixes whose hosts see this host as the source of connections out of the overlay
+	// and from Attached.
+	Masquerade []netip.Prefix
+	// Gateways are the LAN addresses of the other gateways of the site, which see real sources.
+	Gateways []netip.Prefix
+	// Exit is what this host forwards to the internet.
+	Exit Exit
+	// ExitClient is set if this host sends to the internet through an exit node.
+	ExitClient ExitClient
+	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
+	Ports Ports
+	// Unjoined are senders whose packets all stay at the port of the gateway.
+	Unjoined []netip.AddrPort
+	// Map translates between the LANs and the mesh. Prefixes has the LAN side of it.
+	Map netmap.Table
+	// Policy is the ACL for connections out of the overlay, also to this host, and for those from and to Attached.
+	Policy policy.Filter
+	// OtherSites are the addresses of Remote that are not of this site or host. Only a Policy with Attached needs them.
+	OtherSites []netip.Prefix
+	// CountTransit adds the counters of Firewall.Transit.
+	CountTransit bool
+	// Expiries end the access of peers to and from the overlay.
+	Expiries []Expiry
+
+	outbound outbound         // derived from the fields above and from foreign rules
+	dns      []netip.AddrPort // see RedirectDNS
+	missing  features         // what the table must do without
+	logGroup uint16           // the NFLOG group for dropped sources; 0 for none
+}
+
+// Exit lets connections out of the overlay and from attached interfaces go to the internet, masqueraded. The zero value
+// lets none.
+type Exit struct {
+	Uplinks  []string
+	Internet []netip.Prefix
+	// RepliesOnly are the uplinks, each with an address family, that forward only because of the exit.
+	RepliesOnly []Subnet
+}
+
+// ExitClient gives hostnet.ReplyMark to the packets of connections that came in from outside of the mesh.
+type ExitClient struct {
+	Enabled bool
+	Uplinks []string       // without those that are a LAN too
+	Senders []netip.Prefix // whose connections to the internet use the exit
+	Local   []netip.Prefix // the destinations that are not the internet
+}
+
+// features is a set of nftables features that a kernel may lack.
+type features uint8
+
+const (
+	featureNAT features = 1 << iota // in tables of family inet
+	featureLog
+	featureReject
+	featureConntrack // optional only while the ACL denies nothing
+	allFeatures      = 1<<iota - 1
+)
+
+func (f features) has(other features) bool { return f&other == other }
+
+// selector describes packets into the overlay. A prefix of length 0 stands for all addresses.
+type selector struct {
+	link         string // the incoming interface; "" for all
+	from, to     netip.Prefix
+	namesOverlay bool // the foreign rule names the overlay interface, and not only a destination
+}
+
+// Network is an interface of this host with its subnets.
+type Network struct {
+	Link    string
+	Index   int
+	Subnets []netip.Prefix
+	Uplink  bool // it has a default route
+	Virtual hostnet.Virtual
+}
+
+// Subnet is one subnet of a Network.
+type Subnet struct {
+	Link   string
+	Prefix netip.Prefix
+}
+
+// outbound says what becomes of packets for the overlay whose sources are not announced.
+type outbound struct {
+	chosen      []selector     // by foreign rules that name the overlay interface or a remote destination
+	containers  []string       // the interfaces of containers and virtual machines
+	blocked     []Subnet       // neither chosen nor of containers, although a foreign rule translates them
+	masqueraded []netip.Prefix // get Desired.Source
+}
+
+// Expiry says that packets from and to prefixes in the overlay are dropped after a time of the host's clock.
+type Expiry struct {
+	At       time.Time
+	Prefixes []netip.Prefix
+}
+
+// Attached is an interface with a router behind it that may use the overlay.
+type Attached struct {
+	// Link is the name of the interface. It need not exist.
+	Link string
+	// MTU in bytes, for the clamp; at least 576.
+	MTU int
+}
+
+// Ports are two UDP ports. What is sent to Outer and is WireGuard comes to Inner, and what
+// leaves from Inner leaves from Outer. The zero value joins nothing.
+type Ports struct{ Outer, Inner uint16 }
+
+func (d Desired) validate() error {
+	var errs []error
+	if d.MTU != 0 && (d.MTU < minMTU || d.MTU > maxMTU) {
+		errs = append(errs, fmt.Errorf("mtu %d: want 0 or %d to %d", d.MTU, minMTU, maxMTU))
+	}
+	for _, a := range d.Attached {
+		if a.MTU < minMTU || a.MTU > maxMTU {
+			errs = append(errs, fmt.Errorf("mtu %d of %s: want %d to %d", a.MTU, a.Link, minMTU, maxMTU))
+		}
+		errs = append(errs, checkLink(a.Link))
+	}
+	for _, p := range d.Prefixes {
+		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {
+			errs = append(errs, fmt.Errorf("prefix %v: not a prefix", p))
+		}
+	}
+	if d.Source.IsValid() && !d.Source.Is4() {
+		errs = append(errs, fmt.Errorf("source %v: not an ipv4 address", d.Source))
+	}
+	return errors.Join(errs...)
+}
+
+// minMTU is what every IPv4 host must be able to receive (RFC 791, section
+// 3.1), maxMTU the largest IP packet.
+const (
+	minMTU = 576
+	maxMTU = 65535
+)
+
+// Headers without options before a TCP segment: IPv4 20 (RFC 791), IPv6 40
+// (RFC 8200), TCP 20 bytes (RFC 9293).
+const (
+	headers4 = 20 + 20
+	headers6 = 40 + 20
+)
+
+// digest names a desired state. It is part of the comment of every rule of
+// ours, so that a table tells which state it is.
+func (d Desired) digest() string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
+		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
+	if d.Policy.Denies() {
+		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.Unsynced, d.OtherSites))
+	}
+	if len(d.Map) > 0 {
+		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))
+	}
+	if d.CountTransit {
+		sum = sha256.Sum256(fmt.Append(sum[:], "transit 4"))
+	}
+	for _, e := range d.Expiries {
+		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))
+	}
+	return fmt.Sprintf("%x", sum[:6])
+}
+
+// tableVersion changes whenever the same desired state is made into other rules.
+const tableVersion = "9"
+
+// rejectChain counts and rejects the packets whose source may not enter the overlay.
+const rejectChain = "reject-source"
+
+// commentPrefix begins the comment of every rule of ours.
+const commentPrefix = "planetmesh "
+
+// comment is that of rule n out of the given number.
+func comment(digest string, n, of int) string {
+	return fmt.Sprintf("%s%s %d/%d", commentPrefix, digest, n, of)
+}
+
+// Uplink is an interface through which peers are reached, with one of its addresses.
+type Uplink struct {
+	Name  string
+	Index int
+	Addr  netip.Addr
+}
+
+// Port is a port on which this host receives packets.
+type Port struct {
+	Number uint16
+	TCP    bool
+	// Sends says that this host also sends the first packet from the port, as it does to its peers.
+	Sends bool
+	// Any says that the port is of use if it is open on any interface, and not only if it is open on all.
+	Any bool
+}
+
+// Finding is a foreign firewall chain that drops packets which are forwarded
+// into or out of the overlay, or those of a Port.
+type Finding struct {
+	// Family and Table are the nftables names, as in `nft list table`.
+	// For rules of the old iptables kernel interface the family is
+	// "iptables-legacy" or "ip6tables-legacy".
+	Family, Table string
+	// Chain is the base chain.
+	Chain string
+	// Certain is false if some rule accepts a part of the packets, or may
+	// do so, or if the rules could not be read.
+	Certain bool
+	// Certain4 and Certain6 are Certain for one address family. Only Diagnose sets them.
+	Certain4, Certain6 bool
+	// Why is one line for people.
+	Why string
+	// Fix is the exact command to type in a shell.
+	Fix string
+}
+
+// String is one line that names the chain, the reason and the fix.
+func (f Finding) String() string {
+	return fmt.Sprintf("%s %s %s: %s; fix: %s", f.Family, f.Table, f.Chain, f.Why, f.Fix)
+}
+
+// checkLink refuses what cannot be an interface name, before it gets into rules
+// and commands.
+func checkLink(link string) error {
+	if link == "" || len(link) > 15 || link == "." || link == ".." ||
+		strings.ContainsFunc(link, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune("/:\"'\\*$`;&|<>(){}", r) }) {
+		return fmt.Errorf("link %q: not an interface name that can stand in a rule", link)
+	}
+	return nil
+}

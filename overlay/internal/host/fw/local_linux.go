@@ -1,0 +1,47 @@
+package fw
+
+import (
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+)
+
+// localAddresses relates the addresses that an ACL names to those that packets have inside the site, before NAT.
+// The zero value translates nothing.
+type localAddresses struct {
+	mapping    netmap.Table
+	source     netip.Addr // of the containers, in the mesh
+	containers []netip.Prefix
+}
+
+// of returns the addresses that the hosts of a prefix of the mesh have before and after the mapping.
+func (l localAddresses) of(p netip.Prefix) []netip.Prefix {
+	if !p.IsValid() || len(l.mapping) == 0 {
+		return []netip.Prefix{p}
+	}
+	var lans, mapped []netip.Prefix
+	for _, e := range l.mapping {
+		lans = append(lans, e.LAN)
+	}
+	for _, e := range l.mapping.Within(p) {
+		mapped = append(mapped, e.LAN)
+	}
+	return append(cidr.Subtract(p, lans), mapped...)
+}
+
+// sourcesOf is of for the senders of a prefix, which may include the containers.
+func (l localAddresses) sourcesOf(p netip.Prefix) []netip.Prefix {
+	if p.Contains(l.source) {
+		return append(l.of(p), l.containers...)
+	}
+	return l.of(p)
+}
+
+// inMesh returns the address that a local host has in the mesh.
+func (l localAddresses) inMesh(addr netip.Addr) netip.Addr {
+	if cidr.CoveredBy(cidr.Host(addr), l.containers) {
+		return l.source
+	}
+	return l.mapping.ToMesh(addr)
+}

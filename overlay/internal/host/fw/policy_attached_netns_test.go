@@ -1,0 +1,90 @@
+//go:build integration && linux
+
+package fw
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"sync"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+)
+
+// observer has the hits by line, and the line that has denied each flow.
+type observer struct {
+	hits   map[int]uint64
+	denied sync.Map
+}
+
+func (o *observer) Hit(r policy.Rule, packets uint64)   { o.hits[r.Line] += packets }
+func (o *observer) Denied(c policy.Flow, r policy.Rule) { o.denied.Store(c, r.Line) }
+
+func TestACLAppliesToAttachedPeersAndCountsEachLine(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	phone, gateway := newPeer(t, "wg0"), new(peer)
+	sh(t, "ip addr add 10.66.0.1/24 dev wg0; echo 1 > /proc/sys/net/ipv4/conf/wg0/forwarding")
+	phone.sh(t, "ip addr add 10.66.0.7/24 dev e0; ip route add default via 10.66.0.1")
+	f, err := Open(Config{Link: "pm0", LogDrops: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	go func() { _ = f.WatchDrops(ctx, func() {}) }() // it fails when ctx ends
+	p, seen := netip.MustParsePrefix, &observer{hits: make(map[int]uint64)}
+	d := Desired{
+		Attached: []Attached{{Link: "wg0", MTU: 1400}}, OtherSites: []netip.Prefix{p("192.168.20.0/24")},
+		Map: netmap.Table{{LAN: p("192.168.10.0/24"), Mesh: p("10.200.7.0/24")}},
+		Policy: mustFilter(t, `allow from 10.66.0.7 to 10.200.7.2 tcp 443
+			allow from 192.168.0.0/16 to 10.66.0.7 tcp 23
+			allow from 10.200.7.2 to 10.66.0.7 tcp 80
+			allow from site:here to any tcp 81
+			allow from site:far to any tcp 82
+			allow from site:gone to any tcp 82-83
+			deny from any to any`),
+	}
+	d.Policy.Observer = seen
+	mustApply(t, f, d)
+	for _, tt := range []struct {
+		from, to *peer
+		address  string
+		allowed  bool
+	}{
+		{phone, lan, "192.168.10.2:443", true},
+		{phone, lan, "192.168.10.2:22", false},
+		{phone, gateway, "10.66.0.1:22", false},
+		{phone, gateway, "10.66.0.1:81", true},
+		{phone, far, "192.168.20.2:22", true}, // the other site decides
+		{lan, phone, "10.66.0.7:80", true},
+		{lan, phone, "10.66.0.7:23", false}, // the rules see its address in the mesh
+		{gateway, phone, "10.66.0.7:22", false},
+		{gateway, phone, "10.66.0.7:81", true},
+		{far, phone, "10.66.0.7:82", true},
+		{far, phone, "10.66.0.7:83", false},
+		{far, phone, "10.66.0.7:81", false},
+		{lan, gateway, "192.168.10.1:22", true},
+	} {
+		if _, _, err := connect(t, tt.from, tt.to, tt.address); (err == nil) != tt.allowed {
+			t.Errorf("%+v: %v", tt, err)
+		}
+	}
+	d.MTU = 1400 // replaces the table
+	if mustApply(t, f, d); f.CountHits() != nil || seen.hits[7] < 6 {
+		t.Errorf("hits %v, want 6 or more for the last line", seen.hits)
+	}
+	if delete(seen.hits, 7); !maps.Equal(seen.hits, map[int]uint64{1: 1, 3: 1, 4: 2, 5: 1}) {
+		t.Errorf("hits %v", seen.hits)
+	}
+	testwait.True(t, "the report of a denial", func() bool {
+		line, _ := seen.denied.Load(policy.Flow{From: netip.MustParseAddr("10.66.0.7"), To: netip.MustParseAddr("10.200.7.2"), Protocol: policy.TCP, Port: 22})
+		return line == 7
+	})
+}

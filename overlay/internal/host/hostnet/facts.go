@@ -1,0 +1,429 @@
+package hostnet
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+)
+
+// Facts is an immutable snapshot of the host's network state; its methods are pure functions of it.
+type Facts struct {
+	// Interfaces in the order of their index.
+	Interfaces []Interface
+	// Routes of the main table that are not ours, of both families.
+	Routes RouteTable
+	// ByRule are default routes for packets from one address of this host, their
+	// Source, in tables that policy routing leads to.
+	ByRule []HostRoute
+	// Bypass holds the installed bypass routes, see [Host.SetBypass].
+	Bypass []BypassRoute
+	// LAN are our routes through hosts of LANs. They collide with nothing.
+	LAN []HostRoute
+	// IPv6 is false if the host has no IPv6 or has it switched off, for all
+	// interfaces or for the overlay interface.
+	IPv6 bool
+	// Distance is that of Config.
+	Distance uint8
+}
+
+// Interface is a network interface of the host.
+type Interface struct {
+	Name  string
+	Index int
+	// Up says that the interface is switched on; Running that it has a carrier
+	// as well.
+	Up, Running bool
+	// MTU in bytes.
+	MTU int
+	// Reach says what kind of network is behind it.
+	Reach Reach
+	// Virtual says whether containers or virtual machines are behind it.
+	Virtual Virtual
+	// Loopback and Ours mark the loopback and the overlay interface.
+	Loopback, Ours bool
+	// Addresses in the kernel's order.
+	Addresses []Address
+}
+
+// Address is an address of an interface.
+type Address struct {
+	// Prefix is the address with the length of its network.
+	Prefix netip.Prefix
+	// Tentative addresses are not usable yet, or never because another host
+	// has them; Deprecated ones should start nothing new; Temporary ones
+	// change every few hours (RFC 8981).
+	Tentative, Deprecated, Temporary bool
+}
+
+// usable reports whether other hosts can be told this address.
+func (a Address) usable() bool {
+	ip := a.Prefix.Addr()
+	return ip.IsGlobalUnicast() && !a.Tentative && !a.Deprecated
+}
+
+// Kernel constants of rtnetlink.h that matter to readers of a HostRoute.
+const (
+	// ProtocolKernel is RTPROT_KERNEL: the kernel made the route itself, as
+	// it does for the network of an address.
+	ProtocolKernel = 2
+	// ScopeUniverse is RT_SCOPE_UNIVERSE, which IPv6 routes always have.
+	ScopeUniverse = 0
+	// ScopeLink is RT_SCOPE_LINK: on a network that the host is plugged into.
+	ScopeLink = 253
+	// ScopeHost is RT_SCOPE_HOST: the host itself.
+	ScopeHost = 254
+)
+
+// HostRoute is a route of the main table that is not ours.
+type HostRoute struct {
+	// Prefix is the destination; length 0 is a default route.
+	Prefix netip.Prefix
+	// Interface is the outgoing interface, "" if the route has none. A route with
+	// several next hops is there once for each.
+	Interface string
+	// NextHop is the gateway, the zero value if the route has none.
+	NextHop netip.Addr
+	// Source is the address that packets of this host leave from, if the route
+	// says so; MTU that of the path, in bytes, likewise.
+	Source netip.Addr
+	MTU    int
+	// Metric, Protocol and Scope are the kernel's numbers.
+	Metric, Protocol, Scope int
+}
+
+// String is like a line of `ip route`.
+func (r HostRoute) String() string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%v", r.Prefix)
+	if r.NextHop.IsValid() {
+		fmt.Fprintf(&b, " via %v", r.NextHop)
+	}
+	if r.Interface != "" {
+		fmt.Fprintf(&b, " dev %s", r.Interface)
+	}
+	fmt.Fprintf(&b, " proto %s", protocolName(r.Protocol))
+	return b.String()
+}
+
+func protocolName(p int) string {
+	switch p {
+	case 1:
+		return "redirect"
+	case ProtocolKernel:
+		return "kernel"
+	case 3:
+		return "boot"
+	case 4:
+		return "static"
+	case 9:
+		return "ra"
+	case 12:
+		return "bird"
+	case 16:
+		return "dhcp"
+	case RouteProtocol:
+		return "planetmesh"
+	case 186:
+		return "bgp"
+	case 188:
+		return "ospf"
+	}
+	return fmt.Sprint(p)
+}
+
+// isStatic reports whether a protocol is that of routes which an operator adds: RTPROT_BOOT or RTPROT_STATIC.
+func isStatic(protocol int) bool { return protocol == 3 || protocol == 4 }
+
+// isDynamic reports whether a protocol is that of a routing daemon: zebra, BIRD, Babel, or one of FRRouting's
+// (include/uapi/linux/rtnetlink.h, and iproute2's rt_protos).
+func isDynamic(protocol int) bool {
+	return protocol == 11 || protocol == 12 || protocol == 42 || protocol >= 186 && protocol <= 198
+}
+
+// Collision returns what on this host a route for p through the overlay would
+// collide with: a network of an address of this host that is p or has p inside,
+// a next hop inside p that no longer route leads to, or a route for exactly p
+// whose metric is not above ours. Networks and routes inside p do not
+// collide: the longest prefix wins, so they stay as they are. Default routes,
+// shorter routes and backup routes do not collide either, nor do the overlay's
+// own addresses, nor the routes of routing daemons (see Preferred).
+func (f Facts) Collision(p netip.Prefix) (HostRoute, bool) {
+	if r, ok := f.occupied(p); ok {
+		return r, true
+	}
+	return f.rival(p, func(r HostRoute) bool { return !isDynamic(r.Protocol) })
+}
+
+// Preferred returns the route of a routing daemon for exactly p that the kernel prefers to one through the overlay.
+func (f Facts) Preferred(p netip.Prefix) (HostRoute, bool) {
+	return f.rival(p, func(r HostRoute) bool { return isDynamic(r.Protocol) })
+}
+
+// Learned returns up to limit destinations within p that a routing daemon has a route to, outside of the overlay and
+// not within each other. Its blackhole and unreachable routes do not count.
+func (f Facts) Learned(p netip.Prefix, limit int) (found []netip.Prefix) {
+	for r := range f.Routes.Within(p) {
+		if !isDynamic(r.Protocol) || len(found) > 0 && cidr.Covers(found[len(found)-1], r.Prefix) {
+			continue
+		}
+		if i, ok := f.Interface(r.Interface); ok && !i.Ours && !i.Loopback {
+			if found = append(found, r.Prefix); len(found) == limit {
+				break
+			}
+		}
+	}
+	return found
+}
+
+// rival returns the best route of some kind for exactly p, if it wins over ours.
+func (f Facts) rival(p netip.Prefix, kind func(HostRoute) bool) (HostRoute, bool) {
+	for _, r := range f.Routes.to(p.Masked()) {
+		if r.Metric <= overlayMetric(f.Distance) && r.Protocol != ProtocolKernel && isSpecific(r) && kind(r) {
+			return r, true
+		}
+	}
+	return HostRoute{}, false
+}
+
+// widest is the length of the shortest prefix that leads to a particular network. Shorter ones, such as the 0.0.0.0/1
+// of VPN clients and 2000::/3, stand for a default route.
+const widest = 8
+
+// NeedsGuard reports whether packets for p would follow a default route if p had no route of its own, and whether a
+// Guard may stop them without cutting this host off from a network or a router.
+func (f Facts) NeedsGuard(p netip.Prefix) bool {
+	for r := range f.Routes.Covering(p) {
+		if bits := r.Prefix.Bits(); bits < p.Bits() && bits >= widest && !f.ours(r.Interface) {
+			return false
+		}
+	}
+	_, occupied := f.occupied(p)
+	return !occupied
+}
+
+// occupied is the part of Collision that is about connected networks and next hops.
+func (f Facts) occupied(p netip.Prefix) (HostRoute, bool) {
+	if !p.IsValid() {
+		return HostRoute{}, false
+	}
+	p = p.Masked()
+	for _, i := range f.Interfaces {
+		if i.Ours {
+			continue
+		}
+		for _, a := range i.Addresses {
+			if a.collides(p, i.Up) {
+				return HostRoute{Prefix: a.Prefix.Masked(), Interface: i.Name, Protocol: ProtocolKernel, Scope: ScopeLink}, true
+			}
+		}
+	}
+	for r := range f.Routes.Covering(p) {
+		if r.Protocol == ProtocolKernel && isSpecific(r) && !f.ours(r.Interface) {
+			return r, true
+		}
+	}
+	for r := range f.Routes.hops() {
+		if p.Contains(r.NextHop) && !isDynamic(r.Protocol) && !f.ours(r.Interface) && !f.HasLongerRoute(r.NextHop, p) {
+			return r, true
+		}
+	}
+	return HostRoute{}, false
+}
+
+// collides is Collision for a route. A guest takes nothing from the LAN whose address
+// it has, unless that is the address of this host or of a router that it uses.
+func (f Facts) collides(r Route) (HostRoute, bool) {
+	with, ok := f.Collision(r.Prefix)
+	if !ok || !r.Guest {
+		return with, ok
+	}
+	guest := r.Prefix.Addr()
+	for _, i := range f.Interfaces {
+		if slices.ContainsFunc(i.Addresses, func(a Address) bool { return !i.Ours && a.Prefix.Addr() == guest }) {
+			return with, true
+		}
+	}
+	for h := range f.Routes.hops() {
+		if h.NextHop == guest && !f.ours(h.Interface) {
+			return h, true
+		}
+	}
+	for _, h := range f.Routes.to(r.Prefix) {
+		if h.Metric <= overlayMetric(f.Distance) && !isDynamic(h.Protocol) && !f.ours(h.Interface) {
+			return h, true
+		}
+	}
+	return HostRoute{}, false
+}
+
+func (a Address) collides(p netip.Prefix, up bool) bool {
+	if a.Prefix.Addr().IsLinkLocalUnicast() || a.Prefix.Bits() > p.Bits() {
+		return false
+	}
+	return p.Contains(a.Prefix.Addr()) || up && p.Overlaps(a.Prefix)
+}
+
+// isSpecific is false for default, link-local and multicast routes.
+func isSpecific(r HostRoute) bool {
+	return r.Prefix.Bits() > 0 && !r.Prefix.Addr().IsLinkLocalUnicast() && !r.Prefix.Addr().IsMulticast()
+}
+
+// Keeps reports whether packets for addr bypass the overlay even if all of p is routed into it: a
+// longer route of this host, or a bypass route for the mesh's own packets, leads to addr.
+func (f Facts) Keeps(addr netip.Addr, p netip.Prefix) bool {
+	return f.HasBypass(addr) || f.HasLongerRoute(addr, p)
+}
+
+// HasLongerRoute reports whether a route of this host that is longer than p leads to addr.
+func (f Facts) HasLongerRoute(addr netip.Addr, p netip.Prefix) bool {
+	longer := func(q netip.Prefix) bool { return q.Bits() > p.Bits() && q.Masked().Contains(addr) }
+	for r := range f.Routes.Covering(cidr.Host(addr)) {
+		if longer(r.Prefix) && !f.ours(r.Interface) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(f.Interfaces, func(i Interface) bool {
+		return i.Up && !i.Ours && slices.ContainsFunc(i.Addresses, func(a Address) bool { return longer(a.Prefix) })
+	})
+}
+
+func (f Facts) ours(name string) bool {
+	i, ok := f.Interface(name)
+	return ok && i.Ours
+}
+
+// Interface returns the interface of that name.
+func (f Facts) Interface(name string) (Interface, bool) {
+	i := slices.IndexFunc(f.Interfaces, func(i Interface) bool { return i.Name == name })
+	if i < 0 {
+		return Interface{}, false
+	}
+	return f.Interfaces[i], true
+}
+
+// InterfaceFor returns the interfaces behind which the addresses of p are, in
+// the order of their index: those with a network that overlaps p, and the one
+// that the best route to all of p, or a route to a part of it, leads to.
+// Default routes do not count, nor do the loopback and the overlay interface.
+func (f Facts) InterfaceFor(p netip.Prefix) []Interface {
+	if !p.IsValid() {
+		return nil
+	}
+	p = p.Masked()
+	names := make(map[string]bool)
+	for _, i := range f.Interfaces {
+		if slices.ContainsFunc(i.Addresses, func(a Address) bool {
+			return !a.Prefix.Addr().IsLinkLocalUnicast() && p.Overlaps(a.Prefix.Masked())
+		}) {
+			names[i.Name] = true
+		}
+	}
+	covering := -1
+	for _, link := range f.Routes.linksInside(p) {
+		names[link] = true
+	}
+	routes := append(slices.Collect(f.Routes.Covering(p)), f.LAN...)
+	for _, r := range routes {
+		switch bits := r.Prefix.Bits(); {
+		case bits == 0 || !p.Overlaps(r.Prefix):
+		case bits > p.Bits():
+			names[r.Interface] = true
+		default:
+			covering = max(covering, bits)
+		}
+	}
+	for _, r := range routes {
+		if r.Prefix.Bits() == covering && p.Overlaps(r.Prefix) {
+			names[r.Interface] = true
+		}
+	}
+	var found []Interface
+	for _, i := range f.Interfaces {
+		if names[i.Name] && !i.Ours && !i.Loopback {
+			found = append(found, i)
+		}
+	}
+	return found
+}
+
+// OnLink returns the interface with the smallest network that has addr in it,
+// of those that are up; the loopback and the overlay interface do not count.
+// It is an *OnLinkError, without a prefix, if there is none or if addr is an
+// address of this host itself.
+func (f Facts) OnLink(addr netip.Addr) (Interface, error) {
+	var found Interface
+	bits := -1
+	for _, i := range f.Interfaces {
+		for _, a := range i.Addresses {
+			switch {
+			case a.Prefix.Addr() == addr:
+				return Interface{}, &OnLinkError{LANRoute: LANRoute{Via: addr}, Own: true}
+			case i.Ours || i.Loopback || !i.Up || !a.Prefix.Masked().Contains(addr):
+			case a.Prefix.Bits() > bits:
+				found, bits = i, a.Prefix.Bits()
+			}
+		}
+	}
+	if bits < 0 {
+		return Interface{}, &OnLinkError{LANRoute: LANRoute{Via: addr}}
+	}
+	return found, nil
+}
+
+// CheckLAN reports whether a route through a host of a LAN can be made on this
+// host: a *CollisionError or an *OnLinkError if not.
+func (f Facts) CheckLAN(r LANRoute) (Interface, error) {
+	if with, collides := f.Collision(r.Prefix); collides {
+		return Interface{}, &CollisionError{Prefix: r.Prefix, With: with}
+	}
+	i, err := f.OnLink(r.Via)
+	if e, ok := errors.AsType[*OnLinkError](err); ok {
+		e.LANRoute = r
+	}
+	return i, err
+}
+
+// Candidates returns the local addresses at which other gateways may reach this
+// host: those of interfaces that are up, without loopback, link-local,
+// tentative and deprecated ones and without those of the overlay interface.
+// Those of better Reach come first, temporary ones last.
+func (f Facts) Candidates() []netip.Addr {
+	f.Interfaces = byReach(f.Interfaces)
+	var found []netip.Addr
+	for _, a := range f.usable() {
+		if !slices.Contains(found, a.Prefix.Addr()) {
+			found = append(found, a.Prefix.Addr())
+		}
+	}
+	return found
+}
+
+// usable returns the usable addresses of all interfaces that are up, except the
+// overlay interface; temporary ones last.
+func (f Facts) usable() []Address {
+	var found []Address
+	for _, i := range f.Interfaces {
+		if i.Ours || !i.Up {
+			continue
+		}
+		for _, a := range i.Addresses {
+			if a.usable() {
+				found = append(found, a)
+			}
+		}
+	}
+	slices.SortStableFunc(found, func(a, b Address) int { return cmp.Compare(btoi(a.Temporary), btoi(b.Temporary)) })
+	return found
+}
+
+func btoi(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
+}

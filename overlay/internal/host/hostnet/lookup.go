@@ -1,0 +1,58 @@
+package hostnet
+
+import (
+	"net"
+	"net/netip"
+	"strconv"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+)
+
+// Neighbour is an entry of the ARP or NDP cache.
+type Neighbour struct {
+	Addr      netip.Addr
+	Interface string
+	// Failed says that the host has not answered the last requests for its link-layer address.
+	Failed bool
+	// Static says that an administrator has set MAC.
+	Static bool
+	MAC    MAC
+}
+
+// InjectorPrefix begins the names of the TAP interfaces that inject packets.
+const InjectorPrefix = "pmprobe"
+
+// MAC is an Ethernet address.
+type MAC [6]byte
+
+func (m MAC) String() string { return net.HardwareAddr(m[:]).String() }
+
+// DeleteCommand returns the command that deletes the route, or "" for the route to a connected network and for one
+// that a routing daemon would install again.
+func (r HostRoute) DeleteCommand() string {
+	if !isStatic(r.Protocol) || r.Prefix.Bits() == 0 {
+		return ""
+	}
+	words := []string{"ip", "route", "del", r.Prefix.String()}
+	if r.NextHop.IsValid() && r.NextHop.Is4() == r.Prefix.Addr().Is4() {
+		words = append(words, "via", r.NextHop.String())
+	}
+	if r.Interface != "" {
+		words = append(words, "dev", r.Interface)
+	}
+	if r.Metric != 0 {
+		words = append(words, "metric", strconv.Itoa(r.Metric))
+	}
+	return finding.Command(append(words, "proto", protocolName(r.Protocol))...)
+}
+
+// Overrides returns the longest route of this host to addr that wins over a route for p through the overlay.
+func (f Facts) Overrides(addr netip.Addr, p netip.Prefix) (HostRoute, bool) {
+	for r := range f.Routes.Covering(cidr.Host(addr)) {
+		if bits := r.Prefix.Bits(); (bits > p.Bits() || bits == p.Bits() && r.Metric <= overlayMetric(f.Distance)) && !f.ours(r.Interface) {
+			return r, true
+		}
+	}
+	return HostRoute{}, false
+}

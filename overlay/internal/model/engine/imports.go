@@ -1,0 +1,76 @@
+package engine
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+)
+
+// Import is overlay.Import.
+type Import struct {
+	Prefix netip.Prefix
+	From   string
+}
+
+// ImportFilter says which prefixes of other sites this gateway routes into the mesh. The zero value accepts all.
+type ImportFilter struct {
+	// Accept is the operator's list. If it is not empty, it decides alone.
+	Accept []Import
+	// Founder is the name that Import.From has for the organisation with the empty name.
+	Founder string
+	// Strict refuses the prefixes that have a Risk.
+	Strict bool
+	// Resolvers are the DNS servers of this host.
+	Resolvers []netip.Addr
+}
+
+// Risk says why a route for p may capture traffic that is not meant for the mesh, or returns "". A prefix has no risk
+// once the operator has written an accept list.
+func (f ImportFilter) Risk(p netip.Prefix) string {
+	switch i := slices.IndexFunc(f.Resolvers, p.Contains); {
+	case len(f.Accept) > 0:
+	case i >= 0:
+		return fmt.Sprintf("contains %v, a DNS server of this host", f.Resolvers[i])
+	case !cidr.CoveredBy(p, site.Private):
+		return "is a public prefix"
+	}
+	return ""
+}
+
+// refusal says why a route of an organisation is not imported, or returns "".
+func (f ImportFilter) refusal(org string, p netip.Prefix) string {
+	switch {
+	case f.Strict && f.Risk(p) != "":
+		return fmt.Sprintf("it %s, which strict imports only with an accept list", f.Risk(p))
+	case len(f.Accept) == 0 || f.lists(org, p):
+		return ""
+	case slices.ContainsFunc(f.Accept, func(i Import) bool { return within(p, i.Prefix) }):
+		return "the accept list has it only from another organisation"
+	}
+	return "not within the accept list"
+}
+
+// lists reports whether an entry of the accept list covers a route of an organisation.
+func (f ImportFilter) lists(org string, p netip.Prefix) bool {
+	return slices.ContainsFunc(f.Accept, func(i Import) bool { return within(p, i.Prefix) && f.names(i, org) })
+}
+
+func (f ImportFilter) names(i Import, org string) bool {
+	return i.From == "" || i.From == org || org == "" && i.From == f.Founder
+}
+
+// AppendAccepted appends to out the parts of an organisation's grant that the filter accepts.
+func (f ImportFilter) AppendAccepted(out []netip.Prefix, org string, grant netip.Prefix) []netip.Prefix {
+	if f.refusal(org, grant) == "" {
+		return append(out, grant)
+	}
+	for _, i := range f.Accept {
+		if within(i.Prefix, grant) && f.names(i, org) {
+			out = append(out, i.Prefix)
+		}
+	}
+	return out
+}

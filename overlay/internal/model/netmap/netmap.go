@@ -1,0 +1,115 @@
+// Package netmap maps the prefixes of a site's LANs 1:1 to other prefixes in the mesh, so that sites with the same
+// subnet can join (docs/overlapping-lans.md). It is pure: package fw translates the packets.
+package netmap
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+)
+
+// MaxEntries is the size limit of a Table: as many prefixes as a record announces.
+const MaxEntries = 64
+
+// Entry maps each address of LAN to the one with the same host bits in Mesh.
+type Entry struct{ LAN, Mesh netip.Prefix }
+
+// Table is the entries of a gateway. The zero value maps nothing.
+type Table []Entry
+
+// Validate reports all entries that are not 1:1.
+func (t Table) Validate() error {
+	if len(t) > MaxEntries {
+		return fmt.Errorf("map: %d entries, want at most %d", len(t), MaxEntries)
+	}
+	var errs []error
+	for i, e := range t {
+		if err := t[:i].CheckNext(e); err != nil {
+			errs = append(errs, fmt.Errorf("map %v to %v: %w", e.LAN, e.Mesh, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// CheckNext says why e cannot be added to t.
+func (t Table) CheckNext(e Entry) error {
+	for _, p := range []netip.Prefix{e.LAN, e.Mesh} {
+		if !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() {
+			return fmt.Errorf("%v is not a prefix without host bits", p)
+		}
+		for _, other := range t {
+			if p.Overlaps(other.LAN) || p.Overlaps(other.Mesh) {
+				return fmt.Errorf("%v overlaps the entry for %v", p, other.LAN)
+			}
+		}
+	}
+	switch {
+	case e.LAN.Bits() != e.Mesh.Bits() || e.LAN.Addr().Is4() != e.Mesh.Addr().Is4():
+		return errors.New("the prefixes differ in length or address family")
+	case e.LAN == e.Mesh:
+		return errors.New("the prefixes are equal")
+	}
+	return nil
+}
+
+// ToMesh returns the address that a host of a LAN has in the mesh. Other addresses stay as they are.
+func (t Table) ToMesh(a netip.Addr) netip.Addr {
+	for _, e := range t {
+		if e.LAN.Contains(a) {
+			return move(a, e.Mesh)
+		}
+	}
+	return a
+}
+
+// ToLAN is the inverse of ToMesh.
+func (t Table) ToLAN(a netip.Addr) netip.Addr {
+	for _, e := range t {
+		if e.Mesh.Contains(a) {
+			return move(a, e.LAN)
+		}
+	}
+	return a
+}
+
+// Within returns the parts of the entries whose mesh side lies within one of prefixes, which must not overlap.
+func (t Table) Within(prefixes ...netip.Prefix) (parts Table) {
+	for _, e := range t {
+		for _, p := range prefixes {
+			if cidr.Covers(p, e.Mesh) {
+				parts = append(parts, e)
+			} else if cidr.Covers(e.Mesh, p) {
+				parts = append(parts, Entry{LAN: netip.PrefixFrom(move(p.Addr(), e.LAN), p.Bits()), Mesh: p})
+			}
+		}
+	}
+	return parts
+}
+
+// OnHost returns what prefixes of the mesh are behind the gateway: the LAN side of their mapped parts, and those that
+// are not wholly mapped.
+func (t Table) OnHost(prefixes []netip.Prefix) (out []netip.Prefix) {
+	for _, p := range prefixes {
+		parts := t.Within(p)
+		for _, e := range parts {
+			out = append(out, e.LAN)
+		}
+		if len(parts) == 0 || parts[0].Mesh != p {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// move returns the address in p with the host bits of a.
+func move(a netip.Addr, p netip.Prefix) netip.Addr {
+	b, network := a.AsSlice(), p.Addr().AsSlice()
+	for i := range b {
+		host := byte(0xff) >> min(max(p.Bits()-8*i, 0), 8)
+		b[i] = network[i] | b[i]&host
+	}
+	moved, _ := netip.AddrFromSlice(b)
+	return moved
+}

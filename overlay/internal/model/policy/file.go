@@ -1,0 +1,229 @@
+package policy
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+)
+
+// File is a parsed policy.
+//
+// An issuer signs a File in the syntax of 0.3.0, so that every release enforces the same rules. All newer syntax is in comments:
+//
+//	#> group web = site:a, site:b
+//	allow from site:a to any tcp 443 #=
+//	allow from site:b to any tcp 443 #=
+//	#> allow from group:web to any tcp 443
+//
+//	#= sites: planet/a uni/b
+type File struct {
+	Name, Text string
+	Rules      []Rule
+	Tests      []Rule            // Allow is the expected verdict
+	Sites      map[string]string // the organisation to which the allow rules bind the name of a site
+
+	expanded string
+	groups   map[string][]Who
+	members  int // of all groups
+}
+
+// The comments of a signed text.
+const (
+	markSource    = "#> "
+	markGenerated = " #=\n"
+	markSites     = "#= sites:"
+)
+
+// maxMessages limits the errors and the warnings about one file.
+const maxMessages = 10
+
+// ParseFile reads a policy. The error has a line for each mistake, which begins with name.
+func ParseFile(name, text string) (*File, error) {
+	if len(text) > MaxText {
+		return nil, fmt.Errorf("%s: %d bytes: want %d at most", name, len(text), MaxText)
+	}
+	f := &File{Name: name, Text: text, Sites: make(map[string]string), groups: make(map[string][]Who)}
+	var errs []error
+	var expanded strings.Builder
+	n, bound := 0, make(map[string]string)
+	for line := range strings.Lines(text) {
+		n++
+		if sites, ok := strings.CutPrefix(line, markSites); ok {
+			for word := range strings.FieldsSeq(sites) {
+				if w, err := parseWho("site:" + word); err == nil {
+					bound[w.Site] = w.Organisation
+				}
+			}
+		}
+		signed, err := f.addLine(n, line)
+		if expanded.WriteString(signed); err != nil && len(errs) < maxMessages {
+			errs = append(errs, fmt.Errorf("%s:%d: %w", name, n, err))
+		}
+	}
+	if errs != nil {
+		return nil, errors.Join(errs...)
+	}
+	f.expanded = expanded.String()
+	f.Bind(func(site string) string { return bound[site] })
+	return f, nil
+}
+
+// Parse returns the rules of a policy.
+func Parse(name, text string) ([]Rule, error) {
+	f, err := ParseFile(name, text)
+	if err != nil {
+		return nil, err
+	}
+	return f.Rules, nil
+}
+
+// addLine returns the line as it is signed.
+func (f *File) addLine(n int, line string) (signed string, err error) {
+	words := wordsOf(line)
+	switch {
+	case len(words) == 0:
+		return line, nil
+	case words[0] == "group":
+		return markSource + line, f.addGroup(words)
+	case words[0] == "test":
+		f.Tests, _, err = appendRules(f.Tests, n, words[1:], f.groups)
+		return markSource + line, err
+	}
+	first := len(f.Rules)
+	var pairs []Rule
+	if f.Rules, pairs, err = appendRules(f.Rules, n, words, f.groups); err != nil {
+		return "", err
+	}
+	for i := first; i < len(f.Rules); i++ {
+		switch r := &f.Rules[i]; {
+		case r.From.Site == "" || r.From.Organisation == "":
+		case !r.Allow: // denies the name in every organisation, as 0.3.0 does
+			r.From.Organisation = ""
+		case cmp.Or(f.Sites[r.From.Site], r.From.Organisation) != r.From.Organisation:
+			return "", fmt.Errorf("an earlier line has site:%s/%s: want one organisation for a site", f.Sites[r.From.Site], r.From.Site)
+		default:
+			f.Sites[r.From.Site] = r.From.Organisation
+		}
+	}
+	if !isNewSyntax(words[2]) && !isNewSyntax(words[4]) {
+		return line, nil
+	}
+	var out strings.Builder
+	for _, r := range pairs {
+		out.WriteString(strings.Join(append([]string{words[0], "from", r.From.plain(), "to", r.To.plain()}, words[5:]...), " ") + markGenerated)
+		if out.Len() > MaxText {
+			return "", errTooLong
+		}
+	}
+	return out.String() + markSource + line, nil
+}
+
+var errTooLong = fmt.Errorf("want %d bytes at most after the groups are expanded", MaxText)
+
+func isNewSyntax(word string) bool {
+	return strings.HasPrefix(word, "group:") || strings.HasPrefix(word, "site:") && strings.Contains(word, "/")
+}
+
+func (f *File) addGroup(words []string) error {
+	if len(words) < 4 || words[2] != "=" || wire.CheckName(words[1]) != nil {
+		return fmt.Errorf("%.60q: want group NAME = MEMBER, MEMBER", strings.Join(words, " "))
+	}
+	if f.groups[words[1]] != nil {
+		return fmt.Errorf("group %s is defined twice: want one line for it", words[1])
+	}
+	var group []Who
+	for word := range strings.FieldsSeq(strings.ReplaceAll(strings.Join(words[3:], " "), ",", " ")) {
+		members, err := parseMembers(word, f.groups)
+		if err != nil {
+			return err
+		}
+		if f.members += len(members); f.members > MaxRules {
+			return fmt.Errorf("want %d members at most in all groups together", MaxRules)
+		}
+		group = append(group, members...)
+	}
+	if f.groups[words[1]] = group; group == nil {
+		return fmt.Errorf("group %s is empty: want a member", words[1])
+	}
+	return nil
+}
+
+// Bind limits each site of an allow rule to the organisation that owner returns, unless the file names an organisation.
+// owner returns "" to leave a site unbound.
+func (f *File) Bind(owner func(site string) string) {
+	for i, r := range f.Rules {
+		if site := r.From.Site; r.Allow && site != "" {
+			if organisation := cmp.Or(f.Sites[site], owner(site)); organisation != "" {
+				f.Sites[site], f.Rules[i].From.Organisation = organisation, organisation
+			}
+		}
+	}
+}
+
+// Signed returns the text that an issuer signs.
+func (f *File) Signed() (string, error) {
+	text := f.expanded
+	if len(f.Sites) > 0 {
+		words := []string{markSites}
+		for _, site := range slices.Sorted(maps.Keys(f.Sites)) {
+			words = append(words, f.Sites[site]+"/"+site)
+		}
+		text += "\n" + strings.Join(words, " ") + "\n"
+	}
+	if len(text) > MaxText {
+		return "", fmt.Errorf("%s: %w", f.Name, errTooLong)
+	}
+	return text, nil
+}
+
+// ParseSigned is the inverse of Signed. If the text was edited since, as on an issuer of 0.3.0, its comments no longer
+// describe its rules, and ParseSigned returns the text as it is.
+func ParseSigned(name, signed string) (*File, error) {
+	plain, err := ParseFile(name, signed)
+	if err != nil {
+		return nil, err
+	}
+	body := signed
+	if i := strings.LastIndex(signed, "\n"+markSites); i >= 0 {
+		body = signed[:i]
+	}
+	var source strings.Builder
+	for line := range strings.Lines(body) {
+		if text, ok := strings.CutPrefix(line, markSource); ok || !strings.HasSuffix(line, markGenerated) {
+			source.WriteString(text)
+		}
+	}
+	if f, err := ParseFile(name, source.String()); err == nil {
+		f.Bind(func(site string) string { return plain.Sites[site] })
+		if again, _ := f.Signed(); again == signed {
+			return f, nil
+		}
+	}
+	return plain, nil
+}
+
+// ParseLocal reads the local rules of a gateway of an organisation. They have no Line: their Text has their number.
+// In an allow rule, a site without an organisation is a site of the gateway's organisation.
+func ParseLocal(organisation string, lines []string) (rules []Rule, err error) {
+	for i, line := range lines {
+		first := len(rules)
+		if rules, _, err = appendRules(rules, 0, wordsOf(line), nil); err == nil && strings.Contains(strings.TrimSpace(line), "\n") {
+			err = errors.New("several lines: want one rule")
+		}
+		if err != nil {
+			return nil, fmt.Errorf("local rule %d: %w", i+1, err)
+		}
+		for j := first; j < len(rules); j++ {
+			r := &rules[j]
+			if r.Text = fmt.Sprintf("local rule %d: %s", i+1, r.Text); r.Allow && r.From.Site != "" {
+				r.From.Organisation = cmp.Or(r.From.Organisation, organisation)
+			}
+		}
+	}
+	return rules, nil
+}

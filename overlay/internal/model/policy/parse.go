@@ -1,0 +1,213 @@
+// Package policy parses and evaluates the ACL with which an organisation says which senders may open
+// connections to its sites (docs/policy.md). It is pure.
+package policy
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+)
+
+// Limits of a policy.
+const (
+	MaxText  = 128 << 10
+	MaxRules = 2000 // each port of a list and each member of a group counts as one
+)
+
+// A gateway logs DenialBurst denied packets at once, and then DenialsPerSecond.
+const (
+	DenialsPerSecond = 1
+	DenialBurst      = 10
+)
+
+// Protocol is a number of the IANA; zero means any.
+type Protocol uint8
+
+// The protocols that have names here. ICMP stands for ICMPv6 too.
+const (
+	ICMP   Protocol = 1
+	TCP    Protocol = 6
+	UDP    Protocol = 17
+	ICMPv6 Protocol = 58
+	SCTP   Protocol = 132
+)
+
+var protocols = map[string]Protocol{"icmp": ICMP, "tcp": TCP, "udp": UDP, "sctp": SCTP}
+
+// String returns the name that rules use, or else the number.
+func (p Protocol) String() string {
+	for name, number := range protocols {
+		if number == p || number == ICMP && p == ICMPv6 {
+			return name
+		}
+	}
+	return fmt.Sprint("protocol ", uint8(p))
+}
+
+// HasPorts reports whether the header begins with two ports.
+func (p Protocol) HasPorts() bool { return p == TCP || p == UDP || p == SCTP }
+
+// ParseProtocol reads a name.
+func ParseProtocol(name string) (Protocol, error) {
+	if p, ok := protocols[strings.ToLower(name)]; ok {
+		return p, nil
+	}
+	return 0, fmt.Errorf("protocol %.40q: want tcp, udp, sctp or icmp", name)
+}
+
+// Who is one end of a rule. It has a prefix or names; the zero value means any.
+type Who struct {
+	Organisation, Site string
+	Prefix             netip.Prefix
+}
+
+// Named reports whether it is an organisation or a site.
+func (w Who) Named() bool { return w.Organisation != "" || w.Site != "" }
+
+func (w Who) name() string { return cmp.Or(w.Site, w.Organisation) }
+
+// plain returns w in the syntax of 0.3.0, which has no organisation of a site.
+func (w Who) plain() string {
+	switch {
+	case w.Site != "":
+		return "site:" + w.Site
+	case w.Organisation != "":
+		return "org:" + w.Organisation
+	case w.Prefix.IsValid():
+		return w.Prefix.String()
+	}
+	return "any"
+}
+
+// Rule is a line of a policy, or one for each combination of its sources, destinations and ranges of ports.
+type Rule struct {
+	Line      int // zero for a rule that is not of the signed policy
+	Text      string
+	Allow     bool
+	From, To  Who
+	Protocol  Protocol
+	Low, High uint16 // ports; zero: any
+	NewOnly   bool   // the rule leaves established connections alone
+}
+
+// Place names the rule in a message: "line 3" or "local rule 3".
+func (r Rule) Place() string {
+	if r.Line != 0 {
+		return fmt.Sprint("line ", r.Line)
+	}
+	place, _, _ := strings.Cut(r.Text, ":")
+	return place
+}
+
+// wordsOf returns the words of a line, without its comment.
+func wordsOf(line string) []string {
+	line, _, _ = strings.Cut(line, "#")
+	return strings.Fields(strings.ToLower(line))
+}
+
+// appendRules appends the rules of a line. pairs has a rule for each source and destination, without ports.
+func appendRules(rules []Rule, line int, words []string, groups map[string][]Who) (_, pairs []Rule, err error) {
+	r := Rule{Line: line, Text: strings.Join(words, " ")}
+	if len(words) < 5 || words[0] != "allow" && words[0] != "deny" || words[1] != "from" || words[3] != "to" {
+		return rules, nil, fmt.Errorf("%.60q: want allow|deny from WHO to WHERE [PROTOCOL [PORTS]]", r.Text)
+	}
+	r.Allow = words[0] == "allow"
+	sources, badSource := parseMembers(words[2], groups)
+	destinations, badDestination := parseMembers(words[4], groups)
+	if len(words) > 5 {
+		r.Protocol, err = ParseProtocol(words[5])
+	}
+	if err := cmp.Or(badSource, badDestination, err); err != nil {
+		return rules, nil, err
+	}
+	for _, r.From = range sources {
+		for _, to := range destinations {
+			if to.Site == "" && to.Organisation != "" {
+				return rules, nil, errors.New(`a policy is for the sites of its own organisation: want "to any" for all of them`)
+			}
+			r.To = Who{Site: to.Site, Prefix: to.Prefix}
+			if rules, err = r.appendPorts(rules, words[min(len(words), 6):]); err != nil {
+				return rules, nil, err
+			}
+			pairs = append(pairs, r)
+		}
+	}
+	return rules, pairs, nil
+}
+
+// parseMembers returns the members of a group, or else what the word stands for.
+func parseMembers(word string, groups map[string][]Who) ([]Who, error) {
+	name, ok := strings.CutPrefix(word, "group:")
+	if !ok {
+		w, err := parseWho(word)
+		return []Who{w}, err
+	}
+	if groups[name] == nil {
+		return nil, fmt.Errorf("unknown group %.40q: want a line \"group NAME = MEMBER, MEMBER\" earlier in the same policy", name)
+	}
+	return groups[name], nil
+}
+
+func parseWho(word string) (Who, error) {
+	if word == "any" {
+		return Who{}, nil
+	}
+	if name, ok := strings.CutPrefix(word, "org:"); ok && wire.CheckName(name) == nil {
+		return Who{Organisation: name}, nil
+	}
+	if name, ok := strings.CutPrefix(word, "site:"); ok {
+		if wire.CheckName(name) == nil {
+			return Who{Site: name}, nil
+		}
+		if organisation, site, _ := strings.Cut(name, "/"); wire.CheckName(organisation) == nil && wire.CheckName(site) == nil {
+			return Who{Organisation: organisation, Site: site}, nil
+		}
+	}
+	p, _ := netip.ParsePrefix(word)
+	if a, err := netip.ParseAddr(word); err == nil && a.Zone() == "" {
+		p = netip.PrefixFrom(a, a.BitLen())
+	}
+	if !p.IsValid() || p.Addr().Is4In6() {
+		return Who{}, fmt.Errorf("%.80q: want any, org:NAME, site:NAME, group:NAME, an address or a prefix", word)
+	}
+	if p != p.Masked() {
+		return Who{}, fmt.Errorf("%v has host bits: want %v, or %v alone", p, p.Masked(), p.Addr())
+	}
+	return Who{Prefix: p}, nil
+}
+
+func (r Rule) appendPorts(rules []Rule, words []string) ([]Rule, error) {
+	if len(words) > 0 && !r.Protocol.HasPorts() {
+		return rules, errors.New("icmp has no ports: want nothing after it")
+	}
+	for part := range strings.SplitSeq(strings.Join(words, " "), ",") {
+		if len(words) > 0 {
+			low, high, both := strings.Cut(part, "-")
+			if !both {
+				high = low
+			}
+			if r.Low, r.High = port(low), port(high); r.Low == 0 || r.High < r.Low {
+				return rules, fmt.Errorf("ports %.40q: want 1 to 65535, as in 22,8000-8080", part)
+			}
+		}
+		if len(rules) == MaxRules {
+			return rules, fmt.Errorf("want %d rules at most; each port of a list and each member of a group counts as one", MaxRules)
+		}
+		rules = append(rules, r)
+	}
+	return rules, nil
+}
+
+// port is zero for what is none.
+func port(text string) uint16 {
+	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 16)
+	if err != nil {
+		return 0
+	}
+	return uint16(n)
+}

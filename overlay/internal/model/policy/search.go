@@ -1,0 +1,140 @@
+package policy
+
+import (
+	"math"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+)
+
+// span is a range of addresses of one family, with both ends.
+type span struct{ first, last netip.Addr }
+
+func spanOf(p netip.Prefix) span { return span{p.Addr(), cidr.Last(p)} }
+
+// within returns the part of s in a prefix. The zero prefix has all addresses.
+func (s span) within(p netip.Prefix) (span, bool) {
+	if p.IsValid() { // all IPv4 addresses sort before all IPv6 addresses
+		if s.first.Less(p.Addr()) {
+			s.first = p.Addr()
+		}
+		if last := cidr.Last(p); last.Less(s.last) {
+			s.last = last
+		}
+	}
+	return s, !s.last.Less(s.first)
+}
+
+// without returns what is left of s beside a part of it.
+func (s span) without(part span) (rest []span) {
+	if s.first != part.first {
+		rest = append(rest, span{s.first, part.first.Prev()})
+	}
+	if s.last != part.last {
+		rest = append(rest, span{part.last.Next(), s.last})
+	}
+	return rest
+}
+
+// flowSet is all flows of one protocol between two ranges of addresses, to a range of ports.
+type flowSet struct {
+	from, to  span
+	protocol  Protocol
+	low, high uint16
+}
+
+func allFlows(from, to netip.Prefix, p Protocol) flowSet {
+	s := flowSet{from: spanOf(from), to: spanOf(to), protocol: p}
+	if p.HasPorts() {
+		s.low, s.high = 1, math.MaxUint16
+	}
+	return s
+}
+
+func (s flowSet) first() Flow { return Flow{s.from.first, s.to.first, s.protocol, s.low} }
+
+// without returns what is left of s beside a part of it.
+func (s flowSet) without(part flowSet) (rest []flowSet) {
+	for _, from := range s.from.without(part.from) {
+		rest = append(rest, flowSet{from, s.to, s.protocol, s.low, s.high})
+	}
+	for _, to := range s.to.without(part.to) {
+		rest = append(rest, flowSet{part.from, to, s.protocol, s.low, s.high})
+	}
+	if s.low != part.low {
+		rest = append(rest, flowSet{part.from, part.to, s.protocol, s.low, part.low - 1})
+	}
+	if s.high != part.high {
+		rest = append(rest, flowSet{part.from, part.to, s.protocol, part.high + 1, s.high})
+	}
+	return rest
+}
+
+// matched returns the parts of a set that a rule matches.
+func (f Filter) matched(r Rule, s flowSet) (parts []flowSet) {
+	if r.Low != 0 {
+		s.low, s.high = max(s.low, r.Low), min(s.high, r.High)
+	}
+	to, ok := s.to.within(r.To.Prefix)
+	if !ok || s.high < s.low || r.Protocol != 0 && r.Protocol != s.protocol {
+		return nil
+	}
+	sources, grouped := f.Groups[r.From]
+	if !grouped {
+		sources = []netip.Prefix{r.From.Prefix}
+	}
+	for _, p := range sources {
+		if from, ok := s.from.within(p); ok {
+			parts = append(parts, flowSet{from, to, s.protocol, s.low, s.high})
+		}
+	}
+	return parts
+}
+
+// find returns a flow of the set that gets a given verdict. It subtracts its work from steps, and gives up below zero.
+func (f Filter) find(s flowSet, allow bool, steps *int) (Flow, bool) {
+	for ; len(f.Rules) > 0; f.Rules = f.Rules[1:] {
+		if *steps--; *steps < 0 {
+			return Flow{}, false
+		}
+		parts := f.matched(f.Rules[0], s)
+		if len(parts) == 0 {
+			continue
+		}
+		if f.Rules[0].Allow == allow {
+			return parts[0].first(), true
+		}
+		for _, rest := range s.without(parts[0]) {
+			if flow, found := f.find(rest, allow, steps); found {
+				return flow, true
+			}
+		}
+		return Flow{}, false
+	}
+	return s.first(), allow
+}
+
+// AllowsPing reports whether every address of from may send ICMP to an address.
+func (f Filter) AllowsPing(from netip.Prefix, to netip.Addr) bool {
+	_, denied := f.find(allFlows(from, cidr.Host(to), ICMP), false, new(math.MaxInt))
+	return !denied
+}
+
+// AllowsAny reports whether some TCP or UDP flow between two lists of prefixes is allowed. It gives up, with false,
+// after some milliseconds of work.
+func (f Filter) AllowsAny(from, to []netip.Prefix) bool {
+	steps := maxSteps / 100
+	for _, source := range from {
+		for _, destination := range to {
+			for _, p := range []Protocol{TCP, UDP} {
+				if source.Addr().Is4() != destination.Addr().Is4() {
+					break
+				}
+				if _, found := f.find(allFlows(source, destination, p), true, &steps); found {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}

@@ -1,0 +1,75 @@
+package record
+
+import (
+	"crypto/sha256"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// DigestEntry names the version of a record that a gateway has.
+type DigestEntry struct {
+	ID    trust.GatewayID
+	Order Order
+	Hash  [16]byte // the first half of BodyHash
+}
+
+func (r *Record) digest() DigestEntry {
+	return DigestEntry{ID: r.ID, Order: r.Order(), Hash: [16]byte(r.BodyHash[:16])}
+}
+
+// Digest returns an entry for every record, ascending by gateway ID.
+func (b *Book) Digest() []DigestEntry {
+	records := b.replicated()
+	out := make([]DigestEntry, len(records))
+	for i, r := range records {
+		out[i] = r.digest()
+	}
+	return out
+}
+
+// Summary is equal for two books exactly if they hold the same records.
+func (b *Book) Summary() [32]byte {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.summary == nil {
+		all := make([]byte, 0, len(b.entries)*(len(trust.GatewayID{})+sha256.Size))
+		for _, r := range b.sorted {
+			if b.replicates(r) {
+				all = append(append(all, r.ID[:]...), r.BodyHash[:]...)
+			}
+		}
+		sum := trust.Hash("records", all)
+		b.summary = &sum
+	}
+	return *b.summary
+}
+
+// Newer compares the book with a peer's digest: what to send, because the peer lacks it or has an
+// older version, and what to request.
+func (b *Book) Newer(theirs []DigestEntry) (send []*Record, want []trust.GatewayID) {
+	have := make(map[trust.GatewayID]DigestEntry, len(theirs))
+	for _, d := range theirs {
+		have[d.ID] = d
+	}
+	for _, r := range b.replicated() {
+		d, ok := have[r.ID]
+		delete(have, r.ID)
+		mine := r.digest()
+		switch c := mine.Order.Compare(d.Order); {
+		case !ok, c > 0:
+			send = append(send, r)
+		case c < 0:
+			want = append(want, r.ID)
+		case mine.Hash != d.Hash:
+			// Two bodies of one order: both sides must see both.
+			send = append(send, r)
+			want = append(want, r.ID)
+		}
+	}
+	for _, d := range theirs {
+		if _, missing := have[d.ID]; missing {
+			want = append(want, d.ID)
+		}
+	}
+	return send, want
+}

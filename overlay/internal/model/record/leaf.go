@@ -1,0 +1,152 @@
+package record
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+)
+
+const (
+	// MaxLeaves is MaxPerDelegation for leaves: two full tickets.
+	MaxLeaves = 2 * trust.MaxLeafSlots
+	// MaxHomes bounds Record.Homes.
+	MaxHomes = 3
+	// MaxPools bounds Record.Pools.
+	MaxPools = 32
+)
+
+// ErrLeaf says that a record is that of another leaf, and belongs into the directory.
+var ErrLeaf = errors.New("record of a leaf")
+
+// Leaf reports whether the member is a leaf.
+func (r *Record) Leaf() bool { return r.Chain.Certificate.Leaf }
+
+// Serves reports whether a gateway replicates the directory of leaves, and can be the home gateway of a leaf.
+func (r *Record) Serves() bool {
+	return r.Capabilities&(KnowsLeaves|Metered) == KnowsLeaves && !r.Chain.Certificate.Ephemeral && !r.Left
+}
+
+func encodeHomes(homes []trust.GatewayID) (b []byte) {
+	for _, id := range homes {
+		b = append(b, id[:]...)
+	}
+	return b
+}
+
+// decodeHomes returns nothing for a malformed field, which is not critical.
+func decodeHomes(b []byte) (homes []trust.GatewayID) {
+	const size = len(trust.GatewayID{})
+	if len(b)%size != 0 || len(b) > MaxHomes*size {
+		return nil
+	}
+	for id := range slices.Chunk(b, size) {
+		homes = append(homes, trust.GatewayID(id))
+	}
+	return homes
+}
+
+// decodePools returns the pools within the ranges of an organisation, and nothing for a malformed field.
+func decodePools(b []byte, ranges []netip.Prefix) []netip.Prefix {
+	pools, err := wire.DecodePrefixes(b, MaxPools)
+	if err != nil || len(pools) == 0 {
+		return nil
+	}
+	return slices.DeleteFunc(pools, func(p netip.Prefix) bool { return !cidr.CoveredBy(p, ranges) })
+}
+
+// NewDirectory returns an empty book for the records of leaves. A book of NewBook has the gateways, and copies of the
+// leaves that are peers. It leaves those copies out of Size, Summary, Digest, Newer and Draw.
+func NewDirectory(root *trust.Root, self trust.GatewayID) *Book {
+	b := NewBook(root, self)
+	b.directory, b.hosts = true, make(map[host][]*Record)
+	return b
+}
+
+// host is a name or an address.
+type host struct {
+	name string
+	addr netip.Addr
+}
+
+// hostsOf returns the keys of a record in the index of a directory.
+func (b *Book) hostsOf(r *Record) []host {
+	if !b.directory {
+		return nil
+	}
+	c := r.Chain.Certificate
+	all := slices.Compact([]host{{name: c.Gateway}, {name: c.Site}, {addr: r.Overlay}, {addr: c.Address.Addr()}})
+	return slices.DeleteFunc(all, func(h host) bool { return h == host{} })
+}
+
+// Leaves returns the records of a directory that have one of some hosts as their ID, name, site or address, without a search.
+func (b *Book) Leaves(hosts ...string) (found []*Record) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, name := range hosts {
+		if addr, err := netip.ParseAddr(name); err == nil {
+			found = append(found, b.hosts[host{addr: addr.Unmap()}]...)
+		} else if id, err := trust.ParseGatewayID(name); err == nil && b.entries[id] != nil {
+			found = append(found, b.entries[id].record)
+		} else {
+			found = append(found, b.hosts[host{name: name}]...)
+		}
+	}
+	return found
+}
+
+// HasAddress reports whether an address is the overlay address of the member, or in one of its routes.
+func (r *Record) HasAddress(addr netip.Addr) bool {
+	return r.Overlay == addr || slices.ContainsFunc(r.Routes, func(route Route) bool { return route.Prefix.Contains(addr) })
+}
+
+// replicates reports whether a record is one of those that the book has in common with its peers.
+func (b *Book) replicates(r *Record) bool { return r.Leaf() == b.directory }
+
+func (b *Book) replicated() []*Record { return b.Find(b.replicates) }
+
+// Size is how many records the book has in common with its peers.
+func (b *Book) Size() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.entries) - b.copies
+}
+
+// Find returns the records that match, ascending by gateway ID. match must not call the book.
+func (b *Book) Find(match func(*Record) bool) (found []*Record) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, r := range b.sorted {
+		if match(r) {
+			found = append(found, r)
+		}
+	}
+	return found
+}
+
+// misfiled reports whether a record must be offered to the directory instead.
+func (b *Book) misfiled(r *Record) bool {
+	return r.Leaf() && !b.directory && trust.IDOf(b.root.ID(), r.Chain.Certificate.Identity) != b.self
+}
+
+// Copy stores a record of the directory.
+func (b *Book) Copy(r *Record) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.entries[r.ID] == nil {
+		b.entries[r.ID] = new(entry)
+	}
+	b.putLocked(b.entries[r.ID], r)
+}
+
+// DropCopy undoes Copy.
+func (b *Book) DropCopy(id trust.GatewayID) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if e := b.entries[id]; e != nil && id != b.self && !b.replicates(e.record) {
+		b.removeLocked(id)
+	}
+}

@@ -1,0 +1,81 @@
+package site
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+)
+
+// The lists below must not be changed.
+var (
+	// Private are the ranges of RFC 1918, the shared address space of RFC 6598, and the unique local addresses of RFC 4193.
+	Private = prefixes("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7")
+
+	// Global are the ranges that contain the internet: IPv4, global unicast IPv6 (RFC 3587), and NAT64 (RFC 6052).
+	Global = prefixes("0.0.0.0/0", "64:ff9b::/96", "2000::/3")
+
+	// Special are the ranges that are not globally reachable (RFC 6890), and IPv4 multicast. The ranges for
+	// documentation count as the internet, so that examples and laboratories work.
+	Special = slices.Concat(Private, prefixes("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "192.0.0.0/24", "198.18.0.0/15", "224.0.0.0/3"))
+
+	// Internet are the destinations of an exit, ascending.
+	Internet = cidr.Difference(Global, Special)
+)
+
+func prefixes(texts ...string) (out []netip.Prefix) {
+	for _, text := range texts {
+		out = append(out, netip.MustParsePrefix(text))
+	}
+	return out
+}
+
+// IsInternet reports whether an address is in Internet.
+func IsInternet(addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), Internet) }
+
+// Exit is the set of address families that a member forwards to the internet. It is zero for a member that is no exit.
+type Exit record.Capabilities
+
+// The sets with one family.
+const (
+	IPv4 = Exit(record.ExitsIPv4)
+	IPv6 = Exit(record.ExitsIPv6)
+)
+
+// Families lists IPv4 and IPv6. It must not be changed.
+var Families = [...]Exit{IPv4, IPv6}
+
+// Names returns the names of the families.
+func (e Exit) Names() []string {
+	return map[Exit][]string{IPv4: {"IPv4"}, IPv6: {"IPv6"}, IPv4 | IPv6: {"IPv4", "IPv6"}}[e]
+}
+
+func (e Exit) String() string { return cmp.Or(strings.Join(e.Names(), " and "), "nothing") }
+
+// ExitOf returns what a record offers, if its certificate permits that.
+func ExitOf(r *record.Record) Exit {
+	if !r.Chain.Certificate.Exit {
+		return 0
+	}
+	return Exit(r.Capabilities & (record.ExitsIPv4 | record.ExitsIPv6))
+}
+
+// ExitFor returns the set with the family of p.
+func ExitFor(p netip.Prefix) Exit {
+	if p.Addr().Is4() {
+		return IPv4
+	}
+	return IPv6
+}
+
+// Has reports whether the family of p is in the set.
+func (e Exit) Has(p netip.Prefix) bool { return e&ExitFor(p) != 0 }
+
+// UsesExit reports whether packets for an address belong to the exit that this gateway has chosen, unless another site
+// is granted the address.
+func (m *Model) UsesExit(addr netip.Addr) bool {
+	return m.ExitNode != ID{} && IsInternet(addr) && m.Locate(addr).Kind == Elsewhere
+}

@@ -1,0 +1,85 @@
+package site
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// ID names a site. Comparable.
+type ID struct {
+	Organisation string // as in the delegation: empty for that of the founder
+	Name         string
+}
+
+// Of returns the site of a certificate.
+func Of(c trust.Chain) ID { return ID{c.Delegation.Organisation, c.Certificate.Site} }
+
+// Placement says where a member is. Comparable.
+type Placement struct {
+	Site ID
+	// Standalone marks a member that is not connected to the networks of its site: its address is from a pool, or it is
+	// a program with a userspace network stack.
+	Standalone bool
+}
+
+// PlacementOf returns the placement that a record states.
+func PlacementOf(r *record.Record) Placement {
+	return Placement{Of(r.Chain), r.Chain.Certificate.Address.IsValid() || r.Capabilities&record.Standalone != 0}
+}
+
+// SharesLAN reports whether packets between two members pass through the networks of their site. The packets between
+// any other two members pass through the mesh.
+func (p Placement) SharesLAN(other Placement) bool {
+	return p.Site == other.Site && !p.Standalone && !other.Standalone
+}
+
+// Member is a gateway, laptop or program with a certificate, and all its addresses.
+type Member struct {
+	ID   trust.GatewayID
+	Name string
+	Placement
+	Alive bool // it answers probes; known only in a Model
+
+	Overlay   netip.Addr
+	Granted   []netip.Prefix
+	Announced []netip.Prefix
+	// Attached are the prefixes of its OpenVPN routers and WireGuard peers, without their tunnel addresses.
+	Attached []record.Attached
+	// NextHops are its addresses in its LANs, if it has attached peers or is in SNAT mode. They are not mapped.
+	NextHops []netip.Addr
+	// Exit is what it forwards to the internet now.
+	Exit Exit
+}
+
+// MemberOf returns the member that a verified record describes, at any site.
+func MemberOf(r *record.Record) Member {
+	m := Member{
+		ID: r.ID, Name: r.Chain.Certificate.Gateway, Placement: PlacementOf(r),
+		Overlay: r.Overlay, Granted: r.Chain.Certificate.Prefixes(), Attached: r.Attached, NextHops: r.NextHops, Exit: ExitOf(r),
+	}
+	for _, route := range r.Routes {
+		m.Announced = append(m.Announced, route.Prefix)
+	}
+	return m
+}
+
+// Connected returns the prefixes of the attached peers that are connected now.
+func (m Member) Connected() (out []netip.Prefix) {
+	for _, a := range m.Attached {
+		if a.Connected {
+			out = append(out, a.Prefix)
+		}
+	}
+	return out
+}
+
+// IsRedundantWith reports whether two gateways are granted the same network, so that either may be its router, also
+// while it does not announce the network.
+func (m Member) IsRedundantWith(other Member) bool {
+	return m.SharesLAN(other.Placement) && slices.ContainsFunc(m.Granted, func(p netip.Prefix) bool {
+		return slices.ContainsFunc(other.Granted, p.Overlaps)
+	})
+}

@@ -1,0 +1,143 @@
+// Package site is the model of a site: its members, their networks and their attached peers, each with all its
+// addresses and its owner. Routes, packet filters, DNS answers, redistribution and failover are derived from the model.
+//
+// It is pure. Package reconcile builds the model in each pass.
+package site
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+)
+
+// Model is the site of this gateway. It is immutable. Its addresses are those of the mesh unless a field says otherwise.
+type Model struct {
+	Self   Member   // ahead of the published record
+	Others []Member // the other members of the site, with valid records, whether they answer or not
+	// Attachments are the interfaces of this gateway that lead to attached peers.
+	Attachments []Attachment
+	// Map translates between the LANs of this gateway and the mesh.
+	Map netmap.Table
+	// SNAT is overlay.Config.SNAT.
+	SNAT []netip.Prefix
+	// ExitNode is the site through which this gateway sends to the internet; zero means none.
+	ExitNode ID
+}
+
+// Masqueraded returns the announced prefixes whose hosts see this gateway as the source of connections from the mesh.
+func (m *Model) Masqueraded() []netip.Prefix { return cidr.Intersect(m.SNAT, m.Self.Announced) }
+
+// Attachment is overlay.Attachment, which documents the fields: the interface of a tunnel to attached peers.
+type Attachment struct {
+	Interface    string
+	MTU          int
+	ClampMTU     int
+	Local, Peers []netip.Addr
+	Prefixes     []netip.Prefix
+}
+
+// Sources returns all addresses behind the interface: the prefixes and the tunnel addresses of its peers.
+func (a Attachment) Sources() []netip.Prefix {
+	out := slices.Clone(a.Prefixes)
+	for _, addr := range a.Peers {
+		out = append(out, cidr.Host(addr))
+	}
+	return cidr.Sorted(out)
+}
+
+// AttachedOf returns Member.Attached of a gateway, ascending. configured has the prefixes of all its attached peers.
+func AttachedOf(list []Attachment, configured []netip.Prefix) (out []record.Attached) {
+	var connected []netip.Prefix
+	for _, a := range list {
+		connected = append(connected, a.Prefixes...)
+	}
+	connected = cidr.Sorted(connected)
+	for _, p := range cidr.Sorted(slices.Concat(connected, configured)) {
+		_, found := slices.BinarySearchFunc(connected, p, netip.Prefix.Compare)
+		out = append(out, record.Attached{Prefix: p, Connected: found})
+	}
+	return out
+}
+
+// Kind says what has an address.
+type Kind uint8
+
+// The kinds of addresses.
+const (
+	Elsewhere    Kind = iota // not at this site
+	Network                  // a host of a LAN, or an address of a standalone member
+	AttachedPeer             // an OpenVPN router or a WireGuard peer, or a host behind it
+	Gateway                  // the overlay address or a tunnel address of a member
+)
+
+// Location is the place of an address at the site.
+type Location struct {
+	Kind   Kind
+	Member *Member // the owner; nil with Elsewhere
+	// Interface leads to the address, if it belongs to a connected peer that is attached to this gateway.
+	Interface string
+}
+
+// Locate returns the place of an address. The longest prefix decides. Of equal prefixes, that of a connected attached
+// peer comes first, then that of a disconnected peer, an announced prefix and a grant; and this gateway comes before the others.
+func (m *Model) Locate(addr netip.Addr) (at Location) {
+	const granted, announced, disconnected, connected = 0, 1, 2, 3
+	bits, rank := -1, 0
+	offer := func(p netip.Prefix, r int, l Location) {
+		if p.Contains(addr) && (p.Bits() > bits || p.Bits() == bits && r > rank) {
+			at, bits, rank = l, p.Bits(), r
+		}
+	}
+	for _, a := range m.Attachments {
+		if slices.Contains(a.Local, addr) {
+			return Location{Kind: Gateway, Member: &m.Self}
+		}
+		for _, p := range a.Prefixes {
+			offer(p, connected, Location{AttachedPeer, &m.Self, a.Interface})
+		}
+		for _, peer := range a.Peers {
+			offer(cidr.Host(peer), connected, Location{AttachedPeer, &m.Self, a.Interface})
+		}
+	}
+	for member := range m.Members {
+		if addr == member.Overlay && addr.IsValid() {
+			return Location{Kind: Gateway, Member: member}
+		}
+		for _, a := range member.Attached {
+			r := disconnected
+			if a.Connected {
+				r = connected
+			}
+			offer(a.Prefix, r, Location{Kind: AttachedPeer, Member: member})
+		}
+		for _, p := range member.Announced {
+			offer(p, announced, Location{Kind: Network, Member: member})
+		}
+		for _, p := range member.Granted {
+			offer(p, granted, Location{Kind: Network, Member: member})
+		}
+	}
+	return at
+}
+
+// IsLocal reports whether packets from an address reach this gateway without passing through the mesh.
+func (m *Model) IsLocal(addr netip.Addr) bool {
+	owner := m.Locate(addr).Member
+	return owner == &m.Self || owner != nil && m.Self.SharesLAN(owner.Placement)
+}
+
+// Members yields this gateway and then the others.
+func (m *Model) Members(yield func(*Member) bool) {
+	more := yield(&m.Self)
+	for i := 0; more && i < len(m.Others); i++ {
+		more = yield(&m.Others[i])
+	}
+}
+
+// Redundant returns the other gateways that are granted a network of this gateway.
+func (m *Model) Redundant() []Member {
+	return slices.DeleteFunc(slices.Clone(m.Others), func(o Member) bool { return !m.Self.IsRedundantWith(o) })
+}

@@ -1,0 +1,321 @@
+package trust
+
+import (
+	"bytes"
+	"crypto/ed25519"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+)
+
+// Root is what everything in a mesh is verified against: its genesis and the
+// authority keys that followed. It only grows; safe for concurrent use.
+type Root struct {
+	Genesis *Genesis
+	id      MeshID
+	chain   atomic.Pointer[[]*Epoch] // ascending, without gaps, from 1
+
+	delegations verified                 // whose signatures are good
+	issuing     atomic.Pointer[[32]byte] // hash of the delegation that this gateway issues under; see Issue
+}
+
+// Genesis founds a mesh. Its hash is the mesh ID.
+type Genesis struct {
+	Name         string
+	Authority    [32]byte // Ed25519 public key
+	RecoveryHash [32]byte // RecoveryHash of an Ed25519 public key
+	// RootKeys are the keys of an M-of-N root CA, of which a majority must sign; nil: there is one. First are the terms of the
+	// one delegation that needs none of them.
+	RootKeys [][32]byte
+	First    []byte
+	raw      []byte
+}
+
+// Epoch replaces the authority key, by the recovery key that the one before
+// committed to.
+type Epoch struct {
+	Number       uint32
+	Key          [32]byte  // the new authority key
+	OverlapUntil time.Time // until then delegations of the epoch before stay valid
+	NextRecovery [32]byte  // RecoveryHash of the next recovery key
+	Recovery     [32]byte  // the recovery key that signs
+	raw          []byte
+	object       wire.Object
+}
+
+// hash is H(label, parts…) of docs/dev/protocol.md.
+func hash(label string, parts ...[]byte) [32]byte {
+	h := sha256.New()
+	_, _ = h.Write([]byte("planetmesh/1/" + label + "\x00"))
+	for _, p := range parts {
+		_, _ = h.Write(p)
+	}
+	return [32]byte(h.Sum(nil))
+}
+
+// Hash is H(label, parts…) of docs/dev/protocol.md, for packages that hash other
+// things in the same way.
+func Hash(label string, parts ...[]byte) [32]byte { return hash(label, parts...) }
+
+// RecoveryHash is what a genesis or an epoch commits to.
+func RecoveryHash(key ed25519.PublicKey) [32]byte { return hash("recovery", key) }
+
+// Encode returns the genesis object.
+func (g Genesis) Encode() ([]byte, error) {
+	var w wire.Writer
+	w.Name(1, g.Name)
+	w.Field(2, g.Authority[:])
+	w.Field(3, g.RecoveryHash[:])
+	var rootKeys []byte
+	for _, key := range g.RootKeys {
+		rootKeys = append(rootKeys, key[:]...)
+	}
+	w.Field(4, rootKeys)
+	w.Field(5, g.First)
+	return encode(wire.Genesis, MeshID{}, &w)
+}
+
+// encode finishes an object.
+func encode(t wire.Type, mesh MeshID, w *wire.Writer, keys ...ed25519.PrivateKey) ([]byte, error) {
+	body, err := w.Bytes()
+	if err != nil {
+		return nil, err
+	}
+	return wire.Encode(t, mesh, body, keys...)
+}
+
+// DecodeGenesis reads a genesis object.
+func DecodeGenesis(raw []byte) (*Genesis, error) {
+	o, err := wire.Decode(wire.Genesis, raw)
+	if err != nil {
+		return nil, err
+	}
+	g := &Genesis{raw: bytes.Clone(raw)}
+	r := wire.NewReader(o.Body)
+	g.Name = r.RequiredName(1)
+	r.RequiredFixed(2, g.Authority[:])
+	r.RequiredFixed(3, g.RecoveryHash[:])
+	if g.RootKeys, err = decodeRootKeys(r.Field(4)); g.RootKeys != nil {
+		g.First = bytes.Clone(r.Required(5))
+	}
+	r.Fail(err)
+	if err := r.Close(); err != nil {
+		return nil, wrap("genesis", err)
+	}
+	return g, nil
+}
+
+// wrap names the object that an error is about.
+func wrap(what string, err error) error {
+	if err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	return nil
+}
+
+// Raw returns the genesis object; do not change it.
+func (g *Genesis) Raw() []byte { return g.raw }
+
+// Sign returns the epoch object, signed by the recovery key and the new key.
+func (e Epoch) Sign(mesh MeshID, recovery, authority ed25519.PrivateKey) ([]byte, error) {
+	var w wire.Writer
+	w.Uint32(1, e.Number)
+	w.Field(2, e.Key[:])
+	w.Time(3, e.OverlapUntil)
+	w.Field(4, e.NextRecovery[:])
+	w.Field(5, e.Recovery[:])
+	return encode(wire.Epoch, mesh, &w, recovery, authority)
+}
+
+// decodeEpoch reads an epoch object; no signature is checked.
+func decodeEpoch(raw []byte) (*Epoch, error) {
+	raw = bytes.Clone(raw)
+	o, err := wire.Decode(wire.Epoch, raw)
+	if err != nil {
+		return nil, err
+	}
+	e := &Epoch{raw: raw, object: o}
+	r := wire.NewReader(o.Body)
+	e.Number = r.Uint32(1)
+	r.RequiredFixed(2, e.Key[:])
+	e.OverlapUntil = r.Time(3)
+	r.RequiredFixed(4, e.NextRecovery[:])
+	r.RequiredFixed(5, e.Recovery[:])
+	return e, r.Close()
+}
+
+// NewRoot verifies a genesis and the chain of epochs after it.
+func NewRoot(genesis []byte, epochs [][]byte) (*Root, error) {
+	g, err := DecodeGenesis(genesis)
+	if err != nil {
+		return nil, err
+	}
+	root := &Root{Genesis: g, id: hash("genesis", g.raw)}
+	root.chain.Store(new([]*Epoch))
+	for i, raw := range epochs {
+		if fresh, err := root.Extend(raw); err != nil {
+			return nil, err
+		} else if !fresh {
+			return nil, fmt.Errorf("an earlier epoch where %d is wanted: %w", i+1, ErrFormat)
+		}
+	}
+	return root, nil
+}
+
+// ErrFork says that one recovery secret has made two epochs. The first that came stays, or a
+// secret that was used could take the mesh back for ever.
+var ErrFork = errors.New("its recovery secret has made another one before")
+
+// Extend verifies the next epoch and takes it in. One that is there already is not fresh.
+func (root *Root) Extend(raw []byte) (fresh bool, err error) {
+	before := root.chain.Load()
+	if slices.ContainsFunc(*before, func(e *Epoch) bool { return bytes.Equal(e.raw, raw) }) {
+		return false, nil
+	}
+	e, err := decodeEpoch(raw)
+	if err != nil {
+		return false, wrap("epoch", err)
+	}
+	switch next := uint32(len(*before)) + 1; {
+	case !e.object.Verify(root.id, 0, e.Recovery[:]) || !e.object.Verify(root.id, 1, e.Key[:]):
+		return false, wrap("epoch", ErrSignature)
+	case e.Number == 0 || e.Number > next:
+		return false, fmt.Errorf("epoch %d where %d is wanted: %w", e.Number, next, ErrFormat)
+	case !root.Recovers(e.Number-1, e.Recovery[:]):
+		return false, fmt.Errorf("epoch %d: recovery key was not committed to: %w", e.Number, ErrSignature)
+	case e.Number < next:
+		return false, fmt.Errorf("epoch %d: %w", e.Number, ErrFork)
+	case !root.chain.CompareAndSwap(before, new(append(slices.Clip(*before), e))):
+		return root.Extend(raw)
+	}
+	return true, nil
+}
+
+func (root *Root) epochs() []*Epoch { return *root.chain.Load() }
+
+// Epoch is the number of the newest.
+func (root *Root) Epoch() uint32 { return uint32(len(root.epochs())) }
+
+// Recovers reports whether an epoch, which must be known, has committed to a recovery key.
+func (root *Root) Recovers(epoch uint32, key ed25519.PublicKey) bool {
+	if epoch == 0 {
+		return root.Genesis.RootKeys == nil && RecoveryHash(key) == root.Genesis.RecoveryHash // no single secret overrides a multi-party root CA
+	}
+	return RecoveryHash(key) == root.epochs()[epoch-1].NextRecovery
+}
+
+// ID returns the mesh ID.
+func (root *Root) ID() MeshID { return root.id }
+
+// Epochs returns the epoch objects, for tickets and introductions.
+func (root *Root) Epochs() [][]byte {
+	var out [][]byte
+	for _, e := range root.epochs() {
+		out = append(out, e.raw)
+	}
+	return out
+}
+
+// authority returns the key of an epoch, and until when it counts; the zero
+// time means without end.
+func (root *Root) authority(epoch uint32) (key [32]byte, until time.Time, ok bool) {
+	switch {
+	case uint64(epoch) > uint64(len(root.epochs())):
+		return key, until, false
+	case epoch == 0:
+		key = root.Genesis.Authority
+	default:
+		key = root.epochs()[epoch-1].Key
+	}
+	if uint64(epoch) < uint64(len(root.epochs())) {
+		until = root.epochs()[epoch].OverlapUntil
+	}
+	return key, until, true
+}
+
+// IDOf returns the gateway ID of an identity.
+func IDOf(mesh MeshID, identity IdentityKey) GatewayID {
+	h := hash("gateway-id", mesh[:], identity[:])
+	return GatewayID(h[:16])
+}
+
+// OverlayBlock returns the /48 that all overlay addresses of a mesh lie in; see
+// OverlayAddr.
+func OverlayBlock(mesh MeshID) netip.Prefix {
+	h := hash("overlay-block", mesh[:])
+	var a [16]byte
+	a[0] = 0xfd
+	copy(a[1:6], h[:5])
+	return netip.PrefixFrom(netip.AddrFrom16(a), 48)
+}
+
+// OverlayAddr derives the overlay address of an identity (docs/dev/protocol.md, section 2): it needs no
+// allocation, and no other identity can have it.
+func OverlayAddr(mesh MeshID, organisation string, identity IdentityKey) netip.Addr {
+	a := OverlayBlock(mesh).Addr().As16()
+	org := hash("overlay-organisation", mesh[:], []byte(organisation))
+	addr := hash("overlay-address", mesh[:], []byte(organisation), []byte{0}, identity[:])
+	copy(a[6:8], org[:2])
+	copy(a[8:16], addr[:8])
+	return netip.AddrFrom16(a)
+}
+
+// forbidden are the prefixes that no grant may overlap, with the reason.
+var forbidden = []struct {
+	prefix netip.Prefix
+	reason string
+}{
+	{netip.MustParsePrefix("0.0.0.0/8"), "this network (RFC 1122)"},
+	{netip.MustParsePrefix("127.0.0.0/8"), "loopback (RFC 1122)"},
+	{netip.MustParsePrefix("169.254.0.0/16"), "link-local (RFC 3927)"},
+	{netip.MustParsePrefix("224.0.0.0/4"), "multicast (RFC 5771)"},
+	{netip.MustParsePrefix("240.0.0.0/4"), "reserved (RFC 1112)"},
+	{netip.MustParsePrefix("::/96"), "unspecified, loopback and IPv4-compatible (RFC 4291)"},
+	{netip.MustParsePrefix("::ffff:0:0/96"), "IPv4-mapped (RFC 4291)"},
+	{netip.MustParsePrefix("fe80::/10"), "link-local (RFC 4291)"},
+	{netip.MustParsePrefix("ff00::/8"), "multicast (RFC 4291)"},
+}
+
+// The shortest prefixes that may be granted (docs/dev/protocol.md, section 2): a shorter
+// one would draw half of the internet to one gateway.
+const (
+	minBits4 = 8
+	minBits6 = 16
+)
+
+// CheckGrant refuses prefixes that no gateway may announce; block is the
+// overlay block.
+func CheckGrant(p, block netip.Prefix) error {
+	switch {
+	case !p.IsValid() || p.Masked() != p:
+		return fmt.Errorf("%w: %v is not a prefix without host bits", ErrGrant, p)
+	case p.Addr().Is4() && p.Bits() < minBits4, p.Addr().Is6() && p.Bits() < minBits6:
+		return fmt.Errorf("%w: %v is shorter than /%d", ErrGrant, p, minBits(p))
+	case p.Overlaps(block):
+		return fmt.Errorf("%w: %v overlaps the overlay block %v", ErrGrant, p, block)
+	}
+	for _, f := range forbidden {
+		if f.prefix.Overlaps(p) {
+			return fmt.Errorf("%w: %v overlaps %v, %s", ErrGrant, p, f.prefix, f.reason)
+		}
+	}
+	return nil
+}
+
+func minBits(p netip.Prefix) int {
+	if p.Addr().Is4() {
+		return minBits4
+	}
+	return minBits6
+}
+
+// within reports whether p lies within one of ranges.
+func within(p netip.Prefix, ranges []netip.Prefix) bool {
+	return slices.ContainsFunc(ranges, func(r netip.Prefix) bool { return r.Bits() <= p.Bits() && r.Contains(p.Addr()) })
+}

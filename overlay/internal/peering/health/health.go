@@ -1,0 +1,181 @@
+// Package health checks that WireGuard works on the paths that answer probes.
+//
+// It reads only what every device reports, the kernel's included: the bytes sent to and received from each
+// peer, and the time of the last handshake. WireGuard answers data with a keepalive within 10 s, whatever
+// becomes of the inner packets, and renews a session in use after 120 s. If either is overdue, a filter drops
+// WireGuard packets or the preshared keys differ. The package sends nothing, and sleeps while all peers are idle.
+package health
+
+import (
+	"context"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	// interval is the pause between two readings of the counters. In a large mesh it grows, up to longestInterval.
+	interval        = time.Second
+	longestInterval = 3 * time.Second
+	// watchFor is how long the counters are read after the last packet. It exceeds the longest pause between the
+	// probes of a path in use, after each of which the next packet calls Used.
+	watchFor = 30 * time.Second
+)
+
+// Config has the dependencies of a Monitor.
+type Config struct {
+	Report   *telemetry.Reporter
+	Registry *peers.Registry
+	Device   interface {
+		Stats() map[trust.ExchangeKey]wgdev.PeerStats
+	} // wgdev.Device
+	Prober interface {
+		Path(trust.GatewayID) (path.Path, bool)
+		Active(id trust.GatewayID, rate float64)
+		Suspect(trust.GatewayID)
+		Block(trust.GatewayID)
+		Unblock(trust.GatewayID)
+	} // path.Prober
+	Keys interface{ HandshakeFails(trust.GatewayID) } // psk.Service
+}
+
+// Monitor watches the WireGuard sessions of the peers in use. Safe for concurrent use.
+type Monitor struct {
+	cfg  Config
+	wake loop.Trigger
+
+	mu       sync.Mutex                    // guards the maps and their values; nothing is called under it
+	used     map[trust.GatewayID]time.Time // the last packet to each watched peer
+	sessions map[trust.GatewayID]*session
+}
+
+// New returns a Monitor.
+func New(cfg Config) *Monitor {
+	return &Monitor{cfg: cfg, wake: loop.NewTrigger(), used: make(map[trust.GatewayID]time.Time), sessions: make(map[trust.GatewayID]*session)}
+}
+
+// Used reports a WireGuard packet to a peer. It does not block.
+func (m *Monitor) Used(id trust.GatewayID) {
+	m.mu.Lock()
+	m.used[id] = time.Now()
+	m.mu.Unlock()
+	m.wake.Fire()
+}
+
+// Restarted reports that a peer has lost its session, which explains the answers that are missing so far.
+func (m *Monitor) Restarted(id trust.GatewayID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if s := m.sessions[id]; s != nil {
+		s.restartTimers()
+	}
+}
+
+// PathChanged takes the prober's report, and keeps the warnings about the peer up to date.
+func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
+	m.mu.Lock()
+	switch s := m.sessions[id]; {
+	case !ok:
+		delete(m.sessions, id)
+	case s != nil && (s.path != p.Via || !p.Alive):
+		s.restartTimers()
+	}
+	m.mu.Unlock()
+	text, duplicate := "", ""
+	switch {
+	case !p.Alive:
+	case p.Duplicate:
+		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
+	case p.SeesDuplicate:
+		duplicate = fmt.Sprintf("duplicate identity: gateway %s gets answers from two machines with the keys of this gateway; stop the copy", m.cfg.Registry.NameOf(id))
+	case p.Defect == path.Blocked:
+		text = fmt.Sprintf("WireGuard packets to or from gateway %s do not pass, although probes do, and no other path works; "+
+			"fix: allow WireGuard in the firewalls between the sites, or add a relay, with relayTLS if %[1]s is the relay", m.cfg.Registry.NameOf(id))
+	case p.Avoided == path.Blocked:
+		text = fmt.Sprintf("the preferred path to gateway %s drops WireGuard packets, although probes pass, so traffic takes another path; "+
+			"fix: allow WireGuard in the firewalls between the sites", m.cfg.Registry.NameOf(id))
+	}
+	m.cfg.Report.Warn("blocked-path/"+id.Short(), text)
+	m.cfg.Report.Warn("duplicate identity/"+id.Short(), duplicate)
+}
+
+// Run reads the counters of the device while peers are in use, until ctx ends.
+func (m *Monitor) Run(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-m.wake:
+		}
+		for ids := m.watched(); len(ids) > 0; ids = m.watched() {
+			if !loop.Sleep(ctx, min(m.cfg.Registry.Scale(interval), longestInterval)) {
+				return nil
+			}
+			stats := m.cfg.Device.Stats()
+			for _, id := range ids {
+				m.check(id, stats)
+			}
+		}
+	}
+}
+
+func (m *Monitor) watched() (ids []trust.GatewayID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for id, at := range m.used {
+		if time.Since(at) < watchFor {
+			ids = append(ids, id)
+		} else {
+			delete(m.used, id)
+		}
+	}
+	return ids
+}
+
+func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.PeerStats) {
+	r, known := m.cfg.Registry.Get(id)
+	p, _ := m.cfg.Prober.Path(id)
+	if !known || !p.Alive || r.Capabilities&record.CarriesData == 0 {
+		return
+	}
+	st, configured := stats[r.WireGuard]
+	if !configured {
+		return
+	}
+	now := time.Now()
+	m.mu.Lock()
+	s := m.sessions[id]
+	if s == nil || s.key != r.WireGuard {
+		s = &session{key: r.WireGuard}
+		m.sessions[id] = s
+	}
+	if st.Tx != s.last.Tx {
+		m.used[id] = now
+	}
+	s.path = p.Via
+	v := s.observe(st, now)
+	m.mu.Unlock()
+
+	if v.rate > 0 {
+		m.cfg.Prober.Active(id, v.rate)
+	}
+	if v.handshakeFails {
+		m.cfg.Keys.HandshakeFails(id)
+	}
+	switch {
+	case v.blocked:
+		m.cfg.Prober.Block(id)
+	case v.suspect:
+		m.cfg.Prober.Suspect(id)
+	case v.recovered:
+		m.cfg.Prober.Unblock(id)
+	}
+}

@@ -1,0 +1,79 @@
+package leaves
+
+import (
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/gossip"
+)
+
+// A signal is a gossip message that is sent to one peer and never forwarded. Only a call has the two IDs.
+//
+//	0      1      2            18           34
+//	+------+------+------------+------------+
+//	|  22  | kind | caller[16] | target[16] |
+//	+------+------+------------+------------+
+const (
+	signalKeep  = 1 // the sender needs its session with the receiver
+	signalClose = 2 // the sender has closed it
+	signalCall  = 3 // the caller wants a session with the target: the receiver, or a leaf that is attached there
+
+	idLen = len(trust.GatewayID{})
+)
+
+func (s *Service) signal(to trust.GatewayID, kind byte, ids ...trust.GatewayID) {
+	b := []byte{byte(wire.Signal), kind}
+	for _, id := range ids {
+		b = append(b, id[:]...)
+	}
+	s.send(to, b)
+}
+
+// send sends one gossip message to a peer that answers probes. Anti-entropy or the next call repairs a loss.
+func (s *Service) send(to trust.GatewayID, message []byte) {
+	if packet, err := gossip.Datagram(message); err != nil {
+		s.cfg.Report.Count("gossip.not-broadcast")
+	} else if s.cfg.Peers.Alive(to) {
+		_ = s.cfg.Listener.SendGossip(to, packet) // the port counts errors
+	}
+}
+
+// Receive handles a signal of an authenticated peer.
+func (s *Service) Receive(from trust.GatewayID, b []byte) {
+	switch {
+	case len(b) == 2 && b[1] == signalKeep:
+		s.update(from, (*session).keep)
+	case len(b) == 2 && b[1] == signalClose:
+		s.receiveClose(from)
+	case len(b) == 2+2*idLen && b[1] == signalCall:
+		s.receiveCall(from, trust.GatewayID(b[2:]), trust.GatewayID(b[2+idLen:]))
+	default:
+		s.cfg.Report.Count("leaf.signal-format")
+	}
+}
+
+// receiveClose closes this side too. With an open connection the session stays, and the peer is called again.
+func (s *Service) receiveClose(from trust.GatewayID) {
+	r, known := s.cfg.Registry.Get(from)
+	switch {
+	case !known || !s.cfg.Registry.OnDemand(from):
+		s.cfg.Report.Count("leaf.signal-refused")
+	case slices.ContainsFunc(s.cfg.Listener.Remotes(), r.HasAddress):
+		s.update(from, (*session).use)
+		s.cfg.Prober.ProbeCurrent(from)
+	default:
+		s.close(from)
+	}
+}
+
+// receiveCall accepts a call only from a gateway that serves the caller's organisation.
+func (s *Service) receiveCall(from, caller, callee trust.GatewayID) {
+	sender, valid := s.member(from)
+	r, ok := s.member(caller)
+	if !ok || !valid || !sender.Serves() || !sender.Chain.Delegation.Kin(r.Chain.Delegation) || s.leaf {
+		s.cfg.Report.Count("leaf.signal-refused")
+		return
+	}
+	s.deliver(caller, callee)
+}

@@ -1,0 +1,173 @@
+package path
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+)
+
+// Use is the kind of path that a Rule permits.
+type Use uint8
+
+// The values of Use.
+const (
+	UseAuto   Use = iota // any
+	UseDirect            // UDP without a relay
+	UseRelay             // through a relay
+)
+
+// Everyone is the Rule.To that matches every peer.
+const Everyone = "*"
+
+// Rule is the operator's choice of the paths to some peers. A path that it forbids is not probed, and the
+// peer's probes on it get no reply, so that the rule holds for both directions.
+type Rule struct {
+	To  string // a gateway, a site or Everyone; the most specific rule applies
+	Use Use
+	Via string // with UseRelay: the only relay to use; empty: any
+}
+
+// Traits are what the record of a peer says about it.
+type Traits struct {
+	Gateway, Site string
+	// ReportsDefects says that it answers framed probes, and follows the defects that replies report.
+	ReportsDefects bool
+	// Metered says that its uplink is paid by volume, and KnowsMetered that it expects few probes on such a path.
+	Metered, KnowsMetered bool
+	// Leaf says that it is a leaf. An idle path with a leaf at either end rests in a mesh of any size.
+	Leaf bool
+}
+
+// SetTraits describes a peer. Call it before the first SetPeer, or a forbidden path may be probed.
+func (p *Prober) SetTraits(id trust.GatewayID, t Traits) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	pe := p.peerOrNew(id, now)
+	if pe.traits = t; t.Leaf {
+		p.leaves[id] = true
+	} else {
+		delete(p.leaves, id)
+	}
+	pe.applyRule(now)
+}
+
+// SetRules replaces all rules. A path in use that they forbid is given up at once.
+func (p *Prober) SetRules(rules []Rule) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rules = make(map[string]Rule, len(rules))
+	for _, r := range rules {
+		p.rules[r.To] = r
+	}
+	now := time.Now()
+	for _, pe := range p.peers {
+		pe.applyRule(now)
+	}
+}
+
+// RuleFor returns the rule that applies to a peer; the zero Rule if none does.
+func (p *Prober) RuleFor(id trust.GatewayID) Rule {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if pe := p.peers[id]; pe != nil {
+		return pe.rule
+	}
+	return Rule{}
+}
+
+// CheckRules returns an error for each name in the rules that no peer or no relay has, and for each rule that lacks a relay.
+func (p *Prober) CheckRules() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.rules) == 0 {
+		return nil
+	}
+	names, relays := map[string]bool{Everyone: true}, map[string]bool{"": true}
+	onlyRelay := "" // the name in a rule that demands a relay for the only relay
+	for id, pe := range p.peers {
+		names[pe.traits.Gateway], names[pe.traits.Site] = true, true
+		if p.relays[id] {
+			relays[pe.traits.Gateway] = true
+			if len(p.relays) == 1 && pe.rule.Use == UseRelay {
+				onlyRelay = pe.rule.To
+			}
+		}
+	}
+	var errs []error
+	for _, to := range slices.Sorted(maps.Keys(p.rules)) {
+		switch r := p.rules[to]; {
+		case !names[to]:
+			errs = append(errs, fmt.Errorf("no other gateway or site is named %q", to))
+		case !relays[r.Via]:
+			errs = append(errs, fmt.Errorf("no other gateway named %q is a relay", r.Via))
+		case r.Use == UseRelay && (len(p.relays) == 0 || to == onlyRelay):
+			errs = append(errs, fmt.Errorf("no other gateway is a relay for %q", to))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (pe *peer) findRule() Rule {
+	p := pe.prober
+	for _, name := range [...]string{pe.traits.Gateway, pe.traits.Site} {
+		if r, ok := p.rules[name]; ok {
+			return r
+		}
+	}
+	if r := p.rules[Everyone]; r.Use != UseRelay || !p.relays[pe.id] { // a relay must be reached without one
+		return r
+	}
+	return Rule{}
+}
+
+func (pe *peer) applyRule(now time.Time) {
+	rule := pe.findRule()
+	if rule == pe.rule {
+		return
+	}
+	named := pe.forbidden
+	for _, a := range pe.addresses {
+		if !a.sought() && (a.named || a.alive()) {
+			named = append(named, Candidate{a.via, a.source})
+		}
+	}
+	pe.rule, pe.forbidden = rule, nil
+	hadPath := pe.path != nil
+	if hadPath && !pe.permits(pe.path.via) {
+		pe.move(nil, now)
+	}
+	pe.forget(func(a *address) bool { return !pe.permits(a.via) })
+	pe.setCandidates(named, now)
+	if pe.seeks = (seeks{}); hadPath {
+		pe.seeks.due = now
+	}
+	pe.prober.update(pe, now)
+}
+
+// permits reports whether the rule of a peer permits a path.
+func (pe *peer) permits(path via.Path) bool {
+	switch r := pe.rule; {
+	case r.Use == UseAuto:
+		return true
+	case r.Use == UseDirect:
+		return path.IsDirect() || path.IsSecondPort()
+	case r.Via == "":
+		return path.IsRelayed()
+	}
+	for id := range pe.prober.relays {
+		if r := pe.prober.peers[id]; r != nil && pe.permitsRelay(r) && via.Relayed(id, pe.id) == path {
+			return true
+		}
+	}
+	return false
+}
+
+func (pe *peer) permitsRelay(r *peer) bool {
+	return pe.rule.Use != UseDirect && (pe.rule.Via == "" || pe.rule.Via == r.traits.Gateway)
+}

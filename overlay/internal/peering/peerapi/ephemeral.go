@@ -1,0 +1,59 @@
+package peerapi
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Registry is the part of peers.Registry that identifies the sender of a request.
+type Registry interface {
+	Get(trust.GatewayID) (*record.Record, bool)
+	OrganisationOf(*record.Record) string
+	SameOrganisation(*record.Record) bool
+}
+
+// EphemeralFilter is a Handler that refuses an ephemeral member every operation that the member does not need to run.
+// The ticket of such members is usually known to a whole CI system.
+type EphemeralFilter struct {
+	Next     Handler
+	Self     trust.GatewayID
+	Registry Registry
+	Report   *telemetry.Reporter
+	Trusted  []string // overlay.Config.TrustEphemeral
+	Strict   bool     // overlay.Config.Strict
+}
+
+// Handle implements Handler.
+func (f EphemeralFilter) Handle(ctx context.Context, from trust.GatewayID, req Request, resp *Response) error {
+	r, known := f.Registry.Get(from)
+	if !known || from == f.Self || !r.Chain.Certificate.Ephemeral || f.permits(req.Op) {
+		return f.Next.Handle(ctx, from, req, resp)
+	}
+	c := r.Chain.Certificate
+	qualified := f.Registry.OrganisationOf(r) + "/" + c.Site
+	if slices.Contains(f.Trusted, qualified) || f.Registry.SameOrganisation(r) && slices.Contains(f.Trusted, c.Site) {
+		return f.Next.Handle(ctx, from, req, resp)
+	}
+	f.Report.Count("api.refused")
+	f.Report.Refuse(c.Gateway, "an ephemeral member may not request %.32q", req.Op)
+	return fmt.Errorf("not allowed for an ephemeral member; the receiver's meshd.yaml would need: trustEphemeral: [%s]", qualified)
+}
+
+func (f EphemeralFilter) permits(op string) bool {
+	switch op {
+	case OpRenew, OpRotate, OpLeave, OpRenewExpired, OpEncapsulate, OpPreshare, OpTime, OpFlows:
+		return true
+	case OpPolicy, OpRollback: // the member enforces the ACL itself
+		return true
+	case OpWatch, OpRegister, OpConnect:
+		return true
+	case OpNames, OpResolve:
+		return !f.Strict
+	}
+	return false
+}

@@ -1,0 +1,183 @@
+// Package peerapi is the RPC between gateways: one JSON request and one response on an authenticated stream
+// (docs/dev/protocol.md, section 4). Other components implement the operations.
+package peerapi
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Timeout is how long a peer has to answer an ordinary request. In a matrix, a slower one shows as unknown.
+const Timeout = 2 * time.Second
+
+const (
+	version    = 1
+	maxRequest = 64 << 10
+	// MaxResponse is the size limit of a response.
+	MaxResponse = 1 << 20
+)
+
+// Handler passes a request to the component that implements its operation. overlay/wiring.go implements it.
+type Handler interface {
+	// Handle answers an authenticated peer, or this gateway itself. Its default case returns ErrUnknownOp(req.Op).
+	Handle(ctx context.Context, from trust.GatewayID, req Request, resp *Response) error
+}
+
+// Streams is the part of stream.Transport that opens streams.
+type Streams interface {
+	OpenStream(ctx context.Context, peer trust.GatewayID, typ byte) (stream.Stream, error)
+}
+
+// Config has the dependencies of an API.
+type Config struct {
+	Self    *state.Identity
+	Report  *telemetry.Reporter
+	Streams Streams
+	Handler Handler
+}
+
+// API is both the client and the server. Safe for concurrent use.
+type API struct{ cfg Config }
+
+// New returns an API.
+func New(cfg Config) *API { return &API{cfg} }
+
+// Ask sends a request to a peer and returns its response. If the connection turns out to be outdated, it sends the
+// request once more, so handlers must tolerate a repeated request.
+func (a *API) Ask(ctx context.Context, id trust.GatewayID, req Request) (Response, error) {
+	resp, err := a.askOnce(ctx, id, req)
+	if stream.Retryable(err) {
+		return a.askOnce(ctx, id, req)
+	}
+	return resp, err
+}
+
+func (a *API) askOnce(ctx context.Context, id trust.GatewayID, req Request) (Response, error) {
+	conn, err := a.cfg.Streams.OpenStream(ctx, id, stream.TypeAPI)
+	if err != nil {
+		return Response{}, err
+	}
+	defer conn.Close()
+	if deadline, ok := ctx.Deadline(); ok {
+		_ = conn.SetDeadline(deadline)
+	}
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	b, err := json.Marshal(req)
+	if err != nil {
+		return Response{}, err
+	}
+	if len(b) > maxRequest {
+		return Response{}, fmt.Errorf("a request of %d bytes: want %d at most", len(b), maxRequest)
+	}
+	if err := wire.WriteFrame(conn, b); err != nil {
+		return Response{}, err
+	}
+	if b, err = wire.ReadFrame(conn, MaxResponse); err != nil {
+		return Response{}, err
+	}
+	var resp Response
+	if err := json.Unmarshal(b, &resp); err != nil {
+		return Response{}, fmt.Errorf("peer api: %w", err)
+	}
+	if resp.Error != "" {
+		return Response{}, fmt.Errorf("peer api: %.300q", resp.Error)
+	}
+	return resp, nil
+}
+
+// Result is the outcome of one request of AskAll. Response is empty if there is an error.
+type Result struct {
+	Response Response
+	Err      error
+}
+
+// AskAll sends req(i) to the gateway of records[i], to all concurrently. This gateway answers its own request.
+func (a *API) AskAll(ctx context.Context, timeout time.Duration, records []*record.Record, req func(i int) Request) []Result {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	results := make([]Result, len(records))
+	var wg sync.WaitGroup
+	for i, r := range records {
+		wg.Go(func() {
+			if out := &results[i]; r.ID != a.cfg.Self.ID {
+				out.Response, out.Err = a.Ask(ctx, r.ID, req(i))
+			} else if out.Err = a.Handle(ctx, r.ID, req(i), &out.Response); out.Err != nil {
+				out.Response = Response{}
+			}
+		})
+	}
+	wg.Wait()
+	return results
+}
+
+// Same is the argument of AskAll that sends every gateway the same request.
+func Same(req Request) func(int) Request { return func(int) Request { return req } }
+
+// Serve answers one request of an authenticated peer. The caller closes conn.
+func (a *API) Serve(ctx context.Context, from trust.GatewayID, conn net.Conn) {
+	_ = conn.SetDeadline(time.Now().Add(2 * Timeout))
+	b, err := wire.ReadFrame(conn, maxRequest)
+	if err != nil {
+		a.cfg.Report.Count("api.refused")
+		return
+	}
+	var req Request
+	resp := Response{V: version}
+	if err := json.Unmarshal(b, &req); err != nil {
+		a.cfg.Report.Count("api.refused")
+		resp.Error = "not a request"
+	} else if err := a.Handle(ctx, from, req, &resp); err != nil {
+		resp = Response{V: version, Error: err.Error()}
+	}
+	_ = conn.SetDeadline(time.Now().Add(2 * Timeout)) // OpMeasure outlasts the first deadline
+	if b, err = json.Marshal(resp); err == nil {
+		err = wire.WriteFrame(conn, b)
+	}
+	if err != nil {
+		a.cfg.Report.Count("api.lost")
+	}
+}
+
+// Handle answers a request of an authenticated peer that has arrived on another type of stream, or one of this gateway.
+func (a *API) Handle(ctx context.Context, from trust.GatewayID, req Request, resp *Response) error {
+	err := a.cfg.Handler.Handle(ctx, from, req, resp)
+	if errors.Is(err, errUnknownOp) {
+		a.cfg.Report.Count("api.refused")
+	}
+	return err
+}
+
+// errUnknownOp is part of the wire format: Explain, in every release, looks for its text.
+var errUnknownOp = errors.New("unknown operation")
+
+// ErrUnknownOp returns a Handler's error for an operation that it does not have. The API counts it.
+func ErrUnknownOp(op string) error { return fmt.Errorf("%w %q", errUnknownOp, op) }
+
+// IsUnknownOp reports whether an error of Ask says that the peer's version lacks the operation.
+func IsUnknownOp(err error) bool {
+	return err != nil && strings.Contains(err.Error(), errUnknownOp.Error())
+}
+
+// Explain turns an error of Ask into text for the operator; nil gives "".
+func Explain(err error) string {
+	switch {
+	case err == nil:
+		return ""
+	case IsUnknownOp(err):
+		return "its version is too old for this"
+	}
+	return strings.TrimPrefix(err.Error(), "peer api: ")
+}

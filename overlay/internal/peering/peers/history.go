@@ -1,0 +1,242 @@
+package peers
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/lpm"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	fileHistory = "history"
+	// seenInterval is how often Member.Seen is updated, and so how often an idle gateway writes the history.
+	seenInterval = 24 * time.Hour
+	// historyKept is how long a former member stays in the history: at least as long as its revocation is replicated.
+	historyKept = 31*24*time.Hour + seenInterval
+	// MaxHistory bounds the history to what eight full organisations have running.
+	MaxHistory = 8 * MaxExpired
+)
+
+// Member is what the history keeps of a gateway, also after its record is gone.
+type Member struct {
+	memberName
+	Prefixes   []netip.Prefix `json:"prefixes,omitempty"` // its grants
+	Attached   []netip.Prefix `json:"attached,omitempty"` // the prefixes of its OpenVPN routers and WireGuard peers
+	Standalone bool           `json:"standalone,omitempty"`
+	IssuingKey []byte         `json:"issuingKey,omitempty"`
+	Seen       time.Time      `json:"seen"` // when it last was a member
+}
+
+// Placement returns where the member was.
+func (m Member) Placement() site.Placement {
+	return site.Placement{Site: site.ID{Organisation: m.Organisation, Name: m.Site}, Standalone: m.Standalone}
+}
+
+// memberName identifies a Member through key rotations and replacements.
+type memberName struct {
+	Organisation string `json:"organisation,omitempty"` // empty for the founder's
+	Site         string `json:"site"`
+	Gateway      string `json:"gateway"` // NAME-* for all ephemeral members NAME-1, NAME-2 and so on
+}
+
+// history has the members of the last 31 days. It tells which organisations, issuers and prefixes are new, which
+// prefixes belonged to former members, and which organisation a name has meant.
+type history struct {
+	mu            sync.Mutex // guards all below
+	members       map[memberName]*Member
+	organisations map[string]bool // of members
+	granted       *lpm.Set        // for OnceGranted; nil: to be built
+	unsaved       bool
+}
+
+// memberOf returns the entry for a record. Ephemeral members of a reusable ticket share one entry, so that
+// the history does not grow with each CI job.
+func memberOf(r *record.Record, now time.Time) Member {
+	c := r.Chain.Certificate
+	m := Member{memberName: memberName{r.Chain.Delegation.Organisation, c.Site, c.Gateway}, Prefixes: c.Prefixes(), Seen: now.UTC().Truncate(time.Second)}
+	if series := seriesOf(c.Gateway); c.Ephemeral && series != "" {
+		m.Gateway = series
+	}
+	m.Standalone = site.PlacementOf(r).Standalone
+	for _, a := range r.Attached {
+		m.Attached = append(m.Attached, a.Prefix)
+	}
+	if r.Issues {
+		m.IssuingKey = r.Chain.Delegation.Key[:]
+	}
+	return m
+}
+
+// seriesOf returns NAME-* for a name of the form NAME-NUMBER, and else "".
+func seriesOf(name string) string {
+	if stem := strings.TrimRight(name, "0123456789"); stem != name && strings.HasSuffix(stem, "-") {
+		return stem + "*"
+	}
+	return ""
+}
+
+// OnceGranted reports whether addr lies in a grant that another site has had in the last 31 days.
+func (g *Registry) OnceGranted(addr netip.Addr) bool {
+	h, own := &g.history, g.self.Chain()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.granted == nil {
+		h.granted = new(lpm.Set)
+		for _, m := range h.members {
+			if m.Site != own.Certificate.Site || m.Organisation != own.Delegation.Organisation {
+				for _, p := range m.Prefixes {
+					h.granted.Insert(p)
+				}
+			}
+		}
+	}
+	return h.granted.Contains(addr)
+}
+
+// History returns the other gateways that were members in the last 31 days, in any order. Do not change their slices.
+func (g *Registry) History() []Member {
+	g.history.mu.Lock()
+	defer g.history.mu.Unlock()
+	out := make([]Member, 0, len(g.history.members))
+	for _, m := range g.history.members {
+		out = append(out, *m)
+	}
+	return out
+}
+
+// remember updates the history from the record of another gateway. With audit, it logs what is new.
+func (g *Registry) remember(r *record.Record, audit bool) {
+	if r.Left || g.Revoked(r.Chain) {
+		return
+	}
+	next := memberOf(r, g.self.Now())
+	before, knownOrganisation, evicted := g.history.put(next)
+	if evicted {
+		g.report.Count("history.evicted")
+	}
+	if !audit {
+		return
+	}
+	c, d, organisation := r.Chain.Certificate, r.Chain.Delegation, g.OrganisationOf(r)
+	if !knownOrganisation && !g.SameOrganisation(r) {
+		g.report.Audit(telemetry.Organisation, c.Gateway, c.Site, "organisation %s is in the mesh, with the ranges %v", organisation, d.Ranges)
+	}
+	if r.Issues && !bytes.Equal(before.IssuingKey, next.IssuingKey) {
+		g.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "was appointed an issuer of %s; its ID is %s", organisation, r.ID)
+	}
+	if added := cidr.Without(next.Prefixes, before.Prefixes); len(added) > 0 && !(c.Ephemeral && c.Address.IsValid()) {
+		g.report.Audit(telemetry.Prefix, c.Gateway, c.Site, "an issuer of %s has granted it %v", organisation, added)
+	}
+}
+
+// put stores a member, and returns its previous entry, whether its organisation had an entry, and whether the oldest
+// member had to make room.
+func (h *history) put(next Member) (before Member, knownOrganisation, evicted bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if m := h.members[next.memberName]; m != nil {
+		before = *m
+	} else if len(h.members) >= MaxHistory {
+		oldest := slices.MinFunc(slices.Collect(maps.Values(h.members)), func(a, b *Member) int { return a.Seen.Compare(b.Seen) })
+		delete(h.members, oldest.memberName)
+		evicted = true
+	}
+	if strings.HasSuffix(next.Gateway, "*") { // the latest addresses of the series
+		all := slices.Concat(before.Prefixes, cidr.Without(next.Prefixes, before.Prefixes))
+		next.Prefixes = all[max(0, len(all)-trust.MaxGrants):]
+	}
+	if next.IssuingKey == nil { // the first record after a key rotation has no proof of the issuing key
+		next.IssuingKey = before.IssuingKey
+	}
+	same := slices.Equal(next.Prefixes, before.Prefixes) && slices.Equal(next.Attached, before.Attached) &&
+		next.Standalone == before.Standalone && bytes.Equal(next.IssuingKey, before.IssuingKey)
+	if !same || next.Seen.Sub(before.Seen).Abs() >= seenInterval {
+		h.members[next.memberName], h.granted, h.unsaved = new(next), nil, true
+	}
+	knownOrganisation, h.organisations[next.Organisation] = h.organisations[next.Organisation], true
+	return before, knownOrganisation, evicted
+}
+
+// expire drops the members that were last seen more than historyKept ago. It reports whether there is a change to store.
+func (h *history) expire(now time.Time) (unsaved bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	clear(h.organisations)
+	for name, m := range h.members {
+		if now.Sub(m.Seen).Abs() > historyKept {
+			delete(h.members, name)
+			h.granted, h.unsaved = nil, true
+		} else {
+			h.organisations[m.Organisation] = true
+		}
+	}
+	return h.unsaved
+}
+
+// loadHistory reads the history. A damaged file is a warning, because the records restore all current members.
+func (g *Registry) loadHistory() {
+	var members []*Member
+	if err := state.LoadJSON(g.self.Store, fileHistory, &members); err != nil {
+		members = nil
+		g.report.Warn("history", fmt.Sprintf("the names and prefixes of former members are lost: %v", err))
+	}
+	h := &g.history
+	h.members, h.organisations = make(map[memberName]*Member), make(map[string]bool)
+	for _, m := range members {
+		if m != nil && !slices.ContainsFunc(slices.Concat(m.Prefixes, m.Attached), func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() }) {
+			h.members[m.memberName], h.organisations[m.Organisation] = m, true
+		}
+	}
+}
+
+func (g *Registry) saveHistory() error {
+	if !g.history.setUnsaved(false) {
+		return nil
+	}
+	members := g.History()
+	slices.SortFunc(members, func(a, b Member) int {
+		return cmp.Or(cmp.Compare(a.Organisation, b.Organisation), cmp.Compare(a.Site, b.Site), cmp.Compare(a.Gateway, b.Gateway))
+	})
+	b, err := json.Marshal(members)
+	if err == nil {
+		err = g.self.Store.Save(fileHistory, b)
+	}
+	if err != nil {
+		g.history.setUnsaved(true)
+	}
+	return err
+}
+
+func (h *history) setUnsaved(unsaved bool) (was bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	was, h.unsaved = h.unsaved, unsaved
+	return was
+}
+
+// organisationsWith returns the organisations that have had a gateway or a site of this name.
+func (h *history) organisationsWith(name string) map[string]bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	out, series := make(map[string]bool), seriesOf(name)
+	for m := range h.members {
+		if m.Gateway == name || m.Gateway == series || m.Site == name {
+			out[m.Organisation] = true
+		}
+	}
+	return out
+}

@@ -1,0 +1,126 @@
+package peers_test
+
+import (
+	"fmt"
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+)
+
+func restart(t *testing.T, l *peerstest.Local) {
+	t.Helper()
+	if err := l.Registry.Save(); err != nil {
+		t.Fatal(err)
+	}
+	l.Restart()
+	l.Registry.Restore()
+}
+
+func TestNameStaysWithItsOrganisationFor31Days(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := peerstest.New()
+		ours := l.CA.Gateway("db", "staging", "10.7.0.0/24")
+		l.Add(ours.Record())
+		l.CA.Organisation("other")
+		theirs := l.CA.Gateway("db", "other-main")
+		theirs.Renew(func(c *trust.Certificate) { c.NotAfter = c.NotAfter.AddDate(0, 1, 0) })
+		l.Add(theirs.Record())
+		resolves := func(when, name string, strict bool, want string) {
+			t.Helper()
+			got := ""
+			for _, r := range l.Registry.ResolveHost(name, strict) {
+				got += r.Chain.Certificate.Site
+			}
+			if got != want {
+				t.Errorf("%s: %s leads to %q, want %q", when, name, got, want)
+			}
+		}
+		resolves("while both run", "db", true, "staging")
+		l.Add(ours.Record(func(r *record.Record) { r.Left, r.Endpoints = true, nil }))
+		resolves("after ours has left", "db", false, "")
+		resolves("by ID", theirs.ID.String(), true, "other-main")
+		resolves("by site", "other-main", true, "other-main")
+
+		time.Sleep(31 * 24 * time.Hour) // virtual
+		l.Registry.Expire()
+		restart(t, l)
+		resolves("after 31 days and a restart", "db", false, "")
+		former := netip.MustParseAddr("10.7.0.1")
+		if !l.Registry.OnceGranted(former) {
+			t.Error("its prefix is forgotten early")
+		}
+		time.Sleep(48 * time.Hour) // virtual
+		if unsaved := l.Registry.Expire(); !unsaved || l.Registry.OnceGranted(former) {
+			t.Errorf("after 33 days: unsaved %t, history %+v", unsaved, l.Registry.History())
+		}
+		resolves("after 33 days", "db", false, "other-main")
+		resolves("with strict", "db", true, "")
+	})
+}
+
+func TestHistoryDoesNotGrowWithEphemeralMembers(t *testing.T) {
+	l := peerstest.New()
+	for n := range trust.MaxGrants + 6 {
+		job := l.CA.Gateway(fmt.Sprint("ci-", n), "ci", fmt.Sprintf("10.200.0.%d/32", n))
+		job.Renew(func(c *trust.Certificate) { c.Ephemeral, c.Address = true, c.Grants[0].Prefix })
+		l.Add(job.Record())
+	}
+	if history, events := l.Registry.History(), l.Report.AuditSince(time.Time{}); len(history) != 1 || len(history[0].Prefixes) != trust.MaxGrants || len(events) != 0 {
+		t.Errorf("history %+v, events %+v", history, events)
+	}
+}
+
+func TestDamagedHistoryIsAWarning(t *testing.T) {
+	for text, warnings := range map[string]int{"{": 1, `[null, {"prefixes": [""]}, {"prefixes": ["10.0.0.1/8"]}]`: 0} {
+		l := peerstest.New()
+		statetest.Must(l, l.Store.Save("history", []byte(text)))
+		if l.Restart(); len(l.Report.Warnings()) != warnings || len(l.Registry.History()) != 0 {
+			t.Errorf("%s: warnings %q, history %+v", text, l.Report.Warnings(), l.Registry.History())
+		}
+	}
+}
+
+func TestEarlierRecordCountsOnlyIfItIsOursAndNotFromTheFuture(t *testing.T) {
+	l := peerstest.New()
+	with := func(at time.Time) func(*record.Record) {
+		signed := statetest.Must(trust.Policy{Delegation: l.CA.Delegation, Time: at, By: "gw-one"}.Sign(l.Self.Mesh, l.CA.Issuing))
+		return func(r *record.Record) { r.Policy = statetest.Must(l.Self.Root.VerifyPolicy(signed)).Stamp }
+	}
+	past, other := with(time.Now().Add(-time.Hour)), l.CA.Gateway("gw-two", "two")
+	forged := l.Gateway.Record(past)
+	forged[len(forged)-1]++
+	for name, raw := range map[string][]byte{"empty": nil, "forged": forged, "of a peer": other.Record(past)} {
+		if err := l.Registry.OfferEarlierRecord(raw); err == nil || l.Registry.PolicyMissing() != nil {
+			t.Errorf("%s: %v, %v", name, err, l.Registry.PolicyMissing())
+		}
+	}
+	if err := l.Registry.OfferEarlierRecord(l.Gateway.Record(with(time.Now().Add(time.Hour)))); err != nil || l.Registry.PolicyMissing() != nil {
+		t.Errorf("from the future: %v, %v", err, l.Registry.PolicyMissing())
+	}
+	if err := l.Registry.OfferEarlierRecord(l.Gateway.Record(past)); err != nil || l.Registry.PolicyMissing() == nil {
+		t.Errorf("ours: %v, and the policy is not missing", err)
+	}
+	l.Add(other.Record(past))
+	l.Add(other.Record())
+	if got := peers.Names(l.Registry.RolledBack()); len(got) != 1 {
+		t.Errorf("rolled back: %v", got)
+	}
+	if l.Add(other.Record(past)); len(l.Registry.RolledBack()) != 0 {
+		t.Error("a gateway that has fetched its ACL again counts as rolled back")
+	}
+}
+
+func TestRenewalCannotMoveAGatewayToAnotherSite(t *testing.T) {
+	l := peerstest.New()
+	chain := l.Gateway.Renew(func(c *trust.Certificate) { c.Site = "open" })
+	if err := l.Self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw()); err == nil || l.Self.Certificate().Site != "one" {
+		t.Errorf("got %v and site %s", err, l.Self.Certificate().Site)
+	}
+}

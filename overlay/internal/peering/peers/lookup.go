@@ -1,0 +1,209 @@
+package peers
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// Get returns the current record of a gateway, even if it has left or was revoked.
+func (g *Registry) Get(id trust.GatewayID) (*record.Record, bool) { return g.book.Get(id) }
+
+// All returns all records, sorted by ID. The caller may change the slice.
+func (g *Registry) All() []*record.Record { return g.book.All() }
+
+// Len returns the number of records.
+func (g *Registry) Len() int { return g.book.Len() }
+
+// Size returns the number of gateways. Leaves do not count.
+func (g *Registry) Size() int { return g.book.Size() }
+
+// Running returns how many gateways of d's organisation answer probes.
+func (g *Registry) Running(d *trust.Delegation) int { return g.book.Running(d) }
+
+// Supersedes reports whether r takes the place of another gateway with its name.
+func (g *Registry) Supersedes(r, other *record.Record) bool { return g.book.Supersedes(r, other) }
+
+// Draw returns up to n random other gateways for which fits is true, and no leaves.
+func (g *Registry) Draw(n int, fits func(trust.GatewayID) bool) []trust.GatewayID {
+	return g.book.Draw(n, fits)
+}
+
+// Granted calls yield with the site of each grant that contains addr, until yield returns false.
+func (g *Registry) Granted(addr netip.Addr, yield func(site string) bool) {
+	g.book.Granted(addr, yield)
+}
+
+// Summary is a hash of all records.
+func (g *Registry) Summary() [32]byte { return g.book.Summary() }
+
+// Digest lists the version of each record, for anti-entropy.
+func (g *Registry) Digest() []record.DigestEntry { return g.book.Digest() }
+
+// Newer compares a peer's Digest with the records here: what to send to that peer, and what to request from it.
+func (g *Registry) Newer(theirs []record.DigestEntry) (send []*record.Record, want []trust.GatewayID) {
+	return g.book.Newer(theirs)
+}
+
+// Equivocators returns how many gateways have signed two records with one sequence number.
+func (g *Registry) Equivocators() int { return len(g.book.Equivocations()) }
+
+// Large reports whether the settings of docs/decisions/0009-large-meshes.md apply.
+func (g *Registry) Large() bool { return g.Size()-1 > path.Large }
+
+// Metered reports whether the traffic with a gateway is paid by volume, at that gateway or at this one.
+func (g *Registry) Metered(id trust.GatewayID) bool {
+	metered := func(id trust.GatewayID) bool {
+		r, ok := g.book.Get(id)
+		return ok && r.Capabilities&record.Metered != 0
+	}
+	return metered(id) || metered(g.self.ID)
+}
+
+// Scale is loop.Scale for the size of this mesh.
+func (g *Registry) Scale(d time.Duration) time.Duration { return loop.Scale(d, g.book.Len()) }
+
+// IsMember reports whether a record is valid now, is not revoked, and does not say that its gateway has left.
+func (g *Registry) IsMember(r *record.Record) bool {
+	return !r.Left && r.ValidAt(g.self.Now()) && !g.Revoked(r.Chain)
+}
+
+// Members returns the records of the gateways that have not left and are not revoked, sorted by ByName.
+func (g *Registry) Members() []*record.Record {
+	records := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return r.Left || g.Revoked(r.Chain) })
+	slices.SortFunc(records, ByName)
+	return records
+}
+
+// Resolve returns the gateways that an ID, a gateway name or a site name means. Names of this gateway's
+// organisation come first, so that another organisation cannot capture them.
+func (g *Registry) Resolve(name string) (out []trust.GatewayID, _ error) {
+	all := g.Members()
+	if i := slices.IndexFunc(all, func(r *record.Record) bool { return r.ID.String() == name }); i >= 0 {
+		return []trust.GatewayID{all[i].ID}, nil
+	}
+	named := slices.DeleteFunc(all, func(r *record.Record) bool {
+		return r.Chain.Certificate.Gateway != name && r.Chain.Certificate.Site != name
+	})
+	if slices.ContainsFunc(named, g.SameOrganisation) {
+		named = slices.DeleteFunc(named, func(r *record.Record) bool { return !g.SameOrganisation(r) })
+	}
+	if slices.ContainsFunc(named, func(r *record.Record) bool { return !r.Chain.Delegation.Kin(named[0].Chain.Delegation) }) {
+		return nil, fmt.Errorf("%q is a name at several organisations, want an ID: %w", name, ErrUnknownGateway)
+	}
+	for _, r := range named {
+		if r.Chain.Certificate.Gateway == name {
+			return []trust.GatewayID{r.ID}, nil
+		}
+		out = append(out, r.ID)
+	}
+	if len(out) == 0 {
+		return nil, fmt.Errorf("%q: %w", name, ErrUnknownGateway)
+	}
+	return out, nil
+}
+
+// ResolveHost is Resolve for the host of a connection, which no operator watches. A name stays bound to its organisation
+// while the history has it. With strict, the names of another organisation's gateways do not resolve: unlike the names
+// of its sites, they are not limited to a prefix.
+func (g *Registry) ResolveHost(name string, strict bool) []*record.Record {
+	var out []*record.Record
+	ids, _ := g.Resolve(name)
+	for _, id := range ids {
+		r, ok := g.book.Get(id)
+		if !ok {
+			continue
+		}
+		if !g.SameOrganisation(r) && id.String() != name {
+			others := g.history.organisationsWith(name)
+			if delete(others, r.Chain.Delegation.Organisation); len(others) > 0 || strict && r.Chain.Certificate.Site != name {
+				continue
+			}
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
+// NameOf returns the name of a gateway, or the start of its ID if it has no record.
+func (g *Registry) NameOf(id trust.GatewayID) string {
+	if r, ok := g.book.Get(id); ok {
+		return r.Chain.Certificate.Gateway
+	}
+	return id.Short()
+}
+
+// OverlayAddr returns the overlay address of a member.
+func (g *Registry) OverlayAddr(id trust.GatewayID) (netip.Addr, bool) {
+	if id == g.self.ID {
+		return g.self.Overlay, true
+	}
+	r, ok := g.book.Get(id)
+	if !ok || r.Left || g.Revoked(r.Chain) {
+		return netip.Addr{}, false
+	}
+	return r.Overlay, true
+}
+
+// OrganisationOf names the organisation of a gateway. The founder's has no name in certificates and uses the mesh's.
+func (g *Registry) OrganisationOf(r *record.Record) string {
+	return cmp.Or(r.Chain.Delegation.Organisation, g.self.Root.Genesis.Name)
+}
+
+// SameOrganisation reports whether a gateway belongs to the organisation of this one.
+func (g *Registry) SameOrganisation(r *record.Record) bool {
+	return r.Chain.Delegation.Kin(g.self.Chain().Delegation)
+}
+
+// IsIssuer reports whether a gateway is a current issuer of any organisation.
+func (g *Registry) IsIssuer(r *record.Record) bool {
+	return r.Issues && r.Chain.Delegation.Epoch == g.self.Root.Epoch() && !g.Revoked(r.Chain)
+}
+
+// IsOwnIssuer reports whether a gateway can renew this gateway's certificate.
+func (g *Registry) IsOwnIssuer(r *record.Record) bool { return g.IsIssuer(r) && g.SameOrganisation(r) }
+
+// Issuers returns the records for which IsOwnIssuer is true, sorted by ByName.
+func (g *Registry) Issuers() []*record.Record {
+	all := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return !g.IsOwnIssuer(r) })
+	slices.SortFunc(all, ByName)
+	return all
+}
+
+// SameSite reports whether two certificates name one site of one organisation.
+func SameSite(a, b trust.Chain) bool {
+	return a.Certificate.Site == b.Certificate.Site && a.Delegation.Kin(b.Delegation)
+}
+
+// Relays reports whether a gateway offers to relay and its certificate permits that.
+func Relays(r *record.Record) bool {
+	return r.Capabilities&record.Relays != 0 && r.Chain.Certificate.Permissions&trust.MayRelay != 0
+}
+
+// ByName orders records by site, gateway name and ID.
+func ByName(a, b *record.Record) int {
+	x, y := a.Chain.Certificate, b.Chain.Certificate
+	return cmp.Or(cmp.Compare(x.Site, y.Site), cmp.Compare(x.Gateway, y.Gateway), a.ID.Compare(b.ID))
+}
+
+// Names returns the gateway names of records.
+func Names(records []*record.Record) (names []string) {
+	for _, r := range records {
+		names = append(names, r.Chain.Certificate.Gateway)
+	}
+	return names
+}
+
+// Sample shuffles list and returns up to n of its elements.
+func Sample[T any](list []T, n int) []T {
+	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	return list[:min(n, len(list))]
+}

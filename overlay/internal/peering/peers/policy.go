@@ -1,0 +1,233 @@
+package peers
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	filePolicy = "policy"
+	// PolicyTransit is how long a running gateway keeps enforcing its ACL after an issuer has signed the next, so that
+	// an ordinary change refuses no connection that both allow.
+	PolicyTransit = 10 * time.Second
+)
+
+// Policy is the verified ACL of this gateway's organisation. The zero value means that none was ever received.
+type Policy struct {
+	trust.Policy
+	Source string            // Text as the operator wrote it
+	Sites  map[string]string // policy.File.Sites
+	Rules  []policy.Rule
+	lost   lostPolicy
+}
+
+// policyState is the part of a Registry that holds the ACL.
+type policyState struct {
+	current atomic.Pointer[Policy]      // never nil
+	local   atomic.Pointer[localPolicy] // nil: none
+	loaded  time.Time                   // when this run began
+	mu      sync.Mutex                  // keeps an older ACL from being written last
+}
+
+// Policy returns the current ACL, never nil. Do not change it.
+func (g *Registry) Policy() *Policy { return g.policy.current.Load() }
+
+// localPolicy is what the configuration of this gateway adds before and after the signed ACL.
+type localPolicy struct{ before, after []policy.Rule }
+
+// SetLocalPolicy sets the rules that precede the signed ACL. With strict, other organisations are denied if no rule matches.
+func (g *Registry) SetLocalPolicy(rules []policy.Rule, strict bool) {
+	local := &localPolicy{before: rules}
+	if strict {
+		local.after = []policy.Rule{
+			{Text: "no rule matches, and the source is of this organisation", Allow: true, From: policy.Who{Organisation: g.OwnOrganisation()}},
+			{Text: "no rule allows this source, and the gateway is strict"},
+		}
+	} else if len(rules) == 0 {
+		local = nil
+	}
+	g.policy.local.Store(local)
+}
+
+// HasLocalPolicy reports whether this gateway enforces more than the signed ACL.
+func (g *Registry) HasLocalPolicy() bool { return g.policy.local.Load() != nil }
+
+// OwnOrganisation returns the name of this gateway's organisation.
+func (g *Registry) OwnOrganisation() string {
+	return cmp.Or(g.self.Chain().Delegation.Organisation, g.self.Root.Genesis.Name)
+}
+
+// Rules returns all rules that this gateway enforces.
+func (g *Registry) Rules() []policy.Rule { return g.WithLocalRules(g.SignedRules()) }
+
+// PolicyPending is the text of the rule that denies everything until the ACL has arrived. Peers read it in verdicts.
+const PolicyPending = "the policy has not arrived yet"
+
+// SignedRules returns the rules of the organisation, which deny everything while PolicyMissing returns an error.
+func (g *Registry) SignedRules() []policy.Rule {
+	if g.PolicyMissing() != nil {
+		return []policy.Rule{{Text: PolicyPending, NewOnly: true}}
+	}
+	return g.Policy().Rules
+}
+
+// WithLocalRules returns what this gateway would enforce with some signed rules.
+func (g *Registry) WithLocalRules(signed []policy.Rule) []policy.Rule {
+	if local := g.policy.local.Load(); local != nil {
+		return slices.Concat(local.before, signed, local.after)
+	}
+	return signed
+}
+
+// PolicyMember returns a member as the rules see it.
+func (g *Registry) PolicyMember(m site.Member) policy.Member {
+	out := policy.Member{
+		Organisation: cmp.Or(m.Site.Organisation, g.self.Root.Genesis.Name), Site: m.Site.Name, Standalone: m.Standalone,
+		Prefixes: slices.Concat(m.Granted, []netip.Prefix{cidr.Host(m.Overlay)}), Overlay: m.Overlay, Granted: m.Granted,
+	}
+	for _, a := range m.Attached {
+		out.Attached = append(out.Attached, a.Prefix)
+	}
+	if m.Exit != 0 {
+		out.NotInternet = cidr.Normalize(slices.Concat(site.Private, m.Granted))
+	}
+	return out
+}
+
+// PolicyMissing says why this gateway must assume that its ACL is not the current one, or returns nil. Any member can
+// advertise any version, so other members count only for a gateway that knows neither an ACL nor an issuer.
+func (g *Registry) PolicyMissing() error {
+	have := g.Policy()
+	if lost := have.lost.Stamp; lost != (trust.PolicyStamp{}) {
+		return fmt.Errorf("this gateway had the policy of %s before its state was restored from an older backup", formatTime(lost.Time()))
+	}
+	var issuer, colleague, foreign bool
+	var holder *record.Record
+	for _, r := range g.book.All() {
+		switch {
+		case !g.SameOrganisation(r):
+			foreign = true
+		case g.IsIssuer(r) && g.maySign(r.Chain.Delegation):
+			if issuer = true; r.Policy.After(have.Stamp) && !r.Policy.SameText(have.Stamp) && !g.inTransit(r.Policy) {
+				return fmt.Errorf("issuer %s has another one, of %s", r.Chain.Certificate.Gateway, formatTime(r.Policy.Time()))
+			}
+		case r.ID != g.self.ID || r.Issues:
+			if colleague = true; have.Raw == nil && r.Policy.After(have.Stamp) && !g.Revoked(r.Chain) {
+				holder = r
+			}
+		}
+	}
+	switch {
+	case have.Raw != nil || issuer:
+	case holder != nil:
+		return fmt.Errorf("%s has one, of %s", holder.Chain.Certificate.Gateway, formatTime(holder.Policy.Time()))
+	case foreign && !colleague:
+		return errors.New("no other gateway of this organisation is known yet")
+	}
+	return nil
+}
+
+// inTransit reports whether an ACL was signed during this run, and less than PolicyTransit ago.
+func (g *Registry) inTransit(s trust.PolicyStamp) bool {
+	return s.Time().After(g.policy.loaded) && g.self.Now().Sub(s.Time()).Abs() < PolicyTransit
+}
+
+// OfferPolicy verifies a signed ACL and, if it is newer, makes it the current one. A restriction does not wait for the
+// disk: a failed write is retried.
+func (g *Registry) OfferPolicy(raw []byte) error { return g.acceptPolicy(raw, false) }
+
+// StorePolicy is OfferPolicy for an ACL that an operator has just set. It takes effect only if it is on disk.
+func (g *Registry) StorePolicy(raw []byte) error { return g.acceptPolicy(raw, true) }
+
+func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
+	p, err := g.verifyPolicy(raw)
+	if err != nil {
+		return err
+	}
+	g.policy.mu.Lock()
+	defer g.policy.mu.Unlock()
+	switch have := g.Policy(); {
+	case p.Delegation.Epoch < g.self.Root.Epoch() || !p.Stamp.After(have.Stamp):
+		return fmt.Errorf("an old policy, of %s", formatTime(p.Time))
+	case g.missed(have, p):
+		return fmt.Errorf("an old policy, of %s: a recovery has missed that of %s", formatTime(p.Time), formatTime(have.Time))
+	}
+	if err := g.checkSigner(p, g.Policy()); err != nil {
+		return err
+	}
+	files, lost := []state.File{{Name: filePolicy, Data: raw}}, g.Policy().lost
+	if p.lost = g.stillLost(lost, p); p.lost.Stamp != lost.Stamp {
+		files = append(files, p.lost.file())
+	}
+	if !storeFirst {
+		_ = g.self.SaveOrRetry(files...) // the status warns until it is written
+	} else if err := g.self.SaveSigned(files...); err != nil {
+		return err
+	}
+	g.policy.current.Store(p)
+	g.report.Audit(telemetry.Policy, p.By, "", "its policy of %s with %d rules is in effect here (SHA-256 %x)",
+		formatTime(p.Time), len(p.Rules), sha256.Sum256([]byte(p.Source)))
+	return nil
+}
+
+// MissedPolicy returns the ACL in raw if a recovery has missed it and an issuer may sign it again.
+func (g *Registry) MissedPolicy(raw []byte) (trust.Policy, bool) {
+	p, err := g.verifyPolicy(raw)
+	if err != nil || !g.maySign(p.Delegation) || !g.missed(p, g.Policy()) || !g.self.Root.Honoured(p.Delegation.Epoch, g.self.Now()) {
+		return trust.Policy{}, false
+	}
+	return p.Policy, true
+}
+
+// missed reports whether a recovery has kept an ACL in place of the later p, whose key was not declared stolen.
+func (g *Registry) missed(p, kept *Policy) bool {
+	return g.self.Root.MissedPolicy(p.Stamp, kept.Stamp) && !g.Revoked(trust.Chain{Delegation: p.Delegation, Certificate: g.self.Certificate()})
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+func (g *Registry) verifyPolicy(raw []byte) (*Policy, error) {
+	p, err := g.self.Root.VerifyPolicy(raw)
+	if err != nil {
+		return nil, err
+	}
+	if !p.Delegation.Kin(g.self.Chain().Delegation) {
+		return nil, errors.New("policy of another organisation")
+	}
+	file, err := policy.ParseSigned("policy", p.Text)
+	if err != nil {
+		return nil, err
+	}
+	return &Policy{Policy: p, Source: file.Text, Sites: file.Sites, Rules: file.Rules}, nil
+}
+
+func (g *Registry) loadPolicy() error {
+	p := new(Policy)
+	raw, err := state.LoadOptional(g.self.Store, filePolicy)
+	if raw != nil {
+		if p, err = g.verifyPolicy(raw); err != nil {
+			return fmt.Errorf("%s: %w: %w", filePolicy, err, state.ErrCorrupt)
+		}
+	}
+	if err == nil {
+		err = state.LoadJSON(g.self.Store, fileLostPolicy, &p.lost)
+	}
+	g.policy.current.Store(p)
+	g.policy.loaded = g.self.Now()
+	return err
+}

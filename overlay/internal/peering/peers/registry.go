@@ -1,0 +1,274 @@
+// Package peers holds what this gateway knows about the others. Registry has the verified records, revocations and
+// ACL; Table has the state of each peer in this run: whether it answers probes, on which path, with which key.
+package peers
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// ErrUnknownGateway is overlay.ErrUnknownGateway.
+var ErrUnknownGateway = errors.New("unknown gateway")
+
+// Source says how a record arrived.
+type Source string
+
+// The sources of records.
+const (
+	FromDisk         Source = "disk"
+	FromAntiEntropy  Source = "anti-entropy"
+	FromGossip       Source = "gossip"
+	FromIntroduction Source = "introduction"
+	FromLookup       Source = "lookup"
+	FromRateLimit    Source = "rate limit" // it came too soon after the last one and had to wait
+)
+
+// RegistryListener receives the changes of a Registry, which holds no lock meanwhile. overlay/wiring.go implements it.
+type RegistryListener interface {
+	// RecordAccepted reports the new current record of another gateway.
+	RecordAccepted(*record.Record, Source)
+	// LeafAccepted reports the new current record of another leaf in the directory.
+	LeafAccepted(*record.Record)
+	// OwnRecordSeen reports a valid record of this gateway that is newer than any that this run signed.
+	OwnRecordSeen(*record.Record)
+	// GatewayRemoved reports a gateway whose certificate was revoked or has expired.
+	GatewayRemoved(trust.GatewayID)
+	// RevocationsAdded reports new revocations and CA epochs, after GatewayRemoved for those they affect.
+	RevocationsAdded([][]byte)
+}
+
+// Registry holds the newest record of every gateway, this one included. It verifies everything that it is offered,
+// whatever the source. Safe for concurrent use.
+type Registry struct {
+	self     *state.Identity
+	report   *telemetry.Reporter
+	listener RegistryListener
+
+	book            *record.Book
+	directory       *record.Book // of leaves; see leaves.go
+	revocations     *trust.Revocations
+	archive         *trust.Revocations // see fileExpired
+	stored          [][]byte           // records of the last run, until Restore
+	expiredWhileOff bool
+	replaced        atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
+	policy          policyState
+	signers         signers
+	rollbacks       rollbacks
+	history         history
+
+	expiredMu    sync.Mutex // guards expired
+	expired      []*record.Record
+	expiredSaved atomic.Int64 // how many of them the file of records has
+
+	saving       sync.Mutex // guards archiveSaved; keeps an older version of a file from being written last
+	archiveSaved [32]byte   // the digest of fileExpired
+}
+
+// replacement is a gateway that introduced itself after another took its name, and the record of that other.
+type replacement struct {
+	old trust.GatewayID
+	by  *record.Record
+}
+
+// OpenRegistry reads what the last run stored. memo is nil outside simulations.
+func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record.Memo, l RegistryListener) (*Registry, error) {
+	g := &Registry{self: self, report: report, listener: l, book: record.NewBook(self.Root, self.ID), revocations: trust.NewRevocations(self.Root)}
+	g.book.Share(memo)
+	g.archive = g.revocations.Archive(state.RenewalGrace)
+	g.book.Consult(g)
+	g.directory = record.NewDirectory(self.Root, self.ID)
+	g.directory.Share(memo)
+	g.directory.Consult(g)
+	g.rollbacks.last, g.rollbacks.pending = make(map[trust.GatewayID]*record.Record), make(map[trust.GatewayID]*record.Record)
+	g.loadHistory()
+	if err := state.LoadJSON(self.Store, state.FileSigners, &g.signers.list); err != nil {
+		return nil, err
+	}
+	if err := g.loadRevocations(); err != nil {
+		return nil, err
+	}
+	if err := g.loadPolicy(); err != nil {
+		return nil, err
+	}
+	var err error
+	if g.stored, err = state.LoadList(self.Store, state.FileRecords); err != nil {
+		return nil, err
+	}
+	return g, g.loadExpired()
+}
+
+// Stored returns the records of the last run, unverified, until Restore is called.
+func (g *Registry) Stored() [][]byte { return g.stored }
+
+// Restore offers the records of the last run. Call it once the listener is ready.
+func (g *Registry) Restore() {
+	for _, raw := range g.stored {
+		_, _ = g.Offer(raw, FromDisk) // the registry counts a bad one
+	}
+	g.stored = nil
+}
+
+// LastPort returns the port of most endpoints in this gateway's record of the last run; the others belong to a NAT.
+// It returns zero without such a record, and after Restore.
+func (g *Registry) LastPort() (most uint16) {
+	count := make(map[uint16]int)
+	for _, raw := range g.stored {
+		r, err := record.Decode(raw)
+		if err != nil || r.Chain.Certificate.Identity != g.self.Certificate().Identity {
+			continue
+		}
+		for _, e := range r.Endpoints {
+			count[e.Port()]++
+			if count[e.Port()] > count[most] {
+				most = e.Port()
+			}
+		}
+	}
+	return most
+}
+
+// Save stores all records and the history, and the revocations if their last write failed.
+func (g *Registry) Save() error {
+	var raws [][]byte
+	expired := g.Expired()
+	for _, r := range append(g.book.All(), expired...) {
+		if !r.Leaf() || r.ID == g.self.ID {
+			raws = append(raws, r.Raw)
+		}
+	}
+	g.expiredSaved.Store(int64(len(expired))) // the caller repeats a failed write
+	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
+}
+
+// Offer verifies a received record, keeps it if it is the newest of its gateway, and notifies the listener.
+func (g *Registry) Offer(raw []byte, from Source) (*record.Record, error) {
+	verdict, r, err := g.book.Offer(raw, g.self.Now(), time.Now())
+	if errors.Is(err, record.ErrLeaf) {
+		verdict, r, err = g.directory.Offer(raw, g.self.Now(), time.Now())
+	}
+	g.handle(verdict, r, err, from)
+	return r, err
+}
+
+// Verify checks a record in full, even if a newer one is known, and changes nothing.
+func (g *Registry) Verify(raw []byte) (*record.Record, error) {
+	return g.book.Verify(raw, g.self.Now())
+}
+
+// OfferVerified is Offer for the result of Verify, from the gateway itself. That gateway is running, so it takes
+// the place of one that is not if its organisation has too many.
+func (g *Registry) OfferVerified(r *record.Record, from Source) error {
+	if r.Leaf() {
+		verdict, current, err := g.directory.OfferVerified(r, time.Now())
+		g.handle(verdict, current, err, from)
+		return err
+	}
+	evicted, ok := g.book.MakeRoom(r)
+	verdict, current, err := g.book.OfferVerified(r, time.Now())
+	if ok {
+		g.report.Count("record.evicted")
+		g.listener.GatewayRemoved(evicted)
+	}
+	if current != nil && current.ID != r.ID {
+		g.replaced.Store(&replacement{r.ID, current})
+	}
+	g.handle(verdict, current, err, from)
+	return err
+}
+
+// ReplacedBy returns the record of the machine that took the name of a gateway, if OfferVerified saw that gateway last.
+func (g *Registry) ReplacedBy(id trust.GatewayID) (*record.Record, bool) {
+	if r := g.replaced.Load(); r != nil && r.old == id {
+		return r.by, true
+	}
+	return nil, false
+}
+
+// PutOwn verifies a record that this gateway signed and makes it the current one.
+func (g *Registry) PutOwn(raw []byte) (*record.Record, error) {
+	put := g.book.PutOwn
+	if g.self.Expired() {
+		put = g.book.PutOwnExpired
+	}
+	r, err := put(raw, g.self.Now())
+	if err == nil {
+		g.followSigner(r)
+	}
+	return r, err
+}
+
+func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, from Source) {
+	g.report.Count("record." + verdict.String())
+	switch verdict {
+	case record.Accepted:
+		g.report.Log.Debug("record accepted", "peer", r.Chain.Certificate.Gateway, "order", r.Order(), "from", string(from))
+		g.accept(r, from)
+	case record.Conflict:
+		c := r.Chain.Certificate
+		g.report.Emit(telemetry.Event{Kind: telemetry.Refused, Gateway: c.Gateway, Site: c.Site, Text: "two records with one sequence number"})
+		g.accept(r, from)
+	case record.Limited:
+		g.report.Refuse(r.Chain.Certificate.Gateway, "its records come too fast; the newest waits")
+	case record.OwnAhead:
+		g.noteOwnPolicy(r.Policy)
+		g.listener.OwnRecordSeen(r)
+	case record.Refused:
+		g.report.Log.Debug("record refused", "from", string(from), "err", err)
+		if !errors.Is(err, trust.ErrEphemeralExpired) { // release 0.2.0 passes these on for two more hours
+			g.report.Refuse("", "by %s: %v", from, err)
+		}
+	}
+}
+
+func (g *Registry) accept(r *record.Record, from Source) {
+	if r.Leaf() {
+		g.listener.LeafAccepted(r)
+	} else if r.ID != g.self.ID {
+		g.remember(r, from != FromDisk)
+		g.followSigner(r)
+		g.rollbacks.observe(r)
+		g.listener.RecordAccepted(r, from)
+		g.reportExpired(r)
+	}
+}
+
+// recordInterval is the rate at which a gateway may change its record (docs/reference/security.md).
+const recordInterval = time.Second
+
+// Run accepts the records that the rate limit deferred, so that the newest takes effect even if no peer resends it.
+func (g *Registry) Run(ctx context.Context) error {
+	for loop.Sleep(ctx, loop.Coarse(recordInterval)) {
+		for _, r := range append(g.book.ReleaseDeferred(time.Now()), g.directory.ReleaseDeferred(time.Now())...) {
+			g.report.Count("record.accepted")
+			g.accept(r, FromRateLimit)
+		}
+	}
+	return nil
+}
+
+// Expire drops expired records and revocations. It reports whether Save has changes to store.
+func (g *Registry) Expire() (unsaved bool) {
+	now := g.self.Now()
+	for _, id := range g.expireRecords(now) {
+		g.listener.GatewayRemoved(id)
+	}
+	g.directory.Expire(now)
+	g.revocations.Expire(now)
+	for _, r := range g.book.All() {
+		g.reportExpired(r)
+		if r.ID != g.self.ID {
+			g.remember(r, false)
+		}
+	}
+	g.rollbacks.expire(g.book)
+	return g.history.expire(now) || int64(len(g.Expired())) < g.expiredSaved.Load()
+}

@@ -1,0 +1,155 @@
+package peers
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	fileRevocations = "revocations"
+	// fileExpired has the revocations of identities that have expired, for as long as their certificates could still
+	// be renewed. They are not replicated, but they stop a gateway that an issuer has renewed from an old backup.
+	fileExpired = "revocations.expired"
+)
+
+// Revoked reports whether a certificate is revoked.
+func (g *Registry) Revoked(chain trust.Chain) bool {
+	return g.revocations.Revoked(chain) || g.archive.Revoked(chain)
+}
+
+// RevocationsAgainst returns the signed revocations of a certificate.
+func (g *Registry) RevocationsAgainst(chain trust.Chain) [][]byte {
+	return append(g.revocations.Against(chain), g.archive.Against(chain)...)
+}
+
+// RevokedUntil reports whether a target stays revoked under d for as long as a certificate that ends then is valid.
+func (g *Registry) RevokedUntil(d *trust.Delegation, kind trust.RevocationKind, target []byte, end time.Time) bool {
+	return g.revocations.Outlasts(d, kind, target, end)
+}
+
+// RevocationsUnder returns the revocations that the root CA or d's organisation has signed in d's epoch.
+func (g *Registry) RevocationsUnder(d *trust.Delegation) []*trust.Revocation {
+	return g.revocations.Under(d)
+}
+
+// ExpiredRevocationsUnder is RevocationsUnder for those of identities that expired less than state.RenewalGrace ago.
+func (g *Registry) ExpiredRevocationsUnder(d *trust.Delegation) []*trust.Revocation {
+	return g.archive.Under(d)
+}
+
+// reportExpired sends the expired revocations of a valid certificate to the mesh: an issuer has forgotten them.
+func (g *Registry) reportExpired(r *record.Record) {
+	if g.archive.Revoked(r.Chain) && !g.revocations.Revoked(r.Chain) && r.ValidAt(g.self.Now()) {
+		g.listener.RevocationsAdded(g.archive.Against(r.Chain))
+	}
+}
+
+// OrganisationRemoved reports whether an organisation of this name was removed, under any root CA key.
+func (g *Registry) OrganisationRemoved(name string) bool {
+	return g.revocations.Names(trust.RevokeOrganisation, []byte(name))
+}
+
+// Revocations returns all signed revocations. The caller may reorder the slice.
+func (g *Registry) Revocations() [][]byte { return g.revocations.Raw() }
+
+// RevocationSummary is a hash of all revocations.
+func (g *Registry) RevocationSummary() [32]byte { return g.revocations.Digest() }
+
+// MergeRevocations is StoreRevocations and then EnforceRevocations. Valid entries are enforced even if a later one
+// is invalid or the disk is full, because they are never new again.
+func (g *Registry) MergeRevocations(raws [][]byte) error {
+	fresh, err := g.StoreRevocations(raws)
+	g.EnforceRevocations(fresh)
+	return err
+}
+
+// StoreRevocations verifies revocations and CA epochs up to the first invalid one, and stores and returns the new ones.
+func (g *Registry) StoreRevocations(raws [][]byte) (fresh [][]byte, err error) {
+	for _, raw := range raws {
+		added, invalid := g.add(raw)
+		if invalid != nil {
+			g.report.Count("revocation.refused")
+			if !errors.Is(invalid, trust.ErrSignature) { // also the error for an entry that arrived before its epoch
+				g.report.Refuse("", "%v", invalid)
+			}
+			err = fmt.Errorf("revocation: %w", invalid)
+			break
+		}
+		if added {
+			fresh = append(fresh, raw)
+		}
+	}
+	if len(fresh) == 0 {
+		return nil, err
+	}
+	return fresh, errors.Join(err, g.saveRevocations())
+}
+
+func (g *Registry) add(raw []byte) (fresh bool, err error) {
+	if len(raw) == 0 || raw[0] != byte(wire.Epoch) {
+		return g.revocations.Add(raw, g.self.Now())
+	}
+	if fresh, err = g.self.Root.Extend(raw); fresh {
+		g.report.Log.Warn("root CA key replaced with the recovery secret", "epoch", g.self.Root.Epoch())
+		g.report.Audit(telemetry.Recovered, "", "", "authority %d is the root CA from now on", g.self.Root.Epoch())
+	} else if errors.Is(err, trust.ErrFork) {
+		g.report.Warn("fork", "meshd recover ran twice with one secret, and the mesh is split: the gateways of one part must join the other with tickets")
+	}
+	return fresh, err
+}
+
+// EnforceRevocations tells the listener about the result of StoreRevocations.
+func (g *Registry) EnforceRevocations(fresh [][]byte) {
+	if len(fresh) == 0 {
+		return
+	}
+	for _, r := range g.book.All() {
+		if r.ID != g.self.ID && g.Revoked(r.Chain) {
+			g.listener.GatewayRemoved(r.ID)
+		}
+	}
+	g.listener.RevocationsAdded(fresh)
+}
+
+// FlushRevocations repeats a failed write. When it returns nil, all revocations and epochs merged before are on disk.
+func (g *Registry) FlushRevocations() error {
+	g.saving.Lock()
+	defer g.saving.Unlock()
+	return g.self.Flush()
+}
+
+// saveRevocations stores the revocations and epochs. After an error the journal keeps trying.
+func (g *Registry) saveRevocations() error {
+	g.saving.Lock()
+	defer g.saving.Unlock()
+	files := []state.File{{Name: fileRevocations, Data: state.EncodeList(g.revocations.Raw())}}
+	if digest := g.archive.Digest(); digest != g.archiveSaved {
+		files, g.archiveSaved = append(files, state.File{Name: fileExpired, Data: state.EncodeList(g.archive.Raw())}), digest
+	}
+	return g.self.SaveOrRetry(files...)
+}
+
+func (g *Registry) loadRevocations() error {
+	if err := g.loadRevocationFile(fileExpired); err != nil {
+		return err
+	}
+	g.archiveSaved = g.archive.Digest()
+	return g.loadRevocationFile(fileRevocations)
+}
+
+func (g *Registry) loadRevocationFile(name string) error {
+	raws, err := state.LoadList(g.self.Store, name)
+	for _, raw := range raws {
+		if _, err := g.revocations.Add(raw, g.self.Now()); err != nil {
+			return fmt.Errorf("%s: %w: %w", name, err, state.ErrCorrupt)
+		}
+	}
+	return err
+}

@@ -1,0 +1,78 @@
+package peers
+
+import (
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// rollbacks finds the gateways that have gone back to an older ACL. A gateway that renews its certificate right after a
+// restore supersedes its earlier records unseen, so its peers keep such a record and return it.
+type rollbacks struct {
+	mu      sync.Mutex                         // guards all below
+	last    map[trust.GatewayID]*record.Record // the current records that have an ACL
+	pending map[trust.GatewayID]*record.Record // earlier records with a later ACL than the current record
+}
+
+// observe takes the new current record of another gateway.
+func (b *rollbacks) observe(r *record.Record) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if last := b.last[r.ID]; last != nil && last.Policy.After(r.Policy) && b.pending[r.ID] == nil {
+		b.pending[r.ID] = last
+	}
+	if earlier := b.pending[r.ID]; earlier != nil && !earlier.Policy.After(r.Policy) {
+		delete(b.pending, r.ID)
+	}
+	if delete(b.last, r.ID); r.Policy != (trust.PolicyStamp{}) {
+		b.last[r.ID] = r
+	}
+}
+
+// expire forgets the gateways that have no record any more.
+func (b *rollbacks) expire(book *record.Book) {
+	gone := func(id trust.GatewayID, _ *record.Record) bool {
+		_, known := book.Get(id)
+		return !known
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	maps.DeleteFunc(b.last, gone)
+	maps.DeleteFunc(b.pending, gone)
+}
+
+// RolledBack returns, for each gateway that has gone back to an older ACL, its last record with the later ACL.
+func (g *Registry) RolledBack() []*record.Record {
+	g.rollbacks.mu.Lock()
+	defer g.rollbacks.mu.Unlock()
+	return slices.Collect(maps.Values(g.rollbacks.pending))
+}
+
+// RollbackReported removes a gateway from RolledBack.
+func (g *Registry) RollbackReported(id trust.GatewayID) {
+	g.rollbacks.mu.Lock()
+	defer g.rollbacks.mu.Unlock()
+	delete(g.rollbacks.pending, id)
+}
+
+// OfferEarlierRecord takes a record of this gateway that a peer returns. If its ACL is later than the current ACL,
+// PolicyMissing says so from now on. A stamp in the future is ignored: its replay would outlast a new ACL.
+func (g *Registry) OfferEarlierRecord(raw []byte) error {
+	r, err := record.Decode(raw)
+	if err == nil {
+		r, err = record.Verify(g.self.Root, raw, r.Chain.Certificate.NotBefore)
+	}
+	switch {
+	case err != nil:
+		return err
+	case r.ID != g.self.ID:
+		return errors.New("not a record of this gateway")
+	case !r.Policy.Time().After(g.self.Now()):
+		g.noteOwnPolicy(r.Policy)
+	}
+	return nil
+}

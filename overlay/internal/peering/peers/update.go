@@ -1,0 +1,305 @@
+package peers
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Set configures the port and the prober for the gateway of an accepted record, or removes it.
+func (t *Table) Set(r *record.Record) {
+	t.clearSuperseded()
+	if r.Left && t.Alive(r.ID) {
+		e := t.emit(telemetry.PeerDown, r, path.Path{})
+		t.report.Log.Info("peer left", "peer", e.Gateway, "site", e.Site)
+	}
+	if r.Left || t.registry.Revoked(r.Chain) {
+		t.Remove(r.ID)
+		return
+	}
+	relays := Relays(r)
+	err := t.port.SetPeer(link.PeerKeys{
+		ID:                r.ID,
+		Identity:          r.Chain.Certificate.Identity,
+		Link:              r.Link,
+		WireGuard:         r.WireGuard,
+		PreviousLink:      r.PreviousLink,
+		PreviousWireGuard: r.PreviousWireGuard,
+		Relays:            relays,
+		ECN:               r.Capabilities&record.PropagatesECN != 0,
+		RelayData:         r.Capabilities&record.RelayData != 0,
+	})
+	if err != nil {
+		t.report.Count("peer.keys")
+		t.report.Log.Debug("keys of a peer refused", "peer", r.Chain.Certificate.Gateway, "err", err)
+		return
+	}
+	t.mu.Lock()
+	p := t.peers[r.ID]
+	if p == nil {
+		p = &peer{}
+		t.peers[r.ID] = p
+	}
+	p.keys = slices.DeleteFunc(p.keys, func(k trust.ExchangeKey) bool { return k != r.WireGuard && k != r.PreviousWireGuard })
+	pathMTU := p.mtu
+	newKey := p.validated && !slices.Contains(p.keys, r.WireGuard)
+	t.mu.Unlock()
+	t.port.SetFragmentSize(r.ID, fragmentAbove(r, pathMTU))
+	t.listener.PeerUpdated(r)
+	t.prober.SetRelay(r.ID, relays)
+	t.prober.SetRests(r.ID, r.Capabilities&record.Rests != 0)
+	if newKey {
+		t.prober.ProbeAll(r.ID)
+	}
+}
+
+// fragmentAbove is the size above which datagrams to a gateway are fragmented; 0 if it cannot reassemble them.
+func fragmentAbove(r *record.Record, pathMTU int) int {
+	if r.Capabilities&record.Reassembles == 0 {
+		return 0
+	}
+	return pathMTU
+}
+
+// Remove drops a gateway that left, was revoked or has expired.
+func (t *Table) Remove(id trust.GatewayID) {
+	t.registry.book.SetRunning(id, false)
+	t.prober.RemovePeer(id)
+	t.port.RemovePeer(id)
+	t.listener.PeerRemoved(id)
+	t.mu.Lock()
+	delete(t.peers, id)
+	delete(t.observed, id)
+	t.mu.Unlock()
+	t.listener.PeersChanged(false)
+}
+
+// KeyValidated notes that a peer answered a challenge under one of its WireGuard keys. Until then the key in its
+// record may belong to another gateway.
+func (t *Table) KeyValidated(id trust.GatewayID, key trust.ExchangeKey) {
+	t.mu.Lock()
+	p := t.peers[id]
+	fresh := p != nil && !slices.Contains(p.keys, key)
+	if fresh {
+		p.keys = append(p.keys, key)
+	}
+	t.mu.Unlock()
+	if fresh {
+		t.listener.PeersChanged(false)
+	}
+}
+
+// Configured notes which keys the WireGuard device has.
+func (t *Table) Configured(list []engine.Peer) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, configured := range list {
+		if p := t.peers[configured.ID]; p != nil {
+			p.configured = configured.WireGuard
+		}
+	}
+}
+
+// PathChanged takes the prober's report that a peer has another path, stopped answering, or (!ok) has no path.
+func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
+	r, known := t.registry.Get(id)
+	if !known {
+		return
+	}
+	t.mu.Lock()
+	p := t.peers[id]
+	if p == nil {
+		t.mu.Unlock()
+		return
+	}
+	alive, steady, direct := ok && to.Alive, ok && to.Steady, ok && to.Via.IsDirect()
+	wasAlive, first := p.alive, ok && !p.validated
+	moved := ok && (p.relay != to.Relay || p.direct != direct || direct && t.validated[id] != to.Via.Addr())
+	affectsRoutes := p.steady != steady || ok && p.mtu != to.MTU
+	p.alive, p.steady = alive, steady
+	if ok {
+		p.validated, p.relay, p.direct, p.mtu = true, to.Relay, direct, to.MTU
+	}
+	if direct {
+		t.validated[id] = to.Via.Addr()
+	}
+	if alive != wasAlive {
+		p.since = t.self.Now()
+	}
+	t.mu.Unlock()
+
+	t.port.SetFragmentSize(id, fragmentAbove(r, to.MTU))
+	if affectsRoutes {
+		t.listener.PeersChanged(to.IdleDown)
+	}
+	t.port.SetLeg(id, to.Leg)
+	t.port.SetPath(id, to.Via) // none if a rule forbids the last one
+	if alive != wasAlive {
+		t.registry.book.SetRunning(id, alive)
+		t.listener.PeerAlive(id, alive)
+	}
+	if first && !r.Leaf() {
+		t.listener.PeerReached()
+	}
+	switch {
+	case alive && !wasAlive && !t.listener.InDevice(id): // the reconciler calls ReportUp once it has added the peer
+		t.listener.PeersChanged(false)
+		t.listener.EndpointsUnsaved()
+		return
+	case alive && !wasAlive:
+		t.ReportUp(r, to)
+	case !alive && wasAlive:
+		e := t.emit(telemetry.PeerDown, r, to)
+		level := slog.LevelWarn
+		if t.registry.Intermittent(r) {
+			level = slog.LevelInfo
+		}
+		t.report.Log.Log(context.Background(), level, "peer does not answer", "peer", e.Gateway, "site", e.Site, "path", e.Path)
+	case moved:
+		e := t.emit(telemetry.PathChanged, r, to)
+		t.report.Log.Info("path changed", "peer", e.Gateway, "site", e.Site, "path", e.Path, "relay", e.Relay, "rtt", to.RTT)
+	default:
+		return
+	}
+	t.listener.PeersChanged(to.IdleDown)
+	if moved {
+		t.listener.EndpointsUnsaved()
+	}
+}
+
+// ReportUp logs and emits that a peer is usable.
+func (t *Table) ReportUp(r *record.Record, p path.Path) {
+	e := t.emit(telemetry.PeerUp, r, p)
+	t.report.Log.Info("peer up", "peer", e.Gateway, "site", e.Site, "path", e.Path, "relay", e.Relay, "rtt", p.RTT)
+}
+
+func (t *Table) emit(kind telemetry.Kind, r *record.Record, p path.Path) telemetry.Event {
+	c := r.Chain.Certificate
+	e := telemetry.Event{Kind: kind, Gateway: c.Gateway, Site: c.Site, Path: t.NextHop(p), TLS: p.Via.IsTLS()}
+	if p.Relay != (trust.GatewayID{}) {
+		e.Relay = t.registry.NameOf(p.Relay)
+	}
+	t.report.Emit(e)
+	return e
+}
+
+// BootSeen takes an authenticated boot ID of a peer and reports whether it is new.
+func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
+	t.mu.Lock()
+	p := t.peers[id]
+	if p == nil || p.boot == boot {
+		t.mu.Unlock()
+		return false
+	}
+	restarted, key := p.boot != trust.BootID{}, p.configured
+	clone := boot == p.lastBoot // two machines answer in turn
+	p.boot, p.lastBoot = boot, p.boot
+	t.mu.Unlock()
+
+	if err := t.port.SetBoot(id, boot); err != nil {
+		t.report.Log.Debug("gossip keys of a peer not derived", "peer", id.Short(), "err", err)
+	}
+	if !restarted {
+		return true
+	}
+	// The peer has lost its WireGuard session. Without a new handshake it would drop our packets until ours times out.
+	t.listener.PeerRestarted(id, key)
+	t.prober.ProbeAll(id)
+	if r, known := t.registry.Get(id); known && !clone {
+		c := r.Chain.Certificate
+		t.report.Emit(telemetry.Event{Kind: telemetry.PeerRestart, Gateway: c.Gateway, Site: c.Site})
+		t.report.Log.Info("peer restarted", "peer", c.Gateway, "site", c.Site)
+	}
+	return true
+}
+
+// Observed takes the source address that a peer saw on a probe of this gateway, as in a STUN response.
+func (t *Table) Observed(id trust.GatewayID, reflexive netip.AddrPort) {
+	t.mu.Lock()
+	changed := t.observed[id] != reflexive
+	t.observed[id] = reflexive
+	t.mu.Unlock()
+	if changed {
+		t.listener.ReflexiveAddressChanged()
+	}
+}
+
+// Introduced takes the source of a peer's introduction. The peer is probed at once, at that address too.
+func (t *Table) Introduced(id trust.GatewayID, from via.Path) {
+	source := from.Addr()
+	if !source.IsValid() { // relayed, or over TLS
+		return
+	}
+	t.mu.Lock()
+	p := t.peers[id]
+	fresh := p != nil && p.source != source
+	if fresh {
+		p.source = source
+	}
+	t.mu.Unlock()
+	if r, ok := t.registry.Get(id); ok && fresh {
+		t.listener.PeerIntroduced(r)
+	}
+	t.prober.ProbeAll(id)
+}
+
+// Stopped takes the shutdown notice that a peer sends on its stream connections. The peer is probed at once, and
+// the status shows a planned stop instead of a crash. Everything else follows from the unanswered probes.
+func (t *Table) Stopped(id trust.GatewayID) {
+	r, ok := t.registry.Get(id)
+	if !ok || r.Chain.Certificate.Ephemeral { // its last record says that it has left
+		return
+	}
+	t.mu.Lock()
+	t.stopped[id] = time.Now()
+	t.mu.Unlock()
+	if c := r.Chain.Certificate; !t.registry.Intermittent(r) {
+		t.report.Warn(stoppedCause(id), fmt.Sprintf("gateway %s of site %s was shut down at %s", c.Gateway, c.Site, t.self.Now().Local().Format("2006-01-02 15:04 MST")))
+	}
+	t.prober.ProbeCurrent(id)
+}
+
+// shutdownTime is how long a peer may still answer probes after its shutdown notice.
+const shutdownTime = 2 * time.Second
+
+// StoppedSince reports whether a peer has announced its shutdown, and its last reply to a probe does not disprove that.
+func (t *Table) StoppedSince(id trust.GatewayID, reply time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	at, stopped := t.stopped[id]
+	return stopped && reply.Sub(at) < shutdownTime
+}
+
+// ClearStopped undoes Stopped, for a peer that answers again or was removed.
+func (t *Table) ClearStopped(id trust.GatewayID) {
+	t.mu.Lock()
+	delete(t.stopped, id)
+	t.mu.Unlock()
+	t.report.Warn(stoppedCause(id), "")
+}
+
+// clearSuperseded calls ClearStopped for the identities that a key rotation or a replacement has superseded.
+func (t *Table) clearSuperseded() {
+	t.mu.Lock()
+	stopped := slices.Collect(maps.Keys(t.stopped))
+	t.mu.Unlock()
+	for _, id := range stopped {
+		if _, current := t.registry.Get(id); !current {
+			t.ClearStopped(id)
+		}
+	}
+}
+
+func stoppedCause(id trust.GatewayID) string { return "peer stopped/" + id.Short() }

@@ -1,0 +1,246 @@
+package replicate
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+const (
+	// loops is how many exchanges a gateway opens at a time. Under packet loss, one that transfers the records of a
+	// large mesh can take seconds longer than another.
+	loops = 2
+	// interval is the mean time between two exchanges of one loop. It bounds how long a change that gossip lost
+	// stays lost, and costs one summary of about 100 bytes.
+	interval = loops * 5 * time.Second
+
+	// A new partner costs a handshake, many times the cost of an exchange that finds no difference; a small mesh
+	// mostly has the connection already. So a loop keeps its partner for one exchange per gatewaysPerReuse
+	// gateways, but for maxReuse at most, because that partner may withhold records.
+	gatewaysPerReuse = 10
+	maxReuse         = 18
+
+	// triggerPartners is the number of immediate exchanges after a Trigger. Gossip takes several rounds, and until
+	// then the other gateways would drop the probes of a new peer.
+	triggerPartners = 3
+	// triggerDelay lets many new peers share one round.
+	triggerDelay = 100 * time.Millisecond
+
+	// A peer's quota is twice the number of records plus quotaExtra, and refills by the number of records every
+	// quotaRefill. An honest peer needs each record once; without a quota, one that claims to have none would draw
+	// megabytes per second from every gateway.
+	quotaExtra  = 64
+	quotaRefill = 30 * time.Second
+)
+
+// AntiEntropy compares the registry with those of random peers and updates both sides. Safe for concurrent use.
+type AntiEntropy struct {
+	cfg     Config
+	records recordSet
+	kind    byte // of its streams
+	trigger loop.Trigger
+	synced  atomic.Bool
+
+	mu     sync.Mutex // guards quotas; only the registry is called under it
+	quotas map[trust.GatewayID]quota
+}
+
+// recordSet is what an exchange compares: the gateways of the registry, or its directory of leaves.
+type recordSet interface {
+	Get(trust.GatewayID) (*record.Record, bool)
+	Size() int
+	Summary() [32]byte
+	Digest() []record.DigestEntry
+	Newer([]record.DigestEntry) ([]*record.Record, []trust.GatewayID)
+}
+
+// quota is a leaky bucket of the records that were sent to one peer.
+type quota struct {
+	used float64
+	at   time.Time // when used was computed
+}
+
+// NewAntiEntropy returns an AntiEntropy. It can serve and open exchanges without Run.
+func NewAntiEntropy(cfg Config) *AntiEntropy {
+	return &AntiEntropy{cfg: cfg, records: cfg.Registry, kind: stream.TypeAntiEntropy, trigger: loop.NewTrigger(), quotas: make(map[trust.GatewayID]quota)}
+}
+
+// NewDirectoryAntiEntropy returns an AntiEntropy for the directory of leaves. The caller chooses partners, and does not call Run.
+func NewDirectoryAntiEntropy(cfg Config) *AntiEntropy {
+	e := NewAntiEntropy(cfg)
+	e.records, e.kind = cfg.Registry.Directory(), stream.TypeDirectory
+	return e
+}
+
+// Summary is equal at two members if an exchange has nothing to do.
+func (e *AntiEntropy) Summary() []byte {
+	records, revocations := e.records.Summary(), e.cfg.Registry.RevocationSummary()
+	return append(records[:], revocations[:]...)
+}
+
+// Trigger starts exchanges now, because a gateway has introduced itself or has answered for the first time.
+func (e *AntiEntropy) Trigger() { e.trigger.Fire() }
+
+// Synced reports whether an exchange that this gateway opened has succeeded. Before that, it knows only some members.
+func (e *AntiEntropy) Synced() bool { return e.synced.Load() }
+
+// Sync runs one exchange with a peer.
+func (e *AntiEntropy) Sync(ctx context.Context, peer trust.GatewayID) error {
+	_, err := e.sync(ctx, peer)
+	return err
+}
+
+// sync also returns the gateways whose records the peer lacked.
+func (e *AntiEntropy) sync(ctx context.Context, peer trust.GatewayID) ([]trust.GatewayID, error) {
+	conn, err := e.cfg.Streams.OpenStream(ctx, peer, e.kind)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	x := e.newExchange(peer, conn)
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	wanted, err := x.initiate()
+	if err != nil {
+		return nil, fmt.Errorf("anti-entropy with %s: %w", peer.Short(), err)
+	}
+	e.synced.Store(true)
+	e.cfg.Report.Count("entropy.exchanges")
+	return wanted, nil
+}
+
+// Deliver returns when a peer has the newest record of this gateway. An exchange ends once the record is sent, and
+// the peer's rate limit may defer it for a second, so only a further exchange confirms it.
+func (e *AntiEntropy) Deliver(ctx context.Context, peer trust.GatewayID) error {
+	for try := range time.Duration(5) {
+		wanted, err := e.sync(ctx, peer)
+		if stream.Retryable(err) {
+			wanted, err = e.sync(ctx, peer)
+		}
+		if err != nil || !slices.Contains(wanted, e.cfg.Self.ID) {
+			return err
+		}
+		if !loop.Sleep(ctx, try*250*time.Millisecond) {
+			return ctx.Err()
+		}
+	}
+	return fmt.Errorf("%s does not accept the record of this gateway", peer.Short())
+}
+
+// Serve answers an exchange that a peer opened. The caller closes conn.
+func (e *AntiEntropy) Serve(peer trust.GatewayID, conn net.Conn) {
+	if err := e.newExchange(peer, conn).respond(); err != nil {
+		e.cfg.Report.Count("entropy.failed")
+		e.cfg.Report.Log.Debug("anti-entropy ended early", "peer", peer.Short(), "err", err)
+	}
+}
+
+// takeQuota returns how many of n records a peer may be sent now, and charges them. A later exchange has the rest.
+func (e *AntiEntropy) takeQuota(id trust.GatewayID, n int) int {
+	if !e.cfg.Peers.Knows(id) {
+		return 0
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	q, now, all := e.quotas[id], time.Now(), e.records.Size()
+	q.used = max(0, q.used-float64(all)*now.Sub(q.at).Seconds()/quotaRefill.Seconds())
+	q.at = now
+	n = max(0, min(n, 2*all+quotaExtra-int(q.used)))
+	q.used += float64(n)
+	e.quotas[id] = q
+	return n
+}
+
+// Forget drops the quota and the warning of a gateway that is no longer a peer.
+func (e *AntiEntropy) Forget(id trust.GatewayID) {
+	e.cfg.Report.Warn(digestCause(id), "")
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	delete(e.quotas, id)
+}
+
+// Run opens exchanges until ctx ends. Partners come from the registry, whatever memberlist's view is.
+func (e *AntiEntropy) Run(ctx context.Context) error {
+	if e.cfg.Self.Certificate().Leaf { // its home gateways tell it when to sync
+		return nil
+	}
+	var wg sync.WaitGroup
+	if e.cfg.Registry.Metered(e.cfg.Self.ID) {
+		wg.Go(func() { e.runMetered(ctx) })
+	}
+	for range loops {
+		wg.Go(func() { e.loop(ctx) })
+	}
+	wg.Wait()
+	return nil
+}
+
+func (e *AntiEntropy) loop(ctx context.Context) {
+	registry := e.cfg.Registry
+	var partners []trust.GatewayID
+	unmetered := func(id trust.GatewayID) bool { return !registry.Metered(id) && e.alive(id) }
+	keepOrDraw := func(left int, fits func(trust.GatewayID) bool) int { // returns how many exchanges the partner stays for
+		if left > 0 && len(partners) == 1 && fits(partners[0]) {
+			return left
+		}
+		partners, left = registry.Draw(1, fits), min(registry.Size()/gatewaysPerReuse, maxReuse)
+		return left/2 + rand.N(left+1)
+	}
+	for left := 0; ; left-- {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(e.pause()):
+			left = keepOrDraw(left, unmetered)
+		case <-e.trigger:
+			if loop.Sleep(ctx, registry.Scale(triggerDelay)); registry.Large() {
+				left = keepOrDraw(left, e.alive)
+			} else {
+				partners, left = registry.Draw(triggerPartners, e.alive), 0
+			}
+		}
+		if !e.syncAll(ctx, partners) {
+			left = 0
+		}
+	}
+}
+
+// syncAll runs an exchange with each partner, and reports whether all succeeded.
+func (e *AntiEntropy) syncAll(ctx context.Context, partners []trust.GatewayID) bool {
+	registry, ok := e.cfg.Registry, true
+	for _, peer := range partners {
+		before := registry.Size()
+		if err := e.Sync(ctx, peer); err != nil && ctx.Err() == nil {
+			ok = false
+			e.cfg.Report.Count("entropy.failed")
+			e.cfg.Report.Log.Debug("anti-entropy failed", "peer", peer.Short(), "err", err)
+		}
+		if registry.Large() && registry.Size() > before { // more gateways may be joining
+			e.Trigger()
+		}
+	}
+	return ok
+}
+
+// pause is the time until a loop's next exchange. The largest meshes double it, which the connection outlasts.
+func (e *AntiEntropy) pause() time.Duration {
+	mean := min(e.cfg.Registry.Scale(interval), 2*interval)
+	if e.cfg.Registry.Size() <= 2 { // the loops of both gateways all compare the same pair: together once in an interval
+		mean *= 2 * loops
+	}
+	return mean/2 + rand.N(mean)
+}
+
+func (e *AntiEntropy) alive(id trust.GatewayID) bool {
+	p, ok := e.cfg.Prober.Path(id)
+	return ok && p.Alive
+}

@@ -1,0 +1,155 @@
+package replicate
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+)
+
+// Records are compared in buckets, by the first byte of the gateway ID. The digest then lists only the buckets that differ.
+const (
+	// digestEntrySize is gateway ID ‖ generation ‖ sequence ‖ 16 bytes of hash.
+	digestEntrySize = 16 + 8 + 8 + 16
+	// checksumsAbove is the number of records up to which the whole digest is sent. Up to there the checksums save too
+	// few bytes for their round trip.
+	checksumsAbove = 2 * buckets * bucketSum / digestEntrySize
+	maxDigest      = 4 << 20
+	maxWant        = (maxMessage - 1) / len(trust.GatewayID{})
+
+	// MaxCompared is how many records one exchange compares at most, and MaxComparedWithOld how many if the peer lacks
+	// the capability record.ComparesDigests.
+	MaxCompared        = (maxDigest - 1) / digestEntrySize
+	MaxComparedWithOld = (maxMessage - 1) / digestEntrySize
+)
+
+// bucketSet has a bit for each bucket.
+type bucketSet [buckets / 8]byte
+
+func (s *bucketSet) add(n int)                   { s[n/8] |= 0x80 >> (n % 8) }
+func (s *bucketSet) has(id trust.GatewayID) bool { return s[id[0]/8]&(0x80>>(id[0]%8)) != 0 }
+
+// checksums returns the start of the SHA-256 of each bucket of a digest that is sorted by ID.
+func checksums(digest []record.DigestEntry) []byte {
+	sums := make([]byte, 0, buckets*bucketSum)
+	for n := range buckets {
+		end := 0
+		for end < len(digest) && int(digest[end].ID[0]) == n {
+			end++
+		}
+		sum := sha256.Sum256(encodeDigest(digest[:end]))
+		sums, digest = append(sums, sum[:bucketSum]...), digest[end:]
+	}
+	return sums
+}
+
+// sendDigest lists the versions of the records that may differ from those of the peer.
+func (x *exchange) sendDigest() error {
+	digest, limit, warning := x.records.Digest(), MaxComparedWithOld, ""
+	switch r, ok := x.registry.Get(x.peer); {
+	case ok && r.Capabilities&record.ComparesDigests != 0:
+		if limit = MaxCompared; len(digest) <= checksumsAbove {
+			break
+		}
+		if err := x.send(kindChecksums, checksums(digest)); err != nil {
+			return err
+		}
+		b, err := x.receive(kindDiffering)
+		if err != nil {
+			return err
+		}
+		if len(b) != len(bucketSet{}) {
+			return errOrder
+		}
+		digest = slices.DeleteFunc(digest, func(e record.DigestEntry) bool { return !(*bucketSet)(b).has(e.ID) })
+	case len(digest) > limit:
+		warning = fmt.Sprintf("gateway %s runs an earlier release, which compares at most %d of the %d records, and so sends "+
+			"the others repeatedly; fix: upgrade that gateway", x.registry.NameOf(x.peer), limit, len(digest))
+	}
+	x.of.cfg.Report.Warn(digestCause(x.peer), warning)
+	return x.send(kindDigest, encodeDigest(atMost(x, digest, limit)))
+}
+
+func digestCause(id trust.GatewayID) string { return "anti-entropy/" + id.Short() }
+
+// receiveDigest returns the records that the peer lacks, and those to request from the peer. It first answers the
+// peer's checksums, if those come.
+func (x *exchange) receiveDigest() (send []*record.Record, want []trust.GatewayID, _ error) {
+	var differing *bucketSet // nil: the digest has all buckets
+	b, err := wire.ReadFrame(x.in, maxDigest)
+	if err == nil && len(b) == 1+buckets*bucketSum && b[0] == kindChecksums {
+		differing = new(bucketSet)
+		mine, theirs := checksums(x.records.Digest()), b[1:]
+		for n := range buckets {
+			if at := n * bucketSum; !bytes.Equal(mine[at:][:bucketSum], theirs[at:][:bucketSum]) {
+				differing.add(n)
+			}
+		}
+		if err = x.send(kindDiffering, differing[:]); err == nil {
+			b, err = wire.ReadFrame(x.in, maxDigest)
+		}
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(b) == 0 || b[0] != kindDigest {
+		return nil, nil, errOrder
+	}
+	digest, err := decodeDigest(b[1:])
+	if err != nil {
+		return nil, nil, err
+	}
+	send, want = x.records.Newer(digest)
+	return slices.DeleteFunc(send, func(r *record.Record) bool { return differing != nil && !differing.has(r.ID) }), want, nil
+}
+
+func encodeDigest(entries []record.DigestEntry) []byte {
+	b := make([]byte, 0, len(entries)*digestEntrySize)
+	for _, e := range entries {
+		b = append(b, e.ID[:]...)
+		b = binary.BigEndian.AppendUint64(b, e.Order.Generation)
+		b = binary.BigEndian.AppendUint64(b, e.Order.Sequence)
+		b = append(b, e.Hash[:]...)
+	}
+	return b
+}
+
+func decodeDigest(b []byte) ([]record.DigestEntry, error) {
+	if len(b)%digestEntrySize != 0 {
+		return nil, fmt.Errorf("digest of %d bytes: want a multiple of %d", len(b), digestEntrySize)
+	}
+	out := make([]record.DigestEntry, 0, len(b)/digestEntrySize)
+	for ; len(b) > 0; b = b[digestEntrySize:] {
+		var e record.DigestEntry
+		copy(e.ID[:], b)
+		e.Order.Generation = binary.BigEndian.Uint64(b[16:])
+		e.Order.Sequence = binary.BigEndian.Uint64(b[24:])
+		copy(e.Hash[:], b[32:])
+		out = append(out, e)
+	}
+	return out, nil
+}
+
+func encodeWant(ids []trust.GatewayID) []byte {
+	b := make([]byte, 0, len(ids)*16)
+	for _, id := range ids {
+		b = append(b, id[:]...)
+	}
+	return b
+}
+
+func decodeWant(b []byte) ([]trust.GatewayID, error) {
+	if len(b)%16 != 0 {
+		return nil, fmt.Errorf("want of %d bytes: want a multiple of 16", len(b))
+	}
+	out := make([]trust.GatewayID, 0, len(b)/16)
+	for ; len(b) > 0; b = b[16:] {
+		out = append(out, trust.GatewayID(b[:16]))
+	}
+	return out, nil
+}

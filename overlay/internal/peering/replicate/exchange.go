@@ -1,0 +1,205 @@
+package replicate
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// The kinds of anti-entropy messages (docs/dev/protocol.md, section 4).
+const (
+	kindSummary     = 1
+	kindDigest      = 2
+	kindRecords     = 3
+	kindWant        = 4
+	kindRevocations = 5
+	kindBuckets     = 6
+	kindChecksums   = 7
+	kindDiffering   = 8
+)
+
+const (
+	maxMessage = 256 << 10
+	// maxBatch limits the records in one message, unless a single one is longer. A joining gateway can then contact
+	// the first peers before the last records arrive.
+	maxBatch        = 16 << 10
+	maxExchange     = 16 << 20
+	exchangeTimeout = 30 * time.Second
+	// maxRecordBytes leaves room in an exchange for revocations and the digest. A later exchange has the other records.
+	maxRecordBytes = maxExchange - maxDigest - 4*maxMessage
+)
+
+var errOrder = errors.New("anti-entropy: message out of order")
+
+// exchange is one run of the anti-entropy protocol on a stream.
+type exchange struct {
+	of       *AntiEntropy
+	registry *peers.Registry
+	records  recordSet
+	peer     trust.GatewayID
+	conn     net.Conn
+	in       io.Reader // conn, limited to maxExchange
+
+	sameRevocations bool   // the summaries say so
+	buckets         []byte // the peer's; nil if it has not sent them
+}
+
+func (e *AntiEntropy) newExchange(peer trust.GatewayID, conn net.Conn) *exchange {
+	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout))
+	return &exchange{of: e, registry: e.cfg.Registry, records: e.records, peer: peer, conn: conn, in: io.LimitReader(conn, maxExchange)}
+}
+
+// initiate is the side that opened the stream. It returns the gateways whose records the peer requested.
+func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
+	mine := x.of.Summary()
+	if err := x.send(kindSummary, mine); err != nil {
+		return nil, err
+	}
+	theirs, err := x.receive(kindSummary)
+	if err != nil || bytes.Equal(mine, theirs) {
+		return nil, err
+	}
+	if err := x.compareRevocations(mine, theirs); err != nil {
+		return nil, err
+	}
+	if err := x.sendRevocations(); err != nil {
+		return nil, err
+	}
+	if err := x.sendDigest(); err != nil {
+		return nil, err
+	}
+	if err := x.receiveRevocations(); err != nil {
+		return nil, err
+	}
+	if err := x.receiveRecords(); err != nil {
+		return nil, err
+	}
+	want, err := x.receive(kindWant)
+	if err != nil {
+		return nil, err
+	}
+	if wanted, err = decodeWant(want); err != nil {
+		return nil, err
+	}
+	var records []*record.Record
+	for _, id := range wanted {
+		if r, ok := x.records.Get(id); ok {
+			records = append(records, r)
+		}
+	}
+	return wanted, x.sendRecords(records)
+}
+
+// respond is the side that accepted the stream.
+func (x *exchange) respond() error {
+	theirs, err := x.receive(kindSummary)
+	if err != nil {
+		return err
+	}
+	mine := x.of.Summary()
+	if err := x.send(kindSummary, mine); err != nil || bytes.Equal(mine, theirs) {
+		return err
+	}
+	x.sameRevocations = sameRevocations(mine, theirs)
+	if err := x.receiveRevocations(); err != nil {
+		return err
+	}
+	records, want, err := x.receiveDigest()
+	if err != nil {
+		return err
+	}
+	if err := x.sendRevocations(); err != nil {
+		return err
+	}
+	if err := x.sendRecords(records); err != nil {
+		return err
+	}
+	if err := x.send(kindWant, encodeWant(atMost(x, want, maxWant))); err != nil {
+		return err
+	}
+	return x.receiveRecords()
+}
+
+func (x *exchange) send(kind byte, body []byte) error {
+	return wire.WriteFrame(x.conn, append([]byte{kind}, body...))
+}
+
+// receive reads one message, which must be of the given kind.
+func (x *exchange) receive(kind byte) ([]byte, error) {
+	b, err := wire.ReadFrame(x.in, maxMessage)
+	if err != nil {
+		return nil, err
+	}
+	if len(b) == 0 || b[0] != kind {
+		return nil, errOrder
+	}
+	return b[1:], nil
+}
+
+// atMost returns up to n elements of a list, from a random one on, so that repeated exchanges cover all.
+func atMost[T any](x *exchange, list []T, n int) []T {
+	if len(list) == 0 {
+		return nil
+	}
+	if len(list) > n {
+		x.of.cfg.Report.Count("entropy.limited")
+	}
+	from := rand.IntN(len(list))
+	return slices.Concat(list[from:], list[:from])[:min(n, len(list))]
+}
+
+// sendRecords sends records in batches, and then an empty message. It starts at a random one, so that a new gateway
+// that syncs with several peers has all records when each peer has sent a part.
+func (x *exchange) sendRecords(records []*record.Record) error {
+	records = atMost(x, records, x.of.takeQuota(x.peer, len(records)))
+	size := 0
+	if i := slices.IndexFunc(records, func(r *record.Record) bool { size += len(r.Raw); return size > maxRecordBytes }); i >= 0 {
+		x.of.cfg.Report.Count("entropy.limited")
+		records = records[:i]
+	}
+	if by, ok := x.registry.ReplacedBy(x.peer); ok {
+		records = append(records, by)
+	}
+	var batch []byte
+	for _, r := range records {
+		if len(batch) > 0 && len(batch)+len(r.Raw) > maxBatch {
+			if err := x.send(kindRecords, batch); err != nil {
+				return err
+			}
+			batch = batch[:0]
+		}
+		batch = append(batch, r.Raw...)
+	}
+	if len(batch) > 0 {
+		if err := x.send(kindRecords, batch); err != nil {
+			return err
+		}
+	}
+	return x.send(kindRecords, nil)
+}
+
+// receiveRecords reads messages up to the empty one and offers their records to the registry.
+func (x *exchange) receiveRecords() error {
+	for {
+		b, err := x.receive(kindRecords)
+		if err != nil || len(b) == 0 {
+			return err
+		}
+		raws, err := wire.SplitObjects(b)
+		if err != nil {
+			return err
+		}
+		for _, raw := range raws {
+			_, _ = x.registry.Offer(raw, peers.FromAntiEntropy) // an invalid one is counted, and the exchange goes on
+		}
+	}
+}

@@ -1,0 +1,41 @@
+// Package replicate keeps the records and revocations of all gateways equal (docs/dev/protocol.md, section 4).
+//
+// [Broadcaster] spreads a change by gossip within seconds, but may lose it. [AntiEntropy] compares two registries
+// over a stream and guarantees convergence. Neither trusts what it receives: [Broadcaster.Receive] and
+// exchange.receiveRecords pass each record to [peers.Registry.Offer], which verifies it.
+package replicate
+
+import (
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Config has the dependencies of an AntiEntropy and of a Broadcaster.
+type Config struct {
+	Self     *state.Identity
+	Report   *telemetry.Reporter
+	Registry *peers.Registry
+	Peers    *peers.Table
+	Prober   Prober
+	Streams  peerapi.Streams // for AntiEntropy
+	Gossip   Gossip          // for Broadcaster
+}
+
+// Prober is the part of path.Prober that this package uses.
+type Prober interface {
+	Path(trust.GatewayID) (path.Path, bool)
+	OnStandbyReport(trust.GatewayID)
+	ProbeAll(trust.GatewayID)
+	OnSuspicion(trust.GatewayID)
+}
+
+// Gossip is the sending side of gossip.Gossip.
+type Gossip interface {
+	Broadcast(b []byte, key string) error
+	Members() []trust.GatewayID
+	Join([]trust.GatewayID)
+}

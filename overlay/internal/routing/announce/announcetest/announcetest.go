@@ -1,0 +1,36 @@
+// Package announcetest gives tests a publisher without a running mesh.
+package announcetest
+
+import (
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+)
+
+// New returns a Publisher at 192.0.2.1:17946 that has published its first record. It adds "published" and
+// "routes changed" to l.Calls.
+func New(l *peerstest.Local, lans *router.LANs, routes []record.Route) *announce.Publisher {
+	s := stub{l.Calls}
+	p := announce.New(announce.Config{
+		Self: l.Self, Report: l.Report, Registry: l.Registry, Sequence: statetest.Must(state.OpenSequence(l.Store)),
+		LANs: lans, Host: s, Port: s, Listener: s, Routes: routes,
+	})
+	return statetest.Must(p, p.PublishFirst())
+}
+
+type stub struct{ calls *peerstest.Calls }
+
+func (stub) Endpoints() []netip.AddrPort {
+	return []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:17946")}
+}
+func (stub) TLSPort() uint16                                       { return 0 }
+func (s stub) RecordPublished(*record.Record)                      { s.calls.Add("published") }
+func (s stub) LocalRoutesChanged()                                 { s.calls.Add("routes changed") }
+func (stub) WithOwnAddresses(routes []record.Route) []record.Route { return routes }
+func (stub) Relay(*link.RelayLimits)                               {}

@@ -1,0 +1,57 @@
+package announce
+
+import (
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Exclusion is overlay.Exclusion. It is empty for a member.
+type Exclusion string
+
+// Why a gateway is no member any more.
+const (
+	Removed  Exclusion = "removed"
+	Replaced Exclusion = "replaced"
+)
+
+// Excluded reports whether this gateway announces nothing because it was revoked or replaced.
+func (p *Publisher) Excluded() bool { return p.Exclusion() != "" }
+
+// Exclusion returns the last result of CheckMembership.
+func (p *Publisher) Exclusion() Exclusion {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.exclusion
+}
+
+// CheckMembership finds out whether this gateway was revoked, or another machine has taken its name.
+func (p *Publisher) CheckMembership() {
+	own := &record.Record{Chain: p.cfg.Self.Chain()}
+	c, exclusion, kind, why := own.Chain.Certificate, Exclusion(""), telemetry.Replaced, ""
+	for _, r := range p.cfg.Registry.All() {
+		if r.ID != p.cfg.Self.ID && r.Chain.Certificate.Gateway == c.Gateway && p.cfg.Registry.Supersedes(r, own) {
+			exclusion, why = Replaced, "replaced by "+r.ID.Short()+", another machine with its name"
+		}
+	}
+	if p.cfg.Registry.Revoked(own.Chain) {
+		exclusion, kind, why = Removed, telemetry.Removed, "removed from the mesh"
+	}
+	p.mu.Lock()
+	before := p.exclusion
+	p.exclusion = exclusion
+	p.mu.Unlock()
+	if before == exclusion {
+		return
+	}
+	if exclusion != "" {
+		p.cfg.Report.Audit(kind, c.Gateway, c.Site, "this gateway was %s", why)
+		why = "this gateway was " + why + ", and announces nothing"
+	}
+	p.cfg.Report.Warn("membership", why)
+	if p.Trigger(); exclusion == Removed {
+		p.removed.Fire()
+	}
+}
+
+// OnRemoval returns a channel that fires once when this gateway learns of its revocation.
+func (p *Publisher) OnRemoval() <-chan struct{} { return p.removed }

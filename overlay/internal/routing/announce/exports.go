@@ -1,0 +1,48 @@
+package announce
+
+import (
+	"encoding/json"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// Exports says which grants a gateway announces without being told to.
+type Exports struct {
+	initial []netip.Prefix
+	strict  bool
+}
+
+// LoadExports returns the Exports of a run. With strict it pins the grants that the gateway has at its first start with
+// strict, and a start without strict ends that.
+func LoadExports(self *state.Identity, strict bool) (Exports, error) {
+	var pinned *[]netip.Prefix
+	if err := state.LoadJSON(self.Store, state.FileExports, &pinned); err != nil {
+		return Exports{}, err
+	}
+	e := Exports{initial: append([]netip.Prefix{}, self.Granted()...), strict: strict}
+	switch {
+	case strict && pinned != nil:
+		e.initial = *pinned
+	case strict:
+		b, _ := json.Marshal(e.initial)                                    // valid prefixes
+		_ = self.SaveOrRetry(state.File{Name: state.FileExports, Data: b}) // the status warns until it is written
+	case pinned != nil:
+		_ = self.SaveOrRetry(state.Deleted(state.FileExports))
+	}
+	return e, nil
+}
+
+// InitialGrants is overlay.Mesh.InitialGrants.
+func (p *Publisher) InitialGrants() []netip.Prefix {
+	return cidr.Intersect(p.cfg.Exports.initial, p.cfg.Self.Granted())
+}
+
+// exportable returns the prefixes that are announced by default, and within which routes are learned.
+func (p *Publisher) exportable() []netip.Prefix {
+	if p.cfg.Exports.strict {
+		return p.InitialGrants()
+	}
+	return p.cfg.Self.Granted()
+}

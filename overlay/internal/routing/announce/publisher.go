@@ -1,0 +1,287 @@
+// Package announce signs and publishes this gateway's own record: its keys, endpoints, routes and capabilities.
+// It also detects a duplicate identity, and withdraws the routes of a gateway that was revoked or replaced.
+package announce
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// publishDelay merges a burst of changes into one record, within the one record a second that peers accept.
+const publishDelay = time.Second
+
+// Listener connects a Publisher to the components above it. overlay/wiring.go implements it.
+type Listener interface {
+	// Endpoints returns the underlay addresses at which peers may reach this gateway.
+	Endpoints() []netip.AddrPort
+	// TLSPort returns the TCP port on which this gateway accepts peers now, or 0.
+	TLSPort() uint16
+	// RecordPublished reports a new record of this gateway, to be sent to the peers.
+	RecordPublished(*record.Record)
+	// LocalRoutesChanged reports that this gateway announces other prefixes or priorities.
+	LocalRoutesChanged()
+}
+
+// Config has the dependencies and settings of a Publisher.
+type Config struct {
+	Self     *state.Identity
+	Report   *telemetry.Reporter
+	Registry *peers.Registry
+	Sequence *state.Sequence
+	LANs     *router.LANs
+	Host     interface {
+		WithOwnAddresses([]record.Route) []record.Route
+	} // router.Host
+	Port     interface{ Relay(*link.RelayLimits) } // link.Port
+	Listener Listener
+
+	Routes      []record.Route // checked by CheckGranted; nil: what Exports permits, also after the grant changes
+	Exports     Exports
+	Attached    func(grant netip.Prefix) bool // the grants that a nil Routes leaves out; may be nil
+	Relay       *link.RelayLimits             // nil: do not relay
+	CarriesData bool                          // false: control plane only
+	ECN         bool                          // the device passes CE marks inwards
+	Preshares   bool                          // the device takes preshared keys
+	Metered     bool                          // the uplink is paid by volume
+	Standalone  bool                          // the initial value of SetStandalone
+	Software    string
+	Names       func() [32]byte          // returns record.Record.Names; may be nil
+	Homes       func() []trust.GatewayID // returns record.Record.Homes; may be nil
+	Pools       func() []netip.Prefix    // returns record.Record.Pools; may be nil
+
+	HasWarnings func() bool // the value of record.HasWarnings; nil means false
+	Unconfirmed func() bool // the value of record.PolicyUnconfirmed; nil means false
+
+	LearnedPriority uint16 // of the routes that Learn finds
+}
+
+// Publisher keeps this gateway's record up to date. Safe for concurrent use.
+type Publisher struct {
+	cfg        Config
+	stale      loop.Trigger
+	standalone atomic.Bool
+	exit       atomic.Uint64 // see SetExit
+
+	publishing sync.Mutex // held from taking a sequence number until the registry has the record
+
+	mu        sync.Mutex // guards all below and cfg.Sequence
+	routes    []record.Route
+	learned   []record.Route // see Learn
+	unlearned bool           // the last Learn found no route within the grant
+	allGrants bool           // routes follow the grant
+	attached  []record.Attached
+	nextHops  []netip.Addr
+	published *record.Record
+	duplicate duplicateDetector
+	exclusion Exclusion
+	removed   loop.Trigger
+}
+
+// New returns a Publisher that has not published yet.
+func New(cfg Config) *Publisher {
+	p := &Publisher{cfg: cfg, stale: loop.NewTrigger(), removed: loop.NewTrigger(), routes: slices.Clone(cfg.Routes), allGrants: cfg.Routes == nil}
+	if p.allGrants {
+		p.routes = p.defaultRoutes()
+	}
+	p.standalone.Store(cfg.Standalone)
+	return p
+}
+
+// Trigger has Run check whether the record is out of date.
+func (p *Publisher) Trigger() { p.stale.Fire() }
+
+// Own returns the record that was published last.
+func (p *Publisher) Own() *record.Record {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.published
+}
+
+// SequenceExhausted reports whether the current certificate has no sequence number left.
+func (p *Publisher) SequenceExhausted() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.cfg.Sequence.Exhausted(p.cfg.Self.Certificate().Generation)
+}
+
+// Relays reports whether this gateway is configured to relay and its certificate permits that.
+func (p *Publisher) Relays() bool { return p.relayLimits(p.cfg.Self.Certificate()) != nil }
+
+func (p *Publisher) relayLimits(c *trust.Certificate) *link.RelayLimits {
+	if c.Permissions&trust.MayRelay == 0 {
+		return nil
+	}
+	return p.cfg.Relay
+}
+
+// Run publishes a new record whenever its content changes. It checks twice after each trigger, because the
+// reconciler may not have read the host's change yet.
+func (p *Publisher) Run(ctx context.Context) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-p.stale:
+		case <-p.duplicateTimer():
+		}
+		for range 2 {
+			pause, err := publishDelay, p.PublishIfChanged()
+			if err != nil {
+				pause = loop.Retry
+				p.Trigger()
+			}
+			p.cfg.Report.WarnIf("publish", "this gateway's record cannot be updated", err)
+			if !loop.Sleep(ctx, pause) {
+				return nil
+			}
+		}
+	}
+}
+
+// PublishFirst publishes the first record of a run, before Registry.Restore. If no sequence number is left, the
+// last record of the previous run stays current until the certificate is renewed.
+func (p *Publisher) PublishFirst() error {
+	err := p.Publish()
+	if !errors.Is(err, state.ErrSequenceExhausted) {
+		return err
+	}
+	for _, raw := range p.cfg.Registry.Stored() {
+		if r, putErr := p.cfg.Registry.PutOwn(raw); putErr == nil {
+			p.published = r
+			return nil
+		}
+	}
+	return err
+}
+
+// PublishIfChanged publishes unless the last record has the same content.
+func (p *Publisher) PublishIfChanged() error {
+	next := p.Draft()
+	p.mu.Lock()
+	last, superseded := p.published, p.duplicate.due(time.Now())
+	p.mu.Unlock()
+	if last != nil && !superseded && slices.Equal(last.Endpoints, next.Endpoints) && slices.Equal(last.Routes, next.Routes) && last.TLS == next.TLS &&
+		slices.Equal(last.Attached, next.Attached) && slices.Equal(last.NextHops, next.NextHops) && last.Capabilities == next.Capabilities &&
+		slices.Equal(last.Homes, next.Homes) && slices.Equal(last.Pools, next.Pools) &&
+		last.Policy == next.Policy && last.Names == next.Names && last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
+		return nil
+	}
+	return p.Publish()
+}
+
+// Publish signs a record with the next sequence number and hands it to the registry and the listener.
+func (p *Publisher) Publish() error {
+	p.publishing.Lock()
+	defer p.publishing.Unlock()
+	self, r := p.cfg.Self, p.Draft()
+	p.mu.Lock()
+	p.cfg.Sequence.SkipPast(r.Chain.Certificate.Generation, sequenceFloor(r.Policy))
+	n, err := p.cfg.Sequence.Take(r.Chain.Certificate.Generation)
+	p.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	r.Sequence = n
+	if key := self.IssuingKey(); key != nil {
+		r.IssuerProof = ed25519.Sign(key, trust.IssuerProof(self.Mesh, r.Chain.Certificate.Identity))
+	}
+	p.cfg.Port.Relay(p.relayLimits(r.Chain.Certificate))
+	raw, err := r.Sign(self.Mesh, self.Keys.Identity)
+	if err != nil {
+		return err
+	}
+	signed, err := p.cfg.Registry.PutOwn(raw)
+	if err != nil {
+		return fmt.Errorf("own record: %w", err)
+	}
+	p.mu.Lock()
+	p.published = signed
+	p.duplicate.published(signed.Order())
+	p.mu.Unlock()
+	p.cfg.Listener.RecordPublished(signed)
+	return nil
+}
+
+// sequenceFloor returns the time of an ACL in microseconds, which the sequence number of a record with that ACL exceeds.
+// A gateway that was restored from before the ACL therefore cannot supersede that record unseen: its peers send it back.
+func sequenceFloor(acl trust.PolicyStamp) uint64 {
+	const perSecond = 1_000_000
+	return min(uint64(acl.Time().Unix()), record.MaxSequence/2/perSecond) * perSecond
+}
+
+// Draft returns the record that Publish would sign now, without a sequence number.
+func (p *Publisher) Draft() record.Record {
+	keys := p.cfg.Self.Keys
+	r := record.Record{
+		Chain:     p.cfg.Self.Chain(),
+		WireGuard: trust.ExchangeKey(keys.WireGuard.PublicKey().Bytes()),
+		Link:      trust.ExchangeKey(keys.Link.PublicKey().Bytes()),
+		Endpoints: p.cfg.Listener.Endpoints(),
+		Routes:    p.cfg.Host.WithOwnAddresses(p.EffectiveRoutes()),
+		Software:  p.cfg.Software,
+
+		Capabilities: record.RenewsRoles | record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered | record.CopiesAllFlows | record.RelayData,
+		Policy:       p.cfg.Registry.PolicyStamp(),
+	}
+	r.Capabilities |= record.ComparesDigests | record.KnowsLeaves
+	if p.cfg.Homes != nil {
+		r.Homes = p.cfg.Homes()
+	}
+	if p.cfg.Pools != nil {
+		r.Pools = p.cfg.Pools()
+	}
+	if p.cfg.Names != nil {
+		r.Capabilities |= record.PipelinesDNS
+		r.Names = p.cfg.Names()
+	}
+	if p.cfg.HasWarnings != nil && p.cfg.HasWarnings() {
+		r.Capabilities |= record.HasWarnings
+	}
+	if p.cfg.Unconfirmed != nil && p.cfg.Unconfirmed() {
+		r.Capabilities |= record.PolicyUnconfirmed
+	}
+	if p.cfg.ECN {
+		r.Capabilities |= record.PropagatesECN
+	}
+	if p.cfg.Metered {
+		r.Capabilities |= record.Metered
+	}
+	if r.Serves() && p.cfg.Registry.Directory().Len() > 0 {
+		r.Capabilities |= record.HasLeaves
+	}
+	if p.cfg.Registry.HasLocalPolicy() {
+		r.Capabilities |= record.HasLocalACL
+	}
+	if p.cfg.Preshares {
+		r.Capabilities |= record.Preshares
+	}
+	if p.cfg.CarriesData {
+		r.Capabilities |= record.CarriesData
+	}
+	if p.Relays() {
+		r.Capabilities |= record.Relays
+		r.TLS = p.cfg.Listener.TLSPort()
+	}
+	p.draftSite(&r)
+	granted, excluded := r.Chain.Certificate.Prefixes(), p.Excluded()
+	r.Routes = slices.DeleteFunc(r.Routes, func(r record.Route) bool { return excluded || !cidr.CoveredBy(r.Prefix, granted) })
+	slices.SortFunc(r.Routes, func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) })
+	return r
+}

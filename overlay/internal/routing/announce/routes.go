@@ -1,0 +1,121 @@
+package announce
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// CheckGranted returns a *state.GrantError for the first route that the gateway's certificate does not grant.
+func CheckGranted(self *state.Identity, routes []record.Route) error {
+	granted := self.Granted()
+	for _, r := range routes {
+		if !cidr.CoveredBy(r.Prefix, granted) {
+			return &state.GrantError{Prefix: r.Prefix, Granted: granted}
+		}
+	}
+	return nil
+}
+
+// Routes returns the announced routes, configured and learned, with their configured priorities.
+func (p *Publisher) Routes() []record.Route {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	routes := slices.Clone(p.routes)
+	for _, r := range p.learned { // the configured ones may have changed since Learn
+		if len(routes) < record.MaxRoutes && !covers(p.routes, r.Prefix) {
+			routes = append(routes, r)
+		}
+	}
+	return routes
+}
+
+// Configured is Routes without the learned ones.
+func (p *Publisher) Configured() []record.Route {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return slices.Clone(p.routes)
+}
+
+// EffectiveRoutes is Routes with the lower priorities of a drained gateway and of LANs that are down.
+func (p *Publisher) EffectiveRoutes() []record.Route {
+	routes := p.Routes()
+	for i, r := range routes {
+		routes[i].Priority = p.cfg.LANs.Priority(r.Prefix, r.Priority)
+	}
+	return routes
+}
+
+// SetRoutes replaces the announced routes, or changes nothing and returns the error of CheckGranted.
+func (p *Publisher) SetRoutes(routes []record.Route) error {
+	if err := CheckGranted(p.cfg.Self, routes); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	p.allGrants, p.routes = false, slices.Clone(routes)
+	p.mu.Unlock()
+	p.RoutesChanged()
+	return nil
+}
+
+// RoutesChanged triggers a new record and notifies the listener.
+func (p *Publisher) RoutesChanged() {
+	p.cfg.Listener.LocalRoutesChanged()
+	p.Trigger()
+}
+
+// SetPriority gives some announced prefixes another priority for the rest of the run, and returns them.
+func (p *Publisher) SetPriority(which func(netip.Prefix) bool, priority uint16) (changed []netip.Prefix) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, routes := range [][]record.Route{p.routes, p.learned} {
+		for i, r := range routes {
+			if which(r.Prefix) {
+				p.allGrants, routes[i].Priority = false, priority
+				changed = append(changed, r.Prefix)
+			}
+		}
+	}
+	return changed
+}
+
+// CertificateChanged publishes a record with the renewed certificate. before is what the last one granted.
+func (p *Publisher) CertificateChanged(before []netip.Prefix) error {
+	p.followGrant(before)
+	p.CheckMembership()
+	return p.Publish()
+}
+
+// followGrant adapts the routes to the grant of a new certificate.
+func (p *Publisher) followGrant(before []netip.Prefix) {
+	granted := p.cfg.Self.Granted()
+	if slices.Equal(before, granted) {
+		return
+	}
+	p.mu.Lock()
+	if p.allGrants {
+		p.routes = p.defaultRoutes()
+	}
+	outside := func(r record.Route) bool { return !cidr.CoveredBy(r.Prefix, granted) }
+	p.routes, p.learned = slices.DeleteFunc(p.routes, outside), slices.DeleteFunc(p.learned, outside)
+	p.mu.Unlock()
+	c := p.cfg.Self.Certificate()
+	p.cfg.Report.Log.Info("grant changed", "routes", granted)
+	p.cfg.Report.Emit(telemetry.Event{Kind: telemetry.Granted, Gateway: c.Gateway, Site: c.Site, Text: fmt.Sprintf("it has %v now", granted)})
+	p.RoutesChanged()
+}
+
+// defaultRoutes announces each exportable prefix that is not behind an attached peer, with the best priority.
+func (p *Publisher) defaultRoutes() (out []record.Route) {
+	for _, prefix := range p.exportable() {
+		if p.cfg.Attached == nil || !p.cfg.Attached(prefix) {
+			out = append(out, record.Route{Prefix: prefix})
+		}
+	}
+	return out
+}

@@ -1,0 +1,120 @@
+package discovery
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// A peer's endpoint may lie in a prefix that is routed into the mesh: the peer has one interface, in the LAN that it
+// announces, or its provider uses addresses that a site uses too. The gateway's own packets to that endpoint would
+// loop into the overlay. So it gets a bypass route: the route that it would have without the mesh, or one through
+// another uplink (package uplink).
+
+// bypassInterval is how soon bypass routes follow the routes of the host.
+const bypassInterval = time.Second
+
+// UpdateBypass installs the bypass routes, and probes the peers whose route has changed.
+func (s *Service) UpdateBypass(ctx context.Context) {
+	inside := s.endpointsInsideMesh()
+	facts := s.cfg.Host.Facts()
+	changed, err := s.cfg.Host.SetBypass(ctx, facts, inside, s.prefixesAround(inside))
+	if ctx.Err() != nil || errors.Is(err, hostnet.ErrClosed) {
+		return
+	}
+	if changed {
+		before, now := hostRoutes(facts.Bypass), hostRoutes(s.cfg.Host.Facts().Bypass)
+		rerouted := func(a netip.Addr) bool { return before[a.Unmap()] != now[a.Unmap()] }
+		s.cfg.Port.ResetSources(rerouted)
+		s.probeRerouted(rerouted)
+		s.cfg.Listener.BypassChanged()
+		s.seedsChanged.Fire() // more seeds may be usable
+	}
+	s.cfg.Report.WarnIf("bypass routes", "gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
+}
+
+func (s *Service) probeRerouted(rerouted func(netip.Addr) bool) {
+	for _, r := range s.cfg.Registry.All() {
+		if slices.ContainsFunc(slices.Concat(r.Endpoints, s.seenAt(r.ID)), func(e netip.AddrPort) bool { return rerouted(e.Addr()) }) {
+			s.UpdateCandidates(r)
+			s.cfg.Prober.ProbeUnreachable(r.ID)
+		}
+	}
+}
+
+// seenAt returns a gateway's last validated endpoint and the source of its last introduction, if it has them.
+func (s *Service) seenAt(id trust.GatewayID) (out []netip.AddrPort) {
+	validated, source, _ := s.cfg.Peers.EndpointsOf(id)
+	for _, e := range [...]netip.AddrPort{validated, source} {
+		if e.IsValid() {
+			out = append(out, e)
+		}
+	}
+	return out
+}
+
+// endpointsInsideMesh returns the addresses of peers and seeds that need a bypass route, ascending.
+func (s *Service) endpointsInsideMesh() []netip.Addr {
+	rules := s.rules()
+	found := make(map[netip.Addr]bool)
+	inside := func(a netip.Addr) bool { // the prefixes of former members have unreachable routes
+		return rules.insideMesh(a) || s.cfg.Host.Managed() && s.cfg.Registry.OnceGranted(a)
+	}
+	add := func(e netip.AddrPort, trusted bool) {
+		if a := e.Addr().Unmap(); rules.plausible(e, trusted) && inside(a) {
+			found[a] = true
+		}
+	}
+	for _, r := range s.cfg.Registry.All() {
+		if r.ID == s.cfg.Self.ID || r.Left || s.cfg.Registry.Revoked(r.Chain) {
+			continue
+		}
+		if slices.ContainsFunc(r.Endpoints, func(e netip.AddrPort) bool { return inside(e.Addr().Unmap()) }) {
+			for _, e := range s.admitted(r) {
+				add(e, false)
+			}
+		}
+		for _, e := range s.seenAt(r.ID) {
+			add(e, true)
+		}
+	}
+	for _, e := range s.RemoteSeeds() {
+		add(e, true)
+	}
+	return slices.SortedFunc(maps.Keys(found), netip.Addr.Compare)
+}
+
+// prefixesAround returns the peers' prefixes that contain one of the addresses. They get bypass routes too, so that
+// a new gateway there gets answers before its endpoint is known here.
+func (s *Service) prefixesAround(inside []netip.Addr) (out []netip.Prefix) {
+	if len(inside) == 0 {
+		return nil
+	}
+	for _, r := range s.cfg.Registry.All() {
+		for _, route := range r.Routes {
+			p := route.Prefix.Masked()
+			first, _ := slices.BinarySearchFunc(inside, p.Addr(), netip.Addr.Compare)
+			if r.ID != s.cfg.Self.ID && first < len(inside) && p.Contains(inside[first]) && !slices.Contains(out, p) {
+				out = append(out, p)
+			}
+		}
+	}
+	return out
+}
+
+// hostRoutes indexes the bypass routes to single addresses.
+func hostRoutes(routes []hostnet.BypassRoute) map[netip.Addr]hostnet.BypassRoute {
+	out := make(map[netip.Addr]hostnet.BypassRoute, len(routes))
+	for _, r := range routes {
+		if r.To.IsSingleIP() {
+			out[r.To.Addr()] = r
+		}
+	}
+	return out
+}

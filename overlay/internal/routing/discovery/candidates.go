@@ -1,0 +1,146 @@
+package discovery
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// UpdateCandidates tells the prober at which endpoints to probe the gateway of a record, if that is a peer.
+func (s *Service) UpdateCandidates(r *record.Record) {
+	validated, source, known := s.cfg.Peers.EndpointsOf(r.ID)
+	if !known {
+		return
+	}
+	var candidates []path.Candidate
+	add := func(addr netip.AddrPort, source path.Source) {
+		if addr.IsValid() {
+			candidates = append(candidates, path.Candidate{Via: via.Direct(addr), Source: source})
+		}
+	}
+	add(validated, path.Proven)
+	if slices.Contains(s.Seeds(), source) {
+		add(source, path.Configured)
+	} else {
+		add(source, path.Observed)
+	}
+	for _, e := range s.nat64.with(s.admitted(r)) {
+		add(e, path.Record)
+	}
+	s.cfg.Prober.SetPeer(r.ID, candidates)
+	s.cfg.Prober.SetTLSPaths(r.ID, s.TLSPaths(r))
+}
+
+// Allowed reports whether the prober may send to a candidate now.
+func (s *Service) Allowed(c path.Candidate) bool {
+	return s.rules().usable(c.Via.Addr(), c.Source == path.Proven || c.Source == path.Configured)
+}
+
+// Forget drops the state of a peer that was removed.
+func (s *Service) Forget(id trust.GatewayID) { s.private.Admit(id, nil, time.Now()) }
+
+// admitted returns the endpoints of a record without the private ones that the rate limit defers. The limit keeps a
+// peer that announces ever new addresses from using this gateway to scan the local network.
+func (s *Service) admitted(r *record.Record) []netip.AddrPort {
+	rules := s.rules()
+	private := slices.DeleteFunc(slices.Clone(r.Endpoints), func(e netip.AddrPort) bool {
+		return !isPrivate(e.Addr()) || !rules.plausible(e, false)
+	})
+	admitted := s.private.Admit(r.ID, private, time.Now())
+	return slices.DeleteFunc(slices.Clone(r.Endpoints), func(e netip.AddrPort) bool {
+		return slices.Contains(private, e) && !slices.Contains(admitted, e)
+	})
+}
+
+// Seeds returns the addresses from the configuration, from the ticket and from the DNS names of seeds.
+func (s *Service) Seeds() []netip.AddrPort { return slices.Concat(s.cfg.Seeds, s.resolver.addrs(true)) }
+
+// RemoteSeeds returns Seeds without this gateway's own socket.
+func (s *Service) RemoteSeeds() []netip.AddrPort { return slices.DeleteFunc(s.Seeds(), s.isOwn) }
+
+// SeedsChanged fires when a seed has a new address or has become usable. It has one receiver.
+func (s *Service) SeedsChanged() <-chan struct{} { return s.seedsChanged }
+
+func (s *Service) isOwn(addr netip.AddrPort) bool {
+	return addr.Port() == s.port && slices.Contains(s.cfg.Host.Candidates(), addr.Addr())
+}
+
+// DirectPaths returns the UDP paths to the usable ones of some trusted addresses, and to their NAT64 translations.
+func (s *Service) DirectPaths(to []netip.AddrPort) []via.Path { return directPaths(s.usable(to)) }
+
+// TLSPaths returns the paths over TLS to a relay.
+func (s *Service) TLSPaths(r *record.Record) []via.Path {
+	allowed, _ := s.TLSEndpoints(r)
+	return tlsPaths(s.cfg.Port.TLSPath, s.usable(allowed), r.TLS)
+}
+
+// TLSEndpoints returns the endpoints of a relay whose addresses may be dialled over TLS, and the private addresses that
+// may not. A private address may belong to any host here, so the relay's word is not enough: it must be that of a seed,
+// or the one at which the relay last answered a probe (docs/reference/security.md).
+func (s *Service) TLSEndpoints(r *record.Record) (allowed []netip.AddrPort, refused []netip.Addr) {
+	if r.TLS == 0 || !peers.Relays(r) {
+		return nil, nil
+	}
+	validated, _, _ := s.cfg.Peers.EndpointsOf(r.ID)
+	trusted := append(s.Seeds(), validated)
+	for _, e := range r.Endpoints {
+		switch addr := e.Addr().Unmap(); {
+		case addr.IsLoopback():
+		case !isPrivate(addr), slices.ContainsFunc(trusted, func(t netip.AddrPort) bool { return t.Addr().Unmap() == addr }):
+			allowed = append(allowed, e)
+		default:
+			refused = append(refused, addr)
+		}
+	}
+	return allowed, refused
+}
+
+// SeedTLSPaths returns the paths over TLS to the seeds.
+func (s *Service) SeedTLSPaths() []via.Path {
+	return tlsPaths(s.cfg.Port.TLSPath, s.usable(s.RemoteSeeds()), seedTLSPort)
+}
+
+// JoinPaths returns the paths on which a new gateway tries the seeds of its ticket: UDP, NAT64, then TLS. hostNetwork
+// says that the socket is the host's. ctx bounds the DNS lookup of the NAT64 prefix.
+func JoinPaths(ctx context.Context, seeds []netip.AddrPort, hostNetwork bool, tls func(netip.AddrPort) via.Path) []via.Path {
+	if hostNetwork && hostIsIPv6Only() {
+		var translator nat64
+		translator.discover(ctx, systemLookup)
+		seeds = translator.with(seeds)
+	}
+	return slices.Concat(directPaths(seeds), tlsPaths(tls, seeds, seedTLSPort))
+}
+
+func (s *Service) usable(to []netip.AddrPort) []netip.AddrPort {
+	return slices.DeleteFunc(s.nat64.with(to), func(a netip.AddrPort) bool { return !s.rules().usable(a, true) })
+}
+
+const (
+	// seedTLSPort is the TCP port to try at a seed, because a ticket names only UDP ports.
+	seedTLSPort = 443
+	// maxTLSPaths bounds the addresses of one gateway that are tried over TLS.
+	maxTLSPaths = 4
+)
+
+func tlsPaths(tls func(netip.AddrPort) via.Path, hosts []netip.AddrPort, port uint16) (out []via.Path) {
+	for _, e := range hosts {
+		if p := tls(netip.AddrPortFrom(e.Addr(), port)); p.IsValid() && !slices.Contains(out, p) && len(out) < maxTLSPaths {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+func directPaths(addrs []netip.AddrPort) (out []via.Path) {
+	for _, a := range addrs {
+		out = append(out, via.Direct(a))
+	}
+	return out
+}

@@ -1,0 +1,116 @@
+// Package discovery finds endpoints: the candidates at which peers are probed, and those at which peers can reach
+// this gateway. Its sources are records, introductions, reflexive addresses, DNS, NAT64 and port mapping.
+package discovery
+
+import (
+	"context"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/portmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Prober is the part of path.Prober that discovery controls.
+type Prober interface {
+	SetPeer(trust.GatewayID, []path.Candidate)
+	SetTLSPaths(trust.GatewayID, []via.Path)
+	ProbeUnreachable(trust.GatewayID)
+	Moved()
+}
+
+// Port is the part of link.Port that discovery uses.
+type Port interface {
+	LocalPort() uint16
+	TLSPath(netip.AddrPort) via.Path
+	ResetSources(rerouted func(netip.Addr) bool)
+}
+
+// Listener receives the changes of a Service, which holds no lock meanwhile. overlay/wiring.go implements it.
+type Listener interface {
+	// EndpointsChanged reports that a DNS name of this gateway or its port mapping has another address.
+	EndpointsChanged()
+	// BypassChanged reports new bypass routes: source addresses may differ, and more prefixes may be routable.
+	BypassChanged()
+}
+
+// Config is the configuration of a Service.
+type Config struct {
+	Self     *state.Identity
+	Report   *telemetry.Reporter
+	Registry *peers.Registry
+	Peers    *peers.Table
+	Host     router.Host
+	Port     Port
+	Prober   Prober
+	Device   Device
+	Listener Listener
+
+	Endpoints, Seeds         []netip.AddrPort                                             // as configured; the ticket's seeds are added
+	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort
+	LookupHost               func(ctx context.Context, host string) ([]netip.Addr, error) // nil: the host's resolver
+	PortMapping              bool
+	Map                      netmap.Table
+	// Virtual is set if the program supplies the socket or the local addresses, so that the host's routes do not apply.
+	Virtual bool
+}
+
+// Service is the endpoint discovery of a gateway. Its Run methods are independent loops.
+type Service struct {
+	cfg          Config
+	port         uint16
+	resolver     *resolver
+	nat64        nat64
+	mapper       *portmap.Mapper // nil without port mapping
+	private      path.PrivateLimit
+	seedsChanged loop.Trigger
+	uplinks      string // used by CheckRoaming only
+}
+
+// New returns a Service.
+func New(cfg Config) *Service {
+	cfg.Seeds = slices.Concat(cfg.Seeds, cfg.Self.Seeds)
+	s := &Service{cfg: cfg, port: cfg.Port.LocalPort(), resolver: newResolver(cfg), seedsChanged: loop.NewTrigger()}
+	s.mapper = s.newMapper()
+	return s
+}
+
+// refreshInterval is the mean interval at which the candidates of unreachable peers are recomputed: the rate limit
+// defers some, and the host's networks change.
+const refreshInterval = time.Minute
+
+// Run keeps the bypass routes and the candidates of unreachable peers up to date.
+func (s *Service) Run(ctx context.Context) error {
+	for {
+		next := time.After(refreshInterval/2 + rand.N(refreshInterval))
+		for waits := true; waits; {
+			var again <-chan time.Time
+			if s.cfg.Host.Managed() {
+				s.UpdateBypass(ctx)
+				again = time.After(loop.Coarse(s.cfg.Registry.Scale(bypassInterval)))
+			}
+			select {
+			case <-ctx.Done():
+				return nil
+			case <-next:
+				waits = false
+			case <-again:
+			}
+		}
+		for _, r := range s.cfg.Registry.All() {
+			if s.cfg.Peers.Knows(r.ID) && !s.cfg.Peers.Alive(r.ID) {
+				s.UpdateCandidates(r)
+			}
+		}
+	}
+}

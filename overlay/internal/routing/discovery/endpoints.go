@@ -1,0 +1,123 @@
+package discovery
+
+import (
+	"net"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// Endpoints returns the addresses at which peers may reach this gateway, in the order of rank.
+func (s *Service) Endpoints() []netip.AddrPort {
+	local := s.cfg.Host.Candidates()
+	sources := s.uplinkSources(local)
+	// Addresses in this gateway's own prefixes and mapped LANs are unreachable from outside, unless the uplink is in
+	// that prefix, as on a gateway with one interface.
+	outer := slices.DeleteFunc(slices.Clone(local), func(a netip.Addr) bool {
+		return !slices.Contains(sources, a) && slices.ContainsFunc(s.cfg.Self.Granted(), func(p netip.Prefix) bool { return p.Contains(s.cfg.Map.ToMesh(a)) })
+	})
+	if len(outer) > 0 {
+		local = outer
+	}
+	configured := slices.Concat(s.cfg.Endpoints, s.resolver.addrs(false), s.mapped())
+	return rank(configured, sources, agreed(s.cfg.Peers.Reflexive()), local, s.port)
+}
+
+// rank orders endpoints by how likely peers can reach them: configured ones, the local addresses among the uplink
+// sources, reflexive addresses, and the other local addresses. It returns as many as fit into a record.
+func rank(configured []netip.AddrPort, sources []netip.Addr, reflexive []netip.AddrPort, local []netip.Addr, port uint16) []netip.AddrPort {
+	var out []netip.AddrPort
+	add := func(e netip.AddrPort) {
+		if len(out) < record.MaxEndpoints && !slices.Contains(out, e) {
+			out = append(out, e)
+		}
+	}
+	for _, e := range configured {
+		add(e)
+	}
+	for _, a := range sources {
+		if slices.Contains(local, a) {
+			add(netip.AddrPortFrom(a, port))
+		}
+	}
+	for _, e := range reflexive {
+		add(e)
+	}
+	for _, a := range local {
+		add(netip.AddrPortFrom(a, port))
+	}
+	return out
+}
+
+// agreed returns the reflexive addresses that two peers report, or the only report if there is just one.
+func agreed(reflexive map[trust.GatewayID]netip.AddrPort) []netip.AddrPort {
+	votes := make(map[netip.AddrPort]int)
+	for _, a := range reflexive {
+		votes[a]++
+	}
+	var out []netip.AddrPort
+	for a, n := range votes {
+		if n >= 2 || len(reflexive) == 1 {
+			out = append(out, a)
+		}
+	}
+	slices.SortFunc(out, netip.AddrPort.Compare)
+	return out
+}
+
+// maxRouteLookups bounds the peers, and the routers, whose route uplinkSources looks up.
+const maxRouteLookups = 8
+
+// uplinkSources returns the source addresses of packets to other sites. A host without a default route, as on a
+// campus, has routes to its peers or at least to a router.
+func (s *Service) uplinkSources(local []netip.Addr) []netip.Addr {
+	if s.cfg.Virtual {
+		return slices.DeleteFunc(slices.Clone(local), func(a netip.Addr) bool { return isPrivate(a) || a.IsLoopback() })
+	}
+	sources := slices.DeleteFunc(sourcesTo(hostnet.Outside[:]...), netip.Addr.IsLinkLocalUnicast)
+	if len(sources) == len(hostnet.Outside) {
+		return sources
+	}
+	// One address family may have a default route while the other has none.
+	known := func(a netip.Addr) bool {
+		return slices.ContainsFunc(sources, func(u netip.Addr) bool { return u.Is4() == a.Is4() })
+	}
+	var others []netip.Addr
+	rules := s.rules()
+	for _, e := range slices.Concat(s.cfg.Peers.ValidatedEndpoints(), s.Seeds()) {
+		if a := e.Addr().Unmap(); rules.usable(e, true) && !known(a) { // not through the overlay
+			others = append(others, a)
+		}
+	}
+	routers := slices.DeleteFunc(s.cfg.Host.Facts().Routers(), known)
+	slices.SortFunc(others, netip.Addr.Compare)
+	others = slices.Compact(others)
+	more := sourcesTo(slices.Concat(others[:min(len(others), maxRouteLookups)], routers[:min(len(routers), maxRouteLookups)])...)
+	return append(sources, slices.DeleteFunc(more, netip.Addr.IsLinkLocalUnicast)...)
+}
+
+// lookupPort is overlay.DefaultPort, for routing rules that match the destination port.
+const lookupPort = 17946
+
+// sourcesTo returns the source addresses that the kernel selects for those destinations that have a route. The
+// lookup is that of this process, so it honours routing rules, marks, VRFs and VPNs.
+func sourcesTo(addrs ...netip.Addr) []netip.Addr {
+	var out []netip.Addr
+	for _, to := range addrs {
+		// Connecting a UDP socket looks up the route and sends nothing.
+		c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, lookupPort)))
+		if err != nil {
+			continue
+		}
+		if local, ok := c.LocalAddr().(*net.UDPAddr); ok {
+			if from := local.AddrPort().Addr().Unmap(); !slices.Contains(out, from) {
+				out = append(out, from)
+			}
+		}
+		_ = c.Close() // nothing was sent
+	}
+	return out
+}

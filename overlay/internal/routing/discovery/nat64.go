@@ -1,0 +1,128 @@
+package discovery
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+)
+
+// nat64 lets an IPv6-only host reach IPv4-only peers through its provider's NAT64. The zero value has no prefix.
+type nat64 struct {
+	found atomic.Pointer[[]pref64]
+}
+
+// ipv4only has only A records, so any AAAA record of it is synthesised by DNS64 (RFC 7050, section 3).
+const ipv4only = "ipv4only.arpa"
+
+// ipv4onlyAddrs are its addresses (RFC 7050, section 8.2).
+var ipv4onlyAddrs = [...]netip.Addr{netip.AddrFrom4([4]byte{192, 0, 0, 170}), netip.AddrFrom4([4]byte{192, 0, 0, 171})}
+
+// maxPref64 bounds the prefixes that are used, because each adds a candidate for every IPv4 endpoint.
+const maxPref64 = 4
+
+// pref64 is the prefix of a translator (Pref64::/n of RFC 7050).
+type pref64 struct {
+	base netip.Addr // the translation of 0.0.0.0
+	bits int
+}
+
+// pref64Of returns the prefix with which DNS64 has synthesised an address of ipv4only.arpa. If a well-known address
+// occurs twice, the first is a part of the prefix, so the lengths of RFC 6052, section 2.2, are tried longest first.
+func pref64Of(a netip.Addr) (pref64, bool) {
+	if !a.Unmap().Is6() {
+		return pref64{}, false
+	}
+	for _, bits := range [...]int{96, 64, 56, 48, 40, 32} {
+		p := pref64{a.WithZone(""), bits}
+		if slices.ContainsFunc(ipv4onlyAddrs[:], func(known netip.Addr) bool { return p.translate(known) == p.base }) {
+			return pref64{p.translate(netip.IPv4Unspecified()), bits}, true
+		}
+	}
+	return pref64{}, false
+}
+
+// translate embeds an IPv4 address behind the prefix. Bits 64 to 71 are reserved (RFC 6052, section 2.2).
+func (p pref64) translate(v4 netip.Addr) netip.Addr {
+	b, i := p.base.As16(), p.bits/8
+	for _, octet := range v4.As4() {
+		if i == 8 {
+			i++
+		}
+		b[i] = octet
+		i++
+	}
+	return netip.AddrFrom16(b)
+}
+
+func (n *nat64) prefixes() []pref64 {
+	if found := n.found.Load(); found != nil {
+		return *found
+	}
+	return nil
+}
+
+// discover looks up the prefixes, in the order of the records (RFC 7050, section 3).
+func (n *nat64) discover(ctx context.Context, lookup func(context.Context, string) ([]netip.Addr, error)) {
+	records, err := lookup(ctx, ipv4only)
+	if dns, ok := errors.AsType[*net.DNSError](err); err != nil && (!ok || !dns.IsNotFound) {
+		return // keep the old prefixes
+	}
+	var found []pref64
+	for _, a := range records {
+		if p, ok := pref64Of(a); ok && len(found) < maxPref64 && !slices.Contains(found, p) {
+			found = append(found, p)
+		}
+	}
+	n.found.Store(&found)
+}
+
+// with returns addrs followed by the translations of the public IPv4 addresses among them.
+func (n *nat64) with(addrs []netip.AddrPort) []netip.AddrPort {
+	out, prefixes := slices.Clone(addrs), n.prefixes()
+	for _, e := range addrs {
+		a := e.Addr().Unmap()
+		if !a.Is4() || !a.IsGlobalUnicast() || isPrivate(a) {
+			continue
+		}
+		for _, p := range prefixes {
+			if translated := netip.AddrPortFrom(p.translate(a), e.Port()); !slices.Contains(out, translated) {
+				out = append(out, translated)
+			}
+		}
+	}
+	return out
+}
+
+// refreshNAT64 looks up the prefixes, and recomputes all candidates after a change.
+func (s *Service) refreshNAT64(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	before := s.nat64.prefixes()
+	s.nat64.discover(ctx, s.resolver.lookup)
+	now := s.nat64.prefixes()
+	if len(now) == len(before) && !slices.ContainsFunc(now, func(p pref64) bool { return !slices.Contains(before, p) }) {
+		return // round-robin DNS is no change
+	}
+	for _, r := range s.cfg.Registry.All() {
+		s.UpdateCandidates(r)
+	}
+	s.seedsChanged.Fire()
+}
+
+func (s *Service) isIPv6Only() bool {
+	if !s.cfg.Virtual {
+		return hostIsIPv6Only()
+	}
+	local := s.cfg.Host.Candidates()
+	return len(local) > 0 && !slices.ContainsFunc(local, netip.Addr.Is4)
+}
+
+// hostIsIPv6Only reports whether the host has a default route for IPv6 and none for IPv4.
+func hostIsIPv6Only() bool {
+	return len(sourcesTo(hostnet.Outside[0])) == 0 && len(sourcesTo(hostnet.Outside[1])) > 0
+}

@@ -1,0 +1,83 @@
+package discovery
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// Peers send to this gateway's old endpoint until it tells them the new one. The prober detects a new NAT address
+// from their answers; this file has the changes that the host knows sooner.
+
+// CheckRoaming revalidates all paths if the source addresses or default routes have changed since the last call.
+// Call it after router.Host.Apply. Calls must not overlap.
+func (s *Service) CheckRoaming() {
+	if !s.cfg.Host.Managed() {
+		return
+	}
+	var defaults []string
+	for _, r := range s.cfg.Host.Facts().Routes.Defaults() {
+		defaults = append(defaults, r.String())
+	}
+	uplinks := fmt.Sprint(s.uplinkSources(s.cfg.Host.Candidates()), defaults)
+	if s.uplinks != "" && s.uplinks != uplinks {
+		s.cfg.Prober.Moved()
+	}
+	s.uplinks = uplinks
+}
+
+// Untranslated reports whether a reflexive address is one of this host, whose changes CheckRoaming sees.
+func (s *Service) Untranslated(reflexive netip.AddrPort) bool {
+	return s.cfg.Host.Managed() && !s.cfg.Virtual && s.isOwn(reflexive)
+}
+
+// Device is the part of wgdev.Device whose sessions are restarted after a suspend.
+type Device interface {
+	Stats() map[trust.ExchangeKey]wgdev.PeerStats
+	Restart(trust.ExchangeKey) error
+}
+
+const (
+	// suspendInterval is how often the wall clock is read; a jump of minSuspend or more is a suspend.
+	suspendInterval = time.Second
+	minSuspend      = 3 * time.Second
+	// sessionSuspend is the suspend after which WireGuard sessions are restarted. Their timers use CLOCK_MONOTONIC,
+	// which stops meanwhile (clock_gettime(2)), so the peer expires them first. A session that only receives is
+	// rekeyed 15 s before it expires (WireGuard paper, section 6.2).
+	sessionSuspend = 15 * time.Second
+)
+
+// RunSuspendWatch revalidates all paths when the machine resumes, and restarts the sessions after a long suspend.
+func (s *Service) RunSuspendWatch(ctx context.Context) error {
+	watchSuspend(ctx, func() time.Time { return time.Now().Round(0) }, func(d time.Duration) {
+		s.cfg.Report.Log.Info("this machine was suspended, or its clock was set", "dur", d.Round(time.Second))
+		s.cfg.Prober.Moved()
+		if d < sessionSuspend {
+			return
+		}
+		for key, stats := range s.cfg.Device.Stats() {
+			if !stats.LastHandshake.IsZero() {
+				_ = s.cfg.Device.Restart(key) // fails only if the peer was removed or the device closed
+			}
+		}
+	})
+	return nil
+}
+
+// watchSuspend calls resumed whenever the wall clock has advanced while this process did not run, until ctx ends.
+func watchSuspend(ctx context.Context, wall func() time.Time, resumed func(time.Duration)) {
+	for {
+		before, pause := wall(), loop.Coarse(suspendInterval)
+		if !loop.Sleep(ctx, pause) {
+			return
+		}
+		if d := wall().Sub(before) - pause; d >= minSuspend {
+			resumed(d)
+		}
+	}
+}

@@ -1,0 +1,45 @@
+package discovery
+
+import (
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+func TestSuspendIsNoticedAndSmallStepsOfTheClockAreNot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var ahead atomic.Int64
+		woke := make(chan time.Duration, 10)
+		go watchSuspend(t.Context(), func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }, func(d time.Duration) { woke <- d })
+		for _, step := range []time.Duration{0, time.Second, -time.Minute, time.Hour} {
+			ahead.Add(int64(step))
+			time.Sleep(suspendInterval) // virtual
+			synctest.Wait()
+		}
+		if len(woke) != 1 || <-woke != time.Hour {
+			t.Error("want one suspend of an hour")
+		}
+	})
+}
+
+func TestKindOfNATFollowsFromWhereOthersSeeUs(t *testing.T) {
+	for want, seen := range map[NATKind][]string{
+		"":           {"[2001:db8::1]:1"},
+		NATNone:      {"10.0.0.1:1"},
+		NATUnknown:   {"10.0.0.1:1", "192.0.2.1:5"},
+		NATCone:      {"192.0.2.1:5", "192.0.2.1:5", "192.0.2.1:6"}, // one may lie
+		NATSymmetric: {"192.0.2.1:5", "192.0.2.1:6"},
+	} {
+		observed := make(map[trust.GatewayID]netip.AddrPort)
+		for i, at := range seen {
+			observed[trust.GatewayID{byte(i)}] = netip.MustParseAddrPort(at)
+		}
+		if got := natKind(observed, func(a netip.AddrPort) bool { return a.Addr().IsPrivate() }); got != want {
+			t.Errorf("%v: %q, want %q", seen, got, want)
+		}
+	}
+}

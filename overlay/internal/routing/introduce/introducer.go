@@ -1,0 +1,216 @@
+// Package introduce makes gateways known to each other. An introduction is a QUIC handshake in which both sides
+// present their record, boot ID and revocations (docs/dev/protocol.md, section 3). It runs over UDP, or over TLS where
+// UDP is blocked.
+package introduce
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// Timeout bounds one introduction: three round trips of 500 ms with two lost packets.
+const Timeout = 8 * time.Second
+
+const (
+	// The backoff between introductions to unreachable gateways, each a QUIC flight of 1,200 bytes. It starts short,
+	// because the gateways of a mesh are often started together.
+	minPause = time.Second
+	maxPause = time.Minute
+	// maxConcurrent bounds the handshakes of one round that run at the same time.
+	maxConcurrent = 32
+	// maxStored is how many unreachable peers get an introduction in one round. Probes tell the others that this
+	// gateway has started, and gossip tells those that do not know it. Introductions to all 199 peers cost a mesh 18 MB
+	// (docs/decisions/0004-path-probes.md).
+	maxStored = 4
+)
+
+// Streams is the part of stream.Transport that dials introductions and renewal requests.
+type Streams interface {
+	Enrol(ctx context.Context, to via.Path, request []byte) ([]byte, error)
+	Introduce(ctx context.Context, to via.Path) (trust.GatewayID, error)
+}
+
+// Prober is the part of path.Prober that an Introducer reads.
+type Prober interface {
+	Path(trust.GatewayID) (path.Path, bool)
+	Interval(trust.GatewayID) time.Duration
+	NeedsTLS() bool // no relay answers over UDP
+}
+
+// Port is the part of link.Port that this package uses.
+type Port interface {
+	LastProbed(trust.GatewayID) time.Time // when a peer last sent a probe
+	HasTLS() bool
+	ProxyError() error
+	ServeTLS(context.Context, net.Listener) error
+}
+
+// Listener receives the results of introductions. overlay/wiring.go implements it.
+type Listener interface {
+	// IntroductionAnswered reports that a seed or an unreachable peer answered. The round waits for it to return.
+	IntroductionAnswered(context.Context, trust.GatewayID)
+	// PeerStarted reports a gateway with a new boot ID, which the other peers may not know yet.
+	PeerStarted()
+}
+
+// Config has the dependencies and settings of an Introducer.
+type Config struct {
+	Self      *state.Identity
+	Report    *telemetry.Reporter
+	Registry  *peers.Registry
+	Peers     *peers.Table
+	Port      Port
+	Prober    Prober
+	Streams   Streams
+	Discovery *discovery.Service
+	Publisher *announce.Publisher
+	Renewer   Renewer
+	Listener  Listener
+
+	// Admit may refuse a verified member that is a leaf, or the peer of a leaf. nil admits all.
+	Admit func(trust.GatewayID) error
+	// Attached reports that a leaf has no use for seeds and stored peers now. It may be nil.
+	Attached func() bool
+
+	Boot    trust.BootID
+	TLSPort uint16 // the TCP port on which a relay accepts peers; 0: none
+}
+
+// Introducer dials introductions and verifies those of other gateways. Its Run methods are independent loops.
+type Introducer struct {
+	cfg       Config
+	oneWay    map[trust.GatewayID]*backoff // used by RunOneWay only
+	callers   chan via.Path                // for RunRenewal
+	listening atomic.Bool                  // on cfg.TLSPort
+}
+
+// New returns an Introducer.
+func New(cfg Config) *Introducer {
+	return &Introducer{cfg: cfg, oneWay: make(map[trust.GatewayID]*backoff), callers: make(chan via.Path, maxStored)}
+}
+
+// Run introduces this gateway to all seeds and some stored peers at once, and then with backoff to those that do not
+// answer. A new address of a seed resets the backoff.
+func (i *Introducer) Run(ctx context.Context) error {
+	var rounds errgroup.Group
+	rounds.SetLimit(2)                   // new seeds do not wait for silent ones
+	defer func() { _ = rounds.Wait() }() // no round returns an error
+	var metered meteredRounds
+	for wait := minPause; ; wait = min(2*wait, maxPause) {
+		for i.cfg.Attached != nil && i.cfg.Attached() {
+			if wait = minPause; !loop.Sleep(ctx, loop.Coarse(2*minPause)) {
+				return nil
+			}
+		}
+		over, paths := make(chan struct{}), metered.thin(i, wait, i.unreachable())
+		rounds.Go(func() error { // ends with ctx
+			defer close(over)
+			each(ctx, paths, i.introduce)
+			return nil
+		})
+		select {
+		case <-over:
+		case <-i.cfg.Discovery.SeedsChanged():
+			wait = minPause / 2
+			continue
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-i.cfg.Discovery.SeedsChanged():
+			wait = minPause / 2
+		case <-time.After(wait/2 + rand.N(wait)):
+		}
+	}
+}
+
+// Reach introduces this member at the endpoints of a gateway, and returns when all have answered or failed.
+func (i *Introducer) Reach(ctx context.Context, r *record.Record) {
+	to := r.Endpoints
+	if validated, _, _ := i.cfg.Peers.EndpointsOf(r.ID); validated.IsValid() && !slices.Contains(to, validated) {
+		to = append(slices.Clone(to), validated)
+	}
+	each(ctx, i.cfg.Discovery.DirectPaths(slices.Clone(to)), i.introduce)
+}
+
+// each calls dial for all paths concurrently and waits for the last.
+func each(ctx context.Context, paths []via.Path, dial func(context.Context, via.Path)) {
+	var g errgroup.Group
+	g.SetLimit(maxConcurrent)
+	for _, to := range paths {
+		g.Go(func() error {
+			if ctx.Err() == nil {
+				dial(ctx, to)
+			}
+			return nil
+		})
+	}
+	_ = g.Wait() // no function returns an error
+}
+
+// introduce sends a renewal request first if this gateway's certificate has expired, or afterwards if the other
+// gateway refuses: the reply then says why.
+func (i *Introducer) introduce(ctx context.Context, to via.Path) {
+	if i.cfg.Self.Expired() && !i.requestRenewal(ctx, to) && i.cfg.Self.Expired() {
+		return
+	}
+	id, err := i.dial(ctx, to)
+	if errors.Is(err, stream.ErrRefused) && i.requestRenewal(ctx, to) {
+		id, err = i.dial(ctx, to)
+	}
+	if err == nil {
+		i.cfg.Report.Log.Debug("introduced", "peer", id.Short(), "endpoint", to)
+		i.cfg.Listener.IntroductionAnswered(ctx, id)
+	}
+}
+
+// dial performs one introduction. If it succeeds, both sides have each other's record.
+func (i *Introducer) dial(ctx context.Context, to via.Path) (trust.GatewayID, error) {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	id, err := i.cfg.Streams.Introduce(ctx, to)
+	if err != nil {
+		i.cfg.Report.Count("introduction.failed")
+		i.cfg.Report.Log.Debug("introduction not answered", "endpoint", to, "err", err)
+	}
+	return id, err
+}
+
+// unreachable returns the paths to the seeds and to some stored endpoints at which no peer answers probes.
+func (i *Introducer) unreachable() []via.Path {
+	live, down := i.cfg.Peers.EndpointsByLiveness()
+	stored, expired := maxStored, 1
+	if i.cfg.Self.Expired() { // any gateway can forward the renewal request
+		live, down, stored = nil, slices.AppendSeq(down, maps.Keys(live)), maxConcurrent/2
+	}
+	if len(live) == 0 { // the whole mesh may have been off
+		expired = maxConcurrent / 2
+	}
+	out := peers.Sample(down, stored)
+	for _, addr := range append(peers.Sample(i.cfg.Peers.ExpiredEndpoints(), expired), i.cfg.Discovery.RemoteSeeds()...) {
+		if !live[addr] && !slices.Contains(out, addr) {
+			out = append(out, addr)
+		}
+	}
+	return i.cfg.Discovery.DirectPaths(out)
+}

@@ -1,0 +1,83 @@
+package introduce
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// Message returns this gateway's introduction, for stream.Config.Introduce.
+func (i *Introducer) Message() []byte {
+	intro := trust.Introduction{
+		Record:      i.cfg.Publisher.Own().Raw,
+		Boot:        i.cfg.Boot,
+		Epochs:      i.cfg.Self.Root.Epochs(),
+		Revocations: i.cfg.Registry.Revocations(),
+	}
+	b, err := intro.Encode()
+	if err != nil { // too many revocations for one message; anti-entropy delivers them
+		i.cfg.Report.Count("introduction.too-long")
+		intro.Revocations = nil
+		b, _ = intro.Encode()
+	}
+	return b
+}
+
+// Verify takes the introduction of a gateway whose identity TLS has authenticated, for stream.Config.Verify.
+// An error closes the connection.
+func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path) (trust.GatewayID, error) {
+	report, registry := i.cfg.Report, i.cfg.Registry
+	intro, err := trust.DecodeIntroduction(b)
+	if err != nil {
+		report.Count("introduction.format")
+		return trust.GatewayID{}, err
+	}
+	if err := registry.MergeRevocations(slices.Concat(intro.Epochs, intro.Revocations)); err != nil {
+		report.Count("introduction.revocations")
+		return trust.GatewayID{}, err
+	}
+	// Verified in full even if the registry has a newer record, because this one authorises the connection.
+	r, err := registry.Verify(intro.Record)
+	if err != nil {
+		report.Count("introduction.record")
+		report.Refuse("", "introduction from %v: %v", from.Host(), err)
+		return trust.GatewayID{}, err
+	}
+	if r.Chain.Certificate.Identity != identity {
+		report.Count("introduction.identity")
+		report.Refuse(r.Chain.Certificate.Gateway, "a host at %v poses as it", from.Host())
+		return trust.GatewayID{}, errors.New("introduction with the record of another identity")
+	}
+	if registry.Revoked(r.Chain) {
+		report.Count("introduction.revoked")
+		report.Refuse(r.Chain.Certificate.Gateway, "it was removed, and came back from %v", from.Host())
+		return trust.GatewayID{}, trust.ErrRevoked
+	}
+	if r.ID == i.cfg.Self.ID {
+		report.Count("introduction.self")
+		return trust.GatewayID{}, errors.New("introduction of ourselves")
+	}
+	if i.cfg.Self.Expired() {
+		select {
+		case i.callers <- from:
+		default:
+		}
+		return trust.GatewayID{}, errExpired
+	}
+	if err := registry.OfferVerified(r, peers.FromIntroduction); err != nil {
+		return trust.GatewayID{}, err
+	}
+	if i.cfg.Admit != nil {
+		if err := i.cfg.Admit(r.ID); err != nil {
+			return trust.GatewayID{}, err
+		}
+	}
+	if i.cfg.Peers.BootSeen(r.ID, intro.Boot) && !r.Leaf() {
+		i.cfg.Listener.PeerStarted()
+	}
+	i.cfg.Peers.Introduced(r.ID, from)
+	return r.ID, nil
+}

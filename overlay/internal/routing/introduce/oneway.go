@@ -1,0 +1,67 @@
+package introduce
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// A peer may answer this gateway's probes and yet have no path to it: a symmetric NAT maps this gateway to an address
+// that the peer does not know, or the peer gave up during a one-way outage. Only a new introduction repairs that. It
+// comes from the NAT's address, and the handshake validates that source; a probe could be a replay and moves no path
+// (docs/dev/protocol.md, section 3).
+
+const (
+	// oneWayInterval is the mean interval of the search for peers that send no probes.
+	oneWayInterval = 2 * time.Second
+	// oneWayAfter is how long a path works before the peer's own probes must have arrived.
+	oneWayAfter = 3 * time.Second
+	// The backoff between introductions to one such peer.
+	minOneWayPause = 5 * time.Second
+	maxOneWayPause = time.Minute
+	// probeGrace is how late a peer's probe may be. A lost probe is repeated within it.
+	probeGrace = 5 * time.Second
+)
+
+type backoff struct {
+	due   time.Time
+	pause time.Duration
+}
+
+// RunOneWay introduces this gateway again to peers that answer its probes but send none (NAT traversal).
+func (i *Introducer) RunOneWay(ctx context.Context) error {
+	for loop.Sleep(ctx, loop.Coarse(i.cfg.Registry.Scale(oneWayInterval/2+rand.N(oneWayInterval)))) {
+		// Concurrently: after a mass start behind a NAT, all peers may need it.
+		each(ctx, i.oneWayDue(time.Now()), i.reintroduce)
+	}
+	return nil
+}
+
+// oneWayDue returns the paths that are due for an introduction, and advances their backoff.
+func (i *Introducer) oneWayDue(now time.Time) (out []via.Path) {
+	for _, r := range i.cfg.Registry.All() {
+		var to path.Path
+		if now.Sub(i.cfg.Port.LastProbed(r.ID)) >= i.cfg.Prober.Interval(r.ID)+probeGrace {
+			to, _ = i.cfg.Prober.Path(r.ID)
+		}
+		switch next := i.oneWay[r.ID]; {
+		case !to.Alive:
+			delete(i.oneWay, r.ID)
+		case next == nil:
+			i.oneWay[r.ID] = &backoff{due: now.Add(oneWayAfter), pause: minOneWayPause}
+		case !next.due.After(now):
+			next.due, next.pause = now.Add(next.pause), min(2*next.pause, maxOneWayPause)
+			out = append(out, to.Via)
+		}
+	}
+	return out
+}
+
+func (i *Introducer) reintroduce(ctx context.Context, to via.Path) {
+	i.cfg.Report.Count("introduction.knocks")
+	_, _ = i.dial(ctx, to) // dial counts a failure
+}

@@ -1,0 +1,57 @@
+package uplink
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// diagnoseAfter is how long a peer is probed in vain before the status names the route. Five probes take 15 s.
+const diagnoseAfter = 15 * time.Second
+
+// warnUnreached updates the warning about peers that were never reached and have an endpoint in a prefix of the mesh.
+func (f *Failover) warnUnreached(peersAlive map[trust.GatewayID]bool, now time.Time) {
+	facts := f.cfg.Host.Facts()
+	var texts []string
+	for _, r := range f.cfg.Registry.All() {
+		if alive, known := peersAlive[r.ID]; !known || alive || f.validatedAddr(r.ID).IsValid() {
+			delete(f.silent, r.ID)
+			continue
+		}
+		if f.silent[r.ID].IsZero() {
+			f.silent[r.ID] = now
+		}
+		if text := f.diagnose(r, facts, now.Sub(f.silent[r.ID]) >= diagnoseAfter); text != "" {
+			texts = append(texts, text)
+		}
+	}
+	slices.Sort(texts)
+	f.cfg.Report.Warn("silent gateways", strings.Join(texts, " · "))
+}
+
+// diagnose says why a peer may be unreachable, or nothing if its address is not the cause. timedOut says that it was
+// probed for long enough.
+func (f *Failover) diagnose(r *record.Record, facts hostnet.Facts, timedOut bool) string {
+	c := r.Chain.Certificate
+	for _, e := range r.Endpoints {
+		a := e.Addr().Unmap()
+		route, bypassed := facts.BypassFor(a)
+		switch {
+		case bypassed && !timedOut:
+			return ""
+		case bypassed:
+			return fmt.Sprintf("gateway %s of site %s does not answer at %v through %v: let udp pass there in both directions, or name the router that leads there: ip route add %v via ROUTER",
+				c.Gateway, c.Site, e, route, a)
+		case f.cfg.Discovery.InsideMesh(a) && !facts.Alone(a) && len(facts.BypassTo(cidr.Host(a))) == 0:
+			return fmt.Sprintf("gateway %s of site %s is at %v, inside of a prefix of the mesh, and no other route of this host leads there; fix: ip route add %v via ROUTER",
+				c.Gateway, c.Site, e, a)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,95 @@
+package uplink
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+)
+
+const endpoint = "192.0.2.9:17946"
+
+// fakeHost has a default route on each of its interfaces. It is also prober and port.
+type fakeHost struct {
+	router.Host
+	facts    hostnet.Facts
+	override map[netip.Addr]hostnet.BypassRoute
+}
+
+func (h *fakeHost) Facts() hostnet.Facts                             { return h.facts }
+func (h *fakeHost) SetUplinks(to map[netip.Addr]hostnet.BypassRoute) { h.override = to }
+func (*fakeHost) ProbeUnreachable(trust.GatewayID)                   {}
+func (*fakeHost) Revalidate(trust.GatewayID)                         {}
+func (*fakeHost) SetBackupUplink(trust.GatewayID, bool)              {}
+func (*fakeHost) LocalPort() uint16                                  { return 17946 }
+func (*fakeHost) ResetSources(func(netip.Addr) bool)                 {}
+func (*fakeHost) TLSPath(netip.AddrPort) via.Path                    { return via.Path{} }
+
+func newFailover(uplinks ...string) (*Failover, *peerstest.Local, *fakeHost) {
+	l, h := peerstest.New(), &fakeHost{Host: statetest.Must(router.Open(router.Config{Virtual: true}))}
+	for i, name := range uplinks {
+		h.facts.Interfaces = append(h.facts.Interfaces, hostnet.Interface{Name: name, Up: true, Running: true})
+		h.facts.Routes = h.facts.Routes.With(hostnet.HostRoute{Prefix: netip.MustParsePrefix("0.0.0.0/0"), Interface: name, Metric: i})
+	}
+	d := discovery.New(discovery.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Host: h, Port: h})
+	return New(Config{Report: l.Report, Registry: l.Registry, Peers: l.Table, Prober: h, Host: h, Discovery: d}), l, h
+}
+
+func TestPeerFailsOverToTheBackupUplinkAndBack(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, l, h := newFailover("wan0", "lte0")
+		two := l.Add(l.CA.Gateway("gw-two", "two").Record())
+		for _, step := range []struct {
+			name  string
+			after time.Duration
+			alive bool
+			want  string // the interface that overrides the preferred one
+		}{
+			{"the peer answers", 0, true, ""},
+			{"it stops", 0, false, "lte0"},
+			{"no answer there either", minTrial, false, ""},
+			{"the second round", 2 * minTrial, false, "lte0"},
+			{"it answers there", time.Second, true, "lte0"},
+			{"during the hold", minHold - time.Second, true, "lte0"},
+			{"after the hold", time.Second, true, ""},
+		} {
+			time.Sleep(step.after) // virtual
+			l.SetPath(two.ID, endpoint, step.alive)
+			f.check(time.Now())
+			if got := h.override[netip.MustParseAddrPort(endpoint).Addr()].Interface; got != step.want {
+				t.Errorf("%s: uplink %q, want %q", step.name, got, step.want)
+			}
+		}
+	})
+}
+
+func TestKeepHostPreventsFailover(t *testing.T) {
+	f, l, h := newFailover("wan0", "lte0")
+	f.cfg.KeepHost = true
+	l.SetPath(l.Add(l.CA.Gateway("gw-two", "two").Record()).ID, endpoint, false)
+	if f.check(time.Now()); len(h.override) != 0 {
+		t.Errorf("routes %v", h.override)
+	}
+}
+
+func TestPeerInsideTheMeshWithoutARouteIsAWarning(t *testing.T) {
+	f, l, _ := newFailover()
+	two := l.Add(l.CA.Gateway("gw-two", "two", "192.0.2.0/24").Record())
+	f.check(time.Now())
+	if got := l.Report.Warnings(); len(got) != 1 || !strings.Contains(got[0], "ip route add 192.0.2.9 via ROUTER") {
+		t.Errorf("warnings %q", got)
+	}
+	l.SetPath(two.ID, endpoint, true)
+	if f.check(time.Now()); len(l.Report.Warnings()) != 0 {
+		t.Errorf("after it answered: %q", l.Report.Warnings())
+	}
+}

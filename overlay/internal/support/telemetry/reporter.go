@@ -1,0 +1,131 @@
+// Package telemetry collects what a gateway tells its operator: log, counters, warnings, events and the audit log.
+package telemetry
+
+import (
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// Reporter receives the telemetry of all components. No method blocks or calls back, so any may be called under a lock.
+type Reporter struct {
+	Log *slog.Logger
+
+	now   func() time.Time
+	audit audit
+
+	mu           sync.Mutex                   // guards all below
+	counters     map[string]uint64            // refusals and drops, by reason
+	findings     map[string][]finding.Finding // by cause
+	acknowledged []string
+	watchers     map[*watcher]struct{}
+	closed       bool
+}
+
+// New returns a Reporter that continues the audit log in store. A damaged audit log is a warning, not an error.
+func New(log *slog.Logger, now func() time.Time, store state.Store) *Reporter {
+	r := &Reporter{
+		Log: log, now: now, audit: audit{store: store, dirty: loop.NewTrigger()},
+		counters: map[string]uint64{counterLost: 0}, findings: make(map[string][]finding.Finding), watchers: make(map[*watcher]struct{}),
+	}
+	if err := state.LoadJSON(store, fileAudit, &r.audit.events); err != nil {
+		r.audit.events = nil
+		r.Warn("audit", fmt.Sprintf("earlier events are lost: %v", err))
+	}
+	return r
+}
+
+// Count increments a counter of the status. Counter names are stable.
+func (r *Reporter) Count(name string) { r.Add(name, 1) }
+
+// Add adds n to a counter.
+func (r *Reporter) Add(name string, n uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.counters[name] += n
+}
+
+// Set replaces the findings of a cause, and logs the warnings among them that are new. Their Check is the cause up to
+// a "/", after which it may name a peer, with "-" for spaces. Checks are stable names.
+func (r *Reporter) Set(cause string, findings ...finding.Finding) {
+	check, _, _ := strings.Cut(strings.ReplaceAll(cause, " ", "-"), "/")
+	findings = slices.Clone(findings)
+	for i, f := range findings {
+		findings[i].Check, findings[i].Cause = check, strings.ReplaceAll(f.Cause, "\n", "; ") // one line, also for errors.Join
+	}
+	r.mu.Lock()
+	old := r.findings[cause]
+	if len(findings) == 0 {
+		delete(r.findings, cause)
+	} else {
+		r.findings[cause] = findings
+	}
+	r.mu.Unlock()
+	for _, f := range findings {
+		if !f.Note && !slices.Contains(old, f) {
+			r.Log.Warn("degraded", "cause", cause, "err", f.String())
+		}
+	}
+}
+
+// Warn is Set for one warning without a separate fix. An empty text clears it.
+func (r *Reporter) Warn(cause, text string) {
+	if text == "" {
+		r.Set(cause)
+		return
+	}
+	r.Set(cause, finding.Finding{Cause: text})
+}
+
+// WarnIf sets the warning "effect: err" for a cause, or clears it if err is nil.
+func (r *Reporter) WarnIf(cause, effect string, err error) {
+	text := ""
+	if err != nil {
+		text = effect + ": " + err.Error()
+	}
+	r.Warn(cause, text)
+}
+
+// Counters returns a copy of the counters.
+func (r *Reporter) Counters() map[string]uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return maps.Clone(r.counters)
+}
+
+// Acknowledge replaces the acknowledgements that Findings applies (finding.Finding.Acknowledged).
+func (r *Reporter) Acknowledge(acknowledgements []string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.acknowledged = slices.Clone(acknowledgements)
+}
+
+// Findings returns the current warnings and notes, sorted by cause.
+func (r *Reporter) Findings() (findings []finding.Finding) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, cause := range slices.Sorted(maps.Keys(r.findings)) {
+		for _, f := range r.findings[cause] {
+			findings = append(findings, f.Acknowledged(r.acknowledged))
+		}
+	}
+	return findings
+}
+
+// Warnings returns a line for each of Findings that is no note.
+func (r *Reporter) Warnings() (warnings []string) {
+	for _, f := range r.Findings() {
+		if !f.Note {
+			warnings = append(warnings, f.String())
+		}
+	}
+	return warnings
+}
