@@ -111,16 +111,18 @@ TEST_LIMITS = -p $$(($$(getconf _NPROCESSORS_ONLN) + 2)) -timeout 30m
 
 unit: test ## the same as test
 
-check: build computed ## the part of CI that needs no privileges (the default)
+check: tests build vet lint cross newer-gvisor released tidy-check sim-ci ## the part of CI that needs no privileges (the default)
 
-computed: tests vet lint cross newer-gvisor released tidy-check sim-ci
+privileged: integration robustness-ci kernel-smoke
 
-# The integration tests mostly wait, so they run in parallel with the CPU-bound targets. Both need the packages built with
-# the race detector, and two go commands at once would compile them twice.
-ci: export GOGC ?= 400
-ci: deps build ## everything that CI runs; root
+# Both halves of CI need meshd and the packages built with the race detector. Two go commands at once would compile them twice.
+prepared: deps bin/meshd
 	$(RACE) go list -race -export ./... >/dev/null # compiles like go build, and links nothing
-	.ci/beside '$(MAKE) --no-print-directory -o bin/meshd integration robustness-ci kernel-smoke' '$(MAKE) --no-print-directory computed'
+
+# The privileged tests mostly wait, so they run in parallel with the CPU-bound targets.
+ci: export GOGC ?= 400
+ci: prepared ## everything that CI runs; root
+	.ci/beside '$(MAKE) --no-print-directory -o bin/meshd check' '$(MAKE) --no-print-directory -o bin/meshd privileged'
 
 # The shards of test-all. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-%),
 # and a target in SKIP stands for all its variants.
@@ -344,6 +346,7 @@ sim-trust-defects: ## the membership simulator finds each of the defects that ar
 	go run ./internal/lab/sim/trust -defects -seeds 200 -seed $(SEED) -shrink 30s
 
 sim-idle: ## idle traffic and failure detection time of 400 simulated gateways; five minutes
+	go test -tags crowd -count=1 -v -run SmallestLargePlanet ./internal/lab/demo/whole-planet
 	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
 	go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
 
@@ -392,4 +395,4 @@ e2e-second-year: bin/meshd bin/kubeinit ## failover, renewal, backups and inject
 
 include internal/lab/measurements.mk
 
-.PHONY: computed $(PROGRAMS) $(shell awk -F : '/^[a-z0-9-]+:.*\043\043 / { print $$1 }' $(MAKEFILE_LIST))
+.PHONY: prepared privileged $(PROGRAMS) $(shell awk -F : '/^[a-z0-9-]+:.*\043\043 / { print $$1 }' $(MAKEFILE_LIST))
