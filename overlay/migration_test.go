@@ -19,6 +19,7 @@ import (
 // for 10.9.0.0/16. Gateways 0 to 2 have run, and 3 has only joined; 2 was granted 10.22.0.0/16 while it was down.
 // With 0.2.0, gateway 1 is an issuer, 2 has rotated its keys and given up 10.23.0.0/16, 4 was removed, and an
 // organisation has 10.20.0.0/16. With 0.3.0, the mesh also has an ACL, and gateway 2 never had 10.23.0.0/16.
+// With 0.4.0, gateway 1 also has the exit role and a domain, and a ticket for leaves is open.
 func releasedWorld(t *testing.T, release string) (*world, overlay.Ticket) {
 	w := &world{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})}
 	b, err := os.ReadFile("testdata/state-" + release + ".json")
@@ -42,7 +43,7 @@ func releasedWorld(t *testing.T, release string) (*world, overlay.Ticket) {
 
 func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"0.1.0", "0.2.0", "0.3.0"} {
+	for _, release := range []string{"0.1.0", "0.2.0", "0.3.0", "0.4.0"} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w, ticket := releasedWorld(t, release)
@@ -59,10 +60,13 @@ func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 				if !slices.Equal(got, want) {
 					t.Errorf("members %q, want %q", got, want)
 				}
-				if got := w.meshes[0].Trust().Policy().Text; release == "0.3.0" && got != "deny from any to any tcp 23\n" {
+				if got := w.meshes[0].Trust().Policy().Text; release >= "0.3.0" && got != "deny from any to any tcp 23\n" {
 					t.Errorf("the ACL is %q", got)
 				}
 				w.restart(0) // from the new format
+				if release >= "0.4.0" {
+					checkRolesAndLeafTicket(w)
+				}
 				w.start(1)
 				w.start(2)
 				for _, taken := range []string{"10.3.0.0/24", "10.9.0.0/24", "10.22.0.0/24"} {
@@ -78,11 +82,22 @@ func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 	}
 }
 
+func checkRolesAndLeafTicket(w *world) {
+	member := w.issuer(0).Members()[1]
+	if !member.Exit || !slices.Equal(member.Domains, []string{"corp.example"}) {
+		w.t.Errorf("gateway 1 has lost its exit role or its domain: %+v", member)
+	}
+	tickets := w.issuer(0).Tickets()
+	if !slices.ContainsFunc(tickets, func(ticket overlay.TicketStatus) bool { return ticket.Leaf }) {
+		w.t.Errorf("the ticket for leaves is missing: %+v", tickets)
+	}
+}
+
 // Release 0.2.0 kept only the name of a removed gateway, and forgot an organisation with its last certificate.
 func TestRemovalAndOrganisationOfAReleaseOutlastTheirCertificates(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
-	for _, release := range []string{"0.2.0", "0.3.0"} {
+	for _, release := range []string{"0.2.0", "0.3.0", "0.4.0"} {
 		t.Run(release, func(t *testing.T) { checkRemovalAndOrganisation(t, release) })
 	}
 }

@@ -17,6 +17,7 @@ import (
 )
 
 // first and a run this program, and old that of the release. A leaf joins at the host gw-app.
+// A release that knows leaves must serve as a home gateway, so a then stays out of the mesh.
 func TestReleasedGatewaySharesAMeshWithLeaves(t *testing.T) {
 	if err := netlab.Elevate(); err != nil {
 		t.Fatal(err)
@@ -30,7 +31,12 @@ func TestReleasedGatewaySharesAMeshWithLeaves(t *testing.T) {
 	for i, s := range w.Sites[:3] {
 		gateways = append(gateways, meshlab.Gateway{Host: "gw-" + s.Name, Site: s.Name, Prefixes: []netip.Prefix{netip.MustParsePrefix(fmt.Sprintf("10.0.%d.0/24", i+1))}})
 	}
-	w.must(w.Up(ctx, "planet", gateways[:2]))
+	knowsLeaves := !slices.Contains([]string{"0.1.0", "0.2.0", "0.3.0"}, os.Getenv("RELEASE"))
+	current := gateways[:2]
+	if knowsLeaves {
+		current = gateways[:1]
+	}
+	w.must(w.Up(ctx, "planet", current))
 	ticket, err := w.Ticket(ctx, "gw-first", gateways[2])
 	w.must(err)
 	w.Use(os.Getenv("MESHD_RELEASED"))
@@ -62,9 +68,14 @@ func TestReleasedGatewaySharesAMeshWithLeaves(t *testing.T) {
 			return nil
 		}))
 	}
-	up("gw-app", "gw-a", "gw-first")
-	up("gw-a", "app-1", "gw-first", "gw-old")
-	up("gw-old", "gw-a", "gw-first")
+	if knowsLeaves {
+		up("gw-app", "gw-first", "gw-old")
+		up("gw-old", "app-1", "gw-first")
+	} else {
+		up("gw-app", "gw-a", "gw-first")
+		up("gw-a", "app-1", "gw-first", "gw-old")
+		up("gw-old", "gw-a", "gw-first")
+	}
 
 	// Anti-entropy with the release goes on, and offers it no record that it would refuse.
 	counters := func() map[string]uint64 {
