@@ -11,7 +11,6 @@ import (
 	"os"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,7 +39,6 @@ type crowd struct {
 	b             *testing.B
 	gateway, rest *netlab.Host
 	running       sync.WaitGroup
-	row           atomic.Pointer[[]byte] // the answer of every peer to the peer API; nil: none
 }
 
 func (c *crowd) must(err error) {
@@ -84,11 +82,6 @@ func (c *crowd) peer(i int) {
 			if summary, err := wire.ReadFrame(s, 1<<10); err == nil {
 				_ = wire.WriteFrame(s, summary) // the meshd counts errors
 			}
-		}, stream.TypeAPI: func(_ context.Context, _ GatewayID, s stream.Stream) {
-			request, err := wire.ReadFrame(s, 64<<10)
-			if row := c.row.Load(); err == nil && row != nil && strings.Contains(string(request), `"op":"row"`) {
-				_ = wire.WriteFrame(s, *row) // the page lacks the row
-			}
 		}},
 	})
 	c.must(err)
@@ -118,8 +111,8 @@ func (c *crowd) peer(i int) {
 	})
 }
 
-// newCrowd starts meshd with further arguments, and has all peers join.
-func newCrowd(b *testing.B, args ...string) (*crowd, *netlab.Process) {
+// newCrowd starts meshd, and has all peers join.
+func newCrowd(b *testing.B) (*crowd, *netlab.Process) {
 	c := &crowd{b: b}
 	wan := func(addr string) []netlab.Iface {
 		return []netlab.Iface{{Net: "wan", Name: "eth0", Addrs: []netip.Prefix{netip.MustParsePrefix(addr)}}}
@@ -140,7 +133,7 @@ func newCrowd(b *testing.B, args ...string) (*crowd, *netlab.Process) {
 	_, err = c.rest.Run(b.Context(), "ip", "route", "add", "local", "198.18.0.0/16", "dev", "lo")
 	c.must(err)
 	c.meshd("init", "--state", "state", "--mesh", "crowd", "--site", "first", "--prefix", "10.0.0.0/24")
-	daemon, err := c.gateway.Start(b.Context(), os.Getenv("MESHD"), append([]string{"run", "--state", "state"}, args...)...)
+	daemon, err := c.gateway.Start(b.Context(), os.Getenv("MESHD"), "run", "--state", "state")
 	c.must(err)
 	c.must(daemon.WaitLog(b.Context(), "gateway started"))
 	for i := range crowdSize {

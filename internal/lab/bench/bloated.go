@@ -138,21 +138,13 @@ func (r bloatedReport) markdown() string {
 		}
 		b.WriteString("\n")
 	}
-	for _, goal := range []struct {
-		name, when string
-		of         func(bloatedSample) part
-		ms, share  float64
-	}{
-		{meshdConfigured, "at 50 Mbit/s", bloatedSample.atFullRate, 15, 0.85},
-		{meshdAuto, "at 50 Mbit/s", bloatedSample.atFullRate, 30, 0.75},
-		{meshdAuto, "with the rate halved midway", bloatedSample.whole, 30, 0.75},
-	} {
-		if len(r.results[goal.name]) == 0 || len(r.results[none]) == 0 {
+	for _, name := range []string{meshdConfigured, meshdAuto} {
+		if len(r.results[name]) == 0 || len(r.results[none]) == 0 {
 			continue
 		}
-		ms, share := r.latency(goal.name, goal.of).median, ratioOf(r.goodput(goal.name, goal.of), r.goodput(none, goal.of)).median
-		fmt.Fprintf(&b, "\nGoal: %s %s has a ping p95 of at most %.0f ms above idle, at %.0f %% or more of the goodput without a tunnel: %.1f ms at %.1f %%, %s.\n",
-			goal.name, goal.when, goal.ms, 100*goal.share, ms, 100*share, metIf(ms <= goal.ms && share >= goal.share))
+		full := ratioOf(r.goodput(name, bloatedSample.atFullRate), r.goodput(none, bloatedSample.atFullRate))
+		halved := ratioOf(r.goodput(name, bloatedSample.whole), r.goodput(none, bloatedSample.whole))
+		fmt.Fprintf(&b, "\n%s / %s: goodput %s at 50 Mbit/s, and %s with the rate halved midway.\n", name, none, full, halved)
 	}
 	return b.String()
 }

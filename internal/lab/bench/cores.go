@@ -85,7 +85,7 @@ func (c coresCase) measure(ctx context.Context, o options, p programs, cores int
 }
 
 func (r coresReport) markdown() string {
-	var b, goals strings.Builder
+	var b strings.Builder
 	b.WriteString("\nInner packets in Gbit/s, and the ratio to one core, median (smallest to largest):\n\n| device of | direction | peers | 1 core |")
 	for _, n := range r.cores[1:] {
 		fmt.Fprintf(&b, " %d cores | ratio |", n)
@@ -94,15 +94,11 @@ func (r coresReport) markdown() string {
 	for _, c := range r.cases {
 		one := r.results[c][0]
 		fmt.Fprintf(&b, "| %s | %s | %d | %.1f |", c.variant, c.direction(), c.peers, spreadOf(one).median)
-		for i, rates := range r.results[c][1:] {
+		for _, rates := range r.results[c][1:] {
 			ratio := ratioOf(rates, one)
 			fmt.Fprintf(&b, " %.1f | %s |", spreadOf(rates).median, ratio.digits(2))
-			if c.variant == meshd && i == 0 {
-				fmt.Fprintf(&goals, "\nGoal: meshd (%s, peers %d) is at least 1.70 times as fast on two cores as on one: %.2f, %s.\n",
-					c.direction(), c.peers, ratio.median, metIf(ratio.median >= 1.7))
-			}
 		}
 		b.WriteString("\n")
 	}
-	return b.String() + goals.String()
+	return b.String()
 }

@@ -37,7 +37,7 @@ func (r cpuReport) ratio(form, variant, baseline string) (spread, bool) {
 	return ratioOf(values(ours, cost.total), values(theirs, cost.total)), true
 }
 
-func (r cpuReport) markdown() string { return r.costTable() + r.uploadTable() + r.goalTable() }
+func (r cpuReport) markdown() string { return r.costTable() + r.uploadTable() + r.ratioTable() }
 
 func (r cpuReport) costTable() string {
 	if len(r.costs) == 0 {
@@ -77,21 +77,32 @@ func (r cpuReport) uploadTable() string {
 	return b.String()
 }
 
-// goalTable has the goals whose variants and forms were measured.
-func (r cpuReport) goalTable() string {
+// ratioTable has the ratios whose variants and forms were measured, and then a verdict for each ratio that has a goal.
+func (r cpuReport) ratioTable() string {
 	var rows, goals strings.Builder
-	add := func(measure, goal string, s spread, met bool) {
+	add := func(measure string, s spread) {
 		fmt.Fprintf(&rows, "| %s | %s |\n", measure, s.digits(2))
-		fmt.Fprintf(&goals, "\nGoal: %s is %s: %.2f, %s.\n", measure, goal, s.median, metIf(met))
 	}
-	compare := func(form, variant, baseline string, most float64) {
-		if s, ok := r.ratio(form, variant, baseline); ok {
-			add(form+": "+variant+" / "+baseline, fmt.Sprintf("at most %.1f", most), s, s.median <= most)
+	const noGoal = 0
+	compare := func(form, variant, baseline string, goal float64) {
+		s, ok := r.ratio(form, variant, baseline)
+		if !ok {
+			return
 		}
+		measure := form + ": " + variant + " / " + baseline
+		add(measure, s)
+		if goal == noGoal {
+			return
+		}
+		verdict := "missed"
+		if s.median <= goal {
+			verdict = "met"
+		}
+		fmt.Fprintf(&goals, "\nGoal: %s is at most %.2f: %.3f, %s.\n", measure, goal, s.median, verdict)
 	}
 	tcp := slices.DeleteFunc(slices.Clone(r.forms), func(f form) bool { return f.perPacket })
 	for _, f := range tcp {
-		compare(f.name, meshd, wireguard, 0.5)
+		compare(f.name, meshd, wireguard, 0.45)
 	}
 	for _, f := range tcp {
 		best, worst := "", spread{}
@@ -101,21 +112,18 @@ func (r cpuReport) goalTable() string {
 			}
 		}
 		if best != "" {
-			add(f.name+": meshd / the best rival, "+best, "below 1.0", worst, worst.median < 1)
+			add(f.name+": meshd / the best rival, "+best, worst)
 		}
 	}
 	compare(sparseForm, meshd, openvpnGCM, 1)
-	compare(sparseForm, ourEndpoint, openvpnGCM, 1.2)
-	compare(gsoForm, meshdRelayed, meshd, 1.8)
-	for i := range r.uploads {
-		s := r.addedLatency(i)
-		fmt.Fprintf(&goals, "\nGoal: an upload over TLS with shaping %s adds at most 50 ms: %.1f, %s.\n", uploadShaping[i], s.median, metIf(s.median <= 50))
-	}
+	compare(sparseForm, ourEndpoint, openvpnGCM, noGoal)
+	compare(gsoForm, meshdRelayed, meshd, noGoal)
+	compare(gsoForm, meshdTLS, meshd, 3)
 	for _, f := range r.forms {
-		compare(f.name, meshd, earlier, 1)
+		compare(f.name, meshd, earlier, noGoal)
 	}
 	if rows.Len() == 0 {
-		return goals.String()
+		return ""
 	}
 	return "\nRatios are of CPU time, round by round; median (smallest to largest):\n\n| measure | ratio |\n|---|---:|\n" + rows.String() + goals.String()
 }

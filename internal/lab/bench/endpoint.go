@@ -48,11 +48,11 @@ var endpoints = suite{
 	groups: []group{
 		{
 			title: "### Static key, AES-256-CBC with SHA256, UDP", order: []string{staticPair, staticMixed, staticOurs},
-			baseline: staticPair, goals: map[string]float64{staticMixed: 1, staticOurs: 2}, split: true,
+			baseline: staticPair, split: true,
 		},
 		{
 			title: "### TLS, AES-256-GCM, UDP", order: []string{tlsPair, tlsMixed, tlsOurs},
-			baseline: tlsPair, goals: map[string]float64{tlsMixed: 1, tlsOurs: 2}, split: true,
+			baseline: tlsPair, split: true,
 		},
 	},
 	variants: map[string]variant{

@@ -81,7 +81,7 @@ func longMarkdown(names []string, lines []longLine) string {
 		b.WriteString("\n")
 	}
 	for _, l := range lines {
-		b.WriteString(l.verdict(0.9, none) + l.verdict(1, rivalTunnels...))
+		b.WriteString(l.comparison(none) + l.comparison(wireguard, tailscale, nebula, openvpn))
 	}
 	return b.String()
 }
@@ -95,8 +95,8 @@ func (l longLine) goodput(name string) float64 {
 	return all.mbps()
 }
 
-// verdict holds meshd against the fastest of some variants; it is empty if they were not measured.
-func (l longLine) verdict(least float64, against ...string) string {
+// comparison is the ratio of meshd to the fastest of some variants; it is empty if they were not measured.
+func (l longLine) comparison(against ...string) string {
 	best, ratio := "", 0.0
 	for _, name := range against {
 		if len(l.results[meshd]) == 0 || len(l.results[name]) == 0 {
@@ -112,5 +112,5 @@ func (l longLine) verdict(least float64, against ...string) string {
 	if best != none {
 		best = "the best rival, " + best
 	}
-	return fmt.Sprintf("\nGoal: at %v meshd has at least %.2f of the goodput of %s: %.3f, %s.\n", l.rtt, least, best, ratio, metIf(ratio >= least))
+	return fmt.Sprintf("\nAt %v, meshd has %.3f of the goodput of %s.\n", l.rtt, ratio, best)
 }

@@ -2,7 +2,7 @@
 
 // Bench measures LAN to LAN through two gateways, interleaved in one run: meshd
 // beside other tunnels and no tunnel, in the sections of sections.go; or, with
-// -suite, overlay/openvpn beside OpenVPN and wgfast beside wireguard-go. It writes
+// -suite, overlay/openvpn beside OpenVPN. It writes
 // the tables of docs/dev/benchmarks.md, which describes the method.
 package main
 

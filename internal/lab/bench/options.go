@@ -62,7 +62,7 @@ func parse(args []string) (options, error) {
 		return err
 	})
 	parts := flags.String("sections", "", "sections of the suite "+gateways.name+", comma-separated: "+strings.Join(namesOf(sections), ", ")+"; empty: all")
-	name := flags.String("suite", gateways.name, "what is measured: "+gateways.name+", "+engines.name+" or "+endpoints.name)
+	name := flags.String("suite", gateways.name, "what is measured: "+gateways.name+" or "+endpoints.name)
 	chosen := flags.String("variants", "", "what is compared, comma-separated; empty: all of the suite")
 	if err := flags.Parse(args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {

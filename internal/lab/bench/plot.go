@@ -53,8 +53,8 @@ func (r report) keep(document string) error {
 		}
 	}
 	return errors.Join(
-		os.WriteFile(figures, []byte(lines.String()), 0o644), //nolint:gosec // a document
-		os.WriteFile(svg, r.plot(), 0o644),                   //nolint:gosec // a document
+		os.WriteFile(figures, []byte(lines.String()), 0o644),
+		os.WriteFile(svg, r.plot(), 0o644),
 	)
 }
 

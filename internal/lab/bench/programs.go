@@ -12,12 +12,15 @@ import (
 	"slices"
 )
 
+// wgbenchPackage measures a WireGuard device that is fed from memory.
+const wgbenchPackage = "github.com/planetmesh/planetmesh/overlay/internal/diagnosis/wgbench"
+
 // programs are the built ones, as paths; empty means not needed.
 type programs struct {
 	meshd, wireguard, tailscale, nebula, nebulaCert string
 
 	bind     string // the benchmark of the Bind
-	wgbench  string // a gateway with either engine
+	wgbench  string // the benchmark of the section cores
 	self     string // this one, which is also an endpoint
 	profiles string // folder for CPU profiles of our endpoints; empty means none
 }
@@ -47,7 +50,7 @@ func build(ctx context.Context, dir string, o options, out io.Writer) (p program
 		{runs(tailscale), &p.tailscale, "tailscale", rivalsModule, []string{"build", "github.com/tailscale/wireguard-go"}},
 		{runs(nebula), &p.nebula, "nebula", rivalsModule, []string{"build", "github.com/slackhq/nebula/cmd/nebula"}},
 		{runs(nebula), &p.nebulaCert, "nebula-cert", rivalsModule, []string{"build", "github.com/slackhq/nebula/cmd/nebula-cert"}},
-		{o.suite.name == engines.name || o.has(coresSection), &p.wgbench, "wgbench", "", []string{"build", wgbenchPackage}},
+		{o.has(coresSection), &p.wgbench, "wgbench", "", []string{"build", wgbenchPackage}},
 		{o.bind, &p.bind, "link.test", "", []string{"test", "-c", bindPackage}},
 	} {
 		if !b.needed {

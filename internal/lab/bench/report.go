@@ -4,7 +4,6 @@ package main
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -51,19 +50,7 @@ func (r report) group(g group) string {
 	if r.options.suite.small {
 		b.WriteString(r.small(g))
 	}
-	for _, name := range g.order {
-		if goal := g.goals[name]; goal > 0 && r.paired(g, name) {
-			b.WriteString("\n" + r.verdict(g, name, goal) + "\n")
-		}
-	}
-	for _, rival := range slices.Sorted(maps.Keys(g.rivals)) {
-		if against := (group{baseline: rival}); r.paired(against, meshd) && r.paired(against, rival) {
-			b.WriteString("\n" + r.verdict(against, meshd, g.rivals[rival]) + "\n")
-		}
-	}
-	if r.options.suite.small && len(r.results[meshd]) > 0 {
-		b.WriteString(r.others(g))
-	}
+	b.WriteString(r.comparisons(g))
 	return b.String()
 }
 
@@ -135,52 +122,20 @@ func (r report) paired(g group, name string) bool {
 	return len(r.results[name]) > 0 && len(r.results[name]) == len(r.results[g.baseline])
 }
 
-// verdict holds a variant against its goal.
-func (r report) verdict(g group, name string, goal float64) string {
-	met := 0
-	for i := range flows {
-		if r.ratio(g, name, func(s sample) float64 { return s.rate[i] }).median >= goal {
-			met++
+// comparisons has a line with the ratios of meshd to each other tunnel, including an earlier meshd.
+func (r report) comparisons(g group) string {
+	var b strings.Builder
+	for _, name := range g.order {
+		against := group{baseline: name}
+		if name == none || name == meshd || !r.paired(against, meshd) {
+			continue
 		}
+		fmt.Fprintf(&b, "\nmeshd / %s: throughput %s, CPU time per GB %s, ping p99 under load %s.\n", name,
+			r.ratio(against, meshd, sample.total),
+			r.ratio(against, meshd, func(s sample) float64 { return s.cpuPerGB }),
+			r.ratio(against, meshd, func(s sample) float64 { return float64(s.loadP99) }))
 	}
-	all := r.ratio(g, name, sample.total).median
-	return fmt.Sprintf("Goal: the throughput of %s is at least %.2f of %s's. Over all four flows: %s; single flows: met in %d of %d. The ratio is %.2f.",
-		name, goal, g.baseline, metIf(all >= goal), met, len(flows), all)
-}
-
-// metIf is the verdict on a goal.
-func metIf(met bool) string {
-	if met {
-		return "met"
-	}
-	return "missed"
-}
-
-// rivalTunnels are the variants that meshd has to beat.
-var rivalTunnels = []string{wireguard, tailscale, nebula, openvpn}
-
-// others holds meshd against its goals beside throughput, and against an earlier revision.
-func (r report) others(g group) (text string) {
-	if r.paired(g, meshd) {
-		ratio := r.ratio(g, meshd, func(s sample) float64 { return s.packets }).median
-		text += fmt.Sprintf("\nGoal: meshd carries 1.50 times the small packets of %s: %s.\n", g.baseline, metIf(ratio >= 1.5))
-	}
-	best, ratio := "", 0.0
-	for _, name := range rivalTunnels {
-		if against := (group{baseline: name}); r.paired(against, meshd) {
-			if x := r.ratio(against, meshd, func(s sample) float64 { return float64(s.loadP99) }).median; x > ratio {
-				best, ratio = name, x
-			}
-		}
-	}
-	if best != "" {
-		text += fmt.Sprintf("\nGoal: the ping p99 under load of meshd is at most 0.50 of the best rival's (%s): %.2f, %s.\n", best, ratio, metIf(ratio <= 0.5))
-	}
-	if against := (group{baseline: earlier}); r.paired(against, meshd) {
-		text += fmt.Sprintf("\nmeshd / %s: throughput %s, processor time %s.\n", earlier,
-			r.ratio(against, meshd, sample.total), r.ratio(against, meshd, func(s sample) float64 { return s.cpuPerGB }))
-	}
-	return text
+	return b.String()
 }
 
 // ratio compares a variant with the baseline, each round with itself.

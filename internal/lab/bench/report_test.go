@@ -38,7 +38,7 @@ func TestRatioComparesRoundByRound(t *testing.T) {
 	}
 }
 
-func TestReportHasTablesAndVerdict(t *testing.T) {
+func TestReportHasTablesAndRatios(t *testing.T) {
 	o, err := parse(nil)
 	if err != nil {
 		t.Fatal(err)
@@ -60,8 +60,7 @@ func TestReportHasTablesAndVerdict(t *testing.T) {
 		"| meshd | 1.95 | 1.95 | 1.95 | 1.95 | 500 | 1000 | 2.00 |",
 		"| meshd | 0.975 (0.97–0.97) |",
 		"Ratios to wireguard-go round by round",
-		"Goal: the throughput of meshd is at least 2.00 of wireguard-go's. Over all four flows: missed; single flows: met in 0 of 4.",
-		"Goal: the throughput of meshd is at least 8.00 of openvpn's. Over all four flows: missed; single flows: met in 0 of 4.",
+		"meshd / openvpn: throughput 3.900 (3.90–3.90)",
 		"| library | 1.00 | 3000 | 1.00 | 10 |",
 		"| ours | 0.50 | 6000 | 0.00 | 0 |",
 	} {
@@ -70,24 +69,19 @@ func TestReportHasTablesAndVerdict(t *testing.T) {
 		}
 	}
 	checkColumns(t, text)
-	r.results[meshd] = []sample{at(1.9e9)}
-	if text := r.markdown(); !strings.Contains(text, "missed; single flows: met in 0 of 4") {
-		t.Errorf("0.95 is called something else than missed:\n%s", text)
-	}
 }
 
-func TestReportOfDevicesHasSmallPackets(t *testing.T) {
-	o, err := parse([]string{"-suite", engines.name})
+func TestReportHasSmallPackets(t *testing.T) {
+	o, err := parse(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	library, ours := at(1e9), at(2e9)
 	library.packets, library.cpuPerPacket, library.loadMed, library.loadP99 = 1e4, 40e3, 2e6, 8e6
 	ours.packets, ours.cpuPerPacket, ours.loadMed, ours.loadP99 = 3e4, 10e3, 1e6, 4e6
-	text := report{options: o, results: map[string][]sample{enginePair: {library}, engineOurs: {ours}}}.markdown()
+	text := report{options: o, results: map[string][]sample{wireguard: {library}, meshd: {ours}}}.markdown()
 	for _, want := range []string{
-		"| library | 10 | 40 | 2000 | 8000 |", "| ours | 30 (3.00) | 10 (0.25) | 1000 (0.50) | 4000 (0.50) |",
-		"Goal: the throughput of ours is at least 1.70 of library's. Over all four flows: met",
+		"| wireguard-go | 10 | 40 | 2000 | 8000 |", "| meshd | 30 (3.00) | 10 (0.25) | 1000 (0.50) | 4000 (0.50) |",
 	} {
 		if !strings.Contains(text, want) {
 			t.Errorf("missing %q in\n%s", want, text)
@@ -118,7 +112,7 @@ func TestReportOfSomeVariants(t *testing.T) {
 	if got := o.command(o.sections[0]); got != "go run ./internal/lab/bench -sections lan -variants openvpn,none -bind=false" {
 		t.Errorf("command: got %q", got)
 	}
-	for _, not := range []string{"Ratios", "Goal", "Bind", "| meshd", "| wireguard-go"} {
+	for _, not := range []string{"Ratios", "meshd /", "Bind", "| meshd", "| wireguard-go"} {
 		if strings.Contains(text, not) {
 			t.Errorf("%q was not measured, but is in\n%s", not, text)
 		}
@@ -171,7 +165,7 @@ func TestQuickLeavesWhatIsGiven(t *testing.T) {
 func TestBadCommandLines(t *testing.T) {
 	for _, args := range [][]string{{"-rounds", "0"}, {"-duration", "-1s"}, {"-variants", "meshd,ipsec"}, {"-variants", ""}, {"more"}, {"-sections", "x"}, {"-rtt", "0s"},
 		{"-forms", "x"}, {"-sections", "lan", "-forms", gsoForm}, {"-sections", "cpu", "-variants", none}, {"-forms", latencyForm, "-variants", meshd},
-		{"-sections", "lan", "-variants", meshdAuto}, {"-suite", "engine", "-sections", "long"}, {"-suite", "x"}, {"-suite", "endpoint", "-variants", "meshd"}} {
+		{"-sections", "lan", "-variants", meshdAuto}, {"-suite", "endpoint", "-sections", "long"}, {"-suite", "x"}, {"-suite", "endpoint", "-variants", "meshd"}} {
 		if _, err := parse(args); cli.ExitCode(err) != cli.ExitUsage {
 			t.Errorf("%q: got %v", args, err)
 		}
@@ -221,10 +215,8 @@ func TestEveryVariantIsInOrder(t *testing.T) {
 			t.Errorf("%s: %d names for %d variants", s.name, len(s.order()), len(s.variants))
 		}
 		for _, g := range s.groups {
-			for name := range g.goals {
-				if !slices.Contains(g.order, name) || !slices.Contains(g.order, g.baseline) {
-					t.Errorf("%s: goal of %s for %s is not in its group", s.name, g.baseline, name)
-				}
+			if !slices.Contains(g.order, g.baseline) {
+				t.Errorf("%s: the baseline %s is not in its group", s.name, g.baseline)
 			}
 		}
 	}

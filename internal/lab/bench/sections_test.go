@@ -29,7 +29,7 @@ func checkReport(t *testing.T, text string, lines ...string) {
 	checkColumns(t, text)
 }
 
-func TestBloatedGoalsNeedLatencyAndGoodput(t *testing.T) {
+func TestBloatedReportHasLatencyAndGoodput(t *testing.T) {
 	const ms = time.Millisecond
 	r := bloatedReport{names: []string{none, meshdConfigured, meshdAuto}, results: map[string][]bloatedSample{
 		none:            {{ms, newPart(50, 251*ms), newPart(25, 501*ms)}},
@@ -37,26 +37,26 @@ func TestBloatedGoalsNeedLatencyAndGoodput(t *testing.T) {
 		meshdAuto:       {{ms, newPart(40, 31*ms), newPart(20, 41*ms)}},
 	}}
 	checkReport(t, r.markdown(), "| none | 50.0 | 250.0 (250.0–250.0) | 37.5 | 500.0 (500.0–500.0) | 25.0 |",
-		"1.0 ms at 84.0 %, missed.", "30.0 ms at 80.0 %, met.", "40.0 ms at 80.0 %, missed.")
+		"meshd-47mbit / none: goodput 0.840 (0.84–0.84) at 50 Mbit/s, and 0.853 ")
 }
 
-func TestLongLineIsJudgedByAllWindows(t *testing.T) {
+func TestLongLineCountsAllWindows(t *testing.T) {
 	at := func(first, second int64) []part { return []part{newPart(first, 0), newPart(second, 0)} }
 	l := longLine{rtt: time.Second, results: map[string][]part{none: at(800, 1000), nebula: at(0, 300), tailscale: at(656, 1000), meshd: at(728, 910)}}
 	checkReport(t, longMarkdown([]string{none, meshd}, []longLine{l}), "| meshd | 819 (728–910) |",
-		"of none: 0.910, met.", "the best rival, tailscale: 0.989, missed.")
+		"0.910 of the goodput of none.", "0.989 of the goodput of the best rival, tailscale.")
 }
 
-func TestCPUGoalsCountTheRelayAndTheBestRival(t *testing.T) {
+func TestCPURatiosCountTheRelayAndTheBestRival(t *testing.T) {
 	r := cpuReport{names: []string{wireguard, openvpnGCM, meshd, meshdRelayed}, forms: []form{forms[0], forms[len(forms)-1]}, costs: map[cell][]cost{
 		{gsoForm, wireguard}: {{4, 4}}, {gsoForm, openvpnGCM}: {{2, 2}}, {gsoForm, meshd}: {{3, 1}}, {gsoForm, meshdRelayed}: {{3, 3, 2}},
 		{sparseForm, wireguard}: {{40, 40}}, {sparseForm, openvpnGCM}: {{20, 20}}, {sparseForm, meshd}: {{15, 15}}, {sparseForm, meshdRelayed}: {{15, 15, 9}},
 	}, uploads: [][]upload{{{45, 250}}, {{40, 12}}}}
 	text := r.markdown()
 	checkReport(t, text, "| gso | s/GB | 8.0 | 4.0 | 4.0 | 8.0 (2.0) |", "| sparse | µs/packet | 80.0 |",
-		"| gso: meshd / wireguard-go | 0.50 (0.50–0.50) |", "wireguard-go is at most 0.5: 0.50, met.", "the best rival, openvpn-gcm is below 1.0: 1.00, missed.",
-		"sparse: meshd / openvpn-gcm is at most 1.0: 0.75, met.", "gso: meshd-relay / meshd is at most 1.8: 2.00, missed.",
-		"shaping none adds at most 50 ms: 250.0, missed.", "shaping auto adds at most 50 ms: 12.0, met.")
+		"| gso: meshd / wireguard-go | 0.50 (0.50–0.50) |", "wireguard-go is at most 0.45: 0.500, missed.", "the best rival, openvpn-gcm | 1.00 ",
+		"sparse: meshd / openvpn-gcm is at most 1.00: 0.750, met.", "gso: meshd-relay / meshd | 2.00 ",
+		"| none | 45.0 (45.0–45.0) | 250.0 ", "| auto | 40.0 (40.0–40.0) | 12.0 ")
 	if strings.Contains(text, ourEndpoint) {
 		t.Errorf("%s was not measured, but is in\n%s", ourEndpoint, text)
 	}
@@ -67,13 +67,19 @@ func TestCoresAreComparedRoundByRound(t *testing.T) {
 	r := coresReport{cases: []coresCase{one, eight}, cores: []int{1, 2}, results: map[coresCase][][]float64{
 		one: {{10, 5, 10}, {18, 10, 12}}, eight: {{10}, {16}},
 	}}
-	checkReport(t, r.markdown(), "| meshd | encrypt | 1 | 10.0 | 12.0 | 1.80 (1.20–2.00) |\n", "1.80, met.", "1.60, missed.")
+	checkReport(t, r.markdown(), "| meshd | encrypt | 1 | 10.0 | 12.0 | 1.80 (1.20–2.00) |\n", "| 1.60 (1.60–1.60) |")
 }
 
-func TestLatencyGoalIsHalfOfTheBestRival(t *testing.T) {
-	with := func(p99 time.Duration) []sample { return []sample{{loadP99: p99}} }
-	r := report{results: map[string][]sample{wireguard: with(30), nebula: with(10), meshd: with(6)}}
-	checkReport(t, r.others(gateways.groups[0]), "at most 0.50 of the best rival's (nebula): 0.60, missed.")
+func TestEarlierMeshdIsComparedRoundByRound(t *testing.T) {
+	o, err := parse([]string{"-sections", "lan", "-earlier", "program", "-variants", "meshd,meshd-earlier", "-bind=false"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := report{options: o, results: map[string][]sample{
+		meshd:   {{cpuPerGB: 3}, {cpuPerGB: 9}, {cpuPerGB: 6}},
+		earlier: {{cpuPerGB: 4}, {cpuPerGB: 10}, {cpuPerGB: 5}},
+	}}
+	checkReport(t, r.markdown(), "meshd / meshd-earlier: ", "CPU time per GB 0.900 (0.75–1.20)")
 }
 
 func TestDocumentHasAPlaceForEachSection(t *testing.T) {

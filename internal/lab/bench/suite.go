@@ -19,13 +19,11 @@ type group struct {
 	title    string // line before its tables; may be empty
 	order    []string
 	baseline string
-	goals    map[string]float64 // least part of the baseline's throughput
-	rivals   map[string]float64 // and meshd's least part of that of others
-	split    bool               // say which side used the processor
+	split    bool // say which side used the processor
 }
 
 // suites are all there are, by name.
-var suites = map[string]suite{gateways.name: gateways, endpoints.name: endpoints, engines.name: engines}
+var suites = map[string]suite{gateways.name: gateways, endpoints.name: endpoints}
 
 // order is that of the tables.
 func (s suite) order() (names []string) {

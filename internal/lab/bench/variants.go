@@ -44,7 +44,7 @@ const (
 // gateways compares ways to connect two sites.
 var gateways = suite{
 	name: "gateways", target: "make bench", bind: true, small: true, plot: true,
-	groups: []group{{order: []string{none, wireguard, tailscale, nebula, openvpn, meshd}, baseline: wireguard, goals: map[string]float64{meshd: 2}, rivals: map[string]float64{tailscale: 1.5, openvpn: 8}}},
+	groups: []group{{order: []string{none, wireguard, tailscale, nebula, openvpn, meshd}, baseline: wireguard}},
 	variants: map[string]variant{
 		none:      {open: plain(upNone)},
 		wireguard: {open: plain(upWireGuard), processes: 2},

@@ -47,5 +47,5 @@ func Write(path, target, text string) error {
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(path, changed, 0o644) //nolint:gosec // a document
+	return os.WriteFile(path, changed, 0o644)
 }

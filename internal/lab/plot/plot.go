@@ -70,22 +70,6 @@ func (p Plot) SVG() []byte {
 	return c.end()
 }
 
-// Stack returns one picture with the plots from top to bottom.
-func Stack(plots ...Plot) []byte {
-	var widest, tallest int
-	for _, p := range plots {
-		w, h := p.size()
-		widest, tallest = max(widest, w), max(tallest, h)
-	}
-	c := newCanvas(widest, len(plots)*tallest)
-	for i, p := range plots {
-		c.printf("<g transform='translate(0 %d)'>\n", i*tallest)
-		p.draw(c)
-		c.printf("</g>\n")
-	}
-	return c.end()
-}
-
 func (p Plot) size() (w, h int) {
 	legend := 0
 	for _, l := range p.Lines {

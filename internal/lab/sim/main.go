@@ -10,7 +10,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -42,9 +41,6 @@ type options struct {
 	shrink   time.Duration
 	log      string
 	verbose  bool
-	report   string // document to write into; empty: run seeds
-	figures  string // file for the figures of the report
-	quick    bool
 }
 
 func main() {
@@ -66,9 +62,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	flags.StringVar(&o.keep, "keep", "bin/sim", "`directory` for schedules that broke a rule")
 	flags.DurationVar(&o.shrink, "shrink", 3*time.Minute, "how long to look for a smaller schedule; 0 does not")
 	flags.StringVar(&o.log, "log", "", "print what the gateway of this `name` logs, or all; a run may differ from one without")
-	flags.StringVar(&o.report, "report", "", "measure the cases of the report and write it into this `document`")
-	flags.StringVar(&o.figures, "figures", "", "`file` that gets the figures of the report as they come, and whose figures are not measured again; empty: sim-figures.jsonl beside the document")
-	flags.BoolVar(&o.quick, "quick", false, "a report of few and small cases: a smoke test")
 	flags.BoolVar(&o.verbose, "v", false, "print a line for every seed")
 	if err := flags.Parse(args); err != nil {
 		return 2
@@ -76,14 +69,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if o.gateways < 4 || o.gateways > 400 || o.seeds < 1 || o.jobs < 1 || flags.NArg() > 0 {
 		fmt.Fprintln(stderr, "error: want -gateways 4 to 400, -seeds and -jobs above zero, and no arguments")
 		return 2
-	}
-	if o.report != "" {
-		o.figures = cmp.Or(o.figures, filepath.Join(filepath.Dir(o.report), "sim-figures.jsonl"))
-		if err := writeReport(ctx, o, stdout); err != nil {
-			fmt.Fprintln(stderr, "error:", err)
-			return 1
-		}
-		return 0
 	}
 	broken, err := simulate(ctx, o, stdout)
 	switch {
@@ -140,10 +125,10 @@ func (o *options) schedules() ([]schedule.Schedule, error) {
 		return []schedule.Schedule{s}, nil
 	}
 	if o.seed == 0 {
-		o.seed = 1 + rand.Uint64N(1_000_000) //nolint:gosec // any will do; it is printed
+		o.seed = 1 + rand.Uint64N(1_000_000)
 	}
 	var out []schedule.Schedule
-	for i := range uint64(o.seeds) { //nolint:gosec // checked
+	for i := range uint64(o.seeds) {
 		out = append(out, schedule.New(o.seed+i, schedule.Options{Gateways: o.gateways, Longest: o.longest}))
 	}
 	return out, nil
@@ -208,12 +193,12 @@ func report(ctx context.Context, b *bench, f trial, o options, out io.Writer) {
 }
 
 func keep(path string, s schedule.Schedule) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // no secrets
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
 	b, err := json.MarshalIndent(s, "", " ")
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(path, b, 0o644) //nolint:gosec // no secrets
+	return os.WriteFile(path, b, 0o644)
 }

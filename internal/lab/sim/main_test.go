@@ -10,7 +10,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/internal/lab/sim/figures"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/schedule"
 )
 
@@ -75,28 +74,5 @@ func TestShrinkingFollowsOneFault(t *testing.T) {
 	}
 	if rule(same[0]) == rule("views differ 1m0.05s after the last fault: gw1 gets no answer from gw2") {
 		t.Error("different faults look alike")
-	}
-}
-
-func TestReportHasEveryGoalAndSize(t *testing.T) {
-	count := make(map[figures.Scenario]map[int]int)
-	for _, c := range cases(false) {
-		if count[c.Scenario] == nil {
-			count[c.Scenario] = make(map[int]int)
-		}
-		count[c.Scenario][c.N]++
-	}
-	for _, g := range figures.Goals {
-		if len(count[g.Scenario]) == 0 || g.N != 0 && count[g.Scenario][g.N] == 0 {
-			t.Errorf("no case for the goal %+v", g)
-		}
-	}
-	if count[figures.MassStart][64] < 100 {
-		t.Errorf("%d mass starts of 64, want enough for a p99", count[figures.MassStart][64])
-	}
-	for _, n := range growth {
-		if count[figures.MassStart][n] == 0 || count[figures.Heal][n] == 0 {
-			t.Errorf("no case with %d gateways", n)
-		}
 	}
 }

@@ -23,12 +23,11 @@ var libraries = []struct{ program, title string }{
 	{"planetmesh", "Planetmesh"}, {"wireguard", "wireguard-go's netstack"}, {"tsnet", "tsnet"},
 }
 
-// paths are the round-trip times, how long a stream runs at each, and our goal relative to wireguard-go.
+// paths are the round-trip times, and how long a stream runs at each.
 var paths = []struct {
 	rtt, duration time.Duration
-	goal          float64
 }{
-	{0, 2 * time.Second, 4}, {50 * time.Millisecond, 3 * time.Second, 1.7}, {150 * time.Millisecond, 4 * time.Second, 1.7},
+	{0, 2 * time.Second}, {50 * time.Millisecond, 3 * time.Second}, {150 * time.Millisecond, 4 * time.Second},
 }
 
 // samples are the measurements of one library, one for each round.

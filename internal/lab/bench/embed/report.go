@@ -11,13 +11,14 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
 )
 
-// Our goals besides those of paths.
+// Indices of libraries.
 const (
-	heapGoal  = 8   // MB
-	firstGoal = 100 // ms
+	ours = iota
+	netstack
+	tsnet
 )
 
-// report returns a Markdown table, and a line for each goal.
+// report returns a Markdown table, and the ratios of Planetmesh to the other libraries. The goal is to be ahead of tsnet in every row.
 func report(all []samples) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Machine: %s. Command: `make bench-embed`, %s. Medians of %d rounds (smallest to largest).\n\n| |",
@@ -26,30 +27,30 @@ func report(all []samples) string {
 		fmt.Fprintf(&b, " %s |", l.title)
 	}
 	b.WriteString("\n|---|" + strings.Repeat("---:|", len(libraries)) + "\n")
-	row := func(title string, digits int, of func(samples) []float64) (medians []float64) {
+	var ratios strings.Builder
+	row := func(title string, digits int, better func(a, b float64) bool, of func(samples) []float64) {
 		fmt.Fprintf(&b, "| %s |", title)
+		var medians []float64
 		for _, s := range all {
 			v := of(s)
 			medians = append(medians, generated.Median(v))
 			fmt.Fprintf(&b, " %.*f (%.*f to %.*f) |", digits, generated.Median(v), digits, slices.Min(v), digits, slices.Max(v))
 		}
 		b.WriteString("\n")
-		return medians
+		verdict := "missed"
+		if better(medians[ours], medians[tsnet]) {
+			verdict = "met"
+		}
+		fmt.Fprintf(&ratios, "Goal: ahead of tsnet in %q: %s; %.2f times tsnet, %.2f times wireguard-go.\n",
+			title, verdict, medians[ours]/medians[tsnet], medians[ours]/medians[netstack])
 	}
-	var goals strings.Builder
-	goal := func(met bool, format string, args ...any) {
-		fmt.Fprintf(&goals, "Goal %s: %s\n", map[bool]string{true: "met", false: "MISSED"}[met], fmt.Sprintf(format, args...))
-	}
+	higher := func(a, b float64) bool { return a > b }
+	lower := func(a, b float64) bool { return a < b }
 	for n, path := range paths {
-		ms := path.rtt.Milliseconds()
-		rate := row(fmt.Sprintf("TCP at %d ms, Mbit/s", ms), 0, func(s samples) []float64 { return s.rate[n] })
-		goal(rate[0] >= path.goal*rate[1], "%.1f times wireguard-go at %d ms, want %.1f", rate[0]/rate[1], ms, path.goal)
-		goal(rate[0] > rate[2], "%.2f times tsnet at %d ms, want more than 1", rate[0]/rate[2], ms)
+		row(fmt.Sprintf("TCP at %d ms, Mbit/s", path.rtt.Milliseconds()), 0, higher, func(s samples) []float64 { return s.rate[n] })
 	}
-	row("CPU seconds per GB at 0 ms, both ends", 1, func(s samples) []float64 { return s.cpu[0] })
-	heap := row("heap of an idle client, MB", 1, func(s samples) []float64 { return s.heap })[0]
-	goal(heap <= heapGoal, "%.1f MB of heap, want %d at most", heap, heapGoal)
-	first := row("first request after the start, ms", 0, func(s samples) []float64 { return s.first })[0]
-	goal(first <= firstGoal, "first request after %.0f ms, want %d at most", first, firstGoal)
-	return b.String() + "\n" + goals.String()
+	row("CPU seconds per GB at 0 ms, both ends", 1, lower, func(s samples) []float64 { return s.cpu[0] })
+	row("heap of an idle client, MB", 1, lower, func(s samples) []float64 { return s.heap })
+	row("first request after the start, ms", 0, lower, func(s samples) []float64 { return s.first })
+	return b.String() + "\n" + ratios.String()
 }

@@ -24,10 +24,10 @@ func markdown(all []figure, day time.Time) string {
 	kubeinit := of(all, "kubeinit")
 	took, cpu := func(f figure) float64 { return f.took.Seconds() }, func(f figure) float64 { return f.usage.CPU.Seconds() }
 	if script := of(all, "script"); len(script) > 0 {
-		fmt.Fprintf(&b, "\nkubeinit / script, round by round: %s.\n\nGoal: below 1.0.\n", spreadOf(ratios(kubeinit, script, took), 2))
+		fmt.Fprintf(&b, "\nkubeinit / script, round by round: %s.\n", spreadOf(ratios(kubeinit, script, took), 2))
 	}
 	if before := of(all, earlier); len(before) > 0 {
-		fmt.Fprintf(&b, "\nkubeinit / earlier kubeinit, round by round: %s of the time, %s of the CPU time.\n\nGoal: at most 1.0.\n",
+		fmt.Fprintf(&b, "\nkubeinit / earlier kubeinit, round by round: %s of the time, %s of the CPU time.\n",
 			spreadOf(ratios(kubeinit, before, took), 2), spreadOf(ratios(kubeinit, before, cpu), 2))
 	}
 	b.WriteString("\n")

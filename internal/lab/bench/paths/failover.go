@@ -14,7 +14,7 @@ const settle = 4 * time.Second
 
 // failover lets each fault happen in many worlds.
 func (b bench) failover(ctx context.Context) (string, error) {
-	var text, goals strings.Builder
+	var text strings.Builder
 	text.WriteString("| failure | trials | p50 | p99 | longest |\n|---|---:|---:|---:|---:|\n")
 	for _, m := range meshlab.Faults() {
 		if !strings.Contains(m.Name, *only) {
@@ -23,7 +23,7 @@ func (b bench) failover(ctx context.Context) (string, error) {
 		gaps := make([]time.Duration, *trials)
 		// Saturated CPUs raise the RTTs, from which the gateways compute their timeouts.
 		err := each(ctx, len(gaps), max(1, *beside/(gatewaysOf(m.Sites)-1)), func(ctx context.Context, i int) error {
-			return b.world(ctx, m.Sites, line, func(ctx context.Context, w *meshlab.Internet) (err error) {
+			return b.world(ctx, m.Sites, func(ctx context.Context, w *meshlab.Internet) (err error) {
 				if err := w.Connect(ctx); err != nil {
 					return err
 				}
@@ -40,9 +40,8 @@ func (b bench) failover(ctx context.Context) (string, error) {
 		}
 		p99 := seconds(gaps, 99)
 		fmt.Fprintf(&text, "| %s | %d | %.2f s | %.2f s | %.2f s |\n", m.Name, len(gaps), seconds(gaps, 50), p99, seconds(gaps, 100))
-		goals.WriteString(goal(p99 <= m.Goal.Seconds(), "%s, p99 within %v", m.Name, m.Goal))
 	}
-	return text.String() + goals.String(), nil
+	return text.String(), nil
 }
 
 func gatewaysOf(sites []meshlab.Site) int {

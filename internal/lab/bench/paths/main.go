@@ -1,6 +1,5 @@
-// Paths measures with real gateways in network namespaces how sites find each other, what
-// faults cost, how true impairments are, and what new keys and policies cost. It writes its
-// figures into docs/.
+// Paths measures NAT traversal and failover times with real gateways in network namespaces.
+// It writes its figures into docs/.
 package main
 
 import (
@@ -20,12 +19,10 @@ import (
 )
 
 var (
-	doc      = flag.String("doc", "", "page to write the table into; empty means none")
-	trials   = flag.Int("trials", 100, "of each fault")
-	beside   = flag.Int("beside", 4, "worlds at a time")
-	etcd     = flag.String("etcd", "bin/tools/etcd", "program for bench-replay")
-	released = flag.String("released", "bin/tools/meshd-0.3.0", "program for bench-policy")
-	only     = flag.String("only", "", "a part of the names of the faults or places to try; empty means all")
+	doc    = flag.String("doc", "", "page to write the table into; empty means none")
+	trials = flag.Int("trials", 100, "of each fault")
+	beside = flag.Int("beside", 4, "worlds at a time")
+	only   = flag.String("only", "", "a part of the names of the faults or places to try; empty means all")
 )
 
 // line is that of each site to the internet: 20 ms there and back between two.
@@ -43,8 +40,6 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	b := bench{meshd, out}
 	measure := map[string]func(context.Context) (string, error){
 		"nat-table": b.table, "bench-failover": b.failover,
-		"bench-impair": b.impair, "bench-unimpaired": b.unimpaired, "bench-netem": b.netem, "bench-replay": b.replay,
-		"bench-rollover": b.rollover, "bench-policy": b.policy,
 	}[flag.Arg(0)]
 	if measure == nil || *trials < 1 || *beside < 1 {
 		return errors.New("want the name of a make target, such as nat-table, after the flags, and at least one trial and one world")
@@ -64,13 +59,13 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	return generated.Write(*doc, target, text)
 }
 
-// world runs something among fresh sites, each on such a link.
-func (b bench) world(ctx context.Context, sites []meshlab.Site, link netlab.Link, f func(context.Context, *meshlab.Internet) error) error {
+// world runs something among fresh sites.
+func (b bench) world(ctx context.Context, sites []meshlab.Site, f func(context.Context, *meshlab.Internet) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 90*time.Second)
 	defer cancel()
 	sites = slices.Clone(sites)
 	for i := range sites {
-		sites[i].Link = link
+		sites[i].Link = line
 	}
 	w, err := meshlab.StartInternet(ctx, b.meshd, sites...)
 	if err != nil {
@@ -91,15 +86,6 @@ func each(ctx context.Context, n, limit int, f func(ctx context.Context, i int) 
 		time.Sleep(300 * time.Millisecond) // the building of a world is what costs
 	}
 	return g.Wait()
-}
-
-// goal is a line that is printed, and that [generated.Replace] keeps out of the page.
-func goal(met bool, format string, args ...any) string {
-	verdict := "missed"
-	if met {
-		verdict = "met"
-	}
-	return fmt.Sprintf("\nGoal: %s: %s.\n", fmt.Sprintf(format, args...), verdict)
 }
 
 // seconds is a percentile in that unit.

@@ -58,7 +58,7 @@ const search = 20 * time.Second
 func (b bench) meet(ctx context.Context, x, y place) (first time.Duration, direct bool, err error) {
 	x.site.Name, y.site.Name = "a", "b"
 	sites := []meshlab.Site{{Name: "relay", Stack: netlab.DualStack, Relays: true}, x.site, y.site}
-	err = b.world(ctx, sites, line, func(ctx context.Context, w *meshlab.Internet) error {
+	err = b.world(ctx, sites, func(ctx context.Context, w *meshlab.Internet) error {
 		if err := w.Found(ctx); err != nil {
 			return err
 		}
@@ -130,7 +130,7 @@ func (b bench) table(ctx context.Context) (string, error) {
 	}
 	count := func(mark string) int { return strings.Count(rows.String(), mark) }
 	return fmt.Sprintf("| |%s\n|---|%s\n%s\nAll %d pairs have a path: %d direct (●), %d relayed because there is no direct one (○), %d although there is (✗).\n"+
-		"Time to the first packet: p50 %.2f s, p99 %.2f s, longest %.2f s.\n%s",
+		"Time to the first packet: p50 %.2f s, p99 %.2f s, longest %.2f s.\n",
 		&head, strings.Repeat(":-:|", len(all)), &rows, len(pairs), count("●"), count("○"), count("✗"),
-		seconds(times, 50), seconds(times, 99), seconds(times, 100), goal(seconds(times, 99) <= 3, "p99 within 3 s")), nil
+		seconds(times, 50), seconds(times, 99), seconds(times, 100)), nil
 }

@@ -103,7 +103,7 @@ func (s *suite) lifetime(ctx context.Context, host string, port uint16) (left ti
 	}
 	defer conn.Close()
 	err = tls.Client(conn, &tls.Config{
-		InsecureSkipVerify: true, //nolint:gosec // nothing is sent
+		InsecureSkipVerify: true,
 		VerifyConnection: func(state tls.ConnectionState) error {
 			left = time.Until(state.PeerCertificates[0].NotAfter)
 			return nil

@@ -29,13 +29,10 @@ type Setup struct {
 	Parts [][]int
 	// Lasts is how long the partition lasts; Heal only.
 	Lasts time.Duration
-	// Crashed are the indices of the gateways that crash, in order; never 0. CrashViews and CrashRoutes only.
-	Crashed []int
 }
 
 // Times of every case. Before the event all gateways start and are waited for
-// until views are full and identical (MassStart: that is the event; Join: all
-// but the last gateway).
+// until views are full and identical (MassStart: that is the event).
 const (
 	// Settle is how long nothing happens then, before Idle is measured: state
 	// exchanges and retries that the start brought about end.
@@ -55,20 +52,14 @@ var lengths = []time.Duration{10 * time.Second, time.Minute, 5 * time.Minute, 30
 // Setup returns what happens. Of four seeds in a row each has another length
 // of the partition, of sixteen each another pair of length and number of parts.
 func (c Case) Setup() Setup {
-	random := rand.New(rand.NewPCG(c.Seed, uint64(c.N))) //nolint:gosec // repeatable on purpose
+	random := rand.New(rand.NewPCG(c.Seed, uint64(c.N)))
 	s := Setup{Delay: 5*time.Millisecond + time.Duration(random.Int64N(int64(95*time.Millisecond)))}
 	s.Delay = s.Delay.Round(time.Millisecond)
 	s.Jitter = s.Delay / 5
 	s.Loss = float64(random.IntN(21)) / 1000
-	switch c.Scenario {
-	case Heal:
+	if c.Scenario == Heal {
 		s.Lasts = lengths[c.Seed%4]
 		s.Parts = divide(random.Perm(c.N), min(c.N, 2+int(c.Seed/4%4)), random)
-	case CrashViews, CrashRoutes:
-		for _, i := range random.Perm(max(1, c.N-1))[:min(c.N-1, max(1, c.N/10))] {
-			s.Crashed = append(s.Crashed, i+1)
-		}
-		slices.Sort(s.Crashed)
 	}
 	return s
 }

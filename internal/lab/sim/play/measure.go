@@ -24,12 +24,8 @@ type ruler struct {
 // less than what comes before the event fails, it fails the test.
 func Measure(t testing.TB, c figures.Case) figures.Figure {
 	r := &ruler{t: t, c: c, setup: c.Setup(), f: c.Figure()}
-	pairs := 0
-	if c.Scenario == figures.CrashRoutes {
-		pairs = c.N / 3 // so that some of the crashed have a standby
-	}
 	r.w = overlaytest.NewWorld(t, overlaytest.WorldOptions{
-		Gateways: c.N, Pairs: pairs, Seed: c.Seed,
+		Gateways: c.N, Seed: c.Seed,
 		Network: overlaytest.Options{
 			Link: overlaytest.Link{Delay: r.setup.Delay, Jitter: r.setup.Jitter, Loss: r.setup.Loss}, Seed: c.Seed,
 		},
@@ -38,25 +34,12 @@ func Measure(t testing.TB, c figures.Case) figures.Figure {
 	switch c.Scenario {
 	case figures.MassStart:
 		r.until(r.startAll, r.w.Converged)
-	case figures.Join:
-		last := r.w.Gateway(c.N - 1)
-		r.ready(c.N - 1)
-		r.until(func() { r.start(last) }, r.w.Converged)
 	case figures.Heal:
-		r.ready(c.N)
+		r.ready()
 		r.w.Partition(r.setup.Parts...)
 		r.pass(r.setup.Lasts)
 		r.f.Parts, r.f.Lasted = len(r.setup.Parts), r.setup.Lasts
 		r.until(r.w.Heal, r.w.Converged)
-	case figures.CrashViews:
-		r.ready(c.N)
-		r.until(r.crash, r.w.Aware)
-	case figures.CrashRoutes:
-		r.ready(c.N)
-		r.until(func() { r.crashActive(pairs) }, r.w.Rerouted)
-	case figures.Idle:
-		r.ready(c.N)
-		r.f.Reached = true
 	}
 	return r.f
 }
@@ -69,27 +52,10 @@ func (r *ruler) start(g *overlaytest.Gateway) {
 
 func (r *ruler) startAll() { r.w.StartAll() }
 
-func (r *ruler) crash() {
-	for _, i := range r.setup.Crashed {
-		r.w.Gateway(i).Crash()
-	}
-}
-
-// crashActive crashes as many gateways as crash would, each the one in use of
-// a site with two.
-func (r *ruler) crashActive(pairs int) {
-	for _, i := range r.setup.Crashed {
-		// Site n has gateway n, and the second ones come last.
-		if g := r.w.Active(r.w.Gateway(1 + i%pairs).Prefixes[0]); g != nil {
-			g.Crash()
-		}
-	}
-}
-
-// ready starts the first n gateways, waits for equal views and measures the
+// ready starts all gateways, waits for equal views and measures the
 // traffic of a minute in which nothing happens.
-func (r *ruler) ready(n int) {
-	for _, g := range r.w.Gateways()[:n] {
+func (r *ruler) ready() {
+	for _, g := range r.w.Gateways() {
 		r.start(g)
 	}
 	start := time.Now()
@@ -102,7 +68,7 @@ func (r *ruler) ready(n int) {
 	r.pass(figures.Settle)
 	before := r.sent()
 	r.pass(figures.IdleWindow)
-	r.f.Idle = r.rate(before, n, figures.IdleWindow)
+	r.f.Idle = r.rate(before, r.c.N, figures.IdleWindow)
 	if err := r.w.Converged(); err != nil {
 		r.t.Fatalf("views differ though nothing happened: %v", err)
 	}

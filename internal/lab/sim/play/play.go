@@ -223,7 +223,7 @@ func (p *player) calm() {
 }
 
 func (p *player) memory() {
-	n := uint64(p.s.Gateways) //nolint:gosec // small
+	n := uint64(p.s.Gateways)
 	heap := p.garbage.now() / n
 	routines := runtime.NumGoroutine() / p.s.Gateways
 	p.result.Heap, p.result.Routines = max(p.result.Heap, heap), max(p.result.Routines, routines)

@@ -127,7 +127,7 @@ func compare(ctx context.Context, o options, out io.Writer) error {
 	if o.doc == "" {
 		return nil
 	}
-	return figures.WriteReal(o.doc, all, figures.Options{Command: "make sim-real", Day: time.Now().UTC(), Machine: generated.Machine()})
+	return figures.WriteReal(o.doc, all, time.Now().UTC(), generated.Machine())
 }
 
 // keep writes figures to a file, all or none.

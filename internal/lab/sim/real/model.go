@@ -39,7 +39,7 @@ func (m *model) measure(ctx context.Context, f figures.Figure) (figures.Figure, 
 	if err != nil {
 		return out, err
 	}
-	text, err := json.Marshal(figures.Case{System: figures.Planetmesh, Scenario: f.Scenario, N: f.N, Seed: f.Seed})
+	text, err := json.Marshal(figures.Case{System: figures.Model, Scenario: f.Scenario, N: f.N, Seed: f.Seed})
 	if err != nil {
 		return out, err
 	}
@@ -55,6 +55,5 @@ func (m *model) measure(ctx context.Context, f figures.Figure) (figures.Figure, 
 		return out, err
 	}
 	err = json.Unmarshal(text, &out)
-	out.System = figures.Model
 	return out, err
 }

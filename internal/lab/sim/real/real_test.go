@@ -23,10 +23,10 @@ func statuses(n int) []overlay.Status {
 			p := netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(j)}), 16)
 			s.Routes = append(s.Routes, overlay.RouteStatus{Prefix: p, Gateway: name, Local: i == j})
 			if i == j {
-				s.Self = overlay.SelfStatus{Gateway: name, Sequence: uint64(j), Routes: []overlay.Route{{Prefix: p}}} //nolint:gosec // small
+				s.Self = overlay.SelfStatus{Gateway: name, Sequence: uint64(j), Routes: []overlay.Route{{Prefix: p}}}
 				continue
 			}
-			s.Peers = append(s.Peers, overlay.PeerStatus{Gateway: name, Sequence: uint64(j), State: overlay.PeerUp}) //nolint:gosec // small
+			s.Peers = append(s.Peers, overlay.PeerStatus{Gateway: name, Sequence: uint64(j), State: overlay.PeerUp})
 		}
 	}
 	return out

@@ -114,7 +114,7 @@ func New(seed uint64, o Options) Schedule {
 	if o.Longest == 0 {
 		o.Longest = 24 * time.Hour
 	}
-	m := maker{rand.New(rand.NewPCG(seed, uint64(o.Gateways))), o} //nolint:gosec // repeatable on purpose
+	m := maker{rand.New(rand.NewPCG(seed, uint64(o.Gateways))), o}
 	s := Schedule{Seed: seed, Gateways: o.Gateways, Link: m.link()}
 	if m.chance(2) {
 		s.Pairs = 1 + m.IntN(max(1, o.Gateways/10))

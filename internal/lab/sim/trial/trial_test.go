@@ -62,9 +62,9 @@ func TestTrial(t *testing.T) {
 	}
 }
 
-// TestCase measures one case for the report. Without a file it measures a small one.
+// TestCase measures one case for make sim-real. Without a file it measures a small one.
 func TestCase(t *testing.T) {
-	c := figures.Case{System: figures.Planetmesh, Scenario: figures.MassStart, N: 8, Seed: *seed}
+	c := figures.Case{System: figures.Model, Scenario: figures.MassStart, N: 8, Seed: *seed}
 	if *caseFile != "" {
 		mustRead(t, *caseFile, &c)
 	}

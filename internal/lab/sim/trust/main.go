@@ -65,7 +65,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		return 2
 	}
 	if o.files = flags.Args(); o.seed == 0 {
-		o.seed = 1 + rand.Uint64N(1_000_000_000) //nolint:gosec // any will do; it is printed
+		o.seed = 1 + rand.Uint64N(1_000_000_000)
 	}
 	check := simulate
 	if o.defects {

@@ -3,13 +3,11 @@
 package podshaper
 
 import (
-	"flag"
 	"fmt"
 	"io"
 	"net"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -24,11 +22,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/planet"
 )
-
-var shapepod = flag.String("shapepod", "", "the build of testdata/shapepod; that of the release has the suffix -0.3.0. make bench-shaper builds both")
-
-// builds are the suffixes of the programs, and of their metrics.
-var builds = []string{"", "-0.3.0"}
 
 // pods are hosts on one bridge, with their namespaces in a directory.
 type pods struct {
@@ -58,42 +51,14 @@ func (p pods) check(err error) {
 	}
 }
 
-// usage is a line of shapepod's output.
-type usage struct {
-	cpu time.Duration
-	Counters
-}
-
-// run starts a build of shapepod for pod 0, with a delay from each of the next pods.
-func (p pods) run(build string, delays ...time.Duration) (read func() usage, stop func()) {
-	if *shapepod == "" {
-		p.Fatal("no -shapepod: run make bench-shaper")
-	}
-	cmd := exec.CommandContext(p.Context(), *shapepod+build, p.dir, p.hosts[0].Addr().String())
-	for i, delay := range delays {
-		cmd.Args = append(cmd.Args, p.hosts[i+1].Addr().String(), delay.String())
-	}
-	cmd.Stderr = os.Stderr
-	in, out := must[io.WriteCloser](p)(cmd.StdinPipe()), must[io.ReadCloser](p)(cmd.StdoutPipe())
-	p.check(cmd.Start())
-	scan := func() (u usage) {
-		must[int](p)(fmt.Fscanln(out, &u.cpu, &u.Delivered, &u.Late, &u.Dropped))
-		return u
-	}
-	scan()
-	return func() usage { must[int](p)(fmt.Fprintln(in)); return scan() }, func() { p.check(in.Close()); p.check(cmd.Wait()) }
-}
-
-// connect returns both ends of a TCP connection. Without an algorithm, it has the machine's congestion control.
+// connect returns both ends of a TCP connection.
 func (p pods) connect(from, to *netlab.Host, algorithm string) (sender, receiver net.Conn) {
 	listener := must[net.Listener](p)(to.Listen(p.Context(), "tcp", netip.AddrPortFrom(to.Addr(), 0).String()))
 	defer listener.Close()
 	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) (err error) {
-		if algorithm != "" {
-			_ = raw.Control(func(fd uintptr) {
-				err = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, algorithm)
-			})
-		}
+		_ = raw.Control(func(fd uintptr) {
+			err = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, algorithm)
+		})
 		return err
 	}}
 	p.check(from.Do(func() (err error) { sender, err = dialer.Dial("tcp", listener.Addr().String()); return err }))
@@ -127,82 +92,6 @@ func (p pods) transfer(pairs [][2]*netlab.Host, algorithm string, size int) (too
 	wg.Wait()
 	slices.Sort(took)
 	return took
-}
-
-func median(values []float64) float64 { return slices.Sorted(slices.Values(values))[len(values)/2] }
-
-// BenchmarkDelayAlone measures the CPU time of the receiver's shaper for four TCP flows with a delay of 20 ms, in alternating rounds.
-func BenchmarkDelayAlone(b *testing.B) {
-	const rounds, flows, size = 5, 4, 125_000_000
-	p := startPods(b, 2)
-	cost, late := make(map[string][]float64), make(map[string][]float64)
-	for range rounds {
-		for _, build := range builds {
-			read, stop := p.run(build, 20*time.Millisecond)
-			before := read()
-			p.transfer(slices.Repeat([][2]*netlab.Host{{p.hosts[1], p.hosts[0]}}, flows), "", size)
-			after := read()
-			stop()
-			cost[build] = append(cost[build], (after.cpu-before.cpu).Seconds()/(flows*size/1e9))
-			late[build] = append(late[build], 100*float64(after.Late)/float64(after.Delivered))
-		}
-	}
-	for _, build := range builds {
-		b.ReportMetric(median(cost[build]), "s/GB"+build)
-		b.ReportMetric(median(late[build]), "%late"+build)
-	}
-	b.ReportMetric(median(cost[builds[0]])/median(cost[builds[1]]), "ratio")
-}
-
-// BenchmarkHeldPackets measures the CPU time for a packet of 32 near peers while packets of a distant peer are held.
-func BenchmarkHeldPackets(b *testing.B) {
-	const near, rounds = 32, 30
-	p := startPods(b, near+2)
-	sink := must[net.PacketConn](b)(p.hosts[0].ListenPacket(b.Context(), "udp", ":9"))
-	defer sink.Close()
-	var senders []net.Conn
-	for _, h := range p.hosts[1:] {
-		conn := must[net.Conn](b)(h.Dial(b.Context(), "udp", netip.AddrPortFrom(p.hosts[0].Addr(), 9).String()))
-		defer conn.Close()
-		senders = append(senders, conn)
-	}
-	packet := make([]byte, 1000)
-	round := func() { // one packet of each near peer
-		for _, conn := range senders[1:] {
-			must[int](b)(conn.Write(packet))
-		}
-		_ = sink.SetDeadline(time.Now().Add(planet.MaxDelay / 2))
-		for range near {
-			_, _, err := sink.ReadFrom(packet)
-			p.check(err)
-		}
-	}
-	must[time.Duration](b)(p.hosts[1].Ping(b.Context(), p.hosts[0].Addr())) // ARP
-	for _, build := range builds {
-		read, stop := p.run(build, append([]time.Duration{planet.MaxDelay}, slices.Repeat([]time.Duration{time.Millisecond}, near)...)...)
-		held := 0
-		for _, want := range []int{0, 1000, 16000} {
-			for ; held < want; held++ {
-				if must[int](b)(senders[0].Write(packet)); held%500 == 0 {
-					round() // lets the shaper read its socket
-				}
-			}
-			round()
-			before := read()
-			for range rounds {
-				round()
-			}
-			after := read()
-			if after.Dropped > 0 || after.Delivered-before.Delivered != rounds*near {
-				b.Fatalf("%d held: from %+v to %+v", held, before, after)
-			}
-			b.ReportMetric(float64(after.cpu-before.cpu)/1e3/(rounds*near), fmt.Sprintf("µs/packet-at-%d%s", held, build))
-		}
-		stop()
-		for err := error(nil); err == nil; _, _, err = sink.ReadFrom(packet) { // what the shaper has delivered at its end
-			_ = sink.SetDeadline(time.Now().Add(100 * time.Millisecond))
-		}
-	}
 }
 
 // BenchmarkHostRate has one pod send a file to several, or receive a file from each, at an RTT of 20 ms. It reports when the

@@ -52,7 +52,7 @@ func (m memory) run(s settings) (float64, error) {
 	var peers []peer
 	for _, n := range nodes[1:] {
 		peers = append(peers, n.peer())
-		if _, err := openLibrary(memoryTUN{n}, memoryBind{n}, n.number, 0, nodes[0].peer()); err != nil {
+		if err := openLibrary(memoryTUN{n}, memoryBind{n}, n.number, nodes[0].peer()); err != nil {
 			return 0, err
 		}
 	}
@@ -60,7 +60,7 @@ func (m memory) run(s settings) (float64, error) {
 	if s.Library {
 		open = openLibrary
 	}
-	if _, err := open(memoryTUN{nodes[0]}, memoryBind{nodes[0]}, 0, 0, peers...); err != nil {
+	if err := open(memoryTUN{nodes[0]}, memoryBind{nodes[0]}, 0, peers...); err != nil {
 		return 0, err
 	}
 	device := nodes[0]

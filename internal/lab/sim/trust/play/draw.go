@@ -34,7 +34,7 @@ type choice struct {
 
 // draw runs about n random steps, and then lets the mesh recover from all faults.
 func draw(w *world, seed uint64, n int) {
-	d := &drawer{world: w, rand: rand.New(rand.NewPCG(seed, 2)), budget: n, mixed: w.machine(0).previous} //nolint:gosec // repeatable on purpose
+	d := &drawer{world: w, rand: rand.New(rand.NewPCG(seed, 2)), budget: n, mixed: w.machine(0).previous}
 	d.mixed = d.mixed || d.chance(8)
 	d.commands = d.vary([]choice{
 		{4, d.admit}, {2, d.replace}, {6, d.removeOne}, {1, d.leaveOne}, {2, d.widen}, {4, d.handOver}, {2, d.appoint},

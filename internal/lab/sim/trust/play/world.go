@@ -66,7 +66,7 @@ type backup struct {
 // keep running: the process is expected to end.
 func Run(s schedule.Schedule, log *slog.Logger) (schedule.Result, error) {
 	w := &world{
-		random: rand.New(rand.NewPCG(s.Seed, 1)), //nolint:gosec // repeatable on purpose
+		random: rand.New(rand.NewPCG(s.Seed, 1)),
 		log:    log, began: time.Now(),
 		network:  overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: s.Seed}),
 		machines: make(map[int]*machine), tickets: make(map[int]*ticket), backups: make(map[int]backup),

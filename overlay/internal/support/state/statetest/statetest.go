@@ -35,14 +35,6 @@ func (s *Store) Load(name string) ([]byte, error) {
 	return nil, fmt.Errorf("%s: %w", name, fs.ErrNotExist)
 }
 
-// Size returns the bytes of all files.
-func (s *Store) Size() (n int) {
-	for _, text := range s.files.Range {
-		n += len(text.(string))
-	}
-	return n
-}
-
 // Save implements state.Store.
 func (s *Store) Save(name string, b []byte) error {
 	if s.Full.Load() || s.Fail != nil && s.Fail() {
