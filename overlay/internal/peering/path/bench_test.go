@@ -40,7 +40,7 @@ func BenchmarkProbeAndReply(b *testing.B) {
 			for i := range peers {
 				addr := netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)})
 				p.SetPeer(gatewayID(i), []Candidate{{via.Named(netip.AddrPortFrom(addr, 51820)), Record}})
-				for range learnSamples {
+				for range initialSamples {
 					ask(gatewayID(i))
 				}
 			}

@@ -20,12 +20,12 @@ const (
 	// direction, eight framed probes in a row are lost by chance once in 700 tests.
 	testReplies = 9
 	// retestPause is the least pause between tests of a blocked path.
-	retestPause = 4 * time.Second
+	retestInterval = 4 * time.Second
 
 	// testedHold is the hold-down of a path that failed the test, and untestedHold that of one which only
 	// traffic shows to be blocked: trying it again may interrupt traffic.
-	testedHold   = 15 * time.Second
-	untestedHold = 2 * time.Minute
+	testedHoldDown   = 15 * time.Second
+	untestedHoldDown = 2 * time.Minute
 	// unblockAfter is how long both ends take to leave a blocked path. Packets that arrive before may
 	// have taken another one.
 	unblockAfter = 10 * time.Second
@@ -33,11 +33,11 @@ const (
 
 // framedTest is the test of one address with framed probes. Guarded by Prober.mu.
 type framedTest struct {
-	open            bool // the address is not blocked, and the test is undecided
-	failed          bool
-	handshake, data bool // such a probe was answered
-	replies         int  // to plain probes
-	sent            time.Time
+	running                     bool // the address is not blocked, and the test is undecided
+	failed                      bool
+	handshakePassed, dataPassed bool // such a probe was answered
+	plainReplies                int  // to plain probes
+	lastSent                    time.Time
 }
 
 // testable reports whether framed probes can be sent to an address. On other paths a filter does not
@@ -58,20 +58,20 @@ func (p *Prober) Suspect(id trust.GatewayID) {
 // a path that is blocked already.
 func (p *Prober) Block(id trust.GatewayID) {
 	p.withLivePath(id, func(a *address, now time.Time) {
-		if a.own == Blocked {
-			a.until = now.Add(a.hold)
+		if a.localDefect == Blocked {
+			a.holdDownUntil = now.Add(a.holdDown)
 			return
 		}
 		a.test = framedTest{}
-		a.block(untestedHold, now)
+		a.block(untestedHoldDown, now)
 	})
 }
 
 // Unblock reports that WireGuard packets pass again on the path of a peer.
 func (p *Prober) Unblock(id trust.GatewayID) {
 	p.withLivePath(id, func(a *address, now time.Time) {
-		if a.own == Blocked && !a.test.failed && now.Sub(a.changed) >= unblockAfter {
-			a.clear(now)
+		if a.localDefect == Blocked && !a.test.failed && now.Sub(a.defectChanged) >= unblockAfter {
+			a.clearDefect(now)
 		}
 	})
 }
@@ -88,22 +88,22 @@ func (p *Prober) withLivePath(id trust.GatewayID, f func(*address, time.Time)) {
 }
 
 func (a *address) beginTest(now time.Time) {
-	if a.testable() && !a.test.open && a.own != Blocked {
-		a.test = framedTest{open: true}
-		if a.proven && a.burst == 0 {
+	if a.testable() && !a.test.running && a.localDefect != Blocked {
+		a.test = framedTest{running: true}
+		if a.validated && a.burstLeft == 0 {
 			a.due = earliest(a.due, now)
 		}
 	}
 }
 
-func (a *address) block(hold time.Duration, now time.Time) {
+func (a *address) block(holdDown time.Duration, now time.Time) {
 	a.peer.prober.counters.Blocked++
-	a.mark(Blocked, hold, now)
-	a.peer.foundBlocked(a, now)
+	a.setDefect(Blocked, holdDown, now)
+	a.peer.onBlocked(a, now)
 }
 
 // foundBlocked looks for alternatives to an address that either end has found blocked.
-func (pe *peer) foundBlocked(blocked *address, now time.Time) {
+func (pe *peer) onBlocked(blocked *address, now time.Time) {
 	if blocked != pe.path {
 		return
 	}
@@ -112,72 +112,78 @@ func (pe *peer) foundBlocked(blocked *address, now time.Time) {
 			a.beginTest(now)
 		}
 	}
-	pe.seeks = seeks{}
+	pe.relaySearch = relaySearch{}
 	pe.probeAroundFilter(0, now)
 }
 
 // filtered reports whether a path to the peer is blocked.
-func (pe *peer) filtered() bool {
+func (pe *peer) hasBlockedPath() bool {
 	return slices.ContainsFunc(pe.addresses, func(a *address) bool { return a.defect() == Blocked && a.alive() })
 }
 
 // probeAroundFilter probes a peer whose path is blocked from a second source port, and over TLS.
-func (pe *peer) probeAroundFilter(vain int, now time.Time) {
-	a, p := pe.path, pe.prober
+func (pe *peer) probeAroundFilter(failedSearches int, now time.Time) {
+	a := pe.path
+	p := pe.prober
 	if a == nil || a.defect() != Blocked {
 		return
 	}
 	if a.kind() == kindDirect && a.testable() && p.cfg.SecondPort != nil {
 		if second := p.cfg.SecondPort(pe.id, a.via.Addr()); second.IsValid() {
-			pe.probeVia(second, nil, vain, now)
+			pe.probeVia(second, nil, failedSearches, now)
 		}
 	}
 	for _, tls := range p.tlsPaths[pe.id] {
-		pe.probeVia(tls, nil, vain, now)
+		pe.probeVia(tls, nil, failedSearches, now)
 	}
 }
 
 // framedProbes returns those that accompany a plain probe to an address.
-func (a *address) framedProbes(now time.Time) []*attempt {
+func (a *address) framedProbes(now time.Time) []*pendingProbe {
 	t := &a.test
 	if a.dead {
 		return nil
 	}
-	if !t.open {
-		if a.own != Blocked || !a.testable() || now.Before(a.until) || now.Sub(t.sent) < retestPause {
+	if !t.running {
+		if a.localDefect != Blocked || !a.testable() || now.Before(a.holdDownUntil) || now.Sub(t.lastSent) < retestInterval {
 			return nil
 		}
-		t.handshake, t.data = false, false
+		t.handshakePassed = false
+		t.dataPassed = false
 	}
-	t.sent = now
-	return []*attempt{
-		{peer: a.peer, at: a, size: probeSize, purpose: framedHandshake},
-		{peer: a.peer, at: a, size: probeSize, purpose: framedData},
+	t.lastSent = now
+	return []*pendingProbe{
+		{peer: a.peer, to: a, size: probeSize, purpose: framedHandshake},
+		{peer: a.peer, to: a, size: probeSize, purpose: framedData},
 	}
 }
 
 // framedAnswered notes the reply to a framed probe.
-func (a *address) framedAnswered(at *attempt, now time.Time) {
+func (a *address) onFramedReply(probe *pendingProbe, now time.Time) {
 	t := &a.test
-	t.handshake, t.data = t.handshake || at.purpose == framedHandshake, t.data || at.purpose == framedData
-	if !t.handshake || !t.data {
+	t.handshakePassed = t.handshakePassed || probe.purpose == framedHandshake
+	t.dataPassed = t.dataPassed || probe.purpose == framedData
+	if !t.handshakePassed || !t.dataPassed {
 		return
 	}
-	t.open, t.failed = false, false
-	if a.own == Blocked && !now.Before(a.until) {
-		a.clear(now)
+	t.running = false
+	t.failed = false
+	if a.localDefect == Blocked && !now.Before(a.holdDownUntil) {
+		a.clearDefect(now)
 	}
 }
 
 // plainAnswered notes the reply to a plain probe.
-func (a *address) plainAnswered(now time.Time) {
-	switch t := &a.test; {
-	case t.open:
-		if t.replies++; t.replies >= testReplies {
+func (a *address) onPlainReply(now time.Time) {
+	t := &a.test
+	switch {
+	case t.running:
+		t.plainReplies++
+		if t.plainReplies >= testReplies {
 			*t = framedTest{failed: true}
-			a.block(testedHold, now)
+			a.block(testedHoldDown, now)
 		}
-	case a.own == Blocked && !a.testable() && !now.Before(a.until):
-		a.clear(now)
+	case a.localDefect == Blocked && !a.testable() && !now.Before(a.holdDownUntil):
+		a.clearDefect(now)
 	}
 }

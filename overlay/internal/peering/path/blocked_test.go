@@ -18,7 +18,7 @@ func TestBlockedPathOfAnOlderPeerIsLeftAndTriedAgainWithBackoff(t *testing.T) {
 		n.mu.Unlock()
 		direct, relayed := via.Named(b.addrs[0]), via.Relayed(relays[0].id, b.id)
 		pass(30 * time.Second)
-		for _, hold := range []time.Duration{untestedHold, 2 * untestedHold} {
+		for _, hold := range []time.Duration{untestedHoldDown, 2 * untestedHoldDown} {
 			a.prober.Block(b.id)
 			pass(hold - time.Second)
 			if p := a.path(b); p.Via != relayed || p.Avoided != Blocked || p.Leg != direct {
@@ -65,7 +65,7 @@ func TestOutageDuringAComparisonIsNoLoss(t *testing.T) {
 		n.mu.Unlock()
 		pass(30 * time.Second)
 		a.prober.withLivePath(b.id, func(at *address, now time.Time) {
-			at.peer.active = now
+			at.peer.lastActive = now
 			at.peer.beginComparison(now)
 		})
 		pass(5 * time.Second)
@@ -82,9 +82,9 @@ func TestOutageDuringAComparisonIsNoLoss(t *testing.T) {
 
 func TestLossThatMovesWithTheTrafficIsCongestion(t *testing.T) {
 	pe := new(peer)
-	left, used := &address{peer: pe, defects: defects{own: Lossy}}, &address{peer: pe}
+	left, used := &address{peer: pe, defects: defects{localDefect: Lossy}}, &address{peer: pe}
 	pe.path = used
-	if !lossFollowsTraffic([]tally{{at: left}, {at: used, lost: 20}}) || lossFollowsTraffic([]tally{{at: left, lost: 20}, {at: used, lost: 20}}) {
+	if !lossFollowsTraffic([]probeSeries{{to: left}, {to: used, lost: 20}}) || lossFollowsTraffic([]probeSeries{{to: left, lost: 20}, {to: used, lost: 20}}) {
 		t.Error("want it only if the path that was left has recovered")
 	}
 }

@@ -51,7 +51,7 @@ func (b Budget) withDefaults() Budget {
 }
 
 // pause is the time after a number of tries until the next.
-func (b *Budget) pause(tries int) time.Duration {
+func (b *Budget) backoff(tries int) time.Duration {
 	if tries < len(b.Gaps) {
 		return b.Gaps[tries]
 	}
@@ -75,15 +75,15 @@ const (
 	// in use: pathShare for each known peer, so that a gateway sends ten a second
 	// in all, but at least pathLeast (26 B/s) and at most pathMost, which keeps the
 	// mapping of a NAT that forgets after 30 s.
-	pathLeast = 5 * time.Second
-	pathShare = 100 * time.Millisecond
-	pathMost  = 25 * time.Second
+	minPathInterval     = 5 * time.Second
+	pathIntervalPerPeer = 100 * time.Millisecond
+	maxPathInterval     = 25 * time.Second
 	// spareFactor is how much longer the interval is for validated addresses that are not the path;
 	// pathMost holds for them, too.
-	spareFactor = 3
+	backupFactor = 3
 	// learnInterval is the pause until a new address has learnSamples.
-	learnInterval = time.Second
-	learnSamples  = 3
+	initialInterval = time.Second
+	initialSamples  = 3
 
 	// missAfter is the least time after which a reply counts as missing; it is
 	// twice the round-trip time on paths where that is longer. A miss makes an
@@ -91,42 +91,42 @@ const (
 	// all of them are missing, too: 3 s after the first on paths up to 500 ms.
 	// Seven losses in a row are chance once in 6.5e9 times when 2 % of all
 	// packets get lost in either direction.
-	missAfter   = time.Second
-	burstProbes = 6
-	burstGap    = 200 * time.Millisecond
+	minReplyTimeout = time.Second
+	burstProbes     = 6
+	burstGap        = 200 * time.Millisecond
 
 	// challengeLife is how long a reply may take (docs/dev/protocol.md, section 3).
-	challengeLife = 5 * time.Second
+	challengeLifetime = 5 * time.Second
 
 	// A validated address that fell silent is probed at an interval of deadPart of the silence, at
 	// least pathLeast, at most deadShare for each known peer: all gateways of a mesh together send no
 	// more than three probes a second to an address that may belong to another host by now. After
 	// lostAfter the interval is lostFactor times as long.
-	deadPart   = 4
-	deadShare  = 300 * time.Millisecond
-	lostAfter  = 48 * time.Hour
-	lostFactor = 4
+	deadSilenceDivisor  = 4
+	deadIntervalPerPeer = 300 * time.Millisecond
+	longOutage          = 48 * time.Hour
+	longOutageFactor    = 4
 	// After forgetAfter it is probed only if Config.Allowed still permits that.
-	forgetAfter = time.Hour
+	validationLifetime = time.Hour
 	// knownFactor is how much longer the pause is for addresses that answered in
 	// the run before and not yet in this one.
-	knownFactor = 2
+	previousRunFactor = 2
 	// Rate limit of peer restarts that drop all its paths at once. A peer in a crash loop is then
 	// detected like any other, by missing replies.
-	startRate  = 1.0 / 30
-	startBurst = 3
+	restartRate  = 1.0 / 30
+	restartBurst = 3
 	// recallPause is the least pause between probes to a silent address.
-	recallPause = time.Second
+	repeatInterval = time.Second
 	// retryPause is the least pause before a peer that has just come to know this gateway is probed again. The first
 	// probe after an introduction usually arrives before the peer has our record, and a program's first dial waits for it.
-	retryPause = 5 * time.Millisecond
+	triggeredCheckDelay = 5 * time.Millisecond
 	// hurryFor is how long a silent address is probed every recallPause after a sign that its peer may
 	// be back: four times, to survive packet loss.
-	hurryFor = 3 * time.Second
+	repeatFor = 3 * time.Second
 
 	// A spare replaces a path that works if it is faster by both.
-	betterShare = 0.2
-	betterLeast = 2 * time.Millisecond
+	minRelativeGain = 0.2
+	minRTTGain      = 2 * time.Millisecond
 
 	// maxAddresses per peer: 8 of the record, the rest from elsewhere.
 	maxAddresses = 16
@@ -134,19 +134,19 @@ const (
 
 // bucket is a token bucket. The zero value is full.
 type bucket struct {
-	used float64 // tokens missing to be full, at the moment at
-	at   time.Time
+	used    float64 // tokens missing to be full, at the moment at
+	updated time.Time
 }
 
 // settle brings used up to now.
-func (b *bucket) settle(now time.Time, rate float64) {
-	b.used = max(0, b.used-now.Sub(b.at).Seconds()*rate)
-	b.at = now
+func (b *bucket) refill(now time.Time, rate float64) {
+	b.used = max(0, b.used-now.Sub(b.updated).Seconds()*rate)
+	b.updated = now
 }
 
 // wait is how long until a token is there: 0 for now.
 func (b *bucket) wait(now time.Time, rate, burst float64) time.Duration {
-	b.settle(now, rate)
+	b.refill(now, rate)
 	if b.used <= burst-1 {
 		return 0
 	}
@@ -175,24 +175,25 @@ func (l *limits) totalWait(now time.Time) time.Duration {
 
 // admit takes the tokens for a probe to a peer at addr. If one is missing, it takes none and says how
 // long to wait. A probe that is owed to a peer is exempt from the total limit.
-func (l *limits) admit(peer trust.GatewayID, addr netip.Addr, now time.Time, owed bool) time.Duration {
-	if w := l.totalWait(now); w > 0 && !owed {
-		return w
+func (l *limits) admit(peer trust.GatewayID, addr netip.Addr, now time.Time, skipsQueue bool) time.Duration {
+	if wait := l.totalWait(now); wait > 0 && !skipsQueue {
+		return wait
 	}
-	dest, of := of(l.dest, addr), of(l.peer, peer)
-	w := max(dest.wait(now, l.budget.PerAddress, l.budget.PerAddressBurst), of.wait(now, l.budget.PerPeer, l.budget.PerPeerBurst))
-	if w > 0 {
-		return w
+	destBucket := bucketFor(l.dest, addr)
+	peerBucket := bucketFor(l.peer, peer)
+	wait := max(destBucket.wait(now, l.budget.PerAddress, l.budget.PerAddressBurst), peerBucket.wait(now, l.budget.PerPeer, l.budget.PerPeerBurst))
+	if wait > 0 {
+		return wait
 	}
-	dest.take()
-	of.take()
-	if !owed {
+	destBucket.take()
+	peerBucket.take()
+	if !skipsQueue {
 		l.total.take()
 	}
 	return 0
 }
 
-func of[K comparable](m map[K]*bucket, key K) *bucket {
+func bucketFor[K comparable](m map[K]*bucket, key K) *bucket {
 	b := m[key]
 	if b == nil {
 		b = &bucket{}
@@ -209,7 +210,8 @@ func (l *limits) prune(now time.Time) {
 
 func prune[K comparable](m map[K]*bucket, now time.Time, rate float64) {
 	for key, b := range m {
-		if b.settle(now, rate); b.used == 0 {
+		b.refill(now, rate)
+		if b.used == 0 {
 			delete(m, key)
 		}
 	}

@@ -43,45 +43,47 @@ const (
 
 	// comparisonPause is the least pause between comparisons, and the first hold-down of their result. While
 	// nothing changes the pause grows, up to lossPause, or latencyPause if there is no loss.
-	comparisonPause = 30 * time.Second
-	lossPause       = 5 * time.Minute
-	latencyPause    = 30 * time.Minute
+	minComparisonInterval     = 30 * time.Second
+	lossComparisonInterval    = 5 * time.Minute
+	latencyComparisonInterval = 30 * time.Minute
 	// idleDefectFor is how long after the last traffic a lossy or slow path is still avoided.
 	idleDefectFor = 10 * time.Minute
 )
 
 // comparison is the state of the comparisons of one peer. Guarded by Prober.mu.
 type comparison struct {
-	running bool
-	due     time.Time // of the next step, or of the next comparison; zero: none is planned
-	round   int
-	size    int // of its probes
-	tallies []tally
+	running   bool
+	due       time.Time // of the next step, or of the next comparison; zero: none is planned
+	round     int
+	probeSize int // of its probes
+	series    []probeSeries
 
-	ended    time.Time // the last one, and what the path in use had then
-	loss     float64
-	longLoss float64
-	rtt      time.Duration
-	quiet    time.Time // none begins before
+	ended     time.Time // the last one, and what the path in use had then
+	loss      float64
+	longLoss  float64
+	rtt       time.Duration
+	notBefore time.Time // none begins before
 }
 
 // tally has the probes of a comparison to one address.
-type tally struct {
-	at       *address
+type probeSeries struct {
+	to       *address
 	answered [comparisonProbes]bool
 	lost     int // set by count
 }
 
 // count sets lost, and reports whether one outage explains the loss. Failure detection deals with outages, and
 // the path is to be used again as soon as it answers.
-func (t *tally) count() (outage bool) {
-	run, longest := 0, 0
+func (t *probeSeries) countLost() (outage bool) {
+	run := 0
+	longest := 0
 	for _, answered := range t.answered {
 		if answered {
 			run = 0
 			continue
 		}
-		t.lost, run = t.lost+1, run+1
+		t.lost = t.lost + 1
+		run = run + 1
 		longest = max(longest, run)
 	}
 	return longest > burstProbes && t.lost-longest < lossSigmas*lossSigmas
@@ -95,11 +97,12 @@ func (p *Prober) Active(id trust.GatewayID, rate float64) {
 		if pe.metered() && rate < meteredActiveRate {
 			return
 		}
-		if pe.active = now; rate >= loadedRate {
-			pe.loaded = now
+		pe.lastActive = now
+		if rate >= loadedRate {
+			pe.lastLoaded = now
 		}
-		if a.burst == 0 {
-			a.due = earliest(a.due, a.last.Add(p.pathInterval()/activeFactor))
+		if a.burstLeft == 0 {
+			a.due = earliest(a.due, a.lastReply.Add(p.pathInterval()/activeFactor))
 		}
 		if pe.worthComparing(now) {
 			pe.beginComparison(now)
@@ -107,21 +110,23 @@ func (p *Prober) Active(id trust.GatewayID, rate float64) {
 	})
 }
 
-func (pe *peer) isActive(now time.Time) bool { return now.Sub(pe.active) < activeFor }
-func (pe *peer) isLoaded(now time.Time) bool { return now.Sub(pe.loaded) < activeFor }
+func (pe *peer) isActive(now time.Time) bool { return now.Sub(pe.lastActive) < activeFor }
+func (pe *peer) isLoaded(now time.Time) bool { return now.Sub(pe.lastLoaded) < activeFor }
 
 func (pe *peer) worthComparing(now time.Time) bool {
-	c, a := &pe.comparison, pe.path
-	if c.running || now.Before(c.quiet) || a.via.IsTLS() || a.defect() == Blocked {
+	c := &pe.comparison
+	a := pe.path
+	if c.running || now.Before(c.notBefore) || a.via.IsTLS() || a.defect() == Blocked {
 		return false
 	}
-	since, rtt := now.Sub(c.ended), a.rtt
+	since := now.Sub(c.ended)
+	rtt := a.rtt
 	if pe.isLoaded(now) {
-		rtt = a.least
+		rtt = a.minRTT
 	}
-	lossy := a.loss >= c.loss+lossTrigger || a.loss >= lossTrigger && since >= lossPause ||
-		a.losesLong() && (a.longLoss >= c.longLoss+lossTrigger || since >= lossPause)
-	slow := a.relay == nil && rtt > slowMargin && (2*rtt > 3*c.rtt || since >= latencyPause)
+	lossy := a.loss >= c.loss+lossTrigger || a.loss >= lossTrigger && since >= lossComparisonInterval ||
+		a.losesLong() && (a.longLoss >= c.longLoss+lossTrigger || since >= lossComparisonInterval)
+	slow := a.relay == nil && rtt > slowMargin && (2*rtt > 3*c.rtt || since >= latencyComparisonInterval)
 	if !lossy && !slow {
 		return false
 	}
@@ -129,7 +134,7 @@ func (pe *peer) worthComparing(now time.Time) bool {
 	if lossy {
 		return len(relays) > 0 || slices.ContainsFunc(pe.addresses, func(b *address) bool { return b != a && b.alive() })
 	}
-	return len(relays) > 0 && rtt >= 2*relays[0].leg().least+slowMargin
+	return len(relays) > 0 && rtt >= 2*relays[0].leg().minRTT+slowMargin
 }
 
 // losesLong reports whether an address loses more long probes than short ones.
@@ -139,7 +144,7 @@ func (a *address) losesLong() bool { return a.longLoss >= a.loss+lossTrigger }
 func (pe *peer) comparisonSize() (size int) {
 	size = probeSize
 	for _, a := range pe.addresses {
-		if a == pe.path && a.losesLong() || a.own == Lossy && a.longLoss > 0 {
+		if a == pe.path && a.losesLong() || a.localDefect == Lossy && a.longLoss > 0 {
 			size = min(longProbeSize, cmp.Or(a.mtu, longProbeSize))
 		}
 	}
@@ -149,19 +154,22 @@ func (pe *peer) comparisonSize() (size int) {
 func (pe *peer) beginComparison(now time.Time) {
 	pe.prober.counters.Comparisons++
 	c := &pe.comparison
-	c.running, c.round, c.size, c.due = true, 0, pe.comparisonSize(), now.Add(comparisonMargin)
+	c.running = true
+	c.round = 0
+	c.probeSize = pe.comparisonSize()
+	c.due = now.Add(comparisonMargin)
 }
 
 // comparisonStep advances the comparison if it is due, and returns the probes to send.
-func (pe *peer) comparisonStep(now time.Time) (probes []*attempt) {
+func (pe *peer) comparisonStep(now time.Time) (probes []*pendingProbe) {
 	c := &pe.comparison
 	switch {
 	case c.due.IsZero() || c.due.After(now):
 		return nil
-	case pe.path == nil, !c.running && now.Sub(pe.active) >= idleDefectFor:
+	case pe.path == nil, !c.running && now.Sub(pe.lastActive) >= idleDefectFor:
 		for _, a := range pe.addresses {
-			if a.own == Slow || a.own == Lossy {
-				a.clear(now)
+			if a.localDefect == Slow || a.localDefect == Lossy {
+				a.clearDefect(now)
 			}
 		}
 		*c = comparison{}
@@ -173,119 +181,124 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*attempt) {
 		pe.concludeComparison(now)
 		return nil
 	case c.round == 0:
-		c.tallies = pe.comparable(now)
+		c.series = pe.newProbeSeries(now)
 	}
-	if c.round++; c.round < comparisonProbes {
+	c.round++
+	if c.round < comparisonProbes {
 		c.due = now.Add(comparisonGap)
 	} else {
 		c.due = now.Add(comparisonMargin)
 	}
-	for i := range c.tallies {
-		t := &c.tallies[i]
-		probes = append(probes, &attempt{peer: pe, at: t.at, size: c.size, purpose: sample, answered: &t.answered[c.round-1]})
+	for i := range c.series {
+		t := &c.series[i]
+		probes = append(probes, &pendingProbe{peer: pe, to: t.to, size: c.probeSize, purpose: comparisonProbe, answered: &t.answered[c.round-1]})
 	}
 	return probes
 }
 
 // comparable returns the addresses to compare: all UDP paths that answered recently, and the best relayed
 // ones. TCP would hide the loss of a path over TLS.
-func (pe *peer) comparable(now time.Time) (out []tally) {
+func (pe *peer) newProbeSeries(now time.Time) (out []probeSeries) {
 	relayed := 0
 	for _, a := range slices.SortedStableFunc(slices.Values(pe.addresses), (*address).compare) {
-		if !a.proven || a.dead && now.Sub(a.last) > comparisonPause || a.via.IsTLS() || a.defect() == Blocked || a.throughMetered() && a != pe.path {
+		if !a.validated || a.dead && now.Sub(a.lastReply) > minComparisonInterval || a.via.IsTLS() || a.defect() == Blocked || a.throughMetered() && a != pe.path {
 			continue
 		}
-		if a.relay != nil && a != pe.path && a.own == NoDefect {
-			if relayed++; relayed > relaysWanted {
+		if a.relay != nil && a != pe.path && a.localDefect == NoDefect {
+			relayed++
+			if relayed > relaysWanted {
 				continue
 			}
 		}
 		if !pe.isLoaded(now) {
-			a.least = 0 // the route may have become longer
+			a.minRTT = 0 // the route may have become longer
 		}
-		out = append(out, tally{at: a})
+		out = append(out, probeSeries{to: a})
 	}
 	return out
 }
 
 func (pe *peer) concludeComparison(now time.Time) {
 	c := &pe.comparison
-	var tallies []tally
-	for _, t := range c.tallies {
-		if outage := t.count(); !outage && !t.at.gone && t.at.own != Blocked {
-			tallies = append(tallies, t)
+	var series []probeSeries
+	for _, t := range c.series {
+		if outage := t.countLost(); !outage && !t.to.removed && t.to.localDefect != Blocked {
+			series = append(series, t)
 		}
 	}
-	long := c.size > probeSize
-	*c = comparison{ended: now, quiet: now.Add(comparisonPause), rtt: pe.path.rtt, loss: pe.path.loss}
-	for _, t := range tallies {
-		if t.at.loss = float64(t.lost) / comparisonProbes; t.at == pe.path {
-			c.loss = t.at.loss
+	long := c.probeSize > probeSize
+	*c = comparison{ended: now, notBefore: now.Add(minComparisonInterval), rtt: pe.path.rtt, loss: pe.path.loss}
+	for _, t := range series {
+		t.to.loss = float64(t.lost) / comparisonProbes
+		if t.to == pe.path {
+			c.loss = t.to.loss
 		}
-		if t.at.longLoss = 0; long {
-			t.at.longLoss = t.at.loss
+		t.to.longLoss = 0
+		if long {
+			t.to.longLoss = t.to.loss
 		}
 	}
 	c.longLoss = pe.path.longLoss
-	if lossFollowsTraffic(tallies) {
-		c.quiet = now.Add(latencyPause)
-		for _, t := range tallies {
-			if t.at.own != NoDefect {
-				t.at.clear(now)
+	if lossFollowsTraffic(series) {
+		c.notBefore = now.Add(latencyComparisonInterval)
+		for _, t := range series {
+			if t.to.localDefect != NoDefect {
+				t.to.clearDefect(now)
 			}
 		}
 		return
 	}
-	for _, t := range tallies {
-		a := t.at
-		switch found, good := t.judge(tallies); {
-		case a.own == NoDefect && found != NoDefect:
-			a.mark(found, comparisonPause, now)
-		case a.own != NoDefect && good && !now.Before(a.until):
-			a.clear(now)
+	for _, t := range series {
+		a := t.to
+		found, good := t.evaluate(series)
+		switch {
+		case a.localDefect == NoDefect && found != NoDefect:
+			a.setDefect(found, minComparisonInterval, now)
+		case a.localDefect != NoDefect && good && !now.Before(a.holdDownUntil):
+			a.clearDefect(now)
 		}
 	}
-	pe.pick(now)
-	pe.tidy()
+	pe.selectPath(now)
+	pe.pruneAddresses()
 	for _, a := range pe.addresses {
-		if a.own == Slow || a.own == Lossy {
-			pause := min(max(comparisonPause, now.Sub(a.changed)/4), lossPause)
-			c.due = earliestSet(c.due, now.Add(max(pause, a.until.Sub(now))))
+		if a.localDefect == Slow || a.localDefect == Lossy {
+			pause := min(max(minComparisonInterval, now.Sub(a.defectChanged)/4), lossComparisonInterval)
+			c.due = earliestSet(c.due, now.Add(max(pause, a.holdDownUntil.Sub(now))))
 		}
 	}
 }
 
 // judge returns the defect that a comparison shows, and whether the path is nearly as good as any other.
-func (t tally) judge(all []tally) (found Defect, good bool) {
+func (t probeSeries) evaluate(all []probeSeries) (found Defect, good bool) {
 	good = true
 	for _, other := range all {
 		if t.muchLossier(other) {
 			return Lossy, false
 		}
 		good = good && t.lost <= other.lost+lossSlack
-		if other.at.kind() <= t.at.kind() || other.lost > t.lost+lossSlack || other.at.least == 0 {
+		if other.to.kind() <= t.to.kind() || other.lost > t.lost+lossSlack || other.to.minRTT == 0 {
 			continue
 		}
-		if t.at.least >= 2*other.at.least+slowMargin {
+		if t.to.minRTT >= 2*other.to.minRTT+slowMargin {
 			found = Slow
 		}
-		good = good && 2*t.at.least < 3*other.at.least+slowMargin
+		good = good && 2*t.to.minRTT < 3*other.to.minRTT+slowMargin
 	}
 	return found, good
 }
 
 // muchLossier reports whether t has lost at least twice as many probes, and more than chance explains.
-func (t tally) muchLossier(other tally) bool {
+func (t probeSeries) muchLossier(other probeSeries) bool {
 	more := t.lost - other.lost
 	return more > other.lost && more*more >= lossSigmas*lossSigmas*(t.lost+other.lost)
 }
 
 // lossFollowsTraffic reports whether the path in use is much lossier than one that was left for its loss.
 // Then the traffic causes the loss, at a bottleneck that queues each flow separately.
-func lossFollowsTraffic(all []tally) bool {
+func lossFollowsTraffic(all []probeSeries) bool {
 	for _, t := range all {
-		if t.at == t.at.peer.path && t.at.defect() == NoDefect {
-			return slices.ContainsFunc(all, func(left tally) bool { return left.at.defect() == Lossy && t.muchLossier(left) })
+		if t.to == t.to.peer.path && t.to.defect() == NoDefect {
+			return slices.ContainsFunc(all, func(left probeSeries) bool { return left.to.defect() == Lossy && t.muchLossier(left) })
 		}
 	}
 	return false

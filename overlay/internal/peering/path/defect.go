@@ -26,8 +26,8 @@ const duplicateFlag Defect = 0x80
 
 const (
 	// The hold-down of a defect doubles, up to longestDefectHold, if it returns within defectMemory.
-	longestDefectHold = time.Hour
-	defectMemory      = 30 * time.Minute
+	maxDefectHoldDown = time.Hour
+	defectFlapWindow  = 30 * time.Minute
 
 	// withholdFor is how long the probes of an older peer get no reply on a blocked path for which this
 	// gateway has no alternative. The peer finds the path dead within 8 s, and may have one: TLS.
@@ -36,18 +36,18 @@ const (
 
 // defects are those of one address. Guarded by Prober.mu.
 type defects struct {
-	own, remote Defect        // found by this gateway; reported by the peer
-	changed     time.Time     // when own changed last
-	until       time.Time     // own is not cleared before
-	hold        time.Duration // the last hold-down
+	localDefect, remoteDefect Defect        // found by this gateway; reported by the peer
+	defectChanged             time.Time     // when own changed last
+	holdDownUntil             time.Time     // own is not cleared before
+	holdDown                  time.Duration // the last hold-down
 }
 
-func (a *address) defect() Defect { return max(a.own, a.remote) }
+func (a *address) defect() Defect { return max(a.localDefect, a.remoteDefect) }
 
 // grade ranks a path before its kind does. Less is better.
-func (a *address) grade() int {
+func (a *address) penalty() int {
 	switch {
-	case a.test.open && a != a.peer.path:
+	case a.test.running && a != a.peer.path:
 		return 4
 	case a.defect() == Blocked:
 		return 3
@@ -60,18 +60,23 @@ func (a *address) grade() int {
 }
 
 // mark gives an address a defect for at least hold.
-func (a *address) mark(d Defect, hold time.Duration, now time.Time) {
-	if a.own == NoDefect && now.Sub(a.changed) < defectMemory {
-		hold = max(hold, 2*a.hold)
+func (a *address) setDefect(d Defect, holdDown time.Duration, now time.Time) {
+	if a.localDefect == NoDefect && now.Sub(a.defectChanged) < defectFlapWindow {
+		holdDown = max(holdDown, 2*a.holdDown)
 	}
-	a.own, a.changed, a.hold = d, now, min(hold, longestDefectHold)
-	a.until = now.Add(a.hold)
+	a.localDefect = d
+	a.defectChanged = now
+	a.holdDown = min(holdDown, maxDefectHoldDown)
+	a.holdDownUntil = now.Add(a.holdDown)
 }
 
-func (a *address) clear(now time.Time) { a.own, a.changed = NoDefect, now }
+func (a *address) clearDefect(now time.Time) {
+	a.localDefect = NoDefect
+	a.defectChanged = now
+}
 
 // settled reports whether a peer needs no relays: it has a good path without one.
-func (pe *peer) settled() bool {
+func (pe *peer) hasGoodDirectPath() bool {
 	return pe.direct() && pe.path.defect() == NoDefect && !pe.comparison.running
 }
 
@@ -80,14 +85,16 @@ func (pe *peer) settled() bool {
 func (p *Prober) OnReport(id trust.GatewayID, challenge [16]byte, d Defect) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	at := p.outstanding[challenge]
-	if at == nil || at.peer.id != id || at.at.gone || d&^duplicateFlag > Blocked {
+	probe := p.outstanding[challenge]
+	if probe == nil || probe.peer.id != id || probe.to.removed || d&^duplicateFlag > Blocked {
 		return
 	}
-	at.peer.watch.twinSeen, d = d&duplicateFlag != 0, d&^duplicateFlag
-	was := at.at.defect()
-	if at.at.remote = d; d == Blocked && was != Blocked {
-		at.peer.foundBlocked(at.at, time.Now())
+	probe.peer.watch.peerSeesDuplicate = d&duplicateFlag != 0
+	d = d &^ duplicateFlag
+	previous := probe.to.defect()
+	probe.to.remoteDefect = d
+	if d == Blocked && previous != Blocked {
+		probe.peer.onBlocked(probe.to, time.Now())
 	}
 }
 
@@ -101,9 +108,10 @@ func (p *Prober) Answer(id trust.GatewayID, from via.Path) (d Defect, reply bool
 	if pe == nil {
 		return NoDefect, true
 	}
-	if d, reply = pe.answer(from); !reply {
+	d, reply = pe.answer(from)
+	if !reply {
 		p.counters.Withheld++
-	} else if !pe.watch.twin.IsZero() {
+	} else if !pe.watch.duplicateUntil.IsZero() {
 		d |= duplicateFlag
 	}
 	return d, reply
@@ -117,10 +125,10 @@ func (pe *peer) answer(from via.Path) (_ Defect, reply bool) {
 		return Slow, true
 	case a == nil:
 		return NoDefect, true
-	case a.own != Blocked, pe.traits.ReportsDefects:
-		return a.own, true
-	case (a == pe.path || !pe.watch.alive) && time.Since(a.changed) >= withholdFor:
-		return a.own, true
+	case a.localDefect != Blocked, pe.traits.ReportsDefects:
+		return a.localDefect, true
+	case (a == pe.path || !pe.watch.alive) && time.Since(a.defectChanged) >= withholdFor:
+		return a.localDefect, true
 	}
 	return NoDefect, false
 }

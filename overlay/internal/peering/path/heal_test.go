@@ -122,7 +122,7 @@ func TestPartitionHealsWithinSecondsAndCostsLittle(t *testing.T) {
 		{2, 1, 2, 24 * time.Hour, 0, 5 * time.Second, time.Second, 0.25},
 		{30, 15, 2, 3 * time.Minute, 0.02, 3 * time.Second, 4 * time.Second, 5.2},
 		{30, 1, 2, 3 * time.Minute, 0, 3 * time.Second, 4 * time.Second, 6.5},
-		{10, 4, 1, forgetAfter + 15*time.Minute, 0, 3 * time.Second, 4 * time.Second, 2.2},
+		{10, 4, 1, validationLifetime + 15*time.Minute, 0, 3 * time.Second, 4 * time.Second, 2.2},
 		{60, 30, 1, 3 * time.Minute, 0, 3 * time.Second, 4 * time.Second, 7},
 	} {
 		t.Run(fmt.Sprintf("%d of %d for %v", tt.small, tt.count, tt.apart), func(t *testing.T) {
@@ -324,7 +324,7 @@ func TestDeadAddressThatIsGrantedLaterIsNotAskedAgain(t *testing.T) {
 		delete(n.hosts, b.addrs[0])
 		n.mu.Unlock()
 		granted.Store(true)
-		if got := n.arrivals("198.51.100.1", forgetAfter-time.Minute).probes; got == 0 {
+		if got := n.arrivals("198.51.100.1", validationLifetime-time.Minute).probes; got == 0 {
 			t.Error("no probes in the first hour")
 		}
 		pass(2 * time.Minute)

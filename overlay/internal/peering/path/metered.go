@@ -8,14 +8,14 @@ import "time"
 const (
 	// meteredLeast and meteredShare give the pause between probes of an idle metered path: meteredShare for each
 	// peer, so that probes and replies are 6 MB a day at most, but at least meteredLeast.
-	meteredLeast = time.Minute
-	meteredShare = 10 * time.Second
+	minMeteredInterval     = time.Minute
+	meteredIntervalPerPeer = 10 * time.Second
 	// meteredActiveRate is the traffic, in bytes a second, from which loss is measured and the MTU is confirmed as on
 	// other paths. That costs about 1.8 kB/s for both ends.
 	meteredActiveRate = 16 << 10
 	// meteredRetry is the pause between probes of a direct address that has been silent for meteredLeast, or has never
 	// answered, while another path carries the little traffic that there is.
-	meteredRetry = 5 * time.Minute
+	meteredRetryInterval = 5 * time.Minute
 )
 
 func (pe *peer) metered() bool { return pe.prober.cfg.Metered || pe.traits.Metered }
@@ -29,31 +29,33 @@ func (pe *peer) meteredInterval() time.Duration {
 	if !pe.metered() || !pe.traits.KnowsMetered {
 		return 0
 	}
-	return max(meteredLeast, time.Duration(pe.prober.gateways())*meteredShare)
+	return max(minMeteredInterval, time.Duration(pe.prober.gateways())*meteredIntervalPerPeer)
 }
 
 // dispensable reports whether a metered peer does without a silent direct address: another path works, and carries
 // little traffic.
-func (a *address) dispensable(now time.Time) bool {
+func (a *address) mayPostpone(now time.Time) bool {
 	pe := a.peer
-	return pe.metered() && !pe.isActive(now) && !a.sought() && pe.path != nil && pe.path.alive() && pe.path.defect() == NoDefect &&
-		(a.dead && now.Sub(a.last) >= meteredLeast || !a.proven && a.tries >= len(pe.prober.limits.budget.Gaps))
+	return pe.metered() && !pe.isActive(now) && !a.isFallback() && pe.path != nil && pe.path.alive() && pe.path.defect() == NoDefect &&
+		(a.dead && now.Sub(a.lastReply) >= minMeteredInterval || !a.validated && a.tries >= len(pe.prober.limits.budget.Gaps))
 }
 
 // postpone extends the pause after a probe to a dispensable address to a multiple of meteredRetry on the wall clock.
 // Both ends then probe at the same time, as hole punching requires.
 func (a *address) postpone(pause time.Duration, now time.Time) time.Duration {
-	if a.postponed = a.dispensable(now); !a.postponed {
+	a.postponed = a.mayPostpone(now)
+	if !a.postponed {
 		return pause
 	}
-	return now.Add(pause).Truncate(meteredRetry).Add(meteredRetry).Sub(now)
+	return now.Add(pause).Truncate(meteredRetryInterval).Add(meteredRetryInterval).Sub(now)
 }
 
 // resumePostponed makes the addresses due that are no longer dispensable.
 func (pe *peer) resumePostponed(now time.Time) {
 	for _, a := range pe.addresses {
-		if a.postponed && !a.dispensable(now) {
-			a.postponed, a.due = false, earliest(a.due, now)
+		if a.postponed && !a.mayPostpone(now) {
+			a.postponed = false
+			a.due = earliest(a.due, now)
 		}
 	}
 }
@@ -65,9 +67,9 @@ func (a *address) throughMetered() bool { return a != nil && a.relay != nil && a
 func (p *Prober) leaveMeteredRelays(now time.Time) {
 	for _, pe := range p.peers {
 		if pe.path.throughMetered() {
-			pe.seeks = seeks{due: now}
+			pe.relaySearch = relaySearch{due: now}
 			p.schedule(pe, now)
 		}
 	}
-	p.pokeIfEarlier()
+	p.wakeUpIfNeeded()
 }

@@ -75,7 +75,7 @@ func TestMeteredPathsKeepNATMappingsOpen(t *testing.T) {
 			pass(time.Second)
 			a.prober.mu.Lock()
 			for _, pe := range a.prober.peers {
-				if silence := time.Since(pe.path.kept); silence > pathMost {
+				if silence := time.Since(pe.path.lastSent); silence > maxPathInterval {
 					t.Errorf("nothing was sent to %v for %v", pe.path.via, silence)
 				}
 			}
@@ -95,7 +95,7 @@ func TestFirstPacketFindsADeadMeteredPath(t *testing.T) {
 			if watched {
 				a.prober.Watch([]trust.GatewayID{b.id})
 			}
-			pass(time.Until(a.path(b).Proven.Add(pathMost + 2*pathLeast)))
+			pass(time.Until(a.path(b).Proven.Add(maxPathInterval + 2*minPathInterval)))
 			a.net.setDark("192.0.2.2", true)
 			a.prober.Used(b.id)
 			start := time.Now()
@@ -230,11 +230,11 @@ func TestSilentDirectPathOfAMeteredPeerIsProbedAgainWhenItsRelaysFail(t *testing
 		a.prober.SetTraits(b.id, Traits{Metered: true, KnowsMetered: true})
 		b.prober.SetTraits(a.id, Traits{Metered: true, KnowsMetered: true})
 		lose(separate)
-		pass(meteredRetry + 10*time.Second)
+		pass(meteredRetryInterval + 10*time.Second)
 		n.setDark("203.0.113.1", true)
 		n.setDark("203.0.113.2", true)
 		pass(90 * time.Second)
 		lose(nil)
-		until(t, pathMost, "the direct path", a.isAt(b, b.addrs[0]))
+		until(t, maxPathInterval, "the direct path", a.isAt(b, b.addrs[0]))
 	})
 }

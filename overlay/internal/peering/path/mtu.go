@@ -13,37 +13,37 @@ import (
 
 // mtuSearch is a measurement. Guarded by Prober.mu.
 type mtuSearch struct {
-	of    *address  // nil: nothing is measured
-	due   time.Time // zero: it waits for the next long packet
-	ended time.Time // the last confirmation
-	since time.Time // of the last search from the longest size on
-	want  int       // size that is asked for first; 0 between two confirmations
-	all   bool      // want is silent: all sizes are asked for
-	tries int
-	best  int // that was answered
+	path          *address  // nil: nothing is measured
+	due           time.Time // zero: it waits for the next long packet
+	lastCompleted time.Time // the last confirmation
+	searchStarted time.Time // of the last search from the longest size on
+	probedSize    int       // size that is asked for first; 0 between two confirmations
+	allSizes      bool      // want is silent: all sizes are asked for
+	probeCount    int
+	largestAcked  int // that was answered
 }
 
 const (
 	// mtuTries is how often a size is probed before it counts as too long. With 1 % loss, all three
 	// are lost by chance once in a million times.
-	mtuTries = 3
+	mtuMaxProbes = 3
 	// mtuLeast is the least time that an answer is waited for.
-	mtuLeast = 100 * time.Millisecond
+	minMTUProbeTimeout = 100 * time.Millisecond
 	// mtuWatch is the pause between measurements while long packets are sent.
-	mtuWatch = 3 * time.Second
+	mtuConfirmInterval = 3 * time.Second
 	// mtuAgain is how long a smaller size stands before the longest is tried again.
-	mtuAgain = 10 * time.Minute
+	mtuRaiseInterval = 10 * time.Minute
 )
 
 // sendsLong reports whether long packets were sent to the peer since the last look.
-func (pe *peer) sendsLong() bool {
+func (pe *peer) pollLongPackets() bool {
 	cfg := &pe.prober.cfg
 	if len(cfg.MTUSizes) == 0 || cfg.Long == nil {
 		return false
 	}
 	n := cfg.Long(pe.id)
-	more := n != pe.long
-	pe.long = n
+	more := n != pe.longPackets
+	pe.longPackets = n
 	return more
 }
 
@@ -53,28 +53,29 @@ func (p *Prober) Measure(id trust.GatewayID) {
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {
 		now := time.Now()
-		pe.measure(now)
+		pe.startMTUSearch(now)
 		p.schedule(pe, now)
-		p.pokeIfEarlier()
+		p.wakeUpIfNeeded()
 	}
 }
 
 // measure begins a measurement if one is worth it.
-func (pe *peer) measure(now time.Time) {
-	a, m := pe.path, &pe.mtu
+func (pe *peer) startMTUSearch(now time.Time) {
+	a := pe.path
+	m := &pe.mtu
 	if a == nil || a.relay != nil && pe.prober.cfg.MTURelayed == 0 || !a.alive() {
 		return
 	}
 	switch {
-	case m.of == a && m.due.IsZero():
+	case m.path == a && m.due.IsZero():
 		m.due = now
-	case m.of != a && pe.sendsLong():
-		*m = mtuSearch{of: a, due: now, since: now, want: pe.prober.longest(a)}
+	case m.path != a && pe.pollLongPackets():
+		*m = mtuSearch{path: a, due: now, searchStarted: now, probedSize: pe.prober.maxProbeSize(a)}
 	}
 }
 
 // longest is the size that a search begins with.
-func (p *Prober) longest(a *address) int {
+func (p *Prober) maxProbeSize(a *address) int {
 	if a.relay != nil {
 		return p.cfg.MTURelayed
 	}
@@ -82,78 +83,81 @@ func (p *Prober) longest(a *address) int {
 }
 
 // answered notes that a size passed.
-func (m *mtuSearch) answered(at *attempt, now time.Time) {
-	if at.at != m.of || m.want == 0 {
+func (m *mtuSearch) recordReply(probe *pendingProbe, now time.Time) {
+	if probe.to != m.path || m.probedSize == 0 {
 		return
 	}
-	if m.best = max(m.best, at.size); m.best >= m.want {
+	m.largestAcked = max(m.largestAcked, probe.size)
+	if m.largestAcked >= m.probedSize {
 		m.due = now
 	}
 }
 
 // mtuWakes is when the measurement wants attention; the zero time: never.
-func (pe *peer) mtuWakes() time.Time {
-	if pe.mtu.of == nil {
+func (pe *peer) mtuDeadline() time.Time {
+	if pe.mtu.path == nil {
 		return time.Time{}
 	}
 	return pe.mtu.due
 }
 
 // mtuProbes are those of the measurement that are due.
-func (p *Prober) mtuProbes(pe *peer, now time.Time) []*attempt {
+func (p *Prober) mtuProbes(pe *peer, now time.Time) []*pendingProbe {
 	m := &pe.mtu
 	switch {
-	case m.of == nil || m.due.IsZero() || m.due.After(now):
+	case m.path == nil || m.due.IsZero() || m.due.After(now):
 		return nil
-	case m.of != pe.path || !m.of.alive():
+	case m.path != pe.path || !m.path.alive():
 		*m = mtuSearch{}
 		return nil
-	case m.want == 0:
+	case m.probedSize == 0:
 		if !pe.confirmMTU(now) {
 			return nil
 		}
-	case m.best >= m.want, m.all && m.tries == mtuTries:
-		p.concluded(pe, now)
+	case m.largestAcked >= m.probedSize, m.allSizes && m.probeCount == mtuMaxProbes:
+		p.completeMTUSearch(pe, now)
 		return nil
-	case m.tries == mtuTries:
-		m.all, m.tries = true, 0
+	case m.probeCount == mtuMaxProbes:
+		m.allSizes = true
+		m.probeCount = 0
 	}
-	m.tries++
-	m.due = now.Add(max(mtuLeast, 2*m.of.rtt+4*m.of.jitter))
-	if !m.all {
-		return []*attempt{{peer: pe, at: m.of, size: m.want}}
+	m.probeCount++
+	m.due = now.Add(max(minMTUProbeTimeout, 2*m.path.rtt+4*m.path.rttVar))
+	if !m.allSizes {
+		return []*pendingProbe{{peer: pe, to: m.path, size: m.probedSize}}
 	}
-	var out []*attempt
+	var out []*pendingProbe
 	for _, size := range p.cfg.MTUSizes {
-		if size > m.best && size < m.want {
-			out = append(out, &attempt{peer: pe, at: m.of, size: size})
+		if size > m.largestAcked && size < m.probedSize {
+			out = append(out, &pendingProbe{peer: pe, to: m.path, size: size})
 		}
 	}
 	return out
 }
 
 // concluded takes the result over, and plans its confirmation.
-func (p *Prober) concluded(pe *peer, now time.Time) {
+func (p *Prober) completeMTUSearch(pe *peer, now time.Time) {
 	m := &pe.mtu
-	if m.best > 0 && m.of.mtu != m.best {
-		m.of.mtu = m.best
+	if m.largestAcked > 0 && m.path.mtu != m.largestAcked {
+		m.path.mtu = m.largestAcked
 		p.publish(pe)
 	}
-	*m = mtuSearch{of: m.of, due: now.Add(mtuWatch), ended: now, since: m.since}
+	*m = mtuSearch{path: m.path, due: now.Add(mtuConfirmInterval), lastCompleted: now, searchStarted: m.searchStarted}
 }
 
 // confirmMTU begins a confirmation if long packets were sent since the last one, and reports whether it has.
 func (pe *peer) confirmMTU(now time.Time) bool {
 	m := &pe.mtu
 	switch {
-	case pe.metered() && !pe.isActive(now) && now.Sub(m.ended) < meteredLeast:
-		m.due = now.Add(mtuWatch)
-	case !pe.sendsLong():
+	case pe.metered() && !pe.isActive(now) && now.Sub(m.lastCompleted) < minMeteredInterval:
+		m.due = now.Add(mtuConfirmInterval)
+	case !pe.pollLongPackets():
 		m.due = time.Time{}
-	case m.of.mtu == 0 || now.Sub(m.since) >= mtuAgain:
-		m.since, m.want = now, pe.prober.longest(m.of)
+	case m.path.mtu == 0 || now.Sub(m.searchStarted) >= mtuRaiseInterval:
+		m.searchStarted = now
+		m.probedSize = pe.prober.maxProbeSize(m.path)
 	default:
-		m.want = m.of.mtu
+		m.probedSize = m.path.mtu
 	}
-	return m.want > 0
+	return m.probedSize > 0
 }

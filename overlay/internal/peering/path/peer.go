@@ -13,48 +13,48 @@ import (
 
 // peer is what a Prober knows about another gateway. Guarded by Prober.mu.
 type peer struct {
-	id        trust.GatewayID
-	addresses []*address
-	path      *address // validated; nil before the first reply
-	removed   bool
-	relayed   bool // other peers were probed through it
-	near      bool // it was reached without a relay when that was looked at last
-	said      published
-	away      time.Time // since when it does not answer, if it does not
-	heard     time.Time // when OnProbe last made it due
-	heardBoot bool      // then for another boot ID
+	id                 trust.GatewayID
+	addresses          []*address
+	path               *address // validated; nil before the first reply
+	removed            bool
+	usedAsRelay        bool // other peers were probed through it
+	hadLeg             bool // it was reached without a relay when that was looked at last
+	lastReported       reportedPath
+	downSince          time.Time // since when it does not answer, if it does not
+	lastTriggered      time.Time // when OnProbe last made it due
+	triggeredByRestart bool      // then for another boot ID
 
-	watch   watch
-	mayRest bool
-	guarded bool      // see Prober.WatchWhileBusy
-	wary    bool      // see Prober.SetBackupUplink
-	used    time.Time // the last reported packet to it
+	watch           watch
+	mayIdle         bool
+	watchWhileBusy  bool      // see Prober.WatchWhileBusy
+	hasBackupUplink bool      // see Prober.SetBackupUplink
+	lastUsed        time.Time // the last reported packet to it
 	// uses counts the reported packets, and confirmed those before the last answered probe of the path.
-	uses, confirmed uint64
+	uses, confirmedUses uint64
 
-	wakes  time.Time // when it wants attention; its key in Prober.table
-	slot   int       // in Prober.table
-	prober *Prober
+	deadline time.Time // when it wants attention; its key in Prober.table
+	queuePos int       // in Prober.table
+	prober   *Prober
 
-	boot     trust.BootID
-	former   trust.BootID // the start before boot
-	bootSent time.Time    // when the probe was sent whose answer told boot
-	starts   bucket       // that were followed at once
+	boot          trust.BootID
+	previousBoot  trust.BootID // the start before boot
+	bootProbeSent time.Time    // when the probe was sent whose answer told boot
+	restarts      bucket       // that were followed at once
 
-	mtu   mtuSearch
-	long  uint32 // packets at the last look
-	seeks seeks
+	mtu         mtuSearch
+	longPackets uint32 // packets at the last look
+	relaySearch relaySearch
 
 	traits    Traits
 	rule      Rule
 	forbidden []Candidate // named, but the rule forbids direct paths
 
-	active, loaded time.Time // see Prober.Active
-	comparison     comparison
+	lastActive, lastLoaded time.Time // see Prober.Active
+	comparison             comparison
 }
 
 // published is what OnChange was last told.
-type published struct {
+type reportedPath struct {
 	via           via.Path
 	alive, steady bool
 	duplicate     bool
@@ -70,74 +70,75 @@ type published struct {
 //	unproven --reply--> alive --a miss--> suspect --all of a burst missed--> dead
 //	                      ^----reply---------'----------------------------------'
 type address struct {
-	peer   *peer
-	via    via.Path
-	source Source
-	relay  *peer // through which it leads; nil: none
-	named  bool  // by the last SetPeer
-	gone   bool  // no longer in peer.addresses
+	peer    *peer
+	via     via.Path
+	source  Source
+	relay   *peer // through which it leads; nil: none
+	listed  bool  // by the last SetPeer
+	removed bool  // no longer in peer.addresses
 
 	due       time.Time // of the next probe
-	slot      int       // in Prober.waiters
+	queuePos  int       // in Prober.waiters
 	postponed bool      // due is later than usual, see metered.go
 
 	// While not validated.
-	tries   int
-	lastTry time.Time
-	born    time.Time // when it became known
-	owed    bool      // its peer was heard: the next try does not wait for its turn
+	tries      int
+	lastTry    time.Time
+	created    time.Time // when it became known
+	skipsQueue bool      // its peer was heard: the next try does not wait for its turn
 
 	// Once validated.
-	proven   bool
-	last     time.Time // last reply
-	kept     time.Time // when something was sent there last
-	rtt      time.Duration
-	jitter   time.Duration // mean deviation from rtt
-	least    time.Duration // lowest RTT; 0: unknown
-	samples  int           // round trips of ordinary probes
-	longLoss float64       // smoothed loss of long probes that fit the path MTU
-	loss     float64
-	suspect  time.Time // of the first miss after the last reply; zero: none is missing
-	burst    int       // probes that a suspect address is still to be sent
-	dead     bool
-	hurried  time.Time // until then the pause is recallPause, if it is silent
-	waiting  *attempt  // the latest probe whose answer is awaited; never of a dead address
-	observed netip.AddrPort
-	noNAT    bool // see Config.Untranslated
-	mtu      int
-	dice     uint64 // spreads the probes of many addresses over time
+	validated    bool
+	lastReply    time.Time // last reply
+	lastSent     time.Time // when something was sent there last
+	rtt          time.Duration
+	rttVar       time.Duration // mean deviation from rtt
+	minRTT       time.Duration // lowest RTT; 0: unknown
+	samples      int           // round trips of ordinary probes
+	longLoss     float64       // smoothed loss of long probes that fit the path MTU
+	loss         float64
+	suspectSince time.Time // of the first miss after the last reply; zero: none is missing
+	burstLeft    int       // probes that a suspect address is still to be sent
+	dead         bool
+	repeatUntil  time.Time     // until then the pause is recallPause, if it is silent
+	inFlight     *pendingProbe // the latest probe whose answer is awaited; never of a dead address
+	reflexive    netip.AddrPort
+	noNAT        bool // see Config.Untranslated
+	mtu          int
+	jitterState  uint64 // spreads the probes of many addresses over time
 
 	defects
 	test framedTest
 }
 
 // setCandidates replaces what is named and keeps what answers.
-func (pe *peer) setCandidates(named []Candidate, now time.Time) {
+func (pe *peer) setCandidates(listed []Candidate, now time.Time) {
 	if pe.rule.Use == UseRelay {
-		pe.forbidden, named = named, nil
+		pe.forbidden = listed
+		listed = nil
 	}
 	for _, a := range pe.addresses {
-		a.named = a.sought()
+		a.listed = a.isFallback()
 	}
-	for _, c := range named {
+	for _, c := range listed {
 		if a := pe.find(c.Via); a != nil {
-			pe.prober.waiters.remove(a) // its turn depends on the source
-			a.named = true
+			pe.prober.checklist.remove(a) // its turn depends on the source
+			a.listed = true
 			a.source = c.Source
 			continue
 		}
 		pe.addresses = append(pe.addresses, &address{
-			peer: pe, via: c.Via, source: c.Source, named: true, due: now, born: now,
-			owed: c.Source == Proven, // of the previous run: a restarted gateway notifies all peers at once
-			dice: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Via.Name().Port()) ^ pe.prober.cfg.Seed,
+			peer: pe, via: c.Via, source: c.Source, listed: true, due: now, created: now,
+			skipsQueue:  c.Source == Proven, // of the previous run: a restarted gateway notifies all peers at once
+			jitterState: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Via.Name().Port()) ^ pe.prober.cfg.Seed,
 		})
 	}
-	pe.tidy()
+	pe.pruneAddresses()
 }
 
-func (pe *peer) find(way via.Path) *address {
+func (pe *peer) find(path via.Path) *address {
 	for _, a := range pe.addresses {
-		if a.via == way {
+		if a.via == path {
 			return a
 		}
 	}
@@ -146,175 +147,182 @@ func (pe *peer) find(way via.Path) *address {
 
 // tidy forgets addresses that are not named, unless they answer or are the path, and relayed paths
 // that are no longer needed.
-func (pe *peer) tidy() {
+func (pe *peer) pruneAddresses() {
 	pe.forget(func(a *address) bool {
-		closed := a.dead && a.source == Probed && a.remote != NoDefect // the peer's second port
-		return closed || !a.named && !a.alive() || pe.settled() && a.kind() > pe.path.kind()
+		closed := a.dead && a.source == Probed && a.remoteDefect != NoDefect // the peer's second port
+		return closed || !a.listed && !a.alive() || pe.hasGoodDirectPath() && a.kind() > pe.path.kind()
 	})
 }
 
 // forget gives up some addresses, but never the path.
-func (pe *peer) forget(which func(*address) bool) {
+func (pe *peer) forget(matches func(*address) bool) {
 	pe.addresses = slices.DeleteFunc(pe.addresses, func(a *address) bool {
-		a.gone = a != pe.path && which(a)
-		if a.gone {
-			pe.prober.waiters.remove(a)
+		a.removed = a != pe.path && matches(a)
+		if a.removed {
+			pe.prober.checklist.remove(a)
 		}
-		return a.gone
+		return a.removed
 	})
 }
 
 // alive reports whether replies come.
-func (a *address) alive() bool { return a.proven && !a.dead }
+func (a *address) alive() bool { return a.validated && !a.dead }
 
 // urgent reports whether a is a path whose death is to be noticed at once.
-func (a *address) urgent() bool { return a == a.peer.path && a.peer.watch.urgent() }
+func (a *address) watched() bool { return a == a.peer.path && a.peer.watch.enabled() }
 
 // replyTimeout is how long a reply may take before it counts as missing. A watched path is suspected
 // sooner, since that costs only a burst.
 func (a *address) replyTimeout() time.Duration {
-	least, expected := missAfter, 2*a.rtt+4*a.jitter
+	lower := minReplyTimeout
+	expected := 2*a.rtt + 4*a.rttVar
 	switch {
-	case a.urgent() && a.suspect.IsZero():
-		least, expected = watchedMissAfter, a.rtt+3*a.jitter
-	case a.urgent():
-		least, expected = watchedMissAfter, a.rtt+a.rtt/4+4*a.jitter
+	case a.watched() && a.suspectSince.IsZero():
+		lower = watchedReplyTimeout
+		expected = a.rtt + 3*a.rttVar
+	case a.watched():
+		lower = watchedReplyTimeout
+		expected = a.rtt + a.rtt/4 + 4*a.rttVar
 	}
-	most := min(max(missAfter, 2*a.rtt), challengeLife)
-	return min(max(least, expected), most)
+	upper := min(max(minReplyTimeout, 2*a.rtt), challengeLifetime)
+	return min(max(lower, expected), upper)
 }
 
 // gap is the pause between the probes of a burst.
-func (a *address) gap() time.Duration {
-	if a.urgent() {
-		return watchedGap
+func (a *address) burstInterval() time.Duration {
+	if a.watched() {
+		return watchedBurstGap
 	}
 	return burstGap
 }
 
 // attention is the time of the next event of an address.
-func (a *address) attention() time.Time {
-	if a.waiting != nil && a.burst == 0 {
-		return a.waiting.sent.Add(a.replyTimeout())
+func (a *address) deadline() time.Time {
+	if a.inFlight != nil && a.burstLeft == 0 {
+		return a.inFlight.sent.Add(a.replyTimeout())
 	}
 	return earliest(a.due, a.keepaliveDue())
 }
 
 // probeDue reports whether it is time to probe a validated address.
 func (a *address) probeDue(now time.Time) bool {
-	return a.proven && (a.waiting == nil || a.burst > 0) && !a.due.After(now)
+	return a.validated && (a.inFlight == nil || a.burstLeft > 0) && !a.due.After(now)
 }
 
 // probed records a probe to a validated address.
-func (a *address) probed(at *attempt) {
+func (a *address) recordProbe(probe *pendingProbe) {
 	if a.dead {
-		a.due = at.sent.Add(a.recall(a.postpone(a.peer.interval(a, at.sent), at.sent), at.sent))
+		a.due = probe.sent.Add(a.repeatOr(a.postpone(a.peer.interval(a, probe.sent), probe.sent), probe.sent))
 		return
 	}
-	a.waiting = at
-	if a.burst > 0 {
-		a.burst--
-		a.due = at.sent.Add(a.gap())
+	a.inFlight = probe
+	if a.burstLeft > 0 {
+		a.burstLeft--
+		a.due = probe.sent.Add(a.burstInterval())
 	}
 }
 
 // known reports whether the peer was at an unproven address in the run before.
-func (a *address) known() bool { return a.source == Proven }
+func (a *address) fromPreviousRun() bool { return a.source == Proven }
 
 // tried notes a probe to an unproven address and plans the next.
-func (a *address) tried(now time.Time, b *Budget) {
-	a.lastTry, a.owed = now, false
-	pause := b.pause(a.tries)
+func (a *address) recordTry(now time.Time, b *Budget) {
+	a.lastTry = now
+	a.skipsQueue = false
+	pause := b.backoff(a.tries)
 	switch {
 	case a.tries < len(b.Gaps):
-	case a.dispensable(now):
-		pause = a.postpone(min(pause, pathMost), now)
-	case a.peer.direct() && !a.peer.path.sought() && a.rested(pathMost, now) > pathMost:
-		pause = max(pause, a.spread(a.peer.restInterval())) // a better path is not urgent
-	case a.known():
-		pause = a.recall(a.spread(knownFactor*a.deadInterval(now)), now)
+	case a.mayPostpone(now):
+		pause = a.postpone(min(pause, maxPathInterval), now)
+	case a.peer.direct() && !a.peer.path.isFallback() && a.extendIfIdle(maxPathInterval, now) > maxPathInterval:
+		pause = max(pause, a.jittered(a.peer.idleInterval())) // a better path is not urgent
+	case a.fromPreviousRun():
+		pause = a.repeatOr(a.jittered(previousRunFactor*a.deadInterval(now)), now)
 	}
 	a.tries++
 	a.due = now.Add(pause)
 }
 
 // recall is the pause after a probe to an address that is silent.
-func (a *address) recall(pause time.Duration, now time.Time) time.Duration {
-	if now.Before(a.hurried) {
-		return recallPause
+func (a *address) repeatOr(pause time.Duration, now time.Time) time.Duration {
+	if now.Before(a.repeatUntil) {
+		return repeatInterval
 	}
 	return pause
 }
 
 // hurry schedules a peer that probably answers: its current and former addresses are probed four
 // times, to survive packet loss.
-func (pe *peer) hurry(at time.Time, pause time.Duration) {
+func (pe *peer) probeRepeatedly(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
-		a.hurried = at.Add(hurryFor)
+		a.repeatUntil = at.Add(repeatFor)
 	}
-	pe.kick(at, pause)
+	pe.probeSoon(at, pause)
 }
 
 // retry restarts the tries at the addresses of a peer that has never answered, because it knows this
 // gateway now and earlier probes may have come too early. The next one comes after pause, ahead of the
 // other peers that never answered, most of which may not know this gateway yet.
-func (pe *peer) retry(now time.Time, pause time.Duration) {
+func (pe *peer) restartChecks(now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		at := a.lastTry.Add(pause)
 		if at.Before(now) {
 			at = now
 		}
-		if !a.proven && !a.known() {
-			a.due, a.tries, a.owed = earliest(a.due, at), 0, true
+		if !a.validated && !a.fromPreviousRun() {
+			a.due = earliest(a.due, at)
+			a.tries = 0
+			a.skipsQueue = true
 		}
 	}
 }
 
 // kick schedules the current and former addresses of a peer, and others if pause has passed since
 // their last try. A burst keeps its rate: it must outlast a short outage.
-func (pe *peer) kick(at time.Time, pause time.Duration) {
+func (pe *peer) probeSoon(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		wait := pause
-		if a.known() {
-			wait = min(pause, recallPause)
+		if a.fromPreviousRun() {
+			wait = min(pause, repeatInterval)
 		}
-		if a.burst == 0 && (a.proven || at.Sub(a.lastTry) >= wait) {
+		if a.burstLeft == 0 && (a.validated || at.Sub(a.lastTry) >= wait) {
 			a.due = earliest(a.due, at)
 		}
 	}
 }
 
 // restarted schedules a peer that seems to have restarted. A probe in flight went to its previous run.
-func (pe *peer) restarted(now time.Time, pause time.Duration) {
+func (pe *peer) probeAfterRestart(now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
-		if a.burst == 0 {
-			a.waiting = nil
+		if a.burstLeft == 0 {
+			a.inFlight = nil
 		}
 	}
-	pe.kick(now, pause)
+	pe.probeSoon(now, pause)
 }
 
 // learnBoot notes the start that a reply told, and reports whether it is
 // another one. The reply to an older probe does not bring back an older start.
 func (pe *peer) learnBoot(boot trust.BootID, sent time.Time) bool {
-	if sent.Before(pe.bootSent) {
+	if sent.Before(pe.bootProbeSent) {
 		return false
 	}
-	pe.bootSent = sent
+	pe.bootProbeSent = sent
 	changed := boot != pe.boot
 	// Two machines with one identity answer alternately, each to the probe that the other's reply
 	// caused.
-	if changed && pe.boot != (trust.BootID{}) && pe.starts.wait(sent, startRate, startBurst) == 0 {
-		pe.starts.take()
+	if changed && pe.boot != (trust.BootID{}) && pe.restarts.wait(sent, restartRate, restartBurst) == 0 {
+		pe.restarts.take()
 		pe.dropPreviousBoot(sent)
 	}
 	if changed {
-		if boot == pe.former {
-			pe.watch.twins(sent)
+		if boot == pe.previousBoot {
+			pe.watch.duplicateSeen(sent)
 		} else {
-			pe.watch.restarted(sent)
+			pe.watch.resetHoldDown(sent)
 		}
-		pe.boot, pe.former = boot, pe.boot
+		pe.previousBoot = pe.boot
+		pe.boot = boot
 	}
 	return changed
 }
@@ -325,170 +333,184 @@ func (pe *peer) learnBoot(boot trust.BootID, sent time.Time) bool {
 func (pe *peer) dropPreviousBoot(now time.Time) {
 	for _, a := range pe.addresses {
 		if a.alive() {
-			a.dead, a.waiting, a.burst, a.due = true, nil, 0, now
+			a.dead = true
+			a.inFlight = nil
+			a.burstLeft = 0
+			a.due = now
 		}
 	}
 }
 
 // answered notes a reply.
-func (pe *peer) answered(at *attempt, now time.Time) {
-	a := at.at
-	if !a.proven {
-		a.proven, a.samples, a.loss, a.tries, a.owed = true, 0, 0, 0, false
-		if pe.filtered() {
+func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
+	a := probe.to
+	if !a.validated {
+		a.validated = true
+		a.samples = 0
+		a.loss = 0
+		a.tries = 0
+		a.skipsQueue = false
+		if pe.hasBlockedPath() {
 			a.beginTest(now)
 		}
 	}
-	a.measured(now.Sub(at.sent), at.size)
+	a.updateRTT(now.Sub(probe.sent), probe.size)
 	a.loss -= a.loss / 16
 	revived := a.dead
 	a.postponed = false
-	a.dead, a.suspect, a.burst, a.last = false, time.Time{}, 0, now
-	if at.size > probeSize {
+	a.dead = false
+	a.suspectSince = time.Time{}
+	a.burstLeft = 0
+	a.lastReply = now
+	if probe.size > probeSize {
 		a.longLoss -= a.longLoss / 16
-		pe.mtu.answered(at, now)
+		pe.mtu.recordReply(probe, now)
 	} else {
 		if a == pe.path {
-			pe.confirmed = max(pe.confirmed, at.uses)
-			pe.noteUse(now)
+			pe.confirmedUses = max(pe.confirmedUses, probe.uses)
+			pe.updateWatch(now)
 		}
-		pe.measure(now)
-		a.plainAnswered(now)
+		pe.startMTUSearch(now)
+		a.onPlainReply(now)
 	}
-	if a.waiting == nil && pe.heard.After(at.sent) {
+	if a.inFlight == nil && pe.lastTriggered.After(probe.sent) {
 		return // what is to be asked now is not answered: see restarted
 	}
-	if at.size == probeSize || revived {
-		a.waiting = nil
-		a.due = at.sent.Add(pe.interval(a, now))
+	if probe.size == probeSize || revived {
+		a.inFlight = nil
+		a.due = probe.sent.Add(pe.interval(a, now))
 	}
 }
 
 // measured notes a round-trip time, smoothed as in RFC 6298, section 2.
-func (a *address) measured(rtt time.Duration, size int) {
+func (a *address) updateRTT(rtt time.Duration, size int) {
 	if size > probeSize && a.samples > 0 {
 		return
 	}
-	a.noteLeast(rtt)
-	if a.samples++; a.samples == 1 {
-		a.rtt, a.jitter = rtt, rtt/4
+	a.updateMinRTT(rtt)
+	a.samples++
+	if a.samples == 1 {
+		a.rtt = rtt
+		a.rttVar = rtt / 4
 	} else {
-		a.jitter += ((rtt - a.rtt).Abs() - a.jitter) / 4
+		a.rttVar += ((rtt - a.rtt).Abs() - a.rttVar) / 4
 		a.rtt += (rtt - a.rtt) / 8
 	}
 }
 
-func (a *address) noteLeast(rtt time.Duration) {
-	if a.least == 0 || rtt < a.least {
-		a.least = rtt
+func (a *address) updateMinRTT(rtt time.Duration) {
+	if a.minRTT == 0 || rtt < a.minRTT {
+		a.minRTT = rtt
 	}
 }
 
 // interval is the time between two probes of a validated address.
 func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	var d time.Duration
-	alone := len(pe.addresses) == 1 && pe.sleeps(now) // there is nothing to compare
+	onlyAddress := len(pe.addresses) == 1 && pe.idleInLargeMesh(now) // there is nothing to compare
 	switch {
-	case a.dead && pe.sleeps(now):
+	case a.dead && pe.idleInLargeMesh(now):
 		// Random, or after a partition no gateway would probe for minutes.
-		return pathLeast + a.part(2*time.Duration(pe.prober.gateways())*deadShare*a.lostFor(now))
+		return minPathInterval + a.randomUpTo(2*time.Duration(pe.prober.gateways())*deadIntervalPerPeer*a.outageFactor(now))
 	case a.dead:
 		d = a.deadInterval(now)
-	case a.test.open:
+	case a.test.running:
 		return burstGap
-	case a.urgent():
+	case a.watched():
 		d = pe.watchedInterval()
 	case a == pe.path && pe.isActive(now):
 		d = pe.prober.pathInterval() / activeFactor
-	case a.samples < learnSamples && !alone:
-		return learnInterval
-	case a.samples == learnSamples && !alone, a.samples == 1:
+	case a.samples < initialSamples && !onlyAddress:
+		return initialInterval
+	case a.samples == initialSamples && !onlyAddress, a.samples == 1:
 		// After a mass start all would stay synchronised, and most of the time no gateway would probe.
-		return a.part(a.rested(pe.prober.pathInterval(), now))
+		return a.randomUpTo(a.extendIfIdle(pe.prober.pathInterval(), now))
 	case a == pe.path || pe.path == nil || a.defect() != NoDefect:
-		d = a.rested(pe.prober.pathInterval(), now)
+		d = a.extendIfIdle(pe.prober.pathInterval(), now)
 	default:
-		d = a.rested(min(spareFactor*pe.prober.pathInterval(), pathMost), now)
+		d = a.extendIfIdle(min(backupFactor*pe.prober.pathInterval(), maxPathInterval), now)
 	}
-	return a.spread(d)
+	return a.jittered(d)
 }
 
 // pathInterval is the pause between probes of a path in use.
 func (p *Prober) pathInterval() time.Duration {
-	return min(max(pathLeast, time.Duration(p.gateways())*pathShare), pathMost)
+	return min(max(minPathInterval, time.Duration(p.gateways())*pathIntervalPerPeer), maxPathInterval)
 }
 
 // deadInterval is the pause between probes of an address that does not answer
 // though it did once.
 func (a *address) deadInterval(now time.Time) time.Duration {
-	silent := now.Sub(a.born)
-	if !a.last.IsZero() {
-		silent = now.Sub(a.last)
+	silent := now.Sub(a.created)
+	if !a.lastReply.IsZero() {
+		silent = now.Sub(a.lastReply)
 	}
-	most := max(pathLeast, time.Duration(a.peer.prober.gateways())*deadShare)
+	limit := max(minPathInterval, time.Duration(a.peer.prober.gateways())*deadIntervalPerPeer)
 	if a.peer.meteredIdle(now) {
-		most = max(most, pathMost)
+		limit = max(limit, maxPathInterval)
 	}
-	if silent >= lostAfter {
-		most *= lostFactor
-		return most
+	if silent >= longOutage {
+		limit *= longOutageFactor
+		return limit
 	}
-	return min(max(pathLeast, silent/deadPart), most)
+	return min(max(minPathInterval, silent/deadSilenceDivisor), limit)
 }
 
 // lostFor is by how much the pause is longer for an address that answered once.
-func (a *address) lostFor(now time.Time) time.Duration {
-	if now.Sub(a.last) >= lostAfter {
-		return lostFactor
+func (a *address) outageFactor(now time.Time) time.Duration {
+	if now.Sub(a.lastReply) >= longOutage {
+		return longOutageFactor
 	}
 	return 1
 }
 
 // spread varies d by up to a tenth downwards, the same in every run.
-func (a *address) spread(d time.Duration) time.Duration { return d - a.part(d/10) }
+func (a *address) jittered(d time.Duration) time.Duration { return d - a.randomUpTo(d/10) }
 
 // part is a part of d, another one each time, the same in every run.
-func (a *address) part(d time.Duration) time.Duration {
-	a.dice = a.dice*6364136223846793005 + 1442695040888963407 // MMIX, Knuth
-	part, _ := bits.Mul64(a.dice>>40<<40, uint64(d))          //nolint:gosec // a pause
-	return time.Duration(part)                                //nolint:gosec // less than d
+func (a *address) randomUpTo(d time.Duration) time.Duration {
+	a.jitterState = a.jitterState*6364136223846793005 + 1442695040888963407 // MMIX, Knuth
+	part, _ := bits.Mul64(a.jitterState>>40<<40, uint64(d))                 //nolint:gosec // a pause
+	return time.Duration(part)                                              //nolint:gosec // less than d
 }
 
 // countMisses counts the replies that are missing and acts on them.
 func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) {
 	for _, a := range pe.addresses {
-		if a.waiting == nil || a.burst > 0 || now.Sub(a.waiting.sent) < a.replyTimeout() {
+		if a.inFlight == nil || a.burstLeft > 0 || now.Sub(a.inFlight.sent) < a.replyTimeout() {
 			continue
 		}
-		a.waiting = nil
-		if a.suspect.IsZero() {
+		a.inFlight = nil
+		if a.suspectSince.IsZero() {
 			misses++
-			a.suspect, a.burst, a.due = now, burstProbes, now
+			a.suspectSince = now
+			a.burstLeft = burstProbes
+			a.due = now
 		} else {
 			misses += burstProbes
 			a.dead = true
-			if pe.sleeps(now) && now.Before(pe.prober.sweep.free) { // its probes were lost before the partition healed
-				a.hurried = now.Add(hurryFor)
+			if pe.idleInLargeMesh(now) && now.Before(pe.prober.sweep.notBefore) { // its probes were lost before the partition healed
+				a.repeatUntil = now.Add(repeatFor)
 			}
-			a.due = now.Add(a.recall(pe.interval(a, now), now))
+			a.due = now.Add(a.repeatOr(pe.interval(a, now), now))
 		}
 		if a == pe.path {
-			pe.alarm(a, now, pause)
+			pe.probeAlternatives(a, now, pause)
 		}
 	}
 	if misses > 0 {
-		pe.tidy()
+		pe.pruneAddresses()
 	}
 	return misses
 }
 
 // alarm looks for another path when the current one misses a reply: among validated addresses at the
 // first miss, among all others once the path is dead.
-func (pe *peer) alarm(path *address, now time.Time, pause time.Duration) {
+func (pe *peer) probeAlternatives(path *address, now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		switch {
-		case a == path || a.burst > 0:
-		case !path.dead && a.proven, path.dead && !a.proven && now.Sub(a.lastTry) >= pause:
+		case a == path || a.burstLeft > 0:
+		case !path.dead && a.validated, path.dead && !a.validated && now.Sub(a.lastTry) >= pause:
 			a.due = earliest(a.due, now)
 		}
 	}

@@ -149,56 +149,56 @@ type Counters struct {
 // Prober probes the candidates of every peer, and selects and monitors its path. Make one with New; it
 // works while Run does. All methods are safe for concurrent use.
 type Prober struct {
-	cfg   Config
-	log   *slog.Logger
-	began time.Time
+	cfg     Config
+	log     *slog.Logger
+	created time.Time
 
 	wake chan struct{} // capacity 1: something is due earlier than planned
 
-	mu          sync.Mutex // guards the fields below; never held over sends and callbacks
-	peers       map[trust.GatewayID]*peer
-	relays      map[trust.GatewayID]bool
-	leaves      map[trust.GatewayID]bool
-	tlsPaths    map[trust.GatewayID][]via.Path // to relays, over TLS
-	rules       map[string]Rule                // by Rule.To
-	guarded     []*peer
-	used        time.Time // the last reported packet to any peer
-	watched     map[trust.GatewayID]bool
-	table       queue[*peer]    // the same, by the moment at which they want attention
-	waiters     queue[*address] // unproven addresses that are due and wait for the budget
-	sweep       sweep
-	reflector   reflector
-	rollCall    time.Time // when the neighbours were probed last
-	planned     time.Time // of the next round
-	joined      bool      // an address began to wait since the last round
-	outstanding map[[16]byte]*attempt
-	sent        []*attempt // oldest first, until they expire
-	limits      limits
-	pruned      time.Time
-	events      []func() // callbacks to be called by Run
-	counters    Counters
-	rounds      uint64 // of Run
+	mu                 sync.Mutex // guards the fields below; never held over sends and callbacks
+	peers              map[trust.GatewayID]*peer
+	relays             map[trust.GatewayID]bool
+	leaves             map[trust.GatewayID]bool
+	tlsPaths           map[trust.GatewayID][]via.Path // to relays, over TLS
+	rules              map[string]Rule                // by Rule.To
+	watchedWhileBusy   []*peer
+	lastUsed           time.Time // the last reported packet to any peer
+	watched            map[trust.GatewayID]bool
+	timers             queue[*peer]    // the same, by the moment at which they want attention
+	checklist          queue[*address] // unproven addresses that are due and wait for the budget
+	sweep              sweep
+	reflector          reflector
+	lastNeighbourProbe time.Time // when the neighbours were probed last
+	nextRound          time.Time // of the next round
+	checklistGrew      bool      // an address began to wait since the last round
+	outstanding        map[[16]byte]*pendingProbe
+	sent               []*pendingProbe // oldest first, until they expire
+	limits             limits
+	lastPruned         time.Time
+	events             []func() // callbacks to be called by Run
+	counters           Counters
+	rounds             uint64 // of Run
 }
 
 // attempt is a probe in flight.
-type attempt struct {
-	challenge [16]byte
-	peer      *peer
-	at        *address
-	size      int
-	sent      time.Time
-	uses      uint64 // of the peer, before it
-	measures  bool   // its loss counts
-	purpose   purpose
-	answered  *bool // of a sample
+type pendingProbe struct {
+	challenge     [16]byte
+	peer          *peer
+	to            *address
+	size          int
+	sent          time.Time
+	uses          uint64 // of the peer, before it
+	countsForLoss bool   // its loss counts
+	purpose       purpose
+	answered      *bool // of a sample
 }
 
 // purpose is what a probe is for. Only a plain one validates a path or shows that it is alive.
 type purpose uint8
 
 const (
-	plain  purpose = iota
-	sample         // of a comparison
+	plainProbe      purpose = iota
+	comparisonProbe         // of a comparison
 	framedHandshake
 	framedData
 )
@@ -206,13 +206,13 @@ const (
 // New makes a Prober. Nothing happens before Run.
 func New(cfg Config) *Prober {
 	p := &Prober{
-		cfg: cfg, log: cfg.Logger, began: time.Now(),
+		cfg: cfg, log: cfg.Logger, created: time.Now(),
 		wake:        make(chan struct{}, 1),
 		peers:       make(map[trust.GatewayID]*peer),
 		relays:      make(map[trust.GatewayID]bool),
 		leaves:      make(map[trust.GatewayID]bool),
 		tlsPaths:    make(map[trust.GatewayID][]via.Path),
-		outstanding: make(map[[16]byte]*attempt),
+		outstanding: make(map[[16]byte]*pendingProbe),
 		limits:      newLimits(cfg.Budget),
 	}
 	if p.log == nil {
@@ -228,34 +228,34 @@ func (p *Prober) SetPeer(id trust.GatewayID, candidates []Candidate) {
 	p.mu.Lock()
 	now := time.Now()
 	pe := p.peerOrNew(id, now)
-	pe.setCandidates(p.accepted(candidates), now)
+	pe.setCandidates(p.filterCandidates(candidates), now)
 	p.publish(pe)
 	p.schedule(pe, now)
-	p.pokeIfEarlier()
+	p.wakeUpIfNeeded()
 	p.mu.Unlock()
 }
 
 func (p *Prober) peerOrNew(id trust.GatewayID, now time.Time) *peer {
 	pe := p.peers[id]
 	if pe == nil {
-		pe = &peer{id: id, prober: p, away: now, watch: watch{on: p.watched[id]}}
+		pe = &peer{id: id, prober: p, downSince: now, watch: watch{requested: p.watched[id]}}
 		p.peers[id] = pe
-		pe.seek(now) // also if it has no address that may be asked
+		pe.searchRelays(now) // also if it has no address that may be asked
 	}
 	return pe
 }
 
 // update chooses the path of a peer again, reports a change and plans the next probes.
 func (p *Prober) update(pe *peer, now time.Time) {
-	pe.choose(now)
+	pe.updatePath(now)
 	p.publish(pe)
 	p.schedule(pe, now)
-	p.pokeIfEarlier()
+	p.wakeUpIfNeeded()
 }
 
 // accepted returns the candidates that may be asked, best first, without
 // duplicates and not more than we keep.
-func (p *Prober) accepted(candidates []Candidate) []Candidate {
+func (p *Prober) filterCandidates(candidates []Candidate) []Candidate {
 	sorted := slices.Clone(candidates)
 	slices.SortStableFunc(sorted, func(a, b Candidate) int { return cmp.Compare(a.Source, b.Source) })
 	var out []Candidate
@@ -284,15 +284,15 @@ func (p *Prober) RemovePeer(id trust.GatewayID) {
 		delete(p.peers, id)
 		delete(p.leaves, id)
 		delete(p.tlsPaths, id)
-		p.table.remove(pe)
+		p.timers.remove(pe)
 		for _, a := range pe.addresses {
-			p.waiters.remove(a)
+			p.checklist.remove(a)
 		}
 		pe.removed = true
-		pe.move(nil, time.Now())
-		p.unrelay(pe, time.Now())
+		pe.setPath(nil, time.Now())
+		p.failPathsThrough(pe, time.Now())
 		p.publish(pe)
-		p.pokeIfEarlier()
+		p.wakeUpIfNeeded()
 	}
 	p.mu.Unlock()
 }
@@ -303,9 +303,9 @@ func (p *Prober) ProbeAll(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
 		now := time.Now()
-		pe.kick(now, p.limits.budget.KickPause)
+		pe.probeSoon(now, p.limits.budget.KickPause)
 		p.schedule(pe, now)
-		p.pokeIfEarlier()
+		p.wakeUpIfNeeded()
 	}
 	p.mu.Unlock()
 }
@@ -324,18 +324,19 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 		return
 	}
 	now := time.Now()
-	if now.Sub(pe.heard) < hurryFor && (pe.heardBoot || !pe.watch.alive) { // a restart may follow the first contact at once
+	if now.Sub(pe.lastTriggered) < repeatFor && (pe.triggeredByRestart || !pe.watch.alive) { // a restart may follow the first contact at once
 		return
 	}
-	pe.heard, pe.heardBoot = now, pe.watch.alive
+	pe.lastTriggered = now
+	pe.triggeredByRestart = pe.watch.alive
 	if pe.watch.alive {
-		pe.restarted(now, p.limits.budget.KickPause)
+		pe.probeAfterRestart(now, p.limits.budget.KickPause)
 	} else {
-		pe.hurry(now, p.limits.budget.KickPause)
-		pe.retry(now, retryPause)
+		pe.probeRepeatedly(now, p.limits.budget.KickPause)
+		pe.restartChecks(now, triggeredCheckDelay)
 	}
 	p.schedule(pe, now)
-	p.pokeIfEarlier()
+	p.wakeUpIfNeeded()
 }
 
 // ProbeCurrent probes the current path of a peer that answers now, ahead of its turn, which in a large mesh may
@@ -347,10 +348,10 @@ func (p *Prober) ProbeCurrent(id trust.GatewayID) {
 }
 
 func (p *Prober) probeNow(pe *peer, now time.Time) {
-	if pe != nil && pe.path != nil && pe.path.alive() && pe.path.burst == 0 {
+	if pe != nil && pe.path != nil && pe.path.alive() && pe.path.burstLeft == 0 {
 		pe.path.due = earliest(pe.path.due, now)
 		p.schedule(pe, now)
-		p.pokeIfEarlier()
+		p.wakeUpIfNeeded()
 	}
 }
 
@@ -362,71 +363,71 @@ func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, bo
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	a := p.outstanding[challenge]
+	probe := p.outstanding[challenge]
 	switch {
-	case a == nil || now.Sub(a.sent) > challengeLife || a.peer.removed || a.at.gone:
+	case probe == nil || now.Sub(probe.sent) > challengeLifetime || probe.peer.removed || probe.to.removed:
 		p.counters.Unknown++
 		return false
-	case a.peer.id != id:
+	case probe.peer.id != id:
 		p.counters.WrongPeer++
 		return false
 	}
-	if a.at.via != from {
+	if probe.to.via != from {
 		p.counters.OtherSource++
 	}
 	delete(p.outstanding, challenge)
 	p.counters.Replies++
-	pe := a.peer
-	switch a.purpose {
-	case sample:
-		*a.answered = true
-		a.at.noteLeast(now.Sub(a.sent))
+	pe := probe.peer
+	switch probe.purpose {
+	case comparisonProbe:
+		*probe.answered = true
+		probe.to.updateMinRTT(now.Sub(probe.sent))
 		return true
 	case framedHandshake, framedData:
-		a.at.framedAnswered(a, now)
+		probe.to.onFramedReply(probe, now)
 		p.update(pe, now)
 		return true
-	case plain:
+	case plainProbe:
 	}
-	if pe.learnBoot(boot, a.sent) {
-		p.event(func() { call(p.cfg.OnBoot, id, boot) })
+	if pe.learnBoot(boot, probe.sent) {
+		p.queueEvent(func() { callIfSet(p.cfg.OnBoot, id, boot) })
 	}
-	p.sawUs(a, observed, now)
-	pe.endRecheck(a)
-	pe.answered(a, now)
-	call(p.cfg.Measured, a.at.via, a.at.rtt)
-	pe.choose(now)
-	p.probeReflector(a)
+	p.recordReflexive(probe, observed, now)
+	pe.endRevalidation(probe)
+	pe.recordReply(probe, now)
+	callIfSet(p.cfg.Measured, probe.to.via, probe.to.rtt)
+	pe.updatePath(now)
+	p.probeReflector(probe)
 	p.publish(pe)
 	p.schedule(pe, now)
-	p.pokeIfEarlier()
-	if p.untilNext(now) > 2*missAfter { // the process is awake now, and need not wake up for the timeout of this reply
-		p.poke()
+	p.wakeUpIfNeeded()
+	if p.untilNext(now) > 2*minReplyTimeout { // the process is awake now, and need not wake up for the timeout of this reply
+		p.wakeUp()
 	}
 	return true
 }
 
-func call[A, B any](f func(A, B), a A, b B) {
+func callIfSet[A, B any](f func(A, B), a A, b B) {
 	if f != nil {
 		f(a, b)
 	}
 }
 
 // event queues a callback for Run.
-func (p *Prober) event(f func()) { p.events = append(p.events, f) }
+func (p *Prober) queueEvent(f func()) { p.events = append(p.events, f) }
 
 // publish queues OnChange if what it last said about pe is no longer so.
 func (p *Prober) publish(pe *peer) {
-	now, ok := pe.current()
-	said := published{via: now.Via, alive: now.Alive, steady: now.Steady, duplicate: now.Duplicate || now.SeesDuplicate, mtu: now.MTU, ok: ok, leg: now.Leg, defect: now.Defect, avoided: now.Avoided}
-	if said == pe.said {
+	path, ok := pe.current()
+	report := reportedPath{via: path.Via, alive: path.Alive, steady: path.Steady, duplicate: path.Duplicate || path.SeesDuplicate, mtu: path.MTU, ok: ok, leg: path.Leg, defect: path.Defect, avoided: path.Avoided}
+	if report == pe.lastReported {
 		return
 	}
-	pe.said = said
-	p.event(func() {
-		p.log.Debug("path changed", "peer", pe.id.Short(), "endpoint", now.Via, "rtt", now.RTT, "alive", now.Alive)
+	pe.lastReported = report
+	p.queueEvent(func() {
+		p.log.Debug("path changed", "peer", pe.id.Short(), "endpoint", path.Via, "rtt", path.RTT, "alive", path.Alive)
 		if p.cfg.OnChange != nil {
-			p.cfg.OnChange(pe.id, now, ok)
+			p.cfg.OnChange(pe.id, path, ok)
 		}
 	})
 }
@@ -448,7 +449,7 @@ func (p *Prober) Interval(id trust.GatewayID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {
-		return pe.restInterval()
+		return pe.idleInterval()
 	}
 	return p.pathInterval()
 }
@@ -479,7 +480,7 @@ func (p *Prober) Addresses(id trust.GatewayID) []Address {
 	for _, a := range pe.addresses {
 		out = append(out, Address{
 			Candidate: Candidate{Via: a.via, Source: a.source},
-			Proven:    a.proven, InUse: a == pe.path, Alive: a.alive(), RTT: a.rtt, Loss: a.loss, Tries: a.tries,
+			Proven:    a.validated, InUse: a == pe.path, Alive: a.alive(), RTT: a.rtt, Loss: a.loss, Tries: a.tries,
 			Defect: a.defect(), Relay: a.relayID(),
 		})
 	}

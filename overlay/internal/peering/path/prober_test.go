@@ -126,7 +126,7 @@ func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
 				}
 				n.setDark("198.51.100.1", true)
 				dark := time.Now()
-				limit := pathLeast + 3100*time.Millisecond
+				limit := minPathInterval + 3100*time.Millisecond
 				if kicked {
 					limit = 3100 * time.Millisecond
 					a.prober.ProbeAll(b.id)
@@ -663,7 +663,7 @@ func TestReplyIsTooLateWithoutRun(t *testing.T) {
 		p.SetPeer(gatewayID(1), []Candidate{{via.Named(at), Record}})
 		pass(10 * time.Millisecond)
 		cancel()
-		pass(challengeLife)
+		pass(challengeLifetime)
 		if p.Reply(via.Named(at), gatewayID(1), r.sent()[0].challenge, trust.BootID{1}, at) {
 			t.Error("a reply after more than five seconds counts")
 		}
@@ -1009,4 +1009,4 @@ func TestRunRestsWhenNothingIsDue(t *testing.T) {
 	})
 }
 
-const pathSeconds = uint64(pathLeast / time.Second)
+const pathSeconds = uint64(minPathInterval / time.Second)

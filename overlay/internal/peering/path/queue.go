@@ -15,13 +15,13 @@ type queued[T any] interface {
 	// before is a total order.
 	before(T) bool
 	// place is one more than the index in the queue; 0: in none.
-	place() *int
+	position() *int
 }
 
 // set puts x in, or to where it belongs after it, and nothing else, changed.
 func (q *queue[T]) set(x T) {
-	if at := *x.place(); at > 0 {
-		heap.Fix((*heapOf[T])(q), at-1)
+	if pos := *x.position(); pos > 0 {
+		heap.Fix((*heapOf[T])(q), pos-1)
 		return
 	}
 	heap.Push((*heapOf[T])(q), x)
@@ -29,8 +29,8 @@ func (q *queue[T]) set(x T) {
 
 // remove takes x out if it is in. x may have changed.
 func (q *queue[T]) remove(x T) {
-	if at := *x.place(); at > 0 {
-		heap.Remove((*heapOf[T])(q), at-1)
+	if pos := *x.position(); pos > 0 {
+		heap.Remove((*heapOf[T])(q), pos-1)
 	}
 }
 
@@ -50,13 +50,14 @@ func (h heapOf[T]) Less(i, j int) bool { return h[i].before(h[j]) }
 
 func (h heapOf[T]) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	*h[i].place(), *h[j].place() = i+1, j+1
+	*h[i].position() = i + 1
+	*h[j].position() = j + 1
 }
 
 func (h *heapOf[T]) Push(x any) {
 	e := x.(T)
 	*h = append(*h, e)
-	*e.place() = len(*h)
+	*e.position() = len(*h)
 }
 
 func (h *heapOf[T]) Pop() any {
@@ -64,16 +65,16 @@ func (h *heapOf[T]) Pop() any {
 	e := (*h)[n]
 	clear((*h)[n:])
 	*h = (*h)[:n]
-	*e.place() = 0
+	*e.position() = 0
 	return e
 }
 
 // before orders peers by the moment at which they want attention.
 func (pe *peer) before(other *peer) bool {
-	return cmp.Or(pe.wakes.Compare(other.wakes), pe.id.Compare(other.id)) < 0
+	return cmp.Or(pe.deadline.Compare(other.deadline), pe.id.Compare(other.id)) < 0
 }
 
-func (pe *peer) place() *int { return &pe.slot }
+func (pe *peer) position() *int { return &pe.queuePos }
 
 // before orders unproven addresses: first tries before later ones, better
 // sources before others.
@@ -82,4 +83,4 @@ func (a *address) before(b *address) bool {
 		a.peer.id.Compare(b.peer.id), a.via.Compare(b.via)) < 0
 }
 
-func (a *address) place() *int { return &a.slot }
+func (a *address) position() *int { return &a.queuePos }

@@ -29,7 +29,7 @@ func TestQueueKeepsItsOrder(t *testing.T) {
 			q.remove(pe)
 			delete(in, pe)
 		} else {
-			pe.wakes = start.Add(time.Duration(random.IntN(20)))
+			pe.deadline = start.Add(time.Duration(random.IntN(20)))
 			q.set(pe)
 			in[pe] = true
 		}
@@ -39,7 +39,7 @@ func TestQueueKeepsItsOrder(t *testing.T) {
 		}
 		for other := range in {
 			if other.before(got) {
-				t.Fatalf("step %d: %s at %v comes first, though %s wants attention at %v", step, got.id.Short(), got.wakes, other.id.Short(), other.wakes)
+				t.Fatalf("step %d: %s at %v comes first, though %s wants attention at %v", step, got.id.Short(), got.deadline, other.id.Short(), other.deadline)
 			}
 		}
 	}

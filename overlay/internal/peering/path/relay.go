@@ -21,10 +21,10 @@ import (
 const (
 	// seekAfter is how long a peer may be silent before relays are tried: longer than the first reply
 	// takes on a high-latency path.
-	seekAfter = 750 * time.Millisecond
+	relaySearchAfter = 750 * time.Millisecond
 	// seekPause is the pause after a search that found nothing, and doubles up to seekRest.
-	seekPause = 2 * time.Second
-	seekRest  = 10 * time.Minute
+	minRelayBackoff = 2 * time.Second
+	maxRelayBackoff = 10 * time.Minute
 	// relaysWanted is how many relayed paths a peer without a direct one gets.
 	relaysWanted = 2
 	// relaysCompared is out of how many they are chosen.
@@ -32,10 +32,10 @@ const (
 )
 
 // seeks is the search for relays to a peer. Guarded by Prober.mu.
-type seeks struct {
+type relaySearch struct {
 	due      time.Time // of the next; zero: none is needed
 	compared bool      // relays that may be better were asked
-	done     int       // since the peer answered last
+	attempts int       // since the peer answered last
 }
 
 // SetRelay says whether a gateway is a relay.
@@ -48,7 +48,7 @@ func (p *Prober) SetRelay(id trust.GatewayID, relays bool) {
 	if relays {
 		if !p.relays[id] {
 			p.relays[id] = true
-			p.seekAgain(time.Now())
+			p.restartRelaySearches(time.Now())
 		}
 		return
 	}
@@ -57,36 +57,36 @@ func (p *Prober) SetRelay(id trust.GatewayID, relays bool) {
 	}
 	delete(p.relays, id)
 	if pe := p.peers[id]; pe != nil {
-		p.unrelay(pe, time.Now())
-		p.pokeIfEarlier()
+		p.failPathsThrough(pe, time.Now())
+		p.wakeUpIfNeeded()
 	}
 }
 
 // SetTLSPaths sets the TLS paths to a relay. If the relay does not answer, new ones are tried at once.
-func (p *Prober) SetTLSPaths(id trust.GatewayID, lines []via.Path) {
+func (p *Prober) SetTLSPaths(id trust.GatewayID, paths []via.Path) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if pe := p.peers[id]; pe != nil && !pe.watch.alive && pe.seeks.done > 0 && len(p.tlsPaths[id]) < len(lines) {
+	if pe := p.peers[id]; pe != nil && !pe.watch.alive && pe.relaySearch.attempts > 0 && len(p.tlsPaths[id]) < len(paths) {
 		now := time.Now()
-		pe.seeks.due = now
+		pe.relaySearch.due = now
 		p.schedule(pe, now)
-		p.pokeIfEarlier()
+		p.wakeUpIfNeeded()
 	}
-	p.tlsPaths[id] = lines
-	if len(lines) == 0 {
+	p.tlsPaths[id] = paths
+	if len(paths) == 0 {
 		delete(p.tlsPaths, id)
 	}
 }
 
 // seekAgain has every peer that is not reached look for relays soon: there is a new one.
-func (p *Prober) seekAgain(now time.Time) {
+func (p *Prober) restartRelaySearches(now time.Time) {
 	for _, pe := range p.peers {
 		if !pe.watch.alive || pe.path.defect() != NoDefect {
-			pe.seeks = seeks{due: earliest(now.Add(p.seekPatience()), pe.seeks.due)}
+			pe.relaySearch = relaySearch{due: earliest(now.Add(p.relaySearchDelay()), pe.relaySearch.due)}
 			p.schedule(pe, now)
 		}
 	}
-	p.pokeIfEarlier()
+	p.wakeUpIfNeeded()
 }
 
 // direct reports whether a peer answers without a relay.
@@ -128,11 +128,11 @@ func (a *address) kind() int {
 }
 
 // sought reports whether a path was found by this package rather than named by the caller.
-func (a *address) sought() bool { return a.kind() != kindDirect }
+func (a *address) isFallback() bool { return a.kind() != kindDirect }
 
 // compare orders paths by grade, kind and RTT, the best first.
 func (a *address) compare(b *address) int {
-	return cmp.Or(cmp.Compare(a.grade(), b.grade()), cmp.Compare(a.kind(), b.kind()), cmp.Compare(a.rtt, b.rtt))
+	return cmp.Or(cmp.Compare(a.penalty(), b.penalty()), cmp.Compare(a.kind(), b.kind()), cmp.Compare(a.rtt, b.rtt))
 }
 
 func (a *address) beats(b *address) bool { return a.compare(b) < 0 }
@@ -140,115 +140,115 @@ func (a *address) beats(b *address) bool { return a.compare(b) < 0 }
 // move makes an address the path, or none. A relay that carries a path is watched. Both ends get their
 // relayed path at the same time and then probe the direct addresses again, which punches holes in the
 // NATs between them.
-func (pe *peer) move(to *address, now time.Time) {
+func (pe *peer) setPath(to *address, now time.Time) {
 	if pe.path != nil && pe.path.relay != nil {
-		pe.path.relay.watch.relaying--
+		pe.path.relay.watch.relayedPaths--
 	}
-	was := pe.path
+	previous := pe.path
 	pe.path = to
 	if to == nil || to.relay == nil {
 		return
 	}
-	to.relay.watch.relaying++
-	if a := to.relay.path; a != nil && a.alive() && a.burst == 0 {
-		a.due = earliest(a.due, now.Add(a.part(to.relay.watchedInterval())))
+	to.relay.watch.relayedPaths++
+	if a := to.relay.path; a != nil && a.alive() && a.burstLeft == 0 {
+		a.due = earliest(a.due, now.Add(a.randomUpTo(to.relay.watchedInterval())))
 		pe.prober.schedule(to.relay, now)
 	}
-	if was == nil || was.relay == nil {
-		pe.retry(now, pe.prober.limits.budget.Gaps[0])
+	if previous == nil || previous.relay == nil {
+		pe.restartChecks(now, pe.prober.limits.budget.Gaps[0])
 	}
 }
 
 // relays updates the relayed paths to the peer and those through it.
-func (pe *peer) relays(now time.Time) {
-	pe.seek(now)
-	near := pe.leg() != nil
-	if pe.near && !near {
-		pe.prober.unrelay(pe, now)
+func (pe *peer) updateRelays(now time.Time) {
+	pe.searchRelays(now)
+	hasLeg := pe.leg() != nil
+	if pe.hadLeg && !hasLeg {
+		pe.prober.failPathsThrough(pe, now)
 	}
-	if p := pe.prober; near && !pe.near && p.relays[pe.id] && len(p.relaysTo(pe)) == 0 {
-		p.seekAgain(now) // until now there was no relay to try
+	if p := pe.prober; hasLeg && !pe.hadLeg && p.relays[pe.id] && len(p.relaysTo(pe)) == 0 {
+		p.restartRelaySearches(now) // until now there was no relay to try
 	}
-	if p := pe.prober; near && !pe.near && p.relays[pe.id] && !pe.traits.Metered {
+	if p := pe.prober; hasLeg && !pe.hadLeg && p.relays[pe.id] && !pe.traits.Metered {
 		p.leaveMeteredRelays(now)
 	}
-	pe.near = near
+	pe.hadLeg = hasLeg
 }
 
 // seek looks for relays to a peer that needs some, when it is time.
-func (pe *peer) seek(now time.Time) {
-	s := &pe.seeks
-	have := 0
+func (pe *peer) searchRelays(now time.Time) {
+	search := &pe.relaySearch
+	aliveRelayed := 0
 	for _, a := range pe.addresses {
 		if a.relay != nil && a.alive() {
-			have++
+			aliveRelayed++
 		}
 	}
 	switch {
-	case pe.removed, pe.settled(), pe.rule.Use == UseDirect, len(pe.prober.relays) == 0:
-		*s = seeks{}
+	case pe.removed, pe.hasGoodDirectPath(), pe.rule.Use == UseDirect, len(pe.prober.relays) == 0:
+		*search = relaySearch{}
 		return
-	case have >= relaysWanted && pe.path != nil, have > 0 && pe.rule.Via != "" && pe.path != nil:
-		if !s.compared {
-			pe.compare(now)
+	case aliveRelayed >= relaysWanted && pe.path != nil, aliveRelayed > 0 && pe.rule.Via != "" && pe.path != nil:
+		if !search.compared {
+			pe.probeMoreRelays(now)
 		}
-		*s = seeks{compared: true}
+		*search = relaySearch{compared: true}
 		if pe.path.relay != nil && !pe.comparison.running {
-			pe.keepBest(now)
+			pe.keepBestRelays(now)
 		}
 		return
-	case s.due.IsZero():
-		s.due = now
+	case search.due.IsZero():
+		search.due = now
 		if pe.path == nil { // it may answer by itself
-			s.due = now.Add(pe.prober.seekPatience())
+			search.due = now.Add(pe.prober.relaySearchDelay())
 		}
 	}
-	if s.due.After(now) {
+	if search.due.After(now) {
 		return
 	}
 	p := pe.prober
-	pe.forgetSilent()
-	s.compared = false
-	all := p.relaysTo(pe)
-	for i := range min(relaysWanted, len(all)) {
-		pe.through(all[(s.done*relaysWanted+i)%len(all)], s.done, now)
+	pe.forgetSilentFallbacks()
+	search.compared = false
+	relays := p.relaysTo(pe)
+	for i := range min(relaysWanted, len(relays)) {
+		pe.probeThroughRelay(relays[(search.attempts*relaysWanted+i)%len(relays)], search.attempts, now)
 	}
 	if p.needsTLS() {
-		for _, way := range p.tlsPaths[pe.id] {
-			pe.probeVia(way, nil, s.done, now)
+		for _, path := range p.tlsPaths[pe.id] {
+			pe.probeVia(path, nil, search.attempts, now)
 		}
 	}
-	pe.probeAroundFilter(s.done, now)
-	s.due = now.Add(min(seekPause<<min(s.done, 10), seekRest))
-	if pe.path != nil && pe.sleeps(now) {
-		s.due = s.due.Add(pe.path.part(time.Duration(p.gateways()) * deadShare))
+	pe.probeAroundFilter(search.attempts, now)
+	search.due = now.Add(min(minRelayBackoff<<min(search.attempts, 10), maxRelayBackoff))
+	if pe.path != nil && pe.idleInLargeMesh(now) {
+		search.due = search.due.Add(pe.path.randomUpTo(time.Duration(p.gateways()) * deadIntervalPerPeer))
 	}
-	s.done++
+	search.attempts++
 }
 
 // compare probes a peer through further relays: the sum of both legs counts, and the nearest relay may
 // lie in the wrong direction. One with a higher RTT than the peer cannot be better, unless the path is
 // through a metered relay.
-func (pe *peer) compare(now time.Time) {
-	all := pe.prober.relaysTo(pe)
-	for _, r := range all[:min(len(all), relaysCompared)] {
+func (pe *peer) probeMoreRelays(now time.Time) {
+	relays := pe.prober.relaysTo(pe)
+	for _, r := range relays[:min(len(relays), relaysCompared)] {
 		if !r.traits.Metered && (r.leg().rtt < pe.path.rtt || pe.path.throughMetered()) && pe.find(via.Relayed(r.id, pe.id)) == nil {
-			pe.through(r, 0, now)
+			pe.probeThroughRelay(r, 0, now)
 		}
 	}
 }
 
 // keepBest gives up all relayed paths but the current one and the fastest other, once they have been
 // measured.
-func (pe *peer) keepBest(now time.Time) {
-	var spare *address
+func (pe *peer) keepBestRelays(now time.Time) {
+	var backup *address
 	for _, a := range pe.addresses {
-		if a.relay != nil && a != pe.path && a.alive() && (spare == nil || a.beats(spare)) {
-			spare = a
+		if a.relay != nil && a != pe.path && a.alive() && (backup == nil || a.beats(backup)) {
+			backup = a
 		}
 	}
 	pe.forget(func(a *address) bool {
-		return a.relay != nil && a != spare && !a.dead && now.Sub(a.born) > challengeLife
+		return a.relay != nil && a != backup && !a.dead && now.Sub(a.created) > challengeLifetime
 	})
 }
 
@@ -290,75 +290,77 @@ func (p *Prober) NeedsTLS() bool {
 
 // needsTLS is NeedsTLS where relays are known.
 func (p *Prober) needsTLS() bool {
-	lined := 0
+	overTLS := 0
 	for id := range p.relays {
 		if r := p.peers[id]; r != nil && r.leg() != nil {
 			if !r.leg().via.IsTLS() {
 				return false
 			}
-			lined++
+			overTLS++
 		}
 	}
-	return lined < relaysWanted
+	return overTLS < relaysWanted
 }
 
 // through probes a peer through a relay.
-func (pe *peer) through(relay *peer, vain int, now time.Time) {
-	relay.relayed = true
-	pe.probeVia(via.Relayed(relay.id, pe.id), relay, vain, now)
+func (pe *peer) probeThroughRelay(relay *peer, failedSearches int, now time.Time) {
+	relay.usedAsRelay = true
+	pe.probeVia(via.Relayed(relay.id, pe.id), relay, failedSearches, now)
 }
 
 // probeVia probes a peer through a relay or over TLS, with fewer tries the more searches have failed.
-func (pe *peer) probeVia(way via.Path, relay *peer, vain int, now time.Time) {
-	if !pe.permits(way) {
+func (pe *peer) probeVia(path via.Path, relay *peer, failedSearches int, now time.Time) {
+	if !pe.permits(path) {
 		return
 	}
-	a := pe.find(way)
+	a := pe.find(path)
 	if a == nil {
 		source := Relayed
 		switch {
-		case way.IsTLS():
+		case path.IsTLS():
 			source = OverTLS
-		case way.IsSecondPort():
+		case path.IsSecondPort():
 			source = SecondPort
 		}
-		a = &address{peer: pe, via: way, source: source, relay: relay, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
+		a = &address{peer: pe, via: path, source: source, relay: relay, listed: true, created: now, jitterState: binary.BigEndian.Uint64(pe.id[:8])}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {
-	case !a.proven:
-		a.due, a.tries, a.owed = now, min(vain, len(pe.prober.limits.budget.Gaps)-1), true
+	case !a.validated:
+		a.due = now
+		a.tries = min(failedSearches, len(pe.prober.limits.budget.Gaps)-1)
+		a.skipsQueue = true
 	case a == pe.path && a.alive() && pe.meteredIdle(now): // the search is for a spare
-	case a.waiting == nil:
+	case a.inFlight == nil:
 		a.due = earliest(a.due, now)
 	}
 }
 
 // forgetSilent forgets relayed and TLS paths that do not answer.
-func (pe *peer) forgetSilent() {
-	pe.forget(func(a *address) bool { return a.sought() && !a.alive() })
+func (pe *peer) forgetSilentFallbacks() {
+	pe.forget(func(a *address) bool { return a.isFallback() && !a.alive() })
 }
 
 // cameAround records that a probe of a peer came through a relay or over TLS. A peer without another
 // path is probed there at once.
-func (p *Prober) cameAround(pe *peer, from via.Path, now time.Time) {
-	lined := from.IsTLS()
-	if at := pe.path; at != nil && at.alive() && (at.via == from || at.defect() != Blocked && (!lined || at.kind() < kindTLS)) || now.Before(pe.watch.recheck.free) {
+func (p *Prober) onIndirectProbe(pe *peer, from via.Path, now time.Time) {
+	overTLS := from.IsTLS()
+	if current := pe.path; current != nil && current.alive() && (current.via == from || current.defect() != Blocked && (!overTLS || current.kind() < kindTLS)) || now.Before(pe.watch.revalidation.notBefore) {
 		return
 	}
-	pe.watch.recheck.free = now.Add(recheckPause)
-	if lined {
-		pe.forgetSilent()
+	pe.watch.revalidation.notBefore = now.Add(revalidationInterval)
+	if overTLS {
+		pe.forgetSilentFallbacks()
 		pe.probeVia(from, nil, 0, now)
 		p.schedule(pe, now)
-		p.pokeIfEarlier()
+		p.wakeUpIfNeeded()
 		return
 	}
 	for _, r := range p.relaysTo(pe) {
 		if via.Relayed(r.id, pe.id) == from {
-			pe.through(r, 0, now)
+			pe.probeThroughRelay(r, 0, now)
 			p.schedule(pe, now)
-			p.pokeIfEarlier()
+			p.wakeUpIfNeeded()
 			return
 		}
 	}
@@ -366,24 +368,28 @@ func (p *Prober) cameAround(pe *peer, from via.Path, now time.Time) {
 
 // unrelay gives up the paths through a gateway that is no longer reached directly, or no longer
 // relays. Peers that were reached through it fail over at once.
-func (p *Prober) unrelay(relay *peer, now time.Time) {
-	if !relay.relayed {
+func (p *Prober) failPathsThrough(relay *peer, now time.Time) {
+	if !relay.usedAsRelay {
 		return
 	}
-	var lost []*peer
+	var affected []*peer
 	for _, pe := range p.peers {
 		if slices.ContainsFunc(pe.addresses, func(a *address) bool { return a.relay == relay }) {
-			lost = append(lost, pe)
+			affected = append(affected, pe)
 		}
 	}
-	slices.SortFunc(lost, func(a, b *peer) int { return a.id.Compare(b.id) })
-	for _, pe := range lost {
+	slices.SortFunc(affected, func(a, b *peer) int { return a.id.Compare(b.id) })
+	for _, pe := range affected {
 		for _, a := range pe.addresses {
 			if a.relay == relay && a.alive() {
-				a.dead, a.waiting, a.burst, a.due = true, nil, 0, now.Add(pe.interval(a, now))
+				// The next probe keeps the interval of a live address, so due is set before dead.
+				a.due = now.Add(pe.interval(a, now))
+				a.dead = true
+				a.inFlight = nil
+				a.burstLeft = 0
 			}
 		}
-		pe.choose(now)
+		pe.updatePath(now)
 		p.publish(pe)
 		p.schedule(pe, now)
 	}

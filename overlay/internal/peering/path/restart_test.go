@@ -53,8 +53,8 @@ func TestHoldDownAfterRepeatedCrashesDoesNotGrow(t *testing.T) {
 			n.setDark("198.51.100.1", false)
 			a.prober.ProbeAll(b.id)
 			until(t, time.Second, "an answer", func() bool { return a.path(b).Alive })
-			if took := until(t, time.Minute, "the end of the hold-down", func() bool { return a.path(b).Steady }); (took - firstHold).Abs() > 10*time.Millisecond {
-				t.Errorf("crash %d: hold-down of %v, want %v", crash, took, firstHold)
+			if took := until(t, time.Minute, "the end of the hold-down", func() bool { return a.path(b).Steady }); (took - minHoldDown).Abs() > 10*time.Millisecond {
+				t.Errorf("crash %d: hold-down of %v, want %v", crash, took, minHoldDown)
 			}
 		}
 	})
@@ -126,7 +126,7 @@ func TestRestartSoonAfterTheFirstContactIsConfirmedAtOnce(t *testing.T) {
 		n.run(a)
 		a.knows(b)
 		a.prober.OnProbe(b.id, b.start())
-		pass(hurryFor - 500*time.Millisecond)
+		pass(repeatFor - 500*time.Millisecond)
 		b.restart(trust.BootID{2, 2})
 		a.prober.OnProbe(b.id, b.start())
 		pass(50 * time.Millisecond)

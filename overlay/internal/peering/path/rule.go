@@ -49,7 +49,8 @@ func (p *Prober) SetTraits(id trust.GatewayID, t Traits) {
 	defer p.mu.Unlock()
 	now := time.Now()
 	pe := p.peerOrNew(id, now)
-	if pe.traits = t; t.Leaf {
+	pe.traits = t
+	if t.Leaf {
 		p.leaves[id] = true
 	} else {
 		delete(p.leaves, id)
@@ -88,10 +89,12 @@ func (p *Prober) CheckRules() error {
 	if len(p.rules) == 0 {
 		return nil
 	}
-	names, relays := map[string]bool{Everyone: true}, map[string]bool{"": true}
+	names := map[string]bool{Everyone: true}
+	relays := map[string]bool{"": true}
 	onlyRelay := "" // the name in a rule that demands a relay for the only relay
 	for id, pe := range p.peers {
-		names[pe.traits.Gateway], names[pe.traits.Site] = true, true
+		names[pe.traits.Gateway] = true
+		names[pe.traits.Site] = true
 		if p.relays[id] {
 			relays[pe.traits.Gateway] = true
 			if len(p.relays) == 1 && pe.rule.Use == UseRelay {
@@ -101,7 +104,8 @@ func (p *Prober) CheckRules() error {
 	}
 	var errs []error
 	for _, to := range slices.Sorted(maps.Keys(p.rules)) {
-		switch r := p.rules[to]; {
+		r := p.rules[to]
+		switch {
 		case !names[to]:
 			errs = append(errs, fmt.Errorf("no other gateway or site is named %q", to))
 		case !relays[r.Via]:
@@ -131,28 +135,31 @@ func (pe *peer) applyRule(now time.Time) {
 	if rule == pe.rule {
 		return
 	}
-	named := pe.forbidden
+	listed := pe.forbidden
 	for _, a := range pe.addresses {
-		if !a.sought() && (a.named || a.alive()) {
-			named = append(named, Candidate{a.via, a.source})
+		if !a.isFallback() && (a.listed || a.alive()) {
+			listed = append(listed, Candidate{a.via, a.source})
 		}
 	}
-	pe.rule, pe.forbidden = rule, nil
+	pe.rule = rule
+	pe.forbidden = nil
 	hadPath := pe.path != nil
 	if hadPath && !pe.permits(pe.path.via) {
-		pe.move(nil, now)
+		pe.setPath(nil, now)
 	}
 	pe.forget(func(a *address) bool { return !pe.permits(a.via) })
-	pe.setCandidates(named, now)
-	if pe.seeks = (seeks{}); hadPath {
-		pe.seeks.due = now
+	pe.setCandidates(listed, now)
+	pe.relaySearch = (relaySearch{})
+	if hadPath {
+		pe.relaySearch.due = now
 	}
 	pe.prober.update(pe, now)
 }
 
 // permits reports whether the rule of a peer permits a path.
 func (pe *peer) permits(path via.Path) bool {
-	switch r := pe.rule; {
+	r := pe.rule
+	switch {
 	case r.Use == UseAuto:
 		return true
 	case r.Use == UseDirect:

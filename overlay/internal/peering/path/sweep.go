@@ -11,29 +11,30 @@ import (
 // heals brings many back at once, and waiting for the turn of each would take as long as the longest
 // backoff. Guarded by Prober.mu.
 type sweep struct {
-	due  time.Time // of the next; zero: none is planned
-	from trust.GatewayID
-	free time.Time // earliest moment of the next
+	due       time.Time // of the next; zero: none is planned
+	from      trust.GatewayID
+	notBefore time.Time // earliest moment of the next
 }
 
 const (
 	// signAfter is how long a peer must have been away for its return to mean
 	// something for others: one that flaps does not.
-	signAfter = 20 * time.Second
+	sweepAfterOutage = 20 * time.Second
 	// sweepStep is the pause between two peers of a sweep: 50 probes a second.
-	sweepStep = 20 * time.Millisecond
+	sweepGap = 20 * time.Millisecond
 	// sweepRest is the pause between two sweeps.
-	sweepRest = 5 * time.Second
+	minSweepInterval = 5 * time.Second
 )
 
 // sign plans a sweep, because a peer answered that did not for long.
-func (s *sweep) sign(peer trust.GatewayID, now time.Time) {
+func (s *sweep) schedule(peer trust.GatewayID, now time.Time) {
 	if !s.due.IsZero() {
 		return
 	}
-	s.due, s.from = now, peer
-	if s.free.After(now) {
-		s.due = s.free
+	s.due = now
+	s.from = peer
+	if s.notBefore.After(now) {
+		s.due = s.notBefore
 	}
 }
 
@@ -43,23 +44,23 @@ func (p *Prober) sweepIfDue(now time.Time) {
 	if p.sweep.due.IsZero() || p.sweep.due.After(now) {
 		return
 	}
-	var away []*peer
+	var unreachable []*peer
 	for _, pe := range p.peers {
 		if !pe.watch.alive {
-			away = append(away, pe)
+			unreachable = append(unreachable, pe)
 		}
 	}
 	at := now
-	for _, pe := range ring(away, p.sweep.from) {
-		pe.hurry(at, p.limits.budget.KickPause)
+	for _, pe := range sortedFrom(unreachable, p.sweep.from) {
+		pe.probeRepeatedly(at, p.limits.budget.KickPause)
 		p.schedule(pe, now)
-		at = at.Add(min(sweepStep, sweepMost/time.Duration(len(away))))
+		at = at.Add(min(sweepGap, maxSweepDuration/time.Duration(len(unreachable))))
 	}
-	p.sweep = sweep{free: at.Add(sweepRest)}
+	p.sweep = sweep{notBefore: at.Add(minSweepInterval)}
 }
 
 // ring sorts peers by their IDs, and returns them from an ID on and around the end.
-func ring(peers []*peer, from trust.GatewayID) []*peer {
+func sortedFrom(peers []*peer, from trust.GatewayID) []*peer {
 	slices.SortFunc(peers, func(a, b *peer) int { return a.id.Compare(b.id) })
 	first, _ := slices.BinarySearchFunc(peers, from, func(pe *peer, id trust.GatewayID) int { return pe.id.Compare(id) })
 	return slices.Concat(peers[first:], peers[:first])

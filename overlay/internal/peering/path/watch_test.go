@@ -142,7 +142,7 @@ func deaths(t *testing.T, loss float64, paths int, during time.Duration) (count 
 			}
 		}
 		missed := 1 - (1-loss)*(1-loss)
-		cycles := float64(paths) * float64(during) / float64(watchedLeast)
+		cycles := float64(paths) * float64(during) / float64(minWatchedInterval)
 		expected = cycles * math.Pow(missed, 1+burstProbes)
 	})
 	return count, expected
@@ -204,11 +204,11 @@ func TestFlappingPathDoesNotMoveRoutesEverySecond(t *testing.T) {
 		if moves := flap(2*time.Second, 3*time.Second, 5*time.Minute); moves != 1 {
 			t.Errorf("%d moves of a path that is up for 3 s at a time, want 1: away", moves)
 		}
-		pass(longestHold)
+		pass(maxHoldDown)
 		if !a.path(b).Steady {
-			t.Errorf("path %+v not steady after it answered for %v", a.path(b), longestHold)
+			t.Errorf("path %+v not steady after it answered for %v", a.path(b), maxHoldDown)
 		}
-		pass(2 * holdMemory)
+		pass(2 * flapWindow)
 		a.watches(b)
 		if moves := flap(2*time.Second, 8*time.Second, 10*time.Minute); moves > 6 {
 			t.Errorf("%d moves in ten minutes of a path that is up for 8 s at a time, want at most 6", moves)
@@ -225,7 +225,7 @@ func TestProbationIsShortAfterLongHealth(t *testing.T) {
 		n.run(a)
 		a.knows(b)
 		a.watches(b)
-		for round, want := range []time.Duration{firstHold, 2 * firstHold, firstHold} {
+		for round, want := range []time.Duration{minHoldDown, 2 * minHoldDown, minHoldDown} {
 			pass([]time.Duration{time.Minute, time.Minute, time.Hour}[round])
 			n.setDark("198.51.100.1", true)
 			pass(10 * time.Second)
@@ -283,7 +283,7 @@ func TestGatewayThatEverybodyWatchesHearsABoundedRate(t *testing.T) {
 				pass(10 * time.Second)
 				const during = 10
 				got := float64(n.arrivals("198.51.100.1", during*time.Second).probes) / during
-				all := min(float64(tt.known)/watchedLeast.Seconds(), 1/watchedShare.Seconds())
+				all := min(float64(tt.known)/minWatchedInterval.Seconds(), 1/watchedIntervalPerPeer.Seconds())
 				want := all * float64(tt.watchers) / float64(tt.known)
 				t.Logf("%d of %d watch: %.0f probes/s", tt.watchers, tt.known, got)
 				if got > 1.12*want || got < 0.9*want {

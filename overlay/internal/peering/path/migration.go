@@ -20,36 +20,36 @@ import (
 
 const (
 	// reflectorPause is the interval of probes to the reflector.
-	reflectorPause = time.Second
+	reflectorInterval = time.Second
 	// idleReflectorPause takes its place while all paths are idle, in a large mesh or without a NAT.
-	idleReflectorPause = 5 * time.Second
+	idleReflectorInterval = 5 * time.Second
 	// reflectorTurn is the number of its replies after which another peer may take over.
-	reflectorTurn = 60
+	reflectorReplies = 60
 
 	// movedStep is the pause between two peers that are notified of a move.
-	movedStep = 2 * time.Millisecond
+	migrationGap = 2 * time.Millisecond
 	// Rate limit of moves that all peers are notified of: a member that lies about the reflexive
 	// address causes one a minute.
-	movedRate  = 1.0 / 60
-	movedBurst = 5
+	migrationRate  = 1.0 / 60
+	migrationBurst = 5
 
 	// recheckPause is the least time between two rechecks of the path of a peer, because any probe may
 	// be a replay.
-	recheckPause = time.Second
+	revalidationInterval = time.Second
 )
 
 // recheck tests whether a peer is still at the address of its path. Guarded by Prober.mu.
-type recheck struct {
-	open bool      // the path is being probed
-	from via.Path  // where the probe that caused the last one came from
-	free time.Time // earliest moment of the next
+type revalidation struct {
+	running   bool      // the path is being probed
+	from      via.Path  // where the probe that caused the last one came from
+	notBefore time.Time // earliest moment of the next
 }
 
 // reflector is the peer that reports this gateway's reflexive address. Guarded by Prober.mu.
 type reflector struct {
-	peer    *peer
-	answers int
-	told    bucket // moves
+	peer       *peer
+	replies    int
+	migrations bucket // moves
 }
 
 // OnProbeFrom records the source of an authenticated probe of a peer. If that is not its path, both are
@@ -63,105 +63,115 @@ func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	defer p.mu.Unlock()
 	pe := p.peers[id]
 	if pe != nil && !from.IsDirect() {
-		p.cameAround(pe, from, time.Now())
+		p.onIndirectProbe(pe, from, time.Now())
 		return
 	}
 	if pe == nil || pe.path == nil || pe.path.alive() && pe.path.via == from {
 		return
 	}
-	if a := pe.find(from); a != nil && a.alive() && a.grade() > 0 && pe.path.alive() { // both ends keep probing it
+	if a := pe.find(from); a != nil && a.alive() && a.penalty() > 0 && pe.path.alive() { // both ends keep probing it
 		return
 	}
-	now, d := time.Now(), &pe.watch.recheck
-	direct := pe.path.alive() && !pe.path.sought() && pe.path.defect() != Blocked
-	if now.Before(d.free) || direct && d.from == from || !p.allowed(Candidate{from, Probed}) {
+	now := time.Now()
+	check := &pe.watch.revalidation
+	direct := pe.path.alive() && !pe.path.isFallback() && pe.path.defect() != Blocked
+	if now.Before(check.notBefore) || direct && check.from == from || !p.allowed(Candidate{from, Probed}) {
 		return
 	}
-	d.from, d.free = from, now.Add(recheckPause)
-	pe.challenge(from, now)
+	check.from = from
+	check.notBefore = now.Add(revalidationInterval)
+	pe.triggerCheck(from, now)
 	if a := pe.path; direct {
-		d.open = true
-		if a.waiting == nil {
+		check.running = true
+		if a.inFlight == nil {
 			a.due = earliest(a.due, now)
 		}
 	}
 	p.schedule(pe, now)
-	p.pokeIfEarlier()
+	p.wakeUpIfNeeded()
 }
 
 // challenge schedules a probe to the source address of an incoming probe.
-func (pe *peer) challenge(from via.Path, now time.Time) {
+func (pe *peer) triggerCheck(from via.Path, now time.Time) {
 	a := pe.find(from)
 	if a == nil {
-		pe.forgetProbed()
-		a = &address{peer: pe, via: from, source: Probed, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
+		pe.forgetPeerReflexive()
+		a = &address{peer: pe, via: from, source: Probed, listed: true, created: now, jitterState: binary.BigEndian.Uint64(pe.id[:8])}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {
-	case !a.proven && a.dispensable(now): // one try, and the backoff stays
-		a.due, a.owed = now, true
-	case !a.proven:
-		a.due, a.tries, a.owed = now, 0, true
-	case a.waiting == nil:
+	case !a.validated && a.mayPostpone(now): // one try, and the backoff stays
+		a.due = now
+		a.skipsQueue = true
+	case !a.validated:
+		a.due = now
+		a.tries = 0
+		a.skipsQueue = true
+	case a.inFlight == nil:
 		a.due = earliest(a.due, now)
 	}
 }
 
 // forgetProbed forgets addresses known only from an incoming probe, unless one is the path by now.
-func (pe *peer) forgetProbed() { pe.forget(func(a *address) bool { return a.source == Probed }) }
+func (pe *peer) forgetPeerReflexive() { pe.forget(func(a *address) bool { return a.source == Probed }) }
 
 // endRecheck ends a recheck because the path answered. An attacker at the other address could forward
 // everything with low latency; it gets no chance to become the path.
-func (pe *peer) endRecheck(at *attempt) {
-	if at.at == pe.path && pe.watch.recheck.open {
-		pe.watch.recheck.open = false
-		pe.forgetProbed()
+func (pe *peer) endRevalidation(probe *pendingProbe) {
+	if probe.to == pe.path && pe.watch.revalidation.running {
+		pe.watch.revalidation.running = false
+		pe.forgetPeerReflexive()
 	}
 }
 
 // probeReflector advances the next probe of a path if its peer is the reflector. A peer that answers
 // on its path becomes the reflector when there is none, or if it would be probed more often.
-func (p *Prober) probeReflector(at *attempt) {
-	l, pe := &p.reflector, at.peer
-	if at.at != pe.path || at.at.waiting != nil || at.at.sought() {
+func (p *Prober) probeReflector(probe *pendingProbe) {
+	r := &p.reflector
+	pe := probe.peer
+	if probe.to != pe.path || probe.to.inFlight != nil || probe.to.isFallback() {
 		return
 	}
-	pause := pe.asReflector(at.sent)
-	if l.peer == nil || l.peer.removed || !l.peer.watch.alive {
-		l.peer, l.answers = pe, 0
-	} else if other := l.peer.asReflector(at.sent); l.peer != pe && (pause < other || pause == other && l.answers >= reflectorTurn) {
-		l.peer, l.answers = pe, 0
+	pause := pe.intervalAsReflector(probe.sent)
+	if r.peer == nil || r.peer.removed || !r.peer.watch.alive {
+		r.peer = pe
+		r.replies = 0
+	} else if other := r.peer.intervalAsReflector(probe.sent); r.peer != pe && (pause < other || pause == other && r.replies >= reflectorReplies) {
+		r.peer = pe
+		r.replies = 0
 	}
-	if l.peer == pe {
-		l.answers++
-		at.at.due = earliest(at.at.due, at.sent.Add(pause))
+	if r.peer == pe {
+		r.replies++
+		probe.to.due = earliest(probe.to.due, probe.sent.Add(pause))
 	}
 }
 
 // asReflector is the interval of probes to a peer that has a path, if it is the reflector.
-func (pe *peer) asReflector(now time.Time) time.Duration {
-	switch p := pe.prober; {
+func (pe *peer) intervalAsReflector(now time.Time) time.Duration {
+	p := pe.prober
+	switch {
 	case pe.meteredIdle(now):
-		return pathMost
-	case now.Sub(p.used) >= busyFor && (p.large() || pe.path.noNAT):
-		return idleReflectorPause
+		return maxPathInterval
+	case now.Sub(p.lastUsed) >= busyFor && (p.large() || pe.path.noNAT):
+		return idleReflectorInterval
 	}
-	return reflectorPause
+	return reflectorInterval
 }
 
 // sawUs records the reflexive address that a peer reported, and notifies all peers when it has
 // changed.
-func (p *Prober) sawUs(at *attempt, observed netip.AddrPort, now time.Time) {
-	before := at.at.observed
+func (p *Prober) recordReflexive(probe *pendingProbe, observed netip.AddrPort, now time.Time) {
+	before := probe.to.reflexive
 	if !observed.IsValid() || observed == before {
 		return
 	}
-	at.at.observed, at.at.noNAT = observed, p.cfg.Untranslated != nil && p.cfg.Untranslated(observed)
-	p.event(func() { call(p.cfg.OnObserved, at.peer.id, observed) })
-	if !before.IsValid() || p.reflector.told.wait(now, movedRate, movedBurst) > 0 {
+	probe.to.reflexive = observed
+	probe.to.noNAT = p.cfg.Untranslated != nil && p.cfg.Untranslated(observed)
+	p.queueEvent(func() { callIfSet(p.cfg.OnObserved, probe.peer.id, observed) })
+	if !before.IsValid() || p.reflector.migrations.wait(now, migrationRate, migrationBurst) > 0 {
 		return
 	}
-	p.reflector.told.take()
+	p.reflector.migrations.take()
 	p.notifyAll(now)
 }
 
@@ -170,7 +180,7 @@ func (p *Prober) sawUs(at *attempt, observed netip.AddrPort, now time.Time) {
 func (p *Prober) notifyAll(now time.Time) {
 	var paths []*address
 	for _, pe := range p.peers {
-		if a := pe.path; a != nil && a.alive() && a.waiting == nil {
+		if a := pe.path; a != nil && a.alive() && a.inFlight == nil {
 			paths = append(paths, a)
 		}
 	}
@@ -181,7 +191,7 @@ func (p *Prober) notifyAll(now time.Time) {
 	for _, a := range paths {
 		a.due = earliest(a.due, at)
 		p.schedule(a.peer, now)
-		at = at.Add(movedStep)
+		at = at.Add(migrationGap)
 	}
 }
 
@@ -192,9 +202,9 @@ func (p *Prober) ProbeUnreachable(id trust.GatewayID) {
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil && !pe.watch.alive {
 		now := time.Now()
-		pe.hurry(now, p.limits.budget.KickPause)
+		pe.probeRepeatedly(now, p.limits.budget.KickPause)
 		p.schedule(pe, now)
-		p.pokeIfEarlier()
+		p.wakeUpIfNeeded()
 	}
 }
 
@@ -203,12 +213,13 @@ func (p *Prober) ProbeUnreachable(id trust.GatewayID) {
 func (p *Prober) Revalidate(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if pe := p.peers[id]; pe != nil && pe.path != nil && pe.path.alive() && pe.path.burst == 0 {
+	if pe := p.peers[id]; pe != nil && pe.path != nil && pe.path.alive() && pe.path.burstLeft == 0 {
 		now := time.Now()
-		pe.watch.recheck.open = true
-		pe.path.waiting, pe.path.due = nil, now
+		pe.watch.revalidation.running = true
+		pe.path.inFlight = nil
+		pe.path.due = now
 		p.schedule(pe, now)
-		p.pokeIfEarlier()
+		p.wakeUpIfNeeded()
 	}
 }
 
@@ -220,11 +231,13 @@ func (p *Prober) Moved() {
 	now := time.Now()
 	for _, pe := range p.peers {
 		if a := pe.path; a != nil && a.alive() {
-			pe.watch.recheck.open = true
-			a.waiting, a.burst, a.suspect = nil, 0, time.Time{} // what is missing was sent from the old place
+			pe.watch.revalidation.running = true
+			a.inFlight = nil
+			a.burstLeft = 0
+			a.suspectSince = time.Time{} // what is missing was sent from the old place
 		}
 	}
 	p.notifyAll(now)
 	p.sweep = sweep{due: now}
-	p.poke()
+	p.wakeUp()
 }

@@ -14,26 +14,26 @@ const stuckAfter = 10 * time.Second
 // the budget of any address that is not validated.
 func (pe *peer) probeAroundStuckFlow(now time.Time) {
 	p := pe.prober
-	if p.cfg.SecondPort == nil || pe.direct() && pe.path.kind() <= kindSecondPort || pe.sleeps(now) {
+	if p.cfg.SecondPort == nil || pe.direct() && pe.path.kind() <= kindSecondPort || pe.idleInLargeMesh(now) {
 		return
 	}
 	var latest *address
 	for _, a := range pe.addresses {
 		switch {
-		case a.kind() != kindDirect || !a.proven && !a.known():
+		case a.kind() != kindDirect || !a.validated && !a.fromPreviousRun():
 		case a.alive():
 			return
-		case latest == nil || a.last.After(latest.last):
+		case latest == nil || a.lastReply.After(latest.lastReply):
 			latest = a
 		}
 	}
-	if latest == nil || now.Sub(latest.last) < stuckAfter || now.Sub(latest.born) < stuckAfter ||
+	if latest == nil || now.Sub(latest.lastReply) < stuckAfter || now.Sub(latest.created) < stuckAfter ||
 		!p.allowed(Candidate{Via: latest.via, Source: latest.source}) {
 		return
 	}
 	second := p.cfg.SecondPort(pe.id, latest.via.Addr())
 	if second.IsValid() && pe.find(second) == nil {
 		pe.forget(func(a *address) bool { return a.kind() == kindSecondPort }) // to an earlier address
-		pe.probeVia(second, nil, pe.seeks.done, now)
+		pe.probeVia(second, nil, pe.relaySearch.attempts, now)
 	}
 }

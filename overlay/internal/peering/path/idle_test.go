@@ -30,7 +30,7 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 			asked := func(during time.Duration, each func()) (times int64) {
 				for last, end := a.path(b).Proven, time.Now().Add(during); time.Now().Before(end); pass(time.Second) {
 					a.prober.mu.Lock()
-					a.prober.reflector.peer, a.prober.reflector.answers = a.prober.peers[lookout.id], 0 // or b would have its turn
+					a.prober.reflector.peer, a.prober.reflector.replies = a.prober.peers[lookout.id], 0 // or b would have its turn
 					a.prober.mu.Unlock()
 					each()
 					if at := a.path(b).Proven; at != last {
@@ -41,15 +41,15 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 			}
 			asked(time.Minute, func() {})
 			kept.Store(0)
-			idle := asked(40*pathMost, func() {})
+			idle := asked(40*maxPathInterval, func() {})
 			if may && idle > 3 || !may && kept.Load() > 0 || idle+kept.Load() < 39 {
 				t.Errorf("may rest: %v; in 40 pauses it was asked %d times, and kept open %d times", may, idle, kept.Load())
 			}
 			a.prober.Used(b.id)
-			if pass(time.Second); time.Since(a.path(b).Proven) > pathMost+time.Second {
+			if pass(time.Second); time.Since(a.path(b).Proven) > maxPathInterval+time.Second {
 				t.Error("the first packet did not have it asked")
 			}
-			if busy := asked(10*pathMost, func() { a.prober.Used(b.id) }); busy < 9 {
+			if busy := asked(10*maxPathInterval, func() { a.prober.Used(b.id) }); busy < 9 {
 				t.Errorf("in use it was asked %d times in 10 pauses", busy)
 			}
 		})
@@ -109,7 +109,7 @@ func TestLookoutIsRelieved(t *testing.T) {
 		acquaint(hosts)
 		served, p := make(map[*peer]bool), hosts[0].prober
 		for range 3 {
-			pass(reflectorTurn * reflectorPause / 2)
+			pass(reflectorReplies * reflectorInterval / 2)
 			p.mu.Lock()
 			served[p.reflector.peer] = true
 			p.mu.Unlock()
@@ -132,8 +132,8 @@ func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
 			for _, i := range []int{1, 2, 4, 5, 6, 7} {
 				a.knows(n.add(i, Config{}, fmt.Sprintf("192.0.2.%d:51820", i)))
 			}
-			pass(time.Minute + reflectorPause/2) // no other probe is under way then
-			asked := func() (numbers []int) {    // because of a suspicion about 2
+			pass(time.Minute + reflectorInterval/2) // no other probe is under way then
+			asked := func() (numbers []int) {       // because of a suspicion about 2
 				at := time.Now()
 				a.prober.OnSuspicion(gatewayID(2))
 				synctest.Wait()
@@ -150,7 +150,7 @@ func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
 			for _, step := range []struct {
 				after time.Duration
 				want  []int
-			}{{0, want}, {rollCallPause - time.Second, []int{2}}, {time.Second, want}} {
+			}{{0, want}, {neighbourProbeInterval - time.Second, []int{2}}, {time.Second, want}} {
 				pass(step.after)
 				if got := asked(); !slices.Equal(got, step.want) {
 					t.Errorf("%d strangers, %v later: asked %v, want %v", strangers, step.after, got, step.want)

@@ -12,20 +12,20 @@ const (
 	// Large is the number of peers above which a mesh is large.
 	Large = 48
 	// sweepMost is how long a sweep may take.
-	sweepMost = 3 * time.Second
+	maxSweepDuration = 3 * time.Second
 )
 
 func (p *Prober) large() bool { return p.gateways() > Large }
 
 // sleeps reports whether the path of a peer is idle and unwatched in a large mesh.
-func (pe *peer) sleeps(now time.Time) bool {
-	return pe.prober.large() && pe.mayRest && !pe.relayed && !pe.watch.on && !pe.busy(now)
+func (pe *peer) idleInLargeMesh(now time.Time) bool {
+	return pe.prober.large() && pe.mayIdle && !pe.usedAsRelay && !pe.watch.requested && !pe.busy(now)
 }
 
 // seekPatience is how long a new peer may be silent before relays are tried. It answers once it
 // knows us, which takes the longer the more it has to learn.
-func (p *Prober) seekPatience() time.Duration {
-	return seekAfter * time.Duration(max(1, p.gateways()/(4*Large)))
+func (p *Prober) relaySearchDelay() time.Duration {
+	return relaySearchAfter * time.Duration(max(1, p.gateways()/(4*Large)))
 }
 
 // WatchWhileBusy names the peers that are watched while their paths carry packets: all of them, each time.
@@ -33,23 +33,24 @@ func (p *Prober) WatchWhileBusy(peers []trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	for _, pe := range p.guarded {
-		pe.guarded = false
+	for _, pe := range p.watchedWhileBusy {
+		pe.watchWhileBusy = false
 	}
-	p.guarded = p.guarded[:0]
+	p.watchedWhileBusy = p.watchedWhileBusy[:0]
 	for _, id := range peers {
 		pe := p.peers[id]
 		if pe == nil {
 			continue
 		}
-		pe.guarded, p.guarded = true, append(p.guarded, pe)
-		if !pe.watch.needed && pe.busy(now) {
-			pe.choose(now)
+		pe.watchWhileBusy = true
+		p.watchedWhileBusy = append(p.watchedWhileBusy, pe)
+		if !pe.watch.busyWithBackup && pe.busy(now) {
+			pe.updatePath(now)
 			p.publish(pe)
 			p.schedule(pe, now)
 		}
 	}
-	p.pokeIfEarlier()
+	p.wakeUpIfNeeded()
 }
 
 // OnStandbyReport takes a standby's report that the active gateway of its site is down. An idle path stops
@@ -59,19 +60,21 @@ func (p *Prober) OnStandbyReport(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
-	if pe == nil || !pe.guarded || !pe.watch.steady {
+	if pe == nil || !pe.watchWhileBusy || !pe.watch.steady {
 		return
 	}
-	now, a := time.Now(), pe.path
-	if !pe.busy(now) || !a.suspect.IsZero() {
-		pe.watch.steady, pe.watch.until = false, now.Add(firstHold)
+	now := time.Now()
+	a := pe.path
+	if !pe.busy(now) || !a.suspectSince.IsZero() {
+		pe.watch.steady = false
+		pe.watch.holdDownUntil = now.Add(minHoldDown)
 	}
-	if a.waiting == nil {
+	if a.inFlight == nil {
 		a.due = earliest(a.due, now)
 	}
 	p.publish(pe)
 	p.schedule(pe, now)
-	p.pokeIfEarlier()
+	p.wakeUpIfNeeded()
 }
 
 // gateways is the number of peers that are not leaves. All gateways have about the same, and so probe at the same rate.

@@ -49,7 +49,7 @@ func TestFalseAccusationCostsNoPathThatIsInUse(t *testing.T) {
 		if p := a.path(b); p.Steady || !p.Alive {
 			t.Errorf("idle: %+v", p)
 		}
-		until(t, firstHold+time.Second, "the end of the probation", func() bool { return a.path(b).Steady })
+		until(t, minHoldDown+time.Second, "the end of the probation", func() bool { return a.path(b).Steady })
 		a.prober.Used(b.id)
 		for range 100 {
 			a.prober.OnStandbyReport(b.id)
@@ -76,13 +76,13 @@ func TestPathThatDiesRightAfterASweepIsAskedAgain(t *testing.T) {
 	inLargeMesh(t, func(t *testing.T, n *network, a, b *host) {
 		n.setDark("192.0.2.2", true)
 		a.prober.ProbeCurrent(b.id)
-		pass(missAfter + burstProbes*burstGap + missAfter/4) // its last probe is lost, and not missed yet
+		pass(minReplyTimeout + burstProbes*burstGap + minReplyTimeout/4) // its last probe is lost, and not missed yet
 		n.setDark("192.0.2.2", false)
 		a.prober.mu.Lock()
-		a.prober.sweep.sign(trust.GatewayID{}, time.Now())
+		a.prober.sweep.schedule(trust.GatewayID{}, time.Now())
 		a.prober.mu.Unlock()
-		a.prober.poke()
+		a.prober.wakeUp()
 		until(t, time.Second, "its death", func() bool { return a.path(b).IdleDown })
-		until(t, 2*recallPause, "its return", func() bool { return a.path(b).Alive })
+		until(t, 2*repeatInterval, "its return", func() bool { return a.path(b).Alive })
 	})
 }
