@@ -7,46 +7,48 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// A firewall may drop WireGuard packets and pass probes. Package health notices that from the counters
-// of the device, and calls Suspect and then Block.
+// A firewall may drop WireGuard packets and pass probes. Package health notices the drops in the counters of the
+// device, and calls Suspect and then Block.
 //
-// A suspect path is tested with framed probes, which have the header and length of a WireGuard
-// handshake initiation or transport message. If they are lost while plain probes are answered, the path
-// is blocked, within seconds. The same test keeps traffic off the other UDP paths that the filter
-// covers, and shows when the filter is gone without risking any traffic.
+// Suspect tests the path with framed probes, which have the header and length of a WireGuard handshake initiation
+// or transport message. If framed probes are lost while plain probes are answered, the path is marked as blocked
+// within seconds. The same test keeps traffic off the other UDP paths that the filter covers, and shows when the
+// filter is gone without risking any traffic.
 
 const (
 	// testReplies is how many plain probes are answered before a test fails. At 25 % loss in each
 	// direction, eight framed probes in a row are lost by chance once in 700 tests.
 	testReplies = 9
-	// retestPause is the least pause between tests of a blocked path.
+	// retestInterval is the minimum interval between two tests of a blocked path.
 	retestInterval = 4 * time.Second
 
-	// testedHold is the hold-down of a path that failed the test, and untestedHold that of one which only
-	// traffic shows to be blocked: trying it again may interrupt traffic.
+	// testedHoldDown is the hold-down of a path that failed the test. untestedHoldDown applies if only lost traffic
+	// shows that the path is blocked, and is longer because trying that path again may interrupt traffic.
 	testedHoldDown   = 15 * time.Second
 	untestedHoldDown = 2 * time.Minute
-	// unblockAfter is how long both ends take to leave a blocked path. Packets that arrive before may
-	// have taken another one.
+	// unblockAfter is how long both ends take to leave a blocked path. Packets that arrive earlier may have taken
+	// another path.
 	unblockAfter = 10 * time.Second
 )
 
-// framedTest is the test of one address with framed probes. Guarded by Prober.mu.
+// framedTest is the test of one address with framed probes. Prober.mu guards all fields.
 type framedTest struct {
-	running                     bool // the address is not blocked, and the test is undecided
-	failed                      bool
-	handshakePassed, dataPassed bool // such a probe was answered
-	plainReplies                int  // to plain probes
-	lastSent                    time.Time
+	running         bool // the address is not blocked, and the test is undecided
+	failed          bool
+	handshakePassed bool // a framedHandshake probe was answered
+	dataPassed      bool // a framedData probe was answered
+	plainReplies    int  // replies to plain probes during the test
+	lastSent        time.Time
 }
 
-// testable reports whether framed probes can be sent to an address. On other paths a filter does not
-// see WireGuard's header.
+// testable reports whether framed probes can be sent to an address. Relayed and TLS paths are not tested, because a
+// filter does not see WireGuard's header on those paths.
 func (a *address) testable() bool {
 	return a.kind() <= kindSecondPort && a.peer.traits.ReportsDefects && a.peer.prober.cfg.SendFramed != nil
 }
 
-// Suspect probes the path of a peer from which WireGuard packets are overdue, and tests it.
+// Suspect tests the path of a peer with framed probes. Call Suspect when WireGuard packets from the peer are
+// overdue.
 func (p *Prober) Suspect(id trust.GatewayID) {
 	p.withLivePath(id, func(a *address, now time.Time) {
 		a.beginTest(now)
@@ -54,8 +56,8 @@ func (p *Prober) Suspect(id trust.GatewayID) {
 	})
 }
 
-// Block reports that WireGuard packets do not pass on the path of a peer. It extends the hold-down of
-// a path that is blocked already.
+// Block reports that WireGuard packets do not pass on the path of a peer. If the path is already blocked, Block
+// extends the hold-down.
 func (p *Prober) Block(id trust.GatewayID) {
 	p.withLivePath(id, func(a *address, now time.Time) {
 		if a.localDefect == Blocked {
@@ -76,7 +78,7 @@ func (p *Prober) Unblock(id trust.GatewayID) {
 	})
 }
 
-// withLivePath calls f with the path of a peer if that answers, and acts on what f has changed.
+// withLivePath calls f with the selected path of a peer if the path is alive, and then selects the path again.
 func (p *Prober) withLivePath(id trust.GatewayID, f func(*address, time.Time)) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -102,7 +104,8 @@ func (a *address) block(holdDown time.Duration, now time.Time) {
 	a.peer.onBlocked(a, now)
 }
 
-// foundBlocked looks for alternatives to an address that either end has found blocked.
+// onBlocked is called when either end has found an address blocked. If that address is the selected path, onBlocked
+// looks for alternatives.
 func (pe *peer) onBlocked(blocked *address, now time.Time) {
 	if blocked != pe.path {
 		return
@@ -116,12 +119,12 @@ func (pe *peer) onBlocked(blocked *address, now time.Time) {
 	pe.probeAroundFilter(0, now)
 }
 
-// filtered reports whether a path to the peer is blocked.
+// hasBlockedPath reports whether any live address of the peer is blocked.
 func (pe *peer) hasBlockedPath() bool {
 	return slices.ContainsFunc(pe.addresses, func(a *address) bool { return a.defect() == Blocked && a.alive() })
 }
 
-// probeAroundFilter probes a peer whose path is blocked from a second source port, and over TLS.
+// probeAroundFilter tries a second source port and TLS if the selected path is blocked.
 func (pe *peer) probeAroundFilter(failedSearches int, now time.Time) {
 	a := pe.path
 	p := pe.prober
@@ -138,14 +141,15 @@ func (pe *peer) probeAroundFilter(failedSearches int, now time.Time) {
 	}
 }
 
-// framedProbes returns those that accompany a plain probe to an address.
+// framedProbes returns the framed probes that accompany a plain probe to the address.
 func (a *address) framedProbes(now time.Time) []*pendingProbe {
 	t := &a.test
 	if a.dead {
 		return nil
 	}
 	if !t.running {
-		if a.localDefect != Blocked || !a.testable() || now.Before(a.holdDownUntil) || now.Sub(t.lastSent) < retestInterval {
+		tooEarly := now.Before(a.holdDownUntil) || now.Sub(t.lastSent) < retestInterval
+		if a.localDefect != Blocked || !a.testable() || tooEarly {
 			return nil
 		}
 		t.handshakePassed = false
@@ -158,7 +162,7 @@ func (a *address) framedProbes(now time.Time) []*pendingProbe {
 	}
 }
 
-// framedAnswered notes the reply to a framed probe.
+// onFramedReply records the reply to a framed probe. The test passes when both kinds of framed probe are answered.
 func (a *address) onFramedReply(probe *pendingProbe, now time.Time) {
 	t := &a.test
 	t.handshakePassed = t.handshakePassed || probe.purpose == framedHandshake
@@ -173,7 +177,8 @@ func (a *address) onFramedReply(probe *pendingProbe, now time.Time) {
 	}
 }
 
-// plainAnswered notes the reply to a plain probe.
+// onPlainReply records the reply to a plain probe. A running test fails after testReplies such replies. A blocked
+// address that cannot be tested is unblocked after its hold-down.
 func (a *address) onPlainReply(now time.Time) {
 	t := &a.test
 	switch {

@@ -9,17 +9,17 @@ import (
 // Source says how an address became a candidate. A lower value is probed first.
 type Source uint8
 
-// Where candidates come from.
+// These are the sources of candidates.
 const (
-	Proven     Source = iota // validated in this run or the previous one
-	Configured               // by the operator, a ticket or a stored seed
-	Observed                 // the peer sent to this or another gateway from there
-	Record                   // the peer's signed record names it
-	Local                    // seen on a network that we share
-	Probed                   // a probe of the peer came from there, which may be a replay
+	Proven     Source = iota // validated in this run or the previous run
+	Configured               // given by the operator, a ticket or a stored seed
+	Observed                 // the source address of the peer, as this or another gateway saw it
+	Record                   // listed in the peer's signed record
+	Local                    // seen on a network that both gateways share
+	Probed                   // peer-reflexive: the source address of a probe, which may be a replay
 	Relayed                  // a path through another gateway, see relay.go
 	OverTLS                  // a path over TLS, see relay.go
-	SecondPort               // a path from another source port, see blocked.go and stuck.go
+	SecondPort               // a path from another source port, see blocked.go and stuckflow.go
 )
 
 // String returns the name of the source.
@@ -58,7 +58,7 @@ func (c Candidate) probeable(loopback bool) bool {
 	a := c.Via.Addr().Addr()
 	switch {
 	case c.Via.IsRelayed():
-		return c.Source == Relayed // only this package may name relayed paths
+		return c.Source == Relayed // Only this package creates relayed candidates.
 	case c.Via.IsTLS():
 		return c.Source == OverTLS
 	case c.Via.IsSecondPort():
@@ -70,7 +70,7 @@ func (c Candidate) probeable(loopback bool) bool {
 	case a.IsLoopback():
 		return loopback || c.Source == Configured
 	case a.Is6() && a.IsLinkLocalUnicast():
-		return false // needs a zone, which neither records nor sockets carry
+		return false // The address needs a zone, which neither records nor sockets carry.
 	}
 	return true
 }

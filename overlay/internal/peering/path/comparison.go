@@ -8,12 +8,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// A path that carries traffic and loses probes, or that a relay might beat by far, is compared with its
-// alternatives: all are sent the same number of probes at the same moments. What affects all of them
-// alike, such as a congested uplink at either end or WAN emulation, therefore moves nothing.
+// A path that carries traffic is compared with its alternatives if the path loses probes, or if a relay might be
+// much faster. All paths get the same number of probes at the same times. A cause that affects all paths alike,
+// such as a congested uplink at either end or WAN emulation, therefore does not change the selection.
 //
-// Bit errors cost long packets more often than short probes. The probes that confirm the path MTU show that,
-// and the comparison then uses long probes.
+// Bit errors destroy long packets more often than short probes. If the probes that confirm the path MTU show such
+// loss, the comparison uses long probes.
 
 const (
 	// activeFor is how long after Prober.Active a path is probed activeFactor times as often.
@@ -30,19 +30,22 @@ const (
 	// longProbeSize fits into IPv6's minimum MTU, also through a relay.
 	longProbeSize = 1024
 
-	// lossTrigger is the smoothed round-trip loss that starts a comparison: two recent probes.
+	// lossTrigger is the smoothed round-trip loss that starts a comparison. Two recently lost probes reach this
+	// value.
 	lossTrigger = 0.1
-	// lossSigmas is by how many standard deviations a lossy path has lost more probes than another one: at
-	// least 9 of 80. It is good again when it has lost at most lossSlack more.
+	// lossSigmas is the number of standard deviations by which a lossy path has lost more probes than another path,
+	// which takes at least 9 of 80 probes. The path is good again when it loses at most lossSlack more probes than
+	// any other path.
 	lossSigmas = 3
 	lossSlack  = 2
 
-	// A slow path has twice the RTT of another one, and slowMargin more. It is good again below one and a
-	// half times, and half the margin.
+	// slowMargin defines a slow path, whose RTT is at least twice the RTT of another path plus slowMargin. The path
+	// is good again below 1.5 times the other RTT plus half the margin.
 	slowMargin = 50 * time.Millisecond
 
-	// comparisonPause is the least pause between comparisons, and the first hold-down of their result. While
-	// nothing changes the pause grows, up to lossPause, or latencyPause if there is no loss.
+	// minComparisonInterval is the minimum interval between comparisons, and the first hold-down of a defect that a
+	// comparison finds. While nothing changes, the interval grows up to lossComparisonInterval, or up to
+	// latencyComparisonInterval if there is no loss.
 	minComparisonInterval     = 30 * time.Second
 	lossComparisonInterval    = 5 * time.Minute
 	latencyComparisonInterval = 30 * time.Minute
@@ -50,30 +53,30 @@ const (
 	idleDefectFor = 10 * time.Minute
 )
 
-// comparison is the state of the comparisons of one peer. Guarded by Prober.mu.
+// comparison is the state of the comparisons of one peer. Prober.mu guards all fields.
 type comparison struct {
 	running   bool
-	due       time.Time // of the next step, or of the next comparison; zero: none is planned
-	round     int
-	probeSize int // of its probes
+	due       time.Time // time of the next step or the next comparison; zero if nothing is scheduled
+	round     int       // probes sent to each address so far
+	probeSize int       // in bytes
 	series    []probeSeries
 
-	ended     time.Time // the last one, and what the path in use had then
-	loss      float64
-	longLoss  float64
-	rtt       time.Duration
-	notBefore time.Time // none begins before
+	ended     time.Time     // when the last comparison ended
+	loss      float64       // loss of the selected path at that time
+	longLoss  float64       // loss of long probes on the selected path at that time
+	rtt       time.Duration // RTT of the selected path at that time
+	notBefore time.Time     // earliest time at which traffic starts another comparison
 }
 
-// tally has the probes of a comparison to one address.
+// probeSeries records which probes of a comparison one address has answered.
 type probeSeries struct {
 	to       *address
 	answered [comparisonProbes]bool
-	lost     int // set by count
+	lost     int // set by countLost
 }
 
-// count sets lost, and reports whether one outage explains the loss. Failure detection deals with outages, and
-// the path is to be used again as soon as it answers.
+// countLost sets lost, and reports whether a single outage explains the loss. An outage is no defect: failure
+// detection handles outages, and the path should be used again as soon as it answers.
 func (t *probeSeries) countLost() (outage bool) {
 	run := 0
 	longest := 0
@@ -82,11 +85,12 @@ func (t *probeSeries) countLost() (outage bool) {
 			run = 0
 			continue
 		}
-		t.lost = t.lost + 1
-		run = run + 1
+		t.lost++
+		run++
 		longest = max(longest, run)
 	}
-	return longest > burstProbes && t.lost-longest < lossSigmas*lossSigmas
+	lostOutsideRun := t.lost - longest
+	return longest > burstProbes && lostOutsideRun < lossSigmas*lossSigmas
 }
 
 // Active reports that hosts exchange rate bytes a second with a peer. Handshakes and keepalives do not
@@ -110,9 +114,13 @@ func (p *Prober) Active(id trust.GatewayID, rate float64) {
 	})
 }
 
+// isActive reports whether hosts have recently exchanged traffic with the peer.
 func (pe *peer) isActive(now time.Time) bool { return now.Sub(pe.lastActive) < activeFor }
+
+// isLoaded reports whether the recent traffic was high enough to cause queueing delay.
 func (pe *peer) isLoaded(now time.Time) bool { return now.Sub(pe.lastLoaded) < activeFor }
 
+// worthComparing reports whether the selected path seems lossy or slow, and an alternative might be better.
 func (pe *peer) worthComparing(now time.Time) bool {
 	c := &pe.comparison
 	a := pe.path
@@ -124,23 +132,28 @@ func (pe *peer) worthComparing(now time.Time) bool {
 	if pe.isLoaded(now) {
 		rtt = a.minRTT
 	}
-	lossy := a.loss >= c.loss+lossTrigger || a.loss >= lossTrigger && since >= lossComparisonInterval ||
-		a.losesLong() && (a.longLoss >= c.longLoss+lossTrigger || since >= lossComparisonInterval)
-	slow := a.relay == nil && rtt > slowMargin && (2*rtt > 3*c.rtt || since >= latencyComparisonInterval)
+	lossResultOld := since >= lossComparisonInterval
+	shortLossy := a.loss >= c.loss+lossTrigger || a.loss >= lossTrigger && lossResultOld
+	longLossy := a.losesLong() && (a.longLoss >= c.longLoss+lossTrigger || lossResultOld)
+	lossy := shortLossy || longLossy
+	rttRose := 2*rtt > 3*c.rtt
+	slow := a.relay == nil && rtt > slowMargin && (rttRose || since >= latencyComparisonInterval)
 	if !lossy && !slow {
 		return false
 	}
 	relays := slices.DeleteFunc(pe.prober.relaysTo(pe), func(r *peer) bool { return r.traits.Metered })
 	if lossy {
-		return len(relays) > 0 || slices.ContainsFunc(pe.addresses, func(b *address) bool { return b != a && b.alive() })
+		hasBackup := slices.ContainsFunc(pe.addresses, func(b *address) bool { return b != a && b.alive() })
+		return len(relays) > 0 || hasBackup
 	}
 	return len(relays) > 0 && rtt >= 2*relays[0].leg().minRTT+slowMargin
 }
 
-// losesLong reports whether an address loses more long probes than short ones.
+// losesLong reports whether an address loses more long probes than short probes.
 func (a *address) losesLong() bool { return a.longLoss >= a.loss+lossTrigger }
 
-// comparisonSize is long if the path in use loses long probes, or if another one is avoided for that.
+// comparisonSize returns the probe size for a comparison. The probes are long if the selected path loses long
+// probes, or if another path is avoided for that reason.
 func (pe *peer) comparisonSize() (size int) {
 	size = probeSize
 	for _, a := range pe.addresses {
@@ -191,17 +204,25 @@ func (pe *peer) comparisonStep(now time.Time) (probes []*pendingProbe) {
 	}
 	for i := range c.series {
 		t := &c.series[i]
-		probes = append(probes, &pendingProbe{peer: pe, to: t.to, size: c.probeSize, purpose: comparisonProbe, answered: &t.answered[c.round-1]})
+		probes = append(probes, &pendingProbe{
+			peer:     pe,
+			to:       t.to,
+			size:     c.probeSize,
+			purpose:  comparisonProbe,
+			answered: &t.answered[c.round-1],
+		})
 	}
 	return probes
 }
 
-// comparable returns the addresses to compare: all UDP paths that answered recently, and the best relayed
-// ones. TCP would hide the loss of a path over TLS.
+// newProbeSeries returns an empty series for each address to compare: all UDP paths that answered recently, and the
+// best relayed paths. TLS paths are left out, because TCP hides their loss.
 func (pe *peer) newProbeSeries(now time.Time) (out []probeSeries) {
 	relayed := 0
 	for _, a := range slices.SortedStableFunc(slices.Values(pe.addresses), (*address).compare) {
-		if !a.validated || a.dead && now.Sub(a.lastReply) > minComparisonInterval || a.via.IsTLS() || a.defect() == Blocked || a.throughMetered() && a != pe.path {
+		silent := !a.validated || a.dead && now.Sub(a.lastReply) > minComparisonInterval
+		meteredBackup := a.throughMetered() && a != pe.path
+		if silent || a.via.IsTLS() || a.defect() == Blocked || meteredBackup {
 			continue
 		}
 		if a.relay != nil && a != pe.path && a.localDefect == NoDefect {
@@ -211,18 +232,21 @@ func (pe *peer) newProbeSeries(now time.Time) (out []probeSeries) {
 			}
 		}
 		if !pe.isLoaded(now) {
-			a.minRTT = 0 // the route may have become longer
+			a.minRTT = 0 // The underlay route may have become longer.
 		}
 		out = append(out, probeSeries{to: a})
 	}
 	return out
 }
 
+// concludeComparison sets and clears defects according to the results, and selects the path again. While a path is
+// slow or lossy, another comparison is scheduled.
 func (pe *peer) concludeComparison(now time.Time) {
 	c := &pe.comparison
 	var series []probeSeries
 	for _, t := range c.series {
-		if outage := t.countLost(); !outage && !t.to.removed && t.to.localDefect != Blocked {
+		outage := t.countLost()
+		if !outage && !t.to.removed && t.to.localDefect != Blocked {
 			series = append(series, t)
 		}
 	}
@@ -268,7 +292,7 @@ func (pe *peer) concludeComparison(now time.Time) {
 	}
 }
 
-// judge returns the defect that a comparison shows, and whether the path is nearly as good as any other.
+// evaluate returns the defect that a comparison shows, and whether the path is nearly as good as every other path.
 func (t probeSeries) evaluate(all []probeSeries) (found Defect, good bool) {
 	good = true
 	for _, other := range all {
@@ -287,18 +311,20 @@ func (t probeSeries) evaluate(all []probeSeries) (found Defect, good bool) {
 	return found, good
 }
 
-// muchLossier reports whether t has lost at least twice as many probes, and more than chance explains.
+// muchLossier reports whether t has lost more than twice as many probes as other, and more than chance explains.
 func (t probeSeries) muchLossier(other probeSeries) bool {
 	more := t.lost - other.lost
 	return more > other.lost && more*more >= lossSigmas*lossSigmas*(t.lost+other.lost)
 }
 
-// lossFollowsTraffic reports whether the path in use is much lossier than one that was left for its loss.
-// Then the traffic causes the loss, at a bottleneck that queues each flow separately.
+// lossFollowsTraffic reports whether the selected path is much lossier than a path that is avoided for its loss. In
+// that case the traffic itself causes the loss, at a bottleneck that queues each flow separately.
 func lossFollowsTraffic(all []probeSeries) bool {
 	for _, t := range all {
 		if t.to == t.to.peer.path && t.to.defect() == NoDefect {
-			return slices.ContainsFunc(all, func(left probeSeries) bool { return left.to.defect() == Lossy && t.muchLossier(left) })
+			return slices.ContainsFunc(all, func(avoided probeSeries) bool {
+				return avoided.to.defect() == Lossy && t.muchLossier(avoided)
+			})
 		}
 	}
 	return false

@@ -7,9 +7,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// Defect is what is wrong with a path that answers probes. A path with a defect is used only if there
-// is none without. Each gateway reports the defects that it found in its probe replies, so that both
-// ends leave a path and return to it together. The values are those of docs/dev/protocol.md, section 3.
+// Defect is a problem of a path that answers probes. Path selection avoids a path with a defect if a better path
+// exists. Each gateway reports the defects that it has found in its probe replies, so that both ends leave a path
+// and return to the path together. docs/dev/protocol.md, section 3, defines the values.
 type Defect uint8
 
 // The defects, in ascending severity.
@@ -20,46 +20,57 @@ const (
 	Blocked         // WireGuard packets do not pass; see blocked.go
 )
 
-// duplicateFlag is added to the defect in a reply while two machines answer with the identity of its receiver. Neither
-// machine can see that. Release 0.3.0 ignores a report with this flag.
+// duplicateFlag is added to the defect in a reply while two machines answer with the identity of the reply's
+// receiver. Neither machine can detect the duplicate by itself. Release 0.3.0 ignores a report with this flag.
 const duplicateFlag Defect = 0x80
 
 const (
-	// The hold-down of a defect doubles, up to longestDefectHold, if it returns within defectMemory.
+	// maxDefectHoldDown limits the hold-down of a defect, which doubles if a defect returns within
+	// defectFlapWindow.
 	maxDefectHoldDown = time.Hour
 	defectFlapWindow  = 30 * time.Minute
 
-	// withholdFor is how long the probes of an older peer get no reply on a blocked path for which this
-	// gateway has no alternative. The peer finds the path dead within 8 s, and may have one: TLS.
+	// withholdFor is how long the probes of an older peer get no reply on a blocked path for which this gateway has
+	// no alternative. The peer finds the path dead within 8 s, and may have TLS as an alternative.
 	withholdFor = 15 * time.Second
 )
 
-// defects are those of one address. Guarded by Prober.mu.
+// defects holds the defects of one address, and their hold-down. Prober.mu guards all fields.
 type defects struct {
-	localDefect, remoteDefect Defect        // found by this gateway; reported by the peer
-	defectChanged             time.Time     // when own changed last
-	holdDownUntil             time.Time     // own is not cleared before
-	holdDown                  time.Duration // the last hold-down
+	localDefect   Defect        // found by this gateway
+	remoteDefect  Defect        // reported by the peer
+	defectChanged time.Time     // when localDefect last changed
+	holdDownUntil time.Time     // end of the hold-down of localDefect
+	holdDown      time.Duration // duration of the last hold-down
 }
 
 func (a *address) defect() Defect { return max(a.localDefect, a.remoteDefect) }
 
-// grade ranks a path before its kind does. Less is better.
+// The penalties of a path, best first.
+const (
+	penaltyNone = iota
+	penaltySlowOrLossy
+	penaltyMeteredRelay
+	penaltyBlocked
+	penaltyUnderTest
+)
+
+// penalty is the first criterion of path selection, before kind and RTT. A lower penalty is better.
 func (a *address) penalty() int {
 	switch {
 	case a.test.running && a != a.peer.path:
-		return 4
+		return penaltyUnderTest
 	case a.defect() == Blocked:
-		return 3
+		return penaltyBlocked
 	case a.throughMetered():
-		return 2
+		return penaltyMeteredRelay
 	case a.defect() != NoDefect:
-		return 1
+		return penaltySlowOrLossy
 	}
-	return 0
+	return penaltyNone
 }
 
-// mark gives an address a defect for at least hold.
+// setDefect gives an address a defect for at least holdDown.
 func (a *address) setDefect(d Defect, holdDown time.Duration, now time.Time) {
 	if a.localDefect == NoDefect && now.Sub(a.defectChanged) < defectFlapWindow {
 		holdDown = max(holdDown, 2*a.holdDown)
@@ -75,13 +86,14 @@ func (a *address) clearDefect(now time.Time) {
 	a.defectChanged = now
 }
 
-// settled reports whether a peer needs no relays: it has a good path without one.
+// hasGoodDirectPath reports whether a peer needs no relays: the selected path is alive and not relayed, has no
+// defect, and is not being compared.
 func (pe *peer) hasGoodDirectPath() bool {
 	return pe.direct() && pe.path.defect() == NoDefect && !pe.comparison.running
 }
 
-// OnReport takes the defect that a peer reports in the reply to a challenge. Call it before Reply,
-// which acts on it.
+// OnReport records the defect that a peer reports in its reply to a challenge. Call OnReport before Reply, which
+// acts on the defect.
 func (p *Prober) OnReport(id trust.GatewayID, challenge [16]byte, d Defect) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -90,7 +102,7 @@ func (p *Prober) OnReport(id trust.GatewayID, challenge [16]byte, d Defect) {
 		return
 	}
 	probe.peer.watch.peerSeesDuplicate = d&duplicateFlag != 0
-	d = d &^ duplicateFlag
+	d &^= duplicateFlag
 	previous := probe.to.defect()
 	probe.to.remoteDefect = d
 	if d == Blocked && previous != Blocked {
@@ -98,9 +110,9 @@ func (p *Prober) OnReport(id trust.GatewayID, challenge [16]byte, d Defect) {
 	}
 }
 
-// Answer says whether a probe that came over a path gets a reply, and which defect that reports. A
-// path that a rule forbids gets none. Neither does a blocked path of a peer that does not understand
-// reports, since only that makes it leave the path.
+// Answer returns whether a probe that arrived over a path gets a reply, and which defect the reply reports. A probe
+// on a forbidden path gets no reply. If the peer does not understand defect reports, a probe on a blocked path gets
+// no reply either, because only missing replies make that peer leave the path.
 func (p *Prober) Answer(id trust.GatewayID, from via.Path) (d Defect, reply bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -121,7 +133,7 @@ func (pe *peer) answer(from via.Path) (_ Defect, reply bool) {
 	a := pe.find(from)
 	switch {
 	case !pe.permits(from):
-	case a == nil && from.IsSecondPort(): // it is about to be closed
+	case a == nil && from.IsSecondPort(): // The second port is about to be closed.
 		return Slow, true
 	case a == nil:
 		return NoDefect, true

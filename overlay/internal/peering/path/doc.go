@@ -1,27 +1,101 @@
-// Package path does NAT traversal and path selection: it finds the addresses at which other gateways
-// answer, and the best path to each.
+// Package path does NAT traversal and path selection: it finds the addresses at which other gateways answer, and
+// selects the best path to each gateway.
 //
-// A [Prober] is given candidates: addresses at which a gateway may be. It probes them
-// (docs/dev/protocol.md, section 3) and trusts only replies: a reply that echoes an outstanding challenge
-// under the key of the pair validates that this identity is behind that address. One validated address
-// of a peer is its path.
+// A [Prober] is given candidates, which are addresses at which a peer may be reachable. The Prober probes the
+// candidates (docs/dev/protocol.md, section 3) and trusts only replies. A reply that echoes an outstanding
+// challenge under the pair key validates that the peer is at the probed address. One validated address of each peer
+// is the selected path. Both gateways of a pair probe all candidates at once, which punches holes in the NATs
+// between them.
 //
-// Both gateways of a pair probe all candidates at once, which punches holes in the NATs between them.
+// # Terms
 //
-// # Choice of a path
+// The package has its own protocol, but borrows the terms of ICE (RFC 8445), QUIC path validation (RFC 9000) and
+// DPLPMTUD (RFC 8899).
 //
-// Among the paths that answer and that the operator's [Rule] permits, one without a [Defect] comes first, then
-// the better kind (direct, second port, TLS, relayed), then the lower RTT.
+//	TERM               MEANING
+//	address            one possible path to a peer, like a candidate pair
+//	check, try         a probe to an unvalidated address (connectivity check)
+//	triggered check    a check that a probe from the peer has caused
+//	checklist          the checks that are due and wait for the total rate limit
+//	reflexive address  this gateway's address as a peer sees it
+//	fallback           an address that uses a second port, TLS or a relay
+//	busy, idle         a packet was, or was not, sent to the peer recently (Prober.Used)
+//	active             hosts exchange traffic with the peer, and not only keepalives (Prober.Active)
+//	watched            the path has fast failure detection (watch.enabled)
+//
+// # States
+//
+// Each address is in one of four states. Suspect addresses count as alive for path selection and for the caller.
+//
+//	STATE        FIELDS OF address                EVENT                                      NEXT STATE
+//	unvalidated  !validated                       a reply arrives                            alive
+//	alive        validated, !dead                 a reply times out                          suspect
+//	suspect      as alive, with suspectSince set  a reply arrives, or Moved resets the path  alive
+//	                                              a burst of 6 probes gets no reply          dead
+//	dead         validated, dead                  a reply arrives                            alive
+//
+// An alive or suspect address also becomes dead at once when the peer restarts or the address loses its relay.
+//
+// The selected path gives each peer one of three states. A failure is damped if [Prober.Watch] or
+// [Prober.WatchWhileBusy] was watching the path, or if the path was held down.
+//
+//	STATE        FIELDS OF watch  EVENT                                         NEXT STATE
+//	unreachable  !alive           a path answers after a damped failure         held down
+//	                              a path answers in any other case              steady
+//	held down    alive, !steady   the hold-down ends                            steady
+//	                              the path dies without a replacement           unreachable
+//	steady       alive, steady    the path dies without a replacement           unreachable
+//	                              OnStandbyReport, for an idle or suspect path  held down
+//
+// Independently of these states, an address can have a [Defect].
+//
+// # Timers
+//
+// N is the number of peers that are not leaves, and W is the number of peers given to [Prober.Watch]. Jitter
+// shortens most probe intervals by up to a tenth. The last column names the code that has the exceptions.
+//
+//	TIMER                    DURATION                                               CODE
+//	check, by default        after 0.25, 0.5, 3 and 11 s, then ×1.5 up to 10 min    address.recordTry
+//	probe of a new address   1 s, until there are 3 RTT samples                     peer.interval
+//	probe of the path        N × 100 ms, from 5 to 25 s                             Prober.pathInterval
+//	  if active              a fifth of the path interval                           peer.interval
+//	  if watched             W × 10 ms, from 250 to 500 ms; at least N × 2.5 ms     peer.watchedInterval
+//	  if idle                (N - 32) × 1.25 s, at least the path interval          peer.idleInterval
+//	  if idle and metered    N × 10 s, at least 1 min                               peer.meteredInterval
+//	  to the reflector       1 s; 5 or 25 s in some idle cases                      peer.intervalAsReflector
+//	probe of a backup        3 path intervals, at most 25 s; longer if idle         peer.interval
+//	probe of a dead address  a quarter of the outage, from 5 s to N × 300 ms        address.deadInterval
+//	  after a hint           1 s, for 3 s                                           peer.probeRepeatedly
+//	NAT keepalive            25 s after the last probe or keepalive                 address.keepaliveDue
+//	reply timeout            2 RTT, from 1 to 5 s                                   address.replyTimeout
+//	  if watched             RTT + 3 deviations, at least 150 ms                    address.replyTimeout
+//	gap within a burst       200 ms; 30 ms if watched                               address.burstInterval
+//	challenge lifetime       5 s                                                    Prober.Reply
+//	busy                     50 s after a reported packet                           peer.busy
+//	active                   15 s after reported traffic                            peer.isActive
+//	hold-down of a peer      5 s, doubling up to 20 s                               watch.recordFailure
+//	hold-down of a defect    30 s, doubling up to 1 h                               address.setDefect
+//	  if blocked             starts at 15 s after a failed test, else at 2 min      address.block
+//	relay search             after 750 ms, then 2 s, doubling up to 10 min          peer.searchRelays
+//	second source port       after 10 s of silence                                  peer.probeAroundStuckFlow
+//	comparison               80 probes, 150 ms apart; then a pause of 30 s or more  peer.comparisonStep
+//	sweep                    20 ms for each peer, at most 3 s; then a pause of 5 s  Prober.sweepIfDue
+//	MTU probe timeout        2 RTT + 4 deviations, at least 100 ms                  Prober.mtuProbes
+//	MTU confirmation         3 s, while long packets are sent                       peer.confirmMTU
+//	MTU raise                10 min                                                 peer.confirmMTU
+//
+// All timers and clocks come from package time, so the package runs in a testing/synctest bubble.
+//
+// # Path selection
+//
+// The Prober selects among the addresses that are alive and that the operator's [Rule] permits. An address without
+// a [Defect] or a metered relay comes first, then the better kind (direct, second port, TLS, relayed), and then the
+// lower RTT.
 //
 // # Protection of third parties
 //
-// Records name addresses, and a malicious gateway can name any. An address that is not validated gets
-// small probes only, five of them, then one in ten minutes; one per second for each destination,
-// whichever peers name it, and fifty per second in all. Some addresses are never probed, see
-// [Config.Allowed].
-//
-// # Time
-//
-// The package uses timers and the monotonic clock of package time only, so that it runs in a
-// testing/synctest bubble.
+// A malicious gateway can list any address in its record. An unvalidated address therefore gets only small probes:
+// five at first, and then with a backoff of up to ten minutes. The default [Budget] allows one probe a second to
+// each IP address, however many peers list that address, and fifty probes a second in total. Some addresses are
+// never probed; see [Config.Allowed].
 package path

@@ -9,29 +9,30 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// In a large mesh most paths are idle. An idle path rests: it is probed rarely, and in between a
-// one-byte keepalive keeps NATs and firewalls open. The first packet triggers a probe. A gateway that
-// fails is still detected within seconds by one of its many peers, which tells the others.
+// In a large mesh most paths are idle. An idle path is probed rarely, and between the probes a one-byte keepalive
+// keeps NATs and firewalls open. The first packet triggers a probe. A failed gateway is still detected within
+// seconds by one of its many peers, which tells the other peers.
 
 const (
-	// restAbove is the number of peers up to which no path rests, and restShare the pause
-	// between probes of one that does for each peer more: less than a probe a second in all.
+	// idleAbovePeers is the number of peers up to which idle paths are probed like busy paths. The idle interval is
+	// idleIntervalPerPeer for each further peer. Above 160 peers, that is less than one probe a second in total.
 	idleAbovePeers      = 32
 	idleIntervalPerPeer = 1250 * time.Millisecond
-	// Peers beyond restTwiceAbove count twice, which makes up for their keepalives.
+	// countTwiceAbovePeers is the number beyond which peers count twice, to make up for the cost of their
+	// keepalives.
 	countTwiceAbovePeers = 400
-	// keepTogether is how often keepalives are sent, in one batch: waking up costs more than sending.
+	// keepaliveBatchInterval is the interval between batches of keepalives. Waking up costs more than sending.
 	keepaliveBatchInterval = time.Second
-	// busyFor is how long a path counts as used after a packet that it was told of, which is
-	// the first after each probe.
+	// busyFor is how long a path counts as busy after a reported packet. The caller reports only the first packet
+	// after each probe.
 	busyFor = 2 * maxPathInterval
-	// neighbours is how many peers are probed beside a suspect, once in rollCallPause at most.
+	// neighbours is how many further peers OnSuspicion probes, at most once in neighbourProbeInterval.
 	neighbours             = 3
 	neighbourProbeInterval = 5 * time.Second
 )
 
-// SetRests says whether the path of a peer may rest. A peer without that capability would treat the
-// silence as a failure.
+// SetRests says whether the path of a peer may be probed rarely while the path is idle. A peer without that
+// capability would treat the silence as a failure.
 func (p *Prober) SetRests(id trust.GatewayID, mayIdle bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -40,27 +41,31 @@ func (p *Prober) SetRests(id trust.GatewayID, mayIdle bool) {
 	}
 }
 
-// OnSuspicion probes a peer that another gateway reported down. Failures are often correlated, and the
-// last of many would be found late by chance: so where paths rest, each gateway also probes the peers
-// whose IDs follow its own, and together they probe all.
+// OnSuspicion probes a peer that another gateway reported down. Failures are often correlated, and the rare probes
+// of idle paths would find the last of many failures late. Above idleAbovePeers, each gateway therefore also probes
+// the peers whose IDs follow its own ID, so that the gateways together probe every peer.
 func (p *Prober) OnSuspicion(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	if pe := p.peers[id]; pe != nil && pe.watch.paused && pe.watch.alive && (pe.watch.requested || pe.watch.relayedPaths > 0) {
-		pe.watch.revalidation.running = true // a failover waits for the result
+	if pe := p.peers[id]; pe != nil && pe.watch.paused && pe.watch.alive {
+		failoverWaits := pe.watch.requested || pe.watch.relayedPaths > 0
+		if failoverWaits {
+			pe.watch.revalidation.running = true
+		}
 	}
 	p.probeNow(p.peers[id], now)
 	if p.gateways() <= idleAbovePeers || now.Sub(p.lastNeighbourProbe) < neighbourProbeInterval {
 		return
 	}
 	p.lastNeighbourProbe = now
-	for _, pe := range sortedFrom(slices.Collect(maps.Values(p.peers)), p.cfg.Self)[:neighbours] {
+	successors := sortedFrom(slices.Collect(maps.Values(p.peers)), p.cfg.Self)
+	for _, pe := range successors[:neighbours] {
 		p.probeNow(pe, now)
 	}
 }
 
-// Used notes that a packet was sent to a peer.
+// Used records that a packet was sent to a peer.
 func (p *Prober) Used(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -75,6 +80,7 @@ func (p *Prober) Used(id trust.GatewayID) {
 	}
 }
 
+// recordUse marks a peer as busy. If the peer was idle, its addresses return to their usual probe intervals.
 func (p *Prober) recordUse(pe *peer, now time.Time) {
 	wasBusy := pe.busy(now)
 	pe.lastUsed = now
@@ -86,8 +92,8 @@ func (p *Prober) recordUse(pe *peer, now time.Time) {
 	pe.watch.busyWithBackup = pe.hasBackupUplink || pe.watchWhileBusy
 	pe.watch.paused = false
 	for _, a := range pe.addresses {
-		if pe.metered() && pe.watch.alive && a != pe.path { // it is probed as soon as the path misses a reply
-			continue
+		if pe.metered() && pe.watch.alive && a != pe.path {
+			continue // probeAlternatives probes this address as soon as the path misses a reply.
 		}
 		if a.validated && a.burstLeft == 0 && (!a.dead || p.large() || pe.metered()) {
 			a.due = earliest(a.due, a.lastReply.Add(pe.interval(a, now)))
@@ -104,12 +110,15 @@ func (p *Prober) recordUse(pe *peer, now time.Time) {
 // probe after its last packet is answered.
 func (pe *peer) busy(now time.Time) bool {
 	if pe.metered() {
-		return now.Sub(pe.lastUsed) < 2*pe.prober.pathInterval() && (pe.uses != pe.confirmedUses || pe.isActive(now))
+		usedRecently := now.Sub(pe.lastUsed) < 2*pe.prober.pathInterval()
+		unconfirmed := pe.uses != pe.confirmedUses
+		return usedRecently && (unconfirmed || pe.isActive(now))
 	}
 	return now.Sub(pe.lastUsed) < busyFor
 }
 
-// awaitRelayedUse has the next packet through a metered relay reported, because the relay is being probed.
+// awaitRelayedUse is called when a peer is probed. If that peer is a metered relay, awaitRelayedUse asks the caller
+// to report the next packet on each path through the relay.
 func (p *Prober) awaitRelayedUse(relay *peer) {
 	if p.cfg.AwaitUse == nil || relay.watch.relayedPaths == 0 || !relay.metered() {
 		return
@@ -121,7 +130,7 @@ func (p *Prober) awaitRelayedUse(relay *peer) {
 	}
 }
 
-// restInterval is the longest pause between probes of the path of a peer.
+// idleInterval returns the probe interval of the peer's path while the path is idle.
 func (pe *peer) idleInterval() time.Duration {
 	p := pe.prober
 	if !pe.mayIdle {
@@ -130,12 +139,14 @@ func (pe *peer) idleInterval() time.Duration {
 	if pe.traits.Leaf || p.cfg.Leaf {
 		return max(maxPathInterval, pe.meteredInterval())
 	}
-	return max(p.pathInterval(), pe.meteredInterval(), time.Duration(p.gateways()-idleAbovePeers+max(0, p.gateways()-countTwiceAbovePeers))*idleIntervalPerPeer)
+	countedTwice := max(0, p.gateways()-countTwiceAbovePeers)
+	counted := p.gateways() - idleAbovePeers + countedTwice
+	return max(p.pathInterval(), pe.meteredInterval(), time.Duration(counted)*idleIntervalPerPeer)
 }
 
-// rested is the pause between probes of an address that has the pause d while packets are sent.
-// A connection over TLS and a second port are closed if they are not probed, and a relay has to work
-// when it is needed, unless the probes are metered.
+// extendIfIdle returns the probe interval of an address whose interval is d while the peer is busy. TLS connections
+// and second ports are closed if they are not probed, and a relay must work as soon as it is needed, so their
+// intervals are extended only on metered paths.
 func (a *address) extendIfIdle(d time.Duration, now time.Time) time.Duration {
 	pe := a.peer
 	switch {
@@ -150,16 +161,17 @@ func (a *address) extendIfIdle(d time.Duration, now time.Time) time.Duration {
 	}
 }
 
-// keepaliveDue is when an address needs a keepalive; the zero time if the next probe comes soon
-// enough.
+// keepaliveDue returns when an address needs a keepalive, or the zero time if the next probe comes soon enough.
 func (a *address) keepaliveDue() time.Time {
-	if at := a.lastSent.Add(maxPathInterval); a.alive() && !a.isFallback() && a.inFlight == nil && at.Before(a.due) {
-		return at.Add(-(at.Sub(a.peer.prober.created) % keepaliveBatchInterval))
+	due := a.lastSent.Add(maxPathInterval)
+	if a.alive() && !a.isFallback() && a.inFlight == nil && due.Before(a.due) {
+		sinceBatch := due.Sub(a.peer.prober.created) % keepaliveBatchInterval
+		return due.Add(-sinceBatch)
 	}
 	return time.Time{}
 }
 
-// keepOpen adds the addresses of a peer that need a keepalive now.
+// appendKeepalives appends the addresses of a peer that need a keepalive now, and records the keepalives as sent.
 func (pe *peer) appendKeepalives(now time.Time, to []via.Path) []via.Path {
 	for _, a := range pe.addresses {
 		if at := a.keepaliveDue(); !at.IsZero() && !at.After(now) {

@@ -6,29 +6,30 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// A few probes for each pair are millions in a large mesh. There an idle path is validated once and
-// then not probed for a long time, whether it answers or not (docs/decisions/0009-large-meshes.md).
+// A few probes for each pair of gateways add up to millions in a large mesh. In such a mesh, an idle path is
+// validated once and then not probed for a long time, whether the path answers or not
+// (docs/decisions/0009-large-meshes.md).
 const (
 	// Large is the number of peers above which a mesh is large.
 	Large = 48
-	// sweepMost is how long a sweep may take.
+	// maxSweepDuration is how long a sweep may take.
 	maxSweepDuration = 3 * time.Second
 )
 
 func (p *Prober) large() bool { return p.gateways() > Large }
 
-// sleeps reports whether the path of a peer is idle and unwatched in a large mesh.
+// idleInLargeMesh reports whether the path of a peer is idle and unwatched in a large mesh.
 func (pe *peer) idleInLargeMesh(now time.Time) bool {
 	return pe.prober.large() && pe.mayIdle && !pe.usedAsRelay && !pe.watch.requested && !pe.busy(now)
 }
 
-// seekPatience is how long a new peer may be silent before relays are tried. It answers once it
-// knows us, which takes the longer the more it has to learn.
+// relaySearchDelay returns how long a new peer may be silent before relays are tried. The peer answers only after
+// it has this gateway's record, which takes longer in a larger mesh.
 func (p *Prober) relaySearchDelay() time.Duration {
 	return relaySearchAfter * time.Duration(max(1, p.gateways()/(4*Large)))
 }
 
-// WatchWhileBusy names the peers that are watched while their paths carry packets: all of them, each time.
+// WatchWhileBusy replaces the set of peers that are watched while their paths carry packets.
 func (p *Prober) WatchWhileBusy(peers []trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -53,9 +54,9 @@ func (p *Prober) WatchWhileBusy(peers []trust.GatewayID) {
 	p.wakeUpIfNeeded()
 }
 
-// OnStandbyReport takes a standby's report that the active gateway of its site is down. An idle path stops
-// being steady at once, and so does one that misses a reply; any other is probed at once. A path that
-// answers is steady again after a hold-down.
+// OnStandbyReport handles a standby's report that the active gateway of its site is down. The path to that gateway
+// is probed at once. An idle or suspect path also stops being steady, and becomes steady again after a hold-down if
+// the path answers.
 func (p *Prober) OnStandbyReport(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -77,5 +78,6 @@ func (p *Prober) OnStandbyReport(id trust.GatewayID) {
 	p.wakeUpIfNeeded()
 }
 
-// gateways is the number of peers that are not leaves. All gateways have about the same, and so probe at the same rate.
+// gateways returns the number of peers that are not leaves. All gateways count about the same number, and so probe
+// at the same rate.
 func (p *Prober) gateways() int { return len(p.peers) - len(p.leaves) }

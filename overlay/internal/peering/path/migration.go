@@ -11,52 +11,55 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// An uplink may get another public address, or a NAT may lose its mappings. Peers then send to a dead
-// address, and only the gateway behind the NAT can find out. It probes one peer, the reflector, each
-// second; the reply contains its reflexive address, as in STUN. If that has changed it probes all
-// peers. A gateway that is probed from an address other than the path challenges both: the path must
-// fall silent and the new address must answer before anything moves, so that a probe replayed from
-// elsewhere moves nothing.
+// An uplink may get another public address, or a NAT may lose its mappings (NAT rebinding). Peers then send to a
+// dead address, and only the gateway behind the NAT can detect the change. Each gateway therefore probes one peer,
+// the reflector, every second. As in STUN, the reply contains the gateway's reflexive address. If that address has
+// changed, the gateway probes all peers.
+//
+// A gateway that receives a probe from a new address challenges both the new address and the selected path, like
+// QUIC after a migration. The gateway switches only if the path falls silent and the new address answers, so a
+// probe that is replayed from elsewhere cannot redirect traffic.
 
 const (
-	// reflectorPause is the interval of probes to the reflector.
+	// reflectorInterval is the interval between probes to the reflector.
 	reflectorInterval = time.Second
-	// idleReflectorPause takes its place while all paths are idle, in a large mesh or without a NAT.
+	// idleReflectorInterval applies instead while all paths are idle, if the mesh is large or there is no NAT.
 	idleReflectorInterval = 5 * time.Second
-	// reflectorTurn is the number of its replies after which another peer may take over.
+	// reflectorReplies is the number of replies after which another peer may become the reflector.
 	reflectorReplies = 60
 
-	// movedStep is the pause between two peers that are notified of a move.
+	// migrationGap is the time between the probes that notify two peers of a new address.
 	migrationGap = 2 * time.Millisecond
-	// Rate limit of moves that all peers are notified of: a member that lies about the reflexive
-	// address causes one a minute.
+	// migrationRate and migrationBurst limit how often all peers are notified. A member that lies about the
+	// reflexive address causes one notification a minute.
 	migrationRate  = 1.0 / 60
 	migrationBurst = 5
 
-	// recheckPause is the least time between two rechecks of the path of a peer, because any probe may
-	// be a replay.
+	// revalidationInterval is the minimum time between two revalidations that the probes of one peer trigger,
+	// because any probe may be a replay.
 	revalidationInterval = time.Second
 )
 
-// recheck tests whether a peer is still at the address of its path. Guarded by Prober.mu.
+// revalidation tests whether a peer is still at the address of the selected path. Prober.mu guards all fields.
 type revalidation struct {
-	running   bool      // the path is being probed
-	from      via.Path  // where the probe that caused the last one came from
-	notBefore time.Time // earliest moment of the next
+	running   bool      // the path is watched until its next reply
+	from      via.Path  // source of the probe that triggered the last revalidation
+	notBefore time.Time // earliest time at which a probe triggers the next revalidation
 }
 
-// reflector is the peer that reports this gateway's reflexive address. Guarded by Prober.mu.
+// reflector is the peer that reports this gateway's reflexive address. Prober.mu guards all fields.
 type reflector struct {
 	peer       *peer
-	replies    int
-	migrations bucket // moves
+	replies    int    // replies since the peer became the reflector
+	migrations bucket // rate limit of notifyAll after a change of the reflexive address
 }
 
-// OnProbeFrom records the source of an authenticated probe of a peer. If that is not its path, both are
-// probed at once: the path at the rate of watched ones, so that it is dead after half a second if the
-// peer has moved, and the new address within the limits of the peer and of the address. A peer that
-// keeps answering on its path merely has several addresses, and the same one is not checked again. A
-// relayed path is not rechecked: the new address may be a direct path through a NAT mapping that only
+// OnProbeFrom handles the source address of an authenticated probe from a peer. If the source is not the selected
+// path, the source and the path are both probed at once. The path is watched, so it is dead after half a second if
+// the peer has migrated. The new address is subject to the limits per peer and per address.
+//
+// A peer that keeps answering on its path merely has several addresses, and the same source is not checked again. A
+// relayed path is not revalidated, because the new address may be a direct path through a NAT mapping that only
 // this gateway can see.
 func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	p.mu.Lock()
@@ -69,8 +72,8 @@ func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	if pe == nil || pe.path == nil || pe.path.alive() && pe.path.via == from {
 		return
 	}
-	if a := pe.find(from); a != nil && a.alive() && a.penalty() > 0 && pe.path.alive() { // both ends keep probing it
-		return
+	if a := pe.find(from); a != nil && a.alive() && a.penalty() > penaltyNone && pe.path.alive() {
+		return // Both ends keep probing an address that they avoid, so the peer has not migrated.
 	}
 	now := time.Now()
 	check := &pe.watch.revalidation
@@ -81,7 +84,8 @@ func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	check.from = from
 	check.notBefore = now.Add(revalidationInterval)
 	pe.triggerCheck(from, now)
-	if a := pe.path; direct {
+	if direct {
+		a := pe.path
 		check.running = true
 		if a.inFlight == nil {
 			a.due = earliest(a.due, now)
@@ -91,16 +95,24 @@ func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	p.wakeUpIfNeeded()
 }
 
-// challenge schedules a probe to the source address of an incoming probe.
+// triggerCheck schedules a triggered check of the source address of an incoming probe. An unknown source becomes a
+// peer-reflexive candidate.
 func (pe *peer) triggerCheck(from via.Path, now time.Time) {
 	a := pe.find(from)
 	if a == nil {
 		pe.forgetPeerReflexive()
-		a = &address{peer: pe, via: from, source: Probed, listed: true, created: now, jitterState: binary.BigEndian.Uint64(pe.id[:8])}
+		a = &address{
+			peer:        pe,
+			via:         from,
+			source:      Probed,
+			listed:      true,
+			created:     now,
+			jitterState: binary.BigEndian.Uint64(pe.id[:8]),
+		}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {
-	case !a.validated && a.mayPostpone(now): // one try, and the backoff stays
+	case !a.validated && a.mayPostpone(now): // The address gets one try, and keeps its backoff.
 		a.due = now
 		a.skipsQueue = true
 	case !a.validated:
@@ -112,11 +124,12 @@ func (pe *peer) triggerCheck(from via.Path, now time.Time) {
 	}
 }
 
-// forgetProbed forgets addresses known only from an incoming probe, unless one is the path by now.
+// forgetPeerReflexive forgets the addresses that are known only from an incoming probe, except for the selected
+// path.
 func (pe *peer) forgetPeerReflexive() { pe.forget(func(a *address) bool { return a.source == Probed }) }
 
-// endRecheck ends a recheck because the path answered. An attacker at the other address could forward
-// everything with low latency; it gets no chance to become the path.
+// endRevalidation ends a revalidation if the selected path has answered, and forgets the new address. An attacker
+// at the new address could otherwise become the path by forwarding all packets with low latency.
 func (pe *peer) endRevalidation(probe *pendingProbe) {
 	if probe.to == pe.path && pe.watch.revalidation.running {
 		pe.watch.revalidation.running = false
@@ -124,8 +137,9 @@ func (pe *peer) endRevalidation(probe *pendingProbe) {
 	}
 }
 
-// probeReflector advances the next probe of a path if its peer is the reflector. A peer that answers
-// on its path becomes the reflector when there is none, or if it would be probed more often.
+// probeReflector is called with an answered probe, and brings the next probe forward if the peer is the reflector.
+// A peer that answers on its direct path becomes the reflector if no reflector is reachable, or if the peer would
+// be probed more often than the current reflector. Peers with equal intervals take turns.
 func (p *Prober) probeReflector(probe *pendingProbe) {
 	r := &p.reflector
 	pe := probe.peer
@@ -133,10 +147,12 @@ func (p *Prober) probeReflector(probe *pendingProbe) {
 		return
 	}
 	pause := pe.intervalAsReflector(probe.sent)
-	if r.peer == nil || r.peer.removed || !r.peer.watch.alive {
-		r.peer = pe
-		r.replies = 0
-	} else if other := r.peer.intervalAsReflector(probe.sent); r.peer != pe && (pause < other || pause == other && r.replies >= reflectorReplies) {
+	replace := r.peer == nil || r.peer.removed || !r.peer.watch.alive
+	if !replace && r.peer != pe {
+		currentPause := r.peer.intervalAsReflector(probe.sent)
+		replace = pause < currentPause || pause == currentPause && r.replies >= reflectorReplies
+	}
+	if replace {
 		r.peer = pe
 		r.replies = 0
 	}
@@ -146,7 +162,8 @@ func (p *Prober) probeReflector(probe *pendingProbe) {
 	}
 }
 
-// asReflector is the interval of probes to a peer that has a path, if it is the reflector.
+// intervalAsReflector returns the probe interval that the peer would have as the reflector. The peer must have a
+// path.
 func (pe *peer) intervalAsReflector(now time.Time) time.Duration {
 	p := pe.prober
 	switch {
@@ -158,7 +175,7 @@ func (pe *peer) intervalAsReflector(now time.Time) time.Duration {
 	return reflectorInterval
 }
 
-// sawUs records the reflexive address that a peer reported, and notifies all peers when it has
+// recordReflexive records the reflexive address that a peer reported, and notifies all peers if the address has
 // changed.
 func (p *Prober) recordReflexive(probe *pendingProbe, observed netip.AddrPort, now time.Time) {
 	before := probe.to.reflexive
@@ -175,8 +192,8 @@ func (p *Prober) recordReflexive(probe *pendingProbe, observed netip.AddrPort, n
 	p.notifyAll(now)
 }
 
-// notifyAll probes every peer that answers, the nearest first: the source of the probe tells it the
-// new address.
+// notifyAll probes every reachable peer, lowest RTT first. Each peer learns this gateway's new address from the
+// source of the probe.
 func (p *Prober) notifyAll(now time.Time) {
 	var paths []*address
 	for _, pe := range p.peers {
@@ -195,8 +212,8 @@ func (p *Prober) notifyAll(now time.Time) {
 	}
 }
 
-// ProbeUnreachable probes a peer that does not answer at its current and former addresses, each second for three
-// seconds, because the route to it changed.
+// ProbeUnreachable probes the current and former addresses of an unreachable peer, once a second for three seconds.
+// Call ProbeUnreachable when the underlay route to the peer has changed.
 func (p *Prober) ProbeUnreachable(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -208,8 +225,8 @@ func (p *Prober) ProbeUnreachable(id trust.GatewayID) {
 	}
 }
 
-// Revalidate revalidates the path of a peer that answers: it is probed at the rate of watched paths until
-// the next reply, because the route to it changed.
+// Revalidate watches the path of a reachable peer until the next reply. Call Revalidate when the underlay route to
+// the peer has changed.
 func (p *Prober) Revalidate(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -234,7 +251,7 @@ func (p *Prober) Moved() {
 			pe.watch.revalidation.running = true
 			a.inFlight = nil
 			a.burstLeft = 0
-			a.suspectSince = time.Time{} // what is missing was sent from the old place
+			a.suspectSince = time.Time{} // The unanswered probes were sent from the old address.
 		}
 	}
 	p.notifyAll(now)

@@ -6,36 +6,38 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Path MTU discovery. A path with a small MTU drops longer packets, often without ICMP. So the path of
-// a peer that is sent long packets is measured with probes that must not be fragmented: the longest
-// first, which most paths pass, and if that gets no reply, all sizes at once. While long packets are
-// sent, the size that passed is confirmed every few seconds, however often they pause.
+// This file implements path MTU discovery with probes, and uses the terms of DPLPMTUD (RFC 8899). A path with a
+// small MTU drops longer packets, often without an ICMP error. A path that carries long packets is therefore
+// measured with probes that must not be fragmented. The search tries the largest size first, because most paths
+// pass that size. If no reply comes, the search tries all smaller sizes at once. While long packets are sent, the
+// result is confirmed every few seconds to detect a black hole, however often the traffic pauses.
 
-// mtuSearch is a measurement. Guarded by Prober.mu.
+// mtuSearch is the state of the path MTU discovery for one peer. Prober.mu guards all fields.
 type mtuSearch struct {
-	path          *address  // nil: nothing is measured
-	due           time.Time // zero: it waits for the next long packet
-	lastCompleted time.Time // the last confirmation
-	searchStarted time.Time // of the last search from the longest size on
-	probedSize    int       // size that is asked for first; 0 between two confirmations
-	allSizes      bool      // want is silent: all sizes are asked for
-	probeCount    int
-	largestAcked  int // that was answered
+	path          *address  // the measured path; nil if there is no discovery
+	due           time.Time // time of the next step; zero while waiting for a long packet
+	lastCompleted time.Time // end of the last search or confirmation
+	searchStarted time.Time // when the last search from the largest size began
+	probedSize    int       // the size that is tried first (PROBED_SIZE); 0 between confirmations
+	allSizes      bool      // probedSize got no reply, so all smaller sizes are probed
+	probeCount    int       // tries of the current size or sizes (PROBE_COUNT)
+	largestAcked  int       // the largest size that got a reply
 }
 
 const (
-	// mtuTries is how often a size is probed before it counts as too long. With 1 % loss, all three
-	// are lost by chance once in a million times.
+	// mtuMaxProbes is how often a size is probed before the size counts as too large (MAX_PROBES). With 1 % loss,
+	// all three probes are lost by chance once in a million times.
 	mtuMaxProbes = 3
-	// mtuLeast is the least time that an answer is waited for.
+	// minMTUProbeTimeout is the minimum time to wait for a reply (PROBE_TIMER). The value is below the minimum of 1
+	// s that RFC 8899, section 5.1.1, requires.
 	minMTUProbeTimeout = 100 * time.Millisecond
-	// mtuWatch is the pause between measurements while long packets are sent.
+	// mtuConfirmInterval is the interval between confirmations while long packets are sent (CONFIRMATION_TIMER).
 	mtuConfirmInterval = 3 * time.Second
-	// mtuAgain is how long a smaller size stands before the longest is tried again.
+	// mtuRaiseInterval is the time after which the largest size is tried again (PMTU_RAISE_TIMER).
 	mtuRaiseInterval = 10 * time.Minute
 )
 
-// sendsLong reports whether long packets were sent to the peer since the last look.
+// pollLongPackets reports whether long packets were sent to the peer since the previous call.
 func (pe *peer) pollLongPackets() bool {
 	cfg := &pe.prober.cfg
 	if len(cfg.MTUSizes) == 0 || cfg.Long == nil {
@@ -47,7 +49,8 @@ func (pe *peer) pollLongPackets() bool {
 	return more
 }
 
-// Measure has the path of a peer measured unless it is being: a long packet was sent there.
+// Measure starts path MTU discovery for a peer, unless the discovery is running. Call Measure when a long packet
+// was sent to the peer.
 func (p *Prober) Measure(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -59,7 +62,8 @@ func (p *Prober) Measure(id trust.GatewayID) {
 	}
 }
 
-// measure begins a measurement if one is worth it.
+// startMTUSearch resumes a paused discovery, or starts a search if the selected path is new and carries long
+// packets.
 func (pe *peer) startMTUSearch(now time.Time) {
 	a := pe.path
 	m := &pe.mtu
@@ -74,7 +78,7 @@ func (pe *peer) startMTUSearch(now time.Time) {
 	}
 }
 
-// longest is the size that a search begins with.
+// maxProbeSize returns the size with which a search begins (MAX_PLPMTU).
 func (p *Prober) maxProbeSize(a *address) int {
 	if a.relay != nil {
 		return p.cfg.MTURelayed
@@ -82,7 +86,7 @@ func (p *Prober) maxProbeSize(a *address) int {
 	return p.cfg.MTUSizes[len(p.cfg.MTUSizes)-1]
 }
 
-// answered notes that a size passed.
+// recordReply records that the size of a probe has passed.
 func (m *mtuSearch) recordReply(probe *pendingProbe, now time.Time) {
 	if probe.to != m.path || m.probedSize == 0 {
 		return
@@ -93,7 +97,7 @@ func (m *mtuSearch) recordReply(probe *pendingProbe, now time.Time) {
 	}
 }
 
-// mtuWakes is when the measurement wants attention; the zero time: never.
+// mtuDeadline returns when the next step of the discovery is due, or the zero time if no step is scheduled.
 func (pe *peer) mtuDeadline() time.Time {
 	if pe.mtu.path == nil {
 		return time.Time{}
@@ -101,7 +105,7 @@ func (pe *peer) mtuDeadline() time.Time {
 	return pe.mtu.due
 }
 
-// mtuProbes are those of the measurement that are due.
+// mtuProbes advances the path MTU discovery of a peer, and returns the probes that are due.
 func (p *Prober) mtuProbes(pe *peer, now time.Time) []*pendingProbe {
 	m := &pe.mtu
 	switch {
@@ -135,7 +139,7 @@ func (p *Prober) mtuProbes(pe *peer, now time.Time) []*pendingProbe {
 	return out
 }
 
-// concluded takes the result over, and plans its confirmation.
+// completeMTUSearch stores the largest acknowledged size as the path MTU, and schedules the next confirmation.
 func (p *Prober) completeMTUSearch(pe *peer, now time.Time) {
 	m := &pe.mtu
 	if m.largestAcked > 0 && m.path.mtu != m.largestAcked {
@@ -145,7 +149,8 @@ func (p *Prober) completeMTUSearch(pe *peer, now time.Time) {
 	*m = mtuSearch{path: m.path, due: now.Add(mtuConfirmInterval), lastCompleted: now, searchStarted: m.searchStarted}
 }
 
-// confirmMTU begins a confirmation if long packets were sent since the last one, and reports whether it has.
+// confirmMTU starts a confirmation if long packets were sent since the last confirmation, and reports whether a
+// confirmation has started.
 func (pe *peer) confirmMTU(now time.Time) bool {
 	m := &pe.mtu
 	switch {

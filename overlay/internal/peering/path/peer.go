@@ -2,7 +2,6 @@ package path
 
 import (
 	"encoding/binary"
-	"math/bits"
 	"net/netip"
 	"slices"
 	"time"
@@ -11,49 +10,58 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// peer is what a Prober knows about another gateway. Guarded by Prober.mu.
+const (
+	// lossSmoothing is the inverse of the weight of one probe in the moving average of the loss.
+	lossSmoothing = 16
+
+	// maxAddresses is the maximum number of candidates of a peer. Up to 8 candidates come from the peer's record.
+	maxAddresses = 16
+)
+
+// peer is the state of the paths to another gateway. Prober.mu guards all fields.
 type peer struct {
 	id                 trust.GatewayID
 	addresses          []*address
-	path               *address // validated; nil before the first reply
+	path               *address // the selected path, which is validated; nil before the first reply
 	removed            bool
-	usedAsRelay        bool // other peers were probed through it
-	hadLeg             bool // it was reached without a relay when that was looked at last
+	usedAsRelay        bool // other peers were probed through this peer
+	hadLeg             bool // the peer had a leg at the last updateRelays
 	lastReported       reportedPath
-	downSince          time.Time // since when it does not answer, if it does not
-	lastTriggered      time.Time // when OnProbe last made it due
-	triggeredByRestart bool      // then for another boot ID
+	downSince          time.Time // when the peer was added or last became unreachable
+	lastTriggered      time.Time // when OnProbe last triggered probes
+	triggeredByRestart bool      // a new boot ID was the cause of those probes
 
 	watch           watch
-	mayIdle         bool
+	mayIdle         bool      // see Prober.SetRests
 	watchWhileBusy  bool      // see Prober.WatchWhileBusy
 	hasBackupUplink bool      // see Prober.SetBackupUplink
-	lastUsed        time.Time // the last reported packet to it
-	// uses counts the reported packets, and confirmed those before the last answered probe of the path.
-	uses, confirmedUses uint64
+	lastUsed        time.Time // time of the last reported packet to the peer
+	uses            uint64    // number of packets that Prober.Used has reported
+	confirmedUses   uint64    // value of uses when the last answered probe of the path was sent
 
-	deadline time.Time // when it wants attention; its key in Prober.table
-	queuePos int       // in Prober.table
+	deadline time.Time // the earliest timer of the peer, and its key in Prober.timers
+	queuePos int       // position in Prober.timers
 	prober   *Prober
 
 	boot          trust.BootID
-	previousBoot  trust.BootID // the start before boot
-	bootProbeSent time.Time    // when the probe was sent whose answer told boot
-	restarts      bucket       // that were followed at once
+	previousBoot  trust.BootID // the boot ID that boot replaced
+	bootProbeSent time.Time    // send time of the latest probe whose reply contained boot
+	restarts      bucket       // rate limit of dropPreviousBoot
 
 	mtu         mtuSearch
-	longPackets uint32 // packets at the last look
+	longPackets uint32 // the last result of Config.Long
 	relaySearch relaySearch
 
 	traits    Traits
 	rule      Rule
-	forbidden []Candidate // named, but the rule forbids direct paths
+	forbidden []Candidate // candidates that are set aside while the rule forbids direct paths
 
-	lastActive, lastLoaded time.Time // see Prober.Active
-	comparison             comparison
+	lastActive time.Time // when Prober.Active last reported traffic
+	lastLoaded time.Time // when that traffic last reached loadedRate
+	comparison comparison
 }
 
-// published is what OnChange was last told.
+// reportedPath holds the properties of a path whose change causes a call of OnChange.
 type reportedPath struct {
 	via           via.Path
 	alive, steady bool
@@ -65,53 +73,51 @@ type reportedPath struct {
 	avoided       Defect
 }
 
-// address is one address of a peer.
-//
-//	unproven --reply--> alive --a miss--> suspect --all of a burst missed--> dead
-//	                      ^----reply---------'----------------------------------'
+// address is one possible path to a peer, like a candidate pair of ICE. The package comment lists its states.
+// Prober.mu guards all fields.
 type address struct {
 	peer    *peer
 	via     via.Path
 	source  Source
-	relay   *peer // through which it leads; nil: none
-	listed  bool  // by the last SetPeer
-	removed bool  // no longer in peer.addresses
+	relay   *peer // nil if the address is not relayed
+	listed  bool  // the address is a current candidate, and is kept even while silent
+	removed bool  // the address is no longer in peer.addresses
 
-	due       time.Time // of the next probe
-	queuePos  int       // in Prober.waiters
+	due       time.Time // time of the next probe
+	queuePos  int       // position in Prober.checklist
 	postponed bool      // due is later than usual, see metered.go
 
-	// While not validated.
+	// These fields apply until the address is validated.
 	tries      int
 	lastTry    time.Time
-	created    time.Time // when it became known
-	skipsQueue bool      // its peer was heard: the next try does not wait for its turn
+	created    time.Time // when the address became known
+	skipsQueue bool      // the next try bypasses the checklist and the total rate limit
 
-	// Once validated.
+	// These fields apply after the address is validated.
 	validated    bool
-	lastReply    time.Time // last reply
-	lastSent     time.Time // when something was sent there last
-	rtt          time.Duration
+	lastReply    time.Time     // time of the last reply to a plain probe
+	lastSent     time.Time     // time of the last probe or keepalive
+	rtt          time.Duration // smoothed RTT
 	rttVar       time.Duration // mean deviation from rtt
-	minRTT       time.Duration // lowest RTT; 0: unknown
-	samples      int           // round trips of ordinary probes
+	minRTT       time.Duration // lowest RTT; 0 if unknown
+	samples      int           // number of RTT samples
 	longLoss     float64       // smoothed loss of long probes that fit the path MTU
-	loss         float64
-	suspectSince time.Time // of the first miss after the last reply; zero: none is missing
-	burstLeft    int       // probes that a suspect address is still to be sent
+	loss         float64       // smoothed loss of short probes
+	suspectSince time.Time     // time of the first timeout since the last reply; zero without a timeout
+	burstLeft    int           // probes of the burst that have yet to be sent
 	dead         bool
-	repeatUntil  time.Time     // until then the pause is recallPause, if it is silent
-	inFlight     *pendingProbe // the latest probe whose answer is awaited; never of a dead address
-	reflexive    netip.AddrPort
-	noNAT        bool // see Config.Untranslated
-	mtu          int
-	jitterState  uint64 // spreads the probes of many addresses over time
+	repeatUntil  time.Time      // until this time, a silent address is probed every repeatInterval
+	inFlight     *pendingProbe  // the latest probe whose reply is awaited; nil for a dead address
+	reflexive    netip.AddrPort // this gateway's address as the peer sees it on this path
+	noNAT        bool           // see Config.Untranslated
+	mtu          int            // largest confirmed UDP payload (PLPMTU); 0 if unknown
+	jitterState  uint64         // state of the generator of randomUpTo
 
 	defects
 	test framedTest
 }
 
-// setCandidates replaces what is named and keeps what answers.
+// setCandidates replaces the listed candidates. An address that is no longer listed is kept while it answers.
 func (pe *peer) setCandidates(listed []Candidate, now time.Time) {
 	if pe.rule.Use == UseRelay {
 		pe.forbidden = listed
@@ -122,14 +128,19 @@ func (pe *peer) setCandidates(listed []Candidate, now time.Time) {
 	}
 	for _, c := range listed {
 		if a := pe.find(c.Via); a != nil {
-			pe.prober.checklist.remove(a) // its turn depends on the source
+			pe.prober.checklist.remove(a) // The order of the checklist depends on the source.
 			a.listed = true
 			a.source = c.Source
 			continue
 		}
 		pe.addresses = append(pe.addresses, &address{
-			peer: pe, via: c.Via, source: c.Source, listed: true, due: now, created: now,
-			skipsQueue:  c.Source == Proven, // of the previous run: a restarted gateway notifies all peers at once
+			peer:        pe,
+			via:         c.Via,
+			source:      c.Source,
+			listed:      true,
+			due:         now,
+			created:     now,
+			skipsQueue:  c.Source == Proven, // A restarted gateway notifies all its previous peers at once.
 			jitterState: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Via.Name().Port()) ^ pe.prober.cfg.Seed,
 		})
 	}
@@ -145,16 +156,17 @@ func (pe *peer) find(path via.Path) *address {
 	return nil
 }
 
-// tidy forgets addresses that are not named, unless they answer or are the path, and relayed paths
-// that are no longer needed.
+// pruneAddresses forgets unlisted addresses that do not answer, and fallback paths that are no longer needed.
 func (pe *peer) pruneAddresses() {
 	pe.forget(func(a *address) bool {
-		closed := a.dead && a.source == Probed && a.remoteDefect != NoDefect // the peer's second port
-		return closed || !a.listed && !a.alive() || pe.hasGoodDirectPath() && a.kind() > pe.path.kind()
+		closedSecondPort := a.dead && a.source == Probed && a.remoteDefect != NoDefect // The peer has closed the port.
+		withdrawn := !a.listed && !a.alive()
+		unneeded := pe.hasGoodDirectPath() && a.kind() > pe.path.kind()
+		return closedSecondPort || withdrawn || unneeded
 	})
 }
 
-// forget gives up some addresses, but never the path.
+// forget removes the matching addresses, but never the selected path.
 func (pe *peer) forget(matches func(*address) bool) {
 	pe.addresses = slices.DeleteFunc(pe.addresses, func(a *address) bool {
 		a.removed = a != pe.path && matches(a)
@@ -165,14 +177,14 @@ func (pe *peer) forget(matches func(*address) bool) {
 	})
 }
 
-// alive reports whether replies come.
+// alive reports whether the address is validated and not dead. A suspect address counts as alive.
 func (a *address) alive() bool { return a.validated && !a.dead }
 
-// urgent reports whether a is a path whose death is to be noticed at once.
+// watched reports whether the address is the selected path and has fast failure detection.
 func (a *address) watched() bool { return a == a.peer.path && a.peer.watch.enabled() }
 
-// replyTimeout is how long a reply may take before it counts as missing. A watched path is suspected
-// sooner, since that costs only a burst.
+// replyTimeout returns how long a reply may take before the reply counts as missing. A watched path becomes suspect
+// sooner, because a false suspicion costs only a burst.
 func (a *address) replyTimeout() time.Duration {
 	lower := minReplyTimeout
 	expected := 2*a.rtt + 4*a.rttVar
@@ -188,7 +200,7 @@ func (a *address) replyTimeout() time.Duration {
 	return min(max(lower, expected), upper)
 }
 
-// gap is the pause between the probes of a burst.
+// burstInterval returns the time between two probes of a burst.
 func (a *address) burstInterval() time.Duration {
 	if a.watched() {
 		return watchedBurstGap
@@ -196,7 +208,7 @@ func (a *address) burstInterval() time.Duration {
 	return burstGap
 }
 
-// attention is the time of the next event of an address.
+// deadline returns the time of the next reply timeout, probe or keepalive of the address.
 func (a *address) deadline() time.Time {
 	if a.inFlight != nil && a.burstLeft == 0 {
 		return a.inFlight.sent.Add(a.replyTimeout())
@@ -209,10 +221,12 @@ func (a *address) probeDue(now time.Time) bool {
 	return a.validated && (a.inFlight == nil || a.burstLeft > 0) && !a.due.After(now)
 }
 
-// probed records a probe to a validated address.
+// recordProbe records a probe to a validated address.
 func (a *address) recordProbe(probe *pendingProbe) {
 	if a.dead {
-		a.due = probe.sent.Add(a.repeatOr(a.postpone(a.peer.interval(a, probe.sent), probe.sent), probe.sent))
+		interval := a.peer.interval(a, probe.sent)
+		interval = a.postpone(interval, probe.sent)
+		a.due = probe.sent.Add(a.repeatOr(interval, probe.sent))
 		return
 	}
 	a.inFlight = probe
@@ -222,20 +236,21 @@ func (a *address) recordProbe(probe *pendingProbe) {
 	}
 }
 
-// known reports whether the peer was at an unproven address in the run before.
+// fromPreviousRun reports whether the caller knows the address from an earlier validation, usually in the previous
+// run of this gateway.
 func (a *address) fromPreviousRun() bool { return a.source == Proven }
 
-// tried notes a probe to an unproven address and plans the next.
+// recordTry records a probe to an unvalidated address, and schedules the next try.
 func (a *address) recordTry(now time.Time, b *Budget) {
 	a.lastTry = now
 	a.skipsQueue = false
 	pause := b.backoff(a.tries)
 	switch {
-	case a.tries < len(b.Gaps):
+	case a.tries < len(b.Gaps): // The first tries always follow Budget.Gaps.
 	case a.mayPostpone(now):
 		pause = a.postpone(min(pause, maxPathInterval), now)
 	case a.peer.direct() && !a.peer.path.isFallback() && a.extendIfIdle(maxPathInterval, now) > maxPathInterval:
-		pause = max(pause, a.jittered(a.peer.idleInterval())) // a better path is not urgent
+		pause = max(pause, a.jittered(a.peer.idleInterval())) // An idle peer with a direct path can wait.
 	case a.fromPreviousRun():
 		pause = a.repeatOr(a.jittered(previousRunFactor*a.deadInterval(now)), now)
 	}
@@ -243,7 +258,7 @@ func (a *address) recordTry(now time.Time, b *Budget) {
 	a.due = now.Add(pause)
 }
 
-// recall is the pause after a probe to an address that is silent.
+// repeatOr returns repeatInterval while probeRepeatedly is in effect for the address, and pause otherwise.
 func (a *address) repeatOr(pause time.Duration, now time.Time) time.Duration {
 	if now.Before(a.repeatUntil) {
 		return repeatInterval
@@ -251,8 +266,8 @@ func (a *address) repeatOr(pause time.Duration, now time.Time) time.Duration {
 	return pause
 }
 
-// hurry schedules a peer that probably answers: its current and former addresses are probed four
-// times, to survive packet loss.
+// probeRepeatedly schedules probes to a peer that is probably back. The peer's current and former addresses are
+// probed four times, to tolerate packet loss.
 func (pe *peer) probeRepeatedly(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		a.repeatUntil = at.Add(repeatFor)
@@ -260,9 +275,9 @@ func (pe *peer) probeRepeatedly(at time.Time, pause time.Duration) {
 	pe.probeSoon(at, pause)
 }
 
-// retry restarts the tries at the addresses of a peer that has never answered, because it knows this
-// gateway now and earlier probes may have come too early. The next one comes after pause, ahead of the
-// other peers that never answered, most of which may not know this gateway yet.
+// restartChecks resets the backoff of the addresses that have never answered, because earlier probes may have
+// arrived before the peer knew this gateway. The next try comes no sooner than pause after the last try. That try
+// skips the checklist, where most peers may not know this gateway yet.
 func (pe *peer) restartChecks(now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		at := a.lastTry.Add(pause)
@@ -277,8 +292,8 @@ func (pe *peer) restartChecks(now time.Time, pause time.Duration) {
 	}
 }
 
-// kick schedules the current and former addresses of a peer, and others if pause has passed since
-// their last try. A burst keeps its rate: it must outlast a short outage.
+// probeSoon makes the current and former addresses of a peer due at the given time, and the other addresses too if
+// pause has passed since their last try. A burst keeps its rate, because a burst must outlast a short outage.
 func (pe *peer) probeSoon(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		wait := pause
@@ -291,7 +306,8 @@ func (pe *peer) probeSoon(at time.Time, pause time.Duration) {
 	}
 }
 
-// restarted schedules a peer that seems to have restarted. A probe in flight went to its previous run.
+// probeAfterRestart schedules probes to a peer that seems to have restarted. Probes in flight went to the previous
+// process, so their replies are no longer awaited.
 func (pe *peer) probeAfterRestart(now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		if a.burstLeft == 0 {
@@ -301,16 +317,16 @@ func (pe *peer) probeAfterRestart(now time.Time, pause time.Duration) {
 	pe.probeSoon(now, pause)
 }
 
-// learnBoot notes the start that a reply told, and reports whether it is
-// another one. The reply to an older probe does not bring back an older start.
+// learnBoot records the boot ID of a reply, and reports whether the boot ID has changed. The reply to an older
+// probe does not restore an older boot ID.
 func (pe *peer) learnBoot(boot trust.BootID, sent time.Time) bool {
 	if sent.Before(pe.bootProbeSent) {
 		return false
 	}
 	pe.bootProbeSent = sent
 	changed := boot != pe.boot
-	// Two machines with one identity answer alternately, each to the probe that the other's reply
-	// caused.
+	// The rate limit also stops a loop between two machines with one identity, where each reply would cause a probe
+	// that the other machine answers.
 	if changed && pe.boot != (trust.BootID{}) && pe.restarts.wait(sent, restartRate, restartBurst) == 0 {
 		pe.restarts.take()
 		pe.dropPreviousBoot(sent)
@@ -327,9 +343,9 @@ func (pe *peer) learnBoot(boot trust.BootID, sent time.Time) bool {
 	return changed
 }
 
-// dropPreviousBoot gives up the addresses of the peer's previous run: a restarted program may have
-// another port, and its new address would wait until the old one is dead. An address that the new run
-// has too answers the probe that is due now.
+// dropPreviousBoot declares the addresses of a restarted peer dead. A restarted program may have another port, and
+// its new address would otherwise wait until the old address times out. An address that the peer still has is
+// probed now, and is alive again with the reply.
 func (pe *peer) dropPreviousBoot(now time.Time) {
 	for _, a := range pe.addresses {
 		if a.alive() {
@@ -341,7 +357,7 @@ func (pe *peer) dropPreviousBoot(now time.Time) {
 	}
 }
 
-// answered notes a reply.
+// recordReply handles the reply to a plain probe. The probed address becomes validated and alive.
 func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
 	a := probe.to
 	if !a.validated {
@@ -355,7 +371,7 @@ func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
 		}
 	}
 	a.updateRTT(now.Sub(probe.sent), probe.size)
-	a.loss -= a.loss / 16
+	a.loss -= a.loss / lossSmoothing
 	revived := a.dead
 	a.postponed = false
 	a.dead = false
@@ -363,7 +379,7 @@ func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
 	a.burstLeft = 0
 	a.lastReply = now
 	if probe.size > probeSize {
-		a.longLoss -= a.longLoss / 16
+		a.longLoss -= a.longLoss / lossSmoothing
 		pe.mtu.recordReply(probe, now)
 	} else {
 		if a == pe.path {
@@ -374,7 +390,7 @@ func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
 		a.onPlainReply(now)
 	}
 	if a.inFlight == nil && pe.lastTriggered.After(probe.sent) {
-		return // what is to be asked now is not answered: see restarted
+		return // The probe is older than the triggered check, which stays due; see probeAfterRestart.
 	}
 	if probe.size == probeSize || revived {
 		a.inFlight = nil
@@ -382,7 +398,7 @@ func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
 	}
 }
 
-// measured notes a round-trip time, smoothed as in RFC 6298, section 2.
+// updateRTT adds an RTT sample, smoothed as in RFC 6298, section 2. A long probe counts only as the first sample.
 func (a *address) updateRTT(rtt time.Duration, size int) {
 	if size > probeSize && a.samples > 0 {
 		return
@@ -404,77 +420,8 @@ func (a *address) updateMinRTT(rtt time.Duration) {
 	}
 }
 
-// interval is the time between two probes of a validated address.
-func (pe *peer) interval(a *address, now time.Time) time.Duration {
-	var d time.Duration
-	onlyAddress := len(pe.addresses) == 1 && pe.idleInLargeMesh(now) // there is nothing to compare
-	switch {
-	case a.dead && pe.idleInLargeMesh(now):
-		// Random, or after a partition no gateway would probe for minutes.
-		return minPathInterval + a.randomUpTo(2*time.Duration(pe.prober.gateways())*deadIntervalPerPeer*a.outageFactor(now))
-	case a.dead:
-		d = a.deadInterval(now)
-	case a.test.running:
-		return burstGap
-	case a.watched():
-		d = pe.watchedInterval()
-	case a == pe.path && pe.isActive(now):
-		d = pe.prober.pathInterval() / activeFactor
-	case a.samples < initialSamples && !onlyAddress:
-		return initialInterval
-	case a.samples == initialSamples && !onlyAddress, a.samples == 1:
-		// After a mass start all would stay synchronised, and most of the time no gateway would probe.
-		return a.randomUpTo(a.extendIfIdle(pe.prober.pathInterval(), now))
-	case a == pe.path || pe.path == nil || a.defect() != NoDefect:
-		d = a.extendIfIdle(pe.prober.pathInterval(), now)
-	default:
-		d = a.extendIfIdle(min(backupFactor*pe.prober.pathInterval(), maxPathInterval), now)
-	}
-	return a.jittered(d)
-}
-
-// pathInterval is the pause between probes of a path in use.
-func (p *Prober) pathInterval() time.Duration {
-	return min(max(minPathInterval, time.Duration(p.gateways())*pathIntervalPerPeer), maxPathInterval)
-}
-
-// deadInterval is the pause between probes of an address that does not answer
-// though it did once.
-func (a *address) deadInterval(now time.Time) time.Duration {
-	silent := now.Sub(a.created)
-	if !a.lastReply.IsZero() {
-		silent = now.Sub(a.lastReply)
-	}
-	limit := max(minPathInterval, time.Duration(a.peer.prober.gateways())*deadIntervalPerPeer)
-	if a.peer.meteredIdle(now) {
-		limit = max(limit, maxPathInterval)
-	}
-	if silent >= longOutage {
-		limit *= longOutageFactor
-		return limit
-	}
-	return min(max(minPathInterval, silent/deadSilenceDivisor), limit)
-}
-
-// lostFor is by how much the pause is longer for an address that answered once.
-func (a *address) outageFactor(now time.Time) time.Duration {
-	if now.Sub(a.lastReply) >= longOutage {
-		return longOutageFactor
-	}
-	return 1
-}
-
-// spread varies d by up to a tenth downwards, the same in every run.
-func (a *address) jittered(d time.Duration) time.Duration { return d - a.randomUpTo(d/10) }
-
-// part is a part of d, another one each time, the same in every run.
-func (a *address) randomUpTo(d time.Duration) time.Duration {
-	a.jitterState = a.jitterState*6364136223846793005 + 1442695040888963407 // MMIX, Knuth
-	part, _ := bits.Mul64(a.jitterState>>40<<40, uint64(d))                 //nolint:gosec // a pause
-	return time.Duration(part)                                              //nolint:gosec // less than d
-}
-
-// countMisses counts the replies that are missing and acts on them.
+// countMisses handles reply timeouts, and returns the number of missing replies. The first timeout makes an address
+// suspect, and the timeout of the burst makes the address dead.
 func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) {
 	for _, a := range pe.addresses {
 		if a.inFlight == nil || a.burstLeft > 0 || now.Sub(a.inFlight.sent) < a.replyTimeout() {
@@ -489,7 +436,8 @@ func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) 
 		} else {
 			misses += burstProbes
 			a.dead = true
-			if pe.idleInLargeMesh(now) && now.Before(pe.prober.sweep.notBefore) { // its probes were lost before the partition healed
+			if pe.idleInLargeMesh(now) && now.Before(pe.prober.sweep.notBefore) {
+				// A sweep has just begun, so the probes may have been lost before a partition healed.
 				a.repeatUntil = now.Add(repeatFor)
 			}
 			a.due = now.Add(a.repeatOr(pe.interval(a, now), now))
@@ -504,8 +452,8 @@ func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) 
 	return misses
 }
 
-// alarm looks for another path when the current one misses a reply: among validated addresses at the
-// first miss, among all others once the path is dead.
+// probeAlternatives probes other addresses when the selected path misses a reply. Validated addresses are probed
+// when the path becomes suspect, and unvalidated addresses when the path dies.
 func (pe *peer) probeAlternatives(path *address, now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		switch {

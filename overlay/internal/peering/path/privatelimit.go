@@ -9,37 +9,37 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Limits on addresses of private networks that are asked because the record of a
-// gateway names them. An honest gateway has a few and keeps them. One that names
-// new ones all the time wants others to scan their own networks for it: it gets
-// the eight of one record, and then one in ten minutes.
+// These constants limit the private addresses that are probed because a gateway's record lists them. An honest
+// gateway has a few private addresses and keeps them. A gateway that keeps announcing new addresses could make its
+// peers scan their own networks. The limit admits the eight addresses of one record, and then one address in ten
+// minutes.
 const (
 	privateBurst = 8
-	privateRate  = 1.0 / 600 // a second
-	// privateKnown is how many addresses of a gateway are remembered: one whose
-	// networks come and go names the same again.
+	privateRate  = 1.0 / 600 // addresses per second
+	// privateRemembered is how many addresses of a gateway are remembered, because a gateway whose networks come
+	// and go announces the same addresses again.
 	privateRemembered = 16
 )
 
-// PrivateLimit decides which addresses of private networks become candidates. A Prober then probes
-// them within its Budget. The zero value is ready. It is safe for concurrent use.
+// PrivateLimit decides which addresses of private networks become candidates. A Prober then probes the candidates
+// within its Budget. The zero value is ready for use, and is safe for concurrent use.
 type PrivateLimit struct {
-	mu         sync.Mutex // guards all below
+	mu         sync.Mutex // guards the fields below
 	peers      map[trust.GatewayID]*privateAddresses
 	lastPruned time.Time
 }
 
-// privates are the private addresses of a gateway.
+// privateAddresses holds the rate limit and the admitted private addresses of one gateway.
 type privateAddresses struct {
 	bucket   bucket
-	admitted []netip.AddrPort // admitted before, those of the latest record first
-	inRecord bool             // the latest record has some
+	admitted []netip.AddrPort // admitted addresses, beginning with the addresses of the latest record
+	inRecord bool             // the latest record lists private addresses
 }
 
-// Admit returns those of the private addresses in the latest record of a gateway
-// that may be asked now. Those that were admitted before are free; for each other
-// one the gateway spends a token, the first ones first. If some are missing, ask
-// again later. A gateway that is gone names none.
+// Admit takes the private addresses of a gateway's latest record, and returns the addresses that may be probed now.
+// An address that was admitted before is free. Each new address costs the gateway a token, in the order of the
+// list. If addresses are missing from the result, call Admit again later. For a gateway that has left, pass an
+// empty list.
 func (l *PrivateLimit) Admit(id trust.GatewayID, listed []netip.AddrPort, now time.Time) []netip.AddrPort {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -68,12 +68,13 @@ func (l *PrivateLimit) Admit(id trust.GatewayID, listed []netip.AddrPort, now ti
 	p.inRecord = len(listed) > 0
 	before := slices.DeleteFunc(p.admitted, func(a netip.AddrPort) bool { return slices.Contains(admitted, a) })
 	p.admitted = slices.Concat(admitted, before)
-	p.admitted = p.admitted[:min(len(p.admitted), max(privateRemembered, len(admitted)))]
+	limit := max(privateRemembered, len(admitted))
+	p.admitted = p.admitted[:min(len(p.admitted), limit)]
 	return admitted
 }
 
-// prune forgets gateways that name nothing and whose tokens are back, so that leaving and rejoining
-// gains no tokens.
+// prune forgets the gateways that list no private addresses, but only when their buckets are full, so that leaving
+// and rejoining gains no tokens.
 func (l *PrivateLimit) prune(now time.Time) {
 	if now.Sub(l.lastPruned) < time.Minute {
 		return

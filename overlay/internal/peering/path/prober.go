@@ -16,36 +16,36 @@ import (
 // section 3).
 const probeSize = 128
 
-// Sender sends a probe of size bytes to a peer at an address. It must not block
-// and not call the Prober.
+// Sender sends a probe of size bytes to a peer over a path. SendProbe must not block, and must not call the Prober.
 type Sender interface {
 	SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, size int) error
 }
 
-// Config is what a Prober is made from.
+// Config holds the settings and dependencies of a Prober.
 type Config struct {
 	// Send is required.
 	Send Sender
 
-	// SendFramed sends a probe that looks like a WireGuard handshake initiation, or else like a transport
-	// message, under the same rules as Send; nil: paths are not tested with such probes.
+	// SendFramed sends a probe that looks like a WireGuard handshake initiation, or like a transport message if
+	// handshake is false. The rules of Sender apply. If SendFramed is nil, paths are not tested with framed probes.
 	SendFramed func(peer trust.GatewayID, to via.Path, challenge [16]byte, handshake bool) error
 
-	// SecondPort returns the path to an address of a peer from another UDP port, the zero Path if there is
-	// none. It must not call the Prober, and may be nil.
+	// SecondPort returns the path to an address of a peer from another UDP port, or the zero Path if no such port
+	// is available. SecondPort must not call the Prober, and may be nil.
 	SecondPort func(peer trust.GatewayID, to netip.AddrPort) via.Path
 
-	// Keepalive sends a NAT keepalive to a validated address, under the same rules as Send; nil: none
-	// is sent.
+	// Keepalive sends a NAT keepalive to a validated address. The rules of Sender apply. If Keepalive is nil, no
+	// keepalives are sent.
 	Keepalive func(via.Path)
 
-	// AwaitUse makes the next packet to a peer call Used, as each probe does. It must not call the Prober, and may be nil.
+	// AwaitUse asks the caller to call Used for the next packet to a peer, as the caller does after each probe.
+	// AwaitUse must not call the Prober, and may be nil.
 	AwaitUse func(trust.GatewayID)
 
 	// Measured gets the smoothed RTT of a path after each reply. It must not call the Prober, and may be nil.
 	Measured func(via.Path, time.Duration)
 
-	// Self is this gateway, from which OnSuspicion counts its neighbours.
+	// Self is the ID of this gateway. OnSuspicion probes the peers whose IDs follow Self.
 	Self trust.GatewayID
 
 	// Metered says that this gateway's uplink is paid by volume; see metered.go.
@@ -54,159 +54,164 @@ type Config struct {
 	// Leaf says that this member is a leaf; see Traits.Leaf.
 	Leaf bool
 
-	// Untranslated reports whether a reflexive address is one of this host, and the caller calls Moved when that
-	// changes; nil: never. It must not call the Prober.
+	// Untranslated reports whether a reflexive address is an address of this host, for which the caller calls Moved
+	// when the address changes. A nil function means false. Untranslated must not call the Prober.
 	Untranslated func(netip.AddrPort) bool
 
 	// Seed should differ between gateways, so that they do not all probe a peer at the same time.
 	Seed uint64
 
-	// Allowed says whether an address that is not validated may be probed; nil: all. It is the place
-	// to refuse addresses of the overlay and in granted prefixes, and broadcast addresses of own
-	// networks; for private ones see PrivateLimit. Always refused are the unspecified address,
-	// multicast, 255.255.255.255, port 0, link-local IPv6, and loopback unless configured. It must not
-	// call the Prober.
+	// Allowed reports whether an unvalidated address may be probed. A nil function allows every address. Allowed
+	// should refuse overlay addresses, addresses in granted prefixes, and the broadcast addresses of local
+	// networks; for private addresses, see PrivateLimit. The Prober always refuses the unspecified address,
+	// multicast, 255.255.255.255, port 0, link-local IPv6, and loopback addresses that are not configured. Allowed
+	// must not call the Prober.
 	Allowed func(Candidate) bool
 
-	// Loopback allows loopback addresses of every source: for tests on one
-	// machine.
+	// Loopback allows loopback addresses from every source, for tests on one machine.
 	Loopback bool
 
-	// OnChange is called when the path of a peer appeared, moved, died, came back, became steady, or
-	// got another MTU, leg or defect; ok is false when there is none any more. A path that died keeps
-	// its address, with Alive false. All three callbacks are called by Run without any lock, one at a time, in the
-	// order of events. They may be nil.
+	// OnChange is called when the path of a peer appears, moves, dies, recovers, becomes steady, or gets another
+	// MTU, leg or defect. ok is false when the peer no longer has a path. A dead path keeps its address, and has
+	// Alive set to false.
+	//
+	// Run calls OnChange, OnBoot and OnObserved without a lock, one at a time, and in the order of the events. Each
+	// callback may be nil.
 	OnChange func(peer trust.GatewayID, p Path, ok bool)
 	// OnBoot is called with the first and every new boot ID of a peer.
 	OnBoot func(peer trust.GatewayID, boot trust.BootID)
-	// OnObserved is called with this gateway's reflexive address as a peer sees it, when that is new
-	// on the probed path.
+	// OnObserved is called with this gateway's reflexive address as a peer sees it, whenever that address is new on
+	// the probed path.
 	OnObserved func(peer trust.GatewayID, mine netip.AddrPort)
 
-	// MTUSizes are lengths of UDP payloads to measure paths with, ascending; none: no
-	// measurement. Where the system fragments what is too long, sizes above the
-	// path's MTU can count as passing.
+	// MTUSizes are the UDP payload sizes for path MTU discovery, in ascending order. An empty list disables the
+	// discovery. If the operating system fragments long packets, sizes above the path MTU can appear to pass.
 	MTUSizes []int
-	// MTURelayed is the longest size for paths through a relay; 0: they are not measured.
+	// MTURelayed is the largest size to probe on relayed paths. Zero disables the discovery on relayed paths.
 	MTURelayed int
-	// Long counts the long packets that were sent to a peer: only while it changes is the
-	// path measured. nil: never. It must not call the Prober.
+	// Long returns the number of long packets that were sent to a peer. The path MTU is probed only while that
+	// number changes, and never if Long is nil. Long must not call the Prober.
 	Long func(trust.GatewayID) uint32
 
 	// Budget bounds probes to addresses that are not validated.
 	Budget Budget
 
-	// Logger may be nil for silence.
+	// Logger may be nil, which discards the log.
 	Logger *slog.Logger
 }
 
-// Path is the state of the path to a peer. A copy.
+// Path is a snapshot of the selected path to a peer.
 type Path struct {
 	Via    via.Path
 	RTT    time.Duration // smoothed
-	Proven time.Time     // of the last reply
+	Proven time.Time     // time of the last reply
 	Loss   float64       // share of probes without reply, smoothed, 0 to 1
-	Alive  bool          // replies come
-	Steady bool          // and have come for long enough to prefer it to others, see Watch
+	Alive  bool          // the path answers probes
+	Steady bool          // the path is alive and not held down; see Prober.Watch
 	MTU    int           // longest UDP payload in bytes that was answered; 0: not measured
 
-	// Watched says that a route is about to move if it is not steady.
+	// Watched says that a route fails over if the path is not steady.
 	Watched bool
 	// IdleDown says that the path does not answer and that this is not urgent: the mesh is large, and
 	// the path is idle and not watched.
 	IdleDown bool
-	// Duplicate says that two machines with the peer's identity have answered recently, and SeesDuplicate that the
-	// peer reports the same of this gateway.
+	// Duplicate says that two machines with the peer's identity have answered recently. SeesDuplicate says that the
+	// peer reports two machines with this gateway's identity.
 	Duplicate, SeesDuplicate bool
-	// Relay is the gateway through which the path leads; the zero ID: none.
+	// Relay is the gateway that relays the path, or the zero ID if the path is not relayed.
 	Relay trust.GatewayID
-	// Leg is the path without a relay that was left for a defect. It still carries what the peer relays,
-	// and what this gateway relays to it. The zero value unless Via is relayed.
+	// Leg is the unrelayed path that is avoided because of a defect. The leg still carries the packets that the
+	// peer relays, and the packets that this gateway relays to the peer. Leg is zero unless Via is relayed.
 	Leg via.Path
 
-	Defect  Defect // there is no path without one
-	Avoided Defect // of a path that would be preferred otherwise
+	Defect  Defect // the defect of this path, which is used for lack of a better path
+	Avoided Defect // the defect of a path that would otherwise be preferred
 }
 
-// Counters are totals since New. A copy.
+// Counters is a snapshot of the totals since New.
 type Counters struct {
 	Proven         uint64 `json:"proven"`          // probes to validated addresses
 	Unproven       uint64 `json:"unproven"`        // probes to other addresses
-	SendErrors     uint64 `json:"send_errors"`     // of them not sent
-	Replies        uint64 `json:"replies"`         // that counted
-	Misses         uint64 `json:"misses"`          // validated addresses that did not answer in time
+	SendErrors     uint64 `json:"send_errors"`     // probes that could not be sent
+	Replies        uint64 `json:"replies"`         // valid replies
+	Misses         uint64 `json:"misses"`          // probes to validated addresses that timed out
 	Unknown        uint64 `json:"unknown"`         // replies without outstanding challenge: late, replayed or forged
 	WrongPeer      uint64 `json:"wrong_peer"`      // replies to a challenge for another peer
 	OtherSource    uint64 `json:"other_source"`    // valid replies from another address than was probed
 	RefusedAddress uint64 `json:"refused_address"` // candidates that may not be probed
 	TooMany        uint64 `json:"too_many"`        // candidates above the limit per peer
-	Limited        uint64 `json:"limited"`         // times that a limit put off probes
+	Limited        uint64 `json:"limited"`         // times that a rate limit delayed probes
 	Blocked        uint64 `json:"blocked"`         // times that a path passed probes and no WireGuard packets
-	Comparisons    uint64 `json:"comparisons"`     // of the loss and latency of a peer's paths
-	Withheld       uint64 `json:"withheld"`        // replies to probes on a forbidden or blocked path
+	Comparisons    uint64 `json:"comparisons"`     // comparisons of the loss and latency of a peer's paths
+	Withheld       uint64 `json:"withheld"`        // replies withheld on a forbidden or blocked path
 }
 
-// Prober probes the candidates of every peer, and selects and monitors its path. Make one with New; it
-// works while Run does. All methods are safe for concurrent use.
+// Prober probes the candidates of every peer, and selects and monitors each peer's path. A Prober is created with
+// New, and sends probes while Run is running. All methods are safe for concurrent use.
 type Prober struct {
 	cfg     Config
 	log     *slog.Logger
 	created time.Time
 
-	wake chan struct{} // capacity 1: something is due earlier than planned
+	wake chan struct{} // wakes Run before its timer fires; has capacity 1
 
-	mu                 sync.Mutex // guards the fields below; never held over sends and callbacks
-	peers              map[trust.GatewayID]*peer
-	relays             map[trust.GatewayID]bool
-	leaves             map[trust.GatewayID]bool
-	tlsPaths           map[trust.GatewayID][]via.Path // to relays, over TLS
-	rules              map[string]Rule                // by Rule.To
-	watchedWhileBusy   []*peer
-	lastUsed           time.Time // the last reported packet to any peer
-	watched            map[trust.GatewayID]bool
-	timers             queue[*peer]    // the same, by the moment at which they want attention
-	checklist          queue[*address] // unproven addresses that are due and wait for the budget
+	mu sync.Mutex // guards the fields below; never held during a send or a callback
+
+	peers            map[trust.GatewayID]*peer
+	relays           map[trust.GatewayID]bool
+	leaves           map[trust.GatewayID]bool
+	tlsPaths         map[trust.GatewayID][]via.Path // the TLS paths to each relay
+	rules            map[string]Rule                // keyed by Rule.To
+	watchedWhileBusy []*peer                        // set by WatchWhileBusy
+	lastUsed         time.Time                      // time of the last reported packet to any peer
+	watched          map[trust.GatewayID]bool       // set by Watch
+
+	timers             queue[*peer]    // the peers, ordered by deadline
+	checklist          queue[*address] // unvalidated addresses that are due and wait for the budget
 	sweep              sweep
 	reflector          reflector
-	lastNeighbourProbe time.Time // when the neighbours were probed last
-	nextRound          time.Time // of the next round
-	checklistGrew      bool      // an address began to wait since the last round
-	outstanding        map[[16]byte]*pendingProbe
-	sent               []*pendingProbe // oldest first, until they expire
-	limits             limits
-	lastPruned         time.Time
-	events             []func() // callbacks to be called by Run
-	counters           Counters
-	rounds             uint64 // of Run
+	lastNeighbourProbe time.Time // when OnSuspicion last probed the neighbours
+	nextRound          time.Time // when the timer of Run fires
+	checklistGrew      bool      // an address has entered the checklist since the last round
+
+	outstanding map[[16]byte]*pendingProbe // unanswered probes, keyed by challenge
+	sent        []*pendingProbe            // all probes that have not expired, oldest first
+	limits      limits
+	lastPruned  time.Time // when full token buckets were last deleted
+	events      []func()  // callbacks that Run has yet to call
+	counters    Counters
+	rounds      uint64 // number of rounds that Run has made
 }
 
-// attempt is a probe in flight.
+// pendingProbe is a probe whose challenge has not expired.
 type pendingProbe struct {
 	challenge     [16]byte
 	peer          *peer
 	to            *address
 	size          int
 	sent          time.Time
-	uses          uint64 // of the peer, before it
-	countsForLoss bool   // its loss counts
+	uses          uint64 // value of peer.uses when the probe was sent
+	countsForLoss bool   // losing the probe raises address.loss
 	purpose       purpose
-	answered      *bool // of a sample
+	answered      *bool // where the reply to a comparison probe is recorded
 }
 
-// purpose is what a probe is for. Only a plain one validates a path or shows that it is alive.
+// purpose says why a probe is sent. Only a plain probe validates an address or shows that the address is alive.
 type purpose uint8
 
 const (
-	plainProbe      purpose = iota
-	comparisonProbe         // of a comparison
-	framedHandshake
-	framedData
+	plainProbe      purpose = iota // a connectivity check, a liveness probe or an MTU probe
+	comparisonProbe                // a probe of a comparison; see comparison.go
+	framedHandshake                // looks like a WireGuard handshake initiation; see blocked.go
+	framedData                     // looks like a WireGuard transport message
 )
 
-// New makes a Prober. Nothing happens before Run.
+// New creates a Prober. The Prober sends nothing until Run is called.
 func New(cfg Config) *Prober {
 	p := &Prober{
-		cfg: cfg, log: cfg.Logger, created: time.Now(),
+		cfg:         cfg,
+		log:         cfg.Logger,
+		created:     time.Now(),
 		wake:        make(chan struct{}, 1),
 		peers:       make(map[trust.GatewayID]*peer),
 		relays:      make(map[trust.GatewayID]bool),
@@ -221,9 +226,8 @@ func New(cfg Config) *Prober {
 	return p
 }
 
-// SetPeer sets the candidates of a peer: all of them, each time. Addresses that stay keep their state,
-// and a validated one that is no longer named is kept while it answers. At most 16 are kept, those of
-// lower Source first.
+// SetPeer replaces the candidates of a peer. Addresses that remain keep their state, and a validated address that
+// is no longer listed is kept while it answers. At most 16 candidates are accepted, in the order of their Source.
 func (p *Prober) SetPeer(id trust.GatewayID, candidates []Candidate) {
 	p.mu.Lock()
 	now := time.Now()
@@ -240,12 +244,12 @@ func (p *Prober) peerOrNew(id trust.GatewayID, now time.Time) *peer {
 	if pe == nil {
 		pe = &peer{id: id, prober: p, downSince: now, watch: watch{requested: p.watched[id]}}
 		p.peers[id] = pe
-		pe.searchRelays(now) // also if it has no address that may be asked
+		pe.searchRelays(now) // A peer without any candidate needs relays too.
 	}
 	return pe
 }
 
-// update chooses the path of a peer again, reports a change and plans the next probes.
+// update selects the path of a peer again, reports any change and schedules the next probes.
 func (p *Prober) update(pe *peer, now time.Time) {
 	pe.updatePath(now)
 	p.publish(pe)
@@ -253,8 +257,7 @@ func (p *Prober) update(pe *peer, now time.Time) {
 	p.wakeUpIfNeeded()
 }
 
-// accepted returns the candidates that may be asked, best first, without
-// duplicates and not more than we keep.
+// filterCandidates returns at most maxAddresses candidates that may be probed, best first and without duplicates.
 func (p *Prober) filterCandidates(candidates []Candidate) []Candidate {
 	sorted := slices.Clone(candidates)
 	slices.SortStableFunc(sorted, func(a, b Candidate) int { return cmp.Compare(a.Source, b.Source) })
@@ -277,7 +280,7 @@ func (p *Prober) allowed(c Candidate) bool {
 	return c.probeable(p.cfg.Loopback) && (p.cfg.Allowed == nil || c.Source >= Relayed || p.cfg.Allowed(c))
 }
 
-// RemovePeer forgets a peer. Its path is gone.
+// RemovePeer forgets a peer and its path.
 func (p *Prober) RemovePeer(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
@@ -297,8 +300,8 @@ func (p *Prober) RemovePeer(id trust.GatewayID) {
 	p.mu.Unlock()
 }
 
-// ProbeAll probes a peer now at all its validated addresses, and once more at those others whose last try
-// is long enough ago. Call it when something may have changed.
+// ProbeAll probes all validated addresses of a peer now, and each unvalidated address whose last try is long enough
+// ago. Call ProbeAll when the reachability of the peer may have changed.
 func (p *Prober) ProbeAll(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
@@ -310,12 +313,14 @@ func (p *Prober) ProbeAll(id trust.GatewayID) {
 	p.mu.Unlock()
 }
 
-// OnProbe records an authenticated probe of a peer with the given boot ID. A peer that does not answer
-// is probed, once a second at most, at its current, former and announced addresses, never at the
-// source of the probe, which may be a replay. The first of these probes is subject only to the limits
-// of the peer and of the address, so that a gateway that has joined a large mesh reaches each peer as
-// soon as that knows it. A peer that answers and seems to have restarted is probed to confirm that:
-// only its reply proves it.
+// OnProbe handles an authenticated probe from a peer with the given boot ID, like a triggered check of ICE.
+//
+// An unreachable peer is probed, at most once a second, at its current, former and announced addresses. OnProbe
+// never probes the source of the probe, because the probe may be a replay. The first try is subject only to the
+// limits per peer and per address, so a gateway that joins a large mesh reaches each peer as soon as the peer knows
+// the gateway.
+//
+// A reachable peer with a new boot ID is probed too, because only a reply proves a restart.
 func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -324,7 +329,9 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 		return
 	}
 	now := time.Now()
-	if now.Sub(pe.lastTriggered) < repeatFor && (pe.triggeredByRestart || !pe.watch.alive) { // a restart may follow the first contact at once
+	// A restart may follow the first contact at once, so the first restart is exempt from the rate limit.
+	firstRestart := pe.watch.alive && !pe.triggeredByRestart
+	if now.Sub(pe.lastTriggered) < repeatFor && !firstRestart {
 		return
 	}
 	pe.lastTriggered = now
@@ -339,8 +346,8 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 	p.wakeUpIfNeeded()
 }
 
-// ProbeCurrent probes the current path of a peer that answers now, ahead of its turn, which in a large mesh may
-// be 25 s away.
+// ProbeCurrent probes the selected path of a reachable peer now. In a large mesh, the next regular probe may be 25
+// s away.
 func (p *Prober) ProbeCurrent(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -355,10 +362,10 @@ func (p *Prober) probeNow(pe *peer, now time.Time) {
 	}
 }
 
-// Reply takes an authenticated probe reply of peer and reports whether it is valid: its challenge must
-// be outstanding, for this peer and at most five seconds old. It validates the address that the
-// challenge was sent to, because only a host there could know it. The source of the reply proves
-// nothing, and a multihomed host may answer from another address. It does not block.
+// Reply handles an authenticated probe reply, and reports whether the reply is valid. The challenge must be
+// outstanding, must have been sent to this peer, and must be at most five seconds old. A reply validates the
+// address that the challenge was sent to, because only a host at that address could know the challenge. The source
+// of the reply proves nothing, and a multihomed host may answer from another address. Reply does not block.
 func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, boot trust.BootID, observed netip.AddrPort) bool {
 	now := time.Now()
 	p.mu.Lock()
@@ -401,7 +408,8 @@ func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, bo
 	p.publish(pe)
 	p.schedule(pe, now)
 	p.wakeUpIfNeeded()
-	if p.untilNext(now) > 2*minReplyTimeout { // the process is awake now, and need not wake up for the timeout of this reply
+	if p.untilNext(now) > 2*minReplyTimeout {
+		// Reset the timer while the process is awake, so that the timeout of the answered probe does not wake it.
 		p.wakeUp()
 	}
 	return true
@@ -413,13 +421,23 @@ func callIfSet[A, B any](f func(A, B), a A, b B) {
 	}
 }
 
-// event queues a callback for Run.
+// queueEvent queues a callback for Run.
 func (p *Prober) queueEvent(f func()) { p.events = append(p.events, f) }
 
-// publish queues OnChange if what it last said about pe is no longer so.
+// publish queues a call of OnChange if the path of a peer has changed since the last call.
 func (p *Prober) publish(pe *peer) {
 	path, ok := pe.current()
-	report := reportedPath{via: path.Via, alive: path.Alive, steady: path.Steady, duplicate: path.Duplicate || path.SeesDuplicate, mtu: path.MTU, ok: ok, leg: path.Leg, defect: path.Defect, avoided: path.Avoided}
+	report := reportedPath{
+		via:       path.Via,
+		alive:     path.Alive,
+		steady:    path.Steady,
+		duplicate: path.Duplicate || path.SeesDuplicate,
+		mtu:       path.MTU,
+		ok:        ok,
+		leg:       path.Leg,
+		defect:    path.Defect,
+		avoided:   path.Avoided,
+	}
 	if report == pe.lastReported {
 		return
 	}
@@ -432,7 +450,7 @@ func (p *Prober) publish(pe *peer) {
 	})
 }
 
-// Path returns the path of a peer; false if there is none.
+// Path returns the selected path of a peer, or false if the peer has no path.
 func (p *Prober) Path(id trust.GatewayID) (Path, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -443,8 +461,8 @@ func (p *Prober) Path(id trust.GatewayID) (Path, bool) {
 	return pe.current()
 }
 
-// Interval is the longest pause between two probes of the path of a peer. Those
-// that know as many gateways ask as often.
+// Interval returns the longest interval between two probes of the path of a peer. A peer that knows the same number
+// of gateways probes at the same interval.
 func (p *Prober) Interval(id trust.GatewayID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -454,21 +472,20 @@ func (p *Prober) Interval(id trust.GatewayID) time.Duration {
 	return p.pathInterval()
 }
 
-// Address is what is known about one address of a peer. A copy.
+// Address is a snapshot of one address of a peer.
 type Address struct {
 	Candidate
-	Proven bool // it answered
-	InUse  bool // it is the path
+	Proven bool // the address is validated
+	InUse  bool // the address is the selected path
 	Alive  bool
 	RTT    time.Duration
 	Loss   float64
-	Tries  int // while it was not validated
+	Tries  int // probes sent while the address is not validated
 	Defect Defect
-	Relay  trust.GatewayID // the zero ID: none
+	Relay  trust.GatewayID // zero if the address is not relayed
 }
 
-// Addresses returns what is known about every address of a peer, in the order
-// in which they came.
+// Addresses returns the state of every address of a peer, in the order in which the addresses were added.
 func (p *Prober) Addresses(id trust.GatewayID) []Address {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -480,8 +497,14 @@ func (p *Prober) Addresses(id trust.GatewayID) []Address {
 	for _, a := range pe.addresses {
 		out = append(out, Address{
 			Candidate: Candidate{Via: a.via, Source: a.source},
-			Proven:    a.validated, InUse: a == pe.path, Alive: a.alive(), RTT: a.rtt, Loss: a.loss, Tries: a.tries,
-			Defect: a.defect(), Relay: a.relayID(),
+			Proven:    a.validated,
+			InUse:     a == pe.path,
+			Alive:     a.alive(),
+			RTT:       a.rtt,
+			Loss:      a.loss,
+			Tries:     a.tries,
+			Defect:    a.defect(),
+			Relay:     a.relayID(),
 		})
 	}
 	return out

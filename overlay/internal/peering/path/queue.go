@@ -5,20 +5,19 @@ import (
 	"container/heap"
 )
 
-// queue is a heap of things that know their place in it, so that one that
-// changes is moved without a search. Its order is total: runs can be repeated.
-// The zero value is empty.
+// queue is a priority queue whose elements store their own position, so a changed element is moved without a
+// search. The order is total, which makes simulations repeatable. The zero value is an empty queue.
 type queue[T queued[T]] []T
 
-// queued is what a queue may hold.
+// queued is the constraint on the elements of a queue.
 type queued[T any] interface {
 	// before is a total order.
 	before(T) bool
-	// place is one more than the index in the queue; 0: in none.
+	// position points to the element's index in the queue plus one, or to 0 if the element is in no queue.
 	position() *int
 }
 
-// set puts x in, or to where it belongs after it, and nothing else, changed.
+// set inserts x, or moves x after its key has changed. No other element may have changed.
 func (q *queue[T]) set(x T) {
 	if pos := *x.position(); pos > 0 {
 		heap.Fix((*heapOf[T])(q), pos-1)
@@ -27,14 +26,14 @@ func (q *queue[T]) set(x T) {
 	heap.Push((*heapOf[T])(q), x)
 }
 
-// remove takes x out if it is in. x may have changed.
+// remove removes x if x is in the queue. The key of x may have changed.
 func (q *queue[T]) remove(x T) {
 	if pos := *x.position(); pos > 0 {
 		heap.Remove((*heapOf[T])(q), pos-1)
 	}
 }
 
-// first is the next to come; false if there is none.
+// first returns the first element, or false if the queue is empty.
 func (q queue[T]) first() (x T, ok bool) {
 	if len(q) == 0 {
 		return x, false
@@ -42,7 +41,7 @@ func (q queue[T]) first() (x T, ok bool) {
 	return q[0], true
 }
 
-// heapOf is a queue as container/heap wants it.
+// heapOf implements heap.Interface for a queue.
 type heapOf[T queued[T]] []T
 
 func (h heapOf[T]) Len() int           { return len(h) }
@@ -69,15 +68,14 @@ func (h *heapOf[T]) Pop() any {
 	return e
 }
 
-// before orders peers by the moment at which they want attention.
+// before orders the timer queue by deadline.
 func (pe *peer) before(other *peer) bool {
 	return cmp.Or(pe.deadline.Compare(other.deadline), pe.id.Compare(other.id)) < 0
 }
 
 func (pe *peer) position() *int { return &pe.queuePos }
 
-// before orders unproven addresses: first tries before later ones, better
-// sources before others.
+// before orders the checklist. Addresses with fewer tries come first, and then addresses with a better source.
 func (a *address) before(b *address) bool {
 	return cmp.Or(cmp.Compare(a.tries, b.tries), cmp.Compare(a.source, b.source), a.due.Compare(b.due),
 		a.peer.id.Compare(b.peer.id), a.via.Compare(b.via)) < 0

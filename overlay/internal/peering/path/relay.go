@@ -10,32 +10,33 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// A peer that answers at none of its addresses is probed through gateways that may relay. Each relayed
-// path is an address like any other: a reply validates it, and the fastest becomes the path. Two are
-// kept, so that one is ready when the other fails. As soon as a direct address answers it takes over,
-// and the relays are given up, unless it has a defect (defect.go).
+// A peer that answers at none of its addresses is probed through relays. Each relayed path is an ordinary address:
+// a reply validates the address, and the fastest address is selected. Two relayed paths are kept, so that a backup
+// is ready when the selected path fails. As soon as a direct address without a defect (see defect.go) answers, that
+// address is selected and the relayed paths are forgotten.
 //
-// If no relay answers because this site blocks outbound UDP, relays that accept TLS are probed over
-// TLS. Such a connection counts as direct, but ranks below UDP.
+// If no relay answers because this site blocks outbound UDP, relays that accept TLS are probed over TLS. A TLS
+// connection counts as direct, but ranks below UDP.
 
 const (
-	// seekAfter is how long a peer may be silent before relays are tried: longer than the first reply
-	// takes on a high-latency path.
+	// relaySearchAfter is how long a peer may be silent before relays are tried. The first reply on a high-latency
+	// path takes less time.
 	relaySearchAfter = 750 * time.Millisecond
-	// seekPause is the pause after a search that found nothing, and doubles up to seekRest.
+	// minRelayBackoff is the backoff after the first unsuccessful search. The backoff doubles up to
+	// maxRelayBackoff.
 	minRelayBackoff = 2 * time.Second
 	maxRelayBackoff = 10 * time.Minute
-	// relaysWanted is how many relayed paths a peer without a direct one gets.
+	// relaysWanted is how many relayed paths are kept for a peer without a direct path.
 	relaysWanted = 2
-	// relaysCompared is out of how many they are chosen.
+	// relaysCompared is the number of relays among which the relayed paths are chosen.
 	relaysCompared = 8
 )
 
-// seeks is the search for relays to a peer. Guarded by Prober.mu.
+// relaySearch is the state of the search for relays to a peer. Prober.mu guards all fields.
 type relaySearch struct {
-	due      time.Time // of the next; zero: none is needed
-	compared bool      // relays that may be better were asked
-	attempts int       // since the peer answered last
+	due      time.Time // time of the next search; zero if no search is needed
+	compared bool      // probeMoreRelays has run
+	attempts int       // searches since the backoff was last reset
 }
 
 // SetRelay says whether a gateway is a relay.
@@ -43,7 +44,7 @@ func (p *Prober) SetRelay(id trust.GatewayID, relays bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {
-		defer pe.applyRule(time.Now()) // the rule for everyone may exempt relays
+		defer pe.applyRule(time.Now()) // The rule for Everyone may exempt relays.
 	}
 	if relays {
 		if !p.relays[id] {
@@ -62,11 +63,12 @@ func (p *Prober) SetRelay(id trust.GatewayID, relays bool) {
 	}
 }
 
-// SetTLSPaths sets the TLS paths to a relay. If the relay does not answer, new ones are tried at once.
+// SetTLSPaths sets the TLS paths to a relay. If the relay is unreachable, additional paths are tried at once.
 func (p *Prober) SetTLSPaths(id trust.GatewayID, paths []via.Path) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if pe := p.peers[id]; pe != nil && !pe.watch.alive && pe.relaySearch.attempts > 0 && len(p.tlsPaths[id]) < len(paths) {
+	morePaths := len(paths) > len(p.tlsPaths[id])
+	if pe := p.peers[id]; pe != nil && !pe.watch.alive && pe.relaySearch.attempts > 0 && morePaths {
 		now := time.Now()
 		pe.relaySearch.due = now
 		p.schedule(pe, now)
@@ -78,7 +80,8 @@ func (p *Prober) SetTLSPaths(id trust.GatewayID, paths []via.Path) {
 	}
 }
 
-// seekAgain has every peer that is not reached look for relays soon: there is a new one.
+// restartRelaySearches is called when a new relay is available. It resets the backoff of the relay search for every
+// peer that is unreachable or whose path has a defect.
 func (p *Prober) restartRelaySearches(now time.Time) {
 	for _, pe := range p.peers {
 		if !pe.watch.alive || pe.path.defect() != NoDefect {
@@ -92,8 +95,9 @@ func (p *Prober) restartRelaySearches(now time.Time) {
 // direct reports whether a peer answers without a relay.
 func (pe *peer) direct() bool { return pe.path != nil && pe.path.alive() && pe.path.relay == nil }
 
-// leg returns the address without a relay over which datagrams are relayed to and by a peer; nil if there
-// is none. A filter for WireGuard does not match them, and a lossy relay is better than none.
+// leg returns the unrelayed address that carries the datagrams which are relayed to or by a peer, or nil if there
+// is no such address. The leg may have a defect, because a filter for WireGuard does not match relayed datagrams,
+// and a lossy relay is better than no relay.
 func (pe *peer) leg() (best *address) {
 	if pe.direct() {
 		return pe.path
@@ -127,19 +131,20 @@ func (a *address) kind() int {
 	return kindDirect
 }
 
-// sought reports whether a path was found by this package rather than named by the caller.
+// isFallback reports whether the address uses a second port, TLS or a relay. The Prober creates fallback addresses
+// itself, whereas the caller lists direct addresses.
 func (a *address) isFallback() bool { return a.kind() != kindDirect }
 
-// compare orders paths by grade, kind and RTT, the best first.
+// compare orders paths by penalty, kind and RTT, best first.
 func (a *address) compare(b *address) int {
 	return cmp.Or(cmp.Compare(a.penalty(), b.penalty()), cmp.Compare(a.kind(), b.kind()), cmp.Compare(a.rtt, b.rtt))
 }
 
 func (a *address) beats(b *address) bool { return a.compare(b) < 0 }
 
-// move makes an address the path, or none. A relay that carries a path is watched. Both ends get their
-// relayed path at the same time and then probe the direct addresses again, which punches holes in the
-// NATs between them.
+// setPath makes an address the selected path; nil leaves the peer without a path. The relay of a selected path is
+// watched. Both ends get their relayed path at the same time and then probe the direct addresses again, which
+// punches holes in the NATs between them.
 func (pe *peer) setPath(to *address, now time.Time) {
 	if pe.path != nil && pe.path.relay != nil {
 		pe.path.relay.watch.relayedPaths--
@@ -159,23 +164,25 @@ func (pe *peer) setPath(to *address, now time.Time) {
 	}
 }
 
-// relays updates the relayed paths to the peer and those through it.
+// updateRelays updates the relayed paths to the peer, and the paths that the peer relays.
 func (pe *peer) updateRelays(now time.Time) {
 	pe.searchRelays(now)
 	hasLeg := pe.leg() != nil
 	if pe.hadLeg && !hasLeg {
 		pe.prober.failPathsThrough(pe, now)
 	}
-	if p := pe.prober; hasLeg && !pe.hadLeg && p.relays[pe.id] && len(p.relaysTo(pe)) == 0 {
-		p.restartRelaySearches(now) // until now there was no relay to try
+	p := pe.prober
+	relayCameUp := hasLeg && !pe.hadLeg && p.relays[pe.id]
+	if relayCameUp && len(p.relaysTo(pe)) == 0 {
+		p.restartRelaySearches(now) // Until now there was no relay to try.
 	}
-	if p := pe.prober; hasLeg && !pe.hadLeg && p.relays[pe.id] && !pe.traits.Metered {
+	if relayCameUp && !pe.traits.Metered {
 		p.leaveMeteredRelays(now)
 	}
 	pe.hadLeg = hasLeg
 }
 
-// seek looks for relays to a peer that needs some, when it is time.
+// searchRelays probes a peer through the next relays, if the peer needs relayed paths and the search is due.
 func (pe *peer) searchRelays(now time.Time) {
 	search := &pe.relaySearch
 	aliveRelayed := 0
@@ -199,7 +206,7 @@ func (pe *peer) searchRelays(now time.Time) {
 		return
 	case search.due.IsZero():
 		search.due = now
-		if pe.path == nil { // it may answer by itself
+		if pe.path == nil { // A new peer may still answer directly.
 			search.due = now.Add(pe.prober.relaySearchDelay())
 		}
 	}
@@ -211,7 +218,8 @@ func (pe *peer) searchRelays(now time.Time) {
 	search.compared = false
 	relays := p.relaysTo(pe)
 	for i := range min(relaysWanted, len(relays)) {
-		pe.probeThroughRelay(relays[(search.attempts*relaysWanted+i)%len(relays)], search.attempts, now)
+		next := (search.attempts*relaysWanted + i) % len(relays)
+		pe.probeThroughRelay(relays[next], search.attempts, now)
 	}
 	if p.needsTLS() {
 		for _, path := range p.tlsPaths[pe.id] {
@@ -219,27 +227,30 @@ func (pe *peer) searchRelays(now time.Time) {
 		}
 	}
 	pe.probeAroundFilter(search.attempts, now)
-	search.due = now.Add(min(minRelayBackoff<<min(search.attempts, 10), maxRelayBackoff))
+	doublings := min(search.attempts, 10) // The limit keeps the shift from overflowing.
+	backoff := min(minRelayBackoff<<doublings, maxRelayBackoff)
+	search.due = now.Add(backoff)
 	if pe.path != nil && pe.idleInLargeMesh(now) {
 		search.due = search.due.Add(pe.path.randomUpTo(time.Duration(p.gateways()) * deadIntervalPerPeer))
 	}
 	search.attempts++
 }
 
-// compare probes a peer through further relays: the sum of both legs counts, and the nearest relay may
-// lie in the wrong direction. One with a higher RTT than the peer cannot be better, unless the path is
-// through a metered relay.
+// probeMoreRelays probes a peer through further relays, because the sum of both legs counts and the nearest relay
+// may lie in the wrong direction. A relay whose own RTT exceeds the RTT of the selected path cannot be better,
+// unless the selected path uses a metered relay.
 func (pe *peer) probeMoreRelays(now time.Time) {
 	relays := pe.prober.relaysTo(pe)
 	for _, r := range relays[:min(len(relays), relaysCompared)] {
-		if !r.traits.Metered && (r.leg().rtt < pe.path.rtt || pe.path.throughMetered()) && pe.find(via.Relayed(r.id, pe.id)) == nil {
+		mayBeBetter := !r.traits.Metered && (r.leg().rtt < pe.path.rtt || pe.path.throughMetered())
+		if mayBeBetter && pe.find(via.Relayed(r.id, pe.id)) == nil {
 			pe.probeThroughRelay(r, 0, now)
 		}
 	}
 }
 
-// keepBest gives up all relayed paths but the current one and the fastest other, once they have been
-// measured.
+// keepBestRelays keeps the selected path and the best relayed backup. The other relayed paths are forgotten once
+// they have had time to answer, unless they are dead.
 func (pe *peer) keepBestRelays(now time.Time) {
 	var backup *address
 	for _, a := range pe.addresses {
@@ -252,7 +263,7 @@ func (pe *peer) keepBestRelays(now time.Time) {
 	})
 }
 
-// relaysTo returns the gateways that may bring packets to a peer, the nearest first and metered ones last.
+// relaysTo returns the reachable relays that are permitted for a peer, lowest RTT first and metered relays last.
 func (p *Prober) relaysTo(pe *peer) []*peer {
 	var out []*peer
 	for id := range p.relays {
@@ -272,8 +283,8 @@ func (p *Prober) relaysTo(pe *peer) []*peer {
 	return out
 }
 
-// NeedsTLS reports whether this gateway needs the TLS fallback: no relay answers over UDP, and fewer
-// than wanted do over TLS. If no relay is known, it reports whether no peer answers at all.
+// NeedsTLS reports whether this gateway needs the TLS fallback: no relay answers over UDP, and fewer than two
+// relays answer over TLS. If no relay is known, NeedsTLS reports whether all peers are unreachable.
 func (p *Prober) NeedsTLS() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -288,7 +299,7 @@ func (p *Prober) NeedsTLS() bool {
 	return true
 }
 
-// needsTLS is NeedsTLS where relays are known.
+// needsTLS implements NeedsTLS for a mesh with relays.
 func (p *Prober) needsTLS() bool {
 	overTLS := 0
 	for id := range p.relays {
@@ -302,13 +313,14 @@ func (p *Prober) needsTLS() bool {
 	return overTLS < relaysWanted
 }
 
-// through probes a peer through a relay.
+// probeThroughRelay probes a peer through a relay.
 func (pe *peer) probeThroughRelay(relay *peer, failedSearches int, now time.Time) {
 	relay.usedAsRelay = true
 	pe.probeVia(via.Relayed(relay.id, pe.id), relay, failedSearches, now)
 }
 
-// probeVia probes a peer through a relay or over TLS, with fewer tries the more searches have failed.
+// probeVia probes a peer through a relay, over TLS or from a second port. The more searches have failed, the fewer
+// quick tries the path gets.
 func (pe *peer) probeVia(path via.Path, relay *peer, failedSearches int, now time.Time) {
 	if !pe.permits(path) {
 		return
@@ -322,7 +334,15 @@ func (pe *peer) probeVia(path via.Path, relay *peer, failedSearches int, now tim
 		case path.IsSecondPort():
 			source = SecondPort
 		}
-		a = &address{peer: pe, via: path, source: source, relay: relay, listed: true, created: now, jitterState: binary.BigEndian.Uint64(pe.id[:8])}
+		a = &address{
+			peer:        pe,
+			via:         path,
+			source:      source,
+			relay:       relay,
+			listed:      true,
+			created:     now,
+			jitterState: binary.BigEndian.Uint64(pe.id[:8]),
+		}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {
@@ -330,22 +350,28 @@ func (pe *peer) probeVia(path via.Path, relay *peer, failedSearches int, now tim
 		a.due = now
 		a.tries = min(failedSearches, len(pe.prober.limits.budget.Gaps)-1)
 		a.skipsQueue = true
-	case a == pe.path && a.alive() && pe.meteredIdle(now): // the search is for a spare
+	case a == pe.path && a.alive() && pe.meteredIdle(now): // The search is only for a backup path.
 	case a.inFlight == nil:
 		a.due = earliest(a.due, now)
 	}
 }
 
-// forgetSilent forgets relayed and TLS paths that do not answer.
+// forgetSilentFallbacks forgets the fallback paths that do not answer.
 func (pe *peer) forgetSilentFallbacks() {
 	pe.forget(func(a *address) bool { return a.isFallback() && !a.alive() })
 }
 
-// cameAround records that a probe of a peer came through a relay or over TLS. A peer without another
-// path is probed there at once.
+// onIndirectProbe handles a probe that did not arrive on a direct path. Unless the peer has a path that is
+// preferred, the relayed or TLS path of the probe is checked at once.
 func (p *Prober) onIndirectProbe(pe *peer, from via.Path, now time.Time) {
 	overTLS := from.IsTLS()
-	if current := pe.path; current != nil && current.alive() && (current.via == from || current.defect() != Blocked && (!overTLS || current.kind() < kindTLS)) || now.Before(pe.watch.revalidation.notBefore) {
+	if current := pe.path; current != nil && current.alive() {
+		preferCurrent := current.defect() != Blocked && (!overTLS || current.kind() < kindTLS)
+		if current.via == from || preferCurrent {
+			return
+		}
+	}
+	if now.Before(pe.watch.revalidation.notBefore) {
 		return
 	}
 	pe.watch.revalidation.notBefore = now.Add(revalidationInterval)
@@ -366,8 +392,8 @@ func (p *Prober) onIndirectProbe(pe *peer, from via.Path, now time.Time) {
 	}
 }
 
-// unrelay gives up the paths through a gateway that is no longer reached directly, or no longer
-// relays. Peers that were reached through it fail over at once.
+// failPathsThrough declares the paths through a relay dead, because the relay is no longer reached directly or no
+// longer relays. The peers behind the relay fail over at once.
 func (p *Prober) failPathsThrough(relay *peer, now time.Time) {
 	if !relay.usedAsRelay {
 		return

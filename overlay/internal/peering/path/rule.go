@@ -16,7 +16,7 @@ type Use uint8
 
 // The values of Use.
 const (
-	UseAuto   Use = iota // any
+	UseAuto   Use = iota // any path
 	UseDirect            // UDP without a relay
 	UseRelay             // through a relay
 )
@@ -24,26 +24,28 @@ const (
 // Everyone is the Rule.To that matches every peer.
 const Everyone = "*"
 
-// Rule is the operator's choice of the paths to some peers. A path that it forbids is not probed, and the
-// peer's probes on it get no reply, so that the rule holds for both directions.
+// Rule is the operator's choice of the paths to some peers. A forbidden path is not probed, and the peer's probes
+// on that path get no reply, so the rule holds for both directions.
 type Rule struct {
 	To  string // a gateway, a site or Everyone; the most specific rule applies
 	Use Use
-	Via string // with UseRelay: the only relay to use; empty: any
+	Via string // with UseRelay, the only permitted relay; empty permits any relay
 }
 
-// Traits are what the record of a peer says about it.
+// Traits are the properties of a peer that its record announces.
 type Traits struct {
 	Gateway, Site string
-	// ReportsDefects says that it answers framed probes, and follows the defects that replies report.
+	// ReportsDefects says that the peer answers framed probes, and acts on the defects that replies report.
 	ReportsDefects bool
-	// Metered says that its uplink is paid by volume, and KnowsMetered that it expects few probes on such a path.
+	// Metered says that the peer's uplink is paid by volume. KnowsMetered says that the peer expects few probes on
+	// a metered path.
 	Metered, KnowsMetered bool
-	// Leaf says that it is a leaf. An idle path with a leaf at either end rests in a mesh of any size.
+	// Leaf says that the peer is a leaf. An idle path with a leaf at either end is probed rarely in a mesh of any
+	// size.
 	Leaf bool
 }
 
-// SetTraits describes a peer. Call it before the first SetPeer, or a forbidden path may be probed.
+// SetTraits sets the traits of a peer. Call SetTraits before the first SetPeer, or a forbidden path may be probed.
 func (p *Prober) SetTraits(id trust.GatewayID, t Traits) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -58,7 +60,7 @@ func (p *Prober) SetTraits(id trust.GatewayID, t Traits) {
 	pe.applyRule(now)
 }
 
-// SetRules replaces all rules. A path in use that they forbid is given up at once.
+// SetRules replaces all rules. A selected path that the new rules forbid is abandoned at once.
 func (p *Prober) SetRules(rules []Rule) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -72,7 +74,7 @@ func (p *Prober) SetRules(rules []Rule) {
 	}
 }
 
-// RuleFor returns the rule that applies to a peer; the zero Rule if none does.
+// RuleFor returns the rule that applies to a peer, or the zero Rule if no rule applies.
 func (p *Prober) RuleFor(id trust.GatewayID) Rule {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -82,7 +84,8 @@ func (p *Prober) RuleFor(id trust.GatewayID) Rule {
 	return Rule{}
 }
 
-// CheckRules returns an error for each name in the rules that no peer or no relay has, and for each rule that lacks a relay.
+// CheckRules returns an error for each rule that names an unknown peer or relay, and for each rule that requires a
+// relay while no relay exists.
 func (p *Prober) CheckRules() error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -117,6 +120,7 @@ func (p *Prober) CheckRules() error {
 	return errors.Join(errs...)
 }
 
+// findRule returns the most specific rule that matches the peer.
 func (pe *peer) findRule() Rule {
 	p := pe.prober
 	for _, name := range [...]string{pe.traits.Gateway, pe.traits.Site} {
@@ -124,12 +128,14 @@ func (pe *peer) findRule() Rule {
 			return r
 		}
 	}
-	if r := p.rules[Everyone]; r.Use != UseRelay || !p.relays[pe.id] { // a relay must be reached without one
+	if r := p.rules[Everyone]; r.Use != UseRelay || !p.relays[pe.id] { // A relay itself must be reached directly.
 		return r
 	}
 	return Rule{}
 }
 
+// applyRule acts on a change of the peer's rule. Forbidden paths are forgotten, and candidates that are permitted
+// again are restored.
 func (pe *peer) applyRule(now time.Time) {
 	rule := pe.findRule()
 	if rule == pe.rule {
@@ -149,7 +155,7 @@ func (pe *peer) applyRule(now time.Time) {
 	}
 	pe.forget(func(a *address) bool { return !pe.permits(a.via) })
 	pe.setCandidates(listed, now)
-	pe.relaySearch = (relaySearch{})
+	pe.relaySearch = relaySearch{}
 	if hadPath {
 		pe.relaySearch.due = now
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// poke makes Run look at once.
+// wakeUp makes Run start a round at once.
 func (p *Prober) wakeUp() {
 	select {
 	case p.wake <- struct{}{}:
@@ -16,8 +16,7 @@ func (p *Prober) wakeUp() {
 	}
 }
 
-// minPause is the least time between two looks at the timetable. Everything in
-// it may be late by as much.
+// minRoundInterval is the minimum time to which Run sets its timer. Any deadline may be handled late by that much.
 const minRoundInterval = 2 * time.Millisecond
 
 // Run sends probes and calls the callbacks until ctx is done, and then returns
@@ -36,8 +35,8 @@ func (p *Prober) Run(ctx context.Context) error {
 	}
 }
 
-// round does what is due and returns the time until the next. It touches only
-// peers that want attention now.
+// round handles all expired timers, and returns the time until the next round. A round visits only the peers that
+// are due.
 func (p *Prober) round() time.Duration {
 	now := time.Now()
 	p.mu.Lock()
@@ -81,7 +80,8 @@ func (p *Prober) round() time.Duration {
 	return next
 }
 
-// dueNow takes the peers that want attention out of the timetable, in its order.
+// popDuePeers removes the peers that are due from the timer queue, and returns them in the order of their
+// deadlines.
 func (p *Prober) popDuePeers(now time.Time) (due []*peer) {
 	for {
 		pe, ok := p.timers.first()
@@ -93,8 +93,8 @@ func (p *Prober) popDuePeers(now time.Time) (due []*peer) {
 	}
 }
 
-// probeDuePeer makes the probes of a peer that is due: to validated addresses, and where one is owed
-// after an incoming probe.
+// probeDuePeer appends the probes that are due for a peer: probes to validated addresses, checks that skip the
+// checklist, and MTU probes.
 func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*pendingProbe) []*pendingProbe {
 	for _, a := range pe.addresses {
 		switch {
@@ -123,10 +123,12 @@ func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*pendingProbe) [
 	return probes
 }
 
-// schedule puts a peer to its place in the timetable, and its unproven
-// addresses that are due among those that wait for the budget.
+// schedule updates the deadline of a peer in the timer queue, and adds the peer's unvalidated addresses that are
+// due to the checklist.
 func (p *Prober) schedule(pe *peer, now time.Time) {
-	deadline := earliestSet(earliestSet(pe.mtuDeadline(), pe.watch.deadline()), earliestSet(pe.relaySearch.due, pe.comparison.due))
+	deadline := earliestSet(pe.mtuDeadline(), pe.watch.deadline())
+	deadline = earliestSet(deadline, pe.relaySearch.due)
+	deadline = earliestSet(deadline, pe.comparison.due)
 	for _, a := range pe.addresses {
 		if !a.validated && !a.skipsQueue && !a.due.After(now) {
 			p.checklistGrew = p.checklistGrew || a.queuePos == 0
@@ -144,7 +146,7 @@ func (p *Prober) schedule(pe *peer, now time.Time) {
 	p.timers.set(pe)
 }
 
-// wakes is when something wants attention; the zero time: nothing does.
+// nextDeadline returns when the next timer expires, or the zero time if no timer is set.
 func (p *Prober) nextDeadline() time.Time {
 	if pe, ok := p.timers.first(); ok {
 		return earliestSet(pe.deadline, p.sweep.due)
@@ -152,7 +154,7 @@ func (p *Prober) nextDeadline() time.Time {
 	return p.sweep.due
 }
 
-// untilNext is the time until something wants attention.
+// untilNext returns the time until the next timer expires, but at most maxRoundInterval.
 func (p *Prober) untilNext(now time.Time) time.Duration {
 	if deadline := p.nextDeadline(); !deadline.IsZero() {
 		return min(deadline.Sub(now), maxRoundInterval)
@@ -160,15 +162,16 @@ func (p *Prober) untilNext(now time.Time) time.Duration {
 	return maxRoundInterval
 }
 
-// pokeIfEarlier makes Run look at once if it would be late otherwise.
+// wakeUpIfNeeded wakes Run if there is work to do before the next planned round.
 func (p *Prober) wakeUpIfNeeded() {
 	deadline := p.nextDeadline()
-	if !deadline.IsZero() && deadline.Before(p.nextRound) || len(p.events) > 0 || p.checklistGrew {
+	dueEarlier := !deadline.IsZero() && deadline.Before(p.nextRound)
+	if dueEarlier || len(p.events) > 0 || p.checklistGrew {
 		p.wakeUp()
 	}
 }
 
-// send sends a probe and starts its clock.
+// send records the send time of a probe, and sends the probe.
 func (p *Prober) send(probe *pendingProbe) {
 	p.mu.Lock()
 	probe.sent = time.Now()
@@ -188,32 +191,36 @@ func (p *Prober) send(probe *pendingProbe) {
 	p.mu.Unlock()
 }
 
-// expire forgets challenges that may no longer be answered: they are lost. It
-// forgets full buckets, too.
+// expire forgets the probes that are older than challengeLifetime, and counts unanswered probes as lost. Once a
+// minute, expire also deletes full token buckets.
 func (p *Prober) expire(now time.Time) {
 	expired := 0
 	for expired < len(p.sent) && now.Sub(p.sent[expired].sent) > challengeLifetime {
 		probe := p.sent[expired]
-		if p.outstanding[probe.challenge] != nil && probe.countsForLoss {
-			probe.to.loss += (1 - probe.to.loss) / 16
+		a := probe.to
+		lost := p.outstanding[probe.challenge] != nil
+		if lost && probe.countsForLoss {
+			a.loss += (1 - a.loss) / lossSmoothing
 		}
-		if p.outstanding[probe.challenge] != nil && probe.purpose == plainProbe && probe.size > probeSize && probe.size <= probe.to.mtu {
-			probe.to.longLoss += (1 - probe.to.longLoss) / 16
+		longWithinMTU := probe.purpose == plainProbe && probe.size > probeSize && probe.size <= a.mtu
+		if lost && longWithinMTU {
+			a.longLoss += (1 - a.longLoss) / lossSmoothing
 		}
 		delete(p.outstanding, probe.challenge)
 		expired++
 	}
 	clear(p.sent[:expired])
-	p.sent = p.sent[expired:] // append makes room by itself
+	p.sent = p.sent[expired:] // A later append reallocates the slice, which frees the expired part.
 	if now.Sub(p.lastPruned) > time.Minute {
 		p.lastPruned = now
 		p.limits.prune(now)
 	}
 }
 
-// idleRound is the longest time between two rounds.
+// maxRoundInterval is the maximum time between two rounds.
 const maxRoundInterval = time.Minute
 
+// earliest returns the earlier of two times. A zero b is ignored, but a zero a is returned.
 func earliest(a, b time.Time) time.Time {
 	if b.IsZero() || a.Before(b) {
 		return a
@@ -221,8 +228,8 @@ func earliest(a, b time.Time) time.Time {
 	return b
 }
 
-// probeCandidates spends the budget for addresses that are not validated, and returns how long to wait
-// for the next token if some still wait.
+// probeCandidates appends probes for the addresses of the checklist, as far as the budget allows. If addresses
+// remain, the returned duration is the time until the next token.
 func (p *Prober) probeCandidates(now time.Time, probes []*pendingProbe) ([]*pendingProbe, time.Duration) {
 	for {
 		a, ok := p.checklist.first()
@@ -239,8 +246,8 @@ func (p *Prober) probeCandidates(now time.Time, probes []*pendingProbe) ([]*pend
 	}
 }
 
-// try makes the probe to an unproven address whose turn it is, if it may be
-// asked and the limits of its peer and its host allow it.
+// checkCandidate appends a connectivity check for an unvalidated address, if the address may be probed and the rate
+// limits allow the probe.
 func (p *Prober) checkCandidate(a *address, now time.Time, probes []*pendingProbe) []*pendingProbe {
 	b := &p.limits.budget
 	if !p.allowed(Candidate{Via: a.via, Source: a.source}) {
@@ -259,7 +266,7 @@ func (p *Prober) checkCandidate(a *address, now time.Time, probes []*pendingProb
 	return append(probes, p.registerProbe(&pendingProbe{peer: a.peer, to: a, size: probeSize}, now))
 }
 
-// earliestSet returns the earlier of those that are not zero.
+// earliestSet returns the earlier of two times, and ignores a zero time.
 func earliestSet(a, b time.Time) time.Time {
 	if a.IsZero() {
 		return b
@@ -267,9 +274,9 @@ func earliestSet(a, b time.Time) time.Time {
 	return earliest(a, b)
 }
 
-// begin gives an attempt its challenge.
+// registerProbe gives a probe a random challenge, and records the challenge as outstanding.
 func (p *Prober) registerProbe(probe *pendingProbe, now time.Time) *pendingProbe {
-	_, _ = rand.Read(probe.challenge[:]) // never fails (crypto/rand)
+	_, _ = rand.Read(probe.challenge[:]) // crypto/rand.Read never fails.
 	probe.sent = now
 	probe.to.lastSent = now
 	probe.uses = probe.peer.uses

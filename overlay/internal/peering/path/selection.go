@@ -6,7 +6,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// choose picks the path among the addresses that answer, and updates the hold-down state.
+const (
+	// minRelativeGain and minRTTGain are the hysteresis of path selection. A backup replaces a working path of the
+	// same kind only if the RTT of the backup is lower by both amounts.
+	minRelativeGain = 0.2
+	minRTTGain      = 2 * time.Millisecond
+)
+
+// updatePath selects the path, and then updates the MTU search, the watch state and the relayed paths.
 func (pe *peer) updatePath(now time.Time) {
 	defer pe.updateRelays(now)
 	previous := pe.path
@@ -24,21 +31,23 @@ func (pe *peer) updatePath(now time.Time) {
 	switch {
 	case wasAlive && !pe.watch.alive:
 		pe.downSince = now
-		pe.mtu = mtuSearch{} // the path may return with another MTU
+		pe.mtu = mtuSearch{} // The path may return with another MTU.
 	case !wasAlive && pe.watch.alive && now.Sub(pe.downSince) >= sweepAfterOutage:
 		pe.prober.sweep.schedule(pe.id, now)
 	}
-	if pe.watch.enabled() && (!wasWatched || a != previous) && a.alive() && a.inFlight == nil {
+	newlyWatched := pe.watch.enabled() && (!wasWatched || a != previous)
+	if newlyWatched && a.alive() && a.inFlight == nil {
 		a.due = earliest(a.due, now)
 	}
 }
 
-// noteUse watches a path or not, as its traffic demands.
+// updateWatch updates the parts of the watch state that depend on traffic.
 func (pe *peer) updateWatch(now time.Time) {
 	pe.watch.busyWithBackup = (pe.hasBackupUplink || pe.watchWhileBusy) && pe.busy(now)
 	pe.watch.paused = pe.meteredIdle(now)
 }
 
+// selectPath selects the best eligible address, unless the selected path works and the gain is too small.
 func (pe *peer) selectPath(now time.Time) {
 	var best *address
 	for _, a := range pe.addresses {
@@ -56,9 +65,8 @@ func (pe *peer) selectPath(now time.Time) {
 	pe.pruneAddresses()
 }
 
-// eligible reports whether a may replace the path. While the path is dead, an
-// address that has answered since the trouble began; otherwise one that we know
-// well enough to compare.
+// eligible reports whether a may replace the selected path. If the path is dead, a must have answered since the
+// path became suspect. If the path is alive, a must have enough RTT samples.
 func (pe *peer) eligible(a *address) bool {
 	current := pe.path
 	switch {
@@ -71,7 +79,8 @@ func (pe *peer) eligible(a *address) bool {
 	}
 }
 
-// better reports whether a is faster than the path by enough to move, or of a better grade or kind.
+// worthSwitching reports whether a should replace a working path: a has a lower penalty, a better kind, or a
+// sufficiently lower RTT.
 func worthSwitching(a, path *address) bool {
 	if a.penalty() != path.penalty() {
 		return a.penalty() < path.penalty()
@@ -90,14 +99,23 @@ func (a *address) relayID() trust.GatewayID {
 	return a.relay.id
 }
 
-// current is the path as others see it.
+// current returns a snapshot of the selected path, or false if the peer has no path.
 func (pe *peer) current() (Path, bool) {
 	a := pe.path
 	if a == nil {
 		return Path{}, false
 	}
-	p := Path{Via: a.via, RTT: a.rtt, Proven: a.lastReply, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
-	p.Watched = pe.watch.requested || pe.watch.requestedWhileBusy || p.Alive && !p.Steady
+	p := Path{
+		Via:    a.via,
+		RTT:    a.rtt,
+		Proven: a.lastReply,
+		Loss:   a.loss,
+		Alive:  a.alive(),
+		Steady: pe.watch.steady,
+		MTU:    a.mtu,
+	}
+	heldDown := p.Alive && !p.Steady
+	p.Watched = pe.watch.requested || pe.watch.requestedWhileBusy || heldDown
 	p.IdleDown = !p.Alive && pe.idleInLargeMesh(time.Now())
 	p.Duplicate = !pe.watch.duplicateUntil.IsZero()
 	p.SeesDuplicate = pe.watch.peerSeesDuplicate

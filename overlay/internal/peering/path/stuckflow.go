@@ -7,14 +7,16 @@ import (
 // A modem or a carrier's NAT may stop passing one UDP flow, probes included, for as long as that flow is kept alive.
 // An address that has answered before is therefore also probed from a second source port, which is another flow.
 
-// stuckAfter is how long an address is silent before that: longer than a restart of the peer takes.
+// stuckAfter is how long an address must be silent before a second port is tried. A restart of the peer takes less
+// time.
 const stuckAfter = 10 * time.Second
 
 // probeAroundStuckFlow makes sure that a peer without a direct UDP path is probed from a second port. The tries follow
 // the budget of any address that is not validated.
 func (pe *peer) probeAroundStuckFlow(now time.Time) {
 	p := pe.prober
-	if p.cfg.SecondPort == nil || pe.direct() && pe.path.kind() <= kindSecondPort || pe.idleInLargeMesh(now) {
+	hasUDPPath := pe.direct() && pe.path.kind() <= kindSecondPort
+	if p.cfg.SecondPort == nil || hasUDPPath || pe.idleInLargeMesh(now) {
 		return
 	}
 	var latest *address
@@ -33,7 +35,8 @@ func (pe *peer) probeAroundStuckFlow(now time.Time) {
 	}
 	second := p.cfg.SecondPort(pe.id, latest.via.Addr())
 	if second.IsValid() && pe.find(second) == nil {
-		pe.forget(func(a *address) bool { return a.kind() == kindSecondPort }) // to an earlier address
+		// Any existing path from a second port leads to an earlier address.
+		pe.forget(func(a *address) bool { return a.kind() == kindSecondPort })
 		pe.probeVia(second, nil, pe.relaySearch.attempts, now)
 	}
 }

@@ -7,26 +7,26 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// sweep probes all peers that do not answer soon after one of them answered again: a partition that
-// heals brings many back at once, and waiting for the turn of each would take as long as the longest
-// backoff. Guarded by Prober.mu.
+// sweep probes all unreachable peers soon after one unreachable peer has answered again. A partition that heals
+// brings many peers back at once, and waiting for each peer's next probe would take as long as the longest backoff.
+// Prober.mu guards all fields.
 type sweep struct {
-	due       time.Time // of the next; zero: none is planned
-	from      trust.GatewayID
-	notBefore time.Time // earliest moment of the next
+	due       time.Time       // time of the next sweep; zero if no sweep is scheduled
+	from      trust.GatewayID // the peer whose return caused the sweep
+	notBefore time.Time       // earliest time of the next sweep
 }
 
 const (
-	// signAfter is how long a peer must have been away for its return to mean
-	// something for others: one that flaps does not.
+	// sweepAfterOutage is how long a peer must have been unreachable for its return to start a sweep. A flapping
+	// peer therefore starts no sweeps.
 	sweepAfterOutage = 20 * time.Second
-	// sweepStep is the pause between two peers of a sweep: 50 probes a second.
+	// sweepGap is the time between two peers of a sweep, which gives 50 probes a second.
 	sweepGap = 20 * time.Millisecond
-	// sweepRest is the pause between two sweeps.
+	// minSweepInterval is the minimum time between two sweeps.
 	minSweepInterval = 5 * time.Second
 )
 
-// sign plans a sweep, because a peer answered that did not for long.
+// schedule schedules a sweep, because a peer has answered after a long outage.
 func (s *sweep) schedule(peer trust.GatewayID, now time.Time) {
 	if !s.due.IsZero() {
 		return
@@ -38,8 +38,8 @@ func (s *sweep) schedule(peer trust.GatewayID, now time.Time) {
 	}
 }
 
-// sweepIfDue makes all peers due that do not answer, one after the other. Where it begins depends on
-// the peer that answered, so that not all gateways begin with the same.
+// sweepIfDue schedules probes to all unreachable peers, one peer after the other. The sweep starts at the ID of the
+// peer that answered, so that the gateways do not all start with the same peer.
 func (p *Prober) sweepIfDue(now time.Time) {
 	if p.sweep.due.IsZero() || p.sweep.due.After(now) {
 		return
@@ -54,14 +54,17 @@ func (p *Prober) sweepIfDue(now time.Time) {
 	for _, pe := range sortedFrom(unreachable, p.sweep.from) {
 		pe.probeRepeatedly(at, p.limits.budget.KickPause)
 		p.schedule(pe, now)
-		at = at.Add(min(sweepGap, maxSweepDuration/time.Duration(len(unreachable))))
+		gap := min(sweepGap, maxSweepDuration/time.Duration(len(unreachable)))
+		at = at.Add(gap)
 	}
 	p.sweep = sweep{notBefore: at.Add(minSweepInterval)}
 }
 
-// ring sorts peers by their IDs, and returns them from an ID on and around the end.
+// sortedFrom sorts peers by ID, and returns them in an order that starts at the given ID and wraps around.
 func sortedFrom(peers []*peer, from trust.GatewayID) []*peer {
 	slices.SortFunc(peers, func(a, b *peer) int { return a.id.Compare(b.id) })
-	first, _ := slices.BinarySearchFunc(peers, from, func(pe *peer, id trust.GatewayID) int { return pe.id.Compare(id) })
+	first, _ := slices.BinarySearchFunc(peers, from, func(pe *peer, id trust.GatewayID) int {
+		return pe.id.Compare(id)
+	})
 	return slices.Concat(peers[first:], peers[:first])
 }

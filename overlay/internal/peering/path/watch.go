@@ -6,73 +6,78 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// watch holds the fast failure detection and the hold-down of a peer's path. Guarded by Prober.mu.
+// watch holds the state of the fast failure detection and of the hold-down of a peer's path. Prober.mu guards all
+// fields.
 //
-// A route fails over from a path that died, and back when the path is steady again. A flapping path
-// would take its routes with it each time, and every move breaks connections. So a path that died
-// while watched is held down: it has to answer for a hold time, which doubles while it keeps flapping.
+// A route fails over when its path dies, and fails back when the path is steady again. A flapping path would move
+// its routes each time, and every move breaks connections. A path that died while watched is therefore held down:
+// the path must answer for the hold-down time, which doubles while the path keeps flapping.
 type watch struct {
-	requested     bool
-	alive         bool // as last noted
-	steady        bool
-	steadySince   time.Time     // of steady
+	requested     bool          // Prober.Watch lists the peer
+	alive         bool          // the path was alive at the last setAlive
+	steady        bool          // the path is alive and not held down
+	steadySince   time.Time     // when the path became steady
 	holdDownUntil time.Time     // end of the hold-down, while alive and not steady
-	holdDown      time.Duration // of the present or last hold-down
+	holdDown      time.Duration // duration of the current or last hold-down
 	damped        bool          // the next recovery begins with a hold-down
 
-	requestedWhileBusy bool // it is guarded, and carries packets
-	busyWithBackup     bool // it carries packets, and there is an alternative path
-	paused             bool // it is metered and idle
+	requestedWhileBusy bool // Prober.WatchWhileBusy lists the peer, and the path is busy
+	busyWithBackup     bool // the path is busy, and a backup uplink or standby gateway exists
+	paused             bool // the path is metered and idle
 	revalidation       revalidation
-	duplicateUntil     time.Time // until then two machines are taken to have the peer's identity; zero: one has
+	duplicateUntil     time.Time // until this time, the peer's identity counts as duplicated; otherwise zero
 	peerSeesDuplicate  bool      // the last reply of the peer had duplicateFlag
-	relayedPaths       int       // paths that are relayed through the peer
+	relayedPaths       int       // number of selected paths that the peer relays
 }
 
-// Watched paths. docs/decisions/0004-path-probes.md has the arithmetic.
+// These are the timers of watched paths. docs/decisions/0004-path-probes.md has the arithmetic.
 const (
-	// watchedLeast and the others give the probe interval of a watched path: watchedLeast; watchedCost
-	// for each watched path, so that a gateway sends 100 probes a second, but not more than
-	// watchedMost, because failover is promised within a second; watchedShare for each known peer, so
-	// that a gateway that all others watch receives at most 400 probes a second.
+	// minWatchedInterval is the minimum probe interval of a watched path. The interval is watchedIntervalPerPath
+	// for each watched path, so that a gateway sends 100 probes a second, but only up to maxWatchedInterval,
+	// because failover is promised within a second. Even beyond that maximum, the interval is at least
+	// watchedIntervalPerPeer for each known peer, so that a gateway that all peers watch receives at most 400
+	// probes a second.
 	minWatchedInterval     = 250 * time.Millisecond
 	maxWatchedInterval     = 500 * time.Millisecond
 	watchedIntervalPerPath = 10 * time.Millisecond
 	watchedIntervalPerPeer = 2500 * time.Microsecond
 
-	// watchedMissAfter and watchedGap are missAfter and burstGap of such a path:
-	// dead 450 ms after the first probe that gets lost, up to 75 ms round trip.
+	// watchedReplyTimeout and watchedBurstGap replace minReplyTimeout and burstGap on a watched path. With an RTT
+	// of up to 75 ms, the path is dead 450 ms after the first lost probe.
 	watchedReplyTimeout = 150 * time.Millisecond
 	watchedBurstGap     = 30 * time.Millisecond
 
-	// A hold-down lasts firstHold, or twice as long as the last one, at most longestHold, if the path
-	// was steady for less than holdMemory since and the peer has not restarted.
+	// minHoldDown is the first hold-down. The hold-down doubles, up to maxHoldDown, if the path was steady for less
+	// than flapWindow and the peer has not restarted.
 	minHoldDown = 5 * time.Second
 	maxHoldDown = 20 * time.Second
 	flapWindow  = 2 * time.Minute
 
-	// twinsFor is how long a path is watched after two machines with the peer's
-	// identity answered. Each is heard at least every pathMost.
+	// duplicateFor is how long a path is watched after two machines with the peer's identity have answered. Each
+	// machine is heard at least every maxPathInterval.
 	duplicateFor = 30 * time.Second
 )
 
-// urgent reports whether the path is probed at the pace of watched ones.
+// enabled reports whether the path is watched, for any reason.
 func (w *watch) enabled() bool {
-	return (w.requested || w.relayedPaths > 0) && !w.paused || w.busyWithBackup || w.revalidation.running || w.alive && !w.steady || !w.duplicateUntil.IsZero()
+	wanted := (w.requested || w.relayedPaths > 0) && !w.paused
+	heldDown := w.alive && !w.steady
+	duplicate := !w.duplicateUntil.IsZero()
+	return wanted || w.busyWithBackup || w.revalidation.running || heldDown || duplicate
 }
 
-// twins records that an earlier boot ID of the peer answered again: two machines have its identity. An
-// operator will stop one of them, perhaps the one at the end of the path.
+// duplicateSeen records that the previous boot ID of the peer has answered again, so two machines have the peer's
+// identity. An operator will stop one machine, perhaps the machine at the end of the selected path.
 func (w *watch) duplicateSeen(now time.Time) { w.duplicateUntil = now.Add(duplicateFor) }
 
-// restarted ends the doubling of the hold-down. A gateway that has crashed takes its LAN's router address back after
-// firstHold (failover.holdDown), however often that has happened.
+// resetHoldDown shortens the hold-down to minHoldDown after a restart of the peer. A gateway that has crashed
+// reclaims the router address of its LAN after the same time (failover.holdDown), however often it has crashed.
 func (w *watch) resetHoldDown(now time.Time) {
 	w.holdDown = min(w.holdDown, minHoldDown)
 	w.holdDownUntil = earliest(w.holdDownUntil, now.Add(minHoldDown))
 }
 
-// wakes is the end of the hold-down; the zero time if there is none.
+// deadline returns the end of the hold-down, or the zero time if the path is not held down.
 func (w *watch) deadline() time.Time {
 	if w.alive && !w.steady {
 		return w.holdDownUntil
@@ -80,7 +85,7 @@ func (w *watch) deadline() time.Time {
 	return time.Time{}
 }
 
-// note takes in whether the path answers.
+// setAlive records whether the path is alive, and starts or ends the hold-down.
 func (w *watch) setAlive(alive bool, now time.Time) {
 	switch {
 	case !alive && w.alive:
@@ -97,6 +102,7 @@ func (w *watch) setAlive(alive bool, now time.Time) {
 	}
 }
 
+// recordFailure computes the hold-down that begins when the path recovers.
 func (w *watch) recordFailure(now time.Time) {
 	w.damped = w.requested || w.requestedWhileBusy || !w.steady
 	if w.damped {
@@ -108,10 +114,10 @@ func (w *watch) recordFailure(now time.Time) {
 	w.steady = false
 }
 
-// Watch replaces the set of peers whose failure is to be detected within a second. It is for paths
-// whose failure causes a failover, because they are probed several times a second. A path that died
-// while watched is Alive as soon as it answers again, but Steady only after a hold-down of some
-// seconds; other paths are Steady while they are Alive.
+// Watch replaces the set of peers whose failure must be detected within a second. Watched paths are probed several
+// times a second, so Watch is meant for paths whose failure causes a failover. A path that died while watched is
+// Alive as soon as it answers again, but Steady only after a hold-down of some seconds. Other paths are Steady
+// while they are Alive.
 func (p *Prober) Watch(peers []trust.GatewayID) {
 	watched := make(map[trust.GatewayID]bool, len(peers))
 	p.mu.Lock()
@@ -136,8 +142,8 @@ func (p *Prober) Watch(peers []trust.GatewayID) {
 	p.wakeUpIfNeeded()
 }
 
-// SetBackupUplink says whether there is a backup uplink to a peer, to which the caller fails over when the path
-// dies. If so, the path is probed at the rate of watched ones while it carries packets.
+// SetBackupUplink says whether the caller can fail over to a backup uplink when the path of a peer dies. If so, the
+// path is watched while it carries packets.
 func (p *Prober) SetBackupUplink(id trust.GatewayID, hasBackup bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -148,11 +154,11 @@ func (p *Prober) SetBackupUplink(id trust.GatewayID, hasBackup bool) {
 	}
 }
 
-// watchedInterval is the pause between probes of a watched path.
+// watchedInterval returns the probe interval of a watched path.
 func (pe *peer) watchedInterval() time.Duration {
 	p := pe.prober
 	cost := min(time.Duration(len(p.watched))*watchedIntervalPerPath, maxWatchedInterval)
-	if pe.watchWhileBusy { // few watch it
+	if pe.watchWhileBusy { // Only the few gateways that send traffic to this peer watch it.
 		return max(minWatchedInterval, cost)
 	}
 	return max(minWatchedInterval, cost, time.Duration(p.gateways())*watchedIntervalPerPeer)
