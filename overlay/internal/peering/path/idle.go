@@ -99,7 +99,7 @@ func (p *Prober) recordUse(pe *peer, now time.Time) {
 			a.due = earliest(a.due, a.lastReply.Add(pe.interval(a, now)))
 		}
 	}
-	if a := pe.path; pe.metered() && p.reflector.peer == pe && a.alive() && a.burstLeft == 0 && !a.isFallback() {
+	if a := pe.path; pe.metered() && p.reflector.peer == pe && a != nil && a.alive() && a.burstLeft == 0 && !a.isFallback() {
 		a.due = earliest(a.due, a.lastReply.Add(pe.intervalAsReflector(now)))
 	}
 	p.schedule(pe, now)

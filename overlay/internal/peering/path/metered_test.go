@@ -238,3 +238,26 @@ func TestSilentDirectPathOfAMeteredPeerIsProbedAgainWhenItsRelaysFail(t *testing
 		until(t, maxPathInterval, "the direct path", a.isAt(b, b.addrs[0]))
 	})
 }
+
+// challengeRecorder keeps the challenge of the last probe.
+type challengeRecorder struct{ last [16]byte }
+
+func (r *challengeRecorder) SendProbe(_ trust.GatewayID, _ via.Path, challenge [16]byte, _ int) error {
+	r.last = challenge
+	return nil
+}
+
+func TestMeteredReflectorIsUsedAfterARuleForbadeItsPath(t *testing.T) {
+	sender := new(challengeRecorder)
+	p := New(Config{Send: sender, Metered: true})
+	id := trust.GatewayID{1}
+	direct := via.Direct(netip.MustParseAddrPort("192.0.2.1:1"))
+	p.SetPeer(id, []Candidate{{direct, Record}})
+	p.round()
+	p.Reply(direct, id, sender.last, trust.BootID{1}, netip.AddrPort{})
+	p.SetRules([]Rule{{To: Everyone, Use: UseRelay}})
+	p.Used(id)
+	if path, ok := p.peers[id].current(); ok {
+		t.Errorf("the peer has the forbidden path %+v", path)
+	}
+}
