@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
-	"io/fs"
 	"math"
 	"net/netip"
 	"slices"
@@ -99,38 +98,36 @@ func (h *Host) setBypassOf(family int, ports []uint16, want []BypassRoute) (stan
 	if err != nil {
 		want = nil
 	}
-	present := make(map[netip.Prefix]netlink.Route, len(have))
-	for _, r := range have {
-		to := prefixOf(r.Dst, family)
-		if _, twice := present[to]; twice || !slices.ContainsFunc(want, func(w BypassRoute) bool { return w.To == to }) {
-			if err := h.nl.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
-				errs = append(errs, fmt.Errorf("remove route to %v: %w", to, err))
-			}
-			h.log.Debug("bypass route removed", "to", to)
-			continue
-		}
-		present[to] = r
-	}
+	var routes []netlink.Route
 	for _, w := range want {
-		old, exists := present[w.To]
-		if err := h.ensureBypass(w, table, old, exists); err != nil {
+		r, err := h.kernelBypassRoute(w, table)
+		if err != nil {
 			errs = append(errs, fmt.Errorf("route to %v through %v: %w", w.To, w, err))
 			continue
 		}
+		routes = append(routes, r)
 		stand = append(stand, w)
 	}
-	return stand, errors.Join(errs...)
+	// A route whose replacement could not be built stays, so that its packets do not enter the overlay.
+	have = slices.DeleteFunc(have, func(r netlink.Route) bool {
+		to := prefixOf(r.Dst, family)
+		replaces := func(w BypassRoute) bool { return w.To == to }
+		return !slices.ContainsFunc(stand, replaces) && slices.ContainsFunc(want, replaces)
+	})
+	failed, err := h.syncRoutes(have, routes, removeFirst)
+	stand = slices.DeleteFunc(stand, func(w BypassRoute) bool { return slices.Contains(failed, w.To) })
+	return stand, errors.Join(append(errs, err)...)
 }
 
-func (h *Host) ensureBypass(w BypassRoute, table int, old netlink.Route, exists bool) error {
+func (h *Host) kernelBypassRoute(w BypassRoute, table int) (netlink.Route, error) {
 	if err := w.validate(); err != nil {
-		return err
+		return netlink.Route{}, err
 	}
 	next := netlink.Route{Dst: ipNet(w.To), Protocol: RouteProtocol, Priority: RouteMetric, Table: table, Type: unix.RTN_THROW, MTU: w.MTU}
 	if w.Interface != "" {
 		link, err := h.link(w.Interface)
 		if err != nil {
-			return err
+			return netlink.Route{}, err
 		}
 		next.Type, next.LinkIndex = unix.RTN_UNICAST, link.Attrs().Index
 	}
@@ -146,14 +143,7 @@ func (h *Host) ensureBypass(w BypassRoute, table int, old netlink.Route, exists 
 	if w.Source.IsValid() {
 		next.Src = w.Source.AsSlice()
 	}
-	if exists && old.LinkIndex == next.LinkIndex && old.Gw.Equal(next.Gw) && old.Src.Equal(next.Src) && old.MTU == next.MTU && old.Type == next.Type {
-		return nil
-	}
-	if err := h.nl.RouteReplace(&next); err != nil {
-		return err
-	}
-	h.log.Debug("bypass route added", "to", w.To, "through", w.String())
-	return nil
+	return next, nil
 }
 
 // addBypassRules has packets from the ports look into the table before the first rule that
@@ -173,31 +163,15 @@ func (h *Host) addBypassRules(family, table int, ports []uint16) error {
 			before = min(before, r.Priority)
 		}
 	}
-	priority := max(before-1, 0)
-	there := make(map[uint16]bool, len(ports))
-	for _, r := range rules {
-		if r.Table != table {
-			continue
-		}
-		if r.Priority == priority && r.Sport != nil && slices.Contains(ports, r.Sport.Start) && r.Sport.End == r.Sport.Start && !there[r.Sport.Start] {
-			there[r.Sport.Start] = true
-			continue
-		}
-		defer func() { _ = h.nl.RuleDel(&r) }() // the new one comes first; what is left, the next call finds
+	var want []*netlink.Rule
+	for _, port := range slices.Compact(slices.Sorted(slices.Values(ports))) {
+		r := newRule(family, table, max(before-1, 0))
+		r.IPProto = unix.IPPROTO_UDP
+		r.Sport = netlink.NewRulePortRange(port, port)
+		want = append(want, r)
 	}
-	var errs []error
-	for _, port := range ports {
-		if there[port] {
-			continue
-		}
-		want := netlink.NewRule()
-		want.Family, want.Table, want.Protocol, want.Priority = family, table, RouteProtocol, priority
-		want.IPProto, want.Sport = unix.IPPROTO_UDP, netlink.NewRulePortRange(port, port)
-		if err := h.nl.RuleAdd(want); err != nil && !errors.Is(err, fs.ErrExist) {
-			errs = append(errs, fmt.Errorf("add rule %d: from all ipproto udp sport %d lookup %d: %w", priority, port, table, err))
-		}
-	}
-	return errors.Join(errs...)
+	err, _ = h.syncRules(table, rules, want) // a stale rule does no harm, and the next call removes it
+	return err
 }
 
 // removeBypassRules takes the rule away.
@@ -206,16 +180,10 @@ func (h *Host) removeBypassRules(family, table int) error {
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}
-	errs := []error{err}
-	for _, r := range rules {
-		if r.Table != table {
-			continue
-		}
-		if err := h.nl.RuleDel(&r); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			errs = append(errs, fmt.Errorf("remove rule for table %d: %w", table, err))
-		}
+	if err != nil {
+		return err
 	}
-	return errors.Join(errs...)
+	return errors.Join(h.syncRules(table, rules, nil))
 }
 
 // rules lists the rules of a family; an error that matches errors.ErrUnsupported
@@ -238,12 +206,7 @@ func (h *Host) removeBypass(link string) error {
 	for _, family := range families {
 		errs = append(errs, h.removeBypassRules(family, table))
 		have, err := listTable(family, table)
-		errs = append(errs, err)
-		for _, r := range have {
-			if err := h.nl.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
-				errs = append(errs, fmt.Errorf("remove route to %v: %w", r.Dst, err))
-			}
-		}
+		errs = append(errs, err, h.deleteRoutes(have...))
 	}
 	return errors.Join(errs...)
 }

@@ -58,13 +58,11 @@ func (h *Host) SetExit(ctx context.Context, e Exit) error {
 	return nil
 }
 
-// setExitRules adds before it deletes, so that nothing leaks in between.
 func (h *Host) setExitRules(family int, have []netlink.Rule, senders []Sender) error {
 	table := exitTable(h.cfg.Link)
 	var want []*netlink.Rule
 	add := func(priority int) *netlink.Rule {
-		r := netlink.NewRule()
-		r.Family, r.Table, r.Protocol, r.Priority = family, table, RouteProtocol, priority
+		r := newRule(family, table, priority)
 		want = append(want, r)
 		return r
 	}
@@ -82,62 +80,37 @@ func (h *Host) setExitRules(family int, have []netlink.Rule, senders []Sender) e
 			}
 		}
 	}
-	stale := slices.DeleteFunc(have, func(r netlink.Rule) bool { return r.Table != table })
-	var errs []error
-	for _, w := range want {
-		if i := slices.IndexFunc(stale, func(r netlink.Rule) bool {
-			return r.Priority == w.Priority && r.IifName == w.IifName && r.Mark == w.Mark && prefixOf(r.Src, family) == prefixOf(w.Src, family)
-		}); i >= 0 {
-			stale = slices.Delete(stale, i, i+1)
-		} else if err := h.nl.RuleAdd(w); err != nil {
-			errs = append(errs, fmt.Errorf("add rule %s: %w", ruleText(*w), err))
-		}
-	}
-	for _, r := range stale {
-		if err := h.nl.RuleDel(&r); err != nil && !errors.Is(err, unix.ENOENT) {
-			errs = append(errs, fmt.Errorf("remove rule %s: %w", ruleText(r), err))
-		}
-	}
-	return errors.Join(errs...)
+	return errors.Join(h.syncRules(table, have, want))
 }
 
 func (h *Host) setExitRoutes(family int, e Exit) error {
 	table := exitTable(h.cfg.Link)
-	stale, err := listTable(family, table)
+	have, err := listTable(family, table)
 	if err != nil {
 		return err
 	}
-	var errs []error
-	ensure := func(p netip.Prefix, want netlink.Route) {
-		if familyOf(p.Addr()) != family {
-			return
-		}
-		want.Dst, want.Protocol, want.Table = ipNet(p), RouteProtocol, table
-		if i := slices.IndexFunc(stale, func(r netlink.Route) bool { return r.Priority == want.Priority && prefixOf(r.Dst, family) == p }); i >= 0 {
-			same := stale[i].Type == want.Type && stale[i].MTU == want.MTU
-			if stale = slices.Delete(stale, i, i+1); same {
-				return
-			}
-		}
-		if err := h.nl.RouteReplace(&want); err != nil {
-			errs = append(errs, fmt.Errorf("set route %v: %w", p, err))
+	var want []netlink.Route
+	add := func(p netip.Prefix, r netlink.Route) {
+		if familyOf(p.Addr()) == family {
+			r.Dst = ipNet(p)
+			r.Protocol = RouteProtocol
+			r.Table = table
+			want = append(want, r)
 		}
 	}
 	for _, p := range e.Except {
-		ensure(p, netlink.Route{Type: unix.RTN_THROW, Priority: RouteMetric})
+		add(p, netlink.Route{Type: unix.RTN_THROW, Priority: RouteMetric})
 	}
 	for _, p := range e.Unreachable {
-		ensure(p, netlink.Route{Type: unix.RTN_UNREACHABLE, Priority: RouteMetric + 1})
+		add(p, netlink.Route{Type: unix.RTN_UNREACHABLE, Priority: RouteMetric + 1})
 	}
 	if l, err := h.link(h.cfg.Link); err == nil && l.Attrs().Flags&net.FlagUp != 0 { // Watch reports when it comes up
 		for _, r := range e.Routes {
-			ensure(r.Prefix, kernelRoute(l, r, RouteMetric))
+			add(r.Prefix, kernelRoute(l, r, RouteMetric))
 		}
 	}
-	for _, r := range stale {
-		errs = append(errs, h.removeRoute(r))
-	}
-	return errors.Join(errs...)
+	_, err = h.syncRoutes(have, want, addFirst)
+	return err
 }
 
 // ForwardsForOthers reports whether another program has enabled forwarding on an interface, for the family of p.

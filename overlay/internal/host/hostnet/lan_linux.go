@@ -3,7 +3,6 @@ package hostnet
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"net/netip"
 	"slices"
 
@@ -64,8 +63,8 @@ func (h *Host) applyLAN(d Desired) error {
 	if err != nil {
 		return errors.Join(append(errs, err)...)
 	}
-	for _, r := range want {
-		errs = append(errs, h.ensureLAN(r, links[r.link], have[r.prefix]))
+	for _, r := range want { // not syncRoutes: have includes the routes of other gateways on this host
+		errs = append(errs, h.ensureRoute(have[r.prefix], kernelLANRoute(r, links[r.link])))
 	}
 	// The old form of a changed route no longer conflicts with anything.
 	next = h.journal.clone()
@@ -104,30 +103,6 @@ func (h *Host) dropLAN(want []lanRoute) error {
 	return errors.Join(err, h.keep(next))
 }
 
-// ensureLAN adds a route, or bends ours back in one step, so that no packet
-// goes elsewhere meanwhile. The journal has the route already.
-func (h *Host) ensureLAN(r lanRoute, link int, have []netlink.Route) error {
-	next := kernelLANRoute(r, link)
-	switch {
-	case len(have) == 1 && sameLANRoute(have[0], next):
-		return nil
-	case len(have) > 0:
-		if err := h.nl.RouteReplace(&next); err != nil {
-			return fmt.Errorf("change route %v via %v: %w", r.prefix, r.via, err)
-		}
-		h.log.Info("route changed", "route", r.prefix, "via", r.via, "interface", r.link)
-		return nil
-	}
-	if err := h.nl.RouteAdd(&next); err != nil {
-		if errors.Is(err, fs.ErrExist) {
-			return fmt.Errorf("add route %v via %v: another program has one with metric %d: %w", r.prefix, r.via, RouteMetric, err)
-		}
-		return fmt.Errorf("add route %v via %v: %w", r.prefix, r.via, err)
-	}
-	h.log.Info("route added", "route", r.prefix, "via", r.via, "interface", r.link)
-	return nil
-}
-
 // lanRoutes returns the routes with our mark and metric on other interfaces than
 // that of the overlay, by prefix.
 func (h *Host) lanRoutes() (map[netip.Prefix][]netlink.Route, error) {
@@ -163,12 +138,6 @@ func kernelLANRoute(r lanRoute, link int) netlink.Route {
 	}
 }
 
-// sameLANRoute compares what we set; prefix, mark and metric are known to be equal.
-func sameLANRoute(a, b netlink.Route) bool {
-	return a.LinkIndex == b.LinkIndex && a.Gw.Equal(b.Gw) && a.Type == b.Type && a.Src == nil && a.MTU == 0 &&
-		a.Via == nil && len(a.MultiPath) == 0
-}
-
 // removeLAN removes routes in reverse order and returns those that could not be
 // removed. One that is not there, or not exactly so, counts as removed; one whose
 // interface has another name now is still ours.
@@ -183,15 +152,14 @@ func (h *Host) removeLAN(routes []lanRoute) (left []lanRoute, err error) {
 	var errs []error
 	for _, r := range slices.Backward(routes) {
 		for _, k := range have {
-			if prefixOf(k.Dst, k.Family) != r.prefix || !sameLANRoute(k, kernelLANRoute(r, k.LinkIndex)) {
+			if prefixOf(k.Dst, k.Family) != r.prefix || !sameRoute(k, kernelLANRoute(r, k.LinkIndex)) {
 				continue
 			}
-			if err := h.nl.RouteDel(&k); err != nil && !errors.Is(err, unix.ESRCH) {
-				errs = append(errs, fmt.Errorf("remove route %v via %v: %w", r.prefix, r.via, err))
+			if err := h.deleteRoutes(k); err != nil {
+				errs = append(errs, err)
 				left = append(left, r)
 				break
 			}
-			h.log.Info("route removed", "route", r.prefix, "via", r.via)
 		}
 	}
 	slices.Reverse(left)

@@ -12,8 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// applyRoutes makes our routes as wanted, prefix by prefix: first those go that
-// are not wanted or must not be, then missing ones are added.
+// applyRoutes installs the routes into the overlay, except for routes that collide with a route of the host.
 func (h *Host) applyRoutes(l netlink.Link, wanted []Route) error {
 	have, err := h.ourRoutes(l)
 	if err != nil {
@@ -24,64 +23,16 @@ func (h *Host) applyRoutes(l netlink.Link, wanted []Route) error {
 		return err
 	}
 	var errs []error
-	want := make(map[netip.Prefix]Route, len(wanted))
+	var want []netlink.Route
 	for _, r := range wanted {
 		if with, ok := facts.collides(r); ok {
 			errs = append(errs, &CollisionError{Prefix: r.Prefix, With: with})
 			continue
 		}
-		want[r.Prefix] = r
+		want = append(want, kernelRoute(l, r, overlayMetric(h.cfg.Distance)))
 	}
-	present := make(map[netip.Prefix]netlink.Route, len(have))
-	for _, r := range have {
-		p := prefixOf(r.Dst, r.Family)
-		_, twice := present[p]
-		if _, ok := want[p]; ok && r.Priority == overlayMetric(h.cfg.Distance) && !twice {
-			present[p] = r
-			continue
-		}
-		errs = append(errs, h.removeRoute(r))
-	}
-	for _, r := range wanted {
-		if want[r.Prefix] != r {
-			continue // collides
-		}
-		old, exists := present[r.Prefix]
-		errs = append(errs, h.ensureRoute(l, r, old, exists))
-	}
-	return errors.Join(errs...)
-}
-
-// ensureRoute adds a route, or changes ours. Adding never replaces: a route that another program added
-// in the meantime makes it fail. Changing replaces the route in one step, so that no packet goes
-// elsewhere.
-func (h *Host) ensureRoute(l netlink.Link, r Route, old netlink.Route, exists bool) error {
-	next := kernelRoute(l, r, overlayMetric(h.cfg.Distance))
-	if exists {
-		if sameRoute(old, next) {
-			return nil
-		}
-		if err := h.nl.RouteReplace(&next); err != nil {
-			return routeError("change", r, next.Priority, err)
-		}
-		h.log.Info("route changed", "route", r.Prefix, "source", r.Source, "mtu", r.MTU, "export", r.Export)
-		return nil
-	}
-	if err := h.nl.RouteAdd(&next); err != nil {
-		return routeError("add", r, next.Priority, err)
-	}
-	h.log.Info("route added", "route", r.Prefix, "source", r.Source, "mtu", r.MTU)
-	return nil
-}
-
-func routeError(act string, r Route, metric int, err error) error {
-	switch {
-	case errors.Is(err, unix.EINVAL) && r.Source.IsValid():
-		return fmt.Errorf("%s route %v: %v is not a usable address of this host: %w", act, r.Prefix, r.Source, err)
-	case errors.Is(err, fs.ErrExist):
-		return fmt.Errorf("%s route %v: another program has one with metric %d: %w", act, r.Prefix, metric, err)
-	}
-	return fmt.Errorf("%s route %v: %w", act, r.Prefix, err)
+	_, err = h.syncRoutes(have, want, removeFirst)
+	return errors.Join(append(errs, err)...)
 }
 
 func kernelRoute(l netlink.Link, r Route, metric int) netlink.Route {
@@ -105,31 +56,12 @@ func kernelRoute(l netlink.Link, r Route, metric int) netlink.Route {
 	return k
 }
 
-// sameRoute compares what we set; the link and the metric are known to be equal.
-func sameRoute(a, b netlink.Route) bool {
-	return a.Src.Equal(b.Src) && a.MTU == b.MTU && a.Type == b.Type && a.Scope == b.Scope &&
-		a.Gw.Equal(b.Gw) && a.Via == nil && len(a.MultiPath) == 0
-}
-
 func (h *Host) removeRoutes(l netlink.Link) error {
 	routes, err := h.ourRoutes(l)
 	if err != nil {
 		return err
 	}
-	var errs []error
-	for _, r := range routes {
-		errs = append(errs, h.removeRoute(r))
-	}
-	return errors.Join(errs...)
-}
-
-func (h *Host) removeRoute(r netlink.Route) error {
-	p := prefixOf(r.Dst, r.Family)
-	if err := h.nl.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("remove route %v: %w", p, err)
-	}
-	h.log.Info("route removed", "route", p)
-	return nil
+	return h.deleteRoutes(routes...)
 }
 
 // ourRoutes returns the routes with our protocol on the given interface.
