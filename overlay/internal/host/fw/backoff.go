@@ -13,19 +13,19 @@ type ContestedError struct {
 	Wait time.Duration
 }
 
-// Error names what to look at; it is the same text for each time.
+// Error names the fix. The text does not depend on Wait.
 func (e *ContestedError) Error() string {
 	return fmt.Sprintf("another process keeps deleting or changing table inet %s, so it is restored at intervals of up to %v; "+
-		"`nft monitor` names the process: configure it to leave this table alone", e.Table, longestPause)
+		"`nft monitor` names the process: configure it to leave this table alone", e.Table, maxBackoff)
 }
 
 // Parameters of backoff. The first losses are repaired at once: an operator who reloads a firewall
 // does so once, or a few times while testing.
 const (
-	freeLosses   = 10
-	firstPause   = time.Second
-	longestPause = time.Minute
-	forgetAfter  = 3 * time.Minute
+	immediateRepairs = 10
+	minBackoff       = time.Second
+	maxBackoff       = time.Minute
+	backoffReset     = 3 * time.Minute
 )
 
 // backoff says when to restore a table that another process has changed, so that two programs do not
@@ -33,11 +33,10 @@ const (
 type backoff struct {
 	losses int
 	last   time.Time // of the last loss
-	until  time.Time // the last loss is not mended before; zero if it was
+	until  time.Time // the table is not restored before this time; zero once it has been restored
 }
 
-// lost is called when the table is not as we made it, and returns how long it
-// is to be left so.
+// lost records that another process has changed the table, and returns how long to wait before restoring the table.
 func (p *backoff) lost(now time.Time) time.Duration {
 	if !p.until.IsZero() { // still the same loss
 		wait := p.until.Sub(now)
@@ -46,23 +45,23 @@ func (p *backoff) lost(now time.Time) time.Duration {
 		}
 		return max(wait, 0)
 	}
-	if now.Sub(p.last) > forgetAfter {
+	if now.Sub(p.last) > backoffReset {
 		p.losses = 0
 	}
 	p.losses++
 	p.last = now
-	if p.losses <= freeLosses {
+	if p.losses <= immediateRepairs {
 		return 0
 	}
-	wait := min(firstPause<<min(p.losses-freeLosses-1, 10), longestPause)
+	wait := min(minBackoff<<min(p.losses-immediateRepairs-1, 10), maxBackoff)
 	p.until = now.Add(wait)
 	return wait
 }
 
 // contestedFor returns how much longer the table counts as contested.
 func (p *backoff) contestedFor(now time.Time) time.Duration {
-	if p.losses <= freeLosses {
+	if p.losses <= immediateRepairs {
 		return 0
 	}
-	return max(p.last.Add(forgetAfter).Sub(now), 0)
+	return max(p.last.Add(backoffReset).Sub(now), 0)
 }

@@ -8,23 +8,21 @@ import (
 	"slices"
 
 	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 )
 
-// Diagnose returns the firewall chains of others that drop the packets which are
-// forwarded between the overlay interface, or an attached one, and all of the LANs'
-// interfaces. It reads the rules and follows a new TCP connection through them, once
-// in each direction; it changes nothing. What it cannot decide, such as rules about
-// particular addresses, makes a finding uncertain. The interfaces need not exist.
-// Errors are those of Open, except ErrForeignTable; findings that were made before
-// an error are returned with it.
+// Diagnose returns the foreign chains that drop the packets which are forwarded between the overlay interface, or
+// an attached interface, and all LAN interfaces. It reads the rules and evaluates them for a new TCP connection in
+// each direction; it changes nothing. A rule that cannot be evaluated, such as a match on particular addresses,
+// makes a finding uncertain. The interfaces need not exist. Diagnose returns the same errors as Open, except
+// ErrForeignTable, together with the findings so far.
 func Diagnose(link string, attached, lans []string) (found []Finding, err error) {
 	for _, own := range append([]string{link}, attached...) {
 		more, e := diagnoseLink(link, own, lans)
-		found, err = append(found, more...), errors.Join(err, e)
+		found = append(found, more...)
+		err = errors.Join(err, e)
 	}
 	return found, err
 }
@@ -40,7 +38,7 @@ func diagnoseLink(overlay, link string, lans []string) ([]Finding, error) {
 		}
 	}
 	more, err := diagnoseChains(overlay, func(rs *ruleset, base *nftables.Chain) (Finding, bool) {
-		if !isAt(base, nftables.ChainHookForward) {
+		if !isAtHook(base, nftables.ChainHookForward) {
 			return Finding{}, false
 		}
 		return diagnoseChain(rs, base, link, lans)
@@ -52,13 +50,16 @@ func diagnoseLink(overlay, link string, lans []string) ([]Finding, error) {
 	return found, nil
 }
 
-// chainCheck says what is wrong with a chain, if anything.
+// chainCheck returns the finding for a chain, if there is any.
 type chainCheck func(*ruleset, *nftables.Chain) (Finding, bool)
 
-// diagnoseChains runs a check on all chains of others, in one version of the ruleset.
+// diagnoseChains runs a check on all foreign chains of one generation of the ruleset.
 func diagnoseChains(link string, check chainCheck) (found []Finding, err error) {
 	var k kernel
-	err = k.steady(func() (err error) { found, err = k.diagnose(link, check); return err })
+	err = k.readConsistently(func() (err error) {
+		found, err = k.diagnose(link, check)
+		return err
+	})
 	return found, err
 }
 
@@ -87,8 +88,8 @@ func (k kernel) diagnose(link string, check chainCheck) ([]Finding, error) {
 	return found, nil
 }
 
-// diagnoseLegacy looks at the rules of the old iptables interface. A table that
-// is there and cannot be read is enough for an uncertain finding.
+// diagnoseLegacy checks the rules of iptables-legacy. A table that is loaded but cannot be read gives an uncertain
+// finding.
 func diagnoseLegacy(l legacy, link string, lans []string) (Finding, bool) {
 	if !slices.Contains(legacyTables(l), "filter") {
 		return Finding{}, false
@@ -106,8 +107,8 @@ func diagnoseLegacy(l legacy, link string, lans []string) (Finding, bool) {
 	return f, ok
 }
 
-// isAt reports whether a chain sees the IP packets at a hook.
-func isAt(c *nftables.Chain, hook *nftables.ChainHook) bool {
+// isAtHook reports whether a chain sees the IP packets at a hook.
+func isAtHook(c *nftables.Chain, hook *nftables.ChainHook) bool {
 	switch c.Table.Family {
 	case nftables.TableFamilyIPv4, nftables.TableFamilyIPv6, nftables.TableFamilyINet:
 		return c.Hooknum != nil && *c.Hooknum == *hook
@@ -115,20 +116,20 @@ func isAt(c *nftables.Chain, hook *nftables.ChainHook) bool {
 	return false
 }
 
-// diagnoseChain follows packets of both directions and of every family that
-// the chain sees.
+// diagnoseChain evaluates a chain for both directions and for each address family that the chain sees.
 func diagnoseChain(rs *ruleset, base *nftables.Chain, link string, lans []string) (Finding, bool) {
 	f := Finding{Family: familyName(base.Table.Family), Table: base.Table.Name, Chain: base.Name}
 	var in, out bool
 	var why string
 	for _, p := range packetsFor(base.Table.Family, link) {
-		o := rs.followToAll(base, p, lans)
+		o := rs.evaluateForLANs(base, p, lans)
 		if !o.drop {
 			continue
 		}
-		in, out = in || p.in == link, out || p.out == link
-		f.Certain4 = f.Certain4 || !o.maybe && p.family == unix.NFPROTO_IPV4
-		f.Certain6 = f.Certain6 || !o.maybe && p.family == unix.NFPROTO_IPV6
+		in = in || p.in == link
+		out = out || p.out == link
+		f.Certain4 = f.Certain4 || !o.mayAccept && p.family == unix.NFPROTO_IPV4
+		f.Certain6 = f.Certain6 || !o.mayAccept && p.family == unix.NFPROTO_IPV6
 		f.Certain = f.Certain4 || f.Certain6
 		if why == "" {
 			why = o.why
@@ -145,28 +146,30 @@ func diagnoseChain(rs *ruleset, base *nftables.Chain, link string, lans []string
 	return f, true
 }
 
-// followToAll follows a packet with each LAN as the interface that it lacks. Only a drop for all LANs counts.
-func (rs *ruleset) followToAll(base *nftables.Chain, p packet, lans []string) (all outcome) {
+// evaluateForLANs evaluates a chain with each LAN as the unknown interface of p. Only a drop for all LANs counts.
+func (rs *ruleset) evaluateForLANs(base *nftables.Chain, p packet, lans []string) (all outcome) {
 	if len(lans) == 0 {
-		return rs.follow(base, p)
+		return rs.evaluate(base, p)
 	}
 	for _, lan := range lans {
 		q := p
 		if p.in == "" {
-			q.in, q.inIndex = lan, indexOf(lan)
+			q.in = lan
+			q.inIndex = indexOf(lan)
 		} else {
-			q.out, q.outIndex = lan, indexOf(lan)
+			q.out = lan
+			q.outIndex = indexOf(lan)
 		}
-		o := rs.follow(base, q)
+		o := rs.evaluate(base, q)
 		if !o.drop {
 			return o
 		}
-		all = outcome{drop: true, maybe: all.maybe || o.maybe, why: o.why}
+		all = outcome{drop: true, mayAccept: all.mayAccept || o.mayAccept, why: o.why}
 	}
 	return all
 }
 
-// indexOf returns the index of an interface, or 0 if there is none of that name.
+// indexOf returns the index of an interface, or 0 if the interface does not exist.
 func indexOf(link string) uint32 {
 	i, err := net.InterfaceByName(link)
 	if err != nil {
@@ -226,21 +229,21 @@ func fixCommand(rs *ruleset, base *nftables.Chain, link string, in, out bool) st
 	isFilter := iptables != "" && base.Table.Name == "filter" && base.Name == "FORWARD"
 	switch {
 	case base.Table.Name == "firewalld":
-		// One option a command: firewalld takes no two that add something.
+		// firewall-cmd accepts only one --add option in a command.
 		return fmt.Sprintf("firewall-cmd --permanent --zone=trusted --add-interface=%s && "+
 			"firewall-cmd --permanent --new-policy=planetmesh && "+
 			"firewall-cmd --permanent --policy=planetmesh --set-target=ACCEPT && "+
 			"firewall-cmd --permanent --policy=planetmesh --add-ingress-zone=ANY && "+
 			"firewall-cmd --permanent --policy=planetmesh --add-egress-zone=trusted && "+
 			"firewall-cmd --reload", link)
-	case isFilter && rs.has(base, "ufw-user-forward"), isFilter && rs.has(base, "ufw6-user-forward"):
-		return both("ufw route allow in on "+link, "ufw route allow out on "+link, in, out)
-	case isFilter && rs.has(base, "DOCKER-USER"):
+	case isFilter && rs.hasChain(base, "ufw-user-forward"), isFilter && rs.hasChain(base, "ufw6-user-forward"):
+		return joinCommands("ufw route allow in on "+link, "ufw route allow out on "+link, in, out)
+	case isFilter && rs.hasChain(base, "DOCKER-USER"):
 		return insertCommands(iptables, "DOCKER-USER", link, in, out)
 	case isFilter:
 		return insertCommands(iptables, "FORWARD", link, in, out)
 	}
-	return both(insertRule(base, `iifname "`+link+`"`), insertRule(base, `oifname "`+link+`"`), in, out)
+	return joinCommands(insertRule(base, `iifname "`+link+`"`), insertRule(base, `oifname "`+link+`"`), in, out)
 }
 
 // iptables returns the program that would manage a chain with a name of iptables, or "" for a table of both families.
@@ -256,12 +259,12 @@ func insertRule(c *nftables.Chain, match string) string {
 }
 
 func insertCommands(iptables, chain, link string, in, out bool) string {
-	return both(
+	return joinCommands(
 		fmt.Sprintf("%s -I %s -i %s -j ACCEPT", iptables, chain, link),
 		fmt.Sprintf("%s -I %s -o %s -j ACCEPT", iptables, chain, link), in, out)
 }
 
-func both(forIn, forOut string, in, out bool) string {
+func joinCommands(forIn, forOut string, in, out bool) string {
 	switch {
 	case in && out:
 		return forIn + " && " + forOut
@@ -269,97 +272,4 @@ func both(forIn, forOut string, in, out bool) string {
 		return forIn
 	}
 	return forOut
-}
-
-// ruleset is what the kernel has, read when it is needed.
-type ruleset struct {
-	legacy string // command for rules of the old interface, all of which are here
-	conn   *nftables.Conn
-	chains map[chainKey]*nftables.Chain
-	rules  map[chainKey][]*nftables.Rule
-	sets   map[setKey][]nftables.SetElement
-	errs   []error
-}
-
-type chainKey struct {
-	family      nftables.TableFamily
-	table, name string
-}
-
-type setKey chainKey
-
-func newRuleset(c *nftables.Conn, chains []*nftables.Chain) *ruleset {
-	rs := &ruleset{
-		conn:   c,
-		chains: make(map[chainKey]*nftables.Chain),
-		rules:  make(map[chainKey][]*nftables.Rule),
-		sets:   make(map[setKey][]nftables.SetElement),
-	}
-	for _, ch := range chains {
-		rs.chains[keyOf(ch.Table, ch.Name)] = ch
-	}
-	return rs
-}
-
-func keyOf(t *nftables.Table, name string) chainKey { return chainKey{t.Family, t.Name, name} }
-
-// has reports whether a chain of that name is in the same table.
-func (rs *ruleset) has(beside *nftables.Chain, name string) bool {
-	return rs.chains[keyOf(beside.Table, name)] != nil
-}
-
-// undecided stands for rules that cannot be read: they may accept anything.
-var undecided = &nftables.Rule{Exprs: []expr.Any{&expr.Range{}, &expr.Verdict{Kind: expr.VerdictAccept}}}
-
-func (rs *ruleset) rulesOf(c *nftables.Chain) []*nftables.Rule {
-	k := keyOf(c.Table, c.Name)
-	rules, ok := rs.rules[k]
-	if !ok {
-		var err error
-		if rules, err = rs.conn.GetRules(c.Table, c); err != nil {
-			rs.errs = append(rs.errs, fmt.Errorf("list rules of %s %s %s: %w", familyName(k.family), k.table, k.name, err))
-		}
-		if err != nil { // one that the library does not know, such as expr.Ct with a direction
-			rules = []*nftables.Rule{undecided}
-		}
-		rs.rules[k] = rules
-	}
-	return rules
-}
-
-func (rs *ruleset) elementsOf(t *nftables.Table, set string) []nftables.SetElement {
-	k := setKey(keyOf(t, set))
-	elements, ok := rs.sets[k]
-	if !ok {
-		var err error
-		if elements, err = rs.conn.GetSetElements(&nftables.Set{Table: t, Name: set}); err != nil {
-			rs.errs = append(rs.errs, fmt.Errorf("list set %s of %s %s: %w", set, familyName(k.family), k.table, err))
-		}
-		rs.sets[k] = elements
-	}
-	return elements
-}
-
-// verdictOf says what a rule does once it matches; ok is false for a rule that
-// only counts, logs or changes the packet. A verdict that comes out of a map is
-// not among these.
-func verdictOf(r *nftables.Rule) (v expr.Verdict, ok bool) {
-	for _, e := range r.Exprs {
-		switch e := e.(type) {
-		case *expr.Verdict:
-			return *e, true
-		case *expr.Reject:
-			return expr.Verdict{Kind: expr.VerdictDrop}, true
-		case *expr.Queue:
-			return expr.Verdict{Kind: expr.VerdictQueue}, true
-		case *expr.Target:
-			if e.Name == "REJECT" {
-				return expr.Verdict{Kind: expr.VerdictDrop}, true
-			}
-			if e.Name == "NFQUEUE" {
-				return expr.Verdict{Kind: expr.VerdictQueue}, true
-			}
-		}
-	}
-	return expr.Verdict{}, false
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// DiagnosePort returns the firewall chains of others that drop the first packet for a port on some interfaces. Unlike
-// Diagnose it returns only what is certain: a chain with a rule that may accept the packet, such as one about source
-// addresses, is left out.
+// DiagnosePort returns the foreign chains that drop the first packet for a port on some interfaces. Unlike
+// Diagnose, it returns only certain findings: it leaves out a chain with a rule that may accept the packet, such as
+// a match on source addresses.
 func DiagnosePort(link string, port Port, uplinks []Uplink) ([]Finding, error) {
 	var found []Finding
 	for _, l := range []legacy{legacy4, legacy6} {
@@ -34,8 +34,8 @@ func DiagnosePort(link string, port Port, uplinks []Uplink) ([]Finding, error) {
 		}
 	}
 	more, err := diagnoseChains(link, func(rs *ruleset, base *nftables.Chain) (Finding, bool) {
-		out := isAt(base, nftables.ChainHookOutput)
-		if !out && !isAt(base, nftables.ChainHookInput) {
+		out := isAtHook(base, nftables.ChainHookOutput)
+		if !out && !isAtHook(base, nftables.ChainHookInput) {
 			return Finding{}, false
 		}
 		return diagnosePort(rs, base, out, port, uplinks)
@@ -48,26 +48,36 @@ func DiagnosePort(link string, port Port, uplinks []Uplink) ([]Finding, error) {
 
 func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplinks []Uplink) (f Finding, found bool) {
 	for _, u := range uplinks {
-		p, protocol := packet{family: familyOf(cidr.Host(u.Addr)), udp: port.Number}, "UDP"
+		p := packet{family: familyOf(cidr.Host(u.Addr)), udp: port.Number}
+		protocol := "UDP"
 		if port.TCP {
-			p.udp, p.tcp, protocol = 0, port.Number, "TCP"
+			p.udp = 0
+			p.tcp = port.Number
+			protocol = "TCP"
 		}
 		what := fmt.Sprintf("%s port %d on %s", protocol, port.Number, u.Name)
 		if out {
-			p.out, p.outIndex, p.from, what = u.Name, uint32(u.Index), u.Addr, "from "+what
+			p.out = u.Name
+			p.outIndex = uint32(u.Index)
+			p.from = u.Addr
+			what = "from " + what
 		} else {
-			p.in, p.inIndex, p.to, what = u.Name, uint32(u.Index), u.Addr, "to "+what
+			p.in = u.Name
+			p.inIndex = uint32(u.Index)
+			p.to = u.Addr
+			what = "to " + what
 		}
 		if !(foreignChain{rs, base}).sees(p) || out && !port.Sends {
 			continue
 		}
-		switch o := rs.follow(base, p); {
-		case o.drop && !o.maybe && !found:
-			found, f = true, Finding{
+		switch o := rs.evaluate(base, p); {
+		case o.drop && !o.mayAccept && !found:
+			found = true
+			f = Finding{
 				Family: familyName(base.Table.Family), Table: base.Table.Name, Chain: base.Name, Certain: true,
 				Why: o.why + " drops packets " + what, Fix: openPortCommand(rs, base, out, strings.ToLower(protocol), port.Number),
 			}
-		case (!o.drop || o.maybe) && port.Any:
+		case (!o.drop || o.mayAccept) && port.Any:
 			return Finding{}, false
 		}
 	}
@@ -79,13 +89,14 @@ func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplink
 
 // openPortCommand returns the command that lets the port's packets pass, for the tool that manages the chain.
 func openPortCommand(rs *ruleset, base *nftables.Chain, out bool, protocol string, port uint16) string {
-	number, match := strconv.Itoa(int(port)), "dport"
+	number := strconv.Itoa(int(port))
+	match := "dport"
 	if out {
 		match = "sport"
 	}
 	iptables := rs.iptables(base)
 	isFilter := iptables != "" && base.Table.Name == "filter" && (base.Name == "INPUT" || base.Name == "OUTPUT")
-	ufw := isFilter && (rs.has(base, "ufw-user-input") || rs.has(base, "ufw6-user-input"))
+	ufw := isFilter && (rs.hasChain(base, "ufw-user-input") || rs.hasChain(base, "ufw6-user-input"))
 	switch {
 	case base.Table.Name == "firewalld" && !out:
 		return "firewall-cmd --permanent --add-port=" + number + "/" + protocol + " && firewall-cmd --reload"

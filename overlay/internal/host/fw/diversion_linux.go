@@ -15,71 +15,71 @@ import (
 )
 
 const (
-	// cameBack marks packets between the two interfaces. WireGuard resets the mark (send4 in
+	// reinjectedMark marks packets between the two interfaces. WireGuard resets the mark (send4 in
 	// drivers/net/wireguard/socket.c).
-	cameBack = 0x706d696d
-	// mostDiverted is how many prefixes have a rule each; with more, all packets are diverted.
-	mostDiverted = 64
+	reinjectedMark = 0x706d696d
+	// maxDiverted limits the prefixes that get a rule each. With more prefixes, all packets are diverted.
+	maxDiverted = 64
 )
 
-// Diversion leads packets that are about to enter one interface into another one, and what
-// comes out of that into the first. Routes and firewalls have had their say by then.
+// Diversion redirects packets from the egress hook of the main interface to an auxiliary interface, and reinjects
+// the packets that the auxiliary interface returns. Routing and filtering are complete at that hook.
 type Diversion struct {
-	table  *ownedTable
-	beside *net.Interface
+	table     *ownedTable
+	auxiliary *net.Interface
 }
 
-// NewDiversion makes one that diverts nothing yet.
-func NewDiversion(main, beside *net.Interface) (*Diversion, error) {
-	const lacking = "nftables: %w; want Linux 5.16 or newer with nft_fwd_netdev, or datapath: userspace"
-	t, err := kernel{}.openOwned(nftables.TableFamilyNetdev, TableName(beside.Name))
+// NewDiversion returns a Diversion that diverts no packet yet.
+func NewDiversion(main, auxiliary *net.Interface) (*Diversion, error) {
+	const unsupportedFormat = "nftables: %w; want Linux 5.16 or newer with nft_fwd_netdev, or datapath: userspace"
+	t, err := kernel{}.openOwned(nftables.TableFamilyNetdev, TableName(auxiliary.Name))
 	if err != nil {
-		return nil, fmt.Errorf(lacking, err)
+		return nil, fmt.Errorf(unsupportedFormat, err)
 	}
-	d := &Diversion{table: t, beside: beside}
+	d := &Diversion{table: t, auxiliary: auxiliary}
 	err = t.commit(
 		t.chain(&nftables.Chain{Name: "out", Hooknum: nftables.ChainHookEgress, Priority: nftables.ChainPriorityFilter, Device: main.Name}),
-		t.chain(&nftables.Chain{Name: "back", Hooknum: nftables.ChainHookIngress, Priority: nftables.ChainPriorityFilter, Device: beside.Name}),
-		d.forward("back", main, &expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, cameBack)},
-			&expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1}))
+		t.chain(&nftables.Chain{Name: "back", Hooknum: nftables.ChainHookIngress, Priority: nftables.ChainPriorityFilter, Device: auxiliary.Name}),
+		d.forward("back", main, setMeta(expr.MetaKeyMARK, hostOrder(reinjectedMark))...))
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf(lacking, err), t.close())
+		return nil, errors.Join(fmt.Errorf(unsupportedFormat, err), t.close())
 	}
 	return d, nil
 }
 
-// Close takes the table away.
+// Close deletes the table.
 func (d *Diversion) Close() error { return d.table.close() }
 
 // Set replaces the destinations, in one step.
 func (d *Diversion) Set(to []netip.Prefix) error {
-	fresh := []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, cameBack)},
-	}
-	batch := []netlink.Message{d.table.message(unix.NFT_MSG_DELRULE, 0, func(a *netlink.AttributeEncoder) { a.String(unix.NFTA_RULE_CHAIN, "out") })}
-	if len(to) > mostDiverted {
-		batch, to = append(batch, d.forward("out", d.beside, fresh...)), nil
+	notReinjected := compareMeta(expr.MetaKeyMARK, expr.CmpOpNeq, hostOrder(reinjectedMark))
+	flush := d.table.message(unix.NFT_MSG_DELRULE, 0, func(a *netlink.AttributeEncoder) {
+		a.String(unix.NFTA_RULE_CHAIN, "out")
+	})
+	batch := []netlink.Message{flush}
+	if len(to) > maxDiverted {
+		batch = append(batch, d.forward("out", d.auxiliary, notReinjected...))
+		to = nil
 	}
 	for _, p := range to {
-		protocol, offset, size := uint16(unix.ETH_P_IP), uint32(16), uint32(4)
+		etherType := uint16(unix.ETH_P_IP)
 		if p.Addr().Is6() {
-			protocol, offset, size = unix.ETH_P_IPV6, 24, 16
+			etherType = unix.ETH_P_IPV6
 		}
-		batch = append(batch, d.forward("out", d.beside, slices.Concat(fresh, []expr.Any{
-			&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
-			&expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint16(nil, protocol)},
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: size},
-			&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: size, Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen()), Xor: make([]byte, size)},
-			&expr.Cmp{Register: 1, Data: p.Addr().AsSlice()},
-		})...))
+		match := slices.Concat(
+			notReinjected,
+			compareMeta(expr.MetaKeyPROTOCOL, expr.CmpOpEq, binary.BigEndian.AppendUint16(nil, etherType)),
+			[]expr.Any{loadAddress(familyOf(p), destination)},
+			matchPrefix(p),
+		)
+		batch = append(batch, d.forward("out", d.auxiliary, match...))
 	}
 	return d.table.commit(batch...)
 }
 
 // forward is a rule that ends in "fwd to" an interface.
 func (d *Diversion) forward(chain string, to *net.Interface, first ...expr.Any) netlink.Message {
-	first = append(slices.Clip(first), &expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, uint32(to.Index))})
+	first = append(slices.Clip(first), &expr.Immediate{Register: 1, Data: hostOrder(uint32(to.Index))})
 	return d.table.rule(chain, first, fwdToRegister)
 }
 

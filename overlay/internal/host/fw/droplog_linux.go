@@ -27,12 +27,13 @@ const (
 
 const (
 	// The NFLOG groups that are tried lie far from the low numbers that operators use.
-	firstLogGroup, lastLogGroup = 28000, 28015
+	firstLogGroup = 28000
+	lastLogGroup  = 28015
 	// dropsPerSecond limits the packets that the kernel reports.
 	dropsPerSecond = 10
-	// maxDropped limits the sources that are remembered, and dropMemory the time.
-	maxDropped = 16
-	dropMemory = 5 * time.Minute
+	// maxDropped limits the sources that are remembered, and dropRetention the time.
+	maxDropped    = 16
+	dropRetention = 5 * time.Minute
 )
 
 // dropLog has the sources that the last rule of chain "outbound" drops. The kernel reports them through NFLOG.
@@ -54,10 +55,11 @@ func (k kernel) openDropLog() (dropLog, error) {
 		return dropLog{}, err
 	}
 	for group := uint16(firstLogGroup); group <= lastLogGroup; group++ {
-		if _, err = conn.Execute(netlink.Message{
+		_, err = conn.Execute(netlink.Message{
 			Header: netlink.Header{Type: nflogConfig, Flags: netlink.Request | netlink.Acknowledge},
 			Data:   append(binary.BigEndian.AppendUint16([]byte{unix.AF_UNSPEC, unix.NFNETLINK_V0}, group), bind...),
-		}); err == nil {
+		})
+		if err == nil {
 			return dropLog{conn: conn, group: group, seen: make(map[netip.Addr]time.Time)}, nil
 		}
 	}
@@ -70,7 +72,8 @@ func (l *dropLog) close() {
 	}
 }
 
-// logDrop is the rule that reports packets. Its prefix tells its reports from late reports of earlier rules.
+// logDrop returns the rule that logs dropped packets. The log prefix distinguishes its messages from late messages
+// of earlier rules.
 func logDrop(d Desired) []expr.Any {
 	const ipv6Header = 40
 	return []expr.Any{
@@ -98,7 +101,9 @@ func (l *dropLog) add(m netlink.Message) {
 	if err != nil {
 		return
 	}
-	from, digest, at := netip.Addr{}, "", loadAddress(m.Data[0], source)
+	from := netip.Addr{}
+	digest := ""
+	at := loadAddress(m.Data[0], source)
 	for d.Next() {
 		if b := d.Bytes(); d.Type() == nflogPayload && len(b) >= int(at.Offset+at.Len) {
 			from, _ = netip.AddrFromSlice(b[at.Offset:][:at.Len])
@@ -113,8 +118,8 @@ func (l *dropLog) add(m netlink.Message) {
 
 // Dropped returns the sources outside of Blocked whose packets for the overlay were dropped recently.
 func (f *Firewall) Dropped() []netip.Addr {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock()
+	defer f.unlock()
 	return slices.SortedFunc(maps.Keys(f.drops.seen), netip.Addr.Compare)
 }
 
@@ -132,13 +137,13 @@ func (f *Firewall) WatchDrops(ctx context.Context, changed func()) error {
 		if err != nil && !transient(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
 			return fmt.Errorf("firewall: read dropped packets: %w", err)
 		}
-		f.turn <- struct{}{}
-		maps.DeleteFunc(l.seen, func(_ netip.Addr, at time.Time) bool { return time.Since(at) > dropMemory })
+		f.lock()
+		maps.DeleteFunc(l.seen, func(_ netip.Addr, at time.Time) bool { return time.Since(at) > dropRetention })
 		for _, m := range messages {
 			l.add(m)
 			f.hits.reportDenial(m)
 		}
-		<-f.turn
+		f.unlock()
 		changed()
 	}
 }

@@ -14,8 +14,8 @@ import (
 // 1970, in host byte order.
 const metaTime expr.MetaKey = 30
 
-// expiryChains drop the packets from and to each prefix after its time. Until the earliest time a packet meets one
-// rule. A prefix inside an expired one is dropped with it.
+// expiryChains drop the packets from and to each prefix after the prefix has expired. Until the earliest expiry, a
+// packet traverses only one rule. A prefix inside an expired prefix is dropped too.
 func expiryChains(link string, expiries []Expiry) (all []chainRules) {
 	if len(expiries) == 0 {
 		return nil
@@ -25,7 +25,7 @@ func expiryChains(link string, expiries []Expiry) (all []chainRules) {
 		name string
 		hook *nftables.ChainHook
 		link expr.MetaKey
-		peer field
+		peer addressField
 	}{
 		{"in", nftables.ChainHookPrerouting, expr.MetaKeyIIFNAME, source},
 		{"out", nftables.ChainHookPostrouting, expr.MetaKeyOIFNAME, destination},
@@ -44,12 +44,12 @@ func expiryChains(link string, expiries []Expiry) (all []chainRules) {
 	return all
 }
 
-func dropAfter(t time.Time, p netip.Prefix, f field) []expr.Any {
-	return slices.Concat(matchAddress(p, f), matchAfter(t), []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}})
+func dropAfter(t time.Time, p netip.Prefix, f addressField) []expr.Any {
+	return slices.Concat(matchAddress(p, f), matchAfter(t), countAndDrop())
 }
 
 func matchAfter(t time.Time) []expr.Any {
-	const latest = 1 << 33 // seconds; in 2242, and later ones would overflow
+	const latest = 1 << 33 // in seconds, the year 2242; later times would overflow
 	return []expr.Any{
 		&expr.Meta{Key: metaTime, Register: 1},
 		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 8, Size: 8},

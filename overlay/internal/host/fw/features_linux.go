@@ -2,7 +2,7 @@ package fw
 
 import "errors"
 
-// optionalFeatures has what the log says when the kernel lacks a feature.
+// optionalFeatures has the log message for each feature that the kernel may lack.
 var optionalFeatures = map[features]string{
 	featureNAT:       "source addresses are not translated; that needs the module nft_chain_nat of Linux 5.2",
 	featureLog:       "dropped sources and denials are not reported; that needs the modules nft_log and nft_limit",
@@ -12,20 +12,23 @@ var optionalFeatures = map[features]string{
 
 // install sets the table, without the optional features that the kernel lacks. The kernel does not name such a feature,
 // so install tries each set of features. In ascending order, a set comes before every set that contains it.
-func (f *Firewall) install(d Desired, others translation) (err error) {
+func (f *Firewall) install(d Desired, foreign foreignNAT) (err error) {
 	for missing := range features(allFeatures + 1) {
 		if !missing.has(f.missing) {
 			continue
 		}
 		without := d
-		if without.missing = missing; missing.has(featureLog) {
+		without.missing = missing
+		if missing.has(featureLog) {
 			without.logGroup = 0
 		}
-		chains := f.chains(without, others)
+		chains := f.chains(without, foreign)
 		want := comments(without, chains)
-		if err = f.set(chains, want); errors.Is(err, errors.ErrUnsupported) {
+		err = f.set(chains, want)
+		if errors.Is(err, errors.ErrUnsupported) {
 			continue
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 		for feature, notice := range optionalFeatures {
@@ -34,8 +37,12 @@ func (f *Firewall) install(d Desired, others translation) (err error) {
 			}
 		}
 		f.drops.setRules(without.digest())
-		f.missing, f.drops.group, f.rejected.read = missing, without.logGroup, 0
-		f.made, f.hits = want, newHitCounters(without)
+		f.missing = missing
+		f.drops.group = without.logGroup
+		f.rejected.read = 0
+		f.ruleComments = want
+		f.hits = newHitCounters(without)
+		f.lans = d.Prefixes
 		f.installed++
 		f.log.Info("firewall table set", "table", f.table, "rules", len(want))
 		return nil

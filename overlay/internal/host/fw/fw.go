@@ -1,71 +1,3 @@
-// Package fw keeps one nftables table of our own for an overlay interface, and diagnoses foreign
-// firewall rules that block the overlay.
-//
-// The table clamps the maximum segment size of TCP connections that are forwarded into and out of the
-// overlay, because the hosts at both ends do not know that the path MTU is below that of their LAN. On
-// request it also limits what packets out of the overlay may be forwarded to. Its base chain "forward"
-// is at the priority of mangle:
-//
-//	oifname LINK, SYN            maximum segment size to that of the route
-//	iifname LINK, SYN            the same; the kernel looks at the route back, too
-//	iifname LINK, SYN, IPv4      ... and at most MTU - 40
-//	iifname LINK, SYN, IPv6      ... and at most MTU - 60
-//	iifname LINK                 jump to chain "inbound", if restricted
-//	oifname LINK                 jump to chain "outbound", if restricted
-//
-// Every attached interface has rules of the same kind, with its own number in both directions, and a
-// jump to chain "attached" instead of "inbound".
-//
-// The rules with a number hold where the route back leads elsewhere, as with several gateways at one
-// site. The kernel only ever lowers a segment size.
-//
-// Chain "inbound" returns for the allowed destinations and drops the rest, and so does chain
-// "attached", for which the overlay and other attached interfaces are allowed too. An accept of ours
-// would not help against a foreign chain that drops: every base chain of a hook has to let a packet
-// pass. Diagnose names such chains and what to type.
-//
-// Chain "outbound" returns for the sources that may enter the overlay. Chain "reject-source" rejects the rest
-// (docs/routing.md#which-sources-enter-the-mesh).
-//
-// Where other programs do NAT on this host, the chains also return for packets whose destination was
-// allowed when they came: for published ports
-// of containers, and for answers to what this host masqueraded. A second base chain, "source", is just
-// before the rules that translate sources; the first chain that translates decides. It translates the
-// sources of this site to themselves when they go into the overlay, so that a rule which masquerades
-// everything does not hide them. That is left out for the sources of a foreign rule that names the
-// overlay interface. And it gives what others masquerade an address that other sites and attached
-// peers accept from this gateway.
-//
-// The chains "tunnel-source" and "hide-source" masquerade what comes out of the overlay or from an attached interface.
-// The chains "internet" and "from-uplink" are those of an exit, and chain "exit-replies" is that of its clients.
-//
-// Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
-// of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
-//
-// The chains "arriving" and "leaving" track connections for the ACL. An ACL that denies something adds the chains
-// "ongoing", "judged" and "judged-drop", and one for each name in it. With attached interfaces it also adds
-// "judged-site" and the chains that end in "-attached".
-// A second table has a copy of these and of "inbound", "outbound" and "attached", which no other process can delete
-// (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
-//
-// The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
-// gateway without an announced address.
-//
-// The chains "map-in", "map-in-last", "map-out", "map-guard" and "map-transit" translate mapped LANs 1:1 (docs/overlapping-lans.md).
-//
-// The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
-//
-// The chains that begin with "transit-" count what the gateway forwards (docs/dev/forwarding-test.md).
-//
-// There are no named sets: old programs that list all sets, as in images of kube-proxy, crash on those
-// of newer ones.
-//
-// A Tracer has a table of its own for a few seconds, in which it shows what netfilter does with some packets.
-//
-// Watch reports changes, and Repair restores the table: at once the first times, then with backoff, so
-// that two programs do not fight.
-//
-// Everything happens in the network namespace of the calling thread.
 package fw
 
 import (
@@ -94,17 +26,17 @@ var ErrForeignTable = errors.New("table of that name was created by another prog
 // ErrClosed is returned by Apply after Close.
 var ErrClosed = errors.New("firewall closed")
 
-// Config says whose firewall it is.
+// Config configures a Firewall.
 type Config struct {
 	// Link is the name of the overlay interface. It need not exist. Required.
 	Link string
 	// Keep leaves the table of an earlier run in force until Apply replaces it.
 	Keep bool
-	// Files has the owner of the ACL's table after a takeover, and gets it from Detach. It may be nil.
+	// Files has the socket that owns the ACL's table after a takeover, and gets the socket from Detach. It may be nil.
 	Files *fdset.Set
 	// LogDrops lets the kernel report dropped sources to WatchDrops.
 	LogDrops bool
-	// Logger gets what is worth telling; nil discards it.
+	// Logger receives the log messages; nil discards them.
 	Logger *slog.Logger
 }
 
@@ -117,13 +49,12 @@ type Desired struct {
 	// Prefixes only, and packets into it from allowed sources only. Packets for
 	// and from this host itself are not concerned.
 	Restrict bool
-	// Prefixes are the destinations that are allowed with Restrict, normally
-	// what this site announces. Without Restrict they mean nothing.
+	// Prefixes are the destinations that Restrict allows, normally the prefixes that this site announces.
 	Prefixes []netip.Prefix
 	// Granted are the prefixes that may become Prefixes.
 	Granted []netip.Prefix
-	// Address is that of the overlay interface in IPv6. What comes for it and
-	// is translated, as for a published port of a container, may pass.
+	// Address is the IPv6 address of the overlay interface. Packets for this address may pass after DNAT, as for a
+	// published port of a container.
 	Address netip.Addr
 	// Source is the IPv4 address that other sites and attached peers see where a foreign rule masquerades one of
 	// Networks. Other sites must accept it from this gateway. Not valid: the kernel chooses an address.
@@ -134,22 +65,22 @@ type Desired struct {
 	ErrorSource netip.Addr
 	// Remote are the prefixes that are routed into the overlay.
 	Remote []netip.Prefix
-	// Networks are directly connected. With Restrict, those of containers may enter the overlay besides Prefixes.
+	// Networks are directly connected. With Restrict, container networks may enter the overlay besides Prefixes.
 	Networks []Network
-	// Far is an address in the overlay: rules may be about where packets go.
+	// Far is an address in the overlay. Foreign rules are evaluated with this destination.
 	Far netip.Addr
 	// Attached are interfaces with routers behind them.
 	Attached []Attached
 	// AttachedElsewhere are the prefixes of peers at the other gateways of the site. Attached may send to them.
 	AttachedElsewhere []netip.Prefix
-	// ViaLAN are those of AttachedElsewhere that this host routes through another gateway of the site.
+	// ViaLAN are the prefixes of AttachedElsewhere that this host routes through another gateway of the site.
 	ViaLAN []netip.Prefix
 	// Masquerade are the parts of Prefixes whose hosts see this host as the source of connections out of the overlay
 	// and from Attached.
 	Masquerade []netip.Prefix
 	// Gateways are the LAN addresses of the other gateways of the site, which see real sources.
 	Gateways []netip.Prefix
-	// Exit is what this host forwards to the internet.
+	// Exit is set if this host forwards connections to the internet.
 	Exit Exit
 	// ExitClient is set if this host sends to the internet through an exit node.
 	ExitClient ExitClient
@@ -157,9 +88,9 @@ type Desired struct {
 	Ports Ports
 	// Unjoined are senders whose packets all stay at the port of the gateway.
 	Unjoined []netip.AddrPort
-	// Map translates between the LANs and the mesh. Prefixes has the LAN side of it.
+	// Map translates between the LANs and the mesh. Prefixes has the LAN side of the mapping.
 	Map netmap.Table
-	// Policy is the ACL for connections out of the overlay, also to this host, and for those from and to Attached.
+	// Policy is the ACL for connections out of the overlay, also to this host, and for connections from and to Attached.
 	Policy policy.Filter
 	// OtherSites are the addresses of Remote that are not of this site or host. Only a Policy with Attached needs them.
 	OtherSites []netip.Prefix
@@ -170,7 +101,7 @@ type Desired struct {
 
 	outbound outbound         // derived from the fields above and from foreign rules
 	dns      []netip.AddrPort // see RedirectDNS
-	missing  features         // what the table must do without
+	missing  features         // the features that the table must not use
 	logGroup uint16           // the NFLOG group for dropped sources; 0 for none
 }
 
@@ -186,7 +117,7 @@ type Exit struct {
 // ExitClient gives hostnet.ReplyMark to the packets of connections that came in from outside of the mesh.
 type ExitClient struct {
 	Enabled bool
-	Uplinks []string       // without those that are a LAN too
+	Uplinks []string       // without the uplinks that are a LAN too
 	Senders []netip.Prefix // whose connections to the internet use the exit
 	Local   []netip.Prefix // the destinations that are not the internet
 }
@@ -216,7 +147,7 @@ type Network struct {
 	Link    string
 	Index   int
 	Subnets []netip.Prefix
-	Uplink  bool // it has a default route
+	Uplink  bool // the interface has a default route
 	Virtual hostnet.Virtual
 }
 
@@ -226,11 +157,11 @@ type Subnet struct {
 	Prefix netip.Prefix
 }
 
-// outbound says what becomes of packets for the overlay whose sources are not announced.
+// outbound classifies the unannounced sources of packets for the overlay.
 type outbound struct {
-	chosen      []selector     // by foreign rules that name the overlay interface or a remote destination
+	selected    []selector     // by foreign rules that name the overlay interface or a remote destination
 	containers  []string       // the interfaces of containers and virtual machines
-	blocked     []Subnet       // neither chosen nor of containers, although a foreign rule translates them
+	blocked     []Subnet       // neither selected nor container subnets, although a foreign rule translates them
 	masqueraded []netip.Prefix // get Desired.Source
 }
 
@@ -248,8 +179,8 @@ type Attached struct {
 	MTU int
 }
 
-// Ports are two UDP ports. What is sent to Outer and is WireGuard comes to Inner, and what
-// leaves from Inner leaves from Outer. The zero value joins nothing.
+// Ports are two UDP ports. WireGuard packets for Outer are delivered to Inner, and packets from Inner get the
+// source port Outer. The zero value rewrites no port.
 type Ports struct{ Outer, Inner uint16 }
 
 func (d Desired) validate() error {
@@ -274,8 +205,8 @@ func (d Desired) validate() error {
 	return errors.Join(errs...)
 }
 
-// minMTU is what every IPv4 host must be able to receive (RFC 791, section
-// 3.1), maxMTU the largest IP packet.
+// minMTU is the packet size that every IPv4 host must accept (RFC 791, section 3.1), and maxMTU is the size of the
+// largest IP packet.
 const (
 	minMTU = 576
 	maxMTU = 65535
@@ -288,12 +219,13 @@ const (
 	headers6 = 40 + 20
 )
 
-// digest names a desired state. It is part of the comment of every rule of
-// ours, so that a table tells which state it is.
+// digest identifies a desired state. The comment of each rule contains the digest, so that the next process can
+// adopt a table that is already as desired.
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing,
+		d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.Unsynced, d.OtherSites))
 	}
@@ -318,7 +250,7 @@ const rejectChain = "reject-source"
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "
 
-// comment is that of rule n out of the given number.
+// comment returns the comment of rule n out of the given number of rules.
 func comment(digest string, n, of int) string {
 	return fmt.Sprintf("%s%s %d/%d", commentPrefix, digest, n, of)
 }
@@ -340,8 +272,8 @@ type Port struct {
 	Any bool
 }
 
-// Finding is a foreign firewall chain that drops packets which are forwarded
-// into or out of the overlay, or those of a Port.
+// Finding is a foreign firewall chain that drops the packets which are forwarded into or out of the overlay, or the
+// packets of a Port.
 type Finding struct {
 	// Family and Table are the nftables names, as in `nft list table`.
 	// For rules of the old iptables kernel interface the family is
@@ -354,7 +286,7 @@ type Finding struct {
 	Certain bool
 	// Certain4 and Certain6 are Certain for one address family. Only Diagnose sets them.
 	Certain4, Certain6 bool
-	// Why is one line for people.
+	// Why is the reason, in one line.
 	Why string
 	// Fix is the exact command to type in a shell.
 	Fix string
@@ -365,8 +297,7 @@ func (f Finding) String() string {
 	return fmt.Sprintf("%s %s %s: %s; fix: %s", f.Family, f.Table, f.Chain, f.Why, f.Fix)
 }
 
-// checkLink refuses what cannot be an interface name, before it gets into rules
-// and commands.
+// checkLink refuses an invalid interface name before the name gets into rules and commands.
 func checkLink(link string) error {
 	if link == "" || len(link) > 15 || link == "." || link == ".." ||
 		strings.ContainsFunc(link, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune("/:\"'\\*$`;&|<>(){}", r) }) {

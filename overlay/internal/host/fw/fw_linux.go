@@ -17,8 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 )
 
-// Firewall is our table in the kernel. Use Open to make one. Its methods may be
-// called from several goroutines at once.
+// Firewall is our table in the kernel. Open returns a Firewall. Its methods are safe for concurrent use.
 type Firewall struct {
 	table string
 	link  string
@@ -27,21 +26,26 @@ type Firewall struct {
 	kernel
 	admitted atomic.Pointer[outbound] // for Admits
 
-	turn      chan struct{} // holds one token: its holder may change the table
-	closed    bool          // guarded by turn, as all below
-	desired   *Desired      // as it was applied last
-	made      []string      // comments of the rules as we made them
-	backoff   backoff
-	installed uint64      // see Generation
-	others    translation // at the last listing
-	protected protectedACL
-	drops     dropLog
-	hits      hitCounters
-	dns       []netip.AddrPort // see RedirectDNS
-	redirects bool             // the kernel is known to support the rules for dns
-	rejected  rejections
-	missing   features // what the kernel has refused
+	semaphore    chan struct{} // see lock; guards the table and all fields below
+	closed       bool          // by Close or Detach
+	desired      *Desired      // the argument of the last Apply
+	ruleComments []string      // of the rules that we have installed or adopted
+	backoff      backoff
+	installed    uint64     // see Generation
+	foreignNAT   foreignNAT // at the last listing
+	protected    protectedACL
+	drops        dropLog
+	hits         hitCounters
+	lans         []netip.Prefix   // Desired.Prefixes of the table whose counters are read
+	dns          []netip.AddrPort // see RedirectDNS
+	canRedirect  bool             // the kernel is known to support the rules for dns
+	rejected     rejections
+	missing      features // the features that the kernel has refused
 }
+
+func (f *Firewall) lock() { f.semaphore <- struct{}{} }
+
+func (f *Firewall) unlock() { <-f.semaphore }
 
 // Open deletes a table that an earlier run left for this interface, or keeps it. It fails
 // with an error that matches errors.ErrUnsupported if the kernel has no
@@ -53,15 +57,25 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 	if err := checkLink(cfg.Link); err != nil {
 		return nil, fmt.Errorf("firewall: %w", err)
 	}
-	f := &Firewall{table: TableName(cfg.Link), link: cfg.Link, log: cfg.Logger, files: cfg.Files, kernel: k, turn: make(chan struct{}, 1)}
+	f := &Firewall{
+		table:     TableName(cfg.Link),
+		link:      cfg.Link,
+		log:       cfg.Logger,
+		files:     cfg.Files,
+		kernel:    k,
+		semaphore: make(chan struct{}, 1),
+	}
 	if f.log == nil {
 		f.log = slog.New(slog.DiscardHandler)
 	}
-	leave := f.remove
+	handleLeftover := f.remove
 	if cfg.Keep {
-		leave = func() error { _, err := f.look(); return err }
+		handleLeftover = func() error {
+			_, err := f.readState()
+			return err
+		}
 	}
-	if err := leave(); err != nil && !transient(err) && !errors.Is(err, errUnsteady) { // what is left is replaced by Apply
+	if err := handleLeftover(); err != nil && !transient(err) && !errors.Is(err, errRulesetChanging) { // Apply replaces a table that remains
 		return nil, fmt.Errorf("firewall: %w", err)
 	}
 	if err := f.inheritProtected(); err != nil {
@@ -69,30 +83,31 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 	}
 	if cfg.LogDrops {
 		var err error
-		if f.drops, err = k.openDropLog(); err != nil {
+		f.drops, err = k.openDropLog()
+		if err != nil {
 			f.log.Info("dropped sources and denials are not reported; that needs the module nfnetlink_log", "err", err)
 		}
 	}
 	return f, nil
 }
 
-// Apply makes the table as desired, in one transaction. It does nothing if the
-// table is so already, and repairs it if it is not. Errors are those of Open and
-// ErrClosed, after which the table is as it was, and *ContestedError.
+// Apply makes the table as desired, in one transaction, unless the table is already as desired. It returns
+// *ContestedError, ErrClosed or the same errors as Open. After an error of the last two kinds, the table is
+// unchanged.
 func (f *Firewall) Apply(d Desired) error {
 	if err := d.validate(); err != nil {
 		return fmt.Errorf("firewall: %w", err)
 	}
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock()
+	defer f.unlock()
 	f.desired = &d
 	return f.repair()
 }
 
-// Repair does what the last Apply did, and nothing if there was none.
+// Repair repeats the last Apply. It does nothing before the first Apply.
 func (f *Firewall) Repair() error {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock()
+	defer f.unlock()
 	if f.desired == nil {
 		return nil
 	}
@@ -116,35 +131,38 @@ func (f *Firewall) repair() error {
 }
 
 func (f *Firewall) apply(d Desired) error {
-	have, err := f.look()
+	have, err := f.readState()
 	if err == nil {
-		f.others = have.others
+		f.foreignNAT = have.foreignNAT
 	}
-	d.outbound = f.others.outbound
+	d.outbound = f.foreignNAT.outbound
 	f.admitted.Store(new(d.outbound))
 	f.protect(d) // also if the main table cannot be read or set
 	if err != nil {
 		return err
 	}
-	d.dns, d.logGroup, d.missing = f.dns, f.drops.group, f.missing
+	d.dns = f.dns
+	d.logGroup = f.drops.group
+	d.missing = f.missing
 	f.drops.setRules(d.digest())
-	chains := f.chains(d, have.others)
+	chains := f.chains(d, have.foreignNAT)
 	want := comments(d, chains)
 	if have.exists && slices.Equal(have.comments, want) {
-		if f.made == nil { // the table of the previous process
+		if f.ruleComments == nil { // the table of the previous process
 			f.hits = newHitCounters(d)
+			f.lans = d.Prefixes
 		}
-		f.made = want
+		f.ruleComments = want
 		return nil
 	}
-	if f.made != nil && !slices.Equal(have.comments, f.made) {
+	if f.ruleComments != nil && !slices.Equal(have.comments, f.ruleComments) {
 		if wait := f.backoff.lost(time.Now()); wait > 0 && f.protected.err == nil { // the only copy of the ACL does not wait
 			return &ContestedError{Table: f.table, Wait: wait}
 		}
 	}
 	f.readRejected()
 	_ = f.countHits() // the new table counts from zero; without the old table there is nothing to count
-	return f.install(d, have.others)
+	return f.install(d, have.foreignNAT)
 }
 
 // set replaces the table in one transaction.
@@ -154,7 +172,7 @@ func (f *Firewall) set(chains []chainRules, comments []string) error {
 		return err
 	}
 	t := &nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}
-	c.AddTable(t) // so that deleting it cannot fail
+	c.AddTable(t) // so that DelTable cannot fail
 	c.DelTable(t)
 	c.AddTable(t)
 	for _, ch := range chains {
@@ -180,8 +198,8 @@ func (f *Firewall) set(chains []chainRules, comments []string) error {
 // Close deletes our tables. It is idempotent; later calls of Apply return
 // ErrClosed.
 func (f *Firewall) Close() error {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock()
+	defer f.unlock()
 	if f.closed {
 		return nil
 	}
@@ -194,10 +212,10 @@ func (f *Firewall) Close() error {
 }
 
 // Detach is Close without deleting anything. The ACL's table stays for as long as Config.Files, or a process that
-// takes them over, has its owner.
+// inherits those files, has the socket that owns the table.
 func (f *Firewall) Detach() (err error) {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock()
+	defer f.unlock()
 	f.closed = true
 	f.drops.close()
 	if t := f.protected.table; t != nil {
@@ -209,7 +227,7 @@ func (f *Firewall) Detach() (err error) {
 
 // remove deletes our table if it exists.
 func (f *Firewall) remove() error {
-	have, err := f.look()
+	have, err := f.readState()
 	if err != nil || !have.exists {
 		return err
 	}
@@ -224,22 +242,24 @@ func (f *Firewall) remove() error {
 	return nil
 }
 
-// actual is what the kernel has.
-type actual struct {
-	exists   bool     // our table does
-	comments []string // those of the rules in our table, in order
-	others   translation
+// kernelState describes the ruleset of the kernel.
+type kernelState struct {
+	exists     bool     // our table exists
+	comments   []string // of the rules in our table, in order
+	foreignNAT foreignNAT
 }
 
-// look returns what there is at one moment. A table with a rule that has no
-// comment of ours is not ours.
-func (f *Firewall) look() (have actual, err error) {
-	err = f.steady(func() (err error) { have, err = f.lookOnce(); return err })
+// readState reads one generation of the ruleset. A table with a rule that lacks our comment is not ours.
+func (f *Firewall) readState() (have kernelState, err error) {
+	err = f.readConsistently(func() (err error) {
+		have, err = f.readStateOnce()
+		return err
+	})
 	return have, err
 }
 
-func (f *Firewall) lookOnce() (actual, error) {
-	var have actual
+func (f *Firewall) readStateOnce() (kernelState, error) {
+	var have kernelState
 	c, err := f.conn()
 	if err != nil {
 		return have, err
@@ -252,16 +272,24 @@ func (f *Firewall) lookOnce() (actual, error) {
 	if err != nil {
 		return have, fmt.Errorf("list chains: %w", kernelError(err))
 	}
-	have.others = f.translation(c, all)
+	have.foreignNAT = f.readForeignNAT(c, all)
 	have.exists = slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == f.table })
 	if !have.exists {
 		return have, nil
 	}
-	if have.comments, err = f.comments(f.table); err != nil {
+	have.comments, err = f.comments(f.table)
+	if err != nil {
 		return have, err
 	}
 	if slices.ContainsFunc(have.comments, func(c string) bool { return !strings.HasPrefix(c, commentPrefix) }) {
 		return have, fmt.Errorf("%w: look at it with `nft list table inet %s` and delete or rename it", ErrForeignTable, f.table)
 	}
 	return have, nil
+}
+
+// Generation counts how often the table was installed. The table may have been missing before each installation.
+func (f *Firewall) Generation() uint64 {
+	f.lock()
+	defer f.unlock()
+	return f.installed
 }

@@ -13,24 +13,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kernel is how we talk to nftables. The zero value is the real one.
+// kernel opens netlink connections to nftables. The zero value uses the real kernel.
 type kernel struct {
 	fake nltest.Func // of a test
 }
 
 func (k kernel) conn() (*nftables.Conn, error) {
-	c, err := nftables.New(nftables.WithTestDial(k.fake), nftables.WithSockOptions(roomy))
+	c, err := nftables.New(nftables.WithTestDial(k.fake), nftables.WithSockOptions(growBuffers))
 	if err != nil {
 		return nil, kernelError(err)
 	}
 	return c, nil
 }
 
-// roomy lets a transaction of thousands of rules be one message, and its answers wait. The kernel
-// takes memory only for what is there.
-func roomy(c *netlink.Conn) error {
+// growBuffers makes room for a transaction of thousands of rules, and for its replies. The kernel allocates memory
+// only for queued messages.
+func growBuffers(c *netlink.Conn) error {
 	const size = 64 << 20
-	_, _ = c.SetWriteBuffer(size), c.SetReadBuffer(size) // a long transaction says if it does not fit
+	// If the buffers stay small, a transaction that does not fit returns an error.
+	_ = c.SetWriteBuffer(size)
+	_ = c.SetReadBuffer(size)
 	return nil
 }
 
@@ -42,8 +44,8 @@ func (k kernel) dial() (*netlink.Conn, error) {
 	return c, kernelError(err)
 }
 
-// ask sends a request and returns the answers.
-func (k kernel) ask(kind uint16, flags netlink.HeaderFlags, family nftables.TableFamily, attributes ...netlink.Attribute) ([]netlink.Message, error) {
+// request sends a request and returns the replies.
+func (k kernel) request(kind uint16, flags netlink.HeaderFlags, family nftables.TableFamily, attributes ...netlink.Attribute) ([]netlink.Message, error) {
 	data, err := netlink.MarshalAttributes(attributes)
 	if err != nil {
 		return nil, err
@@ -53,25 +55,25 @@ func (k kernel) ask(kind uint16, flags netlink.HeaderFlags, family nftables.Tabl
 		return nil, err
 	}
 	defer func() { _ = c.Close() }()
-	answers, err := c.Execute(netlink.Message{
+	replies, err := c.Execute(netlink.Message{
 		Header: netlink.Header{Type: nftablesMessage(kind), Flags: netlink.Request | flags},
 		Data:   append([]byte{byte(family), 0, 0, 0}, data...),
 	})
-	return answers, kernelError(err)
+	return replies, kernelError(err)
 }
 
-// steadyTries is how often a listing is repeated if the rules changed during it.
-const steadyTries = 8
+// maxReadAttempts is how often a listing is repeated if the rules changed during it.
+const maxReadAttempts = 8
 
-// errUnsteady says that others change the rules faster than we can read them.
-var errUnsteady = errors.New("the rules change faster than they can be read")
+// errRulesetChanging says that other programs change the rules faster than we can read them.
+var errRulesetChanging = errors.New("the rules change faster than they can be read")
 
-// steady repeats a listing until no rule of this host changed meanwhile: a listing takes several
-// requests, and a chain that was listed before a change does not go with its rules from after it. It
-// also repeats after transient errors.
-func (k kernel) steady(list func() error) error {
-	err := errUnsteady
-	for range steadyTries {
+// readConsistently repeats a listing until the generation of the ruleset is the same before and after the listing.
+// A listing takes several requests, and could otherwise mix chains and rules of different generations. A transient
+// error also repeats the listing.
+func (k kernel) readConsistently(list func() error) error {
+	err := errRulesetChanging
+	for range maxReadAttempts {
 		before, e := k.generation()
 		if e == nil {
 			e = list()
@@ -99,14 +101,13 @@ func transient(err error) bool {
 	return false
 }
 
-// generation returns the number that the kernel counts up with each
-// transaction.
+// generation returns the generation ID of the ruleset, which each transaction increments.
 func (k kernel) generation() (uint32, error) {
-	answers, err := k.ask(unix.NFT_MSG_GETGEN, 0, nftables.TableFamilyUnspecified)
+	replies, err := k.request(unix.NFT_MSG_GETGEN, 0, nftables.TableFamilyUnspecified)
 	if err != nil {
 		return 0, fmt.Errorf("count changes: %w", err)
 	}
-	for _, a := range answers {
+	for _, a := range replies {
 		if id, ok := generationOf(a); ok {
 			return id, nil
 		}
@@ -114,17 +115,17 @@ func (k kernel) generation() (uint32, error) {
 	return 0, errors.New("count changes: no answer")
 }
 
-// comments returns those of all rules in a table of family inet, in order; ""
-// is for rules without one. It does not look at what the rules say: the library
-// does not understand each that it can make (expr.Ct with a direction).
+// comments returns the comments of all rules in a table of family inet, in order, with "" for a rule without a
+// comment. It does not decode the rules, because the library cannot decode every expression that it can encode
+// (expr.Ct with a direction).
 func (k kernel) comments(table string) ([]string, error) {
-	answers, err := k.ask(unix.NFT_MSG_GETRULE, netlink.Dump, nftables.TableFamilyINet,
+	replies, err := k.request(unix.NFT_MSG_GETRULE, netlink.Dump, nftables.TableFamilyINet,
 		netlink.Attribute{Type: unix.NFTA_RULE_TABLE, Data: append([]byte(table), 0)})
 	if err != nil {
 		return nil, fmt.Errorf("list rules: %w", err)
 	}
 	var all []string
-	for _, a := range answers {
+	for _, a := range replies {
 		if a.Header.Type != nftablesMessage(unix.NFT_MSG_NEWRULE) || len(a.Data) < nfgenmsgLen {
 			continue
 		}
@@ -132,7 +133,8 @@ func (k kernel) comments(table string) ([]string, error) {
 		if err != nil {
 			return nil, fmt.Errorf("list rules: %w", err)
 		}
-		in, comment := "", ""
+		in := ""
+		comment := ""
 		for d.Next() {
 			switch d.Type() {
 			case unix.NFTA_RULE_TABLE:
@@ -144,7 +146,7 @@ func (k kernel) comments(table string) ([]string, error) {
 		if err := d.Err(); err != nil {
 			return nil, fmt.Errorf("list rules: %w", err)
 		}
-		if in == table { // old kernels list those of all tables
+		if in == table { // old kernels list the rules of all tables
 			all = append(all, comment)
 		}
 	}
@@ -171,21 +173,21 @@ func generationOf(m netlink.Message) (id uint32, ok bool) {
 	d.ByteOrder = binary.BigEndian
 	for d.Next() {
 		if d.Type() == unix.NFTA_GEN_ID {
-			id, ok = d.Uint32(), true
+			id = d.Uint32()
+			ok = true
 		}
 	}
 	return id, ok && d.Err() == nil
 }
 
-// kernelError says in words what the kernel lacks, or what we lack.
+// kernelError adds the missing permission or kernel feature to an error.
 func kernelError(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("no permission to change the firewall (run as root or grant CAP_NET_ADMIN): %w", err)
-	// What an nfnetlink without nf_tables answers, and a kernel without
-	// nfnetlink, without the inet family, or without a kind of expression.
+		// These errors come from a kernel without nfnetlink, nf_tables, the inet family or a type of expression.
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.EPROTONOSUPPORT),
 		errors.Is(err, unix.EAFNOSUPPORT), errors.Is(err, unix.ENOENT):
 		return fmt.Errorf("kernel lacks nftables, or a part that is needed (nft_rt, nft_exthdr): %w: %w", errors.ErrUnsupported, err)

@@ -191,7 +191,7 @@ func TestListingsAreOfOneMoment(t *testing.T) {
 	if err != nil {
 		t.Fatalf("Open does not wait for a calm moment: %v", err)
 	}
-	if err := f.Apply(someDesired); !errors.Is(err, errUnsteady) || k.asked[tables] != 2*steadyTries {
+	if err := f.Apply(someDesired); !errors.Is(err, errRulesetChanging) || k.asked[tables] != 2*maxReadAttempts {
 		t.Errorf("Apply = %v after %d listings", err, k.asked[tables])
 	}
 }
@@ -223,7 +223,7 @@ func TestKernelWithoutOwnedTablesIsNamedAndGetsItsACLBackAtOnce(t *testing.T) {
 	if err := f.Unprotected(); !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "Linux 5.12") {
 		t.Errorf("Unprotected = %v", err)
 	}
-	for n := range 2 * freeLosses { // this kernel forgets every table
+	for n := range 2 * immediateRepairs { // this kernel forgets every table
 		if err := f.Repair(); !bytes.Contains(k.made, []byte("judged")) {
 			t.Fatalf("loss %d is not repaired: %v", n+1, err)
 		}

@@ -12,12 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// anyMark is for rules whose marks we cannot tell.
+// anyMark stands for the marks of a rule that cannot be evaluated.
 const anyMark = ^uint32(0)
 
-// Marks returns the bits of all marks that the rules of others give to packets or
-// connections. A mark with other bits comes from a program that marks its own packets. It
-// changes nothing; errors are those of Diagnose.
+// Marks returns the bits of all marks that foreign rules set on packets or connections. A mark with other bits
+// comes from a program that marks its own packets. Marks changes nothing, and returns the same errors as Diagnose.
 func Marks(link string) (uint32, error) {
 	var bits uint32
 	for _, l := range []legacy{legacy4, legacy6} {
@@ -31,13 +30,16 @@ func Marks(link string) (uint32, error) {
 				return anyMark, fmt.Errorf("firewall: %w", err)
 			}
 			for _, e := range entries {
-				bits |= markBy(e.target, e.data)
+				bits |= markOfTarget(e.target, e.data)
 			}
 		}
 	}
 	var k kernel
 	var more uint32
-	err := k.steady(func() (err error) { more, err = k.marks(link); return err })
+	err := k.readConsistently(func() (err error) {
+		more, err = k.marks(link)
+		return err
+	})
 	if errors.Is(err, errors.ErrUnsupported) { // without nftables there are no nftables marks
 		return bits, nil
 	}
@@ -63,7 +65,7 @@ func (k kernel) marks(link string) (uint32, error) {
 			continue
 		}
 		for _, r := range rs.rulesOf(ch) {
-			if r == undecided {
+			if r == unreadableRule {
 				bits = anyMark
 			}
 			bits |= marksOf(r)
@@ -75,8 +77,8 @@ func (k kernel) marks(link string) (uint32, error) {
 	return bits, nil
 }
 
-// marksOf returns the bits that a rule can set. What it copies from a connection was
-// given to that by another one.
+// marksOf returns the bits that a rule can set. It ignores a mark that the rule copies from a connection, because
+// another rule has set that mark.
 func marksOf(r *nftables.Rule) uint32 {
 	sets := slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
 		switch e := e.(type) {
@@ -92,7 +94,7 @@ func marksOf(r *nftables.Rule) uint32 {
 		switch e := e.(type) {
 		case *expr.Target:
 			if info, ok := e.Info.(*xt.Unknown); ok {
-				bits |= markBy(e.Name, *info)
+				bits |= markOfTarget(e.Name, *info)
 			}
 		case *expr.Immediate:
 			if sets && len(e.Data) == 4 {
@@ -115,10 +117,10 @@ func marksOf(r *nftables.Rule) uint32 {
 	return bits
 }
 
-// markBy returns the bits that a target of iptables sets. Its data begin with the mark:
-// struct xt_mark_tginfo2 (xt_mark.h) and xt_connmark_tginfo1 (xt_connmark.h), where the
-// mode 0 after three numbers sets it, and the others copy.
-func markBy(target string, data []byte) uint32 {
+// markOfTarget returns the bits that an iptables target sets. struct xt_mark_tginfo2 (xt_mark.h) and struct
+// xt_connmark_tginfo1 (xt_connmark.h) begin with the mark. Byte 12 of CONNMARK is the mode: 0 sets the mark, and
+// the other modes copy a mark.
+func markOfTarget(target string, data []byte) uint32 {
 	switch {
 	case target == "MARK" && len(data) >= 8, target == "CONNMARK" && len(data) >= 13 && data[12] == 0:
 		return binary.NativeEndian.Uint32(data)

@@ -20,41 +20,45 @@ const (
 )
 
 // mapChains translate between the LANs and the overlay or attached routers. Conntrack translates replies and ICMP
-// errors. It picks connections up in midstream, so a standby gateway needs no state from the active one.
+// errors. Conntrack also picks connections up in midstream, so a standby gateway needs no state from the active
+// gateway.
 //
 // The kernel translates a destination only once. Where other programs do NAT, such as for the published ports of
 // containers, chain "map-in" therefore only rewrites the first packet, so that their rules see the LAN address. If none
 // of those rules matches, chain "map-in-last" translates to that address. Either way conntrack keeps the mapped address
 // as the original destination (nf_nat_setup_info in net/netfilter/nf_nat_core.c reads the entry, not the packet).
-func mapChains(link string, d Desired, others translation) []chainRules {
+func mapChains(link string, d Desired, foreign foreignNAT) []chainRules {
 	if len(d.Map) == 0 {
 		return nil
 	}
 	nat := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) chainRules {
 		return chainRules{chain: &nftables.Chain{Name: name, Type: nftables.ChainTypeNAT, Hooknum: hook, Priority: &priority}}
 	}
-	in, out := nat("map-in", nftables.ChainHookPrerouting, mapDestinations), nat("map-out", nftables.ChainHookPostrouting, mapSources)
+	in := nat("map-in", nftables.ChainHookPrerouting, mapDestinations)
+	out := nat("map-out", nftables.ChainHookPostrouting, mapSources)
 	last := nat("map-in-last", nftables.ChainHookPrerouting, mapDestinationsLast)
 	for _, l := range d.tunnels(link) {
 		for _, e := range d.Map {
-			from, translate := matchLink(expr.MetaKeyIIFNAME, l), mapTo(e.LAN, destination, expr.NATTypeDestNAT)
-			if others.any {
+			from := matchInput(l)
+			translate := mapTo(e.LAN, destination, expr.NATTypeDestNAT)
+			if foreign.present {
 				last.rules = append(last.rules, slices.Concat(from, matchAddress(e.LAN, destination), translate))
 				translate = rewriteDestination(e.LAN)
 			}
 			in.rules = append(in.rules, slices.Concat(from, matchAddress(e.Mesh, destination), translate))
-			out.rules = append(out.rules, slices.Concat(matchLink(expr.MetaKeyOIFNAME, l), matchAddress(e.LAN, source), mapTo(e.Mesh, source, expr.NATTypeSourceNAT)))
+			out.rules = append(out.rules, slices.Concat(matchOutput(l), matchAddress(e.LAN, source), mapTo(e.Mesh, source, expr.NATTypeSourceNAT)))
 		}
 	}
 	all := append(mapGuard(link, d, *nftables.ChainPriorityMangle), in, out)
-	if others.any {
+	if foreign.present {
 		all = append(all, last)
 	}
 	return append(all, mapTransit(d)...)
 }
 
-// mapTransit keeps conntrack from translating what the LAN sends through this host to the attached peers of another
-// gateway. That gateway translates those packets, and this host has copies of its entries for a failover.
+// mapTransit keeps conntrack from translating the packets that the LAN sends through this host to the attached
+// peers of another gateway. That gateway translates the packets, and this host has copies of its entries for a
+// failover.
 func mapTransit(d Desired) []chainRules {
 	transit := chainRules{chain: baseChain("map-transit", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw)}
 	for _, e := range d.Map {
@@ -70,22 +74,22 @@ func mapTransit(d Desired) []chainRules {
 	return []chainRules{transit}
 }
 
-// mapGuard drops what comes out of the overlay for the LAN address of a mapped host: it would pass ACL rules that
-// name the host's address in the mesh.
+// mapGuard drops packets from the overlay to the LAN address of a mapped host. Such packets would bypass the ACL
+// rules that name the host's address in the mesh.
 func mapGuard(link string, d Desired, priority nftables.ChainPriority) []chainRules {
 	if len(d.Map) == 0 {
 		return nil
 	}
 	guard := chainRules{chain: baseChain("map-guard", nftables.ChainHookPrerouting, priority)}
 	for _, e := range d.Map {
-		guard.rules = append(guard.rules, slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), matchAddress(e.LAN, destination),
-			[]expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}}))
+		guard.rules = append(guard.rules, slices.Concat(matchInput(link), matchAddress(e.LAN, destination),
+			countAndDrop()))
 	}
 	return []chainRules{guard}
 }
 
-// mapTo translates an address to the one with the same host bits in p.
-func mapTo(p netip.Prefix, f field, kind expr.NATType) []expr.Any {
+// mapTo translates an address to the address with the same host bits in p.
+func mapTo(p netip.Prefix, f addressField, kind expr.NATType) []expr.Any {
 	return append(loadMapped(p, f), &expr.NAT{Type: kind, Family: uint32(familyOf(p)), RegAddrMin: 1})
 }
 
@@ -93,16 +97,19 @@ func mapTo(p netip.Prefix, f field, kind expr.NATType) []expr.Any {
 func rewriteDestination(p netip.Prefix) []expr.Any {
 	const headerChecksum = 10 // RFC 791
 	write := loadAddress(familyOf(p), destination)
-	write.OperationType, write.DestRegister, write.SourceRegister = expr.PayloadWrite, 0, 1
+	write.OperationType = expr.PayloadWrite
+	write.DestRegister = 0
+	write.SourceRegister = 1
 	write.CsumFlags = unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR
 	if p.Addr().Is4() {
-		write.CsumType, write.CsumOffset = expr.CsumTypeInet, headerChecksum
+		write.CsumType = expr.CsumTypeInet
+		write.CsumOffset = headerChecksum
 	}
 	return append(loadMapped(p, destination), write, &expr.Verdict{Kind: expr.VerdictAccept})
 }
 
 // loadMapped puts the address with the same host bits in p into register 1.
-func loadMapped(p netip.Prefix, f field) []expr.Any {
+func loadMapped(p netip.Prefix, f addressField) []expr.Any {
 	network := p.Addr().AsSlice()
 	zero, _ := netip.AddrFromSlice(make([]byte, len(network)))
 	host := cidr.Last(netip.PrefixFrom(zero, p.Bits())).AsSlice()
@@ -110,11 +117,4 @@ func loadMapped(p netip.Prefix, f field) []expr.Any {
 		loadAddress(familyOf(p), f),
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(len(network)), Mask: host, Xor: network},
 	}
-}
-
-// Generation counts how often the table was installed. Before each time, it may have been missing.
-func (f *Firewall) Generation() uint64 {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
-	return f.installed
 }

@@ -84,10 +84,10 @@ func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
 				t.Errorf("%s, %s: owned table %t, blocked %v", tt.name, iptables, owned, f.Blocked())
 			}
 			var chosen []string
-			for _, s := range f.others.outbound.chosen {
+			for _, s := range f.foreignNAT.outbound.selected {
 				chosen = append(chosen, strings.TrimSpace(strings.TrimSuffix(fmt.Sprintf("%s %v to %v", s.link, s.from, s.to), " to 0.0.0.0/0")))
 			}
-			if got := fmt.Sprint(chosen, f.others.outbound.containers, f.Blocked()); got != tt.want {
+			if got := fmt.Sprint(chosen, f.foreignNAT.outbound.containers, f.Blocked()); got != tt.want {
 				t.Errorf("%s, %s: got %s, want %s", tt.name, iptables, got, tt.want)
 			}
 			sh(t, iptables+" -F; "+iptables+" -t nat -F; nft 'add table ip t; delete table ip t'")

@@ -19,7 +19,7 @@ func rejectSource(withICMP bool) chainRules {
 			append(matchFamily(unix.NFPROTO_IPV4), &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpProhibited}),
 			append(matchFamily(unix.NFPROTO_IPV6), &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpv6SourcePolicy}))
 	}
-	c.rules = append(c.rules, decide(expr.VerdictDrop))
+	c.rules = append(c.rules, withVerdict(expr.VerdictDrop))
 	return c
 }
 
@@ -31,16 +31,18 @@ type rejections struct {
 
 // TakeRejected returns how many packets were rejected for their source since the last call.
 func (f *Firewall) TakeRejected() (packets uint64) {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock()
+	defer f.unlock()
 	f.readRejected()
-	packets, f.rejected.pending = f.rejected.pending, 0
+	packets = f.rejected.pending
+	f.rejected.pending = 0
 	return packets
 }
 
-// readRejected adds what the kernel has counted since the last call. After an error the next call catches up.
+// readRejected adds the packets that the kernel has counted since the last call.
+// After an error the next call catches up.
 func (f *Firewall) readRejected() {
-	if f.made == nil || f.closed {
+	if f.ruleComments == nil || f.closed {
 		return
 	}
 	c, err := f.conn()
@@ -53,7 +55,8 @@ func (f *Firewall) readRejected() {
 	}
 	for _, e := range rules[0].Exprs {
 		if counter, ok := e.(*expr.Counter); ok && counter.Packets >= f.rejected.read {
-			f.rejected = rejections{counter.Packets, f.rejected.pending + counter.Packets - f.rejected.read}
+			f.rejected.pending += counter.Packets - f.rejected.read
+			f.rejected.read = counter.Packets
 		}
 	}
 }

@@ -13,7 +13,7 @@ type TraceConfig struct {
 	Link  string   // the overlay interface
 	Links []string // the interfaces whose ingress hook is traced too
 	IPv6  bool
-	Words []Word // a packet has one of them
+	Words []Word // a packet must match one of the words
 	// Contain drops the packets that are about to enter the overlay.
 	Contain bool
 }
@@ -38,10 +38,10 @@ func (h Hook) String() string {
 	return [...]string{"none", "ingress", "prerouting", "input", "forward", "output", "postrouting"}[h]
 }
 
-// Passage is what netfilter has done with one packet.
+// Passage records how one packet has traversed netfilter.
 type Passage struct {
 	First, Last []byte // the IP header and up to 20 bytes of the transport header, at the first and the last event
-	Hook        Hook   // the last one that the packet has entered
+	Hook        Hook   // the last hook that the packet has entered
 	Passed      bool   // the packet has reached the end of Hook
 	Out         int    // the index of the interface that routing has chosen; 0 before
 	Mark        uint32
@@ -58,7 +58,7 @@ type Rule struct {
 	Position             int    // in the chain, from 1; 0 if it is not known
 	Handle               uint64 // only for nftables
 	Policy               bool
-	Action               string // of a rule that changes packets, in the words of iptables: DNAT, MARK, NOTRACK
+	Action               string // of a rule that changes packets, as an iptables target: DNAT, MARK, NOTRACK
 	Ours                 bool
 	Iptables             string // the program that manages the chain; "" for nft
 }
@@ -96,18 +96,27 @@ func (r Rule) Accept(m Match) string {
 	if r.Ours || r.Table == "firewalld" {
 		return ""
 	}
-	ip, icmp, icmpOption := "ip", "icmp", "--icmp-type"
+	ip := "ip"
+	icmp := "icmp"
+	icmpOption := "--icmp-type"
 	if m.From.Addr().Is6() {
-		ip, icmp, icmpOption = "ip6", "icmpv6", "--icmpv6-type"
+		ip = "ip6"
+		icmp = "icmpv6"
+		icmpOption = "--icmpv6-type"
 	}
-	port, echo, number := "dport", "echo-request", strconv.Itoa(int(m.Port))
+	port := "dport"
+	echo := "echo-request"
+	number := strconv.Itoa(int(m.Port))
 	if m.Reply {
-		port, echo = "sport", "echo-reply"
+		port = "sport"
+		echo = "echo-reply"
 	}
-	words, nft := []string{r.Iptables, "-t", r.Table, "-I", r.Chain}, fmt.Sprintf("insert rule %s %s %s", r.Family, r.Table, r.Chain)
+	words := []string{r.Iptables, "-t", r.Table, "-I", r.Chain}
+	nft := fmt.Sprintf("insert rule %s %s %s", r.Family, r.Table, r.Chain)
 	add := func(applies bool, forNft string, forIptables ...string) {
 		if applies {
-			words, nft = append(words, forIptables...), nft+" "+forNft
+			words = append(words, forIptables...)
+			nft = nft + " " + forNft
 		}
 	}
 	add(true, ip+" saddr "+m.From.String(), "-s", m.From.String())

@@ -18,7 +18,7 @@ import (
 
 // Tracer follows packets through netfilter with nftables tracing (net/netfilter/nf_tables_trace.c, since Linux 4.6).
 // Its table has a chain at the beginning and at the end of each hook. The first chain sets nftrace, after which the
-// kernel reports each chain that the packet passes and each rule that matches, also those of iptables-nft. A packet
+// kernel reports each chain that the packet passes and each rule that matches, also in iptables-nft. A packet
 // that enters a hook and does not reach its end without such a report was dropped by something else, such as
 // iptables-legacy. Not safe for concurrent use.
 type Tracer struct {
@@ -37,7 +37,10 @@ const (
 	// tracedPerSecond bounds the packets of each Word, because the kernel sends dozens of messages for a packet.
 	tracedPerSecond = 100
 	// The verdicts of linux/netfilter.h that end the passage of a packet, and NF_VERDICT_MASK.
-	verdictDrop, verdictStolen, verdictQueue, verdictMask = 0, 2, 3, 0xff
+	verdictDrop   = 0
+	verdictStolen = 2
+	verdictQueue  = 3
+	verdictMask   = 0xff
 	// endSuffix ends the name of the chain at the end of a hook.
 	endSuffix = "-end"
 	// containedClass is the traffic class (skb->priority) of a forwarded packet that a Tracer is going to drop, by which
@@ -50,7 +53,7 @@ var hookNumbers = map[Hook]nftables.ChainHook{
 	Forward: unix.NF_INET_FORWARD, Output: unix.NF_INET_LOCAL_OUT, Postrouting: unix.NF_INET_POST_ROUTING,
 }
 
-// Trace installs the table of a Tracer. The errors are those of Open.
+// Trace installs the table of a Tracer. It returns the same errors as Open.
 func Trace(cfg TraceConfig) (*Tracer, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_NETFILTER)
 	if err != nil {
@@ -61,8 +64,10 @@ func Trace(cfg TraceConfig) (*Tracer, error) {
 		table: &nftables.Table{Family: nftables.TableFamilyINet, Name: fmt.Sprintf("%s%08x", tracePrefix(cfg.Link), rand.Uint32())},
 	}
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 4<<20) // Read notices an overflow
-	if err = unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1 << (unix.NFNLGRP_NFTRACE - 1)}); err == nil {
-		if err = t.install(cfg); err != nil { // without the ingress hook
+	err = unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1 << (unix.NFNLGRP_NFTRACE - 1)})
+	if err == nil {
+		err = t.install(cfg)
+		if err != nil { // without the ingress hook
 			cfg.Links = nil
 			err = t.install(cfg)
 		}
@@ -85,35 +90,29 @@ func (t *Tracer) install(cfg TraceConfig) error {
 	c.AddTable(t.table)
 	add := func(name string, hook Hook, priority nftables.ChainPriority, device string, actions ...[]expr.Any) {
 		chain := baseChain(name, new(hookNumbers[hook]), priority)
-		chain.Table, chain.Device = t.table, device
+		chain.Table = t.table
+		chain.Device = device
 		c.AddChain(chain)
 		for _, w := range cfg.Words {
 			for _, action := range actions {
-				c.AddRule(&nftables.Rule{Table: t.table, Chain: chain, Exprs: slices.Concat(matchFamily(family), []expr.Any{
-					&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: w.Offset, Len: 4},
-					&expr.Cmp{Register: 1, Data: binary.BigEndian.AppendUint32(nil, w.Value)},
-				}, action)})
+				matchWord := compareTransport(w.Offset, expr.CmpOpEq, binary.BigEndian.AppendUint32(nil, w.Value))
+				c.AddRule(&nftables.Rule{Table: t.table, Chain: chain, Exprs: slices.Concat(matchFamily(family), matchWord, action)})
 			}
 		}
 	}
-	trace := []expr.Any{
-		&expr.Limit{Type: expr.LimitTypePkts, Rate: tracedPerSecond, Unit: expr.LimitTimeSecond, Burst: tracedPerSecond},
-		&expr.Immediate{Register: 1, Data: []byte{1}}, &expr.Meta{Key: expr.MetaKeyNFTRACE, SourceRegister: true, Register: 1},
-		&expr.Verdict{Kind: expr.VerdictAccept},
-	}
+	limit := &expr.Limit{Type: expr.LimitTypePkts, Rate: tracedPerSecond, Unit: expr.LimitTimeSecond, Burst: tracedPerSecond}
+	trace := slices.Concat([]expr.Any{limit}, setMeta(expr.MetaKeyNFTRACE, []byte{1}), withVerdict(expr.VerdictAccept))
 	for i, link := range cfg.Links {
 		add(fmt.Sprint(Ingress, "-", i), Ingress, math.MinInt32, link, trace)
 	}
 	for hook := Prerouting; hook <= Postrouting; hook++ {
 		var first, last [][]expr.Any
-		switch out := matchLink(expr.MetaKeyOIFNAME, cfg.Link); {
+		switch out := matchOutput(cfg.Link); {
 		case cfg.Contain && hook == Forward:
-			first = append(first, slices.Concat(out, []expr.Any{
-				&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, containedClass)},
-				&expr.Meta{Key: expr.MetaKeyPRIORITY, SourceRegister: true, Register: 1},
-			}, trace)) // in one rule, because the event of a second rule would begin a further Passage
+			// One rule does both, because the event of a second rule would begin a further Passage.
+			first = append(first, slices.Concat(out, setMeta(expr.MetaKeyPRIORITY, hostOrder(containedClass)), trace))
 		case cfg.Contain && hook == Postrouting:
-			last = append(last, slices.Concat(out, decide(expr.VerdictDrop)))
+			last = append(last, slices.Concat(out, withVerdict(expr.VerdictDrop)))
 		}
 		add(hook.String(), hook, math.MinInt32, "", append(first, trace)...)
 		add(hook.String()+endSuffix, hook, math.MaxInt32-1, "", last...) // conntrack confirms its entries last
@@ -147,7 +146,8 @@ func deleteTables(named func(string) bool) error {
 
 // Read takes the waiting events from the socket. It must be called often enough for the socket's buffer.
 func (t *Tracer) Read() {
-	for b := make([]byte, 4096); ; {
+	b := make([]byte, 4096)
+	for {
 		switch n, err := unix.Read(t.events, b); {
 		case errors.Is(err, unix.EAGAIN):
 			return
@@ -174,8 +174,14 @@ func decodeTraceEvent(family nftables.TableFamily, attributes []byte) traceEvent
 	if err != nil {
 		return e
 	}
-	numbers := map[uint16]*uint32{unix.NFTA_TRACE_ID: &e.id, unix.NFTA_TRACE_TYPE: &e.kind, unix.NFTA_TRACE_MARK: &e.mark, unix.NFTA_TRACE_OIF: &e.out}
-	for d.ByteOrder = binary.BigEndian; d.Next(); {
+	numbers := map[uint16]*uint32{
+		unix.NFTA_TRACE_ID:   &e.id,
+		unix.NFTA_TRACE_TYPE: &e.kind,
+		unix.NFTA_TRACE_MARK: &e.mark,
+		unix.NFTA_TRACE_OIF:  &e.out,
+	}
+	d.ByteOrder = binary.BigEndian
+	for d.Next() {
 		switch d.Type() {
 		case unix.NFTA_TRACE_TABLE:
 			e.Table = d.String()
@@ -186,7 +192,8 @@ func decodeTraceEvent(family nftables.TableFamily, attributes []byte) traceEvent
 		case unix.NFTA_TRACE_NETWORK_HEADER, unix.NFTA_TRACE_TRANSPORT_HEADER:
 			e.headers = append(e.headers, d.Bytes()...)
 		case unix.NFTA_TRACE_POLICY:
-			e.Policy, e.verdict = true, d.Int32()
+			e.Policy = true
+			e.verdict = d.Int32()
 		case unix.NFTA_TRACE_VERDICT:
 			if v, ok := decodeVerdict(d.Bytes()); ok {
 				e.verdict = int32(v.Kind)
@@ -203,29 +210,36 @@ func decodeTraceEvent(family nftables.TableFamily, attributes []byte) traceEvent
 // add assigns an event to its packet. The kernel derives the ID from the address of the packet's buffer, so a
 // retransmission may have the same ID. The ID changes where a bridge passes a packet up, which begins a further Passage.
 func (t *Tracer) add(e traceEvent) {
-	p, checkpoint, hook := t.byID[e.id], e.Table == t.table.Name, Postrouting
+	p := t.byID[e.id]
+	checkpoint := e.Table == t.table.Name
+	hook := Postrouting
 	for checkpoint && hook > Ingress && !strings.HasPrefix(e.Chain, hook.String()) {
 		hook--
 	}
 	end := strings.HasSuffix(e.Chain, endSuffix)
 	if checkpoint && !end && e.kind == unix.NFT_TRACETYPE_RULE && (p == nil || hook <= p.Hook) {
 		p = &Passage{First: e.headers}
-		t.byID[e.id], t.passages = p, append(t.passages, p)
+		t.byID[e.id] = p
+		t.passages = append(t.passages, p)
 	}
 	if p == nil || checkpoint && hook < p.Hook || !checkpoint && strings.HasPrefix(e.Table, tracePrefix(t.link)) {
 		return // the packet of another trace, or the same buffer after IPsec
 	}
-	if p.Mark = e.mark; len(e.headers) > 0 {
-		p.Last, p.Out = e.headers, cmp.Or(int(e.out), p.Out)
+	p.Mark = e.mark
+	if len(e.headers) > 0 {
+		p.Last = e.headers
+		p.Out = cmp.Or(int(e.out), p.Out)
 	}
 	e.Ours = isOurs(e.Table, t.link)
 	switch verdict := e.verdict & verdictMask; {
 	case checkpoint:
-		p.Hook, p.Passed, p.Drops = hook, end, nil // a queue has returned the packet
+		p.Hook = hook
+		p.Passed = end
+		p.Drops = nil // a queue has returned the packet
 	case e.verdict >= 0 && (verdict == verdictDrop || verdict == verdictStolen || verdict == verdictQueue):
 		p.Drops = []Rule{e.Rule}
 	case e.kind == unix.NFT_TRACETYPE_RULE && !e.Ours:
-		p.Changes = append(p.Changes, e.Rule) // Passages keeps those with an action
+		p.Changes = append(p.Changes, e.Rule) // Passages keeps the rules with an action
 	}
 }
 
@@ -243,12 +257,14 @@ func (t *Tracer) Passages() (all []Passage, _ error) {
 	if err := errors.Join(err, t.err); err != nil {
 		return nil, err
 	}
-	rs, risen := newRuleset(c, chains), legacyRisen(t.counted)
+	rs := newRuleset(c, chains)
+	increased := legacyIncreased(t.counted)
 	for _, found := range t.passages {
 		p := *found
-		p.Drops, p.Changes = rs.describe(p.Drops), slices.DeleteFunc(rs.describe(p.Changes), func(r Rule) bool { return r.Action == "" })
+		p.Drops = rs.describe(p.Drops)
+		p.Changes = slices.DeleteFunc(rs.describe(p.Changes), func(r Rule) bool { return r.Action == "" })
 		unexplained := !p.Passed && len(p.Drops) == 0
-		for _, r := range risen {
+		for _, r := range increased {
 			if r.Action != "" {
 				p.Changes = append(p.Changes, r.Rule)
 			} else if unexplained && r.hooks&(1<<hookNumbers[p.Hook]) != 0 && r.ipv6 == (len(p.First) > 0 && p.First[0]>>4 == 6) {

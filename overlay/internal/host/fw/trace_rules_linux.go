@@ -19,25 +19,32 @@ func (rs *ruleset) describe(rules []Rule) []Rule {
 			if familyName(c.Table.Family) != r.Family || c.Table.Name != r.Table {
 				continue
 			}
-			if c.Hooknum != nil && slices.Contains(builtinChains, c.Name) && slices.Contains([]string{"raw", "mangle", "nat", "filter", "security"}, r.Table) {
+			if c.Hooknum != nil && slices.Contains(builtinChains, c.Name) && slices.Contains(builtinTables, r.Table) {
 				r.Iptables = rs.iptables(c)
 			}
 			if c.Name != r.Chain || r.Policy || r.Ours {
 				continue
 			}
 			if at := slices.IndexFunc(rs.rulesOf(c), func(other *nftables.Rule) bool { return other.Handle == r.Handle }); at >= 0 {
-				r.Position, r.Action = at+1, actionOf(rs.rulesOf(c)[at])
+				r.Position = at + 1
+				r.Action = actionOf(rs.rulesOf(c)[at])
 			}
 		}
 	}
 	return rules
 }
 
+// builtinTables are the tables of iptables.
+var builtinTables = []string{"raw", "mangle", "nat", "filter", "security"}
+
 // builtinChains are the base chains of iptables, in the order of their hook numbers.
 var builtinChains = []string{"PREROUTING", "INPUT", "FORWARD", "OUTPUT", "POSTROUTING"}
 
 // changingTargets are the targets of iptables that change where a packet goes, or how conntrack treats the packet.
-var changingTargets = []string{"DNAT", "REDIRECT", "TPROXY", "SNAT", "MASQUERADE", "NETMAP", "MARK", "CONNMARK", "HMARK", "NOTRACK", "CT", "TTL", "HL"}
+var changingTargets = []string{
+	"DNAT", "REDIRECT", "TPROXY", "SNAT", "MASQUERADE", "NETMAP",
+	"MARK", "CONNMARK", "HMARK", "NOTRACK", "CT", "TTL", "HL",
+}
 
 // actionOf returns one of changingTargets, "rewrite" for another change of a header, or "".
 func actionOf(r *nftables.Rule) (action string) {
@@ -76,8 +83,8 @@ type legacyCounter struct {
 	packets uint64
 }
 
-// legacyCounters reads such rules from the tables that are loaded. struct ipt_entry and struct ip6t_entry have the
-// hooks in comefrom, after the two offsets, and end with the counters of packets and bytes.
+// legacyCounters reads the rules that drop or change packets from the loaded tables. struct ipt_entry and struct
+// ip6t_entry have the hooks in comefrom, after the two offsets, and end with the counters of packets and bytes.
 func legacyCounters() map[Rule]legacyCounter {
 	all := make(map[Rule]legacyCounter)
 	for _, l := range []legacy{legacy4, legacy6} {
@@ -86,16 +93,20 @@ func legacyCounters() map[Rule]legacyCounter {
 			entries, _ := l.split(b)
 			r := Rule{Family: l.command, Table: table, Iptables: l.command}
 			for _, e := range entries {
-				r.Position, r.Policy, r.Action = r.Position+1, false, ""
+				r.Position++
+				r.Policy = false
+				r.Action = ""
 				for hook, name := range builtinChains {
-					if info.hooks&(1<<hook) != 0 && e.at == int(info.entry[hook]) {
-						r.Chain, r.Position = name, 1
+					if info.hooks&(1<<hook) != 0 && e.offset == int(info.entry[hook]) {
+						r.Chain = name
+						r.Position = 1
 					}
-					r.Policy = r.Policy || info.hooks&(1<<hook) != 0 && e.at == int(info.underflow[hook])
+					r.Policy = r.Policy || info.hooks&(1<<hook) != 0 && e.offset == int(info.underflow[hook])
 				}
 				switch {
 				case e.target == "ERROR":
-					r.Chain, r.Position = text(e.data), 0
+					r.Chain = cString(e.data)
+					r.Position = 0
 					continue
 				case slices.Contains(changingTargets, e.target):
 					r.Action = e.target
@@ -103,22 +114,27 @@ func legacyCounters() map[Rule]legacyCounter {
 				case e.target != "" || len(e.data) < 4 || int32(binary.NativeEndian.Uint32(e.data)) != -verdictDrop-1:
 					continue
 				}
-				all[r] = legacyCounter{r, l.family == nftables.TableFamilyIPv6, binary.NativeEndian.Uint32(e.head[l.offsets+4:]), binary.NativeEndian.Uint64(e.head[l.header-16:])}
+				all[r] = legacyCounter{
+					Rule:    r,
+					ipv6:    l.family == nftables.TableFamilyIPv6,
+					hooks:   binary.NativeEndian.Uint32(e.head[l.offsets+4:]),
+					packets: binary.NativeEndian.Uint64(e.head[l.header-16:]),
+				}
 			}
 		}
 	}
 	return all
 }
 
-// legacyRisen returns the rules that have counted packets since an earlier reading.
-func legacyRisen(before map[Rule]legacyCounter) (risen []legacyCounter) {
+// legacyIncreased returns the rules that have counted packets since an earlier reading.
+func legacyIncreased(before map[Rule]legacyCounter) (increased []legacyCounter) {
 	for r, now := range legacyCounters() {
 		if old, ok := before[r]; ok && now.packets > old.packets {
-			risen = append(risen, now)
+			increased = append(increased, now)
 		}
 	}
-	slices.SortFunc(risen, func(a, b legacyCounter) int {
+	slices.SortFunc(increased, func(a, b legacyCounter) int {
 		return cmp.Or(strings.Compare(a.Table+a.Chain, b.Table+b.Chain), a.Position-b.Position)
 	})
-	return risen
+	return increased
 }

@@ -7,28 +7,39 @@ type Transit struct {
 	Unreachable int64     // ICMP errors "destination unreachable" that have entered the overlay
 }
 
-// Direction counts the packets of one direction along their way.
+// Direction counts the packets of one direction at successive hooks.
 type Direction struct {
-	Offered       int64 // before the rules of the host, without those that the ACL denies; a lower bound, which can decrease
+	Offered       int64 // before the rules of the host, without packets that the ACL denies; a lower bound, which can decrease
 	Entered, Left int64 // before and after the rules of the forward hook
 	Passed        int64 // after the last rule; Out also counts the gateway's own packets
-	Tests         int64 // test packets after the last rule, and those that the forward hook has dropped
+	Tests         int64 // test packets that have passed the last rule, or that the forward hook has dropped
 }
 
-// Since returns what was counted after last, and advances last.
+// Since returns the increase of the counters since last, and advances last.
 func (t Transit) Since(last *Transit) Transit {
 	t.In.Offered = max(t.In.Offered, last.In.Offered)
 	was := *last
 	*last = t
-	return Transit{t.In.minus(was.In), t.Out.minus(was.Out), t.Requests - was.Requests, t.Unreachable - was.Unreachable}
+	return Transit{
+		In:          t.In.minus(was.In),
+		Out:         t.Out.minus(was.Out),
+		Requests:    t.Requests - was.Requests,
+		Unreachable: t.Unreachable - was.Unreachable,
+	}
 }
 
 func (p Direction) minus(q Direction) Direction {
-	return Direction{p.Offered - q.Offered, p.Entered - q.Entered, p.Left - q.Left, p.Passed - q.Passed, p.Tests - q.Tests}
+	return Direction{
+		Offered: p.Offered - q.Offered,
+		Entered: p.Entered - q.Entered,
+		Left:    p.Left - q.Left,
+		Passed:  p.Passed - q.Passed,
+		Tests:   p.Tests - q.Tests,
+	}
 }
 
-// The UDP payloads of test packets. The table drops such a packet after the last rule of the host. A peer that sends
-// one achieves nothing else, because the packet counts only where a test packet of the gateway would count.
+// The UDP payloads of test packets. The table drops a test packet after the last rule of the host. A peer gains
+// nothing by sending test packets, because they count only where a test packet of the gateway would count.
 const (
 	testPayload  = "planetmesh-test"
 	TestInbound  = testPayload + "i"

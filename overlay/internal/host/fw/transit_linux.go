@@ -1,14 +1,12 @@
 package fw
 
 import (
-	"encoding/binary"
-	"fmt"
+	"maps"
 	"math"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
@@ -21,89 +19,133 @@ const (
 	afterDefrag nftables.ChainPriority = -400 + 1
 )
 
-// transitChains count the packets of one family for Transit.
-func transitChains(link string, acl bool, family byte) []chainRules {
-	const udpHeader = 8
-	icmp, unreachable := byte(unix.IPPROTO_ICMP), byte(3) // RFC 792
-	if family == unix.NFPROTO_IPV6 {
-		icmp, unreachable = unix.IPPROTO_ICMPV6, 1 // RFC 4443
-	}
-	protocol := func(number byte) []expr.Any {
-		return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{number}}}
-	}
-	carries := func(number byte, offset uint32, b ...byte) []expr.Any {
-		return append(protocol(number),
-			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: uint32(len(b))},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: b})
-	}
-	count := func(matches ...[]expr.Any) []expr.Any {
-		return slices.Concat(matchFamily(family), slices.Concat(matches...), []expr.Any{&expr.Counter{}})
-	}
-	isTest := func(payload string) []expr.Any { return carries(unix.IPPROTO_UDP, udpHeader, []byte(payload)...) }
-	test := func(payload string, oif []expr.Any) []expr.Any {
-		return append(count(oif, isTest(payload)), &expr.Verdict{Kind: expr.VerdictDrop})
-	}
-	in := matchLink(expr.MetaKeyIIFNAME, link)
-	out := append(matchLink(expr.MetaKeyOIFNAME, link), &expr.Meta{Key: expr.MetaKeyPRIORITY, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, containedClass)})
-	forwarded := func() [][]expr.Any {
-		return [][]expr.Any{count(in), count(out), count(in, isTest(TestInbound)), count(out, isTest(TestOutbound))}
-	}
-	all := []chainRules{
-		{baseChain("transit-offered", nftables.ChainHookPrerouting, afterDefrag), [][]expr.Any{count(in)}},
-		{baseChain("transit-local", nftables.ChainHookInput, beforeAll), [][]expr.Any{count(in)}},
-		{baseChain("transit-entered", nftables.ChainHookForward, beforeAll), forwarded()},
-		{baseChain("transit-left", nftables.ChainHookForward, afterAll), append(forwarded(), count(in, protocol(unix.IPPROTO_TCP)), count(in, protocol(icmp)))},
-		// Before Linux 5.5 postrouting does not know the incoming interface.
-		{baseChain("transit-passed", nftables.ChainHookPostrouting, afterAll), [][]expr.Any{
-			test(TestInbound, nil), test(TestOutbound, out), test(TestOutbound, nil), count(out), count(out, carries(icmp, 0, unreachable)),
-		}},
-	}
-	if acl { // around both copies of the chain "arriving"; this order of reading never underestimates the denials
-		all = append(all,
-			chainRules{baseChain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2), [][]expr.Any{count(in)}},
-			chainRules{baseChain("transit-judged", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle-1), [][]expr.Any{count(in)}})
-	}
-	return all
+// transitCounter names a counter of the transit chains. "in" is out of the overlay, and "out" is into the overlay.
+type transitCounter int
+
+const (
+	inPrerouting transitCounter = iota
+	inBeforeACL
+	inAfterACL
+	inLocal // for this host
+
+	// These counters are at the start of the forward hook.
+	inEntered
+	outEntered
+	inTestsEntered
+	outTestsEntered
+
+	// These counters are at the end of the forward hook.
+	inLeft
+	outLeft
+	inTestsLeft
+	outTestsLeft
+	inTCPLeft
+	inICMPLeft
+
+	// These counters are at the end of the postrouting hook.
+	inTestsPassed
+	outTestsPassed
+	outTestsMisrouted // routed past the overlay
+	outPassed
+	outUnreachable
+)
+
+// transitKey names the counter of one address family.
+type transitKey struct {
+	family  byte
+	counter transitCounter
 }
 
-// allTransitChains returns chains that have their rules for IPv4, then the same for IPv6. A single rule before those
-// keeps the packets of denied connections out of the counters.
-func allTransitChains(link string, acl bool) []chainRules {
-	all := transitChains(link, acl, unix.NFPROTO_IPV4)
-	for i, c := range transitChains(link, acl, unix.NFPROTO_IPV6) {
-		all[i].rules = append(all[i].rules, c.rules...)
-		if acl && *c.chain.Hooknum == *nftables.ChainHookForward { // the chain "leaving" drops these packets after that hook
-			denied := slices.Concat(matchLink(expr.MetaKeyOIFNAME, link), matchConnMark(hostnet.MarkDenied), []expr.Any{&expr.Counter{}})
-			all[i].rules = slices.Insert(all[i].rules, 0, append(denied, decide(expr.VerdictAccept)...))
+// transitChains returns the chains that count packets for Transit, in the order in which Transit reads them.
+func transitChains(link string, acl bool) []countingChain[transitKey] {
+	chain := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) countingChain[transitKey] {
+		return newCountingChain[transitKey](baseChain(name, hook, priority))
+	}
+	offered := chain("transit-offered", nftables.ChainHookPrerouting, afterDefrag)
+	local := chain("transit-local", nftables.ChainHookInput, beforeAll)
+	entered := chain("transit-entered", nftables.ChainHookForward, beforeAll)
+	left := chain("transit-left", nftables.ChainHookForward, afterAll)
+	passed := chain("transit-passed", nftables.ChainHookPostrouting, afterAll)
+	// These two chains surround both copies of the chain "arriving".
+	beforeACL := chain("transit-judged", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle-1)
+	afterACL := chain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2)
+
+	if acl { // the chain "leaving" drops denied connections after the forward hook, so their packets must not count
+		skipDenied := slices.Concat(matchOutput(link), matchConnMark(hostnet.MarkDenied), count(), withVerdict(expr.VerdictAccept))
+		entered.addUnnamed(skipDenied)
+		left.addUnnamed(skipDenied)
+	}
+	in := matchInput(link)
+	out := slices.Concat(matchOutput(link), compareMeta(expr.MetaKeyPRIORITY, expr.CmpOpNeq, hostOrder(containedClass)))
+	inTest := matchUDPPayload(TestInbound)
+	outTest := matchUDPPayload(TestOutbound)
+	for _, v := range ipVersions {
+		add := func(c *countingChain[transitKey], name transitCounter, parts ...[]expr.Any) {
+			c.add(transitKey{v.family, name}, matchFamily(v.family), slices.Concat(parts...))
 		}
+		add(&offered, inPrerouting, in, count())
+		add(&beforeACL, inBeforeACL, in, count())
+		add(&afterACL, inAfterACL, in, count())
+		add(&local, inLocal, in, count())
+
+		add(&entered, inEntered, in, count())
+		add(&entered, outEntered, out, count())
+		add(&entered, inTestsEntered, in, inTest, count())
+		add(&entered, outTestsEntered, out, outTest, count())
+
+		add(&left, inLeft, in, count())
+		add(&left, outLeft, out, count())
+		add(&left, inTestsLeft, in, inTest, count())
+		add(&left, outTestsLeft, out, outTest, count())
+		add(&left, inTCPLeft, in, matchTCP(), count())
+		add(&left, inICMPLeft, in, matchProtocol(v.icmp), count())
+
+		// Before Linux 5.5 postrouting does not know the incoming interface.
+		add(&passed, inTestsPassed, inTest, countAndDrop())
+		add(&passed, outTestsPassed, out, outTest, countAndDrop())
+		add(&passed, outTestsMisrouted, outTest, countAndDrop())
+		add(&passed, outPassed, out, count())
+		add(&passed, outUnreachable, out, matchICMPType(v.icmp, v.unreachable), count())
+	}
+	all := []countingChain[transitKey]{offered, local, entered, left, passed}
+	if acl { // this order of reading never underestimates the denials
+		all = append(all, afterACL, beforeACL)
 	}
 	return all
 }
 
 // Transit returns the counters of IPv4 and IPv6, and the Generation of the table that has them. It needs Desired.CountTransit.
 func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
-	var counters [2][]uint64
-	for _, c := range allTransitChains(f.link, f.desired != nil && f.desired.Policy.Denies()) {
-		n, err := f.readCounters(c.chain.Name)
+	f.lock()
+	defer f.unlock()
+	packets := make(map[transitKey]uint64)
+	for _, c := range transitChains(f.link, f.desired != nil && f.desired.Policy.Denies()) {
+		ofChain, err := c.read(f)
 		if err != nil {
-			return out, 0, fmt.Errorf("read the counters of chain %s: %w", c.chain.Name, err)
+			return out, 0, err
 		}
-		if len(n) != len(c.rules) {
-			return out, 0, fmt.Errorf("chain %s has %d counters, want %d", c.chain.Name, len(n), len(c.rules))
-		}
-		n = n[len(n)%2:] // without the rule for denied connections
-		counters[0], counters[1] = append(counters[0], n[:len(n)/2]...), append(counters[1], n[len(n)/2:]...)
+		maps.Copy(packets, ofChain)
 	}
-	for family, c := range counters {
-		c = append(c, 0, 0)                                 // without an ACL
-		n := func(rule int) int64 { return int64(c[rule]) } // in the order of the rules; 14 has the test packets that were routed past the overlay
-		out[family] = Transit{
-			In:       Direction{Offered: n(0) - n(1) - (n(18) - n(17)), Entered: n(2), Left: n(6), Passed: n(6), Tests: n(12) + n(4) - n(8)},
-			Out:      Direction{Offered: n(3), Entered: n(3), Left: n(7), Passed: n(15), Tests: n(13) + n(5) - n(9)},
-			Requests: n(10) + n(11), Unreachable: n(16),
+	for i, v := range ipVersions {
+		n := func(name transitCounter) int64 { return int64(packets[transitKey{v.family, name}]) }
+		denied := n(inBeforeACL) - n(inAfterACL) // 0 without an ACL
+		out[i] = Transit{
+			In: Direction{
+				Offered: n(inPrerouting) - n(inLocal) - denied,
+				Entered: n(inEntered),
+				Left:    n(inLeft),
+				Passed:  n(inLeft),
+				Tests:   n(inTestsPassed) + n(inTestsEntered) - n(inTestsLeft),
+			},
+			Out: Direction{
+				Offered: n(outEntered),
+				Entered: n(outEntered),
+				Left:    n(outLeft),
+				Passed:  n(outPassed),
+				Tests:   n(outTestsPassed) + n(outTestsEntered) - n(outTestsLeft),
+			},
+			Requests:    n(inTCPLeft) + n(inICMPLeft),
+			Unreachable: n(outUnreachable),
 		}
 	}
 	return out, f.installed, nil

@@ -9,10 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watch calls changed once as soon as it listens, and then after every transaction of nftables, our
-// own included, and after messages were lost because there were too many. changed must not block. The
-// old iptables interface sends no notifications. Watch returns when ctx ends, with its error, or with
-// those of Open if the kernel does not tell.
+// Watch calls changed as soon as it listens, after every nftables transaction including our own, and after the
+// socket has overflowed. changed must not block. iptables-legacy sends no notifications. Watch returns the error of
+// ctx when ctx ends, or the same errors as Open if it cannot receive notifications.
 func Watch(ctx context.Context, changed func()) error {
 	c, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
 	if err != nil {

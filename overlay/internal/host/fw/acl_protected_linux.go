@@ -19,15 +19,16 @@ type protectedACL struct {
 	err    error       // of the last change
 }
 
-// protect makes the copy as desired.
+// protect updates the owned table.
 func (f *Firewall) protect(d Desired) {
 	p := &f.protected
 	if !d.Policy.Denies() && len(d.outbound.blocked) == 0 { // an owned table makes nft refuse a saved ruleset
 		p.err = p.close()
 		return
 	}
-	digest := fmt.Sprint(d.digest(), f.others.any)
-	if p.err = nil; digest == p.digest {
+	digest := fmt.Sprint(d.digest(), f.foreignNAT.present)
+	p.err = nil
+	if digest == p.digest {
 		return
 	}
 	if p.table == nil {
@@ -37,10 +38,12 @@ func (f *Firewall) protect(d Desired) {
 		}
 	}
 	if p.err == nil {
-		p.err = p.table.replace(protectedChains(f.link, d, f.others))
+		p.err = p.table.replace(protectedChains(f.link, d, f.foreignNAT))
 	}
-	if p.digest = digest; p.err != nil {
-		p.digest, p.err = "", fmt.Errorf("set table inet %s: %w", protectedName(f.link), p.err)
+	p.digest = digest
+	if p.err != nil {
+		p.digest = ""
+		p.err = fmt.Errorf("set table inet %s: %w", protectedName(f.link), p.err)
 	}
 }
 
@@ -59,8 +62,8 @@ func (f *Firewall) inheritProtected() error {
 	return errors.Join(err, unix.Close(fd))
 }
 
-// protectedChains come just after those of the main table, whose counters therefore show the drops.
-func protectedChains(link string, d Desired, others translation) []chainRules {
+// protectedChains come just after the chains of the main table, whose counters therefore show the drops.
+func protectedChains(link string, d Desired, foreign foreignNAT) []chainRules {
 	priority := *nftables.ChainPriorityMangle + 1
 	d.missing = featureReject // the copy has to load on every kernel
 	var all []chainRules
@@ -73,30 +76,31 @@ func protectedChains(link string, d Desired, others translation) []chainRules {
 	}
 	forward := chainRules{chain: baseChain("forward", nftables.ChainHookForward, priority)}
 	var restricted []chainRules
-	forward.rules, restricted = restrictions(link, d, others)
+	forward.rules, restricted = restrictions(link, d, foreign)
 	return append(append(all, forward), restricted...)
 }
 
 func (p *protectedACL) close() error {
 	t := p.table
-	if *p = (protectedACL{}); t == nil {
+	*p = protectedACL{}
+	if t == nil {
 		return nil
 	}
 	return t.close()
 }
 
-// Unprotected says why another process can suspend the ACL by flushing the ruleset. It returns nil if none can, or if
-// the ACL denies nothing and no subnet is blocked.
+// Unprotected says why another process can suspend the ACL by flushing the ruleset. It returns nil if no process
+// can, or if the ACL denies nothing and no subnet is blocked.
 func (f *Firewall) Unprotected() error {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock()
+	defer f.unlock()
 	return f.protected.err
 }
 
 // protectedName is the name of the table with the copy. No interface name has a slash.
 func protectedName(link string) string { return TableName(link) + "/acl" }
 
-// isOurs reports whether a table is one of the two of an overlay interface.
+// isOurs reports whether a table is the main table, the owned table or a trace table of an overlay interface.
 func isOurs(table, link string) bool {
 	return table == TableName(link) || table == protectedName(link) || strings.HasPrefix(table, tracePrefix(link))
 }

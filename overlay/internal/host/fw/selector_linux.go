@@ -12,19 +12,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// A foreign rule that names the overlay interface or a destination at another site is there on purpose, unlike a rule
-// that was meant for the internet. The operator has chosen the packets of such a rule for the mesh.
+// A foreign rule that names the overlay interface or a destination at another site is there on purpose, unlike a
+// rule that was meant for the internet. Such a rule selects its packets for the mesh.
 
 // unnamedNetwork stands for the interfaces that no rule names. No interface name has a slash.
 var unnamedNetwork = Network{Link: "/", Index: math.MaxInt32}
 
-// chosenByNAT returns what source NAT rules choose, from any source.
-func (r foreignRules) chosenByNAT(overlay Network, d Desired) (found []selector) {
+// selectedBySNAT returns the packets that SNAT rules select, from any source.
+func (r foreignRules) selectedBySNAT(overlay Network, d Desired) (found []selector) {
 	for _, unspecified := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
 		all := netip.PrefixFrom(unspecified, 0)
 		from := func(n Network) []selector {
 			p := packet{family: familyOf(all), in: n.Link, inIndex: uint32(n.Index)}
-			return choice{d.Remote, isSourceNAT}.in(r.sourceNAT, p.towards(overlay, netip.Addr{}), all)
+			return ruleSearch{d.Remote, isSourceNAT}.in(r.sourceNAT, p.towards(overlay, netip.Addr{}), all)
 		}
 		general := from(unnamedNetwork)
 		found = append(found, general...)
@@ -40,10 +40,10 @@ func (r foreignRules) chosenByNAT(overlay Network, d Desired) (found []selector)
 	return found
 }
 
-// choice is a search for the rules that choose packets.
-type choice struct {
-	remote []netip.Prefix
-	counts func(r *nftables.Rule, v expr.Verdict, named property) bool
+// ruleSearch finds the rules that select packets for the mesh.
+type ruleSearch struct {
+	remote  []netip.Prefix
+	selects func(r *nftables.Rule, v expr.Verdict, named property) bool
 }
 
 func isSourceNAT(r *nftables.Rule, _ expr.Verdict, _ property) bool {
@@ -52,37 +52,38 @@ func isSourceNAT(r *nftables.Rule, _ expr.Verdict, _ property) bool {
 
 // acceptsSender leaves out a rule that accepts everything for the overlay, which every restrictive firewall needs.
 func acceptsSender(r *nftables.Rule, v expr.Verdict, named property) bool {
-	return r != undecided && v.Kind == expr.VerdictAccept && named&sender != 0
+	return r != unreadableRule && v.Kind == expr.VerdictAccept && named&sender != 0
 }
 
-// in returns what chains choose of the packets like p that go from a prefix to any destination.
-func (c choice) in(chains []foreignChain, p packet, from netip.Prefix) (found []selector) {
+// in returns the packets that the chains select, among the packets like p that go from a prefix to any destination.
+func (c ruleSearch) in(chains []foreignChain, p packet, from netip.Prefix) (found []selector) {
 	p.to = netip.Addr{}
 	all := selector{from: from, to: netip.PrefixFrom(from.Addr(), 0).Masked()}
 	for _, ch := range chains {
 		if ch.sees(p) {
-			found = append(found, c.search(&walk{rs: ch.rules, p: p, left: ruleLimit}, ch.base, all, 0, depthLimit)...)
+			found = append(found, c.search(&traversal{rs: ch.rules, p: p, rulesLeft: ruleLimit}, ch.base, all, 0, depthLimit)...)
 		}
 	}
 	return found
 }
 
 // search reads a chain. within and named come from the rules that have jumped to the chain.
-func (c choice) search(w *walk, chain *nftables.Chain, within selector, named property, depth int) (found []selector) {
+func (c ruleSearch) search(w *traversal, chain *nftables.Chain, within selector, named property, depth int) (found []selector) {
 	for _, r := range w.rs.rulesOf(chain) {
-		if w.left--; w.left < 0 || depth == 0 {
+		w.rulesLeft--
+		if w.rulesLeft < 0 || depth == 0 {
 			break
 		}
-		m := &matcher{walk: w, table: chain.Table, regs: make(map[uint32]value), named: named}
-		if m.rule(r) == no {
+		m := &matcher{traversal: w, table: chain.Table, regs: make(map[uint32]value), named: named}
+		if m.rule(r) == noMatch {
 			continue
 		}
 		v, _ := verdictOf(r)
 		if m.verdict != nil {
 			v = *m.verdict
 		}
-		s := selector{from: narrow(r, source, within.from), to: narrow(r, destination, within.to), namesOverlay: m.named&egress != 0}
-		if c.counts(r, v, m.named) && (s.namesOverlay || c.isRemote(s.to)) {
+		s := selector{from: matchedPrefix(r, source, within.from), to: matchedPrefix(r, destination, within.to), namesOverlay: m.named&egress != 0}
+		if c.selects(r, v, m.named) && (s.namesOverlay || c.isRemote(s.to)) {
 			found = append(found, s)
 		}
 		if next := w.rs.chains[keyOf(chain.Table, v.Chain)]; next != nil {
@@ -92,7 +93,7 @@ func (c choice) search(w *walk, chain *nftables.Chain, within selector, named pr
 	return found
 }
 
-func (c choice) isRemote(to netip.Prefix) bool {
+func (c ruleSearch) isRemote(to netip.Prefix) bool {
 	return to.Bits() > 0 && slices.ContainsFunc(c.remote, func(p netip.Prefix) bool { return p.Bits() > 0 && cidr.Covers(p, to) })
 }
 
@@ -106,15 +107,16 @@ func (s selector) match() []expr.Any {
 		match = slices.Concat(match, []expr.Any{loadAddress(familyOf(s.to), destination)}, matchPrefix(s.to))
 	}
 	if s.link != "" {
-		match = append(match, matchLink(expr.MetaKeyIIFNAME, s.link)...)
+		match = append(match, matchInput(s.link)...)
 	}
 	return match
 }
 
-// narrow returns the prefix that a rule matches in a field, or within if the rule has no longer prefix. A rule loads
+// matchedPrefix returns the prefix that a rule matches in a field, or within if the rule has no longer prefix. A rule loads
 // the leading bytes of the address, may mask them, and compares them.
-func narrow(r *nftables.Rule, f field, within netip.Prefix) netip.Prefix {
-	load, length := loadAddress(familyOf(within), f), 0
+func matchedPrefix(r *nftables.Rule, f addressField, within netip.Prefix) netip.Prefix {
+	load := loadAddress(familyOf(within), f)
+	length := 0
 	for _, e := range r.Exprs {
 		loaded := length
 		length = 0

@@ -244,7 +244,7 @@ func TestTableThatIsTakenAwayAgainAndAgainIsPutBackPatiently(t *testing.T) {
 	exists := func() bool {
 		return strings.Contains(sh(t, "nft list tables"), "planetmesh-pm0")
 	}
-	for n := range freeLosses {
+	for n := range immediateRepairs {
 		sh(t, "nft flush ruleset")
 		if err := f.Repair(); err != nil || !exists() {
 			t.Fatalf("loss %d: %v, back: %t", n+1, err, exists())

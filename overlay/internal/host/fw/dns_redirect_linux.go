@@ -13,9 +13,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// tcpChecksum is the offset of the checksum in a TCP header (RFC 9293, section 3.1).
-const tcpChecksum = 16
-
 // dnsPort is the port of DNS (RFC 1035, section 4.2).
 const dnsPort = 53
 
@@ -23,9 +20,9 @@ const dnsPort = 53
 // listener with the same address. The port stays free for other programs. As with joinPorts, firewalls and conntrack
 // see only that port.
 func (f *Firewall) RedirectDNS(listeners []netip.AddrPort) error {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
-	if !f.redirects { // a rule that the kernel refuses must not get into the main table
+	f.lock()
+	defer f.unlock()
+	if !f.canRedirect { // a rule that the kernel refuses must not get into the main table
 		t, err := f.openOwned(nftables.TableFamilyINet, f.table+"/probe")
 		if err == nil {
 			err = errors.Join(t.replace([]chainRules{unclaimedChain()}), t.close())
@@ -34,7 +31,8 @@ func (f *Firewall) RedirectDNS(listeners []netip.AddrPort) error {
 			return fmt.Errorf("redirection needs Linux 5.12 and the module nft_socket: %w", err)
 		}
 	}
-	f.redirects, f.dns = true, slices.Clone(listeners)
+	f.canRedirect = true
+	f.dns = slices.Clone(listeners)
 	return nil
 }
 
@@ -44,7 +42,7 @@ func unclaimedChain() chainRules {
 	for _, transparent := range []byte{0, 1} { // neither rule matches without a socket
 		c.rules = append(c.rules, append([]expr.Any{
 			&expr.Socket{Key: expr.SocketKeyTransparent, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{transparent}},
-		}, decide(expr.VerdictReturn)...))
+		}, withVerdict(expr.VerdictReturn)...))
 	}
 	return c
 }
@@ -54,19 +52,20 @@ func redirectChains(port uint16, listeners []netip.AddrPort) []chainRules {
 		return nil
 	}
 	in := chainRules{chain: baseChain("dns-in", nftables.ChainHookInput, afterFilters)}
-	out := chainRules{chain: baseChain("dns-out", nftables.ChainHookOutput, beforeTracking)}
+	out := chainRules{chain: baseChain("dns-out", nftables.ChainHookOutput, beforeConntrack)}
 	unclaimed := unclaimedChain()
 	for _, protocol := range []byte{unix.IPPROTO_UDP, unix.IPPROTO_TCP} {
 		in.rules = append(in.rules, slices.Concat(matchProtocolPort(protocol, destinationPort, port), jumpTo(unclaimed.chain.Name)))
 	}
 	for _, l := range listeners {
-		to, from := matchAddress(cidr.Host(l.Addr()), destination), matchAddress(cidr.Host(l.Addr()), source)
+		to := matchAddress(cidr.Host(l.Addr()), destination)
+		from := matchAddress(cidr.Host(l.Addr()), source)
 		unclaimed.rules = append(unclaimed.rules,
-			slices.Concat(to, matchPort(destinationPort, port), matchChecksum(expr.CmpOpEq), setPort(destinationPort, l.Port(), noChecksum)),
-			slices.Concat(to, matchPort(destinationPort, port), setPort(destinationPort, l.Port(), udpChecksum)),
+			slices.Concat(to, matchUDPPort(destinationPort, port), matchChecksum(expr.CmpOpEq), setPort(destinationPort, l.Port(), noChecksum)),
+			slices.Concat(to, matchUDPPort(destinationPort, port), setPort(destinationPort, l.Port(), udpChecksum)),
 			slices.Concat(to, matchTCP(), setPort(destinationPort, l.Port(), tcpChecksum)))
 		out.rules = append(out.rules,
-			slices.Concat(matchPort(sourcePort, l.Port()), from, setPort(sourcePort, port, udpChecksum)),
+			slices.Concat(matchUDPPort(sourcePort, l.Port()), from, setPort(sourcePort, port, udpChecksum)),
 			slices.Concat(matchProtocolPort(unix.IPPROTO_TCP, sourcePort, l.Port()), from, setPort(sourcePort, port, tcpChecksum)))
 	}
 	return []chainRules{in, out, unclaimed}

@@ -15,21 +15,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// legacy is the kernel's iptables interface from before nftables, for one
-// family. Its tables are read in one piece, and turned into rules of nftables,
-// so that a packet can be followed through both in the same way.
+// legacy is the kernel interface of iptables-legacy for one address family. Its tables are read whole and converted
+// to nftables rules, so that the same code evaluates both kinds of rule.
 type legacy struct {
 	command string // of the tools
 	names   string // file with the names of the tables that are loaded, for the namespace of the calling thread
 	family  nftables.TableFamily
-	domain  int // of the socket that is asked
-	level   int // of its options
+	domain  int // of the socket for getsockopt
+	level   int // of the socket options
 
 	// Layout of struct ipt_entry (netfilter_ipv4/ip_tables.h) and of struct
 	// ip6t_entry (netfilter_ipv6/ip6_tables.h).
-	addresses int // bytes of addresses and masks, with which they begin
-	offsets   int // where target_offset and next_offset are
-	header    int // their size
+	addresses int // the size of the addresses and masks at the start of an entry
+	offsets   int // the offset of target_offset and next_offset
+	header    int // the size of the struct
 }
 
 var (
@@ -43,8 +42,7 @@ var (
 	}
 )
 
-// legacyTables returns the names of the tables that are loaded. Reading them
-// otherwise would load them.
+// legacyTables returns the names of the tables that are loaded. Reading any other table would load that table.
 func legacyTables(l legacy) []string {
 	b, err := os.ReadFile(l.names)
 	if err != nil {
@@ -53,8 +51,7 @@ func legacyTables(l legacy) []string {
 	return strings.Fields(string(b))
 }
 
-// Numbers of ip_tables.h, ip6_tables.h and x_tables.h. Both families have the
-// same ones.
+// Constants of ip_tables.h, ip6_tables.h and x_tables.h.
 const (
 	getInfo     = 64 // IPT_SO_GET_INFO
 	getEntries  = 65 // IPT_SO_GET_ENTRIES
@@ -88,7 +85,7 @@ type legacyEntries struct {
 // legacyHook is a base chain of a table.
 type legacyHook struct {
 	table, chain string
-	hook         *nftables.ChainHook // the same numbers as in the old interface
+	hook         *nftables.ChainHook // iptables-legacy has the same hook numbers
 }
 
 var (
@@ -96,7 +93,7 @@ var (
 	legacyPostrouting = legacyHook{"nat", "POSTROUTING", nftables.ChainHookPostrouting}
 )
 
-// read returns a table with the chain where it begins for the hook.
+// read returns a table and its base chain for the hook.
 func (l legacy) read(h legacyHook) (*ruleset, *nftables.Chain, error) {
 	info, b, err := l.load(h.table)
 	if err != nil {
@@ -112,7 +109,7 @@ func (l legacy) load(table string) (legacyInfo, []byte, error) {
 		return legacyInfo{}, nil, fmt.Errorf("open a socket: %w", err)
 	}
 	defer func() { _ = unix.Close(fd) }()
-	for range steadyTries {
+	for range maxReadAttempts {
 		var info legacyInfo
 		copy(info.name[:], table)
 		if err := getsockopt(fd, l.level, getInfo, unsafe.Slice((*byte)(unsafe.Pointer(&info)), unsafe.Sizeof(info))); err != nil {
@@ -124,14 +121,14 @@ func (l legacy) load(table string) (legacyInfo, []byte, error) {
 		copy(b, unsafe.Slice((*byte)(unsafe.Pointer(&head)), size))
 		err := getsockopt(fd, l.level, getEntries, b)
 		if errors.Is(err, unix.EAGAIN) {
-			continue // another process changed it in between
+			continue // another process has changed the table between the two calls
 		}
 		if err != nil {
 			return info, nil, fmt.Errorf("%s: read the table %s: %w", l.command, table, err)
 		}
 		return info, b[size:], nil
 	}
-	return legacyInfo{}, nil, errUnsteady
+	return legacyInfo{}, nil, errRulesetChanging
 }
 
 func getsockopt(fd, level, option int, b []byte) error {
@@ -146,9 +143,9 @@ func getsockopt(fd, level, option int, b []byte) error {
 
 var errEntries = errors.New("entries of the old iptables interface in an unknown form")
 
-// legacyEntry is one entry, with the bounds that its own numbers give it.
+// legacyEntry is one entry of a table, split into its parts.
 type legacyEntry struct {
-	at     int
+	offset int
 	head   []byte
 	match  []byte // all matches
 	target string
@@ -163,26 +160,27 @@ func (l legacy) split(table []byte) ([]legacyEntry, error) {
 		if len(e) < l.header {
 			return nil, errEntries
 		}
-		target, next := int(binary.NativeEndian.Uint16(e[l.offsets:])), int(binary.NativeEndian.Uint16(e[l.offsets+2:]))
+		target := int(binary.NativeEndian.Uint16(e[l.offsets:]))
+		next := int(binary.NativeEndian.Uint16(e[l.offsets+2:]))
 		if target < l.header || next < target+extHeader || next > len(e) {
 			return nil, errEntries
 		}
 		all = append(all, legacyEntry{
-			at: at, head: e[:l.header], match: e[l.header:target],
-			target: text(e[target+2 : target+extHeader-1]), data: e[target+extHeader : next],
+			offset: at, head: e[:l.header], match: e[l.header:target],
+			target: cString(e[target+2 : target+extHeader-1]), data: e[target+extHeader : next],
 		})
 		at += next
 	}
 	return all, nil
 }
 
-func text(b []byte) string {
+func cString(b []byte) string {
 	b, _, _ = bytes.Cut(b, []byte{0})
 	return string(b)
 }
 
-// decode turns a table into chains. The base chain is from entry to underflow, which holds its policy. The others begin after an entry
-// with the target ERROR, which holds their name.
+// decode converts a table to chains. The base chain extends from entry to underflow, which holds the policy. Each
+// user-defined chain begins after an entry with the target ERROR, which holds the name of the chain.
 func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ruleset, *nftables.Chain, error) {
 	entries, err := l.split(table)
 	if err != nil {
@@ -192,11 +190,11 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 	base := &nftables.Chain{Table: t, Name: h.chain, Hooknum: h.hook}
 	rs := newRuleset(nil, []*nftables.Chain{base})
 	rs.legacy = l.command
-	names := make(map[int]string) // of chains, by the place of their first rule
+	names := make(map[int]string) // of chains, by the offset of their first rule
 	for i, e := range entries {
 		if e.target == "ERROR" && i+1 < len(entries) {
-			name := text(e.data)
-			names[entries[i+1].at] = name
+			name := cString(e.data)
+			names[entries[i+1].offset] = name
 			rs.chains[keyOf(t, name)] = &nftables.Chain{Table: t, Name: name}
 		}
 	}
@@ -206,22 +204,23 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 			current = ""
 			continue
 		}
-		if name, ok := names[e.at]; ok {
+		if name, ok := names[e.offset]; ok {
 			current = name
 		}
-		if e.at == int(entry) {
+		if e.offset == int(entry) {
 			current = base.Name
 		}
 		rule, err := l.rule(e, names)
 		if err != nil {
 			return nil, nil, err
 		}
-		if current == base.Name && e.at == int(underflow) {
+		if current == base.Name && e.offset == int(underflow) {
 			policy := nftables.ChainPolicyAccept
 			if v, ok := verdictOf(rule); ok && v.Kind == expr.VerdictDrop {
 				policy = nftables.ChainPolicyDrop
 			}
-			base.Policy, current = &policy, ""
+			base.Policy = &policy
+			current = ""
 			continue
 		}
 		if current != "" {
@@ -238,34 +237,36 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 	return rs, base, nil
 }
 
-// rule is an entry in the words of nftables.
+// rule converts an entry to an nftables rule.
 func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error) {
 	r := &nftables.Rule{}
 	links := e.head[l.addresses:]
 	protocol := binary.NativeEndian.Uint16(links[4*unix.IFNAMSIZ:])
-	flags, inverted := links[4*unix.IFNAMSIZ+2], links[4*unix.IFNAMSIZ+3]
+	flags := links[4*unix.IFNAMSIZ+2]
+	inverted := links[4*unix.IFNAMSIZ+3]
 	if l.family == nftables.TableFamilyIPv6 { // a byte for the traffic class is between
-		flags, inverted = links[4*unix.IFNAMSIZ+3], links[4*unix.IFNAMSIZ+4]
+		flags = links[4*unix.IFNAMSIZ+3]
+		inverted = links[4*unix.IFNAMSIZ+4]
 	}
 	size := l.addresses / 4 // source, destination, and their masks
-	for i, f := range []field{source, destination} {
-		addr, mask := e.head[i*size:][:size], e.head[(2+i)*size:][:size]
+	for i, f := range []addressField{source, destination} {
+		addr := e.head[i*size:][:size]
+		mask := e.head[(2+i)*size:][:size]
 		if len(bytes.Trim(mask, "\x00")) > 0 {
 			r.Exprs = append(r.Exprs, loadAddress(byte(l.family), f),
 				&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(size), Mask: mask, Xor: make([]byte, size)},
-				&expr.Cmp{Op: op(inverted&(invertFrom<<i) != 0), Register: 1, Data: addr})
+				&expr.Cmp{Op: cmpOp(inverted&(invertFrom<<i) != 0), Register: 1, Data: addr})
 		}
 	}
 	for i, key := range []expr.MetaKey{expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME} {
 		mask := links[(2+i)*unix.IFNAMSIZ:][:unix.IFNAMSIZ]
 		if n := bytes.Count(mask, []byte{0xff}); n > 0 {
-			r.Exprs = append(r.Exprs, &expr.Meta{Key: key, Register: 1},
-				&expr.Cmp{Op: op(inverted&(invertIn<<i) != 0), Register: 1, Data: links[i*unix.IFNAMSIZ:][:n]})
+			name := links[i*unix.IFNAMSIZ:][:n]
+			r.Exprs = append(r.Exprs, compareMeta(key, cmpOp(inverted&(invertIn<<i) != 0), name)...)
 		}
 	}
 	if protocol != 0 {
-		r.Exprs = append(r.Exprs, &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-			&expr.Cmp{Op: op(inverted&invertProto != 0), Register: 1, Data: []byte{byte(protocol)}})
+		r.Exprs = append(r.Exprs, compareMeta(expr.MetaKeyL4PROTO, cmpOp(inverted&invertProto != 0), []byte{byte(protocol)})...)
 	}
 	for rest := e.match; len(rest) > 0; {
 		if len(rest) < extHeader {
@@ -275,8 +276,8 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 		if size < extHeader || size > len(rest) {
 			return nil, errEntries
 		}
-		m := &expr.Match{Name: text(rest[2 : extHeader-1]), Rev: uint32(rest[extHeader-1])}
-		m.Info, _ = xt.Unmarshal(m.Name, xt.TableFamily(l.family), m.Rev, rest[extHeader:size]) // unknown: about particular packets
+		m := &expr.Match{Name: cString(rest[2 : extHeader-1]), Rev: uint32(rest[extHeader-1])}
+		m.Info, _ = xt.Unmarshal(m.Name, xt.TableFamily(l.family), m.Rev, rest[extHeader:size]) // a match that cannot be decoded gives unknownMatch
 		r.Exprs = append(r.Exprs, m)
 		rest = rest[size:]
 	}
@@ -287,25 +288,25 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 	if len(e.data) < 4 {
 		return nil, errEntries
 	}
-	goes := flags&flagGoto != 0
+	isGoto := flags&flagGoto != 0
 	if l.family == nftables.TableFamilyIPv6 {
-		goes = flags&flagGoto6 != 0
+		isGoto = flags&flagGoto6 != 0
 	}
 	v := int(int32(binary.NativeEndian.Uint32(e.data)))
 	switch name, isChain := names[v]; {
 	case v == xtReturn:
 		r.Exprs = append(r.Exprs, &expr.Verdict{Kind: expr.VerdictReturn})
-	case v < 0: // a verdict of the hook: less one, negative
+	case v < 0: // a netfilter verdict, stored as -verdict - 1
 		r.Exprs = append(r.Exprs, &expr.Verdict{Kind: expr.VerdictKind(-v - 1)})
-	case isChain && goes:
+	case isChain && isGoto:
 		r.Exprs = append(r.Exprs, &expr.Verdict{Kind: expr.VerdictGoto, Chain: name})
 	case isChain:
 		r.Exprs = append(r.Exprs, &expr.Verdict{Kind: expr.VerdictJump, Chain: name})
-	} // else it goes on with the next rule: one that only counts
+	} // a rule without a verdict only counts
 	return r, nil
 }
 
-func op(inverted bool) expr.CmpOp {
+func cmpOp(inverted bool) expr.CmpOp {
 	if inverted {
 		return expr.CmpOpNeq
 	}

@@ -1,13 +1,10 @@
 package fw
 
 import (
-	"bytes"
 	"encoding/binary"
-	"fmt"
+	"errors"
 	"net/netip"
-	"slices"
 
-	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -15,49 +12,50 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
-// hitCounters tell the Observer of the ACL what the rules in the main table have decided.
+// hitCounters report the hits of the ACL rules in the main table to the Observer of the ACL.
 type hitCounters struct {
-	digest   string              // of the table
-	sets     []ruleSet           // none without an Observer or a deny rule
-	reported map[string][]uint64 // for each rule of each set
+	digest   string                               // of the table
+	sets     []aclRules                           // none without an Observer or a deny rule
+	chains   map[string]countingChain[aclCounter] // for each set
+	reported map[string][]uint64                  // for each rule of each set
 }
 
 func newHitCounters(d Desired) hitCounters {
-	h := hitCounters{digest: d.digest(), reported: make(map[string][]uint64)}
+	h := hitCounters{
+		digest:   d.digest(),
+		chains:   make(map[string]countingChain[aclCounter]),
+		reported: make(map[string][]uint64),
+	}
 	if d.Policy.Observer != nil && d.Policy.Denies() {
-		h.sets = ruleSets(d)
+		h.sets = aclRulesOf(d)
 	}
 	for _, set := range h.sets {
+		h.chains[set.name], _ = set.chains(d.logGroup, true)
 		h.reported[set.name] = make([]uint64, len(set.rules))
 	}
 	return h
 }
 
-// CountHits gives the Observer of the ACL the hits that it does not have yet.
+// CountHits reports the hits since the last call to the Observer of the ACL.
 func (f *Firewall) CountHits() error {
-	f.turn <- struct{}{}
-	defer func() { <-f.turn }()
+	f.lock()
+	defer f.unlock()
 	return f.countHits()
 }
 
 func (f *Firewall) countHits() error {
 	for _, set := range f.hits.sets {
-		counters, err := f.readCounters(set.name)
-		if err != nil {
-			return fmt.Errorf("read the counters of chain %s: %w", set.name, err)
+		packets, err := f.hits.chains[set.name].read(f)
+		if errors.Is(err, errChainChanged) { // Repair restores the chain
+			continue
 		}
-		next := func() (n uint64) {
-			if len(counters) > 0 {
-				n, counters = counters[0], counters[1:]
-			}
-			return n
+		if err != nil {
+			return err
 		}
 		reported := f.hits.reported[set.name]
 		for i, r := range set.rules {
-			n := next()
-			if _, grouped := set.filter.Groups[r.From]; grouped {
-				n -= min(n, next())
-			}
+			n := packets[aclCounter{rule: i}]
+			n -= min(n, packets[aclCounter{rule: i, returned: true}])
 			if n > reported[i] {
 				set.filter.Observer.Hit(r, n-reported[i])
 				reported[i] = n
@@ -67,29 +65,15 @@ func (f *Firewall) countHits() error {
 	return nil
 }
 
-// readCounters returns the packets of each rule of a chain, or nothing if another process has changed the chain.
-func (f *Firewall) readCounters(chain string) (packets []uint64, _ error) {
-	c, err := f.conn()
-	if err != nil {
-		return nil, err
-	}
-	rules, err := c.GetRules(&nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}, &nftables.Chain{Name: chain})
-	for _, r := range rules {
-		i := slices.IndexFunc(r.Exprs, func(e expr.Any) bool { _, is := e.(*expr.Counter); return is })
-		if i < 0 || !bytes.Contains(r.UserData, []byte(f.hits.digest)) {
-			return nil, nil
-		}
-		packets = append(packets, r.Exprs[i].(*expr.Counter).Packets)
-	}
-	return packets, kernelError(err)
-}
-
-// logDenial is the rule that reports denied packets, with the name of their ruleSet.
+// logDenial is the rule that reports denied packets, with the name of their aclRules.
 func logDenial(group uint16, set string) []expr.Any {
 	const headers = 60 + 4 // IPv4 with options, and the ports
 	return []expr.Any{
 		&expr.Limit{Type: expr.LimitTypePkts, Rate: policy.DenialsPerSecond, Unit: expr.LimitTimeSecond, Burst: policy.DenialBurst},
-		&expr.Log{Key: 1<<unix.NFTA_LOG_GROUP | 1<<unix.NFTA_LOG_PREFIX | 1<<unix.NFTA_LOG_SNAPLEN, Group: group, Data: []byte(set), Snaplen: headers},
+		&expr.Log{
+			Key:   1<<unix.NFTA_LOG_GROUP | 1<<unix.NFTA_LOG_PREFIX | 1<<unix.NFTA_LOG_SNAPLEN,
+			Group: group, Data: []byte(set), Snaplen: headers,
+		},
 	}
 }
 
@@ -111,7 +95,8 @@ func (h *hitCounters) reportDenial(m netlink.Message) {
 	}
 	for _, set := range h.sets {
 		if set.name == name && flow.From.IsValid() {
-			flow.From, flow.To = set.local.inMesh(flow.From), set.local.inMesh(flow.To)
+			flow.From = set.local.inMesh(flow.From)
+			flow.To = set.local.inMesh(flow.To)
 			set.filter.Observer.Denied(flow, set.filter.Match(flow))
 		}
 	}

@@ -7,16 +7,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 )
 
-// localAddresses relates the addresses that an ACL names to those that packets have inside the site, before NAT.
-// The zero value translates nothing.
+// localAddresses relates the addresses that an ACL names to the addresses that packets have inside the site, before
+// NAT. The zero value translates nothing.
 type localAddresses struct {
 	mapping    netmap.Table
 	source     netip.Addr // of the containers, in the mesh
 	containers []netip.Prefix
 }
 
-// of returns the addresses that the hosts of a prefix of the mesh have before and after the mapping.
-func (l localAddresses) of(p netip.Prefix) []netip.Prefix {
+// prefixesOf returns the addresses that the hosts of a prefix of the mesh have before and after the mapping.
+func (l localAddresses) prefixesOf(p netip.Prefix) []netip.Prefix {
 	if !p.IsValid() || len(l.mapping) == 0 {
 		return []netip.Prefix{p}
 	}
@@ -30,12 +30,12 @@ func (l localAddresses) of(p netip.Prefix) []netip.Prefix {
 	return append(cidr.Subtract(p, lans), mapped...)
 }
 
-// sourcesOf is of for the senders of a prefix, which may include the containers.
+// sourcesOf returns the local source addresses for a prefix of the mesh, which may include the containers.
 func (l localAddresses) sourcesOf(p netip.Prefix) []netip.Prefix {
 	if p.Contains(l.source) {
-		return append(l.of(p), l.containers...)
+		return append(l.prefixesOf(p), l.containers...)
 	}
-	return l.of(p)
+	return l.prefixesOf(p)
 }
 
 // inMesh returns the address that a local host has in the mesh.

@@ -31,14 +31,14 @@ func (k kernel) openOwned(family nftables.TableFamily, name string) (*ownedTable
 		return nil, err
 	}
 	t := &ownedTable{conn: conn, family: family, name: name}
-	if err := errors.Join(roomy(conn), t.commit(t.create())); err != nil {
+	if err := errors.Join(growBuffers(conn), t.commit(t.create())); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	return t, nil
 }
 
-// inheritOwned returns the table that the socket fd owns. The library cannot wrap a socket, so fd replaces one of its
-// own. The runtime then does not poll it, which commit does not need.
+// inheritOwned returns the table that the socket fd owns. The library cannot wrap a socket, so fd replaces a socket
+// of the library. The runtime then does not poll the socket, but commit needs no polling.
 func (k kernel) inheritOwned(family nftables.TableFamily, name string, fd int) (*ownedTable, error) {
 	conn, err := k.dial()
 	if err != nil {
@@ -77,7 +77,9 @@ func (t *ownedTable) replace(chains []chainRules) error {
 }
 
 func (t *ownedTable) create() netlink.Message {
-	return t.message(unix.NFT_MSG_NEWTABLE, netlink.Create|netlink.Excl, func(a *netlink.AttributeEncoder) { a.Uint32(unix.NFTA_TABLE_FLAGS, tableOwner) })
+	return t.message(unix.NFT_MSG_NEWTABLE, netlink.Create|netlink.Excl, func(a *netlink.AttributeEncoder) {
+		a.Uint32(unix.NFTA_TABLE_FLAGS, tableOwner)
+	})
 }
 
 func (t *ownedTable) delete() netlink.Message {
@@ -103,7 +105,7 @@ func (t *ownedTable) chain(c *nftables.Chain) netlink.Message {
 	})
 }
 
-// rule appends a rule to a chain. last encode expressions that the library does not know.
+// rule appends a rule to a chain. The functions in last encode expressions that the library does not know.
 func (t *ownedTable) rule(chain string, exprs []expr.Any, last ...func(*netlink.AttributeEncoder) error) netlink.Message {
 	return t.message(unix.NFT_MSG_NEWRULE, netlink.Create|netlink.Append, func(a *netlink.AttributeEncoder) {
 		a.String(unix.NFTA_RULE_CHAIN, chain)
@@ -119,7 +121,7 @@ func (t *ownedTable) rule(chain string, exprs []expr.Any, last ...func(*netlink.
 	})
 }
 
-// message is about this table, whose name is attribute 1 of tables, chains and rules.
+// message builds a message for this table. The table's name is attribute 1 of tables, chains and rules.
 func (t *ownedTable) message(kind uint16, flags netlink.HeaderFlags, fill func(*netlink.AttributeEncoder)) netlink.Message {
 	a := netlink.NewAttributeEncoder()
 	a.ByteOrder = binary.BigEndian
@@ -136,25 +138,26 @@ func (t *ownedTable) message(kind uint16, flags netlink.HeaderFlags, fill func(*
 // commit makes all changes or none. The kernel answers before the write returns: with an error for each message that
 // fails, or else with the one acknowledgement that is requested.
 func (t *ownedTable) commit(batch ...netlink.Message) error {
-	edge := func(kind netlink.HeaderType) []netlink.Message {
+	delimiter := func(kind netlink.HeaderType) []netlink.Message {
 		return []netlink.Message{{Header: netlink.Header{Type: kind, Flags: netlink.Request}, Data: []byte{0, 0, 0, unix.NFNL_SUBSYS_NFTABLES}}}
 	}
 	if t.err != nil {
 		return t.err
 	}
 	batch[len(batch)-1].Header.Flags |= netlink.Acknowledge
-	if _, err := t.conn.SendMessages(slices.Concat(edge(unix.NFNL_MSG_BATCH_BEGIN), batch, edge(unix.NFNL_MSG_BATCH_END))); err != nil {
+	if _, err := t.conn.SendMessages(slices.Concat(delimiter(unix.NFNL_MSG_BATCH_BEGIN), batch, delimiter(unix.NFNL_MSG_BATCH_END))); err != nil {
 		return err
 	}
 	_, err := t.conn.Receive()
 	if err != nil {
-		t.discardAnswers()
+		t.discardReplies()
 	}
 	return err
 }
 
-// discardAnswers empties the socket, so that the next transaction does not read the answers to a failed one.
-func (t *ownedTable) discardAnswers() {
+// discardReplies empties the socket, so that the next transaction does not read the replies to a failed
+// transaction.
+func (t *ownedTable) discardReplies() {
 	raw, err := t.conn.SyscallConn()
 	if err != nil {
 		return

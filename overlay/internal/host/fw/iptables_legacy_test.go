@@ -59,10 +59,10 @@ func TestOldTableIsRead(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", l.command, err)
 		}
-		if o := rs.follow(base, packet{in: "pm0"}); !o.drop || o.maybe || o.why != "its policy" {
+		if o := rs.evaluate(base, packet{in: "pm0"}); !o.drop || o.mayAccept || o.why != "its policy" {
 			t.Errorf("%s: from pm0: %+v", l.command, o)
 		}
-		if o := rs.follow(base, packet{in: "lan0"}); !o.accept {
+		if o := rs.evaluate(base, packet{in: "lan0"}); !o.accept {
 			t.Errorf("%s: from lan0: %+v", l.command, o)
 		}
 		for n := 1; n < len(table); n += 8 {
@@ -87,7 +87,7 @@ func FuzzOldTable(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if o := rs.follow(base, packet{in: "pm0"}); o.accept && o.drop {
+		if o := rs.evaluate(base, packet{in: "pm0"}); o.accept && o.drop {
 			t.Errorf("%+v", o)
 		}
 	})

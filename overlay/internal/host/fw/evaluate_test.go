@@ -82,16 +82,16 @@ func TestConntrackMatchIsAboutNewConnections(t *testing.T) {
 		name          string
 		flags, invert uint16
 		states        uint16
-		want          answer
+		want          matchResult
 	}{
-		{"new", state, 0, conntrackNew, yes},
-		{"established", state, 0, 1<<1 | 1<<2, no},
-		{"not established", state, state, 1 << 1, yes},
-		{"not new", state, state, conntrackNew, no},
-		{"new with something else", state | uint16(xt.ConntrackProto), 0, conntrackNew, perhaps},
+		{"new", state, 0, conntrackNew, certainMatch},
+		{"established", state, 0, 1<<1 | 1<<2, noMatch},
+		{"not established", state, state, 1 << 1, certainMatch},
+		{"not new", state, state, conntrackNew, noMatch},
+		{"new with something else", state | uint16(xt.ConntrackProto), 0, conntrackNew, unknownMatch},
 	} {
 		info := xt.ConntrackMtinfoBase{MatchFlags: tt.flags, InvertFlags: tt.invert}
-		if got := conntrack(info, tt.states); got != tt.want {
+		if got := xtConntrack(info, tt.states); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
 		}
 	}

@@ -1,0 +1,210 @@
+package fw
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+)
+
+// Chain meshRules has the rules for connections out of the overlay, and chain siteRules has the rules of
+// policy.Filter.Inside.
+const (
+	meshRules = "judged"
+	siteRules = "judged-site"
+)
+
+// aclChains apply the ACL to the first packet of each connection out of the overlay or from an attached interface:
+// after conntrack, and before foreign DNAT. With counted, the rules have hit counters.
+//
+// An ACL that denies nothing only tracks connections, so that its first deny rule knows who has opened them.
+func aclChains(link string, d Desired, priority nftables.ChainPriority, counted bool) []chainRules {
+	arriving := chainRules{chain: baseChain("arriving", nftables.ChainHookPrerouting, priority)}
+	leaving := chainRules{chain: baseChain("leaving", nftables.ChainHookPostrouting, priority)}
+	denies := d.Policy.Denies()
+	if denies && d.Policy.Unsynced {
+		arriving.rules, leaving.rules = unsyncedRules(link)
+	}
+	track := func(link string, mark hostnet.Mark, rules string) {
+		in := matchInput(link)
+		out := matchOutput(link)
+		arriving.rules = append(arriving.rules, markMidstream(in, mark))
+		leaving.rules = append(leaving.rules, markMidstream(out, hostnet.MarkRecheck))
+		if denies {
+			arriving.rules = append(arriving.rules, slices.Concat(in, jumpTo("ongoing")), slices.Concat(in, jumpTo(rules)))
+			leaving.rules = append(leaving.rules, dropDenied(out))
+		}
+	}
+	track(link, hostnet.MarkAssumed, meshRules)
+	for _, a := range d.Attached {
+		track(a.Link, hostnet.MarkRecheck, "from-attached") // the rules may deny either direction
+	}
+	all := []chainRules{arriving, leaving}
+	if !denies {
+		return all
+	}
+	all = append(all, ongoingChain())
+	for _, set := range aclRulesOf(d) {
+		chain, targets := set.chains(d.logGroup, counted)
+		all = append(all, chain.chainRules)
+		all = append(all, targets...)
+	}
+	return append(all, attachedChains(link, d, priority)...)
+}
+
+// attachedChains choose the rules for connections from and to attached interfaces. A connection into the overlay is
+// filtered only at its destination. A connection out of the overlay may come through another gateway of the site.
+func attachedChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
+	if len(d.Attached) == 0 {
+		return nil
+	}
+	from := chainRules{chain: &nftables.Chain{Name: "from-attached"}}
+	to := chainRules{chain: &nftables.Chain{Name: "to-attached"}, rules: [][]expr.Any{jumpTo("ongoing")}}
+	for _, p := range d.OtherSites {
+		from.rules = append(from.rules, slices.Concat(matchAddress(p, destination), withVerdict(expr.VerdictReturn)))
+		to.rules = append(to.rules, slices.Concat(matchAddress(p, source), goTo(meshRules)))
+	}
+	from.rules = append(from.rules, jumpTo(siteRules))
+	to.rules = append(to.rules, jumpTo(siteRules))
+
+	alreadyFiltered := [][]expr.Any{slices.Concat(matchInput(link), withVerdict(expr.VerdictAccept))}
+	var jumps [][]expr.Any
+	for _, a := range d.Attached {
+		alreadyFiltered = append(alreadyFiltered, slices.Concat(matchInput(a.Link), withVerdict(expr.VerdictAccept)))
+		jumps = append(jumps, slices.Concat(matchOutput(a.Link), jumpTo("to-attached")))
+	}
+	// The first packet of a connection may cause an ICMP error before its entry is confirmed.
+	related := slices.Concat(matchRelated(), withVerdict(expr.VerdictAccept))
+	return []chainRules{
+		from, to,
+		{baseChain("forward-attached", nftables.ChainHookForward, priority), append(alreadyFiltered, jumps...)},
+		{baseChain("output-attached", nftables.ChainHookOutput, priority), append([][]expr.Any{related}, jumps...)},
+	}
+}
+
+// aclRules is the content of meshRules or siteRules.
+type aclRules struct {
+	name   string
+	filter policy.Filter
+	local  localAddresses
+	rules  []policy.Rule // the rules of filter, each with one protocol number and with local addresses
+}
+
+func aclRulesOf(d Desired) []aclRules {
+	sets := []aclRules{newACLRules(meshRules, d.Policy, localAddresses{})}
+	if len(d.Attached) > 0 {
+		sets = append(sets, newACLRules(siteRules, d.Policy.Inside(), localAddresses{d.Map, d.Source, d.containerSubnets()}))
+	}
+	return sets
+}
+
+func newACLRules(name string, f policy.Filter, local localAddresses) aclRules {
+	set := aclRules{name: name, filter: f, local: local}
+	for _, r := range f.Rules {
+		protocols := []policy.Protocol{r.Protocol}
+		if r.Protocol == policy.ICMP {
+			protocols = append(protocols, policy.ICMPv6)
+		}
+		destinations := local.prefixesOf(r.To.Prefix)
+		for _, from := range local.sourcesOf(r.From.Prefix) {
+			for _, to := range destinations {
+				for _, protocol := range protocols {
+					r.From.Prefix = from
+					r.To.Prefix = to
+					r.Protocol = protocol
+					set.rules = append(set.rules, r)
+				}
+			}
+		}
+	}
+	return set
+}
+
+// aclCounter names a counter of an ACL rule.
+type aclCounter struct {
+	rule     int  // the index in aclRules.rules
+	returned bool // the counter has the packets whose source is not in the rule's group
+}
+
+// chains returns the chain of the set, and the targets of its jumps. A group of sources has a chain of its own, so
+// that the number of rules is the sum of ACL lines and prefixes, not their product. The lines share that chain, so
+// each line has two counters: before the jump, and after a return.
+func (s aclRules) chains(logGroup uint16, counted bool) (chain countingChain[aclCounter], targets []chainRules) {
+	var counter []expr.Any
+	if counted {
+		counter = count()
+	}
+	chain = newCountingChain[aclCounter](&nftables.Chain{Name: s.name})
+	verdicts := map[bool][]expr.Any{true: withVerdict(expr.VerdictAccept), false: withVerdict(expr.VerdictDrop)}
+	if logGroup != 0 {
+		denied := chainRules{&nftables.Chain{Name: s.name + "-drop"}, [][]expr.Any{logDenial(logGroup, s.name), verdicts[false]}}
+		targets = append(targets, denied)
+		verdicts[false] = jumpTo(denied.chain.Name)
+	}
+	groups := make(map[policy.Rule]string)
+	for i, r := range s.rules {
+		sources, grouped := s.filter.Groups[r.From]
+		if !grouped {
+			chain.add(aclCounter{rule: i}, matchRule(r), counter, verdicts[r.Allow])
+			continue
+		}
+		key := policy.Rule{From: r.From, Allow: r.Allow}
+		if groups[key] == "" {
+			groups[key] = fmt.Sprint("senders-", len(groups))
+			group := chainRules{chain: &nftables.Chain{Name: groups[key]}}
+			for _, p := range sources {
+				group.rules = append(group.rules, slices.Concat(matchAddress(p, source), verdicts[r.Allow]))
+			}
+			targets = append(targets, group)
+		}
+		r.From = policy.Who{}
+		chain.add(aclCounter{rule: i}, matchRule(r), counter, jumpTo(groups[key]))
+		if counted {
+			chain.add(aclCounter{rule: i, returned: true}, matchRule(r), counter)
+		}
+	}
+	return chain, targets
+}
+
+// ongoingChain filters the packets of connections that conntrack knows. A SYN always traverses the ACL rules,
+// because a conntrack entry may outlive its connection.
+func ongoingChain() chainRules {
+	return chainRules{chain: &nftables.Chain{Name: "ongoing"}, rules: [][]expr.Any{
+		slices.Concat(matchTCP(), matchTCPFlags(tcpSYN|tcpACK, tcpSYN), withVerdict(expr.VerdictReturn)),
+		slices.Concat(matchConnMark(hostnet.MarkRecheck), matchTCP(), withVerdict(expr.VerdictReturn)),
+		dropDenied(nil),
+		slices.Concat(matchStatus(ctConfirmed, true), withVerdict(expr.VerdictAccept)),
+	}}
+}
+
+// markMidstream marks the entry that conntrack makes for a TCP connection whose SYN it has not seen, as after a reboot.
+func markMidstream(match []expr.Any, mark hostnet.Mark) []expr.Any {
+	return slices.Concat(match, matchStatus(ctConfirmed, false), matchTCP(), matchTCPFlags(tcpSYN, 0), setConnMark(mark))
+}
+
+func dropDenied(match []expr.Any) []expr.Any {
+	return slices.Concat(match, matchConnMark(hostnet.MarkDenied), countAndDrop())
+}
+
+func matchRule(r policy.Rule) (match []expr.Any) {
+	if r.Protocol != 0 {
+		match = matchProtocol(byte(r.Protocol))
+	}
+	if r.Low != 0 {
+		match = append(match, loadTransport(destinationPort, 2),
+			&expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: binary.BigEndian.AppendUint16(nil, r.Low)},
+			&expr.Cmp{Op: expr.CmpOpLte, Register: 1, Data: binary.BigEndian.AppendUint16(nil, r.High)})
+	}
+	if r.From.Prefix.IsValid() {
+		match = append(match, matchAddress(r.From.Prefix, source)...)
+	}
+	if r.To.Prefix.IsValid() {
+		match = append(match, matchAddress(r.To.Prefix, destination)...)
+	}
+	return match
+}

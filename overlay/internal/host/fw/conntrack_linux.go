@@ -1,0 +1,63 @@
+package fw
+
+import (
+	"github.com/google/nftables/expr"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+)
+
+// ctConfirmed is IPS_CONFIRMED of linux/netfilter/nf_conntrack_common.h: the first packet of the connection has passed
+// this host. Unlike "established" it holds for flows without replies.
+const ctConfirmed = 1 << 3
+
+// ctReply is IP_CT_DIR_REPLY of nf_conntrack_tuple_common.h. The status bits are IPS_SRC_NAT and IPS_DST_NAT of
+// nf_conntrack_common.h.
+const (
+	ctReply          = 1
+	ctSourceNAT      = 1 << 4
+	ctDestinationNAT = 1 << 5
+)
+
+// matchReply matches the packets that answer a connection, also with an ICMP error.
+func matchReply() []expr.Any {
+	return []expr.Any{&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{ctReply}}}
+}
+
+// matchRelated is "ct state related".
+func matchRelated() []expr.Any {
+	return []expr.Any{
+		&expr.Ct{Register: 1, Key: expr.CtKeySTATE},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(expr.CtStateBitRELATED)},
+	}
+}
+
+// matchStatus matches connections that have, or do not have, a bit of their
+// status.
+func matchStatus(bit uint32, set bool) []expr.Any {
+	mask := hostOrder(bit)
+	want := make([]byte, 4)
+	if set {
+		want = mask
+	}
+	return []expr.Any{
+		&expr.Ct{Register: 1, Key: expr.CtKeySTATUS},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: mask, Xor: make([]byte, 4)},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: want},
+	}
+}
+
+// loadConnMark puts (mark & mask) ^ xor into register 1.
+func loadConnMark(mask, xor uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Ct{Register: 1, Key: expr.CtKeyMARK},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: hostOrder(mask), Xor: hostOrder(xor)},
+	}
+}
+
+func matchConnMark(mark hostnet.Mark) []expr.Any {
+	return append(loadConnMark(hostnet.MarkMask, 0), &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(uint32(mark))})
+}
+
+func setConnMark(mark hostnet.Mark) []expr.Any {
+	return append(loadConnMark(^hostnet.MarkMask, uint32(mark)), &expr.Ct{Register: 1, SourceRegister: true, Key: expr.CtKeyMARK})
+}

@@ -1,0 +1,93 @@
+package fw
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// ipVersion has the numbers in which the counting rules for IPv4 and IPv6 differ.
+type ipVersion struct {
+	family      byte
+	icmp        byte // the protocol number of ICMP
+	unreachable byte // the ICMP type "destination unreachable"
+}
+
+// ipVersions is in the order of the results of Firewall.Transit and Firewall.ExitTransit.
+var ipVersions = [2]ipVersion{
+	{family: unix.NFPROTO_IPV4, icmp: unix.IPPROTO_ICMP, unreachable: 3},   // RFC 792
+	{family: unix.NFPROTO_IPV6, icmp: unix.IPPROTO_ICMPV6, unreachable: 1}, // RFC 4443
+}
+
+// countingChain is a chain whose counters are read by name. Each rule must have a counter. The names exist only in this
+// process, so the counters of an adopted table can be read too.
+type countingChain[Name comparable] struct {
+	chainRules
+	positions map[Name]int // in rules
+}
+
+func newCountingChain[Name comparable](chain *nftables.Chain) countingChain[Name] {
+	return countingChain[Name]{chainRules: chainRules{chain: chain}, positions: make(map[Name]int)}
+}
+
+// add appends a rule, and names the counter of the rule.
+func (c *countingChain[Name]) add(name Name, parts ...[]expr.Any) {
+	c.positions[name] = len(c.rules)
+	c.addUnnamed(parts...)
+}
+
+// addUnnamed appends a rule whose counter is not read.
+func (c *countingChain[Name]) addUnnamed(parts ...[]expr.Any) {
+	c.rules = append(c.rules, slices.Concat(parts...))
+}
+
+// errChainChanged says that a chain is missing, or has other rules than we have installed.
+var errChainChanged = errors.New("the chain is missing or has changed")
+
+// read returns the packets of each named counter. The caller holds the lock of f.
+func (c countingChain[Name]) read(f *Firewall) (map[Name]uint64, error) {
+	counters, err := f.readCounters(c.chain.Name)
+	if err != nil {
+		return nil, fmt.Errorf("read the counters of chain %s: %w", c.chain.Name, err)
+	}
+	if len(counters) != len(c.rules) {
+		return nil, fmt.Errorf("chain %s has %d counters, want %d: %w", c.chain.Name, len(counters), len(c.rules), errChainChanged)
+	}
+	packets := make(map[Name]uint64, len(c.positions))
+	for name, position := range c.positions {
+		packets[name] = counters[position]
+	}
+	return packets, nil
+}
+
+func withoutNames[Name comparable](chains []countingChain[Name]) (all []chainRules) {
+	for _, c := range chains {
+		all = append(all, c.chainRules)
+	}
+	return all
+}
+
+// readCounters returns the packets of each rule of a chain, or nothing if another process has changed the chain.
+func (f *Firewall) readCounters(chain string) (packets []uint64, _ error) {
+	c, err := f.conn()
+	if err != nil {
+		return nil, err
+	}
+	rules, err := c.GetRules(&nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}, &nftables.Chain{Name: chain})
+	for _, r := range rules {
+		i := slices.IndexFunc(r.Exprs, func(e expr.Any) bool {
+			_, is := e.(*expr.Counter)
+			return is
+		})
+		if i < 0 || !bytes.Contains(r.UserData, []byte(f.hits.digest)) {
+			return nil, nil
+		}
+		packets = append(packets, r.Exprs[i].(*expr.Counter).Packets)
+	}
+	return packets, kernelError(err)
+}

@@ -1,0 +1,67 @@
+// Package fw keeps one nftables table of our own for an overlay interface, and diagnoses foreign
+// firewall rules that block the overlay.
+//
+// The table clamps the maximum segment size of TCP connections that are forwarded into and out of the
+// overlay, because the hosts at both ends do not know that the path MTU is below that of their LAN. On
+// request it also limits the destinations of packets out of the overlay. Its base chain "forward"
+// is at the priority of mangle:
+//
+//	oifname LINK, SYN            maximum segment size to that of the route
+//	iifname LINK, SYN            the same; the kernel looks at the route back, too
+//	iifname LINK, SYN, IPv4      ... and at most MTU - 40
+//	iifname LINK, SYN, IPv6      ... and at most MTU - 60
+//	iifname LINK                 jump to chain "inbound", if restricted
+//	oifname LINK                 jump to chain "outbound", if restricted
+//
+// Every attached interface has rules of the same kind, with its own MTU in both directions, and a jump to chain
+// "attached" instead of "inbound".
+//
+// The rules with a fixed MSS apply where the return route leads elsewhere, as with several gateways at one site.
+// The kernel never raises the MSS.
+//
+// Chain "inbound" returns for the allowed destinations and drops all other packets. Chain "attached" also allows
+// the overlay and the other attached interfaces. An accept in our table would not override a drop in a foreign
+// chain, because every base chain of a hook must accept a packet. Diagnose names such chains and the command that
+// fixes them.
+//
+// Chain "outbound" returns for the sources that may enter the overlay. Chain "reject-source" rejects the rest
+// (docs/routing.md#which-sources-enter-the-mesh).
+//
+// Where other programs do NAT on this host, the chains also return for packets whose original destination is
+// allowed: packets for published ports of containers, and replies to masqueraded connections. The base chain
+// "source" comes just before foreign SNAT, and the first chain that translates decides. Chain "source" translates
+// the sources of this site to themselves when they enter the overlay, so that a general masquerade rule does not
+// hide them. The sources of a foreign rule that names the overlay interface are exempt. Other sources that a
+// foreign rule masquerades get an address that other sites and attached peers accept from this gateway.
+//
+// The chains "tunnel-source" and "hide-source" masquerade connections from the overlay or from an attached
+// interface. An exit node has the chains "internet" and "from-uplink", and its clients have chain "exit-replies".
+//
+// Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
+// of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
+//
+// The chains "arriving" and "leaving" track connections for the ACL. An ACL with a deny rule adds the chains
+// "ongoing", "judged" and "judged-drop", and a chain for each named group of sources. With attached interfaces the
+// ACL also adds "judged-site" and the chains that end in "-attached". A second table, which no other process can
+// delete, has a copy of these chains and of "inbound", "outbound" and "attached"
+// (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
+//
+// The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
+// gateway without an announced address.
+//
+// The chains "map-in", "map-in-last", "map-out", "map-guard" and "map-transit" translate mapped LANs 1:1 (docs/overlapping-lans.md).
+//
+// The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
+//
+// The chains that begin with "transit-" count forwarded packets (docs/dev/forwarding-test.md).
+//
+// The table has no named sets: old programs that list all sets, as in images of kube-proxy, crash on the sets of
+// newer programs.
+//
+// A Tracer has a table of its own for a few seconds, in which it shows what netfilter does with some packets.
+//
+// Watch reports changes, and Repair restores the table: at once the first times, then with backoff, so
+// that two programs do not fight.
+//
+// Everything happens in the network namespace of the calling thread.
+package fw

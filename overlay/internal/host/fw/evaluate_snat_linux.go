@@ -1,0 +1,120 @@
+package fw
+
+import (
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+)
+
+// snatResult is the effect of SNAT rules on the source of a packet. Of several chains, the highest value counts.
+type snatResult int
+
+const (
+	snatNone       snatResult = iota
+	snatMasquerade            // the packet gets the address of the outgoing interface
+	snatOther                 // the packet gets another address
+	snatUnknown               // the rules cannot be evaluated
+)
+
+// nextStep says where a packet continues after a rule.
+type nextStep int
+
+const (
+	nextRule       nextStep = iota // in the same chain
+	returnToCaller                 // after the jump to this chain
+	endOfBaseChain                 // past all rules of the base chain
+)
+
+// snatChain evaluates a chain until the source of the packet is decided.
+func (w *traversal) snatChain(c *nftables.Chain, depth int) (snatResult, nextStep) {
+	for _, r := range w.rs.rulesOf(c) {
+		w.rulesLeft--
+		if w.rulesLeft < 0 || depth == 0 {
+			return snatUnknown, endOfBaseChain
+		}
+		m := &matcher{traversal: w, table: c.Table, regs: make(map[uint32]value)}
+		matched := m.rule(r)
+		if matched == noMatch {
+			continue
+		}
+		f, t := w.snatRule(r, m, depth)
+		switch {
+		case t == nextRule, matched == unknownMatch && f == snatMasquerade: // a later rule may masquerade the packet for certain
+		case matched == unknownMatch:
+			return snatUnknown, endOfBaseChain
+		default:
+			return f, t
+		}
+	}
+	return snatNone, returnToCaller
+}
+
+// snatRule returns the effect of a rule that matches.
+func (w *traversal) snatRule(r *nftables.Rule, m *matcher, depth int) (snatResult, nextStep) {
+	if slices.ContainsFunc(r.Exprs, masquerades) {
+		return snatMasquerade, endOfBaseChain
+	}
+	if slices.ContainsFunc(r.Exprs, translatesSource) {
+		return snatOther, endOfBaseChain
+	}
+	v, ok := verdictOf(r)
+	if m.verdict != nil {
+		v = *m.verdict
+		ok = true
+	}
+	if !ok {
+		return snatNone, nextRule
+	}
+	switch v.Kind {
+	case expr.VerdictContinue:
+		return snatNone, nextRule
+	case expr.VerdictReturn:
+		return snatNone, returnToCaller
+	case expr.VerdictJump, expr.VerdictGoto:
+		target := w.rs.chains[keyOf(m.table, v.Chain)]
+		if target == nil {
+			return snatUnknown, endOfBaseChain
+		}
+		f, t := w.snatChain(target, depth-1)
+		if t == returnToCaller && v.Kind == expr.VerdictJump {
+			t = nextRule
+		}
+		return f, t
+	}
+	return snatNone, endOfBaseChain
+}
+
+func masquerades(e expr.Any) bool {
+	switch e := e.(type) {
+	case *expr.Masq:
+		return true
+	case *expr.Target:
+		return e.Name == "MASQUERADE"
+	}
+	return false
+}
+
+func translatesSource(e expr.Any) bool {
+	switch e := e.(type) {
+	case *expr.Masq:
+		return true
+	case *expr.NAT:
+		return e.Type == expr.NATTypeSourceNAT
+	case *expr.Target:
+		return slices.Contains([]string{"MASQUERADE", "SNAT", "NETMAP"}, e.Name)
+	}
+	return false
+}
+
+// snatResultOf evaluates the SNAT chains for a packet that has no mark.
+func (r foreignRules) snatResultOf(p packet) (all snatResult) {
+	p.unmarked = true
+	for _, c := range r.sourceNAT {
+		if c.sees(p) {
+			f, _ := (&traversal{rs: c.rules, p: p, rulesLeft: ruleLimit}).snatChain(c.base, depthLimit)
+			all = max(all, f)
+		}
+	}
+	return all
+}

@@ -1,0 +1,72 @@
+package fw
+
+import (
+	"encoding/binary"
+	"math"
+
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/xt"
+)
+
+// xtMatch evaluates the iptables matches that have no nftables form.
+func (m *matcher) xtMatch(e *expr.Match) matchResult {
+	switch info := e.Info.(type) {
+	case *xt.Unknown:
+		if e.Name == "mark" && m.traversal.p.unmarked {
+			return xtMarkOfUnmarked(*info)
+		}
+	case *xt.Udp:
+		if port := m.traversal.p.udp; port != 0 {
+			return matchIf((info.SrcPorts[0] <= port && port <= info.SrcPorts[1]) == (info.InvFlags&xt.UdpInvSrcPorts == 0) &&
+				(info.DstPorts[0] <= port && port <= info.DstPorts[1]) == (info.InvFlags&xt.UdpInvDestPorts == 0))
+		}
+	case *xt.Tcp:
+		onlyDestination := info.SrcPorts == [2]uint16{0, math.MaxUint16} && info.Option == 0 && info.FlagsMask == 0 && info.InvFlags == 0
+		if port := m.traversal.p.tcp; port != 0 && onlyDestination {
+			return matchIf(info.DstPorts[0] <= port && port <= info.DstPorts[1])
+		}
+	case *xt.AddrTypeV1:
+		if p := m.traversal.p; (p.udp != 0 || p.tcp != 0) && p.to.IsValid() && info.Source == 0 && info.Flags == 0 { // the packet is for this host
+			return matchIf(info.Dest&uint16(xt.AddrTypeLocal) != 0)
+		}
+	case *xt.Comment:
+		return certainMatch
+	case *xt.ConntrackMtinfo1:
+		return xtConntrack(info.ConntrackMtinfoBase, uint16(info.StateMask))
+	case *xt.ConntrackMtinfo2:
+		return xtConntrack(info.ConntrackMtinfoBase, info.StateMask)
+	case *xt.ConntrackMtinfo3:
+		return xtConntrack(info.ConntrackMtinfoBase, info.StateMask)
+	}
+	if e.Name == "comment" {
+		return certainMatch
+	}
+	return unknownMatch
+}
+
+// conntrackNew is XT_CONNTRACK_STATE_BIT(IP_CT_NEW) of xt_conntrack.h.
+const conntrackNew = 1 << 3
+
+func xtConntrack(info xt.ConntrackMtinfoBase, states uint16) matchResult {
+	if info.MatchFlags&^uint16(xt.ConntrackStateAlias) != uint16(xt.ConntrackState) {
+		return unknownMatch
+	}
+	a := matchIf(states&conntrackNew != 0)
+	if info.InvertFlags&uint16(xt.ConntrackState) != 0 {
+		return a.inverted()
+	}
+	return a
+}
+
+// xtMarkOfUnmarked evaluates a mark match for a packet without a mark. info is struct xt_mark_mtinfo1 (xt_mark.h):
+// mark and mask, 32 bits each, and a byte that inverts the match.
+func xtMarkOfUnmarked(info []byte) matchResult {
+	if len(info) < 9 {
+		return unknownMatch
+	}
+	a := matchIf(binary.NativeEndian.Uint32(info) == 0)
+	if info[8] != 0 {
+		return a.inverted()
+	}
+	return a
+}

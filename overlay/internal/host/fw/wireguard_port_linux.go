@@ -1,0 +1,81 @@
+package fw
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+)
+
+// The priorities of the chains that rewrite ports. Filters and conntrack see only the outer port: incoming packets
+// are rewritten after the filters, and outgoing packets before conntrack. The priorities of conntrack are −200, and
+// INT_MAX at the end of input (linux/netfilter_ipv4.h).
+const (
+	beforeConntrack = -310
+	afterFilters    = 400
+)
+
+// joinPorts returns the chains that let the kernel's WireGuard share the port of the gateway.
+func joinPorts(p Ports, unjoined ...netip.AddrPort) []chainRules {
+	in := chainRules{chain: baseChain("port-in", nftables.ChainHookInput, afterFilters)}
+	for _, from := range unjoined {
+		in.rules = append(in.rules, slices.Concat(matchAddress(netip.PrefixFrom(from.Addr(), from.Addr().BitLen()), source),
+			matchUDPPort(sourcePort, from.Port()), withVerdict(expr.VerdictReturn)))
+	}
+	in.rules = append(in.rules, slices.Concat(matchUDPPort(destinationPort, p.Outer), matchFramedProbe(), withVerdict(expr.VerdictReturn)))
+	wireGuard := slices.Concat(matchUDPPort(destinationPort, p.Outer), matchWireGuard())
+	in.rules = append(in.rules, // a datagram may have no checksum
+		slices.Concat(wireGuard, matchChecksum(expr.CmpOpEq), setPort(destinationPort, p.Inner, noChecksum)),
+		slices.Concat(wireGuard, matchChecksum(expr.CmpOpNeq), setPort(destinationPort, p.Inner, udpChecksum)))
+	out := chainRules{
+		chain: baseChain("port-out", nftables.ChainHookOutput, beforeConntrack),
+		rules: [][]expr.Any{slices.Concat(matchUDPPort(sourcePort, p.Inner), setPort(sourcePort, p.Outer, udpChecksum))},
+	}
+	return []chainRules{in, out}
+}
+
+// matchWireGuard matches message types 1 to 4, a byte followed by three zeros (WireGuard
+// paper, section 5.4). Only framed probes begin like that too.
+func matchWireGuard() []expr.Any {
+	return []expr.Any{
+		loadTransport(udpPayload+1, 3),
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{0, 0, 0}},
+		loadTransport(udpPayload, 1),
+		&expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: []byte{1}},
+		&expr.Cmp{Op: expr.CmpOpLte, Register: 1, Data: []byte{4}},
+	}
+}
+
+// matchFramedProbe matches a probe in the frame of a WireGuard message (docs/dev/protocol.md, section 3).
+func matchFramedProbe() []expr.Any {
+	return slices.Concat(
+		compareTransport(udpPayload+4, expr.CmpOpEq, []byte{0x80, 1}),
+		compareTransport(udpPayload+132, expr.CmpOpEq, make([]byte, 12)),
+	)
+}
+
+// CanJoin checks that this host can rewrite ports and match the time, as the kernel's WireGuard needs. It returns
+// the same errors as Open.
+func CanJoin(link string) error {
+	f := &Firewall{table: TableName(link) + "-try"}
+	chains := joinPorts(Ports{Outer: 1, Inner: 1}) // a rule for a port that is unused here
+	chains = append(chains, expiryChains(link, []Expiry{{At: time.Now()}})...)
+	var comments []string
+	for _, c := range chains {
+		for range c.rules {
+			comments = append(comments, commentPrefix+"try")
+		}
+	}
+	err := f.set(chains, comments)
+	if err == nil {
+		err = f.remove()
+	}
+	if err != nil && !errors.Is(err, errRulesetChanging) {
+		return fmt.Errorf("firewall: %w", err)
+	}
+	return nil
+}
