@@ -33,22 +33,5 @@ func Took(d time.Duration) string {
 	return d.Round(time.Second).String()
 }
 
-// Colours of terminals (ECMA-48, SGR).
-const (
-	Bold   = "1"
-	Dim    = "2"
-	Red    = "31"
-	Green  = "32"
-	Yellow = "33"
-)
-
-// Paint colours text if that is wanted.
-func Paint(wanted bool, colour, text string) string {
-	if !wanted || text == "" {
-		return text
-	}
-	return "\x1b[" + colour + "m" + text + "\x1b[0m"
-}
-
 // TimeLayout is how commands show a point in time.
 const TimeLayout = "2006-01-02 15:04 MST"

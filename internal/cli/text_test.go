@@ -24,9 +24,3 @@ func TestDurationsHaveTheDigitsThatCount(t *testing.T) {
 		}
 	}
 }
-
-func TestColoursAreForThoseWhoWantThem(t *testing.T) {
-	if got := Paint(true, Red, "a") + Paint(false, Red, "b") + Paint(true, Red, ""); got != "\x1b[31ma\x1b[0mb" {
-		t.Errorf("got %q", got)
-	}
-}

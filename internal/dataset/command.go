@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -114,7 +115,7 @@ func (i *planetImport) run(cmd *cobra.Command, files []string) error {
 		}
 		return err
 	}
-	fmt.Fprintf(cmd.OutOrStdout(), "%s: %d sites (%s), %d links and changes\n", i.output, len(p.Sites), some(p.Names(), len(p.Sites)), len(p.Changes))
+	fmt.Fprintf(cmd.OutOrStdout(), "%s: %d sites (%s), %d links and changes\n", i.output, len(p.Sites), textfmt.List(p.Names(), mostListed), len(p.Changes))
 	return nil
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -162,7 +163,7 @@ func (c *conversion) report() {
 	for i, name := range c.files {
 		files[i] = filepath.Base(name)
 	}
-	c.planet.Note = "imported from " + some(files, len(files))
+	c.planet.Note = "imported from " + textfmt.List(files, mostListed)
 	if c.o.Pick > 0 {
 		c.planet.Note += fmt.Sprintf("; %d of %d locations, picked with seed %d", c.o.Pick, len(c.locations), c.o.Seed)
 	}

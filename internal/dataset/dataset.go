@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -261,21 +262,9 @@ func (f *file) report() []string {
 		notes = append(notes, fmt.Sprintf("taken as not measured: %d zero and %d empty values", c.zeros, c.empty))
 	}
 	if f.counts.skipped > 0 {
-		notes = append(notes, "skipped lines without measurements: "+some(f.skipped, f.counts.skipped))
+		notes = append(notes, "skipped lines without measurements: "+textfmt.Partial(f.skipped, f.counts.skipped, ", ", " and "))
 	}
 	return notes
-}
-
-// some lists the first of total items.
-func some[T int | string](items []T, total int) string {
-	words := make([]string, min(len(items), mostListed))
-	for i := range words {
-		words[i] = fmt.Sprint(items[i])
-	}
-	if total > len(words) {
-		return fmt.Sprintf("%s and %d more", strings.Join(words, ", "), total-len(words))
-	}
-	return strings.Join(words, ", ")
 }
 
 // lineError is an error in a line of the file that is being read.

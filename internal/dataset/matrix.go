@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // matrix is a table with a row for each source and a column for each destination.
@@ -236,7 +238,7 @@ func (f *file) compareSides() error {
 	if len(single) > 0 && len(single) == len(f.sides) {
 		return errors.New("no location has both a row and a column: want a matrix with the same names on both sides, or a first line such as from,to,rtt")
 	} else if len(single) > 0 {
-		f.remark("only a row or only a column: " + some(single, len(single)))
+		f.remark("only a row or only a column: " + textfmt.List(single, mostListed))
 	}
 	return nil
 }

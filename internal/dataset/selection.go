@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -19,7 +20,7 @@ func (d *Dataset) selection(g graph, names []string) ([]uint16, error) {
 			i = slices.Index(names, siteName(name))
 		}
 		if i < 0 || slices.Contains(chosen, uint16(i)) {
-			return nil, fmt.Errorf("--sites has %.40q: want each of these at most once: %s", name, some(names, len(names)))
+			return nil, fmt.Errorf("--sites has %.40q: want each of these at most once: %s", name, textfmt.List(names, mostListed))
 		}
 		chosen = append(chosen, uint16(i))
 	}
@@ -35,7 +36,7 @@ func (d *Dataset) selection(g graph, names []string) ([]uint16, error) {
 			}
 		}
 		if len(unmeasured) > 0 {
-			d.notef("left out, without any measurement: %s", some(unmeasured, len(unmeasured)))
+			d.notef("left out, without any measurement: %s", textfmt.List(unmeasured, mostListed))
 		}
 	}
 	n := len(chosen) + len(others)

@@ -25,7 +25,7 @@ var testSupport = []string{
 var pure = []string{
 	"overlay/internal/model/...",
 	"overlay/internal/datapath/codel", "overlay/internal/datapath/fq", "overlay/internal/datapath/autorate",
-	"kubeinit/internal/model/plan", "kubeinit/internal/model/etcdtune", "internal/natbox", "internal/shaper",
+	"kubeinit/internal/model/plan", "kubeinit/internal/model/etcdtune", "internal/natbox", "internal/shaper", "internal/textfmt",
 }
 
 // effects is what a pure package must not import. For package time, see TestPurePackagesReadNoClock.

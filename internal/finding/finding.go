@@ -5,6 +5,8 @@ package finding
 import (
 	"slices"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // Finding is overlay.Finding, which documents the fields.
@@ -33,14 +35,9 @@ func (f Finding) String() string {
 // Command joins words into a command for a POSIX shell, and quotes those that need it. Whatever is not a constant, an
 // address or a number gets into Finding.Command only through this function.
 func Command(words ...string) string {
-	special := func(r rune) bool {
-		return (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && !strings.ContainsRune("/._-+:,=@%", r)
-	}
 	quoted := make([]string, len(words))
 	for i, word := range words {
-		if quoted[i] = word; word == "" || strings.ContainsFunc(word, special) {
-			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-		}
+		quoted[i] = textfmt.ShellWord(word)
 	}
 	return strings.Join(quoted, " ")
 }

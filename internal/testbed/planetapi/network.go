@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -102,10 +103,7 @@ func unlinkedPairs(file *planet.Planet) string {
 			}
 		}
 	}
-	if count > mostNamed {
-		named = append(named, fmt.Sprintf("and %d more", count-mostNamed))
-	}
-	return strings.Join(named, ", ")
+	return textfmt.Partial(named, count, ", ", ", and ")
 }
 
 // The syntax of labels (Kubernetes: Labels and Selectors).

@@ -3,7 +3,6 @@ package plugin
 
 import (
 	"context"
-	"encoding/json"
 	"io"
 	"os"
 	"sync"
@@ -68,10 +67,4 @@ func (l *lockedWriter) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.w.Write(b)
-}
-
-func printJSON(w io.Writer, value any) error {
-	encoder := json.NewEncoder(w)
-	encoder.SetIndent("", "  ")
-	return encoder.Encode(value)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 func newRTT(c *connection) *cobra.Command {
@@ -201,7 +202,7 @@ type measuredPairs struct {
 func printPairs(out io.Writer, planet string, pairs []rtt.Pair, asJSON bool) (err error) {
 	within, total := rtt.Count(pairs)
 	if asJSON {
-		err = printJSON(out, measuredPairs{planet, total, within, pairs})
+		err = textfmt.PrintJSON(out, measuredPairs{planet, total, within, pairs})
 	} else {
 		w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
 		fmt.Fprintln(w, "FROM\tTO\tTARGET\tRTT\tLOST\tVERDICT\tPODS")

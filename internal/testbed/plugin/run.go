@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/runner"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -191,7 +192,7 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)
 	}
 	if f.json {
-		err = printJSON(cmd.OutOrStdout(), s)
+		err = textfmt.PrintJSON(cmd.OutOrStdout(), s)
 	} else {
 		err = s.print(cmd.OutOrStdout(), d.Records)
 	}

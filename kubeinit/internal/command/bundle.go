@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
@@ -138,7 +139,7 @@ Standard tools can do the same: tar -xf FILE && sha256sum -c SHA256SUMS.`,
 			}
 			out := cli.StdOf(cmd).Out
 			if asJSON {
-				return printJSON(out, b.Manifest)
+				return textfmt.PrintJSON(out, b.Manifest)
 			}
 			fmt.Fprintf(out, "%s: %s, whole\n\n", args[0], summary(&b.Manifest))
 			return table(out, &b.Manifest)

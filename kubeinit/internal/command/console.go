@@ -2,7 +2,6 @@ package command
 
 import (
 	"bufio"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -59,13 +58,6 @@ func askYes(cmd *cobra.Command, question, hint string) error {
 		return errors.New("nothing was changed")
 	}
 	return nil
-}
-
-// printJSON prints a value as indented JSON.
-func printJSON(w io.Writer, v any) error {
-	e := json.NewEncoder(w)
-	e.SetIndent("", "  ")
-	return e.Encode(v)
 }
 
 func orDash(s string) string {

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
@@ -90,7 +91,7 @@ redeemed, but without a Node.`,
 					all = append(all, listedInvitation{r.Config.Name, r.Config.Node(), r.State, r.Expires})
 				}
 				if asJSON {
-					return printJSON(cmd.OutOrStdout(), invitationList{1, all})
+					return textfmt.PrintJSON(cmd.OutOrStdout(), invitationList{1, all})
 				}
 				w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
 				fmt.Fprintln(w, "NAME\tSTATE\tSITE\tADDRESS\tPODS\tEXPIRES")

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/output/report"
 )
@@ -35,7 +36,7 @@ reachable control plane will do. The last 20 runs are kept; runs that changed no
 			}
 			return cluster.Report(cmd.Context(), console(cmd), file, number, func(all *report.File, run *report.Run) error {
 				if asJSON {
-					return printJSON(cli.StdOf(cmd).Out, run)
+					return textfmt.PrintJSON(cli.StdOf(cmd).Out, run)
 				}
 				return report.Render(cli.StdOf(cmd).Out, all, run)
 			})

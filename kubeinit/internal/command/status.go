@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/status"
@@ -31,7 +32,7 @@ each finding with a fix. It changes nothing. Errors give exit code 3; warnings d
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.Status(cmd.Context(), console(cmd), file, ignore, func(s status.Cluster) error {
 				if asJSON {
-					if err := printJSON(cmd.OutOrStdout(), s); err != nil {
+					if err := textfmt.PrintJSON(cmd.OutOrStdout(), s); err != nil {
 						return err
 					}
 				} else {

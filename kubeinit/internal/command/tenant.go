@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/tenant"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
@@ -161,7 +162,7 @@ type tenantList struct {
 
 func printTenants(out io.Writer, all []tenant.Status, asJSON bool) error {
 	if asJSON {
-		return printJSON(out, tenantList{1, append([]tenant.Status{}, all...)})
+		return textfmt.PrintJSON(out, tenantList{1, append([]tenant.Status{}, all...)})
 	}
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "TENANT\tNAMESPACE\tSTATE\tCPU\tMEMORY\tPODS\tEXPIRES")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -237,4 +238,6 @@ func count(samples []sidecar.Sample, bad func(sidecar.Sample) bool) (n int, stre
 	return n, stretch
 }
 
-func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
+func milliseconds(d time.Duration) float64 {
+	return textfmt.InMilliseconds(d.Truncate(time.Microsecond))
+}

@@ -6,29 +6,20 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // Quote writes words so that a POSIX shell reads exactly these words, whatever
 // is in them. A shell's word cannot hold the byte 0; Quote leaves it in, and
 // commands that have one are refused before.
 func Quote(words ...string) string {
-	var b strings.Builder
-	for i, w := range words {
-		if i > 0 {
-			b.WriteByte(' ')
-		}
-		if plain.MatchString(w) {
-			b.WriteString(w)
-			continue
-		}
-		b.WriteString("'" + strings.ReplaceAll(w, "'", `'\''`) + "'")
-	}
-	return b.String()
+	return textfmt.ShellWords(safePunctuation, words...)
 }
 
-// plain are words that mean themselves to every shell, so that what is logged
-// is easy to read. A "=" is not among them: it can begin an assignment.
-var plain = regexp.MustCompile(`^[A-Za-z0-9_./:@%,-]+$`)
+// safePunctuation needs no quotes in any shell, which keeps logged commands readable.
+// The character "=" is not safe, because "=" can begin an assignment.
+const safePunctuation = "_./:@%,-"
 
 // maxCommand is the length of the longest command line in bytes. A server hands
 // it to the shell as one argument, and Linux takes no longer one than 128 KiB

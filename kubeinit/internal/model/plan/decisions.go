@@ -17,6 +17,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/strictjson"
 )
@@ -156,10 +157,7 @@ func (d *Decisions) Encode() ([]byte, error) { return encode(d) }
 
 func encode(v any) ([]byte, error) {
 	var b bytes.Buffer
-	e := json.NewEncoder(&b)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", "  ")
-	if err := e.Encode(v); err != nil {
+	if err := textfmt.PrintUnescapedJSON(&b, v); err != nil {
 		return nil, fmt.Errorf("encode: %w", err)
 	}
 	return b.Bytes(), nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
@@ -76,10 +77,7 @@ func planMeshJoin(ctx context.Context, s *session) (*meshJoin, error) {
 
 // first explains why the plan ends after the hosts have joined the mesh.
 func (j *meshJoin) first() string {
-	verb := "are"
-	if len(j.mesh.Outside) == 1 {
-		verb = "is"
-	}
+	verb := textfmt.Plural(len(j.mesh.Outside), "is", "are")
 	return fmt.Sprintf("%s %s not in the mesh yet and must join first: the rest of the plan depends on measurements between the hosts", strings.Join(j.mesh.Outside, ", "), verb)
 }
 

@@ -132,7 +132,7 @@ func (b *build) saveReport(ctx context.Context, o runOutcome) (show func()) {
 	if len(names) > 0 {
 		on := "on " + strings.Join(names, ", ")
 		b.view.Event(phase.Event{Time: time.Now(), Phase: phase.Report, Kind: phase.PhaseDone, Text: on, Duration: time.Since(began)})
-		text += fmt.Sprintf("  more:  kubeinit report -f %s   # kept %s\n", shellWord(b.file), on)
+		text += fmt.Sprintf("  more:  kubeinit report -f %s   # kept %s\n", host.Quote(path.Clean(b.file)), on)
 	}
 	return func() { b.view.Report(text, &run) }
 }
@@ -193,7 +193,7 @@ func (b *build) run(ctx context.Context, o runOutcome) report.Run {
 	case o.err != nil:
 		run.Result = report.Failed
 	}
-	reset := "kubeinit reset -f " + shellWord(b.file)
+	reset := "kubeinit reset -f " + host.Quote(path.Clean(b.file))
 	for _, h := range b.inv.Hosts {
 		x := b.host(&h, &r)
 		run.Hosts, run.Changes = append(run.Hosts, x), run.Changes+x.Changes
@@ -292,13 +292,4 @@ func pairs(r *preflight.Report) []report.Pair {
 		out = append(out, x)
 	}
 	return out
-}
-
-// shellWord is a file's name as an argument of a shell.
-func shellWord(file string) string {
-	file = path.Clean(file)
-	if strings.Trim(file, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._/-") == "" {
-		return file
-	}
-	return host.Quote(file)
 }

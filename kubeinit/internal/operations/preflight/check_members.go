@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/firewall"
 )
@@ -84,10 +85,7 @@ func (ck *checker) yetToJoin(hosts []string) {
 	if len(hosts) == 0 {
 		return
 	}
-	verb := "are"
-	if len(hosts) == 1 {
-		verb = "is"
-	}
+	verb := textfmt.Plural(len(hosts), "is", "are")
 	ck.add("mesh-outside", SeverityNote, hosts,
 		fmt.Sprintf("%s %s not in the mesh yet, so those paths are not measured", list(hosts), verb),
 		fmt.Sprintf("kubeinit apply   # adds them to the mesh first; they need UDP port %d from each other", firewall.MeshPort))

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
@@ -163,11 +164,8 @@ func plain(text string) string {
 // list joins names: "a, b and c"; of many, the first ones are named.
 func list(names []string) string {
 	const shown = 6
-	if more := len(names) - shown; more > 1 {
-		return strings.Join(names[:shown], ", ") + fmt.Sprintf(" and %d more", more)
+	if len(names) > shown+1 {
+		return textfmt.List(names, shown)
 	}
-	if len(names) < 2 {
-		return strings.Join(names, "")
-	}
-	return strings.Join(names[:len(names)-1], ", ") + " and " + names[len(names)-1]
+	return textfmt.Enumerate(names, "and")
 }

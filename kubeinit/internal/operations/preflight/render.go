@@ -1,13 +1,11 @@
 package preflight
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
-	"time"
 
-	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/output/grid"
@@ -22,8 +20,8 @@ func Render(w io.Writer, r *Report, inv *inventory.Inventory, findings []Finding
 		g.Write(&p.text, "round trip, ms", colour, cellRTT)
 		g.Write(&p.text, "packets lost, %", colour, cellLoss)
 		g.Write(&p.text, "path MTU, bytes", colour, cellMTU)
-		p.line(cli.Dim, grid.Legend)
-		p.line("", "")
+		p.line(textfmt.Dim, grid.Legend)
+		p.line(textfmt.NoColour, "")
 	}
 	p.findings(findings)
 	_, err := io.WriteString(w, p.text.String())
@@ -36,11 +34,14 @@ type renderer struct {
 	text   strings.Builder
 }
 
-func (p *renderer) put(colour, text string) {
-	p.text.WriteString(cli.Paint(p.colour && colour != "", colour, text))
+func (p *renderer) put(colour textfmt.Colour, text string) {
+	p.text.WriteString(textfmt.Paint(p.colour, colour, text))
 }
 
-func (p *renderer) line(colour, text string) { p.put(colour, text); p.text.WriteByte('\n') }
+func (p *renderer) line(colour textfmt.Colour, text string) {
+	p.put(colour, text)
+	p.text.WriteByte('\n')
+}
 
 // inMatrix are the hosts that measure, by site.
 func inMatrix(inv *inventory.Inventory) (hosts []grid.Host) {
@@ -61,7 +62,7 @@ func cellRTT(p *Pair) grid.Cell {
 	case p.RTT == nil:
 		return grid.Unknown
 	}
-	ms := float64(p.RTT.P50) / float64(time.Millisecond)
+	ms := textfmt.InMilliseconds(p.RTT.P50)
 	c := grid.Cell{Text: fmt.Sprintf("%.1f", ms), Value: ms}
 	if ms >= 10 {
 		c.Text = fmt.Sprintf("%.0f", ms)
@@ -118,28 +119,26 @@ func (s Severity) label() string {
 // findings lists the findings with their fixes.
 func (p *renderer) findings(findings []Finding) {
 	if len(findings) == 0 {
-		p.line(cli.Green, "no findings")
+		p.line(textfmt.Green, "no findings")
 		return
 	}
 	counts := make(map[Severity]int)
 	for _, f := range findings {
 		counts[f.Severity]++
-		colour := map[Severity]string{SeverityError: cli.Red, SeverityWarning: cli.Yellow}[f.Severity]
+		colour := map[Severity]textfmt.Colour{SeverityError: textfmt.Red, SeverityWarning: textfmt.Yellow}[f.Severity]
 		p.put(colour, fmt.Sprintf("%-8s", f.Severity.label()))
-		p.line("", f.Text)
-		p.put(cli.Dim, "  fix   ")
-		p.line("", f.Fix)
+		p.line(textfmt.NoColour, f.Text)
+		p.put(textfmt.Dim, "  fix   ")
+		p.line(textfmt.NoColour, f.Fix)
 	}
-	p.line("", "")
+	p.line(textfmt.NoColour, "")
 	var parts []string
 	for _, s := range []Severity{SeverityError, SeverityWarning, SeverityNote} {
-		if n := counts[s]; n == 1 {
-			parts = append(parts, "1 "+s.label())
-		} else if n > 1 {
-			parts = append(parts, fmt.Sprintf("%d %ss", n, s.label()))
+		if n := counts[s]; n > 0 {
+			parts = append(parts, textfmt.Count(n, s.label()))
 		}
 	}
-	p.line("", strings.Join(parts, ", "))
+	p.line(textfmt.NoColour, strings.Join(parts, ", "))
 }
 
 // checkOutput is the output of check --json.
@@ -155,8 +154,5 @@ func RenderJSON(w io.Writer, r *Report, findings []Finding) error {
 	if findings == nil {
 		findings = []Finding{}
 	}
-	e := json.NewEncoder(w)
-	e.SetEscapeHTML(false)
-	e.SetIndent("", "  ")
-	return e.Encode(checkOutput{ReportVersion, r, findings})
+	return textfmt.PrintUnescapedJSON(w, checkOutput{ReportVersion, r, findings})
 }

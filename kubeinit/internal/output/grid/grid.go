@@ -8,7 +8,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // maxHosts is how many fit on a screen. Of more, their sites are shown, each cell
@@ -96,7 +96,7 @@ func (g *Grid[P]) Write(b *strings.Builder, title string, colour bool, of func(*
 		cells[at], seen[worst.Text] = worst, true
 		width = max(width, utf8.RuneCountInString(worst.Text))
 	}
-	b.WriteString(cli.Paint(colour, cli.Bold, title))
+	b.WriteString(textfmt.Paint(colour, textfmt.Bold, title))
 	if len(seen) == 1 && !seen[Unknown.Text] && !seen[Nothing.Text] {
 		for text := range seen {
 			b.WriteString(": " + text + " everywhere\n\n")
@@ -105,23 +105,23 @@ func (g *Grid[P]) Write(b *strings.Builder, title string, colour bool, of func(*
 	}
 	b.WriteString("\n" + strings.Repeat(" ", left))
 	g.line(b, func(column int) string {
-		return cli.Paint(colour, cli.Dim, fmt.Sprintf("%*s", width, g.rows[column].Name))
+		return textfmt.Paint(colour, textfmt.Dim, fmt.Sprintf("%*s", width, g.rows[column].Name))
 	})
 	for row, h := range g.rows {
 		if row > 0 && h.Site != g.rows[row-1].Site {
 			b.WriteString("\n")
 		}
-		b.WriteString(cli.Paint(colour, cli.Dim, fmt.Sprintf("%-*s", left, h.Name)))
+		b.WriteString(textfmt.Paint(colour, textfmt.Dim, fmt.Sprintf("%-*s", left, h.Name)))
 		g.line(b, func(column int) string {
 			c, measured := cells[[2]int{row, column}]
-			paint := []string{cli.Green, cli.Yellow, cli.Red}[c.Level]
+			paint := []textfmt.Colour{textfmt.Green, textfmt.Yellow, textfmt.Red}[c.Level]
 			if !measured {
 				c.Text = "·"
 				if row == column {
-					paint = cli.Dim
+					paint = textfmt.Dim
 				}
 			}
-			return strings.Repeat(" ", width-utf8.RuneCountInString(c.Text)) + cli.Paint(colour, paint, c.Text)
+			return strings.Repeat(" ", width-utf8.RuneCountInString(c.Text)) + textfmt.Paint(colour, paint, c.Text)
 		})
 	}
 	b.WriteString("\n")

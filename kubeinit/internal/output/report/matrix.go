@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/output/grid"
 )
 
@@ -51,7 +52,7 @@ func (r *Run) grid() *grid.Grid[Pair] {
 func cellRTT(p *Pair) grid.Cell {
 	switch {
 	case p.P50 > 0:
-		return grid.Cell{Text: milliseconds(p.P50) + "/" + milliseconds(p.P99), Value: float64(p.P50)}
+		return grid.Cell{Text: textfmt.Milliseconds(p.P50, 1) + "/" + textfmt.Milliseconds(p.P99, 1), Value: float64(p.P50)}
 	case p.Sent > 0:
 		return grid.Nothing
 	}
@@ -85,21 +86,12 @@ func cellOffset(p *Pair) grid.Cell {
 	if p.Offset == nil {
 		return grid.Unknown
 	}
-	ms := float64(*p.Offset) / float64(time.Millisecond)
+	ms := textfmt.InMilliseconds(*p.Offset)
 	text := fmt.Sprintf("%+.1f", ms)
 	if text == "+0.0" || text == "-0.0" {
 		text = "0"
 	}
 	return grid.Cell{Text: text, Value: max(ms, -ms)}
-}
-
-// milliseconds is a duration as a number without its unit.
-func milliseconds(d time.Duration) string {
-	ms := float64(d) / float64(time.Millisecond)
-	if ms >= 9.95 {
-		return fmt.Sprintf("%.0f", ms)
-	}
-	return fmt.Sprintf("%.1f", ms)
 }
 
 // measured is the matrix in a line, empty if nothing was measured.
@@ -123,5 +115,5 @@ func (r *Run) measured() string {
 		return ""
 	}
 	return fmt.Sprintf("round trips %s to %s ms, least path MTU %d, %.2g %% of %d packets lost",
-		milliseconds(least), milliseconds(most), mtu, 100*(1-float64(received)/float64(sent)), sent)
+		textfmt.Milliseconds(least, 1), textfmt.Milliseconds(most, 1), mtu, 100*(1-float64(received)/float64(sent)), sent)
 }

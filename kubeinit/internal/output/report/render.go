@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // Render writes one run of a file as text: result, times, versions, decisions, the matrix, failures, the rollback
 // commands, and the other stored runs. It returns the error of w.
 func Render(w io.Writer, f *File, r *Run) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "run %d of %s: %s after %s, %s\n\n", r.Number, r.Cluster, r.Result, cli.Took(r.Took), count(r.Changes, "change"))
+	fmt.Fprintf(&b, "run %d of %s: %s after %s, %s\n\n", r.Number, r.Cluster, r.Result, cli.Took(r.Took), textfmt.Count(r.Changes, "change"))
 	table(&b, false, []string{"when", when(r.Began)}, []string{"who", string(r.Who)}, []string{"kubeinit", string(r.Kubeinit)}, []string{"Kubernetes", string(r.Kubernetes)})
 	r.writePhases(&b)
 	r.writeHosts(&b)
@@ -30,7 +31,7 @@ func Render(w io.Writer, f *File, r *Run) error {
 // Summary is a run in a few lines, for its end.
 func Summary(r *Run) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "run %d of %s, Kubernetes %s: %s, %s; the inventory has %s\n", r.Number, r.Cluster, dash(r.Kubernetes), r.Result, count(r.Changes, "change"), count(len(r.Hosts), "host"))
+	fmt.Fprintf(&b, "run %d of %s, Kubernetes %s: %s, %s; the inventory has %s\n", r.Number, r.Cluster, dash(r.Kubernetes), r.Result, textfmt.Count(r.Changes, "change"), textfmt.Count(len(r.Hosts), "host"))
 	var parts []string
 	for _, p := range r.Phases {
 		parts = append(parts, string(p.Name)+" "+cli.Took(p.Took))
@@ -91,7 +92,7 @@ func (r *Run) writeDecisions(b *strings.Builder) {
 		{"first host", string(d.First)},
 		{"etcd leader", string(d.Leader)},
 		{"etcd timers", fmt.Sprintf("heartbeat %s, election %s", d.Heartbeat, d.Election)},
-		{"round trip", milliseconds(d.RTT) + " ms"},
+		{"round trip", textfmt.Milliseconds(d.RTT, 1) + " ms"},
 		{"pod MTU", fmt.Sprint(d.MTU)},
 		{"endpoint", string(d.Endpoint)},
 		{"services", string(d.ServiceSubnet)},
@@ -166,10 +167,3 @@ func dash(t Text) string {
 }
 
 func when(t time.Time) string { return t.UTC().Format("2006-01-02 15:04:05 UTC") }
-
-func count(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
-}

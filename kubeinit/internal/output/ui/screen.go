@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
@@ -63,7 +64,7 @@ func (s *screen) host(name string) *hostLine {
 // event takes an event, and draws unless it was only output that comes quickly.
 func (s *screen) event(e phase.Event) {
 	if e.Kind == phase.PhaseDone {
-		s.above(cli.Paint(s.o.Color, cli.Green, string(e.Phase)) + " " + cli.Took(e.Duration) + "  " + cli.Plain(e.Text))
+		s.above(textfmt.Paint(s.o.Color, textfmt.Green, string(e.Phase)) + " " + cli.Took(e.Duration) + "  " + cli.Plain(e.Text))
 		s.draw(e.Time)
 		return
 	}
@@ -83,14 +84,14 @@ func (s *screen) event(e phase.Event) {
 	case phase.Failed:
 		s.settled[e.Step] = true
 		h.step, h.state = "", "failed at "+stepName(e)
-		s.above(cli.Paint(s.o.Color, cli.Red, "failed: "+cli.Plain(e.Step)) + " " + cli.Plain(e.Text))
+		s.above(textfmt.Paint(s.o.Color, textfmt.Red, "failed: "+cli.Plain(e.Step)) + " " + cli.Plain(e.Text))
 	case phase.Blocked:
 		s.settled[e.Step] = true
 		if h.state == "" {
 			h.state = "stops: " + e.Text
 		}
 	case phase.Undone:
-		s.above(cli.Paint(s.o.Color, cli.Yellow, "rolled back: "+cli.Plain(e.Step)))
+		s.above(textfmt.Paint(s.o.Color, textfmt.Yellow, "rolled back: "+cli.Plain(e.Step)))
 	}
 	s.draw(e.Time)
 }
@@ -167,17 +168,17 @@ func (s *screen) lines(now time.Time, width, height int) []string {
 	for _, h := range shown {
 		lines = append(lines, s.paintHost(h, cut(h.line(now, names, phases), width-1)))
 	}
-	return append(lines, cli.Paint(s.o.Color, cli.Dim, cut(total, width-1)))
+	return append(lines, textfmt.Paint(s.o.Color, textfmt.Dim, cut(total, width-1)))
 }
 
 func (s *screen) paintHost(h *hostLine, line string) string {
 	switch {
 	case h.state != "" && strings.HasPrefix(h.state, "failed"):
-		return cli.Paint(s.o.Color, cli.Red, line)
+		return textfmt.Paint(s.o.Color, textfmt.Red, line)
 	case h.state != "":
-		return cli.Paint(s.o.Color, cli.Yellow, line)
+		return textfmt.Paint(s.o.Color, textfmt.Yellow, line)
 	case h.step == "":
-		return cli.Paint(s.o.Color, cli.Dim, line)
+		return textfmt.Paint(s.o.Color, textfmt.Dim, line)
 	}
 	return line
 }

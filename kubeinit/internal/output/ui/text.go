@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
@@ -62,7 +63,7 @@ func planText(p phase.Plan, color bool) string {
 		}
 		steps++
 		hosts[s.Host] = true
-		b.WriteString(cli.Paint(color, cli.Bold, cli.Plain(s.ID)) + "  " + cli.Paint(color, cli.Dim, cli.Plain(s.Action)) + "\n")
+		b.WriteString(textfmt.Paint(color, textfmt.Bold, cli.Plain(s.ID)) + "  " + textfmt.Paint(color, textfmt.Dim, cli.Plain(s.Action)) + "\n")
 		for _, c := range s.Changes {
 			writeChange(&b, c, color)
 		}
@@ -79,7 +80,7 @@ func destructiveText(p phase.Plan, color bool) string {
 	var b strings.Builder
 	for _, s := range p.Destructive() {
 		for _, c := range s.Changes {
-			b.WriteString(cli.Paint(color, cli.Red, cli.Plain("DESTRUCTIVE on "+s.Host+": "+c.What)) + "\n")
+			b.WriteString(textfmt.Paint(color, textfmt.Red, cli.Plain("DESTRUCTIVE on "+s.Host+": "+c.What)) + "\n")
 			b.WriteString("    will be lost: " + cli.Plain(c.Destroys) + "\n")
 		}
 	}
@@ -100,9 +101,9 @@ func writeChange(b *strings.Builder, c phase.Change, color bool) {
 		line = cli.Plain(line)
 		switch {
 		case strings.HasPrefix(line, "+"):
-			line = cli.Paint(color, cli.Green, line)
+			line = textfmt.Paint(color, textfmt.Green, line)
 		case strings.HasPrefix(line, "-"):
-			line = cli.Paint(color, cli.Red, line)
+			line = textfmt.Paint(color, textfmt.Red, line)
 		}
 		b.WriteString("      " + line + "\n")
 	}
@@ -121,11 +122,11 @@ func resultText(r phase.Result, color bool) string {
 	for _, f := range r.Failures {
 		writeFailure(&b, f, color)
 	}
-	word := cli.Paint(color, cli.Green, "done")
+	word := textfmt.Paint(color, textfmt.Green, "done")
 	if len(r.Failures) > 0 {
-		word = cli.Paint(color, cli.Red, "failed")
+		word = textfmt.Paint(color, textfmt.Red, "failed")
 	} else if r.Count(phase.StateInterrupted) > 0 {
-		word = cli.Paint(color, cli.Yellow, "interrupted")
+		word = textfmt.Paint(color, textfmt.Yellow, "interrupted")
 	}
 	changes := 0
 	for _, c := range r.Changes() {
@@ -154,7 +155,7 @@ func countText(count func(phase.State) int) string {
 
 // writeFailure describes a failure, and what the user can do next.
 func writeFailure(b *strings.Builder, f phase.Failure, color bool) {
-	b.WriteString(cli.Paint(color, cli.Red, "failed: "+cli.Plain(f.Step)) + " on " + cli.Plain(f.Host) + "\n")
+	b.WriteString(textfmt.Paint(color, textfmt.Red, "failed: "+cli.Plain(f.Step)) + " on " + cli.Plain(f.Host) + "\n")
 	if f.Command != "" {
 		fmt.Fprintf(b, "    command: %s\n    exit status: %d\n", cli.Plain(f.Command), f.Code)
 	}
@@ -169,7 +170,7 @@ func writeFailure(b *strings.Builder, f phase.Failure, color bool) {
 		b.WriteString("    rolled back: nothing\n")
 	}
 	for _, n := range f.NotUndone {
-		b.WriteString("    " + cli.Paint(color, cli.Red, "not rolled back: ") + cli.Plain(n) + "\n")
+		b.WriteString("    " + textfmt.Paint(color, textfmt.Red, "not rolled back: ") + cli.Plain(n) + "\n")
 	}
 	b.WriteString("    hint: " + cli.Plain(f.Hint) + "\n")
 }

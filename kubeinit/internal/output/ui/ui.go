@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
@@ -170,7 +171,7 @@ func (v *View) Warn(text string) {
 	text = v.mask.text(text)
 	switch v.o.Mode {
 	case TTY:
-		v.screen.above(cli.Paint(v.o.Color, cli.Yellow, "warning: "+cli.Plain(text)))
+		v.screen.above(textfmt.Paint(v.o.Color, textfmt.Yellow, "warning: "+cli.Plain(text)))
 		v.screen.draw(time.Now())
 	case JSON:
 		v.message(message{Time: now(), Kind: "warning", Text: text})
@@ -189,7 +190,7 @@ func (v *View) Tell(title, text string) {
 		return
 	}
 	v.clear()
-	v.print("\n" + cli.Paint(v.o.Color, cli.Yellow, cli.Plain(title)) + "\n")
+	v.print("\n" + textfmt.Paint(v.o.Color, textfmt.Yellow, cli.Plain(title)) + "\n")
 	for line := range strings.Lines(text) {
 		v.print(cli.Plain(line) + "\n")
 	}

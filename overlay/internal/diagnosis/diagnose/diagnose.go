@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
@@ -192,10 +193,7 @@ func nameOf(r *record.Record) string { return r.Chain.Certificate.Gateway }
 
 // list joins the first names.
 func list(names []string) string {
-	if more := len(names) - maxNamed; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), more)
-	}
-	return strings.Join(names, ", ")
+	return textfmt.List(names, maxNamed)
 }
 
 // doctorOn makes f say that another gateway has the fix.

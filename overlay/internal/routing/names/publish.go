@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
@@ -119,10 +120,7 @@ func summarise(intro string, faults []string, fix string) []finding.Finding {
 	if faults = slices.Compact(faults); len(faults) == 0 {
 		return nil
 	}
-	if more := len(faults) - some; more > 0 {
-		faults = append(faults[:some], fmt.Sprintf("%d more", more))
-	}
-	return []finding.Finding{{Cause: intro + strings.Join(faults, "; "), Fix: fix}}
+	return []finding.Finding{{Cause: intro + textfmt.Abbreviate(faults, some, "; ", "; "), Fix: fix}}
 }
 
 // HandleNames answers peerapi.OpNames.

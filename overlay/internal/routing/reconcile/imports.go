@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"github.com/miekg/dns"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 )
 
@@ -68,11 +68,9 @@ func (c *Reconciler) warnOfRisks(in engine.Inputs) {
 		return
 	}
 	slices.Sort(risks)
-	if risks = slices.Compact(risks); len(risks) > most {
-		risks = append(risks[:most], fmt.Sprintf("%d more", len(risks)-most))
-	}
+	risks = slices.Compact(risks)
 	c.cfg.Report.Set("risky import", finding.Finding{
-		Cause: "grants of other organisations take traffic that may not be meant for the mesh: " + strings.Join(risks, "; "),
+		Cause: "grants of other organisations take traffic that may not be meant for the mesh: " + textfmt.Abbreviate(risks, most, "; ", "; "),
 		Fix:   "list the prefixes to import in accept, or set strict: true",
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 
@@ -186,11 +187,7 @@ type ParseError struct {
 // Error names the first problems.
 func (e *ParseError) Error() string {
 	const shown = 5
-	text := strings.Join(e.Problems[:min(len(e.Problems), shown)], "; ")
-	if more := len(e.Problems) - shown; more > 0 {
-		text += fmt.Sprintf("; and %d more", more)
-	}
-	return fmt.Sprintf("facts of %s: %s", e.Host, text)
+	return fmt.Sprintf("facts of %s: %s", e.Host, textfmt.Abbreviate(e.Problems, shown, "; ", "; and "))
 }
 
 // Gather reads the facts of a host with one shell script, which changes nothing. The
