@@ -15,13 +15,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action/actiontest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 func TestRealRegistryImageIsImportedWithItsDigestAndPinned(t *testing.T) {
 	if !actiontest.InScratchRoot(t) {
 		return
 	}
-	config, err := containerd.Render(containerd.Config{Version: containerd.Version{Major: 1, Minor: 6}, Sandbox: "127.0.0.1:5000/k8s/pause:3.10.1"})
+	config, err := containerd.Render(containerd.Config{Version: semver.Version{Major: 1, Minor: 6}, Sandbox: "127.0.0.1:5000/k8s/pause:3.10.1"})
 	if err := errors.Join(err, actiontest.NewScratchHost().WriteFile(t.Context(), "/tmp/config.toml", config, 0o644)); err != nil {
 		t.Fatal(err)
 	}

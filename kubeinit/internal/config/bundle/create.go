@@ -101,8 +101,8 @@ func (c *Creator) Check() error {
 	if _, known := elfMachines[c.Arch]; !known {
 		return fmt.Errorf("--arch %s: want one of %s", c.Arch, strings.Join(slices.Sorted(maps.Keys(elfMachines)), ", "))
 	}
-	c.about = Manifest{Kubernetes: v.String(), Arch: c.Arch, Containerd: strings.TrimPrefix(c.Containerd, "v")}
-	_, err = Release{Base: c.From}.URL(v.String(), c.Arch, "kubeadm")
+	c.about = Manifest{Kubernetes: v.Tag(), Arch: c.Arch, Containerd: strings.TrimPrefix(c.Containerd, "v")}
+	_, err = Release{Base: c.From}.URL(v.Tag(), c.Arch, "kubeadm")
 	return err
 }
 

@@ -108,8 +108,8 @@ func (m *Manifest) check() error {
 	var errs []error
 	if v, err := kubeadm.ParseVersion(m.Kubernetes); err != nil {
 		errs = append(errs, err)
-	} else if v.String() != m.Kubernetes {
-		errs = append(errs, fmt.Errorf("version %.60q: want %s", m.Kubernetes, v))
+	} else if v.Tag() != m.Kubernetes {
+		errs = append(errs, fmt.Errorf("version %.60q: want %s", m.Kubernetes, v.Tag()))
 	}
 	if m.Arch == "" || !nameForm.MatchString(m.Arch) {
 		errs = append(errs, fmt.Errorf("architecture %.40q: want one like amd64", m.Arch))

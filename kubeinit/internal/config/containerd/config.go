@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Where things are; containerd's own defaults.
@@ -22,7 +24,7 @@ const header = "# written by kubeinit; changes are overwritten\n"
 // Config is what goes into config.toml. Everything else stays as containerd has
 // it by default.
 type Config struct {
-	Version Version
+	Version semver.Version
 	// Sandbox is the image of the container that holds a pod together, as
 	// kubeadm.PauseImage returns it.
 	Sandbox string
@@ -82,7 +84,7 @@ func Render(c Config) ([]byte, error) {
 		return nil, err
 	}
 	schema, imagePlugin, binaries := schema2, "io.containerd.grpc.v1.cri", `bin_dir = "`+CNIPlugins+`"`
-	if c.Version.Schema() == 3 {
+	if schemaOf(c.Version) == 3 {
 		schema, imagePlugin = schema3, "io.containerd.cri.v1.images"
 		if c.Version.Minor > 0 {
 			binaries = `bin_dirs = ["` + CNIPlugins + `"]` // since 2.1, where bin_dir is deprecated
@@ -104,7 +106,7 @@ func Render(c Config) ([]byte, error) {
 
 func (c Config) check() error {
 	var errs []error
-	if c.Version.Schema() == 0 {
+	if schemaOf(c.Version) == 0 {
 		errs = append(errs, fmt.Errorf("containerd %s: want 1.6, 1.7 or 2", c.Version))
 	}
 	if c.Sandbox == "" || strings.ContainsAny(c.Sandbox, " \t\n\"\\") {

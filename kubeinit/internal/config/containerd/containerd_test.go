@@ -9,6 +9,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"github.com/planetmesh/planetmesh/internal/golden"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 const pause = "registry.k8s.io/pause:3.10.1"
@@ -36,12 +37,12 @@ func TestConfigurationsByVersion(t *testing.T) {
 		name string
 		c    Config
 	}{
-		{"1.6.toml", Config{Version: Version{1, 6, 20}, Sandbox: pause}},
-		{"1.6-extra.toml", Config{Version: Version{1, 6, 20}, Sandbox: pause, ExtraTOML: extra2}},
-		{"1.7.toml", Config{Version: Version{1, 7, 27}, Sandbox: pause}},
-		{"2.0.toml", Config{Version: Version{2, 0, 5}, Sandbox: pause}},
-		{"2.3.toml", Config{Version: Version{2, 3, 7}, Sandbox: pause}},
-		{"2.3-extra.toml", Config{Version: Version{2, 3, 7}, Sandbox: pause, ExtraTOML: extra3}},
+		{"1.6.toml", Config{Version: semver.Version{Major: 1, Minor: 6, Patch: 20}, Sandbox: pause}},
+		{"1.6-extra.toml", Config{Version: semver.Version{Major: 1, Minor: 6, Patch: 20}, Sandbox: pause, ExtraTOML: extra2}},
+		{"1.7.toml", Config{Version: semver.Version{Major: 1, Minor: 7, Patch: 27}, Sandbox: pause}},
+		{"2.0.toml", Config{Version: semver.Version{Major: 2, Minor: 0, Patch: 5}, Sandbox: pause}},
+		{"2.3.toml", Config{Version: semver.Version{Major: 2, Minor: 3, Patch: 7}, Sandbox: pause}},
+		{"2.3-extra.toml", Config{Version: semver.Version{Major: 2, Minor: 3, Patch: 7}, Sandbox: pause, ExtraTOML: extra3}},
 	} {
 		got, err := Render(tt.c)
 		if err != nil {
@@ -55,7 +56,7 @@ func TestConfigurationsByVersion(t *testing.T) {
 }
 
 func TestRenderRefuses(t *testing.T) {
-	v2 := Config{Version: Version{1, 7, 0}, Sandbox: pause}
+	v2 := Config{Version: semver.Version{Major: 1, Minor: 7, Patch: 0}, Sandbox: pause}
 	for _, tt := range []struct {
 		name, extra string
 		want        []string
@@ -93,7 +94,7 @@ func TestRenderRefuses(t *testing.T) {
 			}
 		})
 	}
-	_, err := Render(Config{Version: Version{1, 5, 9}, Sandbox: "a\"\nb"})
+	_, err := Render(Config{Version: semver.Version{Major: 1, Minor: 5, Patch: 9}, Sandbox: "a\"\nb"})
 	for _, w := range []string{"1.5.9", "sandbox image"} {
 		if err == nil || !strings.Contains(err.Error(), w) {
 			t.Errorf("got %v, want %q", err, w)
@@ -103,7 +104,7 @@ func TestRenderRefuses(t *testing.T) {
 
 func TestExtraKeepsValuesAsTheyAre(t *testing.T) {
 	extra := "[a]\r\n# gone\nb = [ # one\n  [\"]\"], '[x]', \"\\\"\" ] # two\nc = '''\n[z]\n''''\nd = \"\"\"\n\\\"\"\"\\\\\"\"\"\ne = {f = \"}\"}\n[[x.y]]\nk = 1\n[[x.y]]\nk = 2\n"
-	got, err := Render(Config{Version: Version{2, 1, 0}, Sandbox: pause, ExtraTOML: extra})
+	got, err := Render(Config{Version: semver.Version{Major: 2, Minor: 1, Patch: 0}, Sandbox: pause, ExtraTOML: extra})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +124,7 @@ func FuzzExtra(f *testing.F) {
 	f.Add("a.b=\"\"\"\\")
 	f.Add("0=\r ")
 	f.Fuzz(func(t *testing.T, extra string) {
-		c := Config{Version: Version{1, 7, 0}, Sandbox: pause, ExtraTOML: extra}
+		c := Config{Version: semver.Version{Major: 1, Minor: 7, Patch: 0}, Sandbox: pause, ExtraTOML: extra}
 		got, err := Render(c)
 		if err != nil {
 			return
@@ -140,11 +141,11 @@ func FuzzExtra(f *testing.F) {
 }
 
 func TestParseVersion(t *testing.T) {
-	for text, want := range map[string]Version{
-		"containerd github.com/containerd/containerd 1.6.20~ds1 1.6.20~ds1-1+deb12u3\n":                            {1, 6, 20},
-		"containerd containerd.io 1.7.27 05044ec0a9a75232cad458027ca83437aae3f4da\n":                               {1, 7, 27},
-		"containerd github.com/containerd/containerd/v2 v2.3.7 \n":                                                 {2, 3, 7},
-		"containerd github.com/containerd/containerd/v2 2.2.0-rc.1+unknown 05044ec0a9a75232cad458027ca83437aae3f4": {2, 2, 0},
+	for text, want := range map[string]semver.Version{
+		"containerd github.com/containerd/containerd 1.6.20~ds1 1.6.20~ds1-1+deb12u3\n":                            {Major: 1, Minor: 6, Patch: 20},
+		"containerd containerd.io 1.7.27 05044ec0a9a75232cad458027ca83437aae3f4da\n":                               {Major: 1, Minor: 7, Patch: 27},
+		"containerd github.com/containerd/containerd/v2 v2.3.7 \n":                                                 {Major: 2, Minor: 3, Patch: 7},
+		"containerd github.com/containerd/containerd/v2 2.2.0-rc.1+unknown 05044ec0a9a75232cad458027ca83437aae3f4": {Major: 2, Minor: 2, Patch: 0},
 	} {
 		if got, err := ParseVersion(text); err != nil || got != want {
 			t.Errorf("%q: %v, %v", text, got, err)
@@ -169,19 +170,19 @@ func FuzzParseVersion(f *testing.F) {
 func TestSupported(t *testing.T) {
 	for _, tt := range []struct {
 		minor int
-		v     Version
+		v     semver.Version
 		ok    bool
 	}{
-		{34, Version{1, 5, 18}, false},
-		{34, Version{1, 6, 0}, true},
-		{35, Version{1, 7, 30}, true},
-		{36, Version{1, 7, 30}, true},
-		{37, Version{1, 6, 20}, true},
-		{38, Version{1, 7, 30}, false},
-		{34, Version{2, 0, 0}, true},
-		{37, Version{2, 3, 7}, true},
-		{37, Version{3, 0, 0}, false},
-		{34, Version{}, false},
+		{34, semver.Version{Major: 1, Minor: 5, Patch: 18}, false},
+		{34, semver.Version{Major: 1, Minor: 6, Patch: 0}, true},
+		{35, semver.Version{Major: 1, Minor: 7, Patch: 30}, true},
+		{36, semver.Version{Major: 1, Minor: 7, Patch: 30}, true},
+		{37, semver.Version{Major: 1, Minor: 6, Patch: 20}, true},
+		{38, semver.Version{Major: 1, Minor: 7, Patch: 30}, false},
+		{34, semver.Version{Major: 2, Minor: 0, Patch: 0}, true},
+		{37, semver.Version{Major: 2, Minor: 3, Patch: 7}, true},
+		{37, semver.Version{Major: 3, Minor: 0, Patch: 0}, false},
+		{34, semver.Version{}, false},
 	} {
 		if err := Supported(tt.minor, tt.v); (err == nil) != tt.ok {
 			t.Errorf("1.%d on %s: %v", tt.minor, tt.v, err)
@@ -190,7 +191,7 @@ func TestSupported(t *testing.T) {
 }
 
 func TestEveryVersionReadsCertsD(t *testing.T) {
-	for _, v := range []Version{{1, 7, 24}, {2, 1, 9}, {2, 2, 1}, {2, 3, 7}} {
+	for _, v := range []semver.Version{{Major: 1, Minor: 7, Patch: 24}, {Major: 2, Minor: 1, Patch: 9}, {Major: 2, Minor: 2, Patch: 1}, {Major: 2, Minor: 3, Patch: 7}} {
 		text, err := Render(Config{Version: v, Sandbox: "example.org/pause:3.10", ExtraTOML: "# for our registry\n"})
 		if err != nil || !strings.Contains(string(text), `config_path = '/etc/containerd/certs.d'`) {
 			t.Errorf("containerd %v ignores the mirrors and CAs in certs.d: %v", v, err)

@@ -17,7 +17,7 @@ var (
 )
 
 func (c Cluster) check() error {
-	errs := []error{c.Version.check()}
+	errs := []error{checkVersion(c.Version)}
 	add := func(ok bool, format string, args ...any) {
 		if !ok {
 			errs = append(errs, fmt.Errorf(format, args...))

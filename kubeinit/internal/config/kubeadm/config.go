@@ -23,6 +23,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Ports and paths on every host.
@@ -43,7 +44,7 @@ const header = "# written by kubeinit; changes are overwritten\n"
 // from the first host's init to the last host's join.
 type Cluster struct {
 	Name    string
-	Version Version
+	Version semver.Version
 	// Endpoint is name:port, the same on every host. It is never an address,
 	// because kubeadm does not support that it changes later.
 	Endpoint string
@@ -224,7 +225,7 @@ func Join(c Cluster, n Node, d Discovery) ([]byte, error) {
 // IgnoredPreflightErrors returns the checks of kubeadm that are not to stop it,
 // by the minor version. From 1.35 on SystemVerification refuses cgroup v1 even
 // if the kubelet is told to accept it; 1.34 warns.
-func IgnoredPreflightErrors(v Version, allowCgroupV1 bool) []string {
+func IgnoredPreflightErrors(v semver.Version, allowCgroupV1 bool) []string {
 	if allowCgroupV1 && v.Minor >= 35 {
 		return []string{"SystemVerification"}
 	}
@@ -235,7 +236,7 @@ func (c Cluster) configuration() clusterConfiguration {
 	out := clusterConfiguration{
 		head:                 head{v1beta4, "ClusterConfiguration"},
 		ClusterName:          c.Name,
-		KubernetesVersion:    c.Version.String(),
+		KubernetesVersion:    c.Version.Tag(),
 		ControlPlaneEndpoint: c.Endpoint,
 		ImageRepository:      c.ImageRepository,
 		Networking:           networking{both(c.PodSubnet, c.SecondPods), both(c.ServiceSubnet, c.SecondServices), c.DNSDomain},

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 const discoveryFile = "/run/kubeinit/kubeadm-discovery.yaml"
@@ -22,7 +23,7 @@ var (
 )
 
 // cluster is as plain as one over three sites gets.
-func cluster(v Version) Cluster {
+func cluster(v semver.Version) Cluster {
 	return Cluster{
 		Name: "planet", Version: v, Endpoint: "api.planet:7443",
 		CertSANs:  []string{"api.planet", "127.0.0.1", "::1", "192.168.10.101", "192.168.10.102", "192.168.10.103", "api.planet", "203.0.113.7"},
@@ -34,7 +35,7 @@ func cluster(v Version) Cluster {
 }
 
 // laboratory is one on hosts with cgroup v1, with everything set that can be.
-func laboratory(v Version) Cluster {
+func laboratory(v semver.Version) Cluster {
 	c := cluster(v)
 	zero := 0
 	c.DNSDomain, c.ImageRepository = "cluster.test", "registry.test/k8s"
@@ -58,7 +59,7 @@ func worker() Node {
 	}
 }
 
-var versions = []Version{{Minor: 34, Patch: 4}, {Minor: 35}, {Minor: 36}, {Minor: 37, Patch: 2}}
+var versions = []semver.Version{{Major: 1, Minor: 34, Patch: 4}, {Major: 1, Minor: 35}, {Major: 1, Minor: 36}, {Major: 1, Minor: 37, Patch: 2}}
 
 func TestConfigurationsByMinor(t *testing.T) {
 	for _, v := range versions {

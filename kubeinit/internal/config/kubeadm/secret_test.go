@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 func TestNewSecretsHaveKubeadmsForm(t *testing.T) {
@@ -158,11 +160,11 @@ func TestKubeconfigOfWhoJoins(t *testing.T) {
 }
 
 func TestParseVersion(t *testing.T) {
-	for text, want := range map[string]Version{
-		"v1.34.4\n":            {34, 4, ""},
-		"Kubernetes v1.37.2\n": {37, 2, ""},
-		"v1.38.0-rc.1":         {38, 0, "rc.1"},
-		"v1.36.1+k3s1":         {36, 1, ""},
+	for text, want := range map[string]semver.Version{
+		"v1.34.4\n":            {Major: 1, Minor: 34, Patch: 4},
+		"Kubernetes v1.37.2\n": {Major: 1, Minor: 37, Patch: 2},
+		"v1.38.0-rc.1":         {Major: 1, Minor: 38, Patch: 0, Pre: "rc.1"},
+		"v1.36.1+k3s1":         {Major: 1, Minor: 36, Patch: 1},
 	} {
 		if got, err := ParseVersion(text); err != nil || got != want {
 			t.Errorf("%q: %v, %v", text, got, err)
@@ -183,7 +185,7 @@ func FuzzParseVersion(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again, err := ParseVersion(v.String()); err != nil || again != v {
+		if again, err := ParseVersion(v.Tag()); err != nil || again != v {
 			t.Errorf("%q: %v, then %v, %v", text, v, again, err)
 		}
 	})
@@ -191,10 +193,10 @@ func FuzzParseVersion(f *testing.F) {
 
 func TestPauseImageFollowsKubeadm(t *testing.T) {
 	for minor, want := range map[int]string{34: "3.10.1", 35: "3.10.1", 36: "3.10.2", 37: "3.10.2"} {
-		if got := PauseImage(Version{Minor: minor}, ""); got != "registry.k8s.io/pause:"+want {
+		if got := PauseImage(semver.Version{Major: 1, Minor: minor}, ""); got != "registry.k8s.io/pause:"+want {
 			t.Errorf("1.%d: %s", minor, got)
 		}
-		if got := PauseImage(Version{Minor: minor}, "kl.local/k8s"); got != "kl.local/k8s/pause:"+want {
+		if got := PauseImage(semver.Version{Major: 1, Minor: minor}, "kl.local/k8s"); got != "kl.local/k8s/pause:"+want {
 			t.Errorf("1.%d: %s", minor, got)
 		}
 	}

@@ -43,7 +43,7 @@ func Upgrade(c Cluster) ([]byte, error) {
 	pull := upgradeNode{IgnorePreflightErrors: IgnoredPreflightErrors(c.Version, c.AllowCgroupV1), ImagePullPolicy: "IfNotPresent"}
 	return documents(upgradeConfiguration{
 		head:     head{v1beta4, "UpgradeConfiguration"},
-		Apply:    upgradeApply{KubernetesVersion: c.Version.String(), upgradeNode: pull},
+		Apply:    upgradeApply{KubernetesVersion: c.Version.Tag(), upgradeNode: pull},
 		Node:     pull,
 		Timeouts: upgradeTimeouts{timeouts: scaledTimeouts(c.RTT), UpgradeManifests: scaled(manifestBase, c.RTT)},
 	})

@@ -13,7 +13,7 @@ func TestUpgradeConfigurationByMinor(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			golden.Check(t, name+"-1."+v.String()[3:5]+".yaml", got)
+			golden.Check(t, name+"-1."+v.Tag()[3:5]+".yaml", got)
 		}
 	}
 }

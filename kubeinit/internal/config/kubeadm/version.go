@@ -3,8 +3,9 @@ package kubeadm
 import (
 	"fmt"
 	"regexp"
-	"strconv"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // The minor versions of Kubernetes 1 that kubeinit builds.
@@ -13,39 +14,22 @@ const (
 	MaxMinor = 37
 )
 
-// Version is a version of Kubernetes 1, with its patch.
-type Version struct {
-	Minor, Patch int
-	Pre          string // "rc.1"; empty for a release
-}
-
 var versionForm = regexp.MustCompile(`^v1\.(0|[1-9][0-9]{0,3})\.(0|[1-9][0-9]{0,3})(?:-([0-9A-Za-z.-]{1,40}))?(?:\+[0-9A-Za-z.-]{1,40})?$`)
 
 // ParseVersion reads what "kubeadm version -o short" prints, such as "v1.37.2"
 // and a line end. "kubelet --version" prints the same after "Kubernetes ".
-func ParseVersion(text string) (Version, error) {
+func ParseVersion(text string) (semver.Version, error) {
 	text = strings.TrimPrefix(strings.TrimSpace(text), "Kubernetes ")
-	m := versionForm.FindStringSubmatch(text)
-	if m == nil {
-		return Version{}, fmt.Errorf("version %.60q: want one like v1.37.2", text)
+	v, ok := semver.Parse(text)
+	if !ok || !versionForm.MatchString(text) {
+		return semver.Version{}, fmt.Errorf("version %.60q: want one like v1.37.2", text)
 	}
-	minor, _ := strconv.Atoi(m[1]) // the form has at most four digits
-	patch, _ := strconv.Atoi(m[2])
-	return Version{minor, patch, m[3]}, nil
+	return v, nil
 }
 
-// String returns it as kubeadm writes it: "v1.37.2".
-func (v Version) String() string {
-	text := fmt.Sprintf("v1.%d.%d", v.Minor, v.Patch)
-	if v.Pre != "" {
-		text += "-" + v.Pre
-	}
-	return text
-}
-
-func (v Version) check() error {
-	if v.Minor < MinMinor || v.Minor > MaxMinor {
-		return fmt.Errorf("kubernetes %s: want 1.%d to 1.%d", v, MinMinor, MaxMinor)
+func checkVersion(v semver.Version) error {
+	if v.Major != 1 || v.Minor < MinMinor || v.Minor > MaxMinor {
+		return fmt.Errorf("kubernetes %s: want 1.%d to 1.%d", v.Tag(), MinMinor, MaxMinor)
 	}
 	return nil
 }
@@ -53,7 +37,7 @@ func (v Version) check() error {
 // PauseImage returns the image of the container that holds a pod together, as
 // kubeadm of this version would pull it. repository is empty for kubeadm's
 // default.
-func PauseImage(v Version, repository string) string {
+func PauseImage(v semver.Version, repository string) string {
 	if repository == "" {
 		repository = "registry.k8s.io"
 	}

@@ -10,9 +10,9 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Inventory is a whole file. An Inventory that Parse returns is valid, has all defaults filled in, and must not be
@@ -302,12 +302,7 @@ func (i *Inventory) filter(want func(*Host) bool) []*Host {
 // MinorVersion is the second number of Cluster.Version: 37 of "1.37.2". It is 0
 // if there is none.
 func (i *Inventory) MinorVersion() int {
-	minor, _, _ := strings.Cut(strings.TrimPrefix(i.Cluster.Version, "1."), ".")
-	n, err := strconv.Atoi(minor)
-	if err != nil {
-		return 0
-	}
-	return n
+	return semver.Minor(i.Cluster.Version)
 }
 
 // EndpointName is the name of the API's endpoint: api.<name>.

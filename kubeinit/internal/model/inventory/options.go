@@ -14,6 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Options are settings of a part of Kubernetes by the names that it has for them: flags
@@ -245,7 +246,7 @@ const nodeAddresses = 253
 // optionsFit checks options against the version, which may stand below them, and
 // against each other, as their programs would when they start.
 func (p *parser) optionsFit(c *Cluster, field string) {
-	minor := (&Inventory{Cluster: Cluster{Version: cmp.Or(c.Version, DefaultVersion)}}).MinorVersion()
+	minor := semver.Minor(cmp.Or(c.Version, DefaultVersion))
 	for _, t := range []struct {
 		key     string
 		table   []option

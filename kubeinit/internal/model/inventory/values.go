@@ -12,6 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Forms of what Kubernetes and DNS accept (RFC 1123, section 2.1; labels:
@@ -70,12 +71,11 @@ func (p *parser) version(out *string) yamldoc.Read {
 		if !ok {
 			return
 		}
-		m := form.FindStringSubmatch(text)
-		if m == nil {
+		if !form.MatchString(text) {
 			p.Fault(field, yamldoc.Quote(text), wantVersion)
 			return
 		}
-		if minor, _ := strconv.Atoi(m[1]); minor < MinMinor || minor > MaxMinor {
+		if minor := semver.Minor(text); minor < MinMinor || minor > MaxMinor {
 			p.Fault(field, "Kubernetes "+text+" is not supported", wantVersion)
 			return
 		}

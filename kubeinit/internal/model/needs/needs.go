@@ -2,10 +2,7 @@
 // Fact gathering, preflight checks and bundles all use this list, so that they agree.
 package needs
 
-import (
-	"strconv"
-	"strings"
-)
+import "github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 
 // Kind is what a need is about.
 type Kind string
@@ -66,27 +63,7 @@ func Names(all []Need, k Kind) []string {
 // Older says whether a version such as "5.10.0-28-amd64" is before another. One
 // that is not understood is not.
 func Older(version, least string) bool {
-	a, okA := numbers(version)
-	b, okB := numbers(least)
-	return okA && okB && (a[0] < b[0] || a[0] == b[0] && a[1] < b[1])
-}
-
-// numbers reads the first two numbers of a version.
-func numbers(version string) (n [2]int, ok bool) {
-	parts := strings.SplitN(strings.TrimPrefix(version, "v"), ".", 3)
-	if len(parts) < 2 {
-		return n, false
-	}
-	for i := range n {
-		digits := parts[i]
-		if end := strings.IndexFunc(digits, func(r rune) bool { return r < '0' || r > '9' }); i == 1 && end > 0 {
-			digits = digits[:end]
-		}
-		v, err := strconv.Atoi(digits)
-		if err != nil || v < 0 {
-			return n, false
-		}
-		n[i] = v
-	}
-	return n, true
+	a, okA := semver.Parse(version)
+	b, okB := semver.Parse(least)
+	return okA && okB && a.CompareMinor(b) < 0
 }

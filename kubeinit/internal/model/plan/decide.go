@@ -5,12 +5,12 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Bounds of the MTU in bytes: what IPv6 needs (RFC 8200, section 5), and the
@@ -425,18 +425,14 @@ func minor(version string) string {
 // compare orders versions by their numbers; what follows a number, as in
 // "2-rc.1", does not count.
 func compare(a, b string) int {
-	return slices.Compare(numbers(a), numbers(b))
+	return sortKey(a).Compare(sortKey(b))
 }
 
-func numbers(version string) []int {
-	version, _, _ = strings.Cut(version, "-")
-	var out []int
-	for p := range strings.SplitSeq(version, ".") {
-		n, err := strconv.Atoi(p)
-		if err != nil {
-			n = 0
-		}
-		out = append(out, n)
+// sortKey parses a version for compare. The patch of a vendor's build, such as "1.37.2+vendor", counts as 0.
+func sortKey(version string) semver.Version {
+	v, _ := semver.Parse(version)
+	if v.Pre == "" && strings.Contains(version, "+") {
+		v.Patch = 0
 	}
-	return out
+	return v
 }

@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // The version skew that Kubernetes supports: kubernetes.io/releases/version-skew-policy, and
@@ -73,10 +73,10 @@ func (r *rollout) servers() *Verdict {
 	switch {
 	case !fits(last, r.to) && compare(r.to, last) < 0:
 		return refusal(fmt.Sprintf("version: %q in the inventory", minor(last)), "the cluster has Kubernetes %s, and %s is older: downgrades are not supported", last, r.to)
-	case minorOf(last)-minorOf(first) > serverSkew:
+	case semver.Minor(last)-semver.Minor(first) > serverSkew:
 		return refusal("kubeadm upgrade apply on those that are behind, one minor version after another",
 			"API servers run Kubernetes %s and %s, but the version skew policy allows one minor version between them", first, last)
-	case minorOf(r.to)-minorOf(first) > serverSkew:
+	case semver.Minor(r.to)-semver.Minor(first) > serverSkew:
 		return refusal(stepwise(nextMinor(first), r.to), "the cluster has Kubernetes %s, and the inventory wants %s; %s", first, r.to, skipsNone)
 	}
 	return nil
@@ -88,9 +88,9 @@ func (r *rollout) kubelets() *Verdict {
 	for _, name := range slices.Sorted(maps.Keys(r.now.Kubelets)) {
 		v := r.now.Kubelets[name]
 		switch {
-		case !fits(v, r.to) && minorOf(v) > minorOf(r.to):
+		case !fits(v, r.to) && semver.Minor(v) > semver.Minor(r.to):
 			ahead = append(ahead, name)
-		case minorOf(r.to)-minorOf(v) <= kubeletSkew:
+		case semver.Minor(r.to)-semver.Minor(v) <= kubeletSkew:
 		case r.now.Lent[name].Pods.IsValid():
 			lent = append(lent, name)
 		case r.inv.Host(name) == nil:
@@ -124,14 +124,4 @@ func oldest(running map[string]string) string {
 
 func newest(running map[string]string) string {
 	return slices.MaxFunc(slices.Collect(maps.Values(running)), compare)
-}
-
-// minorOf is 37 of "1.37.2".
-func minorOf(version string) int {
-	_, digits, _ := strings.Cut(minor(version), ".")
-	n, err := strconv.Atoi(digits)
-	if err != nil {
-		return 0
-	}
-	return n
 }

@@ -4,11 +4,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Running is what the nodes of a cluster run now, as its API says. The zero value
@@ -195,10 +195,9 @@ func isAre(names []string) string {
 
 // nextMinor returns "1.38" for "1.37.2", and an empty string for an invalid version.
 func nextMinor(version string) string {
-	major, rest, _ := strings.Cut(minor(version), ".")
-	n, err := strconv.Atoi(rest)
-	if err != nil {
+	v, ok := semver.Parse(version)
+	if !ok {
 		return ""
 	}
-	return fmt.Sprintf("%s.%d", major, n+1)
+	return fmt.Sprintf("%d.%d", v.Major, v.Minor+1)
 }

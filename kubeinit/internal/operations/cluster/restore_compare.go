@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -14,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/node/isolation"
 )
 
@@ -92,7 +92,7 @@ func (r *Restore) compareVersions(ctx context.Context, s *session, then string, 
 			continue
 		}
 		text := fmt.Sprintf("%s runs Kubernetes %s, and the snapshot is of %s", of.Name, m[1], cmp.Or(then, "an unknown version"))
-		switch ahead := minorOf(m[1]) - minorOf(then); {
+		switch ahead := semver.Minor(m[1]) - semver.Minor(then); {
 		case then != "" && inPlace && (ahead < 0 || ahead > 1):
 			return cli.Faults(cli.Hint(fmt.Errorf("%s, which it cannot read; nothing was changed", text),
 				fmt.Sprintf("use another file; or reset all nodes, set version: %q in the inventory, and restore a file of kubeinit backup", then)))
@@ -106,14 +106,6 @@ func (r *Restore) compareVersions(ctx context.Context, s *session, then string, 
 			"use a backup from after the upgrade; or give up those pods first: kubeinit reset -f "+r.File+" "+strings.Join(newer, " ")))
 	}
 	return nil
-}
-
-// minorOf returns the 34 of 1.34.4, or 0.
-func minorOf(version string) int {
-	_, rest, _ := strings.Cut(version, ".")
-	minor, _, _ := strings.Cut(rest, ".")
-	n, _ := strconv.Atoi(minor)
-	return n
 }
 
 // withPrefix returns the names that have a prefix, without the prefix.

@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/needs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
@@ -253,7 +254,7 @@ func (s *packageSource) keys(ctx context.Context) (map[bool][]byte, error) {
 
 // runtimes finds each node's resolver file, and the version of containerd that the node has or will get.
 func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *steps.Input) error {
-	in.Bundle, in.Containerd, in.NoContainerd, in.ResolvConf = s.bundle, map[string]containerd.Version{}, map[string]bool{}, map[string]string{}
+	in.Bundle, in.Containerd, in.NoContainerd, in.ResolvConf = s.bundle, map[string]semver.Version{}, map[string]bool{}, map[string]string{}
 	s.learn(r)
 	in.AcceptRA, in.RPM, in.NoNFT = map[string]map[string]string{}, s.rpm, map[string]bool{}
 	errs := make([]error, 1)

@@ -10,10 +10,10 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/upgrade"
@@ -41,7 +41,7 @@ func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 			m := hosttest.NewFake("m")
 			m.OnOutput("apt-cache policy containerd", "containerd:\n  Installed: 1.7.24~ds1-6\n  Candidate: "+tt.candidate+"\n")
 			s := &packageSource{inv: inv, hosts: map[string]host.Host{"m": m}}
-			in := steps.Input{Containerd: map[string]containerd.Version{"m": {Major: 1, Minor: 7, Patch: 24}}}
+			in := steps.Input{Containerd: map[string]semver.Version{"m": {Major: 1, Minor: 7, Patch: 24}}}
 			got, err := s.runtimeUpgrades(t.Context(), &in, tt.minor)
 			if err != nil {
 				if tt.want == "" || !strings.Contains(err.Error(), tt.want) {

@@ -11,13 +11,13 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // newLending is the operator's input with the lent nodes lab7, beside node03, and lagos1, which is its own gateway.
@@ -55,7 +55,7 @@ func ownerSteps(text []byte) ([]phase.Step, error) {
 	name, limits := i.Config.Name, lent.Resources{MilliCPU: 1000, Memory: 1 << 30}
 	return LentNode(Input{
 		Inventory: &i.Config.Inventory, Decisions: i.Config.Decisions, Hosts: map[string]host.Host{name: hosttest.NewFake(name)},
-		Containerd: map[string]containerd.Version{name: {Major: 1, Minor: 6, Patch: 20}},
+		Containerd: map[string]semver.Version{name: {Major: 1, Minor: 6, Patch: 20}},
 		Program:    func(string) Program { return Program(kubetest.Program()) },
 		Owner:      &Owner{Settings: &lent.Settings{Config: i.Config, Limits: limits}, Capacity: limits, Invitation: i, Meshd: kubetest.Program()},
 	})

@@ -48,7 +48,7 @@ func Installed(version string, names ...string) action.Check {
 func (b *Builder) fromPackages(h *inventory.Host) {
 	versions := map[string]string{}
 	for _, name := range Programs {
-		versions[name] = strings.TrimPrefix(b.cluster.Version.String(), "v") + "-*"
+		versions[name] = b.cluster.Version.String() + "-*"
 	}
 	if b.in.NoContainerd[h.Name] {
 		versions["containerd"] = "*"
@@ -57,7 +57,7 @@ func (b *Builder) fromPackages(h *inventory.Host) {
 		versions["nftables"] = "*"
 	}
 	b.steps.Add(phase.Prepare, h.Name, "packages", action.Verified{
-		Action: b.Packages(h, action.Packages{Versions: versions}), Check: Installed(b.cluster.Version.String(), Programs...),
+		Action: b.Packages(h, action.Packages{Versions: versions}), Check: Installed(b.cluster.Version.Tag(), Programs...),
 	})
 }
 
@@ -119,8 +119,8 @@ func pathsIn(dirs []string, name string) []string {
 // fromBundle installs binaries, CNI plug-ins and units. An existing container runtime is left
 // alone.
 func (b *Builder) fromBundle(h *inventory.Host) {
-	if b.in.Bundle.Kubernetes != b.cluster.Version.String() {
-		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: use kubeinit upgrade to change the version", b.in.Bundle.Kubernetes, b.cluster.Version))
+	if b.in.Bundle.Kubernetes != b.cluster.Version.Tag() {
+		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: use kubeinit upgrade to change the version", b.in.Bundle.Kubernetes, b.cluster.Version.Tag()))
 		return
 	}
 	if debs := b.in.Bundle.Of(bundle.Deb); len(debs) > 0 && !b.in.RPM[h.Name] {
@@ -163,7 +163,7 @@ func (b *Builder) program(h *inventory.Host, f bundle.File) phase.Action {
 	name := f.Name()
 	switch name {
 	case "kubeadm", "kubectl", "kubelet":
-		return action.Verified{Action: b.Upload(f, path.Join(kubernetesBin, name)), Check: Installed(b.cluster.Version.String(), name)}
+		return action.Verified{Action: b.Upload(f, path.Join(kubernetesBin, name)), Check: Installed(b.cluster.Version.Tag(), name)}
 	case "containerd", "containerd-shim-runc-v2", "ctr", "runc":
 		if !b.installsRuntime(h) {
 			return nil

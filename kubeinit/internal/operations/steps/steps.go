@@ -14,7 +14,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
@@ -23,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Input is what the steps follow from. The same Input gives the same steps.
@@ -30,7 +30,7 @@ type Input struct {
 	Inventory *inventory.Inventory
 	Decisions plan.Decisions
 	// Containerd is the version on each node.
-	Containerd map[string]containerd.Version
+	Containerd map[string]semver.Version
 	// NoContainerd are the nodes that have none yet: Containerd is the version that
 	// they are going to have.
 	NoContainerd map[string]bool

@@ -11,10 +11,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // newInput is the input for the reference inventory, edited by change.
@@ -87,7 +87,7 @@ func TestNoSecretIsInAPlan(t *testing.T) {
 
 func TestContainerdThatIsTooOldIsRefused(t *testing.T) {
 	in := newInput(t, nil)
-	in.Containerd["node01"] = containerd.Version{Major: 1, Minor: 5, Patch: 18}
+	in.Containerd["node01"] = semver.Version{Major: 1, Minor: 5, Patch: 18}
 	_, err := All(in)
 	if err == nil || !strings.Contains(err.Error(), "node01") || !strings.Contains(err.Error(), "containerd") {
 		t.Errorf("got %v, want an error that names the hosts and containerd", err)

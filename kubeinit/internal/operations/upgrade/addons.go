@@ -30,7 +30,7 @@ func (*addons) String() string { return "kube-proxy and CoreDNS" }
 func (a *addons) old(ctx context.Context) (bool, error) {
 	s, err := kube.Get[kube.DaemonSet](ctx, a.api, "daemonset", "kube-proxy", "-n", "kube-system")
 	return s != nil && !slices.ContainsFunc(s.Spec.Template.Spec.Containers, func(c struct{ Image string }) bool {
-		return strings.HasSuffix(c.Image, ":"+a.cluster.Version.String())
+		return strings.HasSuffix(c.Image, ":"+a.cluster.Version.Tag())
 	}), err
 }
 
@@ -45,7 +45,7 @@ func (a *addons) Observe(ctx context.Context, _ host.Host) ([]phase.Change, erro
 	if err != nil || !old {
 		return nil, err
 	}
-	return []phase.Change{{What: a.String(), To: a.cluster.Version.String()}}, nil
+	return []phase.Change{{What: a.String(), To: a.cluster.Version.Tag()}}, nil
 }
 
 // Apply has kubeadm upgrade them.

@@ -28,7 +28,7 @@ type etcdBackup struct {
 
 // file is named after the target version.
 func (e *etcdBackup) file() string {
-	return path.Join(BackupDir, "before-"+e.cluster.Version.String()+".db")
+	return path.Join(BackupDir, "before-"+e.cluster.Version.Tag()+".db")
 }
 
 // String is the title of the step.

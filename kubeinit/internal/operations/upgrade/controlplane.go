@@ -54,7 +54,7 @@ func (p *planeUpgrade) runs(ctx context.Context, h host.Host) (string, error) {
 		if is == "" {
 			return "", fmt.Errorf("%s: %s is not as kubeadm writes it: it names no version of Kubernetes", h.Name(), file)
 		}
-		if is != p.cluster.Version.String() {
+		if is != p.cluster.Version.Tag() {
 			return is, nil
 		}
 	}
@@ -80,7 +80,7 @@ func (p *planeUpgrade) Observe(ctx context.Context, h host.Host) ([]phase.Change
 	if err != nil || !behind {
 		return nil, err
 	}
-	return []phase.Change{{What: "control plane " + p.of.Name, From: from, To: p.cluster.Version.String()}}, nil
+	return []phase.Change{{What: "control plane " + p.of.Name, From: from, To: p.cluster.Version.Tag()}}, nil
 }
 
 // Apply runs kubeadm once etcd is healthy, because a member restarts.
@@ -118,8 +118,8 @@ func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
 		return err
 	}
 	var is struct{ GitVersion string }
-	if err := json.Unmarshal([]byte(out.Stdout), &is); err != nil || is.GitVersion != p.cluster.Version.String() {
-		return fmt.Errorf("the API server of %s reports %.200q, want %s", p.of.Name, strings.TrimSpace(out.Stdout), p.cluster.Version)
+	if err := json.Unmarshal([]byte(out.Stdout), &is); err != nil || is.GitVersion != p.cluster.Version.Tag() {
+		return fmt.Errorf("the API server of %s reports %.200q, want %s", p.of.Name, strings.TrimSpace(out.Stdout), p.cluster.Version.Tag())
 	}
 	return nil
 }

@@ -246,7 +246,7 @@ func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log fun
 		return err
 	}
 	// The file name is part of the command, so that units of different target versions differ.
-	return kube.WithConfig(ctx, h, "upgrade-"+c.Version.String(), text, func(file string) error {
+	return kube.WithConfig(ctx, h, "upgrade-"+c.Version.Tag(), text, func(file string) error {
 		args := append(append([]string{"kubeadm", "upgrade"}, verb...), "--config", file)
 		_, err := host.RunUnit(ctx, h, kubeadmUnit, host.Command{Args: args, Output: log})
 		return err

@@ -123,7 +123,7 @@ func (*builder) replaces(s phase.Step) bool {
 
 // programs replaces Kubernetes binaries on a host, from the cluster's source.
 func (u *builder) programs(p phase.Name, h *inventory.Host, names ...string) {
-	version := u.cluster.Version.String()
+	version := u.cluster.Version.Tag()
 	switch u.in.Inventory.Cluster.Source {
 	case inventory.SourceBundle:
 		for _, s := range u.install.BundleSteps(h) {
@@ -191,7 +191,7 @@ func (u *builder) moveLeader() {
 // upgradeNode upgrades the kubelet and the container runtime of a node.
 func (u *builder) upgradeNode(h *inventory.Host) {
 	n := &nodeUpgrade{
-		api: u.api, cluster: u.cluster, name: h.Name, version: u.cluster.Version.String(),
+		api: u.api, cluster: u.cluster, name: h.Name, version: u.cluster.Version.Tag(),
 		ready: u.in.Inventory.Cluster.CNI.Mode != inventory.CNINone, plane: h.Is(inventory.ControlPlane),
 	}
 	u.after(phase.Nodes, h.Name, "drain", &drainNode{nodeUpgrade: n, Drain: u.options.Drain})

@@ -12,10 +12,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
@@ -193,7 +193,7 @@ func TestContainerdThatIsTooOldIsRenewedInItsNodesTurn(t *testing.T) {
 		},
 	} {
 		in := newInput(t, func(i *inventory.Inventory) { i.Cluster.Source = source })
-		in.Containerd["node02"] = containerd.Version{Major: 2, Minor: 1, Patch: 4}
+		in.Containerd["node02"] = semver.Version{Major: 2, Minor: 1, Patch: 4}
 		all, err := Steps(in, Options{Runtimes: map[string]string{"node02": "2.1.4"}})
 		if err != nil {
 			t.Fatal(err)

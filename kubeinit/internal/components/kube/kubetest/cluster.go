@@ -16,7 +16,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
@@ -24,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
 
 // Cluster is an inventory with its decisions and a fake for each host.
@@ -78,10 +78,10 @@ func Inventory(t *testing.T) *inventory.Inventory {
 }
 
 // Containerd returns version 1.6.20 for each node.
-func (c Cluster) Containerd() map[string]containerd.Version {
-	all := map[string]containerd.Version{}
+func (c Cluster) Containerd() map[string]semver.Version {
+	all := map[string]semver.Version{}
 	for _, h := range c.Inventory.Nodes() {
-		all[h.Name] = containerd.Version{Major: 1, Minor: 6, Patch: 20}
+		all[h.Name] = semver.Version{Major: 1, Minor: 6, Patch: 20}
 	}
 	return all
 }
