@@ -182,17 +182,16 @@ func requestCertificate(ctx context.Context, plane host.Host, key *ecdsa.Private
 	if _, err := plane.Run(ctx, kube.Kubectl("certificate", "approve", name)); err != nil {
 		return nil, err
 	}
-	for began := time.Now(); time.Since(began) < signWait; {
+	began := time.Now()
+	for range kube.Attempts(ctx, signPause) {
+		if time.Since(began) >= signWait {
+			return nil, cli.Hint(fmt.Errorf("%s: the controller manager did not sign the CSR within %v", plane.Name(), signWait), "kubectl -n kube-system get pods -l component=kube-controller-manager")
+		}
 		if cert, err := issuedCertificate(ctx, plane, name); err != nil || len(cert) > 0 {
 			return cert, err
 		}
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(signPause):
-		}
 	}
-	return nil, cli.Hint(fmt.Errorf("%s: the controller manager did not sign the CSR within %v", plane.Name(), signWait), "kubectl -n kube-system get pods -l component=kube-controller-manager")
+	return nil, ctx.Err()
 }
 
 // issuedCertificate returns the certificate of a CSR, or nil if it is not signed yet.

@@ -10,7 +10,6 @@ import (
 	"io/fs"
 	"net/netip"
 	"sync"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
@@ -156,7 +155,7 @@ func (r *Rings) finish(ctx context.Context, one ring, log func(string)) error {
 
 func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
 	log("rewriting all Secrets")
-	for try := 1; ; try++ {
+	for try := range kube.Attempts(ctx, kube.RetryInterval) {
 		h, err := r.api.Plane(ctx)
 		if err != nil {
 			return err
@@ -165,12 +164,8 @@ func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
 		if _, ran := errors.AsType[*host.ExitError](err); !ran || try == rewriteTries {
 			return err
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(kube.RetryInterval):
-		}
 	}
+	return ctx.Err()
 }
 
 // Rotate gives the API servers a new key, rewrites all Secrets with it and drops the old key.

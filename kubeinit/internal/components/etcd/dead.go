@@ -8,7 +8,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
-	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 )
 
@@ -35,7 +34,8 @@ func CheckDead(ctx context.Context, a *kube.Client, names []string) error {
 		}
 	}
 	first := map[string]string{}
-	for began := time.Now(); ; {
+	began := time.Now()
+	for range kube.Attempts(ctx, heartbeatWait/5) {
 		ready := false
 		for _, name := range names {
 			node, err := kube.Get[kubeobj.Node](ctx, a, "node", name)
@@ -57,8 +57,6 @@ func CheckDead(ctx context.Context, a *kube.Client, names []string) error {
 		if !ready || time.Since(began) > heartbeatWait {
 			return nil
 		}
-		if err := sleep.For(ctx, heartbeatWait/5); err != nil {
-			return err
-		}
 	}
+	return context.Cause(ctx)
 }

@@ -109,7 +109,7 @@ func (l *leader) Apply(ctx context.Context, _ host.Host, log func(string)) error
 	if err != nil {
 		return err
 	}
-	for try := 1; ; try++ {
+	for try := range kube.Attempts(ctx, leaderPause) {
 		refusal, err := l.transfer(ctx, plane, log)
 		if err != nil || refusal == nil {
 			return err
@@ -118,12 +118,8 @@ func (l *leader) Apply(ctx context.Context, _ host.Host, log func(string)) error
 		if try == leaderTries {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(leaderPause):
-		}
 	}
+	return ctx.Err()
 }
 
 // transfer makes one attempt. refusal is the leader's reason if it declined.
@@ -150,7 +146,7 @@ func (l *leader) transfer(ctx context.Context, plane host.Host, log func(string)
 // Verify waits until the member leads, or cannot.
 func (l *leader) Verify(ctx context.Context, h host.Host) error {
 	began := time.Now()
-	for {
+	for range kube.Attempts(ctx, leaderPause) {
 		changes, err := l.Observe(ctx, h)
 		if err == nil && len(changes) == 0 {
 			return nil
@@ -161,12 +157,8 @@ func (l *leader) Verify(ctx context.Context, h host.Host) error {
 			}
 			return err
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(leaderPause):
-		}
 	}
+	return ctx.Err()
 }
 
 // Undo does nothing: the cluster works with any leader.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"net/netip"
 	"strconv"
 	"time"
@@ -59,10 +60,22 @@ func (d *Deadline) Check(err error) error {
 	return nil
 }
 
+// Attempts yields the numbers 1, 2, 3 and so on, with a pause after each attempt, until ctx ends. The first attempt
+// takes place even if ctx has ended. Use Attempts where the interval or the errors of [Poll] do not fit.
+func Attempts(ctx context.Context, pause time.Duration) iter.Seq[int] {
+	return func(yield func(int) bool) {
+		for attempt := 1; yield(attempt); attempt++ {
+			if sleep.For(ctx, pause) != nil {
+				return
+			}
+		}
+	}
+}
+
 // Poll calls check until it succeeds. After timeout without Progress it returns the last error.
 func Poll(ctx context.Context, timeout time.Duration, check func() error) error {
 	d := Deadline{Timeout: timeout}
-	for {
+	for range Attempts(ctx, pollInterval) {
 		err := check()
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -70,10 +83,8 @@ func Poll(ctx context.Context, timeout time.Duration, check func() error) error 
 		if err := d.Check(err); err != nil {
 			return err
 		}
-		if sleep.For(ctx, pollInterval) != nil {
-			return ctx.Err()
-		}
 	}
+	return ctx.Err()
 }
 
 // StaticPod is a control-plane component with the port that it listens on, and the phase of kubeadm init that writes its

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
@@ -215,17 +216,14 @@ const (
 func Await(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) error {
 	limited, cancel := context.WithTimeout(ctx, reachWait)
 	defer cancel()
-	for {
-		err := unreachablePairs(inspectAll(limited, inv, hosts))
+	var err error
+	for range kube.Attempts(limited, reachPause) {
+		err = unreachablePairs(inspectAll(limited, inv, hosts))
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-limited.Done():
-			return errors.Join(context.Cause(ctx), err)
-		case <-time.After(reachPause):
-		}
 	}
+	return errors.Join(context.Cause(ctx), err)
 }
 
 // unreachablePairs returns an error for each pair without a path, and each member whose meshd

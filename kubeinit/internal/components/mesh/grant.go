@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
@@ -60,17 +61,15 @@ const grantWait = 30 * time.Second
 func (g *grant) Verify(ctx context.Context, h host.Host) error {
 	ctx, cancel := context.WithTimeout(ctx, grantWait)
 	defer cancel()
-	for {
+	var lastErr error
+	for range kube.Attempts(ctx, time.Second) {
 		s, err := readStatus(ctx, h)
 		if err == nil && g.has(s) {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return errors.Join(fmt.Errorf("the new certificate did not arrive in %v", grantWait), err)
-		case <-time.After(time.Second):
-		}
+		lastErr = err
 	}
+	return errors.Join(fmt.Errorf("the new certificate did not arrive in %v", grantWait), lastErr)
 }
 
 // Undo does nothing.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
@@ -79,7 +80,8 @@ func (a *appointment) Observe(ctx context.Context, h host.Host) ([]phase.Change,
 
 // Apply asks the founder, which needs a moment to reach a member whose meshd has just started.
 func (a *appointment) Apply(ctx context.Context, h host.Host, _ func(string)) error {
-	for began := time.Now(); ; {
+	began := time.Now()
+	for range kube.Attempts(ctx, reachPause) {
 		_, err := a.founder.Run(ctx, host.Command{Args: []string{"meshd", "issuer", "add", "--yes", h.Name()}})
 		if _, refused := errors.AsType[*host.ExitError](err); !refused {
 			return err
@@ -87,12 +89,8 @@ func (a *appointment) Apply(ctx context.Context, h host.Host, _ func(string)) er
 		if time.Since(began) > reachWait {
 			return cli.Hint(fmt.Errorf("make %s an issuer: %w", h.Name(), err), fmt.Sprintf("on %s: meshd ping %s", a.founder.Name(), h.Name()))
 		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(reachPause):
-		}
 	}
+	return context.Cause(ctx)
 }
 
 // Verify observes again.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
@@ -208,10 +209,8 @@ func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) erro
 			return nil
 		}
 		if itself && time.Now().Before(deadline) {
-			select {
-			case <-ctx.Done():
-				return context.Cause(ctx)
-			case <-time.After(reachPause):
+			if err := sleep.For(ctx, reachPause); err != nil {
+				return err
 			}
 			return m.checkNameFree(ctx, deadline)
 		}

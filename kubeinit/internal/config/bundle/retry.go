@@ -8,6 +8,8 @@ import (
 	"io"
 	"net/http"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 // statusError is an HTTP response other than 200.
@@ -27,10 +29,8 @@ func Retry(ctx context.Context, logf func(format string, args ...any), download 
 		if logf != nil {
 			logf("%v; retrying in %s", err, pause)
 		}
-		select {
-		case <-ctx.Done():
+		if sleep.For(ctx, pause) != nil {
 			return err
-		case <-time.After(pause):
 		}
 	}
 }

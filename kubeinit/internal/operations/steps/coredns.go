@@ -145,7 +145,8 @@ func takesDNS(n kubeobj.Node) bool {
 // nodes lists the nodes when none has just become ready. A replica that is deleted earlier would be scheduled in its
 // old zone again. A taint that outlasts zoneWait causes a warning and ends all waiting.
 func (s *dnsSpread) nodes(ctx context.Context) ([]kubeobj.Node, error) {
-	for end := time.Now().Add(zoneWait); ; {
+	end := time.Now().Add(zoneWait)
+	for range kube.Attempts(ctx, time.Second) {
 		nodes, err := kube.List[kubeobj.Node](ctx, s.api, "nodes")
 		i := slices.IndexFunc(nodes, justReady)
 		if err != nil || i < 0 || s.taintStays.Load() {
@@ -159,10 +160,8 @@ func (s *dnsSpread) nodes(ctx context.Context) ([]kubeobj.Node, error) {
 			}
 			return nodes, nil
 		}
-		if err := sleep.For(ctx, time.Second); err != nil {
-			return nil, err
-		}
 	}
+	return nil, context.Cause(ctx)
 }
 
 // read lists the pods last, because a replica can fail during the wait for the nodes.

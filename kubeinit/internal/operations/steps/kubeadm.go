@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
@@ -327,7 +326,8 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 // (kube-controller-manager's --node-monitor-grace-period). One that stays Ready is another
 // machine's, and must not be deleted by a rollback.
 func (m *member) awaitName(ctx context.Context, log func(string)) error {
-	for began, first := time.Now(), true; ; first = false {
+	began := time.Now()
+	for try := range kube.Attempts(ctx, 3*memberPause) {
 		ready, err := nodeReady(ctx, m.api, m.node.Name)
 		switch {
 		case errors.Is(err, kube.ErrNoCluster):
@@ -336,13 +336,11 @@ func (m *member) awaitName(ctx context.Context, log func(string)) error {
 			return err
 		case time.Since(began) > memberWait:
 			return cli.Hint(fmt.Errorf("another machine is a Ready node named %s", m.node.Name), "give this host another name in the inventory, or switch that machine off")
-		case first:
+		case try == 1:
 			log("waiting until the old Node " + m.node.Name + " is no longer Ready")
 		}
-		if err := sleep.For(ctx, 3*memberPause); err != nil {
-			return err
-		}
 	}
+	return context.Cause(ctx)
 }
 
 // nodeReady reports whether a Node exists and is Ready.
@@ -457,7 +455,8 @@ const (
 func (m *member) Verify(ctx context.Context, h host.Host) error {
 	ctx, cancel := context.WithTimeout(ctx, memberWait)
 	defer cancel()
-	for {
+	var lastErr error
+	for range kube.Attempts(ctx, memberPause) {
 		address, _, err := m.registered(ctx)
 		switch {
 		case err == nil && address == m.node.Addresses():
@@ -465,10 +464,7 @@ func (m *member) Verify(ctx context.Context, h host.Host) error {
 		case err == nil && address != "" && m.backup == nil: // a restored Node has its old address at first
 			return fmt.Errorf("node %s has InternalIP %s, want %s", m.node.Name, address, m.node.Addresses())
 		}
-		select {
-		case <-ctx.Done():
-			return errors.Join(fmt.Errorf("node %s did not register in %v", m.node.Name, memberWait), err)
-		case <-time.After(memberPause):
-		}
+		lastErr = err
 	}
+	return errors.Join(fmt.Errorf("node %s did not register in %v", m.node.Name, memberWait), lastErr)
 }

@@ -30,7 +30,7 @@ func (o *objects) String() string { return o.name }
 func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	// kubectl diff compares two API responses, so a status update between them shows as a
 	// difference. Only a persistent difference counts.
-	for try := 1; ; try++ {
+	for try := range kube.Attempts(ctx, diffPause) {
 		differs, moved, err := o.differs(ctx)
 		if errors.Is(err, kube.ErrNoCluster) {
 			return []phase.Change{{What: o.name}}, nil
@@ -44,12 +44,8 @@ func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 		if !moved || try == diffTries {
 			return []phase.Change{{What: o.name}}, nil
 		}
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(diffPause):
-		}
 	}
+	return nil, ctx.Err()
 }
 
 // Attempts and interval for an object that is being updated concurrently.

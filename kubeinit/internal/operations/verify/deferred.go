@@ -33,26 +33,20 @@ func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 	if p.pending() {
 		return ctx.Err() // skip the check, which may be slow
 	}
-	err := p.check(ctx, h)
-	if err == nil || !p.due(ctx) {
-		return ctx.Err()
-	}
-	for d := (kube.Deadline{Timeout: p.wait}); ; {
-		if _, hopeless := errors.AsType[*permanentError](err); hopeless {
-			return err
-		}
-		if err := d.Check(err); err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
+	deadline := kube.Deadline{Timeout: p.wait}
+	for try := range kube.Attempts(ctx, p.pause) {
+		err := p.check(ctx, h)
+		if try == 1 && (err == nil || !p.due(ctx)) {
 			return ctx.Err()
-		case <-time.After(p.pause):
 		}
-		if err = p.check(ctx, h); err == nil {
-			return nil
+		if _, permanent := errors.AsType[*permanentError](err); permanent || err == nil {
+			return err
+		}
+		if err := deadline.Check(err); err != nil {
+			return err
 		}
 	}
+	return ctx.Err()
 }
 
 // due reports whether all relevant steps are done. During apply they are, as the check needs
