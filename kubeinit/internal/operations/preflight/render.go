@@ -56,18 +56,14 @@ func inMatrix(inv *inventory.Inventory) (hosts []grid.Host) {
 }
 
 func cellRTT(p *Pair) grid.Cell {
+	if p.RTT == nil {
+		return grid.Missing(dead(p) || p.Sent > 0)
+	}
+	c := grid.RTT(p.RTT.P50)
 	switch {
-	case p.RTT == nil && (dead(p) || p.Sent > 0):
-		return grid.Nothing
-	case p.RTT == nil:
-		return grid.Unknown
-	}
-	ms := textfmt.InMilliseconds(p.RTT.P50)
-	c := grid.Cell{Text: fmt.Sprintf("%.1f", ms), Value: ms}
-	if ms >= 10 {
-		c.Text = fmt.Sprintf("%.0f", ms)
-	}
-	if ms > 100 {
+	case c.Value < 10: // keeps the decimal also where the value is rounded up to 10.0
+		c.Text = fmt.Sprintf("%.1f", c.Value)
+	case c.Value > 100:
 		c.Level = grid.Doubtful
 	}
 	return c
@@ -75,16 +71,15 @@ func cellRTT(p *Pair) grid.Cell {
 
 func cellLoss(p *Pair) grid.Cell {
 	loss, ok := p.Loss()
-	c := grid.Cell{Text: fmt.Sprintf("%.1f", 100*loss), Value: loss}
+	c := grid.Loss(loss)
 	switch {
 	case !ok:
 		return grid.Unknown
 	case dead(p):
 		return grid.Cell{Text: grid.Nothing.Text, Level: grid.Bad, Value: 1}
-	case loss == 0:
-		c.Text = "0"
 	case loss > lossError:
-		c.Text, c.Level = fmt.Sprintf("%.0f", 100*loss), grid.Bad
+		c.Text = fmt.Sprintf("%.0f", 100*loss)
+		c.Level = grid.Bad
 	case loss > lossWarning:
 		c.Level = grid.Doubtful
 	}
@@ -92,16 +87,16 @@ func cellLoss(p *Pair) grid.Cell {
 }
 
 func cellMTU(p *Pair) grid.Cell {
-	c := grid.Cell{Text: fmt.Sprint(p.MTU), Value: 1 / float64(max(p.MTU, 1))}
+	c := grid.MTU(p.MTU)
 	switch {
-	case p.Link == 0 && dead(p):
-		return grid.Nothing
 	case p.Link == 0:
-		return grid.Unknown
+		return grid.Missing(dead(p))
 	case p.MTU == 0:
-		c.Text, c.Level = fmt.Sprintf("<%d", probe.MinMTU), grid.Bad
+		c.Text = fmt.Sprintf("<%d", probe.MinMTU)
+		c.Level = grid.Bad
 	case p.MTU < p.Assumed:
-		c.Text, c.Level = fmt.Sprintf("%d!", p.MTU), grid.Bad
+		c.Text = fmt.Sprintf("%d!", p.MTU)
+		c.Level = grid.Bad
 	case p.MTU < minUsefulMTU:
 		c.Level = grid.Bad
 	}

@@ -50,36 +50,26 @@ func (r *Run) grid() *grid.Grid[Pair] {
 }
 
 func cellRTT(p *Pair) grid.Cell {
-	switch {
-	case p.P50 > 0:
-		return grid.Cell{Text: textfmt.Milliseconds(p.P50, 1) + "/" + textfmt.Milliseconds(p.P99, 1), Value: float64(p.P50)}
-	case p.Sent > 0:
-		return grid.Nothing
+	if p.P50 <= 0 {
+		return grid.Missing(p.Sent > 0)
 	}
-	return grid.Unknown
+	c := grid.RTT(p.P50)
+	c.Text += "/" + grid.RTT(p.P99).Text
+	return c
 }
 
 func cellLoss(p *Pair) grid.Cell {
-	switch {
-	case p.Sent <= 0:
-		return grid.Unknown
-	case p.Received <= 0:
-		return grid.Nothing
-	case p.Received >= p.Sent:
-		return grid.Cell{Text: "0"}
+	if p.Sent <= 0 || p.Received <= 0 {
+		return grid.Missing(p.Sent > 0)
 	}
-	lost := 100 * (1 - float64(p.Received)/float64(p.Sent))
-	return grid.Cell{Text: fmt.Sprintf("%.1f", lost), Value: lost}
+	return grid.Loss(max(0, 1-float64(p.Received)/float64(p.Sent)))
 }
 
 func cellMTU(p *Pair) grid.Cell {
-	switch {
-	case p.MTU > 0:
-		return grid.Cell{Text: fmt.Sprint(p.MTU), Value: 1 / float64(p.MTU)}
-	case p.Sent > 0 && p.Received <= 0:
-		return grid.Nothing
+	if p.MTU <= 0 {
+		return grid.Missing(p.Sent > 0 && p.Received <= 0)
 	}
-	return grid.Unknown
+	return grid.MTU(p.MTU)
 }
 
 func cellOffset(p *Pair) grid.Cell {
