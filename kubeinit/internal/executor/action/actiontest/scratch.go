@@ -32,7 +32,7 @@ func InScratchRoot(t *testing.T) bool {
 		return true
 	}
 	self, err1 := os.Executable()
-	data, err2 := filepath.Abs("../../model") // for kubetest.Reference
+	data, err2 := modelDir() // for kubetest.Reference
 	if err := errors.Join(err1, err2); err != nil {
 		t.Fatal(err)
 	}
@@ -42,6 +42,16 @@ func InScratchRoot(t *testing.T) bool {
 		t.Fatal(err)
 	}
 	return false
+}
+
+// modelDir finds kubeinit/internal/model from the directory of a test, whose depth depends on the package.
+func modelDir() (string, error) {
+	for _, dir := range []string{"../model", "../../model"} {
+		if _, err := os.Stat(dir); err == nil {
+			return filepath.Abs(dir)
+		}
+	}
+	return "", errors.New("kubeinit/internal/model is not one or two levels above the test")
 }
 
 // Shell runs a script and returns its output. The test fails if the script fails.
