@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/memtun"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
@@ -69,7 +69,7 @@ func (c *crowd) peer(i int) {
 	m := newMesh(simhook.NewContext(ctx, &simhook.Hooks{
 		GossipIn: func(GatewayID, []byte) [][]byte { return nil },
 		Device: func(cfg wgdev.Config) (wgdev.Device, error) {
-			cfg.Kind, cfg.Device = wgdev.Given, wgmodel.NewTUN(0, nil)
+			cfg.Kind, cfg.Device = wgdev.Given, memtun.New(0, nil)
 			return wgdev.Open(cfg)
 		},
 	}), Config{Store: store, Port: DefaultPort, ListenPacket: listen, LocalAddrs: func() []netip.Addr { return []netip.Addr{addr} }}.withDefaults())

@@ -279,7 +279,7 @@ func TestEachRuleRefusesAnImport(t *testing.T) {
 		{"overlay/wireguard/endpoint.go", module + "/overlay", true},
 		{"overlay/overlaytest/world.go", module + "/internal/lab/netlab", true},
 		{"overlay/internal/new/new.go", module + "/overlay/internal/model/record", false},
-		{"overlay/internal/new/new.go", module + "/overlay/internal/datapath/wgmodel", true},
+		{"overlay/internal/new/new.go", module + "/overlay/internal/datapath/memtun", true},
 		{"overlay/internal/new/new.go", "testing", true},
 		{"overlay/internal/new/newtest/fake.go", "testing", false},
 		{"kubeinit/internal/new/new.go", module + "/kubeinit/internal/executor/host/hosttest", true},

@@ -6,12 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"golang.zx2c4.com/wireguard/conn"
-	"golang.zx2c4.com/wireguard/tun"
-
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/memtun"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // RuleData is the invariant that packets between two gateways arrive while the path between them
@@ -53,18 +49,22 @@ const mtu = 1420
 
 // openDevice makes the device of a gateway.
 func (g *Gateway) openDevice(c wgdev.Config) (wgdev.Device, error) {
-	tap := wgmodel.NewTUN(mtu, g.world.traffic.arrived)
+	tap := memtun.New(mtu, g.world.traffic.arrived)
 	g.world.invariants.tapped(g, tap)
-	c.Device, c.MTU = tap, mtu
+	c.Kind = wgdev.Given
+	c.Device = tap
+	c.MTU = mtu
+	c.Bubble = true
+	c.Now = g.now
 	if g.world.options.Carrier == WireGuard {
-		c.Kind, c.Bubble = wgdev.Given, true
 		return wgdev.Open(c)
 	}
-	model := wgmodel.Config{
-		PublicKey: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes()), EndpointText: c.EndpointText,
-		Now: g.now, Seed: g.world.options.Seed + uint64(g.Index), //nolint:gosec // an index
+	c.Library = false // wireguard-go needs goroutines for each peer
+	device, err := wgdev.Open(c)
+	if err != nil {
+		return nil, err
 	}
-	return wgdev.OpenDriver(c, func(t tun.Device, bind conn.Bind) wgdev.Driver { return wgmodel.New(model, t, bind) })
+	return struct{ wgdev.Device }{device}, nil // hides wgdev.Presharer, so that the mesh exchanges no preshared keys
 }
 
 func newTraffic(w *World) *traffic {
@@ -187,7 +187,7 @@ func (l *invariants) lost(from, to *Gateway, since time.Duration) {
 }
 
 // tapped notes the interface of a gateway.
-func (l *invariants) tapped(g *Gateway, tap *wgmodel.TUN) {
+func (l *invariants) tapped(g *Gateway, tap *memtun.TUN) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.taps[g.Index] = tap
@@ -195,7 +195,7 @@ func (l *invariants) tapped(g *Gateway, tap *wgmodel.TUN) {
 
 // device is the interface of a gateway that runs, nil for others. Called from
 // the goroutine of traffic.
-func (g *Gateway) device() *wgmodel.TUN {
+func (g *Gateway) device() *memtun.TUN {
 	l := g.world.invariants
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/memtun"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -64,7 +64,7 @@ type invariants struct {
 	newest  []map[string]uint64                // by observer and name of a gateway: the highest generation
 	routes  [][]engine.Route                   // by observer
 	altered map[string]bool                    // sites that changed what they announce
-	taps    []*wgmodel.TUN                     // by index: interfaces of the data path
+	taps    []*memtun.TUN                      // by index: interfaces of the data path
 	corrupt []bool                             // by index: lies, or has lied since its start
 	ids     []trust.GatewayID                  // every identity that ever ran, in that order
 }
@@ -76,7 +76,7 @@ func newInvariants(w *World) *invariants {
 		orders: make([]map[trust.GatewayID]record.Order, n), newest: make([]map[string]uint64, n),
 		routes: make([][]engine.Route, n), altered: make(map[string]bool),
 		owners: make(map[trust.GatewayID]*Gateway), corrupt: make([]bool, n),
-		taps: make([]*wgmodel.TUN, n),
+		taps: make([]*memtun.TUN, n),
 	}
 	for i := range n {
 		l.good[i], l.since[i] = make([]bool, n), make([]time.Time, n)

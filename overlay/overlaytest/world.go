@@ -58,10 +58,10 @@ type Carrier string
 const (
 	// Nothing forwards no packets: only the control plane runs.
 	Nothing Carrier = ""
-	// Model forwards packets by the session rules of WireGuard, without its cryptography: for hundreds
-	// of gateways.
+	// Model forwards packets with the default WireGuard implementation, but without post-quantum preshared
+	// keys and WAN emulation: for hundreds of gateways.
 	Model Carrier = "model"
-	// WireGuard forwards packets with the real device, over an in-memory interface: for a few
+	// WireGuard forwards packets with all features of the device, over an in-memory interface: for a few
 	// gateways.
 	WireGuard Carrier = "wireguard"
 )

@@ -12,13 +12,13 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/memtun"
 )
 
 // end is an Endpoint over a device in memory.
 type end struct {
 	*Endpoint
-	tap *wgmodel.TUN
+	tap *memtun.TUN
 	got chan string // sources of packets that arrived
 	key Secret
 }
@@ -26,7 +26,7 @@ type end struct {
 func newEnd(t *testing.T, name string, port uint16, key Secret, peers ...Peer) *end {
 	t.Helper()
 	e := &end{got: make(chan string, 100), key: key}
-	e.tap = wgmodel.NewTUN(0, func(p []byte) { e.got <- netip.AddrFrom4([4]byte(p[12:16])).String() })
+	e.tap = memtun.New(0, func(p []byte) { e.got <- netip.AddrFrom4([4]byte(p[12:16])).String() })
 	var err error
 	e.Endpoint, err = Open(Config{Interface: name, Port: port, PrivateKey: key, Peers: peers, Device: e.tap})
 	if err != nil {
@@ -169,7 +169,7 @@ func TestOpenSaysWhatIsWrong(t *testing.T) {
 		{"port in use", func(c *Config) { c.Port = uint16(taken.LocalAddr().(*net.UDPAddr).Port) }, "udp port", syscall.EADDRINUSE},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			config := Config{Interface: "pmt-e", PrivateKey: key, Device: wgmodel.NewTUN(0, nil)}
+			config := Config{Interface: "pmt-e", PrivateKey: key, Device: memtun.New(0, nil)}
 			c.change(&config)
 			e, err := Open(config)
 			if err == nil {

@@ -13,12 +13,10 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
-	"golang.zx2c4.com/wireguard/conn"
-	"golang.zx2c4.com/wireguard/tun"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/memtun"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
@@ -36,9 +34,9 @@ func configs() map[string]func() Config {
 			c.Device = tuntest.NewChannelTUN().TUN()
 			return c
 		},
-		"model": func() Config {
+		"memtun": func() Config {
 			c := base(Given)
-			c.Device = wgmodel.NewTUN(0, nil)
+			c.Device = memtun.New(0, nil)
 			return c
 		},
 		"wireguard-go": func() Config {
@@ -53,11 +51,7 @@ func TestContract(t *testing.T) {
 	for name, config := range configs() {
 		t.Run(name, func(t *testing.T) {
 			contract(t, func(t *testing.T) Device {
-				open := Open
-				if name == "model" {
-					open = openModel
-				}
-				d, err := open(config())
+				d, err := Open(config())
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -71,25 +65,6 @@ func TestContract(t *testing.T) {
 func openLibrary(c Config) (Device, error) {
 	c.Library = true
 	return Open(c)
-}
-
-func openModel(c Config) (Device, error) { return openModelWith(c, wgmodel.Config{}) }
-
-func openModelWith(c Config, m wgmodel.Config) (Device, error) {
-	m.PublicKey, m.EndpointText = trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes()), c.EndpointText
-	return OpenDriver(c, func(t tun.Device, bind conn.Bind) Driver { return wgmodel.New(m, t, bind) })
-}
-
-// A mesh starts its post-quantum exchange with a device that takes preshared keys.
-func TestModelOffersNoPresharedKeys(t *testing.T) {
-	d, err := openModel(configs()["model"]())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer closeDevice(t, d)
-	if _, ok := d.(Presharer); ok {
-		t.Error("the device is a Presharer")
-	}
 }
 
 func closeDevice(t testing.TB, d Device) {

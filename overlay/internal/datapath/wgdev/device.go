@@ -169,6 +169,8 @@ type Config struct {
 	Start <-chan struct{}
 	// NoRoute is wgfast.Config.NoRoute. The other drivers do not call it.
 	NoRoute func(netip.Addr)
+	// Now is wgfast.Config.Now. The other drivers read the system clock.
+	Now func() time.Time
 	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
 }
@@ -217,24 +219,10 @@ func (c Config) validate() error {
 // device on another platform than Linux, os.ErrPermission without CAP_NET_ADMIN, os.ErrNotExist
 // without /dev/net/tun, os.ErrExist for an interface name that is in use, or an error of Bind.Open.
 func Open(c Config) (Device, error) {
+	newDriver := newFast
 	if c.Library {
-		return open(c, newWireGuardGo)
+		newDriver = newWireGuardGo
 	}
-	return open(c, newFast)
-}
-
-// OpenDriver is Open for a Given device with a driver of the caller, such as the simulator's.
-// The result has no preshared keys, no control socket and no Interceptor.
-func OpenDriver(c Config, newDriver func(tun.Device, conn.Bind) Driver) (Device, error) {
-	c.Kind = Given
-	d, err := open(c, func(_ Config, t tun.Device, bind conn.Bind) (Driver, error) { return newDriver(t, bind), nil })
-	if err != nil {
-		return nil, err
-	}
-	return struct{ Device }{d}, nil // hides the methods of Presharer
-}
-
-func open(c Config, newDriver driverFactory) (Device, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

@@ -3,9 +3,8 @@
 // # Drivers and kinds
 //
 // [Open] runs WireGuard in this process: package wgfast by default, wireguard-go with
-// [Config].Library. [OpenKernel] configures the kernel's WireGuard through wgctrl. [OpenDriver] takes
-// a [Driver] from the caller; the simulator passes package wgmodel. [OpenPlain] is wireguard-go for
-// peers that are not gateways.
+// [Config].Library. [OpenKernel] configures the kernel's WireGuard through wgctrl.
+// [OpenPlain] is wireguard-go for peers that are not gateways.
 //
 // The [Kind] says where plaintext packets enter and leave. [TUN] is a network interface of the host.
 // [InProcess] is the userspace TCP/IP stack of package netstack, for programs without privileges.

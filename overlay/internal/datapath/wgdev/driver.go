@@ -31,15 +31,10 @@ type Driver interface {
 	Initiator(initiation []byte) (trust.ExchangeKey, bool)
 	// Close closes the tun.Device and the conn.Bind, and waits for the driver's goroutines.
 	Close()
-}
 
-// driverFactory makes a Driver that owns t and bind, also when it fails.
-type driverFactory func(c Config, t tun.Device, bind conn.Bind) (Driver, error)
-
-// fullDriver is what wgfast and wireguard-go offer beyond Driver.
-type fullDriver interface {
-	Driver
+	// preshare sets the preshared key of a peer.
 	preshare(key trust.ExchangeKey, secret [32]byte) error
+	// states returns the endpoint, the counters and the allowed IPs of each peer.
 	states() (map[trust.ExchangeKey]*state, error)
 	// write writes the state as wg(8) reads it.
 	write(w io.Writer) error
@@ -48,22 +43,5 @@ type fullDriver interface {
 	sender() func([][]byte)
 }
 
-// reportStats implements Driver.Stats.
-func reportStats(d fullDriver, report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
-	states, err := d.states()
-	for key, s := range states {
-		report(key, s.stats.Rx, s.stats.Tx, s.stats.LastHandshake)
-	}
-	return err
-}
-
-// lastHandshakes implements Driver.LastHandshakes.
-func lastHandshakes(d fullDriver) (func(trust.ExchangeKey) (time.Time, bool), error) {
-	states, err := d.states()
-	return func(key trust.ExchangeKey) (time.Time, bool) {
-		if s := states[key]; s != nil {
-			return s.stats.LastHandshake, true
-		}
-		return time.Time{}, false
-	}, err
-}
+// driverFactory makes a Driver that owns t and bind, also when it fails.
+type driverFactory func(c Config, t tun.Device, bind conn.Bind) (Driver, error)

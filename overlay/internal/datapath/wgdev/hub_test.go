@@ -30,8 +30,6 @@ type hub struct {
 	sent   []wireMessage
 	lose   func(wireMessage) bool // of what is recorded; nil: nothing
 	twice  bool                   // everything arrives twice
-	spread bool                   // no two messages arrive at the same time
-	latest time.Time              // when the last of these arrives
 }
 
 // recordLocked reports whether a message is to get lost.
@@ -42,20 +40,6 @@ func (h *hub) recordLocked(from, to trust.GatewayID, b []byte) bool {
 	m := newWireMessage(from, to, b)
 	h.sent = append(h.sent, m)
 	return h.lose != nil && h.lose(m)
-}
-
-// spreading is the time between two messages that are spread.
-const spreading = 100 * time.Microsecond
-
-// spreadLocked makes deliver wait until nothing else arrives.
-func (h *hub) spreadLocked(deliver func()) func() {
-	now := time.Now()
-	if h.latest.Before(now) {
-		h.latest = now
-	}
-	h.latest = h.latest.Add(spreading)
-	wait := h.latest.Sub(now)
-	return func() { time.AfterFunc(wait, deliver) }
 }
 
 // onceIdle makes deliver wait until all goroutines of the bubble are blocked, without advancing virtual time.
@@ -174,9 +158,7 @@ func (b *hubBind) Send(bufs [][]byte, to conn.Endpoint) error {
 			default: // lost, as in a network
 			}
 		}
-		if b.hub.spread {
-			deliver = b.hub.spreadLocked(deliver)
-		} else if b.hub.record && data[0] == typeResponse {
+		if b.hub.record && data[0] == typeResponse {
 			deliver = onceIdle(deliver)
 		}
 		if b.hub.holding {
@@ -301,7 +283,7 @@ func goroutines() []string {
 		if strings.Contains(g, "goroutines()") || strings.Contains(g, "testing.") && !strings.Contains(g, "created by") {
 			continue
 		}
-		for _, whose := range []string{"datapath/wgdev.", "datapath/wgfast.", "support/wgmodel.", "datapath/netstack.", "wireguard/device.", "wireguard/tun.", "gvisor.dev/"} {
+		for _, whose := range []string{"datapath/wgdev.", "datapath/wgfast.", "datapath/netstack.", "wireguard/device.", "wireguard/tun.", "gvisor.dev/"} {
 			if strings.Contains(g, whose) && strings.HasPrefix(g, "goroutine ") {
 				out = append(out, g)
 				break

@@ -28,10 +28,8 @@ type takeFunc = func(packet []byte) bool
 func Intercept(d Device, take func(packet []byte) bool) (Interceptor, error) {
 	switch d := d.(type) {
 	case *userspace:
-		if full, ok := d.driver.(fullDriver); ok {
-			full.divert(&take)
-			return driverInterceptor{full, full.sender()}, nil
-		}
+		d.driver.divert(&take)
+		return driverInterceptor{d.driver, d.driver.sender()}, nil
 	case interface {
 		intercept(takeFunc) (Interceptor, error)
 	}: // the kernel's, on Linux
@@ -41,7 +39,7 @@ func Intercept(d Device, take func(packet []byte) bool) (Interceptor, error) {
 }
 
 type driverInterceptor struct {
-	driver fullDriver
+	driver Driver
 	send   func([][]byte)
 }
 

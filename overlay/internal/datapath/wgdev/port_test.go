@@ -16,13 +16,11 @@ import (
 	"testing/synctest"
 	"time"
 
-	"golang.zx2c4.com/wireguard/conn"
-	"golang.zx2c4.com/wireguard/tun"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/memtun"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
@@ -129,7 +127,7 @@ type end struct {
 	addr netip.Addr // under and over
 	port *link.Port
 	dev  wgdev.Device
-	tap  *wgmodel.TUN
+	tap  *memtun.TUN
 	got  atomic.Int64
 }
 
@@ -151,7 +149,7 @@ func newEnd(t *testing.T, u *underlay, number byte, open func(wgdev.Config) (wgd
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error)
 	go func() { ended <- e.port.Run(ctx) }()
-	e.tap = wgmodel.NewTUN(0, func([]byte) { e.got.Add(1) })
+	e.tap = memtun.New(0, func([]byte) { e.got.Add(1) })
 	e.dev, err = open(wgdev.Config{
 		Kind: wgdev.Given, Device: e.tap, Bind: e.port.Bind(), PrivateKey: key, EndpointText: e.port.EndpointText, Bubble: true,
 	})
@@ -187,10 +185,10 @@ func (e *end) know(t *testing.T, other *end) {
 }
 
 var kinds = map[string]func(wgdev.Config) (wgdev.Device, error){
-	"wireguard-go": wgdev.Open,
-	"model": func(c wgdev.Config) (wgdev.Device, error) {
-		m := wgmodel.Config{PublicKey: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes()), EndpointText: c.EndpointText}
-		return wgdev.OpenDriver(c, func(t tun.Device, bind conn.Bind) wgdev.Driver { return wgmodel.New(m, t, bind) })
+	"wgfast": wgdev.Open,
+	"wireguard-go": func(c wgdev.Config) (wgdev.Device, error) {
+		c.Library = true
+		return wgdev.Open(c)
 	},
 }
 

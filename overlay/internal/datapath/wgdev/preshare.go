@@ -44,16 +44,8 @@ func (d *userspace) Preshare(id trust.GatewayID, secret [32]byte) error {
 		if secret != [32]byte{} {
 			defer d.retrier.onPresharedKey(key)
 		}
-		return d.preshare(key, secret)
+		return d.driver.preshare(key, secret)
 	})
-}
-
-func (d *userspace) preshare(key trust.ExchangeKey, secret [32]byte) error {
-	full, ok := d.driver.(fullDriver)
-	if !ok {
-		return errors.ErrUnsupported
-	}
-	return full.preshare(key, secret)
 }
 
 func (d *userspace) Rekey(key trust.ExchangeKey) { d.rekey(key) }
@@ -63,7 +55,7 @@ func (d *userspace) set(changes engine.Changes) error {
 	err := d.driver.Set(changes)
 	for _, c := range changes {
 		if secret, ok := d.secrets[c.Peer]; ok && c.Op == engine.AddPeer {
-			err = errors.Join(err, d.preshare(c.Key, secret))
+			err = errors.Join(err, d.driver.preshare(c.Key, secret))
 		}
 	}
 	return err

@@ -16,7 +16,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
-	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/memtun"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
@@ -33,7 +33,7 @@ const (
 	ipv6Header       = 40
 )
 
-// rules are what the model and wireguard-go both keep, in virtual time.
+// rules are what wgfast and wireguard-go both keep, in virtual time.
 var rules = []struct {
 	name string
 	test func(*bubble)
@@ -71,7 +71,6 @@ var kinds = map[string]func(Config) (Device, error){
 	"wgfast":                   Open,
 	"wgfast with wireguard-go": openMixed(true),
 	"wireguard-go with wgfast": openMixed(false),
-	"model":                    openModel,
 }
 
 // openMixed opens gateways of two kinds, in turns of their numbers.
@@ -115,7 +114,7 @@ type node struct {
 	n    byte
 	dev  Device
 	bind *hubBind
-	tap  *wgmodel.TUN
+	tap  *memtun.TUN
 
 	mu  sync.Mutex // guards got
 	got []string   // packets that arrived
@@ -125,7 +124,7 @@ type node struct {
 func (w *bubble) node(n byte) *node {
 	w.t.Helper()
 	s := &node{t: w.t, n: n, bind: w.hub.bind(testID(n))}
-	s.tap = wgmodel.NewTUN(0, func(packet []byte) {
+	s.tap = memtun.New(0, func(packet []byte) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.got = append(s.got, string(packet))

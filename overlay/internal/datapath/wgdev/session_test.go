@@ -135,7 +135,7 @@ func TestEndpointNeverRoams(t *testing.T) {
 		if n := s.bind.strayed.Load(); n != 0 {
 			t.Errorf("%d packets of %d went to the source of a packet", n, s.n)
 		}
-		states, err := s.dev.driver.(fullDriver).states()
+		states, err := s.dev.driver.states()
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -74,8 +74,8 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 			return nil, fmt.Errorf("start wireguard: %w", err)
 		}
 	}
-	if full, ok := d.driver.(fullDriver); ok && c.ControlSocket && c.Name != "" {
-		if d.uapi, err = listenUAPI(uapiDir, c.Name, full.write); err != nil {
+	if c.ControlSocket && c.Name != "" {
+		if d.uapi, err = listenUAPI(uapiDir, c.Name, d.driver.write); err != nil {
 			c.Logger.Warn("no control socket for wg", "err", err)
 		}
 	}
@@ -147,16 +147,12 @@ func (d *userspace) Apply(ctx context.Context, changes engine.Changes) error {
 	return nil
 }
 
-// Peers reads the allowed IPs back from a driver that can list them.
+// Peers reads the allowed IPs back from the driver.
 func (d *userspace) Peers() []Peer {
 	if d.isClosed() {
 		return nil
 	}
-	full, ok := d.driver.(fullDriver)
-	if !ok {
-		return d.table.Load().list()
-	}
-	states, err := full.states()
+	states, err := d.driver.states()
 	if err != nil {
 		return nil
 	}

@@ -26,7 +26,7 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	log := newLogger(c.Logger)
 	dev, err := wgfast.New(wgfast.Config{
 		Interface: t, Bind: bind, Compact: c.Kind == InProcess && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
-		Offload: c.Offload, Egress: c.Egress, NoRoute: c.NoRoute,
+		Offload: c.Offload, Egress: c.Egress, NoRoute: c.NoRoute, Now: c.Now,
 		Trouble: func(what string, err error) { log.Errorf("%s: %v", what, err) },
 	})
 	if err != nil {
@@ -129,8 +129,6 @@ func Drops(d Device) map[string]uint64 {
 	}
 	return nil
 }
-
-var _ fullDriver = (*fast)(nil)
 
 func (f *fast) preshare(key trust.ExchangeKey, secret [32]byte) error {
 	f.dev.Preshare(wgfast.Key(key), secret)

@@ -74,11 +74,21 @@ func (l *wireguardGo) Initiator(b []byte) (trust.ExchangeKey, bool) {
 }
 
 func (l *wireguardGo) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
-	return reportStats(l, report)
+	states, err := l.states()
+	for key, s := range states {
+		report(key, s.stats.Rx, s.stats.Tx, s.stats.LastHandshake)
+	}
+	return err
 }
 
 func (l *wireguardGo) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
-	return lastHandshakes(l)
+	states, err := l.states()
+	return func(key trust.ExchangeKey) (time.Time, bool) {
+		if s := states[key]; s != nil {
+			return s.stats.LastHandshake, true
+		}
+		return time.Time{}, false
+	}, err
 }
 
 func (l *wireguardGo) states() (map[trust.ExchangeKey]*state, error) {

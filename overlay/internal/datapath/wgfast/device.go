@@ -38,23 +38,26 @@ type Config struct {
 	Trouble func(what string, err error)
 	// NoRoute is called with the destination of packets that no peer has. It must not block, and may be nil.
 	NoRoute func(netip.Addr)
+	// Now is the wall clock for the timestamps of handshake initiations; nil means time.Now.
+	Now func() time.Time
 }
 
 // Device is a WireGuard device. Its methods are safe for concurrent use.
 type Device struct {
 	take atomic.Pointer[func([]byte) bool] // see Divert
 
-	identity identity
-	guard    *guard
-	tun      tun.Device
-	bind     conn.Bind
-	report   func(string, error)
-	noRoute  func(netip.Addr)
-	began    time.Time
-	longest  int // packet that the interface gives
-	mtu      atomic.Int32
-	ending   atomic.Bool // errors are of no interest any more
-	running  atomic.Bool // the bind is open
+	identity  identity
+	guard     *guard
+	tun       tun.Device
+	bind      conn.Bind
+	report    func(string, error)
+	noRoute   func(netip.Addr)
+	began     time.Time
+	wallClock func() time.Time
+	longest   int // packet that the interface gives
+	mtu       atomic.Int32
+	ending    atomic.Bool // errors are of no interest any more
+	running   atomic.Bool // the bind is open
 
 	offload offload.Disabled
 	drops   drops
@@ -97,9 +100,12 @@ func New(c Config) (*Device, error) {
 	if err != nil {
 		return nil, errors.Join(err, c.Interface.Close())
 	}
+	if c.Now == nil {
+		c.Now = time.Now
+	}
 	d := &Device{
 		identity: id, guard: newGuard(&id.public), tun: c.Interface, bind: c.Bind, report: c.Trouble, noRoute: c.NoRoute,
-		began: time.Now(), index: index{owners: make(map[uint32]owner)}, calls: make(chan call, maxCalls), peers: make(map[Key]*Peer),
+		began: time.Now(), wallClock: c.Now, index: index{owners: make(map[uint32]owner)}, calls: make(chan call, maxCalls), peers: make(map[Key]*Peer),
 	}
 	if d.longest = maxPacket; c.Compact {
 		d.longest = mtu

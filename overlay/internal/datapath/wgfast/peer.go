@@ -63,7 +63,7 @@ func (p *Peer) initiate(repeated bool) {
 	p.asked, p.hasAsked = now, true
 	p.forgetLocked()
 	number := d.index.add(p)
-	b, o, err := d.identity.initiate(&p.relation, number, tai64n.Now())
+	b, o, err := d.identity.initiate(&p.relation, number, timestampOf(d.wallClock()))
 	if err != nil { // the key of the peer was good when it was added
 		d.index.remove(number)
 		p.mu.Unlock()

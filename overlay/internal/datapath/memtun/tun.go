@@ -1,4 +1,5 @@
-package wgmodel
+// Package memtun is a TUN interface in memory, for simulations and tests.
+package memtun
 
 import (
 	"os"
@@ -26,11 +27,11 @@ type TUN struct {
 	once    sync.Once
 }
 
-// NewTUN returns an interface with an MTU in bytes; zero means 1420. deliver gets
+// New returns an interface with an MTU in bytes; zero means 1420. deliver gets
 // every packet that came from a peer. It is called by the goroutines of the
 // device, several at a time, must not block for long, must not keep the packet
 // and may call Inject. Nil drops what arrives.
-func NewTUN(mtu int, deliver func(packet []byte)) *TUN {
+func New(mtu int, deliver func(packet []byte)) *TUN {
 	if mtu == 0 {
 		mtu = defaultMTU
 	}
