@@ -7,39 +7,41 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/codel"
 )
 
-// aqm bounds the time that datagrams wait in the receive buffer when the reader cannot keep up. The
-// buffer is large, for bursts; CoDel keeps a queue from standing in it. Only data is marked or dropped.
+// aqm bounds the time that datagrams wait in the receive buffer when the reader cannot keep up. The buffer is
+// large enough for bursts, and CoDel prevents a standing queue. Only data datagrams are marked or dropped.
 type aqm struct {
-	codel    codel.State
-	owed     bool          // a mark or drop is due
-	first    time.Duration // the delay when it rose above the target
-	bytes    int           // since the delay rose above the target, up to loadedBytes
-	delay    time.Duration // of the present message once the queue has stood for codel.Interval, else 0
-	messages int           // since then
+	codel         codel.State
+	signalPending bool          // a mark or drop is due
+	firstDelay    time.Duration // the first delay above the target
+	bytes         int           // bytes received since the delay rose above the target, up to loadedBytes
+	standingDelay time.Duration // the delay of the current message once the queue has stood for codel.Interval, else 0
+	messages      int           // messages received since standingDelay became nonzero
 }
 
 const (
 	// receiveTarget is below CoDel's usual 5 ms: this queue drains at the speed of the CPU.
 	receiveTarget = 2 * time.Millisecond
-	// CoDel's interval is twice the RTT of the sender (RFC 8289, section 4.2), at least minInterval, once loadedBytes have
-	// passed a queue that is above the target. Fewer are late because the process got no CPU.
+	// CoDel's interval is twice the RTT of the sender (RFC 8289, section 4.2), and at least minInterval, once
+	// loadedBytes have passed a queue that is above the target. With fewer bytes, the cause of the delay is that the
+	// process got no CPU.
 	minInterval = 5 * time.Millisecond
 	loadedBytes = 512 << 10
-	// A backlog shrinks if its delay has fallen by more than this part of the time. It keeps CoDel's usual interval.
-	shrinkPart = 4
-	// The limits for senders that do not slow down, once the queue has stood for codel.Interval. Long
-	// datagrams are dropped first, which makes room for short ones.
+	// A backlog is shrinking if its delay has fallen by more than the elapsed time divided by shrinkDivisor. A
+	// shrinking backlog keeps CoDel's usual interval.
+	shrinkDivisor = 4
+	// These limits apply to unresponsive senders, once the queue has stood for codel.Interval. Long datagrams are
+	// dropped first, which makes room for short datagrams.
 	maxBulkDelay = 20 * time.Millisecond
 	maxDelay     = 50 * time.Millisecond
-	// floodMessages is how many messages a standing queue must have held before short datagrams are dropped.
-	// Fewer are late because the process got no CPU, and dropping them would not shorten any wait.
+	// floodMessages is how many messages a standing queue must have held before short datagrams are dropped. With
+	// fewer messages, the cause of the delay is that the process got no CPU, and drops would not help.
 	floodMessages = 1000
-	// bulkSize is the least length of a datagram that CoDel picks. Flows cannot be told apart before
-	// decryption, and this spares pings, acknowledgements and heartbeats.
+	// bulkSize is the minimum length of a datagram that CoDel marks or drops. Flows cannot be told apart before
+	// decryption, and this limit spares pings, acknowledgements and heartbeats.
 	bulkSize = 512
 )
 
-// action is what happens to a datagram of data.
+// action is the decision of the AQM about a data datagram.
 type action int
 
 const (
@@ -48,11 +50,12 @@ const (
 	drop
 )
 
-// message notes how long a message has waited, before its datagrams are judged. rtt is that of its sender, 0 if not known.
-func (a *aqm) message(now, delay, rtt time.Duration, size int) {
+// observe records how long a message has waited, before decide is called for its datagrams. rtt is the round-trip
+// time to the sender, or 0 if unknown.
+func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 	interval := codel.Interval
 	// After a pause of the process the delay is high at once, and falls as fast as the reader catches up.
-	shrinks := delay < a.first-a.codel.Above(now)/shrinkPart
+	shrinks := delay < a.firstDelay-a.codel.Above(now)/shrinkDivisor
 	if rtt > 0 && a.loaded() && !shrinks {
 		interval = min(max(2*rtt, minInterval), interval)
 	}
@@ -61,31 +64,34 @@ func (a *aqm) message(now, delay, rtt time.Duration, size int) {
 		*a = aqm{codel: a.codel}
 		return
 	}
-	a.first = cmp.Or(a.first, delay)
-	a.owed, a.bytes = a.owed || signal, min(a.bytes+size, loadedBytes)
+	a.firstDelay = cmp.Or(a.firstDelay, delay)
+	a.signalPending = a.signalPending || signal
+	a.bytes = min(a.bytes+size, loadedBytes)
 	if a.codel.Above(now) >= codel.Interval {
-		a.delay, a.messages = delay, min(a.messages, floodMessages)+1
+		a.standingDelay = delay
+		a.messages = min(a.messages, floodMessages) + 1
 	}
 }
 
-// loaded reports whether message uses the RTT.
+// loaded reports whether observe uses the RTT.
 func (a *aqm) loaded() bool { return a.bytes == loadedBytes }
 
-// empty notes that no message waits.
-func (a *aqm) empty() { a.message(0, 0, 0, 0) }
+// observeEmpty records that the receive buffer is empty.
+func (a *aqm) observeEmpty() { a.observe(0, 0, 0, 0) }
 
-// acts reports whether judge may have anything to do.
-func (a *aqm) acts() bool { return a.owed || a.delay > maxBulkDelay }
+// active reports whether decide may mark or drop a datagram.
+func (a *aqm) active() bool { return a.signalPending || a.standingDelay > maxBulkDelay }
 
-// judge decides about a datagram of data.
-func (a *aqm) judge(size int, tos byte) action {
+// decide returns the action for a data datagram.
+func (a *aqm) decide(size int, tos byte) action {
 	switch {
-	case a.delay > maxDelay && a.messages > floodMessages, a.delay > maxBulkDelay && size >= bulkSize:
+	case a.standingDelay > maxDelay && a.messages > floodMessages, a.standingDelay > maxBulkDelay && size >= bulkSize:
 		return drop
-	case !a.owed || size < bulkSize:
+	case !a.signalPending || size < bulkSize:
 		return pass
 	}
-	if a.owed = false; tos&ECNMask == NotECT {
+	a.signalPending = false
+	if tos&ECNMask == NotECT {
 		return drop
 	}
 	return mark

@@ -40,10 +40,10 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 		)
 		for i := range int(row.lasts / ms) {
 			if row.emptyEvery > 0 && i%row.emptyEvery == 0 {
-				a.empty()
+				a.observeEmpty()
 			}
-			a.message(time.Duration(i)*ms, row.delay-time.Duration(i)*row.falls, row.rtt, row.size)
-			counts[a.judge(row.size, row.tos)]++
+			a.observe(time.Duration(i)*ms, row.delay-time.Duration(i)*row.falls, row.rtt, row.size)
+			counts[a.decide(row.size, row.tos)]++
 		}
 		if counts[mark] != row.marks || counts[drop] != row.drops {
 			t.Errorf("%s: %d marks and %d drops, want %d and %d", name, counts[mark], counts[drop], row.marks, row.drops)
@@ -84,7 +84,7 @@ func awaitTimestamps(t *testing.T) {
 		if _, _, e := r.Next(); err != nil || e != nil {
 			t.Fatal(err, e)
 		}
-		if parseControl(r.control[:r.messages[0].hdr.Controllen]).at <= sent {
+		if parseControl(r.control[:r.messages[0].hdr.Controllen]).arrival <= sent {
 			return
 		}
 	}

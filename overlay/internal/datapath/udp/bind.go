@@ -12,22 +12,23 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 )
 
-// Config is what a Bind is made from. The zero value has the defaults.
+// Config configures a Bind. The zero value has the defaults.
 type Config struct {
 	// Offload has the switches of UDP GSO and GRO.
 	Offload offload.Switches
-	// DSCP lets the DSCP of a batch into the outer header. Without it only the ECN field gets there.
+	// DSCP copies the DSCP of a batch to the outer header. Otherwise only the ECN field is copied.
 	DSCP bool
 	// FewSockets opens two send sockets for each address family instead of 32, on Linux. It is for a port that shares the
 	// descriptor limit of another program, and seldom has a backlog to more destinations.
 	FewSockets bool
-	// Files keeps the receiving sockets open for the next process, and has those of the previous one. It may be nil.
+	// Files keeps the receiving sockets open for the next process, and has the sockets of the previous process. It may
+	// be nil.
 	Files Files
-	// Overloads, if set, counts the signals of CoDel, which then marks and drops nothing. It is for a reader that slows the
-	// senders down in another way. The limits for senders that do not slow down stay.
+	// Overloads, if set, counts the signals of CoDel, which then marks and drops nothing. It is for a reader that
+	// slows the senders down by other means. The limits for unresponsive senders still apply.
 	Overloads *atomic.Uint64
-	// IsData tells data from control datagrams. With it, data that stands in the receive buffer is marked
-	// with CE or dropped, on Linux. It may be nil.
+	// IsData tells data from control datagrams. If IsData is set, data in a standing receive queue is marked with CE
+	// or dropped, on Linux.
 	IsData func(datagram []byte) bool
 	// RTT is the round-trip time to the sender of a datagram, 0 if it is not known. It may be nil.
 	RTT func(datagram []byte, from netip.AddrPort) time.Duration
@@ -35,33 +36,32 @@ type Config struct {
 	counters *counters
 }
 
-// Counters are what happened in the receive buffers of a Bind since it was made.
+// Counters count the drops and marks in the receive buffers of a Bind since its creation.
 type Counters struct {
-	Delayed    uint64 // datagrams dropped for the time that they waited
-	Marked     uint64 // datagrams marked with CE for it
-	BufferFull uint64 // messages that the kernel dropped; a coalesced one counts once
+	Delayed    uint64 // datagrams dropped because of their queueing delay
+	Marked     uint64 // datagrams marked with CE because of their queueing delay
+	BufferFull uint64 // messages that the kernel dropped; a GRO message counts once
 }
 
 type counters struct{ delayed, marked, bufferFull atomic.Uint64 }
 
-// Bind is a UDP port over both address families, as wireguard-go wants it, and a Sender. Make
-// one with New. All methods are safe for concurrent use; a receive function is
-// for one goroutine at a time.
+// Bind is a UDP port over both address families. It implements conn.Bind and Sender. Create a Bind with New or
+// NewBind. All methods are safe for concurrent use, but each receive function is not.
 type Bind struct {
 	listen opener
 	cfg    Config
 
 	mu   sync.Mutex           // held by Open and Close
-	open atomic.Pointer[Conn] // nil: closed
+	open atomic.Pointer[Conn] // nil while the Bind is closed
 }
 
-// New makes a Bind with the defaults, which is closed.
+// New returns a closed Bind with the default configuration.
 func New() *Bind { return NewBind(Config{}) }
 
-// NewBind makes a Bind, which is closed.
+// NewBind returns a closed Bind.
 func NewBind(cfg Config) *Bind {
 	cfg.counters = new(counters)
-	return &Bind{listen: keptIn(cfg.Files), cfg: cfg}
+	return &Bind{listen: inheritingOpener(cfg.Files), cfg: cfg}
 }
 
 // Counters returns the totals so far.
@@ -70,8 +70,8 @@ func (b *Bind) Counters() Counters {
 	return Counters{Delayed: c.delayed.Load(), Marked: c.marked.Load(), BufferFull: c.bufferFull.Load()}
 }
 
-// Open opens the port for every address family that the host has, and returns a
-// receive function for each. Port and errors are those of Listen.
+// Open opens the port for every address family of the host, and returns a receive function for each family. See
+// Listen for port 0 and for the errors.
 func (b *Bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -90,8 +90,8 @@ func (b *Bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	return fns, c.LocalAddr().Port(), nil
 }
 
-// receive is a conn.ReceiveFunc. A datagram longer than the first buffer is cut off. One that does not
-// fit into a later buffer begins the next call.
+// receive is a conn.ReceiveFunc. A datagram longer than the first buffer is truncated. A datagram that does not
+// fit into a later buffer is left for the next call.
 func (r *Reader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	for n := range bufs {
 		if n > 0 && !r.nextFits(len(bufs[n]), len(bufs)-n) {
@@ -99,15 +99,16 @@ func (r *Reader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, 
 		}
 		b, from, err := r.Next()
 		if err != nil {
-			return 0, err // the first: the others do not wait
+			return 0, err // only the first iteration reads the socket, so no datagram is lost
 		}
-		sizes[n], eps[n] = copy(bufs[n], b), from
+		sizes[n] = copy(bufs[n], b)
+		eps[n] = from
 	}
 	return len(bufs), nil
 }
 
-// Close closes the port. Receive functions return net.ErrClosed, also those that
-// wait. Closing a closed one does nothing.
+// Close closes the port. Receive functions then return net.ErrClosed, even if they are blocked. Closing a closed
+// Bind does nothing.
 func (b *Bind) Close() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -118,7 +119,7 @@ func (b *Bind) Close() error {
 	return c.Close()
 }
 
-// SetMark marks what is sent with a firewall mark, on Linux.
+// SetMark sets the firewall mark of outgoing datagrams, on Linux.
 func (b *Bind) SetMark(mark uint32) error {
 	c := b.open.Load()
 	if c == nil {
@@ -139,8 +140,8 @@ func (b *Bind) Write(bufs [][]byte, to conn.Endpoint, o Options) (Result, error)
 	return c.Write(bufs, e, o)
 }
 
-// Send sends WireGuard messages. It drops those for which the buffer has no room, as a network does.
-// That is no error, because wireguard-go would log each.
+// Send sends WireGuard messages, and drops the messages that do not fit into the send buffer. Such a drop is not
+// an error, because wireguard-go would log every drop.
 func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
 	_, err := b.Write(bufs, to, Options{Class: ClassOf(bufs)})
 	return err
@@ -158,7 +159,7 @@ func (b *Bind) WaitWritable(to conn.Endpoint) { b.WaitFlow(to, 0) }
 // WaitFlow is WaitWritable for an Options.Flow.
 func (b *Bind) WaitFlow(to conn.Endpoint, flow uint64) {
 	if c, e, err := b.resolve(to); err == nil {
-		if s, err := c.family(e); err == nil {
+		if s, err := c.socketFor(e); err == nil {
 			s.waitWritable(e, flow)
 		}
 	}
@@ -185,7 +186,7 @@ func (b *Bind) resolve(to conn.Endpoint) (*Conn, *Endpoint, error) {
 	return c, e, nil
 }
 
-// ParseEndpoint reads an address and port.
+// ParseEndpoint parses an address and port.
 func (*Bind) ParseEndpoint(s string) (conn.Endpoint, error) {
 	to, err := netip.ParseAddrPort(s)
 	if err != nil {
@@ -194,6 +195,6 @@ func (*Bind) ParseEndpoint(s string) (conn.Endpoint, error) {
 	return EndpointOf(to), nil
 }
 
-// BatchSize is the most datagrams that one call of a receive function returns,
-// and that Send is meant for.
+// BatchSize is the maximum number of datagrams that a receive function returns, and the preferred batch size of
+// Send.
 func (*Bind) BatchSize() int { return batchSize }

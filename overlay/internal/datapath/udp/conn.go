@@ -10,28 +10,30 @@ import (
 	"syscall"
 )
 
-// Conn is an open UDP port: a socket for each address family. Make one with
-// Listen. All methods are safe for concurrent use; a Reader is for one goroutine.
-type Conn struct{ v4, v6 *socket } // nil where the host lacks the family, or the address is of the other
+// Conn is an open UDP port, with a socket for each address family. Create a Conn with Listen. All methods are safe
+// for concurrent use, but a Reader is not.
+type Conn struct {
+	// A socket is nil if the host lacks its family, or if the local address is of the other family.
+	v4, v6 *socket
+}
 
 // opener opens the socket of one family; network is udp4 or udp6.
 type opener func(network string, local netip.AddrPort) (*net.UDPConn, error)
 
-// openTries is how often Listen lets the system choose a port of IPv4 that is in
-// use over IPv6 before it gives up.
+// openTries limits the attempts of Listen to find an ephemeral port that is free in both address families.
 const openTries = 100
 
-// Listen opens a port at one address, or at all of every family that the host has
-// if the address is not valid or unspecified. Port 0: the system chooses one that
-// is free. The error is syscall.EADDRINUSE if the port is taken in either family,
-// syscall.EAFNOSUPPORT if there is no family at all.
+// Listen opens a port on one address, or on all addresses of the host if the address is invalid or unspecified.
+// For port 0, the system chooses a free port. The error is syscall.EADDRINUSE if the port is taken in either
+// family, and syscall.EAFNOSUPPORT if the host has neither family.
 func Listen(local netip.AddrPort) (*Conn, error) { return openConn(listen, local, &Config{}) }
 
 func openConn(open opener, local netip.AddrPort, cfg *Config) (*Conn, error) {
 	var c *Conn
 	err := error(syscall.EADDRINUSE)
 	for try := 0; try < openTries && errors.Is(err, syscall.EADDRINUSE); try++ {
-		if c, err = openOnce(open, local, cfg); local.Port() != 0 {
+		c, err = openOnce(open, local, cfg)
+		if local.Port() != 0 {
 			break
 		}
 	}
@@ -42,10 +44,12 @@ func openConn(open opener, local netip.AddrPort, cfg *Config) (*Conn, error) {
 func openOnce(open opener, local netip.AddrPort, cfg *Config) (*Conn, error) {
 	var c Conn
 	var err error
-	addr, port := local.Addr().Unmap(), local.Port()
+	addr := local.Addr().Unmap()
+	port := local.Port()
 	all := !addr.IsValid() || addr.IsUnspecified()
 	if all || addr.Is4() {
-		if c.v4, err = openFamily(open, "udp4", addr, port, cfg); err != nil {
+		c.v4, err = openFamily(open, "udp4", addr, port, cfg)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -53,7 +57,8 @@ func openOnce(open opener, local netip.AddrPort, cfg *Config) (*Conn, error) {
 		port = c.v4.port()
 	}
 	if all || addr.Is6() {
-		if c.v6, err = openFamily(open, "udp6", addr, port, cfg); err != nil {
+		c.v6, err = openFamily(open, "udp6", addr, port, cfg)
+		if err != nil {
 			return nil, errors.Join(err, c.Close())
 		}
 	}
@@ -69,7 +74,8 @@ func openFamily(open opener, network string, addr netip.Addr, port uint16, cfg *
 		addr = netip.Addr{}
 	}
 	c, err := open(network, netip.AddrPortFrom(addr, port))
-	if err = portableListenError(err); errors.Is(err, syscall.EAFNOSUPPORT) {
+	err = portableListenError(err)
+	if errors.Is(err, syscall.EAFNOSUPPORT) {
 		return nil, nil
 	}
 	if err != nil {
@@ -78,9 +84,9 @@ func openFamily(open opener, network string, addr netip.Addr, port uint16, cfg *
 	return newSocket(c, network == "udp6", cfg), nil
 }
 
-// listen opens one socket with the options of its system. A port that the system chose is asked for by
-// its number, too: only that one stays with the socket when an administrator aborts it (ss -K;
-// __udp_disconnect of the kernel).
+// listen opens one socket with the options for this system. If the system chose the port, listen binds again with
+// the explicit number, because a socket keeps only an explicit port when an administrator aborts the socket (ss
+// -K; __udp_disconnect of the kernel).
 func listen(network string, local netip.AddrPort) (*net.UDPConn, error) {
 	if local.Port() != 0 {
 		return listenOnce(network, local)
@@ -88,14 +94,16 @@ func listen(network string, local netip.AddrPort) (*net.UDPConn, error) {
 	var err error
 	for range openTries {
 		var c *net.UDPConn
-		if c, err = listenOnce(network, local); err != nil {
+		c, err = listenOnce(network, local)
+		if err != nil {
 			return nil, err
 		}
 		port := uint16(c.LocalAddr().(*net.UDPAddr).Port)
 		if err := c.Close(); err != nil {
 			return nil, err
 		}
-		if c, err = listenOnce(network, netip.AddrPortFrom(local.Addr(), port)); !errors.Is(portableListenError(err), syscall.EADDRINUSE) {
+		c, err = listenOnce(network, netip.AddrPortFrom(local.Addr(), port))
+		if !errors.Is(portableListenError(err), syscall.EADDRINUSE) {
 			return c, err
 		}
 	}
@@ -103,22 +111,22 @@ func listen(network string, local netip.AddrPort) (*net.UDPConn, error) {
 }
 
 func listenOnce(network string, local netip.AddrPort) (*net.UDPConn, error) {
-	lc := net.ListenConfig{Control: control}
-	text := ":" + strconv.Itoa(int(local.Port()))
+	lc := net.ListenConfig{Control: controlSocket}
+	address := ":" + strconv.Itoa(int(local.Port()))
 	if local.Addr().IsValid() {
-		text = local.String()
+		address = local.String()
 	}
-	pc, err := lc.ListenPacket(context.Background(), network, text) // does not wait
+	pc, err := lc.ListenPacket(context.Background(), network, address) // does not wait
 	if err != nil {
 		return nil, err
 	}
-	return pc.(*net.UDPConn), nil // what ListenPacket makes for these networks
+	return pc.(*net.UDPConn), nil // ListenPacket returns this type for udp4 and udp6
 }
 
-// SourceTo is our address that the kernel picks for packets to an address; not valid
-// if there is none. It sends nothing.
+// SourceTo returns the source address that the kernel selects for a destination, or an invalid address if there is
+// no route. It sends nothing.
 func SourceTo(to netip.AddrPort) netip.Addr {
-	d := net.Dialer{Control: control}
+	d := net.Dialer{Control: controlSocket}
 	c, err := d.Dial("udp", to.String())
 	if err != nil {
 		return netip.Addr{}
@@ -127,16 +135,19 @@ func SourceTo(to netip.AddrPort) netip.Addr {
 	return c.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap().WithZone("")
 }
 
-// control prepares a socket; network is udp4 or udp6.
-func control(network, _ string, c syscall.RawConn) error {
+// controlSocket is the Control function of listeners and dialers; network is udp4 or udp6.
+func controlSocket(network, _ string, c syscall.RawConn) error {
 	var err error
-	if e := c.Control(func(fd uintptr) { err = prepare(fd, network == "udp6") }); e != nil {
-		return e
+	controlErr := c.Control(func(fd uintptr) {
+		err = prepare(fd, network == "udp6")
+	})
+	if controlErr != nil {
+		return controlErr
 	}
 	return err
 }
 
-// sockets are those that there are.
+// sockets returns the sockets that are not nil.
 func (c *Conn) sockets() []*socket {
 	all := make([]*socket, 0, 2)
 	for _, s := range []*socket{c.v4, c.v6} {
@@ -174,20 +185,19 @@ func (c *Conn) Readers() []*Reader {
 	return out
 }
 
-// Write sends datagrams in order, in as few system calls as the system has, and never blocks on Linux.
-// The memory may be used again afterwards. One that cannot be sent does not keep back the others: the
-// error is that of the last. Errors: syscall.EAFNOSUPPORT without the family of the address,
-// net.ErrClosed, what the system reports.
+// Write sends datagrams in order, in as few system calls as possible, and never blocks on Linux. The caller may
+// reuse bufs afterwards. A datagram that fails does not hold back the other datagrams, and Write returns the last
+// error: syscall.EAFNOSUPPORT without a socket for the address family, net.ErrClosed, or an error of the system.
 func (c *Conn) Write(bufs [][]byte, to *Endpoint, o Options) (Result, error) {
-	s, err := c.family(to)
+	s, err := c.socketFor(to)
 	if err != nil {
 		return All(len(bufs), err)
 	}
 	return s.send(bufs, to, o)
 }
 
-// Send is Write for data, and returns how many datagrams were sent. It drops those for which the buffer
-// has no room, with ErrFull.
+// Send is Write for data, and returns how many datagrams were sent. If datagrams do not fit into the send buffer,
+// Send drops them and returns ErrFull.
 func (c *Conn) Send(bufs [][]byte, to *Endpoint) (int, error) {
 	r, err := c.Write(bufs, to, Options{})
 	if err == nil && r.Taken < len(bufs) {
@@ -196,10 +206,10 @@ func (c *Conn) Send(bufs [][]byte, to *Endpoint) (int, error) {
 	return r.Taken - r.Lost, err
 }
 
-// SendWhole sends a control datagram with fragmentation forbidden, on this host too. If it exceeds the MTU
-// of the first link, the error is the system's EMSGSIZE. Linux and Windows ignore the cached path MTU.
+// SendWhole sends a control datagram with fragmentation forbidden, on this host too. If the datagram exceeds the
+// MTU of the first link, the error is the system's EMSGSIZE. Linux and Windows ignore the cached path MTU.
 func (c *Conn) SendWhole(b []byte, to *Endpoint) error {
-	s, err := c.family(to)
+	s, err := c.socketFor(to)
 	if err != nil {
 		return err
 	}
@@ -210,7 +220,7 @@ func (c *Conn) SendWhole(b []byte, to *Endpoint) error {
 	return err
 }
 
-func (c *Conn) family(to *Endpoint) (*socket, error) {
+func (c *Conn) socketFor(to *Endpoint) (*socket, error) {
 	s := c.v6
 	if to.to.Addr().Is4() {
 		s = c.v4
@@ -221,7 +231,7 @@ func (c *Conn) family(to *Endpoint) (*socket, error) {
 	return s, nil
 }
 
-// setMark marks what is sent with a firewall mark, on Linux.
+// setMark sets the firewall mark of outgoing datagrams, on Linux.
 func (c *Conn) setMark(mark uint32) error {
 	for _, s := range c.sockets() {
 		if err := s.setMark(mark); err != nil {

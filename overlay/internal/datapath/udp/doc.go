@@ -1,13 +1,13 @@
-// Package udp is one UDP port over both address families, as a [conn.Bind] of
-// wireguard-go: batches in one system call, the kernel's segmentation (GSO) and
-// receive (GRO) offloads, and answers that leave from the address that was
-// asked. Each address family has one socket that receives.
+// Package udp is one UDP port over both address families, as a [conn.Bind] of wireguard-go. The port sends and
+// receives batches in one system call, uses the kernel's segmentation (GSO) and receive (GRO) offloads, and sends
+// a reply from the address at which the request arrived. Each address family has one receiving socket.
 //
-// On Linux sending never blocks. Each destination with a backlog has its own send buffer, so a slow
-// interface costs neither the packets of other destinations nor control datagrams.
+// A message is one element of sendmmsg(2) or recvmmsg(2). With GSO or GRO, a message holds several datagrams.
 //
-// It takes the place of the library's own StdNetBind, whose Send keeps addresses
-// in a pool that both families share: after a packet over IPv4, one over IPv6 can
-// go to an address of which the first four bytes are right and twelve are left
-// from before (WireGuard/wireguard-go pull request 135).
+// On Linux sending never blocks. Each destination with a backlog has its own send buffer, so a slow interface
+// causes no loss for other destinations or for control datagrams.
+//
+// The package replaces wireguard-go's StdNetBind, whose Send keeps addresses in a pool that both families share.
+// After an IPv4 packet, StdNetBind can send an IPv6 packet to an address whose last twelve bytes are stale
+// (WireGuard/wireguard-go pull request 135).
 package udp

@@ -6,28 +6,32 @@ import (
 	"strconv"
 )
 
-// Endpoint is a remote address and port, and the local source address for it. Keep it for further
-// sends to the same destination: it remembers which send options the kernel refused.
+// Endpoint is a remote address and port, with a local source address. Reuse an Endpoint for the same destination,
+// because the Endpoint remembers which send options the kernel refused.
 type Endpoint struct {
 	to      netip.AddrPort // unmapped
-	scope   uint32         // interface of a link-local address
-	source  netip.Addr     // not valid: the kernel picks one
-	tos     byte           // of the datagram that it came with
+	scope   uint32         // the interface index of a link-local address
+	source  netip.Addr     // if invalid, the kernel selects the source address
+	tos     byte           // the TOS byte of the received datagram
 	refused refusals
 }
 
-// EndpointOf is an endpoint to which the kernel picks the source address.
+// EndpointOf returns an endpoint for which the kernel selects the source address.
 func EndpointOf(to netip.AddrPort) *Endpoint { return NewEndpoint(to, netip.Addr{}) }
 
-// NewEndpoint is an endpoint that packets leave for from source. If that is not
-// valid, or no longer an address of this host, the kernel picks one.
+// NewEndpoint returns an endpoint with a source address. If source is invalid or no longer an address of this
+// host, the kernel selects the source address.
 func NewEndpoint(to netip.AddrPort, source netip.Addr) *Endpoint {
 	addr := to.Addr().Unmap()
-	return &Endpoint{to: netip.AddrPortFrom(addr, to.Port()), scope: scopeOf(addr.Zone()), source: usable(source)}
+	return &Endpoint{
+		to:     netip.AddrPortFrom(addr, to.Port()),
+		scope:  scopeOf(addr.Zone()),
+		source: usableSource(source),
+	}
 }
 
-// usable is a source address that packets may be made to leave from, or none.
-func usable(source netip.Addr) netip.Addr {
+// usableSource returns source if packets can be sent from that address, and an invalid address otherwise.
+func usableSource(source netip.Addr) netip.Addr {
 	source = source.Unmap()
 	if source.IsUnspecified() || source.IsMulticast() || source.IsLinkLocalUnicast() {
 		return netip.Addr{} // needs an interface, or cannot be sent from
@@ -35,7 +39,7 @@ func usable(source netip.Addr) netip.Addr {
 	return source
 }
 
-// scopeOf is the number of an interface by its name or number, 0 if there is none.
+// scopeOf returns the interface index of an IPv6 zone, or 0 if there is no such interface.
 func scopeOf(zone string) uint32 {
 	if zone == "" {
 		return 0
@@ -50,7 +54,7 @@ func scopeOf(zone string) uint32 {
 	return uint32(i.Index)
 }
 
-// AddrPort is where the endpoint leads.
+// AddrPort returns the remote address and port.
 func (e *Endpoint) AddrPort() netip.AddrPort { return e.to }
 
 // TOS is the TOS byte of the datagram that the endpoint came with. It has no effect on sending.
@@ -59,7 +63,7 @@ func (e *Endpoint) TOS() byte { return e.tos }
 // ClearSrc does nothing: an endpoint belongs to the packet that it came with.
 func (*Endpoint) ClearSrc() {}
 
-// SrcToString is SrcIP as text, empty if the kernel picks it.
+// SrcToString returns SrcIP as text, or "" if the kernel selects the source address.
 func (e *Endpoint) SrcToString() string {
 	if !e.source.IsValid() {
 		return ""
@@ -67,18 +71,17 @@ func (e *Endpoint) SrcToString() string {
 	return e.source.String()
 }
 
-// SrcIP is our address that packets to the endpoint leave from; not valid if the
-// kernel picks it.
+// SrcIP returns the source address for the endpoint. The address is invalid if the kernel selects the source.
 func (e *Endpoint) SrcIP() netip.Addr { return e.source }
 
 // DstToString is the address and port as text.
 func (e *Endpoint) DstToString() string { return e.to.String() }
 
-// DstToBytes is what WireGuard's cookies are bound to.
+// DstToBytes returns the remote address and port as the input of a WireGuard cookie.
 func (e *Endpoint) DstToBytes() []byte {
 	b, _ := e.to.MarshalBinary() // never fails
 	return b
 }
 
-// DstIP is the address.
+// DstIP returns the remote address.
 func (e *Endpoint) DstIP() netip.Addr { return e.to.Addr() }

@@ -6,53 +6,59 @@ import (
 	"github.com/planetmesh/planetmesh/internal/memlimit"
 )
 
-// limit is the size of a send buffer. It follows the rate at which the interface drains the buffer, so
-// that the queue there is bounded in time.
-type limit struct {
+// bufferLimit is the size of a send buffer. The size follows the rate at which the interface drains the buffer,
+// which bounds the queueing delay.
+type bufferLimit struct {
 	class Class
 	size  int // bytes
 
-	since time.Time // when the buffer was full; zero if it has been empty since
-	sent  int       // bytes that it took since then
+	fullSince time.Time // when the buffer was full; zero if the buffer has been empty since
+	sent      int       // the bytes that the buffer has accepted since fullSince
 }
 
-// limits are, for each class of data, the time that its buffer holds and the first size. A caller that
-// drops needs the buffer of a router; one that queues only needs to keep the interface busy while it
+// classLimits has the target delay and the initial size of the buffer for each class of data. A caller that drops
+// needs as much buffer as a router. A caller that queues only needs to keep the interface busy until the caller
 // wakes up.
-var limits = [...]struct {
-	holds time.Duration
-	first int
+var classLimits = [...]struct {
+	delay       time.Duration
+	initialSize int
 }{
-	Data:   {100 * time.Millisecond, 1 << 20},
-	Queued: {5 * time.Millisecond, 256 << 10},
+	Data:   {delay: 100 * time.Millisecond, initialSize: 1 << 20},
+	Queued: {delay: 5 * time.Millisecond, initialSize: 256 << 10},
 }
 
 const (
 	minLimit = 16 << 10
 	maxLimit = 2 * bufferSize
-	// rateWindow is the least time over which the rate is measured.
+	// rateWindow is the minimum time over which the rate is measured.
 	rateWindow = 50 * time.Millisecond
 )
 
-func newLimit(class Class) limit {
-	return limit{class: class, size: min(limits[class].first, memlimit.Scale(maxLimit))}
+func newBufferLimit(class Class) bufferLimit {
+	return bufferLimit{class: class, size: min(classLimits[class].initialSize, memlimit.Scale(maxLimit))}
 }
 
-func (l *limit) backlogged() bool { return !l.since.IsZero() }
+func (l *bufferLimit) backlogged() bool { return !l.fullSince.IsZero() }
 
-// drained notes that a full buffer has run empty: the interface could have sent more.
-func (l *limit) drained() { l.size, l.since = min(2*l.size, memlimit.Scale(maxLimit)), time.Time{} }
+// onDrained doubles the limit after a full buffer has run empty, because the interface could have sent more.
+func (l *bufferLimit) onDrained() {
+	l.size = min(2*l.size, memlimit.Scale(maxLimit))
+	l.fullSince = time.Time{}
+}
 
-// full notes that the buffer is full. What it took since it was full before is what the interface sent.
-func (l *limit) full(now time.Time) {
+// onFull adapts the limit when the buffer is full. The bytes accepted since the buffer was last full equal the
+// bytes that the interface has sent.
+func (l *bufferLimit) onFull(now time.Time) {
 	if l.backlogged() {
-		elapsed := now.Sub(l.since)
+		elapsed := now.Sub(l.fullSince)
 		if elapsed < rateWindow || l.sent == 0 {
 			return
 		}
-		// By half at most: after a cut the buffer takes less than the interface sends.
-		holds := float64(l.sent) * limits[l.class].holds.Seconds() / elapsed.Seconds()
-		l.size = int(min(max(holds, float64(l.size/2), minLimit), float64(memlimit.Scale(maxLimit))))
+		// The limit shrinks by half at most, because after a reduction the buffer accepts less than the interface sends.
+		target := float64(l.sent) * classLimits[l.class].delay.Seconds() / elapsed.Seconds()
+		target = max(target, float64(l.size/2), minLimit)
+		l.size = int(min(target, float64(memlimit.Scale(maxLimit))))
 	}
-	l.since, l.sent = now, 0
+	l.fullSince = now
+	l.sent = 0
 }

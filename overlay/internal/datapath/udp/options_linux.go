@@ -10,95 +10,101 @@ import (
 
 // sendOptions say how datagrams to an endpoint are sent.
 type sendOptions struct {
-	segment int        // longest GSO segment in bytes; 0: no GSO
-	source  netip.Addr // not valid: the kernel picks one
+	segment int        // the maximum GSO segment size in bytes; 0 turns GSO off
+	source  netip.Addr // if invalid, the kernel selects the source address
 
-	doubted int // segment before an error that the source address may have caused
+	// segmentBeforeError is the value of segment before an EINVAL, which either GSO or the source address may have
+	// caused. If the source address turns out to be the cause, fallBack restores this value.
+	segmentBeforeError int
 }
 
-// retry is how long a refused option stays off: by then an uplink may have a larger MTU, or an address
-// be back. Trying costs one system call.
-const retry = 10 * time.Second
+// refusalLifetime is how long a refused option stays off. By then an uplink may have a larger MTU, or the source
+// address may have returned. Another attempt costs one system call.
+const refusalLifetime = 10 * time.Second
 
 // refusals are the send options that the kernel refused for an endpoint.
 type refusals struct {
-	segment atomic.Int64 // least length of segments that it refused; 0: none
-	source  atomic.Bool  // the source
-	since   atomic.Pointer[time.Time]
+	segment atomic.Int64              // the smallest segment size that the kernel refused, or 0
+	source  atomic.Bool               // the kernel refused the source address
+	since   atomic.Pointer[time.Time] // the time of the last refusal
 }
 
-// options returns how to send to the endpoint now; longest is the GSO limit of the socket.
-func (e *Endpoint) options(longest int) sendOptions {
-	w := sendOptions{segment: longest, source: e.source}
-	p := &e.refused
-	segment, source := p.segment.Load(), p.source.Load()
+// options returns the send options for the endpoint, without the recently refused options. maxSegment is the GSO
+// limit of the socket.
+func (e *Endpoint) options(maxSegment int) sendOptions {
+	o := sendOptions{segment: maxSegment, source: e.source}
+	refused := &e.refused
+	segment := refused.segment.Load()
+	source := refused.source.Load()
 	if segment == 0 && !source {
-		return w
+		return o
 	}
-	if since := p.since.Load(); since != nil && time.Since(*since) >= retry {
-		p.segment.Store(0)
-		p.source.Store(false)
-		return w
+	if since := refused.since.Load(); since != nil && time.Since(*since) >= refusalLifetime {
+		refused.segment.Store(0)
+		refused.source.Store(false)
+		return o
 	}
 	if segment > 0 {
-		w.segment = min(longest, int(segment)-1)
+		o.segment = min(maxSegment, int(segment)-1)
 	}
 	if source {
-		w.source = netip.Addr{}
+		o.source = netip.Addr{}
 	}
-	return w
+	return o
 }
 
-// learn remembers how w differs from the options that were tried first.
-func (e *Endpoint) learn(first, w sendOptions) {
+// rememberRefusal records which of the initial options had to change before a send succeeded.
+func (e *Endpoint) rememberRefusal(initial, o sendOptions) {
 	now := time.Now()
 	e.refused.since.Store(&now)
-	if w.segment != first.segment {
-		e.refused.segment.Store(int64(w.segment) + 1)
+	if o.segment != initial.segment {
+		e.refused.segment.Store(int64(o.segment) + 1)
 	}
-	if w.source != first.source {
+	if o.source != initial.source {
 		e.refused.source.Store(true)
 	}
 }
 
-// back notes that a packet arrived at the source address: if it was gone, this host has it again, as
-// with a VRRP address.
-func (e *Endpoint) back() {
+// sourceRestored clears the refusal of the source address, after a packet has arrived at that address. This
+// happens when a VRRP address returns to this host.
+func (e *Endpoint) sourceRestored() {
 	if e.refused.source.Load() {
 		e.refused.source.Store(false)
 	}
 }
 
-// after changes the options after an error of a message, and reports whether the message is to be sent
-// again. joined: it was several datagrams of size bytes.
+// fallBack turns off the option that may have caused a send error, and reports whether to send the message again.
+// gso says that the message held several datagrams of size bytes.
 //
-// What the errors mean (udp_send_skb and ip_route_output_key_hash_rcu of the kernel,
-// ip6_datagram_send_ctl for IPv6): a segment that does not fit into one packet is EMSGSIZE, and was
-// EINVAL until Linux 6.14; EIO means that checksum offload is not available on this interface or under
-// this IPsec policy. An address that is not ours is EINVAL; one that has no route, as with rules for
-// each uplink, is what a missing route is.
-func (w *sendOptions) after(errno unix.Errno, joined bool, size int) bool {
+// The errors come from udp_send_skb, ip_route_output_key_hash_rcu and ip6_datagram_send_ctl of the kernel:
+//
+//	EIO       the interface or the IPsec policy has no checksum offload
+//	EMSGSIZE  a segment exceeds the MTU
+//	EINVAL    the source address is not local; until Linux 6.14 also: a segment exceeds the MTU
+//
+// A source address without a route, as with policy routing for each uplink, causes the usual routing errors.
+func (o *sendOptions) fallBack(errno unix.Errno, gso bool, size int) bool {
 	switch {
-	case joined && errno == unix.EIO:
-		w.segment = 0
-	case joined && errno == unix.EMSGSIZE:
-		w.segment = size - 1
-	case joined && errno == unix.EINVAL:
-		w.doubted = max(w.doubted, w.segment)
-		w.segment = size - 1
-	case w.source.IsValid() && noRoute(errno):
-		w.source = netip.Addr{}
-		w.segment = max(w.segment, w.doubted)
+	case gso && errno == unix.EIO:
+		o.segment = 0
+	case gso && errno == unix.EMSGSIZE:
+		o.segment = size - 1
+	case gso && errno == unix.EINVAL:
+		o.segmentBeforeError = max(o.segmentBeforeError, o.segment)
+		o.segment = size - 1
+	case o.source.IsValid() && isRoutingError(errno):
+		o.source = netip.Addr{}
+		o.segment = max(o.segment, o.segmentBeforeError)
 	default:
 		return false
 	}
 	return true
 }
 
-// noRoute tells errors of a search for a route: they hold for everything that
-// goes to the same place. The last three are routes of the types prohibit,
-// unreachable and blackhole (fib_props of the kernel).
-func noRoute(errno unix.Errno) bool {
+// isRoutingError reports whether errno comes from the route lookup, and so applies to all datagrams for the
+// destination. The last three errors stand for routes of the types prohibit, unreachable and blackhole (fib_props
+// of the kernel).
+func isRoutingError(errno unix.Errno) bool {
 	switch errno {
 	case unix.EADDRNOTAVAIL, unix.ENETUNREACH, unix.ENETDOWN, unix.ENODEV, unix.EACCES, unix.EHOSTUNREACH, unix.EINVAL:
 		return true

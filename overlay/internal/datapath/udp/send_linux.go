@@ -10,67 +10,80 @@ import (
 )
 
 const (
-	// maxSegments is how many datagrams may be sent as one: UDP_MAX_SEGMENTS
-	// of the kernel (include/linux/udp.h), 64 until Linux 6.9.
+	// maxSegments is the maximum number of datagrams in a GSO message. It is UDP_MAX_SEGMENTS of the kernel
+	// (include/linux/udp.h), which was 64 until Linux 6.9.
 	maxSegments = 64
-	// maxPayload is their total length: 65,535 bytes less the headers of Ethernet with two VLAN tags, IPv6 and UDP.
-	// The kernel segments a longer frame in software (gso_features_check in net/core/dev.c, GSO_LEGACY_MAX_SIZE).
-	maxPayload = 1<<16 - 1 - 22 - 40 - 8
+	// maxPayload is the maximum total length of the datagrams in a GSO message. The kernel segments a longer frame in
+	// software (gso_features_check in net/core/dev.c, GSO_LEGACY_MAX_SIZE).
+	maxPayload = 1<<16 - 1 - ethernetHeader - ipv6Header - udpHeader
+
+	ethernetHeader = 22 // with two VLAN tags
+	ipv6Header     = 40
+	udpHeader      = 8
 )
 
-// writer is the memory of one call of send.
+// writer holds the arguments and results of sendmmsg during one call of send.
 type writer struct {
-	name     unix.RawSockaddrInet6 // or its IPv4 relative
+	name     unix.RawSockaddrInet6 // the destination; holds a RawSockaddrInet4 for IPv4
 	messages [batchSize]mmsghdr
-	count    [batchSize]int // datagrams of a message
+	count    [batchSize]int // the number of datagrams in each message
 	iovecs   [batchSize]unix.Iovec
-	control  []byte // of all messages, controlSize each
-	used     int    // messages
-	sent     int    // of them
+	control  []byte // controlSize bytes for each message
+	used     int    // the number of messages that are filled in
+	sent     int    // the number of messages that the kernel has accepted
 	errno    unix.Errno
 
-	v6            bool
-	tos           byte
-	shared, whole func(fd uintptr) bool // made once: a function value is memory
-	room          int                   // backlog of the shared socket at which it counts as full; 0: no limit
+	v6         bool
+	tos        byte
+	maxBacklog int // the backlog at which the shared socket counts as full; 0 means no limit
+
+	// writeShared and writeWhole are stored because each method value allocates.
+	writeSharedFunc func(fd uintptr) bool
+	writeWholeFunc  func(fd uintptr) bool
 }
 
 func newWriter() *writer {
 	w := &writer{control: make([]byte, batchSize*controlSize)}
-	w.shared, w.whole = w.writeShared, w.writeWhole
+	w.writeSharedFunc = w.writeShared
+	w.writeWholeFunc = w.writeWhole
 	return w
 }
 
-// send sends datagrams of one family. Data for which no send socket is free shares the socket of control
-// datagrams, and leaves half of its buffer to them.
+// send sends datagrams of one family. If no send socket is free, data shares the socket of control datagrams, and
+// may fill only half of that socket's buffer.
 func (s *socket) send(bufs [][]byte, e *Endpoint, o Options) (Result, error) {
 	w := s.writers.Get().(*writer)
 	defer s.writers.Put(w)
-	w.tos, w.room = o.TOS, 0
+	w.tos = o.TOS
+	w.maxBacklog = 0
 	if o.Class != Control {
 		key := bufferKey{e.to, o.Flow}
 		if b := s.buffers.acquire(key, true); b != nil {
 			defer s.buffers.release(b)
 			return s.sendBuffered(w, b, key, o.Class, bufs, e)
 		}
-		w.room = s.sendSize / 2
+		w.maxBacklog = s.sendSize / 2
 	}
-	return s.sendBy(w, func() error { return s.raw.Write(w.shared) }, bufs, e)
+	return s.sendWith(w, func() error { return s.raw.Write(w.writeSharedFunc) }, bufs, e)
 }
 
 // sendBuffered sends through the send socket of a destination.
 func (s *socket) sendBuffered(w *writer, b *sendBuffer, key bufferKey, class Class, bufs [][]byte, e *Endpoint) (Result, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.before(key, class)
-	r, err := s.sendBy(w, func() error { w.write(uintptr(b.fd)); return nil }, bufs, e)
+	b.resize(key, class)
+	write := func() error {
+		w.write(uintptr(b.fd))
+		return nil
+	}
+	r, err := s.sendWith(w, write, bufs, e)
 	if b.limit.backlogged() {
 		for _, d := range bufs[:r.Taken] {
 			b.limit.sent += len(d)
 		}
 	}
 	if r.Taken < len(bufs) {
-		b.limit.full(time.Now())
+		b.limit.onFull(time.Now())
 	}
 	return r, err
 }
@@ -82,18 +95,18 @@ func (s *socket) sendWhole(b []byte, e *Endpoint) (Result, error) {
 	w := s.writers.Get().(*writer)
 	defer s.writers.Put(w)
 	w.tos = 0
-	return s.sendBy(w, func() error { return s.raw.Write(w.whole) }, [][]byte{b}, e)
+	return s.sendWith(w, func() error { return s.raw.Write(w.writeWholeFunc) }, [][]byte{b}, e)
 }
 
-// sendBy calls write for the messages of w until all datagrams are taken or the buffer is full.
-func (s *socket) sendBy(w *writer, write func() error, bufs [][]byte, e *Endpoint) (r Result, err error) {
-	defer clear(w.iovecs[:min(len(bufs), batchSize)]) // lets go of the datagrams
+// sendWith calls write for the messages of w until all datagrams are taken or the buffer is full.
+func (s *socket) sendWith(w *writer, write func() error, bufs [][]byte, e *Endpoint) (r Result, err error) {
+	defer clear(w.iovecs[:min(len(bufs), batchSize)]) // drops the references to the datagrams
 	w.v6 = s.v6
-	w.address(e)
-	first := e.options(s.longest)
-	now := first
+	w.setDestination(e)
+	initial := e.options(s.maxSegment)
+	options := initial
 	for r.Taken < len(bufs) {
-		w.fill(bufs[r.Taken:], &now)
+		w.fill(bufs[r.Taken:], &options)
 		if err := write(); err != nil {
 			return Result{Taken: len(bufs), Lost: r.Lost + len(bufs) - r.Taken}, err
 		}
@@ -107,48 +120,52 @@ func (s *socket) sendBy(w *writer, write func() error, bufs [][]byte, e *Endpoin
 			continue
 		}
 		n := w.count[w.sent] // the error is about this message: too long, refused by a firewall, no memory
-		if now.after(w.errno, n > 1, len(bufs[r.Taken])) {
+		if options.fallBack(w.errno, n > 1, len(bufs[r.Taken])) {
 			continue
 		}
-		if err = w.errno; noRoute(w.errno) {
+		err = w.errno
+		if isRoutingError(w.errno) {
 			n = len(bufs) - r.Taken
 		}
-		r.Taken, r.Lost = r.Taken+n, r.Lost+n
+		r.Taken = r.Taken + n
+		r.Lost = r.Lost + n
 	}
-	if r.Taken > r.Lost && now != first {
-		e.learn(first, now)
+	if r.Taken > r.Lost && options != initial {
+		e.rememberRefusal(initial, options)
 	}
 	return r, err
 }
 
-// address writes where the messages go.
-func (w *writer) address(e *Endpoint) {
+// setDestination sets the socket address of the messages.
+func (w *writer) setDestination(e *Endpoint) {
 	port := networkOrder(e.to.Port())
 	if !w.v6 {
-		four := (*unix.RawSockaddrInet4)(unsafe.Pointer(&w.name))
-		*four = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: port, Addr: e.to.Addr().As4()}
+		name4 := (*unix.RawSockaddrInet4)(unsafe.Pointer(&w.name))
+		*name4 = unix.RawSockaddrInet4{Family: unix.AF_INET, Port: port, Addr: e.to.Addr().As4()}
 		return
 	}
 	w.name = unix.RawSockaddrInet6{Family: unix.AF_INET6, Port: port, Addr: e.to.Addr().As16(), Scope_id: e.scope}
 }
 
-// fill makes messages of as many datagrams as there is room for. Those of equal
-// length and a shorter one after them are one message, which the kernel cuts.
-func (w *writer) fill(bufs [][]byte, how *sendOptions) {
-	w.used, w.sent, w.errno = 0, 0, 0
+// fill builds the messages for up to batchSize datagrams. Datagrams of equal length, optionally followed by one
+// shorter datagram, form one GSO message.
+func (w *writer) fill(bufs [][]byte, options *sendOptions) {
+	w.used = 0
+	w.sent = 0
+	w.errno = 0
 	bufs = bufs[:min(len(bufs), batchSize)]
-	for at := 0; at < len(bufs); w.used++ {
-		n := run(bufs[at:], how.segment)
+	for i := 0; i < len(bufs); w.used++ {
+		n := countSegments(bufs[i:], options.segment)
 		w.count[w.used] = n
 		h := &w.messages[w.used].hdr
-		*h = unix.Msghdr{Name: (*byte)(unsafe.Pointer(&w.name)), Namelen: unix.SizeofSockaddrInet6, Iov: &w.iovecs[at]}
+		*h = unix.Msghdr{Name: (*byte)(unsafe.Pointer(&w.name)), Namelen: unix.SizeofSockaddrInet6, Iov: &w.iovecs[i]}
 		if !w.v6 {
 			h.Namelen = unix.SizeofSockaddrInet4
 		}
-		h.SetIovlen(gather(w.iovecs[at:], bufs[at:at+n]))
-		control := appendSource(w.control[w.used*controlSize:][:0:controlSize], how.source)
+		h.SetIovlen(gather(w.iovecs[i:], bufs[i:i+n]))
+		control := appendSource(w.control[w.used*controlSize:][:0:controlSize], options.source)
 		if n > 1 {
-			control = appendSegment(control, len(bufs[at]))
+			control = appendSegment(control, len(bufs[i]))
 		}
 		if w.tos != 0 {
 			control = appendTOS(control, w.tos, w.v6)
@@ -157,12 +174,12 @@ func (w *writer) fill(bufs [][]byte, how *sendOptions) {
 			h.Control = &control[0]
 			h.SetControllen(len(control))
 		}
-		at += n
+		i += n
 	}
 }
 
-// gather describes datagrams to the kernel, and returns how many iovecs that took: one for those that
-// lie back to back.
+// gather fills iovecs with the datagrams, and returns the number of iovecs used. Datagrams that are adjacent in
+// memory share an iovec.
 func gather(iovecs []unix.Iovec, bufs [][]byte) (n int) {
 	var last []byte
 	for _, b := range bufs {
@@ -178,15 +195,17 @@ func gather(iovecs []unix.Iovec, bufs [][]byte) (n int) {
 	return n
 }
 
-// run is how many of the datagrams, from the first on, may be sent as one.
-func run(bufs [][]byte, segment int) int {
-	size, total := len(bufs[0]), len(bufs[0])
+// countSegments returns how many leading datagrams can form one GSO message.
+func countSegments(bufs [][]byte, segment int) int {
+	size := len(bufs[0])
+	total := len(bufs[0])
 	if size == 0 || size > segment {
 		return 1
 	}
 	for n := 1; n < min(len(bufs), maxSegments); n++ {
 		next := len(bufs[n])
-		if total += next; next == 0 || next > size || total > maxPayload {
+		total += next
+		if next == 0 || next > size || total > maxPayload {
 			return n
 		}
 		if next < size {
@@ -196,7 +215,7 @@ func run(bufs [][]byte, segment int) int {
 	return min(len(bufs), maxSegments)
 }
 
-// write sends the messages that are left, up to the first that the kernel refuses or has no room for.
+// write sends the remaining messages. It stops at the first message that the kernel refuses or has no room for.
 func (w *writer) write(fd uintptr) {
 	for w.sent < w.used {
 		n, errno := nonblock.Call(unix.SYS_SENDMMSG, fd, unsafe.Pointer(&w.messages[w.sent]), w.used-w.sent, unix.MSG_DONTWAIT)
@@ -213,7 +232,7 @@ func (w *writer) write(fd uintptr) {
 
 // writeShared is write for the socket that the runtime polls. It reports true, so that the runtime does not wait.
 func (w *writer) writeShared(fd uintptr) bool {
-	if w.room > 0 && backlog(int(fd)) >= w.room {
+	if w.maxBacklog > 0 && backlog(int(fd)) >= w.maxBacklog {
 		w.errno = unix.EAGAIN
 		return true
 	}
@@ -229,6 +248,6 @@ func (w *writer) writeWhole(fd uintptr) bool {
 		return true
 	}
 	w.write(fd)
-	_ = allowFragments(fd, w.v6, true) // worked before
+	_ = allowFragments(fd, w.v6, true) // the same call succeeded when the socket was opened
 	return true
 }

@@ -20,26 +20,25 @@ import (
 const (
 	batchSize = conn.IdealBatchSize
 
-	// bufferSize of the socket in bytes, as the library asks for.
+	// bufferSize is the size of the socket buffers in bytes, as in wireguard-go.
 	bufferSize = 7 << 20
 )
 
-// Fragmentation modes (ip(7), ipv6(7), ip_sk_use_pmtu and ip6_sk_ignore_df of the kernel).
+// These modes allow fragmentation (ip(7), ipv6(7), ip_sk_use_pmtu and ip6_sk_ignore_df of the kernel).
 //
-// IPv4 packets leave without DF, as with the kernel's WireGuard, so that routers fragment them and a
-// low-MTU link that sends no ICMP is no obstacle. ICMP "fragmentation needed" is ignored: it is not
-// needed, and it is easy to spoof. Routers do not fragment IPv6, so there this host does, by the path
-// MTU it has learnt.
+// IPv4 packets leave without DF, as with the kernel's WireGuard, so that routers fragment them and a low-MTU link
+// that sends no ICMP is no obstacle. ICMP "fragmentation needed" is ignored, because it is unnecessary and easy to
+// spoof. Routers do not fragment IPv6, so this host fragments IPv6 packets to the cached path MTU.
 const (
-	cutV4 = unix.IP_PMTUDISC_OMIT
-	cutV6 = unix.IPV6_PMTUDISC_DONT
+	fragmentV4 = unix.IP_PMTUDISC_OMIT
+	fragmentV6 = unix.IPV6_PMTUDISC_DONT
 )
 
 // preferPublic is IPV6_PREFER_SRC_PUBLIC of RFC 5014, section 5.
 const preferPublic = 0x2
 
-// prepare sets the options of a socket before it is bound. What only makes it
-// faster may fail.
+// prepare sets the options of a socket before the socket is bound. It ignores errors of options that only affect
+// speed.
 func prepare(fd uintptr, v6 bool) error {
 	s := int(fd)
 	setBuffer(s, unix.SO_RCVBUFFORCE, unix.SO_RCVBUF, memlimit.Scale(bufferSize))
@@ -48,9 +47,15 @@ func prepare(fd uintptr, v6 bool) error {
 		return err
 	}
 	if v6 {
-		return errors.Join(enable(s, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO), enable(s, unix.IPPROTO_IPV6, unix.IPV6_RECVTCLASS))
+		return errors.Join(
+			enable(s, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO),
+			enable(s, unix.IPPROTO_IPV6, unix.IPV6_RECVTCLASS),
+		)
 	}
-	return errors.Join(enable(s, unix.IPPROTO_IP, unix.IP_PKTINFO), enable(s, unix.IPPROTO_IP, unix.IP_RECVTOS))
+	return errors.Join(
+		enable(s, unix.IPPROTO_IP, unix.IP_PKTINFO),
+		enable(s, unix.IPPROTO_IP, unix.IP_RECVTOS),
+	)
 }
 
 // prepareSending sets the options that send sockets need, too.
@@ -64,22 +69,26 @@ func prepareSending(fd int, v6 bool) error {
 
 func enable(fd, level, option int) error { return unix.SetsockoptInt(fd, level, option, 1) }
 
-// setBuffer sets the size of a socket buffer: with CAP_NET_ADMIN by the option force, else within the
-// limit of the host.
+// setBuffer sets the size of a socket buffer. It first tries force, which needs CAP_NET_ADMIN, and then option,
+// which the host's limit caps.
 func setBuffer(fd, force, option, size int) {
 	if unix.SetsockoptInt(fd, unix.SOL_SOCKET, force, size) != nil {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, option, size) // the socket works with any size
 	}
 }
 
-// allowFragments sets whether packets may be fragmented. If not, the kernel refuses what exceeds the
-// MTU of the first link, whatever path MTU it has learnt.
-func allowFragments(fd uintptr, v6, may bool) error {
-	level, option, mode := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, cutV4
+// allowFragments sets whether packets may be fragmented. If not, the kernel refuses a packet that exceeds the MTU
+// of the first link, and ignores the cached path MTU.
+func allowFragments(fd uintptr, v6, allow bool) error {
+	level := unix.IPPROTO_IP
+	option := unix.IP_MTU_DISCOVER
+	mode := fragmentV4
 	if v6 {
-		level, option, mode = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, cutV6
+		level = unix.IPPROTO_IPV6
+		option = unix.IPV6_MTU_DISCOVER
+		mode = fragmentV6
 	}
-	if !may {
+	if !allow {
 		mode = unix.IP_PMTUDISC_PROBE // the same number for IPv6
 	}
 	return unix.SetsockoptInt(int(fd), level, option, mode)
@@ -91,35 +100,43 @@ func setMark(fd uintptr, mark uint32) error {
 
 // socket is the port in one address family.
 type socket struct {
-	conn      *net.UDPConn // receives, and sends control datagrams
-	raw       syscall.RawConn
-	sendSize  int // of its send buffer in bytes
-	buffers   sendBuffers
-	v6        bool
-	isData    func([]byte) bool // see Config
-	rtt       func([]byte, netip.AddrPort) time.Duration
-	overloads *atomic.Uint64
-	counters  *counters
-	longest   int       // segment that the kernel may be asked to cut; 0: it cannot cut
-	writers   sync.Pool // of *writer
+	conn       *net.UDPConn // receives, and sends control datagrams
+	raw        syscall.RawConn
+	sendSize   int // the size of conn's send buffer in bytes
+	buffers    sendBuffers
+	v6         bool
+	isData     func([]byte) bool // see Config
+	rtt        func([]byte, netip.AddrPort) time.Duration
+	overloads  *atomic.Uint64
+	counters   *counters
+	maxSegment int       // the maximum GSO segment size; 0 without GSO
+	writers    sync.Pool // of *writer
 }
 
 func newSocket(c *net.UDPConn, v6 bool, cfg *Config) *socket {
-	s := &socket{conn: c, v6: v6, isData: cfg.IsData, rtt: cfg.RTT, overloads: cfg.Overloads, counters: cmp.Or(cfg.counters, new(counters))}
+	s := &socket{
+		conn:      c,
+		v6:        v6,
+		isData:    cfg.IsData,
+		rtt:       cfg.RTT,
+		overloads: cfg.Overloads,
+		counters:  cmp.Or(cfg.counters, new(counters)),
+	}
 	s.writers.New = func() any { return newWriter() }
-	s.raw, _ = c.SyscallConn() // fails for no connection only
+	s.raw, _ = c.SyscallConn() // fails only for a nil connection
 	disabled := cfg.Offload.Resolve()
-	_ = s.raw.Control(func(f uintptr) { // closed: nothing is sent any more
-		fd, gro := int(f), 1
+	_ = s.raw.Control(func(f uintptr) { // fails only for a closed socket
+		fd := int(f)
+		gro := 1
 		if _, err := unix.GetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT); err == nil && !disabled.UDPGSO {
-			s.longest = maxPayload
+			s.maxSegment = maxPayload
 		}
 		if disabled.UDPGRO {
 			gro = 0
 		}
 		_ = unix.SetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_GRO, gro) // unknown before Linux 5.0
 		if s.isData != nil {
-			_ = enable(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPNS) // without it, only the buffer bounds the queue
+			_ = enable(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPNS) // without timestamps, only the buffer bounds the queue
 		}
 		_ = enable(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL)
 		s.sendSize, _ = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF)
@@ -130,10 +147,13 @@ func newSocket(c *net.UDPConn, v6 bool, cfg *Config) *socket {
 	return s
 }
 
-// setMark marks what is sent with a firewall mark.
+// setMark sets the firewall mark of outgoing datagrams.
 func (s *socket) setMark(mark uint32) (err error) {
-	if e := s.raw.Control(func(fd uintptr) { err = setMark(fd, mark) }); e != nil {
-		return e
+	controlErr := s.raw.Control(func(fd uintptr) {
+		err = setMark(fd, mark)
+	})
+	if controlErr != nil {
+		return controlErr
 	}
 	return cmp.Or(err, s.buffers.setMark(mark))
 }
@@ -145,13 +165,13 @@ func (s *socket) close() error {
 
 func (s *socket) port() uint16 { return uint16(s.conn.LocalAddr().(*net.UDPAddr).Port) }
 
-// mmsghdr is struct mmsghdr of the kernel: a message and the bytes that went.
+// mmsghdr is struct mmsghdr of the kernel: a message header and the number of bytes transferred.
 type mmsghdr struct {
-	hdr unix.Msghdr
-	n   uint32
+	hdr    unix.Msghdr
+	length uint32
 }
 
-// networkOrder turns the bytes of a port round, if this machine has them the other way.
+// networkOrder converts a port between host and network byte order.
 func networkOrder(port uint16) uint16 {
 	var b [2]byte
 	binary.BigEndian.PutUint16(b[:], port)

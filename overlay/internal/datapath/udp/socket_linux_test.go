@@ -20,7 +20,7 @@ import (
 func setOffload(b *Bind, on bool) {
 	for _, s := range b.open.Load().sockets() {
 		if !on {
-			s.longest = 0
+			s.maxSegment = 0
 		}
 	}
 }
@@ -72,7 +72,7 @@ func TestAddressesDoNotMix(t *testing.T) {
 	for _, text := range []string{"[2001:db8:ffff::1]:1", "192.0.2.1:2", "[2001:db8:1::1]:3", "198.51.100.2:4", "192.0.2.1:5", "[fe80::1%1]:6", "[2001:db8::]:7"} {
 		want := netip.MustParseAddrPort(text)
 		w.v6 = want.Addr().Is6()
-		w.address(EndpointOf(want))
+		w.setDestination(EndpointOf(want))
 		r := &Reader{}
 		if got := r.endpoint(&w.name, netip.Addr{}, 0); got.to.Port() != want.Port() || got.to.Addr().WithZone("") != want.Addr().WithZone("") || (got.scope != 0) != (want.Addr().Zone() != "") {
 			t.Errorf("sent to %v, want %v", got.to, want)
@@ -94,15 +94,15 @@ func TestWayAfterAnError(t *testing.T) {
 	}{
 		{"no checksums", here, []unix.Errno{unix.EIO}, true, sendOptions{source: source}},
 		{"segment too long", here, []unix.Errno{unix.EMSGSIZE}, true, sendOptions{segment: 1399, source: source}},
-		{"the same, before Linux 6.14", whole, []unix.Errno{unix.EINVAL}, true, sendOptions{segment: 1399, doubted: maxPayload}},
-		{"source gone", here, []unix.Errno{unix.EINVAL, unix.EINVAL}, true, sendOptions{segment: maxPayload, doubted: maxPayload}},
+		{"the same, before Linux 6.14", whole, []unix.Errno{unix.EINVAL}, true, sendOptions{segment: 1399, segmentBeforeError: maxPayload}},
+		{"source gone", here, []unix.Errno{unix.EINVAL, unix.EINVAL}, true, sendOptions{segment: maxPayload, segmentBeforeError: maxPayload}},
 		{"no route from there", here, []unix.Errno{unix.ENETUNREACH}, true, whole},
 		{"no route at all", whole, []unix.Errno{unix.ENETUNREACH}, false, whole},
 		{"firewall", here, []unix.Errno{unix.EPERM}, false, here},
 	} {
 		w, again := row.before, false
 		for _, errno := range row.errnos {
-			again = w.after(errno, w.segment >= 1400, 1400)
+			again = w.fallBack(errno, w.segment >= 1400, 1400)
 		}
 		if again != row.again || w != row.after {
 			t.Errorf("%s: again %t, %+v; want %t, %+v", row.name, again, w, row.again, row.after)
@@ -116,17 +116,17 @@ func TestEndpointRemembersWhatWasRefused(t *testing.T) {
 		source := netip.MustParseAddr("192.0.2.1")
 		e := NewEndpoint(netip.MustParseAddrPort("192.0.2.2:7"), source)
 		first, refused := e.options(maxPayload), sendOptions{segment: 1399}
-		e.learn(first, refused)
-		time.Sleep(retry - time.Second)
+		e.rememberRefusal(first, refused)
+		time.Sleep(refusalLifetime - time.Second)
 		if w := e.options(maxPayload); w != refused {
 			t.Errorf("%+v, want %+v", w, refused)
 		}
 		time.Sleep(time.Second)
 		if w := e.options(maxPayload); w != first {
-			t.Errorf("after %v %+v, want %+v", retry, w, first)
+			t.Errorf("after %v %+v, want %+v", refusalLifetime, w, first)
 		}
-		e.learn(first, refused)
-		if e.back(); e.options(maxPayload).source != source {
+		e.rememberRefusal(first, refused)
+		if e.sourceRestored(); e.options(maxPayload).source != source {
 			t.Error("a packet arrived at the source, and answers do not leave from there")
 		}
 	})
@@ -166,7 +166,7 @@ func TestControlMessages(t *testing.T) {
 		t.Errorf("segment %+v %x", h, messages[1].Data)
 	}
 	four := appendSource(make([]byte, 0, controlSize), netip.MustParseAddr("192.0.2.1"))
-	if got := parseControl(four); got != (received{source: netip.MustParseAddr("192.0.2.1")}) {
+	if got := parseControl(four); got != (ancillary{source: netip.MustParseAddr("192.0.2.1")}) {
 		t.Errorf("%+v", got)
 	}
 	for _, odd := range []string{"0.0.0.0", "224.0.0.1", "ff02::1", "fe80::1"} {
@@ -253,7 +253,7 @@ func TestOffloadSwitchesReachTheSocket(t *testing.T) {
 				t.Fatal(err)
 			}
 			if !r.More() {
-				messages += r.read
+				messages += r.count
 			}
 		}
 		if messages != want {

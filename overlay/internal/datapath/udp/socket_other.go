@@ -12,16 +12,16 @@ import (
 
 const batchSize = 1
 
-// bufferSize of the socket in bytes, as the library asks for.
+// bufferSize is the size of the socket buffers in bytes, as in wireguard-go.
 const bufferSize = 7 << 20
 
 func prepare(uintptr, bool) error { return nil }
 
-// refusals is empty: nothing is tried that could be refused.
+// refusals is empty, because only Linux has send options.
 type refusals struct{}
 
-// socket is the port in one address family: one datagram at a time, from the
-// address that the system picks.
+// socket is the port in one address family. It sends one datagram at a time, and the system selects the source
+// address.
 type socket struct {
 	conn *net.UDPConn
 	raw  syscall.RawConn
@@ -33,7 +33,7 @@ type socket struct {
 
 func newSocket(c *net.UDPConn, v6 bool, _ *Config) *socket {
 	s := &socket{conn: c, v6: v6}
-	s.raw, _ = c.SyscallConn() // fails for no connection only
+	s.raw, _ = c.SyscallConn() // fails only for a nil connection
 	_ = s.allowFragments(true) // sendWhole reports a system without the option
 	_ = c.SetReadBuffer(memlimit.Scale(bufferSize))
 	_ = c.SetWriteBuffer(memlimit.Scale(bufferSize))
@@ -51,8 +51,8 @@ func (s *socket) send(bufs [][]byte, e *Endpoint, _ Options) (Result, error) {
 func (s *socket) sendLocked(bufs [][]byte, e *Endpoint) (r Result, err error) {
 	r.Taken = len(bufs)
 	for _, b := range bufs {
-		if _, e := s.conn.WriteToUDPAddrPort(b, e.to); e != nil {
-			err = e
+		if _, writeErr := s.conn.WriteToUDPAddrPort(b, e.to); writeErr != nil {
+			err = writeErr
 			r.Lost++
 		}
 	}
@@ -66,13 +66,16 @@ func (s *socket) sendWhole(b []byte, e *Endpoint) (Result, error) {
 	if err := s.allowFragments(false); err != nil {
 		return All(1, err)
 	}
-	defer func() { _ = s.allowFragments(true) }() // worked before
+	defer func() { _ = s.allowFragments(true) }() // setting this option succeeded above
 	return s.sendLocked([][]byte{b}, e)
 }
 
-func (s *socket) allowFragments(may bool) (err error) {
-	if e := s.raw.Control(func(fd uintptr) { err = allowFragments(fd, s.v6, may) }); e != nil {
-		return e
+func (s *socket) allowFragments(allow bool) (err error) {
+	controlErr := s.raw.Control(func(fd uintptr) {
+		err = allowFragments(fd, s.v6, allow)
+	})
+	if controlErr != nil {
+		return controlErr
 	}
 	return err
 }
@@ -83,7 +86,7 @@ func (*socket) setMark(uint32) error { return nil }
 
 func (s *socket) close() error { return s.conn.Close() }
 
-// Reader takes datagrams out of a socket. For one goroutine.
+// Reader reads datagrams from a socket. It is not safe for concurrent use.
 type Reader struct {
 	socket *socket
 	b      [1 << 16]byte
@@ -91,7 +94,7 @@ type Reader struct {
 
 func newReader(s *socket) *Reader { return &Reader{socket: s} }
 
-// Next waits for a datagram. Its memory is good until the next call.
+// Next waits for a datagram. The datagram is valid until the next call.
 func (r *Reader) Next() ([]byte, *Endpoint, error) {
 	n, from, err := r.socket.conn.ReadFromUDPAddrPort(r.b[:])
 	if err != nil {

@@ -95,7 +95,7 @@ func TestControlHasRoomWhenAllSendSocketsAreFull(t *testing.T) {
 	c, loopback := slowUplink(t)
 	for n := range sendSockets + 2 {
 		took := mustFill(t, c, fmt.Sprintf("192.0.2.%d:17946", 2+n), Options{Class: Queued})
-		if most := limits[Queued].first + 2*maxPayload; n < sendSockets && took > most {
+		if most := classLimits[Queued].initialSize + 2*maxPayload; n < sendSockets && took > most {
 			t.Errorf("peer %d has %d bytes in the queue of the interface, want at most %d", n, took, most)
 		}
 	}

@@ -17,14 +17,15 @@ type Files interface {
 	PutConn(name string, c syscall.Conn) error
 }
 
-func keptIn(files Files) opener {
+func inheritingOpener(files Files) opener {
 	return func(network string, local netip.AddrPort) (*net.UDPConn, error) {
-		return listenKept(files, network, local)
+		return inheritOrListen(files, network, local)
 	}
 }
 
-// listenKept is listen, but uses the socket that files has for the port, or adds the new one to files.
-func listenKept(files Files, network string, local netip.AddrPort) (*net.UDPConn, error) {
+// inheritOrListen returns the socket that files has for the port. Without such a socket, it opens a new socket and
+// adds that socket to files.
+func inheritOrListen(files Files, network string, local netip.AddrPort) (*net.UDPConn, error) {
 	if files == nil || local.Port() == 0 {
 		return listen(network, local)
 	}
@@ -59,7 +60,7 @@ func inherit(f *os.File, network string) (*net.UDPConn, error) {
 	}
 	raw, err := c.SyscallConn()
 	if err == nil {
-		err = control(network, "", raw)
+		err = controlSocket(network, "", raw)
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())

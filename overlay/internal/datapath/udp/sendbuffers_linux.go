@@ -13,60 +13,62 @@ import (
 // socket the queue of a slow interface would use up the buffer of all destinations. Data therefore leaves
 // through further sockets on the same port, which a destination keeps for as long as it has a backlog.
 
-// sendSockets is their number for each address family. Further destinations with a backlog share one buffer.
+// sendSockets is the number of send sockets for each address family. Further destinations with a backlog share one
+// buffer.
 const (
 	sendSockets    = 32
 	fewSendSockets = 2 // with Config.FewSockets
 )
 
-// maxWait is the longest that WaitWritable blocks, and so the longest that it delays Close.
+// maxWait limits how long WaitWritable blocks, and so how long WaitWritable delays Close.
 const maxWait = 10 * time.Millisecond
 
-// bufferKey is who a send buffer is for.
+// bufferKey identifies the destination and flow that use a send buffer.
 type bufferKey struct {
 	to   netip.AddrPort
 	flow uint64
 }
 
-// sendBuffer is a socket that only sends. The runtime does not poll it: it would be woken for every
-// datagram that leaves.
+// sendBuffer is a socket that only sends. The socket is not registered with the runtime's poller, which would wake
+// up for every transmitted datagram.
 type sendBuffer struct {
 	fd int
 
 	// Guarded by sendBuffers.mu.
-	key   bufferKey
-	users int
-	used  uint64 // sendBuffers.clock at the last use
+	key      bufferKey
+	users    int
+	lastUsed uint64 // sendBuffers.clock at the last use
 
-	mu    sync.Mutex // held while sending; guards the rest
-	owner bufferKey  // that limit is for
-	limit limit
-	size  int // that the kernel was given
+	mu    sync.Mutex // held while sending; guards the fields below
+	owner bufferKey  // the key for which limit was measured
+	limit bufferLimit
+	size  int // the size that was last set in the kernel
 }
 
 // sendBuffers are the send sockets of one address family.
 type sendBuffers struct {
 	inUse sync.WaitGroup
 
-	mu    sync.Mutex // guards the rest
+	mu    sync.Mutex // guards the fields below
 	all   []*sendBuffer
-	clock uint64
+	clock uint64 // a logical clock for the LRU order
 }
 
-// acquire returns the buffer of a key, which must be released. With assign, a key that has none gets the
-// least recently used one that is empty. It returns nil if there is none.
+// acquire returns the buffer of a key, or nil. The caller must release the buffer. With assign, a key without a
+// buffer gets the least recently used empty buffer.
 func (s *sendBuffers) acquire(key bufferKey, assign bool) *sendBuffer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	b := s.findLocked(key)
 	if b == nil && assign {
-		b = s.emptyLocked()
+		b = s.findEmptyLocked()
 	}
 	if b == nil {
 		return nil
 	}
 	s.clock++
-	b.key, b.used = key, s.clock
+	b.key = key
+	b.lastUsed = s.clock
 	b.users++
 	s.inUse.Add(1)
 	return b
@@ -81,11 +83,12 @@ func (s *sendBuffers) findLocked(key bufferKey) *sendBuffer {
 	return nil
 }
 
-func (s *sendBuffers) emptyLocked() *sendBuffer {
+// findEmptyLocked returns the least recently used buffer that has no user and no backlog, or nil.
+func (s *sendBuffers) findEmptyLocked() *sendBuffer {
 	for range s.all {
 		var oldest *sendBuffer
 		for _, b := range s.all {
-			if b.users == 0 && (oldest == nil || b.used < oldest.used) {
+			if b.users == 0 && (oldest == nil || b.lastUsed < oldest.lastUsed) {
 				oldest = b
 			}
 		}
@@ -93,7 +96,7 @@ func (s *sendBuffers) emptyLocked() *sendBuffer {
 			return oldest
 		}
 		s.clock++
-		oldest.used = s.clock
+		oldest.lastUsed = s.clock
 	}
 	return nil
 }
@@ -135,27 +138,28 @@ func (s *sendBuffers) close() {
 	s.mu.Unlock()
 	s.inUse.Wait()
 	for _, b := range all {
-		_ = unix.Close(b.fd) // what it has queued is still sent
+		_ = unix.Close(b.fd) // the kernel still sends the queued datagrams
 	}
 }
 
-// backlog is the memory in bytes of the datagrams of a socket that the interface has not sent yet.
+// backlog returns the memory, in bytes, of a socket's datagrams that the interface has not sent yet.
 func backlog(fd int) int {
-	var n int32 // unknown: none
-	// A raw call, as in package nonblock: the shared socket asks before each batch.
+	var n int32 // stays 0 if the call fails
+	// This is a raw system call, as in package nonblock, because it precedes each batch on the shared socket.
 	_, _, _ = unix.RawSyscall(unix.SYS_IOCTL, uintptr(fd), unix.SIOCOUTQ, uintptr(unsafe.Pointer(&n)))
 	return int(n)
 }
 
-// before sizes the buffer for a batch. The caller holds mu.
-func (b *sendBuffer) before(key bufferKey, class Class) {
+// resize sizes the buffer for a batch. The caller holds mu.
+func (b *sendBuffer) resize(key bufferKey, class Class) {
 	if b.owner != key || b.limit.class != class || b.limit.size == 0 {
-		b.owner, b.limit = key, newLimit(class)
+		b.owner = key
+		b.limit = newBufferLimit(class)
 	} else if b.limit.backlogged() && backlog(b.fd) == 0 {
-		b.limit.drained()
+		b.limit.onDrained()
 	}
 	if b.size != b.limit.size {
 		b.size = b.limit.size
-		setBuffer(b.fd, unix.SO_SNDBUFFORCE, unix.SO_SNDBUF, b.size/2) // the kernel doubles it (socket(7))
+		setBuffer(b.fd, unix.SO_SNDBUFFORCE, unix.SO_SNDBUF, b.size/2) // the kernel doubles the value (socket(7))
 	}
 }
