@@ -27,7 +27,7 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	dev, err := wgfast.New(wgfast.Config{
 		Interface: t, Bind: bind, Compact: c.Kind == InProcess && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
 		Offload: c.Offload, Egress: c.Egress, NoRoute: c.NoRoute, Now: c.Now,
-		Trouble: func(what string, err error) { log.Errorf("%s: %v", what, err) },
+		OnError: func(what string, err error) { log.Errorf("%s: %v", what, err) },
 	})
 	if err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func (f *fast) Initiate(key trust.ExchangeKey, restart bool) bool {
 	return f.dev.Initiate(wgfast.Key(key))
 }
 
-func (f *fast) Rekey(key trust.ExchangeKey) { f.dev.Renew(wgfast.Key(key)) }
+func (f *fast) Rekey(key trust.ExchangeKey) { f.dev.Rekey(wgfast.Key(key)) }
 
 // Share replaces the set of peers that may send from a prefix in addition to its owner. Only wgfast
 // supports this; other WireGuard implementations have one peer for an address in both directions, and

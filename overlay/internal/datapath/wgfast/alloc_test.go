@@ -48,7 +48,7 @@ func newFlow(t testing.TB) (from *Peer, sent *keeping, to *receiver, taken *disc
 	sent, taken = new(keeping), new(discard)
 	for i := range devices {
 		id := mustIdentity(t, byte(i+1))
-		devices[i] = &Device{began: time.Now(), identity: id, bind: sent, index: index{owners: make(map[uint32]owner)}, peers: make(map[Key]*Peer)}
+		devices[i] = &Device{started: time.Now(), identity: id, bind: sent, indices: indexTable{entries: make(map[uint32]indexEntry)}, peers: make(map[Key]*Peer)}
 		devices[i].mtu.Store(1420)
 		devices[i].sender = newSender(devices[i], egress.NewSender())
 	}
@@ -62,7 +62,7 @@ func newFlow(t testing.TB) (from *Peer, sent *keeping, to *receiver, taken *disc
 		d.Allow(other, netip.PrefixFrom(address(byte(2-i)), 16).Masked())
 		peers[i] = d.peers[other]
 		s := newSession(peers[i], &keys[i], uint32(i), uint32(1-i), true)
-		d.index.bind(s)
+		d.indices.setSession(s)
 		peers[i].current.Store(s)
 		t.Cleanup(peers[i].stop)
 	}
@@ -76,7 +76,7 @@ func TestPacketPathAllocatesNothing(t *testing.T) {
 		send(batch)
 		to.begin()
 		for _, b := range sent.sent {
-			to.take(b, testEndpoint(1))
+			to.add(b, testEndpoint(1))
 		}
 		to.finish()
 	}
@@ -102,7 +102,7 @@ func BenchmarkBatch(b *testing.B) {
 		send(batch)
 		to.begin()
 		for _, m := range sent.sent {
-			to.take(m, testEndpoint(1))
+			to.add(m, testEndpoint(1))
 		}
 		to.finish()
 	}

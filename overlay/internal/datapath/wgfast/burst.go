@@ -11,25 +11,26 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
 )
 
-// padding is the unit of the length of packets (paper, section 5.4.6).
-const padding = 16
+// paddingMultiple is the size to whose multiples packets are padded (paper, section 5.4.6).
+const paddingMultiple = 16
 
-// burst is up to maxBatch packets to one peer, from the queue to the socket. One goroutine seals it.
+// burst holds up to maxBatch packets to one peer, between the queue and the socket. One goroutine encrypts the
+// whole burst.
 type burst struct {
 	runs    []fq.Run[egress.Packet]
 	session *session
-	counter uint64 // of the first message
+	counter uint64 // the counter of the first message
 
 	nonce    [chacha20poly1305.NonceSize]byte
-	data     []byte // of all messages, back to back
+	data     []byte // all messages, back to back
 	messages [][]byte
-	classes  []byte // the TOS byte of each
-	sent     int    // messages
+	classes  []byte // the TOS byte of each message
+	sent     int    // the number of messages that the socket has taken
 
 	// Guarded by the sender's lock.
-	sealed bool
-	full   bool // the queue had more than its limit
-	next   *burst
+	encrypted bool
+	full      bool // the queue held more than the burst limit
+	next      *burst
 }
 
 var burstPool = sync.Pool{New: func() any { return new(burst) }}
@@ -42,62 +43,67 @@ func (b *burst) free() {
 
 // messageSize is the length of the transport message for a packet. Packets are padded, but not beyond the MTU.
 func messageSize(packet, mtu int) int {
-	padded := (packet + padding - 1) &^ (padding - 1)
+	padded := (packet + paddingMultiple - 1) &^ (paddingMultiple - 1)
 	if padded > mtu && packet <= mtu {
 		padded = mtu
 	}
 	return overhead + padded
 }
 
-// seal segments, marks and encrypts the runs. It reports whether one was more than a keepalive.
-func (b *burst) seal(mtu int) (filled bool) {
-	most := 0
+// encrypt segments, marks and encrypts the runs. It reports whether the burst has a packet other than a keepalive.
+func (b *burst) encrypt(mtu int) (hasData bool) {
+	maxSize := 0
 	for _, r := range b.runs {
-		most += r.Count * messageSize(r.Value.(*frame).segmentSize(0), 0)
+		maxSize += r.Count * messageSize(r.Value.(*frame).segmentSize(0), 0)
 	}
-	b.data = slices.Grow(b.data, most)
+	b.data = slices.Grow(b.data, maxSize)
 	for _, r := range b.runs {
 		f := r.Value.(*frame)
 		for i := r.First; i < r.First+r.Count; i++ {
-			size, at := f.segmentSize(i), len(b.data)
-			b.data = b.data[:at+messageSize(size, mtu)]
-			message, class := b.data[at:], byte(0)
+			size := f.segmentSize(i)
+			offset := len(b.data)
+			b.data = b.data[:offset+messageSize(size, mtu)]
+			message := b.data[offset:]
+			class := byte(0)
 			padded := message[headerSize : len(message)-tagSize]
 			if size > 0 {
-				f.cut(padded[:size], i)
+				f.copySegment(padded[:size], i)
 				clear(padded[size:])
 				if r.Mark {
 					setCE(padded)
 				}
-				filled, class = true, trafficClass(padded)
+				hasData = true
+				class = trafficClass(padded)
 			}
 			counter := b.counter + uint64(len(b.messages))
 			binary.LittleEndian.PutUint32(message, typeTransport)
-			binary.LittleEndian.PutUint32(message[4:], b.session.remote)
-			binary.LittleEndian.PutUint64(message[8:], counter)
-			binary.LittleEndian.PutUint64(b.nonce[4:], counter)
-			b.session.out.Seal(padded[:0], b.nonce[:], padded, nil)
-			b.messages, b.classes = append(b.messages, message), append(b.classes, class)
+			binary.LittleEndian.PutUint32(message[transportReceiver:], b.session.remoteIndex)
+			binary.LittleEndian.PutUint64(message[transportCounter:], counter)
+			binary.LittleEndian.PutUint64(b.nonce[nonceCounter:], counter)
+			b.session.sendCipher.Seal(padded[:0], b.nonce[:], padded, nil)
+			b.messages = append(b.messages, message)
+			b.classes = append(b.classes, class)
 		}
 	}
-	return filled
+	return hasData
 }
 
-// send passes the messages to the socket, those with one TOS byte together. It reports false if the socket is full
-// before the last.
+// send passes the messages to the socket, in batches with the same TOS byte. It reports false if the socket fills
+// up before the last message.
 func (b *burst) send(p *Peer) bool {
 	d := p.device
-	if !egress.WriteByClass(b.messages, b.classes, &b.sent, func(messages [][]byte, class byte) int {
+	write := func(messages [][]byte, class byte) int {
 		n, err := d.sender.socket.SendBatch(messages, p.endpoint, class)
 		if err != nil {
-			d.trouble("send to "+p.endpoint.DstToString(), err)
+			d.reportError("send to "+p.endpoint.DstToString(), err)
 		}
 		return n
-	}) {
+	}
+	if !egress.WriteByClass(b.messages, b.classes, &b.sent, write) {
 		return false
 	}
-	if b.session.worn(d.now()) {
-		p.initiate(false)
+	if b.session.needsRekey(d.now()) {
+		p.sendInitiation(false)
 	}
 	return true
 }

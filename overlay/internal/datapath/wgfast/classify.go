@@ -7,12 +7,16 @@ import (
 // sameFlow reports true only for packets with the same egress.FlowHash and trafficClass.
 func sameFlow(a, b []byte) bool {
 	switch {
-	case len(a) < ipv6Header+4 || len(b) < ipv6Header+4:
+	case len(a) < ipv6Header+portsSize || len(b) < ipv6Header+portsSize:
 		return false
-	case a[0] == 4<<4|ipv4Header/4:
-		return [2]byte(a) == [2]byte(b) && [4]byte(a[6:]) == [4]byte(b[6:]) && [12]byte(a[12:]) == [12]byte(b[12:])
+	case a[0] == ipv4WithoutOptions:
+		return [2]byte(a) == [2]byte(b) && // version, header length and TOS
+			[4]byte(a[ipv4Flags:]) == [4]byte(b[ipv4Flags:]) && // flags, fragment offset, TTL and protocol
+			[12]byte(a[ipv4Source:]) == [12]byte(b[ipv4Source:]) // addresses and ports
 	}
-	return a[0]>>4 == 6 && [4]byte(a) == [4]byte(b) && [38]byte(a[6:]) == [38]byte(b[6:])
+	return a[0]>>4 == 6 &&
+		[4]byte(a) == [4]byte(b) && // version, traffic class and flow label
+		[38]byte(a[ipv6NextHeader:]) == [38]byte(b[ipv6NextHeader:]) // next header, hop limit, addresses and ports
 }
 
 // trafficClass is the TOS byte or the traffic class of an IP packet.

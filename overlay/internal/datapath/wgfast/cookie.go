@@ -11,125 +11,129 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 )
 
-// cookieLife is how long a cookie and the secret behind it are good: two minutes
-// (paper, sections 5.4.4 and 5.4.7).
-const cookieLife = 120 * time.Second
+// cookieLifetime is how long a cookie and the secret behind the cookie are valid (paper, sections 5.4.4 and
+// 5.4.7).
+const cookieLifetime = 120 * time.Second
 
 // mac is Mac of the paper: keyed BLAKE2s with 16 bytes of output.
 func mac(key []byte, b []byte) (sum [macSize]byte) {
 	h, err := blake2s.New128(key)
 	if err != nil {
-		panic(err) // only a key can be too long
+		panic(err) // fails only for a key of the wrong length
 	}
 	h.Write(b)
 	h.Sum(sum[:0])
 	return sum
 }
 
-// split returns what the first and the second MAC of a handshake message cover.
-func split(b []byte) (first, second []byte) {
+// macInputs returns the parts of a handshake message that mac1 and mac2 cover.
+func macInputs(b []byte) (mac1Input, mac2Input []byte) {
 	return b[:len(b)-2*macSize], b[:len(b)-macSize]
 }
 
-// guard decides whether a handshake message may cost us public-key work (paper,
-// section 5.3). Safe for concurrent use.
-type guard struct {
+// cookieChecker verifies the MACs of incoming handshake messages before any public-key work, and creates cookie
+// replies (paper, section 5.3). It is safe for concurrent use.
+type cookieChecker struct {
 	mac1Key   Key
 	cookieKey Key
 
-	mu     sync.Mutex // guards the two below
-	secret Key
-	since  time.Time
+	mu            sync.Mutex // guards secret and secretCreated
+	secret        Key
+	secretCreated time.Time
 }
 
-func newGuard(public *Key) *guard {
-	return &guard{mac1Key: digest([]byte(labelMAC1), public[:]), cookieKey: digest([]byte(labelCookie), public[:])}
+func newCookieChecker(public *Key) *cookieChecker {
+	return &cookieChecker{
+		mac1Key:   hashOf([]byte(labelMAC1), public[:]),
+		cookieKey: hashOf([]byte(labelCookie), public[:]),
+	}
 }
 
-// meant reports whether the sender knows our public key.
-func (g *guard) meant(b []byte) bool {
-	covered, rest := split(b)
-	sum := mac(g.mac1Key[:], covered)
+// validMAC1 verifies mac1, which proves that the sender knows this device's public key.
+func (c *cookieChecker) validMAC1(b []byte) bool {
+	covered, rest := macInputs(b)
+	sum := mac(c.mac1Key[:], covered)
 	return hmac.Equal(sum[:], rest[len(covered):])
 }
 
-// reachable reports whether the sender got our cookie at its address.
-func (g *guard) reachable(b, address []byte) bool {
-	g.mu.Lock()
-	secret, fresh := g.secret, !g.since.IsZero() && time.Since(g.since) <= cookieLife
-	g.mu.Unlock()
+// validMAC2 verifies mac2, which proves that the sender has received a cookie at its source address.
+func (c *cookieChecker) validMAC2(b, address []byte) bool {
+	c.mu.Lock()
+	secret := c.secret
+	fresh := !c.secretCreated.IsZero() && time.Since(c.secretCreated) <= cookieLifetime
+	c.mu.Unlock()
 	if !fresh {
 		return false
 	}
 	cookie := mac(secret[:], address)
-	_, covered := split(b)
+	_, covered := macInputs(b)
 	sum := mac(cookie[:], covered)
 	return hmac.Equal(sum[:], b[len(covered):])
 }
 
-// reply writes the cookie for the sender of a handshake message (paper, section
-// 5.4.7).
-func (g *guard) reply(b, address []byte) []byte {
-	g.mu.Lock()
-	if g.since.IsZero() || time.Since(g.since) > cookieLife {
-		_, _ = rand.Read(g.secret[:]) // never fails
-		g.since = time.Now()
+// createReply returns the cookie reply to a handshake message (paper, section 5.4.7).
+func (c *cookieChecker) createReply(b, address []byte) []byte {
+	c.mu.Lock()
+	if c.secretCreated.IsZero() || time.Since(c.secretCreated) > cookieLifetime {
+		_, _ = rand.Read(c.secret[:]) // never fails
+		c.secretCreated = time.Now()
 	}
-	secret := g.secret
-	g.mu.Unlock()
+	secret := c.secret
+	c.mu.Unlock()
 	cookie := mac(secret[:], address)
-	out := make([]byte, 8, cookieSize)
+	out := make([]byte, cookieNonce, cookieSize)
 	out[0] = typeCookie
-	copy(out[4:], b[4:8])
+	copy(out[cookieReceiver:], b[handshakeSender:][:indexSize])
 	var nonce [chacha20poly1305.NonceSizeX]byte
 	_, _ = rand.Read(nonce[:]) // never fails
 	out = append(out, nonce[:]...)
-	first, second := split(b)
-	return newXAEAD(&g.cookieKey).Seal(out, nonce[:], cookie[:], second[len(first):])
+	mac1Input, mac2Input := macInputs(b)
+	return newXAEAD(&c.cookieKey).Seal(out, nonce[:], cookie[:], mac2Input[len(mac1Input):])
 }
 
 func newXAEAD(key *Key) aead {
 	a, err := chacha20poly1305.NewX(key[:])
 	if err != nil {
-		panic(err) // only the length of a key can be wrong
+		panic(err) // fails only for a key of the wrong length
 	}
 	return a
 }
 
-// jar keeps the cookie that a peer gave us.
-type jar struct {
-	cookie [macSize]byte
-	since  time.Time     // of cookie; zero: there is none
-	last   [macSize]byte // first MAC of the last message, which a reply answers
-	sender uint32        // index in that message
-	sent   bool          // there was one
+// cookieState holds the latest cookie from a peer, and adds the MACs to the handshake messages for that peer.
+type cookieState struct {
+	cookie     [macSize]byte
+	received   time.Time     // zero if there is no cookie
+	lastMAC1   [macSize]byte // mac1 of the last message sent, which authenticates a cookie reply
+	lastSender uint32        // the sender index of that message
+	sent       bool          // lastMAC1 and lastSender are valid
 }
 
-// sign writes both MACs of a message to the peer with that public key (paper,
-// section 5.4.4).
-func (j *jar) sign(b []byte, peer *Key) {
-	key := digest([]byte(labelMAC1), peer[:])
-	first, second := split(b)
-	j.last = mac(key[:], first)
-	j.sender, j.sent = binary.LittleEndian.Uint32(b[4:]), true
-	copy(b[len(first):], j.last[:])
-	if !j.since.IsZero() && time.Since(j.since) <= cookieLife {
-		sum := mac(j.cookie[:], second)
-		copy(b[len(second):], sum[:])
+// addMACs writes mac1 and mac2 of a message to the peer with the given public key (paper, section 5.4.4).
+func (c *cookieState) addMACs(b []byte, peer *Key) {
+	key := hashOf([]byte(labelMAC1), peer[:])
+	mac1Input, mac2Input := macInputs(b)
+	c.lastMAC1 = mac(key[:], mac1Input)
+	c.lastSender = binary.LittleEndian.Uint32(b[handshakeSender:])
+	c.sent = true
+	copy(b[len(mac1Input):], c.lastMAC1[:])
+	if !c.received.IsZero() && time.Since(c.received) <= cookieLifetime {
+		sum := mac(c.cookie[:], mac2Input)
+		copy(b[len(mac2Input):], sum[:])
 	}
 }
 
-// take reads a reply of the peer. It is kept for the next message; the one that
-// it answers is not sent again for it (paper, section 6.6).
-func (j *jar) take(b []byte, peer *Key) bool {
-	if !j.sent || binary.LittleEndian.Uint32(b[4:]) != j.sender {
+// consumeReply stores the cookie of a cookie reply for the next handshake message. The reply triggers no
+// retransmission (paper, section 6.6).
+func (c *cookieState) consumeReply(b []byte, peer *Key) bool {
+	if !c.sent || binary.LittleEndian.Uint32(b[cookieReceiver:]) != c.lastSender {
 		return false
 	}
-	key := digest([]byte(labelCookie), peer[:])
-	cookie, err := newXAEAD(&key).Open(nil, b[8:32], b[32:], j.last[:])
+	key := hashOf([]byte(labelCookie), peer[:])
+	cookie, err := newXAEAD(&key).Open(nil, b[cookieNonce:cookieValue], b[cookieValue:], c.lastMAC1[:])
 	if err != nil {
 		return false
 	}
-	j.cookie, j.since = [macSize]byte(cookie), time.Now()
+	c.cookie = [macSize]byte(cookie)
+	c.received = time.Now()
 	return true
 }

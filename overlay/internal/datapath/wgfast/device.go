@@ -19,24 +19,24 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 )
 
-// Config is what New needs.
+// Config configures a Device.
 type Config struct {
-	// Interface has the packets of the host. The device closes it.
+	// Interface exchanges plaintext packets with the host. The device closes the interface.
 	Interface tun.Device
 	// Bind sends and receives messages.
 	Bind conn.Bind
-	// Egress has the send queues. The device closes it. With nil, the device has queues of its own.
+	// Egress has the send queues, which the device closes. With nil, the device creates its own queues.
 	Egress *egress.Sender
 	// Compact sizes the packet buffers by the MTU of Interface, which must not change then. Bind must end a batch
 	// before a datagram that does not fit its buffer. Otherwise each buffer takes the largest packet.
 	Compact bool
 	// Offload has the switch of TUN GRO.
 	Offload offload.Switches
-	// Private is our static key.
+	// Private is the static private key.
 	Private Key
-	// Trouble is called for errors that no call can return, often many in a row. It may be nil.
-	Trouble func(what string, err error)
-	// NoRoute is called with the destination of packets that no peer has. It must not block, and may be nil.
+	// OnError is called for errors in the background, often many times in a row. It may be nil.
+	OnError func(operation string, err error)
+	// NoRoute is called with a destination that is in no peer's allowed IPs. It must not block, and may be nil.
 	NoRoute func(netip.Addr)
 	// Now is the wall clock for the timestamps of handshake initiations; nil means time.Now.
 	Now func() time.Time
@@ -46,43 +46,43 @@ type Config struct {
 type Device struct {
 	take atomic.Pointer[func([]byte) bool] // see Divert
 
-	identity  identity
-	guard     *guard
-	tun       tun.Device
-	bind      conn.Bind
-	report    func(string, error)
-	noRoute   func(netip.Addr)
-	began     time.Time
-	wallClock func() time.Time
-	longest   int // packet that the interface gives
-	mtu       atomic.Int32
-	ending    atomic.Bool // errors are of no interest any more
-	running   atomic.Bool // the bind is open
+	identity      identity
+	cookieChecker *cookieChecker
+	tun           tun.Device
+	bind          conn.Bind
+	onError       func(string, error)
+	noRoute       func(netip.Addr)
+	started       time.Time // the origin of the monotonic clock; see now
+	wallClock     func() time.Time
+	maxPacketSize int // the size of the largest packet that the interface returns
+	mtu           atomic.Int32
+	closing       atomic.Bool // Close has begun, so errors are no longer reported
+	running       atomic.Bool // the bind is open
 
 	offload offload.Disabled
 	drops   drops
 
-	index  index
-	routes routes
-	sender *sender
+	indices    indexTable
+	allowedIPs allowedIPs
+	sender     *sender
 
-	calls   chan call // handshake messages
-	loaded  atomic.Int64
-	limiter ratelimiter.Ratelimiter
+	handshakeQueue chan queuedHandshake
+	underLoadUntil atomic.Int64 // on the monotonic clock of the device
+	limiter        ratelimiter.Ratelimiter
 
 	configuring sync.RWMutex // held by Configure
 
-	mu     sync.Mutex // guards the rest
-	peers  map[Key]*Peer
-	up     bool
-	closed bool
-	port   uint16
-	fns    sync.WaitGroup // of the open bind
+	mu        sync.Mutex // guards the fields below
+	peers     map[Key]*Peer
+	up        bool
+	closed    bool
+	port      uint16
+	receivers sync.WaitGroup // the goroutines that read the open bind
 
 	background sync.WaitGroup
 }
 
-// writer takes packets for the interface.
+// writer writes packets to the interface.
 type writer interface {
 	Write(bufs [][]byte, offset int) (int, error)
 }
@@ -104,11 +104,21 @@ func New(c Config) (*Device, error) {
 		c.Now = time.Now
 	}
 	d := &Device{
-		identity: id, guard: newGuard(&id.public), tun: c.Interface, bind: c.Bind, report: c.Trouble, noRoute: c.NoRoute,
-		began: time.Now(), wallClock: c.Now, index: index{owners: make(map[uint32]owner)}, calls: make(chan call, maxCalls), peers: make(map[Key]*Peer),
+		identity:       id,
+		cookieChecker:  newCookieChecker(&id.public),
+		tun:            c.Interface,
+		bind:           c.Bind,
+		onError:        c.OnError,
+		noRoute:        c.NoRoute,
+		started:        time.Now(),
+		wallClock:      c.Now,
+		indices:        indexTable{entries: make(map[uint32]indexEntry)},
+		handshakeQueue: make(chan queuedHandshake, handshakeQueueSize),
+		peers:          make(map[Key]*Peer),
 	}
-	if d.longest = maxPacket; c.Compact {
-		d.longest = mtu
+	d.maxPacketSize = maxPacket
+	if c.Compact {
+		d.maxPacketSize = mtu
 	}
 	d.mtu.Store(int32(mtu))
 	if c.Egress == nil {
@@ -117,31 +127,31 @@ func New(c Config) (*Device, error) {
 	d.sender = newSender(d, c.Egress)
 	d.offload = c.Offload.Resolve()
 	d.limiter.Init()
-	// All end in Close.
+	// Close ends these goroutines.
 	d.background.Go(func() {
 		if t, ok := d.tun.(interface{ AwaitStart() }); ok { // see wgdev.Config.Start
 			t.AwaitStart()
 		}
 		d.readInterface()
 	})
-	d.background.Go(d.followInterface)
-	for range min(runtime.GOMAXPROCS(0), maxAnswerers) {
-		d.background.Go(d.answer)
+	d.background.Go(d.watchInterface)
+	for range min(runtime.GOMAXPROCS(0), maxHandshakeWorkers) {
+		d.background.Go(d.runHandshakeWorker)
 	}
 	return d, nil
 }
 
-// now is the monotonic clock of sessions.
-func (d *Device) now() time.Duration { return time.Since(d.began) + 1 }
+// now reads the monotonic clock of sessions and timers. The result is never zero.
+func (d *Device) now() time.Duration { return time.Since(d.started) + 1 }
 
-func (d *Device) trouble(what string, err error) {
-	if d.report != nil && !d.ending.Load() {
-		d.report(what, err)
+func (d *Device) reportError(operation string, err error) {
+	if d.onError != nil && !d.closing.Load() {
+		d.onError(operation, err)
 	}
 }
 
-// followInterface opens the bind while the interface is up.
-func (d *Device) followInterface() {
+// watchInterface opens the bind while the interface is up.
+func (d *Device) watchInterface() {
 	for event := range d.tun.Events() {
 		if event&tun.EventMTUUpdate != 0 {
 			if mtu, err := d.tun.MTU(); err == nil && mtu > 0 {
@@ -150,7 +160,7 @@ func (d *Device) followInterface() {
 		}
 		if event&tun.EventUp != 0 {
 			if err := d.Up(); err != nil {
-				d.trouble("open the port", err)
+				d.reportError("open the port", err)
 			}
 		}
 		if event&tun.EventDown != 0 {
@@ -159,7 +169,7 @@ func (d *Device) followInterface() {
 	}
 }
 
-// Up begins to carry packets. It returns the error of the bind.
+// Up opens the bind and starts forwarding. It returns ErrClosed or the error of the bind.
 func (d *Device) Up() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -173,15 +183,16 @@ func (d *Device) Up() error {
 	if err != nil {
 		return err
 	}
-	d.up, d.port = true, port
+	d.up = true
+	d.port = port
 	d.running.Store(true)
 	for _, f := range fns {
-		d.fns.Go(func() { d.serve(f) }) // ends with the bind
+		d.receivers.Go(func() { d.serveSocket(f) }) // ends with the bind
 	}
 	return nil
 }
 
-// down stops carrying packets and ends all sessions.
+// down closes the bind and erases all sessions.
 func (d *Device) down() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -191,15 +202,15 @@ func (d *Device) down() {
 	d.up = false
 	d.running.Store(false)
 	if err := d.bind.Close(); err != nil {
-		d.trouble("close the port", err)
+		d.reportError("close the port", err)
 	}
-	d.fns.Wait()
+	d.receivers.Wait()
 	for _, p := range d.peers {
 		p.erase()
 	}
 }
 
-// Close ends everything and waits for it.
+// Close closes the interface and the bind, and waits for all goroutines of the device.
 func (d *Device) Close() error {
 	d.mu.Lock()
 	if d.closed {
@@ -208,18 +219,18 @@ func (d *Device) Close() error {
 	}
 	d.closed = true
 	d.mu.Unlock()
-	d.ending.Store(true)
+	d.closing.Store(true)
 	err := d.tun.Close()
 	d.sender.Close()
 	d.down()
 	d.mu.Lock()
 	peers := d.peers
-	d.peers = nil // no more can be added
+	d.peers = nil // AddPeer refuses new peers from now on
 	d.mu.Unlock()
 	for _, p := range peers {
 		p.stop()
 	}
-	close(d.calls)
+	close(d.handshakeQueue)
 	d.background.Wait()
 	d.limiter.Close()
 	return err
@@ -233,15 +244,15 @@ func (d *Device) Configure(change func() error) error {
 	return change()
 }
 
-// configuredPeer is peer after a Configure that is in progress.
+// configuredPeer looks up a peer after waiting for a running Configure.
 func (d *Device) configuredPeer(public Key) *Peer {
 	d.configuring.RLock()
 	defer d.configuring.RUnlock()
 	return d.peer(public)
 }
 
-// AddPeer adds a peer, or changes the endpoint of one. Packets go there only,
-// wherever others come from.
+// AddPeer adds a peer, and leaves an existing peer unchanged. Messages to the peer always go to endpoint, whatever
+// the source of the peer's messages is.
 func (d *Device) AddPeer(public, preshared Key, endpoint conn.Endpoint) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -251,41 +262,42 @@ func (d *Device) AddPeer(public, preshared Key, endpoint conn.Endpoint) error {
 	if d.peers[public] != nil {
 		return nil
 	}
-	relation, err := d.identity.relate(public, preshared)
+	keys, err := d.identity.precompute(public, preshared)
 	if err != nil {
 		return err
 	}
-	p := &Peer{device: d, endpoint: endpoint, relation: relation}
-	p.wake = p.ring
-	p.out.queue.Peer, p.out.burstLimit = p, fq.MaxBurst
+	p := &Peer{device: d, endpoint: endpoint, keys: keys}
+	p.timerCallback = p.runTimers
+	p.out.queue.Peer = p
+	p.out.burstLimit = fq.MaxBurst
 	d.peers[public] = p
 	return nil
 }
 
-// RemovePeer forgets a peer.
+// RemovePeer removes a peer with its allowed IPs and sessions.
 func (d *Device) RemovePeer(public Key) {
 	d.mu.Lock()
 	p := d.peers[public]
 	delete(d.peers, public)
 	d.mu.Unlock()
 	if p != nil {
-		d.routes.forget(p)
+		d.allowedIPs.removePeer(p)
 		p.stop()
 	}
 }
 
-// Allow gives a prefix to a peer, at once if another one has it.
+// Allow adds a prefix to the allowed IPs of a peer. If another peer has the prefix, the prefix moves atomically.
 func (d *Device) Allow(public Key, prefix netip.Prefix) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if p := d.peers[public]; p != nil {
-		d.routes.set(prefix, p)
+		d.allowedIPs.set(prefix, p)
 	}
 }
 
-// Disallow takes a prefix away from a peer, if it has it.
+// Disallow removes a prefix from the allowed IPs of a peer. A prefix of another peer stays.
 func (d *Device) Disallow(public Key, prefix netip.Prefix) {
-	d.routes.remove(prefix, d.peer(public))
+	d.allowedIPs.remove(prefix, d.peer(public))
 }
 
 func (d *Device) peer(public Key) *Peer {

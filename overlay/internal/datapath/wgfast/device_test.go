@@ -25,7 +25,7 @@ func types(datagrams []datagram) (out []byte) {
 
 func TestUnderLoadSendersShowWhereTheyAre(t *testing.T) {
 	inBubble(t, func(t *testing.T, p *network, a, b *host) {
-		b.loaded.Store(math.MaxInt64)
+		b.underLoadUntil.Store(math.MaxInt64)
 		a.send(b)
 		first := p.took()
 		if got := types(first); !slices.Equal(got, []byte{typeInitiation, typeCookie}) {
@@ -73,18 +73,18 @@ func TestInitiationWaitsForThePrefixesOfANewPeer(t *testing.T) {
 }
 
 func TestManyInitiationsAreLoad(t *testing.T) {
-	d := &Device{calls: make(chan call, maxCalls), began: time.Now()}
-	for range loadedCalls - 1 {
-		d.queue(make([]byte, initiationSize), testEndpoint(1))
+	d := &Device{handshakeQueue: make(chan queuedHandshake, handshakeQueueSize), started: time.Now()}
+	for range underLoadQueueSize - 1 {
+		d.enqueueHandshake(make([]byte, initiationSize), testEndpoint(1))
 	}
 	if d.underLoad() {
-		t.Errorf("%d messages are load already", loadedCalls-1)
+		t.Errorf("%d messages are load already", underLoadQueueSize-1)
 	}
-	for range 2 * maxCalls { // what is too much is dropped, and nobody waits
-		d.queue(make([]byte, initiationSize), testEndpoint(1))
+	for range 2 * handshakeQueueSize { // what is too much is dropped, and nobody waits
+		d.enqueueHandshake(make([]byte, initiationSize), testEndpoint(1))
 	}
-	if !d.underLoad() || len(d.calls) != maxCalls {
-		t.Errorf("%d messages wait, load is %v", len(d.calls), d.underLoad())
+	if !d.underLoad() || len(d.handshakeQueue) != handshakeQueueSize {
+		t.Errorf("%d messages wait, load is %v", len(d.handshakeQueue), d.underLoad())
 	}
 }
 
@@ -126,7 +126,7 @@ func TestPeersCannotSpeakForEachOther(t *testing.T) {
 		a.send(b)
 		message := p.took()[0]
 		b.arrived()
-		other := b.peer(c.identity.public).current.Load().local
+		other := b.peer(c.identity.public).current.Load().localIndex
 		binary.LittleEndian.PutUint32(message.b[4:], other)
 		binary.LittleEndian.PutUint64(message.b[8:], 1000)
 		p.deliver(message)
@@ -147,14 +147,14 @@ func TestKeysOfSilentPeersAreErased(t *testing.T) {
 		}
 		time.Sleep(eraseAfter + time.Second)
 		for _, s := range []*host{a, b} {
-			if s.index.mu.Lock(); len(s.index.owners) != 0 {
-				t.Errorf("%d has %d numbers in use", s.n, len(s.index.owners))
+			if s.indices.mu.Lock(); len(s.indices.entries) != 0 {
+				t.Errorf("%d has %d numbers in use", s.n, len(s.indices.entries))
 			}
-			s.index.mu.Unlock()
+			s.indices.mu.Unlock()
 		}
 		peer.mu.Lock()
 		defer peer.mu.Unlock()
-		if peer.current.Load() != nil || peer.previous != nil || peer.next != nil || peer.opening != nil {
+		if peer.current.Load() != nil || peer.previous != nil || peer.next != nil || peer.handshake != nil {
 			t.Errorf("after %v there are keys: %+v", eraseAfter, peer)
 		}
 	})
@@ -196,7 +196,7 @@ func TestCountersAreUsedOnce(t *testing.T) {
 	for range 4 {
 		workers.Go(func() {
 			for n := 1; ; n = n%maxBatch + 1 {
-				first, ok := s.take(n)
+				first, ok := s.reserveCounters(n)
 				if !ok {
 					return
 				}
@@ -212,11 +212,11 @@ func TestCountersAreUsedOnce(t *testing.T) {
 		})
 	}
 	workers.Wait()
-	if s.sends(0) || len(used) < 98*maxBatch {
-		t.Errorf("%d counters were given away; can it send: %v", len(used), s.sends(0))
+	if s.canSend(0) || len(used) < 98*maxBatch {
+		t.Errorf("%d counters were given away; can it send: %v", len(used), s.canSend(0))
 	}
-	s.end()
-	if _, ok := s.take(1); ok {
+	s.expire()
+	if _, ok := s.reserveCounters(1); ok {
 		t.Error("a session that was ended gives away counters")
 	}
 }

@@ -6,18 +6,18 @@ import "sync/atomic"
 type dropReason int
 
 const (
-	dropMalformed      dropReason = iota // no WireGuard message
+	dropMalformed      dropReason = iota // the datagram is not a WireGuard message
 	dropUnknownSession                   // transport message for a session that does not exist, or has expired
 	dropAuthentication                   // transport message that does not decrypt
-	dropReplay                           // seen before, or behind the replay window
-	dropInvalidPacket                    // the plaintext is no IP packet, or is cut off
-	dropSource                           // the source address is not one of the peer
-	dropCongestionMark                   // CE outside, and the packet inside is not ECN-capable
-	dropInterfaceWrite                   // the interface refused it
-	dropHandshakeQueue                   // too many handshake messages wait
+	dropReplay                           // the counter was seen before, or is behind the replay window
+	dropInvalidPacket                    // the plaintext is not an IP packet, or is truncated
+	dropSource                           // the source address is not in the peer's allowed IPs
+	dropCongestionMark                   // the outer header has CE, and the packet is not ECN-capable
+	dropInterfaceWrite                   // the interface refused the packet
+	dropHandshakeQueue                   // the handshake queue is full
 	dropHandshakeLoad                    // under load: no cookie, or above the rate limit
 	dropHandshake                        // handshake message that is not authentic, not expected or a replay
-	offloadRefused                       // no drop: the interface refused it coalesced, and it was written again alone
+	offloadRefused                       // not a drop: the interface refused a coalesced packet, so its segments were written singly
 	dropReasons
 )
 
@@ -37,7 +37,7 @@ var dropNames = [dropReasons]string{
 	offloadRefused:     "offload_refused",
 }
 
-// drops counts packets by dropReason. Safe for concurrent use; a nil one counts nothing.
+// drops counts packets by dropReason. It is safe for concurrent use. A nil pointer counts nothing.
 type drops [dropReasons]atomic.Uint64
 
 func (d *drops) add(reason dropReason, packets int) {

@@ -8,20 +8,20 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/tunif"
 )
 
-// frame is a packet of the interface on its way through the queue. A GSO packet stays whole until its
-// segments are sealed. An empty one is a keepalive.
+// frame is a packet from the interface in the send queue. A GSO packet stays whole until its segments are
+// encrypted. An empty frame is a keepalive.
 type frame struct {
 	fq.Packet[egress.Packet]
-	gso     tunif.GSO
-	buf     []byte // all of its memory
-	packet  []byte // within buf
-	class   int    // in frameSizes
-	peer    *Peer
-	pending int // segments that are neither sealed nor dropped; guarded by the sender's lock
+	gso       tunif.GSO
+	buf       []byte // the whole buffer
+	packet    []byte // a slice of buf
+	sizeClass int    // an index into frameSizes
+	peer      *Peer
+	pending   int // segments that are neither encrypted nor dropped; guarded by the sender's lock
 }
 
-// frameSizes are the sizes of frames: for a TCP acknowledgement, a full packet, and GSO packets. The last
-// takes any read of the interface.
+// frameSizes are the buffer sizes of frames: for a TCP acknowledgement, a full packet, and GSO packets. The last
+// size holds any read of the interface.
 var frameSizes = [...]int{256, 2 << 10, 16 << 10, maxPacket + 64}
 
 // frameOverhead is about the size of the struct, for the memory limit of the queue.
@@ -37,9 +37,10 @@ func newFrame(size int) *frame {
 	}
 	f, ok := framePools[class].Get().(*frame)
 	if !ok {
-		f = &frame{buf: make([]byte, frameSizes[class]), class: class}
+		f = &frame{buf: make([]byte, frameSizes[class]), sizeClass: class}
 	}
-	f.packet, f.gso = f.buf[:size], tunif.GSO{}
+	f.packet = f.buf[:size]
+	f.gso = tunif.GSO{}
 	return f
 }
 
@@ -52,12 +53,13 @@ func frameOf(packet []byte) *frame {
 
 func (f *frame) free() {
 	f.peer = nil
-	framePools[f.class].Put(f)
+	framePools[f.sizeClass].Put(f)
 }
 
-// release notes that n segments are sealed or dropped.
+// release records that n segments are encrypted or dropped, and frees the frame after the last segment.
 func (f *frame) release(n int) {
-	if f.pending -= n; f.pending == 0 {
+	f.pending -= n
+	if f.pending == 0 {
 		f.free()
 	}
 }
@@ -66,4 +68,4 @@ func (f *frame) segments() int { return f.gso.Segments(f.packet) }
 
 func (f *frame) segmentSize(i int) int { return f.gso.SegmentSize(f.packet, i) }
 
-func (f *frame) cut(out []byte, i int) { f.gso.Cut(out, f.packet, i) }
+func (f *frame) copySegment(out []byte, i int) { f.gso.Cut(out, f.packet, i) }

@@ -7,7 +7,7 @@ import (
 	"golang.zx2c4.com/wireguard/tai64n"
 )
 
-// identity is our static key pair.
+// identity is the static key pair of this device.
 type identity struct{ private, public Key }
 
 func newIdentity(private Key) (identity, error) {
@@ -15,148 +15,151 @@ func newIdentity(private Key) (identity, error) {
 	return identity{private, public}, err
 }
 
-// relation is what we and a peer share for as long as we know each other.
-type relation struct {
-	public    Key // of the peer
-	shared    Key // of both static keys
-	preshared Key // zero if there is none (paper, section 5.2)
+// peerKeys are the long-term keys for the handshakes with a peer.
+type peerKeys struct {
+	public       Key // the static public key of the peer
+	staticShared Key // the precomputed DH of both static keys
+	preshared    Key // zero if there is none (paper, section 5.2)
 }
 
-func (id *identity) relate(public, preshared Key) (relation, error) {
-	shared, err := agree(&id.private, public[:])
-	return relation{public, shared, preshared}, err
+func (id *identity) precompute(public, preshared Key) (peerKeys, error) {
+	shared, err := dh(&id.private, public[:])
+	return peerKeys{public, shared, preshared}, err
 }
 
-// transportKeys are what a handshake is for (paper, section 5.4.5).
+// transportKeys are the result of a handshake (paper, section 5.4.5).
 type transportKeys struct{ send, receive Key }
 
-// opening is what the initiator keeps until the response comes.
-type opening struct {
-	state     symmetric
-	ephemeral Key // private
-	sender    uint32
+// initiatorState is the handshake state that the initiator keeps until the response arrives.
+type initiatorState struct {
+	state     symmetricState
+	ephemeral Key    // the ephemeral private key
+	sender    uint32 // the sender index of the initiation
 }
 
-func (o *opening) erase() {
-	o.state.erase()
-	o.ephemeral = Key{}
+func (h *initiatorState) erase() {
+	h.state.erase()
+	h.ephemeral = Key{}
 }
 
-// initiate writes the first message to a peer, without its MACs (paper, section
-// 5.4.2).
-func (id *identity) initiate(to *relation, sender uint32, now tai64n.Timestamp) ([]byte, *opening, error) {
-	private, public, err := newPrivate()
+// createInitiation returns a handshake initiation without its MACs (paper, section 5.4.2).
+func (id *identity) createInitiation(peer *peerKeys, sender uint32, now tai64n.Timestamp) ([]byte, *initiatorState, error) {
+	private, public, err := newEphemeral()
 	if err != nil {
 		return nil, nil, err
 	}
-	o := &opening{state: newSymmetric(&to.public), ephemeral: private, sender: sender}
+	h := &initiatorState{state: newSymmetricState(&peer.public), ephemeral: private, sender: sender}
 	b := make([]byte, 0, initiationSize)
 	b = append(b, typeInitiation, 0, 0, 0)
 	b = binary.LittleEndian.AppendUint32(b, sender)
 	b = append(b, public[:]...)
-	o.state.mixKey(public[:])
-	o.state.mixHash(public[:])
-	shared, err := agree(&private, to.public[:])
+	h.state.mixKey(public[:])
+	h.state.mixHash(public[:])
+	shared, err := dh(&private, peer.public[:])
 	if err != nil {
 		return nil, nil, err
 	}
-	key := o.state.mixKeyed(shared[:])
-	b = append(b, o.state.seal(&key, id.public[:])...)
-	key = o.state.mixKeyed(to.shared[:])
-	b = append(b, o.state.seal(&key, now[:])...)
-	return b[:initiationSize], o, nil
+	key := h.state.mixAndDeriveKey(shared[:])
+	b = append(b, h.state.encryptAndHash(&key, id.public[:])...)
+	key = h.state.mixAndDeriveKey(peer.staticShared[:])
+	b = append(b, h.state.encryptAndHash(&key, now[:])...)
+	return b[:initiationSize], h, nil
 }
 
-// initiator is the sender of an incoming handshake initiation.
-type initiator struct {
-	public    Key // static; proved by vouched
-	state     symmetric
-	ephemeral Key
-	sender    uint32
+// responderState is the handshake state of the responder, between an initiation and its response.
+type responderState struct {
+	public    Key // the initiator's static public key; not authentic until authenticate succeeds
+	state     symmetricState
+	ephemeral Key    // the initiator's ephemeral public key
+	sender    uint32 // the sender index of the initiation
 	timestamp []byte // encrypted
 }
 
-// consumeInitiation decrypts the sender of an initiation.
-func (id *identity) consumeInitiation(b []byte) (*initiator, bool) {
-	c := &initiator{state: newSymmetric(&id.public), sender: binary.LittleEndian.Uint32(b[4:]), ephemeral: Key(b[8:40]), timestamp: b[88:116]}
-	c.state.mixKey(c.ephemeral[:])
-	c.state.mixHash(c.ephemeral[:])
-	shared, err := agree(&id.private, c.ephemeral[:])
+// consumeInitiation decrypts the initiator's static public key.
+func (id *identity) consumeInitiation(b []byte) (*responderState, bool) {
+	h := &responderState{
+		state:     newSymmetricState(&id.public),
+		sender:    binary.LittleEndian.Uint32(b[handshakeSender:]),
+		ephemeral: Key(b[initiationEphemeral:initiationStatic]),
+		timestamp: b[initiationTimestamp:initiationMAC1],
+	}
+	h.state.mixKey(h.ephemeral[:])
+	h.state.mixHash(h.ephemeral[:])
+	shared, err := dh(&id.private, h.ephemeral[:])
 	if err != nil {
 		return nil, false
 	}
-	key := c.state.mixKeyed(shared[:])
-	static, ok := c.state.open(&key, b[40:88])
+	key := h.state.mixAndDeriveKey(shared[:])
+	static, ok := h.state.decryptAndHash(&key, b[initiationStatic:initiationTimestamp])
 	if !ok {
 		return nil, false
 	}
-	c.public = Key(static)
-	return c, true
+	h.public = Key(static)
+	return h, true
 }
 
-// vouched reports whether a caller has the private key of the peer that it says
-// it is, and when it called. It may be a recording.
-func (c *initiator) vouched(as *relation) (at tai64n.Timestamp, ok bool) {
-	key := c.state.mixKeyed(as.shared[:])
-	b, ok := c.state.open(&key, c.timestamp)
+// authenticate decrypts the timestamp, which proves that the initiation was created with the peer's static private
+// key. The caller must check the timestamp, because the initiation may be a replay.
+func (h *responderState) authenticate(peer *peerKeys) (timestamp tai64n.Timestamp, ok bool) {
+	key := h.state.mixAndDeriveKey(peer.staticShared[:])
+	b, ok := h.state.decryptAndHash(&key, h.timestamp)
 	if !ok {
-		return at, false
+		return timestamp, false
 	}
 	return tai64n.Timestamp(b), true
 }
 
-// respond writes the second message, without its MACs, and gives the keys (paper,
-// section 5.4.3).
-func (c *initiator) respond(to *relation, sender uint32) ([]byte, transportKeys, error) {
-	private, public, err := newPrivate()
+// createResponse returns the handshake response without its MACs, and the transport keys (paper, section 5.4.3).
+func (h *responderState) createResponse(peer *peerKeys, sender uint32) ([]byte, transportKeys, error) {
+	private, public, err := newEphemeral()
 	if err != nil {
 		return nil, transportKeys{}, err
 	}
 	b := make([]byte, 0, responseSize)
 	b = append(b, typeResponse, 0, 0, 0)
 	b = binary.LittleEndian.AppendUint32(b, sender)
-	b = binary.LittleEndian.AppendUint32(b, c.sender)
+	b = binary.LittleEndian.AppendUint32(b, h.sender)
 	b = append(b, public[:]...)
-	s := &c.state
+	s := &h.state
 	defer s.erase()
 	s.mixKey(public[:])
 	s.mixHash(public[:])
-	for _, theirs := range []*Key{&c.ephemeral, &to.public} {
-		shared, err := agree(&private, theirs[:])
+	for _, theirs := range []*Key{&h.ephemeral, &peer.public} {
+		shared, err := dh(&private, theirs[:])
 		if err != nil {
 			return nil, transportKeys{}, err
 		}
 		s.mixKey(shared[:])
 	}
-	key := s.mixPreshared(&to.preshared)
-	b = append(b, s.seal(&key, nil)...)
+	key := s.mixPreshared(&peer.preshared)
+	b = append(b, s.encryptAndHash(&key, nil)...)
 	var keys transportKeys
-	keys.receive, keys.send = kdf2(&s.chain, nil)
+	keys.receive, keys.send = kdf2(&s.chainingKey, nil)
 	return b[:responseSize], keys, nil
 }
 
 var errResponse = errors.New("the response is not from the peer")
 
-// finish reads the response to an opening, which stays as it is: a false response
-// must not end a handshake.
-func (o *opening) finish(id *identity, to *relation, b []byte) (transportKeys, error) {
-	s := o.state
+// consumeResponse verifies a handshake response and returns the transport keys. It works on a copy of the state,
+// so that a forged response cannot abort the handshake.
+func (h *initiatorState) consumeResponse(id *identity, peer *peerKeys, b []byte) (transportKeys, error) {
+	s := h.state
 	defer s.erase()
-	ephemeral := b[12:44]
+	ephemeral := b[responseEphemeral:responseEmpty]
 	s.mixKey(ephemeral)
 	s.mixHash(ephemeral)
-	for _, ours := range []*Key{&o.ephemeral, &id.private} {
-		shared, err := agree(ours, ephemeral)
+	for _, ours := range []*Key{&h.ephemeral, &id.private} {
+		shared, err := dh(ours, ephemeral)
 		if err != nil {
 			return transportKeys{}, err
 		}
 		s.mixKey(shared[:])
 	}
-	key := s.mixPreshared(&to.preshared)
-	if _, ok := s.open(&key, b[44:60]); !ok {
+	key := s.mixPreshared(&peer.preshared)
+	if _, ok := s.decryptAndHash(&key, b[responseEmpty:responseMAC1]); !ok {
 		return transportKeys{}, errResponse
 	}
 	var keys transportKeys
-	keys.send, keys.receive = kdf2(&s.chain, nil)
+	keys.send, keys.receive = kdf2(&s.chainingKey, nil)
 	return keys, nil
 }

@@ -25,10 +25,10 @@ func mustIdentity(t testing.TB, n byte) identity {
 	return id
 }
 
-func mustRelate(t testing.TB, id identity, n byte, preshared Key) *relation {
+func mustRelate(t testing.TB, id identity, n byte, preshared Key) *peerKeys {
 	t.Helper()
 	other := mustIdentity(t, n)
-	r, err := id.relate(other.public, preshared)
+	r, err := id.precompute(other.public, preshared)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,12 +39,12 @@ func mustRelate(t testing.TB, id identity, n byte, preshared Key) *relation {
 var secrets = map[string]Key{"no secret": {}, "a secret": {5: 5}}
 
 // shake is a whole handshake between 1 and 2, with both messages.
-func shake(t testing.TB, preshared Key) (initiation, response []byte, o *opening, keys [2]transportKeys) {
+func shake(t testing.TB, preshared Key) (initiation, response []byte, o *initiatorState, keys [2]transportKeys) {
 	t.Helper()
 	one, two := mustIdentity(t, 1), mustIdentity(t, 2)
 	to, from := mustRelate(t, one, 2, preshared), mustRelate(t, two, 1, preshared)
 	now := tai64n.Now()
-	initiation, o, err := one.initiate(to, 77, now)
+	initiation, o, err := one.createInitiation(to, 77, now)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,13 +52,13 @@ func shake(t testing.TB, preshared Key) (initiation, response []byte, o *opening
 	if !ok || c.public != one.public || c.sender != 77 {
 		t.Fatalf("heard %+v, %v, want a call of 1", c, ok)
 	}
-	if at, ok := c.vouched(from); !ok || at != now {
+	if at, ok := c.authenticate(from); !ok || at != now {
 		t.Fatalf("called at %v, %v, want %v", at, ok, now)
 	}
-	if response, keys[1], err = c.respond(from, 88); err != nil {
+	if response, keys[1], err = c.createResponse(from, 88); err != nil {
 		t.Fatal(err)
 	}
-	if keys[0], err = o.finish(&one, to, response); err != nil {
+	if keys[0], err = o.consumeResponse(&one, to, response); err != nil {
 		t.Fatal(err)
 	}
 	return initiation, response, o, keys
@@ -124,7 +124,7 @@ func TestReferenceUnderstandsOurInitiation(t *testing.T) {
 			one := mustIdentity(t, 1)
 			to := mustRelate(t, one, 2, preshared)
 			theirs, peer := reference(t, 2, 1, preshared)
-			b, o, err := one.initiate(to, 77, tai64n.Now())
+			b, o, err := one.createInitiation(to, 77, tai64n.Now())
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -137,7 +137,7 @@ func TestReferenceUnderstandsOurInitiation(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := o.finish(&one, to, layOut(t, response)); err != nil {
+			if _, err := o.consumeResponse(&one, to, layOut(t, response)); err != nil {
 				t.Error(err)
 			}
 		})
@@ -158,10 +158,10 @@ func TestReferenceUnderstandsOurResponse(t *testing.T) {
 			if !ok || c.public != from.public {
 				t.Fatal("the initiation of the reference is not understood")
 			}
-			if _, ok := c.vouched(from); !ok {
+			if _, ok := c.authenticate(from); !ok {
 				t.Fatal("the reference is not believed")
 			}
-			b, _, err := c.respond(from, 88)
+			b, _, err := c.createResponse(from, 88)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -183,7 +183,7 @@ func TestChangedHandshakesAreRefused(t *testing.T) {
 		if !ok {
 			return false
 		}
-		_, ok = c.vouched(from)
+		_, ok = c.authenticate(from)
 		return ok
 	}
 	if !believed(two, initiation) {
@@ -202,14 +202,14 @@ func TestChangedHandshakesAreRefused(t *testing.T) {
 	for i := 12; i < responseSize-2*macSize; i++ {
 		bad := slices.Clone(response)
 		bad[i] ^= 1
-		if _, err := o.finish(&one, to, bad); err == nil {
+		if _, err := o.consumeResponse(&one, to, bad); err == nil {
 			t.Errorf("a response with a changed byte %d is believed", i)
 		}
 	}
-	if _, err := o.finish(&one, to, response); err != nil {
+	if _, err := o.consumeResponse(&one, to, response); err != nil {
 		t.Errorf("after false responses the right one is refused: %v", err)
 	}
-	if _, err := o.finish(&one, mustRelate(t, one, 2, Key{1}), response); err == nil {
+	if _, err := o.consumeResponse(&one, mustRelate(t, one, 2, Key{1}), response); err == nil {
 		t.Error("a response without the pre-shared key is believed")
 	}
 }
@@ -219,7 +219,7 @@ func TestNobodySpeaksForAnother(t *testing.T) {
 	three := mustIdentity(t, 3)
 	two := mustIdentity(t, 2)
 	three.public = mustIdentity(t, 1).public
-	b, _, err := three.initiate(mustRelate(t, three, 2, Key{}), 1, tai64n.Now())
+	b, _, err := three.createInitiation(mustRelate(t, three, 2, Key{}), 1, tai64n.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -227,7 +227,7 @@ func TestNobodySpeaksForAnother(t *testing.T) {
 	if !ok || c.public != three.public {
 		t.Fatal("want a call that says it is of 1")
 	}
-	if _, ok := c.vouched(mustRelate(t, two, 1, Key{})); ok {
+	if _, ok := c.authenticate(mustRelate(t, two, 1, Key{})); ok {
 		t.Error("3 is believed to be 1")
 	}
 }
@@ -236,7 +236,7 @@ func TestNobodySpeaksForAnother(t *testing.T) {
 func TestKeysOfLowOrderAreRefused(t *testing.T) {
 	id := mustIdentity(t, 1)
 	for _, low := range []Key{{}, {1}} {
-		if _, err := id.relate(low, Key{}); err == nil {
+		if _, err := id.precompute(low, Key{}); err == nil {
 			t.Errorf("%x is accepted as a peer", low)
 		}
 		b := append([]byte{typeInitiation, 0, 0, 0, 0, 0, 0, 0}, low[:]...)
@@ -267,13 +267,13 @@ func FuzzHandshake(f *testing.F) {
 			}
 		}
 		if m := over(response); typeOf(m) == typeResponse {
-			if _, err := o.finish(&one, to, m); err == nil && !bytes.Equal(m[12:60], response[12:60]) {
+			if _, err := o.consumeResponse(&one, to, m); err == nil && !bytes.Equal(m[12:60], response[12:60]) {
 				t.Errorf("%x is accepted", m)
 			}
 		}
 		if typeOf(b) == typeCookie {
-			j := jar{sent: true}
-			if j.take(b, &two.public) {
+			j := cookieState{sent: true}
+			if j.consumeReply(b, &two.public) {
 				t.Errorf("%x is accepted", b)
 			}
 		}

@@ -5,47 +5,46 @@ import (
 	"sync"
 )
 
-// index finds what a message is for by the number that we gave to its sender.
-// Safe for concurrent use.
-type index struct {
-	mu     sync.RWMutex // guards owners
-	owners map[uint32]owner
+// indexTable maps the receiver index of a message to its peer and session. It is safe for concurrent use.
+type indexTable struct {
+	mu      sync.RWMutex // guards entries
+	entries map[uint32]indexEntry
 }
 
-// owner has a session, or none while its handshake is in progress.
-type owner struct {
+// indexEntry is the owner of an index. The session is nil while the handshake is in progress.
+type indexEntry struct {
 	peer    *Peer
 	session *session
 }
 
 // add gives a peer an unpredictable index.
-func (x *index) add(p *Peer) uint32 {
+func (x *indexTable) add(p *Peer) uint32 {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	for {
-		n := rand.Uint32()
-		if _, used := x.owners[n]; !used {
-			x.owners[n] = owner{peer: p}
-			return n
+		index := rand.Uint32()
+		if _, used := x.entries[index]; !used {
+			x.entries[index] = indexEntry{peer: p}
+			return index
 		}
 	}
 }
 
-// bind makes a number that of a session.
-func (x *index) bind(s *session) {
+// setSession attaches a session to its local index.
+func (x *indexTable) setSession(s *session) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	x.owners[s.local] = owner{s.peer, s}
+	x.entries[s.localIndex] = indexEntry{s.peer, s}
 }
 
-func (x *index) remove(n uint32) {
+func (x *indexTable) remove(index uint32) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
-	delete(x.owners, n)
+	delete(x.entries, index)
 }
 
-func (x *index) find(n uint32) owner {
+func (x *indexTable) find(index uint32) indexEntry {
 	x.mu.RLock()
 	defer x.mu.RUnlock()
-	return x.owners[n]
+	return x.entries[index]
 }

@@ -1,6 +1,6 @@
 package wgfast
 
-// Types of messages, each followed by three zero bytes (paper, section 5.4).
+// These are the message types. Three zero bytes follow the type (paper, section 5.4).
 const (
 	typeInitiation = 1
 	typeResponse   = 2
@@ -8,8 +8,8 @@ const (
 	typeTransport  = 4
 )
 
-// Layout of the messages, all numbers little-endian (paper, sections 5.4.2, 5.4.3,
-// 5.4.6 and 5.4.7). The digits are offsets.
+// The messages have the following layout, in which the digits are offsets. All integers are little-endian (paper,
+// sections 5.4.2, 5.4.3, 5.4.6 and 5.4.7).
 //
 //	initiation  0 type  4 sender  8 ephemeral  40 static+tag  88 timestamp+tag  116 mac1  132 mac2  148
 //	response    0 type  4 sender  8 receiver  12 ephemeral    44 tag             60 mac1   76 mac2   92
@@ -19,18 +19,47 @@ const (
 	initiationSize = 148
 	responseSize   = 92
 	cookieSize     = 64
-	headerSize     = 16 // of a transport message
-	tagSize        = 16 // of Poly1305
+	headerSize     = 16 // the header of a transport message
+	tagSize        = 16 // the Poly1305 tag
 	macSize        = 16
-	// overhead of a transport message, and the size of one without a packet.
+	indexSize      = 4
+	// overhead is the number of bytes that a transport message adds to a packet, and so the size of a keepalive.
 	overhead = headerSize + tagSize
 )
 
-// typeOf is the type of a message whose size fits it, 0 for all others. Whether
-// the rest is right is for the keys to say.
+// These are the offsets of the fields in the layout above.
+const (
+	handshakeSender = 4 // in an initiation and in a response
+
+	initiationEphemeral = 8
+	initiationStatic    = 40
+	initiationTimestamp = 88
+	initiationMAC1      = 116
+
+	responseReceiver  = 8
+	responseEphemeral = 12
+	responseEmpty     = 44
+	responseMAC1      = 60
+
+	cookieReceiver = 4
+	cookieNonce    = 8
+	cookieValue    = 32
+
+	transportReceiver = 4
+	transportCounter  = 8
+)
+
+// nonceCounter is the offset of the counter in an AEAD nonce, after four zero bytes (paper, section 5.4).
+const nonceCounter = 4
+
+// typeInvalid is the result of typeOf for a datagram that is not a WireGuard message.
+const typeInvalid = 0
+
+// typeOf returns the type of a message, or typeInvalid if the type is unknown or the size does not fit the type.
+// It does not authenticate the message.
 func typeOf(b []byte) byte {
 	if len(b) < overhead || b[1]|b[2]|b[3] != 0 {
-		return 0
+		return typeInvalid
 	}
 	want := len(b)
 	switch b[0] {
@@ -42,10 +71,10 @@ func typeOf(b []byte) byte {
 		want = cookieSize
 	case typeTransport:
 	default:
-		return 0
+		return typeInvalid
 	}
 	if len(b) != want {
-		return 0
+		return typeInvalid
 	}
 	return b[0]
 }

@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	// maxStaged is how many packets wait for a session, the newest ones:
-	// QueueStagedSize of wireguard-go (device/queueconstants_default.go).
+	// maxStaged is the number of packets that may wait for a session; older packets are dropped. It is QueueStagedSize
+	// of wireguard-go (device/queueconstants_default.go).
 	maxStaged = 128
-	// initiationEvery is the least time between two initiations of a peer that
-	// are answered: HandshakeInitationRate of wireguard-go (device/constants.go).
-	initiationEvery = 20 * time.Millisecond
+	// minInitiationInterval is the minimum time between two accepted initiations of a peer. It is
+	// HandshakeInitationRate of wireguard-go (device/constants.go).
+	minInitiationInterval = 20 * time.Millisecond
 )
 
 // Peer is a WireGuard peer. It costs no goroutine, and little memory while there is no session.
@@ -24,197 +24,205 @@ type Peer struct {
 	device   *Device
 	endpoint conn.Endpoint
 
-	rx, tx   atomic.Uint64           // bytes of messages
-	shaken   atomic.Int64            // end of the last handshake, in Unix nanoseconds; 0: there was none
-	current  atomic.Pointer[session] // written under mu
-	timers   timers
-	delivery sequencer   // of received packets
-	wake     func()      // ring, made once: a function value is memory
-	late     atomic.Bool // a new session was asked for because the present one ends soon
-	out      sendState   // guarded by the sender's lock
+	rx, tx             atomic.Uint64           // bytes of messages
+	lastHandshakeNanos atomic.Int64            // when the last handshake completed, in Unix nanoseconds; 0 if none has
+	current            atomic.Pointer[session] // written under mu
+	timers             timers
+	delivery           sequencer   // keeps received packets in order
+	timerCallback      func()      // runTimers, stored because each method value allocates
+	rekeyedOnReceive   atomic.Bool // the receive path has started a handshake, because the current session expires soon
+	out                sendState   // guarded by the sender's lock
 
-	mu       sync.Mutex // guards the rest
-	relation relation
-	gone     bool
-	jar      jar
-	opening  *opening      // nil: no handshake is in progress
-	attempts int32         // to open, since there was a reason
-	asked    time.Duration // when we sent the last handshake message
-	hasAsked bool
-	heard    time.Duration // when the last initiation was answered
-	hasHeard bool
-	latest   tai64n.Timestamp // of those
-	next     *session         // we responded, and nothing came under it yet
-	previous *session
+	mu              sync.Mutex // guards the fields below
+	keys            peerKeys
+	removed         bool
+	cookie          cookieState
+	handshake       *initiatorState // the handshake that this device initiated; nil if none is in progress
+	retransmissions int32           // of the initiation, since the last reason for a handshake
+	lastSent        time.Duration   // when this device last sent an initiation or a response
+	hasSent         bool
+	lastAccepted    time.Duration // when this device last accepted an initiation
+	hasAccepted     bool
+	lastTimestamp   tai64n.Timestamp // the greatest timestamp of an accepted initiation
+	next            *session         // a session that the peer initiated and has not confirmed yet
+	previous        *session
 }
 
-// initiate begins a handshake, unless one began just now (paper, section 6.1).
-func (p *Peer) initiate(repeated bool) {
+// sendInitiation starts a handshake, unless a handshake message was sent within rekeyTimeout (paper, section 6.1).
+func (p *Peer) sendInitiation(retransmission bool) {
 	d := p.device
 	p.mu.Lock()
-	if !repeated {
-		p.attempts = 0
+	if !retransmission {
+		p.retransmissions = 0
 	}
 	now := d.now()
-	if p.gone || !d.running.Load() || p.hasAsked && now-p.asked < rekeyTimeout {
+	if p.removed || !d.running.Load() || p.hasSent && now-p.lastSent < rekeyTimeout {
 		p.mu.Unlock()
 		return
 	}
-	p.asked, p.hasAsked = now, true
-	p.forgetLocked()
-	number := d.index.add(p)
-	b, o, err := d.identity.initiate(&p.relation, number, timestampOf(d.wallClock()))
-	if err != nil { // the key of the peer was good when it was added
-		d.index.remove(number)
+	p.lastSent = now
+	p.hasSent = true
+	p.abortHandshakeLocked()
+	index := d.indices.add(p)
+	b, handshake, err := d.identity.createInitiation(&p.keys, index, timestampOf(d.wallClock()))
+	if err != nil { // not expected: AddPeer has validated the peer's key
+		d.indices.remove(index)
 		p.mu.Unlock()
-		d.trouble("create an initiation", err)
+		d.reportError("create an initiation", err)
 		return
 	}
-	p.opening = o
-	p.jar.sign(b, &p.relation.public)
+	p.handshake = handshake
+	p.cookie.addMACs(b, &p.keys.public)
 	p.mu.Unlock()
-	p.timers.clear(passiveKeepalive)
-	p.transmit([][]byte{b}, len(b))
-	p.set(repeatHandshake, rekeyTimeout+jitter())
+	p.timers.clear(keepaliveTimer)
+	p.sendHandshake([][]byte{b}, len(b))
+	p.setTimer(retransmitTimer, rekeyTimeout+jitter())
 }
 
-// forgetLocked ends a handshake that we began.
-func (p *Peer) forgetLocked() {
-	if p.opening != nil {
-		p.device.index.remove(p.opening.sender)
-		p.opening.erase()
-		p.opening = nil
+// abortHandshakeLocked discards the handshake that this device initiated, if there is any.
+func (p *Peer) abortHandshakeLocked() {
+	if p.handshake != nil {
+		p.device.indices.remove(p.handshake.sender)
+		p.handshake.erase()
+		p.handshake = nil
 	}
 }
 
-// called answers an initiation that is authentic, unless it is a recording or one
-// of too many (paper, section 5.1 and 5.4.2), and reports whether it did.
-func (p *Peer) called(c *initiator, size int) bool {
+// handleInitiation responds to an initiation, and reports whether it did. It refuses an initiation that is not
+// authentic, is a replay, or exceeds the rate limit (paper, sections 5.1 and 5.4.2).
+func (p *Peer) handleInitiation(handshake *responderState, size int) bool {
 	d := p.device
 	p.mu.Lock()
-	at, ok := c.vouched(&p.relation)
+	timestamp, ok := handshake.authenticate(&p.keys)
 	now := d.now()
-	if !ok || p.gone || !at.After(p.latest) || p.hasHeard && now-p.heard <= initiationEvery {
+	replayed := !timestamp.After(p.lastTimestamp)
+	tooSoon := p.hasAccepted && now-p.lastAccepted <= minInitiationInterval
+	if !ok || p.removed || replayed || tooSoon {
 		p.mu.Unlock()
 		return false
 	}
-	p.latest, p.heard, p.hasHeard = at, now, true
-	p.asked, p.hasAsked = now, true
-	// Of two handshakes that cross, neither ends if each side forgets its own. They have
-	// nothing in common but static keys, so the side with the smaller one goes on with both.
-	if bytes.Compare(d.identity.public[:], p.relation.public[:]) > 0 {
-		p.forgetLocked()
+	p.lastTimestamp = timestamp
+	p.lastAccepted = now
+	p.hasAccepted = true
+	p.lastSent = now
+	p.hasSent = true
+	// If both sides initiate at once and each side aborts its own handshake, neither handshake completes. The two
+	// handshakes share only the static keys, so the side with the smaller public key continues both.
+	if bytes.Compare(d.identity.public[:], p.keys.public[:]) > 0 {
+		p.abortHandshakeLocked()
 	}
-	number := d.index.add(p)
-	b, keys, err := c.respond(&p.relation, number)
+	index := d.indices.add(p)
+	b, keys, err := handshake.createResponse(&p.keys, index)
 	if err != nil {
-		d.index.remove(number)
+		d.indices.remove(index)
 		p.mu.Unlock()
 		return false
 	}
-	p.jar.sign(b, &p.relation.public)
-	p.rotateLocked(newSession(p, &keys, number, c.sender, false))
+	p.cookie.addMACs(b, &p.keys.public)
+	p.rotateLocked(newSession(p, &keys, index, handshake.sender, false))
 	p.mu.Unlock()
 	p.rx.Add(uint64(size))
-	p.timers.clear(silence)
-	p.set(eraseKeys, eraseAfter)
-	p.timers.clear(passiveKeepalive)
-	p.transmit([][]byte{b}, len(b))
+	p.timers.clear(newHandshakeTimer)
+	p.setTimer(eraseKeysTimer, eraseAfter)
+	p.timers.clear(keepaliveTimer)
+	p.sendHandshake([][]byte{b}, len(b))
 	return true
 }
 
-// answered takes the response to our initiation, and reports whether it is that.
-func (p *Peer) answered(b []byte, receiver, sender uint32) bool {
+// handleResponse completes the handshake that this device initiated. It reports false if b is not the response to
+// that handshake.
+func (p *Peer) handleResponse(b []byte, receiver, sender uint32) bool {
 	d := p.device
 	p.mu.Lock()
-	if p.gone || p.opening == nil || p.opening.sender != receiver {
+	if p.removed || p.handshake == nil || p.handshake.sender != receiver {
 		p.mu.Unlock()
 		return false
 	}
-	keys, err := p.opening.finish(&d.identity, &p.relation, b)
+	keys, err := p.handshake.consumeResponse(&d.identity, &p.keys, b)
 	if err != nil {
 		p.mu.Unlock()
 		return false
 	}
-	p.opening.erase()
-	p.opening = nil
+	p.handshake.erase()
+	p.handshake = nil
 	p.rotateLocked(newSession(p, &keys, receiver, sender, true))
 	p.mu.Unlock()
 	p.rx.Add(uint64(len(b)))
-	p.timers.clear(silence)
-	p.set(eraseKeys, eraseAfter)
-	p.complete()
-	p.keepalive() // confirms the session to the responder (paper, section 5.4.5)
+	p.timers.clear(newHandshakeTimer)
+	p.setTimer(eraseKeysTimer, eraseAfter)
+	p.handshakeCompleted()
+	p.sendKeepalive() // confirms the session to the responder (paper, section 5.4.5)
 	return true
 }
 
-// rotateLocked puts a new session in its place. A session that we began is used at
-// once; one that the peer began when it has shown that it has the keys.
+// rotateLocked installs a new session. The initiator uses the session at once. The responder waits until a
+// transport message confirms the session.
 func (p *Peer) rotateLocked(s *session) {
-	p.device.index.bind(s)
+	p.device.indices.setSession(s)
 	if !s.initiator {
-		p.dropLocked(p.next)
-		p.dropLocked(p.previous)
-		p.next, p.previous = s, nil
+		p.dropSessionLocked(p.next)
+		p.dropSessionLocked(p.previous)
+		p.next = s
+		p.previous = nil
 		return
 	}
-	// With a session in next, wireguard-go drops the current one. After handshakes that cross, the peer sends
-	// under the current session for another round trip, so all three stay.
-	p.dropLocked(p.previous)
+	// If next holds a session, wireguard-go drops the current session. After simultaneous handshakes, however, the
+	// peer sends under the current session for another round trip, so all three sessions stay.
+	p.dropSessionLocked(p.previous)
 	p.previous = p.current.Swap(s)
 }
 
-func (p *Peer) dropLocked(s *session) {
+func (p *Peer) dropSessionLocked(s *session) {
 	if s != nil {
-		p.device.index.remove(s.local)
+		p.device.indices.remove(s.localIndex)
 	}
 }
 
-// confirm is called with the session of an authentic message: the first one makes
-// a session that the peer began the present one.
-func (p *Peer) confirm(s *session) {
+// confirmSession makes the next session the current session, after its first authentic transport message.
+func (p *Peer) confirmSession(s *session) {
 	p.mu.Lock()
 	if p.next != s {
 		p.mu.Unlock()
 		return
 	}
-	if p.opening != nil && p.asked == p.heard { // ours was in progress when the peer initiated
-		p.forgetLocked()
+	if p.handshake != nil && p.lastSent == p.lastAccepted { // this device's handshake was in progress when the peer initiated
+		p.abortHandshakeLocked()
 	}
-	p.dropLocked(p.previous)
-	p.previous, p.next = p.current.Load(), nil
+	p.dropSessionLocked(p.previous)
+	p.previous = p.current.Load()
+	p.next = nil
 	p.current.Store(s)
 	p.mu.Unlock()
-	p.complete()
+	p.handshakeCompleted()
 	p.flush()
 }
 
-// complete notes that a handshake has succeeded.
-func (p *Peer) complete() {
-	p.timers.clear(repeatHandshake)
-	p.late.Store(false)
-	p.shaken.Store(time.Now().UnixNano())
+// handshakeCompleted stops the retransmissions and records the time of the handshake.
+func (p *Peer) handshakeCompleted() {
+	p.timers.clear(retransmitTimer)
+	p.rekeyedOnReceive.Store(false)
+	p.lastHandshakeNanos.Store(time.Now().UnixNano())
 	p.mu.Lock()
-	p.attempts = 0
+	p.retransmissions = 0
 	p.mu.Unlock()
 }
 
-// restart gives up all sessions and begins a new one.
+// restart stops sending under all sessions, and starts a handshake.
 func (p *Peer) restart() {
 	p.mu.Lock()
-	p.forgetLocked()
-	p.hasAsked = false
+	p.abortHandshakeLocked()
+	p.hasSent = false
 	if s := p.current.Load(); s != nil {
-		s.end()
+		s.expire()
 	}
 	if p.next != nil {
-		p.next.end()
+		p.next.expire()
 	}
 	p.mu.Unlock()
-	p.initiate(false)
+	p.sendInitiation(false)
 }
 
-// erase forgets all keys and what waits for them.
+// erase discards all sessions, the handshake state and the queued packets.
 func (p *Peer) erase() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -223,65 +231,68 @@ func (p *Peer) erase() {
 
 func (p *Peer) eraseLocked() {
 	for _, s := range []*session{p.next, p.previous, p.current.Load()} {
-		p.dropLocked(s)
+		p.dropSessionLocked(s)
 	}
-	p.next, p.previous = nil, nil
+	p.next = nil
+	p.previous = nil
 	p.current.Store(nil)
-	p.forgetLocked()
+	p.abortHandshakeLocked()
 	p.device.sender.purge(p)
 }
 
-// stop ends everything for good.
+// stop shuts the peer down permanently.
 func (p *Peer) stop() {
 	p.mu.Lock()
-	p.gone = true
+	p.removed = true
 	p.mu.Unlock()
 	p.device.sender.remove(p)
 	p.timers.stop()
 	p.erase()
 }
 
-// set sets an alarm.
-func (p *Peer) set(a alarm, in time.Duration) { p.timers.set(a, p.device.now(), in, p.wake) }
+// setTimer sets one of the peer's timers to expire after a delay.
+func (p *Peer) setTimer(id timerID, delay time.Duration) {
+	p.timers.set(id, p.device.now(), delay, p.timerCallback)
+}
 
-// ring is called by the timer of the runtime.
-func (p *Peer) ring() { p.timers.ring(p.device.now, p.handle, p.wake) }
+// runTimers is the callback of the runtime timer.
+func (p *Peer) runTimers() { p.timers.runExpired(p.device.now, p.timerExpired, p.timerCallback) }
 
-// handle does what an alarm is for.
-func (p *Peer) handle(a alarm) {
-	switch a {
-	case repeatHandshake:
-		p.repeat()
-	case passiveKeepalive:
-		p.keepalive()
-	case silence:
-		p.initiate(false)
-	case eraseKeys:
+// timerExpired takes the action of a timer.
+func (p *Peer) timerExpired(id timerID) {
+	switch id {
+	case retransmitTimer:
+		p.retransmitInitiation()
+	case keepaliveTimer:
+		p.sendKeepalive()
+	case newHandshakeTimer:
+		p.sendInitiation(false)
+	case eraseKeysTimer:
 		p.erase()
 	}
 }
 
-// repeat retransmits an initiation that got no response, or gives up (paper, section 6.4).
-func (p *Peer) repeat() {
+// retransmitInitiation retransmits an initiation that got no response, or gives up (paper, section 6.4).
+func (p *Peer) retransmitInitiation() {
 	p.mu.Lock()
-	if p.attempts <= maxAttempts {
-		p.attempts++
+	if p.retransmissions <= maxRetransmissions {
+		p.retransmissions++
 		p.mu.Unlock()
-		p.initiate(true)
+		p.sendInitiation(true)
 		return
 	}
 	p.mu.Unlock()
 	p.device.sender.purge(p)
-	p.timers.clear(passiveKeepalive)
-	if !p.timers.isSet(eraseKeys) {
-		p.set(eraseKeys, eraseAfter)
+	p.timers.clear(keepaliveTimer)
+	if !p.timers.isSet(eraseKeysTimer) {
+		p.setTimer(eraseKeysTimer, eraseAfter)
 	}
 }
 
-// transmit sends handshake messages, past the queue, and counts them.
-func (p *Peer) transmit(messages [][]byte, size int) {
+// sendHandshake sends and counts handshake messages, which bypass the send queue.
+func (p *Peer) sendHandshake(messages [][]byte, size int) {
 	p.tx.Add(uint64(size))
 	if err := p.device.bind.Send(messages, p.endpoint); err != nil {
-		p.device.trouble("send to "+p.endpoint.DstToString(), err)
+		p.device.reportError("send to "+p.endpoint.DstToString(), err)
 	}
 }

@@ -19,12 +19,15 @@ const (
 
 // sendCounterNames are stable: docs/reference/queueing.md explains them.
 var sendCounterNames = [sendCounters]string{
-	dropNoSession: "no_session", dropNoRoute: "no_route", dropBadOffload: "malformed", dropSocketClosed: "socket_closed",
+	dropNoSession:    "no_session",
+	dropNoRoute:      "no_route",
+	dropBadOffload:   "malformed",
+	dropSocketClosed: "socket_closed",
 }
 
 func (s *sender) count(c sendCounter, n int) { s.counters[c].Add(uint64(n)) }
 
-// Drop implements egress.Packet. A keepalive is no packet of the host.
+// Drop implements egress.Packet. A dropped keepalive is not counted, because the host did not send it.
 func (f *frame) Drop(segments int, why fq.Reason) {
 	if why == fq.Trimmed && len(f.packet) > 0 {
 		f.peer.device.sender.count(dropNoSession, segments)
@@ -34,9 +37,9 @@ func (f *frame) Drop(segments int, why fq.Reason) {
 
 // QueueState describes the send queues of a device.
 type QueueState struct {
-	Peers        map[Key]fq.Stats  // those for which a packet was queued
+	Peers        map[Key]fq.Stats  // the peers for which a packet was queued
 	Counters     map[string]uint64 // drops by reason, and ECN marks
-	Drops, Marks uint64            // of the queues: also of removed peers
+	Drops, Marks uint64            // the totals of all queues, including removed peers
 }
 
 // Queues returns the state of the send queues.
@@ -61,9 +64,10 @@ func (d *Device) Queues() QueueState {
 	return out
 }
 
-// SetPeerRate limits what is sent to one peer, as egress.Sender.SetRate does for all. It does nothing for an unknown one.
+// SetPeerRate limits the rate to one peer, as egress.Sender.SetRate does for all peers. It ignores an unknown
+// peer.
 func (d *Device) SetPeerRate(public Key, rate int64) {
-	d.with(public, func(p *Peer) {
+	d.withPeer(public, func(p *Peer) {
 		s := d.sender
 		s.Lock()
 		defer s.Unlock()
@@ -72,31 +76,34 @@ func (d *Device) SetPeerRate(public Key, rate int64) {
 	})
 }
 
-// busyBytes is how much makes a peer busy. A delay probe for so many bytes adds 2 %.
+// busyBytes is the number of bytes sent after which a peer is busy. One delay probe for so many bytes adds 2 %.
 const busyBytes = 8 << 10
 
 func (s *sender) noteBusyLocked(p *Peer) {
-	if o := &p.out; !o.busy && !o.removed && o.queue.Sent()-o.reported >= busyBytes {
-		o.busy, s.busy = true, append(s.busy, p)
+	if out := &p.out; !out.busy && !out.removed && out.queue.Sent()-out.reported >= busyBytes {
+		out.busy = true
+		s.busy = append(s.busy, p)
 		select {
-		case s.loaded <- struct{}{}:
+		case s.busySignal <- struct{}{}:
 		default:
 		}
 	}
 }
 
-// Busy receives when TakeBusy has a peer to return.
-func (d *Device) Busy() <-chan struct{} { return d.sender.loaded }
+// Busy returns a channel that is signalled when TakeBusy has a peer to return.
+func (d *Device) Busy() <-chan struct{} { return d.sender.busySignal }
 
 // TakeBusy returns the peers to which 8 KiB or more were sent since it last returned them.
 func (d *Device) TakeBusy() map[Key]fq.Stats {
 	s := d.sender
 	s.Lock()
 	defer s.Unlock()
-	out, now := make(map[Key]fq.Stats, len(s.busy)), s.Now()
+	out := make(map[Key]fq.Stats, len(s.busy))
+	now := s.Now()
 	for _, p := range s.busy {
-		p.out.busy, p.out.reported = false, p.out.queue.Sent()
-		out[p.relation.public] = p.out.queue.Stats(now)
+		p.out.busy = false
+		p.out.reported = p.out.queue.Sent()
+		out[p.keys.public] = p.out.queue.Stats(now)
 	}
 	s.busy = slices.Delete(s.busy, 0, len(s.busy))
 	return out

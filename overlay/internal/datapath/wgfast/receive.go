@@ -11,69 +11,70 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// receiver decrypts batches of messages and writes their packets to the interface. For one goroutine;
-// several keep the packets of a peer in the order in which take saw them.
+// receiver decrypts batches of messages and writes their packets to the interface. Each receiver belongs to one
+// goroutine. Across receivers, the packets of a peer stay in the order of the calls to add.
 type receiver struct {
 	device *Device
 	out    writer
 	nonce  [chacha20poly1305.NonceSize]byte
 
-	// Of the present batch.
+	// These fields describe the current batch.
 	now      time.Duration
-	messages []sealedMessage
+	messages []transportMessage
 	runs     []sessionRun
-	packets  [][]byte // for the interface, each after room for a header
+	packets  [][]byte // plaintext packets for the interface, each after headerSize bytes of headroom
 }
 
-// sealedMessage is a transport message of a batch.
-type sealedMessage struct {
-	b   []byte // nil if it does not decrypt
-	ecn byte   // of the outer header
+// transportMessage is a transport message in a batch.
+type transportMessage struct {
+	b   []byte // nil if decryption failed
+	ecn byte   // the ECN field of the outer header
 }
 
-// sessionRun is consecutive messages of one session.
+// sessionRun is a run of consecutive messages of one session.
 type sessionRun struct {
 	session *session
 	count   int
-	ticket  uint64 // of its peer's sequencer
+	ticket  uint64 // from the sequencer of the session's peer
 }
 
 func (d *Device) newReceiver() *receiver {
 	return &receiver{device: d, out: newWriter(d.tun, d.offload, &d.drops)}
 }
 
-// begin is called before the messages of a batch.
+// begin starts a batch.
 func (r *receiver) begin() { r.now = r.device.now() }
 
-// take adds a message to the batch. Its memory is used until finish.
-func (r *receiver) take(b []byte, from conn.Endpoint) {
+// add adds a message to the batch. The receiver uses b until finish returns.
+func (r *receiver) add(b []byte, from conn.Endpoint) {
 	switch typeOf(b) {
 	case typeTransport:
-		r.takeTransport(b, udp.TOSOf(from)&udp.ECNMask)
-	case 0:
-		if len(b) > 0 { // else the bind has taken it out
+		r.addTransport(b, udp.TOSOf(from)&udp.ECNMask)
+	case typeInvalid:
+		if len(b) > 0 { // the bind leaves an empty datagram in place of a datagram that it has consumed
 			r.device.drops.add(dropMalformed, 1)
 		}
 	default:
-		r.device.queue(b, from)
+		r.device.enqueueHandshake(b, from)
 	}
 }
 
-func (r *receiver) takeTransport(b []byte, ecn byte) {
-	if number := binary.LittleEndian.Uint32(b[4:]); len(r.runs) == 0 || r.runs[len(r.runs)-1].session.local != number {
-		s := r.device.index.find(number).session
-		if s == nil || r.now-s.born > rejectAfterTime {
+func (r *receiver) addTransport(b []byte, ecn byte) {
+	index := binary.LittleEndian.Uint32(b[transportReceiver:])
+	if len(r.runs) == 0 || r.runs[len(r.runs)-1].session.localIndex != index {
+		s := r.device.indices.find(index).session
+		if s == nil || r.now-s.created > rejectAfterTime {
 			r.device.drops.add(dropUnknownSession, 1)
 			return
 		}
 		r.runs = append(r.runs, sessionRun{session: s, ticket: s.peer.delivery.ticket()})
 	}
 	r.runs[len(r.runs)-1].count++
-	r.messages = append(r.messages, sealedMessage{b, ecn})
+	r.messages = append(r.messages, transportMessage{b, ecn})
 }
 
-// finish decrypts the batch and delivers it. Runs are delivered in the order in which their tickets were
-// taken, so receivers cannot wait for each other in a circle.
+// finish decrypts and delivers the batch. Runs are delivered in the order of their tickets, so receivers cannot
+// deadlock.
 func (r *receiver) finish() {
 	rest := r.messages
 	for _, run := range r.runs {
@@ -88,15 +89,16 @@ func (r *receiver) finish() {
 		order.leave()
 		rest = rest[run.count:]
 	}
-	clear(r.runs) // lets go of the keys
-	r.messages, r.runs = r.messages[:0], r.runs[:0]
+	clear(r.runs) // drops the references to the session keys
+	r.messages = r.messages[:0]
+	r.runs = r.runs[:0]
 }
 
-// decrypt decrypts messages in their places.
-func (r *receiver) decrypt(s *session, messages []sealedMessage) {
+// decrypt decrypts messages in place.
+func (r *receiver) decrypt(s *session, messages []transportMessage) {
 	for i, m := range messages {
-		copy(r.nonce[4:], m.b[8:headerSize])
-		if _, err := s.in.Open(m.b[headerSize:headerSize], r.nonce[:], m.b[headerSize:], nil); err != nil {
+		copy(r.nonce[nonceCounter:], m.b[transportCounter:headerSize])
+		if _, err := s.receiveCipher.Open(m.b[headerSize:headerSize], r.nonce[:], m.b[headerSize:], nil); err != nil {
 			messages[i].b = nil
 			r.device.drops.add(dropAuthentication, 1)
 		}
@@ -104,35 +106,36 @@ func (r *receiver) decrypt(s *session, messages []sealedMessage) {
 }
 
 // deliver checks decrypted messages and writes their packets. The caller has entered the peer's sequencer.
-func (r *receiver) deliver(s *session, messages []sealedMessage) {
+func (r *receiver) deliver(s *session, messages []transportMessage) {
 	var (
 		drops   = &r.device.drops
-		allowed netip.Addr // a source that the peer may use
+		allowed netip.Addr // the last source address that passed the check of allowed IPs
 		bytes   uint64
-		filled  bool
+		hasData bool
 	)
 	r.packets = r.packets[:0]
 	for _, m := range messages {
 		if m.b == nil {
 			continue
 		}
-		if !s.first(binary.LittleEndian.Uint64(m.b[8:])) {
+		if !s.acceptCounter(binary.LittleEndian.Uint64(m.b[transportCounter:])) {
 			drops.add(dropReplay, 1)
 			continue
 		}
-		if s.unused.Load() && s.unused.Swap(false) {
-			s.peer.confirm(s)
+		if s.unconfirmed.Load() && s.unconfirmed.Swap(false) {
+			s.peer.confirmSession(s)
 		}
 		bytes += uint64(len(m.b))
 		packet := m.b[headerSize : len(m.b)-tagSize]
 		if len(packet) == 0 {
 			continue // a keepalive
 		}
-		filled = true
-		switch from, n := source(packet); {
+		hasData = true
+		from, n := source(packet)
+		switch {
 		case !from.IsValid():
 			drops.add(dropInvalidPacket, 1)
-		case from != allowed && !r.device.routes.allows(from, s.peer):
+		case from != allowed && !r.device.allowedIPs.allows(from, s.peer):
 			drops.add(dropSource, 1)
 		case !decapsulateECN(packet, m.ecn):
 			drops.add(dropCongestionMark, 1)
@@ -142,23 +145,23 @@ func (r *receiver) deliver(s *session, messages []sealedMessage) {
 		}
 	}
 	if bytes > 0 {
-		s.peer.received(bytes, filled, r.now)
+		s.peer.recordReceived(bytes, hasData, r.now)
 	}
 	if len(r.packets) == 0 {
 		return
 	}
 	if _, err := r.out.Write(r.packets, headerSize); err != nil {
-		r.device.trouble("write to the interface", err)
+		r.device.reportError("write to the interface", err)
 	}
 }
 
-// libraryWriter writes to a tun.Device, which does not say which packets it refused.
-type libraryWriter struct {
+// deviceWriter writes to a tun.Device, which does not say which packets it refused.
+type deviceWriter struct {
 	tun   writer
 	drops *drops
 }
 
-func (w libraryWriter) Write(bufs [][]byte, offset int) (int, error) {
+func (w deviceWriter) Write(bufs [][]byte, offset int) (int, error) {
 	n, err := w.tun.Write(bufs, offset)
 	if err != nil {
 		w.drops.add(dropInterfaceWrite, max(len(bufs)-n, 1))
@@ -166,15 +169,17 @@ func (w libraryWriter) Write(bufs [][]byte, offset int) (int, error) {
 	return n, err
 }
 
-// received notes authentic messages of a peer; filled if there was a packet in one.
-func (p *Peer) received(bytes uint64, filled bool, now time.Duration) {
+// recordReceived updates the counter and the timers after authentic transport messages. hasData is false if all
+// messages were keepalives.
+func (p *Peer) recordReceived(bytes uint64, hasData bool, now time.Duration) {
 	p.rx.Add(bytes)
-	p.timers.clear(silence)
-	if filled && !p.timers.isSet(passiveKeepalive) {
-		p.set(passiveKeepalive, keepaliveTimeout)
+	p.timers.clear(newHandshakeTimer)
+	if hasData && !p.timers.isSet(keepaliveTimer) {
+		p.setTimer(keepaliveTimer, keepaliveTimeout)
 	}
-	// Too late to be renewed by what we send (paper, section 6.2).
-	if s := p.current.Load(); s != nil && s.initiator && now-s.born > rejectAfterTime-keepaliveTimeout-rekeyTimeout && !p.late.Swap(true) {
-		p.initiate(false)
+	// The session may expire before the send path has a reason to rekey (paper, section 6.2).
+	s := p.current.Load()
+	if s != nil && s.initiator && now-s.created > rekeyOnReceiveTime && !p.rekeyedOnReceive.Swap(true) {
+		p.sendInitiation(false)
 	}
 }

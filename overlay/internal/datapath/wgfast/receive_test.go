@@ -23,16 +23,16 @@ import (
 // receivingDevice has sessions with peers 1 to n, and no goroutine. Peer i has 10.i.0.0/16.
 func receivingDevice(t testing.TB, n int) (*Device, []*testSender) {
 	t.Helper()
-	d := &Device{began: time.Now(), identity: mustIdentity(t, 100), index: index{owners: make(map[uint32]owner)}, peers: make(map[Key]*Peer)}
+	d := &Device{started: time.Now(), identity: mustIdentity(t, 100), indices: indexTable{entries: make(map[uint32]indexEntry)}, peers: make(map[Key]*Peer)}
 	var senders []*testSender
 	for i := range byte(n) {
 		p := &Peer{device: d}
-		p.wake = func() {}
+		p.timerCallback = func() {}
 		t.Cleanup(p.timers.stop)
-		d.routes.set(netip.PrefixFrom(address(i+1), 16).Masked(), p)
+		d.allowedIPs.set(netip.PrefixFrom(address(i+1), 16).Masked(), p)
 		keys := transportKeys{receive: [32]byte{i}}
 		senders = append(senders, &testSender{cipher: newAEAD(&keys.receive), index: uint32(i)})
-		d.index.bind(newSession(p, &keys, uint32(i), 0, true))
+		d.indices.setSession(newSession(p, &keys, uint32(i), 0, true))
 	}
 	return d, senders
 }
@@ -99,7 +99,7 @@ func TestEveryDropIsCountedWithItsReason(t *testing.T) {
 			want[row.reason]++
 		}
 		r.begin()
-		r.take(row.message, tosEndpoint{tos: row.tos})
+		r.add(row.message, tosEndpoint{tos: row.tos})
 		r.finish()
 		if got := d.Drops(); !maps.Equal(got, want) || arrived != 1 {
 			t.Errorf("%q: %d packets arrived, drops %v, want 1 and %v", row.reason, arrived, got, want)
@@ -146,7 +146,7 @@ func TestBatchesAreOpenedInParallelAndDeliveredInOrder(t *testing.T) {
 		next     [4]uint32 // by peer
 		overtook = make(chan struct{})
 	)
-	d.bind, d.longest = fullBatches{}, maxPacket
+	d.bind, d.maxPacketSize = fullBatches{}, maxPacket
 	d.tun = writingTUN{write: func(packet []byte) {
 		peer, number := packet[13], binary.BigEndian.Uint32(packet[ipv4Header:])
 		switch {
@@ -163,7 +163,7 @@ func TestBatchesAreOpenedInParallelAndDeliveredInOrder(t *testing.T) {
 		next[peer] = number + 1
 	}}
 	batch := 0
-	d.serve(func(bufs [][]byte, sizes []int, _ []conn.Endpoint) (int, error) {
+	d.serveSocket(func(bufs [][]byte, sizes []int, _ []conn.Endpoint) (int, error) {
 		if batch++; batch > batches {
 			return 0, net.ErrClosed
 		}
@@ -175,7 +175,7 @@ func TestBatchesAreOpenedInParallelAndDeliveredInOrder(t *testing.T) {
 		}
 		return len(bufs), nil
 	})
-	d.fns.Wait()
+	d.receivers.Wait()
 	for i, s := range senders {
 		if uint64(next[i+1]) != s.counter {
 			t.Errorf("%d of %d packets of peer %d arrived", next[i+1], s.counter, i+1)

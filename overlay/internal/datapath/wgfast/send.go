@@ -15,41 +15,48 @@ import (
 // bulkSegments is the size from which a burst is worth starting another goroutine.
 const bulkSegments = 32
 
-// sender queues the packets for all peers, seals them on all CPUs, and sends those of each peer in order. A goroutine takes
-// one burst at a time from the queue, together with its counters and its place in the order of its peer.
+// sender queues the packets for all peers, encrypts on all CPUs, and sends the packets of each peer in order. A
+// goroutine dequeues one burst at a time, and reserves the burst's counters and its position in the peer's send
+// order in the same step.
 type sender struct {
 	*egress.Sender // its lock guards busy and Peer.out, and is taken after Peer.mu
 
-	device   *Device
-	socket   udp.Sender
-	seed     maphash.Seed
-	counters [sendCounters]atomic.Uint64
-	loaded   chan struct{} // see Device.Busy
-	busy     []*Peer
+	device     *Device
+	socket     udp.Sender
+	seed       maphash.Seed
+	counters   [sendCounters]atomic.Uint64
+	busySignal chan struct{} // see Device.Busy
+	busy       []*Peer
 }
 
 // sendState is the sending state of a peer.
 type sendState struct {
 	queue egress.Queue
 
-	first, last  *burst // dequeued and not yet sent, in order
-	bursts       int
-	transmitting bool // a goroutine is sending them
+	first, last  *burst // the list of bursts that are dequeued and not yet sent
+	bursts       int    // the length of that list
+	transmitting bool   // a goroutine is sending the bursts
 	socketFull   bool
 	burstLimit   egress.BurstLimit
 
-	noSession bool // the queue waits for one
-	waited    bool // it has done so since the last dequeue
-	removed   bool
-	busy      bool   // it is in sender.busy
-	reported  uint64 // bytes sent, at the last Device.TakeBusy
+	noSession        bool // the queue is paused until there is a session
+	waitedForSession bool // noSession was set since the last dequeue
+	removed          bool
+	busy             bool   // the peer is in sender.busy
+	reported         uint64 // bytes sent, at the last Device.TakeBusy
 }
 
 func newSender(d *Device, queues *egress.Sender) *sender {
-	return &sender{Sender: queues, device: d, socket: udp.SenderOf(d.bind), seed: maphash.MakeSeed(), loaded: make(chan struct{}, 1)}
+	return &sender{
+		Sender:     queues,
+		device:     d,
+		socket:     udp.SenderOf(d.bind),
+		seed:       maphash.MakeSeed(),
+		busySignal: make(chan struct{}, 1),
+	}
 }
 
-// serve queues what the reader has read, and sends; see egress.Sender.ServeLocked.
+// serve queues the frames from the interface reader, and sends; see egress.Sender.ServeLocked.
 func (s *sender) serve(frames []*frame, more, polls bool) (again bool) {
 	s.classify(frames)
 	s.Lock()
@@ -75,54 +82,69 @@ func (s *sender) classify(frames []*frame) {
 	)
 	for _, f := range frames {
 		if to := Destination(f.packet); to != last {
-			if last, peer = to, s.device.routes.find(to); peer == nil && s.device.noRoute != nil {
+			last = to
+			peer = s.device.allowedIPs.find(to)
+			if peer == nil && s.device.noRoute != nil {
 				s.device.noRoute(to)
 			}
 		}
-		if f.peer = peer; peer != nil {
-			f.Flow, f.ECT = egress.FlowHash(s.seed, f.packet), trafficClass(f.packet)&udp.ECNMask != udp.NotECT
+		f.peer = peer
+		if peer != nil {
+			f.Flow = egress.FlowHash(s.seed, f.packet)
+			f.ECT = trafficClass(f.packet)&udp.ECNMask != udp.NotECT
 		}
 	}
 }
 
 func (s *sender) enqueueLocked(frames []*frame) {
-	now, mtu := s.Now(), int(s.device.mtu.Load())
+	now := s.Now()
+	mtu := int(s.device.mtu.Load())
 	for _, f := range frames {
-		n, p := f.segments(), f.peer
+		n := f.segments()
+		p := f.peer
 		if p == nil || p.out.removed {
 			s.count(dropNoRoute, n)
 			f.free()
 			continue
 		}
-		f.Value, f.Segments, f.pending, f.Memory = f, n, n, len(f.buf)+frameOverhead
-		f.Size, f.LastSize = messageSize(f.segmentSize(0), mtu), messageSize(f.segmentSize(n-1), mtu)
+		f.Value = f
+		f.Segments = n
+		f.pending = n
+		f.Memory = len(f.buf) + frameOverhead
+		f.Size = messageSize(f.segmentSize(0), mtu)
+		f.LastSize = messageSize(f.segmentSize(n-1), mtu)
 		s.Queues.Enqueue(&p.out.queue, &f.Packet, now)
 		if p.out.noSession { // each new packet is a reason for a handshake
 			p.out.noSession = false
-			s.updateLocked(p)
+			s.updatePauseLocked(p)
 		}
 	}
 }
 
-// updateLocked pauses or resumes the queue of a peer. Several bursts may be on their way to the socket, unless that is
-// the bottleneck: no packet can overtake them.
-func (s *sender) updateLocked(p *Peer) {
-	o, most := &p.out, 2*s.CPUs
-	if o.burstLimit < fq.MaxBurst/4 {
-		most = 1
+// updatePauseLocked pauses or resumes the queue of a peer. Several bursts may be in flight between the queue and
+// the socket. If the socket is the bottleneck, the limit is one burst, because no packet can overtake a dequeued
+// burst.
+func (s *sender) updatePauseLocked(p *Peer) {
+	out := &p.out
+	maxBursts := 2 * s.CPUs
+	if out.burstLimit < fq.MaxBurst/4 {
+		maxBursts = 1
 	}
-	s.Queues.Pause(&o.queue, o.noSession || o.socketFull || o.bursts >= most)
+	s.Queues.Pause(&out.queue, out.noSession || out.socketFull || out.bursts >= maxBursts)
 }
 
-// SendBurstLocked dequeues, seals and sends one burst. It implements egress.Destination.
+// SendBurstLocked dequeues, encrypts and sends one burst. It implements egress.Destination.
 func (p *Peer) SendBurstLocked(now time.Duration) {
-	s, o, session := p.device.sender, &p.out, p.current.Load()
-	if session == nil || !session.sends(s.device.now()) {
-		o.noSession, o.waited = true, true
-		s.Queues.Trim(&o.queue, maxStaged)
-		s.updateLocked(p)
+	s := p.device.sender
+	out := &p.out
+	session := p.current.Load()
+	if session == nil || !session.canSend(s.device.now()) {
+		out.noSession = true
+		out.waitedForSession = true
+		s.Queues.Trim(&out.queue, maxStaged)
+		s.updatePauseLocked(p)
 		s.Unlock()
-		p.initiate(false)
+		p.sendInitiation(false)
 		s.Lock()
 		return
 	}
@@ -134,83 +156,90 @@ func (p *Peer) SendBurstLocked(now time.Duration) {
 		s.WakeLocked()
 	}
 	s.Unlock()
-	filled := b.seal(int(s.device.mtu.Load()))
-	p.sending(len(b.data), filled)
+	hasData := b.encrypt(int(s.device.mtu.Load()))
+	p.recordSent(len(b.data), hasData)
 	s.Lock()
 	for _, r := range b.runs {
 		r.Value.(*frame).release(r.Count)
 	}
-	if b.sealed = true; !o.transmitting {
-		if o.transmitting = true; !s.transmitLocked(p) {
-			s.Go(func() { s.transmitRest(p) }) // ends when no sealed burst is left
+	b.encrypted = true
+	if !out.transmitting {
+		out.transmitting = true
+		if !s.transmitLocked(p) {
+			s.Go(func() { s.transmitRest(p) }) // ends when no encrypted burst is left
 		}
 	}
 }
 
-// dequeueLocked gives the next burst of a peer its counters and its place. It returns nil if all was dropped.
+// dequeueLocked dequeues the next burst of a peer, reserves its counters, and appends the burst to the peer's
+// list. It returns nil if all packets were dropped.
 func (s *sender) dequeueLocked(p *Peer, session *session, now time.Duration) (b *burst, count int) {
-	o := &p.out
-	if o.waited {
-		o.waited = false
-		o.queue.ResetAge(now)
+	out := &p.out
+	if out.waitedForSession {
+		out.waitedForSession = false
+		out.queue.ResetAge(now)
 	}
 	b = burstPool.Get().(*burst)
-	b.runs, count, b.full = s.DequeueLocked(&o.queue, now, o.burstLimit, p.linkOverhead(), b.runs)
-	counter, ok := session.take(count)
-	if !ok || count == 0 { // a restart has ended the session just now
+	b.runs, count, b.full = s.DequeueLocked(&out.queue, now, out.burstLimit, p.linkOverhead(), b.runs)
+	counter, ok := session.reserveCounters(count)
+	if !ok || count == 0 { // a restart has just expired the session, or the queue dropped all packets
 		for _, r := range b.runs {
 			r.Value.Drop(r.Count, fq.Trimmed)
 		}
 		b.free()
 		return nil, 0
 	}
-	b.session, b.counter = session, counter
-	if o.first == nil {
-		o.first = b
+	b.session = session
+	b.counter = counter
+	if out.first == nil {
+		out.first = b
 	} else {
-		o.last.next = b
+		out.last.next = b
 	}
-	o.last = b
-	o.bursts++
-	s.updateLocked(p)
+	out.last = b
+	out.bursts++
+	s.updatePauseLocked(p)
 	s.noteBusyLocked(p)
 	return b, count
 }
 
-// transmitLocked sends the sealed bursts at the head of a peer's order, and releases the lock meanwhile. It reports
-// false if it leaves some: the socket is full, or other goroutines seal faster than it sends.
+// transmitLocked sends the encrypted bursts at the head of a peer's list, and releases the lock meanwhile. It
+// reports false if encrypted bursts remain, because the socket is full or other goroutines encrypt faster than
+// this goroutine sends.
 func (s *sender) transmitLocked(p *Peer) (done bool) {
-	o := &p.out
-	for n := 0; o.first != nil && o.first.sealed; n++ {
+	out := &p.out
+	for n := 0; out.first != nil && out.first.encrypted; n++ {
 		if n == 2*s.CPUs && !s.ClosedLocked() {
 			return false
 		}
-		b := o.first
+		b := out.first
 		s.Unlock()
 		sent := b.send(p)
 		s.Lock()
 		switch {
-		case !sent && (s.ClosedLocked() || o.removed):
+		case !sent && (s.ClosedLocked() || out.removed):
 			s.count(dropSocketClosed, len(b.messages)-b.sent)
 		case !sent:
-			if !o.socketFull {
-				o.socketFull = true
-				o.burstLimit.Decrease(len(b.data))
-				s.updateLocked(p)
+			if !out.socketFull {
+				out.socketFull = true
+				out.burstLimit.Decrease(len(b.data))
+				s.updatePauseLocked(p)
 			}
 			return false
-		case b.full && !o.socketFull:
-			o.burstLimit.Increase()
+		case b.full && !out.socketFull:
+			out.burstLimit.Increase()
 		}
-		if o.first = b.next; o.first == nil {
-			o.last = nil
+		out.first = b.next
+		if out.first == nil {
+			out.last = nil
 		}
-		o.bursts--
+		out.bursts--
 		b.free()
-		s.updateLocked(p)
+		s.updatePauseLocked(p)
 	}
-	o.transmitting, o.socketFull = false, false
-	s.updateLocked(p)
+	out.transmitting = false
+	out.socketFull = false
+	s.updatePauseLocked(p)
 	return true
 }
 
@@ -218,31 +247,34 @@ func (s *sender) transmitLocked(p *Peer) (done bool) {
 func (s *sender) transmitRest(p *Peer) {
 	s.Lock()
 	defer s.Unlock()
-	for done := false; !done; s.WakeLocked() {
+	for done := false; !done; {
 		if p.out.socketFull {
 			s.Unlock()
 			s.socket.WaitWritable(p.endpoint)
 			s.Lock()
 		}
 		done = s.transmitLocked(p)
+		s.WakeLocked()
 	}
 }
 
-// resume lets the queue of a peer look for a session again. With keepalive, an empty queue gets an empty packet.
+// resume restarts a queue that waits for a session. With keepalive, it adds a keepalive to an empty queue.
 func (s *sender) resume(p *Peer, keepalive bool) {
 	s.Lock()
 	defer s.Unlock()
 	if keepalive && p.out.queue.Len() == 0 && !p.out.removed {
 		f := newFrame(0)
-		f.peer, f.Flow, f.ECT = p, 0, false
+		f.peer = p
+		f.Flow = 0
+		f.ECT = false
 		s.enqueueLocked([]*frame{f})
 	}
 	p.out.noSession = false
-	s.updateLocked(p)
+	s.updatePauseLocked(p)
 	s.WakeLocked()
 }
 
-// purge drops what waits for a peer.
+// purge drops the queued packets of a peer.
 func (s *sender) purge(p *Peer) {
 	s.Lock()
 	defer s.Unlock()
@@ -259,18 +291,19 @@ func (s *sender) remove(p *Peer) {
 	}
 }
 
-// keepalive sends an empty packet if nothing else waits. It begins a handshake if there is no session.
-func (p *Peer) keepalive() { p.device.sender.resume(p, true) }
+// sendKeepalive sends a keepalive unless packets are queued. It starts a handshake if there is no session.
+func (p *Peer) sendKeepalive() { p.device.sender.resume(p, true) }
 
-// flush sends what waits, or begins a handshake for it.
+// flush sends the queued packets, or starts a handshake for them.
 func (p *Peer) flush() { p.device.sender.resume(p, false) }
 
-// sending notes transport messages that are about to leave; filled if there is a packet in one.
-func (p *Peer) sending(bytes int, filled bool) {
+// recordSent updates the counter and the timers just before transport messages are sent. hasData is false if all
+// messages are keepalives.
+func (p *Peer) recordSent(bytes int, hasData bool) {
 	p.tx.Add(uint64(bytes))
-	p.timers.clear(passiveKeepalive)
-	if filled && !p.timers.isSet(silence) {
-		p.set(silence, keepaliveTimeout+rekeyTimeout+jitter())
+	p.timers.clear(keepaliveTimer)
+	if hasData && !p.timers.isSet(newHandshakeTimer) {
+		p.setTimer(newHandshakeTimer, keepaliveTimeout+rekeyTimeout+jitter())
 	}
 }
 

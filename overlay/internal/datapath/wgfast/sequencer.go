@@ -15,7 +15,7 @@ type sequencer struct {
 	changed sync.Cond
 }
 
-// ticket returns one that must be used for enter and leave.
+// ticket returns the next ticket. The caller must call enter with the ticket, and then leave.
 func (s *sequencer) ticket() uint64 { return s.issued.Add(1) - 1 }
 
 // enter waits until the holders of all earlier tickets have left.

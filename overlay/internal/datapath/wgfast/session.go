@@ -7,43 +7,49 @@ import (
 	"golang.zx2c4.com/wireguard/replay"
 )
 
-// Limits of a session (paper, section 6.1).
+// These are the limits of a session (paper, section 6.1).
 const (
 	rekeyAfterMessages  = 1 << 60
 	rejectAfterMessages = 1<<64 - 1<<13 - 1
 	rekeyAfterTime      = 120 * time.Second
 	rejectAfterTime     = 180 * time.Second
-	// maxBatch is the most messages that are sent at once, and so the most by which
-	// a session ends early.
+	// rekeyOnReceiveTime is the session age from which a received message makes the initiator rekey (section 6.2).
+	rekeyOnReceiveTime = rejectAfterTime - keepaliveTimeout - rekeyTimeout
+	// maxBatch is the maximum number of messages in a burst. A session expires up to so many messages early.
 	maxBatch = 128
 )
 
 // session is a pair of transport keys.
 type session struct {
-	peer      *Peer
-	local     uint32 // index that the peer writes
-	remote    uint32 // index that we write
-	initiator bool
-	born      time.Duration // on the clock of the device
-	out, in   aead          // safe for concurrent use
-	counter   atomic.Uint64 // of the next message
-	unused    atomic.Bool   // the peer began it, and has not shown that it has the keys
-	seen      replay.Filter // guarded by peer.delivery
+	peer                      *Peer
+	localIndex                uint32        // the receiver index of incoming messages
+	remoteIndex               uint32        // the receiver index of outgoing messages
+	initiator                 bool          // this device initiated the handshake
+	created                   time.Duration // on the clock of the device
+	sendCipher, receiveCipher aead          // safe for concurrent use
+	counter                   atomic.Uint64 // the counter of the next outgoing message
+	unconfirmed               atomic.Bool   // the peer initiated, and has sent no transport message yet
+	replayWindow              replay.Filter // guarded by peer.delivery
 }
 
 func newSession(p *Peer, keys *transportKeys, local, remote uint32, initiator bool) *session {
 	s := &session{
-		peer: p, local: local, remote: remote, initiator: initiator, born: p.device.now(),
-		out: newAEAD(&keys.send), in: newAEAD(&keys.receive),
+		peer:          p,
+		localIndex:    local,
+		remoteIndex:   remote,
+		initiator:     initiator,
+		created:       p.device.now(),
+		sendCipher:    newAEAD(&keys.send),
+		receiveCipher: newAEAD(&keys.receive),
 	}
-	s.unused.Store(!initiator)
+	s.unconfirmed.Store(!initiator)
 	*keys = transportKeys{}
 	return s
 }
 
-// take reserves n counters in a row, at most maxBatch, and returns the first. It
-// reports false if the session is used up or was ended: none is ever used twice.
-func (s *session) take(n int) (first uint64, ok bool) {
+// reserveCounters reserves n consecutive counters, at most maxBatch, and returns the first counter. It reports
+// false if the session is exhausted or expired. No counter is ever returned twice.
+func (s *session) reserveCounters(n int) (first uint64, ok bool) {
 	for {
 		first = s.counter.Load()
 		if first >= rejectAfterMessages-maxBatch {
@@ -55,21 +61,20 @@ func (s *session) take(n int) (first uint64, ok bool) {
 	}
 }
 
-// end makes sure that nothing is sent any more. What the peer sends is still read.
-func (s *session) end() { s.counter.Store(rejectAfterMessages) }
+// expire stops all sending under the session. Incoming messages are still accepted.
+func (s *session) expire() { s.counter.Store(rejectAfterMessages) }
 
-// sends reports whether the session may be used for sending.
-func (s *session) sends(now time.Duration) bool {
-	return now-s.born < rejectAfterTime && s.counter.Load() < rejectAfterMessages-maxBatch
+// canSend reports whether the session may be used for sending.
+func (s *session) canSend(now time.Duration) bool {
+	return now-s.created < rejectAfterTime && s.counter.Load() < rejectAfterMessages-maxBatch
 }
 
-// worn reports whether we should ask for a new session after sending (paper,
-// section 6.2).
-func (s *session) worn(now time.Duration) bool {
-	return s.initiator && now-s.born > rekeyAfterTime || s.counter.Load() > rekeyAfterMessages
+// needsRekey reports whether the sender should start a handshake after sending (paper, section 6.2).
+func (s *session) needsRekey(now time.Duration) bool {
+	return s.initiator && now-s.created > rekeyAfterTime || s.counter.Load() > rekeyAfterMessages
 }
 
-// first reports whether a message that is authentic comes for the first time.
-func (s *session) first(counter uint64) bool {
-	return s.seen.ValidateCounter(counter, rejectAfterMessages)
+// acceptCounter records the counter of an authentic message in the replay window, and reports false for a replay.
+func (s *session) acceptCounter(counter uint64) bool {
+	return s.replayWindow.ValidateCounter(counter, rejectAfterMessages)
 }

@@ -23,11 +23,11 @@ func TestSharedPrefixIsNobodyElsesSource(t *testing.T) {
 		{"a part that the owner has alone", "10.1.7.1", standby, false},
 		{"a prefix without a route", "10.2.0.1", standby, false},
 	} {
-		if got := d.routes.allows(netip.MustParseAddr(c.from), c.peer); got != c.want {
+		if got := d.allowedIPs.allows(netip.MustParseAddr(c.from), c.peer); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
 		}
 	}
-	if d.Share(nil); d.routes.allows(lan.Addr(), standby) {
+	if d.Share(nil); d.allowedIPs.allows(lan.Addr(), standby) {
 		t.Error("it may still when it stands by no more")
 	}
 }

@@ -8,16 +8,16 @@ import (
 	"time"
 )
 
-// PeerState is how a peer does.
+// PeerState is a snapshot of a peer's configuration and counters.
 type PeerState struct {
 	Public    Key
 	Endpoint  string
 	Rx, Tx    uint64    // bytes of messages
-	Handshake time.Time // end of the last; zero: there was none
+	Handshake time.Time // when the last handshake completed; zero if none has
 	Allowed   []netip.Prefix
 }
 
-// Peers returns all peers, in no order. The error is ErrClosed.
+// Peers returns all peers, in no particular order. The only error is ErrClosed.
 func (d *Device) Peers() ([]PeerState, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -25,18 +25,25 @@ func (d *Device) Peers() ([]PeerState, error) {
 		return nil, ErrClosed
 	}
 	allowed := make(map[*Peer][]netip.Prefix)
-	for prefix, p := range d.routes.all() {
+	for prefix, p := range d.allowedIPs.all() {
 		allowed[p] = append(allowed[p], prefix)
 	}
 	out := make([]PeerState, 0, len(d.peers))
 	for key, p := range d.peers {
-		out = append(out, PeerState{Public: key, Endpoint: p.endpoint.DstToString(), Rx: p.rx.Load(), Tx: p.tx.Load(), Handshake: p.lastHandshake(), Allowed: allowed[p]})
+		out = append(out, PeerState{
+			Public:    key,
+			Endpoint:  p.endpoint.DstToString(),
+			Rx:        p.rx.Load(),
+			Tx:        p.tx.Load(),
+			Handshake: p.lastHandshake(),
+			Allowed:   allowed[p],
+		})
 	}
 	return out, nil
 }
 
-// Counters reports the bytes and the last handshake of each peer. Unlike Peers it does not visit the routes. report must
-// not call the device. The error is ErrClosed.
+// Counters reports the bytes and the last handshake of each peer. Unlike Peers, it does not walk the allowed IPs.
+// report must not call the device. The only error is ErrClosed.
 func (d *Device) Counters(report func(key Key, rx, tx uint64, handshake time.Time)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -50,7 +57,7 @@ func (d *Device) Counters(report func(key Key, rx, tx uint64, handshake time.Tim
 }
 
 func (p *Peer) lastHandshake() time.Time {
-	if at := p.shaken.Load(); at != 0 {
+	if at := p.lastHandshakeNanos.Load(); at != 0 {
 		return time.Unix(0, at)
 	}
 	return time.Time{}
@@ -74,45 +81,15 @@ func (d *Device) WriteState(w io.Writer) error {
 		fmt.Fprintf(&b, "public_key=%x\nprotocol_version=1\nendpoint=%s\n", p.Public, p.Endpoint)
 		var sec, nsec int64
 		if !p.Handshake.IsZero() {
-			sec, nsec = p.Handshake.Unix(), int64(p.Handshake.Nanosecond())
+			sec = p.Handshake.Unix()
+			nsec = int64(p.Handshake.Nanosecond())
 		}
-		fmt.Fprintf(&b, "last_handshake_time_sec=%d\nlast_handshake_time_nsec=%d\ntx_bytes=%d\nrx_bytes=%d\npersistent_keepalive_interval=0\n", sec, nsec, p.Tx, p.Rx)
+		fmt.Fprintf(&b, "last_handshake_time_sec=%d\nlast_handshake_time_nsec=%d\n", sec, nsec)
+		fmt.Fprintf(&b, "tx_bytes=%d\nrx_bytes=%d\npersistent_keepalive_interval=0\n", p.Tx, p.Rx)
 		for _, prefix := range p.Allowed {
 			fmt.Fprintf(&b, "allowed_ip=%v\n", prefix)
 		}
 	}
 	_, err = w.Write(b.Bytes())
 	return err
-}
-
-// Restart ends the session with a peer and begins a new one. It reports false if
-// there is no such peer.
-func (d *Device) Restart(public Key) bool { return d.with(public, (*Peer).restart) }
-
-// Initiate begins a session unless there is one, and shows the peer a sign of life
-// otherwise. It reports false if there is no such peer.
-func (d *Device) Initiate(public Key) bool { return d.with(public, (*Peer).keepalive) }
-
-// Renew begins a session beside the one that there is. It reports false if there is
-// no such peer.
-func (d *Device) Renew(public Key) bool {
-	return d.with(public, func(p *Peer) { p.initiate(false) })
-}
-
-func (d *Device) with(public Key, f func(*Peer)) bool {
-	p := d.peer(public)
-	if p != nil {
-		f(p)
-	}
-	return p != nil
-}
-
-// Preshare sets the preshared key of the handshakes to come; sessions go on. It reports false if
-// there is no such peer.
-func (d *Device) Preshare(public, preshared Key) bool {
-	return d.with(public, func(p *Peer) {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		p.relation.preshared = preshared
-	})
 }

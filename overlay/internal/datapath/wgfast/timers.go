@@ -7,61 +7,60 @@ import (
 	"time"
 )
 
-// Times of section 6 of the paper.
+// These are the timer constants of section 6 of the paper.
 const (
 	rekeyTimeout     = 5 * time.Second
 	rekeyAttemptTime = 90 * time.Second
 	keepaliveTimeout = 10 * time.Second
-	// rekeyJitter keeps two peers from repeating at the same time (section 6.1).
+	// rekeyJitter keeps two peers from retransmitting at the same time (section 6.1).
 	rekeyJitter = 334 * time.Millisecond
 	// eraseAfter is when all keys of a silent peer are erased (section 6.3).
 	eraseAfter = 3 * rejectAfterTime
-	// maxAttempts are repetitions within rekeyAttemptTime.
-	maxAttempts = int32(rekeyAttemptTime / rekeyTimeout)
+	// maxRetransmissions is the number of retransmissions that fit into rekeyAttemptTime.
+	maxRetransmissions = int32(rekeyAttemptTime / rekeyTimeout)
 )
 
-// alarm is one of the timers of a peer.
-type alarm int
+// timerID names one of the timers of a peer.
+type timerID int
 
 const (
-	repeatHandshake  alarm = iota // no response came (section 6.4)
-	passiveKeepalive              // we have heard and had nothing to say (section 6.5)
-	silence                       // we have sent and heard nothing (section 6.5)
-	eraseKeys                     // section 6.3
-	alarms
+	retransmitTimer   timerID = iota // an initiation got no response (section 6.4)
+	keepaliveTimer                   // data was received, and nothing was sent since (section 6.5)
+	newHandshakeTimer                // data was sent, and nothing was received since (section 6.5)
+	eraseKeysTimer                   // no new session was created for eraseAfter (section 6.3)
+	timerCount
 )
 
-// timers are the alarms of a peer, behind one timer of the runtime. To set or to
-// clear one costs a store: the timer may ring too early and then looks when it is
-// needed next.
+// timers multiplexes the timers of a peer onto one runtime timer. Setting or clearing a timer usually costs one
+// atomic store. The runtime timer may therefore fire early, and is then scheduled for the next deadline.
 type timers struct {
-	due  [alarms]atomic.Int64 // on the clock of the device; 0: not set
-	next atomic.Int64         // when the timer rings; 0: it does not
+	deadlines [timerCount]atomic.Int64 // on the clock of the device; 0 if the timer is not set
+	next      atomic.Int64             // when the runtime timer fires; 0 if it is not scheduled
 
-	mu      sync.Mutex // guards the two below, and setting next to anything but 0
+	mu      sync.Mutex // guards timer and stopped, and setting next to anything but 0
 	timer   *time.Timer
 	stopped bool
-	running sync.Mutex // held while alarms are handled
+	running sync.Mutex // held while expired timers are handled
 }
 
-func (t *timers) set(a alarm, now, in time.Duration, ring func()) {
-	at := int64(now + in)
-	t.due[a].Store(at)
+func (t *timers) set(id timerID, now, delay time.Duration, callback func()) {
+	at := int64(now + delay)
+	t.deadlines[id].Store(at)
 	if next := t.next.Load(); next == 0 || at < next {
-		t.wind(now, at, ring)
+		t.schedule(now, at, callback)
 	}
 }
 
-func (t *timers) clear(a alarm) {
-	if t.due[a].Load() != 0 {
-		t.due[a].Store(0)
+func (t *timers) clear(id timerID) {
+	if t.deadlines[id].Load() != 0 {
+		t.deadlines[id].Store(0)
 	}
 }
 
-func (t *timers) isSet(a alarm) bool { return t.due[a].Load() != 0 }
+func (t *timers) isSet(id timerID) bool { return t.deadlines[id].Load() != 0 }
 
-// wind makes the timer ring at a time, unless it rings before.
-func (t *timers) wind(now time.Duration, at int64, ring func()) {
+// schedule makes the runtime timer fire at the given time, unless an earlier time is scheduled.
+func (t *timers) schedule(now time.Duration, at int64, callback func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if next := t.next.Load(); t.stopped || next != 0 && next <= at {
@@ -69,36 +68,35 @@ func (t *timers) wind(now time.Duration, at int64, ring func()) {
 	}
 	t.next.Store(at)
 	if t.timer == nil {
-		t.timer = time.AfterFunc(time.Duration(at)-now, ring)
+		t.timer = time.AfterFunc(time.Duration(at)-now, callback)
 		return
 	}
 	t.timer.Reset(time.Duration(at) - now)
 }
 
-// ring handles what is due and winds the timer again.
-func (t *timers) ring(now func() time.Duration, handle func(alarm), ring func()) {
+// runExpired handles the expired timers, and schedules the runtime timer for the next deadline.
+func (t *timers) runExpired(now func() time.Duration, handle func(timerID), callback func()) {
 	t.running.Lock()
 	defer t.running.Unlock()
-	t.next.Store(0) // before due is read: a goroutine that sets an alarm now resets the timer
+	t.next.Store(0) // before the deadlines are read, so that a concurrent set schedules the runtime timer
 	at := now()
-	for a := range alarms {
-		if due := t.due[a].Load(); due != 0 && due <= int64(at) && t.due[a].CompareAndSwap(due, 0) {
-			handle(a)
+	for id := range timerCount {
+		if due := t.deadlines[id].Load(); due != 0 && due <= int64(at) && t.deadlines[id].CompareAndSwap(due, 0) {
+			handle(id)
 		}
 	}
-	first := int64(0)
-	for a := range alarms {
-		if due := t.due[a].Load(); due != 0 && (first == 0 || due < first) {
-			first = due
+	earliest := int64(0)
+	for id := range timerCount {
+		if due := t.deadlines[id].Load(); due != 0 && (earliest == 0 || due < earliest) {
+			earliest = due
 		}
 	}
-	if first != 0 {
-		t.wind(now(), first, ring)
+	if earliest != 0 {
+		t.schedule(now(), earliest, callback)
 	}
 }
 
-// stop clears all alarms and waits for those that are being handled. Not to be
-// called by those.
+// stop clears all timers and waits for a running handler. A handler must not call stop.
 func (t *timers) stop() {
 	t.mu.Lock()
 	t.stopped = true
@@ -108,8 +106,8 @@ func (t *timers) stop() {
 	t.mu.Unlock()
 	t.running.Lock()
 	defer t.running.Unlock()
-	for a := range alarms {
-		t.due[a].Store(0)
+	for id := range timerCount {
+		t.deadlines[id].Store(0)
 	}
 	t.next.Store(0)
 }

@@ -85,7 +85,7 @@ type peer struct {
 func openOurs(t tun.Device, bind conn.Bind, own byte, peers ...peer) error {
 	d, err := wgfast.New(wgfast.Config{
 		Interface: t, Bind: bind, Private: wgfast.Key(key(own).Bytes()),
-		Trouble: func(what string, err error) { fmt.Println(what, err) },
+		OnError: func(what string, err error) { fmt.Println(what, err) },
 	})
 	if err != nil {
 		return err

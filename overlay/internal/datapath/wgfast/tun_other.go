@@ -8,6 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 )
 
-// Elsewhere packets come and go as the library has them.
+// Only Linux has virtio headers. On other systems, all packets pass through the tun.Device.
+
+func newFrameSource(d *Device) frameSource { return newDeviceSource(d) }
 
 func newWriter(t tun.Device, _ offload.Disabled, d *drops) writer { return libraryWriter{t, d} }

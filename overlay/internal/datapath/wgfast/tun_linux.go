@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/tunif"
 )
 
-// One call reads at most so much, then a burst is sent. Both exceed a burst, so that the backlog moves from the
-// kernel's FIFO into the flow queues.
+// These constants limit one call of read, after which a burst is sent. Both limits exceed a burst, so that the
+// backlog moves from the kernel's FIFO into the flow queues.
 const (
 	maxReadPackets = 2 * maxBatch
 	maxReadBytes   = 1 << 20
@@ -23,13 +23,15 @@ const (
 type kernelSource struct {
 	raw     syscall.RawConn
 	device  *Device
-	next    *frame // for the next read
+	next    *frame // the buffer for the next read
 	yielder *nonblock.Yielder
 	readAll func(fd uintptr) bool
 
-	// Of the present call.
-	frames             []*frame
-	wait, more, failed bool
+	// These fields belong to the current call of read.
+	frames []*frame
+	wait   bool
+	more   bool
+	failed bool
 }
 
 // newFrameSource returns a kernelSource if the interface has virtio headers.
@@ -38,8 +40,13 @@ func newFrameSource(d *Device) frameSource {
 	if raw == nil {
 		return newDeviceSource(d)
 	}
-	s := &kernelSource{raw: raw, device: d, next: newFrame(tunif.HeaderSize + maxPacket), yielder: nonblock.NewYielder()}
-	s.readAll = s.drain // made once: a function value is memory
+	s := &kernelSource{
+		raw:     raw,
+		device:  d,
+		next:    newFrame(tunif.HeaderSize + maxPacket),
+		yielder: nonblock.NewYielder(),
+	}
+	s.readAll = s.drain // stored because each method value allocates
 	return s
 }
 
@@ -48,14 +55,17 @@ func newWriter(t tun.Device, disabled offload.Disabled, d *drops) writer {
 	if raw := tunif.RawConn(t); raw != nil {
 		return tunif.NewWriter(raw, disabled, &d[dropInterfaceWrite], &d[offloadRefused])
 	}
-	return libraryWriter{t, d}
+	return deviceWriter{t, d}
 }
 
 func (*kernelSource) polls() bool { return true }
 
 // read repeats a failed read through the tun.Device, whose wrappers decide what the error means.
 func (s *kernelSource) read(frames []*frame, wait bool) ([]*frame, bool, error) {
-	s.frames, s.wait, s.more, s.failed = frames, wait, false, false
+	s.frames = frames
+	s.wait = wait
+	s.more = false
+	s.failed = false
 	s.yielder.Yield()
 	if err := s.raw.Read(s.readAll); err != nil {
 		s.failed = true
@@ -66,10 +76,11 @@ func (s *kernelSource) read(frames []*frame, wait bool) ([]*frame, bool, error) 
 	return s.frames, s.more, nil
 }
 
-// drain reads until the interface is empty or a limit is reached. It reports false to be called again when there
-// is a packet.
+// drain reads until the interface is empty or a limit is reached. If drain reports false, the runtime calls it
+// again when the interface is readable.
 func (s *kernelSource) drain(fd uintptr) bool {
-	for reads, bytes := 0, 0; reads < maxReadPackets && bytes < maxReadBytes; reads++ {
+	bytes := 0
+	for reads := 0; reads < maxReadPackets && bytes < maxReadBytes; reads++ {
 		buf := s.next.buf[:tunif.HeaderSize+maxPacket]
 		n, errno := nonblock.Call(unix.SYS_READ, fd, unsafe.Pointer(&buf[0]), len(buf), 0)
 		switch errno {
@@ -94,7 +105,7 @@ func (s *kernelSource) drain(fd uintptr) bool {
 	return true
 }
 
-// add appends what was read into next. A short packet is copied, so that it occupies little memory.
+// add appends the packet that was read into s.next. A short packet is copied to a smaller frame, to save memory.
 func (s *kernelSource) add(b []byte) {
 	layout, ok := tunif.ParseGSO(b)
 	if !ok {
@@ -102,10 +113,11 @@ func (s *kernelSource) add(b []byte) {
 		return
 	}
 	f := s.next
-	if packet := b[tunif.HeaderSize:]; len(packet) <= frameSizes[f.class-1] {
+	if packet := b[tunif.HeaderSize:]; len(packet) <= frameSizes[f.sizeClass-1] {
 		f = frameOf(packet)
 	} else {
-		f.packet, s.next = packet, newFrame(tunif.HeaderSize+maxPacket)
+		f.packet = packet
+		s.next = newFrame(tunif.HeaderSize + maxPacket)
 	}
 	f.gso = layout
 	s.frames = append(s.frames, f)

@@ -27,10 +27,10 @@ func TestPackedFramesKeepPacketsAndFlows(t *testing.T) {
 			}
 		}
 		for i := 0; i < maxBatch; {
-			f := s.pack(i, maxBatch)
+			f := s.coalesce(i, maxBatch)
 			for j := range f.segments() {
 				got := make([]byte, f.segmentSize(j))
-				if f.cut(got, j); !bytes.Equal(got, s.packet(i)) {
+				if f.copySegment(got, j); !bytes.Equal(got, s.packet(i)) {
 					t.Fatalf("round %d: packet %d has changed", round, i)
 				}
 				if egress.FlowHash(seed, got) != egress.FlowHash(seed, f.packet) || trafficClass(got) != trafficClass(f.packet) {

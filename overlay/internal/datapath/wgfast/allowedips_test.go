@@ -9,7 +9,7 @@ import (
 
 // An IPv6 packet must not pass as one from a peer's IPv4 prefix.
 func TestMappedSourceIsNotAllowed(t *testing.T) {
-	r, p := new(routes), new(Peer)
+	r, p := new(allowedIPs), new(Peer)
 	r.set(netip.MustParsePrefix("10.2.0.0/16"), p)
 	for _, a := range []netip.Addr{netip.MustParseAddr("::ffff:10.2.0.1"), {}} {
 		if r.allows(a, p) || r.find(a) != nil {
@@ -36,8 +36,8 @@ func meshPrefixes(n, lengths int) (v4, v6 []netip.Prefix) {
 func BenchmarkRoutes(b *testing.B) {
 	const n = 1000
 	peers := make([]Peer, n)
-	build := func(v4, v6 []netip.Prefix) *routes {
-		r := new(routes)
+	build := func(v4, v6 []netip.Prefix) *allowedIPs {
+		r := new(allowedIPs)
 		for i := range v4 {
 			r.set(v4[i], &peers[i])
 			r.set(v6[i], &peers[i])
@@ -52,7 +52,7 @@ func BenchmarkRoutes(b *testing.B) {
 	}
 	for _, c := range []struct {
 		name  string
-		table *routes
+		table *allowedIPs
 		from  []netip.Prefix
 	}{
 		{"one-peer", build(v4[:1], v6), v4[:1]},
@@ -81,7 +81,7 @@ func BenchmarkRoutes(b *testing.B) {
 	b.Run("replace-peer", func(b *testing.B) {
 		r := build(v4, v6)
 		for i := 0; b.Loop(); i++ {
-			r.forget(&peers[i%n])
+			r.removePeer(&peers[i%n])
 			r.set(v4[i%n], &peers[i%n])
 			r.set(v6[i%n], &peers[i%n])
 		}

@@ -1,0 +1,96 @@
+package wgfast
+
+import (
+	"bytes"
+	"encoding/binary"
+	"time"
+
+	"golang.zx2c4.com/wireguard/conn"
+)
+
+// The first three limits of the handshake queue are QueueHandshakeSize, UnderLoadQueueSize and UnderLoadAfterTime
+// of wireguard-go (device/queueconstants_default.go, device/constants.go).
+const (
+	handshakeQueueSize  = 1024
+	underLoadQueueSize  = handshakeQueueSize / 8
+	underLoadDuration   = time.Second
+	maxHandshakeWorkers = 4
+)
+
+// queuedHandshake is a handshake message or cookie reply, with its source.
+type queuedHandshake struct {
+	message []byte
+	from    conn.Endpoint
+}
+
+// enqueueHandshake passes a copy of a message to the handshake workers, so that transport messages do not wait for
+// public-key work. It drops the message if the queue is full.
+func (d *Device) enqueueHandshake(b []byte, from conn.Endpoint) {
+	if len(d.handshakeQueue) == cap(d.handshakeQueue) {
+		d.drops.add(dropHandshakeQueue, 1)
+		return
+	}
+	select {
+	case d.handshakeQueue <- queuedHandshake{bytes.Clone(b), from}:
+	default:
+		d.drops.add(dropHandshakeQueue, 1)
+	}
+}
+
+// underLoad reports whether handshake messages need a valid mac2 (paper, section 5.3).
+func (d *Device) underLoad() bool {
+	now := d.now()
+	if len(d.handshakeQueue) >= underLoadQueueSize {
+		d.underLoadUntil.Store(int64(now + underLoadDuration))
+		return true
+	}
+	return int64(now) < d.underLoadUntil.Load()
+}
+
+// runHandshakeWorker handles handshake messages until the device is closed.
+func (d *Device) runHandshakeWorker() {
+	for h := range d.handshakeQueue {
+		if typeOf(h.message) == typeCookie {
+			if p := d.indices.find(binary.LittleEndian.Uint32(h.message[cookieReceiver:])).peer; p != nil {
+				p.mu.Lock()
+				p.cookie.consumeReply(h.message, &p.keys.public)
+				p.mu.Unlock()
+			}
+			continue
+		}
+		switch {
+		case !d.cookieChecker.validMAC1(h.message):
+			d.drops.add(dropHandshake, 1)
+		case d.underLoad() && !d.admitUnderLoad(h):
+			d.drops.add(dropHandshakeLoad, 1)
+		case !d.handleHandshake(h.message):
+			d.drops.add(dropHandshake, 1)
+		}
+	}
+}
+
+// handleHandshake processes an initiation or a response, and reports whether the message was accepted.
+func (d *Device) handleHandshake(b []byte) bool {
+	if typeOf(b) == typeResponse {
+		receiver := binary.LittleEndian.Uint32(b[responseReceiver:])
+		p := d.indices.find(receiver).peer
+		return p != nil && p.handleResponse(b, receiver, binary.LittleEndian.Uint32(b[handshakeSender:]))
+	}
+	handshake, ok := d.identity.consumeInitiation(b)
+	if !ok {
+		return false
+	}
+	p := d.configuredPeer(handshake.public)
+	return p != nil && p.handleInitiation(handshake, len(b))
+}
+
+// admitUnderLoad reports whether a message may be processed under load. A sender without a valid cookie gets a
+// cookie reply (paper, section 5.3).
+func (d *Device) admitUnderLoad(h queuedHandshake) bool {
+	address := h.from.DstToBytes()
+	if !d.cookieChecker.validMAC2(h.message, address) {
+		_ = d.bind.Send([][]byte{d.cookieChecker.createReply(h.message, address)}, h.from) // the sender retransmits if the reply is lost
+		return false
+	}
+	return d.limiter.Allow(h.from.DstIP())
+}
