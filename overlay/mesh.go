@@ -59,7 +59,7 @@ type Mesh struct {
 	trust    Trust
 	localACL atomic.Pointer[[]string] // of SetACL; nil before
 
-	// The components (docs/dev/architecture.md). open.go builds them; wiring.go passes their events on.
+	// The components (docs/dev/architecture.md). open*.go build them; wiring.go passes their events on.
 	self        *state.Identity
 	report      *telemetry.Reporter
 	registry    *peers.Registry
