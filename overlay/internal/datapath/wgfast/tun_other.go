@@ -12,4 +12,4 @@ import (
 
 func newFrameSource(d *Device) frameSource { return newDeviceSource(d) }
 
-func newWriter(t tun.Device, _ offload.Disabled, d *drops) writer { return libraryWriter{t, d} }
+func newWriter(t tun.Device, _ offload.Disabled, d *drops) writer { return deviceWriter{t, d} }
