@@ -97,7 +97,7 @@ openvpn:
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.mustApply(t, Desired{Announce: c.Announce, OpenVPN: c.OpenVPN})
+	w.mustApply(t, Desired{Announce: c.Routes, OpenVPN: c.OpenVPN})
 
 	dial := func(name string) *openvpn.Endpoint {
 		cert, key := ca.issue(t, name, x509.ExtKeyUsageClientAuth)

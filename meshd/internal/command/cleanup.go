@@ -28,7 +28,7 @@ A normal stop and every start do this by themselves. Cleanup refuses while the g
 			if err != nil {
 				return err
 			}
-			config := c.Overlay()
+			config := c.Config
 			config.Store = overlay.OpenDir(c.State)
 			switch err := overlay.Cleanup(config); {
 			case errors.Is(err, overlay.ErrStateInUse), errors.Is(err, fs.ErrExist):

@@ -191,7 +191,7 @@ func (f runFlags) apply(c *conf.Config) error {
 	default:
 		return cli.Usage(fmt.Errorf("--datapath %q; want auto, kernel, userspace or wireguard-go", f.datapath))
 	}
-	c.RelayTLS = cmp.Or(f.relayTLS, c.RelayTLS)
+	c.Relaying.TLS = cmp.Or(f.relayTLS, c.Relaying.TLS)
 	l := &c.Log
 	if f.level != "" {
 		level, err := conf.ParseLevel(f.level)

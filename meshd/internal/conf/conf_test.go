@@ -31,8 +31,13 @@ func TestEverySettingIsRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := &Config{
-		File:          filepath.Join("testdata", "full.yaml"),
-		State:         "/srv/meshd",
+		File:         filepath.Join("testdata", "full.yaml"),
+		State:        "/srv/meshd",
+		Log:          Log{Level: slog.LevelDebug, Format: LogJSON},
+		Metrics:      Metrics{Port: 9946},
+		Acknowledged: []string{"single-issuer", "foreign-firewall ip filter FORWARD"},
+	}
+	want.Config = overlay.Config{
 		Device:        overlay.DeviceNetstack,
 		Interface:     "mesh-0.1",
 		Port:          51820,
@@ -41,36 +46,24 @@ func TestEverySettingIsRead(t *testing.T) {
 		Seeds:         []netip.AddrPort{netip.MustParseAddrPort("198.51.100.9:17946")},
 		EndpointNames: []string{"gw10.example.org:17946"},
 		SeedNames:     []string{"gw20.example.org:17946"},
-		Announce: []overlay.Route{
+		Routes: []overlay.Route{
 			{Prefix: netip.MustParsePrefix("192.168.10.0/24")},
 			{Prefix: netip.MustParsePrefix("2001:db8:10::/64"), Priority: 100},
 		},
-		Accept: []overlay.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}, {Prefix: netip.MustParsePrefix("192.168.20.0/24"), From: "kyoto-u"}},
+		Imports: []overlay.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}, {Prefix: netip.MustParsePrefix("192.168.20.0/24"), From: "kyoto-u"}},
 
 		PolicySigners: []overlay.GatewayID{{0: 0x01, 15: 0xef}},
-		KeepHost:      true, Datapath: overlay.DatapathAuto, PortMapping: overlay.PortMappingOff, Relay: RelayOff,
+		KeepHost:      true, Datapath: overlay.DatapathAuto, PortMapping: overlay.PortMappingOff, Relaying: overlay.Relaying{Off: true},
 		Offload: overlay.Offload{UDPGSO: overlay.OffloadOff, UDPGRO: overlay.OffloadOn, TUNGSO: overlay.OffloadAuto}, CopyDSCP: true, Metered: true,
-		Log: Log{Level: slog.LevelDebug, Format: LogJSON}, Metrics: Metrics{Port: 9946},
 
-		ACL:          []string{"deny from org:kyoto-u to any tcp 22,23"},
-		Acknowledged: []string{"single-issuer", "foreign-firewall ip filter FORWARD"},
-		Strict:       true, TrustEphemeral: []string{"ci", "kyoto-u/kyoto-ci"},
+		ACL:    []string{"deny from org:kyoto-u to any tcp 22,23"},
+		Strict: true, TrustEphemeral: []string{"ci", "kyoto-u/kyoto-ci"},
 
 		Shaping: overlay.Shaping{Upload: 47_500_000},
 		Paths:   []overlay.PathRule{{To: "*", Use: overlay.PathUseDirect}, {To: "lima", Use: overlay.PathUseRelay, Via: "gw-zurich"}},
 	}
 	if diff := cmp.Diff(want, got, equal); diff != "" {
 		t.Errorf("configuration (-want +got):\n%s", diff)
-	}
-	wantOverlay := overlay.Config{
-		Device: overlay.DeviceNetstack, Interface: "mesh-0.1", MTU: 1380, Port: 51820,
-		Endpoints: want.Endpoints, Seeds: want.Seeds, EndpointNames: want.EndpointNames, SeedNames: want.SeedNames, Routes: want.Announce, Imports: want.Accept, PolicySigners: want.PolicySigners, KeepHost: true, Datapath: overlay.DatapathAuto,
-		PortMapping: overlay.PortMappingOff, Paths: want.Paths, Relaying: overlay.Relaying{Off: true},
-		Offload: want.Offload, CopyDSCP: true, Metered: true, Shaping: want.Shaping,
-		ACL: want.ACL, Strict: true, TrustEphemeral: want.TrustEphemeral,
-	}
-	if diff := cmp.Diff(wantOverlay, got.Overlay(), equal); diff != "" {
-		t.Errorf("configuration of overlay (-want +got):\n%s", diff)
 	}
 }
 
@@ -90,7 +83,7 @@ func TestNothingConfiguredMeansDefaults(t *testing.T) {
 			}
 		})
 	}
-	c := Default().Overlay()
+	c := Default().Config
 	c.Store = new(overlay.MemStore)
 	if err := c.Validate(); err != nil {
 		t.Errorf("defaults are not valid: %v", err)
@@ -105,8 +98,8 @@ func TestEmptyAnnounceIsNotAbsentAnnounce(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.Announce == nil || len(c.Announce) != 0 {
-		t.Errorf("announce: [] gave %#v, want an empty list that is not nil", c.Announce)
+	if c.Routes == nil || len(c.Routes) != 0 {
+		t.Errorf("announce: [] gave %#v, want an empty list that is not nil", c.Routes)
 	}
 }
 
@@ -282,7 +275,7 @@ func FuzzParse(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		c, err := Parse("f", b)
 		if err == nil {
-			o := c.Overlay()
+			o := c.Config
 			o.Store = new(overlay.MemStore)
 			if err := o.Validate(); err != nil {
 				t.Errorf("what passed the check is refused later: %v", err)
@@ -318,7 +311,7 @@ func TestRelayRateIsInBits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got := c.Overlay().Relaying.Rate; got != 10e6 {
+	if got := c.Relaying.Rate; got != 10e6 {
 		t.Errorf("%d bytes a second, want 10 million", got)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 
@@ -35,56 +36,7 @@ const (
 
 // config reads the whole file into c.
 func (p *parser) config(c *Config, root *yaml.Node) {
-	r := &p.Reader
-	var attachments []*attachment
-	var peers []*wireguardPeer
-	p.Mapping(root, "", "", append([]yamldoc.Key{
-		yamldoc.Optional("state", p.state(&c.State)),
-		yamldoc.Optional("interface", p.interfaceName(&c.Interface)),
-		yamldoc.Optional("port", yamldoc.Number(r, &c.Port, 1, 65535)),
-		yamldoc.Optional("mtu", yamldoc.Number(r, &c.MTU, minMTU, maxMTU)),
-		yamldoc.Optional("device", yamldoc.Word(r, &c.Device, overlay.DeviceTUN, overlay.DeviceNetstack, overlay.DeviceNone)),
-		yamldoc.Optional("datapath", yamldoc.Word(r, &c.Datapath, overlay.DatapathAuto, overlay.DatapathKernel, overlay.DatapathUserspace, overlay.DatapathWireGuardGo)),
-		yamldoc.Optional("offload", p.offload(&c.Offload)),
-		yamldoc.Optional("copyDSCP", p.Bool(&c.CopyDSCP)),
-		yamldoc.Optional("metered", p.Bool(&c.Metered)),
-		yamldoc.Optional("portMapping", yamldoc.Word(r, &c.PortMapping, overlay.PortMappingAuto, overlay.PortMappingOff)),
-		yamldoc.Optional("relay", yamldoc.Word(r, &c.Relay, RelayAuto, RelayOff)),
-		yamldoc.Optional("relayTLS", yamldoc.Number(r, &c.RelayTLS, 1, 65535)),
-		yamldoc.Optional("relayRate", yamldoc.Parsed(r, &c.RelayRate, wantRate, parseRate)),
-		yamldoc.Optional("paths", func(n *yaml.Node, f string) { c.Paths = p.paths(n, f) }),
-		yamldoc.Optional("endpoints", p.endpoints(&c.Endpoints, &c.EndpointNames, maxEndpoints)),
-		yamldoc.Optional("seeds", p.endpoints(&c.Seeds, &c.SeedNames, maxSeeds)),
-		yamldoc.Optional("announce", func(n *yaml.Node, f string) { c.Announce = p.routes(n, f) }),
-		yamldoc.Optional("accept", func(n *yaml.Node, f string) { c.Accept = p.accept(n, f) }),
-		yamldoc.Optional("acl", p.acl(&c.ACL)),
-		yamldoc.Optional("strict", p.Bool(&c.Strict)),
-		yamldoc.Optional("trustEphemeral", p.trustEphemeral(&c.TrustEphemeral)),
-		yamldoc.Optional("policySigners", p.policySigners(&c.PolicySigners)),
-		yamldoc.Optional("map", p.prefixMap(&c.Map)),
-		yamldoc.Optional("snat", p.snat(&c.SNAT)),
-		yamldoc.Optional("offerExit", p.Bool(&c.OfferExit)),
-		yamldoc.Optional("exitNode", p.exitNode(&c.ExitNode)),
-		yamldoc.Optional("routing", p.routing(&c.Routing)),
-		yamldoc.Optional("dns", p.dns(&c.DNS)),
-		yamldoc.Optional("openvpn", func(n *yaml.Node, f string) { attachments = p.openvpn(n, f) }),
-		yamldoc.Optional("wireguard", func(n *yaml.Node, f string) { peers = p.wireguard(n, f) }),
-		yamldoc.Optional("impair", func(n *yaml.Node, f string) {
-			p.Mapping(n, f, "\"allow:\" below it", yamldoc.Optional("allow", p.organisations(&c.ImpairAllow)))
-		}),
-		yamldoc.Optional("shaping", p.shaping(&c.Shaping)),
-		yamldoc.Optional("certificateLifetime", p.duration(&c.CertificateLifetime, overlay.MinCertificateLifetime, overlay.MaxCertificateLifetime)),
-		yamldoc.Optional("metrics", yamldoc.Parsed(r, &c.Metrics, WantMetrics, ParseMetrics)),
-		yamldoc.Optional("acknowledged", p.acknowledged(&c.Acknowledged)),
-		yamldoc.Optional("keepHost", p.Bool(&c.KeepHost)),
-		yamldoc.Optional("log", func(n *yaml.Node, f string) {
-			level := func(l slog.Level) string { return strings.ToLower(l.String()) }
-			p.Mapping(n, f, "\"level:\" and \"format:\" below it",
-				yamldoc.Optional("level", yamldoc.Choice(r, &c.Log.Level, level, slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError)),
-				yamldoc.Optional("format", yamldoc.Word(r, &c.Log.Format, LogText, LogJSON)),
-			)
-		}),
-	}, p.proxyKeys(&c.Proxies)...)...)
+	p.section("", "", p.schema(c)...).read(root, "")
 	if c.Datapath == overlay.DatapathKernel && c.Device != overlay.DeviceTUN {
 		p.Fault("datapath", fmt.Sprintf("kernel does not work with device: %s", c.Device), "device: tun, or datapath: auto")
 	}
@@ -94,16 +46,16 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 	p.checkShaping(c)
 	p.checkProxies(c)
 	p.checkDNS(c)
-	p.checkAnnounced(c, attachments)
-	p.checkDevices(c, attachments)
-	p.checkWireGuard(c, peers, attachments)
-	for _, a := range attachments {
+	p.checkAnnounced(c, p.attachments)
+	p.checkDevices(c, p.attachments)
+	p.checkWireGuard(c, p.peers, p.attachments)
+	for _, a := range p.attachments {
 		if p.files {
 			p.readKeys(a)
 		}
 		c.OpenVPN = append(c.OpenVPN, a.OpenVPN)
 	}
-	for _, w := range peers {
+	for _, w := range p.peers {
 		if p.files {
 			p.readWireGuardKeys(w)
 		}
@@ -113,6 +65,26 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 	p.checkSNAT(c)
 	p.checkExit(c)
 	p.checkRouting(c)
+}
+
+// openvpnEntries reads into the parser: config fills the field after it has checked the entries against other keys.
+func (p *parser) openvpnEntries(*[]OpenVPN) yamldoc.Read { return resultOf(p.openvpn)(&p.attachments) }
+
+// wireguardEntries is like openvpnEntries.
+func (p *parser) wireguardEntries(*[]WireGuard) yamldoc.Read { return resultOf(p.wireguard)(&p.peers) }
+
+func (p *parser) relayOff(out *bool) yamldoc.Read {
+	names := map[bool]string{false: "auto", true: "off"}
+	return yamldoc.Choice(&p.Reader, out, func(off bool) string { return names[off] }, false, true)
+}
+
+func (p *parser) logLevel(out *slog.Level) yamldoc.Read {
+	name := func(l slog.Level) string { return strings.ToLower(l.String()) }
+	return yamldoc.Choice(&p.Reader, out, name, slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError)
+}
+
+func (p *parser) certificateLifetime(out *time.Duration) yamldoc.Read {
+	return p.duration(out, overlay.MinCertificateLifetime, overlay.MaxCertificateLifetime)
 }
 
 func (p *parser) offload(out *overlay.Offload) yamldoc.Read {
@@ -172,6 +144,14 @@ func (p *parser) organisations(out *[]string) yamldoc.Read {
 			*out = append(*out, name)
 		})
 	}
+}
+
+func (p *parser) ownEndpoints(addrs *[]netip.AddrPort, names *[]string) yamldoc.Read {
+	return p.endpoints(addrs, names, maxEndpoints)
+}
+
+func (p *parser) seeds(addrs *[]netip.AddrPort, names *[]string) yamldoc.Read {
+	return p.endpoints(addrs, names, maxSeeds)
 }
 
 // endpoints reads underlay addresses and host names, each with a port.

@@ -107,11 +107,11 @@ func clash(a, b *attachment) bool {
 
 // checkAnnounced notes prefixes that are both in announce and behind a router.
 func (p *parser) checkAnnounced(c *Config, list []*attachment) {
-	routes := len(c.Announce)
+	routes := len(c.Routes)
 	for _, a := range list {
 		routes += len(a.Prefixes)
 		for _, prefix := range a.Prefixes {
-			for _, r := range c.Announce {
+			for _, r := range c.Routes {
 				if r.Prefix.Overlaps(prefix) {
 					p.Fault(a.at("prefixes"), fmt.Sprintf("%v overlaps %v of announce in line %d", prefix, r.Prefix, p.Line("announce")),
 						"it only here; it is announced while the router is up")

@@ -15,7 +15,9 @@ type Faults = yamldoc.Faults
 // parser reads the nodes of a file.
 type parser struct {
 	yamldoc.Reader
-	files bool // key files are read
+	files       bool             // key files are read
+	attachments []*attachment    // the entries of openvpn
+	peers       []*wireguardPeer // the entries of wireguard
 }
 
 // Parse reads a configuration from b; name is what faults call the file, and
@@ -26,7 +28,7 @@ func Parse(name string, b []byte) (*Config, error) {
 }
 
 func parse(name string, b []byte, state string, files bool) (*Config, error) {
-	p := &parser{yamldoc.Reader{Report: yamldoc.Report{File: name}, Meant: synonyms}, files}
+	p := &parser{Reader: yamldoc.Reader{Report: yamldoc.Report{File: name}, Meant: synonyms}, files: files}
 	c := Default()
 	c.File, c.State = name, state
 	if len(b) > MaxSize {

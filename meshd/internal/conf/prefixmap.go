@@ -44,7 +44,7 @@ func (p *parser) checkMap(c *Config) {
 		}
 	}
 	for _, m := range c.Map {
-		if slices.ContainsFunc(c.Announce, func(r overlay.Route) bool { return r.Prefix == m.LAN }) {
+		if slices.ContainsFunc(c.Routes, func(r overlay.Route) bool { return r.Prefix == m.LAN }) {
 			p.Fault("announce", fmt.Sprintf("%v is mapped", m.LAN), m.Mesh.String()+", its prefix in the mesh")
 		}
 		for _, o := range c.OpenVPN {

@@ -25,7 +25,7 @@ func TestMap(t *testing.T) {
 		c, err := Parse("meshd.yaml", []byte(text))
 		got := fmt.Sprint(err)
 		if err == nil {
-			got = fmt.Sprint(c.Overlay().Map)
+			got = fmt.Sprint(c.Map)
 		}
 		if !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", text, got, want)

@@ -94,22 +94,16 @@ func ParseListen(text string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(addr.Addr().Unmap(), addr.Port()), nil
 }
 
-// proxyKeys returns the keys of Proxies.
-func (p *parser) proxyKeys(out *Proxies) []yamldoc.Key {
-	return []yamldoc.Key{
-		yamldoc.Optional("proxy", yamldoc.Parsed(&p.Reader, &out.Listen, WantListen, ParseListen)),
-		yamldoc.Optional("proxyAuth", p.Path(&out.Auth.File)),
-		yamldoc.Optional("forward", func(n *yaml.Node, f string) { out.Forward = p.forwards(n, f) }),
-		yamldoc.Optional("expose", func(n *yaml.Node, f string) { out.Expose = p.exposed(n, f) }),
-		yamldoc.Optional("proxyLAN", func(n *yaml.Node, field string) {
-			var seen []lan
-			p.List(n, field, "a list of prefixes", maxRoutes, func(n *yaml.Node, field string) {
-				if prefix, ok := p.Prefix(n, field); ok && p.lan(&seen, field, prefix) {
-					out.LAN = append(out.LAN, prefix)
-				}
-			})
-		}),
-	}
+func (p *parser) proxyAuth(out *ProxyAuth) yamldoc.Read { return p.Path(&out.File) }
+
+func (p *parser) proxyLAN(n *yaml.Node, field string) (list []netip.Prefix) {
+	var seen []lan
+	p.List(n, field, "a list of prefixes", maxRoutes, func(n *yaml.Node, field string) {
+		if prefix, ok := p.Prefix(n, field); ok && p.lan(&seen, field, prefix) {
+			list = append(list, prefix)
+		}
+	})
+	return list
 }
 
 func (p *parser) forwards(n *yaml.Node, field string) (list []Forward) {

@@ -24,7 +24,7 @@ func (p *parser) checkRouting(c *Config) {
 	switch r := c.Routing; {
 	case r != overlay.Routing{} && c.Device != overlay.DeviceTUN:
 		p.Fault("routing", "uses the kernel's routing table", `"device: tun"`)
-	case r.Learn && c.Announce == nil:
+	case r.Learn && c.Routes == nil:
 		p.Fault("routing.learn", "has no effect while the whole grant is announced", `"announce:" with the networks that this gateway is connected to`)
 	case r.Priority != 0 && !r.Learn:
 		p.Fault("routing.priority", "is that of learned routes", `"learn: true", or the priority in announce`)

@@ -18,7 +18,7 @@ func TestRouting(t *testing.T) {
 		c, err := Parse("meshd.yaml", []byte(text))
 		got := fmt.Sprint(err)
 		if err == nil {
-			got = fmt.Sprint(c.Overlay().Routing)
+			got = fmt.Sprint(c.Routing)
 		}
 		if !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", text, got, want)

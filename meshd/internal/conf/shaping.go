@@ -44,6 +44,12 @@ func parseRate(text string) (int64, error) {
 	return rate, nil
 }
 
+// parseByteRate reads a rate such as 2mbit, and returns bytes a second.
+func parseByteRate(text string) (int64, error) {
+	bits, err := parseRate(text)
+	return bits / 8, err
+}
+
 // checkShaping refuses shaping where it would have no effect.
 func (p *parser) checkShaping(c *Config) {
 	switch {

@@ -26,7 +26,7 @@ func TestSNATAndExits(t *testing.T) {
 		c, err := Parse("meshd.yaml", []byte(text))
 		got := fmt.Sprint(err)
 		if err == nil {
-			got = fmt.Sprintln(c.Overlay().SNAT, c.Overlay().OfferExit, c.Overlay().ExitNode)
+			got = fmt.Sprintln(c.SNAT, c.OfferExit, c.ExitNode)
 		}
 		if !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", text, got, want)

@@ -218,7 +218,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 			p.checkOverlap(w.at("prefixes"), w.Prefixes, a.at("prefixes"), a.Prefixes)
 		}
 		for _, prefix := range w.Prefixes {
-			for _, r := range c.Announce {
+			for _, r := range c.Routes {
 				if overlay.TakesFrom(prefix, r.Prefix) {
 					p.Fault(w.at("prefixes"), fmt.Sprintf("%v overlaps %v of announce in line %d", prefix, r.Prefix, p.Line("announce")),
 						"it only here; it is announced while the peer is up")

@@ -108,7 +108,7 @@ func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan o
 	}
 	defer socket.Close() // serve closes it too; this is for a gateway that does not open
 
-	mesh := c.Overlay()
+	mesh := c.Config
 	mesh.Store, mesh.Logger, mesh.Software = d.cfg.Store, d.log, d.cfg.Software
 	mesh.Takeover = d.cfg.Service.Inherited()
 	g, err := openGateway(ctx, c, mesh)

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -123,13 +122,5 @@ func TestFailedReloadChangesNothingAndWarnsUntilOneSucceeds(t *testing.T) {
 	}
 	if n := strings.Count(log.String(), "key=mtu"); n != 2 {
 		t.Errorf("%d reloads logged that mtu needs a restart, want both:\n%s", n, &log)
-	}
-}
-
-func TestNeedRestartNamesOnlySettingsReadAtTheStart(t *testing.T) {
-	next := conf.Default()
-	next.Port, next.SeedNames, next.Announce = 1, []string{"gw.example.org:17946"}, []overlay.Route{}
-	if got, want := needRestart(conf.Default(), next), []string{"port", "seeds"}; !slices.Equal(got, want) {
-		t.Errorf("got %q, want %q", got, want)
 	}
 }

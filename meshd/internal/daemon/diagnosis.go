@@ -37,7 +37,7 @@ func listeners(c *conf.Config, overlayAddr netip.Addr) (all []overlay.Listener) 
 		}
 	}
 	anyAddr := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(netip.Addr{}, port) }
-	add(overlay.Listener{Name: "relayTLS", Addr: anyAddr(c.RelayTLS), TCP: true, Public: true})
+	add(overlay.Listener{Name: "relayTLS", Addr: anyAddr(c.Relaying.TLS), TCP: true, Public: true})
 	for _, o := range c.OpenVPN {
 		if o.Transport != openvpn.TCPConnect && o.Remote == "" { // else this end sends first, and a stateful firewall passes the replies
 			add(overlay.Listener{Name: "router " + o.Name, Addr: o.Listen, TCP: o.Transport == openvpn.TCPListen, Public: true})
@@ -77,7 +77,7 @@ func (d *Daemon) pending() []overlay.Finding {
 	if err != nil {
 		return nil
 	}
-	if keys := needRestart(d.cfg.Initial, next); len(keys) > 0 {
+	if _, keys := d.cfg.Initial.Reload(next); len(keys) > 0 {
 		return []overlay.Finding{{
 			Check: "restart-pending", Cause: "the running meshd does not have these settings of " + next.File + ": " + strings.Join(keys, ", "), Fix: "restart meshd",
 		}}

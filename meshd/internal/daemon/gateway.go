@@ -28,6 +28,7 @@ type gateway struct {
 	store       overlay.Store
 	peerKeys    attach.PeerKeys
 	log         *slog.Logger
+	set         setters
 
 	changing chan struct{}            // semaphore of one: its holder may replace current
 	current  atomic.Pointer[plan]     // in effect; readers need no lock
@@ -35,7 +36,7 @@ type gateway struct {
 }
 
 // openGateway opens the mesh, and applies the attachments of c and the stored route sets.
-// config is c.Overlay() with a Store and a Logger.
+// config is c.Config with a Store and a Logger.
 func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*gateway, error) {
 	config.AttachedPrefixes = attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Prefixes() // no packet leaks before Apply
 	config.Names = dnsd.Initial(c.DNS)
@@ -62,6 +63,7 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 		log:         config.Logger,
 		changing:    make(chan struct{}, 1),
 	}
+	g.set = newSetters(g)
 	g.keyState.Store(new(keyState))
 	_ = g.syncKeys(c) // the status warns
 	sets, err := routeset.Load(g.store)

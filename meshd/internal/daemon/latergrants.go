@@ -11,7 +11,7 @@ import (
 // laterGrants returns a note on the grants that an issuer has added, if no setting of this gateway mentions them. The
 // default announces such a grant, and strict does not.
 func (p *plan) laterGrants() []overlay.Finding {
-	if p.conf.Announce != nil {
+	if p.conf.Routes != nil {
 		return nil
 	}
 	byDefault := p.usable

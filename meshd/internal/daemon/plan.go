@@ -30,7 +30,7 @@ type plan struct {
 func newPlan(c *conf.Config, granted, initial []netip.Prefix, sets []routeset.Set, last string) *plan {
 	p := &plan{conf: c, granted: granted, initial: initial, sets: sets}
 	p.usable, p.ungranted = grantedPart(c, granted)
-	if c.Strict && c.Announce == nil {
+	if c.Strict && c.Routes == nil {
 		p.usable.Announce = p.usable.Base(initial)
 	}
 	limits := routeset.Constraints{Granted: granted, Announced: prefixesOf(p.desired().Base(granted))}
@@ -73,7 +73,7 @@ func (p *plan) breaks(old *plan) error {
 func (p *plan) origin(prefix netip.Prefix, granted []netip.Prefix) string {
 	var words []string
 	if slices.Contains(prefixesOf(p.desired().Base(granted)), prefix) {
-		if p.conf.Announce == nil {
+		if p.conf.Routes == nil {
 			words = append(words, "granted")
 		} else {
 			words = append(words, "configuration")

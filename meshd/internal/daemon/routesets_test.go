@@ -48,7 +48,7 @@ func newGateway(t *testing.T) (*gateway, *fullableStore) {
 	store := newStore(t)
 	c := conf.Default()
 	c.State, c.Device = t.TempDir(), overlay.DeviceNone
-	c.Announce = []overlay.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24")}}
+	c.Routes = []overlay.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24")}}
 	loopback := func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} }
 	g, err := openGateway(t.Context(), c, overlay.Config{Store: store, Device: c.Device, LocalAddrs: loopback, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {

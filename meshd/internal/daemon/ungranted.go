@@ -35,7 +35,7 @@ func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left
 		*prefixes = slices.DeleteFunc(slices.Clone(*prefixes), func(p netip.Prefix) bool { return leaveOut(p, list, name) })
 		return n == 0 || len(*prefixes) > 0
 	}
-	d.Announce = slices.DeleteFunc(slices.Clone(c.Announce), func(r overlay.Route) bool { return leaveOut(r.Prefix, "", "") })
+	d.Announce = slices.DeleteFunc(slices.Clone(c.Routes), func(r overlay.Route) bool { return leaveOut(r.Prefix, "", "") })
 	for _, o := range c.OpenVPN {
 		if usable(&o.Prefixes, "openvpn", o.Name) {
 			d.OpenVPN = append(d.OpenVPN, o)

@@ -54,12 +54,12 @@ func TestLaterGrantIsANoteAndStrictDoesNotAnnounceIt(t *testing.T) {
 		announced, notes int
 	}{
 		{conf.Config{}, 2, 1},
-		{conf.Config{Strict: true}, 1, 1},
-		{conf.Config{Strict: true, Announce: []overlay.Route{{Prefix: granted[0]}, {Prefix: granted[1]}}}, 2, 0},
+		{conf.Config{Config: overlay.Config{Strict: true}}, 1, 1},
+		{conf.Config{Config: overlay.Config{Strict: true, Routes: []overlay.Route{{Prefix: granted[0]}, {Prefix: granted[1]}}}}, 2, 0},
 	} {
 		p := newPlan(&tt.conf, granted, granted[:1], nil, "")
 		if routes, notes := p.desired().Base(granted), p.laterGrants(); len(routes) != tt.announced || len(notes) != tt.notes {
-			t.Errorf("strict %t, announce %v: routes %v, notes %v", tt.conf.Strict, tt.conf.Announce, routes, notes)
+			t.Errorf("strict %t, announce %v: routes %v, notes %v", tt.conf.Strict, tt.conf.Routes, routes, notes)
 		}
 	}
 }
