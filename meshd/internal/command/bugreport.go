@@ -101,7 +101,7 @@ func collect(cmd *cobra.Command, p *paths, log string) (*bugreport.Report, error
 		config, state = cmp.Or(config, about.Config), cmp.Or(about.State, state)
 		status, err := client.Status(ctx)
 		r.AddJSON("status.json", status, err)
-		audit, err := client.Audit(ctx, time.Time{})
+		audit, err := ctl.GetAudit.Do(ctx, client, ctl.AuditRequest{})
 		r.AddJSON("events.json", audit, err)
 		policy, err := ctl.Policy.Do(ctx, client, ctl.None{})
 		r.AddPolicy(policy.Text, err)

@@ -26,7 +26,7 @@ func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
 		if !*all {
 			return local(cmd, args)
 		}
-		found, err := p.client().Findings(cmd.Context())
+		found, err := ctl.GetFindings.Do(cmd.Context(), p.client(), ctl.None{})
 		if err != nil {
 			return explain(err, p)
 		}

@@ -45,7 +45,11 @@ fail meanwhile, it becomes active again.`,
 			if err != nil {
 				return explain(err, &p)
 			}
-			s, err := p.client().Drain(cmd.Context(), !undo)
+			call := ctl.Drain
+			if undo {
+				call = ctl.Undrain
+			}
+			s, err := call.Do(cmd.Context(), p.client(), ctl.None{})
 			if err != nil {
 				return explain(err, &p)
 			}

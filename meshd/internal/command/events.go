@@ -20,7 +20,7 @@ func newEvents() *cobra.Command {
 		if err != nil {
 			return ctl.Audit{}, err
 		}
-		return p.client().Audit(cmd.Context(), from)
+		return ctl.GetAudit.Do(cmd.Context(), p.client(), ctl.AuditRequest{Since: from})
 	}, printAudit)
 	cmd.Flags().StringVar(&since, "since", "", "show events since `TIME`: an age such as 24h or 7d, or a date such as 2026-12-24 (default: all)")
 	return cmd

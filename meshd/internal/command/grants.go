@@ -21,7 +21,7 @@ import (
 )
 
 func newGrants() *cobra.Command {
-	cmd := newListing("grants", "List the prefixes and roles of each gateway, add some, or release some", (*ctl.Client).Grants)
+	cmd := newListing("grants", "List the prefixes and roles of each gateway, add some, or release some", ctl.ListGrants)
 	var roles overlay.Roles
 	cmd.AddCommand(newGrantsAdd(), changing(new(paths), withRoles(&roles, &cobra.Command{
 		Use: "release GATEWAY|SITE [CIDR...]", Short: "Remove prefixes or roles from a gateway's grant; it stays a member",
@@ -104,7 +104,7 @@ func membersNamed(ctx context.Context, p *paths, name string) ([]string, error) 
 	var all ctl.Listing
 	client, err := p.daemon(ctx)
 	if client != nil {
-		all, err = client.Grants(ctx)
+		all, err = ctl.ListGrants.Do(ctx, client, ctl.None{})
 	}
 	return memberResolver(all.Members).gateways(name), err
 }
@@ -138,7 +138,7 @@ func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, 
 		return ctl.Grant{}, err
 	}
 	if client != nil {
-		return client.Grant(ctx, req)
+		return ctl.AddGrant.Do(ctx, client, req)
 	}
 	c, err := p.load()
 	if err != nil {
@@ -209,7 +209,7 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 	}
 	relays := doctor.Relays(t.Status)
 	if left := slices.DeleteFunc(slices.Clone(relays), func(name string) bool { _, ok := granted[name]; return ok }); roles.Relay && len(left) < len(relays) {
-		m, err := t.client.Matrix(t.cmd.Context())
+		m, err := ctl.GetMatrix.Do(t.cmd.Context(), t.client, ctl.None{})
 		if err != nil {
 			return change{}, err
 		}
@@ -219,7 +219,7 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 		effects: effects,
 		act: func() error {
 			for _, req := range requests {
-				g, err := t.client.Narrow(t.cmd.Context(), req)
+				g, err := ctl.ReleaseGrant.Do(t.cmd.Context(), t.client, req)
 				if err != nil {
 					printEffects(t.cmd.OutOrStdout(), report)
 					return err

@@ -42,7 +42,7 @@ func (f *impairFlags) add(cmd *cobra.Command) {
 }
 
 func (f *impairFlags) ask(cmd *cobra.Command) error {
-	answer, err := f.client().Impair(cmd.Context(), f.request)
+	answer, err := ctl.Impair.Do(cmd.Context(), f.client(), f.request)
 	if err != nil {
 		return explain(err, &f.paths)
 	}

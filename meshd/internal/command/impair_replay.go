@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -144,7 +145,7 @@ func (r *replay) run(ctx context.Context) error {
 
 func (r *replay) ask(ctx context.Context, t planet.Table, end bool) error {
 	// Never cancelled: it could then arrive after the request that clears everything.
-	answer, err := r.client().Impair(context.WithoutCancel(ctx), overlay.ImpairRequest{Impairments: r.file.impairments(t), For: replayLease, Clear: end})
+	answer, err := ctl.Impair.Do(context.WithoutCancel(ctx), r.client(), overlay.ImpairRequest{Impairments: r.file.impairments(t), For: replayLease, Clear: end})
 	if err != nil {
 		return explain(err, &r.paths)
 	}

@@ -86,7 +86,7 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 			"Only meshd recover undoes that.",
 		},
 		act: func() error {
-			_, err := t.client.AddIssuer(t.cmd.Context(), nameOrID)
+			_, err := ctl.AddIssuer.Do(t.cmd.Context(), t.client, ctl.Name(nameOrID))
 			return err
 		},
 		verify: t.shownBy(func(s ctl.Status) (string, error) {

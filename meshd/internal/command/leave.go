@@ -41,7 +41,8 @@ func checkLeave(t *target, _ []string) (change, error) {
 			irreversible,
 		},
 		act: func() error {
-			return cli.Hint(t.client.Leave(t.cmd.Context()), "another gateway must be a reachable issuer: meshd issuer list")
+			_, err := ctl.Leave.Do(t.cmd.Context(), t.client, ctl.None{})
+			return cli.Hint(err, "another gateway must be a reachable issuer: meshd issuer list")
 		},
 		verify: t.shownBy(func(s ctl.Status) (string, error) {
 			if s.RootCA == nil { // a daemon of an earlier release says neither

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"time"
@@ -12,10 +11,10 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
-func newListing(name, short string, ask func(*ctl.Client, context.Context) (ctl.Listing, error)) *cobra.Command {
+func newListing(name, short string, list ctl.Call[ctl.None, ctl.Listing]) *cobra.Command {
 	return querying(&cobra.Command{Use: name, Short: short, Args: cobra.NoArgs},
 		func(cmd *cobra.Command, p *paths, _ []string) (ctl.Listing, error) {
-			return ask(p.client(), cmd.Context())
+			return list.Do(cmd.Context(), p.client(), ctl.None{})
 		},
 		func(w io.Writer, h ctl.Listing, colour bool) {
 			if len(h.Members)+len(h.Tickets) == 0 {

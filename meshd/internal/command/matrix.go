@@ -33,7 +33,7 @@ line. A host that its ACL does not let this gateway ping shows ? in the rows of 
 			if hostsFile != "" {
 				return hostMatrix(cmd, &p, hostsFile)
 			}
-			m, err := p.client().Matrix(cmd.Context())
+			m, err := ctl.GetMatrix.Do(cmd.Context(), p.client(), ctl.None{})
 			if err != nil {
 				return explain(err, &p)
 			}
@@ -55,14 +55,14 @@ func hostMatrix(cmd *cobra.Command, p *paths, file string) error {
 	if err != nil {
 		return err
 	}
-	m, err := p.client().MatrixHosts(cmd.Context(), hosts)
+	m, err := ctl.MatrixHosts.Do(cmd.Context(), p.client(), ctl.HostsRequest{Hosts: hosts})
 	if err != nil {
 		return explain(err, p)
 	}
 	if wantsJSON(cmd) {
 		return printJSON(cmd.OutOrStdout(), m)
 	}
-	gateways, err := p.client().Matrix(cmd.Context())
+	gateways, err := ctl.GetMatrix.Do(cmd.Context(), p.client(), ctl.None{})
 	if err != nil {
 		return explain(err, p)
 	}

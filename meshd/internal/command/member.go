@@ -16,7 +16,7 @@ func (t *target) members(name string) ([]overlay.Member, error) {
 	if err := t.CheckIssuer(); err != nil {
 		return nil, err
 	}
-	all, err := t.client.Grants(t.cmd.Context())
+	all, err := ctl.ListGrants.Do(t.cmd.Context(), t.client, ctl.None{})
 	if err != nil {
 		return nil, err
 	}

@@ -13,7 +13,7 @@ func newNames() *cobra.Command {
 	return querying(&cobra.Command{
 		Use: "names", Short: "List the DNS names of the hosts and gateways of all sites", Args: cobra.NoArgs,
 	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Names, error) {
-		return p.client().Names(cmd.Context())
+		return ctl.GetNames.Do(cmd.Context(), p.client(), ctl.None{})
 	}, printNames)
 }
 

@@ -16,7 +16,7 @@ import (
 // prefixesFor returns what an attached peer must route to this gateway: the prefixes that the local daemon routes or
 // knows of, and those of this gateway's attached peers, except the prefixes for which behind is true.
 func prefixesFor(ctx context.Context, p *paths, attached []netip.Prefix, behind func(netip.Prefix) bool) ([]netip.Prefix, error) {
-	routes, err := p.client().Routes(ctx)
+	routes, err := ctl.GetRoutes.Do(ctx, p.client(), ctl.None{})
 	if errors.Is(err, ctl.ErrNotRunning) {
 		return nil, cli.Hint(fmt.Errorf("the prefixes of the mesh are not known: %w", err),
 			"--prefix CIDR, once for each prefix of the mesh, or start the daemon: meshd run"+p.flags()+runFlag(p))

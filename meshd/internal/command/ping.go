@@ -59,7 +59,7 @@ func ping(cmd *cobra.Command, p *paths, req ctl.PingRequest, count int, interval
 	var total tally
 	all := ctl.Ping{Version: ctl.Version}
 	for n := 1; ; n++ {
-		answer, err := p.client().Ping(ctx, req)
+		answer, err := ctl.SendPing.Do(ctx, p.client(), req)
 		if err != nil {
 			if n > 1 && errors.Is(err, context.Canceled) {
 				break

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/dataset"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -115,7 +116,10 @@ func (r *recording) obtain(cmd *cobra.Command) (*planet.Planet, error) {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%8v  of %v\n", done, r.For)
 		return r.save(cmd, p)
 	}
-	p, err := planet.Record(ctx, r.client().Measure, r.Recording)
+	measure := func(ctx context.Context, survey planet.Survey) (planet.Findings, error) {
+		return ctl.Measure.Do(ctx, r.client(), survey)
+	}
+	p, err := planet.Record(ctx, measure, r.Recording)
 	return p, cmp.Or(cmd.Context().Err(), explain(err, &r.paths))
 }
 

@@ -45,7 +45,7 @@ func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 	if req.Secret, err = readSecret(t.cmd, "recovery secret"); err != nil {
 		return change{}, err
 	}
-	plan, err := t.client.Recover(t.cmd.Context(), req)
+	plan, err := ctl.Recover.Do(t.cmd.Context(), t.client, req)
 	if err != nil {
 		return change{}, err
 	}
@@ -63,7 +63,7 @@ func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 			if _, err := fmt.Fprintf(out, "\nNEXT RECOVERY SECRET, shown this once and stored nowhere:\n\n  %s\n\n", req.Next); err != nil {
 				return err
 			}
-			done, err = t.client.Recover(t.cmd.Context(), req)
+			done, err = ctl.Recover.Do(t.cmd.Context(), t.client, req)
 			return cli.Hint(err, "keep both secrets, and run the same command again with the old one: if it was used, the new one is valid and meshd finishes the recovery by itself")
 		},
 		verify: func() (string, error) { return recoveryReport(req, done), nil },

@@ -50,12 +50,12 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 	if err := t.CheckIssuer(); err != nil {
 		return change{}, err
 	}
-	removal, err := t.client.Removal(t.cmd.Context(), name)
+	removal, err := ctl.PlanRemoval.Do(t.cmd.Context(), t.client, ctl.Name(name))
 	if err != nil {
 		return change{}, explainRemoval(t, name, err)
 	}
 	printListing(t.cmd.OutOrStdout(), removal, coloured(t.cmd))
-	tickets, err := t.client.Tickets(t.cmd.Context())
+	tickets, err := ctl.ListTickets.Do(t.cmd.Context(), t.client, ctl.None{})
 	if err != nil {
 		return change{}, err
 	}
@@ -90,7 +90,7 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 	return change{
 		effects: effects,
 		act: func() error {
-			_, err := t.client.Remove(t.cmd.Context(), name)
+			_, err := ctl.RemoveMember.Do(t.cmd.Context(), t.client, ctl.Name(name))
 			return err
 		},
 		verify: t.revocationOf(revoked, report),

@@ -54,9 +54,9 @@ func replace(t *target, name string) error {
 // soleTicket makes a ticket, and cancels this issuer's other open tickets for its gateway. notes says which.
 func soleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) (ticket ctl.Ticket, notes []string, _ error) {
 	// Listed first and cancelled last, so that a refused request changes nothing.
-	earlier, err := client.Tickets(ctx)
+	earlier, err := ctl.ListTickets.Do(ctx, client, ctl.None{})
 	if err == nil {
-		ticket, err = client.Ticket(ctx, req)
+		ticket, err = ctl.CreateTicket.Do(ctx, client, req)
 	}
 	if err != nil {
 		return ticket, nil, err
@@ -67,7 +67,7 @@ func soleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) 
 			continue
 		}
 		note := fmt.Sprintf("The earlier ticket %.8s for %s is cancelled.", old.ID, name)
-		if _, err := client.Cancel(ctx, old.ID); err != nil {
+		if _, err := ctl.CancelTicket.Do(ctx, client, ctl.Name(old.ID)); err != nil {
 			note = fmt.Sprintf("WARNING: the earlier ticket %.8[1]s for %[2]s is not cancelled: %[3]v; meshd tickets cancel %.8[1]s", old.ID, name, err)
 		}
 		notes = append(notes, note)

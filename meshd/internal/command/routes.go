@@ -15,7 +15,7 @@ func newRoutes() *cobra.Command {
 	return querying(&cobra.Command{
 		Use: "routes", Short: "Show the routing table: the gateway for each prefix, and why", Args: cobra.NoArgs,
 	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Routes, error) {
-		return p.client().Routes(cmd.Context())
+		return ctl.GetRoutes.Do(cmd.Context(), p.client(), ctl.None{})
 	}, printRoutes)
 }
 

@@ -50,7 +50,7 @@ func newRouteSetPut() *cobra.Command {
 		if err != nil {
 			return ctl.RouteSet{}, err
 		}
-		return p.client().PutRouteSet(cmd.Context(), set)
+		return ctl.PutRouteSet.Do(cmd.Context(), p.client(), ctl.RouteSetRequest(set))
 	}, func(w io.Writer, s ctl.RouteSet, _ bool) {
 		act := "unchanged"
 		if s.Changed != nil && *s.Changed {
@@ -79,7 +79,7 @@ func readSet(cmd *cobra.Command, name, file string) (routeset.Set, error) {
 func newRouteSetList() *cobra.Command {
 	return querying(&cobra.Command{Use: "list", Short: "List all route sets", Args: cobra.NoArgs},
 		func(cmd *cobra.Command, p *paths, _ []string) (ctl.RouteSets, error) {
-			return p.client().RouteSets(cmd.Context())
+			return ctl.ListRouteSets.Do(cmd.Context(), p.client(), ctl.None{})
 		},
 		func(w io.Writer, all ctl.RouteSets, colour bool) { printRouteSets(w, all.RouteSets, colour) })
 }
@@ -87,14 +87,14 @@ func newRouteSetList() *cobra.Command {
 func newRouteSetShow() *cobra.Command {
 	return querying(&cobra.Command{Use: "show NAME", Short: "Show a route set", Args: cobra.ExactArgs(1)},
 		func(cmd *cobra.Command, p *paths, args []string) (ctl.RouteSet, error) {
-			return p.client().RouteSet(cmd.Context(), args[0])
+			return ctl.GetRouteSet.Do(cmd.Context(), p.client(), ctl.Name(args[0]))
 		}, printRouteSet)
 }
 
 func newRouteSetDelete() *cobra.Command {
 	return querying(&cobra.Command{Use: "delete NAME", Short: "Delete a route set", Args: cobra.ExactArgs(1)},
 		func(cmd *cobra.Command, p *paths, args []string) (ctl.RouteSet, error) {
-			return p.client().DeleteRouteSet(cmd.Context(), args[0])
+			return ctl.DeleteRouteSet.Do(cmd.Context(), p.client(), ctl.Name(args[0]))
 		},
 		func(w io.Writer, s ctl.RouteSet, _ bool) {
 			fmt.Fprintf(w, "route set %s is gone: %s\n", s.Name, contents(s.Set))

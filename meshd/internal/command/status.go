@@ -57,7 +57,7 @@ func statusWithMismatch(ctx context.Context, client *ctl.Client) (ctl.Status, er
 	if err != nil {
 		return ctl.Status{}, err
 	}
-	s, err := client.StatusWithPeerFindings(ctx)
+	s, err := ctl.GetStatus.Do(ctx, client, ctl.StatusRequest{PeerFindings: true})
 	s.Warnings = append(s.Warnings, mismatch(about)...)
 	return s, err
 }

@@ -143,7 +143,7 @@ func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []ne
 				"\"endpoints:\" in the configuration adds an address that the daemon cannot know",
 			)
 		}
-		return client.Ticket(ctx, req)
+		return ctl.CreateTicket.Do(ctx, client, req)
 	}
 	c, err := p.load()
 	if err != nil {

@@ -16,7 +16,7 @@ import (
 // ticketIfMissing is meshd ticket --if-missing. However often it runs, the gateway is a member or has one open ticket.
 func ticketIfMissing(cmd *cobra.Command, p *paths, req ctl.TicketRequest) error {
 	client := p.client()
-	all, err := client.Grants(cmd.Context())
+	all, err := ctl.ListGrants.Do(cmd.Context(), client, ctl.None{})
 	if err != nil {
 		return err
 	}

@@ -21,7 +21,7 @@ func newTickets() *cobra.Command {
 }
 
 func newTicketList(name string) *cobra.Command {
-	cmd := newListing("tickets", "List the tickets, or cancel one", (*ctl.Client).Tickets)
+	cmd := newListing("tickets", "List the tickets, or cancel one", ctl.ListTickets)
 	cmd.Use = name
 	return cmd
 }
@@ -45,7 +45,7 @@ are revoked with it, and stop.`,
 			if err != nil {
 				return err
 			}
-			h, err := p.client().Cancel(cmd.Context(), id)
+			h, err := ctl.CancelTicket.Do(cmd.Context(), p.client(), ctl.Name(id))
 			if err != nil {
 				return explainIssuer(err, &p, whereTicketsAre(cmd, &p), "if the wrong machine used it: meshd remove GATEWAY")
 			}
@@ -85,7 +85,7 @@ func ticketID(cmd *cobra.Command, p *paths, arg string) (string, error) {
 		}
 		return t.ID(), nil
 	}
-	h, err := p.client().Tickets(cmd.Context())
+	h, err := ctl.ListTickets.Do(cmd.Context(), p.client(), ctl.None{})
 	if err != nil {
 		return "", explain(err, p)
 	}

@@ -15,7 +15,7 @@ import (
 
 // listRetired is wireguard --retired.
 func (w *wireguardCommand) listRetired(cmd *cobra.Command) error {
-	keys, err := w.paths.client().PeerKeys(cmd.Context())
+	keys, err := ctl.ListPeerKeys.Do(cmd.Context(), w.paths.client(), ctl.None{})
 	if err != nil {
 		return err
 	}
@@ -40,7 +40,7 @@ func printRetired(out io.Writer, keys ctl.PeerKeys, colour bool) {
 func (w *wireguardCommand) replaceKeys(cmd *cobra.Command, names []string) error {
 	ctx, client := cmd.Context(), w.paths.client()
 	names = slices.Compact(slices.Sorted(slices.Values(names)))
-	keys, err := client.PeerKeys(ctx)
+	keys, err := ctl.ListPeerKeys.Do(ctx, client, ctl.None{})
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func (w *wireguardCommand) replaceKeys(cmd *cobra.Command, names []string) error
 		effects: []string{fmt.Sprintf(effect, list)},
 		act: func() error {
 			for i, name := range names {
-				if err := client.ReplacePeerKey(ctx, name, ctl.PeerKeyRequest{Restore: w.restoreKey}); err != nil {
+				if _, err := ctl.ReplacePeerKey.Do(ctx, client, ctl.PeerKeyRequest{Name: name, Restore: w.restoreKey}); err != nil {
 					return fmt.Errorf("%s%s: %w", when(i > 0, "done for "+strings.Join(names[:i], ", ")+"; "), name, err)
 				}
 			}

@@ -1,150 +1,105 @@
 package ctl
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"net/http"
+	"net/url"
 	"strings"
-	"time"
-
-	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Call is a request about trust: its method and path, and what answers it.
+// Call is a route of the control socket with the types of its request and its response. The request is sent as the JSON
+// body, unless *In implements wireRequest.
 type Call[In, Out any] struct {
-	pattern string
-	answer  func(context.Context, *overlay.Trust, In) (Out, error)
+	pattern string // of http.ServeMux
+	answer  answerFunc[In, Out]
+	bounds  bounds
 }
 
-// Do sends the request to a daemon.
-func (c Call[In, Out]) Do(ctx context.Context, client *Client, in In) (out Out, err error) {
+// answerFunc is the method of Server that answers a call.
+type answerFunc[In, Out any] = func(*Server, context.Context, In) (Out, error)
+
+func newCall[In, Out any](pattern string, answer answerFunc[In, Out]) Call[In, Out] {
+	return Call[In, Out]{pattern: pattern, answer: answer, bounds: bounds{maxBody, requestTimeout}}
+}
+
+// within replaces the default bounds.
+func (c Call[In, Out]) within(b bounds) Call[In, Out] {
+	c.bounds = b
+	return c
+}
+
+// Do sends the request to a daemon. The errors are those of Client.
+func (c Call[In, Out]) Do(ctx context.Context, client *Client, in In) (Out, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.bounds.time+clientGrace)
+	defer cancel()
 	method, path, _ := strings.Cut(c.pattern, " ")
-	return out, client.do(ctx, method, path, in, &out)
+	target, body := wireFormat(&in).encode(path)
+	var out Out
+	err := client.do(ctx, method, target, body, &out)
+	return out, err
 }
 
-func (c Call[In, Out]) route(t *overlay.Trust) (string, endpoint) {
-	return c.pattern, func(r *http.Request) (any, error) {
-		var in In
-		if _, none := any(in).(None); !none {
-			if err := readBody(r, &in); err != nil {
-				return nil, err
-			}
-		}
-		return c.answer(r.Context(), t, in)
-	}
+// route is a Call of any types, as the server sees it.
+type route interface {
+	muxPattern() string
+	serve(*Server, http.ResponseWriter, *http.Request)
 }
+
+func (c Call[In, Out]) muxPattern() string { return c.pattern }
+
+func (c Call[In, Out]) serve(s *Server, w http.ResponseWriter, r *http.Request) {
+	ctx, cancel := context.WithTimeout(r.Context(), c.bounds.time)
+	defer cancel()
+	r.Body = http.MaxBytesReader(w, r.Body, c.bounds.body)
+	var in In
+	if err := wireFormat(&in).decode(r); err != nil {
+		s.fail(w, err)
+		return
+	}
+	out, err := c.answer(s, ctx, in)
+	if err != nil {
+		s.fail(w, err)
+		return
+	}
+	s.write(w, http.StatusOK, out)
+}
+
+// wireRequest converts a request to HTTP and back.
+type wireRequest interface {
+	// encode returns the path with its parameters, and the value of the JSON body or nil.
+	encode(path string) (target string, body any)
+	decode(*http.Request) error
+}
+
+// wireFormat returns the format of the request to which in points.
+func wireFormat(in any) wireRequest {
+	if own, ok := in.(wireRequest); ok {
+		return own
+	}
+	return jsonBody{in}
+}
+
+type jsonBody struct{ value any }
+
+func (b jsonBody) encode(path string) (string, any) { return path, b.value }
+func (b jsonBody) decode(r *http.Request) error     { return readBody(r, b.value) }
 
 // None is a request or an answer without content.
 type None struct{}
 
-// Text is a policy, a signing request, a name, or the root CA key.
-type Text struct {
-	Text string `json:"text"`
-	File string `json:"file,omitempty"` // for messages about a policy
+func (None) encode(path string) (string, any) { return path, nil }
+func (None) decode(*http.Request) error       { return nil }
+
+// Name is a request that consists of the path parameter {name}.
+type Name string
+
+func (n *Name) encode(path string) (string, any) { return withName(path, string(*n)), nil }
+
+func (n *Name) decode(r *http.Request) error {
+	*n = Name(r.PathValue("name"))
+	return nil
 }
 
-// NewPolicy is the request of SetPolicy.
-type NewPolicy struct {
-	Text
-	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"` // 0 means that it needs no confirmation
-}
-
-// FlowTest asks for the verdict on a flow.
-type FlowTest struct {
-	overlay.Flow
-	Policy *Text `json:"policy,omitempty"` // to use in place of the one in effect
-}
-
-// Hits is the answer to PolicyHits.
-type Hits struct {
-	Version int                `json:"version"`
-	Rules   []overlay.RuleHits `json:"rules"`
-}
-
-const (
-	pathPolicy  = "/v1/policy"
-	pathVerdict = "/v1/verdict"
-)
-
-// The calls; each wraps one method of overlay.Trust.
-var (
-	Policy = Call[None, overlay.Policy]{"GET " + pathPolicy, func(_ context.Context, t *overlay.Trust, _ None) (overlay.Policy, error) {
-		return t.Policy(), nil
-	}}
-	PolicyHits = Call[None, Hits]{"GET " + pathPolicy + "/hits", func(_ context.Context, t *overlay.Trust, _ None) (Hits, error) {
-		rules, err := t.PolicyHits()
-		return Hits{Version: Version, Rules: rules}, err
-	}}
-	CheckPolicy = Call[Text, []string]{"POST " + pathPolicy, func(_ context.Context, t *overlay.Trust, in Text) ([]string, error) {
-		warnings, err := t.CheckPolicy(in.File, in.Text)
-		return warnings, badRequest(err)
-	}}
-	SetPolicy = Call[NewPolicy, None]{"PUT " + pathPolicy, func(_ context.Context, t *overlay.Trust, in NewPolicy) (None, error) {
-		if _, err := t.CheckPolicy(cmp.Or(in.File, "policy"), in.Text.Text); err != nil {
-			return None{}, badRequest(err)
-		}
-		if in.ConfirmWithin != 0 {
-			return None{}, t.SetPolicyUnconfirmed(in.Text.Text, in.ConfirmWithin)
-		}
-		return None{}, t.SetPolicy(in.Text.Text)
-	}}
-	ConfirmPolicy = Call[None, None]{"POST " + pathPolicy + "/confirm", func(_ context.Context, t *overlay.Trust, _ None) (None, error) {
-		err := t.ConfirmPolicy()
-		if errors.Is(err, overlay.ErrNothingToConfirm) {
-			err = &requestError{http.StatusConflict, err.Error()}
-		}
-		return None{}, err
-	}}
-	TestPolicy = Call[FlowTest, overlay.Verdict]{"POST " + pathVerdict, func(ctx context.Context, t *overlay.Trust, in FlowTest) (overlay.Verdict, error) {
-		if in.Policy == nil {
-			return t.Judge(ctx, in.Flow)
-		}
-		verdict, err := t.TryPolicy(cmp.Or(in.Policy.File, "policy"), in.Policy.Text, in.Flow)
-		if errors.Is(err, overlay.ErrUnknownGateway) {
-			return verdict, err
-		}
-		return verdict, badRequest(err)
-	}}
-	ExportAuthority = Call[None, Text]{"POST /v1/authority", func(_ context.Context, t *overlay.Trust, _ None) (Text, error) {
-		key, err := t.Authority()
-		return Text{Text: key.Reveal()}, err
-	}}
-	ImportAuthority = Call[Text, None]{"PUT /v1/authority", func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
-		return None{}, t.KeepAuthority(overlay.AuthorityKeyOf(in.Text), true)
-	}}
-	DeleteAuthority = Call[Text, None]{"DELETE /v1/authority", func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
-		return None{}, t.KeepAuthority(overlay.AuthorityKeyOf(in.Text), false)
-	}}
-	Request = Call[overlay.PaperRequest, Text]{"POST /v1/papers", func(_ context.Context, t *overlay.Trust, in overlay.PaperRequest) (Text, error) {
-		p, err := t.Request(in)
-		if err != nil {
-			return Text{}, err
-		}
-		return Text{Text: p.Text()}, nil
-	}}
-	Install = Call[Text, None]{"PUT /v1/papers", func(ctx context.Context, t *overlay.Trust, in Text) (None, error) {
-		p, err := overlay.ParsePaper(in.Text)
-		if err != nil {
-			return None{}, badRequest(err)
-		}
-		return None{}, t.Install(ctx, p)
-	}}
-	RemoveOrganisation = Call[Text, None]{"DELETE /v1/organisations", func(ctx context.Context, t *overlay.Trust, in Text) (None, error) {
-		return None{}, t.RemoveOrganisation(ctx, in.Text)
-	}}
-	Rotate = Call[None, None]{"POST /v1/rotate", func(ctx context.Context, t *overlay.Trust, _ None) (None, error) {
-		return None{}, t.Rotate(ctx)
-	}}
-)
-
-var calls = []interface {
-	route(*overlay.Trust) (string, endpoint)
-}{Policy, PolicyHits, CheckPolicy, SetPolicy, ConfirmPolicy, TestPolicy, ExportAuthority, ImportAuthority, DeleteAuthority, Request, Install, RemoveOrganisation, Rotate}
-
-func badRequest(err error) error {
-	if err == nil {
-		return nil
-	}
-	return &requestError{http.StatusBadRequest, err.Error()}
+func withName(path, name string) string {
+	return strings.Replace(path, "{name}", url.PathEscape(name), 1)
 }

@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
@@ -11,11 +12,15 @@ import (
 // The checks in this file say from a Status whether its gateway can do something. Commands call them before they ask
 // for confirmation, and the server before it acts. Each returns nil or an *Error with a hint.
 
-// membersOnly are the routes that an excluded gateway refuses: peers would ignore what it signs. Recovery is not
-// among them, because an attacker with an issuing key may have revoked every gateway.
-var membersOnly = []string{
-	"POST /v1/tickets", "POST /v1/grants", "DELETE /v1/grants", "DELETE /v1/members/{name}", "PUT /v1/issuers/{name}",
-	"PUT /v1/drain", SetPolicy.pattern, Request.pattern, Install.pattern, RemoveOrganisation.pattern, Rotate.pattern,
+// membersOnly makes an excluded gateway refuse a call, because peers would ignore what the gateway signs. Recovery is
+// not restricted, because an attacker with an issuing key may have revoked every gateway.
+func membersOnly[In, Out any](answer answerFunc[In, Out]) answerFunc[In, Out] {
+	return func(s *Server, ctx context.Context, in In) (none Out, _ error) {
+		if err := s.standing().CheckMember(); err != nil {
+			return none, err
+		}
+		return answer(s, ctx, in)
+	}
 }
 
 // CheckMember refuses a gateway that was removed or replaced.

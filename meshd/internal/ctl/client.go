@@ -10,8 +10,6 @@ import (
 	"io/fs"
 	"net"
 	"net/http"
-	"net/netip"
-	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,7 +17,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/netcopy"
-	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -90,9 +87,17 @@ func isAbsent(err error) bool {
 	return errors.Is(err, fs.ErrNotExist) || netcopy.IsRefused(err) || errors.Is(err, wsaenetdown)
 }
 
-// About says which daemon answers.
-func (c *Client) About(ctx context.Context) (out About, err error) {
-	return out, c.do(ctx, http.MethodGet, "/v1/about", nil, &out)
+// About is short for GetAbout.Do.
+func (c *Client) About(ctx context.Context) (About, error) { return GetAbout.Do(ctx, c, None{}) }
+
+// Status is short for GetStatus.Do, without the findings of peers.
+func (c *Client) Status(ctx context.Context) (Status, error) {
+	return GetStatus.Do(ctx, c, StatusRequest{})
+}
+
+// Diagnose is short for Diagnose.Do.
+func (c *Client) Diagnose(ctx context.Context, req DiagnoseRequest) (overlay.Diagnosis, error) {
+	return Diagnose.Do(ctx, c, req)
 }
 
 // HasSocket reports whether a daemon may run. Unlike a request, it does not wait for one that is starting.
@@ -100,77 +105,6 @@ func (c *Client) HasSocket() bool {
 	_, err := os.Lstat(c.path)
 	return err == nil
 }
-
-// Reload makes the daemon read and apply its configuration.
-func (c *Client) Reload(ctx context.Context) (out Reloaded, err error) {
-	return out, c.do(ctx, http.MethodPost, "/v1/reload", nil, &out)
-}
-
-// Status is that of the daemon's mesh and of its attachments.
-func (c *Client) Status(ctx context.Context) (out Status, err error) {
-	return out, c.do(ctx, http.MethodGet, "/v1/status", nil, &out)
-}
-
-// Routes says where packets go.
-func (c *Client) Routes(ctx context.Context) (out Routes, err error) {
-	return out, c.do(ctx, http.MethodGet, "/v1/routes", nil, &out)
-}
-
-// Matrix is the daemon's overlay.Mesh.Matrix.
-func (c *Client) Matrix(ctx context.Context) (out overlay.Matrix, err error) {
-	return out, c.do(ctx, http.MethodGet, "/v1/matrix", nil, &out)
-}
-
-// MatrixHosts is the daemon's overlay.Mesh.MatrixHosts.
-func (c *Client) MatrixHosts(ctx context.Context, hosts []netip.Addr) (out overlay.HostMatrix, err error) {
-	return out, c.do(ctx, http.MethodPost, "/v1/matrix/hosts", HostsRequest{Hosts: hosts}, &out)
-}
-
-// Ping sends one probe to every gateway that is meant.
-func (c *Client) Ping(ctx context.Context, req PingRequest) (out Ping, err error) {
-	return out, c.do(ctx, http.MethodPost, "/v1/ping", req, &out)
-}
-
-// Ticket asks for a ticket.
-func (c *Client) Ticket(ctx context.Context, req TicketRequest) (out Ticket, err error) {
-	return out, c.do(ctx, http.MethodPost, "/v1/tickets", req, &out)
-}
-
-// Grant lets a member announce more.
-func (c *Client) Grant(ctx context.Context, req GrantRequest) (out Grant, err error) {
-	return out, c.do(ctx, http.MethodPost, "/v1/grants", req, &out)
-}
-
-// Drain is the daemon's overlay.Mesh.SetDrained.
-func (c *Client) Drain(ctx context.Context, drained bool) (out Status, err error) {
-	method := http.MethodDelete
-	if drained {
-		method = http.MethodPut
-	}
-	return out, c.do(ctx, method, "/v1/drain", nil, &out)
-}
-
-// RouteSets are all route sets of the daemon.
-func (c *Client) RouteSets(ctx context.Context) (out RouteSets, err error) {
-	return out, c.do(ctx, http.MethodGet, "/v1/routesets", nil, &out)
-}
-
-// RouteSet is the one of that name.
-func (c *Client) RouteSet(ctx context.Context, name string) (out RouteSet, err error) {
-	return out, c.do(ctx, http.MethodGet, setPath(name), nil, &out)
-}
-
-// PutRouteSet stores a set, which routeset.Parse has accepted, under its name.
-func (c *Client) PutRouteSet(ctx context.Context, set routeset.Set) (out RouteSet, err error) {
-	return out, c.do(ctx, http.MethodPut, setPath(set.Name), map[string]any{"announce": set.Announce, "lan": set.LAN}, &out)
-}
-
-// DeleteRouteSet deletes the set of that name and returns it.
-func (c *Client) DeleteRouteSet(ctx context.Context, name string) (out RouteSet, err error) {
-	return out, c.do(ctx, http.MethodDelete, setPath(name), nil, &out)
-}
-
-func setPath(name string) string { return "/v1/routesets/" + url.PathEscape(name) }
 
 // Events calls f with every event from now on, until ctx ends, f returns an
 // error, or the daemon stops, which is nil.
@@ -196,8 +130,6 @@ func (c *Client) Events(ctx context.Context, f func(overlay.Event) error) error 
 
 // do sends a request and decodes its answer into out.
 func (c *Client) do(ctx context.Context, method, path string, in, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, boundsOf(path).time+clientGrace)
-	defer cancel()
 	resp, err := c.send(ctx, method, path, in)
 	if err != nil {
 		return err

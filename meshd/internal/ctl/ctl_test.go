@@ -82,7 +82,7 @@ func TestAttachedRoutersAreInTheStatus(t *testing.T) {
 		Name: "r30", State: attach.StateUp, Peer: netip.MustParseAddrPort("10.4.0.92:1195"), Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.30.0/24")},
 		Counters: attach.Counters{RxBytes: 5, Dropped: map[string]uint64{attach.DropSource: 1}},
 	}}
-	s := &Server{Mesh: newFakeMesh(t), Attachments: func() []attach.Status { return want }}
+	s := &Server{Mesh: newFakeMesh(t), RouteSets: new(fakeKeeper), Attachments: func() []attach.Status { return want }}
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(ctx, l) }()
@@ -115,31 +115,31 @@ func contract(t *testing.T, m Mesh) {
 	if status.Version != overlay.StatusVersion || status.Mesh.Name != "planet" || status.Self.Site != "10" {
 		t.Errorf("status %+v, want version %d of gateway of site 10 in planet", status, overlay.StatusVersion)
 	}
-	routes, err := client.Routes(ctx)
+	routes, err := GetRoutes.Do(ctx, client, None{})
 	if err != nil || routes.Version != Version || routes.Routes == nil {
 		t.Errorf("routes %+v, %v, want version %d and a list", routes, err, Version)
 	}
 	if diff := cmp.Diff(len(status.Routes), len(routes.Routes)); diff != "" {
 		t.Errorf("number of routes in status and routes (-status +routes):\n%s", diff)
 	}
-	matrix, err := client.Matrix(ctx)
+	matrix, err := GetMatrix.Do(ctx, client, None{})
 	if err != nil || len(matrix.Gateways) == 0 || matrix.Gateways[0].Gateway != "gw-10" || matrix.Cells[0][0].State != overlay.CellSelf {
 		t.Errorf("matrix %+v, %v, want gw-10 first and its own cell", matrix, err)
 	}
 	host := netip.MustParseAddr("192.168.10.101")
-	hosts, err := client.MatrixHosts(ctx, []netip.Addr{host})
+	hosts, err := MatrixHosts.Do(ctx, client, HostsRequest{Hosts: []netip.Addr{host}})
 	if err != nil || !slices.Equal(hosts.Hosts, []netip.Addr{host}) || len(hosts.Cells) != len(hosts.Gateways) || len(hosts.Cells[0]) != 1 {
 		t.Errorf("host matrix %+v, %v, want a cell for each gateway and %v", hosts, err, host)
 	}
 	for _, bad := range []time.Duration{-1, MaxPingTimeout + 1} {
-		_, err = client.Ping(ctx, PingRequest{To: "gw-10", Timeout: bad})
+		_, err = SendPing.Do(ctx, client, PingRequest{To: "gw-10", Timeout: bad})
 		expectError(t, err, http.StatusBadRequest, "timeout")
 	}
-	_, err = client.Ping(ctx, PingRequest{To: "nowhere"})
+	_, err = SendPing.Do(ctx, client, PingRequest{To: "nowhere"})
 	expectError(t, err, http.StatusNotFound, overlay.ErrUnknownGateway.Error())
 
 	before := time.Now()
-	ticket, err := client.Ticket(ctx, TicketRequest{Site: "20", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}, TTL: time.Hour})
+	ticket, err := CreateTicket.Do(ctx, client, TicketRequest{Site: "20", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}, TTL: time.Hour})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -150,9 +150,9 @@ func contract(t *testing.T, m Mesh) {
 	if life := ticket.Expiry.Sub(before); life < 55*time.Minute || life > 65*time.Minute {
 		t.Errorf("ticket lives %v, want the hour that was asked for", life)
 	}
-	_, err = client.Ticket(ctx, TicketRequest{Site: "30", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.128/25")}})
+	_, err = CreateTicket.Do(ctx, client, TicketRequest{Site: "30", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.128/25")}})
 	expectError(t, err, http.StatusConflict, "192.168.20.0/24")
-	_, err = client.Grant(ctx, GrantRequest{Gateway: "gw-77", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/18")}})
+	_, err = AddGrant.Do(ctx, client, GrantRequest{Gateway: "gw-77", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/18")}})
 	expectError(t, err, http.StatusNotFound, overlay.ErrUnknownGateway.Error())
 
 	events, err := client.send(ctx, http.MethodGet, "/v1/events", nil)
@@ -196,7 +196,7 @@ func TestAboutSaysWhoAnswers(t *testing.T) {
 
 func TestRoutesTellWhatIsRefused(t *testing.T) {
 	client, _, _ := serve(t, newFakeMesh(t))
-	routes, err := client.Routes(t.Context())
+	routes, err := GetRoutes.Do(t.Context(), client, None{})
 	if err != nil || len(routes.Routes) != 1 || len(routes.Refused) != 1 || routes.Refused[0].Gateway != "gw-30" {
 		t.Errorf("routes %+v, %v, want one and one refused", routes, err)
 	}
@@ -206,7 +206,7 @@ func TestRoutesTellWhereTheyComeFrom(t *testing.T) {
 	m := newFakeMesh(t)
 	m.local = true
 	client, _, _ := serve(t, m)
-	routes, err := client.Routes(t.Context())
+	routes, err := GetRoutes.Do(t.Context(), client, None{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -230,7 +230,7 @@ func TestRoutesTellWhereTheyComeFrom(t *testing.T) {
 func TestRouteSetsAreKept(t *testing.T) {
 	client, _, _ := serve(t, newFakeMesh(t))
 	ctx := t.Context()
-	if all, err := client.RouteSets(ctx); err != nil || all.Version != Version || all.RouteSets == nil || len(all.RouteSets) != 0 {
+	if all, err := ListRouteSets.Do(ctx, client, None{}); err != nil || all.Version != Version || all.RouteSets == nil || len(all.RouteSets) != 0 {
 		t.Errorf("no sets: %+v, %v, want an empty list", all, err)
 	}
 	pods, err := routeset.Parse("pods", []byte(`{"announce":["10.128.0.0/18"],"lan":[{"prefix":"10.128.1.0/24","via":"192.168.10.101"}]}`))
@@ -238,45 +238,45 @@ func TestRouteSetsAreKept(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, changed := range []bool{true, false} {
-		got, err := client.PutRouteSet(ctx, pods)
+		got, err := PutRouteSet.Do(ctx, client, RouteSetRequest(pods))
 		if err != nil || !got.Equal(pods) || got.Changed == nil || *got.Changed != changed {
 			t.Errorf("put: %+v, %v, want the set and changed %v", got, err, changed)
 		}
 	}
-	if got, err := client.RouteSet(ctx, "pods"); err != nil || !got.Equal(pods) || got.Version != Version || got.Changed != nil {
+	if got, err := GetRouteSet.Do(ctx, client, "pods"); err != nil || !got.Equal(pods) || got.Version != Version || got.Changed != nil {
 		t.Errorf("get: %+v, %v", got, err)
 	}
-	if all, err := client.RouteSets(ctx); err != nil || len(all.RouteSets) != 1 || !all.RouteSets[0].Equal(pods) {
+	if all, err := ListRouteSets.Do(ctx, client, None{}); err != nil || len(all.RouteSets) != 1 || !all.RouteSets[0].Equal(pods) {
 		t.Errorf("list: %+v, %v", all, err)
 	}
 	if s, err := client.Status(ctx); err != nil || len(s.RouteSets) != 1 {
 		t.Errorf("status: %+v, %v, want the set in it", s.RouteSets, err)
 	}
-	if got, err := client.DeleteRouteSet(ctx, "pods"); err != nil || !got.Equal(pods) {
+	if got, err := DeleteRouteSet.Do(ctx, client, "pods"); err != nil || !got.Equal(pods) {
 		t.Errorf("delete: %+v, %v, want what was deleted", got, err)
 	}
-	_, err = client.DeleteRouteSet(ctx, "pods")
+	_, err = DeleteRouteSet.Do(ctx, client, "pods")
 	expectError(t, err, http.StatusNotFound, "no such route set")
 }
 
 func TestGrantsTellWhatIsPending(t *testing.T) {
 	client, _, _ := serve(t, newFakeMesh(t))
 	more := []netip.Prefix{netip.MustParsePrefix("10.128.0.0/18")}
-	got, err := client.Grant(t.Context(), GrantRequest{Gateway: "gw-20", Prefixes: more})
+	got, err := AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-20", Prefixes: more})
 	if err != nil || got.Version != Version || got.Site != "20" || !slices.Equal(got.Added, more) || got.Pending != "" {
 		t.Errorf("grant %+v, %v", got, err)
 	}
-	if got, err = client.Grant(t.Context(), GrantRequest{Gateway: "gw-30", Prefixes: more}); err != nil || got.Pending != overlay.ErrNoPath.Error() {
+	if got, err = AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-30", Prefixes: more}); err != nil || got.Pending != overlay.ErrNoPath.Error() {
 		t.Errorf("grant of a member that is away: %+v, %v", got, err)
 	}
-	_, err = client.Grant(t.Context(), GrantRequest{Gateway: "gw-20", Site: "30", Prefixes: more})
+	_, err = AddGrant.Do(t.Context(), client, GrantRequest{Gateway: "gw-20", Site: "30", Prefixes: more})
 	expectError(t, err, http.StatusConflict, "which site 30 holds")
 }
 
 func TestPingAsksEveryGatewayThatIsMeant(t *testing.T) {
 	t.Parallel()
 	client, _, _ := serve(t, newFakeMesh(t))
-	ping, err := client.Ping(t.Context(), PingRequest{To: "all"})
+	ping, err := SendPing.Do(t.Context(), client, PingRequest{To: "all"})
 	if err != nil || len(ping.Probes) != 3 {
 		t.Fatalf("ping %+v, %v, want three probes", ping, err)
 	}
@@ -334,7 +334,7 @@ func TestServerEndsWhileEventsAndRequestsAreOpen(t *testing.T) {
 	go func() { events <- client.Events(t.Context(), func(overlay.Event) error { return nil }) }() // ends with the server
 	testwait.True(t, "a watcher", func() bool { return m.watching() == 1 })
 	go func() { // ends with the server
-		_, err := client.Matrix(t.Context())
+		_, err := GetMatrix.Do(t.Context(), client, None{})
 		matrix <- err
 	}()
 	<-m.blocked

@@ -22,22 +22,12 @@ type DiagnoseRequest struct {
 	From netip.Addr `json:"from,omitzero"`  // the source
 }
 
-const pathDiagnose = "/v1/diagnose"
-
-func (s *Server) diagnose(r *http.Request) (any, error) {
-	var req DiagnoseRequest
-	switch err := readBody(r, &req); {
-	case err != nil:
-		return nil, err
+func (s *Server) diagnose(ctx context.Context, req DiagnoseRequest) (overlay.Diagnosis, error) {
+	switch {
 	case req.To != "":
-		return s.Diagnoser.TraceFlow(r.Context(), overlay.TraceRequest{From: req.From, To: req.To, Port: req.Port, UDP: req.UDP})
+		return s.Diagnoser.TraceFlow(ctx, overlay.TraceRequest{From: req.From, To: req.To, Port: req.Port, UDP: req.UDP})
 	case req != DiagnoseRequest{}:
-		return nil, &requestError{http.StatusBadRequest, `a port or a source without "to"`}
+		return overlay.Diagnosis{}, &requestError{http.StatusBadRequest, `a port or a source without "to"`}
 	}
-	return s.Diagnoser.Diagnose(r.Context()), nil
-}
-
-// Diagnose runs the daemon's checks.
-func (c *Client) Diagnose(ctx context.Context, req DiagnoseRequest) (out overlay.Diagnosis, err error) {
-	return out, c.do(ctx, http.MethodPost, pathDiagnose, req, &out)
+	return s.Diagnoser.Diagnose(ctx), nil
 }

@@ -1,9 +1,7 @@
 package ctl
 
 import (
-	"context"
 	"encoding"
-	"maps"
 	"os"
 	"reflect"
 	"regexp"
@@ -26,16 +24,10 @@ func readReference(t *testing.T) string {
 }
 
 func TestReferenceListsExactlyTheRoutes(t *testing.T) {
-	full := &Server{
-		RouteSets: struct{ RouteSetStore }{}, PeerKeys: struct{ PeerKeyStore }{}, Trust: new(overlay.Trust), WANEmu: new(overlay.TestBed),
-		Issuer:    func() (*overlay.Issuer, error) { return nil, overlay.ErrNotIssuer },
-		Reload:    func() (Reloaded, error) { return Reloaded{}, nil },
-		Drain:     func(context.Context, bool) error { return nil },
-		Diagnoser: new(overlay.Mesh),
-		Overview:  new(overlay.Mesh),
-		Names:     overlay.DNS{}.List,
+	served := []string{routeEvents}
+	for _, call := range calls {
+		served = append(served, call.muxPattern())
 	}
-	served := append(slices.Collect(maps.Keys(full.endpoints())), routeEvents)
 	var documented []string
 	for _, m := range regexp.MustCompile("(?m)^\\| `([A-Z]+ /[^`]+)` \\|").FindAllStringSubmatch(readReference(t), -1) {
 		documented = append(documented, m[1])
@@ -57,7 +49,6 @@ func TestReferenceListsEveryField(t *testing.T) {
 	for _, call := range calls {
 		collectObjects(reflect.TypeOf(call), objects)
 	}
-	collectObjects(reflect.TypeFor[HostsRequest](), objects) // Client builds it itself
 	for _, typ := range []reflect.Type{reflect.TypeFor[overlay.PeerStatus](), reflect.TypeFor[overlay.Event](), reflect.TypeFor[FlowTest]()} {
 		if len(objects[typ]) == 0 {
 			t.Errorf("the search for JSON objects missed %v", typ)
@@ -86,7 +77,7 @@ func collectObjects(typ reflect.Type, objects map[reflect.Type][]string) {
 	}
 	switch typ.Kind() {
 	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
-		if typ != reflect.TypeFor[*overlay.Trust]() {
+		if typ != reflect.TypeFor[*Server]() {
 			collectObjects(typ.Elem(), objects)
 		}
 	case reflect.Func:

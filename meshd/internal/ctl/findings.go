@@ -20,8 +20,6 @@ type Findings struct {
 	Gateways []overlay.GatewayFindings `json:"gateways"`
 }
 
-const pathFindings = "/v1/findings"
-
 // peerFindingsWait is how long a status waits for peers: a QUIC handshake and a request over an intercontinental path.
 const peerFindingsWait = time.Second
 
@@ -33,19 +31,30 @@ func (s Status) WithPeerFindings(ctx context.Context, mesh Overview) Status {
 	return s
 }
 
-func (s *Server) getStatus(r *http.Request) (any, error) {
-	if s.Overview != nil && r.URL.Query().Has("peerFindings") {
-		return s.status().WithPeerFindings(r.Context(), s.Overview), nil
+// StatusRequest is the query of GetStatus.
+type StatusRequest struct {
+	PeerFindings bool `json:"-"` // add the findings of the peers that have warnings
+}
+
+func (q *StatusRequest) encode(path string) (string, any) {
+	if q.PeerFindings {
+		path += "?peerFindings"
+	}
+	return path, nil
+}
+
+func (q *StatusRequest) decode(r *http.Request) error {
+	q.PeerFindings = r.URL.Query().Has("peerFindings")
+	return nil
+}
+
+func (s *Server) getStatus(ctx context.Context, req StatusRequest) (Status, error) {
+	if req.PeerFindings {
+		return s.status().WithPeerFindings(ctx, s.Overview), nil
 	}
 	return s.status(), nil
 }
 
-// StatusWithPeerFindings is Status with the findings of the peers that have warnings.
-func (c *Client) StatusWithPeerFindings(ctx context.Context) (out Status, err error) {
-	return out, c.do(ctx, http.MethodGet, "/v1/status?peerFindings", nil, &out)
-}
-
-// Findings has the daemon ask every gateway of its organisation.
-func (c *Client) Findings(ctx context.Context) (out Findings, err error) {
-	return out, c.do(ctx, http.MethodGet, pathFindings, nil, &out)
+func (s *Server) findings(ctx context.Context, _ None) (Findings, error) {
+	return Findings{Version, s.Overview.AllFindings(ctx)}, nil
 }

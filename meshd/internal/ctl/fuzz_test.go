@@ -1,11 +1,14 @@
 package ctl
 
 import (
+	"context"
 	"encoding/json"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 func FuzzRequestsAreAnsweredInJSON(f *testing.F) {
@@ -21,8 +24,11 @@ func FuzzRequestsAreAnsweredInJSON(f *testing.F) {
 	f.Add("DELETE", "/v1/routesets/pods", "")
 	f.Add("POST", "/v1/grants", `{"gateway":"gw-20","prefixes":["10.128.0.0/18"]}`)
 	f.Add("POST", "/v1/grants", `{"gateway":"gw-20","site":"9","prefixes":[""]}`)
-	s := &Server{Mesh: newFakeMesh(f), RouteSets: new(fakeKeeper)}
-	handler := s.handler(f.Context())
+	s := &Server{Mesh: newFakeMesh(f), RouteSets: new(fakeKeeper), Overview: noPeers{}}
+	handler := s.handler(f.Context(), []route{ // those that the fakes can answer
+		GetAbout, GetStatus, GetRoutes, GetFindings, GetMatrix, MatrixHosts, SendPing, CreateTicket, AddGrant,
+		ListRouteSets, GetRouteSet, PutRouteSet, DeleteRouteSet,
+	})
 	f.Fuzz(func(t *testing.T, method, path, body string) {
 		req, err := http.NewRequestWithContext(t.Context(), method, "http://meshd/"+strings.TrimLeft(path, "/"), strings.NewReader(body))
 		if err != nil || strings.Contains(req.URL.Path, "events") {
@@ -42,3 +48,9 @@ func FuzzRequestsAreAnsweredInJSON(f *testing.F) {
 		}
 	})
 }
+
+// noPeers is an Overview without findings.
+type noPeers struct{}
+
+func (noPeers) AllFindings(context.Context) []overlay.GatewayFindings  { return nil }
+func (noPeers) PeerFindings(context.Context) []overlay.GatewayFindings { return nil }

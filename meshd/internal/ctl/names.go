@@ -2,7 +2,6 @@ package ctl
 
 import (
 	"context"
-	"net/http"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -14,13 +13,6 @@ type Names struct {
 	Map     overlay.PrefixMap   `json:"map,omitempty"` // of this gateway
 }
 
-const pathNames = "/v1/names"
-
-func (s *Server) names(r *http.Request) (any, error) {
-	return Names{Version: Version, Sites: s.Names(r.Context()), Map: s.Map}, nil
-}
-
-// Names lists the host names of all sites.
-func (c *Client) Names(ctx context.Context) (out Names, err error) {
-	return out, c.do(ctx, http.MethodGet, pathNames, nil, &out)
+func (s *Server) names(ctx context.Context, _ None) (Names, error) {
+	return Names{Version: Version, Sites: s.Names(ctx), Map: s.Map}, nil
 }

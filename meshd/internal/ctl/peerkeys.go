@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/http"
-	"net/url"
 	"slices"
 	"time"
 
@@ -27,7 +26,15 @@ type PeerKeys struct {
 
 // PeerKeyRequest asks for a new key, or for the retired one.
 type PeerKeyRequest struct {
-	Restore bool `json:"restore,omitempty"`
+	Name    string `json:"-"` // of the peer; sent in the path
+	Restore bool   `json:"restore,omitempty"`
+}
+
+func (q *PeerKeyRequest) encode(path string) (string, any) { return withName(path, q.Name), q }
+
+func (q *PeerKeyRequest) decode(r *http.Request) error {
+	q.Name = r.PathValue("name")
+	return readBody(r, q)
 }
 
 // Check returns the *Error with which the daemon would refuse to replace a key.
@@ -48,21 +55,11 @@ func (k PeerKeys) Check(name string, restore bool) error {
 	return nil
 }
 
-func (s *Server) replacePeerKey(r *http.Request) (any, error) {
-	var req PeerKeyRequest
-	if err := readBody(r, &req); err != nil {
-		return nil, err
-	}
-	err := s.PeerKeys.ReplacePeerKey(r.Context(), r.PathValue("name"), req.Restore)
+func (s *Server) replacePeerKey(ctx context.Context, req PeerKeyRequest) (PeerKeys, error) {
+	err := s.PeerKeys.ReplacePeerKey(ctx, req.Name, req.Restore)
 	return s.PeerKeys.PeerKeys(), err
 }
 
-// PeerKeys lists the generated and the retired keys.
-func (c *Client) PeerKeys(ctx context.Context) (out PeerKeys, err error) {
-	return out, c.do(ctx, http.MethodGet, "/v1/peerkeys", nil, &out)
-}
-
-// ReplacePeerKey is PeerKeyStore.ReplacePeerKey.
-func (c *Client) ReplacePeerKey(ctx context.Context, name string, req PeerKeyRequest) error {
-	return c.do(ctx, http.MethodPost, "/v1/peerkeys/"+url.PathEscape(name), req, new(PeerKeys))
+func (s *Server) listPeerKeys(context.Context, None) (PeerKeys, error) {
+	return s.PeerKeys.PeerKeys(), nil
 }

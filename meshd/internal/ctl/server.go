@@ -36,17 +36,12 @@ type bounds struct {
 	time time.Duration
 }
 
-func boundsOf(path string) bounds {
-	if path == pathImpair || path == pathMeasure { // all pairs of sites, and the time of a survey
-		return bounds{64 << 20, 2 * requestTimeout}
-	}
-	if path == pathPolicy || path == pathVerdict { // a character is up to six in JSON
-		return bounds{6*overlay.MaxPolicy + maxBody, requestTimeout}
-	}
-	return bounds{maxBody, requestTimeout}
-}
+var (
+	surveyBounds = bounds{64 << 20, 2 * requestTimeout}                  // all pairs of sites, and the time of a survey
+	policyBounds = bounds{6*overlay.MaxPolicy + maxBody, requestTimeout} // a character is up to six in JSON
+)
 
-// Server answers requests about one mesh.
+// Server answers requests about one mesh. A field is required unless its comment says what nil means.
 type Server struct {
 	Mesh   Mesh
 	About  About                  // Version is filled in
@@ -56,31 +51,30 @@ type Server struct {
 
 	// Attachments is what the attached routers do; nil means that there are none.
 	Attachments func() []attach.Status
-	// RouteSets keeps the route sets; nil means that there are none and can be
-	// none.
+	// RouteSets keeps the route sets.
 	RouteSets RouteSetStore
-	// PeerKeys keeps the keys of WireGuard peers; nil means that there are no such requests.
+	// PeerKeys keeps the keys of WireGuard peers.
 	PeerKeys PeerKeyStore
 	// Origin says what makes this gateway announce a prefix; nil or an empty
 	// answer means that it is not known.
 	Origin func(netip.Prefix) string
-	// Issuer is overlay.Mesh.Issuer; nil means that there are no such requests.
+	// Issuer is overlay.Mesh.Issuer.
 	Issuer func() (*overlay.Issuer, error)
-	// Trust is that of the mesh; nil means that there are no such requests.
+	// Trust is that of the mesh.
 	Trust *overlay.Trust
-	// WANEmu is the WAN emulation of the mesh; nil means that there are no such requests.
+	// WANEmu is the WAN emulation of the mesh.
 	WANEmu *overlay.TestBed
-	// Names is overlay.DNS.List; nil means that there is no such request.
+	// Names is overlay.DNS.List.
 	Names func(context.Context) []overlay.SiteNames
 	// Map is overlay.Config.Map, which is shown with the names.
 	Map overlay.PrefixMap
-	// Drain is overlay.Mesh.SetDrained; nil means that there is no such request.
+	// Drain is overlay.Mesh.SetDrained.
 	Drain func(ctx context.Context, drained bool) error
-	// Reload applies the configuration file; nil means that there is no such request.
+	// Reload applies the configuration file.
 	Reload func() (Reloaded, error)
-	// Diagnoser is the mesh; nil means that there is no such request.
+	// Diagnoser is the mesh.
 	Diagnoser Diagnoser
-	// Overview asks the gateways of the organisation for their findings; may be nil.
+	// Overview asks the gateways of the organisation for their findings.
 	Overview Overview
 	// Warnings is what is degraded beside the mesh; nil means nothing.
 	Warnings func() []overlay.Finding
@@ -96,7 +90,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		logger = slog.New(slog.DiscardHandler)
 	}
 	server := &http.Server{
-		Handler:           s.handler(ctx),
+		Handler:           s.handler(ctx, calls),
 		BaseContext:       func(net.Listener) context.Context { return requests },
 		ReadHeaderTimeout: readTimeout,
 		ReadTimeout:       readTimeout,
@@ -123,24 +117,10 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 }
 
 // handler routes requests. Event streams end with ctx.
-func (s *Server) handler(ctx context.Context) http.Handler {
+func (s *Server) handler(ctx context.Context, routes []route) http.Handler {
 	mux := http.NewServeMux()
-	for pattern, f := range s.endpoints() {
-		if slices.Contains(membersOnly, pattern) {
-			f = s.forMembers(f)
-		}
-		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			limit := boundsOf(r.URL.Path)
-			bounded, cancel := context.WithTimeout(r.Context(), limit.time)
-			defer cancel()
-			r.Body = http.MaxBytesReader(w, r.Body, limit.body)
-			v, err := f(r.WithContext(bounded))
-			if err != nil {
-				s.fail(w, err)
-				return
-			}
-			s.write(w, http.StatusOK, v)
-		})
+	for _, route := range routes {
+		mux.HandleFunc(route.muxPattern(), func(w http.ResponseWriter, r *http.Request) { route.serve(s, w, r) })
 	}
 	mux.HandleFunc(routeEvents, func(w http.ResponseWriter, r *http.Request) { s.events(ctx, w, r) })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
@@ -149,90 +129,22 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 	return mux
 }
 
-// forMembers makes an endpoint refuse while this gateway is excluded.
-func (s *Server) forMembers(f endpoint) endpoint {
-	return func(r *http.Request) (any, error) {
-		if err := s.standing().CheckMember(); err != nil {
-			return nil, err
-		}
-		return f(r)
-	}
-}
-
 // These begin the errors for an unknown route and an unknown field, in every release.
 const (
 	noSuchRequest = "no such request"
 	noSuchField   = "request: json: unknown field"
 )
 
-// routeEvents is the only route with a streamed response.
-const routeEvents = "GET /v1/events"
+func (s *Server) about(context.Context, None) (About, error) {
+	about := s.About
+	about.Version = Version
+	return about, nil
+}
 
-// endpoint returns the JSON response to a request.
-type endpoint = func(*http.Request) (any, error)
+func (s *Server) reload(context.Context, None) (Reloaded, error) { return s.Reload() }
 
-// endpoints returns all other routes by their pattern.
-func (s *Server) endpoints() map[string]endpoint {
-	all := make(map[string]endpoint)
-	add := func(pattern string, f endpoint) { all[pattern] = f }
-	add("GET /v1/about", func(*http.Request) (any, error) {
-		about := s.About
-		about.Version = Version
-		return about, nil
-	})
-	add("GET /v1/status", s.getStatus)
-	add("GET /v1/routes", func(*http.Request) (any, error) { return s.routes(), nil })
-	add("GET /v1/matrix", func(r *http.Request) (any, error) { return s.Mesh.Matrix(r.Context()), nil })
-	add("POST /v1/matrix/hosts", s.hosts)
-	add("POST /v1/ping", s.ping)
-	add("POST /v1/tickets", s.ticket)
-	add("POST /v1/grants", s.grant)
-	if s.Issuer != nil {
-		add("DELETE /v1/grants", s.narrow)
-		for pattern := range issuerRequests {
-			add(pattern, s.listing)
-		}
-	}
-	if s.Trust != nil {
-		add("PUT /v1/issuers/{name}", s.addIssuer)
-		add("POST /v1/leave", s.leave)
-		add("POST /v1/recover", s.recoverMesh)
-		add("GET /v1/audit", s.audit)
-		for _, c := range calls {
-			add(c.route(s.Trust))
-		}
-	}
-	if s.WANEmu != nil {
-		add("POST "+pathImpair, s.impair)
-		add("POST "+pathMeasure, s.measure)
-	}
-	if s.Diagnoser != nil {
-		add("POST "+pathDiagnose, s.diagnose)
-	}
-	if s.Overview != nil {
-		add("GET "+pathFindings, func(r *http.Request) (any, error) { return Findings{Version, s.Overview.AllFindings(r.Context())}, nil })
-	}
-	if s.Names != nil {
-		add("GET "+pathNames, s.names)
-	}
-	if s.Drain != nil {
-		add("PUT /v1/drain", s.drain)
-		add("DELETE /v1/drain", s.drain)
-	}
-	if s.Reload != nil {
-		add("POST /v1/reload", func(*http.Request) (any, error) { return s.Reload() })
-	}
-	if s.PeerKeys != nil {
-		add("GET /v1/peerkeys", func(*http.Request) (any, error) { return s.PeerKeys.PeerKeys(), nil })
-		add("POST /v1/peerkeys/{name}", s.replacePeerKey)
-	}
-	if s.RouteSets != nil {
-		add("GET /v1/routesets", s.listSets)
-		add("GET /v1/routesets/{name}", s.getSet)
-		add("PUT /v1/routesets/{name}", s.putSet)
-		add("DELETE /v1/routesets/{name}", s.deleteSet)
-	}
-	return all
+func (s *Server) matrix(ctx context.Context, _ None) (overlay.Matrix, error) {
+	return s.Mesh.Matrix(ctx), nil
 }
 
 // standing is the part of the status that the checks need.
@@ -247,9 +159,7 @@ func (s *Server) standing() Status {
 func (s *Server) status() Status {
 	out := s.standing()
 	out.Routes = s.explained(out.Routes)
-	if s.RouteSets != nil {
-		out.RouteSets = s.RouteSets.List()
-	}
+	out.RouteSets = s.RouteSets.List()
 	if s.Attachments != nil {
 		out.Attachments = s.Attachments()
 	}
@@ -268,7 +178,7 @@ func (s *Server) status() Status {
 // Status returns the answer to GET /v1/status.
 func (s *Server) Status() Status { return s.status() }
 
-func (s *Server) routes() Routes {
+func (s *Server) routes(context.Context, None) (Routes, error) {
 	status := s.Mesh.Status()
 	routes := s.explained(status.Routes)
 	if routes == nil {
@@ -278,7 +188,7 @@ func (s *Server) routes() Routes {
 	if s.Known != nil {
 		out.Known = s.Known()
 	}
-	return out
+	return out, nil
 }
 
 // carrier is a Mesh that knows the active gateway of each local prefix.
@@ -311,37 +221,29 @@ func (s *Server) explained(routes []overlay.RouteStatus) []overlay.RouteStatus {
 	return out
 }
 
-func (s *Server) hosts(r *http.Request) (any, error) {
-	var req HostsRequest
-	if err := readBody(r, &req); err != nil {
-		return nil, err
-	}
+func (s *Server) hosts(ctx context.Context, req HostsRequest) (overlay.HostMatrix, error) {
 	if n := len(req.Hosts); n == 0 || n > MaxHosts {
-		return nil, &requestError{http.StatusBadRequest, fmt.Sprintf("%d hosts: want 1 to %d", n, MaxHosts)}
+		return overlay.HostMatrix{}, &requestError{http.StatusBadRequest, fmt.Sprintf("%d hosts: want 1 to %d", n, MaxHosts)}
 	}
 	for _, h := range req.Hosts {
 		if !h.IsValid() {
-			return nil, &requestError{http.StatusBadRequest, "an empty host: want an address"}
+			return overlay.HostMatrix{}, &requestError{http.StatusBadRequest, "an empty host: want an address"}
 		}
 	}
-	return s.Mesh.MatrixHosts(r.Context(), req.Hosts)
+	return s.Mesh.MatrixHosts(ctx, req.Hosts)
 }
 
 // ping probes all matching gateways in parallel, so that an unresponsive one delays no other.
-func (s *Server) ping(r *http.Request) (any, error) {
-	var req PingRequest
-	if err := readBody(r, &req); err != nil {
-		return nil, err
-	}
+func (s *Server) ping(ctx context.Context, req PingRequest) (Ping, error) {
 	if req.Timeout == 0 {
 		req.Timeout = probeTimeout
 	}
 	if req.Timeout < 0 || req.Timeout > MaxPingTimeout {
-		return nil, &requestError{http.StatusBadRequest, fmt.Sprintf("timeout %v: want up to %v", req.Timeout, MaxPingTimeout)}
+		return Ping{}, &requestError{http.StatusBadRequest, fmt.Sprintf("timeout %v: want up to %v", req.Timeout, MaxPingTimeout)}
 	}
 	ids, err := s.Mesh.Resolve(req.To)
 	if err != nil {
-		return nil, err
+		return Ping{}, err
 	}
 	out := Ping{Version: Version, Probes: make([]Probe, len(ids))}
 	type indexed struct {
@@ -350,7 +252,7 @@ func (s *Server) ping(r *http.Request) (any, error) {
 	}
 	probes := make(chan indexed, len(ids))
 	for i, id := range ids {
-		go func() { probes <- indexed{i, s.probe(r.Context(), id, req.Timeout)} }() // ends with its request
+		go func() { probes <- indexed{i, s.probe(ctx, id, req.Timeout)} }() // ends with its request
 	}
 	for range ids {
 		p := <-probes
@@ -379,77 +281,30 @@ func (s *Server) probe(ctx context.Context, id overlay.GatewayID, timeout time.D
 	return p
 }
 
-func (s *Server) ticket(r *http.Request) (any, error) {
-	var req TicketRequest
-	if err := readBody(r, &req); err != nil {
-		return nil, err
-	}
+func (s *Server) ticket(_ context.Context, req TicketRequest) (Ticket, error) {
 	t, err := s.Mesh.Ticket(req.Overlay())
 	if err != nil {
-		return nil, err
+		return Ticket{}, err
 	}
 	return TicketOf(t), nil
 }
 
-func (s *Server) grant(r *http.Request) (any, error) {
-	var req GrantRequest
-	if err := readBody(r, &req); err != nil {
-		return nil, err
-	}
-	w, err := s.Mesh.WidenGrant(r.Context(), req.Overlay())
+func (s *Server) grant(ctx context.Context, req GrantRequest) (Grant, error) {
+	w, err := s.Mesh.WidenGrant(ctx, req.Overlay())
 	if err != nil {
-		return nil, err
+		return Grant{}, err
 	}
 	return GrantOf(w), nil
 }
 
-func (s *Server) drain(r *http.Request) (any, error) {
-	if err := s.Drain(r.Context(), r.Method == http.MethodPut); err != nil {
-		return nil, err
-	}
-	return s.status(), nil
+func (s *Server) drain(ctx context.Context, _ None) (Status, error) {
+	err := s.Drain(ctx, true)
+	return s.status(), err
 }
 
-func (s *Server) listSets(*http.Request) (any, error) {
-	return RouteSets{Version: Version, RouteSets: s.RouteSets.List()}, nil
-}
-
-func (s *Server) getSet(r *http.Request) (any, error) {
-	return s.set(r.PathValue("name"))
-}
-
-func (s *Server) set(name string) (RouteSet, error) {
-	sets := s.RouteSets.List()
-	i := slices.IndexFunc(sets, func(s routeset.Status) bool { return s.Name == name })
-	if i < 0 {
-		return RouteSet{}, fmt.Errorf("%q: %w", name, routeset.ErrUnknown)
-	}
-	return RouteSet{Version: Version, Status: sets[i]}, nil
-}
-
-func (s *Server) putSet(r *http.Request) (any, error) {
-	body, err := io.ReadAll(r.Body)
-	if err != nil {
-		return nil, bodyError(err)
-	}
-	set, err := routeset.Parse(r.PathValue("name"), body)
-	if err != nil {
-		return nil, err
-	}
-	changed, err := s.RouteSets.Put(r.Context(), set)
-	if err != nil {
-		return nil, err
-	}
-	return RouteSet{Version: Version, Status: routeset.Status{Set: set}, Changed: &changed}, nil
-}
-
-func (s *Server) deleteSet(r *http.Request) (any, error) {
-	name := r.PathValue("name")
-	was, err := s.set(name)
-	if err != nil {
-		return nil, err
-	}
-	return was, s.RouteSets.Delete(r.Context(), name)
+func (s *Server) undrain(ctx context.Context, _ None) (Status, error) {
+	err := s.Drain(ctx, false)
+	return s.status(), err
 }
 
 // events streams until the client, the mesh or ctx ends.
@@ -482,6 +337,13 @@ type requestError struct {
 }
 
 func (e *requestError) Error() string { return e.text }
+
+func badRequest(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &requestError{http.StatusBadRequest, err.Error()}
+}
 
 // readBody decodes the one JSON value of a request.
 func readBody(r *http.Request, v any) error {

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"net/url"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
@@ -26,51 +25,84 @@ type Audit struct {
 	Events  []overlay.Event `json:"events"`
 }
 
-func (s *Server) addIssuer(r *http.Request) (any, error) {
-	err := s.Trust.AddIssuer(r.Context(), r.PathValue("name"))
+func (s *Server) addIssuer(ctx context.Context, gateway Name) (Status, error) {
+	err := s.Trust.AddIssuer(ctx, string(gateway))
 	return s.status(), err
 }
 
-func (s *Server) leave(r *http.Request) (any, error) {
-	err := s.Trust.Leave(r.Context())
+func (s *Server) leave(ctx context.Context, _ None) (Status, error) {
+	err := s.Trust.Leave(ctx)
 	return s.status(), err
 }
 
-func (s *Server) recoverMesh(r *http.Request) (any, error) {
-	var req RecoverRequest
-	if err := readBody(r, &req); err != nil {
-		return nil, err
-	}
-	return s.Trust.Recover(r.Context(), overlay.RecoverRequest{
+func (s *Server) recoverMesh(ctx context.Context, req RecoverRequest) (overlay.Recovery, error) {
+	return s.Trust.Recover(ctx, overlay.RecoverRequest{
 		Secret: overlay.RecoverySecret(req.Secret), Without: req.Without, Stolen: req.Stolen, Next: overlay.RecoverySecret(req.Next), Plan: req.Plan,
 		KeepIssuers: req.KeepIssuers,
 	})
 }
 
-func (s *Server) audit(r *http.Request) (any, error) {
+// AuditRequest is the query of GetAudit.
+type AuditRequest struct {
+	Since time.Time `json:"-"` // zero means all events
+}
+
+func (q *AuditRequest) encode(path string) (string, any) {
+	return path + "?since=" + q.Since.UTC().Format(time.RFC3339), nil
+}
+
+func (q *AuditRequest) decode(r *http.Request) error {
 	since, err := time.Parse(time.RFC3339, cmp.Or(r.URL.Query().Get("since"), time.Time{}.Format(time.RFC3339)))
 	if err != nil {
-		return nil, &requestError{http.StatusBadRequest, "since: want a time as in RFC 3339"}
+		return &requestError{http.StatusBadRequest, "since: want a time as in RFC 3339"}
 	}
-	return Audit{Version, s.Trust.Events(since)}, nil
+	q.Since = since
+	return nil
 }
 
-// AddIssuer makes a member an issuer.
-func (c *Client) AddIssuer(ctx context.Context, gateway string) (out Status, err error) {
-	return out, c.do(ctx, http.MethodPut, "/v1/issuers/"+url.PathEscape(gateway), nil, &out)
+func (s *Server) audit(_ context.Context, req AuditRequest) (Audit, error) {
+	return Audit{Version, s.Trust.Events(req.Since)}, nil
 }
 
-// Leave has the daemon's gateway removed.
-func (c *Client) Leave(ctx context.Context) error {
-	return c.do(ctx, http.MethodPost, "/v1/leave", nil, new(Status))
+// Text is a policy, a signing request, a name, or the root CA key.
+type Text struct {
+	Text string `json:"text"`
+	File string `json:"file,omitempty"` // for messages about a policy
 }
 
-// Recover replaces the authority, or says what that would do.
-func (c *Client) Recover(ctx context.Context, req RecoverRequest) (out overlay.Recovery, err error) {
-	return out, c.do(ctx, http.MethodPost, "/v1/recover", req, &out)
+func (s *Server) exportAuthority(_ context.Context, _ None) (Text, error) {
+	key, err := s.Trust.Authority()
+	return Text{Text: key.Reveal()}, err
 }
 
-// Audit returns the audit events since a time.
-func (c *Client) Audit(ctx context.Context, since time.Time) (out Audit, err error) {
-	return out, c.do(ctx, http.MethodGet, "/v1/audit?since="+since.UTC().Format(time.RFC3339), nil, &out)
+func (s *Server) importAuthority(_ context.Context, in Text) (None, error) {
+	return None{}, s.Trust.KeepAuthority(overlay.AuthorityKeyOf(in.Text), true)
+}
+
+func (s *Server) deleteAuthority(_ context.Context, in Text) (None, error) {
+	return None{}, s.Trust.KeepAuthority(overlay.AuthorityKeyOf(in.Text), false)
+}
+
+func (s *Server) signingRequest(_ context.Context, in overlay.PaperRequest) (Text, error) {
+	p, err := s.Trust.Request(in)
+	if err != nil {
+		return Text{}, err
+	}
+	return Text{Text: p.Text()}, nil
+}
+
+func (s *Server) install(ctx context.Context, in Text) (None, error) {
+	p, err := overlay.ParsePaper(in.Text)
+	if err != nil {
+		return None{}, badRequest(err)
+	}
+	return None{}, s.Trust.Install(ctx, p)
+}
+
+func (s *Server) removeOrganisation(ctx context.Context, in Text) (None, error) {
+	return None{}, s.Trust.RemoveOrganisation(ctx, in.Text)
+}
+
+func (s *Server) rotate(ctx context.Context, _ None) (None, error) {
+	return None{}, s.Trust.Rotate(ctx)
 }

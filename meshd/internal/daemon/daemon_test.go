@@ -61,7 +61,7 @@ func TestRunServesTheSocketAndReloadsUntilCancelled(t *testing.T) {
 	if s, err := client.Status(ctx); err != nil || fmt.Sprint(prefixesOf(s.Self.Routes)) != "[10.128.0.0/16]" {
 		t.Errorf("routes after the reload: %v, %v", s.Self.Routes, err)
 	}
-	_, err := client.RouteSet(ctx, "none")
+	_, err := ctl.GetRouteSet.Do(ctx, client, "none")
 	if e, ok := errors.AsType[*ctl.Error](err); !ok || e.Status != http.StatusNotFound || e.Hint != "a hint" {
 		t.Errorf("unknown route set: %#v, want 404 with the hint", err)
 	}

@@ -1,0 +1,72 @@
+package ctl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// NewPolicy is the request of SetPolicy.
+type NewPolicy struct {
+	Text
+	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"` // 0 means that it needs no confirmation
+}
+
+// FlowTest asks for the verdict on a flow.
+type FlowTest struct {
+	overlay.Flow
+	Policy *Text `json:"policy,omitempty"` // to use in place of the one in effect
+}
+
+// Hits is the answer to PolicyHits.
+type Hits struct {
+	Version int                `json:"version"`
+	Rules   []overlay.RuleHits `json:"rules"`
+}
+
+func (s *Server) policy(_ context.Context, _ None) (overlay.Policy, error) {
+	return s.Trust.Policy(), nil
+}
+
+func (s *Server) policyHits(_ context.Context, _ None) (Hits, error) {
+	rules, err := s.Trust.PolicyHits()
+	return Hits{Version: Version, Rules: rules}, err
+}
+
+func (s *Server) checkPolicy(_ context.Context, in Text) ([]string, error) {
+	warnings, err := s.Trust.CheckPolicy(in.File, in.Text)
+	return warnings, badRequest(err)
+}
+
+func (s *Server) setPolicy(_ context.Context, in NewPolicy) (None, error) {
+	if _, err := s.Trust.CheckPolicy(cmp.Or(in.File, "policy"), in.Text.Text); err != nil {
+		return None{}, badRequest(err)
+	}
+	if in.ConfirmWithin != 0 {
+		return None{}, s.Trust.SetPolicyUnconfirmed(in.Text.Text, in.ConfirmWithin)
+	}
+	return None{}, s.Trust.SetPolicy(in.Text.Text)
+}
+
+func (s *Server) confirmPolicy(_ context.Context, _ None) (None, error) {
+	err := s.Trust.ConfirmPolicy()
+	if errors.Is(err, overlay.ErrNothingToConfirm) {
+		err = &requestError{http.StatusConflict, err.Error()}
+	}
+	return None{}, err
+}
+
+func (s *Server) testPolicy(ctx context.Context, in FlowTest) (overlay.Verdict, error) {
+	if in.Policy == nil {
+		return s.Trust.Judge(ctx, in.Flow)
+	}
+	verdict, err := s.Trust.TryPolicy(cmp.Or(in.Policy.File, "policy"), in.Policy.Text, in.Flow)
+	if errors.Is(err, overlay.ErrUnknownGateway) {
+		return verdict, err
+	}
+	return verdict, badRequest(err)
+}
