@@ -88,29 +88,35 @@ func shellWord(word string) string { return finding.Command(word) }
 // parsePrefixes reads the arguments of --prefix, and reports all invalid ones as a usage
 // error.
 func parsePrefixes(words []string) ([]netip.Prefix, error) {
-	var out []netip.Prefix
 	var errs usageErrors
+	prefixes := readPrefixes(&errs, "--prefix ", words)
+	return prefixes, errs.usage()
+}
+
+// readPrefixes reads prefixes, and adds the invalid ones to errs. label precedes each prefix in the messages.
+func readPrefixes(errs *usageErrors, label string, words []string) []netip.Prefix {
+	var out []netip.Prefix
 	for _, word := range words {
 		prefix, err := netip.ParsePrefix(strings.TrimSpace(word))
 		switch {
 		case err != nil:
-			errs.add("--prefix %q: want a prefix, such as 192.168.10.0/24", word)
+			errs.add("%s%q: want a prefix, such as 192.168.10.0/24", label, word)
 			continue
 		case prefix.Addr().Is4In6():
-			errs.add("--prefix %v: want the IPv4 prefix, not its IPv6 form", prefix)
+			errs.add("%s%v: want the IPv4 prefix, not its IPv6 form", label, prefix)
 			continue
 		case prefix != prefix.Masked():
-			errs.add("--prefix %v has host bits; want %v", prefix, prefix.Masked())
+			errs.add("%s%v has host bits; want %v", label, prefix, prefix.Masked())
 			continue
 		}
 		for _, other := range out {
 			if other.Overlaps(prefix) {
-				errs.add("--prefix %v overlaps --prefix %v; want prefixes that do not overlap", prefix, other)
+				errs.add("%s%v overlaps %s%v; want prefixes that do not overlap", label, prefix, label, other)
 			}
 		}
 		out = append(out, prefix)
 	}
-	return out, errs.usage()
+	return out
 }
 
 // usageErrors collects mistakes on a command line.

@@ -40,8 +40,10 @@ func withRoles(roles *overlay.Roles, cmd *cobra.Command) *cobra.Command {
 		if len(args) == 1 && roles.String() == "" {
 			return errors.New("want a CIDR, --relay, --exit or --domain NAME")
 		}
-		if _, err := parsePrefixes(args[1:]); err != nil {
-			return errors.New(strings.ReplaceAll(err.Error(), "--prefix ", "")) // these are not flags
+		var errs usageErrors
+		readPrefixes(&errs, "", args[1:])
+		if len(errs) > 0 {
+			return errors.New(strings.Join(errs, "\n"))
 		}
 		return nil
 	})

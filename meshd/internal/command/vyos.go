@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
@@ -128,11 +129,7 @@ func (v *vyosCommand) usage(cmd *cobra.Command, args []string) error {
 		v.release = release
 	}
 	v.checkHosts(&errs)
-	prefixes, err := parsePrefixes(v.prefixWords)
-	if err != nil {
-		errs = append(errs, strings.Split(err.Error(), "\n")...)
-	}
-	v.prefixes = prefixes
+	v.prefixes = readPrefixes(&errs, "--prefix ", v.prefixWords)
 	return errs.usage()
 }
 
@@ -198,7 +195,7 @@ func (v *vyosCommand) printRouter(cmd *cobra.Command, args []string) error {
 
 // refusals turns the fix of each refusal into a hint.
 func refusals(err error) error {
-	found, ok := errors.AsType[vyos.Refusals](err)
+	found, ok := errors.AsType[inputerr.List](err)
 	if !ok {
 		return err
 	}

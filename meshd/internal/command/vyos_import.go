@@ -63,11 +63,7 @@ func (v *vyosCommand) readRouter(cmd *cobra.Command) (string, error) {
 
 func (v *vyosCommand) printWarnings(w io.Writer, im *vyos.Imported) {
 	for _, warning := range im.Warnings {
-		place := v.importFile
-		if warning.Line > 0 {
-			place = fmt.Sprintf("%s:%d", place, warning.Line)
-		}
-		fmt.Fprintf(w, "warning: %s: %s", place, oneLine(warning.Text))
+		fmt.Fprintf(w, "warning: %s: %s", warning.Place(v.importFile), oneLine(warning.Problem))
 		if warning.Fix != "" {
 			fmt.Fprintf(w, " (%s)", oneLine(warning.Fix))
 		}

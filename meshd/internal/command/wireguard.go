@@ -17,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
@@ -183,11 +184,7 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	if w.gateway != "" {
 		(&vyosCommand{gateways: []string{w.gateway}}).checkHosts(&errs)
 	}
-	prefixes, err := parsePrefixes(w.prefixWords)
-	if err != nil {
-		errs = append(errs, strings.Split(err.Error(), "\n")...)
-	}
-	w.prefixes = prefixes
+	w.prefixes = readPrefixes(&errs, "--prefix ", w.prefixWords)
 	return errs.usage()
 }
 
@@ -445,16 +442,10 @@ func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 	}
 	im, err := wgpeer.Import(string(text), wgpeer.Options{File: w.importFile, Prefixes: w.prefixes})
 	notes := cmd.ErrOrStderr()
-	place := func(f *wgpeer.Fault) string {
-		if f.Line == 0 {
-			return w.importFile
-		}
-		return fmt.Sprintf("%s:%d", w.importFile, f.Line)
-	}
-	if errs, ok := errors.AsType[wgpeer.Faults](err); ok {
+	if errs, ok := errors.AsType[inputerr.List](err); ok {
 		var all []error
 		for _, f := range errs[:min(len(errs), maxImportErrors)] {
-			all = append(all, cli.Hint(fmt.Errorf("%s: %w", place(f), f), f.Fix))
+			all = append(all, cli.Hint(fmt.Errorf("%s: %w", f.Place(w.importFile), f), f.Fix))
 		}
 		if more := len(errs) - maxImportErrors; more > 0 {
 			all = append(all, fmt.Errorf("%s has %d more errors; is it a wg-quick file?", w.importFile, more))
@@ -468,7 +459,7 @@ func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 		return cli.Hint(fmt.Errorf("%s gives an invalid configuration; nothing was written:\n%s", w.importFile, withoutLines(err)), "change these peers in "+w.importFile)
 	}
 	for _, f := range im.Notes {
-		fmt.Fprintf(notes, "note: %s: %s: %s\n", place(f), oneLine(f.Problem), oneLine(f.Fix))
+		fmt.Fprintf(notes, "note: %s: %s: %s\n", f.Place(w.importFile), oneLine(f.Problem), oneLine(f.Fix))
 	}
 	if w.output == "" {
 		fmt.Fprintf(cmd.OutOrStdout(), "%s", im.Config)

@@ -2,11 +2,10 @@ package conf
 
 import (
 	"cmp"
-	"errors"
-	"strings"
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -16,9 +15,9 @@ func (p *parser) acl(out *[]string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		valid := true
 		check := func(field string, rules ...string) {
-			if err := errors.Unwrap(overlay.CheckACL(rules)); err != nil { // the field replaces the number of the rule
-				got, want, _ := strings.Cut(err.Error(), "want ")
-				p.Fault(field, cmp.Or(strings.TrimSuffix(got, ": "), "too many rules"), want)
+			if err := overlay.CheckACL(rules); err != nil { // the field replaces the number of the rule
+				problem, want := inputerr.Split(err)
+				p.Fault(field, cmp.Or(problem, "too many rules"), want)
 				valid = false
 			}
 		}

@@ -9,6 +9,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -140,7 +141,7 @@ func (p *parser) hostNames(out *[]overlay.HostName) yamldoc.Read {
 					return
 				}
 				if err := h.Validate(); err != nil {
-					problem, fix, _ := strings.Cut(err.Error(), ": want ")
+					problem, fix := inputerr.Split(err)
 					p.Fault(field, problem, fix)
 				}
 				*out = append(*out, h)

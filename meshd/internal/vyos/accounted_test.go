@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 )
 
 func listed(t testing.TB, name string) []string {
@@ -52,7 +54,7 @@ func TestTheTableHasAllOptionsOfOpenVPN(t *testing.T) {
 // with it, or the line is named.
 func accounted(with, without *Imported, line int) bool {
 	return string(with.Config) != string(without.Config) || !slices.Equal(with.Missing, without.Missing) ||
-		slices.ContainsFunc(with.Warnings, func(w Warning) bool { return w.Line == line }) ||
+		slices.ContainsFunc(with.Warnings, func(w inputerr.Error) bool { return w.Line == line }) ||
 		slices.ContainsFunc(with.Passed, func(p Passed) bool { return p.Line == line })
 }
 
@@ -115,8 +117,8 @@ func TestEveryRefusalHasAFix(t *testing.T) {
 		t.Helper()
 		im, _ := Import(text, o)
 		for _, w := range im.Warnings {
-			if strings.HasSuffix(w.Text, "not imported") && w.Fix == "" {
-				t.Errorf("%q: %s", text, w.Text)
+			if strings.HasSuffix(w.Problem, "not imported") && w.Fix == "" {
+				t.Errorf("%q: %s", text, w.Problem)
 			}
 		}
 	}

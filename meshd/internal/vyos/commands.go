@@ -31,7 +31,7 @@ const descriptionPrefix = "meshd "
 
 // Commands are the commands for the router's configuration mode, with
 // comments. A router with two tunnels gets the task for the check script too,
-// unless BFD is set. The error is a Refusals.
+// unless BFD is set. The error is an inputerr.List.
 func (r *Router) Commands() (string, error) {
 	if found := r.validate(); len(found) > 0 {
 		return "", found

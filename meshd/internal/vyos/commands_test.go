@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/golden"
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -252,7 +253,7 @@ func TestWhatCannotWorkIsRefused(t *testing.T) {
 
 func expectRefusal(t *testing.T, out string, err error, want string) {
 	t.Helper()
-	refusals, ok := errors.AsType[Refusals](err)
+	refusals, ok := errors.AsType[inputerr.List](err)
 	if !ok || !strings.Contains(err.Error(), want) {
 		t.Fatalf("error %v, want a refusal with %q", err, want)
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
@@ -34,7 +35,7 @@ type Imported struct {
 	// Missing are the files that Config names and that must come from elsewhere.
 	Missing []Missing
 	// Warnings are about lines of the router.
-	Warnings []Warning
+	Warnings inputerr.List
 	// Passed are all other lines about the tunnels that Config has nothing of.
 	Passed []Passed
 	// Tunnels are the interfaces that were understood, in their order.
@@ -54,13 +55,6 @@ func (f File) Format(s fmt.State, _ rune) { fmt.Fprint(s, f.Name) }
 type Missing struct {
 	Name string
 	From string // where it is or how to make it
-}
-
-// Warning is something about a line of the router's configuration.
-type Warning struct {
-	Line int // 0 means the whole file
-	Text string
-	Fix  string // what to do; may be empty
 }
 
 // Passed is a line that was understood and changes nothing at the gateway's
@@ -98,7 +92,7 @@ func Import(text string, o ImportOptions) (*Imported, error) {
 		return im.out, ErrNoCommands
 	}
 	im.write()
-	slices.SortStableFunc(im.out.Warnings, func(a, b Warning) int { return a.Line - b.Line })
+	slices.SortStableFunc(im.out.Warnings, func(a, b inputerr.Error) int { return a.Line - b.Line })
 	slices.SortStableFunc(im.out.Passed, func(a, b Passed) int { return a.Line - b.Line })
 	if len(im.out.Tunnels) == 0 {
 		return im.out, ErrNoTunnels
@@ -117,7 +111,7 @@ type importer struct {
 }
 
 func (im *importer) warn(line int, fix, format string, args ...any) {
-	im.out.Warnings = append(im.out.Warnings, Warning{line, fmt.Sprintf(format, args...), fix})
+	im.out.Warnings = append(im.out.Warnings, inputerr.At(line, fmt.Sprintf(format, args...), fix))
 }
 
 // reportFaults names the lines that could not be read, and reports whether one

@@ -38,7 +38,7 @@ func report(im *Imported) string {
 		fmt.Fprintf(&b, "missing %s: %s\n", m.Name, m.From)
 	}
 	for _, w := range im.Warnings {
-		fmt.Fprintf(&b, "%d: %s", w.Line, w.Text)
+		fmt.Fprintf(&b, "%d: %s", w.Line, w.Problem)
 		if w.Fix != "" {
 			fmt.Fprintf(&b, " [%s]", w.Fix)
 		}
@@ -310,7 +310,7 @@ func TestEveryPitfallIsNamed(t *testing.T) {
 			}
 			found := test.want == ""
 			for _, w := range im.Warnings {
-				if strings.Contains(w.Text+" "+w.Fix, test.want) && w.Line > 0 {
+				if strings.Contains(w.Problem+" "+w.Fix, test.want) && w.Line > 0 {
 					found = true
 				}
 			}

@@ -78,7 +78,7 @@ func TestFilesOfOpenVPNWithoutAFarEndAreRefused(t *testing.T) {
 				t.Errorf("error %v, configuration\n%s", err, im.Config)
 			}
 			for _, w := range im.Warnings {
-				if strings.Contains(w.Text, test.want) && w.Line == test.line {
+				if strings.Contains(w.Problem, test.want) && w.Line == test.line {
 					return
 				}
 			}

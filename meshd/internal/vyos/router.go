@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -61,10 +62,10 @@ const (
 const defaultPort = 1194
 
 // validate finds everything that the router cannot do or that cannot work.
-func (r *Router) validate() Refusals {
-	var all Refusals
+func (r *Router) validate() inputerr.List {
+	var all inputerr.List
 	if r.BFD && r.Version < V14 {
-		all = append(all, &Refusal{"", fmt.Sprintf("vyos %v has no static routes with bfd", r.Version), "leave --bfd out: the check script does the same everywhere"})
+		all = append(all, refusal("", fmt.Sprintf("vyos %v has no static routes with bfd", r.Version), "leave --bfd out: the check script does the same everywhere"))
 	}
 	for i := range r.Tunnels {
 		c := check{r: r, t: &r.Tunnels[i]}
@@ -75,12 +76,12 @@ func (r *Router) validate() Refusals {
 }
 
 // choice finds what keeps a router from having all its tunnels.
-func (r *Router) choice() Refusals {
-	var all Refusals
+func (r *Router) choice() inputerr.List {
+	var all inputerr.List
 	for i := range r.Tunnels {
 		t := &r.Tunnels[i]
 		if !isInterface(t.Interface) {
-			all = append(all, &Refusal{t.Name, fmt.Sprintf("%q is not the name of an openvpn interface on vyos", t.Interface), "--interface vtun1 or another number"})
+			all = append(all, refusal(t.Name, fmt.Sprintf("%q is not the name of an openvpn interface on vyos", t.Interface), "--interface vtun1 or another number"))
 		}
 		for j := range i {
 			all = append(all, r.together(j, i)...)
@@ -88,7 +89,7 @@ func (r *Router) choice() Refusals {
 		for _, own := range t.Prefixes {
 			for _, p := range r.Prefixes {
 				if own.Bits() <= p.Bits() && own.Contains(p.Addr()) {
-					all = append(all, &Refusal{t.Name, fmt.Sprintf("%v is behind the router itself (%v), and is to be sent to the mesh", p, own), "remove it from --prefix"})
+					all = append(all, refusal(t.Name, fmt.Sprintf("%v is behind the router itself (%v), and is to be sent to the mesh", p, own), "remove it from --prefix"))
 				}
 			}
 		}
@@ -100,11 +101,11 @@ func (r *Router) choice() Refusals {
 type check struct {
 	r     *Router
 	t     *Tunnel
-	found Refusals
+	found inputerr.List
 }
 
 func (c *check) refuse(fix, format string, args ...any) {
-	c.found = append(c.found, &Refusal{c.t.Name, fmt.Sprintf(format, args...), fix})
+	c.found = append(c.found, refusal(c.t.Name, fmt.Sprintf(format, args...), fix))
 }
 
 func (c *check) tunnel() {
@@ -236,11 +237,11 @@ func (c *check) tlsCipher() {
 }
 
 // together finds what two tunnels on one router cannot both have.
-func (r *Router) together(i, j int) Refusals {
-	var all Refusals
+func (r *Router) together(i, j int) inputerr.List {
+	var all inputerr.List
 	a, b := &r.Tunnels[i], &r.Tunnels[j]
 	add := func(fix, format string, args ...any) {
-		all = append(all, &Refusal{b.Name, fmt.Sprintf(format, args...), fix})
+		all = append(all, refusal(b.Name, fmt.Sprintf(format, args...), fix))
 	}
 	if a.Interface == b.Interface {
 		add("--interface vtunN for each", "both tunnels are %s on the router", a.Interface)

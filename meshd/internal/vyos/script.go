@@ -12,15 +12,15 @@ var checkText string
 
 // CheckScript is a POSIX shell script for the router that tests the tunnels
 // and moves the routes to the first one that works. It runs on any Linux with
-// ip and ping, so that Version does not matter. The error is a Refusals.
+// ip and ping, so that Version does not matter. The error is an inputerr.List.
 func (r *Router) CheckScript() (string, error) {
 	found := r.choice()
 	if len(r.Tunnels) < 2 {
-		found = append(found, &Refusal{"", "the check script needs two tunnels, but only one is given", "name a second attachment"})
+		found = append(found, refusal("", "the check script needs two tunnels, but only one is given", "name a second attachment"))
 	}
 	through, not := r.routed()
 	if len(through) == 0 && len(not) > 0 {
-		found = append(found, &Refusal{"", fmt.Sprintf("no prefix of the mesh fits the addresses of both tunnels (%s)", joinPrefixes(not)), "\"local6:\" and \"peer6:\" for IPv6 prefixes, \"local:\" and \"peer:\" for IPv4"})
+		found = append(found, refusal("", fmt.Sprintf("no prefix of the mesh fits the addresses of both tunnels (%s)", joinPrefixes(not)), "\"local6:\" and \"peer6:\" for IPv6 prefixes, \"local:\" and \"peer:\" for IPv4"))
 	}
 	if len(found) > 0 {
 		return "", found

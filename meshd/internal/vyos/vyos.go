@@ -11,6 +11,8 @@ package vyos
 import (
 	"fmt"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 )
 
 // Version is a release line of VyOS. The zero value is none.
@@ -41,39 +43,7 @@ func (v Version) String() string { return fmt.Sprintf("1.%d", v+1) }
 // not in files that it names.
 func (v Version) hasPKI() bool { return v >= V14 }
 
-// A Refusal says why no commands of a router can do what an attachment asks
-// for.
-type Refusal struct {
-	Attachment string // its name; empty if it is about all of them
-	Problem    string
-	Fix        string // what to change
-}
-
-// Error is one line without the fix.
-func (r *Refusal) Error() string {
-	if r.Attachment == "" {
-		return r.Problem
-	}
-	return r.Attachment + ": " + r.Problem
-}
-
-// Refusals are all reasons at once. Unwrap gives each as a *Refusal.
-type Refusals []*Refusal
-
-// Error has a line for each.
-func (r Refusals) Error() string {
-	lines := make([]string, len(r))
-	for i, one := range r {
-		lines[i] = one.Error()
-	}
-	return strings.Join(lines, "\n")
-}
-
-// Unwrap gives each reason.
-func (r Refusals) Unwrap() []error {
-	errs := make([]error, len(r))
-	for i, one := range r {
-		errs[i] = one
-	}
-	return errs
+// refusal says why no commands of a router can do what an attachment asks for. An empty name means all attachments.
+func refusal(attachment, problem, fix string) inputerr.Error {
+	return inputerr.Error{Field: attachment, Problem: problem, Fix: fix}
 }

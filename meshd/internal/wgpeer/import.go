@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
@@ -19,8 +20,8 @@ type Options struct {
 // Imported is the configuration that a file became.
 type Imported struct {
 	Config []byte
-	Keys   []KeyFile // that Config names
-	Notes  []*Fault  // lines that change nothing in the tunnel
+	Keys   []KeyFile     // that Config names
+	Notes  inputerr.List // lines that change nothing in the tunnel
 }
 
 // KeyFile is a file with a secret. It does not print it.
@@ -32,27 +33,15 @@ type KeyFile struct {
 // Data is the content.
 func (k KeyFile) Data() []byte { return []byte(k.key.Reveal() + "\n") }
 
-// Faults are all reasons why nothing can be made of a file.
-type Faults []*Fault
-
-// Error has a line for each.
-func (f Faults) Error() string {
-	lines := make([]string, len(f))
-	for i, one := range f {
-		lines[i] = one.Problem
-	}
-	return strings.Join(lines, "\n")
-}
-
 // Import turns the file of this machine's WireGuard into the list wireguard of a
-// configuration. The error is a Faults.
+// configuration. The error is an inputerr.List.
 func Import(text string, o Options) (*Imported, error) {
 	f := read(text)
 	if len(o.Prefixes) > 0 && len(f.peers) > 1 {
-		f.faults = append(f.faults, &Fault{0, "the file has more than one peer", "--prefix needs a file with one peer; edit \"prefixes:\" in the result instead"})
+		f.faults = append(f.faults, inputerr.At(0, "the file has more than one peer", "--prefix needs a file with one peer; edit \"prefixes:\" in the result instead"))
 	}
 	if f.key.IsZero() && f.line > 0 && len(f.faults) == 0 {
-		f.notes = append(f.notes, &Fault{f.line, "there is no PrivateKey", "meshd makes one, and the peers need its public key: meshd wireguard NAME"})
+		f.notes = append(f.notes, inputerr.At(f.line, "there is no PrivateKey", "meshd makes one, and the peers need its public key: meshd wireguard NAME"))
 	}
 	im := &Imported{Notes: f.notes}
 	base := keyBase(o.File)
@@ -71,24 +60,24 @@ func Import(text string, o Options) (*Imported, error) {
 		}
 		names[strings.ToLower(name)] = true
 		if text := p.comment.text; text != "" && !sameLetters(text, name) {
-			im.Notes = append(im.Notes, &Fault{
+			im.Notes = append(im.Notes, inputerr.At(
 				p.line, fmt.Sprintf("the peer %q is imported as %s", short(text), name),
 				fmt.Sprintf(`names are unique, and have up to %d ASCII letters, digits, ".", "_" or "-"; edit "name:" in the result to choose another`, maxName),
-			})
+			))
 		}
 		f.write(&b, im, p, name, base, o.Prefixes)
 	}
 	im.Notes = append(im.Notes, f.losses()...)
 	if len(f.faults) > 0 {
-		slices.SortStableFunc(f.faults, func(a, b *Fault) int { return a.Line - b.Line })
-		return im, Faults(f.faults)
+		slices.SortStableFunc(f.faults, func(a, b inputerr.Error) int { return a.Line - b.Line })
+		return im, f.faults
 	}
 	im.Config = []byte(b.String())
 	return im, nil
 }
 
 // losses returns notes on what works with wg-quick and not with the imported configuration.
-func (f *file) losses() (notes []*Fault) {
+func (f *file) losses() (notes inputerr.List) {
 	kept, devices := make(map[netip.Addr]bool), false
 	for _, p := range f.peers {
 		behind, tunnel := f.splitAllowedIPs(p)
@@ -99,14 +88,14 @@ func (f *file) losses() (notes []*Fault) {
 	}
 	for i, own := range f.addresses {
 		if !kept[own.Addr()] {
-			notes = append(notes, &Fault{
+			notes = append(notes, inputerr.At(
 				f.addressLines[i], fmt.Sprintf("Address %v is not imported, because the file does not show a peer's address in that network", own),
 				fmt.Sprintf(`if peers use it, as next hop or DNS server, add "tunnel: {local%[1]s: %[2]v, peer%[1]s: ADDRESS}" to an entry`, familySuffix(own.Addr()), own.Addr()),
-			})
+			))
 		}
 	}
 	if devices && !f.masquerades { // the host's firewall may do it, as with PiVPN
-		notes = append(notes, &Fault{0, "a full tunnel needs an exit", noInternet})
+		notes = append(notes, inputerr.At(0, "a full tunnel needs an exit", noInternet))
 	}
 	return notes
 }
@@ -150,9 +139,9 @@ func (f *file) write(b *strings.Builder, im *Imported, p *filePeer, name, base s
 	switch {
 	case len(f.faults) > 0: // what is missing may be what is wrong
 	case len(behind) == 0:
-		f.faults = append(f.faults, &Fault{p.line, name + " has no AllowedIPs", "--prefix CIDR with what is behind it"})
+		f.faults = append(f.faults, inputerr.At(p.line, name+" has no AllowedIPs", "--prefix CIDR with what is behind it"))
 	case slices.ContainsFunc(behind, func(p netip.Prefix) bool { return p.Bits() == 0 }):
-		f.faults = append(f.faults, &Fault{p.line, "everything is behind " + name + " (AllowedIPs = 0.0.0.0/0 or ::/0), but only a gateway of the mesh can be an exit", "--prefix CIDR with what really is behind it"})
+		f.faults = append(f.faults, inputerr.At(p.line, "everything is behind "+name+" (AllowedIPs = 0.0.0.0/0 or ::/0), but only a gateway of the mesh can be an exit", "--prefix CIDR with what really is behind it"))
 	}
 	words := make([]string, len(behind))
 	for i, prefix := range behind {

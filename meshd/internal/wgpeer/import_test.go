@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
@@ -111,7 +112,7 @@ func TestImportNamesWhatItCannotTake(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := Import(c.text, Options{File: "wg0.conf"})
-			faults, ok := err.(Faults) //nolint:errorlint // it is never wrapped here
+			faults, ok := err.(inputerr.List) //nolint:errorlint // it is never wrapped here
 			if !ok || len(faults) == 0 {
 				t.Fatalf("error %v", err)
 			}

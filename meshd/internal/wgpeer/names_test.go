@@ -82,8 +82,8 @@ func TestEqualNamesAreNumbered(t *testing.T) {
 
 func TestNoPeerIsNamedLikeTheListCommand(t *testing.T) {
 	c, im := importPeers(t, "10.13.0.1/24", "# list\n[Peer]\nSETTINGS\n")
-	if got := c.WireGuard[0].Name; got != "list-1" || !strings.Contains(Faults(im.Notes).Error(), "imported as list-1") {
-		t.Errorf("got %q and notes %q", got, Faults(im.Notes))
+	if got := c.WireGuard[0].Name; got != "list-1" || !strings.Contains(im.Notes.Error(), "imported as list-1") {
+		t.Errorf("got %q and notes %q", got, im.Notes)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestChangedNameGetsANote(t *testing.T) {
 the peer "Анна" is imported as wg0-peer2
 the peer "Ben" is imported as Ben-5
 a full tunnel needs an exit`
-	if got := Faults(im.Notes).Error(); got != want {
+	if got := im.Notes.Error(); got != want {
 		t.Errorf("notes:\n%s\nwant:\n%s", got, want)
 	}
 }
@@ -116,8 +116,8 @@ func TestOwnAddressStaysOrGetsANote(t *testing.T) {
 		if got := fmt.Sprint(p.Tunnel.Ours(), p.Tunnel.Theirs(), p.Prefixes); got != tt.tunnel+" "+tt.prefixes {
 			t.Errorf("%+v: got %s", tt, got)
 		}
-		if noted := strings.Contains(Faults(im.Notes).Error(), "Address"); noted != (tt.tunnel == "[] []") {
-			t.Errorf("%+v: notes %q", tt, Faults(im.Notes))
+		if noted := strings.Contains(im.Notes.Error(), "Address"); noted != (tt.tunnel == "[] []") {
+			t.Errorf("%+v: notes %q", tt, im.Notes)
 		}
 	}
 }
@@ -126,7 +126,7 @@ func TestImportSaysThatInternetAccessEnds(t *testing.T) {
 	for _, hook := range []string{"", "PreUp =\n", "PostUp = iptables -t nat -A POSTROUTING -o eth0 -j MASQUERADE\n"} {
 		_, im := importPeers(t, "10.13.0.1/24", hook+"[Peer]\nSETTINGS\n")
 		if len(im.Notes) != 1 || !strings.Contains(im.Notes[0].Fix, "not the internet") {
-			t.Errorf("%q: notes %q", hook, Faults(im.Notes))
+			t.Errorf("%q: notes %q", hook, im.Notes)
 		}
 	}
 }

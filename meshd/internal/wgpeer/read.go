@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
@@ -14,16 +15,6 @@ import (
 // MaxSize is the size of the largest file in bytes that is read: 256 peers with every
 // line there is have about 100 KB.
 const MaxSize = 1 << 20
-
-// Fault is something about a line of a file.
-type Fault struct {
-	Line    int // 0: about the whole file
-	Problem string
-	Fix     string
-}
-
-// Error is the fault without its line and its fix.
-func (f *Fault) Error() string { return f.Problem }
 
 // file is a wg-quick file that was read.
 type file struct {
@@ -35,8 +26,8 @@ type file struct {
 	addressLines []int          // of each address
 	masquerades  bool           // a hook sets up source NAT
 	peers        []*filePeer
-	faults       []*Fault // for which nothing can be made of the file
-	notes        []*Fault // that change nothing in the tunnel
+	faults       inputerr.List // for which nothing can be made of the file
+	notes        inputerr.List // that change nothing in the tunnel
 }
 
 type filePeer struct {
@@ -79,13 +70,13 @@ func read(text string) *file {
 	r.names.empty()
 	switch {
 	case f.line == 0:
-		f.faults = append(f.faults, &Fault{0, "has no [Interface]", "the file of wg-quick, such as /etc/wireguard/wg0.conf"})
+		f.faults = append(f.faults, inputerr.At(0, "has no [Interface]", "the file of wg-quick, such as /etc/wireguard/wg0.conf"))
 	case len(f.peers) == 0:
-		f.faults = append(f.faults, &Fault{0, "has no [Peer]", "a file with the peers that shall be in the mesh"})
+		f.faults = append(f.faults, inputerr.At(0, "has no [Peer]", "a file with the peers that shall be in the mesh"))
 	}
 	for _, p := range f.peers {
 		if p.key.IsZero() {
-			f.faults = append(f.faults, &Fault{p.line, "this peer has no PublicKey", "the line PublicKey = …, or a file without the peer"})
+			f.faults = append(f.faults, inputerr.At(p.line, "this peer has no PublicKey", "the line PublicKey = …, or a file without the peer"))
 		}
 	}
 	return f
@@ -137,7 +128,7 @@ func (r *reader) take(n int, line string) {
 }
 
 func (r *reader) fault(n int, problem, fix string) {
-	r.file.faults = append(r.file.faults, &Fault{n, problem, fix})
+	r.file.faults = append(r.file.faults, inputerr.At(n, problem, fix))
 }
 
 func (r *reader) interfaceLine(n int, key, value string) {
@@ -160,9 +151,9 @@ func (r *reader) interfaceLine(n int, key, value string) {
 		case value == "":
 		case sourceNAT.MatchString(value) && !f.masquerades:
 			f.masquerades = true
-			f.notes = append(f.notes, &Fault{n, key + " is not imported, and masquerading ends", noInternet})
+			f.notes = append(f.notes, inputerr.At(n, key+" is not imported, and masquerading ends", noInternet))
 		default:
-			f.notes = append(f.notes, &Fault{n, key + " is not imported", why})
+			f.notes = append(f.notes, inputerr.At(n, key+" is not imported", why))
 		}
 	}
 }

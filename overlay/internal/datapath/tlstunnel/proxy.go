@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/net/http/httpproxy"
+
+	"github.com/planetmesh/planetmesh/internal/errcode"
 )
 
 const (
@@ -34,9 +36,9 @@ const (
 
 var (
 	// ErrInvalidProxy says that HTTPS_PROXY cannot be used.
-	ErrInvalidProxy = errors.New("HTTPS_PROXY is not valid: want http://[USER:PASSWORD@]HOST:PORT, with special characters percent-encoded")
+	ErrInvalidProxy = errcode.ProxySetting.Errorf("HTTPS_PROXY is not valid: want http://[USER:PASSWORD@]HOST:PORT, with special characters percent-encoded")
 
-	errCredentials = errors.New("status 407: want the right USER:PASSWORD in HTTPS_PROXY, and a proxy that accepts basic authentication")
+	errCredentials = errcode.ProxySetting.Errorf("status 407: want the right USER:PASSWORD in HTTPS_PROXY, and a proxy that accepts basic authentication")
 )
 
 // proxyState is the result of the requests to the proxy so far.

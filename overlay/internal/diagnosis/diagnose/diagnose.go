@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -164,7 +163,7 @@ func (s *Service) ask(ctx context.Context, r *record.Record, req peerapi.Request
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	resp, err := s.cfg.API.Ask(ctx, r.ID, req)
-	if err != nil && !strings.HasPrefix(err.Error(), "peer api: ") { // which marks an error in the peer's answer
+	if _, answered := errors.AsType[*peerapi.ResponseError](err); err != nil && !answered {
 		err = errNoAnswer
 	}
 	return resp, err

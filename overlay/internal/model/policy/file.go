@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
@@ -213,7 +214,7 @@ func ParseLocal(organisation string, lines []string) (rules []Rule, err error) {
 	for i, line := range lines {
 		first := len(rules)
 		if rules, _, err = appendRules(rules, 0, wordsOf(line), nil); err == nil && strings.Contains(strings.TrimSpace(line), "\n") {
-			err = errors.New("several lines: want one rule")
+			err = inputerr.Value("several lines", "one rule")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("local rule %d: %w", i+1, err)

@@ -4,12 +4,12 @@ package policy
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"net/netip"
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
@@ -57,7 +57,7 @@ func ParseProtocol(name string) (Protocol, error) {
 	if p, ok := protocols[strings.ToLower(name)]; ok {
 		return p, nil
 	}
-	return 0, fmt.Errorf("protocol %.40q: want tcp, udp, sctp or icmp", name)
+	return 0, inputerr.Value(fmt.Sprintf("protocol %.40q", name), "tcp, udp, sctp or icmp")
 }
 
 // Who is one end of a rule. It has a prefix or names; the zero value means any.
@@ -114,7 +114,7 @@ func wordsOf(line string) []string {
 func appendRules(rules []Rule, line int, words []string, groups map[string][]Who) (_, pairs []Rule, err error) {
 	r := Rule{Line: line, Text: strings.Join(words, " ")}
 	if len(words) < 5 || words[0] != "allow" && words[0] != "deny" || words[1] != "from" || words[3] != "to" {
-		return rules, nil, fmt.Errorf("%.60q: want allow|deny from WHO to WHERE [PROTOCOL [PORTS]]", r.Text)
+		return rules, nil, inputerr.Value(fmt.Sprintf("%.60q", r.Text), "allow|deny from WHO to WHERE [PROTOCOL [PORTS]]")
 	}
 	r.Allow = words[0] == "allow"
 	sources, badSource := parseMembers(words[2], groups)
@@ -128,7 +128,7 @@ func appendRules(rules []Rule, line int, words []string, groups map[string][]Who
 	for _, r.From = range sources {
 		for _, to := range destinations {
 			if to.Site == "" && to.Organisation != "" {
-				return rules, nil, errors.New(`a policy is for the sites of its own organisation: want "to any" for all of them`)
+				return rules, nil, inputerr.Value("a policy is for the sites of its own organisation", `"to any" for all of them`)
 			}
 			r.To = Who{Site: to.Site, Prefix: to.Prefix}
 			if rules, err = r.appendPorts(rules, words[min(len(words), 6):]); err != nil {
@@ -148,7 +148,7 @@ func parseMembers(word string, groups map[string][]Who) ([]Who, error) {
 		return []Who{w}, err
 	}
 	if groups[name] == nil {
-		return nil, fmt.Errorf("unknown group %.40q: want a line \"group NAME = MEMBER, MEMBER\" earlier in the same policy", name)
+		return nil, inputerr.Value(fmt.Sprintf("unknown group %.40q", name), "a line \"group NAME = MEMBER, MEMBER\" earlier in the same policy")
 	}
 	return groups[name], nil
 }
@@ -173,17 +173,17 @@ func parseWho(word string) (Who, error) {
 		p = netip.PrefixFrom(a, a.BitLen())
 	}
 	if !p.IsValid() || p.Addr().Is4In6() {
-		return Who{}, fmt.Errorf("%.80q: want any, org:NAME, site:NAME, group:NAME, an address or a prefix", word)
+		return Who{}, inputerr.Value(fmt.Sprintf("%.80q", word), "any, org:NAME, site:NAME, group:NAME, an address or a prefix")
 	}
 	if p != p.Masked() {
-		return Who{}, fmt.Errorf("%v has host bits: want %v, or %v alone", p, p.Masked(), p.Addr())
+		return Who{}, inputerr.Value(fmt.Sprintf("%v has host bits", p), fmt.Sprintf("%v, or %v alone", p.Masked(), p.Addr()))
 	}
 	return Who{Prefix: p}, nil
 }
 
 func (r Rule) appendPorts(rules []Rule, words []string) ([]Rule, error) {
 	if len(words) > 0 && !r.Protocol.HasPorts() {
-		return rules, errors.New("icmp has no ports: want nothing after it")
+		return rules, inputerr.Value("icmp has no ports", "nothing after it")
 	}
 	for part := range strings.SplitSeq(strings.Join(words, " "), ",") {
 		if len(words) > 0 {
@@ -192,11 +192,11 @@ func (r Rule) appendPorts(rules []Rule, words []string) ([]Rule, error) {
 				high = low
 			}
 			if r.Low, r.High = port(low), port(high); r.Low == 0 || r.High < r.Low {
-				return rules, fmt.Errorf("ports %.40q: want 1 to 65535, as in 22,8000-8080", part)
+				return rules, inputerr.Value(fmt.Sprintf("ports %.40q", part), "1 to 65535, as in 22,8000-8080")
 			}
 		}
 		if len(rules) == MaxRules {
-			return rules, fmt.Errorf("want %d rules at most; each port of a list and each member of a group counts as one", MaxRules)
+			return rules, inputerr.Value("", fmt.Sprintf("%d rules at most; each port of a list and each member of a group counts as one", MaxRules))
 		}
 		rules = append(rules, r)
 	}

@@ -90,10 +90,13 @@ func (a *API) askOnce(ctx context.Context, id trust.GatewayID, req Request) (Res
 	}
 	var resp Response
 	if err := json.Unmarshal(b, &resp); err != nil {
-		return Response{}, fmt.Errorf("peer api: %w", err)
+		return Response{}, &ResponseError{reason: err.Error()}
 	}
 	if resp.Error != "" {
-		return Response{}, fmt.Errorf("peer api: %.300q", resp.Error)
+		return Response{}, &ResponseError{
+			reason:    fmt.Sprintf("%.300q", resp.Error),
+			unknownOp: strings.Contains(resp.Error, errUnknownOp.Error()),
+		}
 	}
 	return resp, nil
 }
@@ -160,7 +163,19 @@ func (a *API) Handle(ctx context.Context, from trust.GatewayID, req Request, res
 	return err
 }
 
-// errUnknownOp is part of the wire format: Explain, in every release, looks for its text.
+// ResponseError says that the peer has answered, but with an error or with a malformed response.
+type ResponseError struct {
+	reason    string
+	unknownOp bool
+}
+
+// Error returns the reason.
+func (e *ResponseError) Error() string { return "peer api: " + e.reason }
+
+// Is lets IsUnknownOp recognise the response of a peer that lacks the operation.
+func (e *ResponseError) Is(target error) bool { return e.unknownOp && target == errUnknownOp }
+
+// errUnknownOp is part of the wire format: every release looks for its text.
 var errUnknownOp = errors.New("unknown operation")
 
 // ErrUnknownOp returns a Handler's error for an operation that it does not have. The API counts it.
@@ -168,7 +183,7 @@ func ErrUnknownOp(op string) error { return fmt.Errorf("%w %q", errUnknownOp, op
 
 // IsUnknownOp reports whether an error of Ask says that the peer's version lacks the operation.
 func IsUnknownOp(err error) bool {
-	return err != nil && strings.Contains(err.Error(), errUnknownOp.Error())
+	return errors.Is(err, errUnknownOp)
 }
 
 // Explain turns an error of Ask into text for the operator; nil gives "".
@@ -179,5 +194,8 @@ func Explain(err error) string {
 	case IsUnknownOp(err):
 		return "its version is too old for this"
 	}
-	return strings.TrimPrefix(err.Error(), "peer api: ")
+	if e, ok := errors.AsType[*ResponseError](err); ok {
+		return e.reason
+	}
+	return err.Error()
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
@@ -26,10 +27,10 @@ type Host struct {
 // Validate says why h cannot be published.
 func (h Host) Validate() error {
 	if wire.CheckName(h.Name) != nil {
-		return fmt.Errorf("name %.70q: want up to 63 lower-case letters, digits and hyphens, in labels joined by dots", h.Name)
+		return inputerr.Value(fmt.Sprintf("name %.70q", h.Name), "up to 63 lower-case letters, digits and hyphens, in labels joined by dots")
 	}
 	if !h.Addr.IsGlobalUnicast() || h.Addr.Zone() != "" || h.Addr.Is4In6() {
-		return fmt.Errorf("address %.70q of %s: want the routable address of one host", h.Addr, h.Name)
+		return inputerr.Value(fmt.Sprintf("address %.70q of %s", h.Addr, h.Name), "the routable address of one host")
 	}
 	return nil
 }

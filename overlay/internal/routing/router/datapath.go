@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/planetmesh/planetmesh/internal/errcode"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
@@ -68,7 +69,7 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 		d.Kind, d.Why = DatapathKernel, "the kernel has WireGuard"
 		return d, nil
 	case cfg.Want == DatapathKernel:
-		return d, fmt.Errorf("datapath kernel: %w", err)
+		return d, errcode.KernelDatapath.Errorf("datapath kernel: %w", err)
 	}
 	d.Why = err.Error()
 	return d, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner)
