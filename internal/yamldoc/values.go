@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // WantPrefix is what a prefix looks like.
@@ -46,8 +48,7 @@ func Choice[T any](r *Reader, out *T, name func(T) string, values ...T) Read {
 	for i, v := range values {
 		names[i] = name(v)
 	}
-	last := len(names) - 1
-	want := strings.Join(names[:last], ", ") + " or " + names[last]
+	want := textfmt.Enumerate(names, "or")
 	return func(n *yaml.Node, field string) {
 		text, ok := r.Scalar(n, field, want)
 		if !ok {

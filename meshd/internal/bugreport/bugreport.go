@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // Report is the content of an archive. A part that cannot be collected is listed in its file missing.txt.
@@ -47,9 +49,8 @@ func (r *Report) AddText(name, text string, err error) {
 // AddJSON is AddText for a value. The name must end in .json.
 func (r *Report) AddJSON(name string, v any, err error) {
 	var b bytes.Buffer
-	if e := json.NewEncoder(&b); err == nil {
-		e.SetIndent("", "  ")
-		err = e.Encode(v)
+	if err == nil {
+		err = textfmt.PrintJSON(&b, v)
 	}
 	r.AddText(name, b.String(), err)
 }

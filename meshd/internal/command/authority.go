@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -116,7 +117,7 @@ func importAuthority(cmd *cobra.Command, p *paths, file string) error {
 		return err
 	}
 	if t.MultiParty() {
-		return cli.Hint(errors.New("no gateway may hold a key of a multi-party root CA"), "sign offline: meshd certificate sign REQUEST --authority "+shellWord(file))
+		return cli.Hint(errors.New("no gateway may hold a key of a multi-party root CA"), "sign offline: meshd certificate sign REQUEST --authority "+textfmt.ShellWord(file))
 	}
 	encrypted, err := readPEM(cmd, file, maxTicket)
 	if err != nil {

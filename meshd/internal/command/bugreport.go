@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/internal/version"
 	"github.com/planetmesh/planetmesh/meshd/internal/bugreport"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -119,12 +120,12 @@ func collect(cmd *cobra.Command, p *paths, log string) (*bugreport.Report, error
 }
 
 func printWritten(w io.Writer, result written, colour bool) {
-	fmt.Fprintf(w, "wrote %s: %s, no keys or tickets\n", result.File, counted(len(result.Contents), "file"))
+	fmt.Fprintf(w, "wrote %s: %s, no keys or tickets\n", result.File, textfmt.Count(len(result.Contents), "file"))
 	if !result.Anonymised {
 		fmt.Fprintln(w, "it has the names and addresses of the mesh; --anonymise replaces them")
 	}
 	for _, text := range result.Missing {
-		fmt.Fprintf(w, "%s %s\n", paint("missing:", dim, colour), wrapped(w, "missing: ", printable(text)))
+		fmt.Fprintf(w, "%s %s\n", textfmt.Paint(colour, dim, "missing:"), wrapped(w, "missing: ", printable(text)))
 	}
-	fmt.Fprintf(w, "next: read it before you share it: tar -xOf %s | less\n", shellWord(result.File))
+	fmt.Fprintf(w, "next: read it before you share it: tar -xOf %s | less\n", textfmt.ShellWord(result.File))
 }

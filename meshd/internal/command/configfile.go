@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
@@ -48,7 +49,7 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 	for _, name := range done {
 		fmt.Fprintf(notes, "wrote %s\n", name)
 	}
-	fmt.Fprintf(notes, "next: meshd check %s\n", shellWord(output))
+	fmt.Fprintf(notes, "next: meshd check %s\n", textfmt.ShellWord(output))
 	return nil
 }
 

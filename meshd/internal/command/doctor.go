@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
@@ -72,7 +73,7 @@ Exit code 0 means no warnings (notes do not count), 3 warnings, and 1 that it co
 			if err := printResult(cmd, report, printReport); err != nil || report.Warnings() == 0 {
 				return err
 			}
-			return cli.Faults(errors.New(counted(report.Warnings(), "problem") + " found"))
+			return cli.Faults(errors.New(textfmt.Count(report.Warnings(), "problem") + " found"))
 		},
 	}
 	cmd.Flags().StringVar(&req.To, "to", "", "follow packets to `HOST`: an address, a host name, a gateway or a site")
@@ -117,8 +118,8 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 }
 
 func printReport(w io.Writer, r doctor.Report, colour bool) {
-	field := func(label string, st style, text string) {
-		fmt.Fprintf(w, "%s%s\n", paint(fmt.Sprintf("%-9s", label), st, colour), wrapped(w, strings.Repeat(" ", 9), printable(text)))
+	field := func(label string, st textfmt.Colour, text string) {
+		fmt.Fprintf(w, "%s%s\n", textfmt.Paint(colour, st, fmt.Sprintf("%-9s", label)), wrapped(w, strings.Repeat(" ", 9), printable(text)))
 	}
 	if len(r.Stages) > 0 {
 		printStages(w, r.Diagnosis, colour)
@@ -135,7 +136,7 @@ func printReport(w io.Writer, r doctor.Report, colour bool) {
 		}
 		if f.Command != "" { // on a line of its own and never wrapped, to be pasted
 			field("  run on", plain, cmp.Or(f.Host, "this gateway")+":")
-			fmt.Fprintf(w, "           %s\n", paint(printable(f.Command), bold, colour))
+			fmt.Fprintf(w, "           %s\n", textfmt.Paint(colour, bold, printable(f.Command)))
 		}
 		fmt.Fprintln(w)
 	}
@@ -151,7 +152,7 @@ func printReport(w io.Writer, r doctor.Report, colour bool) {
 	if r.Warnings() == 0 && len(unknown) > 0 {
 		fmt.Fprintf(w, "%s: no problems found in the stages that are known; unknown: %s\n", printable(r.Gateway), printable(strings.Join(unknown, ", ")))
 	} else if r.Warnings() == 0 {
-		fmt.Fprintf(w, "%s: %s\n", printable(r.Gateway), paint("no problems found", good, colour))
+		fmt.Fprintf(w, "%s: %s\n", printable(r.Gateway), textfmt.Paint(colour, good, "no problems found"))
 	}
 }
 
@@ -165,16 +166,8 @@ func printStages(w io.Writer, d overlay.Diagnosis, colour bool) {
 	}
 	fmt.Fprintf(w, "%s to %v\n\n", what, d.Flow.To)
 	for _, s := range d.Stages {
-		state := paint(fmt.Sprintf("%-9s", printable(s.State)), map[string]style{"ok": good, "failed": bad, "unknown": poor}[s.State], colour)
+		state := textfmt.Paint(colour, map[string]textfmt.Colour{"ok": good, "failed": bad, "unknown": poor}[s.State], fmt.Sprintf("%-9s", printable(s.State)))
 		fmt.Fprintf(w, "%s%-13s%s\n", state, printable(s.Name), wrapped(w, strings.Repeat(" ", 22), printable(s.Text)))
 	}
 	fmt.Fprintln(w)
-}
-
-// counted returns a number with its noun.
-func counted(n int, noun string) string {
-	if n == 1 {
-		return "1 " + noun
-	}
-	return fmt.Sprintf("%d %ss", n, noun)
 }

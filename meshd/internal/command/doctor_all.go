@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -34,7 +35,7 @@ func withAllGateways(p *paths, cmd *cobra.Command) *cobra.Command {
 		if err := printResult(cmd, found, printAllFindings); err != nil || len(faulty) == 0 {
 			return err
 		}
-		return cli.Faults(errors.New("problems found at " + counted(len(faulty), "gateway")))
+		return cli.Faults(errors.New("problems found at " + textfmt.Count(len(faulty), "gateway")))
 	}
 	return cmd
 }

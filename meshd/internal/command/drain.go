@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
@@ -99,7 +100,7 @@ func awaitQuiet(ctx context.Context, status func(context.Context) (ctl.Status, e
 		if with := activePeers(before, now); len(with) > 0 {
 			if last = time.Now(); last.Sub(began) > wait {
 				return cli.Hint(fmt.Errorf("drained, but after %v packets still pass between here and %s", wait, printable(strings.Join(with, ", "))),
-					"LAN hosts still use this machine as their router, or it sends traffic itself: tcpdump -ni "+shellWord(now.Self.Interface))
+					"LAN hosts still use this machine as their router, or it sends traffic itself: tcpdump -ni "+textfmt.ShellWord(now.Self.Interface))
 			}
 		}
 		before = now

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -74,16 +74,13 @@ func (p *paths) client() *ctl.Client { return ctl.NewClient(p.run) }
 func (p *paths) flags() string {
 	var b strings.Builder
 	if p.config != "" {
-		b.WriteString(" --config " + shellWord(p.config))
+		b.WriteString(" --config " + textfmt.ShellWord(p.config))
 	}
 	if p.state != "" {
-		b.WriteString(" --state " + shellWord(p.state))
+		b.WriteString(" --state " + textfmt.ShellWord(p.state))
 	}
 	return b.String()
 }
-
-// shellWord quotes word for a shell where that is needed.
-func shellWord(word string) string { return finding.Command(word) }
 
 // parsePrefixes reads the arguments of --prefix, and reports all invalid ones as a usage
 // error.

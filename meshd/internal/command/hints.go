@@ -15,6 +15,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/errcode"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -54,7 +55,7 @@ func explainDefaultRoute(err error) error {
 // fix returns what to type or do about err, or "" if no fix is known.
 func fix(err error, p *paths) string {
 	if errs, ok := errors.AsType[conf.Faults](err); ok {
-		return "meshd check " + shellWord(errs[0].File)
+		return "meshd check " + textfmt.ShellWord(errs[0].File)
 	}
 	if grant, ok := errors.AsType[*overlay.GrantError](err); ok {
 		list := "\"announce\""
@@ -142,7 +143,7 @@ func socketFix(err error, p *paths) string {
 	case errors.Is(err, ctl.ErrInUse):
 		return "meshd status" + runFlag(p) + " shows the running daemon; " + secondGateway
 	case errors.Is(err, ctl.ErrExposed):
-		return "use a dedicated directory, such as --run " + shellWord(filepath.Join(p.run, "meshd")) + ", or: chmod 700 " + shellWord(p.run)
+		return "use a dedicated directory, such as --run " + textfmt.ShellWord(filepath.Join(p.run, "meshd")) + ", or: chmod 700 " + textfmt.ShellWord(p.run)
 	}
 	return ""
 }
@@ -153,25 +154,25 @@ func stateFix(err error, p *paths) string {
 	case errors.Is(err, overlay.ErrNoState):
 		return "meshd init" + p.flags() + " --mesh NAME --site SITE --prefix CIDR creates a mesh, meshd join" + p.flags() + " TICKET joins one"
 	case errors.Is(err, overlay.ErrStateExists):
-		return "meshd run" + p.flags() + " starts that gateway; if it was revoked, move " + shellWord(p.dir) + " away and join again; " + secondGateway
+		return "meshd run" + p.flags() + " starts that gateway; if it was revoked, move " + textfmt.ShellWord(p.dir) + " away and join again; " + secondGateway
 	case errors.Is(err, overlay.ErrStateInUse):
 		return "meshd status shows the running daemon; " + secondGateway
 	case errors.Is(err, overlay.ErrStateExposed):
-		return "chmod 600 " + shellWord(p.dir) + "/*.key; if another user may have read the keys, move the state away and join again with a new ticket"
+		return "chmod 600 " + textfmt.ShellWord(p.dir) + "/*.key; if another user may have read the keys, move the state away and join again with a new ticket"
 	case errors.Is(err, overlay.ErrStateCorrupt), isStateFile(err, p.dir) && errors.Is(err, fs.ErrNotExist):
-		return "restore " + shellWord(p.dir) + " from a backup, or move it away and join again with a new ticket"
+		return "restore " + textfmt.ShellWord(p.dir) + " from a backup, or move it away and join again with a new ticket"
 	case errors.Is(err, overlay.ErrRecoveryUnfinished):
-		return "free space in " + shellWord(p.dir) + "; meshd status warns until the recovery is finished"
+		return "free space in " + textfmt.ShellWord(p.dir) + "; meshd status warns until the recovery is finished"
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return "df -h " + shellWord(p.dir) + " shows the file system that is full; nothing was changed"
+		return "df -h " + textfmt.ShellWord(p.dir) + " shows the file system that is full; nothing was changed"
 	case errors.Is(err, syscall.EROFS) && os.Getenv("INVOCATION_ID") != "": // set by systemd
 		return "the unit makes the file system read-only; add ReadWritePaths=" + p.dir + " to [Service] with systemctl edit meshd"
 	case errors.Is(err, syscall.EROFS):
 		return "use a writable --state DIR"
 	case isStateFile(err, p.dir) && errors.Is(err, fs.ErrPermission) && os.Geteuid() == 0: // the unit drops CAP_DAC_OVERRIDE
-		return "root must be the owner of " + shellWord(p.dir) + " and its files, also after a restore: chown -R root: " + shellWord(p.dir)
+		return "root must be the owner of " + textfmt.ShellWord(p.dir) + " and its files, also after a restore: chown -R root: " + textfmt.ShellWord(p.dir)
 	case isStateFile(err, p.dir) && errors.Is(err, fs.ErrPermission):
-		return "run this as the owner of " + shellWord(p.dir) + ", usually root (sudo)"
+		return "run this as the owner of " + textfmt.ShellWord(p.dir) + ", usually root (sudo)"
 	}
 	return ""
 }
@@ -235,7 +236,7 @@ func runFlag(p *paths) string {
 	if p.run == "" || p.run == defaultLocations().run {
 		return ""
 	}
-	return " --run " + shellWord(p.run)
+	return " --run " + textfmt.ShellWord(p.run)
 }
 
 // isTimeout reports whether err is a network timeout.

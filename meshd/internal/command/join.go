@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/errcode"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
 	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
@@ -80,7 +81,7 @@ func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.Fir
 	result, already, err := redeem(cmd, c, ticket, first, timeout)
 	if errors.Is(err, overlay.ErrStateInUse) {
 		return cli.Hint(err, "a gateway runs here that has joined with another ticket, or was revoked (meshd status); to replace it, stop it, move "+
-			shellWord(c.State)+" away and join with a new ticket; "+secondGateway)
+			textfmt.ShellWord(c.State)+" away and join with a new ticket; "+secondGateway)
 	}
 	if err != nil {
 		return explainJoin(err, p)

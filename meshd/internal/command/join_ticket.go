@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -70,7 +71,7 @@ func ticketIn(b []byte) (overlay.Ticket, error) {
 // ticketArgument reads a ticket from the command line.
 func ticketArgument(arg string) (overlay.Ticket, error) {
 	if info, err := os.Stat(arg); err == nil && !info.IsDir() {
-		return overlay.Ticket{}, cli.Hint(fmt.Errorf("%s is a file; want the ticket itself, or - for standard input", arg), "meshd join - < "+shellWord(arg))
+		return overlay.Ticket{}, cli.Hint(fmt.Errorf("%s is a file; want the ticket itself, or - for standard input", arg), "meshd join - < "+textfmt.ShellWord(arg))
 	}
 	return parseTicket(arg)
 }

@@ -1,11 +1,13 @@
 package command
 
 import (
-	"encoding/json"
 	"fmt"
 	"io"
+	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // withJSON adds the flag --json, for printResult, to a command.
@@ -28,14 +30,12 @@ func printResult[T any](cmd *cobra.Command, result T, printText func(w io.Writer
 	return printJSON(cmd.OutOrStdout(), result)
 }
 
-// printJSON prints v as indented JSON.
+// printJSON returns only errors of the encoding: cli.Main reports a failed write.
 func printJSON(w io.Writer, v any) error {
-	b, err := json.MarshalIndent(v, "", "  ")
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(w, "%s\n", b)
-	return nil
+	var b strings.Builder
+	err := textfmt.PrintJSON(&b, v)
+	fmt.Fprint(w, b.String())
+	return err
 }
 
 // querying makes cmd a command that gets one result from the daemon and prints it. It adds --json and --run.

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // table is aligned text output. The first row is its head.
@@ -29,20 +30,17 @@ const foldIndent = "    "
 // cell is one field of a table.
 type cell struct {
 	text  string
-	style style
+	style textfmt.Colour
 }
 
-// style is an SGR sequence of a terminal (ECMA-48); empty is plain text.
-type style string
-
+// The colours by their meaning.
 const (
-	plain style = ""
-	bold  style = "\x1b[1m"
-	dim   style = "\x1b[2m"
-	good  style = "\x1b[32m"
-	poor  style = "\x1b[33m"
-	bad   style = "\x1b[31m"
-	reset style = "\x1b[0m"
+	plain = textfmt.NoColour
+	bold  = textfmt.Bold
+	dim   = textfmt.Dim
+	good  = textfmt.Green
+	poor  = textfmt.Yellow
+	bad   = textfmt.Red
 )
 
 // head sets the head; a name that begins with ">" makes a column that is
@@ -66,7 +64,7 @@ const noValue = "–"
 // terminal, so control characters are replaced.
 func text(s string) cell { return styled(s, plain) }
 
-func styled(s string, st style) cell {
+func styled(s string, st textfmt.Colour) cell {
 	s = printable(s)
 	if s == "" {
 		s = noValue
@@ -94,7 +92,7 @@ func (t *table) print(w io.Writer, colour bool) {
 			for i := part[0]; i < part[1]; i++ {
 				c := row[i]
 				pad := strings.Repeat(" ", widths[i]-utf8.RuneCountInString(c.text))
-				shown := paint(c.text, c.style, colour)
+				shown := textfmt.Paint(colour, c.style, c.text)
 				if i < len(t.right) && t.right[i] {
 					shown, pad = pad+shown, ""
 				}
@@ -198,13 +196,6 @@ func printable(s string) string {
 	}, s)
 }
 
-func paint(s string, st style, colour bool) string {
-	if !colour || st == plain {
-		return s
-	}
-	return string(st) + s + string(reset)
-}
-
 // coloured reports whether standard output is a terminal that accepts colours
 // (https://no-color.org).
 func coloured(cmd *cobra.Command) bool {
@@ -213,17 +204,7 @@ func coloured(cmd *cobra.Command) bool {
 }
 
 // milliseconds shows a round trip time: 0.42, 23.4, 156.
-func milliseconds(d time.Duration) string {
-	ms := float64(d) / float64(time.Millisecond)
-	switch {
-	case ms < 9.995:
-		return strconv.FormatFloat(ms, 'f', 2, 64)
-	case ms < 99.95:
-		return strconv.FormatFloat(ms, 'f', 1, 64)
-	default:
-		return strconv.FormatFloat(ms, 'f', 0, 64)
-	}
-}
+func milliseconds(d time.Duration) string { return textfmt.Milliseconds(d, 2) }
 
 // size shows a number of bytes in powers of 1000: 0 B, 999 B, 1.2 kB, 34 MB.
 func size(n uint64) string {
@@ -267,7 +248,7 @@ func printLines(w io.Writer, lines []string, colour bool) {
 	}
 	fmt.Fprintln(w)
 	for _, line := range lines {
-		fmt.Fprintf(w, "%s %s\n", paint("warning:", poor, colour), wrapped(w, "warning: ", printable(line)))
+		fmt.Fprintf(w, "%s %s\n", textfmt.Paint(colour, poor, "warning:"), wrapped(w, "warning: ", printable(line)))
 	}
 }
 

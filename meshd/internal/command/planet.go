@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/dataset"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -35,7 +36,7 @@ func readPlanet(cmd *cobra.Command, file string) (*planet.Planet, error) {
 	}
 	p, warnings, err := planet.ParseWithWarnings(inputName(file), text)
 	if err != nil && !bytes.HasPrefix(bytes.TrimSpace(text), []byte("{")) {
-		return nil, cli.Hint(err, "to convert measured latencies: meshd planet import "+shellWord(file)+" --output planet.json")
+		return nil, cli.Hint(err, "to convert measured latencies: meshd planet import "+textfmt.ShellWord(file)+" --output planet.json")
 	}
 	printLines(cmd.ErrOrStderr(), warnings, false)
 	return p, err

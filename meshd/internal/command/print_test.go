@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/golden"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
@@ -281,8 +282,8 @@ func TestShellWordSurvivesAShell(t *testing.T) {
 	for word, want := range map[string]string{
 		"/var/lib/meshd": "/var/lib/meshd", "": "''", "my dir": "'my dir'", "it's": `'it'\''s'`, "a;b": "'a;b'", "$x": "'$x'",
 	} {
-		if got := shellWord(word); got != want {
-			t.Errorf("shellWord(%q) = %s, want %s", word, got, want)
+		if got := textfmt.ShellWord(word); got != want {
+			t.Errorf("textfmt.ShellWord(%q) = %s, want %s", word, got, want)
 		}
 	}
 }

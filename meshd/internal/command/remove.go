@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -138,7 +139,7 @@ func (t *target) revocationOf(match func(overlay.PeerStatus) bool, report string
 
 func checkRemoveOrganisation(t *target, name string, unseen bool) (change, error) {
 	ctx := t.cmd.Context()
-	if err := cmp.Or(t.CheckMember(), t.CheckRootKey("meshd certificate request --remove --org "+shellWord(name))); err != nil {
+	if err := cmp.Or(t.CheckMember(), t.CheckRootKey("meshd certificate request --remove --org "+textfmt.ShellWord(name))); err != nil {
 		return change{}, err
 	}
 	if isRevokedOrganisation(t.Status, name) {

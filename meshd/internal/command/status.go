@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -108,7 +109,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 			return
 		}
 		label := fmt.Sprintf("%-14s", name)
-		fmt.Fprintf(w, "%s%s\n", paint(label, dim, colour), wrapped(w, label, printable(text)))
+		fmt.Fprintf(w, "%s%s\n", textfmt.Paint(colour, dim, label), wrapped(w, label, printable(text)))
 	}
 	self := s.Self
 	up, members := countPeers(s)
@@ -172,7 +173,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	}
 	printLines(w, slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s)), peerWarnings(s)), colour)
 	if next := nextStep(s); next != "" {
-		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped(w, "next: ", next))
+		fmt.Fprintf(w, "\n%s %s\n", textfmt.Paint(colour, bold, "next:"), wrapped(w, "next: ", next))
 	}
 }
 
@@ -298,10 +299,7 @@ func relaying(pairs []overlay.RelayStatus) string {
 	for _, p := range pairs[:min(len(pairs), mostRelayed)] {
 		words = append(words, fmt.Sprintf("%s for %s to %s", size(p.Bytes), p.From, p.To))
 	}
-	if more := len(pairs) - len(words); more > 0 {
-		words = append(words, fmt.Sprintf("and %d more", more))
-	}
-	return strings.Join(words, ", ")
+	return textfmt.Partial(words, len(pairs), ", ", ", and ")
 }
 
 // remaining says how long until t.

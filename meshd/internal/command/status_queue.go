@@ -3,9 +3,9 @@ package command
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -46,8 +46,5 @@ func shapingText(s overlay.Status) string {
 	if len(rates) == 0 {
 		return "shaping auto, no limit needed now"
 	}
-	if more := len(rates) - mostShaped; more > 0 {
-		rates = slices.Concat(rates[:mostShaped], []string{fmt.Sprintf("%d more", more)})
-	}
-	return "shaping auto: " + strings.Join(rates, ", ")
+	return "shaping auto: " + textfmt.Abbreviate(rates, mostShaped, ", ", ", ")
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 )
 
@@ -84,10 +85,11 @@ func (v *vyosCommand) printPassed(w io.Writer, im *vyos.Imported) {
 	}
 	for i, what := range order {
 		all := lines[what]
-		if len(all) > 5 {
-			all = append(all[:4:4], fmt.Sprintf("%d more", len(all)-4))
+		shown := len(all)
+		if shown > 5 {
+			shown = 4
 		}
-		order[i] = fmt.Sprintf("%s (%s)", what, strings.Join(all, ", "))
+		order[i] = fmt.Sprintf("%s (%s)", what, textfmt.Abbreviate(all, shown, ", ", ", "))
 	}
 	if len(order) > 0 {
 		fmt.Fprintf(w, "note: %s: these change nothing at the gateway's end (lines): %s\n", v.importFile, oneLine(strings.Join(order, ", ")))

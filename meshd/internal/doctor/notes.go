@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -66,10 +67,7 @@ func names(peers []overlay.PeerStatus) string {
 	for _, p := range peers[:min(len(peers), maxMissing)] {
 		words = append(words, p.Gateway)
 	}
-	if more := len(peers) - len(words); more > 0 {
-		words = append(words, fmt.Sprintf("%d more", more))
-	}
-	return strings.Join(words, ", ")
+	return textfmt.Partial(words, len(peers), ", ", ", ")
 }
 
 // ofIssuers says if no issuer answers, or if there is only one although another gateway could be one.

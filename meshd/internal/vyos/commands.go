@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -78,7 +79,7 @@ func (p *printer) set(path, value string) {
 		fmt.Fprintf(&p.b, "set %s\n", path)
 		return
 	}
-	fmt.Fprintf(&p.b, "set %s '%s'\n", path, strings.ReplaceAll(value, "'", `'\''`))
+	fmt.Fprintf(&p.b, "set %s %s\n", path, textfmt.ShellQuote(value))
 }
 
 // tunnel writes the interface.

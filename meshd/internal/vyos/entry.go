@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -119,10 +120,7 @@ func shown(s string) string {
 }
 
 func count(n int) string {
-	if n == 1 {
-		return "one value"
-	}
-	return strconv.Itoa(n) + " values"
+	return textfmt.Plural(n, "one value", strconv.Itoa(n)+" values")
 }
 
 // readNode reads an interface of VyOS and reports whether the tunnel can be
