@@ -99,12 +99,12 @@ func offer(queue chan<- *[]byte, d *[]byte) bool {
 
 // dial connects and forwards until the connection ends.
 func (c *tunnel) dial(ctx context.Context) error {
-	making, cancel := context.WithTimeout(ctx, dialTime)
-	defer cancel()
-	conn, err := c.of.connect(making, c.end)
+	conn, err := c.of.connect(ctx, c.end)
 	if err != nil {
 		return err
 	}
+	making, cancel := context.WithTimeout(ctx, dialTime)
+	defer cancel()
 	secured := tls.Client(tune(conn), clientConfig())
 	if err := errors.Join(secured.HandshakeContext(making), conn.SetReadDeadline(time.Now().Add(idleTime))); err != nil {
 		return errors.Join(err, conn.Close())

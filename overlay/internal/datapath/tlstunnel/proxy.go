@@ -20,9 +20,10 @@ import (
 )
 
 const (
-	// proxyTime bounds the attempt through a proxy, so that a join has time left for a direct connection.
-	proxyTime = 4 * time.Second
-	// maxProxyReply bounds the header of a proxy's reply, in bytes.
+	// proxyTime bounds the attempt through a proxy. A direct attempt begins beside it after fallbackDelay.
+	proxyTime     = 30 * time.Second
+	fallbackDelay = 4 * time.Second
+	// maxProxyReply bounds the headers of a proxy's replies to one request, in bytes.
 	maxProxyReply = 16 << 10
 
 	// After status 407 the proxy gets no request for minRefusalPause, and then for four times as long each time, up to
@@ -39,6 +40,7 @@ var (
 	ErrInvalidProxy = errcode.ProxySetting.Errorf("HTTPS_PROXY is not valid: want http://[USER:PASSWORD@]HOST:PORT, with special characters percent-encoded")
 
 	errCredentials = errcode.ProxySetting.Errorf("status 407: want the right USER:PASSWORD in HTTPS_PROXY, and a proxy that accepts basic authentication")
+	errSlowProxy   = fmt.Errorf("no reply within %v", fallbackDelay)
 )
 
 // proxyState is the result of the requests to the proxy so far.
@@ -84,13 +86,47 @@ func (l *Pool) proxyResult() proxyState {
 	return l.proxy
 }
 
-// connect opens a TCP connection to a server: through the proxy if there is one, and directly if that fails. A host may
+// connect opens a TCP connection to a server: through the proxy if there is one, and directly if that fails or is slow. A host may
 // have a proxy for downloads that does not lead to the relay.
 func (l *Pool) connect(ctx context.Context, server netip.AddrPort) (net.Conn, error) {
-	if conn := l.tryProxy(ctx, server); conn != nil {
-		return conn, nil
+	proxied := func(ctx context.Context) net.Conn { return l.tryProxy(ctx, server) }
+	return dialWithFallback(ctx, proxied, func(ctx context.Context) (net.Conn, error) {
+		return (&net.Dialer{Timeout: dialTime}).DialContext(ctx, "tcp", server.String())
+	})
+}
+
+// dialWithFallback returns the first connection of two attempts. direct begins when proxied has returned nil, or after fallbackDelay.
+func dialWithFallback(ctx context.Context, proxied func(context.Context) net.Conn, direct func(context.Context) (net.Conn, error)) (net.Conn, error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var tunnel net.Conn
+	done := make(chan struct{})
+	go func() { // ends with ctx at the latest
+		defer close(done)
+		tunnel = proxied(ctx)
+		if tunnel != nil {
+			cancel(nil)
+		}
+	}()
+	select {
+	case <-done:
+		if tunnel != nil {
+			return tunnel, nil
+		}
+	case <-time.After(fallbackDelay):
 	}
-	return new(net.Dialer).DialContext(ctx, "tcp", server.String())
+	conn, err := direct(ctx)
+	if err == nil {
+		cancel(errSlowProxy)
+	}
+	<-done
+	if tunnel == nil {
+		return conn, err
+	}
+	if err == nil {
+		_ = conn.Close() // unused
+	}
+	return tunnel, nil
 }
 
 // tryProxy returns a connection through the proxy, or nil. ProxyError then has the cause.
@@ -109,14 +145,30 @@ func (l *Pool) tryProxy(ctx context.Context, server netip.AddrPort) (conn net.Co
 		if ctx.Err() != nil || time.Now().Before(l.proxyResult().retry) {
 			return nil
 		}
-		if conn, err = throughProxy(ctx, proxy, server); err != nil {
-			err = fmt.Errorf("HTTP proxy %s does not connect to %v: %w", proxy.Host, server, err)
+		explain := func(err error) error {
+			return fmt.Errorf("HTTP proxy %s does not connect to %v: %w", proxy.Host, server, err)
+		}
+		noted := make(chan struct{})
+		slow := time.AfterFunc(fallbackDelay, func() { // a join may end before proxyTime, and must name the proxy
+			l.noteProxy(explain(errSlowProxy))
+			close(noted)
+		})
+		conn, err = throughProxy(ctx, proxy, server)
+		if !slow.Stop() {
+			<-noted
+		}
+		if err != nil {
+			err = explain(cmp.Or(context.Cause(ctx), err))
 		}
 	}
+	l.noteProxy(err)
+	return conn
+}
+
+func (l *Pool) noteProxy(err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.proxy.note(err, time.Now())
-	return conn
 }
 
 // awaitTurn keeps the connections to several servers from sending a wrong password once each. The turn ends with
@@ -152,18 +204,32 @@ func throughProxy(ctx context.Context, proxy *url.URL, server netip.AddrPort) (n
 	if err := request.Write(conn); err != nil {
 		return nil, err
 	}
-	// Nothing follows the header until the client has begun its handshake, so the buffer keeps no data.
-	reply, err := http.ReadResponse(bufio.NewReader(io.LimitReader(conn, maxProxyReply)), request) //nolint:bodyclose // the body is the tunnel
+	status, err := readFinalStatus(conn, request)
 	switch {
 	case err != nil:
 		return nil, cmp.Or(ctx.Err(), err)
-	case reply.StatusCode == http.StatusProxyAuthRequired:
+	case status == http.StatusProxyAuthRequired:
 		return nil, errCredentials
-	case reply.StatusCode/100 != 2:
+	case status/100 != 2:
 		return nil, fmt.Errorf("status %d %s: want a proxy that allows CONNECT to that address and port, and a relay with relayTLS there",
-			reply.StatusCode, http.StatusText(reply.StatusCode))
+			status, http.StatusText(status))
 	case !keep():
 		return nil, ctx.Err()
 	}
 	return conn, nil
+}
+
+// readFinalStatus skips informational responses (RFC 9110, section 15.2). Nothing follows the last header until the client
+// has begun its handshake, so the buffer keeps no data.
+func readFinalStatus(conn io.Reader, request *http.Request) (int, error) {
+	replies := bufio.NewReader(io.LimitReader(conn, maxProxyReply))
+	for {
+		reply, err := http.ReadResponse(replies, request) //nolint:bodyclose // the body is the tunnel
+		if err != nil {
+			return 0, err
+		}
+		if reply.StatusCode/100 != 1 || reply.StatusCode == http.StatusSwitchingProtocols {
+			return reply.StatusCode, nil
+		}
+	}
 }

@@ -1,6 +1,7 @@
 package tlstunnel
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
@@ -37,7 +39,7 @@ func newProxy(t *testing.T, server netip.AddrPort, tunnels *atomic.Int32) string
 		near, _, _ := http.NewResponseController(w).Hijack()
 		defer near.Close()
 		tunnels.Add(1)
-		fmt.Fprint(near, "HTTP/1.1 200 Connection established\r\n\r\n")
+		fmt.Fprint(near, "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 200 Connection established\r\n\r\n")
 		go func() { _, _ = io.Copy(near, far) }() // ends with far
 		_, _ = io.Copy(far, near)
 	}))
@@ -147,4 +149,37 @@ func TestPauseAfterARefusedPasswordGrowsAndEndsWithASuccess(t *testing.T) {
 	if s.note(nil, now); s != (proxyState{accepted: true}) {
 		t.Errorf("after a success: %+v", s)
 	}
+}
+
+func TestSlowProxyIsUsedUnlessADirectConnectionSucceeds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tunnel, direct := net.Pipe()
+		after := func(ctx context.Context, delay time.Duration, conn net.Conn) net.Conn {
+			select {
+			case <-ctx.Done():
+				return nil
+			case <-time.After(delay): // virtual
+				return conn
+			}
+		}
+		proxied := func(ctx context.Context) net.Conn { return after(ctx, 3*fallbackDelay, tunnel) }
+		for name, row := range map[string]struct {
+			delay        time.Duration
+			result, want net.Conn
+		}{
+			"rejected": {0, nil, tunnel},
+			"dropped":  {time.Hour, nil, tunnel},
+			"open":     {0, direct, direct},
+		} {
+			got, err := dialWithFallback(t.Context(), proxied, func(ctx context.Context) (net.Conn, error) {
+				if conn := after(ctx, row.delay, row.result); conn != nil {
+					return conn, nil
+				}
+				return nil, net.ErrClosed
+			})
+			if got != row.want || err != nil {
+				t.Errorf("%s: got another connection, or the error %v", name, err)
+			}
+		}
+	})
 }

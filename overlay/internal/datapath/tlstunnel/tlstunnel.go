@@ -36,7 +36,7 @@ const (
 	// idleTime is how long a connection may bring nothing: several times the longest pause
 	// between probes.
 	idleTime = 5 * time.Minute
-	// dialTime bounds the making of a connection, and redialPause is the pause after it failed.
+	// dialTime bounds a direct TCP handshake and the TLS handshake, and redialPause is the pause after a failure.
 	dialTime    = 8 * time.Second
 	redialPause = time.Second
 )
