@@ -74,8 +74,8 @@ type Roles struct {
 	Relay bool `json:"relay,omitempty"`
 	// Exit permits the gateway to carry the traffic of other sites to the internet.
 	Exit bool `json:"exit,omitempty"`
-	// Domains are the DNS domains for which its site answers: at most 16, of 63 characters each. A domain belongs to
-	// one site. Results are in lower case, without the final dot.
+	// Domains are the DNS domains for which its site answers: at most 16, of 63 characters each. Several sites of
+	// one organisation may have the same domain. Results are in lower case, without the final dot.
 	Domains []string `json:"domains,omitempty"`
 }
 

@@ -106,8 +106,8 @@ func roleTableOf(c *trust.Certificate) roleTable {
 // knows reports whether t has every change that a certificate shows.
 func (t roleTable) knows(c *trust.Certificate) bool { return maps.Equal(t, t.join(roleTableOf(c))) }
 
-// nextRolesLocked returns the roles of the next certificate of m, sorted. Partitioned issuers may have granted one
-// domain to two sites, or more domains than a certificate holds: the earlier grants win.
+// nextRolesLocked returns the roles of the next certificate of m, sorted. Partitioned issuers may have granted
+// more domains than a certificate holds: the earlier grants win.
 func (i *Issuer) nextRolesLocked(m *member) (out []trust.Role) {
 	relay, changed := m.Roles[trust.RoleRelay]
 	if (relay.Granted || !changed && m.Relay) && i.delegation.Permissions&trust.MayRelay != 0 {
@@ -118,7 +118,7 @@ func (i *Issuer) nextRolesLocked(m *member) (out []trust.Role) {
 	}
 	var domains []trust.Role
 	for r, c := range m.Roles {
-		if _, isDomain := r.Domain(); isDomain && c.Granted && cmp.Or(i.ledger.siteWith(r), m.Site) == m.Site {
+		if _, isDomain := r.Domain(); isDomain && c.Granted {
 			domains = append(domains, r)
 		}
 	}
@@ -128,15 +128,28 @@ func (i *Issuer) nextRolesLocked(m *member) (out []trust.Role) {
 	return out
 }
 
-// siteWith returns the site that was first granted a domain, or the empty string.
-func (l *ledger) siteWith(domain trust.Role) (site string) {
-	var first uint64
+// grantedElsewhere reports whether a site other than the given site is granted a role.
+func (l *ledger) grantedElsewhere(role trust.Role, site string) bool {
 	for _, m := range l.members.rows {
-		if c := m.Roles[domain]; c.Granted && m.live() && (site == "" || cmp.Or(cmp.Compare(c.At, first), cmp.Compare(m.Site, site)) < 0) {
-			site, first = m.Site, c.At
+		if m.Roles[role].Granted && m.live() && m.Site != site {
+			return true
 		}
 	}
-	return site
+	return false
+}
+
+// SharesDomains reports whether several sites are granted one domain, which release 0.4.0 would undo.
+func (i *Issuer) SharesDomains() bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	for _, m := range i.ledger.members.rows {
+		for role, change := range m.Roles {
+			if _, isDomain := role.Domain(); isDomain && change.Granted && m.live() && i.ledger.grantedElsewhere(role, m.Site) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // setRolesLocked writes the roles of m into its next certificate.
@@ -186,7 +199,7 @@ func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *G
 	if out.Roles = rolesIn(held); len(list) == 0 {
 		return nil
 	}
-	err := i.checkIssuersKnowRolesLocked()
+	err := i.checkIssuersLocked(record.RenewsRoles)
 	if granted {
 		err = i.checkRolesLocked(m.Site, held, list, now)
 	}
@@ -198,9 +211,10 @@ func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *G
 	return nil
 }
 
-func (i *Issuer) checkIssuersKnowRolesLocked() error {
+// checkIssuersLocked refuses a change for which another issuer of this organisation lacks a capability.
+func (i *Issuer) checkIssuersLocked(needed record.Capabilities) error {
 	for _, r := range i.unrevokedRecords() {
-		if c := r.Chain.Certificate; i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&record.RenewsRoles == 0 && !i.isOwn(c) {
+		if c := r.Chain.Certificate; i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&needed != needed && !i.isOwn(c) {
 			return invalid("issuer %s runs an earlier release, which would undo the change when it renews a certificate: upgrade it", c.Gateway)
 		}
 	}
@@ -218,16 +232,20 @@ func (i *Issuer) checkRolesLocked(site string, held, added []trust.Role, now tim
 	if n := len(rolesIn(slices.Concat(held, added)).Domains); n > trust.MaxDomains {
 		return invalid("the gateway would have %d domains, want at most %d", n, trust.MaxDomains)
 	}
+	needed := record.RenewsRoles
 	for _, domain := range rolesIn(added).Domains {
-		if err := i.checkDomainLocked(site, domain, now); err != nil {
+		if err := i.checkDomainLocked(domain, now); err != nil {
 			return invalid("domain %q: %w", domain, err)
 		}
+		if i.ledger.grantedElsewhere(trust.DomainRole(domain), site) {
+			needed |= record.SharesDomains
+		}
 	}
-	return i.checkIssuersKnowRolesLocked()
+	return i.checkIssuersLocked(needed)
 }
 
-// checkDomainLocked refuses a domain of another site. Within an organisation, one site may have a subdomain of another.
-func (i *Issuer) checkDomainLocked(site, domain string, now time.Time) error {
+// checkDomainLocked refuses a domain that overlaps a domain of another organisation. The sites of one organisation may share a domain.
+func (i *Issuer) checkDomainLocked(domain string, now time.Time) error {
 	role := trust.DomainRole(domain)
 	if err := role.Check(); err != nil {
 		return err
@@ -235,15 +253,12 @@ func (i *Issuer) checkDomainLocked(site, domain string, now time.Time) error {
 	if zone := i.cfg.Root.Genesis.Name + ".internal"; trust.InDomain(domain, zone) {
 		return fmt.Errorf("it lies in %s, the zone of the mesh", zone)
 	}
-	if other := i.ledger.siteWith(role); other != "" && other != site {
-		return fmt.Errorf("site %s has it", other)
-	}
 	for _, r := range i.unrevokedRecords() {
 		c, foreign := r.Chain.Certificate, !r.Chain.Delegation.Kin(i.delegation)
 		for _, d := range c.Domains {
-			overlaps := d == domain || foreign && (trust.InDomain(d, domain) || trust.InDomain(domain, d))
-			if overlaps && c.Site != site && r.ValidAt(now) && !i.ledger.members.rows[originOf(c)].removed() {
-				return fmt.Errorf("gateway %s of site %s has %s in its certificate", c.Gateway, c.Site, d)
+			overlaps := trust.InDomain(d, domain) || trust.InDomain(domain, d)
+			if overlaps && foreign && r.ValidAt(now) && !i.ledger.members.rows[originOf(c)].removed() {
+				return fmt.Errorf("gateway %s of site %s has %s in its certificate, and belongs to another organisation", c.Gateway, c.Site, d)
 			}
 		}
 	}

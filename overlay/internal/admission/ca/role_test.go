@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
 )
@@ -63,7 +64,7 @@ func TestChangesOfRolesAtPartitionedIssuersMerge(t *testing.T) {
 	second = f.wantRoles("in the partition", other, second, "[corp.example. exit]")
 	pull(other, f.Issuer, FirstPage)
 	f.wantRoles("the earlier grant", other, first, "[corp.example.]")
-	f.wantRoles("the later grant", other, second, "[]")
+	f.wantRoles("the later grant", other, second, "[corp.example.]")
 }
 
 func TestDomainThatCannotBeGrantedIsRefused(t *testing.T) {
@@ -75,7 +76,7 @@ func TestDomainThatCannotBeGrantedIsRefused(t *testing.T) {
 		many += fmt.Sprint(" d", n+1)
 	}
 	for domains, want := range map[string]string{
-		"corp.example": "site one has it", "planet.internal": "zone of the mesh", "two.planet.internal": "zone of the mesh",
+		"planet.internal": "zone of the mesh", "two.planet.internal": "zone of the mesh",
 		".": "1 to 63 characters", "*.example": "lower-case letters", many: "at most 16",
 	} {
 		if _, _, err := f.Widen(WidenRequest{Gateway: "gw-two", Roles: Roles{Domains: strings.Fields(domains)}}, f.now); err == nil || !strings.Contains(err.Error(), want) {
@@ -85,25 +86,52 @@ func TestDomainThatCannotBeGrantedIsRefused(t *testing.T) {
 	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: Roles{Domains: []string{"lab.corp.example"}}}, f.now))
 }
 
-func TestRolesAreRefusedWhileAnIssuerIsOlderOrACertificateHasTheDomain(t *testing.T) {
+func TestRolesAreRefusedWhileAnIssuerWouldUndoThem(t *testing.T) {
 	f, keys := newFounder(t), newKeys()
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16"), keys)
 	domain := Roles{Domains: []string{"corp.example"}}
 	mustChange(f.Widen(WidenRequest{Gateway: "gw-two", Roles: domain}, f.now))
 	r := record.Record{Chain: statetest.Must(f.Renew(chain, f.now)), WireGuard: trust.ExchangeKey{1}, Link: trust.ExchangeKey{2}}
-	mustChange(f.Narrow(WidenRequest{Gateway: "gw-two", Roles: domain}))
-	for _, want := range []string{"gw-two of site two has corp.example in its certificate", "issuer gw-two runs an earlier release"} {
-		r.Sequence++
-		statetest.Must(f.local.Registry.Offer(statetest.Must(r.Sign(f.local.Self.Mesh, keys.Identity)), peers.FromGossip))
-		if _, _, err := f.Widen(WidenRequest{Gateway: "gw-one", Roles: domain}, f.now); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want %q", err, want)
+	r.IssuerProof = ed25519.Sign(f.key, trust.IssuerProof(f.local.Self.Mesh, state.PublicKey(keys.Identity)))
+	for _, step := range []struct {
+		capabilities    record.Capabilities
+		roles           Roles
+		refused, shared bool
+	}{
+		{0, Roles{Exit: true}, true, false},
+		{record.RenewsRoles, Roles{Domains: []string{"lab.corp.example"}}, false, false},
+		{record.RenewsRoles, domain, true, false},
+		{record.RenewsRoles | record.SharesDomains, domain, false, true},
+	} {
+		if r.Capabilities != step.capabilities || r.Sequence == 0 {
+			r.Sequence++
+			r.Capabilities = step.capabilities
+			statetest.Must(f.local.Registry.Offer(statetest.Must(r.Sign(f.local.Self.Mesh, keys.Identity)), peers.FromGossip))
 		}
-		domain = Roles{Exit: true}
-		r.IssuerProof = ed25519.Sign(f.key, trust.IssuerProof(f.local.Self.Mesh, state.PublicKey(keys.Identity)))
+		_, _, err := f.Widen(WidenRequest{Gateway: "gw-one", Roles: step.roles}, f.now)
+		if (err != nil) != step.refused || err != nil && !strings.Contains(err.Error(), "issuer gw-two runs an earlier release") || f.SharesDomains() != step.shared {
+			t.Errorf("%+v: got %v; shared: %v", step, err, f.SharesDomains())
+		}
 	}
 }
 
-func TestTicketGrantsRolesUnlessAnotherSiteHasTakenTheDomain(t *testing.T) {
+func TestDomainOfAnotherOrganisationIsRefused(t *testing.T) {
+	authority := statetest.NewCA()
+	local := peerstest.Open(authority, authority.Gateway("gw-one", "one", "10.1.0.0/16"))
+	issuer := newFounder(t).Issuer
+	issuer.cfg.Registry = local.Registry
+	authority.Organisation("uni")
+	foreign := authority.Gateway("gw-uni", "uni", "10.3.0.0/16")
+	foreign.Renew(func(c *trust.Certificate) { c.Domains = []string{"uni.example"} })
+	local.Add(foreign.Record(func(*record.Record) {}))
+	for _, domain := range []string{"example", "uni.example", "lab.uni.example"} {
+		if err := issuer.checkDomainLocked(domain, time.Now()); err == nil || !strings.Contains(err.Error(), "another organisation") {
+			t.Errorf("%s: got %v", domain, err)
+		}
+	}
+}
+
+func TestTicketGrantsRoles(t *testing.T) {
 	f := newFounder(t)
 	ticket := func(site string) Ticket {
 		return f.ticketFor(TicketRequest{Site: site, Exit: true, Domains: []string{"corp.example"}})
@@ -114,7 +142,8 @@ func TestTicketGrantsRolesUnlessAnotherSiteHasTakenTheDomain(t *testing.T) {
 		t.Errorf("the first certificate has %s", got)
 	}
 	f.wantRoles("renewed", f.Issuer, chain, "[corp.example. exit]")
-	f.wantStatus("the domain is taken", second, newKeys(), trust.EnrolRefused)
+	_, chain = f.redeem(second, newKeys())
+	f.wantRoles("a second site", f.Issuer, chain, "[corp.example. exit]")
 	if _, err := f.NewTicket(TicketRequest{Site: "ci", Ephemeral: true, Exit: true}, f.local.Self, seeds, f.now); !errors.Is(err, ErrTicketRequest) {
 		t.Errorf("an ephemeral exit: %v", err)
 	}

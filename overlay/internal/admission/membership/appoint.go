@@ -55,6 +55,9 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	if r.Capabilities&record.RenewsRoles == 0 && i.ChangedRoles() {
 		return fmt.Errorf("%s runs an earlier release, which would undo the changes of relays, exits and domains: upgrade it first", r.Chain.Certificate.Gateway)
 	}
+	if r.Capabilities&record.SharesDomains == 0 && i.SharesDomains() {
+		return fmt.Errorf("%s runs an earlier release, which would leave each domain to a single site: upgrade it first", r.Chain.Certificate.Gateway)
+	}
 	rootKey, err := ca.LoadRootKey(s.self.Store, s.self.Root)
 	if err != nil {
 		return err

@@ -78,6 +78,7 @@ const (
 	Metered        Capabilities = 1 << 15 // its uplink is paid by volume
 	Standalone     Capabilities = 1 << 16 // is not connected to the networks of its site, and reaches them through the mesh
 	RenewsRoles    Capabilities = 1 << 18 // as an issuer, keeps the roles of a certificate when it renews
+	SharesDomains  Capabilities = 1 << 43 // as an issuer, keeps a domain that several sites are granted
 	HasWarnings    Capabilities = 1 << 19 // has warnings now, which its organisation can request
 	RelayData      Capabilities = 1 << 24 // accepts relayed transport messages whose seal leaves out the payload
 	PipelinesDNS   Capabilities = 1 << 25 // answers DNS queries on a stream of type 7

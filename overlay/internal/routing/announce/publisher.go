@@ -237,7 +237,7 @@ func (p *Publisher) Draft() record.Record {
 		Routes:    p.cfg.Host.WithOwnAddresses(p.EffectiveRoutes()),
 		Software:  p.cfg.Software,
 
-		Capabilities: record.RenewsRoles | record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered | record.CopiesAllFlows | record.RelayData,
+		Capabilities: record.RenewsRoles | record.SharesDomains | record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered | record.CopiesAllFlows | record.RelayData,
 		Policy:       p.cfg.Registry.PolicyStamp(),
 	}
 	r.Capabilities |= record.ComparesDigests | record.KnowsLeaves
