@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/diagnose"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 )
 
 // Diagnosis is the result of Mesh.Diagnose or Mesh.Trace. JSON-stable.
@@ -72,7 +74,7 @@ func (m *Mesh) Trace(ctx context.Context, host string, port uint16) (Diagnosis, 
 }
 
 // TraceFlow sends a few packets of a flow as if they came from its source, observes them and their replies at both
-// gateways, and says where they stop. It takes up to 20 s.
+// gateways, and says where they stop. It takes up to 20 s. If no DNS server answers for a name, the result has only findings.
 //
 // Errors: ErrUnknownGateway for a name, ErrInvalidFlow for an address that is not that of one host, for two address
 // families, and for UDP without a port.
@@ -88,6 +90,13 @@ func (m *Mesh) TraceFlow(ctx context.Context, req TraceRequest) (Diagnosis, erro
 		flow.Protocol = "icmp"
 	}
 	if m.names.Resolves(canonicalName(host)) && len(m.named(host)) == 0 {
+		_, err := m.names.Lookup(ctx, canonicalName(host))
+		if unavailable, ok := errors.AsType[*names.UnavailableError](err); ok {
+			return Diagnosis{
+				Findings: convert(unavailable.Findings, publicFinding),
+				Skipped:  []string{"the flow, because " + host + " is not resolved"},
+			}, nil
+		}
 		addrs, err := m.resolve(ctx, query{host: host, limited: true, unreached: true})
 		if err != nil {
 			return Diagnosis{}, err

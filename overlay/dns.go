@@ -83,6 +83,19 @@ type GrantedDomain struct {
 	Refused string `json:"refused,omitempty"` // why this gateway does not send its queries to the site
 }
 
+// DNSServerStatus is the result of the last probe of a DNS server of this site, for one zone. JSON-stable.
+type DNSServerStatus struct {
+	Addr netip.AddrPort `json:"addr"`
+	// Zone is a granted domain, or SITE.MESH.internal if the gateway serves no domain.
+	Zone string `json:"zone"`
+	// State is up, down (no reply), refusing (REFUSED), failing (another error), or unknown before the first probe.
+	State string `json:"state"`
+}
+
+func (d DNS) servers() []DNSServerStatus {
+	return convert(d.m.names.Servers(), func(s names.ServerStatus) DNSServerStatus { return DNSServerStatus(s) })
+}
+
 // DNS returns the name service of this gateway.
 func (m *Mesh) DNS() DNS { return DNS{m} }
 
@@ -114,7 +127,7 @@ func (d DNS) List(ctx context.Context) []SiteNames {
 
 // Serve answers DNS queries on both sockets until ctx ends, which returns nil, or until one fails. It closes both.
 // It refuses clients outside this host, this site and the mesh. It resolves names outside the mesh and the granted
-// domains only for attached peers, and with an exit node for all clients at this site.
+// domains only for the clients at this site, including attached peers.
 func (d DNS) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
 	return d.m.names.Serve(ctx, udp, tcp)
 }

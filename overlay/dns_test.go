@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -56,6 +57,9 @@ func TestLeafSendsQueriesToTheSiteWithTheLongestDomain(t *testing.T) {
 			before := g.Status().Counters["api.refused"]
 			if _, err := leaf.Lookup(t.Context(), "dc."+domain); !errors.Is(err, overlay.ErrNoPath) || g.Status().Counters["api.refused"] == before {
 				t.Errorf("no query for %s has reached %s: %v", domain, g.name(), err)
+			}
+			if d, err := leaf.Trace(t.Context(), "dc."+domain, 0); err != nil || len(d.Findings) != 1 || !strings.Contains(d.Findings[0].Cause, "is not configured") {
+				t.Errorf("the trace to a name in %s: %+v, %v", domain, d, err)
 			}
 			domain = "x." + domain
 		}

@@ -41,6 +41,8 @@ type SelfStatus struct {
 	ExitFamilies []string `json:"exitFamilies,omitempty"`
 	// SNAT has the announced prefixes to which Config.SNAT applies.
 	SNAT []netip.Prefix `json:"snat,omitempty"`
+	// DNSServers has the state of Names.Server and Names.BackupServers, for each zone that this gateway serves.
+	DNSServers []DNSServerStatus `json:"dnsServers,omitempty"`
 	// Domains are the DNS domains that this gateway is granted.
 	Domains []string `json:"domains,omitempty"`
 
@@ -157,6 +159,7 @@ func (m *Mesh) Self() SelfStatus {
 		CANotAfter:   chain.Delegation.NotAfter,
 		Map:          slices.Clone(m.cfg.Map),
 		Domains:      slices.Clone(c.Domains),
+		DNSServers:   m.DNS().servers(),
 		Leaf:         c.Leaf,
 		Metered:      m.cfg.Metered,
 	}

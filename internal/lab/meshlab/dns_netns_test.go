@@ -75,7 +75,7 @@ func TestNamesWithRealResolvers(t *testing.T) {
 		}
 	}
 	resolves("192.168.20.1")
-	mustPrint(t, lab, "pc", "status: REFUSED", "dig -r @192.168.20.1 example.org")
+	mustPrint(t, lab, "pc", "status: REFUSED", "dig -r @192.168.20.1 printer.lan")
 	mustPrint(t, lab, "pc", "192.168.10.5", "dig -r +short @192.168.10.1 nas.zurich.planet.internal")
 	mustRun(t, lab, "laptop", "ip", "route", "add", "192.168.20.0/24", "via", "203.0.113.2")
 	mustPrint(t, lab, "laptop", "status: REFUSED", "dig -r @192.168.20.1 nas.zurich.planet.internal") // from the internet

@@ -131,6 +131,9 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if len(self.SNAT) > 0 {
 		field("SNAT", "to "+strings.ReplaceAll(strings.Trim(fmt.Sprint(self.SNAT), "[]"), " ", ", "))
 	}
+	for _, server := range self.DNSServers {
+		field("DNS server", fmt.Sprintf("%v for %s: %s", server.Addr, server.Zone, server.State))
+	}
 	field("domains", strings.Join(self.Domains, ", "))
 	field("exit node", exitLine(self))
 	if len(s.RouteSets) > 0 {

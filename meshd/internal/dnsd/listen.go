@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"syscall"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
@@ -57,17 +59,21 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Findin
 	}
 	s.closeListeners(func(at netip.AddrPort, _ *listener) bool { return s.occupied[at] })
 	var targets []netip.AddrPort
+	failed := make(map[string][]string) // addresses, by cause
 	for _, at := range want {
 		// An IPv6 address is not available during duplicate address detection.
 		if err := s.open(ctx, at, redirected, busy); err == nil {
 			targets = append(targets, s.listeners[at].bound)
 		} else if !c.Auto || !errors.Is(err, syscall.EADDRNOTAVAIL) {
-			found = append(found, overlay.Finding{
-				Check: "dns-listen", Cause: fmt.Sprintf("DNS queries to %v are not answered: %v", at, err),
-				Fix: "set dns.listen to a free port of this host, such as 127.0.0.1:1053, and let its DNS server forward to that (docs/dns.md); " +
-					"if that server is gone, run meshd reload",
-			})
+			failed[err.Error()] = append(failed[err.Error()], at.String())
 		}
+	}
+	for _, cause := range slices.Sorted(maps.Keys(failed)) {
+		found = append(found, overlay.Finding{
+			Check: "dns-listen", Cause: fmt.Sprintf("DNS queries to %s are not answered: %s", strings.Join(failed[cause], ", "), cause),
+			Fix: "set dns.listen to a free port of this host, such as 127.0.0.1:1053, and let its DNS server forward to that (docs/dns.md); " +
+				"if that server is gone, run meshd reload",
+		})
 	}
 	if !redirected {
 		s.redirection.close()

@@ -104,6 +104,32 @@ func TestNewerACLIsFetchedFromAPeerThatKnowsThisGateway(t *testing.T) {
 	})
 }
 
+// announcing is a Reconciler whose gateway announces only a part of its grant.
+type announcing struct{ grants }
+
+func (a announcing) Site() *site.Model {
+	model := a.grants.Site()
+	model.Self.Announced = []netip.Prefix{netip.MustParsePrefix("10.1.0.0/24")}
+	return model
+}
+
+func TestPermittedHostIsAnnouncedAndNotDenied(t *testing.T) {
+	l := peerstest.New()
+	member := peerstest.Open(l.CA, l.CA.Gateway("gw-two", "two", "10.2.0.0/16"))
+	l.Add(member.Gateway.Record())
+	from, _ := l.Registry.Get(member.Self.ID)
+	signed := trust.Policy{Delegation: l.CA.Delegation, Time: time.Now(), By: "gw-two", Text: "deny from site:two to 10.1.0.66/32\nallow from any to any\n"}
+	if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+		t.Fatal(err)
+	}
+	s := New(Config{Self: l.Self, Registry: l.Registry, Reconciler: announcing{grants{l}}})
+	for addr, want := range map[string]bool{"10.1.0.5": true, "10.1.0.66": false, "10.1.9.5": false} {
+		if got := s.PermitsHost(from, netip.MustParseAddr(addr)); got != want {
+			t.Errorf("%s: got %v, want %v", addr, got, want)
+		}
+	}
+}
+
 func TestOnlyARunningIssuerSetsTheACL(t *testing.T) {
 	s, calls := newService(t, peerstest.New(), peerapitest.Network{})
 	if err := s.Set("", 0); !errors.Is(err, ca.ErrNotIssuer) {

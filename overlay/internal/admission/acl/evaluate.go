@@ -113,6 +113,19 @@ func (s *Service) PermitsInternet(from *record.Record) bool {
 	return self.Exit != 0 && filter.AllowsAny(sender.Prefixes, cidr.Difference(site.Internet, public))
 }
 
+// PermitsHost reports whether this gateway announces an address, and its ACL allows a member any TCP or UDP flow to that address.
+func (s *Service) PermitsHost(from *record.Record, addr netip.Addr) bool {
+	registry := s.cfg.Registry
+	self := s.cfg.Reconciler.Site().Self
+	host := cidr.Host(addr)
+	if addr != self.Overlay && !cidr.CoveredBy(host, self.Announced) {
+		return false
+	}
+	sender := registry.PolicyMember(s.member(from))
+	filter := policy.At(registry.PolicyMember(self), registry.Rules(), []policy.Member{sender})
+	return !filter.Denies() || filter.AllowsAny(sender.Prefixes, []netip.Prefix{host})
+}
+
 // member returns the member of a record. For this gateway it has all attached peers, which a record may not.
 func (s *Service) member(r *record.Record) site.Member {
 	if r.ID == s.cfg.Self.ID {

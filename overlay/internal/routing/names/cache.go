@@ -8,7 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/internal/finding"
 )
 
 const (
@@ -28,7 +28,7 @@ type cache struct {
 
 type cacheKey struct {
 	question
-	from site.ID // zero for the upstream servers of this gateway
+	from string // the IDs of the gateways that may answer; empty for the upstream servers of this gateway
 	zone string
 }
 
@@ -36,6 +36,7 @@ type cacheKey struct {
 type cacheEntry struct {
 	done      chan struct{}
 	packed    []byte // nil if the query was cancelled
+	findings  []finding.Finding
 	received  time.Time
 	expiresAt time.Time
 }
@@ -84,6 +85,7 @@ func (c *cache) entry(key cacheKey) (e *cacheEntry, created bool) {
 func (c *cache) complete(key cacheKey, e *cacheEntry, a answer, cancelled bool) {
 	if !cancelled {
 		e.packed = a.pack(0)
+		e.findings = a.findings
 	}
 	e.received = time.Now()
 	e.expiresAt = e.received.Add(time.Duration(a.lifetime()) * time.Second)
@@ -116,6 +118,7 @@ func (e *cacheEntry) answer() answer {
 	if err != nil {
 		return serverFailure
 	}
+	a.findings = e.findings
 	age := uint32(time.Since(e.received) / time.Second)
 	for _, rr := range a.all() {
 		rr.Header().Ttl -= min(age, rr.Header().Ttl)

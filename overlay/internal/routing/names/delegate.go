@@ -39,6 +39,8 @@ func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query
 	self, servers, domains := s.self(), s.current().Servers, s.served()
 	ours := func(name string) bool { return withinAny(name, domains) }
 	p, exact := parseReverse(q.name)
+	ownAddress := exact && p.IsSingleIP() && holds(self, p.Addr())
+	mapped := ownAddress && s.cfg.Map.ToLAN(p.Addr()) != p.Addr()
 	switch {
 	case !supported:
 	case query.RecursionDesired:
@@ -46,15 +48,15 @@ func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query
 			return s.answerAsExit(ctx, from, q), nil
 		}
 	case len(servers) == 0:
-	case exact && p.IsSingleIP() && holds(self, p.Addr()):
+	case mapped, ownAddress && !ours(q.name):
 		inLAN := q
 		inLAN.name = reverseName(s.cfg.Map.ToLAN(p.Addr()))
-		a := s.askServers(ctx, "dns.server-failed", servers, inLAN, q.name)
+		a := s.askOwnServers(ctx, inLAN, q.name)
 		return s.inBailiwick(self, q, a, ours), nil
 	case dns.IsSubDomain(s.origin(self), q.name):
-		return s.inBailiwick(self, q, s.askServers(ctx, "dns.server-failed", servers, q, q.name), ours), nil
+		return s.inBailiwick(self, q, s.askOwnServers(ctx, q, q.name), ours), nil
 	case ours(q.name):
-		a := s.askServers(ctx, "dns.server-failed", servers, q, q.name)
+		a := s.askOwnServers(ctx, q, q.name)
 		a.keep(ours)
 		return a, nil
 	}

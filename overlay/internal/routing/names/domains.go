@@ -37,7 +37,7 @@ func CheckDomain(name string) error {
 // privateDomains do not exist in the public DNS: those of RFC 6762, appendix G, and of RFC 6761 and RFC 8375.
 var privateDomains = []string{"internal.", "intranet.", "private.", "corp.", "home.", "lan.", "local.", "test.", "home.arpa."}
 
-// domainTable says which site answers for a granted domain. It is immutable. Its names have the final dot.
+// domainTable says which sites answer for a granted domain. It is immutable. Its names have the final dot.
 type domainTable struct {
 	version domainVersion
 	holders map[string][]*record.Record // the gateways that answer, those of this site first
@@ -81,8 +81,9 @@ func (s *Service) SetImports(accept []Import) {
 // Domains returns the domains for which other sites answer, sorted and without the final dot.
 func (s *Service) Domains() (domains []string) {
 	t := s.domains()
+	elsewhere := func(r *record.Record) bool { return !peers.SameSite(r.Chain, s.cfg.Self.Chain()) }
 	for _, domain := range slices.Sorted(maps.Keys(t.holders)) {
-		if !t.belongsTo(s.self(), domain) {
+		if slices.ContainsFunc(t.holders[domain], elsewhere) {
 			domains = append(domains, strings.TrimSuffix(domain, "."))
 		}
 	}

@@ -8,14 +8,16 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // answerAsExit resolves an other name for a member. The upstream servers may be those of the LAN, so the answer is
-// reduced to what the public DNS could have.
+// reduced to what the public DNS could have, and to the addresses that the member can reach through the mesh.
 func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q question) answer {
-	if r, ok := s.cfg.Registry.Get(from); !ok || !s.cfg.ACL.PermitsInternet(r) || s.withholds(q.name) {
+	member, ok := s.cfg.Registry.Get(from)
+	if !ok || !s.cfg.ACL.PermitsInternet(member) || s.withholds(q.name) {
 		s.cfg.Report.Count("dns.client-refused")
 		return refused
 	}
@@ -24,7 +26,15 @@ func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q ques
 		a = s.askUpstream(ctx, q)
 	}
 	a.keep(func(name string) bool { return !isPrivateName(name) && !s.withholds(name) })
-	if a.records = slices.DeleteFunc(a.records, hasPrivateAddress); isFinal(a.rcode) && len(a.all()) == 0 {
+	hidden := func(addr netip.Addr) bool { return !s.reveals(member, addr) }
+	a.records = slices.DeleteFunc(a.records, func(rr dns.RR) bool {
+		remove := slices.ContainsFunc(addressesIn(rr), hidden)
+		if remove {
+			s.cfg.Report.Count("dns.address-withheld")
+		}
+		return remove
+	})
+	if isFinal(a.rcode) && len(a.all()) == 0 {
 		a.authority = []dns.RR{soa(q.name)}
 	}
 	return a
@@ -43,9 +53,21 @@ func isPrivateName(name string) bool {
 	return withinAny(name, privateDomains) || p.IsValid() && !slices.ContainsFunc(site.Internet, p.Overlaps)
 }
 
-// hasPrivateAddress reports whether a record has an address outside the internet, also as a hint (RFC 9460, section 7.3).
-// Loopback and unspecified addresses say nothing about a network, and block lists answer with them (RFC 5782).
-func hasPrivateAddress(rr dns.RR) bool {
+// reveals reports whether this exit tells a member an address. Loopback and unspecified addresses say nothing about a
+// network, and block lists answer with them (RFC 5782). The grant of another site counts also while that site is down.
+func (s *Service) reveals(member *record.Record, addr netip.Addr) bool {
+	switch {
+	case site.IsInternet(addr), addr.IsLoopback(), addr.IsUnspecified(), holds(member, addr):
+		return true
+	case holds(s.self(), addr):
+		return s.cfg.ACL.PermitsHost(member, addr)
+	}
+	holders := s.cfg.Registry.Find(func(r *record.Record) bool { return holds(r, addr) })
+	return slices.ContainsFunc(holders, s.cfg.Registry.IsMember) || s.inMesh(addr)
+}
+
+// addressesIn returns the addresses of a record, including hints (RFC 9460, section 7.3).
+func addressesIn(rr dns.RR) (addrs []netip.Addr) {
 	var ips []net.IP
 	var parameters []dns.SVCBKeyValue
 	switch rr := rr.(type) {
@@ -66,8 +88,9 @@ func hasPrivateAddress(rr dns.RR) bool {
 			ips = append(ips, p.Hint...)
 		}
 	}
-	return slices.ContainsFunc(ips, func(ip net.IP) bool {
+	for _, ip := range ips {
 		addr, _ := netip.AddrFromSlice(ip)
-		return !site.IsInternet(addr.Unmap()) && !ip.IsLoopback() && !ip.IsUnspecified()
-	})
+		addrs = append(addrs, addr.Unmap())
+	}
+	return addrs
 }

@@ -1,33 +1,35 @@
 package names
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"net/netip"
 	"slices"
-	"sync/atomic"
+	"sync"
 	"time"
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 const (
 	// maxAttempts is how many gateways or servers are tried for one query.
-	maxAttempts = 3
+	maxAttempts = 8
+	// minAttemptDelay and maxAttemptDelay bound the wait for a reply before the next forwarder gets the query too.
+	minAttemptDelay = 500 * time.Millisecond
+	maxAttemptDelay = time.Second
+	// holdDown is how long a forwarder that has failed is tried last.
+	holdDown = 30 * time.Second
 	// maxPending bounds the queries that wait for one gateway or server.
 	maxPending = 1024
 	// maxPendingRequests bounds them for a gateway that needs a stream for each query. The other half of the streams of
 	// its connection stays free.
 	maxPendingRequests = 4
 )
-
-var errFailed = errors.New("the site has no answer")
 
 // forwarder is a gateway or a DNS server to which this gateway sends queries. Comparable.
 type forwarder struct {
@@ -36,9 +38,43 @@ type forwarder struct {
 	server      netip.AddrPort
 }
 
+// forwarderState has the results of a forwarder by granted domain. The empty domain stands for all other names.
 type forwarderState struct {
-	slots  chan struct{} // a token for each pending query
-	failed atomic.Bool   // the last query got no answer
+	slots chan struct{} // a token for each pending query
+
+	mu       sync.Mutex // guards the maps
+	failedAt map[string]time.Time
+	answered map[string]question // the last question with a final answer
+}
+
+func (f *forwarderState) heldDown(domain string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return time.Since(f.failedAt[domain]) < holdDown
+}
+
+// setFailed starts or ends the hold-down.
+func (f *forwarderState) setFailed(domain string, failed bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if failed {
+		f.failedAt[domain] = time.Now()
+	} else {
+		delete(f.failedAt, domain)
+	}
+}
+
+func (f *forwarderState) setAnswered(domain string, q question) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.answered[domain] = q
+}
+
+func (f *forwarderState) lastAnswered(domain string) (question, bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	q, ok := f.answered[domain]
+	return q, ok
 }
 
 func (s *Service) stateOf(f forwarder) *forwarderState {
@@ -49,97 +85,175 @@ func (s *Service) stateOf(f forwarder) *forwarderState {
 		if f.streamsEach {
 			most = maxPendingRequests
 		}
-		s.forwarders[f] = &forwarderState{slots: make(chan struct{}, most)}
+		s.forwarders[f] = &forwarderState{slots: make(chan struct{}, most), failedAt: make(map[string]time.Time), answered: make(map[string]question)}
 	}
 	return s.forwarders[f]
 }
 
-// forward returns the first final answer, or else counts a failure. Forwarders that failed last time come last, and
-// each gets an equal share of the time that remains. ctx has a deadline.
-func (s *Service) forward(ctx context.Context, counter string, list []forwarder, ask func(context.Context, forwarder) (answer, error)) answer {
+// attempt is the result of a query to one forwarder.
+type attempt struct {
+	answer
+	to forwarder
+}
+
+// askFunc sends a query to a forwarder, and returns when the context ends at the latest.
+type askFunc func(context.Context, forwarder) answer
+
+// forward returns the first final answer, or else SERVFAIL and the failed attempts. The next forwarder gets the query
+// after a failure or a delay, and a late reply of an earlier forwarder still counts. ctx has a deadline.
+func (s *Service) forward(ctx context.Context, domain string, list []forwarder, ask askFunc) (_ answer, failed []attempt) {
+	list = s.byPreference(domain, list)
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	deadline, _ := ctx.Deadline()
+	share := time.Until(deadline) / time.Duration(max(len(list), 1))
+	delay := min(max(share, minAttemptDelay), maxAttemptDelay)
+	results := make(chan attempt, len(list))
+	var pending []forwarder
+	for {
+		var next <-chan time.Time
+		if len(list) > 0 && ctx.Err() == nil {
+			f := list[0]
+			list = list[1:]
+			pending = append(pending, f)
+			running.Go(func() { results <- attempt{s.askLimited(ctx, f, ask), f} })
+			next = time.After(delay)
+		}
+		if len(pending) == 0 {
+			return commonFailure(failed), failed
+		}
+		select {
+		case <-next:
+		case result := <-results:
+			i := slices.Index(pending, result.to)
+			if isFinal(result.rcode) {
+				for _, slower := range pending[:i] {
+					s.noteFailure(domain, slower)
+				}
+				s.stateOf(result.to).setFailed(domain, false)
+				return result.answer, nil
+			}
+			if !errors.Is(ctx.Err(), context.Canceled) && !result.isExpected(domain) {
+				s.noteFailure(domain, result.to)
+			}
+			pending = slices.Delete(pending, i, i+1)
+			failed = append(failed, result)
+		}
+	}
+}
+
+// isExpected reports whether a healthy forwarder may fail like this. A server has to know only the granted domains.
+func (a attempt) isExpected(domain string) bool {
+	return domain == "" && a.to.server.IsValid() && a.failure != serverSilent
+}
+
+// byPreference returns the forwarders for one query, with those in hold-down last.
+func (s *Service) byPreference(domain string, list []forwarder) []forwarder {
 	var working, failed []forwarder
 	for _, f := range list {
-		if s.stateOf(f).failed.Load() {
+		if s.stateOf(f).heldDown(domain) {
 			failed = append(failed, f)
 		} else {
 			working = append(working, f)
 		}
 	}
-	list = append(working, failed...)[:min(len(list), maxAttempts)]
-	deadline, _ := ctx.Deadline()
-	for i, f := range list {
-		if a := s.attempt(ctx, time.Until(deadline)/time.Duration(len(list)-i), f, ask); isFinal(a.rcode) {
-			return a
-		}
-	}
-	s.cfg.Report.Count(counter)
-	return serverFailure
+	return append(working, failed...)[:min(len(list), maxAttempts)]
 }
 
-func (s *Service) attempt(ctx context.Context, timeout time.Duration, f forwarder, ask func(context.Context, forwarder) (answer, error)) answer {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
+// noteFailure starts the hold-down of a forwarder. A new failure at this site has the servers probed.
+func (s *Service) noteFailure(domain string, f forwarder) {
 	state := s.stateOf(f)
+	known := state.heldDown(domain)
+	state.setFailed(domain, true)
+	if !known && (f.server.IsValid() || f.gateway == s.cfg.Self.ID) {
+		s.recheck.Fire()
+	}
+}
+
+// askLimited keeps the limit on the pending queries of a forwarder.
+func (s *Service) askLimited(ctx context.Context, f forwarder, ask askFunc) answer {
+	slots := s.stateOf(f).slots
 	select {
-	case state.slots <- struct{}{}:
-		defer func() { <-state.slots }()
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
+		return ask(ctx, f)
 	case <-ctx.Done():
 		return serverFailure
 	}
-	a, err := ask(ctx, f)
-	if err == nil {
-		state.failed.Store(false)
-		return a
-	}
-	if !errors.Is(ctx.Err(), context.Canceled) && !state.failed.Swap(true) && f.server.IsValid() {
-		s.recheck.Fire()
-	}
-	return serverFailure
 }
 
-// askSite has a question answered through one of the gateways of a site: by the DNS server of the site, or for other
-// names by the upstream servers of the gateway.
-func (s *Service) askSite(ctx context.Context, q question, at authority, gateways []*record.Record) answer {
-	key, records := cacheKey{question: q, zone: at.zone}, make(map[trust.GatewayID]*record.Record)
-	var alive []forwarder
-	for _, g := range gateways {
-		key.from, records[g.ID] = site.Of(g.Chain), g
-		if s.isSelf(g) {
-			alive = slices.Insert(alive, 0, forwarder{gateway: g.ID})
-		} else if s.cfg.Peers.Alive(g.ID) {
-			alive = append(alive, forwarder{gateway: g.ID, streamsEach: g.Capabilities&record.PipelinesDNS == 0})
-		}
+// countFailure counts an answer that is not final, unless the answer is no longer needed.
+func (s *Service) countFailure(ctx context.Context, counter string, a answer) {
+	if !isFinal(a.rcode) && !errors.Is(ctx.Err(), context.Canceled) {
+		s.cfg.Report.Count(counter)
 	}
-	return s.cache.get(ctx, key, func() answer {
-		denied := false
-		result := s.forward(ctx, "dns.peer-failed", alive, func(ctx context.Context, f forwarder) (answer, error) {
-			a, err := s.askGateway(ctx, f, q.query(at.kind == otherZone))
-			if err != nil || !isFinal(a.rcode) {
-				denied = denied || at.kind == otherZone && a.rcode == dns.RcodeRefused
-				return a, cmp.Or(err, errFailed)
-			}
-			if g := records[f.gateway]; at.kind == siteZone || at.kind == reverseZone {
-				a = s.inBailiwick(g, q, a, func(name string) bool { return s.domains().belongsTo(g, name) })
-			}
-			if len(a.records) == 0 && !a.hasSOA() && at.kind != otherZone {
-				a.authority = append(a.authority, soa(s.apexOf(at))) // for the cache
-			}
-			return a, nil
-		})
-		if denied && !isFinal(result.rcode) {
-			return refused
-		}
-		return result
+}
+
+// askSite has a question answered through one of some gateways: by the DNS server of the gateway's site, or for other
+// names by the upstream servers of the gateway. This gateway comes first, and the other gateways keep their order.
+func (s *Service) askSite(ctx context.Context, q question, at authority, gateways []*record.Record) answer {
+	var ids []byte
+	for _, g := range gateways {
+		ids = append(ids, g.ID[:]...)
+	}
+	return s.cache.get(ctx, cacheKey{q, string(ids), at.zone}, func() answer {
+		a := s.askGateways(ctx, q, at, gateways)
+		s.countFailure(ctx, "dns.peer-failed", a)
+		return a
 	})
 }
 
-func (s *Service) askGateway(ctx context.Context, f forwarder, query *dns.Msg) (answer, error) {
+func (s *Service) askGateways(ctx context.Context, q question, at authority, gateways []*record.Record) answer {
+	records := make(map[trust.GatewayID]*record.Record)
+	var alive []forwarder
+	var findings []finding.Finding
+	for _, g := range gateways {
+		records[g.ID] = g
+		switch {
+		case s.isSelf(g):
+			alive = slices.Insert(alive, 0, forwarder{gateway: g.ID})
+		case s.cfg.Peers.Alive(g.ID):
+			alive = append(alive, forwarder{gateway: g.ID, streamsEach: g.Capabilities&record.PipelinesDNS == 0})
+		default:
+			findings = append(findings, gatewaySilent.finding(g, at.kind))
+		}
+	}
+	result, failed := s.forward(ctx, at.grantedDomain(), alive, func(ctx context.Context, f forwarder) answer {
+		a := s.askGateway(ctx, f, q.query(at.kind == otherZone))
+		switch g := records[f.gateway]; at.kind {
+		case siteZone, reverseZone:
+			a = s.inBailiwick(g, q, a, func(name string) bool { return s.domains().belongsTo(g, name) })
+		case grantedZone:
+			a.limitSOA()
+		}
+		return a
+	})
+	if isFinal(result.rcode) {
+		return s.withSOA(q, at, result) // for the cache
+	}
+	for _, a := range failed {
+		if at.kind == otherZone && a.rcode == dns.RcodeRefused {
+			return refused
+		}
+		findings = append(findings, a.failure.finding(records[a.to.gateway], at.kind))
+	}
+	result.findings = findings
+	return result
+}
+
+func (s *Service) askGateway(ctx context.Context, f forwarder, query *dns.Msg) answer {
 	if f.gateway == s.cfg.Self.ID {
-		return s.answerGateway(ctx, f.gateway, query)
+		a, err := s.answerGateway(ctx, f.gateway, query)
+		if err != nil {
+			return notServed.answer()
+		}
+		return a
 	}
 	packed, err := query.Pack()
 	if err != nil {
-		return answer{}, err
+		return serverFailure
 	}
 	var resp peerapi.Response
 	if f.streamsEach {
@@ -147,8 +261,12 @@ func (s *Service) askGateway(ctx context.Context, f forwarder, query *dns.Msg) (
 	} else {
 		resp.Object, err = s.askPipelined(ctx, f.gateway, packed)
 	}
-	if err != nil {
-		return answer{}, err
+	if err != nil && ctx.Err() == nil {
+		return gatewaySilent.answer()
 	}
-	return unpackAnswer(resp.Object)
+	a, err := unpackAnswer(resp.Object)
+	if err != nil { // also after a timeout, when the gateway may still be waiting for its server
+		return serverFailure
+	}
+	return a
 }

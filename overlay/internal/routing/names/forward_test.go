@@ -29,6 +29,8 @@ type server struct {
 	at      []netip.AddrPort
 	queries atomic.Int32
 	before  atomic.Pointer[func(*dns.Msg)] // runs before each reply
+	rcode   atomic.Int32                   // if not zero, of every reply
+	noEDNS  atomic.Bool
 }
 
 func newServer(t *testing.T, zone ...string) *server {
@@ -53,6 +55,17 @@ func newServer(t *testing.T, zone ...string) *server {
 				} else if rr.Header().Rrtype == query.Question[0].Qtype {
 					reply.Answer = append(reply.Answer, rr)
 				}
+			}
+			for _, text := range zone {
+				if rr, ok := statetest.Must(dns.NewRR(text)).(*dns.SOA); ok && len(reply.Answer) == 0 && dns.IsSubDomain(rr.Hdr.Name, name) {
+					reply.Ns = append(reply.Ns, rr)
+				}
+			}
+			if rcode := s.rcode.Load(); rcode != 0 {
+				reply = new(dns.Msg).SetRcode(query, int(rcode))
+			}
+			if s.noEDNS.Load() && query.IsEdns0() != nil {
+				reply = new(dns.Msg).SetRcodeFormatError(query)
 			}
 			_ = w.WriteMsg(reply)
 		}))
@@ -204,7 +217,7 @@ func TestOtherNamesAreOnlyForClientsAtTheSite(t *testing.T) {
 	m.attachPhone()
 	one, two := m.granted("one", 1), m.granted("two", 2)
 	upstream := newServer(t, "www.example.org. A 198.51.100.7", "evil.example.org. CNAME nas.one.planet.internal.", "nas.one.planet.internal. A 198.51.100.66")
-	for _, client := range []string{lan, "127.0.0.1", container} { // without Upstream
+	for _, client := range []string{lan, "127.0.0.1", container} { // without any upstream server
 		one.want(client, "www.example.org A", "REFUSED")
 	}
 	one.publish(Settings{Hosts: hosts("nas 10.1.0.5"), Upstream: append(closedPort(t), upstream.at...)})
@@ -241,6 +254,13 @@ func TestUpstreamDefaultsToTheResolversOfTheHost(t *testing.T) {
 	if got := fmt.Sprint(one.upstream()); got != "[192.0.2.53:53 [fe80::1%eth0]:53]" {
 		t.Errorf("got %s", got)
 	}
+	// The answer is cached, so that no query goes to those addresses.
+	q := question{name: "www.example.org.", kind: dns.TypeA}
+	one.cache.get(t.Context(), cacheKey{question: q}, func() answer {
+		return answer{records: []dns.RR{addressRecord(q.name, netip.MustParseAddr("198.51.100.7"), maxTTL)}}
+	})
+	one.want(lan, "www.example.org A", "NOERROR 198.51.100.7")
+	one.want("192.0.2.1", "www.example.org A", "REFUSED")
 }
 
 func TestExitNodeResolvesOtherNamesOrNobodyDoes(t *testing.T) {
@@ -289,10 +309,12 @@ func TestExitNodeRevealsOnlyThePublicDNSToPermittedMembers(t *testing.T) {
 	two.publish(Settings{Upstream: newServer(t,
 		"www.example.org. A 198.51.100.7", "www.example.org. A 192.168.99.2", "www.example.org. AAAA fd99::2", "www.example.org. HTTPS 1 . ipv4hint=192.168.99.2",
 		"alias.example.org. CNAME dc.corp.example.", "dc.corp.example. TXT secret", "vault.lan. TXT secret", "listed.example.org. A 127.0.0.2",
+		"git.example.org. A 10.1.0.5", "git.example.org. A 10.2.0.5", "git.example.org. A 10.3.0.5", "git.example.org. A "+deniedHost,
 		"2.99.168.192.in-addr.arpa. PTR vault.lan.", "7.100.51.198.in-addr.arpa. PTR www.example.org.",
 	).at})
 	for question, want := range map[string]string{
 		"www.example.org A":     "NOERROR 198.51.100.7",
+		"git.example.org A":     "NOERROR 10.1.0.5 10.2.0.5 10.3.0.5",
 		"www.example.org AAAA":  "NOERROR",
 		"www.example.org HTTPS": "NOERROR",
 		"listed.example.org A":  "NOERROR 127.0.0.2",

@@ -59,12 +59,8 @@ func (s *Service) reverse(ctx context.Context, q question) answer {
 	if exact && !p.IsSingleIP() {
 		return apex(q)
 	}
-	id, routed := s.cfg.Routes.Owner(p.Addr())
-	owner, known := s.cfg.Registry.Get(id)
-	if id == s.cfg.Self.ID {
-		owner, known = s.self(), true
-	}
-	if !exact || !routed || !known {
+	owner, known := s.ownerOf(p.Addr())
+	if !exact || !known {
 		return nameError
 	}
 	gateways := s.site(label(owner))
@@ -89,6 +85,18 @@ func (s *Service) reverse(ctx context.Context, q question) answer {
 	return answer{records: []dns.RR{&dns.PTR{Hdr: header(q.name, dns.TypePTR, ttl), Ptr: name + "." + s.origin(owner)}}}
 }
 
+// ownerOf returns the gateway to which an address is routed.
+func (s *Service) ownerOf(a netip.Addr) (*record.Record, bool) {
+	switch id, routed := s.cfg.Routes.Owner(a); {
+	case !routed:
+		return nil, false
+	case id == s.cfg.Self.ID:
+		return s.self(), true
+	default:
+		return s.cfg.Registry.Get(id)
+	}
+}
+
 // unlisted answers for a name that is in no zone of a site.
 func (s *Service) unlisted(ctx context.Context, q question, sources []source, complete bool) answer {
 	var withServer []*record.Record
@@ -97,10 +105,13 @@ func (s *Service) unlisted(ctx context.Context, q question, sources []source, co
 			withServer = append(withServer, g.Record)
 		}
 	}
-	switch {
-	case len(withServer) > 0:
-		return s.askSite(ctx, q, s.authorityOf(q.name), withServer)
-	case !complete:
+	if len(withServer) > 0 {
+		a := s.askSite(ctx, q, s.meshAuthorityOf(q.name), withServer)
+		if isFinal(a.rcode) || a.failure != serverRefuses { // a server that refuses the zone adds no names
+			return a
+		}
+	}
+	if !complete {
 		return serverFailure
 	}
 	return nameError

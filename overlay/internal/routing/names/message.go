@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
 )
 
 // question is a question of class IN, with its name in lower case. Comparable.
@@ -41,6 +43,10 @@ type answer struct {
 	rcode     int
 	records   []dns.RR
 	authority []dns.RR
+
+	// Of SERVFAIL. The findings are immutable, and are not sent to other gateways.
+	failure  failure
+	findings []finding.Finding
 }
 
 var (
@@ -57,7 +63,7 @@ func answerOf(reply *dns.Msg) answer {
 		h := rr.Header()
 		return h.Class != dns.ClassINET || h.Rrtype == dns.TypeOPT || h.Rrtype == dns.TypeTSIG
 	}
-	a := answer{reply.Rcode, slices.DeleteFunc(reply.Answer, noData), slices.DeleteFunc(reply.Ns, func(rr dns.RR) bool {
+	a := answer{rcode: reply.Rcode, records: slices.DeleteFunc(reply.Answer, noData), authority: slices.DeleteFunc(reply.Ns, func(rr dns.RR) bool {
 		signature, signs := rr.(*dns.RRSIG)
 		return noData(rr) || rr.Header().Rrtype == dns.TypeNS || signs && signature.TypeCovered == dns.TypeNS
 	})}
@@ -68,12 +74,19 @@ func answerOf(reply *dns.Msg) answer {
 func unpackAnswer(b []byte) (answer, error) {
 	reply := new(dns.Msg)
 	err := reply.Unpack(b)
-	return answerOf(reply), err
+	a := answerOf(reply)
+	a.failure = failureOf(reply)
+	return a, err
 }
 
 // pack returns a reply without a question. It is SERVFAIL if the answer does not fit into a message.
 func (a answer) pack(id uint16) []byte {
-	b, err := (&dns.Msg{MsgHdr: dns.MsgHdr{Id: id, Response: true, Rcode: a.rcode}, Compress: true, Answer: a.records, Ns: a.authority}).Pack()
+	reply := &dns.Msg{MsgHdr: dns.MsgHdr{Id: id, Response: true, Rcode: a.rcode}, Compress: true, Answer: a.records, Ns: a.authority}
+	if a.failure != unspecified {
+		opt := reply.SetEdns0(udpSize, false).IsEdns0()
+		opt.Option = append(opt.Option, &dns.EDNS0_EDE{InfoCode: uint16(a.failure)})
+	}
+	b, err := reply.Pack()
 	if err != nil || len(b) > dns.MaxMsgSize {
 		return serverFailure.pack(id)
 	}
@@ -104,6 +117,16 @@ func (a answer) alias(name string) string {
 func (a answer) limitTTL(seconds uint32) {
 	for _, rr := range a.all() {
 		rr.Header().Ttl = min(rr.Header().Ttl, seconds)
+	}
+}
+
+// limitSOA shortens the TTL of SOA records, and thereby that of negative answers. The SOA record names the server for
+// dynamic updates (RFC 2136, section 4), which must follow a failover, and an update must become visible soon.
+func (a answer) limitSOA() {
+	for _, rr := range a.all() {
+		if h := rr.Header(); h.Rrtype == dns.TypeSOA {
+			h.Ttl = min(h.Ttl, negativeTTL)
+		}
 	}
 }
 

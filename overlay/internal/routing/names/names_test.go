@@ -99,6 +99,10 @@ func (m *mesh) Owner(a netip.Addr) (trust.GatewayID, bool) {
 
 func (m *mesh) PermitsInternet(r *record.Record) bool { return r.Chain.Certificate.Site != m.offline }
 
+func (*mesh) PermitsHost(_ *record.Record, a netip.Addr) bool { return a.String() != deniedHost }
+
+const deniedHost = "10.2.0.66"
+
 func (*mesh) Admits(a netip.Addr) bool { return a.String() == container }
 func (*mesh) LANAddresses(granted []netip.Prefix) []netip.Addr {
 	return []netip.Addr{granted[0].Addr().Next()}

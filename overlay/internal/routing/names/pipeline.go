@@ -187,7 +187,7 @@ func (s *Service) ServeStream(ctx context.Context, from trust.GatewayID, conn ne
 	answerPipelined(ctx, conn, make(chan struct{}, maxPending), func(ctx context.Context, query []byte) []byte {
 		var resp peerapi.Response
 		if s.cfg.API.Handle(ctx, from, peerapi.Request{Op: peerapi.OpResolve, Object: query}, &resp) != nil {
-			return serverFailure.pack(0)
+			return notServed.answer().pack(0)
 		}
 		return resp.Object
 	})

@@ -27,7 +27,7 @@ type scope int
 
 const (
 	noOtherNames  scope = iota
-	aliasTargets        // those to which a CNAME record of the mesh leads
+	publicNames         // those that the public DNS could have, and those to which a CNAME record of the mesh leads
 	allOtherNames       // the gateway is the client's resolver
 )
 
@@ -38,7 +38,7 @@ const (
 	otherZone   zoneKind = iota // the upstream servers, or the exit node
 	siteZone                    // SITE.MESH.internal, or MESH.internal itself
 	reverseZone                 // of addresses of the mesh
-	grantedZone                 // the DNS server of the site with the domain
+	grantedZone                 // the DNS servers of the sites with the domain
 )
 
 // authority is the zone of a name. Comparable.
@@ -47,17 +47,47 @@ type authority struct {
 	zone string
 }
 
-// authorityOf returns the zone of a name in lower case. No granted domain overrides the names of the mesh.
+// grantedDomain is empty for all other kinds of zone.
+func (at authority) grantedDomain() string {
+	if at.kind != grantedZone {
+		return ""
+	}
+	return at.zone
+}
+
+// authorityOf returns the zone of a name in lower case. No granted domain overrides MESH.internal, or the reverse names
+// of another organisation's addresses.
 func (s *Service) authorityOf(name string) authority {
+	at := s.meshAuthorityOf(name)
+	if at.kind == siteZone {
+		return at
+	}
+	table := s.domains()
+	domain := table.longest(name)
+	if domain == "" || at.kind == reverseZone && !s.mayName(table.holders[domain][0], name) {
+		return at
+	}
+	return authority{grantedZone, domain}
+}
+
+// mayName reports whether a reverse name of the mesh is that of an address of a gateway's organisation.
+func (s *Service) mayName(g *record.Record, name string) bool {
+	p, _ := parseReverse(name)
+	owner, known := s.ownerOf(p.Addr())
+	if !known {
+		owner = s.self()
+	}
+	return owner.Chain.Delegation.Kin(g.Chain.Delegation)
+}
+
+// meshAuthorityOf is authorityOf without the granted domains.
+func (s *Service) meshAuthorityOf(name string) authority {
 	if dns.IsSubDomain(s.domain, name) {
 		start, _ := dns.PrevLabel(name, dns.CountLabel(s.domain)+1)
 		return authority{siteZone, name[start:]}
 	}
 	if p, _ := parseReverse(name); p.IsValid() && s.inMesh(p.Addr()) && s.inMesh(cidr.Last(p)) {
 		return authority{reverseZone, reverseApex(p)}
-	}
-	if domain := s.domains().longest(name); domain != "" {
-		return authority{grantedZone, domain}
 	}
 	return authority{otherZone, "."}
 }
@@ -84,8 +114,8 @@ func (s *Service) Lookup(ctx context.Context, name string) (addrs []netip.Addr, 
 	}
 	for _, kind := range []uint16{dns.TypeA, dns.TypeAAAA} {
 		a := s.resolve(ctx, question{name: name + ".", kind: kind}, may)
-		if a.rcode == dns.RcodeServerFailure {
-			err = ErrUnavailable
+		if a.rcode == dns.RcodeServerFailure && !errors.Is(err, ErrUnavailable) {
+			err = a.unavailable()
 		}
 		for _, rr := range a.records {
 			if addr := addressOf(rr); addr.IsValid() {
@@ -107,6 +137,7 @@ func (s *Service) resolve(ctx context.Context, q question, may scope) (result an
 		at := s.authorityOf(q.name)
 		switch {
 		case at.kind != otherZone || may == allOtherNames:
+		case may == publicNames && !isPrivateName(q.name) && len(s.upstream()) > 0:
 		case aliases == 0:
 			return refused
 		case may == noOtherNames:
@@ -114,7 +145,7 @@ func (s *Service) resolve(ctx context.Context, q question, may scope) (result an
 		}
 		a := s.ask(ctx, q, at)
 		if !isFinal(a.rcode) {
-			return answer{rcode: a.rcode}
+			return answer{rcode: a.rcode, findings: a.findings}
 		}
 		a.keep(func(name string) bool { return s.authorityOf(name) == at })
 		result.records = append(result.records, a.records...)
@@ -130,12 +161,20 @@ func (s *Service) resolve(ctx context.Context, q question, may scope) (result an
 			q.name = end
 			continue
 		}
-		result.rcode, result.authority = a.rcode, a.authority
-		if len(a.records) == 0 && !a.hasSOA() && at.kind != otherZone {
-			result.authority = append(result.authority, soa(s.apexOf(at)))
-		}
+		result.rcode = a.rcode
+		result.authority = s.withSOA(q, at, a).authority
 		return result
 	}
+}
+
+// withSOA adds an SOA record to a negative answer that has none, so that the answer can be cached. A client that asks for the
+// SOA record in a granted domain is looking for the server for a dynamic update, and gets only what that server says.
+func (s *Service) withSOA(q question, at authority, a answer) answer {
+	seeksPrimary := at.kind == grantedZone && q.kind == dns.TypeSOA
+	if len(a.records) == 0 && !a.hasSOA() && at.kind != otherZone && !seeksPrimary {
+		a.authority = append(a.authority, soa(s.apexOf(at)))
+	}
+	return a
 }
 
 func (s *Service) find(ctx context.Context, host string) {
@@ -160,12 +199,24 @@ func (s *Service) ask(ctx context.Context, q question, at authority) answer {
 	case reverseZone:
 		return s.reverse(ctx, q)
 	case grantedZone:
-		return s.askSite(ctx, q, at, s.domains().holders[at.zone])
+		return s.askGranted(ctx, q, at)
 	}
 	if s.cfg.ExitNode == "" {
 		return s.askUpstream(ctx, q)
 	}
 	return s.askSite(ctx, q, at, s.exitGateways(ctx))
+}
+
+// askGranted asks the sites that are granted a domain. An address for which their servers have no name keeps the name
+// that its own site gives it.
+func (s *Service) askGranted(ctx context.Context, q question, at authority) answer {
+	a := s.askSite(ctx, q, at, s.domains().holders[at.zone])
+	if len(a.records) == 0 && q.kind == dns.TypePTR && s.meshAuthorityOf(q.name).kind == reverseZone {
+		if published := s.reverse(ctx, q); len(published.records) > 0 {
+			return published
+		}
+	}
+	return a
 }
 
 // exitGateways returns the gateways of the chosen exit node that an issuer has permitted to be an exit.

@@ -110,8 +110,8 @@ func clientAddr(a net.Addr) netip.Addr {
 }
 
 // Answer returns the reply to a query. It refuses clients that may not use the mesh. Names outside the mesh and the
-// granted domains are resolved only for attached peers, and with an exit node or Settings.Upstream for all clients at this
-// site. Clients in the LANs get the LAN addresses of mapped hosts; attached peers, whose packets are translated,
+// granted domains are resolved only for the clients at this site.
+// Clients in the LANs get the LAN addresses of mapped hosts; attached peers, whose packets are translated,
 // get those of the mesh.
 func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg) *dns.Msg {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
@@ -136,10 +136,13 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 		reply.Rcode = dns.RcodeBadVers
 	case !supported:
 		reply.Rcode = dns.RcodeRefused
+	case s.receiveLeakProbe(q.name):
+		reply.Rcode = dns.RcodeNameError
+		reply.RecursionAvailable = true
 	case attached || local && (s.cfg.ExitNode != "" || len(s.current().Upstream) > 0):
 		s.fill(ctx, reply, q, local, allOtherNames)
 	case local:
-		s.fill(ctx, reply, q, local, aliasTargets)
+		s.fill(ctx, reply, q, local, publicNames)
 	default:
 		s.fill(ctx, reply, q, local, noOtherNames)
 	}

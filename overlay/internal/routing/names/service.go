@@ -36,6 +36,8 @@ const (
 	// checkInterval is the pause of RunChecks, and recheckInterval its pause while a server does not answer.
 	checkInterval   = time.Minute
 	recheckInterval = 5 * time.Second
+	// minCheckInterval limits the probes that failed queries cause.
+	minCheckInterval = time.Second
 )
 
 // Routes is the part of reconcile.Reconciler that knows whose an address is.
@@ -51,6 +53,12 @@ type LocalHost interface {
 	LANAddresses([]netip.Prefix) []netip.Addr
 }
 
+// ACL is the part of acl.Service that knows what a member may reach through this gateway.
+type ACL interface {
+	PermitsInternet(*record.Record) bool
+	PermitsHost(*record.Record, netip.Addr) bool
+}
+
 // Config has the dependencies and settings of a Service.
 type Config struct {
 	Self     *state.Identity
@@ -61,7 +69,7 @@ type Config struct {
 	Streams  peerapi.Streams
 	Routes   Routes
 	Host     LocalHost
-	ACL      interface{ PermitsInternet(*record.Record) bool } // acl.Service
+	ACL      ACL
 	// Find makes the gateways for a site or a DNS name peers of a leaf. Nil for other members.
 	Find func(ctx context.Context, host string)
 
@@ -84,6 +92,8 @@ type Service struct {
 	table   atomic.Pointer[domainTable]
 	changes atomic.Uint64 // outdates table
 
+	leakProbe atomic.Pointer[leakProbe]
+
 	mu         sync.Mutex // guards all below
 	settings   Settings
 	accept     []Import
@@ -93,6 +103,7 @@ type Service struct {
 	previous   *zone // for peers that do not have the newest record yet
 	fetched    map[trust.GatewayID]*fetchedZone
 	forwarders map[forwarder]*forwarderState
+	probed     map[probeTarget]string      // the states of the servers
 	byLabel    map[string][]*record.Record // of the other gateways
 	indexed    [32]byte                    // the summary of the registry that byLabel has
 }
@@ -117,6 +128,10 @@ func (s *Service) RunChecks(ctx context.Context) error {
 		pause := checkInterval
 		if s.checkServers(ctx) {
 			pause = recheckInterval
+		}
+		s.checkLeak(ctx, s.leakTargets())
+		if len(s.current().Servers) > 0 && !loop.Sleep(ctx, minCheckInterval) {
+			return nil
 		}
 		select {
 		case <-ctx.Done():

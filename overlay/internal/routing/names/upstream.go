@@ -3,25 +3,22 @@ package names
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/netip"
 	"os"
 	"strings"
 	"time"
 
 	"github.com/miekg/dns"
-
-	"github.com/planetmesh/planetmesh/internal/finding"
 )
 
 const (
+	// dnsPort is the port of DNS (RFC 1035, section 4.2).
+	dnsPort = 53
 	// serverTimeout bounds the queries to DNS servers for one question. It leaves an asking gateway time to get the failure.
 	serverTimeout = 3 * time.Second
 	// retransmitAfter is the pause before a query is sent again over UDP.
 	retransmitAfter = time.Second
 )
-
-var errOtherQuestion = errors.New("the reply is for another question")
 
 // resolverConfig returns the content of the host's resolv.conf(5); nothing if the file is unreadable.
 func (s *Service) resolverConfig() *dns.ClientConfig {
@@ -38,7 +35,7 @@ func (s *Service) upstream() (servers []netip.AddrPort) {
 	}
 	for _, text := range s.resolverConfig().Servers {
 		if addr, err := netip.ParseAddr(text); err == nil {
-			servers = append(servers, netip.AddrPortFrom(addr, 53))
+			servers = append(servers, netip.AddrPortFrom(addr, dnsPort))
 		}
 	}
 	return servers
@@ -47,37 +44,74 @@ func (s *Service) upstream() (servers []netip.AddrPort) {
 // askUpstream resolves a name outside the mesh and the granted domains.
 func (s *Service) askUpstream(ctx context.Context, q question) answer {
 	return s.cache.get(ctx, cacheKey{question: q}, func() answer {
-		return s.askServers(ctx, "dns.upstream-failed", s.upstream(), q, q.name)
+		a := s.askServers(ctx, "", s.upstream(), q)
+		s.countFailure(ctx, "dns.upstream-failed", a)
+		a.translate(s.cfg.Map.ToMesh, q.name, q.name)
+		return a
 	})
 }
 
-// askServers has a question answered by a DNS server. The answer is for the name as, and has the addresses of the mesh.
-func (s *Service) askServers(ctx context.Context, counter string, servers []netip.AddrPort, q question, as string) answer {
+// askOwnServers has a question answered by a DNS server of this site. The answer is for the name as, and has the
+// addresses of the mesh.
+func (s *Service) askOwnServers(ctx context.Context, q question, as string) answer {
+	var domain string
+	for _, served := range s.served() {
+		if dns.IsSubDomain(served, q.name) && len(served) > len(domain) {
+			domain = served
+		}
+	}
+	a := s.askServers(ctx, domain, s.current().Servers, q)
+	s.countFailure(ctx, "dns.server-failed", a)
+	a.translate(s.cfg.Map.ToMesh, q.name, as)
+	return a
+}
+
+// askServers has a question answered by a DNS server. domain is the granted domain of the name, or empty.
+func (s *Service) askServers(ctx context.Context, domain string, servers []netip.AddrPort, q question) answer {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
 	list := make([]forwarder, len(servers))
 	for i, server := range servers {
 		list[i].server = server
 	}
-	a := s.forward(ctx, counter, list, func(ctx context.Context, f forwarder) (answer, error) { return exchange(ctx, f.server, q) })
-	a.translate(s.cfg.Map.ToMesh, q.name, as)
+	a, _ := s.forward(ctx, domain, list, func(ctx context.Context, f forwarder) answer {
+		a := exchange(ctx, f.server, q)
+		if isFinal(a.rcode) {
+			s.stateOf(f).setAnswered(domain, q)
+		}
+		return a
+	})
 	return a
 }
 
-// exchange queries a server over UDP, and over TCP if the reply is truncated. ctx has a deadline.
-func exchange(ctx context.Context, server netip.AddrPort, q question) (answer, error) {
+// exchange returns the final answer of a server, or SERVFAIL with the failure. ctx has a deadline.
+func exchange(ctx context.Context, server netip.AddrPort, q question) answer {
 	query := q.query(true)
+	reply, err := exchangeMessage(ctx, server, query)
+	if err == nil && (reply.Rcode == dns.RcodeFormatError || reply.Rcode == dns.RcodeNotImplemented) {
+		query.Extra = nil // the server may lack EDNS (RFC 6891, section 6.2.2)
+		reply, err = exchangeMessage(ctx, server, query)
+	}
+	switch {
+	case err != nil:
+		return serverSilent.answer()
+	case reply.Rcode == dns.RcodeRefused:
+		return serverRefuses.answer()
+	case !isFinal(reply.Rcode):
+		return serverFails.answer()
+	case len(reply.Question) != 1 || reply.Question[0].Qtype != q.kind || !strings.EqualFold(reply.Question[0].Name, q.name):
+		return serverSilent.answer() // the reply is for another question (RFC 5452, section 9.1)
+	}
+	return answerOf(reply)
+}
+
+// exchangeMessage queries a server over UDP, and over TCP if the reply is truncated.
+func exchangeMessage(ctx context.Context, server netip.AddrPort, query *dns.Msg) (*dns.Msg, error) {
 	reply, err := exchangeOver(ctx, &dns.Client{Net: "udp", Timeout: retransmitAfter}, server, query)
 	if reply != nil && reply.Truncated { // also if it ends within a record
-		reply, err = exchangeOver(ctx, &dns.Client{Net: "tcp", Timeout: serverTimeout}, server, query)
+		return exchangeOver(ctx, &dns.Client{Net: "tcp", Timeout: serverTimeout}, server, query)
 	}
-	if err != nil {
-		return answer{}, err
-	}
-	if isFinal(reply.Rcode) && (len(reply.Question) != 1 || reply.Question[0].Qtype != q.kind || !strings.EqualFold(reply.Question[0].Name, q.name)) {
-		return answer{}, errOtherQuestion // RFC 5452, section 9.1
-	}
-	return answerOf(reply), nil
+	return reply, err
 }
 
 // exchangeOver uses a socket of its own, so that the source port is random (RFC 5452, section 9.2).
@@ -97,31 +131,4 @@ func exchangeOver(ctx context.Context, client *dns.Client, server netip.AddrPort
 			return reply, err
 		}
 	}
-}
-
-// checkServers warns of the DNS servers that do not answer, and reports whether there are any. The upstream servers get
-// a query only after they have failed, because most gateways never need them.
-func (s *Service) checkServers(ctx context.Context) (silent bool) {
-	var found []finding.Finding
-	probe := func(server netip.AddrPort, zone, role, fix string) {
-		attempt, cancel := context.WithTimeout(ctx, serverTimeout)
-		defer cancel()
-		_, err := exchange(attempt, server, question{name: zone, kind: dns.TypeSOA})
-		if s.stateOf(forwarder{server: server}).failed.Store(err != nil); err != nil {
-			found = append(found, finding.Finding{Cause: fmt.Sprintf("%s %v does not answer queries of this gateway", role, server), Fix: fix})
-		}
-	}
-	for _, server := range s.current().Servers {
-		probe(server, append(s.served(), s.origin(s.self()))[0], "the site's DNS server",
-			"start the server, and let it answer for the site's zones without forwarding them to meshd; or correct dns.server")
-	}
-	for _, server := range s.upstream() {
-		if s.stateOf(forwarder{server: server}).failed.Load() {
-			probe(server, ".", "the upstream DNS server", "correct /etc/resolv.conf, or set dns.upstream")
-		}
-	}
-	if ctx.Err() == nil {
-		s.cfg.Report.Set("dns server", found...)
-	}
-	return len(found) > 0
 }

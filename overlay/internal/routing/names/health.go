@@ -1,0 +1,149 @@
+package names
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+)
+
+// ServerStatus is overlay.DNSServerStatus, which documents the fields.
+type ServerStatus struct {
+	Addr  netip.AddrPort
+	Zone  string
+	State string
+}
+
+// The values of ServerStatus.State.
+const (
+	stateUnknown  = "unknown"
+	stateUp       = "up"
+	stateDown     = "down"
+	stateRefusing = "refusing"
+	stateFailing  = "failing"
+)
+
+// probeTarget is a server with a zone for which the server must answer. Comparable.
+type probeTarget struct {
+	server netip.AddrPort
+	zone   string
+	domain string // zone, if the zone is a granted domain
+}
+
+// probeTargets returns each server of this site with each served domain, or without domains with the zone of the site.
+func (s *Service) probeTargets() (targets []probeTarget) {
+	domains := s.served()
+	for _, server := range s.current().Servers {
+		for _, domain := range domains {
+			targets = append(targets, probeTarget{server, domain, domain})
+		}
+		if len(domains) == 0 {
+			targets = append(targets, probeTarget{server: server, zone: s.origin(s.self())})
+		}
+	}
+	return targets
+}
+
+// Servers returns the results of the last probes of this site's DNS servers.
+func (s *Service) Servers() (servers []ServerStatus) {
+	targets := s.probeTargets()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, t := range targets {
+		state, ok := s.probed[t]
+		if !ok {
+			state = stateUnknown
+		}
+		servers = append(servers, ServerStatus{t.server, strings.TrimSuffix(t.zone, "."), state})
+	}
+	return servers
+}
+
+// checkServers warns of the DNS servers that fail, and reports whether there are any. The upstream servers get
+// a query only after they have failed, because most gateways never need them.
+func (s *Service) checkServers(ctx context.Context) (failing bool) {
+	targets := s.probeTargets()
+	for _, server := range s.upstream() {
+		if s.stateOf(forwarder{server: server}).heldDown("") {
+			targets = append(targets, probeTarget{server: server, zone: "."})
+		}
+	}
+	states := make([]string, len(targets))
+	var probes sync.WaitGroup
+	for i, t := range targets {
+		probes.Go(func() { states[i] = s.probe(ctx, t) })
+	}
+	probes.Wait()
+	if ctx.Err() != nil {
+		return false
+	}
+	var found []finding.Finding
+	probed := make(map[probeTarget]string)
+	working := make(map[string]bool) // by domain
+	for i, t := range targets {
+		up := states[i] == stateUp
+		probed[t] = states[i]
+		working[t.domain] = working[t.domain] || up
+		s.stateOf(forwarder{server: t.server}).setFailed(t.domain, !up)
+		if !up {
+			found = append(found, t.finding(states[i]))
+		}
+	}
+	for _, domain := range s.served() {
+		s.stateOf(forwarder{gateway: s.cfg.Self.ID}).setFailed(domain, !working[domain])
+	}
+	s.mu.Lock()
+	s.probed = probed
+	s.mu.Unlock()
+	s.cfg.Report.Set("dns server", slices.Compact(found)...)
+	return len(found) > 0
+}
+
+// probe asks for the SOA record of a zone, and returns the state of the server. A server may have only names or zones
+// below the apex, so after an error the probe repeats the last question that the server has answered.
+func (s *Service) probe(ctx context.Context, t probeTarget) string {
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	defer cancel()
+	a := exchange(ctx, t.server, question{name: t.zone, kind: dns.TypeSOA})
+	last, answered := s.stateOf(forwarder{server: t.server}).lastAnswered(t.domain)
+	switch {
+	case a.failure == serverSilent:
+		return stateDown
+	case isFinal(a.rcode), answered && isFinal(exchange(ctx, t.server, last).rcode):
+		return stateUp
+	case a.failure == serverRefuses:
+		return stateRefusing
+	}
+	return stateFailing
+}
+
+func (t probeTarget) finding(state string) finding.Finding {
+	if t.zone == "." {
+		return finding.Finding{
+			Cause: fmt.Sprintf("the upstream DNS server %v does not answer queries of this gateway", t.server),
+			Fix:   "correct /etc/resolv.conf, or set dns.upstream",
+		}
+	}
+	server := fmt.Sprintf("the site's DNS server %v", t.server)
+	if state == stateDown {
+		return finding.Finding{
+			Cause: server + " does not answer queries of this gateway",
+			Fix:   "start the server, and let it answer for the site's zones without forwarding them to meshd; or correct dns.server",
+		}
+	}
+	reply := "with an error"
+	if state == stateRefusing {
+		reply = "REFUSED"
+	}
+	return finding.Finding{
+		Note:  t.domain == "", // the server may be meant only for reverse lookups, or for a domain that is not granted yet
+		Cause: fmt.Sprintf("%s answers %s for %s", server, reply, strings.TrimSuffix(t.zone, ".")),
+		Fix:   "let the server have that zone and accept the queries of this gateway; or correct dns.server",
+	}
+}
