@@ -129,7 +129,7 @@ ci: prepared ## everything that CI runs; root
 SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
 	e2e-embed e2e-released e2e-monitoring e2e-ansible e2e-dns e2e-migrate e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = race fuzz robustness sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
-SHARD_3 = demo-kube demo-testbed e2e-tutorials e2e-testbed e2e-studies e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
+SHARD_3 = demo-experiment demo-kube demo-testbed e2e-tutorials e2e-testbed e2e-studies e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
 SHARD_4 = demo-disaster e2e-second-year conformance $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
 KUBE_PART    := e2e-kube,PART=
 KUBE_DAY_TWO := operations recovery apt upgrade
@@ -262,6 +262,9 @@ SITE30   ?= meshd
 demo-kube: bin/meshd bin/kubeinit ## kubeinit builds a cluster across three sites (ENDPOINT=haproxy, SITE30=openvpn); root, 5 minutes, 30 the first time
 	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./internal/lab/demo/kube -endpoint $(ENDPOINT) -site30 $(SITE30)
 
+demo-experiment: bin/kubectl-planet ## run an experiment on this machine, and replay its archive; user namespaces, an idle machine
+	go run ./internal/lab/demo/experiment
+
 demo-testbed: native ## an owner lends a server, two tenants run experiments at once, an archive is repeated; root, an idle machine, 8 minutes
 	.ci/deps ip nft && go run ./internal/lab/demo/testbed
 
@@ -371,7 +374,7 @@ e2e-studies: native ## etcd, a file server and Serf against predictions, and ver
 	rm -rf bin/lab/root && examples/studies/root.sh bin/lab
 	bin/lab/testbed -exec $(CURDIR)/bin/lab/studies $(TESTFLAGS)
 
-e2e-tutorials: ## the commands on the pages of the three tutorials, from the files of make dist (TESTFLAGS='-only mesh'); root, Debian
+e2e-tutorials: ## the commands on the pages of the four tutorials, from the files of make dist (TESTFLAGS='-only mesh'); root, Debian
 	.ci/deps busybox ip nft ping && rm -rf bin/lab/tutorials
 	$(MAKE) --no-print-directory dist DIST_PLATFORMS=$(subst -,/,$(NATIVE)) DIST=bin/lab/tutorials
 	go run ./internal/lab/demo/tutorials -dist bin/lab/tutorials $(TESTFLAGS)

@@ -102,8 +102,8 @@ var rules = []rule{
 		scope: pure, deny: effects,
 	},
 	{
-		name:   "only hostnet and the lab use netlink",
-		except: []string{"overlay/internal/host/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
+		name:   "only hostnet, the local back end and the lab use netlink",
+		except: []string{"overlay/internal/host/hostnet/...", "internal/testbed/plugin/backend/local", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
 	},
 	{
 		name:   "only lpm uses bart: the compiler instantiates its generic types again in every package that reaches them",

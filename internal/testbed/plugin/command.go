@@ -1,25 +1,43 @@
-// Package plugin has the commands of kubectl-planet.
+// Package plugin has the commands of planet, which is also the plug-in kubectl-planet.
 package plugin
 
 import (
 	"context"
 	"io"
 	"os"
+	"path/filepath"
+	"strings"
 	"sync"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/dataset"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/version"
 )
 
 // Main runs the command that the arguments of the process name, and exits.
 func Main() {
+	local.Dispatch()
 	ctx, stop := cli.Signals(context.Background())
 	defer stop()
-	os.Exit(cli.Main(ctx, newRoot(kubectl.InPath{}), os.Args[1:], cli.OS()))
+	root := newRoot(kubectl.InPath{})
+	if filepath.Base(os.Args[0]) == "planet" {
+		root.Annotations[cobra.CommandDisplayNameAnnotation] = "planet"
+		dropKubectl(root)
+	}
+	os.Exit(cli.Main(ctx, root, os.Args[1:], cli.OS()))
+}
+
+// dropKubectl rewrites the help texts for the program name planet.
+func dropKubectl(cmd *cobra.Command) {
+	cmd.Long = strings.ReplaceAll(cmd.Long, "kubectl planet", "planet")
+	cmd.Example = strings.ReplaceAll(cmd.Example, "kubectl planet", "planet")
+	for _, child := range cmd.Commands() {
+		dropKubectl(child)
+	}
 }
 
 func newRoot(program kubectl.Program) *cobra.Command {
@@ -29,6 +47,7 @@ func newRoot(program kubectl.Program) *cobra.Command {
 		Short:       "Run, collect and repeat experiments on an emulated network",
 		Long: `Run, collect and repeat experiments on an emulated network between pods.
 
+  kubectl planet new blocks -- ./node                # write blocks.yaml for your own command
   kubectl planet run blocks.yaml                     # results and archive in blocks-results/
   kubectl planet run blocks-results/blocks.tar.gz    # repeat it, and compare
 
@@ -41,7 +60,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 a run stayed invalid, 
 	flags.StringVar(&c.options.Kubeconfig, "kubeconfig", "", "the kubeconfig `FILE`, as for kubectl")
 	flags.StringVar(&c.options.Context, "context", "", "the kubeconfig's context `NAME`")
 	flags.StringVarP(&c.options.Namespace, "namespace", "n", "", "the `NAMESPACE` (default: that of the context)")
-	root.AddCommand(newRun(c), newClean(c), newRTT(c), dataset.ImportCommand("kubectl planet"), newImage(), newInstall(c), newUninstall(c))
+	root.AddCommand(newNew(), newRun(c), newClean(c), newRTT(c), dataset.ImportCommand("kubectl planet"), newImage(), newInstall(c), newUninstall(c))
 	return root
 }
 

@@ -99,22 +99,22 @@ func (l *localImages) load(file string, e *manifest.Experiment, replay bool) err
 	return nil
 }
 
-// run uploads the images, makes the runs, and deletes the images from the cluster.
+// run loads the images into the back end, makes the runs, and removes the images.
 func (l *localImages) run(ctx context.Context, r *runner.Runner) (abandoned []error, err error) {
 	if len(l.set.Images) == 0 {
 		return r.Run(ctx)
 	}
 	id := r.Directory.State.ID
-	if _, err := image.Remove(ctx, r.Client, id); err != nil { // of a killed command
+	if _, err := r.Backend.RemoveImages(ctx, id); err != nil { // of a killed command
 		return nil, err
 	}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Minute)
 		defer cancel()
-		_, removeErr := image.Remove(ctx, r.Client, id)
+		_, removeErr := r.Backend.RemoveImages(ctx, id)
 		err = errors.Join(err, cli.Hint(removeErr, "kubectl planet clean "+r.Directory.Path))
 	}()
-	references, err := l.set.Upload(ctx, r.Client, id, r.Agent.Image, r.Progress)
+	references, err := r.Backend.LoadImages(ctx, id, &l.set)
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,7 @@ import (
 )
 
 func TestExperimentsOfTheManualAreValid(t *testing.T) {
-	for _, page := range []string{"experiments.md", "tutorial.md"} {
+	for _, page := range []string{"experiments.md", "cluster-tutorial.md"} {
 		text, err := os.ReadFile("../../../docs/testbed/" + page)
 		must(t, err)
 		found := false

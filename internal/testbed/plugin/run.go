@@ -16,7 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/plaintext"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
@@ -26,11 +26,12 @@ import (
 )
 
 type runFlags struct {
-	out                         string
+	out, backend                string
 	runs, streams               int
 	set                         []string
 	tolerance                   float64
 	unpinned, significant, json bool
+	allowHost                   bool
 	images                      localImages
 }
 
@@ -44,7 +45,9 @@ record logs, samples and output files, judge the run, and delete the objects. At
 An invalid run of apiVersion v1alpha2 does not count, and is repeated. After a failure or a kill, the same command resumes with the first missing run.
 
 Given an archive, repeat its experiment with the same image digests and locations, and compare the results.
-An archive runs its author's containers in your namespace.`,
+An archive runs its author's containers in your namespace, or on this machine.
+
+Without a kubeconfig, the pods run on this machine, in Linux namespaces and without root.`,
 		Example: `  kubectl planet run blocks.yaml --runs 1 --set nodes=4,8
   kubectl planet run blocks-results/blocks.tar.gz --tolerance 10`,
 		Args: cobra.ExactArgs(1),
@@ -52,12 +55,14 @@ An archive runs its author's containers in your namespace.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&f.out, "out", "", "`DIRECTORY` for the results (default NAME-results, for an archive NAME-replay)")
+	flags.StringVar(&f.backend, "backend", "", "`WHERE` the pods run: local or cluster (default: cluster if there is a kubeconfig, otherwise local)")
 	flags.IntVar(&f.runs, "runs", 0, "`N` runs for each combination, instead of spec.runs")
 	flags.IntVar(&f.streams, "streams", 256, "record at most `N` pods while they run, each with a kubectl process, and the others at the end")
 	flags.StringArrayVar(&f.set, "set", nil, "replace the values of a parameter: `NAME=VALUE,...`")
 	flags.Float64Var(&f.tolerance, "tolerance", 0, "exit with 3 if a result differs from the archive's by more than `PERCENT`")
 	flags.BoolVar(&f.significant, "significant", false, "exit with 3 only if the confidence interval of a difference is beyond --tolerance (default 0)")
 	flags.BoolVar(&f.unpinned, "unpinned", false, "take the images of an archive by their names, not by their digests")
+	flags.BoolVar(&f.allowHost, "allow-host", false, "let an archive run programs of this machine, and read the working directory")
 	f.images.addFlags(cmd)
 	flags.BoolVar(&f.json, "json", false, "print the summary as JSON")
 	return cmd
@@ -118,6 +123,10 @@ func (f runFlags) apply(changed func(flag string) bool, e *manifest.Experiment, 
 }
 
 func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
+	open, err := c.chooseBackend(cmd, f.backend)
+	if err != nil {
+		return err
+	}
 	e, original, err := load(file)
 	if err != nil {
 		return err
@@ -133,22 +142,26 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	if err != nil {
 		return err
 	}
-	client, progress, err := c.open(cmd)
+	if original != nil && checked.UsesHost && !f.allowHost {
+		return cli.Hint(errors.New("the archive's commands would run programs of this machine, and could read the working directory"),
+			"if you trust the archive's author, add --allow-host")
+	}
+	engine, progress, err := open(cmd)
 	if err != nil {
 		return err
 	}
 	for _, warning := range checked.Warnings {
 		fmt.Fprintln(progress, "warning:", cli.Plain(warning))
 	}
-	agent, err := client.Info(cmd.Context())
+	agent, err := engine.Agent(cmd.Context())
 	if err != nil {
 		return err
 	}
 	// Create nothing that could not be found again.
-	if err := client.Run(cmd.Context(), nil, io.Discard, "get", strings.Join(checked.Resources, ","), "--selector="+manifest.IDLabel, "--output=name"); err != nil {
+	if err := engine.CheckAccess(cmd.Context(), checked.Resources); err != nil {
 		return err
 	}
-	out, state := cmp.Or(f.out, e.Name+"-results"), results.State{Target: client.Target, Hash: checked.Hash, Resources: checked.Resources}
+	out, state := cmp.Or(f.out, e.Name+"-results"), results.State{Target: engine.Target(), Hash: checked.Hash, Resources: checked.Resources}
 	if original != nil {
 		out, state.Hash = cmp.Or(f.out, e.Name+"-replay"), fmt.Sprintf("%s, replay of %d, unpinned %t", state.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
 	}
@@ -160,7 +173,7 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		return err
 	}
 	defer d.Close()
-	if deleted, err := runner.Clean(cmd.Context(), client, d); err != nil {
+	if deleted, err := runner.Clean(cmd.Context(), engine, d); err != nil {
 		return err
 	} else if len(deleted) > 0 {
 		fmt.Fprintf(progress, "deleted %d objects of an interrupted run\n", len(deleted))
@@ -169,7 +182,7 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		return err
 	}
 	s := summary{Name: e.Name, Directory: out, Report: filepath.Join(out, results.ReportFile), Resumed: len(d.Records)}
-	r := runner.Runner{Client: client, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
+	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
 	abandoned, err := f.images.run(cmd.Context(), &r)
 	if len(d.All()) == 0 {
 		return errors.Join(append(abandoned, err)...)
@@ -308,14 +321,18 @@ func newClean(c *connection) *cobra.Command {
 				return err
 			}
 			defer d.Close()
-			client, _, err := c.open(cmd)
+			if d.State.Target == local.Target { // the pods have ended with their process
+				fmt.Fprintln(cmd.OutOrStdout(), "nothing to delete")
+				return nil
+			}
+			engine, _, err := c.openCluster(cmd)
 			if err != nil {
 				return err
 			}
-			deleted, err := runner.Clean(cmd.Context(), client, d)
+			deleted, err := runner.Clean(cmd.Context(), engine, d)
 			if err == nil && d.State.ID != "" {
 				var pods []string
-				pods, err = image.Remove(cmd.Context(), client, d.State.ID)
+				pods, err = engine.RemoveImages(cmd.Context(), d.State.ID)
 				deleted = append(deleted, pods...)
 			}
 			for _, name := range deleted {

@@ -3,13 +3,10 @@ package sidecar
 import (
 	"archive/tar"
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
-	"os"
-	"time"
 
 	"github.com/spf13/cobra"
 )
@@ -21,14 +18,7 @@ func newOutputs() *cobra.Command {
 		Short: "In a pod: write the files in " + OutputDir + " to standard output, as a tar archive",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			// A run may end before its network has been measured. After the timeout, fewer samples have to do.
-			ctx, cancel := context.WithTimeout(cmd.Context(), 20*time.Second)
-			defer cancel()
-			_ = poll(ctx, func() (bool, error) {
-				text, _ := os.ReadFile(OutputDir + "/" + SamplesFile)
-				return bytes.Count(text, []byte("\n")) >= samples, nil
-			})
-			return writeOutputs(os.DirFS(OutputDir), cmd.OutOrStdout())
+			return Volumes("/").Outputs(cmd.Context(), samples, cmd.OutOrStdout())
 		},
 	}
 	cmd.Flags().IntVar(&samples, "samples", 0, "first wait until "+SamplesFile+" has this many lines")

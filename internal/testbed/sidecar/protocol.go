@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
@@ -89,7 +88,7 @@ type volumes string
 func (v volumes) run(name string) string     { return filepath.Join(string(v), RunDir, name) }
 func (v volumes) outputs(name string) string { return filepath.Join(string(v), OutputDir, name) }
 
-// install creates the shared files. The containers of a pod may run as different users.
+// install copies this program to RunProgram, and creates the shared files.
 func (v volumes) install() error {
 	self, err := os.Executable()
 	if err != nil {
@@ -100,15 +99,23 @@ func (v volumes) install() error {
 		return err
 	}
 	defer in.Close()
-	for name, mode := range map[string]fs.FileMode{v.run(Program): 0o755, v.run(JournalFile): 0o666, v.run(lockFile): 0o666, v.outputs(MetricsFile): 0o666} {
+	out, err := os.OpenFile(v.run(Program), os.O_WRONLY|os.O_CREATE, 0o755)
+	if err != nil {
+		return err
+	}
+	_, err = out.ReadFrom(in)
+	return errors.Join(err, out.Chmod(0o755), out.Close(), v.create())
+}
+
+// create creates the shared files. The containers of a pod may run as different users.
+func (v volumes) create() error {
+	const mode = 0o666
+	for _, name := range []string{v.run(JournalFile), v.run(lockFile), v.outputs(MetricsFile)} {
 		f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE, mode)
 		if err != nil {
 			return err
 		}
-		if name == v.run(Program) {
-			_, err = f.ReadFrom(in)
-		}
-		if err := errors.Join(err, f.Chmod(mode), f.Close()); err != nil {
+		if err := errors.Join(f.Chmod(mode), f.Close()); err != nil {
 			return err
 		}
 	}

@@ -25,6 +25,9 @@ const (
 	AddressVariable = "PLANET_POD_IP"
 )
 
+// UnlimitedVariable is set in a container that has no cgroup of its own, and therefore no limit that could throttle it.
+const UnlimitedVariable = "PLANET_UNLIMITED"
+
 // StartBarrier is released when the timeline starts.
 const StartBarrier = "start"
 

@@ -82,7 +82,8 @@ func (s *supervisor) main() (code int, err error) {
 		return 0, err
 	}
 	var known bool
-	if s.counters, known = readCounters(string(s.volumes)); !known {
+	s.counters, known = readCounters(string(s.volumes))
+	if !known && os.Getenv(UnlimitedVariable) == "" {
 		s.note(Entry{Problem: "its CPU throttling is unknown, because it cannot read cpu.stat of its cgroup"})
 	}
 	code, stopped, err := s.supervise()

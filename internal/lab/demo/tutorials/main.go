@@ -1,6 +1,6 @@
 //go:build linux
 
-// Command tutorials is make e2e-tutorials. It reads the commands from the pages of the three tutorials, and runs them
+// Command tutorials is make e2e-tutorials. It reads the commands from the pages of the four tutorials, and runs them
 // in sequence on laboratory machines, with the files of make dist.
 //
 // page.go describes how a page marks commands, their output and files. cluster.go lists what the laboratory has to do
@@ -25,12 +25,13 @@ const (
 	meshPage       = "docs/tutorial.md"
 	kubernetesPage = "docs/kubernetes/tutorial.md"
 	migratePage    = "docs/migrate-from-openvpn.md"
-	testbedPage    = "docs/testbed/tutorial.md"
+	testbedPage    = "docs/testbed/cluster-tutorial.md"
+	localPage      = "docs/testbed/tutorial.md"
 )
 
 var (
 	dist    = flag.String("dist", "dist", "`DIR` with the files of make dist")
-	only    = flag.String("only", "", "run only the `PART` mesh or cluster; the cluster has the tutorials of Kubernetes and of the test bed")
+	only    = flag.String("only", "", "run only the `PART` local, mesh or cluster; the cluster has the tutorials of Kubernetes and of the test bed")
 	migrate = flag.String("migrate", "", "follow only the guide to migration, with this `PROGRAM` as meshd")
 	collect = flag.String("collect", "", "`DIR` for the logs of the cluster's machines after a failure")
 )
@@ -41,8 +42,8 @@ func run(ctx context.Context, out io.Writer) error {
 	if *migrate != "" {
 		return followMigration(ctx, &reader{out: out}, *migrate)
 	}
-	if *only != "" && *only != "mesh" && *only != "cluster" {
-		return fmt.Errorf("-only %s: want mesh or cluster", *only)
+	if *only != "" && *only != "local" && *only != "mesh" && *only != "cluster" {
+		return fmt.Errorf("-only %s: want local, mesh or cluster", *only)
 	}
 	packages, err := filepath.Abs(*dist)
 	if err != nil {
@@ -50,10 +51,14 @@ func run(ctx context.Context, out io.Writer) error {
 	}
 	r := &reader{out: out}
 	var leftovers []string
-	if *only != "cluster" {
+	wanted := func(part string) bool { return *only == "" || *only == part }
+	if wanted("local") {
+		err = followLocal(ctx, r, packages)
+	}
+	if wanted("mesh") && err == nil {
 		err = followMesh(ctx, r, packages)
 	}
-	if *only != "mesh" && err == nil {
+	if wanted("cluster") && err == nil {
 		leftovers, err = followCluster(ctx, r, packages)
 	}
 	if err := errors.Join(append(r.mismatches, err)...); err != nil {

@@ -50,6 +50,9 @@ func TestOutputMayDifferOnlyInWordsWithDigits(t *testing.T) {
 // This test fails at once if an edit of a tutorial would break the suite before its first command.
 func TestLaboratoryCanFollowThePages(t *testing.T) {
 	t.Chdir("../../../..")
+	if _, err := localSteps(); err != nil {
+		t.Error(err)
+	}
 	if _, err := meshSteps(); err != nil {
 		t.Error(err)
 	}

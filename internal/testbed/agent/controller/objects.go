@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
-	"github.com/planetmesh/planetmesh/internal/testbed/agent/report"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/report"
 )
 
 // pod is the part of a Pod that the controller reads. It is smaller than kubeobj.Pod, because all pods are cached.

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/testbed/agent/report"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/report"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

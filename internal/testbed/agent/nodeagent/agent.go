@@ -12,9 +12,10 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/cnicache"
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/kube"
-	"github.com/planetmesh/planetmesh/internal/testbed/agent/podshaper"
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/rtt"
+	"github.com/planetmesh/planetmesh/internal/testbed/enforcer"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/podshaper"
 )
 
 // cniInterval is how often the agent looks for new pods while the cluster has a Planet.
@@ -23,23 +24,18 @@ const cniInterval = 100 * time.Millisecond
 // Identity names the agent's node and pod.
 type Identity struct{ Node, Pod, PodUID string }
 
-// Prober measures the real paths to other nodes, as rtt.Prober does.
-type Prober interface {
-	RTT(node netip.Addr) (time.Duration, error)
-}
-
 // Agent runs one enforcer for each Planet, so that a large one does not delay the timeline of another.
 type Agent struct {
 	self       Identity
 	client     *kube.Client
 	namespaces *podshaper.Namespaces
 	cni        *cnicache.Cache
-	prober     Prober
+	prober     enforcer.Prober
 	log        *slog.Logger
 }
 
 // New returns an agent that is not yet running.
-func New(self Identity, client *kube.Client, namespaces *podshaper.Namespaces, cni *cnicache.Cache, prober Prober, log *slog.Logger) *Agent {
+func New(self Identity, client *kube.Client, namespaces *podshaper.Namespaces, cni *cnicache.Cache, prober enforcer.Prober, log *slog.Logger) *Agent {
 	return &Agent{self: self, client: client, namespaces: namespaces, cni: cni, prober: prober, log: log}
 }
 
@@ -71,10 +67,10 @@ func (a *Agent) Run(ctx context.Context) error {
 				e.updates = make(chan *planetapi.Planet, 1)
 				log := a.log.With("namespace", p.Metadata.Namespace, "planet", p.Metadata.Name)
 				wg.Go(func() {
-					enforcer := newEnforcer(a.self.Node, a.namespaces, a.prober, log)
-					reporter.add(p.Metadata.UID, func() planetapi.Counters { return count(&enforcer.load, enforcer.shapers) })
+					shapers := enforcer.New(a.self.Node, a.namespaces, a.prober, log)
+					reporter.add(p.Metadata.UID, shapers.Counters)
 					defer reporter.remove(p.Metadata.UID)
-					enforcer.run(ctx, p.Metadata.UID, e.updates, reporter)
+					enforce(ctx, shapers, p.Metadata.UID, e.updates, reporter)
 				})
 			}
 			// Until the controller has assigned the pods for a new spec, the old one stays in effect.
@@ -104,6 +100,30 @@ func (a *Agent) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// enforce applies the versions of a Planet until updates is closed or ctx ends.
+func enforce(ctx context.Context, e *enforcer.Enforcer, uid string, updates <-chan *planetapi.Planet, reporter *reporter) {
+	defer reporter.set(uid, nil)
+	defer e.Close()
+	var current *planetapi.Planet
+	for again := (<-chan time.Time)(nil); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-again:
+		case current = <-updates:
+			if current == nil {
+				return
+			}
+		}
+		r, next := e.Apply(current, time.Now())
+		if reporter.set(uid, r); r == nil {
+			again = nil
+		} else {
+			again = time.After(time.Until(next))
+		}
+	}
 }
 
 // watchNodes offers the addresses of the cluster's nodes whenever they change, until ctx ends.

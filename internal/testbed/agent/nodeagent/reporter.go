@@ -14,8 +14,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/kube"
-	"github.com/planetmesh/planetmesh/internal/testbed/agent/report"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/report"
 )
 
 // maxReport leaves a margin below the 256 KiB that Kubernetes allows for the annotations of an object.
@@ -108,7 +108,7 @@ func (r *reporter) run(ctx context.Context) {
 		var again <-chan time.Time
 		if err := r.write(ctx, next); err != nil && ctx.Err() == nil {
 			r.log.Error("cannot report to the controller; trying again", "error", err)
-			again = time.After(refresh)
+			again = time.After(time.Second)
 		} else if len(next.Planets) > 0 {
 			again = time.After(report.Interval)
 		}

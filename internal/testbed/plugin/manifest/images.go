@@ -11,6 +11,19 @@ import (
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
+// Images that only the local back end has. No registry can have their domain (RFC 6761, section 6.4).
+const (
+	HostImage    = "planet.invalid/host"  // the programs of the user's machine
+	BuiltInAgent = "planet.invalid/agent" // the running program, as planet-agent
+)
+
+// UsesHost reports whether a container has HostImage.
+func (r *Run) UsesHost() bool {
+	return slices.ContainsFunc(r.Workloads, func(w Workload) bool {
+		return slices.ContainsFunc(w.containers(), func(c Object) bool { return c.text("image") == HostImage })
+	})
+}
+
 // LocalImage is an entry of spec.images. Parse sets only Path.
 type LocalImage struct {
 	Path            string

@@ -53,16 +53,15 @@ func (e *Experiment) commands(w Workload, image string) (all map[string][]any, o
 // Instrument puts a supervisor in front of each command, and has the sidecar record and scrape. It is no part of
 // Render, so that the hash of an experiment stays as it was before there were supervisors.
 func (r *Run) Instrument() {
-	const volume = "planet-run"
 	for _, w := range r.Workloads {
 		spec := w.pod.at("spec")
-		spec.add("volumes", Object{"name": volume, "emptyDir": Object{}})
+		spec.add("volumes", Object{"name": RunVolume, "emptyDir": Object{}})
 		flags := []any{
 			fmt.Sprintf("--grace=%vs", cmp.Or[any](spec["terminationGracePeriodSeconds"], 30)), fmt.Sprint("--finishes=", w.Finishes),
 			fmt.Sprint("--await=", slices.ContainsFunc(r.Plan.Events, func(e timeline.Event) bool { return e.Action == sidecar.Start && r.names(e, w) })),
 		}
 		for _, c := range w.containers() {
-			c.add("volumeMounts", Object{"name": volume, "mountPath": sidecar.RunDir})
+			c.add("volumeMounts", Object{"name": RunVolume, "mountPath": sidecar.RunDir})
 			args, _ := c["args"].([]string) // of the containers that addSidecar has added
 			switch name := c.text("name"); {
 			case name == WaitContainer:

@@ -64,7 +64,9 @@ type Run struct {
 	Resources []string // as kubectl names them: every kind of object that the run causes to exist
 	Warnings  []string
 	Plan      timeline.Plan
-	Written   planetapi.Spec // the Planet of the experiment file, without the planet file and the events
+	Written   planetapi.Spec    // the Planet of the experiment file, without the planet file and the events
+	Sources   map[string]string // FILE:LINE of each object, by "Kind/name"
+	Relaxed   bool              // the scheduling constraints are only preferences
 
 	used map[string]bool // references
 }
@@ -94,8 +96,8 @@ func (r *Run) Pods() (n int) {
 
 // Render returns the objects of a run. Errors name file and line.
 func (e *Experiment) Render(in Input) (*Run, error) {
-	r := &Run{Resources: []string{"pods"}, Warnings: slices.Clone(e.warnings), used: map[string]bool{}}
-	x := &expander{e.file, map[string]string{"$(planet.image)": in.Image, "$(planet.namespace)": in.Namespace, "$(planet.run)": strconv.Itoa(in.Repetition)}, r.used, maxExpanded}
+	r := &Run{Resources: []string{"pods"}, Warnings: slices.Clone(e.warnings), Sources: map[string]string{}, used: map[string]bool{}}
+	x := &expander{e.file, map[string]string{"$(planet.image)": in.Image, "$(planet.host)": HostImage, "$(planet.namespace)": in.Namespace, "$(planet.run)": strconv.Itoa(in.Repetition)}, r.used, maxExpanded}
 	for name, value := range in.Values {
 		x.values["$(params."+name+")"] = value
 	}
@@ -115,6 +117,7 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 			return nil, x.errorf(d.Node, "%s is in the experiment twice", o)
 		}
 		names[o.String()] = true
+		r.Sources[o.String()] = source
 		if namespace := o.at("metadata").text("namespace"); namespace != "" && namespace != in.Namespace {
 			r.warn("%s: metadata.namespace %s is ignored; if DNS names have it, write $(planet.namespace), also in helm template --namespace", d.file, namespace)
 		}
@@ -378,6 +381,7 @@ func (r *Run) locate() error {
 type Checked struct {
 	Hash                string // of all that decides the results
 	Resources, Warnings []string
+	UsesHost            bool // a container has HostImage
 }
 
 // Check renders every combination of parameters.
@@ -409,6 +413,7 @@ func (e *Experiment) Check() (c Checked, _ error) {
 			}
 		}
 		maps.Copy(used, r.used)
+		c.UsesHost = c.UsesHost || r.UsesHost()
 		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
 	}
 	c.Warnings = append(c.Warnings, e.unusedImages(used)...)

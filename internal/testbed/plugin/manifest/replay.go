@@ -9,10 +9,14 @@ import (
 )
 
 // Pin replaces the images of the user's containers. image returns "" for one that stays. An uploaded image has its digest already.
-func (r *Run) Pin(image func(workload, container string) string) {
+// The images in except stay too, and only the experiment file can choose HostImage.
+func (r *Run) Pin(image func(workload, container string) string, except ...string) {
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
-			if pinned := image(w.Name, c.text("name")); pinned != "" && !strings.HasPrefix(c.text("image"), registry.Host+"/") {
+			if slices.Contains(except, c.text("image")) {
+				continue
+			}
+			if pinned := image(w.Name, c.text("name")); pinned != "" && pinned != HostImage && !strings.HasPrefix(c.text("image"), registry.Host+"/") {
 				c["image"] = pinned
 			}
 		}
@@ -27,6 +31,7 @@ const (
 // Relax turns the scheduling constraints into preferences, and reports whether there were any. The pods then run where
 // they did if the cluster has such nodes, and else anywhere. A nodeSelector for OS or architecture stays.
 func (r *Run) Relax() (changed bool) {
+	r.Relaxed = true
 	for _, w := range r.Workloads {
 		spec := w.pod.at("spec")
 		terms := nodeTerms(spec)

@@ -15,6 +15,13 @@ const (
 	SidecarContainer = "planet-sidecar"
 )
 
+// The volumes that are added to the pods of an experiment.
+const (
+	InfoVolume   = "planet-info"
+	OutputVolume = "planet-outputs"
+	RunVolume    = "planet-run"
+)
+
 // ProbeLabel is on the pods of ProbePods.
 const ProbeLabel = planetapi.Group + "/probe"
 
@@ -57,11 +64,11 @@ func (w Workload) addSidecar(image string, inPlanet bool) {
 	annotation := func(file, name string) Object {
 		return Object{"path": path.Base(file), "fieldRef": Object{"fieldPath": "metadata.annotations['" + name + "']"}}
 	}
-	spec.add("volumes", Object{"name": "planet-outputs", "emptyDir": Object{}}, Object{"name": "planet-info", "downwardAPI": Object{
+	spec.add("volumes", Object{"name": OutputVolume, "emptyDir": Object{}}, Object{"name": InfoVolume, "downwardAPI": Object{
 		"items": []Object{annotation(sidecar.PeersFile, PeersAnnotation), annotation(sidecar.LocationFile, planetapi.InEffect)},
 	}})
 	for _, c := range w.containers() {
-		c.add("volumeMounts", Object{"name": "planet-info", "mountPath": sidecar.InfoDir}, Object{"name": "planet-outputs", "mountPath": sidecar.OutputDir})
+		c.add("volumeMounts", Object{"name": InfoVolume, "mountPath": sidecar.InfoDir}, Object{"name": OutputVolume, "mountPath": sidecar.OutputDir})
 	}
 }
 

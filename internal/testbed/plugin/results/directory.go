@@ -131,7 +131,7 @@ func (d *Directory) readJSON(name string, into any) error {
 func (d *Directory) CheckTarget(t kubectl.Target) error {
 	if d.State.ID != "" && d.State.Target != t {
 		return cli.Hint(fmt.Errorf("%s belongs to namespace %s of %s, not to %s of %s", d.Path, d.State.Namespace, d.State.Server, t.Namespace, t.Server),
-			"use that kubeconfig and namespace, or give run another directory with --out")
+			"use that back end, kubeconfig and namespace, or give run another directory with --out")
 	}
 	return nil
 }

@@ -153,11 +153,13 @@ func (r Record) Image(workload, container string) string {
 	return ""
 }
 
-// Digests lists "WORKLOAD CONTAINER DIGEST", sorted and without repetitions.
-func (r Record) Digests() (digests []string) {
+// Digests lists "WORKLOAD CONTAINER DIGEST", sorted and without repetitions. It leaves out the images in except.
+func (r Record) Digests(except ...string) (digests []string) {
 	for _, p := range r.Pods {
 		for _, c := range p.Containers {
-			digests = append(digests, p.Workload+" "+c.Name+" "+c.Digest())
+			if !slices.Contains(except, c.Image) {
+				digests = append(digests, p.Workload+" "+c.Name+" "+c.Digest())
+			}
 		}
 	}
 	return slices.Compact(slices.Sorted(slices.Values(digests)))

@@ -8,7 +8,6 @@ import (
 	"io"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -23,7 +22,7 @@ import (
 )
 
 const (
-	parallel  = 4               // kubectl processes at a time
+	parallel  = 4               // pods that are collected at a time
 	minRounds = 7               // of probes, before the pods of a short run are collected
 	minProbed = 4 * time.Second // of the timeline
 )
@@ -39,7 +38,7 @@ func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) e
 	if w.Experiment.Judged && !failed {
 		timeline.End = w.start.Add(max(minProbed, w.end.Sub(w.start)))
 	}
-	if pods, err := w.Client.Pods(ctx, w.selector); err == nil {
+	if pods, err := w.objects.Pods(ctx); err == nil {
 		w.update(slices.DeleteFunc(pods, func(p kubeobj.Pod) bool { return p.Metadata.Terminating() }))
 	}
 	for _, m := range w.members {
@@ -47,7 +46,7 @@ func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) e
 	}
 	_ = sleep.For(ctx, timeline.End.Sub(w.now())) // the next command reports the end of ctx
 	if w.planet.created && !failed {
-		p, err := w.Client.Planet(ctx, w.run.Planet.Metadata.Name)
+		p, err := w.objects.Planet(ctx)
 		if errors.Is(err, kubeobj.ErrNotFound) {
 			w.record.Find(manifest.Planet, "the Planet was deleted during the run")
 		} else if err != nil {
@@ -108,15 +107,14 @@ func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *r
 	if m.streamed != nil {
 		err = <-m.streamed
 	} else if w.instrumented && m.present.Load() {
-		err = m.stream(ctx, w.Client)
+		err = m.stream(ctx, w.objects)
 	}
 	if !slices.Contains(w.current, m) {
 		return nil // judgePod names it
 	}
 	if m.present.Load() {
 		streamed := m.files.Checksum(metricsFile, m.offsets[metricsFile])
-		err = errors.Join(err, w.Client.Exec(ctx, m.podName, manifest.SidecarContainer, func(tar io.Reader) error { return m.files.Extract("outputs", tar) },
-			sidecar.Program, "outputs", "--samples="+strconv.Itoa(samples)))
+		err = errors.Join(err, w.objects.Outputs(ctx, m.podName, samples, func(tar io.Reader) error { return m.files.Extract("outputs", tar) }))
 		if err == nil && m.offsets[metricsFile] > 0 && (m.files.Streamed(metricsFile) || m.files.Checksum(metricsFile, m.offsets[metricsFile]) != streamed) {
 			m.rewritten = true
 		}
@@ -127,7 +125,7 @@ func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *r
 	}
 	for _, c := range out.Containers {
 		save := func(suffix string, previous bool) error {
-			return w.Client.Log(ctx, m.podName, c.Name, previous, func(log io.Reader) error { return m.files.Create(c.Name+suffix, log) })
+			return w.objects.Log(ctx, m.podName, c.Name, previous, func(log io.Reader) error { return m.files.Create(c.Name+suffix, log) })
 		}
 		// A supervisor that never ran the program has written why to the kubelet's log.
 		if s := m.pod.Container(c.Name); m.offsets[c.Name+".log"] > 0 || s.State.Running == nil && s.State.Terminated == nil && s.RestartCount == 0 {

@@ -12,7 +12,6 @@ import (
 	"reflect"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -20,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
@@ -148,7 +147,7 @@ func (m *member) order(change func(*sidecar.Control)) {
 const finalAttempts = 3
 
 // stream copies what the pod's files gain until the programs have been stopped. After a failure it goes on where it was.
-func (m *member) stream(ctx context.Context, client *kubectl.Client) error {
+func (m *member) stream(ctx context.Context, source backend.Files) error {
 	for attempts := 0; ; {
 		m.mu.Lock()
 		if m.control.Stop {
@@ -157,7 +156,7 @@ func (m *member) stream(ctx context.Context, client *kubectl.Client) error {
 		m.mu.Unlock()
 		err := errors.New("its sidecar does not run")
 		if m.present.Load() {
-			err = m.attach(ctx, client)
+			err = m.attach(ctx, source)
 			m.mu.Lock()
 			m.broken = err
 			m.mu.Unlock()
@@ -170,7 +169,7 @@ func (m *member) stream(ctx context.Context, client *kubectl.Client) error {
 	}
 }
 
-func (m *member) attach(ctx context.Context, client *kubectl.Client) error {
+func (m *member) attach(ctx context.Context, source backend.Files) error {
 	var sending sync.WaitGroup
 	defer sending.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -192,11 +191,7 @@ func (m *member) attach(ctx context.Context, client *kubectl.Client) error {
 			}
 		}
 	})
-	var files []string
-	for _, name := range slices.Sorted(maps.Keys(m.offsets)) {
-		files = append(files, fmt.Sprint(name, "=", m.offsets[name]))
-	}
-	return client.Attach(ctx, m.podName, manifest.SidecarContainer, in, m.receive, sidecar.Program, "record", m.uid, "--files="+strings.Join(files, ","))
+	return source.Record(ctx, m.podName, m.uid, m.offsets, in, m.receive)
 }
 
 // receive stores frames. They come from the user's pod, and so are not trusted.

@@ -2,15 +2,13 @@ package runner
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
@@ -24,9 +22,9 @@ const (
 
 // planetState changes the Planet of a run, and follows its status. Without a Planet it does nothing.
 type planetState struct {
-	client *kubectl.Client
-	run    *manifest.Run
-	record *results.Record
+	network backend.Network
+	run     *manifest.Run
+	record  *results.Record
 
 	created    bool
 	generation int64 // that our own changes have given it
@@ -42,7 +40,7 @@ func (p *planetState) create(ctx context.Context) error {
 		return nil
 	}
 	p.created, p.generation, p.counted = true, 1, map[string]planetapi.Counters{}
-	return p.client.Create(ctx, p.run.PlanetList())
+	return p.network.CreatePlanet(ctx)
 }
 
 func (p *planetState) begin(ctx context.Context, start time.Time) error {
@@ -67,8 +65,7 @@ func (p *planetState) change(ctx context.Context, spec planetapi.Spec) error {
 	if err != nil {
 		return err
 	}
-	patch, _ := json.Marshal(map[string]planetapi.Spec{"spec": {StartTime: spec.StartTime, Partitions: spec.Partitions}}) // only text
-	if err := p.client.Run(ctx, nil, io.Discard, "patch", planetapi.Resource+"."+planetapi.Group, p.run.Planet.Metadata.Name, "--type=merge", "--patch="+string(patch)); err != nil {
+	if err := p.network.SetTimeline(ctx, spec.StartTime, spec.Partitions); err != nil {
 		return err
 	}
 	p.generation, p.run.Planet.Spec, p.run.Network = p.generation+1, spec, network

@@ -1,4 +1,4 @@
-// Package runner runs an experiment in a cluster: it creates the objects of each missing run, applies the events of the
+// Package runner runs an experiment on a back end: it creates the objects of each missing run, applies the events of the
 // timeline, records the pods, judges the run, and deletes the objects.
 package runner
 
@@ -16,11 +16,9 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/placement"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/quota"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
@@ -32,7 +30,7 @@ const MaxWarnings = 10
 
 // Runner runs one experiment.
 type Runner struct {
-	Client     *kubectl.Client
+	Backend    backend.Backend
 	Agent      kubectl.Info
 	Streams    int // how many pods are recorded while they run; the others are recorded at the end
 	Experiment *manifest.Experiment
@@ -42,13 +40,6 @@ type Runner struct {
 	Progress   io.Writer
 
 	relaxed bool // the user has been told that a replay relaxes the scheduling constraints
-}
-
-// cluster is what stays the same for all runs.
-type cluster struct {
-	versions results.Versions
-	nodes    map[string]results.Node
-	rtts     *placement.Cluster
 }
 
 // Run makes the runs that the directory lacks. It goes through all combinations before it repeats one, so that a drift
@@ -73,16 +64,18 @@ func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
 	if len(missing) == 0 {
 		return nil, nil
 	}
-	c, err := r.describeCluster(ctx)
+	c, err := r.Backend.Describe(ctx)
 	if err := cmp.Or(err, r.checkAgent()); err != nil {
 		return nil, err
 	}
+	c.Versions.Plugin = version.String()
+	c.Versions.PlanetAgent = r.Agent.Image
 	abandoned := map[int]bool{}
 	for _, record := range missing {
 		if _, checked := abandoned[record.Combination]; !checked {
 			run, err := r.render(record)
 			if err == nil {
-				err = quota.Check(ctx, r.Client, run.PlanetList(), run.SupportList(), run.WorkloadList())
+				err = r.Backend.Check(ctx, run)
 			}
 			if abandoned[record.Combination] = err != nil; err != nil {
 				causes = append(causes, fmt.Errorf("%s: %w", strings.TrimSpace("run "+record.Parameters.String()), err))
@@ -117,13 +110,13 @@ func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
 
 var errInvalid = errors.New("the run is invalid")
 
-func (r *Runner) runAndClean(ctx context.Context, c cluster, record results.Record) error {
+func (r *Runner) runAndClean(ctx context.Context, c backend.Description, record results.Record) error {
 	err := r.runOne(ctx, c, record)
 	if ctx.Err() != nil {
 		err = cli.Hint(errors.New("interrupted"), "the same command resumes")
 		r.printf("deleting the run's objects; press Ctrl-C again to leave them")
 	}
-	_, cleanErr := Clean(context.WithoutCancel(ctx), r.Client, r.Directory)
+	_, cleanErr := Clean(context.WithoutCancel(ctx), r.Backend, r.Directory)
 	if cleanErr != nil && (errors.Is(err, errInvalid) || errors.As(err, new(failure))) { // no further run can be made
 		return cleanErr
 	}
@@ -153,51 +146,27 @@ func (r *Runner) printf(format string, args ...any) {
 }
 
 // Clean deletes the objects that a directory's experiment has created, and returns their names.
-func Clean(ctx context.Context, c *kubectl.Client, d *results.Directory) ([]string, error) {
-	if err := d.CheckTarget(c.Target); err != nil || d.State.ID == "" {
+func Clean(ctx context.Context, b backend.Backend, d *results.Directory) ([]string, error) {
+	if err := d.CheckTarget(b.Target()); err != nil || d.State.ID == "" {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, 10*time.Minute, errors.New("some are still there after ten minutes"))
 	defer cancel()
-	deleted, err := c.Delete(ctx, d.State.Resources, manifest.IDLabel, d.State.ID)
+	deleted, err := b.Clean(ctx, d.State.ID, d.State.Resources)
 	if err != nil {
 		err = cli.Hint(fmt.Errorf("delete the objects with the label %s=%s: %w", manifest.IDLabel, d.State.ID, err), "kubectl planet clean "+d.Path)
 	}
 	return deleted, err
 }
 
-func (r *Runner) describeCluster(ctx context.Context) (c cluster, _ error) {
-	var v struct{ ClientVersion, ServerVersion struct{ GitVersion string } }
-	if err := r.Client.JSON(ctx, &v, "version", "--output=json"); err != nil {
-		return c, err
-	}
-	c.versions = results.Versions{Plugin: version.String(), Kubectl: v.ClientVersion.GitVersion, Kubernetes: v.ServerVersion.GitVersion, PlanetAgent: r.Agent.Image}
-	var nodes struct {
-		Items []struct {
-			Metadata kubeobj.Metadata
-			Status   struct{ NodeInfo results.Node }
-		}
-	}
-	if err := r.Client.Get(ctx, "/api/v1/nodes", &nodes); err != nil && !errors.Is(err, kubeobj.ErrForbidden) {
-		return c, err
-	}
-	c.nodes = map[string]results.Node{}
-	for _, n := range nodes.Items {
-		n.Status.NodeInfo.Labels = n.Metadata.Labels
-		c.nodes[n.Metadata.Name] = n.Status.NodeInfo
-	}
-	var err error
-	c.rtts, err = placement.Read(ctx, r.Client)
-	return c, err
-}
-
-// runOne makes a run, and leaves its objects in the cluster.
-func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) error {
+// runOne makes a run, and leaves its objects.
+func (r *Runner) runOne(ctx context.Context, c backend.Description, record results.Record) error {
 	run, err := r.render(record)
 	if err != nil {
 		return err
 	}
-	if err := r.checkOtherPlanets(ctx, run); err != nil {
+	objects, err := r.Backend.Prepare(ctx, r.Directory.State.ID, run)
+	if err != nil {
 		return err
 	}
 	if plan := run.Plan; len(plan.Events)+len(plan.Barriers) > 0 && r.instruments() && run.Pods() > r.Streams {
@@ -210,14 +179,11 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	if err := files.Create("manifests.json", bytes.NewReader(run.Lists())); err != nil {
 		return err
 	}
-	record.Versions, record.Accepted = c.versions, r.Experiment.Accept
+	record.Versions, record.Accepted = c.Versions, r.Experiment.Accept
 	if r.Experiment.Judged {
 		record.Seed = run.Plan.Seed
 	}
-	w := newWatcher(r, run, &record, files)
-	if w.placer, err = c.rtts.Plan(run.Planet, run.WorkloadList()); err != nil {
-		return err
-	}
+	w := newWatcher(r, objects, run, &record, files)
 	defer w.background.Wait()
 	streams, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -227,15 +193,18 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	} else if failed != nil {
 		record.Failure, w.ended = failed.Error(), time.Since(w.began)
 	}
-	for _, warning := range w.placer.Warnings() {
+	for _, warning := range objects.Notes() {
 		record.Note("%s", warning)
+	}
+	if r.Original != nil && run.UsesHost() {
+		record.Note("the pods ran programs of this machine; whether those equal the programs of the archive's author is unknown")
 	}
 	record.Started = w.began
 	record.Metrics = map[string]float64{results.ReadySeconds: w.ready.Round(time.Millisecond).Seconds(), results.Seconds: w.ended.Round(time.Millisecond).Seconds()}
 	if err := w.collect(ctx, cancel, failed != nil); err != nil {
 		return err
 	}
-	record.Nodes = maps.Clone(c.nodes)
+	record.Nodes = maps.Clone(c.Nodes)
 	maps.DeleteFunc(record.Nodes, func(name string, _ results.Node) bool {
 		return !slices.ContainsFunc(record.Pods, func(p results.Pod) bool { return p.Node == name })
 	})
@@ -256,26 +225,8 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	return nil
 }
 
-// checkOtherPlanets refuses a run whose pods would get the network of a Planet that is not the experiment's: a pod
-// belongs to the oldest Planet that selects it.
-func (r *Runner) checkOtherPlanets(ctx context.Context, run *manifest.Run) error {
-	planets, err := r.Client.Planets(ctx)
-	if err != nil {
-		return err
-	}
-	for _, p := range planets {
-		for _, w := range run.Workloads {
-			if w.SelectedBy(p.Spec.PodSelector) {
-				return cli.Hint(fmt.Errorf("the pods of %s would get the network of the existing Planet %s", w.Name, p.Metadata.Name),
-					"give that Planet a podSelector for its own pods, or: kubectl delete planet "+p.Metadata.Name)
-			}
-		}
-	}
-	return nil
-}
-
 func (r *Runner) render(record results.Record) (*manifest.Run, error) {
-	run, err := r.Experiment.Render(manifest.Input{ID: r.Directory.State.ID, Image: r.Agent.Image, Namespace: r.Client.Namespace, Values: record.Parameters, Repetition: record.Repetition})
+	run, err := r.Experiment.Render(manifest.Input{ID: r.Directory.State.ID, Image: r.Agent.Image, Namespace: r.Backend.Target().Namespace, Values: record.Parameters, Repetition: record.Repetition})
 	if err == nil && r.instruments() {
 		run.Instrument()
 	}
@@ -283,7 +234,7 @@ func (r *Runner) render(record results.Record) (*manifest.Run, error) {
 		return run, err
 	}
 	if !r.Unpinned {
-		run.Pin(r.Original.Original(record.Combination, record.Repetition).Image)
+		run.Pin(r.Original.Original(record.Combination, record.Repetition).Image, r.unpinnable(record)...)
 	}
 	if run.Relax() && !r.relaxed {
 		r.relaxed = true
@@ -296,13 +247,23 @@ const unpinnedHint = "to take the images that have these names today: --unpinned
 
 func (r *Runner) pinned() bool { return r.Original != nil && !r.Unpinned }
 
+// unpinnable returns the images that a replay cannot take from the archive. The planet-agent of the local back end is
+// the running program, so that back end neither has a cluster's planet-agent image nor gives a cluster its own.
+func (r *Runner) unpinnable(record results.Record) []string {
+	original := r.Original.Original(record.Combination, record.Repetition)
+	if r.Agent.Image == manifest.BuiltInAgent || original.Versions.PlanetAgent == manifest.BuiltInAgent {
+		return []string{r.Agent.Image}
+	}
+	return nil
+}
+
 // checkImages refuses a run of a replay that had other images than the archive's.
 func (r *Runner) checkImages(record results.Record) error {
 	if !r.pinned() {
 		return nil
 	}
 	want := r.Original.Original(record.Combination, record.Repetition).Digests()
-	for _, got := range record.Digests() {
+	for _, got := range record.Digests(r.unpinnable(record)...) {
 		if !slices.Contains(want, got) {
 			return cli.Hint(fmt.Errorf("%s is not the image of the archive", got), unpinnedHint)
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -14,8 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/placement"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
@@ -27,8 +26,7 @@ type watcher struct {
 	run          *manifest.Run
 	record       *results.Record
 	files        *results.Files
-	placer       *placement.Placer
-	selector     string
+	objects      backend.Run
 	instrumented bool
 
 	members      []*member // all pods that the run has had
@@ -62,10 +60,10 @@ type failure struct{ error }
 
 func (f failure) Unwrap() error { return f.error }
 
-func newWatcher(r *Runner, run *manifest.Run, record *results.Record, files *results.Files) *watcher {
+func newWatcher(r *Runner, objects backend.Run, run *manifest.Run, record *results.Record, files *results.Files) *watcher {
 	return &watcher{
-		Runner: r, run: run, record: record, files: files, selector: manifest.IDLabel + "=" + r.Directory.State.ID, instrumented: r.instruments(),
-		reported: map[string]bool{}, logged: map[string]string{}, planet: planetState{client: r.Client, run: run, record: record}, timeline: timeline.New(run.Plan),
+		Runner: r, run: run, record: record, files: files, objects: objects, instrumented: r.instruments(),
+		reported: map[string]bool{}, logged: map[string]string{}, planet: planetState{network: objects, run: run, record: record}, timeline: timeline.New(run.Plan),
 	}
 }
 
@@ -82,8 +80,7 @@ func (w *watcher) createAndWait(streams context.Context) error {
 	pods, planets := make(chan snapshot[[]kubeobj.Pod], 1), make(chan snapshot[planetapi.Planet], 64)
 	watching.Go(func() {
 		abort(w.watch(ctx, func() error {
-			return w.Client.WatchPods(ctx, w.selector, func(all []kubeobj.Pod) {
-				w.placer.Observe(slices.Values(all))
+			return w.objects.WatchPods(ctx, func(all []kubeobj.Pod) {
 				select {
 				case <-pods:
 				default:
@@ -93,14 +90,14 @@ func (w *watcher) createAndWait(streams context.Context) error {
 		}))
 	})
 	watching.Go(func() {
-		if err := w.placer.Run(ctx); err != nil {
+		if err := w.objects.Schedule(ctx); err != nil {
 			abort(err)
 		}
 	})
 	if w.run.Planet != nil {
 		watching.Go(func() {
 			abort(w.watch(ctx, func() error {
-				return w.Client.WatchPlanets(ctx, w.selector, func(p planetapi.Planet) {
+				return w.objects.WatchPlanet(ctx, func(p planetapi.Planet) {
 					select {
 					case planets <- snapshot[planetapi.Planet]{p, time.Now()}:
 					case <-ctx.Done():
@@ -110,19 +107,16 @@ func (w *watcher) createAndWait(streams context.Context) error {
 		})
 	}
 
-	old, _ := w.Client.Warnings(ctx) // events only explain, so a user may lack the right to list them
+	old, _ := w.objects.Warnings(ctx) // events only explain, so a user may lack the right to list them
 	for _, e := range old {
 		w.reported[e.Metadata.UID] = true
 	}
-	workloads, err := w.placer.Gate(w.run.WorkloadList())
-	if err == nil {
-		err = w.Client.Create(ctx, w.run.SupportList())
-	}
+	err := w.objects.CreateSupport(ctx)
 	if err == nil && !w.Experiment.Sidecar {
 		err = w.planet.create(ctx)
 	}
 	if w.began = time.Now(); err == nil {
-		err = w.Client.Create(ctx, workloads)
+		err = w.objects.CreateWorkloads(ctx)
 	}
 	if err == nil {
 		err = w.wait(ctx, streams, pods, planets)
@@ -167,6 +161,7 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 	progress, step := time.Tick(5*time.Second), time.Tick(map[bool]time.Duration{true: 100 * time.Millisecond}[w.Experiment.Judged])
 	var end <-chan time.Time
 	var shown count
+	elapsed := time.Tick(15 * time.Second)
 	for {
 		at := time.Time{}
 		select {
@@ -176,6 +171,8 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 			w.ended += w.Experiment.Duration
 			return w.writeErr
 		case <-step:
+		case <-elapsed:
+			w.printElapsed()
 		case <-progress:
 			w.reportStreams(ctx)
 			if c := w.count(); c != shown {
@@ -204,13 +201,24 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 	}
 }
 
+// printElapsed shows the progress of a long run, in which the number of ready pods no longer changes.
+func (w *watcher) printElapsed() {
+	elapsed := time.Since(w.began)
+	switch {
+	case w.ended != 0:
+		w.printf("  running for %v, about %v left", elapsed.Round(time.Second), max(0, w.ended+w.Experiment.Duration-elapsed).Round(time.Second))
+	case w.ready != 0:
+		w.printf("  running for %v; %s", elapsed.Round(time.Second), w.count())
+	}
+}
+
 // attend does what the state of the pods calls for.
 func (w *watcher) attend(ctx, streams context.Context) error {
 	for i, m := range w.current {
 		if w.instrumented && m.streamed == nil && i < w.Streams && m.present.Load() {
 			m.order(func(c *sidecar.Control) { c.Held, c.Barriers = w.run.Plan.Holds(m.place), w.barriers() })
 			m.streamed = make(chan error, 1)
-			w.background.Go(func() { m.streamed <- m.stream(streams, w.Client) })
+			w.background.Go(func() { m.streamed <- m.stream(streams, w.objects) })
 		}
 		if err := w.failure(m.pod); err != nil {
 			return failure{fmt.Errorf("pod %s: %w", m.podName, err)}
@@ -243,8 +251,8 @@ func (w *watcher) publishPeers(ctx context.Context) {
 	if !w.Experiment.Sidecar || len(w.current) < w.run.Pods() || published.String() == w.peers || time.Since(w.refused) < time.Second {
 		return
 	}
-	if err := w.Client.Run(ctx, nil, io.Discard, "annotate", "pods", "--selector="+w.selector, "--overwrite", manifest.PeersAnnotation+"="+peers.String()); err != nil {
-		w.warnOnce(ctx, "annotate the pods: "+err.Error())
+	if err := w.objects.SetPeers(ctx, peers.String()); err != nil {
+		w.warnOnce(ctx, err.Error())
 		w.refused = time.Now() // a later change or tick tries again
 		return
 	}
@@ -253,7 +261,7 @@ func (w *watcher) publishPeers(ctx context.Context) {
 
 // explain prints why the pods do not start: a quota, Pod Security, the scheduler, or the Planet.
 func (w *watcher) explain(ctx context.Context) {
-	events, _ := w.Client.Warnings(ctx)
+	events, _ := w.objects.Warnings(ctx)
 	for _, e := range events {
 		ours := slices.ContainsFunc(w.run.Workloads, func(wl manifest.Workload) bool {
 			_, name, _ := strings.Cut(wl.Name, "/")

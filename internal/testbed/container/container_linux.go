@@ -1,0 +1,134 @@
+package container
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"runtime"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// Spec describes a container.
+type Spec struct {
+	Image    string // the directory with the root file system, which the container does not change
+	Dir      string // an empty directory for the container's changes
+	ReadOnly bool   // the root file system
+	Mounts   []Mount
+	Network  string // the file of a network namespace
+	Cgroup   Cgroup // may be empty
+	Hostname string
+
+	User         User
+	Capabilities []string // of user 0; a subset of DefaultCapabilities
+	WorkingDir   string
+	Command, Env []string
+}
+
+// Mount is a bind mount of a file or a directory.
+type Mount struct {
+	Source, Target string
+	ReadOnly       bool
+}
+
+// User has the only user ID and group ID of a container. Outside the container, both are those of the calling user.
+type User struct{ UID, GID int }
+
+// Container is a running container.
+type Container struct {
+	spec Spec
+	cmd  *exec.Cmd
+}
+
+// Start returns when the container's program has been executed. The end of ctx kills the container.
+func Start(ctx context.Context, spec Spec, output io.Writer) (*Container, error) {
+	attr := &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC, Setsid: true}
+	if spec.User != (User{}) {
+		mapUser(attr, spec.User)
+		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_DAC_OVERRIDE, unix.CAP_SETPCAP} // until the launcher drops them
+	}
+	cmd, err := startLauncher(ctx, request{Spec: spec}, attr, output, spec.Network)
+	if err != nil {
+		return nil, err
+	}
+	return &Container{spec, cmd}, nil
+}
+
+// Wait returns the exit code, or 128 plus the number of the signal that ended the program.
+func (c *Container) Wait() int {
+	_ = c.cmd.Wait() // the status says more
+	if status := c.cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signaled() {
+		return 128 + int(status.Signal())
+	}
+	return c.cmd.ProcessState.ExitCode()
+}
+
+// Exec runs another command in the container, and returns an error unless the command exits with 0.
+func (c *Container) Exec(ctx context.Context, command []string) error {
+	namespaces := fmt.Sprintf("/proc/%d/ns/", c.cmd.Process.Pid)
+	r := request{Spec: c.spec, Join: namespaces + "mnt"}
+	r.Command = command
+	cmd, err := startLauncher(ctx, r, &syscall.SysProcAttr{Setsid: true}, nil, c.spec.Network, namespaces+"uts", namespaces+"ipc", namespaces+"pid")
+	if err != nil {
+		return err
+	}
+	return cmd.Wait()
+}
+
+// startLauncher starts Launch in existing namespaces. The request may hold Secrets, so it is not an argument.
+func startLauncher(ctx context.Context, r request, attr *syscall.SysProcAttr, output io.Writer, namespaces ...string) (*exec.Cmd, error) {
+	text, _ := json.Marshal(r) // its types cannot fail
+	failure, failureWriter, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer failure.Close()
+	cmd := exec.CommandContext(ctx, "/proc/self/exe")
+	cmd.Args = []string{Launcher}
+	cmd.Env = []string{"GOMAXPROCS=1", "GOGC=off"}
+	cmd.Stdin = bytes.NewReader(text)
+	cmd.Stdout = output
+	cmd.Stderr = output
+	cmd.ExtraFiles = []*os.File{failureWriter}
+	cmd.SysProcAttr = attr
+	err = OnThread(cmd.Start, namespaces...)
+	if err := errors.Join(err, failureWriter.Close()); err != nil {
+		return nil, err
+	}
+	if message, _ := io.ReadAll(failure); len(message) > 0 {
+		_ = cmd.Wait() // the message says more
+		return nil, errors.New(string(message))
+	}
+	return cmd, nil
+}
+
+// OnThread calls f on a thread that has joined the namespaces of these files. The thread ends afterwards.
+func OnThread(f func() error, namespaces ...string) error {
+	result := make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		for _, file := range namespaces {
+			if err := join(file); err != nil {
+				result <- err
+				return
+			}
+		}
+		result <- f()
+	}()
+	return <-result
+}
+
+func join(namespace string) error {
+	f, err := os.Open(namespace)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return os.NewSyscallError("setns "+namespace, unix.Setns(int(f.Fd()), 0))
+}

@@ -1,0 +1,121 @@
+package container
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// mountRoot replaces the root file system. It clones the mounts before pivot_root(2) and attaches them afterwards, so
+// that no symbolic link of the image leads to a file of the host.
+func (s Spec) mountRoot() error {
+	mounts, err := s.prepareDir()
+	if err != nil {
+		return err
+	}
+	trees := make([]int, len(mounts))
+	for i, m := range mounts {
+		var attributes uint64
+		if m.ReadOnly {
+			attributes = unix.MOUNT_ATTR_RDONLY
+		}
+		trees[i], err = cloneTree(m.Source, attributes)
+		if err != nil {
+			return err
+		}
+	}
+	if err := os.Chdir(s.Dir + "/root"); err != nil {
+		return err
+	}
+	if err := unix.PivotRoot(".", "."); err != nil {
+		return os.NewSyscallError("pivot_root", err)
+	}
+	if err := errors.Join(unix.Unmount(".", unix.MNT_DETACH), os.Chdir("/")); err != nil {
+		return fmt.Errorf("unmount the host's root file system: %w", err)
+	}
+	for i, m := range mounts {
+		if err := attach(trees[i], m.Target); err != nil {
+			return err
+		}
+	}
+	if err := os.MkdirAll(s.WorkingDir, 0o755); err != nil || !s.ReadOnly {
+		return err
+	}
+	return os.NewSyscallError("mount_setattr /", unix.MountSetattr(unix.AT_FDCWD, "/", 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY}))
+}
+
+// prepareDir fills Dir, and returns all mounts of the container in their order.
+func (s Spec) prepareDir() ([]Mount, error) {
+	for _, name := range []string{"root", "upper", "work", "proc", "dev"} {
+		if err := os.Mkdir(filepath.Join(s.Dir, name), 0o755); err != nil {
+			return nil, err
+		}
+	}
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,userxattr", s.Image, s.Dir)
+	if err := unix.Mount("overlay", s.Dir+"/root", "overlay", unix.MS_NODEV, options); err != nil {
+		return nil, fmt.Errorf("mount an overlay file system: %w", err)
+	}
+	if err := unix.Mount("proc", s.Dir+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+		return nil, fmt.Errorf("mount /proc: %w", err)
+	}
+	for name, target := range map[string]string{"fd": "", "stdin": "/0", "stdout": "/1", "stderr": "/2"} {
+		if err := os.Symlink("/proc/self/fd"+target, s.Dir+"/dev/"+name); err != nil {
+			return nil, err
+		}
+	}
+	mounts := []Mount{{Source: s.Dir + "/dev", Target: "/dev"}}
+	for _, name := range []string{"/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom"} {
+		mounts = append(mounts, Mount{Source: name, Target: name, ReadOnly: true}) // this protects the mode; writes still work
+	}
+	mounts = append(mounts, s.Mounts...)
+	if s.Cgroup != "" {
+		mounts = append(mounts, Mount{Source: string(s.Cgroup), Target: cgroupRoot, ReadOnly: true})
+	}
+	slices.SortStableFunc(mounts, func(a, b Mount) int { return cmp.Compare(a.Target, b.Target) }) // parents first
+	// Under sudo, the container's user owns the kernel's settings in /proc. No other target can lead through the last mount.
+	return append(mounts, Mount{Source: s.Dir + "/proc", Target: "/proc", ReadOnly: true}), nil
+}
+
+// cloneTree returns a descriptor of a detached bind mount.
+func cloneTree(source string, attributes uint64) (int, error) {
+	tree, err := unix.OpenTree(unix.AT_FDCWD, source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
+	if err != nil {
+		return 0, fmt.Errorf("bind %s: %w", source, err)
+	}
+	setting := unix.MountAttr{Attr_set: attributes | unix.MOUNT_ATTR_NOSUID, Propagation: unix.MS_PRIVATE}
+	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE, &setting); err != nil {
+		return 0, errors.Join(fmt.Errorf("set the options of the mount %s (needs Linux 5.14): %w", source, err), unix.Close(tree))
+	}
+	return tree, nil
+}
+
+// attach mounts and closes the result of cloneTree. It creates a missing target.
+func attach(tree int, target string) error {
+	source := os.NewFile(uintptr(tree), target)
+	defer source.Close()
+	info, err := source.Stat()
+	if err != nil {
+		return err
+	}
+	if info.IsDir() {
+		err = os.MkdirAll(target, 0o755)
+	} else if _, missing := os.Lstat(target); missing != nil {
+		err = errors.Join(os.MkdirAll(filepath.Dir(target), 0o755), os.WriteFile(target, nil, 0o644))
+	}
+	flags := unix.MOVE_MOUNT_F_EMPTY_PATH
+	if info.IsDir() { // a file covers a symbolic link, which may dangle
+		flags |= unix.MOVE_MOUNT_T_SYMLINKS
+	}
+	if err == nil {
+		err = unix.MoveMount(tree, "", unix.AT_FDCWD, target, flags)
+	}
+	if err != nil {
+		return fmt.Errorf("mount %s: %w", target, err)
+	}
+	return nil
+}

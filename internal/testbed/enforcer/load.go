@@ -1,0 +1,76 @@
+//go:build linux
+
+package enforcer
+
+import (
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/podshaper"
+	"github.com/planetmesh/planetmesh/internal/testbed/report"
+)
+
+// The agent cannot keep up if, within a report interval, it drops a packet or is late with more than a tenth of them.
+// A few late packets are normal when the kernel runs other processes.
+const (
+	lateShare = 10
+	minLate   = 20
+)
+
+// counted is a podshaper.Shaper. Its counters can still be read after Close.
+type counted interface{ Counters() podshaper.Counters }
+
+// loadMeter adds up the counters of all shapers that a Planet has had, and judges them once in each report interval.
+type loadMeter struct {
+	last  map[counted]podshaper.Counters
+	total podshaper.Counters
+
+	since   time.Time
+	judged  podshaper.Counters // the total at that time
+	verdict string
+}
+
+// count brings the total up to date. It reads a shaper for the last time when that shaper is no longer among shapers.
+func count[S counted](m *loadMeter, shapers map[netip.Addr]S) planetapi.Counters {
+	current := make(map[counted]podshaper.Counters)
+	for _, s := range shapers {
+		current[s] = m.read(s)
+		delete(m.last, s)
+	}
+	for s := range m.last {
+		m.read(s)
+	}
+	m.last = current
+	return planetapi.Counters{Packets: int64(m.total.Delivered), Late: int64(m.total.Late), Dropped: int64(m.total.Dropped)}
+}
+
+func (m *loadMeter) read(s counted) podshaper.Counters {
+	c, last := s.Counters(), m.last[s]
+	c.Dropped = max(c.Dropped, last.Dropped) // the kernel's part ends with the queue
+	m.total.Delivered += c.Delivered - last.Delivered
+	m.total.Late += c.Late - last.Late
+	m.total.Dropped += c.Dropped - last.Dropped
+	return c
+}
+
+// overload says how the shapers failed to keep up in the last interval, or nothing.
+func (m *loadMeter) overload(now time.Time, shapers map[netip.Addr]*podshaper.Shaper) string {
+	if now.Sub(m.since) >= report.Interval {
+		count(m, shapers)
+		m.verdict = describeOverload(podshaper.Counters{
+			Delivered: m.total.Delivered - m.judged.Delivered, Late: m.total.Late - m.judged.Late, Dropped: m.total.Dropped - m.judged.Dropped,
+		})
+		m.since, m.judged = now, m.total
+	}
+	return m.verdict
+}
+
+func describeOverload(c podshaper.Counters) string {
+	if c.Dropped == 0 && (c.Late < minLate || c.Late <= c.Delivered/lateShare) {
+		return ""
+	}
+	return fmt.Sprintf(planetapi.Overload+": in %v, %d of %d packets were late and %d were dropped; set a rate, or use fewer pods on the node",
+		report.Interval, c.Late, c.Delivered, c.Dropped)
+}

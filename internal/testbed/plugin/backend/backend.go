@@ -1,0 +1,95 @@
+// Package backend is the interface between the runner and what runs the pods of an experiment. Package cluster
+// implements the interface with Kubernetes, package local with Linux namespaces, and backendtest has the contract test.
+package backend
+
+import (
+	"context"
+	"io"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+)
+
+// Backend runs the pods of one experiment, one run at a time. An id is the value of manifest.IDLabel.
+type Backend interface {
+	// Target says where the pods run. A results directory belongs to one target.
+	Target() kubectl.Target
+	// Agent describes the planet-agent that the pods get.
+	Agent(ctx context.Context) (kubectl.Info, error)
+	// CheckAccess returns an error unless Clean could find objects of these resources.
+	CheckAccess(ctx context.Context, resources []string) error
+	// Describe returns what is the same for all runs. Call Describe before Prepare.
+	Describe(ctx context.Context) (Description, error)
+	// LoadImages makes images available to pods, and returns their references by name.
+	LoadImages(ctx context.Context, id string, images *image.Set) (map[string]string, error)
+	// RemoveImages undoes LoadImages, also that of a killed process, and returns the names of the deleted objects.
+	RemoveImages(ctx context.Context, id string) ([]string, error)
+	// Check returns why the back end can never make a run. It creates nothing.
+	Check(ctx context.Context, run *manifest.Run) error
+	// Prepare returns a run whose objects do not exist yet.
+	Prepare(ctx context.Context, id string, run *manifest.Run) (Run, error)
+	// Clean deletes the objects of a run, waits until they are gone, and returns their names.
+	Clean(ctx context.Context, id string, resources []string) ([]string, error)
+}
+
+// Description is what the record of a run says about the back end.
+type Description struct {
+	Versions results.Versions // without Plugin and PlanetAgent
+	Nodes    map[string]results.Node
+}
+
+// Run creates, observes and changes the objects of one run. The objects stay until Backend.Clean, even if the context
+// of the call that created them ends. The methods are safe for concurrent use.
+type Run interface {
+	Workloads
+	Network
+	Files
+}
+
+// Workloads is the part of a Run that concerns its pods.
+type Workloads interface {
+	// CreateSupport creates the objects that pods refer to, such as Services and ConfigMaps.
+	CreateSupport(ctx context.Context) error
+	// CreateWorkloads creates the pods. A pod with a sidecar waits for SetPeers, and for the Planet that selects the pod.
+	CreateWorkloads(ctx context.Context) error
+	// Schedule assigns nodes to the pods that WatchPods sees. It returns nil when ctx ends, or if there is no choice.
+	Schedule(ctx context.Context) error
+	// SetPeers sets the content of sidecar.PeersFile in all pods.
+	SetPeers(ctx context.Context, text string) error
+	// Pods lists the pods.
+	Pods(ctx context.Context) ([]kubeobj.Pod, error)
+	// WatchPods calls changed with all pods after each change. If it returns before ctx ends, call it again.
+	WatchPods(ctx context.Context, changed func([]kubeobj.Pod)) error
+	// Warnings lists events that may explain why a pod does not start. Some may concern other objects.
+	Warnings(ctx context.Context) ([]kubectl.Event, error)
+	// Notes says, for the report, where the back end departs from the experiment file.
+	Notes() []string
+}
+
+// Network is the part of a Run that concerns its Planet. It is only for a run that has a Planet.
+type Network interface {
+	// CreatePlanet creates the Planet, with generation 1.
+	CreatePlanet(ctx context.Context) error
+	// SetTimeline changes these two fields of the Planet's spec, which increments the generation.
+	SetTimeline(ctx context.Context, start time.Time, partitions []planetapi.Partition) error
+	// Planet returns the Planet, or an error that matches kubeobj.ErrNotFound.
+	Planet(ctx context.Context) (*planetapi.Planet, error)
+	// WatchPlanet calls changed with the states of the Planet. If it returns before ctx ends, call it again.
+	WatchPlanet(ctx context.Context, changed func(planetapi.Planet)) error
+}
+
+// Files is the part of a Run that reads from its pods. Each method passes untrusted bytes to read, and ends if read fails.
+type Files interface {
+	// Record takes a sidecar.Control from each line of controls, and yields a sidecar.Frame for what the files gain after
+	// their offsets. It returns nil once a Control has stopped the programs, and fails if the pod has another UID.
+	Record(ctx context.Context, pod, uid string, offsets map[string]int64, controls io.Reader, read func(io.Reader) error) error
+	// Outputs yields sidecar.OutputDir as a tar archive. It first waits a limited time for a number of probe samples.
+	Outputs(ctx context.Context, pod string, samples int, read func(io.Reader) error) error
+	// Log yields the output of a container, or of the container's previous instance.
+	Log(ctx context.Context, pod, container string, previous bool, read func(io.Reader) error) error
+}

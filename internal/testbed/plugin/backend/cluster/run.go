@@ -1,0 +1,97 @@
+package cluster
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/placement"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// objects implements backend.Run.
+type objects struct {
+	client    *kubectl.Client
+	run       *manifest.Run
+	placer    *placement.Placer
+	selector  string
+	workloads []byte // a List, with the scheduling gates of the placer
+}
+
+func (o *objects) CreateSupport(ctx context.Context) error {
+	return o.client.Create(ctx, o.run.SupportList())
+}
+
+func (o *objects) CreateWorkloads(ctx context.Context) error {
+	return o.client.Create(ctx, o.workloads)
+}
+
+func (o *objects) Schedule(ctx context.Context) error { return o.placer.Run(ctx) }
+
+func (o *objects) SetPeers(ctx context.Context, text string) error {
+	err := o.client.Run(ctx, nil, io.Discard, "annotate", "pods", "--selector="+o.selector, "--overwrite", manifest.PeersAnnotation+"="+text)
+	if err != nil {
+		return fmt.Errorf("annotate the pods: %w", err)
+	}
+	return nil
+}
+
+func (o *objects) Pods(ctx context.Context) ([]kubeobj.Pod, error) {
+	return o.client.Pods(ctx, o.selector)
+}
+
+func (o *objects) WatchPods(ctx context.Context, changed func([]kubeobj.Pod)) error {
+	return o.client.WatchPods(ctx, o.selector, func(all []kubeobj.Pod) {
+		o.placer.Observe(slices.Values(all))
+		changed(all)
+	})
+}
+
+func (o *objects) Warnings(ctx context.Context) ([]kubectl.Event, error) {
+	return o.client.Warnings(ctx)
+}
+
+func (o *objects) Notes() []string { return o.placer.Warnings() }
+
+func (o *objects) CreatePlanet(ctx context.Context) error {
+	return o.client.Create(ctx, o.run.PlanetList())
+}
+
+func (o *objects) SetTimeline(ctx context.Context, start time.Time, partitions []planetapi.Partition) error {
+	patch, _ := json.Marshal(map[string]planetapi.Spec{"spec": {StartTime: start, Partitions: partitions}}) // only text
+	return o.client.Run(ctx, nil, io.Discard, "patch", planetapi.Resource+"."+planetapi.Group, o.run.Planet.Metadata.Name, "--type=merge", "--patch="+string(patch))
+}
+
+func (o *objects) Planet(ctx context.Context) (*planetapi.Planet, error) {
+	return o.client.Planet(ctx, o.run.Planet.Metadata.Name)
+}
+
+func (o *objects) WatchPlanet(ctx context.Context, changed func(planetapi.Planet)) error {
+	return o.client.WatchPlanets(ctx, o.selector, changed)
+}
+
+func (o *objects) Record(ctx context.Context, pod, uid string, offsets map[string]int64, controls io.Reader, read func(io.Reader) error) error {
+	var files []string
+	for _, name := range slices.Sorted(maps.Keys(offsets)) {
+		files = append(files, fmt.Sprint(name, "=", offsets[name]))
+	}
+	return o.client.Attach(ctx, pod, manifest.SidecarContainer, controls, read, sidecar.Program, "record", uid, "--files="+strings.Join(files, ","))
+}
+
+func (o *objects) Outputs(ctx context.Context, pod string, samples int, read func(io.Reader) error) error {
+	return o.client.Exec(ctx, pod, manifest.SidecarContainer, read, sidecar.Program, "outputs", "--samples="+strconv.Itoa(samples))
+}
+
+func (o *objects) Log(ctx context.Context, pod, container string, previous bool, read func(io.Reader) error) error {
+	return o.client.Log(ctx, pod, container, previous, read)
+}

@@ -1,0 +1,110 @@
+package local
+
+import (
+	"context"
+	"debug/elf"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/internal/version"
+)
+
+// Paths in a container if this program is linked dynamically, as go install does on a machine with a C compiler.
+const (
+	libraryDir   = "/.planet"
+	dynamicAgent = "planet-agent-dynamic"
+)
+
+// Dispatch returns at once, unless the back end has started this process for a container. Call it first in main.
+func Dispatch() {
+	args := os.Args[1:]
+	switch filepath.Base(os.Args[0]) {
+	case container.Launcher:
+		container.Launch()
+	case dynamicAgent:
+		args = args[min(1, len(args)):] // the first is the name of the script
+	case filepath.Base(sidecar.Program):
+	default:
+		return
+	}
+	ctx, stop := cli.Signals(context.Background())
+	defer stop()
+	root := &cobra.Command{Use: "planet-agent", Short: "Commands for the pods of an experiment", Version: version.String()}
+	root.AddCommand(sidecar.Commands()...)
+	os.Exit(cli.Main(ctx, root, args, cli.OS()))
+}
+
+// installAgent copies a program to sidecar.Program below root, and reports whether the copy needs libraryDir.
+// Containers see root at the path prefix.
+//
+// An image may have another C library, or none. So a dynamic program is run by the host's dynamic linker, through two
+// interpreter scripts: a script can pass only one argument, and is itself the next argument (execve(2)). The name of the
+// inner script thus becomes the value of --library-path, and its colon ends the first directory of that list.
+func installAgent(program, root, prefix string) (dynamic bool, _ error) {
+	linker, err := dynamicLinker(program)
+	if err != nil {
+		return false, err
+	}
+	if linker == "" {
+		return false, copyProgram(program, root+sidecar.Program)
+	}
+	list, err := exec.Command(linker, "--list", program).Output()
+	if err != nil {
+		return true, fmt.Errorf("list the libraries of %s: %w", program, err)
+	}
+	outside := root + libraryDir
+	inside := prefix + libraryDir
+	err = errors.Join(copyProgram(linker, outside+"/ld.so"), copyProgram(program, outside+"/"+dynamicAgent))
+	for line := range strings.Lines(string(list)) {
+		if words := strings.Fields(line); len(words) > 2 && words[1] == "=>" {
+			err = errors.Join(err, copyProgram(words[2], outside+"/lib/"+filepath.Base(words[0])))
+		}
+	}
+	return true, errors.Join(err,
+		os.WriteFile(outside+"/lib:script", fmt.Appendf(nil, "#!%s/ld.so --library-path\n", inside), 0o755),
+		os.WriteFile(root+sidecar.Program, fmt.Appendf(nil, "#!%s/lib:script %[1]s/%s\n", inside, dynamicAgent), 0o755))
+}
+
+// dynamicLinker returns "" for a static program.
+func dynamicLinker(program string) (string, error) {
+	f, err := elf.Open(program)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	for _, p := range f.Progs {
+		if p.Type == elf.PT_INTERP {
+			text, err := io.ReadAll(p.Open())
+			return unix.ByteSliceToString(text), err
+		}
+	}
+	return "", nil
+}
+
+func copyProgram(from, to string) error {
+	in, err := os.Open(from)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
+		return err
+	}
+	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o755)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in)
+	return errors.Join(err, out.Close())
+}

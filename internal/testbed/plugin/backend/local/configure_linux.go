@@ -1,0 +1,165 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+
+// configure derives how to start each container from the pod's spec and the images.
+func (p *pod) configure(ctx context.Context, store *images, hostsFile string) error {
+	for _, c := range p.containers {
+		unpacked, err := store.get(ctx, c.containerSpec)
+		if err == nil {
+			c.launch, err = p.launchSpec(c.containerSpec, unpacked)
+		}
+		if err != nil {
+			return fmt.Errorf("container %s: %w", c.Name, err)
+		}
+		c.launch.Mounts = append(p.mounts(c.containerSpec, store), container.Mount{Source: hostsFile, Target: "/etc/hosts", ReadOnly: true})
+		c.status.ImageID = unpacked.ID
+	}
+	return nil
+}
+
+func (p *pod) launchSpec(c containerSpec, from image.Unpacked) (container.Spec, error) {
+	user, err := userOf(c.SecurityContext.identity, p.workload.Spec.SecurityContext, from)
+	if err != nil {
+		return container.Spec{}, err
+	}
+	spec := container.Spec{
+		Image: from.Dir, ReadOnly: c.SecurityContext.ReadOnlyRootFilesystem, Network: p.namespace, Hostname: p.hostname,
+		User: user, WorkingDir: path.Join("/", cmp.Or(c.WorkingDir, from.Config.WorkingDir)),
+	}
+	spec.Capabilities = slices.DeleteFunc(container.DefaultCapabilities(), func(name string) bool {
+		return slices.ContainsFunc(c.SecurityContext.Capabilities.Drop, func(drop string) bool { return strings.EqualFold(drop, "ALL") || strings.EqualFold(drop, name) })
+	})
+
+	own := p.variables(c)
+	env := map[string]string{"PATH": defaultPath, "HOSTNAME": p.hostname, "HOME": "/"}
+	if entry := lookUp(from.Dir, "etc/passwd", strconv.Itoa(user.UID)); len(entry) > 5 {
+		env["HOME"] = entry[5]
+	}
+	if container.Delegated() == "" {
+		env[sidecar.UnlimitedVariable] = "1"
+	}
+	for _, entry := range from.Config.Env {
+		name, value, _ := strings.Cut(entry, "=")
+		env[name] = value
+	}
+	maps.Copy(env, own)
+	for _, name := range slices.Sorted(maps.Keys(env)) {
+		spec.Env = append(spec.Env, name+"="+env[name])
+	}
+
+	if len(c.Command) == 0 {
+		spec.Command = slices.Clone(from.Config.Entrypoint)
+	}
+	if len(c.Command)+len(c.Args) == 0 {
+		spec.Command = append(spec.Command, from.Config.Cmd...)
+	}
+	for _, word := range slices.Concat(c.Command, c.Args) {
+		spec.Command = append(spec.Command, expand(word, own))
+	}
+	if len(spec.Command) == 0 {
+		return spec, errors.New("its image has no entry point; set command")
+	}
+	return spec, nil
+}
+
+func userOf(own, inherited identity, from image.Unpacked) (container.User, error) {
+	if uid := cmp.Or(own.RunAsUser, inherited.RunAsUser); uid != nil {
+		from.Config.User = fmt.Sprint(*uid)
+	}
+	user, err := imageUser(from)
+	if gid := cmp.Or(own.RunAsGroup, inherited.RunAsGroup); gid != nil {
+		user.GID = int(*gid)
+	}
+	if nonRoot := cmp.Or(own.RunAsNonRoot, inherited.RunAsNonRoot); err == nil && nonRoot != nil && *nonRoot && user.UID == 0 {
+		err = errors.New("it has runAsNonRoot, and would run as root; set securityContext.runAsUser")
+	}
+	return user, err
+}
+
+func (p *pod) mounts(c containerSpec, store *images) []container.Mount {
+	mounts := append(slices.Clone(store.libraries), container.Mount{Source: p.dir + "/shm", Target: "/dev/shm"})
+	// Language runtimes read the number of CPUs there.
+	mounts = append(mounts, container.Mount{Source: "/sys/devices/system", Target: "/sys/devices/system", ReadOnly: true})
+	if c.Image == manifest.HostImage {
+		mounts = append(mounts, store.host...)
+	}
+	volumes := p.workload.Spec.Volumes
+	for _, m := range c.VolumeMounts {
+		v := volumes[slices.IndexFunc(volumes, func(v volume) bool { return v.Name == m.Name })]
+		readOnly := m.ReadOnly || v.ConfigMap != nil || v.Secret != nil || v.DownwardAPI != nil
+		mounts = append(mounts, container.Mount{Source: p.volumeDir(m.Name), Target: path.Clean(m.MountPath), ReadOnly: readOnly})
+		if m.Name == manifest.RunVolume {
+			mounts = append(mounts, container.Mount{Source: store.agent, Target: sidecar.RunProgram, ReadOnly: true})
+		}
+	}
+	return mounts
+}
+
+// variables returns the variables of a container's spec, to which its command can refer.
+func (p *pod) variables(c containerSpec) map[string]string {
+	values := map[string]string{}
+	for _, e := range c.Env {
+		values[e.Name] = expand(e.Value, values)
+		if e.ValueFrom != nil {
+			values[e.Name], _ = fieldOf(p.fixed, e.ValueFrom.FieldRef.FieldPath)
+		}
+	}
+	const index = "JOB_COMPLETION_INDEX"
+	if _, set := values[index]; !set && p.workload.indexLabel == jobIndex {
+		values[index] = p.fixed.Metadata.Labels[jobIndex]
+	}
+	return values
+}
+
+var (
+	reference = regexp.MustCompile(`\$\$|\$\([^)]*\)`)
+	subscript = regexp.MustCompile(`^metadata\.(labels|annotations)\['(.+)'\]$`)
+)
+
+// expand replaces $(NAME) and $$, and leaves unknown references (Kubernetes API reference, Container.command).
+func expand(text string, values map[string]string) string {
+	return reference.ReplaceAllStringFunc(text, func(match string) string {
+		if match == "$$" {
+			return "$"
+		}
+		if value, ok := values[match[2:len(match)-1]]; ok {
+			return value
+		}
+		return match
+	})
+}
+
+// fieldOf returns a field of the downward API.
+func fieldOf(p kubeobj.Pod, field string) (value string, known bool) {
+	if m := subscript.FindStringSubmatch(field); m != nil && m[1] == "labels" {
+		return p.Metadata.Labels[m[2]], true
+	} else if m != nil {
+		return p.Metadata.Annotations[m[2]], true
+	}
+	value, known = map[string]string{
+		"metadata.name": p.Metadata.Name, "metadata.namespace": p.Metadata.Namespace, "metadata.uid": p.Metadata.UID,
+		"spec.nodeName": nodeName, "status.hostIP": routerAddress.String(),
+		"status.podIP": p.Status.PodIP.String(), "status.podIPs": p.Status.PodIP.String(),
+	}[field]
+	return value, known
+}

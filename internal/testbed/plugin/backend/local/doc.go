@@ -1,0 +1,9 @@
+// Package local is the back end that runs experiments on this machine, without root or Kubernetes. It does the work of
+// the workload controllers, the kubelet, the CNI plug-in and the node agent for a subset of their fields.
+// docs/reference/local-back-end.md describes the subset.
+package local
+
+import "github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+
+// Target is the target of all local runs.
+var Target = kubectl.Target{Server: "this machine", Namespace: "default"}

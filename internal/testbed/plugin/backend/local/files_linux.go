@@ -1,0 +1,109 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// The runner's process reads the volumes of the pods itself, which saves a process in each pod.
+
+func (r *run) Record(ctx context.Context, name, uid string, offsets map[string]int64, controls io.Reader, read func(io.Reader) error) error {
+	p, err := r.pod(name)
+	if err != nil {
+		return err
+	}
+	if p.fixed.Metadata.UID != uid {
+		return errors.New("the pod has been replaced")
+	}
+	offsets = maps.Clone(offsets)
+	return pipe(ctx, read, func(w io.Writer) error { return sidecar.Volumes(p.untrusted).Record(ctx, offsets, controls, w) })
+}
+
+func (r *run) Outputs(ctx context.Context, name string, samples int, read func(io.Reader) error) error {
+	p, err := r.pod(name)
+	if err != nil {
+		return err
+	}
+	return pipe(ctx, read, func(w io.Writer) error { return sidecar.Volumes(p.untrusted).Outputs(ctx, samples, w) })
+}
+
+func (r *run) Log(_ context.Context, name, containerName string, previous bool, read func(io.Reader) error) error {
+	p, err := r.pod(name)
+	if err != nil {
+		return err
+	}
+	var output *tail
+	r.podState.Lock()
+	for _, c := range p.containers {
+		if c.Name == containerName && previous {
+			output = c.previousLog
+		} else if c.Name == containerName {
+			output = c.log
+		}
+	}
+	r.podState.Unlock()
+	if output == nil {
+		return fmt.Errorf("log of container %s: %w", containerName, kubeobj.ErrNotFound)
+	}
+	return read(strings.NewReader(output.String()))
+}
+
+func (r *run) pod(name string) (*pod, error) {
+	for _, p := range r.pods {
+		if p.fixed.Metadata.Name == name {
+			return p, nil
+		}
+	}
+	return nil, fmt.Errorf("pod %s: %w", name, kubeobj.ErrNotFound)
+}
+
+// pipe passes the output of write to read. It does not wait for write after ctx has ended, because a pod can replace a file by a FIFO.
+func pipe(ctx context.Context, read func(io.Reader) error, write func(io.Writer) error) error {
+	r, w := io.Pipe()
+	defer r.Close()
+	defer context.AfterFunc(ctx, func() { w.CloseWithError(context.Cause(ctx)) })()
+	go func() { w.CloseWithError(write(w)) }()
+	if err := read(r); err != nil {
+		return err
+	}
+	_, err := io.Copy(io.Discard, r)
+	return err
+}
+
+// How much of a container's output stays in memory.
+const (
+	maxLog           = 10 << 20 // a kubelet rotates its log at this size
+	maxSupervisedLog = 16 << 10 // the supervisor keeps the whole log
+)
+
+// tail keeps at least the last limit bytes that were written to it.
+type tail struct {
+	limit int
+	mu    sync.Mutex // guards text
+	text  []byte
+}
+
+func (t *tail) Write(b []byte) (int, error) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.text = append(t.text, b...)
+	if len(t.text) > 2*t.limit {
+		t.text = slices.Delete(t.text, 0, len(t.text)-t.limit)
+	}
+	return len(b), nil
+}
+
+func (t *tail) String() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return string(t.text)
+}

@@ -1,0 +1,139 @@
+package local
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// images holds each image once, unpacked. All containers share the files and their pages.
+type images struct {
+	dir      string
+	progress io.Writer
+	unpacked map[string]image.Unpacked // by reference
+
+	agent     string            // the file that containers get as sidecar.RunProgram
+	libraries []container.Mount // that the agent needs
+	host      []container.Mount // the content of manifest.HostImage
+}
+
+func newImages(dir string, progress io.Writer) (*images, error) {
+	s := &images{dir: dir, progress: progress, agent: dir + "/agent" + sidecar.Program}
+	self := fmt.Sprintf("/proc/%d/exe", os.Getpid())
+	dynamic, err := installAgent(self, dir+"/agent", "")
+	if err != nil {
+		return nil, err
+	}
+	if dynamic {
+		s.libraries = []container.Mount{{Source: dir + "/agent" + libraryDir, Target: libraryDir, ReadOnly: true}}
+	}
+	program, err := os.Open(self)
+	if err != nil {
+		return nil, err
+	}
+	defer program.Close()
+	digest, _, err := v1.SHA256(program)
+	if err != nil {
+		return nil, err
+	}
+	for _, dir := range HostDirs() {
+		s.host = append(s.host, container.Mount{Source: dir, Target: dir, ReadOnly: true})
+	}
+	// Pods cannot reach the host's name server. With an empty file, a lookup goes to localhost and fails at once (resolv.conf(5)).
+	if _, err := os.Lstat("/etc/resolv.conf"); err == nil {
+		s.host = append(s.host, container.Mount{Source: os.DevNull, Target: "/etc/resolv.conf", ReadOnly: true})
+	}
+	working, _ := os.Getwd() // without it, containers begin in /
+	s.unpacked = map[string]image.Unpacked{
+		manifest.BuiltInAgent: {Dir: dir + "/agent", ID: digest.String(), Config: v1.Config{Entrypoint: []string{sidecar.Program}}},
+		manifest.HostImage:    {Dir: dir + "/host", Config: v1.Config{WorkingDir: working, Env: []string{"PATH=" + os.Getenv("PATH"), "HOME=/var/tmp"}}},
+	}
+	return s, errors.Join(os.MkdirAll(dir+"/host/tmp", 0o777), os.MkdirAll(dir+"/host/var/tmp", 0o777))
+}
+
+// load unpacks the images of spec.images, and returns their references by name.
+func (s *images) load(set *image.Set) (map[string]string, error) {
+	references := map[string]string{}
+	for _, i := range set.Images {
+		dir, err := os.MkdirTemp(s.dir, "")
+		if err != nil {
+			return nil, err
+		}
+		unpacked, err := i.Unpack(dir)
+		if err != nil {
+			return nil, fmt.Errorf("unpack the image %s: %w", i.Name, err)
+		}
+		s.unpacked[unpacked.ID] = unpacked
+		references[i.Name] = unpacked.ID
+	}
+	return references, nil
+}
+
+// get returns the image of a container, and pulls the image if necessary.
+func (s *images) get(ctx context.Context, c containerSpec) (image.Unpacked, error) {
+	if unpacked, ok := s.unpacked[c.Image]; ok {
+		return unpacked, nil
+	}
+	const hint = "name an image of a registry, a file in spec.images, or $(planet.host) for the programs of this machine"
+	if c.ImagePullPolicy == "Never" {
+		return image.Unpacked{}, cli.Hint(fmt.Errorf("the image %q is not on this machine, and imagePullPolicy is Never", c.Image), hint)
+	}
+	dir, err := os.MkdirTemp(s.dir, "")
+	if err != nil {
+		return image.Unpacked{}, err
+	}
+	fmt.Fprintln(s.progress, "  pulling the image", cli.Plain(c.Image))
+	unpacked, err := image.Pull(ctx, c.Image, dir)
+	if err != nil {
+		return unpacked, cli.Hint(fmt.Errorf("pull the image %q: %w", c.Image, err), hint)
+	}
+	s.unpacked[c.Image] = unpacked
+	return unpacked, nil
+}
+
+// imageUser returns the IDs for the field User of an image's configuration (OCI image-spec, config.md).
+func imageUser(i image.Unpacked) (container.User, error) {
+	user, group, _ := strings.Cut(cmp.Or(i.Config.User, "0:0"), ":")
+	if entry := lookUp(i.Dir, "etc/passwd", user); entry != nil {
+		user = entry[2]
+		group = cmp.Or(group, entry[3])
+	}
+	if entry := lookUp(i.Dir, "etc/group", group); entry != nil {
+		group = entry[2]
+	}
+	uid, badUser := strconv.ParseUint(user, 10, 31)
+	gid, badGroup := strconv.ParseUint(cmp.Or(group, "0"), 10, 31)
+	if badUser != nil || badGroup != nil {
+		return container.User{}, fmt.Errorf("the image does not define its user %q; set securityContext.runAsUser", i.Config.User)
+	}
+	return container.User{UID: int(uid), GID: int(gid)}, nil
+}
+
+// lookUp returns the fields of the entry with a name or an ID in an image's passwd(5) or group(5), or nil.
+func lookUp(dir, file, key string) []string {
+	f, err := os.OpenInRoot(dir, file)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	for lines := bufio.NewScanner(f); lines.Scan(); {
+		if entry := strings.Split(lines.Text(), ":"); len(entry) > 3 && (entry[0] == key || entry[2] == key) {
+			return entry
+		}
+	}
+	return nil
+}

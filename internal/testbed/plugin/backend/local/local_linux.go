@@ -1,0 +1,113 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"runtime"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/internal/version"
+)
+
+const nodeName = "local"
+
+// machine implements backend.Backend. Its files are in container.Scratch, and end with the process.
+type machine struct {
+	dir     string
+	images  *images
+	current *run // nil between runs
+}
+
+// Isolated reports whether Isolate has started this process.
+func Isolated() bool { return container.Isolated() }
+
+// Isolate runs the program again in namespaces of its own, and exits. It returns nil only in that second process.
+func Isolate(ctx context.Context) error { return container.Isolate(ctx) }
+
+// Open returns the back end. The process must have called Dispatch and Isolate.
+func Open(progress io.Writer) (backend.Backend, error) {
+	dir, err := os.MkdirTemp(container.Scratch, "")
+	if err != nil {
+		return nil, err
+	}
+	builtIn, err := newImages(dir+"/images", progress)
+	if err != nil {
+		return nil, err
+	}
+	if err := os.Mkdir(dir+"/run", 0o755); err != nil {
+		return nil, err
+	}
+	return &machine{dir: dir, images: builtIn}, container.BindWithoutSymlinks(dir+"/run", dir+"/untrusted")
+}
+
+func (*machine) Target() kubectl.Target { return Target }
+
+func (*machine) Agent(context.Context) (kubectl.Info, error) {
+	return kubectl.Info{Image: manifest.BuiltInAgent, Protocol: sidecar.Protocol}, nil
+}
+
+func (*machine) CheckAccess(context.Context, []string) error { return nil }
+
+func (*machine) Describe(context.Context) (backend.Description, error) {
+	var system unix.Utsname
+	err := unix.Uname(&system)
+	node := results.Node{
+		Labels:                  map[string]string{planetapi.Group + "/cpus": strconv.Itoa(runtime.NumCPU())},
+		Architecture:            runtime.GOARCH,
+		KernelVersion:           unix.ByteSliceToString(system.Release[:]),
+		ContainerRuntimeVersion: "planet://" + version.String(),
+	}
+	return backend.Description{Nodes: map[string]results.Node{nodeName: node}}, err
+}
+
+func (m *machine) LoadImages(_ context.Context, _ string, set *image.Set) (map[string]string, error) {
+	return m.images.load(set)
+}
+
+func (*machine) RemoveImages(context.Context, string) ([]string, error) { return nil, nil }
+
+func (*machine) Check(_ context.Context, rendered *manifest.Run) error {
+	_, err := readObjects(rendered)
+	return err
+}
+
+func (m *machine) Prepare(ctx context.Context, id string, rendered *manifest.Run) (backend.Run, error) {
+	if m.current != nil {
+		return nil, errors.New("the previous run has not been cleaned")
+	}
+	objects, err := readObjects(rendered)
+	if err != nil {
+		return nil, err
+	}
+	r := newRun(id, m.dir, rendered, objects)
+	for _, p := range r.pods {
+		if err := p.configure(ctx, m.images, r.hostsFile()); err != nil {
+			r.cancel()
+			return nil, fmt.Errorf("%s: %w", p.workload.source, err)
+		}
+	}
+	m.current = r
+	return r, nil
+}
+
+func (m *machine) Clean(_ context.Context, id string, _ []string) ([]string, error) {
+	r := m.current
+	if r == nil || r.id != id {
+		return nil, nil
+	}
+	m.current = nil
+	return r.close()
+}

@@ -1,0 +1,188 @@
+package local
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+)
+
+// objects are the validated objects of a run.
+type objects struct {
+	workloads []*workload
+	services  []object[serviceSpec]
+	files     map[string]map[string][]byte // of each ConfigMap and Secret, by "Kind/name"
+}
+
+// workload is a Pod, Job, StatefulSet or Deployment.
+type workload struct {
+	template
+	rendered   manifest.Workload
+	source     string // for errors
+	indexLabel string // empty if the pods have no index
+}
+
+const (
+	jobIndex         = "batch.kubernetes.io/job-completion-index"
+	statefulSetIndex = "apps.kubernetes.io/pod-index"
+)
+
+// Names become paths and host names, and no API server has checked them.
+var (
+	isName = regexp.MustCompile(`^[a-z0-9]([-.a-z0-9]{0,61}[a-z0-9])?$`).MatchString
+	isKey  = regexp.MustCompile(`^\.?[-\w][-.\w]*$`).MatchString
+)
+
+// readObjects validates a run. The error names the file and the line of each invalid object.
+func readObjects(rendered *manifest.Run) (*objects, error) {
+	all := &objects{files: map[string]map[string][]byte{}}
+	var problems []error
+	check := func(name string, err error) {
+		if _, short, _ := strings.Cut(name, "/"); err == nil && !isName(short) {
+			err = errors.New("metadata.name: want at most 63 lower-case letters, digits, hyphens and dots")
+		}
+		if err != nil {
+			problems = append(problems, fmt.Errorf("%s: %s: %w", rendered.Sources[name], name, err))
+		}
+	}
+	for _, o := range rendered.Support {
+		check(o.String(), all.addSupport(o))
+	}
+	pods := map[string]bool{}
+	for _, o := range rendered.Workloads {
+		w, err := readWorkload(o)
+		if err == nil {
+			err = w.validate(all.files, rendered.Relaxed)
+		}
+		for i := range o.Pods {
+			if pods[w.podName(i)] && err == nil {
+				err = fmt.Errorf("another workload also has a pod %s; rename a workload", w.podName(i))
+			}
+			pods[w.podName(i)] = true
+		}
+		check(o.Name, err)
+		w.source = rendered.Sources[o.Name] + ": " + o.Name
+		all.workloads = append(all.workloads, w)
+	}
+	for _, s := range all.services {
+		check("Service/"+s.Metadata.Name, all.checkPorts(s.Spec))
+	}
+	return all, cli.Hint(errors.Join(problems...), "docs/reference/local-back-end.md lists the supported fields; --backend cluster has all of Kubernetes")
+}
+
+func (all *objects) addSupport(o manifest.Object) error {
+	switch o["kind"] {
+	case "Service":
+		s, err := decode[object[serviceSpec]](o)
+		if err == nil {
+			all.services = append(all.services, s)
+		}
+		return err
+	case "ConfigMap":
+		c, err := decode[configMap](o)
+		return cmp.Or(err, all.addFiles(o.String(), c.BinaryData, c.Data))
+	case "Secret":
+		s, err := decode[secret](o)
+		return cmp.Or(err, all.addFiles(o.String(), s.Data, s.StringData))
+	}
+	return unsupported("this kind")
+}
+
+func (all *objects) addFiles(name string, binary map[string][]byte, texts map[string]string) error {
+	files := map[string][]byte{}
+	maps.Copy(files, binary)
+	for key, text := range texts {
+		files[key] = []byte(text)
+	}
+	all.files[name] = files
+	for key := range files {
+		if !isKey(key) || len(key) > 253 {
+			return fmt.Errorf("the key %.64q; want a file name of letters, digits, hyphens, underscores and dots", key)
+		}
+	}
+	return nil
+}
+
+func readWorkload(o manifest.Workload) (*workload, error) {
+	w := &workload{rendered: o}
+	switch o.Object["kind"] {
+	case "Job":
+		job, err := decode[object[jobSpec]](o.Object)
+		w.template = job.Spec.Template
+		if job.Spec.CompletionMode == "Indexed" {
+			w.indexLabel = jobIndex
+		}
+		return w, err
+	case "StatefulSet":
+		set, err := decode[object[statefulSetSpec]](o.Object)
+		w.template = set.Spec.Template
+		w.Spec.Hostname = ""
+		w.Spec.Subdomain = set.Spec.ServiceName
+		w.indexLabel = statefulSetIndex
+		return w, err
+	case "Deployment":
+		deployment, err := decode[object[deploymentSpec]](o.Object)
+		w.template = deployment.Spec.Template
+		return w, err
+	}
+	single, err := decode[object[podSpec]](o.Object)
+	w.template = template{single.Metadata, single.Spec}
+	return w, err
+}
+
+func (w *workload) podName(index int) string {
+	kind, name, _ := strings.Cut(w.rendered.Name, "/")
+	if kind == "Pod" {
+		return name
+	}
+	return fmt.Sprint(name, "-", index)
+}
+
+func (w *workload) labels(index int) map[string]string {
+	labels := map[string]string{}
+	maps.Copy(labels, w.Metadata.Labels)
+	if w.indexLabel != "" {
+		labels[w.indexLabel] = strconv.Itoa(index)
+	}
+	switch kind, name, _ := strings.Cut(w.rendered.Name, "/"); kind {
+	case "Job":
+		labels["job-name"] = name
+		labels["batch.kubernetes.io/job-name"] = name
+	case "StatefulSet":
+		labels["statefulset.kubernetes.io/pod-name"] = w.podName(index)
+	}
+	return labels
+}
+
+func (s serviceSpec) selects(labels map[string]string) bool {
+	return planetapi.Selector{MatchLabels: s.Selector}.Matches(labels)
+}
+
+// checkPorts refuses a Service that a host name cannot replace.
+func (all *objects) checkPorts(s serviceSpec) error {
+	if len(s.Selector) == 0 {
+		return unsupported("a Service without spec.selector")
+	}
+	for _, port := range s.Ports {
+		if s.ClusterIP == "None" || port.TargetPort == "" {
+			continue
+		}
+		for _, w := range all.workloads {
+			same := slices.ContainsFunc(w.Spec.Containers, func(c containerSpec) bool { return c.port(port.TargetPort) == port.Port })
+			for i := range w.rendered.Pods {
+				if !same && s.selects(w.labels(i)) {
+					return unsupported(fmt.Sprintf("a targetPort other than the port %d", port.Port))
+				}
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,135 @@
+package local
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/enforcer"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/podshaper"
+	"github.com/planetmesh/planetmesh/internal/testbed/report"
+)
+
+// emulator implements backend.Network. It does the work of the controller and of the node agent.
+type emulator struct {
+	wake     chan struct{} // the spec has changed
+	inEffect chan struct{} // closed once all pods have their shapers
+
+	state   state // guards all below
+	created bool
+	planet  planetapi.Planet
+}
+
+// newEmulator takes nil for a run without a Planet.
+func newEmulator(rendered *planetapi.Planet) *emulator {
+	e := &emulator{wake: make(chan struct{}, 1), inEffect: make(chan struct{})}
+	if rendered != nil {
+		e.planet = *rendered
+	}
+	return e
+}
+
+func (e *emulator) CreatePlanet(context.Context) error {
+	e.changeSpec(func() { e.created = true })
+	return nil
+}
+
+func (e *emulator) SetTimeline(_ context.Context, start time.Time, partitions []planetapi.Partition) error {
+	e.changeSpec(func() {
+		e.planet.Spec.StartTime = start
+		e.planet.Spec.Partitions = partitions
+	})
+	return nil
+}
+
+func (e *emulator) changeSpec(f func()) {
+	e.state.change(func() {
+		f()
+		e.planet.Metadata.Generation++
+	})
+	select {
+	case e.wake <- struct{}{}:
+	default:
+	}
+}
+
+func (e *emulator) Planet(context.Context) (*planetapi.Planet, error) {
+	e.state.Lock()
+	defer e.state.Unlock()
+	if !e.created {
+		return nil, kubeobj.ErrNotFound
+	}
+	return new(e.planet), nil
+}
+
+func (e *emulator) WatchPlanet(ctx context.Context, changed func(planetapi.Planet)) error {
+	return e.state.watch(ctx, func() {
+		if p, err := e.Planet(ctx); err == nil {
+			changed(*p)
+		}
+	})
+}
+
+// enforce shapes the traffic between the pods, from CreatePlanet until ctx ends.
+func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planetapi.Pod) {
+	// The enforcer logs only errors of Close, after which the namespaces end anyway.
+	shapers := enforcer.New(nodeName, podshaper.NewNamespaces(namespaces), nil, slog.New(slog.DiscardHandler))
+	defer shapers.Close()
+	release := sync.OnceFunc(func() { close(e.inEffect) })
+	var again <-chan time.Time
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-e.wake:
+		case <-again:
+		}
+		p, err := e.Planet(ctx)
+		if err != nil {
+			continue
+		}
+		generation := p.Metadata.Generation
+		p.Status = planetapi.Status{ObservedGeneration: generation, Revision: generation, Pods: pods, StartTime: cmp.Or(p.Spec.StartTime, p.Status.StartTime)}
+		applied, next := shapers.Apply(p, time.Now())
+		status := conclude(p.Status, applied, shapers.Counters())
+		e.state.change(func() { e.planet.Status = status })
+		if !status.StartTime.IsZero() {
+			release()
+		}
+		if applied != nil {
+			again = time.After(time.Until(next))
+		}
+	}
+}
+
+// conclude completes a status with the report of the enforcer.
+func conclude(s planetapi.Status, applied *report.Planet, counters planetapi.Counters) planetapi.Status {
+	s.Nodes = []planetapi.Node{{Name: nodeName, Counters: counters}}
+	if applied == nil {
+		s.State = planetapi.Ended
+		s.Message = "the duration is over, and traffic is unshaped"
+		return s
+	}
+	s.State = planetapi.Pending
+	if applied.Revision == s.Revision && applied.Problem == "" {
+		s.State = planetapi.Active
+		s.StartTime = cmp.Or(s.StartTime, time.Now().UTC().Truncate(time.Millisecond))
+		s.InEffect = fmt.Sprintf("%d/%[1]d", len(s.Pods))
+		s.Pods = slices.Clone(s.Pods)
+		for i := range s.Pods {
+			s.Pods[i].InEffect = true
+		}
+	}
+	if problem := cmp.Or(applied.Problem, applied.Overload); problem != "" {
+		s.State = planetapi.Degraded
+		s.Message = problem
+		s.Nodes[0].Problem = problem
+	}
+	return s
+}

@@ -1,0 +1,172 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// run implements backend.Run.
+type run struct {
+	*emulator
+	id, dir string
+	objects *objects
+	pods    []*pod
+
+	ctx        context.Context // of the pods, until close
+	cancel     context.CancelFunc
+	running    sync.WaitGroup
+	peersKnown chan struct{} // closed by the first SetPeers
+	peersOnce  sync.Once
+
+	podState state // guards exist, and the status of all pods
+	exist    bool
+}
+
+// newRun gives each pod its address and its site.
+func newRun(id, machineDir string, rendered *manifest.Run, all *objects) *run {
+	r := &run{emulator: newEmulator(rendered.Planet), id: id, dir: machineDir + "/run/current", objects: all, peersKnown: make(chan struct{})}
+	r.ctx, r.cancel = context.WithCancel(context.Background())
+	for _, w := range all.workloads {
+		for index := range w.rendered.Pods {
+			p := newPod(w, index, podAddress(len(r.pods)), rendered.Site(w.rendered, index), &r.podState)
+			name := p.fixed.Metadata.Name
+			p.dir = r.dir + "/pods/" + name
+			p.untrusted = machineDir + "/untrusted/current/pods/" + name
+			p.namespace = r.namespaces() + "/" + name
+			r.pods = append(r.pods, p)
+		}
+	}
+	return r
+}
+
+func (r *run) hostsFile() string  { return r.dir + "/hosts" }
+func (r *run) router() string     { return r.dir + "/router" }
+func (r *run) namespaces() string { return r.dir + "/netns" }
+
+func (r *run) CreateSupport(context.Context) error {
+	if err := newRouter(r.router()); err != nil {
+		return err
+	}
+	return os.WriteFile(r.hostsFile(), hosts(r.pods, r.objects.services), 0o644)
+}
+
+func (r *run) CreateWorkloads(ctx context.Context) error {
+	for _, p := range r.pods {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err := errors.Join(connect(p.namespace, r.router(), p.fixed.Status.PodIP), p.createVolumes(r.objects.files)); err != nil {
+			return fmt.Errorf("pod %s: %w", p.fixed.Metadata.Name, err)
+		}
+	}
+	var shaped []planetapi.Pod
+	for _, p := range r.pods {
+		conditions := []<-chan struct{}{r.peersKnown}
+		if p.site != "" {
+			conditions = append(conditions, r.inEffect)
+			meta := p.fixed.Metadata
+			shaped = append(shaped, planetapi.Pod{Name: meta.Name, UID: meta.UID, Addresses: []string{p.fixed.Status.PodIP.String()}, Node: nodeName, Location: p.site})
+		}
+		r.running.Go(func() { p.run(r.ctx, conditions...) })
+	}
+	r.running.Go(func() { r.enforce(r.ctx, r.namespaces(), shaped) })
+	r.podState.change(func() { r.exist = true })
+	return nil
+}
+
+func (*run) Schedule(context.Context) error { return nil }
+
+func (r *run) SetPeers(_ context.Context, text string) error {
+	for _, p := range r.pods {
+		if err := os.WriteFile(p.untrusted+"/peers", []byte(text), 0o644); err != nil {
+			return err
+		}
+		if err := os.Rename(p.untrusted+"/peers", p.untrusted+sidecar.PeersFile); err != nil {
+			return err
+		}
+	}
+	r.peersOnce.Do(func() { close(r.peersKnown) })
+	return nil
+}
+
+func (r *run) list() (pods []kubeobj.Pod) {
+	r.podState.Lock()
+	defer r.podState.Unlock()
+	if !r.exist {
+		return nil
+	}
+	for _, p := range r.pods {
+		pods = append(pods, p.describe())
+	}
+	return pods
+}
+
+func (r *run) Pods(context.Context) ([]kubeobj.Pod, error) { return r.list(), nil }
+
+func (r *run) WatchPods(ctx context.Context, changed func([]kubeobj.Pod)) error {
+	return r.podState.watch(ctx, func() { changed(r.list()) })
+}
+
+// Warnings names the containers that wait for a restart.
+func (r *run) Warnings(context.Context) (events []kubectl.Event, _ error) {
+	for _, p := range r.list() {
+		for _, c := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
+			if end := c.State.Terminated; end != nil && end.ExitCode != 0 {
+				e := kubectl.Event{Message: fmt.Sprintf("container %s exited with code %d (%s)", c.Name, end.ExitCode, end.Reason)}
+				e.Metadata.UID = p.Metadata.UID + "/" + c.Name
+				e.InvolvedObject.Kind = "Pod"
+				e.InvolvedObject.Name = p.Metadata.Name
+				events = append(events, e)
+			}
+		}
+	}
+	return events, nil
+}
+
+func (r *run) Notes() (notes []string) {
+	limited := slices.ContainsFunc(r.objects.workloads, func(w *workload) bool {
+		return slices.ContainsFunc(w.Spec.all(), func(c containerSpec) bool {
+			return c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer && c.Resources.Limits != resources{}
+		})
+	})
+	if limited && container.Delegated() == "" {
+		notes = append(notes, "CPU and memory limits were not enforced; that needs cgroup v2, and a systemd that delegates the controllers cpu and memory")
+	}
+	for _, s := range r.objects.services {
+		selected := slices.DeleteFunc(slices.Clone(r.pods), func(p *pod) bool { return !s.Spec.selects(p.fixed.Metadata.Labels) })
+		if s.Spec.ClusterIP != "None" && len(selected) > 1 {
+			notes = append(notes, fmt.Sprintf("the Service %s did not balance the load; its name had the addresses of all its %d pods", s.Metadata.Name, len(selected)))
+		}
+	}
+	return notes
+}
+
+// close kills the pods, removes their namespaces and files, and returns their names.
+func (r *run) close() (deleted []string, _ error) {
+	r.cancel()
+	r.running.Wait()
+	for _, p := range r.list() {
+		deleted = append(deleted, "pod/"+p.Metadata.Name)
+	}
+	r.podState.change(func() { r.exist = false })
+	r.state.change(func() { r.created = false })
+	// A namespace may not have been created. RemoveAll reports a mount that stays.
+	_ = unix.Unmount(r.router(), unix.MNT_DETACH)
+	for _, p := range r.pods {
+		_ = unix.Unmount(p.namespace, unix.MNT_DETACH)
+	}
+	return deleted, os.RemoveAll(r.dir)
+}

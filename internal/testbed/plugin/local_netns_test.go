@@ -1,0 +1,222 @@
+//go:build integration
+
+package plugin
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"math/rand/v2"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+
+	"github.com/google/go-containerregistry/pkg/name"
+	"github.com/google/go-containerregistry/pkg/registry"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/backendtest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
+	"github.com/planetmesh/planetmesh/internal/testwait"
+)
+
+// TestMain lets the test program act as planet, and as the programs of its pods.
+func TestMain(m *testing.M) {
+	local.Dispatch()
+	if os.Args[0] == "planet" {
+		Main()
+	}
+	m.Run()
+}
+
+// researcher is an ordinary user without a kubeconfig.
+type researcher struct {
+	*testing.T
+	home string
+}
+
+func newResearcher(t *testing.T, experiment string) researcher {
+	t.Parallel()
+	r := researcher{t, filepath.Dir(writeFile(t, "test.yaml", experiment))}
+	must(t, errors.Join(os.Chmod(filepath.Dir(r.home), 0o755), os.Chmod(r.home, 0o777)))
+	return r
+}
+
+func (r researcher) command(args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(testwait.Context(r), "/proc/self/exe")
+	cmd.Args = args
+	cmd.Dir = r.home
+	cmd.Env = []string{"PATH=/usr/bin:/bin", "HOME=" + r.home, "TMPDIR=" + r.home}
+	// A user namespace around the tests has no other user.
+	if users, _ := os.ReadFile("/proc/self/uid_map"); os.Geteuid() == 0 && bytes.Contains(users, []byte("4294967295")) {
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	}
+	return cmd
+}
+
+func (r researcher) planet(code int, args string, texts ...string) {
+	r.Helper()
+	cmd := r.command(strings.Fields("planet " + args)...)
+	out, err := cmd.CombinedOutput()
+	if cmd.ProcessState.ExitCode() != code || slices.ContainsFunc(texts, func(text string) bool { return !bytes.Contains(out, []byte(text)) }) {
+		logs, _ := filepath.Glob(r.home + "/*/*/*/*/*/*.log")
+		for _, file := range logs {
+			text, _ := os.ReadFile(file)
+			r.Logf("%s: %s", file, text)
+		}
+		r.Fatalf("planet %s: %v; want exit code %d and %q:\n%s", args, err, code, texts, out)
+	}
+}
+
+func TestLocalMeetsTheContractOfBackEnds(t *testing.T) {
+	if os.Args[0] != "contract" {
+		if out, err := newResearcher(t, "").command("contract", "-test.run=^"+t.Name()+"$").CombinedOutput(); err != nil {
+			t.Fatalf("%v\n%s", err, out)
+		}
+		return
+	}
+	must(t, local.Isolate(t.Context()))
+	machine, err := local.Open(os.Stderr)
+	must(t, err)
+	backendtest.Contract(t, machine)
+}
+
+// An experiment of this version does not depend on the verdict, and so on the load of the machine.
+const unjudged = "{apiVersion: planetmesh.io/v1alpha1, kind: Experiment, metadata: {name: test}, spec: {timeout: 100s}}\n---\n"
+
+func hostPod(script string) string {
+	return unjudged + fmt.Sprintf(`{apiVersion: v1, kind: Pod, metadata: {name: app}, spec: {restartPolicy: Never,
+  containers: [{name: app, image: $(planet.host), command: [sh, -exc, %q]}]}}`, script)
+}
+
+func TestLocalPodsHaveTheFieldsOfTheSubset(t *testing.T) {
+	newResearcher(t, unjudged+`
+{apiVersion: v1, kind: ConfigMap, metadata: {name: settings}, data: {colour: blue}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: key}, data: {key: c2VjcmV0}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {clusterIP: None, selector: {app: db}}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  serviceName: db
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      securityContext: {runAsUser: 999}
+      containers:
+        - name: db
+          image: $(planet.host)
+          command: [sh, -c, "touch /tmp/ready; exec sleep 600"]
+          readinessProbe: {exec: {command: [test, -e, /tmp/ready]}, timeoutSeconds: 60}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: app}
+spec:
+  template:
+    spec:
+      restartPolicy: OnFailure
+      volumes: [{name: data, emptyDir: {}}, {name: settings, configMap: {name: settings}}, {name: key, secret: {secretName: key}}]
+      initContainers:
+        - name: fails-once
+          image: $(planet.host)
+          command: [sh, -c, "test -e /data/file || ! touch /data/file"]
+          volumeMounts: [{name: data, mountPath: /data}]
+      containers:
+        - name: app
+          image: $(planet.host)
+          securityContext: {runAsUser: 1000}
+          env: [{name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]
+          volumeMounts: [{name: data, mountPath: /data}, {name: settings, mountPath: /settings}, {name: key, mountPath: /key}]
+          command: [sh, -exc]
+          args:
+            - |
+              test -e /data/file
+              test "$(POD) $JOB_COMPLETION_INDEX $(uname -n) $(id -u) $(cat /settings/colour /key/key)" = "app-0 0 app-0 1000 bluesecret"
+              test ! -s /etc/resolv.conf
+              getent hosts db db-0.db db-0.db.default.svc.cluster.local > /dev/null
+              echo checked,42 > /outputs/metrics.csv
+`).planet(0, "run test.yaml", "the pods run on this machine", "checked 42", "fails-once restarted 1 times")
+}
+
+func TestLocalPodCannotReachOtherFilesOfItsUser(t *testing.T) {
+	private := writeFile(t, "private", "leaked,1\n")
+	r := newResearcher(t, hostPod(fmt.Sprintf("test -e test.yaml; test ! -e %s; touch written && exit 1; ln -sf %[1]s /planet-run/scraped.csv", private)))
+	r.planet(0, "run test.yaml")
+	if text, err := os.ReadFile(r.home + "/test-results/runs/001-001/run.json"); err != nil || bytes.Contains(text, []byte("leaked")) {
+		t.Errorf("the runner has followed the pod's link: %v\n%s", err, text)
+	}
+	r.planet(1, "run test-results/test.tar.gz", "--allow-host")
+	r.planet(0, "run test-results/test.tar.gz --allow-host", "ran programs of this machine")
+}
+
+func TestLocalRunLeavesNothingAfterSIGKILL(t *testing.T) {
+	marker := fmt.Sprint("600.", rand.Uint32())
+	r := newResearcher(t, hostPod("setsid sleep "+marker+" & wait"))
+	running := func() bool {
+		all, _ := filepath.Glob("/proc/[0-9]*/cmdline")
+		return slices.ContainsFunc(all, func(file string) bool {
+			text, _ := os.ReadFile(file)
+			return string(text) == "sleep\x00"+marker+"\x00"
+		})
+	}
+	cmd := r.command("planet", "run", "test.yaml")
+	must(t, cmd.Start())
+	testwait.True(t, "the pod runs", running)
+	must(t, cmd.Process.Kill())
+	_ = cmd.Wait()
+	testwait.True(t, "the pod has ended", func() bool { return !running() })
+	if files, _ := filepath.Glob(r.home + "/*"); len(files) != 2 {
+		t.Errorf("files %v; want only the experiment and its results", files)
+	}
+	r.planet(0, "clean test-results", "nothing to delete")
+}
+
+func TestLocalRunsImagesOfFilesAndOfARegistry(t *testing.T) {
+	server := httptest.NewServer(registry.New(registry.Logger(log.New(io.Discard, "", 0))))
+	defer server.Close()
+	reference := server.Listener.Addr().String() + "/tools:1"
+	r := newResearcher(t, strings.Replace(unjudged, "timeout:", "images: {tools: root}, timeout:", 1)+`
+{apiVersion: v1, kind: Pod, metadata: {name: app}, spec: {restartPolicy: Never, containers: [
+  {name: a, image: tools, command: [sh, -c, "echo file,1 >> /outputs/metrics.csv"]},
+  {name: b, image: "`+reference+`", command: [sh, -c, "echo pulled,2 >> /outputs/metrics.csv"]}]}}`)
+	must(t, exec.Command("sh", "-ec", `mkdir "$0"; cp --parents -L -t "$0" /bin/sh $(ldd /bin/sh | grep -o '/[^ ]*')`, r.home+"/root").Run())
+	r.planet(1, "run test.yaml", "test.yaml:4: Pod/app: container b: pull the image")
+	r.planet(0, "image root --out tools.tar --tag "+reference)
+	saved, err := tarball.ImageFromPath(r.home+"/tools.tar", nil)
+	must(t, err)
+	tag, err := name.NewTag(reference)
+	must(t, err)
+	must(t, remote.Write(tag, saved))
+	r.planet(0, "run test.yaml --archive-images", "file 1", "pulled 2")
+	r.planet(0, "run test-results/test.tar.gz", "/tools@sha256:", "the same images")
+}
+
+func TestLocalAndClusterReplayEachOthersArchives(t *testing.T) {
+	r := newResearcher(t, unjudged+`
+{apiVersion: planetmesh.io/v1alpha1, kind: Planet, metadata: {name: test}, spec: {sites: [{name: a}, {name: b}], links: [{from: a, to: b, delay: 50ms}]}}
+---
+{apiVersion: batch/v1, kind: Job, metadata: {name: app}, spec: {parallelism: 2, template: {spec: {restartPolicy: Never, nodeSelector: {disk: ssd},
+  containers: [{name: app, image: $(planet.image), imagePullPolicy: Never, args: [--version]}]}}}}`)
+	onCluster := func(file, out string) {
+		synctest.Test(t, func(t *testing.T) {
+			mustRun(t, newCluster(), filepath.Join(r.home, file)+" --out "+filepath.Join(r.home, out))
+		})
+	}
+	onCluster("test.yaml", "first")
+	r.planet(1, "run test.yaml", "does not support nodeSelector")
+	r.planet(0, "run first/test.tar.gz --out second", "the same locations")
+	onCluster("second/test.tar.gz", "third")
+}

@@ -1,0 +1,192 @@
+//go:build linux
+
+// Package podshaper delays and drops the packets that one pod receives from some others, and limits its upload rate.
+//
+// It holds received packets in NFQUEUE at the prerouting hook of the pod's own network namespace. Every packet for the pod passes
+// there exactly once, with any CNI plug-in, from the same node or another, and through a Service. On the node, a held packet
+// would still count against its sender's socket, and the first packets of a flow would race for their conntrack entry.
+// Only the upload rate applies at the postrouting hook, where a full link holds the pod's sockets back as a network card does.
+package podshaper
+
+import (
+	"errors"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// Rules say which packets to shape.
+type Rules struct {
+	Peers    []Peer
+	Services []netip.Addr // replies from these addresses are shaped if a peer has sent them
+	// Upload limits the IP packets to all Peers and Services together, and Download those from all Peers.
+	// Both are bits per second; 0: unlimited.
+	Upload, Download int64
+}
+
+// Peer is another pod, and the link from it.
+type Peer struct {
+	Addresses []netip.Addr
+	Link      planet.Link
+	Seed      uint64 // of the link's loss, jitter and reordering; 0: random
+}
+
+// Counters count packets since Attach. A GSO packet that stays whole counts as one. With an upload rate, the packets
+// that the pod sends count too.
+type Counters struct {
+	Delivered uint64
+	Late      uint64 // of Delivered: released later than the planetapi.Tolerance of their delay
+	Dropped   uint64 // because the shaper was full, and not by a loss or a rate
+}
+
+// Shaper shapes the traffic of one pod. Its methods are for one goroutine.
+type Shaper struct {
+	file     string
+	tables   []*table // one for each address of the pod
+	queue    *queue
+	backends *backends
+	waiter   *waiter
+	done     chan struct{}
+	err      error // that ended the loop; valid after done
+
+	rules                    atomic.Pointer[ruleSet]
+	delivered, late, dropped atomic.Uint64
+
+	// Only the loop uses these.
+	began            time.Time
+	flight           *shaper.Shaper // the links from the peers
+	upload, download shaper.HostLink[flow]
+	uploadLag        lag
+	held             map[packetID]heldPacket
+	heldBytes        int
+}
+
+// ruleSet is Rules in the form that the loop reads.
+type ruleSet struct {
+	sources          map[netip.Addr]source
+	upload, download int64
+}
+
+// source is a peer, or a Service if path is nil.
+type source struct {
+	link planet.Link
+	seed uint64
+	path *paths // belongs to the loop, and outlives changes of link
+}
+
+// paths is the state of a link. The probes of an experiment have a path of their own, without the link's rate. So a queue
+// or an overflow that they meet is one of the real path, and they take none of the workload's random numbers.
+type paths struct{ workload, probes shaper.Path }
+
+func attach(file string, addresses []netip.Addr) (_ *Shaper, err error) {
+	s := &Shaper{file: file, done: make(chan struct{}), began: time.Now(), flight: shaper.New(rand.Uint64())}
+	s.held, s.upload.FlowQueue, s.download.FlowQueue = make(map[packetID]heldPacket), shaper.SendQueue, shaper.ReceiveQueue
+	s.rules.Store(new(ruleSet))
+	if s.backends, err = openBackends(); err != nil {
+		return nil, err
+	}
+	err = inNamespace(file, func() (err error) {
+		if s.queue, err = openQueue(); err != nil {
+			return err
+		}
+		for _, address := range addresses {
+			t, err := openTable(familyOf(address))
+			if err != nil {
+				return errors.Join(err, s.eachTable((*table).close), s.queue.close())
+			}
+			s.tables = append(s.tables, t)
+		}
+		if s.waiter, err = newWaiter(s.queue.fd); err != nil {
+			return errors.Join(err, s.eachTable((*table).close), s.queue.close())
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, errors.Join(err, s.backends.close())
+	}
+	go func() {
+		defer close(s.done)
+		s.err = s.loop()
+	}()
+	return s, nil
+}
+
+// Err returns the error that has stopped the Shaper, or nil.
+func (s *Shaper) Err() error {
+	select {
+	case <-s.done:
+		return s.err
+	default:
+		return nil
+	}
+}
+
+// Set replaces the rules; packets that are held keep their time. After an error, close the Shaper.
+func (s *Shaper) Set(rules Rules) error {
+	if err := s.Err(); err != nil {
+		return err
+	}
+	if _, err := os.Stat(s.file); err != nil { // our sockets keep a deleted namespace alive
+		return ErrNoNamespace
+	}
+	old, sources := s.rules.Load().sources, make(map[netip.Addr]source)
+	all, whole, allWhole := make(map[netip.Addr]bool), make(map[netip.Addr]bool), true
+	for _, peer := range rules.Peers {
+		// Only a delay, or the loss of all packets, is the same for a GSO packet and for its segments.
+		staysWhole := rules.Download == 0 && (peer.Link == planet.Link{Delay: peer.Link.Delay} || peer.Link.Loss == 1)
+		allWhole = allWhole && staysWhole
+		var path *paths
+		for _, address := range peer.Addresses {
+			if path == nil {
+				path = old[address].pathFor(peer.Seed)
+			}
+			sources[address], all[address], whole[address] = source{peer.Link, peer.Seed, path}, true, staysWhole
+		}
+	}
+	for _, address := range rules.Services { // any peer may be the backend
+		if !all[address] {
+			sources[address], all[address], whole[address] = source{}, true, allWhole
+		}
+	}
+	sets := addressSets{peerSet: all, wholeSet: whole}
+	if rules.Upload > 0 {
+		sets[uploadSet] = all
+	}
+	s.rules.Store(&ruleSet{sources, rules.Upload, rules.Download})
+	return s.eachTable(func(t *table) error { return t.set(sets) })
+}
+
+// pathFor returns the path of a source, or a new path if it has none or another seed.
+func (from source) pathFor(seed uint64) *paths {
+	switch {
+	case from.path != nil && from.seed == seed:
+		return from.path
+	case seed == 0:
+		return new(paths)
+	}
+	return &paths{workload: shaper.Path{Rand: rand.New(rand.NewPCG(seed, 0))}}
+}
+
+func (s *Shaper) eachTable(f func(*table) error) (err error) {
+	for _, t := range s.tables {
+		err = errors.Join(err, f(t))
+	}
+	return err
+}
+
+// Counters returns the counters.
+func (s *Shaper) Counters() Counters {
+	return Counters{Delivered: s.delivered.Load(), Late: s.late.Load(), Dropped: s.dropped.Load() + s.queue.dropped()}
+}
+
+// Close delivers the packets that are held, and removes everything from the pod's namespace.
+func (s *Shaper) Close() error {
+	stopped := s.waiter.stop()
+	<-s.done
+	return errors.Join(stopped, s.queue.close(), s.eachTable((*table).close), s.backends.close(), s.waiter.close())
+}
