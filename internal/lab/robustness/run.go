@@ -170,6 +170,9 @@ func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.R
 			}
 		}
 	}
+	if findings == nil && step.Op == scenario.Setup {
+		return r.checkSilentHosts(ctx)
+	}
 	return findings
 }
 

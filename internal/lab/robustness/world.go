@@ -185,8 +185,13 @@ var placements = map[scenario.Value]func(b *builder, e scenario.Endpoint, i int)
 		b.plug(e.Name, e.Name, "eth0", e.Local).Gateways = valid(next)
 		b.plug(providerHost, e.Name, "web0", next).Forward = true
 	},
-	scenario.Host:     (*builder).inLAN,
-	scenario.Outsider: (*builder).inLAN,
+	scenario.Host:        (*builder).inLAN,
+	scenario.Outsider:    (*builder).inLAN,
+	scenario.StaticRoute: (*builder).behindStaticRoute,
+	scenario.Silent: func(b *builder, e scenario.Endpoint, i int) {
+		b.inLAN(e, i)
+		b.Host(e.Name).Firewall = chain("silent", "filter", "input", "drop")
+	},
 	scenario.Container: func(b *builder, e scenario.Endpoint, _ int) {
 		gateway := b.behindGateway(e, "ct0")
 		gateway.Forward = true
@@ -222,6 +227,19 @@ func (b *builder) behindGateway(e scenario.Endpoint, name string) *netlab.HostSp
 	next := scenario.Addrs{e.Local[0].Prev()}
 	b.plug(e.Name, e.Name, "eth0", e.Local).Gateways = valid(next)
 	return b.plug(e.Daemon, e.Name, name, next)
+}
+
+// behindStaticRoute connects the endpoint to each gateway of its site through a transit network.
+func (b *builder) behindStaticRoute(e scenario.Endpoint, _ int) {
+	transit := func(host int) scenario.Addrs { return scenario.Addrs{netip.AddrFrom4([4]byte{172, 30, 0, byte(host)})} }
+	next := transit(scenario.RouterHost)
+	b.plug(e.Name, e.Name, "eth0", e.Local)
+	b.plug(e.Name, e.Site.Label("transit"), "eth1", next).Gateways = valid(transit(scenario.GatewayHost))
+	for i, name := range e.Site.Gateways() {
+		gateway := b.plug(name, e.Site.Label("transit"), "transit0", transit(scenario.GatewayHost+i))
+		gateway.Forward = true
+		gateway.Routes = append(gateway.Routes, netlab.Route{Dst: subnets(e.Local, 28)[0], Via: next[0]})
+	}
 }
 
 // An attached peer has no default route: what its tunnel does not take is not meshd's concern.

@@ -30,7 +30,9 @@ func (m *Model) Verdict(f scenario.Flow) Result {
 func (m *Model) demand(f scenario.Flow) Result {
 	either := func(is func(scenario.Endpoint) bool) bool { return is(f.From) || is(f.To) }
 	switch {
-	case f.Local(), f.To.Is(scenario.Resolver) && !m.cut(f.From):
+	case f.To.Is(scenario.Silent):
+		return Result{MustNot, "the destination drops every packet"}
+	case f.Local(), f.To.Is(scenario.StaticRoute), f.To.Is(scenario.Resolver) && !m.cut(f.From):
 		return Result{Must, "the flow works without meshd"}
 	case either(m.cut):
 		return Result{MustNot, Cut}

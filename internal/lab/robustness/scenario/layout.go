@@ -74,6 +74,7 @@ const (
 	RouterHost   = 1
 	LANHost      = 64
 	GatewayHost  = 65 // and 66 for the standby
+	SilentHost   = 70
 	OutsiderHost = 200
 )
 
@@ -114,7 +115,9 @@ type Endpoint struct {
 func (e Endpoint) Is(kinds ...Value) bool { return slices.Contains(kinds, e.Kind) }
 
 // InMesh reports whether the endpoint is, or can become, part of the mesh.
-func (e Endpoint) InMesh() bool { return !e.Is(Outsider, Guest, Resolver, Internet) }
+func (e Endpoint) InMesh() bool {
+	return !e.Is(Outsider, Guest, Resolver, Internet, Silent, StaticRoute)
+}
 
 // Member reports whether the endpoint runs a meshd of its own.
 func (e Endpoint) Member() bool { return e.Netstack() || e.Is(Ephemeral) }
@@ -153,6 +156,8 @@ func (sc Scenario) Endpoints() []Endpoint {
 		add(s.Has(PartOfLAN), Outsider, "outsider", "main", "", Addrs{s.LAN(OutsiderHost)[0]}, Addrs{})
 		add(s.Has(IsRouter), Guest, "guest", "main", a, only("172.31.0.2"), Addrs{})
 		add(sc.has(LaterGrant, s.N), Management, "bmc", "main", a, Addrs{s.Addrs(ManagementSubnet, 2)[0]}, Addrs{})
+		add(s.Has(Silent), Silent, "silent", "main", "", Addrs{s.Addrs(LANSubnet, SilentHost)[0]}, Addrs{s.LAN(SilentHost)[0]})
+		add(s.Has(StaticRoute), StaticRoute, "sip", "main", "", only("192.0.2.200"), Addrs{})
 		add(s.Has(Phone), Phone, "phone", "main", attachAt, s.Addrs(PhoneSubnet, 7), Addrs{})
 		add(s.Has(Router), Router, "branch", "main", attachAt, s.Addrs(RouterSubnet, 1), Addrs{})
 		add(s.Has(Rootless), Rootless, "laptop", "home", s.Label("laptop"), s.Addrs(RootlessSubnet, 1), Addrs{})
@@ -244,8 +249,12 @@ func (sc Scenario) Flows() (flows []Flow) {
 func tested(from, to Endpoint) bool {
 	sameSite := from.Site.N == to.Site.N
 	switch {
-	case from.Name == to.Name, from.Is(Resolver, Internet), to.Is(Outsider, Guest):
+	case from.Name == to.Name, from.Is(Resolver, Internet, Silent, StaticRoute), to.Is(Outsider, Guest):
 		return false
+	case to.Is(Silent):
+		return !sameSite && from.Is(Host)
+	case to.Is(StaticRoute):
+		return sameSite && from.Is(Host)
 	case from.Is(Gateway): // only a WireGuard interface has no address of its own
 		return sameSite && to.Is(Phone) && from.Site.Has(Current)
 	case to.Is(Internet):

@@ -11,41 +11,43 @@ import (
 // Value is a property of a site, a kind of endpoint, or a kind of event.
 type Value string
 
-// The values of a site. Container, Phone, Router, Rootless, Office, Leaf and Ephemeral each add endpoints to the site.
+// The values of a site. Container, Phone, Router, Rootless, Office, Leaf, Ephemeral, Silent and StaticRoute each add endpoints to the site.
 const (
-	Single     Value = "one-gateway"
-	Pair       Value = "pair"
-	IsRouter   Value = "is-router"
-	Beside     Value = "beside-router"
-	WholeLAN   Value = "whole-lan"
-	PartOfLAN  Value = "part-of-lan"
-	Unmapped   Value = "unmapped"
-	Mapped     Value = "map"
-	IPv4       Value = "ipv4"
-	DualStack  Value = "dual-stack"
-	FounderOrg Value = "founder-org"
-	OwnOrg     Value = "own-org"
-	Direct     Value = "direct"
-	Relayed    Value = "relayed"
-	TLS        Value = "tls"
-	Proxy      Value = "http-proxy" // TLS through an HTTP proxy, and no other path to the hub
-	Current    Value = "this-release"
-	Released   Value = "0.3.0"
-	Defaults   Value = "defaults"
-	Strict     Value = "strict"
-	SNAT       Value = "snat"
-	ViaExit    Value = "via-exit" // the gateways and rootless members use the hub as their exit node
-	AtStandby  Value = "attached-at-standby"
-	Host       Value = "lan-host"
-	Container  Value = "container"
-	Phone      Value = "phone"
-	Router     Value = "openvpn-router"
-	Rootless   Value = "rootless"         // a rootless member with a site of its own
-	Office     Value = "rootless-in-site" // a rootless member that has joined the site itself
-	Leaf       Value = "leaf"
-	Ephemeral  Value = "ephemeral"
-	Domain     Value = "domain" // a granted DNS domain, whose names the flows to the site resolve
-	absent     Value = ""
+	Single      Value = "one-gateway"
+	Pair        Value = "pair"
+	IsRouter    Value = "is-router"
+	Beside      Value = "beside-router"
+	WholeLAN    Value = "whole-lan"
+	PartOfLAN   Value = "part-of-lan"
+	Unmapped    Value = "unmapped"
+	Mapped      Value = "map"
+	IPv4        Value = "ipv4"
+	DualStack   Value = "dual-stack"
+	FounderOrg  Value = "founder-org"
+	OwnOrg      Value = "own-org"
+	Direct      Value = "direct"
+	Relayed     Value = "relayed"
+	TLS         Value = "tls"
+	Proxy       Value = "http-proxy" // TLS through an HTTP proxy, and no other path to the hub
+	Current     Value = "this-release"
+	Released    Value = "0.3.0"
+	Defaults    Value = "defaults"
+	Strict      Value = "strict"
+	SNAT        Value = "snat"
+	ViaExit     Value = "via-exit" // the gateways and rootless members use the hub as their exit node
+	AtStandby   Value = "attached-at-standby"
+	Host        Value = "lan-host"
+	Container   Value = "container"
+	Phone       Value = "phone"
+	Router      Value = "openvpn-router"
+	Rootless    Value = "rootless"         // a rootless member with a site of its own
+	Office      Value = "rootless-in-site" // a rootless member that has joined the site itself
+	Leaf        Value = "leaf"
+	Ephemeral   Value = "ephemeral"
+	Domain      Value = "domain"       // a granted DNS domain, whose names the flows to the site resolve
+	Silent      Value = "silent-host"  // a host of the LAN whose firewall drops every packet
+	StaticRoute Value = "static-route" // a server with a public address, behind a static route of the gateways
+	absent      Value = ""
 )
 
 // A choice is one value of a dimension.
@@ -77,6 +79,8 @@ var dimensions = [][]choice{
 	{{absent, 1, nil}, {Domain, 1, []Value{Current}}},
 	{{absent, 2, nil}, {SNAT, 1, []Value{Current}}},
 	{{absent, 2, nil}, {ViaExit, 1, []Value{Current}}},
+	{{absent, 1, nil}, {Silent, 1, nil}},
+	{{absent, 1, nil}, {StaticRoute, 1, []Value{IsRouter + "|" + ViaExit}}},
 }
 
 // Scenario is a mesh and what happens to it.
