@@ -110,7 +110,7 @@ func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o o
 			case n.Uplink || cidr.CoveredBy(prefix, d.Prefixes):
 			case len(r.sourceNAT) == 0 && slices.Contains(wasBlocked, subnet): // between the flush and the load of a firewall restart
 				o.blocked = append(o.blocked, subnet)
-			case mayHaveContainers(n, prefix, f, d) && r.admitContainers(&o, n, prefix, overlay, d):
+			case r.mayHaveContainers(n, prefix, f, d) && r.admitContainers(&o, n, prefix, overlay, d):
 			case (f == snatMasquerade || f == snatOther) && len(ruleSearch{d.Remote, isSourceNAT}.in(r.sourceNAT, p, prefix)) == 0:
 				o.blocked = append(o.blocked, subnet)
 			}
@@ -123,8 +123,12 @@ func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o o
 
 // mayHaveContainers reports whether a subnet appears to have containers or virtual machines. intoOverlay is the
 // effect of SNAT on the subnet's packets for other sites.
-func mayHaveContainers(n Network, subnet netip.Prefix, intoOverlay snatResult, d Desired) bool {
+func (r foreignRules) mayHaveContainers(n Network, subnet netip.Prefix, intoOverlay snatResult, d Desired) bool {
 	virtual := n.Virtual == hostnet.VirtualNetwork || n.Virtual == hostnet.VirtualCable && intoOverlay != snatNone
+	if n.Virtual == hostnet.VirtualNested && intoOverlay != snatNone {
+		// A container engine exempts the packets within its network from its NAT rule, by interface or by destination.
+		virtual = r.snatResultOf(packetFrom(n, subnet).towards(n, lastHost(subnet))) == snatNone
+	}
 	return virtual && !slices.ContainsFunc(d.Prefixes, subnet.Overlaps)
 }
 

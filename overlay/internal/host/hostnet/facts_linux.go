@@ -42,9 +42,11 @@ func (h *Host) facts() (Facts, error) {
 		kinds[n] = kind{name: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex}
 	}
 	reaches := reachesOf(kinds)
+	virtuals := virtualsOf(names, kinds)
 	for n, l := range links {
 		i := h.interfaceOf(l.Attrs(), addrs)
-		i.Reach, i.Virtual = reaches[n], virtualOf(i.Name, kinds[n], kinds)
+		i.Reach = reaches[n]
+		i.Virtual = virtuals[n]
 		f.Interfaces = append(f.Interfaces, i)
 	}
 	slices.SortFunc(f.Interfaces, func(a, b Interface) int { return cmp.Compare(a.Index, b.Index) })

@@ -14,9 +14,33 @@ const (
 	NotVirtual Virtual = iota
 	// VirtualNetwork is a bridge with local ports and no physical port, or the interface of a systemd-nspawn container.
 	VirtualNetwork
-	// VirtualCable is one end of a veth pair. Its peer is in a container, or in a LAN if this host is a container itself.
+	// VirtualCable is one end of a veth pair on a host with a network card. Its peer is in a container.
 	VirtualCable
+	// VirtualNested is one end of a veth pair on a host without a network card, which is a container itself. Its peer is
+	// in a LAN, or in a nested container.
+	VirtualNested
 )
+
+// virtualsOf classifies all interfaces of a host. names has their names by index.
+func virtualsOf(names map[int]string, all []kind) (classes []Virtual) {
+	const card = "device"   // the kind of the loopback interface too
+	const loopbackIndex = 1 // LOOPBACK_IFINDEX of include/net/flow.h
+	isContainer := !slices.ContainsFunc(all, func(k kind) bool { return k.name == card && k.index != loopbackIndex })
+	all = slices.Clone(all)
+	for i, k := range all {
+		if k.name == "veth" && strings.HasPrefix(names[k.index], "eth") { // the usual name of the end inside a container
+			all[i].name = card
+		}
+	}
+	for _, k := range all {
+		class := virtualOf(names[k.index], k, all)
+		if class == VirtualCable && isContainer {
+			class = VirtualNested
+		}
+		classes = append(classes, class)
+	}
+	return classes
+}
 
 // virtualOf classifies the interface with a name and a kind.
 func virtualOf(name string, k kind, all []kind) Virtual {
