@@ -355,7 +355,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 	case peerapi.OpFlows:
 		return m.connsync.HandleFlows(ctx, from, req, resp)
 	case peerapi.OpForwarding:
-		return m.connsync.HandleForwarding(from, m.lans.Forwarding(), resp)
+		answer := func() *[2]peerapi.Forwarding { return m.host.AnswerForwarding(ctx, req.Forwarding) }
+		return m.connsync.HandleForwarding(from, answer, resp)
 	case peerapi.OpVerdict:
 		return m.acl.HandleVerdict(ctx, from, req, resp)
 	}
@@ -374,8 +375,10 @@ func (e events) HostChanged() {
 func (e events) AnnouncementChanged()                      { e.m.publisher.Trigger() }
 func (e events) Rank(addr netip.Addr) (shared, first bool) { return e.m.site.Rank(addr) }
 
-func (e events) OthersForwarding(ctx context.Context) [][2]peerapi.Forwarding {
-	return e.m.connsync.AskForwarding(ctx)
+func (e events) IsStandby(p netip.Prefix) bool { return e.m.site.IsStandby(p) }
+
+func (e events) OthersForwarding(ctx context.Context, query peerapi.ForwardingQuery) []*[2]peerapi.Forwarding {
+	return e.m.connsync.AskForwarding(ctx, query)
 }
 
 // From endpoint discovery: discovery.Listener.

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -20,7 +21,7 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 		"forward":     {fmt.Sprintf(table, "forward priority 0; policy drop", "iifname docker0 accept"), "nft delete table inet t"},
 		"prerouting":  {fmt.Sprintf(table, "prerouting priority raw", "iifname pm0 drop"), "nft delete table inet t"},
 		"postrouting": {fmt.Sprintf(table, "postrouting priority 0", "oifname pm0 drop"), "nft delete table inet t"},
-		"qdisc":       {"tc qdisc add dev eth1 root pfifo limit 0", ""},
+		"qdisc":       {"tc qdisc add dev eth1 root pfifo limit 0", "tc qdisc del dev eth1 root"},
 		"ip rule":     {"ip rule add iif pm0 blackhole", "ip rule del iif pm0 blackhole"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -58,9 +59,6 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 			mustRun(t, lab, active, "nft", "add table inet strict; add chain inet strict c { type filter hook forward priority 1; policy drop; }; add rule inet strict c ct state established accept; add rule inet strict c ip daddr 192.168.10.101 accept")
 			mustRun(t, lab, active, "sh", "-ec", fault[0])
 			await(true)
-			if fault[1] == "" { // no test packet sees the repair
-				return
-			}
 			if name == "forward" { // a strict firewall without state drops the test packets too
 				mustRun(t, lab, active, "nft", "flush chain inet strict c; add rule inet strict c tcp dport 443 accept; add rule inet strict c tcp sport 443 accept")
 			}
@@ -68,4 +66,33 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 			await(false)
 		})
 	}
+}
+
+func TestBothGatewaysWarnOfHostsThatRouteThroughTheStandby(t *testing.T) {
+	t.Parallel()
+	lab := newPods(t)
+	addSecond(t, lab)
+	standby := "192.168.10.2"
+	if mustStatus(t, lab, "gw10b").Self.ID < mustStatus(t, lab, "gw10").Self.ID {
+		standby = "192.168.10.1"
+	}
+	mustRun(t, lab, "master01", "ip", "route", "replace", "default", "via", standby)
+	awaitWarningDuringPings(t, lab, "gw10", "standby-forwarding")
+	awaitWarningDuringPings(t, lab, "gw10b", "standby-forwarding")
+}
+
+func TestGatewayWithAnACLWarnsOfUntrackedPackets(t *testing.T) {
+	t.Parallel()
+	lab := newPods(t)
+	mustRun(t, lab, "gw10", "nft", "table ip t { chain c { type filter hook prerouting priority raw; notrack; }; }")
+	mustMeshd(t, lab, "gw10", "deny from any to any tcp\n", "policy", "set", "-", "--yes")
+	awaitWarningDuringPings(t, lab, "gw10", "untracked")
+}
+
+func awaitWarningDuringPings(t *testing.T, lab *meshlab.Lab, gateway, check string) {
+	t.Helper()
+	testwait.True(t, gateway+" warns with "+check, func() bool {
+		mustRun(t, lab, "master01", "sh", "-c", "ping -c1 -W0.5 192.168.20.1 || true")
+		return slices.ContainsFunc(mustStatus(t, lab, gateway).Findings, func(f overlay.Finding) bool { return f.Check == check })
+	})
 }

@@ -84,8 +84,8 @@ func (p Probe) question(c *capture, h Host, a Answers) {
 	if len(a.ARP) > 0 {
 		h.MAC = cmp.Or(h.MAC, a.ARP[0])
 	} else if len(link.HardwareAddr) == len(h.MAC) && h.Hop.Is4() {
-		request := slices.Concat([]byte{0, 1, 8, 0, 6, 4, 0, 1}, link.HardwareAddr, h.Own.AsSlice(), make([]byte, len(h.MAC)), h.Hop.AsSlice())
-		c.send(link.Index, hostnet.MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}, request)
+		to, request := solicitation(link.HardwareAddr, h.Own, h.Hop)
+		c.send(link.Index, to, request)
 	}
 	send := func(answered bool, p Probe, kind Kind, from netip.Addr) {
 		if !answered && kind != Other && from.IsValid() {
@@ -103,7 +103,7 @@ func (p Probe) record(a *Answers, h Host, f frame) {
 		if f.outgoing || len(f.data) < arpSize {
 			return
 		}
-		sender, target, isReply := netip.AddrFrom4([4]byte(f.data[14:])), netip.AddrFrom4([4]byte(f.data[24:])), f.data[7] == 2
+		sender, target, isReply := netip.AddrFrom4([4]byte(f.data[14:])), netip.AddrFrom4([4]byte(f.data[24:])), f.data[7] == arpReply
 		if mac := hostnet.MAC(f.data[8:]); isReply && sender == h.Hop && !slices.Contains(a.ARP, mac) && len(a.ARP) < 2 {
 			a.ARP = append(a.ARP, mac)
 		}

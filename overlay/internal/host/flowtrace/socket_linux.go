@@ -24,7 +24,27 @@ const (
 )
 
 func openCapture(cfg Config, arp bool) (*capture, error) {
-	program, err := bpf.Assemble(filter(cfg, arp))
+	return openFiltered(filter(cfg, arp))
+}
+
+// captureNeighbours captures ARP packets and neighbour advertisements.
+func captureNeighbours() (*capture, error) {
+	const nextHeader = 6 // RFC 8200
+	return openFiltered([]bpf.Instruction{
+		bpf.LoadExtension{Num: bpf.ExtProto},
+		bpf.JumpIf{Val: unix.ETH_P_ARP, SkipTrue: 5},
+		bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipFalse: 5},
+		bpf.LoadAbsolute{Off: nextHeader, Size: 1},
+		bpf.JumpIf{Val: unix.IPPROTO_ICMPV6, SkipFalse: 3},
+		bpf.LoadAbsolute{Off: header6, Size: 1},
+		bpf.JumpIf{Val: neighbourAdvertisement, SkipFalse: 1},
+		bpf.RetConstant{Val: snapLength},
+		bpf.RetConstant{},
+	})
+}
+
+func openFiltered(filter []bpf.Instruction) (*capture, error) {
+	program, err := bpf.Assemble(filter)
 	if err != nil {
 		return nil, err
 	}

@@ -12,6 +12,7 @@ import (
 type capture struct{}
 
 func openCapture(Config, bool) (*capture, error) { return nil, errors.ErrUnsupported }
+func captureNeighbours() (*capture, error)       { return nil, errors.ErrUnsupported }
 func (*capture) frames(func(frame) bool)         {}
 func (*capture) send(int, hostnet.MAC, []byte)   {}
 func (*capture) close()                          {}

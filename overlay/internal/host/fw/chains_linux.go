@@ -43,6 +43,12 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 	if d.CountTransit {
 		all = append(all, withoutNames(transitChains(f.link, d.Policy.Denies()))...)
 	}
+	if d.CountTransit && d.needsConntrack() && !d.missing.has(featureConntrack) {
+		all = append(all, untrackedCounter(f.link).chainRules)
+	}
+	if d.CountSources {
+		all = append(all, sourceCounters(f.link, d).chainRules)
+	}
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}

@@ -24,10 +24,13 @@ func matchReply() []expr.Any {
 }
 
 // matchRelated is "ct state related".
-func matchRelated() []expr.Any {
+func matchRelated() []expr.Any { return matchState(expr.CtStateBitRELATED) }
+
+// matchState is "ct state" with one state.
+func matchState(bit uint32) []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Register: 1, Key: expr.CtKeySTATE},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(expr.CtStateBitRELATED)},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(bit)},
 	}
 }
 

@@ -23,6 +23,8 @@ func count() []expr.Any { return []expr.Any{&expr.Counter{}} }
 
 func countAndDrop() []expr.Any { return slices.Concat(count(), withVerdict(expr.VerdictDrop)) }
 
+func countAndAccept() []expr.Any { return slices.Concat(count(), withVerdict(expr.VerdictAccept)) }
+
 // hostOrder encodes a number as registers hold marks, interface indexes and conntrack bits.
 func hostOrder(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
 

@@ -96,6 +96,8 @@ type Desired struct {
 	OtherSites []netip.Prefix
 	// CountTransit adds the counters of Firewall.Transit.
 	CountTransit bool
+	// CountSources adds the counters of Firewall.Sources.
+	CountSources bool
 	// Expiries end the access of peers to and from the overlay.
 	Expiries []Expiry
 
@@ -233,7 +235,7 @@ func (d Desired) digest() string {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))
 	}
 	if d.CountTransit {
-		sum = sha256.Sum256(fmt.Append(sum[:], "transit 4"))
+		sum = sha256.Sum256(fmt.Append(sum[:], "transit 5", d.CountSources))
 	}
 	for _, e := range d.Expiries {
 		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))

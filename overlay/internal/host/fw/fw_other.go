@@ -28,6 +28,12 @@ func (*Firewall) CountHits() error { return nil }
 // ExitTransit returns no packets.
 func (*Firewall) ExitTransit() (out [2]Direction) { return out }
 
+// Sources returns an error that matches errors.ErrUnsupported.
+func (*Firewall) Sources() (map[netip.Prefix]uint64, error) { return nil, unsupported() }
+
+// Untracked returns an error that matches errors.ErrUnsupported.
+func (*Firewall) Untracked() (packets uint64, needed bool, _ error) { return 0, false, unsupported() }
+
 // Transit returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0, unsupported() }
 

@@ -12,7 +12,7 @@ type Direction struct {
 	Offered       int64 // before the rules of the host, without packets that the ACL denies; a lower bound, which can decrease
 	Entered, Left int64 // before and after the rules of the forward hook
 	Passed        int64 // after the last rule; Out also counts the gateway's own packets
-	Tests         int64 // test packets that have passed the last rule, or that the forward hook has dropped
+	Tests         int64 // test packets that have passed the last rule, or that the forward hook has dropped; no other field counts them
 }
 
 // Since returns the increase of the counters since last, and advances last.

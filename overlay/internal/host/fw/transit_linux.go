@@ -71,14 +71,17 @@ func transitChains(link string, acl bool) []countingChain[transitKey] {
 	afterACL := chain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2)
 
 	if acl { // the chain "leaving" drops denied connections after the forward hook, so their packets must not count
-		skipDenied := slices.Concat(matchOutput(link), matchConnMark(hostnet.MarkDenied), count(), withVerdict(expr.VerdictAccept))
+		skipDenied := slices.Concat(matchOutput(link), matchConnMark(hostnet.MarkDenied), countAndAccept())
 		entered.addUnnamed(skipDenied)
 		left.addUnnamed(skipDenied)
 	}
 	in := matchInput(link)
-	out := slices.Concat(matchOutput(link), compareMeta(expr.MetaKeyPRIORITY, expr.CmpOpNeq, hostOrder(containedClass)))
+	out := matchIntoOverlay(link)
 	inTest := matchUDPPayload(TestInbound)
 	outTest := matchUDPPayload(TestOutbound)
+	for _, c := range []*countingChain[transitKey]{&offered, &local, &beforeACL, &afterACL} {
+		c.addUnnamed(in, inTest, countAndAccept())
+	}
 	for _, v := range ipVersions {
 		add := func(c *countingChain[transitKey], name transitCounter, parts ...[]expr.Any) {
 			c.add(transitKey{v.family, name}, matchFamily(v.family), slices.Concat(parts...))
@@ -88,15 +91,15 @@ func transitChains(link string, acl bool) []countingChain[transitKey] {
 		add(&afterACL, inAfterACL, in, count())
 		add(&local, inLocal, in, count())
 
+		add(&entered, inTestsEntered, in, inTest, countAndAccept())
+		add(&entered, outTestsEntered, out, outTest, countAndAccept())
 		add(&entered, inEntered, in, count())
 		add(&entered, outEntered, out, count())
-		add(&entered, inTestsEntered, in, inTest, count())
-		add(&entered, outTestsEntered, out, outTest, count())
 
+		add(&left, inTestsLeft, in, inTest, countAndAccept())
+		add(&left, outTestsLeft, out, outTest, countAndAccept())
 		add(&left, inLeft, in, count())
 		add(&left, outLeft, out, count())
-		add(&left, inTestsLeft, in, inTest, count())
-		add(&left, outTestsLeft, out, outTest, count())
 		add(&left, inTCPLeft, in, matchTCP(), count())
 		add(&left, inICMPLeft, in, matchProtocol(v.icmp), count())
 
@@ -112,6 +115,11 @@ func transitChains(link string, acl bool) []countingChain[transitKey] {
 		all = append(all, afterACL, beforeACL)
 	}
 	return all
+}
+
+// matchIntoOverlay matches the packets for the overlay, except the probes that a trace drops before the tunnel.
+func matchIntoOverlay(link string) []expr.Any {
+	return slices.Concat(matchOutput(link), compareMeta(expr.MetaKeyPRIORITY, expr.CmpOpNeq, hostOrder(containedClass)))
 }
 
 // Transit returns the counters of IPv4 and IPv6, and the Generation of the table that has them. It needs Desired.CountTransit.

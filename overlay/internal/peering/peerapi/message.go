@@ -83,6 +83,8 @@ type Request struct {
 	Stopping bool   `json:"stopping,omitempty"` // OpFlows: the receiver copies the sender's entries instead
 	Host     string `json:"host,omitempty"`     // a name, an address or a gateway ID
 	Since    uint64 `json:"since,omitempty"`    // Version of the last response
+
+	Forwarding ForwardingQuery `json:"forwarding,omitzero"`
 }
 
 // Response is the wire format of all responses. API sets V and Error.
@@ -116,6 +118,23 @@ type Forwarding struct {
 	Works bool `json:"works,omitempty"` // packets have passed in both directions
 	Sends bool `json:"sends,omitempty"` // packets have passed into the mesh
 	Fails bool `json:"fails,omitempty"` // the traffic has failed, or the gateway yields
+
+	Test *ForwardingTest `json:"test,omitempty"` // if the query has asked for a test; never from release 0.4.0
+}
+
+// ForwardingQuery is the argument of OpForwarding.
+type ForwardingQuery struct {
+	Test       bool           `json:"test,omitempty"`       // the receiver runs the forwarding test
+	IPv6       bool           `json:"ipv6,omitempty"`       // the family of the test
+	Neighbours []netip.Addr   `json:"neighbours,omitempty"` // have not answered the sender's ARP requests or neighbour solicitations
+	Misrouted  []netip.Prefix `json:"misrouted,omitempty"`  // route through the sender, although the sender is their standby
+}
+
+// ForwardingTest is the result of the forwarding test.
+type ForwardingTest struct {
+	DropsAll bool `json:"dropsAll,omitempty"` // a forward chain drops all new connections in one direction
+	Passes   bool `json:"passes,omitempty"`   // test packets of both directions have passed
+	Reaches  bool `json:"reaches,omitempty"`  // one of the query's neighbours has answered
 }
 
 // TrackedFlow is a conntrack entry of a TCP connection or a UDP flow.

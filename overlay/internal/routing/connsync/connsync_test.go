@@ -157,7 +157,7 @@ func TestFlowsAreRefusedToOtherSitesAndLimited(t *testing.T) {
 		if err := services[0].HandleFlows(t.Context(), id, peerapi.Request{}, &resp); !errors.Is(err, errOtherSite) || resp.Flows != nil {
 			t.Errorf("%v got %d flows, %v", id, len(resp.Flows), err)
 		}
-		if err := services[0].HandleForwarding(id, new([2]peerapi.Forwarding), &resp); !errors.Is(err, errOtherSite) || resp.Forwarding != nil {
+		if err := services[0].HandleForwarding(id, func() *[2]peerapi.Forwarding { return new([2]peerapi.Forwarding) }, &resp); !errors.Is(err, errOtherSite) || resp.Forwarding != nil {
 			t.Errorf("%v got %v, %v", id, resp.Forwarding, err)
 		}
 	}

@@ -10,23 +10,24 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// AskForwarding returns what the other gateways of this site say about their traffic (docs/dev/forwarding-test.md).
-func (s *Service) AskForwarding(ctx context.Context) (answers [][2]peerapi.Forwarding) {
+// forwardingTimeout leaves a busy gateway the time to run the forwarding test.
+const forwardingTimeout = 3 * time.Second
+
+// AskForwarding returns the answer of each other live gateway of this site, or nil for a missing answer (docs/dev/forwarding-test.md).
+func (s *Service) AskForwarding(ctx context.Context, query peerapi.ForwardingQuery) (answers []*[2]peerapi.Forwarding) {
 	others := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool { return !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) })
-	for _, result := range s.cfg.API.AskAll(ctx, time.Second, others, peerapi.Same(peerapi.Request{Op: peerapi.OpForwarding})) {
-		if f := result.Response.Forwarding; f != nil {
-			answers = append(answers, *f)
-		}
+	for _, result := range s.cfg.API.AskAll(ctx, forwardingTimeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpForwarding, Forwarding: query})) {
+		answers = append(answers, result.Response.Forwarding)
 	}
 	return answers
 }
 
-// HandleForwarding answers peerapi.OpForwarding with own.
-func (s *Service) HandleForwarding(from trust.GatewayID, own *[2]peerapi.Forwarding, resp *peerapi.Response) error {
+// HandleForwarding answers peerapi.OpForwarding with the result of answer.
+func (s *Service) HandleForwarding(from trust.GatewayID, answer func() *[2]peerapi.Forwarding, resp *peerapi.Response) error {
 	if r, known := s.cfg.Registry.Get(from); !known || !s.sharesLAN(r) {
 		s.cfg.Report.Count("api.refused")
 		return errOtherSite
 	}
-	resp.Forwarding = own
+	resp.Forwarding = answer()
 	return nil
 }

@@ -88,6 +88,12 @@ func (s *Site) Active(prefix netip.Prefix) string {
 	return ""
 }
 
+// IsStandby reports whether this gateway announces a prefix that other sites send to another gateway.
+func (s *Site) IsStandby(prefix netip.Prefix) bool {
+	active := s.Active(prefix)
+	return active != "" && active != s.cfg.Self.Certificate().Gateway
+}
+
 // eligible reports whether other sites use this gateway if its priority is the best.
 func (s *Site) eligible() bool { return !s.heldDown() && s.reachesOtherSite() }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -79,6 +80,8 @@ type Host interface {
 	// Check reads the interfaces and routes again, and reports what keeps packets from passing on this host
 	// (checks.go). Run does the same checks after every Apply and every change of the firewall.
 	Check()
+	// AnswerForwarding answers another gateway of the site, for IPv4 and IPv6. It returns nil if the traffic is not watched.
+	AnswerForwarding(context.Context, peerapi.ForwardingQuery) *[2]Forwarding
 	// Run reports changes of addresses and routes and repairs the nftables table, until ctx ends.
 	Run(ctx context.Context) error
 	// Close restores the host. With restart the unreachable routes stay, so that nothing leaks until the next run.
@@ -122,8 +125,10 @@ type Listener interface {
 	AnnouncementChanged()
 	// Rank reports whether another gateway of the site announces a prefix with addr, and whether this one is preferred.
 	Rank(addr netip.Addr) (shared, first bool)
-	// OthersForwarding asks the other gateways of the site for LANs.Forwarding, and returns the answers that arrive.
-	OthersForwarding(context.Context) [][2]Forwarding
+	// IsStandby reports whether other sites send an announced prefix to another gateway of the site.
+	IsStandby(netip.Prefix) bool
+	// OthersForwarding returns Host.AnswerForwarding of each other live gateway of the site, or nil for a missing answer.
+	OthersForwarding(context.Context, peerapi.ForwardingQuery) []*[2]Forwarding
 }
 
 // Config is the configuration of a Host.

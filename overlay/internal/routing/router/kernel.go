@@ -35,6 +35,10 @@ type kernel struct {
 	judging     sync.Mutex             // held while conntrack entries get their marks, so that none gets an older verdict last
 	deniedEnded State                  // what the conntrack entries were last checked against; guarded by judging
 
+	forwarding atomic.Pointer[[2]Forwarding] // nil unless the traffic is watched
+	testing    sync.Mutex                    // held while test packets are sent and counted
+	misrouted  misroutedLANs
+
 	mu     sync.Mutex // guards all below
 	facts  hostnet.Facts
 	wanted []site.Attachment
@@ -285,6 +289,8 @@ func (h *kernel) Run(ctx context.Context) error {
 	defer stop()
 	wg.Go(func() { h.fw.run(ctx, h.check) })
 	if h.fw.table != nil {
+		wg.Go(func() { h.watchMisrouted(ctx) })
+		wg.Go(func() { h.watchUntracked(ctx) })
 		wg.Go(func() { h.watchTransit(ctx) })
 		wg.Go(func() { h.watchExit(ctx) })
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
 )
 
@@ -32,7 +33,9 @@ func (alone) HostChanged()                         {}
 func (alone) AnnouncementChanged()                 {}
 func (alone) Rank(netip.Addr) (shared, first bool) { return false, true }
 
-func (alone) OthersForwarding(context.Context) [][2]Forwarding { return nil }
+func (alone) IsStandby(netip.Prefix) bool { return false }
+
+func (alone) OthersForwarding(context.Context, peerapi.ForwardingQuery) []*[2]Forwarding { return nil }
 
 // onGateway runs test in the namespace of a gateway that has the LAN 10.1.0.0/24, a default route, and the interfaces
 // pm0 and wg0. The state announces nothing. Host.Run is not called, so only the calls of the test change the host.

@@ -35,7 +35,6 @@ const (
 type LANs struct {
 	drained, isolated atomic.Bool
 	blocked           [2]atomic.Bool // this gateway is seen to forward no IPv4, or no IPv6
-	forwarding        atomic.Pointer[[2]Forwarding]
 
 	mu   sync.Mutex // guards all below
 	lans map[netip.Prefix]*lanState
@@ -146,9 +145,6 @@ func (l *LANs) Priority(p netip.Prefix, configured uint16) uint16 {
 func (l *LANs) isBlocked(p netip.Prefix) bool {
 	return p.Addr().Is4() && l.blocked[0].Load() || p.Addr().Is6() && l.blocked[1].Load()
 }
-
-// Forwarding returns what has just happened to the IPv4 and to the IPv6 traffic of this gateway, or nil if that is not watched.
-func (l *LANs) Forwarding() *[2]Forwarding { return l.forwarding.Load() }
 
 // Due returns the time until Host.Apply must run for a grace or hold-down to expire, at most limit.
 func (l *LANs) Due(now time.Time, limit time.Duration) time.Duration {

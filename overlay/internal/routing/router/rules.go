@@ -35,6 +35,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	}
 	rules.Source = h.sourceAddress(want, onHost)
 	rules.CountTransit = true
+	rules.CountSources = len(want.Site.Redundant()) > 0
 	if !rules.Source.IsValid() && h.fw.table != nil {
 		translateOwnPackets(&rules, onHost, want.Announced)
 	}

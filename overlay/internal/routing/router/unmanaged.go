@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // unmanaged is the Host of a gateway without a TUN device, whose packets never meet the host's routes.
@@ -103,3 +104,7 @@ func interfaceAddrs() []netip.Addr {
 }
 
 func (*unmanaged) RedirectDNS([]netip.AddrPort) error { return errNoRedirection }
+
+func (*unmanaged) AnswerForwarding(context.Context, peerapi.ForwardingQuery) *[2]Forwarding {
+	return nil
+}

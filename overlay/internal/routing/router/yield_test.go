@@ -1,10 +1,14 @@
 package router
 
 import (
+	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
 // Samples of one second.
@@ -19,10 +23,10 @@ var (
 // yieldRun feeds a transitState with samples.
 type yieldRun struct {
 	transitState
-	now                               time.Time
-	single, old, dropsAll, testPasses bool
-	before, standby                   Forwarding // what the other gateway says while this gateway is active, and while it yields
-	trials, calls                     int
+	now              time.Time
+	single, dropsAll bool
+	found            transitFault // by each test
+	tests            int
 }
 
 // run repeats a sample, and returns for how many seconds the gateway has yielded.
@@ -31,111 +35,154 @@ func (r *yieldRun) run(seconds int, traffic fw.Transit) (yielded int) {
 		r.now = time.Now()
 	}
 	for range seconds {
-		seen, others, was := traffic, r.before, r.yields()
-		if was {
-			seen, others, yielded = fw.Transit{}, r.standby, yielded+1
-		}
-		if r.testing && r.testPasses {
-			seen.In.Tests, seen.Out.Tests = 1, 1
-		}
 		r.now = r.now.Add(time.Second)
 		r.step(r.now, transitSampled{
-			Transit: seen, paired: !r.single,
-			dropsAll: func() bool { r.calls++; return r.dropsAll },
-			test:     func() bool { r.calls++; return true },
-			others:   func() (Forwarding, bool) { r.calls++; return others, !r.old },
+			Transit: traffic, paired: !r.single,
+			dropsAll: func() bool { return r.dropsAll },
+			test: func(bool) transitFault {
+				r.tests++
+				return r.found
+			},
 		})
-		if r.yields() && !was {
-			r.trials++
+		if r.yields() {
+			yielded++
 		}
 	}
 	return yielded
 }
 
-func TestOnlyRealTrafficThatTheStandbyForwardsCausesAFailover(t *testing.T) {
-	works, fails := Forwarding{Works: true, Sends: true}, Forwarding{Fails: true}
+func TestGatewayYieldsOnlyIfTrafficFailsAndTheTestFindsAFault(t *testing.T) {
 	for name, c := range map[string]struct {
-		yieldRun
-		traffic       fw.Transit
-		trials        int
-		yields, warns bool
+		r              yieldRun
+		traffic        fw.Transit
+		tests, yielded int
+		warns          bool
 	}{
-		"working":                   {yieldRun: yieldRun{standby: works}, traffic: working},
-		"one-way UDP":               {yieldRun: yieldRun{standby: works}, traffic: fw.Transit{In: onePassed}},
-		"list of allowed flows":     {yieldRun: yieldRun{standby: works}, traffic: refused},
-		"replies via the standby":   {yieldRun: yieldRun{before: Forwarding{Sends: true}, standby: works}, traffic: unanswered},
-		"the standby has yielded":   {yieldRun: yieldRun{before: fails}, traffic: unanswered},
-		"silent host":               {yieldRun: yieldRun{standby: fails}, traffic: unanswered, trials: 1},
-		"silent host, old standby":  {yieldRun: yieldRun{old: true}, traffic: unanswered},
-		"silent host, no standby":   {yieldRun: yieldRun{single: true}, traffic: unanswered},
-		"no route, no standby":      {yieldRun: yieldRun{single: true}, traffic: fw.Transit{In: blackholed.In, Unreachable: 1}},
-		"blackhole, no standby":     {yieldRun: yieldRun{single: true}, traffic: blackholed, warns: true},
-		"blackhole at both":         {yieldRun: yieldRun{standby: fails}, traffic: blackholed, trials: 1, warns: true},
-		"blackhole":                 {yieldRun: yieldRun{standby: works}, traffic: blackholed, trials: 1, yields: true, warns: true},
-		"blackhole, old standby":    {yieldRun: yieldRun{old: true}, traffic: blackholed, trials: 1, yields: true, warns: true},
-		"dead switch port":          {yieldRun: yieldRun{standby: works, testPasses: true}, traffic: unanswered, trials: 1, yields: true, warns: true},
-		"policy drop":               {yieldRun: yieldRun{standby: works, dropsAll: true}, traffic: refused, trials: 1, yields: true, warns: true},
-		"policy drop, from the LAN": {yieldRun: yieldRun{standby: works, dropsAll: true}, traffic: fw.Transit{Out: refused.In}, trials: 1, yields: true, warns: true},
+		"idle":                      {},
+		"working":                   {traffic: working},
+		"one-way UDP":               {traffic: fw.Transit{In: onePassed}},
+		"list of allowed flows":     {traffic: refused},
+		"silent host":               {traffic: unanswered, tests: 6},
+		"silent host, no standby":   {r: yieldRun{single: true}, traffic: unanswered},
+		"no route, no standby":      {r: yieldRun{single: true}, traffic: fw.Transit{In: blackholed.In, Unreachable: 1}},
+		"blackhole, no standby":     {r: yieldRun{single: true}, traffic: blackholed, warns: true},
+		"blackhole at both":         {traffic: blackholed, tests: 6, warns: true},
+		"blackhole":                 {yieldRun{found: faultHost}, blackholed, 13, 59, true},
+		"dead switch port":          {yieldRun{found: faultLAN}, unanswered, 13, 59, true},
+		"policy drop":               {yieldRun{found: faultChain, dropsAll: true}, refused, 13, 59, true},
+		"policy drop, from the LAN": {yieldRun{found: faultChain, dropsAll: true}, fw.Transit{Out: refused.In}, 13, 59, true},
 	} {
-		c.run(60, c.traffic)
-		if warning := c.warning("IPv4"); c.yieldRun.trials != c.trials || c.yieldRun.yields() != c.yields || (warning != "") != c.warns {
-			t.Errorf("%s: %d trials, yields %t, warning %q", name, c.yieldRun.trials, c.yieldRun.yields(), warning)
+		yielded := c.r.run(60, c.traffic)
+		if warning := c.r.warning("IPv4"); c.r.tests != c.tests || yielded != c.yielded || (warning != "") != c.warns {
+			t.Errorf("%s: %d tests, yielded for %d s, warning %q", name, c.r.tests, yielded, warning)
 		}
 	}
 }
 
-func TestIdleGatewayNeitherTestsNorAsksNorYields(t *testing.T) {
-	var r yieldRun // its firewall would drop test packets
-	if yielded := r.run(3600, fw.Transit{}); yielded+r.calls > 0 {
-		t.Errorf("it has yielded for %d s and made %d calls", yielded, r.calls)
-	}
-}
-
-func TestTrialEndsWithoutAWarningIfTheTrafficEnds(t *testing.T) {
+func TestFirewallReloadsDuringPingsToASilentHostCauseNoFailover(t *testing.T) {
 	var r yieldRun
-	r.run(transitFailures, blackholed)
-	if yielded := r.run(60, fw.Transit{}); yielded != int(transitTrial/time.Second) || r.warning("IPv4") != "" {
-		t.Errorf("it has yielded for %d s, and warns %q", yielded, r.warning("IPv4"))
+	for range 100 {
+		r.found = faultHost
+		yielded := r.run(1, unanswered)
+		r.found = noFault
+		if yielded+r.run(2, unanswered) > 0 {
+			t.Fatal("the gateway has yielded")
+		}
 	}
 }
 
-func TestGatewayReturnsAfterARepairAFailureOfTheStandbyOrAnHour(t *testing.T) {
+func TestGatewayReturns(t *testing.T) {
 	for name, c := range map[string]struct {
-		event  func(*yieldRun)
-		within int
+		fault, later transitFault
+		seconds      int
+		returns      bool
 	}{
-		"repair":        {func(r *yieldRun) { r.testPasses = true }, 12},
-		"standby fails": {func(r *yieldRun) { r.standby = Forwarding{Fails: true} }, 1},
-		"nothing":       {func(*yieldRun) {}, 600},
+		"repaired rule":        {faultHost, noFault, 10, true},
+		"repaired switch port": {faultLAN, noFault, 10, true},
+		"hold-down":            {faultChain, noFault, 9, false},
+		"dropped test packets": {faultChain, faultHost, 3600, true},
+		"dead switch port":     {faultLAN, faultLAN, 7200, false},
 	} {
-		r := yieldRun{standby: Forwarding{Works: true}}
-		if r.run(3010, blackholed); r.trials != 1 || !r.yields() {
-			t.Fatalf("%d trials, yields %t", r.trials, r.yields())
-		}
-		c.event(&r)
-		if r.run(c.within, fw.Transit{}); r.yields() || r.warning("IPv4") != "" {
+		r := yieldRun{found: c.fault}
+		r.run(2, blackholed)
+		r.found = c.later
+		if r.run(c.seconds, fw.Transit{}) == 0 || r.yields() == c.returns || (r.warning("IPv4") == "") != c.returns {
 			t.Errorf("%s: yields %t, warning %q", name, r.yields(), r.warning("IPv4"))
 		}
 	}
 }
 
-func TestGatewayReturnsAfterARepairThatFollowsTheFailoverAtOnce(t *testing.T) {
-	for name, fault := range map[string]func(*yieldRun){
-		"lost test": func(r *yieldRun) {
-			r.run(transitFailures, blackholed)
-			r.repeatTest()
-			r.run(2, fw.Transit{})
-		},
-		"policy drop": func(r *yieldRun) {
-			r.dropsAll = true
-			r.run(transitFailures, refused)
-		},
+func TestFaultNeedsAStandbyThatDoesBetter(t *testing.T) {
+	type result = peerapi.ForwardingTest
+	passes := &Forwarding{Works: true, Test: &result{Passes: true}}
+	for name, c := range map[string]struct {
+		own   ownTest
+		other *Forwarding
+		want  transitFault
+	}{
+		"host is off":              {ownTest{}, passes, noFault},
+		"standby has a dead port":  {ownTest{gatewaySilent: true}, passes, noFault},
+		"dead port":                {ownTest{}, &Forwarding{Test: &result{Reaches: true}}, faultLAN},
+		"policy drop":              {ownTest{dropsAll: true}, passes, faultChain},
+		"policy drop at both":      {ownTest{dropsAll: true}, &Forwarding{Test: &result{DropsAll: true, Passes: true}}, noFault},
+		"blackhole":                {ownTest{dropsTests: true}, passes, faultHost},
+		"both are strict":          {ownTest{dropsTests: true}, &Forwarding{Test: &result{}}, noFault},
+		"0.4.0, host is off":       {ownTest{}, &Forwarding{Works: true}, noFault},
+		"0.4.0, dead port":         {ownTest{gatewaySilent: true}, &Forwarding{}, faultLAN},
+		"0.4.0, blackhole":         {ownTest{dropsTests: true}, &Forwarding{}, faultHost},
+		"0.4.0 fails too":          {ownTest{dropsTests: true}, &Forwarding{Fails: true}, noFault},
+		"no answer, no real drops": {ownTest{dropsTests: true, gatewaySilent: true}, nil, noFault},
+		"no answer, blackhole":     {ownTest{dropsTests: true, dropsTraffic: true}, nil, faultHost},
 	} {
-		r := yieldRun{standby: Forwarding{Works: true}}
-		fault(&r)
-		r.dropsAll, r.testPasses = false, true
-		if r.run(12, fw.Transit{}); r.trials != 1 || r.yields() {
-			t.Errorf("%s: %d trials, yields %t", name, r.trials, r.yields())
+		if got := c.own.compare(c.other); got != c.want {
+			t.Errorf("%s: got %d, want %d", name, got, c.want)
+		}
+	}
+}
+
+func TestStandbySolicitsABoundedNumberOfHostsAndOnlyOnItsLANs(t *testing.T) {
+	lan := netip.MustParsePrefix("10.1.0.1/24")
+	wan := netip.MustParsePrefix("10.2.0.1/24")
+	facts := hostnet.Facts{Interfaces: []hostnet.Interface{
+		{Name: "lan0", Up: true, Addresses: []hostnet.Address{{Prefix: lan}}},
+		{Name: "wan0", Up: true, Addresses: []hostnet.Address{{Prefix: wan}}},
+	}}
+	candidates := []netip.Addr{{}, wan.Addr().Next(), internetHost}
+	for a := lan.Addr(); lan.Contains(a); a = a.Next() {
+		candidates = append(candidates, a)
+	}
+	if got := solicitedHosts(facts, []string{"lan0"}, false, candidates); len(got) != maxSolicited || got[0].Hop != lan.Addr().Next() {
+		t.Errorf("got %v", got)
+	}
+}
+
+func TestOnlyLastingTrafficThroughAStandbyIsMisrouted(t *testing.T) {
+	lan := netip.MustParsePrefix("10.1.0.0/24")
+	var m misroutedLANs
+	var packets uint64
+	now := time.Now()
+	for _, step := range []struct {
+		name          string
+		seconds       int
+		rate          uint64
+		standby, want bool
+	}{
+		{"active", 60, 1, false, false},
+		{"VRRP follows a failover", 5, 1, true, false},
+		{"idle standby", 70, 0, true, false},
+		{"router address on the standby", 11, 1, true, true},
+		{"the other gateway is drained", 1, 1, false, false},
+		{"standby again", 11, 1, true, true},
+		{"repaired", 61, 0, true, false},
+	} {
+		var got []netip.Prefix
+		for range step.seconds {
+			now = now.Add(time.Second)
+			packets += step.rate
+			got = m.sample(now, map[netip.Prefix]uint64{lan: packets}, func(netip.Prefix) bool { return step.standby })
+		}
+		if slices.Contains(got, lan) != step.want {
+			t.Errorf("%s: got %v", step.name, got)
 		}
 	}
 }

@@ -19,8 +19,13 @@ func sendTest(overlay string, flows []testFlow) error {
 	var replies [][]byte
 	requests := make(map[string][][]byte)
 	for _, f := range flows {
-		entries = append(entries, hostnet.Flow{From: f.from, To: f.to, Timeout: transitPause})
-		replies, requests[f.lan] = append(replies, udpPacket(f.to, f.from, fw.TestInbound)), append(requests[f.lan], udpPacket(f.from, f.to, fw.TestOutbound))
+		entry := hostnet.Flow{From: f.from, To: f.to, Timeout: transitPause}
+		if f.mapped != f.from {
+			entry.NATFrom = f.mapped.Addr()
+		}
+		entries = append(entries, entry)
+		replies = append(replies, udpPacket(f.to, f.mapped, fw.TestInbound))
+		requests[f.lan] = append(requests[f.lan], udpPacket(f.from, f.to, fw.TestOutbound))
 	}
 	if err := (hostnet.Conntrack{Replaces: func(hostnet.Flow, bool) bool { return true }}).Add(entries); err != nil {
 		return err

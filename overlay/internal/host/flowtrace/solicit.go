@@ -1,0 +1,96 @@
+package flowtrace
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"slices"
+
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// Solicit sends an ARP request or a neighbour solicitation from Own to the Hop of each host, and reports for each Link
+// whether any host has answered. A host answers whatever its firewall does with other packets. The result lacks the
+// links that are not Ethernet.
+func Solicit(ctx context.Context, hosts []Host) (answered map[string]bool, _ error) {
+	links, err := net.Interfaces()
+	if err != nil {
+		return nil, err
+	}
+	c, err := captureNeighbours()
+	if err != nil {
+		return nil, err
+	}
+	defer c.close()
+	answered = make(map[string]bool)
+	for _, link := range links {
+		for _, h := range hosts {
+			if h.Link == link.Name && len(link.HardwareAddr) == len(h.MAC) {
+				answered[h.Link] = false
+				to, request := solicitation(link.HardwareAddr, h.Own, h.Hop)
+				c.send(link.Index, to, request)
+			}
+		}
+	}
+	pending := func(h Host) bool { return !answered[h.Link] }
+	for range int(roundTime / Interval) {
+		if !slices.ContainsFunc(hosts, pending) || !loop.Sleep(ctx, Interval) {
+			break
+		}
+		for f := range c.frames {
+			if slices.ContainsFunc(links, func(i net.Interface) bool { return slices.Equal([]byte(i.HardwareAddr), f.from[:]) }) {
+				continue // another interface of this host is in the same LAN
+			}
+			sender, requester := f.neighbourReply()
+			for _, h := range hosts {
+				if h.Hop == sender && h.Own == requester {
+					answered[h.Link] = true
+				}
+			}
+		}
+	}
+	return answered, ctx.Err()
+}
+
+// solicitation returns an ARP request (RFC 826) or a neighbour solicitation (RFC 4861, section 4.3), and its destination.
+func solicitation(mac net.HardwareAddr, own, target netip.Addr) (hostnet.MAC, []byte) {
+	if target.Is4() {
+		broadcast := hostnet.MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
+		return broadcast, slices.Concat([]byte{0, 1, 8, 0, 6, 4, 0, 1}, mac, own.AsSlice(), make([]byte, len(mac)), target.AsSlice())
+	}
+	source := tcpip.AddrFrom16(own.As16())
+	group := header.SolicitedNodeAddr(tcpip.AddrFrom16(target.As16()))
+	sourceOption := slices.Concat([]byte{1, 1}, mac)
+	icmp := header.ICMPv6(slices.Concat(make([]byte, header.ICMPv6MinimumSize), target.AsSlice(), sourceOption))
+	icmp.SetType(header.ICMPv6NeighborSolicit)
+	icmp.SetChecksum(header.ICMPv6Checksum(header.ICMPv6ChecksumParams{Header: icmp, Src: source, Dst: group}))
+	ip := make(header.IPv6, header6)
+	ip.Encode(&header.IPv6Fields{
+		PayloadLength: uint16(len(icmp)), TransportProtocol: header.ICMPv6ProtocolNumber, HopLimit: header.NDPHopLimit, SrcAddr: source, DstAddr: group,
+	})
+	return hostnet.MAC([]byte(header.EthernetAddressFromMulticastIPv6Address(group))), append(ip, icmp...)
+}
+
+// The operation of an ARP reply, and the ICMPv6 type of a neighbour advertisement.
+const (
+	arpReply               = 2
+	neighbourAdvertisement = 136
+)
+
+// neighbourReply returns the address that a frame of captureNeighbours answers for, and the address of the requester.
+// It returns zero values if the frame is no incoming reply.
+func (f frame) neighbourReply() (sender, requester netip.Addr) {
+	const target = header6 + header.ICMPv6MinimumSize
+	switch {
+	case f.outgoing:
+	case f.arp && len(f.data) >= arpSize && f.data[7] == arpReply:
+		return netip.AddrFrom4([4]byte(f.data[14:])), netip.AddrFrom4([4]byte(f.data[24:]))
+	case !f.arp && len(f.data) >= target+header.IPv6AddressSize:
+		return netip.AddrFrom16([16]byte(f.data[target:])), netip.AddrFrom16([16]byte(f.data[24:]))
+	}
+	return sender, requester
+}

@@ -1,0 +1,61 @@
+package fw
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+)
+
+// sourceCounters counts the packets that the LANs send into the overlay, by the longest prefix that has their source.
+func sourceCounters(link string, d Desired) countingChain[netip.Prefix] {
+	c := newCountingChain[netip.Prefix](baseChain("transit-sources", nftables.ChainHookForward, afterAll))
+	c.addUnnamed(matchUDPPayload(TestOutbound), countAndAccept())
+	for _, tunnel := range d.tunnels(link) {
+		c.addUnnamed(matchInput(tunnel), countAndAccept())
+	}
+	longestFirst := func(a, b netip.Prefix) int { return cmp.Compare(b.Bits(), a.Bits()) }
+	for _, p := range slices.SortedStableFunc(slices.Values(d.Prefixes), longestFirst) {
+		c.add(p, matchIntoOverlay(link), matchAddress(p, source), countAndAccept())
+	}
+	return c
+}
+
+// Sources returns how many packets each of Desired.Prefixes has sent into the overlay since the table was installed.
+// The result is empty without Desired.CountSources.
+func (f *Firewall) Sources() (map[netip.Prefix]uint64, error) {
+	f.lock()
+	defer f.unlock()
+	if f.desired == nil || !f.desired.CountSources {
+		return nil, nil
+	}
+	return sourceCounters(f.link, *f.desired).read(f)
+}
+
+// needsConntrack reports whether the rules work only for tracked packets out of the overlay.
+func (d Desired) needsConntrack() bool {
+	return d.Policy.Denies() || len(d.Map) > 0 || len(d.Masquerade) > 0 || len(d.Exit.Uplinks) > 0
+}
+
+// untrackedCounter counts the packets out of the overlay that a notrack rule has matched, before the ACL drops them.
+// The counter has the name of the link.
+func untrackedCounter(link string) countingChain[string] {
+	c := newCountingChain[string](baseChain("transit-untracked", nftables.ChainHookPrerouting, *nftables.ChainPriorityConntrack+1))
+	c.addUnnamed(matchUDPPayload(TestInbound), countAndAccept())
+	c.add(link, matchInput(link), matchState(expr.CtStateBitUNTRACKED), count())
+	return c
+}
+
+// Untracked returns how many untracked packets have come out of the overlay since the table was installed, and whether
+// the rules need conntrack. It needs Desired.CountTransit.
+func (f *Firewall) Untracked() (packets uint64, needed bool, _ error) {
+	f.lock()
+	defer f.unlock()
+	if f.desired == nil || !f.desired.needsConntrack() {
+		return 0, false, nil
+	}
+	counters, err := untrackedCounter(f.link).read(f)
+	return counters[f.link], true, err
+}

@@ -1,0 +1,115 @@
+package router
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+)
+
+// comparison runs the forwarding test of one address family on this gateway and on the other gateways of its site.
+type comparison struct {
+	host   *kernel
+	ipv6   bool
+	silent []netip.Addr // of the last test; the neighbour cache forgets them while the gateway yields
+}
+
+// ownTest is this gateway's result of the forwarding test.
+type ownTest struct {
+	dropsTraffic  bool // the host has dropped real packets
+	dropsAll      bool // the host has dropped real packets, and a forward chain drops all new connections
+	dropsTests    bool
+	gatewaySilent bool // no neighbour answers on a LAN that has another gateway of the site
+}
+
+// run returns what this gateway fails and another gateway passes. inHost says that the host has dropped real packets.
+func (c *comparison) run(ctx context.Context, inHost bool) transitFault {
+	h := c.host
+	want := h.applied.Load()
+	if want == nil {
+		return noFault
+	}
+	gateways := h.otherGateways(*want)
+	candidates := slices.Concat(gateways, c.silent, cachedNeighbours(h.Facts()))
+	var wg sync.WaitGroup
+	wg.Go(func() { c.silent, _ = h.solicit(ctx, *want, c.ipv6, candidates) })
+	passed, tested := h.testPackets(*want, c.ipv6)
+	wg.Wait()
+	own := ownTest{
+		dropsTraffic:  inHost,
+		dropsAll:      inHost && h.dropsAll(c.ipv6),
+		dropsTests:    tested && !passed,
+		gatewaySilent: slices.ContainsFunc(gateways, func(a netip.Addr) bool { return slices.Contains(c.silent, a) }),
+	}
+	if !own.dropsAll && !own.dropsTests && len(c.silent) == 0 {
+		return noFault
+	}
+	query := peerapi.ForwardingQuery{Test: true, IPv6: c.ipv6, Neighbours: c.silent}
+	answers := h.cfg.Listener.OthersForwarding(ctx, query)
+	if len(answers) == 0 { // other sites may reach a standby that this gateway does not reach
+		return own.compare(nil)
+	}
+	for _, answer := range answers {
+		var other *Forwarding
+		if answer != nil {
+			other = &answer[familyIndex(c.ipv6)]
+		}
+		if fault := own.compare(other); fault != noFault {
+			return fault
+		}
+	}
+	return noFault
+}
+
+// compare returns what another gateway does better. other is nil if that gateway has not answered.
+func (own ownTest) compare(other *Forwarding) transitFault {
+	var theirs peerapi.ForwardingTest
+	switch {
+	case other == nil: // as with releases up to 0.3.0
+		theirs.Passes = own.dropsTraffic
+	case other.Test == nil: // release 0.4.0
+		theirs.Passes = !other.Fails
+		theirs.Reaches = own.gatewaySilent
+	default:
+		theirs = *other.Test
+	}
+	switch {
+	case theirs.DropsAll:
+	case own.dropsAll:
+		return faultChain
+	case theirs.Reaches:
+		return faultLAN
+	case own.dropsTests && theirs.Passes:
+		return faultHost
+	}
+	return noFault
+}
+
+func (h *kernel) AnswerForwarding(ctx context.Context, query peerapi.ForwardingQuery) *[2]Forwarding {
+	want := h.applied.Load()
+	traffic := h.forwarding.Load()
+	if want == nil || traffic == nil {
+		return nil
+	}
+	h.misrouted.reportedByStandby(query.Misrouted, want.Announced)
+	answer := *traffic
+	if query.Test {
+		result := peerapi.ForwardingTest{DropsAll: h.dropsAll(query.IPv6)}
+		var wg sync.WaitGroup
+		wg.Go(func() { _, result.Reaches = h.solicit(ctx, *want, query.IPv6, query.Neighbours) })
+		result.Passes, _ = h.testPackets(*want, query.IPv6)
+		wg.Wait()
+		answer[familyIndex(query.IPv6)].Test = &result
+	}
+	return &answer
+}
+
+// familyIndex returns the index of an address family in the counters and in Forwarding.
+func familyIndex(ipv6 bool) int {
+	if ipv6 {
+		return 1
+	}
+	return 0
+}

@@ -1,0 +1,131 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// CheckMisrouted names the warning of both gateways of a pair whose LAN sends its packets to the standby. It is stable.
+const CheckMisrouted = "standby-forwarding"
+
+const (
+	misroutedSample = 2 * time.Second
+	misroutedGrace  = 10 * time.Second // for VRRP or a routing protocol to follow a failover
+	misroutedMemory = time.Minute      // the warning ends so long after the last packet
+	misroutedReport = 10 * time.Second // for which the report of a standby is valid
+)
+
+// misroutedLANs knows the prefixes whose hosts send to a standby. Other sites accept a source address only from the active
+// gateway of its prefix, so they drop those packets. The zero value is ready.
+type misroutedLANs struct {
+	packets map[netip.Prefix]uint64 // of the last sample
+	periods map[netip.Prefix]period // in which this gateway has forwarded as a standby
+
+	mu         sync.Mutex // guards all below
+	reported   []netip.Prefix
+	reportedAt time.Time
+}
+
+type period struct{ first, last time.Time }
+
+// sample takes the packets that each announced prefix has sent, and returns the prefixes that keep sending to this standby.
+func (m *misroutedLANs) sample(now time.Time, packets map[netip.Prefix]uint64, isStandby func(netip.Prefix) bool) (found []netip.Prefix) {
+	periods := make(map[netip.Prefix]period)
+	for _, p := range slices.SortedFunc(maps.Keys(packets), netip.Prefix.Compare) {
+		seen, ongoing := m.periods[p]
+		if !ongoing {
+			seen.first = now
+		}
+		if last, known := m.packets[p]; known && hasCounted(last, packets[p]) {
+			seen.last = now
+		}
+		if now.Sub(seen.last) > misroutedMemory || !isStandby(p) {
+			continue
+		}
+		periods[p] = seen
+		if seen.last.Sub(seen.first) >= misroutedGrace {
+			found = append(found, p)
+		}
+	}
+	m.packets = packets
+	m.periods = periods
+	return found
+}
+
+// hasCounted reports whether a counter has counted since its last reading. The counters of a new table begin at zero.
+func hasCounted(last, current uint64) bool { return current != last && current != 0 }
+
+// reportedByStandby keeps the prefixes of a standby's report that this gateway announces.
+func (m *misroutedLANs) reportedByStandby(reported, announced []netip.Prefix) {
+	if len(reported) == 0 {
+		return
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.reported = slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool { return !slices.Contains(reported, p) })
+	m.reportedAt = time.Now()
+}
+
+// atStandby returns the prefixes that a standby has just reported.
+func (m *misroutedLANs) atStandby() []netip.Prefix {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Since(m.reportedAt) > misroutedReport {
+		return nil
+	}
+	return m.reported
+}
+
+// watchMisrouted sets the warning CheckMisrouted, and reports to the site's other gateways, until ctx ends.
+func (h *kernel) watchMisrouted(ctx context.Context) {
+	for loop.Sleep(ctx, misroutedSample) {
+		want := h.applied.Load()
+		onHost, err := h.fw.table.Sources()
+		if want == nil || err != nil {
+			continue
+		}
+		packets := make(map[netip.Prefix]uint64)
+		for p, n := range onHost {
+			inMesh := netip.PrefixFrom(h.cfg.Map.ToMesh(p.Addr()), p.Bits())
+			packets[longestCovering(want.Announced, inMesh)] += n
+		}
+		here := h.misrouted.sample(time.Now(), packets, h.cfg.Listener.IsStandby)
+		h.cfg.Report.Set(CheckMisrouted, slices.Concat(
+			misroutedWarnings(here, "this gateway, which is the standby"),
+			misroutedWarnings(h.misrouted.atStandby(), "the standby gateway of this site"))...)
+		if len(here) > 0 {
+			h.cfg.Listener.OthersForwarding(ctx, peerapi.ForwardingQuery{Misrouted: here})
+		}
+	}
+}
+
+// longestCovering returns the longest of the prefixes that covers p, or the zero value.
+func longestCovering(prefixes []netip.Prefix, p netip.Prefix) (longest netip.Prefix) {
+	for _, q := range prefixes {
+		if cidr.Covers(q, p) && q.Bits() > longest.Bits() {
+			longest = q
+		}
+	}
+	return longest
+}
+
+func misroutedWarnings(prefixes []netip.Prefix, gateway string) (found []finding.Finding) {
+	for _, p := range prefixes {
+		found = append(found, finding.Finding{
+			Cause: fmt.Sprintf("hosts of %v send their packets for other sites to %s; the other sites drop those packets", p, gateway),
+			Fix: "move the LAN's router address or routes to the active gateway: check that keepalived runs on both gateways, and that VRRP passes; " +
+				"until then, meshd drain on the active gateway makes the standby active",
+		})
+	}
+	return found
+}
