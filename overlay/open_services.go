@@ -329,6 +329,7 @@ func (m *Mesh) buildDiagnosis(e events) {
 		Changed:  e.AnnouncementChanged,
 	})
 	m.diagnose = diagnose.New(diagnose.Config{
+		Port:       m.port.LocalPort(),
 		Self:       m.self,
 		Report:     m.report,
 		Registry:   m.registry,

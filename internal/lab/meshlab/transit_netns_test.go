@@ -96,3 +96,14 @@ func awaitWarningDuringPings(t *testing.T, lab *meshlab.Lab, gateway, check stri
 		return slices.ContainsFunc(mustStatus(t, lab, gateway).Findings, func(f overlay.Finding) bool { return f.Check == check })
 	})
 }
+
+func TestDoctorNamesADuplicateOfTheGatewaysAddressAndABannedPeer(t *testing.T) {
+	t.Parallel()
+	lab := newPods(t)
+	mustRun(t, lab, "master02", "ip", "address", "add", "192.168.10.1/32", "dev", "lo")
+	for _, e := range mustStatus(t, lab, "gw20").Self.Endpoints {
+		mustRun(t, lab, "gw10", "iptables", "-A", "INPUT", "-s", e.Addr().String(), "-j", "DROP")
+	}
+	mustPrint(t, lab, "gw10", "answers ARP for 192.168.10.1,", meshd+" doctor --json")
+	mustPrint(t, lab, "gw10", "blocks the endpoint", meshd+" doctor --json")
+}

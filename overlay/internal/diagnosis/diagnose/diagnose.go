@@ -85,6 +85,7 @@ type Config struct {
 	Started   time.Time        // by Clock
 	Interface string
 	MTU       int
+	Port      uint16 // the local UDP port
 	KeepHost  bool
 }
 
@@ -126,7 +127,7 @@ func (s *Service) Run(ctx context.Context) (all Result) {
 		all.skip("clocks and MTU of %d of the %d peers that are up: run meshd doctor there", len(up)-maxPeers, len(up))
 		up = up[:maxPeers]
 	}
-	checks := []func(context.Context, []*record.Record) Result{s.clocks, s.certificates, s.reachability, s.losses, s.mtus, s.lanHosts, s.translations}
+	checks := []func(context.Context, []*record.Record) Result{s.clocks, s.certificates, s.reachability, s.losses, s.mtus, s.lanHosts, s.duplicates, s.bans, s.translations}
 	for _, r := range each(checks, func(check func(context.Context, []*record.Record) Result) Result { return check(ctx, up) }) {
 		all.add(r.Findings...)
 		all.Skipped, all.MTU = append(all.Skipped, r.Skipped...), max(all.MTU, r.MTU)

@@ -210,6 +210,10 @@ func (g *gateway) Observe(cfg flowtrace.Config) (Observer, error) {
 
 var hostMAC, routerMAC = hostnet.MAC{2, 9}, hostnet.MAC{2, 254}
 
+func (*gateway) Solicit(context.Context, []flowtrace.Host) (map[string]bool, error) {
+	return nil, nil
+}
+
 func (g *gateway) Examine(_ context.Context, _ flowtrace.Config, hosts []flowtrace.Host) ([]flowtrace.Answers, error) {
 	if g.blind {
 		return nil, errors.ErrUnsupported

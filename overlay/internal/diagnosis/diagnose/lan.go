@@ -58,6 +58,32 @@ func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Result
 	return out
 }
 
+// duplicates sends an ARP probe (RFC 5227) for each IPv4 address of this gateway in its LANs.
+func (s *Service) duplicates(ctx context.Context, _ []*record.Record) (out Result) {
+	var own []flowtrace.Host
+	var subnets []netip.Prefix
+	for _, i := range s.cfg.Host.Facts().Interfaces {
+		for _, a := range i.Addresses {
+			if addr := a.Prefix.Addr(); addr.Is4() && !i.Ours && s.inLAN(addr) && len(own) < maxNamed {
+				own = append(own, flowtrace.Host{Link: i.Name, Hop: addr, Own: netip.IPv4Unspecified()})
+				subnets = append(subnets, a.Prefix.Masked())
+			}
+		}
+	}
+	answers := func(h flowtrace.Host) bool {
+		answered, _ := s.cfg.Network.Solicit(ctx, []flowtrace.Host{h}) // lanHosts reports a missing packet socket
+		return answered[h.Link]
+	}
+	for i, answered := range each(own, answers) {
+		control := own[i] // only an ARP proxy answers for the network address
+		control.Hop = subnets[i].Addr()
+		if answered && !answers(control) {
+			out.add(found(checkDuplicate, "another machine on %s answers ARP for %v, which is an address of this gateway", own[i].Link, own[i].Hop))
+		}
+	}
+	return out
+}
+
 // isGateway reports whether an address is an endpoint of a peer, such as the standby gateway of this site.
 func (s *Service) isGateway(addr netip.Addr) bool {
 	return slices.ContainsFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {

@@ -24,6 +24,8 @@ type Network interface {
 	Observe(flowtrace.Config) (Observer, error)
 	// Examine is flowtrace.Examine.
 	Examine(context.Context, flowtrace.Config, []flowtrace.Host) ([]flowtrace.Answers, error)
+	// Solicit is flowtrace.Solicit.
+	Solicit(context.Context, []flowtrace.Host) (map[string]bool, error)
 	// Echo pings with IP packets of size bytes, 0 for small ones, until one is answered or ctx ends.
 	Echo(ctx context.Context, to netip.Addr, size int) error
 	// DialContext opens a connection.
@@ -60,6 +62,11 @@ func (Kernel) Examine(ctx context.Context, cfg flowtrace.Config, hosts []flowtra
 	return flowtrace.Examine(ctx, cfg, hosts)
 }
 
+// Solicit implements Network.
+func (Kernel) Solicit(ctx context.Context, hosts []flowtrace.Host) (map[string]bool, error) {
+	return flowtrace.Solicit(ctx, hosts)
+}
+
 // Echo implements Network.
 func (Kernel) Echo(ctx context.Context, to netip.Addr, size int) error {
 	_, err := measure.SizedEcho(ctx, to, size)
@@ -89,6 +96,11 @@ func (Dialer) Observe(flowtrace.Config) (Observer, error) { return nil, errNoTUN
 
 // Examine implements Network.
 func (Dialer) Examine(context.Context, flowtrace.Config, []flowtrace.Host) ([]flowtrace.Answers, error) {
+	return nil, errNoTUN
+}
+
+// Solicit implements Network.
+func (Dialer) Solicit(context.Context, []flowtrace.Host) (map[string]bool, error) {
 	return nil, errNoTUN
 }
 

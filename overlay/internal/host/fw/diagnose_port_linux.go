@@ -48,6 +48,9 @@ func DiagnosePort(link string, port Port, uplinks []Uplink) ([]Finding, error) {
 
 func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplinks []Uplink) (f Finding, found bool) {
 	for _, u := range uplinks {
+		if port.From.IsValid() && port.From.Is4() != u.Addr.Is4() {
+			continue
+		}
 		p := packet{family: familyOf(cidr.Host(u.Addr)), udp: port.Number}
 		protocol := "UDP"
 		if port.TCP {
@@ -64,6 +67,7 @@ func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplink
 		} else {
 			p.in = u.Name
 			p.inIndex = uint32(u.Index)
+			p.from = port.From
 			p.to = u.Addr
 			what = "to " + what
 		}

@@ -37,3 +37,16 @@ func TestBlockedPortIsNamedOnlyWhenThatIsCertain(t *testing.T) {
 		sh(t, "nft flush ruleset")
 	}
 }
+
+func TestRuleAgainstOneSenderIsNamedOnlyForThatSender(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	sh(t, "iptables-nft -A INPUT -s 198.51.100.7 -j REJECT")
+	uplinks := []Uplink{{Name: "wan0", Index: 9, Addr: netip.MustParseAddr("192.0.2.1")}}
+	for from, want := range map[string]int{"198.51.100.7": 1, "198.51.100.8": 0, "2001:db8::7": 0} {
+		if found, err := DiagnosePort("pm0", Port{Number: 17946, From: netip.MustParseAddr(from)}, uplinks); err != nil || len(found) != want {
+			t.Errorf("%s: found %v, %v", from, found, err)
+		}
+	}
+}

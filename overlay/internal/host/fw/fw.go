@@ -272,6 +272,8 @@ type Port struct {
 	Sends bool
 	// Any says that the port is of use if it is open on any interface, and not only if it is open on all.
 	Any bool
+	// From is the sender of the incoming packets. The zero value stands for an unknown sender.
+	From netip.Addr
 }
 
 // Finding is a foreign firewall chain that drops the packets which are forwarded into or out of the overlay, or the
