@@ -2,16 +2,20 @@ package command
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"net/netip"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
 )
 
 // checked is the output of meshd check.
@@ -29,12 +33,15 @@ type configError struct {
 
 func newCheck() *cobra.Command {
 	var file string
+	var p paths
 	cmd := &cobra.Command{
 		Use:   "check [FILE]",
 		Short: "Validate a configuration file",
 		Long: `Check reads a configuration file as meshd run would, and prints every error with its line number.
 Without FILE it checks the default one. It needs no daemon and changes nothing. Exit code 3 means
-that the file has errors.`,
+that the file has errors.
+
+If a gateway runs, check also warns on standard error if the host lacks the source address that this release needs.`,
 		Example: "  meshd check && meshd reload",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -47,11 +54,28 @@ that the file has errors.`,
 			if file == "" && (len(args) == 1 || cmd.Flags().Changed("config")) { // such as an unset variable
 				return errors.New("read configuration: the file name is empty")
 			}
+			printLines(cmd.ErrOrStderr(), upgradeWarnings(cmd.Context(), p.client()), false)
 			return checkConfig(cmd, file, defaultLocations().config)
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", configUsage)
+	p.addRun(cmd)
 	return withJSON(cmd)
+}
+
+// upgradeWarnings returns what the host of the running gateway lacks for this release.
+func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	s, err := client.Status(ctx)
+	if err != nil || s.Self.Interface == "" { // no gateway runs, or the gateway has no TUN interface
+		return nil
+	}
+	var announced []netip.Prefix
+	for _, r := range s.Self.Routes {
+		announced = append(announced, r.Prefix)
+	}
+	return lancheck.SourceWarnings(s.Self.Map.Behind(announced), s.Self.Interface)
 }
 
 // checkConfig checks file, or defaultFile if that is empty.

@@ -50,10 +50,17 @@ func TestPurgeKeepsCAKeys(t *testing.T) {
 }
 
 func TestUpgradeRestartsOnlyWithAValidConfiguration(t *testing.T) {
-	for check, want := range map[string]bool{"exit 0": true, "echo unknown key; exit 3": false} {
+	for check, want := range map[string]bool{"exit 0": true, "echo unknown key >&2; exit 3": false} {
 		_, out := runPackageScript(t, "postinstall", "configure", map[string]string{"usr/bin/meshd": check})
 		if strings.Contains(out, "called: restart") != want || strings.Contains(out, "unknown key") == want {
 			t.Errorf("meshd check does %q, want a restart: %v\n%s", check, want, out)
 		}
+	}
+}
+
+func TestUpgradePrintsTheWarningsOfTheCheck(t *testing.T) {
+	_, out := runPackageScript(t, "postinstall", "configure", map[string]string{"usr/bin/meshd": "echo no address >&2"})
+	if !strings.Contains(out, "no address") {
+		t.Errorf("got:\n%s", out)
 	}
 }

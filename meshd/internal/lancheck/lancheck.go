@@ -23,14 +23,20 @@ import (
 // gateway is the name of this gateway, for the suggested command.
 func Warnings(prefixes []netip.Prefix, mesh, gateway string) []string {
 	connected := lans(mesh)
-	unrouted := without(prefixes, slices.Values(connected))
-	if len(unrouted) > 0 {
-		unrouted = without(unrouted, routed(mesh))
-	}
+	unrouted := unroutedOf(prefixes, connected, mesh)
 	if len(unrouted) == 0 {
 		return nil
 	}
 	return []string{warning(unrouted, connected, gateway)}
+}
+
+// unroutedOf returns the prefixes that overlap neither a connected network nor a route.
+func unroutedOf(prefixes []netip.Prefix, connected []network, mesh string) []netip.Prefix {
+	unrouted := without(prefixes, slices.Values(connected))
+	if len(unrouted) == 0 {
+		return nil
+	}
+	return without(unrouted, routed(mesh))
 }
 
 func warning(unrouted []netip.Prefix, connected []network, gateway string) string {

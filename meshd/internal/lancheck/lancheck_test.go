@@ -69,3 +69,15 @@ func TestRoutesOfTheKernelAreRead(t *testing.T) {
 		}
 	}
 }
+
+func TestServerWithoutALANIsToldToAddAnAddress(t *testing.T) {
+	for prefix, want := range map[string]int{"10.99.1.0/24": 1, "10.99.0.0/24": 0, "10.99.1.7/32": 0, "fd99::/64": 0} {
+		unrouted := []netip.Prefix{netip.MustParsePrefix(prefix)}
+		if got := sourceWarnings(unrouted, unrouted); len(got) != want {
+			t.Errorf("%s: got %q", prefix, got)
+		}
+		if got := sourceWarnings(append(unrouted, netip.MustParsePrefix("192.168.1.0/24")), unrouted); got != nil {
+			t.Errorf("%s and a LAN: got %q", prefix, got)
+		}
+	}
+}
