@@ -144,6 +144,11 @@ type selector struct {
 	namesOverlay bool // the foreign rule names the overlay interface, and not only a destination
 }
 
+// String is a part of outbound.String.
+func (s selector) String() string {
+	return fmt.Sprintf("{%s %v %v %t}", s.link, s.from, s.to, s.namesOverlay)
+}
+
 // Network is an interface of this host with its subnets.
 type Network struct {
 	Link    string
@@ -165,6 +170,12 @@ type outbound struct {
 	containers  []string       // the interfaces of containers and virtual machines
 	blocked     []Subnet       // neither selected nor container subnets, although a foreign rule translates them
 	masqueraded []netip.Prefix // get Desired.Source
+}
+
+// String is the input of the digest. Package fmt calls no method of an unexported field, and would print the pointer
+// inside each prefix, which differs from process to process.
+func (o outbound) String() string {
+	return fmt.Sprintf("{%v %v %v %v}", o.selected, o.containers, o.blocked, o.masqueraded)
 }
 
 // Expiry says that packets from and to prefixes in the overlay are dropped after a time of the host's clock.

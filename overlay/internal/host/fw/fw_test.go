@@ -1,6 +1,7 @@
 package fw
 
 import (
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
@@ -58,5 +59,17 @@ func TestCommentTellsDesiredStatesApart(t *testing.T) {
 			t.Errorf("comment %q", c)
 		}
 		seen[c] = d
+	}
+}
+
+// A netip.Prefix contains a pointer, whose value differs in the next process.
+func TestDigestHasNoMemoryAddress(t *testing.T) {
+	p := netip.MustParsePrefix("172.17.0.0/16")
+	o := outbound{selected: []selector{{from: p, to: p}}, blocked: []Subnet{{"lan1", p}}, masqueraded: []netip.Prefix{p}}
+	if got := fmt.Sprint(o); strings.Contains(got, "0x") || strings.Count(got, p.String()) != 4 {
+		t.Errorf("the digest is taken of %s", got)
+	}
+	if got, want := fmt.Sprint(outbound{containers: []string{"cni0"}}), "{[] [cni0] [] []}"; got != want {
+		t.Errorf("without prefixes the digest is taken of %s, want %s as in 0.4.0", got, want)
 	}
 }
