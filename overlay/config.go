@@ -198,6 +198,14 @@ type Config struct {
 	// exit or is down, they do not reach the internet. Empty means none. It does not work with KeepHost or OfferExit.
 	ExitNode string
 
+	// ExitFallbacks are further sites like ExitNode. The gateway uses the first site that works, and returns to an earlier
+	// site as soon as that site works again.
+	ExitFallbacks []string
+
+	// ExitNetworks limits ExitNode to these sources, by their addresses in the LAN. Other networks follow the routes of the
+	// host. Empty means all granted prefixes. It needs DeviceTUN.
+	ExitNetworks []netip.Prefix
+
 	// Routing exchanges routes with a routing daemon on this host.
 	Routing Routing
 

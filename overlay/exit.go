@@ -4,16 +4,22 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 func (c Config) checkExit() error {
 	switch {
 	case c.OfferExit && (c.Device != DeviceTUN || c.KeepHost):
 		return errors.New("offer exit: it needs nftables: want device tun, without KeepHost")
+	case c.ExitNode == "" && len(c.ExitFallbacks)+len(c.ExitNetworks) > 0:
+		return errors.New("exit node: ExitFallbacks and ExitNetworks need ExitNode")
+	case len(c.ExitNetworks) > 0 && c.Device != DeviceTUN:
+		return errors.New("exit networks: only a gateway forwards for networks: want device tun")
 	case c.ExitNode == "":
 		return nil
 	case c.OfferExit:
@@ -21,12 +27,53 @@ func (c Config) checkExit() error {
 	case c.KeepHost && c.Device == DeviceTUN:
 		return errors.New("exit node: it needs nftables: want no KeepHost")
 	}
-	for _, name := range strings.SplitN(c.ExitNode, "/", 2) {
-		if err := wire.CheckName(name); err != nil {
-			return fmt.Errorf("exit node %q: %w; want SITE or ORGANISATION/SITE", c.ExitNode, err)
+	nodes := c.exitNodes()
+	for i, node := range nodes {
+		for _, name := range strings.SplitN(node, "/", 2) {
+			if err := wire.CheckName(name); err != nil {
+				return fmt.Errorf("exit node %q: %w; want SITE or ORGANISATION/SITE", node, err)
+			}
+		}
+		if slices.Contains(nodes[:i], node) {
+			return fmt.Errorf("exit node %q: named twice", node)
+		}
+	}
+	for _, p := range c.ExitNetworks {
+		if !p.IsValid() || p != p.Masked() || p.Addr().Is4In6() {
+			return fmt.Errorf("exit network %v: want a prefix without host bits", p)
 		}
 	}
 	return nil
+}
+
+// exitNodes returns ExitNode and ExitFallbacks.
+func (c Config) exitNodes() []string {
+	if c.ExitNode == "" {
+		return nil
+	}
+	return append([]string{c.ExitNode}, c.ExitFallbacks...)
+}
+
+// RestoreKillSwitch installs the nftables rules that keep the internet traffic of the LANs off the uplink, if the
+// last run of the gateway had Config.ExitNode, and reports whether that is so. Call it at boot, before the network is
+// up. Open updates the rules, and Mesh.Close and Cleanup remove them.
+func RestoreKillSwitch(store *DirStore) (bool, error) {
+	return router.RestoreKillSwitch(stateDir(store))
+}
+
+// exitUsers returns SelfStatus.ExitUsers.
+func (m *Mesh) exitUsers() (sites []string) {
+	for _, addr := range m.host.ExitUsers() {
+		id, routed := m.reconciler.PeerFor(addr)
+		if !routed { // an attached peer
+			id = m.self.ID
+		}
+		if r, ok := m.registry.Get(id); ok {
+			sites = append(sites, r.Chain.Certificate.Site)
+		}
+	}
+	slices.Sort(sites)
+	return slices.Compact(sites)
 }
 
 // usesExit reports whether an address belongs to Config.ExitNode, because no member announces it.
@@ -41,8 +88,8 @@ func (m *Mesh) usesExit(addr netip.Addr) bool {
 // exitTrouble says why the device does not send packets for an address to a live exit, or returns "".
 func (m *Mesh) exitTrouble(addr netip.Addr) string {
 	switch exit := m.reconciler.Desired().Exit; {
-	case exit.Trouble != "":
-		return exit.Trouble
+	case exit.Trouble() != "":
+		return exit.Trouble()
 	case !cidr.CoveredBy(cidr.Host(addr), exit.Prefixes):
 		return "its gateway has no uplink for this address family, or the address is granted to a site"
 	}

@@ -129,8 +129,8 @@ func (m *Mesh) unresolved(host string, found lookupResult, cause error) error {
 // lookUp waits for nothing but the directory of leaves and the names that a site publishes.
 func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 	m.leaves.Find(ctx, canonicalName(q.host), q.tried...)
-	if exit := m.reconciler.Site().ExitNode.Name; exit != "" {
-		m.leaves.Find(ctx, exit)
+	for _, exit := range m.reconciler.Site().ExitNodes {
+		m.leaves.Find(ctx, exit.Name)
 	}
 	found := lookupResult{subject: q.host}
 	addr, gateways := m.owners(q.host)

@@ -25,7 +25,8 @@ import (
 // waits neither for a peer to answer, nor for the renewal of a certificate that expired within the last year. ctx
 // bounds Open alone.
 //
-// If Open fails, it removes everything that it has created. The errors are ErrNoState, ErrStateInUse,
+// If Open fails, it removes everything that it has created; with Config.ExitNode it leaves what CloseToRestart
+// leaves. The errors are ErrNoState, ErrStateInUse,
 // ErrStateCorrupt, ErrStateExposed, a *GrantError for a route that is not granted, ErrUnsupported, an error of the
 // socket (syscall.EADDRINUSE for a port in use), and os.ErrPermission without the rights to create a TUN device.
 func Open(ctx context.Context, cfg Config) (*Mesh, error) {

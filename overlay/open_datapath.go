@@ -51,7 +51,7 @@ func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, und
 	if err != nil {
 		return err
 	}
-	undo.add(func() error { return m.host.Close(false) })
+	undo.add(func() error { return m.host.Close(m.cfg.ExitNode != "") }) // the kill switch stays
 	if inKernel {
 		m.device, err = m.openDevice(configured)
 		if err != nil {

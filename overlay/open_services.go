@@ -3,6 +3,7 @@ package overlay
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/acl"
@@ -196,7 +197,8 @@ func (m *Mesh) buildControlLoop(e events) {
 		AttachedPrefixes: m.cfg.AttachedPrefixes,
 		SNAT:             m.cfg.SNAT,
 		OfferExit:        m.cfg.OfferExit,
-		ExitNode:         m.cfg.ExitNode,
+		ExitNodes:        m.cfg.exitNodes(),
+		ExitNetworks:     slices.Clone(m.cfg.ExitNetworks),
 	})
 	m.acl = acl.New(acl.Config{
 		Self:       m.self,
@@ -248,6 +250,8 @@ func (m *Mesh) buildDNS() {
 		ResolverFile: m.cfg.resolverFile(),
 		OfferExit:    m.cfg.OfferExit,
 		ExitNode:     m.cfg.ExitNode,
+
+		ActiveExitNode: m.reconciler.ActiveExitNode,
 	}
 	if m.self.Certificate().Leaf {
 		cfg.Find = func(ctx context.Context, host string) { m.leaves.Find(ctx, host) }

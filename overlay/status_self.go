@@ -34,11 +34,19 @@ type SelfStatus struct {
 
 	// OffersExit says that this gateway forwards to the internet now.
 	OffersExit bool `json:"offersExit,omitempty"`
-	// ExitNode is Config.ExitNode. ExitGateway is the exit gateway in use, and is missing while none is available.
+	// ExitNode is Config.ExitNode, or the site of Config.ExitFallbacks that is in use.
+	// ExitGateway is the exit gateway in use, and is missing while none is available.
 	ExitNode    string `json:"exitNode,omitempty"`
 	ExitGateway string `json:"exitGateway,omitempty"`
 	// ExitFamilies has "IPv4" and "IPv6" if this gateway, or else ExitGateway, forwards that family to the internet.
 	ExitFamilies []string `json:"exitFamilies,omitempty"`
+	// ExitNodes are Config.ExitNode and Config.ExitFallbacks, and ExitNetworks is Config.ExitNetworks.
+	ExitNodes    []string       `json:"exitNodes,omitempty"`
+	ExitNetworks []netip.Prefix `json:"exitNetworks,omitempty"`
+	// ExitProblem says why the first of ExitNodes is unavailable. It is missing while any of them is available.
+	ExitProblem string `json:"exitProblem,omitempty"`
+	// ExitUsers are the sites that have connections through this exit in its conntrack table, ascending.
+	ExitUsers []string `json:"exitUsers,omitempty"`
 	// SNAT has the announced prefixes to which Config.SNAT applies.
 	SNAT []netip.Prefix `json:"snat,omitempty"`
 	// DNSServers has the state of Names.Server and Names.BackupServers, for each zone that this gateway serves.
@@ -193,7 +201,11 @@ func (m *Mesh) addExitAndSNAT(s *SelfStatus) {
 	site := m.reconciler.Site()
 	exit := m.reconciler.Desired().Exit
 	s.OffersExit = site.Self.Exit != 0
-	s.ExitNode = m.cfg.ExitNode
+	s.ExitNode = m.reconciler.ActiveExitNode()
+	s.ExitNodes = m.cfg.exitNodes()
+	s.ExitNetworks = slices.Clone(m.cfg.ExitNetworks)
+	s.ExitProblem = exit.Trouble()
+	s.ExitUsers = m.exitUsers()
 	s.ExitGateway = exit.Name
 	s.ExitFamilies = (site.Self.Exit | exit.Families).Names()
 	s.SNAT = site.Masqueraded()

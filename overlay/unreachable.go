@@ -65,7 +65,7 @@ func (m *Mesh) unreachable(host string, cause error) error {
 		return e
 	}
 	if len(named) == 0 && m.usesExit(addr) {
-		e.is, e.Reason = ErrNoPath, fmt.Sprintf("exit node %s: %s", m.cfg.ExitNode, cmp.Or(m.exitTrouble(addr), "it is up, and the host does not answer or is not reached through an exit"))
+		e.is, e.Reason = ErrNoPath, fmt.Sprintf("exit node %s: %s", m.reconciler.ActiveExitNode(), cmp.Or(m.exitTrouble(addr), "it is up, and the host does not answer or is not reached through an exit"))
 		return e
 	}
 	if len(named) == 0 && !m.knowsMembers() {

@@ -19,17 +19,30 @@ import (
 	"github.com/goreleaser/nfpm/v2/rpm"
 )
 
-const unitPath = "lib/systemd/system/meshd.service"
+const (
+	unitPath           = "lib/systemd/system/meshd.service"
+	killSwitchUnitPath = "lib/systemd/system/meshd-killswitch.service"
+)
+
+// units returns the systemd units for a path of meshd.
+func (r *release) units(program string) ([]file, error) {
+	gateway, err := r.ask(meshd, "unit", "--program", program)
+	if err != nil {
+		return nil, err
+	}
+	killSwitch, err := r.ask(meshd, "unit", "--program", program, "--killswitch")
+	return []file{{unitPath, 0o644, gateway}, {killSwitchUnitPath, 0o644, killSwitch}}, err
+}
 
 // packages adds the .deb and the .rpm. They have no meshd.yaml: none is needed, and a conffile would conflict with the
 // file of a manual installation or of kubeinit.
 func (r *release) packages(prog program, p platform, files []file) error {
 	if prog == meshd {
-		unit, err := r.ask(meshd, "unit", "--program", "/usr/bin/meshd")
+		units, err := r.units("/usr/bin/meshd")
 		if err != nil {
 			return err
 		}
-		files = append(slices.Clone(files), file{unitPath, 0o644, unit})
+		files = slices.Concat(files, units)
 	}
 	names := archNames[p.arch]
 	return errors.Join(

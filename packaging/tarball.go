@@ -21,11 +21,11 @@ func (r *release) tarball(prog program, p platform, files []file) error {
 	}
 	files = append(files, file{"share/doc/" + prog.name + "/LICENSE", 0o644, ours})
 	if prog == meshd && p.os == "linux" {
-		unit, err := r.ask(meshd, "unit", "--program", "/usr/local/bin/meshd")
+		units, err := r.units("/usr/local/bin/meshd")
 		if err != nil {
 			return err
 		}
-		files = append(files, file{unitPath, 0o644, unit})
+		files = append(files, units...)
 	}
 	for _, host := range r.platforms {
 		if prog != kubeinit || !host.runsNodes() {

@@ -19,6 +19,8 @@ Description=Planetmesh gateway
 Documentation=man:meshd(8)
 Wants=network-online.target
 After=network-online.target
+Wants=meshd-killswitch.service
+After=meshd-killswitch.service
 
 [Service]
 Type=notify
@@ -71,6 +73,37 @@ WantedBy=multi-user.target
 // Text is the unit for a program, which is an absolute path.
 func Text(program string) string {
 	return strings.ReplaceAll(text, "PROGRAM", quoted(program))
+}
+
+// KillSwitchName is the unit that installs the kill switch of an exit node at boot. The unit Name pulls it in, so it is
+// not enabled itself.
+const KillSwitchName = "meshd-killswitch.service"
+
+// Network managers start after network-pre.target (systemd.special(7)), some of them before sysinit.target.
+// nftables.service flushes the ruleset, and firewalld leaves other tables alone.
+const killSwitchText = `[Unit]
+Description=Planetmesh kill switch for an exit node
+Documentation=man:meshd(8)
+DefaultDependencies=no
+Wants=network-pre.target
+Before=network-pre.target shutdown.target
+After=local-fs.target nftables.service
+Conflicts=shutdown.target
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+ExecStart=PROGRAM killswitch
+TimeoutStartSec=30
+CapabilityBoundingSet=CAP_NET_ADMIN CAP_DAC_READ_SEARCH
+NoNewPrivileges=yes
+ProtectSystem=yes
+RestrictAddressFamilies=AF_NETLINK AF_UNIX
+`
+
+// KillSwitchText is the unit KillSwitchName for a program, which is an absolute path.
+func KillSwitchText(program string) string {
+	return strings.ReplaceAll(killSwitchText, "PROGRAM", quoted(program))
 }
 
 // quoted writes a path as the first word of ExecStart= (systemd.service(5), Command lines;

@@ -161,6 +161,8 @@ func TestExitCarriesOnlyTheInternetAndFailsClosed(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustNotReach(t, lab, "after a kill", "pc", web4, web6)
+	mustRun(t, lab, "lima", "sh", "-ec", "ip rule flush protocol 109; ip -6 rule flush protocol 109") // as systemd-networkd does
+	mustNotReach(t, lab, "without the routing rules", "pc", web4, web6)
 	run()
 	if err := lab.Stop(ctx, "zurich"); err != nil {
 		t.Fatal(err)
@@ -174,6 +176,48 @@ func TestExitCarriesOnlyTheInternetAndFailsClosed(t *testing.T) {
 	if rules := mustRun(t, lab, "lima", "sh", "-ec", "ip rule; ip -6 rule"); strings.Contains(rules, "109:") {
 		t.Errorf("after a stop, the rules are:\n%s", rules)
 	}
+	mustRun(t, lab, "lima", meshd, "killswitch", "--state", lab.StateDir("lima"))
+	mustNotReach(t, lab, "at boot", "pc", web4, web6)
+	mustRun(t, lab, "lima", meshd, "cleanup", "--state", lab.StateDir("lima"))
+	mustRun(t, lab, "lima", meshd, "killswitch", "--state", lab.StateDir("lima"))
+	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.2")
+}
+
+func TestExitFollowsTheRoutesAndPortForwardsOfBothHosts(t *testing.T) {
+	t.Parallel()
+	lab := newExitLab(t)
+	sh := func(host, script string) {
+		t.Helper()
+		mustRun(t, lab, host, "sh", "-ec", script)
+	}
+	sh("zurich", `ip route del default; for half in 0.0.0.0/1 128.0.0.0/1; do ip route add $half via `+ispOnLink+`; done
+		ip route del ::/0; ip route add ::/0 from 2001:db8::/64 via 2001:db8::100`)
+	sh("lima", "nft 'table inet rp { chain c { type filter hook prerouting priority 10; iifname pm0 fib saddr . mark . iif oif missing drop; }; }'")
+	mustRun(t, lab, "zurich", meshd, "grants", "add", "gw-zurich", "--exit", "--state", lab.StateDir("zurich"))
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24 fd02::/64", "exitNode: [nowhere, zurich]\nexitNetworks: [192.168.2.0/25]\ndns: {listen: auto}")
+	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.1")
+	mustBeSeenAs(t, lab, "pc", web6, "2001:db8::1")
+	mustResolveAt(t, lab, "203.0.113.1")
+	mustPrint(t, lab, "zurich", "used by lima", meshd+" status")
+	mustPrint(t, lab, "lima", "forwards them to the internet", meshd+" doctor --port 80 --to "+web4)
+
+	const verdict = " policy test 192.168.2.5 203.0.113.1 tcp "
+	mustPrint(t, lab, "lima", "open only at forwarded ports", meshd+verdict+"80")
+	sh("zurich", "nft 'table ip own { chain c { type nat hook prerouting priority dstnat; iifname wan0 tcp dport 80 dnat to 192.168.1.5; }; }'")
+	mustBeSeenAs(t, lab, "pc", "203.0.113.1", "192.168.2.5")
+	mustPrint(t, lab, "lima", "allowed", meshd+verdict+"80")
+	sh("zurich", "nft flush chain ip own c; nft add rule ip own c iifname wan0 ip saddr "+web4+" tcp dport 80 dnat to 192.168.1.5")
+	mustPrint(t, lab, "lima", "open only at forwarded ports", meshd+verdict+"80")
+	mustNotReach(t, lab, "with a port that is forwarded for one source", "pc", "203.0.113.1")
+
+	sh("lima", "ip route add "+web4+" via "+ispOnLink+" proto dhcp; ip route add "+closedByACL+" via "+ispOnLink)
+	mustBeSeenAs(t, lab, "pc", closedByACL, "203.0.113.2")
+	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.1")
+	sh("pc", "ip address add 192.168.2.200/24 dev eth0; ip route add "+web4+" via 192.168.2.1 src 192.168.2.200")
+	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.2")
+
+	sh("zurich", "ip route del 0.0.0.0/1; ip route del 128.0.0.0/1; ip route del ::/0 from 2001:db8::/64")
+	mustPrint(t, lab, "lima", "no gateway of that site offers an exit", meshd+" health")
 }
 
 // lima routes IPv6 without conntrack, as most routers do, so meshd's table is the first to track the older flows.

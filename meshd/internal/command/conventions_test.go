@@ -72,6 +72,7 @@ var withoutJSON = map[string]string{
 	"meshd run":                 "it has --log-format json",
 	"meshd unit":                "it prints a file",
 	"meshd cleanup":             "it prints no data",
+	"meshd killswitch":          "it prints no data",
 }
 
 func TestEveryCommandThatPrintsDataHasJSON(t *testing.T) {

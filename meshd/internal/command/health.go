@@ -30,6 +30,7 @@ func newHealth() *cobra.Command {
 		Short: "Health check for keepalived and load balancers",
 		Long: `Health prints one line. It succeeds while this gateway is not drained, does not deny all new connections
 for lack of the current ACL, is not seen to forward nothing, and at least one peer answers or there is no peer.
+A gateway with exitNode also needs an exit that works.
 With --prefix it succeeds while this is the active gateway of its site for that prefix; then the LAN's virtual
 IP address belongs here (docs/keepalived.md).
 
@@ -84,6 +85,10 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 			causes = append(causes, "; "+failsClosed)
 		case "not-forwarding":
 			causes = append(causes, "; "+f.Cause)
+		case "exit":
+			if s.Self.ExitProblem != "" || s.Self.ExitNode != "" && !f.Note {
+				causes = append(causes, "; "+f.Cause)
+			}
 		}
 	}
 	closed := strings.Join(causes, "")

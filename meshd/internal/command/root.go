@@ -59,7 +59,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 check or doctor found 
 		}
 		root.AddCommand(commands...)
 	}
-	group("Set up and run a gateway", newInit(), newTicket(), newJoin(), newRun(), newCheck(), newReload(), newUnit(), newCleanup())
+	group("Set up and run a gateway", newInit(), newTicket(), newJoin(), newRun(), newCheck(), newReload(), newUnit(), newKillSwitch(), newCleanup())
 	group("Monitor and troubleshoot", newStatus(), newDoctor(), newHealth(), withList(newRoutes), withList(newNames), withList(newMatrix), newPing(), withList(newEvents), newBugreport(), newVersion())
 	group("Routing, failover and access control", newRouteSet(), newDrain(), newPolicy())
 	group("Membership", withList(newTickets), withList(newGrants), withList(newOrganisations), withList(newKey), newRemove(), newReplace(), newLeave())

@@ -183,9 +183,11 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 // exitLine names the exit that this gateway offers or has chosen; "" if there is none.
 func exitLine(self overlay.SelfStatus) string {
 	switch families := strings.Join(self.ExitFamilies, " and "); {
+	case self.OffersExit && len(self.ExitUsers) > 0:
+		return fmt.Sprintf("this gateway, for %s; used by %s", families, strings.Join(self.ExitUsers, ", "))
 	case self.OffersExit:
 		return "this gateway, for " + families
-	case self.ExitGateway != "":
+	case self.ExitGateway != "" && self.ExitProblem == "":
 		return fmt.Sprintf("%s through %s, for %s", self.ExitNode, self.ExitGateway, families)
 	case self.ExitNode != "":
 		return self.ExitNode + ", which is unavailable"

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/meshunit"
+	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
 )
 
 const (
@@ -21,6 +22,7 @@ const (
 
 func newUnit() *cobra.Command {
 	var program string
+	var killSwitch bool
 	cmd := &cobra.Command{
 		Use:   "unit",
 		Short: "Print a systemd unit for the gateway",
@@ -43,11 +45,16 @@ across systemctl restart. It needs no configuration file: the gateway's identity
 			if strings.ContainsAny(program, "\n\r") {
 				return cli.Hint(fmt.Errorf("a systemd unit cannot contain the path %q", program), "install it as "+meshunit.Program)
 			}
-			fmt.Fprint(cmd.OutOrStdout(), meshunit.Text(program))
+			unit := meshunit.Text(program)
+			if killSwitch {
+				unit = meshunit.KillSwitchText(program)
+			}
+			fmt.Fprint(cmd.OutOrStdout(), unit)
 			return nil
 		},
 	}
 	cmd.Flags().StringVar(&program, "program", "", "`PATH` of meshd in the unit (default this binary)")
+	cmd.Flags().BoolVar(&killSwitch, "killswitch", false, "print "+meshunit.KillSwitchName+", which a gateway with exitNode needs too")
 	return cmd
 }
 
@@ -67,10 +74,8 @@ func usesSystemd(root fs.FS) bool {
 
 // systemdCommand returns the command that starts the service, and installs its unit first if there is none.
 func systemdCommand(root fs.FS) string {
-	for _, dir := range []string{"etc", "run", "usr/local/lib", "usr/lib", "lib"} { // systemd.unit(5)
-		if _, err := fs.Stat(root, path.Join(dir, "systemd/system", meshunit.Name)); err == nil {
-			return enableUnit
-		}
+	if systemd.Installed(root, meshunit.Name) {
+		return enableUnit
 	}
 	return installUnit + " && " + enableUnit
 }

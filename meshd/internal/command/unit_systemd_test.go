@@ -22,8 +22,12 @@ func TestSystemdUnderstandsTheUnit(t *testing.T) {
 	if err := os.WriteFile(path, []byte(unit), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	out, err := exec.CommandContext(t.Context(), "systemd-analyze", "verify", "--man=no", path).CombinedOutput()
-	if err != nil || strings.Contains(string(out), "meshd.service") {
+	killSwitch := filepath.Join(filepath.Dir(path), meshunit.KillSwitchName)
+	if err := os.WriteFile(killSwitch, []byte(meshunit.KillSwitchText("/bin/true")), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.CommandContext(t.Context(), "systemd-analyze", "verify", "--man=no", path, killSwitch).CombinedOutput()
+	if err != nil || strings.Contains(string(out), "meshd") {
 		t.Errorf("%v\n%s", err, out)
 	}
 	for _, line := range []string{"Restart=on-failure\n", "RestartSec=5\n"} {

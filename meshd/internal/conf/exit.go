@@ -1,19 +1,67 @@
 package conf
 
 import (
+	"net/netip"
+
+	"go.yaml.in/yaml/v3"
+
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-func (p *parser) exitNode(out *string) yamldoc.Read {
-	return p.Matched(out, "SITE or ORGANISATION/SITE in lower case", qualifiedSite.MatchString)
+// maxExitNodes bounds the list of exitNode.
+const maxExitNodes = 8
+
+func (p *parser) exitNodes(first *string, fallbacks *[]string) yamldoc.Read {
+	const want = "SITE or ORGANISATION/SITE in lower case"
+	seen := make(map[string]string)
+	readSite := func(n *yaml.Node, field string) {
+		var name string
+		p.Matched(&name, want, qualifiedSite.MatchString)(n, field)
+		switch {
+		case name == "" || !p.Unique(seen, name, field, "each site once"):
+		case *first == "":
+			*first = name
+		default:
+			*fallbacks = append(*fallbacks, name)
+		}
+	}
+	return func(n *yaml.Node, field string) {
+		if n.Kind != yaml.SequenceNode {
+			readSite(n, field)
+			return
+		}
+		p.nonEmptyList(n, field, want+", or a list of them", maxExitNodes, readSite)
+	}
+}
+
+func (p *parser) exitNetworks(out *[]netip.Prefix) yamldoc.Read {
+	return func(n *yaml.Node, field string) {
+		p.nonEmptyList(n, field, "a list of the prefixes that use the exit node", maxRoutes, func(n *yaml.Node, field string) {
+			if prefix, ok := p.Prefix(n, field); ok {
+				*out = append(*out, prefix)
+			}
+		})
+	}
+}
+
+func (p *parser) nonEmptyList(n *yaml.Node, field, want string, most int, read yamldoc.Read) {
+	if n.Kind == yaml.SequenceNode && len(n.Content) == 0 {
+		p.Fault(field, "an empty list", want)
+	}
+	p.List(n, field, want, most, read)
 }
 
 func (p *parser) checkExit(c *Config) {
 	if c.OfferExit {
 		p.needTable(c, "offerExit")
 	}
+	if len(c.ExitNetworks) > 0 {
+		p.needTable(c, "exitNetworks")
+	}
 	switch {
+	case c.ExitNode == "" && len(c.ExitNetworks) > 0 && !p.Broken("exitNode"):
+		p.Fault("exitNetworks", "has no effect without exitNode", `"exitNode: SITE"`)
 	case c.ExitNode == "":
 	case c.OfferExit:
 		p.Fault("exitNode", "does not work with offerExit, because an exit sends through its own uplink", "only one of the two keys")

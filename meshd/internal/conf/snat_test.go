@@ -22,11 +22,18 @@ func TestSNATAndExits(t *testing.T) {
 		"exitNode: Zurich":                  "meshd.yaml:1: exitNode: ",
 		"exitNode: zurich\nkeepHost: true":  "meshd.yaml:1: exitNode: needs meshd's nftables table",
 		"exitNode: zurich\nofferExit: true": "does not work with offerExit",
+
+		"exitNode: [a, b, o/c]\nexitNetworks: [10.1.0.0/24]": "a [b o/c] [10.1.0.0/24]",
+
+		"exitNode: [a, a]":              "meshd.yaml:1: exitNode[1]: ",
+		"exitNode: []":                  "meshd.yaml:1: exitNode: an empty list",
+		"exitNode: a\nexitNetworks: []": "meshd.yaml:2: exitNetworks: an empty list",
+		"exitNetworks: [10.1.0.0/24]":   "has no effect without exitNode",
 	} {
 		c, err := Parse("meshd.yaml", []byte(text))
 		got := fmt.Sprint(err)
 		if err == nil {
-			got = fmt.Sprintln(c.SNAT, c.OfferExit, c.ExitNode)
+			got = fmt.Sprintln(c.SNAT, c.OfferExit, c.ExitNode, c.ExitFallbacks, c.ExitNetworks)
 		}
 		if !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", text, got, want)

@@ -213,6 +213,13 @@ func (d *Daemon) warnings(g *gateway) []overlay.Finding {
 			Check: "unit-disabled", Note: true, Cause: "the unit is not enabled, so meshd does not start at the next boot", Command: "systemctl enable meshd",
 		})
 	}
+	needsKillSwitch := d.cfg.Initial.ExitNode != "" && d.cfg.Initial.Device == overlay.DeviceTUN
+	if root := os.DirFS("/"); needsKillSwitch && systemd.RunsAs(root, meshunit.Name) && !systemd.Installed(root, meshunit.KillSwitchName) {
+		found = append(found, overlay.Finding{
+			Check: "unit-disabled", Cause: meshunit.KillSwitchName + " is missing, so the LAN bypasses the exit node between a boot and the start of meshd",
+			Command: "meshd unit --killswitch > /etc/systemd/system/" + meshunit.KillSwitchName + " && systemctl add-wants meshd " + meshunit.KillSwitchName,
+		})
+	}
 	if warning := d.reloadWarning.Load(); warning != nil {
 		found = append(findings("reload", *warning), found...)
 	}

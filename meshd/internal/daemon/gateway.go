@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
 	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
+	"github.com/planetmesh/planetmesh/meshd/internal/systemd"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -51,7 +52,7 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	}
 	proxies, err := proxy.Start(mesh, c.Proxies, config.Logger)
 	if err != nil {
-		return nil, errors.Join(err, mesh.Close())
+		return nil, errors.Join(err, closeMesh(ctx, mesh))
 	}
 	g := &gateway{
 		proxies:     proxies,
@@ -80,10 +81,17 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 func (g *gateway) close(ctx context.Context) error {
 	g.proxies.Close()
 	g.dns.Close()
-	if errors.Is(context.Cause(ctx), ErrRestart) {
-		return errors.Join(g.attachments.Close(), g.mesh.CloseToRestart())
+	return errors.Join(g.attachments.Close(), closeMesh(ctx, g.mesh))
+}
+
+// closeMesh ends the kill switch of an exit node only if the operator has stopped the gateway. After a failure and
+// during a shutdown, the host still forwards.
+func closeMesh(ctx context.Context, mesh *overlay.Mesh) error {
+	keepsKillSwitch := mesh.Self().ExitNode != "" && (ctx.Err() == nil || systemd.ShuttingDown())
+	if keepsKillSwitch || errors.Is(context.Cause(ctx), ErrRestart) {
+		return mesh.CloseToRestart()
 	}
-	return errors.Join(g.attachments.Close(), g.mesh.Close())
+	return mesh.Close()
 }
 
 // lock waits for the right to replace the current plan, or for the end of ctx.

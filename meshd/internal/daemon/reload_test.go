@@ -42,6 +42,7 @@ var keyChanges = map[string]struct{ file, line string }{
 	"snat":                {withTUN, "snat: true"},
 	"offerExit":           {withTUN, "offerExit: true"},
 	"exitNode":            {withTUN, "exitNode: lima"},
+	"exitNetworks":        {withTUN + "exitNode: lima\n", "exitNetworks: [192.168.10.0/24]"},
 	"routing":             {withTUN + "announce: []\n", "routing: {learn: true}"},
 	"dns":                 {"", "dns: {hosts: {nas: 192.168.10.5}}"},
 	"openvpn":             {withTUN, "openvpn: [{name: r1, mode: static, cipher: AES-256-CBC, auth: SHA256, listen: ':1194', key: r1.key, tunnel: {local: 10.90.0.1, peer: 10.90.0.2}, prefixes: [10.128.1.0/24]}]"},

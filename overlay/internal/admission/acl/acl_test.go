@@ -35,6 +35,12 @@ type grants struct{ l *peerstest.Local }
 
 func (grants) Trigger() {}
 
+func (grants) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
+
+func (g grants) Filter(acl []policy.Rule, senders []policy.Member) policy.Filter {
+	return policy.At(g.l.Registry.PolicyMember(g.Site().Self), acl, senders)
+}
+
 func (g grants) Site() *site.Model {
 	return &site.Model{Self: site.Member{ID: g.l.Self.ID, Placement: site.Placement{Site: site.Of(g.l.Self.Chain())}, Overlay: g.l.Self.Overlay, Granted: g.l.Self.Granted(),
 		Attached: []record.Attached{{Prefix: netip.MustParsePrefix("10.1.66.7/32")}}}}

@@ -23,9 +23,9 @@ func (s *Service) Denial(ctx context.Context, f peerapi.Flow) (_ peerapi.Verdict
 	switch {
 	case !local && at.Policy == (trust.PolicyStamp{}):
 	case !local && at.Policy == signed.Stamp && registry.SameOrganisation(at):
-		v := s.match(signed.Rules, flow, s.cfg.Reconciler.Site().Self, s.member(at))
+		v, err := s.match(signed.Rules, flow, s.cfg.Reconciler.Site().Self, s.member(at))
 		v.Gateway, v.Organisation = at.Chain.Certificate.Gateway, registry.OrganisationOf(at)
-		return v, !v.Allow
+		return v, err == nil && !v.Allow
 	case !s.cfg.Self.Certificate().Ephemeral:
 		ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 		defer cancel()

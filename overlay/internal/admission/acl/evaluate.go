@@ -60,8 +60,8 @@ func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req pee
 		s.cfg.Report.Count("api.refused")
 		return errOtherOrganisation
 	}
-	resp.Verdict = s.match(registry.Rules(), flow, s.member(source), s.cfg.Reconciler.Site().Self)
-	return nil
+	resp.Verdict, err = s.match(registry.Rules(), flow, s.member(source), s.cfg.Reconciler.Site().Self)
+	return err
 }
 
 // Try evaluates an ACL that is not in effect, as the gateway of a flow's destination would. It knows the local
@@ -90,15 +90,19 @@ func (s *Service) verdictAt(at *record.Record, rules []policy.Rule, flow policy.
 	if err != nil {
 		return peerapi.Verdict{}, err
 	}
-	verdict := s.match(rules, flow, s.member(source), s.member(at))
+	verdict, err := s.match(rules, flow, s.member(source), s.member(at))
 	verdict.Gateway, verdict.Organisation = at.Chain.Certificate.Gateway, s.cfg.Registry.OrganisationOf(at)
-	return verdict, nil
+	return verdict, err
 }
 
 // Permits reports whether the ACL of this site allows a flow that comes from a gateway.
 func (s *Service) Permits(from *record.Record, f peerapi.Flow) bool {
 	flow, err := parseFlow(f)
-	return err == nil && s.match(s.cfg.Registry.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self).Allow
+	if err != nil {
+		return false
+	}
+	verdict, err := s.match(s.cfg.Registry.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self)
+	return err == nil && verdict.Allow
 }
 
 // PermitsInternet reports whether the ACL of this exit allows a member any TCP or UDP flow to the internet.
@@ -135,19 +139,31 @@ func (s *Service) member(r *record.Record) site.Member {
 }
 
 // match returns what rules decide at a gateway about a flow that comes through source.
-func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.Member) peerapi.Verdict {
+func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.Member) (peerapi.Verdict, error) {
 	sender := s.cfg.Registry.PolicyMember(source)
 	sender.Prefixes = []netip.Prefix{cidr.Host(flow.From)}
 	filter := policy.At(s.cfg.Registry.PolicyMember(at), rules, []policy.Member{sender})
+	if at.ID == s.cfg.Self.ID {
+		filter = s.cfg.Reconciler.Filter(rules, []policy.Member{sender})
+	}
 	switch {
 	case source.ID != at.ID && (!source.SharesLAN(at.Placement) || flow.From == source.Overlay || flow.To == at.Overlay):
 	case s.attachedPeer(source, flow.From) != s.attachedPeer(at, flow.To):
 		filter = filter.Inside()
 	default:
-		return peerapi.Verdict{Allow: true, Rule: "both are at one site"}
+		return peerapi.Verdict{Allow: true, Rule: "both are at one site"}, nil
 	}
 	rule := filter.Match(flow)
-	return peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule matches")}
+	if rule.Allow && filter.Public != nil && !filter.Public.Match(flow).Allow {
+		forwarded, err := s.cfg.Reconciler.ForwardsPort(flow)
+		if err != nil {
+			return peerapi.Verdict{}, err
+		}
+		if !forwarded {
+			rule = filter.Public.Match(flow)
+		}
+	}
+	return peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule matches")}, nil
 }
 
 // attachedPeer returns the prefix or tunnel address of an attached peer that has an address of a member's site, or the
@@ -178,6 +194,8 @@ func (s *Service) judgeOf(f peerapi.Flow) (*record.Record, error) {
 	exit := s.cfg.Reconciler.Desired().Exit.Peer
 	if model.Self.Exit != 0 {
 		exit = s.cfg.Self.ID
+	} else if !model.UsesExit(f.To) || !model.InExitNetworks(f.From) {
+		return r, err
 	}
 	if at, ok := s.cfg.Registry.Get(exit); ok && err != nil && site.IsInternet(f.To) {
 		return at, nil

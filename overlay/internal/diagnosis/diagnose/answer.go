@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
@@ -82,16 +83,25 @@ func (s *Service) Close() {
 	}
 }
 
-// requester returns the record of a gateway that may learn about a flow: one from its own addresses to this gateway's,
-// which the ACL allows.
+// requester returns the record of a gateway that may learn about a flow: one from its own addresses to this gateway's
+// or through its exit, which the ACL allows.
 func (s *Service) requester(id trust.GatewayID, flow peerapi.Flow) (*record.Record, error) {
 	requester, known := s.cfg.Registry.Get(id)
 	own, published := s.cfg.Registry.Get(s.cfg.Self.ID)
-	if !known || !published || !isGranted(requester, flow.From) || !announces(own, flow.To).IsValid() || !s.cfg.ACL.Permits(requester, flow) {
+	if !known || !published || !isGranted(requester, flow.From) || !s.forwardsTo(own, flow.To) || !s.cfg.ACL.Permits(requester, flow) {
 		s.cfg.Report.Count("api.refused")
 		return nil, errNotPermitted
 	}
 	return requester, nil
+}
+
+// forwardsTo reports whether this gateway announces an address, or is an exit for that address.
+func (s *Service) forwardsTo(own *record.Record, addr netip.Addr) bool {
+	return announces(own, addr).IsValid() || s.exitsTo(addr)
+}
+
+func (s *Service) exitsTo(addr netip.Addr) bool {
+	return s.cfg.Reconciler.Site().Self.Exit.Has(cidr.Host(addr)) && site.IsInternet(addr) && s.announcer(addr) == nil
 }
 
 // HandleObserve answers peerapi.OpObserve. This gateway chooses the token, so that the requester can select no packets
@@ -245,7 +255,7 @@ func (s *Service) announcer(addr netip.Addr) (best *record.Record) {
 // peerFor returns the peer to which an address is routed. The default route to an exit node does not take this site's networks.
 func (s *Service) peerFor(addr netip.Addr) (trust.GatewayID, bool) {
 	id, routed := s.cfg.Reconciler.PeerFor(addr)
-	if exit := s.cfg.Reconciler.Desired().Exit; !routed && cidr.CoveredBy(cidr.Host(addr), exit.Prefixes) {
+	if exit := s.cfg.Reconciler.Desired().Exit; !routed && cidr.CoveredBy(cidr.Host(addr), exit.Prefixes) && s.cfg.Reconciler.Site().UsesExit(addr) {
 		id, routed = exit.Peer, true
 	}
 	if r, ok := s.cfg.Registry.Get(id); routed && ok && announces(r, addr).Bits() <= 0 && s.inLAN(s.cfg.Map.ToLAN(addr)) {

@@ -36,6 +36,8 @@ type Prober interface {
 
 // Reconciler is the part of reconcile.Reconciler that knows the routes.
 type Reconciler interface {
+	ActiveExitNode() string
+	ExitFaults() []finding.Finding
 	Desired() engine.Desired
 	Site() *site.Model
 	Unreachable() []reconcile.Unreachable

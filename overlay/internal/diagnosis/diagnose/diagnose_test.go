@@ -15,12 +15,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/acl"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -132,6 +134,16 @@ func (g *gateway) Owner(a netip.Addr) (trust.GatewayID, bool) {
 	}
 	return trust.GatewayID{}, false
 }
+
+func (*gateway) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
+
+func (g *gateway) Filter(rules []policy.Rule, senders []policy.Member) policy.Filter {
+	return policy.At(g.Registry.PolicyMember(g.Site().Self), rules, senders)
+}
+
+func (*gateway) ActiveExitNode() string { return "" }
+
+func (*gateway) ExitFaults() []finding.Finding { return nil }
 
 func (*gateway) Unreachable() []reconcile.Unreachable {
 	return []reconcile.Unreachable{{Prefix: netip.MustParsePrefix("10.53.0.0/16"), Site: "gone", Reason: "removed"}}

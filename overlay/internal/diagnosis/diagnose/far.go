@@ -15,11 +15,6 @@ import (
 // farGateway says what the destination's gateway has observed. One that has not observed is asked for its warnings.
 func (t *tracer) farGateway(ctx context.Context) bool {
 	name := nameOf(t.far)
-	if !t.prefix.IsValid() && t.reply == nil {
-		return t.stage(stageFarGateway, passed, "%s passes packets to the internet and back", name)
-	} else if !t.prefix.IsValid() { // a gateway observes only flows to its own prefixes
-		return t.stage(stageFarGateway, unknown, "an exit does not observe flows to the internet; see meshd status on %s", name)
-	}
 	if !t.watched {
 		resp, err := t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpTrace, Flow: t.Flow})
 		if t.there = resp.Trace; err != nil {
@@ -38,6 +33,8 @@ func (t *tracer) farGateway(ctx context.Context) bool {
 		return t.stop(stageFarGateway, "the flow stops at "+name, t.farProblem())
 	case t.watched && t.there.Arrived && t.there.Local:
 		return t.stage(stageFarGateway, passed, "the packets arrive at %s", name)
+	case t.watched && t.there.Arrived && !t.prefix.IsValid():
+		return t.stage(stageFarGateway, passed, "the packets arrive at %s, which forwards them to the internet", name)
 	case t.watched && t.there.Arrived:
 		return t.stage(stageFarGateway, passed, "the packets arrive at %s, which forwards them into its LAN", name)
 	case t.reply == nil && t.there.Local && len(t.there.Checks) > 0:
@@ -129,7 +126,7 @@ func (t *tracer) farLAN(context.Context) bool {
 			Cause: fmt.Sprintf("packets of %d bytes reach %s, but %v answers only smaller ones: it or a link in that LAN has a lower MTU, or a firewall drops large pings", t.cfg.MTU, name, to),
 			Fix:   fmt.Sprintf("give that host, the switches and the LAN interface of %s the same MTU", name),
 		})
-	case t.reply == nil && t.there.Local:
+	case t.reply == nil && t.there.Local && t.prefix.IsValid():
 		return t.stage(stageFarLAN, unknown, "not tested: that address is the gateway's own; give --to the address of a LAN host")
 	case len(findings) > 0 && !t.watched: // the far gateway may have sent the refusal in the host's name
 		t.stage(stageFarLAN, unknown, "the flow is refused by %v, or by %s in its name", to, name)

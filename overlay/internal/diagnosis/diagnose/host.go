@@ -234,6 +234,11 @@ func (s *Service) linkTo(addr netip.Addr) string {
 	case routed || (own == nil || !announces(own, addr).IsValid()) && s.announcer(addr) != nil:
 		return s.cfg.Interface
 	case noRoute != nil:
+		for _, uplink := range s.cfg.Host.Facts().Uplinks() {
+			if uplink.SourceSpecific && uplink.Prefix.Contains(addr) && s.exitsTo(addr) {
+				return uplink.Interface
+			}
+		}
 		return noInterface
 	}
 	return r.Interface

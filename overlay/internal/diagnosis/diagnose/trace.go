@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/internal/netcopy"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -165,6 +166,7 @@ func (t *tracer) route(ctx context.Context) bool {
 	if t.far != nil {
 		t.prefix = announces(t.far, to)
 	}
+	model := t.cfg.Reconciler.Site()
 	unreachable := t.cfg.Reconciler.Unreachable()
 	switch at := slices.IndexFunc(unreachable, func(u reconcile.Unreachable) bool { return u.Prefix.Contains(to) }); {
 	case t.far == nil && at >= 0:
@@ -173,12 +175,14 @@ func (t *tracer) route(ctx context.Context) bool {
 			Check: "no-route", Cause: fmt.Sprintf("no gateway announces a prefix with %v, and %v of site %s has an unreachable route: %s", to, u.Prefix, u.Site, u.Reason),
 			Fix: "announce it at that site; if the address lies outside the mesh, list the prefixes to import in accept, or add a route for it",
 		})
-	case t.far == nil && t.cfg.Reconciler.Site().UsesExit(to):
-		return t.stop(stageRoute, "the exit node is unavailable", finding.Finding{
-			Check: "exit", Fix: "run meshd status on the gateways of that site",
-			Cause: fmt.Sprintf("the exit node %s does not take packets for %v: %s", t.cfg.Reconciler.Site().ExitNode.Name, to,
-				cmp.Or(t.cfg.Reconciler.Desired().Exit.Trouble, "its gateway has no default route for this address family")),
-		})
+	case t.far == nil && cidr.CoveredBy(cidr.Host(to), model.HostRouted):
+		t.stage(stageRoute, unknown, "not tested: a route of this host for %v wins over the exit node", to)
+		return false
+	case !t.prefix.IsValid() && model.UsesExit(to) && t.chosen && !model.InExitNetworks(t.Flow.From):
+		t.stage(stageRoute, unknown, "not tested: %v is not in exitNetworks, so its packets follow the routes of this host", t.Flow.From)
+		return false
+	case t.far == nil && model.UsesExit(to):
+		return t.stop(stageRoute, "the exit node is unavailable", t.exitFaults()...)
 	case t.far == nil:
 		return t.stop(stageRoute, "no route", finding.Finding{
 			Check: "no-route", Cause: fmt.Sprintf("no gateway announces a prefix with %v", to),
@@ -218,6 +222,19 @@ func (t *tracer) route(ctx context.Context) bool {
 		return t.stop(stageRoute, "packets do not enter the tunnel", found...)
 	}
 	return t.stage(stageRoute, passed, "%v through %s of site %s", t.prefix, nameOf(t.far), t.far.Chain.Certificate.Site)
+}
+
+// exitFaults says why no exit node takes the packets for the destination.
+func (t *tracer) exitFaults() []finding.Finding {
+	exit := t.cfg.Reconciler.Desired().Exit
+	if !exit.Available {
+		return t.cfg.Reconciler.ExitFaults()
+	}
+	return []finding.Finding{{
+		Check: "exit", Fix: "give " + exit.Name + " that default route, or choose another exit node",
+		Cause: fmt.Sprintf("the exit node %s does not take packets for %v: its gateway has no default route for this address family",
+			t.cfg.Reconciler.ActiveExitNode(), t.Flow.To),
+	}}
 }
 
 // collision adds to a cause the fix for the route of this host that has the destination.
@@ -304,6 +321,13 @@ func (t *tracer) lanSource() netip.Addr {
 	hosts := t.knownHosts()
 	for _, lan := range t.lans() {
 		hosts = append(hosts, hostOf(lan), hostOf(lan).Next())
+	}
+	if model := t.cfg.Reconciler.Site(); !t.prefix.IsValid() && len(model.ExitNetworks) > 0 {
+		var selected []netip.Addr
+		for _, p := range model.ExitNetworks {
+			selected = append(selected, model.Map.ToMesh(hostOf(p)), model.Map.ToMesh(hostOf(p).Next()))
+		}
+		hosts = slices.DeleteFunc(append(hosts, selected...), func(a netip.Addr) bool { return !model.InExitNetworks(a) })
 	}
 	for _, host := range hosts {
 		if _, active := t.cfg.Site.Rank(host); !active || host.Is4() != t.Flow.To.Is4() || t.Flow.To == t.far.Overlay || !t.cfg.Host.Managed() {
@@ -496,9 +520,16 @@ func (t *tracer) acl(ctx context.Context) bool {
 	if t.Flow.Port != 0 {
 		allow += fmt.Sprintf(" %d", t.Flow.Port)
 	}
+	fix := fmt.Sprintf("if it should pass, put %q before that rule, and run meshd policy set on an issuer of %s", allow, v.Organisation)
+	switch v.Rule {
+	case reconcile.RuleExitNetworks:
+		fix = "if it should pass, grant that network to " + nameOf(t.far)
+	case reconcile.RuleExitAddress:
+		fix = fmt.Sprintf("if it should pass, add %q to the ACL of %s, or let the port's DNAT rule match packets from the mesh", allow, v.Organisation)
+	}
 	return t.stop(stageACL, "denied", finding.Finding{
 		Check: "acl-denied", Cause: fmt.Sprintf("the ACL of %s denies it at %s: %s", v.Organisation, nameOf(t.far), rule),
-		Fix: fmt.Sprintf("if it should pass, put %q before that rule, and run meshd policy set on an issuer of %s", allow, v.Organisation),
+		Fix: fix,
 	})
 }
 

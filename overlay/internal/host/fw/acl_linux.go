@@ -54,7 +54,29 @@ func aclChains(link string, d Desired, priority nftables.ChainPriority, counted 
 		all = append(all, chain.chainRules)
 		all = append(all, targets...)
 	}
-	return append(all, attachedChains(link, d, priority)...)
+	return slices.Concat(all, attachedChains(link, d, priority), publicChains(link, d, counted))
+}
+
+// publicChains apply policy.Filter.Public after DNAT. They need chain "ongoing".
+func publicChains(link string, d Desired, counted bool) (all []chainRules) {
+	if d.Policy.Public == nil {
+		return nil
+	}
+	base := chainRules{chain: baseChain("public-hook", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter-1), rules: [][]expr.Any{
+		slices.Concat(matchStatus(ctDestinationNAT, true), withVerdict(expr.VerdictAccept)),
+	}}
+	filter := func(set aclRules, links []string) {
+		for _, l := range links {
+			base.rules = append(base.rules, slices.Concat(matchInput(l), jumpTo("ongoing")), slices.Concat(matchInput(l), jumpTo(set.name)))
+		}
+		set.groupPrefix = set.name + "-"
+		chain, targets := set.chains(0, counted)
+		all = append(all, chain.chainRules)
+		all = append(all, targets...)
+	}
+	filter(newACLRules("public", *d.Policy.Public, localAddresses{}), []string{link})
+	filter(newACLRules("public-site", d.Policy.Public.Inside(), localAddresses{mapping: d.Map}), d.tunnels(link)[1:])
+	return append(all, base)
 }
 
 // attachedChains choose the rules for connections from and to attached interfaces. A connection into the overlay is
@@ -93,6 +115,8 @@ type aclRules struct {
 	filter policy.Filter
 	local  localAddresses
 	rules  []policy.Rule // the rules of filter, each with one protocol number and with local addresses
+
+	groupPrefix string // begins the names of the chains for groups of sources
 }
 
 func aclRulesOf(d Desired) []aclRules {
@@ -155,7 +179,7 @@ func (s aclRules) chains(logGroup uint16, counted bool) (chain countingChain[acl
 		}
 		key := policy.Rule{From: r.From, Allow: r.Allow}
 		if groups[key] == "" {
-			groups[key] = fmt.Sprint("senders-", len(groups))
+			groups[key] = fmt.Sprint(s.groupPrefix, "senders-", len(groups))
 			group := chainRules{chain: &nftables.Chain{Name: groups[key]}}
 			for _, p := range sources {
 				group.rules = append(group.rules, slices.Concat(matchAddress(p, source), verdicts[r.Allow]))

@@ -71,6 +71,7 @@ func protectedChains(link string, d Desired, foreign foreignNAT) []chainRules {
 		all = aclChains(link, d, priority, false)
 	}
 	all = append(all, mapGuard(link, d, priority)...)
+	all = append(all, d.KillSwitch.chains(link, priority, false)...)
 	if !d.Restrict {
 		return all
 	}
@@ -100,7 +101,7 @@ func (f *Firewall) Unprotected() error {
 // protectedName is the name of the table with the copy. No interface name has a slash.
 func protectedName(link string) string { return TableName(link) + "/acl" }
 
-// isOurs reports whether a table is the main table, the owned table or a trace table of an overlay interface.
+// isOurs reports whether a table is the main table, the owned table, the kill switch or a trace table of an overlay interface.
 func isOurs(table, link string) bool {
-	return table == TableName(link) || table == protectedName(link) || strings.HasPrefix(table, tracePrefix(link))
+	return table == TableName(link) || table == protectedName(link) || table == killSwitchName(link) || strings.HasPrefix(table, tracePrefix(link))
 }

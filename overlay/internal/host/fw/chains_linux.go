@@ -35,6 +35,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 		f.forwardChains(d, foreign),
 		mapChains(f.link, d, foreign),
 		snatChains(f.link, d),
+		reflectionChains(f.link, d),
 		exitCounterChains(f.link, d),
 		exitClientChains(f.link, d.ExitClient),
 		icmpErrorChains(f.link, d.ErrorSource),

@@ -230,7 +230,14 @@ func (m *matcher) expression(e expr.Any) matchResult {
 		return m.lookup(e)
 	case *expr.Match:
 		return m.xtMatch(e)
-	case *expr.Range, *expr.Limit, *expr.Quota, *expr.Connlimit, *expr.Dynset:
+	case *expr.Range:
+		v := m.take(e.Register)
+		inRange := min(v.compare(expr.CmpOpGte, e.FromData), v.compare(expr.CmpOpLte, e.ToData))
+		if e.Op == expr.CmpOpNeq {
+			return inRange.inverted()
+		}
+		return inRange
+	case *expr.Limit, *expr.Quota, *expr.Connlimit, *expr.Dynset:
 		return unknownMatch
 	}
 	return certainMatch // a statement, such as a counter or a verdict
@@ -359,6 +366,13 @@ func (v value) masked(mask, xor []byte) value {
 }
 
 func (v value) compare(op expr.CmpOp, data []byte) matchResult {
+	isPort := v.kind == kindExact && len(v.data) == 2 && len(data) == 2
+	if isPort && op == expr.CmpOpGte {
+		return matchIf(bytes.Compare(v.data, data) >= 0)
+	}
+	if isPort && op == expr.CmpOpLte {
+		return matchIf(bytes.Compare(v.data, data) <= 0)
+	}
 	if op != expr.CmpOpEq && op != expr.CmpOpNeq {
 		return unknownMatch
 	}

@@ -3,6 +3,7 @@ package fw
 import (
 	"encoding/binary"
 	"math"
+	"slices"
 
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
@@ -14,6 +15,10 @@ func (m *matcher) xtMatch(e *expr.Match) matchResult {
 	case *xt.Unknown:
 		if e.Name == "mark" && m.traversal.p.unmarked {
 			return xtMarkOfUnmarked(*info)
+		}
+		ranges := multiportRanges(e)
+		if port := max(m.traversal.p.tcp, m.traversal.p.udp); port != 0 && len(ranges) > 0 {
+			return matchIf(slices.ContainsFunc(ranges, func(r [2]uint16) bool { return r[0] <= port && port <= r[1] }))
 		}
 	case *xt.Udp:
 		if port := m.traversal.p.udp; port != 0 {
@@ -42,6 +47,35 @@ func (m *matcher) xtMatch(e *expr.Match) matchResult {
 		return certainMatch
 	}
 	return unknownMatch
+}
+
+// multiportRanges returns the first and last ports of "-m multiport --dports", and nothing for any other match. Its
+// data is struct xt_multiport_v1 (xt_multiport.h): the kind, a count, 15 ports, 15 flags for the ports that begin a range,
+// and a byte that inverts the match.
+func multiportRanges(e *expr.Match) (ranges [][2]uint16) {
+	const (
+		destinationPorts = 1
+		maxPorts         = 15
+		portsAt          = 2
+		flagsAt          = portsAt + 2*maxPorts
+		invertAt         = flagsAt + maxPorts
+	)
+	info, ok := e.Info.(*xt.Unknown)
+	if !ok || e.Name != "multiport" || len(*info) <= invertAt {
+		return nil
+	}
+	data := *info
+	if data[0] != destinationPorts || data[invertAt] != 0 {
+		return nil
+	}
+	for i := 0; i < min(int(data[1]), maxPorts); i++ {
+		first := binary.NativeEndian.Uint16(data[portsAt+2*i:])
+		if data[flagsAt+i] != 0 {
+			i++
+		}
+		ranges = append(ranges, [2]uint16{first, binary.NativeEndian.Uint16(data[portsAt+2*i:])})
+	}
+	return ranges
 }
 
 // conntrackNew is XT_CONNTRACK_STATE_BIT(IP_CT_NEW) of xt_conntrack.h.

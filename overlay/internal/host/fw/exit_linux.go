@@ -29,18 +29,26 @@ func exitChains(e Exit) (toInternet, jumps [][]expr.Any, chains []chainRules) {
 	return toInternet, jumps, []chainRules{internet, replies}
 }
 
-// Chain exitOffered counts the packets for the internet that our forward chain has accepted, and chain exitPassed
-// counts the packets that have passed every rule of the host.
+// Chain exitOffered counts the packets that our rules have accepted, and chain exitPassed counts the packets that have
+// passed every rule of the host. An exit counts the packets for the internet, and its client counts the replies.
 const (
 	exitOffered = "exit-offered"
 	exitPassed  = "exit-passed"
 )
 
-// exitCounters returns chain exitOffered or exitPassed.
-func exitCounters(name string, lans []netip.Prefix) countingChain[ipVersion] {
+// notInternet returns the addresses that exitCounters leaves out.
+func (d Desired) notInternet() []netip.Prefix {
+	if d.ExitClient.Enabled {
+		return d.ExitClient.Local
+	}
+	return d.Prefixes // a LAN may be on the uplink
+}
+
+// exitCounters returns chain exitOffered or exitPassed. The field does not change the positions of the counters.
+func exitCounters(name string, except []netip.Prefix, field addressField) countingChain[ipVersion] {
 	c := newCountingChain[ipVersion](&nftables.Chain{Name: name})
-	for _, p := range lans { // a LAN may be on the uplink
-		c.addUnnamed(matchAddress(p, destination), count(), withVerdict(expr.VerdictReturn))
+	for _, p := range except {
+		c.addUnnamed(matchAddress(p, field), count(), withVerdict(expr.VerdictReturn))
 	}
 	for _, v := range ipVersions {
 		c.add(v, matchFamily(v.family), count())
@@ -49,30 +57,41 @@ func exitCounters(name string, lans []netip.Prefix) countingChain[ipVersion] {
 }
 
 func exitCounterChains(link string, d Desired) (chains []chainRules) {
-	if len(d.Exit.Uplinks) == 0 {
+	var matches [][]expr.Any
+	for _, in := range d.tunnels(link) {
+		for _, out := range d.Exit.Uplinks {
+			matches = append(matches, slices.Concat(matchInput(in), matchOutput(out)))
+		}
+	}
+	field := destination
+	firstHook := nftables.ChainHookForward
+	if d.ExitClient.Enabled {
+		matches = [][]expr.Any{matchInput(link)}
+		field = source
+		firstHook = nftables.ChainHookPrerouting // before the reverse path filters
+	}
+	if len(matches) == 0 {
 		return nil
 	}
 	add := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) {
 		base := chainRules{chain: baseChain(name+"-hook", hook, priority)}
-		for _, in := range d.tunnels(link) {
-			for _, out := range d.Exit.Uplinks {
-				base.rules = append(base.rules, slices.Concat(matchInput(in), matchOutput(out), jumpTo(name)))
-			}
+		for _, match := range matches {
+			base.rules = append(base.rules, slices.Concat(match, jumpTo(name)))
 		}
-		chains = append(chains, base, exitCounters(name, d.Prefixes).chainRules)
+		chains = append(chains, base, exitCounters(name, d.notInternet(), field).chainRules)
 	}
-	add(exitOffered, nftables.ChainHookForward, *nftables.ChainPriorityMangle+1)
+	add(exitOffered, firstHook, *nftables.ChainPriorityMangle+1)
 	add(exitPassed, nftables.ChainHookPostrouting, afterAll)
 	return chains
 }
 
-// ExitTransit returns Offered and Passed of the IPv4 and IPv6 packets for the internet. They are zero without Desired.Exit,
-// and if the table cannot be read.
+// ExitTransit returns Offered and Passed of the IPv4 and IPv6 packets that exitCounters counts. They are zero without
+// Desired.Exit and Desired.ExitClient, and if the table cannot be read.
 func (f *Firewall) ExitTransit() (out [2]Direction) {
 	f.lock()
 	defer f.unlock()
-	offered, offeredErr := exitCounters(exitOffered, f.lans).read(f)
-	passed, passedErr := exitCounters(exitPassed, f.lans).read(f)
+	offered, offeredErr := exitCounters(exitOffered, f.lans, destination).read(f)
+	passed, passedErr := exitCounters(exitPassed, f.lans, destination).read(f)
 	if offeredErr != nil || passedErr != nil {
 		return out
 	}
@@ -89,14 +108,7 @@ func exitClientChains(link string, c ExitClient) []chainRules {
 	if !c.Enabled {
 		return nil
 	}
-	mark := []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
-		&expr.Bitwise{
-			SourceRegister: 1, DestRegister: 1, Len: 4,
-			Mask: hostOrder(^hostnet.MarkMask), Xor: hostOrder(hostnet.ReplyMark),
-		},
-		&expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1},
-	}
+	mark := setPacketMark(hostnet.ReplyMark)
 	inbound := inboundChain(c)
 	replies := chainRules{chain: baseChain("exit-replies", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter), rules: [][]expr.Any{
 		slices.Concat(matchInput(link), withVerdict(expr.VerdictAccept)),
@@ -107,7 +119,36 @@ func exitClientChains(link string, c ExitClient) []chainRules {
 	for _, uplink := range c.Uplinks {
 		replies.rules = append(replies.rules, slices.Concat(matchInput(uplink), mark))
 	}
-	return append(exitErrorChains(link, c), inbound, replies)
+	return slices.Concat(exitErrorChains(link, c), reversePathChains(link, c), []chainRules{inbound, replies})
+}
+
+// reversePathChains set hostnet.FromExitMark, before the table raw, which is the first place of a reverse path filter.
+func reversePathChains(link string, c ExitClient) []chainRules {
+	mark := chainRules{chain: &nftables.Chain{Name: "from-exit"}}
+	for _, p := range c.Local {
+		mark.rules = append(mark.rules, slices.Concat(matchAddress(p, source), withVerdict(expr.VerdictReturn)))
+	}
+	mark.rules = append(mark.rules, setPacketMark(hostnet.FromExitMark))
+	base := chainRules{chain: baseChain("from-exit-hook", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw-1), rules: [][]expr.Any{
+		slices.Concat(matchInput(link), jumpTo(mark.chain.Name)),
+	}}
+	return []chainRules{base, mark}
+}
+
+// loadPacketMark puts (mark & mask) ^ xor into register 1.
+func loadPacketMark(mask, xor uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: hostOrder(mask), Xor: hostOrder(xor)},
+	}
+}
+
+func matchPacketMark(mark uint32) []expr.Any {
+	return append(loadPacketMark(hostnet.MarkMask, 0), &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(mark)})
+}
+
+func setPacketMark(mark uint32) []expr.Any {
+	return append(loadPacketMark(^hostnet.MarkMask, mark), &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1})
 }
 
 // lastSystemPort ends the ports of servers, from which no client picks its source port (RFC 6335, section 6).

@@ -42,7 +42,7 @@ func (f *Firewall) install(d Desired, foreign foreignNAT) (err error) {
 		f.rejected.read = 0
 		f.ruleComments = want
 		f.hits = newHitCounters(without)
-		f.lans = d.Prefixes
+		f.lans = d.notInternet()
 		f.installed++
 		f.log.Info("firewall table set", "table", f.table, "rules", len(want))
 		return nil

@@ -14,19 +14,31 @@ import (
 
 // foreignNAT describes the NAT rules of other programs.
 type foreignNAT struct {
-	present  bool // a foreign rule does NAT
-	outbound outbound
+	present   bool // a foreign rule does NAT
+	outbound  outbound
+	reflected []portForward
 }
 
 func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) foreignNAT {
-	var t foreignNAT
-	var rules foreignRules
+	rules, hasNAT := f.readForeignRules(c, chains)
+	t := foreignNAT{present: hasNAT}
+	if f.desired != nil {
+		t.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
+		t.reflected = rules.uplinkForwards(*f.desired)
+	}
+	return t
+}
+
+func (f *Firewall) readForeignRules(c *nftables.Conn, chains []*nftables.Chain) (rules foreignRules, hasNAT bool) {
 	rs := newRuleset(c, chains)
 	for _, ch := range chains {
 		switch {
 		case isOurs(ch.Table.Name, f.link):
 		case ch.Type == nftables.ChainTypeNAT:
-			t.present = true
+			hasNAT = true
+			if isAtHook(ch, nftables.ChainHookPrerouting) {
+				rules.destinationNAT = append(rules.destinationNAT, foreignChain{rs, ch})
+			}
 			if isAtHook(ch, nftables.ChainHookPostrouting) {
 				rules.sourceNAT = append(rules.sourceNAT, foreignChain{rs, ch})
 			}
@@ -44,14 +56,14 @@ func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) fo
 			}
 			return nil
 		}
-		t.present = t.present || slices.Contains(tables, legacyPostrouting.table)
+		hasNAT = hasNAT || slices.Contains(tables, legacyPostrouting.table)
 		rules.sourceNAT = append(rules.sourceNAT, read(legacyPostrouting)...)
 		rules.forward = append(rules.forward, read(legacyForward)...)
+		if f.desired != nil && f.desired.Policy.Public != nil {
+			rules.destinationNAT = append(rules.destinationNAT, read(legacyPrerouting)...)
+		}
 	}
-	if f.desired != nil {
-		t.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
-	}
-	return t
+	return rules, hasNAT
 }
 
 // beforeSourceNAT is before NF_IP_PRI_NAT_SRC (netfilter_ipv4.h), where iptables and other programs do
@@ -116,7 +128,7 @@ func keepSource(link string, p netip.Prefix) []expr.Any {
 func allowOriginalDestinations(d Desired) [][]expr.Any {
 	pass := &expr.Verdict{Kind: expr.VerdictReturn}
 	rules := [][]expr.Any{slices.Concat(matchReply(), matchStatus(ctSourceNAT, true), []expr.Any{pass})}
-	prefixes := slices.Clone(d.Prefixes)
+	prefixes := slices.Concat(d.Prefixes, d.Policy.PublicAddresses())
 	for _, e := range d.Map {
 		prefixes = append(prefixes, e.Mesh)
 	}

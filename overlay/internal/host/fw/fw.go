@@ -84,6 +84,8 @@ type Desired struct {
 	Exit Exit
 	// ExitClient is set if this host sends to the internet through an exit node.
 	ExitClient ExitClient
+	// KillSwitch has a table of its own, which Close leaves in force.
+	KillSwitch KillSwitch
 	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
 	Ports Ports
 	// Unjoined are senders whose packets all stay at the port of the gateway.
@@ -101,10 +103,11 @@ type Desired struct {
 	// Expiries end the access of peers to and from the overlay.
 	Expiries []Expiry
 
-	outbound outbound         // derived from the fields above and from foreign rules
-	dns      []netip.AddrPort // see RedirectDNS
-	missing  features         // the features that the table must not use
-	logGroup uint16           // the NFLOG group for dropped sources; 0 for none
+	outbound  outbound         // derived from the fields above and from foreign rules
+	reflected []portForward    // see foreignRules.uplinkForwards
+	dns       []netip.AddrPort // see RedirectDNS
+	missing   features         // the features that the table must not use
+	logGroup  uint16           // the NFLOG group for dropped sources; 0 for none
 }
 
 // Exit lets connections out of the overlay and from attached interfaces go to the internet, masqueraded. The zero value
@@ -122,6 +125,23 @@ type ExitClient struct {
 	Uplinks []string       // without the uplinks that are a LAN too
 	Senders []netip.Prefix // whose connections to the internet use the exit
 	Local   []netip.Prefix // the destinations that are not the internet
+}
+
+// KillSwitch rejects the forwarded packets that belong to an exit node and are about to leave through another interface
+// than the overlay. It does not depend on routes or routing rules. The zero value rejects nothing.
+type KillSwitch struct {
+	Senders []hostnet.Sender `json:"senders"`
+	// Except are the parts of site.Global that follow the routes of the host.
+	Except []netip.Prefix `json:"except"`
+}
+
+// ErrUnknownForward says that a DNAT rule may apply to a connection, and cannot be evaluated.
+var ErrUnknownForward = errors.New("a DNAT rule may forward the port, and cannot be evaluated")
+
+// portForward is a DNAT rule of another program for a port of a public address.
+type portForward struct {
+	Protocol policy.Protocol
+	From, To netip.AddrPort
 }
 
 // features is a set of nftables features that a kernel may lack.
@@ -241,6 +261,12 @@ func (d Desired) digest() string {
 		d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.Unsynced, d.OtherSites))
+	}
+	if public := d.Policy.Public; public != nil {
+		sum = sha256.Sum256(fmt.Append(sum[:], public.Rules, public.Groups, public.Within, d.reflected))
+	}
+	if len(d.KillSwitch.Senders) > 0 {
+		sum = sha256.Sum256(fmt.Append(sum[:], d.KillSwitch))
 	}
 	if len(d.Map) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))

@@ -36,7 +36,7 @@ type Firewall struct {
 	protected    protectedACL
 	drops        dropLog
 	hits         hitCounters
-	lans         []netip.Prefix   // Desired.Prefixes of the table whose counters are read
+	lans         []netip.Prefix   // Desired.notInternet of the table whose counters are read
 	dns          []netip.AddrPort // see RedirectDNS
 	canRedirect  bool             // the kernel is known to support the rules for dns
 	rejected     rejections
@@ -136,11 +136,20 @@ func (f *Firewall) apply(d Desired) error {
 		f.foreignNAT = have.foreignNAT
 	}
 	d.outbound = f.foreignNAT.outbound
+	d.reflected = f.foreignNAT.reflected
 	f.admitted.Store(new(d.outbound))
 	f.protect(d) // also if the main table cannot be read or set
 	if err != nil {
 		return err
 	}
+	if have.killSwitch || len(d.KillSwitch.Senders) > 0 {
+		err = f.setKillSwitch(f.link, d.KillSwitch)
+	}
+	return errors.Join(err, f.applyMain(d, have))
+}
+
+// applyMain makes the main table as desired.
+func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	d.dns = f.dns
 	d.logGroup = f.drops.group
 	d.missing = f.missing
@@ -150,7 +159,7 @@ func (f *Firewall) apply(d Desired) error {
 	if have.exists && slices.Equal(have.comments, want) {
 		if f.ruleComments == nil { // the table of the previous process
 			f.hits = newHitCounters(d)
-			f.lans = d.Prefixes
+			f.lans = d.notInternet()
 		}
 		f.ruleComments = want
 		return nil
@@ -195,7 +204,7 @@ func (f *Firewall) set(chains []chainRules, comments []string) error {
 	return nil
 }
 
-// Close deletes our tables. It is idempotent; later calls of Apply return
+// Close deletes our tables, except for the kill switch. It is idempotent; later calls of Apply return
 // ErrClosed.
 func (f *Firewall) Close() error {
 	f.lock()
@@ -245,6 +254,7 @@ func (f *Firewall) remove() error {
 // kernelState describes the ruleset of the kernel.
 type kernelState struct {
 	exists     bool     // our table exists
+	killSwitch bool     // the table of the kill switch exists
 	comments   []string // of the rules in our table, in order
 	foreignNAT foreignNAT
 }
@@ -274,17 +284,21 @@ func (f *Firewall) readStateOnce() (kernelState, error) {
 	}
 	have.foreignNAT = f.readForeignNAT(c, all)
 	have.exists = slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == f.table })
+	have.killSwitch = slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == killSwitchName(f.link) })
 	if !have.exists {
 		return have, nil
 	}
-	have.comments, err = f.comments(f.table)
-	if err != nil {
-		return have, err
+	have.comments, err = f.ownComments()
+	return have, err
+}
+
+// ownComments returns the comments of the table's rules, or ErrForeignTable.
+func (f *Firewall) ownComments() ([]string, error) {
+	all, err := f.comments(f.table)
+	if slices.ContainsFunc(all, func(c string) bool { return !strings.HasPrefix(c, commentPrefix) }) {
+		return nil, fmt.Errorf("%w: look at it with `nft list table inet %s` and delete or rename it", ErrForeignTable, f.table)
 	}
-	if slices.ContainsFunc(have.comments, func(c string) bool { return !strings.HasPrefix(c, commentPrefix) }) {
-		return have, fmt.Errorf("%w: look at it with `nft list table inet %s` and delete or rename it", ErrForeignTable, f.table)
-	}
-	return have, nil
+	return all, err
 }
 
 // Generation counts how often the table was installed. The table may have been missing before each installation.

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"net/netip"
 	"runtime"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
 // Firewall does not exist on this system: Open always returns an error.
@@ -33,6 +35,12 @@ func (*Firewall) Sources() (map[netip.Prefix]uint64, error) { return nil, unsupp
 
 // Untracked returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Untracked() (packets uint64, needed bool, _ error) { return 0, false, unsupported() }
+
+// SetKillSwitch returns an error that matches errors.ErrUnsupported.
+func SetKillSwitch(string, KillSwitch) error { return unsupported() }
+
+// ForwardsPort returns an error that matches errors.ErrUnsupported.
+func (*Firewall) ForwardsPort(policy.Flow) (bool, error) { return false, unsupported() }
 
 // Transit returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0, unsupported() }

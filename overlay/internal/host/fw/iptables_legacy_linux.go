@@ -90,6 +90,7 @@ type legacyHook struct {
 
 var (
 	legacyForward     = legacyHook{"filter", "FORWARD", nftables.ChainHookForward}
+	legacyPrerouting  = legacyHook{"nat", "PREROUTING", nftables.ChainHookPrerouting}
 	legacyPostrouting = legacyHook{"nat", "POSTROUTING", nftables.ChainHookPostrouting}
 )
 
@@ -237,6 +238,10 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 	return rs, base, nil
 }
 
+// natRangeSize is the size of struct nf_nat_range (nf_nat.h), with which revisions 1 and 2 of the DNAT target begin.
+// Revision 0 is shorter.
+const natRangeSize = 40
+
 // rule converts an entry to an nftables rule.
 func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error) {
 	r := &nftables.Rule{}
@@ -282,7 +287,11 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 		rest = rest[size:]
 	}
 	if e.target != "" {
-		r.Exprs = append(r.Exprs, &expr.Target{Name: e.target})
+		target := &expr.Target{Name: e.target}
+		if e.target == "DNAT" && len(e.data) >= natRangeSize {
+			target.Info, _ = xt.Unmarshal(e.target, xt.TableFamily(l.family), 1, e.data) // without it, the rule is not reflected
+		}
+		r.Exprs = append(r.Exprs, target)
 		return r, nil
 	}
 	if len(e.data) < 4 {

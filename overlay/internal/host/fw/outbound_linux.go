@@ -76,7 +76,7 @@ func (f *Firewall) Admits(link string, from netip.Addr) bool {
 }
 
 // foreignRules are the base chains of other programs that a forwarded packet passes.
-type foreignRules struct{ forward, sourceNAT []foreignChain }
+type foreignRules struct{ forward, sourceNAT, destinationNAT []foreignChain }
 
 // outbound classifies the unannounced sources. wasBlocked is from the previous call.
 func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o outbound) {

@@ -30,6 +30,8 @@ type Connection struct {
 	FromPort, ToPort         uint16
 	Protocol                 uint8
 	Mark                     Mark
+	DNAT                     bool // the destination address or port is translated
+	Unreplied                bool // only the initiator has sent packets
 }
 
 // Revision is a change of a conntrack entry.

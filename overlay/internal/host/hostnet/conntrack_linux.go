@@ -14,18 +14,6 @@ import (
 // forgetMost bounds what Revise keeps in memory at a time.
 const forgetMost = 1 << 16
 
-// ForgetMisrouted deletes the conntrack entries of connections to the given prefixes that began while
-// their packets took another route and were source-NATed there, as by the masquerading of an uplink.
-// The kernel would keep translating them while packets flow, and the other site drops a foreign
-// source. Connections with a source in own, or without translation, stay. It returns how many were
-// deleted.
-func ForgetMisrouted(to, own []netip.Prefix) (int, error) {
-	within := func(list []netip.Prefix, a netip.Addr) bool {
-		return slices.ContainsFunc(list, func(p netip.Prefix) bool { return p.Contains(a) })
-	}
-	return Forget(to, func(c Connection) bool { return within(to, c.To) && c.NATFrom != c.From && !within(own, c.NATFrom) })
-}
-
 // Forget deletes the conntrack entries for which stale is true, in the address families of some prefixes. It returns
 // how many were deleted.
 func Forget(to []netip.Prefix, stale func(Connection) bool) (int, error) {

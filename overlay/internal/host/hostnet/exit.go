@@ -3,12 +3,18 @@ package hostnet
 import (
 	"net/netip"
 	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
 // ReplyMark exempts a packet from Exit. It takes the bits of MarkMask in the packet's mark.
 const ReplyMark = RouteProtocol << 24
 
-// Exit is the policy routing of a gateway that has chosen an exit node. The zero value has no rules.
+// FromExitMark is on the packets that have come through the exit node. A reverse path filter of netfilter looks their
+// source up as if this host sent a packet there, and finds the route into the overlay by this mark.
+const FromExitMark = (RouteProtocol + 1) << 24
+
+// Exit is the policy routing of an exit, or of a gateway that has chosen an exit node. The zero value has no rules.
 type Exit struct {
 	// Senders select the forwarded packets. This host's own packets are never selected.
 	Senders []Sender
@@ -18,18 +24,63 @@ type Exit struct {
 	Routes []Route
 	// Except are the parts of Unreachable that follow the routes of the host.
 	Except []netip.Prefix
+
+	// Defaults are the routes of an exit for the packets from Tunnels that the host has no route for, at most one of
+	// each family. The kernel routes a packet before it masquerades it, so a source-specific route does not match.
+	Defaults []HostRoute
+	Tunnels  []string
 }
 
 // Sender selects packets by source and incoming interface. An empty Link stands for all interfaces. Comparable.
 type Sender struct {
-	From netip.Prefix
-	Link string
+	From netip.Prefix `json:"from"`
+	Link string       `json:"link,omitempty"`
 }
 
-// Uplinks returns the default routes that lead to another machine, outside of the overlay.
+// Uplinks returns the default routes that lead to another machine, outside of the overlay. They include the parts of a
+// split default route, such as 0.0.0.0/1.
 func (f Facts) Uplinks() []HostRoute {
-	return slices.DeleteFunc(slices.Concat(f.Routes.Defaults(), f.ByRule), func(r HostRoute) bool {
-		i, ok := f.Interface(r.Interface)
-		return !ok || i.Loopback || i.Ours
+	routes := f.internetRoutes(func(r HostRoute) bool { return r.Prefix.Bits() < widest })
+	for _, r := range f.ByRule {
+		r.SourceSpecific = true
+		routes = append(routes, r)
+	}
+	return slices.DeleteFunc(routes, func(r HostRoute) bool { return !f.LeavesHost(r) })
+}
+
+// LeavesHost reports whether a route leads to another machine, outside of the overlay.
+func (f Facts) LeavesHost(r HostRoute) bool {
+	i, ok := f.Interface(r.Interface)
+	return ok && !i.Loopback && !i.Ours
+}
+
+// RTPROT_RA and RTPROT_DHCP of rtnetlink.h.
+const (
+	protocolRA   = 9
+	protocolDHCP = 16
+)
+
+// PublicRoutes returns the routes to particular networks of the internet, without connected subnets. It leaves out the
+// routes from DHCP and router advertisements on an uplink, with which a provider could lead any traffic past an exit.
+func (f Facts) PublicRoutes() []HostRoute {
+	uplinks := f.Uplinks()
+	return f.internetRoutes(func(r HostRoute) bool {
+		if r.Prefix.Bits() < widest || r.Protocol == ProtocolKernel || r.Protocol == RouteProtocol {
+			return false
+		}
+		onUplink := slices.ContainsFunc(uplinks, func(u HostRoute) bool { return u.Interface == r.Interface })
+		return !onUplink || r.Protocol != protocolRA && r.Protocol != protocolDHCP
 	})
+}
+
+// internetRoutes selects among the routes that lead to any address of the internet, outside of the overlay.
+func (f Facts) internetRoutes(selects func(HostRoute) bool) (found []HostRoute) {
+	for _, unspecified := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
+		for r := range f.Routes.Within(netip.PrefixFrom(unspecified, 0)) {
+			if selects(r) && slices.ContainsFunc(site.Internet, r.Prefix.Overlaps) && !f.ours(r.Interface) {
+				found = append(found, r)
+			}
+		}
+	}
+	return found
 }

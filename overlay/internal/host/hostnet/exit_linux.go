@@ -15,15 +15,20 @@ import (
 
 // The priorities of the rules of Exit. They precede those of other programs, which would lead past the exit:
 //
+//	107: from all fwmark 0x6e000000/0xff000000 iif lo lookup TABLE
 //	108: from all iif lo goto 110
 //	108: from all fwmark 0x6d000000/0xff000000 goto 110
 //	109: from 192.168.20.0/24 lookup TABLE
 //	110: from all nop
 const (
-	exemptPriority = RouteProtocol - 1 + iota
+	reversePathPriority = RouteProtocol - 2 + iota
+	exemptPriority
 	selectPriority
 	resumePriority
 )
+
+// defaultsPriority is that of the rules for Exit.Defaults. They follow the kernel's rules for the tables main and default.
+const defaultsPriority = 32768
 
 // exitTable is "px" and the 16 bits of bypassTable. All rules name the table, which marks them as ours.
 func exitTable(link string) int { return 'p'<<24 | 'x'<<16 | bypassTable(link)&0xffff }
@@ -35,30 +40,32 @@ func (h *Host) SetExit(ctx context.Context, e Exit) error {
 		return err
 	}
 	defer h.release()
-	if h.withoutExit && len(e.Senders) == 0 {
+	empty := len(e.Senders)+len(e.Defaults) == 0
+	if h.withoutExit && empty {
 		return nil
 	}
 	var errs []error
 	for _, family := range families {
 		have, err := h.rules(family)
 		switch {
-		case errors.Is(err, errors.ErrUnsupported) && (len(e.Senders) == 0 || family == netlink.FAMILY_V6 && !h.sys.ipv6("all")):
+		case errors.Is(err, errors.ErrUnsupported) && (empty || family == netlink.FAMILY_V6 && !h.sys.ipv6("all")):
 		case err != nil:
 			errs = append(errs, err)
-		case len(e.Senders) == 0:
-			errs = append(errs, h.setExitRules(family, have, nil), h.setExitRoutes(family, Exit{}))
+		case empty:
+			errs = append(errs, h.setExitRules(family, have, Exit{}), h.setExitRoutes(family, Exit{}))
 		default:
-			errs = append(errs, h.setExitRoutes(family, e), h.setExitRules(family, have, e.Senders))
+			errs = append(errs, h.setExitRoutes(family, e), h.setExitRules(family, have, e))
 		}
 	}
 	err := errors.Join(errs...)
-	if h.withoutExit = err == nil && len(e.Senders) == 0; err != nil {
+	h.withoutExit = err == nil && empty
+	if err != nil {
 		return fmt.Errorf("policy routing for the exit node: %w", err)
 	}
 	return nil
 }
 
-func (h *Host) setExitRules(family int, have []netlink.Rule, senders []Sender) error {
+func (h *Host) setExitRules(family int, have []netlink.Rule, e Exit) error {
 	table := exitTable(h.cfg.Link)
 	var want []*netlink.Rule
 	add := func(priority int) *netlink.Rule {
@@ -66,13 +73,22 @@ func (h *Host) setExitRules(family int, have []netlink.Rule, senders []Sender) e
 		want = append(want, r)
 		return r
 	}
-	if len(senders) > 0 {
+	if slices.ContainsFunc(e.Defaults, func(r HostRoute) bool { return familyOf(r.Prefix.Addr()) == family }) {
+		for _, link := range e.Tunnels {
+			add(defaultsPriority).IifName = link
+		}
+	}
+	if len(e.Senders) > 0 {
+		reversePath := add(reversePathPriority)
+		reversePath.IifName = "lo"
+		reversePath.Mark = FromExitMark
+		reversePath.Mask = new(MarkMask)
 		add(resumePriority).Type = nl.FR_ACT_NOP
 		own, reply := add(exemptPriority), add(exemptPriority)
 		own.IifName, own.Goto = "lo", resumePriority
 		reply.Mark, reply.Mask, reply.Goto = ReplyMark, new(MarkMask), resumePriority
 	}
-	for _, s := range senders {
+	for _, s := range e.Senders {
 		if familyOf(s.From.Addr()) == family {
 			r := add(selectPriority)
 			if r.IifName = s.Link; s.From.Bits() > 0 {
@@ -97,6 +113,18 @@ func (h *Host) setExitRoutes(family int, e Exit) error {
 			r.Table = table
 			want = append(want, r)
 		}
+	}
+	for _, r := range e.Defaults {
+		l, err := h.nl.LinkByName(r.Interface)
+		if err != nil {
+			continue // Watch reports that the interface is gone
+		}
+		route := netlink.Route{Type: unix.RTN_UNICAST, Priority: RouteMetric, LinkIndex: l.Attrs().Index, MTU: r.MTU}
+		if r.NextHop.IsValid() {
+			route.Gw = r.NextHop.AsSlice()
+			route.Flags = unix.RTNH_F_ONLINK
+		}
+		add(r.Prefix, route)
 	}
 	for _, p := range e.Except {
 		add(p, netlink.Route{Type: unix.RTN_THROW, Priority: RouteMetric})

@@ -94,6 +94,8 @@ type HostRoute struct {
 	MTU    int
 	// Metric, Protocol and Scope are the kernel's numbers.
 	Metric, Protocol, Scope int
+	// SourceSpecific says that a default route applies only to packets from some addresses.
+	SourceSpecific bool
 }
 
 // String is like a line of `ip route`.

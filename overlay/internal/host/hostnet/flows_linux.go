@@ -54,6 +54,7 @@ func (e flowEntry) connection() Connection {
 	return Connection{
 		From: e.original.from.Addr(), To: e.original.to.Addr(), NATFrom: e.reply.to.Addr(), NATTo: e.reply.from.Addr(),
 		FromPort: e.original.from.Port(), ToPort: e.original.to.Port(), Protocol: e.original.protocol, Mark: e.mark,
+		DNAT: e.original.to != e.reply.from, Unreplied: !e.replied,
 	}
 }
 

@@ -112,9 +112,11 @@ func TestMisroutedConnectionsBeginAnew(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	n, err := ForgetMisrouted(prefixes("192.168.20.0/24", "fd20::/64"), prefixes("192.168.10.0/24"))
+	n, err := Forget(prefixes("192.168.20.0/24", "fd20::/64"), func(c Connection) bool {
+		return prefixes("192.168.20.0/24")[0].Contains(c.To) && c.NATFrom.String() == "10.4.0.90"
+	})
 	if err != nil || n != 1 {
-		t.Errorf("ForgetMisrouted = %d, %v, want 1", n, err)
+		t.Errorf("Forget = %d, %v, want 1", n, err)
 	}
 	got := flows()
 	if strings.Contains(got, ">192.168.20.7 ") || strings.Count(got, "192.168.20.") != 2 || !strings.Contains(got, ">192.168.30.7 ") {

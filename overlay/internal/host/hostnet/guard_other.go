@@ -21,6 +21,3 @@ func (*Guard) Add([]netip.Prefix) error { return unsupported() }
 
 // Forget returns an error that matches errors.ErrUnsupported.
 func Forget([]netip.Prefix, func(Connection) bool) (int, error) { return 0, unsupported() }
-
-// ForgetMisrouted returns an error that matches errors.ErrUnsupported.
-func ForgetMisrouted(_, _ []netip.Prefix) (int, error) { return 0, unsupported() }

@@ -32,7 +32,7 @@
 //
 // A prefix without a route follows the default route, in clear. A [Guard] gives prefixes of the mesh
 // an unreachable route of last resort, for when there is no path to them or the gateway is not
-// running. [ForgetMisrouted] ends connections that took another route before that.
+// running. [Forget] ends connections that took another route before that.
 //
 // # Forwarding
 //

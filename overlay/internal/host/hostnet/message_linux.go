@@ -37,6 +37,7 @@ type routeMessage struct {
 	routeKey
 	protocol, scope int
 	flags           uint32
+	sourceSpecific  bool
 	attributes      []byte
 }
 
@@ -57,6 +58,7 @@ func parseRoute(b []byte) (m routeMessage, ok bool) {
 	if family != unix.AF_INET && family != unix.AF_INET6 || table != unix.RT_TABLE_MAIN || m.flags&unix.RTM_F_CLONED != 0 || conditional && bits > 0 {
 		return m, false
 	}
+	m.sourceSpecific = b[2] != 0
 	to, given := netip.AddrFromSlice(attribute(m.attributes, unix.RTA_DST))
 	if !given {
 		to = prefixOf(nil, int(family)).Addr()
@@ -68,7 +70,7 @@ func parseRoute(b []byte) (m routeMessage, ok bool) {
 // routes returns the route once for each next hop that the kernel uses. names are those of the interfaces.
 func (m routeMessage) routes(names map[int]string) (out []HostRoute) {
 	r := HostRoute{
-		Prefix: m.prefix, Metric: m.metric, Protocol: m.protocol, Scope: m.scope,
+		Prefix: m.prefix, Metric: m.metric, Protocol: m.protocol, Scope: m.scope, SourceSpecific: m.sourceSpecific,
 		Source: addrOf(attribute(m.attributes, unix.RTA_PREFSRC)),
 		MTU:    number(attribute(attribute(m.attributes, unix.RTA_METRICS), unix.RTAX_MTU)),
 	}

@@ -26,8 +26,8 @@ type Inputs struct {
 	Alive map[trust.GatewayID]bool
 	// Imports restricts which routes are installed.
 	Imports ImportFilter
-	// ExitNode is the site that is to carry the packets for the internet; zero means none.
-	ExitNode site.ID
+	// ExitNodes are the sites that may forward the packets for the internet, the preferred site first.
+	ExitNodes []site.ID
 	// Local are the prefixes that this host cannot route into the overlay.
 	Local []Local
 	// Overlay is the block of the overlay addresses. The zero value does not

@@ -11,61 +11,136 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Exit is the gateway of Inputs.ExitNode that is in use. It has no Prefixes if there is none.
+// Exit is the gateway of Inputs.ExitNodes that is in use. It has no Prefixes if there is none.
 type Exit struct {
-	Peer trust.GatewayID
-	Name string
+	// Choice is the index of the gateway's site in Inputs.ExitNodes.
+	Choice int
+	Peer   trust.GatewayID
+	Name   string
 	// Families are those that the gateway offers.
 	Families site.Exit
 	// Prefixes are the internet without the addresses of the mesh. They are not in Peer.Allowed, because they say
 	// nothing about who has sent a packet. The device has both lists.
 	Prefixes []netip.Prefix
-	// Trouble says why no packet gets to the internet, or is empty.
-	Trouble string
+	// Faults says for each of Inputs.ExitNodes, up to the first site that works, why that site is not usable.
+	Faults []ExitFault
+	// Available says that the gateway answers.
+	Available bool
 }
 
-// chooseExit picks a gateway of the exit's site as chooseRoutes does for a prefix, by the best priority of its routes.
-// The number of working address families comes before the priority.
+// ExitFault is the reason why a site does not work as an exit.
+type ExitFault struct {
+	Cause   ExitCause
+	Gateway string // empty for ExitUnknown
+}
+
+// ExitCause classifies an ExitFault.
+type ExitCause int
+
+// The causes, in the order of the progress towards a working exit.
+const (
+	ExitUnknown ExitCause = iota
+	ExitOwnSite
+	ExitNotOffered
+	ExitDown
+	ExitYields
+)
+
+func (f ExitFault) String() string {
+	switch f.Cause {
+	case ExitOwnSite:
+		return "that is the site of this gateway"
+	case ExitNotOffered:
+		return "no gateway of that site offers an exit"
+	case ExitDown:
+		return "its gateway " + f.Gateway + " does not answer"
+	case ExitYields:
+		return "its gateway " + f.Gateway + " is drained or does not forward"
+	}
+	return "the mesh has no such site"
+}
+
+// Trouble says why no packet gets to the internet through the preferred site. It is empty if any site is available.
+func (e Exit) Trouble() string {
+	if e.Available || len(e.Faults) == 0 {
+		return ""
+	}
+	return e.Faults[0].String()
+}
+
+// chooseExit picks the first site that works. The last resort is a gateway that yields, and then a gateway that is down.
 func (c *computation) chooseExit() {
-	if c.in.ExitNode == (site.ID{}) {
+	exit := &c.out.Exit
+	var chosen offer
+	for i, id := range c.in.ExitNodes {
+		best, fault := c.exitAt(id)
+		if fault == nil || best.usable && (!chosen.usable || best.alive && !chosen.alive) {
+			chosen = best
+			exit.Choice = i
+		}
+		if fault == nil {
+			break
+		}
+		exit.Faults = append(exit.Faults, *fault)
+	}
+	if !chosen.usable {
 		return
 	}
+	offered := slices.DeleteFunc(slices.Clone(site.Internet), func(p netip.Prefix) bool { return !chosen.from.Exit.Has(p) })
+	exit.Peer = chosen.from.ID
+	exit.Name = chosen.from.Name
+	exit.Families = chosen.from.Exit
+	exit.Available = chosen.alive
+	exit.Prefixes = cidr.Difference(offered, c.importedGrants())
+}
+
+// exitAt picks a gateway of a site as chooseRoutes does for a prefix, by the best priority of its routes. The number of
+// working address families comes before the priority.
+func (c *computation) exitAt(id site.ID) (offer, *ExitFault) {
 	var offers []offer
-	var granted []netip.Prefix
-	c.out.Exit.Trouble = "the mesh has no such site"
+	var fault ExitFault
+	for _, a := range c.known {
+		switch {
+		case a.Left || a.Placement().Site != id:
+		case c.ofOwnSite(a):
+			fault = ExitFault{ExitOwnSite, a.Name}
+		case a.Exit == 0:
+			fault = ExitFault{ExitNotOffered, a.Name}
+		default:
+			_, usable := c.peers[a.ID]
+			offers = append(offers, offer{a, bestPriority(a.Routes), usable, c.in.Alive[a.ID]})
+		}
+	}
+	if len(offers) == 0 {
+		return offer{}, &fault
+	}
+	best := slices.MinFunc(offers, func(a, b offer) int {
+		return cmp.Or(first(a.usable, b.usable), first(a.alive, b.alive), cmp.Compare(workingFamilies(b.from), workingFamilies(a.from)), compareOffers(a, b))
+	})
+	switch {
+	case !best.usable || !best.alive:
+		return best, &ExitFault{ExitDown, best.from.Name}
+	case workingFamilies(best.from) == 0:
+		return best, &ExitFault{ExitYields, best.from.Name}
+	}
+	return best, nil
+}
+
+// importedGrants includes the grants that have no route, so that the exit cannot answer in a site's place.
+func (c *computation) importedGrants() (granted []netip.Prefix) {
 	for _, a := range c.known {
 		if a.Left {
 			continue
 		}
-		for _, g := range a.Grants { // also while they have no route, so that the exit cannot answer in a site's place
+		for _, g := range a.Grants {
 			if c.ofOwnSite(a) {
 				granted = append(granted, g.Prefix)
 			} else {
 				granted = c.in.Imports.AppendAccepted(granted, a.Org, g.Prefix)
 			}
 		}
-		if a.Placement().Site != c.in.ExitNode {
-			continue
-		}
-		c.out.Exit.Trouble = "no other gateway of that site offers an exit and is permitted to"
-		if _, usable := c.peers[a.ID]; a.Exit != 0 && !c.ofOwnSite(a) {
-			offers = append(offers, offer{a, bestPriority(a.Routes), usable, c.in.Alive[a.ID]})
-		}
 	}
-	if len(offers) == 0 {
-		return
-	}
-	best := slices.MinFunc(offers, func(a, b offer) int {
-		return cmp.Or(first(a.usable, b.usable), first(a.alive, b.alive), cmp.Compare(workingFamilies(b.from), workingFamilies(a.from)), compareOffers(a, b))
-	})
-	if c.out.Exit.Trouble = ""; !best.usable || !best.alive {
-		c.out.Exit.Trouble = "its gateway " + best.from.Name + " does not answer"
-	}
-	if best.usable {
-		offered := slices.DeleteFunc(slices.Clone(site.Internet), func(p netip.Prefix) bool { return !best.from.Exit.Has(p) })
-		c.out.Exit.Families = best.from.Exit
-		c.out.Exit.Peer, c.out.Exit.Name, c.out.Exit.Prefixes = best.from.ID, best.from.Name, cidr.Difference(offered, granted)
-	}
+	return granted
 }
 
 // yielding is router.DrainedPriority. A gateway that is drained or does not forward announces this value or a higher one.

@@ -44,6 +44,9 @@ type Filter struct {
 	Within   []Rule                 // see Inside
 	Observer Observer               // may be nil
 	Unsynced bool                   // another gateway of the site has not handed over all conntrack entries: it has failed, or runs 0.3.0 or older
+	// Public is a second filter for the connections to the public addresses of an exit. It does not apply to the ports
+	// that the host forwards with DNAT. It may be nil.
+	Public *Filter
 }
 
 // At makes the filter of a member.
@@ -112,11 +115,35 @@ func (f Filter) addGroup(w Who, named []netip.Prefix, single []Member) {
 
 // Inside returns the filter for connections from and to attached peers that do not leave the site. The names of the
 // site and of its organisation stand for all their sources.
-func (f Filter) Inside() Filter { return Filter{Rules: f.Within, Observer: f.Observer} }
+func (f Filter) Inside() Filter {
+	inside := Filter{Rules: f.Within, Observer: f.Observer}
+	if f.Public != nil {
+		inside.Public = new(f.Public.Inside())
+	}
+	return inside
+}
+
+// PublicAddresses returns the destinations that Public closes.
+func (f Filter) PublicAddresses() (closed []netip.Prefix) {
+	for _, r := range f.PublicRules() {
+		if !r.Allow {
+			closed = append(closed, r.To.Prefix)
+		}
+	}
+	return closed
+}
+
+// PublicRules returns the rules of Public, if there is such a filter.
+func (f Filter) PublicRules() []Rule {
+	if f.Public == nil {
+		return nil
+	}
+	return f.Public.Rules
+}
 
 // Denies reports whether anything may be kept out.
 func (f Filter) Denies() bool {
-	return slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
+	return f.Public != nil || slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
 }
 
 // Flow is the first packet of a connection.

@@ -77,5 +77,11 @@ func (e Exit) Has(p netip.Prefix) bool { return e&ExitFor(p) != 0 }
 // UsesExit reports whether packets for an address belong to the exit that this gateway has chosen, unless another site
 // is granted the address.
 func (m *Model) UsesExit(addr netip.Addr) bool {
-	return m.ExitNode != ID{} && IsInternet(addr) && m.Locate(addr).Kind == Elsewhere
+	return len(m.ExitNodes) > 0 && IsInternet(addr) && !cidr.CoveredBy(cidr.Host(addr), m.HostRouted) && m.Locate(addr).Kind == Elsewhere
+}
+
+// InExitNetworks reports whether ExitNetworks may select a source, which is an address of the mesh. The model does not
+// know interfaces, by which IPv6 sources are selected too.
+func (m *Model) InExitNetworks(from netip.Addr) bool {
+	return len(m.ExitNetworks) == 0 || from.Is6() || cidr.CoveredBy(cidr.Host(m.Map.ToLAN(from)), m.ExitNetworks)
 }

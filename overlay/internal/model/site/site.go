@@ -23,8 +23,12 @@ type Model struct {
 	Map netmap.Table
 	// SNAT is overlay.Config.SNAT.
 	SNAT []netip.Prefix
-	// ExitNode is the site through which this gateway sends to the internet; zero means none.
-	ExitNode ID
+	// ExitNodes are the sites through which this gateway sends to the internet, the preferred site first.
+	ExitNodes []ID
+	// ExitNetworks limits ExitNodes to some sources, by their addresses in the LAN. Empty means all sources.
+	ExitNetworks []netip.Prefix
+	// HostRouted are the parts of the internet for which a route of the host wins over ExitNodes.
+	HostRouted []netip.Prefix
 }
 
 // Masqueraded returns the announced prefixes whose hosts see this gateway as the source of connections from the mesh.

@@ -221,7 +221,11 @@ func (s *Service) askGranted(ctx context.Context, q question, at authority) answ
 
 // exitGateways returns the gateways of the chosen exit node that an issuer has permitted to be an exit.
 func (s *Service) exitGateways(ctx context.Context) []*record.Record {
-	org, name, qualified := strings.Cut(s.cfg.ExitNode, "/")
+	node := s.cfg.ExitNode
+	if s.cfg.ActiveExitNode != nil {
+		node = s.cfg.ActiveExitNode()
+	}
+	org, name, qualified := strings.Cut(node, "/")
 	if !qualified {
 		org, name = s.cfg.Registry.OrganisationOf(s.self()), org
 	}

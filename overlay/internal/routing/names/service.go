@@ -80,6 +80,8 @@ type Config struct {
 	// As in overlay.Config.
 	Strict, OfferExit bool
 	ExitNode          string
+	// ActiveExitNode returns the site that is in use in place of ExitNode. It may be nil.
+	ActiveExitNode func() string
 }
 
 // Service is the publisher and the resolver of a gateway. Safe for concurrent use.

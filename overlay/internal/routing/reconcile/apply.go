@@ -178,8 +178,10 @@ func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 // both the old and the new peers, so that no packet is evaluated with an unknown source site.
 func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes bool) policy.Filter {
 	registry := c.cfg.Registry
-	rules, before := slices.Concat(c.exitRules(c.Site()), registry.Rules()), c.senders
-	if c.senders = nil; len(rules) == 0 {
+	rules := registry.Rules()
+	before := c.senders
+	c.senders = nil
+	if len(rules) == 0 && len(c.cfg.ExitNodes) == 0 && c.Site().Self.Exit == 0 {
 		return policy.Filter{}
 	}
 	for _, a := range in.Announcements {
@@ -201,7 +203,7 @@ func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes
 		return ok && (r.Capabilities&record.CopiesAllFlows == 0 || !m.Alive && !r.Left)
 	})
 	filter := func(senders []policy.Member) policy.Filter {
-		f := policy.At(registry.PolicyMember(c.Site().Self), rules, senders)
+		f := c.Filter(rules, senders)
 		f.Observer, f.Unsynced = c.cfg.Observer, unsynced
 		return f
 	}

@@ -53,7 +53,7 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 		Overlay:       c.cfg.Self.Block,
 		Announcements: buf.announcements,
 		Proven:        buf.validated,
-		ExitNode:      c.exitNode(),
+		ExitNodes:     c.exitNodes(),
 	}
 	in.Imports = c.importFilter()
 	c.warnOfRisks(in)

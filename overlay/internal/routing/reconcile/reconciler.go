@@ -75,7 +75,8 @@ type Config struct {
 	AttachedPrefixes []netip.Prefix // the initial value of SetAttachedPrefixes
 	SNAT             []netip.Prefix // the initial value of SetSNAT
 	OfferExit        bool           // overlay.Config.OfferExit
-	ExitNode         string         // overlay.Config.ExitNode
+	ExitNodes        []string       // overlay.Config.ExitNode and ExitFallbacks
+	ExitNetworks     []netip.Prefix // overlay.Config.ExitNetworks
 
 	Accept        []engine.Import // the initial value of SetImports
 	Strict        bool            // overlay.Config.Strict

@@ -246,7 +246,7 @@ func TestGatewaysOfASiteThatDifferAreAFinding(t *testing.T) {
 	r := f.Add(standby.Record(func(r *record.Record) { r.Capabilities = record.CarriesData | record.ExitsIPv4 }))
 	f.SetPath(r.ID, "192.0.2.10:17946", true)
 	f.Table.KeyValidated(r.ID, r.WireGuard)
-	f.c.cfg.ExitNode = "two"
+	f.c.cfg.ExitNodes = []string{"two"}
 	f.mustApply(t)
 	got := fmt.Sprint(f.Report.Findings())
 	for _, want := range []string{"set here, and not set at gw-standby", "nothing here, and IPv4 at gw-standby", "[] here, and [corp.example] at gw-standby"} {
@@ -258,7 +258,7 @@ func TestGatewaysOfASiteThatDifferAreAFinding(t *testing.T) {
 
 func TestUnavailableExitIsNoWarningDuringTheStart(t *testing.T) {
 	f := newFixture(t)
-	f.c.cfg.ExitNode = "two"
+	f.c.cfg.ExitNodes = []string{"two"}
 	for _, warns := range []bool{false, true} {
 		f.mustApply(t)
 		if got := slices.ContainsFunc(f.Report.Findings(), func(f finding.Finding) bool { return f.Check == "exit" && !f.Note }); got != warns {

@@ -40,11 +40,12 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 	c.mu.Lock()
 	attachments, configured, snat := c.attachments, c.attachedPrefixes, c.snat
 	c.mu.Unlock()
-	m := &site.Model{Attachments: attachments, Map: c.cfg.Map, SNAT: snat, ExitNode: in.ExitNode, Self: site.Member{
+	m := &site.Model{Attachments: attachments, Map: c.cfg.Map, SNAT: snat, ExitNodes: in.ExitNodes, ExitNetworks: c.cfg.ExitNetworks, Self: site.Member{
 		ID: self.ID, Name: chain.Certificate.Gateway, Alive: true,
 		Placement: site.Placement{Site: site.Of(chain), Standalone: chain.Certificate.Address.IsValid() || c.cfg.Publisher.Standalone()},
 		Overlay:   self.Overlay, Granted: self.Granted(), Attached: site.AttachedOf(attachments, configured), Exit: c.offeredExit(),
 	}}
+	m.HostRouted = c.hostRouted()
 	for _, r := range c.cfg.Publisher.Routes() {
 		m.Self.Announced = append(m.Self.Announced, r.Prefix)
 	}

@@ -57,7 +57,8 @@ func (h *kernel) check() {
 	h.fw.checkForeignRules(attached, slices.DeleteFunc(c.lans().Forward, func(link string) bool { return slices.Contains(attached, link) }))
 	h.fw.checkPolicyRouting(onHost.Announced)
 	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())
-	h.checkMap(*want)
+	h.stale.revise(h.fw.generation())
+	report.Set(CheckMap, mapWarnings(h.cfg.Map, *want)...)
 	if h.cfg.KeepHost { // otherwise Apply enables it, or returns why it cannot
 		report.Set(CheckForwarding, c.forwarding()...)
 	}

@@ -37,7 +37,7 @@ func Cleanup(cfg CleanupConfig) error {
 		return err
 	}
 	attached := attachments{dir: cfg.Dir, log: cfg.Log}
-	leaks := leakGuard{guard: hostnet.NewGuard(cfg.Interface, cfg.Log), owned: true}
+	leaks := leakGuard{guard: hostnet.NewGuard(cfg.Interface, cfg.Log), link: cfg.Interface, keepHost: cfg.KeepHost, stale: newStaleFlows(cfg.Dir, cfg.Log), owned: true}
 	errs := []error{leaks.close(host, cfg.Restart), host.Close(), attached.cleanUp()}
 	if !cfg.KeepHost {
 		if _, err := fw.Open(fw.Config{Link: cfg.Interface, Logger: cfg.Log}); !errors.Is(err, errors.ErrUnsupported) { // deletes the table
@@ -47,5 +47,5 @@ func Cleanup(cfg CleanupConfig) error {
 	if err := errors.Join(errs...); err != nil || cfg.Restart {
 		return err
 	}
-	return removeLastRun(cfg.Dir)
+	return errors.Join(storeKillSwitch(cfg.Dir, cfg.Interface, fw.KillSwitch{}), removeLastRun(cfg.Dir))
 }

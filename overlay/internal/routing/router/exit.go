@@ -1,52 +1,68 @@
 package router
 
 import (
-	"context"
-	"fmt"
 	"net/netip"
 	"slices"
 
-	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // exitRules returns what the nftables table needs at an exit and at a gateway that has chosen one. onHost are the facts
 // without the mapping.
 func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, client fw.ExitClient) {
-	client.Enabled = want.Site.ExitNode != site.ID{}
+	client.Enabled = len(want.Site.ExitNodes) > 0
 	if h.fw.table == nil || !client.Enabled && want.Site.Self.Exit == 0 {
 		return exit, client
 	}
-	if client.Enabled {
-		client.Senders, client.Local = cidr.Sorted(h.grantedOnHost(want)), cidr.Normalize(slices.Concat(site.Private, h.exitRouting(want, onHost).Except))
-	}
 	lans := hostnet.Desired{LAN: want.LAN}
 	enableForwarding(&lans, onHost, h.mapped(want).OnHost(want.Announced))
-	for _, r := range onHost.Uplinks() {
-		isLAN := slices.Contains(lans.Forward, r.Interface)
-		if client.Enabled && !isLAN && !slices.Contains(client.Uplinks, r.Interface) {
-			client.Uplinks = append(client.Uplinks, r.Interface)
-		}
-		if want.Site.Self.Exit == 0 {
-			continue
-		}
-		if !slices.Contains(exit.Uplinks, r.Interface) {
-			exit.Uplinks = append(exit.Uplinks, r.Interface)
-		}
+	if client.Enabled {
+		routing := h.exitRouting(want, onHost)
+		client.Senders = senderPrefixes(routing.Senders)
+		client.Local = cidr.Normalize(slices.Concat(site.Private, routing.Except))
+		client.Uplinks = slices.DeleteFunc(linksOf(onHost.Uplinks()), func(link string) bool { return slices.Contains(lans.Forward, link) })
+		return exit, client
+	}
+	granted := h.grantedOnHost(want)
+	public := slices.DeleteFunc(onHost.PublicRoutes(), func(r hostnet.HostRoute) bool {
+		return !onHost.LeavesHost(r) || cidr.CoveredBy(r.Prefix, granted)
+	})
+	exit.Uplinks = linksOf(slices.Concat(onHost.Uplinks(), public))
+	for _, link := range exit.Uplinks {
 		for _, family := range everywhere { // forwarding is enabled on all interfaces for the same families
-			if s := (fw.Subnet{Link: r.Interface, Prefix: family}); !isLAN && !slices.Contains(exit.RepliesOnly, s) && !h.net.ForwardsForOthers(s.Link, family) {
-				exit.RepliesOnly = append(exit.RepliesOnly, s)
+			if !slices.Contains(lans.Forward, link) && !h.net.ForwardsForOthers(link, family) {
+				exit.RepliesOnly = append(exit.RepliesOnly, fw.Subnet{Link: link, Prefix: family})
 			}
 		}
 	}
 	if len(exit.Uplinks) > 0 {
-		exit.Internet = cidr.Difference(site.Internet, h.grantedOnHost(want))
+		exit.Internet = cidr.Difference(site.Internet, granted)
 	}
 	return exit, client
+}
+
+// linksOf returns the interfaces of some routes, without duplicates.
+func linksOf(routes []hostnet.HostRoute) (links []string) {
+	for _, r := range routes {
+		if !slices.Contains(links, r.Interface) {
+			links = append(links, r.Interface)
+		}
+	}
+	return links
+}
+
+// senderPrefixes leaves out the senders that are selected by interface.
+func senderPrefixes(senders []hostnet.Sender) (prefixes []netip.Prefix) {
+	for _, s := range senders {
+		if s.Link == "" {
+			prefixes = append(prefixes, s.From)
+		}
+	}
+	return prefixes
 }
 
 // everywhere has all addresses of each family.
@@ -66,29 +82,33 @@ func enableExit(d *hostnet.Desired, rules fw.Desired, families site.Exit, ipv6 b
 	}
 }
 
-// exitRouting returns the policy routing of a gateway that has chosen an exit node. The senders are the granted
-// prefixes, also while they are not announced. A host of such a LAN often has IPv6 addresses that are not granted, or
+// exitRouting returns the policy routing of a gateway that has chosen an exit node. The senders are those of
+// exitSources, also while they are not announced. A host of such a LAN often has IPv6 addresses that are not granted, or
 // only addresses of the other family. Those are selected by interface, and chain "outbound" rejects their packets.
 func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) {
-	if want.Site.ExitNode == (site.ID{}) {
+	if want.Site.Self.Exit != 0 {
+		return h.sourceSpecificRouting(want, onHost)
+	}
+	if len(want.Site.ExitNodes) == 0 {
 		return e
 	}
-	granted, facts := cidr.Sorted(h.grantedOnHost(want)), withoutAttached(onHost, want.Site.Attachments)
+	facts := withoutAttached(onHost, want.Site.Attachments)
+	uplinks := linksOf(facts.Uplinks())
 	hasIPv4 := make(map[string]bool) // for each LAN
-	for _, p := range granted {
+	for _, p := range exitSources(h.grantedOnHost(want), want.Site.ExitNetworks, facts) {
 		e.Senders = append(e.Senders, hostnet.Sender{From: p})
 		for _, i := range facts.InterfaceFor(p) {
 			hasIPv4[i.Name] = hasIPv4[i.Name] || p.Addr().Is4()
 		}
 	}
-	local := slices.Concat(site.Special, h.mapped(want).OnHost(want.Announced), want.attachedSources())
+	local := slices.Concat(site.Special, want.Site.HostRouted, h.mapped(want).OnHost(want.Announced), want.attachedSources())
 	for _, i := range facts.Interfaces {
 		if byPrefix, isLAN := hasIPv4[i.Name]; isLAN {
 			e.Senders = append(e.Senders, hostnet.Sender{From: everywhere[1], Link: i.Name})
 			if !byPrefix {
 				e.Senders = append(e.Senders, hostnet.Sender{From: everywhere[0], Link: i.Name})
 			}
-		} else if isUplink(facts, i.Name) { // a DHCP server there could name any subnet
+		} else if slices.Contains(uplinks, i.Name) { // a DHCP server there could name any subnet
 			continue
 		}
 		for _, a := range i.Addresses {
@@ -99,41 +119,57 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 	held := slices.DeleteFunc(want.Held(), func(p netip.Prefix) bool { return p.Bits() == 0 || p.Addr().IsPrivate() })
 	e.Unreachable, e.Except = site.Global, cidr.Intersect(append(local, held...), site.Global)
 	for _, p := range routable(onHost, slices.Clone(site.Global)) {
-		if i := slices.IndexFunc(want.ViaExit, p.Overlaps); i >= 0 {
+		if i := slices.IndexFunc(want.ViaExit, p.Overlaps); i >= 0 && !cidr.CoveredBy(p, e.Except) {
 			e.Routes = append(e.Routes, hostnet.Route{Prefix: p, MTU: want.RouteMTU[want.ViaExit[i]]})
 		}
 	}
 	return e
 }
 
-// exitMemory is how many samples without packets end the warning of watchExit.
-const exitMemory = 60
-
-// watchExit warns while the host drops all packets of a family that the exit has accepted for the internet, until ctx
-// ends. The gateway does not yield, because a strict firewall may have denied the only flows.
-func (h *kernel) watchExit(ctx context.Context) {
-	var last [2]fw.Direction
-	var failures, idle [2]int
-	for loop.Sleep(ctx, transitSample) {
-		var now [2]fw.Direction
-		if want := h.applied.Load(); want != nil && want.Site.Self.Exit != 0 {
-			now = h.fw.table.ExitTransit()
-		}
-		var found []finding.Finding
-		for i, family := range site.Families {
-			if idle[i]++; now[i].Passed > last[i].Passed || idle[i] > exitMemory {
-				failures[i], idle[i] = 0, 0
-			} else if now[i].Offered > last[i].Offered {
-				failures[i], idle[i] = failures[i]+1, 0
-			}
-			if failures[i] >= transitFailures {
-				found = append(found, finding.Finding{
-					Cause: fmt.Sprintf("this exit forwards no %v packets to the internet: a firewall of this host has dropped all recent packets", family),
-					Fix:   "let the firewall forward from the tunnels to the uplink; until then, meshd drain moves the traffic to a standby",
-				})
-			}
-		}
-		last = now
-		h.cfg.Report.Set("exit/forwarding", found...)
+// exitSources returns the granted prefixes, or their parts in some networks. A network that is not granted stays in the
+// result, so that its packets are rejected and do not take the uplink. An IPv4 network brings the IPv6 prefixes of its
+// interface with it.
+func exitSources(granted, networks []netip.Prefix, facts hostnet.Facts) []netip.Prefix {
+	if len(networks) == 0 {
+		return cidr.Sorted(granted)
 	}
+	sources := cidr.Intersect(granted, networks)
+	for _, p := range networks {
+		if !slices.ContainsFunc(granted, p.Overlaps) {
+			sources = append(sources, p)
+		}
+	}
+	var lans hostnet.Desired
+	enableForwarding(&lans, facts, sources)
+	for _, link := range lans.Forward {
+		i, _ := facts.Interface(link)
+		for _, a := range i.Addresses {
+			if a.Prefix.Addr().Is6() {
+				sources = append(sources, cidr.Intersect(granted, []netip.Prefix{a.Prefix.Masked()})...)
+			}
+		}
+	}
+	return cidr.Normalize(sources)
+}
+
+// sourceSpecificRouting returns the policy routing of an exit, for the families whose default routes are all source-specific.
+func (h *kernel) sourceSpecificRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) {
+	for _, family := range site.Families {
+		routes := slices.DeleteFunc(onHost.Uplinks(), func(r hostnet.HostRoute) bool { return !family.Has(r.Prefix) })
+		if len(routes) > 0 && !slices.ContainsFunc(routes, func(r hostnet.HostRoute) bool { return !r.SourceSpecific }) {
+			e.Defaults = append(e.Defaults, routes[0])
+		}
+	}
+	e.Tunnels = []string{h.cfg.Interface}
+	for _, a := range want.Site.Attachments {
+		e.Tunnels = append(e.Tunnels, a.Interface)
+	}
+	return e
+}
+
+func (h *kernel) ForwardsPort(flow policy.Flow) (bool, error) {
+	if h.fw.table == nil {
+		return false, nil
+	}
+	return h.fw.table.ForwardsPort(flow)
 }

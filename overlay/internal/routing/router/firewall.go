@@ -278,6 +278,14 @@ func (f *firewall) marks() uint32 {
 	return bits
 }
 
+// generation is that of fw.Firewall, or 0 without a table.
+func (f *firewall) generation() uint64 {
+	if f.table == nil {
+		return 0
+	}
+	return f.table.Generation()
+}
+
 func (f *firewall) close() error {
 	if f.table == nil {
 		return nil

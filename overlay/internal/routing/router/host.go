@@ -66,6 +66,10 @@ type Host interface {
 	Hold(held func() []netip.Prefix)
 	// CountHits gives the Observer of the ACL the hits that it does not have yet.
 	CountHits() error
+	// ForwardsPort reports whether a DNAT rule of the host applies to a connection out of the mesh.
+	ForwardsPort(policy.Flow) (bool, error)
+	// ExitUsers returns one source of each route or attached prefix that has connections through this exit.
+	ExitUsers() []netip.Addr
 	// RedirectDNS delivers the queries for port 53 that no socket takes to the listener with the same address.
 	RedirectDNS(listeners []netip.AddrPort) error
 	// Apply configures the host. Calls of Apply, SetFilter and Hold must not overlap.

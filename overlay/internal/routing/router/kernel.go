@@ -24,6 +24,8 @@ type kernel struct {
 	fw          *firewall
 	attached    attachments
 	leaks       leakGuard
+	stale       *staleFlows
+	exitUsers   atomic.Pointer[[]netip.Addr]
 	own         ownAddresses
 	paired      atomic.Bool            // another gateway of the site announces one of its LANs
 	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
@@ -31,7 +33,6 @@ type kernel struct {
 	installed   atomic.Pointer[State]  // applied, once nftables has its rules
 	reading     sync.Mutex             // held by refresh, so that older facts are never stored last
 	checking    sync.Mutex             // held by check, so that an older result is never reported last
-	mapFlushed  mapFlush               // guarded by checking
 	judging     sync.Mutex             // held while conntrack entries get their marks, so that none gets an older verdict last
 	deniedEnded State                  // what the conntrack entries were last checked against; guarded by judging
 
@@ -58,9 +59,10 @@ func openKernel(cfg Config) (Host, error) {
 	if err != nil {
 		return nil, err
 	}
+	stale := newStaleFlows(dir, log)
 	h := &kernel{
 		cfg: cfg, net: host, attached: attachments{dir: dir, log: log, mesh: host, hosts: make(map[string]*hostnet.Host)},
-		leaks: leakGuard{guard: host.Guard(), log: log, adopted: cfg.Adopt},
+		leaks: leakGuard{guard: host.Guard(), link: cfg.Interface, keepHost: cfg.KeepHost, stale: stale}, stale: stale,
 	}
 	if err := h.attached.cleanUp(); err != nil {
 		return nil, errors.Join(err, host.Close())
@@ -201,6 +203,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	}
 	onHost, mapped := h.Facts(), h.mapped(want)
 	rules := h.firewallRules(want, onHost)
+	h.cfg.Report.WarnIf("firewall/kill-switch", "the kill switch for the next boot is not up to date", storeKillSwitch(h.cfg.Dir, h.cfg.Interface, rules.KillSwitch))
 	h.fw.apply(rules) // first: the device has its peers, and forwards as soon as it is up and routed
 	facts, inSite := withMapped(onHost, mapped), routeSite(want, onHost)
 	d := hostnet.Desired{MTU: want.MTU}
@@ -254,7 +257,15 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
 	d.NoGROList = h.kernelPort.Load() != nil
 	errs = append(errs, h.setUnreachable(facts, want, inSite.unreachable), h.net.SetExit(ctx, h.exitRouting(want, onHost)), h.net.Apply(ctx, d))
-	h.leaks.flushMisrouted(slices.Concat(routed, cidr.Difference(want.Announced, want.Site.Masqueraded())), append(slices.Clone(want.Announced), d.Addresses...))
+	h.stale.set(flowPaths{
+		routed: routed, held: h.leaks.routes,
+		announced: cidr.Difference(want.Announced, want.Site.Masqueraded()), masqueraded: want.Site.Masqueraded(),
+		sources: slices.Concat(want.Announced, d.Addresses), attached: want.attachedSources(),
+		mapping: mapped, viaExit: rules.KillSwitch, isExit: want.Site.Self.Exit != 0,
+	})
+	if !h.cfg.Adopt || h.applied.Load() != nil { // after a takeover packets wait for the first pass, so check revises
+		h.stale.revise(h.fw.generation())
+	}
 	h.applied.Store(&want)
 	h.aclInstalled(&want)
 	return errors.Join(errs...)
@@ -293,6 +304,7 @@ func (h *kernel) Run(ctx context.Context) error {
 		wg.Go(func() { h.watchUntracked(ctx) })
 		wg.Go(func() { h.watchTransit(ctx) })
 		wg.Go(func() { h.watchExit(ctx) })
+		wg.Go(func() { h.watchExitUsers(ctx) })
 	}
 	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
 }

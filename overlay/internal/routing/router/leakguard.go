@@ -3,7 +3,6 @@ package router
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"net/netip"
 	"slices"
 	"time"
@@ -14,12 +13,12 @@ import (
 // leakGuard keeps packets for the mesh from leaving through an uplink, unencrypted and with the uplink's source
 // address. Not safe for concurrent use.
 type leakGuard struct {
-	guard   *hostnet.Guard
-	log     *slog.Logger
-	owned   bool                  // the unreachable routes are those of this run
-	routes  []netip.Prefix        // the unreachable routes of the last Apply, ascending
-	flushed map[netip.Prefix]bool // prefixes without misrouted connections
-	adopted bool                  // the routes are those of the last run, and flushMisrouted has not been called yet
+	guard    *hostnet.Guard
+	link     string
+	keepHost bool // nftables is left alone
+	stale    *staleFlows
+	owned    bool           // the unreachable routes are those of this run
+	routes   []netip.Prefix // the unreachable routes of the last Apply, ascending
 }
 
 // setUnreachable installs unreachable routes for the prefixes of other sites, for local ones whose LAN is lost,
@@ -56,34 +55,16 @@ func routable(facts hostnet.Facts, prefixes []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(prefixes, func(p netip.Prefix) bool { return p.Addr().Is6() && !facts.IPv6 })
 }
 
-// flushMisrouted deletes the conntrack entries of connections that took another route before their prefix was routed.
-// sources are the valid source prefixes of packets into the mesh.
-func (l *leakGuard) flushMisrouted(routed, sources []netip.Prefix) {
-	if l.adopted { // reading the conntrack table takes 20 ms or more, and packets wait for the first pass
-		l.adopted = false
-		return
-	}
-	fresh := slices.DeleteFunc(slices.Clone(routed), func(p netip.Prefix) bool { return l.flushed[p] })
-	if len(fresh) > 0 {
-		n, err := hostnet.ForgetMisrouted(fresh, sources)
-		if err != nil { // usually a kernel without conntrack
-			l.log.Debug("cannot read conntrack entries", "err", err)
-		}
-		if n > 0 {
-			l.log.Info("deleted conntrack entries of connections that bypassed the mesh", "connections", n)
-		}
-	}
-	l.flushed = make(map[netip.Prefix]bool, len(routed))
-	for _, p := range routed {
-		l.flushed[p] = true
-	}
-}
-
-// close deletes the unreachable routes and the policy routing for an exit node, unless the gateway restarts. Those of an
-// earlier run stay if this run never installed its own.
+// close deletes the unreachable routes and the policy routing and kill switch for an exit node, unless the gateway
+// restarts. Those of an earlier run stay if this run never installed its own.
 func (l *leakGuard) close(host *hostnet.Host, restart bool) error {
 	if restart || !l.owned {
 		return nil
 	}
-	return errors.Join(l.guard.Set(nil), host.SetExit(context.Background(), hostnet.Exit{}))
+	err := errors.Join(l.guard.Set(nil), host.SetExit(context.Background(), hostnet.Exit{}))
+	l.stale.leaveExit()
+	if l.keepHost {
+		return err
+	}
+	return errors.Join(err, removeKillSwitch(l.link))
 }

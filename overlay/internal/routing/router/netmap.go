@@ -62,32 +62,3 @@ func mapWarnings(table netmap.Table, want State) (found []finding.Finding) {
 	}
 	return found
 }
-
-// mapFlush is what the conntrack entries were last checked for.
-type mapFlush struct {
-	generation uint64
-	routes     []netip.Prefix
-}
-
-// checkMap warns, and deletes the conntrack entries of connections that began while the table or their route was
-// missing. The kernel decides about NAT with the first packet, so they would stay untranslated while packets flow.
-func (h *kernel) checkMap(want State) {
-	h.cfg.Report.Set(CheckMap, mapWarnings(h.cfg.Map, want)...)
-	table := h.mapped(want)
-	if len(table) == 0 || h.fw.table == nil {
-		return
-	}
-	now := mapFlush{h.fw.table.Generation(), want.Routes}
-	if now.generation == h.mapFlushed.generation && slices.Equal(now.routes, h.mapFlushed.routes) {
-		return
-	}
-	_, err := hostnet.Forget(want.Announced, func(c hostnet.Connection) bool {
-		outbound := table.ToMesh(c.From) != c.From && c.NATFrom != table.ToMesh(c.From) && cidr.CoveredBy(cidr.Host(c.To), want.Routes)
-		return outbound || table.ToLAN(c.To) != c.To && c.NATTo == c.To // another address is that of a published port
-	})
-	if err != nil {
-		h.cfg.Report.Log.Debug("cannot read conntrack entries", "err", err)
-		return
-	}
-	h.mapFlushed = now
-}

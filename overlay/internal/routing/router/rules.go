@@ -22,6 +22,8 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		Policy: want.Filter, OtherSites: otherSites(want, onHost), Unjoined: h.cfg.Port.FragmentedPeers(),
 	}
 	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
+	routing := h.exitRouting(want, onHost)
+	rules.KillSwitch = fw.KillSwitch{Senders: routing.Senders, Except: routing.Except}
 	for _, other := range want.Site.Others {
 		for _, addr := range other.NextHops {
 			rules.Gateways = append(rules.Gateways, cidr.Host(addr))

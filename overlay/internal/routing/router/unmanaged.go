@@ -108,3 +108,6 @@ func (*unmanaged) RedirectDNS([]netip.AddrPort) error { return errNoRedirection 
 func (*unmanaged) AnswerForwarding(context.Context, peerapi.ForwardingQuery) *[2]Forwarding {
 	return nil
 }
+
+func (*unmanaged) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
+func (*unmanaged) ExitUsers() []netip.Addr                { return nil }

@@ -1,0 +1,79 @@
+package fw
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+)
+
+// SetKillSwitch installs the table of a kill switch, or deletes that table for the zero value. It needs neither a
+// Firewall nor the overlay interface. It returns the same errors as Open.
+func SetKillSwitch(link string, s KillSwitch) error {
+	if err := checkLink(link); err != nil {
+		return err
+	}
+	return kernel{}.setKillSwitch(link, s)
+}
+
+// killSwitchName is the name of the table. No process owns the table, so it outlasts a crash.
+func killSwitchName(link string) string { return TableName(link) + "/exit" }
+
+func (k kernel) setKillSwitch(link string, s KillSwitch) error {
+	table := &Firewall{table: killSwitchName(link), link: link, kernel: k}
+	if len(s.Senders) == 0 {
+		return table.remove()
+	}
+	var have []string
+	err := k.readConsistently(func() (err error) {
+		have, err = table.ownComments()
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	for _, withICMP := range []bool{true, false} { // the kernel may lack nft_reject_inet
+		chains := s.chains(link, *nftables.ChainPriorityMangle, withICMP)
+		want := comments(Desired{KillSwitch: s}, chains)
+		if slices.Equal(have, want) {
+			return nil
+		}
+		err = table.set(chains, want)
+		if !errors.Is(err, errors.ErrUnsupported) {
+			break
+		}
+	}
+	return err
+}
+
+func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICMP bool) []chainRules {
+	if len(s.Senders) == 0 {
+		return nil
+	}
+	accept := withVerdict(expr.VerdictAccept)
+	reject := rejectSource(withICMP)
+	reject.chain.Name = "kill-switch-reject"
+
+	destinations := chainRules{chain: &nftables.Chain{Name: "kill-switch-destinations"}}
+	for _, p := range s.Except {
+		destinations.rules = append(destinations.rules, slices.Concat(matchAddress(p, destination), accept))
+	}
+	for _, p := range site.Global {
+		destinations.rules = append(destinations.rules, slices.Concat(matchAddress(p, destination), goTo(reject.chain.Name)))
+	}
+
+	forward := chainRules{chain: baseChain("kill-switch", nftables.ChainHookForward, priority), rules: [][]expr.Any{
+		slices.Concat(matchOutput(link), accept),
+		slices.Concat(matchInput(link), accept),
+		slices.Concat(matchPacketMark(hostnet.ReplyMark), accept),
+	}}
+	for _, sender := range s.Senders {
+		match := selector{link: sender.Link, from: sender.From}.match()
+		forward.rules = append(forward.rules, slices.Concat(match, goTo(destinations.chain.Name)))
+	}
+	return []chainRules{forward, destinations, reject}
+}

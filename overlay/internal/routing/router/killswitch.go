@@ -1,0 +1,96 @@
+package router
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+)
+
+// killSwitchFile, in the state directory, exists if the last run had an exit node. Unlike the table in the kernel, the
+// file outlasts a normal stop.
+const killSwitchFile = "hostnet.killswitch"
+
+// storedKillSwitch is the content of killSwitchFile.
+type storedKillSwitch struct {
+	Interface string `json:"interface"`
+	fw.KillSwitch
+}
+
+// RestoreKillSwitch installs the kill switch of the last run, and reports whether that run had an exit node.
+func RestoreKillSwitch(dir string) (bool, error) {
+	stored, err := readKillSwitch(dir)
+	if err != nil || len(stored.Senders) == 0 {
+		return false, err
+	}
+	if err := fw.SetKillSwitch(stored.Interface, stored.KillSwitch); err != nil {
+		return false, err
+	}
+	return true, thisRun(stored.Interface, false).save(dir) // a start with another interface removes the table
+}
+
+// readKillSwitch returns the zero value if there is no file.
+func readKillSwitch(dir string) (storedKillSwitch, error) {
+	name := filepath.Join(dir, killSwitchFile)
+	data, err := os.ReadFile(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return storedKillSwitch{}, nil
+	}
+	if err != nil {
+		return storedKillSwitch{}, err
+	}
+	stored, err := parseKillSwitch(data)
+	if err != nil {
+		return storedKillSwitch{}, fmt.Errorf("%s: %w; the next start of the gateway writes the file again", name, err)
+	}
+	return stored, nil
+}
+
+func parseKillSwitch(data []byte) (stored storedKillSwitch, _ error) {
+	if err := json.Unmarshal(data, &stored); err != nil {
+		return stored, err
+	}
+	lacksSource := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return !s.From.IsValid() })
+	if len(stored.Senders) == 0 || lacksSource || slices.Contains(stored.Except, netip.Prefix{}) {
+		return stored, errors.New("a prefix is missing")
+	}
+	return stored, nil
+}
+
+// storeKillSwitch writes the file if its content differs. For the zero value, it removes a stored kill switch from
+// the kernel too, because a run with KeepHost has no firewall that would do so.
+func storeKillSwitch(dir, link string, s fw.KillSwitch) error {
+	name := filepath.Join(dir, killSwitchFile)
+	have, err := os.ReadFile(name)
+	if len(s.Senders) == 0 {
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		if err := removeKillSwitch(link); err != nil {
+			return err
+		}
+		return os.Remove(name)
+	}
+	want, err := json.Marshal(storedKillSwitch{link, s})
+	if err != nil || bytes.Equal(have, want) {
+		return err
+	}
+	return atomicfile.WriteSole(name, want, 0o600)
+}
+
+// removeKillSwitch deletes the table.
+func removeKillSwitch(link string) error {
+	if err := fw.SetKillSwitch(link, fw.KillSwitch{}); !errors.Is(err, errors.ErrUnsupported) {
+		return err
+	}
+	return nil
+}

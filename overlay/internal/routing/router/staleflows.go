@@ -1,0 +1,179 @@
+package router
+
+import (
+	"log/slog"
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+)
+
+// flowPaths has what decides about the route and the NAT of a connection.
+type flowPaths struct {
+	routed      []netip.Prefix // into the mesh
+	held        []netip.Prefix // unreachable while they are not routed
+	announced   []netip.Prefix // without those in SNAT mode
+	masqueraded []netip.Prefix // announced, in SNAT mode
+	sources     []netip.Prefix // that packets into the mesh may have
+	attached    []netip.Prefix
+	mapping     netmap.Table
+	viaExit     fw.KillSwitch
+	isExit      bool
+	generation  uint64 // of the nftables table, which may have been missing before each generation
+}
+
+// staleFlows deletes the conntrack entries whose route or NAT has changed. The kernel decides about NAT with the first
+// packet of a connection, and would keep that decision for as long as packets flow. Safe for concurrent use.
+type staleFlows struct {
+	log *slog.Logger
+
+	mu      sync.Mutex // guards all below, and is held during a revision
+	revised flowPaths  // what the entries were last checked for
+	current *flowPaths // nil before the first call of set
+}
+
+// newStaleFlows begins with the exit node of the last run.
+func newStaleFlows(dir string, log *slog.Logger) *staleFlows {
+	stored, err := readKillSwitch(dir)
+	if err != nil {
+		log.Warn("cannot read the kill switch of the last run", "err", err)
+	}
+	return &staleFlows{log: log, revised: flowPaths{viaExit: stored.KillSwitch}}
+}
+
+// set names the paths that the host has now.
+func (s *staleFlows) set(now flowPaths) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.current = &now
+}
+
+// revise deletes the entries that have become stale since its last call.
+func (s *staleFlows) revise(generation uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.current != nil {
+		s.current.generation = generation
+		s.reviseLocked(*s.current)
+	}
+}
+
+// leaveExit is revise for a gateway that stops. The entries of connections to other sites stay, because the ACL of the
+// next run needs their direction.
+func (s *staleFlows) leaveExit() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.current = nil
+	now := s.revised
+	now.viaExit = fw.KillSwitch{}
+	s.reviseLocked(now)
+}
+
+func (s *staleFlows) reviseLocked(now flowPaths) {
+	if tests := staleTests(s.revised, now); len(tests) > 0 { // reading the table takes 20 ms or more
+		n, err := hostnet.Forget(everywhere, tests.match)
+		if err != nil { // usually a kernel without conntrack
+			s.log.Debug("cannot read conntrack entries", "err", err)
+			return
+		}
+		if n > 0 {
+			s.log.Info("deleted conntrack entries of connections whose route or NAT has changed", "connections", n)
+		}
+	}
+	s.revised = now
+}
+
+// flowTests select conntrack entries.
+type flowTests []func(hostnet.Connection) bool
+
+// match never selects a denied entry, because the server's next packet would make a new entry of an outbound connection.
+func (tests flowTests) match(c hostnet.Connection) bool {
+	return c.Mark != hostnet.MarkDenied && slices.ContainsFunc(tests, func(test func(hostnet.Connection) bool) bool { return test(c) })
+}
+
+// staleTests returns a test for each difference between two states.
+func staleTests(before, now flowPaths) (tests flowTests) {
+	when := func(changed bool, test func(hostnet.Connection) bool) {
+		if changed {
+			tests = append(tests, test)
+		}
+	}
+
+	// The connection has the source address of an uplink, and now goes to the mesh or to an announced LAN.
+	entered := notIn(slices.Concat(now.routed, now.announced), slices.Concat(before.routed, before.announced, before.masqueraded))
+	when(len(entered) > 0, func(c hostnet.Connection) bool { return !now.hasMeshSource(c) && within(entered, c.To) })
+
+	// The connection has a source address for the mesh, and now follows the routes of the host.
+	left := cidr.Without(notIn(before.routed, now.routed), now.held)
+	when(len(left) > 0, func(c hostnet.Connection) bool {
+		return within(left, c.To) && before.hasMeshSource(c) && !within(now.routed, c.To) && !within(now.held, c.To) && !within(now.sources, c.To)
+	})
+
+	// The connection enters or leaves the exit node.
+	exitChanged := !slices.Equal(before.viaExit.Senders, now.viaExit.Senders) || !slices.Equal(before.viaExit.Except, now.viaExit.Except)
+	started := before.generation == 0 && len(now.viaExit.Senders) > 0
+	when(exitChanged || started, func(c hostnet.Connection) bool {
+		if now.usesExit(c) {
+			return !now.hasMeshSource(c)
+		}
+		return before.usesExit(c) && (before.hasMeshSource(c) || now.hasMeshSource(c)) && !within(now.held, c.To)
+	})
+
+	// SNAT mode was switched. A TCP connection that works would not survive another source address.
+	snatChanged := before.generation != 0 && !slices.Equal(before.masqueraded, now.masqueraded)
+	when(snatChanged, func(c hostnet.Connection) bool {
+		translated := c.NATFrom != c.From
+		switchedOn := !translated && within(before.announced, c.To) && within(now.masqueraded, c.To)
+		switchedOff := translated && within(before.masqueraded, c.To) && within(now.announced, c.To)
+		return (switchedOn || switchedOff) && now.fromTunnel(c) && policy.Protocol(c.Protocol) != policy.TCP
+	})
+
+	// The connection began while our NAT rules or its route were missing.
+	rulesChanged := before.generation != now.generation || snatChanged || exitChanged || len(entered) > 0
+	when(rulesChanged && (len(now.masqueraded) > 0 || now.isExit), now.lacksMasquerade)
+	when(rulesChanged && len(now.mapping) > 0, now.lacksMapping)
+	return tests
+}
+
+func (p flowPaths) hasMeshSource(c hostnet.Connection) bool {
+	return c.NATFrom == c.From || within(p.sources, c.NATFrom)
+}
+
+func (p flowPaths) fromTunnel(c hostnet.Connection) bool {
+	return within(p.routed, c.From) || within(p.attached, c.From)
+}
+
+func (p flowPaths) usesExit(c hostnet.Connection) bool {
+	selected := slices.ContainsFunc(p.viaExit.Senders, func(s hostnet.Sender) bool { return s.Link == "" && s.From.Contains(c.From) })
+	return selected && within(site.Global, c.NATTo) && !within(p.viaExit.Except, c.NATTo)
+}
+
+func (p flowPaths) lacksMasquerade(c hostnet.Connection) bool {
+	if !c.Unreplied || c.NATFrom != c.From || !p.fromTunnel(c) {
+		return false
+	}
+	return within(p.masqueraded, c.To) || p.isExit && site.IsInternet(c.To) && !within(p.announced, c.To)
+}
+
+func (p flowPaths) lacksMapping(c hostnet.Connection) bool {
+	inMesh := p.mapping.ToMesh(c.From)
+	outbound := inMesh != c.From && c.NATFrom != inMesh && (within(p.routed, c.To) || c.Unreplied && p.usesExit(c))
+	return outbound || p.mapping.ToLAN(c.To) != c.To && c.NATTo == c.To // another address is that of a published port
+}
+
+func within(list []netip.Prefix, addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), list) }
+
+// notIn returns the prefixes of list that others lacks.
+func notIn(list, others []netip.Prefix) []netip.Prefix {
+	known := make(map[netip.Prefix]bool, len(others))
+	for _, p := range others {
+		known[p] = true
+	}
+	return slices.DeleteFunc(slices.Clone(list), func(p netip.Prefix) bool { return known[p] })
+}
