@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -110,9 +111,9 @@ func unlinkedPairs(file *planet.Planet) string {
 const labelName = `[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?`
 
 var (
-	labelKey = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?` + labelName + `$`)
+	isLabelKey = pattern.Matcher(`^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?` + labelName + `$`)
 	// IsLabelValue reports whether a label, and so a site, may have a name.
-	IsLabelValue = regexp.MustCompile(`^(` + labelName + `)?$`).MatchString
+	IsLabelValue = pattern.Matcher(`^(` + labelName + `)?$`)
 )
 
 // checkLabels refuses what no label of a pod could match.
@@ -124,7 +125,7 @@ func (s Spec) checkLabels() error {
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.PodSelector.MatchLabels)) {
-		if value := s.PodSelector.MatchLabels[key]; !labelKey.MatchString(key) || !IsLabelValue(value) {
+		if value := s.PodSelector.MatchLabels[key]; !isLabelKey(key) || !IsLabelValue(value) {
 			return fmt.Errorf("spec.podSelector.matchLabels: %.70q: %.70q is not a label: %s", key, value, want)
 		}
 	}

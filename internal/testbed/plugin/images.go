@@ -9,7 +9,6 @@ import (
 	"io/fs"
 	"maps"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
@@ -25,7 +25,7 @@ import (
 
 // isFullName reports whether a name has a registry and a tag. The kubelet would complete any other name, and then not
 // find the image that was loaded under it.
-var isFullName = regexp.MustCompile(`^(localhost|[-a-z0-9]+[.:][-a-z0-9.:]+)(/[a-z0-9][-a-z0-9._]*)+:\w[-\w.]*$`).MatchString
+var isFullName = pattern.Matcher(`^(localhost|[-a-z0-9]+[.:][-a-z0-9.:]+)(/[a-z0-9][-a-z0-9._]*)+:\w[-\w.]*$`)
 
 func newImage() *cobra.Command {
 	var tag, out string

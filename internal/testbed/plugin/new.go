@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strconv"
 	"strings"
 
@@ -14,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
@@ -25,7 +25,7 @@ import (
 var firstExperiment string
 
 // isNewName leaves room for the index in the host name of a pod.
-var isNewName = regexp.MustCompile(`^[a-z]([-a-z0-9]{0,48}[a-z0-9])?$`).MatchString
+var isNewName = pattern.Matcher(`^[a-z]([-a-z0-9]{0,48}[a-z0-9])?$`)
 
 func newNew() *cobra.Command {
 	var pods int

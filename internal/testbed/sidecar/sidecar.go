@@ -156,8 +156,16 @@ func recordPeers(ctx context.Context) error {
 	}
 	defer f.Close()
 	began := time.Now()
+	var parsed os.FileInfo
+	var all []netip.Addr
+	var self int
 	return probe(ctx, Port, func() (round, error) {
-		all, self, err := readPeers()
+		// The file has a line for each pod, so each pod parses it only after a change.
+		info, err := os.Stat(PeersFile)
+		if err == nil && (!os.SameFile(info, parsed) || !info.ModTime().Equal(parsed.ModTime())) {
+			parsed = info
+			all, self, err = readPeers()
+		}
 		if err != nil || self < 0 || self >= MaxProbed {
 			return round{interval: time.Second}, err
 		}

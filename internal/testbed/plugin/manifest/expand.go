@@ -9,6 +9,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
@@ -16,7 +17,7 @@ var (
 	// reference has the syntax of Tekton. Unlike ${name}, it is valid in YAML's flow style, and no shell script has it.
 	reference = regexp.MustCompile(`\$\((?:params|planet)\.[^()\s]*\)`)
 	// isNumber matches the numbers that are written in only one way: not 010, 1.10 or 1e3.
-	isNumber = regexp.MustCompile(`^(0|-?[1-9][0-9]{0,14}|-?(0|[1-9][0-9]{0,6})\.[0-9]{0,6}[1-9])$`).MatchString
+	isNumber = pattern.Matcher(`^(0|-?[1-9][0-9]{0,14}|-?(0|[1-9][0-9]{0,6})\.[0-9]{0,6}[1-9])$`)
 )
 
 // expander turns YAML into JSON values, and replaces references within single values. It works on the parsed document

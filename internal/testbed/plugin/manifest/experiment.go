@@ -19,6 +19,7 @@ import (
 	"golang.org/x/text/unicode/norm"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/planet"
@@ -103,10 +104,10 @@ func (v Values) String() string {
 }
 
 var (
-	isName     = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`).MatchString
+	isName     = pattern.Matcher(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`)
 	notInLabel = regexp.MustCompile(`[^-\w.]`)
 	// IsIdentifier reports whether a parameter or a metric may have a name.
-	IsIdentifier = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_]{0,62}$`).MatchString
+	IsIdentifier = pattern.Matcher(`^[A-Za-z][A-Za-z0-9_]{0,62}$`)
 )
 
 // Parse reads an experiment file. read gets the path of each file that it names, and that file's name in an archive.

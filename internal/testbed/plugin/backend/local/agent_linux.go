@@ -9,6 +9,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
+	"runtime/debug"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -37,6 +39,12 @@ func Dispatch() {
 	case filepath.Base(sidecar.Program):
 	default:
 		return
+	}
+	// Each pod has both commands. By default, each would keep a heap of 4 MiB (heapMinimum in runtime/mgcpacer.go).
+	if len(args) > 0 && (args[0] == "supervise" || args[0] == "echo") {
+		runtime.GOMAXPROCS(1)
+		debug.SetGCPercent(20)
+		debug.FreeOSMemory()
 	}
 	ctx, stop := cli.Signals(context.Background())
 	defer stop()

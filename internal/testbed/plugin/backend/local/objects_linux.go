@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
@@ -37,8 +37,8 @@ const (
 
 // Names become paths and host names, and no API server has checked them.
 var (
-	isName = regexp.MustCompile(`^[a-z0-9]([-.a-z0-9]{0,61}[a-z0-9])?$`).MatchString
-	isKey  = regexp.MustCompile(`^\.?[-\w][-.\w]*$`).MatchString
+	isName = pattern.Matcher(`^[a-z0-9]([-.a-z0-9]{0,61}[a-z0-9])?$`)
+	isKey  = pattern.Matcher(`^\.?[-\w][-.\w]*$`)
 )
 
 // readObjects validates a run. The error names the file and the line of each invalid object.

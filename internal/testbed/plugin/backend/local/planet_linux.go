@@ -3,6 +3,7 @@ package local
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"slices"
@@ -76,8 +77,8 @@ func (e *emulator) WatchPlanet(ctx context.Context, changed func(planetapi.Plane
 	})
 }
 
-// enforce shapes the traffic between the pods, from CreatePlanet until ctx ends.
-func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planetapi.Pod) {
+// enforce shapes the traffic between the pods, from CreatePlanet until ctx ends. It fails if the kernel refuses the first rules.
+func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planetapi.Pod) error {
 	// The enforcer logs only errors of Close, after which the namespaces end anyway.
 	shapers := enforcer.New(nodeName, podshaper.NewNamespaces(namespaces), nil, slog.New(slog.DiscardHandler))
 	defer shapers.Close()
@@ -86,7 +87,7 @@ func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planet
 	for {
 		select {
 		case <-ctx.Done():
-			return
+			return nil
 		case <-e.wake:
 		case <-again:
 		}
@@ -101,6 +102,8 @@ func (e *emulator) enforce(ctx context.Context, namespaces string, pods []planet
 		e.state.change(func() { e.planet.Status = status })
 		if !status.StartTime.IsZero() {
 			release()
+		} else if applied != nil && applied.Problem != "" {
+			return errors.New(applied.Problem)
 		}
 		if applied != nil {
 			again = time.After(time.Until(next))

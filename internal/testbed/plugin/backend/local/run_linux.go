@@ -31,8 +31,9 @@ type run struct {
 	peersKnown chan struct{} // closed by the first SetPeers
 	peersOnce  sync.Once
 
-	podState state // guards exist, and the status of all pods
+	podState state // guards all below, and the status of all pods
 	exist    bool
+	failure  error // why the pods will never start
 }
 
 // newRun gives each pod its address and its site.
@@ -82,7 +83,10 @@ func (r *run) CreateWorkloads(ctx context.Context) error {
 		}
 		r.running.Go(func() { p.run(r.ctx, conditions...) })
 	}
-	r.running.Go(func() { r.enforce(r.ctx, r.namespaces(), shaped) })
+	r.running.Go(func() {
+		err := r.enforce(r.ctx, r.namespaces(), shaped)
+		r.podState.change(func() { r.failure = err })
+	})
 	r.podState.change(func() { r.exist = true })
 	return nil
 }
@@ -109,7 +113,13 @@ func (r *run) list() (pods []kubeobj.Pod) {
 		return nil
 	}
 	for _, p := range r.pods {
-		pods = append(pods, p.describe())
+		described := p.describe()
+		if r.failure != nil {
+			described.Status.Phase = "Failed"
+			described.Status.Reason = "NetworkNotReady"
+			described.Status.Message = r.failure.Error()
+		}
+		pods = append(pods, described)
 	}
 	return pods
 }
