@@ -217,7 +217,7 @@ func (d *Daemon) warnings(g *gateway) []overlay.Finding {
 	if root := os.DirFS("/"); needsKillSwitch && systemd.RunsAs(root, meshunit.Name) && !systemd.Installed(root, meshunit.KillSwitchName) {
 		found = append(found, overlay.Finding{
 			Check: "unit-disabled", Cause: meshunit.KillSwitchName + " is missing, so the LAN bypasses the exit node between a boot and the start of meshd",
-			Command: "meshd unit --killswitch > /etc/systemd/system/" + meshunit.KillSwitchName + " && systemctl add-wants meshd " + meshunit.KillSwitchName,
+			Command: "meshd unit --killswitch > /etc/systemd/system/" + meshunit.KillSwitchName + " && systemctl add-wants " + meshunit.Name + " " + meshunit.KillSwitchName,
 		})
 	}
 	if warning := d.reloadWarning.Load(); warning != nil {
