@@ -128,7 +128,7 @@ func (m *Mesh) addPaths(s *PeerStatus, id GatewayID) {
 		s.PathReason = PathNoDirectPath
 	}
 	for _, a := range m.prober.Addresses(id) {
-		if !a.Proven {
+		if !a.Validated {
 			continue
 		}
 		ps := PathStatus{

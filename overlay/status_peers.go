@@ -196,7 +196,7 @@ func (m *Mesh) addCurrentPath(p *PeerStatus, r *record.Record) {
 	p.Path = m.peers.NextHop(current)
 	p.RTT = current.RTT
 	p.Loss = current.Loss
-	p.LastSeen = current.Proven
+	p.LastSeen = current.Validated
 	p.TLS = current.Via.IsTLS()
 	p.Relayed = !current.Relay.IsZero()
 	if p.Relayed {

@@ -9,26 +9,26 @@ import (
 
 // Budget bounds the probes to addresses that are not validated. A zero field means the default.
 type Budget struct {
-	// Gaps are the intervals between the first tries of an address, so there is one more try than there are gaps.
-	// The default is five tries within 15 seconds, so that the tries of two gateways overlap even if the gateways
-	// learn of each other at different times. Three tries fall in the first second, which tolerates two losses.
+	// Gaps are the intervals between the first checks of an address, so there is one more check than there are gaps.
+	// The default is five checks within 15 seconds, so that the checks of two gateways overlap even if the gateways
+	// learn of each other at different times. Three checks fall in the first second, which tolerates two losses.
 	Gaps []time.Duration
-	// Rest is the maximum backoff after the first tries. Each interval is 1.5 times the previous interval, so an
+	// MaxBackoff is the maximum backoff after the first checks. Each interval is 1.5 times the previous interval, so an
 	// address that starts answering after a minute is found within another half minute. The default is 10 minutes,
-	// which is reached after 15 tries and 25 minutes.
-	Rest time.Duration
-	// KickPause is the minimum time between a try and an extra try that ProbeAll or the death of the path causes.
+	// which is reached after 15 checks and 25 minutes.
+	MaxBackoff time.Duration
+	// MinExtraCheckInterval is the minimum time between a check and an extra check that ProbeAll or the death of the path causes.
 	// The default is 10 seconds.
-	KickPause time.Duration
+	MinExtraCheckInterval time.Duration
 	// PerAddress and PerAddressBurst limit the probes per second to one IP address, summed over all peers. The
 	// defaults are 1 and 5.
 	PerAddress, PerAddressBurst float64
 	// PerPeer and PerPeerBurst limit the probes per second to all addresses of one peer, so a peer gains nothing by
-	// announcing new addresses all the time. The defaults are 0.15 and 80; the burst is twice the tries of a full
+	// announcing new addresses all the time. The defaults are 0.15 and 80; the burst is twice the checks of a full
 	// record.
 	PerPeer, PerPeerBurst float64
 	// Total and TotalBurst limit the probes per second to all peers. Triggered checks (see Prober.OnProbe) and the
-	// first try of a fallback path or of an address of the previous run are exempt. The defaults are 50 and 250,
+	// first check of a fallback path or of an address of the previous run are exempt. The defaults are 50 and 250,
 	// because a gateway that joins a mesh of 200 learns of all peers at once, and the peers have no path to the
 	// gateway until it probes them.
 	Total, TotalBurst float64
@@ -38,8 +38,8 @@ func (b Budget) withDefaults() Budget {
 	if len(b.Gaps) == 0 {
 		b.Gaps = []time.Duration{250 * time.Millisecond, 500 * time.Millisecond, 3 * time.Second, 11 * time.Second}
 	}
-	setDefault(&b.Rest, 10*time.Minute)
-	setDefault(&b.KickPause, 10*time.Second)
+	setDefault(&b.MaxBackoff, 10*time.Minute)
+	setDefault(&b.MinExtraCheckInterval, 10*time.Second)
 	setDefault(&b.PerAddress, 1)
 	setDefault(&b.PerAddressBurst, 5)
 	setDefault(&b.PerPeer, 0.15)
@@ -49,16 +49,16 @@ func (b Budget) withDefaults() Budget {
 	return b
 }
 
-// backoff returns the interval that follows a try, given the number of earlier tries.
-func (b *Budget) backoff(tries int) time.Duration {
-	if tries < len(b.Gaps) {
-		return b.Gaps[tries]
+// backoff returns the interval that follows a check, given the number of earlier checks.
+func (b *Budget) backoff(checks int) time.Duration {
+	if checks < len(b.Gaps) {
+		return b.Gaps[checks]
 	}
 	pause := b.Gaps[len(b.Gaps)-1]
-	for ; tries >= len(b.Gaps) && pause < b.Rest; tries-- {
+	for ; checks >= len(b.Gaps) && pause < b.MaxBackoff; checks-- {
 		pause += pause / 2
 	}
-	return min(pause, b.Rest)
+	return min(pause, b.MaxBackoff)
 }
 
 func setDefault[T ~int64 | ~float64](field *T, value T) {

@@ -11,7 +11,7 @@ type Source uint8
 
 // These are the sources of candidates.
 const (
-	Proven     Source = iota // validated in this run or the previous run
+	Validated  Source = iota // validated in this run or the previous run
 	Configured               // given by the operator, a ticket or a stored seed
 	Observed                 // the source address of the peer, as this or another gateway saw it
 	Record                   // listed in the peer's signed record
@@ -25,7 +25,7 @@ const (
 // String returns the name of the source.
 func (s Source) String() string {
 	switch s {
-	case Proven:
+	case Validated:
 		return "proven"
 	case Configured:
 		return "configured"

@@ -14,10 +14,13 @@
 //
 //	TERM               MEANING
 //	address            one possible path to a peer, like a candidate pair
-//	check, try         a probe to an unvalidated address (connectivity check)
+//	check              a probe to an unvalidated address (connectivity check)
 //	triggered check    a check that a probe from the peer has caused
 //	checklist          the checks that are due and wait for the total rate limit
 //	reflexive address  this gateway's address as a peer sees it
+//	reflector          the peer that is probed often, so that its replies show a new reflexive address soon
+//	hint               an event that suggests that an unreachable peer answers again
+//	sweep              probes to all unreachable peers, after one peer has returned from an outage
 //	fallback           an address that uses a second port, TLS or a relay
 //	busy, idle         a packet was, or was not, sent to the peer recently (Prober.Used)
 //	active             hosts exchange traffic with the peer, and not only keepalives (Prober.Active)
@@ -55,7 +58,8 @@
 // shortens most probe intervals by up to a tenth. The last column names the code that has the exceptions.
 //
 //	TIMER                    DURATION                                               CODE
-//	check, by default        after 0.25, 0.5, 3 and 11 s, then ×1.5 up to 10 min    address.recordTry
+//	check, by default        gaps of 0.25, 0.5, 3 and 11 s, then ×1.5 up to 10 min  address.recordCheck
+//	extra check              at least 10 s after the previous check                 peer.probeSoon
 //	probe of a new address   1 s, until there are 3 RTT samples                     peer.interval
 //	probe of the path        N × 100 ms, from 5 to 25 s                             Prober.pathInterval
 //	  if active              a fifth of the path interval                           peer.interval

@@ -49,7 +49,7 @@ func pairs(hosts []*host) (alive int) {
 func probes(hosts []*host) (sum uint64) {
 	for _, h := range hosts {
 		c := h.prober.Counters()
-		sum += c.Proven + c.Unproven
+		sum += c.Validated + c.Unvalidated
 	}
 	return sum
 }
@@ -161,10 +161,10 @@ func TestReplayedProbesCostOneProbeASecond(t *testing.T) {
 			pass(10 * time.Millisecond)
 		}
 		after := a.prober.Counters()
-		if got := after.Proven - before.Proven; got < 9 || got > 14 {
+		if got := after.Validated - before.Validated; got < 9 || got > 14 {
 			t.Errorf("%d probes for 1,000 replayed ones in 10 s, want 10", got)
 		}
-		if got := after.Unproven - before.Unproven; got > 10 {
+		if got := after.Unvalidated - before.Unvalidated; got > 10 {
 			t.Errorf("%d probes to others", got)
 		}
 		if a.path(b).Alive {
@@ -189,13 +189,13 @@ func TestPeerIsAskedBeforeItsTurn(t *testing.T) {
 			n.setDark(b.addrs[0].Addr().String(), true)
 			a.prober.ProbeCurrent(b.id)
 			until(t, 3500*time.Millisecond, "the path is dead", func() bool { return !a.path(b).Alive })
-			before := a.prober.Counters().Proven
+			before := a.prober.Counters().Validated
 			for range 100 {
 				a.prober.ProbeCurrent(b.id)           // nothing to find out
 				a.prober.ProbeCurrent(gatewayID(999)) // nobody
 			}
 			pass(10 * time.Millisecond)
-			if got := a.prober.Counters().Proven - before; got > 5 {
+			if got := a.prober.Counters().Validated - before; got > 5 {
 				t.Errorf("%d probes to gateways that do not answer", got)
 			}
 			n.setDark(b.addrs[0].Addr().String(), false)
@@ -220,7 +220,7 @@ func TestComingAndGoingCausesFewSweeps(t *testing.T) {
 		flapper := hosts[1].addrs[0].Addr().String()
 		pass(10 * time.Minute)
 		count := func(up, down time.Duration) float64 {
-			before, start := hosts[0].prober.Counters().Proven, time.Now()
+			before, start := hosts[0].prober.Counters().Validated, time.Now()
 			for range 20 {
 				n.setDark(flapper, true)
 				pass(down)
@@ -228,7 +228,7 @@ func TestComingAndGoingCausesFewSweeps(t *testing.T) {
 				hosts[0].prober.ProbeAll(hosts[1].id)
 				pass(up)
 			}
-			return float64(hosts[0].prober.Counters().Proven-before) / time.Since(start).Seconds()
+			return float64(hosts[0].prober.Counters().Validated-before) / time.Since(start).Seconds()
 		}
 		if got := count(5*time.Second, 10*time.Second); got > 5 {
 			t.Errorf("%.1f probes/s while one gateway flaps, want at most 5", got)
@@ -251,7 +251,7 @@ func TestGatewaysThatRestartedWhileApartMeet(t *testing.T) {
 		for _, h := range hosts {
 			for _, other := range hosts {
 				if h != other {
-					h.prober.SetPeer(other.id, []Candidate{{via.Named(other.addrs[0]), Proven}}) // before the start
+					h.prober.SetPeer(other.id, []Candidate{{via.Named(other.addrs[0]), Validated}}) // before the start
 				}
 			}
 		}
@@ -366,12 +366,12 @@ func TestReplayedProbesCostFewTries(t *testing.T) {
 		n.setDark("198.51.100.1", true)
 		a.knows(b)
 		pass(time.Minute)
-		before := a.prober.Counters().Unproven
+		before := a.prober.Counters().Unvalidated
 		for range 600 {
 			a.prober.OnProbe(b.id, b.boot)
 			pass(100 * time.Millisecond)
 		}
-		if got := a.prober.Counters().Unproven - before; got < 10 || got > 60 {
+		if got := a.prober.Counters().Unvalidated - before; got < 10 || got > 60 {
 			t.Errorf("%d probes in a minute of replays, want some, and no more than one a second", got)
 		}
 	})

@@ -31,9 +31,9 @@ const (
 	neighbourProbeInterval = 5 * time.Second
 )
 
-// SetRests says whether the path of a peer may be probed rarely while the path is idle. A peer without that
+// SetMayIdle says whether the path of a peer may be probed rarely while the path is idle. A peer without that
 // capability would treat the silence as a failure.
-func (p *Prober) SetRests(id trust.GatewayID, mayIdle bool) {
+func (p *Prober) SetMayIdle(id trust.GatewayID, mayIdle bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {

@@ -25,15 +25,15 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 			a.knows(lookout)
 			pass(time.Minute)
 			a.knows(b)
-			a.prober.SetRests(b.id, may)
+			a.prober.SetMayIdle(b.id, may)
 			pass(time.Minute)
 			asked := func(during time.Duration, each func()) (times int64) {
-				for last, end := a.path(b).Proven, time.Now().Add(during); time.Now().Before(end); pass(time.Second) {
+				for last, end := a.path(b).Validated, time.Now().Add(during); time.Now().Before(end); pass(time.Second) {
 					a.prober.mu.Lock()
 					a.prober.reflector.peer, a.prober.reflector.replies = a.prober.peers[lookout.id], 0 // or b would have its turn
 					a.prober.mu.Unlock()
 					each()
-					if at := a.path(b).Proven; at != last {
+					if at := a.path(b).Validated; at != last {
 						last, times = at, times+1
 					}
 				}
@@ -46,7 +46,7 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 				t.Errorf("may rest: %v; in 40 pauses it was asked %d times, and kept open %d times", may, idle, kept.Load())
 			}
 			a.prober.Used(b.id)
-			if pass(time.Second); time.Since(a.path(b).Proven) > maxPathInterval+time.Second {
+			if pass(time.Second); time.Since(a.path(b).Validated) > maxPathInterval+time.Second {
 				t.Error("the first packet did not have it asked")
 			}
 			if busy := asked(10*maxPathInterval, func() { a.prober.Used(b.id) }); busy < 9 {

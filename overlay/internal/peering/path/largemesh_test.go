@@ -19,7 +19,7 @@ func inLargeMesh(t *testing.T, f func(t *testing.T, n *network, a, b *host)) {
 		a.knows(lookout)
 		pass(time.Second)
 		a.knows(b)
-		a.prober.SetRests(b.id, true)
+		a.prober.SetMayIdle(b.id, true)
 		a.prober.WatchWhileBusy([]trust.GatewayID{b.id})
 		pass(10 * time.Second)
 		f(t, n, a, b)
@@ -28,7 +28,7 @@ func inLargeMesh(t *testing.T, f func(t *testing.T, n *network, a, b *host)) {
 
 func TestGuardedPathIsWatchedWhileInUseAlone(t *testing.T) {
 	inLargeMesh(t, func(t *testing.T, n *network, a, b *host) {
-		if since := time.Since(a.path(b).Proven); since < 5*time.Second {
+		if since := time.Since(a.path(b).Validated); since < 5*time.Second {
 			t.Errorf("idle, it was asked %v ago", since)
 		}
 		a.prober.Used(b.id)

@@ -42,7 +42,7 @@ func (a *address) mayPostpone(now time.Time) bool {
 	}
 	pathWorks := pe.path != nil && pe.path.alive() && pe.path.defect() == NoDefect
 	longDead := a.dead && now.Sub(a.lastReply) >= minMeteredInterval
-	neverAnswered := !a.validated && a.tries >= len(pe.prober.limits.budget.Gaps)
+	neverAnswered := !a.validated && a.checks >= len(pe.prober.limits.budget.Gaps)
 	return pathWorks && (longDead || neverAnswered)
 }
 

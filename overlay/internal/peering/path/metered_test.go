@@ -18,15 +18,15 @@ func idlePair(t *testing.T, cfg Config, traits Traits) (a, b *host) {
 	n.run(a, b)
 	a.prober.SetTraits(b.id, traits)
 	a.knows(b)
-	a.prober.SetRests(b.id, true)
+	a.prober.SetMayIdle(b.id, true)
 	pass(3 * time.Minute)
 	return a, b
 }
 
 func probesIn(h *host, d time.Duration) uint64 {
-	before := h.prober.Counters().Proven
+	before := h.prober.Counters().Validated
 	pass(d)
-	return h.prober.Counters().Proven - before
+	return h.prober.Counters().Validated - before
 }
 
 func TestProbeRateOfAnIdlePath(t *testing.T) {
@@ -69,7 +69,7 @@ func TestMeteredPathsKeepNATMappingsOpen(t *testing.T) {
 		for _, o := range others {
 			a.prober.SetTraits(o.id, Traits{KnowsMetered: true})
 			a.knows(o)
-			a.prober.SetRests(o.id, true)
+			a.prober.SetMayIdle(o.id, true)
 		}
 		for range 600 {
 			pass(time.Second)
@@ -95,7 +95,7 @@ func TestFirstPacketFindsADeadMeteredPath(t *testing.T) {
 			if watched {
 				a.prober.Watch([]trust.GatewayID{b.id})
 			}
-			pass(time.Until(a.path(b).Proven.Add(maxPathInterval + 2*minPathInterval)))
+			pass(time.Until(a.path(b).Validated.Add(maxPathInterval + 2*minPathInterval)))
 			a.net.setDark("192.0.2.2", true)
 			a.prober.Used(b.id)
 			start := time.Now()
@@ -114,10 +114,10 @@ func TestWatchedMeteredPathGetsOneProbeForEachPacketAtMost(t *testing.T) {
 			pass(time.Second)
 			got := uint64(0)
 			for range 100 * time.Second / every {
-				before := a.prober.Counters().Proven
+				before := a.prober.Counters().Validated
 				a.prober.Used(b.id)
 				pass(every)
-				got += a.prober.Counters().Proven - before
+				got += a.prober.Counters().Validated - before
 			}
 			if got < want[0] || got > want[1] {
 				t.Errorf("a packet every %v: %d probes in 100 s, want %d to %d", every, got, want[0], want[1])

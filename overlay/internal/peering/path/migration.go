@@ -117,7 +117,7 @@ func (pe *peer) triggerCheck(from via.Path, now time.Time) {
 		a.skipsQueue = true
 	case !a.validated:
 		a.due = now
-		a.tries = 0
+		a.checks = 0
 		a.skipsQueue = true
 	case a.inFlight == nil:
 		a.due = earliest(a.due, now)
@@ -219,7 +219,7 @@ func (p *Prober) ProbeUnreachable(id trust.GatewayID) {
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil && !pe.watch.alive {
 		now := time.Now()
-		pe.probeRepeatedly(now, p.limits.budget.KickPause)
+		pe.probeRepeatedly(now, p.limits.budget.MinExtraCheckInterval)
 		p.schedule(pe, now)
 		p.wakeUpIfNeeded()
 	}

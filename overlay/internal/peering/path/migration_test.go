@@ -106,15 +106,15 @@ func TestLiesAboutOurAddressCostLittle(t *testing.T) {
 		acquaint(hosts)
 		n.run(hosts[0])
 		pass(5 * time.Minute)
-		before := hosts[0].prober.Counters().Proven
+		before := hosts[0].prober.Counters().Validated
 		pass(10 * time.Minute)
-		usual := hosts[0].prober.Counters().Proven - before
+		usual := hosts[0].prober.Counters().Validated - before
 		n.mu.Lock()
 		n.lies = hosts[1]
 		n.mu.Unlock()
-		before = hosts[0].prober.Counters().Proven
+		before = hosts[0].prober.Counters().Validated
 		pass(10 * time.Minute)
-		if got := hosts[0].prober.Counters().Proven - before; got > usual+20*30 {
+		if got := hosts[0].prober.Counters().Validated - before; got > usual+20*30 {
 			t.Errorf("%d probes in ten minutes with a liar, %d without", got, usual)
 		}
 	})

@@ -32,7 +32,7 @@ type peer struct {
 	triggeredByRestart bool      // a new boot ID was the cause of those probes
 
 	watch           watch
-	mayIdle         bool      // see Prober.SetRests
+	mayIdle         bool      // see Prober.SetMayIdle
 	watchWhileBusy  bool      // see Prober.WatchWhileBusy
 	hasBackupUplink bool      // see Prober.SetBackupUplink
 	lastUsed        time.Time // time of the last reported packet to the peer
@@ -88,10 +88,10 @@ type address struct {
 	postponed bool      // due is later than usual, see metered.go
 
 	// These fields apply until the address is validated.
-	tries      int
+	checks     int
 	lastTry    time.Time
 	created    time.Time // when the address became known
-	skipsQueue bool      // the next try bypasses the checklist and the total rate limit
+	skipsQueue bool      // the next check bypasses the checklist and the total rate limit
 
 	// These fields apply after the address is validated.
 	validated    bool
@@ -140,7 +140,7 @@ func (pe *peer) setCandidates(listed []Candidate, now time.Time) {
 			listed:      true,
 			due:         now,
 			created:     now,
-			skipsQueue:  c.Source == Proven, // A restarted gateway notifies all its previous peers at once.
+			skipsQueue:  c.Source == Validated, // A restarted gateway notifies all its previous peers at once.
 			jitterState: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Via.Name().Port()) ^ pe.prober.cfg.Seed,
 		})
 	}
@@ -238,15 +238,15 @@ func (a *address) recordProbe(probe *pendingProbe) {
 
 // fromPreviousRun reports whether the caller knows the address from an earlier validation, usually in the previous
 // run of this gateway.
-func (a *address) fromPreviousRun() bool { return a.source == Proven }
+func (a *address) fromPreviousRun() bool { return a.source == Validated }
 
-// recordTry records a probe to an unvalidated address, and schedules the next try.
-func (a *address) recordTry(now time.Time, b *Budget) {
+// recordCheck records a probe to an unvalidated address, and schedules the next check.
+func (a *address) recordCheck(now time.Time, b *Budget) {
 	a.lastTry = now
 	a.skipsQueue = false
-	pause := b.backoff(a.tries)
+	pause := b.backoff(a.checks)
 	switch {
-	case a.tries < len(b.Gaps): // The first tries always follow Budget.Gaps.
+	case a.checks < len(b.Gaps): // The first checks always follow Budget.Gaps.
 	case a.mayPostpone(now):
 		pause = a.postpone(min(pause, maxPathInterval), now)
 	case a.peer.direct() && !a.peer.path.isFallback() && a.extendIfIdle(maxPathInterval, now) > maxPathInterval:
@@ -254,7 +254,7 @@ func (a *address) recordTry(now time.Time, b *Budget) {
 	case a.fromPreviousRun():
 		pause = a.repeatOr(a.jittered(previousRunFactor*a.deadInterval(now)), now)
 	}
-	a.tries++
+	a.checks++
 	a.due = now.Add(pause)
 }
 
@@ -276,7 +276,7 @@ func (pe *peer) probeRepeatedly(at time.Time, pause time.Duration) {
 }
 
 // restartChecks resets the backoff of the addresses that have never answered, because earlier probes may have
-// arrived before the peer knew this gateway. The next try comes no sooner than pause after the last try. That try
+// arrived before the peer knew this gateway. The next check comes no sooner than pause after the last check. That try
 // skips the checklist, where most peers may not know this gateway yet.
 func (pe *peer) restartChecks(now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
@@ -286,14 +286,14 @@ func (pe *peer) restartChecks(now time.Time, pause time.Duration) {
 		}
 		if !a.validated && !a.fromPreviousRun() {
 			a.due = earliest(a.due, at)
-			a.tries = 0
+			a.checks = 0
 			a.skipsQueue = true
 		}
 	}
 }
 
 // probeSoon makes the current and former addresses of a peer due at the given time, and the other addresses too if
-// pause has passed since their last try. A burst keeps its rate, because a burst must outlast a short outage.
+// pause has passed since their last check. A burst keeps its rate, because a burst must outlast a short outage.
 func (pe *peer) probeSoon(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		wait := pause
@@ -364,7 +364,7 @@ func (pe *peer) recordReply(probe *pendingProbe, now time.Time) {
 		a.validated = true
 		a.samples = 0
 		a.loss = 0
-		a.tries = 0
+		a.checks = 0
 		a.skipsQueue = false
 		if pe.hasBlockedPath() {
 			a.beginTest(now)

@@ -102,13 +102,13 @@ type Config struct {
 
 // Path is a snapshot of the selected path to a peer.
 type Path struct {
-	Via    via.Path
-	RTT    time.Duration // smoothed
-	Proven time.Time     // time of the last reply
-	Loss   float64       // share of probes without reply, smoothed, 0 to 1
-	Alive  bool          // the path answers probes
-	Steady bool          // the path is alive and not held down; see Prober.Watch
-	MTU    int           // longest UDP payload in bytes that was answered; 0: not measured
+	Via       via.Path
+	RTT       time.Duration // smoothed
+	Validated time.Time     // time of the last reply
+	Loss      float64       // share of probes without reply, smoothed, 0 to 1
+	Alive     bool          // the path answers probes
+	Steady    bool          // the path is alive and not held down; see Prober.Watch
+	MTU       int           // longest UDP payload in bytes that was answered; 0: not measured
 
 	// Watched says that a route fails over if the path is not steady.
 	Watched bool
@@ -130,8 +130,8 @@ type Path struct {
 
 // Counters is a snapshot of the totals since New.
 type Counters struct {
-	Proven         uint64 `json:"proven"`          // probes to validated addresses
-	Unproven       uint64 `json:"unproven"`        // probes to other addresses
+	Validated      uint64 `json:"proven"`          // probes to validated addresses
+	Unvalidated    uint64 `json:"unproven"`        // probes to other addresses
 	SendErrors     uint64 `json:"send_errors"`     // probes that could not be sent
 	Replies        uint64 `json:"replies"`         // valid replies
 	Misses         uint64 `json:"misses"`          // probes to validated addresses that timed out
@@ -306,7 +306,7 @@ func (p *Prober) ProbeAll(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
 		now := time.Now()
-		pe.probeSoon(now, p.limits.budget.KickPause)
+		pe.probeSoon(now, p.limits.budget.MinExtraCheckInterval)
 		p.schedule(pe, now)
 		p.wakeUpIfNeeded()
 	}
@@ -337,9 +337,9 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 	pe.lastTriggered = now
 	pe.triggeredByRestart = pe.watch.alive
 	if pe.watch.alive {
-		pe.probeAfterRestart(now, p.limits.budget.KickPause)
+		pe.probeAfterRestart(now, p.limits.budget.MinExtraCheckInterval)
 	} else {
-		pe.probeRepeatedly(now, p.limits.budget.KickPause)
+		pe.probeRepeatedly(now, p.limits.budget.MinExtraCheckInterval)
 		pe.restartChecks(now, triggeredCheckDelay)
 	}
 	p.schedule(pe, now)
@@ -475,14 +475,14 @@ func (p *Prober) Interval(id trust.GatewayID) time.Duration {
 // Address is a snapshot of one address of a peer.
 type Address struct {
 	Candidate
-	Proven bool // the address is validated
-	InUse  bool // the address is the selected path
-	Alive  bool
-	RTT    time.Duration
-	Loss   float64
-	Tries  int // probes sent while the address is not validated
-	Defect Defect
-	Relay  trust.GatewayID // zero if the address is not relayed
+	Validated bool // the address is validated
+	InUse     bool // the address is the selected path
+	Alive     bool
+	RTT       time.Duration
+	Loss      float64
+	Tries     int // probes sent while the address is not validated
+	Defect    Defect
+	Relay     trust.GatewayID // zero if the address is not relayed
 }
 
 // Addresses returns the state of every address of a peer, in the order in which the addresses were added.
@@ -497,12 +497,12 @@ func (p *Prober) Addresses(id trust.GatewayID) []Address {
 	for _, a := range pe.addresses {
 		out = append(out, Address{
 			Candidate: Candidate{Via: a.via, Source: a.source},
-			Proven:    a.validated,
+			Validated: a.validated,
 			InUse:     a == pe.path,
 			Alive:     a.alive(),
 			RTT:       a.rtt,
 			Loss:      a.loss,
-			Tries:     a.tries,
+			Tries:     a.checks,
 			Defect:    a.defect(),
 			Relay:     a.relayID(),
 		})

@@ -247,7 +247,7 @@ func TestLyingRecordCostsVictimLittle(t *testing.T) {
 	for _, tt := range []struct {
 		name          string
 		lie           func(round int) []Candidate // the record in every second
-		kick          bool
+		probeAll      bool
 		minute, later int // most probes at the victim in the first minute, and in the five after it
 	}{
 		{
@@ -283,7 +283,7 @@ func TestLyingRecordCostsVictimLittle(t *testing.T) {
 					for i := range seconds {
 						for _, h := range hosts {
 							h.prober.SetPeer(liar, tt.lie(i))
-							if tt.kick {
+							if tt.probeAll {
 								h.prober.ProbeAll(liar)
 							}
 						}
@@ -755,14 +755,14 @@ func TestReplayedProbesOfAnOldStart(t *testing.T) {
 		n.run(a)
 		a.knows(b)
 		pass(time.Minute)
-		before := a.prober.Counters().Proven
+		before := a.prober.Counters().Validated
 		pass(time.Minute)
-		calm := a.prober.Counters().Proven - before
+		calm := a.prober.Counters().Validated - before
 		for range 600 {
 			a.prober.OnProbe(b.id, trust.BootID{7})
 			pass(100 * time.Millisecond)
 		}
-		replayed := a.prober.Counters().Proven - before - calm
+		replayed := a.prober.Counters().Validated - before - calm
 		if replayed <= calm || replayed > calm+21 {
 			t.Errorf("%d probes in a minute of replays, %d without, want at most 20 more", replayed, calm)
 		}
@@ -780,7 +780,7 @@ func TestAddressesOfTheRunBeforeAreAskedAtOnce(t *testing.T) {
 		p := New(Config{Send: &r})
 		go func() { _ = p.Run(t.Context()) }()
 		const peers = 400
-		setPeers(p, peers, Proven)
+		setPeers(p, peers, Validated)
 		pass(10 * time.Millisecond)
 		if got := len(r.sent()); got != peers {
 			t.Errorf("%d probes, want one to each of %d", got, peers)
@@ -912,10 +912,10 @@ func TestKickAsksProvenAddressesAtOnceAndOthersSeldom(t *testing.T) {
 			pass(100 * time.Millisecond)
 		}
 		after := a.prober.Counters()
-		if got := after.Proven - before.Proven; got < 9 {
+		if got := after.Validated - before.Validated; got < 9 {
 			t.Errorf("%d probes of proven addresses for 9 kicks, want 9 at least", got)
 		}
-		if got := after.Unproven - before.Unproven; got != 1 {
+		if got := after.Unvalidated - before.Unvalidated; got != 1 {
 			t.Errorf("%d probes of the address not proven for 9 kicks within a second, want 1", got)
 		}
 	})

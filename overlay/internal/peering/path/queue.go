@@ -75,9 +75,9 @@ func (pe *peer) before(other *peer) bool {
 
 func (pe *peer) position() *int { return &pe.queuePos }
 
-// before orders the checklist. Addresses with fewer tries come first, and then addresses with a better source.
+// before orders the checklist. Addresses with fewer checks come first, and then addresses with a better source.
 func (a *address) before(b *address) bool {
-	return cmp.Or(cmp.Compare(a.tries, b.tries), cmp.Compare(a.source, b.source), a.due.Compare(b.due),
+	return cmp.Or(cmp.Compare(a.checks, b.checks), cmp.Compare(a.source, b.source), a.due.Compare(b.due),
 		a.peer.id.Compare(b.peer.id), a.via.Compare(b.via)) < 0
 }
 

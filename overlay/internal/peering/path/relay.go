@@ -348,7 +348,7 @@ func (pe *peer) probeVia(path via.Path, relay *peer, failedSearches int, now tim
 	switch {
 	case !a.validated:
 		a.due = now
-		a.tries = min(failedSearches, len(pe.prober.limits.budget.Gaps)-1)
+		a.checks = min(failedSearches, len(pe.prober.limits.budget.Gaps)-1)
 		a.skipsQueue = true
 	case a == pe.path && a.alive() && pe.meteredIdle(now): // The search is only for a backup path.
 	case a.inFlight == nil:

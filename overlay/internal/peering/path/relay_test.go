@@ -137,7 +137,7 @@ func TestRelaysAreBelievedFromNobodyElse(t *testing.T) {
 		a, b, r := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "198.51.100.1:51820"), n.add(3, Config{}, "203.0.113.1:51820")
 		n.run(a)
 		a.knows(r)
-		for _, source := range []Source{Proven, Configured, Observed, Record, Local, Probed} {
+		for _, source := range []Source{Validated, Configured, Observed, Record, Local, Probed} {
 			a.prober.SetPeer(b.id, []Candidate{{via.Relayed(r.id, b.id), source}})
 		}
 		pass(time.Minute)

@@ -46,9 +46,9 @@ func (p *Prober) round() time.Duration {
 	var probes []*pendingProbe
 	var keepalives []via.Path
 	for _, pe := range p.popDuePeers(now) {
-		p.counters.Misses += pe.countMisses(now, p.limits.budget.KickPause)
+		p.counters.Misses += pe.countMisses(now, p.limits.budget.MinExtraCheckInterval)
 		for _, probe := range pe.comparisonStep(now) {
-			p.counters.Proven++
+			p.counters.Validated++
 			probes = append(probes, p.registerProbe(probe, now))
 		}
 		pe.updatePath(now)
@@ -105,19 +105,19 @@ func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*pendingProbe) [
 			p.counters.RefusedAddress++
 			a.due = now.Add(pe.interval(a, now))
 		default:
-			p.counters.Proven++
+			p.counters.Validated++
 			probe := p.registerProbe(&pendingProbe{peer: pe, to: a, size: probeSize}, now)
 			a.recordProbe(probe)
 			p.awaitRelayedUse(pe)
 			probes = append(probes, probe)
 			for _, probe := range a.framedProbes(now) {
-				p.counters.Proven++
+				p.counters.Validated++
 				probes = append(probes, p.registerProbe(probe, now))
 			}
 		}
 	}
 	for _, probe := range p.mtuProbes(pe, now) {
-		p.counters.Proven++
+		p.counters.Validated++
 		probes = append(probes, p.registerProbe(probe, now))
 	}
 	return probes
@@ -252,7 +252,7 @@ func (p *Prober) checkCandidate(a *address, now time.Time, probes []*pendingProb
 	b := &p.limits.budget
 	if !p.allowed(Candidate{Via: a.via, Source: a.source}) {
 		p.counters.RefusedAddress++
-		a.due = now.Add(b.Rest)
+		a.due = now.Add(b.MaxBackoff)
 		a.skipsQueue = false
 		return probes
 	}
@@ -261,8 +261,8 @@ func (p *Prober) checkCandidate(a *address, now time.Time, probes []*pendingProb
 		a.due = now.Add(wait)
 		return probes
 	}
-	p.counters.Unproven++
-	a.recordTry(now, b)
+	p.counters.Unvalidated++
+	a.recordCheck(now, b)
 	return append(probes, p.registerProbe(&pendingProbe{peer: a.peer, to: a, size: probeSize}, now))
 }
 

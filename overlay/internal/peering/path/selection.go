@@ -106,13 +106,13 @@ func (pe *peer) current() (Path, bool) {
 		return Path{}, false
 	}
 	p := Path{
-		Via:    a.via,
-		RTT:    a.rtt,
-		Proven: a.lastReply,
-		Loss:   a.loss,
-		Alive:  a.alive(),
-		Steady: pe.watch.steady,
-		MTU:    a.mtu,
+		Via:       a.via,
+		RTT:       a.rtt,
+		Validated: a.lastReply,
+		Loss:      a.loss,
+		Alive:     a.alive(),
+		Steady:    pe.watch.steady,
+		MTU:       a.mtu,
 	}
 	heldDown := p.Alive && !p.Steady
 	p.Watched = pe.watch.requested || pe.watch.requestedWhileBusy || heldDown

@@ -12,7 +12,7 @@ import (
 
 func TestSilentAddressIsProbedFromASecondPortOnlyIfItHasAnswered(t *testing.T) {
 	t.Parallel()
-	for source, want := range map[Source]bool{Proven: true, Record: false} {
+	for source, want := range map[Source]bool{Validated: true, Record: false} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
 			a, peer := n.add(1, Config{SecondPort: via.SecondPort}, "192.0.2.1:51820"), gatewayID(2)

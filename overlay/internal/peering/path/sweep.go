@@ -52,7 +52,7 @@ func (p *Prober) sweepIfDue(now time.Time) {
 	}
 	at := now
 	for _, pe := range sortedFrom(unreachable, p.sweep.from) {
-		pe.probeRepeatedly(at, p.limits.budget.KickPause)
+		pe.probeRepeatedly(at, p.limits.budget.MinExtraCheckInterval)
 		p.schedule(pe, now)
 		gap := min(sweepGap, maxSweepDuration/time.Duration(len(unreachable)))
 		at = at.Add(gap)

@@ -100,7 +100,7 @@ func TestLinesAreBelievedFromNobodyElse(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "198.51.100.1:51820")
 		n.run(a)
-		for _, source := range []Source{Proven, Configured, Observed, Record, Local, Probed, Relayed} {
+		for _, source := range []Source{Validated, Configured, Observed, Record, Local, Probed, Relayed} {
 			a.prober.SetPeer(b.id, []Candidate{{via.TLS(b.addrs[0]), source}})
 		}
 		pass(time.Minute)

@@ -71,7 +71,7 @@ type Prober interface {
 	RemovePeer(trust.GatewayID)
 	ProbeAll(trust.GatewayID)
 	ProbeCurrent(trust.GatewayID)
-	SetRests(trust.GatewayID, bool)
+	SetMayIdle(trust.GatewayID, bool)
 	SetRelay(trust.GatewayID, bool)
 }
 

@@ -59,7 +59,7 @@ func (t *Table) Set(r *record.Record) {
 	t.port.SetFragmentSize(r.ID, fragmentAbove(r, pathMTU))
 	t.listener.PeerUpdated(r)
 	t.prober.SetRelay(r.ID, relays)
-	t.prober.SetRests(r.ID, r.Capabilities&record.Rests != 0)
+	t.prober.SetMayIdle(r.ID, r.Capabilities&record.Rests != 0)
 	if newKey {
 		t.prober.ProbeAll(r.ID)
 	}

@@ -25,7 +25,7 @@ func (s *Service) UpdateCandidates(r *record.Record) {
 			candidates = append(candidates, path.Candidate{Via: via.Direct(addr), Source: source})
 		}
 	}
-	add(validated, path.Proven)
+	add(validated, path.Validated)
 	if slices.Contains(s.Seeds(), source) {
 		add(source, path.Configured)
 	} else {
@@ -40,7 +40,7 @@ func (s *Service) UpdateCandidates(r *record.Record) {
 
 // Allowed reports whether the prober may send to a candidate now.
 func (s *Service) Allowed(c path.Candidate) bool {
-	return s.rules().usable(c.Via.Addr(), c.Source == path.Proven || c.Source == path.Configured)
+	return s.rules().usable(c.Via.Addr(), c.Source == path.Validated || c.Source == path.Configured)
 }
 
 // Forget drops the state of a peer that was removed.

@@ -50,7 +50,7 @@ func TestCandidatesAreValidatedThenObservedThenAnnounced(t *testing.T) {
 	l.SetPath(two.ID, validated.String(), true)
 	l.Table.Introduced(two.ID, via.Direct(source))
 	s.UpdateCandidates(two)
-	want := []path.Candidate{{Via: via.Direct(validated), Source: path.Proven}, {Via: via.Direct(source), Source: path.Observed}, {Via: via.Direct(two.Endpoints[0]), Source: path.Record}}
+	want := []path.Candidate{{Via: via.Direct(validated), Source: path.Validated}, {Via: via.Direct(source), Source: path.Observed}, {Via: via.Direct(two.Endpoints[0]), Source: path.Record}}
 	if got := probed[two.ID]; !slices.Equal(got, want) {
 		t.Errorf("candidates %v, want %v", got, want)
 	}
