@@ -24,7 +24,8 @@ func TestProgramIsLeftOutOnlyAfterItPassedWithTheSameInputs(t *testing.T) {
 	const program = "#!/bin/sh\necho the program ran\n"
 	steps := []struct {
 		name               string
-		file, text         string // written before the step
+		file, text         string      // written before the step
+		mode               os.FileMode // of that file; 0 leaves the mode
 		variable, argument string
 		runs, fails        bool
 	}{
@@ -35,6 +36,8 @@ func TestProgramIsLeftOutOnlyAfterItPassedWithTheSameInputs(t *testing.T) {
 		{name: "a page", file: "docs/page.md", runs: true},
 		{name: "Go test data", file: "other/testdata/input.go", runs: true},
 		{name: "an installed package", file: "bin/packages", text: "openvpn 2.7", runs: true},
+		{name: "a program without a package", file: "stubs/openvpn", runs: true},
+		{name: "the mode of a file", file: "docs/page.md", mode: 0o600, runs: true},
 		{name: "a variable", variable: "DATAPATH=kernel", runs: true},
 		{name: "an argument", argument: "-test.short", runs: true},
 		{name: "no directory of results", variable: "PASSED_TESTS=", runs: true},
@@ -49,6 +52,11 @@ func TestProgramIsLeftOutOnlyAfterItPassedWithTheSameInputs(t *testing.T) {
 	for _, step := range steps {
 		if step.file != "" {
 			tr.write(step.file, step.text)
+		}
+		if step.mode != 0 {
+			if err := os.Chmod(filepath.Join(tr.dir, step.file), step.mode); err != nil {
+				t.Fatal(err)
+			}
 		}
 		cmd := exec.CommandContext(t.Context(), filepath.Join(tr.dir, ".ci/unless-passed"), "bin/test", step.argument)
 		cmd.Dir = tr.dir
