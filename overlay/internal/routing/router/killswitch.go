@@ -20,8 +20,12 @@ import (
 // file outlasts a normal stop.
 const killSwitchFile = "hostnet.killswitch"
 
+// killSwitchVersion is the format of killSwitchFile. A field that earlier releases may ignore needs no new version.
+const killSwitchVersion = 1
+
 // storedKillSwitch is the content of killSwitchFile.
 type storedKillSwitch struct {
+	Version   int    `json:"version"`
 	Interface string `json:"interface"`
 	fw.KillSwitch
 }
@@ -55,9 +59,19 @@ func readKillSwitch(dir string) (storedKillSwitch, error) {
 	return stored, nil
 }
 
+// maxLinkName is IFNAMSIZ without the final NUL.
+const maxLinkName = 15
+
 func parseKillSwitch(data []byte) (stored storedKillSwitch, _ error) {
 	if err := json.Unmarshal(data, &stored); err != nil {
 		return stored, err
+	}
+	if stored.Version != killSwitchVersion {
+		return stored, fmt.Errorf("format version %d, want %d", stored.Version, killSwitchVersion)
+	}
+	hasLongLink := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return len(s.Link) > maxLinkName })
+	if stored.Interface == "" || len(stored.Interface) > maxLinkName || hasLongLink {
+		return stored, errors.New("an interface name is missing or too long")
 	}
 	lacksSource := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return !s.From.IsValid() })
 	if len(stored.Senders) == 0 || lacksSource || slices.Contains(stored.Except, netip.Prefix{}) {
@@ -80,7 +94,7 @@ func storeKillSwitch(dir, link string, s fw.KillSwitch) error {
 		}
 		return os.Remove(name)
 	}
-	want, err := json.Marshal(storedKillSwitch{link, s})
+	want, err := json.Marshal(storedKillSwitch{killSwitchVersion, link, s})
 	if err != nil || bytes.Equal(have, want) {
 		return err
 	}

@@ -1,15 +1,29 @@
 package router
 
 import (
+	"encoding/json"
+	"math/rand/v2"
+	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
+
+const killSwitchV1 = `{"version":1,"interface":"pm0","senders":[{"from":"10.1.0.0/24"},{"from":"::/0","link":"lan0"}],"except":["10.0.0.0/8"]}`
 
 func TestDamagedKillSwitchFileIsAnError(t *testing.T) {
 	dir := t.TempDir()
-	for _, text := range []string{"", "{}", `{"senders":[{}]}`, `{"senders":[{"from":"10.0.0.0/8"}],"except":[""]}`} {
+	for _, change := range [][2]string{
+		{killSwitchV1, ""}, {killSwitchV1, "{}"}, {`"version":1,`, ""}, {`"version":1`, `"version":2`}, {"pm0", ""},
+		{"lan0", "sixteen-letters0"}, {"senders", "other"}, {"10.1.0.0/24", ""}, {"10.0.0.0/8", ""}, {"/24", "/33"},
+	} {
+		text := strings.Replace(killSwitchV1, change[0], change[1], 1)
 		if err := os.WriteFile(filepath.Join(dir, killSwitchFile), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -17,4 +31,80 @@ func TestDamagedKillSwitchFileIsAnError(t *testing.T) {
 			t.Errorf("%q: got %v, want an error that names the file", text, err)
 		}
 	}
+}
+
+func TestKillSwitchFileRoundTripsAndIsNeverReadInPart(t *testing.T) {
+	dir := t.TempDir()
+	for seed := range uint64(50) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		want := newRandomKillSwitch(random)
+		if err := storeKillSwitch(dir, "pm0", want); err != nil {
+			t.Fatal(err)
+		}
+		got, err := readKillSwitch(dir)
+		if err != nil || got.Interface != "pm0" || !reflect.DeepEqual(got.KillSwitch, want) {
+			t.Fatalf("seed %d: got %+v, %v; want %+v", seed, got, err, want)
+		}
+		data, err := os.ReadFile(filepath.Join(dir, killSwitchFile))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i := range data {
+			if _, err := parseKillSwitch(data[:i]); err == nil {
+				t.Fatalf("seed %d: accepted the truncated file %s", seed, data[:i])
+			}
+			damaged := slices.Clone(data)
+			damaged[i] ^= 1 << random.IntN(8)
+			checkKillSwitchFile(t, damaged)
+		}
+	}
+}
+
+func FuzzKillSwitchFile(f *testing.F) {
+	if _, err := parseKillSwitch([]byte(killSwitchV1)); err != nil {
+		f.Fatal(err)
+	}
+	f.Add([]byte(killSwitchV1))
+	f.Fuzz(checkKillSwitchFile)
+}
+
+// checkKillSwitchFile checks that an accepted file is complete, and that writing the file again keeps its meaning.
+func checkKillSwitchFile(t *testing.T, data []byte) {
+	stored, err := parseKillSwitch(data)
+	if err != nil {
+		return
+	}
+	prefixes := slices.Clone(stored.Except)
+	for _, sender := range stored.Senders {
+		prefixes = append(prefixes, sender.From)
+	}
+	invalid := slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return !p.IsValid() })
+	if invalid || stored.Version != killSwitchVersion || stored.Interface == "" || len(stored.Senders) == 0 {
+		t.Fatalf("accepted %q as %+v", data, stored)
+	}
+	written, err := json.Marshal(stored)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if again, err := parseKillSwitch(written); err != nil || !reflect.DeepEqual(again, stored) {
+		t.Fatalf("%q: got %+v, %v; want %+v", data, again, err, stored)
+	}
+}
+
+func newRandomKillSwitch(random *rand.Rand) (s fw.KillSwitch) {
+	prefix := func() netip.Prefix {
+		raw := make([]byte, []int{4, 16}[random.IntN(2)])
+		for i := range raw {
+			raw[i] = byte(random.Uint32())
+		}
+		addr, _ := netip.AddrFromSlice(raw)
+		return netip.PrefixFrom(addr, random.IntN(addr.BitLen()+1)).Masked()
+	}
+	for range 1 + random.IntN(4) {
+		s.Senders = append(s.Senders, hostnet.Sender{From: prefix(), Link: "lan0123456789.1"[:random.IntN(maxLinkName+1)]})
+	}
+	for range random.IntN(4) {
+		s.Except = append(s.Except, prefix())
+	}
+	return s
 }
