@@ -1,12 +1,12 @@
 package overlay
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
@@ -108,7 +108,7 @@ func (p PeerStatus) Trouble(now time.Time) string {
 	if len(p.Endpoints) == 0 {
 		return "it has not answered since this gateway started, and it names no address"
 	}
-	return "it has not answered since this gateway started, at " + addresses(p.Endpoints)
+	return "it has not answered since this gateway started, at " + textfmt.Abbreviate(p.Endpoints, 3, ", ", ", ")
 }
 
 // span formats a rounded duration: 12s, 5m0s, 1h30m.
@@ -117,19 +117,6 @@ func span(d time.Duration) string {
 		return max(d, 0).Round(time.Second).String()
 	}
 	return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
-}
-
-// addresses lists some endpoints.
-func addresses(list []netip.AddrPort) string {
-	const some = 3
-	var words []string
-	for _, e := range list[:min(len(list), some)] {
-		words = append(words, e.String())
-	}
-	if more := len(list) - some; more > 0 {
-		words = append(words, fmt.Sprintf("%d more", more))
-	}
-	return strings.Join(words, ", ")
 }
 
 // peerStatuses describes every other gateway that has a record.
