@@ -20,8 +20,8 @@ type Flow struct {
 	Linger   time.Duration // after the last one
 }
 
-// Arrival is a datagram that arrived: when since the flow began, and after how long. All hosts have one clock.
-type Arrival struct{ At, Took time.Duration }
+// Arrival is a datagram that arrived, with its one-way delay. All hosts have one clock.
+type Arrival struct{ Took time.Duration }
 
 // Send sends a flow.
 func (w *World) Send(ctx context.Context, f Flow) (arrivals []Arrival, err error) {
@@ -35,7 +35,7 @@ func (w *World) Send(ctx context.Context, f Flow) (arrivals []Arrival, err error
 		var b [8]byte
 		for _, _, err := in.ReadFrom(b[:]); err == nil; _, _, err = in.ReadFrom(b[:]) {
 			now := time.Since(began)
-			all = append(all, Arrival{now, now - time.Duration(binary.BigEndian.Uint64(b[:]))})
+			all = append(all, Arrival{now - time.Duration(binary.BigEndian.Uint64(b[:]))})
 		}
 		done <- all
 	}()
