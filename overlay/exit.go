@@ -63,7 +63,7 @@ func RestoreKillSwitch(store *DirStore) (bool, error) {
 
 // exitUsers returns SelfStatus.ExitUsers.
 func (m *Mesh) exitUsers() (sites []string) {
-	for _, addr := range m.host.ExitUsers() {
+	for _, addr := range m.host.NATUsage().ExitUsers {
 		id, routed := m.reconciler.PeerFor(addr)
 		if !routed { // an attached peer
 			id = m.self.ID

@@ -49,6 +49,8 @@ type SelfStatus struct {
 	ExitUsers []string `json:"exitUsers,omitempty"`
 	// SNAT has the announced prefixes to which Config.SNAT applies.
 	SNAT []netip.Prefix `json:"snat,omitempty"`
+	// SNATInUse has the prefixes of SNAT that had translated connections at the last reading of the conntrack table.
+	SNATInUse []netip.Prefix `json:"snatInUse,omitempty"`
 	// DNSServers has the state of Names.Server and Names.BackupServers, for each zone that this gateway serves.
 	DNSServers []DNSServerStatus `json:"dnsServers,omitempty"`
 	// Domains are the DNS domains that this gateway is granted.
@@ -209,6 +211,7 @@ func (m *Mesh) addExitAndSNAT(s *SelfStatus) {
 	s.ExitGateway = exit.Name
 	s.ExitFamilies = (site.Self.Exit | exit.Families).Names()
 	s.SNAT = site.Masqueraded()
+	s.SNATInUse = slices.Clone(m.host.NATUsage().SNAT)
 }
 
 // peersIgnoringMetered names the members whose release does not know metered uplinks.

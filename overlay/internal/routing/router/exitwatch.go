@@ -3,16 +3,9 @@ package router
 import (
 	"context"
 	"fmt"
-	"maps"
-	"net/netip"
-	"slices"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
-	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/lpm"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
@@ -22,10 +15,6 @@ const (
 	exitFailures = 3
 	// exitMemory is how many samples without packets end that warning.
 	exitMemory = 60
-	// usersPause is the minimum pause between two readings of the conntrack table for the users of an exit.
-	usersPause = 5 * time.Second
-	// usersShare bounds the CPU time for a large table: the pause is this many times the duration of the last reading.
-	usersShare = 200
 )
 
 // watchExit warns while the host drops all packets of a family that an exit has accepted for the internet, or all
@@ -74,48 +63,4 @@ func exitDrops(m *site.Model, family site.Exit) finding.Finding {
 		Cause: fmt.Sprintf("this exit forwards no %v packets to the internet: a firewall of this host has dropped all recent packets", family),
 		Fix:   "let the firewall forward from the tunnels to the uplink; until then, meshd drain moves the traffic to a standby",
 	}
-}
-
-// watchExitUsers keeps the result of ExitUsers current, until ctx ends.
-func (h *kernel) watchExitUsers(ctx context.Context) {
-	for pause := usersPause; loop.Sleep(ctx, pause); {
-		began := time.Now()
-		var users []netip.Addr
-		if want := h.applied.Load(); want != nil && want.Site.Self.Exit != 0 {
-			users = h.readExitUsers(want)
-		}
-		h.exitUsers.Store(&users)
-		pause = max(usersPause, usersShare*time.Since(began))
-	}
-}
-
-func (h *kernel) readExitUsers(want *State) []netip.Addr {
-	var tunneled lpm.Table[bool]
-	for _, p := range slices.Concat(want.Routes, want.attachedSources()) {
-		tunneled.Insert(p, true)
-	}
-	facts := h.Facts()
-	granted := h.grantedOnHost(*want)
-	users := make(map[netip.Prefix]netip.Addr)
-	_, err := hostnet.Conntrack{}.Revise(everywhere, func(c hostnet.Connection) hostnet.Revision {
-		route, routed, _ := tunneled.LookupPrefix(cidr.Host(c.From))
-		if !routed || users[route].IsValid() || c.NATFrom == c.From {
-			return hostnet.Keep
-		}
-		if site.IsInternet(c.NATTo) && !within(granted, c.NATTo) && !facts.HasLongerRoute(c.From, route) {
-			users[route] = c.From
-		}
-		return hostnet.Keep
-	})
-	if err != nil {
-		h.cfg.Report.Log.Debug("cannot read conntrack entries", "err", err)
-	}
-	return slices.Collect(maps.Values(users))
-}
-
-func (h *kernel) ExitUsers() []netip.Addr {
-	if users := h.exitUsers.Load(); users != nil {
-		return *users
-	}
-	return nil
 }

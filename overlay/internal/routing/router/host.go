@@ -68,8 +68,10 @@ type Host interface {
 	CountHits() error
 	// ForwardsPort reports whether a DNAT rule of the host applies to a connection out of the mesh.
 	ForwardsPort(policy.Flow) (bool, error)
-	// ExitUsers returns one source of each route or attached prefix that has connections through this exit.
-	ExitUsers() []netip.Addr
+	// NATUsage returns the last reading of the conntrack table. The caller must not change it.
+	NATUsage() NATUsage
+	// RoutedToStandby returns the announced prefixes whose hosts send to a standby, according to that standby.
+	RoutedToStandby() []netip.Prefix
 	// RedirectDNS delivers the queries for port 53 that no socket takes to the listener with the same address.
 	RedirectDNS(listeners []netip.AddrPort) error
 	// Apply configures the host. Calls of Apply, SetFilter and Hold must not overlap.

@@ -25,7 +25,7 @@ type kernel struct {
 	attached    attachments
 	leaks       leakGuard
 	stale       *staleFlows
-	exitUsers   atomic.Pointer[[]netip.Addr]
+	natUsage    atomic.Pointer[NATUsage]
 	own         ownAddresses
 	paired      atomic.Bool            // another gateway of the site announces one of its LANs
 	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
@@ -304,7 +304,7 @@ func (h *kernel) Run(ctx context.Context) error {
 		wg.Go(func() { h.watchUntracked(ctx) })
 		wg.Go(func() { h.watchTransit(ctx) })
 		wg.Go(func() { h.watchExit(ctx) })
-		wg.Go(func() { h.watchExitUsers(ctx) })
+		wg.Go(func() { h.watchNATUsage(ctx) })
 	}
 	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
 }

@@ -18,6 +18,10 @@ import (
 // CheckMisrouted names the warning of both gateways of a pair whose LAN sends its packets to the standby. It is stable.
 const CheckMisrouted = "standby-forwarding"
 
+// FixMisrouted is the fix for CheckMisrouted.
+const FixMisrouted = "move the LAN's router address or routes to the active gateway: check that keepalived runs on both gateways, and that VRRP passes; " +
+	"until then, meshd drain on the active gateway makes the standby active"
+
 const (
 	misroutedSample = 2 * time.Second
 	misroutedGrace  = 10 * time.Second // for VRRP or a routing protocol to follow a failover
@@ -86,6 +90,8 @@ func (m *misroutedLANs) atStandby() []netip.Prefix {
 	return m.reported
 }
 
+func (h *kernel) RoutedToStandby() []netip.Prefix { return h.misrouted.atStandby() }
+
 // watchMisrouted sets the warning CheckMisrouted, and reports to the site's other gateways, until ctx ends.
 func (h *kernel) watchMisrouted(ctx context.Context) {
 	for loop.Sleep(ctx, misroutedSample) {
@@ -123,8 +129,7 @@ func misroutedWarnings(prefixes []netip.Prefix, gateway string) (found []finding
 	for _, p := range prefixes {
 		found = append(found, finding.Finding{
 			Cause: fmt.Sprintf("hosts of %v send their packets for other sites to %s; the other sites drop those packets", p, gateway),
-			Fix: "move the LAN's router address or routes to the active gateway: check that keepalived runs on both gateways, and that VRRP passes; " +
-				"until then, meshd drain on the active gateway makes the standby active",
+			Fix:   FixMisrouted,
 		})
 	}
 	return found

@@ -110,4 +110,6 @@ func (*unmanaged) AnswerForwarding(context.Context, peerapi.ForwardingQuery) *[2
 }
 
 func (*unmanaged) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
-func (*unmanaged) ExitUsers() []netip.Addr                { return nil }
+func (*unmanaged) NATUsage() NATUsage                     { return NATUsage{} }
+
+func (*unmanaged) RoutedToStandby() []netip.Prefix { return nil }
