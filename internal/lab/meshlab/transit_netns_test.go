@@ -5,6 +5,7 @@ package meshlab_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
@@ -79,6 +80,7 @@ func TestBothGatewaysWarnOfHostsThatRouteThroughTheStandby(t *testing.T) {
 	mustRun(t, lab, "master01", "ip", "route", "replace", "default", "via", standby)
 	awaitWarningDuringPings(t, lab, "gw10", "standby-forwarding")
 	awaitWarningDuringPings(t, lab, "gw10b", "standby-forwarding")
+	mustPrint(t, lab, "gw20", "do not reach the active gateway", meshd+" doctor --json --to "+lab.World().Host("master01").Addr().String())
 }
 
 func TestGatewayWithAnACLWarnsOfUntrackedPackets(t *testing.T) {
@@ -101,6 +103,9 @@ func TestDoctorNamesADuplicateOfTheGatewaysAddressAndABannedPeer(t *testing.T) {
 	t.Parallel()
 	lab := newPods(t)
 	mustRun(t, lab, "master02", "ip", "address", "add", "192.168.10.1/32", "dev", "lo")
+	mac := strings.Fields(mustRun(t, lab, "master02", "ip", "-brief", "link", "show", "eth0"))[2]
+	mustRun(t, lab, "master01", "ip", "neighbour", "replace", "192.168.10.1", "lladdr", mac, "dev", "eth0")
+	mustPrint(t, lab, "gw20", "answers ARP for 192.168.10.1,", meshd+" doctor --json --to "+lab.World().Host("master01").Addr().String())
 	for _, e := range mustStatus(t, lab, "gw20").Self.Endpoints {
 		mustRun(t, lab, "gw10", "iptables", "-A", "INPUT", "-s", e.Addr().String(), "-j", "DROP")
 	}

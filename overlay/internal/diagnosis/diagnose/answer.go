@@ -153,7 +153,13 @@ func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req 
 	t := peerapi.Trace{Arrived: w.Fates[flowtrace.Request].In != "", Replied: w.Fates[flowtrace.Reply].Out == s.cfg.Interface}
 	findings := w.requests()
 	if !slices.ContainsFunc(findings, isWarning) {
-		findings = append(findings, w.replies()...)
+		for _, f := range w.replies() {
+			// A gateway that is the LAN's bridge also sees replies to another machine, and does not route them.
+			if w.Fates[flowtrace.Reply].Routed == "" && s.cfg.Registry.SameOrganisation(requester) {
+				f = s.withKnownCause(ctx, f, s.cfg.Map.ToLAN(w.flow.To), w.out)
+			}
+			findings = append(findings, f)
+		}
 	}
 	t.Blocked = slices.ContainsFunc(findings, func(f finding.Finding) bool { return !f.Note && gatewayFixes[f.Check] != "" })
 	if !t.Blocked && !t.Replied && !s.routesBack(requester, w.flow.From) {

@@ -55,6 +55,7 @@ type Host interface {
 	Managed() bool
 	Facts() hostnet.Facts
 	Check()
+	RoutedToStandby() []netip.Prefix
 }
 
 // Site is the part of failover.Site that knows the other gateways of this site.

@@ -51,6 +51,7 @@ type gateway struct {
 	lost       []netip.Addr      // hosts that do not answer it
 	neighbours []hostnet.Neighbour
 	snat       []netip.Prefix
+	toStandby  []netip.Prefix
 	noWayBack  bool  // it routes nothing into the mesh
 	pathMTU    int   // 0: none
 	hostMTU    int   // of all but overlay addresses; 0: none
@@ -255,6 +256,8 @@ func (*gateway) Facts() hostnet.Facts { return hostnet.Facts{} }
 func (*gateway) Managed() bool        { return true }
 func (*gateway) Check()               {}
 func (*gateway) Trigger()             {}
+
+func (g *gateway) RoutedToStandby() []netip.Prefix { return g.toStandby }
 
 func (g *gateway) setPolicy(t *testing.T, text string) {
 	t.Helper()

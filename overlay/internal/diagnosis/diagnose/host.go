@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // The checks about a host at one end of a flow, or about its LAN.
@@ -39,6 +40,8 @@ var lanFixes = map[string]string{
 	checkTTL:       "raise the TTL on that host (net.ipv4.ip_default_ttl), or remove the rule that lowers it",
 	checkRejected:  "look at the firewall and the routes of the machine that has sent the error",
 	checkNoAnswer:  "capture the packets at the host, and at each router and firewall on the way",
+
+	router.CheckMisrouted: router.FixMisrouted,
 }
 
 // neighbour is a host with the entry of its next hop in the neighbour cache.
@@ -140,10 +143,14 @@ func (c *crossing) examine(ctx context.Context, sent flowtrace.Fate, link string
 		return nil
 	}
 	c.clientPings = link == c.in && answers[0].Remote
-	if f := c.explainHost(n, answers[0], sent.Out != "", must); f.Check != "" {
-		return []finding.Finding{f}
+	f := c.explainHost(n, answers[0], sent.Out != "", must)
+	if f.Check == "" {
+		return nil
 	}
-	return nil
+	if !answers[0].Remote && !answers[0].AsksForRemote {
+		f = c.withKnownCause(ctx, f, n.Addr, n.Link)
+	}
+	return []finding.Finding{f}
 }
 
 // explainHost describes the answers of a host. left says that the packet of the flow has left the interface.

@@ -59,10 +59,18 @@ func (s *Service) lanHosts(ctx context.Context, up []*record.Record) (out Result
 }
 
 // duplicates sends an ARP probe (RFC 5227) for each IPv4 address of this gateway in its LANs.
-func (s *Service) duplicates(ctx context.Context, _ []*record.Record) (out Result) {
+func (s *Service) duplicates(ctx context.Context, _ []*record.Record) Result {
+	return s.duplicatesOn(ctx, "")
+}
+
+// duplicatesOn is duplicates for one interface, or for all interfaces if link is empty.
+func (s *Service) duplicatesOn(ctx context.Context, link string) (out Result) {
 	var own []flowtrace.Host
 	var subnets []netip.Prefix
 	for _, i := range s.cfg.Host.Facts().Interfaces {
+		if link != "" && i.Name != link {
+			continue
+		}
 		for _, a := range i.Addresses {
 			if addr := a.Prefix.Addr(); addr.Is4() && !i.Ours && s.inLAN(addr) && len(own) < maxNamed {
 				own = append(own, flowtrace.Host{Link: i.Name, Hop: addr, Own: netip.IPv4Unspecified()})
@@ -78,10 +86,27 @@ func (s *Service) duplicates(ctx context.Context, _ []*record.Record) (out Resul
 		control := own[i] // only an ARP proxy answers for the network address
 		control.Hop = subnets[i].Addr()
 		if answered && !answers(control) {
-			out.add(found(checkDuplicate, "another machine on %s answers ARP for %v, which is an address of this gateway", own[i].Link, own[i].Hop))
+			out.add(found(checkDuplicate, "another machine on %s answers ARP for %v, which is an address of %s", own[i].Link, own[i].Hop, s.name()))
 		}
 	}
 	return out
+}
+
+// withKnownCause replaces a finding about the missing replies of a host if this gateway knows which machine gets
+// those replies: the standby, or a machine with this gateway's address. host is an address in the LAN on link.
+func (s *Service) withKnownCause(ctx context.Context, f finding.Finding, host netip.Addr, link string) finding.Finding {
+	if !slices.Contains([]string{checkReturnRoute, checkHostFirewall, checkNoAnswer, checkRouting}, f.Check) {
+		return f
+	}
+	if f.Check == checkReturnRoute && cidr.CoveredBy(cidr.Host(s.cfg.Map.ToMesh(host)), s.cfg.Host.RoutedToStandby()) {
+		return found(router.CheckMisrouted, "the replies of %v do not reach the active gateway %s: hosts of that LAN send their packets for other sites to the standby gateway", host, s.name())
+	}
+	if host.Is4() && link != "" {
+		if duplicates := s.duplicatesOn(ctx, link).Findings; len(duplicates) > 0 {
+			return duplicates[0]
+		}
+	}
+	return f
 }
 
 // isGateway reports whether an address is an endpoint of a peer, such as the standby gateway of this site.

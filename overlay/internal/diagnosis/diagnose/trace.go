@@ -425,6 +425,9 @@ func (t *tracer) ownLAN(ctx context.Context) bool {
 	if _, active := t.cfg.Site.Rank(t.Flow.To); active && c.answered() && !t.chosen && c.out != "" {
 		var result Result
 		t.returnRoutes(ctx, &result, t.answering(), []netip.Addr{t.Flow.To})
+		for i, f := range result.Findings {
+			result.Findings[i] = t.withKnownCause(ctx, f, t.cfg.Map.ToLAN(t.Flow.To), c.out)
+		}
 		findings, t.Skipped = result.Findings, append(t.Skipped, result.Skipped...)
 	}
 	return !t.stopsAt(stageForwarding, stageLAN, findings) && t.answer(stageLAN) && t.back(ctx)

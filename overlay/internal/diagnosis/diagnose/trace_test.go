@@ -89,6 +89,14 @@ func TestTraceNamesMachineAndStage(t *testing.T) {
 		{"the reply is lost in the tunnel", "tcp", func(m []*gateway) { m[1].alter = noReply }, "path failed", "tunnel-loss"},
 		{"no route back", "tcp", func(m []*gateway) { m[1].alter, m[2].alter, m[2].noWayBack = noReply, noReply, true }, "far-gateway failed gw2", "far-gateway gw2 meshd doctor --to 10.1.0.2"},
 		{"return route", "tcp", silent(flowtrace.Answers{Own: true}), farLAN, "return-route 10.2.0.9 " + routesOfSite2},
+		{"the router address is on the standby", "tcp", func(m []*gateway) {
+			silent(flowtrace.Answers{Own: true})(m)
+			m[2].toStandby = m[2].Self.Granted()
+		}, farLAN, "standby-forwarding"},
+		{"another LAN sends to the standby", "tcp", func(m []*gateway) {
+			silent(flowtrace.Answers{Own: true})(m)
+			m[2].toStandby = []netip.Prefix{netip.MustParsePrefix("10.2.1.0/24")}
+		}, farLAN, "return-route 10.2.0.9 " + routesOfSite2},
 		{"asymmetric routing", "tcp", silent(flowtrace.Answers{Own: true, Remote: true, Resent: true, Direct: hostMAC, Back: routerMAC}), farLAN, "asymmetric-routing 10.2.0.9 " + routesOfSite2},
 		{"a filtered port behind a router", "tcp", silent(flowtrace.Answers{Own: true, Remote: true, Direct: hostMAC, Back: routerMAC}), farLAN, "host-firewall"},
 		{"host off", "tcp", silent(flowtrace.Answers{}), farLAN, "host-down"},
