@@ -89,6 +89,6 @@ func TestSNATServesHostsWithoutARouteToTheMesh(t *testing.T) {
 		t.Errorf("the first connection after the reload has the source %q: %v", seen, err)
 	}
 	mustBeSeenAs(t, lab, "nas", "fd02::5", "fd02::1")
-	mustPrint(t, lab, "lima", "SNAT          to fd02::/64", meshd+" status")
+	mustPrint(t, lab, "lima", "SNAT          fd02::/64: active", meshd+" status")
 	mustPrint(t, lab, "lima", "snat has no effect for 10.9.0.0/16", meshd+" status")
 }

@@ -247,6 +247,10 @@ func printLines(w io.Writer, lines []string, colour bool) {
 		return
 	}
 	fmt.Fprintln(w)
+	printWarnings(w, lines, colour)
+}
+
+func printWarnings(w io.Writer, lines []string, colour bool) {
 	for _, line := range lines {
 		fmt.Fprintf(w, "%s %s\n", textfmt.Paint(colour, poor, "warning:"), wrapped(w, "warning: ", printable(line)))
 	}

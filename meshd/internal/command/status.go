@@ -18,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
+	"github.com/planetmesh/planetmesh/meshd/internal/services"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -111,6 +112,10 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		label := fmt.Sprintf("%-14s", name)
 		fmt.Fprintf(w, "%s%s\n", textfmt.Paint(colour, dim, label), wrapped(w, label, printable(text)))
 	}
+	if warnings := slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s)), peerWarnings(s)); len(warnings) > 0 {
+		printWarnings(w, warnings, colour)
+		fmt.Fprintln(w)
+	}
 	self := s.Self
 	up, members := countPeers(s)
 	field("mesh", fmt.Sprintf("%s (%.16s)  %d of %d other gateways up", s.Mesh.Name, s.Mesh.ID, up, members))
@@ -128,14 +133,9 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	for _, m := range self.Map {
 		field("maps", fmt.Sprintf("%v as %v", m.LAN, m.Mesh))
 	}
-	if len(self.SNAT) > 0 {
-		field("SNAT", "to "+strings.ReplaceAll(strings.Trim(fmt.Sprint(self.SNAT), "[]"), " ", ", "))
+	for _, service := range services.Of(s.Status) {
+		field(serviceLabels[service.Kind], serviceLine(service))
 	}
-	for _, server := range self.DNSServers {
-		field("DNS server", fmt.Sprintf("%v for %s: %s", server.Addr, server.Zone, server.State))
-	}
-	field("domains", strings.Join(self.Domains, ", "))
-	field("exit node", exitLine(self))
 	if len(s.RouteSets) > 0 {
 		words := make([]string, len(s.RouteSets))
 		for i, set := range s.RouteSets {
@@ -174,25 +174,24 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		t := attachmentTable(s, before)
 		t.print(w, colour)
 	}
-	printLines(w, slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s)), peerWarnings(s)), colour)
 	if next := nextStep(s); next != "" {
 		fmt.Fprintf(w, "\n%s %s\n", textfmt.Paint(colour, bold, "next:"), wrapped(w, "next: ", next))
 	}
 }
 
-// exitLine names the exit that this gateway offers or has chosen; "" if there is none.
-func exitLine(self overlay.SelfStatus) string {
-	switch families := strings.Join(self.ExitFamilies, " and "); {
-	case self.OffersExit && len(self.ExitUsers) > 0:
-		return fmt.Sprintf("this gateway, for %s; used by %s", families, strings.Join(self.ExitUsers, ", "))
-	case self.OffersExit:
-		return "this gateway, for " + families
-	case self.ExitGateway != "" && self.ExitProblem == "":
-		return fmt.Sprintf("%s through %s, for %s", self.ExitNode, self.ExitGateway, families)
-	case self.ExitNode != "":
-		return self.ExitNode + ", which is unavailable"
+var serviceLabels = map[services.Kind]string{
+	services.Exit:     "exit node",
+	services.ExitNode: "exit node",
+	services.SNAT:     "SNAT",
+	services.Domain:   "domain",
+}
+
+func serviceLine(s services.Service) string {
+	line := fmt.Sprintf("%s: %s", s.Name, s.State)
+	if s.Detail != "" {
+		line += " (" + s.Detail + ")"
 	}
-	return ""
+	return line
 }
 
 // meteredLine names the gateways with a metered uplink; "" if there are none.

@@ -8,16 +8,17 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// attachmentTable has a line for every attached router.
+// attachmentTable has a line for every attached router and WireGuard peer.
 func attachmentTable(s ctl.Status, before *ctl.Status) *table {
 	t := &table{fits: true}
 	rx, tx := ">RX", ">TX"
 	if before != nil {
 		rx, tx = ">RX/s", ">TX/s"
 	}
-	t.head("ROUTER", "STATE", "PEER", "MODE", "CIPHER", "PREFIXES", rx, tx, ">AGE", "DROPPED")
+	t.head("NAME", "STATE", "PEER", "MODE", "CIPHER", "PREFIXES", rx, tx, ">AGE", "DROPPED")
 	for _, a := range s.Attachments {
 		peer := ""
 		if a.Peer.IsValid() {
@@ -61,10 +62,17 @@ func attachedPrefixes(a attach.Status) string {
 	return text
 }
 
-// dropped counts what was dropped, by reason.
+// routineDrops are the reasons that a healthy attachment has too: its router solicitations, and the packets that this
+// host sent before the attachment connected.
+var routineDrops = []string{attach.DropLinkLocal, attach.DropIPv6Source, openvpn.ReasonNoPeer.String()}
+
+// dropped counts what was dropped, by reason. It leaves out routineDrops.
 func dropped(a attach.Status) string {
 	var words []string
 	for _, reason := range slices.Sorted(maps.Keys(a.Dropped)) {
+		if slices.Contains(routineDrops, reason) {
+			continue
+		}
 		words = append(words, fmt.Sprintf("%s %d", reason, a.Dropped[reason]))
 	}
 	return strings.Join(words, ", ")

@@ -1,6 +1,10 @@
 package command
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+)
 
 func TestStatusListsDropsByReason(t *testing.T) {
 	got := packetDrops(map[string]uint64{
@@ -9,5 +13,12 @@ func TestStatusListsDropsByReason(t *testing.T) {
 	})
 	if want := "3 datapath.source_not_allowed, 2 link.send_buffer_full"; got != want {
 		t.Errorf("%q, want %q", got, want)
+	}
+}
+
+func TestHealthyAttachmentShowsNoDrops(t *testing.T) {
+	counters := attach.Counters{Dropped: map[string]uint64{attach.DropLinkLocal: 3, attach.DropIPv6Source: 2, "nopeer": 1}}
+	if got := dropped(attach.Status{State: attach.StateUp, Counters: counters}); got != "" {
+		t.Errorf("got %q, want nothing", got)
 	}
 }

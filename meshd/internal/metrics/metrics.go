@@ -14,6 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/services"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -36,6 +37,7 @@ func Handler(source Source, software string) http.Handler {
 		fs.addSelf(s, software)
 		fs.addPeers(s)
 		fs.addRoutes(s)
+		fs.addServices(s.Status)
 		fs.addAttachments(s.Attachments)
 		fs.addCounters(s.Counters)
 		fs.addLimits(source.Limits())
@@ -104,6 +106,17 @@ func (fs *families) addRoutes(s ctl.Status) {
 	fs.gauge("routes", "Routes: announced here (local), through a peer that is up or down, through an intermittent member that is down, or not installed (refused).").setEach(routes, "state")
 	fs.gauge("routes_with_standby", "Routes to other sites that have a standby gateway.").set(float64(standby))
 	fs.gauge("route_conflicts", "Prefixes that are granted to two sites.").set(float64(len(s.Conflicts)))
+}
+
+func (fs *families) addServices(s overlay.Status) {
+	info := fs.gauge("service_info", "Always 1; the labels have the observed state of an exit, an exit node, a SNAT prefix or a domain.")
+	for _, service := range services.Of(s) {
+		info.set(1, labels("kind", string(service.Kind), "name", service.Name, "state", string(service.State))...)
+	}
+	users := fs.gauge("exit_user_info", "1 for each site that has connections through this exit.")
+	for _, site := range s.Self.ExitUsers {
+		users.set(1, labels("peer_site", site)...)
+	}
 }
 
 func (fs *families) addAttachments(attachments []attach.Status) {

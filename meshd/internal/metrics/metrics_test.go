@@ -49,6 +49,8 @@ func newStatus() fixed {
 			Time: now, Mesh: overlay.MeshStatus{Name: "planet"}, Findings: []overlay.Finding{{Check: "rp-filter"}, {Check: "nat", Note: true}},
 			Self: overlay.SelfStatus{
 				Gateway: "gw-a", Site: "a", Datapath: overlay.DatapathUserspace, NAT: overlay.NATCone, Issuers: []string{"gw-a"},
+				OffersExit: true, ExitUsers: []string{"b"}, ExitNodes: []string{"d"}, SNAT: []netip.Prefix{prefix("10.1.0.0/24")},
+				Domains: []string{"corp.example"}, DNSServers: []overlay.DNSServerStatus{{Zone: "corp.example", State: "up"}, {Zone: "corp.example", State: "down"}},
 				NotAfter: now.Add(time.Hour), CANotAfter: now.Add(2 * time.Hour), Queue: &overlay.QueueStatus{Rate: 16e6, Delay: 4 * time.Millisecond, Bytes: 1500},
 			},
 			Peers: []overlay.PeerStatus{

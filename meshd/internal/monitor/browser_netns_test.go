@@ -168,7 +168,7 @@ func (b *browser) checkLayouts(name string) {
 			b.emulate(width, scheme)
 			b.await(fmt.Sprintf("innerWidth === %d && $('#graph svg').clientWidth === $('#graph').clientWidth", width))
 			b.await("document.documentElement.scrollWidth === innerWidth")
-			b.await("innerWidth > 560 || $('#peers').scrollWidth === $('#peers').clientWidth") // RTT and path are on the screen of a phone
+			b.await("innerWidth > 560 || ['#peers', '#routes', '#services'].every(id => $(id).scrollWidth === $(id).clientWidth)") // the tables fit the screen of a phone
 			b.await(fmt.Sprintf("getComputedStyle(document.body).backgroundColor.match(/\\d+/)[0] > 128 === %v", scheme == "light"))
 			if dir := os.Getenv("SCREENSHOTS"); dir != "" {
 				height := json.Number(b.eval("document.documentElement.scrollHeight"))

@@ -151,6 +151,8 @@ func (m largeMesh) Status() overlay.Status {
 	self, now := m.peer(0), time.Now()
 	s := overlay.Status{Time: now, Mesh: overlay.MeshStatus{Name: "planet"}, Warnings: []string{markup}, Self: overlay.SelfStatus{
 		Gateway: self.Gateway, Site: self.Site, ID: self.ID, Started: now, NotAfter: now.Add(500 * time.Hour),
+		OffersExit: true, ExitFamilies: []string{"IPv4"}, ExitUsers: []string{"asia-01", markup}, SNAT: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")},
+		DNSServers: []overlay.DNSServerStatus{{Addr: netip.MustParseAddrPort("10.0.0.5:53"), Zone: "corp.example", State: "refusing"}},
 	}}
 	for i := 1; i < 100; i++ {
 		p, lan := m.peer(i), netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, byte(i), 0}), 24)
@@ -191,7 +193,7 @@ func TestPageOfAHundredSitesIsReadableAndTextStaysText(t *testing.T) {
 	b := newBrowser(t, host, pageURL)
 	b.awaitText("#health", "^1 of 99 peers down$")
 	b.await("$$('#graph .edge.down:not(.own)').length === 1 && $('#matrix .cell-unknown').getAttribute('d').split('z').length === 100") // the row of the peer that is down
-	for _, id := range []string{"warnings", "peers", "routes", "attachments", "events"} {
+	for _, id := range []string{"warnings", "services", "peers", "routes", "attachments", "events"} {
 		b.await(fmt.Sprintf("$('#%s').innerText.includes(%q)", id, markup))
 	}
 	b.await("!$('main img, main script') && document.title !== 'parsed'")

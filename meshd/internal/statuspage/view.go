@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/services"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -27,6 +28,7 @@ type view struct {
 	Self     overlay.SelfStatus `json:"self"`
 	Counts   counts             `json:"counts"`
 	Warnings []string           `json:"warnings,omitempty"`
+	Services []services.Service `json:"services,omitempty"`
 
 	Gateways []gateway   `json:"gateways"` // this one and the selected peers, by site and name
 	Matrix   []matrixRow `json:"matrix"`   // rows and columns as Gateways
@@ -82,8 +84,9 @@ func (p *Page) view(text, peer string) view {
 	v := view{
 		Time: s.Time, Refresh: refreshInterval(len(s.Peers)).Milliseconds(), Mesh: s.Mesh.Name, Self: s.Self, Counts: count(s), Warnings: s.Warnings,
 		Conflicts: s.Conflicts, Refused: s.Refused[:min(len(s.Refused), maxRoutes)], Attachments: s.Attachments,
-		History: p.history.samples(peer),
-		Events:  slices.DeleteFunc(p.history.recentEvents(), func(e overlay.Event) bool { return !f.matches(e.Prefix, e.Gateway, e.Site) }),
+		Services: services.Of(s.Status),
+		History:  p.history.samples(peer),
+		Events:   slices.DeleteFunc(p.history.recentEvents(), func(e overlay.Event) bool { return !f.matches(e.Prefix, e.Gateway, e.Site) }),
 	}
 	for _, g := range s.PeerFindings {
 		for _, found := range g.Findings {

@@ -353,12 +353,14 @@ function renderHistory(gateways) {
 
 const stateKinds = {up: 'up', known: 'down', unreachable: 'down', expired: 'down', down: 'down', connecting: 'warn'};
 const stateBadge = item => item.blocked ? badge('down', 'blocked') : badge(stateKinds[item.state] ?? '', item.state === 'known' ? 'not connected' : item.state);
+const serviceLabels = {'exit': 'Exit', 'exit-node': 'Exit node', 'snat': 'SNAT', 'domain': 'Domain'};
+const serviceKinds = {active: 'up', available: 'up', degraded: 'warn', unavailable: 'down'};
 const eventKinds = {'peer-up': 'up', 'peer-down': 'down', 'route-removed': 'warn', 'route-moved': 'warn', 'conflict': 'down', 'refused': 'warn', 'duplicate': 'down'};
 const partOf = (shown, all) => shown < all ? `${shown} of ${all}; use the filter to find others` : '';
 const trafficColumns = [['Received', p => scaled(p.rxBytes, 'B'), 'number detail'], ['Sent', p => scaled(p.txBytes, 'B'), 'number detail']];
 
 function renderTables() {
-  const {gateways, counts, routes = [], attachments = [], events} = state.view, empty = $('filter').value.trim() && 'Nothing matches the filter.';
+  const {gateways, counts, routes = [], services = [], attachments = [], events} = state.view, empty = $('filter').value.trim() && 'Nothing matches the filter.';
   const isDown = p => !!p.blocked || stateKinds[p.state] === 'down', peers = gateways.filter(g => !g.self).sort((a, b) => isDown(b) - isDown(a));
   patch($('selection'), peers.length < counts.matchingPeers &&
     `The graph and the matrix show ${peers.length} of ${counts.matchingPeers} peers, first those that are down or relayed. Use the filter to find others.`);
@@ -384,8 +386,14 @@ function renderTables() {
   patch($('routes'), table(routes, [
     ['Prefix', r => r.prefix],
     ['State', r => r.local ? badge('', 'local') : r.down ? badge('down', 'down') : badge('up', 'up')],
-    ['Site', r => r.site], ['Active gateway', active], ['Standby', r => standby(r).join(', ')], ['Reason', r => r.why, 'text'],
+    ['Site', r => r.site, 'detail'], ['Active gateway', active], ['Standby', r => standby(r).join(', ')], ['Reason', r => r.why, 'text'],
   ], empty || 'No routes.'));
+
+  $('services-section').hidden = !services.length;
+  patch($('services'), table(services, [
+    ['Kind', row => serviceLabels[row.kind]], ['Name', row => row.name],
+    ['State', row => badge(serviceKinds[row.state] ?? '', row.state)], ['Detail', row => row.detail, 'text'],
+  ], ''));
 
   $('attachments-section').hidden = !attachments.length;
   patch($('attachments'), table(attachments, [

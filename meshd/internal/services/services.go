@@ -1,0 +1,169 @@
+// Package services derives the state of a gateway's exit nodes, SNAT prefixes and DNS domains from its status, so that
+// meshd status, the status page and the metrics agree.
+package services
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// Service is one exit, exit node, SNAT prefix or domain. Kind and Name identify the service.
+type Service struct {
+	Kind   Kind   `json:"kind"`
+	Name   string `json:"name"`
+	State  State  `json:"state"`
+	Detail string `json:"detail"`
+}
+
+// Kind is a label of a metric, so its values are stable.
+type Kind string
+
+// The kinds of services.
+const (
+	Exit     Kind = "exit"      // this gateway forwards to the internet
+	ExitNode Kind = "exit-node" // a site that this gateway has chosen as its exit
+	SNAT     Kind = "snat"
+	Domain   Kind = "domain"
+)
+
+// State is a label of a metric, so its values are stable.
+type State string
+
+// The states of a service.
+const (
+	Active      State = "active"    // conntrack has translated connections
+	Available   State = "available" // the exit gateway, or every DNS server, answers probes
+	Degraded    State = "degraded"  // a warning concerns the service, or only some DNS servers answer
+	Unavailable State = "unavailable"
+	Unknown     State = "unknown"
+)
+
+// maxNamed bounds the lists in Service.Detail.
+const maxNamed = 16
+
+// Of returns the services of a gateway.
+func Of(s overlay.Status) []Service {
+	return slices.Concat(exit(s), exitNodes(s), snat(s), domains(s.Self))
+}
+
+func exit(s overlay.Status) []Service {
+	if !s.Self.OffersExit {
+		return nil
+	}
+	state := Unknown
+	users := "no connection seen"
+	if len(s.Self.ExitUsers) > 0 {
+		state = Active
+		users = "used by " + textfmt.List(s.Self.ExitUsers, maxNamed)
+	}
+	if warns(s, "exit", "untracked", "conntrack") {
+		state = Degraded
+	}
+	return []Service{{Exit, s.Self.Site, state, fmt.Sprintf("this gateway, for %s; %s", families(s.Self), users)}}
+}
+
+func exitNodes(s overlay.Status) (all []Service) {
+	self := s.Self
+	sites := self.ExitNodes
+	if len(sites) == 0 && self.ExitNode != "" { // the daemon is of release 0.4.0
+		sites = []string{self.ExitNode}
+	}
+	inUse := len(sites)
+	if self.ExitGateway != "" && self.ExitProblem == "" {
+		inUse = slices.Index(sites, self.ExitNode)
+	}
+	for i, site := range sites {
+		node := Service{Kind: ExitNode, Name: site, State: Unavailable}
+		switch {
+		case i == inUse:
+			node = exitNodeInUse(s)
+		case i > inUse:
+			node.State = Unknown
+			node.Detail = "fallback, not in use"
+		case i == 0:
+			node.Detail = self.ExitProblem
+		}
+		all = append(all, node)
+	}
+	return all
+}
+
+func exitNodeInUse(s overlay.Status) Service {
+	node := Service{ExitNode, s.Self.ExitNode, Available, fmt.Sprintf("through %s, for %s", s.Self.ExitGateway, families(s.Self))}
+	if len(s.Self.ExitNetworks) > 0 {
+		node.Detail += ", only from " + textfmt.List(s.Self.ExitNetworks, maxNamed)
+	}
+	if warns(s, "exit") {
+		node.State = Degraded
+	}
+	return node
+}
+
+func snat(s overlay.Status) (all []Service) {
+	for _, prefix := range s.Self.SNAT {
+		service := Service{SNAT, prefix.String(), Unknown, "no translated connection seen"}
+		if slices.Contains(s.Self.SNATInUse, prefix) {
+			service.State = Active
+			service.Detail = "connections are translated"
+		}
+		if warns(s, "untracked", "conntrack", "not-forwarding") {
+			service.State = Degraded
+		}
+		all = append(all, service)
+	}
+	return all
+}
+
+// domains includes the site's zone in the mesh, if the DNS servers are probed for that zone.
+func domains(self overlay.SelfStatus) (all []Service) {
+	zones := slices.Clone(self.Domains)
+	for _, server := range self.DNSServers {
+		zones = append(zones, server.Zone)
+	}
+	slices.Sort(zones)
+	for _, zone := range slices.Compact(zones) {
+		all = append(all, domain(zone, self.DNSServers))
+	}
+	return all
+}
+
+func domain(zone string, servers []overlay.DNSServerStatus) Service {
+	var details []string
+	var up, failed int
+	for _, server := range servers {
+		if server.Zone != zone {
+			continue
+		}
+		details = append(details, fmt.Sprintf("server %v: %s", server.Addr, server.State))
+		switch server.State {
+		case "up":
+			up++
+		case "unknown":
+		default:
+			failed++
+		}
+	}
+	service := Service{Domain, zone, Unknown, strings.Join(details, ", ")}
+	switch {
+	case len(details) == 0:
+		service.Detail = "no DNS server is probed"
+	case failed == len(details):
+		service.State = Unavailable
+	case failed > 0:
+		service.State = Degraded
+	case up == len(details):
+		service.State = Available
+	}
+	return service
+}
+
+func families(self overlay.SelfStatus) string { return textfmt.Enumerate(self.ExitFamilies, "and") }
+
+// warns reports whether any of the checks has a warning.
+func warns(s overlay.Status, checks ...string) bool {
+	return slices.ContainsFunc(s.Findings, func(f overlay.Finding) bool { return !f.Note && slices.Contains(checks, f.Check) })
+}
