@@ -22,12 +22,13 @@ func console(cmd *cobra.Command) cluster.Console {
 	std := cli.StdOf(cmd)
 	asJSON, _ := cmd.Flags().GetBool("json") // false if the command lacks the flag
 	return cluster.Console{
-		Command: cmd.CommandPath(),
-		Env:     std.Env,
-		Out:     cmd.OutOrStdout(),
-		Warn:    func(text string) { fmt.Fprintln(std.Err, "warning: "+text) },
-		NewView: func(inv *inventory.Inventory) *ui.View { return newView(std, inv, asJSON) },
-		Confirm: func(question, hint string) error { return askYes(cmd, question, hint) },
+		Command:  cmd.CommandPath(),
+		Env:      std.Env,
+		Out:      cmd.OutOrStdout(),
+		Warn:     func(text string) { fmt.Fprintln(std.Err, "warning: "+text) },
+		NewView:  func(inv *inventory.Inventory) *ui.View { return newView(std, inv, asJSON) },
+		Terminal: cli.IsTerminal(std.In),
+		Confirm:  func(question, hint string) error { return askYes(cmd, question, hint) },
 		Connect: func(inv *inventory.Inventory) (map[string]host.Host, func() error, error) {
 			return host.FromInventory(inv, host.UserOf(std))
 		},

@@ -26,7 +26,8 @@ func newEtcdSnapshot() *cobra.Command {
 		Long: `Snapshot has an etcd member save a snapshot, downloads it and verifies its digest. No copy stays on the host. The
 file holds every Secret of the cluster, but not the files in /etc/kubernetes: CA, service-account key and encryption
 keys; kubeinit backup saves those too. The output line works with sha256sum -c. After quorum loss, the most recent
-remaining member is copied. kubeinit etcd restore restores the file.`,
+remaining member is copied. kubeinit etcd restore restores the file. The last seven snapshots in the file stay as
+FILE.previous-N.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.SaveSnapshot(cmd.Context(), console(cmd), file, out, func(s etcd.Snapshot) {
@@ -44,10 +45,7 @@ remaining member is copied. kubeinit etcd restore restores the file.`,
 }
 
 func newEtcdDefrag() *cobra.Command {
-	var (
-		file      string
-		breakLock bool
-	)
+	var o cluster.Options
 	cmd := &cobra.Command{
 		Use:   "defrag -f FILE",
 		Short: "Defragment etcd, and clear the alarm NOSPACE",
@@ -55,10 +53,11 @@ func newEtcdDefrag() *cobra.Command {
 request meanwhile. If etcd has reached its quota, defrag also compacts the history of revisions and clears the alarm.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cluster.Defragment(cmd.Context(), console(cmd), file, breakLock)
+			return cluster.Defragment(cmd.Context(), console(cmd), o)
 		},
 	}
-	addInventory(cmd, &file)
-	cmd.Flags().BoolVar(&breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
+	addInventory(cmd, &o.File)
+	cmd.Flags().BoolVar(&o.Yes, "yes", false, "do not ask for confirmation")
+	cmd.Flags().BoolVar(&o.BreakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	return cmd
 }

@@ -125,7 +125,7 @@ is not changed: its owner runs kubeinit node leave.`,
 		},
 	}
 	addInventory(cmd, &a.File)
-	cmd.Flags().BoolVar(&a.Yes, "yes", false, "do not ask before a joined node is removed")
+	cmd.Flags().BoolVar(&a.Yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().BoolVar(&a.BreakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	return cmd
 }

@@ -15,7 +15,7 @@ func newReset() *cobra.Command {
 parameters, routes, firewall tables. It follows each host's journal, so it also works after an interrupted apply.
 It prints what it destroys, saves a backup before it resets a control plane, drains the named nodes, and deletes
 nothing across a mount point. It refuses hosts of another cluster. Resetting the last control plane destroys the
-cluster, and needs --yes. For any other host, reset does not ask; --dry-run shows what would be lost.
+cluster. At a terminal, reset asks first. Without a terminal, only the destruction of the cluster needs --yes.
 
 With --dead the hosts are not contacted: a working control plane removes their Node and
 their etcd member. It refuses a host whose etcd member or kubelet still runs.`,
@@ -26,7 +26,7 @@ their etcd member. It refuses a host whose etcd member or kubelet still runs.`,
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &r.File)
-	flags.BoolVar(&r.Yes, "yes", false, "confirm a reset that destroys the whole cluster")
+	flags.BoolVar(&r.Yes, "yes", false, "do not ask for confirmation")
 	flags.BoolVar(&r.DryRun, "dry-run", false, "show what would be lost, and change nothing")
 	addNoBackup(cmd, &r.Consent)
 	flags.BoolVar(&r.NoDrain, "no-drain", false, "do not evict the pods of the named nodes first")

@@ -16,10 +16,7 @@ func newSecrets() *cobra.Command {
 }
 
 func newSecretsRotate() *cobra.Command {
-	var (
-		file      string
-		breakLock bool
-	)
+	var o cluster.Options
 	cmd := &cobra.Command{
 		Use:   "rotate -f FILE",
 		Short: "Encrypt all Secrets with a new key",
@@ -28,10 +25,11 @@ when all API servers have loaded the previous one; they reload once a minute. An
 is run again. Older etcd snapshots need the old key: keep ` + "/etc/kubernetes/kubeinit/encryption.yaml" + ` with them.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cluster.RotateSecrets(cmd.Context(), console(cmd), file, breakLock)
+			return cluster.RotateSecrets(cmd.Context(), console(cmd), o)
 		},
 	}
-	addInventory(cmd, &file)
-	cmd.Flags().BoolVar(&breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
+	addInventory(cmd, &o.File)
+	cmd.Flags().BoolVar(&o.Yes, "yes", false, "do not ask for confirmation")
+	cmd.Flags().BoolVar(&o.BreakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	return cmd
 }

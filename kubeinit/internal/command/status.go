@@ -3,6 +3,7 @@ package command
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -78,7 +79,7 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 			api = n.Endpoint.Round(time.Millisecond).String()
 		}
 		if !n.Certificate.IsZero() {
-			end = fmt.Sprintf("until %s (%d days)", n.Certificate.Format(time.DateOnly), int(time.Until(n.Certificate).Hours()/24))
+			end = validUntil(n.Certificate)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", report.New(n.Name), state, orDash(n.Address), orDash(n.Kubelet), api, end)
 	}
@@ -94,8 +95,16 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", report.New(m.Name), report.New(m.ID), role, size)
 	}
+	if !s.MeshCertificate.IsZero() {
+		fmt.Fprintln(w, "\nMESH ISSUERS\tMESH CERTIFICATES")
+		fmt.Fprintf(w, "%s\t%s\n", orDash(strings.Join(s.MeshIssuers, ", ")), validUntil(s.MeshCertificate))
+	}
 	_ = w.Flush() // package cli reports write errors
 	for _, h := range s.Manual {
 		fmt.Fprintf(cmd.OutOrStdout(), "\n%s\n%s\n", cluster.ManualStepsTitle(h), h.Text)
 	}
+}
+
+func validUntil(end time.Time) string {
+	return fmt.Sprintf("until %s (%d days)", end.Format(time.DateOnly), int(time.Until(end).Hours()/24))
 }

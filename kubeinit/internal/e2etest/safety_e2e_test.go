@@ -108,6 +108,9 @@ func backupKeepsThePreviousCluster(t *testing.T, c *cluster) {
 	c.mustKubeinit("backup", "--out", "current.age")
 	first := c.operatorFile("current.age")
 	c.mustKubeinit("backup", "--out", "current.age")
+	if c.operatorFile("current.age.previous-1") != first {
+		t.Error("the previous backup was not kept")
+	}
 	if c.operatorFile("current.age") == first {
 		t.Error("a backup of the same cluster was not replaced")
 	}

@@ -53,6 +53,8 @@ type Info struct {
 	Cluster string    `json:"cluster"`
 	Host    string    `json:"host"` // the control plane that it was taken from
 	Time    time.Time `json:"time"`
+	// MeshSecrets are the recovery secrets of a mesh that kubeinit has founded, oldest first.
+	MeshSecrets []string `json:"meshSecrets,omitempty"`
 
 	cas []string // the hashes of the CA, set by Write
 }
@@ -62,8 +64,9 @@ var ErrNoData = errors.New("no control plane has etcd data")
 
 // Write writes a backup to w, for at least one recipient. It needs neither the API nor quorum.
 // After an error, the data written to w is unusable.
-func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, w io.Writer, to ...age.Recipient) (Info, error) {
-	info := Info{Format: format, Cluster: inv.Cluster.Name, Time: time.Now().UTC().Truncate(time.Second)}
+func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, w io.Writer, d Destination) (Info, error) {
+	to := d.Recipients
+	info := Info{Format: format, Cluster: inv.Cluster.Name, Time: time.Now().UTC().Truncate(time.Second), MeshSecrets: d.MeshSecrets}
 	members, err := withData(ctx, inv, hosts)
 	if err != nil {
 		return info, err
@@ -74,13 +77,13 @@ func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 	)
 	// The files are read between saving and downloading the snapshot, so that the encryption
 	// keys are those of its moment.
-	if _, err := etcd.StreamSnapshot(ctx, inv, members, func(plane host.Host, size int64) (io.Writer, error) {
+	snapshot, err := etcd.StreamSnapshot(ctx, inv, members, func(plane host.Host, size int64) (io.Writer, error) {
 		ca, err := plane.ReadFile(ctx, ownership.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("a backup needs %s: %w", ownership.CAFile, err)
 		}
 		info.Host, info.cas = plane.Name(), ownership.Hashes(ca)
-		if encrypted, err = age.Encrypt(w, append([]age.Recipient{withOrigin{to[0], info.cas}}, to[1:]...)...); err != nil {
+		if encrypted, err = age.Encrypt(w, append([]age.Recipient{withOrigin{to[0], info.cas, hashRecipients(to)}}, to[1:]...)...); err != nil {
 			return nil, err
 		}
 		archive = tar.NewWriter(encrypted)
@@ -88,8 +91,12 @@ func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 			return nil, err
 		}
 		return archive, archive.WriteHeader(&tar.Header{Name: snapshotName, Size: size, Mode: 0o600, ModTime: info.Time})
-	}); err != nil {
+	})
+	if err != nil {
 		return info, err
+	}
+	if snapshot.Empty && !d.AllowEmpty {
+		return info, etcd.ErrEmpty
 	}
 	return info, errors.Join(archive.Close(), encrypted.Close())
 }

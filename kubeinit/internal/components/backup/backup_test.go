@@ -33,6 +33,7 @@ func running(t *testing.T) (kubetest.Cluster, *hosttest.Fake, []byte) {
 		t.Fatal(err)
 	}
 	db := bytes.Repeat([]byte("a Secret"), 1<<14)
+	copy(db, "/registry/configmaps/kube-system/kubeadm-config")
 	sum := sha256.Sum256(db)
 	db = append(db, sum[:]...)
 	saves(f, db)
@@ -60,7 +61,7 @@ func save(t *testing.T, c kubetest.Cluster) (file string, keys []age.Identity, e
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
-	if _, err := Write(t.Context(), c.Inventory, c.Hosts, &out, to); err != nil {
+	if _, err := Write(t.Context(), c.Inventory, c.Hosts, &out, Destination{Recipients: []age.Recipient{to}}); err != nil {
 		return "", nil, err
 	}
 	return file, keys, os.WriteFile(file, out.Bytes(), 0o600)

@@ -3,6 +3,7 @@ package backup
 import (
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -22,10 +23,27 @@ import (
 // key can read the stanza, and age ignores stanzas of unknown types (c2sp.org/age).
 const stanzaType = "kubeinit-ca"
 
-// withOrigin is a recipient that adds the stanza to its own stanzas.
+// recipientsStanza names the stanza that holds the result of hashRecipients.
+const recipientsStanza = "kubeinit-recipients"
+
+// previousVersions is the number of earlier backups or snapshots that stay beside a file that is written again and again.
+const previousVersions = 7
+
+// hashRecipients identifies a set of public keys.
+func hashRecipients(to []age.Recipient) string {
+	var keys []string
+	for _, r := range to {
+		keys = append(keys, fmt.Sprint(r))
+	}
+	slices.Sort(keys)
+	return fmt.Sprintf("%x", sha256.Sum256([]byte(strings.Join(slices.Compact(keys), " "))))
+}
+
+// withOrigin is a recipient that adds both stanzas to its own stanzas.
 type withOrigin struct {
 	age.Recipient
-	cas []string
+	cas        []string
+	recipients string
 }
 
 // WrapWithLabels implements age.RecipientWithLabels, so that a post-quantum recipient keeps its label.
@@ -35,20 +53,33 @@ func (r withOrigin) WrapWithLabels(fileKey []byte) (stanzas []*age.Stanza, label
 	} else {
 		stanzas, err = r.Wrap(fileKey)
 	}
-	return append(stanzas, &age.Stanza{Type: stanzaType, Args: r.cas}), labels, err
+	return append(stanzas, &age.Stanza{Type: stanzaType, Args: r.cas}, &age.Stanza{Type: recipientsStanza, Args: []string{r.recipients}}), labels, err
 }
 
 // originReader is an identity that reads the stanza and decrypts nothing.
-type originReader struct{ cas []string }
+type originReader struct{ cas, recipients []string }
 
 // Unwrap implements age.Identity.
 func (r *originReader) Unwrap(stanzas []*age.Stanza) ([]byte, error) {
 	for _, s := range stanzas {
-		if s.Type == stanzaType {
+		switch s.Type {
+		case stanzaType:
 			r.cas = s.Args
+		case recipientsStanza:
+			r.recipients = s.Args
 		}
 	}
 	return nil, age.ErrIncorrectIdentity
+}
+
+// readHeader returns the stanzas of a backup. They are empty for any other file.
+func readHeader(file string) originReader {
+	var header originReader
+	if f, err := os.Open(file); err == nil {
+		defer f.Close()
+		_, _ = age.Decrypt(f, &header) // fails always, because the identity decrypts nothing
+	}
+	return header
 }
 
 var errUnknownOrigin = errors.New("is encrypted to another key, so it is not known to be a backup of this cluster")
@@ -78,9 +109,14 @@ type Destination struct {
 	// KeepUnknown handles an existing age file of unknown origin: Save renames the file, and calls KeepUnknown with the
 	// new name. If KeepUnknown is nil, Save refuses such a file.
 	KeepUnknown func(name string)
+	// MeshSecrets become Info.MeshSecrets.
+	MeshSecrets []string
+	// AllowEmpty accepts a snapshot without the cluster's objects, which is otherwise etcd.ErrEmpty.
+	AllowEmpty bool
 }
 
-// Save writes a backup to a file. It replaces only a backup of a cluster with the same CA.
+// Save writes a backup to a file. An existing file must be a backup of a cluster with the same CA, and stays as a previous
+// version. Only newer backups for the same recipients supersede a previous version.
 func Save(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, d Destination) (info Info, err error) {
 	written := false
 	err = outfile.Write(d.File, 0o600, func(old io.Reader) error {
@@ -96,13 +132,19 @@ func Save(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 		case !ownership.SameCA(cas, info.cas):
 			return errors.New("is the backup of a cluster with another CA")
 		}
-		return nil
+		return outfile.KeepPrevious(d.File)
 	}, func(w io.Writer) (err error) {
-		info, err = Write(ctx, inv, hosts, w, d.Recipients...)
+		info, err = Write(ctx, inv, hosts, w, d)
 		written = true
 		return err
 	})
-	return info, err
+	if err != nil {
+		return info, err
+	}
+	return info, outfile.PrunePrevious(d.File, previousVersions, func(previous string) bool {
+		header := readHeader(previous)
+		return ownership.SameCA(header.cas, info.cas) && slices.Contains(header.recipients, hashRecipients(d.Recipients))
+	})
 }
 
 func (d Destination) renameUnknown() error {

@@ -2,16 +2,21 @@ package backup
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"filippo.io/age"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
 )
 
 func must[T any](v T, err error) T {
@@ -38,7 +43,7 @@ func TestBackupReplacesOnlyABackupOfItsCluster(t *testing.T) {
 	key, otherKey := must(age.GenerateX25519Identity()), must(age.GenerateX25519Identity())
 	current := func(c kubetest.Cluster) []byte {
 		var out bytes.Buffer
-		must(Write(t.Context(), c.Inventory, c.Hosts, &out, key.Recipient()))
+		must(Write(t.Context(), c.Inventory, c.Hosts, &out, Destination{Recipients: []age.Recipient{key.Recipient()}}))
 		return out.Bytes()
 	}
 	encrypt := func(r io.Reader, to *age.X25519Identity) []byte {
@@ -117,4 +122,40 @@ func TestContentsOfABackupAreReadWithoutAPlainFile(t *testing.T) {
 	if c, err := must(Open(must(file, err), keys...)).Contents(); err != nil || c.Version != "1.34.4" || len(c.Nodes) != 1 {
 		t.Errorf("%+v, %v", c, err)
 	}
+}
+
+func TestNightlyRunsKeepPreviousVersionsAndRefuseAnEmptyEtcd(t *testing.T) {
+	c := withNewCA(t)
+	dir := t.TempDir()
+	snapshot := filepath.Join(dir, "etcd.db")
+	first := must(age.GenerateX25519Identity())
+	d := Destination{File: filepath.Join(dir, "planet.age"), Recipients: []age.Recipient{first.Recipient()}, MeshSecrets: []string{"secret"}}
+	must(Save(t.Context(), c.Inventory, c.Hosts, d))
+	if err := os.WriteFile(snapshot+".previous-1", []byte("thesis"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	d.Recipients = []age.Recipient{must(age.GenerateX25519Identity()).Recipient()}
+	for range previousVersions + 4 {
+		must(Save(t.Context(), c.Inventory, c.Hosts, d))
+		must(SaveSnapshot(t.Context(), c.Inventory, c.Hosts, snapshot))
+	}
+	if b := must(Open(d.File+".previous-1", first)); !slices.Equal(b.MeshSecrets, d.MeshSecrets) {
+		t.Errorf("recovery secrets: %q", b.MeshSecrets)
+	}
+	must(os.Stat(snapshot + ".previous-1"))
+	files := must(filepath.Glob(dir + "/*"))
+	if len(files) != 2*(previousVersions+2) {
+		t.Errorf("files: %q", files)
+	}
+
+	empty := make([]byte, 4096)
+	sum := sha256.Sum256(empty)
+	saves(c.Hosts["master02"].(*hosttest.Fake), append(empty, sum[:]...))
+	_, errBackup := Save(t.Context(), c.Inventory, c.Hosts, d)
+	_, errSnapshot := SaveSnapshot(t.Context(), c.Inventory, c.Hosts, snapshot)
+	if !errors.Is(errBackup, etcd.ErrEmpty) || !errors.Is(errSnapshot, etcd.ErrEmpty) || !slices.Equal(files, must(filepath.Glob(dir+"/*"))) {
+		t.Errorf("empty etcd: %v, %v; want two refusals and the same files", errBackup, errSnapshot)
+	}
+	d.AllowEmpty = true
+	must(Save(t.Context(), c.Inventory, c.Hosts, d))
 }

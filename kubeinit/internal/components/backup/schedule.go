@@ -119,7 +119,7 @@ func (s Schedule) prune(saved string, cas []string, out io.Writer) error {
 	kept := 1
 	for _, e := range slices.Backward(entries) {
 		file := filepath.Join(s.Directory, e.Name())
-		if e.Name() == saved || !e.Type().IsRegular() || !form.MatchString(e.Name()) || !hasOrigin(file, cas) {
+		if e.Name() == saved || !e.Type().IsRegular() || !form.MatchString(e.Name()) || !ownership.SameCA(readHeader(file).cas, cas) {
 			continue
 		}
 		if kept++; kept > s.Keep {
@@ -128,14 +128,4 @@ func (s Schedule) prune(saved string, cas []string, out io.Writer) error {
 		}
 	}
 	return err
-}
-
-func hasOrigin(file string, cas []string) bool {
-	f, err := os.Open(file)
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	found, err := readOrigin(f, nil)
-	return err == nil && ownership.SameCA(found, cas)
 }

@@ -28,7 +28,7 @@ func TestScheduleSavesWhenDueAndDeletesOnlyItsOwnOldest(t *testing.T) {
 		}
 		backupOf := func(c kubetest.Cluster) []byte {
 			var out bytes.Buffer
-			must(Write(t.Context(), c.Inventory, c.Hosts, &out, key.Recipient()))
+			must(Write(t.Context(), c.Inventory, c.Hosts, &out, Destination{Recipients: []age.Recipient{key.Recipient()}}))
 			return out.Bytes()
 		}
 		foreign := map[string][]byte{

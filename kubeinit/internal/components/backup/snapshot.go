@@ -13,8 +13,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// SaveSnapshot writes an unencrypted etcd snapshot to a file. It replaces only a snapshot of a cluster with the same CA.
+// SaveSnapshot writes an unencrypted etcd snapshot to a file. An existing file must be a snapshot of a cluster with the same
+// CA, and stays as a previous version.
 func SaveSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, file string) (s etcd.Snapshot, err error) {
+	var cas []string // set once an existing file has been compared
+	isOurs := func(name string) bool {
+		c, err := etcd.FileContents(name)
+		return err == nil && ownership.SameCA(ownership.Hashes(c.CA), cas)
+	}
 	err = outfile.Write(file, 0o600, func(old io.Reader) error {
 		if _, err := etcd.CheckSnapshot(func() (io.ReadCloser, error) { return io.NopCloser(old), nil }); err != nil {
 			return errors.New("is not an intact etcd snapshot")
@@ -26,13 +32,20 @@ func SaveSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 		if err != nil {
 			return fmt.Errorf("cannot be compared with the cluster's CA: %w", err)
 		}
-		if c, err := etcd.FileContents(file); err != nil || !ownership.SameCA(ownership.Hashes(c.CA), ownership.Hashes(ca)) {
+		cas = ownership.Hashes(ca)
+		if !isOurs(file) {
 			return errors.New("is the snapshot of a cluster with another CA")
 		}
-		return nil
+		return outfile.KeepPrevious(file)
 	}, func(w io.Writer) (err error) {
 		s, err = etcd.TakeSnapshot(ctx, inv, hosts, w)
+		if err == nil && s.Empty {
+			return etcd.ErrEmpty
+		}
 		return err
 	})
-	return s, err
+	if err != nil || cas == nil {
+		return s, err
+	}
+	return s, outfile.PrunePrevious(file, previousVersions, isOurs)
 }

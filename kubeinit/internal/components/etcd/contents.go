@@ -16,6 +16,7 @@ type Contents struct {
 	CA                []byte   // in PEM; nil if the snapshot is not of Kubernetes
 	Version           string   // of Kubernetes, such as 1.34.4; empty if unknown
 	Nodes, Namespaces []string // sorted
+	Empty             bool     // the snapshot lacks the cluster's objects; see ErrEmpty
 }
 
 // The keys of API objects in etcd.
@@ -38,6 +39,7 @@ var (
 // a deletion has one more byte (etcd, server/storage/mvcc/revision.go).
 func ReadContents(snapshot *io.SectionReader) (c Contents, err error) {
 	const deletionSize = 18
+	c.Empty = true
 	live := map[string]bool{}
 	err = walkBucket(snapshot, "key", func(revision, message []byte) {
 		field := bytes.TrimPrefix(message, []byte{0x0a})
@@ -45,7 +47,11 @@ func ReadContents(snapshot *io.SectionReader) (c Contents, err error) {
 		if n <= 0 || size > uint64(len(field)-n) {
 			return
 		}
-		switch key := string(field[n:][:size]); {
+		key := string(field[n:][:size])
+		if slices.Contains(installationKeys, key) {
+			c.Empty = false
+		}
+		switch {
 		case len(revision) == deletionSize:
 			delete(live, key)
 		case key == caKey:

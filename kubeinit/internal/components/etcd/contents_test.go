@@ -3,10 +3,12 @@ package etcd
 import (
 	"bytes"
 	"compress/gzip"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
@@ -67,4 +69,18 @@ func FuzzContents(f *testing.F) {
 			t.Errorf("%q", c.Nodes)
 		}
 	})
+}
+
+func TestKeyIsFoundAcrossWrites(t *testing.T) {
+	for key, want := range map[string]bool{kubeadmKey: true, caKey: false} {
+		for cut := range len(key) {
+			var s keyScanner
+			for _, part := range []string{strings.Repeat("x", 500) + key[:cut], key[cut:], "x"} {
+				fmt.Fprint(&s, part)
+			}
+			if s.found != want {
+				t.Errorf("%s, cut at %d: found %t", key, cut, s.found)
+			}
+		}
+	}
 }

@@ -25,6 +25,7 @@ type Snapshot struct {
 	Host   string // where it was made
 	Size   int64  // in bytes
 	SHA256 string // of all of it, in hexadecimal
+	Empty  bool   // the snapshot lacks the cluster's objects; see ErrEmpty
 }
 
 // A snapshot is downloaded in chunks of 8 MiB, as dd blocks.
@@ -98,7 +99,8 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begi
 	if err != nil {
 		return err
 	}
-	sum := newDigestWriter(w)
+	var keys keyScanner
+	sum := newDigestWriter(io.MultiWriter(w, &keys))
 	for n := 0; s.Size < info.Size; n++ {
 		c := host.Command{
 			Args:   []string{"dd", "if=" + file, "bs=" + strconv.Itoa(snapshotUnit), "count=" + strconv.Itoa(snapshotUnits), "skip=" + strconv.Itoa(n*snapshotUnits), "status=none"},
@@ -117,6 +119,7 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begi
 		}
 		s.Size += int64(len(out.Stdout))
 	}
+	s.Empty = !keys.found
 	s.SHA256 = hex.EncodeToString(sum.all.Sum(nil))
 	if err := sum.check(); err != nil {
 		return fmt.Errorf("%s: %s: %w", plane.Name(), file, err)
@@ -178,6 +181,9 @@ func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, why er
 		revision := int64(-1)
 		if err == nil {
 			revision, err = strconv.ParseInt(strings.TrimSpace(out.Stdout), 10, 64)
+			if err != nil {
+				err = fmt.Errorf("the etcd database of %s is damaged: etcdutl cannot read its revision", h.Name())
+			}
 		}
 		worse := h
 		if err != nil {

@@ -67,7 +67,7 @@ func TestSnapshotIsWhatEtcdWroteAndLeavesNothing(t *testing.T) {
 		if !bytes.Equal(got.Bytes(), want) {
 			t.Errorf("got other bytes: %d, want %d", got.Len(), len(want))
 		}
-		if d := (Snapshot{Host: "master01", Size: int64(len(want)), SHA256: fmt.Sprintf("%x", sha256.Sum256(want))}); s != d {
+		if d := (Snapshot{Host: "master01", Size: int64(len(want)), SHA256: fmt.Sprintf("%x", sha256.Sum256(want)), Empty: true}); s != d {
 			t.Errorf("got %+v, want %+v", s, d)
 		}
 		if diff := cmp.Diff(before, f.Files()); diff != "" {

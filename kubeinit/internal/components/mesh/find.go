@@ -13,20 +13,22 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
 // hostState is the mesh state of a host that runs meshd or will run it.
 type hostState struct {
-	host   *inventory.Host
-	member bool // of sites without a gateway
-	state  bool // it is in some mesh
-	issuer bool
-	root   bool // it has the root CA key
-	begun  bool // it is founding a mesh
-	placed bool // it has its address
-	mesh   *meshstatus.Status
-	err    error // why mesh is unexpectedly nil
+	host    *inventory.Host
+	member  bool // of sites without a gateway
+	state   bool // it is in some mesh
+	issuer  bool
+	root    bool // it has the root CA key
+	hadRoot bool // kubeinit has created a root CA on it
+	begun   bool // it is founding a mesh
+	placed  bool // it has its address
+	mesh    *meshstatus.Status
+	err     error // why mesh is unexpectedly nil
 }
 
 // inspectScript prints a member's state without using meshd.
@@ -35,6 +37,7 @@ const inspectScript = `state=$1 address=$2 founded=$3
 [ -e "$state/certificate" ] && echo state
 [ -e "$state/issuer.key" ] && echo issuer
 [ -e "$state/authority.key" ] && echo root
+{ [ -e ` + rootCreated + ` ] || grep -qsF '` + foundation + `' ` + journal.File + `; } && echo had-root
 ip -o address show to "$address" 2>/dev/null | grep -q . && echo address
 true`
 
@@ -48,6 +51,7 @@ func (l *hostState) inspect(ctx context.Context, h host.Host) {
 		said := strings.Fields(out.Stdout)
 		l.state, l.issuer, l.placed = slices.Contains(said, "state"), slices.Contains(said, "issuer"), slices.Contains(said, "address")
 		l.root = slices.Contains(said, "root")
+		l.hadRoot = slices.Contains(said, "had-root")
 		if l.begun = slices.Contains(said, "begun"); l.begun || !l.state {
 			return
 		}
@@ -182,26 +186,6 @@ func refoundHint(looks []*hostState) string {
 	}
 	return fmt.Sprintf("on %s: systemctl stop meshd; mv %s %s.old   # then kubeinit apply founds a new mesh: addresses stay, and the cluster pauses for some seconds",
 		strings.Join(names, ", "), meshState, meshState)
-}
-
-// LostIssuer returns a warning if a mesh without gateways has no issuer left: when the
-// certificates expire, and the fix. Otherwise it returns "".
-func LostIssuer(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) string {
-	looks := inspectAll(ctx, inv, hosts)
-	var end time.Time
-	for _, l := range looks {
-		if l.issuer || l.err != nil && !l.state {
-			return ""
-		}
-		if l.mesh != nil && (end.IsZero() || l.mesh.Self.NotAfter.Before(end)) {
-			end = l.mesh.Self.NotAfter
-		}
-	}
-	fix := refoundHint(looks)
-	if end.IsZero() || fix == "" {
-		return ""
-	}
-	return fmt.Sprintf("the host that founded the mesh is gone: the other hosts' certificates start to expire on %s, and no issuer renews them; %s", end.UTC().Format(time.DateOnly), fix)
 }
 
 // Timeout and poll interval for members that have just joined. Reachable gateways connect

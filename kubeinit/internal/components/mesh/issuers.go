@@ -59,9 +59,14 @@ func hasGateways(inv *inventory.Inventory) bool {
 	return slices.ContainsFunc(inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshMeshd && len(s.Gateways) > 0 })
 }
 
-// IsIssuer reports whether a member has an issuer's key.
+// IsIssuer reports whether a member is an issuer. A recovery leaves the keys of former issuers on disk, so the file counts
+// only if meshd does not answer.
 func IsIssuer(ctx context.Context, h host.Host) (bool, error) {
-	return fileExists(ctx, h, meshState+"/issuer.key")
+	if there, err := fileExists(ctx, h, meshState+"/issuer.key"); err != nil || !there {
+		return false, err
+	}
+	s, err := readStatus(ctx, h)
+	return err != nil || s.Self.Issuer, nil
 }
 
 // appointment makes a member an issuer. Its key goes away with its membership.
@@ -70,7 +75,7 @@ type appointment struct{ founder host.Host }
 // String is the title of the step.
 func (*appointment) String() string { return "second issuer of the mesh" }
 
-// Observe looks for the key.
+// Observe asks the member.
 func (a *appointment) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	if is, err := IsIssuer(ctx, h); is || err != nil {
 		return nil, err

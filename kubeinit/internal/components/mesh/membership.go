@@ -6,13 +6,11 @@ import (
 	"fmt"
 	"io/fs"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/sleep"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
@@ -32,13 +30,16 @@ type membership struct {
 // has stored that secret.
 const meshFounded = journal.Dir + "/mesh-founded"
 
+// foundation begins the title of the step that founds a mesh.
+const foundation = "foundation of mesh "
+
 // wireGuardSockets is shared with other WireGuard programs; meshd does not remove it.
 const wireGuardSockets = "/run/wireguard"
 
 // String says what the host becomes.
 func (m *membership) String() string {
 	if m.founds() {
-		return "foundation of mesh " + m.name
+		return foundation + m.name
 	}
 	return "membership in the mesh"
 }
@@ -176,7 +177,7 @@ func (m *membership) refusal(stderr string) error {
 	said := strings.TrimPrefix(firstLine(stderr), "error: ")
 	hint := "on " + m.issuer.Name() + ": meshd status"
 	if strings.Contains(said, " overlaps ") {
-		hint = fmt.Sprintf("another nodeIP for %s in the inventory; an address stays with the member that had it first", m.host.Name)
+		hint = fmt.Sprintf("another nodeIP for %s in the inventory; an address stays with the member that had it first, until meshd remove on %s revokes that member", m.host.Name, m.issuer.Name())
 	}
 	return cli.Hint(fmt.Errorf("%s issues no ticket for %s: %s", m.issuer.Name(), m.host.Name, said), hint)
 }
@@ -197,23 +198,32 @@ func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) erro
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(s.Peers, func(p meshstatus.Peer) bool { return p.Gateway == m.host.Name || p.Site == m.host.Name })
-	if s.Self.Gateway != m.host.Name && s.Self.Site != m.host.Name && at < 0 {
+	// An issuer that has restarted has no routes of a member that is down, so only the ledger shows the address.
+	l, err := readLedger(ctx, m.issuer, "grants")
+	if err != nil {
+		return err
+	}
+	name := m.host.Name
+	itself := l.hasHost(m.host)
+	taken := s.Self.Gateway == name || s.Self.Site == name
+	up := false
+	for _, p := range s.Peers {
+		switch {
+		case p.Gateway != name && p.Site != name, p.State == "left", p.State == "expired", p.State == "revoked":
+		case !itself || p.Gateway != p.Site:
+			taken = true
+		case p.State == "up":
+			up = true
+		}
+	}
+	if !taken && !up {
 		return nil
 	}
-	if at >= 0 {
-		p := s.Peers[at]
-		itself := p.Gateway == m.host.Name && p.Site == m.host.Name &&
-			slices.ContainsFunc(s.Routes, func(r meshstatus.Route) bool { return r.Gateway == p.Gateway && r.Prefix == hostPrefix(m.host.NodeIP) })
-		if p.State != "up" && (itself || p.State == "left" || p.State == "expired" || p.State == "revoked") {
-			return nil
+	if !taken && time.Now().Before(deadline) {
+		if err := sleep.For(ctx, reachPause); err != nil {
+			return err
 		}
-		if itself && time.Now().Before(deadline) {
-			if err := sleep.For(ctx, reachPause); err != nil {
-				return err
-			}
-			return m.checkNameFree(ctx, deadline)
-		}
+		return m.checkNameFree(ctx, deadline)
 	}
 	return cli.Hint(fmt.Errorf("the mesh has a member or a site %s already, and it is another machine than the host %s", m.host.Name, m.host.Name),
 		"rename the host in the inventory, or remove the other member: meshd status on "+m.issuer.Name()+" shows where it is")
@@ -228,7 +238,7 @@ func (m *membership) Verify(ctx context.Context, h host.Host) error {
 	return err
 }
 
-// Undo removes the state. The mesh keeps the name and the address for this host.
+// Undo removes the state. The mesh keeps the name and the address for this host until RevokeHosts runs.
 func (m *membership) Undo(ctx context.Context, _ host.Host) error {
 	intent, err := journal.From(ctx)
 	if err != nil {

@@ -28,6 +28,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
@@ -195,16 +196,18 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 		t.Errorf("another time: %v, %v", r.Changes(), err)
 	}
 	c.addSecondIssuer(e, m)
-	// The second issuer is reset, and comes back under its name.
+	// The second issuer is reset, and comes back under its name after the founder has restarted.
 	if _, err := e.Undo(t.Context(), nil, []string{"b"}); err != nil {
 		t.Fatal(err)
 	}
+	c.on("a", "systemctl", "restart", "meshd.service")
 	again := mustFind(t, c)
 	again.Program = m.Program
 	if _, err := e.Apply(t.Context(), Join(c.inv, c.hosts, again)); err != nil {
 		t.Fatal(err)
 	}
 	c.addSecondIssuer(e, m)
+	c.loseIssuers(e, m)
 	if _, err := e.Undo(t.Context(), nil, []string{"c", "b", "a"}); err != nil {
 		t.Fatal(err)
 	}
@@ -212,6 +215,62 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 		if diff := cmp.Diff(was, c.hosts[name].(namespace).look()); diff != "" {
 			t.Errorf("%s after reset: -before +after:\n%s", name, diff)
 		}
+	}
+}
+
+// loseIssuers resets the founder, and later both issuers. The mesh gets two issuers again each time.
+func (c *cloud) loseIssuers(e *phase.Executor, joined *Config) {
+	ctx := c.t.Context()
+	check := func(err error) {
+		c.t.Helper()
+		if err != nil {
+			c.t.Fatal(err)
+		}
+	}
+	inspect := func() State { return Inspect(ctx, c.inv, c.hosts) }
+	apply := func(steps func(*inventory.Inventory, map[string]host.Host, *Config) phase.List) {
+		c.t.Helper()
+		m := mustFind(c.t, c)
+		m.Program = joined.Program
+		_, err := e.Apply(ctx, steps(c.inv, c.hosts, m))
+		check(err)
+		check(Await(ctx, c.inv, c.hosts))
+	}
+	recoverOn := func(want string) {
+		c.t.Helper()
+		s := inspect()
+		if got := s.NewRootHost(); got != want {
+			c.t.Fatalf("the new root CA goes to %q, want %s", got, want)
+		}
+		check(s.Recover(ctx, want, []string{c.recovery[s.Name()], testRecovery}))
+		check(s.CollectSecrets(ctx, joined.Recovery))
+	}
+
+	_, err := e.Undo(ctx, nil, []string{"a"})
+	check(err)
+	if got := Inspect(ctx, c.inv, map[string]host.Host{"b": c.hosts["b"], "c": c.hosts["c"]}).NewRootHost(); got != "" {
+		c.t.Errorf("%s would replace the root CA of a founder that is only unreachable", got)
+	}
+	check(RevokeHosts(ctx, c.inv, c.hosts, []string{"a"}))
+	check(Issuers{c.hosts["b"]}.CheckName(ctx, "a"))
+	apply(Join)
+	recoverOn("a")
+	c.addSecondIssuer(e, joined)
+
+	_, err = e.Undo(ctx, nil, []string{"a", "b"})
+	check(err)
+	recoverOn("c")
+	apply(Join)
+	apply(Steps)
+	if s := inspect(); len(s.Issuers()) != 2 || s.NewRootHost() != "" {
+		c.t.Errorf("issuers at the end: %q", s.Issuers())
+	}
+
+	c.on("c", "sh", "-c", "echo a long passphrase | meshd authority export --yes /run/netlab/root.key")
+	_, err = e.Undo(ctx, nil, []string{"a"})
+	check(err)
+	if got := inspect().NewRootHost(); got != "" {
+		c.t.Errorf("%s would replace a root CA whose key is offline", got)
 	}
 }
 

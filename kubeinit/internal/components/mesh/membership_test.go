@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -169,6 +170,12 @@ func (h *meshHost) meshd(args []string, stdin string) (string, string, int) {
 	case args[0] == "ticket":
 		m.promised[args[6]] = args[8]
 		return testTicket + "\n", "", 0
+	case args[0] == "grants":
+		var members []string
+		for name, prefixes := range m.members {
+			members = append(members, fmt.Sprintf(`{"gateway": %q, "site": %q, "prefixes": [%q]}`, name, name, prefixes[0]))
+		}
+		return `{"members": [` + strings.Join(members, ",") + `]}`, "", 0
 	case args[0] == "status" && h.Starts("meshd.service") == 0:
 		return "", "error: meshd is not running here\n", 1
 	case args[0] == "status":
@@ -408,15 +415,24 @@ func TestWhatKeepsAHostFromJoiningIsNamed(t *testing.T) {
 func TestMeshIsFoundedAgainWithoutItsIssuer(t *testing.T) {
 	c := newCloud(t)
 	c.mustJoin()
-	if lost := LostIssuer(t.Context(), c.inv, c.hosts); lost != "" {
-		t.Errorf("with its founder: %s", lost)
+	state := Inspect(t.Context(), c.inv, c.hosts)
+	if p := state.Problems(state.Expiry().Add(-2 * expiryNotice)); len(p) != 1 || p[0].Error {
+		t.Errorf("with one issuer: %v", p)
+	}
+	if p := state.Problems(state.Expiry().Add(-time.Hour)); len(p) != 4 || !p[3].Error {
+		t.Errorf("before the expiry: %v", p)
+	}
+	if losses := state.Losses([]string{"a"}); !strings.Contains(fmt.Sprint(losses), "no other issuer") {
+		t.Errorf("losses: %q", losses)
 	}
 	left := *c.inv
 	left.Hosts = left.Hosts[1:]
 	delete(c.hosts, "a")
-	lost := LostIssuer(t.Context(), &left, c.hosts)
-	if want := "the other hosts' certificates start to expire on 2031-02-03, and no issuer renews them; on b, c: systemctl stop meshd; mv /var/lib/meshd /var/lib/meshd.old "; !strings.Contains(lost, want) {
-		t.Errorf("no %q in %q", want, lost)
+	lost := Inspect(t.Context(), &left, c.hosts).IssuerProblems()
+	for _, want := range []string{"start to expire on 2031-02-03, and no issuer renews them", "on b, c: systemctl stop meshd; mv /var/lib/meshd /var/lib/meshd.old "} {
+		if !strings.Contains(fmt.Sprint(lost), want) || !lost[0].Error {
+			t.Errorf("no error with %q in %v", want, lost)
+		}
 	}
 	for _, name := range []string{"b", "c"} {
 		for _, args := range [][]string{{"systemctl", "stop", "meshd.service"}, {"rm", "-rf", "--", meshState}} { // mv of the test moves no directories

@@ -26,7 +26,7 @@ func (i laggingIssuer) Run(context.Context, host.Command) (host.Output, error) {
 		state = "up"
 	}
 	return host.Output{Stdout: fmt.Sprintf(`{"version": 1, "mesh": {"id": "5f"}, "self": {"gateway": "a", "site": "a"},
-		"peers": [{"gateway": "b", "site": "b", "state": %q}], "routes": [{"prefix": "10.77.0.2/32", "gateway": "b"}]}`, state)}, nil
+		"peers": [{"gateway": "b", "site": "b", "state": %q}], "members": [{"prefixes": ["10.77.0.2/32"], "gateway": "b", "site": "b"}]}`, state)}, nil
 }
 
 func TestHostThatWasJustResetGetsItsNameUnlessItsTwinStaysUp(t *testing.T) {

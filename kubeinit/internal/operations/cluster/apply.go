@@ -31,7 +31,7 @@ func (a *Apply) Run(ctx context.Context, c Console) error {
 
 // converge plans a build, asks for confirmation and runs the steps.
 func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error {
-	if err := a.join(ctx, s); err != nil {
+	if err := a.convergeMesh(ctx, s, o.restore); err != nil {
 		return err
 	}
 	s.watch.lap(phase.Mesh)

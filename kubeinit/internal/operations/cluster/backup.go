@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -39,7 +41,7 @@ func (b *Backup) Run(ctx context.Context, c Console) error {
 		return nil
 	}}
 	return o.use(ctx, c, func(ctx context.Context, s *session) error {
-		info, err := s.saveBackup(ctx, b.Out, b.Identity, to)
+		info, err := s.saveBackup(ctx, backup.Destination{File: b.Out, Recipients: to}, b.Identity)
 		if errors.Is(err, backup.ErrNoData) {
 			return cli.Hint(err, "kubeinit apply builds a cluster; kubeinit restore rebuilds one from a backup")
 		}
@@ -82,30 +84,63 @@ func userFile(env []string, variable, inHome, name string) (string, error) {
 	return "", cli.Hint(fmt.Errorf("no directory for %s: neither %s nor HOME is set", name, variable), "set HOME")
 }
 
-// saveBackup writes a backup for the recipients or, without any, for the key in the identity file.
-func (s *session) saveBackup(ctx context.Context, out, identity string, to []age.Recipient) (backup.Info, error) {
-	d := backup.Destination{File: out, Recipients: to}
-	identity, err := identityFile(s.console.Env, identity)
-	switch {
-	case len(to) > 0:
-		// A scheduled job without the private key cannot identify its own backup of 0.3.0, and must not fail.
-		d.KeepUnknown = func(name string) {
-			s.warn(fmt.Sprintf("%s is not known to be a backup of this cluster; it is kept as %s", out, name))
-		}
-	case err != nil:
-		return backup.Info{}, err
-	default:
-		own, created, err := backup.RecipientOf(identity)
+// saveBackup writes a backup for the recipients of d or, without any, for the default recipients.
+func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity string) (_ backup.Info, err error) {
+	explicit := len(d.Recipients) > 0
+	if !explicit {
+		d.Recipients, err = s.defaultRecipients(d.File, identity)
 		if err != nil {
 			return backup.Info{}, err
 		}
-		if created {
-			s.warn("generated the backup key " + identity + "; keep a copy on another machine: no backup can be read without it")
-		}
-		d.Recipients = []age.Recipient{own}
 	}
-	d.Keys, _ = backup.ReadKeys(identity) // the key is optional with recipients
+	if file, err := identityFile(s.console.Env, identity); err == nil {
+		d.Keys, _ = backup.ReadKeys(file) // the key is optional with recipients
+	}
+	if explicit || len(d.Keys) == 0 {
+		// A scheduled job without the private key cannot identify its own backup of 0.3.0, and must not fail.
+		d.KeepUnknown = func(name string) {
+			s.warn(fmt.Sprintf("%s is not known to be a backup of this cluster; it is kept as %s", d.File, name))
+		}
+	}
+	d.MeshSecrets = s.meshSecretsForBackup(ctx)
 	return backup.Save(ctx, s.inv, s.hosts, d)
+}
+
+// defaultRecipients returns the inventory's recipients and the workstation's key, or only the key that identity names. It
+// generates a key only if there is no other recipient, and out holds no earlier backup.
+func (s *session) defaultRecipients(out, identity string) (to []age.Recipient, err error) {
+	if b := s.inv.Cluster.Backup; b != nil && identity == "" {
+		to, err = age.ParseRecipients(strings.NewReader(strings.Join(b.Recipients, "\n")))
+		if err != nil {
+			return nil, fmt.Errorf("%s: backup.recipients: %w", s.file, err)
+		}
+	}
+	file, err := identityFile(s.console.Env, identity)
+	if err != nil && len(to) == 0 {
+		return nil, err
+	}
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+		if len(to) > 0 {
+			return to, nil
+		}
+		if info, err := os.Stat(out); err == nil && info.Mode().IsRegular() && info.Size() > 0 {
+			return nil, cli.Usage(cli.Hint(fmt.Errorf("%s exists, and the backup key %s does not; refusing to overwrite the file with a backup for a new key", out, file),
+				"name the existing key with --identity or --recipient, or set cluster.backup.recipients in the inventory; for a new key, name another file"))
+		}
+	}
+	own, created, err := backup.RecipientOf(file)
+	if err != nil {
+		return nil, err
+	}
+	if created {
+		s.warn("generated the backup key " + file + "; keep a copy on another machine: no backup can be read without it")
+	}
+	all := append(slices.Clip(to), own)
+	if _, err := age.Encrypt(io.Discard, all...); err != nil && len(to) > 0 { // age does not mix post-quantum and other keys
+		s.warn(fmt.Sprintf("only the inventory's recipients can read the backup, and %s cannot: %v", file, err))
+		return to, nil
+	}
+	return all, nil
 }
 
 // backupFirst saves a backup before a destructive action or after an upgrade, and returns its path. The path is
@@ -119,7 +154,8 @@ func (s *session) backupFirst(ctx context.Context) (string, error) {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return "", err
 	}
-	if _, err := s.saveBackup(ctx, file, "", nil); errors.Is(err, backup.ErrNoData) {
+	// An empty etcd must not prevent its own restore or reset, and the backup still saves the keys.
+	if _, err := s.saveBackup(ctx, backup.Destination{File: file, AllowEmpty: true}, ""); errors.Is(err, backup.ErrNoData) {
 		return "", nil
 	} else if err != nil {
 		return "", fmt.Errorf("back up the cluster: %w", err)

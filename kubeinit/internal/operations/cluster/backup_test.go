@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"filippo.io/age"
+
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
@@ -65,7 +67,32 @@ func TestRestoreFindsItsTarget(t *testing.T) {
 
 func TestBackupNeverOverwritesItsKey(t *testing.T) {
 	key := filepath.Join(t.TempDir(), "key")
-	if _, err := (&session{warn: func(string) {}}).saveBackup(t.Context(), key, key, nil); err == nil || !strings.Contains(err.Error(), "overwrite") {
+	if _, err := (&session{inv: &inventory.Inventory{}, warn: func(string) {}}).saveBackup(t.Context(), backup.Destination{File: key}, key); err == nil || !strings.Contains(err.Error(), "overwrite") {
 		t.Error(err)
+	}
+}
+
+func TestBackupKeyIsGeneratedOnlyForAFirstBackupWithoutRecipients(t *testing.T) {
+	on := newSite(t, "1.36")
+	s, out := on.session(Consent{})
+	if _, err := s.defaultRecipients(on.file, ""); err == nil {
+		t.Error("a key was generated for an existing file")
+	}
+	key, err := age.GenerateX25519Identity()
+	if err != nil {
+		t.Fatal(err)
+	}
+	listed := &inventory.Backup{Recipients: []string{key.Recipient().String()}}
+	for i, step := range []struct {
+		settings   *inventory.Backup
+		recipients int
+		generated  bool
+	}{{listed, 1, false}, {nil, 1, true}, {listed, 2, false}} {
+		out.Reset()
+		s.inv.Cluster.Backup = step.settings
+		to, err := s.defaultRecipients(on.file+".age", "")
+		if err != nil || len(to) != step.recipients || strings.Contains(out.String(), "generated") != step.generated {
+			t.Errorf("step %d: %v, %v, %q", i, to, err, out)
+		}
 	}
 }

@@ -102,9 +102,11 @@ func (a *Apply) renewCertificates(ctx context.Context, s *session) error {
 }
 
 // RotateSecrets encrypts all Secrets with a new key.
-func RotateSecrets(ctx context.Context, c Console, file string, breakLock bool) error {
-	return sessionConfig{file: file, locked: true, breakLock: breakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
-		if err := s.guard(ctx, phase.Plan{}, nil); err != nil {
+func RotateSecrets(ctx context.Context, c Console, o Options) error {
+	return sessionConfig{file: o.File, locked: true, breakLock: o.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.guard(ctx, phase.Plan{}, func() error {
+			return s.confirmLosses(o.Yes, "Replace the key?", "the present key of the Secrets, which older etcd snapshots need")
+		}); err != nil {
 			return err
 		}
 		return encryption.Rotate(ctx, s.inv, s.hosts, rand.Reader, c.println)

@@ -22,22 +22,29 @@ var Destructive = []string{
 	"kubeinit upgrade",
 }
 
-// guard is the last step before a command destroys anything. ask shows the losses and gets the user's consent; it is nil if
-// the command line is the consent. An answer can take hours, so guard then proves again that the hosts are ours. Finally
+// guard is the last step before a command destroys anything. ask shows the losses and gets the user's consent.
+// An answer can take hours, so guard then proves again that the hosts are ours. Finally
 // it saves a backup if p destroys etcd's data.
 func (s *session) guard(ctx context.Context, p phase.Plan, ask func() error) error {
 	if !slices.Contains(Destructive, s.console.Command) {
 		return fmt.Errorf("the command %q is not listed as destructive; nothing was changed", s.console.Command)
 	}
-	if ask != nil {
-		if err := ask(); err != nil {
-			return err
-		}
+	if err := ask(); err != nil {
+		return err
 	}
 	if err := refuse(s.conflicts(ctx, s.inv)); err != nil {
 		return err
 	}
 	return s.backupBefore(ctx, p)
+}
+
+// confirmLosses warns of each loss, and asks the question at a terminal. Without a terminal the command continues, because
+// scripts rely on the commands that needed no --yes in 0.4.0.
+func (s *session) confirmLosses(yes bool, question string, losses ...string) error {
+	for _, loss := range losses {
+		s.warn("will be lost: " + loss)
+	}
+	return s.console.confirmUnless(yes || !s.console.Terminal, question)
 }
 
 // Consent lists the losses that the user accepts beyond the losses that the operation implies.

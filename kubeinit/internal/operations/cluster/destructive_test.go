@@ -196,7 +196,7 @@ func TestGuardProvesOwnershipAfterTheAnswer(t *testing.T) {
 	on := newSite(t, "1.36")
 	on.installed("m1")
 	s, _ := on.session(Consent{})
-	if err := s.guard(t.Context(), phase.Plan{}, nil); err != nil {
+	if err := s.guard(t.Context(), phase.Plan{}, func() error { return nil }); err != nil {
 		t.Errorf("our own hosts: %v", err)
 	}
 	err := s.guard(t.Context(), phase.Plan{}, func() error {
@@ -207,7 +207,7 @@ func TestGuardProvesOwnershipAfterTheAnswer(t *testing.T) {
 		t.Errorf("a host that changed meanwhile: %v", err)
 	}
 	s.console.Command = "kubeinit shred"
-	if err := s.guard(t.Context(), phase.Plan{}, nil); err == nil || !strings.Contains(err.Error(), "not listed") {
+	if err := s.guard(t.Context(), phase.Plan{}, func() error { return nil }); err == nil || !strings.Contains(err.Error(), "not listed") {
 		t.Errorf("a command that is not listed: %v", err)
 	}
 }
@@ -284,5 +284,36 @@ func TestPlanReplacesOnlyAPlanOfItsCluster(t *testing.T) {
 	}
 	if p.Decisions.Cluster = "moon"; savePlan(file, p) == nil {
 		t.Error("the plan has replaced the plan of another cluster")
+	}
+}
+
+func TestResetShowsLossesAndAsksAtATerminal(t *testing.T) {
+	declined := errors.New("declined")
+	reset := func(r Reset) func(context.Context, *session, Options) error {
+		return func(ctx context.Context, s *session, o Options) error {
+			r.Options = o
+			if r.Dead {
+				return r.removeDead(ctx, s)
+			}
+			return r.reset(ctx, s, r.Hosts, true)
+		}
+	}
+	for loss, run := range map[string]func(context.Context, *session, Options) error{
+		"the pod default/job on n1": reset(Reset{Hosts: []string{"n1"}}),
+		"the Node, the pods":        reset(Reset{Hosts: []string{"n1"}, Dead: true}),
+	} {
+		for _, tt := range []struct{ terminal, yes, asks bool }{{true, false, true}, {true, true, false}, {false, false, false}} {
+			on := newSite(t, "1.36")
+			on.installed("m1")
+			on.fakes["m1"].OnOutput("kubectl * /readyz*", "ok")
+			on.fakes["m1"].OnOutput("kubectl * get pods *", "default/job \ndefault/web true\n")
+			s, out := on.session(Consent{})
+			s.console.Terminal = tt.terminal
+			s.console.Confirm = func(string, string) error { return declined }
+			err := run(t.Context(), s, Options{Yes: tt.yes})
+			if errors.Is(err, declined) != tt.asks || !strings.Contains(out.String(), "warning: will be lost: "+loss) || strings.Contains(out.String(), "default/web") {
+				t.Errorf("%s, %+v: %v\n%s", loss, tt, err, out)
+			}
+		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -50,7 +49,7 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 
 // saveRecoverySecret writes the secret into a new file beside an inventory, for its owner alone. mesh has the mesh's ID.
 func saveRecoverySecret(inventory, mesh, secret string) (string, error) {
-	file := filepath.Join(filepath.Dir(inventory), mesh+".recovery")
+	file := recoveryFile(inventory, mesh)
 	return file, outfile.Create(file, fmt.Appendf(nil, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret), 0o600)
 }
 

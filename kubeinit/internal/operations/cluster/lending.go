@@ -113,7 +113,7 @@ func (l *lending) revoke(ctx context.Context, name string, yes bool) error {
 	r, w := l.records[at], l.console.Out
 	if err := l.guard(ctx, phase.Plan{}, func() error {
 		if r.State != lent.Joined {
-			return nil
+			return l.confirmLosses(yes, "Revoke the invitation?", "the invitation of "+name)
 		}
 		fmt.Fprintf(w, "DESTRUCTIVE: the node %s is removed from the cluster\n    will be lost: its pods and their emptyDir volumes\n", name)
 		return l.console.confirmUnless(yes, "Revoke "+name+"?")

@@ -21,6 +21,8 @@ type Console struct {
 	Warn func(string)
 	// NewView returns the view that shows plans and events for the hosts of an inventory.
 	NewView func(*inventory.Inventory) *ui.View
+	// Terminal says that Confirm can ask the user.
+	Terminal bool
 	// Confirm returns nil if the user answers yes. hint says what to type if there is no terminal.
 	Confirm func(question, hint string) error
 	// Connect returns the hosts of an inventory, with the user's SSH credentials.

@@ -8,6 +8,7 @@ import (
 	"io"
 
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
@@ -24,6 +25,7 @@ type Plan struct {
 func (o *Plan) Run(ctx context.Context, c Console) error {
 	return sessionConfig{file: o.File, check: o.Selection.check, reach: o.Selection.reach, shown: true}.use(ctx, c, func(ctx context.Context, s *session) (err error) {
 		s.warnOfCertificates(ctx)
+		s.warnOfLostRoot(mesh.Inspect(ctx, s.inv, s.hosts))
 		if all, err := s.showMeshJoin(ctx, o.Out); all || err != nil {
 			return err
 		}

@@ -31,7 +31,8 @@ type Reset struct {
 // Run shows what will be lost and resets the hosts.
 func (r *Reset) Run(ctx context.Context, c Console) error {
 	o := r.sessionConfig()
-	o.check, o.locked = r.check, !r.DryRun
+	o.check = func(inv *inventory.Inventory) error { return r.check(inv, c.Terminal) }
+	o.locked = !r.DryRun
 	leave := func(s *session) {
 		for _, name := range r.Hosts {
 			delete(s.hosts, name)
@@ -51,26 +52,68 @@ func (r *Reset) Run(ctx context.Context, c Console) error {
 		left := without(s.inv, r.Hosts)
 		var err error
 		if r.Dead {
-			if err = s.guard(ctx, phase.Plan{}, func() error { return etcd.CheckDead(ctx, kube.NewClient(s.inv, s.hosts, ""), r.Hosts) }); err == nil {
-				err = etcd.RemoveDead(ctx, s.inv, s.hosts, r.Hosts)
-			}
+			err = r.removeDead(ctx, s)
 		} else {
 			err = r.reset(ctx, s, r.Hosts, !r.NoDrain)
 		}
-		if err != nil || len(r.Hosts) == 0 || r.DryRun {
+		if err != nil || r.DryRun {
 			return err
 		}
-		if leave(s); len(s.hosts) < len(left.Hosts) {
-			return nil // a host that is down may be an issuer
+		if err := mesh.RevokeHosts(ctx, s.inv, s.hosts, slices.Concat(groups(s.inv, r.Hosts)...)); err != nil {
+			s.warn(fmt.Sprintf("%v; repeat the command to free the name and the address in the mesh", err))
 		}
-		if lost := mesh.LostIssuer(ctx, left, s.hosts); lost != "" {
-			s.warn(lost)
+		if len(r.Hosts) > 0 {
+			leave(s)
+			for _, p := range mesh.Inspect(ctx, left, s.hosts).IssuerProblems() {
+				s.warn(p.Text + "; " + p.Fix)
+			}
 		}
 		return nil
 	})
 }
 
-func (r *Reset) check(inv *inventory.Inventory) error {
+// removeDead removes the Nodes and the etcd members of hosts that are lost.
+func (r *Reset) removeDead(ctx context.Context, s *session) error {
+	names := strings.Join(r.Hosts, ", ")
+	losses := append([]string{"the Node, the pods and any etcd member of " + names}, s.lossesOfHosts(ctx, r.Hosts)...)
+	if err := s.guard(ctx, phase.Plan{}, func() error {
+		if err := s.confirmLosses(r.Yes, "Remove "+names+" from the cluster?", losses...); err != nil {
+			return err
+		}
+		return etcd.CheckDead(ctx, kube.NewClient(s.inv, s.hosts, ""), r.Hosts) // a host may start while the question waits
+	}); err != nil {
+		return err
+	}
+	return etcd.RemoveDead(ctx, s.inv, s.hosts, r.Hosts)
+}
+
+// lossesOfHosts returns the losses that no journal lists: the keys of the mesh, and the pods that no controller creates again.
+func (s *session) lossesOfHosts(ctx context.Context, names []string) []string {
+	if len(names) == 0 {
+		return nil
+	}
+	losses := mesh.Inspect(ctx, s.inv, s.hosts).Losses(names)
+	plane, err := kube.NewClient(s.inv, s.hosts, "").FindPlane(ctx)
+	if err != nil {
+		return losses // the pods are lost all the same, as the caller says
+	}
+	const form = `jsonpath={range .items[*]}{.metadata.namespace}/{.metadata.name} {.metadata.ownerReferences[*].controller}{"\n"}{end}`
+	for _, name := range names {
+		out, err := plane.Run(ctx, kube.Kubectl("get", "pods", "--all-namespaces", "--field-selector", "spec.nodeName="+name, "-o", form))
+		if err != nil {
+			s.warn(fmt.Sprintf("the pods of %s are unknown: %v", name, err))
+			continue
+		}
+		for line := range strings.Lines(out.Stdout) {
+			if fields := strings.Fields(line); len(fields) > 0 && !slices.Contains(fields, "true") {
+				losses = append(losses, fmt.Sprintf("the pod %s on %s, which has no controller", fields[0], name))
+			}
+		}
+	}
+	return losses
+}
+
+func (r *Reset) check(inv *inventory.Inventory, terminal bool) error {
 	for _, name := range r.Hosts {
 		if inv.Host(name) == nil {
 			return cli.Usage(cli.Hint(fmt.Errorf("%s is not in %s", name, r.File), "if it is a lent node: kubeinit invite revoke "+name+" -f "+r.File))
@@ -82,7 +125,7 @@ func (r *Reset) check(inv *inventory.Inventory) error {
 	if r.Dead && r.DryRun {
 		return cli.Usage(errors.New("--dry-run reads the journals of the hosts, which --dead does not contact"))
 	}
-	if !r.Yes && !r.DryRun && len(r.Hosts) == 0 {
+	if !r.Yes && !terminal && !r.DryRun && len(r.Hosts) == 0 {
 		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster"), "kubeinit reset -f "+r.File+" --yes"))
 	}
 	return nil
@@ -109,17 +152,20 @@ func (r *Reset) reset(ctx context.Context, s *session, names []string, drain boo
 	if err != nil {
 		return err
 	}
-	if r.DryRun {
-		if len(data) > 0 && !survives {
-			s.warn("this would destroy the whole cluster: no other control plane has its etcd data")
-		}
-		return nil
+	list := strings.Join(leaving, ", ")
+	losses := append([]string{"the installation on " + list + ", with all pods and emptyDir volumes there"}, s.lossesOfHosts(ctx, names)...)
+	if len(data) > 0 && !survives {
+		losses = append(losses, "the whole cluster, because no other control plane has its etcd data")
 	}
-	if len(data) > 0 && !survives && !r.Yes {
+	ask := func() error { return s.confirmLosses(r.Yes || r.DryRun, "Reset "+list+"?", losses...) }
+	if r.DryRun {
+		return ask()
+	}
+	if len(data) > 0 && !survives && !r.Yes && !s.console.Terminal {
 		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster: no other control plane has its etcd data; nothing was changed"),
 			"kubeinit reset -f "+r.File+" "+strings.Join(names, " ")+" --yes"))
 	}
-	if err := s.guard(ctx, p, nil); err != nil {
+	if err := s.guard(ctx, p, ask); err != nil {
 		return err
 	}
 	if !survives {

@@ -35,6 +35,9 @@ func (r *Restore) checkSnapshotCA(ctx context.Context, s *session, then etcd.Con
 // compareWithPresent warns of the version, the nodes and the tenants in which a snapshot differs from the cluster. It
 // refuses a version that the hosts cannot run. inPlace says that the control planes keep their programs.
 func (r *Restore) compareWithPresent(ctx context.Context, s *session, then etcd.Contents, inPlace bool) error {
+	if then.Empty {
+		return cli.Faults(fmt.Errorf("%s: %w", r.From, etcd.ErrEmpty))
+	}
 	if err := r.compareVersions(ctx, s, then.Version, inPlace); err != nil {
 		return err
 	}

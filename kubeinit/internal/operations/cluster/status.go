@@ -41,9 +41,11 @@ func Status(ctx context.Context, c Console, file string, ignore []string, show f
 }
 
 // Defragment frees the unused space in etcd's databases.
-func Defragment(ctx context.Context, c Console, file string, breakLock bool) error {
-	return sessionConfig{file: file, locked: true, breakLock: breakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
-		if err := s.guard(ctx, phase.Plan{}, nil); err != nil {
+func Defragment(ctx context.Context, c Console, o Options) error {
+	return sessionConfig{file: o.File, locked: true, breakLock: o.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.guard(ctx, phase.Plan{}, func() error {
+			return s.confirmLosses(o.Yes, "Defragment etcd?", "etcd's history of old revisions, if etcd has reached its quota")
+		}); err != nil {
 			return err
 		}
 		return etcd.Defragment(ctx, s.inv, s.hosts, c.println)

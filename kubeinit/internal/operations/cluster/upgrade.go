@@ -44,6 +44,9 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 			return err
 		}
 		r, began, err := s.change(ctx, e, b.steps, func(p phase.Plan) error {
+			if p.Changes() > 0 {
+				s.warn("will be lost: the emptyDir volumes of drained pods, the snapshots of earlier upgrades and, with --lose-pods, the pods without a controller")
+			}
 			return u.confirmPlan(s, p, "kubeinit upgrade --yes; --dry-run shows what it would change")
 		})
 		if began {

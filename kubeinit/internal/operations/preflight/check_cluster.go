@@ -322,7 +322,7 @@ func (ck *checker) announcement(s *inventory.Site, announced map[string][]netip.
 	hidden := func(address func(*inventory.Host) netip.Addr) (hosts []string, first netip.Addr) {
 		for i := range ck.inv.Hosts {
 			h := &ck.inv.Hosts[i]
-			if a := address(h); h.Site == s.Name && h.InCluster() && a.IsValid() && !ck.isAnnounced(s, a, announced) {
+			if a := address(h); h.Site == s.Name && h.InCluster() && a.IsValid() && !silentMember(s, h.Name, announced) && !ck.isAnnounced(s, a, announced) {
 				hosts, first = append(hosts, h.Name), cmp.Or(first, a)
 			}
 		}

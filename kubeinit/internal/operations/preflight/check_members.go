@@ -2,6 +2,7 @@ package preflight
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -89,4 +90,11 @@ func (ck *checker) yetToJoin(hosts []string) {
 	ck.add("mesh-outside", SeverityNote, hosts,
 		fmt.Sprintf("%s %s not in the mesh yet, so those paths are not measured", list(hosts), verb),
 		fmt.Sprintf("kubeinit apply   # adds them to the mesh first; they need UDP port %d from each other", firewall.MeshPort))
+}
+
+// silentMember reports whether a host is its own gateway, and has yet to join or could not be asked. The other hosts of its
+// site never announce its address.
+func silentMember(s *inventory.Site, name string, announced map[string][]netip.Prefix) bool {
+	_, answered := announced[name]
+	return s.Mesh == inventory.MeshNode && !answered
 }

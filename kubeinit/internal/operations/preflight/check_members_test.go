@@ -189,3 +189,19 @@ func TestFixForLeftoversDeletesOnlyWhatItNames(t *testing.T) {
 		t.Error(summaries)
 	}
 }
+
+func TestHostMayJoinASiteThatHasAMember(t *testing.T) {
+	x := newMembers()
+	f := x.facts("node04")
+	f.Mesh = nil
+	f.Addresses = slices.DeleteFunc(f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr() == x.inv.Host("node04").NodeIP })
+	x.r.Pairs = slices.DeleteFunc(x.r.Pairs, func(p Pair) bool { return p.From == "node04" || p.To == "node04" })
+	for _, g := range []string{"gw10", "gw20"} {
+		m := x.facts(g).Mesh
+		m.Routes = slices.DeleteFunc(m.Routes, func(r facts.MeshRoute) bool { return r.Site == "node04" })
+		m.Peers = slices.DeleteFunc(m.Peers, func(p facts.MeshPeer) bool { return p.Site == "node04" })
+	}
+	if got := x.summaries(); len(got) != 1 || !strings.HasPrefix(got[0], "mesh-outside") {
+		t.Errorf("findings: %q", got)
+	}
+}

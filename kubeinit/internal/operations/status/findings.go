@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
@@ -50,6 +51,7 @@ func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []pre
 	k := &checker{Config: c, api: api, state: s, findings: []preflight.Finding{}}
 	k.hosts(ctx)
 	k.preflight(ctx)
+	k.mesh(ctx)
 	for _, n := range s.Nodes {
 		k.certificates(n)
 		k.node(n)
@@ -82,6 +84,20 @@ func (k *checker) kubeinit(command string) string {
 
 // comment precedes advice at the end of a fix, so that a shell can run the whole line.
 const comment = "   # "
+
+// mesh checks the hosts that are their own gateways.
+func (k *checker) mesh(ctx context.Context) {
+	state := mesh.Inspect(ctx, k.Inventory, k.Hosts)
+	k.state.MeshIssuers = state.Issuers()
+	k.state.MeshCertificate = state.Expiry()
+	for _, p := range state.Problems(time.Now()) {
+		severity := warning
+		if p.Error {
+			severity = fault
+		}
+		k.add(p.ID, severity, p.Host, p.Text, p.Fix)
+	}
+}
 
 func (k *checker) certificates(n Node) {
 	if n.unread != nil {

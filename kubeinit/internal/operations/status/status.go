@@ -34,6 +34,10 @@ type Cluster struct {
 	Problem string        `json:"problem,omitempty"`
 	Nodes   []Node        `json:"nodes"`   // in the order of the inventory, then others by name
 	Members []etcd.Member `json:"members"` // by name
+	// MeshIssuers are the running issuers, and MeshCertificate is the earliest expiry of the hosts' mesh certificates. Both are
+	// empty unless a site has mesh: node.
+	MeshIssuers     []string  `json:"meshIssuers,omitempty"`
+	MeshCertificate time.Time `json:"meshCertificate,omitzero"`
 	// Manual are outstanding manual steps.
 	Manual []mesh.ManualSteps `json:"byHand,omitempty"`
 	// Findings have the form of those of kubeinit check.

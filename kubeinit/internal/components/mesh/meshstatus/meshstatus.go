@@ -24,10 +24,13 @@ type Status struct {
 		Issuers []string       `json:"issuers"`
 		// NotAfter is when its certificate expires.
 		NotAfter time.Time `json:"notAfter"`
+		// Excluded says why the gateway is no longer a member; it is empty for a member.
+		Excluded string `json:"excluded"`
 	} `json:"self"`
 	Peers       []Peer       `json:"peers"`
 	Routes      []Route      `json:"routes"`
 	Attachments []Attachment `json:"attachments"`
+	Warnings    []string     `json:"warnings"`
 }
 
 // Peer is another gateway.

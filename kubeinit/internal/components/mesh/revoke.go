@@ -1,0 +1,51 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// hasHost reports whether a member has both the name and the address of a host.
+func (l ledger) hasHost(h *inventory.Host) bool {
+	return slices.ContainsFunc(l.Members, func(m holder) bool {
+		return m.Gateway == h.Name && m.Site == h.Name && slices.Contains(m.Prefixes, hostPrefix(h.NodeIP))
+	})
+}
+
+// RevokeHosts revokes the members of hosts that were reset or are lost, which frees their names and addresses. It refuses a
+// member that is still up. It does nothing if no host of the mesh is left.
+func RevokeHosts(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string) error {
+	leaving := slices.DeleteFunc(slices.Clone(inv.Members()), func(h *inventory.Host) bool { return !slices.Contains(names, h.Name) })
+	if len(leaving) == 0 || len(leaving) == len(inv.Members()) && !hasGateways(inv) {
+		return nil
+	}
+	running, err := FindIssuers(ctx, inv, hosts)
+	if err != nil {
+		return err
+	}
+	issuer := running[0]
+	l, err := readLedger(ctx, issuer, "grants")
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, h := range leaving {
+		if !l.hasHost(h) {
+			continue
+		}
+		err := (&membership{host: h, issuer: issuer}).checkNameFree(ctx, time.Now().Add(downWait))
+		if err == nil {
+			_, err = issuer.Run(ctx, host.Command{Args: []string{"meshd", "remove", "--yes", h.Name}})
+		}
+		if err != nil {
+			errs = append(errs, fmt.Errorf("revoke %s: %w", h.Name, err))
+		}
+	}
+	return errors.Join(errs...)
+}

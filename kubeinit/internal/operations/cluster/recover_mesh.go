@@ -1,0 +1,131 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// recoveryFile is the file with the recovery secrets of a mesh. name has the mesh's ID.
+func recoveryFile(inventory, name string) string {
+	return filepath.Join(filepath.Dir(inventory), name+".recovery")
+}
+
+// secretLine matches a recovery secret in that file.
+var secretLine = regexp.MustCompile(`(?m)^\s*([A-Za-z0-9_-]{43})\s*$`)
+
+// readRecoverySecrets returns the secrets of a mesh, oldest first. It warns of a file that exists and cannot be read.
+func (s *session) readRecoverySecrets(name string) []string {
+	text, err := os.ReadFile(recoveryFile(s.file, name))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		s.warn(err.Error())
+	}
+	var secrets []string
+	for _, match := range secretLine.FindAllSubmatch(text, -1) {
+		secrets = append(secrets, string(match[1]))
+	}
+	return secrets
+}
+
+// addRecoverySecret appends a secret to the file. The earlier secrets stay, because an interrupted recovery may not have used them.
+func (s *session) addRecoverySecret(name, secret string) error {
+	file := recoveryFile(s.file, name)
+	text, err := os.ReadFile(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		_, err = saveRecoverySecret(s.file, name, secret)
+	} else if err == nil {
+		text = fmt.Appendf(text, "\nA recovery has replaced that secret by this secret:\n\n%s\n", secret)
+		err = outfile.Replace(outfile.Resolve(file), text, 0o600, func(io.Reader) error { return nil })
+	}
+	if err == nil {
+		s.warn(file + " has the only copy of the mesh's next recovery secret; store it safely, and take a new backup")
+	}
+	return err
+}
+
+// meshSecretsForBackup returns the recovery secrets of a mesh that kubeinit has founded.
+func (s *session) meshSecretsForBackup(ctx context.Context) []string {
+	planes := map[string]host.Host{}
+	for _, h := range controlPlanes(s.inv, s.hosts) {
+		planes[h.Name()] = h
+	}
+	state := mesh.Inspect(ctx, s.inv, planes)
+	name := state.Name()
+	if name == "" {
+		if len(s.inv.Members()) == len(s.inv.Hosts) && state.Expiry().IsZero() {
+			s.warn("the backup lacks the recovery secret of the mesh, because meshd answers on no control plane")
+		}
+		return nil
+	}
+	secrets := s.readRecoverySecrets(name)
+	if len(secrets) == 0 {
+		s.warn("the backup lacks the recovery secret of the mesh, which is not in " + recoveryFile(s.file, name))
+	}
+	return secrets
+}
+
+// convergeMesh adds the new hosts to the mesh, and replaces a lost root CA. from is the backup that is being restored, or nil.
+// While an issuer is left, the hosts join first, so that a new control plane can get the root CA key.
+func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backup) error {
+	state := mesh.Inspect(ctx, s.inv, s.hosts)
+	if err := state.CollectSecrets(ctx, s.addRecoverySecret); err != nil {
+		return err
+	}
+	if len(state.Issuers()) == 0 {
+		if err := a.recoverMesh(ctx, s, state, from); err != nil {
+			return err
+		}
+		return a.join(ctx, s)
+	}
+	if err := a.join(ctx, s); err != nil {
+		return err
+	}
+	return a.recoverMesh(ctx, s, mesh.Inspect(ctx, s.inv, s.hosts), from)
+}
+
+// recoverMesh replaces a lost root CA. A missing or outdated secret is only a warning, because it must not stop a restore.
+func (a *Apply) recoverMesh(ctx context.Context, s *session, state mesh.State, from *backup.Backup) error {
+	name := state.NewRootHost()
+	if name == "" {
+		return nil
+	}
+	secrets := s.readRecoverySecrets(state.Name())
+	if from != nil {
+		secrets = slices.Concat(from.MeshSecrets, secrets)
+	}
+	if len(secrets) == 0 || a.Plan != "" || len(s.skipped) > 0 {
+		s.warnOfLostRoot(state)
+		return nil
+	}
+	if err := s.guard(ctx, phase.Plan{}, func() error {
+		s.warn("the mesh has lost its root CA key, and " + name + " creates a new root CA; will be lost: the present recovery secret, and unused tickets and invitations")
+		return s.console.confirmUnless(a.Yes, "Replace the root CA of the mesh?")
+	}); err != nil {
+		return err
+	}
+	if err := state.Recover(ctx, name, secrets); err != nil {
+		s.warn(err.Error())
+		s.warnOfLostRoot(state)
+	}
+	return state.CollectSecrets(ctx, s.addRecoverySecret)
+}
+
+// warnOfLostRoot is for the runs that do not replace a lost root CA.
+func (s *session) warnOfLostRoot(state mesh.State) {
+	if state.NewRootHost() != "" {
+		s.warn("the mesh lacks an issuer, and has lost its root CA key; kubeinit apply replaces both if it includes all hosts, has no --plan, and finds the current secret in " +
+			recoveryFile(s.file, state.Name()))
+	}
+}
