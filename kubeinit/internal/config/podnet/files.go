@@ -134,9 +134,24 @@ flush() {
 	ip -6 route flush table main proto PROTOCOL 2>/dev/null
 }
 
+# A firewall reload with "flush ruleset" deletes kube-proxy's tables together with this script's table. kube-proxy rewrites
+# its tables only once an hour or at its start, so end the process, which the kubelet starts again.
+restart_kube_proxy() {
+	[ -e "${CNI_CONFIG:-` + ConflistFile + `}" ] || return 0 # the installation has not finished
+	for comm in $(grep -lsx kube-proxy /proc/[0-9]*/comm); do
+		process=${comm%/comm}
+		[ "$(readlink "$process/ns/net")" = "$(readlink /proc/$$/ns/net)" ] || continue
+		grep -qsF -e --config=/var/lib/kube-proxy/config.conf "$process/cmdline" || continue
+		echo "podnet: the ruleset was flushed; restarting kube-proxy" >&2
+		kill "${process#/proc/}"
+	done
+}
+
 case ${1:-up} in
 up)
 	loaded && complete && exit 0
+	flushed=false
+	nft list table inet TABLE >/dev/null 2>&1 || flushed=true
 	loaded || flush
 	ip -force -batch "$dir/podnet.routes" >/dev/null 2>&1
 	if ! complete; then
@@ -144,6 +159,7 @@ up)
 		ip -force -batch "$dir/podnet.routes" || true
 	fi
 	loaded || nft -f "$dir/podnet.nft" || exit 1
+	if $flushed; then restart_kube_proxy; fi
 	if ! complete; then
 		echo "podnet: $(found) of $(wanted) routes are there" >&2
 		exit 1
@@ -181,7 +197,7 @@ esac
 // service runs the script before the kubelet starts, and again when timer says
 // so: a restart of the host's network or of its firewall takes our routes or our
 // table away, and then pods are cut off while the node looks Ready. What starts
-// twice a minute stays out of the log.
+// four times a minute stays out of the log.
 const service = header + `[Unit]
 Description=Routes to the pods of other nodes, SNAT for what leaves the mesh
 Wants=network-online.target
@@ -203,8 +219,8 @@ const timer = header + `[Unit]
 Description=Look after the routes to the pods of other nodes
 
 [Timer]
-OnActiveSec=30s
-OnUnitInactiveSec=30s
+OnActiveSec=15s
+OnUnitInactiveSec=15s
 AccuracySec=5s
 
 [Install]

@@ -196,3 +196,32 @@ func TestUnitsAreWhatSystemdUnderstands(t *testing.T) {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
+
+func TestScriptRestartsKubeProxyOfItsNodeAfterAFlush(t *testing.T) {
+	t.Parallel()
+	out := newNode(t, network(), "node01")(`
+export CNI_CONFIG=$dir/installed
+ln -s /bin/sh $dir/kube-proxy
+mkfifo $dir/fifo
+start() {
+	"$@" $dir/kube-proxy -c 'read line <>$dir/fifo' --config=/var/lib/kube-proxy/config.conf >/dev/null 2>&1 &
+	until [ "$(cat /proc/$!/comm)" = kube-proxy ]; do sleep 0.05; done
+}
+start env; own=$!
+start unshare --net; other=$!
+trap 'kill $other $own 2>/dev/null || :' EXIT
+$podnet up 2>&1
+touch $CNI_CONFIG
+ip route flush proto 110
+$podnet up 2>&1
+echo flush
+nft flush ruleset
+$podnet up 2>&1 | grep kube-proxy
+wait $own || echo ended
+$podnet up 2>&1
+kill -0 $other
+`)
+	if want := "flush\npodnet: the ruleset was flushed; restarting kube-proxy\nended\n"; out != want {
+		t.Errorf("got %q, want %q", out, want)
+	}
+}

@@ -33,7 +33,9 @@ type Packages struct {
 
 // holds says whether a package is held. Only Kubernetes needs an ordered upgrade; the runtime and
 // other tools must get their security updates.
-func holds(name string) bool { return name != "containerd" && name != "nftables" }
+func holds(name string) bool {
+	return name != "containerd" && name != "nftables" && name != "kubernetes-cni"
+}
 
 // is reports whether a version matches the pattern want.
 func is(version, want string) bool {

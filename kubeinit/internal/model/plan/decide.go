@@ -425,14 +425,7 @@ func minor(version string) string {
 // compare orders versions by their numbers; what follows a number, as in
 // "2-rc.1", does not count.
 func compare(a, b string) int {
-	return sortKey(a).Compare(sortKey(b))
-}
-
-// sortKey parses a version for compare. The patch of a vendor's build, such as "1.37.2+vendor", counts as 0.
-func sortKey(version string) semver.Version {
-	v, _ := semver.Parse(version)
-	if v.Pre == "" && strings.Contains(version, "+") {
-		v.Patch = 0
-	}
-	return v
+	first, _ := semver.Parse(a)
+	second, _ := semver.Parse(b)
+	return first.Compare(second)
 }

@@ -3,6 +3,7 @@ package plan
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"reflect"
@@ -647,5 +648,28 @@ func TestGrowthNeverMovesARange(t *testing.T) {
 	}
 	if len(d.NodeRanges) != 64 {
 		t.Errorf("%d ranges, want 64", len(d.NodeRanges))
+	}
+}
+
+func TestVendorBuildKeepsItsPatch(t *testing.T) {
+	if compare("1.37.2+vendor", "1.37.1") <= 0 || compare("1.37.2+vendor", "1.37.2") != 0 {
+		t.Error("1.37.2+vendor is not ordered as 1.37.2")
+	}
+}
+
+func TestRenamedSiteKeepsItsPodRanges(t *testing.T) {
+	inv := reference(t)
+	seen := measured(inv, 10*time.Millisecond, 1420)
+	before := mustDecide(t, inv, seen, nil)
+	old := inv.Sites[1].Name
+	inv.Sites[1].Name = "renamed"
+	for i, h := range inv.Hosts {
+		if h.Site == old {
+			inv.Hosts[i].Site = "renamed"
+		}
+	}
+	after := mustDecide(t, inv, seen, &before)
+	if after.PodBlocks["renamed"] != before.PodBlocks[old] || after.PodBlocks[old].IsValid() || !maps.Equal(before.NodeRanges, after.NodeRanges) {
+		t.Errorf("blocks %v, before %v", after.PodBlocks, before.PodBlocks)
 	}
 }

@@ -27,6 +27,9 @@ func (d *decider) blocks() {
 	for _, h := range d.inv.Nodes() {
 		nodes[h.Site] = append(nodes[h.Site], h)
 	}
+	for _, h := range d.inv.Nodes() {
+		d.followRename(h)
+	}
 	for _, s := range d.inv.Sites {
 		d.explicitBlock(s)
 	}
@@ -45,6 +48,21 @@ func (d *decider) blocks() {
 				d.out.MemberRanges = map[string]netip.Prefix{}
 			}
 			d.out.MemberRanges[h.Name] = d.out.NodeRanges[h.Name]
+		}
+	}
+}
+
+// followRename gives the new site of a node the block that holds the node's range, if the site of that block has left the inventory.
+func (d *decider) followRename(h *inventory.Host) {
+	pods, joined := d.out.NodeRanges[h.Name]
+	if !joined || d.out.PodBlocks[h.Site].IsValid() {
+		return
+	}
+	for site, block := range d.out.PodBlocks {
+		if d.inv.Site(site) == nil && within(pods, block) {
+			delete(d.out.PodBlocks, site)
+			d.out.PodBlocks[h.Site] = block
+			return
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -16,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 )
 
 // parallelUploads is how many hosts get the program at the same time.
@@ -82,7 +84,7 @@ func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 			skipped[h.Name] = preflight.ErrSkipped
 		}
 	}
-	return preflight.Run(ctx, inv, hosts, preflight.Options{Away: skipped, Agent: agents.probe, Progress: progress})
+	return runPreflight(ctx, inv, hosts, agents, preflight.Options{Away: skipped, Agent: agents.probe, Progress: progress})
 }
 
 // observed converts a preflight report to the input of plan.Decide.
@@ -138,4 +140,28 @@ func startAgents(ctx context.Context, hosts map[string]host.Host, agents program
 	}
 	wg.Wait()
 	maps.Copy(hosts, started)
+}
+
+// runPreflight is preflight.Run beside other runs of kubeinit. Such a run holds the probe ports for some seconds, and then removes
+// the program if that run has uploaded it.
+func runPreflight(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, agents programs, o preflight.Options) (r preflight.Report, err error) {
+	var cleanup cleanups
+	probe.RetryCollisions(ctx, func() (collided bool) {
+		r, err = preflight.Run(ctx, inv, hosts, o)
+		if err != nil {
+			return false
+		}
+		for _, h := range r.Hosts {
+			collided = collided || h.Collided()
+			p, found := agents[h.Name]
+			if !found || h.AgentError == "" || h.NoAgent {
+				continue
+			}
+			if _, err := hosts[h.Name].Stat(ctx, p.Path()); errors.Is(err, fs.ErrNotExist) && uploadAgent(ctx, hosts[h.Name], p, &cleanup) == nil {
+				collided = true
+			}
+		}
+		return collided
+	})
+	return r, errors.Join(cmp.Or(err, ctx.Err()), cleanup.all(context.WithoutCancel(ctx)))
 }

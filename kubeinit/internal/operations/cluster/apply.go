@@ -22,6 +22,9 @@ type Apply struct {
 // Run plans the changes, asks for confirmation and makes the changes.
 func (a *Apply) Run(ctx context.Context, c Console) error {
 	return a.sessionWithSelection().use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.checkAddresses(ctx); err != nil {
+			return err
+		}
 		if err := a.renewCertificates(ctx, s); err != nil {
 			return err
 		}

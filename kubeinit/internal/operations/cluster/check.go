@@ -52,7 +52,7 @@ func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	r, err := preflight.Run(ctx, inv, hosts, o)
+	r, err := runPreflight(ctx, inv, hosts, agents, o)
 	if err != nil {
 		return err
 	}

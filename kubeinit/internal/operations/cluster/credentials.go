@@ -45,6 +45,9 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 func RenewCertificates(ctx context.Context, c Console, file string, names []string, breakLock bool) error {
 	o := sessionConfig{file: file, locked: true, breakLock: breakLock, check: func(inv *inventory.Inventory) error { return areControlPlanes(inv, names, file) }}
 	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.checkAddresses(ctx); err != nil {
+			return err
+		}
 		due := s.dueCertificates(ctx, func(name string) bool { return len(names) == 0 || slices.Contains(names, name) })
 		due.Planes = nil // all are renewed next
 		kubelets := due.Renew(ctx, s.inv, s.hosts, c.println)

@@ -24,6 +24,9 @@ type Plan struct {
 // Run inspects the hosts and shows the plan.
 func (o *Plan) Run(ctx context.Context, c Console) error {
 	return sessionConfig{file: o.File, check: o.Selection.check, reach: o.Selection.reach, shown: true}.use(ctx, c, func(ctx context.Context, s *session) (err error) {
+		if err := s.checkAddresses(ctx); err != nil {
+			return err
+		}
 		s.warnOfCertificates(ctx)
 		s.warnOfLostRoot(mesh.Inspect(ctx, s.inv, s.hosts))
 		if all, err := s.showMeshJoin(ctx, o.Out); all || err != nil {

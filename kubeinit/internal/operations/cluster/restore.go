@@ -45,6 +45,9 @@ func (r *Restore) FromSnapshot(ctx context.Context, c Console) error {
 	}
 	o.reach = r.reached
 	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.checkAddresses(ctx); err != nil {
+			return err
+		}
 		if err := r.checkSnapshotCA(ctx, s, then); err != nil {
 			return err
 		}

@@ -33,6 +33,9 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 	}
 	o.reach = r.reached
 	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.checkAddresses(ctx); err != nil {
+			return err
+		}
 		inPlace, err := restoreTarget(ctx, s, from)
 		if err != nil {
 			return err

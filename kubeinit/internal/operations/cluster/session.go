@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
@@ -204,4 +206,9 @@ func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Ste
 func (s *session) confirm(p phase.Plan, hint string) error {
 	s.view.Plan(p)
 	return s.console.Confirm(fmt.Sprintf("Make these %d changes on %d hosts?", p.Changes(), len(s.hosts)), hint)
+}
+
+// checkAddresses refuses to wait for control planes that cannot start, because their addresses have changed.
+func (s *session) checkAddresses(ctx context.Context) error {
+	return cli.Faults(kube.CheckAddresses(ctx, s.inv, s.hosts, s.file))
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/output/ui"
@@ -63,5 +65,23 @@ func TestWarningsOfTheInventoryAreShown(t *testing.T) {
 	o := sessionConfig{file: on.file, reach: func(context.Context, *session) error { return nil }}
 	if err := o.use(t.Context(), on.console(&out), func(context.Context, *session) error { return nil }); err != nil || !strings.Contains(out.String(), "2 control planes") {
 		t.Errorf("%v, and the output %q", err, &out)
+	}
+}
+
+func TestNewAddressOfTheOnlyControlPlaneIsNamed(t *testing.T) {
+	const manifest = kube.Dir + "/manifests/kube-apiserver.yaml"
+	on := newSite(t, "1.36")
+	s, _ := on.session(Consent{})
+	on.write(manifest, "    - --advertise-address=192.168.10.99\n", "m1")
+	var out strings.Builder
+	cli.Print(&out, s.checkAddresses(t.Context()))
+	for _, want := range []string{"192.168.10.99", "192.168.10.1", "kubeinit backup", "m1 --yes", "kubeinit restore"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no %q in %s", want, &out)
+		}
+	}
+	on.write(manifest, "    - --advertise-address=192.168.10.2\n", "m2")
+	if err := s.checkAddresses(t.Context()); err != nil {
+		t.Errorf("with another control plane at its address: %v", err)
 	}
 }

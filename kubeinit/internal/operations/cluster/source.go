@@ -257,6 +257,7 @@ func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *s
 	in.Bundle, in.Containerd, in.NoContainerd, in.ResolvConf = s.bundle, map[string]semver.Version{}, map[string]bool{}, map[string]string{}
 	s.learn(r)
 	in.AcceptRA, in.RPM, in.NoNFT = map[string]map[string]string{}, s.rpm, map[string]bool{}
+	in.NoPlugins = map[string]bool{}
 	errs := make([]error, 1)
 	in.RepositoryKeys, errs[0] = s.keys(ctx)
 	for _, h := range s.inv.Nodes() {
@@ -267,6 +268,7 @@ func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *s
 		in.ResolvConf[h.Name], in.AcceptRA[h.Name] = hr.Facts.ResolvConf(), hr.Facts.AcceptRA()
 		_, nft := hr.Facts.Versions["nft"]
 		in.NoNFT[h.Name] = !nft
+		in.NoPlugins[h.Name] = len(hr.Facts.MissingPlugins) > 0
 		text := hr.Facts.Versions["containerd"]
 		if text == "" {
 			in.NoContainerd[h.Name] = true

@@ -32,6 +32,9 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 	o := u.sessionWithSelection()
 	o.locked = !u.DryRun
 	return o.use(ctx, c, func(ctx context.Context, s *session) (err error) {
+		if err := s.checkAddresses(ctx); err != nil {
+			return err
+		}
 		b, err := newBuild(ctx, s, buildOptions{upgrade: &u.Rollout})
 		if err != nil {
 			return err

@@ -251,6 +251,16 @@ func (k *hostChecker) ports() {
 	}
 }
 
+// diskFull reports too little free space. need includes the installation, so a node that has joined gets only a warning while a
+// quarter of that space is left.
+func (k *hostChecker) diskFull(free, need int64, fix, text string) {
+	if k.f.Member && free >= need/4 {
+		k.addf("disk-full", SeverityWarning, fix, "%s for an installation", text)
+		return
+	}
+	k.addf("disk-full", SeverityError, fix+"   # free some space, or pass --ignore disk-full to apply", "%s", text)
+}
+
 func (k *hostChecker) resources() {
 	memory := int64(minWorkerMemory)
 	if k.h.IsControlPlane() {
@@ -265,13 +275,13 @@ func (k *hostChecker) resources() {
 			"has %d MiB of memory, and its roles need %d", k.f.Memory>>20, memory>>20)
 	}
 	if k.f.DiskFree < minDisk {
-		k.addf("disk-full", SeverityError, "df -h /var/lib && du -xsh /var/lib/*",
-			"has %.1f GiB free in /var/lib, and %d are needed", float64(k.f.DiskFree)/(1<<30), minDisk>>30)
+		k.diskFull(k.f.DiskFree, minDisk, "df -h /var/lib && du -xsh /var/lib/*",
+			fmt.Sprintf("has %.1f GiB free in /var/lib, and %d are needed", float64(k.f.DiskFree)/(1<<30), minDisk>>30))
 	}
 	for _, f := range k.f.Filesystems {
 		if need := k.needs(f.Path); f.Free < need {
-			k.addf("disk-full", SeverityError, fmt.Sprintf("df -h %s && du -xsh %s", f.Path, f.Path),
-				"has %.1f GiB free in %s, a file system of its own, and %.1f are needed", float64(f.Free)/(1<<30), f.Path, float64(need)/(1<<30))
+			k.diskFull(f.Free, need, fmt.Sprintf("df -h %s && du -xsh %s", f.Path, f.Path),
+				fmt.Sprintf("has %.1f GiB free in %s, a file system of its own, and %.1f are needed", float64(f.Free)/(1<<30), f.Path, float64(need)/(1<<30)))
 		}
 	}
 	if k.h.IsControlPlane() && k.a != nil && k.a.Fsync > etcdtune.MaxFsync {

@@ -310,6 +310,10 @@ func TestFindings(t *testing.T) {
 		}, "containerd-cgroupfs", warning, "node01", "SystemdCgroup", "restart containerd"},
 		{"little memory", func(x *scenario) { x.facts("master01").Memory = 1 << 30 }, "memory-small", fault, "master01", "1024 MiB of memory, and its roles need 1700", "free -m"},
 		{"one CPU", func(x *scenario) { x.facts("master01").CPUs = 1 }, "cpu-few", fault, "master01", "1 CPU", "nproc"},
+		{"disk of a running node", func(x *scenario) {
+			x.facts("node01").DiskFree = 4 << 30
+			x.facts("node01").Member = true
+		}, "disk-full", SeverityWarning, "node01", "4.0 GiB free", "df -h"},
 		{"full disk", func(x *scenario) { x.facts("node01").DiskFree = 3 << 30 }, "disk-full", fault, "node01", "3.0 GiB free", "df -h"},
 		{"slow disk", func(x *scenario) { x.r.Host("master01").Agent.Fsync = 40 * time.Millisecond }, "fsync-slow", warning, "master01", "40ms", "fio"},
 		{"full disk of etcd", func(x *scenario) {

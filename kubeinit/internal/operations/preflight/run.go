@@ -190,3 +190,17 @@ func shorten(list []string) []string {
 	}
 	return list
 }
+
+// Collided reports whether the agent of another run may have held ports of the host.
+func (r *HostReport) Collided() bool {
+	if r.Facts != nil {
+		for _, l := range r.Facts.Listening {
+			for _, s := range firewall.Services() {
+				if l.Port == s.Port && strings.HasPrefix(l.Process, "kubeinit-") && !s.MayHold(l.Process) {
+					return true
+				}
+			}
+		}
+	}
+	return probe.PortInUse(r.AgentError)
+}

@@ -49,6 +49,9 @@ type checker struct {
 // findings judges a cluster. If the API answers, it also tests the add-ons and the network.
 func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []preflight.Finding {
 	k := &checker{Config: c, api: api, state: s, findings: []preflight.Finding{}}
+	if moved, ok := errors.AsType[*cli.Error](kube.CheckAddresses(ctx, c.Inventory, c.Hosts, c.File)); ok {
+		k.add("address-changed", fault, "", moved.Error(), moved.Hint)
+	}
 	k.hosts(ctx)
 	k.preflight(ctx)
 	k.mesh(ctx)
@@ -144,6 +147,10 @@ func (k *checker) node(n Node) {
 	}
 	for _, p := range n.pressures {
 		k.add("node-pressure", fault, n.Name, fmt.Sprintf("node %s has the condition %s, and evicts pods", n.Name, p), "free that resource on "+n.Name+": kubectl describe node "+n.Name)
+	}
+	if n.etcdDown && k.state.Problem != "" { // otherwise the API reports the member
+		k.add("etcd-member", fault, n.Name, "etcd does not run on "+n.Name+", so its API server cannot start",
+			k.repairPod(n.Name, "etcd")+"; if that log shows a damaged database: "+k.kubeinit("restore")+" --from BACKUP, with --no-backup if no database can be saved")
 	}
 	for _, name := range n.down {
 		k.add("component-down", fault, n.Name, fmt.Sprintf("%s on %s is not healthy", name, n.Name), k.repairPod(n.Name, name))

@@ -91,6 +91,12 @@ func TestEachFaultIsNamedWithItsFix(t *testing.T) {
 		"dead member":      {func(s *scripted) { s.members("", "") }, "fault etcd-member the etcd member master03 does not", "--dead master03"},
 		"etcd full":        {func(s *scripted) { s.members(`,"errors":["memberID:2 alarm:NOSPACE "]`, third) }, "fault etcd-alarm", "etcd defrag"},
 		"etcd nearly full": {func(s *scripted) { s.members(`,"dbSize":1900000000`, third) }, "warning etcd-size", "etcd defrag"},
+		"damaged etcd": {func(s *scripted) {
+			s.on("sh -c * kubeinit-etcd", "down")
+			for _, h := range s.Hosts {
+				h.(*hosttest.Fake).On("kubectl *", kubetest.Exits(1, "refused"))
+			}
+		}, "fault etcd-member etcd does not run on master01", "kubeinit restore"},
 		"scheduler": {func(s *scripted) {
 			s.Hosts["master03"].(*hosttest.Fake).On("kubectl *:10259 *", kubetest.Exits(1, "refused"))
 		}, "fault component-down kube-scheduler on master03", "kubeinit apply -f cluster.yaml   # "},

@@ -64,6 +64,7 @@ type Node struct {
 	expiries  certs.Expiries
 	unread    error    // why expiries are incomplete
 	down      []string // the control-plane components that are not healthy
+	etcdDown  bool     // nothing listens on etcd's client port
 	pressures []string // conditions such as DiskPressure
 }
 
@@ -149,6 +150,8 @@ func (n *Node) inspect(ctx context.Context, of *inventory.Host, h host.Host) {
 	}
 	if kube.Ready(ctx, of, h) != nil {
 		n.down = append(n.down, "kube-apiserver")
+		out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", kube.ListensFunc + "listens 2379 || echo down", "kubeinit-etcd"}})
+		n.etcdDown = err == nil && out.Stdout != ""
 	}
 	for _, name := range slices.Sorted(maps.Keys(healthURLs)) { // their serving certificates are self-signed
 		if _, err := h.Run(ctx, kube.Kubectl("--server", healthURLs[name], "--insecure-skip-tls-verify", "get", "--raw", "/healthz")); err != nil {

@@ -44,7 +44,7 @@ func Installed(version string, names ...string) action.Check {
 }
 
 // fromPackages installs packages of the decided version, whatever their build, and
-// holds them. containerd and nft come along where they are missing.
+// holds them. containerd, nft and the CNI plug-ins come along where they are missing.
 func (b *Builder) fromPackages(h *inventory.Host) {
 	versions := map[string]string{}
 	for _, name := range Programs {
@@ -52,6 +52,9 @@ func (b *Builder) fromPackages(h *inventory.Host) {
 	}
 	if b.in.NoContainerd[h.Name] {
 		versions["containerd"] = "*"
+	}
+	if b.in.NoPlugins[h.Name] && b.in.Inventory.Cluster.CNI.Mode == inventory.CNIRoutes {
+		versions["kubernetes-cni"] = "*"
 	}
 	if b.in.NoNFT[h.Name] {
 		versions["nftables"] = "*"

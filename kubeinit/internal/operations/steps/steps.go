@@ -36,6 +36,8 @@ type Input struct {
 	NoContainerd map[string]bool
 	// RPM are the nodes with dnf, and NoNFT those without the program nft.
 	RPM, NoNFT map[string]bool
+	// NoPlugins are the nodes that lack CNI plug-ins of the pod network.
+	NoPlugins map[string]bool
 	// RepositoryKeys are the signing keys of Cluster.PackageRepository, by the value of RPM.
 	RepositoryKeys map[bool][]byte
 	// ResolvConf is the resolver file for the pods of each node.

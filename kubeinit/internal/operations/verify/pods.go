@@ -62,6 +62,16 @@ func (p *podCheck) run(ctx context.Context, _ host.Host) error {
 	if _, err := p.api.Plane(ctx); err != nil {
 		return fmt.Errorf("pod network: %w", err)
 	}
+	var err error
+	probe.RetryCollisions(ctx, func() bool {
+		err = p.testPaths(ctx)
+		return err != nil && probe.PortInUse(err.Error())
+	})
+	return err
+}
+
+// testPaths starts an agent on each node, and tests the paths to the node's partners.
+func (p *podCheck) testPaths(ctx context.Context) error {
 	nodes := p.inv.Nodes()
 	agents := probe.NewGroup(len(nodes), podTimeout)
 	defer agents.Close()

@@ -2,6 +2,8 @@ package ui
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -71,8 +73,32 @@ func planText(p phase.Plan, color bool) string {
 	if steps == 0 {
 		return fmt.Sprintf("nothing to do: all %d steps are up to date\n", len(p.Steps))
 	}
+	writeHostSummary(&b, p)
 	fmt.Fprintf(&b, "%d changes in %d of %d steps on %d hosts\n", p.Changes(), steps, len(p.Steps), len(hosts))
 	return b.String() + destructiveText(p, color)
+}
+
+// writeHostSummary writes a line for each host, with the number of its changes and their phases.
+func writeHostSummary(b *strings.Builder, p phase.Plan) {
+	changes := map[string]int{}
+	phases := map[string][]string{}
+	width := 0
+	for _, s := range p.Steps {
+		width = max(width, len(s.Host))
+		changes[s.Host] += len(s.Changes)
+		name, _, _ := strings.Cut(s.ID, "/")
+		if len(s.Changes) > 0 && !slices.Contains(phases[s.Host], name) {
+			phases[s.Host] = append(phases[s.Host], name)
+		}
+	}
+	b.WriteString("\n")
+	for _, name := range slices.Sorted(maps.Keys(changes)) {
+		summary := "up to date"
+		if changes[name] > 0 {
+			summary = textfmt.Count(changes[name], "change") + ": " + strings.Join(phases[name], ", ")
+		}
+		fmt.Fprintf(b, "%-*s  %s\n", width, cli.Plain(name), cli.Plain(summary))
+	}
 }
 
 // destructiveText lists what a plan destroys. It comes last, next to the prompt.
