@@ -251,8 +251,6 @@ func (c *cloud) loseIssuers(e *phase.Executor, joined *Config) {
 	if got := Inspect(ctx, c.inv, map[string]host.Host{"b": c.hosts["b"], "c": c.hosts["c"]}).NewRootHost(); got != "" {
 		c.t.Errorf("%s would replace the root CA of a founder that is only unreachable", got)
 	}
-	check(RevokeHosts(ctx, c.inv, c.hosts, []string{"a"}))
-	check(Issuers{c.hosts["b"]}.CheckName(ctx, "a"))
 	apply(Join)
 	recoverOn("a")
 	c.addSecondIssuer(e, joined)
@@ -272,6 +270,12 @@ func (c *cloud) loseIssuers(e *phase.Executor, joined *Config) {
 	if got := inspect().NewRootHost(); got != "" {
 		c.t.Errorf("%s would replace a root CA whose key is offline", got)
 	}
+
+	// A revoked host can return with another address.
+	check(RevokeHosts(ctx, c.inv, c.hosts, []string{"a"}))
+	check(Issuers{c.hosts["c"]}.CheckName(ctx, "a"))
+	c.inv.Host("a").NodeIP = netip.MustParseAddr("10.77.0.9")
+	apply(Join)
 }
 
 // addSecondIssuer runs the mesh phase of an installation, and waits until a third member knows

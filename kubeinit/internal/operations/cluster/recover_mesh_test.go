@@ -1,0 +1,68 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+func TestLostRootCAIsReplacedOnlyWithConsentAndTheNextSecretIsKept(t *testing.T) {
+	const (
+		name   = "planet-5f5f5f5f5f5f5f5f"
+		output = "/var/lib/meshd/kubeinit-recovery"
+	)
+	old := strings.Repeat("a", 43)
+	next := strings.Repeat("b", 43)
+	for _, tt := range []struct {
+		name      string
+		file, yes bool
+		from      *backup.Backup
+		want      []string
+	}{
+		{name: "no secret", yes: true},
+		{name: "declined", file: true, want: []string{old}},
+		{name: "file", file: true, yes: true, want: []string{old, next}},
+		{name: "backup of another workstation", yes: true, from: &backup.Backup{Info: backup.Info{MeshSecrets: []string{old}}}, want: []string{next}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			on := newSite(t, "1.36")
+			on.inv.Sites[0].Mesh = inventory.MeshNode
+			status := func(gateway string, issuer bool) {
+				on.fakes[gateway].OnOutput("meshd status --json",
+					fmt.Sprintf(`{"mesh": {"name": "planet", "id": "5f5f5f5f5f5f5f5f00"}, "self": {"gateway": %q, "issuer": %t}}`, gateway, issuer))
+			}
+			for gateway, f := range on.fakes {
+				f.OnOutput("sh -c * kubeinit-look *", "state address")
+				status(gateway, false)
+			}
+			on.fakes["m1"].On("sh -c * kubeinit-recover", func(context.Context, hosttest.Call) hosttest.Result {
+				on.write(output, "\n  "+next+"\n", "m1")
+				status("m1", true)
+				return hosttest.Result{}
+			})
+			s, out := on.session(Consent{})
+			s.file = on.file
+			s.console.Confirm = func(string, string) error { return errors.New("declined") }
+			if tt.file {
+				if _, err := saveRecoverySecret(s.file, name, old); err != nil {
+					t.Fatal(err)
+				}
+			}
+			err := (&Apply{Options: Options{Yes: tt.yes}}).recoverMesh(t.Context(), s, mesh.Inspect(t.Context(), s.inv, s.hosts), tt.from)
+			if got := s.meshSecretsForBackup(t.Context()); (err == nil) != tt.yes || !slices.Equal(got, tt.want) {
+				t.Errorf("secrets %q, want %q: %v\n%s", got, tt.want, err, out)
+			}
+			if _, left := on.fakes["m1"].Files()[output]; left || strings.Contains(out.String(), next) {
+				t.Error("the host or the output has the next secret")
+			}
+		})
+	}
+}
