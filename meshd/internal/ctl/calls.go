@@ -71,6 +71,9 @@ type wireRequest interface {
 	decode(*http.Request) error
 }
 
+// wireFormat finds these implementations at run time, so the compiler checks their methods here.
+var _ = []wireRequest{new(Name), new(StatusRequest), new(AuditRequest), new(PeerKeyRequest), new(RouteSetRequest)}
+
 // wireFormat returns the format of the request to which in points.
 func wireFormat(in any) wireRequest {
 	if own, ok := in.(wireRequest); ok {

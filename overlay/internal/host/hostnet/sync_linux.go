@@ -128,7 +128,7 @@ func (h *Host) logRoute(message string, r netlink.Route) {
 		level = slog.LevelDebug
 		attrs = append(attrs, slog.Int("table", r.Table))
 	}
-	h.log.LogAttrs(context.Background(), level, message, attrs...)
+	h.log.LogAttrs(context.Background(), level, message, attrs...) //nolint:sloglint // every caller passes a constant message
 }
 
 func routeError(act string, r netlink.Route, err error) error {
