@@ -251,6 +251,7 @@ func (m *Mesh) buildDNS() {
 		OfferExit:    m.cfg.OfferExit,
 		ExitNode:     m.cfg.ExitNode,
 
+		ExitFallbacks:  slices.Clone(m.cfg.ExitFallbacks),
 		ActiveExitNode: m.reconciler.ActiveExitNode,
 	}
 	if m.self.Certificate().Leaf {

@@ -191,7 +191,8 @@ func TestExitFollowsTheRoutesAndPortForwardsOfBothHosts(t *testing.T) {
 		mustRun(t, lab, host, "sh", "-ec", script)
 	}
 	sh("zurich", `ip route del default; for half in 0.0.0.0/1 128.0.0.0/1; do ip route add $half via `+ispOnLink+`; done
-		ip route del ::/0; ip route add ::/0 from 2001:db8::/64 via 2001:db8::100`)
+		ip route del ::/0; ip route add ::/0 from 2001:db8::/64 via 2001:db8::100
+		echo 1 >/proc/sys/net/ipv4/conf/wan0/forwarding`)
 	sh("lima", "nft 'table inet rp { chain c { type filter hook prerouting priority 10; iifname pm0 fib saddr . mark . iif oif missing drop; }; }'")
 	mustRun(t, lab, "zurich", meshd, "grants", "add", "gw-zurich", "--exit", "--state", lab.StateDir("zurich"))
 	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24 fd02::/64", "exitNode: [nowhere, zurich]\nexitNetworks: [192.168.2.0/25]\ndns: {listen: auto}")
@@ -209,6 +210,9 @@ func TestExitFollowsTheRoutesAndPortForwardsOfBothHosts(t *testing.T) {
 	sh("zurich", "nft flush chain ip own c; nft add rule ip own c iifname wan0 ip saddr "+web4+" tcp dport 80 dnat to 192.168.1.5")
 	mustPrint(t, lab, "lima", "open only at forwarded ports", meshd+verdict+"80")
 	mustNotReach(t, lab, "with a port that is forwarded for one source", "pc", "203.0.113.1")
+	sh("zurich", `nft 'flush chain ip own c; table ip own { chain c { ip daddr 203.0.113.1 tcp dport 80 dnat to 192.168.1.5; }
+		chain f { type filter hook forward priority 0; iifname wan0 ip saddr != `+web4+` tcp dport 80 drop; }; }'`)
+	mustNotReach(t, lab, "with a port that the filter admits for one source", "pc", "203.0.113.1")
 
 	sh("lima", "ip route add "+web4+" via "+ispOnLink+" proto dhcp; ip route add "+closedByACL+" via "+ispOnLink)
 	mustBeSeenAs(t, lab, "pc", closedByACL, "203.0.113.2")
@@ -218,6 +222,9 @@ func TestExitFollowsTheRoutesAndPortForwardsOfBothHosts(t *testing.T) {
 
 	sh("zurich", "ip route del 0.0.0.0/1; ip route del 128.0.0.0/1; ip route del ::/0 from 2001:db8::/64")
 	mustPrint(t, lab, "lima", "no gateway of that site offers an exit", meshd+" health")
+	sh("pc", "ip route del "+web4)
+	sh("zurich", "ip rule add pref 40000 lookup 50; ip route add default table 50 via "+ispOnLink)
+	mustBeSeenAs(t, lab, "pc", web4, "203.0.113.1")
 }
 
 // lima routes IPv6 without conntrack, as most routers do, so meshd's table is the first to track the older flows.

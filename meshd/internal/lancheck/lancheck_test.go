@@ -19,6 +19,7 @@ func TestPrefixThatLeadsNowhereIsNamed(t *testing.T) {
 	lost := without(append(found, prefix("192.168.21.0/24")), slices.Values(have))
 	want := "no interface and no route of this machine leads to 192.168.21.0/24, which it announces: is it mistyped? It has 192.168.20.0/24 on eth1, 10.9.0.0/16 on eth2. " +
 		"If it lies behind the default router, add a route for it through that router. " +
+		"A server without a LAN needs an address, also at boot: ip address add 192.168.21.1/32 dev lo. " +
 		"To have another prefix granted, run on an issuer: meshd ticket --gateway gw-20 --prefix CIDR. " +
 		`If it stands for a LAN that another site has too, put "map: {LAN_PREFIX: 192.168.21.0/24}" into meshd.yaml (docs/overlapping-lans.md)`
 	if diff := cmp.Diff(want, warning(lost, have, "gw-20")); diff != "" {
@@ -71,13 +72,21 @@ func TestRoutesOfTheKernelAreRead(t *testing.T) {
 }
 
 func TestServerWithoutALANIsToldToAddAnAddress(t *testing.T) {
-	for prefix, want := range map[string]int{"10.99.1.0/24": 1, "10.99.0.0/24": 0, "10.99.1.7/32": 0, "fd99::/64": 0} {
+	for prefix, want := range map[string]int{"10.99.1.0/24": 1, "10.99.0.0/24": 0, "10.99.1.7/32": 1, "10.99.0.0/32": 1, "fd99::/64": 0} {
 		unrouted := []netip.Prefix{netip.MustParsePrefix(prefix)}
 		if got := sourceWarnings(unrouted, unrouted); len(got) != want {
 			t.Errorf("%s: got %q", prefix, got)
 		}
 		if got := sourceWarnings(append(unrouted, netip.MustParsePrefix("192.168.1.0/24")), unrouted); got != nil {
 			t.Errorf("%s and a LAN: got %q", prefix, got)
+		}
+	}
+}
+
+func TestHintNamesAnAddressOfThePrefix(t *testing.T) {
+	for _, prefix := range []string{"10.99.1.0/24", "10.99.1.1/32"} {
+		if got := warning([]netip.Prefix{netip.MustParsePrefix(prefix)}, nil, "gw"); !strings.Contains(got, "ip address add 10.99.1.1/32") {
+			t.Errorf("%s: got %q", prefix, got)
 		}
 	}
 }

@@ -27,6 +27,9 @@ func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict
 	if err != nil {
 		return peerapi.Verdict{}, err
 	}
+	if s.bypassesExit(f) {
+		return s.bypassVerdict(), nil
+	}
 	at, err := s.judgeOf(f)
 	if err != nil {
 		return peerapi.Verdict{}, err
@@ -70,6 +73,9 @@ func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error
 	f.From, f.To = f.From.Unmap(), f.To.Unmap()
 	flow, invalid := parseFlow(f)
 	draft, syntax := s.parse(file, text)
+	if invalid == nil && syntax == nil && s.bypassesExit(f) {
+		return s.bypassVerdict(), nil
+	}
 	at, noDestination := s.judgeOf(f)
 	if err := cmp.Or(invalid, syntax, noDestination); err != nil {
 		return peerapi.Verdict{}, err
@@ -201,6 +207,24 @@ func (s *Service) judgeOf(f peerapi.Flow) (*record.Record, error) {
 		return at, nil
 	}
 	return r, err
+}
+
+// bypassesExit reports whether a flow from a LAN of this gateway to the internet follows the routes of the host, although
+// the gateway has an exit node.
+func (s *Service) bypassesExit(f peerapi.Flow) bool {
+	if !s.cfg.Reconciler.Site().BypassesExit(f.From, f.To) {
+		return false
+	}
+	_, routed := s.cfg.Reconciler.Owner(f.To)
+	return !routed
+}
+
+func (s *Service) bypassVerdict() peerapi.Verdict {
+	self := &record.Record{Chain: s.cfg.Self.Chain()}
+	return peerapi.Verdict{
+		Allow: true, Gateway: self.Chain.Certificate.Gateway, Organisation: s.cfg.Registry.OrganisationOf(self),
+		Rule: "no ACL applies, because a route of the host or exitNetworks keeps the flow away from the exit node",
+	}
 }
 
 // gatewayOf returns the record of the gateway to which addr is routed.

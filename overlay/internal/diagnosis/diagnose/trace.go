@@ -528,7 +528,7 @@ func (t *tracer) acl(ctx context.Context) bool {
 	case reconcile.RuleExitNetworks:
 		fix = "if it should pass, grant that network to " + nameOf(t.far)
 	case reconcile.RuleExitAddress:
-		fix = fmt.Sprintf("if it should pass, add %q to the ACL of %s, or let the port's DNAT rule match packets from the mesh", allow, v.Organisation)
+		fix = fmt.Sprintf("if it should pass, add %q to the ACL of %s; a DNAT rule for the port must also match packets from the mesh", allow, v.Organisation)
 	}
 	return t.stop(stageACL, "denied", finding.Finding{
 		Check: "acl-denied", Cause: fmt.Sprintf("the ACL of %s denies it at %s: %s", v.Organisation, nameOf(t.far), rule),

@@ -57,17 +57,34 @@ func aclChains(link string, d Desired, priority nftables.ChainPriority, counted 
 	return slices.Concat(all, attachedChains(link, d, priority), publicChains(link, d, counted))
 }
 
-// publicChains apply policy.Filter.Public after DNAT. They need chain "ongoing".
+// publicChains apply policy.Filter.Public before DNAT, except to the reflected ports. They need chain "ongoing".
 func publicChains(link string, d Desired, counted bool) (all []chainRules) {
 	if d.Policy.Public == nil {
 		return nil
 	}
-	base := chainRules{chain: baseChain("public-hook", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter-1), rules: [][]expr.Any{
-		slices.Concat(matchStatus(ctDestinationNAT, true), withVerdict(expr.VerdictAccept)),
-	}}
+	base := chainRules{chain: baseChain("public-hook", nftables.ChainHookPrerouting, beforeForeignDNAT)}
+	forwarded := chainRules{chain: &nftables.Chain{Name: "public-forwarded"}}
+	for _, p := range d.reflected {
+		forwarded.rules = append(forwarded.rules, slices.Concat(p.match(), withVerdict(expr.VerdictAccept)))
+	}
+	// A reflected port must not lead to a service of this host while the NAT rules are flushed.
+	untranslated := chainRules{chain: &nftables.Chain{Name: "public-untranslated"}}
+	for _, p := range d.reflected {
+		if p.To.Addr() != p.Public || p.To.Port() != 0 && (p.To.Port() < p.Low || p.To.Port() > p.High) {
+			untranslated.rules = append(untranslated.rules, slices.Concat(p.match(), withVerdict(expr.VerdictDrop)))
+		}
+	}
+	afterNAT := chainRules{chain: baseChain("public-input", nftables.ChainHookInput, *nftables.ChainPriorityMangle)}
+	for _, l := range d.tunnels(link) {
+		afterNAT.rules = append(afterNAT.rules,
+			slices.Concat(matchInput(l), matchStatus(ctConfirmed|ctDestinationNAT, false), jumpTo(untranslated.chain.Name)))
+	}
+	all = append(all, forwarded, untranslated, afterNAT)
 	filter := func(set aclRules, links []string) {
 		for _, l := range links {
-			base.rules = append(base.rules, slices.Concat(matchInput(l), jumpTo("ongoing")), slices.Concat(matchInput(l), jumpTo(set.name)))
+			for _, chain := range []string{"ongoing", forwarded.chain.Name, set.name} {
+				base.rules = append(base.rules, slices.Concat(matchInput(l), jumpTo(chain)))
+			}
 		}
 		set.groupPrefix = set.name + "-"
 		chain, targets := set.chains(0, counted)

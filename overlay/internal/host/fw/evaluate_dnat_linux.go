@@ -13,8 +13,6 @@ import (
 // dnatRule is a foreign rule that may translate the destination of a packet.
 type dnatRule struct {
 	rule    *nftables.Rule
-	table   *nftables.Table
-	rs      *ruleset
 	certain bool // the packet reaches and matches the rule, unless an earlier dnatRule translates it
 }
 
@@ -51,7 +49,7 @@ func (s *dnatSearch) visit(c *nftables.Chain, reached bool, depth int) {
 		}
 		certain := reached && matched == certainMatch
 		if slices.ContainsFunc(r.Exprs, translatesDestination) {
-			s.found = append(s.found, dnatRule{r, c.Table, s.rs, certain && !s.mayAccept})
+			s.found = append(s.found, dnatRule{r, certain && !s.mayAccept})
 			s.ended = certain
 			continue
 		}
@@ -59,6 +57,7 @@ func (s *dnatSearch) visit(c *nftables.Chain, reached bool, depth int) {
 		if m.verdict != nil {
 			v = *m.verdict
 		} else if !ok {
+			s.mayAccept = s.mayAccept || slices.ContainsFunc(r.Exprs, hasUnknownVerdict)
 			continue
 		}
 		if next := s.rs.chains[keyOf(c.Table, v.Chain)]; next != nil {
@@ -90,65 +89,80 @@ func translatesDestination(e expr.Any) bool {
 	return false
 }
 
-// ports returns the 16-bit constants of the rule, which include the single ports that the rule matches.
-func (r dnatRule) ports() (ports []uint16) {
-	add := func(data []byte) {
-		if len(data) == 2 {
-			ports = append(ports, binary.BigEndian.Uint16(data))
-		}
-	}
-	for _, e := range r.rule.Exprs {
-		switch e := e.(type) {
-		case *expr.Cmp:
-			add(e.Data)
-		case *expr.Lookup:
-			for _, element := range r.rs.elementsOf(r.table, e.SetName) {
-				add(element.Key)
-			}
-		case *expr.Match:
-			for _, listed := range multiportRanges(e) {
-				ports = append(ports, listed[0])
-			}
-			switch info := e.Info.(type) {
-			case *xt.Tcp:
-				ports = append(ports, info.DstPorts[0])
-			case *xt.Udp:
-				ports = append(ports, info.DstPorts[0])
-			}
-		}
-	}
-	return ports
+// dnatTarget is the new destination of a dnatRule. The ports are zero if the rule keeps the port.
+type dnatTarget struct {
+	addr  netip.Addr
+	ports portRange
 }
 
-// target returns the new destination, with port 0 if the port stays. It is the zero value unless the rule has a constant.
-func (r dnatRule) target() netip.AddrPort {
-	target := func(ip []byte, port uint16) netip.AddrPort {
-		addr, _ := netip.AddrFromSlice(ip)
-		if addr.IsUnspecified() { // the rule changes only the port
-			return netip.AddrPort{}
-		}
-		return netip.AddrPortFrom(addr.Unmap(), port)
+// destination returns portForward.To for the first of some ports, and narrows the ports to those with the same result.
+// The kernel keeps a port that lies in the range of the target (get_unique_tuple in net/netfilter/nf_nat_core.c).
+func (t dnatTarget) destination(ports *portRange) netip.AddrPort {
+	if t.ports.low >= t.ports.high {
+		return netip.AddrPortFrom(t.addr, t.ports.low)
 	}
-	constants := make(map[uint32][]byte)
+	ports.splitAt(t.ports.low, t.ports.high)
+	if ports.low < t.ports.low || ports.low > t.ports.high {
+		return netip.AddrPort{}
+	}
+	return netip.AddrPortFrom(t.addr, 0)
+}
+
+// target returns the zero value unless the rule has constants. original is the destination of the packet, and primary is
+// the address of the incoming interface, to which REDIRECT leads (iptables-extensions(8)).
+func (r dnatRule) target(original, primary netip.Addr) dnatTarget {
+	constants := map[uint32][]byte{0: {0, 0}} // register 0 stands for an absent port
+	withPorts := func(addr netip.Addr, low, high uint32) dnatTarget {
+		if len(constants[low]) != 2 || len(constants[high]) != 2 {
+			return dnatTarget{}
+		}
+		return dnatTarget{addr, portRange{binary.BigEndian.Uint16(constants[low]), binary.BigEndian.Uint16(constants[high])}}
+	}
 	for _, e := range r.rule.Exprs {
 		switch e := e.(type) {
 		case *expr.Immediate:
 			constants[e.Register] = e.Data
+		case *expr.Redir:
+			return withPorts(primary, e.RegisterProtoMin, e.RegisterProtoMax)
 		case *expr.NAT:
-			if e.RegProtoMin == 0 {
-				return target(constants[e.RegAddrMin], 0)
+			addr := original
+			if e.RegAddrMin != 0 {
+				addr, _ = netip.AddrFromSlice(constants[e.RegAddrMin])
 			}
-			if port := constants[e.RegProtoMin]; len(port) == 2 {
-				return target(constants[e.RegAddrMin], binary.BigEndian.Uint16(port))
+			if !e.Prefix {
+				return withPorts(addr, e.RegProtoMin, e.RegProtoMax)
 			}
 		case *expr.Target:
-			switch info := e.Info.(type) {
-			case *xt.NatRange2:
-				return target(info.MinIP, info.MinPort)
-			case *xt.NatRange:
-				return target(info.MinIP, info.MinPort)
+			if e.Name == "REDIRECT" {
+				return xtTarget(e, primary)
 			}
+			return xtTarget(e, original)
 		}
 	}
-	return netip.AddrPort{}
+	return dnatTarget{}
+}
+
+// xtTarget decodes the targets DNAT and REDIRECT of iptables. addr applies if the target has no address.
+func xtTarget(e *expr.Target, addr netip.Addr) dnatTarget {
+	var to xt.NatRange
+	switch info := e.Info.(type) {
+	case *xt.NatRange2:
+		to = info.NatRange
+	case *xt.NatRange:
+		to = *info
+	case *xt.NatIPv4MultiRangeCompat:
+		if len(*info) != 1 {
+			return dnatTarget{}
+		}
+		to = xt.NatRange((*info)[0])
+	default:
+		return dnatTarget{}
+	}
+	if to.Flags&uint(xt.NatRangeProtoOffset) != 0 {
+		return dnatTarget{}
+	}
+	if to.Flags&uint(xt.NatRangeMapIPs) != 0 {
+		addr, _ = netip.AddrFromSlice(to.MinIP)
+	}
+	return dnatTarget{addr.Unmap(), portRange{to.MinPort, to.MaxPort}}
 }

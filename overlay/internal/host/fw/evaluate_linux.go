@@ -21,6 +21,12 @@ type packet struct {
 	unmarked          bool       // the packet has no mark
 	udp               uint16     // source and destination port; 0 for a forwarded packet
 	tcp               uint16     // destination port; 0 if unknown
+
+	// ports is set for a packet from the internet, whose source port is unknown. The evaluation narrows the range to the
+	// destination ports that have the same result.
+	ports      *portRange
+	translated bool // DNAT has changed the destination
+	forwarded  bool // the translated destination is not this host
 }
 
 // outcome is the verdict of a chain for a packet. With neither accept nor drop, the packet continues after the
@@ -185,6 +191,9 @@ type matcher struct {
 func (m *matcher) rule(r *nftables.Rule) matchResult {
 	result := certainMatch
 	for _, e := range r.Exprs {
+		if m.traversal.p.ports != nil {
+			m.narrowPorts(e)
+		}
 		result = min(result, m.expression(e))
 		if result == noMatch {
 			return noMatch
@@ -203,7 +212,7 @@ func (m *matcher) expression(e expr.Any) matchResult {
 		}
 	case *expr.Ct:
 		if !e.SourceRegister {
-			m.regs[e.Register] = ctValue(e.Key)
+			m.regs[e.Register] = m.traversal.p.ctValue(e.Key)
 		}
 	case *expr.Payload:
 		if e.DestRegister != 0 {
@@ -215,12 +224,18 @@ func (m *matcher) expression(e expr.Any) matchResult {
 		delete(m.regs, e.DestRegister)
 	case *expr.Fib:
 		delete(m.regs, e.Register)
+		if p := m.traversal.p; p.ports != nil && !p.forwarded && e.ResultADDRTYPE && e.FlagDADDR {
+			m.regs[e.Register] = value{kind: kindExact, data: hostOrder(unix.RTN_LOCAL)}
+		}
 	case *expr.Hash:
 		delete(m.regs, e.DestRegister)
 	case *expr.Numgen:
 		delete(m.regs, e.Register)
 	case *expr.Cmp:
 		v := m.take(e.Register)
+		if e.Op == expr.CmpOpGte { // nft compiles a range to one load and two comparisons
+			m.regs[e.Register] = v
+		}
 		a := v.compare(e.Op, e.Data)
 		if a == certainMatch && e.Op == expr.CmpOpEq {
 			m.named |= v.property
@@ -303,11 +318,14 @@ func indexValue(index uint32) value {
 // ctStateNew is NF_CT_STATE_BIT(IP_CT_NEW) of nf_conntrack_common.h.
 const ctStateNew = 8
 
-func ctValue(key expr.CtKey) value {
+func (p packet) ctValue(key expr.CtKey) value {
 	switch key {
 	case expr.CtKeySTATE:
 		return value{kind: kindCtState, data: hostOrder(ctStateNew)}
-	case expr.CtKeySTATUS: // neither answered nor translated yet
+	case expr.CtKeySTATUS: // not answered yet
+		if p.translated {
+			return value{kind: kindExact, data: hostOrder(ctDestinationNAT)}
+		}
 		return value{kind: kindExact, data: make([]byte, 4)}
 	}
 	return value{}
@@ -317,12 +335,15 @@ func ctValue(key expr.CtKey) value {
 // byte 6 of IPv6 (RFC 8200). A rule may load only the leading bytes of an address.
 func (m *matcher) payload(e *expr.Payload) value {
 	p := m.traversal.p
-	if e.Base == expr.PayloadBaseTransportHeader && p.udp != 0 && e.Offset+e.Len <= 4 { // the two ports (RFC 768)
+	if e.Base == expr.PayloadBaseTransportHeader && p.udp != 0 && p.ports == nil && e.Offset+e.Len <= 4 { // the two ports (RFC 768)
 		ports := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, p.udp), p.udp)
 		return value{kind: kindExact, data: ports[e.Offset:][:e.Len]}
 	}
-	if e.Base == expr.PayloadBaseTransportHeader && p.tcp != 0 && e.Offset == 2 && e.Len == 2 { // RFC 9293, section 3.1
-		return value{kind: kindExact, data: binary.BigEndian.AppendUint16(nil, p.tcp)}
+	if port := max(p.tcp, p.udp); e.Base == expr.PayloadBaseTransportHeader && port != 0 && e.Offset == 2 && e.Len == 2 { // RFC 9293, section 3.1
+		return value{kind: kindExact, data: binary.BigEndian.AppendUint16(nil, port)}
+	}
+	if e.Base == expr.PayloadBaseTransportHeader && p.tcp != 0 && p.ports != nil && e.Offset == 13 && e.Len == 1 { // the flags
+		return value{kind: kindExact, data: []byte{tcpSYN}}
 	}
 	if e.Base != expr.PayloadBaseNetworkHeader {
 		return value{}

@@ -91,7 +91,7 @@ func TestConntrackMatchIsAboutNewConnections(t *testing.T) {
 		{"new with something else", state | uint16(xt.ConntrackProto), 0, conntrackNew, unknownMatch},
 	} {
 		info := xt.ConntrackMtinfoBase{MatchFlags: tt.flags, InvertFlags: tt.invert}
-		if got := xtConntrack(info, tt.states); got != tt.want {
+		if got := new(packet).xtConntrack(info, tt.states); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
 		}
 	}

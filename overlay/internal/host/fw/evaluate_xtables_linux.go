@@ -21,27 +21,31 @@ func (m *matcher) xtMatch(e *expr.Match) matchResult {
 			return matchIf(slices.ContainsFunc(ranges, func(r [2]uint16) bool { return r[0] <= port && port <= r[1] }))
 		}
 	case *xt.Udp:
+		if m.traversal.p.ports != nil && info.SrcPorts != [2]uint16{0, math.MaxUint16} {
+			return unknownMatch
+		}
 		if port := m.traversal.p.udp; port != 0 {
 			return matchIf((info.SrcPorts[0] <= port && port <= info.SrcPorts[1]) == (info.InvFlags&xt.UdpInvSrcPorts == 0) &&
 				(info.DstPorts[0] <= port && port <= info.DstPorts[1]) == (info.InvFlags&xt.UdpInvDestPorts == 0))
 		}
 	case *xt.Tcp:
-		onlyDestination := info.SrcPorts == [2]uint16{0, math.MaxUint16} && info.Option == 0 && info.FlagsMask == 0 && info.InvFlags == 0
-		if port := m.traversal.p.tcp; port != 0 && onlyDestination {
-			return matchIf(info.DstPorts[0] <= port && port <= info.DstPorts[1])
+		known := info.SrcPorts == [2]uint16{0, math.MaxUint16} && info.Option == 0 && info.InvFlags&^xt.TcpInvFlags == 0
+		if port := m.traversal.p.tcp; port != 0 && known {
+			matchesSYN := (info.FlagsMask&tcpSYN == info.FlagsCmp) == (info.InvFlags == 0)
+			return matchIf(matchesSYN && info.DstPorts[0] <= port && port <= info.DstPorts[1])
 		}
 	case *xt.AddrTypeV1:
-		if p := m.traversal.p; (p.udp != 0 || p.tcp != 0) && p.to.IsValid() && info.Source == 0 && info.Flags == 0 { // the packet is for this host
+		if p := m.traversal.p; (p.udp != 0 || p.tcp != 0) && p.to.IsValid() && !p.forwarded && info.Source == 0 && info.Flags == 0 { // the packet is for this host
 			return matchIf(info.Dest&uint16(xt.AddrTypeLocal) != 0)
 		}
 	case *xt.Comment:
 		return certainMatch
 	case *xt.ConntrackMtinfo1:
-		return xtConntrack(info.ConntrackMtinfoBase, uint16(info.StateMask))
+		return m.traversal.p.xtConntrack(info.ConntrackMtinfoBase, uint16(info.StateMask))
 	case *xt.ConntrackMtinfo2:
-		return xtConntrack(info.ConntrackMtinfoBase, info.StateMask)
+		return m.traversal.p.xtConntrack(info.ConntrackMtinfoBase, info.StateMask)
 	case *xt.ConntrackMtinfo3:
-		return xtConntrack(info.ConntrackMtinfoBase, info.StateMask)
+		return m.traversal.p.xtConntrack(info.ConntrackMtinfoBase, info.StateMask)
 	}
 	if e.Name == "comment" {
 		return certainMatch
@@ -81,11 +85,14 @@ func multiportRanges(e *expr.Match) (ranges [][2]uint16) {
 // conntrackNew is XT_CONNTRACK_STATE_BIT(IP_CT_NEW) of xt_conntrack.h.
 const conntrackNew = 1 << 3
 
-func xtConntrack(info xt.ConntrackMtinfoBase, states uint16) matchResult {
+// conntrackDNAT is XT_CONNTRACK_STATE_DNAT of xt_conntrack.h.
+const conntrackDNAT = 1 << 7
+
+func (p packet) xtConntrack(info xt.ConntrackMtinfoBase, states uint16) matchResult {
 	if info.MatchFlags&^uint16(xt.ConntrackStateAlias) != uint16(xt.ConntrackState) {
 		return unknownMatch
 	}
-	a := matchIf(states&conntrackNew != 0)
+	a := matchIf(states&conntrackNew != 0 || p.translated && states&conntrackDNAT != 0)
 	if info.InvertFlags&uint16(xt.ConntrackState) != 0 {
 		return a.inverted()
 	}

@@ -101,6 +101,33 @@ func (f *Firewall) ExitTransit() (out [2]Direction) {
 	return out
 }
 
+// BlocksExit reports whether foreign forward chains certainly drop every new connection from the overlay to each of some
+// default routes. Rules that cannot be read are not certain.
+func (f *Firewall) BlocksExit(uplinks []hostnet.HostRoute) bool {
+	f.lock()
+	defer f.unlock()
+	c, err := f.conn()
+	if err != nil {
+		return false
+	}
+	chains, err := c.ListChains()
+	if err != nil {
+		return false
+	}
+	rules, _ := f.readForeignRules(c, chains)
+	for _, r := range uplinks {
+		p := packet{family: familyOf(r.Prefix), in: f.link, inIndex: indexOf(f.link), out: r.Interface, outIndex: indexOf(r.Interface)}
+		drops := func(c foreignChain) bool {
+			o := c.rules.evaluate(c.base, p)
+			return c.sees(p) && o.drop && !o.mayAccept && len(c.rules.errs) == 0
+		}
+		if !slices.ContainsFunc(rules.forward, drops) {
+			return false
+		}
+	}
+	return len(uplinks) > 0
+}
+
 // exitClientChains keep the connections that came in by an uplink, as through a forwarded port, on that uplink. The
 // incoming packets need the mark for the reverse path filter. The direction of a conntrack entry does not show who has
 // opened the connection, so its replies get the mark only after DNAT or with hostnet.MarkInbound.

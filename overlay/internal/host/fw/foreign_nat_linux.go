@@ -32,8 +32,11 @@ func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) fo
 func (f *Firewall) readForeignRules(c *nftables.Conn, chains []*nftables.Chain) (rules foreignRules, hasNAT bool) {
 	rs := newRuleset(c, chains)
 	for _, ch := range chains {
+		if isOurs(ch.Table.Name, f.link) {
+			continue
+		}
+		rules.filters.add(foreignChain{rs, ch})
 		switch {
-		case isOurs(ch.Table.Name, f.link):
 		case ch.Type == nftables.ChainTypeNAT:
 			hasNAT = true
 			if isAtHook(ch, nftables.ChainHookPrerouting) {
@@ -61,6 +64,7 @@ func (f *Firewall) readForeignRules(c *nftables.Conn, chains []*nftables.Chain) 
 		rules.forward = append(rules.forward, read(legacyForward)...)
 		if f.desired != nil && f.desired.Policy.Public != nil {
 			rules.destinationNAT = append(rules.destinationNAT, read(legacyPrerouting)...)
+			rules.filters.addLegacy(l, tables)
 		}
 	}
 	return rules, hasNAT

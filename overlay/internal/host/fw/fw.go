@@ -67,6 +67,8 @@ type Desired struct {
 	Remote []netip.Prefix
 	// Networks are directly connected. With Restrict, container networks may enter the overlay besides Prefixes.
 	Networks []Network
+	// Addresses are the addresses of this host as host prefixes, in the order of the kernel. Only an exit needs them.
+	Addresses []Subnet
 	// Far is an address in the overlay. Foreign rules are evaluated with this destination.
 	Far netip.Addr
 	// Attached are interfaces with routers behind them.
@@ -135,13 +137,12 @@ type KillSwitch struct {
 	Except []netip.Prefix `json:"except"`
 }
 
-// ErrUnknownForward says that a DNAT rule may apply to a connection, and cannot be evaluated.
-var ErrUnknownForward = errors.New("a DNAT rule may forward the port, and cannot be evaluated")
-
-// portForward is a DNAT rule of another program for a port of a public address.
+// portForward is a range of ports of a public address that DNAT rules of another program forward.
 type portForward struct {
-	Protocol policy.Protocol
-	From, To netip.AddrPort
+	Protocol  policy.Protocol
+	Public    netip.Addr
+	Low, High uint16
+	To        netip.AddrPort // with port 0 if the port stays
 }
 
 // features is a set of nftables features that a kernel may lack.

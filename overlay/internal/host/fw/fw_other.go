@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"runtime"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
@@ -26,6 +27,9 @@ func (*Firewall) Repair() error { return unsupported() }
 
 // CountHits has no rule to count.
 func (*Firewall) CountHits() error { return nil }
+
+// BlocksExit returns false.
+func (*Firewall) BlocksExit([]hostnet.HostRoute) bool { return false }
 
 // ExitTransit returns no packets.
 func (*Firewall) ExitTransit() (out [2]Direction) { return out }

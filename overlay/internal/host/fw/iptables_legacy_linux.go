@@ -291,6 +291,9 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 		if e.target == "DNAT" && len(e.data) >= natRangeSize {
 			target.Info, _ = xt.Unmarshal(e.target, xt.TableFamily(l.family), 1, e.data) // without it, the rule is not reflected
 		}
+		if e.target == "REDIRECT" {
+			target.Info, _ = xt.Unmarshal(e.target, xt.TableFamily(l.family), 0, e.data)
+		}
 		r.Exprs = append(r.Exprs, target)
 		return r, nil
 	}

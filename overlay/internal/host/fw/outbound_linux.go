@@ -76,7 +76,10 @@ func (f *Firewall) Admits(link string, from netip.Addr) bool {
 }
 
 // foreignRules are the base chains of other programs that a forwarded packet passes.
-type foreignRules struct{ forward, sourceNAT, destinationNAT []foreignChain }
+type foreignRules struct {
+	forward, sourceNAT, destinationNAT []foreignChain
+	filters                            inboundFilters // complete only at an exit
+}
 
 // outbound classifies the unannounced sources. wasBlocked is from the previous call.
 func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o outbound) {

@@ -3,7 +3,7 @@ package fw
 import (
 	"cmp"
 	"encoding/binary"
-	"fmt"
+	"math"
 	"net/netip"
 	"slices"
 
@@ -14,79 +14,100 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
-// The users of an exit reach the ports that its host forwards for the internet. Most DNAT rules name the uplink, so our
-// table repeats them for the tunnels. Routers call that NAT reflection.
+// The users of an exit reach the ports that its host forwards for the whole internet. Most DNAT and filter rules name the
+// uplink, so we evaluate them for a packet from the uplink, and our table repeats the result for the tunnels. Routers
+// call that NAT reflection.
 
-// ForwardsPort reports whether DNAT applies to a connection out of the overlay. It may return ErrUnknownForward.
+// ForwardsPort reports whether NAT reflection applies to a connection out of the overlay. It may return ErrClosed.
 func (f *Firewall) ForwardsPort(flow policy.Flow) (bool, error) {
 	f.lock()
 	defer f.unlock()
-	to := netip.AddrPortFrom(flow.To, flow.Port)
-	if slices.ContainsFunc(f.foreignNAT.reflected, func(p portForward) bool { return p.Protocol == flow.Protocol && p.From == to }) {
-		return true, nil
+	if f.closed {
+		return false, ErrClosed
 	}
-	c, err := f.conn()
-	if err != nil {
-		return false, err
-	}
-	chains, err := c.ListChains()
-	if err != nil {
-		return false, fmt.Errorf("list chains: %w", kernelError(err))
-	}
-	rules, _ := f.readForeignRules(c, chains)
-	p := packetTo(Network{Link: f.link, Index: int(indexOf(f.link))}, flow.Protocol, to)
-	p.from = flow.From
-	found := rules.dnatRules(p)
-	if slices.ContainsFunc(found, func(r dnatRule) bool { return r.certain }) {
-		return true, nil
-	}
-	if len(found) > 0 && flow.Protocol.HasPorts() {
-		return false, ErrUnknownForward
-	}
-	return false, nil
+	return slices.ContainsFunc(f.foreignNAT.reflected, func(p portForward) bool {
+		return p.Protocol == flow.Protocol && p.Public == flow.To && p.Low <= flow.Port && flow.Port <= p.High
+	}), nil
 }
 
-// maxReflected bounds the ports of one address that are evaluated.
-const maxReflected = 256
+// maxPortRanges bounds the port ranges of one address and protocol that are evaluated. Higher ports stay closed.
+const maxPortRanges = 1024
 
-// uplinkForwards returns the ports of an exit's public addresses that foreign rules forward for every source.
+// uplinkForwards returns the ports of an exit's public addresses that foreign rules forward and admit for every source.
 func (r foreignRules) uplinkForwards(d Desired) (all []portForward) {
 	uplinks := slices.DeleteFunc(slices.Clone(d.Networks), func(n Network) bool { return !slices.Contains(d.Exit.Uplinks, n.Link) })
-	for _, public := range d.Policy.PublicAddresses() {
+	public := d.Policy.PublicAddresses()
+	for _, own := range d.Addresses { // the rules of a NAT in front of the host are unknown
 		for _, n := range uplinks {
-			// A point-to-point uplink has no subnet.
-			if len(n.Subnets) == 0 || cidr.CoveredBy(public, n.Subnets) || len(uplinks) == 1 {
-				all = append(all, r.forwardsAt(n, public.Addr())...)
+			if slices.Contains(public, own.Prefix) && (own.Link == n.Link || len(uplinks) == 1) {
+				all = append(all, r.forwardsAt(d, n, policy.TCP, own.Prefix.Addr())...)
+				all = append(all, r.forwardsAt(d, n, policy.UDP, own.Prefix.Addr())...)
 			}
 		}
 	}
 	return all
 }
 
-func (r foreignRules) forwardsAt(uplink Network, public netip.Addr) (all []portForward) {
-	var ports []uint16
-	for _, rule := range r.dnatRules(packetTo(uplink, 0, netip.AddrPortFrom(public, 0))) {
-		ports = append(ports, rule.ports()...)
-	}
-	slices.Sort(ports)
-	ports = slices.Compact(ports)
-	for _, port := range ports[:min(len(ports), maxReflected)] {
-		from := netip.AddrPortFrom(public, port)
-		for _, protocol := range []policy.Protocol{policy.TCP, policy.UDP} {
-			found := r.dnatRules(packetTo(uplink, protocol, from))
-			if len(found) != 1 || !found[0].certain {
-				continue
-			}
-			if to := found[0].target(); to.Addr().BitLen() == public.BitLen() {
-				all = append(all, portForward{protocol, from, netip.AddrPortFrom(to.Addr(), cmp.Or(to.Port(), port))})
-			}
+// forwardsAt evaluates the first port of each range that the rules treat alike.
+func (r foreignRules) forwardsAt(d Desired, uplink Network, protocol policy.Protocol, public netip.Addr) (all []portForward) {
+	var ports portRange
+	for range maxPortRanges {
+		if ports.high == math.MaxUint16 {
+			break
+		}
+		ports = portRange{ports.high + 1, math.MaxUint16}
+		to := r.openTarget(d, uplink, protocol, public, &ports)
+		switch last := len(all) - 1; {
+		case !to.IsValid():
+		case last >= 0 && all[last].To == to && all[last].High+1 == ports.low:
+			all[last].High = ports.high
+		default:
+			all = append(all, portForward{protocol, public, ports.low, ports.high, to})
 		}
 	}
 	return all
 }
 
-// afterDestinationNAT follows the DNAT chains of iptables (-100) and of firewalld (-90).
-const afterDestinationNAT = -80
+// openTarget returns portForward.To, or the zero value unless every source of the internet certainly reaches that
+// destination. It narrows ports to the range for which the result holds.
+func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Protocol, public netip.Addr, ports *portRange) netip.AddrPort {
+	before := packetTo(uplink, protocol, netip.AddrPortFrom(public, ports.low), ports)
+	found := r.dnatRules(before)
+	if len(found) != 1 || !found[0].certain {
+		return netip.AddrPort{}
+	}
+	onUplink := func(s Subnet) bool { return s.Link == uplink.Link && s.Prefix.Addr().Is4() == public.Is4() }
+	var primary netip.Addr
+	if i := slices.IndexFunc(d.Addresses, onUplink); i >= 0 {
+		primary = d.Addresses[i].Prefix.Addr()
+	}
+	to := found[0].target(public, primary).destination(ports)
+	if !to.Addr().IsGlobalUnicast() || to.Addr().Is4() != public.Is4() {
+		return netip.AddrPort{}
+	}
+	host := cidr.Host(to.Addr())
+	after := packetTo(uplink, protocol, netip.AddrPortFrom(to.Addr(), cmp.Or(to.Port(), ports.low)), ports)
+	after.translated = true
+	after.forwarded = !slices.ContainsFunc(d.Addresses, func(s Subnet) bool { return s.Prefix == host })
+	connected := slices.DeleteFunc(slices.Clone(d.Networks), func(n Network) bool { return !cidr.CoveredBy(host, n.Subnets) })
+	if after.forwarded && len(connected) == 1 {
+		after.out = connected[0].Link
+		after.outIndex = uint32(connected[0].Index)
+	}
+	if after.forwarded && slices.ContainsFunc(d.Exit.RepliesOnly, onUplink) || !r.filters.admit(before, after) {
+		return netip.AddrPort{}
+	}
+	return to
+}
+
+// beforeForeignDNAT precedes the DNAT chains of iptables (-100) and of firewalld (-90), which may have another
+// destination for packets that do not come from the uplink.
+const beforeForeignDNAT = -105
+
+// match matches the packets for the forwarded ports, before DNAT.
+func (p portForward) match() []expr.Any {
+	return matchRule(policy.Rule{Protocol: p.Protocol, Low: p.Low, High: p.High, To: policy.Who{Prefix: cidr.Host(p.Public)}})
+}
 
 func reflectionChains(link string, d Desired) []chainRules {
 	if len(d.reflected) == 0 {
@@ -94,15 +115,15 @@ func reflectionChains(link string, d Desired) []chainRules {
 	}
 	forwards := chainRules{chain: &nftables.Chain{Name: "reflection"}}
 	for _, p := range d.reflected {
-		public := cidr.Host(p.From.Addr())
-		forwards.rules = append(forwards.rules, slices.Concat(
-			matchAddress(public, destination), matchProtocolPort(byte(p.Protocol), destinationPort, p.From.Port()), []expr.Any{
-				&expr.Immediate{Register: 1, Data: p.To.Addr().AsSlice()},
-				&expr.Immediate{Register: 2, Data: binary.BigEndian.AppendUint16(nil, p.To.Port())},
-				&expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(familyOf(public)), RegAddrMin: 1, RegProtoMin: 2},
-			}))
+		rule := append(p.match(), &expr.Immediate{Register: 1, Data: p.To.Addr().AsSlice()})
+		nat := &expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(familyOf(cidr.Host(p.Public))), RegAddrMin: 1}
+		if p.To.Port() != 0 {
+			rule = append(rule, &expr.Immediate{Register: 2, Data: binary.BigEndian.AppendUint16(nil, p.To.Port())})
+			nat.RegProtoMin = 2
+		}
+		forwards.rules = append(forwards.rules, append(rule, nat))
 	}
-	base := chainRules{chain: baseChain("reflection-hook", nftables.ChainHookPrerouting, afterDestinationNAT)}
+	base := chainRules{chain: baseChain("reflection-hook", nftables.ChainHookPrerouting, beforeForeignDNAT)}
 	base.chain.Type = nftables.ChainTypeNAT
 	for _, l := range d.tunnels(link) {
 		base.rules = append(base.rules, slices.Concat(matchInput(l), jumpTo(forwards.chain.Name)))
@@ -111,8 +132,8 @@ func reflectionChains(link string, d Desired) []chainRules {
 }
 
 // packetTo returns the first packet of a connection that arrives from n.
-func packetTo(n Network, protocol policy.Protocol, to netip.AddrPort) packet {
-	p := packet{family: familyOf(cidr.Host(to.Addr())), in: n.Link, inIndex: uint32(n.Index), to: to.Addr(), unmarked: true}
+func packetTo(n Network, protocol policy.Protocol, to netip.AddrPort, ports *portRange) packet {
+	p := packet{family: familyOf(cidr.Host(to.Addr())), in: n.Link, inIndex: uint32(n.Index), to: to.Addr(), ports: ports}
 	switch protocol {
 	case policy.TCP:
 		p.tcp = to.Port()

@@ -41,11 +41,26 @@ type Sender struct {
 // split default route, such as 0.0.0.0/1.
 func (f Facts) Uplinks() []HostRoute {
 	routes := f.internetRoutes(func(r HostRoute) bool { return r.Prefix.Bits() < widest })
+	routes = append(routes, f.PolicyDefaults...)
 	for _, r := range f.ByRule {
 		r.SourceSpecific = true
 		routes = append(routes, r)
 	}
 	return slices.DeleteFunc(routes, func(r HostRoute) bool { return !f.LeavesHost(r) })
+}
+
+// Networks returns the subnets of the host and the destinations of its routes, without the overlay, default routes and
+// their halves.
+func (f Facts) Networks() (all []netip.Prefix) {
+	for r := range flatten(f.Routes.trie().All()) {
+		if r.Prefix.Bits() > 1 && !f.ours(r.Interface) {
+			all = append(all, r.Prefix)
+		}
+	}
+	for _, a := range f.usable() {
+		all = append(all, a.Prefix.Masked())
+	}
+	return all
 }
 
 // LeavesHost reports whether a route leads to another machine, outside of the overlay.

@@ -156,3 +156,21 @@ func (h *Host) ForwardsForOthers(link string, p netip.Prefix) bool {
 		return h.sys.on(k) && (ours == nil || !h.sys.is(k, ours.new))
 	})
 }
+
+// policyDefaults returns Facts.PolicyDefaults. Like byRule, it asks the kernel where a packet goes.
+func (h *Host) policyDefaults(f Facts) (out []HostRoute) {
+	for n, family := range families {
+		routes, err := h.nl.RouteGet(Outside[n].AsSlice())
+		if err != nil || len(routes) == 0 { // the host has no route
+			continue
+		}
+		r := routes[0]
+		if slices.Contains([]int{unix.RT_TABLE_MAIN, unix.RT_TABLE_LOCAL, bypassTable(h.cfg.Link), exitTable(h.cfg.Link)}, r.Table) {
+			continue
+		}
+		if i := slices.IndexFunc(f.Interfaces, func(i Interface) bool { return i.Index == r.LinkIndex }); i >= 0 {
+			out = append(out, HostRoute{Prefix: prefixOf(nil, family), Interface: f.Interfaces[i].Name, NextHop: addrOf(r.Gw)})
+		}
+	}
+	return out
+}

@@ -20,6 +20,8 @@ type Facts struct {
 	// ByRule are default routes for packets from one address of this host, their
 	// Source, in tables that policy routing leads to.
 	ByRule []HostRoute
+	// PolicyDefaults are the default routes in other tables than main that rules select for every source.
+	PolicyDefaults []HostRoute
 	// Bypass holds the installed bypass routes, see [Host.SetBypass].
 	Bypass []BypassRoute
 	// LAN are our routes through hosts of LANs. They collide with nothing.

@@ -70,6 +70,7 @@ func (h *Host) facts() (Facts, error) {
 			}
 		}
 	}
+	f.PolicyDefaults = h.policyDefaults(f)
 	f.ByRule, err = h.byRule(f)
 	return f, err
 }

@@ -20,6 +20,8 @@ func message(kind uint16, table, mark byte) []byte {
 
 func TestOnlyRoutesThatAreReadMatter(t *testing.T) {
 	bgp := message(unix.RTM_NEWROUTE, unix.RT_TABLE_MAIN, 186)
+	policyDefault := message(unix.RTM_NEWROUTE, 220, unix.RTPROT_STATIC)
+	policyDefault[unix.SizeofNlMsghdr+1] = 0 // the prefix length
 	for _, tt := range []struct {
 		name string
 		b    []byte
@@ -29,6 +31,7 @@ func TestOnlyRoutesThatAreReadMatter(t *testing.T) {
 		{"ours goes", message(unix.RTM_DELROUTE, unix.RT_TABLE_MAIN, RouteProtocol), true},
 		{"route of a BGP daemon", bgp, false},
 		{"route in another table", message(unix.RTM_NEWROUTE, 220, unix.RTPROT_STATIC), false},
+		{"default route in another table", policyDefault, true},
 		{"interface", message(unix.RTM_NEWLINK, 0, 0), true},
 		{"an interface after routes", slices.Concat(bgp, bgp, message(unix.RTM_DELLINK, 0, 0)), true},
 		{"cut off", bgp[:20], true},

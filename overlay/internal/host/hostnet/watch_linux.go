@@ -106,7 +106,7 @@ func (m *mirror) matters(b []byte) bool {
 		switch message.kind {
 		case unix.RTM_NEWNEXTHOP: // the routes that use it are reported too
 		case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
-			if r, ok := parseRoute(message.body); ok && (r.protocol == RouteProtocol || m.reads(r)) {
+			if r, ok := parseRoute(message.body); ok && (r.protocol == RouteProtocol || m.reads(r)) || isPolicyDefault(message.body) {
 				return true
 			}
 		default:
@@ -114,4 +114,15 @@ func (m *mirror) matters(b []byte) bool {
 		}
 	}
 	return false
+}
+
+// isPolicyDefault reports whether a struct rtmsg (rtnetlink(7)) describes a foreign default route, or a half of such a
+// route, outside of the main table.
+func isPolicyDefault(body []byte) bool {
+	const (
+		lengthAt   = 1
+		tableAt    = 4
+		protocolAt = 5
+	)
+	return len(body) >= unix.SizeofRtMsg && body[lengthAt] <= 1 && body[tableAt] != unix.RT_TABLE_MAIN && body[protocolAt] != RouteProtocol
 }

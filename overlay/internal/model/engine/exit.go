@@ -23,6 +23,7 @@ type Exit struct {
 	// nothing about who has sent a packet. The device has both lists.
 	Prefixes []netip.Prefix
 	// Faults says for each of Inputs.ExitNodes, up to the first site that works, why that site is not usable.
+	// Of the later sites, it has those that offer no exit.
 	Faults []ExitFault
 	// Available says that the gateway answers.
 	Available bool
@@ -32,6 +33,7 @@ type Exit struct {
 type ExitFault struct {
 	Cause   ExitCause
 	Gateway string // empty for ExitUnknown
+	Entry   int    // the index of the site in Inputs.ExitNodes
 }
 
 // ExitCause classifies an ExitFault.
@@ -72,16 +74,19 @@ func (e Exit) Trouble() string {
 func (c *computation) chooseExit() {
 	exit := &c.out.Exit
 	var chosen offer
+	works := false
 	for i, id := range c.in.ExitNodes {
 		best, fault := c.exitAt(id)
-		if fault == nil || best.usable && (!chosen.usable || best.alive && !chosen.alive) {
+		if !works && (fault == nil || best.usable && (!chosen.usable || best.alive && !chosen.alive)) {
 			chosen = best
 			exit.Choice = i
 		}
 		if fault == nil {
-			break
+			works = true
+		} else if !works || fault.Cause <= ExitNotOffered {
+			fault.Entry = i
+			exit.Faults = append(exit.Faults, *fault)
 		}
-		exit.Faults = append(exit.Faults, *fault)
 	}
 	if !chosen.usable {
 		return
@@ -103,9 +108,9 @@ func (c *computation) exitAt(id site.ID) (offer, *ExitFault) {
 		switch {
 		case a.Left || a.Placement().Site != id:
 		case c.ofOwnSite(a):
-			fault = ExitFault{ExitOwnSite, a.Name}
+			fault = ExitFault{Cause: ExitOwnSite, Gateway: a.Name}
 		case a.Exit == 0:
-			fault = ExitFault{ExitNotOffered, a.Name}
+			fault = ExitFault{Cause: ExitNotOffered, Gateway: a.Name}
 		default:
 			_, usable := c.peers[a.ID]
 			offers = append(offers, offer{a, bestPriority(a.Routes), usable, c.in.Alive[a.ID]})
@@ -119,9 +124,9 @@ func (c *computation) exitAt(id site.ID) (offer, *ExitFault) {
 	})
 	switch {
 	case !best.usable || !best.alive:
-		return best, &ExitFault{ExitDown, best.from.Name}
+		return best, &ExitFault{Cause: ExitDown, Gateway: best.from.Name}
 	case workingFamilies(best.from) == 0:
-		return best, &ExitFault{ExitYields, best.from.Name}
+		return best, &ExitFault{Cause: ExitYields, Gateway: best.from.Name}
 	}
 	return best, nil
 }

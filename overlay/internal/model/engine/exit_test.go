@@ -58,3 +58,13 @@ func TestExitIsAGatewayOfTheChosenSiteThatOffersIt(t *testing.T) {
 		}
 	}
 }
+
+func TestUnknownFallbackExitIsAFault(t *testing.T) {
+	hq := gateway(1, "hq", "192.168.1.0/24")
+	hq.Exit = site.IPv4
+	in := observed(hq)
+	in.ExitNodes = []site.ID{{Name: "hq"}, {Name: "typo"}}
+	if got := Compute(in).Exit; got.Trouble() != "" || len(got.Faults) != 1 || got.Faults[0] != (ExitFault{Cause: ExitUnknown, Entry: 1}) {
+		t.Errorf("got %+v", got)
+	}
+}

@@ -45,7 +45,7 @@ type Filter struct {
 	Observer Observer               // may be nil
 	Unsynced bool                   // another gateway of the site has not handed over all conntrack entries: it has failed, or runs 0.3.0 or older
 	// Public is a second filter for the connections to the public addresses of an exit. It does not apply to the ports
-	// that the host forwards with DNAT. It may be nil.
+	// that the host forwards for the whole internet. It may be nil.
 	Public *Filter
 }
 

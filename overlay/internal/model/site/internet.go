@@ -85,3 +85,11 @@ func (m *Model) UsesExit(addr netip.Addr) bool {
 func (m *Model) InExitNetworks(from netip.Addr) bool {
 	return len(m.ExitNetworks) == 0 || from.Is6() || cidr.CoveredBy(cidr.Host(m.Map.ToLAN(from)), m.ExitNetworks)
 }
+
+// BypassesExit reports whether HostRouted or ExitNetworks keeps a flow from a LAN to the internet away from the exit.
+func (m *Model) BypassesExit(from, to netip.Addr) bool {
+	if len(m.ExitNodes) == 0 || !IsInternet(to) || m.Locate(to).Kind != Elsewhere {
+		return false
+	}
+	return m.Locate(from).Kind == Network && m.IsLocal(from) && (!m.UsesExit(to) || !m.InExitNetworks(from))
+}

@@ -29,6 +29,9 @@ type Model struct {
 	ExitNetworks []netip.Prefix
 	// HostRouted are the parts of the internet for which a route of the host wins over ExitNodes.
 	HostRouted []netip.Prefix
+	// HostNetworks are the networks that the host of an exit, or of a gateway with ExitNodes, reaches without the mesh
+	// and without a default route.
+	HostNetworks []netip.Prefix
 }
 
 // Masqueraded returns the announced prefixes whose hosts see this gateway as the source of connections from the mesh.

@@ -45,7 +45,7 @@ func (s *Service) answerGateway(ctx context.Context, from trust.GatewayID, query
 	case !supported:
 	case query.RecursionDesired:
 		if s.cfg.OfferExit && self.Chain.Certificate.Exit && !dns.IsSubDomain(s.domain, q.name) {
-			return s.answerAsExit(ctx, from, q), nil
+			return s.answerAsExit(ctx, from, q, clientRoutes(query)), nil
 		}
 	case len(servers) == 0:
 	case mapped, ownAddress && !ours(q.name):

@@ -14,8 +14,9 @@ import (
 )
 
 // answerAsExit resolves an other name for a member. The upstream servers may be those of the LAN, so the answer is
-// reduced to what the public DNS could have, and to the addresses that the member can reach through the mesh.
-func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q question) answer {
+// reduced to what the public DNS could have, and to the addresses that the member can reach through the mesh or
+// by its own routes.
+func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q question, routes []netip.Prefix) answer {
 	member, ok := s.cfg.Registry.Get(from)
 	if !ok || !s.cfg.ACL.PermitsInternet(member) || s.withholds(q.name) {
 		s.cfg.Report.Count("dns.client-refused")
@@ -26,7 +27,11 @@ func (s *Service) answerAsExit(ctx context.Context, from trust.GatewayID, q ques
 		a = s.askUpstream(ctx, q)
 	}
 	a.keep(func(name string) bool { return !isPrivateName(name) && !s.withholds(name) })
-	hidden := func(addr netip.Addr) bool { return !s.reveals(member, addr) }
+	hidden := func(addr netip.Addr) bool {
+		return !s.reveals(member, addr) && !slices.ContainsFunc(routes, func(p netip.Prefix) bool {
+			return p.Contains(addr) && isPublished(addr, s.cfg.Routes.Site(), s.upstream())
+		})
+	}
 	a.records = slices.DeleteFunc(a.records, func(rr dns.RR) bool {
 		remove := slices.ContainsFunc(addressesIn(rr), hidden)
 		if remove {

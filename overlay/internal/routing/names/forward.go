@@ -38,6 +38,11 @@ type forwarder struct {
 	server      netip.AddrPort
 }
 
+// forwarderOf returns the forwarder for another gateway.
+func forwarderOf(g *record.Record) forwarder {
+	return forwarder{gateway: g.ID, streamsEach: g.Capabilities&record.PipelinesDNS == 0}
+}
+
 // forwarderState has the results of a forwarder by granted domain. The empty domain stands for all other names.
 type forwarderState struct {
 	slots chan struct{} // a token for each pending query
@@ -144,9 +149,10 @@ func (s *Service) forward(ctx context.Context, domain string, list []forwarder, 
 	}
 }
 
-// isExpected reports whether a healthy forwarder may fail like this. A server has to know only the granted domains.
+// isExpected reports whether a healthy forwarder may fail like this. A server has to know only the granted domains,
+// and an exit may refuse a name.
 func (a attempt) isExpected(domain string) bool {
-	return domain == "" && a.to.server.IsValid() && a.failure != serverSilent
+	return domain == "" && (a.to.server.IsValid() && a.failure != serverSilent || a.rcode == dns.RcodeRefused)
 }
 
 // byPreference returns the forwarders for one query, with those in hold-down last.
@@ -162,12 +168,12 @@ func (s *Service) byPreference(domain string, list []forwarder) []forwarder {
 	return append(working, failed...)[:min(len(list), maxAttempts)]
 }
 
-// noteFailure starts the hold-down of a forwarder. A new failure at this site has the servers probed.
+// noteFailure starts the hold-down of a forwarder. A new failure at this site or at an exit has the servers probed.
 func (s *Service) noteFailure(domain string, f forwarder) {
 	state := s.stateOf(f)
 	known := state.heldDown(domain)
 	state.setFailed(domain, true)
-	if !known && (f.server.IsValid() || f.gateway == s.cfg.Self.ID) {
+	if !known && (f.server.IsValid() || f.gateway == s.cfg.Self.ID || domain == "" && s.cfg.ExitNode != "") {
 		s.recheck.Fire()
 	}
 }
@@ -215,13 +221,17 @@ func (s *Service) askGateways(ctx context.Context, q question, at authority, gat
 		case s.isSelf(g):
 			alive = slices.Insert(alive, 0, forwarder{gateway: g.ID})
 		case s.cfg.Peers.Alive(g.ID):
-			alive = append(alive, forwarder{gateway: g.ID, streamsEach: g.Capabilities&record.PipelinesDNS == 0})
+			alive = append(alive, forwarderOf(g))
 		default:
 			findings = append(findings, gatewaySilent.finding(g, at.kind))
 		}
 	}
 	result, failed := s.forward(ctx, at.grantedDomain(), alive, func(ctx context.Context, f forwarder) answer {
-		a := s.askGateway(ctx, f, q.query(at.kind == otherZone))
+		query := q.query(at.kind == otherZone)
+		if at.kind == otherZone {
+			addClientRoutes(query, s.cfg.Routes.Site().HostNetworks)
+		}
+		a := s.askGateway(ctx, f, query)
 		switch g := records[f.gateway]; at.kind {
 		case siteZone, reverseZone:
 			a = s.inBailiwick(g, q, a, func(name string) bool { return s.domains().belongsTo(g, name) })

@@ -2,10 +2,8 @@ package names
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"net/netip"
-	"strings"
 	"sync/atomic"
 
 	"github.com/miekg/dns"
@@ -46,8 +44,7 @@ func (s *Service) checkLeak(ctx context.Context, servers []netip.AddrPort) {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
 	for _, server := range servers {
-		// Resolvers do not treat example.com specially (RFC 6761, section 6.5).
-		probe := &leakProbe{name: strings.ToLower(rand.Text()) + ".example.com."}
+		probe := &leakProbe{name: uncachedName()}
 		s.leakProbe.Store(probe)
 		a := exchange(ctx, server, question{name: probe.name, kind: dns.TypeA})
 		if isFinal(a.rcode) && !probe.arrived.Load() {

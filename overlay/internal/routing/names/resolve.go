@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"github.com/miekg/dns"
@@ -98,8 +97,11 @@ func (s *Service) inMesh(a netip.Addr) bool {
 }
 
 // Resolves reports whether Lookup answers for a name in lower case, without the final dot: it lies below MESH.internal or
-// in a granted domain, or it has a dot and this gateway has an exit node.
+// in a granted domain, or it has a dot and this gateway has an exit node. An IP address is not a name.
 func (s *Service) Resolves(name string) bool {
+	if _, err := netip.ParseAddr(name); err == nil {
+		return false
+	}
 	_, valid := dns.IsDomainName(name)
 	return valid && (s.authorityOf(name+".").kind != otherZone || s.cfg.ExitNode != "" && strings.Contains(name, "."))
 }
@@ -204,7 +206,9 @@ func (s *Service) ask(ctx context.Context, q question, at authority) answer {
 	if s.cfg.ExitNode == "" {
 		return s.askUpstream(ctx, q)
 	}
-	return s.askSite(ctx, q, at, s.exitGateways(ctx))
+	_, name := s.exitSite(s.activeExitNode())
+	s.find(ctx, name)
+	return s.askSite(ctx, q, at, s.exitGateways())
 }
 
 // askGranted asks the sites that are granted a domain. An address for which their servers have no name keeps the name
@@ -217,20 +221,4 @@ func (s *Service) askGranted(ctx context.Context, q question, at authority) answ
 		}
 	}
 	return a
-}
-
-// exitGateways returns the gateways of the chosen exit node that an issuer has permitted to be an exit.
-func (s *Service) exitGateways(ctx context.Context) []*record.Record {
-	node := s.cfg.ExitNode
-	if s.cfg.ActiveExitNode != nil {
-		node = s.cfg.ActiveExitNode()
-	}
-	org, name, qualified := strings.Cut(node, "/")
-	if !qualified {
-		org, name = s.cfg.Registry.OrganisationOf(s.self()), org
-	}
-	s.find(ctx, name)
-	return slices.DeleteFunc(slices.Clone(s.labelled(siteLabel(name))), func(r *record.Record) bool {
-		return !r.Chain.Certificate.Exit || s.cfg.Registry.OrganisationOf(r) != org || !s.cfg.Registry.IsMember(r)
-	})
 }

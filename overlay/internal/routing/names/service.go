@@ -80,6 +80,7 @@ type Config struct {
 	// As in overlay.Config.
 	Strict, OfferExit bool
 	ExitNode          string
+	ExitFallbacks     []string
 	// ActiveExitNode returns the site that is in use in place of ExitNode. It may be nil.
 	ActiveExitNode func() string
 }
@@ -131,8 +132,11 @@ func (s *Service) RunChecks(ctx context.Context) error {
 		if s.checkServers(ctx) {
 			pause = recheckInterval
 		}
+		if s.checkExits(ctx) {
+			pause = recheckInterval
+		}
 		s.checkLeak(ctx, s.leakTargets())
-		if len(s.current().Servers) > 0 && !loop.Sleep(ctx, minCheckInterval) {
+		if (len(s.current().Servers) > 0 || s.cfg.ExitNode != "") && !loop.Sleep(ctx, minCheckInterval) {
 			return nil
 		}
 		select {

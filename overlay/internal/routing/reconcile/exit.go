@@ -45,6 +45,14 @@ func (c *Reconciler) hostRouted() (prefixes []netip.Prefix) {
 	return cidr.Normalize(prefixes)
 }
 
+// hostNetworks returns site.Model.HostNetworks.
+func (c *Reconciler) hostNetworks() []netip.Prefix {
+	if len(c.cfg.ExitNodes) == 0 && !c.cfg.OfferExit {
+		return nil
+	}
+	return cidr.Normalize(c.cfg.Host.Facts().Networks())
+}
+
 // exitSite takes a name alone for a site of this gateway's organisation, so that no other organisation attracts the
 // traffic with a site of that name.
 func (c *Reconciler) exitSite(text string) site.ID {
@@ -71,7 +79,7 @@ func (c *Reconciler) offeredExit() (families site.Exit) {
 // The texts of the rules that an exit adds to the ACL. Peers read them in verdicts.
 const (
 	RuleExitNetworks = "offerExit: the exit's own networks are not the internet"
-	RuleExitAddress  = "offerExit: the exit's public address is open only at forwarded ports"
+	RuleExitAddress  = "offerExit: the exit's public address is open only at forwarded ports that are known to admit every source"
 )
 
 // Filter returns what this gateway enforces with an ACL. From its exit it admits only replies. An exit closes the
@@ -143,6 +151,9 @@ func (c *Reconciler) exitCapabilities(offered site.Exit) record.Capabilities {
 	if len(c.cfg.ExitNodes) > 0 {
 		return record.HasExitNode
 	}
+	if offered != 0 {
+		offered &^= c.cfg.Host.BlockedExit()
+	}
 	return record.Capabilities(offered)
 }
 
@@ -158,10 +169,10 @@ func (c *Reconciler) publishExit(m *site.Model, had, exit engine.Exit) {
 	case c.cfg.OfferExit && !c.cfg.Self.Certificate().Exit:
 		warn("offerExit has no effect, because no issuer has permitted this gateway to be an exit", fmt.Sprintf("on an issuer: meshd grants add %s --exit", m.Self.Name))
 	case c.cfg.OfferExit && len(c.cfg.Host.Facts().Uplinks()) == 0:
-		warn("offerExit has no effect, because this host has no default route", "restore the default route in the main table")
+		warn("offerExit has no effect, because this host has no default route", "restore the default route")
 	case exit.Available && exit.Families != site.IPv4|site.IPv6:
 		missing := exit.Families ^ (site.IPv4 | site.IPv6)
-		warn(fmt.Sprintf("the %v internet is unreachable through the exit node %s: its gateway %s has no %[1]v default route", missing, c.ActiveExitNode(), exit.Name),
+		warn(fmt.Sprintf("the %v internet is unreachable through the exit node %s: its gateway %s has no %[1]v default route, or a firewall that blocks %[1]v", missing, c.ActiveExitNode(), exit.Name),
 			"give "+exit.Name+" that default route, or choose another exit node")
 		found[0].Note = missing == site.IPv6 && !slices.ContainsFunc(m.Self.Granted, func(p netip.Prefix) bool { return missing.Has(p) && site.IsInternet(p.Addr()) })
 	}
@@ -180,12 +191,13 @@ func (c *Reconciler) publishExit(m *site.Model, had, exit engine.Exit) {
 	c.cfg.Report.Set("gateways differ", c.differences(m)...)
 }
 
-// ExitFaults describes the sites of Config.ExitNodes that precede the site in use, or all sites if none is available.
+// ExitFaults describes the sites of Config.ExitNodes that do not work, other than the site in use.
 func (c *Reconciler) ExitFaults() (found []finding.Finding) {
 	exit := c.Desired().Exit
-	for i, fault := range exit.Faults {
-		if exit.Available && i >= exit.Choice {
-			break
+	for _, fault := range exit.Faults {
+		i := fault.Entry
+		if exit.Available && i == exit.Choice {
+			continue
 		}
 		f := finding.Finding{
 			Check: "exit",
@@ -214,7 +226,7 @@ func (c *Reconciler) exitFix(name string, fault engine.ExitFault) string {
 	}
 	for _, r := range c.cfg.Registry.Members() {
 		if certificate := r.Chain.Certificate; certificate.Exit && site.Of(r.Chain) == c.exitSite(name) {
-			return certificate.Gateway + " is permitted to be an exit, and needs offerExit: true and a default route"
+			return certificate.Gateway + " is permitted to be an exit, and needs offerExit: true and a default route; its firewall must forward to the uplink (see meshd status there)"
 		}
 	}
 	return fmt.Sprintf("on an issuer: meshd grants add %s --exit; that gateway also needs offerExit: true", fault.Gateway)
@@ -236,7 +248,7 @@ func (c *Reconciler) differences(m *site.Model) (found []finding.Finding) {
 		}
 		set := map[bool]string{true: "set", false: "not set"}
 		differ("exitNode", set[len(c.cfg.ExitNodes) > 0], set[r.Capabilities&record.HasExitNode != 0], "set the same exitNode on both gateways")
-		differ("what they offer as an exit", m.Self.Exit, other.Exit, "give both gateways offerExit: true, meshd grants add GATEWAY --exit and the same default routes")
+		differ("what they offer as an exit", m.Self.Exit, other.Exit, "give both gateways offerExit: true, meshd grants add GATEWAY --exit and the same default routes and firewall rules")
 		differ("their granted domains", c.cfg.Self.Certificate().Domains, r.Chain.Certificate.Domains, "on an issuer: meshd grants add GATEWAY --domain NAME")
 	}
 	return found

@@ -46,6 +46,7 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 		Overlay:   self.Overlay, Granted: self.Granted(), Attached: site.AttachedOf(attachments, configured), Exit: c.offeredExit(),
 	}}
 	m.HostRouted = c.hostRouted()
+	m.HostNetworks = c.hostNetworks()
 	for _, r := range c.cfg.Publisher.Routes() {
 		m.Self.Announced = append(m.Self.Announced, r.Prefix)
 	}

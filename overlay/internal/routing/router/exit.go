@@ -45,6 +45,23 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 	return exit, client
 }
 
+// uplinksOf returns the default routes of one address family.
+func uplinksOf(facts hostnet.Facts, family site.Exit) []hostnet.HostRoute {
+	return slices.DeleteFunc(facts.Uplinks(), func(r hostnet.HostRoute) bool { return !family.Has(r.Prefix) })
+}
+
+// hostAddresses returns fw.Desired.Addresses.
+func hostAddresses(facts hostnet.Facts) (all []fw.Subnet) {
+	for _, i := range facts.Interfaces {
+		for _, a := range i.Addresses {
+			if addr := a.Prefix.Addr(); addr.IsGlobalUnicast() {
+				all = append(all, fw.Subnet{Link: i.Name, Prefix: cidr.Host(addr)})
+			}
+		}
+	}
+	return all
+}
+
 // linksOf returns the interfaces of some routes, without duplicates.
 func linksOf(routes []hostnet.HostRoute) (links []string) {
 	for _, r := range routes {
@@ -155,7 +172,7 @@ func exitSources(granted, networks []netip.Prefix, facts hostnet.Facts) []netip.
 // sourceSpecificRouting returns the policy routing of an exit, for the families whose default routes are all source-specific.
 func (h *kernel) sourceSpecificRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) {
 	for _, family := range site.Families {
-		routes := slices.DeleteFunc(onHost.Uplinks(), func(r hostnet.HostRoute) bool { return !family.Has(r.Prefix) })
+		routes := uplinksOf(onHost, family)
 		if len(routes) > 0 && !slices.ContainsFunc(routes, func(r hostnet.HostRoute) bool { return !r.SourceSpecific }) {
 			e.Defaults = append(e.Defaults, routes[0])
 		}

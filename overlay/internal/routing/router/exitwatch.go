@@ -15,14 +15,41 @@ const (
 	exitFailures = 3
 	// exitMemory is how many samples without packets end that warning.
 	exitMemory = 60
+	// exitRecheck is how many samples lie between two readings of the firewall of an exit that has withdrawn its offer.
+	exitRecheck = 5
 )
 
+// exitState judges the counters of one address family.
+type exitState struct {
+	last           fw.Direction
+	failures, idle int
+	withdrawn      bool
+}
+
+// step takes one sample. Drops alone only cause a warning, because a strict firewall may have denied the only flows. An
+// exit withdraws its offer for as long as blocked confirms that the firewall admits no connection.
+func (s *exitState) step(now fw.Direction, blocked func() bool) {
+	last := s.last
+	s.last = now
+	s.idle++
+	switch {
+	case s.withdrawn:
+		if s.idle%exitRecheck == 0 && !blocked() {
+			*s = exitState{last: now}
+		}
+	case now.Passed > last.Passed || s.idle > exitMemory:
+		*s = exitState{last: now}
+	case now.Offered > last.Offered:
+		s.failures++
+		s.idle = 0
+		s.withdrawn = s.failures%exitFailures == 0 && blocked()
+	}
+}
+
 // watchExit warns while the host drops all packets of a family that an exit has accepted for the internet, or all
-// replies that have come through an exit, until ctx ends. The gateway does not yield, because a strict firewall may have
-// denied the only flows.
+// replies that have come through an exit, and keeps the result of BlockedExit current, until ctx ends.
 func (h *kernel) watchExit(ctx context.Context) {
-	var last [2]fw.Direction
-	var failures, idle [2]int
+	var states [2]exitState
 	for loop.Sleep(ctx, transitSample) {
 		want := h.applied.Load()
 		if want == nil {
@@ -33,26 +60,34 @@ func (h *kernel) watchExit(ctx context.Context) {
 			now = h.fw.table.ExitTransit()
 		}
 		var found []finding.Finding
+		var blocked site.Exit
 		for i, family := range site.Families {
-			idle[i]++
-			switch {
-			case now[i].Passed > last[i].Passed || idle[i] > exitMemory:
-				failures[i] = 0
-				idle[i] = 0
-			case now[i].Offered > last[i].Offered:
-				failures[i]++
-				idle[i] = 0
+			states[i].step(now[i], func() bool {
+				return want.Site.Self.Exit&family != 0 && h.fw.table.BlocksExit(uplinksOf(h.Facts(), family))
+			})
+			if states[i].withdrawn {
+				blocked |= family
 			}
-			if failures[i] >= exitFailures {
-				found = append(found, exitDrops(want.Site, family))
+			if states[i].failures >= exitFailures {
+				found = append(found, exitDrops(want.Site, family, states[i].withdrawn))
 			}
 		}
-		last = now
 		h.cfg.Report.Set("exit/forwarding", found...)
+		if h.blockedExit.Swap(uint64(blocked)) != uint64(blocked) {
+			h.cfg.Listener.HostChanged()
+		}
 	}
 }
 
-func exitDrops(m *site.Model, family site.Exit) finding.Finding {
+func (h *kernel) BlockedExit() site.Exit { return site.Exit(h.blockedExit.Load()) }
+
+func exitDrops(m *site.Model, family site.Exit, withdrawn bool) finding.Finding {
+	if withdrawn {
+		return finding.Finding{
+			Cause: fmt.Sprintf("this exit forwards no %v packets to the internet, and has withdrawn its offer: a firewall of this host drops all new connections", family),
+			Fix:   "let the firewall forward from the tunnels to the uplink",
+		}
+	}
 	if len(m.ExitNodes) > 0 {
 		return finding.Finding{
 			Cause: fmt.Sprintf("no %v reply from the exit node reaches the LAN: a firewall or a reverse path filter of this host has dropped all recent replies", family),

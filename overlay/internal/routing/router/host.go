@@ -66,7 +66,9 @@ type Host interface {
 	Hold(held func() []netip.Prefix)
 	// CountHits gives the Observer of the ACL the hits that it does not have yet.
 	CountHits() error
-	// ForwardsPort reports whether a DNAT rule of the host applies to a connection out of the mesh.
+	// BlockedExit returns the families in which a firewall of this host keeps all connections of the mesh from the internet.
+	BlockedExit() site.Exit
+	// ForwardsPort reports whether the host forwards the port of a connection out of the mesh for the whole internet.
 	ForwardsPort(policy.Flow) (bool, error)
 	// NATUsage returns the last reading of the conntrack table. The caller must not change it.
 	NATUsage() NATUsage
@@ -125,7 +127,7 @@ type Port interface {
 
 // Listener receives the changes of a Host, which holds no lock meanwhile, except around Rank. overlay/wiring.go implements it.
 type Listener interface {
-	// HostChanged reports a change of the host's addresses or routes.
+	// HostChanged reports a change of the host's addresses or routes, or of Host.BlockedExit.
 	HostChanged()
 	// AnnouncementChanged reports that LANs.Priority or Host.WithOwnAddresses has another result.
 	AnnouncementChanged()

@@ -25,6 +25,7 @@ type kernel struct {
 	attached    attachments
 	leaks       leakGuard
 	stale       *staleFlows
+	blockedExit atomic.Uint64 // a site.Exit
 	natUsage    atomic.Pointer[NATUsage]
 	own         ownAddresses
 	paired      atomic.Bool            // another gateway of the site announces one of its LANs

@@ -22,6 +22,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		Policy: want.Filter, OtherSites: otherSites(want, onHost), Unjoined: h.cfg.Port.FragmentedPeers(),
 	}
 	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
+	rules.Addresses = hostAddresses(onHost)
 	routing := h.exitRouting(want, onHost)
 	rules.KillSwitch = fw.KillSwitch{Senders: routing.Senders, Except: routing.Except}
 	for _, other := range want.Site.Others {

@@ -109,6 +109,7 @@ func (*unmanaged) AnswerForwarding(context.Context, peerapi.ForwardingQuery) *[2
 	return nil
 }
 
+func (*unmanaged) BlockedExit() site.Exit                 { return 0 }
 func (*unmanaged) ForwardsPort(policy.Flow) (bool, error) { return false, nil }
 func (*unmanaged) NATUsage() NATUsage                     { return NATUsage{} }
 

@@ -1,0 +1,51 @@
+package names
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+)
+
+// A query to an exit lists the private networks that the asking gateway reaches by its own routes.
+const (
+	// optionClientRoute is an EDNS option for local use (RFC 6891, section 9), with an address and a prefix length.
+	optionClientRoute = dns.EDNS0LOCALSTART
+	maxClientRoutes   = 32
+)
+
+func addClientRoutes(query *dns.Msg, networks []netip.Prefix) {
+	private := cidr.Intersect(networks, site.Private)
+	opt := query.IsEdns0()
+	for _, p := range private[:min(len(private), maxClientRoutes)] {
+		opt.Option = append(opt.Option, &dns.EDNS0_LOCAL{Code: optionClientRoute, Data: append(p.Addr().AsSlice(), byte(p.Bits()))})
+	}
+}
+
+func clientRoutes(query *dns.Msg) (routes []netip.Prefix) {
+	opt := query.IsEdns0()
+	if opt == nil {
+		return nil
+	}
+	for _, option := range opt.Option[:min(len(opt.Option), maxClientRoutes)] {
+		var p netip.Prefix
+		if local, ok := option.(*dns.EDNS0_LOCAL); ok && local.Code == optionClientRoute && p.UnmarshalBinary(local.Data) == nil {
+			routes = append(routes, p)
+		}
+	}
+	return routes
+}
+
+// isPublished reports whether a private address in an answer of the upstream servers says nothing about the site of an
+// exit: the servers are on the internet, and neither they nor the address lie in a network of the exit. A member can
+// claim any route, so the routes alone are no reason to reveal an address.
+func isPublished(addr netip.Addr, exit *site.Model, upstream []netip.AddrPort) bool {
+	atExit := func(a netip.Addr) bool {
+		return cidr.CoveredBy(cidr.Host(exit.Map.ToLAN(a)), exit.HostNetworks) || exit.Locate(a).Kind != site.Elsewhere
+	}
+	internal := func(server netip.AddrPort) bool { return !site.IsInternet(server.Addr()) || atExit(server.Addr()) }
+	return !atExit(addr) && !slices.ContainsFunc(upstream, internal)
+}

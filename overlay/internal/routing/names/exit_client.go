@@ -1,0 +1,73 @@
+package names
+
+import (
+	"context"
+	"crypto/rand"
+	"slices"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+)
+
+func (s *Service) activeExitNode() string {
+	if s.cfg.ActiveExitNode != nil {
+		return s.cfg.ActiveExitNode()
+	}
+	return s.cfg.ExitNode
+}
+
+// exitSite splits the name of an exit node.
+func (s *Service) exitSite(node string) (org, name string) {
+	org, name, qualified := strings.Cut(node, "/")
+	if !qualified {
+		return s.cfg.Registry.OrganisationOf(s.self()), node
+	}
+	return org, name
+}
+
+// exitGateways returns the gateways of the exit nodes that an issuer has permitted to be an exit. The site in use comes first.
+func (s *Service) exitGateways() (gateways []*record.Record) {
+	for _, node := range append([]string{s.activeExitNode(), s.cfg.ExitNode}, s.cfg.ExitFallbacks...) {
+		org, name := s.exitSite(node)
+		for _, r := range s.labelled(siteLabel(name)) {
+			listed := slices.ContainsFunc(gateways, func(g *record.Record) bool { return g.ID == r.ID })
+			if !listed && r.Chain.Certificate.Exit && s.cfg.Registry.OrganisationOf(r) == org && s.cfg.Registry.IsMember(r) {
+				gateways = append(gateways, r)
+			}
+		}
+	}
+	return gateways
+}
+
+// checkExits warns of the exits whose upstream servers fail, and reports whether there are any. An exit gets a probe
+// only after a query has failed.
+func (s *Service) checkExits(ctx context.Context) (failing bool) {
+	if s.cfg.ExitNode == "" {
+		return false
+	}
+	var found []finding.Finding
+	for _, g := range s.exitGateways() {
+		f := forwarderOf(g)
+		if !s.cfg.Peers.Alive(g.ID) || !s.stateOf(f).heldDown("") {
+			continue
+		}
+		probeCtx, cancel := context.WithTimeout(ctx, queryTimeout)
+		a := s.askGateway(probeCtx, f, question{name: uncachedName(), kind: dns.TypeA}.query(true))
+		cancel()
+		switch {
+		case isFinal(a.rcode):
+			s.stateOf(f).setFailed("", false)
+		case a.failure == serverSilent, a.failure == serverFails:
+			s.stateOf(f).setFailed("", true)
+			found = append(found, a.failure.finding(g, otherZone))
+		}
+	}
+	s.cfg.Report.Set("dns server/exit", found...)
+	return len(found) > 0
+}
+
+// uncachedName returns a random name of the internet. Resolvers do not treat example.com specially (RFC 6761, section 6.5).
+func uncachedName() string { return strings.ToLower(rand.Text()) + ".example.com." }
