@@ -162,8 +162,13 @@ func TestExitCarriesOnlyTheInternetAndFailsClosed(t *testing.T) {
 	}
 	mustNotReach(t, lab, "after a kill", "pc", web4, web6)
 	mustRun(t, lab, "lima", "sh", "-ec", "ip rule flush protocol 109; ip -6 rule flush protocol 109") // as systemd-networkd does
-	mustNotReach(t, lab, "without the routing rules", "pc", web4, web6)
+	mustRun(t, lab, "lima", "ip", "route", "flush", "protocol", "109")
+	const inZurich = "192.168.1.77" // the provider answers if a packet leaks
+	mustRun(t, lab, "isp", "ip", "address", "add", inZurich, "dev", "lo")
+	mustNotReach(t, lab, "without the routes and routing rules", "pc", web4, web6, inZurich)
 	run()
+	mustRun(t, lab, "lima", "ip", "route", "add", inZurich, "via", ispOnLink)
+	mustBeSeenAs(t, lab, "pc", inZurich, "203.0.113.2") // the operator's route wins
 	if err := lab.Stop(ctx, "zurich"); err != nil {
 		t.Fatal(err)
 	}

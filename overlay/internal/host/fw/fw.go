@@ -135,6 +135,9 @@ type KillSwitch struct {
 	Senders []hostnet.Sender `json:"senders"`
 	// Except are the parts of site.Global that follow the routes of the host.
 	Except []netip.Prefix `json:"except"`
+	// Mesh are the prefixes of other sites. Packets of Senders for these prefixes must not leave through Uplinks.
+	Mesh    []netip.Prefix `json:"mesh"`
+	Uplinks []string       `json:"uplinks"`
 }
 
 // portForward is a range of ports of a public address that DNAT rules of another program forward.

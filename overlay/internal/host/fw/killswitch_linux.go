@@ -58,7 +58,15 @@ func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICM
 	reject := rejectSource(withICMP)
 	reject.chain.Name = "kill-switch-reject"
 
+	mesh := chainRules{chain: &nftables.Chain{Name: "kill-switch-mesh"}}
+	for _, p := range s.Mesh {
+		mesh.rules = append(mesh.rules, slices.Concat(matchAddress(p, destination), goTo(reject.chain.Name)))
+	}
+
 	destinations := chainRules{chain: &nftables.Chain{Name: "kill-switch-destinations"}}
+	for _, uplink := range s.Uplinks {
+		destinations.rules = append(destinations.rules, slices.Concat(matchOutput(uplink), jumpTo(mesh.chain.Name)))
+	}
 	for _, p := range s.Except {
 		destinations.rules = append(destinations.rules, slices.Concat(matchAddress(p, destination), accept))
 	}
@@ -75,5 +83,5 @@ func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICM
 		match := selector{link: sender.Link, from: sender.From}.match()
 		forward.rules = append(forward.rules, slices.Concat(match, goTo(destinations.chain.Name)))
 	}
-	return []chainRules{forward, destinations, reject}
+	return []chainRules{forward, destinations, mesh, reject}
 }

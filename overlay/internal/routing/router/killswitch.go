@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // killSwitchFile, in the state directory, exists if the last run had an exit node. Unlike the table in the kernel, the
@@ -28,6 +29,37 @@ type storedKillSwitch struct {
 	Version   int    `json:"version"`
 	Interface string `json:"interface"`
 	fw.KillSwitch
+}
+
+// killSwitch derives the kill switch from a state. The kill switch covers the prefixes of other sites too, because
+// systemd-networkd deletes their unreachable routes together with the routing rules.
+func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
+	routing := h.exitRouting(want, onHost)
+	s := fw.KillSwitch{Senders: routing.Senders, Except: routing.Except}
+	if len(s.Senders) == 0 {
+		return s
+	}
+	s.Mesh = withoutHostRoutes(want.Held(), onHost)
+	s.Uplinks = linksOf(onHost.Uplinks())
+	if len(s.Uplinks) == 0 { // the default route is missing at boot, and while its link is configured again
+		stored, _ := readKillSwitch(h.cfg.Dir) // the start has reported a damaged file
+		s.Uplinks = stored.Uplinks
+	}
+	return s
+}
+
+// withoutHostRoutes returns the parts of held prefixes in which no route outside the overlay wins over the unreachable route.
+func withoutHostRoutes(held []netip.Prefix, facts hostnet.Facts) (parts []netip.Prefix) {
+	for _, p := range held {
+		var routed []netip.Prefix
+		for _, r := range slices.AppendSeq(slices.Clone(facts.LAN), facts.Routes.Within(p)) {
+			if cidr.Covers(p, r.Prefix) {
+				routed = append(routed, r.Prefix)
+			}
+		}
+		parts = append(parts, cidr.Subtract(p, routed)...)
+	}
+	return cidr.Normalize(parts)
 }
 
 // RestoreKillSwitch installs the kill switch of the last run, and reports whether that run had an exit node.
@@ -70,11 +102,12 @@ func parseKillSwitch(data []byte) (stored storedKillSwitch, _ error) {
 		return stored, fmt.Errorf("format version %d, want %d", stored.Version, killSwitchVersion)
 	}
 	hasLongLink := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return len(s.Link) > maxLinkName })
-	if stored.Interface == "" || len(stored.Interface) > maxLinkName || hasLongLink {
+	hasBadUplink := slices.ContainsFunc(stored.Uplinks, func(name string) bool { return name == "" || len(name) > maxLinkName })
+	if stored.Interface == "" || len(stored.Interface) > maxLinkName || hasLongLink || hasBadUplink {
 		return stored, errors.New("an interface name is missing or too long")
 	}
 	lacksSource := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return !s.From.IsValid() })
-	if len(stored.Senders) == 0 || lacksSource || slices.Contains(stored.Except, netip.Prefix{}) {
+	if len(stored.Senders) == 0 || lacksSource || slices.Contains(slices.Concat(stored.Except, stored.Mesh), netip.Prefix{}) {
 		return stored, errors.New("a prefix is missing")
 	}
 	return stored, nil

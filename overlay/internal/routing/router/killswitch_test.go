@@ -15,13 +15,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-const killSwitchV1 = `{"version":1,"interface":"pm0","senders":[{"from":"10.1.0.0/24"},{"from":"::/0","link":"lan0"}],"except":["10.0.0.0/8"]}`
+const killSwitchV1 = `{"version":1,"interface":"pm0","senders":[{"from":"10.1.0.0/24"},{"from":"::/0","link":"lan0"}],"except":["10.0.0.0/8"],"mesh":["10.2.0.0/16"],"uplinks":["wan0"]}`
 
 func TestDamagedKillSwitchFileIsAnError(t *testing.T) {
 	dir := t.TempDir()
 	for _, change := range [][2]string{
 		{killSwitchV1, ""}, {killSwitchV1, "{}"}, {`"version":1,`, ""}, {`"version":1`, `"version":2`}, {"pm0", ""},
 		{"lan0", "sixteen-letters0"}, {"senders", "other"}, {"10.1.0.0/24", ""}, {"10.0.0.0/8", ""}, {"/24", "/33"},
+		{"10.2.0.0/16", ""}, {"wan0", ""}, {"wan0", "sixteen-letters0"},
 	} {
 		text := strings.Replace(killSwitchV1, change[0], change[1], 1)
 		if err := os.WriteFile(filepath.Join(dir, killSwitchFile), []byte(text), 0o600); err != nil {
@@ -74,7 +75,7 @@ func checkKillSwitchFile(t *testing.T, data []byte) {
 	if err != nil {
 		return
 	}
-	prefixes := slices.Clone(stored.Except)
+	prefixes := slices.Concat(stored.Except, stored.Mesh)
 	for _, sender := range stored.Senders {
 		prefixes = append(prefixes, sender.From)
 	}
@@ -105,6 +106,7 @@ func newRandomKillSwitch(random *rand.Rand) (s fw.KillSwitch) {
 	}
 	for range random.IntN(4) {
 		s.Except = append(s.Except, prefix())
+		s.Mesh = append(s.Mesh, prefix())
 	}
 	return s
 }

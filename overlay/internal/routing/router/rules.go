@@ -23,8 +23,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	}
 	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
 	rules.Addresses = hostAddresses(onHost)
-	routing := h.exitRouting(want, onHost)
-	rules.KillSwitch = fw.KillSwitch{Senders: routing.Senders, Except: routing.Except}
+	rules.KillSwitch = h.killSwitch(want, onHost)
 	for _, other := range want.Site.Others {
 		for _, addr := range other.NextHops {
 			rules.Gateways = append(rules.Gateways, cidr.Host(addr))
