@@ -127,7 +127,7 @@ ci: prepared ## everything that CI runs; root
 # The shards of test-all. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-%),
 # and a target in SKIP stands for all its variants.
 SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
-	e2e-embed e2e-released e2e-monitoring e2e-ansible e2e-dns e2e-migrate e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
+	e2e-embed e2e-released e2e-monitoring e2e-ansible e2e-dns e2e-migrate e2e-office e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = race fuzz robustness sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
 SHARD_3 = demo-experiment demo-kube demo-testbed e2e-tutorials e2e-testbed e2e-studies e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
 SHARD_4 = demo-disaster e2e-second-year conformance $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
@@ -309,6 +309,10 @@ e2e-dns: ## the recipes of docs/dns.md with the real dig, dnsmasq, Unbound and s
 	.ci/deps curl dbus-daemon dig dnsmasq ip nft systemd-analyze unbound && rm -rf bin/lab/resolved && mkdir -p bin/lab/resolved
 	cd bin/lab/resolved && apt-get download systemd-resolved=$$(dpkg-query -Wf '$${Version}' systemd) && dpkg-deb -x *.deb . && { [ -e lib ] || ln -s usr/lib lib; }
 	RESOLVED_ROOT=$(CURDIR)/bin/lab/resolved PATH=$(CURDIR)/bin/lab/resolved/usr/bin:$$PATH $(NETNS_TEST) -tags 'integration dns' -count=1 -v -run RealResolvers ./internal/lab/meshlab
+
+e2e-office: bin/meshd ## a gateway pair, an exit node and Active Directory, with the real Samba, systemd-networkd and firewalld; root, Debian, minutes
+	.ci/deps curl dbus-daemon dig dnsmasq firewall-cmd ip keepalived kinit networkctl nft nsupdate ping samba smbclient
+	go run ./internal/lab/demo/office -meshd bin/meshd
 
 e2e-ansible: bin/meshd ## the playbook of examples/ansible changes nothing in its second run; root, Debian, a minute
 	.ci/deps ansible-playbook ip nft ping && examples/ansible/test.sh bin/meshd

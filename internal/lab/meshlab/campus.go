@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
@@ -39,34 +38,15 @@ func prefixes(words string) (out []netip.Prefix) {
 }
 
 func campusTopology() (t netlab.Topology) {
-	// Each interface is "NETWORK NAME ADDRESS...". A host with one has the first address of its network as its router.
-	host := func(name string, interfaces ...string) {
-		h := netlab.HostSpec{Name: name, Forward: name == "router"}
-		for _, text := range interfaces {
-			words := strings.SplitN(text, " ", 3)
-			i := plug(words[0], words[1], prefixes(words[2])...)
-			n := netlab.Net{Name: i.Net}
-			for _, a := range i.Addrs {
-				if n.Prefixes = append(n.Prefixes, a.Masked()); len(interfaces) == 1 {
-					h.Gateways = append(h.Gateways, a.Masked().Addr().Next())
-				}
-			}
-			if !slices.ContainsFunc(t.Nets, func(other netlab.Net) bool { return other.Name == n.Name }) {
-				t.Nets = append(t.Nets, n)
-			}
-			h.Interfaces = append(h.Interfaces, i)
-		}
-		t.Hosts = append(t.Hosts, h)
-	}
-	host("gw-zurich", "internet eth0 203.0.113.1/24", "zurich eth1 192.168.1.1/24 fd06::1/64")
-	host("nas", "zurich eth0 192.168.1.5/24 fd06::5/64")
-	host("gw-lima", "internet eth0 203.0.113.2/24", "lima eth1 192.168.1.1/24")
-	host("desk", "lima eth0 192.168.1.5/24")
+	AddHost(&t, "gw-zurich", "internet eth0 203.0.113.1/24", "zurich eth1 192.168.1.1/24 fd06::1/64")
+	AddHost(&t, "nas", "zurich eth0 192.168.1.5/24 fd06::5/64")
+	AddHost(&t, "gw-lima", "internet eth0 203.0.113.2/24", "lima eth1 192.168.1.1/24")
+	AddHost(&t, "desk", "lima eth0 192.168.1.5/24")
 	for n, g := range CampusGateways {
-		host(g.Host, fmt.Sprintf("internet eth0 203.0.113.%d/24", 3+n), "transit eth1 "+g.IPv4+"/24 "+g.IPv6+"/64")
+		AddHost(&t, g.Host, fmt.Sprintf("internet eth0 203.0.113.%d/24", 3+n), "transit eth1 "+g.IPv4+"/24 "+g.IPv6+"/64")
 	}
-	host("router", "transit eth0 10.30.0.1/24 fd30::1/64", "campus eth1 10.30.1.1/24 fd30:0:0:1::1/64")
-	host("pc", "campus eth0 10.30.1.5/24 fd30:0:0:1::5/64")
+	AddHost(&t, "router", "transit eth0 10.30.0.1/24 fd30::1/64", "campus eth1 10.30.1.1/24 fd30:0:0:1::1/64").Forward = true
+	AddHost(&t, "pc", "campus eth0 10.30.1.5/24 fd30:0:0:1::5/64")
 	return t
 }
 

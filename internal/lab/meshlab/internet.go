@@ -117,30 +117,32 @@ func (w *Internet) RunAll(ctx context.Context) error {
 				if err := w.Run(ctx, host, s.args()...); err != nil || !s.Pair {
 					return err
 				}
-				return w.keepAlive(ctx, host, i+1)
+				_, err := w.StartKeepalived(ctx, host, i+1)
+				return err
 			})
 		}
 	}
 	return g.Wait()
 }
 
-// keepAlive starts keepalived, which runs no program below a directory that everybody may write to.
-func (w *Internet) keepAlive(ctx context.Context, host string, n int) error {
+// StartKeepalived starts keepalived for the virtual address 10.0.n.1 on lan0. It mounts meshd below /run, because
+// keepalived runs no program below a directory that everybody may write to.
+func (l *Lab) StartKeepalived(ctx context.Context, host string, n int) (*netlab.Process, error) {
 	conf := strings.NewReplacer("192.168.2.", fmt.Sprintf("10.0.%d.", n), "eth1", "lan0", "/usr/bin", "/run/bin").Replace(Keepalived)
 	// On a busy machine, starting the check can take longer than its timeout. The check has a limit of its own for meshd.
 	conf = strings.Replace(conf, "timeout 1", "timeout 60", 1)
-	h := w.world.Host(host)
+	h := l.world.Host(host)
 	if err := h.WriteFile("/run/keepalived.conf", []byte(conf), 0o644); err != nil {
-		return err
+		return nil, err
 	}
-	if _, err := h.Run(ctx, "sh", "-ec", `chmod 755 /run; mkdir /run/bin; touch /run/bin/meshd; mount --bind "$0" /run/bin/meshd`, w.meshd); err != nil {
-		return err
+	if _, err := h.Run(ctx, "sh", "-ec", `chmod 755 /run; mkdir /run/bin; touch /run/bin/meshd; mount --bind "$0" /run/bin/meshd`, l.meshd); err != nil {
+		return nil, err
 	}
 	p, err := h.Start(context.WithoutCancel(ctx), "keepalived", "--dont-fork", "--log-console", "--no-syslog", "--vrrp", "--use-file", "/run/keepalived.conf")
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return p.WaitLog(ctx, "Entering")
+	return p, p.WaitLog(ctx, "Entering")
 }
 
 // Connect makes the mesh, and waits until all hosts reach each other.

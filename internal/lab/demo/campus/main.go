@@ -89,10 +89,7 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 func (d *demo) connect(ctx context.Context) error {
 	for _, h := range hosts {
 		resolvConf := "options timeout:1\nnameserver " + strings.Join(h.resolvers, "\nnameserver ") + "\n"
-		// Mounts and /run are the host's own. /etc/resolv.conf may be a link into /run.
-		err := errors.Join(d.World().Host(h.name).WriteFile("resolv.conf", []byte(resolvConf), 0o644),
-			d.Shell(ctx, h.name, `f=$(readlink -m /etc/resolv.conf); case $f in /run/*) install -D /dev/null "$f";; esac; mount --bind resolv.conf "$f"`))
-		if err != nil {
+		if err := d.SetResolvConf(ctx, h.name, resolvConf); err != nil {
 			return err
 		}
 	}
