@@ -32,8 +32,7 @@ func veth(link, subnet string) Network {
 	return n
 }
 
-func nested(subnet string) Network {
-	n := wired("net0", subnet)
+func nested(n Network) Network {
 	n.Virtual = hostnet.VirtualNested
 	return n
 }
@@ -62,10 +61,10 @@ func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
 		{"SNAT", wired("net0", subnet), "iptables -t nat -A POSTROUTING -j SNAT --to 192.168.10.1", "[] [] " + blocked},
 		{"guests behind a veth", veth("net0", subnet), bySource + closed, "[] [] " + blocked},
 		{"namespace behind a veth", veth("net0", subnet), bySource, "[] [net0] []"},
-		{"guests of a gateway in a container", nested(subnet), bySource, "[] [] " + blocked},
-		{"general rule in a container", nested(subnet), nat, "[] [] " + blocked},
-		{"Docker's rule in a container", nested(subnet), bySource + " ! -o net0", "[] [net0] []"},
-		{"LXC's rule in a container", nested(subnet), bySource + " ! -d " + subnet, "[] [net0] []"},
+		{"guests of a gateway in a container", nested(wired("net0", subnet)), bySource, "[] [] " + blocked},
+		{"general rule in a container", nested(wired("net0", subnet)), nat, "[] [] " + blocked},
+		{"Docker's rule in a container", nested(wired("net0", subnet)), bySource + " ! -o net0", "[] [net0] []"},
+		{"LXC's rule in a container", nested(wired("net0", subnet)), bySource + " ! -d " + subnet, "[] [net0] []"},
 		{"masquerade by a set", veth("net0", subnet), sets + "type nat hook postrouting priority 100; ip saddr @s masquerade; }; }'", "[] [net0] []"},
 		{"drop by a set", bridged("net0", subnet), sets + "type filter hook forward priority 0; ip daddr @s drop; }; }'; " + bySource, "[] [] " + blocked},
 		{"exception for DNS", bridged("net0", subnet), bySource + forward + "-i net0 -p udp --dport 53 -j ACCEPT" + closed, "[] [] " + blocked},
