@@ -19,7 +19,7 @@ type group struct {
 	title    string // line before its tables; may be empty
 	order    []string
 	baseline string
-	split    bool // say which side used the processor
+	split    bool // report the CPU time of each side
 }
 
 // suites are all there are, by name.

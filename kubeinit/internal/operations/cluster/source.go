@@ -254,9 +254,14 @@ func (s *packageSource) keys(ctx context.Context) (map[bool][]byte, error) {
 
 // runtimes finds each node's resolver file, and the version of containerd that the node has or will get.
 func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *steps.Input) error {
-	in.Bundle, in.Containerd, in.NoContainerd, in.ResolvConf = s.bundle, map[string]semver.Version{}, map[string]bool{}, map[string]string{}
+	in.Bundle = s.bundle
+	in.Containerd = map[string]semver.Version{}
+	in.NoContainerd = map[string]bool{}
+	in.ResolvConf = map[string]string{}
 	s.learn(r)
-	in.AcceptRA, in.RPM, in.NoNFT = map[string]map[string]string{}, s.rpm, map[string]bool{}
+	in.AcceptRA = map[string]map[string]string{}
+	in.RPM = s.rpm
+	in.NoNFT = map[string]bool{}
 	in.NoPlugins = map[string]bool{}
 	errs := make([]error, 1)
 	in.RepositoryKeys, errs[0] = s.keys(ctx)
