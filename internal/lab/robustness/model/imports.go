@@ -42,8 +42,9 @@ func (m *Model) refuser(f scenario.Flow) *daemon {
 	return nil
 }
 
-// importsHostRoute reports whether the meshd imports the host route that a gateway of a pair announces for its own address.
-func (d *daemon) importsHostRoute(e scenario.Endpoint, family int) bool {
+// importsHostRoute reports whether the meshd imports the host route that a present or former standby announces for its own address.
+func (m *Model) importsHostRoute(d *daemon, e scenario.Endpoint, family int) bool {
 	onGateway := e.Is(scenario.Gateway, scenario.Container) && e.Site.Has(scenario.Pair) && e.Site.N != d.Site.N
-	return onGateway && d.imports(e.Site, func(i scenario.Import) bool { return i.Prefix.Contains(e.Mesh[family]) })
+	wasStandby := e.Daemon == e.Site.LastGateway() || m.sites[e.Site.N].failedOver
+	return onGateway && wasStandby && d.imports(e.Site, func(i scenario.Import) bool { return i.Prefix.Contains(e.Mesh[family]) })
 }

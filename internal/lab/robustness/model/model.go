@@ -34,6 +34,7 @@ type site struct {
 	backup    Policy
 	unguarded map[string]bool // the endpoints that were revoked before a gateway of 0.4.0 joined, which has no unreachable route for them
 
+	failedOver      bool // the preferred gateway may have been the standby
 	domainWithdrawn bool
 	clientRevoked   bool
 	phoneLost       bool
@@ -137,6 +138,9 @@ func (m *Model) applyToSite(step scenario.Step) {
 		for _, e := range m.scenario.Endpoints() {
 			s.unguarded[e.Name] = m.revoked(e)
 		}
+	}
+	if step.Op.MovesTraffic() {
+		s.failedOver = true
 	}
 	switch step.Op {
 	case scenario.Backup:

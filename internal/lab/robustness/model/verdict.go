@@ -198,7 +198,7 @@ var exclusions = []exclusion{
 			return false
 		}
 		d := m.refuser(f)
-		return d != nil && (d.importsHostRoute(f.From, f.Family) || d.importsHostRoute(f.To, f.Family))
+		return d != nil && (m.importsHostRoute(d, f.From, f.Family) || m.importsHostRoute(d, f.To, f.Family))
 	}},
 	{"a masqueraded connection depends on the address and the NAT table of one gateway", func(m *Model, f scenario.Flow, r Result) bool {
 		return f.Established && f.Masqueraded() && r.Verdict == Must && m.changesGateway(f.To.Site)
