@@ -59,6 +59,9 @@ func (m *Model) serves(d *daemon, f scenario.Flow) Result {
 	p := m.packet(f, queries, d)
 	p.from.addrs = f.From.Mesh
 	if r := d.decide(func(r *rule) bool { return r.matches(p) }); r != nil {
+		if r.allow && d.policy.Document && slices.Contains(d.local, r) { // a local rule does not exempt from a document
+			return m.serves(&daemon{Endpoint: d.Endpoint, policy: d.policy}, f)
+		}
 		return queryResult(r.allow, r.allow)
 	}
 	wholeSite := func(s selector) bool {
