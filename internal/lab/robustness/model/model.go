@@ -276,6 +276,9 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 	plain, withPrefix = Must, Must
 	if gateway != m.Active(d.Site) {
 		withPrefix = MustNot
+		if d.Site.Has(scenario.Release4) && d.Site.Has(scenario.AtStandby) { // 0.4.0 yields without a forwarding test
+			plain = Either
+		}
 	}
 	switch {
 	case d.down, d.absent, d.removed:
@@ -293,7 +296,7 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 	case m.exitWithdrawn && d.Site.Has(scenario.ViaExit):
 		return MustNot, withPrefix
 	case s.withdrawn:
-		return Must, MustNot
+		return plain, MustNot
 	case s.drained && preferred:
 		return MustNot, MustNot
 	}
