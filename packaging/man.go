@@ -42,9 +42,7 @@ func definitionList(rows string) string {
 		}
 		switch last := len(cells) - 1; {
 		case headings == nil:
-			if headings = cells; cells[last] == "" { // a group of commands
-				fmt.Fprintf(&b, "### %s\n\n", cells[0])
-			}
+			headings = cells
 		case !strings.HasPrefix(cells[0], "---"):
 			fmt.Fprintf(&b, "%s\n: %s", cells[0], cells[last])
 			for i := 1; i < min(last, len(headings)); i++ {

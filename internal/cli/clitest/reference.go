@@ -2,6 +2,7 @@ package clitest
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"runtime"
 	"slices"
@@ -44,16 +45,22 @@ func reference(root *cobra.Command) string {
 	writeFlags(&b, "Flag", localFlags(root))
 	common := commonFlags(root)
 	writeFlags(&b, "Common flag", common)
+	b.WriteString("| Group | Commands |\n|---|---|\n")
 	var ordered []*cobra.Command
-	for _, group := range append(slices.Clone(root.Groups()), &cobra.Group{Title: "Commands"}) {
+	for _, group := range append(slices.Clone(root.Groups()), &cobra.Group{Title: "Other"}) {
 		members := slices.DeleteFunc(subcommands(root), func(c *cobra.Command) bool { return c.GroupID != group.ID })
 		if len(members) > 0 {
-			writeIndex(&b, strings.TrimSuffix(group.Title, ":"), members)
+			writeIndexRow(&b, strings.TrimSuffix(group.Title, ":"), members)
 			ordered = append(ordered, members...)
 		}
 	}
+	b.WriteString("\n")
+	described := make(describedFlags)
+	for _, row := range common {
+		described[row] = commonLabel
+	}
 	for _, cmd := range ordered {
-		writeCommand(&b, cmd, "##", common)
+		writeCommand(&b, cmd, "##", described)
 	}
 	return strings.TrimSuffix(b.String(), "\n")
 }
@@ -63,15 +70,20 @@ func subcommands(cmd *cobra.Command) []*cobra.Command {
 	return slices.DeleteFunc(slices.Clone(cmd.Commands()), func(c *cobra.Command) bool { return !c.IsAvailableCommand() })
 }
 
-func writeIndex(b *strings.Builder, title string, commands []*cobra.Command) {
-	fmt.Fprintf(b, "| %s | |\n|---|---|\n", title)
+func writeIndexRow(b *strings.Builder, title string, commands []*cobra.Command) {
+	var links []string
 	for _, c := range commands {
-		fmt.Fprintf(b, "| [%s](#%s) | %s |\n", c.Name(), strings.ReplaceAll(c.CommandPath(), " ", "-"), escape(c.Short))
+		links = append(links, sectionLink(c))
 	}
-	b.WriteString("\n")
+	fmt.Fprintf(b, "| %s | %s |\n", title, strings.Join(links, ", "))
 }
 
-func writeCommand(b *strings.Builder, cmd *cobra.Command, heading string, common []flagRow) {
+func sectionLink(cmd *cobra.Command) string {
+	_, name, _ := strings.Cut(cmd.CommandPath(), " ")
+	return fmt.Sprintf("[%s](#%s)", name, strings.ReplaceAll(cmd.CommandPath(), " ", "-"))
+}
+
+func writeCommand(b *strings.Builder, cmd *cobra.Command, heading string, described describedFlags) {
 	fmt.Fprintf(b, "%s %s\n\n", heading, cmd.CommandPath())
 	if cmd.Runnable() && cmd.Use != cmd.Name() { // otherwise the usage only repeats the heading
 		writeBlock(b, cmd.UseLine())
@@ -80,25 +92,38 @@ func writeCommand(b *strings.Builder, cmd *cobra.Command, heading string, common
 	if len(cmd.Aliases) > 0 {
 		fmt.Fprintf(b, "Alias: `%s`.\n\n", strings.Join(cmd.Aliases, "`, `"))
 	}
-	var own []flagRow
-	var shared []string
-	for _, row := range localFlags(cmd) {
-		if slices.Contains(common, row) {
-			shared = append(shared, row.name)
-		} else {
-			own = append(own, row)
-		}
-	}
-	writeFlags(b, "Flag", own)
-	if len(shared) > 0 {
-		fmt.Fprintf(b, "Common flags: `--%s`.\n\n", strings.Join(shared, "`, `--"))
-	}
+	writeCommandFlags(b, cmd, described)
 	if cmd.Example != "" {
 		b.WriteString("Examples:\n\n")
 		writeBlock(b, cmd.Example)
 	}
 	for _, sub := range subcommands(cmd) {
-		writeCommand(b, sub, heading+"#", common)
+		writeCommand(b, sub, heading+"#", described)
+	}
+}
+
+// describedFlags maps each flag that the page has described to the label that refers to the description.
+type describedFlags map[flagRow]string
+
+const commonLabel = "Common flags"
+
+// writeCommandFlags names the common flags of a command, and each set of flags that an earlier command has too.
+// It describes the other flags, because a reference for a single flag would save the reader nothing.
+func writeCommandFlags(b *strings.Builder, cmd *cobra.Command, described describedFlags) {
+	rows := localFlags(cmd)
+	shared := make(map[string][]string)
+	for _, row := range rows {
+		if label, ok := described[row]; ok {
+			shared[label] = append(shared[label], row.name)
+		} else {
+			described[row] = "As for " + sectionLink(cmd)
+		}
+	}
+	maps.DeleteFunc(shared, func(label string, names []string) bool { return label != commonLabel && len(names) == 1 })
+	own := slices.DeleteFunc(rows, func(row flagRow) bool { return shared[described[row]] != nil })
+	writeFlags(b, "Flag", own)
+	for _, label := range slices.Sorted(maps.Keys(shared)) {
+		fmt.Fprintf(b, "%s: `--%s`.\n\n", label, strings.Join(shared[label], "`, `--"))
 	}
 }
 
@@ -126,7 +151,7 @@ type flagRow struct {
 	name, syntax, meaning string
 }
 
-// minCommonUses is the number of commands from which on a flag is described only once.
+// minCommonUses is the number of commands from which on a flag is described at the top of the page.
 const minCommonUses = 5
 
 // commonFlags returns the flags that many commands describe in the same words, sorted by name.

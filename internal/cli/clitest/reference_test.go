@@ -24,8 +24,8 @@ func TestReferenceHasWhatHelpShows(t *testing.T) {
 	rest := page
 	for _, want := range []string{
 		"# tool command reference\n", "Prose with \\<(x).\n\n```text\ncode *\n  more\n```\n",
-		"| Data | |\n|---|---|\n| [sets](#tool-sets) | Manage sets |\n", "| Commands | |\n|---|---|\n| [about](#tool-about) | Ungrouped |\n",
-		"\n## tool sets\n", "\n### tool sets put\n", "tool sets put NAME [flags]", `Store a\|b.`, "Alias: `set`.",
+		"| Data | [sets](#tool-sets) |\n| Other | [about](#tool-about) |\n",
+		"\n## tool sets\n\nManage sets.\n", "\n### tool sets put\n", "tool sets put NAME [flags]", `Store a\|b.`, "Alias: `set`.",
 		"| `-f, --file FILE` | read FILE (default -) |", "```text\ntool sets put x\n```", "\n## tool about\n",
 	} {
 		var found bool
@@ -52,6 +52,22 @@ func TestReferenceDescribesACommonFlagOnce(t *testing.T) {
 	for text, want := range map[string]int{"print lines": 1, "Common flags: `--json`.": minCommonUses, "print object": minCommonUses} {
 		if got := strings.Count(page, text); got != want {
 			t.Errorf("%q occurs %d times, want %d, in:\n%s", text, got, want, page)
+		}
+	}
+}
+
+func TestReferenceDescribesASharedSetOfFlagsOnce(t *testing.T) {
+	root := &cobra.Command{Use: "tool"}
+	for _, name := range []string{"add", "remove"} {
+		cmd := &cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}}
+		cmd.Flags().Bool("exit", false, "the role of an exit")
+		cmd.Flags().Bool("relay", false, "the role of a relay")
+		root.AddCommand(cmd)
+	}
+	page := reference(root)
+	for _, text := range []string{"the role of an exit", "As for [add](#tool-add): `--exit`, `--relay`."} {
+		if got := strings.Count(page, text); got != 1 {
+			t.Errorf("%q occurs %d times, want 1, in:\n%s", text, got, page)
 		}
 	}
 }
