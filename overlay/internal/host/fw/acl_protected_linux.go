@@ -38,7 +38,7 @@ func (f *Firewall) protect(d Desired) {
 		}
 	}
 	if p.err == nil {
-		p.err = p.table.replace(protectedChains(f.link, d, f.foreignNAT))
+		p.err = p.table.replace(withEarlyAccept(protectedChains(f.link, d, f.foreignNAT)))
 	}
 	p.digest = digest
 	if p.err != nil {

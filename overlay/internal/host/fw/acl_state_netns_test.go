@@ -38,6 +38,20 @@ func mustDial(t *testing.T, from, to *peer, local, remote string) (client, serve
 	return client, server
 }
 
+// mustDialUDP opens a connected UDP socket on a host.
+func mustDialUDP(t *testing.T, host *peer, local, remote string) (c net.Conn) {
+	t.Helper()
+	dialer := net.Dialer{LocalAddr: net.UDPAddrFromAddrPort(netip.MustParseAddrPort(local))}
+	if err := host.do(func() (err error) {
+		c, err = dialer.Dial("udp", remote)
+		return err
+	}); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
+
 // passes reports whether a byte arrives in time.
 func passes(from, to net.Conn, within time.Duration) bool {
 	_, _ = from.Write([]byte{1})
@@ -257,17 +271,8 @@ func TestConntrackEntryAdmitsRepliesButNoNewConnection(t *testing.T) {
 	lan, far := newWorld(t)
 	client, server := mustDial(t, lan, far, "[fd10::2]:700", "[fd20::2]:2049")
 	near, remote := netip.MustParseAddrPort("192.168.10.2:5000"), netip.MustParseAddrPort("192.168.20.2:5004")
-	udp := func(p *peer, from, to netip.AddrPort) (c net.Conn) {
-		if err := p.do(func() (err error) {
-			c, err = net.DialUDP("udp", net.UDPAddrFromAddrPort(from), net.UDPAddrFromAddrPort(to))
-			return err
-		}); err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = c.Close() })
-		return c
-	}
-	listener, feed := udp(lan, near, remote), udp(far, remote, near)
+	listener := mustDialUDP(t, lan, near.String(), remote.String())
+	feed := mustDialUDP(t, far, remote.String(), near.String())
 	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")})
 	if passes(feed, listener, 200*time.Millisecond) {
 		t.Error("UDP passes without an entry")

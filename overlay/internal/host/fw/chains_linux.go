@@ -6,7 +6,6 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"golang.org/x/sys/unix"
 )
 
 // chainRules is a chain with its rules.
@@ -43,7 +42,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 		redirectChains(dnsPort, d.dns),
 	)
 	if d.CountTransit {
-		all = append(all, withoutNames(transitChains(f.link, d.Policy.Denies()))...)
+		all = append(all, newTransitChains(f.link, d.Policy.Denies()).all()...)
 	}
 	if d.CountTransit && d.needsConntrack() && !d.missing.has(featureConntrack) {
 		all = append(all, untrackedCounter(f.link).chainRules)
@@ -57,7 +56,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 	if d.Policy.Denies() || !d.missing.has(featureConntrack) {
 		all = append(all, aclChains(f.link, d, *nftables.ChainPriorityMangle, true)...)
 	}
-	return append(all, expiryChains(f.link, d.Expiries)...)
+	return withEarlyAccept(append(all, expiryChains(f.link, d.Expiries)...))
 }
 
 // baseChain returns a base chain of type filter with the policy accept.
@@ -66,28 +65,18 @@ func baseChain(name string, hook *nftables.ChainHook, priority nftables.ChainPri
 }
 
 func (f *Firewall) forwardChains(d Desired, foreign foreignNAT) []chainRules {
+	clamp := clampChain(f.link, d)
 	forward := chainRules{
 		chain: baseChain("forward", nftables.ChainHookForward, *nftables.ChainPriorityMangle),
-		rules: [][]expr.Any{
-			slices.Concat(matchOutput(f.link), matchSYN(), clampToRoute()),
-			slices.Concat(matchInput(f.link), matchSYN(), clampToRoute()),
-		},
-	}
-	if d.MTU != 0 {
-		forward.rules = append(forward.rules,
-			slices.Concat(matchInput(f.link), matchFamily(unix.NFPROTO_IPV4), matchSYN(), clampTo(d.MTU-headers4)),
-			slices.Concat(matchInput(f.link), matchFamily(unix.NFPROTO_IPV6), matchSYN(), clampTo(d.MTU-headers6)))
-	}
-	for _, a := range d.Attached {
-		forward.rules = append(forward.rules, clampAttached(a)...)
+		rules: [][]expr.Any{slices.Concat(matchSYN(), jumpTo(clamp.chain.Name))},
 	}
 	if !d.Restrict {
-		return []chainRules{forward}
+		return []chainRules{forward, clamp}
 	}
 	jumps, restricted := restrictions(f.link, d, foreign)
 	toUplinks, unreachable := d.Unreachable.chains(!d.missing.has(featureReject))
 	forward.rules = slices.Concat(forward.rules, toUplinks, jumps)
-	all := append([]chainRules{forward}, unreachable...)
+	all := append([]chainRules{forward, clamp}, unreachable...)
 	if c := f.sourceChain(d, foreign); len(c.rules) > 0 {
 		all = append(all, c)
 	}

@@ -51,43 +51,45 @@ var errChainChanged = errors.New("the chain is missing or has changed")
 
 // read returns the packets of each named counter. The caller holds the lock of f.
 func (c countingChain[Name]) read(f *Firewall) (map[Name]uint64, error) {
-	counters, err := f.readCounters(c.chain.Name)
+	return readChains(f, c)
+}
+
+// readChains reads the chains in order, through one socket.
+func readChains[Name comparable](f *Firewall, chains ...countingChain[Name]) (map[Name]uint64, error) {
+	conn, err := f.conn(nftables.AsLasting())
 	if err != nil {
-		return nil, fmt.Errorf("read the counters of chain %s: %w", c.chain.Name, err)
+		return nil, fmt.Errorf("read counters: %w", err)
 	}
-	if len(counters) != len(c.rules) {
-		return nil, fmt.Errorf("chain %s has %d counters, want %d: %w", c.chain.Name, len(counters), len(c.rules), errChainChanged)
-	}
-	packets := make(map[Name]uint64, len(c.positions))
-	for name, position := range c.positions {
-		packets[name] = counters[position]
+	defer func() { _ = conn.CloseLasting() }()
+	packets := make(map[Name]uint64)
+	for _, c := range chains {
+		counters, err := f.readCounters(conn, c.chain.Name)
+		if err != nil {
+			return nil, fmt.Errorf("read the counters of chain %s: %w", c.chain.Name, err)
+		}
+		if len(counters) != len(c.rules) {
+			return nil, fmt.Errorf("chain %s has %d counters, want %d: %w", c.chain.Name, len(counters), len(c.rules), errChainChanged)
+		}
+		for name, position := range c.positions {
+			packets[name] = counters[position]
+		}
 	}
 	return packets, nil
 }
 
-func withoutNames[Name comparable](chains []countingChain[Name]) (all []chainRules) {
-	for _, c := range chains {
-		all = append(all, c.chainRules)
-	}
-	return all
-}
-
-// readCounters returns the packets of each rule of a chain, or nothing if another process has changed the chain.
-func (f *Firewall) readCounters(chain string) (packets []uint64, _ error) {
-	c, err := f.conn()
-	if err != nil {
-		return nil, err
-	}
+// readCounters returns the packets of each rule that has a counter, or nothing if another process has changed the chain.
+func (f *Firewall) readCounters(c *nftables.Conn, chain string) (packets []uint64, _ error) {
 	rules, err := c.GetRules(&nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}, &nftables.Chain{Name: chain})
 	for _, r := range rules {
-		i := slices.IndexFunc(r.Exprs, func(e expr.Any) bool {
-			_, is := e.(*expr.Counter)
-			return is
-		})
-		if i < 0 || !bytes.Contains(r.UserData, []byte(f.hits.digest)) {
+		if !bytes.Contains(r.UserData, []byte(f.hits.digest)) {
 			return nil, nil
 		}
-		packets = append(packets, r.Exprs[i].(*expr.Counter).Packets)
+		for _, e := range r.Exprs {
+			if counter, ok := e.(*expr.Counter); ok {
+				packets = append(packets, counter.Packets)
+				break
+			}
+		}
 	}
 	return packets, kernelError(err)
 }

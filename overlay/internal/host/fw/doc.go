@@ -4,7 +4,7 @@
 // The table clamps the maximum segment size of TCP connections that are forwarded into and out of the
 // overlay, because the hosts at both ends do not know that the path MTU is below that of their LAN. On
 // request it also limits the destinations of packets out of the overlay. Its base chain "forward"
-// is at the priority of mangle:
+// is at the priority of mangle, and jumps to chain "clamp" for the rules with SYN:
 //
 //	oifname LINK, SYN            maximum segment size to that of the route
 //	iifname LINK, SYN            the same; the kernel looks at the route back, too
@@ -55,6 +55,9 @@
 // The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //
 // The chains that begin with "transit-" count forwarded packets (docs/dev/forwarding-test.md).
+//
+// Every packet of the host passes the base chains, so these chains only select packets, or begin with a rule that
+// accepts the packets of other interfaces. TestRulesThatAPacketMeets has the numbers.
 //
 // The table has no named sets: old programs that list all sets, as in images of kube-proxy, crash on the sets of
 // newer programs.

@@ -48,7 +48,7 @@ func (d Desired) notInternet() []netip.Prefix {
 func exitCounters(name string, except []netip.Prefix, field addressField) countingChain[ipVersion] {
 	c := newCountingChain[ipVersion](&nftables.Chain{Name: name})
 	for _, p := range except {
-		c.addUnnamed(matchAddress(p, field), count(), withVerdict(expr.VerdictReturn))
+		c.addUnnamed(matchAddress(p, field), countAndReturn())
 	}
 	for _, v := range ipVersions {
 		c.add(v, matchFamily(v.family), count())

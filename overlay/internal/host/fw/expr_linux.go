@@ -25,6 +25,8 @@ func countAndDrop() []expr.Any { return slices.Concat(count(), withVerdict(expr.
 
 func countAndAccept() []expr.Any { return slices.Concat(count(), withVerdict(expr.VerdictAccept)) }
 
+func countAndReturn() []expr.Any { return slices.Concat(count(), withVerdict(expr.VerdictReturn)) }
+
 // hostOrder encodes a number as registers hold marks, interface indexes and conntrack bits.
 func hostOrder(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
 
@@ -169,9 +171,13 @@ func setPort(offset uint32, port uint16, checksum uint32) []expr.Any {
 	return []expr.Any{&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, port)}, write}
 }
 
-// matchUDPPayload matches the datagrams that begin with a payload.
+// matchUDPPayload matches the datagrams that begin with a payload of 4 to 16 bytes. The first comparison is redundant,
+// and excludes other packets without a function call (nft_payload_fast_eval in net/netfilter/nf_tables_core.c).
 func matchUDPPayload(payload string) []expr.Any {
-	return slices.Concat(matchProtocol(unix.IPPROTO_UDP), compareTransport(udpPayload, expr.CmpOpEq, []byte(payload)))
+	return slices.Concat(
+		compareTransport(udpPayload, expr.CmpOpEq, []byte(payload[:4])),
+		matchProtocol(unix.IPPROTO_UDP),
+		compareTransport(udpPayload, expr.CmpOpEq, []byte(payload)))
 }
 
 // matchICMPType matches a message type of ICMP or ICMPv6.

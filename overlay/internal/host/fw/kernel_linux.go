@@ -18,8 +18,8 @@ type kernel struct {
 	fake nltest.Func // of a test
 }
 
-func (k kernel) conn() (*nftables.Conn, error) {
-	c, err := nftables.New(nftables.WithTestDial(k.fake), nftables.WithSockOptions(growBuffers))
+func (k kernel) conn(options ...nftables.ConnOption) (*nftables.Conn, error) {
+	c, err := nftables.New(append(options, nftables.WithTestDial(k.fake), nftables.WithSockOptions(growBuffers))...)
 	if err != nil {
 		return nil, kernelError(err)
 	}

@@ -4,20 +4,29 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 )
 
-// clampAttached returns the rules that clamp the MSS on an attached interface.
-func clampAttached(a Attached) [][]expr.Any {
-	var rules [][]expr.Any
-	for _, key := range []expr.MetaKey{expr.MetaKeyOIFNAME, expr.MetaKeyIIFNAME} {
-		rules = append(rules,
-			slices.Concat(matchLink(key, a.Link), matchSYN(), clampToRoute()),
-			slices.Concat(matchLink(key, a.Link), matchFamily(unix.NFPROTO_IPV4), matchSYN(), clampTo(a.MTU-headers4)),
-			slices.Concat(matchLink(key, a.Link), matchFamily(unix.NFPROTO_IPV6), matchSYN(), clampTo(a.MTU-headers6)))
+// clampChain returns the chain that clamps the MSS of the segments that matchSYN has matched.
+func clampChain(link string, d Desired) chainRules {
+	c := chainRules{chain: &nftables.Chain{Name: "clamp"}}
+	clamp := func(match []expr.Any, mtu int) {
+		c.rules = append(c.rules, slices.Concat(match, clampToRoute()))
+		if mtu != 0 {
+			c.rules = append(c.rules,
+				slices.Concat(match, matchFamily(unix.NFPROTO_IPV4), clampTo(mtu-headers4)),
+				slices.Concat(match, matchFamily(unix.NFPROTO_IPV6), clampTo(mtu-headers6)))
+		}
 	}
-	return rules
+	clamp(matchOutput(link), 0)
+	clamp(matchInput(link), d.MTU)
+	for _, a := range d.Attached {
+		clamp(matchOutput(a.Link), a.MTU)
+		clamp(matchInput(a.Link), a.MTU)
+	}
+	return c
 }
 
 // tcpOptionMSS is the kind of the maximum segment size option, a 16-bit number

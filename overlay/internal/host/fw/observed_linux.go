@@ -12,9 +12,9 @@ import (
 // sourceCounters counts the packets that the LANs send into the overlay, by the longest prefix that has their source.
 func sourceCounters(link string, d Desired) countingChain[netip.Prefix] {
 	c := newCountingChain[netip.Prefix](baseChain("transit-sources", nftables.ChainHookForward, afterAll))
-	c.addUnnamed(matchUDPPayload(TestOutbound), countAndAccept())
+	c.addUnnamed(matchOutput(link), matchUDPPayload(TestOutbound), countAndAccept())
 	for _, tunnel := range d.tunnels(link) {
-		c.addUnnamed(matchInput(tunnel), countAndAccept())
+		c.addUnnamed(matchOutput(link), matchInput(tunnel), countAndAccept())
 	}
 	longestFirst := func(a, b netip.Prefix) int { return cmp.Compare(b.Bits(), a.Bits()) }
 	for _, p := range slices.SortedStableFunc(slices.Values(d.Prefixes), longestFirst) {
@@ -43,7 +43,7 @@ func (d Desired) needsConntrack() bool {
 // The counter has the name of the link.
 func untrackedCounter(link string) countingChain[string] {
 	c := newCountingChain[string](baseChain("transit-untracked", nftables.ChainHookPrerouting, *nftables.ChainPriorityConntrack+1))
-	c.addUnnamed(matchUDPPayload(TestInbound), countAndAccept())
+	c.addUnnamed(matchInput(link), matchUDPPayload(TestInbound), countAndAccept())
 	c.add(link, matchInput(link), matchState(expr.CtStateBitUNTRACKED), count())
 	return c
 }

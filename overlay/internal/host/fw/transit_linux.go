@@ -1,7 +1,6 @@
 package fw
 
 import (
-	"maps"
 	"math"
 	"slices"
 
@@ -35,12 +34,12 @@ const (
 	outTestsEntered
 
 	// These counters are at the end of the forward hook.
-	inLeft
 	outLeft
 	inTestsLeft
 	outTestsLeft
 	inTCPLeft
 	inICMPLeft
+	inOtherLeft
 
 	// These counters are at the end of the postrouting hook.
 	inTestsPassed
@@ -56,65 +55,107 @@ type transitKey struct {
 	counter transitCounter
 }
 
-// transitChains returns the chains that count packets for Transit, in the order in which Transit reads them.
-func transitChains(link string, acl bool) []countingChain[transitKey] {
-	chain := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) countingChain[transitKey] {
-		return newCountingChain[transitKey](baseChain(name, hook, priority))
-	}
-	offered := chain("transit-offered", nftables.ChainHookPrerouting, afterDefrag)
-	local := chain("transit-local", nftables.ChainHookInput, beforeAll)
-	entered := chain("transit-entered", nftables.ChainHookForward, beforeAll)
-	left := chain("transit-left", nftables.ChainHookForward, afterAll)
-	passed := chain("transit-passed", nftables.ChainHookPostrouting, beforeOutboundACL)
-	// These two chains surround both copies of the chain "arriving".
-	beforeACL := chain("transit-judged", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle-1)
-	afterACL := chain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2)
+// transitChains count packets for Transit.
+type transitChains struct {
+	selecting []chainRules                // base chains that jump to counting chains
+	counting  []countingChain[transitKey] // in the order in which Transit reads them
+}
 
-	if acl { // the chain "leaving" drops denied connections after the forward hook, so their packets must not count
-		skipDenied := slices.Concat(matchOutput(link), matchConnMark(hostnet.MarkDenied), countAndAccept())
-		entered.addUnnamed(skipDenied)
-		left.addUnnamed(skipDenied)
-	}
-	in := matchInput(link)
-	out := matchIntoOverlay(link)
-	inTest := matchUDPPayload(TestInbound)
-	outTest := matchUDPPayload(TestOutbound)
-	for _, c := range []*countingChain[transitKey]{&offered, &local, &beforeACL, &afterACL} {
-		c.addUnnamed(in, inTest, countAndAccept())
-	}
-	for _, v := range ipVersions {
-		add := func(c *countingChain[transitKey], name transitCounter, parts ...[]expr.Any) {
-			c.add(transitKey{v.family, name}, matchFamily(v.family), slices.Concat(parts...))
-		}
-		add(&offered, inPrerouting, in, count())
-		add(&beforeACL, inBeforeACL, in, count())
-		add(&afterACL, inAfterACL, in, count())
-		add(&local, inLocal, in, count())
+// transitRule describes a counting rule, which exists once for each address family.
+type transitRule struct {
+	counter       transitCounter
+	match, action []expr.Any
+}
 
-		add(&entered, inTestsEntered, in, inTest, countAndAccept())
-		add(&entered, outTestsEntered, out, outTest, countAndAccept())
-		add(&entered, inEntered, in, count())
-		add(&entered, outEntered, out, count())
-
-		add(&left, inTestsLeft, in, inTest, countAndAccept())
-		add(&left, outTestsLeft, out, outTest, countAndAccept())
-		add(&left, inLeft, in, count())
-		add(&left, outLeft, out, count())
-		add(&left, inTCPLeft, in, matchTCP(), count())
-		add(&left, inICMPLeft, in, matchProtocol(v.icmp), count())
-
-		// Before Linux 5.5 postrouting does not know the incoming interface.
-		add(&passed, inTestsPassed, inTest, countAndDrop())
-		add(&passed, outTestsPassed, out, outTest, countAndDrop())
-		add(&passed, outTestsMisrouted, outTest, countAndDrop())
-		add(&passed, outPassed, out, count())
-		add(&passed, outUnreachable, out, matchICMPType(v.icmp, v.unreachable), count())
+func newTransitChains(link string, acl bool) *transitChains {
+	t := new(transitChains)
+	t.countInbound(link, inPrerouting, baseChain("transit-offered", nftables.ChainHookPrerouting, afterDefrag))
+	t.countInbound(link, inLocal, baseChain("transit-local", nftables.ChainHookInput, beforeAll))
+	t.countForward(link, acl)
+	t.countPostrouting(link)
+	if acl { // these chains surround both copies of the chain "arriving"; this order of reading never underestimates the denials
+		t.countInbound(link, inAfterACL, baseChain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2))
+		t.countInbound(link, inBeforeACL, baseChain("transit-judged", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle-1))
 	}
-	all := []countingChain[transitKey]{offered, local, entered, left, passed}
-	if acl { // this order of reading never underestimates the denials
-		all = append(all, afterACL, beforeACL)
+	return t
+}
+
+func (t *transitChains) all() []chainRules {
+	all := slices.Clone(t.selecting)
+	for _, c := range t.counting {
+		all = append(all, c.chainRules)
 	}
 	return all
+}
+
+// countInbound adds a base chain that counts the packets out of the overlay, except test packets.
+func (t *transitChains) countInbound(link string, counter transitCounter, base *nftables.Chain) {
+	c := newCountingChain[transitKey](base)
+	c.addUnnamed(matchInput(link), matchUDPPayload(TestInbound), countAndAccept())
+	for _, v := range ipVersions {
+		c.add(transitKey{v.family, counter}, matchInput(link), matchFamily(v.family), countAndAccept())
+	}
+	t.counting = append(t.counting, c)
+}
+
+// countForward adds the chains at both ends of the forward hook.
+func (t *transitChains) countForward(link string, acl bool) {
+	entered := chainRules{chain: baseChain("transit-entered", nftables.ChainHookForward, beforeAll)}
+	left := chainRules{chain: baseChain("transit-left", nftables.ChainHookForward, afterAll)}
+	if acl { // the chain "leaving" drops denied connections after the forward hook, so their packets must not count
+		skipDenied := slices.Concat(matchOutput(link), matchConnMark(hostnet.MarkDenied), withVerdict(expr.VerdictAccept))
+		entered.rules = append(entered.rules, skipDenied)
+		left.rules = append(left.rules, skipDenied)
+	}
+	inTest := matchUDPPayload(TestInbound)
+	outTest := matchUDPPayload(TestOutbound)
+	t.branch(&entered, "-in", matchInput(link), func(ipVersion) []transitRule {
+		return []transitRule{{inTestsEntered, inTest, countAndAccept()}, {inEntered, nil, countAndReturn()}}
+	})
+	t.branch(&entered, "-out", matchIntoOverlay(link), func(ipVersion) []transitRule {
+		return []transitRule{{outTestsEntered, outTest, countAndAccept()}, {outEntered, nil, countAndAccept()}}
+	})
+	t.branch(&left, "-in", matchInput(link), func(v ipVersion) []transitRule {
+		return []transitRule{
+			{inTCPLeft, matchTCP(), countAndReturn()},
+			{inICMPLeft, matchProtocol(v.icmp), countAndReturn()},
+			{inTestsLeft, inTest, countAndAccept()},
+			{inOtherLeft, nil, countAndReturn()},
+		}
+	})
+	t.branch(&left, "-out", matchIntoOverlay(link), func(ipVersion) []transitRule {
+		return []transitRule{{outTestsLeft, outTest, countAndAccept()}, {outLeft, nil, countAndAccept()}}
+	})
+	t.selecting = append(t.selecting, entered, left)
+}
+
+// countPostrouting adds the chains at the end of the postrouting hook, which also drop the test packets.
+func (t *transitChains) countPostrouting(link string) {
+	passed := chainRules{chain: baseChain("transit-passed", nftables.ChainHookPostrouting, beforeOutboundACL)}
+	// Before Linux 5.5 postrouting does not know the incoming interface.
+	t.branch(&passed, "-tests", matchUDPPayload(testPayload), func(ipVersion) []transitRule {
+		return []transitRule{
+			{inTestsPassed, matchUDPPayload(TestInbound), countAndDrop()},
+			{outTestsPassed, slices.Concat(matchIntoOverlay(link), matchUDPPayload(TestOutbound)), countAndDrop()},
+			{outTestsMisrouted, matchUDPPayload(TestOutbound), countAndDrop()},
+		}
+	})
+	t.branch(&passed, "-out", matchIntoOverlay(link), func(v ipVersion) []transitRule {
+		return []transitRule{{outUnreachable, matchICMPType(v.icmp, v.unreachable), count()}, {outPassed, nil, countAndAccept()}}
+	})
+	t.selecting = append(t.selecting, passed)
+}
+
+// branch adds a counting chain, to which base jumps for the packets that match.
+func (t *transitChains) branch(base *chainRules, suffix string, match []expr.Any, rules func(ipVersion) []transitRule) {
+	c := newCountingChain[transitKey](&nftables.Chain{Name: base.chain.Name + suffix})
+	for _, v := range ipVersions {
+		for _, r := range rules(v) {
+			c.add(transitKey{v.family, r.counter}, r.match, matchFamily(v.family), r.action)
+		}
+	}
+	base.rules = append(base.rules, slices.Concat(match, jumpTo(c.chain.Name)))
+	t.counting = append(t.counting, c)
 }
 
 // matchIntoOverlay matches the packets for the overlay, except the probes that a trace drops before the tunnel.
@@ -126,23 +167,21 @@ func matchIntoOverlay(link string) []expr.Any {
 func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 	f.lock()
 	defer f.unlock()
-	packets := make(map[transitKey]uint64)
-	for _, c := range transitChains(f.link, f.desired != nil && f.desired.Policy.Denies()) {
-		ofChain, err := c.read(f)
-		if err != nil {
-			return out, 0, err
-		}
-		maps.Copy(packets, ofChain)
+	packets, err := readChains(f, newTransitChains(f.link, f.desired != nil && f.desired.Policy.Denies()).counting...)
+	if err != nil {
+		return out, 0, err
 	}
 	for i, v := range ipVersions {
 		n := func(name transitCounter) int64 { return int64(packets[transitKey{v.family, name}]) }
 		denied := n(inBeforeACL) - n(inAfterACL) // 0 without an ACL
+		requests := n(inTCPLeft) + n(inICMPLeft)
+		inLeft := requests + n(inOtherLeft)
 		out[i] = Transit{
 			In: Direction{
 				Offered: n(inPrerouting) - n(inLocal) - denied,
 				Entered: n(inEntered),
-				Left:    n(inLeft),
-				Passed:  n(inLeft),
+				Left:    inLeft,
+				Passed:  inLeft,
 				Tests:   n(inTestsPassed) + n(inTestsEntered) - n(inTestsLeft),
 			},
 			Out: Direction{
@@ -152,7 +191,7 @@ func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 				Passed:  n(outPassed),
 				Tests:   n(outTestsPassed) + n(outTestsEntered) - n(outTestsLeft),
 			},
-			Requests:    n(inTCPLeft) + n(inICMPLeft),
+			Requests:    requests,
 			Unreachable: n(outUnreachable),
 		}
 	}

@@ -1,0 +1,108 @@
+//go:build integration && linux
+
+package fw
+
+import (
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
+)
+
+// A change that raises one of these numbers slows down every packet of a gateway.
+func TestRulesThatAPacketMeets(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	client := mustDialUDP(t, lan, "192.168.10.2:5000", "192.168.20.2:5000")
+	server := mustDialUDP(t, far, "192.168.20.2:5000", "192.168.10.2:5000")
+	plain := Desired{
+		MTU:          1420,
+		Restrict:     true,
+		Prefixes:     []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")},
+		Address:      netip.MustParseAddr("fd20::1"),
+		CountTransit: true,
+	}
+	pairWithACL := plain
+	pairWithACL.CountSources = true
+	pairWithACL.Policy = mustFilter(t, "deny from any to any")
+	for _, tt := range []struct {
+		name     string
+		link     string
+		desired  Desired
+		from, to net.Conn
+		want     int
+	}{
+		{"past the mesh", "pm9", plain, client, server, 12},
+		{"into the mesh", "pm0", plain, client, server, 20},
+		{"out of the mesh", "pm0", plain, server, client, 21},
+		{"past the mesh, at a pair with an ACL", "pm9", pairWithACL, client, server, 14},
+		{"into the mesh, at a pair with an ACL", "pm0", pairWithACL, client, server, 33},
+		{"out of the mesh, at a pair with an ACL", "pm0", pairWithACL, server, client, 41},
+	} {
+		if got := rulesMet(t, tt.link, tt.desired, tt.from, tt.to); got != tt.want {
+			t.Errorf("%s: a datagram meets %d rules of the main table, want %d", tt.name, got, tt.want)
+		}
+	}
+}
+
+// rulesMet installs the main table with a counter at the start of each rule, and sends datagrams.
+func rulesMet(t *testing.T, link string, d Desired, from, to net.Conn) (rules int) {
+	t.Helper()
+	f := &Firewall{table: "counted", link: link}
+	chains := f.chains(d, foreignNAT{})
+	for _, c := range chains {
+		for i, rule := range c.rules {
+			c.rules[i] = slices.Concat(count(), rule)
+		}
+	}
+	if err := f.set(chains, comments(d, chains)); err != nil {
+		t.Fatal(err)
+	}
+	const datagrams = 200 // far more than the packets of neighbour discovery
+	for range datagrams {
+		if !passes(from, to, testwait.Deadline) {
+			t.Fatal("a datagram does not pass")
+		}
+	}
+	for _, match := range regexp.MustCompile(`\tcounter packets (\d+)`).FindAllStringSubmatch(sh(t, "nft list table inet counted"), -1) {
+		packets, _ := strconv.Atoi(match[1])
+		rules += packets / datagrams
+	}
+	return rules
+}
+
+func TestTransitCountsTestPacketsApartAndDropsThem(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	f := mustOpen(t, "pm0")
+	mustApply(t, f, Desired{CountTransit: true})
+	for family, ends := range [][2]string{{"192.168.10.2:5000", "192.168.20.2:5000"}, {"[fd10::2]:5000", "[fd20::2]:5000"}} {
+		client := mustDialUDP(t, lan, ends[0], ends[1])
+		server := mustDialUDP(t, far, ends[1], ends[0])
+		for test, c := range map[string][2]net.Conn{TestOutbound: {client, server}, TestInbound: {server, client}} {
+			const similar = testPayload + "x"
+			_, _ = c[0].Write([]byte(test))
+			_, _ = c[0].Write([]byte(similar))
+			got := make([]byte, len(similar))
+			_ = c[1].SetReadDeadline(time.Now().Add(testwait.Deadline))
+			if _, err := c[1].Read(got); err != nil || string(got) != similar {
+				t.Fatalf("got %q, %v; want %q", got, err, similar)
+			}
+		}
+		got, _, err := f.Transit()
+		for _, d := range []Direction{got[family].In, got[family].Out} {
+			if err != nil || d.Entered != 1 || d.Left != 1 || d.Tests != 1 {
+				t.Errorf("%v: got %+v, %v; want one datagram and one test packet", ends, d, err)
+			}
+		}
+	}
+}
