@@ -39,6 +39,7 @@ func (t *Transport) serveAccepted(q *quic.Conn) {
 		return
 	}
 	leave(q.Context())
+	t.guard.rate.chargeMember(sourceOf(addrPort(q.RemoteAddr()).Addr()), c.peer)
 	t.log.Debug("connection accepted", "peer", c.peer, "endpoint", addrPort(q.RemoteAddr()))
 	t.serve(c)
 }

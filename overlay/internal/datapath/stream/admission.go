@@ -12,6 +12,7 @@ import (
 
 	"github.com/quic-go/quic-go"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
@@ -142,8 +143,10 @@ func newLimiter(rate int) *limiter {
 }
 
 // allow counts an event of a source and reports whether it is within the rate.
-func (l *limiter) allow(source netip.Addr) bool {
-	bucket := l.bucket(source)
+func (l *limiter) allow(source netip.Addr) bool { return l.take(l.bucket(source), 1) }
+
+// take counts n events in a bucket, unless the bucket is empty.
+func (l *limiter) take(bucket *atomic.Int64, n int64) bool {
 	now := int64(time.Since(l.start))
 	for {
 		full := bucket.Load()
@@ -151,7 +154,7 @@ func (l *limiter) allow(source netip.Addr) bool {
 		if next-now > int64(l.slack) {
 			return false
 		}
-		if bucket.CompareAndSwap(full, next+int64(l.interval)) {
+		if bucket.CompareAndSwap(full, next+n*int64(l.interval)) {
 			return true
 		}
 	}
@@ -165,6 +168,18 @@ const creditPackets = 16
 func (t *Transport) Credit(from via.Path) {
 	l := t.guard.rate
 	l.bucket(sourceOf(from.Name().Addr())).Add(-creditPackets * int64(l.interval))
+}
+
+// handshakePackets is how many packets of one handshake count against the rate: a ClientHello of two packets before
+// and after the Retry, and the acknowledgements.
+const handshakePackets = 6
+
+// chargeMember moves the cost of an authenticated handshake from its source to its member, as long as the member stays
+// within the rate. The members behind one NAT therefore do not share a limit.
+func (l *limiter) chargeMember(source netip.Addr, member trust.GatewayID) {
+	if l.take(&l.buckets[maphash.Comparable(l.seed, member)%limiterBuckets], handshakePackets) {
+		l.bucket(source).Add(-handshakePackets * int64(l.interval))
+	}
 }
 
 func (l *limiter) bucket(source netip.Addr) *atomic.Int64 {

@@ -69,6 +69,7 @@ type Device struct {
 	handshakeQueue chan queuedHandshake
 	underLoadUntil atomic.Int64 // on the monotonic clock of the device
 	limiter        ratelimiter.Ratelimiter
+	refunds        refunds
 
 	configuring sync.RWMutex // held by Configure
 

@@ -4,8 +4,11 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"math"
 	"slices"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/device"
@@ -277,5 +280,30 @@ func FuzzHandshake(f *testing.F) {
 				t.Errorf("%x is accepted", b)
 			}
 		}
+	})
+}
+
+func TestUnderLoadOnlyAnAuthenticatedHandshakeIsRefunded(t *testing.T) {
+	inBubble(t, func(t *testing.T, p *network, a, b *host) {
+		b.underLoadUntil.Store(math.MaxInt64)
+		want := func(when string, want int) {
+			t.Helper()
+			synctest.Wait()
+			got := 0
+			for _, n := range b.refunds.tokens {
+				got += n
+			}
+			if got != want {
+				t.Errorf("%s: %d tokens, want %d", when, got, want)
+			}
+		}
+		a.send(b)
+		p.took()
+		want("without a cookie", 0)
+		time.Sleep(rekeyTimeout + rekeyJitter)
+		want("after the handshake", 1)
+		b.arrived() // the device receives nothing more until its interface is read
+		p.deliver(p.took()[0])
+		want("after a replay", 0)
 	})
 }

@@ -65,6 +65,8 @@ func (d *Device) runHandshakeWorker() {
 			d.drops.add(dropHandshakeLoad, 1)
 		case !d.handleHandshake(h.message):
 			d.drops.add(dropHandshake, 1)
+		case d.underLoad():
+			d.refunds.add(h.from.DstIP())
 		}
 	}
 }
@@ -92,5 +94,5 @@ func (d *Device) admitUnderLoad(h queuedHandshake) bool {
 		_ = d.bind.Send([][]byte{d.cookieChecker.createReply(h.message, address)}, h.from) // the sender retransmits if the reply is lost
 		return false
 	}
-	return d.limiter.Allow(h.from.DstIP())
+	return d.refunds.take(h.from.DstIP()) || d.limiter.Allow(h.from.DstIP())
 }

@@ -40,6 +40,7 @@ type Config struct {
 	Prober interface {
 		Path(trust.GatewayID) (path.Path, bool)
 		Active(id trust.GatewayID, rate float64)
+		Unanswered(trust.GatewayID)
 		Suspect(trust.GatewayID)
 		Block(trust.GatewayID)
 		Unblock(trust.GatewayID)
@@ -166,6 +167,9 @@ func (m *Monitor) check(id trust.GatewayID, stats map[trust.ExchangeKey]wgdev.Pe
 
 	if v.rate > 0 {
 		m.cfg.Prober.Active(id, v.rate)
+	}
+	if v.unanswered {
+		m.cfg.Prober.Unanswered(id)
 	}
 	if v.handshakeFails {
 		m.cfg.Keys.HandshakeFails(id)

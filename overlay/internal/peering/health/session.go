@@ -52,6 +52,7 @@ type session struct {
 // verdict is the result of one reading.
 type verdict struct {
 	rate           float64 // bytes a second of data, in both directions
+	unanswered     bool    // data has followed earlier data, and nothing has arrived
 	suspect        bool    // an answer is overdue
 	handshakeFails bool
 	blocked        bool
@@ -98,6 +99,7 @@ func (s *session) checkData(v *verdict, tx, rx traffic, now time.Time) {
 		s.unanswered, s.rounds, s.dataBlocked = time.Time{}, 0, false
 		return
 	}
+	v.unanswered = tx == data && !s.unanswered.IsZero()
 	if !s.unanswered.IsZero() && now.Sub(s.unanswered) >= answerWithin {
 		s.unanswered, v.suspect = time.Time{}, true
 		if s.rounds++; s.rounds >= blockedRounds {

@@ -21,7 +21,8 @@ type Budget struct {
 	// The default is 10 seconds.
 	MinExtraCheckInterval time.Duration
 	// PerAddress and PerAddressBurst limit the probes per second to one IP address, summed over all peers. The
-	// defaults are 1 and 5.
+	// defaults are 1 and 5. Each peer whose selected path to that IP address is alive adds as much again, so the
+	// members behind one NAT do not share the limit of a third party.
 	PerAddress, PerAddressBurst float64
 	// PerPeer and PerPeerBurst limit the probes per second to all addresses of one peer, so a peer gains nothing by
 	// announcing new addresses all the time. The defaults are 0.15 and 80; the burst is twice the checks of a full
@@ -98,6 +99,8 @@ type limits struct {
 	total  bucket
 	dest   map[netip.Addr]*bucket
 	peer   map[trust.GatewayID]*bucket
+
+	answering map[netip.Addr]int // the number of selected paths to each IP address that are alive
 }
 
 func newLimits(b Budget) limits {
@@ -105,6 +108,20 @@ func newLimits(b Budget) limits {
 		budget: b.withDefaults(),
 		dest:   make(map[netip.Addr]*bucket),
 		peer:   make(map[trust.GatewayID]*bucket),
+
+		answering: make(map[netip.Addr]int),
+	}
+}
+
+// countPath adds n to the paths that are alive at the IP address of a path.
+func (l *limits) countPath(path reportedPath, n int) {
+	if !path.alive || !path.via.IsDirect() {
+		return
+	}
+	addr := path.via.Addr().Addr()
+	l.answering[addr] += n
+	if l.answering[addr] == 0 {
+		delete(l.answering, addr)
 	}
 }
 
@@ -121,7 +138,10 @@ func (l *limits) admit(peer trust.GatewayID, addr netip.Addr, now time.Time, ski
 	}
 	destBucket := bucketFor(l.dest, addr)
 	peerBucket := bucketFor(l.peer, peer)
-	destWait := destBucket.wait(now, l.budget.PerAddress, l.budget.PerAddressBurst)
+	shares := float64(1 + l.answering[addr])
+	destBurst := shares * l.budget.PerAddressBurst
+	destBucket.used = min(destBucket.used, destBurst) // Peers may have stopped answering.
+	destWait := destBucket.wait(now, shares*l.budget.PerAddress, destBurst)
 	peerWait := peerBucket.wait(now, l.budget.PerPeer, l.budget.PerPeerBurst)
 	wait := max(destWait, peerWait)
 	if wait > 0 {

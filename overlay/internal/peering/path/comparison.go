@@ -98,10 +98,11 @@ func (t *probeSeries) countLost() (outage bool) {
 func (p *Prober) Active(id trust.GatewayID, rate float64) {
 	p.withLivePath(id, func(a *address, now time.Time) {
 		pe := a.peer
-		if pe.metered() && rate < meteredActiveRate {
+		if pe.metered() && rate < meteredActiveRate || pe.withLeaf() && rate < leafActiveRate {
 			return
 		}
 		pe.lastActive = now
+		p.lastActive = now
 		if rate >= loadedRate {
 			pe.lastLoaded = now
 		}

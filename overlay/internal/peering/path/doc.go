@@ -63,6 +63,7 @@
 //	probe of a new address   1 s, until there are 3 RTT samples                     peer.interval
 //	probe of the path        N × 100 ms, from 5 to 25 s                             Prober.pathInterval
 //	  if active              a fifth of the path interval                           peer.interval
+//	  if an end is a leaf    at least 10 s, unless active                           peer.busyInterval
 //	  if watched             W × 10 ms, from 250 to 500 ms; at least N × 2.5 ms     peer.watchedInterval
 //	  if idle                (N - 32) × 1.25 s, at least the path interval          peer.idleInterval
 //	  if idle and metered    N × 10 s, at least 1 min                               peer.meteredInterval
@@ -100,6 +101,6 @@
 //
 // A malicious gateway can list any address in its record. An unvalidated address therefore gets only small probes:
 // five at first, and then with a backoff of up to ten minutes. The default [Budget] allows one probe a second to
-// each IP address, however many peers list that address, and fifty probes a second in total. Some addresses are
-// never probed; see [Config.Allowed].
+// each IP address, however many peers list that address, and one more for each peer that answers there. The total
+// is fifty probes a second. Some addresses are never probed; see [Config.Allowed].
 package path

@@ -136,7 +136,7 @@ func (pe *peer) idleInterval() time.Duration {
 	if !pe.mayIdle {
 		return p.pathInterval()
 	}
-	if pe.traits.Leaf || p.cfg.Leaf {
+	if pe.withLeaf() {
 		return max(maxPathInterval, pe.meteredInterval())
 	}
 	countedTwice := max(0, p.gateways()-countTwiceAbovePeers)

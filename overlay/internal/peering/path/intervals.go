@@ -86,7 +86,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 		// same time, and no gateway would probe in between.
 		return a.randomUpTo(a.extendIfIdle(pe.prober.pathInterval(), now))
 	case a == pe.path || pe.path == nil || a.defect() != NoDefect:
-		d = a.extendIfIdle(pe.prober.pathInterval(), now)
+		d = a.extendIfIdle(pe.busyInterval(), now)
 	default:
 		d = a.extendIfIdle(min(backupFactor*pe.prober.pathInterval(), maxPathInterval), now)
 	}

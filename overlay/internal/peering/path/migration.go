@@ -23,7 +23,8 @@ import (
 const (
 	// reflectorInterval is the interval between probes to the reflector.
 	reflectorInterval = time.Second
-	// idleReflectorInterval applies instead while all paths are idle, if the mesh is large or there is no NAT.
+	// idleReflectorInterval applies instead while all paths are idle, if the mesh is large or there is no NAT. At a
+	// leaf, it applies while no path is active.
 	idleReflectorInterval = 5 * time.Second
 	// reflectorReplies is the number of replies after which another peer may become the reflector.
 	reflectorReplies = 60
@@ -170,6 +171,8 @@ func (pe *peer) intervalAsReflector(now time.Time) time.Duration {
 	case pe.meteredIdle(now):
 		return maxPathInterval
 	case now.Sub(p.lastUsed) >= busyFor && (p.large() || pe.path.noNAT):
+		return idleReflectorInterval
+	case p.cfg.Leaf && now.Sub(p.lastActive) >= activeFor:
 		return idleReflectorInterval
 	}
 	return reflectorInterval

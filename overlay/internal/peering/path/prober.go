@@ -164,6 +164,7 @@ type Prober struct {
 	rules            map[string]Rule                // keyed by Rule.To
 	watchedWhileBusy []*peer                        // set by WatchWhileBusy
 	lastUsed         time.Time                      // time of the last reported packet to any peer
+	lastActive       time.Time                      // when any peer was last active
 	watched          map[trust.GatewayID]bool       // set by Watch
 
 	timers             queue[*peer]    // the peers, ordered by deadline
@@ -441,6 +442,8 @@ func (p *Prober) publish(pe *peer) {
 	if report == pe.lastReported {
 		return
 	}
+	p.limits.countPath(pe.lastReported, -1)
+	p.limits.countPath(report, 1)
 	pe.lastReported = report
 	p.queueEvent(func() {
 		p.log.Debug("path changed", "peer", pe.id.Short(), "endpoint", path.Via, "rtt", path.RTT, "alive", path.Alive)

@@ -1010,3 +1010,25 @@ func TestRunRestsWhenNothingIsDue(t *testing.T) {
 }
 
 const pathSeconds = uint64(minPathInterval / time.Second)
+
+func TestBudgetPerAddressGrowsOnlyWithThePeersThatAnswerThere(t *testing.T) {
+	l, now := newLimits(Budget{}), time.Now()
+	nat := reportedPath{via: via.Direct(netip.MustParseAddrPort("203.0.113.9:1000")), alive: true}
+	want := func(addr string, want int) {
+		t.Helper()
+		got := 0
+		for l.admit(gatewayID(got), netip.MustParseAddr(addr), now, true) == 0 {
+			got++
+		}
+		if got != want {
+			t.Errorf("%d probes to %s, want %d", got, addr, want)
+		}
+	}
+	l.countPath(nat, 3)
+	l.countPath(reportedPath{via: nat.via}, 1)
+	want("203.0.113.9", 20)
+	want("203.0.113.10", 5)
+	l.countPath(nat, -3)
+	now = now.Add(2 * time.Second)
+	want("203.0.113.9", 2)
+}
