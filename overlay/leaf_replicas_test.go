@@ -5,11 +5,16 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
 func (w *leafMesh) replicas(ticket overlay.Ticket, n int) (list []*node) {
@@ -133,6 +138,88 @@ func TestIssuerKnowsLeavesWithoutASession(t *testing.T) {
 		}
 		if r, err := w.issuer().Remove("app"); err != nil || len(r.Tickets) != 1 || r.Tickets[0].Members != 1 {
 			t.Errorf("removal: %+v, %v; want a ticket with one member", r, err)
+		}
+	})
+}
+
+// serving returns the replica at the other end of a connection.
+func serving(replicas []*node, c net.Conn) *node {
+	remote := netip.MustParseAddrPort(c.RemoteAddr().String()).Addr()
+	return replicas[slices.IndexFunc(replicas, func(n *node) bool { return slices.Contains(n.Addrs(), remote) })]
+}
+
+func TestConnectionIsResetOnlyWhileAnotherReplicaAnswers(t *testing.T) {
+	for name, leaf := range map[string]bool{"leaves": true, "ephemeral members": false} {
+		t.Run(name, func(t *testing.T) {
+			withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
+				ticket := w.newTicket(overlay.TicketRequest{Site: "api", Uses: 2, Ephemeral: true, Leaf: leaf})
+				first := w.replicas(ticket, 1)[0]
+				client := w.client()
+				conn := client.dial("api")
+				outage := func(n *node) {
+					w.network.Partition([]netip.Addr{n.host.Addr()})
+					time.Sleep(25 * time.Second)
+					w.network.Heal()
+					time.Sleep(10 * time.Second)
+				}
+				outage(first)
+				w.must(echoByte(conn))
+
+				client.dial(w.replicas(ticket, 1)[0].name())
+				outage(client)
+				w.must(echoByte(conn))
+
+				inbound, byMemberName := first.dial(client.name()), w.gateways[0].dial(first.name())
+				outage(first)
+				if !ended(conn) {
+					t.Error("the connection to a replica has outlasted its outage")
+				}
+				w.must(echoByte(inbound))
+				w.must(echoByte(byMemberName))
+			})
+		})
+	}
+}
+
+func TestLeafFollowsTheReplicasThatAnswer(t *testing.T) {
+	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
+		replicas := w.replicas(w.newTicket(overlay.TicketRequest{Site: "api", Uses: 6, Ephemeral: true}), 6)
+		client := w.client()
+		for range len(replicas) - 1 {
+			conn := client.dial("api")
+			serving(replicas, conn).host.Crash()
+			began := time.Now()
+			if err := echoByte(conn); !errors.Is(err, syscall.ECONNRESET) || time.Since(began) > 12*time.Second {
+				t.Fatalf("after %v: %v, want a reset", time.Since(began), err)
+			}
+		}
+		_, err := w.client().try("api", 5*time.Second)
+		w.must(err)
+	})
+}
+
+func TestLeavesBehindOneNATConnectAtOnceAndIdleCheaply(t *testing.T) {
+	testwait.Long(t)
+	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
+		const clients = 20
+		server := w.replicas(w.newTicket(overlay.TicketRequest{Site: "api", Ephemeral: true}), 1)[0]
+		nat := w.network.NAT(w.address(), overlaytest.NATOptions{})
+		var wg sync.WaitGroup
+		for i := range clients {
+			client := w.joinAt(nat.Host(netip.AddrFrom4([4]byte{172, 20, 0, byte(i + 1)})), w.ticket)
+			wg.Go(func() {
+				if _, err := client.try("api", 5*time.Second); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		wg.Wait()
+		time.Sleep(70 * time.Second) // the preshared keys and the first renewals are not the cost of idling
+		before := server.host.Stats()
+		time.Sleep(30 * time.Second)
+		after := server.host.Stats()
+		if got := (after.Bytes - before.Bytes + 28*(after.Packets-before.Packets)) / 30 / clients; got > 90 {
+			t.Errorf("the server sends %d B/s for each idle connection, want at most 90", got)
 		}
 	})
 }

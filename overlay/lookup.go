@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/introduce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 )
@@ -138,6 +139,7 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 	if name := canonicalName(q.host); !addr.IsValid() {
 		if len(gateways) > 0 || len(q.tried) > 0 || !m.names.Resolves(name) {
 			gateways = slices.DeleteFunc(gateways, func(r *record.Record) bool { return len(q.tried) > 0 && !m.worthTrying(r, q.tried) })
+			m.replicas.Resolved(name, gateways)
 			found.reached, found.known = m.addressesOf(gateways, q.spread), len(gateways) > 0
 			return found
 		}
@@ -163,9 +165,8 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 
 // worthTrying reports whether a member has none of some addresses, and is up or may be up in a moment.
 func (m *Mesh) worthTrying(r *record.Record, tried []netip.Addr) bool {
-	starting := m.self.Now().Sub(m.started).Abs() < dialTimeout/2
-	return !slices.ContainsFunc(tried, func(a netip.Addr) bool { return r.HasAddress(a) }) &&
-		(r.ID == m.self.ID || m.isUp(r.ID) || starting || m.leaves.Opening(r.ID))
+	state := m.leaves.Reachability(r.ID)
+	return !slices.ContainsFunc(tried, r.HasAddress) && (state == leaves.Up || state == leaves.Connecting)
 }
 
 // published returns the addresses of a name that a site answers for. IPv4 comes first if this gateway announces an IPv4 prefix.

@@ -31,6 +31,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/psk"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/replicas"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/replicate"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/shaping"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
@@ -83,6 +84,7 @@ type Mesh struct {
 	antiEntropy *replicate.AntiEntropy
 	broadcaster *replicate.Broadcaster
 	leaves      *leaves.Service
+	replicas    *replicas.Failover
 	unrouted    leaves.Unrouted
 	reconciler  *reconcile.Reconciler
 	acl         *acl.Service
@@ -175,6 +177,7 @@ func (m *Mesh) start() {
 		{"save audit log", m.report.AuditSaver().Run},
 		{"anti-entropy", m.antiEntropy.Run},
 		{"leaves", m.leaves.Run},
+		{"replica failover", m.replicas.Run},
 		{"dns", m.discovery.RunDNS},
 		{"dns forwarding", m.names.RunPipelines},
 		{"dns checks", m.names.RunChecks},

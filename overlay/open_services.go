@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/health"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/psk"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/replicas"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/replicate"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/shaping"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
@@ -166,6 +167,11 @@ func (m *Mesh) buildReplication(e events) {
 		Listener:    e,
 		Metered:     m.cfg.Metered,
 	})
+	watched := replicas.Config{Report: m.report, Leaves: m.leaves, Prober: m.prober, Named: m.named}
+	if stack := m.device.Netstack(); stack != nil {
+		watched.Stack = stack
+	}
+	m.replicas = replicas.New(watched)
 }
 
 // buildControlLoop builds the reconciler and the ACL service.

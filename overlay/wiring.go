@@ -117,6 +117,7 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 	if awaited := e.m.leaves.PeerAlive(id, alive); awaited {
 		e.m.reconciler.Expedite()
 	}
+	e.m.replicas.Trigger()
 	if alive {
 		e.m.membership.PeerUp(id)
 		r, known := e.m.registry.Get(id)

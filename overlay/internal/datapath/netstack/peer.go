@@ -101,18 +101,44 @@ func (s *Stack) Reset(gone func(netip.Addr) bool) {
 	s.reset(func(_, remote netip.Addr) bool { return gone(remote) })
 }
 
+// Outbound returns the remote address of each TCP connection that the program has dialled, and that has not ended.
+func (s *Stack) Outbound() (remotes []netip.Addr) {
+	for c := range s.connections() {
+		if c.outbound() {
+			remotes = append(remotes, c.remote.Addr())
+		}
+	}
+	return remotes
+}
+
+// ResetOutbound is Reset for the connections that Outbound lists.
+func (s *Stack) ResetOutbound(gone func(netip.Addr) bool) {
+	for c := range s.connections() {
+		if c.outbound() && gone(c.remote.Addr()) {
+			c.reset()
+		}
+	}
+}
+
+func (c connection) outbound() bool {
+	return c.conn != nil && !c.conn.inbound && !c.conn.broken.Load() && !c.conn.ended()
+}
+
 func (s *Stack) reset(ends func(local, remote netip.Addr) bool) {
 	for c := range s.connections() {
-		if c.ep.EndpointState() == tcp.StateTimeWait || !ends(c.local.Addr(), c.remote.Addr()) {
-			continue
+		if c.ep.EndpointState() != tcp.StateTimeWait && ends(c.local.Addr(), c.remote.Addr()) {
+			c.reset()
 		}
-		if c.conn != nil {
-			c.conn.doubted.Store(true)
-			c.conn.broken.Store(true)
-			c.conn.socket.NotifyEvent(waiter.EventErr)
-		}
-		if c.conn == nil || c.conn.closedError() != nil { // Abort drops unread data
-			c.ep.Abort()
-		}
+	}
+}
+
+func (c connection) reset() {
+	if c.conn != nil {
+		c.conn.doubted.Store(true)
+		c.conn.broken.Store(true)
+		c.conn.socket.NotifyEvent(waiter.EventErr)
+	}
+	if c.conn == nil || c.conn.closedError() != nil { // Abort drops unread data
+		c.ep.Abort()
 	}
 }

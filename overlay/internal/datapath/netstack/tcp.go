@@ -39,7 +39,7 @@ type tcpConn struct {
 	inbound    bool // the peer has opened it
 	readClosed atomic.Bool
 	doubted    atomic.Bool // the peer restarted or was removed
-	broken     atomic.Bool // the peer was removed
+	broken     atomic.Bool // the peer was removed, or is a replica that is down
 
 	sendClosed sync.Once
 	backlog    atomic.Bool // data was not yet acknowledged when the sending half was closed

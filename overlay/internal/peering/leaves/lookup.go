@@ -18,9 +18,12 @@ import (
 const (
 	// maxTargets bounds the members with which one name or address opens sessions.
 	maxTargets = 4
+	// firstReplicas is how many replicas the first lookup of a name returns. The first dial takes the replica that
+	// answers first, so the nearest replica gets up to firstReplicas times its share.
+	firstReplicas = 2
 	// lookupPause is the least time between two lookups of one host.
 	lookupPause = 500 * time.Millisecond
-	// A name with fewer than maxReplicas sessions is looked up again after resampleAfter, while it is in use.
+	// A name with fewer than maxReplicas replicas that are up is looked up again after resampleAfter, while it is in use.
 	maxReplicas   = 16
 	resampleAfter = 5 * time.Second
 	// askedGateways is how many gateways a lookup asks in turn. The first may have just started, or have failed.
@@ -68,25 +71,40 @@ func (s *Service) Find(ctx context.Context, host string, tried ...netip.Addr) {
 	}
 	known := s.preferOwn(s.cfg.Registry.Find(s.hostMatcher(host)), s.cfg.Self.Chain().Delegation)
 	_, err := netip.ParseAddr(host)
-	settled, opened, replicas := false, 0, target{host: host}
+	settled, opened := false, 0
+	var up, silent []*record.Record // the replicas that this member probes
 	for _, r := range known {
-		if !r.Leaf() && s.leaf && opened < maxTargets && s.open(r.ID, (*session).use) == nil {
-			opened++
-			s.needSite(r)
-		}
-		if c := r.Chain.Certificate; c.Ephemeral && c.Site == host && c.Gateway != host {
-			if slices.ContainsFunc(tried, r.HasAddress) {
-				continue
-			}
-			replicas.except = append(replicas.except, r.Overlay)
-		}
 		// A leaf of this organisation may have the name that is known only from another.
-		settled = settled || (!r.Leaf() || s.cfg.Peers.Alive(r.ID)) && (err == nil || s.cfg.Registry.SameOrganisation(r))
+		final := err == nil || s.cfg.Registry.SameOrganisation(r)
+		onlyServer := len(known) == 1 && !r.Chain.Certificate.Ephemeral
+		switch state := s.Reachability(r.ID); {
+		case !IsReplica(r, host) || onlyServer:
+			if !r.Leaf() && s.leaf && opened < maxTargets && s.open(r.ID, (*session).use) == nil {
+				opened++
+				s.needSite(r)
+			}
+			settled = settled || final && (!r.Leaf() || state == Up)
+		case state == Unknown || slices.ContainsFunc(tried, r.HasAddress):
+		case state == Up:
+			up = append(up, r)
+			settled = settled || final
+		default:
+			silent = append(silent, r)
+		}
 	}
 	// A site that a leaf does not know yet may have a longer domain.
 	if settled && !(s.leaf && slices.ContainsFunc(known, func(r *record.Record) bool { return hasDomainOf(r, host) })) {
-		s.resample(replicas)
+		if len(up) > 0 && len(up) < maxReplicas {
+			s.resample(target{host, overlayAddrs(append(up, silent...))})
+		}
 		return
+	}
+	t := target{host, tried}
+	if len(silent) >= firstReplicas { // an answer might have no other replica
+		t.except = slices.Concat(tried, overlayAddrs(silent))
+	}
+	for _, r := range silent {
+		s.update(r.ID, (*session).use) // maintain calls the replica again
 	}
 	key := fmt.Sprint(host, slices.SortedFunc(slices.Values(tried), netip.Addr.Compare))
 	s.mu.Lock()
@@ -95,10 +113,11 @@ func (s *Service) Find(ctx context.Context, host string, tried ...netip.Addr) {
 	if !running {
 		l = &lookup{time.Now(), make(chan struct{})}
 		s.lookups[key] = l
+		s.noteSampleLocked(host)
 	}
 	s.mu.Unlock()
 	if !running {
-		s.connect(ctx, target{host, tried}, (*session).dial, len(known) == 0)
+		s.connect(ctx, t, (*session).dial, len(known) == 0)
 		close(l.done)
 	}
 	select {
@@ -109,19 +128,28 @@ func (s *Service) Find(ctx context.Context, host string, tried ...netip.Addr) {
 
 // resample has further replicas of a site looked up in the background, so that later dials spread over new ones too.
 func (s *Service) resample(t target) {
-	if len(t.except) == 0 || len(t.except) >= maxReplicas {
-		return
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	maps.DeleteFunc(s.sampled, func(_ string, at time.Time) bool { return time.Since(at) >= resampleAfter })
-	if _, recent := s.sampled[t.host]; !recent {
-		select {
-		case s.resamples <- t:
-			s.sampled[t.host] = time.Now()
-		default: // the next dial repeats it
-		}
+	if time.Since(s.sampled[t.host]) < resampleAfter {
+		return
 	}
+	select {
+	case s.resamples <- t:
+		s.noteSampleLocked(t.host)
+	default: // the next dial repeats it
+	}
+}
+
+func (s *Service) noteSampleLocked(host string) {
+	maps.DeleteFunc(s.sampled, func(_ string, at time.Time) bool { return time.Since(at) >= resampleAfter })
+	s.sampled[host] = time.Now()
+}
+
+func overlayAddrs(members []*record.Record) (addrs []netip.Addr) {
+	for _, r := range members {
+		addrs = append(addrs, r.Overlay)
+	}
+	return addrs
 }
 
 // meshHasLeaves reports whether a lookup can have a result.

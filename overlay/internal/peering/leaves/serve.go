@@ -168,7 +168,8 @@ func (s *Service) callMembers(caller *record.Record, t target) (found []*record.
 	if own := s.cfg.Publisher.Own(); caller.Leaf() && matches(own) {
 		s.deliver(caller.ID, own.ID)
 	}
-	found, lead = peers.Sample(s.preferOwn(found, caller.Chain.Delegation), maxTargets), math.MaxInt64
+	found = s.choose(s.preferOwn(found, caller.Chain.Delegation), t)
+	lead = math.MaxInt64
 	for _, r := range found {
 		through := r.Homes
 		if !r.Leaf() {

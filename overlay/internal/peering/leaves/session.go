@@ -107,12 +107,6 @@ func (s *Service) Called(id trust.GatewayID) (called bool) {
 	return called
 }
 
-// Opening reports whether the session with a member is so new that its path may still be on the way.
-func (s *Service) Opening(id trust.GatewayID) (opening bool) {
-	s.update(id, func(se *session, now time.Time) { opening = now.Sub(se.opened) < attachTimeout })
-	return opening
-}
-
 // Admit opens a session for a member that has introduced itself, if it takes one.
 func (s *Service) Admit(id trust.GatewayID) error {
 	if _, leaf := s.cfg.Registry.Directory().Get(id); !leaf && !s.leaf {

@@ -1,0 +1,61 @@
+package leaves
+
+import (
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// This file has the rule for which replicas of a name answer. Dials, lookups and open connections all follow it.
+
+// IsReplica reports whether a member is one of the interchangeable members that the name of its site stands for.
+func IsReplica(r *record.Record, name string) bool {
+	c := r.Chain.Certificate
+	return c.Site == name && c.Gateway != name && (c.Leaf || site.PlacementOf(r).Standalone)
+}
+
+// Reachability is what this member has observed of another member. A valid certificate does not show that a member runs.
+type Reachability int
+
+// The values of Reachability.
+const (
+	Unknown    Reachability = iota // there is no session, so the member is not probed
+	Connecting                     // the first reply to a probe may still be on its way
+	Up                             // the member answers probes, or is this member
+	Down                           // the member does not answer probes
+)
+
+// Reachability returns that of a member.
+func (s *Service) Reachability(id trust.GatewayID) Reachability {
+	since := s.started
+	s.update(id, func(se *session, _ time.Time) { since = se.opened })
+	switch validated, alive, _ := s.cfg.Peers.Liveness(id); {
+	case alive || id == s.cfg.Self.ID:
+		return Up
+	case !s.cfg.Peers.Knows(id):
+		return Unknown
+	case !validated && time.Since(since) < attachTimeout:
+		return Connecting
+	}
+	return Down
+}
+
+// choose returns a random sample of the members for a target. The sample has replicas that are down only if all are
+// down, because the caller may reach a replica that this gateway does not reach.
+func (s *Service) choose(found []*record.Record, t target) []*record.Record {
+	if slices.ContainsFunc(found, func(r *record.Record) bool { return !IsReplica(r, t.host) }) {
+		return peers.Sample(found, maxTargets)
+	}
+	down := func(r *record.Record) bool { return s.Reachability(r.ID) == Down }
+	if others := slices.DeleteFunc(slices.Clone(found), down); len(others) > 0 {
+		found = others
+	}
+	if len(t.except) == 0 {
+		return peers.Sample(found, firstReplicas)
+	}
+	return peers.Sample(found, maxTargets)
+}

@@ -1,0 +1,145 @@
+// Package replicas resets a program's TCP connections to a replica that is down while another replica is up. The
+// network stack of a killed program sends no reset, so its clients would otherwise retransmit for a quarter of an hour.
+package replicas
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	// replyWait is how long a replica has to answer a probe.
+	replyWait = time.Second
+	// maxPause bounds the backoff between passes while no replica answers.
+	maxPause = 8 * time.Second
+)
+
+// Stack is the part of netstack.Stack that has the program's connections.
+type Stack interface {
+	Outbound() []netip.Addr
+	ResetOutbound(gone func(netip.Addr) bool)
+}
+
+// Config has the dependencies of a Failover.
+type Config struct {
+	Report *telemetry.Reporter
+	Leaves *leaves.Service
+	Prober *path.Prober
+	// Named returns the members that a host name means.
+	Named func(string) []*record.Record
+	// Stack is nil if the program has no network stack.
+	Stack Stack
+}
+
+// Failover watches the replicas of the names that the program uses. It is safe for concurrent use.
+type Failover struct {
+	cfg Config
+	due loop.Trigger
+
+	mu    sync.Mutex // guards names
+	names map[string]bool
+}
+
+// New returns a Failover.
+func New(cfg Config) *Failover {
+	return &Failover{cfg: cfg, due: loop.NewTrigger(), names: make(map[string]bool)}
+}
+
+// Resolved reports that the program has dialled or looked up a name with these members. A program that only uses the
+// names or addresses of single members does not treat the members as interchangeable.
+func (f *Failover) Resolved(name string, members []*record.Record) {
+	if f.cfg.Stack == nil || !slices.ContainsFunc(members, func(r *record.Record) bool { return leaves.IsReplica(r, name) }) {
+		return
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.names[name] = true
+}
+
+// Trigger reports that a peer has started or stopped answering.
+func (f *Failover) Trigger() { f.due.Fire() }
+
+// Run resets connections until ctx ends.
+func (f *Failover) Run(ctx context.Context) error {
+	var retry <-chan time.Time
+	for pause := replyWait; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-f.due:
+			pause = replyWait
+		case <-retry:
+			pause = min(2*pause, maxPause)
+		}
+		retry = nil
+		if f.pass(ctx) {
+			retry = time.After(pause)
+		}
+	}
+}
+
+// pass reports whether there was a connection to a replica that is down.
+func (f *Failover) pass(ctx context.Context) (found bool) {
+	f.mu.Lock()
+	names := slices.Collect(maps.Keys(f.names))
+	f.mu.Unlock()
+	var wg sync.WaitGroup
+	for _, name := range names {
+		unused := func(r *record.Record) bool { return !slices.ContainsFunc(f.cfg.Stack.Outbound(), r.HasAddress) }
+		if down := slices.DeleteFunc(f.replicas(name, leaves.Down), unused); len(down) > 0 {
+			found = true
+			wg.Go(func() { f.failOver(ctx, name, down) })
+		}
+	}
+	wg.Wait()
+	return found
+}
+
+// failOver resets the connections to the replicas that stay silent after another replica has answered. That order
+// keeps all connections through an outage of this member's own uplink.
+func (f *Failover) failOver(ctx context.Context, name string, down []*record.Record) {
+	if !f.anotherAnswers(ctx, name) {
+		return
+	}
+	for _, r := range down {
+		f.cfg.Prober.ProbeAll(r.ID)
+	}
+	if !loop.Sleep(ctx, replyWait) {
+		return
+	}
+	for _, r := range down {
+		if f.cfg.Leaves.Reachability(r.ID) == leaves.Down {
+			f.cfg.Report.Log.Info("connections to a replica that is down are reset", "peer", r.Chain.Certificate.Gateway, "site", name)
+			f.cfg.Stack.ResetOutbound(r.HasAddress)
+		}
+	}
+}
+
+// anotherAnswers reports whether a replica replies to a probe now. The last probe of an idle path may be minutes old.
+func (f *Failover) anotherAnswers(ctx context.Context, name string) bool {
+	began := time.Now()
+	f.cfg.Leaves.Find(ctx, name)
+	for _, r := range f.replicas(name, leaves.Up) {
+		f.cfg.Prober.ProbeCurrent(r.ID)
+	}
+	return loop.Sleep(ctx, replyWait) && slices.ContainsFunc(f.replicas(name, leaves.Up), func(r *record.Record) bool {
+		p, _ := f.cfg.Prober.Path(r.ID)
+		return !p.Validated.Before(began)
+	})
+}
+
+func (f *Failover) replicas(name string, state leaves.Reachability) []*record.Record {
+	return slices.DeleteFunc(f.cfg.Named(name), func(r *record.Record) bool {
+		return !leaves.IsReplica(r, name) || f.cfg.Leaves.Reachability(r.ID) != state
+	})
+}
