@@ -42,6 +42,11 @@ type JoinOptions struct {
 	Now func() time.Time
 	// First is required with the ticket of an organisation, and refused with other tickets.
 	First FirstGateway
+	// Seeds and SeedNames are tried beside the seeds of the ticket, and their addresses are stored with those. They and
+	// LookupHost are as in Config.
+	Seeds      []netip.AddrPort
+	SeedNames  []string
+	LookupHost func(ctx context.Context, host string) ([]netip.Addr, error)
 }
 
 // JoinResult describes the new gateway and its certificate.
@@ -58,7 +63,7 @@ type JoinResult struct {
 }
 
 // Join enrols a new gateway: it generates keys, has them certified with a ticket, and stores a gateway that Open can
-// start. Private keys never leave the store. It tries all seeds of the ticket until one leads to the ticket's issuer
+// start. Private keys never leave the store. It tries all seeds until one leads to an issuer of the ticket
 // or ctx ends. The TLS fallback of Join and of a Mesh follows HTTPS_PROXY and NO_PROXY. If HTTPS_PROXY is not valid,
 // Join tries each seed only once.
 //
@@ -74,6 +79,7 @@ func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (Jo
 	}
 	r, err := enrol.Join(ctx, store, ticket.t, enrol.Options{
 		Port: opts.Port, ListenPacket: opts.ListenPacket, Logger: opts.Logger, Now: opts.Now, First: ca.FirstGateway(opts.First),
+		Seeds: opts.Seeds, SeedNames: opts.SeedNames, LookupHost: opts.LookupHost,
 	})
 	return JoinResult(r), err
 }

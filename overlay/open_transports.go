@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/enrol"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
@@ -125,10 +126,13 @@ func (m *Mesh) buildMembership(e events) (err error) {
 		Listener: e,
 		Lifetime: m.cfg.CertificateLifetime,
 		Stopped:  m.stopped,
+
+		SeedNames: slices.Concat(m.cfg.EndpointNames, m.cfg.SeedNames),
 	})
 	m.enrol = enrol.New(enrol.Config{
 		Self:       m.self,
 		Report:     m.report,
+		Registry:   m.registry,
 		Prober:     m.prober,
 		Streams:    m.streams,
 		Membership: m.membership,

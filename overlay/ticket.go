@@ -136,7 +136,8 @@ func ParseTicket(text string) (Ticket, error) {
 	return Ticket{Secret: Secret{ca.Secret(text)}, t: t}, nil
 }
 
-// Ticket makes a ticket for a new gateway; only this gateway can redeem it. It returns ErrNotIssuer without an issuing
+// Ticket makes a ticket for a new gateway. Only this gateway redeems it, except that the other issuers of the organisation
+// redeem a reusable ephemeral ticket while this gateway is down. It returns ErrNotIssuer without an issuing
 // key, ErrTicketRequest for a ticket that cannot work, and an *OverlapError if another site holds one of the prefixes.
 // With PortMappingAuto, a call in the first seconds after Open waits until it is known whether the router forwards the port.
 func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {

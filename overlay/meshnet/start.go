@@ -111,6 +111,9 @@ func join(ctx context.Context, c overlay.Config, ticket overlay.Ticket) error {
 		ctx, cancel = context.WithTimeout(ctx, joinTimeout)
 		defer cancel()
 	}
-	_, err := overlay.Join(ctx, c.Store, ticket, overlay.JoinOptions{Port: c.Port, ListenPacket: c.ListenPacket, Logger: c.Logger, Now: c.Now})
+	_, err := overlay.Join(ctx, c.Store, ticket, overlay.JoinOptions{
+		Port: c.Port, ListenPacket: c.ListenPacket, Logger: c.Logger, Now: c.Now,
+		Seeds: c.Seeds, SeedNames: c.SeedNames, LookupHost: c.LookupHost,
+	})
 	return err
 }

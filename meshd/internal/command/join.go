@@ -103,7 +103,7 @@ func redeem(cmd *cobra.Command, c *conf.Config, ticket overlay.Ticket, first ove
 	}
 	answered := make(chan answer, 1)
 	go func() { // ends with ctx at the latest
-		result, err := overlay.Join(ctx, overlay.OpenDir(c.State), ticket, overlay.JoinOptions{Port: c.Port, First: first})
+		result, err := overlay.Join(ctx, overlay.OpenDir(c.State), ticket, overlay.JoinOptions{Port: c.Port, First: first, Seeds: c.Seeds, SeedNames: c.SeedNames})
 		answered <- answer{result, err}
 	}()
 	var result answer

@@ -129,7 +129,7 @@ type ledgerTicket struct {
 	Expiry     time.Time      `json:"expiry"`
 	Bound      []byte         `json:"bound,omitempty"`      // the only identity that may redeem it
 	SitePrefix string         `json:"sitePrefix,omitempty"` // of an organisation, whose name is Site
-	Owner      string         `json:"owner,omitempty"`      // the ID of the only ledger that redeems it
+	Owner      string         `json:"owner,omitempty"`      // the ID of the ledger that has made it
 	By         key            `json:"by,omitzero"`          // the member that has that ledger
 	Made       time.Time      `json:"made,omitzero"`        // of a reusable one
 	Roles      []trust.Role   `json:"roles,omitempty"`      // other than Relay
@@ -141,10 +141,13 @@ type ledgerTicket struct {
 	Cancelled   bool      `json:"cancelled,omitempty"`
 	// Joins counts the uses of a ticket with an Admission. That has no Identity, and is Redeemed with its last use.
 	Joins uint64 `json:"joins,omitempty"`
+	// Standby is nil if only the owner redeems the ticket.
+	Standby *standbyKeys `json:"standby,omitempty"`
 }
 
 func (t *ledgerTicket) join(other *ledgerTicket) *ledgerTicket {
 	out := *t
+	out.Standby = t.Standby.join(other.Standby)
 	out.Cancelled, out.Joins = t.Cancelled || other.Cancelled, max(t.Joins, other.Joins)
 	if cmp.Or(compareBools(other.Identity != nil, t.Identity != nil), compareBools(other.Certificate != nil, t.Certificate != nil),
 		other.Redeemed.Compare(t.Redeemed), bytes.Compare(other.Identity, t.Identity), bytes.Compare(other.Certificate, t.Certificate)) > 0 {

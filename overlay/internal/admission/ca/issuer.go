@@ -36,7 +36,7 @@ var ErrNotIssuer = errors.New("this gateway holds no issuing key")
 
 // Listener receives the outcome of Issuer.Redeem and must not call the Issuer. membership.Service implements it.
 type Listener interface {
-	TicketRedeemed(Member) // with Gateway, Site, Ephemeral and Leaf
+	TicketRedeemed(m Member, uses int) // m has Gateway, Site, Ephemeral and Leaf; uses is trust.Admission.Uses
 	TicketRefused(reason string)
 }
 

@@ -39,8 +39,8 @@ type founder struct {
 	calls peerstest.Calls
 }
 
-func (f *founder) TicketRedeemed(m Member) { f.calls.Add("redeemed " + m.Gateway) }
-func (f *founder) TicketRefused(string)    { f.calls.Add("refused") }
+func (f *founder) TicketRedeemed(m Member, _ int) { f.calls.Add("redeemed " + m.Gateway) }
+func (f *founder) TicketRefused(string)           { f.calls.Add("refused") }
 
 func newFounder(t testing.TB) *founder {
 	f := &founder{t: t, local: &peerstest.Local{Store: new(statetest.Store)}, now: time.Now()}

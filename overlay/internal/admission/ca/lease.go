@@ -17,8 +17,8 @@ import (
 // that was killed keeps its name and address; half of it, plus the tolerance, is how long all issuers may be down.
 const EphemeralLifetime = 10 * time.Minute
 
-// lease is a name and address that a reusable, ephemeral or pooled ticket gave to an identity. Only the ticket's
-// issuer has it. It is all that a ledger keeps of an ephemeral member; a permanent one has it until it runs.
+// lease is a name and address that a reusable, ephemeral or pooled ticket gave to an identity. It is not
+// replicated. It is all that a ledger keeps of an ephemeral member; a permanent one has it until it runs.
 type lease struct {
 	Ticket   string       `json:"ticket"`
 	Identity key          `json:"identity"`
@@ -195,11 +195,12 @@ func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter
 			hold(other.Gateway, other.Prefixes...)
 		}
 	}
+	slotAt := i.slotOrderLocked(t)
 	return func(yield func(lease) bool) {
 		slots, start, found := t.Slots(t.Prefixes), l.leaves.cursor[id], false
 		for n := range slots {
 			n = (start + n) % slots
-			name, prefixes := t.Slot(n+1, t.Gateway, t.Prefixes)
+			name, prefixes := t.Slot(slotAt(n), t.Gateway, t.Prefixes)
 			slot := lease{Gateway: name}
 			if t.Pooled {
 				slot.Address = prefixes[0]
@@ -270,7 +271,8 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 		gateway: c.Gateway, site: c.Site, prefixes: c.Prefixes(), identity: identity, relay: t.Relay, ticket: c.Ticket,
 		ephemeral: true, leaf: c.Leaf, use: c.Use, address: c.Address,
 	}, c.Generation, now)
-	if err != nil || t.Owner != l.id {
+	admittedHere := slices.ContainsFunc(leases, func(s *lease) bool { return s.Identity == key(c.Identity) })
+	if err != nil || t.Owner != l.id && !admittedHere {
 		return next, err
 	}
 	if n := slices.IndexFunc(leases, func(s *lease) bool { return s.Leaf && s.Identity == key(c.Identity) }); n >= 0 {

@@ -23,7 +23,7 @@ const replyRoom = 56 << 10
 // Redeem answers an encrypted enrolment request for the gateway self. The reply, which may be a refusal, is encrypted
 // too. admitted says that it has spent a use of a ticket. An error means that the request cannot be answered at all.
 func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (answer []byte, admitted bool, _ error) {
-	req, err := trust.OpenRequest(self.Mesh, self.Keys.Link, sealed)
+	req, err := i.openRequest(sealed, self)
 	if err != nil {
 		return nil, false, err
 	}
@@ -55,9 +55,9 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 	case before != after:
 		admitted = true
 		if c, err := trust.DecodeCertificate(reply.Certificate); err == nil {
-			i.cfg.Listener.TicketRedeemed(Member{Gateway: c.Gateway, Site: c.Site, Prefixes: c.Prefixes(), Ephemeral: c.Ephemeral, Leaf: c.Leaf})
+			i.cfg.Listener.TicketRedeemed(Member{Gateway: c.Gateway, Site: c.Site, Prefixes: c.Prefixes(), Ephemeral: c.Ephemeral, Leaf: c.Leaf}, after.Uses)
 		} else {
-			i.cfg.Listener.TicketRedeemed(Member{Gateway: after.Gateway, Site: after.Site}) // an organisation
+			i.cfg.Listener.TicketRedeemed(Member{Gateway: after.Gateway, Site: after.Site}, after.Uses) // an organisation
 		}
 	}
 	return reply, admitted
@@ -69,8 +69,8 @@ var errRefused = errors.New("refused")
 func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time) trust.EnrolReply {
 	l := i.ledger
 	entry := l.tickets.rows[id]
-	if entry == nil || entry.Owner != l.id || l.invalidated(entry) {
-		return trust.EnrolReply{Status: trust.EnrolUnknownTicket, Reason: "the issuer does not know this ticket: its ledger was reset, or the ticket expired long ago or was cancelled"}
+	if entry == nil || !i.redeemsLocked(entry) || l.invalidated(entry) {
+		return trust.EnrolReply{Status: trust.EnrolUnknownTicket, Reason: "the issuer does not know this ticket: its ledger was reset, the issuer of the ticket was revoked, or the ticket expired long ago or was cancelled"}
 	}
 	// Only the holder of the ticket's seed and of the identity key learns more.
 	if err := req.Verify(i.cfg.Root.ID(), ed25519.PublicKey(entry.Key)); err != nil {

@@ -1,11 +1,13 @@
 package ca
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/rand"
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io"
 	"net/netip"
 	"slices"
 	"strings"
@@ -66,8 +68,9 @@ func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPo
 	})
 }
 
-// NewTicket signs and stores a ticket that only the gateway self can redeem. seeds are that gateway's endpoints.
-func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time) (Ticket, error) {
+// NewTicket signs and stores a ticket of the gateway self. seeds are that gateway's endpoints. Only a reusable ticket
+// has seedNames, because other tickets are used soon.
+func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time, seedNames ...string) (Ticket, error) {
 	entry, err := req.row(i.delegation, i.cfg.Root.ID(), now)
 	if err != nil {
 		return Ticket{}, err
@@ -77,7 +80,7 @@ func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []neti
 	}
 	var ticket Ticket
 	err = i.update(now, func(*ledger) (err error) {
-		ticket, err = i.newTicketLocked(entry, self, seeds, now)
+		ticket, err = i.newTicketLocked(entry, self, seeds, seedNames, now)
 		return err
 	})
 	if err != nil {
@@ -86,7 +89,7 @@ func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []neti
 	return ticket, nil
 }
 
-func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seeds []netip.AddrPort, now time.Time) (Ticket, error) {
+func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seeds []netip.AddrPort, seedNames []string, now time.Time) (Ticket, error) {
 	var bound trust.IdentityKey
 	copy(bound[:], entry.Bound)
 	entry.Owner, entry.By = i.ledger.id, originOf(self.Certificate())
@@ -138,7 +141,18 @@ func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seed
 	if entry.Relay {
 		t.Permissions |= trust.MayRelay
 	}
-	text, err := t.Sign(i.key, rand.Reader)
+	if entry.Reusable() {
+		t.SeedNames = seedNames[:min(len(seedNames), trust.MaxSeedNames)]
+	}
+	var id [16]byte
+	_, _ = rand.Read(id[:]) // never fails (crypto/rand)
+	if entry.hasStandbys() {
+		private := requestKey(self, id)
+		entry.Standby = &standbyKeys{Request: private.Bytes(), Delegation: i.delegation.Raw()}
+		t.RedeemerLink = trust.ExchangeKey(private.PublicKey().Bytes())
+		t.Seeds = i.withStandbySeeds(entry, seeds)
+	}
+	text, err := t.Sign(i.key, io.MultiReader(bytes.NewReader(id[:]), rand.Reader))
 	if err != nil {
 		return Ticket{}, err
 	}

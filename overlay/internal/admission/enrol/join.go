@@ -37,6 +37,9 @@ type Options struct {
 	Logger       *slog.Logger
 	Now          func() time.Time
 	First        ca.FirstGateway
+	Seeds        []netip.AddrPort
+	SeedNames    []string
+	LookupHost   func(ctx context.Context, host string) ([]netip.Addr, error)
 }
 
 // Result is overlay.JoinResult.
@@ -94,7 +97,13 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 	if err != nil {
 		return Result{}, err
 	}
+	seeds, lookupErr := seedsFor(ctx, t, opts)
+	t = new(*t) // a parsed ticket is immutable
+	t.Seeds = seeds
 	reply, err := request(ctx, t, keys.Identity, opts)
+	if err != nil && lookupErr != nil {
+		err = fmt.Errorf("%w; %w", err, lookupErr)
+	}
 	if err != nil {
 		return Result{}, err
 	}

@@ -2,8 +2,11 @@ package enrol
 
 import (
 	"context"
+	"slices"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
@@ -22,6 +25,7 @@ type Streams interface {
 type Config struct {
 	Self       *state.Identity
 	Report     *telemetry.Reporter
+	Registry   *peers.Registry
 	Prober     *path.Prober
 	Streams    Streams
 	Membership *membership.Service
@@ -33,34 +37,71 @@ type Server struct{ cfg Config }
 // New returns a Server.
 func New(cfg Config) *Server { return &Server{cfg} }
 
+// standbyTimeout is how long another standby has to answer. An issuer of an earlier release does not answer.
+const standbyTimeout = 2 * time.Second
+
 // Handle is stream.Config.Enrol. It answers an encrypted request for one of this gateway's tickets, and forwards
-// any other to the ticket's issuer.
+// any other request to the issuer that has made the ticket. While that issuer is down, a standby of the ticket answers.
 func (s *Server) Handle(ctx context.Context, sealed []byte, from via.Path) ([]byte, error) {
-	self, report := s.cfg.Self, s.cfg.Report
-	redeemer, err := trust.Redeemer(sealed)
+	owner, err := trust.Redeemer(sealed)
 	if err != nil {
-		report.Count("enrol.format")
+		s.cfg.Report.Count("enrol.format")
 		return nil, err
 	}
-	if redeemer == self.ID {
-		issuer, err := s.cfg.Membership.ReadyIssuer(ctx)
-		if err != nil {
-			report.Count("enrol.no-issuer")
-			return nil, err
-		}
-		report.Count("enrol.judged")
-		reply, admitted, err := issuer.Redeem(sealed, self, self.Now())
-		if admitted {
-			s.cfg.Streams.Credit(from)
-		}
-		return reply, err
+	if owner == s.cfg.Self.ID {
+		return s.redeem(ctx, sealed, from)
 	}
-	// One hop, straight to the issuer. This gateway cannot decrypt the request or the reply.
-	to, ok := s.cfg.Prober.Path(redeemer)
+	if i := s.cfg.Membership.Issuer(); i == nil || !i.IsStandby(sealed) {
+		return s.forward(ctx, owner, sealed)
+	}
+	if _, err := s.cfg.Membership.ReadyIssuer(ctx); err != nil { // after a start, no peer has answered yet
+		return nil, err
+	}
+	if s.answers(owner) {
+		s.cfg.Prober.ProbeCurrent(owner) // the joining machine has tried the owner first
+		return s.forward(ctx, owner, sealed)
+	}
+	// The standby with the lowest ID counts the uses for all standbys that reach it.
+	issuers := s.cfg.Registry.Issuers()
+	slices.SortFunc(issuers, func(a, b *record.Record) int { return a.ID.Compare(b.ID) })
+	forwarding, cancel := context.WithTimeout(ctx, standbyTimeout)
+	defer cancel()
+	for _, r := range issuers {
+		if r.ID.Compare(s.cfg.Self.ID) < 0 && s.answers(r.ID) {
+			if reply, err := s.forward(forwarding, r.ID, sealed); err == nil || ctx.Err() != nil {
+				return reply, err
+			}
+		}
+	}
+	return s.redeem(ctx, sealed, from)
+}
+
+func (s *Server) answers(id trust.GatewayID) bool {
+	p, _ := s.cfg.Prober.Path(id)
+	return p.Alive
+}
+
+func (s *Server) redeem(ctx context.Context, sealed []byte, from via.Path) ([]byte, error) {
+	issuer, err := s.cfg.Membership.ReadyIssuer(ctx)
+	if err != nil {
+		s.cfg.Report.Count("enrol.no-issuer")
+		return nil, err
+	}
+	s.cfg.Report.Count("enrol.judged")
+	reply, admitted, err := issuer.Redeem(sealed, s.cfg.Self, s.cfg.Self.Now())
+	if admitted {
+		s.cfg.Streams.Credit(from)
+	}
+	return reply, err
+}
+
+// forward passes a request to an issuer, unread.
+func (s *Server) forward(ctx context.Context, issuer trust.GatewayID, sealed []byte) ([]byte, error) {
+	to, ok := s.cfg.Prober.Path(issuer)
 	if !ok {
-		report.Count("enrol.no-path")
+		s.cfg.Report.Count("enrol.no-path")
 		return nil, peers.ErrNoPath
 	}
-	report.Count("enrol.forwarded")
+	s.cfg.Report.Count("enrol.forwarded")
 	return s.cfg.Streams.Enrol(ctx, to.Via, sealed)
 }

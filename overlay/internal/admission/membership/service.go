@@ -48,6 +48,8 @@ type Config struct {
 	Listener Listener
 	Lifetime time.Duration   // of the certificates that this gateway signs; zero means ca.CertificateLifetime
 	Stopped  <-chan struct{} // closed when the mesh has ended
+
+	SeedNames []string // for reusable tickets, as "host:port"
 }
 
 // Service runs on every gateway, issuer or not. Safe for concurrent use.
@@ -60,6 +62,8 @@ type Service struct {
 	listener Listener
 	lifetime time.Duration
 	stopped  <-chan struct{}
+
+	seedNames []string
 
 	issuer   atomic.Pointer[ca.Issuer] // nil without an issuing key
 	renewals sync.Map                  // a *rate.Limiter by gateway name, so that key rotation does not reset it
@@ -100,6 +104,7 @@ func Open(cfg Config) (*Service, error) {
 		self: cfg.Self, report: cfg.Report, registry: cfg.Registry, peers: cfg.Peers, api: cfg.API, listener: cfg.Listener,
 		lifetime: cfg.Lifetime, stopped: cfg.Stopped, stale: loop.NewTrigger(), rotated: loop.NewTrigger(), recovering: loop.NewTrigger(),
 		opened: time.Now(), renewMu: newLock(), keyMu: newLock(), issuerUp: loop.NewTrigger(), renewalTried: loop.NewTrigger(),
+		seedNames: cfg.SeedNames,
 	}
 	i, err := ca.Load(s.issuerConfig())
 	if err != nil {

@@ -19,7 +19,7 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 	if err := ca.CheckPool(req.Pool, s.registry.Members()); err != nil {
 		return ca.Ticket{}, err
 	}
-	ticket, err := i.NewTicket(req, s.self, s.listener.Endpoints(), s.self.Now())
+	ticket, err := i.NewTicket(req, s.self, s.listener.Endpoints(), s.self.Now(), s.seedNames...)
 	if t := ticket.Parsed; err == nil {
 		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %v", t.ID[:], t.Prefixes)
 		s.ledgerChanged()
@@ -43,15 +43,16 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 }
 
 // TicketRedeemed implements ca.Listener. Ephemeral members have their own kind of event, so that they evict no other
-// admission. The join of a leaf waits for the next round of Run, which reads all leases.
-func (s *Service) TicketRedeemed(m ca.Member) {
+// admission. The join of a leaf waits for the next round of Run, which reads all leases, unless the other issuers
+// need the count of a limited ticket.
+func (s *Service) TicketRedeemed(m ca.Member, uses int) {
 	s.report.Log.Info("ticket redeemed", "peer", m.Gateway, "site", m.Site)
 	if m.Ephemeral {
 		s.report.Audit(telemetry.Ephemeral, m.Gateway, m.Site, "has joined, with %v", m.Prefixes)
 	} else {
 		s.report.Emit(telemetry.Event{Kind: telemetry.Redeemed, Gateway: m.Gateway, Site: m.Site})
 	}
-	if !m.Leaf {
+	if !m.Leaf || uses > 0 {
 		s.ledgerChanged()
 	}
 }

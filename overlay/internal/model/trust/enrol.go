@@ -100,6 +100,12 @@ func Redeemer(sealed []byte) (GatewayID, error) {
 	return GatewayID(sealed[16:32]), nil
 }
 
+// RequestedTicket returns the ticket ID in the header of an encrypted request. OpenRequest authenticates the header.
+func RequestedTicket(sealed []byte) (id [16]byte) {
+	copy(id[:], sealed)
+	return id
+}
+
 // OpenRequest decrypts a request that was encrypted to the link key. Its signatures are not checked
 // yet: Verify does.
 func OpenRequest(mesh MeshID, link *ecdh.PrivateKey, sealed []byte) (*EnrolRequest, error) {

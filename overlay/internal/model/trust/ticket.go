@@ -34,10 +34,15 @@ type Ticket struct {
 	// SitePrefix makes it one for an organisation, whose name is Site and whose ranges are Prefixes.
 	SitePrefix string
 	Admission
+	// SeedNames are further seeds, as "host:port". Releases up to 0.4.0 ignore them.
+	SeedNames []string
 	// seed is in a function, because package fmt prints what others hold in
 	// unexported fields without asking our methods, but no function's variables.
 	seed func() [32]byte
 }
+
+// MaxSeedNames bounds Ticket.SeedNames.
+const MaxSeedNames = 4
 
 // ticketPrefix begins every ticket's text (docs/dev/protocol.md, section 2).
 const ticketPrefix = "pm1-"
@@ -57,7 +62,7 @@ func (t Ticket) LogValue() slog.Value { return slog.StringValue("[redacted]") }
 // MarshalText implements encoding.TextMarshaler, so that JSON is safe too.
 func (t Ticket) MarshalText() ([]byte, error) { return []byte("[redacted]"), nil }
 
-// Sign draws ID and key of the ticket and returns its secret text. The error is
+// Sign reads the ID and then the key of the ticket from random, and returns its secret text. The error is
 // that of random, or what ParseTicket would say of the text.
 func (t *Ticket) Sign(issuer ed25519.PrivateKey, random io.Reader) (string, error) {
 	var seed [32]byte
@@ -102,6 +107,7 @@ func (t *Ticket) encode(issuer ed25519.PrivateKey) ([]byte, error) {
 	w.Uint32(15, uint32(t.Permissions))
 	w.Field(16, []byte(t.SitePrefix))
 	t.Admission.encode(&w)
+	w.Optional(19, []byte(strings.Join(t.SeedNames, " ")))
 	return encode(wire.Ticket, t.Root.id, &w, issuer)
 }
 
@@ -169,6 +175,12 @@ func (t *Ticket) decode(o wire.Object) error {
 	t.Permissions = Permissions(r.Uint32(15))
 	t.SitePrefix = string(r.Field(16))
 	t.decodeAdmission(r)
+	if names := r.Optional(19); names != nil {
+		t.SeedNames = strings.Split(string(names), " ")
+	}
+	if len(t.SeedNames) > MaxSeedNames {
+		r.Fail(fmt.Errorf("%w: %d names of seeds", ErrFormat, len(t.SeedNames)))
+	}
 	if err := r.Close(); err != nil {
 		return err
 	}

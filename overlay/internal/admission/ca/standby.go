@@ -1,0 +1,114 @@
+package ca
+
+import (
+	"bytes"
+	"crypto/ecdh"
+	"encoding/hex"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// The issuer that has made a ticket is its owner. For a reusable ephemeral ticket, the other issuers of the
+// organisation are standbys, which admit members while they do not reach the owner. The requests of such a ticket are
+// encrypted to a key of the ticket, which the ledger replicates.
+
+// standbyKeys are what a standby needs of a ticket. Issuers up to release 0.4.0 replicate the row without them.
+type standbyKeys struct {
+	Request    []byte `json:"request"`    // the X25519 private key that decrypts the requests
+	Delegation []byte `json:"delegation"` // of the issuing key that has signed the ticket
+}
+
+func (k *standbyKeys) join(other *standbyKeys) *standbyKeys {
+	if k == nil || other != nil && bytes.Compare(slices.Concat(other.Request, other.Delegation), slices.Concat(k.Request, k.Delegation)) > 0 {
+		return other
+	}
+	return k
+}
+
+// requestKey derives the key of a ticket at its owner, which can therefore still refuse a ticket that it has forgotten.
+func requestKey(owner *state.Identity, ticket [16]byte) *ecdh.PrivateKey {
+	seed := trust.Hash("ticket-request-key", owner.Keys.Link.Bytes(), ticket[:])
+	private, _ := ecdh.X25519().NewPrivateKey(seed[:]) // any 32 bytes are a key
+	return private
+}
+
+// openRequest decrypts a request for a ticket of this issuer, or for a ticket of which this issuer is a standby.
+func (i *Issuer) openRequest(sealed []byte, self *state.Identity) (*trust.EnrolRequest, error) {
+	if private := i.replicatedKey(sealed); private != nil {
+		return trust.OpenRequest(self.Mesh, private, sealed)
+	}
+	if req, err := trust.OpenRequest(self.Mesh, self.Keys.Link, sealed); err == nil {
+		return req, nil
+	}
+	return trust.OpenRequest(self.Mesh, requestKey(self, trust.RequestedTicket(sealed)), sealed)
+}
+
+// IsStandby reports whether Redeem can answer an encrypted request for the ticket of another issuer.
+func (i *Issuer) IsStandby(sealed []byte) bool { return i.replicatedKey(sealed) != nil }
+
+func (i *Issuer) replicatedKey(sealed []byte) *ecdh.PrivateKey {
+	id := trust.RequestedTicket(sealed)
+	i.mu.Lock()
+	t := i.ledger.tickets.rows[hex.EncodeToString(id[:])]
+	i.mu.Unlock()
+	if t == nil || t.Standby == nil {
+		return nil
+	}
+	private, _ := ecdh.X25519().NewPrivateKey(t.Standby.Request) // nil if the key is malformed
+	return private
+}
+
+// redeemsLocked reports whether this issuer is the owner or a standby of a ticket. A ticket outlasts neither the removal
+// of its owner nor the revocation of the issuing key, because an attacker may have made the ticket.
+func (i *Issuer) redeemsLocked(t *ledgerTicket) bool {
+	if t.Owner == i.ledger.id {
+		return true
+	}
+	if t.Standby == nil || !t.hasStandbys() || i.ledger.members.rows[t.By].ended() {
+		return false
+	}
+	d, err := trust.DecodeDelegation(t.Standby.Delegation)
+	return err == nil && i.sharesLedger(d) && !i.revoked(AnyChain(*d)) && (i.cfg.Registry == nil || !i.cfg.Registry.KeyRevoked(d))
+}
+
+func (t *ledgerTicket) hasStandbys() bool { return t.Ephemeral && t.Reusable() }
+
+// standbys returns the records of the issuers other than the owner of a ticket.
+func (i *Issuer) standbys(t *ledgerTicket) []*record.Record {
+	if i.cfg.Registry == nil {
+		return nil
+	}
+	return slices.DeleteFunc(i.cfg.Registry.Issuers(), func(r *record.Record) bool { return originOf(r.Chain.Certificate) == t.By })
+}
+
+// slotOrderLocked returns the slot, from 1, that this issuer tries in position n, from 0. The owner counts upwards from
+// the first slot. The standbys count downwards from evenly spaced slots of the upper half, so that issuers on
+// different sides of a partition assign different slots until their ranges meet.
+func (i *Issuer) slotOrderLocked(t *ledgerTicket) func(n int) int {
+	if t.Owner == i.ledger.id {
+		return func(n int) int { return n + 1 }
+	}
+	slots := t.Slots(t.Prefixes)
+	standbys := i.standbys(t)
+	rank := slices.IndexFunc(standbys, func(r *record.Record) bool { return r.Chain.Delegation.Key == i.delegation.Key })
+	offset := max(0, rank) * slots / (2 * max(1, len(standbys)))
+	return func(n int) int { return slots - (offset+n)%slots }
+}
+
+// withStandbySeeds adds endpoints of the standbys to those of the owner, which keeps at least half of the places.
+func (i *Issuer) withStandbySeeds(t *ledgerTicket, own []netip.AddrPort) []netip.AddrPort {
+	var others []netip.AddrPort
+	standbys := i.standbys(t)
+	for n := range record.MaxEndpoints {
+		for _, r := range standbys {
+			if n < len(r.Endpoints) && len(others) < trust.MaxEndpoints/2 && !slices.Contains(slices.Concat(own, others), r.Endpoints[n]) {
+				others = append(others, r.Endpoints[n])
+			}
+		}
+	}
+	return slices.Concat(own[:min(len(own), trust.MaxEndpoints-len(others))], others)
+}

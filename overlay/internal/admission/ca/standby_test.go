@@ -1,0 +1,82 @@
+package ca
+
+import (
+	"bytes"
+	"crypto/ecdh"
+	"crypto/rand"
+	"encoding/hex"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
+)
+
+// standby returns an issuer with a ledger of its own, which has merged that of f.
+func (f *founder) standby() *founder {
+	other := &founder{t: f.t, local: f.local, now: f.now}
+	other.Issuer = New(Config{Store: new(statetest.Store), Root: f.local.Self.Root, Registry: f.local.Registry, Listener: other}, f.key, f.delegation, nil)
+	other.mergeFrom(f)
+	return other
+}
+
+func (f *founder) mergeFrom(other *founder) {
+	statetest.Must(f.Merge(other.local.Self.ID, statetest.Must(other.Page(FirstPage))))
+}
+
+func TestEachSideOfAPartitionSpendsTheRemainingUsesOnOtherSlots(t *testing.T) {
+	f := newFounder(t)
+	ticket := f.ticketFor(ci(3, "10.200.0.0/24"))
+	f.wantJoin(ticket, "ci-1 [10.200.0.1/32]")
+	other := f.standby()
+	other.wantJoin(ticket, "ci-254 [10.200.0.254/32]")
+	other.wantJoin(ticket, "ci-253 [10.200.0.253/32]")
+	other.wantNoJoin("a fourth use", ticket, trust.EnrolUsed)
+	f.wantJoin(ticket, "ci-2 [10.200.0.2/32]")
+	f.mergeFrom(other)
+	f.wantNoJoin("after the partition", ticket, trust.EnrolUsed)
+}
+
+func TestStandbyRefuses(t *testing.T) {
+	f := newFounder(t)
+	ticket := f.ticketFor(ci(trust.UnlimitedUses, "10.200.0.0/24"))
+	once := f.ticketFor(TicketRequest{Site: "job", Ephemeral: true})
+	permanent := f.ticketFor(TicketRequest{Site: "lan", Uses: 2})
+	cancelled := f.ticketFor(TicketRequest{Site: "web", Uses: 2, Ephemeral: true})
+	statetest.Must(f.CancelTicket(hex.EncodeToString(cancelled.Parsed.ID[:])))
+	other := f.standby()
+	other.wantNoJoin("a ticket for one use", once, trust.EnrolUnknownTicket)
+	other.wantNoJoin("a ticket for permanent members", permanent, trust.EnrolUnknownTicket)
+	other.wantNoJoin("a cancelled ticket", cancelled, trust.EnrolUnknownTicket)
+
+	forged := *once.Parsed
+	forged.ID = ticket.Parsed.ID
+	forged.RedeemerLink = ticket.Parsed.RedeemerLink
+	other.wantNoJoin("the secret of another ticket", Ticket{Parsed: &forged}, trust.EnrolRefused)
+
+	other.now = f.now.Add(DefaultTicketTTL + time.Minute)
+	other.wantNoJoin("an expired ticket", ticket, trust.EnrolExpired)
+	other.now = f.now
+	other.ledger.members.put(originOf(f.local.Self.Certificate()), &member{Removed: 1, Ended: f.now})
+	other.wantNoJoin("the ticket of a removed issuer", ticket, trust.EnrolUnknownTicket)
+}
+
+func TestStandbyGetsTheKeyThatAnOlderIssuerHasDropped(t *testing.T) {
+	f := newFounder(t)
+	other := f.standby()
+	ticket := f.ticketFor(ci(2, "10.200.0.0/24"))
+	other.wantNoJoin("an owner that has forgotten the ticket", ticket, trust.EnrolUnknownTicket)
+	sealed := statetest.Must(trust.SealRequest(ticket.Parsed, newKeys().Identity, statetest.Must(ecdh.X25519().GenerateKey(rand.Reader))))
+	self := &state.Identity{Mesh: f.local.Self.Mesh, Keys: newKeys()}
+	older := bytes.ReplaceAll(statetest.Must(f.Page(FirstPage)), []byte(`"standby"`), []byte(`"unknown"`))
+	statetest.Must(other.Merge(f.local.Self.ID, older))
+	if _, _, err := other.Redeem(sealed, self, f.now); err == nil || other.IsStandby(sealed) {
+		t.Error("an issuer without the key has read the request")
+	}
+	other.mergeFrom(f)
+	statetest.Must(other.Merge(f.local.Self.ID, older))
+	if _, admitted, err := other.Redeem(sealed, self, f.now); !admitted {
+		t.Errorf("not admitted: %v", err)
+	}
+}

@@ -1,0 +1,62 @@
+package enrol
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
+)
+
+const (
+	// lookupTimeout is how long a DNS server that is down delays a join.
+	lookupTimeout = 3 * time.Second
+	// maxNameAddrs is how many addresses of one name are tried.
+	maxNameAddrs = 4
+)
+
+// seedsFor returns the addresses that a join tries. Those from DNS are the most recent, and come first. The error
+// has the lookups that failed, and matters only if no seed answers.
+func seedsFor(ctx context.Context, t *trust.Ticket, opts Options) (seeds []netip.AddrPort, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, lookupTimeout)
+	defer cancel()
+	names := slices.Concat(t.SeedNames, opts.SeedNames)
+	found := make([][]netip.AddrPort, len(names))
+	errs := make([]error, len(names))
+	var wg sync.WaitGroup
+	for n, name := range names {
+		wg.Go(func() { found[n], errs[n] = opts.lookUp(ctx, name) })
+	}
+	wg.Wait()
+	for _, seed := range slices.Concat(append(found, t.Seeds, opts.Seeds)...) {
+		if !slices.Contains(seeds, seed) {
+			seeds = append(seeds, seed)
+		}
+	}
+	return seeds, errors.Join(errs...)
+}
+
+func (o Options) lookUp(ctx context.Context, name string) (seeds []netip.AddrPort, _ error) {
+	host, port, err := discovery.ParseHostPort(name)
+	if err != nil {
+		return nil, fmt.Errorf("seed %q %w", name, err)
+	}
+	var addrs []netip.Addr
+	if o.LookupHost != nil {
+		addrs, err = o.LookupHost(ctx, host)
+	} else {
+		addrs, err = net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	}
+	for _, a := range addrs {
+		if len(seeds) < maxNameAddrs && (a.IsGlobalUnicast() || a.IsLoopback()) {
+			seeds = append(seeds, netip.AddrPortFrom(a.Unmap(), port))
+		}
+	}
+	return seeds, err
+}

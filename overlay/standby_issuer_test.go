@@ -1,0 +1,94 @@
+package overlay_test
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func (w *leafMesh) tryJoin(ticket overlay.Ticket, opts overlay.JoinOptions) (*node, error) {
+	ctx, cancel := context.WithTimeout(w.t.Context(), 15*time.Second)
+	defer cancel()
+	n := &node{w: w, host: w.network.Host(w.address()), store: new(overlay.MemStore)}
+	opts.ListenPacket = n.host.ListenPacket
+	_, err := overlay.Join(ctx, n.store, ticket, opts)
+	return n, err
+}
+
+func (w *leafMesh) addIssuers() {
+	for _, g := range w.gateways[1:] {
+		w.must(w.gateways[0].Trust().AddIssuer(w.t.Context(), g.name()))
+	}
+	time.Sleep(10 * time.Second)
+}
+
+func TestOtherIssuersAdmitMembersAndKeepTheCount(t *testing.T) {
+	withLeaves(t, 3, func(t *testing.T, w *leafMesh) {
+		w.addIssuers()
+		ticket := w.newTicket(overlay.TicketRequest{Site: "web", Uses: 3, Leaf: true})
+		w.join(ticket)
+		time.Sleep(2 * time.Second)
+		w.gateways[0].crash()
+		w.join(ticket).dial("site1")
+		w.join(ticket).dial("site2")
+
+		// w.ticket is older than the appointments, and has no address of a standby.
+		_, err := w.tryJoin(w.ticket, overlay.JoinOptions{Seeds: []netip.AddrPort{netip.AddrPortFrom(w.gateways[2].host.Addr(), overlay.DefaultPort)}})
+		w.must(err)
+
+		if _, err := w.tryJoin(ticket, overlay.JoinOptions{}); !errors.Is(err, overlay.ErrTicketUsed) {
+			t.Errorf("a fourth use at a standby: %v", err)
+		}
+		w.gateways[0].start()
+		if _, err := w.tryJoin(ticket, overlay.JoinOptions{}); !errors.Is(err, overlay.ErrTicketUsed) {
+			t.Errorf("a fourth use at the owner: %v", err)
+		}
+	})
+}
+
+func TestNoIssuerRedeemsTheTicketOfARevokedIssuingKey(t *testing.T) {
+	withLeaves(t, 2, func(t *testing.T, w *leafMesh) {
+		w.addIssuers()
+		ticket, err := w.gateways[1].Ticket(overlay.TicketRequest{Site: "web", Uses: 3, Leaf: true})
+		w.must(err)
+		time.Sleep(2 * time.Second)
+		w.must(w.gateways[0].Trust().RevokeIssuer(t.Context(), "gw-site1"))
+		w.gateways[1].crash()
+		if _, err := w.tryJoin(ticket, overlay.JoinOptions{}); !errors.Is(err, overlay.ErrTicketRefused) {
+			t.Errorf("got %v, want a refusal", err)
+		}
+	})
+}
+
+func TestTicketFollowsTheNameOfItsIssuer(t *testing.T) {
+	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
+		issuer := w.gateways[0]
+		w.must(issuer.Close())
+		lookUp := func(context.Context, string) ([]netip.Addr, error) { return issuer.host.Addrs(), nil }
+		named, err := overlay.Open(t.Context(), overlay.Config{
+			Store: issuer.store, Port: overlay.DefaultPort, ListenPacket: issuer.host.ListenPacket, LocalAddrs: issuer.host.Addrs,
+			EndpointNames: []string{"hq.example.org:17946"}, LookupHost: lookUp,
+		})
+		w.must(err)
+		time.Sleep(time.Second)
+		ticket, err := named.Ticket(overlay.TicketRequest{Site: "web", Uses: 2, Ephemeral: true})
+		w.must(errors.Join(err, named.Close()))
+		ticket, err = overlay.ParseTicket(ticket.Text())
+		w.must(err)
+		issuer.host = w.network.Host(w.address())
+		issuer.start()
+
+		noDNS := func(context.Context, string) ([]netip.Addr, error) { return nil, errors.New("no such host") }
+		if _, err := w.tryJoin(ticket, overlay.JoinOptions{LookupHost: noDNS}); !errors.Is(err, overlay.ErrNoPath) || !strings.Contains(err.Error(), "no such host") {
+			t.Errorf("without DNS: %v", err)
+		}
+		member, err := w.tryJoin(ticket, overlay.JoinOptions{LookupHost: lookUp})
+		w.must(err)
+		member.start().dial("site0")
+	})
+}
