@@ -1,6 +1,7 @@
 package play
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"net/netip"
@@ -150,8 +151,19 @@ func (w *world) join(m *machine, s schedule.Step) error {
 		return err
 	}
 	m.name, m.ephemeral = id.Name, t.ephemeral
-	w.oracle.Joined(time.Now(), m.number, t.issuer.number, s.Ticket, id)
+	w.oracle.Joined(time.Now(), m.number, w.admitter(m, t).number, s.Ticket, id)
 	return nil
+}
+
+// admitter returns the issuer that has certified a new machine. Any issuer redeems a reusable ephemeral ticket.
+func (w *world) admitter(m *machine, t *ticket) *machine {
+	delegation := m.disk.snapshot()["delegation"]
+	for _, other := range w.machines {
+		if t.ephemeral && other.gateway != nil && bytes.Equal(other.disk.snapshot()["issuer.delegation"], delegation) {
+			return other
+		}
+	}
+	return t.issuer
 }
 
 func (w *world) remove(m, of *machine) error {
