@@ -24,8 +24,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	time.Local = time.UTC                     // what is printed must not depend on where the tests run
-	if filepath.Base(os.Args[0]) != "meshd" { // else this is the program in a test
+	time.Local = time.UTC                                                        // what is printed must not depend on where the tests run
+	if name := filepath.Base(os.Args[0]); name != "meshd" && name != "program" { // else this is the program in a test
 		if err := elevate(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
@@ -38,7 +38,7 @@ func TestMain(m *testing.M) {
 	// The race detector would sleep for a second at the end of every command.
 	_ = os.Setenv("GORACE", "atexit_sleep_ms=0 "+os.Getenv("GORACE"))
 	workFactor = 4
-	testscript.Main(m, map[string]func(){"meshd": Main})
+	testscript.Main(m, map[string]func(){"meshd": Main, "program": embeddingProgram})
 }
 
 // TestScripts runs the program as a shell would. The scripts need no

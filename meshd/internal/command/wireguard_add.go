@@ -31,6 +31,9 @@ func (w *wireguardCommand) addPeer(cmd *cobra.Command, name string) error {
 	if err != nil {
 		return err
 	}
+	if about.Embedded {
+		return ctl.ErrEmbedded
+	}
 	file := cmp.Or(about.Config, defaultLocations().config)
 	if given, _ := filepath.Abs(w.paths.config); w.paths.config != "" && given != file {
 		return cli.Hint(fmt.Errorf("the daemon reads %s, and not %s", file, given), "leave out --config")

@@ -38,11 +38,12 @@ type About struct {
 	State    string    `json:"state"`            // state directory, absolute
 	Config   string    `json:"config,omitempty"` // configuration file, absolute; missing without one
 	Started  time.Time `json:"started"`
+	Embedded bool      `json:"embedded,omitempty"` // a Go program answers, and State is empty
 }
 
 // Mismatch returns a warning if the daemon is not that software, as after an upgrade without a restart; else "".
 func (a About) Mismatch(software string) string {
-	if a.Software == software {
+	if a.Software == software || a.Embedded {
 		return ""
 	}
 	return "the running daemon is " + a.Software + ", and this command is " + software + "; restart meshd: " + RestartCommand

@@ -138,28 +138,16 @@ func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan o
 // serve handles requests, reloads and changes of the grant until ctx ends, which returns
 // nil, or until the mesh or the control socket ends.
 func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, reload <-chan os.Signal) error {
-	server := &ctl.Server{
-		Mesh:   g.mesh,
-		About:  ctl.About{Software: d.cfg.Software, PID: os.Getpid(), State: d.cfg.Initial.State, Config: absolute(d.cfg.Initial.File), Started: time.Now()},
-		Hint:   d.cfg.Hint,
-		Logger: d.log,
-
-		Attachments: g.attachments.Status,
-		RouteSets:   g,
-		Known:       g.mesh.KnownPrefixes,
-		PeerKeys:    g,
-		Origin:      g.origin,
-		Issuer:      g.mesh.Issuer,
-		WANEmu:      g.mesh.TestBed(),
-		Trust:       g.mesh.Trust(),
-		Drain:       g.mesh.SetDrained,
-		Names:       g.mesh.DNS().List,
-		Map:         g.mesh.Self().Map,
-		Reload:      func() (ctl.Reloaded, error) { return d.reload(ctx, g) },
-		Diagnoser:   diagnoser{g.mesh, d, g},
-		Overview:    g.mesh,
-		Warnings:    func() []overlay.Finding { return d.warnings(g) },
-	}
+	server := ctl.NewServer(g.mesh, ctl.About{Software: d.cfg.Software, PID: os.Getpid(), State: d.cfg.Initial.State, Config: absolute(d.cfg.Initial.File), Started: time.Now()})
+	server.Hint = d.cfg.Hint
+	server.Logger = d.log
+	server.Attachments = g.attachments.Status
+	server.RouteSets = g
+	server.PeerKeys = g
+	server.Origin = g.origin
+	server.Reload = func() (ctl.Reloaded, error) { return d.reload(ctx, g) }
+	server.Diagnoser = diagnoser{g.mesh, d, g}
+	server.Warnings = func() []overlay.Finding { return d.warnings(g) }
 	g.mesh.ShareFindings(func() []overlay.Finding {
 		s := server.Status()
 		derived := doctor.OfStatus(s)

@@ -114,7 +114,12 @@ func (d Doctor) running(ctx context.Context, r *Report, about ctl.About, req ctl
 		return err
 	}
 	r.Gateway, r.Diagnosis = s.Self.Gateway, diagnosis
-	if old || about.Software != d.Software {
+	if about.Embedded { // the unit and the configuration file of this host belong to another gateway
+		d.Restart = ""
+		d.Load = func(string) (*conf.Config, error) { return new(conf.Config), nil }
+		r.skip("the configuration and the state directory: %s is a Go program, whose settings are in meshnet.Config and not in meshd.yaml", about.Software)
+	}
+	if old || about.Mismatch(d.Software) != "" {
 		r.add(overlay.Finding{
 			Check: "old-daemon", Cause: "the running daemon is " + about.Software + ", and this command is " + d.Software, Fix: "restart meshd", Command: d.Restart,
 		})

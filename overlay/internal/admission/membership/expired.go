@@ -169,7 +169,7 @@ func (s *Service) renewExpired(ctx context.Context, old trust.Chain, request []b
 
 // forwardRenewal asks the issuers of the chain's organisation that are up, until one decides.
 func (s *Service) forwardRenewal(ctx context.Context, chain trust.Chain, raw []byte) (reply trust.RenewalReply, err error) {
-	err = fmt.Errorf("%s reaches no issuer; fix: start one, or run meshd recover", s.self.Certificate().Gateway)
+	err = fmt.Errorf("%s reaches no issuer; fix: start one, or recover the mesh (meshd recover, or Trust.Recover in Go)", s.self.Certificate().Gateway)
 	for _, r := range s.registry.Members() {
 		if !s.registry.IsIssuer(r) || !r.Chain.Delegation.Kin(chain.Delegation) || !s.peers.Alive(r.ID) {
 			continue

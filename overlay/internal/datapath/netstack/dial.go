@@ -19,7 +19,7 @@ import (
 // ErrNoIPv4 is returned for an IPv4 destination by a stack without an IPv4 address. It also matches
 // syscall.ENETUNREACH.
 var ErrNoIPv4 = fmt.Errorf("%w: this gateway has no IPv4 address, because it announces no IPv4 prefix; "+
-	"grant it one on an issuer: meshd grants add NAME ADDRESS/32", syscall.ENETUNREACH)
+	"an ephemeral member needs a ticket with a pool, and another member a grant of one address from an issuer", syscall.ENETUNREACH)
 
 // DialContext connects to an address through the device. Networks are tcp, udp and both with 4 or 6 added. The
 // host of the address is an IP address, or empty for the stack itself: names give a *net.DNSError. Errors are

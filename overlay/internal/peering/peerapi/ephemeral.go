@@ -41,7 +41,7 @@ func (f EphemeralFilter) Handle(ctx context.Context, from trust.GatewayID, req R
 	}
 	f.Report.Count("api.refused")
 	f.Report.Refuse(c.Gateway, "an ephemeral member may not request %.32q", req.Op)
-	return fmt.Errorf("not allowed for an ephemeral member; the receiver's meshd.yaml would need: trustEphemeral: [%s]", qualified)
+	return fmt.Errorf("not allowed for an ephemeral member; the receiver's configuration would need: trustEphemeral: [%s]", qualified)
 }
 
 func (f EphemeralFilter) permits(op string) bool {

@@ -92,7 +92,7 @@ func (s *Identity) checkExpiry(chain trust.Chain, now time.Time) error {
 		return err
 	case !s.clock.issuer && latest.After(c.NotAfter.Add(RenewalGrace)):
 		return fmt.Errorf("%w, and is not renewed after more than a year; fix: if it is not %s now, set the clock; else get a new ticket on an issuer"+
-			" (meshd ticket --site %s --gateway %s%s), move this state directory away, and run meshd join",
+			" (meshd ticket --site %s --gateway %s%s), move this state directory away, and run meshd join or start the Go program with that ticket",
 			err, latest.UTC().Format(time.DateOnly), c.Site, c.Gateway, prefixFlags(c))
 	}
 	s.clock.expired = c
