@@ -520,6 +520,12 @@ func (i inside) Answers(peer GatewayID) bool {
 	return ok && p.Alive
 }
 
+func (i inside) ProbePeers() {
+	for id := range i.m.peers.All() {
+		i.m.prober.ProbeAll(id)
+	}
+}
+
 func (i inside) OpenStream(ctx context.Context, peer GatewayID, kind byte) (net.Conn, error) {
 	return i.m.streams.OpenStream(ctx, peer, kind)
 }

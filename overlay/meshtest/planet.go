@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"sync"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 	"github.com/planetmesh/planetmesh/planet"
@@ -24,7 +26,9 @@ type Planet struct {
 	options Options
 	network *overlaytest.Network
 	sites   map[string]*site
-	running sync.WaitGroup // the replay of the file, and gateways that are closing
+	hosts   map[string][]netip.Addr // by site
+	random  *rand.Rand              // of InjectFaults
+	running sync.WaitGroup          // the replay of the file, and gateways that are closing
 }
 
 // site is a host and its disk.
@@ -32,13 +36,15 @@ type site struct {
 	host    *overlaytest.Host
 	store   *overlay.MemStore
 	gateway *meshnet.Gateway // nil: stopped
+	inside  simhook.Inside   // of gateway
 }
 
 // Options are the arguments of [RunWith].
 type Options struct {
 	// Planet has the sites and links. Required.
 	Planet *planet.Planet
-	// Seed is that of the losses and the jitter. Runs with one seed still differ, because keys and the order of goroutines do.
+	// Seed determines loss, jitter and the faults of [Planet.InjectFaults]. The environment variable MESHTEST_SEED
+	// replaces it.
 	Seed uint64
 	// Configure changes the configuration of a gateway before each start, for example its Logger. It may be nil.
 	Configure func(site string, c *overlay.Config)
@@ -48,6 +54,8 @@ type Options struct {
 const (
 	// setUpTimeout bounds the wait until all gateways reach each other.
 	setUpTimeout = 5 * time.Minute
+	// settleTime lets the gateways agree on their preshared keys. The test begins at a multiple of settleTime.
+	settleTime = 30 * time.Second
 	// linger lets packets in flight arrive, and the timeouts of closed gateways expire. A bubble must not end earlier.
 	linger = 2 * planet.MaxDelay
 )
@@ -68,7 +76,14 @@ func Run(t *testing.T, file string, test func(*testing.T, *Planet)) {
 // RunWith is [Run] with options.
 func RunWith(t *testing.T, o Options, test func(*testing.T, *Planet)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { test(t, newPlanet(t, o)) })
+	if seed, set := seedFromEnvironment(t); set {
+		o.Seed = seed
+	}
+	synctest.Test(t, func(t *testing.T) {
+		p := newPlanet(t, o)
+		p.begin()
+		test(t, p)
+	})
 }
 
 func newPlanet(t testing.TB, o Options) *Planet {
@@ -80,11 +95,13 @@ func newPlanet(t testing.TB, o Options) *Planet {
 		t.Logf("meshtest: upload, download and links within a site are not emulated; the planet has them for %v", reduced)
 	}
 	p := &Planet{t: t, options: o, network: overlaytest.NewNetwork(overlaytest.Options{Seed: o.Seed}), sites: make(map[string]*site)}
+	p.hosts = make(map[string][]netip.Addr)
+	p.random = rand.New(rand.NewPCG(o.Seed, 0))
+	t.Cleanup(p.logSeed)
 	t.Cleanup(p.close)
-	hosts := make(map[string][]netip.Addr)
 	for i, name := range p.Sites() {
 		p.sites[name] = &site{host: p.network.Host(overlaytest.Underlay(i)), store: new(overlay.MemStore)}
-		hosts[name] = p.sites[name].host.Addrs()
+		p.hosts[name] = p.sites[name].host.Addrs()
 	}
 
 	// The joins must succeed even if the timeline begins with an outage.
@@ -92,18 +109,24 @@ func newPlanet(t testing.TB, o Options) *Planet {
 	for pair, link := range lossless {
 		lossless[pair] = planet.Link{Delay: link.Delay, MTU: link.MTU}
 	}
-	p.check(p.network.SetDistances(lossless, hosts))
+	p.check(p.network.SetDistances(lossless, p.hosts))
 	p.check(p.createMesh())
 	p.check(p.awaitPeers())
+	return p
+}
 
+// begin starts the timeline of the file.
+func (p *Planet) begin() {
+	time.Sleep(time.Until(time.Now().Truncate(settleTime).Add(2 * settleTime)))
+	p.network.MakeRepeatable()
+	ctx := p.t.Context()
 	p.running.Go(func() { // ends with the test
-		err := o.Planet.Play(t.Context(), 0, func(_ time.Duration, links planet.Table) error { return p.network.SetDistances(links, hosts) })
-		if err != nil && t.Context().Err() == nil {
-			t.Errorf("meshtest: %v", err)
+		err := p.options.Planet.Play(ctx, 0, func(_ time.Duration, links planet.Table) error { return p.network.SetDistances(links, p.hosts) })
+		if err != nil && ctx.Err() == nil {
+			p.t.Errorf("meshtest: %v", err)
 		}
 	})
 	synctest.Wait()
-	return p
 }
 
 // createMesh creates the mesh at the first site, and joins the other sites.
@@ -170,16 +193,30 @@ func (p *Planet) Partition(groups ...[]string) {
 		}
 	}
 	p.network.Partition(hosts...)
+	p.probePeers()
 }
 
-// Heal ends the partition. The gateways need some seconds to reach each other again.
-func (p *Planet) Heal() { p.network.Heal() }
+// Heal ends the partition. The gateways reach each other again after a round trip.
+func (p *Planet) Heal() {
+	p.network.Heal()
+	p.probePeers()
+}
+
+// probePeers makes the gateways notice a change after a fixed time. Their own probes have random intervals.
+func (p *Planet) probePeers() {
+	for _, s := range p.sites {
+		if s.gateway != nil {
+			s.inside.ProbePeers()
+		}
+	}
+}
 
 // Stop closes the gateway of a site like a program that exits, and returns the error of [meshnet.Gateway.Close].
 func (p *Planet) Stop(site string) error {
 	p.t.Helper()
 	g := p.Gateway(site)
 	p.sites[site].gateway = nil
+	defer p.probePeers()
 	return g.Close()
 }
 
@@ -190,6 +227,7 @@ func (p *Planet) Crash(site string) {
 	s.host.Crash()
 	s.gateway, s.store = nil, s.store.Clone()
 	p.running.Go(func() { _ = g.Close() }) // it cannot deliver written data
+	p.probePeers()
 }
 
 // Start starts a new gateway for a site after Stop or Crash, with the same keys and addresses. Listen on it again.
@@ -198,6 +236,7 @@ func (p *Planet) Start(site string) *meshnet.Gateway {
 	if p.site(site).gateway != nil {
 		p.t.Fatalf("meshtest: the gateway of %s is running; call Stop or Crash first", site)
 	}
+	defer p.probePeers()
 	return p.start(site, "")
 }
 
@@ -211,7 +250,8 @@ func (p *Planet) start(name, ticket string) *meshnet.Gateway {
 	if p.options.Configure != nil {
 		p.options.Configure(name, &c)
 	}
-	g, err := meshnet.Start(p.t.Context(), meshnet.Config{Ticket: ticket, Overlay: c})
+	ctx := simhook.NewContext(p.t.Context(), &simhook.Hooks{Opened: func(i simhook.Inside) { s.inside = i }})
+	g, err := meshnet.Start(ctx, meshnet.Config{Ticket: ticket, Overlay: c})
 	if err != nil {
 		p.t.Fatalf("meshtest: start the gateway of %s: %v", name, err)
 	}

@@ -78,7 +78,8 @@ func TestRoundTripsAreThoseOfTheFile(t *testing.T) {
 // In their first minute, peers agree on a preshared key and then repeat their handshake.
 func TestNewPeersLoseNoPacket(t *testing.T) {
 	const datagrams = 600
-	Run(t, cities, func(t *testing.T, p *Planet) {
+	synctest.Test(t, func(t *testing.T) {
+		p := newPlanet(t, Options{Planet: must(planet.Load(cities))}) // Run would skip that minute
 		var flows sync.WaitGroup
 		for pair := range must(planet.Load(cities)).At(0) {
 			in := must(p.Gateway(pair.To).ListenPacket("udp", ":0"))

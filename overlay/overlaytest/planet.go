@@ -20,6 +20,10 @@ type distances struct {
 	began  time.Time
 	timer  *time.Timer // nil before the first datagram
 	frame  []byte
+	seed   uint64
+	due    []datagram // that have left the shaper
+
+	repeatable *repeatable // nil before MakeRepeatable
 
 	arriving sync.Mutex // is taken before Network.mu, and held while what left the shaper is in use
 }
@@ -27,7 +31,7 @@ type distances struct {
 func newDistances(seed uint64) distances {
 	s := shaper.New(seed)
 	s.Memory = math.MaxInt // it stands for all links of the world
-	return distances{plain: make(map[uint64]time.Duration), paths: make(map[pair]*shaper.Path), shaper: s, began: time.Now()}
+	return distances{plain: make(map[uint64]time.Duration), paths: make(map[pair]*shaper.Path), shaper: s, seed: seed, began: time.Now()}
 }
 
 // SetDistances gives the hosts of sites the latency and loss of a planet's links. These replace a
@@ -89,9 +93,16 @@ func (n *Network) travelLocked(h *Host, from netip.AddrPort, to *socket, b []byt
 		n.loseLocked(h)
 		return true
 	}
+	if r := d.repeatable; r != nil {
+		if !carriesData(b) {
+			n.sendControlLocked(h, p.Link, datagram{from: from, to: to, b: slices.Clone(b)})
+			return true
+		}
+		r.reseed(p, d.seed, h, to.host)
+	}
 	before := p.Lost + p.Overflow
 	d.shaper.Arrive(p, time.Since(d.began), shaper.Packet{Data: d.frame, Send: func(b []byte) {
-		n.deliver(datagram{from: from, to: to, b: slices.Clone(b[len(headers):])})
+		d.due = append(d.due, datagram{from: from, to: to, b: slices.Clone(b[len(headers):])})
 	}})
 	if p.Lost+p.Overflow > before {
 		n.loseLocked(h)
@@ -113,10 +124,18 @@ func (n *Network) arrive() {
 	n.far.arriving.Lock()
 	defer n.far.arriving.Unlock()
 	n.mu.Lock()
-	packets := n.far.shaper.Leave(time.Since(n.far.began), math.MaxInt)
-	n.awaitLocked()
-	n.mu.Unlock()
-	for _, p := range packets {
+	for _, p := range n.far.shaper.Leave(time.Since(n.far.began), math.MaxInt) {
 		p.Send(p.Data)
+	}
+	n.awaitLocked()
+	due := n.far.due
+	n.far.due = nil
+	if r := n.far.repeatable; r != nil {
+		n.launchInOrderLocked(r, due)
+		due = nil
+	}
+	n.mu.Unlock()
+	for _, d := range due {
+		n.deliver(d)
 	}
 }

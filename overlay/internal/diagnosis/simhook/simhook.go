@@ -49,6 +49,8 @@ type Inside interface {
 	Desired() engine.Desired
 	// Answers reports whether a peer answers probes.
 	Answers(peer trust.GatewayID) bool
+	// ProbePeers probes all peers now.
+	ProbePeers()
 	// Device is the WireGuard device.
 	Device() wgdev.Device
 	// SendGossip sends a packet as memberlist would.

@@ -1,0 +1,122 @@
+package meshtest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+func star(link planet.Link) *planet.Planet {
+	return &planet.Planet{
+		Sites:   []planet.Site{{Name: "a"}, {Name: "b"}, {Name: "c"}},
+		Changes: []planet.Change{{Pair: planet.Pair{From: "a", To: "b"}, Link: link}, {Pair: planet.Pair{From: "a", To: "c"}, Link: link}},
+	}
+}
+
+// trace returns when the datagrams of two senders arrive, and then the RTTs of a TCP connection.
+func trace(t *testing.T, link planet.Link, seed uint64) (events []string) {
+	RunWith(t, Options{Planet: star(link), Seed: seed}, func(t *testing.T, p *Planet) {
+		in := must(p.Gateway("a").ListenPacket("udp", ":9"))
+		var flows sync.WaitGroup
+		for _, site := range []string{"b", "c"} {
+			out := must(p.Gateway(site).DialContext(t.Context(), "udp", "a:9"))
+			flows.Go(func() {
+				for i := range 200 {
+					must(fmt.Fprint(out, site, i))
+					time.Sleep(100 * time.Millisecond)
+				}
+			})
+		}
+		flows.Go(func() {
+			_ = in.SetReadDeadline(time.Now().Add(25 * time.Second))
+			b := make([]byte, 16)
+			for n, _, err := in.ReadFrom(b); err == nil; n, _, err = in.ReadFrom(b) {
+				events = append(events, fmt.Sprintf("%s %s", time.Now().Format(time.StampNano), b[:n]))
+			}
+		})
+		time.Sleep(5050 * time.Millisecond)
+		p.Partition([]string{"b"})
+		time.Sleep(6 * time.Second)
+		p.Heal()
+		flows.Wait()
+		serveEcho(p.Gateway("a"))
+		c := must(p.Gateway("b").DialContext(t.Context(), "tcp", "a:7"))
+		for range 30 {
+			events = append(events, must(roundTrip(c)).String())
+			time.Sleep(time.Second)
+		}
+	})
+	return events
+}
+
+func TestSeedRepeatsLossJitterAndOrder(t *testing.T) {
+	for _, jitter := range []time.Duration{0, 5 * time.Millisecond} {
+		link := planet.Link{Delay: 20 * time.Millisecond, Jitter: jitter, Loss: 0.1}
+		first := trace(t, link, 1)
+		if arrived := len(first) - 30; arrived < 280 || arrived > 330 {
+			t.Errorf("%d of the 340 datagrams outside the partition arrived, want nine in ten", arrived)
+		}
+		if diff := cmp.Diff(first, trace(t, link, 1)); diff != "" {
+			t.Errorf("jitter %v: two runs with one seed differ:\n%s", jitter, diff)
+		}
+		if slices.Equal(first, trace(t, link, 2)) {
+			t.Errorf("jitter %v: two seeds give the same run", jitter)
+		}
+	}
+}
+
+// failed is a test that has failed. It keeps its log.
+type failed struct {
+	testing.TB
+	log string
+}
+
+func (*failed) Failed() bool { return true }
+
+func (f *failed) Logf(format string, args ...any) { f.log += fmt.Sprintf(format+"\n", args...) }
+
+func TestSeedRepeatsTheFaults(t *testing.T) {
+	var logs []string
+	test := func(t *testing.T, p *Planet) {
+		f := &failed{TB: t}
+		p.t = f
+		serve := func(site string) { serveEcho(p.Gateway(site)) }
+		for _, site := range p.Sites() {
+			serve(site)
+		}
+		p.InjectFaults(2*time.Minute, serve)
+		logs = append(logs, f.log)
+		for _, site := range p.Sites() {
+			if _, err := call(p.Gateway("a"), site); err != nil {
+				t.Errorf("after the faults: %v", err)
+			}
+		}
+	}
+	o := Options{Planet: star(planet.Link{Delay: 20 * time.Millisecond}), Seed: 7}
+	RunSeeds(t, o, 2, test)
+	t.Setenv(seedVariable, "8")
+	RunSeeds(t, o, 2, test)
+	all := strings.Join(logs, "\n")
+	if len(logs) != 3 || logs[0] == logs[1] || logs[1] != logs[2] || !strings.Contains(all, "crash") || !strings.Contains(all, "partition") {
+		t.Errorf("faults of the seeds 7, 8 and 8:\n%s", all)
+	}
+}
+
+func TestFailurePrintsItsSeed(t *testing.T) {
+	f := new(failed)
+	synctest.Test(t, func(t *testing.T) {
+		f.TB = t
+		newPlanet(f, Options{Planet: &planet.Planet{Sites: []planet.Site{{Name: "a"}}}, Seed: 42})
+	})
+	if !strings.Contains(f.log, "MESHTEST_SEED=42") {
+		t.Errorf("log: %q", f.log)
+	}
+}
