@@ -12,7 +12,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/mtu"
@@ -370,7 +369,7 @@ func (c Config) virtualUnderlay() bool { return c.ListenPacket != nil || c.Local
 // Bounds of Config.CertificateLifetime.
 const (
 	MinCertificateLifetime = 2 * time.Minute
-	MaxCertificateLifetime = ca.CertificateLifetime
+	MaxCertificateLifetime = 30 * 24 * time.Hour
 )
 
 // Relaying limits what a gateway relays between gateways that have no direct path. The packets

@@ -16,7 +16,7 @@ import (
 type DNS struct{ m *Mesh }
 
 // MaxNames is the maximum length of Names.Hosts.
-const MaxNames = names.MaxHosts
+const MaxNames = 1024
 
 // Names is what a gateway publishes below SITE.MESH.internal. The zero value publishes nothing.
 type Names struct {

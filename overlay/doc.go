@@ -32,6 +32,21 @@
 // and revokes members. [Trust] has CA operations, key rotation, the ACL and the
 // audit log. [TestBed] emulates WAN latency and loss.
 //
+// # Names that exist for meshd
+//
+// These names and their types serve the daemon. They keep working, but other programs can skip them, and the package
+// gains no more of them:
+//
+//   - Restarts and the host: [Cleanup], [DescribeHost], [RestoreKillSwitch], [Mesh.CloseForTakeover], [Mesh.CloseToRestart].
+//   - Attached routers: [TakesFrom], [Mesh.AttachedElsewhere], [Mesh.KnownPrefixes], [Mesh.SetAttachedPrefixes],
+//     [Mesh.SetAttachments], [Mesh.Shape].
+//   - Checking and reloading meshd.yaml: [CheckACL], [CheckDomain], [ParseHostPort], [PolicyBoundaries],
+//     [Mesh.CheckLANRoutes], [Mesh.CheckShaping], [Mesh.InitialGrants], [Mesh.LANRoutes], [Mesh.SetAccept],
+//     [Mesh.SetAcknowledged], [Mesh.SetImports], [Mesh.SetLANRoutes], [Mesh.SetSNAT].
+//   - Its commands: [Existing], [Joined], [Mesh.AllFindings], [Mesh.Carrier], [Mesh.DiagnoseListeners], [Mesh.Matrix],
+//     [Mesh.MatrixHosts], [Mesh.MatrixRow], [Mesh.PeerFindings], [Mesh.ShareFindings].
+//   - Its proxy: [Mesh.Destinations], [Mesh.ProxyLAN].
+//
 // # Trust
 //
 // A gateway accepts nothing without a signature. A certificate names the prefixes

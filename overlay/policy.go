@@ -17,7 +17,7 @@ import (
 )
 
 // MaxPolicy is the maximum length of an ACL in bytes.
-const MaxPolicy = policy.MaxText
+const MaxPolicy = 128 << 10
 
 var (
 	// ErrDenied is returned by Mesh.Ping and Mesh.DialContext if the ACL of the destination denies this gateway.

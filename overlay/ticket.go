@@ -11,11 +11,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// DefaultTicketTTL is the lifetime of a ticket whose request sets none: 24 hours.
-const DefaultTicketTTL = ca.DefaultTicketTTL
+// DefaultTicketTTL is the lifetime of a ticket whose request sets none.
+const DefaultTicketTTL = 24 * time.Hour
 
 // UnlimitedUses as TicketRequest.Uses admits any number of gateways until the ticket expires.
-const UnlimitedUses = trust.UnlimitedUses
+const UnlimitedUses = -1
 
 // ErrTicketRequest says that a TicketRequest is invalid, or describes a ticket that cannot work.
 var ErrTicketRequest = ca.ErrTicketRequest

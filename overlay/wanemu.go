@@ -17,12 +17,12 @@ type TestBed struct{ m *Mesh }
 func (m *Mesh) TestBed() *TestBed { return &TestBed{m} }
 
 // Everywhere is "*": every other site as Impairment.To, and every organisation in Config.ImpairAllow.
-const Everywhere = wanemu.Everywhere
+const Everywhere = "*"
 
 // Limits of impairments.
 const (
-	MaxImpairments = wanemu.MaxImpairments // at one gateway; equals planet.MaxSites
-	MaxImpairTime  = wanemu.MaxDuration    // 30 days
+	MaxImpairments = 1024 // at one gateway; equals planet.MaxSites
+	MaxImpairTime  = 30 * 24 * time.Hour
 )
 
 // ErrImpairment is wrapped by the errors for an invalid ImpairRequest.

@@ -50,7 +50,7 @@ func serve(ctx context.Context, cfg meshnet.Config, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
-	ticket, err := g.Mesh().Ticket(overlay.TicketRequest{Site: "client", Uses: overlay.UnlimitedUses, Ephemeral: true})
+	ticket, err := g.Mesh().Ticket(overlay.TicketRequest{Site: "client", Uses: overlay.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour})
 	if err != nil {
 		return err
 	}

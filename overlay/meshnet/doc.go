@@ -11,6 +11,7 @@
 // The first start joins the mesh and stores keys and a certificate in Dir; later starts need no ticket.
 //
 // A mesh needs no meshd at all: one program creates it with [Found], and makes the tickets for the others.
+// Package [github.com/planetmesh/planetmesh/meshd/control] lets meshd's commands operate such a program.
 //
 // # Connections
 //
@@ -29,6 +30,6 @@
 //
 // # Everything else
 //
-// [Gateway.Mesh] returns the [overlay.Mesh] beneath, for status, events, tickets and ACLs. Errors are those of package
-// overlay. docs/library.md is the guide.
+// [Gateway.Mesh] returns the [overlay.Mesh] beneath, for status, events, tickets and ACLs. The examples show
+// serving, dialling, gRPC, founding and tickets. docs/library.md is the guide.
 package meshnet

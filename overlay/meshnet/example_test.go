@@ -39,6 +39,58 @@ func Example() {
 	// Output: hello from zurich
 }
 
+// An issuer makes a ticket for all replicas of a service, and cancels the ticket later.
+func Example_tickets() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	ticket := must(mesh.zurich.Mesh().Ticket(overlay.TicketRequest{
+		Site: "web", Uses: overlay.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour, // the default TTL is one day
+	}))
+
+	replica := must(meshnet.Start(context.Background(), meshnet.Config{Ticket: ticket.Text(), Overlay: mesh.host()}))
+	fmt.Println("joined as", replica.Mesh().Self().Gateway)
+	check(replica.Close())
+
+	must(must(mesh.zurich.Mesh().Issuer()).Cancel(ticket.ID()))
+	_, err := meshnet.Start(context.Background(), meshnet.Config{Ticket: ticket.Text(), Overlay: mesh.host()})
+	fmt.Println("refused:", errors.Is(err, meshnet.ErrTicketRefused))
+	// Output:
+	// joined as web-1
+	// refused: true
+}
+
+// gRPC needs a listener and a dial function. The scheme passthrough keeps the name away from DNS:
+//
+//	go grpcServer.Serve(listener)
+//
+//	client, err := grpc.NewClient("passthrough:///zurich:50051",
+//		grpc.WithTransportCredentials(insecure.NewCredentials()), // WireGuard encrypts
+//		grpc.WithContextDialer(dial))
+//
+// This module does not depend on gRPC, so the example runs gRPC's transport, HTTP/2 without TLS, with net/http.
+// internal/lab/embedtest/grpcexample runs gRPC itself.
+func Example_gRPC() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	zurich, lagos := mesh.zurich, mesh.join("lagos")
+	listener := must(zurich.Listen("tcp", ":50051"))
+	dial := func(ctx context.Context, address string) (net.Conn, error) {
+		return lagos.DialContext(ctx, "tcp", address)
+	}
+
+	var http2 http.Protocols
+	http2.SetUnencryptedHTTP2(true)
+	go (&http.Server{Protocols: &http2}).Serve(listener) //nolint:errcheck // ends with the gateway
+	client := &http.Client{Transport: &http.Transport{
+		Protocols:   &http2,
+		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
+	}}
+	response := must(client.Get("http://zurich:50051/"))
+	defer response.Body.Close()
+	fmt.Println(response.Proto)
+	// Output: HTTP/2.0
+}
+
 // The first start joins with a ticket. A restart finds the keys and the certificate in the directory, needs no
 // ticket, and keeps the program's name and address.
 func ExampleStart_restart() {
@@ -147,10 +199,10 @@ func ExampleGateway_DialContext_unreachable() {
 	defer cancel()
 
 	_, err := mesh.zurich.DialContext(ctx, "tcp", "atlantis:80")
-	if e, ok := errors.AsType[*overlay.UnreachableError](err); ok {
-		fmt.Printf("%s: %s\n", e.Host, e.Reason)
+	if errors.Is(err, meshnet.ErrUnknownGateway) {
+		fmt.Println(err)
 	}
-	// Output: atlantis: no gateway or site of the mesh has this name
+	// Output: dial tcp: atlantis: no gateway or site of the mesh has this name (context deadline exceeded)
 }
 
 // UDP. WriteTo takes an address, which Lookup finds for a name.
@@ -210,7 +262,7 @@ func ExampleGateway_WhoIs_lanHost() {
 	caller := must(mesh.zurich.WhoIs("192.168.20.5:49152"))
 	fmt.Println(caller.Gateway, caller.Site, caller.Organisation, "LAN:", caller.LAN)
 	_, err := mesh.zurich.WhoIs("192.168.30.5:49152")
-	fmt.Println(errors.Is(err, overlay.ErrUnknownGateway))
+	fmt.Println(errors.Is(err, meshnet.ErrUnknownGateway))
 	// Output:
 	// gw-lagos lagos example LAN: true
 	// true

@@ -10,12 +10,13 @@ import (
 
 // Found creates a mesh if there is no state yet, and starts its first gateway, which is the mesh's issuer. req needs
 // Mesh and Site. Other programs join with a ticket from [overlay.Mesh.Ticket], and must be able to reach this gateway's
-// UDP port, Config.Overlay.Port. Without Config.Dir and a store, the state is kept in memory and is lost at Close.
+// UDP port, Config.Overlay.Port. Behind a NAT, also set Config.Overlay.Endpoints or EndpointNames, or the tickets have
+// only private addresses. Without Config.Dir and a store, the state is kept in memory and is lost at Close.
 //
 // recovery is the only thing that can replace a lost root CA key, and is stored nowhere. Only the call that creates the
 // mesh returns it, also together with an error; otherwise its Reveal method returns "".
 //
-// Errors are those of [overlay.Init] and [Start]: [overlay.ErrStateExists] if the state has another mesh name or site.
+// Errors are those of [Start]: [ErrStateExists] if the state has another mesh name or site.
 func Found(ctx context.Context, cfg Config, req overlay.InitRequest) (_ *Gateway, recovery overlay.Secret, _ error) {
 	if cfg.Ticket != "" {
 		return nil, recovery, errors.New("meshnet: Found takes no Config.Ticket; to join a mesh, call Start")

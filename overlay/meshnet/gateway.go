@@ -50,8 +50,10 @@ func newGateway(ctx context.Context, mesh *overlay.Mesh, c overlay.Config, reusa
 
 // DialContext connects over "tcp" or "udp" to "host:port", where host is as in [Gateway.Lookup]. Dials of a site's name
 // spread over its replicas, and a TCP dial tries the next address if one fails. It waits up to ten seconds for a
-// gateway that is not reached yet. Errors are *net.OpError; an [overlay.UnreachableError] inside says which gateway is
-// missing, or which rule of the ACL denies the connection.
+// gateway that is not reached yet. Errors are *net.OpError, and match [ErrNoPath], [ErrUnknownGateway], [ErrDenied],
+// [ErrNoIPv4] or an errno such as ECONNREFUSED.
+//
+// If the replica of a TCP connection stops answering while another replica answers, the connection is reset.
 func (g *Gateway) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	s := g.state.Load()
 	if s.err != nil {
@@ -88,7 +90,7 @@ func (g *Gateway) HTTPClient() *http.Client { return &http.Client{Transport: g.t
 
 // Lookup returns one address of a host, for APIs that take no name. A host is a gateway's name or ID, a site's name
 // (its first gateway that is up), or an IP address in the mesh. DNS is never queried. It waits as a dial does; the
-// error is an [overlay.UnreachableError] or [overlay.ErrClosed].
+// error matches [ErrNoPath], [ErrUnknownGateway] or [ErrClosed].
 func (g *Gateway) Lookup(ctx context.Context, host string) (netip.Addr, error) {
 	s := g.state.Load()
 	if s.err != nil {
@@ -133,7 +135,7 @@ type Caller struct {
 // a table lookup and no network traffic, so call it for every request. The answer holds only for connections and
 // datagrams of this Gateway, whose source addresses WireGuard has verified.
 //
-// The error is [overlay.ErrUnknownGateway] if no member routes the address, or [overlay.ErrClosed].
+// The error is [ErrUnknownGateway] if no member routes the address, or [ErrClosed].
 func (g *Gateway) WhoIs(remoteAddr string) (Caller, error) {
 	remote, err := netip.ParseAddrPort(remoteAddr)
 	addr := remote.Addr()
@@ -150,15 +152,15 @@ func (g *Gateway) WhoIs(remoteAddr string) (Caller, error) {
 // again has a new one, with the settings of Config.Overlay and the rules of [overlay.Mesh.SetACL].
 func (g *Gateway) Mesh() *overlay.Mesh { return g.state.Load().mesh }
 
-// Wait blocks until the gateway has ended and will not join again, and returns why: [overlay.ErrClosed] after Close,
-// else an error such as [overlay.ErrEphemeralEnded].
+// Wait blocks until the gateway has ended and will not join again, and returns why: [ErrClosed] after Close,
+// else an error such as [ErrEphemeralEnded].
 func (g *Gateway) Wait() error {
 	<-g.done
 	return cmp.Or(g.failure, g.Mesh().Wait())
 }
 
 // Close stops the gateway and closes its listeners and connections. It waits until written data is acknowledged, and
-// returns [overlay.ErrUndelivered] after five seconds without progress. It may be called more than once.
+// returns [ErrUndelivered] after five seconds without progress. It may be called more than once.
 func (g *Gateway) Close() error { return g.close((*overlay.Mesh).Close) }
 
 // Shutdown is Close, but waits for the acknowledgement of written data until ctx ends, with or without progress. The

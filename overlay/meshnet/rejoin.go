@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"syscall"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
@@ -48,7 +49,7 @@ func (g *Gateway) run(ctx context.Context, c overlay.Config, ticket *overlay.Tic
 	}
 }
 
-// rejoin repeats a join while no issuer answers or the pool is exhausted.
+// rejoin repeats a join while no issuer answers, the pool is exhausted, or a system call fails, as with EMFILE.
 func (g *Gateway) rejoin(ctx context.Context, c overlay.Config, ticket overlay.Ticket, cause error) (*overlay.Mesh, error) {
 	logger(c).Warn("joining again", "err", cause)
 	for err := overlay.ErrNoPath; ; {
@@ -58,11 +59,13 @@ func (g *Gateway) rejoin(ctx context.Context, c overlay.Config, ticket overlay.T
 			return nil, ctx.Err()
 		case <-time.After(rand.N(2 * rejoinPause)):
 		}
-		if err = join(ctx, c, ticket); err == nil {
-			return overlay.Open(ctx, c)
+		var mesh *overlay.Mesh
+		err = join(ctx, c, ticket)
+		if err == nil {
+			mesh, err = overlay.Open(ctx, c)
 		}
-		if !errors.Is(err, overlay.ErrNoPath) && !errors.Is(err, overlay.ErrPoolExhausted) {
-			return nil, err
+		if _, local := errors.AsType[syscall.Errno](err); !local && !errors.Is(err, ErrNoPath) && !errors.Is(err, ErrPoolExhausted) {
+			return mesh, err
 		}
 	}
 }

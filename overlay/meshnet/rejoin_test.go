@@ -1,11 +1,13 @@
 package meshnet_test
 
 import (
+	"context"
 	"errors"
 	"net"
 	"net/netip"
 	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -160,6 +162,29 @@ func TestStartUsesANewEphemeralTicket(t *testing.T) {
 		must(must(mesh.zurich.Mesh().Issuer()).Cancel(old.ID()))
 		time.Sleep(2 * time.Minute)
 		if _, err := fetch(t, web, "tcp", "zurich:80"); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestLocalErrorDoesNotEndAMemberThatJoinsAgain(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
+		var exhausted atomic.Bool
+		host := mesh.host()
+		listen := host.ListenPacket
+		host.ListenPacket = func(ctx context.Context, port uint16) (net.PacketConn, error) {
+			if exhausted.Load() {
+				return nil, os.NewSyscallError("socket", syscall.EMFILE)
+			}
+			return listen(ctx, port)
+		}
+		web := mesh.start(meshnet.Config{Ticket: mesh.pool("web").Text(), Overlay: host})
+		exhausted.Store(true)
+		mesh.cutIssuer()
+		exhausted.Store(false)
+		mesh.network.Heal()
+		time.Sleep(time.Minute)
+		if _, err := web.Lookup(t.Context(), "zurich"); err != nil {
 			t.Error(err)
 		}
 	})

@@ -32,8 +32,8 @@ type Config struct {
 // reusable. It is then a new member with new addresses. Its connections end, and its listeners and the sockets of
 // [Gateway.ListenPacket] stay open.
 //
-// Errors are those of [overlay.Join] and [overlay.Open]: [overlay.ErrNoState] with neither state nor ticket, and
-// [overlay.ErrStateExists] if the state belongs to another mesh than the ticket, or to a member that was removed.
+// The errors include [ErrTicketExpired], [ErrNoPath] if no issuer answers, [ErrNoState] with neither state nor ticket, and
+// [ErrStateExists] if the state belongs to another mesh than the ticket, or to a member that was removed.
 func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	ticket, ticketErr := overlay.ParseTicket(cfg.Ticket)
 	c, err := cfg.overlay()
@@ -73,7 +73,7 @@ func (cfg Config) overlay() (overlay.Config, error) {
 	return c, nil
 }
 
-var errNoTicket = errors.New("meshnet: the first start needs Config.Ticket, from meshd ticket")
+var errNoTicket = errors.New("meshnet: the first start needs Config.Ticket, which an issuer of the mesh makes")
 
 // open joins if that is needed, and opens the mesh. ticketErr says why there is no ticket.
 func open(ctx context.Context, c overlay.Config, ticket overlay.Ticket, ticketErr error) (*overlay.Mesh, error) {
