@@ -26,15 +26,13 @@ ifndef LOCAL
 endif
 
 # go test would print a line of its own after the summary.
-LEAVES  ?= 100 1000 10000
-RUNNING ?= 200
-bench-leaves: ## heap, traffic and join cost of LEAVES (100 1000 10000) simulated leaves; above 1000, RUNNING (200) keep running; 40 CPU minutes
-	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
-	bin/tools/leaves.test -test.run CostOfLeaves -leaves '$(LEAVES)' -running $(RUNNING) -doc $(DOCS)/dev/benchmarks.md
+bench-fleet: ## LEAVES (2000) simulated leaves behind NATs call ten replicas, while replicas and gateways are killed
+	go test -c -tags crowd -o bin/tools/fleet.test ./internal/lab/bench/fleet
+	bin/tools/fleet.test -test.v -test.run VirtualFleet $(if $(LEAVES),-leaves $(LEAVES),-doc $(DOCS)/dev/benchmarks.md)
 
-bench-leaves-real: bin/meshd ## 500 leaves as processes in network namespaces, of which 100 have the workload of bench-leaves; root, 8 GiB, ten minutes
-	go test -c -tags crowd -o bin/tools/leaves.test ./internal/lab/bench/leaves
-	.ci/netadmin bin/tools/leaves.test -test.v -test.run RealLeaves -doc $(DOCS)/dev/benchmarks.md
+bench-fleet-real: ## bench-fleet in real time, with 200 leaves behind one NAT in network namespaces; root, three minutes
+	.ci/deps ip nft && go test -c -tags crowd -o bin/tools/fleet.test ./internal/lab/bench/fleet
+	.ci/netadmin bin/tools/fleet.test -test.v -test.run RealFleet -leaves 200 -doc $(DOCS)/dev/benchmarks.md
 
 bench-kube: bin/meshd bin/kubeinit ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
 	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/dev/benchmarks.md)
