@@ -223,3 +223,43 @@ func TestLeavesBehindOneNATConnectAtOnceAndIdleCheaply(t *testing.T) {
 		}
 	})
 }
+
+func TestLeafDoesNotSayThatANameIsUnknownRightAfterAnOutage(t *testing.T) {
+	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
+		a, b := w.pair()
+		w.gateways[0].crash()
+		time.Sleep(time.Minute)
+		w.network.Partition([]netip.Addr{b.host.Addr()})
+		w.gateways[0].start()
+		w.within(time.Minute, "the leaf has a home gateway", func() bool { return len(a.Self().Homes) > 0 })
+		for _, want := range []error{overlay.ErrNoPath, overlay.ErrUnknownGateway} {
+			if _, err := a.try(b.name(), time.Minute); !errors.Is(err, want) {
+				t.Errorf("got %v, want %v", err, want)
+			}
+			time.Sleep(time.Minute)
+		}
+	})
+}
+
+func TestLeafIsCalledSoonAfterItsNATHasRestarted(t *testing.T) {
+	for _, gateways := range []int{1, 2} {
+		t.Run(fmt.Sprint(gateways), func(t *testing.T) {
+			withLeaves(t, gateways, func(_ *testing.T, w *leafMesh) {
+				nat := w.network.NAT(w.address(), overlaytest.NATOptions{Ports: overlaytest.ChangePorts})
+				server := w.joinAt(nat.Host(netip.MustParseAddr("172.20.0.1")), w.ticket)
+				client := w.client()
+				time.Sleep(85 * time.Second)
+				nat.Restart()
+				began := time.Now()
+				for {
+					if _, err := client.try(server.name(), time.Second); err == nil {
+						break
+					} else if time.Since(began) > 15*time.Second {
+						w.t.Fatal(err)
+					}
+				}
+				w.t.Log("answer after", time.Since(began))
+			})
+		})
+	}
+}

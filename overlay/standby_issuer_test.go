@@ -92,3 +92,10 @@ func TestTicketFollowsTheNameOfItsIssuer(t *testing.T) {
 		member.start().dial("site0")
 	})
 }
+
+func TestMemberBecomesAnIssuerRightAfterItsStart(t *testing.T) {
+	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
+		second := w.join(w.newTicket(overlay.TicketRequest{Site: "second"}))
+		w.must(w.gateways[0].Trust().AddIssuer(t.Context(), second.name()))
+	})
+}

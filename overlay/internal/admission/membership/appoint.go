@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -22,6 +23,7 @@ var errNotCertified = errors.New("the issuing key is stored, and takes effect on
 
 // AddIssuer makes a member an issuer of its organisation. This gateway needs the root CA key.
 func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
+	s.awaitNewMember(ctx, gateway)
 	ids, err := s.registry.Resolve(gateway)
 	if err != nil {
 		return err
@@ -30,6 +32,21 @@ func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
 		return fmt.Errorf("%q: %w", gateway, peers.ErrUnknownGateway)
 	}
 	return s.appoint(ctx, ids[0])
+}
+
+// awaitNewMember gives a member that has joined, and has no record yet, catchUpWait to start and to answer.
+func (s *Service) awaitNewMember(ctx context.Context, gateway string) {
+	i := s.Issuer()
+	if _, err := s.registry.Resolve(gateway); err == nil || i == nil || !slices.ContainsFunc(i.Members(), func(m ca.Member) bool { return m.Gateway == gateway }) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, catchUpWait)
+	defer cancel()
+	for loop.Sleep(ctx, roundPause) {
+		if ids, _ := s.registry.Resolve(gateway); slices.ContainsFunc(ids, s.peers.Alive) {
+			return
+		}
+	}
 }
 
 // appoint asks a member for the public half of a new key (HandleCandidate), signs its delegation and sends that

@@ -64,6 +64,14 @@ func (s *Service) cutOff() bool {
 	return now.Sub(s.current).Abs() > StaleAfter
 }
 
+// afterOutage reports whether this leaf has lately been without a home gateway. The other leaves may have been too, and
+// a gateway that has restarted knows only those that have attached again.
+func (s *Service) afterOutage() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.leaf && len(s.homes) == 0 || time.Since(s.reattached) < 2*longestRetry
+}
+
 // checkLeaf warns of a leaf without a home gateway, and removes a peer whose record arrived while its session was closed.
 func (s *Service) checkLeaf() {
 	switch {
@@ -198,6 +206,9 @@ func (s *Service) confirm(home trust.GatewayID) bool {
 	now := s.cfg.Self.Now().Round(0)
 	s.mu.Lock()
 	known, first := slices.Contains(s.homes, home), len(s.homes) == 0
+	if first && !s.current.IsZero() {
+		s.reattached = time.Now()
+	}
 	if s.current, s.candidates[home].failures = now, 0; !known {
 		s.homes = append(s.homes, home)
 	}

@@ -95,6 +95,7 @@ type Service struct {
 	homes      []trust.GatewayID
 	candidates map[trust.GatewayID]*candidate
 	current    time.Time // when a home gateway last confirmed its records and revocations, by the wall clock
+	reattached time.Time // when the leaf last got a home gateway after it had lost all
 
 	// Of a gateway that serves leaves.
 	version, urgent   uint64 // of the last event, and of the last that concerns all leaves

@@ -45,6 +45,7 @@ var (
 	errNoMember = errors.New("it is not a member of the mesh")
 	errTooOld   = errors.New("that gateway runs an earlier release, which does not accept leaves; fix: upgrade it")
 	errCutOff   = errors.New("this leaf reaches no gateway that serves leaves, and so learns neither of members nor of revocations")
+	errOutage   = errors.New("the home gateways of this leaf were unreachable, and may not know all leaves again yet")
 	errFull     = fmt.Errorf("this member has %d sessions of leaves, which is the limit; fix: add gateways or replicas", MaxSessions)
 )
 
@@ -121,6 +122,8 @@ func (s *Service) Obstacle(members ...*record.Record) (err error) {
 	cutOff := s.cutOff()
 	if cutOff || s.leaf && s.lookupFailed.Load() {
 		err = errCutOff
+	} else if len(members) == 0 && s.afterOutage() {
+		err = errOutage
 	}
 	for _, r := range members {
 		switch {
