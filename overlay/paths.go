@@ -104,6 +104,7 @@ func traitsOf(r *record.Record) path.Traits {
 	return path.Traits{
 		Gateway: c.Gateway, Site: c.Site, ReportsDefects: r.Capabilities&record.ReportsDefects != 0,
 		Metered: r.Capabilities&record.Metered != 0, KnowsMetered: r.Capabilities&record.KnowsMetered != 0, Leaf: c.Leaf,
+		ServesLeaves: r.Serves(),
 	}
 }
 

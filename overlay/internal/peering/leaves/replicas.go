@@ -54,8 +54,6 @@ func (s *Service) choose(found []*record.Record, t target) []*record.Record {
 	if others := slices.DeleteFunc(slices.Clone(found), down); len(others) > 0 {
 		found = others
 	}
-	if len(t.except) == 0 {
-		return peers.Sample(found, firstReplicas)
-	}
-	return peers.Sample(found, maxTargets)
+	// Each session costs its replica handshakes and probes, so the sample grows with the replicas that the caller has.
+	return peers.Sample(found, min(max(firstReplicas, len(t.except)), maxTargets))
 }

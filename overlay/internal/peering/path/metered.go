@@ -34,10 +34,12 @@ func (pe *peer) meteredInterval() time.Duration {
 }
 
 // mayPostpone reports whether the probes to a silent direct address of a metered peer can wait, because another
-// path works and carries little traffic.
+// path works and carries little traffic. That also holds for a leaf with a direct path, whose other addresses are
+// mostly private addresses behind its NAT.
 func (a *address) mayPostpone(now time.Time) bool {
 	pe := a.peer
-	if !pe.metered() || pe.isActive(now) || a.isFallback() {
+	directLeaf := pe.traits.Leaf && pe.path != nil && !pe.path.isFallback()
+	if !pe.metered() && !directLeaf || pe.isActive(now) || a.isFallback() {
 		return false
 	}
 	pathWorks := pe.path != nil && pe.path.alive() && pe.path.defect() == NoDefect

@@ -167,12 +167,13 @@ func (p *Prober) probeReflector(probe *pendingProbe) {
 // path.
 func (pe *peer) intervalAsReflector(now time.Time) time.Duration {
 	p := pe.prober
+	inactiveLeaf := p.cfg.Leaf && now.Sub(p.lastActive) >= activeFor
 	switch {
 	case pe.meteredIdle(now):
 		return maxPathInterval
-	case now.Sub(p.lastUsed) >= busyFor && (p.large() || pe.path.noNAT):
-		return idleReflectorInterval
-	case p.cfg.Leaf && now.Sub(p.lastActive) >= activeFor:
+	case inactiveLeaf && !pe.traits.ServesLeaves: // A home gateway becomes the reflector, and not a replica.
+		return minLeafInterval
+	case inactiveLeaf, now.Sub(p.lastUsed) >= busyFor && (p.large() || pe.path.noNAT):
 		return idleReflectorInterval
 	}
 	return reflectorInterval

@@ -43,6 +43,8 @@ type Traits struct {
 	// Leaf says that the peer is a leaf. An idle path with a leaf at either end is probed rarely in a mesh of any
 	// size.
 	Leaf bool
+	// ServesLeaves says that the peer can be the home gateway of a leaf.
+	ServesLeaves bool
 }
 
 // SetTraits sets the traits of a peer. Call SetTraits before the first SetPeer, or a forbidden path may be probed.
