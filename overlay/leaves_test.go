@@ -232,10 +232,11 @@ func TestLeafHasSessionsOnlyWithItsHomesAndWhatItUses(t *testing.T) {
 func TestDestinationsOfALeafNeedNoSession(t *testing.T) {
 	withLeaves(t, 3, func(t *testing.T, w *leafMesh) {
 		a := w.join(w.ticket)
-		time.Sleep(5 * time.Second)
+		w.join(w.newTicket(overlay.TicketRequest{Site: "web", Leaf: true}))
+		time.Sleep(time.Minute)
 		d := a.Destinations()
 		if got, want := fmt.Sprint(d.Domains, d.Names, d.Prefixes[:len(d.Prefixes)-1]),
-			"[test.internal] [gw-site0 gw-site1 gw-site2 site0 site1 site2] [10.0.0.1/32 10.1.0.0/24 10.2.0.0/24 10.200.0.0/16]"; got != want {
+			"[test.internal] [app gw-site0 gw-site1 gw-site2 site0 site1 site2 web] [10.0.0.1/32 10.1.0.0/24 10.2.0.0/24 10.200.0.0/16]"; got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	})

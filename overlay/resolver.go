@@ -68,6 +68,7 @@ func (m *Mesh) Destinations() Destinations {
 	want := m.reconciler.Desired()
 	d := Destinations{
 		Domains:  append([]string{m.names.Domain()}, m.names.Domains()...),
+		Names:    m.leaves.Sites(),
 		Prefixes: cidr.Sorted(slices.Concat(want.Held, want.Pools, []netip.Prefix{m.self.Block})),
 		Default:  m.cfg.ExitNode != "",
 	}

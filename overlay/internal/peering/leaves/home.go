@@ -172,6 +172,7 @@ func (s *Service) attach(ctx context.Context, r *record.Record) error {
 		for _, caller := range s.offer(resp.Records, maxCallers) {
 			s.answer(caller.ID)
 		}
+		s.learnSites(resp.Sites)
 		if err := s.catchUp(ctx, r.ID, resp.Object); err != nil {
 			return err
 		}

@@ -92,7 +92,13 @@ func (s *Service) HandleWatch(ctx context.Context, from trust.GatewayID, req pee
 	case <-time.After(watchHold):
 	}
 	var calls []call
-	s.update(from, func(se *session, _ time.Time) { calls, resp.Version = slices.Clone(se.calls), s.version })
+	s.update(from, func(se *session, _ time.Time) {
+		calls = slices.Clone(se.calls)
+		resp.Version = s.version
+		if req.Since < s.sitesChanged {
+			resp.Sites = s.sites
+		}
+	})
 	for _, c := range calls {
 		if r, ok := s.member(c.caller); ok {
 			resp.Records = append(resp.Records, r.Raw)
@@ -266,6 +272,7 @@ func (s *Service) runDirectory(ctx context.Context) {
 		case <-s.unsynced:
 		case <-time.After(loop.Coarse(directoryInterval/2 + rand.N(directoryInterval))):
 		}
+		s.listSites()
 		empty := s.cfg.Registry.Directory().Len() == 0
 		if empty && hasLeaves(s.cfg.Publisher.Own()) {
 			s.cfg.Publisher.Trigger()

@@ -90,6 +90,7 @@ type Service struct {
 	lookups  map[string]*lookup
 	sampled  map[string]time.Time // see resample
 	changed  chan struct{}        // closed and replaced when a peer answers or a leaf is up to date
+	sites    []string             // see Sites; replaced, and never changed
 
 	// Of a leaf.
 	homes      []trust.GatewayID
@@ -99,6 +100,7 @@ type Service struct {
 
 	// Of a gateway that serves leaves.
 	version, urgent   uint64 // of the last event, and of the last that concerns all leaves
+	sitesChanged      uint64 // the version at which sites last changed
 	ownACL, newestACL trust.PolicyStamp
 	ownSigners        record.SignerDigests
 	hasDirectory      bool // an exchange of the directory has succeeded

@@ -112,6 +112,7 @@ type Response struct {
 
 	Records [][]byte `json:"records,omitempty"`
 	Version uint64   `json:"version,omitempty"`
+	Sites   []string `json:"sites,omitempty"`
 }
 
 // Forwarding is what has happened in the last seconds to the traffic of one address family at a gateway.
