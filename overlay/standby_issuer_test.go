@@ -5,10 +5,12 @@ import (
 	"errors"
 	"net/netip"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
 func (w *leafMesh) tryJoin(ticket overlay.Ticket, opts overlay.JoinOptions) (*node, error) {
@@ -97,5 +99,37 @@ func TestMemberBecomesAnIssuerRightAfterItsStart(t *testing.T) {
 	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
 		second := w.join(w.newTicket(overlay.TicketRequest{Site: "second"}))
 		w.must(w.gateways[0].Trust().AddIssuer(t.Context(), second.name()))
+	})
+}
+
+func TestForwardedJoinsDoNotShareTheLimitOfTheirAddress(t *testing.T) {
+	withLeaves(t, 2, func(t *testing.T, w *leafMesh) {
+		host := w.network.Host(w.address())
+		w.network.Cut(host.Addr(), w.gateways[0].host.Addr())
+		opts := overlay.JoinOptions{ListenPacket: host.ListenPacket, Seeds: w.gateways[1].Self().Endpoints}
+		var wg sync.WaitGroup
+		for range 40 {
+			time.Sleep(150 * time.Millisecond)
+			wg.Go(func() {
+				began := time.Now()
+				_, err := overlay.Join(t.Context(), new(overlay.MemStore), w.ticket, opts)
+				if took := time.Since(began); err != nil || took > 1500*time.Millisecond {
+					t.Errorf("after %v: %v", took, err)
+				}
+			})
+		}
+		wg.Wait()
+	})
+}
+
+func TestJoinSaysThatATicketHasOnlyPrivateAddresses(t *testing.T) {
+	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
+		host := w.network.NAT(w.address(), overlaytest.NATOptions{}).Host(netip.MustParseAddr("172.20.0.1"))
+		founder := (&node{w: w, host: host, store: mustInit(t, "cloud", "10.0.0.1/32")}).start()
+		ticket, err := founder.Ticket(overlay.TicketRequest{Site: "web"})
+		w.must(err)
+		if _, err := w.tryJoin(ticket, overlay.JoinOptions{}); !errors.Is(err, overlay.ErrNoPath) || !strings.Contains(err.Error(), "are private") {
+			t.Errorf("got %v", err)
+		}
 	})
 }

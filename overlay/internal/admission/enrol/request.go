@@ -94,6 +94,9 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, i
 			if errors.Is(last, net.ErrClosed) { // as all errors of a quic-go connection are; a caller would take its own gateway for closed
 				last = errors.New(last.Error())
 			}
+			if discovery.AllPrivate(t.Seeds) {
+				last = fmt.Errorf("%w; all these addresses are private, so if the issuer is behind a NAT, configure its public endpoint as a seed here", last)
+			}
 			return nil, fmt.Errorf("no answer from %v: %w: %w", t.Seeds, peers.ErrNoPath, last)
 		}
 	}

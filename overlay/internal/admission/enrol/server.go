@@ -18,6 +18,7 @@ import (
 // Streams is the part of stream.Transport that a Server uses.
 type Streams interface {
 	Enrol(ctx context.Context, to via.Path, sealed []byte) ([]byte, error)
+	Refund(from via.Path)
 	Credit(from via.Path)
 }
 
@@ -52,14 +53,14 @@ func (s *Server) Handle(ctx context.Context, sealed []byte, from via.Path) ([]by
 		return s.redeem(ctx, sealed, from)
 	}
 	if i := s.cfg.Membership.Issuer(); i == nil || !i.IsStandby(sealed) {
-		return s.forward(ctx, owner, sealed)
+		return s.forward(ctx, owner, sealed, from)
 	}
 	if _, err := s.cfg.Membership.ReadyIssuer(ctx); err != nil { // after a start, no peer has answered yet
 		return nil, err
 	}
 	if s.answers(owner) {
 		s.cfg.Prober.ProbeCurrent(owner) // the joining machine has tried the owner first
-		return s.forward(ctx, owner, sealed)
+		return s.forward(ctx, owner, sealed, from)
 	}
 	// The standby with the lowest ID counts the uses for all standbys that reach it.
 	issuers := s.cfg.Registry.Issuers()
@@ -68,7 +69,7 @@ func (s *Server) Handle(ctx context.Context, sealed []byte, from via.Path) ([]by
 	defer cancel()
 	for _, r := range issuers {
 		if r.ID.Compare(s.cfg.Self.ID) < 0 && s.answers(r.ID) {
-			if reply, err := s.forward(forwarding, r.ID, sealed); err == nil || ctx.Err() != nil {
+			if reply, err := s.forward(forwarding, r.ID, sealed, from); err == nil || ctx.Err() != nil {
 				return reply, err
 			}
 		}
@@ -95,13 +96,18 @@ func (s *Server) redeem(ctx context.Context, sealed []byte, from via.Path) ([]by
 	return reply, err
 }
 
-// forward passes a request to an issuer, unread.
-func (s *Server) forward(ctx context.Context, issuer trust.GatewayID, sealed []byte) ([]byte, error) {
+// forward passes a request to an issuer, unread. The issuer counts each request that admits no member against this
+// gateway's address, so a request that the issuer has answered does not count against its source here.
+func (s *Server) forward(ctx context.Context, issuer trust.GatewayID, sealed []byte, from via.Path) ([]byte, error) {
 	to, ok := s.cfg.Prober.Path(issuer)
 	if !ok {
 		s.cfg.Report.Count("enrol.no-path")
 		return nil, peers.ErrNoPath
 	}
 	s.cfg.Report.Count("enrol.forwarded")
-	return s.cfg.Streams.Enrol(ctx, to.Via, sealed)
+	reply, err := s.cfg.Streams.Enrol(ctx, to.Via, sealed)
+	if err == nil {
+		s.cfg.Streams.Refund(from)
+	}
+	return reply, err
 }

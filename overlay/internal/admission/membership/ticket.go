@@ -2,6 +2,7 @@ package membership
 
 import (
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -23,6 +24,9 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 	if t := ticket.Parsed; err == nil {
 		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %v", t.ID[:], t.Prefixes)
 		s.ledgerChanged()
+		if len(t.SeedNames) == 0 && discovery.AllPrivate(t.Seeds) {
+			s.report.Log.Warn("the ticket has only private addresses; for members in other networks, configure this issuer's public endpoints", "site", t.Site)
+		}
 	}
 	return ticket, err
 }

@@ -166,21 +166,28 @@ const creditPackets = 16
 // Credit lets the source of a path begin further handshakes at once, because one from there has made a member. So
 // the joins of many machines behind one NAT are limited by their ticket, and not by the rate for unknown hosts.
 func (t *Transport) Credit(from via.Path) {
-	l := t.guard.rate
-	l.bucket(sourceOf(from.Name().Addr())).Add(-creditPackets * int64(l.interval))
+	t.guard.rate.give(sourceOf(from.Name().Addr()), creditPackets)
 }
 
 // handshakePackets is how many packets of one handshake count against the rate: a ClientHello of two packets before
 // and after the Retry, and the acknowledgements.
 const handshakePackets = 6
 
+// Refund returns the cost of one handshake to the source of a path, because another limit has counted that handshake.
+func (t *Transport) Refund(from via.Path) {
+	t.guard.rate.give(sourceOf(from.Name().Addr()), handshakePackets)
+}
+
 // chargeMember moves the cost of an authenticated handshake from its source to its member, as long as the member stays
 // within the rate. The members behind one NAT therefore do not share a limit.
 func (l *limiter) chargeMember(source netip.Addr, member trust.GatewayID) {
 	if l.take(&l.buckets[maphash.Comparable(l.seed, member)%limiterBuckets], handshakePackets) {
-		l.bucket(source).Add(-handshakePackets * int64(l.interval))
+		l.give(source, handshakePackets)
 	}
 }
+
+// give allows a source n further events, up to the burst.
+func (l *limiter) give(source netip.Addr, n int64) { l.bucket(source).Add(-n * int64(l.interval)) }
 
 func (l *limiter) bucket(source netip.Addr) *atomic.Int64 {
 	return &l.buckets[maphash.Comparable(l.seed, source)%limiterBuckets]

@@ -68,6 +68,11 @@ var otherPrivate = [...]netip.Prefix{
 	netip.MustParsePrefix("64:ff9b:1::/48"),
 }
 
+// AllPrivate reports whether there are endpoints, and none can be reached from the internet.
+func AllPrivate(endpoints []netip.AddrPort) bool {
+	return len(endpoints) > 0 && !slices.ContainsFunc(endpoints, func(e netip.AddrPort) bool { return !isPrivate(e.Addr()) })
+}
+
 // isPrivate reports whether an address means different hosts in different networks.
 func isPrivate(a netip.Addr) bool {
 	a = a.Unmap()
