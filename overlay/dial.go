@@ -65,9 +65,10 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 	if _, notAnAddress := netip.ParseAddr(host); notAnAddress == nil || !strings.HasPrefix(network, "tcp") {
 		return dial(ctx, addrs[0])
 	}
+	ofMembers := len(m.named(host)) > 0 // the last known member may leave during the dial
 	conn, err := firstConnection(ctx, addrs, m.attemptDelay, dial)
 	// The name may have further members: those to which this gateway had no path yet, and leaves that it did not know.
-	for q.tried = addrs; err != nil && !errors.Is(err, ErrDenied) && len(q.tried) < maxTried && len(m.named(host)) > 0; q.tried = append(q.tried, addrs...) {
+	for q.tried = addrs; err != nil && !errors.Is(err, ErrDenied) && len(q.tried) < maxTried && ofMembers; q.tried = append(q.tried, addrs...) {
 		if addrs, _ = m.resolve(ctx, q); len(addrs) == 0 || ctx.Err() != nil {
 			break
 		}

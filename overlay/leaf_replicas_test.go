@@ -263,3 +263,18 @@ func TestLeafIsCalledSoonAfterItsNATHasRestarted(t *testing.T) {
 		})
 	}
 }
+
+func TestDialFindsTheSuccessorOfAReplicaThatLeaves(t *testing.T) {
+	withLeaves(t, 1, func(_ *testing.T, w *leafMesh) {
+		first := w.replicas(w.ticket, 1)[0]
+		client := w.client()
+		w.must(client.dial("app").Close())
+		w.replicas(w.ticket, 1)
+		var closing sync.WaitGroup
+		defer closing.Wait()
+		w.must(first.echo.Close())
+		closing.Go(func() { _ = first.Close() })
+		_, err := client.try("app", 5*time.Second)
+		w.must(err)
+	})
+}
