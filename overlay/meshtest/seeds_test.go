@@ -2,6 +2,7 @@ package meshtest
 
 import (
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"sync"
@@ -70,6 +71,27 @@ func TestSeedRepeatsLossJitterAndOrder(t *testing.T) {
 		if slices.Equal(first, trace(t, link, 2)) {
 			t.Errorf("jitter %v: two seeds give the same run", jitter)
 		}
+	}
+}
+
+func TestSeedRepeatsABulkTransfer(t *testing.T) {
+	const size = 200_000
+	o := Options{Planet: star(planet.Link{Delay: 40 * time.Millisecond, Jitter: 10 * time.Millisecond, Loss: 0.05}), Seed: 7}
+	var took []time.Duration
+	for range 3 {
+		RunWith(t, o, func(t *testing.T, p *Planet) {
+			began := time.Now()
+			listener := must(p.Gateway("a").Listen("tcp", ":9"))
+			out := must(p.Gateway("b").DialContext(t.Context(), "tcp", "a:9"))
+			must(out.Write([]byte{1}))
+			in := must(listener.Accept())
+			go func() { must(out.Write(make([]byte, size))) }()
+			must(io.CopyN(io.Discard, in, 1+size))
+			took = append(took, time.Since(began))
+		})
+	}
+	if slices.Min(took) != slices.Max(took) {
+		t.Errorf("runs with one seed took %v", took)
 	}
 }
 

@@ -20,8 +20,8 @@ const (
 // repeatable is the state of Network.MakeRepeatable. Network.mu guards all fields.
 type repeatable struct {
 	began    time.Time
-	lastSent map[pair]time.Time // the last packet of a program on each link
-	last     map[*Host]datagram // the last packet of a program to each host, without its payload
+	lastSent map[pair]time.Time  // the last packet of a program on each link
+	last     map[*Host]time.Time // the arrival of the last packet of a program at each host
 }
 
 // MakeRepeatable makes the loss, jitter and order of the programs' packets on the links of SetDistances a function of
@@ -31,7 +31,7 @@ type repeatable struct {
 func (n *Network) MakeRepeatable() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.far.repeatable = &repeatable{began: time.Now(), lastSent: make(map[pair]time.Time), last: make(map[*Host]datagram)}
+	n.far.repeatable = &repeatable{began: time.Now(), lastSent: make(map[pair]time.Time), last: make(map[*Host]time.Time)}
 }
 
 func carriesData(b []byte) bool {
@@ -65,19 +65,17 @@ func (r *repeatable) reseed(p *shaper.Path, seed uint64, from, to *Host) {
 	p.Rand = rand.New(rand.NewChaCha8(key))
 }
 
-// launchInOrderLocked separates the packets that reach a host from several senders at one instant by a nanosecond. In a
-// synctest bubble, the host has then processed the packets of one sender before those of the next sender arrive.
+// launchInOrderLocked separates the packets that reach a host at one instant by a nanosecond. In a synctest bubble, the
+// host has then processed each packet before the next arrives, so the scheduler does not decide which TCP segments are
+// acknowledged together.
 func (n *Network) launchInOrderLocked(r *repeatable, due []datagram) {
 	slices.SortStableFunc(due, func(a, b datagram) int { return a.from.Compare(b.from) })
 	for _, d := range due {
 		d.at = time.Now()
-		if last := r.last[d.to.host]; !last.at.Before(d.at) {
-			d.at = last.at
-			if last.from != d.from {
-				d.at = d.at.Add(time.Nanosecond)
-			}
+		if last := r.last[d.to.host]; !last.Before(d.at) {
+			d.at = last.Add(time.Nanosecond)
 		}
-		r.last[d.to.host] = datagram{at: d.at, from: d.from}
+		r.last[d.to.host] = d.at
 		n.launchLocked(d)
 	}
 }
