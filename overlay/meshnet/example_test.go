@@ -19,23 +19,48 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
-// An HTTP server at one site and a client at another.
+// A complete program: one member creates the mesh and serves HTTP, and another member joins and calls. Both run on an
+// in-memory network; on a real network, leave out ListenPacket and LocalAddrs.
 //
-// All examples run on an in-memory network (newTestMesh, in world_test.go), and must and check panic on an error.
+// The other examples shorten these steps to newTestMesh, and their must and check panic on an error.
 func Example() {
-	mesh := newTestMesh()
-	defer mesh.close()
-	zurich, lagos := mesh.zurich, mesh.join("lagos")
+	ctx := context.Background()
+	network := overlaytest.NewNetwork(overlaytest.Options{})
+	host := func(n int) overlay.Config {
+		h := network.Host(overlaytest.Underlay(n))
+		return overlay.Config{Port: overlay.DefaultPort, ListenPacket: h.ListenPacket, LocalAddrs: h.Addrs}
+	}
 
-	listener := must(zurich.Listen("tcp", ":80"))
-	defer listener.Close()
+	server, _, err := meshnet.Found(ctx, meshnet.Config{Overlay: host(0)}, overlay.InitRequest{Mesh: "example", Site: "zurich"})
+	if err != nil {
+		panic(err)
+	}
+	defer server.Close()
+	listener, err := server.Listen("tcp", ":80")
+	if err != nil {
+		panic(err)
+	}
 	go http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { //nolint:errcheck // ends with the listener
 		fmt.Fprintln(w, "hello from zurich")
 	}))
+	ticket, err := server.Mesh().Ticket(overlay.TicketRequest{Site: "lagos", Ephemeral: true})
+	if err != nil {
+		panic(err)
+	}
 
-	response := must(lagos.HTTPClient().Get("http://zurich/"))
+	client, err := meshnet.Start(ctx, meshnet.Config{Ticket: ticket.Text(), Overlay: host(1)})
+	if err != nil {
+		panic(err)
+	}
+	defer client.Close()
+	response, err := client.HTTPClient().Get("http://zurich/")
+	if err != nil {
+		panic(err)
+	}
 	defer response.Body.Close()
-	must(io.Copy(os.Stdout, response.Body))
+	if _, err := io.Copy(os.Stdout, response.Body); err != nil {
+		panic(err)
+	}
 	// Output: hello from zurich
 }
 
