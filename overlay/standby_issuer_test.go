@@ -133,3 +133,32 @@ func TestJoinSaysThatATicketHasOnlyPrivateAddresses(t *testing.T) {
 		}
 	})
 }
+
+func TestStandbyExplainsHowToReplaceADeadOwner(t *testing.T) {
+	withLeaves(t, 2, func(t *testing.T, w *leafMesh) {
+		w.addIssuers()
+		req := overlay.TicketRequest{Site: "web", Uses: overlay.UnlimitedUses, Leaf: true, Pool: netip.MustParsePrefix("10.9.0.0/30")}
+		ticket, err := w.gateways[1].Ticket(req)
+		w.must(err)
+		time.Sleep(2 * time.Second)
+		w.gateways[1].crash()
+		member := w.join(ticket)
+		w.join(ticket).crash()
+		time.Sleep(time.Minute)
+		if _, err := w.tryJoin(ticket, overlay.JoinOptions{}); err == nil || !strings.Contains(err.Error(), "another issuer does not answer") {
+			t.Errorf("a full pool: %v", err)
+		}
+		if _, err := w.gateways[0].Ticket(req); err == nil || !strings.Contains(err.Error(), "remove the issuer first") {
+			t.Errorf("a second ticket: %v", err)
+		}
+		_, err = w.issuer().Remove("gw-site1")
+		w.must(err)
+		warns := func() bool {
+			return strings.Contains(strings.Join(w.gateways[0].Status().Warnings, "\n"), "its issuer was removed")
+		}
+		w.within(2*time.Minute, "the standby warns", warns)
+		w.newTicket(req)
+		w.within(2*time.Minute, "the warning ends", func() bool { return !warns() })
+		member.dial("site0")
+	})
+}

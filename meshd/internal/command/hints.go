@@ -139,7 +139,7 @@ func socketFix(err error, p *paths) string {
 		if runFlag(p) == "" {
 			return p.startCommand()
 		}
-		return "meshd run" + p.flags() + runFlag(p)
+		return "meshd run" + p.flags() + runFlag(p) + ", or start the Go program that serves this directory"
 	case errors.Is(err, ctl.ErrInUse):
 		return "meshd status" + runFlag(p) + " shows the running daemon; " + secondGateway
 	case errors.Is(err, ctl.ErrExposed):

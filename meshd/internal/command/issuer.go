@@ -80,10 +80,16 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 	}); err != nil {
 		return change{}, err
 	}
+	tickets, err := ctl.ListTickets.Do(t.cmd.Context(), t.client, ctl.None{})
+	if err != nil {
+		return change{}, err
+	}
+	earlier := slices.ContainsFunc(tickets.Tickets, func(s overlay.TicketStatus) bool { return s.Ephemeral && isOpenAndReusable(s) })
 	return change{
 		effects: []string{
 			name + " will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.",
 			"meshd remove --stolen revokes its key again, and the gateway with it.",
+			when(earlier, "The existing reusable tickets lack its address. Replace those tickets, or configure that address as a seed of their members."),
 		},
 		act: func() error {
 			_, err := ctl.AddIssuer.Do(t.cmd.Context(), t.client, ctl.Name(nameOrID))

@@ -62,6 +62,7 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 		return change{}, err
 	}
 	effects := append([]string{"\nThese will be revoked, and their routes withdrawn. " + irreversible}, ticketsThatStay(tickets.Tickets, removal)...)
+	effects = append(effects, ticketsThatEnd(tickets.Tickets, removal)...)
 	issuers, issuerEffects, err := t.issuersToRevoke(removal.Members, stolen)
 	if err != nil {
 		return change{}, err
@@ -157,13 +158,26 @@ func (t *target) rulesThatStay(removal ctl.Listing) (lines []string) {
 // ticketsThatStay warns of the reusable tickets with which a removed machine can join its site again.
 func ticketsThatStay(all []overlay.TicketStatus, removal ctl.Listing) (warnings []string) {
 	for _, t := range all {
-		open := t.Uses != 0 && !t.Orphaned && t.Used.IsZero() && time.Now().Before(t.Expiry)
 		cancelled := slices.ContainsFunc(removal.Tickets, func(c overlay.TicketStatus) bool { return c.ID == t.ID })
-		if open && !cancelled && slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.Site == t.Site }) {
+		if isOpenAndReusable(t) && !cancelled && slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.Site == t.Site }) {
 			warnings = append(warnings, fmt.Sprintf("WARNING: a machine that has the reusable ticket of site %s can join again with it. To prevent that: meshd tickets cancel %.8s", t.Site, t.ID))
 		}
 	}
 	return warnings
+}
+
+// ticketsThatEnd warns of the reusable tickets that a removed issuer has made.
+func ticketsThatEnd(all []overlay.TicketStatus, removal ctl.Listing) (warnings []string) {
+	for _, t := range all {
+		if isOpenAndReusable(t) && slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.Gateway == t.Issuer }) {
+			warnings = append(warnings, fmt.Sprintf("WARNING: ticket %.8s of site %s was made by %s, and will admit no further member. Make a new ticket afterwards.", t.ID, t.Site, t.Issuer))
+		}
+	}
+	return warnings
+}
+
+func isOpenAndReusable(t overlay.TicketStatus) bool {
+	return t.Uses != 0 && !t.Orphaned && t.Used.IsZero() && time.Now().Before(t.Expiry)
 }
 
 func explainRemoval(t *target, name string, err error) error {

@@ -25,14 +25,16 @@ func newRotate() *cobra.Command {
 }
 
 func checkRotateGateway(t *target, _ []string) (change, error) {
-	err := cmp.Or(t.CheckMember(), t.checkPermanent())
+	about, err := t.client.About(t.cmd.Context())
+	err = cmp.Or(t.CheckMember(), t.checkPermanent(), err)
 	if err == nil && !t.Self.Issuer {
 		err = t.checkOtherIssuer()
 	}
 	return change{
 		effects: []string{
 			t.Self.Gateway + " gets new keys, and with them another ID and overlay address. It cannot be undone.",
-			"Its traffic pauses for a few round trips, and attached routers reconnect.",
+			when(!about.Embedded, "Its traffic pauses for a few round trips, and attached routers reconnect."),
+			when(about.Embedded, "WARNING: it is a Go program, which is out of the mesh until the program restarts or calls meshnet.Start again."),
 			when(t.Self.Issuer, "Its "+ticketsEnd),
 			"Its impairments end, and earlier backups of its state directory no longer work.",
 			when(t.Self.Issuer, "Its issuing key stays valid, also in those backups. To revoke that key, run on another issuer: meshd remove --stolen "+t.Self.Gateway),

@@ -36,7 +36,7 @@ With --uses, one ticket serves a Deployment, an autoscaling group or a CI matrix
 named SITE-1, SITE-2 and so on. With --pool, each is granted one address of the pool. With
 --ephemeral, each has a certificate of ten minutes, renews it while it runs, and disappears from
 the mesh when it stops. With --leaf, each is an ephemeral member without a TUN interface that keeps
-sessions with two gateways and connects to other members on demand: for thousands of programs.
+sessions with two gateways and connects to other members on demand: for large fleets of programs.
 
 The running daemon issues the ticket. If none runs, it is issued from the state directory and needs
 the addresses at which this gateway will be reachable: "endpoints" in the configuration, or

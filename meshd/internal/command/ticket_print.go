@@ -49,6 +49,9 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	if t.Leaf && t.Pooled {
 		fmt.Fprintln(w, "all gateways route its pool into the mesh from now on")
 	}
+	if t.Ephemeral {
+		fmt.Fprintln(w, "a Go program takes the ticket as meshnet.Config.Ticket")
+	}
 	fmt.Fprintln(w, "next,", next)
 	return nil
 }
@@ -96,6 +99,10 @@ func printTicketNotes(w io.Writer, t ctl.Ticket) {
 	}
 	if !slices.ContainsFunc(t.Prefixes, func(p netip.Prefix) bool { return p.Addr().Is4() }) {
 		fmt.Fprintln(w, "note: without an IPv4 grant, a program that joins with this ticket has no IPv4 address in the mesh and will not reach IPv4 hosts")
-		fmt.Fprintln(w, "to grant it one address, make the ticket with an unused one, such as --prefix 10.200.0.1/32, or with an IPv4 pool, such as --pool 10.200.0.0/24")
+		prefix := when(t.Uses == 0 && !t.Leaf, "with an unused one, such as --prefix 10.200.0.1/32, or ")
+		fmt.Fprintf(w, "to grant it one address, make the ticket %swith an IPv4 pool, such as --pool 10.200.0.0/24\n", prefix)
+	}
+	if t.Uses != 0 && !t.Pooled && slices.ContainsFunc(t.Prefixes, netip.Prefix.IsSingleIP) {
+		fmt.Fprintln(w, "warning: all members get the same address, which only one member can use at a time; --pool gives each member its own")
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -53,6 +54,8 @@ type Config struct {
 
 // Issuer is an intermediate CA: an issuing key, its delegation by the root CA, and a ledger. Safe for concurrent use.
 type Issuer struct {
+	keepsLeases atomic.Bool // the last call of ExpireLeases lacked the ledger of another issuer
+
 	cfg        Config
 	key        ed25519.PrivateKey
 	delegation *trust.Delegation

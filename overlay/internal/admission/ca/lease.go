@@ -127,7 +127,10 @@ func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (leas
 	if slot, ok := i.ledger.preferUnrevoked(i.freeSlotsLocked(id, t, now)); ok {
 		return slot, nil
 	}
-	const advice = "that of an ephemeral member is free a quarter of an hour after it has stopped"
+	advice := "that of an ephemeral member is free a quarter of an hour after it has stopped"
+	if i.keepsLeases.Load() {
+		advice = "another issuer does not answer, and that of a killed member is free only when that issuer is back or removed"
+	}
 	switch {
 	case t.Pooled:
 		return lease{}, fmt.Errorf("no address of %v is free, of %d; %s", t.Prefixes[0], t.Slots(t.Prefixes), advice)
@@ -287,6 +290,7 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 // records of all other issuers. Without them it frees only those of members that have left: another issuer may have
 // renewed the rest.
 func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
+	i.keepsLeases.Store(!synced)
 	i.mu.Lock()
 	none := len(i.ledger.leases)+len(i.ledger.leaves.all) == 0
 	i.mu.Unlock()
@@ -325,7 +329,7 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 	})
 }
 
-// ticketWarningsLocked names this issuer's reusable tickets that will soon refuse a join, or do. One for permanent
+// ticketWarningsLocked names the reusable tickets that will soon refuse a join, or do. One for permanent
 // members is made to be used up.
 func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 	if l := i.ledger; l.leavesDamaged != nil && now.Before(l.unsavedUntil) {
@@ -333,11 +337,14 @@ func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 	}
 	for _, s := range i.ticketsLocked() {
 		t := i.ledger.tickets.rows[s.ID]
-		if t.Owner != i.ledger.id || !t.Reusable() || now.After(t.Expiry) || !t.Ephemeral && !t.Redeemed.IsZero() {
-			continue
-		}
 		warn := func(format string, args ...any) {
 			out = append(out, fmt.Sprintf("ticket %.8s of site %s: ", s.ID, t.Site)+fmt.Sprintf(format, args...))
+		}
+		if i.ledger.lacksSuccessor(t, now) {
+			warn("it admits no member, because its issuer was removed: make a new ticket, or cancel this one")
+		}
+		if t.Owner != i.ledger.id || !t.Reusable() || now.After(t.Expiry) || !t.Ephemeral && !t.Redeemed.IsZero() {
+			continue
 		}
 		slots := t.Slots(t.Prefixes)
 		taken := slots

@@ -70,7 +70,7 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	l := i.ledger
 	entry := l.tickets.rows[id]
 	if entry == nil || !i.redeemsLocked(entry) || l.invalidated(entry) {
-		return trust.EnrolReply{Status: trust.EnrolUnknownTicket, Reason: "the issuer does not know this ticket: its ledger was reset, the issuer of the ticket was revoked, or the ticket expired long ago or was cancelled"}
+		return trust.EnrolReply{Status: trust.EnrolUnknownTicket, Reason: "the issuer does not know this ticket: the ticket was cancelled or expired long ago, its issuer was removed, or the ledger was reset"}
 	}
 	// Only the holder of the ticket's seed and of the identity key learns more.
 	if err := req.Verify(i.cfg.Root.ID(), ed25519.PublicKey(entry.Key)); err != nil {

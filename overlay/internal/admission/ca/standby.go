@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -73,6 +74,13 @@ func (i *Issuer) redeemsLocked(t *ledgerTicket) bool {
 	}
 	d, err := trust.DecodeDelegation(t.Standby.Delegation)
 	return err == nil && i.sharesLedger(d) && !i.revoked(AnyChain(*d)) && (i.cfg.Registry == nil || !i.cfg.Registry.KeyRevoked(d))
+}
+
+// lacksSuccessor reports whether the removal of its owner has ended a ticket in use, and no reusable ticket replaces it.
+func (l *ledger) lacksSuccessor(t *ledgerTicket, now time.Time) bool {
+	inUse := t.hasStandbys() && t.Joins > 0 && t.Redeemed.IsZero() && !t.Cancelled && !now.After(t.Expiry)
+	replaces := func(other TicketStatus) bool { return other.Site == t.Site && other.Uses != 0 }
+	return inUse && !l.open(t, now) && !slices.ContainsFunc(l.openTickets(now), replaces)
 }
 
 func (t *ledgerTicket) hasStandbys() bool { return t.Ephemeral && t.Reusable() }

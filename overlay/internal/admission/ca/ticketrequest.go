@@ -143,7 +143,8 @@ func (i *Issuer) checkAdmissionLocked(t *ledgerTicket, self trust.GatewayID, now
 			return invalid("site %s has the pool of ticket %.8s, and a pool needs a site of its own", t.Site, id)
 		case other.Owner == l.id: // one ledger has the leases of both
 		case t.Reusable() && other.Reusable() && t.Gateway == other.Gateway, t.Pooled && other.Pooled && t.Prefixes[0].Overlaps(other.Prefixes[0]):
-			return invalid("ticket %.8s of another issuer has the same names or addresses: make this ticket there, or cancel that one", id)
+			return invalid("ticket %.8s of another issuer has the same names or addresses: make this ticket there, or cancel that one; "+
+				"if that issuer is gone for good, remove the issuer first, which keeps the running members", id)
 		}
 	}
 	for _, m := range i.membersLocked() {
