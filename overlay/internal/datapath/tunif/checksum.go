@@ -9,6 +9,19 @@ import (
 // is makes no difference until the end (RFC 1071, section 2). b begins at an even
 // place of what is summed up.
 func sum(b []byte, initial uint64) uint64 {
+	if !hasVectors || len(b) < 2*vectorBlock {
+		return sumPortable(b, initial)
+	}
+	blocks := len(b) &^ (vectorBlock - 1)
+	ac, carry := bits.Add64(initial, sumBlocks(b[:blocks]), 0)
+	return sumPortable(b[blocks:], ac+carry)
+}
+
+// vectorBlock is the number of bytes that sumBlocks adds in one step.
+const vectorBlock = 64
+
+// sumPortable is sum without vector instructions. The results of both functions are equal after fold.
+func sumPortable(b []byte, initial uint64) uint64 {
 	ac, carry := initial, uint64(0)
 	for len(b) >= 64 {
 		ac, carry = bits.Add64(ac, binary.NativeEndian.Uint64(b), 0)
@@ -27,13 +40,15 @@ func sum(b []byte, initial uint64) uint64 {
 		ac += carry
 		b = b[8:]
 	}
-	if len(b) > 0 {
-		var last [8]byte
-		copy(last[:], b)
-		ac, carry = bits.Add64(ac, binary.NativeEndian.Uint64(last[:]), 0)
-		ac += carry
+	var tail uint64
+	for ; len(b) >= 2; b = b[2:] {
+		tail += uint64(binary.NativeEndian.Uint16(b))
 	}
-	return ac
+	if len(b) > 0 {
+		tail += uint64(binary.NativeEndian.Uint16([]byte{b[0], 0}))
+	}
+	ac, carry = bits.Add64(ac, tail, 0)
+	return ac + carry
 }
 
 // fold makes a checksum out of a sum, before its complement is taken.
