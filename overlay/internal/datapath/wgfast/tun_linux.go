@@ -19,6 +19,10 @@ const (
 	maxReadBytes   = 1 << 20
 )
 
+// sparseWakeups is the number of successive wake-ups for a single packet after which the reader expects no batch. The
+// reader then sends the first packet before it reads again, which saves a read of the empty interface.
+const sparseWakeups = 8
+
 // kernelSource reads a TUN interface of the kernel, which hands over up to 64 KiB of a flow as one packet.
 type kernelSource struct {
 	raw     syscall.RawConn
@@ -26,6 +30,9 @@ type kernelSource struct {
 	next    *frame // the buffer for the next read
 	yielder *nonblock.Yielder
 	readAll func(fd uintptr) bool
+
+	hasRead       bool // a packet since the last wait
+	singleWakeups int  // the successive wake-ups for a single packet, up to sparseWakeups
 
 	// These fields belong to the current call of read.
 	frames []*frame
@@ -76,7 +83,7 @@ func (s *kernelSource) read(frames []*frame, wait bool) ([]*frame, bool, error) 
 	return s.frames, s.more, nil
 }
 
-// drain reads until the interface is empty or a limit is reached. If drain reports false, the runtime calls it
+// drain reads until the interface is empty, probably empty, or a limit is reached. If drain reports false, the runtime calls it
 // again when the interface is readable.
 func (s *kernelSource) drain(fd uintptr) bool {
 	bytes := 0
@@ -87,10 +94,14 @@ func (s *kernelSource) drain(fd uintptr) bool {
 		case 0:
 			bytes += n
 			s.add(buf[:n])
+			if s.countPacket() {
+				return true
+			}
 		case unix.EAGAIN:
 			if len(s.frames) > 0 || !s.wait {
 				return true
 			}
+			s.hasRead = false
 			s.yielder.Idle()
 			return false
 		case unix.EINVAL: // a packet that the kernel cannot describe (tun_put_user in drivers/net/tun.c)
@@ -103,6 +114,17 @@ func (s *kernelSource) drain(fd uintptr) bool {
 	}
 	s.more = true
 	return true
+}
+
+// countPacket reports whether the packet that was just read is probably the only packet of this wake-up.
+func (s *kernelSource) countPacket() (single bool) {
+	if s.hasRead {
+		s.singleWakeups = 0
+		return false
+	}
+	s.hasRead = true
+	s.singleWakeups = min(s.singleWakeups+1, sparseWakeups)
+	return s.singleWakeups == sparseWakeups
 }
 
 // add appends the packet that was read into s.next. A short packet is copied to a smaller frame, to save memory.
