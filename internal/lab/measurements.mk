@@ -3,8 +3,9 @@
 
 ##@ Measurements: throughput and CPU
 
-bench: deps ## throughput, CPU time and latency compared with other tunnels (SECTIONS=lan,cpu,bloated,long,cores; EARLIER=PROGRAM: and with another meshd); root, 25 minutes
-	$(NETNS_RUN) ./internal/lab/bench $(if $(SECTIONS),-sections $(SECTIONS)) $(if $(EARLIER),-earlier $(EARLIER),-out $(DOCS)/dev/benchmarks.md)
+bench: deps ## throughput, CPU time and latency compared with other tunnels and the last release (SECTIONS=lan,cpu,bloated,long,cores; EARLIER=PROGRAM: with that meshd instead); root, about 30 minutes
+	$(if $(EARLIER),,.ci/release meshd $$(.ci/release | tail -n 1) bin/tools/meshd-released)
+	$(NETNS_RUN) ./internal/lab/bench $(if $(SECTIONS),-sections $(SECTIONS)) $(if $(EARLIER),-earlier $(EARLIER),-earlier bin/tools/meshd-released -out $(DOCS)/dev/benchmarks.md)
 
 bench-openvpn: deps ## our OpenVPN endpoint and server compared with OpenVPN (SECTIONS=lan,server); root, minutes
 	$(NETNS_RUN) ./internal/lab/bench -out $(DOCS)/dev/benchmarks.md -suite endpoint $(if $(SECTIONS),-sections $(SECTIONS))

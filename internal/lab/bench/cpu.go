@@ -132,7 +132,7 @@ func (b bed) setOffloads(ctx context.Context, f form) (err error) {
 	return err
 }
 
-// usage is what the processes have used and what far has received, up to some time.
+// usage is what the processes have used and what a host has received, up to some time.
 type usage struct {
 	at             time.Time
 	cpu            []time.Duration
@@ -143,7 +143,11 @@ func (b bed) usageAfter(ctx context.Context, pause time.Duration) (u usage, err 
 	if err := sleep.For(ctx, pause); err != nil {
 		return u, err
 	}
-	err = b.world.Host(far).Do(func() error {
+	return b.usageOf(far)
+}
+
+func (b bed) usageOf(host string) (u usage, err error) {
+	err = b.world.Host(host).Do(func() error {
 		text, err := os.ReadFile("/proc/thread-self/net/dev") // proc_pid_net(5)
 		if err != nil {
 			return err

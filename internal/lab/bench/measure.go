@@ -31,6 +31,7 @@ type sample struct {
 	loadLost         float64       // share of those pings that got no answer
 	packets          float64       // small ones that arrive in a second
 	cpuPerPacket     time.Duration // of all tunnel processes, for a small packet
+	perForwarded     time.Duration // for a small packet that does not touch the tunnel
 	memory           int64         // resident, of all tunnel processes, at the end
 }
 
@@ -119,7 +120,7 @@ func measure(ctx context.Context, v variant, p programs, duration time.Duration,
 	if !small {
 		return s, nil
 	}
-	if err := errors.Join(b.loaded(ctx, duration, &s), b.small(ctx, duration, &s), b.resident(&s)); err != nil {
+	if err := errors.Join(b.loaded(ctx, duration, &s), b.small(ctx, duration, &s), b.forwarded(ctx, duration/2, &s), b.resident(&s)); err != nil {
 		return s, fmt.Errorf("%w%s", err, b.logs())
 	}
 	return s, nil

@@ -37,7 +37,7 @@ type options struct {
 const defaultOut = "docs/dev/benchmarks.md"
 
 // parse reads the command line. Only a complete run writes a file without
-// being told to; one that compares with another build is not for the manual.
+// being told to, and only if it compares with no other build.
 func parse(args []string) (options, error) {
 	o := options{args: args, rtts: longRTTs, forms: formNames()}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)

@@ -29,6 +29,7 @@ type raw struct {
 	CPUPerPacket  time.Duration `json:"cpuPerSmallPacketNanos"`
 	CPUPerGB      float64       `json:"cpuSecondsPerGB"`
 	Memory        int64         `json:"residentBytes"`
+	PerForwarded  time.Duration `json:"forwardedPacketNanos"`
 }
 
 // Files beside the document of a suite that is plotted.
@@ -44,7 +45,7 @@ func (r report) keep(document string) error {
 	for _, name := range r.options.variants {
 		for i, s := range r.results[name] {
 			b, err := json.Marshal(raw{
-				name, i + 1, s.rate[:], s.rttMed, s.rttP99, s.loadMed, s.loadP99, s.loadLost, s.packets, s.cpuPerPacket, s.cpuPerGB, s.memory,
+				name, i + 1, s.rate[:], s.rttMed, s.rttP99, s.loadMed, s.loadP99, s.loadLost, s.packets, s.cpuPerPacket, s.cpuPerGB, s.memory, s.perForwarded,
 			})
 			if err != nil {
 				return err

@@ -135,6 +135,16 @@ func (r report) comparisons(g group) string {
 			r.ratio(against, meshd, func(s sample) float64 { return s.cpuPerGB }),
 			r.ratio(against, meshd, func(s sample) float64 { return float64(s.loadP99) }))
 	}
+	if against := (group{baseline: earlier}); r.paired(against, meshd) {
+		fmt.Fprintf(&b, "\nCPU time for a small packet, meshd / %s: %s.\n", earlier,
+			r.ratio(against, meshd, func(s sample) float64 { return float64(s.cpuPerPacket) }))
+	}
+	for _, name := range []string{meshd, earlier} {
+		if against := (group{baseline: none}); r.paired(against, name) {
+			fmt.Fprintf(&b, "\nTime for a forwarded packet that does not touch the mesh, %s / %s: %s.\n", name, none,
+				r.ratio(against, name, func(s sample) float64 { return float64(s.perForwarded) }))
+		}
+	}
 	return b.String()
 }
 
