@@ -11,15 +11,15 @@ import (
 )
 
 func TestArchitectureListsExactlyThePackagesOfOverlay(t *testing.T) {
-	_, components, _ := strings.Cut(manual(t)["docs/dev/architecture.md"], "\n## Components\n")
-	components, _, _ = strings.Cut(components, "\n## ")
+	_, layers, _ := strings.Cut(manual(t)["docs/dev/architecture.md"], "\n## Layers\n")
+	layers, _, _ = strings.Cut(layers, "\n## ")
 	var listed, present []string
-	group := ""
-	for _, m := range regexp.MustCompile("(?m)^\\| (?:package in `(\\w+/)`|`(\\w+)`) \\|").FindAllStringSubmatch(components, -1) {
-		if m[1] != "" {
-			group = m[1]
+	for _, row := range regexp.MustCompile("(?m)^\\| `(\\w+)` \\|.*\\| (.*) \\|$").FindAllStringSubmatch(layers, -1) {
+		layer := row[1] + "/"
+		listed = append(listed, layer)
+		for _, span := range codeSpan.FindAllString(row[2], -1) {
+			listed = append(listed, layer+strings.Trim(span, "`"))
 		}
-		listed = append(listed, group+m[2])
 	}
 	err := fs.WalkDir(os.DirFS(filepath.Join(root, "overlay", "internal")), ".", func(name string, d fs.DirEntry, err error) error {
 		switch {
