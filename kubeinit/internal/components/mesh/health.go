@@ -4,10 +4,8 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -101,9 +99,6 @@ func (s State) Problems(now time.Time) []Problem {
 				Text: "the mesh certificate of " + name + " was not renewed, and is valid until " + self.NotAfter.UTC().Format(time.DateOnly), Fix: doctor})
 		}
 		for _, text := range l.mesh.Warnings {
-			if strings.Contains(text, ": "+podnet.Bridge+" has no carrier") {
-				continue // a bridge without ports has no carrier, so the node merely has no pod
-			}
 			problems = append(problems, Problem{ID: "mesh-warning", Host: name, Text: "meshd on " + name + ": " + text, Fix: doctor})
 		}
 	}

@@ -9,11 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-func TestNodeWithoutPodsIsNoProblem(t *testing.T) {
-	status := &meshstatus.Status{Warnings: []string{
-		"10.128.1.0/24 is not reached from here: pmpods0 has no carrier",
-		"192.168.1.0/24 is not reached from here: eth1 has no carrier",
-	}}
+func TestWarningOfMeshdIsAProblem(t *testing.T) {
+	status := &meshstatus.Status{Warnings: []string{"192.168.1.0/24 is not reached from here: eth1 has no carrier"}}
 	status.Self.NotAfter = time.Now().Add(2 * expiryNotice)
 	s := State{inv: &inventory.Inventory{}, looks: []*hostState{{host: &inventory.Host{Name: "a"}, member: true, issuer: true, mesh: status}}}
 	if got := s.Problems(time.Now()); len(got) != 1 || !strings.Contains(got[0].Text, "eth1") {

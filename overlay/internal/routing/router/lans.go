@@ -188,8 +188,12 @@ func (l *LANs) warnings(facts hostnet.Facts) (found []finding.Finding) {
 			Cause: fmt.Sprintf("%v is not reached from here: %s; if this site has other gateways, they are preferred until the LAN is back", p, s.problem),
 			Fix:   "check the interface, its address and its cable",
 		}
-		if i, ok := facts.Interface(s.links); ok && !i.Up {
+		switch i, ok := facts.Interface(s.links); {
+		case ok && !i.Up:
 			f.Fix, f.Command = "", linkUpCommand(i.Name)
+		case !i.Running && i.Virtual == hostnet.VirtualNetwork:
+			f.Note = true
+			f.Fix = "none is needed while no container or virtual machine is attached to " + i.Name
 		}
 		found = append(found, f)
 	}

@@ -173,6 +173,18 @@ func TestDeletedLANRouteIsNoLostLAN(t *testing.T) {
 	}
 }
 
+func TestBridgeWithoutContainersIsOnlyANote(t *testing.T) {
+	for class, note := range map[hostnet.Virtual]bool{hostnet.NotVirtual: false, hostnet.VirtualNetwork: true} {
+		l := newLANLab(t)
+		l.host.Interfaces[1].Virtual = class
+		l.cable(false)
+		lost := l.after(time.Minute)
+		if found := l.w.warnings(l.host); !lost || len(found) != 1 || found[0].Note != note {
+			t.Errorf("class %v: lost: %v, findings %#v, want one finding with Note %v", class, lost, found, note)
+		}
+	}
+}
+
 func (l *lanLab) warning() (text string) {
 	for _, f := range l.w.warnings(hostnet.Facts{}) {
 		text += f.String()
