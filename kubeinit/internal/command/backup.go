@@ -30,7 +30,7 @@ func newBackup() *cobra.Command {
 encrypted Secrets and the cluster's decisions. It does not hold the contents of volumes. It also works without an
 API server or etcd quorum. kubeinit restore rebuilds the control plane from it.
 
-The file is encrypted to the inventory's backup.recipients and to this workstation's key, or only to --identity or
+The file is encrypted to the inventory's backup.recipients and to this workstation's key or --identity, or only to
 --recipient. A first backup without any key generates a key, with a warning. Keep a copy of that key away from this
 workstation: no backup can be read without it. The last seven backups in the file stay as FILE.previous-N.`,
 		Args: cobra.NoArgs,

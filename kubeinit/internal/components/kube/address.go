@@ -40,6 +40,6 @@ func CheckAddresses(ctx context.Context, inv *inventory.Inventory, hosts map[str
 		return nil
 	}
 	return cli.Hint(errors.New(strings.Join(changes, "; ")), fmt.Sprintf(
-		"kubeinit backup -f %[1]s --out move.age && kubeinit reset -f %[1]s %[2]s --yes --keep-lent && kubeinit restore -f %[1]s --from move.age   # moves the control plane; if the address has not changed, correct nodeIP instead",
+		"kubeinit backup -f %[1]s --out move.age --identity move.key && kubeinit reset -f %[1]s %[2]s --yes --keep-lent && kubeinit restore -f %[1]s --from move.age --identity move.key --yes   # moves the control plane; if the address has not changed, correct nodeIP instead",
 		host.Quote(file), strings.Join(names, " ")))
 }

@@ -95,7 +95,7 @@ func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity
 		}
 		if info, err := os.Stat(d.File); err == nil && generated && info.Size() > 0 {
 			d.KeyWasMissing = true
-			s.warn(d.File + " exists, and its key will not open the new backup; to use one key in every run, pass --identity or --recipient, or set cluster.backup.recipients")
+			s.warn(d.File + " exists, and its key may not open the new backup; to use one key in every run, pass --identity or --recipient, or set cluster.backup.recipients")
 		}
 	}
 	if file, err := identityFile(s.console.Env, identity); err == nil {
@@ -110,16 +110,16 @@ func (s *session) saveBackup(ctx context.Context, d backup.Destination, identity
 	d.EncryptedMeshSecrets = backup.StoredSecrets(ctx, controlPlanes(s.inv, s.hosts))
 	var missing string
 	d.MeshSecrets, missing = s.meshSecretsForBackup(ctx)
-	if missing != "" && (explicit || identity != "" || len(d.EncryptedMeshSecrets) == 0) {
+	if missing != "" && (explicit || len(d.EncryptedMeshSecrets) == 0) {
 		s.warn("the backup lacks the recovery secret of the mesh, " + missing)
 	}
 	return backup.Save(ctx, s.inv, s.hosts, d)
 }
 
-// defaultRecipients returns the inventory's recipients and the workstation's key, or only the key that identity names. It
-// generates a key only if there is no other recipient.
+// defaultRecipients returns the inventory's recipients and a key file, which is identity or the workstation's key. It
+// generates a missing key only if identity names the key, or if there is no other recipient.
 func (s *session) defaultRecipients(identity string) (to []age.Recipient, generated bool, err error) {
-	if b := s.inv.Cluster.Backup; b != nil && identity == "" {
+	if b := s.inv.Cluster.Backup; b != nil {
 		to, err = age.ParseRecipients(strings.NewReader(strings.Join(b.Recipients, "\n")))
 		if err != nil {
 			return nil, false, fmt.Errorf("%s: backup.recipients: %w", s.file, err)
@@ -129,18 +129,24 @@ func (s *session) defaultRecipients(identity string) (to []age.Recipient, genera
 	if err != nil && len(to) == 0 {
 		return nil, false, err
 	}
-	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) && len(to) > 0 {
+	if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) && len(to) > 0 && identity == "" {
 		return to, false, nil
 	}
 	own, generated, err := backup.RecipientOf(file)
 	if err != nil {
 		return nil, false, err
 	}
-	if generated {
+	if generated && len(to) > 0 {
+		s.warn("generated the backup key " + file)
+	} else if generated {
 		s.warn("generated the backup key " + file + "; keep a copy on another machine: no backup can be read without it")
 	}
 	all := append(slices.Clip(to), own)
 	if _, err := age.Encrypt(io.Discard, all...); err != nil && len(to) > 0 { // age does not mix post-quantum and other keys
+		if identity != "" {
+			s.warn(fmt.Sprintf("only %s can read the backup, and the inventory's recipients cannot: %v", file, err))
+			return []age.Recipient{own}, generated, nil
+		}
 		s.warn(fmt.Sprintf("only the inventory's recipients can read the backup, and %s cannot: %v", file, err))
 		return to, false, nil
 	}

@@ -72,7 +72,7 @@ func TestBackupNeverOverwritesItsKey(t *testing.T) {
 	}
 }
 
-func TestBackupKeyIsGeneratedOnlyWithoutRecipients(t *testing.T) {
+func TestBackupAlwaysHasTheInventorysRecipients(t *testing.T) {
 	on := newSite(t, "1.36")
 	s, out := on.session(Consent{})
 	key, err := age.GenerateX25519Identity()
@@ -80,14 +80,16 @@ func TestBackupKeyIsGeneratedOnlyWithoutRecipients(t *testing.T) {
 		t.Fatal(err)
 	}
 	listed := &inventory.Backup{Recipients: []string{key.Recipient().String()}}
+	named := filepath.Join(t.TempDir(), "mistyped.key")
 	for i, step := range []struct {
 		settings   *inventory.Backup
 		recipients int
 		generated  bool
-	}{{listed, 1, false}, {nil, 1, true}, {listed, 2, false}} {
+		identity   string
+	}{{listed, 1, false, ""}, {nil, 1, true, ""}, {listed, 2, false, ""}, {listed, 2, true, named}, {listed, 2, false, named}} {
 		out.Reset()
 		s.inv.Cluster.Backup = step.settings
-		to, generated, err := s.defaultRecipients("")
+		to, generated, err := s.defaultRecipients(step.identity)
 		if err != nil || generated != step.generated || len(to) != step.recipients || strings.Contains(out.String(), "generated") != step.generated {
 			t.Errorf("step %d: %v, %v, %q", i, to, err, out)
 		}
