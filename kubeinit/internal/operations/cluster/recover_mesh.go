@@ -103,21 +103,38 @@ func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backu
 	if err := state.CollectSecrets(ctx, s.addRecoverySecret); err != nil {
 		return err
 	}
+	secrets, err := a.confirmNewRoot(ctx, s, state, from)
+	if err != nil {
+		return err
+	}
+	var lost []*inventory.Host
+	if from != nil && !state.Expiry().IsZero() {
+		lost = lostMembers(s.inv, from.Decisions)
+	}
+	if err := a.confirmRevocation(ctx, s, lost); err != nil {
+		return err
+	}
 	noIssuer := len(state.Issuers()) == 0
 	if noIssuer {
-		if err := a.recoverMesh(ctx, s, state, from); err != nil {
+		if err := s.replaceRoot(ctx, state, secrets); err != nil {
 			return err
 		}
 	}
-	if from != nil && !state.Expiry().IsZero() {
-		if err := a.revokeLost(ctx, s, lostMembers(s.inv, from.Decisions)); err != nil {
-			return err
+	if len(lost) > 0 {
+		if err := mesh.RevokeMembers(ctx, s.inv, s.hosts, lost); err != nil { // a failure must not stop a restore
+			s.warn(fmt.Sprintf("%v; on an issuer, meshd remove NAME revokes a former control plane", err))
 		}
 	}
 	if err := a.join(ctx, s); err != nil || noIssuer {
 		return err
 	}
-	return a.recoverMesh(ctx, s, mesh.Inspect(ctx, s.inv, s.hosts), from)
+	joined := mesh.Inspect(ctx, s.inv, s.hosts)
+	if state.NewRootHost() == "" { // the loss may be proven only now, because join starts a meshd that was stopped
+		if secrets, err = a.confirmNewRoot(ctx, s, joined, from); err != nil {
+			return err
+		}
+	}
+	return s.replaceRoot(ctx, joined, secrets)
 }
 
 // lostMembers returns the control planes of a backup that were members of the mesh, and that do not return under the
@@ -133,30 +150,24 @@ func lostMembers(inv *inventory.Inventory, then *plan.Decisions) []*inventory.Ho
 	return lost
 }
 
-// revokeLost frees the names and addresses of lost members. A failure is only a warning, because it must not stop a restore.
-func (a *Apply) revokeLost(ctx context.Context, s *session, lost []*inventory.Host) error {
+// confirmRevocation asks for consent to free the names and addresses of lost members.
+func (a *Apply) confirmRevocation(ctx context.Context, s *session, lost []*inventory.Host) error {
 	if len(lost) == 0 {
 		return nil
 	}
-	if err := s.guard(ctx, phase.Plan{}, func() error {
+	return s.guard(ctx, phase.Plan{}, func() error {
 		for _, h := range lost {
 			s.warn(fmt.Sprintf("will be lost: the membership of the former control plane %s (%v) in the mesh", h.Name, h.NodeIP))
 		}
 		return s.console.confirmUnless(a.Yes, "Revoke the former control planes?")
-	}); err != nil {
-		return err
-	}
-	if err := mesh.RevokeMembers(ctx, s.inv, s.hosts, lost); err != nil {
-		s.warn(fmt.Sprintf("%v; on an issuer, meshd remove NAME revokes a former control plane", err))
-	}
-	return nil
+	})
 }
 
-// recoverMesh replaces a lost root CA. A missing or outdated secret is only a warning, because it must not stop a restore.
-func (a *Apply) recoverMesh(ctx context.Context, s *session, state mesh.State, from *backup.Backup) error {
-	name := state.NewRootHost()
-	if name == "" {
-		return nil
+// confirmNewRoot asks for consent to replace a lost root CA, and returns the recovery secrets if this run replaces the CA.
+// A missing secret is only a warning, because it must not stop a restore.
+func (a *Apply) confirmNewRoot(ctx context.Context, s *session, state mesh.State, from *backup.Backup) ([]string, error) {
+	if state.NewRootHost() == "" {
+		return nil, nil
 	}
 	secrets := s.readRecoverySecrets(state.Name())
 	if from != nil {
@@ -164,13 +175,19 @@ func (a *Apply) recoverMesh(ctx context.Context, s *session, state mesh.State, f
 	}
 	if len(secrets) == 0 || a.Plan != "" || len(s.skipped) > 0 {
 		s.warnOfLostRoot(state)
-		return nil
+		return nil, nil
 	}
-	if err := s.guard(ctx, phase.Plan{}, func() error {
-		s.warn("the mesh has lost its root CA key, and " + name + " creates a new root CA; will be lost: the present recovery secret, and unused tickets and invitations")
+	return secrets, s.guard(ctx, phase.Plan{}, func() error {
+		s.warn("the mesh has lost its root CA key, and gets a new root CA; will be lost: the present recovery secret, and unused tickets and invitations")
 		return s.console.confirmUnless(a.Yes, "Replace the root CA of the mesh?")
-	}); err != nil {
-		return err
+	})
+}
+
+// replaceRoot replaces a lost root CA with the secrets of confirmNewRoot. An outdated secret is only a warning.
+func (s *session) replaceRoot(ctx context.Context, state mesh.State, secrets []string) error {
+	name := state.NewRootHost()
+	if name == "" || len(secrets) == 0 {
+		return nil
 	}
 	if err := state.Recover(ctx, name, secrets); err != nil {
 		s.warn(err.Error())

@@ -9,9 +9,9 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
 func TestLostRootCAIsReplacedOnlyWithConsentAndTheNextSecretIsKept(t *testing.T) {
@@ -19,18 +19,21 @@ func TestLostRootCAIsReplacedOnlyWithConsentAndTheNextSecretIsKept(t *testing.T)
 		name   = "planet-5f5f5f5f5f5f5f5f"
 		output = "/var/lib/meshd/kubeinit-recovery"
 	)
+	declined := errors.New("declined")
 	old := strings.Repeat("a", 43)
 	next := strings.Repeat("b", 43)
 	for _, tt := range []struct {
 		name      string
 		file, yes bool
+		joins     bool // an issuer is left, and a host is not in the mesh
 		from      *backup.Backup
 		want      []string
 	}{
 		{name: "no secret", yes: true},
 		{name: "declined", file: true, want: []string{old}},
+		{name: "declined before a host joins", file: true, joins: true, want: []string{old}},
 		{name: "file", file: true, yes: true, want: []string{old, next}},
-		{name: "backup of another workstation", yes: true, from: &backup.Backup{Info: backup.Info{MeshSecrets: []string{old}}}, want: []string{next}},
+		{name: "backup of another workstation", yes: true, from: &backup.Backup{Decisions: &plan.Decisions{}, Info: backup.Info{MeshSecrets: []string{old}}}, want: []string{next}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			on := newSite(t, "1.36")
@@ -43,6 +46,10 @@ func TestLostRootCAIsReplacedOnlyWithConsentAndTheNextSecretIsKept(t *testing.T)
 				f.OnOutput("sh -c * kubeinit-look *", "state address")
 				status(gateway, false)
 			}
+			if tt.joins {
+				status("m2", true)
+				on.fakes["n1"].OnOutput("sh -c * kubeinit-look *", "")
+			}
 			on.fakes["m1"].On("sh -c * kubeinit-recover", func(context.Context, hosttest.Call) hosttest.Result {
 				on.write(output, "\n  "+next+"\n", "m1")
 				status("m1", true)
@@ -50,15 +57,19 @@ func TestLostRootCAIsReplacedOnlyWithConsentAndTheNextSecretIsKept(t *testing.T)
 			})
 			s, out := on.session(Consent{})
 			s.file = on.file
-			s.console.Confirm = func(string, string) error { return errors.New("declined") }
+			s.console.Confirm = func(string, string) error { return declined }
 			if tt.file {
 				if _, err := saveRecoverySecret(s.file, name, old); err != nil {
 					t.Fatal(err)
 				}
 			}
-			err := (&Apply{Options: Options{Yes: tt.yes}}).recoverMesh(t.Context(), s, mesh.Inspect(t.Context(), s.inv, s.hosts), tt.from)
-			if got, _ := s.meshSecretsForBackup(t.Context()); (err == nil) != tt.yes || !slices.Equal(got, tt.want) {
+			err := (&Apply{Options: Options{Yes: tt.yes}}).convergeMesh(t.Context(), s, tt.from)
+			// With consent, the run goes on until the fake hosts lack a command.
+			if got, _ := s.meshSecretsForBackup(t.Context()); errors.Is(err, declined) == tt.yes || !slices.Equal(got, tt.want) {
 				t.Errorf("secrets %q, want %q: %v\n%s", got, tt.want, err, out)
+			}
+			if tt.file && !strings.Contains(out.String(), "will be lost: the present recovery secret") {
+				t.Errorf("the loss is not named:\n%s", out)
 			}
 			if _, left := on.fakes["m1"].Files()[output]; left || strings.Contains(out.String(), next) {
 				t.Error("the host or the output has the next secret")
@@ -82,7 +93,7 @@ func TestRestoreRevokesOnlyControlPlanesThatDoNotReturn(t *testing.T) {
 	}
 	s, _ := on.session(Consent{})
 	s.console.Confirm = func(string, string) error { return errors.New("declined") }
-	if err := new(Apply).revokeLost(t.Context(), s, lost); err == nil {
+	if err := new(Apply).confirmRevocation(t.Context(), s, lost); err == nil {
 		t.Error("the restore continues without consent")
 	}
 }
