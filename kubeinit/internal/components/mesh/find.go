@@ -102,7 +102,8 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	case at >= 0:
 		m.Issuer = looks[at].host.Name
 	case len(looks) > 0 && !hasGateways(inv) && is(func(l *hostState) bool { return l.state }) < 0:
-		m.Issuer, m.Founds = looks[0].host.Name, true
+		plane := is(func(l *hostState) bool { return l.host.IsControlPlane() })
+		m.Issuer, m.Founds = looks[max(plane, 0)].host.Name, true
 	case is(func(l *hostState) bool { return l.member && !l.state }) >= 0:
 		return nil, noIssuer(inv, looks)
 	}

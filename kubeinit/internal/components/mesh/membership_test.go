@@ -269,6 +269,15 @@ func (c *cloud) mustJoin() (phase.Plan, phase.Result) {
 	return p, r
 }
 
+func TestControlPlaneFoundsTheMesh(t *testing.T) {
+	c := newCloud(t)
+	c.inv.Host("a").Roles = []inventory.Role{inventory.Worker}
+	c.inv.Host("b").Roles = []inventory.Role{inventory.ControlPlane}
+	if m, err := Find(t.Context(), c.inv, c.hosts); err != nil || !m.Founds || m.Issuer != "b" {
+		t.Errorf("got %+v, %v; want b as the founder", m, err)
+	}
+}
+
 func TestSingleMachinesFoundAMeshAndJoinIt(t *testing.T) {
 	c := newCloud(t)
 	before := map[string]string{}
