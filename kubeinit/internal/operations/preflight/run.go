@@ -133,6 +133,9 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 	switch {
 	case errors.As(err, &bad):
 		r.FactsError = bad.Error()
+	case errors.Is(err, context.DeadlineExceeded):
+		r.Error = fmt.Sprintf("the login succeeded, but reading the host's facts took more than %v; the host or its link may be overloaded", c.options.Timeout)
+		return
 	case err != nil:
 		r.setError(err, &c.inv.Hosts[i])
 		return

@@ -139,6 +139,9 @@ func (k *checker) node(n Node) {
 	case n.Joined && !n.Ready && k.Hosts[n.Name] == nil:
 		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and unreachable over SSH", n.Name), k.kubeinit("check"))
 		return
+	case n.Joined && !n.Ready && n.blank:
+		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and its host has no kubelet.conf, as after a reinstallation", n.Name), k.kubeinit("apply"))
+		return
 	case n.Joined && !n.Ready:
 		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name), "on "+n.Name+": systemctl restart containerd kubelet"+comment+"if that fails: journalctl -u kubelet -n 20")
 	}

@@ -104,6 +104,10 @@ func TestEachFaultIsNamedWithItsFix(t *testing.T) {
 			s.nodes[3] = strings.Replace(s.nodes[3], "[", `[{"type":"DiskPressure","status":"True"},`, 1)
 		}, "fault node-pressure node node01", "describe node"},
 		"node down": {func(s *scripted) { s.nodes[3] = strings.Replace(s.nodes[3], "True", "Unknown", 1) }, "fault node-not-ready", "kubelet"},
+		"node reinstalled": {func(s *scripted) {
+			s.nodes[3] = strings.Replace(s.nodes[3], "True", "Unknown", 1)
+			s.Hosts["node01"].(*hosttest.Fake).On("kubectl *", kubetest.Exits(127, "not found"))
+		}, "fault node-not-ready", "kubeinit apply"},
 		"kube-proxy": {func(s *scripted) {
 			s.on("kubectl * get daemonset kube-proxy *", `{"status":{"numberUnavailable":1}}`)
 		}, "fault addon-down", "describe daemonset"},

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"slices"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
@@ -65,6 +67,7 @@ type Node struct {
 	unread    error    // why expiries are incomplete
 	down      []string // the control-plane components that are not healthy
 	etcdDown  bool     // nothing listens on etcd's client port
+	blank     bool     // the kubelet has no kubeconfig
 	pressures []string // conditions such as DiskPressure
 }
 
@@ -133,9 +136,11 @@ func (n *Node) inspect(ctx context.Context, of *inventory.Host, h host.Host) {
 		return
 	}
 	began := time.Now()
-	_, err := h.Run(ctx, host.Command{Args: []string{"kubectl", "--kubeconfig", "/etc/kubernetes/kubelet.conf", "--request-timeout", "5s", "get", "--raw", "/readyz"}})
+	_, err := h.Run(ctx, host.Command{Args: []string{"kubectl", "--kubeconfig", ownership.KubeletConf, "--request-timeout", "5s", "get", "--raw", "/readyz"}})
 	if err != nil {
 		n.EndpointError = err.Error()
+		_, err = h.Stat(ctx, ownership.KubeletConf)
+		n.blank = errors.Is(err, fs.ErrNotExist)
 	} else {
 		n.Endpoint = time.Since(began)
 	}
