@@ -107,6 +107,14 @@ func scaledTimeouts(rtt time.Duration) timeouts {
 	}
 }
 
+// initTimeouts give an API call as much time as the start of the control plane, because kubeadm 1.37 creates the
+// administrators' ClusterRoleBinding before it waits for the API server (cmd/phases/init/waitcontrolplane.go).
+func initTimeouts(rtt time.Duration) timeouts {
+	t := scaledTimeouts(rtt)
+	t.KubernetesAPICall = t.ControlPlaneComponentHealthCheck
+	return t
+}
+
 // scaled is a time-out for a cluster with such round trips.
 func scaled(base, rtt time.Duration) string {
 	rtt = min(max(rtt, 0), (maxScale-1)*rttUnit)

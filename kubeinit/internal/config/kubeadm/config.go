@@ -134,7 +134,7 @@ func Init(c Cluster, n Node, token Token, key CertificateKey) ([]byte, error) {
 			CertificateKey:   key.Secret(),
 			LocalAPIEndpoint: apiEndpoint{n.Address.String(), APIPort},
 			NodeRegistration: c.registration(n),
-			Timeouts:         scaledTimeouts(c.RTT),
+			Timeouts:         initTimeouts(c.RTT),
 		},
 		c.configuration(),
 		c.kubelet(),

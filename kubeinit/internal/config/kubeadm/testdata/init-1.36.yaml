@@ -25,7 +25,7 @@ nodeRegistration:
 timeouts:
   controlPlaneComponentHealthCheck: 7m20s
   kubeletHealthCheck: 7m20s
-  kubernetesAPICall: 1m50s
+  kubernetesAPICall: 7m20s
   etcdAPICall: 7m20s
   tlsBootstrap: 9m0s
   discovery: 9m0s
