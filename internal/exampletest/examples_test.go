@@ -51,6 +51,7 @@ var checks = []struct {
 	{"openwrt/meshd.init", startsMeshdUnderProcd},
 	{"experiments/*.yaml", parsedIn("internal/testbed/plugin")},
 	{"studies/*.yaml", parsedIn("internal/testbed/plugin")},
+	{"deployment/*.yaml", setsTheVariablesOfItsProgram},
 	{"kubernetes-secret/*.yaml", setsTheVariablesOfItsProgram},
 	{"monitoring/*", parsedIn("meshd/internal/metrics")},
 	{"studies/root.sh", func(t *testing.T, _, _, text string) { must(t, exec.Command("sh", "-n", "-c", text).Run()) }}, // make e2e-studies runs it
