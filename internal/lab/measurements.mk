@@ -27,7 +27,7 @@ ifndef LOCAL
 endif
 
 # go test would print a line of its own after the summary.
-bench-fleet: ## LEAVES (2000) simulated leaves behind NATs call ten replicas, while replicas and gateways are killed
+bench-fleet: ## LEAVES (2000) simulated leaves behind NATs call ten replicas, while replicas and gateways are killed; 13 CPU minutes
 	go test -c -tags crowd -o bin/tools/fleet.test ./internal/lab/bench/fleet
 	bin/tools/fleet.test -test.v -test.run VirtualFleet $(if $(LEAVES),-leaves $(LEAVES),-doc $(DOCS)/dev/benchmarks.md)
 
