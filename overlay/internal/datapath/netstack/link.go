@@ -53,6 +53,7 @@ type stackDevice struct {
 	s          *Stack
 	segmenter  segmenter // used by Read only
 	zeroWindow zeroWindowFix
+	acks       ackFilter
 }
 
 // Read hands over what the stack sends. One goroutine calls it.
@@ -102,7 +103,8 @@ func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
 	local := d.s.local.Load()
 	for rest := bufs; len(rest) > 0; {
 		b, n := rest[0][offset:], 1
-		if flow, transport, later := dissect(b); local.accepts(flow, transport, later) && d.s.acl.admits(flow, transport, later) {
+		flow, transport, later := dissect(b)
+		if local.accepts(flow, transport, later) && d.s.acl.admits(flow, transport, later) && !d.acks.drops(flow, b) {
 			v4 := flow.To.Is4()
 			if flow.Protocol == policy.ICMPv6 && !later {
 				generalizeUnreachable(transport)
