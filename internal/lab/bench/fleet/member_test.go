@@ -71,7 +71,7 @@ func (m *member) config(h host, port int, ticket string) meshnet.Config {
 // kill ends a member as SIGKILL does.
 func (m *member) kill() {
 	if !m.killed.Swap(true) && m.Gateway != nil {
-		go m.Close() //nolint:errcheck // written data is not acknowledged
+		go m.Close() // written data is not acknowledged
 	}
 }
 
