@@ -45,6 +45,7 @@ type peer struct {
 	validated  bool         // it answered a challenge in this run
 	alive      bool
 	steady     bool                // alive and out of hold-down
+	returning  bool                // see State.Returning
 	direct     bool                // reached by UDP without a relay
 	relay      trust.GatewayID     // zero: none
 	mtu        int                 // measured path MTU
@@ -145,6 +146,7 @@ type State struct {
 	Validated bool // the peer answered a challenge and showed that it holds Key
 	Alive     bool
 	Steady    bool              // alive and out of hold-down
+	Returning bool              // in hold-down ever since the peer became alive
 	Since     time.Time         // when Alive has last changed
 	Key       trust.ExchangeKey // the WireGuard key of its record, or the previous one while only that is validated
 }
@@ -162,6 +164,7 @@ func (t *Table) States(records []*record.Record, buf []State) []State {
 		}
 		out[i].Alive = p.alive
 		out[i].Steady = p.steady
+		out[i].Returning = p.returning
 		out[i].Since = p.since
 		for _, key := range [...]trust.ExchangeKey{r.WireGuard, r.PreviousWireGuard} {
 			if slices.Contains(p.keys, key) {

@@ -128,7 +128,9 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 	wasAlive, first := p.alive, ok && !p.validated
 	moved := ok && (p.relay != to.Relay || p.direct != direct || direct && t.validated[id] != to.Via.Addr())
 	affectsRoutes := p.steady != steady || ok && p.mtu != to.MTU
-	p.alive, p.steady = alive, steady
+	p.alive = alive
+	p.steady = steady
+	p.returning = alive && !steady && (p.returning || !wasAlive)
 	if ok {
 		p.validated, p.relay, p.direct, p.mtu = true, to.Relay, direct, to.MTU
 	}

@@ -140,7 +140,7 @@ func eligible(all []engine.Announcement, alive, steady map[trust.GatewayID]bool)
 // sameOutage is the longest time between the first replies of two gateways that return from the same outage.
 const sameOutage = 2 * time.Second
 
-// returnedWithItsSite reports whether the steady gateways that share a prefix with gateway i have been down as well.
+// returnedWithItsSite reports whether gateway i and the steady gateways that share a prefix with it have all been down.
 // After such an outage, as of this gateway's own uplink, the standby is no more reliable than the active gateway. A
 // hold-down would move the routes twice.
 func returnedWithItsSite(i int, all []engine.Announcement, states []peers.State) bool {
@@ -153,7 +153,7 @@ func returnedWithItsSite(i int, all []engine.Announcement, states []peers.State)
 			return false
 		}
 	}
-	return len(all[i].Routes) > 0
+	return states[i].Returning && len(all[i].Routes) > 0
 }
 
 // isOwnAddress reports whether p is a host route within another prefix of the same gateway.

@@ -92,12 +92,16 @@ func TestGatewayThatReturnsWithItsStandbyIsNotHeldDown(t *testing.T) {
 	now := time.Now()
 	for standbyUpFor, want := range map[time.Duration]bool{-time.Second: true, sameOutage: true, sameOutage + 1: false} {
 		states := []peers.State{
-			{Alive: true, Since: now},
+			{Alive: true, Returning: true, Since: now},
 			{Alive: true, Steady: true, Since: now.Add(-standbyUpFor)},
 			{Alive: true, Steady: true},
 		}
 		if got := returnedWithItsSite(0, all, states); got != want {
 			t.Errorf("the standby has answered for %v: got %t, want %t", standbyUpFor, got, want)
+		}
+		states[0].Returning = false
+		if returnedWithItsSite(0, all, states) {
+			t.Errorf("the standby has answered for %v: a gateway that has begun to fail keeps its routes", standbyUpFor)
 		}
 	}
 }
