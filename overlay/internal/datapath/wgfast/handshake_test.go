@@ -289,6 +289,8 @@ func TestUnderLoadOnlyAnAuthenticatedHandshakeIsRefunded(t *testing.T) {
 		want := func(when string, want int) {
 			t.Helper()
 			synctest.Wait()
+			b.refunds.mu.Lock()
+			defer b.refunds.mu.Unlock()
 			got := 0
 			for _, n := range b.refunds.tokens {
 				got += n
