@@ -55,6 +55,18 @@ func (g GSO) Cut(out, packet []byte, i int) {
 	g.finish(out, packet, i)
 }
 
+// CutInPlace returns segment i without a copy of its payload. The headers overwrite the end of segment i-1, which the
+// caller must own and no longer need. The result is nil if there is no room for the headers.
+func (g GSO) CutInPlace(packet []byte, i int) []byte {
+	if i == 0 || g.Segment < g.headers {
+		return nil
+	}
+	segment := packet[i*g.Segment:][:g.SegmentSize(packet, i)]
+	copy(segment, packet[:g.headers])
+	g.finish(segment, packet, i)
+	return segment
+}
+
 // finish completes the headers of segment i.
 func (g GSO) finish(b, packet []byte, i int) {
 	if g.checksum == 0 {

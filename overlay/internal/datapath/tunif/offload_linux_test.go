@@ -190,6 +190,39 @@ func TestFlowsAreCutAndJoined(t *testing.T) {
 	}
 }
 
+// The segments before and after a run belong to other goroutines.
+func TestCutInPlaceEqualsCutAndKeepsOtherSegments(t *testing.T) {
+	r := rand.New(rand.NewPCG(5, 6))
+	inPlace := 0
+	for range 50 {
+		for _, f := range flows(r) {
+			frame := f.frame(r)
+			want := cutAll(frame, maxBatch)
+			layout, _ := ParseGSO(frame)
+			first := r.IntN(len(want))
+			last := first + r.IntN(len(want)-first)
+			for i := first + 1; i <= last; i++ {
+				got := layout.CutInPlace(frame[HeaderSize:], i)
+				if got == nil {
+					continue
+				}
+				inPlace++
+				if !bytes.Equal(got, want[i]) {
+					t.Fatalf("%+v: segment %d differs", f, i)
+				}
+			}
+			for i, got := range cutAll(frame, maxBatch) {
+				if (i < first || i > last) && !bytes.Equal(got, want[i]) {
+					t.Fatalf("%+v: the run from %d to %d has changed segment %d", f, first, last, i)
+				}
+			}
+		}
+	}
+	if inPlace == 0 {
+		t.Error("no segment was cut in place")
+	}
+}
+
 // Two packets of a flow are joined only if nothing in them says otherwise.
 func TestWhatDiffersIsNotJoined(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))

@@ -66,21 +66,20 @@ func (b *burst) encrypt(mtu int) (hasData bool) {
 			message := b.data[offset:]
 			class := byte(0)
 			padded := message[headerSize : len(message)-tagSize]
+			plaintext := f.paddedSegment(padded, i, i > r.First)
 			if size > 0 {
-				f.copySegment(padded[:size], i)
-				clear(padded[size:])
 				if r.Mark {
-					setCE(padded)
+					setCE(plaintext)
 				}
 				hasData = true
-				class = trafficClass(padded)
+				class = trafficClass(plaintext)
 			}
 			counter := b.counter + uint64(len(b.messages))
 			binary.LittleEndian.PutUint32(message, typeTransport)
 			binary.LittleEndian.PutUint32(message[transportReceiver:], b.session.remoteIndex)
 			binary.LittleEndian.PutUint64(message[transportCounter:], counter)
 			binary.LittleEndian.PutUint64(b.nonce[nonceCounter:], counter)
-			b.session.sendCipher.Seal(padded[:0], b.nonce[:], padded, nil)
+			b.session.sendCipher.Seal(padded[:0], b.nonce[:], plaintext, nil)
 			b.messages = append(b.messages, message)
 			b.classes = append(b.classes, class)
 		}

@@ -69,3 +69,17 @@ func (f *frame) segments() int { return f.gso.Segments(f.packet) }
 func (f *frame) segmentSize(i int) int { return f.gso.SegmentSize(f.packet, i) }
 
 func (f *frame) copySegment(out []byte, i int) { f.gso.Cut(out, f.packet, i) }
+
+// paddedSegment returns segment i with padding to the length of buf: within the frame if possible, and else in buf.
+// ownsPrevious says that the caller has encrypted segment i-1. Other goroutines may be reading any other segment.
+func (f *frame) paddedSegment(buf []byte, i int, ownsPrevious bool) []byte {
+	size := f.segmentSize(i)
+	if ownsPrevious && size == len(buf) {
+		if segment := f.gso.CutInPlace(f.packet, i); segment != nil {
+			return segment
+		}
+	}
+	f.copySegment(buf[:size], i)
+	clear(buf[size:])
+	return buf
+}
