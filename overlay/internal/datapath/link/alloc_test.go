@@ -60,3 +60,21 @@ func TestSendOverPathAllocatesNoMoreThanTheLibrary(t *testing.T) {
 		t.Errorf("%v allocations per send, the library's own bind has %v", ours, theirs)
 	}
 }
+
+func TestDatagramFromTLSAllocatesNothing(t *testing.T) {
+	in := newInbox(0)
+	receive, _, err := in.receiver()
+	if err != nil {
+		t.Fatal(err)
+	}
+	bufs := [][]byte{make([]byte, 1452)}
+	sizes := make([]int, 1)
+	sources := make([]conn.Endpoint, 1)
+	got := testing.AllocsPerRun(100, func() {
+		in.put(bufs[0], via.Path{})
+		_, _ = receive(bufs, sizes, sources)
+	})
+	if got != 0 {
+		t.Errorf("%v allocations, want 0", got)
+	}
+}

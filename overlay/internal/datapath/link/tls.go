@@ -76,7 +76,8 @@ const inboxLength = 256
 type inbox struct {
 	lane  int // its number
 	queue chan delivery
-	held  delivery // begins the next batch, if b is set; used by the holder of the lane
+	held  delivery     // begins the next batch, if b is set; used by the holder of the lane
+	last  *tlsEndpoint // the source of the last datagram, which saves an allocation; used by the holder of the lane
 
 	mu         sync.Mutex // guards the fields below
 	stop       chan struct{}
@@ -88,7 +89,7 @@ type inbox struct {
 // delivery is a datagram; its memory is from deliveries.
 type delivery struct {
 	b    *[]byte
-	from *tlsEndpoint
+	from netip.AddrPort
 }
 
 var deliveries = sync.Pool{New: func() any { return new([]byte) }}
@@ -99,7 +100,7 @@ func newInbox(lane int) *inbox {
 
 // put queues a datagram, and waits if there are too many.
 func (i *inbox) put(b []byte, from via.Path) {
-	d := delivery{deliveries.Get().(*[]byte), &tlsEndpoint{from.Name()}}
+	d := delivery{deliveries.Get().(*[]byte), from.Name()}
 	*d.b = append((*d.b)[:0], b...)
 	select {
 	case i.queue <- d:
@@ -138,7 +139,11 @@ func (i *inbox) receiver() (conn.ReceiveFunc, uint64, error) {
 // handed out with the size zero, as what is not for the reader. One that is too long for a later buffer is held.
 func (i *inbox) fill(d delivery, bufs [][]byte, sizes []int, eps []conn.Endpoint) int {
 	for n := 0; ; {
-		sizes[n], eps[n] = 0, d.from
+		if i.last == nil || i.last.addr != d.from {
+			i.last = &tlsEndpoint{d.from}
+		}
+		sizes[n] = 0
+		eps[n] = i.last
 		if len(*d.b) <= len(bufs[n]) {
 			sizes[n] = copy(bufs[n], *d.b)
 		}

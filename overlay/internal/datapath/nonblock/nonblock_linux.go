@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Call makes a system call that takes a descriptor, a pointer, a count and flags: read, writev, recvmmsg or sendmmsg.
+// Call makes a system call that takes a descriptor, a pointer, a count and flags: read, writev, sendto, recvmmsg or sendmmsg.
 // It must not block.
 func Call(trap, fd uintptr, p unsafe.Pointer, count int, flags uintptr) (int, unix.Errno) {
 	n, _, errno := unix.RawSyscall6(trap, fd, uintptr(p), uintptr(count), flags, 0, 0)

@@ -44,7 +44,7 @@ func (l *Pool) take(conn net.Conn, cfg *tls.Config) {
 	c.stop = stop
 	l.wg.Go(func() { // ends with the connection, or with Close
 		defer stop()
-		if err := c.serve(ctx, tls.Server(tune(conn), cfg)); err != nil {
+		if err := c.serve(ctx, tls.Server(newTransport(conn), cfg)); err != nil {
 			l.log.Debug("connection over TLS ended", "endpoint", end, "err", err)
 		}
 		l.forget(c)

@@ -1,12 +1,10 @@
 package tlstunnel
 
 import (
-	"bufio"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"net/netip"
 	"sync"
@@ -23,14 +21,18 @@ const (
 	// controlQueue is how many control datagrams wait for the connection.
 	controlQueue = 128
 	// deviceQueue is the same for data, on a fast connection; see tunnel.batch.
-	deviceQueue = 24
+	deviceQueue = 2 * maxBatch
+	// tunnel.batch begins at initialBatch, and grows up to maxBatch only while a backlog fills the writes.
+	initialBatch, maxBatch = 12, 64
 	// A write that takes less than fastWrite adds one to tunnel.batch, and a write that takes more than slowWrite halves it.
 	fastWrite, slowWrite = 250 * time.Microsecond, 3 * time.Millisecond
-	fullPacket           = 1500
+	// largeWrite replaces slowWrite above initialBatch.
+	largeWrite = time.Millisecond
+	fullPacket = 1500
 	// roomWait is the longest wait of udp.Sender.WaitWritable.
 	roomWait = 10 * time.Millisecond
 
-	bufferSize = 16 << 10 // the longest record of TLS
+	maxRecord = 16 << 10 // the plaintext of a TLS record (RFC 8446, section 5.1)
 )
 
 // tunnel is one TLS connection.
@@ -56,7 +58,7 @@ func newTunnel(l *Pool, way via.Path, end netip.AddrPort) *tunnel {
 		of: l, path: way, end: end, room: loop.NewTrigger(),
 		control: make(chan *[]byte, controlQueue), queued: make(chan *[]byte, deviceQueue),
 	}
-	c.batch.Store(deviceQueue / 2)
+	c.batch.Store(initialBatch)
 	return c
 }
 
@@ -105,7 +107,7 @@ func (c *tunnel) dial(ctx context.Context) error {
 	}
 	making, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
-	secured := tls.Client(tune(conn), clientConfig())
+	secured := tls.Client(newTransport(conn), clientConfig())
 	if err := errors.Join(secured.HandshakeContext(making), conn.SetReadDeadline(time.Now().Add(idleTime))); err != nil {
 		return errors.Join(err, conn.Close())
 	}
@@ -136,48 +138,36 @@ func (c *tunnel) serve(ctx context.Context, conn *tls.Conn) error {
 // pump reads and writes until one of them fails or ctx ends.
 func (c *tunnel) pump(ctx context.Context, conn *tls.Conn, admit func([]byte) bool) error {
 	ctx, stop := context.WithCancel(ctx)
+	tcp := conn.NetConn().(*transport)
 	var writer sync.WaitGroup
 	writer.Go(func() { // ends with ctx or the connection
 		defer stop()
-		c.write(ctx, conn, func(bytes int) { limitUnsent(conn.NetConn(), bytes) })
+		c.write(ctx, batchWriter{conn, tcp}, tcp.socket.limitUnsent)
 	})
-	context.AfterFunc(ctx, func() { _ = conn.NetConn().Close() }) // ends what reads and writes
-	err := c.read(conn, admit)
+	context.AfterFunc(ctx, func() { _ = tcp.Close() }) // ends what reads and writes
+	err := c.read(conn, tcp, admit)
 	stop()
 	writer.Wait()
 	return err
 }
 
-// read hands on what comes in. Until the first datagram is admitted, the deadline of the
-// greeting holds.
-func (c *tunnel) read(conn *tls.Conn, admit func([]byte) bool) error {
-	r := bufio.NewReaderSize(conn, bufferSize)
-	var length [2]byte
-	var b []byte
+// read delivers the incoming datagrams. Until the first datagram is admitted, the deadline of the greeting holds.
+func (c *tunnel) read(conn *tls.Conn, tcp *transport, admit func([]byte) bool) error {
 	var extended time.Time
-	for {
-		if _, err := io.ReadFull(r, length[:]); err != nil {
-			return err
-		}
-		n := int(binary.BigEndian.Uint16(length[:]))
-		if n > cap(b) {
-			b = make([]byte, n)
-		}
-		b = b[:n]
-		if _, err := io.ReadFull(r, b); err != nil {
-			return fmt.Errorf("datagram cut short: %w", err)
-		}
+	frames := newFrameReader(func(b []byte) {
 		if !admit(b) {
-			continue
+			return
 		}
-		if now := time.Now(); now.Sub(extended) > idleTime/4 {
-			extended = now
-			if err := errors.Join(conn.SetReadDeadline(now.Add(idleTime)), conn.SetWriteDeadline(time.Time{})); err != nil {
-				return err
-			}
+		if extended.IsZero() || time.Since(extended) > idleTime/4 {
+			extended = time.Now()
+			// These calls fail only on a closed connection, which the next read reports.
+			_ = conn.SetReadDeadline(extended.Add(idleTime))
+			_ = conn.SetWriteDeadline(time.Time{})
 		}
 		c.of.cfg.Receive(b, c.path)
-	}
+	})
+	tcp.beforeWait = frames.flush
+	return frames.readAll(conn)
 }
 
 // write sends what is queued, control datagrams first. An error ends the connection, and the
@@ -190,7 +180,8 @@ func (c *tunnel) write(ctx context.Context, conn io.Writer, limitUnsent func(byt
 			limitUnsent(int(batch+1) * fullPacket)
 		}
 		record = record[:0]
-		for n := int32(0); n == 0 || n < batch && len(record)+fullPacket <= bufferSize && len(c.control)+len(c.queued) > 0; n++ {
+		n := int32(0)
+		for ; n == 0 || n < batch && len(record) < int(batch)*fullPacket && len(c.control)+len(c.queued) > 0; n++ {
 			var d *[]byte
 			select {
 			case d = <-c.control:
@@ -212,10 +203,19 @@ func (c *tunnel) write(ctx context.Context, conn io.Writer, limitUnsent func(byt
 		if _, err := conn.Write(record); err != nil {
 			return
 		}
-		if took := time.Since(began); took > slowWrite {
-			batch = max(batch/2, 1)
-		} else if took < fastWrite {
-			batch = min(batch+1, deviceQueue/2)
-		}
+		batch = nextBatch(batch, n, time.Since(began))
 	}
+}
+
+// nextBatch returns tunnel.batch after a write of some datagrams.
+func nextBatch(batch, written int32, took time.Duration) int32 {
+	switch {
+	case took > slowWrite:
+		return max(batch/2, 1)
+	case took > largeWrite && batch > initialBatch:
+		return max(batch/2, initialBatch)
+	case took < fastWrite && (batch < initialBatch || written == batch):
+		return min(batch+1, maxBatch)
+	}
+	return batch
 }

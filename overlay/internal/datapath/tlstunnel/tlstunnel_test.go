@@ -227,7 +227,7 @@ func TestFullQueueDropsByClass(t *testing.T) {
 		c.push(fmt.Append(nil, i), udp.Control)
 	}
 	for i := range deviceQueue + 1 {
-		if got := c.push(nil, udp.Queued); got != (i < deviceQueue) {
+		if got := c.push(nil, udp.Queued); got != (i < 2*initialBatch) {
 			t.Errorf("packet %d of the device is taken: %v", i, got)
 		}
 	}
@@ -294,5 +294,47 @@ func TestBacklogFollowsTheRateOfTheConnection(t *testing.T) {
 			stop()
 			writer.Wait()
 		})
+	}
+}
+
+// countingConn counts the writes of a connection.
+type countingConn struct {
+	net.Conn
+	writes int
+}
+
+func (c *countingConn) Write(b []byte) (int, error) {
+	c.writes++
+	return c.Conn.Write(b)
+}
+
+func TestBatchOfSeveralRecordsIsOneWrite(t *testing.T) {
+	server := newEnd(t, nil)
+	at, _ := server.listen(t, "127.0.0.1:0")
+	conn, err := new(net.Dialer).DialContext(t.Context(), "tcp", at.String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	counted := &countingConn{Conn: conn}
+	tcp := newTransport(counted)
+	client := tls.Client(tcp, clientConfig())
+	if err := client.HandshakeContext(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	counted.writes = 0
+	batch := bytes.Repeat(appendFrame(nil, make([]byte, 1452)), maxBatch)
+	if _, err := (batchWriter{client, tcp}).Write(batch); err != nil || counted.writes != 1 {
+		t.Fatalf("%d writes, %v; want 1", counted.writes, err)
+	}
+	testwait.True(t, "all datagrams", func() bool { return len(server.received()) == maxBatch })
+}
+
+func TestOnlyABacklogOnAFastConnectionMakesLargeBatches(t *testing.T) {
+	if got := nextBatch(initialBatch, 1, 0); got != initialBatch {
+		t.Errorf("after a single datagram: %d, want %d", got, initialBatch)
+	}
+	if got := nextBatch(initialBatch+1, initialBatch+1, 2*largeWrite); got != initialBatch {
+		t.Errorf("after a write that has waited: %d, want %d", got, initialBatch)
 	}
 }

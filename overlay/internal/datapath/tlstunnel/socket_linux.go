@@ -1,0 +1,111 @@
+package tlstunnel
+
+import (
+	"cmp"
+	"io"
+	"net"
+	"os"
+	"syscall"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/nonblock"
+)
+
+// lostTime is how long the other end may acknowledge nothing. A firewall that forgot
+// the connection says nothing, and the system would try for a quarter of an hour.
+const lostTime = 5 * time.Second
+
+// rawSocket is a TCP connection that notices its end, and keeps little unsent data: no packet can overtake that data.
+// It makes its system calls with package nonblock. One goroutine may read while another writes.
+type rawSocket struct {
+	raw        syscall.RawConn
+	yielder    *nonblock.Yielder
+	beforeWait func() // of the current read
+	in, out    transfer
+
+	// receive and send are stored because each method value allocates.
+	receiveFunc, sendFunc func(fd uintptr) bool
+}
+
+// transfer has the argument and the results of a read or a write.
+type transfer struct {
+	buf  []byte
+	done int // bytes
+	err  error
+}
+
+func newSocket(conn net.Conn) socket {
+	tcp, ok := conn.(*net.TCPConn)
+	if !ok {
+		return portableSocket{conn}
+	}
+	raw, _ := tcp.SyscallConn() // fails for a nil connection only
+	s := &rawSocket{raw: raw, yielder: nonblock.NewYielder()}
+	s.receiveFunc = s.receive
+	s.sendFunc = s.send
+	s.set(unix.TCP_USER_TIMEOUT, int(lostTime/time.Millisecond)) // tcp(7)
+	return s
+}
+
+// limitUnsent sets tcp_notsent_lowat (ip-sysctl.rst).
+func (s *rawSocket) limitUnsent(bytes int) { s.set(unix.TCP_NOTSENT_LOWAT, bytes) }
+
+func (s *rawSocket) set(option, value int) {
+	_ = s.raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value) }) // without it, the connection is only slower
+}
+
+func (s *rawSocket) read(b []byte, beforeWait func()) (int, error) {
+	s.in = transfer{buf: b}
+	s.beforeWait = beforeWait
+	s.yielder.Yield()
+	err := s.raw.Read(s.receiveFunc)
+	return s.in.done, cmp.Or(err, s.in.err)
+}
+
+// receive reads once. If it reports false, the runtime calls it again when the socket is readable.
+func (s *rawSocket) receive(fd uintptr) bool {
+	in := &s.in
+	for len(in.buf) > 0 && in.done == 0 && in.err == nil {
+		switch n, errno := nonblock.Call(unix.SYS_READ, fd, unsafe.Pointer(&in.buf[0]), len(in.buf), 0); {
+		case errno == 0 && n == 0:
+			in.err = io.EOF
+		case errno == 0:
+			in.done = n
+		case errno == unix.EAGAIN:
+			s.beforeWait()
+			s.yielder.Idle()
+			return false
+		case errno != unix.EINTR:
+			in.err = os.NewSyscallError("read", errno)
+		}
+	}
+	return true
+}
+
+func (s *rawSocket) Write(b []byte) (int, error) {
+	s.out = transfer{buf: b}
+	err := s.raw.Write(s.sendFunc)
+	return s.out.done, cmp.Or(err, s.out.err)
+}
+
+// send writes with MSG_EOR. Otherwise the kernel appends up to 64 KiB to the last unsent buffer before it looks at
+// TCP_NOTSENT_LOWAT (tcp_sendmsg_locked in net/ipv4/tcp.c).
+func (s *rawSocket) send(fd uintptr) bool {
+	out := &s.out
+	for out.done < len(out.buf) && out.err == nil {
+		rest := out.buf[out.done:]
+		switch n, errno := nonblock.Call(unix.SYS_SENDTO, fd, unsafe.Pointer(&rest[0]), len(rest), unix.MSG_EOR|unix.MSG_NOSIGNAL); errno {
+		case 0:
+			out.done += n
+		case unix.EAGAIN:
+			return false
+		case unix.EINTR:
+		default:
+			out.err = os.NewSyscallError("sendto", errno)
+		}
+	}
+	return true
+}

@@ -1,0 +1,7 @@
+//go:build !linux
+
+package tlstunnel
+
+import "net"
+
+func newSocket(conn net.Conn) socket { return portableSocket{conn} }
