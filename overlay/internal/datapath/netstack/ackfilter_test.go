@@ -70,3 +70,17 @@ func TestACKFilterPassesEveryOtherChange(t *testing.T) {
 		}
 	}
 }
+
+// The filter passes the first packet of a connection, and its repetition.
+func FuzzACKFilter(f *testing.F) {
+	f.Add(tcpPacket(netip.MustParseAddrPort("10.0.0.1:1"), netip.MustParseAddrPort("10.0.0.2:80"), header.TCPFlagAck))
+	f.Fuzz(func(t *testing.T, packet []byte) {
+		var filter ackFilter
+		flow, _, _ := dissect(packet)
+		for range 2 {
+			if filter.drops(flow, packet) {
+				t.Fatalf("the filter drops % x", packet)
+			}
+		}
+	})
+}

@@ -63,13 +63,15 @@ func (s *Stack) SetMemoryLimit(bytes int) {
 // (SetPipe in pkg/tcpip/transport/tcp), and the stream stalls if the window is large. Call it before the first connection.
 func (s *Stack) SetOverloads(counter *atomic.Uint64) { s.memory.overloads = counter }
 
-// receiveCeiling returns the largest size of the receive buffer after a Read of n bytes. An overload lowers it by a quarter,
-// and it recovers by a sixteenth with each window of data.
+// receiveCeiling returns the largest size of the receive buffer after a Read of n bytes. An overload lowers the ceiling by a
+// quarter, at most once for each window of data (RFC 3168, section 6.1.2). The ceiling recovers by a sixteenth with each window.
 func (c *tcpConn) receiveCeiling(size int64, n int) int64 {
+	c.untilDecrease -= int64(n)
 	if counter := c.stack.memory.overloads; counter != nil && counter.Load() != c.overloads {
 		c.overloads = counter.Load()
-		if c.ceiling != 0 {
+		if c.ceiling != 0 && c.untilDecrease <= 0 {
 			c.ceiling = max(min(c.ceiling, size)*3/4, bulkBuffer)
+			c.untilDecrease = c.ceiling / 2
 		}
 	}
 	c.ceiling = min(cmp.Or(c.ceiling, maxBuffer)+int64(n/8), maxBuffer)

@@ -74,7 +74,14 @@ func TestOverloadShrinksTheReceiveWindowWithoutDropsUntilItEnds(t *testing.T) {
 		client, server := d.start(1<<40, 16<<20)
 		size := client.(*tcpConn).ep.SocketOptions().GetReceiveBufferSize
 		before := size()
-		for range 32 {
+		for range 8 {
+			overloads.Add(1)
+			d.read(client, 1<<10)
+		}
+		if ceiling := client.(*tcpConn).ceiling; ceiling < before*3/4 {
+			t.Errorf("overloads within one window have lowered the ceiling from %d to %d bytes", before, ceiling)
+		}
+		for range 96 {
 			overloads.Add(1)
 			d.read(client, 512<<10)
 		}

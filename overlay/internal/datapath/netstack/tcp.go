@@ -33,7 +33,8 @@ type tcpConn struct {
 	sendBuffer, receiveBuffer tcpBuffer
 	readSinceWrite            atomic.Int64 // bytes
 	sendTuningOff             bool         // guarded by the turn of Write
-	ceiling                   int64        // of the receive buffer; guarded by the turn of Read, like overloads
+	ceiling                   int64        // of the receive buffer; guarded by the turn of Read, like the next two fields
+	untilDecrease             int64        // the bytes to read before the ceiling may fall again
 	overloads                 uint64       // the last value of memory.overloads
 
 	inbound    bool // the peer has opened it

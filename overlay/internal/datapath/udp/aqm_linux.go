@@ -10,11 +10,14 @@ import (
 // aqm bounds the time that datagrams wait in the receive buffer when the reader cannot keep up. The buffer is
 // large enough for bursts, and CoDel prevents a standing queue. Only data datagrams are marked or dropped.
 type aqm struct {
+	// grace is how much longer than codel.Interval a queue must stand before its senders count as unresponsive.
+	grace time.Duration
+
 	codel         codel.State
 	signalPending bool          // a mark or drop is due
 	firstDelay    time.Duration // the first delay above the target
 	bytes         int           // bytes received since the delay rose above the target, up to loadedBytes
-	standingDelay time.Duration // the delay of the current message once the queue has stood for codel.Interval, else 0
+	standingDelay time.Duration // the delay of the current message once the senders count as unresponsive, else 0
 	messages      int           // messages received since standingDelay became nonzero
 }
 
@@ -33,6 +36,9 @@ const (
 	// dropped first, which makes room for short datagrams.
 	maxBulkDelay = 20 * time.Millisecond
 	maxDelay     = 50 * time.Millisecond
+	// windowGrace is the grace of a reader with Config.Overloads. That reader shrinks its TCP receive windows by a
+	// quarter in each round trip, so a large window needs several round trips to drain the queue.
+	windowGrace = 2 * time.Second
 	// floodMessages is how many messages a standing queue must have held before short datagrams are dropped. With
 	// fewer messages, the cause of the delay is that the process got no CPU, and drops would not help.
 	floodMessages = 1000
@@ -61,13 +67,13 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 	}
 	signal := a.codel.Signals(now, delay, receiveTarget, interval, false)
 	if delay < receiveTarget {
-		*a = aqm{codel: a.codel}
+		*a = aqm{grace: a.grace, codel: a.codel}
 		return
 	}
 	a.firstDelay = cmp.Or(a.firstDelay, delay)
 	a.signalPending = a.signalPending || signal
 	a.bytes = min(a.bytes+size, loadedBytes)
-	if a.codel.Above(now) >= codel.Interval {
+	if a.codel.Above(now) >= codel.Interval+a.grace {
 		a.standingDelay = delay
 		a.messages = min(a.messages, floodMessages) + 1
 	}

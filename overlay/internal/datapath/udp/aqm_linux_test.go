@@ -8,6 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/codel"
 )
 
 func TestReceiverBoundsTheWaitingTime(t *testing.T) {
@@ -47,6 +49,18 @@ func TestReceiverBoundsTheWaitingTime(t *testing.T) {
 		}
 		if counts[mark] != row.marks || counts[drop] != row.drops {
 			t.Errorf("%s: %d marks and %d drops, want %d and %d", name, counts[mark], counts[drop], row.marks, row.drops)
+		}
+	}
+}
+
+func TestUnresponsiveSenderIsDroppedOnlyAfterTheGrace(t *testing.T) {
+	a := aqm{grace: windowGrace}
+	a.observeEmpty()
+	for now := time.Duration(0); now < 2*windowGrace; now += 10 * time.Millisecond {
+		a.observe(now, 2*maxBulkDelay, 0, bulkSize)
+		dropped := a.decide(bulkSize, ECT0) == drop
+		if want := now >= codel.Interval+windowGrace; dropped != want {
+			t.Fatalf("after %v: dropped is %t, want %t", now, dropped, want)
 		}
 	}
 }
@@ -117,13 +131,15 @@ func TestOverloadsAreCountedForAReaderThatAsks(t *testing.T) {
 	var overloads atomic.Uint64
 	b, self, read := openIdle(t, &overloads)
 	awaitTimestamps(t)
-	if err := b.Send([][]byte{{4}, {4, 0}, {4, 0, 0}}, self); err != nil {
+	if err := b.Send([][]byte{{4}, {4, 0}, append([]byte{4}, make([]byte, bulkSize)...)}, self); err != nil {
 		t.Fatal(err)
 	}
 	time.Sleep(2 * receiveTarget)
 	read()
 	time.Sleep(110 * time.Millisecond)
-	if read(); overloads.Load() == 0 || b.Counters() != (Counters{}) {
+	read()
+	read()
+	if overloads.Load() == 0 || b.Counters() != (Counters{}) {
 		t.Errorf("%d overloads, %+v", overloads.Load(), b.Counters())
 	}
 }

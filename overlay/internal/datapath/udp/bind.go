@@ -25,7 +25,7 @@ type Config struct {
 	// be nil.
 	Files Files
 	// Overloads, if set, counts the signals of CoDel, which then marks and drops nothing. It is for a reader that
-	// slows the senders down by other means. The limits for unresponsive senders still apply.
+	// slows the senders down by other means. The limits for unresponsive senders apply after two more seconds.
 	Overloads *atomic.Uint64
 	// IsData tells data from control datagrams. If IsData is set, data in a standing receive queue is marked with CE
 	// or dropped, on Linux.

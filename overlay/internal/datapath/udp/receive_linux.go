@@ -60,6 +60,9 @@ func newReader(s *socket) *Reader {
 		started: time.Now(),
 		yielder: nonblock.NewYielder(),
 	}
+	if s.overloads != nil {
+		r.aqm.grace = windowGrace
+	}
 	r.recvmmsgFunc = r.recvmmsg
 	for i := range r.bufs {
 		r.bufs[i] = make([]byte, readSize)
