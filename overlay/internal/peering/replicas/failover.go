@@ -93,9 +93,10 @@ func (f *Failover) pass(ctx context.Context) (found bool) {
 	f.mu.Lock()
 	names := slices.Collect(maps.Keys(f.names))
 	f.mu.Unlock()
+	outbound := sync.OnceValue(func() []netip.Addr { return f.cfg.Stack.Outbound() }) // Stack is nil only without names
+	unused := func(r *record.Record) bool { return !slices.ContainsFunc(outbound(), r.HasAddress) }
 	var wg sync.WaitGroup
 	for _, name := range names {
-		unused := func(r *record.Record) bool { return !slices.ContainsFunc(f.cfg.Stack.Outbound(), r.HasAddress) }
 		if down := slices.DeleteFunc(f.replicas(name, leaves.Down), unused); len(down) > 0 {
 			found = true
 			wg.Go(func() { f.failOver(ctx, name, down) })
