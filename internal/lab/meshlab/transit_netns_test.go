@@ -69,6 +69,16 @@ func TestGatewayThatForwardsNothingYieldsAndOneThatIsStrictDoesNot(t *testing.T)
 	}
 }
 
+func TestGatewaysWithoutAStandbyCountOnlyAfterALossAndWarn(t *testing.T) {
+	t.Parallel()
+	lab := newPods(t)
+	if ruleset := mustRun(t, lab, "gw10", "nft", "list", "ruleset"); strings.Contains(ruleset, "transit-entered") {
+		t.Errorf("an idle gateway has the transit counters:\n%s", ruleset)
+	}
+	mustRun(t, lab, "gw10", "nft", "table inet t { chain c { type filter hook prerouting priority raw; iifname pm0 drop; }; }")
+	awaitWarningDuringPings(t, lab, "gw10", "not-forwarding")
+}
+
 func TestBothGatewaysWarnOfHostsThatRouteThroughTheStandby(t *testing.T) {
 	t.Parallel()
 	lab := newPods(t)

@@ -75,7 +75,7 @@ func protectedChains(link string, d Desired, foreign foreignNAT) []chainRules {
 	if !d.Restrict {
 		return all
 	}
-	forward := chainRules{chain: baseChain("forward", nftables.ChainHookForward, priority)}
+	forward := chainRules{chain: baseChain(forwardChain, nftables.ChainHookForward, priority)}
 	var restricted []chainRules
 	forward.rules, restricted = restrictions(link, d, foreign)
 	return append(append(all, forward), restricted...)

@@ -101,6 +101,30 @@ func TestConnectionWithoutAnEntryCountsAsInboundWhateverItsPorts(t *testing.T) {
 	}
 }
 
+// The servers send first, so the new entries of both connections seem to be outbound.
+func TestFirstDenyRuleStopsConnectionsThatWerePickedUpBeforeIt(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	forwardedClient, forwardedServer := mustDial(t, far, lan, "192.168.20.2:800", "192.168.10.2:50000")
+	localClient, localServer := mustDial(t, far, new(peer), "192.168.20.2:801", "192.168.10.1:50000")
+	servers := map[net.Conn]net.Conn{forwardedClient: forwardedServer, localClient: localServer}
+	f := mustOpen(t, "pm0")
+	mustApply(t, f, Desired{})
+	for client, server := range servers {
+		if !passes(server, client, testwait.Deadline) || !passes(client, server, testwait.Deadline) {
+			t.Fatalf("the connection to %v fails without an ACL", server.LocalAddr())
+		}
+	}
+	mustApply(t, f, Desired{Policy: mustFilter(t, "deny from any to any")})
+	for client, server := range servers {
+		if passes(client, server, 100*time.Millisecond) {
+			t.Errorf("the denied connection to %v continues", server.LocalAddr())
+		}
+	}
+}
+
 // answered sends TCP segments without SYN from the far host, and reports whether a reset or an ICMP error comes back.
 func answered(t *testing.T, far *peer, to string, from uint16) bool {
 	t.Helper()

@@ -8,6 +8,9 @@ import (
 	"github.com/google/nftables/expr"
 )
 
+// forwardChain is the base chain that every forwarded packet of the host passes.
+const forwardChain = "forward"
+
 // chainRules is a chain with its rules.
 type chainRules struct {
 	chain *nftables.Chain
@@ -44,7 +47,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 	if d.CountTransit {
 		all = append(all, newTransitChains(f.link, d.Policy.Denies()).all()...)
 	}
-	if d.CountTransit && d.needsConntrack() && !d.missing.has(featureConntrack) {
+	if d.CountUntracked && d.needsConntrack() && !d.missing.has(featureConntrack) {
 		all = append(all, untrackedCounter(f.link).chainRules)
 	}
 	if d.CountSources {
@@ -53,7 +56,9 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
-	if d.Policy.Denies() || !d.missing.has(featureConntrack) {
+	if d.onlyTracks() {
+		all = append(all, trackingChains(f.link)...)
+	} else if d.Policy.Denies() || !d.missing.has(featureConntrack) {
 		all = append(all, aclChains(f.link, d, *nftables.ChainPriorityMangle, true)...)
 	}
 	return withEarlyAccept(append(all, expiryChains(f.link, d.Expiries)...))
@@ -67,8 +72,11 @@ func baseChain(name string, hook *nftables.ChainHook, priority nftables.ChainPri
 func (f *Firewall) forwardChains(d Desired, foreign foreignNAT) []chainRules {
 	clamp := clampChain(f.link, d)
 	forward := chainRules{
-		chain: baseChain("forward", nftables.ChainHookForward, *nftables.ChainPriorityMangle),
+		chain: baseChain(forwardChain, nftables.ChainHookForward, *nftables.ChainPriorityMangle),
 		rules: [][]expr.Any{slices.Concat(matchSYN(), jumpTo(clamp.chain.Name))},
+	}
+	if d.onlyTracks() {
+		forward.rules = append(forward.rules, jumpToMidstream())
 	}
 	if !d.Restrict {
 		return []chainRules{forward, clamp}
@@ -91,8 +99,9 @@ func restrictions(link string, d Desired, foreign foreignNAT) (jumps [][]expr.An
 	}
 	toInternet, jumps, chains := exitChains(d.Exit)
 	allowed = append(allowed, toInternet...)
-	jumps = append(jumps, slices.Concat(matchInput(link), jumpTo("inbound")),
-		slices.Concat(matchOutput(link), jumpTo("outbound")))
+	jumps = append(jumps, // with the counters of Firewall.Forwarded
+		slices.Concat(matchInput(link), count(), jumpTo("inbound")),
+		slices.Concat(matchOutput(link), count(), jumpTo("outbound")))
 	chains = append(chains,
 		restrictTo("inbound", nil, d.Prefixes, slices.Concat(allowPeerReplies(d), allowed)),
 		outboundChain(d, foreign),

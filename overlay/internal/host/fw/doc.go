@@ -40,7 +40,8 @@
 // Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
-// The chains "arriving" and "leaving" track connections for the ACL. An ACL with a deny rule adds the chains
+// The chains "output" and "midstream" track connections for a later ACL. With a deny rule or an attached interface,
+// the chains "arriving" and "leaving" replace them. An ACL with a deny rule adds the chains
 // "ongoing", "judged" and "judged-drop", and a chain for each named group of sources. With attached interfaces the
 // ACL also adds "judged-site" and the chains that end in "-attached". Outbound rules add "outbound-hook" and
 // "judged-outbound". A second table, which no other process can
@@ -54,7 +55,7 @@
 //
 // The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //
-// The chains that begin with "transit-" count forwarded packets (docs/dev/forwarding-test.md).
+// The chains that begin with "transit-" count forwarded packets while a test needs them (docs/dev/forwarding-test.md).
 //
 // Every packet of the host passes the base chains, so these chains only select packets, or begin with a rule that
 // accepts the packets of other interfaces. TestRulesThatAPacketMeets has the numbers.

@@ -104,6 +104,8 @@ type Desired struct {
 	OtherSites []netip.Prefix
 	// CountTransit adds the counters of Firewall.Transit.
 	CountTransit bool
+	// CountUntracked adds the counter of Firewall.Untracked.
+	CountUntracked bool
 	// CountSources adds the counters of Firewall.Sources.
 	CountSources bool
 	// Expiries end the access of peers to and from the overlay.
@@ -293,9 +295,7 @@ func (d Desired) digest() string {
 	if len(d.PeerSources) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.PeerSources))
 	}
-	if d.CountTransit {
-		sum = sha256.Sum256(fmt.Append(sum[:], "transit 6", d.CountSources))
-	}
+	sum = sha256.Sum256(fmt.Append(sum[:], d.CountTransit, d.CountUntracked, d.CountSources))
 	for _, e := range d.Expiries {
 		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))
 	}
@@ -303,7 +303,7 @@ func (d Desired) digest() string {
 }
 
 // tableVersion changes whenever the same desired state is made into other rules.
-const tableVersion = "11"
+const tableVersion = "12"
 
 // rejectChain counts and rejects the packets whose source may not enter the overlay.
 const rejectChain = "reject-source"

@@ -39,6 +39,7 @@ type Firewall struct {
 	lans         []netip.Prefix   // Desired.notInternet of the table whose counters are read
 	dns          []netip.AddrPort // see RedirectDNS
 	canRedirect  bool             // the kernel is known to support the rules for dns
+	countTransit bool             // see CountTransit
 	rejected     rejections
 	missing      features // the features that the kernel has refused
 }
@@ -151,6 +152,7 @@ func (f *Firewall) apply(d Desired) error {
 // applyMain makes the main table as desired.
 func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	d.dns = f.dns
+	d.CountTransit = d.CountTransit || f.countTransit
 	d.logGroup = f.drops.group
 	d.missing = f.missing
 	f.drops.setRules(d.digest())

@@ -46,6 +46,12 @@ func SetKillSwitch(string, KillSwitch) error { return unsupported() }
 // ForwardsPort returns an error that matches errors.ErrUnsupported.
 func (*Firewall) ForwardsPort(policy.Flow) (bool, error) { return false, unsupported() }
 
+// CountTransit does nothing.
+func (*Firewall) CountTransit(bool) {}
+
+// Forwarded returns an error that matches errors.ErrUnsupported.
+func (*Firewall) Forwarded() (in, out uint64, _ error) { return 0, 0, unsupported() }
+
 // Transit returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0, unsupported() }
 

@@ -150,7 +150,7 @@ func TestKernelThatCannotRejectDropsUnannouncedSources(t *testing.T) {
 
 func TestKernelWithoutConntrackGetsAllOtherRules(t *testing.T) {
 	k := &fakeKernel{generations: []uint32{1}, change: func(batch []byte) error {
-		if bytes.Contains(batch, []byte("arriving")) {
+		if bytes.Contains(batch, []byte("arriving")) || bytes.Contains(batch, []byte(midstreamChain)) {
 			return unix.ENOENT
 		}
 		return nil

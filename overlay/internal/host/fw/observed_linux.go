@@ -2,6 +2,7 @@ package fw
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 
@@ -49,7 +50,7 @@ func untrackedCounter(link string) countingChain[string] {
 }
 
 // Untracked returns how many untracked packets have come out of the overlay since the table was installed, and whether
-// the rules need conntrack. It needs Desired.CountTransit.
+// the rules need conntrack. It needs Desired.CountUntracked.
 func (f *Firewall) Untracked() (packets uint64, needed bool, _ error) {
 	f.lock()
 	defer f.unlock()
@@ -58,4 +59,20 @@ func (f *Firewall) Untracked() (packets uint64, needed bool, _ error) {
 	}
 	counters, err := untrackedCounter(f.link).read(f)
 	return counters[f.link], true, err
+}
+
+// Forwarded returns how many packets have entered the forward hook out of and into the overlay, since the table was
+// installed. It needs only Desired.Restrict.
+func (f *Firewall) Forwarded() (in, out uint64, _ error) {
+	f.lock()
+	defer f.unlock()
+	conn, err := f.conn()
+	if err != nil {
+		return 0, 0, err
+	}
+	packets, err := f.readCounters(conn, forwardChain)
+	if err != nil || len(packets) != 2 {
+		return 0, 0, fmt.Errorf("read the counters of chain %s: %w", forwardChain, cmp.Or(err, errChainChanged))
+	}
+	return packets[0], packets[1], nil
 }

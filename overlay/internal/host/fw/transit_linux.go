@@ -163,7 +163,15 @@ func matchIntoOverlay(link string) []expr.Any {
 	return slices.Concat(matchOutput(link), compareMeta(expr.MetaKeyPRIORITY, expr.CmpOpNeq, hostOrder(containedClass)))
 }
 
-// Transit returns the counters of IPv4 and IPv6, and the Generation of the table that has them. It needs Desired.CountTransit.
+// CountTransit says whether the next Apply or Repair installs the counters of Transit also without Desired.CountTransit.
+func (f *Firewall) CountTransit(on bool) {
+	f.lock()
+	defer f.unlock()
+	f.countTransit = on
+}
+
+// Transit returns the counters of IPv4 and IPv6, and the Generation of the table that has them. It fails while the table
+// lacks the counters.
 func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 	f.lock()
 	defer f.unlock()

@@ -23,13 +23,14 @@ func TestRulesThatAPacketMeets(t *testing.T) {
 	client := mustDialUDP(t, lan, "192.168.10.2:5000", "192.168.20.2:5000")
 	server := mustDialUDP(t, far, "192.168.20.2:5000", "192.168.10.2:5000")
 	plain := Desired{
-		MTU:          1420,
-		Restrict:     true,
-		Prefixes:     []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")},
-		Address:      netip.MustParseAddr("fd20::1"),
-		CountTransit: true,
+		MTU:            1420,
+		Restrict:       true,
+		Prefixes:       []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")},
+		Address:        netip.MustParseAddr("fd20::1"),
+		CountUntracked: true,
 	}
 	pairWithACL := plain
+	pairWithACL.CountTransit = true
 	pairWithACL.CountSources = true
 	pairWithACL.Policy = mustFilter(t, "deny from any to any")
 	for _, tt := range []struct {
@@ -39,9 +40,9 @@ func TestRulesThatAPacketMeets(t *testing.T) {
 		from, to net.Conn
 		want     int
 	}{
-		{"past the mesh", "pm9", plain, client, server, 12},
-		{"into the mesh", "pm0", plain, client, server, 20},
-		{"out of the mesh", "pm0", plain, server, client, 21},
+		{"past the mesh", "pm9", plain, client, server, 4},
+		{"into the mesh", "pm0", plain, client, server, 6},
+		{"out of the mesh", "pm0", plain, server, client, 5},
 		{"past the mesh, at a pair with an ACL", "pm9", pairWithACL, client, server, 14},
 		{"into the mesh, at a pair with an ACL", "pm0", pairWithACL, client, server, 33},
 		{"out of the mesh, at a pair with an ACL", "pm0", pairWithACL, server, client, 41},

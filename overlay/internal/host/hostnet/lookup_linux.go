@@ -50,3 +50,16 @@ func (f Facts) Neighbours() ([]Neighbour, error) {
 	}
 	return found, nil
 }
+
+// LinkPackets returns how many packets an interface has received and sent.
+func LinkPackets(name string) (received, sent uint64, _ error) {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return 0, 0, fmt.Errorf("statistics of %s: %w", name, err)
+	}
+	statistics := link.Attrs().Statistics
+	if statistics == nil {
+		return 0, 0, fmt.Errorf("statistics of %s: %w", name, unix.ENODATA)
+	}
+	return statistics.RxPackets, statistics.TxPackets, nil
+}

@@ -15,3 +15,6 @@ func Counters() map[string]uint64 { return nil }
 
 // IPsecPolicies has no policy to return.
 func IPsecPolicies(_, _ netip.Addr) []string { return nil }
+
+// LinkPackets returns an error that matches errors.ErrUnsupported.
+func LinkPackets(string) (received, sent uint64, _ error) { return 0, 0, unsupported() }

@@ -30,6 +30,7 @@ type firewall struct {
 	aclChanged       loop.Trigger
 
 	denies   atomic.Bool  // the ACL has a deny rule
+	blocked  atomic.Bool  // a foreign chain certainly drops all new forwarded connections of one direction
 	warning  sync.Mutex   // held by warnUnannounced, so that an older result is never reported last
 	networks []fw.Network // guarded by warning
 	last     *fw.Desired  // used by the goroutine of Host.Apply only
@@ -223,6 +224,7 @@ func (f *firewall) checkForeignRules(attached, lans []string) {
 			return // keep the last warning
 		}
 	}
+	f.blocked.Store(slices.ContainsFunc(findings, func(c fw.Finding) bool { return c.Certain4 || c.Certain6 }))
 	f.report.Set(CheckFirewall, chainFindings("a firewall of this host drops forwarded packets", false, findings)...)
 }
 

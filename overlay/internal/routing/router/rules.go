@@ -38,8 +38,9 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	}
 	rules.Source = h.sourceAddress(want, onHost)
 	rules.PeerSources = peerSources(attached, want.Announced)
-	rules.CountTransit = true
+	rules.CountUntracked = true
 	rules.CountSources = len(want.Site.Redundant()) > 0
+	rules.CountTransit = rules.CountSources || h.paired.Load() // see lossMonitor for other gateways
 	if !rules.Source.IsValid() && h.fw.table != nil {
 		translateOwnPackets(&rules, onHost, want.Announced)
 	}

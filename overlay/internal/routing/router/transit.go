@@ -25,11 +25,21 @@ func (h *kernel) watchTransit(ctx context.Context) {
 		states     [2]transitState // IPv4 and IPv6
 		last       [2]fw.Transit
 		generation uint64
+		monitor    lossMonitor
 	)
 	comparisons := [2]comparison{{host: h}, {host: h, ipv6: true}}
 	for pause := transitSample; loop.Sleep(ctx, pause); {
+		paired := h.paired.Load()
+		failing := states[0].dropped+states[1].dropped > 0
+		if !paired && !h.countOnLoss(&monitor, failing) {
+			states = [2]transitState{{damping: states[0].damping}, {damping: states[1].damping}}
+			h.publishTransit(states)
+			pause = transitIdle
+			continue
+		}
 		counters, current, err := h.fw.table.Transit()
 		if err != nil {
+			pause = transitSample
 			continue
 		}
 		if current != generation { // a new table counts from zero
@@ -37,7 +47,6 @@ func (h *kernel) watchTransit(ctx context.Context) {
 			generation = current
 		}
 		now := time.Now()
-		paired := h.paired.Load()
 		for family, c := range counters {
 			states[family].step(now, transitSampled{
 				Transit: c.Since(&last[family]), paired: paired,
