@@ -39,7 +39,7 @@ func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 	if len(s.Senders) == 0 {
 		return s
 	}
-	s.Mesh = withoutHostRoutes(want.Held(), onHost)
+	s.Mesh = withoutHostRoutes(want.Held(), want.Overlay, onHost)
 	s.Uplinks = linksOf(onHost.Uplinks())
 	if len(s.Uplinks) == 0 { // the default route is missing at boot, and while its link is configured again
 		stored, _ := readKillSwitch(h.cfg.Dir) // the start has reported a damaged file
@@ -49,11 +49,12 @@ func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 }
 
 // withoutHostRoutes returns the parts of held prefixes in which no route outside the overlay wins over the unreachable route.
-func withoutHostRoutes(held []netip.Prefix, facts hostnet.Facts) (parts []netip.Prefix) {
+// It ignores the route for the gateway's own overlay address, which would split the mesh's /48 into 80 prefixes.
+func withoutHostRoutes(held []netip.Prefix, own netip.Addr, facts hostnet.Facts) (parts []netip.Prefix) {
 	for _, p := range held {
 		var routed []netip.Prefix
 		for _, r := range slices.AppendSeq(slices.Clone(facts.LAN), facts.Routes.Within(p)) {
-			if cidr.Covers(p, r.Prefix) {
+			if cidr.Covers(p, r.Prefix) && r.Prefix != cidr.Host(own) {
 				routed = append(routed, r.Prefix)
 			}
 		}

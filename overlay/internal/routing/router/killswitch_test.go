@@ -110,3 +110,12 @@ func newRandomKillSwitch(random *rand.Rand) (s fw.KillSwitch) {
 	}
 	return s
 }
+
+func TestOwnOverlayAddressDoesNotSplitTheHeldPrefix(t *testing.T) {
+	own := netip.MustParsePrefix("fd01::7/128")
+	held := netip.MustParsePrefix("fd01::/48")
+	facts := hostnet.Facts{LAN: []hostnet.HostRoute{{Prefix: own}}}
+	if got := withoutHostRoutes([]netip.Prefix{held}, own.Addr(), facts); len(got) != 1 || got[0] != held {
+		t.Errorf("got %v, want %v", got, held)
+	}
+}

@@ -50,7 +50,7 @@ func (h *kernel) unreachableRules(want State, onHost hostnet.Facts) fw.Unreachab
 		_, found := slices.BinarySearchFunc(routed, p, netip.Prefix.Compare)
 		return found
 	})
-	u := fw.Unreachable{Prefixes: withoutHostRoutes(unrouted, onHost), Uplinks: linksOf(onHost.Uplinks())}
+	u := fw.Unreachable{Prefixes: withoutHostRoutes(unrouted, want.Overlay, onHost), Uplinks: linksOf(onHost.Uplinks())}
 	if len(u.Uplinks) == 0 && h.fw.last != nil { // the default route is missing while its link is configured again
 		u.Uplinks = h.fw.last.Unreachable.Uplinks
 	}
