@@ -8,8 +8,11 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// forwardChain is the base chain that every forwarded packet of the host passes.
-const forwardChain = "forward"
+// The base chains that every forwarded packet, and every packet for this host, passes.
+const (
+	forwardChain = "forward"
+	inputChain   = "input"
+)
 
 // chainRules is a chain with its rules.
 type chainRules struct {
@@ -84,7 +87,7 @@ func (f *Firewall) forwardChains(d Desired, foreign foreignNAT) []chainRules {
 	jumps, restricted := restrictions(f.link, d, foreign)
 	toUplinks, unreachable := d.Unreachable.chains(!d.missing.has(featureReject))
 	forward.rules = slices.Concat(forward.rules, toUplinks, jumps)
-	all := append([]chainRules{forward, clamp}, unreachable...)
+	all := append([]chainRules{forward, clamp, localCounter(f.link)}, unreachable...)
 	if c := f.sourceChain(d, foreign); len(c.rules) > 0 {
 		all = append(all, c)
 	}
@@ -99,7 +102,7 @@ func restrictions(link string, d Desired, foreign foreignNAT) (jumps [][]expr.An
 	}
 	toInternet, jumps, chains := exitChains(d.Exit)
 	allowed = append(allowed, toInternet...)
-	jumps = append(jumps, // with the counters of Firewall.Forwarded
+	jumps = append(jumps, // with the counters of Firewall.Routed
 		slices.Concat(matchInput(link), count(), jumpTo("inbound")),
 		slices.Concat(matchOutput(link), count(), jumpTo("outbound")))
 	chains = append(chains,

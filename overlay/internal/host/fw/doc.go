@@ -56,6 +56,7 @@
 // The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //
 // The chains that begin with "transit-" count forwarded packets while a test needs them (docs/dev/forwarding-test.md).
+// Chain "input" only has a counter for that decision.
 //
 // Every packet of the host passes the base chains, so these chains only select packets, or begin with a rule that
 // accepts the packets of other interfaces. TestRulesThatAPacketMeets has the numbers.

@@ -49,8 +49,8 @@ func (*Firewall) ForwardsPort(policy.Flow) (bool, error) { return false, unsuppo
 // CountTransit does nothing.
 func (*Firewall) CountTransit(bool) {}
 
-// Forwarded returns an error that matches errors.ErrUnsupported.
-func (*Firewall) Forwarded() (in, out uint64, _ error) { return 0, 0, unsupported() }
+// Routed returns an error that matches errors.ErrUnsupported.
+func (*Firewall) Routed() (Routed, error) { return Routed{}, unsupported() }
 
 // Transit returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0, unsupported() }

@@ -61,18 +61,24 @@ func (f *Firewall) Untracked() (packets uint64, needed bool, _ error) {
 	return counters[f.link], true, err
 }
 
-// Forwarded returns how many packets have entered the forward hook out of and into the overlay, since the table was
-// installed. It needs only Desired.Restrict.
-func (f *Firewall) Forwarded() (in, out uint64, _ error) {
+// localCounter counts the packets out of the overlay for this host. Forwarded packets do not pass its hook.
+func localCounter(link string) chainRules {
+	return chainRules{baseChain(inputChain, nftables.ChainHookInput, beforeAll), [][]expr.Any{slices.Concat(matchInput(link), count())}}
+}
+
+// Routed returns the counters that every table with Desired.Restrict has.
+func (f *Firewall) Routed() (Routed, error) {
 	f.lock()
 	defer f.unlock()
-	conn, err := f.conn()
+	conn, err := f.conn(nftables.AsLasting())
 	if err != nil {
-		return 0, 0, err
+		return Routed{}, fmt.Errorf("read counters: %w", err)
 	}
-	packets, err := f.readCounters(conn, forwardChain)
-	if err != nil || len(packets) != 2 {
-		return 0, 0, fmt.Errorf("read the counters of chain %s: %w", forwardChain, cmp.Or(err, errChainChanged))
+	defer func() { _ = conn.CloseLasting() }()
+	forwarded, errForwarded := f.readCounters(conn, forwardChain)
+	local, errLocal := f.readCounters(conn, inputChain)
+	if len(forwarded) != 2 || len(local) != 1 {
+		return Routed{}, fmt.Errorf("read counters: %w", cmp.Or(errForwarded, errLocal, errChainChanged))
 	}
-	return packets[0], packets[1], nil
+	return Routed{In: int64(forwarded[0]), Out: int64(forwarded[1]), Local: int64(local[0]), Generation: f.installed}, nil
 }

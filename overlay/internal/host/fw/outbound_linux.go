@@ -21,12 +21,18 @@ func outboundChain(d Desired, foreign foreignNAT) chainRules {
 	reject := func(match []expr.Any) {
 		c.rules = append(c.rules, slices.Concat(match, count(), jumpTo(rejectChain)))
 	}
+	passPrefixes := func(withAddress bool) {
+		for _, p := range d.Prefixes {
+			if p.Contains(d.Address) == withAddress {
+				pass(matchAddress(p, source))
+			}
+		}
+	}
+	passPrefixes(false)      // first, because these rules match most packets
 	if d.Address.IsValid() { // other sites take this source for the gateway itself
 		reject(matchAddress(cidr.Host(d.Address), source))
 	}
-	for _, p := range d.Prefixes {
-		pass(matchAddress(p, source))
-	}
+	passPrefixes(true)
 	for _, a := range d.Attached { // their endpoints check the sources
 		pass(matchInput(a.Link))
 	}

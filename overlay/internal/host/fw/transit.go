@@ -1,5 +1,12 @@
 package fw
 
+// Routed counts the packets of both address families just after the routing decision, since the table was installed.
+type Routed struct {
+	In, Out    int64  // to be forwarded out of and into the overlay
+	Local      int64  // out of the overlay, for this host
+	Generation uint64 // see Firewall.Generation
+}
+
 // Transit counts the packets of one address family that are to be forwarded, since the table was installed.
 type Transit struct {
 	In, Out     Direction // out of and into the overlay

@@ -41,10 +41,10 @@ func TestRulesThatAPacketMeets(t *testing.T) {
 		want     int
 	}{
 		{"past the mesh", "pm9", plain, client, server, 4},
-		{"into the mesh", "pm0", plain, client, server, 6},
+		{"into the mesh", "pm0", plain, client, server, 5},
 		{"out of the mesh", "pm0", plain, server, client, 5},
 		{"past the mesh, at a pair with an ACL", "pm9", pairWithACL, client, server, 14},
-		{"into the mesh, at a pair with an ACL", "pm0", pairWithACL, client, server, 33},
+		{"into the mesh, at a pair with an ACL", "pm0", pairWithACL, client, server, 32},
 		{"out of the mesh, at a pair with an ACL", "pm0", pairWithACL, server, client, 41},
 	} {
 		if got := rulesMet(t, tt.link, tt.desired, tt.from, tt.to); got != tt.want {

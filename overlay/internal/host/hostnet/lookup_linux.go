@@ -52,7 +52,7 @@ func (f Facts) Neighbours() ([]Neighbour, error) {
 }
 
 // LinkPackets returns how many packets an interface has received and sent.
-func LinkPackets(name string) (received, sent uint64, _ error) {
+func LinkPackets(name string) (received, sent int64, _ error) {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
 		return 0, 0, fmt.Errorf("statistics of %s: %w", name, err)
@@ -61,5 +61,5 @@ func LinkPackets(name string) (received, sent uint64, _ error) {
 	if statistics == nil {
 		return 0, 0, fmt.Errorf("statistics of %s: %w", name, unix.ENODATA)
 	}
-	return statistics.RxPackets, statistics.TxPackets, nil
+	return int64(statistics.RxPackets), int64(statistics.TxPackets), nil
 }

@@ -17,4 +17,4 @@ func Counters() map[string]uint64 { return nil }
 func IPsecPolicies(_, _ netip.Addr) []string { return nil }
 
 // LinkPackets returns an error that matches errors.ErrUnsupported.
-func LinkPackets(string) (received, sent uint64, _ error) { return 0, 0, unsupported() }
+func LinkPackets(string) (received, sent int64, _ error) { return 0, 0, unsupported() }

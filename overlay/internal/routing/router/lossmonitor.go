@@ -1,19 +1,30 @@
 package router
 
 import (
+	"errors"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// transitHold is how long the transit counters stay after the last sign of a loss. Each change replaces the nftables table.
-const transitHold = 5 * time.Minute
+const (
+	// transitHold is how long the transit counters stay after the last sign of a loss. Each change replaces the nftables table.
+	transitHold = 5 * time.Minute
+	// lossTolerance is how many packets may be between two counters while a sample is read.
+	lossTolerance = 2
+	// busyPackets are enough to fill the queue of the interface, whose statistics include neither that queue nor its drops.
+	busyPackets = 256
+)
 
 // packetTotals are the counters that every gateway has.
 type packetTotals struct {
-	received, sent uint64 // by the overlay interface
-	in, out        uint64 // see fw.Firewall.Forwarded
+	fw.Routed
+	before, after linkPackets // read before and after Routed
 }
+
+// linkPackets are the statistics of the overlay interface.
+type linkPackets struct{ received, sent int64 }
 
 // lossMonitor decides when a gateway without a standby needs the transit counters, which cost every packet of the host
 // four more base chains.
@@ -23,22 +34,22 @@ type lossMonitor struct {
 	counting bool          // the firewall was told to count
 }
 
-// suggestsLoss takes a sample, and reports whether the host may have dropped all packets of one direction since the last
-// sample. blocked says that a foreign forward chain admits no new connection.
-func (m *lossMonitor) suggestsLoss(totals packetTotals, blocked bool) bool {
+// suggestsLoss takes a sample, and reports whether the host has probably dropped packets since the last sample.
+// blocked says that a foreign forward chain admits no new connection.
+func (m *lossMonitor) suggestsLoss(now packetTotals, blocked bool) bool {
 	last := m.last
-	m.last = &totals
-	if last == nil || totals.in < last.in || totals.out < last.out { // a new table counts from zero
+	m.last = &now
+	if last == nil || now.Generation != last.Generation { // a new table counts from zero
 		return false
 	}
-	received := totals.received > last.received
-	sent := totals.sent > last.sent
-	in := totals.in > last.in
-	out := totals.out > last.out
-	answeredLocally := sent && !out
-	lostInbound := received && !in && !answeredLocally
-	lostOutbound := out && !sent
-	return lostInbound || lostOutbound || blocked && (in || out)
+	in := now.In - last.In
+	out := now.Out - last.Out
+	local := now.Local - last.Local
+	receivedAtLeast := now.before.received - last.after.received
+	sentAtMost := now.after.sent - last.before.sent
+	lostInbound := receivedAtLeast-in-local > lossTolerance
+	lostOutbound := out-sentAtMost > lossTolerance && sentAtMost < busyPackets
+	return lostInbound || lostOutbound || blocked && in+out > 0
 }
 
 // countOnLoss has the transit counters installed or removed, and reports whether they are needed. failing says that
@@ -56,11 +67,11 @@ func (h *kernel) countOnLoss(m *lossMonitor, failing bool) bool {
 	return m.counting
 }
 
-func (h *kernel) packetTotals() (t packetTotals, err error) {
-	t.in, t.out, err = h.fw.table.Forwarded()
-	if err != nil {
-		return t, err
-	}
-	t.received, t.sent, err = hostnet.LinkPackets(h.cfg.Interface)
-	return t, err
+func (h *kernel) packetTotals() (packetTotals, error) {
+	var t packetTotals
+	var errBefore, errRouted, errAfter error
+	t.before.received, t.before.sent, errBefore = hostnet.LinkPackets(h.cfg.Interface)
+	t.Routed, errRouted = h.fw.table.Routed()
+	t.after.received, t.after.sent, errAfter = hostnet.LinkPackets(h.cfg.Interface)
+	return t, errors.Join(errBefore, errRouted, errAfter)
 }

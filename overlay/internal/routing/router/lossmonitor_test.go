@@ -1,27 +1,33 @@
 package router
 
-import "testing"
+import (
+	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+)
 
 func TestOnlyTrafficThatMayBeLostNeedsTheTransitCounters(t *testing.T) {
 	for name, tt := range map[string]struct {
-		before, after packetTotals
-		blocked, want bool
+		received, sent int64
+		routed         fw.Routed
+		blocked, want  bool
 	}{
 		"idle":                         {},
 		"idle behind a blocking chain": {blocked: true},
-		"both directions":              {after: packetTotals{received: 9, sent: 9, in: 9, out: 9}},
-		"only inbound":                 {after: packetTotals{received: 9, in: 9}},
-		"only outbound":                {after: packetTotals{sent: 9, out: 9}},
-		"the gateway's own traffic":    {after: packetTotals{received: 9, sent: 9}},
-		"a new table":                  {before: packetTotals{in: 20}, after: packetTotals{received: 9, in: 9}},
-		"requests lost before routing": {after: packetTotals{received: 9}, want: true},
-		"replies lost before routing":  {after: packetTotals{received: 9, sent: 9, out: 9}, want: true},
-		"lost after routing":           {after: packetTotals{out: 9}, want: true},
-		"lost in a blocking chain":     {after: packetTotals{received: 9, in: 9}, blocked: true, want: true},
+		"only inbound":                 {received: 9, routed: fw.Routed{In: 9}},
+		"an overflowing queue":         {sent: 9000, routed: fw.Routed{Out: 20000}},
+		"the gateway's own traffic":    {received: 9, sent: 9, routed: fw.Routed{Local: 9}},
+		"a new table":                  {received: 9, routed: fw.Routed{Generation: 1}},
+		"lost before routing":          {received: 5, want: true},
+		"lost beside own traffic":      {received: 905, sent: 900, routed: fw.Routed{Local: 900}, want: true},
+		"lost beside another family":   {received: 905, sent: 900, routed: fw.Routed{In: 900, Out: 900}, want: true},
+		"lost after routing":           {routed: fw.Routed{Out: 5}, want: true},
+		"lost in a blocking chain":     {received: 9, routed: fw.Routed{In: 9}, blocked: true, want: true},
 	} {
 		var m lossMonitor
-		m.suggestsLoss(tt.before, false)
-		if got := m.suggestsLoss(tt.after, tt.blocked); got != tt.want {
+		m.suggestsLoss(packetTotals{}, false)
+		link := linkPackets{received: tt.received, sent: tt.sent}
+		if got := m.suggestsLoss(packetTotals{Routed: tt.routed, before: link, after: link}, tt.blocked); got != tt.want {
 			t.Errorf("%s: got %t, want %t", name, got, tt.want)
 		}
 	}
