@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/version"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 )
 
 // Main runs the command that the arguments of the process name, and exits.
@@ -23,6 +25,20 @@ func Main() {
 // run is the whole program without its process. It returns the exit code.
 func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	return cli.Main(ctx, newRoot(), args, cli.Std{In: stdin, Out: stdout, Err: stderr, Env: env})
+}
+
+// readWait passes KUBEINIT_WAIT to the command's waits for Kubernetes.
+func readWait(cmd *cobra.Command, _ []string) error {
+	text := cli.StdOf(cmd).Getenv("KUBEINIT_WAIT")
+	if text == "" {
+		return nil
+	}
+	timeout, err := time.ParseDuration(text)
+	if err != nil || timeout <= 0 {
+		return fmt.Errorf("KUBEINIT_WAIT=%s: want a positive duration, such as 20m", text)
+	}
+	cmd.SetContext(kube.WithMinTimeout(cmd.Context(), timeout))
+	return nil
 }
 
 func newRoot() *cobra.Command {
@@ -43,7 +59,8 @@ In bash, the Tab key completes commands and flags after: source <(kubeinit compl
 Other shells: kubeinit completion --help.
 
 Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
-		Version: version.String(),
+		Version:           version.String(),
+		PersistentPreRunE: readWait,
 	}
 	group := func(title string, commands ...*cobra.Command) {
 		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})

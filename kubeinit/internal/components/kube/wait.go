@@ -34,13 +34,26 @@ func (e *progressError) Unwrap() error { return e.error }
 // Progress marks the error of a check with how much is done, such as a number of pods.
 func Progress(done int, err error) error { return &progressError{err, done} }
 
-// Deadline ends a wait that has made no progress for Timeout. The wait begins at the first call
+// Deadline ends a wait that has made no progress for its timeout. The wait begins at the first call
 // of Check.
 type Deadline struct {
-	Timeout time.Duration
+	timeout time.Duration
 
 	since time.Time
 	most  int // only a new maximum is progress: a pod in a crash loop must not extend the wait
+}
+
+type minTimeoutKey struct{}
+
+// WithMinTimeout returns a context in which no [Deadline] is shorter than timeout.
+func WithMinTimeout(ctx context.Context, timeout time.Duration) context.Context {
+	return context.WithValue(ctx, minTimeoutKey{}, timeout)
+}
+
+// NewDeadline returns a Deadline with timeout, or with the longer timeout of [WithMinTimeout].
+func NewDeadline(ctx context.Context, timeout time.Duration) *Deadline {
+	least, _ := ctx.Value(minTimeoutKey{}).(time.Duration)
+	return &Deadline{timeout: max(timeout, least)}
 }
 
 // Check takes the error of an attempt. It returns nil while the wait may go on.
@@ -51,11 +64,11 @@ func (d *Deadline) Check(err error) error {
 	switch {
 	case d.since.IsZero():
 		d.since = time.Now()
-	case time.Since(d.since) < d.Timeout:
+	case time.Since(d.since) < d.timeout:
 	case d.most > 0:
-		return fmt.Errorf("no progress for %v: %w", d.Timeout, err)
+		return fmt.Errorf("no progress for %v: %w", d.timeout, err)
 	default:
-		return fmt.Errorf("not within %v: %w", d.Timeout, err)
+		return fmt.Errorf("not within %v: %w", d.timeout, err)
 	}
 	return nil
 }
@@ -74,7 +87,7 @@ func Attempts(ctx context.Context, pause time.Duration) iter.Seq[int] {
 
 // Poll calls check until it succeeds. After timeout without Progress it returns the last error.
 func Poll(ctx context.Context, timeout time.Duration, check func() error) error {
-	d := Deadline{Timeout: timeout}
+	d := NewDeadline(ctx, timeout)
 	for range Attempts(ctx, pollInterval) {
 		err := check()
 		if err == nil || ctx.Err() != nil {

@@ -2,6 +2,7 @@ package kube
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -19,4 +20,16 @@ func TestAttemptsEndWithTheContext(t *testing.T) {
 			t.Errorf("got the attempts %v after the end of the context, want only the first attempt", got)
 		}
 	})
+}
+
+func TestMinTimeoutOnlyLengthensAWait(t *testing.T) {
+	for least, want := range map[time.Duration]time.Duration{time.Second: time.Minute, time.Hour: time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			err := Poll(WithMinTimeout(t.Context(), least), time.Minute, func() error { return errors.New("not ready") })
+			if got := time.Since(began); err == nil || got != want {
+				t.Errorf("minimum %v: got %v after %v, want an error after %v", least, err, got, want)
+			}
+		})
+	}
 }

@@ -33,7 +33,7 @@ func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 	if p.pending() {
 		return ctx.Err() // skip the check, which may be slow
 	}
-	deadline := kube.Deadline{Timeout: p.wait}
+	deadline := kube.NewDeadline(ctx, p.wait)
 	for try := range kube.Attempts(ctx, p.pause) {
 		err := p.check(ctx, h)
 		if try == 1 && (err == nil || !p.due(ctx)) {
