@@ -139,7 +139,7 @@ ci: prepared ## everything that CI runs; root
 SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
 	e2e-embed e2e-released e2e-monitoring e2e-ansible e2e-consortium e2e-dns e2e-migrate e2e-office e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = e2e-routers race fuzz model robustness sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
-SHARD_3 = demo-experiment demo-kube demo-testbed e2e-tutorials e2e-testbed e2e-studies e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
+SHARD_3 = demo-experiment demo-kube demo-testbed e2e-tutorials e2e-testbed e2e-studies e2e-vm e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
 SHARD_4 = demo-disaster e2e-second-year conformance $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
 KUBE_PART    := e2e-kube,PART=
 KUBE_DAY_TWO := operations recovery apt upgrade
@@ -423,6 +423,9 @@ conformance: bin/meshd bin/kubeinit ## Kubernetes' conformance tests on three si
 
 e2e-second-year: bin/meshd bin/kubeinit ## failover, renewal, backups and injected faults on the laboratory's second profile; root, 70 minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 script && go run ./internal/lab/demo/secondyear $(TESTFLAGS)
+
+e2e-vm: bin/meshd bin/kubeinit ## a control plane on Debian 13's kernel in QEMU: cgroup v2, AppArmor, a reboot (KUBE_VERSION=1.34); root, an idle machine
+	.ci/deps gpg ip modprobe nft qemu-system-x86_64 && go run ./internal/lab/demo/vm $(TESTFLAGS)
 
 include internal/lab/measurements.mk
 

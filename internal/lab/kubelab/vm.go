@@ -20,6 +20,10 @@ var vmModules = []string{
 	"xt_addrtype", "xt_comment", "xt_conntrack", "xt_mark", "xt_MASQUERADE", "xt_multiport", "xt_nat", "xt_tcpudp",
 }
 
+// vmBridgeScript connects the interface tap0, which QEMU opens, to the LAN.
+const vmBridgeScript = `ip address flush eth0; ip link add br0 up type bridge; ip tuntap add tap0 mode tap
+ip link set eth0 master br0; ip link set tap0 up master br0`
+
 // StartVM boots a machine that is like the other nodes, but has the distribution's kernel with cgroup v2, and no masked
 // unit. QEMU emulates its CPU, so the machine is slow. StartVM returns QEMU's process when the machine is up. The operator
 // reaches the machine by SSH.
@@ -36,9 +40,7 @@ func (w *World) StartVM(ctx context.Context) (*netlab.Process, error) {
 	}); err != nil {
 		return nil, err
 	}
-	const bridge = `ip address flush eth0; ip link add br0 up type bridge; ip tuntap add tap0 mode tap
-ip link set eth0 master br0; ip link set tap0 up master br0`
-	if _, err := h.Run(ctx, "sh", "-ec", bridge); err != nil {
+	if _, err := h.Run(ctx, "sh", "-ec", vmBridgeScript); err != nil {
 		return nil, err
 	}
 	args := []string{"GUEST_MEMORY=2048", filepath.Join(source, "../../../.ci/guest"), "-d", disk, "-n", "tap0"}
