@@ -414,7 +414,7 @@ KUBE_TESTS  = $(if $(filter other,$(PART)),-skip '(?i)^Test($(subst $() ,|,$(fil
 KUBE_RUN   ?= $(if $(PART),,$(if $(filter-out 1.34%,$(KUBE_VERSION)),TestOperations/PodsRunOnThisVersion))
 e2e-kube: native ## kubeinit on real clusters (PART=install, KUBE_RUN=TEST/SCENARIO, KUBE_VERSION=1.37: a short run); root, hours
 	$(if $(filter-out $(KUBE_PARTS),$(PART))$(word 2,$(PART)),$(error PART must be one of: $(KUBE_PARTS)))
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64
+	.ci/deps busybox cpio gpg ip modprobe nft openvpn qemu-system-x86_64
 	KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m $(if $(KUBE_RUN),-run '$(KUBE_RUN)',$(KUBE_TESTS)) \
 		./kubeinit/internal/e2etest ./kubeinit/internal/node/isolation ./kubeinit/internal/config/podnet ./kubeinit/internal/operations/steps
 

@@ -39,10 +39,15 @@ hosts:
 // 10.77.X.Y, and is a control plane if its name begins with "master".
 func (w *World) TutorialHost(name string) string {
 	role := "worker"
-	if strings.HasPrefix(name, "master") {
+	login := "user: " + SudoUser + ", sudo: true"
+	switch {
+	case strings.HasPrefix(name, "master"):
 		role = "control-plane"
+	case name == loadBalancer:
+		role = "loadbalancer"
+		login = "user: root"
 	}
 	address := w.Host(name).Addr()
-	return fmt.Sprintf("  - {name: %s, site: site%d, nodeIP: 10.77.%[2]d.%d, roles: [%s], ssh: {address: %v, user: %s, sudo: true}}\n",
-		name, address.As4()[2], address.As4()[3], role, address, SudoUser)
+	return fmt.Sprintf("  - {name: %s, site: site%d, nodeIP: 10.77.%[2]d.%d, roles: [%s], ssh: {address: %v, %s}}\n",
+		name, address.As4()[2], address.As4()[3], role, address, login)
 }

@@ -11,14 +11,13 @@ import (
 
 // The only control plane is lost, and a machine with another name and address takes its place.
 func TestRecoveryOnANewControlPlane(t *testing.T) {
-	c := newCluster(t, kubelab.Options{Hosts: []string{"master01", "master02", "node01"}})
-	text := strings.Replace(string(twoHostInventory(c.world.Assets().Version())), "cluster:\n", "cluster:\n  encryptSecrets: true\n", 1)
-	text = strings.NewReplacer("master01", "master02", "10.101", "10.102").Replace(text)
+	c := newTutorialCluster(t, "master01", "master02", "node01")
+	text := strings.Replace(c.world.TutorialInventory("master02", "node01"), "cluster:\n", "cluster:\n  encryptSecrets: true\n", 1)
 	c.writeInventory([]byte(text))
 	t.Logf("apply:\n%s", c.mustKubeinit("apply", "--yes"))
 	c.on("master02", "kubectl create secret generic canary --from-literal=a=visible")
 	const containers = "ctr -n k8s.io tasks ls -q | sort"
-	c.on("master02", `kubectl run kept --image "$(kubectl get node node01 -o jsonpath='{.status.images[*].names[*]}' | tr ' ' '\n' | grep -m1 /pause:)" --overrides '{"spec":{"nodeName":"node01"}}' && kubectl wait --for=condition=Ready pod/kept --timeout=90s`)
+	c.on("master02", `kubectl run kept --image `+kubelab.WebImage+` --overrides '{"spec":{"nodeName":"node01"}}' && kubectl wait --for=condition=Ready pod/kept --timeout=90s`)
 	kept := strings.TrimPrefix(c.on("master02", "kubectl get pod kept -o jsonpath='{.status.containerStatuses[0].containerID}'"), "containerd://")
 	t.Log(c.mustKubeinit("backup", "--out", "planet.age"))
 
@@ -43,7 +42,7 @@ func TestRecoveryOnANewControlPlane(t *testing.T) {
 		t.Errorf("nodes: %s", got)
 	}
 	// As metrics-server does, kubectl verifies the kubelet against the cluster's CA.
-	c.kubectl("--server", "https://192.168.20.101:10250", "get", "--raw", "/healthz")
+	c.kubectl("--server", "https://10.77.20.101:10250", "get", "--raw", "/healthz")
 	if got := c.kubectl("-n", "kube-system", "get", "pods", "-l", "k8s-app=kube-dns", "-o", "jsonpath={.items[*].spec.nodeName}"); !strings.Contains(got, "master01") || !strings.Contains(got, "node01") {
 		t.Errorf("CoreDNS runs on %s", got)
 	}

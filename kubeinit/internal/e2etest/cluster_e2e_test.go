@@ -22,6 +22,7 @@ type cluster struct {
 	before         map[string]string // snapshots of the hosts before the installation
 	gatewaysBefore map[string]string
 
+	fresh          bool   // the hosts began without packages, and have mesh: node
 	used           bool   // a scenario has run since the last reset
 	installed      bool   // all hosts of the inventory have joined
 	previousBackup string // the backup that the last reset saved
@@ -50,10 +51,8 @@ hosts:
 
 // These lines add a host to twoHosts.
 const (
-	master02     = "  - {name: master02, site: site10, nodeIP: 192.168.10.102, roles: [control-plane]}\n"
-	master03     = "  - {name: master03, site: site10, nodeIP: 192.168.10.103, roles: [control-plane]}\n"
-	node02       = "  - {name: node02, site: site20, nodeIP: 192.168.20.102, roles: [worker]}\n"
-	loadBalancer = "  - {name: lb, site: site10, nodeIP: 192.168.10.253, roles: [loadbalancer]}\n"
+	master02 = "  - {name: master02, site: site10, nodeIP: 192.168.10.102, roles: [control-plane]}\n"
+	node02   = "  - {name: node02, site: site20, nodeIP: 192.168.20.102, roles: [worker]}\n"
 )
 
 // twoHostInventory returns twoHosts for a version of Kubernetes.
@@ -75,6 +74,21 @@ func newTwoHosts(t *testing.T) *cluster {
 	t.Helper()
 	c := newCluster(t, kubelab.Options{Hosts: []string{"master01", "node01"}})
 	c.writeInventory(twoHostInventory(c.world.Assets().Version()))
+	return c
+}
+
+// newTutorialCluster starts fresh hosts, and writes the tutorial's inventory for all of them.
+func newTutorialCluster(t *testing.T, hosts ...string) *cluster {
+	t.Helper()
+	w, err := kubelab.Start(t.Context(), kubelab.Options{Hosts: hosts, Routed: true, Logf: t.Logf})
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := clusterIn(t, w)
+	c.fresh = true
+	c.before = c.snapshots()
+	c.gatewaysBefore = c.gatewaySnapshots()
+	c.writeInventory([]byte(w.TutorialInventory(hosts...)))
 	return c
 }
 
@@ -177,6 +191,9 @@ func (c *cluster) assertConverged() {
 	c.awaitNodesReady()
 	got := c.kubectl("get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name} {.status.addresses[?(@.type=="InternalIP")].address} {.spec.podCIDR}{"\n"}{end}`)
 	for _, want := range []string{"master01 192.168.10.101 10.128.", "node01 192.168.20.101 10.128."} {
+		if c.fresh {
+			want = strings.Replace(want, "192.168.", "10.77.", 1)
+		}
 		if !strings.Contains(got, want) {
 			c.t.Errorf("no %q in\n%s", want, got)
 		}
@@ -191,7 +208,11 @@ func (c *cluster) resetAndAssertClean() {
 	if _, rest, found := strings.Cut(out, "saved a backup for kubeinit restore: "); found {
 		c.previousBackup, _, _ = strings.Cut(rest, "\n")
 	}
-	if left := kubelab.DiffAll(c.before, c.snapshots()); len(left) > 0 {
+	left := kubelab.DiffAll(c.before, c.snapshots())
+	if c.fresh {
+		left = slices.DeleteFunc(left, kubelab.IsSystemState)
+	}
+	if len(left) > 0 {
 		c.t.Errorf("reset leaves:\n%s", strings.Join(left, "\n"))
 	}
 	c.await(testwait.Deadline, "gateways are as before", func() (string, bool) { // withdrawn routes take a moment to propagate

@@ -6,6 +6,9 @@
 //
 //	make e2e-kube KUBE_RUN=TestOperations/CertificatesAreRenewed
 //
+// The tests of operations and recovery use fresh Debian 13 hosts and the tutorial's inventory. The other tests cover
+// gateways and the other sources of programs, on Debian 12.
+//
 // The first word of a test's name selects its part; KUBE_PARTS in the Makefile lists the parts:
 //
 //	make e2e-kube PART=recovery

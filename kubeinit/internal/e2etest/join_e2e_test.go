@@ -12,7 +12,7 @@ import (
 func failedWorkerIsRolledBack(t *testing.T, c *cluster) {
 	c.ensureClean()
 	complete := c.operatorFile("cluster.yaml")
-	c.writeInventory([]byte(strings.Replace(complete, master02, "", 1)))
+	c.writeInventory([]byte(strings.Replace(complete, c.world.TutorialHost("master02"), "", 1)))
 	defer c.writeInventory([]byte(complete))
 	const fails = "#!/bin/sh\n/usr/bin/kubeadm \"$@\" || exit\n[ \"$1\" != join ] || { echo injected join failure >&2; exit 7; }\n"
 	node := c.world.Host("node01")

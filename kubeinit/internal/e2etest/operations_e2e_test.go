@@ -10,14 +10,11 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
 // The cluster has two control planes, a worker and a load balancer.
 func TestOperations(t *testing.T) {
-	c := newCluster(t, kubelab.Options{Hosts: []string{"lb", "master01", "master02", "node01"}})
-	c.writeInventory([]byte(c.inventoryWith(master02, loadBalancer)))
+	c := newTutorialCluster(t, "master01", "master02", "node01", "lb")
 	c.runScenarios([]scenario{
 		{"FailedWorkerIsRolledBack", failedWorkerIsRolledBack},
 		{"ControlPlaneJoinIsRetried", controlPlaneJoinIsRetried},
@@ -31,8 +28,10 @@ func TestOperations(t *testing.T) {
 
 func kubeconfigWorksOutsideTheCluster(t *testing.T, c *cluster) {
 	c.ensureInstalled()
-	c.mustKubeinit("kubeconfig", "--server", "192.168.10.253", "--ttl", "10m", "--out", "admin.kubeconfig")
-	key := c.useKubeconfig("gw20", c.operatorFile("admin.kubeconfig"))
+	c.mustKubeinit("kubeconfig", "--server", "10.77.10.253", "--ttl", "10m", "--out", "admin.kubeconfig")
+	c.on("gw10", "ip route add 10.77.10.253 via 192.168.10.253") // the router is not a member of the mesh
+	key := c.useKubeconfig("gw10", c.operatorFile("admin.kubeconfig"))
+	c.on("gw10", "ip route delete 10.77.10.253")
 	for _, h := range c.world.Hosts() {
 		if out, err := h.Exec(t.Context(), "grep", "-rlF", key, "/etc", "/var/lib/kubeinit", "/run", "/tmp", "/root"); err == nil {
 			t.Errorf("the administrator's key is on %s: %s", h.Name(), out)
@@ -140,7 +139,7 @@ func redecideChangesNamesAndTimers(t *testing.T, c *cluster) {
 	with("  externalNames: [first.example.org, second.example.org]\n" + timers)
 	t.Logf("certs renew:\n%s", c.mustKubeinit("certs", "renew"))
 	for _, name := range []string{"first.example.org", "second.example.org"} {
-		for _, address := range []string{"192.168.10.101", "192.168.10.102"} {
+		for _, address := range []string{"10.77.10.101", "10.77.10.102"} {
 			c.on("master01", "kubectl --kubeconfig /etc/kubernetes/admin.conf --server https://"+address+":6443 --tls-server-name "+name+" get --raw /readyz")
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
@@ -17,8 +16,7 @@ import (
 )
 
 func TestRecoveryWithThreeControlPlanes(t *testing.T) {
-	c := newCluster(t, kubelab.Options{Hosts: []string{"master01", "master02", "master03", "node01"}})
-	c.writeInventory([]byte(c.inventoryWith(master02, master03)))
+	c := newTutorialCluster(t, "master01", "master02", "master03", "node01")
 	c.runScenarios([]scenario{
 		{"DNSPrefersTheSameZone", dnsPrefersTheSameZone},
 		{"NodeReadsOnlyEndpoints", nodeReadsOnlyEndpoints},

@@ -31,9 +31,11 @@ func snapshotRestoresLostQuorum(t *testing.T, c *cluster) {
 	if got := c.kubectl("get", "nodes", "-o", "name"); strings.Contains(got, "master02") || strings.Contains(got, "master03") {
 		t.Errorf("nodes: %s", got)
 	}
-	for i, n := range []string{"2", "3"} {
+	hosts := []string{"master01", "node01"}
+	for _, n := range []string{"2", "3"} {
 		c.powerOn("master0" + n)
-		c.writeInventory([]byte(c.inventoryWith(master02, strings.Repeat(master03, i))))
+		hosts = append(hosts, "master0"+n)
+		c.writeInventory([]byte(c.world.TutorialInventory(hosts...)))
 		if code, out := c.kubeinit("apply", "--yes"); code == 0 || !strings.Contains(out, "master0"+n+" was removed from etcd") {
 			t.Errorf("apply with the old data: exit code %d\n%s", code, out)
 		}
