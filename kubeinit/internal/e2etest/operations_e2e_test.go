@@ -23,6 +23,7 @@ func TestOperations(t *testing.T) {
 		{"CertificatesAreRenewed", certificatesAreRenewed},
 		{"RedecideChangesNamesAndTimers", redecideChangesNamesAndTimers},
 		{"SnapshotMatchesItsChecksum", snapshotMatchesItsChecksum},
+		{"DeploymentJoinsAMesh", deploymentJoinsAMesh},
 	})
 }
 
