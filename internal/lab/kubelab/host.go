@@ -195,6 +195,7 @@ for link in $(ls /sys/class/net); do
 done
 ip address flush dev lo scope global
 ip route flush scope global || true
+ip -6 route flush type unreachable || true
 `
 
 func (b *box) resetNetwork(ctx context.Context) error {

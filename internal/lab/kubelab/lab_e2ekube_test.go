@@ -90,7 +90,7 @@ func TestPowerLossIsSilentAndDisksSurvive(t *testing.T) {
 	w := newWorld(t, kubelab.Options{Hosts: []string{"master01", "master02"}})
 	h := w.Host("master01")
 	mustSSH(t, w, "master01", "echo kept > /etc/kept; echo gone > /run/gone; sync; mkdir -p /sys/fs/cgroup/pids/gone/child; "+
-		"ip link add gone0 type bridge; nft add table inet gone; ip route add 10.9.0.0/16 via 192.168.10.1", "")
+		"ip link add gone0 type bridge; nft add table inet gone; ip route add 10.9.0.0/16 via 192.168.10.1; ip route add unreachable fd09::/48", "")
 	mustSSH(t, w, "master01", freezeProcess, "")
 	before, err := w.Host("master02").Snapshot(t.Context())
 	if err != nil {
@@ -110,8 +110,8 @@ func TestPowerLossIsSilentAndDisksSurvive(t *testing.T) {
 	if err := h.PowerOn(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	got := mustSSH(t, w, "master01", "cat /etc/kept; ls /run/gone; ip link show gone0; nft list ruleset; ip route show; find /sys/fs/cgroup -name gone", "")
-	if !strings.HasPrefix(got, "kept\ndefault via 192.168.10.1 dev eth0") || strings.Contains(got, "gone") || strings.Contains(got, "10.9.") {
+	got := mustSSH(t, w, "master01", "cat /etc/kept; ls /run/gone; ip link show gone0; nft list ruleset; ip route show; ip -6 route show; find /sys/fs/cgroup -name gone", "")
+	if !strings.HasPrefix(got, "kept\ndefault via 192.168.10.1 dev eth0") || strings.Contains(got, "gone") || strings.Contains(got, "10.9.") || strings.Contains(got, "fd09:") {
 		t.Errorf("after the power is back: %q", got)
 	}
 	after, err := w.Host("master02").Snapshot(t.Context())
