@@ -424,7 +424,7 @@ conformance: bin/meshd bin/kubeinit ## Kubernetes' conformance tests on three si
 e2e-second-year: bin/meshd bin/kubeinit ## failover, renewal, backups and injected faults on the laboratory's second profile; root, 70 minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 script && go run ./internal/lab/demo/secondyear $(TESTFLAGS)
 
-e2e-vm: bin/meshd bin/kubeinit ## a control plane on Debian 13's kernel in QEMU: cgroup v2, AppArmor, a reboot (KUBE_VERSION=1.34); root, an idle machine
+e2e-vm: bin/meshd bin/kubeinit ## a control plane on Debian 13's kernel in QEMU: cgroup v2, AppArmor, a reboot (KUBE_VERSION=1.34); root, an idle machine, 40 minutes
 	.ci/deps gpg ip modprobe nft qemu-system-x86_64 && go run ./internal/lab/demo/vm $(TESTFLAGS)
 
 include internal/lab/measurements.mk
