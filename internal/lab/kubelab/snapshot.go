@@ -127,6 +127,12 @@ func DiffAll(before, after map[string]string) []string {
 
 var systemState = regexp.MustCompile(` (/var/lib/(dpkg|apt|sudo)|/run/(sudo|systemd/ask-password-block)|/etc/(machine-id|ld.so.cache)|network-online.target)\b`)
 
+// firstBootUnits have ConditionNeedsUpdate (systemd.unit(5)), so they are active after a host's first boot, and inactive
+// after its second boot.
+var firstBootUnits = regexp.MustCompile(`running units: (ldconfig|systemd-(journal-catalog-update|sysusers|update-done))\.service loaded (active exited|inactive dead)$`)
+
 // IsSystemState reports whether a line of [Diff] is about state that a fresh host maintains itself, such as the database
 // of its package manager, or a target that systemd has reached.
-func IsSystemState(line string) bool { return systemState.MatchString(line) }
+func IsSystemState(line string) bool {
+	return systemState.MatchString(line) || firstBootUnits.MatchString(line)
+}
