@@ -21,6 +21,8 @@ import (
 //
 //	desk10 ── zurich ── internet ── lagos ── desk20
 //	192.168.10.0/24  203.0.113.0/24  192.168.20.0/24
+//
+// kyoto, with desk30 in 10.20.1.0/24, belongs to another organisation.
 func newReadmeTopology() netlab.Topology {
 	prefixes := func(s string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(s)} }
 	router := func(name, lan, outside, inside string) netlab.HostSpec {
@@ -36,10 +38,12 @@ func newReadmeTopology() netlab.Topology {
 	return netlab.Topology{
 		Nets: []netlab.Net{
 			{Name: "internet", Prefixes: prefixes("203.0.113.0/24")}, {Name: "lan10", Prefixes: prefixes("192.168.10.0/24")}, {Name: "lan20", Prefixes: prefixes("192.168.20.0/24")},
+			{Name: "lan30", Prefixes: prefixes("10.20.1.0/24")},
 		},
 		Hosts: []netlab.HostSpec{
 			router("zurich", "lan10", "203.0.113.10/24", "192.168.10.1/24"), router("lagos", "lan20", "203.0.113.20/24", "192.168.20.1/24"),
 			desk("desk10", "lan10", "192.168.10.50/24", "192.168.10.1"), desk("desk20", "lan20", "192.168.20.50/24", "192.168.20.1"),
+			router("kyoto", "lan30", "203.0.113.30/24", "10.20.1.1/24"), desk("desk30", "lan30", "10.20.1.50/24", "10.20.1.1"),
 		},
 	}
 }
@@ -96,18 +100,27 @@ func shows(screen, page string) (missing string) {
 	return ""
 }
 
-func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
-	t.Parallel()
+// readmeBlocks returns the indented blocks of a section of the README.
+func readmeBlocks(t *testing.T, heading string) []string {
+	t.Helper()
 	b, err := os.ReadFile(filepath.Join("../../..", "README.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, part, _ := strings.Cut(string(b), "\n## Two sites in five minutes\n")
+	_, part, _ := strings.Cut(string(b), "\n## "+heading+"\n")
 	part, _, _ = strings.Cut(part, "\n## ")
 	var blocks []string
 	for _, block := range regexp.MustCompile(`(?m)(^    .*\n)+`).FindAllString(part, -1) {
 		blocks = append(blocks, regexp.MustCompile(`(?m)^    `).ReplaceAllString(block, ""))
 	}
+	return blocks
+}
+
+var ticketLine = regexp.MustCompile(`(?m)^pm1-.*$`)
+
+func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
+	t.Parallel()
+	blocks := readmeBlocks(t, "Two sites in five minutes")
 	if len(blocks) != 5 {
 		t.Fatalf("%d blocks, want the first site, join, the start, and the status in two:\n%q", len(blocks), blocks)
 	}
@@ -117,7 +130,7 @@ func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
 	s.prepare(w.Host("lagos"))
 
 	screen := s.types(w.Host("zurich"), blocks[0], "")
-	ticket := regexp.MustCompile(`(?m)^pm1-.*$`).FindString(screen)
+	ticket := ticketLine.FindString(screen)
 	if ticket == "" || !strings.Contains(screen, "RECOVERY SECRET") {
 		t.Fatalf("no ticket or no recovery secret:\n%s", screen)
 	}
@@ -141,5 +154,42 @@ func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
 	}
 	if _, err := w.Host("desk10").Ping(testwait.Context(t), netip.MustParseAddr("192.168.20.50")); err != nil {
 		t.Errorf("hosts of both LANs do not reach each other: %v", err)
+	}
+	t.Run("Organisations", func(t *testing.T) { newUser{t, s.meshd}.joinOrganisations(w) })
+}
+
+// joinOrganisations adds a second organisation to the two sites.
+func (s newUser) joinOrganisations(w *netlab.World) {
+	s.prepare(w.Host("kyoto"))
+	withoutTerminal := strings.NewReplacer("meshd apply", "meshd apply --yes", "meshd policy set", "meshd policy set --yes")
+	var ticket string
+	for line := range strings.Lines(strings.Join(readmeBlocks(s.t, "Join organisations"), "")) {
+		host, command, _ := strings.Cut(line, "$ ")
+		screen := s.types(w.Host(host), withoutTerminal.Replace(command), ticket+"\n")
+		if strings.Contains(screen, "error:") {
+			s.t.Fatalf("%s%s", line, screen)
+		}
+		ticket = ticketLine.FindString(screen)
+	}
+	for _, flow := range []struct{ from, to, verdict string }{
+		{"lagos", "kyoto-main tcp 443", "allowed"},
+		{"lagos", "kyoto-main tcp 22", "denied"},
+		{"lagos", "zurich tcp 22", "allowed"},
+		{"kyoto-main", "zurich tcp 443", "denied"},
+		{"kyoto-main", "lagos tcp 443", "denied"},
+	} {
+		gateway := w.Host(strings.TrimSuffix(flow.from, "-main"))
+		testwait.Until(s.t, func() error {
+			if screen := s.types(gateway, "meshd policy test "+flow.from+" "+flow.to, ""); !strings.Contains(screen, flow.verdict+" by ") {
+				return fmt.Errorf("%+v: %s", flow, screen)
+			}
+			return nil
+		})
+	}
+	// Only the signers of a document can be replaced without an edit at each strict gateway.
+	for _, host := range []string{"zurich", "kyoto"} {
+		if screen := s.types(w.Host(host), "meshd export | meshd plan -", ""); !strings.Contains(screen, "no changes") {
+			s.t.Errorf("the organisation of %s has no document:\n%s", host, screen)
+		}
 	}
 }
