@@ -84,12 +84,14 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 	if err != nil {
 		return change{}, err
 	}
+	ours := len(candidates) == 0 || candidates[0].Organisation == t.Self.Organisation
 	earlier := slices.ContainsFunc(tickets.Tickets, func(s overlay.TicketStatus) bool { return s.Ephemeral && isOpenAndReusable(s) })
 	return change{
 		effects: []string{
 			name + " will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.",
 			"meshd remove --stolen revokes its key again, and the gateway with it.",
 			when(earlier, "The existing reusable tickets lack its address. Replace those tickets, or configure that address as a seed of their members."),
+			when(ours, t.documentWarning()),
 		},
 		act: func() error {
 			_, err := ctl.AddIssuer.Do(t.cmd.Context(), t.client, ctl.Name(nameOrID))

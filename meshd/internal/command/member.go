@@ -53,7 +53,34 @@ func (t *target) issuerLosses(gateway string) []string {
 		when(!t.hasRootKey() && !t.MultiParty(), fmt.Sprintf(
 			"WARNING: %s may have the only copy of the root CA key. If meshd authority show there says so, first run meshd authority export FILE there.", gateway)),
 		fmt.Sprintf("%s is an issuer: its issuing key stays valid%s, so wipe its state directory afterwards.", gateway, until),
+		t.documentWarning(),
 	}
+}
+
+// strictGateways returns the names of the members of this organisation that have strict.
+func (t *target) strictGateways() []string {
+	strict := gatewayNames(peers(t.Status, func(p overlay.PeerStatus) bool {
+		return p.Strict && p.Organisation == t.Self.Organisation && p.State != overlay.PeerRevoked
+	}))
+	if t.Self.Strict {
+		strict = append(strict, t.Self.Gateway)
+	}
+	return strict
+}
+
+// documentWarning returns the warning for a change of issuers that strict gateways would not follow, or "".
+func (t *target) documentWarning() string {
+	strict := t.strictGateways()
+	if len(strict) == 0 {
+		return ""
+	}
+	policy, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
+	if err != nil {
+		return "WARNING: whether the strict gateways follow a change of issuers is unknown: " + err.Error()
+	}
+	return when(len(policy.Signers) == 0,
+		"WARNING: this organisation has no document, so after a change of issuers its strict gateways can refuse the ACL and deny all connections: "+
+			abbreviate(strict)+". First run on the oldest issuer: "+applyFirstDocument)
 }
 
 // stolenIssuerFix is what locks out an attacker who has an issuing key.

@@ -145,10 +145,7 @@ func (t *target) effectOfNoRules(p overlay.Policy) string {
 	if p.DefaultDeny {
 		return "It has no rules: connections from this organisation will be allowed, and its default denies all others."
 	}
-	strict := gatewayNames(peers(t.Status, func(p overlay.PeerStatus) bool { return p.Strict && p.Organisation == t.Self.Organisation }))
-	if t.Self.Strict {
-		strict = append(strict, t.Self.Gateway)
-	}
+	strict := t.strictGateways()
 	return "It has no rules: every connection from the mesh will be allowed" +
 		when(len(strict) > 0, ", except that these strict gateways will deny all other organisations: "+abbreviate(strict)) + "."
 }

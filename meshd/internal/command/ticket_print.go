@@ -20,6 +20,9 @@ import (
 // setStrict is the command that turns on strict at a new gateway.
 var setStrict = "mkdir -p " + path.Dir(conf.DefaultFile) + " && echo 'strict: true' >>" + conf.DefaultFile
 
+// applyFirstDocument is the command that gives an organisation a document with its present verdicts.
+const applyFirstDocument = "meshd export >organisation.yaml && meshd apply organisation.yaml"
+
 // printTicket prints only the secret on standard output, and its description on standard
 // error.
 func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
@@ -34,6 +37,7 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	who, next := ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral), "on the other gateway: meshd join -"+start
 	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
 		who, next = "organisation "+t.Site, "on its first gateway: meshd join - --site "+prefix+"NAME --prefix CIDR && "+setStrict+start
+		next += "\nthen, on that gateway: " + applyFirstDocument
 	}
 	uses := "one use"
 	if t.Uses != 0 {
