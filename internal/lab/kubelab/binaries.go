@@ -16,8 +16,9 @@ import (
 )
 
 // BinariesVariable is the environment variable that names a folder with prebuilt programs. The laboratory builds only the
-// programs that the folder lacks. The folder must have all programs of Kubernetes itself, in any patch release of the minor
-// version that the laboratory runs. Dynamically linked programs get the libraries of the machines' Debian.
+// programs that the folder lacks. The folder must have all programs of Kubernetes itself, in any patch release of a minor
+// version that the laboratory knows. The laboratory builds the other minor versions. Dynamically linked programs get the
+// libraries of the machines' Debian.
 const BinariesVariable = "KUBE_BIN_DIR"
 
 // goFlags make builds static and repeatable. A small machine can compile two packages at a time. The compiler
@@ -99,10 +100,16 @@ func (c cache) prebuilt(ctx context.Context, r release) (paths map[string]string
 	if version, err = c.run(ctx, "", nil, paths["kubeadm"], "version", "-o", "short"); err != nil {
 		return nil, "", err
 	}
-	if version = strings.TrimSpace(version); !strings.HasPrefix(version, "v"+r.minor+".") {
-		return nil, "", fmt.Errorf("%s=%s has Kubernetes %s, the laboratory runs %s", BinariesVariable, dir, version, r.minor)
+	version = strings.TrimSpace(version)
+	supplied := func(r release) bool { return strings.HasPrefix(version, "v"+r.minor+".") }
+	switch {
+	case supplied(r):
+		return paths, version, nil
+	case slices.ContainsFunc(releases, supplied): // the suites of make test-all need several releases
+		c.logf("%s has Kubernetes %s, so the laboratory uses its own build of %s", BinariesVariable, version, r.version)
+		return nil, r.version, nil
 	}
-	return paths, version, nil
+	return nil, "", fmt.Errorf("%s=%s has Kubernetes %s, the laboratory runs %s", BinariesVariable, dir, version, r.minor)
 }
 
 func (c cache) build(ctx context.Context, module string, p program, ldflags, dir string) error {

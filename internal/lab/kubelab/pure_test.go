@@ -312,11 +312,14 @@ func TestPrebuiltProgramsAreAllOfKubernetesInTheMinorVersion(t *testing.T) {
 	}
 	write("v1.2.3", kubernetes...)
 	if _, _, err := newCache(t).prebuilt(t.Context(), releases[0]); err == nil || !strings.Contains(err.Error(), "has Kubernetes v1.2.3") {
-		t.Errorf("of another minor version: got %v", err)
+		t.Errorf("of an unknown minor version: got %v", err)
 	}
 	write("v1.34.1", kubernetes...)
 	if paths, version, err := newCache(t).prebuilt(t.Context(), releases[0]); err != nil || version != "v1.34.1" || len(paths) != len(kubernetes) {
 		t.Errorf("of another patch release, without etcd: got %v, %q, %v", paths, version, err)
+	}
+	if paths, version, err := newCache(t).prebuilt(t.Context(), releases[1]); err != nil || version != releases[1].version || len(paths) != 0 {
+		t.Errorf("for a suite that needs another release: got %v, %q, %v", paths, version, err)
 	}
 }
 
