@@ -50,14 +50,12 @@ func (a *Assets) Images() []string { return append([]string{WebImage}, a.refs...
 
 // prepare makes what is missing of the assets. It needs the lock.
 func prepare(ctx context.Context, c cache, r release) (*Assets, error) {
-	prebuilt, version, err := c.prebuilt(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	r.version = version
 	a := &Assets{cache: c, release: r}
 	source, err := sourceFolder(ctx, c)
 	if err != nil {
+		return nil, err
+	}
+	if err := a.prepareRelease(ctx, source); err != nil {
 		return nil, err
 	}
 	if a.own, err = c.own(ctx, source); err != nil {
@@ -66,18 +64,26 @@ func prepare(ctx context.Context, c cache, r release) (*Assets, error) {
 	if a.root, err = c.root(ctx); err != nil {
 		return nil, err
 	}
-	if a.bin, err = c.programs(ctx, source, r, prebuilt); err != nil {
-		return nil, err
-	}
-	out, err := c.run(ctx, "", nil, a.Program("kubeadm"), "config", "images", "list", "--kubernetes-version", r.version)
+	return a, nil
+}
+
+// prepareRelease takes the release's programs from KUBE_BIN_DIR or builds them, and asks kubeadm for the names of the images.
+func (a *Assets) prepareRelease(ctx context.Context, source string) error {
+	prebuilt, version, err := a.cache.prebuilt(ctx, a.release)
 	if err != nil {
-		return nil, err
+		return err
+	}
+	a.release.version = version
+	if a.bin, err = a.cache.programs(ctx, source, a.release, prebuilt); err != nil {
+		return err
+	}
+	out, err := a.cache.run(ctx, "", nil, a.Program("kubeadm"), "config", "images", "list", "--kubernetes-version", version)
+	if err != nil {
+		return err
 	}
 	a.refs = strings.Fields(out)
-	if a.pause, err = pauseImage(a.refs); err != nil {
-		return nil, err
-	}
-	return a, nil
+	a.pause, err = pauseImage(a.refs)
+	return err
 }
 
 // storeRevision changes when stores must be rebuilt although nothing else in their recipe has changed.

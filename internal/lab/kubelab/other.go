@@ -5,7 +5,6 @@ package kubelab
 import (
 	"context"
 	"path/filepath"
-	"strings"
 )
 
 // Release is another release, by its minor version such as "1.36", for a cluster that is to be upgraded. Its programs and
@@ -20,16 +19,7 @@ func (a *Assets) Release(ctx context.Context, minor string) (*Assets, error) {
 		return nil, err
 	}
 	other := &Assets{cache: a.cache, release: r, own: a.own, root: a.root}
-	if other.bin, err = a.cache.programs(ctx, source, r, nil); err != nil {
-		return nil, err
-	}
-	out, err := a.cache.run(ctx, "", nil, other.Program("kubeadm"), "config", "images", "list", "--kubernetes-version", r.version)
-	if err != nil {
-		return nil, err
-	}
-	other.refs = strings.Fields(out)
-	other.pause, err = pauseImage(other.refs)
-	return other, err
+	return other, other.prepareRelease(ctx, source)
 }
 
 // PolicyEngine builds the program of kube-network-policies, and returns its path.
