@@ -3,6 +3,7 @@
 package command
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
@@ -171,25 +173,40 @@ func (s newUser) joinOrganisations(w *netlab.World) {
 		}
 		ticket = ticketLine.FindString(screen)
 	}
-	for _, flow := range []struct{ from, to, verdict string }{
-		{"lagos", "kyoto-main tcp 443", "allowed"},
-		{"lagos", "kyoto-main tcp 22", "denied"},
-		{"lagos", "zurich tcp 22", "allowed"},
-		{"kyoto-main", "zurich tcp 443", "denied"},
-		{"kyoto-main", "lagos tcp 443", "denied"},
-	} {
-		gateway := w.Host(strings.TrimSuffix(flow.from, "-main"))
-		testwait.Until(s.t, func() error {
-			if screen := s.types(gateway, "meshd policy test "+flow.from+" "+flow.to, ""); !strings.Contains(screen, flow.verdict+" by ") {
-				return fmt.Errorf("%+v: %s", flow, screen)
-			}
-			return nil
-		})
-	}
-	// Only the signers of a document can be replaced without an edit at each strict gateway.
 	for _, host := range []string{"zurich", "kyoto"} {
-		if screen := s.types(w.Host(host), "meshd export | meshd plan -", ""); !strings.Contains(screen, "no changes") {
-			s.t.Errorf("the organisation of %s has no document:\n%s", host, screen)
+		if screen := s.types(w.Host(host), "meshd plan organisation.yaml", ""); !strings.Contains(screen, "no changes") {
+			s.t.Errorf("the file that the commands leave on %s is not its organisation's document:\n%s", host, screen)
 		}
+	}
+	s.connects(w, "desk20", "desk30", "10.20.1.50:443", true)
+	s.connects(w, "desk10", "desk30", "10.20.1.50:443", true)
+	s.connects(w, "desk20", "desk10", "192.168.10.50:22", true)
+	s.connects(w, "desk20", "desk30", "10.20.1.50:22", false)
+	s.connects(w, "desk30", "desk10", "192.168.10.50:443", false)
+	s.connects(w, "desk30", "desk20", "192.168.20.50:443", false)
+}
+
+// connects checks whether the host client can open a TCP connection to a listener at an address of the host server. An
+// allowed connection may need several attempts while the ACL spreads. A denied connection has a single attempt.
+func (s newUser) connects(w *netlab.World, client, server, address string, allowed bool) {
+	s.t.Helper()
+	listener, err := w.Host(server).Listen(s.t.Context(), "tcp", address)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	defer listener.Close()
+	dial := func() error {
+		ctx, cancel := context.WithTimeout(s.t.Context(), time.Second)
+		defer cancel()
+		conn, err := w.Host(client).Dial(ctx, "tcp", address)
+		if err != nil {
+			return fmt.Errorf("from %s: %w", client, err)
+		}
+		return conn.Close()
+	}
+	if allowed {
+		testwait.Until(s.t, dial)
+	} else if dial() == nil {
+		s.t.Errorf("%s connects to %s, which no rule allows", client, address)
 	}
 }
