@@ -91,7 +91,7 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 			name + " will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.",
 			"meshd remove --stolen revokes its key again, and the gateway with it.",
 			when(earlier, "The existing reusable tickets lack its address. Replace those tickets, or configure that address as a seed of their members."),
-			when(ours, t.documentWarning()),
+			when(ours, t.documentWarning(documentFirst)),
 		},
 		act: func() error {
 			_, err := ctl.AddIssuer.Do(t.cmd.Context(), t.client, ctl.Name(nameOrID))

@@ -53,7 +53,6 @@ func (t *target) issuerLosses(gateway string) []string {
 		when(!t.hasRootKey() && !t.MultiParty(), fmt.Sprintf(
 			"WARNING: %s may have the only copy of the root CA key. If meshd authority show there says so, first run meshd authority export FILE there.", gateway)),
 		fmt.Sprintf("%s is an issuer: its issuing key stays valid%s, so wipe its state directory afterwards.", gateway, until),
-		t.documentWarning(),
 	}
 }
 
@@ -68,8 +67,11 @@ func (t *target) strictGateways() []string {
 	return strict
 }
 
+// documentFirst is the fix of documentWarning for a change that can wait.
+const documentFirst = "First run on the oldest issuer: " + applyFirstDocument
+
 // documentWarning returns the warning for a change of issuers that strict gateways would not follow, or "".
-func (t *target) documentWarning() string {
+func (t *target) documentWarning(fix string) string {
 	strict := t.strictGateways()
 	if len(strict) == 0 {
 		return ""
@@ -80,7 +82,7 @@ func (t *target) documentWarning() string {
 	}
 	return when(len(policy.Signers) == 0,
 		"WARNING: this organisation has no document, so after a change of issuers its strict gateways can refuse the ACL and deny all connections: "+
-			abbreviate(strict)+". First run on the oldest issuer: "+applyFirstDocument)
+			abbreviate(strict)+". "+fix)
 }
 
 // stolenIssuerFix is what locks out an attacker who has an issuing key.

@@ -131,6 +131,13 @@ func (t *target) issuersToRevoke(members []overlay.Member, stolen bool) (names, 
 			effects = append(effects, t.issuerLosses(m.Gateway)...)
 		}
 	}
+	if slices.ContainsFunc(members, func(m overlay.Member) bool { return m.Issuer }) {
+		fix := documentFirst
+		if stolen { // the revocation cannot wait, and the attacker may have the oldest issuer
+			fix = "Afterwards run meshd policy set here. On each gateway that refuses that ACL, set policySigners: [" + t.Self.ID + "] and restart meshd."
+		}
+		effects = append(effects, t.documentWarning(fix))
+	}
 	return names, effects, nil
 }
 

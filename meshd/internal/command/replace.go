@@ -92,6 +92,7 @@ func replacementEffects(t *target, machines []overlay.Member) []string {
 	if old.Issuer {
 		effects = append(effects, "The new gateway is not an issuer until: "+addIssuerCommand(t.Status))
 		effects = append(effects, t.issuerLosses("the old "+old.Gateway)...)
+		effects = append(effects, t.documentWarning(documentFirst))
 	}
 	return effects
 }
