@@ -145,6 +145,8 @@ func (d Doctor) running(ctx context.Context, r *Report, about ctl.About, req ctl
 		}
 		r.add(exposedKeys(about.State)...)
 		r.add(checkDisk(about.State)...)
+	} else {
+		r.addAttachedEnds(s)
 	}
 	for i := range r.Findings {
 		d.complete(&r.Findings[i], s, about, diagnosis.MTU)

@@ -18,7 +18,8 @@ import (
 
 type daemon struct {
 	ctl.Status
-	err error // of Diagnose
+	diagnosis overlay.Diagnosis
+	err       error // of Diagnose
 }
 
 type client struct{ *daemon }
@@ -26,7 +27,7 @@ type client struct{ *daemon }
 func (client) About(context.Context) (ctl.About, error)     { return ctl.About{}, nil }
 func (c client) Status(context.Context) (ctl.Status, error) { return c.daemon.Status, nil }
 func (c client) Diagnose(context.Context, ctl.DiagnoseRequest) (overlay.Diagnosis, error) {
-	return overlay.Diagnosis{}, c.err
+	return c.diagnosis, c.err
 }
 
 func TestFindingsFollowFromTheStatus(t *testing.T) {

@@ -1,0 +1,71 @@
+package doctor
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// addAttachedEnds adds what the status says about the attached peers at the ends of the traced flow. The trace itself
+// injects its packets at the tunnel's interface, so those packets pass although the peer has no session.
+func (r *Report) addAttachedEnds(s ctl.Status) {
+	for _, addr := range []netip.Addr{r.Flow.To, r.Flow.From} {
+		a, prefix := attachmentOf(s.Attachments, addr)
+		switch {
+		case !prefix.IsValid():
+		case a.Mode == attach.ModeServer && addr == prefix.Addr().Next(): // the server's own address
+		case a.Mode == attach.ModeServer || a.State != attach.StateUp:
+			r.Findings = slices.Insert(r.Findings, 0, noSession(s, a, addr))
+		case a.Mode == attach.ModeClient && prefix.IsSingleIP():
+			r.recommendCertificate(s.Self.Site, a, addr)
+		}
+	}
+}
+
+// attachmentOf returns the attachment with the longest prefix for an address. Of equal prefixes, a connected peer wins.
+func attachmentOf(attachments []attach.Status, addr netip.Addr) (best attach.Status, prefix netip.Prefix) {
+	for _, a := range attachments {
+		for _, p := range a.Prefixes {
+			if p.Contains(addr) && (p.Bits() > prefix.Bits() || p == prefix && a.State == attach.StateUp) {
+				best = a
+				prefix = p
+			}
+		}
+	}
+	return best, prefix
+}
+
+func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
+	f := overlay.Finding{
+		Check: "attachment-down",
+		Cause: fmt.Sprintf("%v belongs to %s, which is %s at %s", addr, a.Name, a.State, s.Self.Gateway),
+		Fix:   "connect that peer; meshd status lists the connected peers, and meshd events shows refused and revoked OpenVPN clients",
+		Note:  a.Mode == attach.ModeWireGuard && isMobile(a), // an idle WireGuard peer starts a handshake with its next packet
+	}
+	if a.Mode == attach.ModeServer {
+		f.Cause = fmt.Sprintf("no connected client of the OpenVPN server %s on %s has the address %v", a.Name, s.Self.Gateway, addr)
+	}
+	sameSite := func(p overlay.PeerStatus) bool { return p.Site == s.Self.Site && p.Organisation == s.Self.Organisation }
+	if len(up(s, sameSite)) > 0 {
+		f.Cause += "; the peer may be connected to another gateway of this site"
+		f.Note = true
+	}
+	return f
+}
+
+// recommendCertificate extends the fix of a denial, because a rule for a leased address also admits the next client.
+func (r *Report) recommendCertificate(site string, client attach.Status, addr netip.Addr) {
+	_, name, _ := strings.Cut(client.Name, "/") // SERVER/COMMON-NAME, and /ADDRESS with duplicate names
+	name, _, _ = strings.Cut(name, "/")
+	name = strings.ReplaceAll(name, " ", "_")
+	for i, f := range r.Findings {
+		if f.Check == "acl-denied" {
+			r.Findings[i].Fix += fmt.Sprintf("; in your organisation's rules, write cert:%s/%s instead of %v, which another client can get", site, name, addr)
+		}
+	}
+}

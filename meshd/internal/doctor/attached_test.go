@@ -1,0 +1,69 @@
+package doctor
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// hub returns a daemon with attached peers, which has traced a flow.
+func hub(from, to string) *daemon {
+	row := func(name, mode string, state attach.State, prefix string) attach.Status {
+		return attach.Status{Name: name, Mode: mode, State: state, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}
+	}
+	d := new(daemon)
+	d.Self.Site = "hq"
+	d.diagnosis.Flow = overlay.Flow{From: netip.MustParseAddr(from), To: netip.MustParseAddr(to)}
+	d.Attachments = []attach.Status{
+		row("vpn", attach.ModeServer, attach.StateUp, "10.8.0.0/24"),
+		row("vpn/Eva Lind", attach.ModeClient, attach.StateUp, "10.8.0.3/32"),
+		row("vpn/branch", attach.ModeClient, attach.StateDown, "10.9.0.0/24"),
+		row("phone", attach.ModeWireGuard, attach.StateDown, "10.7.0.2/32"),
+	}
+	return d
+}
+
+func traced(t *testing.T, d *daemon) Report {
+	t.Helper()
+	r, err := Doctor{Daemon: client{d}}.Examine(t.Context(), ctl.DiagnoseRequest{To: d.diagnosis.Flow.To.String()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return r
+}
+
+func TestFlowOfAnAttachedPeerWithoutASession(t *testing.T) {
+	for _, tt := range []struct {
+		name, from, to     string
+		pair               bool
+		findings, warnings int
+	}{
+		{"a connected client", "10.8.0.3", "192.168.1.5", false, 0, 0},
+		{"the server itself", "10.8.0.1", "10.8.0.3", false, 0, 0},
+		{"an absent source", "10.8.0.2", "192.168.1.5", false, 1, 1},
+		{"an absent destination", "192.168.1.5", "10.8.0.2", false, 1, 1},
+		{"a host behind an absent router", "10.9.0.7", "192.168.1.5", false, 1, 1},
+		{"an idle phone", "10.7.0.2", "192.168.1.5", false, 1, 0},
+		{"a client that may be at the other gateway", "10.8.0.2", "192.168.1.5", true, 1, 0},
+	} {
+		d := hub(tt.from, tt.to)
+		if tt.pair {
+			d.Peers = []overlay.PeerStatus{{Site: "hq", State: overlay.PeerUp}}
+		}
+		if r := traced(t, d); len(r.Findings) != tt.findings || r.Warnings() != tt.warnings {
+			t.Errorf("%s: got %+v", tt.name, r.Findings)
+		}
+	}
+}
+
+func TestFixOfADeniedClientNamesItsCertificate(t *testing.T) {
+	d := hub("10.8.0.3", "192.168.1.5")
+	d.diagnosis.Findings = []overlay.Finding{{Check: "acl-denied", Fix: "add a rule"}}
+	if fix := traced(t, d).Findings[0].Fix; !strings.Contains(fix, "cert:hq/Eva_Lind instead of 10.8.0.3") {
+		t.Error(fix)
+	}
+}
