@@ -43,16 +43,17 @@ func (t *target) notOurs(name string) error {
 	return nil
 }
 
-// issuerLosses says what stays on the machine of an issuer that is removed or replaced from here.
-func (t *target) issuerLosses(gateway string) []string {
-	until := " until meshd recover"
-	if t.MultiParty() {
-		until = " for as long as its organisation is a member"
+// issuerLosses says what stays on the machine of an issuer that is removed or replaced from here. signer says whether the
+// organisation's document lists that issuer.
+func (t *target) issuerLosses(gateway string, signer bool) []string {
+	key := "Wipe the state directory of " + gateway + " afterwards, because its issuing key stays valid. To revoke that key, use meshd remove --stolen instead."
+	if signer {
+		key = "The issuing key of " + gateway + " stays a signer. Afterwards delete its entry from issuers in the organisation's file, and run meshd apply."
 	}
 	return []string{
-		when(!t.hasRootKey() && !t.MultiParty(), fmt.Sprintf(
+		when(t.mayHaveRootKeyElsewhere() && !t.MultiParty(), fmt.Sprintf(
 			"WARNING: %s may have the only copy of the root CA key. If meshd authority show there says so, first run meshd authority export FILE there.", gateway)),
-		fmt.Sprintf("%s is an issuer: its issuing key stays valid%s, so wipe its state directory afterwards.", gateway, until),
+		key,
 	}
 }
 
@@ -70,9 +71,12 @@ func (t *target) strictGateways() []string {
 // documentFirst is the fix of documentWarning for a change that can wait.
 const documentFirst = "First run on the oldest issuer: " + applyFirstDocument
 
-// documentWarning returns the warning for a change of issuers that strict gateways would not follow, or "".
-func (t *target) documentWarning(fix string) string {
-	strict := t.strictGateways()
+// documentWarning returns the warning for a change of issuers that strict gateways would not follow, or "". The warning
+// leaves out the members that the change removes.
+func (t *target) documentWarning(fix string, removed ...overlay.Member) string {
+	strict := slices.DeleteFunc(t.strictGateways(), func(name string) bool {
+		return slices.ContainsFunc(removed, func(m overlay.Member) bool { return m.Gateway == name })
+	})
 	if len(strict) == 0 {
 		return ""
 	}
@@ -81,7 +85,7 @@ func (t *target) documentWarning(fix string) string {
 		return "WARNING: whether the strict gateways follow a change of issuers is unknown: " + err.Error()
 	}
 	return when(len(policy.Signers) == 0,
-		"WARNING: this organisation has no document, so after a change of issuers its strict gateways can refuse the ACL and deny all connections: "+
+		"WARNING: this organisation has no document, so after a change of issuers its strict gateways can refuse a new ACL, and then keep their old rules or deny all connections: "+
 			abbreviate(strict)+". "+fix)
 }
 

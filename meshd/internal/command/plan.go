@@ -232,7 +232,7 @@ func printPlan(w io.Writer, p *organisationPlan, _ bool) {
 	printEffects(w, p.Drift)
 	fmt.Fprintln(w, "SHA-256 of the policy:", p.Digest)
 	if len(p.Changes) == 0 {
-		fmt.Fprintln(w, "no changes")
+		fmt.Fprintln(w, "no changes"+when(len(p.Drift) > 0, " that apply can make; the lines with ! need your action"))
 	}
 }
 
@@ -240,7 +240,7 @@ func printConnections(w io.Writer, all []overlay.ConnectionChange, allow bool) {
 	const most = 50
 	changes := slices.DeleteFunc(slices.Clone(all), func(c overlay.ConnectionChange) bool { return c.Allow != allow })
 	if len(changes) > 0 {
-		fmt.Fprintf(w, "connections that become %s:\n", when(allow, "allowed")+when(!allow, "denied"))
+		fmt.Fprintf(w, "connections that become %s:\n", when(allow, "allowed, unless another organisation's ACL denies them")+when(!allow, "denied"))
 	}
 	for _, c := range changes[:min(len(changes), most)] {
 		fmt.Fprintf(w, "  %s -> %s: %s\n", c.From, c.To, c.Services)

@@ -128,15 +128,15 @@ func (t *target) issuersToRevoke(members []overlay.Member, stolen bool) (names, 
 				when(len(old) > 0, "WARNING: "+tooOld),
 				when(t.mayHaveRootKeyElsewhere(), "WARNING: "+m.Gateway+" may have the only copy of the root CA key, which only meshd recover revokes."))
 		default:
-			effects = append(effects, t.issuerLosses(m.Gateway)...)
+			effects = append(effects, t.issuerLosses(m.Gateway, false)...)
 		}
 	}
 	if slices.ContainsFunc(members, func(m overlay.Member) bool { return m.Issuer }) {
 		fix := documentFirst
 		if stolen { // the revocation cannot wait, and the attacker may have the oldest issuer
-			fix = "Afterwards run meshd policy set here. On each gateway that refuses that ACL, set policySigners: [" + t.Self.ID + "] and restart meshd."
+			fix = "Afterwards meshd doctor --all names each gateway that does not accept this issuer. There, set policySigners: [" + t.Self.ID + "] and restart meshd."
 		}
-		effects = append(effects, t.documentWarning(fix))
+		effects = append(effects, t.documentWarning(fix, members...))
 	}
 	return names, effects, nil
 }

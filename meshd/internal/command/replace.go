@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -42,12 +43,16 @@ func replace(t *target, name string) error {
 	if name == t.Self.Gateway {
 		return cli.Hint(errors.New("an issuer cannot replace itself: the new machine would not be an issuer"), "run this on another issuer; to add one: "+addIssuerCommand(t.Status))
 	}
+	policy, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
+	if err != nil && !errors.Is(err, ctl.ErrOldDaemon) {
+		return err
+	}
 	m := machines[len(machines)-1]
 	ticket, notes, err := soleTicket(t.cmd.Context(), t.client, ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay, Exit: m.Exit, Domains: m.Domains})
 	if err != nil {
 		return err
 	}
-	printEffects(t.cmd.ErrOrStderr(), append(replacementEffects(t, machines), notes...))
+	printEffects(t.cmd.ErrOrStderr(), append(replacementEffects(t, machines, policy.Signers), notes...))
 	return printTicket(t.cmd, ticket)
 }
 
@@ -75,7 +80,7 @@ func soleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) 
 	return ticket, notes, nil
 }
 
-func replacementEffects(t *target, machines []overlay.Member) []string {
+func replacementEffects(t *target, machines []overlay.Member, signers []string) []string {
 	old := machines[0]
 	state := "does not answer now; if it returns, it forwards"
 	if isUp(t.Status, old.Gateway) {
@@ -91,7 +96,7 @@ func replacementEffects(t *target, machines []overlay.Member) []string {
 	}
 	if old.Issuer {
 		effects = append(effects, "The new gateway is not an issuer until: "+addIssuerCommand(t.Status))
-		effects = append(effects, t.issuerLosses("the old "+old.Gateway)...)
+		effects = append(effects, t.issuerLosses("the old "+old.Gateway, slices.Contains(signers, old.Gateway))...)
 		effects = append(effects, t.documentWarning(documentFirst))
 	}
 	return effects

@@ -152,7 +152,7 @@ func (g *Registry) checkSigner(p, have *Policy) error {
 // CheckSigners returns an error if a listed signer is not known, or if the stored ACL has another signer.
 func (g *Registry) CheckSigners() error {
 	if p := g.Policy(); p.Raw != nil && !g.maySign(p.Delegation) {
-		return fmt.Errorf("%s has signed the current policy with a key that may not sign it here; check meshd policy show, and run meshd policy set on a permitted issuer", p.By)
+		return fmt.Errorf("%s has signed the current policy with a key that may not sign it here; check meshd policy show, and run meshd policy set on a permitted issuer; if no such issuer remains, list the ID of an issuer that you trust in policySigners", p.By)
 	}
 	g.signers.mu.Lock()
 	defer g.signers.mu.Unlock()
