@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -16,12 +17,14 @@ import (
 func (r *Report) addAttachedEnds(s ctl.Status) {
 	for _, addr := range []netip.Addr{r.Flow.To, r.Flow.From} {
 		a, prefix := attachmentOf(s.Attachments, addr)
-		switch {
-		case !prefix.IsValid():
-		case a.Mode == attach.ModeServer && addr == prefix.Addr().Next(): // the server's own address
-		case a.Mode == attach.ModeServer || a.State != attach.StateUp:
+		inPool := a.Mode == attach.ModeServer
+		if !prefix.IsValid() || inPool && addr == prefix.Addr().Next() { // the first address is the server's own
+			continue
+		}
+		if inPool || a.State != attach.StateUp {
 			r.Findings = slices.Insert(r.Findings, 0, noSession(s, a, addr))
-		case a.Mode == attach.ModeClient && prefix.IsSingleIP():
+		}
+		if inPool || a.Mode == attach.ModeClient && prefix.IsSingleIP() {
 			r.recommendCertificate(s.Self.Site, a, addr)
 		}
 	}
@@ -62,7 +65,7 @@ func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
 func (r *Report) recommendCertificate(site string, client attach.Status, addr netip.Addr) {
 	_, name, _ := strings.Cut(client.Name, "/") // SERVER/COMMON-NAME, and /ADDRESS with duplicate names
 	name, _, _ = strings.Cut(name, "/")
-	name = strings.ReplaceAll(name, " ", "_")
+	name = cmp.Or(strings.ReplaceAll(name, " ", "_"), "COMMON-NAME")
 	for i, f := range r.Findings {
 		if f.Check == "acl-denied" {
 			r.Findings[i].Fix += fmt.Sprintf("; in your organisation's rules, write cert:%s/%s instead of %v, which another client can get", site, name, addr)

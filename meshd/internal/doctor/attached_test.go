@@ -61,9 +61,12 @@ func TestFlowOfAnAttachedPeerWithoutASession(t *testing.T) {
 }
 
 func TestFixOfADeniedClientNamesItsCertificate(t *testing.T) {
-	d := hub("10.8.0.3", "192.168.1.5")
-	d.diagnosis.Findings = []overlay.Finding{{Check: "acl-denied", Fix: "add a rule"}}
-	if fix := traced(t, d).Findings[0].Fix; !strings.Contains(fix, "cert:hq/Eva_Lind instead of 10.8.0.3") {
-		t.Error(fix)
+	for from, want := range map[string]string{"10.8.0.3": "cert:hq/Eva_Lind", "10.8.0.2": "cert:hq/COMMON-NAME"} {
+		d := hub(from, "192.168.1.5")
+		d.diagnosis.Findings = []overlay.Finding{{Check: "acl-denied", Fix: "add a rule"}}
+		found := traced(t, d).Findings
+		if fix := found[len(found)-1].Fix; !strings.Contains(fix, want+" instead of "+from) {
+			t.Errorf("%s: %s", from, fix)
+		}
 	}
 }

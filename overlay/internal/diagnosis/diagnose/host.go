@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
@@ -229,10 +230,11 @@ func (s *Service) subnetOf(addr netip.Addr) netip.Prefix {
 // linkTo returns the interface behind which an address should be, whatever foreign routes say; "" for this host.
 func (s *Service) linkTo(addr netip.Addr) string {
 	model := s.cfg.Reconciler.Site()
-	for _, a := range model.Attachments {
-		if slices.ContainsFunc(a.Sources(), func(p netip.Prefix) bool { return p.Contains(addr) }) {
-			return a.Interface
-		}
+	switch at := model.Locate(addr); {
+	case at.Kind == site.Gateway && at.Member.ID == s.cfg.Self.ID:
+		return ""
+	case at.Interface != "":
+		return at.Interface
 	}
 	_, routed := s.peerFor(addr)
 	link, notOnLink := s.cfg.Host.Facts().OnLink(s.cfg.Map.ToLAN(addr))

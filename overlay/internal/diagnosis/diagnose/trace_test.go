@@ -305,3 +305,16 @@ func TestAttachedPeerWithoutARouteGetsNoAdviceForALAN(t *testing.T) {
 		}
 	})
 }
+
+func TestLinkToAnAddressWithinAnAttachedPrefix(t *testing.T) {
+	g := newMesh(t)[1]
+	g.attached = []site.Attachment{
+		{Interface: "tun0", Local: []netip.Addr{addr("10.1.8.1")}, Prefixes: []netip.Prefix{netip.MustParsePrefix("10.1.8.0/24")}},
+		{Interface: "tun1", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.1.8.128/25")}},
+	}
+	for address, want := range map[string]string{"10.1.8.1": "", "10.1.8.2": "tun0", "10.1.8.130": "tun1"} {
+		if got := g.service.linkTo(addr(address)); got != want {
+			t.Errorf("%s: got %q, want %q", address, got, want)
+		}
+	}
+}
