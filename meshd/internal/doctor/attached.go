@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
 // addAttachedEnds adds what the status says about the attached peers at the ends of the traced flow. The trace itself
@@ -18,7 +19,10 @@ func (r *Report) addAttachedEnds(s ctl.Status) {
 	for _, addr := range []netip.Addr{r.Flow.To, r.Flow.From} {
 		a, prefix := attachmentOf(s.Attachments, addr)
 		inPool := a.Mode == attach.ModeServer
-		if !prefix.IsValid() || inPool && addr == prefix.Addr().Next() { // the first address is the server's own
+		if !prefix.IsValid() || hasOtherRoute(s.Routes, addr, prefix) {
+			continue
+		}
+		if inPool && slices.Contains(openvpn.Pool{Subnet: prefix}.Local(), addr) {
 			continue
 		}
 		if inPool || a.State != attach.StateUp {
@@ -41,6 +45,15 @@ func attachmentOf(attachments []attach.Status, addr netip.Addr) (best attach.Sta
 		}
 	}
 	return best, prefix
+}
+
+// hasOtherRoute reports whether the route to an address has a longer prefix than an attachment, or has the same prefix
+// and leads to another gateway.
+func hasOtherRoute(routes []overlay.RouteStatus, addr netip.Addr, attached netip.Prefix) bool {
+	return slices.ContainsFunc(routes, func(r overlay.RouteStatus) bool {
+		longer := r.Prefix.Bits() > attached.Bits() && r.Prefix.Contains(addr)
+		return longer || r.Prefix == attached && !r.Local
+	})
 }
 
 func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {

@@ -70,3 +70,25 @@ func TestFixOfADeniedClientNamesItsCertificate(t *testing.T) {
 		}
 	}
 }
+
+func TestRouteWithinThePrefixOfAnAbsentRouter(t *testing.T) {
+	for _, tt := range []struct {
+		name     string
+		prefix   string
+		local    bool
+		findings int
+	}{
+		{"a LAN with a longer prefix", "10.9.0.0/25", true, 0},
+		{"another gateway with a longer prefix", "10.9.0.0/25", false, 0},
+		{"another gateway with the same prefix", "10.9.0.0/24", false, 0},
+		{"this gateway's announcement of the router's prefix", "10.9.0.0/24", true, 1},
+		{"an aggregate", "10.9.0.0/16", true, 1},
+		{"a longer prefix for other addresses", "10.9.0.128/25", false, 1},
+	} {
+		d := hub("192.168.1.5", "10.9.0.7")
+		d.Routes = []overlay.RouteStatus{{Prefix: netip.MustParsePrefix(tt.prefix), Local: tt.local}}
+		if r := traced(t, d); len(r.Findings) != tt.findings {
+			t.Errorf("%s: got %+v", tt.name, r.Findings)
+		}
+	}
+}
