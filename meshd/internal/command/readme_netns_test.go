@@ -173,8 +173,24 @@ func (s newUser) joinOrganisations(w *netlab.World) {
 		}
 		ticket = ticketLine.FindString(screen)
 	}
+	for _, flow := range []struct{ from, to, verdict string }{
+		{"lagos", "kyoto-main tcp 443", "allowed"},
+		{"lagos", "kyoto-main tcp 22", "denied"},
+		{"lagos", "zurich tcp 22", "allowed"},
+		{"kyoto-main", "zurich tcp 443", "denied"},
+		{"kyoto-main", "lagos tcp 443", "denied"},
+	} {
+		gateway := w.Host(strings.TrimSuffix(flow.from, "-main"))
+		testwait.Until(s.t, func() error {
+			if screen := s.types(gateway, "meshd policy test "+flow.from+" "+flow.to, ""); !strings.Contains(screen, flow.verdict+" by ") {
+				return fmt.Errorf("%+v: %s", flow, screen)
+			}
+			return nil
+		})
+	}
+	noChanges := regexp.MustCompile(`(?m)^no changes\r?$`)
 	for _, host := range []string{"zurich", "kyoto"} {
-		if screen := s.types(w.Host(host), "meshd plan organisation.yaml", ""); !strings.Contains(screen, "no changes") {
+		if screen := s.types(w.Host(host), "meshd plan organisation.yaml", ""); !noChanges.MatchString(screen) {
 			s.t.Errorf("the file that the commands leave on %s is not its organisation's document:\n%s", host, screen)
 		}
 	}
