@@ -48,7 +48,7 @@ func (t *target) notOurs(name string) error {
 func (t *target) issuerLosses(gateway string, signer bool) []string {
 	key := "Wipe the state directory of " + gateway + " afterwards, because its issuing key stays valid. To revoke that key, use meshd remove --stolen instead."
 	if signer {
-		key = "The issuing key of " + gateway + " stays a signer. Afterwards delete its entry from issuers in the organisation's file, and run meshd apply."
+		key = "The issuing key of " + gateway + " stays a signer. Afterwards wipe that machine's state directory, delete the key's entry from issuers in the organisation's file, and run meshd apply."
 	}
 	return []string{
 		when(t.mayHaveRootKeyElsewhere() && !t.MultiParty(), fmt.Sprintf(
@@ -68,15 +68,20 @@ func (t *target) strictGateways() []string {
 	return strict
 }
 
+// withoutMembers deletes the names of some members from a list of gateways.
+func withoutMembers(gateways []string, members []overlay.Member) []string {
+	return slices.DeleteFunc(gateways, func(name string) bool {
+		return slices.ContainsFunc(members, func(m overlay.Member) bool { return m.Gateway == name })
+	})
+}
+
 // documentFirst is the fix of documentWarning for a change that can wait.
 const documentFirst = "First run on the oldest issuer: " + applyFirstDocument
 
 // documentWarning returns the warning for a change of issuers that strict gateways would not follow, or "". The warning
 // leaves out the members that the change removes.
 func (t *target) documentWarning(fix string, removed ...overlay.Member) string {
-	strict := slices.DeleteFunc(t.strictGateways(), func(name string) bool {
-		return slices.ContainsFunc(removed, func(m overlay.Member) bool { return m.Gateway == name })
-	})
+	strict := withoutMembers(t.strictGateways(), removed)
 	if len(strict) == 0 {
 		return ""
 	}

@@ -134,7 +134,7 @@ func replacePolicy(t *target, next ctl.Text, confirmWithin time.Duration) (chang
 			return err
 		},
 		verify: func() (string, error) {
-			down, err := t.awaitPolicy()
+			down, err := t.awaitSignature()
 			return "the policy is signed" + when(same, " again, and no rule has changed") + when(len(down) > 0, "; "+downReport(down)) +
 				when(confirmWithin > 0, fmt.Sprintf("\nthe policy is rolled back in %v, unless you run here: meshd policy confirm", confirmWithin)), err
 		},

@@ -110,9 +110,7 @@ func (t *target) issuersToRevoke(members []overlay.Member, stolen bool) (names, 
 	if err != nil && !errors.Is(err, ctl.ErrOldDaemon) {
 		return nil, nil, err
 	}
-	old := slices.DeleteFunc(policy.KeepRevokedKeys, func(name string) bool {
-		return slices.ContainsFunc(members, func(m overlay.Member) bool { return m.Gateway == name })
-	})
+	old := withoutMembers(policy.KeepRevokedKeys, members)
 	tooOld := "these gateways accept a revoked issuing key until they are upgraded: " + abbreviate(old)
 	for _, m := range members {
 		switch {

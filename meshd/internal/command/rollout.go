@@ -17,10 +17,28 @@ const rolloutWait = 15 * time.Second
 // awaitPolicy waits until every running gateway of the organisation has the policy and the signer list of this gateway.
 // It returns the gateways that lack them and are down.
 func (t *target) awaitPolicy() (down []string, _ error) {
-	err := t.await(rolloutWait, func(ctl.Status) error {
+	return t.awaitRollout(func(_ ctl.Status, p overlay.Policy) []string { return runningWithout(p) })
+}
+
+// awaitSignature is awaitPolicy after this gateway has signed a policy. It also waits for the gateways that have the
+// same rules under an earlier signature.
+func (t *target) awaitSignature() (down []string, _ error) {
+	return t.awaitRollout(func(s ctl.Status, p overlay.Policy) []string {
+		behind := peers(s, func(peer overlay.PeerStatus) bool {
+			return peer.State == overlay.PeerUp && peer.Organisation == s.Self.Organisation && slices.Contains(p.Behind, peer.Gateway)
+		})
+		names := append(gatewayNames(behind), runningWithout(p)...)
+		slices.Sort(names)
+		return slices.Compact(names)
+	})
+}
+
+// awaitRollout waits until pending returns no gateway.
+func (t *target) awaitRollout(pending func(ctl.Status, overlay.Policy) []string) (down []string, _ error) {
+	err := t.await(rolloutWait, func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
 		down = p.Down
-		running := runningWithout(p)
+		running := pending(s, p)
 		if err != nil || len(running) == 0 {
 			return err
 		}

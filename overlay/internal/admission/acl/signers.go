@@ -168,3 +168,26 @@ func (s *Service) checkIssuers() error {
 	}
 	return nil
 }
+
+// checkReplacedSigners returns an error if a member has the name of a signer, and no issuer uses the key of that signer.
+// Only the signers check this, because only a signer can revoke the key.
+func (s *Service) checkReplacedSigners() error {
+	registry := s.cfg.Registry
+	if s.checkSigner() != nil {
+		return nil
+	}
+	inUse := make(map[trust.SignerID]bool)
+	for _, r := range registry.Issuers() {
+		signer, _ := s.signerOf(r)
+		inUse[signer.ID] = true
+	}
+	for _, signer := range registry.SignerList().Active() {
+		hasName := func(r *record.Record) bool {
+			return registry.SameOrganisation(r) && r.Chain.Certificate.Gateway == signer.Gateway
+		}
+		if !inUse[signer.ID] && signer.Epoch == s.cfg.Self.Root.Epoch() && slices.ContainsFunc(registry.Members(), hasName) {
+			return fmt.Errorf("%s does not use key %s; delete that entry from issuers in the organisation's file, and run meshd apply", signer.Gateway, signer.ID)
+		}
+	}
+	return nil
+}
