@@ -16,7 +16,11 @@ import (
 // addAttachedEnds adds what the status says about the attached peers at the ends of the traced flow. The trace itself
 // injects its packets at the tunnel's interface, so those packets pass although the peer has no session.
 func (r *Report) addAttachedEnds(s ctl.Status) {
-	for _, addr := range []netip.Addr{r.Flow.To, r.Flow.From} {
+	ends := []netip.Addr{r.Flow.To, r.Flow.From}
+	if slices.ContainsFunc(r.Findings, func(f overlay.Finding) bool { return f.Check == "attachment-down" }) {
+		ends = ends[1:] // the trace has found that the destination's route is withdrawn
+	}
+	for _, addr := range ends {
 		a, prefix := attachmentOf(s.Attachments, addr)
 		inPool := a.Mode == attach.ModeServer
 		if !prefix.IsValid() || hasOtherRoute(s.Routes, addr, prefix) {
@@ -59,7 +63,7 @@ func hasOtherRoute(routes []overlay.RouteStatus, addr netip.Addr, attached netip
 func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
 	f := overlay.Finding{
 		Check: "attachment-down",
-		Cause: fmt.Sprintf("%v belongs to %s, which is %s at %s", addr, a.Name, a.State, s.Self.Gateway),
+		Cause: fmt.Sprintf("%v is within a prefix of %s, which is %s at %s", addr, a.Name, a.State, s.Self.Gateway),
 		Fix:   "connect that peer; meshd status lists the connected peers, and meshd events shows refused and revoked OpenVPN clients",
 		Note:  a.Mode == attach.ModeWireGuard && isMobile(a), // an idle WireGuard peer starts a handshake with its next packet
 	}

@@ -92,3 +92,11 @@ func TestRouteWithinThePrefixOfAnAbsentRouter(t *testing.T) {
 		}
 	}
 }
+
+func TestAbsentRouterThatTheTraceReportsIsOneFinding(t *testing.T) {
+	d := hub("192.168.1.5", "10.9.0.7")
+	d.diagnosis.Findings = []overlay.Finding{{Check: "attachment-down"}}
+	if r := traced(t, d); len(r.Findings) != 1 {
+		t.Errorf("got %+v", r.Findings)
+	}
+}

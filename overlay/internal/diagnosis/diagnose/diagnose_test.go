@@ -50,6 +50,7 @@ type gateway struct {
 	silent     []trust.GatewayID // peers without a path
 	lost       []netip.Addr      // hosts that do not answer it
 	neighbours []hostnet.Neighbour
+	facts      hostnet.Facts
 	snat       []netip.Prefix
 	attached   []site.Attachment
 	toStandby  []netip.Prefix
@@ -256,10 +257,10 @@ func (g *gateway) Site() *site.Model {
 	return &site.Model{SNAT: g.snat, Attachments: g.attached, Self: site.Member{ID: g.Self.ID, Announced: g.Self.Granted(), Placement: site.Placement{Site: site.Of(g.Self.Chain())}}}
 }
 
-func (*gateway) Facts() hostnet.Facts { return hostnet.Facts{} }
-func (*gateway) Managed() bool        { return true }
-func (*gateway) Check()               {}
-func (*gateway) Trigger()             {}
+func (g *gateway) Facts() hostnet.Facts { return g.facts }
+func (*gateway) Managed() bool          { return true }
+func (*gateway) Check()                 {}
+func (*gateway) Trigger()               {}
 
 func (g *gateway) RoutedToStandby() []netip.Prefix { return g.toStandby }
 

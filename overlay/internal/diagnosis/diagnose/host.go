@@ -228,12 +228,13 @@ func (s *Service) subnetOf(addr netip.Addr) netip.Prefix {
 }
 
 // linkTo returns the interface behind which an address should be, whatever foreign routes say; "" for this host.
+// Only within the prefix of an attached peer does a longer route count, because that prefix can summarise this host's LANs.
 func (s *Service) linkTo(addr netip.Addr) string {
 	model := s.cfg.Reconciler.Site()
 	switch at := model.Locate(addr); {
 	case at.Kind == site.Gateway && at.Member.ID == s.cfg.Self.ID:
 		return ""
-	case at.Interface != "":
+	case at.Interface != "" && !s.cfg.Host.Facts().HasLongerRoute(addr, at.Prefix):
 		return at.Interface
 	}
 	_, routed := s.peerFor(addr)

@@ -157,6 +157,27 @@ func (t *tracer) warnings(checks []string) []finding.Finding {
 	return all
 }
 
+// absentPeers returns a finding for each gateway that would announce an address if its attached peer were connected.
+func (t *tracer) absentPeers(addr netip.Addr) (found []finding.Finding) {
+	for _, r := range t.cfg.Registry.Members() {
+		at := slices.IndexFunc(r.Attached, func(a record.Attached) bool { return !a.Connected && a.Prefix.Contains(addr) })
+		if at < 0 {
+			continue
+		}
+		f := finding.Finding{
+			Check:   "attachment-down",
+			Cause:   fmt.Sprintf("no gateway announces a prefix with %v: %s announces %v only while the attached peer with that prefix is connected", addr, nameOf(r), r.Attached[at].Prefix),
+			Fix:     "connect that peer; the status of its gateway shows the peer's state",
+			Command: "meshd status",
+		}
+		if r.ID != t.cfg.Self.ID {
+			f.Host = nameOf(r)
+		}
+		found = append(found, f)
+	}
+	return found
+}
+
 func (t *tracer) route(ctx context.Context) bool {
 	to := t.Flow.To
 	id, routed := t.peerFor(to)
@@ -165,6 +186,8 @@ func (t *tracer) route(ctx context.Context) bool {
 	}
 	if t.far != nil {
 		t.prefix = announces(t.far, to)
+	} else if found := t.absentPeers(to); len(found) > 0 {
+		return t.stop(stageRoute, "no route", found...)
 	}
 	model := t.cfg.Reconciler.Site()
 	unreachable := t.cfg.Reconciler.Unreachable()

@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
@@ -312,9 +313,28 @@ func TestLinkToAnAddressWithinAnAttachedPrefix(t *testing.T) {
 		{Interface: "tun0", Local: []netip.Addr{addr("10.1.8.1")}, Prefixes: []netip.Prefix{netip.MustParsePrefix("10.1.8.0/24")}},
 		{Interface: "tun1", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.1.8.128/25")}},
 	}
-	for address, want := range map[string]string{"10.1.8.1": "", "10.1.8.2": "tun0", "10.1.8.130": "tun1"} {
+	g.facts.Routes = hostnet.NewRouteTable(
+		hostnet.HostRoute{Prefix: netip.MustParsePrefix("10.1.0.0/16"), Interface: "lan0"},
+		hostnet.HostRoute{Prefix: netip.MustParsePrefix("10.1.8.64/26"), Interface: "lan0"},
+	)
+	for address, want := range map[string]string{"10.1.8.1": "", "10.1.8.65": "lan0", "10.1.8.2": "tun0", "10.1.8.130": "tun1"} {
 		if got := g.service.linkTo(addr(address)); got != want {
 			t.Errorf("%s: got %q, want %q", address, got, want)
 		}
 	}
+}
+
+func TestTraceNamesTheGatewayOfAnAbsentRouter(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMesh(t)
+		m[1].Add(m[2].Gateway.Record(func(r *record.Record) {
+			r.Attached = []record.Attached{{Prefix: netip.MustParsePrefix("10.2.5.0/24")}}
+		}))
+		for to, want := range map[string]string{"10.2.5.9": "attachment-down gw2 meshd status", "10.2.6.9": "no-route"} {
+			got := m[1].service.Trace(t.Context(), peerapi.Flow{To: addr(to), Protocol: "icmp"})
+			if summary(got.Result) != want {
+				t.Errorf("%s: got %q, want %q", to, summary(got.Result), want)
+			}
+		}
+	})
 }

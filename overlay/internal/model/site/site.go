@@ -103,6 +103,8 @@ type Location struct {
 	Member *Member // the owner; nil with Elsewhere
 	// Interface leads to the address, if it belongs to a connected peer that is attached to this gateway.
 	Interface string
+	// Prefix is the prefix that the address has matched. It is zero with Elsewhere and Gateway.
+	Prefix netip.Prefix
 }
 
 // Locate returns the place of an address. The longest prefix decides. Of equal prefixes, that of a connected attached
@@ -113,6 +115,7 @@ func (m *Model) Locate(addr netip.Addr) (at Location) {
 	offer := func(p netip.Prefix, r int, l Location) {
 		if p.Contains(addr) && (p.Bits() > bits || p.Bits() == bits && r > rank) {
 			at, bits, rank = l, p.Bits(), r
+			at.Prefix = p
 		}
 	}
 	for _, a := range m.Attachments {
@@ -120,10 +123,10 @@ func (m *Model) Locate(addr netip.Addr) (at Location) {
 			return Location{Kind: Gateway, Member: &m.Self}
 		}
 		for _, p := range a.Prefixes {
-			offer(p, connected, Location{AttachedPeer, &m.Self, a.Interface})
+			offer(p, connected, Location{Kind: AttachedPeer, Member: &m.Self, Interface: a.Interface})
 		}
 		for _, peer := range a.Peers {
-			offer(cidr.Host(peer), connected, Location{AttachedPeer, &m.Self, a.Interface})
+			offer(cidr.Host(peer), connected, Location{Kind: AttachedPeer, Member: &m.Self, Interface: a.Interface})
 		}
 	}
 	for member := range m.Members {
