@@ -48,7 +48,7 @@ func (t *target) notOurs(name string) error {
 func (t *target) issuerLosses(gateway string, signer bool) []string {
 	key := "Wipe the state directory of " + gateway + " afterwards, because its issuing key stays valid. To revoke that key, use meshd remove --stolen instead."
 	if signer {
-		key = "The issuing key of " + gateway + " stays a signer. Afterwards wipe that machine's state directory, delete the key's entry from issuers in the organisation's file, and run meshd apply."
+		key = "The issuing key of " + gateway + " stays a signer. Afterwards wipe that machine's state directory, write a new file with meshd export, delete that key's entry, and run meshd apply FILE."
 	}
 	return []string{
 		when(t.mayHaveRootKeyElsewhere() && !t.MultiParty(), fmt.Sprintf(

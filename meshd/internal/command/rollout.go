@@ -43,7 +43,7 @@ func (t *target) awaitRollout(pending func(ctl.Status, overlay.Policy) []string)
 			return err
 		}
 		return cli.Hint(fmt.Errorf("the change is signed, but these running gateways have not accepted it: %s", strings.Join(running, ", ")),
-			"meshd doctor --all shows why; for a strict gateway, run meshd apply on the oldest issuer; if that issuer is lost or revoked, and after a takeover, set on each of these gateways: policySigners: ["+t.Self.ID+"]")
+			"meshd doctor --all shows why; for a strict gateway, repeat this command on the oldest issuer; if that issuer is lost or revoked, and after a takeover, set on each of these gateways: policySigners: ["+t.Self.ID+"]")
 	})
 	return down, err
 }

@@ -37,7 +37,7 @@ func checkRotateGateway(t *target, _ []string) (change, error) {
 			when(about.Embedded, "WARNING: it is a Go program, which is out of the mesh until the program restarts or calls meshnet.Start again."),
 			when(t.Self.Issuer, "Its "+ticketsEnd),
 			"Its impairments end, and earlier backups of its state directory no longer work.",
-			when(t.Self.Issuer, "Its issuing key stays valid, also in those backups. To revoke that key, run on another issuer: meshd remove --stolen "+t.Self.Gateway),
+			when(t.Self.Issuer, "Its issuing key stays valid, also in those backups. To revoke that key and this gateway with it, run on another issuer: meshd remove --stolen "+t.Self.Gateway),
 		},
 		act: func() error {
 			_, err := ctl.Rotate.Do(t.cmd.Context(), t.client, ctl.None{})

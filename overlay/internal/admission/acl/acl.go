@@ -359,11 +359,11 @@ func (s *Service) Run(ctx context.Context) error {
 		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", err)
 		s.cfg.Report.WarnIf("policy signers", "the ACL does not follow the list of its signers", s.cfg.Registry.CheckSigners())
 		s.cfg.Report.WarnIf("unlisted issuer", "the document of this organisation does not list an issuer", s.checkIssuers())
-		s.cfg.Report.WarnIf("replaced signer", "the issuing key of a replaced machine is still a signer", s.checkReplacedSigners())
+		s.cfg.Report.WarnIf("unused signer", "a key that no known issuer uses is still a signer", s.checkUnusedSigners())
 		s.cfg.Report.WarnIf("local rules", "a rule in acl has no effect", s.checkLocal())
 		missing := s.cfg.Registry.PolicyMissing()
 		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
-			"(bring back a gateway that has it, or run meshd policy set on an issuer)", missing)
+			"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", missing)
 		if denying != (missing != nil) {
 			denying = !denying
 			s.cfg.Reconciler.Trigger()

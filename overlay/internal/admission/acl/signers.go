@@ -169,24 +169,22 @@ func (s *Service) checkIssuers() error {
 	return nil
 }
 
-// checkReplacedSigners returns an error if a member has the name of a signer, and no issuer uses the key of that signer.
+// checkUnusedSigners returns an error if no known issuer uses the key of a signer, as after a replacement or a leave.
 // Only the signers check this, because only a signer can revoke the key.
-func (s *Service) checkReplacedSigners() error {
+func (s *Service) checkUnusedSigners() error {
 	registry := s.cfg.Registry
-	if s.checkSigner() != nil {
+	if signs := s.checkSigner() == nil; !signs || !registry.SignerList().HasDocument() {
 		return nil
 	}
 	inUse := make(map[trust.SignerID]bool)
-	for _, r := range registry.Issuers() {
-		signer, _ := s.signerOf(r)
-		inUse[signer.ID] = true
+	for _, r := range slices.Concat(registry.Issuers(), registry.Expired()) {
+		if signer, listed := s.signerOf(r); listed && r.Issues {
+			inUse[signer.ID] = true
+		}
 	}
 	for _, signer := range registry.SignerList().Active() {
-		hasName := func(r *record.Record) bool {
-			return registry.SameOrganisation(r) && r.Chain.Certificate.Gateway == signer.Gateway
-		}
-		if !inUse[signer.ID] && signer.Epoch == s.cfg.Self.Root.Epoch() && slices.ContainsFunc(registry.Members(), hasName) {
-			return fmt.Errorf("%s does not use key %s; delete that entry from issuers in the organisation's file, and run meshd apply", signer.Gateway, signer.ID)
+		if !inUse[signer.ID] && signer.Epoch == s.cfg.Self.Root.Epoch() {
+			return fmt.Errorf("key %s of %s; if that machine was replaced or has left, write a new file with meshd export, delete that key's entry, and run meshd apply FILE", signer.ID, signer.Gateway)
 		}
 	}
 	return nil
