@@ -358,6 +358,7 @@ func (m *Mesh) buildDiagnosis(e events) {
 		Interface:  m.cfg.Interface,
 		MTU:        m.cfg.MTU,
 		Probe:      m.measure.Probe,
+		Excluded:   m.publisher.Excluded,
 		KeepHost:   m.cfg.KeepHost,
 	})
 }

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -31,6 +32,8 @@ func (r *Report) addAttachedEnds(s ctl.Status) {
 		}
 		if inPool || a.State != attach.StateUp {
 			r.Findings = slices.Insert(r.Findings, 0, noSession(s, a, addr))
+		} else if addr == r.Flow.To {
+			r.addLastPacket(a)
 		}
 		if inPool || a.Mode == attach.ModeClient && prefix.IsSingleIP() {
 			r.recommendCertificate(s.Self.Site, a, addr)
@@ -76,6 +79,20 @@ func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
 		f.Note = true
 	}
 	return f
+}
+
+// addLastPacket names the attached peer of a destination that does not answer, because the session of a dead peer
+// stays up until a timeout.
+func (r *Report) addLastPacket(a attach.Status) {
+	if a.Heard.IsZero() {
+		return
+	}
+	for i, f := range r.Findings {
+		if f.Check == "no-answer" {
+			r.Findings[i].Cause += fmt.Sprintf("; the flow goes to the attached peer %s, whose last packet arrived at %s", a.Name, a.Heard.Local().Format(time.DateTime))
+			r.Findings[i].Fix = "check that " + a.Name + " runs, because the session of a dead peer stays up until a timeout; then " + f.Fix
+		}
+	}
 }
 
 // recommendCertificate extends the fix of a denial, because a rule for a leased address also admits the next client.

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -98,5 +99,23 @@ func TestAbsentRouterThatTheTraceReportsIsOneFinding(t *testing.T) {
 	d.diagnosis.Findings = []overlay.Finding{{Check: "attachment-down"}}
 	if r := traced(t, d); len(r.Findings) != 1 {
 		t.Errorf("got %+v", r.Findings)
+	}
+}
+
+func TestMissingAnswerNamesTheAttachedPeerOfTheDestination(t *testing.T) {
+	for _, tt := range []struct {
+		from, to string
+		named    bool
+	}{
+		{"192.168.1.5", "10.8.0.3", true},
+		{"10.8.0.3", "192.168.1.5", false},
+	} {
+		d := hub(tt.from, tt.to)
+		d.Attachments[1].Heard = time.Date(2026, 5, 4, 12, 30, 15, 0, time.Local)
+		d.diagnosis.Findings = []overlay.Finding{{Check: "no-answer"}}
+		cause := traced(t, d).Findings[0].Cause
+		if named := strings.Contains(cause, "vpn/Eva Lind") && strings.Contains(cause, "12:30:15"); named != tt.named {
+			t.Errorf("to %s: got %q", tt.to, cause)
+		}
 	}
 }

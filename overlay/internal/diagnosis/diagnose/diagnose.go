@@ -82,6 +82,7 @@ type Config struct {
 	Device     Device
 	Network    Network
 	Probe      func(context.Context, trust.GatewayID) error // one round trip on the path to a peer
+	Excluded   func() bool                                  // whether this gateway was revoked or replaced
 
 	Map       netmap.Table     // that of Network, if it is Mapped
 	Clock     func() time.Time // of the host, which Self.Now may correct

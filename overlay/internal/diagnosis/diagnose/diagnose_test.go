@@ -45,6 +45,7 @@ type gateway struct {
 	own     netip.Addr
 
 	skew       time.Duration
+	excluded   bool
 	old        bool              // it lacks the operations of this package
 	previous   bool              // it is of release 0.3.0, which does not observe
 	silent     []trust.GatewayID // peers without a path
@@ -86,6 +87,7 @@ func newMesh(t *testing.T) []*gateway {
 			Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Prober: g, Reconciler: g, Host: g, Site: g, Device: g, Network: g,
 			ACL:   acl.New(acl.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Reconciler: g}),
 			Clock: func() time.Time { return time.Now().Add(g.skew) }, Started: time.Now().Add(-time.Hour), Interface: "pm0", MTU: 1420, Probe: g.probe,
+			Excluded: func() bool { return g.excluded },
 		})
 		all, records = append(all, g), append(records, l.Gateway.Record(func(r *record.Record) {
 			r.Routes = []record.Route{{Prefix: netip.MustParsePrefix(prefix)}}
@@ -297,6 +299,10 @@ func TestRunNamesTheCause(t *testing.T) {
 		{"a peer's clock", func(m []*gateway) { m[3].skew = -5 * time.Minute }, "clock gw3 timedatectl set-ntp true", ""},
 		{"an old peer", func(m []*gateway) { m[3].old = true }, "", "the clock of gw3: its version is too old for this"},
 		{"UDP blocked to one peer", func(m []*gateway) { m[2].silent = []trust.GatewayID{m[3].Self.ID} }, "udp-blocked", ""},
+		{"a peer ignores this revoked gateway", func(m []*gateway) {
+			m[2].silent = []trust.GatewayID{m[3].Self.ID}
+			m[2].excluded = true
+		}, "", "revoked or replaced"},
 		{"a peer that is down for all", func(m []*gateway) {
 			for _, g := range m[1:] {
 				g.silent = []trust.GatewayID{m[3].Self.ID}
