@@ -61,13 +61,21 @@ func applyFile(t *target, name string, flags planFlags, ttl time.Duration) error
 	}
 	err = cli.Hint(p.applyMembership(t, ttl), "the changes before this one are made; another meshd apply does the rest")
 	if err == nil {
-		p.Down, err = t.awaitPolicy()
+		p.Down, err = p.awaitDocument(t)
 	}
 	err = cmp.Or(printResult(t.cmd, p, printApplied), err, p.checkRevokedKeys(t)) // a ticket is shown only once, so also after an error
 	if err == nil && len(p.Changes) > 0 && !wantsJSON(t.cmd) {
 		fmt.Fprintln(t.cmd.ErrOrStderr(), "the changes are applied")
 	}
 	return err
+}
+
+// awaitDocument waits until the running gateways have the document, and returns the gateways that are down.
+func (p *organisationPlan) awaitDocument(t *target) (down []string, _ error) {
+	if p.document.Signs {
+		return t.awaitSignature()
+	}
+	return t.awaitPolicy(repeatOnOldestIssuer)
 }
 
 // checkRevokedKeys returns an error if the holder of a key that the plan revokes still has access to some gateways.

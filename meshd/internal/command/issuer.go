@@ -84,6 +84,10 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 	if err != nil {
 		return change{}, err
 	}
+	policy, err := t.currentPolicy()
+	if err != nil {
+		return change{}, err
+	}
 	ours := len(candidates) == 0 || candidates[0].Organisation == t.Self.Organisation
 	earlier := slices.ContainsFunc(tickets.Tickets, func(s overlay.TicketStatus) bool { return s.Ephemeral && isOpenAndReusable(s) })
 	return change{
@@ -91,7 +95,7 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 			name + " will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.",
 			"meshd remove --stolen revokes its key again, and the gateway with it.",
 			when(earlier, "The existing reusable tickets lack its address. Replace those tickets, or configure that address as a seed of their members."),
-			when(ours, t.documentWarning(documentFirst)),
+			when(ours, t.documentWarning(policy, documentFirst)),
 		},
 		act: func() error {
 			_, err := ctl.AddIssuer.Do(t.cmd.Context(), t.client, ctl.Name(nameOrID))
@@ -136,7 +140,7 @@ func checkAddSigner(t *target, name string) (change, error) {
 			return err
 		},
 		verify: func() (string, error) {
-			down, err := t.awaitPolicy()
+			down, err := t.awaitPolicy(applyOnOldestIssuer)
 			return name + " is a signer" + when(len(down) > 0, "; "+downReport(down)), err
 		},
 	}, nil

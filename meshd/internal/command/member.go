@@ -2,6 +2,7 @@ package command
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -75,21 +76,23 @@ func withoutMembers(gateways []string, members []overlay.Member) []string {
 	})
 }
 
+// currentPolicy returns the policy of this organisation, which is empty if the daemon's release has no policies.
+func (t *target) currentPolicy() (overlay.Policy, error) {
+	policy, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
+	if errors.Is(err, ctl.ErrOldDaemon) {
+		return overlay.Policy{}, nil
+	}
+	return policy, err
+}
+
 // documentFirst is the fix of documentWarning for a change that can wait.
 const documentFirst = "First run on the oldest issuer: " + applyFirstDocument
 
 // documentWarning returns the warning for a change of issuers that strict gateways would not follow, or "". The warning
 // leaves out the members that the change removes.
-func (t *target) documentWarning(fix string, removed ...overlay.Member) string {
+func (t *target) documentWarning(policy overlay.Policy, fix string, removed ...overlay.Member) string {
 	strict := withoutMembers(t.strictGateways(), removed)
-	if len(strict) == 0 {
-		return ""
-	}
-	policy, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
-	if err != nil {
-		return "WARNING: whether the strict gateways follow a change of issuers is unknown: " + err.Error()
-	}
-	return when(len(policy.Signers) == 0,
+	return when(len(strict) > 0 && len(policy.Signers) == 0,
 		"WARNING: this organisation has no document, so after a change of issuers its strict gateways can refuse a new ACL, and then keep their old rules or deny all connections: "+
 			abbreviate(strict)+". "+fix)
 }

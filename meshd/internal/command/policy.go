@@ -128,7 +128,7 @@ func replacePolicy(t *target, next ctl.Text, confirmWithin time.Duration) (chang
 		effects: append(policyDiff(now.Text, next.Text),
 			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections that it denies stop.", now.Organisation),
 			when(strings.TrimSpace(next.Text) == "", t.effectOfNoRules(now)),
-			when(len(t.Self.Issuers) > 1, t.documentWarning(documentFirst)),
+			when(len(t.Self.Issuers) > 1, t.documentWarning(now, documentFirst)),
 			when(confirmWithin == 0 && now.Unconfirmed, "The policy in effect is not confirmed. This cancels its rollback.")),
 		act: func() error {
 			_, err := ctl.SetPolicy.Do(ctx, t.client, ctl.NewPolicy{Text: next, ConfirmWithin: confirmWithin})

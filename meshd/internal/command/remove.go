@@ -63,12 +63,16 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 	}
 	effects := append([]string{"\nThese will be revoked, and their routes withdrawn. " + irreversible}, ticketsThatStay(tickets.Tickets, removal)...)
 	effects = append(effects, ticketsThatEnd(tickets.Tickets, removal)...)
-	issuers, issuerEffects, err := t.issuersToRevoke(removal.Members, stolen)
+	policy, err := t.currentPolicy()
+	if err != nil {
+		return change{}, err
+	}
+	issuers, issuerEffects, err := t.issuersToRevoke(policy, removal.Members, stolen)
 	if err != nil {
 		return change{}, err
 	}
 	effects = append(effects, issuerEffects...)
-	effects = append(effects, t.rulesThatStay(removal)...)
+	effects = append(effects, rulesThatStay(policy, removal)...)
 	revoked := func(p overlay.PeerStatus) bool {
 		return slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.ID == p.ID })
 	}
@@ -105,11 +109,7 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 
 // issuersToRevoke returns the members whose issuing keys are revoked with them: those of an organisation with a document,
 // and those that are stolen.
-func (t *target) issuersToRevoke(members []overlay.Member, stolen bool) (names, effects []string, _ error) {
-	policy, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
-	if err != nil && !errors.Is(err, ctl.ErrOldDaemon) {
-		return nil, nil, err
-	}
+func (t *target) issuersToRevoke(policy overlay.Policy, members []overlay.Member, stolen bool) (names, effects []string, _ error) {
 	old := withoutMembers(policy.KeepRevokedKeys, members)
 	tooOld := "these gateways accept a revoked issuing key until they are upgraded: " + abbreviate(old)
 	for _, m := range members {
@@ -134,7 +134,7 @@ func (t *target) issuersToRevoke(members []overlay.Member, stolen bool) (names, 
 		if stolen { // the revocation cannot wait, and the attacker may have the oldest issuer
 			fix = "Afterwards meshd doctor --all names each gateway that does not accept this issuer. There, set policySigners: [" + t.Self.ID + "] and restart meshd."
 		}
-		effects = append(effects, t.documentWarning(fix, members...))
+		effects = append(effects, t.documentWarning(policy, fix, members...))
 	}
 	return names, effects, nil
 }
@@ -143,11 +143,7 @@ func (t *target) issuersToRevoke(members []overlay.Member, stolen bool) (names, 
 func (t *target) mayHaveRootKeyElsewhere() bool { return t.Self.Organisation == "" && !t.hasRootKey() }
 
 // rulesThatStay names the allow rules for the sites and addresses of the members of a removal.
-func (t *target) rulesThatStay(removal ctl.Listing) (lines []string) {
-	policy, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
-	if err != nil { // a daemon of 0.1.0 has no policy
-		return nil
-	}
+func rulesThatStay(policy overlay.Policy, removal ctl.Listing) (lines []string) {
 	var sites []string
 	var prefixes []netip.Prefix
 	for _, m := range removal.Members {

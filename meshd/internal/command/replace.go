@@ -43,8 +43,8 @@ func replace(t *target, name string) error {
 	if name == t.Self.Gateway {
 		return cli.Hint(errors.New("an issuer cannot replace itself: the new machine would not be an issuer"), "run this on another issuer; to add one: "+addIssuerCommand(t.Status))
 	}
-	policy, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
-	if err != nil && !errors.Is(err, ctl.ErrOldDaemon) {
+	policy, err := t.currentPolicy()
+	if err != nil {
 		return err
 	}
 	m := machines[len(machines)-1]
@@ -52,7 +52,7 @@ func replace(t *target, name string) error {
 	if err != nil {
 		return err
 	}
-	printEffects(t.cmd.ErrOrStderr(), append(replacementEffects(t, machines, policy.Signers), notes...))
+	printEffects(t.cmd.ErrOrStderr(), append(replacementEffects(t, machines, policy), notes...))
 	return printTicket(t.cmd, ticket)
 }
 
@@ -80,7 +80,7 @@ func soleTicket(ctx context.Context, client *ctl.Client, req ctl.TicketRequest) 
 	return ticket, notes, nil
 }
 
-func replacementEffects(t *target, machines []overlay.Member, signers []string) []string {
+func replacementEffects(t *target, machines []overlay.Member, policy overlay.Policy) []string {
 	old := machines[0]
 	state := "does not answer now; if it returns, it forwards"
 	if isUp(t.Status, old.Gateway) {
@@ -96,8 +96,8 @@ func replacementEffects(t *target, machines []overlay.Member, signers []string) 
 	}
 	if old.Issuer {
 		effects = append(effects, "The new gateway is not an issuer until: "+addIssuerCommand(t.Status))
-		effects = append(effects, t.issuerLosses("the old "+old.Gateway, slices.Contains(signers, old.Gateway))...)
-		effects = append(effects, t.documentWarning(documentFirst))
+		effects = append(effects, t.issuerLosses("the old "+old.Gateway, slices.Contains(policy.Signers, old.Gateway))...)
+		effects = append(effects, t.documentWarning(policy, documentFirst))
 	}
 	return effects
 }

@@ -14,16 +14,22 @@ import (
 // rolloutWait is how long a running gateway may take to show a change in its record.
 const rolloutWait = 15 * time.Second
 
+// What the operator does if a strict gateway refuses the signature of this issuer.
+const (
+	repeatOnOldestIssuer = "repeat this command on the oldest issuer"
+	applyOnOldestIssuer  = "run meshd export here, and apply that file on the oldest issuer"
+)
+
 // awaitPolicy waits until every running gateway of the organisation has the policy and the signer list of this gateway.
 // It returns the gateways that lack them and are down.
-func (t *target) awaitPolicy() (down []string, _ error) {
-	return t.awaitRollout(func(_ ctl.Status, p overlay.Policy) []string { return runningWithout(p) })
+func (t *target) awaitPolicy(strictFix string) (down []string, _ error) {
+	return t.awaitRollout(strictFix, func(_ ctl.Status, p overlay.Policy) []string { return runningWithout(p) })
 }
 
 // awaitSignature is awaitPolicy after this gateway has signed a policy. It also waits for the gateways that have the
 // same rules under an earlier signature.
 func (t *target) awaitSignature() (down []string, _ error) {
-	return t.awaitRollout(func(s ctl.Status, p overlay.Policy) []string {
+	return t.awaitRollout(repeatOnOldestIssuer, func(s ctl.Status, p overlay.Policy) []string {
 		behind := peers(s, func(peer overlay.PeerStatus) bool {
 			return peer.State == overlay.PeerUp && peer.Organisation == s.Self.Organisation && slices.Contains(p.Behind, peer.Gateway)
 		})
@@ -34,7 +40,7 @@ func (t *target) awaitSignature() (down []string, _ error) {
 }
 
 // awaitRollout waits until pending returns no gateway.
-func (t *target) awaitRollout(pending func(ctl.Status, overlay.Policy) []string) (down []string, _ error) {
+func (t *target) awaitRollout(strictFix string, pending func(ctl.Status, overlay.Policy) []string) (down []string, _ error) {
 	err := t.await(rolloutWait, func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
 		down = p.Down
@@ -43,7 +49,7 @@ func (t *target) awaitRollout(pending func(ctl.Status, overlay.Policy) []string)
 			return err
 		}
 		return cli.Hint(fmt.Errorf("the change is signed, but these running gateways have not accepted it: %s", strings.Join(running, ", ")),
-			"meshd doctor --all shows why; for a strict gateway, repeat this command on the oldest issuer; if that issuer is lost or revoked, and after a takeover, set on each of these gateways: policySigners: ["+t.Self.ID+"]")
+			"meshd doctor --all shows why; for a strict gateway, "+strictFix+"; if that issuer is lost or revoked, and after a takeover, set on each of these gateways: policySigners: ["+t.Self.ID+"]")
 	})
 	return down, err
 }

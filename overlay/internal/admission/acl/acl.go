@@ -124,7 +124,7 @@ func (s *Service) Status() Status {
 	p := registry.Policy()
 	out := Status{Text: p.Source, By: p.By, Time: p.Time, Sites: maps.Clone(p.Sites), Conflict: p.Conflict}
 	for _, r := range registry.WithLocalRules(nil) {
-		out.Local = append(out.Local, r.Text)
+		out.Local = append(out.Local, textWithVerdict(r))
 	}
 	out.Local = slices.Compact(out.Local)
 	if t, open := s.openTrial(); open {
@@ -147,6 +147,17 @@ func (s *Service) Status() Status {
 	}
 	s.addDocumentStatus(&out)
 	return out
+}
+
+// textWithVerdict describes a local rule or a default rule. The text of a default rule has only the condition.
+func textWithVerdict(r policy.Rule) string {
+	switch {
+	case policy.IsLocal(r.Text):
+		return r.Text
+	case r.Allow:
+		return "allow: " + r.Text
+	}
+	return "deny: " + r.Text
 }
 
 func (s *Service) addDocumentStatus(out *Status) {

@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/flowtrace"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
@@ -73,7 +73,7 @@ func (t *tracer) howToAllow(v peerapi.Verdict) string {
 		return fmt.Sprintf("add %q to the ACL of %s; a DNAT rule for the port must also match packets from the mesh", allow, v.Organisation)
 	case v.Rule == peers.PolicyPending:
 		return "wait for the policy, or run meshd policy set on an issuer of " + v.Organisation
-	case strings.HasPrefix(v.Rule, "local rule "):
+	case policy.IsLocal(v.Rule):
 		return fmt.Sprintf("put %q before that rule in the meshd.yaml of %s", allow, v.Gateway)
 	case v.Line == 0:
 		return fmt.Sprintf("add %q to the ACL, and run meshd policy set on an issuer of %s", allow, v.Organisation)

@@ -259,7 +259,7 @@ func ParseLocal(organisation string, lines []string) (rules []Rule, err error) {
 		}
 		for j := first; j < len(rules); j++ {
 			r := &rules[j]
-			r.Text = fmt.Sprintf("local rule %d: %s", i+1, r.Text)
+			r.Text = fmt.Sprintf("%s%d: %s", localPrefix, i+1, r.Text)
 			if r.Allow && r.Outbound && r.To.Site != "" && r.To.Organisation == "" {
 				return nil, fmt.Errorf("local rule %d: %w", i+1, inputerr.Value(r.To.plain(), "site:ORGANISATION/NAME"))
 			}

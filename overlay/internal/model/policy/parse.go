@@ -137,6 +137,12 @@ func (r Rule) checkEnds() error {
 	return nil
 }
 
+// localPrefix begins the text of a local rule. Peers read the prefix in verdicts, so the prefix must not change.
+const localPrefix = "local rule "
+
+// IsLocal reports whether the text of a rule or of a verdict names a local rule.
+func IsLocal(text string) bool { return strings.HasPrefix(text, localPrefix) }
+
 // Place names the rule in a message: "line 3" or "local rule 3".
 func (r Rule) Place() string {
 	if r.Line != 0 {
