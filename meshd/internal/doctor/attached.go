@@ -31,7 +31,7 @@ func (r *Report) addAttachedEnds(s ctl.Status) {
 			continue
 		}
 		if inPool || a.State != attach.StateUp {
-			r.Findings = slices.Insert(r.Findings, 0, noSession(s, a, addr))
+			r.addNoSession(noSession(s, a, addr), addr)
 		} else if addr == r.Flow.To {
 			r.addLastPacket(a)
 		}
@@ -79,6 +79,14 @@ func noSession(s ctl.Status, a attach.Status, addr netip.Addr) overlay.Finding {
 		f.Note = true
 	}
 	return f
+}
+
+// addNoSession puts the finding for an absent peer first. An absent destination is the cause of a missing answer.
+func (r *Report) addNoSession(absent overlay.Finding, addr netip.Addr) {
+	if addr == r.Flow.To && !absent.Note {
+		r.Findings = slices.DeleteFunc(r.Findings, func(f overlay.Finding) bool { return f.Check == "no-answer" })
+	}
+	r.Findings = slices.Insert(r.Findings, 0, absent)
 }
 
 // addLastPacket names the attached peer of a destination that does not answer, because the session of a dead peer

@@ -119,3 +119,11 @@ func TestMissingAnswerNamesTheAttachedPeerOfTheDestination(t *testing.T) {
 		}
 	}
 }
+
+func TestAbsentDestinationReplacesTheMissingAnswer(t *testing.T) {
+	d := hub("192.168.1.5", "10.8.0.2")
+	d.diagnosis.Findings = []overlay.Finding{{Check: "no-answer"}}
+	if r := traced(t, d); len(r.Findings) != 1 || r.Findings[0].Check != "attachment-down" {
+		t.Errorf("got %+v", r.Findings)
+	}
+}

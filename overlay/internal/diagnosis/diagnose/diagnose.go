@@ -126,6 +126,10 @@ const (
 // It takes up to 10 s.
 func (s *Service) Run(ctx context.Context) (all Result) {
 	s.cfg.Host.Check()
+	if s.cfg.Excluded() {
+		all.skip("paths, clocks, MTU and LAN hosts: peers do not answer a gateway that was revoked or replaced")
+		return all
+	}
 	up := s.answering()
 	if len(up) > maxPeers {
 		all.skip("clocks and MTU of %d of the %d peers that are up: run meshd doctor there", len(up)-maxPeers, len(up))

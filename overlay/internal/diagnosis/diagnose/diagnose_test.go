@@ -303,6 +303,10 @@ func TestRunNamesTheCause(t *testing.T) {
 			m[2].silent = []trust.GatewayID{m[3].Self.ID}
 			m[2].excluded = true
 		}, "", "revoked or replaced"},
+		{"all peers ignore this revoked gateway", func(m []*gateway) {
+			clear(m[2].network)
+			m[2].excluded = true
+		}, "", "revoked or replaced"},
 		{"a peer that is down for all", func(m []*gateway) {
 			for _, g := range m[1:] {
 				g.silent = []trust.GatewayID{m[3].Self.ID}

@@ -65,9 +65,14 @@ func (t *tracer) farFindings(fixes map[string]string) (all []finding.Finding) {
 		if f.Note = o.Note; gatewayFixes[o.Check] != "" && !f.Note {
 			f = t.followThere(f)
 		}
-		if f.Check == checkReturnRoute && slices.ContainsFunc(t.far.Attached, func(a record.Attached) bool { return a.Prefix.Contains(t.Flow.To) }) {
+		attached := slices.ContainsFunc(t.far.Attached, func(a record.Attached) bool { return a.Prefix.Contains(t.Flow.To) })
+		switch {
+		case attached && f.Check == checkReturnRoute:
 			f.Fix = fixAttachedRoutes
-		} else if isGranted(t.far, t.there.NextHop) && t.there.NextHop.Is4() == t.Flow.To.Is4() {
+		case attached && f.Check == checkNoAnswer:
+			f.Fix = "the destination is within the prefix of an attached peer, and only " + nameOf(t.far) + " knows the state of that peer's session"
+			f = t.followThere(f)
+		case isGranted(t.far, t.there.NextHop) && t.there.NextHop.Is4() == t.Flow.To.Is4():
 			f = t.withRoutes(f, t.Flow.To, t.there.NextHop, t.far.Chain.Certificate.Site)
 		}
 		all = append(all, f)

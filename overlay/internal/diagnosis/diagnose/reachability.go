@@ -26,10 +26,6 @@ func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Re
 	if len(silent) == 0 || s.cfg.Clock().Sub(s.cfg.Started) < settling {
 		return out
 	}
-	if s.cfg.Excluded() {
-		out.skip("whether UDP passes: peers do not answer a gateway that was revoked or replaced")
-		return out
-	}
 	up = up[:min(len(up), maxRows)]
 	reachedBy := make(map[string][]string)
 	for i, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, up, peerapi.Same(peerapi.Request{Op: peerapi.OpRow})) {

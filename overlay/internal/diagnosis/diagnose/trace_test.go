@@ -338,3 +338,16 @@ func TestTraceNamesTheGatewayOfAnAbsentRouter(t *testing.T) {
 		}
 	})
 }
+
+func TestSilentAttachedPeerOfAnotherGatewayIsTracedThere(t *testing.T) {
+	s := newMesh(t)[2].service
+	trace := tracer{Service: s, far: s.own()}
+	trace.far.Attached = []record.Attached{{Prefix: netip.MustParsePrefix("10.2.8.0/24"), Connected: true}}
+	trace.there.Findings = []peerapi.Observed{{Check: checkNoAnswer}}
+	for to, want := range map[string]string{"10.2.8.2": "meshd doctor --from 10.1.0.2 --to 10.2.8.2", "10.2.0.9": ""} {
+		trace.Flow = peerapi.Flow{From: addr("10.1.0.2"), To: addr(to)}
+		if got := trace.farFindings(lanFixes)[0].Command; got != want {
+			t.Errorf("%s: got %q, want %q", to, got, want)
+		}
+	}
+}
