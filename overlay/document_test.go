@@ -109,6 +109,28 @@ func TestOrganisationRevokesItsFirstIssuer(t *testing.T) {
 	})
 }
 
+func TestLastSignerCannotLeave(t *testing.T) {
+	withDocument(t, func(w *world, _ overlay.Secret, first, second, member int) {
+		ctx := w.t.Context()
+		w.refuses(w.meshes[first].Trust().Leave(ctx), "only signer")
+		w.must(w.meshes[first].Trust().AddIssuer(ctx, "gw-kyoto-second"))
+		w.until(time.Minute, "the members have the new signer", func() bool { return len(w.meshes[first].Trust().Policy().Differing) == 0 })
+		w.must(w.meshes[first].Trust().Leave(ctx))
+		const next = "allow from any to any icmp"
+		w.must(w.meshes[second].Trust().SetPolicy(next))
+		w.follow(next, member)
+	})
+}
+
+func TestMembersWarnIfNoIssuerIsASigner(t *testing.T) {
+	withDocument(t, func(w *world, _ overlay.Secret, first, second, member int) {
+		w.lose(first)
+		_, err := w.issuer(second).Remove("gw-kyoto-main")
+		w.must(err)
+		w.warns(member, "no known issuer is a signer")
+	})
+}
+
 func TestTakeOverNeedsTheConsentOfEachMember(t *testing.T) {
 	withDocument(t, func(w *world, _ overlay.Secret, first, second, member int) {
 		w.lose(first)

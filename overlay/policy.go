@@ -51,6 +51,8 @@ type Policy struct {
 	// DefaultDeny and Signers are those of the Document. Without a Document there are no Signers.
 	DefaultDeny bool     `json:"defaultDeny,omitempty"`
 	Signers     []string `json:"signers,omitempty"`
+	// SigningIssuers are the known issuers that have the key of a signer.
+	SigningIssuers []string `json:"signingIssuers,omitempty"`
 	// Differing are the gateways with other rules or other signers than this gateway, and Down those of them that do not answer.
 	Differing []string `json:"differing,omitempty"`
 	Down      []string `json:"down,omitempty"`

@@ -38,8 +38,13 @@ func (t *Trust) Events(since time.Time) []Event {
 }
 
 // Leave has another issuer revoke this gateway, and deletes this gateway's issuing key if it has one. To return, the
-// machine needs a new ticket and new keys.
-func (t *Trust) Leave(ctx context.Context) error { return t.m.membership.Leave(ctx) }
+// machine needs a new ticket and new keys. The only signer of a Document cannot leave.
+func (t *Trust) Leave(ctx context.Context) error {
+	if err := t.m.acl.CheckLeave(); err != nil {
+		return err
+	}
+	return t.m.membership.Leave(ctx)
+}
 
 // AddIssuer makes a member an intermediate CA of its organisation, and a signer if that is this gateway's organisation and
 // has a Document. It returns when the member is an issuer. Errors: ErrNotIssuer, ErrNotSigner, ErrNoAuthority, ErrUnknownGateway, or the member's error.

@@ -95,6 +95,7 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 			name + " will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.",
 			"meshd remove --stolen revokes its key again, and the gateway with it.",
 			when(earlier, "The existing reusable tickets lack its address. Replace those tickets, or configure that address as a seed of their members."),
+			when(!ours, "If that organisation has a document, "+name+" can sign the document only after a signer has also run this command."),
 			when(ours, t.documentWarning(policy, documentFirst)),
 		},
 		act: func() error {

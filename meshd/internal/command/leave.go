@@ -33,6 +33,10 @@ func checkLeave(t *target, _ []string) (change, error) {
 	if err != nil {
 		return change{}, err
 	}
+	if !removed && isOnlySigner(policy, t.Self.Gateway) {
+		return change{}, cli.Hint(fmt.Errorf("only %s can sign the organisation's document; nothing was changed", t.Self.Gateway),
+			"first make another issuer a signer, with this command here: meshd issuer add GATEWAY")
+	}
 	others := t.otherIssuers()
 	return change{
 		effects: []string{

@@ -85,6 +85,11 @@ func (t *target) currentPolicy() (overlay.Policy, error) {
 	return policy, err
 }
 
+// isOnlySigner reports whether no other issuer than a gateway can sign the organisation's document.
+func isOnlySigner(policy overlay.Policy, gateway string) bool {
+	return slices.Equal(policy.SigningIssuers, []string{gateway})
+}
+
 // documentFirst is the fix of documentWarning for a change that can wait.
 const documentFirst = "First run on the oldest issuer: " + applyFirstDocument
 

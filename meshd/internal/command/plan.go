@@ -89,6 +89,9 @@ func makePlan(t *target, name string, flags planFlags) (*organisationPlan, error
 	}
 	p.Digest = p.document.Digest
 	p.Warnings = p.document.Warnings
+	if p.document.First && len(t.Self.Issuers) > 1 && len(t.strictGateways()) > 0 {
+		p.Warnings = append(p.Warnings, "strict gateways can refuse the first document from a later issuer, so apply this file on the oldest issuer")
+	}
 	p.membership, err = membership.Compare(file.Sites, p.document.Removed, flags.newTickets)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", inputName(name), err)

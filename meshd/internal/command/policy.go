@@ -215,6 +215,10 @@ func printPolicy(out, notes io.Writer, p overlay.Policy) {
 	if len(p.Signers) > 0 {
 		fmt.Fprintf(notes, "the default for other organisations is %s; the signers are %s\n", orgfile.Verdict(p.DefaultDeny), strings.Join(p.Signers, ", "))
 	}
+	unused := slices.DeleteFunc(slices.Clone(p.Signers), func(name string) bool { return slices.Contains(p.SigningIssuers, name) })
+	if len(unused) > 0 {
+		fmt.Fprintln(notes, "no known issuer has the listed key of:", strings.Join(unused, ", "))
+	}
 	for _, site := range slices.Sorted(maps.Keys(p.Sites)) {
 		if organisation := p.Sites[site]; organisation != p.Organisation {
 			fmt.Fprintf(notes, "allow rules for site:%s match only that site of %s\n", printable(site), printable(organisation))

@@ -96,6 +96,9 @@ func replacementEffects(t *target, machines []overlay.Member, policy overlay.Pol
 	}
 	if old.Issuer {
 		effects = append(effects, "The new gateway is not an issuer until: "+addIssuerCommand(t.Status))
+		effects = append(effects, when(len(policy.Signers) > 0, "The new issuer is not a signer until you run meshd issuer add "+old.Gateway+" on a signer."))
+		effects = append(effects, when(isOnlySigner(policy, old.Gateway),
+			"WARNING: only the old "+old.Gateway+" can sign the organisation's document. Before you use this ticket, run there: meshd issuer add "+t.Self.Gateway))
 		effects = append(effects, t.issuerLosses("the old "+old.Gateway, slices.Contains(policy.Signers, old.Gateway))...)
 		effects = append(effects, t.documentWarning(policy, documentFirst))
 	}

@@ -112,6 +112,7 @@ type Status struct {
 	Unconfirmed     bool
 	DefaultDeny     bool
 	Signers         []string
+	SigningIssuers  []string
 	Differing       []string
 	Down            []string
 	KeepRevokedKeys []string
@@ -170,6 +171,7 @@ func (s *Service) addDocumentStatus(out *Status) {
 		out.Signers = append(out.Signers, signer.Gateway)
 	}
 	out.Signers = slices.Compact(out.Signers)
+	out.SigningIssuers = peers.Names(s.signingIssuers())
 	for _, r := range registry.Members() {
 		name := r.Chain.Certificate.Gateway
 		follows := r.Capabilities&record.FollowsDocument != 0

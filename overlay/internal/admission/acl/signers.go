@@ -2,6 +2,7 @@ package acl
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -156,15 +157,44 @@ func (s *Service) isForwardDated(p *peers.Policy) bool {
 	return s.cfg.Registry.Disowned(p) && p.Time.After(s.cfg.Self.Now().Add(trust.Tolerance))
 }
 
+// signingIssuers returns the issuers whose keys the document lists.
+func (s *Service) signingIssuers() []*record.Record {
+	return slices.DeleteFunc(s.cfg.Registry.Issuers(), func(r *record.Record) bool {
+		_, listed := s.signerOf(r)
+		return !listed
+	})
+}
+
+// CheckLeave returns an error if no issuer could sign the document without this gateway.
+func (s *Service) CheckLeave() error {
+	signing := s.signingIssuers()
+	if s.followsDocument() && len(signing) == 1 && signing[0].ID == s.cfg.Self.ID {
+		return errors.New("this gateway is the only signer of its organisation's document; first run here: meshd issuer add GATEWAY")
+	}
+	return nil
+}
+
+// followsDocument reports whether this gateway is a member of an organisation that has a document. The signer list of a
+// revoked gateway gets no updates.
+func (s *Service) followsDocument() bool {
+	return s.cfg.Registry.SignerList().HasDocument() && !s.cfg.Registry.Revoked(s.cfg.Self.Chain())
+}
+
 // checkIssuers returns an error if the root CA has appointed an issuer that the document does not list.
 func (s *Service) checkIssuers() error {
-	if !s.cfg.Registry.SignerList().HasDocument() {
+	if !s.followsDocument() {
 		return nil
 	}
 	for _, r := range s.cfg.Registry.Issuers() {
-		if signer, listed := s.signerOf(r); !listed {
-			return fmt.Errorf("%[1]s (ID %[2]s) can certify gateways in its name; on a signer, run meshd issuer add %[1]s, or meshd remove %[1]s", signer.Gateway, r.ID)
+		signer, listed := s.signerOf(r)
+		if listed {
+			continue
 		}
+		fix := fmt.Sprintf("on a signer, run meshd issuer add %[1]s, or meshd remove %[1]s", signer.Gateway)
+		if len(s.signingIssuers()) == 0 {
+			fix = "no known issuer is a signer: start a signer, or if all signers are lost, see meshd apply --take-over in docs/organisations.md"
+		}
+		return fmt.Errorf("%s (ID %s) can certify gateways in its name; %s", signer.Gateway, r.ID, fix)
 	}
 	return nil
 }
@@ -173,7 +203,7 @@ func (s *Service) checkIssuers() error {
 // Only the signers check this, because only a signer can revoke the key.
 func (s *Service) checkUnusedSigners() error {
 	registry := s.cfg.Registry
-	if signs := s.checkSigner() == nil; !signs || !registry.SignerList().HasDocument() {
+	if signs := s.checkSigner() == nil; !signs || !s.followsDocument() {
 		return nil
 	}
 	inUse := make(map[trust.SignerID]bool)
