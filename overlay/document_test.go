@@ -131,6 +131,29 @@ func TestMembersWarnIfNoIssuerIsASigner(t *testing.T) {
 	})
 }
 
+func TestEntryWithoutAKeyRevokesTheKeyOfAReplacedMachine(t *testing.T) {
+	withDocument(t, func(w *world, _ overlay.Secret, first, second, _ int) {
+		ctx := w.t.Context()
+		trust := w.meshes[first].Trust()
+		w.must(trust.AddIssuer(ctx, "gw-kyoto-second"))
+		before, err := trust.Document(ctx)
+		w.must(err)
+		w.lose(second)
+		w.letIn(first, "kyoto-second", "gw-kyoto-second", "10.20.2.0/24")
+		time.Sleep(time.Minute) // virtual
+		w.must(w.meshes[0].Trust().AddIssuer(ctx, "gw-kyoto-second"))
+		w.warns(first, "does not list an issuer", "gw-kyoto-second")
+		w.must(w.apply(first, overlay.DocumentOptions{}, func(d *overlay.Document) {
+			d.Issuers = []overlay.Signer{{Gateway: "gw-kyoto-main"}, {Gateway: "gw-kyoto-second"}}
+		}))
+		after, err := trust.Document(ctx)
+		w.must(err)
+		if len(after.Issuers) != 2 || after.Issuers[0] != before.Issuers[0] || after.Issuers[1] == before.Issuers[1] {
+			w.t.Errorf("the signers were %v, and are %v", before.Issuers, after.Issuers)
+		}
+	})
+}
+
 func TestTakeOverNeedsTheConsentOfEachMember(t *testing.T) {
 	withDocument(t, func(w *world, _ overlay.Secret, first, second, member int) {
 		w.lose(first)

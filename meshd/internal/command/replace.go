@@ -95,12 +95,46 @@ func replacementEffects(t *target, machines []overlay.Member, policy overlay.Pol
 		"  its route sets (meshd routeset list --json) and its audit log (meshd events)",
 	}
 	if old.Issuer {
-		effects = append(effects, "The new gateway is not an issuer until: "+addIssuerCommand(t.Status))
-		effects = append(effects, when(len(policy.Signers) > 0, "The new issuer is not a signer until you run meshd issuer add "+old.Gateway+" on a signer."))
-		effects = append(effects, when(isOnlySigner(policy, old.Gateway),
-			"WARNING: only the old "+old.Gateway+" can sign the organisation's document. Before you use this ticket, run there: meshd issuer add "+t.Self.Gateway))
-		effects = append(effects, t.issuerLosses("the old "+old.Gateway, slices.Contains(policy.Signers, old.Gateway))...)
-		effects = append(effects, t.documentWarning(policy, documentFirst))
+		effects = append(effects, t.issuerReplacementEffects(old.Gateway, policy)...)
 	}
 	return effects
+}
+
+func (t *target) issuerReplacementEffects(gateway string, policy overlay.Policy) []string {
+	effects := []string{
+		"The new gateway is not an issuer until: " + addIssuerCommand(t.Status),
+		when(len(policy.Signers) > 0, "The new issuer is not a signer until you run meshd issuer add "+gateway+" on a signer."),
+		when(isOnlySigner(policy, gateway),
+			"WARNING: only the old "+gateway+" can sign the organisation's document. Before you use this ticket, run there: meshd issuer add "+t.Self.Gateway),
+	}
+	effects = append(effects, t.issuerLosses("the old "+gateway, slices.Contains(policy.Signers, gateway))...)
+	return append(effects, t.documentWarning(policy, documentFirst))
+}
+
+// issuerEffectsOfTicket returns the warnings of meshd replace for a ticket of meshd ticket that replaces an issuer.
+func issuerEffectsOfTicket(cmd *cobra.Command, p *paths, ticket ctl.Ticket) []string {
+	if _, replaces := replacedMember(ticket); !replaces {
+		return nil
+	}
+	var policy overlay.Policy
+	t, err := newTarget(cmd, p)
+	if err == nil {
+		policy, err = t.currentPolicy()
+	}
+	if err != nil {
+		return []string{fmt.Sprintf("warning: whether %s is an issuer or the only signer is unknown: %v", ticket.Gateway, err)}
+	}
+	if !slices.Contains(t.otherIssuers(), ticket.Gateway) {
+		return nil
+	}
+	return t.issuerReplacementEffects(ticket.Gateway, policy)
+}
+
+// replacedMember returns the member whose place a machine takes when that machine joins with a ticket.
+func replacedMember(t ctl.Ticket) (overlay.Member, bool) {
+	i := slices.IndexFunc(t.Existing, func(m overlay.Member) bool { return m.Gateway == t.Gateway })
+	if i < 0 || t.Uses != 0 {
+		return overlay.Member{}, false
+	}
+	return t.Existing[i], true
 }

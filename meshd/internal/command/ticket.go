@@ -89,6 +89,7 @@ stands for its only gateway.
 			err = printTicket(cmd, t)
 			if req.SitePrefix == "" {
 				printTicketNotes(cmd.ErrOrStderr(), t)
+				printEffects(cmd.ErrOrStderr(), issuerEffectsOfTicket(cmd, &p, t))
 			}
 			return err
 		},

@@ -96,8 +96,8 @@ func printTicketNotes(w io.Writer, t ctl.Ticket) {
 	for _, m := range t.Existing {
 		site = append(site, m.Gateway)
 	}
-	if i := slices.Index(site, t.Gateway); i >= 0 && t.Uses == 0 {
-		fmt.Fprintf(w, "warning: %s is a member of site %s; the machine that joins with this ticket replaces it, and the old one is out of the mesh\n", t.Gateway, t.Existing[i].Site)
+	if old, replaces := replacedMember(t); replaces {
+		fmt.Fprintf(w, "warning: %s is a member of site %s; the machine that joins with this ticket replaces it, and the old one is out of the mesh\n", t.Gateway, old.Site)
 		fmt.Fprintf(w, "to grant %s a further prefix instead, cancel the ticket and run: meshd grants add %s CIDR\n", t.Gateway, t.Gateway)
 	} else if len(site) > 0 && !t.Pooled {
 		fmt.Fprintf(w, "note: site %s exists, with %s; gateways of one site share a LAN, and do not route to each other's prefixes\n", t.Site, strings.Join(site, ", "))

@@ -123,7 +123,7 @@ type Status struct {
 func (s *Service) Status() Status {
 	registry := s.cfg.Registry
 	p := registry.Policy()
-	out := Status{Text: p.Source, By: p.By, Time: p.Time, Sites: maps.Clone(p.Sites), Conflict: p.Conflict}
+	out := Status{Organisation: registry.OwnOrganisation(), Text: p.Source, By: p.By, Time: p.Time, Sites: maps.Clone(p.Sites), Conflict: p.Conflict}
 	for _, r := range registry.WithLocalRules(nil) {
 		out.Local = append(out.Local, textWithVerdict(r))
 	}
@@ -137,9 +137,7 @@ func (s *Service) Status() Status {
 	}
 	for _, r := range registry.Members() {
 		switch name := r.Chain.Certificate.Gateway; {
-		case r.ID == s.cfg.Self.ID:
-			out.Organisation = registry.OrganisationOf(r)
-		case !registry.SameOrganisation(r):
+		case r.ID == s.cfg.Self.ID, !registry.SameOrganisation(r):
 		case r.Capabilities&record.EnforcesACL == 0:
 			out.TooOld = append(out.TooOld, name)
 		case p.Stamp.After(r.Policy):

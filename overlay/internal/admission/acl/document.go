@@ -129,7 +129,7 @@ func (s *Service) plan(d Document, opts Options) (plan Plan, err error) {
 	if err != nil {
 		return plan, err
 	}
-	if err := s.planSigners(d.Issuers, &plan); err != nil {
+	if err := s.planSigners(s.withCurrentKeys(d.Issuers), &plan); err != nil {
 		return plan, err
 	}
 	plan.First = !registry.SignerList().HasDocument()
@@ -156,6 +156,21 @@ func (s *Service) reasonToSign(signed string) string {
 		return "a running gateway has not accepted the signature of " + current.By
 	}
 	return ""
+}
+
+// withCurrentKeys gives each entry without a key the key that its gateway uses now, so that the entry does not keep the
+// key of a replaced machine. The entry of a gateway that is no known issuer stays without a key.
+func (s *Service) withCurrentKeys(entries []Issuer) []Issuer {
+	entries = slices.Clone(entries)
+	for _, r := range s.cfg.Registry.Issuers() {
+		signer, _ := s.signerOf(r)
+		for i, entry := range entries {
+			if entry.matches(signer) {
+				entries[i].Key = signer.ID.String()
+			}
+		}
+	}
+	return entries
 }
 
 func (s *Service) planSigners(wanted []Issuer, plan *Plan) error {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
@@ -212,10 +213,14 @@ func (s *Service) checkUnusedSigners() error {
 			inUse[signer.ID] = true
 		}
 	}
+	var unused []string
 	for _, signer := range registry.SignerList().Active() {
 		if !inUse[signer.ID] && signer.Epoch == s.cfg.Self.Root.Epoch() {
-			return fmt.Errorf("key %s of %s; if that machine was replaced or has left, write a new file with meshd export, delete that key's entry, and run meshd apply FILE", signer.ID, signer.Gateway)
+			unused = append(unused, fmt.Sprintf("key %s of %s", signer.ID, signer.Gateway))
 		}
 	}
-	return nil
+	if len(unused) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%s; if such a machine was replaced or has left, write a new file with meshd export, delete the entry with its key, and run meshd apply FILE", strings.Join(unused, ", "))
 }
