@@ -79,7 +79,7 @@ printf '#!/bin/sh\necho "sudo: a password is required" >&2\nexit 1\n' > /usr/loc
 			c.powerOn("node02")
 		}),
 		injection{name: "meshd stopped on the gateway of a site", how: "meshd of gw30 ends", want: []expected{{
-			id: "site-unreachable", hosts: "gw30 node03", text: "no host of site site30 answers (gw30 and node03), and in the mesh it is unreachable from gw10 and gw20: no answer in 10s", fix: "on gw10: meshd ping gw-30",
+			id: "site-unreachable", hosts: "gw30 node03", text: "no host of site site30 answers (gw30 and node03), and in the mesh it is unreachable from gw10 and gw20: connect to 192.168.30.1:22: no answer in 15s", fix: "on gw10: meshd ping gw-30",
 		}}}.by(stopMesh("gw30"), startMesh("gw30")),
 		injection{name: "meshd stopped on the operator's gateway", how: "meshd of gw10 ends, through which the operator reaches the other sites", want: []expected{
 			{id: "mesh-down", hosts: "gw10", text: "gw10 is the gateway of site site10, and meshd does not run there", fix: "on gw10: systemctl start meshd && meshd status"},

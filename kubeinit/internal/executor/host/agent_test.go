@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -31,6 +32,7 @@ func mustStartAgent(t *testing.T, h Host) *Agent {
 	if err != nil {
 		t.Fatal(err)
 	}
+	Login(t.Context(), slices.Values([]Host{h}))
 	lent, ok := StartAgent(t.Context(), h, []string{"env", agentVariable + "=1", own}).(*Agent)
 	if !ok {
 		t.Fatal("the program does not begin")

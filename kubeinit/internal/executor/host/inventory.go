@@ -5,12 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
 	"net/netip"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
@@ -46,18 +44,6 @@ func UserOf(std cli.Std) User {
 		u.Prompter = NewPrompter(std.Err, func(ctx context.Context) (string, error) { return readPassword(ctx, in) })
 	}
 	return u
-}
-
-// Login calls SSH.Login for those of the hosts that may prompt, so that prompts come before
-// any deadline runs and before progress is shown.
-func Login(ctx context.Context, hosts iter.Seq[Host]) {
-	var wg sync.WaitGroup
-	for h := range hosts {
-		if h, ok := h.(*SSH); ok && h.config.Prompter != nil {
-			wg.Go(func() { h.Login(ctx) })
-		}
-	}
-	wg.Wait()
 }
 
 // ClusterAddresses are the names and addresses that hosts must reach without an HTTP proxy.

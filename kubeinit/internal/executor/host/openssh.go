@@ -49,8 +49,6 @@ wait
 rm -rf -- "$dir"`
 
 const (
-	// kexTimeout is how long the key exchange may take once the server has sent its version.
-	kexTimeout = 8 * time.Second
 	// masterExit is how long ssh is waited for; it may block on a connection that is stalled.
 	masterExit = 2 * time.Second
 	// socketPoll is how often the control socket is tried while ssh logs in.
@@ -142,7 +140,7 @@ func (h *SSH) login(ctx context.Context, a attempt) (c *connection, err error) {
 	if err != nil {
 		return nil, h.errorf("run %s: %w", a.program, err)
 	}
-	client, err := m.await(ctx, control, a.interactive)
+	client, err := m.await(ctx, control, a.interactive, max(h.config.ConnectTimeout, to.connectTimeout))
 	if err != nil {
 		m.stop()
 		if ctx.Err() != nil {
@@ -229,6 +227,8 @@ type target struct {
 	knownHosts           string // the file to which new keys are added
 	control              string // the user's ControlPath; empty: none
 	indirect             bool   // ssh-keyscan cannot get its key: there is a proxy or a HostKeyAlias
+
+	connectTimeout time.Duration // 0: ssh_config has none
 }
 
 func (t target) address() string { return net.JoinHostPort(t.hostname, t.port) }
@@ -249,6 +249,9 @@ func (h *SSH) resolve(ctx context.Context, program string, args []string) (targe
 	}
 	t := target{user: o["user"], hostname: o["hostname"], port: o["port"], control: o["controlpath"], knownHosts: h.path(h.config.KnownHosts)}
 	t.indirect = o["proxyjump"]+o["proxycommand"]+o["hostkeyalias"] != ""
+	if seconds, err := strconv.Atoi(o["connecttimeout"]); err == nil { // the default is "none"
+		t.connectTimeout = time.Duration(seconds) * time.Second
+	}
 	if t.knownHosts == "" { // a list of absolute paths, which may contain spaces
 		first, _, _ := strings.Cut(strings.ReplaceAll(o["userknownhostsfile"], " ~/", " /"), " /")
 		t.knownHosts = h.path(first)
@@ -307,19 +310,17 @@ func (h *SSH) startMaster(a attempt, dir string, args []string) (*master, error)
 // errExited means that ssh ended before it had logged in.
 var errExited = errors.New("ssh exited")
 
-// await waits until ssh has logged in, which is when it creates the control socket.
-func (m *master) await(ctx context.Context, control string, interactive bool) (*ssh.Client, error) {
+// await waits until ssh has logged in, which is when it creates the control socket. The timeout does not apply to
+// an interactive login.
+func (m *master) await(ctx context.Context, control string, interactive bool, timeout time.Duration) (*ssh.Client, error) {
 	tick := time.NewTicker(socketPoll)
 	defer tick.Stop()
 	for began := time.Now(); ; {
 		if client, err := dialControl(ctx, control); err == nil {
 			return client, nil
 		}
-		switch {
-		case m.log.exchangingFor() > kexTimeout:
-			return nil, ErrStalled
-		case !interactive && time.Since(began) > connectTimeout:
-			return nil, fmt.Errorf("no answer in %s", connectTimeout)
+		if !interactive && time.Since(began) > timeout {
+			return nil, fmt.Errorf("no answer in %s", timeout)
 		}
 		select {
 		case <-ctx.Done():

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 )
 
 // ErrStalled is the cause if a server sends its version and the key exchange then stops. Its
@@ -42,10 +41,8 @@ const maxLog = 256 << 10
 
 // sshLog is the standard error of ssh at LogLevel DEBUG1.
 type sshLog struct {
-	mu       sync.Mutex // guards the rest
-	text     []byte
-	kexBegan time.Time
-	kexDone  bool
+	mu   sync.Mutex // guards text
+	text []byte
 }
 
 // Write never fails.
@@ -55,10 +52,6 @@ func (l *sshLog) Write(p []byte) (int, error) {
 	if len(l.text) < maxLog {
 		l.text = append(l.text, p...)
 	}
-	if l.kexBegan.IsZero() && logVersion.Match(l.text) {
-		l.kexBegan = time.Now()
-	}
-	l.kexDone = l.kexDone || logHostKey.Match(l.text)
 	return len(p), nil
 }
 
@@ -66,16 +59,6 @@ func (l *sshLog) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return string(l.text)
-}
-
-// exchangingFor is how long the first key exchange has been in progress; 0 if it is not.
-func (l *sshLog) exchangingFor() time.Duration {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.kexBegan.IsZero() || l.kexDone {
-		return 0
-	}
-	return time.Since(l.kexBegan)
 }
 
 // messages returns the last lines of a log that ssh would print without debugging.
@@ -104,9 +87,11 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 		}
 		return promptError{fmt.Errorf("user %s at %s %w; add one to its authorized_keys, name another as ssh.key, or unlock one with ssh-add: %s", to.user, where, err, said)}
 	}
+	// ssh ends a silent connection itself, after ServerAliveCountMax times ServerAliveInterval.
+	timedOut := !errors.Is(cause, errExited) || strings.Contains(said, "timed out")
 	switch {
-	case errors.Is(cause, ErrStalled):
-		return cause
+	case timedOut && shown == nil && logVersion.MatchString(log):
+		return ErrStalled
 	case shown == nil && strings.Contains(log, "Host key verification failed"): // said by the ssh that is the proxy
 		return fmt.Errorf("the host key of a jump host in ssh_config is unknown or has changed; ssh names the host and shows the key: %s", Quote("ssh", h.config.Address, "true"))
 	case shown != nil && strings.Contains(log, "Too many authentication failures"):

@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/crypto/ssh"
 
@@ -223,8 +224,9 @@ func TestInventoryWinsOverSSHConfig(t *testing.T) {
 	c.User = "" // which means root
 	mustSay(t, open(t, c), "0\n", "id -u")
 	c.KnownHosts = c.Home + "/none"
-	if _, ok := errors.AsType[*KeyError](open(t, c).Connect(t.Context())); !ok {
-		t.Error("a host that is not in ssh.knownHosts was accepted")
+	err := open(t, c).Connect(t.Context())
+	if _, ok := errors.AsType[*KeyError](err); !ok {
+		t.Errorf("error %v, want the refusal of a host that is not in ssh.knownHosts", err)
 	}
 }
 
@@ -262,21 +264,22 @@ func TestOpenSSHErrorsNameTheCause(t *testing.T) {
 
 func TestStalledKeyExchangeIsNamed(t *testing.T) {
 	t.Parallel()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	go func() {
-		if conn, err := l.Accept(); err == nil {
-			defer conn.Close()
-			fmt.Fprint(conn, "SSH-2.0-Test\r\n")
-			_, _ = io.Copy(io.Discard, conn)
-		}
-	}()
-	c := Config{Name: "h1", Address: "127.0.0.1", Port: uint16(l.Addr().(*net.TCPAddr).Port), Home: t.TempDir()}
-	if err := open(t, c).Connect(t.Context()); !errors.Is(err, ErrStalled) {
-		t.Errorf("error %v, want ErrStalled", err)
+	for name, c := range map[string]Config{
+		"kubeinit times out": {ConnectTimeout: connectTimeout},
+		"ssh times out":      {KeepAlive: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c.Address = "127.0.0.1"
+			c.Home = t.TempDir()
+			c.Port = serveTCP(t, func(conn net.Conn) {
+				fmt.Fprint(conn, "SSH-2.0-Test\r\n")
+				_, _ = io.Copy(io.Discard, conn)
+			})
+			if err := open(t, c).Connect(t.Context()); !errors.Is(err, ErrStalled) {
+				t.Errorf("error %v, want ErrStalled", err)
+			}
+		})
 	}
 }
 

@@ -1,6 +1,7 @@
 package host
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/pem"
@@ -21,6 +22,7 @@ import (
 	"golang.org/x/crypto/ssh/knownhosts"
 
 	"github.com/planetmesh/planetmesh/internal/exectest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // server is an SSH server in this process. It runs commands with this machine's
@@ -134,6 +136,7 @@ func (s *site) config() Config {
 
 // open connects nothing yet, and closes at the end of the test.
 func open(t testing.TB, c Config) *SSH {
+	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, testwait.Deadline)
 	h := NewSSH(c)
 	t.Cleanup(func() {
 		if err := h.Close(); err != nil {
@@ -141,6 +144,29 @@ func open(t testing.TB, c Config) *SSH {
 		}
 	})
 	return h
+}
+
+// serveTCP listens on loopback until the test ends, and returns the port. A connection is closed when handle returns.
+func serveTCP(t *testing.T, handle func(net.Conn)) uint16 {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	go func() { // ends with the listener
+		for {
+			conn, err := l.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer conn.Close()
+				handle(conn)
+			}()
+		}
+	}()
+	return uint16(l.Addr().(*net.TCPAddr).Port)
 }
 
 // drop breaks all connections.

@@ -42,6 +42,9 @@ type Config struct {
 	// KeepAlive is how often a sign of life is asked for; three without an answer
 	// end the connection. 0 means 15 seconds.
 	KeepAlive time.Duration
+	// ConnectTimeout bounds a login without prompts; 0 means 15 seconds. A longer ConnectTimeout in ssh_config
+	// takes precedence.
+	ConnectTimeout time.Duration
 	// Builtin uses the built-in client even if there is an ssh in PATH. It reads no ssh_config.
 	Builtin bool
 	// Prompter asks for passwords and second factors; nil: there is no user to ask.
@@ -103,6 +106,7 @@ func NewSSH(c Config) *SSH {
 	if c.KeepAlive <= 0 {
 		c.KeepAlive = keepAlive
 	}
+	c.ConnectTimeout = cmp.Or(c.ConnectTimeout, connectTimeout)
 	h := &SSH{config: c, sessions: make(chan struct{}, maxSessions), killing: make(chan struct{}, 1)}
 	h.files = files{c.Name, h.Run}
 	return h
@@ -124,18 +128,6 @@ func (h *SSH) errorf(format string, args ...any) error {
 func (h *SSH) Connect(ctx context.Context) error {
 	_, err := h.connected(ctx)
 	return err
-}
-
-// Login connects and gets past sudo. A caller that has a user to prompt calls it first, without
-// a deadline. The next command returns its error, instead of waiting or prompting again.
-func (h *SSH) Login(ctx context.Context) {
-	c, err := h.connected(ctx)
-	if err == nil && h.usesSudo(c) {
-		_, err = h.Run(ctx, Command{Args: []string{"true"}})
-	}
-	if err != nil {
-		h.loginErr.Store(&err)
-	}
 }
 
 // connected returns a connection, and makes one if there is none.
@@ -233,7 +225,7 @@ func (h *SSH) dialVia(ctx context.Context, via *connection) (*connection, error)
 
 // dialBuiltin connects with the built-in client.
 func (h *SSH) dialBuiltin(ctx context.Context, via *connection) (*ssh.Client, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("no answer in %s", connectTimeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, h.config.ConnectTimeout, fmt.Errorf("no answer in %s", h.config.ConnectTimeout))
 	defer cancel()
 	config, release, err := h.clientConfig(ctx)
 	if err != nil {

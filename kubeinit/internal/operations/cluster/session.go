@@ -67,7 +67,7 @@ func (o sessionConfig) use(ctx context.Context, c Console, work func(context.Con
 		return err
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
-	if o.reach != nil {
+	if o.reach != nil || o.locked {
 		host.Login(ctx, maps.Values(s.hosts))
 	} else {
 		host.Login(ctx, slices.Values(controlPlanes(s.inv, s.hosts)))
