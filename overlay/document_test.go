@@ -154,6 +154,31 @@ func TestEntryWithoutAKeyRevokesTheKeyOfAReplacedMachine(t *testing.T) {
 	})
 }
 
+func TestEntryWithoutAKeyRevokesTheOldKeyBeforeTheNewMachineIsAnIssuer(t *testing.T) {
+	withDocument(t, func(w *world, _ overlay.Secret, first, second, _ int) {
+		ctx := w.t.Context()
+		trust := w.meshes[first].Trust()
+		signersAfterApply := func() []overlay.Signer {
+			time.Sleep(time.Minute) // virtual
+			w.must(w.apply(first, overlay.DocumentOptions{}, func(d *overlay.Document) {
+				d.Issuers = []overlay.Signer{{Gateway: "gw-kyoto-main"}, {Gateway: "gw-kyoto-second"}}
+			}))
+			d, err := trust.Document(ctx)
+			w.must(err)
+			return d.Issuers
+		}
+		w.must(trust.AddIssuer(ctx, "gw-kyoto-second"))
+		w.lose(second)
+		if signers := signersAfterApply(); len(signers) != 2 {
+			w.t.Errorf("signers %v, want also the signer that is only down", signers)
+		}
+		w.letIn(first, "kyoto-second", "gw-kyoto-second", "10.20.2.0/24")
+		if signers := signersAfterApply(); len(signers) != 1 || signers[0].Gateway != "gw-kyoto-main" {
+			w.t.Errorf("signers %v, want only gw-kyoto-main after the replacement", signers)
+		}
+	})
+}
+
 func TestTakeOverNeedsTheConsentOfEachMember(t *testing.T) {
 	withDocument(t, func(w *world, _ overlay.Secret, first, second, member int) {
 		w.lose(first)

@@ -173,9 +173,19 @@ func (s *Service) withCurrentKeys(entries []Issuer) []Issuer {
 	return entries
 }
 
+// lacksIssuingKey reports whether a gateway of this organisation is known to have no issuing key. A listed key with the
+// name of that gateway belongs to a replaced machine.
+func (s *Service) lacksIssuingKey(gateway string) bool {
+	return slices.ContainsFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
+		return r.Chain.Certificate.Gateway == gateway && s.cfg.Registry.SameOrganisation(r) && !r.Issues
+	})
+}
+
 func (s *Service) planSigners(wanted []Issuer, plan *Plan) error {
 	isWanted := func(signer trust.Signer) bool {
-		return slices.ContainsFunc(wanted, func(i Issuer) bool { return i.matches(signer) })
+		return slices.ContainsFunc(wanted, func(i Issuer) bool {
+			return i.matches(signer) && (i.Key != "" || !s.lacksIssuingKey(i.Gateway))
+		})
 	}
 	active := s.cfg.Registry.SignerList().Active()
 	var current []trust.Signer // the keys that issuers use now
