@@ -89,3 +89,9 @@ hosts:
 	}
 	return file
 }
+
+func TestStatusSaysWhyNoControlPlaneIsReachable(t *testing.T) {
+	if _, problem := mustRun(t, cli.ExitFailed, "status", "-f", unreachableInventory(t)); !strings.Contains(problem, "skipping m: ") {
+		t.Errorf("%q, want the error of host m", problem)
+	}
+}

@@ -3,10 +3,17 @@
 package host
 
 import (
+	"context"
+	"fmt"
+	"io"
+	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // Each host with a ProxyJump makes its own connection to the bastion. By default, the sshd of the bastion begins to
@@ -34,4 +41,55 @@ func TestConnectTimeoutOfSSHConfigLengthensTheLogin(t *testing.T) {
 	c := alias(t, newSSHD(t, ""), t.TempDir(), "slow", "ConnectTimeout 2m")
 	c.ConnectTimeout = time.Nanosecond
 	mustSay(t, open(t, c), "input", "cat")
+}
+
+// Other clients can use up MaxStartups of a bastion. The sshd then closes new connections without its version.
+func TestLoginIsRepeatedIfABastionDropsTheConnection(t *testing.T) {
+	t.Parallel()
+	home := t.TempDir()
+	bastion := newSSHD(t, "")
+	port := bastion.Port
+	var connections atomic.Int32
+	bastion.Port = serveTCP(t, func(client net.Conn) {
+		if connections.Add(1) <= 2 {
+			fmt.Fprint(client, "Exceeded MaxStartups\r\n")
+			return
+		}
+		server, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port))
+		if err != nil {
+			return // the login fails
+		}
+		defer server.Close()
+		go func() { _, _ = io.Copy(client, server) }()
+		_, _ = io.Copy(server, client)
+	})
+	alias(t, bastion, home, "bastion", fmt.Sprintf("User root\nHostKeyAlias [127.0.0.1]:%d", port))
+	mustSay(t, open(t, alias(t, newSSHD(t, ""), home, "target", "ProxyJump bastion")), "input", "cat")
+
+	// A refused key is not offered again, because a bastion may ban the workstation after several failures.
+	mustWrite(t, bastion.Home+"/authorized_keys", "", 0o600)
+	before := connections.Load()
+	err := open(t, Config{Name: "target", Address: "target", Home: home}).Connect(t.Context())
+	if n := connections.Load() - before; err == nil || n != 1 {
+		t.Errorf("error %v after %d connections, want an error after 1", err, n)
+	}
+}
+
+func TestProxyJumpToASilentBastionEndsAfterTheLogin(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var closed atomic.Bool
+	port := serveTCP(t, func(conn net.Conn) {
+		cancel()
+		_, _ = io.Copy(io.Discard, conn)
+		closed.Store(true)
+	})
+	c := alias(t, newSite(t).config(), t.TempDir(), "target", fmt.Sprintf("ConnectTimeout 2m\nProxyJump 127.0.0.1:%d", port))
+	c.ConnectTimeout = 2 * time.Second
+	c.KeepAlive = time.Hour
+	if open(t, c).Connect(ctx) == nil {
+		t.Error("the login through a silent bastion succeeds")
+	}
+	testwait.True(t, "the ssh of ProxyJump closes its connection", closed.Load)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -18,6 +19,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
@@ -55,6 +57,9 @@ const (
 	socketPoll = 5 * time.Millisecond
 	// keysPerLogin stays below sshd's default MaxAuthTries of 6 (sshd_config(5)).
 	keysPerLogin = 5
+	// The pause before a repeated login doubles from firstLoginPause to lastLoginPause.
+	firstLoginPause = 500 * time.Millisecond
+	lastLoginPause  = 4 * time.Second
 )
 
 // attempt is one run of ssh.
@@ -109,8 +114,21 @@ func (h *SSH) laterAgentKeys(ctx context.Context) []ssh.PublicKey {
 	return keys
 }
 
-// login runs ssh once, and connects to its control socket.
-func (h *SSH) login(ctx context.Context, a attempt) (c *connection, err error) {
+// login runs ssh, and runs ssh again after a random pause if a server drops the connection.
+func (h *SSH) login(ctx context.Context, a attempt) (*connection, error) {
+	for pause := firstLoginPause; ; pause *= 2 {
+		c, err := h.loginOnce(ctx, a)
+		if !errors.Is(err, errDropped) || pause > lastLoginPause {
+			return c, err
+		}
+		if err := sleep.For(ctx, pause+rand.N(pause)); err != nil {
+			return nil, h.errorf("%w", err)
+		}
+	}
+}
+
+// loginOnce runs ssh once, and connects to its control socket.
+func (h *SSH) loginOnce(ctx context.Context, a attempt) (c *connection, err error) {
 	dir, err := socketDir()
 	if err != nil {
 		return nil, h.errorf("%w", err)
@@ -186,6 +204,11 @@ func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
 				fmt.Fprintf(&b, "IdentityFile %s\n", configPath(name))
 			}
 		}
+	}
+	// The ssh of a ProxyJump outlives a failed login, so that ssh needs its own timeout. The timeout is a second
+	// shorter than the login's, so that the error names the jump host.
+	if !a.interactive {
+		fmt.Fprintf(&b, "Host * !%s\nConnectTimeout %d\n", c.Address, max(1, int(c.ConnectTimeout.Seconds())-1))
 	}
 	file := filepath.Join(dir, "config")
 	args := []string{"-F", file}

@@ -15,6 +15,7 @@ import (
 var ErrStalled = errors.New("the SSH key exchange stalls: the path drops large packets, or the host is overloaded")
 
 var (
+	errDropped      = errors.New("the server or a jump host closes the connection before the key exchange; check MaxStartups in its sshd_config")
 	errLoginRefused = errors.New("accepts none of the SSH keys")
 	errTooManyKeys  = fmt.Errorf("%w that it lets a client try", errLoginRefused)
 )
@@ -33,6 +34,7 @@ var (
 	logOffending = regexp.MustCompile(`Offending \S+ key in (.+):([0-9]+)`)
 	logRevoked   = regexp.MustCompile(`host key for (\S+) is marked as revoked`)
 	logBadKey    = regexp.MustCompile(`(?m)^(?:Load key|no such identity:|Warning: Identity file) [^\r\n]*`)
+	logDropped   = regexp.MustCompile(`^(?:(?:kex|ssh)_exchange_identification: |banner exchange: .*Broken pipe|Connection (?:closed|reset) by )`)
 	logNetwork   = regexp.MustCompile(`connect to host|Could not resolve|open failed|forwarding request failed|Host key verification failed`)
 )
 
@@ -69,6 +71,13 @@ func messages(log string) []string {
 	return lines[max(0, len(lines)-3):]
 }
 
+// wasDropped reports whether a log says only that the connection closed before the server sent its version.
+func wasDropped(log string) bool {
+	said := messages(log)
+	other := slices.ContainsFunc(said, func(line string) bool { return !logDropped.MatchString(line) })
+	return len(said) > 0 && !other && !logVersion.MatchString(log)
+}
+
 // loginError explains from its log why ssh did not log in. cause is why the wait ended.
 func (h *SSH) loginError(to target, log string, cause error) error {
 	shown := logHostKey.FindStringSubmatch(log)
@@ -102,6 +111,9 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 		said = strings.TrimSuffix(cause.Error()+"; "+said, "; ")
 	}
 	err := fmt.Errorf("connect to %s: %s", where, cmp.Or(said, cause.Error()))
+	if wasDropped(log) {
+		err = fmt.Errorf("connect to %s: %w: %s", where, errDropped, said)
+	}
 	// A security key may wait for a touch, and a proxy for a login of its own.
 	if (shown != nil || to.indirect && h.config.Via == nil) && !logNetwork.MatchString(log) {
 		return promptError{err}

@@ -72,11 +72,17 @@ func (o sessionConfig) use(ctx context.Context, c Console, work func(context.Con
 	} else {
 		host.Login(ctx, slices.Values(controlPlanes(s.inv, s.hosts)))
 	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
 	var early []string
 	s.warn = func(text string) { early = append(early, text) }
 	if o.reach != nil {
 		warnOfInventory(s.inv, s.warn)
 		if err := o.reach(ctx, s); err != nil {
+			for _, text := range early { // the warnings say why hosts were skipped
+				c.Warn(text)
+			}
 			return err
 		}
 	}
