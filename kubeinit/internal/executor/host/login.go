@@ -11,15 +11,21 @@ const (
 	// parallelLogins bounds the logins in progress. Key exchanges compete for the CPUs of the workstation while their
 	// timeouts run. Also, a ProxyJump host drops connections once ten are unauthenticated (MaxStartups in sshd_config(5)).
 	parallelLogins = 8
-	// A login no longer counts towards parallelLogins after Config.ConnectTimeout divided by slowLoginDivisor, so that
-	// unreachable hosts and prompts delay the other hosts only briefly.
+	// Up to slowLogins logins do not count towards parallelLogins, so that a few unreachable hosts do not delay the
+	// other hosts. The number is bounded, because a lack of CPU also makes logins slow.
+	slowLogins = 8
+	// A login is slow after Config.ConnectTimeout divided by slowLoginDivisor.
 	slowLoginDivisor = 5
 )
 
 // Login connects to the hosts and asks for the password of sudo. An operation calls Login first, before any deadline
 // runs and before progress is shown. If the login to a host fails, the next command on that host returns the error.
 func Login(ctx context.Context, hosts iter.Seq[Host]) {
-	q := &loginQueue{slots: make(chan struct{}, parallelLogins), added: map[*SSH]func() error{}}
+	q := &loginQueue{
+		slots:     make(chan struct{}, parallelLogins),
+		slowSlots: make(chan struct{}, slowLogins),
+		added:     map[*SSH]func() error{},
+	}
 	var wg sync.WaitGroup
 	for h := range hosts {
 		h, ok := h.(*SSH)
@@ -54,8 +60,9 @@ func (h *SSH) promptForSudo(ctx context.Context) error {
 
 // loginQueue connects to each host once, and to a jump host before the hosts behind the jump host.
 type loginQueue struct {
-	slots chan struct{} // holds one value for each login that counts towards parallelLogins
-	added map[*SSH]func() error
+	slots     chan struct{} // holds one value for each login that counts towards parallelLogins
+	slowSlots chan struct{} // holds one value for each other login
+	added     map[*SSH]func() error
 }
 
 // add returns the function that connects to h. That function is safe for concurrent use, but add is not.
@@ -76,16 +83,28 @@ func (q *loginQueue) add(ctx context.Context, h *SSH) func() error {
 	return q.added[h]
 }
 
-// connect waits for a free slot, and connects to h.
+// connect waits for a free slot, and connects to h. A slow login moves to slowSlots when there is room.
 func (q *loginQueue) connect(ctx context.Context, h *SSH) error {
 	select {
 	case q.slots <- struct{}{}:
 	case <-ctx.Done():
 		return h.errorf("%w", context.Cause(ctx))
 	}
-	release := sync.OnceFunc(func() { <-q.slots })
-	defer release()
-	slow := time.AfterFunc(h.config.ConnectTimeout/slowLoginDivisor, release)
-	defer slow.Stop()
-	return h.Connect(ctx)
+	result := make(chan error, 1)
+	go func() { result <- h.Connect(ctx) }()
+	held := q.slots
+	defer func() { <-held }()
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(h.config.ConnectTimeout / slowLoginDivisor):
+	}
+	select {
+	case err := <-result:
+		return err
+	case q.slowSlots <- struct{}{}:
+		<-q.slots
+		held = q.slowSlots
+		return <-result
+	}
 }

@@ -93,3 +93,30 @@ func TestProxyJumpToASilentBastionEndsAfterTheLogin(t *testing.T) {
 	}
 	testwait.True(t, "the ssh of ProxyJump closes its connection", closed.Load)
 }
+
+func TestSlowLoginsAreBounded(t *testing.T) {
+	t.Parallel()
+	var connections atomic.Int32
+	silent := newSite(t).config()
+	silent.Port = serveTCP(t, func(conn net.Conn) {
+		connections.Add(1)
+		_, _ = io.Copy(io.Discard, conn)
+	})
+	c := alias(t, silent, t.TempDir(), "silent", "ConnectTimeout 1h")
+	c.ConnectTimeout = time.Millisecond // each login is slow at once
+	const limit = parallelLogins + slowLogins
+	var hosts []Host
+	for range 2 * limit {
+		hosts = append(hosts, open(t, c))
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { Login(ctx, slices.Values(hosts)) })
+	testwait.True(t, "slow logins let further logins begin", func() bool { return connections.Load() >= limit })
+	time.Sleep(time.Second) // logins beyond the limit would connect meanwhile
+	if n := connections.Load(); n != limit {
+		t.Errorf("%d logins are in progress, want %d", n, limit)
+	}
+}
