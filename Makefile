@@ -171,7 +171,7 @@ suites: ## list what test-all runs
 cover: ## statement coverage: the profile in cover.out, and the total
 	$(LESS_GC) go test -vet=off -coverprofile=cover.out ./... && go tool cover -func=cover.out | tail -n 1
 
-robustness: $(if $(MESHD),,bin/meshd) bin/tools/meshd-0.3.0 bin/tools/meshd-0.4.0 ## real meshes against a model of who reaches whom, for SEEDS (50) seeds from SEED (random) on (MESHD=); root
+robustness: $(if $(MESHD),,bin/meshd) bin/tools/meshd-0.3.0 bin/tools/meshd-0.4.0 bin/tools/meshd-0.5.0 ## real meshes against a model of who reaches whom, for SEEDS (50) seeds from SEED (random) on (MESHD=); root
 	.ci/deps ip nft openvpn squid && $(NETNS_RUN) ./internal/lab/robustness -meshd $(or $(MESHD),bin/meshd) -seeds $(SEEDS) -seed $(SEED) $(TESTFLAGS)
 
 bin/tools/meshd-%:

@@ -20,6 +20,7 @@ import (
 // With 0.2.0, gateway 1 is an issuer, 2 has rotated its keys and given up 10.23.0.0/16, 4 was removed, and an
 // organisation has 10.20.0.0/16. With 0.3.0, the mesh also has an ACL, and gateway 2 never had 10.23.0.0/16.
 // With 0.4.0, gateway 1 also has the exit role and a domain, and a ticket for leaves is open.
+// With 0.5.0, the ACL is part of a document that denies by default, and gateway 0 has revoked the key of a phone.
 func releasedWorld(t *testing.T, release string) (*world, overlay.Ticket) {
 	w := &world{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})}
 	b, err := os.ReadFile("testdata/state-" + release + ".json")
@@ -43,7 +44,7 @@ func releasedWorld(t *testing.T, release string) (*world, overlay.Ticket) {
 
 func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 	t.Parallel()
-	for _, release := range []string{"0.1.0", "0.2.0", "0.3.0", "0.4.0"} {
+	for _, release := range []string{"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w, ticket := releasedWorld(t, release)
@@ -66,6 +67,9 @@ func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 				w.restart(0) // from the new format
 				if release >= "0.4.0" {
 					checkRolesAndLeafTicket(w)
+				}
+				if release >= "0.5.0" {
+					checkDocumentAndRevokedPhone(w)
 				}
 				w.start(1)
 				w.start(2)
@@ -93,11 +97,23 @@ func checkRolesAndLeafTicket(w *world) {
 	}
 }
 
+func checkDocumentAndRevokedPhone(w *world) {
+	trust := w.meshes[0].Trust()
+	document, err := trust.Document(w.t.Context())
+	w.must(err)
+	if !document.DefaultDeny || len(document.Issuers) != 2 {
+		w.t.Errorf("the document has lost its default verdict or a signer: %+v", document)
+	}
+	if !trust.PeerKeyRevoked([32]byte{1}) {
+		w.t.Error("the key of the phone is no longer revoked")
+	}
+}
+
 // Release 0.2.0 kept only the name of a removed gateway, and forgot an organisation with its last certificate.
 func TestRemovalAndOrganisationOfAReleaseOutlastTheirCertificates(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
-	for _, release := range []string{"0.2.0", "0.3.0", "0.4.0"} {
+	for _, release := range []string{"0.2.0", "0.3.0", "0.4.0", "0.5.0"} {
 		t.Run(release, func(t *testing.T) { checkRemovalAndOrganisation(t, release) })
 	}
 }

@@ -81,7 +81,7 @@ func (d *daemon) decide(matches func(*rule) bool) *rule {
 		return nil
 	}
 	local := first(d.local)
-	if local != nil && (!local.allow || !d.policy.Document || !d.current()) {
+	if local != nil && (!local.allow || !d.policy.Document || !d.since5()) {
 		return local
 	}
 	return cmp.Or(first(d.policy.rules), local, first(d.strict))
@@ -96,7 +96,7 @@ func (d *daemon) allows(matches func(*rule) bool) bool {
 func (m *Model) enforcer(f scenario.Flow, s scope) *daemon {
 	sender := m.daemon(f.From)
 	switch {
-	case s == outbound && (!sender.current() || f.From.Site.Org() == f.To.Site.Org()):
+	case s == outbound && (!sender.since5() || f.From.Site.Org() == f.To.Site.Org()):
 		return nil
 	case s == outbound, inSite(f) && f.From.Attached() && !f.To.Member():
 		return sender
@@ -111,7 +111,7 @@ func (m *Model) packet(f scenario.Flow, s scope, at *daemon) *packet {
 		if overlay {
 			result.addrs = e.Mesh
 		}
-		if at.current() {
+		if at.since5() {
 			result.holder = m.daemon(e).joins
 		}
 		return result

@@ -53,7 +53,7 @@ func queryOf(e scenario.Endpoint) scenario.Flow {
 // member of another organisation is refused, and only if the rules allow that member nothing but ICMP. With a document,
 // only the rules for that site count.
 func (m *Model) serves(d *daemon, f scenario.Flow) Result {
-	if !d.current() || f.From.SiteName == f.To.SiteName {
+	if !d.since5() || f.From.SiteName == f.To.SiteName {
 		return Result{Must, answered}
 	}
 	p := m.packet(f, queries, d)

@@ -96,7 +96,7 @@ func (e edgeFinder) between(f scenario.Flow, s scope) (flows []scenario.Flow) {
 // enforcement names the kind of filter that a flow meets at a meshd.
 func enforcement(f scenario.Flow, d *daemon) string {
 	switch {
-	case !d.current():
+	case !d.since5():
 		return "older release"
 	case f.To.Is(scenario.Internet):
 		return "exit"

@@ -55,7 +55,7 @@ type daemon struct {
 	accept  []scenario.Import
 }
 
-func (d *daemon) current() bool { return d.Site.Has(scenario.Current) }
+func (d *daemon) since5() bool { return d.Site.Since5() }
 
 // Model is the state of a mesh after the steps that it was given.
 type Model struct {

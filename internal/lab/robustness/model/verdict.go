@@ -105,7 +105,7 @@ func (m *Model) meetsPublicRange(e scenario.Endpoint) bool {
 
 // guardsPublicRange reports whether that gateway is of the hub's organisation, and so must keep the range off its uplink.
 func (m *Model) guardsPublicRange(e scenario.Endpoint) bool {
-	return m.meetsPublicRange(e) && e.Site.Has(scenario.FounderOrg) && e.Site.Has(scenario.Current)
+	return m.meetsPublicRange(e) && e.Site.Has(scenario.FounderOrg) && e.Site.Since5()
 }
 
 // DependsOnGateway reports whether the flow may have met, during the last step, a gateway with another verdict than
@@ -155,7 +155,7 @@ func (m *Model) Encrypted(f scenario.Flow) bool {
 	if m.absent(f.From) || m.absent(f.To) {
 		return false
 	}
-	if d := m.refuser(f); d != nil && (!d.current() || f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To)) {
+	if d := m.refuser(f); d != nil && (!d.since5() || f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To)) {
 		return false
 	}
 	if m.sites[f.From.Site.N].unguarded[f.To.Name] || m.sites[f.To.Site.N].unguarded[f.From.Name] {

@@ -130,22 +130,22 @@ const notIssuer = Pair + "|" + FounderOrg
 // A kind that few sites allow has a higher weight. Generate draws the kinds without a weight before all other events.
 var events = []eventKind{
 	{choice{ACLChange, 3, nil}, []Op{SetACL}},
-	{choice{LocalRules, 1, []Value{recent}}, []Op{SetLocalRules}},
-	{choice{Document, 2, []Value{Current}}, []Op{ApplyDocument}},
-	{choice{AcceptList, 4, []Value{recent}}, []Op{Accept, AcceptAll}},
+	{choice{LocalRules, 1, []Value{since4}}, []Op{SetLocalRules}},
+	{choice{Document, 2, []Value{since5}}, []Op{ApplyDocument}},
+	{choice{AcceptList, 4, []Value{since4}}, []Op{Accept, AcceptAll}},
 	{choice{LaterGrant, 2, nil}, []Op{Grant}},
 	{choice{PublicGrant, 2, nil}, []Op{GrantPublic, ReleasePublic}},
-	{choice{WithdrawnExit, 5, []Value{Current, ViaExit}}, []Op{ReleaseExit, GrantExit}},
-	{choice{WithdrawnDomain, 3, []Value{recent, Domain + "|" + PublicDomain}}, []Op{ReleaseDomain}},
-	{choice{LaterJoin, 0, []Value{recent}}, []Op{JoinSite}},
-	{choice{LaterStandby, 15, []Value{recent, Pair, "!" + AtStandby}}, []Op{JoinStandby, Drain, Undrain}},
-	{choice{SecondIssuer, 4, []Value{Current, notIssuer}}, []Op{AddIssuer, SetACLAtSecond}},
-	{choice{Departure, 12, []Value{Current, Pair, "!" + AtStandby}}, []Op{AddIssuer, SetACLAtSecond, RemoveIssuer}},
-	{choice{Replacement, 3, []Value{recent, notIssuer}}, []Op{Retire, Replace}},
-	{choice{RemovedMember, 4, []Value{recent, Rootless + "|" + Office + "|" + Leaf + "|" + Ephemeral}}, []Op{RemoveMember}},
-	{choice{LostLaptop, 24, []Value{Current, PoolLaptop}}, []Op{SetACL, RemoveMember, JoinNextLaptop}},
-	{choice{LostPhone, 7, []Value{Current, Phone, "!" + AtStandby}}, []Op{Backup, NewPhoneKey, Restore, ConnectPhone}},
-	{choice{RevokedClient, 8, []Value{Current, Client}}, []Op{RevokeClient}},
+	{choice{WithdrawnExit, 5, []Value{since5, ViaExit}}, []Op{ReleaseExit, GrantExit}},
+	{choice{WithdrawnDomain, 3, []Value{since4, Domain + "|" + PublicDomain}}, []Op{ReleaseDomain}},
+	{choice{LaterJoin, 0, []Value{since4}}, []Op{JoinSite}},
+	{choice{LaterStandby, 15, []Value{since4, Pair, "!" + AtStandby}}, []Op{JoinStandby, Drain, Undrain}},
+	{choice{SecondIssuer, 4, []Value{since5, notIssuer}}, []Op{AddIssuer, SetACLAtSecond}},
+	{choice{Departure, 12, []Value{since5, Pair, "!" + AtStandby}}, []Op{AddIssuer, SetACLAtSecond, RemoveIssuer}},
+	{choice{Replacement, 3, []Value{since4, notIssuer}}, []Op{Retire, Replace}},
+	{choice{RemovedMember, 4, []Value{since4, Rootless + "|" + Office + "|" + Leaf + "|" + Ephemeral}}, []Op{RemoveMember}},
+	{choice{LostLaptop, 24, []Value{since5, PoolLaptop}}, []Op{SetACL, RemoveMember, JoinNextLaptop}},
+	{choice{LostPhone, 7, []Value{since5, Phone, "!" + AtStandby}}, []Op{Backup, NewPhoneKey, Restore, ConnectPhone}},
+	{choice{RevokedClient, 8, []Value{since5, Client}}, []Op{RevokeClient}},
 	{choice{Revocation, 3, nil}, []Op{Revoke}},
 	{choice{Reload, 2, nil}, []Op{Withdraw, Announce}},
 	{choice{Restarting, 2, nil}, []Op{Restart}},
@@ -215,7 +215,7 @@ func (sc Scenario) allows(e Event) bool {
 	for _, other := range sc.Sites {
 		// An older release knows no revoked issuing keys, and with strict accepts no further signer.
 		pinned := other.Org() == s.Org() && other.Has(Strict)
-		if !other.Has(Current) && (e.Kind == Departure || e.Kind == SecondIssuer && pinned) {
+		if !other.Since5() && (e.Kind == Departure || e.Kind == SecondIssuer && pinned) {
 			return false
 		}
 	}

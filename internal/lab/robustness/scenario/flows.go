@@ -186,7 +186,7 @@ func tested(from, to Endpoint) bool {
 	case to.Is(StaticRoute):
 		return sameSite && from.Is(Host)
 	case from.Is(Gateway): // only a WireGuard interface has no address of its own
-		return sameSite && to.Is(Phone) && from.Site.Has(Current)
+		return sameSite && to.Is(Phone) && from.Site.Since5()
 	case to.Is(Internet):
 		return from.Site.Has(ViaExit) && (from.Is(Host) || from.Attached() || from.Netstack())
 	case to.Is(Neighbour):

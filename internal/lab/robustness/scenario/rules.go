@@ -56,7 +56,7 @@ func (sc Scenario) drawRules(r *rand.Rand, e Event) []string {
 		d.add("allow from %s to any", d.name(pick(r, d.inbound).From, true))
 		d.add("deny from any to any")
 	}
-	if d.release.Has(Current) {
+	if d.release.Since5() {
 		for i := 0; i < count/3 && d.outbound != nil; i++ {
 			d.addRule("outbound ", i == 0 && !d.local, d.outbound)
 		}
@@ -80,7 +80,7 @@ func (d *ruleDrawer) addRule(direction string, allow bool, flows []Flow) {
 	f := pick(d.Rand, flows)
 	from := d.selector(f, flows, func(f Flow) string { return d.word(f.From, f.Family, true) })
 	to := d.selector(f, flows, func(f Flow) string { return d.word(f.To, f.Family, direction != "") })
-	if f.To.Is(Internet) && d.release.Has(Current) && d.IntN(3) == 0 {
+	if f.To.Is(Internet) && d.release.Since5() && d.IntN(3) == 0 {
 		to = "internet"
 	}
 	protocol := pick(d.Rand, []string{"", "", " icmp", " sctp", " tcp", " tcp", " tcp", " udp", " udp", " udp"})

@@ -32,6 +32,7 @@ const (
 	Current      Value = "this-release"
 	Release3     Value = "0.3.0"
 	Release4     Value = "0.4.0"
+	Release5     Value = "0.5.0"
 	Defaults     Value = "defaults"
 	Strict       Value = "strict"
 	Differing    Value = "differing-standby" // the standby has neither strict nor local rules
@@ -55,8 +56,11 @@ const (
 	absent       Value = ""
 )
 
-// recent is the need for a feature of 0.4.0.
-const recent = Current + "|" + Release4
+// These are the needs for a feature that a release has added.
+const (
+	since5 = Current + "|" + Release5
+	since4 = since5 + "|" + Release4
+)
 
 // A choice is one value of a dimension.
 type choice struct {
@@ -74,22 +78,22 @@ var dimensions = [][]choice{
 	{{Unmapped, 2, nil}, {Mapped, 1, nil}},
 	{{IPv4, 1, nil}, {DualStack, 2, nil}},
 	{{FounderOrg, 3, nil}, {OwnOrg, 2, nil}},
-	{{Current, 9, nil}, {Release4, 2, nil}, {Release3, 1, nil}},
-	{{Direct, 3, nil}, {Relayed, 1, nil}, {TLS, 1, nil}, {Proxy, 1, []Value{recent}}},
-	{{Defaults, 3, nil}, {Strict, 2, []Value{recent}}},
-	{{absent, 1, nil}, {Differing, 1, []Value{Pair, recent}}},
+	{{Current, 9, nil}, {Release5, 2, nil}, {Release4, 2, nil}, {Release3, 1, nil}},
+	{{Direct, 3, nil}, {Relayed, 1, nil}, {TLS, 1, nil}, {Proxy, 1, []Value{since4}}},
+	{{Defaults, 3, nil}, {Strict, 2, []Value{since4}}},
+	{{absent, 1, nil}, {Differing, 1, []Value{Pair, since4}}},
 	{{Host, 1, nil}},
 	{{absent, 2, nil}, {Container, 1, nil}},
 	{{absent, 3, nil}, {Phone, 2, nil}},
 	{{absent, 2, nil}, {Router, 1, nil}},
-	{{absent, 3, nil}, {Client, 1, []Value{Current}}},
-	{{absent, 1, nil}, {Rootless, 2, nil}, {Office, 1, nil}, {PoolLaptop, 1, []Value{Current}}, {Leaf, 1, []Value{recent}}},
+	{{absent, 3, nil}, {Client, 1, []Value{since5}}},
+	{{absent, 1, nil}, {Rootless, 2, nil}, {Office, 1, nil}, {PoolLaptop, 1, []Value{since5}}, {Leaf, 1, []Value{since4}}},
 	{{absent, 7, nil}, {Ephemeral, 1, nil}},
 	{{absent, 1, nil}, {AtStandby, 1, []Value{Pair, Phone + "|" + Router + "|" + Client}}},
-	{{absent, 1, nil}, {PublicDomain, 1, []Value{recent}}, {Domain, 2, []Value{recent}}},
-	{{absent, 2, nil}, {SNAT, 1, []Value{recent}}},
-	{{absent, 1, nil}, {ViaExit, 1, []Value{Current}}},
-	{{absent, 3, nil}, {Silent, 1, []Value{Current}}},
+	{{absent, 1, nil}, {PublicDomain, 1, []Value{since4}}, {Domain, 2, []Value{since4}}},
+	{{absent, 2, nil}, {SNAT, 1, []Value{since4}}},
+	{{absent, 1, nil}, {ViaExit, 1, []Value{since5}}},
+	{{absent, 3, nil}, {Silent, 1, []Value{since5}}},
 	{{absent, 1, nil}, {StaticRoute, 1, []Value{IsRouter + "|" + ViaExit}}},
 }
 
@@ -113,6 +117,9 @@ var Hub = Site{N: 1, Values: []Value{Single, IsRouter, WholeLAN, Unmapped, DualS
 
 // Has reports whether the site has the value.
 func (s Site) Has(v Value) bool { return slices.Contains(s.Values, v) }
+
+// Since5 reports whether the site runs release 0.5.0 or a later release.
+func (s Site) Since5() bool { return s.satisfies([]Value{since5}) }
 
 // Hardened reports whether a meshd of the site has the site's strict and local rules.
 func (s Site) Hardened(daemon string) bool { return !s.Has(Differing) || daemon != s.LastGateway() }
