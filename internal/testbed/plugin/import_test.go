@@ -5,6 +5,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 const store = `# Source: store/templates/all.yaml
@@ -33,6 +35,7 @@ func TestManifestsAreInTheArchive(t *testing.T) {
 }
 
 func TestRunAcceptsWhatImportWrites(t *testing.T) {
+	testwait.Long(t)
 	var many strings.Builder
 	for a := range 300 {
 		for b := range 300 {

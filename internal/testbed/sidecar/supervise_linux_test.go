@@ -113,6 +113,7 @@ const (
 )
 
 func TestProgramIsStoppedBeforeItsFilesAreSent(t *testing.T) {
+	t.Parallel()
 	p := newPod(t)
 	p.supervise(server)
 	p.await(logPath, "up", 1)
@@ -153,6 +154,7 @@ func (p testPod) streamProbes(turns int) (before, after string) {
 }
 
 func TestProbesAreSentInBatchesAndAllAtTheEnd(t *testing.T) {
+	t.Parallel()
 	const probes = probeTurns / 2
 	if _, out := newPod(t).streamProbes(probes); strings.Count(out, "probe\n") != probes || strings.Count(out, SamplesFile) >= probes {
 		t.Errorf("want %d probes in fewer frames, got:\n%s", probes, out)
@@ -160,6 +162,7 @@ func TestProbesAreSentInBatchesAndAllAtTheEnd(t *testing.T) {
 }
 
 func TestDeletedPodDoesNotHoldProbesBack(t *testing.T) {
+	t.Parallel()
 	p := newPod(t)
 	p.order(Control{})
 	deleted, cancel := context.WithCancel(t.Context())
@@ -172,6 +175,7 @@ func TestDeletedPodDoesNotHoldProbesBack(t *testing.T) {
 }
 
 func TestOrdersKillPauseAndStartTheProgram(t *testing.T) {
+	t.Parallel()
 	p := newPod(t)
 	container, c := p.supervise(server, "--await"), Control{Held: true}
 	do := func(action Action) {
@@ -202,6 +206,7 @@ func TestOrdersKillPauseAndStartTheProgram(t *testing.T) {
 }
 
 func TestExitOfTheProgramEndsTheContainer(t *testing.T) {
+	t.Parallel()
 	for script, want := range map[string]int{"echo last; exit 7": 7, "echo last; kill -9 $$": 137} {
 		p := newPod(t)
 		container := p.supervise(script)
@@ -213,6 +218,7 @@ func TestExitOfTheProgramEndsTheContainer(t *testing.T) {
 }
 
 func TestProgramThatIgnoresSIGTERMIsKilledAndNamed(t *testing.T) {
+	t.Parallel()
 	p := newPod(t)
 	p.supervise(`trap '' TERM; echo up; sleep 600`, "--grace=10ms")
 	p.await(logPath, "up", 1)
@@ -222,6 +228,7 @@ func TestProgramThatIgnoresSIGTERMIsKilledAndNamed(t *testing.T) {
 }
 
 func TestBarrierWaitsForItsRelease(t *testing.T) {
+	t.Parallel()
 	p := newPod(t)
 	p.order(Control{Barriers: map[string]time.Time{"loaded": {}}})
 	if out, err := p.command("barrier", "laoded").CombinedOutput(); err == nil || !strings.Contains(string(out), "spec.barriers") {
@@ -239,6 +246,7 @@ func TestBarrierWaitsForItsRelease(t *testing.T) {
 }
 
 func TestScrapeGivesGaugesRatesAndMeans(t *testing.T) {
+	t.Parallel()
 	var scrapes atomic.Int64
 	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		n := scrapes.Add(1)
@@ -260,6 +268,7 @@ func TestScrapeGivesGaugesRatesAndMeans(t *testing.T) {
 }
 
 func TestPreStopHookRunsBeforeSIGTERM(t *testing.T) {
+	t.Parallel()
 	p := newPod(t)
 	p.supervise("echo direct >/proc/$PPID/fd/1; "+server, `--pre-stop={"exec": {"command": ["sh", "-c", "sleep 0.3; echo left,1 >>outputs/metrics.csv"]}}`)
 	p.await(logPath, "direct\nup", 1)
@@ -269,6 +278,7 @@ func TestPreStopHookRunsBeforeSIGTERM(t *testing.T) {
 }
 
 func TestKillEndsTheGracePeriodOfARestart(t *testing.T) {
+	t.Parallel()
 	p := newPod(t)
 	p.supervise(`trap '' TERM; echo up; sleep 600`, "--grace=1h")
 	p.await(logPath, "up", 1)
@@ -279,6 +289,7 @@ func TestKillEndsTheGracePeriodOfARestart(t *testing.T) {
 }
 
 func TestSIGTERMDuringARestartEndsTheContainer(t *testing.T) {
+	t.Parallel()
 	p := newPod(t)
 	container := p.supervise(`trap 'echo term; [ -e once ] && exit; touch once' TERM; echo up; while :; do sleep 0.05; done`, "--grace=1h")
 	p.await(logPath, "up", 1)
