@@ -48,6 +48,8 @@ type fakeCluster struct {
 	streamed func(pod string) map[string]string
 	// ready pods have the condition Ready while they run.
 	ready bool
+	// stall is how long the pods stand still, five seconds after their streams have begun.
+	stall time.Duration
 	// deaf pods carry out no orders.
 	deaf bool
 	// edit, if not nil, changes the Planet that is read at a time since its creation.
@@ -266,6 +268,7 @@ func (c *fakeCluster) record(pod string, in io.Reader, out io.Writer) error {
 		_ = json.NewEncoder(out).Encode(sidecar.Frame{Time: time.Now(), File: file, Offset: int64(offset), Size: int64(len(text))})
 		_, _ = io.WriteString(out, text)
 	}
+	began := time.Now()
 	send("", 0, "")
 	for name, text := range files {
 		send(name, 0, text)
@@ -281,6 +284,11 @@ func (c *fakeCluster) record(pod string, in io.Reader, out io.Writer) error {
 		if !c.deaf && o.At.Before(time.Now()) {
 			_ = json.NewEncoder(&journal).Encode(sidecar.Entry{Time: o.At, Container: "app", Order: i + 1})
 		}
+	}
+	if c.revision >= 2 {
+		stalled := began.Add(5 * time.Second)
+		_ = json.NewEncoder(&journal).Encode(sidecar.Entry{Time: stalled, Awake: &sidecar.Awake{Since: began.Add(-time.Second)}})
+		_ = json.NewEncoder(&journal).Encode(sidecar.Entry{Time: time.Now(), Awake: &sidecar.Awake{Since: stalled.Add(c.stall), ToEnd: true}})
 	}
 	send(sidecar.JournalFile, len(files[sidecar.JournalFile]), journal.String())
 	return nil

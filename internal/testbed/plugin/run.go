@@ -251,11 +251,13 @@ type summary struct {
 	Results              []results.Summary   `json:"results"`          // the means
 	Statistics           []results.Summary   `json:"statistics"`       // all other statistics
 	Warnings             []results.Warning   `json:"warnings"`
+	Cautions             []string            `json:"cautions"`
 	Replay               *results.Comparison `json:"replay,omitempty"`
 }
 
 func (s *summary) add(d *results.Directory, original *results.Archive) {
 	records := d.Records
+	s.Cautions = d.Cautions()
 	s.Runs, s.RejectedRuns, s.Results = len(records), len(d.Rejected), results.Summarise(records, results.Mean)
 	s.Statistics, s.Warnings = results.Summarise(records, results.Statistics[1:]...), []results.Warning{}
 	for _, r := range records {
@@ -284,6 +286,9 @@ func (s *summary) add(d *results.Directory, original *results.Archive) {
 
 func (s summary) print(out io.Writer, records []results.Record) error {
 	w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
+	for _, caution := range s.Cautions {
+		fmt.Fprintln(w, "caution:", caution)
+	}
 	rows := results.Rows(results.Summarise(records, results.Statistics...), results.P50, results.P99, results.Rate)
 	if s.Replay != nil {
 		rows = s.Replay.Rows()
@@ -291,7 +296,9 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 	for _, row := range rows {
 		fmt.Fprintln(w, strings.Join(row, "\t"))
 	}
-	if fmt.Fprintln(w); s.Replay != nil {
+	if fmt.Fprintln(w); s.Replay != nil && s.Runs == 0 {
+		fmt.Fprintln(w, "replay:  no run counts, so nothing was compared")
+	} else if s.Replay != nil {
 		same := map[bool]string{true: "the same", false: "other"}
 		images := same[s.Replay.SameImages] + " images"
 		if slices.ContainsFunc(records, results.Record.UsesHost) {

@@ -71,6 +71,7 @@ func TestEachFaultInvalidatesARun(t *testing.T) {
 			c.edit = func(p *planetapi.Planet, age time.Duration) { p.Metadata.Generation += int64(age / (20 * time.Second)) }
 		}},
 		{"disturbance", "app-0/app waited for a CPU for 80 %", "", func(c *fakeCluster) { c.streamed = journal(`"cpuWait": 4000000000, "period": 5000000000`) }},
+		{"disturbance", "app-0 stood still", "", func(c *fakeCluster) { c.revision, c.stall = sidecar.Revision, 8*time.Second }},
 		{"throttling", "throttled in 9 periods", "", func(c *fakeCluster) { c.streamed = journal(`"throttled": 9`) }},
 		{"exit", "OOM kill", "", func(c *fakeCluster) { c.streamed = journal(`"oomKills": 1`) }},
 		{"exit", "exited with code 2", "", func(c *fakeCluster) { c.streamed = journal(`"exit": 2`) }},
@@ -104,6 +105,11 @@ func TestEachFaultInvalidatesARun(t *testing.T) {
 			if s := mustRun(t, c, "test.yaml --set pods=2", test.message); s.Runs != 1 || s.RejectedRuns != 2 || len(c.objects) > 0 {
 				t.Errorf("%s: got %+v, and left %v", test.message, s, c.objects)
 			}
+			waiver := "1 of 1 counted runs missed the criterion " + test.criterion + ", which spec.accept waives"
+			if out := mustExit(t.Context(), t, c, 0, "run test.yaml --set pods=2"); !strings.HasPrefix(out, "caution: "+waiver) {
+				t.Errorf("%s: the summary does not begin with the waiver: %s", test.message, out)
+			}
+			mustHave(t, "test-results/report.html", "</h1>\n<ul class=\"cautions\"><li><b>Caution:</b> "+waiver)
 		})
 	}
 }
@@ -234,6 +240,16 @@ func TestOlderAgentIsRefusedForTheNewVersion(t *testing.T) {
 		text, err := os.ReadFile("test.yaml")
 		must(t, errors.Join(err, os.WriteFile("new.yaml", bytes.Replace(text, []byte("v1alpha2"), []byte("v1alpha3"), 1), 0o644)))
 		mustExit(t.Context(), t, judged(t, ""), 1, "run new.yaml", "cannot run planetmesh.io/v1alpha3")
+	})
+}
+
+func TestAgentOfRelease050RunsItsVersionAndCannotSeeStalls(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := windowed(t, "")
+		c.revision = 1
+		if s := mustRun(t, c, "test.yaml --set pods=2", "stalls of its nodes are unknown"); s.Runs != 1 {
+			t.Errorf("got %+v", s)
+		}
 	})
 }
 

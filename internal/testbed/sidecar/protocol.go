@@ -16,7 +16,8 @@ const Protocol = "2"
 
 // Revision is the value of the key "revision" in planet-info. It counts additions to the Protocol, which older runners
 // ignore. Revision 1 has CPU waiting times, rounds of barriers, and partitions of pods.
-const Revision = 1
+// Revision 2 has Entry.Awake.
+const Revision = 2
 
 // RunDir is the volume that the containers of a pod share with the sidecar.
 const (
@@ -30,7 +31,7 @@ const (
 	ScrapedFile = "scraped.csv"   // like MetricsFile
 	controlFile = "control.json"
 	deletedFile = "deleted" // exists if the pod is being deleted during the run
-	lockFile    = "lock"    // each supervisor holds a shared lock until its program has ended for good
+	lockFile    = "lock"    // each supervisor and the sidecar hold a shared lock until their journal is complete
 )
 
 // Action is what an event does to the processes of a pod.
@@ -81,6 +82,13 @@ type Entry struct {
 	Period    time.Duration     `json:"period,omitempty"`
 	TCP       map[string]string `json:"tcp,omitempty"`     // sysctls of the pod
 	Problem   string            `json:"problem,omitempty"` // why something is not recorded
+	Awake     *Awake            `json:"awake,omitempty"`
+}
+
+// Awake is a period in which the sidecar ran without a stall. The period ends at the Time of its Entry.
+type Awake struct {
+	Since time.Time `json:"since"`
+	ToEnd bool      `json:"toEnd,omitempty"` // the period includes the end of the run
 }
 
 // Frame is a line of the output of record. Size bytes of the file follow it. An Offset of 0 replaces the file.
@@ -160,6 +168,18 @@ func (v volumes) control() (c Control, ok bool) {
 	text, err := os.ReadFile(v.run(controlFile))
 	ok = err == nil && json.Unmarshal(text, &c) == nil
 	return c, ok
+}
+
+// holdLock makes awaitPrograms wait until the file is closed.
+func (v volumes) holdLock() (*os.File, error) {
+	lock, err := os.Open(v.run(lockFile))
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_SH); err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return lock, nil
 }
 
 // awaitPrograms waits until all supervised programs have ended for good.

@@ -124,8 +124,8 @@ func (v volumes) send(w io.Writer, name string, offsets map[string]int64) error 
 // tcpSettings are the sysctls below net.ipv4 that decide the rate of TCP on a long link (Linux: networking/ip-sysctl.rst).
 var tcpSettings = []string{"tcp_congestion_control", "tcp_rmem", "tcp_wmem", "tcp_slow_start_after_idle", "tcp_sack", "tcp_ecn", "tcp_timestamps"}
 
-// attend records the TCP settings, and scrapes until ctx ends. If the pod is deleted during the run, it then keeps the
-// sidecar running until record has sent the last probes and the last output of the programs.
+// attend records the TCP settings and the stalls, and scrapes until ctx ends. If the pod is deleted during the run, it then
+// keeps the sidecar running until record has sent the last probes and the last output of the programs.
 func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) error {
 	e := Entry{TCP: map[string]string{}}
 	for _, name := range tcpSettings {
@@ -139,11 +139,18 @@ func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) e
 	for _, s := range scrapes {
 		go v.scrape(ctx, s, address)
 	}
+	lock, err := v.holdLock()
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(v.watchForStalls(ctx, after), lock.Close()); err != nil {
+		return err
+	}
 	<-ctx.Done()
 	if c, ok := v.control(); !ok || c.Stop {
 		return nil
 	}
 	defer time.Sleep(3 * interval)
-	err := os.WriteFile(v.run(deletedFile), nil, 0o644)
+	err = os.WriteFile(v.run(deletedFile), nil, 0o644)
 	return errors.Join(err, v.awaitPrograms(context.WithoutCancel(ctx))) // the kubelet ends the wait after the grace period
 }

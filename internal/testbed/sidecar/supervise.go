@@ -71,14 +71,11 @@ func newSupervise(v volumes) *cobra.Command {
 
 // main returns the exit code of the container.
 func (s *supervisor) main() (code int, err error) {
-	lock, err := os.Open(s.run(lockFile))
+	lock, err := s.holdLock()
 	if err != nil {
 		return 0, err
 	}
 	defer lock.Close()
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_SH); err != nil {
-		return 0, err
-	}
 	flush, err := s.captureOutput()
 	if err != nil {
 		return 0, err

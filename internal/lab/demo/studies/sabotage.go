@@ -55,6 +55,10 @@ var clusterSabotages = []sabotage{
 // pings writes a sample for each reply of the server, ten times a second.
 const pings = `ping -i 0.1 -w 12 $server | while read -r _ _ _ _ _ _ rtt unit; do [ "$unit" != ms ] || echo "rtt_ms,${rtt#time=},$EPOCHREALTIME"; done >>/outputs/metrics.csv &`
 
+// freeze stops all processes of a local run for a time, as the pause of a virtual machine does.
+const freeze = `below() { for p in $(cat /proc/$1/task/*/children 2>/dev/null); do echo $p; below $p; done; }
+	sleep 4; all=$(below $(cat planet.pid)); kill -STOP $all || true; sleep 4; kill -CONT $all || true`
+
 // sabotages returns those of the back end.
 func sabotages() []sabotage {
 	stall := impair + "--delay 500ms --for 1s; sleep 1"
@@ -73,7 +77,7 @@ func sabotages() []sabotage {
 		{name: "rebuilt-image", criterion: manifest.Image, message: "digest", before: "touch root/rebuilt"},
 	}
 	if *local {
-		return both
+		return append(both, sabotage{name: "frozen-machine", criterion: manifest.Disturbance, message: "stood still", during: freeze})
 	}
 	return slices.Concat(clusterSabotages, both)
 }

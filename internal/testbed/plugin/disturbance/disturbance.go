@@ -17,6 +17,7 @@ const (
 	CPU    Cause = "cpu"    // the share of the second in which a container waited for a CPU
 	Late   Cause = "late"   // the share of a node's packets that were released late
 	Probes Cause = "probes" // the share of a pod's probes that were far from their target
+	Stall  Cause = "stall"  // the share of the second in which a pod was not observed to run
 )
 
 const (
@@ -31,7 +32,7 @@ const (
 )
 
 // leastTotal is the smallest denominator of a level, so that a few packets or one probe disturb no second.
-var leastTotal = map[Cause]float64{CPU: 1, Late: 80, Probes: 4}
+var leastTotal = map[Cause]float64{CPU: 1, Stall: 1, Late: 80, Probes: 4}
 
 // Second is a disturbed second, with its highest level of all causes and subjects.
 type Second struct {
@@ -46,6 +47,8 @@ func (s Second) String() string {
 	switch s.Cause {
 	case CPU:
 		return fmt.Sprintf("%s waited for a CPU for %.0f %% of the time", s.Subject, percent)
+	case Stall:
+		return fmt.Sprintf("%s stood still, or was not observed, for %.0f %% of the time", s.Subject, percent)
 	case Late:
 		return fmt.Sprintf("node %s released %.0f %% of its packets late", s.Subject, percent)
 	}
@@ -90,6 +93,21 @@ func (m *Meter) Add(cause Cause, subject string, from, to, bad, total float64) {
 		key := Second{At: int(math.Floor(at)), Cause: cause, Subject: subject}
 		sum := m.counts[key]
 		m.counts[key] = count{sum.bad + part*bad, sum.total + part*total}
+	}
+}
+
+// Period is a time from From to To, which may be infinite.
+type Period struct{ From, To float64 }
+
+// AddStalls takes all time from a time on for a stall, except the periods in which a subject was observed to run.
+func (m *Meter) AddStalls(subject string, from float64, awake []Period) {
+	byStart := func(a, b Period) int { return cmp.Compare(a.From, b.From) }
+	from = max(from, m.from)
+	for _, p := range append(slices.SortedFunc(slices.Values(awake), byStart), Period{m.to, m.to}) {
+		if to := min(p.From, m.to); to > from {
+			m.Add(Stall, subject, from, to, to-from, to-from)
+		}
+		from = max(from, p.To)
 	}
 }
 

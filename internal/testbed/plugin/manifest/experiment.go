@@ -57,6 +57,9 @@ const (
 	Disturbance Criterion = "disturbance"
 )
 
+// Criteria lists all criteria.
+var Criteria = []Criterion{Planet, Delay, Loss, Throttling, Exit, Image, Event, Data, Disturbance}
+
 // Experiment is the content of an experiment file.
 type Experiment struct {
 	Name       string
@@ -222,7 +225,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 			yamldoc.Optional("accept", func(n *yaml.Node, field string) {
 				r.List(n, field, "a list of criteria", maxNames, func(n *yaml.Node, field string) {
 					e.Accept = append(e.Accept, "")
-					yamldoc.Word(r, &e.Accept[len(e.Accept)-1], Planet, Delay, Loss, Throttling, Exit, Image, Event, Data, Disturbance)(n, field)
+					yamldoc.Word(r, &e.Accept[len(e.Accept)-1], Criteria...)(n, field)
 				})
 			}),
 			yamldoc.Optional("entrypoints", named(r, `lines such as "nats:2.10: [nats-server]"`, func(image string) bool { return image != "" }, func(image string, n *yaml.Node, field string) {
@@ -251,6 +254,9 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}
 }
+
+// Revision returns the least sidecar.Revision that can run the experiment.
+func (e *Experiment) Revision() int { return map[string]int{APIVersion: 1}[e.Version] }
 
 // Accepts reports whether a run need not meet a criterion.
 func (e *Experiment) Accepts(c Criterion) bool { return slices.Contains(e.Accept, c) }

@@ -109,7 +109,11 @@ func (r *report) writePage() (names []string, err error) {
 			verdicts = append(verdicts, append(row, "", ""))
 		}
 	}
-	add("Verdicts", fmt.Sprintf("%d of %d runs are valid, and %d count towards the results.", valid, len(r.All()), len(r.Records)), verdicts, nil)
+	tally := fmt.Sprintf("%d of %d runs are valid", valid, len(r.All()))
+	if waived := countRuns(r.Records, Record.waived); waived > 0 {
+		tally += fmt.Sprintf(", %d of them only by a waiver", waived)
+	}
+	add("Verdicts", fmt.Sprintf("%s, and %d count towards the results.", tally, len(r.Records)), verdicts, nil)
 	if r.original != nil {
 		add("Replay", "The replay differs from the archive if the difference exceeds the margin (Welch's t, 95 % for all rows together). A margin needs two runs on each side.",
 			r.original.Compare(r.Records).Rows(), nil)
@@ -123,7 +127,7 @@ func (r *report) writePage() (names []string, err error) {
 		}
 	}
 	if rows := disturbanceRows(r.All()); len(rows) > 1 {
-		add("Disturbance", fmt.Sprintf("A second is disturbed if programs waited for a CPU, packets were late, or probes were far from their target. The time series shade those seconds. "+
+		add("Disturbance", fmt.Sprintf("A second is disturbed if a pod stood still, programs waited for a CPU, packets were late, or probes were far from their target. The time series shade those seconds. "+
 			"The criterion disturbance has two separate limits: a run is invalid if DISTURBANCE exceeds %.0f %%, or if LATE PACKETS exceeds both %d %% and %d packets.",
 			100*disturbance.Limit, disturbance.LatePercent, disturbance.AllowedLate), rows, nil)
 	}
@@ -138,8 +142,9 @@ func (r *report) writePage() (names []string, err error) {
 		return template.Must(template.New("").Parse(pageText)).Execute(w, struct {
 			Name     string
 			Runs     []Record
+			Cautions []string
 			Sections []section
-		}{r.experiment.Name, r.All(), sections})
+		}{r.experiment.Name, r.All(), r.Cautions(), sections})
 	})
 }
 

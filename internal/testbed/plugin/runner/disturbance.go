@@ -2,6 +2,7 @@ package runner
 
 import (
 	"cmp"
+	"math"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/disturbance"
@@ -34,6 +35,24 @@ func (m *member) addCPUWait(e sidecar.Entry) {
 		waited = min(waited, max(0, period-time.Duration(float64(e.CPUTime)/cpus)))
 	}
 	m.cpuWaits = append(m.cpuWaits, cpuWait{e.Container, e.Time, period, waited})
+}
+
+// stallsRevision is the first sidecar.Revision that journals when the sidecar ran.
+const stallsRevision = 2
+
+// awakePeriods returns when the pod's sidecar ran, and from when on it should have. The stream has ended.
+func (m *member) awakePeriods(seconds func(time.Time) float64) (from float64, awake []disturbance.Period) {
+	for _, e := range m.awake {
+		p := disturbance.Period{From: seconds(e.Awake.Since), To: seconds(e.Time)}
+		if e.Awake.ToEnd { // the node's clock may be behind
+			p.To = math.Inf(1)
+		}
+		awake = append(awake, p)
+	}
+	if m.replacement && len(awake) > 0 {
+		return awake[0].From, awake
+	}
+	return math.Inf(-1), awake
 }
 
 // measuredEnd returns the end of the run's window. The journals have the exits of Jobs earlier than the back end
@@ -73,6 +92,12 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 	for _, m := range w.members {
 		for _, c := range m.cpuWaits {
 			meter.Add(disturbance.CPU, m.name+"/"+c.container, seconds(c.end.Add(-c.period)), seconds(c.end), c.waited.Seconds(), c.period.Seconds())
+		}
+	}
+	if w.instrumented && w.Agent.Revision >= stallsRevision {
+		for _, m := range w.current { // the criterion exit judges the deleted pods
+			from, awake := m.awakePeriods(seconds)
+			meter.AddStalls(m.name, from, awake)
 		}
 	}
 	for _, p := range w.planet.periods {

@@ -44,6 +44,7 @@ type member struct {
 	pod           kubeobj.Pod // its last state; only the watcher uses it
 	uid, podName  string
 	name          string // of its directory: the pod's name, and a number if an earlier pod had that name
+	replacement   bool   // the pod was created after all pods had been ready
 	workload      manifest.Workload
 	place         timeline.Pod // ID, workload and site
 	earlyRestarts map[string]int
@@ -59,6 +60,7 @@ type member struct {
 	control   sidecar.Control
 	entries   []sidecar.Entry
 	cpuWaits  []cpuWait
+	awake     []sidecar.Entry // those that have Awake
 	barriers  map[string]int
 	signals   map[string]timeline.Signal
 	untimed   time.Time     // when its first sample without a time arrived
@@ -255,7 +257,12 @@ func (m *member) readLines(f sidecar.Frame, data []byte) {
 			if value, err := strconv.ParseFloat(string(bytes.TrimSpace(text)), 64); err == nil && (known && s.Last != (value != 0) || !known && len(m.signals) < maxSignals) {
 				m.signals[string(name)] = timeline.Signal{Last: value != 0, Ever: s.Ever || value != 0}
 			}
-		case len(m.entries) < maxEntries && json.Unmarshal(line, &e) == nil:
+		case json.Unmarshal(line, &e) != nil:
+		case e.Awake != nil:
+			if len(m.awake) < maxEntries {
+				m.awake = append(m.awake, e)
+			}
+		case len(m.entries) < maxEntries:
 			m.addCPUWait(e)
 			if e.CPUWait == 0 || e.Throttled > 0 || e.OOMKills > 0 {
 				m.entries = append(m.entries, e)

@@ -53,6 +53,7 @@ func (w *watcher) update(pods []kubeobj.Pod) {
 				continue
 			}
 			m = newMember(p, name, w.run, w.run.Workloads[w.workload(p)], files)
+			m.replacement = w.ready != 0
 			w.members = append(w.members, m)
 		}
 		m.observe(p)

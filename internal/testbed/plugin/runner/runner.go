@@ -138,10 +138,12 @@ func (r *Runner) checkAgent() error {
 	supervises := r.Agent.Protocol == sidecar.Protocol
 	switch {
 	case supervises && r.Agent.Revision >= sidecar.Revision:
-	case r.Experiment.Version == manifest.APIVersion || r.Experiment.Judged && !supervises:
+	case r.Experiment.Judged && !supervises, r.Agent.Revision < r.Experiment.Revision():
 		return cli.Hint(errors.New("the cluster's test bed is of another release than this program, and cannot run "+r.Experiment.Version), upgrade)
+	case supervises && r.Agent.Revision > 0:
+		r.printf("warning: the cluster's test bed is of an older release, so stalls of its nodes are unknown; upgrade it %s", upgrade)
 	case supervises:
-		r.printf("warning: the cluster's test bed is of an older release, so the waiting time for CPUs is unknown; upgrade it %s", upgrade)
+		r.printf("warning: the cluster's test bed is of an older release, so stalls and waits for CPUs are unknown; upgrade it %s", upgrade)
 	default:
 		r.printf("warning: the cluster's test bed is of another release, so nothing is streamed or scraped, and CPU throttling is unknown; upgrade it %s", upgrade)
 	}

@@ -1,0 +1,39 @@
+package sidecar
+
+import (
+	"context"
+	"time"
+)
+
+const (
+	tick = 250 * time.Millisecond
+	// maxGap is the longest time between two ticks of a sidecar that has not stood still. A CPU limit delays a tick by
+	// at most one CFS period of 100 ms.
+	maxGap = 2 * tick
+)
+
+// watchForStalls journals the periods in which the sidecar ran, until the run or ctx ends. The runner takes all other
+// time for a stall, whatever the cause: a paused virtual machine, a suspended laptop, or a sidecar that was killed.
+func (v volumes) watchForStalls(ctx context.Context, after func(time.Duration) <-chan time.Time) error {
+	// Samples have the time of the wall clock, and the monotonic clock stands still in a suspended machine.
+	since := time.Now().Round(0)
+	for last := since; ; {
+		select {
+		case <-after(tick):
+		case <-ctx.Done():
+		}
+		// The control is read first, so that a stall before the end of the run is always before now.
+		c, _ := v.control()
+		now := time.Now().Round(0)
+		if now.Sub(last) > maxGap {
+			if err := v.journal(Entry{Time: last, Awake: &Awake{Since: since}}); err != nil {
+				return err
+			}
+			since = now
+		}
+		if c.Stop || ctx.Err() != nil {
+			return v.journal(Entry{Time: now, Awake: &Awake{Since: since, ToEnd: c.Stop}})
+		}
+		last = now
+	}
+}
