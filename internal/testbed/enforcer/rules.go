@@ -28,7 +28,7 @@ type member struct {
 	planetapi.Pod
 	addresses  []netip.Addr
 	site       planet.Site
-	side       string // of the partitions of pods
+	side       planetapi.Side
 	nat        *natbox.Options
 	bottleneck *podshaper.Bottleneck
 }
@@ -49,14 +49,15 @@ func (v *view) rules(to member, slow map[planet.Pair]planetapi.SlowPair) podshap
 	_, linkedWithin := v.links[planet.Pair{From: to.Location, To: to.Location}]
 	shapedWithin := linkedWithin || rules.Upload > 0 || rules.Download > 0 || rules.NAT != nil
 	for _, from := range v.pods {
-		if from.Location == to.Location && from.side == to.side && (!shapedWithin || from.UID == to.UID) {
+		reaches := from.side.Reaches(to.side)
+		if from.Location == to.Location && reaches && (!shapedWithin || from.UID == to.UID) {
 			continue
 		}
 		link, back := v.links[planet.Pair{From: from.Location, To: to.Location}], v.links[planet.Pair{From: to.Location, To: from.Location}]
 		target, measured := link.Delay+back.Delay, v.realRTT[from.Node]
 		// The real path is taken to be symmetric. If it exceeds the reverse target, this direction makes up for it.
 		link.Delay = max(0, min(link.Delay-measured/2, target-measured))
-		if from.side != to.side {
+		if !reaches {
 			link = planet.Link{Loss: 1}
 		}
 		rules.Peers = append(rules.Peers, podshaper.Peer{Addresses: from.addresses, Link: link, Seed: v.seedOf(from, to), Remote: from.Location != to.Location})

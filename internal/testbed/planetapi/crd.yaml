@@ -80,6 +80,7 @@ spec:
                     properties:
                       at: {type: string, description: "Time on the timeline, such as 90s. Default: 0s."}
                       for: {type: string, description: "Duration, such as 30s. Default: to the end."}
+                      direction: {type: string, description: "ingress drops only the packets to the sites or pods, and egress only those from them. Default: both."}
                       sites: {type: array, items: {type: string}}
                       pods: {type: array, items: {type: string}}
                 nats:

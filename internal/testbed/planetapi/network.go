@@ -31,6 +31,7 @@ type partition struct {
 	from, until time.Duration
 	sites       map[string]bool
 	pods        []string
+	direction   Direction
 }
 
 // forever is the end of a partition that has none, and the latest time that a partition may name.
@@ -182,7 +183,10 @@ func (n *Network) addPartition(p Partition) error {
 	if err != nil || at < 0 || at >= forever || n.Ended(at) {
 		return fmt.Errorf("at: %.40q: want a time since the beginning and before the end, such as 90s", p.At)
 	}
-	added := partition{from: at, until: forever, sites: make(map[string]bool), pods: p.Pods}
+	added := partition{from: at, until: forever, sites: make(map[string]bool), pods: p.Pods, direction: p.Direction}
+	if p.Direction != "" && p.Direction != Ingress && p.Direction != Egress {
+		return fmt.Errorf("direction: %.40q: want %s or %s, or no such key for both", p.Direction, Ingress, Egress)
+	}
 	if p.For != "" {
 		length, err := time.ParseDuration(p.For)
 		if err != nil || length <= 0 || length >= forever {
@@ -246,7 +250,11 @@ func (n *Network) Events(until time.Duration) (events []Event) {
 	}
 	for _, p := range n.partitions {
 		if p.from < until {
-			events = append(events, Event{p.from.Seconds(), (min(p.until, until) - p.from).Seconds(), "partition", strings.Join(append(slices.Sorted(maps.Keys(p.sites)), p.pods...), " ")})
+			subject := strings.Join(append(slices.Sorted(maps.Keys(p.sites)), p.pods...), " ")
+			if p.direction != "" {
+				subject += " (" + string(p.direction) + ")"
+			}
+			events = append(events, Event{p.from.Seconds(), (min(p.until, until) - p.from).Seconds(), "partition", subject})
 		}
 	}
 	slices.SortStableFunc(events, func(a, b Event) int { return cmp.Compare(a.AtSeconds, b.AtSeconds) })
@@ -266,8 +274,10 @@ func (n *Network) At(at time.Duration) planet.Table {
 		}
 		for inside := range p.sites {
 			for _, other := range names {
-				if !p.sites[other] {
+				if !p.sites[other] && p.direction != Ingress {
 					table[planet.Pair{From: inside, To: other}] = planet.Link{Loss: 1}
+				}
+				if !p.sites[other] && p.direction != Egress {
 					table[planet.Pair{From: other, To: inside}] = planet.Link{Loss: 1}
 				}
 			}
@@ -276,15 +286,31 @@ func (n *Network) At(at time.Duration) planet.Table {
 	return table
 }
 
-// Side identifies the partitions of pods that have a pod at a time. Pods on different sides cannot reach each other.
-func (n *Network) Side(pod string, at time.Duration) string {
-	var side []byte
+// Side has the indexes of the partitions of pods that drop packets to a pod, and from the pod.
+type Side struct{ Ingress, Egress []int }
+
+// Reaches reports whether packets pass from a pod on this side to a pod on another side.
+func (s Side) Reaches(to Side) bool {
+	within := func(a, b []int) bool {
+		return !slices.ContainsFunc(a, func(i int) bool { return !slices.Contains(b, i) })
+	}
+	return within(s.Egress, to.Egress) && within(to.Ingress, s.Ingress)
+}
+
+// Side returns the side of a pod at a time.
+func (n *Network) Side(pod string, at time.Duration) (side Side) {
 	for i, p := range n.partitions {
-		if at >= p.from && at < p.until && !n.Ended(at) && HasPod(p.pods, pod) {
-			side = fmt.Append(side, i, " ")
+		if at < p.from || at >= p.until || n.Ended(at) || !HasPod(p.pods, pod) {
+			continue
+		}
+		if p.direction != Egress {
+			side.Ingress = append(side.Ingress, i)
+		}
+		if p.direction != Ingress {
+			side.Egress = append(side.Egress, i)
 		}
 	}
-	return string(side)
+	return side
 }
 
 // Elapsed returns the time on the timeline: 0 until it has started.

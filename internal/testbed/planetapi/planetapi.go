@@ -109,7 +109,18 @@ type Partition struct {
 	For   string   `json:"for,omitempty"` // empty: to the end
 	Sites []string `json:"sites,omitempty"`
 	Pods  []string `json:"pods,omitempty"` // by name or StableName
+
+	Direction Direction `json:"direction,omitempty"`
 }
+
+// Direction says which packets a one-way partition drops. Empty means both directions.
+type Direction string
+
+// The directions, as in a NetworkPolicy.
+const (
+	Ingress Direction = "ingress" // to the sites or pods of the partition
+	Egress  Direction = "egress"  // from them
+)
 
 // NAT puts each of some pods behind a NAT of its own.
 type NAT struct {

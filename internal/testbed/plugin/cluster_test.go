@@ -50,6 +50,8 @@ type fakeCluster struct {
 	ready bool
 	// stall is how long the pods stand still, five seconds after their streams have begun.
 	stall time.Duration
+	// resigns, if not 0, is the time on the timeline at which the pods scrape "leader,0".
+	resigns time.Duration
 	// deaf pods carry out no orders.
 	deaf bool
 	// edit, if not nil, changes the Planet that is read at a time since its creation.
@@ -277,6 +279,10 @@ func (c *fakeCluster) record(pod string, in io.Reader, out io.Writer) error {
 	for decoder := json.NewDecoder(in); !control.Stop; {
 		if err := decoder.Decode(&control); err != nil {
 			return err
+		}
+		if start := control.Barriers[sidecar.StartBarrier]; c.resigns > 0 && time.Now().Before(start) {
+			time.Sleep(time.Until(start.Add(c.resigns)))
+			send(sidecar.ScrapedFile, len(files[sidecar.ScrapedFile]), "leader,0\n")
 		}
 	}
 	var journal strings.Builder

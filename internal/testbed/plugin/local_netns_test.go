@@ -233,7 +233,7 @@ func TestLocalAndClusterReplayEachOthersArchives(t *testing.T) {
 
 // current is an experiment of the current version, with a Planet of one site.
 func current(keys string) string {
-	return fmt.Sprintf(`{apiVersion: planetmesh.io/v1alpha3, kind: Experiment, metadata: {name: test}, spec: {retries: 0, %s}}
+	return fmt.Sprintf(`{apiVersion: planetmesh.io/v1alpha4, kind: Experiment, metadata: {name: test}, spec: {retries: 0, %s}}
 ---
 {apiVersion: planetmesh.io/v1alpha1, kind: Planet, metadata: {name: test}, spec: {sites: [{name: a}], links: [{from: a, to: a, delay: 1ms}]}}
 ---
@@ -253,6 +253,16 @@ first=$(barrier step 1)
 if [ $HOSTNAME = app-2 ]; then while reach 0; do sleep 0.2; done; until reach 1; do :; done; fi
 test $first != $(barrier step 2)
 barrier step`)).planet(0, "run test.yaml", "partition of pods app-0", "number the rounds")
+}
+
+func TestLocalOneWayPartitionPassesTheOtherDirection(t *testing.T) {
+	const keys = "accept: [disturbance, delay, loss, event], events: [{action: partition, pods: app-0, direction: egress}]"
+	newResearcher(t, current(keys)+hostJob(2, "Never", `echoes() { awk '/^Icmp: [0-9]/ {print $10}' /proc/net/snmp; }
+barrier start
+while busybox ping -c 1 -W 1 app-$((1 - JOB_COMPLETION_INDEX)); do sleep 0.2; done
+before=$(echoes)
+for i in 1 2 3 4; do busybox ping -c 1 -W 1 app-$((1 - JOB_COMPLETION_INDEX)) && exit 1; done
+echo reached$JOB_COMPLETION_INDEX,$(($(echoes) > before)) >> /outputs/metrics.csv`)).planet(0, "run test.yaml", "reached0 1, reached1 0")
 }
 
 // The kernel allows less in a user namespace, so one run has every stage of the shaper.

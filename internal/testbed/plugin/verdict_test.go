@@ -34,6 +34,15 @@ func windowed(t *testing.T, keys string) *fakeCluster {
 	return c
 }
 
+// latest is judged for the current version.
+func latest(t *testing.T, keys string) *fakeCluster {
+	t.Helper()
+	c := windowed(t, keys)
+	text, err := os.ReadFile("test.yaml")
+	must(t, errors.Join(err, os.WriteFile("test.yaml", bytes.ReplaceAll(text, []byte("v1alpha3"), []byte("v1alpha4")), 0o644)))
+	return c
+}
+
 // journal gives every pod an entry of the container, some seconds into the timeline.
 func journal(fields string) func(string) map[string]string {
 	return func(string) map[string]string {
@@ -207,6 +216,30 @@ func TestEventsAreRecordedAndReplayed(t *testing.T) {
 	})
 }
 
+func TestPeriodicOneWayPartitionsGiveTheTimeToTheNextSample(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := latest(t, "  events: [{at: 2s, period: 10s, until: 20s, action: partition, pods: app-0, direction: egress, for: 1s, timeTo: ok}]\n")
+		c.samples = func(time.Time) string {
+			start := float64(c.planet().Spec.StartTime.UnixMilli()) / 1000
+			return fmt.Sprintf("ok,1,%.3f\nok,1,%.3f\n", start+2.25, start+12.75)
+		}
+		mustRun(t, c, "test.yaml --set pods=2")
+		mustHave(t, "test-results/events.csv", "2,1,2,1,partition,app-0 (egress)\n2,1,12,1,partition,app-0 (egress)\n")
+		mustHave(t, "test-results/samples.csv", "2,1,app-1,b,time_to_ok_ms,2,250,false\n2,1,app-1,b,time_to_ok_ms,12,750,false\n")
+		c.revision = 1
+		mustExit(t.Context(), t, c, 1, "run test.yaml --out old", "cannot run planetmesh.io/v1alpha4")
+	})
+}
+
+func TestPartitionOfAFormerLeaderIsInvalid(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := latest(t, "  retries: 0\n  events: [{at: 5s, action: partition, metric: leader, pods: app-0}]\n")
+		c.streamed = func(string) map[string]string { return map[string]string{sidecar.ScrapedFile: "leader,1\n"} }
+		c.resigns = 4 * time.Second
+		mustExit(t.Context(), t, c, 3, "run test.yaml --set pods=2", "missed its target: leader had become 0 in app-0")
+	})
+}
+
 func TestFailedCombinationDoesNotStopTheSweep(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := newCluster()
@@ -265,6 +298,9 @@ func TestMistakesInTheTimelineNameTheirLine(t *testing.T) {
 		"events: [{action: kill, pods: app, at: $(params.x)}]":        "unknown reference",
 		"events: [{action: kill, pods: app, at: 1h}]":                 "every run ends by 10m",
 		"events: [{action: kill, pods: app, count: 3}]":               "only 2 pods",
+		"events: [{action: kill, pods: app, period: 1s}]":             "newer than planetmesh.io/v1alpha2",
+		"events: [{action: kill, pods: app, period: 1s, every: 1s}]":  "period for fixed times",
+		"events: [{action: kill, pods: app, direction: egress}]":      "no direction",
 		"barriers: {start: 1}":                                        "another name",
 		"barriers: {loaded: 3}":                                       "loaded",
 		"scrape: [{pods: db, port: 1, metrics: {a: b}}]":              "no workload db",

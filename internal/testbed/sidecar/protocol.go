@@ -16,7 +16,7 @@ const Protocol = "2"
 
 // Revision is the value of the key "revision" in planet-info. It counts additions to the Protocol, which older runners
 // ignore. Revision 1 has CPU waiting times, rounds of barriers, and partitions of pods.
-// Revision 2 has Entry.Awake.
+// Revision 2 has Entry.Awake, Control.Choice, and one-way partitions.
 const Revision = 2
 
 // RunDir is the volume that the containers of a pod share with the sidecar.
@@ -52,6 +52,16 @@ type Control struct {
 	Barriers map[string]time.Time `json:"barriers,omitempty"` // the time of release, or zero
 	Rounds   map[string]Round     `json:"rounds,omitempty"`   // the last released round of each barrier
 	Stop     bool                 `json:"stop,omitempty"`     // the run is over
+	Choice   time.Time            `json:"choice,omitzero"`    // when the runner next reads the pod's samples to choose the pods of an event
+}
+
+// pollInterval is interval, except around the Choice, when samples and orders must pass quickly.
+func (c Control) pollInterval() time.Duration {
+	const shortest = 10 * time.Millisecond
+	if left := time.Until(c.Choice); left > -time.Second {
+		return min(interval, max(shortest, left/2))
+	}
+	return interval
 }
 
 // Round is a release of a barrier.

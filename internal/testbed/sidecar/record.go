@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -54,7 +55,9 @@ const probeTurns = 10
 // record sends frames until its input has ended and the files are complete.
 func (v volumes) record(ctx context.Context, offsets map[string]int64, in io.Reader, out io.Writer) error {
 	ended, w := make(chan error, 1), bufio.NewWriter(out)
-	go func() { ended <- v.takeControls(ctx, in) }()
+	var control atomic.Pointer[Control]
+	control.Store(new(Control))
+	go func() { ended <- v.takeControls(ctx, in, &control) }()
 	failure := json.NewEncoder(w).Encode(Frame{Time: time.Now()})
 	for turn, last := 0, false; ; turn++ {
 		_, err := os.Stat(v.run(deletedFile))
@@ -70,12 +73,12 @@ func (v volumes) record(ctx context.Context, offsets map[string]int64, in io.Rea
 		select {
 		case failure = <-ended:
 			last = true
-		case <-after(interval):
+		case <-after(control.Load().pollInterval()):
 		}
 	}
 }
 
-func (v volumes) takeControls(ctx context.Context, in io.Reader) error {
+func (v volumes) takeControls(ctx context.Context, in io.Reader, last *atomic.Pointer[Control]) error {
 	for decoder := json.NewDecoder(in); ; {
 		var text json.RawMessage
 		if err := decoder.Decode(&text); err != nil {
@@ -85,7 +88,9 @@ func (v volumes) takeControls(ctx context.Context, in io.Reader) error {
 		if err := errors.Join(os.WriteFile(temporary, text, 0o644), os.Rename(temporary, v.run(controlFile))); err != nil {
 			return err
 		}
-		if c, _ := v.control(); c.Stop {
+		c, _ := v.control()
+		last.Store(&c)
+		if c.Stop {
 			return v.awaitPrograms(ctx)
 		}
 	}

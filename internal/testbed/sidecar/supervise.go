@@ -124,7 +124,7 @@ func (s *supervisor) supervise() (code int, stopped bool, err error) {
 				err = s.start()
 			}
 		}
-		wait := interval
+		wait := c.pollInterval()
 		if err == nil && s.done < len(c.Orders) {
 			if wait = min(wait, time.Until(c.Orders[s.done].At)); wait <= 0 {
 				s.done++

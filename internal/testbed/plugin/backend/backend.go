@@ -37,10 +37,12 @@ type Backend interface {
 	Clean(ctx context.Context, id string, resources []string) ([]string, error)
 }
 
-// Description is what the record of a run says about the back end.
+// Description is what the runner and the record of a run need to know about the back end.
 type Description struct {
 	Versions results.Versions // without Plugin and PlanetAgent
 	Nodes    map[string]results.Node
+	// NetworkLead is how long before its time SetTimeline must have a partition.
+	NetworkLead time.Duration
 }
 
 // Run creates, observes and changes the objects of one run. The objects stay until Backend.Clean, even if the context

@@ -85,7 +85,7 @@ func (e *Experiment) resolveAction(run *Run, event timeline.Event, field string)
 	if event.Action != timeline.Partition || event.Pods == "" && event.Metric == "" {
 		return event.Action
 	}
-	if e.Version == APIVersion {
+	if e.Since(V1alpha3) {
 		return timeline.Isolate
 	}
 	run.warn("%s: %s cuts off the whole sites of its pods; with apiVersion %s, it cuts off only the pods", e.file, field, APIVersion)
@@ -108,6 +108,7 @@ func (e *Experiment) readPlan(run *Run, x *expander, repetition int) error {
 		"events": func(n *yaml.Node, field string) {
 			r.List(n, field, "a list of events", maxEvents, func(n *yaml.Node, field string) {
 				if event := readEvent(r, n, field); !r.Broken(field) {
+					e.refuseNewerKeys(r, V1alpha4, field, "period", "direction", "timeTo")
 					e.checkEvent(r, run, event, field)
 					event.Action = e.resolveAction(run, event, field)
 					e.checkFeasibleEvent(r, run, event, field)
@@ -158,7 +159,11 @@ func named(r *yamldoc.Reader, want string, valid func(string) bool, read func(na
 	}
 }
 
+// TimeTo returns the name of the metric that has the times from events to the next sample of another metric.
+func TimeTo(metric string) string { return "time_to_" + metric + "_ms" }
+
 func readEvent(r *yamldoc.Reader, n *yaml.Node, field string) (e timeline.Event) {
+	var period time.Duration
 	r.Mapping(n, field, "an event, such as {at: 30s, action: kill, pods: server}",
 		yamldoc.Required("action", "kill, restart, pause, start or partition", yamldoc.Word(r, &e.Action, sidecar.Kill, sidecar.Restart, sidecar.Pause, sidecar.Start, timeline.Partition)),
 		yamldoc.Optional("for", duration(r, &e.For, time.Millisecond)),
@@ -166,12 +171,24 @@ func readEvent(r *yamldoc.Reader, n *yaml.Node, field string) (e timeline.Event)
 		yamldoc.Optional("when", r.Matched(&e.When, "a metric", IsIdentifier)),
 		yamldoc.Optional("at", duration(r, &e.At, 0)),
 		yamldoc.Optional("every", duration(r, &e.Every, 100*time.Millisecond)),
+		yamldoc.Optional("period", duration(r, &period, 100*time.Millisecond)),
 		yamldoc.Optional("until", duration(r, &e.Until, time.Second)),
 		yamldoc.Optional("pods", r.Matched(&e.Pods, "the name of a workload, or WORKLOAD-INDEX", planetapi.IsLabelValue)),
 		yamldoc.Optional("site", r.Matched(&e.Site, "a site", planetapi.IsLabelValue)),
 		yamldoc.Optional("metric", r.Matched(&e.Metric, "a metric", IsIdentifier)),
 		yamldoc.Optional("count", yamldoc.Number(r, &e.Count, 1, planetapi.MaxPods)),
+		yamldoc.Optional("direction", yamldoc.Word(r, &e.Direction, planetapi.Ingress, planetapi.Egress)),
+		yamldoc.Optional("timeTo", r.Matched(&e.TimeTo, "a metric with a short name", func(metric string) bool {
+			return IsIdentifier(metric) && IsIdentifier(TimeTo(metric))
+		})),
 	)
+	if period > 0 && e.Every > 0 {
+		r.Fault(field+".period", "the event has the key every too", "every for random times, or period for fixed times")
+	}
+	if period > 0 {
+		e.Every = period
+		e.Periodic = true
+	}
 	if e.After == sidecar.StartBarrier {
 		e.After = ""
 	}
@@ -191,14 +208,16 @@ func (e *Experiment) checkEvent(r *yamldoc.Reader, run *Run, event timeline.Even
 	case event.After != "" && (event.When != "" || run.Plan.Barriers[event.After] == 0):
 		r.Fault(field+".after", "no such barrier, or a second trigger", "a name in spec.barriers, and no key when")
 	case event.Until > 0 && (event.Every == 0 || event.Until <= event.At):
-		r.Fault(field+".until", "no repetition ends there", "the key every, and a later time than at")
+		r.Fault(field+".until", "no repetition ends there", "the key every or period, and a later time than at")
 	case event.For > 0 && (event.Action == sidecar.Start || event.Action == sidecar.Restart):
 		r.Fault(field+".for", "this action has no duration", "kill, pause or partition")
+	case event.Direction != "" && event.Action != timeline.Partition:
+		r.Fault(field+".direction", "this action has no direction", "partition")
 	case event.Metric != "" && event.Action == sidecar.Start:
 		r.Fault(field+".metric", "a pod that is down has no samples", "pods or site")
 	case event.Action == timeline.Partition && run.Planet == nil:
 		r.Fault(field, "the experiment has no Planet", "a Planet, or spec.planetFile")
-	case !e.Sidecar && (event.Action != timeline.Partition || event.Metric != "" || event.When != ""):
+	case !e.Sidecar && (event.Action != timeline.Partition || event.Metric != "" || event.When != "" || event.TimeTo != ""):
 		r.Fault(field, "this event needs the sidecar", "spec.sidecar: true")
 	case event.Action != timeline.Partition:
 		for _, w := range named {

@@ -35,10 +35,13 @@ const (
 	maxValue        = 1024 // bytes
 )
 
-// The versions of an Experiment. The first was planetapi.APIVersion.
+// The versions of an Experiment, whose names sort in their order.
 const (
-	APIVersion    = planetapi.Group + "/v1alpha3" // the current version
-	secondVersion = planetapi.Group + "/v1alpha2"
+	V1alpha1   = planetapi.Group + "/v1alpha1"
+	V1alpha2   = planetapi.Group + "/v1alpha2"
+	V1alpha3   = planetapi.Group + "/v1alpha3"
+	V1alpha4   = planetapi.Group + "/v1alpha4"
+	APIVersion = V1alpha4 // the current version
 )
 
 // Criterion is something that a valid run meets.
@@ -207,7 +210,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 	var version string
 	const wantName = "a name of lower-case letters, digits and hyphens"
 	mapping(
-		yamldoc.Required("apiVersion", APIVersion, yamldoc.Word(r, &version, APIVersion, secondVersion, planetapi.APIVersion)),
+		yamldoc.Required("apiVersion", APIVersion, yamldoc.Word(r, &version, V1alpha4, V1alpha3, V1alpha2, V1alpha1)),
 		yamldoc.Required("kind", "Experiment", yamldoc.Word(r, new(string), "Experiment")),
 		yamldoc.Required("metadata", "metadata: {name: NAME}", mapping(yamldoc.Required("name", wantName, r.Matched(&e.Name, wantName, isName)))),
 		yamldoc.Optional("spec", mapping(
@@ -241,22 +244,30 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 		)),
 	)(header, "")
 	e.Version = version
-	e.Judged = version != planetapi.APIVersion
-	if version != APIVersion && e.Accepts(Delay) { // late packets belong to this criterion in the earlier versions
+	e.Judged = version != V1alpha1
+	if !e.Since(V1alpha3) && e.Accepts(Delay) { // late packets belong to this criterion in the earlier versions
 		e.Accept = append(e.Accept, Disturbance)
 	}
-	for _, key := range []string{"spec.seed", "spec.barriers", "spec.events", "spec.retries"} {
-		if version == planetapi.APIVersion && r.Written(key) {
-			r.Fault(key, "this key is newer than "+version, "apiVersion: "+APIVersion)
-		}
-	}
+	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
 	if e.Plot.X != "" && e.parameter(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}
 }
 
+// Since reports whether the experiment is of a version, or of a later version.
+func (e *Experiment) Since(version string) bool { return e.Version >= version }
+
+// refuseNewerKeys refuses the keys that a version has added below a field, unless the experiment has that version.
+func (e *Experiment) refuseNewerKeys(r *yamldoc.Reader, version, field string, keys ...string) {
+	for _, key := range keys {
+		if path := yamldoc.Join(field, key); e.Version != "" && !e.Since(version) && r.Written(path) {
+			r.Fault(path, "this key is newer than "+e.Version, "apiVersion: "+APIVersion)
+		}
+	}
+}
+
 // Revision returns the least sidecar.Revision that can run the experiment.
-func (e *Experiment) Revision() int { return map[string]int{APIVersion: 1}[e.Version] }
+func (e *Experiment) Revision() int { return map[string]int{V1alpha3: 1, V1alpha4: 2}[e.Version] }
 
 // Accepts reports whether a run need not meet a criterion.
 func (e *Experiment) Accepts(c Criterion) bool { return slices.Contains(e.Accept, c) }

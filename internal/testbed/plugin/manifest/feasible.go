@@ -24,7 +24,7 @@ func (e *Experiment) checkFeasibleEvent(r *yamldoc.Reader, run *Run, event timel
 	pods := len(run.concerned(event, run.Workloads...))
 	switch {
 	case e.Accepts(Event) || r.Broken(field):
-	case event.At > end && (event.Every == 0 || e.Version == APIVersion):
+	case event.At > end && (event.Every == 0 || e.Since(V1alpha3)):
 		r.Fault(field+".at", fmt.Sprintf("every run ends by %v, before this event", end), "an earlier time, or a longer "+key)
 	case event.Count > pods:
 		r.Fault(field+".count", fmt.Sprintf("the event concerns only %d pods", pods), "a lower count")
@@ -80,7 +80,7 @@ func (r *Run) checkPodNames(list string, i int, names []string) error {
 
 // checkWarmUp refuses a warm-up that leaves nothing to measure.
 func (e *Experiment) checkWarmUp(r *Run) error {
-	if end, key := e.longestRun(r); e.Version == APIVersion && e.WarmUp > 0 && e.WarmUp >= end {
+	if end, key := e.longestRun(r); e.Since(V1alpha3) && e.WarmUp > 0 && e.WarmUp >= end {
 		return fmt.Errorf("%s: spec.warmUp: every run ends by %v, within the warm-up; want a shorter warm-up, or a longer %s", e.file, end, key)
 	}
 	return nil

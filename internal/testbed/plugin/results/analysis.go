@@ -59,7 +59,7 @@ type distribution struct {
 	timed       Metric            // the samples with a time in the window
 	undisturbed []float64         // the values of those that no disturbance affects; only in a disturbed run
 	early       Metric            // the samples before the window
-	scraped     bool
+	scraped     bool              // or measured by a Stopwatch: the number of samples says nothing about the workload
 }
 
 // podSamples sums up the samples that one pod wrote of one metric.
@@ -108,46 +108,48 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 	w := d.window(r)
 	width := max(1, math.Ceil(r.Metrics[Seconds]/seriesSteps))
 	all, means, timed := map[string]*distribution{}, map[string]Metric{}, false
-	for i := range r.Pods {
-		pod, own := &r.Pods[i], map[string]*podSamples{}
-		scraped := false
-		add := func(s sample) {
-			p, index := own[s.metric], untimed
-			if p == nil {
-				if all[s.metric] == nil {
-					all[s.metric] = &distribution{intervals: map[int][]float64{}, first: math.Inf(1), last: math.Inf(-1)}
-				}
-				p = &podSamples{distribution: all[s.metric], earliest: math.Inf(1)}
-				own[s.metric] = p
+	own := make([]map[string]*podSamples, len(r.Pods))
+	stopwatches := newReadings(r.Stopwatches)
+	add := func(pod int, s sample, rateless bool) {
+		p, index := own[pod][s.metric], untimed
+		if p == nil {
+			if all[s.metric] == nil {
+				all[s.metric] = &distribution{intervals: map[int][]float64{}, first: math.Inf(1), last: math.Inf(-1)}
 			}
-			if w.afterEnd(s) {
-				return
-			}
-			p.scraped = p.scraped || scraped
-			if s.timed {
-				index, timed = int(math.Floor((s.at-w.from)/width)), true
-			}
-			p.intervals[index] = append(p.intervals[index], s.value)
-			if each(pod, s); w.inWarmUp(s) {
-				p.early = p.early.Add(1, s.value)
-				return
-			}
-			p.Metric = p.Add(1, s.value)
-			if s.timed {
-				p.addTimed(s)
-			}
-			if s.timed && len(r.Disturbance.Seconds) > 0 && !r.Disturbance.Affects(s.at) {
-				p.undisturbed = append(p.undisturbed, s.value)
-			}
+			p = &podSamples{distribution: all[s.metric], earliest: math.Inf(1)}
+			own[pod][s.metric] = p
 		}
-		for _, name := range files(*pod) {
+		if w.afterEnd(s) {
+			return
+		}
+		stopwatches.offer(pod, r.Pods[pod].Name, s)
+		p.scraped = p.scraped || rateless
+		if s.timed {
+			index, timed = int(math.Floor((s.at-w.from)/width)), true
+		}
+		p.intervals[index] = append(p.intervals[index], s.value)
+		if each(&r.Pods[pod], s); w.inWarmUp(s) {
+			p.early = p.early.Add(1, s.value)
+			return
+		}
+		p.Metric = p.Add(1, s.value)
+		if s.timed {
+			p.addTimed(s)
+		}
+		if s.timed && len(r.Disturbance.Seconds) > 0 && !r.Disturbance.Affects(s.at) {
+			p.undisturbed = append(p.undisturbed, s.value)
+		}
+	}
+	for i, pod := range r.Pods {
+		own[i] = map[string]*podSamples{}
+		for _, name := range files(pod) {
 			f, err := d.root.Open(name)
 			if err != nil {
 				return nil, err
 			}
-			scraped = path.Base(name) == sidecar.ScrapedFile
+			scraped := path.Base(name) == sidecar.ScrapedFile
 			reader.running = pod.Running
-			skipped, err := reader.read(f, add)
+			skipped, err := reader.read(f, func(s sample) { add(i, s, scraped) })
 			if err := errors.Join(err, f.Close()); err != nil {
 				return nil, err
 			}
@@ -155,8 +157,12 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 				r.warn("", "pod %s: %s (skipped)", pod.Name, strings.Replace(message, sidecar.MetricsFile, path.Base(name), 1))
 			}
 		}
+	}
+	stopwatches.finish(r, func(pod int, s sample) { add(pod, s, true) })
+	for i := range r.Pods {
+		pod := &r.Pods[i]
 		pod.Metrics = map[string]Metric{}
-		for name, p := range own {
+		for name, p := range own[i] {
 			if p.Count > 0 {
 				pod.Metrics[name], means[name] = p.Metric, means[name].Add(p.Count, p.Mean)
 			}

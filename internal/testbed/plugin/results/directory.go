@@ -156,7 +156,7 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 		return err
 	}
 	d.State, d.warmUp, d.judged = s, e.WarmUp, e.Judged
-	d.windowed = e.Version == manifest.APIVersion
+	d.windowed = e.Since(manifest.V1alpha3)
 	for name, text := range e.Files {
 		if err := d.write(name, text); err != nil {
 			return err

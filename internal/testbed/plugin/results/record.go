@@ -49,6 +49,7 @@ type Record struct {
 	Planet     *planetapi.Status                `json:"planet,omitempty"` // at the end of the run
 	Network    []rtt.Pair                       `json:"network,omitempty"`
 
+	Stopwatches []*Stopwatch           `json:"stopwatches,omitempty"`
 	Disturbance disturbance.Report     `json:"disturbance,omitzero"`
 	Changed     map[string][]Statistic `json:"changed,omitempty"` // the statistics of each metric that the disturbance may have changed
 }

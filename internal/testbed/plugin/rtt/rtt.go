@@ -132,7 +132,7 @@ func Compare(t Timeline, pods []Pod) []Pair {
 	for _, step := range slices.Sorted(maps.Keys(steps)) {
 		var links planet.Table
 		var next time.Duration
-		sides := make([]string, len(pods))
+		sides := make([]planetapi.Side, len(pods))
 		if t.Network != nil {
 			links = t.Network.At(step)
 			_, next = t.Network.Step(step)
@@ -145,7 +145,7 @@ func Compare(t Timeline, pods []Pod) []Pair {
 			s := setting{a: p.a, b: p.b, back: links[planet.Pair{From: to, To: from}]}
 			s.there, s.hasTarget = links[planet.Pair{From: from, To: to}]
 			if links != nil && from != "" && to != "" {
-				if sides[p.a] != sides[p.b] {
+				if !sides[p.a].Reaches(sides[p.b]) || !sides[p.b].Reaches(sides[p.a]) { // a probe needs both directions
 					s.there = planet.Link{Loss: 1}
 					s.back = s.there
 					s.hasTarget = true

@@ -50,7 +50,7 @@ func (w *watcher) reportCrashes(ctx context.Context, m *member) error {
 			w.crashes[c] = true
 			w.background.Go(func() { w.printCrash(ctx, c, what) })
 		}
-		if exits > 1 && onTimeline && w.Experiment.Version == manifest.APIVersion && !w.Experiment.Accepts(manifest.Exit) {
+		if exits > 1 && onTimeline && w.Experiment.Since(manifest.V1alpha3) && !w.Experiment.Accepts(manifest.Exit) {
 			return fmt.Errorf("%s again after its restart", what)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
@@ -82,15 +83,40 @@ func (w *watcher) advance(ctx context.Context) error {
 			w.issue(ctx, s)
 		}
 	}
+	w.checkChoices()
 	barriers := w.barriers()
 	rounds := w.timeline.Rounds()
 	for _, m := range w.current {
 		m.order(func(c *sidecar.Control) {
 			c.Barriers = barriers
 			c.Rounds = rounds
+			c.Choice = w.timeline.NextChoice(&m.place)
 		})
 	}
 	return nil
+}
+
+// nextChoice fires when the timeline next chooses pods by a metric.
+func (w *watcher) nextChoice() <-chan time.Time {
+	if at := w.timeline.NextChoice(nil); !at.IsZero() {
+		return time.After(max(at.Sub(w.now()), 5*time.Millisecond)) // an overdue choice waits for the list of pods
+	}
+	return nil
+}
+
+// checkChoices looks at the metric again just before a partition, whose pods a cluster needs to know early.
+func (w *watcher) checkChoices() {
+	const before = 200 * time.Millisecond // the partition itself may change the metric
+	w.unchecked = slices.DeleteFunc(w.unchecked, func(s timeline.Step) bool {
+		if w.now().Before(s.At.Add(-before)) {
+			return false
+		}
+		if !slices.ContainsFunc(w.states(), func(p timeline.Pod) bool { return s.Hits(p) && p.Metrics[s.Event.Metric].Last }) {
+			w.record.Find(manifest.Event, "%s (partition at %.1f s) missed its target: %s had become 0 in %s after the choice",
+				s.Source, s.At.Sub(w.start).Seconds(), s.Event.Metric, strings.Join(s.Subjects, " "))
+		}
+		return true
+	})
 }
 
 func (w *watcher) barriers() map[string]time.Time {
@@ -112,7 +138,10 @@ func (w *watcher) issue(ctx context.Context, s timeline.Step) {
 	case s.Action == timeline.Barrier:
 		w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return s.At, true }})
 	case timeline.Cuts(s.Action):
-		p := planetapi.Partition{At: s.At.Sub(w.start).Round(time.Millisecond).String()}
+		p := planetapi.Partition{At: s.At.Sub(w.start).Round(time.Millisecond).String(), Direction: s.Event.Direction}
+		if s.Event.Metric != "" {
+			w.unchecked = append(w.unchecked, s)
+		}
 		if s.Action == timeline.Isolate {
 			p.Pods = s.Subjects
 		} else {
@@ -176,9 +205,38 @@ func (w *watcher) judgeEvents() {
 		case at.Sub(s.At) > maxLateness:
 			w.record.Find(manifest.Event, "%s was %.1f s late", name, at.Sub(s.At).Seconds())
 		}
+		if s.Event.TimeTo != "" {
+			w.addStopwatch(s.Step, at)
+		}
 		if !timeline.Cuts(s.Action) { // the Planet's own events have the partitions
 			w.record.Events = append(w.record.Events, planetapi.Event{AtSeconds: at.Sub(w.start).Round(time.Millisecond).Seconds(), ForSeconds: s.For.Seconds(), Kind: string(s.Action), Subject: subject})
 		}
 	}
 	slices.SortStableFunc(w.record.Events, func(a, b planetapi.Event) int { return cmp.Compare(a.AtSeconds, b.AtSeconds) })
+}
+
+// addStopwatch has the results measure from a step that took place at a time. The pods of one step share a stopwatch.
+func (w *watcher) addStopwatch(s timeline.Step, took time.Time) {
+	if timeline.Cuts(s.Action) { // the agents apply a partition at its time, and report that earlier or later
+		took = s.At
+	}
+	at := took.Sub(w.start).Seconds()
+	key := stopwatchKey{s.Source, s.At}
+	if w.stopwatches[key] == nil {
+		w.stopwatches[key] = &results.Stopwatch{Metric: s.Event.TimeTo, AtSeconds: at, ForSeconds: s.For.Seconds()}
+		w.record.Stopwatches = append(w.record.Stopwatches, w.stopwatches[key])
+	}
+	watch := w.stopwatches[key]
+	watch.AtSeconds = min(watch.AtSeconds, at)
+	for _, m := range w.members {
+		if s.Hits(m.place) && (s.For > 0 || timeline.Cuts(s.Action)) {
+			watch.Except = append(watch.Except, m.name)
+		}
+	}
+}
+
+// stopwatchKey identifies a step of an event.
+type stopwatchKey struct {
+	source string
+	at     time.Time
 }

@@ -63,6 +63,7 @@ type member struct {
 	awake     []sidecar.Entry // those that have Awake
 	barriers  map[string]int
 	signals   map[string]timeline.Signal
+	done      int           // the number of the last order that the pod has carried out
 	untimed   time.Time     // when its first sample without a time arrived
 	rewritten bool          // the program has replaced or removed samples
 	ahead     time.Duration // the least by which the node's clock is ahead of ours
@@ -108,7 +109,26 @@ func (m *member) state() timeline.Pod {
 	defer m.mu.Unlock()
 	p := m.place
 	p.Finished, p.Barriers, p.Metrics = m.finished(), maps.Clone(m.barriers), maps.Clone(m.signals)
+	for order := m.done + 1; order <= len(m.control.Orders); order++ {
+		if m.replacesProgram(order) { // the timeline is ahead of the pod
+			forget(p.Metrics)
+		}
+	}
 	return p
+}
+
+// replacesProgram reports whether the samples before an order, which is a number from 1, say nothing about the time after it.
+func (m *member) replacesProgram(order int) bool {
+	orders := m.control.Orders
+	afterKill := order > 1 && orders[order-2].Action == sidecar.Kill
+	return afterKill || orders[order-1].Action == sidecar.Restart
+}
+
+// forget forgets the last samples.
+func forget(signals map[string]timeline.Signal) {
+	for name, s := range signals {
+		signals[name] = timeline.Signal{Ever: s.Ever}
+	}
 }
 
 // measuresFrom returns from when on the pod may have measured results that have no time, and so count whatever the
@@ -270,12 +290,14 @@ func (m *member) readLines(f sidecar.Frame, data []byte) {
 			if e.Barrier != "" && len(m.barriers) < maxSignals {
 				m.barriers[e.Barrier] = max(m.barriers[e.Barrier], e.Round, 1)
 			}
-			// The last samples of a program say nothing about its next start.
-			if orders := m.control.Orders; e.Order > 0 && e.Order <= len(orders) &&
-				(orders[e.Order-1].Action == sidecar.Restart || e.Order > 1 && orders[e.Order-2].Action == sidecar.Kill) {
-				for name, s := range m.signals {
-					m.signals[name] = timeline.Signal{Ever: s.Ever}
+			if e.Order > m.done && e.Order <= len(m.control.Orders) {
+				m.done = e.Order
+				if m.replacesProgram(e.Order) {
+					forget(m.signals)
 				}
+			}
+			if e.Exit != nil && *e.Exit != 0 {
+				forget(m.signals)
 			}
 		}
 	}

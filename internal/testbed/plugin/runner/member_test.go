@@ -67,3 +67,20 @@ func FuzzReceive(f *testing.F) {
 		})
 	})
 }
+
+func TestKilledLeaderIsNoLeaderUntilItsNextProgramSaysSo(t *testing.T) {
+	m := testMember(t)
+	expect := func(want bool, file, line string) {
+		t.Helper()
+		if err := m.receive(bytes.NewReader(frame(file, m.offsets[file], line+"\n"))); err != nil || m.state().Metrics["leader"].Last != want {
+			t.Errorf("after %s: %+v, %v; want %t", line, m.state().Metrics, err, want)
+		}
+	}
+	expect(true, metricsFile, "leader,1")
+	m.control.Orders = []sidecar.Order{{Action: sidecar.Kill}, {Action: sidecar.Start}}
+	expect(false, sidecar.JournalFile, `{"order": 1}`)
+	expect(false, metricsFile, "leader,1") // written just before the kill
+	expect(false, sidecar.JournalFile, `{"order": 2}`)
+	expect(true, metricsFile, "leader,1")
+	expect(false, sidecar.JournalFile, `{"exit": 1}`)
+}

@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 	"github.com/planetmesh/planetmesh/internal/version"
 )
@@ -193,7 +194,7 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	if r.Experiment.Judged {
 		record.Seed = run.Plan.Seed
 	}
-	w := newWatcher(r, objects, run, &record, files)
+	w := newWatcher(r, objects, run, &record, files, timeline.New(run.Plan, c.NetworkLead))
 	defer w.background.Wait()
 	streams, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -41,11 +41,13 @@ type watcher struct {
 	writeErr     error
 	crashes      map[crash]bool // that have been printed
 
-	planet     planetState
-	timeline   *timeline.Timeline
-	ahead      time.Duration // of the nodes' clocks
-	start, end time.Time     // of the timeline, by the nodes' clocks
-	issued     []issued
+	planet      planetState
+	timeline    *timeline.Timeline
+	ahead       time.Duration // of the nodes' clocks
+	start, end  time.Time     // of the timeline, by the nodes' clocks
+	issued      []issued
+	stopwatches map[stopwatchKey]*results.Stopwatch
+	unchecked   []timeline.Step // partitions whose pods were chosen by a metric, and whose time has not come
 
 	background sync.WaitGroup
 }
@@ -61,11 +63,11 @@ type failure struct{ error }
 
 func (f failure) Unwrap() error { return f.error }
 
-func newWatcher(r *Runner, objects backend.Run, run *manifest.Run, record *results.Record, files *results.Files) *watcher {
+func newWatcher(r *Runner, objects backend.Run, run *manifest.Run, record *results.Record, files *results.Files, line *timeline.Timeline) *watcher {
 	return &watcher{
 		Runner: r, run: run, record: record, files: files, objects: objects, instrumented: r.instruments(),
-		crashes:  map[crash]bool{},
-		reported: map[string]bool{}, logged: map[string]string{}, planet: planetState{network: objects, run: run, record: record}, timeline: timeline.New(run.Plan),
+		crashes: map[crash]bool{}, stopwatches: map[stopwatchKey]*results.Stopwatch{},
+		reported: map[string]bool{}, logged: map[string]string{}, planet: planetState{network: objects, run: run, record: record}, timeline: line,
 	}
 }
 
@@ -174,6 +176,7 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 			w.ended += w.Experiment.Duration
 			return w.writeErr
 		case <-step:
+		case <-w.nextChoice():
 		case <-elapsed:
 			w.printElapsed()
 		case <-progress:

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
@@ -24,6 +25,7 @@ const (
 func Cuts(a sidecar.Action) bool { return a == Partition || a == Isolate }
 
 // Lead is how long before its time a step is handed to the cluster, so that pods and agents apply it together.
+// A step that chooses its pods by a metric has a shorter lead; see lead.
 const Lead = 2 * time.Second
 
 // Plan is the timeline of an experiment file.
@@ -41,13 +43,27 @@ type Event struct {
 	After string        // a barrier
 	When  string        // a metric, of which a pod writes a sample other than 0
 	At    time.Duration // after the start, or after that trigger
-	Every time.Duration // the mean time between repetitions, which are a Poisson process
+	Every time.Duration // the mean time between repetitions, which are a Poisson process unless they are Periodic
 	Until time.Duration // the end of the repetitions; 0: the end of the run
 
 	Pods   string // a workload, or the ID of a pod
 	Site   string
 	Metric string // whose last sample is not 0
 	Count  int    // how many of these pods are chosen at random; 0: all
+
+	Periodic  bool
+	Direction planetapi.Direction // of a partition
+	TimeTo    string              // a metric; the results have the time to its next sample other than 0
+}
+
+// GoString is a part of the hash of an experiment. For the fields of release 0.5.0, it is what that release printed.
+func (e Event) GoString() string {
+	text := fmt.Sprintf("timeline.Event{Action:%q, For:%d, After:%q, When:%q, At:%d, Every:%d, Until:%d, Pods:%q, Site:%q, Metric:%q, Count:%d}",
+		e.Action, e.For, e.After, e.When, e.At, e.Every, e.Until, e.Pods, e.Site, e.Metric, e.Count)
+	if e.Periodic || e.Direction != "" || e.TimeTo != "" {
+		text += fmt.Sprintf("%t %q %q", e.Periodic, e.Direction, e.TimeTo)
+	}
+	return text
 }
 
 // Pod is the state of a pod.
@@ -80,27 +96,40 @@ type Step struct {
 	For      time.Duration
 	Source   string // such as spec.events[2]
 	Repeats  bool
-	Optional bool // the run may end before it
+	Optional bool  // the run may end before it
+	Event    Event // that the step begins; zero for a barrier, and for the end of a kill or pause
 
 	event int
 }
 
-// Timeline is the progress of a plan in one run.
-type Timeline struct {
-	plan     Plan
-	start    time.Time
-	released map[string]time.Time     // the first round of each barrier
-	rounds   map[string]sidecar.Round // the last round
-	origin   map[int]time.Time        // of the events that have been triggered
-	hit      map[int]bool             // the events that have been due, and whether a pod has ever fitted
-	random   []*rand.Rand             // for each event
-	queue    []Step                   // by time; only the end of a kill or pause has its subjects already
-	last     map[string]Step          // for each pod
+// Hits reports whether a pod is among the subjects of a step.
+func (s Step) Hits(p Pod) bool {
+	if s.Action == Partition {
+		return slices.Contains(s.Subjects, p.Site)
+	}
+	return slices.Contains(s.Subjects, p.ID)
 }
 
-// New returns a timeline that has not started.
-func New(plan Plan) *Timeline {
-	t := &Timeline{plan: plan, rounds: map[string]sidecar.Round{}, released: map[string]time.Time{}, origin: map[int]time.Time{}, hit: map[int]bool{}, last: map[string]Step{}}
+// Timeline is the progress of a plan in one run.
+type Timeline struct {
+	plan        Plan
+	networkLead time.Duration
+	start       time.Time
+	released    map[string]time.Time     // the first round of each barrier
+	rounds      map[string]sidecar.Round // the last round
+	origin      map[int]time.Time        // of the events that have been triggered
+	hit         map[int]bool             // the events that have been due, and whether a pod has ever fitted
+	random      []*rand.Rand             // for each event
+	queue       []Step                   // by time; only the end of a kill or pause has its subjects already
+	last        map[string]Step          // for each pod
+}
+
+// New returns a timeline that has not started. networkLead is how long the back end needs to apply a partition.
+func New(plan Plan, networkLead time.Duration) *Timeline {
+	t := &Timeline{
+		plan: plan, networkLead: networkLead, rounds: map[string]sidecar.Round{}, released: map[string]time.Time{},
+		origin: map[int]time.Time{}, hit: map[int]bool{}, last: map[string]Step{},
+	}
 	for i := range plan.Events {
 		t.random = append(t.random, rand.New(rand.NewPCG(uint64(plan.Seed), uint64(i))))
 	}
@@ -120,7 +149,7 @@ func (t *Timeline) Barriers() map[string]time.Time { return maps.Clone(t.release
 // Rounds returns the last released round of each barrier.
 func (t *Timeline) Rounds() map[string]sidecar.Round { return maps.Clone(t.rounds) }
 
-// Advance returns the steps that are due within Lead. The pods must have the same order in every run.
+// Advance returns the steps that are due within their lead. The pods must have the same order in every run.
 func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
 	for _, name := range slices.Sorted(maps.Keys(t.plan.Barriers)) {
 		if t.waiting(name, pods) >= t.plan.Barriers[name] {
@@ -143,21 +172,54 @@ func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
 			origin = later(origin, now.Add(Lead-e.At))
 		}
 		t.origin[i] = later(origin, t.start)
-		t.schedule(i, t.origin[i].Add(e.At))
+		t.schedule(i, t.origin[i].Add(e.At), false)
 	}
-	for len(t.queue) > 0 && !t.queue[0].At.After(now.Add(Lead)) {
-		s := t.queue[0]
-		t.queue = t.queue[1:]
+	for i := t.firstDue(now); i >= 0; i = t.firstDue(now) {
+		s := t.queue[i]
+		t.queue = slices.Delete(t.queue, i, i+1)
 		if s.Subjects == nil {
 			s.Subjects = t.choose(s, pods)
 			if t.hit[s.event] = t.hit[s.event] || s.Subjects != nil; s.Repeats {
-				t.schedule(s.event, s.At)
+				t.schedule(s.event, s.At, true)
 			}
 		}
 		t.apply(s)
 		steps = append(steps, s)
 	}
 	return steps
+}
+
+// lead returns how long before its time a step gets its pods. A metric may change at any moment, so it is read as late as possible.
+func (t *Timeline) lead(s Step) time.Duration {
+	switch {
+	case s.Event.Metric == "":
+		return Lead
+	case Cuts(s.Action):
+		return t.networkLead
+	}
+	return 0
+}
+
+// firstDue returns the index of the first step in the queue that is due, or -1. A step for processes waits for all
+// earlier steps, because those must see the pods as they are before it, and because a pod takes its orders in turn.
+func (t *Timeline) firstDue(now time.Time) int {
+	for i, s := range t.queue {
+		if !s.At.After(now.Add(t.lead(s))) && (i == 0 || Cuts(s.Action)) {
+			return i
+		}
+	}
+	return -1
+}
+
+// NextChoice returns when the next step chooses its pods by a metric, or zero. A pod limits that to the steps that can concern it.
+func (t *Timeline) NextChoice(pod *Pod) (next time.Time) {
+	for _, s := range t.queue {
+		at := s.At.Add(-t.lead(s))
+		if s.Event.Metric != "" && (pod == nil || s.Event.Names(*pod)) && (next.IsZero() || at.Before(next)) {
+			next = at
+		}
+	}
+	return next
 }
 
 func later(a, b time.Time) time.Time { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
@@ -172,12 +234,19 @@ func (t *Timeline) waiting(barrier string, pods []Pod) (n int) {
 	return n
 }
 
-// schedule queues an event at a time, or its next repetition after that time.
-func (t *Timeline) schedule(i int, at time.Time) {
+// schedule queues the first step of an event that begins at a time, or the repetition that follows a step at that time.
+func (t *Timeline) schedule(i int, at time.Time, repetition bool) {
 	e := t.plan.Events[i]
-	at = at.Add(time.Duration(t.random[i].ExpFloat64() * float64(e.Every)).Round(time.Millisecond))
+	if !e.Periodic {
+		at = at.Add(time.Duration(t.random[i].ExpFloat64() * float64(e.Every)).Round(time.Millisecond))
+	} else if repetition {
+		at = at.Add(e.Every)
+	}
 	if e.Until == 0 || at.Before(t.origin[i].Add(e.Until)) {
-		t.enqueue(Step{At: at, Action: e.Action, For: e.For, Source: fmt.Sprintf("spec.events[%d]", i), Repeats: e.Every > 0, Optional: e.Every > 0 && e.Until == 0, event: i})
+		t.enqueue(Step{
+			At: at, Action: e.Action, For: e.For, Source: fmt.Sprintf("spec.events[%d]", i),
+			Repeats: e.Every > 0, Optional: e.Every > 0 && e.Until == 0, Event: e, event: i,
+		})
 	}
 }
 

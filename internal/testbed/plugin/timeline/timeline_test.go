@@ -1,8 +1,10 @@
 package timeline
 
 import (
+	"cmp"
 	"fmt"
 	"math"
+	"math/rand/v2"
 	"reflect"
 	"slices"
 	"testing"
@@ -21,7 +23,7 @@ func members(n int) (pods []Pod) {
 }
 
 func play(plan Plan, pods []Pod, length, tick time.Duration) (steps []Step) {
-	t := New(plan)
+	t := New(plan, Lead)
 	t.Begin(start)
 	for at := -Lead; at <= length; at += tick {
 		steps = append(steps, t.Advance(start.Add(at), pods)...)
@@ -53,7 +55,7 @@ func TestChurnDependsOnlyOnItsSeed(t *testing.T) {
 
 func TestLateJoinerIsHeldUntilItsStart(t *testing.T) {
 	plan, pods := Plan{Events: []Event{{Action: sidecar.Start, Pods: "node-1", At: time.Minute}, {Action: sidecar.Kill, Pods: "node", At: time.Second}}}, members(2)
-	line := New(plan)
+	line := New(plan, Lead)
 	if idle, forGood := line.Idle(pods[1], start); plan.Holds(pods[0]) || !plan.Holds(pods[1]) || !idle || forGood {
 		t.Errorf("the late joiner is idle: %t, for good: %t", idle, forGood)
 	}
@@ -79,5 +81,61 @@ func TestPausedPodCanBeKilledAndThenStaysDown(t *testing.T) {
 	steps := play(Plan{Events: []Event{{Action: sidecar.Pause, Pods: "node", For: 4 * time.Second}, {Action: sidecar.Kill, Pods: "node", At: 2 * time.Second}}}, members(1), time.Minute, time.Second)
 	if len(steps) != 2 || len(steps[1].Subjects) != 1 {
 		t.Errorf("got %+v", steps)
+	}
+}
+
+func TestPeriodicEventBeginsAtItsTime(t *testing.T) {
+	event := Event{Action: sidecar.Restart, Pods: "node", At: time.Second, Every: 3 * time.Second, Periodic: true, Until: 10 * time.Second}
+	var times []time.Duration
+	for _, s := range play(Plan{Events: []Event{event}}, members(1), time.Minute, time.Second) {
+		times = append(times, s.At.Sub(start))
+	}
+	if got := fmt.Sprint(times); got != "[1s 4s 7s]" {
+		t.Errorf("got %s", got)
+	}
+}
+
+// The leader changes at every tick, and other events are planned around those that choose by the metric.
+func TestEventHitsTheLeaderOfItsMoment(t *testing.T) {
+	const tick = 50 * time.Millisecond
+	for seed := range uint64(20) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		some := func(most int) time.Duration { return time.Duration(1+random.IntN(most)) * tick }
+		line := New(Plan{Seed: int(seed), Events: []Event{
+			{Action: sidecar.Kill, Metric: "leader", At: some(40), Every: some(60) + 5*tick, Periodic: true, For: some(4)},
+			{Action: Isolate, Metric: "leader", At: some(200)},
+			{Action: sidecar.Pause, Pods: "node", Count: 1, Every: 3 * time.Second, For: some(4)},
+		}}, 0)
+		line.Begin(start)
+		orders := map[string][]Step{}
+		for now := start.Add(-Lead); now.Before(start.Add(20 * time.Second)); now = now.Add(tick) {
+			pods := members(7)
+			runs := func(p Pod) bool {
+				i := slices.IndexFunc(orders[p.ID], func(s Step) bool { return s.At.After(now) })
+				done := orders[p.ID][:cmp.Or(i+1, len(orders[p.ID])+1)-1]
+				return len(done) == 0 || done[len(done)-1].Action == sidecar.Start
+			}
+			leader := &pods[random.IntN(len(pods))]
+			leader.Metrics = map[string]Signal{"leader": {true, true}}
+			for _, s := range line.Advance(now, pods) {
+				var want []string
+				if runs(*leader) {
+					want = []string{leader.ID}
+				}
+				if s.Event.Metric != "" && (!s.At.Equal(now) || !slices.Equal(s.Subjects, want)) {
+					t.Errorf("seed %d: at %v, got %+v, want the pods %v", seed, now, s, want)
+				}
+				for _, id := range s.Subjects {
+					if !Cuts(s.Action) {
+						orders[id] = append(orders[id], s)
+					}
+				}
+			}
+		}
+		for id, all := range orders {
+			if !slices.IsSortedFunc(all, func(a, b Step) int { return a.At.Compare(b.At) }) {
+				t.Errorf("seed %d: the orders of %s are not in the order of their times: %+v", seed, id, all)
+			}
+		}
 	}
 }

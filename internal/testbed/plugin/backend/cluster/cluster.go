@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/placement"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/quota"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
 )
 
 // Backend implements backend.Backend.
@@ -103,6 +104,7 @@ func (b *Backend) Describe(ctx context.Context) (c backend.Description, _ error)
 	if err := b.client.Get(ctx, "/api/v1/nodes", &nodes); err != nil && !errors.Is(err, kubeobj.ErrForbidden) {
 		return c, err
 	}
+	c.NetworkLead = timeline.Lead
 	c.Nodes = map[string]results.Node{}
 	for _, n := range nodes.Items {
 		n.Status.NodeInfo.Labels = n.Metadata.Labels

@@ -8,6 +8,7 @@ import (
 	"os"
 	"runtime"
 	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -70,7 +71,7 @@ func (*machine) Describe(context.Context) (backend.Description, error) {
 		KernelVersion:           unix.ByteSliceToString(system.Release[:]),
 		ContainerRuntimeVersion: "planet://" + version.String(),
 	}
-	return backend.Description{Nodes: map[string]results.Node{nodeName: node}}, err
+	return backend.Description{Nodes: map[string]results.Node{nodeName: node}, NetworkLead: 50 * time.Millisecond}, err
 }
 
 func (m *machine) LoadImages(_ context.Context, _ string, set *image.Set) (map[string]string, error) {
