@@ -116,7 +116,6 @@ var (
 // addPaths fills in the paths to a peer, and the reason for the one in use.
 func (m *Mesh) addPaths(s *PeerStatus, id GatewayID) {
 	p, _ := m.prober.Path(id)
-	s.Blocked = p.Alive && p.Defect == path.Blocked
 	switch {
 	case m.prober.RuleFor(id).Use != path.UseAuto:
 		s.PathReason = PathPinned

@@ -42,8 +42,11 @@ type PeerStatus struct {
 
 	// PathReason says why the path in use was chosen; missing if the peer does not answer and no PathRule applies.
 	PathReason PathReason `json:"pathReason,omitempty"`
-	// Blocked says that the peer answers probes, and that WireGuard packets pass on no path.
+	// Blocked says that the peer answers probes, and that WireGuard packets, or the large ones, pass on no path.
 	Blocked bool `json:"blocked,omitempty"`
+	// OneWay says that the peer answers probes, and reports that it has no tunnel to this gateway. A peer of 0.5.0
+	// or older does not tell. With Blocked or OneWay, State is PeerUnreachable.
+	OneWay bool `json:"oneWay,omitempty"`
 	// Paths are all validated paths, including the path in use.
 	Paths []PathStatus `json:"paths,omitempty"`
 
@@ -53,7 +56,7 @@ type PeerStatus struct {
 	Strict bool `json:"strict,omitempty"`
 	// Relays says that the peer offers to relay between gateways without a direct path.
 	Relays bool `json:"relays,omitempty"`
-	// HasWarnings says that the peer is up, belongs to this organisation, and has warnings: see Mesh.PeerFindings.
+	// HasWarnings says that the peer answers, belongs to this organisation, and has warnings: see Mesh.PeerFindings.
 	HasWarnings bool `json:"hasWarnings,omitempty"`
 	// Ephemeral says that the peer is a member only while it runs, and is not listed afterwards.
 	Ephemeral bool `json:"ephemeral,omitempty"`
@@ -76,8 +79,8 @@ type PeerState string
 // The states of a peer.
 const (
 	PeerKnown       PeerState = "known"       // the peer's record is stored, but no path was validated since the start
-	PeerUp          PeerState = "up"          // the peer answers probes
-	PeerUnreachable PeerState = "unreachable" // the peer has stopped answering; its routes stay installed
+	PeerUp          PeerState = "up"          // probes pass in both directions, and neither end sees WireGuard fail
+	PeerUnreachable PeerState = "unreachable" // the peer has stopped answering, or its tunnel fails; its routes stay installed
 	PeerLeft        PeerState = "left"        // the peer left the mesh
 	PeerExpired     PeerState = "expired"     // the peer's certificate has expired
 	PeerRevoked     PeerState = "revoked"     // the peer's certificate was revoked
@@ -85,6 +88,12 @@ const (
 
 // Trouble says why the peer is unreachable. The result is empty if the peer is up.
 func (p PeerStatus) Trouble(now time.Time) string {
+	switch {
+	case p.Blocked:
+		return "it answers probes, but WireGuard packets, or the large ones, do not pass"
+	case p.OneWay:
+		return "it answers probes, but has no tunnel to this gateway"
+	}
 	if p.PathReason == PathPinned && (p.State == PeerUnreachable || p.State == PeerKnown) {
 		return "it does not answer on the paths that a rule in paths permits"
 	}
@@ -173,7 +182,8 @@ func (m *Mesh) peerStatus(r *record.Record, now time.Time) PeerStatus {
 	m.addPaths(&p, r.ID)
 	m.addPeerState(&p, r, now)
 	announcesWarnings := r.Capabilities&record.HasWarnings != 0
-	p.HasWarnings = p.State == PeerUp && announcesWarnings && !c.Ephemeral && m.registry.SameOrganisation(r)
+	answers := p.State == PeerUp || p.Blocked || p.OneWay
+	p.HasWarnings = answers && announcesWarnings && !c.Ephemeral && m.registry.SameOrganisation(r)
 	return p
 }
 
@@ -212,8 +222,22 @@ func (m *Mesh) addPeerState(p *PeerStatus, r *record.Record, now time.Time) {
 		p.State = PeerUnreachable
 		p.Since = p.LastSeen
 	case alive && m.reconciler.HasPeer(r.ID):
-		p.State = PeerUp
+		m.addTunnelState(p, r.ID, now)
 	case validated:
 		p.State = PeerUnreachable
+	}
+}
+
+// addTunnelState fills in the state of a peer that answers probes.
+func (m *Mesh) addTunnelState(p *PeerStatus, id GatewayID, now time.Time) {
+	tunnel := m.health.Tunnel(id)
+	p.Blocked = tunnel.Blocked
+	p.OneWay = tunnel.OneWay
+	p.State = PeerUnreachable
+	if tunnel.Works() {
+		p.State = PeerUp
+	}
+	if !tunnel.Changed.IsZero() {
+		p.Since = now.Add(-time.Since(tunnel.Changed))
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/health"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
@@ -159,11 +160,12 @@ func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 	if e.m.measure.ProbeReply(peer, p.Challenge) || e.m.shaping.ProbeReply(peer, p) {
 		return true
 	}
-	e.m.prober.OnReport(peer, p.Challenge, path.Defect(p.Defect))
+	e.m.prober.OnReport(peer, p.Challenge, path.Defect(p.Defect&^health.NoTunnelFlag))
 	if !e.m.prober.Reply(from, peer, p.Challenge, p.Boot, p.Observed) {
 		return false
 	}
 	e.m.peers.KeyValidated(peer, p.WireGuard)
+	e.m.health.Replied(peer, p.Defect&health.NoTunnelFlag != 0)
 	return true
 }
 
@@ -171,10 +173,17 @@ var _ link.Responder = events{}
 
 func (e events) Answer(peer GatewayID, from via.Path) (defect uint8, reply bool) {
 	d, reply := e.m.prober.Answer(peer, from)
+	if !e.m.peers.Alive(peer) || !e.m.reconciler.HasPeer(peer) {
+		d |= health.NoTunnelFlag
+	}
 	return uint8(d), reply
 }
 
-func (e events) OnProbe(peer GatewayID, boot trust.BootID) { e.m.prober.OnProbe(peer, boot) }
+func (e events) OnProbe(peer GatewayID, boot trust.BootID) {
+	e.m.prober.OnProbe(peer, boot)
+	e.m.health.Probed(peer)
+}
+
 func (e events) OnProbeFrom(peer GatewayID, from via.Path) { e.m.prober.OnProbeFrom(peer, from) }
 
 func (e events) Gossip(peer GatewayID, _ trust.BootID, b []byte) {

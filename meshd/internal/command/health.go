@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,6 +15,8 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // healthLimit is how long the daemon may take to answer. A health checker that polls every
@@ -29,8 +32,9 @@ func newHealth() *cobra.Command {
 		Use:   "health",
 		Short: "Health check for keepalived and load balancers",
 		Long: `Health prints one line. It succeeds while this gateway is not drained, does not deny all new connections
-for lack of the current ACL, is not seen to forward nothing, and at least one peer answers or there is no peer.
-A gateway with exitNode also needs an exit that works.
+for lack of the current ACL, is not seen to forward nothing, and has a working tunnel to another site if there is one.
+A gateway with exitNode also needs an exit that works. What the gateway cannot tell follows the word "unknown",
+and is no failure.
 With --prefix it succeeds while this is the active gateway of its site for that prefix; then the LAN's virtual
 IP address belongs here (docs/keepalived.md).
 
@@ -48,7 +52,7 @@ It always fails on a gateway that was removed or replaced, has left, or whose ce
 				return explain(err, &p)
 			}
 			line, err := health(s, prefixes)
-			result := healthResult{Version: ctl.Version, Healthy: err == nil, Reason: line}
+			result := healthResult{Version: ctl.Version, Healthy: err == nil, Reason: line, Unknown: unknowns(s)}
 			if err != nil {
 				result.Reason = err.Error()
 			}
@@ -64,9 +68,10 @@ It always fails on a gateway that was removed or replaced, has left, or whose ce
 
 // healthResult is the output of meshd health.
 type healthResult struct {
-	Version int    `json:"version"`
-	Healthy bool   `json:"healthy"`
-	Reason  string `json:"reason"`
+	Version int      `json:"version"`
+	Healthy bool     `json:"healthy"`
+	Reason  string   `json:"reason"`
+	Unknown []string `json:"unknown,omitempty"`
 }
 
 // health returns the line to print, or why the check fails.
@@ -77,21 +82,6 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	if end := s.Self.NotAfter; !end.IsZero() && s.Time.After(end) {
 		return "", fmt.Errorf("the certificate of this gateway expired at %s", end.Local().Format(cli.TimeLayout))
 	}
-	up, members := countPeers(s)
-	var causes []string // no failure with prefixes: the LAN must follow the other sites, which still send them here
-	for _, f := range s.Findings {
-		switch f.Check {
-		case "policy-missing":
-			causes = append(causes, "; "+failsClosed)
-		case "not-forwarding":
-			causes = append(causes, "; "+f.Cause)
-		case "exit":
-			if s.Self.ExitProblem != "" || s.Self.ExitNode != "" && !f.Note {
-				causes = append(causes, "; "+f.Cause)
-			}
-		}
-	}
-	closed := strings.Join(causes, "")
 	var carried []string
 	for _, prefix := range prefixes {
 		switch carrier := activeGateway(s, prefix); carrier {
@@ -103,19 +93,84 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 			return "", fmt.Errorf("gateway %s carries %v", text(carrier).text, prefix)
 		}
 	}
+	faults := forwardingFaults(s)
 	if len(carried) > 0 {
-		return "carries " + strings.Join(carried, ", ") + closed, nil
+		// The LAN must follow the other sites, which still send these prefixes here. The standby may share each fault.
+		return joinClauses("carries "+strings.Join(carried, ", "), faults, unknowns(s)), nil
 	}
 	if s.Self.Drained {
 		return "", errors.New("this gateway is drained")
 	}
-	if closed != "" {
-		return "", errors.New(strings.TrimPrefix(closed, "; "))
+	if len(faults) > 0 {
+		return "", errors.New(printable(strings.Join(faults, "; ")))
 	}
-	if up == 0 && members > 0 {
-		return "", errors.New("no other gateway answers")
+	up, members := countPeers(s)
+	return joinClauses(fmt.Sprintf("%d of %d other gateways up", up, members), nil, unknowns(s)), nil
+}
+
+func joinClauses(result string, faults, unknown []string) string {
+	clauses := append([]string{result}, faults...)
+	for _, u := range unknown {
+		clauses = append(clauses, "unknown: "+u)
 	}
-	return fmt.Sprintf("%d of %d other gateways up", up, members), nil
+	return printable(strings.Join(clauses, "; "))
+}
+
+// forwardingFaults returns what this gateway has observed to keep the traffic of its site from passing.
+func forwardingFaults(s ctl.Status) (causes []string) {
+	for _, f := range s.Findings {
+		switch f.Check {
+		case "policy-missing":
+			causes = append(causes, failsClosed)
+		case "not-forwarding":
+			causes = append(causes, f.Cause)
+		case "exit":
+			if s.Self.ExitProblem != "" || (s.Self.ExitNode != "" && !f.Note) {
+				causes = append(causes, f.Cause)
+			}
+		}
+	}
+	if cause := withoutTunnels(s); cause != "" {
+		causes = append(causes, cause)
+	}
+	return causes
+}
+
+// withoutTunnels says why no tunnel leads to another site, or returns "" if a tunnel does or none is expected.
+func withoutTunnels(s ctl.Status) string {
+	isUp := func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }
+	isExpected := func(p overlay.PeerStatus) bool {
+		return !p.Intermittent && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
+	}
+	ofOtherSites := peers(s, func(p overlay.PeerStatus) bool { return p.Site != s.Self.Site || p.Organisation != s.Self.Organisation })
+	up, members := countPeers(s)
+	isolated := up == 0 && members > 0
+	siteIsolated := slices.ContainsFunc(ofOtherSites, isExpected) && !slices.ContainsFunc(ofOtherSites, isUp)
+	if !isolated && !siteIsolated {
+		return ""
+	}
+	for _, p := range s.Peers {
+		if p.Blocked || p.OneWay {
+			return fmt.Sprintf("no tunnel to another site works; gateway %s: %s", p.Gateway, p.Trouble(s.Time))
+		}
+	}
+	cause := "no gateway of another site answers"
+	if isolated {
+		cause = "no other gateway answers"
+	}
+	if f, found := doctor.Isolation(s); found {
+		cause += "; " + f.Cause
+	}
+	return cause
+}
+
+// unknowns returns what this gateway has not been able to observe.
+func unknowns(s ctl.Status) (unknown []string) {
+	untested := peers(s, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.TxBytes > 0 && p.RxBytes == 0 })
+	if len(untested) > 0 {
+		unknown = append(unknown, "no WireGuard packet has arrived yet from "+abbreviate(gatewayNames(untested)))
+	}
+	return unknown
 }
 
 // activeGateway returns the gateway to which other sites send a local prefix, or "" if this

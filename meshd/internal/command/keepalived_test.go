@@ -1,7 +1,9 @@
 package command
 
 import (
+	"cmp"
 	"encoding/json"
+	"fmt"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -72,6 +74,39 @@ func TestHealthWithoutPrefix(t *testing.T) {
 	} {
 		if line, err := health(s, nil); line != want || (err == nil) != (want != "") {
 			t.Errorf("health %q, %v, want %q", line, err, want)
+		}
+	}
+}
+
+func TestHealthCountsWorkingTunnelsToOtherSites(t *testing.T) {
+	lan := netip.MustParsePrefix("192.168.1.0/24")
+	standby := overlay.PeerStatus{Gateway: "gw-a2", Site: "a", State: overlay.PeerUp}
+	remote := func(p overlay.PeerStatus) []overlay.PeerStatus {
+		p.Gateway = "gw-b"
+		p.Site = "b"
+		p.State = cmp.Or(p.State, overlay.PeerUnreachable)
+		return []overlay.PeerStatus{standby, p}
+	}
+	for _, c := range []struct {
+		peers   []overlay.PeerStatus
+		healthy bool
+		says    string
+	}{
+		{remote(overlay.PeerStatus{}), false, "no gateway of another site answers"},
+		{remote(overlay.PeerStatus{Blocked: true}), false, "gateway gw-b: it answers probes, but WireGuard"},
+		{remote(overlay.PeerStatus{OneWay: true}), false, "has no tunnel to this gateway"},
+		{remote(overlay.PeerStatus{Intermittent: true}), true, ""},
+		{remote(overlay.PeerStatus{State: overlay.PeerUp, TxBytes: 148}), true, "unknown: no WireGuard packet has arrived yet from gw-b"},
+	} {
+		var s ctl.Status
+		s.Self = overlay.SelfStatus{Gateway: "gw-a", Site: "a"}
+		s.Routes = []overlay.RouteStatus{{Prefix: lan, Local: true, Carrier: "gw-a"}}
+		s.Peers = c.peers
+		if line, err := health(s, nil); (err == nil) != c.healthy || !strings.Contains(fmt.Sprint(line, err), c.says) {
+			t.Errorf("health says %q, %v; want %q", line, err, c.says)
+		}
+		if line, err := health(s, []netip.Prefix{lan}); err != nil || !strings.Contains(line, c.says) {
+			t.Errorf("health --prefix says %q, %v; want no failover, and %q", line, err, c.says)
 		}
 	}
 }

@@ -31,7 +31,8 @@ func (t *target) awaitPolicy(strictFix string) (down []string, _ error) {
 func (t *target) awaitSignature() (down []string, _ error) {
 	return t.awaitRollout(repeatOnOldestIssuer, func(s ctl.Status, p overlay.Policy) []string {
 		behind := peers(s, func(peer overlay.PeerStatus) bool {
-			return peer.State == overlay.PeerUp && peer.Organisation == s.Self.Organisation && slices.Contains(p.Behind, peer.Gateway)
+			answers := peer.State == overlay.PeerUp || peer.Blocked
+			return answers && peer.Organisation == s.Self.Organisation && slices.Contains(p.Behind, peer.Gateway)
 		})
 		names := append(gatewayNames(behind), runningWithout(p)...)
 		slices.Sort(names)

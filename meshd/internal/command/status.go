@@ -212,7 +212,7 @@ func meteredLine(s overlay.Status) string {
 	return line
 }
 
-// countPeers says how many other gateways answer, and how many should.
+// countPeers says how many other gateways have a working tunnel, and how many should.
 func countPeers(s ctl.Status) (up, members int) {
 	for _, peer := range s.Peers {
 		if peer.State == overlay.PeerUp {
@@ -345,6 +345,12 @@ func peerTable(s ctl.Status, before *ctl.Status) *table {
 func short(size string) string { return strings.ReplaceAll(size, " ", "") }
 
 func stateCell(p overlay.PeerStatus) cell {
+	switch {
+	case p.Blocked:
+		return styled("blocked", bad)
+	case p.OneWay:
+		return styled("one-way", bad)
+	}
 	switch p.State {
 	case overlay.PeerUp:
 		return styled(string(p.State), good)

@@ -95,6 +95,9 @@ func ofPeers(s ctl.Status) (found []overlay.Finding) {
 			Check: "peer-down", Cause: fmt.Sprintf("gateway %s of site %s: %s", p.Gateway, p.Site, p.Trouble(s.Time)),
 			Fix: "check that meshd runs there, and that UDP passes in both directions", Command: "meshd doctor", Host: p.Gateway,
 		}
+		if p.Blocked {
+			f.Fix = "follow the fix of blocked-path, here and on that gateway"
+		}
 		if cause, found := Isolation(s); found {
 			f.Fix = "follow the fix of " + cause.Check + "; if this site allows UDP, " + f.Fix
 		}

@@ -31,7 +31,7 @@ func (fs *families) addPeers(s ctl.Status) {
 	fs.addPeerCounts(s.Peers)
 	var (
 		info      = fs.gauge("peer_info", "Always 1; the labels describe a peer and the path to it.")
-		up        = fs.gauge("peer_up", "1 if a peer answers probes.")
+		up        = fs.gauge("peer_up", "1 if the tunnel to a peer works in both directions.")
 		rtt       = fs.gauge("peer_rtt_seconds", "Smoothed round-trip time of the path to a peer that is up.")
 		loss      = fs.gauge("peer_loss_ratio", "Recent loss on the path to a peer that is up, from 0 to 1.")
 		received  = fs.counter("peer_received_bytes", "Bytes received from a peer through WireGuard.")

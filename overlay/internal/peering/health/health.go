@@ -3,7 +3,8 @@
 // It reads only what every device reports, the kernel's included: the bytes sent to and received from each
 // peer, and the time of the last handshake. WireGuard answers data with a keepalive within 10 s, whatever
 // becomes of the inner packets, and renews a session in use after 120 s. If either is overdue, a filter drops
-// WireGuard packets or the preshared keys differ. The package sends nothing, and sleeps while all peers are idle.
+// WireGuard packets or the preshared keys differ. An idle tunnel has no such signs, so each probe reply also says
+// whether the peer could send (tunnel.go). The package sleeps while all peers are idle and no tunnel has a fault.
 package health
 
 import (
@@ -30,6 +31,9 @@ const (
 	watchFor = 30 * time.Second
 )
 
+// allowLargeDatagrams names the smallest size of mtu.ProbeSizes, with the headers of IPv6 and UDP.
+const allowLargeDatagrams = "let the modems and firewalls between the sites pass UDP packets of at least 1,104 bytes"
+
 // Config has the dependencies of a Monitor.
 type Config struct {
 	Report   *telemetry.Reporter
@@ -39,6 +43,7 @@ type Config struct {
 	} // wgdev.Device
 	Prober interface {
 		Path(trust.GatewayID) (path.Path, bool)
+		ProbeCurrent(trust.GatewayID)
 		Active(id trust.GatewayID, rate float64)
 		Unanswered(trust.GatewayID)
 		Suspect(trust.GatewayID)
@@ -50,17 +55,28 @@ type Config struct {
 
 // Monitor watches the WireGuard sessions of the peers in use. Safe for concurrent use.
 type Monitor struct {
-	cfg  Config
-	wake loop.Trigger
+	cfg        Config
+	wake       loop.Trigger
+	recheckDue loop.Trigger
 
 	mu       sync.Mutex                    // guards the maps and their values; nothing is called under it
 	used     map[trust.GatewayID]time.Time // the last packet to each watched peer
 	sessions map[trust.GatewayID]*session
+	tunnels  map[trust.GatewayID]tunnel
+	rechecks map[trust.GatewayID]struct{} // the peers that runRechecks probes next
 }
 
 // New returns a Monitor.
 func New(cfg Config) *Monitor {
-	return &Monitor{cfg: cfg, wake: loop.NewTrigger(), used: make(map[trust.GatewayID]time.Time), sessions: make(map[trust.GatewayID]*session)}
+	return &Monitor{
+		cfg:        cfg,
+		wake:       loop.NewTrigger(),
+		recheckDue: loop.NewTrigger(),
+		used:       make(map[trust.GatewayID]time.Time),
+		sessions:   make(map[trust.GatewayID]*session),
+		tunnels:    make(map[trust.GatewayID]tunnel),
+		rechecks:   make(map[trust.GatewayID]struct{}),
+	}
 }
 
 // Used reports a WireGuard packet to a peer. It does not block.
@@ -89,6 +105,7 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 	case s != nil && (s.path != p.Via || !p.Alive):
 		s.restartTimers()
 	}
+	m.followPathLocked(id, p)
 	m.mu.Unlock()
 	text, duplicate := "", ""
 	switch {
@@ -97,12 +114,19 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
 	case p.SeesDuplicate:
 		duplicate = fmt.Sprintf("duplicate identity: gateway %s gets answers from two machines with the keys of this gateway; stop the copy", m.cfg.Registry.NameOf(id))
+	case p.BlackHole && p.Defect == path.Blocked:
+		text = fmt.Sprintf("large datagrams to gateway %s are dropped, so TCP carries no data, and no other path works; "+
+			"fix: "+allowLargeDatagrams, m.cfg.Registry.NameOf(id))
+	case p.BlackHole && p.Avoided == path.Blocked:
+		text = fmt.Sprintf("the preferred path to gateway %s drops large datagrams, so traffic takes another path; "+
+			"fix: "+allowLargeDatagrams, m.cfg.Registry.NameOf(id))
 	case p.Defect == path.Blocked:
 		text = fmt.Sprintf("WireGuard packets to or from gateway %s do not pass, although probes do, and no other path works; "+
-			"fix: allow WireGuard in the firewalls between the sites, or add a relay, with relayTLS if %[1]s is the relay", m.cfg.Registry.NameOf(id))
+			"fix: allow WireGuard and large datagrams between the sites, or add a relay, with relayTLS if %[1]s is the relay",
+			m.cfg.Registry.NameOf(id))
 	case p.Avoided == path.Blocked:
 		text = fmt.Sprintf("the preferred path to gateway %s drops WireGuard packets, although probes pass, so traffic takes another path; "+
-			"fix: allow WireGuard in the firewalls between the sites", m.cfg.Registry.NameOf(id))
+			"fix: allow WireGuard and large datagrams between the sites", m.cfg.Registry.NameOf(id))
 	}
 	m.cfg.Report.Warn("blocked-path/"+id.Short(), text)
 	m.cfg.Report.Warn("duplicate identity/"+id.Short(), duplicate)
@@ -110,6 +134,9 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 
 // Run reads the counters of the device while peers are in use, until ctx ends.
 func (m *Monitor) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { m.runRechecks(ctx) })
 	for {
 		select {
 		case <-ctx.Done():

@@ -147,6 +147,9 @@ func (a *address) framedProbes(now time.Time) []*pendingProbe {
 	if a.dead {
 		return nil
 	}
+	if a.isBlackHole() {
+		return a.retestBlackHole(now)
+	}
 	if !t.running {
 		tooEarly := now.Before(a.holdDownUntil) || now.Sub(t.lastSent) < retestInterval
 		if a.localDefect != Blocked || !a.testable() || tooEarly {

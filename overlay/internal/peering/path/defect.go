@@ -42,6 +42,7 @@ type defects struct {
 	defectChanged time.Time     // when localDefect last changed
 	holdDownUntil time.Time     // end of the hold-down of localDefect
 	holdDown      time.Duration // duration of the last hold-down
+	blackHole     blackHole
 }
 
 func (a *address) defect() Defect { return max(a.localDefect, a.remoteDefect) }

@@ -73,7 +73,7 @@ func (pe *peer) startMTUSearch(now time.Time) {
 	switch {
 	case m.path == a && m.due.IsZero():
 		m.due = now
-	case m.path != a && pe.pollLongPackets():
+	case m.path != a && (pe.pollLongPackets() || pe.hasBlackHole()):
 		*m = mtuSearch{path: a, due: now, searchStarted: now, probedSize: pe.prober.maxProbeSize(a)}
 	}
 }
@@ -88,6 +88,9 @@ func (p *Prober) maxProbeSize(a *address) int {
 
 // recordReply records that the size of a probe has passed.
 func (m *mtuSearch) recordReply(probe *pendingProbe, now time.Time) {
+	if probe.size > controlSize {
+		probe.to.blackHole = blackHole{}
+	}
 	if probe.to != m.path || m.probedSize == 0 {
 		return
 	}
@@ -136,17 +139,24 @@ func (p *Prober) mtuProbes(pe *peer, now time.Time) []*pendingProbe {
 			out = append(out, &pendingProbe{peer: pe, to: m.path, size: size})
 		}
 	}
+	if m.largestAcked == 0 {
+		out = append(out, &pendingProbe{peer: pe, to: m.path, size: controlSize})
+	}
 	return out
 }
 
 // completeMTUSearch stores the largest acknowledged size as the path MTU, and schedules the next confirmation.
 func (p *Prober) completeMTUSearch(pe *peer, now time.Time) {
 	m := &pe.mtu
-	if m.largestAcked > 0 && m.path.mtu != m.largestAcked {
+	onlyShortPassed := m.largestAcked == controlSize
+	if m.largestAcked > controlSize && m.path.mtu != m.largestAcked {
 		m.path.mtu = m.largestAcked
 		p.publish(pe)
 	}
 	*m = mtuSearch{path: m.path, due: now.Add(mtuConfirmInterval), lastCompleted: now, searchStarted: m.searchStarted}
+	if onlyShortPassed {
+		p.recordFailedSearch(pe, now)
+	}
 }
 
 // confirmMTU starts a confirmation if long packets were sent since the last confirmation, and reports whether a

@@ -126,6 +126,9 @@ type Path struct {
 
 	Defect  Defect // the defect of this path, which is used for lack of a better path
 	Avoided Defect // the defect of a path that would otherwise be preferred
+
+	// BlackHole says that a path to the peer is blocked because it passes none of Config.MTUSizes.
+	BlackHole bool
 }
 
 // Counters is a snapshot of the totals since New.

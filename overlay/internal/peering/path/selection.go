@@ -122,6 +122,7 @@ func (pe *peer) current() (Path, bool) {
 	p.Relay = a.relayID()
 	p.Defect = a.defect()
 	p.Avoided = pe.avoided()
+	p.BlackHole = pe.hasBlackHole()
 	if leg := pe.leg(); leg != nil && leg != a {
 		p.Leg = leg.via
 	}

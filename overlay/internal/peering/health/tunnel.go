@@ -1,0 +1,121 @@
+package health
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// NoTunnelFlag is added to the defect in a probe reply while the replying gateway cannot send WireGuard packets to
+// the receiver: it has no live path to the receiver, or its device lacks the receiver (docs/dev/protocol.md, section 3).
+// A reply follows its probe back, so the receiver could not tell otherwise.
+const NoTunnelFlag = 0x40
+
+// recheckAfter is how long a peer gets to validate its own path and to configure its device.
+const recheckAfter = time.Second
+
+// Tunnel says what keeps packets from passing in both directions, although a peer answers probes.
+type Tunnel struct {
+	Blocked bool      // WireGuard packets do not pass on the best path
+	OneWay  bool      // the peer keeps reporting NoTunnelFlag
+	Changed time.Time // when Works last changed; zero if it has not changed since the peer began to answer
+}
+
+// Works reports whether no fault is known.
+func (t Tunnel) Works() bool { return !t.Blocked && !t.OneWay }
+
+// tunnel is the state of a peer that has, or has had, a fault.
+type tunnel struct {
+	Tunnel
+	firstReport time.Time // the first of the successive replies with NoTunnelFlag
+}
+
+// Tunnel returns what is known about the tunnel to a peer that answers probes.
+func (m *Monitor) Tunnel(id trust.GatewayID) Tunnel {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.tunnels[id].Tunnel
+}
+
+// Replied takes a valid probe reply. The first reply of a peer usually has NoTunnelFlag, so only a later reply counts.
+func (m *Monitor) Replied(id trust.GatewayID, noTunnel bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	t := m.tunnels[id]
+	switch {
+	case !noTunnel:
+		t.firstReport = time.Time{}
+		t.OneWay = false
+		delete(m.rechecks, id)
+	case t.firstReport.IsZero():
+		t.firstReport = time.Now()
+		m.recheckLocked(id)
+	case time.Since(t.firstReport) >= recheckAfter:
+		t.OneWay = true
+	default:
+		m.recheckLocked(id)
+	}
+	m.setTunnelLocked(id, t)
+}
+
+// Probed takes a probe from a peer. A peer that had no path may have found one with that probe.
+func (m *Monitor) Probed(id trust.GatewayID) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.tunnels[id].OneWay {
+		m.recheckLocked(id)
+	}
+}
+
+// followPathLocked takes the selected path of a peer.
+func (m *Monitor) followPathLocked(id trust.GatewayID, p path.Path) {
+	if !p.Alive {
+		delete(m.tunnels, id)
+		return
+	}
+	t := m.tunnels[id]
+	t.Blocked = p.Defect == path.Blocked
+	m.setTunnelLocked(id, t)
+}
+
+func (m *Monitor) setTunnelLocked(id trust.GatewayID, t tunnel) {
+	if t.Works() != m.tunnels[id].Works() {
+		t.Changed = time.Now()
+	}
+	if t == (tunnel{}) {
+		delete(m.tunnels, id)
+	} else {
+		m.tunnels[id] = t
+	}
+}
+
+func (m *Monitor) recheckLocked(id trust.GatewayID) {
+	m.rechecks[id] = struct{}{}
+	m.recheckDue.Fire()
+}
+
+// runRechecks probes the peers whose last report may be outdated, until ctx ends.
+func (m *Monitor) runRechecks(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-m.recheckDue:
+		}
+		if !loop.Sleep(ctx, recheckAfter) {
+			return
+		}
+		m.mu.Lock()
+		due := m.rechecks
+		m.rechecks = make(map[trust.GatewayID]struct{})
+		m.mu.Unlock()
+		for _, id := range slices.SortedFunc(maps.Keys(due), trust.GatewayID.Compare) { // a simulation repeats from its seed
+			m.cfg.Prober.ProbeCurrent(id)
+		}
+	}
+}

@@ -1,0 +1,60 @@
+package path
+
+import (
+	"slices"
+	"time"
+)
+
+// A path that passes probes and none of Config.MTUSizes carries no TCP data: no MTU and no fragment size fits the
+// path (the state ERROR of RFC 8899, section 5.2). Such a path is marked as blocked, so that both ends leave it.
+
+const (
+	// controlSize is the length of the short probe that accompanies the long probes of a search. Its reply tells a
+	// black hole from an outage.
+	controlSize = probeSize + 16
+	// blackHoleSearches is how many searches in a row get a reply to the short probe only, before the path is blocked.
+	blackHoleSearches = 3
+)
+
+// blackHole counts the searches of one address that no long probe has passed. Prober.mu guards all fields.
+type blackHole struct {
+	failedSearches int
+	lastRetest     time.Time
+}
+
+func (a *address) isBlackHole() bool { return a.blackHole.failedSearches >= blackHoleSearches }
+
+// hasBlackHole reports whether any address of the peer is a black hole. The other paths may share the cause.
+func (pe *peer) hasBlackHole() bool {
+	return slices.ContainsFunc(pe.addresses, (*address).isBlackHole)
+}
+
+// recordFailedSearch repeats a search that only the short probe has passed, or blocks the path.
+func (p *Prober) recordFailedSearch(pe *peer, now time.Time) {
+	a := pe.mtu.path
+	if a.isBlackHole() {
+		return
+	}
+	a.blackHole.failedSearches++
+	if !a.isBlackHole() {
+		pe.mtu.probedSize = p.maxProbeSize(a)
+		pe.mtu.due = now
+		return
+	}
+	a.test = framedTest{failed: true}
+	a.block(testedHoldDown, now)
+	p.update(pe, now)
+}
+
+// retestBlackHole returns the long probe that accompanies a plain probe to a black hole. The hold-down lasts until
+// a long probe is answered.
+func (a *address) retestBlackHole(now time.Time) []*pendingProbe {
+	if lastReply := now.Add(challengeLifetime); a.holdDownUntil.Before(lastReply) {
+		a.holdDownUntil = lastReply
+	}
+	if now.Sub(a.blackHole.lastRetest) < retestInterval {
+		return nil
+	}
+	a.blackHole.lastRetest = now
+	return []*pendingProbe{{peer: a.peer, to: a, size: a.peer.prober.cfg.MTUSizes[0]}}
+}
