@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
 )
 
 // TestRecordOfInjectedFaultsIsCurrent compares the page that the laboratory writes with what it
@@ -63,7 +64,10 @@ func TestManualListsEveryFinding(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	inCode := map[string]bool{"containerd-old": true} // composed from the name of a program
+	inCode := map[string]bool{
+		"containerd-old":   true, // composed from the name of a program
+		preflight.TwoSites: true,
+	}
 	for _, name := range append(files, "../operations/preflight/findings.go", "../operations/cluster/manual_steps.go", "../operations/cluster/source.go", "../operations/cluster/upgrade.go") {
 		if !strings.HasSuffix(name, "_test.go") {
 			for _, m := range findingID.FindAllStringSubmatch(mustReadText(t, name), -1) {

@@ -107,7 +107,7 @@ func inventoryFaults() []injection {
 			id: "inventory", text: "192.168.30.0/24 overlaps 192.168.0.0/16, podSupernet",
 		}}},
 		{name: "quorum in two sites", how: "inventory: node01 becomes a control plane", replace: []string{"nodeIP: 192.168.20.101, roles: [worker]", "nodeIP: 192.168.20.101, roles: [control-plane]"}, want: []expected{{
-			id: "inventory", text: "control planes in exactly two sites, site10 and site20: etcd stops", fix: "a control plane in a third site, or all of them in one",
+			id: "quorum-two-sites", text: "the control planes are in two sites, site10 and site20", fix: "a host in a third site",
 		}}},
 	}
 }

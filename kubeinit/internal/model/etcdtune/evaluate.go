@@ -41,9 +41,10 @@ type Input struct {
 	Pairs   []Pair
 	// Heartbeat and Election are wanted by a person; 0: from the measurement.
 	Heartbeat, Election time.Duration
-	// AcceptSlow turns the refusal of slow round trips into a warning. It
-	// changes nothing about layouts that cannot survive the loss of a site.
+	// AcceptSlow turns the refusal of slow round trips into a warning.
 	AcceptSlow bool
+	// Running says that all members run already, so that their round trips are only a warning.
+	Running bool
 }
 
 // Level says how much a verdict weighs.
@@ -94,7 +95,7 @@ func Evaluate(in Input) Result {
 	r.Verdicts = slices.Concat(
 		checkLayout(in.Members),
 		checkMeasurement(in.Members, m),
-		checkLatency(m.worst, in.AcceptSlow),
+		checkLatency(m.worst, in),
 		checkTimers(r.Heartbeat, r.Election, m),
 		checkDisks(in.Members),
 	)
@@ -127,10 +128,6 @@ func checkLayout(members []Member) []Verdict {
 		return []Verdict{{Refuse, "there is no control plane", "give at least one host the role control-plane"}}
 	case len(members) == 1:
 		return nil
-	case len(sites) == 2:
-		return []Verdict{{Refuse,
-			fmt.Sprintf("etcd over two sites, %s and %s, stops when the one with the majority is cut off: it is no safer than one site and slower", sites[0], sites[1]),
-			"put a control plane into a third site, or all of them into one"}}
 	}
 	var out []Verdict
 	if len(members)%2 == 0 {
@@ -163,7 +160,7 @@ func checkMeasurement(members []Member, m measurement) []Verdict {
 	return out
 }
 
-func checkLatency(worst Pair, acceptSlow bool) []Verdict {
+func checkLatency(worst Pair, in Input) []Verdict {
 	text := fmt.Sprintf("the round trip between %s and %s is %s", worst.A, worst.B, worst.P50)
 	const oneSite = "put all control planes into one site: workers tolerate high latency better than etcd does"
 	switch {
@@ -171,7 +168,9 @@ func checkLatency(worst Pair, acceptSlow bool) []Verdict {
 		return nil
 	case worst.P50 <= MaxRTT:
 		return []Verdict{{Warn, text + ": every API write waits for it", oneSite}}
-	case acceptSlow:
+	case in.Running:
+		return []Verdict{{Warn, text + ", which is too high for etcd", oneSite}}
+	case in.AcceptSlow:
 		return []Verdict{{Warn, text + ", which is too high for etcd; accepted by the inventory", oneSite}}
 	}
 	return []Verdict{{Refuse, fmt.Sprintf("%s, and etcd should not span more than %s", text, MaxRTT),

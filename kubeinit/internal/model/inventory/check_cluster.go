@@ -183,8 +183,7 @@ func ranges(block netip.Prefix) int {
 	return 1 << min(free, 20)
 }
 
-// controlPlanes checks how many there are and where (two sites cannot give a
-// quorum that survives the loss of either).
+// controlPlanes checks how many there are. Package preflight judges their sites, because that depends on whether the cluster exists.
 func (c *checker) controlPlanes() {
 	planes := c.inv.With(ControlPlane)
 	unclear := len(c.inv.Hosts) == 0 || c.brokenHosts("roles")
@@ -194,16 +193,6 @@ func (c *checker) controlPlanes() {
 		}
 		c.Fault("hosts", "no host has the role control-plane", "at least one, better three")
 		return
-	}
-	var sites []string
-	for _, h := range planes {
-		if h.Site != "" && !slices.Contains(sites, h.Site) {
-			sites = append(sites, h.Site)
-		}
-	}
-	if len(sites) == 2 && !c.brokenHosts("site") && !unclear {
-		c.Fault("hosts", fmt.Sprintf("control planes in exactly two sites, %s and %s: etcd stops as soon as the one with the majority is cut off", sites[0], sites[1]),
-			"a control plane in a third site, or all of them in one")
 	}
 	if len(planes)%2 == 0 && !unclear {
 		c.Warn("hosts", fmt.Sprintf("%d control planes tolerate the loss of %d, the same as %d would", len(planes), (len(planes)-1)/2, len(planes)-1), "an odd number")

@@ -262,7 +262,6 @@ func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 		{"no role", host(", roles: []"), "f:11: hosts[1].roles: empty; want control-plane, worker, loadbalancer or gateway"},
 		{"load balancer on a control plane", host(", roles: [control-plane, loadbalancer]"), "f:11: hosts[1].roles: a control plane cannot be the load balancer as well: both need port 6443; want a host of its own for the load balancer"},
 		{"no control plane", variant(t, "[control-plane, worker]", "[worker]"), "f:6: hosts: no host has the role control-plane; want at least one, better three"},
-		{"two sites", strings.Replace(three, "site: c, nodeIP: 192.168.30.101", "site: b, nodeIP: 192.168.20.102", 1), "f:6: hosts: control planes in exactly two sites, a and b: etcd stops as soon as the one with the majority is cut off; want a control plane in a third site, or all of them in one"},
 
 		{"user without sudo", host(", roles: [worker], ssh: {user: admin}"), "f:11: hosts[1].ssh: user admin is not root, and sudo is not on; want sudo: true"},
 		{"ssh address with port", host(", roles: [worker], ssh: {address: '10.0.0.1:22'}"), `f:11: hosts[1].ssh.address: "10.0.0.1:22"; want a name or an address without port, such as 192.168.10.101 (the port has a key of its own)`},
@@ -415,5 +414,18 @@ hosts:
 		if got := fmt.Sprint(err); !strings.Contains(got, want) || want == "" && strings.Contains(got, "nextHop") {
 			t.Errorf("%q: got %s, want %q", keys, got, want)
 		}
+	}
+}
+
+// After the loss of one of three sites, every command still needs the inventory.
+func TestControlPlanesInTwoSitesAreValid(t *testing.T) {
+	const text = `cluster: {name: planet}
+sites: [{name: a, mesh: node}, {name: b, mesh: node}]
+hosts:
+  - {name: cp1, site: a, nodeIP: 10.77.0.1, roles: [control-plane], ssh: {address: 192.0.2.1}}
+  - {name: cp2, site: b, nodeIP: 10.77.0.2, roles: [control-plane], ssh: {address: 192.0.2.2}}
+`
+	if _, err := Parse("f", []byte(text)); err != nil {
+		t.Error(err)
 	}
 }

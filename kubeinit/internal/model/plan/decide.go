@@ -212,6 +212,7 @@ func (d *decider) etcd() {
 	for _, p := range d.seen.Pairs {
 		in.Pairs = append(in.Pairs, etcdtune.Pair{A: p.From, B: p.To, P50: p.P50, P99: p.P99, Probes: p.Probes})
 	}
+	in.Running = !d.addsControlPlane()
 	r := etcdtune.Evaluate(in)
 	d.out.EtcdHeartbeat, d.out.EtcdElection, d.out.First, d.out.Leader = r.Heartbeat, r.Election, r.Leader, r.Leader
 	d.checkEtcd(r)
@@ -230,10 +231,18 @@ func (d *decider) etcd() {
 	}
 }
 
+// addsControlPlane reports whether etcd gets a member that the earlier decisions lack.
+func (d *decider) addsControlPlane() bool {
+	if d.earlier == nil {
+		return true
+	}
+	return slices.ContainsFunc(d.out.ControlPlanes, func(name string) bool { return !slices.Contains(d.earlier.ControlPlanes, name) })
+}
+
 // checkEtcd passes on the verdicts of etcdtune. New measurements never cause an existing cluster to be refused,
 // because that cluster runs in any case.
 func (d *decider) checkEtcd(r etcdtune.Result) {
-	exists := d.earlier != nil && !d.redecide && slices.Equal(d.earlier.ControlPlanes, d.out.ControlPlanes)
+	exists := !d.redecide && !d.addsControlPlane()
 	if exists && len(d.seen.Pairs) == 0 {
 		return // nothing was measured, and nothing has to be
 	}

@@ -245,7 +245,7 @@ func TestMeasurementThatLeftTheToleranceIsAWarning(t *testing.T) {
 	if d.EtcdHeartbeat != old.EtcdHeartbeat || d.MTU != 1420 || d.First != old.First {
 		t.Errorf("decisions changed without being asked: %+v", d)
 	}
-	want := `warn: the round trip between m1 and m2 is 150ms, and etcd should not span more than 100ms
+	want := `warn: the round trip between m1 and m2 is 150ms, which is too high for etcd
 warn: etcd has a heartbeat of 100ms and an election timeout of 1s, and now 230ms and 2.3s would be chosen
 warn: pods send packets of 1420 bytes, and only 1400 get from m1 to m2: larger packets can be dropped
 `
@@ -256,8 +256,8 @@ warn: pods send packets of 1420 bytes, and only 1400 get from m1 to m2: larger p
 	if d.EtcdHeartbeat != 230*ms || d.EtcdElection != 2300*ms || d.MTU != 1400 || d.RTT != 150*ms {
 		t.Errorf("decisions %+v, want those of the new measurement", d)
 	}
-	if !strings.HasPrefix(worse(verdicts), "refuse: the round trip") {
-		t.Errorf("verdicts %q, want a refusal as for a new cluster", worse(verdicts))
+	if !strings.HasPrefix(worse(verdicts), "warn: the round trip") {
+		t.Errorf("verdicts %q, want a warning, because the members run already", worse(verdicts))
 	}
 }
 
@@ -691,5 +691,22 @@ func TestHostMovesToAnotherSiteOnlyAfterItsReset(t *testing.T) {
 	after := mustDecide(t, inv, seen, &earlier)
 	if !within(after.NodeRanges["n1"], after.PodBlocks["b"]) {
 		t.Errorf("n1 has %v, outside %v", after.NodeRanges["n1"], after.PodBlocks["b"])
+	}
+}
+
+func TestShapeOfARunningClusterIsNeverRefused(t *testing.T) {
+	whole := three(t)
+	earlier := mustDecide(t, whole, measured(whole, 20*time.Millisecond, 1420), nil)
+	for _, lost := range []string{"", "m1", "m3", "m1 m2"} {
+		inv := three(t)
+		inv.Hosts = slices.DeleteFunc(inv.Hosts, func(h inventory.Host) bool { return strings.Contains(lost, h.Name) })
+		for _, rtt := range []time.Duration{20 * time.Millisecond, 150 * time.Millisecond} {
+			for _, redecide := range []bool{false, true} {
+				_, verdicts := Decide(inv, measured(inv, rtt, 1420), &earlier, Options{Redecide: redecide})
+				if len(verdicts) > 0 && verdicts[0].Level == etcdtune.Refuse {
+					t.Errorf("without %q, at %v, with redecide %t: %s", lost, rtt, redecide, verdicts[0].Reason)
+				}
+			}
+		}
 	}
 }

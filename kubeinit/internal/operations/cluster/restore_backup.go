@@ -55,6 +55,7 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 		if len(r.Dead) > 0 {
 			return cli.Usage(cli.Hint(errors.New("--dead needs a control plane that is left"), "delete the lost control planes from the inventory instead"))
 		}
+		s.restoring = true
 		s.skipped, s.ignored = map[string]bool{}, r.Selection.Ignore
 		for _, h := range s.inv.Hosts {
 			if s.hosts[h.Name] == nil { // reached has warned of it

@@ -25,7 +25,7 @@ type Selection struct {
 
 // neverIgnored are the findings that --ignore refuses, with the reason.
 var neverIgnored = map[string]string{
-	"quorum-two-sites": "etcd's quorum is at risk",
+	preflight.TwoSites: "etcd's quorum is at risk",
 	"package-version":  "the version skew policy is at risk",
 }
 
@@ -168,7 +168,8 @@ func (s *session) checkUpgrade(runs plan.Running, to string) error {
 	return nil
 }
 
-// tolerate turns into warnings the errors that --ignore names, and those of skipped hosts alone.
+// tolerate turns into warnings the errors that --ignore names, and those of skipped hosts alone. A cluster that is being
+// restored exists although no host may show that, so its shape is only a warning too.
 func (s *session) tolerate(findings []preflight.Finding) []preflight.Finding {
 	findings = slices.Clone(findings)
 	for _, id := range s.ignored {
@@ -179,6 +180,9 @@ func (s *session) tolerate(findings []preflight.Finding) []preflight.Finding {
 	for i, f := range findings {
 		changed := len(f.Hosts) == 0 || slices.ContainsFunc(f.Hosts, func(name string) bool { return !s.skipped[name] }) ||
 			slices.ContainsFunc(f.Pairs, func(d preflight.Direction) bool { return !s.skipped[d.From] || !s.skipped[d.To] })
+		if s.restoring && f.ID == preflight.TwoSites {
+			findings[i].Severity = preflight.SeverityWarning
+		}
 		if f.Severity == preflight.SeverityError && (!changed || slices.Contains(s.ignored, f.ID)) {
 			findings[i].Severity, findings[i].Text = preflight.SeverityWarning, "ignoring "+f.ID+": "+f.Text
 		}

@@ -132,3 +132,13 @@ func TestDecisionsOfAControlPlaneThatWasSkippedAreStale(t *testing.T) {
 		t.Errorf("%+v, %v; want the newer ones of m2", d, err)
 	}
 }
+
+func TestClusterInTwoSitesIsRestored(t *testing.T) {
+	findings := []preflight.Finding{{ID: preflight.TwoSites, Severity: preflight.SeverityError}}
+	for _, restoring := range []bool{false, true} {
+		s := &session{restoring: restoring, warn: func(string) {}}
+		if err := s.reportFindings(findings); (err == nil) != restoring {
+			t.Errorf("restoring %t: %v", restoring, err)
+		}
+	}
+}

@@ -34,6 +34,8 @@ type session struct {
 	// skipped are the hosts that this run does not change; hosts has those that serve others.
 	skipped map[string]bool
 	ignored []string // IDs of findings
+	// restoring says that the run rebuilds the control planes from a backup.
+	restoring bool
 }
 
 // sessionConfig says how a session begins.

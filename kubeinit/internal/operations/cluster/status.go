@@ -20,7 +20,7 @@ func Status(ctx context.Context, c Console, file string, ignore []string, show f
 	return sessionConfig{file: file, reach: reach}.use(ctx, c, func(ctx context.Context, on *session) error {
 		d, err := readDecisions(ctx, on.inv, on.hosts)
 		if err != nil {
-			return err
+			on.warn(err.Error()) // only the network tests need the decisions, and a finding says that they did not run
 		}
 		w, err := thisWorkstation()
 		if err != nil {

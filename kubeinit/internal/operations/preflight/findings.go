@@ -64,6 +64,9 @@ func Findings(r *Report, inv *inventory.Inventory) []Finding {
 	ck.clocks()
 	ck.firewalls()
 	for i := range ck.findings {
+		if ck.findings[i].Severity == SeverityError && ck.isInstalled(ck.findings[i]) {
+			ck.findings[i].Severity = SeverityWarning
+		}
 		ck.findings[i].Text, ck.findings[i].Fix = plain(ck.findings[i].Text), plain(ck.findings[i].Fix)
 	}
 	slices.SortStableFunc(ck.findings, func(a, b Finding) int {
@@ -135,7 +138,7 @@ func (ck *checker) add(id string, s Severity, hosts []string, text, fix string) 
 // inventory runs the checks that need no measurement.
 func (ck *checker) inventory() {
 	if sites := ck.controlPlaneSites(); len(sites) == 2 {
-		ck.add("quorum-two-sites", SeverityError, nil,
+		ck.add(TwoSites, SeverityError, nil,
 			fmt.Sprintf("the control planes are in two sites, %s and %s: etcd loses quorum when the site with more members is lost", sites[0], sites[1]),
 			"in the inventory, give the role control-plane to a host in a third site, or only to hosts of one site")
 	}

@@ -103,7 +103,7 @@ func (k *checker) host(of *inventory.Host, output string) {
 var lasting = map[string]preflight.Severity{
 	"address-not-announced": fault, "containerd-config": fault, "firewall-forward-drop": fault, "mesh-down": fault,
 	"mesh-no-route": fault, "module-missing": fault, "next-hop": fault, "package-missing": fault, "standby-without-vrrp": fault, "swap-at-boot": warning,
-	"swap-on": fault,
+	"swap-on": fault, preflight.TwoSites: warning,
 }
 
 // preflight runs the checks of kubeinit check that send no probes. They find faults that the network tests cannot see: in the
