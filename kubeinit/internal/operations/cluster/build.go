@@ -130,7 +130,11 @@ func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err er
 // measures; b.removeAgents, unless nil, removes that again.
 func (b *build) preflight(ctx context.Context) (src *packageSource, program programs, err error) {
 	inv, hosts := b.inv, b.hosts
-	src, err = newPackageSource(inv, hosts)
+	if b.upgrades {
+		src, err = newPackageSource(inv, hosts)
+	} else {
+		src, err = optionalPackageSource(inv, hosts)
+	}
 	if err != nil {
 		return nil, program, err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"slices"
 	"strconv"
@@ -24,11 +25,12 @@ import (
 
 // packageSource provides the programs of a cluster, from a bundle or from package repositories.
 type packageSource struct {
-	inv    *inventory.Inventory
-	hosts  map[string]host.Host
-	bundle *bundle.Bundle  // nil unless it is the source
-	rpm    map[string]bool // the hosts with dnf, once learn was called
-	client *http.Client    // for the package repository; nil for the default
+	inv     *inventory.Inventory
+	hosts   map[string]host.Host
+	bundle  *bundle.Bundle  // nil unless it is the source
+	missing error           // the bundle's file does not exist, which matters only to a node that has not joined
+	rpm     map[string]bool // the hosts with dnf, once learn was called
+	client  *http.Client    // for the package repository; nil for the default
 }
 
 // newPackageSource opens the bundle, if the inventory names one, and verifies all of it.
@@ -50,13 +52,38 @@ func newPackageSource(inv *inventory.Inventory, hosts map[string]host.Host) (*pa
 	return s, nil
 }
 
+// optionalPackageSource is newPackageSource for the runs that may install nothing. If the bundle's file does not exist,
+// findings says whether a node needs that file.
+func optionalPackageSource(inv *inventory.Inventory, hosts map[string]host.Host) (*packageSource, error) {
+	s, err := newPackageSource(inv, hosts)
+	if errors.Is(err, fs.ErrNotExist) {
+		return &packageSource{inv: inv, hosts: hosts, missing: err}, nil
+	}
+	return s, err
+}
+
+// missingBundle is an error if a node has not joined. Otherwise the nodes keep their programs and images.
+func (s *packageSource) missingBundle(r *preflight.Report) preflight.Finding {
+	f := preflight.Finding{ID: "bundle-unfit", Severity: preflight.SeverityError, Text: s.missing.Error(), Fix: hintOf(s.missing)}
+	for _, h := range s.inv.Nodes() {
+		if hr := r.Host(h.Name); hr != nil && hr.Facts != nil && !hr.Facts.Member {
+			f.Hosts = append(f.Hosts, h.Name)
+		}
+	}
+	if len(f.Hosts) == 0 {
+		f.Severity = preflight.SeverityWarning
+		f.Text += ", so the programs and images of the nodes are not compared with the bundle"
+	}
+	return f
+}
+
 // machines maps GOARCH values to the output of uname -m.
 var machines = map[string]string{"amd64": "x86_64", "arm64": "aarch64", "ppc64le": "ppc64le", "s390x": "s390x", "riscv64": "riscv64"}
 
 // bundleFindings checks that the inventory's bundle, if there is a bundle, is intact and has all that the hosts
 // need.
 func bundleFindings(inv *inventory.Inventory, r *preflight.Report) []preflight.Finding {
-	s, err := newPackageSource(inv, nil)
+	s, err := optionalPackageSource(inv, nil)
 	if err != nil {
 		return []preflight.Finding{{ID: "bundle-unfit", Severity: preflight.SeverityError, Text: err.Error(), Fix: hintOf(err)}}
 	}
@@ -86,6 +113,9 @@ func hintOf(err error) string {
 // findings reports the programs that both a host and the bundle lack. It also records which hosts have dnf.
 func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 	s.learn(r)
+	if s.missing != nil {
+		return []preflight.Finding{s.missingBundle(r)}
+	}
 	if s.bundle == nil {
 		return nil
 	}
@@ -238,23 +268,43 @@ func (s *packageSource) available(ctx context.Context, name, pkg, prefix string)
 	return versions, nil
 }
 
-// keys downloads the signing keys of the inventory's package repository that the nodes need.
-func (s *packageSource) keys(ctx context.Context) (map[bool][]byte, error) {
+// keys downloads the signing keys of the inventory's package repository, if a node needs the repository in this run.
+func (s *packageSource) keys(ctx context.Context, r *preflight.Report, in *steps.Input) (map[bool][]byte, error) {
 	keys := map[bool][]byte{}
+	if s.inv.Cluster.PackageRepository == "" {
+		return keys, nil
+	}
 	for _, h := range s.inv.Nodes() {
-		if rpm, known := s.rpm[h.Name]; known && keys[rpm] == nil && s.inv.Cluster.PackageRepository != "" {
-			var err error
-			if keys[rpm], err = s.repository().Key(ctx, rpm); err != nil {
-				return nil, cli.Hint(err, repositoryHint)
-			}
+		rpm, known := s.rpm[h.Name]
+		if !known || keys[rpm] != nil || in.Skipped[h.Name] {
+			continue
 		}
+		if !s.lacksPackages(r.Host(h.Name).Facts, in) && steps.HasRepository(ctx, s.hosts[h.Name], s.repository(), rpm) {
+			continue
+		}
+		key, err := s.repository().Key(ctx, rpm)
+		if err != nil {
+			return nil, cli.Hint(fmt.Errorf("%s needs the package repository: %w", h.Name, err), repositoryHint)
+		}
+		keys[rpm] = key
 	}
 	return keys, nil
+}
+
+// lacksPackages reports whether a run installs or upgrades a package on a node.
+func (s *packageSource) lacksPackages(f *facts.Facts, in *steps.Input) bool {
+	differs := func(program string) bool {
+		return strings.TrimPrefix(f.Versions[program], "v") != in.Decisions.Versions.Kubernetes
+	}
+	_, hasNFT := f.Versions["nft"]
+	lacksPlugins := len(f.MissingPlugins) > 0 && s.inv.Cluster.CNI.Mode == inventory.CNIRoutes
+	return slices.ContainsFunc(steps.Programs, differs) || f.Versions["containerd"] == "" || !hasNFT || lacksPlugins
 }
 
 // runtimes finds each node's resolver file, and the version of containerd that the node has or will get.
 func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *steps.Input) error {
 	in.Bundle = s.bundle
+	in.BundleMissing = s.missing != nil
 	in.Containerd = map[string]semver.Version{}
 	in.NoContainerd = map[string]bool{}
 	in.ResolvConf = map[string]string{}
@@ -264,7 +314,7 @@ func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *s
 	in.NoNFT = map[string]bool{}
 	in.NoPlugins = map[string]bool{}
 	errs := make([]error, 1)
-	in.RepositoryKeys, errs[0] = s.keys(ctx)
+	in.RepositoryKeys, errs[0] = s.keys(ctx, r, in)
 	for _, h := range s.inv.Nodes() {
 		hr := r.Host(h.Name)
 		if hr == nil || hr.Facts == nil {

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -245,5 +247,59 @@ func TestUpgradeAsksEveryNodeForItsPackages(t *testing.T) {
 	}
 	if err := s.checkInstallable(t.Context(), "1.35.1", func(node string) bool { return node == "n1" }); err != nil {
 		t.Errorf("n1 is upgraded already: %v", err)
+	}
+}
+
+func TestOnlyANodeThatInstallsNeedsTheRepository(t *testing.T) {
+	const (
+		keyFile    = "/etc/apt/keyrings/kubeinit-kubernetes.asc"
+		sourceFile = "/etc/apt/sources.list.d/kubernetes.list"
+	)
+	down := httptest.NewServer(http.NotFoundHandler())
+	defer down.Close()
+	for _, tt := range []struct {
+		name   string
+		change func(files, versions map[string]string, in *steps.Input)
+		needs  bool
+	}{
+		{"nothing to install", func(_, _ map[string]string, _ *steps.Input) {}, false},
+		{"upgrade", func(_, _ map[string]string, in *steps.Input) { in.Decisions.Versions.Kubernetes = "1.34.5" }, true},
+		{"no kubelet", func(_, versions map[string]string, _ *steps.Input) { delete(versions, "kubelet") }, true},
+		{"no nft", func(_, versions map[string]string, _ *steps.Input) { delete(versions, "nft") }, true},
+		{"no key", func(files, _ map[string]string, _ *steps.Input) { delete(files, keyFile) }, true},
+		{"another mirror", func(files, _ map[string]string, _ *steps.Input) { files[sourceFile] = "deb https://old.example/ /" }, true},
+		{"skipped node", func(files, _ map[string]string, in *steps.Input) { clear(files); in.Skipped["m"] = true }, false},
+	} {
+		files := map[string]string{
+			keyFile:    "key",
+			sourceFile: "# written by kubeinit; changes are overwritten\ndeb [signed-by=" + keyFile + "] " + down.URL + "/core:/stable:/v1.34/deb/ /\n",
+		}
+		versions := map[string]string{"kubeadm": "1.34.4", "kubelet": "1.34.4", "kubectl": "1.34.4", "containerd": "1.7.24", "nft": "1.1.3"}
+		in := steps.Input{Skipped: map[string]bool{}}
+		in.Decisions.Versions.Kubernetes = "1.34.4"
+		tt.change(files, versions, &in)
+		h := hosttest.NewFake("m")
+		for name, text := range files {
+			if err := h.WriteFile(t.Context(), name, []byte(text), 0o644); err != nil {
+				t.Fatal(err)
+			}
+		}
+		inv := newInventory(inventory.SourcePackages, "1.34", "")
+		inv.Cluster.PackageRepository = down.URL
+		s := &packageSource{inv: inv, hosts: map[string]host.Host{"m": h}, client: down.Client()}
+		if err := s.runtimes(t.Context(), reportWith("x86_64", versions), &in); (err != nil) != tt.needs {
+			t.Errorf("%s: %v", tt.name, err)
+		}
+	}
+}
+
+func TestOnlyANodeThatHasNotJoinedNeedsTheBundle(t *testing.T) {
+	inv := newInventory(inventory.SourceBundle, "1.34", "/nowhere/a.bundle")
+	for joined, want := range map[bool]preflight.Severity{false: preflight.SeverityError, true: preflight.SeverityWarning} {
+		r := reportWith("x86_64", nil)
+		r.Hosts[0].Facts.Member = joined
+		if got := bundleFindings(inv, r); len(got) != 1 || got[0].Severity != want {
+			t.Errorf("joined %t: %+v", joined, got)
+		}
 	}
 }

@@ -1,6 +1,8 @@
 package steps
 
 import (
+	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"path"
@@ -8,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/bundle"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -18,10 +21,10 @@ var Programs = []string{"kubeadm", "kubelet", "kubectl"}
 // packages provides the Kubernetes binaries and the container runtime on a node: preinstalled,
 // from the bundle, or from its package manager.
 func (b *Builder) packages(h *inventory.Host) {
-	switch b.in.Inventory.Cluster.Source {
-	case inventory.SourceBundle:
+	switch source := b.in.Inventory.Cluster.Source; {
+	case source == inventory.SourceBundle && !b.in.BundleMissing:
 		b.fromBundle(h)
-	case inventory.SourceAPT, inventory.SourcePackages:
+	case source.Packaged():
 		b.repository(h)
 		b.fromPackages(h)
 	default:
@@ -73,24 +76,43 @@ func (b *Builder) Packages(h *inventory.Host, p action.Packages) phase.Action {
 	return p
 }
 
-// repository sets up the package repository of the cluster's minor version, if the inventory asks
-// for it. The source files have the names of kubeadm's installation guide, and so replace one
-// made by hand: apt refuses to work if two entries give a repository different keys.
+// repository sets up the package repository of the cluster's minor version, if the inventory asks for it.
 func (b *Builder) repository(h *inventory.Host) {
 	r := bundle.Repository{Base: b.in.Inventory.Cluster.PackageRepository, Minor: b.cluster.Version.Minor}
 	if r.Base == "" {
 		return
 	}
 	rpm := b.in.RPM[h.Name]
-	key, file := "/etc/apt/keyrings/kubeinit-kubernetes.asc", "/etc/apt/sources.list.d/kubernetes.list"
-	text := "deb [signed-by=" + key + "] " + r.URL(rpm) + " /\n"
-	if rpm {
-		key, file = "/etc/pki/rpm-gpg/kubeinit-kubernetes.asc", "/etc/yum.repos.d/kubernetes.repo"
-		text = "[kubernetes]\nname=Kubernetes\nbaseurl=" + r.URL(rpm) + "\nenabled=1\ngpgcheck=1\ngpgkey=file://" + key +
-			"\nexclude=kubelet kubeadm kubectl cri-tools kubernetes-cni\n"
+	keyFile, source := repositoryFiles(r, rpm)
+	if key := b.in.RepositoryKeys[rpm]; key != nil {
+		b.steps.Add(phase.Prepare, h.Name, "repository-key", action.File{Path: keyFile, Content: key})
 	}
-	b.steps.Add(phase.Prepare, h.Name, "repository-key", action.File{Path: key, Content: b.in.RepositoryKeys[rpm]})
-	b.steps.Add(phase.Prepare, h.Name, "repository", action.File{Path: file, Content: []byte(generated + text)})
+	b.steps.Add(phase.Prepare, h.Name, "repository", source)
+}
+
+// repositoryFiles returns the path of a repository's key, and its source file. The source files have the names of kubeadm's
+// installation guide, and so replace a file made by hand: apt refuses to work if two entries give a repository different keys.
+func repositoryFiles(r bundle.Repository, rpm bool) (keyFile string, source action.File) {
+	if rpm {
+		keyFile = "/etc/pki/rpm-gpg/kubeinit-kubernetes.asc"
+		text := "[kubernetes]\nname=Kubernetes\nbaseurl=" + r.URL(rpm) + "\nenabled=1\ngpgcheck=1\ngpgkey=file://" + keyFile +
+			"\nexclude=kubelet kubeadm kubectl cri-tools kubernetes-cni\n"
+		return keyFile, action.File{Path: "/etc/yum.repos.d/kubernetes.repo", Content: []byte(generated + text)}
+	}
+	keyFile = "/etc/apt/keyrings/kubeinit-kubernetes.asc"
+	text := "deb [signed-by=" + keyFile + "] " + r.URL(rpm) + " /\n"
+	return keyFile, action.File{Path: "/etc/apt/sources.list.d/kubernetes.list", Content: []byte(generated + text)}
+}
+
+// HasRepository reports whether a host is known to have a repository's source file and a key for that repository.
+func HasRepository(ctx context.Context, h host.Host, r bundle.Repository, rpm bool) bool {
+	keyFile, source := repositoryFiles(r, rpm)
+	key, err := h.Stat(ctx, keyFile)
+	if err != nil || key.Size == 0 {
+		return false
+	}
+	text, err := h.ReadFile(ctx, source.Path)
+	return err == nil && bytes.Equal(text, source.Content)
 }
 
 // generated heads the files that kubeinit writes.
@@ -200,7 +222,7 @@ func (b *Builder) unit(h *inventory.Host, f bundle.File) phase.Action {
 
 // images has containerd import the images of the bundle. containerd runs by then.
 func (b *Builder) images(h *inventory.Host) {
-	if b.in.Inventory.Cluster.Source != inventory.SourceBundle {
+	if b.in.Inventory.Cluster.Source != inventory.SourceBundle || b.in.BundleMissing {
 		return
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Image) {

@@ -38,7 +38,8 @@ type Input struct {
 	RPM, NoNFT map[string]bool
 	// NoPlugins are the nodes that lack CNI plug-ins of the pod network.
 	NoPlugins map[string]bool
-	// RepositoryKeys are the signing keys of Cluster.PackageRepository, by the value of RPM.
+	// RepositoryKeys are the signing keys of Cluster.PackageRepository, by the value of RPM. Without a key, the nodes
+	// keep the key that they have.
 	RepositoryKeys map[bool][]byte
 	// ResolvConf is the resolver file for the pods of each node.
 	ResolvConf map[string]string
@@ -46,6 +47,8 @@ type Input struct {
 	AcceptRA map[string]map[string]string
 	// Bundle is what inventory.SourceBundle takes programs and images from.
 	Bundle *bundle.Bundle
+	// BundleMissing says that Bundle is nil, and that the nodes keep their programs and images.
+	BundleMissing bool
 	// Program returns kubeinit for a host's CPU architecture.
 	Program func(host string) Program
 	// Agent is the image of planet-agent for each node of a test bed.
@@ -127,7 +130,7 @@ func All(in Input) ([]phase.Step, error) {
 
 // NewBuilder validates in and returns a builder without steps.
 func NewBuilder(in Input) (*Builder, error) {
-	if in.Inventory.Cluster.Source == inventory.SourceBundle && in.Bundle == nil {
+	if in.Inventory.Cluster.Source == inventory.SourceBundle && in.Bundle == nil && !in.BundleMissing {
 		return nil, errors.New("source is bundle, but no bundle was given")
 	}
 	c, err := kubeadm.ClusterOf(in.Inventory, in.Decisions)
