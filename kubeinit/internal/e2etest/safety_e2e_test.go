@@ -36,7 +36,7 @@ func kubeconfigKeepsOtherCredentials(t *testing.T, c *cluster) {
 	c.ensureInstalled()
 	kubectl := c.world.Assets().Program("kubectl")
 	c.onOperator(kubectl, "--kubeconfig", "config", "config", "set-credentials", "production", "--token=only-copy")
-	c.mustKubeinit("kubeconfig", "--server", "192.168.10.101:6443", "--out", "config")
+	c.mustKubeinit("kubeconfig", "--server", "192.168.10.101", "--out", "config")
 	if !strings.Contains(c.operatorFile("config"), "only-copy") {
 		t.Error("the credentials of another cluster are lost")
 	}

@@ -16,6 +16,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -23,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
@@ -112,11 +114,8 @@ func serverCA(ctx context.Context, plane host.Host, server string) ([]byte, erro
 
 // serverOf returns NAME:PORT of the API.
 func serverOf(inv *inventory.Inventory, name string) (string, error) {
-	port := uint16(plan.ProxyPort)
-	if inv.Cluster.Endpoint == inventory.EndpointHAProxy {
-		port = plan.HAProxyPort
-	}
 	name = cmp.Or(name, inv.Cluster.EndpointName())
+	port := portOf(inv, strings.Trim(name, "[]"))
 	if a, err := netip.ParseAddr(strings.Trim(name, "[]")); err == nil {
 		return netip.AddrPortFrom(a, port).String(), nil
 	}
@@ -128,6 +127,27 @@ func serverOf(inv *inventory.Inventory, name string) (string, error) {
 		return "", cli.Usage(fmt.Errorf("server %q: want a name or an address, with or without a port", name))
 	}
 	return name, nil
+}
+
+// portOf returns the port at which a name or an address serves the API. The API proxy listens on the loopback interface of the
+// nodes, and on load balancers. Any other address is that of an API server.
+func portOf(inv *inventory.Inventory, name string) uint16 {
+	address, _ := netip.ParseAddr(name) // invalid for a name
+	isHost := func(h *inventory.Host) bool {
+		if address.IsValid() && (address == h.NodeIP || address == h.SecondIP) {
+			return true
+		}
+		return strings.EqualFold(name, h.Name) || strings.EqualFold(name, h.SSH.Address)
+	}
+	switch {
+	case inv.Cluster.Endpoint == inventory.EndpointHAProxy:
+		return plan.HAProxyPort
+	case name == inv.Cluster.EndpointName(), name == "localhost", address.IsLoopback():
+		return plan.ProxyPort
+	case len(inv.With(inventory.LoadBalancer)) == 0, slices.ContainsFunc(inv.With(inventory.ControlPlane), isHost):
+		return kubeadm.APIPort
+	}
+	return plan.ProxyPort
 }
 
 // checkServerName checks that the API server's certificate is valid for this name.

@@ -22,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
 // signer is a control plane that signs requests.
@@ -221,6 +222,35 @@ func TestKubeconfigForAnotherNameOfTheAPI(t *testing.T) {
 		}
 		if err != nil && slices.ContainsFunc(s.Calls(), func(c string) bool { return strings.Contains(c, "create") }) {
 			t.Errorf("%q: a certificate was asked for", server)
+		}
+	}
+}
+
+func TestKubeconfigNamesThePortThatListensAtTheName(t *testing.T) {
+	const text = `cluster: {name: planet, externalNames: [k8s.example.org]}
+sites: [{name: a, mesh: node}]
+hosts:
+  - {name: cp1, site: a, nodeIP: 10.77.0.1, roles: [control-plane], ssh: {address: 203.0.113.10}}
+`
+	const balancer = "  - {name: lb, site: a, nodeIP: 10.77.0.9, roles: [loadbalancer], ssh: {address: 203.0.113.19}}\n"
+	for _, tt := range []struct{ more, name, want string }{
+		{"", "", "api.planet:7443"},
+		{"", "127.0.0.1", "127.0.0.1:7443"},
+		{"", "k8s.example.org", "k8s.example.org:6443"},
+		{"", "[2001:db8::1]", "[2001:db8::1]:6443"},
+		{"", "k8s.example.org:443", "k8s.example.org:443"},
+		{balancer, "k8s.example.org", "k8s.example.org:7443"},
+		{balancer, "10.77.0.9", "10.77.0.9:7443"},
+		{balancer, "10.77.0.1", "10.77.0.1:6443"},
+		{balancer, "cp1", "cp1:6443"},
+		{balancer, "203.0.113.10", "203.0.113.10:6443"},
+	} {
+		inv, err := inventory.Parse("f", []byte(text+tt.more))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := serverOf(inv, tt.name); got != tt.want {
+			t.Errorf("%q with %d hosts: got %s, %v; want %s", tt.name, len(inv.Hosts), got, err, tt.want)
 		}
 	}
 }

@@ -5,9 +5,9 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -16,7 +16,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kubeconfig"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/tenant"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -128,21 +127,10 @@ func (g *TenantGrant) CheckOut(t tenant.Tenant) error {
 // outsideServer returns an address of the API for a client that is not a node: only nodes resolve the endpoint's
 // name.
 func outsideServer(inv *inventory.Inventory) string {
-	name := inv.With(inventory.ControlPlane)[0].NodeIP.String()
-	balancers := inv.With(inventory.LoadBalancer)
-	if len(balancers) > 0 {
-		name = balancers[0].NodeIP.String()
+	if names := inv.Cluster.ExternalNames; len(names) > 0 {
+		return names[0]
 	}
-	if len(inv.Cluster.ExternalNames) > 0 {
-		name = inv.Cluster.ExternalNames[0]
-	}
-	if len(balancers) > 0 {
-		return name // with the endpoint's port
-	}
-	if a, err := netip.ParseAddr(name); err == nil {
-		return netip.AddrPortFrom(a, kubeadm.APIPort).String()
-	}
-	return fmt.Sprintf("%s:%d", name, kubeadm.APIPort)
+	return slices.Concat(inv.With(inventory.LoadBalancer), inv.With(inventory.ControlPlane))[0].NodeIP.String()
 }
 
 // grant puts a tenant into the cluster and, with a lifetime, writes its kubeconfig.
