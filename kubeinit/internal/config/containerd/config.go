@@ -1,5 +1,5 @@
-// Package containerd writes containerd's config.toml in the schema of its
-// version, and knows which version of Kubernetes runs on which containerd. It
+// Package containerd writes containerd's config.toml in a schema that its
+// version reads, and knows which version of Kubernetes runs on which containerd. It
 // runs nothing and opens nothing.
 package containerd
 
@@ -28,8 +28,8 @@ type Config struct {
 	// Sandbox is the image of the container that holds a pod together, as
 	// kubeadm.PauseImage returns it.
 	Sandbox string
-	// ExtraTOML is merged into the file, without its comments. It may not set what kubeinit sets. Its tables
-	// have the names of the schema that Version has.
+	// ExtraTOML is merged into the file, without its comments. It may not set what kubeinit sets. The names of
+	// its tables choose the schema of the file.
 	ExtraTOML string
 }
 
@@ -83,9 +83,17 @@ func Render(c Config) ([]byte, error) {
 	if err := c.check(); err != nil {
 		return nil, err
 	}
-	schema, imagePlugin, binaries := schema2, "io.containerd.grpc.v1.cri", `bin_dir = "`+CNIPlugins+`"`
-	if schemaOf(c.Version) == 3 {
-		schema, imagePlugin = schema3, "io.containerd.cri.v1.images"
+	extra, err := parseExtra(c.ExtraTOML)
+	if err != nil {
+		return nil, err
+	}
+	number, err := chooseSchema(c.Version, extra)
+	if err != nil {
+		return nil, err
+	}
+	schema, imagePlugin, binaries := schema2, criTable, `bin_dir = "`+CNIPlugins+`"`
+	if number == 3 {
+		schema, imagePlugin = schema3, imagesTable
 		if c.Version.Minor > 0 {
 			binaries = `bin_dirs = ["` + CNIPlugins + `"]` // since 2.1, where bin_dir is deprecated
 		}
@@ -97,7 +105,7 @@ func Render(c Config) ([]byte, error) {
 	if c.ExtraTOML == "" {
 		return []byte(header + text), nil
 	}
-	merged, err := merge(text, c.ExtraTOML)
+	merged, err := merge(text, extra)
 	if err != nil {
 		return nil, err
 	}

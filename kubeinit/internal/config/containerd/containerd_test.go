@@ -102,6 +102,35 @@ func TestRenderRefuses(t *testing.T) {
 	}
 }
 
+func TestExtraHoldsOrIsRefused(t *testing.T) {
+	const (
+		old    = "[plugins.'io.containerd.grpc.v1.cri']\nrestrict_oom_score_adj = true\n"
+		newer  = "[plugins.'io.containerd.cri.v1.runtime']\nrestrict_oom_score_adj = true\n"
+		images = "[plugins.'io.containerd.cri.v1.images']\nmax_concurrent_downloads = 9\n"
+		server = "[plugins.'io.containerd.grpc.v1.cri']\nstream_idle_timeout = '1h'\n"
+	)
+	for _, tt := range []struct{ extra, with1, with2 string }{ // the schema, or the setting that is refused
+		{"[debug]\nlevel = 'info'", "version = 2", "version = 3"},
+		{old, "version = 2", "version = 2"},
+		{newer, "ignore restrict_oom_score_adj", "version = 3"},
+		{old + newer, "version = 2", "version = 3"},
+		{old + "enable_selinux = true\n" + newer, "version = 2", "version = 2"},
+		{old + images, "ignore max_concurrent_downloads", "ignore restrict_oom_score_adj"},
+		{server, "version = 2", "version = 3"},
+		{server + images, "ignore max_concurrent_downloads", "version = 3"},
+	} {
+		for v, want := range map[semver.Version]string{{Major: 1, Minor: 7}: tt.with1, {Major: 2}: tt.with2, {Major: 2, Minor: 3}: tt.with2} {
+			text, err := Render(Config{Version: v, Sandbox: pause, ExtraTOML: tt.extra})
+			if err != nil {
+				text = []byte(err.Error())
+			}
+			if !strings.Contains(string(text), want) {
+				t.Errorf("containerd %v with\n%s\ngot\n%s\nwant %q", v, tt.extra, text, want)
+			}
+		}
+	}
+}
+
 func TestExtraKeepsValuesAsTheyAre(t *testing.T) {
 	extra := "[a]\r\n# gone\nb = [ # one\n  [\"]\"], '[x]', \"\\\"\" ] # two\nc = '''\n[z]\n''''\nd = \"\"\"\n\\\"\"\"\\\\\"\"\"\ne = {f = \"}\"}\n[[x.y]]\nk = 1\n[[x.y]]\nk = 2\n"
 	got, err := Render(Config{Version: semver.Version{Major: 2, Minor: 1, Patch: 0}, Sandbox: pause, ExtraTOML: extra})

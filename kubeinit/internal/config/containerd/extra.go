@@ -12,20 +12,27 @@ import (
 // table is a decoded TOML table. Its values are not interpreted; containerd says what is wrong with them.
 type table = map[string]any
 
+// parseExtra decodes Config.ExtraTOML.
+func parseExtra(text string) (table, error) {
+	var extra table
+	err := toml.Unmarshal([]byte(text), &extra)
+	if e, ok := errors.AsType[*toml.DecodeError](err); ok {
+		line, _ := e.Position()
+		return nil, fmt.Errorf("extraToml:%d: %w", line, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("extraToml: %w", err)
+	}
+	return extra, nil
+}
+
 // merge returns one TOML document with the keys of both documents. It refuses an extra key that own has too.
-func merge(own, extra string) ([]byte, error) {
-	var all, more table
+func merge(own string, extra table) ([]byte, error) {
+	var all table
 	if err := toml.Unmarshal([]byte(own), &all); err != nil {
 		return nil, err
 	}
-	if err := toml.Unmarshal([]byte(extra), &more); err != nil {
-		if e, ok := errors.AsType[*toml.DecodeError](err); ok {
-			line, _ := e.Position()
-			return nil, fmt.Errorf("extraToml:%d: %w", line, err)
-		}
-		return nil, fmt.Errorf("extraToml: %w", err)
-	}
-	if err := mergeTable(all, more, ""); err != nil {
+	if err := mergeTable(all, extra, ""); err != nil {
 		return nil, err
 	}
 	return toml.Marshal(all)

@@ -63,7 +63,9 @@ func (b *Builder) containerd(h *inventory.Host) {
 			Sandbox:   kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
 			ExtraTOML: c.ExtraTOML,
 		})
-		b.fail(err)
+		if err != nil {
+			b.fail(fmt.Errorf("%s: %w", h.Name, err))
+		}
 		file := action.File{Path: containerd.File, Content: text, Unit: unit.Name}
 		b.steps.Add(phase.Prepare, h.Name, "containerd.toml", file)
 		unit.Files = []action.File{file}

@@ -1,0 +1,77 @@
+package containerd
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
+)
+
+// The tables of the CRI plug-in. Schema 3 has split the table of schema 2. containerd ignores the tables of the schema that the
+// file does not declare, but containerd 2 migrates a file of schema 2 (configMigration in containerd 2.3.7, plugins/cri).
+const (
+	criTable     = "io.containerd.grpc.v1.cri"
+	runtimeTable = "io.containerd.cri.v1.runtime"
+	imagesTable  = "io.containerd.cri.v1.images"
+)
+
+// serverKeys are in criTable in both schemas (containerd 2.3.7, plugins/cri/cri.go).
+var serverKeys = []string{
+	"disable_tcp_service", "enable_tls_streaming", "stream_idle_timeout", "stream_server_address", "stream_server_port", "x509_key_pair_streaming",
+}
+
+// chooseSchema returns a schema in which containerd reads every setting of extra. It prefers the program's own schema.
+// A text for hosts of both versions can have each setting in the tables of both schemas.
+func chooseSchema(v semver.Version, extra table) (int, error) {
+	plugins, _ := extra["plugins"].(table)
+	cri, _ := plugins[criTable].(table)
+	cri = maps.Clone(cri)
+	maps.DeleteFunc(cri, func(key string, _ any) bool { return slices.Contains(serverKeys, key) })
+	runtime, _ := plugins[runtimeTable].(table)
+	images, _ := plugins[imagesTable].(table)
+	in2 := settings(cri)
+	in3 := slices.Concat(settings(runtime), settings(images))
+	only2 := missingFrom(in3, in2)
+	only3 := missingFrom(in2, in3)
+	switch {
+	case schemaOf(v) == 3 && len(only2) == 0:
+		return 3, nil
+	case len(only3) == 0:
+		return 2, nil
+	case schemaOf(v) == 3:
+		return 0, fmt.Errorf("extraToml: containerd %s would ignore %s, because other settings have the tables of containerd 2; "+
+			"move the settings of [plugins.%q] to %q or %q", v, strings.Join(only2, ", "), criTable, runtimeTable, imagesTable)
+	}
+	return 0, fmt.Errorf("extraToml: containerd %s would ignore %s in the tables of containerd 2; use [plugins.%q], which all versions read",
+		v, strings.Join(only3, ", "), criTable)
+}
+
+// settings returns the keys of the values in a table and in the tables below it. The keys have no paths, because schema 3 has
+// moved some keys to other tables.
+func settings(t table) []string {
+	var keys []string
+	for _, key := range slices.Sorted(maps.Keys(t)) {
+		if inner, isTable := t[key].(table); isTable {
+			keys = append(keys, settings(inner)...)
+		} else {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+// missingFrom returns the wanted keys that have no counterpart in has. Each key of has is the counterpart of one key.
+func missingFrom(has, wanted []string) []string {
+	has = slices.Clone(has)
+	var missing []string
+	for _, key := range wanted {
+		if i := slices.Index(has, key); i >= 0 {
+			has = slices.Delete(has, i, i+1)
+		} else {
+			missing = append(missing, key)
+		}
+	}
+	return missing
+}
