@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"unicode"
 )
@@ -67,24 +68,70 @@ func ExitCode(err error) int {
 	return ExitFailed
 }
 
-// Print writes err as "error: " lines, one for each line of its text (errors.Join makes several), followed by a
-// "hint: " line for every distinct hint in it, the outermost first. Control characters are escaped, because parts of an
+// Print writes err as "error: " lines, one for each line of its text (errors.Join makes several). Each hint follows the last
+// line of the error that has the hint, as a "hint: " line. Control characters are escaped, because parts of an
 // error can come from another machine and end up on a terminal. A nil err prints nothing.
 func Print(w io.Writer, err error) {
 	if err == nil {
 		return
 	}
+	hints := placeHints(err, 0)
+	// The hint of one line precedes that of a group of lines. Otherwise the outermost hint is first.
+	slices.SortStableFunc(hints, func(a, b placedHint) int { return b.first - a.first })
 	var b strings.Builder
-	writeLines(&b, "error: ", err.Error())
-	seen := make(map[string]bool)
-	for e := range annotations(err) {
-		if e.Hint != "" && !seen[e.Hint] {
-			seen[e.Hint] = true
-			writeLines(&b, "hint: ", e.Hint)
+	for i, line := range strings.Split(err.Error(), "\n") {
+		writeLines(&b, "error: ", line)
+		seen := make(map[string]bool)
+		for _, h := range hints {
+			if h.last == i && !seen[h.text] {
+				seen[h.text] = true
+				writeLines(&b, "hint: ", h.text)
+			}
 		}
 	}
 	// A failure to write to standard error cannot be reported.
 	_, _ = io.WriteString(w, b.String())
+}
+
+// placedHint is a hint with the numbers of the first and the last line of its error.
+type placedHint struct {
+	text        string
+	first, last int
+}
+
+// placeHints returns the hints of an error whose text begins in the line first, the outermost hint first.
+func placeHints(err error, first int) []placedHint {
+	text := err.Error()
+	last := first + strings.Count(text, "\n")
+	var hints []placedHint
+	if e, ok := err.(*Error); ok && e.Hint != "" {
+		hints = append(hints, placedHint{e.Hint, first, last})
+	}
+	searched := 0
+	for _, cause := range causes(err) {
+		at := strings.Index(text[searched:], cause.Error())
+		if at < 0 { // err has a text of its own
+			for _, h := range placeHints(cause, first) {
+				hints = append(hints, placedHint{h.text, first, last})
+			}
+			continue
+		}
+		at += searched
+		hints = append(hints, placeHints(cause, first+strings.Count(text[:at], "\n"))...)
+		searched = at + len(cause.Error())
+	}
+	return hints
+}
+
+// causes returns the errors that err wraps or joins.
+func causes(err error) []error {
+	if joined, ok := err.(interface{ Unwrap() []error }); ok {
+		return slices.DeleteFunc(slices.Clone(joined.Unwrap()), func(cause error) bool { return cause == nil })
+	}
+	if cause := errors.Unwrap(err); cause != nil {
+		return []error{cause}
+	}
+	return nil
 }
 
 // annotations walks the tree of err from the outside in, and parts of joined errors from first to last.
@@ -93,21 +140,15 @@ func annotations(err error) func(yield func(*Error) bool) {
 }
 
 func walk(err error, yield func(*Error) bool) bool {
-	switch e := err.(type) {
-	case nil:
-		return true
-	case *Error:
-		return yield(e) && walk(e.Err, yield)
-	case interface{ Unwrap() []error }:
-		for _, part := range e.Unwrap() {
-			if !walk(part, yield) {
-				return false
-			}
-		}
-		return true
-	default:
-		return walk(errors.Unwrap(err), yield)
+	if e, ok := err.(*Error); ok && !yield(e) {
+		return false
 	}
+	for _, cause := range causes(err) {
+		if !walk(cause, yield) {
+			return false
+		}
+	}
+	return true
 }
 
 func writeLines(b *strings.Builder, prefix, text string) {

@@ -33,18 +33,26 @@ func TestExitCodeAndPrintFollowTheErrorTree(t *testing.T) {
 		},
 		{"outermost code wins", Usage(Faults(base)), ExitUsage, "error: open state /var/lib/meshd: permission denied\n"},
 		{
-			"joined faults: a line each, hints in order and once",
+			"joined faults: a line each, with its hint",
 			Faults(errors.Join(
 				Hint(errors.New("meshd.yaml:3: unknown key \"sites\""), "write site"),
 				errors.New("meshd.yaml:9: prefix 10.0.0.1/8 has host bits"),
 				Hint(errors.New("meshd.yaml:12: unknown key \"sites\""), "write site"),
 				Hint(errors.New("meshd.yaml:13: no port"), "port: 51820"),
 			)), ExitFaults,
-			"error: meshd.yaml:3: unknown key \"sites\"\n" +
+			"error: meshd.yaml:3: unknown key \"sites\"\nhint: write site\n" +
 				"error: meshd.yaml:9: prefix 10.0.0.1/8 has host bits\n" +
-				"error: meshd.yaml:12: unknown key \"sites\"\n" +
-				"error: meshd.yaml:13: no port\n" +
-				"hint: write site\nhint: port: 51820\n",
+				"error: meshd.yaml:12: unknown key \"sites\"\nhint: write site\n" +
+				"error: meshd.yaml:13: no port\nhint: port: 51820\n",
+		},
+		{
+			"the hint of a group follows the group",
+			Hint(fmt.Errorf("join: %w", errors.Join(Hint(errors.New("a\nb"), "first"), Hint(errors.New("a"), "second"))), "both"), ExitFailed,
+			"error: join: a\nerror: b\nhint: first\nerror: a\nhint: second\nhint: both\n",
+		},
+		{
+			"a wrapper that leaves out the text of its cause", fmt.Errorf("failed%.0w", Hint(errors.New("a\nb"), "first")), ExitFailed,
+			"error: failed\nhint: first\n",
 		},
 		{
 			"code inside a joined error", errors.Join(base, Usage(errors.New("bad word"))), ExitUsage,
