@@ -159,6 +159,12 @@ var cases = []struct {
 		[]phase.Change{{What: "kernel parameter vm.x", From: "0", To: "1"}},
 	},
 	{
+		"kernel parameter that is too low",
+		func(m *actiontest.Machine) { m.SetSysctl("vm.x", "128") },
+		action.SysctlMinimum{Name: "limits", Values: map[string]int{"vm.x": 8192}},
+		[]phase.Change{{What: "kernel parameter vm.x", From: "128", To: "8192"}},
+	},
+	{
 		"kernel module", nil,
 		action.Module{Name: "br_netfilter"},
 		[]phase.Change{

@@ -409,6 +409,28 @@ func TestModuleInUseStaysLoadedWithoutAnError(t *testing.T) {
 	}
 }
 
+func TestSysctlMinimumLowersNothingAndLeavesContainersAlone(t *testing.T) {
+	a := action.SysctlMinimum{Name: "limits", Values: map[string]int{"fs.low": 100, "fs.high": 100, "fs.absent": 100}}
+	for _, container := range []bool{false, true} {
+		m := actiontest.New("a")
+		m.SetSysctl("fs.low", "1")
+		m.SetSysctl("fs.high", "200")
+		want := []string{"sysctl fs.high=200\n", "sysctl fs.low=100\n", "/etc/sysctl.d/10-kubeinit-limits.conf"}
+		if container {
+			m.Put(actiontest.ReadOnlySysctls, "", 0o644, 0, 0)
+			want = []string{"sysctl fs.high=200\n", "sysctl fs.low=1\n"}
+		}
+		if _, err := apply(t, m, a); err != nil {
+			t.Fatal(err)
+		}
+		for _, text := range want {
+			if !strings.Contains(m.Snapshot(), text) {
+				t.Errorf("container %t: no %q in\n%s", container, text, m.Snapshot())
+			}
+		}
+	}
+}
+
 func TestSysctlThatTheKernelLacksIsAnError(t *testing.T) {
 	m := actiontest.New("a")
 	_, err := apply(t, m, action.Sysctl{Name: "k8s", Values: map[string]string{"net.bridge.x": "1"}})

@@ -1,12 +1,14 @@
 package action
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -24,6 +26,8 @@ type Sysctl struct {
 	// all that distributions have there.
 	Name   string
 	Values map[string]string
+
+	prefix string // replaces zz
 }
 
 func (s Sysctl) file() File {
@@ -32,7 +36,7 @@ func (s Sysctl) file() File {
 	for _, key := range slices.Sorted(maps.Keys(s.Values)) {
 		text.WriteString(key + " = " + s.Values[key] + "\n")
 	}
-	return File{Path: "/etc/sysctl.d/zz-kubeinit-" + s.Name + ".conf", Content: []byte(text.String())}
+	return File{Path: "/etc/sysctl.d/" + cmp.Or(s.prefix, "zz") + "-kubeinit-" + s.Name + ".conf", Content: []byte(text.String())}
 }
 
 // String names the file.
@@ -117,6 +121,72 @@ func (s Sysctl) Verify(ctx context.Context, h host.Host) error { return Verify(c
 
 // Undo restores the file and the live values.
 func (s Sysctl) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
+
+// SysctlMinimum raises numeric kernel parameters, now and after a restart, and lowers none. It leaves out a parameter that the
+// host cannot set, as in a container, where the limits belong to the container's host.
+type SysctlMinimum struct {
+	// Name names the file /etc/sysctl.d/10-kubeinit-NAME.conf, which is read before the files of administrators.
+	Name   string
+	Values map[string]int
+}
+
+// String names the file.
+func (s SysctlMinimum) String() string { return "kernel parameters " + s.Name }
+
+// Observe returns the parameters that are too low.
+func (s SysctlMinimum) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	_, changes, err := s.raised(ctx, h)
+	return changes, err
+}
+
+// raised returns the values that the host shall have, and how they differ from the live values.
+func (s SysctlMinimum) raised(ctx context.Context, h host.Host) (Sysctl, []phase.Change, error) {
+	wanted := Sysctl{Name: s.Name, Values: map[string]string{}, prefix: "10"}
+	for key, least := range s.Values {
+		wanted.Values[key] = strconv.Itoa(least)
+	}
+	live, err := wanted.live(ctx, h)
+	if err != nil {
+		return wanted, nil, err
+	}
+	var changes []phase.Change
+	for _, key := range slices.Sorted(maps.Keys(s.Values)) {
+		value, err := strconv.Atoi(live[key])
+		if err != nil { // the kernel lacks the parameter
+			delete(wanted.Values, key)
+			continue
+		}
+		if value >= s.Values[key] {
+			wanted.Values[key] = live[key]
+			continue
+		}
+		_, err = h.Run(ctx, host.Command{Args: []string{"test", "-w", "/proc/sys/" + strings.ReplaceAll(key, ".", "/")}})
+		if _, readOnly := errors.AsType[*host.ExitError](err); readOnly {
+			delete(wanted.Values, key)
+			continue
+		}
+		if err != nil {
+			return wanted, nil, err
+		}
+		changes = append(changes, phase.Change{What: "kernel parameter " + key, From: live[key], To: wanted.Values[key]})
+	}
+	return wanted, changes, nil
+}
+
+// Apply writes the file and sets the live values.
+func (s SysctlMinimum) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	wanted, _, err := s.raised(ctx, h)
+	if err != nil {
+		return err
+	}
+	return wanted.Apply(ctx, h, log)
+}
+
+// Verify inspects the host again.
+func (s SysctlMinimum) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, s) }
+
+// Undo restores the file and the live values.
+func (s SysctlMinimum) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
 // Module is a module of the kernel, now and after a restart. It may as well be
 // built in.

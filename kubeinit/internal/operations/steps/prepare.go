@@ -26,12 +26,18 @@ func (b *Builder) prepare(h *inventory.Host) {
 		kept = append(kept, b.steps.Add(phase.Prepare, h.Name, "advertisements", action.Sysctl{Name: "advertisements", Values: values}))
 	}
 	b.steps.Add(phase.Prepare, h.Name, "sysctl", action.Sysctl{Name: "kubernetes", Values: forwarding(h.NodeIP, h.SecondIP)}, kept...)
+	add("inotify", action.SysctlMinimum{Name: "inotify", Values: inotifyLimits})
 	b.packages(h)
 	b.containerd(h)
 	b.images(h)
 	b.agentImage(h)
 	add("kubelet", action.Unit{Name: "kubelet.service", Enabled: action.Yes})
 }
+
+// inotifyLimits count for each user (inotify(7)), so the kubelet, containerd's shims and all containers that run as root share
+// them. The kernel's 128 instances are about one for each of a node's 110 pods. The number of watches is that of kind's
+// known issues, "Pod errors due to too many open files".
+var inotifyLimits = map[string]int{"fs.inotify.max_user_instances": 8192, "fs.inotify.max_user_watches": 524288}
 
 // forwarding are the kernel parameters that pods need.
 func forwarding(of ...netip.Addr) map[string]string {

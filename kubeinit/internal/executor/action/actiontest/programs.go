@@ -371,7 +371,16 @@ func (m *Machine) aptMark(args []string, _ []byte) (string, int) {
 }
 
 // test knows only -e.
+// ReadOnlySysctls is a file with which "test -w" fails below /proc/sys, as in a container.
+const ReadOnlySysctls = "/run/read-only-sysctls"
+
 func (m *Machine) test(args []string, _ []byte) (string, int) {
+	if len(args) == 2 && args[0] == "-w" && strings.HasPrefix(args[1], "/proc/sys/") {
+		if _, readOnly := m.files[ReadOnlySysctls]; readOnly {
+			return "", 1
+		}
+		return "", 0
+	}
 	if len(args) != 2 || args[0] != "-e" {
 		return "test: unknown test", 2
 	}
