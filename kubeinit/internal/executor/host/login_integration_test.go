@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -40,7 +42,54 @@ func TestConnectTimeoutOfSSHConfigLengthensTheLogin(t *testing.T) {
 	t.Parallel()
 	c := alias(t, newSSHD(t, ""), t.TempDir(), "slow", "ConnectTimeout 2m")
 	c.ConnectTimeout = time.Nanosecond
-	mustSay(t, open(t, c), "input", "cat")
+	h := open(t, c)
+	mustSay(t, h, "input", "cat")
+	if conn, err := h.connected(t.Context()); err != nil || conn.timeout != 2*time.Minute {
+		t.Errorf("the test of the connection does not wait as long as the login: %+v, %v", conn, err)
+	}
+}
+
+func TestBothClientsRepeatOnlyADroppedLogin(t *testing.T) {
+	t.Parallel()
+	for _, builtin := range []bool{false, true} {
+		t.Run(fmt.Sprintf("builtin=%t", builtin), func(t *testing.T) {
+			t.Parallel()
+			c := newSSHD(t, "")
+			c.Builtin = builtin
+			port := c.Port
+			var connections atomic.Int32
+			c.Port = serveTCP(t, func(client net.Conn) {
+				switch connections.Add(1) {
+				case 1:
+					fmt.Fprint(client, "Exceeded MaxStartups\r\n")
+				case 2: // older versions of sshd say nothing
+				default:
+					relay(client, port)
+				}
+			})
+			known, err := os.ReadFile(c.KnownHosts)
+			if err != nil {
+				t.Fatal(err)
+			}
+			mustWrite(t, c.KnownHosts, strings.ReplaceAll(string(known), fmt.Sprintf("]:%d ", port), fmt.Sprintf("]:%d ", c.Port)), 0o600)
+			mustSay(t, open(t, c), "input", "cat")
+			mustWrite(t, c.Home+"/authorized_keys", "", 0o600)
+			if err := open(t, c).Connect(t.Context()); err == nil || connections.Load() != 4 {
+				t.Errorf("error %v after %d connections, want a refusal at the fourth", err, connections.Load())
+			}
+		})
+	}
+}
+
+// relay connects a client to a port of this machine.
+func relay(client net.Conn, port uint16) {
+	server, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port))
+	if err != nil {
+		return // the login fails
+	}
+	defer server.Close()
+	go func() { _, _ = io.Copy(client, server) }()
+	_, _ = io.Copy(server, client)
 }
 
 // Other clients can use up MaxStartups of a bastion. The sshd then closes new connections without its version.
@@ -55,13 +104,7 @@ func TestLoginIsRepeatedIfABastionDropsTheConnection(t *testing.T) {
 			fmt.Fprint(client, "Exceeded MaxStartups\r\n")
 			return
 		}
-		server, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-		if err != nil {
-			return // the login fails
-		}
-		defer server.Close()
-		go func() { _, _ = io.Copy(client, server) }()
-		_, _ = io.Copy(server, client)
+		relay(client, port)
 	})
 	alias(t, bastion, home, "bastion", fmt.Sprintf("User root\nHostKeyAlias [127.0.0.1]:%d", port))
 	mustSay(t, open(t, alias(t, newSSHD(t, ""), home, "target", "ProxyJump bastion")), "input", "cat")

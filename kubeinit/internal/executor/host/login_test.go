@@ -1,6 +1,7 @@
 package host
 
 import (
+	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -14,7 +15,11 @@ func TestLoginTriesAFailingJumpHostOnce(t *testing.T) {
 	c := newSite(t).config()
 	bastion := c
 	bastion.Name = "bastion"
-	bastion.Port = serveTCP(t, func(net.Conn) { connections.Add(1) })
+	bastion.Port = serveTCP(t, func(conn net.Conn) {
+		connections.Add(1)
+		fmt.Fprint(conn, "SSH-2.0-Test\r\n") // without a version, the login would be repeated
+		_, _ = conn.Read(make([]byte, 256))
+	})
 	c.Via = open(t, bastion)
 	hosts := []Host{open(t, c), c.Via, open(t, c), open(t, c)}
 	Login(t.Context(), slices.Values(hosts))

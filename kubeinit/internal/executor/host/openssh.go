@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -19,7 +18,6 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
@@ -57,9 +55,6 @@ const (
 	socketPoll = 5 * time.Millisecond
 	// keysPerLogin stays below sshd's default MaxAuthTries of 6 (sshd_config(5)).
 	keysPerLogin = 5
-	// The pause before a repeated login doubles from firstLoginPause to lastLoginPause.
-	firstLoginPause = 500 * time.Millisecond
-	lastLoginPause  = 4 * time.Second
 )
 
 // attempt is one run of ssh.
@@ -114,17 +109,9 @@ func (h *SSH) laterAgentKeys(ctx context.Context) []ssh.PublicKey {
 	return keys
 }
 
-// login runs ssh, and runs ssh again after a random pause if a server drops the connection.
+// login runs ssh until retryDropped gives up.
 func (h *SSH) login(ctx context.Context, a attempt) (*connection, error) {
-	for pause := firstLoginPause; ; pause *= 2 {
-		c, err := h.loginOnce(ctx, a)
-		if !errors.Is(err, errDropped) || pause > lastLoginPause {
-			return c, err
-		}
-		if err := sleep.For(ctx, pause+rand.N(pause)); err != nil {
-			return nil, h.errorf("%w", err)
-		}
-	}
+	return h.retryDropped(ctx, func() (*connection, error) { return h.loginOnce(ctx, a) })
 }
 
 // loginOnce runs ssh once, and connects to its control socket.
@@ -146,10 +133,11 @@ func (h *SSH) loginOnce(ctx context.Context, a attempt) (c *connection, err erro
 	if err != nil {
 		return nil, err
 	}
+	timeout := h.loginTimeout(to.connectTimeout)
 	// A master of the user's own has logged in already, perhaps with a second factor.
 	if to.control != "" && h.config.Via == nil && h.config.KnownHosts == "" {
 		if client, err := dialControl(ctx, to.control); err == nil {
-			return &connection{client: client, user: to.user, control: to.control}, nil
+			return &connection{client: client, user: to.user, control: to.control, timeout: timeout}, nil
 		}
 	}
 	control := filepath.Join(dir, "s")
@@ -158,7 +146,7 @@ func (h *SSH) loginOnce(ctx context.Context, a attempt) (c *connection, err erro
 	if err != nil {
 		return nil, h.errorf("run %s: %w", a.program, err)
 	}
-	client, err := m.await(ctx, control, a.interactive, max(h.config.ConnectTimeout, to.connectTimeout))
+	client, err := m.await(ctx, control, a.interactive, timeout)
 	if err != nil {
 		m.stop()
 		if ctx.Err() != nil {
@@ -168,7 +156,7 @@ func (h *SSH) loginOnce(ctx context.Context, a attempt) (c *connection, err erro
 		}
 		return nil, h.errorf("%w", err)
 	}
-	return &connection{client: client, user: to.user, control: control, stop: m.stop}, nil
+	return &connection{client: client, user: to.user, control: control, stop: m.stop, timeout: timeout}, nil
 }
 
 // socketDir makes a private directory. The path of a socket has at most 104 bytes on macOS,

@@ -10,12 +10,7 @@ import (
 	"sync"
 )
 
-// ErrStalled is the cause if a server sends its version and the key exchange then stops. Its
-// messages are the first that fill a packet, so a path MTU black hole has this effect, and so has a lack of CPU.
-var ErrStalled = errors.New("the SSH key exchange stalls: the path drops large packets, or the host is overloaded")
-
 var (
-	errDropped      = errors.New("the server or a jump host closes the connection before the key exchange; check MaxStartups in its sshd_config")
 	errLoginRefused = errors.New("accepts none of the SSH keys")
 	errTooManyKeys  = fmt.Errorf("%w that it lets a client try", errLoginRefused)
 )

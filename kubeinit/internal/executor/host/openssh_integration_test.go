@@ -265,8 +265,9 @@ func TestOpenSSHErrorsNameTheCause(t *testing.T) {
 func TestStalledKeyExchangeIsNamed(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]Config{
-		"kubeinit times out": {ConnectTimeout: connectTimeout},
-		"ssh times out":      {KeepAlive: time.Second},
+		"kubeinit times out":            {ConnectTimeout: connectTimeout},
+		"the built-in client times out": {ConnectTimeout: connectTimeout, Builtin: true, Key: newSite(t).config().Key, KnownHosts: os.DevNull},
+		"ssh times out":                 {KeepAlive: time.Second},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

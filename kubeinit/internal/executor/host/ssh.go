@@ -54,9 +54,8 @@ type Config struct {
 }
 
 const (
-	connectTimeout = 15 * time.Second
-	keepAlive      = 15 * time.Second
-	missedAlive    = 3
+	keepAlive   = 15 * time.Second
+	missedAlive = 3
 
 	// maxSessions leaves two of the ten sessions that sshd allows on a connection
 	// (MaxSessions in sshd_config(5)): one to end commands, and one to spare.
@@ -96,6 +95,7 @@ type connection struct {
 	user    string
 	control string        // OpenSSH's control socket; empty with the built-in client
 	stop    func()        // ends the ssh process; nil if there is none of ours
+	timeout time.Duration // of the login
 	gone    chan struct{} // closed when client is
 }
 
@@ -193,7 +193,7 @@ func (h *SSH) dial(ctx context.Context) (*connection, error) {
 
 // broken tests the connection by opening a session. A refusal shows that it works.
 func (c *connection) broken(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
 	session, err := c.newSession(ctx)
 	if err == nil {
@@ -216,48 +216,7 @@ func (h *SSH) dialVia(ctx context.Context, via *connection) (*connection, error)
 	if program, err := exec.LookPath("ssh"); err == nil && !h.config.Builtin {
 		return h.dialOpenSSH(ctx, program, via)
 	}
-	client, err := h.dialBuiltin(ctx, via)
-	if err != nil {
-		return nil, err
-	}
-	return &connection{client: client, user: h.user()}, nil
-}
-
-// dialBuiltin connects with the built-in client.
-func (h *SSH) dialBuiltin(ctx context.Context, via *connection) (*ssh.Client, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, h.config.ConnectTimeout, fmt.Errorf("no answer in %s", h.config.ConnectTimeout))
-	defer cancel()
-	config, release, err := h.clientConfig(ctx)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", h.config.Name, err)
-	}
-	defer release()
-	conn, err := h.dialTCP(ctx, via)
-	if err != nil {
-		return nil, h.errorf("connect to %s: %w", h.address(), because(ctx, err))
-	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // the handshake knows no context
-	c, chans, requests, err := ssh.NewClientConn(conn, h.address(), config)
-	if !stop() && err == nil {
-		_ = c.Close() // the connection was never used
-		err = context.Cause(ctx)
-	}
-	if err != nil {
-		_ = conn.Close() // it may be closed already
-		return nil, fmt.Errorf("%s: %w", h.config.Name, h.handshakeError(because(ctx, err)))
-	}
-	return ssh.NewClient(c, chans, requests), nil
-}
-
-func (h *SSH) dialTCP(ctx context.Context, via *connection) (net.Conn, error) {
-	if via == nil {
-		return new(net.Dialer).DialContext(ctx, "tcp", h.address())
-	}
-	conn, err := via.client.DialContext(ctx, "tcp", h.address())
-	if err != nil {
-		return nil, fmt.Errorf("through %s: %w", h.config.Via.Name(), err)
-	}
-	return conn, nil
+	return h.retryDropped(ctx, func() (*connection, error) { return h.dialBuiltin(ctx, via) })
 }
 
 // because puts the reason why ctx ended in the place of what followed from it.
