@@ -15,6 +15,8 @@ type State struct {
 	inv   *inventory.Inventory
 	hosts map[string]host.Host
 	looks []*hostState
+	// restoring says that the hosts that were not inspected are workers, without which a restore must succeed.
+	restoring bool
 }
 
 // Inspect reads the state of the mesh, and changes nothing.
@@ -23,6 +25,12 @@ func Inspect(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 	if len(inv.Members()) > 0 {
 		s.looks = inspectAll(ctx, inv, hosts)
 	}
+	return s
+}
+
+// ForRestore returns the state for a run that rebuilds all control planes, and to which an unreachable issuer is of no use.
+func (s State) ForRestore() State {
+	s.restoring = true
 	return s
 }
 
@@ -51,7 +59,8 @@ func (s State) Issuers() []string {
 		}
 		for _, p := range l.mesh.Peers {
 			asked := slices.ContainsFunc(s.looks, func(o *hostState) bool { return o.host.Name == p.Gateway && o.err == nil })
-			if !asked && p.State == "up" && slices.Contains(l.mesh.Self.Issuers, p.Gateway) {
+			useless := s.restoring && isMember(s.inv, s.inv.Host(p.Gateway))
+			if !asked && !useless && p.State == "up" && slices.Contains(l.mesh.Self.Issuers, p.Gateway) {
 				names = append(names, p.Gateway)
 			}
 		}
@@ -105,7 +114,7 @@ func (s State) Problems(now time.Time) []Problem {
 	return problems
 }
 
-// IssuerProblems returns an error if no issuer runs, and a warning if kubeinit's own mesh depends on a single issuer.
+// IssuerProblems returns an error if no issuer runs, and a warning if kubeinit's own mesh depends on a single issuer or site.
 func (s State) IssuerProblems() []Problem {
 	p := Problem{ID: "mesh-issuer", Fix: "start meshd on an issuer that is down"}
 	if s.Name() != "" {
@@ -121,9 +130,28 @@ func (s State) IssuerProblems() []Problem {
 	case len(issuers) == 1 && len(s.inv.Members()) > 1 && s.Name() != "":
 		p.Text = issuers[0] + " is the only running issuer of the mesh"
 	default:
-		return nil
+		return s.sharedSite()
 	}
 	return []Problem{p}
+}
+
+// sharedSite warns if all issuers of kubeinit's own mesh are in one site, although the mesh has another site.
+func (s State) sharedSite() []Problem {
+	issuers := s.Issuers()
+	if s.Name() == "" || len(issuers) == 0 || s.inv.Host(issuers[0]) == nil {
+		return nil
+	}
+	site := s.inv.Host(issuers[0]).Site
+	elsewhere := func(name string) bool { return s.inv.Host(name) == nil || s.inv.Host(name).Site != site }
+	at := slices.IndexFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.Site != site })
+	if at < 0 || slices.ContainsFunc(issuers, elsewhere) {
+		return nil
+	}
+	return []Problem{{
+		ID:   "mesh-issuer",
+		Text: "all running issuers of the mesh are in site " + site,
+		Fix:  "on the host with the root CA key: meshd issuer add " + s.inv.Members()[at].Name + "   # or another host that you trust",
+	}}
 }
 
 // Losses returns what the mesh loses with the named hosts.

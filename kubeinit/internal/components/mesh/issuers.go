@@ -15,34 +15,39 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// secondIssuer chooses the host that becomes the second issuer of a mesh that kubeinit has
-// founded, so that certificates are still renewed when the founder is lost. It returns "" if
-// there is one already, and for other meshes, whose owners choose their issuers.
+// secondIssuer chooses the host that becomes a further issuer of a mesh that kubeinit has founded, so that certificates are
+// still renewed when the founder or its site is lost. It returns "" if no further issuer is needed, and for other meshes,
+// whose owners choose their issuers.
 //
-// An issuer can admit and revoke any member, so control planes are preferred: they are trusted
-// with the cluster anyway. Among equals, another site than the founder's is preferred.
+// Another site than the founder's is preferred, and then a control plane: an issuer can admit and revoke any member, and control
+// planes are trusted with the cluster anyway. For that reason, only a control plane becomes a third issuer.
 func secondIssuer(inv *inventory.Inventory, looks []*hostState, founder *hostState) string {
 	if hasGateways(inv) || founder.mesh != nil && (founder.mesh.Mesh.Name != inv.Cluster.Name || founder.knowsAbsentIssuer(inv, looks)) {
 		return ""
 	}
+	const controlPlane, otherSite = 1, 2
 	best, bestRank := "", -1
+	least := 0
 	for _, l := range looks {
-		if l == founder {
-			continue
-		}
-		if l.issuer {
-			return ""
-		}
 		rank := 0
 		if l.host.Is(inventory.ControlPlane) {
-			rank += 2
+			rank += controlPlane
 		}
 		if l.host.Site != founder.host.Site {
-			rank++
+			rank += otherSite
 		}
-		if rank > bestRank {
+		switch {
+		case l == founder:
+		case l.issuer && rank >= otherSite:
+			return ""
+		case l.issuer:
+			least = otherSite + controlPlane
+		case rank > bestRank:
 			best, bestRank = l.host.Name, rank
 		}
+	}
+	if bestRank < least {
+		return ""
 	}
 	return best
 }

@@ -252,11 +252,23 @@ func (c *cloud) loseIssuers(e *phase.Executor, joined *Config) {
 		c.t.Errorf("%s would replace the root CA of a founder that is only unreachable", got)
 	}
 	apply(Join)
+	if got := Inspect(ctx, c.inv, map[string]host.Host{"a": c.hosts["a"], "b": c.hosts["b"]}).NewRootHost(); got != "a" {
+		c.t.Errorf("without c, which is no issuer, the new root CA goes to %q, want a", got)
+	}
 	recoverOn("a")
 	c.addSecondIssuer(e, joined)
 
 	_, err = e.Undo(ctx, nil, []string{"a", "b"})
 	check(err)
+	down := c.hosts["b"]
+	delete(c.hosts, "b")
+	if got := inspect().NewRootHost(); got != "" {
+		c.t.Errorf("%s would replace the root CA while an issuer is only unreachable", got)
+	}
+	if got := inspect().ForRestore().NewRootHost(); got != "c" {
+		c.t.Errorf("a restore without b replaces the root CA on %q, want c", got)
+	}
+	c.hosts["b"] = down
 	recoverOn("c")
 	apply(Join)
 	apply(Steps)

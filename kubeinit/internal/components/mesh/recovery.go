@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -22,11 +23,15 @@ const (
 )
 
 // NewRootHost returns the host that must create a new root CA, because kubeinit's own mesh lacks an issuer and has lost the
-// key that appoints issuers. The result is empty unless all hosts prove that loss. A control plane is preferred.
+// key that appoints issuers. The result is empty unless that loss is proven. A control plane is preferred.
 func (s State) NewRootHost() string {
 	issuers := s.Issuers()
-	members := len(s.inv.Members())
-	if s.Name() == "" || len(s.looks) < members || len(issuers) >= min(2, members) || checkSameMesh(s.looks) != nil {
+	if s.Name() == "" || len(issuers) >= min(2, len(s.inv.Members())) || checkSameMesh(s.looks) != nil {
+		return ""
+	}
+	// Without an issuer no control plane can join, so a restore cannot wait for a worker. That worker follows the new root CA.
+	urgent := s.restoring && len(issuers) == 0
+	if !urgent && slices.ContainsFunc(s.inv.Members(), s.mayHideRoot) {
 		return ""
 	}
 	if len(issuers) > 0 && s.inv.Host(issuers[0]) == nil {
@@ -48,6 +53,22 @@ func (s State) NewRootHost() string {
 		return ""
 	}
 	return best.Name
+}
+
+// mayHideRoot reports whether a host that was not inspected may have the root CA key. Only an issuer has that key, so the
+// other members can prove that a host lacks the key.
+func (s State) mayHideRoot(h *inventory.Host) bool {
+	if slices.ContainsFunc(s.looks, func(l *hostState) bool { return l.host.Name == h.Name }) {
+		return false
+	}
+	known := false
+	for _, l := range s.running() {
+		if slices.Contains(l.mesh.Self.Issuers, h.Name) {
+			return true
+		}
+		known = known || slices.ContainsFunc(l.mesh.Peers, func(p meshstatus.Peer) bool { return p.Gateway == h.Name })
+	}
+	return !known
 }
 
 // recoverScript appends to the output of earlier attempts, any of which may have taken effect.

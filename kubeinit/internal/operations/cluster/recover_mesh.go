@@ -99,7 +99,7 @@ func (s *session) meshSecretsForSchedule(ctx context.Context) ([]backup.Encrypte
 // convergeMesh adds the new hosts to the mesh, and replaces a lost root CA. from is the backup that is being restored, or nil.
 // While an issuer is left, the hosts join first, so that a new control plane can get the root CA key.
 func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backup) error {
-	state := mesh.Inspect(ctx, s.inv, s.hosts)
+	state := s.inspectMesh(ctx)
 	if err := state.CollectSecrets(ctx, s.addRecoverySecret); err != nil {
 		return err
 	}
@@ -128,13 +128,22 @@ func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backu
 	if err := a.join(ctx, s); err != nil || noIssuer {
 		return err
 	}
-	joined := mesh.Inspect(ctx, s.inv, s.hosts)
+	joined := s.inspectMesh(ctx)
 	if state.NewRootHost() == "" { // the loss may be proven only now, because join starts a meshd that was stopped
 		if secrets, err = a.confirmNewRoot(ctx, s, joined, from); err != nil {
 			return err
 		}
 	}
 	return s.replaceRoot(ctx, joined, secrets)
+}
+
+// inspectMesh reads the state of the mesh for this run.
+func (s *session) inspectMesh(ctx context.Context) mesh.State {
+	state := mesh.Inspect(ctx, s.inv, s.hosts)
+	if s.restoring {
+		return state.ForRestore()
+	}
+	return state
 }
 
 // lostMembers returns the control planes of a backup that were members of the mesh, and that do not return under the
@@ -173,7 +182,7 @@ func (a *Apply) confirmNewRoot(ctx context.Context, s *session, state mesh.State
 	if from != nil {
 		secrets = slices.Concat(from.MeshSecrets, secrets)
 	}
-	if len(secrets) == 0 || a.Plan != "" || len(s.skipped) > 0 {
+	if len(secrets) == 0 || a.Plan != "" || len(a.Selection.Limit) > 0 {
 		s.warnOfLostRoot(state)
 		return nil, nil
 	}
@@ -199,7 +208,7 @@ func (s *session) replaceRoot(ctx context.Context, state mesh.State, secrets []s
 // warnOfLostRoot is for the runs that do not replace a lost root CA.
 func (s *session) warnOfLostRoot(state mesh.State) {
 	if state.NewRootHost() != "" {
-		s.warn("the mesh lacks an issuer, and has lost its root CA key; kubeinit apply replaces both if it includes all hosts, has no --plan, and finds the current secret in " +
+		s.warn("the mesh lacks an issuer, and has lost its root CA key; kubeinit apply replaces both if it has neither --limit nor --plan, and finds the current secret in " +
 			recoveryFile(s.file, state.Name()))
 	}
 }
