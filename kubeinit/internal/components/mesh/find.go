@@ -83,7 +83,7 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	if err := checkSameMesh(looks); err != nil {
 		return nil, err
 	}
-	m := &Config{}
+	m := &Config{looks: looks}
 	for _, l := range looks {
 		if l.member && (l.mesh == nil || !l.placed) {
 			m.Outside = append(m.Outside, l.host.Name)

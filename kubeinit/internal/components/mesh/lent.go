@@ -102,7 +102,7 @@ func (is Issuers) Revoke(ctx context.Context, name string, pods netip.Prefix) er
 // range, and may be empty once the node has joined.
 func JoinWithTicket(inv *inventory.Inventory, h *inventory.Host, program action.Content, ticket string) phase.List {
 	b := &builder{inv: inv}
-	b.member(&Config{Ticket: ticket, Program: func(string) action.Content { return program }}, h)
+	b.member(&Config{Ticket: ticket, lent: true, Program: func(string) action.Content { return program }}, h)
 	return b.steps.Without(func(s phase.Step) bool { return strings.HasSuffix(s.ID, "/grant") })
 }
 

@@ -5,6 +5,7 @@ package mesh
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -162,8 +163,11 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := contentOf("", string(text))
-	m.Program = func(string) action.Content { return action.Content{SHA256: u.SHA256, Size: u.Size, Open: u.Open} }
+	program := action.Content{
+		SHA256: fmt.Sprintf("%x", sha256.Sum256(text)), Size: int64(len(text)),
+		Open: func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(text)), nil },
+	}
+	m.Program = func(string) action.Content { return program }
 	m.Recovery = func(mesh, secret string) error {
 		c.recovery[mesh] = secret
 		return nil
@@ -196,6 +200,7 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 		t.Errorf("another time: %v, %v", r.Changes(), err)
 	}
 	c.addSecondIssuer(e, m)
+	c.moveAllHosts(e)
 	// The second issuer is reset, and comes back under its name after the founder has restarted.
 	if _, err := e.Undo(t.Context(), nil, []string{"b"}); err != nil {
 		t.Fatal(err)
@@ -214,6 +219,45 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 	for name, was := range before {
 		if diff := cmp.Diff(was, c.hosts[name].(namespace).look()); diff != "" {
 			t.Errorf("%s after reset: -before +after:\n%s", name, diff)
+		}
+	}
+}
+
+// moveAllHosts gives all hosts new addresses while meshd is stopped, as a cloud's stop and start does. The corrected inventory
+// heals the mesh. Private addresses are no endpoints, so the second move changes only the seeds.
+func (c *cloud) moveAllHosts(e *phase.Executor) {
+	ctx := c.t.Context()
+	for _, network := range []string{"192.168.7", "192.168.8", "198.18.0"} {
+		for _, h := range c.inv.Hosts {
+			c.on(h.Name, "systemctl", "stop", "meshd.service")
+		}
+		for i := range c.inv.Hosts {
+			h := &c.inv.Hosts[i]
+			address := fmt.Sprintf("%s.%d", network, 11+i)
+			c.on(h.Name, "ip", "address", "del", h.SSH.Address+"/24", "dev", "eth0")
+			c.on(h.Name, "ip", "address", "add", address+"/24", "dev", "eth0")
+			h.SSH.Address = address
+		}
+		for _, h := range c.inv.Hosts {
+			c.on(h.Name, "systemctl", "start", "meshd.service")
+		}
+		split := Inspect(ctx, c.inv, c.hosts)
+		if unreachablePairs(split.looks) == nil || len(split.AddressProblems(ctx, "apply")) != 3 {
+			c.t.Fatalf("%s: the mesh is whole, or status says %v", network, split.AddressProblems(ctx, "apply"))
+		}
+		p, err := e.Plan(ctx, split.AddressSteps())
+		if err != nil || !Restarts(p) {
+			c.t.Fatalf("%s: plan %v, %v", network, p, err)
+		}
+		if _, err := e.Apply(ctx, split.AddressSteps()); err != nil {
+			c.t.Fatal(err)
+		}
+		if err := Await(ctx, c.inv, c.hosts); err != nil {
+			c.t.Fatalf("%s: %v", network, err)
+		}
+		healed := Inspect(ctx, c.inv, c.hosts)
+		if p, err := e.Plan(ctx, healed.AddressSteps()); err != nil || p.Changes() > 0 || len(healed.AddressProblems(ctx, "apply")) > 0 {
+			c.t.Errorf("%s: afterwards: %v, %v", network, p, err)
 		}
 	}
 }

@@ -1,13 +1,8 @@
 package mesh
 
 import (
-	"bytes"
-	"crypto/sha256"
-	"encoding/hex"
 	"fmt"
-	"io"
 	"net/netip"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/meshunit"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
@@ -35,6 +30,9 @@ type Config struct {
 	// Recovery stores the recovery secret of a new mesh, the only means to replace lost CA keys.
 	// The secret must be stored durably when it returns.
 	Recovery func(mesh, secret string) error
+
+	looks []*hostState // of Find
+	lent  bool         // the host joins with Ticket, or has joined with a ticket
 }
 
 // Paths and units on member hosts.
@@ -100,9 +98,6 @@ func (b *builder) member(m *Config, h *inventory.Host) {
 	address := action.File{Path: unitDir + addressUnit, Content: addressText(h.NodeIP), Unit: addressUnit}
 	add("address.service", address)
 	add("address", action.Unit{Name: addressUnit, Files: []action.File{address}, Enabled: action.Yes, Active: action.Yes})
-	if text := meshdConfig(h); text != "" {
-		add("meshd.yaml", action.Fallback{Upload: contentOf(meshConfig, text)})
-	}
 	unit := action.File{Path: unitDir + meshunit.Name, Content: []byte(meshunit.Text(meshunit.Program)), Unit: meshunit.Name}
 	add("meshd.service", unit)
 	var issuer []string
@@ -110,6 +105,9 @@ func (b *builder) member(m *Config, h *inventory.Host) {
 		issuer = []string{fmt.Sprintf("%s/%s/meshd", phase.Mesh, i.Name)}
 	}
 	joined := add("membership", &membership{mesh: m, host: h, name: b.inv.Cluster.Name, issuer: b.hosts[m.Issuer]}, issuer...)
+	if !m.lent { // the owner of a lent node configures its addresses
+		joined = add("meshd.yaml", newAddressConfig(b.inv, h, m.looks), joined) // after the join, which would try the seeds too
+	}
 	runs := add("meshd", action.Unit{
 		Name: meshunit.Name, Files: []action.File{unit}, Version: program.SHA256, Enabled: action.Yes, Active: action.Yes,
 	}, joined)
@@ -139,35 +137,6 @@ ExecStop=/bin/sh -c 'exec ip address delete %[2]s dev lo'
 [Install]
 WantedBy=multi-user.target
 `, meshunit.Name, hostPrefix(a))
-}
-
-// meshdConfig sets the public endpoint, which meshd cannot discover behind a cloud's NAT. It
-// is empty if no setting is needed.
-func meshdConfig(h *inventory.Host) string {
-	a, err := netip.ParseAddr(h.SSH.Address)
-	public := err == nil && a.IsGlobalUnicast() && !a.IsPrivate() && !cgnatRange.Contains(a) ||
-		err != nil && strings.Contains(h.SSH.Address, ".")
-	if !public || h.SSH.Jump != "" {
-		return ""
-	}
-	at := h.SSH.Address
-	if a.Is6() {
-		at = "[" + at + "]"
-	}
-	return fmt.Sprintf("# written by kubeinit, and left alone from now on\nendpoints:\n  - %q\n", fmt.Sprintf("%s:%d", at, meshPort))
-}
-
-// cgnatRange is the shared address space of carrier-grade NAT (RFC 6598), which some VPNs use
-// too.
-var cgnatRange = netip.MustParsePrefix("100.64.0.0/10")
-
-// contentOf is a small file as an Upload.
-func contentOf(path, text string) action.Upload {
-	sum := sha256.Sum256([]byte(text))
-	return action.Upload{
-		Path: path, SHA256: hex.EncodeToString(sum[:]), Size: int64(len(text)), Mode: 0o644,
-		Open: func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader([]byte(text))), nil },
-	}
 }
 
 // gateways checks that meshd is installed on the gateways.

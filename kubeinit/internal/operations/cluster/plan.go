@@ -28,7 +28,11 @@ func (o *Plan) Run(ctx context.Context, c Console) error {
 			return err
 		}
 		s.warnOfCertificates(ctx)
-		s.warnOfLostRoot(mesh.Inspect(ctx, s.inv, s.hosts))
+		state := mesh.Inspect(ctx, s.inv, s.hosts)
+		s.warnOfLostRoot(state)
+		if all, err := s.showReconnect(ctx, state, o.Out); all || err != nil {
+			return err
+		}
 		if all, err := s.showMeshJoin(ctx, o.Out); all || err != nil {
 			return err
 		}

@@ -97,3 +97,27 @@ func TestRestoreRevokesOnlyControlPlanesThatDoNotReturn(t *testing.T) {
 		t.Error("the restore continues without consent")
 	}
 }
+
+func TestSplitMeshGetsItsAddressesBeforeThePreflightChecks(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.inv.Sites[0].Mesh = inventory.MeshNode
+	for i, h := range on.inv.Hosts {
+		on.inv.Hosts[i].SSH.Address = fmt.Sprint("192.168.99.", i+1)
+		on.fakes[h.Name].OnOutput("sh -c * kubeinit-look *", "state address")
+		on.fakes[h.Name].OnOutput("meshd status --json", fmt.Sprintf(`{"mesh": {"name": "planet"}, "self": {"gateway": %q}}`, h.Name))
+	}
+	declined := errors.New("declined")
+	s, out := on.session(Consent{})
+	s.console.Confirm = func(string, string) error { return declined }
+	if err := new(Apply).convergeMesh(t.Context(), s, nil); !errors.Is(err, declined) || !strings.Contains(out.String(), "192.168.99.4:17946") {
+		t.Errorf("apply: %v\n%s", err, out)
+	}
+	if err := (&Apply{Plan: "saved"}).convergeMesh(t.Context(), s, nil); err == nil || !strings.Contains(err.Error(), "out of date") {
+		t.Errorf("apply --plan: %v", err)
+	}
+	for name, f := range on.fakes {
+		if len(f.Files()) > 0 {
+			t.Errorf("%s has changed without consent: %v", name, f.Files())
+		}
+	}
+}

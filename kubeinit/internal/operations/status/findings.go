@@ -93,7 +93,7 @@ func (k *checker) mesh(ctx context.Context) {
 	state := mesh.Inspect(ctx, k.Inventory, k.Hosts)
 	k.state.MeshIssuers = state.Issuers()
 	k.state.MeshCertificate = state.Expiry()
-	for _, p := range state.Problems(time.Now()) {
+	for _, p := range append(state.Problems(time.Now()), state.AddressProblems(ctx, k.kubeinit("apply"))...) {
 		severity := warning
 		if p.Error {
 			severity = fault

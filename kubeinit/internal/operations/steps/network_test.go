@@ -43,9 +43,9 @@ func TestSingleMachinesBesideGateways(t *testing.T) {
 	const want = `mesh/node03/program: file /usr/local/bin/meshd
 mesh/node03/address.service: file /etc/systemd/system/kubeinit-address.service
 mesh/node03/address: unit kubeinit-address.service
-mesh/node03/meshd.yaml: file /etc/meshd/meshd.yaml
 mesh/node03/meshd.service: file /etc/systemd/system/meshd.service
 mesh/node03/membership: membership in the mesh
+mesh/node03/meshd.yaml: endpoint and seeds in /etc/meshd/meshd.yaml
 mesh/node03/meshd: unit meshd.service
 mesh/node03/grant: grant of 10.77.0.3/32
 podnet/node03/grant: grant of 10.128.128.0/24

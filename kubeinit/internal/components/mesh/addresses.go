@@ -1,0 +1,166 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// addresses are the underlay addresses that a member learns from the inventory, as ADDRESS:PORT or NAME:PORT.
+type addresses struct {
+	endpoint string   // the member's public address, which meshd cannot discover behind a cloud's NAT; may be empty
+	seeds    []string // the other members, which meshd needs when all peers have new addresses
+}
+
+// maxSeeds is the limit of meshd.yaml (docs/reference/configuration.md).
+const maxSeeds = 64
+
+// addressesOf derives a member's addresses from the SSH addresses. Control planes are the first seeds.
+func addressesOf(inv *inventory.Inventory, h *inventory.Host) addresses {
+	var a addresses
+	own, public := underlayOf(h)
+	if public {
+		a.endpoint = own
+	}
+	members := inv.Members()
+	for _, controlPlanes := range []bool{true, false} {
+		for _, other := range members {
+			seed, _ := underlayOf(other)
+			isNew := seed != "" && seed != own && !slices.Contains(a.seeds, seed)
+			if other.IsControlPlane() == controlPlanes && isNew && len(a.seeds) < maxSeeds {
+				a.seeds = append(a.seeds, seed)
+			}
+		}
+	}
+	return a
+}
+
+// dnsName matches a name with a domain, which meshd accepts. A name without a domain may be an alias of ssh_config.
+var dnsName = regexp.MustCompile(`^([a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?\.)+[a-z]([a-z0-9-]{0,61}[a-z0-9])?\.?$`)
+
+// cgnatRange is the shared address space of carrier-grade NAT (RFC 6598), which some VPNs use too.
+var cgnatRange = netip.MustParsePrefix("100.64.0.0/10")
+
+// underlayOf returns where other machines may reach a member's meshd, or "". public says that all machines do.
+func underlayOf(h *inventory.Host) (endpoint string, public bool) {
+	direct := h.SSH.Jump == ""
+	a, err := netip.ParseAddr(h.SSH.Address)
+	if err != nil {
+		name := strings.ToLower(h.SSH.Address)
+		if !direct || !dnsName.MatchString(name) {
+			return "", false
+		}
+		return net.JoinHostPort(name, strconv.Itoa(meshPort)), true
+	}
+	a = a.Unmap()
+	if !a.IsGlobalUnicast() || a.Zone() != "" || a == h.NodeIP {
+		return "", false
+	}
+	return netip.AddrPortFrom(a, meshPort).String(), direct && !a.IsPrivate() && !cgnatRange.Contains(a)
+}
+
+// addressMark names kubeinit's block in meshd.yaml. The rest of the file is the administrator's.
+const addressMark = "the addresses of the inventory"
+
+// oldEndpoint matches the lines with which releases up to 0.5.0 began the file. The administrator may have edited the address.
+var oldEndpoint = regexp.MustCompile(`\A# written by kubeinit, and left alone from now on\nendpoints:\n  - "([^"\n]*)"\n`)
+
+// configEdit is how a meshd.yaml gets the addresses of the inventory.
+type configEdit struct {
+	block       action.Block
+	dropsOld    bool   // the block replaces the lines of oldEndpoint
+	changes     bool   // the file differs
+	newEndpoint bool   // the file has other endpoints afterwards
+	problem     string // why the file does not get all addresses; empty if it does, or if the administrator has set the key
+	fix         string // what to do about the problem; empty if the form of the file is the problem
+}
+
+// underlayKeys are the keys of meshd.yaml that the block can have. A key that the file lacks is zero.
+type underlayKeys struct{ Endpoints, Seeds yaml.Node }
+
+func parseKeys(text string) (keys underlayKeys, ok bool) {
+	err := yaml.Unmarshal([]byte(text), &keys)
+	return keys, err == nil
+}
+
+func (k *underlayKeys) endpoints() []string {
+	var all []string
+	for _, n := range k.Endpoints.Content {
+		all = append(all, n.Value)
+	}
+	return all
+}
+
+// edit plans the change of a file. A key that the administrator has set outside the block holds.
+func (a addresses) edit(text string) configEdit {
+	e := configEdit{block: action.Block{Path: meshConfig, Mark: addressMark}}
+	unchanged := configEdit{problem: "is not a YAML mapping to which kubeinit can append"}
+	before, _ := parseKeys(text)
+	rest, _ := journal.PutBlock(text, addressMark, "")
+	theirs, ok := parseKeys(rest)
+	if !ok {
+		return unchanged
+	}
+	if old := oldEndpoint.FindStringSubmatch(text); old != nil && len(theirs.endpoints()) == 1 {
+		e.dropsOld = strings.EqualFold(old[1], a.endpoint)
+		if !e.dropsOld {
+			e.problem = "has the endpoint " + old[1] + ", which is not the address in the inventory"
+			e.fix = "delete the first three lines of that file, or only the comment to keep the endpoint"
+		}
+	}
+	if e.dropsOld {
+		text = oldEndpoint.ReplaceAllString(text, "")
+	}
+	hasEndpoint := a.endpoint != "" && (e.dropsOld || theirs.Endpoints.IsZero())
+	if hasEndpoint {
+		e.block.Text = fmt.Sprintf("endpoints:\n  - %q\n", a.endpoint)
+	}
+	hasSeeds := len(a.seeds) > 0 && theirs.Seeds.IsZero()
+	if hasSeeds {
+		e.block.Text += "seeds:\n"
+		for _, seed := range a.seeds {
+			e.block.Text += fmt.Sprintf("  - %q\n", seed)
+		}
+	}
+	block := ""
+	if e.block.Text != "" {
+		block = journal.Block(addressMark, e.block.Text)
+	}
+	edited, _ := journal.PutBlock(text, addressMark, block)
+	after, ok := parseKeys(edited)
+	if !ok || hasEndpoint && len(after.endpoints()) != 1 || hasSeeds && len(after.Seeds.Content) != len(a.seeds) {
+		return unchanged
+	}
+	e.changes = e.dropsOld || edited != text
+	e.newEndpoint = !slices.EqualFunc(before.endpoints(), after.endpoints(), strings.EqualFold)
+	return e
+}
+
+// readEdit plans the change of a host's file, and returns its text.
+func (a addresses) readEdit(ctx context.Context, h host.Host) (configEdit, string, error) {
+	info, err := h.Stat(ctx, meshConfig)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return a.edit(""), "", nil
+	case err != nil:
+		return configEdit{}, "", err
+	case !info.Mode.IsRegular():
+		return configEdit{problem: "is not a regular file"}, "", nil
+	}
+	text, err := h.ReadFile(ctx, meshConfig)
+	return a.edit(string(text)), string(text), err
+}
