@@ -107,6 +107,11 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	case is(func(l *hostState) bool { return l.member && !l.state }) >= 0:
 		return nil, noIssuer(inv, looks)
 	}
+	founder := ""
+	if m.Founds {
+		founder = m.Issuer
+	}
+	m.enrolments = newEnrolments(looks, hosts, founder)
 	if at := is(func(l *hostState) bool { return l.root }); at >= 0 {
 		m.Founder, m.SecondIssuer = looks[at].host.Name, secondIssuer(inv, looks, looks[at])
 	}

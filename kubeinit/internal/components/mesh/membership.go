@@ -153,6 +153,9 @@ func (m *membership) join(ctx context.Context, h host.Host, log func(string)) er
 	if err := m.checkNameFree(ctx, time.Now().Add(downWait)); err != nil {
 		return err
 	}
+	if err := m.mesh.enrolments.add(ctx, m.host); err != nil {
+		return err
+	}
 	out, err := m.issuer.Run(ctx, host.Command{Args: append([]string{"meshd", "ticket", "--ttl", ticketTTL}, m.args()...), Secret: true})
 	if _, refused := errors.AsType[*host.ExitError](err); refused {
 		return m.refusal(out.Stderr)

@@ -216,6 +216,9 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 	if _, err := e.Undo(t.Context(), nil, []string{"c", "b", "a"}); err != nil {
 		t.Fatal(err)
 	}
+	for i := range c.inv.Hosts {
+		c.move(i, "198.18.0")
+	}
 	for name, was := range before {
 		if diff := cmp.Diff(was, c.hosts[name].(namespace).look()); diff != "" {
 			t.Errorf("%s after reset: -before +after:\n%s", name, diff)
@@ -227,16 +230,12 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 // heals the mesh. Private addresses are no endpoints, so the second move changes only the seeds.
 func (c *cloud) moveAllHosts(e *phase.Executor) {
 	ctx := c.t.Context()
-	for _, network := range []string{"192.168.7", "192.168.8", "198.18.0"} {
+	for _, network := range []string{"192.168.7", "192.168.8"} {
 		for _, h := range c.inv.Hosts {
 			c.on(h.Name, "systemctl", "stop", "meshd.service")
 		}
 		for i := range c.inv.Hosts {
-			h := &c.inv.Hosts[i]
-			address := fmt.Sprintf("%s.%d", network, 11+i)
-			c.on(h.Name, "ip", "address", "del", h.SSH.Address+"/24", "dev", "eth0")
-			c.on(h.Name, "ip", "address", "add", address+"/24", "dev", "eth0")
-			h.SSH.Address = address
+			c.move(i, network)
 		}
 		for _, h := range c.inv.Hosts {
 			c.on(h.Name, "systemctl", "start", "meshd.service")
@@ -249,17 +248,27 @@ func (c *cloud) moveAllHosts(e *phase.Executor) {
 		if err != nil || !Restarts(p) {
 			c.t.Fatalf("%s: plan %v, %v", network, p, err)
 		}
+		began := time.Now()
 		if _, err := e.Apply(ctx, split.AddressSteps()); err != nil {
 			c.t.Fatal(err)
 		}
 		if err := Await(ctx, c.inv, c.hosts); err != nil {
 			c.t.Fatalf("%s: %v", network, err)
 		}
+		c.t.Logf("the mesh in %s.0/24 is whole after %v", network, time.Since(began).Round(time.Millisecond))
 		healed := Inspect(ctx, c.inv, c.hosts)
 		if p, err := e.Plan(ctx, healed.AddressSteps()); err != nil || p.Changes() > 0 || len(healed.AddressProblems(ctx, "apply")) > 0 {
 			c.t.Errorf("%s: afterwards: %v, %v", network, p, err)
 		}
 	}
+}
+
+// move gives the host with an index its address in another /24.
+func (c *cloud) move(i int, network string) {
+	h := &c.inv.Hosts[i]
+	c.on(h.Name, "ip", "address", "del", h.SSH.Address+"/24", "dev", "eth0")
+	h.SSH.Address = fmt.Sprintf("%s.%d", network, i+1)
+	c.on(h.Name, "ip", "address", "add", h.SSH.Address+"/24", "brd", "+", "dev", "eth0")
 }
 
 // loseIssuers resets the founder, and later both issuers. The mesh gets two issuers again each time.
@@ -332,6 +341,25 @@ func (c *cloud) loseIssuers(e *phase.Executor, joined *Config) {
 	check(Issuers{c.hosts["c"]}.CheckName(ctx, "a"))
 	c.inv.Host("a").NodeIP = netip.MustParseAddr("10.77.0.9")
 	apply(Join)
+
+	// A host that is deleted from the inventory is revoked while it runs.
+	shorter := *c.inv
+	shorter.Hosts = c.inv.Hosts[1:]
+	unlisted, err := FindUnlisted(ctx, &shorter, c.hosts, nil)
+	if err != nil || len(unlisted) != 1 || unlisted[0].Name != "a" {
+		c.t.Fatalf("unlisted members: %v, %v; want a", unlisted, err)
+	}
+	ping := host.Command{Args: []string{"ping", "-n", "-c", "1", "-w", "1", "-I", "10.77.0.9", "10.77.0.3"}}
+	reaches := func() bool {
+		_, err := c.hosts["a"].Run(ctx, ping)
+		return err == nil
+	}
+	testwait.True(c.t, "a reaches c", reaches)
+	check(unlisted[0].Revoke(ctx, &shorter, c.hosts))
+	testwait.True(c.t, "a no longer reaches c", func() bool { return !reaches() })
+	if unlisted, err := FindUnlisted(ctx, &shorter, c.hosts, nil); err != nil || len(unlisted) > 0 {
+		c.t.Errorf("after the revocation: %v, %v", unlisted, err)
+	}
 }
 
 // addSecondIssuer runs the mesh phase of an installation, and waits until a third member knows

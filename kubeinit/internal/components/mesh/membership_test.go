@@ -173,9 +173,12 @@ func (h *meshHost) meshd(args []string, stdin string) (string, string, int) {
 	case args[0] == "grants":
 		var members []string
 		for name, prefixes := range m.members {
-			members = append(members, fmt.Sprintf(`{"gateway": %q, "site": %q, "prefixes": [%q]}`, name, name, prefixes[0]))
+			members = append(members, fmt.Sprintf(`{"gateway": %q, "site": %q, "prefixes": ["%s"]}`, name, name, strings.Join(prefixes, `", "`)))
 		}
 		return `{"members": [` + strings.Join(members, ",") + `]}`, "", 0
+	case args[0] == "remove":
+		delete(m.members, args[2])
+		return "", "", 0
 	case args[0] == "status" && h.Starts("meshd.service") == 0:
 		return "", "error: meshd is not running here\n", 1
 	case args[0] == "status":

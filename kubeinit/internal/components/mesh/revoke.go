@@ -46,7 +46,7 @@ func RevokeMembers(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 		}
 		err := (&membership{host: h, issuer: issuer}).checkNameFree(ctx, time.Now().Add(downWait))
 		if err == nil {
-			_, err = issuer.Run(ctx, host.Command{Args: []string{"meshd", "remove", "--yes", h.Name}})
+			err = revoke(ctx, inv, hosts, issuer, h.Name)
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("revoke %s: %w", h.Name, err))

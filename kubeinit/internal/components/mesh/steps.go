@@ -31,8 +31,9 @@ type Config struct {
 	// The secret must be stored durably when it returns.
 	Recovery func(mesh, secret string) error
 
-	looks []*hostState // of Find
-	lent  bool         // the host joins with Ticket, or has joined with a ticket
+	looks      []*hostState // of Find
+	enrolments *enrolments  // of Find
+	lent       bool         // the host joins with Ticket, or has joined with a ticket
 }
 
 // Paths and units on member hosts.

@@ -30,6 +30,7 @@ func (o *Plan) Run(ctx context.Context, c Console) error {
 		s.warnOfCertificates(ctx)
 		state := mesh.Inspect(ctx, s.inv, s.hosts)
 		s.warnOfLostRoot(state)
+		s.warnOfUnlistedMembers(ctx)
 		if all, err := s.showReconnect(ctx, state, o.Out); all || err != nil {
 			return err
 		}

@@ -96,11 +96,14 @@ func (s *session) meshSecretsForSchedule(ctx context.Context) ([]backup.Encrypte
 	return all, nil
 }
 
-// convergeMesh gives the members their addresses, adds the new hosts to the mesh, and replaces a lost root CA. from is the
-// backup that is being restored, or nil.
+// convergeMesh gives the members their addresses, revokes former hosts, adds the new hosts, and replaces a lost root CA.
+// from is the backup that is being restored, or nil.
 // While an issuer is left, the hosts join first, so that a new control plane can get the root CA key.
 func (a *Apply) convergeMesh(ctx context.Context, s *session, from *backup.Backup) error {
 	if err := a.reconnect(ctx, s, s.inspectMesh(ctx)); err != nil {
+		return err
+	}
+	if err := a.revokeUnlisted(ctx, s); err != nil { // before the join, which may need the address
 		return err
 	}
 	state := s.inspectMesh(ctx)

@@ -93,13 +93,27 @@ func (k *checker) mesh(ctx context.Context) {
 	state := mesh.Inspect(ctx, k.Inventory, k.Hosts)
 	k.state.MeshIssuers = state.Issuers()
 	k.state.MeshCertificate = state.Expiry()
-	for _, p := range append(state.Problems(time.Now()), state.AddressProblems(ctx, k.kubeinit("apply"))...) {
+	for _, p := range slices.Concat(state.Problems(time.Now()), state.AddressProblems(ctx, k.kubeinit("apply")), k.unlistedMembers(ctx)) {
 		severity := warning
 		if p.Error {
 			severity = fault
 		}
 		k.add(p.ID, severity, p.Host, p.Text, p.Fix)
 	}
+}
+
+// unlistedMembers names the former hosts that are still in the mesh. A Node has a finding of its own.
+func (k *checker) unlistedMembers(ctx context.Context) (problems []mesh.Problem) {
+	unlisted, err := mesh.FindUnlisted(ctx, k.Inventory, k.Hosts, k.Decisions)
+	if err != nil {
+		return []mesh.Problem{{ID: "not-checked", Text: fmt.Sprintf("the members of the mesh are unknown: %v", err), Fix: k.kubeinit("status")}}
+	}
+	for _, u := range unlisted {
+		if !slices.ContainsFunc(k.state.Nodes, func(n Node) bool { return n.Name == u.Name }) {
+			problems = append(problems, u.Problem(k.kubeinit("apply")))
+		}
+	}
+	return problems
 }
 
 func (k *checker) certificates(n Node) {

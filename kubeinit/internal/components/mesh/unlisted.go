@@ -1,0 +1,190 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+)
+
+// enrolledFile has a line "NAME ADDRESS" for each host that kubeinit has asked a ticket for, until kubeinit revokes that host.
+// The members that were issuers or control planes at that time have the line.
+const enrolledFile = meshState + "/kubeinit-members"
+
+func enrolledLine(name string, address netip.Addr) string { return name + " " + address.String() }
+
+func readEnrolled(ctx context.Context, h host.Host) ([]string, error) {
+	text, err := h.ReadFile(ctx, enrolledFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' }), err
+}
+
+func writeEnrolled(ctx context.Context, h host.Host, lines []string) error {
+	return h.WriteFile(ctx, enrolledFile, []byte(strings.Join(lines, "\n")+"\n"), 0o600)
+}
+
+// enrolments records the hosts of one run, which join in parallel.
+type enrolments struct {
+	mu      sync.Mutex // held while the files change
+	keepers []host.Host
+}
+
+// newEnrolments chooses the members that keep the record. founder is the host that founds the mesh in this run, or "".
+func newEnrolments(looks []*hostState, hosts map[string]host.Host, founder string) *enrolments {
+	e := &enrolments{}
+	for _, l := range looks {
+		trusted := l.issuer || l.host.IsControlPlane()
+		if l.host.Name == founder || l.member && l.state && trusted {
+			e.keepers = append(e.keepers, hosts[l.host.Name])
+		}
+	}
+	return e
+}
+
+// add precedes the ticket, so that no member exists without its record.
+func (e *enrolments) add(ctx context.Context, h *inventory.Host) error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	line := enrolledLine(h.Name, h.NodeIP)
+	for _, keeper := range e.keepers {
+		lines, err := readEnrolled(ctx, keeper)
+		if err == nil && !slices.Contains(lines, line) {
+			err = writeEnrolled(ctx, keeper, append(lines, line))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// onMembers calls do for the connected members in parallel.
+func onMembers(inv *inventory.Inventory, hosts map[string]host.Host, do func(host.Host) error) error {
+	members := inv.Members()
+	errs := make([]error, len(members))
+	var wg sync.WaitGroup
+	for i, member := range members {
+		if h := hosts[member.Name]; h != nil {
+			wg.Go(func() { errs[i] = do(h) })
+		}
+	}
+	wg.Wait()
+	return errors.Join(errs...)
+}
+
+// revoke revokes a member, and deletes its record: another administrator may use the name and the address next.
+func revoke(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, issuer host.Host, name string) error {
+	if _, err := issuer.Run(ctx, host.Command{Args: []string{"meshd", "remove", "--yes", name}}); err != nil {
+		return err
+	}
+	isRevoked := func(line string) bool { return strings.HasPrefix(line, name+" ") }
+	return onMembers(inv, hosts, func(h host.Host) error {
+		lines, err := readEnrolled(ctx, h)
+		if err != nil || !slices.ContainsFunc(lines, isRevoked) {
+			return err
+		}
+		return writeEnrolled(ctx, h, slices.DeleteFunc(lines, isRevoked))
+	})
+}
+
+// Unlisted is a member of the mesh that was a host of the cluster, and that the inventory lacks.
+type Unlisted struct {
+	Name string
+	// Proven says that kubeinit has enrolled this member: it has a recorded address, or the pod range of its name. Otherwise
+	// only the name matches, as for a host that failed to install under release 0.5.0.
+	Proven bool
+	// Issuer is the host that can revoke the member.
+	Issuer string
+}
+
+// Revoke revokes a member that is Proven, even while that member is up.
+func (u Unlisted) Revoke(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) error {
+	if !u.Proven {
+		return fmt.Errorf("revoke %s: another administrator may have enrolled that member", u.Name)
+	}
+	if err := revoke(ctx, inv, hosts, hosts[u.Issuer], u.Name); err != nil {
+		return fmt.Errorf("revoke %s: %w", u.Name, err)
+	}
+	return nil
+}
+
+// FindUnlisted compares the members of the mesh with the inventory. d are the cluster's decisions, or nil. Lent nodes and the
+// members that others have enrolled are not in the result.
+func FindUnlisted(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, d *plan.Decisions) ([]Unlisted, error) {
+	if d == nil {
+		d = &plan.Decisions{}
+	}
+	var (
+		mu       sync.Mutex // guards recorded
+		recorded []string
+	)
+	if err := onMembers(inv, hosts, func(h host.Host) error {
+		lines, err := readEnrolled(ctx, h)
+		mu.Lock()
+		defer mu.Unlock()
+		recorded = append(recorded, lines...)
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	former := slices.Collect(maps.Keys(d.MemberRanges))
+	for _, line := range recorded {
+		name, _, _ := strings.Cut(line, " ")
+		former = append(former, name)
+	}
+	former = slices.DeleteFunc(former, func(name string) bool {
+		_, lent := d.Lent[name]
+		return lent || inv.Host(name) != nil
+	})
+	if len(former) == 0 {
+		return nil, nil
+	}
+	looks := inspectAll(ctx, inv, hosts)
+	at := slices.IndexFunc(looks, func(l *hostState) bool { return l.issuer && l.mesh != nil })
+	if at < 0 {
+		return nil, errors.New("no reachable host of the inventory is a running issuer")
+	}
+	if err := checkSameMesh(looks); err != nil {
+		return nil, err
+	}
+	issuer := looks[at].host.Name
+	l, err := readLedger(ctx, hosts[issuer], "grants")
+	var found []Unlisted
+	for _, m := range l.Members {
+		if m.Site != m.Gateway || !slices.Contains(former, m.Gateway) {
+			continue
+		}
+		pods, decided := d.MemberRanges[m.Gateway]
+		proven := slices.ContainsFunc(m.Prefixes, func(p netip.Prefix) bool {
+			isRecorded := p.IsSingleIP() && slices.Contains(recorded, enrolledLine(m.Gateway, p.Addr()))
+			return isRecorded || p == pods
+		})
+		onlyAddress := len(m.Prefixes) == 1 && m.Prefixes[0].IsSingleIP()
+		if proven || decided && onlyAddress {
+			found = append(found, Unlisted{Name: m.Gateway, Proven: proven, Issuer: issuer})
+		}
+	}
+	slices.SortFunc(found, func(a, b Unlisted) int { return strings.Compare(a.Name, b.Name) })
+	return found, err
+}
+
+// Problem describes the member for a status. apply is the command line that revokes a proven member.
+func (u Unlisted) Problem(apply string) Problem {
+	p := Problem{ID: "mesh-unlisted", Host: u.Name, Error: u.Proven, Fix: apply + "   # revokes it; or list the host again"}
+	p.Text = u.Name + " is not in the inventory, and is still a member of the mesh"
+	if !u.Proven {
+		p.Fix = fmt.Sprintf("on %s: meshd remove %s   # unless another machine has that name now", u.Issuer, u.Name)
+	}
+	return p
+}
