@@ -287,10 +287,10 @@ func (p *Port) receiveReply(owner keyOwner, pr Probe, from conn.Endpoint) {
 		p.counters.challenge.Add(1)
 		return
 	}
-	p.counters.replies.Add(1)
 	if way := pathOf(from); way.IsTLS() && p.tunnels != nil {
 		p.tunnels.Identify(way, owner.peer.id)
 	}
 	owner.peer.hear(owner.keys)
 	p.follow(owner.peer, from)
+	p.counters.replies.Add(1) // last, so that a reader of the counter sees the effects of the reply
 }
