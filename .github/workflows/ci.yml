@@ -10,7 +10,30 @@ permissions:
   contents: read
 
 jobs:
-  # Together, the jobs linux and integration run all parts of make ci.
+  # What a newcomer types, with the oldest and the newest Go.
+  readme:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    strategy:
+      fail-fast: false
+      matrix:
+        go: ["1.26", "1.27"]
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - uses: actions/setup-go@v6
+        with:
+          go-version: ${{ matrix.go }}
+          check-latest: true
+          cache: false # as in a fresh clone
+      - run: sudo .ci/deps ip ping nft
+      - run: make demo SUDO=sudo
+      - run: make test
+      - run: go install ./meshd ./kubeinit ./kubeinit/planet ./kubeinit/kubectl-planet
+      - run: go -C kubeinit/planet-agent install
+
+  # Together, the jobs readme, linux and integration run all suites of make ci.
   linux:
     name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
@@ -19,9 +42,9 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - { name: test, make: test tests }
+          - { name: test, make: test-long test-agent race-short }
           - { name: lint, make: vet lint lint-workflows tidy-check released }
-          - { name: build, make: build cross newer-gvisor dist DIST_PLATFORMS=linux/amd64 }
+          - { name: build, make: build-all cross newer-gvisor dist DIST_PLATFORMS=linux/amd64 }
           - { name: simulators, make: sim-ci }
     steps:
       - uses: actions/checkout@v6

@@ -36,7 +36,7 @@ jobs:
         with:
           cache: shard${{ matrix.shard }}
       - run: make deps
-      - run: make test-all ${{ matrix.suites }} LOGS=/tmp/logs
+      - run: make test-all ${{ matrix.suites }} FUZZPART="$(date +%u)/7" LOGS=/tmp/logs # each fuzz target once a week
         timeout-minutes: 340 # leaves time to upload the logs
       - uses: actions/upload-artifact@v7
         if: always()

@@ -43,11 +43,11 @@ func reporter(t testing.TB, met bool) func(string, ...any) {
 	return t.Logf
 }
 
-// Long leaves a test out of the run with -short, in which CI uses the race detector. The race detector would take
-// minutes for such a test. make test runs the test without the race detector, and make race runs the test with it.
+// Long leaves a slow test out of the runs with -short: make test, and CI's run with the race detector.
+// make test-long runs the test without the race detector, and make race runs the test with it.
 func Long(t testing.TB) {
 	t.Helper()
 	if testing.Short() {
-		t.Skip("a long test; make test and make race run it")
+		t.Skip("a long test; make test-long runs it")
 	}
 }

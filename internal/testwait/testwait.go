@@ -55,7 +55,11 @@ func Within(t testing.TB, limit time.Duration, what string, holds func() bool) t
 // UntilWithin is Until with another limit: for virtual time, or for an operation that takes longer than Deadline.
 func UntilWithin(t testing.TB, limit time.Duration, check func() error) time.Duration {
 	t.Helper()
-	for start := time.Now(); ; {
+	start := time.Now()
+	if passesEarly(check) {
+		return time.Since(start)
+	}
+	for {
 		err := check()
 		took := time.Since(start)
 		if err == nil {

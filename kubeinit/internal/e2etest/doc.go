@@ -9,7 +9,7 @@
 // The tests of operations and recovery use fresh Debian 13 hosts and the tutorial's inventory. The other tests cover
 // gateways and the other sources of programs, on Debian 12.
 //
-// The first word of a test's name selects its part; KUBE_PARTS in the Makefile lists the parts:
+// The first word of a test's name selects its part; .ci/suites.yaml lists the parts:
 //
 //	make e2e-kube PART=recovery
 //

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// seeds is the number of links in a family. make test runs all of them; the run with the race detector needs few.
+// seeds is the number of links in a family. make test-long runs all of them, and the runs with -short need few.
 func seeds() uint64 {
 	if testing.Short() {
 		return 2

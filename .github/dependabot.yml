@@ -1,0 +1,29 @@
+version: 2
+updates:
+  # The other modules pin the laboratory's programs and the benchmarks' rivals, whose versions the manual names.
+  - package-ecosystem: gomod
+    directories:
+      - /
+      - /internal/lab/embedtest
+      - /internal/testbed/agent
+      - /internal/tools
+      - /kubeinit/planet-agent
+      - /packaging
+    schedule:
+      interval: weekly
+    groups:
+      go:
+        patterns: ["*"]
+    ignore:
+      # gVisor has no releases and no stable API; see docs/reference/library.md.
+      - dependency-name: gvisor.dev/gvisor
+
+  - package-ecosystem: github-actions
+    directories:
+      - /
+      - /.github/actions/setup
+    schedule:
+      interval: weekly
+    groups:
+      actions:
+        patterns: ["*"]

@@ -1,0 +1,42 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+)
+
+// runEach runs a list of commands one after another, and goes on after a failure.
+// Each line of the list is a name, a space and a command of bash.
+func runEach(ctx context.Context, out io.Writer, list io.Reader, logs string) error {
+	var steps []step
+	lines := bufio.NewScanner(list)
+	for lines.Scan() {
+		name, command, _ := strings.Cut(lines.Text(), " ")
+		steps = append(steps, shellStep(name, command))
+	}
+	if err := errors.Join(lines.Err(), os.MkdirAll(logs, 0o755)); err != nil {
+		return err
+	}
+	if len(steps) == 0 {
+		return errors.New("the list has nothing to run")
+	}
+	fmt.Fprintln(out, "logs in", logs)
+	var results []result
+	for i, s := range steps {
+		fmt.Fprintf(out, "[%d/%d] %s\n", i+1, len(steps), s.name)
+		r, err := s.run(ctx, logs)
+		if err != nil {
+			return err
+		}
+		if r.outcome == failed {
+			printEndOfLog(out, s.logFile(logs))
+		}
+		results = append(results, r)
+	}
+	return report(out, results)
+}

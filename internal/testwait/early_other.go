@@ -1,0 +1,5 @@
+//go:build !linux
+
+package testwait
+
+func passesEarly(func() error) bool { return false }
