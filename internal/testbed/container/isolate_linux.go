@@ -24,10 +24,14 @@ const Scratch = "/sys/bus"
 const (
 	isolatedVariable = "PLANET_ISOLATED"
 	cgroupVariable   = "PLANET_CGROUP"
+	callerVariable   = "PLANET_CALLER"
 )
 
 // Isolated reports whether Isolate has started this process.
 func Isolated() bool { return os.Getpid() == 1 && os.Getenv(isolatedVariable) != "" }
+
+// Caller returns "UID:GID" of the user who has called Isolate. The isolated process itself has the IDs 0.
+func Caller() string { return os.Getenv(callerVariable) }
 
 // Isolate runs the program again with the same arguments in new namespaces, and exits with its exit code. In that second
 // process, Isolate mounts Scratch and returns. The end of ctx sends the second process SIGTERM.
@@ -40,6 +44,7 @@ func Isolate(ctx context.Context) error {
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = os.Args
 	cmd.Env = append(os.Environ(), isolatedVariable+"=1", cgroupVariable+"="+string(delegate(ctx)))
+	cmd.Env = append(cmd.Env, fmt.Sprintf("%s=%d:%d", callerVariable, os.Geteuid(), os.Getegid()))
 	cmd.Stdin = os.Stdin
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr

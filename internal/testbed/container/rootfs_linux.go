@@ -51,14 +51,13 @@ func (s Spec) mountRoot() error {
 
 // prepareDir fills Dir, and returns all mounts of the container in their order.
 func (s Spec) prepareDir() ([]Mount, error) {
-	for _, name := range []string{"root", "upper", "work", "proc", "dev", "dev/pts"} {
+	for _, name := range []string{"proc", "dev", "dev/pts"} {
 		if err := os.Mkdir(filepath.Join(s.Dir, name), 0o755); err != nil {
 			return nil, err
 		}
 	}
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,userxattr", s.Image, s.Dir)
-	if err := unix.Mount("overlay", s.Dir+"/root", "overlay", unix.MS_NODEV, options); err != nil {
-		return nil, fmt.Errorf("mount an overlay file system: %w", err)
+	if err := MountCopy(s.Image, s.Dir); err != nil {
+		return nil, err
 	}
 	if err := unix.Mount("proc", s.Dir+"/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
 		return nil, fmt.Errorf("mount /proc: %w", err)
@@ -85,6 +84,20 @@ func (s Spec) prepareDir() ([]Mount, error) {
 	slices.SortStableFunc(mounts, func(a, b Mount) int { return cmp.Compare(a.Target, b.Target) }) // parents first
 	// Under sudo, the container's user owns the kernel's settings in /proc. No other target can lead through the last mount.
 	return append(mounts, Mount{Source: s.Dir + "/proc", Target: "/proc", ReadOnly: true}), nil
+}
+
+// MountCopy mounts a writable copy of a directory at dir/root, and keeps the changes in dir.
+func MountCopy(original, dir string) error {
+	for _, name := range []string{"root", "upper", "work"} {
+		if err := os.MkdirAll(filepath.Join(dir, name), 0o755); err != nil {
+			return err
+		}
+	}
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s/upper,workdir=%[2]s/work,userxattr", original, dir)
+	if err := unix.Mount("overlay", dir+"/root", "overlay", unix.MS_NODEV, options); err != nil {
+		return fmt.Errorf("mount an overlay file system: %w", err)
+	}
+	return nil
 }
 
 // cloneTree returns a descriptor of a detached bind mount.

@@ -77,7 +77,7 @@ func (l *localImages) load(file string, e *manifest.Experiment, replay bool) err
 			return cli.Usage(fmt.Errorf("--image: spec.images has no image %q", name))
 		}
 	}
-	if l.archive && len(e.Images) == 0 {
+	if l.archive && len(e.Images) == 0 && !e.Since(manifest.V1alpha4) { // the archive always has the project
 		return cli.Usage(errors.New("--archive-images: the experiment has no spec.images"))
 	}
 	for _, name := range slices.Sorted(maps.Keys(e.Images)) {
@@ -120,17 +120,24 @@ func (l *localImages) run(ctx context.Context, r *runner.Runner) (abandoned []er
 		return nil, err
 	}
 	for name, reference := range references {
-		r.Experiment.Images[name].Reference = reference
+		if local := r.Experiment.Images[name]; local != nil {
+			local.Reference = reference
+		} else {
+			r.Experiment.Project.Reference = reference
+		}
 	}
 	return r.Run(ctx)
 }
 
 // store writes the images into the directory if --archive-images asks for that, and returns the names of the files.
-func (l *localImages) store(d *results.Directory) (names []string, _ error) {
+func (l *localImages) store(e *manifest.Experiment, d *results.Directory) (names []string, _ error) {
 	if !l.archive {
 		return nil, nil
 	}
 	for _, i := range l.set.Images {
+		if e.Images[i.Name] == nil { // the image of the project
+			continue
+		}
 		if err := d.WriteImage(i.Name, i.Digest(), func(w io.Writer) error { return i.Write(w, "") }); err != nil {
 			return nil, err
 		}

@@ -4,6 +4,7 @@ import (
 	_ "embed"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
@@ -15,11 +16,13 @@ import (
 	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/project"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// firstExperiment is a format for the name, the number of pods, the image and the command.
+// firstExperiment is a format for the name, the number of pods, the image, the command, and the key project.
 //
 //go:embed new.yaml
 var firstExperiment string
@@ -39,7 +42,7 @@ the distances between the cities. Without a command, the pods measure the RTTs b
   kubectl planet new gossip --pods 8 -- python3 node.py`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			text, err := firstFile(args[0], pods, reference, args[1:])
+			text, err := firstFile(args[0], pods, reference, args[1:], cli.StdOf(cmd).Getenv("HOME"))
 			if err != nil {
 				return cli.Usage(err)
 			}
@@ -56,7 +59,8 @@ the distances between the cities. Without a command, the pods measure the RTTs b
 	return cmd
 }
 
-func firstFile(name string, pods int, reference string, command []string) ([]byte, error) {
+func firstFile(name string, pods int, reference string, command []string, home string) ([]byte, error) {
+	var projectKey string
 	switch {
 	case !isNewName(name):
 		return nil, fmt.Errorf("the name %q; want a letter, and then at most 49 lower-case letters, digits and hyphens", name)
@@ -68,29 +72,47 @@ func firstFile(name string, pods int, reference string, command []string) ([]byt
 		reference = "$(planet.image)"
 		command = []string{sidecar.Program, "ping", "--for", "5s", "--series"}
 	case reference == "":
-		reference = "$(planet.host)"
+		reference = "$(planet.project)"
 		if err := checkHostProgram(command[0]); err != nil {
 			return nil, err
 		}
+		projectKey = limitProject(name+".yaml", command, home)
 	}
 	var words []string
 	for _, word := range command {
 		words = append(words, strconv.Quote(strings.ReplaceAll(word, "$$", "$$$$"))) // Kubernetes turns $$ into $
 	}
-	return fmt.Appendf(nil, firstExperiment, name, pods, reference, strings.Join(words, ", ")), nil
+	return fmt.Appendf(nil, firstExperiment, name, pods, reference, strings.Join(words, ", "), projectKey), nil
 }
 
-// checkHostProgram refuses a program that a pod would not find.
+// checkHostProgram refuses a program that the user's shell would not find.
 func checkHostProgram(program string) error {
-	file, err := exec.LookPath(program)
-	if err != nil && strings.Contains(program, "/") {
+	_, err := exec.LookPath(program)
+	if errors.Is(err, exec.ErrDot) {
+		return nil
+	}
+	if strings.Contains(program, "/") {
 		return cli.Hint(err, "build the program and make it executable, or name its image with --image")
-	} else if err != nil {
-		return cli.Hint(err, "write ./NAME for a program in this directory, or name its image with --image")
 	}
-	file, err = filepath.Abs(file)
-	if err == nil && !local.Inside(file, local.HostDirs()) {
-		return cli.Hint(fmt.Errorf("pods cannot see %s", file), "add its directory to PATH, or work in a directory above it")
+	return cli.Hint(err, "write ./NAME for a program in this directory, or name its image with --image")
+}
+
+// limitProject returns nothing if the working directory can be the project as a whole. Otherwise it returns a key that
+// includes only the files that the commands name.
+func limitProject(file string, commands []string, home string) string {
+	source, err := projectSource(manifest.Project{Directory: ".", MaxSize: manifest.DefaultProjectSize}, home, file)
+	if err == nil {
+		_, err = source.List()
 	}
-	return err
+	if !errors.Is(err, errWholeHome) && !errors.Is(err, project.ErrTooLarge) {
+		return "" // planet run reports other errors
+	}
+	var files []string
+	for _, word := range hostview.Words(commands) {
+		if info, err := os.Stat(word); err == nil && info.Mode().IsRegular() && filepath.IsLocal(word) {
+			files = append(files, strconv.Quote(word))
+		}
+	}
+	const key = "  project: # this directory is your home or is large, so the pods and the archive get only these paths\n    include: [%s]\n"
+	return fmt.Sprintf(key, strings.Join(files, ", "))
 }

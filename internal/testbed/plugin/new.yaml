@@ -5,12 +5,12 @@
 #   /outputs/metrics.csv    takes your results, as lines "NAME,NUMBER"; other files in /outputs are collected too
 #
 # A line "NAME,NUMBER,UNIX_TIME" counts only after the start, for which "/planet-run/planet-agent barrier start" waits.
-apiVersion: planetmesh.io/v1alpha3
+apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: %[1]q}
 spec:
   runs: 1
-  parameters:
+%[5]s  parameters:
     pods: [%[2]d]
 ---
 apiVersion: batch/v1

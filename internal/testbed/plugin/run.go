@@ -62,7 +62,7 @@ Without a kubeconfig, the pods run on this machine, in Linux namespaces and with
 	flags.Float64Var(&f.tolerance, "tolerance", 0, "exit with 3 if a result differs from the archive's by more than `PERCENT`")
 	flags.BoolVar(&f.significant, "significant", false, "exit with 3 only if the confidence interval of a difference is beyond --tolerance (default 0)")
 	flags.BoolVar(&f.unpinned, "unpinned", false, "take the images of an archive by their names, not by their digests")
-	flags.BoolVar(&f.allowHost, "allow-host", false, "let an archive run programs of this machine, and read the working directory")
+	flags.BoolVar(&f.allowHost, "allow-host", false, "let an archive see your own programs, and with $(planet.host) the working directory")
 	f.images.addFlags(cmd)
 	flags.BoolVar(&f.json, "json", false, "print the summary as JSON")
 	return cmd
@@ -189,6 +189,26 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	}
 	s := summary{Name: e.Name, Directory: out, Report: filepath.Join(out, results.ReportFile), Resumed: len(d.Records)}
 	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
+	if checked.UsesHost {
+		r.Changed = append(r.Changed, watchHostFiles(checked.HostWords))
+	}
+	var projectFiles []string
+	if checked.UsesProject {
+		taken, err := newSnapshot(file, e, d, original != nil, cli.StdOf(cmd).Getenv)
+		if err != nil {
+			return err
+		}
+		defer taken.close()
+		taken.trusted = taken.trusted || f.allowHost
+		if err := taken.take(checked.ProjectWords, &f.images.set); err != nil {
+			return err
+		}
+		r.Changed = append(r.Changed, taken.changedPrograms)
+		projectFiles = []string{results.ProjectInfoFile, manifest.ProjectFile}
+	}
+	for _, doubt := range d.Doubts {
+		fmt.Fprintln(progress, "warning:", cli.Plain(doubt))
+	}
 	abandoned, err := f.images.run(cmd.Context(), &r)
 	if len(d.All()) == 0 {
 		return errors.Join(append(abandoned, err)...)
@@ -198,11 +218,11 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		return errors.Join(append(abandoned, err)...)
 	}
 	if len(d.Records) > 0 {
-		images, err := f.images.store(d)
+		images, err := f.images.store(e, d)
 		if err != nil {
 			return err
 		}
-		if s.Archive, err = d.WriteArchive(e, append(reports, images...)); err != nil {
+		if s.Archive, err = d.WriteArchive(e, slices.Concat(reports, images, projectFiles)); err != nil {
 			return err
 		}
 	}
@@ -281,6 +301,7 @@ func (s *summary) add(d *results.Directory, original *results.Archive) {
 	}
 	if original != nil {
 		s.Replay = original.Compare(records)
+		s.Replay.SameImages = s.Replay.SameImages && len(d.Doubts) == 0 // a replay doubts only the programs
 	}
 }
 

@@ -1,6 +1,7 @@
 //go:build linux
 
 // Experiment is make demo-experiment: an ordinary user runs an example on this machine, and replays its archive.
+// The user then does the same with a project of their own, and another user replays that archive.
 // With -pods, it measures how the cost of the local back end grows, for make bench-testbed.
 package main
 
@@ -38,15 +39,22 @@ func main() { harness.Main("demo-experiment", run) }
 
 // user has a home directory with planet and the examples, and neither kubectl nor a kubeconfig.
 type user struct {
-	home string
-	out  io.Writer
+	program string
+	home    string
+	dir     string // the working directory
+	id      int    // of the user and the group, if root runs the demo
+	out     io.Writer
 }
 
 // summary is a part of the output of planet run --json.
 type summary struct {
 	Report, Archive                 string
 	Runs, InvalidRuns, RejectedRuns int
-	Replay                          struct{ DeviationPercent float64 }
+	Results                         []struct {
+		Metric string
+		Mean   float64
+	}
+	Replay struct{ DeviationPercent float64 }
 }
 
 func run(ctx context.Context, out io.Writer) error {
@@ -55,7 +63,7 @@ func run(ctx context.Context, out io.Writer) error {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(home) }()
-	u := user{home, out}
+	u := user{program: home + "/planet", home: home, dir: home, id: nobody, out: out}
 	if err := u.install(); err != nil {
 		return err
 	}
@@ -79,6 +87,9 @@ func run(ctx context.Context, out io.Writer) error {
 	if err != nil {
 		return err
 	}
+	if err := u.project(ctx); err != nil {
+		return err
+	}
 	runs := first.Runs + second.Runs
 	valid := runs - first.InvalidRuns - second.InvalidRuns
 	fmt.Fprintf(out, "\n%d invalid attempts were rejected and repeated\n", first.RejectedRuns+second.RejectedRuns)
@@ -92,25 +103,32 @@ func (u user) install() error {
 		return err
 	}
 	err = errors.Join(
-		os.WriteFile(u.home+"/planet", binary, 0o755),
-		os.Mkdir(u.home+"/tmp", 0o755),
+		os.WriteFile(u.program, binary, 0o755),
+		u.mkdir(u.home+"/tmp"),
 		os.CopyFS(u.home+"/experiments", os.DirFS("examples/experiments")),
 		os.CopyFS(u.home+"/planets", os.DirFS("examples/planets")),
 	)
 	if os.Geteuid() == 0 {
-		err = errors.Join(err, os.Chown(u.home+"/tmp", nobody, nobody), os.Chown(u.home, nobody, nobody))
+		err = errors.Join(err, os.Chown(u.home, u.id, u.id))
 	}
 	return err
 }
 
+func (u user) mkdir(dir string) error {
+	if err := os.Mkdir(dir, 0o755); err != nil || os.Geteuid() != 0 {
+		return err
+	}
+	return os.Chown(dir, u.id, u.id)
+}
+
 func (u user) command(ctx context.Context, args ...string) *exec.Cmd {
 	fmt.Fprintln(u.out, "\n$ planet", strings.Join(args, " "))
-	cmd := exec.CommandContext(ctx, u.home+"/planet", args...)
-	cmd.Dir = u.home
+	cmd := exec.CommandContext(ctx, u.program, args...)
+	cmd.Dir = u.dir
 	cmd.Env = []string{"HOME=" + u.home, "TMPDIR=" + u.home + "/tmp", "PATH=/usr/bin:/bin", "XDG_RUNTIME_DIR=" + os.Getenv("XDG_RUNTIME_DIR")}
 	cmd.Stderr = u.out
 	if os.Geteuid() == 0 {
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(u.id), Gid: uint32(u.id)}}
 	}
 	return cmd
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -106,28 +107,57 @@ func writeFile(w *tar.Writer, name, path string, mode int64) error {
 	return copyAll(w, f)
 }
 
-// fromLayer makes an image of one layer. write may set the architecture. The layer is not compressed, because the
-// output of gzip changes between versions of Go, and the digest would change with it.
+// fromLayer makes an image of one layer. write may set the architecture.
 func (s *Set) fromLayer(architecture *string, entrypoint []string, write func(*tar.Writer) error) (v1.Descriptor, error) {
-	layer, err := s.put(types.OCIUncompressedLayer, func(out io.Writer) error {
-		w := tar.NewWriter(out)
-		if err := write(w); err != nil {
-			return err
-		}
-		return w.Close()
-	})
+	layer, err := s.putLayer(write)
 	if err != nil {
 		return layer, err
 	}
 	if *architecture == "" {
 		return layer, cli.Hint(errors.New("the directory has no executable Linux program"), "the directory becomes the whole root file system; if it is an OCI layout, pack it with tar")
 	}
+	return s.withConfig(layer, *architecture, entrypoint)
+}
+
+// putLayer does not compress the layer, because the output of gzip changes between versions of Go, and the digest would change with it.
+func (s *Set) putLayer(write func(*tar.Writer) error) (v1.Descriptor, error) {
+	return s.put(types.OCIUncompressedLayer, func(out io.Writer) error {
+		w := tar.NewWriter(out)
+		if err := write(w); err != nil {
+			return err
+		}
+		return w.Close()
+	})
+}
+
+// withConfig returns the manifest of an image of one layer.
+func (s *Set) withConfig(layer v1.Descriptor, architecture string, entrypoint []string) (v1.Descriptor, error) {
 	config, err := s.putJSON("", map[string]any{
-		"os": "linux", "architecture": *architecture, "rootfs": map[string]any{"type": "layers", "diff_ids": []string{layer.Digest.String()}},
+		"os": "linux", "architecture": architecture, "rootfs": map[string]any{"type": "layers", "diff_ids": []string{layer.Digest.String()}},
 		"config": map[string]any{"Entrypoint": entrypoint, "Env": []string{searchPath}},
 	})
 	if err != nil {
 		return config, err
 	}
 	return s.putManifest(config, layer)
+}
+
+// AddFile adds an image that has one file in its root directory, and no program. It suits every node, so it has a variant for each architecture.
+func (s *Set) AddFile(name, path string) error {
+	return s.add(name, func() (v1.Descriptor, error) {
+		layer, err := s.putLayer(func(w *tar.Writer) error { return writeFile(w, filepath.Base(path), path, 0o644) })
+		if err != nil {
+			return layer, err
+		}
+		index := v1.IndexManifest{SchemaVersion: 2, MediaType: types.OCIImageIndex}
+		for _, architecture := range slices.Sorted(maps.Values(architectures)) {
+			variant, err := s.withConfig(layer, architecture, nil)
+			if err != nil {
+				return variant, err
+			}
+			variant.Platform = &v1.Platform{OS: "linux", Architecture: architecture}
+			index.Manifests = append(index.Manifests, variant)
+		}
+		return s.putJSON(types.OCIImageIndex, index)
+	})
 }

@@ -79,6 +79,7 @@ type Experiment struct {
 	Plot       Axes
 	Files      map[string][]byte      // the experiment file and the files that it names, by their names in an archive
 	Images     map[string]*LocalImage // by name
+	Project    Project
 
 	file        string
 	planetFile  *planet.Planet
@@ -219,6 +220,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 			yamldoc.Optional("planetFile", planetFile),
 			yamldoc.Optional("manifests", func(n *yaml.Node, field string) { r.List(n, field, "a list of files", maxManifests, manifest) }),
 			yamldoc.Optional("images", e.readImages(r)),
+			yamldoc.Optional("project", e.readProject(r)),
 			yamldoc.Optional("timeout", duration(r, &e.Timeout, time.Second)),
 			yamldoc.Optional("duration", duration(r, &e.Duration, 0)),
 			yamldoc.Optional("warmUp", duration(r, &e.WarmUp, 0)),
@@ -249,6 +251,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 		e.Accept = append(e.Accept, Disturbance)
 	}
 	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
+	e.refuseNewerKeys(r, V1alpha4, "spec", "project")
 	if e.Plot.X != "" && e.parameter(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}

@@ -17,11 +17,11 @@ const (
 	BuiltInAgent = "planet.invalid/agent" // the running program, as planet-agent
 )
 
-// hostWords returns the commands and arguments of the containers that have HostImage.
-func (r *Run) hostWords() (words []string) {
+// words returns the commands and arguments of the containers that have an image.
+func (r *Run) words(image string) (words []string) {
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
-			if c.text("image") != HostImage {
+			if c.text("image") != image {
 				continue
 			}
 			for _, key := range []string{"command", "args"} {
@@ -36,9 +36,11 @@ func (r *Run) hostWords() (words []string) {
 }
 
 // UsesHost reports whether a container has HostImage.
-func (r *Run) UsesHost() bool {
+func (r *Run) UsesHost() bool { return r.usesImage(HostImage) }
+
+func (r *Run) usesImage(image string) bool {
 	return slices.ContainsFunc(r.Workloads, func(w Workload) bool {
-		return slices.ContainsFunc(w.containers(), func(c Object) bool { return c.text("image") == HostImage })
+		return slices.ContainsFunc(w.containers(), func(c Object) bool { return c.text("image") == image })
 	})
 }
 

@@ -67,6 +67,7 @@ type Run struct {
 	Written   planetapi.Spec    // the Planet of the experiment file, without the planet file and the events
 	Sources   map[string]string // FILE:LINE of each object, by "Kind/name"
 	Relaxed   bool              // the scheduling constraints are only preferences
+	Copy      *Copy             // for the containers with ProjectImage
 
 	used map[string]bool // references
 }
@@ -81,9 +82,10 @@ type Workload struct {
 	Unsupervised []string         // the other containers that run beside them
 	Scrapes      []sidecar.Scrape
 
-	pod     Object // metadata and spec
-	indexed bool
-	source  string // FILE:LINE
+	pod          Object // metadata and spec
+	indexed      bool
+	projectImage string // of ProjectContainer, if the pods need that container
+	source       string // FILE:LINE
 }
 
 // Pods is the number of pods.
@@ -98,6 +100,9 @@ func (r *Run) Pods() (n int) {
 func (e *Experiment) Render(in Input) (*Run, error) {
 	r := &Run{Resources: []string{"pods"}, Warnings: slices.Clone(e.warnings), Sources: map[string]string{}, used: map[string]bool{}}
 	x := &expander{e.file, map[string]string{"$(planet.image)": in.Image, "$(planet.host)": HostImage, "$(planet.namespace)": in.Namespace, "$(planet.run)": strconv.Itoa(in.Repetition)}, r.used, maxExpanded}
+	if e.Since(V1alpha4) {
+		x.values["$(planet.project)"] = ProjectImage
+	}
 	for name, value := range in.Values {
 		x.values["$(params."+name+")"] = value
 	}
@@ -138,6 +143,9 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 	}
 	if err := e.checkFeasiblePlanet(r); err != nil {
 		return nil, fmt.Errorf("%s: Planet: %w", planetSource, err)
+	}
+	if err := e.resolveProject(r); err != nil {
+		return nil, err
 	}
 	e.resolveImages(r)
 	if err := cmp.Or(r.locate(), e.checkWarmUp(r)); err != nil {
@@ -392,6 +400,8 @@ type Checked struct {
 	Resources, Warnings []string
 	UsesHost            bool     // a container has HostImage
 	HostWords           []string // the commands and arguments of such containers
+	UsesProject         bool     // a container has $(planet.project)
+	ProjectWords        []string // the commands and arguments of such containers, without a base image
 }
 
 // Check renders every combination of parameters.
@@ -424,7 +434,9 @@ func (e *Experiment) Check() (c Checked, _ error) {
 		}
 		maps.Copy(used, r.used)
 		c.UsesHost = c.UsesHost || r.UsesHost()
-		c.HostWords = union(c.HostWords, r.hostWords())
+		c.HostWords = union(c.HostWords, r.words(HostImage))
+		c.UsesProject = c.UsesProject || r.used["$(planet.project)"] || r.UsesProjectOnHost()
+		c.ProjectWords = union(c.ProjectWords, r.words(ProjectImage))
 		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
 	}
 	c.Warnings = append(c.Warnings, e.unusedImages(used)...)

@@ -9,14 +9,15 @@ import (
 )
 
 // Pin replaces the images of the user's containers. image returns "" for one that stays. An uploaded image has its digest already.
-// The images in except stay too, and only the experiment file can choose HostImage.
+// The images in except stay too, and only the experiment file can choose HostImage or ProjectImage.
 func (r *Run) Pin(image func(workload, container string) string, except ...string) {
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
 			if slices.Contains(except, c.text("image")) {
 				continue
 			}
-			if pinned := image(w.Name, c.text("name")); pinned != "" && pinned != HostImage && !strings.HasPrefix(c.text("image"), registry.Host+"/") {
+			pinned := image(w.Name, c.text("name"))
+			if !slices.Contains([]string{"", HostImage, ProjectImage}, pinned) && !strings.HasPrefix(c.text("image"), registry.Host+"/") {
 				c["image"] = pinned
 			}
 		}

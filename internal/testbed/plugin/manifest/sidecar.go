@@ -56,11 +56,11 @@ func (w Workload) addSidecar(image string, inPlanet bool) {
 	if inPlanet {
 		wait = append(wait, sidecar.LocationFile)
 	}
-	// The first one, because the user's init containers may wait for other pods.
-	spec.add("initContainers", container(WaitContainer, image, user, wait...))
-	if list, ok := spec["initContainers"].([]any); ok {
-		spec["initContainers"] = slices.Concat(list[len(list)-1:], list[:len(list)-1])
+	if w.projectImage != "" {
+		w.addProjectContainer(user)
 	}
+	// The first one, because the user's init containers may wait for other pods.
+	w.prependInitContainer(container(WaitContainer, image, user, wait...))
 	spec.add("containers", container(SidecarContainer, image, user, "echo", "--record"))
 	annotation := func(file, name string) Object {
 		return Object{"path": path.Base(file), "fieldRef": Object{"fieldPath": "metadata.annotations['" + name + "']"}}

@@ -12,6 +12,9 @@ import (
 // Cautions returns what a reader must know before the results, although the runs count. The summary and the report begin with it.
 func (d *Directory) Cautions() []string {
 	all := []string{}
+	for _, doubt := range d.Doubts {
+		all = append(all, cli.Plain(doubt))
+	}
 	ofRuns := func(holds func(Record) bool, what string) {
 		if n := countRuns(d.Records, holds); n > 0 {
 			all = append(all, cli.Plain(fmt.Sprintf("%d of %d counted runs %s", n, len(d.Records), what)))

@@ -49,6 +49,7 @@ type Directory struct {
 	State    State    // empty until Begin, in a new directory
 	Records  []Record // the runs that count, by combination and repetition
 	Rejected []Record // failed runs, and the invalid runs of an experiment that repeats them
+	Doubts   []string // about all runs; Cautions begins with them
 
 	warmUp   time.Duration // of the experiment, from Begin
 	judged   bool
@@ -146,10 +147,9 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 		return cli.Hint(fmt.Errorf("%s has runs with another workload, program, Planet or parameters", d.Path), "name another directory with --out")
 	}
 	if d.State.Hash != s.Hash { // these runs belong to an earlier form of the experiment
-		if err := d.root.RemoveAll(rejectedDir); err != nil {
+		if err := d.dropRejected(); err != nil {
 			return err
 		}
-		d.Rejected = nil
 	}
 	s.ID = cmp.Or(d.State.ID, NewID())
 	if err := d.writeJSON(stateFile, s); err != nil {
@@ -163,6 +163,18 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 		}
 	}
 	return nil
+}
+
+func (d *Directory) dropRejected() error {
+	d.Rejected = nil
+	return d.root.RemoveAll(rejectedDir)
+}
+
+// IsDirectory reports whether a directory holds results.
+func IsDirectory(dir string) bool {
+	_, noState := os.Stat(filepath.Join(dir, stateFile))
+	_, noExperiment := os.Stat(filepath.Join(dir, experimentFile))
+	return noState == nil && noExperiment == nil
 }
 
 // Has reports whether a run is finished.

@@ -35,6 +35,11 @@ func (d *Directory) WriteImage(name, digest string, write func(io.Writer) error)
 
 // ReadImage passes an image of an archive to read. The error is fs.ErrNotExist if the archive does not include it.
 func ReadImage(archive, name string, read func(io.Reader) error) error {
+	return ReadFile(archive, ImageFile(name), read)
+}
+
+// ReadFile is ReadImage for any file of an archive.
+func ReadFile(archive, name string, read func(io.Reader) error) error {
 	f, err := os.Open(archive)
 	if err != nil {
 		return err
@@ -51,7 +56,7 @@ func ReadImage(archive, name string, read func(io.Reader) error) error {
 		} else if err != nil {
 			return err
 		}
-		if _, file, _ := strings.Cut(path.Clean(h.Name), "/"); file == ImageFile(name) {
+		if _, file, _ := strings.Cut(path.Clean(h.Name), "/"); file == name {
 			return read(r)
 		}
 	}

@@ -39,6 +39,8 @@ type Runner struct {
 	Original   *results.Archive   // the archive that is repeated, or nil
 	Unpinned   bool               // a replay takes the images by their names
 	Progress   io.Writer
+	// Each of Changed names programs of this machine that have changed since the command began.
+	Changed []func() []string
 
 	relaxed bool // the user has been told that a replay relaxes the scheduling constraints
 }
@@ -209,6 +211,11 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	}
 	if r.Original != nil && run.UsesHost() {
 		record.Note("the pods ran programs of this machine; whether those equal the programs of the archive's author is unknown")
+	}
+	for _, changed := range r.Changed {
+		for _, change := range changed() {
+			record.Find(manifest.Image, "a program has changed during the experiment: %s", change)
+		}
 	}
 	record.Started = w.began
 	record.Metrics = map[string]float64{results.ReadySeconds: w.ready.Round(time.Millisecond).Seconds(), results.Seconds: w.ended.Round(time.Millisecond).Seconds()}

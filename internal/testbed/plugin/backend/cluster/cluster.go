@@ -63,6 +63,10 @@ func (b *Backend) Check(ctx context.Context, run *manifest.Run) error {
 		return cli.Hint(errors.New("the image $(planet.host) has the programs of this machine, which a cluster cannot run"),
 			"add --backend local, or put the program into spec.images")
 	}
+	if run.UsesProjectOnHost() {
+		return cli.Hint(errors.New("the project runs with the programs of this machine, which a cluster cannot run"),
+			"add --backend local, or name a base image in the experiment's spec, such as project: {image: python:3.13}")
+	}
 	return quota.Check(ctx, b.client, run.PlanetList(), run.SupportList(), run.WorkloadList())
 }
 

@@ -2,7 +2,6 @@ package local
 
 import (
 	"context"
-	"debug/elf"
 	"errors"
 	"fmt"
 	"io"
@@ -14,10 +13,10 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 	"github.com/planetmesh/planetmesh/internal/version"
 )
@@ -60,7 +59,7 @@ func Dispatch() {
 // interpreter scripts: a script can pass only one argument, and is itself the next argument (execve(2)). The name of the
 // inner script thus becomes the value of --library-path, and its colon ends the first directory of that list.
 func installAgent(program, root, prefix string) (dynamic bool, _ error) {
-	linker, err := dynamicLinker(program)
+	linker, err := hostview.DynamicLinker(program)
 	if err != nil {
 		return false, err
 	}
@@ -82,22 +81,6 @@ func installAgent(program, root, prefix string) (dynamic bool, _ error) {
 	return true, errors.Join(err,
 		os.WriteFile(outside+"/lib:script", fmt.Appendf(nil, "#!%s/ld.so --library-path\n", inside), 0o755),
 		os.WriteFile(root+sidecar.Program, fmt.Appendf(nil, "#!%s/lib:script %[1]s/%s\n", inside, dynamicAgent), 0o755))
-}
-
-// dynamicLinker returns "" for a static program.
-func dynamicLinker(program string) (string, error) {
-	f, err := elf.Open(program)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	for _, p := range f.Progs {
-		if p.Type == elf.PT_INTERP {
-			text, err := io.ReadAll(p.Open())
-			return unix.ByteSliceToString(text), err
-		}
-	}
-	return "", nil
 }
 
 func copyProgram(from, to string) error {

@@ -103,6 +103,10 @@ func (p *pod) mounts(c containerSpec, store *images) []container.Mount {
 	if c.Image == manifest.HostImage {
 		mounts = append(mounts, store.host...)
 	}
+	if c.Image == manifest.ProjectImage {
+		mounts = append(mounts, store.projectView...)
+		mounts = append(mounts, container.Mount{Source: p.projectCopy() + "/root", Target: store.projectDir})
+	}
 	volumes := p.workload.Spec.Volumes
 	for _, m := range c.VolumeMounts {
 		v := volumes[slices.IndexFunc(volumes, func(v volume) bool { return v.Name == m.Name })]

@@ -29,6 +29,9 @@ type images struct {
 	agent     string            // the file that containers get as sidecar.RunProgram
 	libraries []container.Mount // that the agent needs
 	host      []container.Mount // the content of manifest.HostImage
+
+	projectView []container.Mount // what manifest.ProjectImage has of this machine
+	projectDir  string
 }
 
 func newImages(dir string, progress io.Writer) (*images, error) {
@@ -53,16 +56,22 @@ func newImages(dir string, progress io.Writer) (*images, error) {
 	for _, dir := range HostDirs() {
 		s.host = append(s.host, container.Mount{Source: dir, Target: dir, ReadOnly: true})
 	}
-	// Pods cannot reach the host's name server. With an empty file, a lookup goes to localhost and fails at once (resolv.conf(5)).
-	if _, err := os.Lstat("/etc/resolv.conf"); err == nil {
-		s.host = append(s.host, container.Mount{Source: os.DevNull, Target: "/etc/resolv.conf", ReadOnly: true})
-	}
+	s.host = append(s.host, withoutNameServer()...)
 	working, _ := os.Getwd() // without it, containers begin in /
 	s.unpacked = map[string]image.Unpacked{
 		manifest.BuiltInAgent: {Dir: dir + "/agent", ID: digest.String(), Config: v1.Config{Entrypoint: []string{sidecar.Program}}},
 		manifest.HostImage:    {Dir: dir + "/host", Config: v1.Config{WorkingDir: working, Env: []string{"PATH=" + os.Getenv("PATH"), "HOME=/var/tmp"}}},
 	}
 	return s, errors.Join(os.MkdirAll(dir+"/host/tmp", 0o777), os.MkdirAll(dir+"/host/var/tmp", 0o777))
+}
+
+// withoutNameServer hides the host's name server, which pods cannot reach. With an empty file, a lookup goes to localhost
+// and fails at once (resolv.conf(5)).
+func withoutNameServer() []container.Mount {
+	if _, err := os.Lstat("/etc/resolv.conf"); err != nil {
+		return nil
+	}
+	return []container.Mount{{Source: os.DevNull, Target: "/etc/resolv.conf", ReadOnly: true}}
 }
 
 // load unpacks the images of spec.images, and returns their references by name.
@@ -88,7 +97,7 @@ func (s *images) get(ctx context.Context, c containerSpec) (image.Unpacked, erro
 	if unpacked, ok := s.unpacked[c.Image]; ok {
 		return unpacked, nil
 	}
-	const hint = "name an image of a registry, a file in spec.images, or $(planet.host) for the programs of this machine"
+	const hint = "name an image of a registry, a file in spec.images, or $(planet.project) for the programs of this machine"
 	if c.ImagePullPolicy == "Never" {
 		return image.Unpacked{}, cli.Hint(fmt.Errorf("the image %q is not on this machine, and imagePullPolicy is Never", c.Image), hint)
 	}

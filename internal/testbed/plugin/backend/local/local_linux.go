@@ -93,6 +93,9 @@ func (m *machine) Prepare(ctx context.Context, id string, rendered *manifest.Run
 	if err != nil {
 		return nil, err
 	}
+	if err := m.images.addProject(rendered.Copy); err != nil {
+		return nil, err
+	}
 	r := newRun(id, m.dir, rendered, objects)
 	for _, p := range r.pods {
 		if err := p.configure(ctx, m.images, r.hostsFile()); err != nil {

@@ -23,6 +23,7 @@ type run struct {
 	*emulator
 	id, dir string
 	objects *objects
+	project *manifest.Copy
 	pods    []*pod
 
 	ctx        context.Context // of the pods, until close
@@ -38,7 +39,7 @@ type run struct {
 
 // newRun gives each pod its address and its site.
 func newRun(id, machineDir string, rendered *manifest.Run, all *objects) *run {
-	r := &run{emulator: newEmulator(rendered.Planet), id: id, dir: machineDir + "/run/current", objects: all, peersKnown: make(chan struct{})}
+	r := &run{emulator: newEmulator(rendered.Planet), id: id, dir: machineDir + "/run/current", objects: all, project: rendered.Copy, peersKnown: make(chan struct{})}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	for _, w := range all.workloads {
 		for index := range w.rendered.Pods {
@@ -69,7 +70,7 @@ func (r *run) CreateWorkloads(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if err := errors.Join(connect(p.namespace, r.router(), p.fixed.Status.PodIP), p.createVolumes(r.objects.files)); err != nil {
+		if err := errors.Join(connect(p.namespace, r.router(), p.fixed.Status.PodIP), p.createVolumes(r.objects.files), p.mountProject(r.project)); err != nil {
 			return fmt.Errorf("pod %s: %w", p.fixed.Metadata.Name, err)
 		}
 	}
@@ -177,6 +178,7 @@ func (r *run) close() (deleted []string, _ error) {
 	_ = unix.Unmount(r.router(), unix.MNT_DETACH)
 	for _, p := range r.pods {
 		_ = unix.Unmount(p.namespace, unix.MNT_DETACH)
+		_ = unix.Unmount(p.projectCopy()+"/root", unix.MNT_DETACH)
 	}
 	return deleted, os.RemoveAll(r.dir)
 }

@@ -93,7 +93,7 @@ func (v volume) source() (string, fs.FileMode) {
 
 func (c containerSpec) validate(volumes map[string]bool) error {
 	if c.Image == "" {
-		return errors.New("want an image, such as $(planet.host) for the programs of this machine")
+		return errors.New("want an image, such as $(planet.project) for the programs of this machine")
 	}
 	targets := map[string]bool{"/": true}
 	for _, m := range c.VolumeMounts {

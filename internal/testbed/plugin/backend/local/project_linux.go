@@ -1,0 +1,88 @@
+package local
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// addProject makes manifest.ProjectImage. All runs of a command have the same copy.
+func (s *images) addProject(c *manifest.Copy) error {
+	if _, exists := s.unpacked[manifest.ProjectImage]; exists || c == nil {
+		return nil
+	}
+	root, dir := s.dir+"/project", projectDir(c)
+	err := errors.Join(makeDir(root, "/tmp"), makeDir(root, "/var/tmp"))
+	for name, target := range c.View.Links {
+		if hostview.Inside(name, dir) {
+			err = errors.Join(err, makeLink(c.Files, strings.TrimPrefix(name, dir), target))
+		} else {
+			err = errors.Join(err, makeLink(root, name, target))
+		}
+	}
+	_ = makeDir(root, cli.Std{Env: c.Env}.Getenv("HOME")) // a link or a mount may provide it
+	for _, name := range c.View.Mounts {
+		s.projectView = append(s.projectView, container.Mount{Source: name, Target: name, ReadOnly: true})
+	}
+	s.projectView = append(s.projectView, withoutNameServer()...)
+	s.projectDir = dir
+	s.unpacked[manifest.ProjectImage] = image.Unpacked{Dir: root, ID: c.Digest, Config: v1.Config{WorkingDir: dir, Env: c.Env, User: container.Caller()}}
+	return err
+}
+
+// projectDir returns the author's path of the project, which a virtual environment has in its scripts, unless the pod has no room there.
+func projectDir(c *manifest.Copy) string {
+	overlaps := func(dir string) bool { return hostview.Inside(c.Dir, dir) || hostview.Inside(dir, c.Dir) }
+	reserved := []string{"/proc", "/dev", "/sys", "/etc", libraryDir, sidecar.InfoDir, sidecar.OutputDir, sidecar.RunDir}
+	info, err := os.Lstat(c.Dir)
+	readOnly := c.View.Has(c.Dir) && (err != nil || !info.IsDir())
+	for link := range c.View.Links {
+		readOnly = readOnly || hostview.Inside(c.Dir, link)
+	}
+	if readOnly || c.Dir == "/usr" || slices.ContainsFunc(reserved, overlaps) {
+		return manifest.ProjectDir
+	}
+	return c.Dir
+}
+
+// makeDir creates a directory of a container's file system, whose links it must not follow to the host.
+func makeDir(root, name string) error {
+	return inRoot(root, func(r *os.Root) error { return r.MkdirAll("."+name, 0o755) })
+}
+
+func makeLink(root, name, target string) error {
+	return errors.Join(makeDir(root, filepath.Dir(name)), inRoot(root, func(r *os.Root) error { return r.Symlink(target, "."+name) }))
+}
+
+func inRoot(dir string, f func(*os.Root) error) error {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return f(root)
+}
+
+// projectCopy is the directory for the pod's own copy of the project, which its containers share over all restarts.
+func (p *pod) projectCopy() string { return p.dir + "/project" }
+
+func (p *pod) mountProject(c *manifest.Copy) error {
+	if !slices.ContainsFunc(p.containers, func(c *podContainer) bool { return c.Image == manifest.ProjectImage }) {
+		return nil
+	}
+	return container.MountCopy(c.Files, p.projectCopy())
+}

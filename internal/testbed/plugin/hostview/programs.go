@@ -1,0 +1,169 @@
+package hostview
+
+import (
+	"bufio"
+	"crypto/sha256"
+	"debug/elf"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+)
+
+// inherited are the variables that decide which program a command runs, and the identity of the user.
+var inherited = []string{
+	"CONDA_PREFIX", "HOME", "JAVA_HOME", "LANG", "LD_LIBRARY_PATH", "LOGNAME", "PATH", "PYENV_VERSION", "PYTHONPATH", "USER", "VIRTUAL_ENV",
+}
+
+// Environment returns the variables that the pods of a project inherit. Other variables may hold secrets.
+func Environment(getenv func(string) string) (env []string) {
+	for _, name := range inherited {
+		if value := getenv(name); value != "" {
+			env = append(env, name+"="+value)
+		}
+	}
+	return env
+}
+
+// Words returns the words of commands, and the words inside those that are shell scripts.
+func Words(commands []string) []string {
+	words := slices.Clone(commands)
+	for _, word := range commands {
+		words = append(words, strings.FieldsFunc(word, func(r rune) bool { return strings.ContainsRune(" \t\n;&|<>()='\"`", r) })...)
+	}
+	slices.Sort(words)
+	return slices.Compact(words)
+}
+
+// lookPath returns the file that a shell in the project's directory would run for a word, or "".
+func (b *Builder) lookPath(word string, env []string) string {
+	dirs := filepath.SplitList(cli.Std{Env: env}.Getenv("PATH"))
+	if strings.Contains(word, "/") {
+		dirs = []string{""}
+	}
+	for _, dir := range dirs {
+		file := filepath.Join(dir, word)
+		if !filepath.IsAbs(file) {
+			file = filepath.Join(b.project.Dir, file)
+		}
+		if _, err := exec.LookPath(file); err == nil {
+			return file
+		}
+	}
+	return ""
+}
+
+// AddProgram adds the program that a word names, with its interpreter or its libraries. It reports whether there is such a program.
+func (b *Builder) AddProgram(word string, env []string) bool {
+	file := b.ShowProgram(b.lookPath(word, env))
+	if file == "" || b.programs[file] {
+		return file != ""
+	}
+	b.programs[file] = true
+	for _, interpreter := range interpreterOf(file) {
+		b.AddProgram(interpreter, env)
+	}
+	for _, library := range librariesOf(file, env) {
+		if library = b.Show(library); library != "" {
+			b.programs[library] = true
+		}
+	}
+	return true
+}
+
+// interpreterOf returns the words of a script's first line, such as /usr/bin/env and python3.
+func interpreterOf(file string) []string {
+	f, err := os.Open(file)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	const longest = 256 // BINPRM_BUF_SIZE of Linux
+	line, _ := bufio.NewReader(io.LimitReader(f, longest)).ReadString('\n')
+	if rest, isScript := strings.CutPrefix(line, "#!"); isScript {
+		return strings.Fields(rest)
+	}
+	return nil
+}
+
+// DynamicLinker returns "" for a static program.
+func DynamicLinker(program string) (string, error) {
+	f, err := elf.Open(program)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	for _, p := range f.Progs {
+		if p.Type == elf.PT_INTERP {
+			text, err := io.ReadAll(p.Open())
+			return strings.TrimRight(string(text), "\x00"), err
+		}
+	}
+	return "", nil
+}
+
+// librariesOf asks a program's dynamic linker, as ldd(1) does. A library that is missing makes the program fail in the pod.
+func librariesOf(program string, env []string) (files []string) {
+	linker, err := DynamicLinker(program)
+	if err != nil || linker == "" {
+		return nil
+	}
+	cmd := exec.Command(linker, "--list", program)
+	cmd.Env = env
+	list, _ := cmd.Output()
+	for line := range strings.Lines(string(list)) {
+		if _, rest, found := strings.Cut(line, " => "); found {
+			file, _, _ := strings.Cut(rest, " (0x")
+			files = append(files, file)
+		}
+	}
+	return append(files, linker)
+}
+
+// Digests has the digest of each program and library outside the project, by its path without symbolic links.
+type Digests map[string]string
+
+// Programs returns the files that AddProgram has found outside the copy of the project.
+func (b *Builder) Programs() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(b.programs)), b.copied)
+}
+
+// Hash returns the digests of those files that are in the View.
+func (v View) Hash(files []string) Digests {
+	digests := Digests{}
+	for _, file := range files {
+		resolved, err := filepath.EvalSymlinks(file) // the path may come from an archive
+		if info, statErr := os.Stat(resolved); err != nil || statErr != nil || !info.Mode().IsRegular() || !v.Has(resolved) {
+			continue
+		}
+		if f, err := os.Open(resolved); err == nil {
+			sum := sha256.New()
+			if _, err := io.Copy(sum, f); err == nil {
+				digests[file] = fmt.Sprintf("sha256:%x", sum.Sum(nil))
+			}
+			_ = f.Close()
+		}
+	}
+	return digests
+}
+
+// Files returns the paths, sorted.
+func (d Digests) Files() []string { return slices.Sorted(maps.Keys(d)) }
+
+// Differences names each file that is missing or differs in other digests.
+func (d Digests) Differences(now Digests) (all []string) {
+	for _, file := range d.Files() {
+		if now[file] == "" {
+			all = append(all, file+" is missing")
+		} else if now[file] != d[file] {
+			all = append(all, file+" differs")
+		}
+	}
+	return all
+}

@@ -1,0 +1,44 @@
+package results
+
+import (
+	"io"
+	"path/filepath"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+)
+
+// ProjectInfoFile has the Project, in a directory and in its archive. The snapshot is manifest.ProjectFile.
+const ProjectInfoFile = "project.json"
+
+// Project describes the snapshot of a project, and the surroundings in which the pods ran it.
+type Project struct {
+	Digest    string           `json:"digest"`
+	Directory string           `json:"directory,omitempty"` // these three are missing with a base image
+	Env       []string         `json:"env,omitempty"`
+	Programs  hostview.Digests `json:"programs,omitempty"`
+}
+
+// Project returns the project of the directory's runs.
+func (d *Directory) Project() (p Project, err error) {
+	err = d.readJSON(ProjectInfoFile, &p)
+	return p, err
+}
+
+// SnapshotPath returns the path of the snapshot.
+func (d *Directory) SnapshotPath() string { return filepath.Join(d.Path, manifest.ProjectFile) }
+
+// WriteSnapshot replaces the snapshot of a directory without runs that count.
+func (d *Directory) WriteSnapshot(write func(io.Writer) error) error {
+	return d.replace(manifest.ProjectFile, write)
+}
+
+// SetProject describes the snapshot. It deletes the rejected runs of another snapshot.
+func (d *Directory) SetProject(p Project) error {
+	if old, _ := d.Project(); old.Digest != p.Digest { // a new directory has none
+		if err := d.dropRejected(); err != nil {
+			return err
+		}
+	}
+	return d.writeJSON(ProjectInfoFile, p)
+}

@@ -1,0 +1,129 @@
+// Package project makes and reads the snapshot of a project directory, which is a tar archive.
+package project
+
+import (
+	"archive/tar"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
+)
+
+// MaxFiles is how many files, directories and links a snapshot may have.
+const MaxFiles = 200_000
+
+// ErrTooLarge says that a project exceeds its limit of size, or MaxFiles.
+var ErrTooLarge = errors.New("the project is too large")
+
+// Source is a project directory.
+type Source struct {
+	Dir     string
+	MaxSize int64                  // bytes
+	Skip    func(name string) bool // gets a path below Dir, with slashes; the content of a skipped directory is skipped too
+	// SkipDirectory gets the full path of each other directory.
+	SkipDirectory func(dir string) bool
+}
+
+// List returns the files, directories and symbolic links of the snapshot. It leaves out sockets, pipes and devices.
+func (s Source) List() (names []string, _ error) {
+	var total int64
+	sizes := map[string]int64{} // of the entries of Dir
+	err := filepath.WalkDir(s.Dir, func(file string, entry fs.DirEntry, err error) error {
+		relative, _ := filepath.Rel(s.Dir, file) // file begins with Dir
+		name := filepath.ToSlash(relative)
+		switch {
+		case err != nil || name == ".":
+			return err
+		case entry.Type()&^(fs.ModeDir|fs.ModeSymlink) != 0:
+			return nil
+		case entry.IsDir() && (s.Skip(name) || s.SkipDirectory(file)):
+			return fs.SkipDir
+		case s.Skip(name):
+			return nil
+		}
+		info, err := entry.Info()
+		if err != nil {
+			return err
+		}
+		if top, _, _ := strings.Cut(name, "/"); info.Mode().IsRegular() {
+			sizes[top] += info.Size()
+			total += info.Size()
+		}
+		if names = append(names, name); len(names) > MaxFiles {
+			return fmt.Errorf("%w: it has more than %d files", ErrTooLarge, MaxFiles)
+		}
+		return nil
+	})
+	if err == nil && total > s.MaxSize {
+		err = fmt.Errorf("%w: it has %d MiB, and the limit is %d MiB; the largest parts are %s", ErrTooLarge, total>>20, s.MaxSize>>20, largest(sizes))
+	}
+	return names, err
+}
+
+func largest(sizes map[string]int64) string {
+	names := slices.SortedFunc(maps.Keys(sizes), func(a, b string) int { return cmp.Or(cmp.Compare(sizes[b], sizes[a]), cmp.Compare(a, b)) })
+	for i, name := range names {
+		names[i] = fmt.Sprintf("%s (%d MiB)", name, sizes[name]>>20)
+	}
+	return textfmt.Abbreviate(names, 3, ", ", " and ")
+}
+
+// Pack writes the snapshot. It has the modes and the times of the files, and not their owners.
+func (s Source) Pack(out io.Writer) error {
+	names, err := s.List()
+	if err != nil {
+		return err
+	}
+	w := tar.NewWriter(out)
+	buffer := make([]byte, bufferSize)
+	for _, name := range names {
+		if err := pack(w, name, filepath.Join(s.Dir, name), buffer); err != nil {
+			return err
+		}
+	}
+	return w.Close()
+}
+
+const bufferSize = 256 << 10
+
+func pack(w *tar.Writer, name, file string, buffer []byte) error {
+	info, err := os.Lstat(file)
+	if err != nil {
+		return err
+	}
+	// Package tar would round the time, and Python compares its whole seconds with those in a .pyc file.
+	h := &tar.Header{Name: name, Mode: int64(info.Mode().Perm()), ModTime: info.ModTime().Truncate(1e9)}
+	switch {
+	case info.IsDir():
+		h.Typeflag = tar.TypeDir
+		return w.WriteHeader(h)
+	case !info.Mode().IsRegular():
+		h.Typeflag = tar.TypeSymlink
+		if h.Linkname, err = os.Readlink(file); err != nil {
+			return err
+		}
+		return w.WriteHeader(h)
+	}
+	f, err := os.Open(file)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	h.Size = info.Size()
+	if err := w.WriteHeader(h); err != nil {
+		return err
+	}
+	n, err := io.CopyBuffer(w, io.LimitReader(f, h.Size), buffer) // a log may grow meanwhile
+	if err == nil && n < h.Size {
+		err = fmt.Errorf("%s shrank while it was read", file)
+	}
+	return err
+}

@@ -1,0 +1,129 @@
+package project
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+)
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func source(dir string) Source {
+	skipped := func(name string) bool { return name == "skipped" }
+	return Source{Dir: dir, MaxSize: 1 << 20, Skip: skipped, SkipDirectory: skipped}
+}
+
+func snapshot(t *testing.T, dir, into string) Index {
+	t.Helper()
+	var packed bytes.Buffer
+	must(t, source(dir).Pack(&packed))
+	index, err := Unpack(&packed, Target{Dir: into, MaxSize: 1 << 20})
+	must(t, err)
+	return index
+}
+
+func TestCopyEqualsTheProjectAndEachEditIsNamed(t *testing.T) {
+	for seed := range uint64(10) {
+		random, dir, copied := rand.New(rand.NewPCG(seed, 0)), t.TempDir(), t.TempDir()
+		must(t, errors.Join(os.MkdirAll(dir+"/skipped/deep", 0o755), syscall.Mkfifo(dir+"/pipe", 0o644), os.Symlink("/etc", dir+"/link")))
+		var files []string
+		for i := range 1 + random.IntN(8) {
+			name := fmt.Sprint(strings.Repeat("é dir/", random.IntN(3)), i)
+			must(t, os.MkdirAll(filepath.Dir(dir+"/"+name), 0o755))
+			must(t, os.WriteFile(dir+"/"+name, bytes.Repeat([]byte{byte(i)}, random.IntN(40_000)), []os.FileMode{0o400, 0o755}[i%2]|0o200))
+			files = append(files, name)
+		}
+		index := snapshot(t, dir, copied)
+		if _, has := index["skipped/deep"]; has || index["link"].Link != "/etc" || snapshot(t, copied, "").Digest() != index.Digest() {
+			t.Errorf("seed %d: the copy differs from %v", seed, index)
+		}
+		edited := files[random.IntN(len(files))]
+		if seed%2 == 0 {
+			must(t, os.WriteFile(dir+"/"+edited, []byte("edited"), 0))
+		} else {
+			must(t, os.Remove(dir+"/"+edited))
+		}
+		now := snapshot(t, dir, "")
+		if want := []string{edited}; !slices.Equal(index.Changed(now), want) || !slices.Equal(now.Changed(index), want) || now.Digest() == index.Digest() {
+			t.Errorf("seed %d: changed %v, want %v", seed, index.Changed(now), want)
+		}
+	}
+}
+
+func TestLimitNamesTheLargestParts(t *testing.T) {
+	dir := t.TempDir()
+	must(t, errors.Join(os.Mkdir(dir+"/data", 0o755), os.WriteFile(dir+"/data/a", nil, 0o644), os.Truncate(dir+"/data/a", 3<<20)))
+	var packed bytes.Buffer
+	if err := source(dir).Pack(&packed); !errors.Is(err, ErrTooLarge) || !strings.Contains(err.Error(), "data (3 MiB)") || packed.Len() > 0 {
+		t.Errorf("got %v, and %d bytes", err, packed.Len())
+	}
+}
+
+func TestSecretsAreFoundByNameAndByContent(t *testing.T) {
+	dir := t.TempDir()
+	for name, text := range map[string]string{".env": "A=1", "deploy": "-----BEGIN OPENSSH PRIVATE KEY-----", "node.py": "key = 1"} {
+		must(t, os.WriteFile(dir+"/"+name, []byte(text), 0o644))
+	}
+	if got := snapshot(t, dir, "").Secrets(); !slices.Equal(got, []string{".env", "deploy"}) {
+		t.Errorf("got %v", got)
+	}
+}
+
+func archive(headers ...tar.Header) []byte {
+	var b bytes.Buffer
+	w := tar.NewWriter(&b)
+	for _, h := range headers {
+		_ = w.WriteHeader(&h)
+	}
+	_ = w.Close()
+	return b.Bytes()
+}
+
+func refused() [][]byte {
+	return [][]byte{
+		archive(tar.Header{Name: "../outside"}),
+		archive(tar.Header{Name: "up", Typeflag: tar.TypeSymlink, Linkname: ".."}, tar.Header{Name: "up/outside"}),
+		archive(tar.Header{Name: "a"}, tar.Header{Name: "a"}),
+		archive(tar.Header{Name: "a", Typeflag: tar.TypeLink, Linkname: "../outside"}),
+		archive(tar.Header{Name: "a", Size: 1 << 40}),
+	}
+}
+
+// unpackBelow reports whether the snapshot was accepted, and fails if anything was written beside the target.
+func unpackBelow(t *testing.T, packed []byte) bool {
+	dir := t.TempDir()
+	must(t, os.Mkdir(dir+"/target", 0o755))
+	_, err := Unpack(bytes.NewReader(packed), Target{Dir: dir + "/target", MaxSize: 1 << 20})
+	if entries, _ := os.ReadDir(dir); len(entries) != 1 {
+		t.Errorf("wrote %v", entries)
+	}
+	return err == nil
+}
+
+func TestSnapshotThatLeavesItsDirectoryIsRefused(t *testing.T) {
+	for i, packed := range refused() {
+		if unpackBelow(t, packed) {
+			t.Errorf("snapshot %d was accepted", i)
+		}
+	}
+}
+
+func FuzzUnpack(f *testing.F) {
+	for _, packed := range refused() {
+		f.Add(packed)
+	}
+	f.Fuzz(func(t *testing.T, packed []byte) { unpackBelow(t, packed) })
+}
