@@ -1,14 +1,18 @@
 package plugin
 
 import (
+	"bytes"
 	_ "embed"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"text/template"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -22,7 +26,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// firstExperiment is a format for the name, the number of pods, the image, the command, and the key project.
+// firstExperiment is a template for a draft.
 //
 //go:embed new.yaml
 var firstExperiment string
@@ -30,59 +34,93 @@ var firstExperiment string
 // isNewName leaves room for the index in the host name of a pod.
 var isNewName = pattern.Matcher(`^[a-z]([-a-z0-9]{0,48}[a-z0-9])?$`)
 
+// draft is the experiment that new writes.
+type draft struct {
+	Name, Image     string
+	Pods            int
+	Duration        time.Duration
+	Command, Client []string
+	Limited         bool // the project has only the paths of Include
+	Include         []string
+}
+
 func newNew() *cobra.Command {
-	var pods int
-	var reference string
+	var d draft
+	var client string
 	cmd := &cobra.Command{
 		Use:   "new NAME [-- COMMAND...]",
 		Short: "Write a first experiment for your own command, on a planet of world cities",
 		Long: `Write NAME.yaml: an experiment in which each pod runs the command in another city. The latencies are derived from
-the distances between the cities. Without a command, the pods measure the RTTs between each other.`,
+the distances between the cities. Without a command, the pods measure the RTTs between each other.
+
+The command is a program that ends. With --duration or --client, it is a server, which is stopped at the end of the run.`,
 		Example: `  kubectl planet new hello
-  kubectl planet new gossip --pods 8 -- python3 node.py`,
+  kubectl planet new gossip --pods 8 -- python3 node.py
+  kubectl planet new raft --duration 1m -- ./node
+  kubectl planet new web --client 'python3 load.py web-0.web' -- python3 -m http.server`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			text, err := firstFile(args[0], pods, reference, args[1:], cli.StdOf(cmd).Getenv("HOME"))
-			if err != nil {
+			d.Name, d.Command = args[0], args[1:]
+			if client != "" {
+				d.Client = []string{"sh", "-c", sidecar.RunProgram + " barrier " + sidecar.StartBarrier + " >/dev/null || exit; " + client}
+			}
+			if err := d.complete(cli.StdOf(cmd).Getenv("HOME")); err != nil {
 				return cli.Usage(err)
 			}
-			file := args[0] + ".yaml"
-			if err := outfile.Create(file, text, 0o644); err != nil {
+			text, err := d.text()
+			if err != nil {
 				return err
 			}
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s; run it with: %s run %[1]s\n", file, cmd.Root().DisplayName())
+			if err := outfile.Create(d.file(), text, 0o644); err != nil {
+				return err
+			}
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s; run it with: %s run %[1]s\n", d.file(), cmd.Root().DisplayName())
 			return err
 		},
 	}
-	cmd.Flags().IntVar(&pods, "pods", 5, "`N` pods run the command")
-	cmd.Flags().StringVar(&reference, "image", "", "the `IMAGE` of a registry that has the command (default: the programs of this machine)")
+	cmd.Flags().IntVar(&d.Pods, "pods", 5, "`N` pods run the command")
+	cmd.Flags().StringVar(&d.Image, "image", "", "the `IMAGE` of a registry that has the command (default: this directory, and the programs of this machine)")
+	cmd.Flags().DurationVar(&d.Duration, "duration", 0, "the command is a server, and a run lasts for this `TIME`")
+	cmd.Flags().StringVar(&client, "client", "", "the command is a server, and a further pod runs this shell `COMMAND` once the servers have started")
 	return cmd
 }
 
-func firstFile(name string, pods int, reference string, command []string, home string) ([]byte, error) {
-	var projectKey string
+func (d *draft) file() string { return d.Name + ".yaml" }
+
+// complete checks the draft, and chooses its image and its project.
+func (d *draft) complete(home string) error {
 	switch {
-	case !isNewName(name):
-		return nil, fmt.Errorf("the name %q; want a letter, and then at most 49 lower-case letters, digits and hyphens", name)
-	case pods < 2 || pods > planetapi.MaxPods:
-		return nil, fmt.Errorf("--pods: want 2 to %d", planetapi.MaxPods)
-	case len(command) == 0 && reference != "":
-		return nil, errors.New("--image: want a command after --")
-	case len(command) == 0:
-		reference = "$(planet.image)"
-		command = []string{sidecar.Program, "ping", "--for", "5s", "--series"}
-	case reference == "":
-		reference = "$(planet.project)"
-		if err := checkHostProgram(command[0]); err != nil {
-			return nil, err
+	case !isNewName(d.Name):
+		return fmt.Errorf("the name %q; want a letter, and then at most 49 lower-case letters, digits and hyphens", d.Name)
+	case d.Pods < 2 || d.Pods+min(1, len(d.Client)) > planetapi.MaxPods:
+		return fmt.Errorf("--pods: want 2 to %d, with the client", planetapi.MaxPods)
+	case d.Duration < 0:
+		return errors.New("--duration: want a time such as 30s")
+	case len(d.Command) == 0 && (d.Image != "" || d.Duration > 0 || d.Client != nil):
+		return errors.New("--image, --duration and --client want a command after --")
+	case len(d.Command) == 0:
+		d.Image = "$(planet.image)"
+		d.Command = []string{sidecar.Program, "ping", "--for", "5s", "--series"}
+	case d.Image == "":
+		d.Image = "$(planet.project)"
+		d.limitProject(home)
+		return checkHostProgram(d.Command[0])
+	}
+	return nil
+}
+
+func (d *draft) text() ([]byte, error) {
+	list := func(words []string) string {
+		var quoted []string
+		for _, word := range words {
+			quoted = append(quoted, strconv.Quote(word))
 		}
-		projectKey = limitProject(name+".yaml", command, home)
+		return strings.Join(quoted, ", ")
 	}
-	var words []string
-	for _, word := range command {
-		words = append(words, strconv.Quote(strings.ReplaceAll(word, "$$", "$$$$"))) // Kubernetes turns $$ into $
-	}
-	return fmt.Appendf(nil, firstExperiment, name, pods, reference, strings.Join(words, ", "), projectKey), nil
+	command := func(words []string) string { return strings.ReplaceAll(list(words), "$$", "$$$$") } // Kubernetes turns $$ into $
+	var text bytes.Buffer
+	err := template.Must(template.New("").Funcs(template.FuncMap{"list": list, "command": command}).Parse(firstExperiment)).Execute(&text, d)
+	return text.Bytes(), err
 }
 
 // checkHostProgram refuses a program that the user's shell would not find.
@@ -97,22 +135,16 @@ func checkHostProgram(program string) error {
 	return cli.Hint(err, "write ./NAME for a program in this directory, or name its image with --image")
 }
 
-// limitProject returns nothing if the working directory can be the project as a whole. Otherwise it returns a key that
-// includes only the files that the commands name.
-func limitProject(file string, commands []string, home string) string {
-	source, err := projectSource(manifest.Project{Directory: ".", MaxSize: manifest.DefaultProjectSize}, home, file)
+// limitProject includes only the files that the commands name, unless the working directory can be the project as a whole.
+func (d *draft) limitProject(home string) {
+	source, err := projectSource(manifest.Project{Directory: ".", MaxSize: manifest.DefaultProjectSize}, home, d.file())
 	if err == nil {
 		_, err = source.List()
 	}
-	if !errors.Is(err, errWholeHome) && !errors.Is(err, project.ErrTooLarge) {
-		return "" // planet run reports other errors
-	}
-	var files []string
-	for _, word := range hostview.Words(commands) {
+	d.Limited = errors.Is(err, errWholeHome) || errors.Is(err, project.ErrTooLarge) // planet run reports other errors
+	for _, word := range hostview.Words(slices.Concat(d.Command, d.Client)) {
 		if info, err := os.Stat(word); err == nil && info.Mode().IsRegular() && filepath.IsLocal(word) {
-			files = append(files, strconv.Quote(word))
+			d.Include = append(d.Include, word)
 		}
 	}
-	const key = "  project: # this directory is your home or is large, so the pods and the archive get only these paths\n    include: [%s]\n"
-	return fmt.Sprintf(key, strings.Join(files, ", "))
 }

@@ -1,21 +1,55 @@
-# Each pod runs the command in another city, and a run ends when all commands have exited. In a pod:
+# Each pod runs the command in another city. A run ends
+{{- if .Duration}} after its duration.{{else if .Client}} when the client has exited.{{else}} when all commands have exited.{{end}} In a pod:
 #
-#   /planet/peers           has a line "NAME ADDRESS" for each pod; $HOSTNAME is %[1]s-INDEX
+#   /planet/peers           has a line "NAME ADDRESS" for each pod; $HOSTNAME is {{.Name}}-INDEX
 #   /planet/location        has the pod's city
 #   /outputs/metrics.csv    takes your results, as lines "NAME,NUMBER"; other files in /outputs are collected too
 #
 # A line "NAME,NUMBER,UNIX_TIME" counts only after the start, for which "/planet-run/planet-agent barrier start" waits.
 apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
-metadata: {name: %[1]q}
+metadata: {name: "{{.Name}}"}
 spec:
   runs: 1
-%[5]s  parameters:
-    pods: [%[2]d]
+{{- with .Duration}}
+  duration: {{.}}
+{{- end}}
+{{- if .Limited}}
+  project: # this directory is your home or is large, so the pods and the archive get only these paths
+    include: [{{list .Include}}]
+{{- end}}
+  parameters:
+    pods: [{{.Pods}}]
+{{- if or .Duration .Client}}
+---
+apiVersion: v1
+kind: Service # gives the servers the names {{.Name}}-0.{{.Name}}, {{.Name}}-1.{{.Name}} and so on
+metadata: {name: "{{.Name}}"}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: "{{.Name}}"}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: "{{.Name}}"}
+spec:
+  replicas: $(params.pods)
+  serviceName: "{{.Name}}"
+  selector: {matchLabels: {app: "{{.Name}}"}}
+  template:
+    metadata: {labels: {app: "{{.Name}}"}}
+    spec:
+      containers:
+        - name: main
+          image: {{printf "%q" .Image}}
+          command: [{{command .Command}}]
+          # readinessProbe: {tcpSocket: {port: 8000}} # holds the timeline until every server listens
+{{- else}}
 ---
 apiVersion: batch/v1
 kind: Job
-metadata: {name: %[1]q}
+metadata: {name: "{{.Name}}"}
 spec:
   parallelism: $(params.pods)
   template:
@@ -23,12 +57,28 @@ spec:
       restartPolicy: Never
       containers:
         - name: main
-          image: %[3]q
-          command: [%[4]s]
+          image: {{printf "%q" .Image}}
+          command: [{{command .Command}}]
+{{- end}}
+{{- if .Client}}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: "{{.Name}}-client"}
+spec:
+  template:
+    metadata: {labels: {planetmesh.io/location: london}}
+    spec:
+      restartPolicy: Never
+      containers:
+        - name: main
+          image: {{printf "%q" .Image}}
+          command: [{{command .Client}}]
+{{- end}}
 ---
 apiVersion: planetmesh.io/v1alpha1
 kind: Planet
-metadata: {name: %[1]q}
+metadata: {name: "{{.Name}}"}
 spec:
   note: Delays are not measured. They are twice the great-circle distance, at the speed of light in glass.
   stretch: 2

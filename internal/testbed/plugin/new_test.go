@@ -8,7 +8,10 @@ import (
 
 func TestNewWritesAValidExperimentAndOverwritesNothing(t *testing.T) {
 	t.Chdir(t.TempDir())
-	for name, args := range map[string]string{"null": "", "own": `--pods 40 -- sh -c "a:#$$'`, "pulled": "--image busybox -- anything"} {
+	for name, args := range map[string]string{
+		"null": "", "own": `--pods 40 -- sh -c "a:#$$'`, "pulled": "--image busybox -- anything",
+		"true": "--duration 90s --image busybox -- httpd", "no": "--client wget --image busybox -- httpd",
+	} {
 		mustExit(t.Context(), t, nil, 0, "new "+name+" "+args)
 		e, _, err := load(name + ".yaml")
 		must(t, err)
@@ -16,6 +19,8 @@ func TestNewWritesAValidExperimentAndOverwritesNothing(t *testing.T) {
 			t.Errorf("%s: %+v, %v", name, checked, err)
 		}
 	}
+	mustHave(t, "true.yaml", "  duration: 1m30s\n")
+	mustExit(t.Context(), t, nil, 2, "new other --duration 1s", "want a command")
 	mustExit(t.Context(), t, nil, 1, "new own", "own.yaml")
 	mustExit(t.Context(), t, nil, 2, "new ../other", "the name")
 	mustExit(t.Context(), t, nil, 2, "new other -- ./missing", "--image")

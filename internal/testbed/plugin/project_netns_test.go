@@ -90,3 +90,14 @@ func TestLocalRunOfAProgramThatChangesMeanwhileIsInvalid(t *testing.T) {
 	}()
 	r.planet(3, "run test.yaml", "/node.sh differs", "spec.accept: [image]")
 }
+
+func TestLocalNewWritesServersWithAClient(t *testing.T) {
+	r := newResearcher(t, "")
+	const client = "until busybox wget -qO- web-1.web:8000/page >> /outputs/metrics.csv; do sleep 0.2; done"
+	writeFiles(t, r.home, map[string]string{"page": "answer,42\n", "client.sh": client})
+	must(t, r.command("planet", "new", "web", "--pods", "2", "--client", "sh client.sh page", "--", "busybox", "httpd", "-f", "-p", "8000").Run())
+	text, err := os.ReadFile(r.home + "/web.yaml")
+	must(t, err)
+	writeFiles(t, r.home, map[string]string{"waived.yaml": strings.Replace(string(text), "runs: 1", waived, 1)})
+	r.planet(0, "run waived.yaml", "answer 42")
+}

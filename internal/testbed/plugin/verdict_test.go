@@ -240,6 +240,23 @@ func TestPartitionOfAFormerLeaderIsInvalid(t *testing.T) {
 	})
 }
 
+func TestDurationIsTheLengthOfARunWhateverItsJobsDo(t *testing.T) {
+	for _, length := range []time.Duration{8 * time.Second, time.Hour} {
+		inDirectory(t, func(t *testing.T) {
+			c := latest(t, "  duration: 20s\n")
+			c.length = length
+			c.samples = func(time.Time) string { return fmt.Sprintf("ok,1,%d\n", c.planet().Spec.StartTime.Unix()+2) }
+			mustRun(t, c, "test.yaml --set pods=2")
+			mustHave(t, "test-results/run-statistics.csv", "2,1,ok,rate,0.1\n")
+		})
+	}
+	inDirectory(t, func(t *testing.T) {
+		c := windowed(t, "  duration: 20s\n")
+		c.length = time.Hour
+		mustExit(t.Context(), t, c, 1, "run test.yaml --set pods=2", "never exits, set spec.duration, with apiVersion planetmesh.io/v1alpha4")
+	})
+}
+
 func TestFailedCombinationDoesNotStopTheSweep(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := newCluster()

@@ -70,7 +70,7 @@ type Experiment struct {
 	Runs       int    // for each combination of parameters
 	Parameters []Parameter
 	Timeout    time.Duration // of one run, without Duration
-	Duration   time.Duration // how long a run goes on after its pods are ready or have finished
+	Duration   time.Duration // of the timeline if HasFixedLength, and otherwise after the Jobs have finished
 	WarmUp     time.Duration // samples before this time of the timeline stay out of the statistics
 	Sidecar    bool
 	Judged     bool        // since v1alpha2: the timeline waits for the workload, and invalid runs do not count
@@ -268,6 +268,9 @@ func (e *Experiment) refuseNewerKeys(r *yamldoc.Reader, version, field string, k
 		}
 	}
 }
+
+// HasFixedLength reports whether a run ends at the Duration of its timeline, whether its Jobs have finished or not.
+func (e *Experiment) HasFixedLength() bool { return e.Since(V1alpha4) && e.Duration > 0 }
 
 // Revision returns the least sidecar.Revision that can run the experiment.
 func (e *Experiment) Revision() int { return map[string]int{V1alpha3: 1, V1alpha4: 2}[e.Version] }

@@ -12,7 +12,8 @@ import (
 
 // longestRun returns the latest time of the timeline that a run can reach, and the key that sets that time.
 func (e *Experiment) longestRun(r *Run) (end time.Duration, key string) {
-	if slices.ContainsFunc(r.Workloads, func(w Workload) bool { return w.Finishes && w.Pods > 0 }) {
+	hasJobs := slices.ContainsFunc(r.Workloads, func(w Workload) bool { return w.Finishes && w.Pods > 0 })
+	if hasJobs && !e.HasFixedLength() {
 		return e.Timeout + e.Duration, "spec.timeout"
 	}
 	return e.Duration, "spec.duration"

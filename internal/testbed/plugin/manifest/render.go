@@ -409,6 +409,9 @@ func (e *Experiment) Check() (c Checked, _ error) {
 	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
 	sum := sha256.New()
 	fmt.Fprintln(sum, e.Name, e.Duration)
+	if e.Since(V1alpha4) { // the same keys have another meaning
+		fmt.Fprintln(sum, V1alpha4)
+	}
 	used := map[string]bool{}
 	for _, values := range e.Combinations() {
 		r, err := e.Render(Input{ID: "id", Image: "image", Namespace: "$(planet.namespace)", Values: values, Repetition: 1})

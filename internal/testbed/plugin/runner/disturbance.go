@@ -60,7 +60,7 @@ func (m *member) awakePeriods(seconds func(time.Time) float64) (from float64, aw
 func (w *watcher) measuredEnd() time.Time {
 	last := w.origin()
 	for _, m := range w.current {
-		if !m.workload.Finishes {
+		if !m.workload.Finishes || w.Experiment.HasFixedLength() {
 			continue
 		}
 		exited := false

@@ -127,10 +127,12 @@ func (w *watcher) createAndWait(streams context.Context) error {
 	}
 	if errors.Is(err, timedOut) {
 		hint := "if the run needs longer, raise spec.timeout"
-		if slices.ContainsFunc(w.current, func(m *member) bool { return m.pod.Spec.NodeName == "" }) {
+		if w.ready == 0 && slices.ContainsFunc(w.current, func(m *member) bool { return m.pod.Spec.NodeName == "" }) {
 			hint = "some pods fit on no node; the warnings above have the scheduler's reasons"
 		} else if len(w.openBarriers()) > 0 {
 			hint = "check that enough running pods call the barrier; " + hint
+		} else if w.ready != 0 {
+			hint += "; if a Job's program never exits, set spec.duration, with apiVersion " + manifest.APIVersion
 		}
 		return failure{cli.Hint(fmt.Errorf("not done after %v: %s", w.Experiment.Timeout, w.describeProgress()), hint)}
 	}
@@ -200,8 +202,9 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 		if err := cmp.Or(w.writeErr, w.attend(ctx, streams), w.advance(ctx)); err != nil {
 			return err
 		}
-		// Without Jobs, the duration counts from the start of the timeline.
-		if w.ready != 0 && c.finished >= c.wantFinished && end == nil && (!w.Experiment.Judged || !w.start.IsZero()) {
+		// Without Jobs to wait for, the duration counts from the start of the timeline.
+		waitsForJobs := c.finished < c.wantFinished && !w.Experiment.HasFixedLength()
+		if w.ready != 0 && !waitsForJobs && end == nil && (!w.Experiment.Judged || !w.start.IsZero()) {
 			w.ended, end = took, time.After(w.Experiment.Duration+max(0, w.start.Sub(w.now())))
 		}
 	}
