@@ -265,6 +265,24 @@ for i in 1 2 3 4; do busybox ping -c 1 -W 1 app-$((1 - JOB_COMPLETION_INDEX)) &&
 echo reached$JOB_COMPLETION_INDEX,$(($(echoes) > before)) >> /outputs/metrics.csv`)).planet(0, "run test.yaml", "reached0 1, reached1 0")
 }
 
+// Both ends of a connection have the algorithm, also one that the host does not allow for its own sockets.
+func TestLocalTCPHasTheSettingsOfTheFile(t *testing.T) {
+	const script = `if [ $HOSTNAME = app-0 ]; then busybox nc -l -p 9000 -e sleep 600 & else while :; do busybox nc app-0 9000 -e sleep 600 || sleep 0.2; done & fi
+until ss -Htin state established | grep -w $WANT; do sleep 0.2; done
+echo send,$(cut -f 3 /proc/sys/net/ipv4/tcp_wmem) >> /outputs/metrics.csv; barrier seen`
+	job := func(want string) string { return hostJob(2, "Never", "WANT="+want+"; "+script) }
+	const keys = waived + ", barriers: {seen: 2}, timeout: 100s"
+	r := newResearcher(t, current(keys)+job("cubic"))
+	r.planet(0, "run test.yaml", "send 6.7109e+07")
+	mustHave(t, r.home+"/test-results/runs/001-001/run.json", `"tcp_congestion_control": "cubic"`)
+	writeFiles(t, r.home, map[string]string{
+		"reno.yaml":    current(keys+", tcp: {congestionControl: reno, sendBuffer: 64Ki}") + job("reno"),
+		"unknown.yaml": current(keys+", tcp: {congestionControl: none}") + job("none"),
+	})
+	r.planet(0, "run reno.yaml --out reno", "send 65536")
+	r.planet(1, "run unknown.yaml --out unknown", "no TCP congestion control none", "one of: reno")
+}
+
 // The kernel allows less in a user namespace, so one run has every stage of the shaper.
 func TestLocalPodBehindANATAndRatesReachesItsPeer(t *testing.T) {
 	newResearcher(t, unjudged+`{apiVersion: planetmesh.io/v1alpha1, kind: Planet, metadata: {name: test}, spec: {

@@ -213,6 +213,12 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	if len(d.All()) == 0 {
 		return errors.Join(append(abandoned, err)...)
 	}
+	samePrograms := len(d.Doubts) == 0 // a replay has no other doubts until now
+	if original != nil {
+		if other := original.Compare(d.Records).OtherTCP; len(other) > 0 {
+			d.Doubts = append(d.Doubts, "TCP has other settings than in the archive: "+strings.Join(other, "; "))
+		}
+	}
 	reports, reportErr := d.WriteReports(e, original)
 	if err := errors.Join(err, reportErr); err != nil {
 		return errors.Join(append(abandoned, err)...)
@@ -226,7 +232,11 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 			return err
 		}
 	}
-	s.add(d, original)
+	s.add(d)
+	if original != nil {
+		s.Replay = original.Compare(d.Records)
+		s.Replay.SameImages = s.Replay.SameImages && samePrograms
+	}
 	if y := e.Plot.Y; y != "" && s.Runs > 0 && !slices.ContainsFunc(s.Results, func(s results.Summary) bool { return s.Metric == y }) {
 		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)
 	}
@@ -275,7 +285,7 @@ type summary struct {
 	Replay               *results.Comparison `json:"replay,omitempty"`
 }
 
-func (s *summary) add(d *results.Directory, original *results.Archive) {
+func (s *summary) add(d *results.Directory) {
 	records := d.Records
 	s.Cautions = d.Cautions()
 	s.Runs, s.RejectedRuns, s.Results = len(records), len(d.Rejected), results.Summarise(records, results.Mean)
@@ -298,10 +308,6 @@ func (s *summary) add(d *results.Directory, original *results.Archive) {
 	}
 	for _, r := range d.Rejected {
 		s.Warnings = append(s.Warnings, r.Warnings...)
-	}
-	if original != nil {
-		s.Replay = original.Compare(records)
-		s.Replay.SameImages = s.Replay.SameImages && len(d.Doubts) == 0 // a replay doubts only the programs
 	}
 }
 

@@ -257,6 +257,21 @@ func TestDurationIsTheLengthOfARunWhateverItsJobsDo(t *testing.T) {
 	})
 }
 
+func TestClusterGetsTheFilesTCPSettingsAndAReplayComparesThem(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := latest(t, "  tcp: {sendBuffer: $(params.pods)Mi}\n")
+		c.streamed = journal(`"tcp": {"tcp_congestion_control": "bbr", "tcp_wmem": "4096 16384 2097152"}`)
+		s := mustRun(t, c, "test.yaml --set pods=2", "not the defaults of spec.tcp: tcp_congestion_control bbr\n")
+		mustHave(t, "test-results/runs/001-001/manifests.json", `"value": "4096 16384 2097152"`)
+		c.streamed = journal(`"tcp": {"tcp_congestion_control": "cubic", "tcp_wmem": "4096 16384 2097152"}`)
+		const want = "TCP has other settings than in the archive: tcp_congestion_control is cubic, and was bbr"
+		if s = mustRun(t, c, s.Archive); len(s.Replay.OtherTCP) != 1 || len(s.Cautions) != 1 || s.Cautions[0] != want {
+			t.Errorf("got %+v and %+v", s, s.Replay)
+		}
+		mustHave(t, "test-replay/report.html", want)
+	})
+}
+
 func TestFailedCombinationDoesNotStopTheSweep(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := newCluster()
@@ -305,21 +320,22 @@ func TestAgentOfRelease050RunsItsVersionAndCannotSeeStalls(t *testing.T) {
 
 func TestMistakesInTheTimelineNameTheirLine(t *testing.T) {
 	for keys, want := range map[string]string{
-		"events: [{action: kill}]":                                    "names no pods",
-		"events: [{action: kill, pods: app-2}]":                       "concerns no pod",
-		"events: [{action: kill, site: c}]":                           "concerns no pod",
-		"events: [{action: crash, pods: app}]":                        "kill",
-		"events: [{action: kill, pods: app, after: x}]":               "no such barrier",
-		"events: [{action: kill, pods: app, until: 5s}]":              "the key every",
-		"events: [{action: start, pods: app, for: 5s}]":               "no duration",
-		"events: [{action: kill, pods: app, at: $(params.x)}]":        "unknown reference",
-		"events: [{action: kill, pods: app, at: 1h}]":                 "every run ends by 10m",
-		"events: [{action: kill, pods: app, count: 3}]":               "only 2 pods",
-		"events: [{action: kill, pods: app, period: 1s}]":             "newer than planetmesh.io/v1alpha2",
-		"events: [{action: kill, pods: app, period: 1s, every: 1s}]":  "period for fixed times",
-		"events: [{action: kill, pods: app, direction: egress}]":      "no direction",
-		"barriers: {start: 1}":                                        "another name",
-		"barriers: {loaded: 3}":                                       "loaded",
+		"events: [{action: kill}]":                                   "names no pods",
+		"events: [{action: kill, pods: app-2}]":                      "concerns no pod",
+		"events: [{action: kill, site: c}]":                          "concerns no pod",
+		"events: [{action: crash, pods: app}]":                       "kill",
+		"events: [{action: kill, pods: app, after: x}]":              "no such barrier",
+		"events: [{action: kill, pods: app, until: 5s}]":             "the key every",
+		"events: [{action: start, pods: app, for: 5s}]":              "no duration",
+		"events: [{action: kill, pods: app, at: $(params.x)}]":       "unknown reference",
+		"events: [{action: kill, pods: app, at: 1h}]":                "every run ends by 10m",
+		"events: [{action: kill, pods: app, count: 3}]":              "only 2 pods",
+		"events: [{action: kill, pods: app, period: 1s}]":            "newer than planetmesh.io/v1alpha2",
+		"events: [{action: kill, pods: app, period: 1s, every: 1s}]": "period for fixed times",
+		"events: [{action: kill, pods: app, direction: egress}]":     "no direction",
+		"tcp: {}":               "newer than",
+		"barriers: {start: 1}":  "another name",
+		"barriers: {loaded: 3}": "loaded",
 		"scrape: [{pods: db, port: 1, metrics: {a: b}}]":              "no workload db",
 		"scrape: [{pods: app, port: 1, metrics: {a: 'rate(b[1m])'}}]": "LABEL",
 		"accept: [all]": "throttling",

@@ -28,6 +28,9 @@ const (
 // UnlimitedVariable is set in a container that has no cgroup of its own, and therefore no limit that could throttle it.
 const UnlimitedVariable = "PLANET_UNLIMITED"
 
+// CongestionVariable has the congestion control of the pod's routes, which overrides that of the sysctl.
+const CongestionVariable = "PLANET_CONGESTION_CONTROL"
+
 // StartBarrier is released when the timeline starts.
 const StartBarrier = "start"
 
@@ -137,6 +140,9 @@ func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) e
 		if text, err := os.ReadFile("/proc/sys/net/ipv4/" + name); err == nil {
 			e.TCP[name] = strings.Join(strings.Fields(string(text)), " ")
 		}
+	}
+	if algorithm := os.Getenv(CongestionVariable); algorithm != "" {
+		e.TCP["tcp_congestion_control"] = algorithm
 	}
 	if err := v.journal(e); err != nil {
 		return err

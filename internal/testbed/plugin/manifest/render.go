@@ -67,6 +67,7 @@ type Run struct {
 	Written   planetapi.Spec    // the Planet of the experiment file, without the planet file and the events
 	Sources   map[string]string // FILE:LINE of each object, by "Kind/name"
 	Relaxed   bool              // the scheduling constraints are only preferences
+	TCP       map[string]string // the sysctls that a pod should have unless it sets them itself; none before v1alpha4
 	Copy      *Copy             // for the containers with ProjectImage
 
 	used map[string]bool // references
@@ -102,6 +103,7 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 	x := &expander{e.file, map[string]string{"$(planet.image)": in.Image, "$(planet.host)": HostImage, "$(planet.namespace)": in.Namespace, "$(planet.run)": strconv.Itoa(in.Repetition)}, r.used, maxExpanded}
 	if e.Since(V1alpha4) {
 		x.values["$(planet.project)"] = ProjectImage
+		r.TCP = defaultTCP()
 	}
 	for name, value := range in.Values {
 		x.values["$(params."+name+")"] = value

@@ -190,6 +190,22 @@ func (r Record) placement() (pods []string) {
 	return slices.Sorted(slices.Values(pods))
 }
 
+// otherTCP names the TCP settings in which the pods differ from those of an original run, as far as both are known.
+func (r Record) otherTCP(original Record) (differences []string) {
+	before := map[string]map[string]string{}
+	for _, p := range original.Pods {
+		before[p.Workload+" "+p.index()] = p.TCP
+	}
+	for _, p := range r.Pods {
+		for name, was := range before[p.Workload+" "+p.index()] {
+			if is := p.TCP[name]; is != "" && is != was {
+				differences = append(differences, fmt.Sprintf("%.40s is %.40s, and was %.40s", name, is, was))
+			}
+		}
+	}
+	return differences
+}
+
 func (p Pod) index() string {
 	if p.Index == nil {
 		return ""

@@ -84,6 +84,7 @@ type Comparison struct {
 	DeviationPercent float64      `json:"deviationPercent"` // the largest of Results
 	SamePlacement    bool         `json:"samePlacement"`    // each pod was at the same location
 	SameImages       bool         `json:"sameImages"`
+	OtherTCP         []string     `json:"otherTCP"`   // the settings that differ
 	Results          []Difference `json:"results"`    // the means
 	Statistics       []Difference `json:"statistics"` // P50, P99 and Rate, if the archive has them
 }
@@ -116,12 +117,15 @@ func (d Difference) Exceeds(tolerance float64) bool {
 
 // Compare compares the metrics that the pods wrote. Timings depend on the cluster, so they count only if there are no others.
 func (a *Archive) Compare(replay []Record) *Comparison {
-	c := &Comparison{SamePlacement: true, SameImages: true}
+	c := &Comparison{SamePlacement: true, SameImages: true, OtherTCP: []string{}}
 	for _, r := range replay {
 		original := a.Original(r.Combination, r.Repetition)
 		c.SamePlacement = c.SamePlacement && slices.Equal(r.placement(), original.placement())
 		c.SameImages = c.SameImages && !r.UsesHost() && slices.Equal(r.Digests(), original.Digests())
+		c.OtherTCP = append(c.OtherTCP, r.otherTCP(original)...)
 	}
+	slices.Sort(c.OtherTCP)
+	c.OtherTCP = slices.Compact(c.OtherTCP)
 	onlyTimings, now := isTiming(metricNames(a.Records)[0]), Summarise(replay, Mean, P50, P99, Rate)
 	compared := slices.DeleteFunc(Summarise(a.Records, Mean, P50, P99, Rate), func(s Summary) bool { return isTiming(s.Metric) && !onlyTimings })
 	for _, then := range compared {

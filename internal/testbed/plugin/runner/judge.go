@@ -48,6 +48,7 @@ func (w *watcher) judgePod(m *member, out *results.Pod, counts time.Time, failed
 			out.Skipped = append(out.Skipped, problem)
 		}
 	}
+	w.noteOtherTCP(m, out.TCP)
 	for i := range out.Containers {
 		c := &out.Containers[i]
 		ended := w.judgeContainer(m, c, counts) || m.pod.Container(c.Name).State.Terminated != nil
@@ -56,6 +57,20 @@ func (w *watcher) judgePod(m *member, out *results.Pod, counts time.Time, failed
 			w.record.Note("container %s of %s is not supervised: its CPU throttling is unknown, it was not stopped before its files were collected, "+
 				"and its log may have been rotated; a supervisor needs %s", c.Name, m.workload.Name, manifest.ToSupervise)
 		}
+	}
+}
+
+// noteOtherTCP names the defaults that a pod did not get. A kubelet may refuse sysctls, so a cluster gets only those that the file asks for.
+func (w *watcher) noteOtherTCP(m *member, observed map[string]string) {
+	var others []string
+	for _, name := range slices.Sorted(maps.Keys(w.run.TCP)) {
+		short := strings.TrimPrefix(name, "net.ipv4.")
+		if had := observed[short]; had != "" && had != w.run.TCP[name] && !m.workload.SetsSysctl(name) {
+			others = append(others, short+" "+had)
+		}
+	}
+	if len(others) > 0 {
+		w.record.Note("pods had the TCP settings of their node, and not the defaults of spec.tcp: %s", strings.Join(others, ", "))
 	}
 }
 

@@ -38,7 +38,7 @@ func (p *pod) configure(ctx context.Context, store *images, hostsFile string) er
 }
 
 func (p *pod) launchSpec(c containerSpec, from image.Unpacked) (container.Spec, error) {
-	user, err := userOf(c.SecurityContext.identity, p.workload.Spec.SecurityContext, from)
+	user, err := userOf(c.SecurityContext.identity, p.workload.Spec.SecurityContext.identity, from)
 	if err != nil {
 		return container.Spec{}, err
 	}
@@ -57,6 +57,9 @@ func (p *pod) launchSpec(c containerSpec, from image.Unpacked) (container.Spec, 
 	}
 	if container.Delegated() == "" {
 		env[sidecar.UnlimitedVariable] = "1"
+	}
+	if algorithm := p.sysctls[manifest.CongestionControl]; algorithm != "" && c.Name == manifest.SidecarContainer {
+		env[sidecar.CongestionVariable] = algorithm
 	}
 	for _, entry := range from.Config.Env {
 		name, value, _ := strings.Cut(entry, "=")

@@ -1,16 +1,22 @@
 package local
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
 // The network of a run is a router in a namespace of its own, with one veth pair to each pod and no link to the host.
@@ -24,7 +30,7 @@ func podAddress(number int) netip.Addr {
 	return netip.AddrFrom4([4]byte{10, 244, byte(number / 250), byte(1 + number%250)})
 }
 
-// newNamespace mounts a new network namespace at a file, sets sysctls below net.ipv4, and calls configure in it.
+// newNamespace mounts a new network namespace at a file, sets sysctls, and calls configure in it.
 func newNamespace(file string, sysctls map[string]string, configure func() error) error {
 	if err := errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, nil, 0o644)); err != nil {
 		return err
@@ -36,8 +42,8 @@ func newNamespace(file string, sysctls map[string]string, configure func() error
 		if err := unix.Mount("/proc/thread-self/ns/net", file, "", unix.MS_BIND, ""); err != nil {
 			return fmt.Errorf("mount a network namespace: %w", err)
 		}
-		for name, value := range sysctls {
-			if err := os.WriteFile("/proc/sys/net/ipv4/"+name, []byte(value), 0); err != nil {
+		for _, name := range slices.Sorted(maps.Keys(sysctls)) {
+			if err := setSysctl(name, sysctls[name]); err != nil {
 				return err
 			}
 		}
@@ -48,12 +54,37 @@ func newNamespace(file string, sysctls map[string]string, configure func() error
 	})
 }
 
+// setSysctl sets a sysctl of the calling thread's network namespace.
+func setSysctl(name, value string) error {
+	f, err := os.OpenFile("/proc/sys/"+strings.ReplaceAll(name, ".", "/"), os.O_WRONLY, 0)
+	if err == nil {
+		_, err = f.WriteString(value)
+		err = errors.Join(err, f.Close())
+	}
+	if err != nil {
+		return cli.Hint(fmt.Errorf("set the sysctl %s to %.40q: %w", name, value, err), "correct its value, or remove a sysctl that this kernel has only for the whole machine")
+	}
+	return nil
+}
+
+// addDefaultRoute also sets the congestion control, which may be empty. The sysctl of a namespace takes only the algorithms in
+// the host's tcp_allowed_congestion_control, whereas a route takes all that the kernel has (congctl in ip-route(8)).
+func addDefaultRoute(link int, algorithm string) error {
+	err := netlink.RouteAdd(&netlink.Route{LinkIndex: link, Gw: routerAddress.AsSlice(), Flags: int(netlink.FLAG_ONLINK), Congctl: algorithm})
+	if algorithm != "" && errors.Is(err, unix.EINVAL) {
+		available, _ := os.ReadFile("/proc/sys/net/ipv4/tcp_available_congestion_control") // only for the hint
+		return cli.Hint(fmt.Errorf("the kernel has no TCP congestion control %s", algorithm),
+			fmt.Sprintf("load it with sudo modprobe tcp_%s, or set spec.tcp.congestionControl to one of: %s", algorithm, bytes.TrimSpace(available)))
+	}
+	return err
+}
+
 func newRouter(file string) error {
-	return newNamespace(file, map[string]string{"ip_forward": "1"}, func() error { return nil })
+	return newNamespace(file, map[string]string{"net.ipv4.ip_forward": "1"}, func() error { return nil })
 }
 
 // connect creates the network namespace of a pod, and its link to the router.
-func connect(file, router string, address netip.Addr) error {
+func connect(file, router string, address netip.Addr, own map[string]string) error {
 	routerNamespace, err := os.Open(router)
 	if err != nil {
 		return err
@@ -61,7 +92,9 @@ func connect(file, router string, address netip.Addr) error {
 	defer routerNamespace.Close()
 	port := fmt.Sprintf("veth%x", address.AsSlice())
 	// As in containerd 2, every user may bind low ports and send echo requests.
-	sysctls := map[string]string{"ip_unprivileged_port_start": "0", "ping_group_range": fmt.Sprint(os.Getegid(), os.Getegid())}
+	sysctls := map[string]string{"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": fmt.Sprint(os.Getegid(), os.Getegid())}
+	maps.Copy(sysctls, own)
+	delete(sysctls, manifest.CongestionControl)
 	err = newNamespace(file, sysctls, func() error {
 		attributes := netlink.NewLinkAttrs()
 		attributes.Name = "eth0"
@@ -74,7 +107,7 @@ func connect(file, router string, address netip.Addr) error {
 		return errors.Join(
 			netlink.LinkSetUp(veth),
 			netlink.AddrAdd(veth, &netlink.Addr{IPNet: netlink.NewIPNet(address.AsSlice())}),
-			netlink.RouteAdd(&netlink.Route{LinkIndex: veth.Index, Gw: routerAddress.AsSlice(), Flags: int(netlink.FLAG_ONLINK)}),
+			addDefaultRoute(veth.Index, own[manifest.CongestionControl]),
 		)
 	})
 	if err != nil {

@@ -39,6 +39,8 @@ const (
 var (
 	isName = pattern.Matcher(`^[a-z0-9]([-.a-z0-9]{0,61}[a-z0-9])?$`)
 	isKey  = pattern.Matcher(`^\.?[-\w][-.\w]*$`)
+	// These belong to a network namespace, and none of them changes how the emulated links work.
+	isSysctl = pattern.Matcher(`^net\.(ipv4\.(tcp_\w+|udp_\w+|ip_local_port_range|ip_local_reserved_ports)|core\.somaxconn)$`)
 )
 
 // readObjects validates a run. The error names the file and the line of each invalid object.
@@ -160,6 +162,15 @@ func (w *workload) labels(index int) map[string]string {
 		labels["statefulset.kubernetes.io/pod-name"] = w.podName(index)
 	}
 	return labels
+}
+
+func (w *workload) sysctls(defaults map[string]string) map[string]string {
+	all := map[string]string{}
+	maps.Copy(all, defaults)
+	for _, s := range w.Spec.SecurityContext.Sysctls {
+		all[s.Name] = s.Value
+	}
+	return all
 }
 
 func (s serviceSpec) selects(labels map[string]string) bool {

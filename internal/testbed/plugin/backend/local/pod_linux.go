@@ -28,7 +28,8 @@ type pod struct {
 	workload   *workload
 	fixed      kubeobj.Pod // the fields that never change
 	hostname   string
-	site       string // empty if the Planet does not select the pod
+	site       string            // empty if the Planet does not select the pod
+	sysctls    map[string]string // of its network namespace
 	dir        string
 	untrusted  string          // dir, through a mount that follows no symbolic links
 	namespace  string          // the file of the network namespace

@@ -48,6 +48,7 @@ func newRun(id, machineDir string, rendered *manifest.Run, all *objects) *run {
 			p.dir = r.dir + "/pods/" + name
 			p.untrusted = machineDir + "/untrusted/current/pods/" + name
 			p.namespace = r.namespaces() + "/" + name
+			p.sysctls = w.sysctls(rendered.TCP)
 			r.pods = append(r.pods, p)
 		}
 	}
@@ -70,7 +71,7 @@ func (r *run) CreateWorkloads(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if err := errors.Join(connect(p.namespace, r.router(), p.fixed.Status.PodIP), p.createVolumes(r.objects.files), p.mountProject(r.project)); err != nil {
+		if err := errors.Join(connect(p.namespace, r.router(), p.fixed.Status.PodIP, p.sysctls), p.createVolumes(r.objects.files), p.mountProject(r.project)); err != nil {
 			return fmt.Errorf("pod %s: %w", p.fixed.Metadata.Name, err)
 		}
 	}

@@ -79,13 +79,18 @@ type podSpec struct {
 	Volumes                       []volume
 	RestartPolicy                 string `oneOf:"Always OnFailure Never"`
 	Hostname, Subdomain           string
-	SecurityContext               identity
+	SecurityContext               podSecurity
 	TerminationGracePeriodSeconds uint32 // the supervisor applies it
 	AutomountServiceAccountToken  bool   `oneOf:"false"`
 	EnableServiceLinks            bool   `oneOf:"false"`
 
 	// Only a replay may have these, because it has turned them into preferences.
 	Affinity, NodeSelector, Tolerations, TopologySpreadConstraints json.RawMessage
+}
+
+type podSecurity struct {
+	identity
+	Sysctls []struct{ Name, Value string }
 }
 
 type identity struct {

@@ -35,6 +35,14 @@ func (w *workload) validate(files map[string]map[string][]byte, replay bool) err
 			return fmt.Errorf("hostname, subdomain or serviceName %.64q; want a DNS label", name)
 		}
 	}
+	for _, sysctl := range s.SecurityContext.Sysctls {
+		if !isSysctl(sysctl.Name) {
+			return unsupported(fmt.Sprintf("the sysctl %.64q", sysctl.Name))
+		}
+		if sysctl.Name == manifest.CongestionControl && !manifest.IsCongestionControl(sysctl.Value) {
+			return fmt.Errorf("sysctl %s: %.40q; want the name of an algorithm, such as cubic", sysctl.Name, sysctl.Value)
+		}
+	}
 	volumes := map[string]bool{}
 	for _, v := range s.Volumes {
 		if err := cmp.Or(addName(volumes, v.Name), v.validate(files)); err != nil {
