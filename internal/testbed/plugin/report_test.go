@@ -41,6 +41,22 @@ func TestSummaryShowsTheTail(t *testing.T) {
 	})
 }
 
+func TestReportSaysHowItWasMade(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := latest(t, "  accept: [loss]\n  plot: {units: {pods: replicas}}\n")
+		c.streamed = journal(`"tcp": {"tcp_congestion_control": "bbr", "tcp_wmem": "4096 16384 4194304"}`)
+		mustRun(t, c, "test.yaml --runs 2")
+		for _, want := range []string{
+			"4 runs, with pods = 2, 3;", "planet run test.yaml --runs 2.", "Job/app ran “app” in the image example.org/app:latest (sha256:1111)",
+			"The machines were: unknown", "Kubernetes v1.34.4", "bbr, with send buffers of up to 4194304 bytes", "waived: loss, which 0 of 4 runs missed",
+			">latency (ms)<", ">pods (replicas)<", "<td>0 to 0</td>",
+		} {
+			mustHave(t, "test-results/report.html", want)
+		}
+		mustHave(t, "test-results/effects.csv", "3,latency_ms,pods,2,0,0,not significant\n")
+	})
+}
+
 func TestSamplesWithTimesGiveRatesAndSeries(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := newCluster()

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"text/tabwriter"
 
@@ -122,6 +123,21 @@ func (f runFlags) apply(changed func(flag string) bool, e *manifest.Experiment, 
 	return nil
 }
 
+// commandLine returns the command for the report. It leaves out the paths of this machine.
+func (f runFlags) commandLine(file string) string {
+	words := []string{"planet", "run", filepath.Base(file)}
+	if f.runs > 0 {
+		words = append(words, "--runs", strconv.Itoa(f.runs))
+	}
+	for _, s := range f.set {
+		words = append(words, "--set", s)
+	}
+	if f.unpinned {
+		words = append(words, "--unpinned")
+	}
+	return strings.Join(words, " ")
+}
+
 func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	open, err := c.chooseBackend(cmd, f.backend)
 	if err != nil {
@@ -189,6 +205,7 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	}
 	s := summary{Name: e.Name, Directory: out, Report: filepath.Join(out, results.ReportFile), Resumed: len(d.Records)}
 	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
+	r.Command = f.commandLine(file)
 	if checked.UsesHost {
 		r.Changed = append(r.Changed, watchHostFiles(checked.HostWords))
 	}

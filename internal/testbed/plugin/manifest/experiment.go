@@ -102,7 +102,10 @@ type Parameter struct {
 }
 
 // Axes names the parameter and the metric of the plot. Either may be empty.
-type Axes struct{ X, Y string }
+type Axes struct {
+	X, Y  string
+	Units map[string]string // of metrics and parameters, by their names
+}
 
 // Values has one value for each parameter.
 type Values map[string]string
@@ -242,6 +245,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 			yamldoc.Optional("plot", mapping(
 				yamldoc.Optional("x", r.Matched(&e.Plot.X, "a parameter", IsIdentifier)),
 				yamldoc.Optional("y", r.Matched(&e.Plot.Y, "a metric", IsIdentifier)),
+				yamldoc.Optional("units", e.readUnits(r)),
 			)),
 		)),
 	)(header, "")
@@ -251,10 +255,17 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 		e.Accept = append(e.Accept, Disturbance)
 	}
 	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
-	e.refuseNewerKeys(r, V1alpha4, "spec", "project", "tcp")
+	e.refuseNewerKeys(r, V1alpha4, "spec", "project", "tcp", "plot.units")
 	if e.Plot.X != "" && e.parameter(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}
+}
+
+func (e *Experiment) readUnits(r *yamldoc.Reader) yamldoc.Read {
+	e.Plot.Units = map[string]string{}
+	return named(r, `lines such as "goodput: Mbit/s"`, IsIdentifier, func(name string, n *yaml.Node, field string) {
+		e.Plot.Units[name], _ = r.Scalar(n, field, "a unit, such as Mbit/s")
+	})
 }
 
 // Since reports whether the experiment is of a version, or of a later version.

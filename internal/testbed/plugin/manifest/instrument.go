@@ -34,6 +34,24 @@ func (w Workload) CPULimit(container string) string {
 	return ""
 }
 
+// CommandLine returns the beginning of the command and the arguments of a supervised container, on one line, or "".
+func (w Workload) CommandLine(container string) string {
+	const longest = 200 // characters
+	var words []string
+	for _, c := range w.programs() {
+		if args, _ := c["args"].([]any); c.text("name") == container && w.Commands[container] != nil {
+			for _, word := range slices.Concat(w.Commands[container], args) {
+				words = append(words, strings.Fields(fmt.Sprint(word))...)
+			}
+		}
+	}
+	line := []rune(strings.Join(words, " "))
+	if len(line) > longest {
+		return string(line[:longest]) + "…"
+	}
+	return string(line)
+}
+
 // argument returns a value as JSON in which the kubelet finds no $(VARIABLE) to expand.
 func argument[T []sidecar.Scrape | Object](value T) string {
 	text, _ := json.Marshal(value) // only JSON values

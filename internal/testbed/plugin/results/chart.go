@@ -4,13 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"gonum.org/v1/gonum/stat"
-	"gonum.org/v1/plot"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/figure"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
@@ -22,7 +19,7 @@ func (r *report) figures(metric string) map[string]figure.Figure {
 	if len(combinations) > 1 {
 		all[metric+"-mean"] = r.chart(metric, true)
 	}
-	cdfs := figure.Figure{Title: "CDF of " + metric, X: figure.Axis{Label: metric, Log: true}, Y: figure.Axis{Label: "Fraction of samples"}}
+	cdfs := figure.Figure{Title: "CDF of " + metric, X: figure.Axis{Label: r.label(metric), Log: true}, Y: figure.Axis{Label: "Fraction of samples"}}
 	for i, runs := range combinations[:min(len(combinations), figure.Colours)] {
 		l := r.cdf(metric, runs)
 		l.Name, l.Colour = runs[0].Parameters.String(), i
@@ -60,7 +57,7 @@ func (r *report) cdf(metric string, runs []Record) (l figure.Line) {
 
 // timeSeries draws the values and the rate of a metric in each run, with the events.
 func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.Figure) {
-	values = figure.Figure{X: figure.Axis{Label: "Time on the timeline (s)"}, Y: figure.Axis{Label: metric, Log: true}}
+	values = figure.Figure{X: figure.Axis{Label: "Time on the timeline (s)"}, Y: figure.Axis{Label: r.label(metric), Log: true}}
 	if r.warmUp > 0 {
 		values.Spans = []figure.Span{{Name: "warm-up", From: -timeSlack, To: r.warmUp.Seconds()}}
 	}
@@ -133,9 +130,9 @@ func (r *report) chart(metric string, confidence bool) figure.Figure {
 	if i := slices.IndexFunc(e.Parameters, func(p manifest.Parameter) bool { return p.Name == e.Plot.X || e.Plot.X == "" && len(p.Values) > 1 }); i >= 0 {
 		x = e.Parameters[i]
 	}
-	positions, ticks := axis(x)
+	positions, across := r.axis(x)
 	f := figure.Figure{Title: e.Name + ": mean and " + map[bool]string{false: "range", true: "95 % CI"}[confidence] + " of " + metric,
-		X: figure.Axis{Label: x.Name, Ticks: ticks}, Y: figure.Axis{Label: metric}}
+		X: across, Y: figure.Axis{Label: r.label(metric)}}
 	add := func(records []Record, suffix string) {
 		summaries, lines := slices.DeleteFunc(Summarise(records, Mean), func(s Summary) bool { return s.Metric != metric }), map[string]int{}
 		slices.SortStableFunc(summaries, func(a, b Summary) int {
@@ -161,24 +158,4 @@ func (r *report) chart(metric string, confidence bool) figure.Figure {
 		add(r.original.Records, "archive")
 	}
 	return f
-}
-
-var quantity = regexp.MustCompile(`^([0-9]{1,15}(?:\.[0-9]{1,9})?)([A-Za-z%]*)$`)
-
-// axis places a parameter's values by their number if all have the same unit, and otherwise evenly.
-func axis(p manifest.Parameter) (positions map[string]float64, ticks []plot.Tick) {
-	positions, units, numbers := map[string]float64{}, map[string]bool{}, map[float64]bool{}
-	for _, v := range p.Values {
-		if m := quantity.FindStringSubmatch(v); m != nil {
-			positions[v], _ = strconv.ParseFloat(m[1], 64)
-			units[m[2]], numbers[positions[v]] = true, true
-		}
-	}
-	for i, v := range p.Values {
-		if len(numbers) < len(p.Values) || len(units) > 1 {
-			positions[v] = float64(i + 1)
-		}
-		ticks = append(ticks, plot.Tick{Value: positions[v], Label: v})
-	}
-	return positions, ticks
 }

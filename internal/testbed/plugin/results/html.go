@@ -92,10 +92,11 @@ func (r *report) writePage() (names []string, err error) {
 			_, svg, _ = bytes.Cut(svg, []byte("-->")) // the XML declaration
 			s.Figures[name], names, err = template.HTML(svg), append(names, "figures/"+name+".svg"), cmp.Or(err, drawErr)
 		}
-		if len(rows)+len(figures) > 0 {
+		if len(text)+len(rows)+len(figures) > 0 {
 			sections = append(sections, s)
 		}
 	}
+	add("Method", r.method(), nil, nil)
 	verdicts, valid := [][]string{{"RUN", "PARAMETERS", "VERDICT", "COUNTS", "CRITERION", "WARNING"}}, 0
 	for _, run := range slices.Concat(r.Rejected, r.Records) {
 		if run.Verdict == Valid {
@@ -121,6 +122,10 @@ func (r *report) writePage() (names []string, err error) {
 	add("Results", fmt.Sprintf("Each statistic is computed over the samples of one run, after a warm-up of %v. The table has its mean over the runs, "+
 		"± the margin of the 95 %% confidence interval (Student's t). MIN, MAX and MARGIN belong to MEAN. RATE is samples per second. %s.", r.warmUp, ChangedLegend),
 		Rows(Summarise(r.Records, Statistics...), P50, P95, P99, Max, Count, Rate), nil)
+	if rows := effectRows(effects(r.experiment.Parameters, r.Records)); len(rows) > 1 {
+		add("Effects", "Each row compares a mean with that for the previous value of one parameter. The interval (Welch's t) needs two runs on each side. "+
+			"Its level holds for each row alone, so of twenty rows without an effect, one is significant by chance.", rows, nil)
+	}
 	for i, metric := range metricNames(r.Records) {
 		if i < maxDrawnMetrics || metric == r.experiment.Plot.Y {
 			add(metric, "", nil, r.figures(metric))

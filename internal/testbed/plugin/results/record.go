@@ -30,6 +30,7 @@ type Record struct {
 	Started     time.Time            `json:"started"`
 	Start       time.Time            `json:"timelineStart,omitzero"`
 	End         time.Time            `json:"timelineEnd,omitzero"` // missing up to release 0.4.0, and in a failed run
+	Command     string               `json:"command,omitempty"`    // of planet, with the flags that decide the runs
 	Seed        int                  `json:"seed,omitempty"`
 	Attempt     int                  `json:"attempt,omitempty"` // from 1, of a run that does not count
 	Verdict     Verdict              `json:"verdict,omitempty"`
@@ -75,6 +76,7 @@ type Versions struct {
 type Node struct {
 	Labels                  map[string]string `json:"labels"`
 	Architecture            string            `json:"architecture"`
+	CPU                     string            `json:"cpu,omitempty"` // the model; only the local back end knows it
 	OSImage                 string            `json:"osImage"`
 	KernelVersion           string            `json:"kernelVersion"`
 	ContainerRuntimeVersion string            `json:"containerRuntimeVersion"`
@@ -100,8 +102,9 @@ type Pod struct {
 // Container is a container of a pod.
 type Container struct {
 	Name     string `json:"name"`
-	Image    string `json:"image"`   // as in the pod's spec
-	ImageID  string `json:"imageID"` // as the kubelet reports it
+	Image    string `json:"image"`             // as in the pod's spec
+	ImageID  string `json:"imageID"`           // as the kubelet reports it
+	Command  string `json:"command,omitempty"` // abbreviated; manifests.json has all of it
 	Restarts int    `json:"restarts"`
 	LastExit string `json:"lastExit,omitempty"` // why it ended before the last restart
 

@@ -148,15 +148,23 @@ func (d *Difference) judge(then, now Summary, level float64) {
 	} else if d.Archive != 0 {
 		d.DeviationPercent = min(100*math.Abs(now.Mean/d.Archive-1), maxMetricValue)
 	}
-	if min(then.Runs, now.Runs) < 2 {
+	if d.Margin = welchMargin(then, now, level); d.Margin == nil {
 		return
+	}
+	if d.Verdict = "consistent"; d.Exceeds(0) {
+		d.Verdict = "differs"
+	}
+}
+
+// welchMargin returns half the width of the confidence interval of the difference of two means, or nil if one is of a single run.
+func welchMargin(then, now Summary, level float64) *float64 {
+	if min(then.Runs, now.Runs) < 2 {
+		return nil
 	}
 	margin := math.Hypot(then.stdErr, now.stdErr)
 	if margin > 0 { // the Welch-Satterthwaite equation
 		freedom := 1 / (math.Pow(then.stdErr/margin, 4)/float64(then.Runs-1) + math.Pow(now.stdErr/margin, 4)/float64(now.Runs-1))
 		margin *= distuv.StudentsT{Sigma: 1, Nu: freedom}.Quantile(1 - level/2)
 	}
-	if d.Margin, d.Verdict = &margin, "consistent"; d.Exceeds(0) {
-		d.Verdict = "differs"
-	}
+	return &margin
 }

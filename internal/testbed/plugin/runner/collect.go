@@ -191,6 +191,7 @@ func describe(m *member) results.Pod {
 	for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
 		if s := p.Container(c.Name); c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
 			container := results.Container{Name: c.Name, Image: c.Image, ImageID: s.ImageID, Restarts: s.RestartCount, EarlyRestarts: m.earlyRestarts[c.Name], Limits: c.Resources.Limits}
+			container.Command = m.workload.CommandLine(c.Name)
 			if last := s.LastState.Terminated; last != nil {
 				container.LastExit = fmt.Sprintf("%s (exit code %d)", last.Reason, last.ExitCode)
 			}

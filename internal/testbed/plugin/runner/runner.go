@@ -39,6 +39,7 @@ type Runner struct {
 	Original   *results.Archive   // the archive that is repeated, or nil
 	Unpinned   bool               // a replay takes the images by their names
 	Progress   io.Writer
+	Command    string // for the records
 	// Each of Changed names programs of this machine that have changed since the command began.
 	Changed []func() []string
 
@@ -193,6 +194,7 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 		return err
 	}
 	record.Versions, record.Accepted = c.Versions, r.Experiment.Accept
+	record.Command = r.Command
 	if r.Experiment.Judged {
 		record.Seed = run.Plan.Seed
 	}

@@ -8,12 +8,12 @@ import (
 	"os"
 	"runtime"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/container"
-	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
@@ -66,12 +66,25 @@ func (*machine) Describe(context.Context) (backend.Description, error) {
 	var system unix.Utsname
 	err := unix.Uname(&system)
 	node := results.Node{
-		Labels:                  map[string]string{planetapi.Group + "/cpus": strconv.Itoa(runtime.NumCPU())},
+		Labels:                  map[string]string{results.CPUsLabel: strconv.Itoa(runtime.NumCPU())},
 		Architecture:            runtime.GOARCH,
+		CPU:                     valueIn("/proc/cpuinfo", "model name", ":"),
+		OSImage:                 valueIn("/etc/os-release", "PRETTY_NAME", "="),
 		KernelVersion:           unix.ByteSliceToString(system.Release[:]),
 		ContainerRuntimeVersion: "planet://" + version.String(),
 	}
 	return backend.Description{Nodes: map[string]results.Node{nodeName: node}, NetworkLead: 50 * time.Millisecond}, err
+}
+
+// valueIn returns the first value of a key in a file of the system, or "".
+func valueIn(file, key, separator string) string {
+	text, _ := os.ReadFile(file) // not every system has the file
+	for line := range strings.Lines(string(text)) {
+		if name, value, _ := strings.Cut(line, separator); strings.TrimSpace(name) == key {
+			return strings.Trim(value, "\" \t\n")
+		}
+	}
+	return ""
 }
 
 func (m *machine) LoadImages(_ context.Context, _ string, set *image.Set) (map[string]string, error) {
