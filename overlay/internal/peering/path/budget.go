@@ -17,7 +17,7 @@ type Budget struct {
 	// address that starts answering after a minute is found within another half minute. The default is 10 minutes,
 	// which is reached after 15 checks and 25 minutes.
 	MaxBackoff time.Duration
-	// MinExtraCheckInterval is the minimum time between a check and an extra check that ProbeAll or the death of the path causes.
+	// MinExtraCheckInterval is the minimum time between a check and an extra check that a hint causes.
 	// The default is 10 seconds.
 	MinExtraCheckInterval time.Duration
 	// PerAddress and PerAddressBurst limit the probes per second to one IP address, summed over all peers. The
@@ -26,7 +26,7 @@ type Budget struct {
 	PerAddress, PerAddressBurst float64
 	// PerPeer and PerPeerBurst limit the probes per second to all addresses of one peer, so a peer gains nothing by
 	// announcing new addresses all the time. The defaults are 0.15 and 80; the burst is twice the checks of a full
-	// record.
+	// record. Checks that cannot be used for a scan are exempt; see check.skipsPeer.
 	PerPeer, PerPeerBurst float64
 	// Total and TotalBurst limit the probes per second to all peers. Triggered checks (see Prober.OnProbe) and the
 	// first check of a fallback path or of an address of the previous run are exempt. The defaults are 50 and 250,
@@ -72,6 +72,7 @@ func setDefault[T ~int64 | ~float64](field *T, value T) {
 type bucket struct {
 	used    float64 // tokens that were missing at the last update
 	updated time.Time
+	next    time.Time // the last result of nextToken
 }
 
 // refill adds the tokens that have accrued since the last update.
@@ -89,6 +90,19 @@ func (b *bucket) wait(now time.Time, rate, burst float64) time.Duration {
 	missing := b.used - (burst - 1)
 	// The extra nanosecond makes sure that rounding never ends the wait too early.
 	return time.Duration(missing/rate*float64(time.Second)) + 1
+}
+
+// nextToken returns when a token is available. All callers that wait for the same token get exactly the same time, so
+// they meet in the checklist, and its order decides.
+func (b *bucket) nextToken(now time.Time, rate, burst float64) time.Time {
+	wait := b.wait(now, rate, burst)
+	if wait == 0 {
+		return now
+	}
+	if at := now.Add(wait); !b.next.After(now) || at.Sub(b.next).Abs() > time.Millisecond {
+		b.next = at
+	}
+	return b.next
 }
 
 func (b *bucket) take() { b.used++ }
@@ -130,29 +144,51 @@ func (l *limits) totalWait(now time.Time) time.Duration {
 	return l.total.wait(now, l.budget.Total, l.budget.TotalBurst)
 }
 
-// admit takes the tokens for a probe to a peer at addr. If any bucket is empty, admit takes no token and returns
-// how long to wait. A probe that skips the queue is exempt from the total limit.
-func (l *limits) admit(peer trust.GatewayID, addr netip.Addr, now time.Time, skipsQueue bool) time.Duration {
-	if wait := l.totalWait(now); wait > 0 && !skipsQueue {
-		return wait
-	}
-	destBucket := bucketFor(l.dest, addr)
-	peerBucket := bucketFor(l.peer, peer)
-	shares := float64(1 + l.answering[addr])
+// check is a probe to an unvalidated address, as the rate limits see it.
+type check struct {
+	peer trust.GatewayID
+	to   netip.Addr
+	// ordinary says that this is the first check of the address, or that the last check is at least fastRetry ago.
+	// Only an ordinary check may take the last fifth of a burst, so no number of other checks delays it.
+	ordinary bool
+	// skipsPeer exempts the check from the limit per peer, because the check reaches no new host: the check repeats
+	// an earlier check after fastRetry, goes to the source of a probe that got a reply anyway, or uses a fallback.
+	skipsPeer bool
+	// skipsTotal exempts the check from the total limit.
+	skipsTotal bool
+}
+
+// extraShare is the share of a burst that checks may take which are not ordinary. Of the default bursts, it leaves one
+// token for each IP address, and maxAddresses tokens for each peer.
+const extraShare = 0.8
+
+// admit takes the tokens for a check, and returns now. If a bucket is empty, admit takes no token, and returns when to
+// try again. The caller observes totalWait.
+func (l *limits) admit(c check, now time.Time) time.Time {
+	shares := float64(1 + l.answering[c.to])
 	destBurst := shares * l.budget.PerAddressBurst
+	peerBurst := l.budget.PerPeerBurst
+	destBucket := bucketFor(l.dest, c.to)
 	destBucket.used = min(destBucket.used, destBurst) // Peers may have stopped answering.
-	destWait := destBucket.wait(now, shares*l.budget.PerAddress, destBurst)
-	peerWait := peerBucket.wait(now, l.budget.PerPeer, l.budget.PerPeerBurst)
-	wait := max(destWait, peerWait)
-	if wait > 0 {
-		return wait
+	if !c.ordinary {
+		destBurst = max(1, destBurst*extraShare)
+		peerBurst = max(1, peerBurst*extraShare)
+	}
+	at := destBucket.nextToken(now, shares*l.budget.PerAddress, destBurst)
+	if !c.skipsPeer {
+		at = latest(at, bucketFor(l.peer, c.peer).nextToken(now, l.budget.PerPeer, peerBurst))
+	}
+	if at.After(now) {
+		return at
 	}
 	destBucket.take()
-	peerBucket.take()
-	if !skipsQueue {
+	if !c.skipsPeer {
+		l.peer[c.peer].take()
+	}
+	if !c.skipsTotal {
 		l.total.take()
 	}
-	return 0
+	return now
 }
 
 // bucketFor returns the bucket for a key, and creates the bucket if necessary.

@@ -15,6 +15,7 @@
 //	TERM               MEANING
 //	address            one possible path to a peer, like a candidate pair
 //	check              a probe to an unvalidated address (connectivity check)
+//	ordinary check     the first check of an address, or a check at least 15 s after the previous check
 //	triggered check    a check that a probe from the peer has caused
 //	checklist          the checks that are due and wait for the total rate limit
 //	reflexive address  this gateway's address as a peer sees it
@@ -58,6 +59,7 @@
 // shortens most probe intervals by up to a tenth. The last column names the code that has the exceptions.
 //
 //	TIMER                    DURATION                                               CODE
+//	retry interval           15 s; 1 min if idle and metered, or after 1 h down     peer.retryInterval
 //	check, by default        gaps of 0.25, 0.5, 3 and 11 s, then ×1.5 up to 10 min  address.recordCheck
 //	extra check              at least 10 s after the previous check                 peer.probeSoon
 //	probe of a new address   1 s, until there are 3 RTT samples                     peer.interval
@@ -91,6 +93,23 @@
 //
 // All timers and clocks come from package time, so the package runs in a testing/synctest bubble.
 //
+// # Fair schedule
+//
+// While a peer is unreachable, the retry interval overrides every longer timer of the table above: each address of the
+// peer is probed, and relays are searched, at least once in that interval (peer.limitPauses). Two kinds of peer keep
+// the longer timers. An idle peer in a large mesh keeps them until a packet is sent to the peer. A peer that has never
+// answered keeps them for its addresses, and its relays are searched once a minute.
+//
+// No other check can use up the tokens of these probes:
+//
+//	CHECK                         TOKEN PER PEER      TOKEN PER IP ADDRESS
+//	first of an address           any                 any
+//	15 s or more after the last   none                any
+//	any other                     not the last fifth  not the last fifth
+//
+// A check of a fallback, and the one check that follows a probe from the same address, need no token per peer either.
+// If ordinary checks compete for a token, the address whose last check is longest ago gets the token.
+//
 // # Path selection
 //
 // The Prober selects among the addresses that are alive and that the operator's [Rule] permits. An address without
@@ -100,7 +119,8 @@
 // # Protection of third parties
 //
 // A malicious gateway can list any address in its record. An unvalidated address therefore gets only small probes:
-// five at first, and then with a backoff of up to ten minutes. The default [Budget] allows one probe a second to
-// each IP address, however many peers list that address, and one more for each peer that answers there. The total
-// is fifty probes a second. Some addresses are never probed; see [Config.Allowed].
+// five at first, and then with a backoff of up to ten minutes or the retry interval. The default [Budget] allows one
+// probe a second to each IP address, however many peers list that address, and one more for each peer that answers
+// there. A record gets 0.15 new addresses a second probed, and the total is fifty probes a second. Some addresses are
+// never probed; see [Config.Allowed].
 package path

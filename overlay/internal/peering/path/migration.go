@@ -39,6 +39,8 @@ const (
 	// revalidationInterval is the minimum time between two revalidations that the probes of one peer trigger,
 	// because any probe may be a replay.
 	revalidationInterval = time.Second
+	// maxPeerReflexive is how many sources of a peer's probes are kept as candidates: IPv4, IPv6 and a second port.
+	maxPeerReflexive = 3
 )
 
 // revalidation tests whether a peer is still at the address of the selected path. Prober.mu guards all fields.
@@ -57,7 +59,7 @@ type reflector struct {
 
 // OnProbeFrom handles the source address of an authenticated probe from a peer. If the source is not the selected
 // path, the source and the path are both probed at once. The path is watched, so it is dead after half a second if
-// the peer has migrated. The new address is subject to the limits per peer and per address.
+// the peer has migrated. The new address is subject to the limit per address.
 //
 // A peer that keeps answering on its path merely has several addresses, and the same source is not checked again. A
 // relayed path is not revalidated, because the new address may be a direct path through a NAT mapping that only
@@ -70,21 +72,27 @@ func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 		p.onIndirectProbe(pe, from, time.Now())
 		return
 	}
-	if pe == nil || pe.path == nil || pe.path.alive() && pe.path.via == from {
+	if pe == nil || (pe.watch.alive && pe.path.via == from) {
 		return
 	}
-	if a := pe.find(from); a != nil && a.alive() && a.penalty() > penaltyNone && pe.path.alive() {
+	if a := pe.find(from); a != nil && a.alive() && a.penalty() > penaltyNone && pe.watch.alive {
 		return // Both ends keep probing an address that they avoid, so the peer has not migrated.
 	}
 	now := time.Now()
 	check := &pe.watch.revalidation
-	direct := pe.path.alive() && !pe.path.isFallback() && pe.path.defect() != Blocked
-	if now.Before(check.notBefore) || direct && check.from == from || !p.allowed(Candidate{from, Probed}) {
+	direct := pe.watch.alive && !pe.path.isFallback() && pe.path.defect() != Blocked
+	tooSoon := now.Before(check.notBefore)
+	if (tooSoon && pe.watch.alive) || (direct && check.from == from) || !p.allowed(Candidate{from, Probed}) {
 		return
 	}
-	check.from = from
-	check.notBefore = now.Add(revalidationInterval)
-	pe.triggerCheck(from, now)
+	// The source becomes a candidate even if it gets no triggered check, because the probes from another source may
+	// always arrive first.
+	source := pe.peerReflexive(from, now)
+	if !tooSoon {
+		check.from = from
+		check.notBefore = now.Add(revalidationInterval)
+		source.triggerCheck(now)
+	}
 	if direct {
 		a := pe.path
 		check.running = true
@@ -96,33 +104,43 @@ func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	p.wakeUpIfNeeded()
 }
 
-// triggerCheck schedules a triggered check of the source address of an incoming probe. An unknown source becomes a
-// peer-reflexive candidate.
-func (pe *peer) triggerCheck(from via.Path, now time.Time) {
-	a := pe.find(from)
-	if a == nil {
-		pe.forgetPeerReflexive()
-		a = &address{
-			peer:        pe,
-			via:         from,
-			source:      Probed,
-			listed:      true,
-			created:     now,
-			jitterState: binary.BigEndian.Uint64(pe.id[:8]),
+// peerReflexive returns the address for the source of an incoming probe. An unknown source becomes a peer-reflexive
+// candidate, and replaces the oldest such candidate if the peer has maxPeerReflexive.
+func (pe *peer) peerReflexive(from via.Path, now time.Time) *address {
+	if a := pe.find(from); a != nil {
+		return a
+	}
+	others := slices.DeleteFunc(slices.Clone(pe.addresses), func(a *address) bool { return a.source != Probed || a == pe.path })
+	if len(others) >= maxPeerReflexive {
+		pe.forget(func(a *address) bool { return a == others[0] })
+	}
+	a := &address{
+		peer:        pe,
+		via:         from,
+		source:      Probed,
+		listed:      true,
+		due:         now,
+		created:     now,
+		jitterState: binary.BigEndian.Uint64(pe.id[:8]),
+	}
+	pe.addresses = append(pe.addresses, a)
+	return a
+}
+
+// triggerCheck schedules a triggered check of the source address of an incoming probe.
+func (a *address) triggerCheck(now time.Time) {
+	if a.validated {
+		if a.inFlight == nil {
+			a.due = earliest(a.due, now)
 		}
-		pe.addresses = append(pe.addresses, a)
+		return
 	}
-	switch {
-	case !a.validated && a.mayPostpone(now): // The address gets one try, and keeps its backoff.
-		a.due = now
-		a.skipsQueue = true
-	case !a.validated:
-		a.due = now
+	if !a.mayPostpone(now) { // Otherwise the address gets one check, and keeps its backoff.
 		a.checks = 0
-		a.skipsQueue = true
-	case a.inFlight == nil:
-		a.due = earliest(a.due, now)
 	}
+	a.due = now
+	a.skipsQueue = true
+	a.answersProbe = true
 }
 
 // forgetPeerReflexive forgets the addresses that are known only from an incoming probe, except for the selected

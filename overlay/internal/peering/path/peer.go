@@ -30,6 +30,7 @@ type peer struct {
 	downSince          time.Time // when the peer was added or last became unreachable
 	lastTriggered      time.Time // when OnProbe last triggered probes
 	triggeredByRestart bool      // a new boot ID was the cause of those probes
+	lastIndirectCheck  time.Time // when onIndirectProbe last triggered a check
 
 	watch           watch
 	mayIdle         bool      // see Prober.SetMayIdle
@@ -84,14 +85,16 @@ type address struct {
 	removed bool  // the address is no longer in peer.addresses
 
 	due       time.Time // time of the next probe
+	heldUntil time.Time // limitPauses does not bring due before this time, because a probe was refused or limited
 	queuePos  int       // position in Prober.checklist
 	postponed bool      // due is later than usual, see metered.go
 
 	// These fields apply until the address is validated.
-	checks     int
-	lastTry    time.Time
-	created    time.Time // when the address became known
-	skipsQueue bool      // the next check bypasses the checklist and the total rate limit
+	checks       int
+	lastTry      time.Time
+	created      time.Time // when the address became known
+	skipsQueue   bool      // the next check bypasses the checklist and the total rate limit
+	answersProbe bool      // the next check follows a probe from this address
 
 	// These fields apply after the address is validated.
 	validated    bool
@@ -244,6 +247,7 @@ func (a *address) fromPreviousRun() bool { return a.source == Validated }
 func (a *address) recordCheck(now time.Time, b *Budget) {
 	a.lastTry = now
 	a.skipsQueue = false
+	a.answersProbe = false
 	pause := b.backoff(a.checks)
 	switch {
 	case a.checks < len(b.Gaps): // The first checks always follow Budget.Gaps.
@@ -422,7 +426,7 @@ func (a *address) updateMinRTT(rtt time.Duration) {
 
 // countMisses handles reply timeouts, and returns the number of missing replies. The first timeout makes an address
 // suspect, and the timeout of the burst makes the address dead.
-func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) {
+func (pe *peer) countMisses(now time.Time) (misses uint64) {
 	for _, a := range pe.addresses {
 		if a.inFlight == nil || a.burstLeft > 0 || now.Sub(a.inFlight.sent) < a.replyTimeout() {
 			continue
@@ -442,8 +446,8 @@ func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) 
 			}
 			a.due = now.Add(a.repeatOr(pe.interval(a, now), now))
 		}
-		if a == pe.path {
-			pe.probeAlternatives(a, now, pause)
+		if a == pe.path && !a.dead {
+			pe.probeAlternatives(now)
 		}
 	}
 	if misses > 0 {
@@ -452,13 +456,10 @@ func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) 
 	return misses
 }
 
-// probeAlternatives probes other addresses when the selected path misses a reply. Validated addresses are probed
-// when the path becomes suspect, and unvalidated addresses when the path dies.
-func (pe *peer) probeAlternatives(path *address, now time.Time, pause time.Duration) {
+// probeAlternatives probes the other validated addresses, because the selected path has become suspect.
+func (pe *peer) probeAlternatives(now time.Time) {
 	for _, a := range pe.addresses {
-		switch {
-		case a == path || a.burstLeft > 0:
-		case !path.dead && a.validated, path.dead && !a.validated && now.Sub(a.lastTry) >= pause:
+		if a != pe.path && a.validated && a.burstLeft == 0 {
 			a.due = earliest(a.due, now)
 		}
 	}

@@ -1017,7 +1017,7 @@ func TestBudgetPerAddressGrowsOnlyWithThePeersThatAnswerThere(t *testing.T) {
 	want := func(addr string, want int) {
 		t.Helper()
 		got := 0
-		for l.admit(gatewayID(got), netip.MustParseAddr(addr), now, true) == 0 {
+		for l.admit(check{peer: gatewayID(got), to: netip.MustParseAddr(addr), ordinary: true}, now).Equal(now) {
 			got++
 		}
 		if got != want {

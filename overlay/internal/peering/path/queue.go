@@ -75,9 +75,10 @@ func (pe *peer) before(other *peer) bool {
 
 func (pe *peer) position() *int { return &pe.queuePos }
 
-// before orders the checklist. Addresses with fewer checks come first, and then addresses with a better source.
+// before orders the checklist. The address whose last check is longest ago comes first, so the addresses take turns.
+// Among addresses without a check, the better source comes first.
 func (a *address) before(b *address) bool {
-	return cmp.Or(cmp.Compare(a.checks, b.checks), cmp.Compare(a.source, b.source), a.due.Compare(b.due),
+	return cmp.Or(a.lastTry.Compare(b.lastTry), cmp.Compare(a.source, b.source), a.created.Compare(b.created),
 		a.peer.id.Compare(b.peer.id), a.via.Compare(b.via)) < 0
 }
 

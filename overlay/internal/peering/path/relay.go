@@ -35,6 +35,8 @@ const (
 // relaySearch is the state of the search for relays to a peer. Prober.mu guards all fields.
 type relaySearch struct {
 	due      time.Time // time of the next search; zero if no search is needed
+	last     time.Time // time of the last search since the backoff was reset
+	next     int       // position in relaysTo at which the next search begins
 	compared bool      // probeMoreRelays has run
 	attempts int       // searches since the backoff was last reset
 }
@@ -173,8 +175,8 @@ func (pe *peer) updateRelays(now time.Time) {
 	}
 	p := pe.prober
 	relayCameUp := hasLeg && !pe.hadLeg && p.relays[pe.id]
-	if relayCameUp && len(p.relaysTo(pe)) == 0 {
-		p.restartRelaySearches(now) // Until now there was no relay to try.
+	if relayCameUp {
+		p.restartRelaySearches(now)
 	}
 	if relayCameUp && !pe.traits.Metered {
 		p.leaveMeteredRelays(now)
@@ -216,10 +218,15 @@ func (pe *peer) searchRelays(now time.Time) {
 	p := pe.prober
 	pe.forgetSilentFallbacks()
 	search.compared = false
+	search.last = now
 	relays := p.relaysTo(pe)
-	for i := range min(relaysWanted, len(relays)) {
-		next := (search.attempts*relaysWanted + i) % len(relays)
-		pe.probeThroughRelay(relays[next], search.attempts, now)
+	count := relaysWanted
+	if search.attempts > 0 && pe.retryInterval(now) > 0 {
+		count = relaysCompared
+	}
+	for range min(count, len(relays)) {
+		pe.probeThroughRelay(relays[search.next%len(relays)], search.attempts, now)
+		search.next++
 	}
 	if p.needsTLS() {
 		for _, path := range p.tlsPaths[pe.id] {
@@ -348,7 +355,10 @@ func (pe *peer) probeVia(path via.Path, relay *peer, failedSearches int, now tim
 	switch {
 	case !a.validated:
 		a.due = now
-		a.checks = min(failedSearches, len(pe.prober.limits.budget.Gaps)-1)
+		a.checks = failedSearches
+		if relay == nil { // The first probe may only open the socket or the connection.
+			a.checks = min(failedSearches, len(pe.prober.limits.budget.Gaps)-1)
+		}
 		a.skipsQueue = true
 	case a == pe.path && a.alive() && pe.meteredIdle(now): // The search is only for a backup path.
 	case a.inFlight == nil:
@@ -371,10 +381,10 @@ func (p *Prober) onIndirectProbe(pe *peer, from via.Path, now time.Time) {
 			return
 		}
 	}
-	if now.Before(pe.watch.revalidation.notBefore) {
+	if now.Sub(pe.lastIndirectCheck) < revalidationInterval {
 		return
 	}
-	pe.watch.revalidation.notBefore = now.Add(revalidationInterval)
+	pe.lastIndirectCheck = now
 	if overTLS {
 		pe.forgetSilentFallbacks()
 		pe.probeVia(from, nil, 0, now)

@@ -46,7 +46,7 @@ func (p *Prober) round() time.Duration {
 	var probes []*pendingProbe
 	var keepalives []via.Path
 	for _, pe := range p.popDuePeers(now) {
-		p.counters.Misses += pe.countMisses(now, p.limits.budget.MinExtraCheckInterval)
+		p.counters.Misses += pe.countMisses(now)
 		for _, probe := range pe.comparisonStep(now) {
 			p.counters.Validated++
 			probes = append(probes, p.registerProbe(probe, now))
@@ -104,6 +104,7 @@ func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*pendingProbe) [
 		case a.dead && now.Sub(a.lastReply) > validationLifetime && !p.allowed(Candidate{Via: a.via, Source: a.source}):
 			p.counters.RefusedAddress++
 			a.due = now.Add(pe.interval(a, now))
+			a.heldUntil = a.due
 		default:
 			p.counters.Validated++
 			probe := p.registerProbe(&pendingProbe{peer: pe, to: a, size: probeSize}, now)
@@ -126,6 +127,7 @@ func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*pendingProbe) [
 // schedule updates the deadline of a peer in the timer queue, and adds the peer's unvalidated addresses that are
 // due to the checklist.
 func (p *Prober) schedule(pe *peer, now time.Time) {
+	pe.limitPauses(now)
 	deadline := earliestSet(pe.mtuDeadline(), pe.watch.deadline())
 	deadline = earliestSet(deadline, pe.relaySearch.due)
 	deadline = earliestSet(deadline, pe.comparison.due)
@@ -253,12 +255,18 @@ func (p *Prober) checkCandidate(a *address, now time.Time, probes []*pendingProb
 	if !p.allowed(Candidate{Via: a.via, Source: a.source}) {
 		p.counters.RefusedAddress++
 		a.due = now.Add(b.MaxBackoff)
+		a.heldUntil = now.Add(fastRetry)
 		a.skipsQueue = false
 		return probes
 	}
-	if wait := p.limits.admit(a.peer.id, a.via.Name().Addr(), now, a.skipsQueue); wait > 0 {
+	c := a.check(now)
+	if at := p.limits.admit(c, now); at.After(now) {
 		p.counters.Limited++
-		a.due = now.Add(wait)
+		a.due = at
+		if c.ordinary { // Only other ordinary checks can have taken the tokens, and the checklist orders those.
+			a.heldUntil = at
+			a.skipsQueue = false
+		}
 		return probes
 	}
 	p.counters.Unvalidated++

@@ -11,29 +11,29 @@ import (
 // time.
 const stuckAfter = 10 * time.Second
 
-// probeAroundStuckFlow makes sure that a peer without a direct UDP path is probed from a second port. The tries follow
-// the budget of any address that is not validated.
+// probeAroundStuckFlow makes sure that a peer without a direct UDP path is probed from a second port. The checks follow
+// the schedule of any address that is not validated.
 func (pe *peer) probeAroundStuckFlow(now time.Time) {
 	p := pe.prober
 	hasUDPPath := pe.direct() && pe.path.kind() <= kindSecondPort
 	if p.cfg.SecondPort == nil || hasUDPPath || pe.idleInLargeMesh(now) {
 		return
 	}
-	var latest *address
+	var last *address
 	for _, a := range pe.addresses {
 		switch {
 		case a.kind() != kindDirect || !a.validated && !a.fromPreviousRun():
 		case a.alive():
 			return
-		case latest == nil || a.lastReply.After(latest.lastReply):
-			latest = a
+		case last == nil || a.lastReply.After(last.lastReply):
+			last = a
 		}
 	}
-	if latest == nil || now.Sub(latest.lastReply) < stuckAfter || now.Sub(latest.created) < stuckAfter ||
-		!p.allowed(Candidate{Via: latest.via, Source: latest.source}) {
+	if last == nil || now.Sub(last.lastReply) < stuckAfter || now.Sub(last.created) < stuckAfter ||
+		!p.allowed(Candidate{Via: last.via, Source: last.source}) {
 		return
 	}
-	second := p.cfg.SecondPort(pe.id, latest.via.Addr())
+	second := p.cfg.SecondPort(pe.id, last.via.Addr())
 	if second.IsValid() && pe.find(second) == nil {
 		// Any existing path from a second port leads to an earlier address.
 		pe.forget(func(a *address) bool { return a.kind() == kindSecondPort })

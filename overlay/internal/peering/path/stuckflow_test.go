@@ -37,8 +37,9 @@ func TestSilentAddressIsProbedFromASecondPortOnlyIfItHasAnswered(t *testing.T) {
 			if got := sent(10 * time.Second); (got > 0) != want {
 				t.Errorf("%v: %d probes", source, got)
 			}
-			if got := sent(time.Hour); got > 20 {
-				t.Errorf("%v: %d probes in an hour", source, got)
+			turns := int(time.Hour / fastRetry)
+			if got := sent(time.Hour); got > turns+10 || (got >= turns) != want {
+				t.Errorf("%v: %d probes in an hour, which has %d retry intervals", source, got, turns)
 			}
 		})
 	}
