@@ -118,8 +118,8 @@ func (s *Service) hasBetterChoice() bool {
 	return len(s.homes) == 0 && slices.ContainsFunc(answering, func(r *record.Record) bool { return s.candidates[r.ID] == nil })
 }
 
-// claim returns the preferred gateway among those with the fewest failures, or nil if none is due. A leaf without a home
-// gateway takes any that answers.
+// claim returns the preferred gateway among those that have not failed, or else the gateway whose failure is longest ago,
+// or nil if no gateway is due. A leaf without a home gateway takes any gateway that answers.
 func (s *Service) claim(detach context.CancelFunc) *record.Record {
 	all, answering := s.cfg.Registry.HomesFor(s.cfg.Self.Chain()), s.answering()
 	s.mu.Lock()
@@ -128,7 +128,7 @@ func (s *Service) claim(detach context.CancelFunc) *record.Record {
 		return c.detach == nil && time.Since(c.failed) > failureMemory
 	})
 	of := func(r *record.Record) *candidate { return cmp.Or(s.candidates[r.ID], new(candidate)) }
-	slices.SortStableFunc(all, func(a, b *record.Record) int { return cmp.Compare(of(a).failures, of(b).failures) })
+	slices.SortStableFunc(all, func(a, b *record.Record) int { return of(a).failed.Compare(of(b).failed) })
 	if len(s.homes) == 0 {
 		all = append(answering, all...)
 	}

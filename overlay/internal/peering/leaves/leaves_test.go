@@ -282,3 +282,46 @@ func TestCertificateOfALeafHasNoOtherRights(t *testing.T) {
 		t.Error("a renewal has made a gateway of a leaf")
 	}
 }
+
+func TestLeafTriesAGatewayThatHasOftenFailedInItsTurn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const gateways = 8
+		m := newMember(t, asLeaf)
+		for n := range gateways {
+			m.know(fmt.Sprint("gw-", n), asGateway)
+		}
+		often := m.claim(func() {}).ID
+		m.release(often)
+		m.candidates[often].failures = 100
+		for range gateways {
+			time.Sleep(attachTimeout) // virtual
+			id := m.claim(func() {}).ID
+			if id == often {
+				return
+			}
+			m.release(id)
+		}
+		t.Errorf("the gateway was not among the next %d", gateways)
+	})
+}
+
+func TestCallsBeyondTheLimitComeFirstInTheNextPass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := newMember(t, asGateway)
+		for n := range 2 * maxCalls {
+			statetest.Must(m, m.open(m.know(fmt.Sprint("leaf-", n), asLeaf).ID, (*session).need))
+		}
+		called := make(map[trust.GatewayID]bool)
+		for range 2 {
+			calls, _ := m.maintain()
+			for _, id := range calls[:maxCalls] {
+				called[id] = true
+				m.update(id, (*session).dialled)
+			}
+			time.Sleep(lastRecall) // virtual
+		}
+		if len(called) != 2*maxCalls {
+			t.Errorf("%d of %d leaves were called in two passes", len(called), 2*maxCalls)
+		}
+	})
+}

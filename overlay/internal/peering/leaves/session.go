@@ -231,12 +231,14 @@ func (s *Service) runSessions(ctx context.Context) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	places, unrouted := make(chan struct{}, maxCalls), newConnectLimit()
-	background := func(f func()) {
+	background := func(f func()) (started bool) {
 		select {
 		case places <- struct{}{}:
 			running.Go(func() { f(); <-places }) // ends with ctx
+			return true
 		default:
 			s.cfg.Report.Count("leaf.call-limited") // the next packet or pass repeats it
+			return false
 		}
 	}
 	var next <-chan time.Time
@@ -262,7 +264,10 @@ func (s *Service) runSessions(ctx context.Context) {
 		}
 		calls, introductions := s.maintain()
 		for _, id := range calls {
-			background(func() { s.connect(ctx, target{host: id.String()}, (*session).dialled, true) })
+			if !background(func() { s.connect(ctx, target{host: id.String()}, (*session).dialled, true) }) {
+				break // The remaining calls stay due, and come first in the next pass.
+			}
+			s.update(id, (*session).dialled)
 		}
 		for _, id := range introductions {
 			background(func() { s.introduce(ctx, id) })
@@ -294,7 +299,8 @@ func (s *Service) scanConnections() {
 	}
 }
 
-// maintain is one pass over the sessions. It returns the peers to call, and the gateways to send an introduction.
+// maintain is one pass over the sessions. It returns the peers to call, beginning with the call that has been due for
+// longest, and the gateways to send an introduction.
 func (s *Service) maintain() (calls, introductions []trust.GatewayID) {
 	s.mu.Lock()
 	ids := slices.SortedFunc(maps.Keys(s.sessions), trust.GatewayID.Compare)
@@ -306,6 +312,7 @@ func (s *Service) maintain() (calls, introductions []trust.GatewayID) {
 		s.checkLeaf()
 	}
 	revoked := s.cfg.Registry.Revoked(s.cfg.Self.Chain())
+	due := make(map[trust.GatewayID]time.Time)
 	for _, id := range ids {
 		var se session
 		var now time.Time
@@ -325,7 +332,7 @@ func (s *Service) maintain() (calls, introductions []trust.GatewayID) {
 		}
 		outdated := r.Leaf() && !s.serves && s.cfg.Self.Now().After(r.Chain.Certificate.NotAfter) // its renewal did not arrive
 		if (needed && !alive || outdated) && !now.Before(se.recall) {
-			s.update(id, (*session).dialled)
+			due[id] = se.recall
 			calls = append(calls, id)
 		}
 		if s.leaf && !r.Leaf() && alive && !se.greeted {
@@ -340,6 +347,7 @@ func (s *Service) maintain() (calls, introductions []trust.GatewayID) {
 			s.needRelays(r, p.Relay)
 		}
 	}
+	slices.SortStableFunc(calls, func(a, b trust.GatewayID) int { return due[a].Compare(due[b]) })
 	return calls, introductions
 }
 

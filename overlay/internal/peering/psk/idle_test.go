@@ -23,27 +23,49 @@ type idleDevice struct {
 
 func (d *idleDevice) Stats() map[trust.ExchangeKey]wgdev.PeerStats { d.reads.Add(1); return d.stats }
 
-func TestIdlePeersThatWaitForTheirTurnAreNotPolled(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		l, d := peerstest.New(), &idleDevice{stats: make(map[trust.ExchangeKey]wgdev.PeerStats)}
-		for l.Self.ID[0] >= 0x80 { // this side initiates with most peers
-			l = peerstest.New()
+// runWithIdlePeers runs a Service with 2×burst idle peers, with which every negotiation fails.
+func runWithIdlePeers(t *testing.T) (s *Service, d *idleDevice, ids []trust.GatewayID) {
+	l := peerstest.New()
+	for l.Self.ID[0] >= 0x80 { // this side initiates with most peers
+		l = peerstest.New()
+	}
+	d = &idleDevice{stats: make(map[trust.ExchangeKey]wgdev.PeerStats)}
+	for n := 0; len(ids) < 2*burst; n++ {
+		if g := l.CA.Gateway(fmt.Sprint("gw-", n), "site"); l.Self.ID.Compare(g.ID) < 0 {
+			r := l.Add(g.Record(func(r *record.Record) { r.Capabilities = current }))
+			l.SetPath(r.ID, "192.0.2.9:17946", true)
+			ids = append(ids, r.ID)
+			d.stats[r.WireGuard] = wgdev.PeerStats{LastHandshake: time.Now()}
 		}
-		var waiting trust.GatewayID
-		for n := 0; len(d.stats) < 2*burst; n++ {
-			if g := l.CA.Gateway(fmt.Sprint("gw-", n), "site"); l.Self.ID.Compare(g.ID) < 0 {
-				r := l.Add(g.Record(func(r *record.Record) { r.Capabilities = current }))
-				l.SetPath(r.ID, "192.0.2.9:17946", true)
-				waiting, d.stats[r.WireGuard] = r.ID, wgdev.PeerStats{LastHandshake: time.Now()}
+	}
+	api := peerapitest.Network{}.Add(t.Context(), l.Self, l.Report, nil)
+	s = New(Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Device: d})
+	go func() { _ = s.Run(t.Context()) }()
+	return s, d, ids
+}
+
+func TestEveryIdlePeerGetsItsTurnWhileOthersKeepFailing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _, ids := runWithIdlePeers(t)
+		time.Sleep((burst + 1) * idleInterval) // virtual
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, id := range ids {
+			if s.peerLocked(id).failures == 0 {
+				t.Errorf("no negotiation with %s has begun", id.Short())
 			}
 		}
-		s := New(Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: peerapitest.Network{}.Add(t.Context(), l.Self, l.Report, nil), Device: d})
-		go func() { _ = s.Run(t.Context()) }()
+	})
+}
+
+func TestIdlePeersThatWaitForTheirTurnAreNotPolled(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, d, ids := runWithIdlePeers(t)
 		time.Sleep(10 * time.Minute) // virtual
 		if got := d.reads.Swap(0); got > 15 {
 			t.Errorf("the counters were read %d times in ten minutes, want once for each turn", got)
 		}
-		s.Used(waiting)
+		s.Used(ids[0])
 		time.Sleep(activeFor) // virtual
 		if got := d.reads.Load(); got < 5 {
 			t.Errorf("the counters were read %d times after a packet", got)

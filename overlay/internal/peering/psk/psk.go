@@ -166,9 +166,9 @@ func (s *Service) Run(ctx context.Context) error {
 	for s.cfg.Device != nil && loop.Sleep(ctx, loop.Coarse(s.cfg.Registry.Scale(interval/2+rand.N(interval)))) {
 		s.prune()
 		stats, started := sync.OnceValue(s.cfg.Device.Stats), 0
-		for _, r := range s.cfg.Registry.All() {
-			if started == burst || r.Capabilities&record.Preshares == 0 || !s.cfg.Peers.Alive(r.ID) {
-				continue
+		for _, r := range s.inTurn() {
+			if started == burst {
+				break
 			}
 			if p := s.due(r, stats, idle); p != nil {
 				started++
@@ -177,6 +177,18 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// inTurn returns the reachable peers that take preshared keys. The peer whose last negotiation failed most recently
+// comes last, so that peers which keep failing cannot take every place of a pass and every turn of the idle peers.
+func (s *Service) inTurn() []*record.Record {
+	records := slices.DeleteFunc(slices.Clone(s.cfg.Registry.All()), func(r *record.Record) bool {
+		return r.Capabilities&record.Preshares == 0 || !s.cfg.Peers.Alive(r.ID)
+	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	slices.SortStableFunc(records, func(a, b *record.Record) int { return s.peerLocked(a.ID).retry.Compare(s.peerLocked(b.ID).retry) })
+	return records
 }
 
 // prune drops the state of members that have had no record for a while. Leaves come and go all the time.
