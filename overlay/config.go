@@ -138,7 +138,8 @@ type Config struct {
 	// gw.example.org:17946, whose addresses are used like those of Endpoints and
 	// Seeds. They are looked up at the start, which does not wait for it, again
 	// while a gateway is not reached, and every few minutes. At most 8,
-	// with Endpoints, and 64.
+	// with Endpoints, and 64. Peers learn the first four EndpointNames, and
+	// look them up while this gateway is unreachable.
 	EndpointNames, SeedNames []string
 
 	// LookupHost finds the addresses of a host name; nil means the resolver of

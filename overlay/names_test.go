@@ -207,3 +207,46 @@ func FuzzParseHostPort(f *testing.F) {
 		}
 	})
 }
+
+func TestTicketLeadsToAnIssuerWhoseAddressHasChanged(t *testing.T) {
+	t.Parallel()
+	const name = "gw.example.org:17946"
+	for _, offline := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var dns resolver
+			network, store := overlaytest.NewNetwork(overlaytest.Options{Seed: 1}), mustInit(t, "one", "10.1.0.0/16")
+			openAt := func(addr netip.Addr) *overlay.Mesh {
+				dns.set("gw.example.org", addr)
+				host := network.Host(addr)
+				m, err := overlay.Open(t.Context(), overlay.Config{
+					Store: store, Device: overlay.DeviceNone, Port: 17946,
+					ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs, LookupHost: dns.lookup, EndpointNames: []string{name},
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
+				return m
+			}
+			request := overlay.TicketRequest{Site: "two", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.2.0.0/16")}}
+			var ticket overlay.Ticket
+			var err error
+			if offline {
+				ticket, err = overlay.NewTicketWithNames(store, request, []netip.AddrPort{endpoint(0)}, []string{name})
+			} else {
+				m := openAt(underlay(0))
+				ticket, err = m.Ticket(request)
+				err = errors.Join(err, m.Close())
+			}
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer openAt(underlay(10)).Close()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			options := overlay.JoinOptions{ListenPacket: network.Host(underlay(1)).ListenPacket, LookupHost: dns.lookup}
+			if _, err := overlay.Join(ctx, new(overlay.MemStore), ticket, options); err != nil {
+				t.Errorf("offline: %t: %v", offline, err)
+			}
+		})
+	}
+}

@@ -101,6 +101,7 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 		Exports:     last.exports,
 		Attached:    m.cfg.behindAttachment,
 
+		EndpointNames:   m.cfg.EndpointNames,
 		Standalone:      m.cfg.Device == DeviceNetstack,
 		LearnedPriority: m.cfg.Routing.Priority,
 		ECN:             m.cfg.Datapath != DatapathWireGuardGo,

@@ -3,6 +3,7 @@ package overlay
 import (
 	"cmp"
 	"encoding/hex"
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -148,7 +149,17 @@ func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
 // NewTicket makes a ticket from the state of a gateway that is not running; seeds are the endpoints that it will
 // have. Errors are those of Mesh.Ticket, and ErrStateInUse if the gateway is running.
 func NewTicket(store Store, req TicketRequest, seeds []netip.AddrPort) (Ticket, error) {
-	return publicTicket(ca.NewTicketOffline(store, ca.TicketRequest(req), seeds))
+	return NewTicketWithNames(store, req, seeds, nil)
+}
+
+// NewTicketWithNames is NewTicket for a gateway that has Config.EndpointNames. The ticket contains the first four names.
+func NewTicketWithNames(store Store, req TicketRequest, seeds []netip.AddrPort, names []string) (Ticket, error) {
+	for _, name := range names {
+		if _, _, err := ParseHostPort(name); err != nil {
+			return Ticket{}, fmt.Errorf("%w: the name %q %w", ErrTicketRequest, name, err)
+		}
+	}
+	return publicTicket(ca.NewTicketOffline(store, ca.TicketRequest(req), seeds, names...))
 }
 
 func publicTicket(t ca.Ticket, err error) (Ticket, error) {

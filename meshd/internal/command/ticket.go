@@ -201,7 +201,7 @@ func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, s
 			"start it (meshd run), or give the address at which it will be reachable: --endpoint ADDRESS:PORT",
 		)
 	}
-	t, err := overlay.NewTicket(overlay.OpenDir(c.State), req.Overlay(), seeds)
+	t, err := overlay.NewTicketWithNames(overlay.OpenDir(c.State), req.Overlay(), seeds, c.EndpointNames)
 	if errors.Is(err, overlay.ErrStateInUse) {
 		return ctl.Ticket{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}

@@ -64,14 +64,14 @@ type TicketStatus struct {
 }
 
 // NewTicketOffline is Issuer.NewTicket for the store of a gateway that is not running.
-func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPort) (Ticket, error) {
+func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPort, seedNames ...string) (Ticket, error) {
 	return offline(store, func(self *state.Identity, i *Issuer) (Ticket, error) {
-		return i.NewTicket(req, self, seeds, self.Now())
+		return i.NewTicket(req, self, seeds, self.Now(), seedNames...)
 	})
 }
 
-// NewTicket signs and stores a ticket of the gateway self. seeds are that gateway's endpoints. Only a reusable ticket
-// has seedNames, because other tickets are used soon.
+// NewTicket signs and stores a ticket of the gateway self. seeds are that gateway's endpoints, and seedNames are
+// host names with a port.
 func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time, seedNames ...string) (Ticket, error) {
 	entry, err := req.row(i.delegation, i.cfg.Root.ID(), now)
 	if err != nil {
@@ -143,9 +143,7 @@ func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seed
 	if entry.Relay {
 		t.Permissions |= trust.MayRelay
 	}
-	if entry.Reusable() {
-		t.SeedNames = seedNames[:min(len(seedNames), trust.MaxSeedNames)]
-	}
+	t.SeedNames = seedNames[:min(len(seedNames), trust.MaxSeedNames)]
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails (crypto/rand)
 	if entry.hasStandbys() {

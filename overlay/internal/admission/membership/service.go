@@ -49,7 +49,7 @@ type Config struct {
 	Lifetime time.Duration   // of the certificates that this gateway signs; zero means ca.CertificateLifetime
 	Stopped  <-chan struct{} // closed when the mesh has ended
 
-	SeedNames []string // for reusable tickets, as "host:port"
+	SeedNames []string // for tickets, as "host:port"
 }
 
 // Service runs on every gateway, issuer or not. Safe for concurrent use.

@@ -24,6 +24,7 @@ type Record struct {
 	WireGuard         trust.ExchangeKey
 	Link              trust.ExchangeKey
 	Endpoints         []netip.AddrPort // best first, at most 8
+	EndpointNames     []string         // host names with a port, not validated; at most MaxEndpointNames
 	Routes            []Route          // ascending by prefix, at most 64
 	Capabilities      Capabilities
 	Sequence          uint64 // 1 … 2^62−1
@@ -186,6 +187,7 @@ func (r Record) Sign(mesh trust.MeshID, identity ed25519.PrivateKey) ([]byte, er
 	}
 	w.Optional(48, r.PeerKeys.encode())
 	w.Optional(52, encodeClients(r.Clients))
+	w.Optional(56, encodeEndpointNames(r.EndpointNames))
 	body, err := w.Bytes()
 	if err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -238,6 +240,7 @@ func Decode(raw []byte) (*Record, error) {
 	}
 	rec.PeerKeys = decodePeerKeys(r.Optional(48))
 	clients := r.Optional(52)
+	rec.EndpointNames = decodeEndpointNames(r.Optional(56))
 	r.Fail(rec.checkForm(flags))
 	if err := r.Close(); err != nil {
 		return nil, fmt.Errorf("record: %w", err)

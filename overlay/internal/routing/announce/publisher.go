@@ -69,6 +69,8 @@ type Config struct {
 	HasWarnings func() bool // the value of record.HasWarnings; nil means false
 	Unconfirmed func() bool // the value of record.PolicyUnconfirmed; nil means false
 
+	EndpointNames []string // the first record.MaxEndpointNames are announced
+
 	LearnedPriority uint16 // of the routes that Learn finds
 }
 
@@ -243,6 +245,7 @@ func (p *Publisher) Draft() record.Record {
 		Policy:       p.cfg.Registry.PolicyStamp(),
 		Signers:      p.cfg.Registry.SignerDigests(),
 	}
+	r.EndpointNames = p.cfg.EndpointNames[:min(len(p.cfg.EndpointNames), record.MaxEndpointNames)]
 	r.Capabilities |= record.ComparesDigests | record.KnowsLeaves | record.FollowsDocument | p.cfg.Registry.LocalPolicyCapabilities()
 	if p.cfg.Homes != nil {
 		r.Homes = p.cfg.Homes()

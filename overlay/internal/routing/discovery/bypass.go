@@ -41,7 +41,7 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 
 func (s *Service) probeRerouted(rerouted func(netip.Addr) bool) {
 	for _, r := range s.cfg.Registry.All() {
-		if slices.ContainsFunc(slices.Concat(r.Endpoints, s.seenAt(r.ID)), func(e netip.AddrPort) bool { return rerouted(e.Addr()) }) {
+		if slices.ContainsFunc(slices.Concat(s.EndpointsOf(r), s.seenAt(r.ID)), func(e netip.AddrPort) bool { return rerouted(e.Addr()) }) {
 			s.UpdateCandidates(r)
 			s.cfg.Prober.ProbeUnreachable(r.ID)
 		}
@@ -75,7 +75,7 @@ func (s *Service) endpointsInsideMesh() []netip.Addr {
 		if r.ID == s.cfg.Self.ID || r.Left || s.cfg.Registry.Revoked(r.Chain) {
 			continue
 		}
-		if slices.ContainsFunc(r.Endpoints, func(e netip.AddrPort) bool { return inside(e.Addr().Unmap()) }) {
+		if slices.ContainsFunc(s.EndpointsOf(r), func(e netip.AddrPort) bool { return inside(e.Addr().Unmap()) }) {
 			for _, e := range s.admitted(r) {
 				add(e, false)
 			}

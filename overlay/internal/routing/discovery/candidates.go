@@ -50,17 +50,25 @@ func (s *Service) Forget(id trust.GatewayID) { s.private.Admit(id, nil, time.Now
 // peer that announces ever new addresses from using this gateway to scan the local network.
 func (s *Service) admitted(r *record.Record) []netip.AddrPort {
 	rules := s.rules()
-	private := slices.DeleteFunc(slices.Clone(r.Endpoints), func(e netip.AddrPort) bool {
+	endpoints := s.EndpointsOf(r)
+	private := slices.DeleteFunc(slices.Clone(endpoints), func(e netip.AddrPort) bool {
 		return !isPrivate(e.Addr()) || !rules.plausible(e, false)
 	})
 	admitted := s.private.Admit(r.ID, private, time.Now())
-	return slices.DeleteFunc(slices.Clone(r.Endpoints), func(e netip.AddrPort) bool {
+	return slices.DeleteFunc(endpoints, func(e netip.AddrPort) bool {
 		return slices.Contains(private, e) && !slices.Contains(admitted, e)
 	})
 }
 
 // Seeds returns the addresses from the configuration, from the ticket and from the DNS names of seeds.
-func (s *Service) Seeds() []netip.AddrPort { return slices.Concat(s.cfg.Seeds, s.resolver.addrs(true)) }
+func (s *Service) Seeds() []netip.AddrPort {
+	return slices.Concat(s.cfg.Seeds, s.cfg.Self.Seeds, s.resolver.addrs(true))
+}
+
+// ConfiguredSeeds returns RemoteSeeds without the seeds of the ticket, which the record of the ticket's issuer has too.
+func (s *Service) ConfiguredSeeds() []netip.AddrPort {
+	return slices.DeleteFunc(slices.Concat(s.cfg.Seeds, s.resolver.addrs(true)), s.isOwn)
+}
 
 // RemoteSeeds returns Seeds without this gateway's own socket.
 func (s *Service) RemoteSeeds() []netip.AddrPort { return slices.DeleteFunc(s.Seeds(), s.isOwn) }
@@ -90,7 +98,7 @@ func (s *Service) TLSEndpoints(r *record.Record) (allowed []netip.AddrPort, refu
 	}
 	validated, _, _ := s.cfg.Peers.EndpointsOf(r.ID)
 	trusted := append(s.Seeds(), validated)
-	for _, e := range r.Endpoints {
+	for _, e := range s.EndpointsOf(r) {
 		switch addr := e.Addr().Unmap(); {
 		case addr.IsLoopback():
 		case !isPrivate(addr), slices.ContainsFunc(trusted, func(t netip.AddrPort) bool { return t.Addr().Unmap() == addr }):

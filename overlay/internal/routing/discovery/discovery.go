@@ -6,7 +6,6 @@ import (
 	"context"
 	"math/rand/v2"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/portmap"
@@ -56,7 +55,7 @@ type Config struct {
 	Device   Device
 	Listener Listener
 
-	Endpoints, Seeds         []netip.AddrPort                                             // as configured; the ticket's seeds are added
+	Endpoints, Seeds         []netip.AddrPort                                             // as configured
 	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort
 	LookupHost               func(ctx context.Context, host string) ([]netip.Addr, error) // nil: the host's resolver
 	PortMapping              bool
@@ -69,6 +68,7 @@ type Config struct {
 type Service struct {
 	cfg          Config
 	port         uint16
+	started      time.Time // by the wall clock
 	resolver     *resolver
 	nat64        nat64
 	mapper       *portmap.Mapper // nil without port mapping
@@ -79,8 +79,8 @@ type Service struct {
 
 // New returns a Service.
 func New(cfg Config) *Service {
-	cfg.Seeds = slices.Concat(cfg.Seeds, cfg.Self.Seeds)
 	s := &Service{cfg: cfg, port: cfg.Port.LocalPort(), resolver: newResolver(cfg), seedsChanged: loop.NewTrigger()}
+	s.started = cfg.Self.Now()
 	s.mapper = s.newMapper()
 	return s
 }

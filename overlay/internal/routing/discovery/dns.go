@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -20,29 +21,32 @@ const (
 	lookupTimeout = 15 * time.Second
 	// lookupTick is how often RunDNS checks whether lookups are due.
 	lookupTick = 5 * time.Second
-	// The backoff between lookups while a peer is unreachable, and the interval otherwise.
-	minLookupPause  = 5 * time.Second
-	maxLookupPause  = time.Minute
+	// The intervals between two lookups of a name: during a recent outage, during any other outage, and otherwise.
+	fastLookupPause = 10 * time.Second
+	slowLookupPause = time.Minute
 	idleLookupPause = 5 * time.Minute
 	// maxNameAddrs is how many addresses of one name are used.
 	maxNameAddrs = 4
 )
 
-// hostName is a configured host name with a port.
+// hostName is a host name with a port, from the configuration or from the record of a peer.
 type hostName struct {
 	text  string // as configured
 	host  string
 	port  uint16
-	seed  bool             // false: an endpoint of this gateway
+	seed  bool             // false: an endpoint of this gateway or of a peer
 	addrs []netip.AddrPort // of the last successful lookup
 	busy  bool             // a lookup is running
+	began time.Time        // of the last lookup
 }
 
-// resolver caches the addresses of the configured host names.
+// resolver caches the addresses of host names.
 type resolver struct {
 	lookup func(ctx context.Context, host string) ([]netip.Addr, error)
-	names  []*hostName
-	mu     sync.Mutex // guards addrs and busy of each name
+	names  []*hostName // from the configuration
+
+	mu      sync.Mutex                      // guards ofPeers, and addrs, busy and began of each name
+	ofPeers map[trust.GatewayID][]*hostName // of the peers that are unreachable
 }
 
 func newResolver(cfg Config) *resolver {
@@ -74,14 +78,20 @@ func (r *resolver) addrs(seeds bool) []netip.AddrPort {
 	return out
 }
 
-// begin marks a name as busy and reports whether it was idle.
-func (r *resolver) begin(n *hostName) bool {
+// begin reports whether a lookup of a name is due, and marks the name as busy if so.
+func (r *resolver) begin(n *hostName, pause time.Duration) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	idle := !n.busy
+	if n.busy || !isDue(n.began, pause) {
+		return false
+	}
 	n.busy = true
-	return idle
+	n.began = time.Now()
+	return true
 }
+
+// isDue reports whether a pause has passed, rounded to the nearest lookupTick.
+func isDue(last time.Time, pause time.Duration) bool { return time.Since(last) >= pause-lookupTick/2 }
 
 // resolve looks a name up and reports whether its addresses have changed. A failure keeps the old addresses, because
 // the DNS server may be behind the link that is down.
@@ -118,38 +128,41 @@ func (r *resolver) resolve(ctx context.Context, n *hostName) (changed bool, err 
 	return changed, nil
 }
 
-// RunDNS resolves the configured names and, on an IPv6-only host, the NAT64 prefix. Each lookup has its own
-// goroutine, so that one that hangs delays no other.
+// RunDNS resolves the configured names, the names of unreachable peers and, on an IPv6-only host, the NAT64 prefix.
+// Each lookup has its own goroutine, so that a lookup that hangs delays no other lookup.
 func (s *Service) RunDNS(ctx context.Context) error {
 	var lookups sync.WaitGroup
 	defer lookups.Wait()
-	tick := lookupTick
-	if len(s.resolver.names) == 0 {
-		tick = maxLookupPause // only for NAT64
-	}
-	var last time.Time
-	for pause := minLookupPause; ; {
-		wait := idleLookupPause
-		if s.cfg.Peers.Incomplete() {
-			wait = pause
-		} else {
-			pause = minLookupPause
-		}
-		if now := time.Now(); last.IsZero() || now.Sub(last) >= wait {
-			last, pause = now, min(2*pause, maxLookupPause)
+	var lastNAT64 time.Time
+	for {
+		pause := s.lookupPause()
+		if isDue(lastNAT64, max(pause, slowLookupPause)) {
+			lastNAT64 = time.Now()
 			if s.isIPv6Only() {
 				lookups.Go(func() { s.refreshNAT64(ctx) })
 			}
-			for _, n := range s.resolver.names {
-				if s.resolver.begin(n) {
-					lookups.Go(func() { s.refreshName(ctx, n) })
-				}
+		}
+		for _, n := range s.resolver.names {
+			if s.resolver.begin(n, pause) {
+				lookups.Go(func() { s.refreshName(ctx, n) })
 			}
 		}
-		if !loop.Sleep(ctx, loop.Coarse(tick)) {
+		s.resolvePeers(ctx, &lookups)
+		if !loop.Sleep(ctx, loop.Coarse(lookupTick)) {
 			return nil
 		}
 	}
+}
+
+// lookupPause returns the interval between two lookups of a configured name.
+func (s *Service) lookupPause() time.Duration {
+	switch {
+	case !s.cfg.Peers.Incomplete():
+		return idleLookupPause
+	case len(s.resolver.names) > 0 && s.InRecentOutage():
+		return fastLookupPause
+	}
+	return slowLookupPause
 }
 
 func (s *Service) refreshName(ctx context.Context, n *hostName) {

@@ -10,6 +10,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -36,6 +37,8 @@ const (
 	// because the gateways of a mesh are often started together.
 	minPause = time.Second
 	maxPause = time.Minute
+	// seedPause is the pause between introductions to the configured seeds during a recent outage.
+	seedPause = 10 * time.Second
 	// maxConcurrent bounds the handshakes of one round that run at the same time.
 	maxConcurrent = 32
 	// maxStored is how many unreachable peers get an introduction in one round. Probes tell the others that this
@@ -115,6 +118,9 @@ func (i *Introducer) Run(ctx context.Context) error {
 	var rounds errgroup.Group
 	rounds.SetLimit(2)                   // new seeds do not wait for silent ones
 	defer func() { _ = rounds.Wait() }() // no round returns an error
+	var seeds sync.WaitGroup
+	defer seeds.Wait()
+	seeds.Go(func() { i.retrySeeds(ctx) })
 	var metered meteredRounds
 	for wait := minPause; ; wait = min(2*wait, maxPause) {
 		for i.cfg.Attached != nil && i.cfg.Attached() {
@@ -144,13 +150,24 @@ func (i *Introducer) Run(ctx context.Context) error {
 	}
 }
 
+// retrySeeds introduces this gateway to the configured seeds without backoff during a recent outage, until ctx ends.
+// A seed may be the only known address of the lost peer, and the prober does not know whose address a seed is.
+func (i *Introducer) retrySeeds(ctx context.Context) {
+	for loop.Sleep(ctx, loop.Coarse(seedPause)) {
+		silent := slices.DeleteFunc(i.cfg.Discovery.ConfiguredSeeds(), i.cfg.Peers.IsLiveEndpoint)
+		if len(silent) > 0 && i.cfg.Discovery.InRecentOutage() {
+			each(ctx, i.cfg.Discovery.DirectPaths(silent), i.introduce)
+		}
+	}
+}
+
 // Reach introduces this member at the endpoints of a gateway, and returns when all have answered or failed.
 func (i *Introducer) Reach(ctx context.Context, r *record.Record) {
-	to := r.Endpoints
+	to := i.cfg.Discovery.EndpointsOf(r)
 	if validated, _, _ := i.cfg.Peers.EndpointsOf(r.ID); validated.IsValid() && !slices.Contains(to, validated) {
-		to = append(slices.Clone(to), validated)
+		to = append(to, validated)
 	}
-	each(ctx, i.cfg.Discovery.DirectPaths(slices.Clone(to)), i.introduce)
+	each(ctx, i.cfg.Discovery.DirectPaths(to), i.introduce)
 }
 
 // each calls dial for all paths concurrently and waits for the last.
@@ -205,6 +222,11 @@ func (i *Introducer) unreachable() []via.Path {
 	}
 	if len(live) == 0 { // the whole mesh may have been off
 		expired = maxConcurrent / 2
+	}
+	for _, addr := range i.cfg.Discovery.NamedEndpoints() {
+		if !live[addr] && !slices.Contains(down, addr) {
+			down = append(down, addr)
+		}
 	}
 	out := peers.Sample(down, stored)
 	for _, addr := range append(peers.Sample(i.cfg.Peers.ExpiredEndpoints(), expired), i.cfg.Discovery.RemoteSeeds()...) {
