@@ -184,10 +184,11 @@ suites:
 
   - name: sim-ci
     tier: ci
-    help: the simulator with 50 fixed fault schedules, and the membership simulator with ten
-    about: overlay/internal/peering/... overlay/internal/admission/... overlay/overlaytest internal/lab/sim/...
+    help: the simulator with 50 fixed fault schedules and 50 fixed histories, and the membership simulator with ten seeds
+    about: overlay/internal/peering/... overlay/internal/routing/discovery overlay/internal/routing/introduce overlay/internal/admission/... overlay/overlaytest internal/lab/sim/...
     run: |
       go run ./internal/lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
+      go run ./internal/lab/sim -recovery -seeds 50 -seed 1 -shrink 10s
       go run ./internal/lab/sim/trust -seeds 10 -seed 101 -shrink 1m
 
   - name: robustness-ci
@@ -519,6 +520,13 @@ suites:
     help: the simulator with SEEDS (50) fault schedules from SEED (random) on, and GATEWAYS (30) gateways
     about: internal/lab/sim/...
     run: go run ./internal/lab/sim -seeds "${SEEDS:-50}" -seed "${SEED:-0}" -gateways "${GATEWAYS:-30}"
+    shard: 2
+
+  - name: sim-recovery
+    tier: heavy
+    help: sites reconnect within 30 s after each of SEEDS (1000) random histories of faults, from SEED (random) on; five minutes
+    about: internal/lab/sim/...
+    run: go run ./internal/lab/sim -recovery -seeds "${SEEDS:-1000}" -seed "${SEED:-0}" -shrink 10s "$@"
     shard: 2
 
   - name: sim-trust

@@ -25,6 +25,7 @@ type traffic struct {
 	sent  map[[2]int]unseen // by index
 	quiet bool              // the test sends the packets
 	count map[string]int    // packets that arrived, by the site that got them
+	last  map[[2]int]uint16 // the highest number of World.Send that has arrived, by index
 }
 
 // unseen are packets from one gateway to another of which none has arrived yet.
@@ -70,7 +71,7 @@ func (g *Gateway) openDevice(c wgdev.Config) (wgdev.Device, error) {
 func newTraffic(w *World) *traffic {
 	return &traffic{
 		world: w, stop: make(chan struct{}), done: make(chan struct{}),
-		sent: make(map[[2]int]unseen), count: make(map[string]int),
+		sent: make(map[[2]int]unseen), count: make(map[string]int), last: make(map[[2]int]uint16),
 	}
 }
 
@@ -97,6 +98,27 @@ func (t *traffic) arrived(p []byte) {
 	defer t.mu.Unlock()
 	delete(t.sent, [2]int{a, b})
 	t.count[t.world.gateways[b].Site]++
+	t.last[[2]int{a, b}] = max(t.last[[2]int{a, b}], binary.BigEndian.Uint16(p[numberAt:]))
+}
+
+// numberAt is the offset of the identification in an IPv4 header, which holds the number of World.Send.
+const numberAt = 4
+
+// Send sends a numbered packet from the site of one gateway to the site of another. It needs a Carrier, and does
+// nothing if the first gateway does not run.
+func (w *World) Send(from, to int, number uint16) {
+	p := packet(w.gateways[from].Prefixes[0], w.gateways[to].Prefixes[0], from, to)
+	binary.BigEndian.PutUint16(p[numberAt:], number)
+	if tap := w.gateways[from].device(); tap != nil {
+		tap.Inject(p)
+	}
+}
+
+// Received returns the highest number of Send that has arrived from one gateway at another, or 0.
+func (w *World) Received(from, to int) uint16 {
+	w.traffic.mu.Lock()
+	defer w.traffic.mu.Unlock()
+	return w.traffic.last[[2]int{from, to}]
 }
 
 // tick sends the packets of a second and looks for those that are missing.

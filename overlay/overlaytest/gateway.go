@@ -61,6 +61,7 @@ func (g *Gateway) config() overlay.Config {
 	c := overlay.Config{
 		Store: g.disk.open(), Device: overlay.DeviceNone, Port: overlay.DefaultPort,
 		ListenPacket: g.host.ListenPacket, LocalAddrs: g.host.Addrs, Now: g.now, Routes: g.routes,
+		LookupHost: g.world.lookupFor(g),
 	}
 	if g.world.options.Configure != nil {
 		g.world.options.Configure(g, &c)

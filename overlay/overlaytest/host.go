@@ -21,6 +21,10 @@ type Host struct {
 	// The rest is guarded by Network.mu.
 	stats Stats
 	next  uint16 // where the search for a free port begins
+
+	current               netip.Addr // the address in datagrams; differs from addr after Gateway.Renumber
+	uplink                Uplink
+	stalledIn, stalledOut []datagram
 }
 
 // firstPort is the first of the ports given to sockets that ask for any: the
@@ -37,8 +41,9 @@ func (n *Network) Host(addr netip.Addr) *Host {
 func (n *Network) hostLocked(addr netip.Addr, nat *NAT) *Host {
 	h := n.hosts[addr]
 	if h == nil {
-		h = &Host{network: n, addr: addr, number: uint32(len(n.hosts)), nat: nat, next: firstPort}
+		h = &Host{network: n, addr: addr, current: addr, number: uint32(len(n.hosts)), nat: nat, next: firstPort}
 		n.hosts[addr] = h
+		n.reachable[addr] = h
 	}
 	return h
 }
@@ -50,7 +55,11 @@ func (h *Host) towards(other *Host) uint64 { return uint64(h.number)<<32 | uint6
 func (h *Host) Addr() netip.Addr { return h.addr }
 
 // Addrs is for overlay.Config.LocalAddrs.
-func (h *Host) Addrs() []netip.Addr { return []netip.Addr{h.addr} }
+func (h *Host) Addrs() []netip.Addr {
+	h.network.mu.Lock()
+	defer h.network.mu.Unlock()
+	return []netip.Addr{h.current}
+}
 
 // Stats returns what the host sent so far.
 func (h *Host) Stats() Stats {

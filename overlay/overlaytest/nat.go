@@ -12,6 +12,7 @@ import (
 type NAT struct {
 	network *Network
 	outer   *NAT        // that hides this one; nil: its address is public
+	addr    netip.Addr  // guarded by Network.mu
 	box     *natbox.Box // guarded by Network.mu
 }
 
@@ -96,7 +97,7 @@ func (n *Network) newNAT(outer *NAT, addr netip.Addr, o NATOptions) *NAT {
 	if err := o.box().Validate(); err != nil {
 		panic(fmt.Sprintf("overlaytest: NAT %v: %v", addr, err))
 	}
-	t := &NAT{network: n, outer: outer, box: natbox.New(addr, o.box())}
+	t := &NAT{network: n, outer: outer, addr: addr, box: natbox.New(addr, o.box())}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.nats[addr] = t
@@ -122,12 +123,12 @@ func (t *NAT) Restart() {
 // false if a router does not let it pass. It goes up from LAN to LAN until it
 // is where its destination is, and down from there.
 func (n *Network) translateLocked(h *Host, from, to netip.AddrPort, now time.Time) (_, _ netip.AddrPort, ok bool) {
-	f := natbox.Flow{Protocol: natbox.UDP, From: from, To: to}
+	f := natbox.Flow{Protocol: natbox.UDP, From: netip.AddrPortFrom(h.current, from.Port()), To: to}
 	lan, down := h.nat, false // nil: the internet
 	for {
 		verdict := natbox.Dropped
-		if host := n.hosts[f.To.Addr()]; host != nil && host.nat == lan {
-			return f.From, f.To, true
+		if host := n.reachable[f.To.Addr()]; host != nil && host.nat == lan {
+			return f.From, netip.AddrPortFrom(host.addr, f.To.Port()), true
 		}
 		if t := n.nats[f.To.Addr()]; t != nil && t.outer == lan {
 			f, verdict = t.box.In(f, now)

@@ -30,6 +30,8 @@ type Network struct {
 	earlier chan struct{}      // capacity 1: a datagram arrives before that
 	stats   Stats
 	far     distances
+
+	reachable map[netip.Addr]*Host // by their current address
 }
 
 // pair is a direction between two hosts.
@@ -87,6 +89,8 @@ func NewNetwork(o Options) *Network {
 		busy:    make(map[pair]time.Time),
 		earlier: make(chan struct{}, 1),
 		far:     newDistances(o.Seed),
+
+		reachable: make(map[netip.Addr]*Host),
 	}
 }
 
@@ -196,6 +200,10 @@ func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 	s := n.sockets[to]
 	if s == nil || !inside || !n.connectedLocked(h.addr, s.host.addr) {
 		n.loseLocked(h)
+		n.mu.Unlock()
+		return
+	}
+	if !n.passUplinksLocked(h, from, s, b) {
 		n.mu.Unlock()
 		return
 	}

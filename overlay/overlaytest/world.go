@@ -37,13 +37,19 @@ type WorldOptions struct {
 	// the lowest index: customers of one provider, or two gateways in one home.
 	// Each must have a NAT.
 	Neighbours []int
+	// Relays are the gateways that may relay, besides gateway 0.
+	Relays []int
 	// Network is the initial network.
 	Network Options
 	// Carrier selects the data plane; empty means Nothing.
 	Carrier Carrier
+	// Quiet leaves it to the test to send packets, with World.Send.
+	Quiet bool
 	// Configure changes the configuration of a gateway before each start; nil
 	// changes nothing.
 	Configure func(g *Gateway, c *overlay.Config)
+	// LookupHost is the DNS resolver of each gateway, also during its join; nil means the resolver of this machine.
+	LookupHost func(ctx context.Context, g *Gateway, host string) ([]netip.Addr, error)
 	// Bound is how long views of connected gateways may differ after the last
 	// fault; zero means 60 s.
 	Bound time.Duration
@@ -104,7 +110,7 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 	for i := range o.Gateways {
 		w.gateways = append(w.gateways, w.newGateway(i))
 	}
-	if o.Carrier == Nothing {
+	if o.Carrier == Nothing || o.Quiet {
 		close(w.traffic.done)
 	} else {
 		go w.traffic.run() // until wait
@@ -331,17 +337,29 @@ const enrolTimeout = time.Minute
 
 // enrol joins g by a ticket of the first gateway.
 func (w *World) enrol(g *Gateway) error {
-	ticket, err := w.gateways[0].mesh.Ticket(overlay.TicketRequest{Site: g.Site, Gateway: g.Name, Prefixes: g.Prefixes})
+	request := overlay.TicketRequest{Site: g.Site, Gateway: g.Name, Prefixes: g.Prefixes, Relay: slices.Contains(w.options.Relays, g.Index)}
+	ticket, err := w.gateways[0].mesh.Ticket(request)
 	if err != nil {
 		return fmt.Errorf("ticket for %s: %w", g.Name, err)
 	}
 	ctx, cancel := context.WithTimeout(w.t.Context(), enrolTimeout)
 	defer cancel()
-	_, err = overlay.Join(ctx, g.disk.open(), ticket, overlay.JoinOptions{ListenPacket: g.host.ListenPacket, Now: g.now})
+	options := overlay.JoinOptions{ListenPacket: g.host.ListenPacket, Now: g.now, LookupHost: w.lookupFor(g)}
+	_, err = overlay.Join(ctx, g.disk.open(), ticket, options)
 	if err != nil {
 		return fmt.Errorf("join %s: %w", g.Name, err)
 	}
 	return nil
+}
+
+// lookupFor returns the value of overlay.Config.LookupHost for a gateway.
+func (w *World) lookupFor(g *Gateway) func(context.Context, string) ([]netip.Addr, error) {
+	if w.options.LookupHost == nil {
+		return nil
+	}
+	return func(ctx context.Context, host string) ([]netip.Addr, error) {
+		return w.options.LookupHost(ctx, g, host)
+	}
 }
 
 // Stop is Close without failing the test for faults. It returns the errors of stopping.

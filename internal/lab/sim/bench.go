@@ -16,7 +16,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/sim/play"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/schedule"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/steady"
 )
@@ -55,7 +54,7 @@ const memoryLimit = "GOMEMLIMIT=7GiB"
 func (b *bench) run(ctx context.Context, s schedule.Schedule) (trial, error) {
 	start := time.Now()
 	t := trial{schedule: s}
-	said, err := b.process(ctx, s, &t.Result)
+	said, err := process(ctx, b, "TestTrial", s, &t.Result)
 	t.took = time.Since(start)
 	if err != nil && ctx.Err() == nil {
 		// A panic or a deadlock is a broken rule too.
@@ -65,11 +64,11 @@ func (b *bench) run(ctx context.Context, s schedule.Schedule) (trial, error) {
 	return t, err
 }
 
-// process runs the program with a schedule, and
+// process runs a test of the program with a schedule or a history, and
 // reads its result. All that the process sees is the same each time, the
 // names of its files included: even the lengths of its arguments move what lies
 // in its memory, and with that the order of maps with pointers for keys.
-func (b *bench) process(ctx context.Context, input schedule.Schedule, result *play.Result) (said string, err error) {
+func process[Input, Result any](ctx context.Context, b *bench, test string, input Input, result *Result) (said string, err error) {
 	dir := filepath.Join(b.dir, fmt.Sprint("run", b.serial.Add(1)))
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return "", err
@@ -82,7 +81,8 @@ func (b *bench) process(ctx context.Context, input schedule.Schedule, result *pl
 	if err := os.WriteFile(filepath.Join(dir, "input.json"), text, 0o600); err != nil {
 		return "", err
 	}
-	cmd := exec.CommandContext(ctx, b.program, "-test.run", "^TestTrial$", "-test.timeout", trialTimeout, "-schedule", "input.json", "-result", "result.json", "-log", b.log)
+	cmd := exec.CommandContext(ctx, b.program, "-test.run", "^"+test+"$", "-test.timeout", trialTimeout,
+		"-schedule", "input.json", "-result", "result.json", "-log", b.log)
 	cmd.Args[0], cmd.Dir = "trial.test", dir
 	cmd.Env = append(steady.Env(), memoryLimit, "PWD=/")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}

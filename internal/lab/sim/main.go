@@ -4,6 +4,7 @@
 //	go run ./internal/lab/sim -seeds 1000 -gateways 30
 //	go run ./internal/lab/sim -seeds 1 -seed 4711        # the same run again
 //	go run ./internal/lab/sim -schedule failed.json      # a schedule that was kept
+//	go run ./internal/lab/sim -recovery -seeds 1000      # histories of uplink faults; see package history
 //
 // A schedule that breaks a rule is shrunk to a small one that still does, and
 // kept as a file.
@@ -41,6 +42,7 @@ type options struct {
 	shrink   time.Duration
 	log      string
 	verbose  bool
+	recovery bool
 }
 
 func main() {
@@ -63,6 +65,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	flags.DurationVar(&o.shrink, "shrink", 3*time.Minute, "how long to look for a smaller schedule; 0 does not")
 	flags.StringVar(&o.log, "log", "", "print what the gateway of this `name` logs, or all; a run may differ from one without")
 	flags.BoolVar(&o.verbose, "v", false, "print a line for every seed")
+	flags.BoolVar(&o.recovery, "recovery", false, "play histories of uplink faults in small meshes, and check that the sites reconnect")
 	if err := flags.Parse(args); err != nil {
 		return 2
 	}
@@ -70,7 +73,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintln(stderr, "error: want -gateways 4 to 400, -seeds and -jobs above zero, and no arguments")
 		return 2
 	}
-	broken, err := simulate(ctx, o, stdout)
+	suite := simulate
+	if o.recovery {
+		suite = simulateRecovery
+	}
+	broken, err := suite(ctx, o, stdout)
 	switch {
 	case err != nil:
 		fmt.Fprintln(stderr, "error:", err)

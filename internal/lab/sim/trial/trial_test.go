@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 
 	"github.com/planetmesh/planetmesh/internal/lab/sim/figures"
+	"github.com/planetmesh/planetmesh/internal/lab/sim/history"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/play"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/schedule"
 	"github.com/planetmesh/planetmesh/internal/testwait"
@@ -58,6 +59,27 @@ func TestTrial(t *testing.T) {
 	}
 	t.Logf("%+v", r)
 	for _, line := range r.Broken {
+		t.Error(line)
+	}
+}
+
+// TestRecovery plays one history for make sim-recovery. Without a file it plays that of -seed.
+func TestRecovery(t *testing.T) {
+	testwait.Long(t)
+	h := history.Simulated(*seed)
+	if *scheduleFile != "" {
+		h = history.History{}
+		mustRead(t, *scheduleFile, &h)
+	}
+	t.Log(h)
+	cryptotest.SetGlobalRandom(t, h.Seed)
+	var r history.Result
+	synctest.Test(t, func(t *testing.T) { r = play.Recover(t, h, logger) })
+	if *resultFile != "" {
+		mustWrite(t, *resultFile, r)
+		return
+	}
+	for _, line := range append(r.Late, r.FalseUp...) {
 		t.Error(line)
 	}
 }
