@@ -6,6 +6,7 @@
 //	make robustness SEEDS=100
 //	make robustness SEEDS=1 SEED=4711 TESTFLAGS=-v          # that seed again, with its steps
 //	make robustness TESTFLAGS=bin/robustness/4711.json      # a shrunk scenario
+//	make robustness SEEDS=0 TESTFLAGS='-histories 20'       # only histories of uplink faults
 //
 // docs/dev/robustness.md describes the invariants and their exclusions.
 package main
@@ -56,6 +57,7 @@ func main() {
 	var o options
 	seeds := flag.Int("seeds", 50, "how many seeds to run")
 	seed := flag.Uint64("seed", 0, "the first seed; 0 draws one")
+	histories := flag.Int("histories", -1, "how many histories of uplink faults to play first; the default is one for every ten seeds")
 	verbose := flag.Bool("v", false, "print each step with its duration")
 	flag.StringVar(&o.meshd, "meshd", "bin/meshd", "the `program` under test")
 	o.releases = make(map[scenario.Value]*string)
@@ -85,11 +87,10 @@ func main() {
 		}
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	scenarios, err := load(flag.Args(), cmp.Or(*seed, 1+rand.Uint64N(1_000_000_000)), *seeds)
-	broken := 0
-	if err = errors.Join(err, netlab.Elevate(), o.inspect(ctx, scenarios)); err == nil {
-		broken, err = o.runAll(ctx, scenarios, os.Stdout)
+	if *histories < 0 && flag.NArg() == 0 {
+		*histories = *seeds / 10
 	}
+	broken, err := o.run(ctx, flag.Args(), cmp.Or(*seed, 1+rand.Uint64N(1_000_000_000)), *seeds, *histories)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "error:", err)
@@ -98,6 +99,25 @@ func main() {
 	if broken > 0 {
 		os.Exit(3)
 	}
+}
+
+// run plays the histories and then the scenarios, and returns how many were broken.
+func (o options) run(ctx context.Context, files []string, first uint64, seeds, histories int) (broken int, err error) {
+	scenarios, err := load(files, first, seeds)
+	if err == nil && len(scenarios) == 0 && histories <= 0 {
+		err = errors.New("want -seeds or -histories above zero")
+	}
+	if err = errors.Join(err, netlab.Elevate(), o.inspect(ctx, scenarios)); err != nil {
+		return 0, err
+	}
+	if histories > 0 {
+		broken, err = o.runHistories(ctx, first, histories, os.Stdout)
+	}
+	if err != nil || len(scenarios) == 0 {
+		return broken, err
+	}
+	more, err := o.runAll(ctx, scenarios, os.Stdout)
+	return broken + more, err
 }
 
 // load reads the scenarios of the files, or draws those of the seeds if there is no file.
@@ -115,9 +135,6 @@ func load(files []string, first uint64, seeds int) (scenarios []scenario.Scenari
 	}
 	for i := 0; i < seeds && len(files) == 0; i++ {
 		scenarios = append(scenarios, scenario.Generate(first+uint64(i)))
-	}
-	if scenarios == nil {
-		return nil, errors.New("want -seeds above zero")
 	}
 	return scenarios, nil
 }
