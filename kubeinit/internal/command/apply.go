@@ -9,7 +9,7 @@ import (
 func newPlan() *cobra.Command {
 	var p cluster.Plan
 	cmd := &cobra.Command{
-		Use:   "plan -f FILE [-o PLAN]",
+		Use:   "plan [-f FILE] [-o PLAN]",
 		Short: "Show what apply would change",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -28,7 +28,7 @@ func newPlan() *cobra.Command {
 func newApply() *cobra.Command {
 	var a cluster.Apply
 	cmd := &cobra.Command{
-		Use:   "apply -f FILE [--plan PLAN] [--yes]",
+		Use:   "apply [-f FILE] [--plan PLAN] [--yes]",
 		Short: "Install the cluster, or converge it to the inventory",
 		Long: `Apply inspects the hosts, shows the plan, asks for confirmation and makes the changes. It is idempotent: it
 resumes an interrupted run, and changes nothing that already matches the inventory. If kubeadm fails on a host,

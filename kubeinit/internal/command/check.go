@@ -20,7 +20,7 @@ func newCheck() *cobra.Command {
 		asJSON     bool
 	)
 	cmd := &cobra.Command{
-		Use:   "check -f FILE",
+		Use:   "check [-f FILE]",
 		Short: "Run preflight checks on hosts and the network",
 		Long: `Check changes nothing. It gathers facts from every host and has the hosts probe the paths between them: ports,
 latency, loss, MTU and clock skew. It prints a matrix by site, and the cause and fix of each finding. An

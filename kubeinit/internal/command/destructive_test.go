@@ -15,7 +15,7 @@ import (
 // These commands destroy nothing but their output file, and these flags let no command destroy more.
 var (
 	harmlessCommands = []string{
-		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd snapshot", "invite create", "invite list", "kubeconfig", "plan", "report",
+		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd snapshot", "init", "invite create", "invite list", "kubeconfig", "plan", "report",
 		"status", "tenant add", "tenant list", "tenant update", "version",
 	}
 	harmlessFlags = []string{

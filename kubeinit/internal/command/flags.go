@@ -1,16 +1,43 @@
 package command
 
 import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
 )
 
+// defaultInventory is the file that init writes.
+const defaultInventory = "cluster.yaml"
+
+// firstCommands read defaultInventory without the flag. The other commands have no default, so that none of them removes or
+// replaces something in the cluster of the current directory by accident.
+var firstCommands = []string{"check", "plan", "apply", "status", "kubeconfig"}
+
 // addInventory adds the flag that names the inventory.
 func addInventory(cmd *cobra.Command, file *string) {
-	cmd.Flags().StringVarP(file, "file", "f", "", "inventory `FILE`")
-	if err := cmd.MarkFlagRequired("file"); err != nil {
-		panic(err) // the flag is defined above
+	usage := fmt.Sprintf("inventory `FILE`; required, but %s default to %s", textfmt.Enumerate(firstCommands, "and"), defaultInventory)
+	cmd.Flags().StringVarP(file, "file", "f", "", usage)
+	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
+		if cmd.Flags().Changed("file") {
+			return nil
+		}
+		if !slices.Contains(firstCommands, cmd.Name()) {
+			return cli.Usage(cli.Hint(errors.New(`required flag "file" not set`), cmd.CommandPath()+" --help"))
+		}
+		if _, err := os.Stat(defaultInventory); errors.Is(err, fs.ErrNotExist) {
+			const hint = "name the inventory with -f FILE, or write it: kubeinit init ADDRESS..."
+			return cli.Usage(cli.Hint(errors.New("there is no file "+defaultInventory), hint))
+		}
+		*file = defaultInventory
+		return nil
 	}
 }
 

@@ -16,7 +16,7 @@ func newKubeconfig() *cobra.Command {
 		o         certs.KubeconfigOptions
 	)
 	cmd := &cobra.Command{
-		Use:   "kubeconfig -f FILE [--server NAME] [--ttl 24h] [--out FILE]",
+		Use:   "kubeconfig [-f FILE] [--server NAME] [--ttl 24h] [--out FILE]",
 		Short: "Issue a short-lived kubeconfig for an administrator",
 		Long: `Kubeconfig generates a private key on this workstation, has the cluster sign a client certificate for it, and
 prints both as a kubeconfig. The certificate expires after --ttl; the key is sent to no host. It has the rights of

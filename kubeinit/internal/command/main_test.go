@@ -95,3 +95,15 @@ func TestStatusSaysWhyNoControlPlaneIsReachable(t *testing.T) {
 		t.Errorf("%q, want the error of host m", problem)
 	}
 }
+
+func TestOnlyTheCommandsOfAFirstClusterHaveADefaultInventory(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("cluster.yaml", []byte("colour: blue\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, command := range []string{"check", "plan", "apply", "status", "kubeconfig"} {
+		mustRun(t, cli.ExitFaults, command)
+	}
+	mustRun(t, cli.ExitUsage, "reset", "--yes")
+	mustRun(t, cli.ExitUsage, "upgrade", "--yes")
+}

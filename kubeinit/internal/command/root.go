@@ -50,10 +50,9 @@ idempotent: each run changes only what differs from the inventory.
 
 A first cluster:
 
-  kubeinit check -f cluster.yaml
-  kubeinit plan -f cluster.yaml
-  kubeinit apply -f cluster.yaml
-  kubeinit kubeconfig -f cluster.yaml --out admin.conf
+  kubeinit init ADDRESS...
+  kubeinit apply
+  kubeinit kubeconfig --server ADDRESS --out admin.conf
 
 In bash, the Tab key completes commands and flags after: source <(kubeinit completion bash)
 Other shells: kubeinit completion --help.
@@ -69,7 +68,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
 			root.AddCommand(cmd)
 		}
 	}
-	group("Install", newCheck(), newPlan(), newApply(), newBundle())
+	group("Install", newInit(), newCheck(), newPlan(), newApply(), newBundle())
 	group("Access and inspect", newKubeconfig(), newTenant(), newStatus(), newReport())
 	group("Maintain", newUpgrade(), newBackup(), newRestore(), newCerts(), newEtcd(), newSecrets(), newReset())
 	group("Lend servers", newInvite(), newNode())

@@ -24,7 +24,7 @@ func newStatus() *cobra.Command {
 		ignore []string
 	)
 	cmd := &cobra.Command{
-		Use:   "status -f FILE",
+		Use:   "status [-f FILE]",
 		Short: "Check the health of a cluster",
 		Long: `Status shows the nodes and the etcd members. It checks the control-plane components, etcd's alarms and size, all
 certificates, the backups, the services of the hosts, the gateways, the add-ons, the pod network and DNS, and prints

@@ -230,6 +230,9 @@ func (p *parser) jump(out *string) yamldoc.Read {
 	})
 }
 
+// IsName reports whether a text can be the name of a cluster, a site or a host.
+func IsName(text string) bool { return nameForm.MatchString(text) }
+
 // ParseJump reads user@address:port. The port may be left out, and is 22 then;
 // an IPv6 address with a port stands in brackets.
 func ParseJump(text string) (SSH, bool) {

@@ -28,6 +28,11 @@ const (
 	minKubeletDisk        = 1 << 30   // emptyDirs
 )
 
+// SuitsControlPlane reports whether a host has the CPUs and the memory for a control plane.
+func SuitsControlPlane(f *facts.Facts) bool {
+	return f.CPUs >= minControlPlaneCPUs && f.Memory >= minControlPlaneMemory
+}
+
 // hostChecker checks one host.
 type hostChecker struct {
 	*checker

@@ -1,0 +1,41 @@
+package command
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/cluster"
+)
+
+func newInit() *cobra.Command {
+	var o cluster.Init
+	cmd := &cobra.Command{
+		Use:   "init [USER@]ADDRESS[:PORT]...",
+		Short: "Write a first inventory for some machines",
+		Long: `Init logs in to the machines, changes nothing there, and writes an inventory with comments. Machines with an RTT of
+at most 5 ms share a site. Three machines of one site become the control planes, or else the first machine that is
+large enough. The ranges of nodes, pods and Services overlap no route of a machine. A user other than root needs sudo.
+Init never replaces a file.`,
+		Example: "  kubeinit init 203.0.113.10 203.0.113.11 ubuntu@198.51.100.9",
+		Args:    cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			o.Targets = args
+			return o.Run(cmd.Context(), console(cmd), func(text []byte, api string) {
+				file := ""
+				if o.File != defaultInventory {
+					file = " -f " + host.Quote(o.File)
+				}
+				out := cmd.OutOrStdout()
+				fmt.Fprintf(out, "%s\nwrote %s; read it, and then run:\n", text, o.File)
+				fmt.Fprintf(out, "  kubeinit apply%s\n", file)
+				fmt.Fprintf(out, "  kubeinit kubeconfig%s --server %s --out admin.conf\n", file, cmp.Or(api, "ADDRESS"))
+			})
+		},
+	}
+	cmd.Flags().StringVarP(&o.File, "file", "f", defaultInventory, "inventory `FILE` to create")
+	cmd.Flags().StringVar(&o.Name, "name", "planet", "`NAME` of the cluster")
+	return cmd
+}

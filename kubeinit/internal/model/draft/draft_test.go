@@ -1,0 +1,67 @@
+package draft
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+func pick[T any](r *rand.Rand, values ...T) T { return values[r.IntN(len(values))] }
+
+func TestEveryDraftIsAValidInventoryThatFitsTheMachines(t *testing.T) {
+	networks := prefixes("192.168.1.0/24", "10.77.0.9/32", "10.128.0.0/9", "10.0.0.0/8", "172.17.0.0/16", "2001:db8::/64")
+	for seed := range uint64(200) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		machines := make([]Machine, 1+r.IntN(8))
+		for i := range machines {
+			form := pick(r, "203.0.113.%d", "ubuntu@Host%d.example.org", "alias%d", "root@[2001:db8::%d]:2222", "2001:db8::%d", "007@192.0.2.1:%d")
+			target, err := ParseTarget(fmt.Sprintf(form, i+1))
+			if err != nil {
+				t.Fatal(err)
+			}
+			hostname := fmt.Sprintf("Server-%d.example.org", i)
+			if r.IntN(8) == 0 {
+				hostname = pick(r, "debian", "localhost", "null", "true", "1e3", "", "a: b", "x}\n")
+			}
+			machines[i] = Machine{SSH: target, Hostname: hostname, Large: r.IntN(4) > 0, Site: r.IntN(3), Networks: []netip.Prefix{pick(r, networks...)}}
+		}
+		machines[r.IntN(len(machines))].Large = true
+		d, err := New("planet", machines)
+		if err != nil {
+			t.Fatalf("seed %d: %v", seed, err)
+		}
+		inv, err := inventory.Parse("cluster.yaml", d.Text())
+		if err != nil || len(inv.Warnings) > 0 {
+			t.Fatalf("seed %d: %v, %v\n%s", seed, err, inv, d.Text())
+		}
+		planes := inv.With(inventory.ControlPlane)
+		for i, m := range machines {
+			h := inv.Hosts[i]
+			taken := slices.ContainsFunc(m.Networks, func(p netip.Prefix) bool {
+				return p.Contains(h.NodeIP) || p.Overlaps(inv.Cluster.PodSupernet) || p.Overlaps(inv.Cluster.ServiceSubnet)
+			})
+			badPlane := h.IsControlPlane() && (!m.Large || h.Site != planes[0].Site)
+			badSite := (h.Site == inv.Hosts[0].Site) != (m.Site == machines[0].Site)
+			if h.SSH != m.SSH || taken || badPlane || badSite || len(inv.With(inventory.Worker)) == 0 {
+				t.Errorf("seed %d: %+v does not fit %+v\n%s", seed, h, m, d.Text())
+			}
+		}
+	}
+}
+
+func TestMachinesThatAllowNoClusterAreRefused(t *testing.T) {
+	for _, m := range []Machine{{}, {Large: true, Networks: prefixes("0.0.0.0/1", "128.0.0.0/1")}} {
+		if _, err := New("planet", []Machine{m}); err == nil {
+			t.Errorf("%+v is accepted", m)
+		}
+	}
+	for _, text := range []string{"", "@a", "a@", "a:0", "a b", "-oProxyCommand=x", "a@b@c", "a\"}"} {
+		if s, err := ParseTarget(text); err == nil {
+			t.Errorf("%q is %+v", text, s)
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package draft
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// Text returns the inventory as a file with comments.
+func (d *Draft) Text() []byte {
+	var b strings.Builder
+	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
+	line("# Written by kubeinit init. Names, sites and addresses are easy to change only before the first kubeinit apply.")
+	line("cluster:")
+	line("  name: %q", d.name)
+	line("  version: %q", inventory.DefaultVersion)
+	line("  source: packages")
+	line("  packageRepository: https://pkgs.k8s.io")
+	line("  encryptSecrets: true")
+	if d.podSupernet != inventory.DefaultPodSupernet() {
+		line("  podSupernet: %s # a host has a route into the default range", d.podSupernet)
+	}
+	if d.services != inventory.DefaultServiceSubnet() {
+		line("  serviceSubnet: %s # a host has a route into the default range", d.services)
+	}
+	line("  # The API servers (TCP 6443) and the kubelets (TCP 10250) listen on all addresses of their hosts, also on public ones.")
+	line("  # In the providers' firewalls, close 10250, and open 6443 only to the users of kubectl, who connect to this address:")
+	if d.API == "" {
+		line("  # externalNames: [ADDRESS]")
+	} else {
+		line("  externalNames: [%q]", d.API)
+	}
+	line("\n# Hosts share a site if the RTT between them is low. Each host joins the mesh itself, and needs UDP port 17946.")
+	line("sites:")
+	for _, name := range d.sites {
+		line("  - {name: %s, mesh: node}", name)
+	}
+	line("\n# nodeIP is the address that a host gets in the mesh. Three control planes in one site give high availability.")
+	line("hosts:")
+	for _, h := range d.hosts {
+		var roles []string
+		for _, r := range h.Roles {
+			roles = append(roles, string(r))
+		}
+		line("  - {name: %s, site: %s, nodeIP: %s, roles: [%s], ssh: {%s}}", h.Name, h.Site, h.NodeIP, strings.Join(roles, ", "), sshText(h.SSH))
+	}
+	return []byte(b.String())
+}
+
+func sshText(s inventory.SSH) string {
+	text := fmt.Sprintf("address: %q", s.Address)
+	if !s.PortOmitted {
+		text += fmt.Sprintf(", port: %d", s.Port)
+	}
+	if !s.UserOmitted {
+		text += fmt.Sprintf(", user: %q", s.User)
+	}
+	if s.Sudo {
+		text += ", sudo: true"
+	}
+	return text
+}

@@ -1,0 +1,136 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/draft"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/facts"
+)
+
+// Init writes a first inventory for some machines, and changes nothing on them.
+type Init struct {
+	File    string   // the inventory to create
+	Name    string   // of the cluster
+	Targets []string // [USER@]ADDRESS[:PORT] of each machine
+}
+
+// parallelInspections is how many machines are inspected, or probe one machine, at the same time. sshd drops connections
+// once ten are unauthenticated (MaxStartups in sshd_config(5)).
+const parallelInspections = 8
+
+// Run inspects the machines, writes the inventory, and passes it to show. api is the address of the API for kubectl, or "".
+func (o *Init) Run(ctx context.Context, c Console, show func(text []byte, api string)) (err error) {
+	logins, err := o.check()
+	if err != nil {
+		return cli.Usage(err)
+	}
+	hosts, closeAll, err := c.Connect(logins)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, closeAll()) }()
+	host.Login(ctx, maps.Values(hosts))
+	machines, err := inspectMachines(ctx, logins, hosts)
+	if err != nil {
+		return err
+	}
+	for i, site := range findSites(ctx, logins, hosts, c.Warn) {
+		machines[i].Site = site
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	d, err := draft.New(o.Name, machines)
+	if err != nil {
+		return cli.Faults(cli.Hint(err, "use other machines, or write the inventory by hand"))
+	}
+	if _, err := inventory.Parse(o.File, d.Text()); err != nil {
+		return fmt.Errorf("the inventory would be invalid, and was not written: %w", err)
+	}
+	if err := outfile.Create(o.File, d.Text(), 0o644); err != nil {
+		return err
+	}
+	show(d.Text(), d.API)
+	return nil
+}
+
+// check refuses bad arguments before a login. It returns an inventory that has only the logins, each named by its argument.
+func (o *Init) check() (*inventory.Inventory, error) {
+	if _, err := os.Lstat(o.File); !errors.Is(err, fs.ErrNotExist) {
+		return nil, cli.Hint(cmp.Or(err, fmt.Errorf("%s exists already", o.File)), "add hosts to an existing inventory by hand, or name another file with -f")
+	}
+	if !inventory.IsName(o.Name) {
+		return nil, fmt.Errorf("--name %q: want lower-case letters, digits and hyphens", o.Name)
+	}
+	if len(o.Targets) == 0 || len(o.Targets) > draft.MaxMachines {
+		return nil, fmt.Errorf("want the addresses of 1 to %d machines", draft.MaxMachines)
+	}
+	logins := &inventory.Inventory{Cluster: inventory.Cluster{Name: o.Name, DNSDomain: inventory.DefaultDNSDomain}}
+	for _, target := range o.Targets {
+		ssh, err := draft.ParseTarget(target)
+		if err != nil {
+			return nil, err
+		}
+		if slices.ContainsFunc(logins.Hosts, func(h inventory.Host) bool { return h.SSH.Address == ssh.Address && h.SSH.Port == ssh.Port }) {
+			return nil, fmt.Errorf("%s is named twice", target)
+		}
+		logins.Hosts = append(logins.Hosts, inventory.Host{Name: target, SSH: ssh})
+	}
+	return logins, nil
+}
+
+// inspectMachines reads the facts of the machines, in the order of logins.
+func inspectMachines(ctx context.Context, logins *inventory.Inventory, hosts map[string]host.Host) ([]draft.Machine, error) {
+	var mu sync.Mutex // guards gathered
+	gathered, errs := map[string]*facts.Facts{}, map[string]error{}
+	eachHost(logins, parallelInspections, func(h *inventory.Host) error {
+		if err := preflight.Reach(ctx, hosts[h.Name]); err != nil {
+			return err
+		}
+		f, err := facts.Gather(ctx, hosts[h.Name])
+		if _, unreadable := errors.AsType[*facts.ParseError](err); unreadable {
+			return cli.Hint(fmt.Errorf("%s: %w", h.Name, err), "install iproute2, nftables and coreutils there")
+		}
+		if err != nil {
+			return err
+		}
+		if f.Member {
+			return cli.Faults(cli.Hint(fmt.Errorf("%s is a node of a cluster already", h.Name), "use the inventory of that cluster"))
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		gathered[h.Name] = f
+		return nil
+	}, errs)
+	if len(errs) > 0 {
+		return nil, joinByHost(errs)
+	}
+	var machines []draft.Machine
+	for _, h := range logins.Hosts {
+		f := gathered[h.Name]
+		m := draft.Machine{SSH: h.SSH, Hostname: f.Hostname, Large: preflight.SuitsControlPlane(f)}
+		for _, a := range f.Addresses {
+			m.Networks = append(m.Networks, a.Prefix)
+		}
+		for _, r := range f.Routes {
+			if r.Prefix.Bits() > 0 {
+				m.Networks = append(m.Networks, r.Prefix)
+			}
+		}
+		machines = append(machines, m)
+	}
+	return machines, nil
+}
