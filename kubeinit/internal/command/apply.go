@@ -43,6 +43,7 @@ control plane that has only an unused CA keeps that CA and needs no reset.`,
 	addSelection(cmd, &a.Selection)
 	flags.StringVar(&a.Plan, "plan", "", "saved plan `FILE`; abort if the changes now differ from it")
 	flags.BoolVar(&a.Yes, "yes", false, "do not ask for confirmation")
+	flags.BoolVar(&a.Verbose, "verbose", false, "show each change of a first installation, instead of a summary")
 	flags.BoolVar(&a.Redecide, "redecide", false, "recompute the decisions from new measurements: etcd timers, MTU, etcd leader, version")
 	flags.Bool("json", false, "print JSON lines")
 	flags.BoolVar(&a.BreakLock, "break-lock", false, "take the cluster lock even if another run holds it")

@@ -20,7 +20,7 @@ var (
 	}
 	harmlessFlags = []string{
 		"bundle", "cpu", "drain-timeout", "dry-run", "file", "from", "identity", "json", "keep-containerd", "keep-failed", "limit", "memory", "parallel",
-		"keep-lent", "redecide", "server", "skip-unreachable",
+		"keep-lent", "redecide", "server", "skip-unreachable", "verbose",
 	}
 )
 

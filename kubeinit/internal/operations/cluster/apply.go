@@ -16,6 +16,7 @@ type Apply struct {
 	Options
 	Plan       string // the file of a saved plan that the changes must match; empty means none
 	Redecide   bool   // recompute the decisions from new measurements
+	Verbose    bool   // show each change of a first installation, and ask before each of its plans
 	KeepFailed bool   // do not roll back a host that failed
 }
 
@@ -62,7 +63,7 @@ func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error 
 			}
 			return a.compare(planned, b.planFile(p))
 		}
-		return a.confirmPlan(s, p, applyHint)
+		return a.confirmInstallation(s, p, false)
 	})
 	if !began {
 		return errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))

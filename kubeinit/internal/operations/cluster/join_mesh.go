@@ -116,10 +116,10 @@ func (a *Apply) join(ctx context.Context, s *session) error {
 	quiet.warn = func(string) {}
 	b := &build{session: &quiet}
 	if _, _, err = b.preflight(ctx); err == nil {
-		if !a.Yes {
+		if !a.Yes && !a.asksOnce(s) {
 			s.warn(j.first())
 		}
-		err = a.confirmPlan(s, j.plan, applyHint)
+		err = a.confirmInstallation(s, j.plan, true)
 	}
 	if err != nil {
 		if b.removeAgents != nil {

@@ -36,6 +36,8 @@ type session struct {
 	ignored []string // IDs of findings
 	// restoring says that the run rebuilds the control planes from a backup.
 	restoring bool
+	// agreed says that the user has agreed to the whole first installation.
+	agreed bool
 }
 
 // sessionConfig says how a session begins.

@@ -73,13 +73,27 @@ func planText(p phase.Plan, color bool) string {
 	if steps == 0 {
 		return fmt.Sprintf("nothing to do: all %d steps are up to date\n", len(p.Steps))
 	}
-	writeHostSummary(&b, p)
+	b.WriteString("\n" + strings.Join(hostLines(p), ""))
 	fmt.Fprintf(&b, "%d changes in %d of %d steps on %d hosts\n", p.Changes(), steps, len(p.Steps), len(hosts))
 	return b.String() + destructiveText(p, color)
 }
 
-// writeHostSummary writes a line for each host, with the number of its changes and their phases.
-func writeHostSummary(b *strings.Builder, p phase.Plan) {
+// summaryHosts is the number of hosts with which a summary and its question fit a terminal of 24 lines.
+const summaryHosts = 16
+
+// summaryText formats a plan without its single changes.
+func summaryText(p phase.Plan, color bool) string {
+	lines := hostLines(p)
+	hosts := textfmt.Count(len(lines), "host")
+	if more := len(lines) - summaryHosts; more > 0 {
+		lines = append(lines[:summaryHosts], "and "+textfmt.Count(more, "more host")+"\n")
+	}
+	total := fmt.Sprintf("%s on %s; --verbose shows each change\n", textfmt.Count(p.Changes(), "change"), hosts)
+	return "\n" + strings.Join(lines, "") + total + destructiveText(p, color)
+}
+
+// hostLines returns a line for each host, with the number of its changes and their phases.
+func hostLines(p phase.Plan) (lines []string) {
 	changes := map[string]int{}
 	phases := map[string][]string{}
 	width := 0
@@ -91,14 +105,14 @@ func writeHostSummary(b *strings.Builder, p phase.Plan) {
 			phases[s.Host] = append(phases[s.Host], name)
 		}
 	}
-	b.WriteString("\n")
 	for _, name := range slices.Sorted(maps.Keys(changes)) {
 		summary := "up to date"
 		if changes[name] > 0 {
 			summary = textfmt.Count(changes[name], "change") + ": " + strings.Join(phases[name], ", ")
 		}
-		fmt.Fprintf(b, "%-*s  %s\n", width, cli.Plain(name), cli.Plain(summary))
+		lines = append(lines, fmt.Sprintf("%-*s  %s\n", width, cli.Plain(name), cli.Plain(summary)))
 	}
+	return lines
 }
 
 // destructiveText lists what a plan destroys. It comes last, next to the prompt.

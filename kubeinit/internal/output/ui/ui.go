@@ -210,6 +210,18 @@ func (v *View) Plan(p phase.Plan) {
 	v.print(planText(p, v.o.Color))
 }
 
+// Summary shows a plan in one screen, without the single changes; programs get the whole plan.
+func (v *View) Summary(p phase.Plan) {
+	if v.o.Mode == JSON {
+		v.Plan(p)
+		return
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.clear()
+	v.print(summaryText(v.mask.plan(p), v.o.Color))
+}
+
 // Destructive shows only what a plan destroys; programs get the whole plan.
 func (v *View) Destructive(p phase.Plan) {
 	if v.o.Mode == JSON {

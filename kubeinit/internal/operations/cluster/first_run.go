@@ -1,0 +1,41 @@
+package cluster
+
+import (
+	"fmt"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
+)
+
+// summarises reports whether the user is asked with a summary. A plan for a running cluster is shown whole, because a single
+// change can restart a component or evict pods there.
+func (a *Apply) summarises(s *session) bool {
+	return s.console.Terminal && !a.Yes && !a.Verbose && !s.restoring && len(s.owned.DataHosts()) == 0
+}
+
+// asksOnce reports whether the question before the hosts join the mesh covers the whole installation. Sites with gateways or
+// routers may need manual steps, which the user must see first.
+func (a *Apply) asksOnce(s *session) bool {
+	return a.summarises(s) && len(s.inv.Members()) == len(s.inv.Hosts)
+}
+
+// confirmInstallation asks for confirmation of a plan of apply. joins says that the plan only joins the hosts to the mesh.
+func (a *Apply) confirmInstallation(s *session, p phase.Plan, joins bool) error {
+	if !a.summarises(s) || p.Changes() == 0 {
+		return a.confirmPlan(s, p, applyHint)
+	}
+	s.view.Summary(p)
+	if s.agreed && len(p.Destructive()) == 0 {
+		return nil
+	}
+	question := fmt.Sprintf("Make these %d changes on %d hosts?", p.Changes(), len(s.hosts))
+	whole := joins && a.asksOnce(s)
+	if whole {
+		hosts := textfmt.Count(len(s.hosts), "host")
+		question = fmt.Sprintf("Join %s to a mesh, and then install Kubernetes %s there?", hosts, s.inv.Cluster.Version)
+	}
+	err := s.console.Confirm(question, applyHint)
+	s.watch.lap("agree")
+	s.agreed = whole && err == nil
+	return err
+}
