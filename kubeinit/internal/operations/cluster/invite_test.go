@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"io"
 	"net/netip"
 	"path/filepath"
 	"strings"
@@ -49,5 +50,20 @@ hosts:
 		if err := i.check(inv); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%+v: error %v, want %q", i, err, tt.want)
 		}
+	}
+}
+
+func TestRevocationDoesNotWaitForNodesThatAreNotInstalled(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.inv = without(on.inv, []string{"n1"}) // the file still has n1
+	writeDecisions(t, on, "m1", 1420)
+	on.installed("m1")
+	for _, f := range on.fakes {
+		f.OnOutput("*", "")
+		f.OnOutput("kubectl * -o json*", `{"items": []}`)
+	}
+	err := RevokeInvitation(t.Context(), on.console(io.Discard), Options{File: on.file}, "guest")
+	if err == nil || !strings.Contains(err.Error(), "no invitation for guest") {
+		t.Errorf("got %v, want the search for the invitation", err)
 	}
 }

@@ -155,10 +155,28 @@ func RevokeInvitation(ctx context.Context, c Console, o Options, name string) er
 		return s.require(ctx, func(*inventory.Host) bool { return false })
 	}
 	return sessionConfig{file: o.File, reach: reach, locked: true, breakLock: o.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.dropUninstalledNodes(ctx); err != nil {
+			return err
+		}
 		l, err := openLending(ctx, s)
 		if err != nil {
 			return err
 		}
 		return l.revoke(ctx, name, o.Yes)
 	})
+}
+
+// dropUninstalledNodes leaves out the nodes that have no pod range yet. A new invitation must wait for their ranges, but a
+// revocation need not.
+func (s *session) dropUninstalledNodes(ctx context.Context) error {
+	d, err := readDecisions(ctx, s.inv, s.hosts)
+	if err != nil || d == nil {
+		return err
+	}
+	for _, h := range s.inv.Nodes() {
+		if !d.NodeRanges[h.Name].IsValid() {
+			s.inv = without(s.inv, []string{h.Name})
+		}
+	}
+	return nil
 }
