@@ -15,8 +15,8 @@ import (
 // These commands destroy nothing but their output file, and these flags let no command destroy more.
 var (
 	harmlessCommands = []string{
-		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd snapshot", "init", "invite create", "invite list", "kubeconfig", "plan", "report",
-		"status", "tenant add", "tenant list", "tenant update", "version",
+		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd snapshot", "init", "invite create", "invite list",
+		"kubeconfig", "plan", "report", "status", "tenant add", "tenant list", "tenant update", "version",
 	}
 	harmlessFlags = []string{
 		"bundle", "cpu", "drain-timeout", "dry-run", "file", "from", "identity", "json", "keep-containerd", "keep-failed", "limit", "memory", "parallel",

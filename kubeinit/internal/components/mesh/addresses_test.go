@@ -59,7 +59,10 @@ func TestAddressesNeverDamageTheConfiguration(t *testing.T) {
 		for _, i := range r.Perm(len(pieces))[:r.IntN(4)] {
 			text += pieces[i]
 		}
-		a := addresses{endpoint: []string{"", "203.0.113.10:17946", "203.0.113.20:17946"}[r.IntN(3)], seeds: []string{"192.0.2.1:17946"}[:r.IntN(2)]}
+		a := addresses{
+			endpoint: []string{"", "203.0.113.10:17946", "203.0.113.20:17946"}[r.IntN(3)],
+			seeds:    []string{"192.0.2.1:17946"}[:r.IntN(2)],
+		}
 		e := a.edit(text)
 		if !e.changes {
 			continue

@@ -19,7 +19,8 @@ const (
 
 // serverKeys are in criTable in both schemas (containerd 2.3.7, plugins/cri/cri.go).
 var serverKeys = []string{
-	"disable_tcp_service", "enable_tls_streaming", "stream_idle_timeout", "stream_server_address", "stream_server_port", "x509_key_pair_streaming",
+	"disable_tcp_service", "enable_tls_streaming", "stream_idle_timeout",
+	"stream_server_address", "stream_server_port", "x509_key_pair_streaming",
 }
 
 // chooseSchema returns a schema in which containerd reads every setting of extra. It prefers the program's own schema.

@@ -27,7 +27,8 @@ func TestEveryDraftIsAValidInventoryThatFitsTheMachines(t *testing.T) {
 			if r.IntN(8) == 0 {
 				hostname = pick(r, "debian", "localhost", "null", "true", "1e3", "", "a: b", "x}\n")
 			}
-			machines[i] = Machine{SSH: target, Hostname: hostname, Large: r.IntN(4) > 0, Site: r.IntN(3), Networks: []netip.Prefix{pick(r, networks...)}}
+			machines[i] = Machine{SSH: target, Hostname: hostname, Large: r.IntN(4) > 0, Site: r.IntN(3)}
+			machines[i].Networks = []netip.Prefix{pick(r, networks...)}
 		}
 		machines[r.IntN(len(machines))].Large = true
 		d, err := New("planet", machines)

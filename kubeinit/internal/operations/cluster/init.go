@@ -70,7 +70,8 @@ func (o *Init) Run(ctx context.Context, c Console, show func(text []byte, api st
 // check refuses bad arguments before a login. It returns an inventory that has only the logins, each named by its argument.
 func (o *Init) check() (*inventory.Inventory, error) {
 	if _, err := os.Lstat(o.File); !errors.Is(err, fs.ErrNotExist) {
-		return nil, cli.Hint(cmp.Or(err, fmt.Errorf("%s exists already", o.File)), "add hosts to an existing inventory by hand, or name another file with -f")
+		const hint = "add hosts to an existing inventory by hand, or name another file with -f"
+		return nil, cli.Hint(cmp.Or(err, fmt.Errorf("%s exists already", o.File)), hint)
 	}
 	if !inventory.IsName(o.Name) {
 		return nil, fmt.Errorf("--name %q: want lower-case letters, digits and hyphens", o.Name)

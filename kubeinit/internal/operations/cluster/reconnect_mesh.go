@@ -11,7 +11,8 @@ import (
 )
 
 // reconnectFirst explains why the plan ends after the members have got their addresses.
-const reconnectFirst = "hosts have new addresses, which the mesh needs first: the rest of the plan depends on measurements between the hosts"
+const reconnectFirst = "hosts have new addresses, which the mesh needs first: " +
+	"the rest of the plan depends on measurements between the hosts"
 
 // planReconnect plans the steps for members that need the inventory's addresses now. It returns no steps if no member does.
 func (s *session) planReconnect(ctx context.Context, state mesh.State) (phase.List, phase.Plan, error) {

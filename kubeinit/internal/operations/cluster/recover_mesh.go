@@ -215,7 +215,8 @@ func (s *session) replaceRoot(ctx context.Context, state mesh.State, secrets []s
 // warnOfLostRoot is for the runs that do not replace a lost root CA.
 func (s *session) warnOfLostRoot(state mesh.State) {
 	if state.NewRootHost() != "" {
-		s.warn("the mesh lacks an issuer, and has lost its root CA key; kubeinit apply replaces both if it has neither --limit nor --plan, and finds the current secret in " +
+		s.warn("the mesh lacks an issuer, and has lost its root CA key; " +
+			"kubeinit apply replaces both if it has neither --limit nor --plan, and finds the current secret in " +
 			recoveryFile(s.file, state.Name()))
 	}
 }

@@ -109,7 +109,8 @@ func TestSplitMeshGetsItsAddressesBeforeThePreflightChecks(t *testing.T) {
 	declined := errors.New("declined")
 	s, out := on.session(Consent{})
 	s.console.Confirm = func(string, string) error { return declined }
-	if err := new(Apply).convergeMesh(t.Context(), s, nil); !errors.Is(err, declined) || !strings.Contains(out.String(), "192.168.99.4:17946") {
+	err := new(Apply).convergeMesh(t.Context(), s, nil)
+	if !errors.Is(err, declined) || !strings.Contains(out.String(), "192.168.99.4:17946") {
 		t.Errorf("apply: %v\n%s", err, out)
 	}
 	if err := (&Apply{Plan: "saved"}).convergeMesh(t.Context(), s, nil); err == nil || !strings.Contains(err.Error(), "out of date") {

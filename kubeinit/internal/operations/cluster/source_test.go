@@ -271,8 +271,9 @@ func TestOnlyANodeThatInstallsNeedsTheRepository(t *testing.T) {
 		{"skipped node", func(files, _ map[string]string, in *steps.Input) { clear(files); in.Skipped["m"] = true }, false},
 	} {
 		files := map[string]string{
-			keyFile:    "key",
-			sourceFile: "# written by kubeinit; changes are overwritten\ndeb [signed-by=" + keyFile + "] " + down.URL + "/core:/stable:/v1.34/deb/ /\n",
+			keyFile: "key",
+			sourceFile: "# written by kubeinit; changes are overwritten\n" +
+				"deb [signed-by=" + keyFile + "] " + down.URL + "/core:/stable:/v1.34/deb/ /\n",
 		}
 		versions := map[string]string{"kubeadm": "1.34.4", "kubelet": "1.34.4", "kubectl": "1.34.4", "containerd": "1.7.24", "nft": "1.1.3"}
 		in := steps.Input{Skipped: map[string]bool{}}

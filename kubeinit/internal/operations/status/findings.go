@@ -261,7 +261,8 @@ func provide(ctx context.Context, h host.Host, p steps.Program) (string, error) 
 // network runs the network tests of apply between the nodes that are ready.
 func (k *checker) network(ctx context.Context) {
 	if k.Decisions == nil {
-		k.add("not-checked", warning, "", "the pod network and DNS were not tested: no control plane has a readable "+kube.DecisionsFile, k.kubeinit("apply"))
+		const text = "the pod network and DNS were not tested: no control plane has a readable " + kube.DecisionsFile
+		k.add("not-checked", warning, "", text, k.kubeinit("apply"))
 		return
 	}
 	programs := map[string]string{}

@@ -370,10 +370,10 @@ func (m *Machine) aptMark(args []string, _ []byte) (string, int) {
 	return "", 0
 }
 
-// test knows only -e.
 // ReadOnlySysctls is a file with which "test -w" fails below /proc/sys, as in a container.
 const ReadOnlySysctls = "/run/read-only-sysctls"
 
+// test knows only -e, and -w below /proc/sys.
 func (m *Machine) test(args []string, _ []byte) (string, int) {
 	if len(args) == 2 && args[0] == "-w" && strings.HasPrefix(args[1], "/proc/sys/") {
 		if _, readOnly := m.files[ReadOnlySysctls]; readOnly {
