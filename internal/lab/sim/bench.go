@@ -31,12 +31,11 @@ type bench struct {
 // newBench builds the program.
 func newBench(ctx context.Context, dir string, out io.Writer) (*bench, error) {
 	fmt.Fprintln(out, "building the simulator")
-	overlay, err := steady.Overlay(dir, nil)
+	b := &bench{dir: dir, program: filepath.Join(dir, "trial.test")}
+	build, err := steady.Go(ctx, dir, nil, "test", "-c", "-vet=off", "-o", b.program, "./internal/lab/sim/trial")
 	if err != nil {
 		return nil, err
 	}
-	b := &bench{dir: dir, program: filepath.Join(dir, "trial.test")}
-	build := exec.CommandContext(ctx, "go", "test", "-c", "-vet=off", "-overlay", overlay, "-o", b.program, "./internal/lab/sim/trial")
 	if text, err := build.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build the simulator: %w\n%s", err, text)
 	}

@@ -20,12 +20,11 @@ type model struct {
 }
 
 func newModel(ctx context.Context, dir string) (*model, error) {
-	overlay, err := steady.Overlay(dir, nil)
+	m := &model{dir: dir, program: filepath.Join(dir, "trial.test")}
+	build, err := steady.Go(ctx, dir, nil, "test", "-c", "-vet=off", "-o", m.program, "github.com/planetmesh/planetmesh/internal/lab/sim/trial")
 	if err != nil {
 		return nil, err
 	}
-	m := &model{dir: dir, program: filepath.Join(dir, "trial.test")}
-	build := exec.CommandContext(ctx, "go", "test", "-c", "-vet=off", "-overlay", overlay, "-o", m.program, "github.com/planetmesh/planetmesh/internal/lab/sim/trial")
 	if text, err := build.CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("build the simulator: %w\n%s", err, text)
 	}

@@ -3,9 +3,9 @@
 // A program in a testing/synctest bubble has no time and no input of its own,
 // but the Go runtime still draws lots: which case of a select is taken, the
 // order of a map, the seeds of hash functions and of package math/rand, and
-// when a goroutine is interrupted. Overlay describes copies of a few files
+// when a goroutine is interrupted. Go builds with copies of a few files
 // of the runtime in which those lots come from a fixed seed and goroutines run
-// until they block, for `go build -overlay`. With Env a program built so
+// until they block. With Env a program built so
 // repeats every run exactly, as long as it uses one processor and does no
 // input or output that others influence.
 //
@@ -14,8 +14,12 @@
 package steady
 
 import (
+	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"go/version"
+	"io/fs"
 	"maps"
 	"os"
 	"os/exec"
@@ -97,22 +101,57 @@ const skipTime = `func SkipTime(d int64, delay func(left int64) int64) {
 
 `
 
-// Env are the variables that a program needs besides its Overlay: one
+// Env are the variables that a program needs besides that runtime: one
 // processor, no interruptions, and garbage collections only where it calls
 // runtime.GC, all at once.
 func Env() []string {
 	return []string{"GOMAXPROCS=1", "GOGC=off", "GODEBUG=asyncpreemptoff=1,gcstoptheworld=2"}
 }
 
-// Overlay writes the copies and their list into dir and returns the file for
-// the flag -overlay of go build. more are further replacements, by the path that they
-// replace. It fails if the runtime of the go command is not one that it knows.
-func Overlay(dir string, more map[string]string) (string, error) {
-	out, err := exec.Command("go", "env", "GOROOT").Output()
+// knownGo is a version of Go whose runtime the edits fit. They are tried with every version of that series.
+const knownGo = "go1.26.8"
+
+// Go returns a go command that builds with the edited runtime, such as Go(ctx, dir, nil, "test", "-c", ...).
+// The copies of the files are written into dir. more are further replacements, by the path that they replace.
+func Go(ctx context.Context, dir string, more map[string]string, verb string, args ...string) (*exec.Cmd, error) {
+	out, err := exec.CommandContext(ctx, "go", "env", "-json", "GOROOT", "GOVERSION", "GOMODCACHE").Output()
 	if err != nil {
-		return "", fmt.Errorf("go env GOROOT: %w", err)
+		return nil, fmt.Errorf("go env: %w", err)
 	}
-	src := filepath.Join(strings.TrimSpace(string(out)), "src", "runtime")
+	var env goEnv
+	if err := json.Unmarshal(out, &env); err != nil {
+		return nil, fmt.Errorf("go env: %w", err)
+	}
+	list, err := writeOverlay(env, dir, more)
+	if err != nil {
+		return nil, err
+	}
+	command := exec.CommandContext(ctx, filepath.Join(env.GOROOT, "bin", "go"), append([]string{verb, "-overlay", list}, args...)...)
+	if strings.HasPrefix(env.GOROOT, env.GOMODCACHE+string(filepath.Separator)) {
+		// GOTOOLCHAIN has put this Go into the module cache, and the go command replaces no file below the path of that cache
+		// (BuildInit in cmd/go/internal/work). Under another path, the cache has the same modules.
+		link := filepath.Join(dir, "modules")
+		if err := os.Symlink(env.GOMODCACHE, link); err != nil && !errors.Is(err, fs.ErrExist) {
+			return nil, err
+		}
+		command.Env = append(os.Environ(), "GOMODCACHE="+link, "GOTOOLCHAIN=local")
+	}
+	return command, nil
+}
+
+type goEnv struct{ GOROOT, GOVERSION, GOMODCACHE string }
+
+func (env goEnv) unknownRuntime() error {
+	return fmt.Errorf("the simulator edits the runtime of %s, and cannot edit that of %s; "+
+		"type export GOTOOLCHAIN=%[1]s, and then repeat the command", knownGo, env.GOVERSION)
+}
+
+// writeOverlay writes the copies and their list into dir, and returns the file for the flag -overlay.
+func writeOverlay(env goEnv, dir string, more map[string]string) (string, error) {
+	if version.Lang(env.GOVERSION) != version.Lang(knownGo) {
+		return "", env.unknownRuntime()
+	}
+	src := filepath.Join(env.GOROOT, "src", "runtime")
 	texts := make(map[string]string)
 	for _, e := range edits {
 		text, read := texts[e.file]
@@ -124,7 +163,7 @@ func Overlay(dir string, more map[string]string) (string, error) {
 			text = string(b)
 		}
 		if n := strings.Count(text, e.old); n != 1 {
-			return "", fmt.Errorf("%s of this go command has %d places like %q, want one: its runs cannot be made to repeat", e.file, n, e.old)
+			return "", fmt.Errorf("%s has %d places like %q: %w", e.file, n, e.old, env.unknownRuntime())
 		}
 		texts[e.file] = strings.Replace(text, e.old, e.new, 1)
 	}

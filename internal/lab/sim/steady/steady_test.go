@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 )
 
@@ -63,39 +64,62 @@ func main() {
 
 func TestProgramsRepeatTheirRuns(t *testing.T) {
 	dir := t.TempDir()
-	list, err := Overlay(dir, nil)
+	source, program := filepath.Join(dir, "main.go"), filepath.Join(dir, "lots")
+	edited, err := Go(t.Context(), dir, nil, "build", "-o", program, source)
 	if err != nil {
 		t.Fatal(err)
 	}
-	source := filepath.Join(dir, "main.go")
 	if err := os.WriteFile(source, []byte(lots), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	first := run(t, build(t, source, "-overlay", list))
+	build(t, edited)
+	first := run(t, program)
 	for range 5 {
-		if again := run(t, filepath.Join(dir, "lots")); again != first {
+		if again := run(t, program); again != first {
 			t.Fatalf("two runs differ:\n%.400s\n%.400s", first, again)
 		}
 	}
 	// Without it they differ, so the test can tell.
-	free := build(t, source)
-	one := run(t, free)
+	build(t, exec.CommandContext(t.Context(), "go", "build", "-o", program, source))
+	one := run(t, program)
 	for range 5 {
-		if run(t, free) != one {
+		if run(t, program) != one {
 			return
 		}
 	}
 	t.Error("six runs of a program that draws lots were equal without the overlay")
 }
 
-func build(t *testing.T, source string, flags ...string) string {
-	t.Helper()
-	out := filepath.Join(filepath.Dir(source), "lots")
-	args := append(append([]string{"build", "-o", out}, flags...), source)
-	if b, err := exec.CommandContext(t.Context(), "go", args...).CombinedOutput(); err != nil {
-		t.Fatalf("go %v: %v\n%s", args, err, b)
+func TestAnotherGoIsRefusedWithWhatToType(t *testing.T) {
+	_, err := writeOverlay(goEnv{GOVERSION: "go1.27.3"}, t.TempDir(), nil)
+	if err == nil || !strings.Contains(err.Error(), "export GOTOOLCHAIN="+knownGo) {
+		t.Errorf("error %v, want the command that selects %s", err, knownGo)
 	}
-	return out
+}
+
+// The hint of that error leads to a Go in the module cache.
+func TestGoInTheModuleCacheBuildsToo(t *testing.T) {
+	goroot, err := exec.CommandContext(t.Context(), "go", "env", "GOROOT").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("GOMODCACHE", filepath.Dir(strings.TrimSpace(string(goroot)))) // the program needs no module
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("main.go", []byte(lots), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	edited, err := Go(t.Context(), t.TempDir(), nil, "build", "-n", "main.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	build(t, edited)
+}
+
+func build(t *testing.T, command *exec.Cmd) {
+	t.Helper()
+	if b, err := command.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %v\n%s", command, err, b)
+	}
 }
 
 func run(t *testing.T, program string) string {

@@ -87,13 +87,15 @@ func build(ctx context.Context, dir, patch string) (program string, err error) {
 			return "", err
 		}
 	}
-	overlay, err := steady.Overlay(dir, replace)
+	program = filepath.Join(dir, "play.test")
+	compile, err := steady.Go(ctx, dir, replace, "test", "-c", "-vet=off", "-modfile", modfile, "-o", program, "./"+home+"/play")
 	if err != nil {
 		return "", err
 	}
-	program = filepath.Join(dir, "play.test")
-	err = command(ctx, "go", "test", "-c", "-vet=off", "-modfile", modfile, "-overlay", overlay, "-o", program, "./"+home+"/play")
-	return program, err
+	if text, err := compile.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build the simulator: %w\n%s", err, text)
+	}
+	return program, nil
 }
 
 // addPreviousRelease extracts the previous release as a module of another name, and returns a go.mod that requires it.
