@@ -50,7 +50,7 @@ func TestFaultsNameLineAndCure(t *testing.T) {
 		{`"to": "lima"`, `"to": "rome"`, `f:4: no site "rome"`},
 		{`Mbit/s`, `mbps`, `f:5: rate "1.5 mbps": want`},
 		{`"20s"`, `"2m"`, `f:5: at 2m0s is never reached`},
-		{`/s"}`, `/s"},`, `f:6: invalid character ']'`},
+		{`/s"}`, `/s"},`, `f:6: not valid JSON`},
 		{`]}`, `]`, `f:6: the text ends too early`},
 		{`]}`, `]}{}`, `f:6: something follows`},
 	} {

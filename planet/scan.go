@@ -15,7 +15,7 @@ func syntax(text []byte) (offset int, _ error) {
 	in := json.NewDecoder(bytes.NewReader(text))
 	err := in.Decode(new(json.RawMessage))
 	if mistake, ok := errors.AsType[*json.SyntaxError](err); ok {
-		return int(mistake.Offset) - 1, fmt.Errorf("%w: want JSON, with no comments and no comma after the last of a list", err)
+		return int(mistake.Offset) - 1, fmt.Errorf("not valid JSON: %w; want no comments, and no comma after the last item of a list", err)
 	} else if err != nil {
 		return len(bytes.TrimRight(text, " \t\r\n")), errors.New("the text ends too early: want the whole file")
 	}

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -371,7 +372,7 @@ func bodyError(err error) error {
 	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return &requestError{http.StatusRequestEntityTooLarge, fmt.Sprintf("request larger than %d bytes", tooLarge.Limit)}
 	}
-	return &requestError{http.StatusBadRequest, fmt.Sprintf("request: %v", err)}
+	return &requestError{http.StatusBadRequest, fmt.Sprintf("request: %v", inputerr.JSON(err))}
 }
 
 // fail answers with an error.

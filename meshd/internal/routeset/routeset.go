@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -99,11 +100,11 @@ func Parse(name string, b []byte) (Set, error) {
 		return Set{}, err
 	}
 	if err := checkKeys(b); err != nil {
-		return Set{}, &Fault{name, err.Error()}
+		return Set{}, &Fault{name, inputerr.JSON(err).Error()}
 	}
 	var c content
 	if err := json.Unmarshal(b, &c); err != nil {
-		return Set{}, &Fault{name, err.Error()}
+		return Set{}, &Fault{name, inputerr.JSON(err).Error()}
 	}
 	s, faults := c.set(name)
 	if len(faults) > 0 {

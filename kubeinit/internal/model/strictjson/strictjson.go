@@ -8,6 +8,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 )
 
 // Decode reads one JSON value of at most limit bytes.
@@ -18,7 +20,7 @@ func Decode(text []byte, limit int, into any) error {
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
-		return err
+		return inputerr.JSON(err)
 	}
 	if _, err := d.Token(); !errors.Is(err, io.EOF) {
 		return errors.New("want one JSON value and nothing after it")

@@ -11,12 +11,12 @@ func TestDecode(t *testing.T) {
 	for text, want := range map[string]string{
 		`{"a": 1}`:                "",
 		" {\"a\": 1}\n":           "",
-		`{"a": 1, "b": 2}`:        `unknown field "b"`,
+		`{"a": 1, "b": 2}`:        `"b"`,
 		`{"a": 1} {}`:             "nothing after it",
 		`{"a": 1}]`:               "nothing after it",
-		`{"a": "1"}`:              "cannot unmarshal",
-		`{"a": 1`:                 "unexpected EOF",
-		``:                        "EOF",
+		`{"a": "1"}`:              "a: JSON string; want a number",
+		`{"a": 1`:                 "not valid JSON",
+		``:                        "not valid JSON",
 		`{"a": 1234567890123456}`: "23 bytes: want at most 20",
 	} {
 		var v struct {

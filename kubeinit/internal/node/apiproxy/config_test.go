@@ -47,7 +47,7 @@ func TestParseConfig(t *testing.T) {
 func TestFilesThatAreRefused(t *testing.T) {
 	many := strings.TrimSuffix(strings.Repeat(`{"address": "10.0.0.1:6443"},`, 65), ",")
 	for name, tt := range map[string]struct{ file, want string }{
-		"empty":               {"", "EOF"},
+		"empty":               {"", "not valid JSON"},
 		"two":                 {sample + "{}", "nothing after it"},
 		"unknown key":         {`{"listn": []}`, "listn"},
 		"nothing to listen":   {`{"upstreams": [{"address": "10.0.0.1:6443"}]}`, "listen: 0 addresses"},
