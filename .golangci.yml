@@ -79,6 +79,9 @@ linters:
       - linters: [errcheck]
         path: _test\.go
         text: "Error return value of `(.*\\.Close|os\\.RemoveAll)` is not checked"
+      # Inventories and backups have X25519 keys, and age refuses to encrypt one file to those and to post-quantum keys.
+      - linters: [staticcheck]
+        text: "SA1019: (filippo.io/)?age\\.(ParseRecipients|GenerateX25519Identity) "
 
 formatters:
   enable: [gofmt]
