@@ -553,6 +553,15 @@ suites:
     run: go run ./internal/lab/demo/experiment
     shard: 3
 
+  - name: e2e-live
+    tier: heavy
+    help: a shell, a log, a forwarded port, events and a capture in a live experiment; user namespaces
+    about: kubeinit/kubectl-planet internal/lab/demo/experiment
+    needs: busybox ping tshark
+    builds: bin/kubectl-planet
+    run: go run ./internal/lab/demo/experiment -live
+    shard: 3
+
   - name: demo-testbed
     tier: heavy
     help: an owner lends a server, two tenants run experiments at once, an archive is repeated; root, an idle machine, 8 minutes

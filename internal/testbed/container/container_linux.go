@@ -61,24 +61,33 @@ func Start(ctx context.Context, spec Spec, output io.Writer) (*Container, error)
 }
 
 // Wait returns the exit code, or 128 plus the number of the signal that ended the program.
-func (c *Container) Wait() int {
-	_ = c.cmd.Wait() // the status says more
-	if status := c.cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signaled() {
+func (c *Container) Wait() int { return wait(c.cmd) }
+
+func wait(cmd *exec.Cmd) int {
+	_ = cmd.Wait() // the status says more
+	if status := cmd.ProcessState.Sys().(syscall.WaitStatus); status.Signaled() {
 		return 128 + int(status.Signal())
 	}
-	return c.cmd.ProcessState.ExitCode()
+	return cmd.ProcessState.ExitCode()
 }
 
-// Exec runs another command in the container, and returns an error unless the command exits with 0.
-func (c *Container) Exec(ctx context.Context, command []string) error {
+// Stdio is what a command of Exec gets of its user. The zero value is nothing.
+type Stdio struct {
+	Files    []*os.File `json:"-"` // standard input, output and error
+	Terminal string     // the value of TERM, if the files are a terminal, which then becomes the controlling terminal
+}
+
+// Exec runs another command in the container, and returns its exit code as Wait does. A process with several threads
+// cannot join a user namespace, so the command has the container's rights, but the user ID 0.
+func (c *Container) Exec(ctx context.Context, command []string, stdio Stdio) (int, error) {
 	namespaces := fmt.Sprintf("/proc/%d/ns/", c.cmd.Process.Pid)
-	r := request{Spec: c.spec, Join: namespaces + "mnt"}
+	r := request{Spec: c.spec, Join: namespaces + "mnt", Stdio: stdio, HasStdio: len(stdio.Files) > 0}
 	r.Command = command
 	cmd, err := startLauncher(ctx, r, &syscall.SysProcAttr{Setsid: true}, nil, c.spec.Network, namespaces+"uts", namespaces+"ipc", namespaces+"pid")
 	if err != nil {
-		return err
+		return 0, err
 	}
-	return cmd.Wait()
+	return wait(cmd), nil
 }
 
 // startLauncher starts Launch in existing namespaces. The request may hold Secrets, so it is not an argument.
@@ -95,7 +104,7 @@ func startLauncher(ctx context.Context, r request, attr *syscall.SysProcAttr, ou
 	cmd.Stdin = bytes.NewReader(text)
 	cmd.Stdout = output
 	cmd.Stderr = output
-	cmd.ExtraFiles = []*os.File{failureWriter}
+	cmd.ExtraFiles = append([]*os.File{failureWriter}, r.Files...)
 	cmd.SysProcAttr = attr
 	err = OnThread(cmd.Start, namespaces...)
 	if err := errors.Join(err, failureWriter.Close()); err != nil {

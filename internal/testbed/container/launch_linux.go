@@ -23,6 +23,23 @@ const Launcher = "planet-launcher"
 type request struct {
 	Spec
 	Join string // the mount namespace of a running container; empty for a new container
+	Stdio
+	HasStdio bool // the launcher has Files as its descriptors from 4 on
+}
+
+// adoptStdio replaces the launcher's standard files.
+func (r *request) adoptStdio() error {
+	const first = 4
+	for fd := range 3 {
+		if err := unix.Dup3(first+fd, fd, 0); err != nil {
+			return os.NewSyscallError("dup3", err)
+		}
+	}
+	if r.Terminal == "" {
+		return nil
+	}
+	r.Env = append(r.Env, "TERM="+r.Terminal)
+	return os.NewSyscallError("set the controlling terminal", unix.IoctlSetInt(0, unix.TIOCSCTTY, 0))
 }
 
 // Launch sets up a container, and replaces this process by the container's program. It does not return.
@@ -41,6 +58,11 @@ func launch() error {
 	var r request
 	if err := json.NewDecoder(os.Stdin).Decode(&r); err != nil {
 		return err
+	}
+	if r.HasStdio {
+		if err := r.adoptStdio(); err != nil {
+			return err
+		}
 	}
 	unix.Umask(0o022)
 	if r.Cgroup != "" {

@@ -88,7 +88,8 @@ func TestOverload(t *testing.T) {
 }
 
 func TestPartitionSeparatesPodsOfOneSite(t *testing.T) {
-	v := view{pods: []member{{Pod: planetapi.Pod{UID: "1"}}, {Pod: planetapi.Pod{UID: "2"}}, {Pod: planetapi.Pod{UID: "3"}, side: planetapi.Side{Egress: []int{0}}}}}
+	v := view{pods: []member{{Pod: planetapi.Pod{UID: "1"}}, {Pod: planetapi.Pod{UID: "2"}},
+		{Pod: planetapi.Pod{UID: "3"}, side: planetapi.Side{Egress: []int{0}}}}}
 	if diff := cmp.Diff([]podshaper.Peer{{Link: planet.Link{Loss: 1}}}, v.rules(v.pods[0], nil).Peers); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}

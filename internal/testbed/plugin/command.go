@@ -49,6 +49,7 @@ func newRoot(program kubectl.Program) *cobra.Command {
   kubectl planet new blocks -- ./node                # write blocks.yaml for your own command
   kubectl planet run blocks.yaml                     # results and archive in blocks-results/
   kubectl planet run blocks-results/blocks.tar.gz    # repeat it, and compare
+  kubectl planet up blocks.yaml                      # leave its pods running, for exec, logs, forward and capture
 
 Exit codes: 0 success, 1 failure, 2 wrong command line, 3 a run stayed invalid, or the result of rtt or of a replay is outside its tolerance.`,
 		Version:           version.String(),
@@ -60,6 +61,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 a run stayed invalid, 
 	flags.StringVar(&c.options.Context, "context", "", "the kubeconfig's context `NAME`")
 	flags.StringVarP(&c.options.Namespace, "namespace", "n", "", "the `NAMESPACE` (default: that of the context)")
 	root.AddCommand(newNew(), newRun(c), newClean(c), newRTT(c), dataset.ImportCommand(kubectl.PluginName()), newImage(), newInstall(c), newUninstall(c))
+	root.AddCommand(newUp(c), newExec(), newLogs(), newForward(), newCapture(), newEvent(), newDown())
 	return root
 }
 

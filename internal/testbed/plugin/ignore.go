@@ -30,7 +30,8 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 		return project.Source{}, fmt.Errorf("%s: spec.project.directory: %w", experimentFile, err)
 	}
 	if home, _ := resolvePath(home); p.Include == nil && hostview.Inside(home, dir) {
-		return project.Source{}, cli.Hint(errWholeHome, "move the experiment into a directory of its own, or list its files in spec.project.include")
+		return project.Source{}, cli.Hint(errWholeHome,
+			"move the experiment into a directory of its own, or list its files in spec.project.include")
 	}
 	for _, name := range p.Include {
 		if _, err := resolvePath(filepath.Join(dir, name)); err != nil {
@@ -80,7 +81,8 @@ func readIgnoreFile(name string) (*patternmatcher.PatternMatcher, error) {
 			_, err = one.MatchesOrParentMatches("a")
 		}
 		if err != nil {
-			return nil, cli.Hint(fmt.Errorf("%s: the pattern %.100q: %w", name, pattern, err), "write patterns as in .dockerignore, such as data or **/*.log")
+			return nil, cli.Hint(fmt.Errorf("%s: the pattern %.100q: %w", name, pattern, err),
+				"write patterns as in .dockerignore, such as data or **/*.log")
 		}
 	}
 	return patternmatcher.New(patterns)

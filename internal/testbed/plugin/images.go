@@ -100,14 +100,14 @@ func (l *localImages) load(file string, e *manifest.Experiment, replay bool) err
 	return nil
 }
 
-// run loads the images into the back end, makes the runs, and removes the images.
-func (l *localImages) run(ctx context.Context, r *runner.Runner) (abandoned []error, err error) {
+// run loads the images into the back end, calls use, and removes the images.
+func (l *localImages) run(ctx context.Context, r *runner.Runner, use func() error) (err error) {
 	if len(l.set.Images) == 0 {
-		return r.Run(ctx)
+		return use()
 	}
 	id := r.Directory.State.ID
 	if _, err := r.Backend.RemoveImages(ctx, id); err != nil { // of a killed command
-		return nil, err
+		return err
 	}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Minute)
@@ -117,7 +117,7 @@ func (l *localImages) run(ctx context.Context, r *runner.Runner) (abandoned []er
 	}()
 	references, err := r.Backend.LoadImages(ctx, id, &l.set)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for name, reference := range references {
 		if local := r.Experiment.Images[name]; local != nil {
@@ -126,7 +126,7 @@ func (l *localImages) run(ctx context.Context, r *runner.Runner) (abandoned []er
 			r.Experiment.Project.Reference = reference
 		}
 	}
-	return r.Run(ctx)
+	return use()
 }
 
 // store writes the images into the directory if --archive-images asks for that, and returns the names of the files.

@@ -267,7 +267,8 @@ echo reached$JOB_COMPLETION_INDEX,$(($(echoes) > before)) >> /outputs/metrics.cs
 
 // Both ends of a connection have the algorithm, also one that the host does not allow for its own sockets.
 func TestLocalTCPHasTheSettingsOfTheFile(t *testing.T) {
-	const script = `if [ $HOSTNAME = app-0 ]; then busybox nc -l -p 9000 -e sleep 600 & else while :; do busybox nc app-0 9000 -e sleep 600 || sleep 0.2; done & fi
+	const script = `if [ $HOSTNAME = app-0 ]; then busybox nc -l -p 9000 -e sleep 600 &
+else while :; do busybox nc app-0 9000 -e sleep 600 || sleep 0.2; done & fi
 until ss -Htin state established | grep -w $WANT; do sleep 0.2; done
 echo send,$(cut -f 3 /proc/sys/net/ipv4/tcp_wmem) >> /outputs/metrics.csv; barrier seen`
 	job := func(want string) string { return hostJob(2, "Never", "WANT="+want+"; "+script) }
@@ -300,6 +301,12 @@ until head -c 50000 /dev/zero | busybox nc app-0 9000; do sleep 0.2; done`)).pla
 func TestLocalCrashLoopEndsTheRunWithItsLog(t *testing.T) {
 	newResearcher(t, current("")+hostJob(1, "OnFailure", "barrier start; echo unknown flag; exit 2")).
 		planet(1, "run test.yaml", "| unknown flag", "exited with code 2 (Error) again")
+}
+
+func TestLocalUpSaysWhyThePodsDoNotStart(t *testing.T) {
+	const neverReady = "{name: app, readinessProbe: {tcpSocket: {port: 1}}, image"
+	newResearcher(t, current("")+strings.Replace(hostJob(1, "Never", "echo unknown flag; exit 2"), "{name: app, image", neverReady, 1)).
+		planet(1, "up test.yaml", "| unknown flag", "exited with code 2", "the experiment is not up")
 }
 
 func TestLocalProgramsThatShareACPUInvalidateTheRun(t *testing.T) {

@@ -79,9 +79,11 @@ The command is a program that ends. With --duration or --client, it is a server,
 		},
 	}
 	cmd.Flags().IntVar(&d.Pods, "pods", 5, "`N` pods run the command")
-	cmd.Flags().StringVar(&d.Image, "image", "", "the `IMAGE` of a registry that has the command (default: this directory, and the programs of this machine)")
+	cmd.Flags().StringVar(&d.Image, "image", "",
+		"the `IMAGE` of a registry that has the command (default: this directory, and the programs of this machine)")
 	cmd.Flags().DurationVar(&d.Duration, "duration", 0, "the command is a server, and a run lasts for this `TIME`")
-	cmd.Flags().StringVar(&client, "client", "", "the command is a server, and a further pod runs this shell `COMMAND` once the servers have started")
+	cmd.Flags().StringVar(&client, "client", "",
+		"the command is a server, and a further pod runs this shell `COMMAND` once the servers have started")
 	return cmd
 }
 

@@ -70,7 +70,8 @@ func (s *snapshot) close() { _ = os.RemoveAll(s.files) }
 
 func (s *snapshot) pack(w io.Writer) error {
 	if s.live != nil {
-		return cli.Hint(s.live.Pack(w), "list the files that the pods do not need in "+ignoreFile+", or set spec.project.include or spec.project.maxSize")
+		return cli.Hint(s.live.Pack(w),
+			"list the files that the pods do not need in "+ignoreFile+", or set spec.project.include or spec.project.maxSize")
 	}
 	err := s.stored(manifest.ProjectFile, func(r io.Reader) error {
 		const overhead = project.MaxFiles * 2048 // of the tar format
@@ -134,7 +135,8 @@ func (s *snapshot) doubtFiles() {
 		return
 	}
 	if secrets := s.index.Secrets(); len(secrets) > 0 {
-		s.doubt("the archive gets files that look like secrets: %s; to leave them out, list them in %s and choose a new --out", abbreviate(secrets), ignoreFile)
+		s.doubt("the archive gets files that look like secrets: %s; to leave them out, list them in %s and choose a new --out",
+			abbreviate(secrets), ignoreFile)
 	}
 	if data := slices.DeleteFunc(s.linksThatLeave(), isProgram); len(data) > 0 {
 		s.doubt("the archive lacks what these links point to outside the project: %s", abbreviate(data))
@@ -202,7 +204,10 @@ func (s *snapshot) resolveCommands(words []string) (results.Project, hostview.Vi
 
 // findAuthorsPrograms compares this machine's programs with those of an archive.
 func (s *snapshot) findAuthorsPrograms() (info results.Project, view hostview.View, _ error) {
-	err := s.stored(results.ProjectInfoFile, func(r io.Reader) error { return json.NewDecoder(io.LimitReader(r, manifest.MaxSize)).Decode(&info) })
+	err := s.stored(results.ProjectInfoFile, func(r io.Reader) error {
+		return json.NewDecoder(io.LimitReader(r,
+			manifest.MaxSize)).Decode(&info)
+	})
 	if err == nil && (!filepath.IsAbs(info.Directory) || filepath.Clean(info.Directory) != info.Directory) {
 		err = errors.New("directory: want an absolute path")
 	}
@@ -248,7 +253,8 @@ func (s *snapshot) checkUnchanged(now results.Project) error {
 	}
 	if changed = append(changed, before.Programs.Differences(now.Programs)...); len(changed) > 0 {
 		return cli.Hint(fmt.Errorf("the project has changed since the runs in %s: %s", s.directory.Path, abbreviate(changed)),
-			"name another directory with --out; if these files do not matter, list them in "+ignoreFile+", and the runs go on with the first snapshot")
+			"name another directory with --out; if these files do not matter, list them in "+ignoreFile+
+				", and the runs go on with the first snapshot")
 	}
 	return nil
 }

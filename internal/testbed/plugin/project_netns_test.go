@@ -31,7 +31,8 @@ func newAuthor(t *testing.T, experiment string, files map[string]string) researc
 
 func TestLocalSweepUsesOneWritableSnapshotWhichAReviewerReplays(t *testing.T) {
 	const script = `test ! -e state; touch state; test ! -e "$HOME/test.yaml"; touch "$HOME/cache"
-echo user,$(id -u) >> /outputs/metrics.csv; ./tool >> /outputs/metrics.csv || echo "no tool"; echo answer,$(cat data/n) >> /outputs/metrics.csv`
+echo user,$(id -u) >> /outputs/metrics.csv; ./tool >> /outputs/metrics.csv || echo "no tool"
+echo answer,$(cat data/n) >> /outputs/metrics.csv`
 	r := newAuthor(t, current("runs: 2, "+waived)+projectJob(2, "sh -e node.sh"), map[string]string{"node.sh": script, "data/n": "42"})
 	writeFiles(t, r.home, map[string]string{"tools/bin/tool": "#!/bin/sh\necho tool,7"})
 	must(t, os.Symlink(r.home+"/tools/bin/tool", r.home+"/work/tool"))
@@ -48,7 +49,8 @@ echo user,$(id -u) >> /outputs/metrics.csv; ./tool >> /outputs/metrics.csv || ec
 	if cmd.SysProcAttr != nil {
 		user = int(cmd.SysProcAttr.Credential.Uid)
 	}
-	if err := cmd.Wait(); err != nil || strings.Count(out.String(), "answer 42,") != 2 || !strings.Contains(out.String(), fmt.Sprint("tool 7, user ", user)) {
+	if err := cmd.Wait(); err != nil || strings.Count(out.String(), "answer 42,") != 2 ||
+		!strings.Contains(out.String(), fmt.Sprint("tool 7, user ", user)) {
 		t.Fatalf("%v: %s", err, &out)
 	}
 	r.planet(1, "run work/test.yaml --runs 3", "has changed since the runs in test-results: data/n")
@@ -95,7 +97,8 @@ func TestLocalNewWritesServersWithAClient(t *testing.T) {
 	r := newResearcher(t, "")
 	const client = "until busybox wget -qO- web-1.web:8000/page >> /outputs/metrics.csv; do sleep 0.2; done"
 	writeFiles(t, r.home, map[string]string{"page": "answer,42\n", "client.sh": client})
-	must(t, r.command("planet", "new", "web", "--pods", "2", "--client", "sh client.sh page", "--", "busybox", "httpd", "-f", "-p", "8000").Run())
+	must(t, r.command("planet", "new", "web", "--pods", "2", "--client", "sh client.sh page", "--", "busybox", "httpd",
+		"-f", "-p", "8000").Run())
 	text, err := os.ReadFile(r.home + "/web.yaml")
 	must(t, err)
 	writeFiles(t, r.home, map[string]string{"waived.yaml": strings.Replace(string(text), "runs: 1", waived, 1)})

@@ -48,7 +48,8 @@ func TestReportSaysHowItWasMade(t *testing.T) {
 		mustRun(t, c, "test.yaml --runs 2")
 		for _, want := range []string{
 			"4 runs, with pods = 2, 3;", "planet run test.yaml --runs 2.", "Job/app ran “app” in the image example.org/app:latest (sha256:1111)",
-			"The machines were: unknown", "Kubernetes v1.34.4", "bbr, with send buffers of up to 4194304 bytes", "waived: loss, which 0 of 4 runs missed",
+			"The machines were: unknown", "Kubernetes v1.34.4", "bbr, with send buffers of up to 4194304 bytes",
+			"waived: loss, which 0 of 4 runs missed",
 			">latency (ms)<", ">pods (replicas)<", "<td>0 to 0</td>",
 		} {
 			mustHave(t, "test-results/report.html", want)

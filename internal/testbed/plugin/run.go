@@ -18,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/live"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
@@ -143,90 +144,26 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	if err != nil {
 		return err
 	}
-	e, original, err := load(file)
-	if err != nil {
-		return err
-	}
-	if err := f.apply(cmd.Flags().Changed, e, original != nil); err != nil {
-		return cli.Usage(err)
-	}
-	defer f.images.set.Close()
-	if err := f.images.load(file, e, original != nil); err != nil {
-		return err
-	}
-	checked, err := e.Check()
-	if err != nil {
-		return err
-	}
-	if original != nil && checked.UsesHost && !f.allowHost {
-		return cli.Hint(errors.New("the archive's commands would run programs of this machine, and could read the working directory"),
-			"if you trust the archive's author, add --allow-host")
-	}
-	engine, progress, err := open(cmd)
-	if err != nil {
-		return err
-	}
-	for _, warning := range checked.Warnings {
-		fmt.Fprintln(progress, "warning:", cli.Plain(warning))
-	}
-	agent, err := engine.Agent(cmd.Context())
-	if err != nil {
-		return err
-	}
-	// Create nothing that could not be found again.
-	if err := engine.CheckAccess(cmd.Context(), checked.Resources); err != nil {
-		return err
-	}
-	out, state := cmp.Or(f.out, e.Name+"-results"), results.State{Target: engine.Target(), Hash: checked.Hash, Resources: checked.Resources}
-	if original != nil {
-		out, state.Hash = cmp.Or(f.out, e.Name+"-replay"), fmt.Sprintf("%s, replay of %d, unpinned %t", state.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
-	}
-	if checked.UsesHost {
-		state.Hash += ", host files " + hashHostFiles(checked.HostWords)
-	}
-	if err := os.MkdirAll(out, 0o755); err != nil {
-		return err
-	}
-	d, err := results.Open(out)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	if deleted, err := runner.Clean(cmd.Context(), engine, d); err != nil {
-		return err
-	} else if len(deleted) > 0 {
-		fmt.Fprintf(progress, "deleted %d objects of an interrupted run\n", len(deleted))
-	}
-	if err := d.Begin(e, state); err != nil {
-		return err
-	}
-	if checked.UsesHost && len(d.Records) > 0 {
-		fmt.Fprintln(progress, "warning: earlier runs count; if you have changed a file that no command names, such as a module, choose another directory with --out")
-	}
-	s := summary{Name: e.Name, Directory: out, Report: filepath.Join(out, results.ReportFile), Resumed: len(d.Records)}
-	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
-	r.Command = f.commandLine(file)
-	if checked.UsesHost {
-		r.Changed = append(r.Changed, watchHostFiles(checked.HostWords))
-	}
-	var projectFiles []string
-	if checked.UsesProject {
-		taken, err := newSnapshot(file, e, d, original != nil, cli.StdOf(cmd).Getenv)
-		if err != nil {
-			return err
+	return prepare(cmd, open, file, &f, func(r *runner.Runner, checked manifest.Checked) error {
+		if local.Isolated() {
+			if r.Live, err = live.Listen(local.Caller(), r.Experiment.Name, results.NewID()[:4], nil); err != nil {
+				return err
+			}
+			defer r.Live.Close()
 		}
-		defer taken.close()
-		taken.trusted = taken.trusted || f.allowHost
-		if err := taken.take(checked.ProjectWords, &f.images.set); err != nil {
-			return err
-		}
-		r.Changed = append(r.Changed, taken.changedPrograms)
-		projectFiles = []string{results.ProjectInfoFile, manifest.ProjectFile}
-	}
-	for _, doubt := range d.Doubts {
-		fmt.Fprintln(progress, "warning:", cli.Plain(doubt))
-	}
-	abandoned, err := f.images.run(cmd.Context(), &r)
+		return measure(cmd, r, &f, checked.UsesProject)
+	})
+}
+
+// measure makes the missing runs, and writes the reports, the archive and the summary.
+func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool) error {
+	e, d, original, progress := r.Experiment, r.Directory, r.Original, r.Progress
+	s := summary{Name: e.Name, Directory: d.Path, Report: filepath.Join(d.Path, results.ReportFile), Resumed: len(d.Records)}
+	var abandoned []error
+	err := f.images.run(cmd.Context(), r, func() (err error) {
+		abandoned, err = r.Run(cmd.Context())
+		return err
+	})
 	if len(d.All()) == 0 {
 		return errors.Join(append(abandoned, err)...)
 	}
@@ -245,7 +182,10 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		if err != nil {
 			return err
 		}
-		if s.Archive, err = d.WriteArchive(e, slices.Concat(reports, images, projectFiles)); err != nil {
+		if usesProject {
+			reports = append(reports, results.ProjectInfoFile, manifest.ProjectFile)
+		}
+		if s.Archive, err = d.WriteArchive(e, append(reports, images...)); err != nil {
 			return err
 		}
 	}

@@ -272,6 +272,14 @@ func TestClusterGetsTheFilesTCPSettingsAndAReplayComparesThem(t *testing.T) {
 	})
 }
 
+func TestCaptureOfAnUnknownPodOrOnAClusterIsRefused(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		mustExit(t.Context(), t, latest(t, "  captures: [{pods: db}]\n"), 1, "run test.yaml", "test.yaml:5", "no pod or workload db")
+		mustExit(t.Context(), t, latest(t, "  captures: [{pods: app}]\n"), 1, "run test.yaml", "only the local back end captures packets")
+		mustExit(t.Context(), t, nil, 2, "up test.yaml -n tenant", "kubectl exec")
+	})
+}
+
 func TestFailedCombinationDoesNotStopTheSweep(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := newCluster()
@@ -333,6 +341,7 @@ func TestMistakesInTheTimelineNameTheirLine(t *testing.T) {
 		"events: [{action: kill, pods: app, period: 1s}]":            "newer than planetmesh.io/v1alpha2",
 		"events: [{action: kill, pods: app, period: 1s, every: 1s}]": "period for fixed times",
 		"events: [{action: kill, pods: app, direction: egress}]":     "no direction",
+		"captures: []":          "newer than",
 		"tcp: {}":               "newer than",
 		"barriers: {start: 1}":  "another name",
 		"barriers: {loaded: 3}": "loaded",

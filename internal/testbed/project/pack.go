@@ -63,7 +63,8 @@ func (s Source) List() (names []string, _ error) {
 		return nil
 	})
 	if err == nil && total > s.MaxSize {
-		err = fmt.Errorf("%w: it has %d MiB, and the limit is %d MiB; the largest parts are %s", ErrTooLarge, total>>20, s.MaxSize>>20, largest(sizes))
+		err = fmt.Errorf("%w: it has %d MiB, and the limit is %d MiB; the largest parts are %s", ErrTooLarge, total>>20,
+			s.MaxSize>>20, largest(sizes))
 	}
 	return names, err
 }

@@ -57,7 +57,8 @@ func TestCopyEqualsTheProjectAndEachEditIsNamed(t *testing.T) {
 			must(t, os.Remove(dir+"/"+edited))
 		}
 		now := snapshot(t, dir, "")
-		if want := []string{edited}; !slices.Equal(index.Changed(now), want) || !slices.Equal(now.Changed(index), want) || now.Digest() == index.Digest() {
+		if want := []string{edited}; !slices.Equal(index.Changed(now), want) || !slices.Equal(now.Changed(index), want) ||
+			now.Digest() == index.Digest() {
 			t.Errorf("seed %d: changed %v, want %v", seed, index.Changed(now), want)
 		}
 	}

@@ -45,7 +45,8 @@ func (v volumes) awaitRelease(ctx context.Context, arrival Entry) (release time.
 		first, known := c.Barriers[arrival.Barrier]
 		switch last := c.Rounds[arrival.Barrier]; {
 		case ok && !known:
-			return false, cli.Hint(fmt.Errorf("the experiment has no barrier %q", arrival.Barrier), "add it to spec.barriers, with apiVersion planetmesh.io/v1alpha4")
+			return false, cli.Hint(fmt.Errorf("the experiment has no barrier %q", arrival.Barrier),
+				"add it to spec.barriers, with apiVersion planetmesh.io/v1alpha4")
 		case arrival.Round <= 1:
 			release = first
 		case arrival.Round == last.Number:

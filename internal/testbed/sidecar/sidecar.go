@@ -42,7 +42,8 @@ const (
 func Commands() []*cobra.Command { return volumes("/").commands() }
 
 func (v volumes) commands() []*cobra.Command {
-	instruments := []*cobra.Command{newWait(v), newEcho(v), newProbe(), newOutputs(), newSupervise(v), newRecord(v), newBarrier(v), newUnpack()}
+	instruments := []*cobra.Command{newWait(v), newEcho(v), newProbe(), newOutputs(), newSupervise(v), newRecord(v),
+		newBarrier(v), newUnpack()}
 	for _, cmd := range instruments {
 		// These commands mostly sleep. With a second CPU, Go wakes a second thread to look for work at every event.
 		cmd.PreRun = func(*cobra.Command, []string) { runtime.GOMAXPROCS(1) }

@@ -2,6 +2,7 @@
 
 // Experiment is make demo-experiment: an ordinary user runs an example on this machine, and replays its archive.
 // The user then does the same with a project of their own, and another user replays that archive.
+// With -live, it is make e2e-live: the user debugs an experiment while it runs.
 // With -pods, it measures how the cost of the local back end grows, for make bench-testbed.
 package main
 
@@ -27,6 +28,7 @@ import (
 
 var (
 	program = flag.String("planet", "bin/kubectl-planet", "the `PROGRAM` to install as planet")
+	debugs  = flag.Bool("live", false, "use planet up, and the commands that reach a pod")
 	sizes   = flag.String("pods", "", "measure runs with these `NUMBERS` of quiet pods, separated by spaces")
 )
 
@@ -73,6 +75,9 @@ func run(ctx context.Context, out io.Writer) error {
 	// A process that outlives planet becomes our child.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return err
+	}
+	if *debugs {
+		return u.debug(ctx)
 	}
 	first, err := u.run(ctx, "experiments/blocks.yaml", "--runs", "2", "--set", "nodes=4")
 	if err != nil {

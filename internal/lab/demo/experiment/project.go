@@ -34,7 +34,8 @@ func (t trigger) Write(b []byte) (int, error) {
 // none of these files, then replays the archive.
 func (u user) project(ctx context.Context) error {
 	u.dir = u.home + "/project"
-	err := errors.Join(u.mkdir(u.dir), os.WriteFile(u.dir+"/node.sh", []byte(script), 0o644), os.WriteFile(u.dir+"/answer.txt", []byte("42"), 0o644))
+	err := errors.Join(u.mkdir(u.dir), os.WriteFile(u.dir+"/node.sh", []byte(script), 0o644),
+		os.WriteFile(u.dir+"/answer.txt", []byte("42"), 0o644))
 	if err != nil {
 		return err
 	}

@@ -5,6 +5,8 @@ package backend
 import (
 	"context"
 	"io"
+	"net"
+	"os"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
@@ -94,4 +96,25 @@ type Files interface {
 	Outputs(ctx context.Context, pod string, samples int, read func(io.Reader) error) error
 	// Log yields the output of a container, or of the container's previous instance.
 	Log(ctx context.Context, pod, container string, previous bool, read func(io.Reader) error) error
+}
+
+// Inspector is what the Run of the local back end has in place of kubectl. A container "" is the first of its pod.
+// The methods end with the run.
+type Inspector interface {
+	// HasPod returns an error that names the pods, unless the run has this pod.
+	HasPod(pod string) error
+	// Exec runs a command with standard input, output and error, and returns its exit code. terminal is TERM if the files are a terminal.
+	Exec(ctx context.Context, pod, container string, command []string, files []*os.File, terminal string) (int, error)
+	// CopyLog writes the output of a container, and with follow also what it gains.
+	CopyLog(ctx context.Context, pod, container string, follow bool, out io.Writer) error
+	// Dial connects to a TCP port from inside the pod.
+	Dial(ctx context.Context, pod string, port uint16) (net.Conn, error)
+	// Capture starts to write the packets between the pod and other pods as a pcap file.
+	Capture(pod string, snapLength int, out io.Writer) (Capture, error)
+}
+
+// Capture is a running capture.
+type Capture interface {
+	// Stop returns how many packets were written, and how many were missed because the writer was too slow.
+	Stop() (packets, missed int, _ error)
 }

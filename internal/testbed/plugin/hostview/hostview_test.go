@@ -63,7 +63,8 @@ func TestPodSeesEveryStepToTheProgramOfTheShell(t *testing.T) {
 			t.Errorf("seed %d: %+v has the home directory", seed, v)
 		}
 		shell, _ := filepath.EvalSymlinks("/bin/sh")
-		if !b.AddProgram("python3", env) || b.AddProgram("python2", env[:1]) || !slices.Contains(b.Programs(), program) || !slices.Contains(b.Programs(), shell) {
+		if !b.AddProgram("python3", env) || b.AddProgram("python2", env[:1]) || !slices.Contains(b.Programs(), program) ||
+			!slices.Contains(b.Programs(), shell) {
 			t.Errorf("seed %d: the programs are %v", seed, b.Programs())
 		}
 	}

@@ -142,7 +142,8 @@ func (s *Set) withConfig(layer v1.Descriptor, architecture string, entrypoint []
 	return s.putManifest(config, layer)
 }
 
-// AddFile adds an image that has one file in its root directory, and no program. It suits every node, so it has a variant for each architecture.
+// AddFile adds an image that has one file in its root directory, and no program.
+// It suits every node, so it has a variant for each architecture.
 func (s *Set) AddFile(name, path string) error {
 	return s.add(name, func() (v1.Descriptor, error) {
 		layer, err := s.putLayer(func(w *tar.Writer) error { return writeFile(w, filepath.Base(path), path, 0o644) })

@@ -23,7 +23,7 @@ const (
 )
 
 // planKeys are the keys of an Experiment's spec that may have parameters. Render reads them.
-var planKeys = []string{"seed", "barriers", "events", "scrape", "tcp"}
+var planKeys = []string{"seed", "barriers", "events", "scrape", "tcp", "captures"}
 
 // Held is the start time of a Planet whose timeline waits for the workload.
 var Held = time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)
@@ -117,6 +117,9 @@ func (e *Experiment) readPlan(run *Run, x *expander, repetition int) error {
 			})
 		},
 		"tcp": func(n *yaml.Node, field string) { readTCP(r, run, n, field) },
+		"captures": func(n *yaml.Node, field string) {
+			r.List(n, field, "a list of captures", maxNames, func(n *yaml.Node, field string) { readCapture(r, run, n, field) })
+		},
 		"scrape": func(n *yaml.Node, field string) {
 			r.List(n, field, "a list of endpoints", maxScrapes, func(n *yaml.Node, field string) { readScrape(r, run, n, field) })
 		},

@@ -228,7 +228,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 			yamldoc.Optional("duration", duration(r, &e.Duration, 0)),
 			yamldoc.Optional("warmUp", duration(r, &e.WarmUp, 0)),
 			yamldoc.Optional("sidecar", r.Bool(&e.Sidecar)),
-			later("seed"), later("barriers"), later("events"), later("scrape"), later("tcp"),
+			later("seed"), later("barriers"), later("events"), later("scrape"), later("tcp"), later("captures"),
 			yamldoc.Optional("retries", yamldoc.Number(r, &e.Retries, 0, 100)),
 			yamldoc.Optional("accept", func(n *yaml.Node, field string) {
 				r.List(n, field, "a list of criteria", maxNames, func(n *yaml.Node, field string) {
@@ -255,7 +255,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 		e.Accept = append(e.Accept, Disturbance)
 	}
 	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
-	e.refuseNewerKeys(r, V1alpha4, "spec", "project", "tcp", "plot.units")
+	e.refuseNewerKeys(r, V1alpha4, "spec", "project", "tcp", "captures", "plot.units")
 	if e.Plot.X != "" && e.parameter(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}

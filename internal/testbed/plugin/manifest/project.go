@@ -67,7 +67,8 @@ func (e *Experiment) readProject(r *yamldoc.Reader) yamldoc.Read {
 			yamldoc.Optional("directory", r.Path(&p.Directory)),
 			yamldoc.Optional("include", include),
 			yamldoc.Optional("maxSize", size(r, &p.MaxSize, 1<<20, maxProjectSize)),
-			yamldoc.Optional("image", r.Matched(&p.Image, "an image", func(image string) bool { return image != "" && image != HostImage && image != ProjectImage })),
+			yamldoc.Optional("image", r.Matched(&p.Image, "an image",
+				func(image string) bool { return image != "" && image != HostImage && image != ProjectImage })),
 		)
 	}
 }

@@ -4,7 +4,8 @@ import "testing"
 
 // A results directory of a release resumes only if its experiment keeps its hash.
 func TestExperimentOfRelease050KeepsItsHash(t *testing.T) {
-	const text = `{apiVersion: planetmesh.io/v1alpha3, kind: Experiment, metadata: {name: test}, spec: {duration: 1m, barriers: {b: 1}, events: [
+	const text = `{apiVersion: planetmesh.io/v1alpha3, kind: Experiment, metadata: {name: test},
+  spec: {duration: 1m, barriers: {b: 1}, events: [
   {at: 1s, every: 2s, until: 9s, action: kill, metric: leader, for: 1s}, {after: b, action: partition, pods: app-0}]}}
 ---
 {apiVersion: planetmesh.io/v1alpha1, kind: Planet, metadata: {name: w}, spec: {sites: [{name: a}, {name: b}], partitions: [{sites: [a]}]}}

@@ -68,7 +68,8 @@ type Run struct {
 	Sources   map[string]string // FILE:LINE of each object, by "Kind/name"
 	Relaxed   bool              // the scheduling constraints are only preferences
 	TCP       map[string]string // the sysctls that a pod should have unless it sets them itself; none before v1alpha4
-	Copy      *Copy             // for the containers with ProjectImage
+	Captures  []Capture
+	Copy      *Copy // for the containers with ProjectImage
 
 	used map[string]bool // references
 }
@@ -436,6 +437,9 @@ func (e *Experiment) Check() (c Checked, _ error) {
 			if len(w.Scrapes)+len(e.entrypoints) > 0 {
 				fmt.Fprint(sum, w.Scrapes, w.Commands)
 			}
+		}
+		if len(r.Captures) > 0 {
+			fmt.Fprint(sum, r.Captures)
 		}
 		maps.Copy(used, r.used)
 		c.UsesHost = c.UsesHost || r.UsesHost()

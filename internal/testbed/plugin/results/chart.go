@@ -19,7 +19,8 @@ func (r *report) figures(metric string) map[string]figure.Figure {
 	if len(combinations) > 1 {
 		all[metric+"-mean"] = r.chart(metric, true)
 	}
-	cdfs := figure.Figure{Title: "CDF of " + metric, X: figure.Axis{Label: r.label(metric), Log: true}, Y: figure.Axis{Label: "Fraction of samples"}}
+	cdfs := figure.Figure{Title: "CDF of " + metric, X: figure.Axis{Label: r.label(metric), Log: true},
+		Y: figure.Axis{Label: "Fraction of samples"}}
 	for i, runs := range combinations[:min(len(combinations), figure.Colours)] {
 		l := r.cdf(metric, runs)
 		l.Name, l.Colour = runs[0].Parameters.String(), i

@@ -68,7 +68,8 @@ func effectRows(all []effect) [][]string {
 			interval = fmt.Sprintf("%.5g to %.5g", e.difference()-*e.margin, e.difference()+*e.margin)
 		}
 		other := manifest.Values{e.parameter: e.from.Parameters[e.parameter]}
-		rows = append(rows, []string{e.to.Metric, cmp.Or(e.to.Parameters.String(), "-"), other.String(), fmt.Sprintf("%+.5g", e.difference()), interval, e.verdict()})
+		rows = append(rows, []string{e.to.Metric, cmp.Or(e.to.Parameters.String(), "-"), other.String(), fmt.Sprintf("%+.5g", e.difference()),
+			interval, e.verdict()})
 	}
 	return rows
 }
@@ -76,7 +77,8 @@ func effectRows(all []effect) [][]string {
 func effectsTable(e *manifest.Experiment, records []Record) *table {
 	t := newTable("effects.csv", e, "metric", "parameter", "compared_with", "difference", "margin", "verdict")
 	for _, one := range effects(e.Parameters, records) {
-		t.add(one.to.Parameters, one.to.Metric, one.parameter, one.from.Parameters[one.parameter], number(one.difference()), optional(one.margin, 10), one.verdict())
+		t.add(one.to.Parameters, one.to.Metric, one.parameter, one.from.Parameters[one.parameter], number(one.difference()),
+			optional(one.margin, 10), one.verdict())
 	}
 	return t
 }

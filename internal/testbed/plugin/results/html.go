@@ -123,7 +123,8 @@ func (r *report) writePage() (names []string, err error) {
 		"± the margin of the 95 %% confidence interval (Student's t). MIN, MAX and MARGIN belong to MEAN. RATE is samples per second. %s.", r.warmUp, ChangedLegend),
 		Rows(Summarise(r.Records, Statistics...), P50, P95, P99, Max, Count, Rate), nil)
 	if rows := effectRows(effects(r.experiment.Parameters, r.Records)); len(rows) > 1 {
-		add("Effects", "Each row compares a mean with that for the previous value of one parameter. The interval (Welch's t) needs two runs on each side. "+
+		add("Effects", "Each row compares a mean with that for the previous value of one parameter. "+
+			"The interval (Welch's t) needs two runs on each side. "+
 			"Its level holds for each row alone, so of twenty rows without an effect, one is significant by chance.", rows, nil)
 	}
 	for i, metric := range metricNames(r.Records) {
@@ -132,7 +133,8 @@ func (r *report) writePage() (names []string, err error) {
 		}
 	}
 	if rows := disturbanceRows(r.All()); len(rows) > 1 {
-		add("Disturbance", fmt.Sprintf("A second is disturbed if a pod stood still, programs waited for a CPU, packets were late, or probes were far from their target. The time series shade those seconds. "+
+		add("Disturbance", fmt.Sprintf("A second is disturbed if a pod stood still, programs waited for a CPU, packets were late, "+
+			"or probes were far from their target. The time series shade those seconds. "+
 			"The criterion disturbance has two separate limits: a run is invalid if DISTURBANCE exceeds %.0f %%, or if LATE PACKETS exceeds both %d %% and %d packets.",
 			100*disturbance.Limit, disturbance.LatePercent, disturbance.AllowedLate), rows, nil)
 	}

@@ -57,7 +57,8 @@ func (r *report) method() string {
 		waived = fmt.Sprintf("These criteria of validity were waived: %v.", waivers)
 	}
 	return strings.Join([]string{
-		fmt.Sprintf("The results are those of %d runs%s; %d further attempts were rejected.", len(r.Records), r.describeParameters(), len(r.Rejected)),
+		fmt.Sprintf("The results are those of %d runs%s; %d further attempts were rejected.", len(r.Records), r.describeParameters(),
+			len(r.Rejected)),
 		fmt.Sprintf("The command was: %v.", commands),
 		fmt.Sprintf("The programs were: %v.", programs),
 		fmt.Sprintf("The machines were: %v.", machines),

@@ -31,11 +31,13 @@ func TestAxesHaveUnitsAndGeometricSweepsAreLogarithmic(t *testing.T) {
 
 // The standard error of each mean is 10/√3, so the margin is t(0.975, 4) × √(200/3) = 2.7764 × 8.1650.
 func TestEffectsCompareValuesThatDifferInOneParameter(t *testing.T) {
-	e := manifest.Experiment{Parameters: []manifest.Parameter{{Name: "a", Values: []string{"1", "2"}}, {Name: "b", Values: []string{"x", "y"}}}}
+	e := manifest.Experiment{Parameters: []manifest.Parameter{{Name: "a", Values: []string{"1", "2"}},
+		{Name: "b", Values: []string{"x", "y"}}}}
 	var records []Record
 	for i, values := range e.Combinations() {
 		for _, noise := range []float64{-10, 0, 10} {
-			records = append(records, Record{Combination: i + 1, Parameters: values, Metrics: map[string]float64{"m": []float64{100, 105, 150, 50}[i] + noise}})
+			records = append(records, Record{Combination: i + 1, Parameters: values,
+				Metrics: map[string]float64{"m": []float64{100, 105, 150, 50}[i] + noise}})
 		}
 	}
 	const want = "[[m a=1 b=y b=x +5 -17.67 to 27.67 not significant] [m a=2 b=x a=1 +50 27.33 to 72.67 higher] " +

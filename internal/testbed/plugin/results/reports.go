@@ -49,7 +49,8 @@ func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]s
 	if err != nil {
 		return nil, err
 	}
-	for _, t := range slices.Concat(detailTables(e, d.Records), r.summaryTables(), verdictTables(e, d.All()), []*table{runsTable(e, d.Records), effectsTable(e, d.Records)}) {
+	for _, t := range slices.Concat(detailTables(e, d.Records), r.summaryTables(), verdictTables(e, d.All()),
+		[]*table{runsTable(e, d.Records), effectsTable(e, d.Records)}) {
 		if err := d.write(t.file, t.take()); err != nil {
 			return nil, err
 		}

@@ -27,7 +27,8 @@ func TestTimeToTheNextSampleIgnoresTheOldLeaderAndNamesMissingTimes(t *testing.T
 		}
 	})
 	got := run.Statistics["time_to_leader_ms"]
-	if got[Count] != 2 || got[Min] != 750 || got[Max] != 2500 || len(run.Warnings) != 1 || !strings.Contains(run.Warnings[0].Message, "2 of 4 events") {
+	if got[Count] != 2 || got[Min] != 750 || got[Max] != 2500 || len(run.Warnings) != 1 ||
+		!strings.Contains(run.Warnings[0].Message, "2 of 4 events") {
 		t.Errorf("got %v and %+v", got, run.Warnings)
 	}
 }

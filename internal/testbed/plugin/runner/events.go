@@ -172,6 +172,8 @@ func (w *watcher) issue(ctx context.Context, s timeline.Step) {
 
 // carriedOut returns when the pod began an order, by its journal.
 func (m *member) carriedOut(order int) (at time.Time, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	for _, e := range m.entries {
 		if e.Order == order {
 			return e.Time, true

@@ -60,7 +60,8 @@ func (w *watcher) judgePod(m *member, out *results.Pod, counts time.Time, failed
 	}
 }
 
-// noteOtherTCP names the defaults that a pod did not get. A kubelet may refuse sysctls, so a cluster gets only those that the file asks for.
+// noteOtherTCP names the defaults that a pod did not get.
+// A kubelet may refuse sysctls, so a cluster gets only those that the file asks for.
 func (w *watcher) noteOtherTCP(m *member, observed map[string]string) {
 	var others []string
 	for _, name := range slices.Sorted(maps.Keys(w.run.TCP)) {

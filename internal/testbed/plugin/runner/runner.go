@@ -18,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/live"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
@@ -39,7 +40,8 @@ type Runner struct {
 	Original   *results.Archive   // the archive that is repeated, or nil
 	Unpinned   bool               // a replay takes the images by their names
 	Progress   io.Writer
-	Command    string // for the records
+	Live       *live.Server // nil on a cluster
+	Command    string       // for the records
 	// Each of Changed names programs of this machine that have changed since the command began.
 	Changed []func() []string
 
@@ -202,6 +204,7 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	defer w.background.Wait()
 	streams, cancel := context.WithCancel(ctx)
 	defer cancel()
+	defer w.attach(nil)()
 	failed := w.createAndWait(streams)
 	if failed != nil && !errors.As(failed, new(failure)) {
 		return failed

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -49,6 +50,8 @@ type watcher struct {
 	stopwatches map[stopwatchKey]*results.Stopwatch
 	unchecked   []timeline.Step // partitions whose pods were chosen by a metric, and whose time has not come
 
+	byHand     *byHand            // nil in a run that is measured
+	captures   map[*member]func() // each function stops the capture
 	background sync.WaitGroup
 }
 
@@ -63,19 +66,27 @@ type failure struct{ error }
 
 func (f failure) Unwrap() error { return f.error }
 
-func newWatcher(r *Runner, objects backend.Run, run *manifest.Run, record *results.Record, files *results.Files, line *timeline.Timeline) *watcher {
+func newWatcher(r *Runner, objects backend.Run, run *manifest.Run, record *results.Record, files *results.Files,
+	line *timeline.Timeline) *watcher {
 	return &watcher{
 		Runner: r, run: run, record: record, files: files, objects: objects, instrumented: r.instruments(),
 		crashes: map[crash]bool{}, stopwatches: map[stopwatchKey]*results.Stopwatch{},
+		captures: map[*member]func(){},
 		reported: map[string]bool{}, logged: map[string]string{}, planet: planetState{network: objects, run: run, record: record}, timeline: line,
 	}
 }
 
+var errTimeout = errors.New("timeout")
+
 // createAndWait returns when the pods have been ready, all that finish have done so, and the experiment's duration has
 // passed after that. The streams of the pods go on until streams ends.
 func (w *watcher) createAndWait(streams context.Context) error {
-	timedOut := errors.New("timeout")
-	ctx, cancel := context.WithTimeoutCause(streams, w.Experiment.Timeout+w.Experiment.Duration, timedOut)
+	limit := w.Experiment.Timeout + w.Experiment.Duration
+	if w.byHand != nil {
+		limit = math.MaxInt64
+	}
+	defer w.stopCaptures()
+	ctx, cancel := context.WithTimeoutCause(streams, limit, errTimeout)
 	ctx, abort := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
@@ -125,7 +136,7 @@ func (w *watcher) createAndWait(streams context.Context) error {
 	if err == nil {
 		err = w.wait(ctx, streams, pods, planets)
 	}
-	if errors.Is(err, timedOut) {
+	if errors.Is(err, errTimeout) {
 		hint := "if the run needs longer, raise spec.timeout"
 		if w.ready == 0 && slices.ContainsFunc(w.current, func(m *member) bool { return m.pod.Spec.NodeName == "" }) {
 			hint = "some pods fit on no node; the warnings above have the scheduler's reasons"
@@ -179,6 +190,8 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 			return w.writeErr
 		case <-step:
 		case <-w.nextChoice():
+		case f := <-w.firings():
+			w.fire(ctx, f)
 		case <-elapsed:
 			w.printElapsed()
 		case <-progress:
@@ -202,6 +215,12 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 		if err := cmp.Or(w.writeErr, w.attend(ctx, streams), w.advance(ctx)); err != nil {
 			return err
 		}
+		if w.byHand != nil {
+			if err := w.attendUser(); err != nil {
+				return err
+			}
+			continue
+		}
 		// Without Jobs to wait for, the duration counts from the start of the timeline.
 		waitsForJobs := c.finished < c.wantFinished && !w.Experiment.HasFixedLength()
 		if w.ready != 0 && !waitsForJobs && end == nil && (!w.Experiment.Judged || !w.start.IsZero()) {
@@ -214,6 +233,7 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 func (w *watcher) printElapsed() {
 	elapsed := time.Since(w.began)
 	switch {
+	case w.byHand != nil:
 	case w.ended != 0:
 		w.printf("  running for %v, about %v left", elapsed.Round(time.Second), max(0, w.ended+w.Experiment.Duration-elapsed).Round(time.Second))
 	case w.ready != 0:
@@ -237,9 +257,13 @@ func (w *watcher) attend(ctx, streams context.Context) error {
 			m.streamed = make(chan error, 1)
 			w.background.Go(func() { m.streamed <- m.stream(streams, w.objects) })
 		}
-		if err := cmp.Or(w.failure(m.pod), w.reportCrashes(ctx, m)); err != nil {
+		inspected := w.byHand != nil && w.byHand.ready == nil // the user wants to look at a crash
+		if err := cmp.Or(w.failure(m.pod), w.reportCrashes(ctx, m)); err != nil && !inspected {
 			return failure{fmt.Errorf("pod %s: %w", m.podName, err)}
 		}
+	}
+	if err := w.startCaptures(); err != nil {
+		return err
 	}
 	w.publishPeers(ctx)
 	// The Planet is created only when every pod has started its first container and been told its peers, so that the

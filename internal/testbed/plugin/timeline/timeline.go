@@ -58,7 +58,8 @@ type Event struct {
 
 // GoString is a part of the hash of an experiment. For the fields of release 0.5.0, it is what that release printed.
 func (e Event) GoString() string {
-	text := fmt.Sprintf("timeline.Event{Action:%q, For:%d, After:%q, When:%q, At:%d, Every:%d, Until:%d, Pods:%q, Site:%q, Metric:%q, Count:%d}",
+	text := fmt.Sprintf("timeline.Event{Action:%q, For:%d, After:%q, When:%q, At:%d, Every:%d, Until:%d, "+
+		"Pods:%q, Site:%q, Metric:%q, Count:%d}",
 		e.Action, e.For, e.After, e.When, e.At, e.Every, e.Until, e.Pods, e.Site, e.Metric, e.Count)
 	if e.Periodic || e.Direction != "" || e.TimeTo != "" {
 		text += fmt.Sprintf("%t %q %q", e.Periodic, e.Direction, e.TimeTo)
@@ -122,6 +123,7 @@ type Timeline struct {
 	random      []*rand.Rand             // for each event
 	queue       []Step                   // by time; only the end of a kill or pause has its subjects already
 	last        map[string]Step          // for each pod
+	byHand      *rand.Rand               // for the events of Fire; nil if the events of the plan take place
 }
 
 // New returns a timeline that has not started. networkLead is how long the back end needs to apply a partition.
@@ -138,6 +140,19 @@ func New(plan Plan, networkLead time.Duration) *Timeline {
 	}
 	t.released[sidecar.StartBarrier] = time.Time{}
 	return t
+}
+
+// Withhold keeps the events of the plan from taking place, and allows Fire.
+func (t *Timeline) Withhold() { t.byHand = rand.New(rand.NewPCG(uint64(t.plan.Seed), 0)) }
+
+// Fire returns one step of an event, whatever its times and triggers are. Advance returns the end of that step.
+func (t *Timeline) Fire(e Event, now time.Time, pods []Pod) Step {
+	s := Step{At: later(now, t.start), Action: e.Action, For: e.For, Source: "the event", Event: e, Subjects: t.choose(e, pods, t.byHand)}
+	if Cuts(e.Action) {
+		s.At = s.At.Add(t.networkLead)
+	}
+	t.apply(s)
+	return s
 }
 
 // Begin sets time 0.
@@ -161,7 +176,7 @@ func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
 	}
 	for i, e := range t.plan.Events {
 		origin := t.released[cmp.Or(e.After, sidecar.StartBarrier)]
-		if _, triggered := t.origin[i]; triggered || origin.IsZero() || t.start.IsZero() ||
+		if _, triggered := t.origin[i]; triggered || t.byHand != nil || origin.IsZero() || t.start.IsZero() ||
 			e.When != "" && !slices.ContainsFunc(pods, func(p Pod) bool { return p.Metrics[e.When].Ever }) {
 			continue
 		}
@@ -178,7 +193,7 @@ func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
 		s := t.queue[i]
 		t.queue = slices.Delete(t.queue, i, i+1)
 		if s.Subjects == nil {
-			s.Subjects = t.choose(s, pods)
+			s.Subjects = t.choose(s.Event, pods, t.random[s.event])
 			if t.hit[s.event] = t.hit[s.event] || s.Subjects != nil; s.Repeats {
 				t.schedule(s.event, s.At, true)
 			}
@@ -267,9 +282,8 @@ func (t *Timeline) state(p Pod) sidecar.Action {
 	}
 }
 
-// choose returns the subjects of a step.
-func (t *Timeline) choose(s Step, pods []Pod) (subjects []string) {
-	e := t.plan.Events[s.event]
+// choose returns the subjects of a step of an event.
+func (t *Timeline) choose(e Event, pods []Pod, random *rand.Rand) (subjects []string) {
 	for _, p := range pods {
 		runs := t.state(p) == sidecar.Start
 		switch {
@@ -289,7 +303,7 @@ func (t *Timeline) choose(s Step, pods []Pod) (subjects []string) {
 		}
 	}
 	if e.Count > 0 && e.Count < len(subjects) {
-		t.random[s.event].Shuffle(len(subjects), func(i, j int) { subjects[i], subjects[j] = subjects[j], subjects[i] })
+		random.Shuffle(len(subjects), func(i, j int) { subjects[i], subjects[j] = subjects[j], subjects[i] })
 		subjects = subjects[:e.Count]
 	}
 	if len(subjects) < e.Count {

@@ -67,6 +67,9 @@ func (b *Backend) Check(ctx context.Context, run *manifest.Run) error {
 		return cli.Hint(errors.New("the project runs with the programs of this machine, which a cluster cannot run"),
 			"add --backend local, or name a base image in the experiment's spec, such as project: {image: python:3.13}")
 	}
+	if len(run.Captures) > 0 {
+		return cli.Hint(errors.New("spec.captures: only the local back end captures packets"), "add --backend local, or remove the key")
+	}
 	return quota.Check(ctx, b.client, run.PlanetList(), run.SupportList(), run.WorkloadList())
 }
 

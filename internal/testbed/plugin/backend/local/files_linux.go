@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // The runner's process reads the volumes of the pods itself, which saves a process in each pod.
@@ -58,12 +59,14 @@ func (r *run) Log(_ context.Context, name, containerName string, previous bool, 
 }
 
 func (r *run) pod(name string) (*pod, error) {
+	var names []string
 	for _, p := range r.pods {
 		if p.fixed.Metadata.Name == name {
 			return p, nil
 		}
+		names = append(names, p.fixed.Metadata.Name)
 	}
-	return nil, fmt.Errorf("pod %s: %w", name, kubeobj.ErrNotFound)
+	return nil, fmt.Errorf("pod %s: %w; the pods are %s", name, kubeobj.ErrNotFound, textfmt.Abbreviate(names, 10, ", ", " and "))
 }
 
 // pipe passes the output of write to read. It does not wait for write after ctx has ended, because a pod can replace a file by a FIFO.

@@ -38,6 +38,12 @@ func Isolated() bool { return container.Isolated() }
 // Isolate runs the program again in namespaces of its own, and exits. It returns nil only in that second process.
 func Isolate(ctx context.Context) error { return container.Isolate(ctx) }
 
+// Caller returns the ID of the user who has called Isolate.
+func Caller() string {
+	user, _, _ := strings.Cut(container.Caller(), ":")
+	return user
+}
+
 // Open returns the back end. The process must have called Dispatch and Isolate.
 func Open(progress io.Writer) (backend.Backend, error) {
 	dir, err := os.MkdirTemp(container.Scratch, "")

@@ -23,5 +23,8 @@ func Isolated() bool { return false }
 // Isolate fails.
 func Isolate(context.Context) error { return errNotLinux }
 
+// Caller returns "".
+func Caller() string { return "" }
+
 // Open fails.
 func Open(io.Writer) (backend.Backend, error) { return nil, errNotLinux }

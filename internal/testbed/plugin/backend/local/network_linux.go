@@ -62,7 +62,8 @@ func setSysctl(name, value string) error {
 		err = errors.Join(err, f.Close())
 	}
 	if err != nil {
-		return cli.Hint(fmt.Errorf("set the sysctl %s to %.40q: %w", name, value, err), "correct its value, or remove a sysctl that this kernel has only for the whole machine")
+		return cli.Hint(fmt.Errorf("set the sysctl %s to %.40q: %w", name, value, err),
+			"correct its value, or remove a sysctl that this kernel has only for the whole machine")
 	}
 	return nil
 }
@@ -92,7 +93,8 @@ func connect(file, router string, address netip.Addr, own map[string]string) err
 	defer routerNamespace.Close()
 	port := fmt.Sprintf("veth%x", address.AsSlice())
 	// As in containerd 2, every user may bind low ports and send echo requests.
-	sysctls := map[string]string{"net.ipv4.ip_unprivileged_port_start": "0", "net.ipv4.ping_group_range": fmt.Sprint(os.Getegid(), os.Getegid())}
+	sysctls := map[string]string{"net.ipv4.ip_unprivileged_port_start": "0",
+		"net.ipv4.ping_group_range": fmt.Sprint(os.Getegid(), os.Getegid())}
 	maps.Copy(sysctls, own)
 	delete(sysctls, manifest.CongestionControl)
 	err = newNamespace(file, sysctls, func() error {

@@ -46,6 +46,7 @@ type podContainer struct {
 	// pod.state guards these fields.
 	status           kubeobj.ContainerStatus
 	ready            bool
+	process          *container.Container // nil unless it runs
 	log, previousLog *tail
 }
 
@@ -180,6 +181,7 @@ func (p *pod) keepRunning(ctx context.Context, c *podContainer) bool {
 		p.state.change(func() {
 			c.status.State = end
 			c.ready = false
+			c.process = nil
 		})
 		succeeded := end.Terminated.ExitCode == 0
 		if policy == "Never" || succeeded && (c.init || policy == "OnFailure") {
@@ -222,6 +224,7 @@ func (p *pod) runOnce(ctx context.Context, c *podContainer, output io.Writer) (e
 	p.state.change(func() {
 		c.status.State = kubeobj.ContainerState{Running: &struct{}{}}
 		c.ready = c.ReadinessProbe == nil
+		c.process = started
 	})
 	if c.ReadinessProbe != nil {
 		probing.Go(func() { p.watchReadiness(ctx, c, started) })

@@ -49,10 +49,14 @@ func (p *pod) probe(ctx context.Context, c *podContainer, running *container.Con
 		for i, word := range command {
 			command[i] = expand(word, p.variables(c.containerSpec))
 		}
-		return running.Exec(ctx, command)
+		code, err := running.Exec(ctx, command, container.Stdio{})
+		if code != 0 {
+			return fmt.Errorf("exit code %d", code)
+		}
+		return err
 	}
 	if settings.TCPSocket != nil {
-		conn, err := p.dial(ctx, c.port(settings.TCPSocket.Port))
+		conn, err := p.dial(ctx, p.fixed.Status.PodIP, c.port(settings.TCPSocket.Port))
 		if err != nil {
 			return err
 		}
@@ -64,7 +68,9 @@ func (p *pod) probe(ctx context.Context, c *podContainer, running *container.Con
 	if err != nil {
 		return err
 	}
-	transport := http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) { return p.dial(ctx, port) }}
+	transport := http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
+		return p.dial(ctx, p.fixed.Status.PodIP, port)
+	}}
 	response, err := transport.RoundTrip(request)
 	if err != nil {
 		return err
@@ -77,9 +83,9 @@ func (p *pod) probe(ctx context.Context, c *podContainer, running *container.Con
 }
 
 // dial connects to the pod from its own network namespace.
-func (p *pod) dial(ctx context.Context, port uint16) (conn net.Conn, _ error) {
+func (p *pod) dial(ctx context.Context, address netip.Addr, port uint16) (conn net.Conn, _ error) {
 	err := container.OnThread(func() (err error) {
-		conn, err = new(net.Dialer).DialTCP(ctx, "tcp4", netip.AddrPort{}, netip.AddrPortFrom(p.fixed.Status.PodIP, port))
+		conn, err = new(net.Dialer).DialTCP(ctx, "tcp4", netip.AddrPort{}, netip.AddrPortFrom(address, port))
 		return err
 	}, p.namespace)
 	return conn, err

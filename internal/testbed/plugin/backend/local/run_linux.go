@@ -7,6 +7,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -31,15 +32,18 @@ type run struct {
 	running    sync.WaitGroup
 	peersKnown chan struct{} // closed by the first SetPeers
 	peersOnce  sync.Once
+	captures   atomic.Uint32 // that have been started
 
 	podState state // guards all below, and the status of all pods
 	exist    bool
+	visited  bool  // a user has run a command in a pod, or connected to it
 	failure  error // why the pods will never start
 }
 
 // newRun gives each pod its address and its site.
 func newRun(id, machineDir string, rendered *manifest.Run, all *objects) *run {
-	r := &run{emulator: newEmulator(rendered.Planet), id: id, dir: machineDir + "/run/current", objects: all, project: rendered.Copy, peersKnown: make(chan struct{})}
+	r := &run{emulator: newEmulator(rendered.Planet), id: id, dir: machineDir + "/run/current", objects: all, project: rendered.Copy,
+		peersKnown: make(chan struct{})}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	for _, w := range all.workloads {
 		for index := range w.rendered.Pods {
@@ -71,7 +75,8 @@ func (r *run) CreateWorkloads(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if err := errors.Join(connect(p.namespace, r.router(), p.fixed.Status.PodIP, p.sysctls), p.createVolumes(r.objects.files), p.mountProject(r.project)); err != nil {
+		if err := errors.Join(connect(p.namespace, r.router(), p.fixed.Status.PodIP, p.sysctls), p.createVolumes(r.objects.files),
+			p.mountProject(r.project)); err != nil {
 			return fmt.Errorf("pod %s: %w", p.fixed.Metadata.Name, err)
 		}
 	}
@@ -149,6 +154,11 @@ func (r *run) Warnings(context.Context) (events []kubectl.Event, _ error) {
 }
 
 func (r *run) Notes() (notes []string) {
+	r.podState.Lock()
+	if r.visited {
+		notes = append(notes, "planet exec or planet forward reached a pod during the run, which may have changed its results")
+	}
+	r.podState.Unlock()
 	limited := slices.ContainsFunc(r.objects.workloads, func(w *workload) bool {
 		return slices.ContainsFunc(w.Spec.all(), func(c containerSpec) bool {
 			return c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer && c.Resources.Limits != resources{}

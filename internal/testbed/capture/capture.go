@@ -1,0 +1,192 @@
+//go:build linux
+
+// Package capture writes the packets of a pod as a pcap file, at the times at which its programs send and receive them.
+//
+// A packet socket would see a packet when it arrives, before the shaper has delayed or dropped it. So nftables rules at the
+// input and postrouting hooks of the pod's namespace pass copies to an NFLOG group.
+package capture
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Of linux/netfilter/nfnetlink_log.h.
+const (
+	messageConfig   = unix.NFNL_SUBSYS_ULOG<<8 | 1
+	configCommand   = 1
+	configMode      = 2
+	configThreshold = 5
+	configFlags     = 6
+	commandBind     = 1
+	copyPacket      = 2
+	flagSequence    = 1
+
+	attributePayload  = 9
+	attributeSequence = 12
+	headerSize        = 4 // struct nfgenmsg
+)
+
+// Options say what to capture.
+type Options struct {
+	Address    netip.Addr // of the pod; IPv4
+	Group      uint16     // no other capture of the pod may have it
+	SnapLength int        // the most bytes of a packet
+	ExceptUDP  uint16     // a port whose packets are left out
+}
+
+// Capture is a running capture.
+type Capture struct {
+	options Options
+	log     *netlink.Conn
+	rules   *nftables.Conn
+	table   *nftables.Table
+
+	stopping        atomic.Bool
+	done            chan error
+	packets, missed int // valid after done
+}
+
+// Start captures in the network namespace of the calling thread, until Stop.
+func Start(o Options, out io.Writer) (_ *Capture, err error) {
+	c := &Capture{options: o, done: make(chan error, 1)}
+	if c.log, err = netlink.Dial(unix.NETLINK_NETFILTER, nil); err != nil {
+		return nil, err
+	}
+	if err := c.bind(); err != nil {
+		return nil, errors.Join(fmt.Errorf("bind an NFLOG group (needs the kernel module nfnetlink_log): %w", err), c.log.Close())
+	}
+	if c.rules, err = nftables.New(nftables.AsLasting()); err != nil {
+		return nil, errors.Join(err, c.log.Close())
+	}
+	if err := c.addRules(); err != nil {
+		return nil, errors.Join(fmt.Errorf("add nftables rules (needs the kernel module nft_log): %w", err), c.log.Close(),
+			c.rules.CloseLasting())
+	}
+	go func() { c.done <- c.copy(out) }() // until Stop
+	return c, nil
+}
+
+func (c *Capture) bind() error {
+	attributes := netlink.NewAttributeEncoder()
+	attributes.ByteOrder = binary.BigEndian
+	attributes.Uint8(configCommand, commandBind)
+	attributes.Bytes(configMode, append(binary.BigEndian.AppendUint32(nil, uint32(max(c.options.SnapLength, longestHeaders))), copyPacket, 0))
+	attributes.Uint32(configThreshold, 1) // the time of a packet is when we read it, so the kernel must not collect several
+	attributes.Uint16(configFlags, flagSequence)
+	data, err := attributes.Encode()
+	if err != nil {
+		return err
+	}
+	header := binary.BigEndian.AppendUint16([]byte{unix.AF_UNSPEC, unix.NFNETLINK_V0}, c.options.Group)
+	_, err = c.log.Execute(netlink.Message{Header: netlink.Header{Type: messageConfig, Flags: netlink.Request | netlink.Acknowledge},
+		Data: append(header, data...)})
+	return errors.Join(err, c.log.SetReadBuffer(32<<20)) // the kernel lowers the size to net.core.rmem_max
+}
+
+// addRules leaves out the pod's traffic with itself. The shaper delivers some packets of other pods through the loopback interface.
+//
+//	in:  ip saddr != ADDRESS ip saddr != 127.0.0.0/8 log group GROUP
+//	out: oif != lo log group GROUP
+func (c *Capture) addRules() error {
+	const loopback = 1 // LOOPBACK_IFINDEX of include/net/flow.h
+	source := func(length uint32) expr.Any {
+		return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: sourceOffset, Len: length}
+	}
+	not := func(value ...byte) expr.Any { return &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: value} }
+	log := &expr.Log{Key: 1 << unix.NFTA_LOG_GROUP, Group: c.options.Group}
+	c.table = c.rules.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: fmt.Sprint("planetmesh-capture-", c.options.Group)})
+	add := func(name string, hook *nftables.ChainHook, rule ...expr.Any) {
+		chain := &nftables.Chain{Table: c.table, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook,
+			Priority: nftables.ChainPriorityFilter}
+		c.rules.AddRule(&nftables.Rule{Table: c.table, Chain: c.rules.AddChain(chain), Exprs: rule})
+	}
+	add("in", nftables.ChainHookInput, source(4), not(c.options.Address.AsSlice()...), source(1), not(127), log)
+	add("out", nftables.ChainHookPostrouting, &expr.Meta{Key: expr.MetaKeyOIF, Register: 1},
+		not(binary.NativeEndian.AppendUint32(nil, loopback)...), log)
+	return c.rules.Flush()
+}
+
+// drainTime is how long a stopped capture waits for a further packet.
+const drainTime = 50 * time.Millisecond
+
+func (c *Capture) copy(out io.Writer) error {
+	if _, err := out.Write(fileHeader(c.options.SnapLength)); err != nil {
+		return err
+	}
+	var next uint32
+	var record []byte
+	for {
+		if c.stopping.Load() {
+			_ = c.log.SetReadDeadline(time.Now().Add(drainTime)) // Receive reports a closed socket
+		}
+		messages, err := c.log.Receive()
+		now := time.Now()
+		switch {
+		case errors.Is(err, unix.ENOBUFS):
+			c.missed++ // at least one; the next sequence number tells the rest
+			next++
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			return nil
+		case err != nil:
+			return err
+		}
+		for _, m := range messages {
+			packet, sequence := decode(m.Data)
+			if packet == nil {
+				continue
+			}
+			c.missed += int(int32(sequence - next))
+			next = sequence + 1
+			if hasUDPPort(packet, c.options.ExceptUDP) {
+				continue
+			}
+			c.packets++
+			record = appendRecord(record[:0], now, packet, c.options.SnapLength)
+			if _, err := out.Write(record); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// decode returns nil for a message without an IPv4 header.
+func decode(message []byte) (packet []byte, sequence uint32) {
+	attributes, err := netlink.NewAttributeDecoder(message[min(headerSize, len(message)):])
+	if err != nil {
+		return nil, 0
+	}
+	attributes.ByteOrder = binary.BigEndian
+	for attributes.Next() {
+		switch attributes.Type() {
+		case attributePayload:
+			packet = attributes.Bytes()
+		case attributeSequence:
+			sequence = attributes.Uint32()
+		}
+	}
+	if len(packet) < shortestHeader {
+		return nil, 0
+	}
+	return packet, sequence
+}
+
+// Stop returns how many packets were written, and how many were missed because the writer was too slow.
+func (c *Capture) Stop() (packets, missed int, _ error) {
+	c.rules.DelTable(c.table)
+	err := errors.Join(c.rules.Flush(), c.rules.CloseLasting())
+	c.stopping.Store(true)
+	err = errors.Join(err, c.log.SetReadDeadline(time.Now().Add(drainTime)), <-c.done, c.log.Close())
+	return c.packets, c.missed, err
+}

@@ -1,0 +1,43 @@
+//go:build linux
+
+package capture
+
+import (
+	"encoding/binary"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Of the IPv4 header (RFC 791, section 3.1).
+const (
+	lengthOffset   = 2
+	protocolOffset = 9
+	sourceOffset   = 12
+	shortestHeader = 20
+	longestHeaders = 64 // with all options, and the ports
+)
+
+// fileHeader begins a file of the pcap format, version 2.4, with times in microseconds (pcap-savefile(5)).
+func fileHeader(snapLength int) []byte {
+	const magic, version, linkTypeRaw = 0xa1b2c3d4, 4<<16 | 2, 101
+	header, _ := binary.Append(nil, binary.LittleEndian, [6]uint32{magic, version, 0, 0, uint32(snapLength), linkTypeRaw}) // the size is fixed
+	return header
+}
+
+func appendRecord(b []byte, at time.Time, packet []byte, snapLength int) []byte {
+	whole := max(len(packet), int(binary.BigEndian.Uint16(packet[lengthOffset:])))
+	packet = packet[:min(len(packet), snapLength)]
+	for _, field := range []int64{at.Unix(), int64(at.Nanosecond() / 1000), int64(len(packet)), int64(whole)} {
+		b = binary.LittleEndian.AppendUint32(b, uint32(field))
+	}
+	return append(b, packet...)
+}
+
+func hasUDPPort(packet []byte, port uint16) bool {
+	ports := packet[min(len(packet), 4*int(packet[0]&15)):]
+	if packet[protocolOffset] != unix.IPPROTO_UDP || len(ports) < 4 {
+		return false
+	}
+	return binary.BigEndian.Uint16(ports) == port || binary.BigEndian.Uint16(ports[2:]) == port
+}

@@ -1,0 +1,133 @@
+package local
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/testbed/capture"
+	"github.com/planetmesh/planetmesh/internal/testbed/container"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+var _ backend.Inspector = (*run)(nil)
+
+func (r *run) HasPod(name string) error {
+	_, err := r.pod(name)
+	return err
+}
+
+func (r *run) container(podName, name string) (*pod, *podContainer, error) {
+	p, err := r.pod(podName)
+	if err != nil {
+		return nil, nil, err
+	}
+	var names []string
+	for _, c := range p.containers {
+		if c.Name == name || name == "" && !c.init {
+			return p, c, nil
+		}
+		if c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
+			names = append(names, c.Name)
+		}
+	}
+	return nil, nil, fmt.Errorf("pod %s has no container %s; it has %s", podName, name, strings.Join(names, ", "))
+}
+
+func (r *run) Exec(ctx context.Context, podName, name string, command []string, files []*os.File, terminal string) (int, error) {
+	_, c, err := r.container(podName, name)
+	if err != nil {
+		return 0, err
+	}
+	r.podState.Lock()
+	process := c.process
+	r.visited = r.visited || process != nil
+	r.podState.Unlock()
+	if process == nil {
+		return 0, fmt.Errorf("container %s of pod %s does not run; planet logs has its output", c.Name, podName)
+	}
+	return process.Exec(ctx, command, container.Stdio{Files: files, Terminal: terminal})
+}
+
+func (r *run) CopyLog(ctx context.Context, podName, name string, follow bool, out io.Writer) error {
+	p, c, err := r.container(podName, name)
+	if err != nil {
+		return err
+	}
+	if p.workload.rendered.Commands[c.Name] == nil {
+		if follow {
+			return fmt.Errorf("only a supervisor keeps a log that can be followed, and container %s has none; leave out --follow", c.Name)
+		}
+		return r.Log(ctx, podName, c.Name, false, func(log io.Reader) error {
+			_, err := io.Copy(out, log)
+			return err
+		})
+	}
+	var offset int64
+	for ended := !follow; ; ended = sleep.For(ctx, 100*time.Millisecond) != nil {
+		n, err := copyFrom(out, p.untrusted+sidecar.RunDir+"/"+c.Name+".log", offset)
+		if offset += n; err != nil || ended {
+			return err
+		}
+	}
+}
+
+// copyFrom copies the end of a pod's file, which may not exist yet. The pod may have replaced the file by a FIFO.
+func copyFrom(out io.Writer, name string, offset int64) (int64, error) {
+	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return 0, nil
+	} else if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return 0, err
+	}
+	return io.Copy(out, io.NewSectionReader(f, offset, max(0, info.Size()-offset)))
+}
+
+// Dial tries the loopback address, as kubectl port-forward does, and then the pod's address.
+func (r *run) Dial(ctx context.Context, name string, port uint16) (net.Conn, error) {
+	p, err := r.pod(name)
+	if err != nil {
+		return nil, err
+	}
+	r.podState.Lock()
+	r.visited = true
+	r.podState.Unlock()
+	if conn, err := p.dial(ctx, netip.AddrFrom4([4]byte{127, 0, 0, 1}), port); err == nil {
+		return conn, nil
+	}
+	return p.dial(ctx, p.fixed.Status.PodIP, port)
+}
+
+func (r *run) Capture(name string, snapLength int, out io.Writer) (started backend.Capture, _ error) {
+	p, err := r.pod(name)
+	if err != nil {
+		return nil, err
+	}
+	options := capture.Options{Address: p.fixed.Status.PodIP, Group: uint16(r.captures.Add(1)), SnapLength: snapLength,
+		ExceptUDP: sidecar.Port}
+	err = container.OnThread(func() (err error) {
+		started, err = capture.Start(options, out)
+		return err
+	}, p.namespace)
+	if err != nil {
+		return nil, fmt.Errorf("capture in pod %s: %w", name, err)
+	}
+	return started, nil
+}

@@ -1,0 +1,125 @@
+// Package live lets the commands of a user reach the pods of that user's running experiments on this machine.
+//
+// Each experiment listens on an abstract Unix socket (unix(7)), which ends with its process, and which no pod can reach
+// from its own network namespace. Both ends check that the other end belongs to the same user. A connection has one
+// Request and one Reply. The data passes through the descriptors that come with the Request.
+package live
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// Operation is what a Request asks for.
+type Operation string
+
+// The operations, and their descriptors.
+const (
+	Find    Operation = "find"    // none; the reply says whether the pod exists
+	Exec    Operation = "exec"    // standard input, output and error
+	Logs    Operation = "logs"    // the output
+	Forward Operation = "forward" // a TCP connection
+	Capture Operation = "capture" // the output
+	Fire    Operation = "fire"    // none
+	Down    Operation = "down"    // none; the process ends in place of a reply
+)
+
+var descriptors = map[Operation]int{Exec: 3, Logs: 1, Forward: 1, Capture: 1}
+
+// Request has the fields that its Operation needs. The operation ends early when the client closes its direction.
+type Request struct {
+	Operation      Operation
+	Pod, Container string
+	Command        []string
+	Terminal       string // TERM, if the descriptors are a terminal
+	Follow         bool
+	Port           uint16
+	SnapLength     int
+	Event          Event
+}
+
+// Event is an event that a user fires by hand: an entry of spec.events, or else an action.
+type Event struct {
+	Index     *int
+	Action    sidecar.Action
+	Pods      string
+	For       time.Duration
+	Direction planetapi.Direction
+}
+
+// Reply ends an operation.
+type Reply struct {
+	Error    string
+	ExitCode int
+	Message  string
+}
+
+const (
+	network    = "unixpacket" // keeps the boundaries of messages
+	maxMessage = 128 << 10
+	// UpID is the ID of an experiment that planet up has started. A user has one such experiment of each name.
+	UpID = "up"
+)
+
+func prefix(user string) string { return "@planetmesh/planet/" + user + "/" }
+
+func send[T Request | Reply](conn *net.UnixConn, message T, files ...*os.File) error {
+	text, _ := json.Marshal(message) // its types cannot fail
+	if len(text) > maxMessage {
+		return fmt.Errorf("the command is too long; want at most %d KiB", maxMessage>>10)
+	}
+	var fds []int
+	for _, f := range files {
+		fds = append(fds, int(f.Fd()))
+	}
+	var rights []byte
+	if len(fds) > 0 {
+		rights = unix.UnixRights(fds...)
+	}
+	_, _, err := conn.WriteMsgUnix(text, rights, nil)
+	return err
+}
+
+var errEnded = errors.New("the experiment has ended")
+
+// receive returns the files also with an error. The caller closes them.
+func receive[T Request | Reply](conn *net.UnixConn) (message T, files []*os.File, _ error) {
+	text, control := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(3*4))
+	n, controlSize, _, _, err := conn.ReadMsgUnix(text, control)
+	if err != nil || n == 0 {
+		return message, nil, errEnded
+	}
+	messages, _ := unix.ParseSocketControlMessage(control[:controlSize]) // the number of files is checked later
+	for _, m := range messages {
+		fds, _ := unix.ParseUnixRights(&m)
+		for _, fd := range fds {
+			files = append(files, os.NewFile(uintptr(fd), "the client's file"))
+		}
+	}
+	err = json.Unmarshal(text[:n], &message)
+	return message, files, err
+}
+
+func closeAll(files []*os.File) {
+	for _, f := range files {
+		_ = f.Close()
+	}
+}
+
+// checkPeer refuses the other end of a connection unless it belongs to a user.
+func checkPeer(conn *net.UnixConn, user int) error {
+	peer, err := peerUser(conn)
+	if err == nil && peer != user {
+		err = errors.New("the other end of the socket belongs to another user")
+	}
+	return err
+}

@@ -1,0 +1,104 @@
+package plugin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/runner"
+)
+
+// prepare reads and checks an experiment, opens its back end and its results directory, and takes the snapshot of its project.
+// The runner is valid during the call of use.
+func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func(*runner.Runner, manifest.Checked) error) error {
+	e, original, err := load(file)
+	if err != nil {
+		return err
+	}
+	if err := f.apply(cmd.Flags().Changed, e, original != nil); err != nil {
+		return cli.Usage(err)
+	}
+	defer f.images.set.Close()
+	if err := f.images.load(file, e, original != nil); err != nil {
+		return err
+	}
+	checked, err := e.Check()
+	if err != nil {
+		return err
+	}
+	if original != nil && checked.UsesHost && !f.allowHost {
+		return cli.Hint(errors.New("the archive's commands would run programs of this machine, and could read the working directory"),
+			"if you trust the archive's author, add --allow-host")
+	}
+	engine, progress, err := open(cmd)
+	if err != nil {
+		return err
+	}
+	for _, warning := range checked.Warnings {
+		fmt.Fprintln(progress, "warning:", cli.Plain(warning))
+	}
+	agent, err := engine.Agent(cmd.Context())
+	if err != nil {
+		return err
+	}
+	// Create nothing that could not be found again.
+	if err := engine.CheckAccess(cmd.Context(), checked.Resources); err != nil {
+		return err
+	}
+	out, state := cmp.Or(f.out, e.Name+"-results"), results.State{Target: engine.Target(), Hash: checked.Hash, Resources: checked.Resources}
+	if original != nil {
+		out, state.Hash = cmp.Or(f.out, e.Name+"-replay"),
+			fmt.Sprintf("%s, replay of %d, unpinned %t", state.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
+	}
+	if checked.UsesHost {
+		state.Hash += ", host files " + hashHostFiles(checked.HostWords)
+	}
+	if err := os.MkdirAll(out, 0o755); err != nil {
+		return err
+	}
+	d, err := results.Open(out)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	if deleted, err := runner.Clean(cmd.Context(), engine, d); err != nil {
+		return err
+	} else if len(deleted) > 0 {
+		fmt.Fprintf(progress, "deleted %d objects of an interrupted run\n", len(deleted))
+	}
+	if err := d.Begin(e, state); err != nil {
+		return err
+	}
+	if checked.UsesHost && len(d.Records) > 0 {
+		fmt.Fprintln(progress, "warning: earlier runs count; if you have changed a file that no command names, such as a module, "+
+			"choose another directory with --out")
+	}
+	r := runner.Runner{Backend: engine, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original,
+		Unpinned: f.unpinned, Progress: progress}
+	r.Command = f.commandLine(file)
+	if checked.UsesHost {
+		r.Changed = append(r.Changed, watchHostFiles(checked.HostWords))
+	}
+	if checked.UsesProject {
+		taken, err := newSnapshot(file, e, d, original != nil, cli.StdOf(cmd).Getenv)
+		if err != nil {
+			return err
+		}
+		defer taken.close()
+		taken.trusted = taken.trusted || f.allowHost
+		if err := taken.take(checked.ProjectWords, &f.images.set); err != nil {
+			return err
+		}
+		r.Changed = append(r.Changed, taken.changedPrograms)
+	}
+	for _, doubt := range d.Doubts {
+		fmt.Fprintln(progress, "warning:", cli.Plain(doubt))
+	}
+	return use(&r, checked)
+}

@@ -1,0 +1,187 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/live"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// Up starts the pods of the first combination, and leaves them running until ctx ends. It measures nothing, and the events
+// wait for the user. It calls ready with the names of the pods at the start of the timeline.
+func (r *Runner) Up(ctx context.Context, ready func(pods []string)) (err error) {
+	r.Experiment.Judged = true // the timeline waits for the pods
+	record := results.Record{Combination: 1, Repetition: 1, Parameters: r.Experiment.Combinations()[0]}
+	c, err := r.Backend.Describe(ctx)
+	if err != nil {
+		return err
+	}
+	run, err := r.render(record)
+	if err != nil {
+		return err
+	}
+	run.Captures = nil // there are no results
+	objects, err := r.Backend.Prepare(ctx, r.Directory.State.ID, run)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		_, cleanErr := Clean(context.WithoutCancel(ctx), r.Backend, r.Directory)
+		err = errors.Join(err, cleanErr)
+	}()
+	files, err := r.Directory.Start()
+	if err != nil {
+		return err
+	}
+	w := newWatcher(r, objects, run, &record, files, timeline.New(run.Plan, c.NetworkLead))
+	w.timeline.Withhold()
+	w.byHand = &byHand{ready: ready, requests: make(chan *firing)}
+	defer w.background.Wait()
+	streams, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer w.attach(w.byHand.fire)()
+	if err := w.createAndWait(streams); ctx.Err() == nil {
+		return err
+	}
+	return nil
+}
+
+// attach lets the user's other commands reach the run. fire may be nil.
+func (w *watcher) attach(fire func(context.Context, live.Event) (string, error)) (detach func()) {
+	inspector, ok := w.objects.(backend.Inspector)
+	if !ok || w.Live == nil {
+		return func() {}
+	}
+	return w.Live.Attach(live.Run{Inspector: inspector, Fire: fire})
+}
+
+// byHand is the state of a run that Up has started.
+type byHand struct {
+	ready    func(pods []string) // nil once it has been called
+	requests chan *firing
+	pending  []*firing
+}
+
+// firing is an event that the user waits for.
+type firing struct {
+	event  live.Event
+	result chan error
+
+	step  timeline.Step
+	parts []issued
+}
+
+// fire passes an event to the watcher's loop.
+func (h *byHand) fire(ctx context.Context, event live.Event) (string, error) {
+	f := &firing{event: event, result: make(chan error, 1)}
+	select {
+	case h.requests <- f:
+	case <-ctx.Done():
+		return "", context.Cause(ctx)
+	}
+	select {
+	case err := <-f.result:
+		return fmt.Sprint(f.step.Action, " ", strings.Join(f.step.Subjects, " ")), err
+	case <-ctx.Done():
+		return "", context.Cause(ctx)
+	}
+}
+
+// firings never fires in a run that is measured.
+func (w *watcher) firings() <-chan *firing {
+	if w.byHand == nil {
+		return nil
+	}
+	return w.byHand.requests
+}
+
+func (w *watcher) fire(ctx context.Context, f *firing) {
+	event, err := w.eventOf(f.event)
+	if err != nil {
+		f.result <- err
+		return
+	}
+	if f.step = w.timeline.Fire(event, w.now(), w.states()); len(f.step.Subjects) == 0 {
+		f.result <- errors.New("no pod fits the event; check the name, and whether the pod is running or down")
+		return
+	}
+	w.issued, w.record.Findings = nil, nil
+	w.issue(ctx, f.step)
+	if f.parts = w.issued; len(w.record.Findings) > 0 {
+		f.result <- errors.New(w.record.Findings[0].Message)
+		return
+	}
+	w.byHand.pending = append(w.byHand.pending, f)
+}
+
+func (w *watcher) eventOf(asked live.Event) (e timeline.Event, _ error) {
+	planned := w.run.Plan.Events
+	switch {
+	case asked.Index == nil && asked.Action == timeline.Partition:
+		e = timeline.Event{Action: timeline.Isolate, Pods: asked.Pods}
+	case asked.Index == nil:
+		e = timeline.Event{Action: asked.Action, Pods: asked.Pods}
+	case *asked.Index < 0 || *asked.Index >= len(planned):
+		return e, fmt.Errorf("spec.events has %d events, which count from 0", len(planned))
+	default:
+		e = planned[*asked.Index]
+	}
+	e.For, e.Direction = cmp.Or(asked.For, e.For), cmp.Or(asked.Direction, e.Direction)
+	switch cuts := timeline.Cuts(e.Action); {
+	case w.start.IsZero():
+		return e, errors.New("the pods are not ready yet")
+	case cuts && w.run.Planet == nil:
+		return e, errors.New("a partition needs a Planet, and the experiment has none")
+	case !cuts && !w.instrumented:
+		return e, errors.New("this event needs the sidecar")
+	case !cuts && e.Direction != "":
+		return e, errors.New("only a partition has a direction")
+	case e.For > 0 && (e.Action == sidecar.Start || e.Action == sidecar.Restart):
+		return e, errors.New("only kill, pause and partition have a duration")
+	}
+	return e, nil
+}
+
+// firingTimeout is longer than a restart that precedes the event, with the default grace period.
+const firingTimeout = 40 * time.Second
+
+// attendUser tells the user that the pods are ready, and which events have taken place.
+func (w *watcher) attendUser() error {
+	h := w.byHand
+	if w.start.IsZero() && time.Since(w.began) > w.Experiment.Timeout {
+		return errTimeout
+	}
+	if h.ready != nil && !w.start.IsZero() && w.now().After(w.start) {
+		var names []string
+		for _, m := range w.current {
+			names = append(names, m.podName)
+		}
+		h.ready(names)
+		h.ready = nil
+	}
+	h.pending = slices.DeleteFunc(h.pending, func(f *firing) bool {
+		waits := w.now().Before(f.step.At) || slices.ContainsFunc(f.parts, func(part issued) bool {
+			_, ok := part.took()
+			return !ok
+		})
+		switch {
+		case !waits:
+			f.result <- nil
+		case w.now().Sub(f.step.At) > firingTimeout:
+			f.result <- errors.New("the event was not seen to take place; its containers must run, and have a supervisor")
+		default:
+			return false
+		}
+		return true
+	})
+	return nil
+}

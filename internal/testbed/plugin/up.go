@@ -1,0 +1,149 @@
+package plugin
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/live"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/runner"
+)
+
+func newUp(c *connection) *cobra.Command {
+	f := runFlags{streams: planetapi.MaxPods}
+	var foreground bool
+	cmd := &cobra.Command{
+		Use:   "up FILE|ARCHIVE",
+		Short: "Start the network and the pods of an experiment on this machine, and leave them running",
+		Long: `Start the network and the pods of an experiment on this machine, with the first value of each parameter. The command
+returns when the pods are ready. Nothing is measured or kept, and the events of the file wait for the command event.`,
+		Example: `  kubectl planet up raft.yaml --set pods=3
+  kubectl planet exec raft-0
+  kubectl planet event kill raft-0 --for 10s
+  kubectl planet down`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case c.options != kubectl.Options{}:
+				return cli.Usage(cli.Hint(errors.New("up runs the pods on this machine"), onACluster))
+			case foreground:
+				return up(cmd, args[0], f)
+			}
+			return detach(cmd)
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringArrayVar(&f.set, "set", nil, "the value of a parameter: `NAME=VALUE`")
+	flags.BoolVar(&f.allowHost, "allow-host", false, "let an archive see your own programs, and with $(planet.host) the working directory")
+	flags.StringToStringVar(&f.images.paths, "image", nil, "take an image of spec.images from another path: `NAME=PATH`")
+	flags.BoolVar(&foreground, "foreground", false, "do not return; Ctrl-C ends the experiment")
+	return cmd
+}
+
+// detach runs the command again with --foreground in a session of its own, and returns after its first line of standard output.
+func detach(cmd *cobra.Command) error {
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	if _, err := os.Stat("/proc/self/exe"); err == nil { // the file may have been replaced, or be in a directory that the user cannot search
+		program = "/proc/self/exe"
+	}
+	child := exec.Command(program)
+	at := slices.Index(os.Args, "up") + 1
+	child.Args = slices.Concat(os.Args[:at], []string{"--foreground"}, os.Args[at:])
+	child.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	child.Stderr = &lockedWriter{w: cmd.ErrOrStderr()} // through a pipe, so that the child does not keep the user's file open
+	child.WaitDelay = time.Minute
+	out, err := child.StdoutPipe()
+	if err != nil {
+		return err
+	}
+	if err := child.Start(); err != nil {
+		return err
+	}
+	defer context.AfterFunc(cmd.Context(), func() { _ = child.Process.Signal(syscall.SIGTERM) })()
+	if line, err := bufio.NewReader(out).ReadString('\n'); err == nil {
+		_, err = fmt.Fprint(cmd.OutOrStdout(), line)
+		return err
+	}
+	_ = child.Wait() // the child has printed why
+	return &cli.Error{Err: errors.New("the experiment is not up"), Code: max(cli.ExitFailed, child.ProcessState.ExitCode())}
+}
+
+func up(cmd *cobra.Command, file string, f runFlags) (err error) {
+	if err := local.Isolate(cmd.Context()); err != nil {
+		return err
+	}
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // the reader of the progress ends first
+	if f.out, err = os.MkdirTemp("", "up"); err != nil {    // in memory that ends with the process
+		return err
+	}
+	ctx, down := context.WithCancel(cmd.Context())
+	defer down()
+	return prepare(cmd, openLocal, file, &f, func(r *runner.Runner, _ manifest.Checked) error {
+		name, program := r.Experiment.Name, kubectl.PluginName()
+		r.Live, err = live.Listen(local.Caller(), name, live.UpID, down)
+		if errors.Is(err, syscall.EADDRINUSE) {
+			return cli.Hint(fmt.Errorf("%s is up already", name), program+" down --experiment "+name)
+		} else if err != nil {
+			return err
+		}
+		defer r.Live.Close()
+		return f.images.run(ctx, r, func() error {
+			return r.Up(ctx, func(pods []string) {
+				fmt.Fprintf(cmd.OutOrStdout(), "%s is up, with the pods %s; end it with: %s down\n", name, abbreviate(pods), program)
+			})
+		})
+	})
+}
+
+func newDown() *cobra.Command {
+	cmd := &cobra.Command{Use: "down", Short: "End an experiment that up has started", Args: cobra.NoArgs}
+	return onExperiment(cmd, true, func(e live.Experiment, _ []string) error {
+		if _, err := e.Call(cmd.Context(), live.Request{Operation: live.Down}); err != nil || cmd.Context().Err() != nil {
+			return errors.Join(err, context.Cause(cmd.Context()))
+		}
+		_, err := fmt.Fprintln(cmd.OutOrStdout(), e.Name, "is down")
+		return err
+	})
+}
+
+const onACluster = "during a run on a cluster, use kubectl exec, kubectl logs and kubectl port-forward"
+
+// onExperiment completes a command that acts on a running experiment, which with onlyUp must be one that up has started.
+func onExperiment(cmd *cobra.Command, onlyUp bool, run func(e live.Experiment, args []string) error) *cobra.Command {
+	name := cmd.Flags().StringP("experiment", "e", "", "the experiment's `NAME`, if several are running")
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		matching := slices.DeleteFunc(live.List(), func(e live.Experiment) bool {
+			named := *name == "" || *name == e.Name || *name == e.String()
+			return !named || onlyUp && e.ID != live.UpID
+		})
+		what := strings.TrimSpace("experiment " + *name)
+		switch {
+		case len(matching) == 1:
+			return run(matching[0], args)
+		case len(matching) > 1:
+			return cli.Usage(cli.Hint(fmt.Errorf("several experiments are running: %v", matching), "choose one with --experiment"))
+		case onlyUp:
+			return cli.Hint(fmt.Errorf("no %s of yours is up", what), kubectl.PluginName()+" up FILE")
+		}
+		return cli.Hint(fmt.Errorf("no %s of yours is running on this machine", what), kubectl.PluginName()+" up FILE; "+onACluster)
+	}
+	return cmd
+}
