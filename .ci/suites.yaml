@@ -60,6 +60,13 @@ prelude: |
     go build -o bin/lab/testbed ./internal/lab/demo/testbed
     go test -tags e2ekube -count=1 -v -timeout 40m -exec "$root/bin/lab/testbed -bin $root/bin -exec" ./internal/lab/testbedtest "$@"
   }
+  # local_studies builds the studies, and runs them on the local back end.
+  local_studies() {
+    go build -o bin/lab/ ./internal/lab/demo/testbed ./internal/lab/demo/studies
+    rm -rf bin/lab/root
+    examples/studies/root.sh bin/lab
+    bin/lab/studies -local "$@"
+  }
 
 suites:
   # ---- What every change passes
@@ -579,6 +586,7 @@ suites:
     needs: ip nft
     builds: native
     run: on_testbed
+    coveredBy: e2e-testbed-studies
     shard: 3
 
   - name: e2e-studies
@@ -588,11 +596,24 @@ suites:
     needs: busybox etcd ip nft serf
     builds: native
     run: |
-      go build -o bin/lab/ ./internal/lab/demo/testbed ./internal/lab/demo/studies
-      rm -rf bin/lab/root
-      examples/studies/root.sh bin/lab
-      bin/lab/studies -local "$@"
+      local_studies "$@"
       bin/lab/testbed -exec "$root/bin/lab/studies" "$@"
+    coveredBy: e2e-testbed-studies
+    shard: 3
+
+  - name: e2e-testbed-studies
+    tier: heavy
+    help: e2e-studies and e2e-testbed on one cluster; root, an idle machine, 40 minutes
+    about: >
+      kubeinit/kubectl-planet kubeinit/planet-agent internal/lab/demo/testbed internal/lab/demo/studies internal/lab/testbedtest
+      examples/studies/... examples/experiments/...
+    needs: busybox etcd ip nft serf
+    builds: native
+    run: |
+      go test -c -tags e2ekube -o bin/lab/ ./internal/lab/testbedtest
+      local_studies
+      bin/lab/testbed -exec sh -c 'bin/lab/studies && cd internal/lab/testbedtest && exec "$0" -test.v -test.timeout 40m' \
+        "$root/bin/lab/testbedtest.test"
     shard: 3
 
   - name: e2e-kubelab

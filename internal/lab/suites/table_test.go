@@ -99,7 +99,7 @@ func TestTestAllLeavesNothingOut(t *testing.T) {
 	}
 	for _, program := range programs {
 		dir := strings.TrimPrefix(filepath.Dir(program), root)
-		runsDemo := func(s suite) bool { return s.Tier != tierManual && strings.Contains(s.Run, "."+dir) }
+		runsDemo := func(s suite) bool { return s.Tier != tierManual && strings.Contains(s.Run+table.Prelude, "."+dir) }
 		if !slices.ContainsFunc(table.Suites, runsDemo) {
 			t.Errorf("no suite runs .%s", dir)
 		}
