@@ -37,9 +37,14 @@ OTHER_HOSTS   = $(patsubst linux-%,%,$(filter-out $(NATIVE),$(addprefix linux-,$
 
 SUITES_TOOL := bin/tools/suites
 
+# make demo has compiled the mesh. The other packages compile a third faster without optimisation.
+UNOPTIMISED := ./kubeinit/... ./internal/testbed/... gonum.org/... codeberg.org/... golang.org/x/image/... \
+	golang.org/x/crypto/ssh/... github.com/google/go-containerregistry/...
+TEST_BUILD  := $(foreach packages,$(UNOPTIMISED),'-gcflags=$(packages)=-N -l -c=1 -dwarf=false')
+
 # Some tests wait, so more packages run at once than there are CPUs. Compiler and simulations trade memory for time.
 test: ## the fast tests, including whole meshes in virtual time; needs only Go
-	GOGC=$${GOGC:-400} go test -short -vet=off -p $$(($$(getconf _NPROCESSORS_ONLN) + 2)) -timeout 30m $(TESTFLAGS) \
+	@GOGC=$${GOGC:-800} go test -short -vet=off $(TEST_BUILD) -p $$(($$(getconf _NPROCESSORS_ONLN) + 2)) -timeout 30m $(TESTFLAGS) \
 		$$(go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}{{end}}' ./... | grep -v /internal/lab/)
 
 unit: test ## the same as test

@@ -46,6 +46,7 @@ func TestProgramResolvesTheNamesThatASitePublishes(t *testing.T) {
 
 // The gateways have no DNS server, so each counts the queries that reach it as refused.
 func TestLeafSendsQueriesToTheSiteWithTheLongestDomain(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 4, func(t *testing.T, w *leafMesh) {
 		leaf := w.join(w.ticket)
 		time.Sleep(5 * time.Second) // virtual, as below

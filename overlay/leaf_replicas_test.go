@@ -30,6 +30,7 @@ func (w *leafMesh) client() *node {
 }
 
 func TestDialsSpreadOverLeavesThatJoinLater(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 3, func(t *testing.T, w *leafMesh) {
 		w.replicas(w.ticket, 1)
 		clients := []*node{w.client(), w.gateways[1]}
@@ -88,6 +89,7 @@ func TestConnectedUDPSocketKeepsItsSession(t *testing.T) {
 }
 
 func TestNewLeafAttachesAlthoughMostGatewaysAreDown(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 9, func(_ *testing.T, w *leafMesh) {
 		for _, g := range w.gateways[1:] {
 			g.crash()
@@ -120,6 +122,7 @@ func TestDialEndsWhenItsGatewayStopsAnswering(t *testing.T) {
 }
 
 func TestIssuerKnowsLeavesWithoutASession(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 6, func(t *testing.T, w *leafMesh) {
 		issuer, leaf := w.gateways[0], w.replicas(w.ticket, 1)[0]
 		for strings.Contains(fmt.Sprint(issuer.peers()), "app") {
@@ -182,6 +185,7 @@ func TestConnectionIsResetOnlyWhileAnotherReplicaAnswers(t *testing.T) {
 }
 
 func TestLeafFollowsTheReplicasThatAnswer(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
 		replicas := w.replicas(w.newTicket(overlay.TicketRequest{Site: "api", Uses: 6, Ephemeral: true}), 6)
 		client := w.client()
@@ -225,6 +229,7 @@ func TestLeavesBehindOneNATConnectAtOnceAndIdleCheaply(t *testing.T) {
 }
 
 func TestLeafDoesNotSayThatANameIsUnknownRightAfterAnOutage(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 1, func(t *testing.T, w *leafMesh) {
 		a, b := w.pair()
 		w.gateways[0].crash()

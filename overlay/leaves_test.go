@@ -177,6 +177,7 @@ func ended(c net.Conn) bool {
 }
 
 func TestLeafHasSessionsOnlyWithItsHomesAndWhatItUses(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 6, func(t *testing.T, w *leafMesh) {
 		a, b := w.pair()
 		homes := slices.Sorted(slices.Values(a.Self().Homes))
@@ -337,6 +338,7 @@ func TestLeavesReconnectAfterRestarts(t *testing.T) {
 }
 
 func TestLeafMovesToOtherGatewaysWhenItsHomesFail(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 6, func(_ *testing.T, w *leafMesh) {
 		a, b := w.pair()
 		lost := b.Self().Homes
@@ -375,6 +377,7 @@ func TestLeavesBehindNATsConnect(t *testing.T) {
 }
 
 func TestLeafAttachesToGatewaysBehindNATs(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 1, func(_ *testing.T, w *leafMesh) {
 		for i := range 4 {
 			nat := w.network.NAT(w.address(), overlaytest.NATOptions{})
@@ -461,6 +464,7 @@ func TestLeafEnforcesTheACL(t *testing.T) {
 }
 
 func TestLeafThatIsCutOffTrustsItsPeersForAStatedTime(t *testing.T) {
+	testwait.Slow(t)
 	withLeaves(t, 2, func(t *testing.T, w *leafMesh) {
 		a, b := w.pair()
 		c := a.dial(b.name())

@@ -51,3 +51,11 @@ func Long(t testing.TB) {
 		t.Skip("a long test; make test-long runs it")
 	}
 }
+
+// Slow leaves a test that needs about a second out of make test. Unlike a Long test, it still runs with CI's race detector.
+func Slow(t testing.TB) {
+	t.Helper()
+	if testing.Short() && !raceDetector {
+		t.Skip("a slow test; make test-long runs it")
+	}
+}

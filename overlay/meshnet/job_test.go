@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
@@ -54,6 +55,7 @@ func TestShortJobRenewsItsCertificate(t *testing.T) {
 
 // A join delivers four records, so the mesh is larger than that.
 func TestFirstDialWaitsForTheRecordsOfAllMembers(t *testing.T) {
+	testwait.Slow(t)
 	inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
 		const sites = 7
 		for i := range sites {
@@ -94,6 +96,7 @@ func TestIsolatedMemberDoesNotSayThatANameIsUnknown(t *testing.T) {
 }
 
 func TestCloseAndShutdownWaitForWrittenData(t *testing.T) {
+	testwait.Slow(t)
 	const size = 1_000_000
 	shutdown := func(limit time.Duration) func(*meshnet.Gateway) error {
 		return func(g *meshnet.Gateway) error {

@@ -16,6 +16,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -77,6 +78,7 @@ func TestRoundTripsAreThoseOfTheFile(t *testing.T) {
 
 // In their first minute, peers agree on a preshared key and then repeat their handshake.
 func TestNewPeersLoseNoPacket(t *testing.T) {
+	testwait.Slow(t)
 	const datagrams = 600
 	synctest.Test(t, func(t *testing.T) {
 		p := newPlanet(t, Options{Planet: must(planet.Load(cities))}) // Run would skip that minute
@@ -142,6 +144,7 @@ func TestPartitionSeparatesOnlyTheGroups(t *testing.T) {
 }
 
 func TestPeersSeeAStopAtOnceAndACrashAtTheRestart(t *testing.T) {
+	testwait.Slow(t)
 	Run(t, cities, func(t *testing.T, p *Planet) {
 		addrs := p.Gateway("virginia").Addrs()
 		connect := func() net.Conn {

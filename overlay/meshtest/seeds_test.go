@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -59,6 +60,7 @@ func trace(t *testing.T, link planet.Link, seed uint64) (events []string) {
 }
 
 func TestSeedRepeatsLossJitterAndOrder(t *testing.T) {
+	testwait.Slow(t)
 	for _, jitter := range []time.Duration{0, 5 * time.Millisecond} {
 		link := planet.Link{Delay: 20 * time.Millisecond, Jitter: jitter, Loss: 0.1}
 		first := trace(t, link, 1)

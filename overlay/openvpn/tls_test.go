@@ -690,6 +690,7 @@ func TestResetWithANumberDoesNotSwallowTheFirstTLSBytes(t *testing.T) {
 }
 
 func TestTLSOverTCP(t *testing.T) {
+	testwait.Slow(t)
 	t.Parallel()
 	a, b := socketPair(t, TCPConnect)
 	c, s := tlsPair(t, nil)

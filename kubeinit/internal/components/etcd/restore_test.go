@@ -19,6 +19,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube/kubetest"
@@ -265,6 +266,7 @@ func TestMembersThatAreLeftMakeANewCluster(t *testing.T) {
 
 // The workstation loses power at any of these commands, and the same restoration goes on.
 func TestInterruptedRestoreResumes(t *testing.T) {
+	testwait.Slow(t)
 	for _, last := range []string{"kubeinit-restore-switch", "mv -f /etc/kubernetes/kubeinit-etcd.yaml"} {
 		l := newLost(t, "master01")
 		first := l.left[0]
@@ -282,6 +284,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 
 // An older snapshot is restored after a newer one. Watchers of the API must not wait for a future revision.
 func TestRevisionsGoOnlyUp(t *testing.T) {
+	testwait.Slow(t)
 	bumped := func(l *lost) (all []int64) {
 		for _, r := range l.left {
 			_, rest, _ := strings.Cut(r.read(t, "var/lib/etcd/member/snap/db"), "--bump-revision=")
@@ -347,6 +350,7 @@ func encrypted(t *testing.T) action.Content {
 }
 
 func TestRestoreNeedsTheKeyOfTheSnapshot(t *testing.T) {
+	testwait.Slow(t)
 	ring := func(n int) []byte {
 		return fmt.Appendf(nil, "resources: [{providers: [{secretbox: {keys: [{name: key%d, secret: x}]}}, {identity: {}}]}]", n)
 	}

@@ -420,11 +420,13 @@ func TestSSHKeepsTheContract(t *testing.T) {
 }
 
 func TestAgentKeepsTheContract(t *testing.T) {
+	testwait.Slow(t)
 	t.Parallel()
 	contract(t, host.OpenAgent)
 }
 
 func TestLocalKeepsTheContract(t *testing.T) {
+	testwait.Slow(t)
 	t.Parallel()
 	contract(t, func(t *testing.T) (host.Host, string) { return host.NewLocal("node01", nil), t.TempDir() + "/own" })
 }

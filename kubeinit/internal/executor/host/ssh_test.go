@@ -513,6 +513,7 @@ func awaitEnd(t *testing.T, pid string) {
 
 // A command that ignores SIGTERM is killed with what it started.
 func TestCancelEndsTheCommandOnTheHost(t *testing.T) {
+	testwait.Slow(t)
 	t.Parallel()
 	for name, text := range map[string]string{
 		"obedient": `echo "$$"; sleep 300 & echo $!; echo begun; wait`,

@@ -92,6 +92,7 @@ func TestConnectionsMoveWhenTheirServerDies(t *testing.T) {
 // With the durations that are in use: a server whose host loses power answers
 // nothing any more, neither on connections that exist nor to new ones.
 func TestFailoverFromABlackHoleTakesFiveSeconds(t *testing.T) {
+	testwait.Slow(t)
 	t.Parallel()
 	testwait.Timed(t)
 	ca, servers, list := three(t)
@@ -163,6 +164,7 @@ func TestABlackHoleIsTriedLast(t *testing.T) {
 }
 
 func TestAHungServerLosesItsConnections(t *testing.T) {
+	testwait.Slow(t)
 	t.Parallel()
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true

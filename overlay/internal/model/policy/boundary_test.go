@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func FuzzBoundary(f *testing.F) {
@@ -30,6 +32,7 @@ func threeSites() (members []Member) {
 }
 
 func TestNarrowedRulesAllowWhatBothListsAllow(t *testing.T) {
+	testwait.Slow(t)
 	r := rand.New(rand.NewPCG(1, 2))
 	pick := func(words ...string) string { return words[r.IntN(len(words))] }
 	draw := func() []Rule {

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
@@ -167,6 +168,7 @@ func TestMeteredRelayIsTheLastChoice(t *testing.T) {
 
 // A firewall may drop only inbound UDP, so that the probes of one end arrive.
 func TestSilentDirectPathOfARelayedMeteredPeerIsProbedRarely(t *testing.T) {
+	testwait.Slow(t)
 	t.Parallel()
 	for name, row := range map[string]struct{ answered, oneWay bool }{
 		"never answered":          {},
