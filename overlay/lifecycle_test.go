@@ -23,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -233,10 +234,7 @@ func newDirectory(t testing.TB, store overlay.Store) *directory {
 	t.Helper()
 	d := &directory{t: t, path: filepath.Join(t.TempDir(), "state")}
 	disk := overlay.OpenDir(d.path)
-	for _, name := range []string{
-		"identity.key", "link.key", "wireguard.key", "authority.key", "issuer.key", "genesis", "epochs", "delegation",
-		"certificate", "issuer.delegation", "issuer.ledger", "sequence", "time", "records", "revocations", "peers", "seeds", "redeemer",
-	} {
+	for name := range state.Roles {
 		b, err := store.Load(name)
 		if errors.Is(err, os.ErrNotExist) {
 			continue
@@ -354,9 +352,6 @@ func TestDamagedStateIsNamedAndLeftAlone(t *testing.T) {
 		w.start(1)
 		w.mustConverge(2, time.Minute)
 		w.stop()
-		// What is not needed to run is looked at when it is used; a damaged ledger
-		// begins anew, which voids its tickets.
-		tolerated := []string{"authority.key", "issuer.ledger", "redeemer"}
 		seen := 0
 		for i, store := range w.stores {
 			d := newDirectory(t, store)
@@ -370,7 +365,7 @@ func TestDamagedStateIsNamedAndLeftAlone(t *testing.T) {
 				} {
 					what := fmt.Sprintf("gateway %d, %s, %s", i, name, damage)
 					d.write(name, b)
-					if slices.Contains(tolerated, name) {
+					if state.Roles[name] != state.Essential || name == state.FileAuthority { // that key is read when it is used
 						m, err := overlay.Open(t.Context(), cfg)
 						if err != nil {
 							t.Errorf("%s: %v", what, err)
@@ -456,6 +451,15 @@ func TestMeaninglessStateIsNamedAndLeftAlone(t *testing.T) {
 				t.Fatal(err)
 			}
 			what, damaged := fmt.Sprintf("%s = %.20q", c.name, c.b), d.read()
+			if state.Roles[c.name] != state.Essential {
+				m := mustOpen(t, cfg)
+				if warnings := strings.Join(m.Status().Warnings, "\n"); !strings.Contains(warnings, c.name+": ") {
+					t.Errorf("%s: no warning names the file:\n%s", what, warnings)
+				}
+				w.must(m.Close())
+				d.restore()
+				continue
+			}
 			if err := w.mustNotOpen(what, cfg); err != nil && strings.Contains(err.Error(), "\n") {
 				t.Errorf("%s: error in many lines: %v", what, err)
 			}

@@ -176,6 +176,7 @@ func (m *Mesh) start() {
 		{"save", m.saver.Run},
 		{"save audit log", m.report.AuditSaver().Run},
 		{"anti-entropy", m.antiEntropy.Run},
+		{"state repair", m.repairState},
 		{"leaves", m.leaves.Run},
 		{"replica failover", m.replicas.Run},
 		{"dns", m.discovery.RunDNS},
@@ -226,6 +227,7 @@ func (m *Mesh) start() {
 
 // save stores what changes in the background. It returns the first error.
 func (m *Mesh) save() error {
+	m.self.UpdateInventory()
 	return cmp.Or(m.self.Flush(), m.registry.Save(), m.peers.Save(), m.self.SaveTime())
 }
 

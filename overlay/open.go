@@ -110,6 +110,7 @@ func (r *rollback) run(err error) error {
 // applyFirstState restores the stored state, publishes the first record, and configures the device and the host.
 // previous is nil unless this process takes over from another process.
 func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) error {
+	m.warnOfDamage(state.Cache, state.Replicated, state.Local)
 	if err := m.acl.SetLocal(m.cfg.ACL); err != nil {
 		return err
 	}
@@ -178,14 +179,14 @@ func (m *Mesh) load() (last lastRun, err error) {
 	if err := announce.CheckGranted(m.self, recordRoutes(m.cfg.Routes)); err != nil {
 		return last, err
 	}
-	last.sequence, err = state.OpenSequence(store)
+	last.sequence, err = m.self.OpenSequence()
 	if err != nil {
 		return last, err
 	}
-	last.exports, err = announce.LoadExports(m.self, m.cfg.Strict)
+	last.exports, err = announce.LoadExports(m.self, m.cfg.Strict, m.registry.LastOwn())
 	if err != nil {
 		return last, err
 	}
-	last.drained, err = failover.LoadDrained(store)
+	last.drained, err = failover.LoadDrained(m.self)
 	return last, err
 }

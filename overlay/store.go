@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"syscall"
 	"unique"
 
 	"github.com/planetmesh/planetmesh/internal/atomicfile"
@@ -62,6 +63,9 @@ func (s *DirStore) Load(name string) ([]byte, error) {
 	defer s.replacing.RUnlock()
 	path := filepath.Join(s.dir, name)
 	f, err := os.Open(path)
+	if errors.Is(err, syscall.EIO) {
+		return nil, fmt.Errorf("%w: %w", err, ErrStateCorrupt)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +85,7 @@ func (s *DirStore) Load(name string) ([]byte, error) {
 	content := make([]byte, info.Size())
 	n, err := f.ReadAt(content, 0)
 	if err != nil && n < len(content) {
-		return nil, fmt.Errorf("read %s: %w", path, err)
+		return nil, fmt.Errorf("read %s: %w: %w", path, err, ErrStateCorrupt)
 	}
 	b, err := verifyChecksum(name, content)
 	if err != nil {
@@ -137,13 +141,20 @@ func (s *DirStore) Delete(name string) error {
 }
 
 // Lock implements Store with a lock of the operating system on a file of the
-// directory: a killed process leaves no lock behind.
+// directory: a killed process leaves no lock behind. It also works on a
+// read-only file system.
 func (s *DirStore) Lock() (func() error, error) {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return nil, fmt.Errorf("make state directory: %w", err)
 	}
 	path := filepath.Join(s.dir, "lock")
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if errors.Is(err, syscall.EROFS) { // flock(2) needs no write access
+		f, err = os.Open(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			f, err = os.Open(s.dir)
+		}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("lock state: %w", err)
 	}

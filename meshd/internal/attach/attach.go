@@ -362,6 +362,29 @@ func (s *Set) Close() error {
 }
 
 // times is where the last start time of an attachment is kept.
-func (s *Set) times(name string) openvpn.TimeFile {
-	return openvpn.TimeFile(filepath.Join(s.cfg.Dir, "openvpn-"+name+".time"))
+func (s *Set) times(name string) timeCache {
+	return timeCache{openvpn.TimeFile(filepath.Join(s.cfg.Dir, "openvpn-"+name+".time")), s.log}
+}
+
+// timeCache is a TimeFile whose errors are warnings. The tunnel then depends on the wall clock.
+type timeCache struct {
+	openvpn.TimeFile
+	log *slog.Logger
+}
+
+// Load implements openvpn.TimeStore.
+func (c timeCache) Load() (uint32, error) {
+	last, err := c.TimeFile.Load()
+	if err != nil {
+		c.log.Warn("start time of the last run is lost", "err", err)
+	}
+	return last, nil
+}
+
+// Save implements openvpn.TimeStore.
+func (c timeCache) Save(t uint32) error {
+	if err := c.TimeFile.Save(t); err != nil {
+		c.log.Warn("start time is not stored", "err", err)
+	}
+	return nil
 }

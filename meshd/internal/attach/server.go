@@ -67,7 +67,7 @@ func (s *server) open(ctx context.Context) error {
 	if err := s.crl.refresh(&s.conf); err != nil && s.crl.lists == nil {
 		return err
 	}
-	leases, err := s.leases.load(s.conf.Server)
+	leases, err := s.leases.load(s.conf.Server, s.set.log)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"net/netip"
 	"os"
 	"time"
@@ -70,14 +71,15 @@ type leaseFile struct {
 	saved []byte
 }
 
-// load returns the leases of OpenVPN until this gateway has stored its own.
-func (f *leaseFile) load(c *conf.Server) (map[string]netip.Addr, error) {
+// load returns the leases of OpenVPN until this gateway has stored its own. Without a readable file, clients get new addresses.
+func (f *leaseFile) load(c *conf.Server, log *slog.Logger) (map[string]netip.Addr, error) {
 	text, err := f.store.Load(f.name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return c.ReadLeases()
 	}
 	if err != nil {
-		return nil, err
+		log.Warn("leases of the last run are lost", "err", err)
+		return map[string]netip.Addr{}, nil
 	}
 	f.saved = text
 	return conf.ParseLeases(f.name, string(text))

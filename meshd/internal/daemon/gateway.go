@@ -3,6 +3,7 @@ package daemon
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -35,6 +36,7 @@ type gateway struct {
 	changing chan struct{}            // semaphore of one: its holder may replace current
 	current  atomic.Pointer[plan]     // in effect; readers need no lock
 	keyState atomic.Pointer[keyState] // never nil
+	lostSets atomic.Pointer[error]    // why the stored route sets were not read; nil after the next change of a set
 }
 
 // openGateway opens the mesh, and applies the attachments of c and the stored route sets.
@@ -75,10 +77,11 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	_ = g.syncKeys(c) // the status warns
 	g.admissions.Update(c)
 	sets, err := routeset.Load(g.store)
-	if err == nil {
-		err = g.apply(ctx, g.plan(c, sets, ""))
-	}
 	if err != nil {
+		g.log.Warn("route sets of the last run are lost", "err", err)
+		g.lostSets.Store(&err)
+	}
+	if err := g.apply(ctx, g.plan(c, sets, "")); err != nil {
 		return nil, errors.Join(err, g.close(ctx))
 	}
 	return g, nil
@@ -168,6 +171,13 @@ func (g *gateway) warnings() []overlay.Finding {
 	lines = append(lines, findings("wireguard-keys", g.admissions.Warnings()...)...)
 	lines = append(lines, p.laterGrants()...)
 	lines = append(lines, g.dns.Warnings()...)
+	if err := g.lostSets.Load(); err != nil {
+		lines = append(lines, overlay.Finding{
+			Check: "state-damaged",
+			Cause: fmt.Sprintf("this gateway has started without its route sets: %v", *err),
+			Fix:   "check the disk, and apply the route sets again",
+		})
+	}
 	if p.conf.Device == overlay.DeviceNetstack {
 		return append(lines, findings("proxy", proxy.Warnings(p.conf, prefixesOf(self.Routes))...)...)
 	}

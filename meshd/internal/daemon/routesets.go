@@ -82,6 +82,7 @@ func (g *gateway) commitLocked(ctx context.Context, old, next *plan, event strin
 	if err := routeset.Save(g.store, next.sets); err != nil {
 		return errors.Join(err, g.attachments.Apply(ctx, old.desired()))
 	}
+	g.lostSets.Store(nil)
 	g.current.Store(next)
 	g.mesh.Trust().Audit(overlay.EventConfigured, g.mesh.Self().Gateway, event)
 	return nil

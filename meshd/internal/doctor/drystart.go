@@ -3,7 +3,6 @@ package doctor
 import (
 	"context"
 	"errors"
-	"io/fs"
 	"net"
 	"os"
 	"sync"
@@ -12,22 +11,17 @@ import (
 )
 
 // StoredStatus returns the status that the gateway of a state directory would have at its start.
+// It opens the gateway without a device and a network, and writes nothing to the directory. So it meets the errors
+// that a start would.
 func StoredStatus(ctx context.Context, dir string) (overlay.Status, error) {
-	s, _, err := dryStart(ctx, dir)
-	return s, err
-}
-
-// dryStart opens the gateway of a state directory without a device and a network, and writes nothing to the directory.
-// So it meets the errors that a start would. file is the last one that could not be read, if any.
-func dryStart(ctx context.Context, dir string) (s overlay.Status, file string, err error) {
 	store := &copyOnWrite{disk: overlay.OpenDir(dir), changed: make(map[string]bool)}
 	mesh, err := overlay.Open(ctx, overlay.Config{Store: store, Device: overlay.DeviceNone, ListenPacket: listenUnplugged})
 	if err != nil {
-		return s, store.unreadable, err
+		return overlay.Status{}, err
 	}
-	s = mesh.Status()
+	s := mesh.Status()
 	_ = mesh.Close() // nothing of this run is kept
-	return s, "", nil
+	return s, nil
 }
 
 // copyOnWrite is a store that reads from a directory and writes to memory.
@@ -35,9 +29,8 @@ type copyOnWrite struct {
 	overlay.MemStore
 	disk overlay.Store
 
-	mu         sync.Mutex // guards all below
-	changed    map[string]bool
-	unreadable string
+	mu      sync.Mutex // guards all below
+	changed map[string]bool
 }
 
 func (s *copyOnWrite) Load(name string) ([]byte, error) {
@@ -46,11 +39,7 @@ func (s *copyOnWrite) Load(name string) ([]byte, error) {
 	if s.changed[name] {
 		return s.MemStore.Load(name)
 	}
-	b, err := s.disk.Load(name)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		s.unreadable = name
-	}
-	return b, err
+	return s.disk.Load(name)
 }
 
 func (s *copyOnWrite) Save(name string, b []byte) error {

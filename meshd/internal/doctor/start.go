@@ -39,7 +39,7 @@ func (d Doctor) stopped(ctx context.Context, r *Report) error {
 		}
 		exposed := exposedKeys(c.State)
 		r.add(exposed...)
-		s, file, err := dryStart(ctx, c.State)
+		s, err := StoredStatus(ctx, c.State)
 		switch r.Gateway = s.Self.Gateway; {
 		case errors.Is(err, fs.ErrPermission), ctx.Err() != nil:
 			return cmp.Or(ctx.Err(), err)
@@ -52,13 +52,13 @@ func (d Doctor) stopped(ctx context.Context, r *Report) error {
 				Fix: "start it: meshd status then says what to save before you delete its state; to rejoin, get a new ticket",
 			})
 		case errors.Is(err, overlay.ErrStateExposed) && len(exposed) > 0:
-		case errors.Is(err, overlay.ErrStateCorrupt) && slices.Contains([]string{"records", "peers"}, file):
-			r.add(overlay.Finding{
-				Check: "state", Cause: err.Error(), Command: finding.Command("rm", filepath.Join(c.State, file)),
-				Fix: "delete it: it is a cache of what peers know. Without it the gateway contacts the seeds of its ticket and its configuration",
-			})
 		case err != nil:
 			r.add(overlay.Finding{Check: "state", Cause: err.Error(), Fix: d.Hint(err)})
+		}
+		for _, f := range s.Findings {
+			if f.Check == "state-damaged" {
+				r.add(f)
+			}
 		}
 		r.add(checkDisk(c.State)...)
 		r.add(d.checkHost(c, s.Self.Overlay)...)

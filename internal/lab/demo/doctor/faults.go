@@ -120,7 +120,10 @@ var ofGateways = []fault{
 
 	stopped("meshd is stopped", "", "not-running"),
 	stopped("a key is readable by others", "chmod 644 /var/lib/meshd/identity.key", "key-exposed"),
-	stopped("the cache of records is damaged", "echo damaged >>/var/lib/meshd/records", "state"),
+	{
+		name: "the cache of records is damaged", gateway: "gw-kyoto", check: "state-damaged", manual: true,
+		inject: "systemctl stop meshd; echo damaged >>/var/lib/meshd/records; systemctl start meshd", undo: "systemctl restart meshd",
+	},
 	stopped("another interface is called pm0", "ip link add pm0 type bridge", "interface-exists"),
 	{name: "meshd hangs", gateway: "gw-kyoto", check: "not-responding", inject: `kill -STOP "$(cat pid)"`, undo: `kill -CONT "$(cat pid)"`},
 	{name: "a peer has crashed", host: "gw-kyoto", gateway: "gw-lagos", args: toKyoto, check: "peer-down", inject: `kill -KILL "$(cat pid)"`, undo: "systemctl start meshd"},

@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-const fileLedger = "issuer.ledger"
+const fileLedger = state.FileLedger
 
 // ledger is the database of an issuer. Its tables are a state-based CRDT that the issuers of an organisation
 // replicate (docs/decisions/0012-replicated-ledger.md). Issuer.update is the only function that changes it.

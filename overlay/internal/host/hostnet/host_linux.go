@@ -81,7 +81,9 @@ func (h *Host) recoverJournal() error {
 		return err
 	}
 	left, err := h.store.load()
-	if err != nil {
+	if h.cfg.AllowBadDisk && isDiskFault(err) {
+		h.log.Warn("the journal of an earlier run is lost; the sysctls that it has changed stay until a reboot", "err", err)
+	} else if err != nil {
 		return err
 	}
 	if left != nil && left.place.left(h.journal.place) {
@@ -299,14 +301,15 @@ func (h *Host) keep(next *journal) error {
 	return nil
 }
 
-// save stores a journal. With Config.AllowFullDisk a full disk is no error, and the next Apply repeats the write.
+// save stores a journal. With Config.AllowBadDisk a disk that takes no writes is no error, and the next Apply repeats the write.
 func (h *Host) save(j *journal) error {
 	err := h.store.save(j)
-	full := h.cfg.AllowFullDisk && (errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT))
-	if full && !h.unsaved {
+	tolerated := h.cfg.AllowBadDisk && isDiskFault(err)
+	if tolerated && !h.unsaved {
 		h.log.Warn("changes to the host are not journaled; a crash would leave them in place", "err", err)
 	}
-	if h.unsaved = full; full {
+	h.unsaved = tolerated
+	if tolerated {
 		return nil
 	}
 	return err

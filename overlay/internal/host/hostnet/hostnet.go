@@ -151,9 +151,9 @@ type Config struct {
 	Keep bool
 	// Distance is the top byte of the metric of the routes through the overlay interface, up to MaxDistance.
 	Distance uint8
-	// AllowFullDisk changes the host even if the disk has no space for the journal. Close
-	// still undoes the changes; the next Open after a crash does not.
-	AllowFullDisk bool
+	// AllowBadDisk changes the host even if the disk is full, read-only or failing, and ignores a damaged journal.
+	// Close still undoes the changes; the next Open after a crash does not.
+	AllowBadDisk bool
 	// Beside is an open Host of another interface, whose copy of the routing table this one shares. It must be
 	// closed last. May be nil.
 	Beside *Host

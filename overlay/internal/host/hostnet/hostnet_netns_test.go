@@ -916,7 +916,7 @@ func TestAllowedFullDiskGetsTheJournalLater(t *testing.T) {
 		return
 	}
 	cfg := newHost(t)
-	cfg.AllowFullDisk = true
+	cfg.AllowBadDisk = true
 	before := settled(t)
 	h, filler := onAFullDisk(t, cfg)
 	mustApply(t, h, fullDesired())

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -47,9 +48,17 @@ func (s store) load() (*journal, error) {
 	}
 	j, err := decodeJournal(data)
 	if err != nil {
-		return nil, s.unusable(err)
+		return nil, fmt.Errorf("%w: %s: %w: %w", ErrJournal, s.path, errDamaged, err)
 	}
 	return j, nil
+}
+
+var errDamaged = errors.New("the file is damaged")
+
+// isDiskFault reports whether an error of a store is one of the disk, and not one of permissions.
+func isDiskFault(err error) bool {
+	faults := []error{errDamaged, unix.ENOSPC, unix.EDQUOT, unix.EROFS, unix.EIO}
+	return slices.ContainsFunc(faults, func(fault error) bool { return errors.Is(err, fault) })
 }
 
 func (s store) unusable(why error) error {

@@ -81,13 +81,16 @@ func (g *Registry) loadExpired() error {
 	}
 	g.expiredWhileOff = true
 	// The revocation of a record may have expired with it, while this gateway was off.
-	raws, err := state.LoadList(g.self.Store, fileRevocations)
+	raws, err := state.LoadList(g.self.Store, state.FileRevocations)
+	if g.AwaitsRevocations() { // no peer has such a revocation any more
+		expired = nil
+	}
 	revocations := trust.NewRevocations(g.self.Root)
 	for _, raw := range raws {
 		_, _ = revocations.Add(raw, time.Time{}) // loadRevocations has verified them
 	}
 	g.updateExpired(slices.DeleteFunc(expired, func(r *record.Record) bool { return revocations.Revoked(r.Chain) }))
-	return err
+	return g.self.Tolerate(state.FileRevocations, err)
 }
 
 // ExpiredWhileOff reports whether records of the last run had expired at this start.

@@ -1,6 +1,7 @@
 package peers
 
 import (
+	"fmt"
 	"log/slog"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -14,6 +15,9 @@ func ReadRegistry(self *state.Identity) (*Registry, error) {
 	g, err := OpenRegistry(self, telemetry.New(slog.New(slog.DiscardHandler), self.Now, self.Store), nil, noListener{})
 	if err != nil {
 		return nil, err
+	}
+	if g.AwaitsRevocations() {
+		return nil, fmt.Errorf("%s: start the gateway, so that its peers restore them: %w", state.FileRevocations, state.ErrCorrupt)
 	}
 	g.Restore()
 	return g, nil

@@ -28,7 +28,17 @@ type signer struct {
 type signers struct {
 	mu      sync.Mutex // guards all below; held while list is written
 	limited bool
+	lost    bool // the file is damaged, so strict must not pin the issuers of today
 	list    []signer
+}
+
+func (g *Registry) loadPins() error {
+	err := state.LoadJSON(g.self.Store, state.FileSigners, &g.signers.list)
+	if err != nil {
+		g.signers.list = nil
+		g.signers.lost = true
+	}
+	return g.self.Tolerate(state.FileSigners, err)
 }
 
 // LimitSigners accepts ACLs only from this gateway and the listed issuers. Without a list, strict pins the issuers that
@@ -46,7 +56,7 @@ func (g *Registry) LimitSigners(listed []trust.GatewayID, strict bool) {
 		s.list = append(s.list, next)
 	}
 	if strict && len(listed) == 0 {
-		if s.list = slices.DeleteFunc(slices.Clone(stored), func(old signer) bool { return old.Listed != "" }); len(s.list) == 0 {
+		if s.list = slices.DeleteFunc(slices.Clone(stored), func(old signer) bool { return old.Listed != "" }); len(s.list) == 0 && !s.lost {
 			s.list = g.knownIssuers()
 		}
 	}

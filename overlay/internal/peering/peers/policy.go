@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/netip"
 	"slices"
 	"sync"
@@ -19,7 +20,6 @@ import (
 )
 
 const (
-	filePolicy = "policy"
 	// PolicyTransit is how long a running gateway keeps enforcing its ACL after an issuer has signed the next, so that
 	// an ordinary change refuses no connection that both allow.
 	PolicyTransit = 10 * time.Second
@@ -90,7 +90,7 @@ func (g *Registry) LocalPolicyCapabilities() record.Capabilities {
 // imports nothing until it has the document.
 func (g *Registry) Boundary() *policy.Boundary {
 	p := g.Policy()
-	if p.Raw == nil && g.policy.awaited {
+	if p.Raw == nil && (g.policy.awaited || g.self.Awaits(state.FileSignerLists)) {
 		return &policy.Boundary{Deny: true, Imports: []policy.Import{}}
 	}
 	return p.Boundary
@@ -116,8 +116,9 @@ const PolicyPending = "the policy has not arrived yet"
 func (g *Registry) SignedRules() []policy.Rule {
 	if err := g.PolicyMissing(); err != nil {
 		kept := slices.DeleteFunc(slices.Clone(g.Policy().Rules), policy.Rule.Inbound) // outbound rules and DNS rules
-		if have := g.Policy(); have.Raw == nil && have.lost.Stamp == (trust.PolicyStamp{}) && !errors.Is(err, errNoOwnGateway) {
-			// The first policy of a new member may have outbound rules.
+		have := g.Policy()
+		isNew := have.Raw == nil && have.lost.Stamp == (trust.PolicyStamp{}) && !errors.Is(err, errNoOwnGateway)
+		if isNew || errors.Is(err, errPolicyDamaged) { // the missing policy may have outbound rules
 			kept = append(kept, policy.Rule{Text: PolicyPending, NewOnly: true, Outbound: true})
 		}
 		return append(kept, policy.Rule{Text: PolicyPending, NewOnly: true})
@@ -167,12 +168,18 @@ func (g *Registry) PolicyMember(m site.Member) policy.Member {
 	return out
 }
 
-var errNoOwnGateway = errors.New("no other gateway of this organisation is known yet")
+var (
+	errNoOwnGateway  = errors.New("no other gateway of this organisation is known yet")
+	errPolicyDamaged = errors.New("the stored policy is damaged or has disappeared")
+)
 
 // PolicyMissing says why this gateway must assume that its ACL is not the current one, or returns nil. Any member can
 // advertise any version, so other members count only for a gateway that knows neither an ACL nor an issuer.
 func (g *Registry) PolicyMissing() error {
 	have := g.Policy()
+	if have.Raw == nil && g.self.Awaits(state.FilePolicy) {
+		return errPolicyDamaged
+	}
 	if lost := have.lost.Stamp; lost != (trust.PolicyStamp{}) {
 		return fmt.Errorf("this gateway had the policy of %s before its state was restored from an older backup", formatTime(lost.Time()))
 	}
@@ -233,7 +240,7 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	if err := g.checkSigner(p, g.Policy()); err != nil {
 		return err
 	}
-	files, lost := []state.File{{Name: filePolicy, Data: raw}}, g.Policy().lost
+	files, lost := []state.File{{Name: state.FilePolicy, Data: raw}}, g.Policy().lost
 	p.lost = g.stillLost(lost, p)
 	if g.Policy().Stamp.After(p.Stamp) {
 		p.lost.Discarded = g.self.Now()
@@ -248,6 +255,7 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	}
 	p.Conflict = g.conflict(g.Policy(), p)
 	g.policy.current.Store(p)
+	g.self.Restored(state.FilePolicy)
 	g.auditPolicy(p)
 	return nil
 }
@@ -286,18 +294,29 @@ func (g *Registry) verifyPolicy(raw []byte) (*Policy, error) {
 }
 
 func (g *Registry) loadPolicy() error {
-	p := new(Policy)
-	raw, err := state.LoadOptional(g.self.Store, filePolicy)
-	if raw != nil {
-		if p, err = g.verifyPolicy(raw); err != nil {
-			return fmt.Errorf("%s: %w: %w", filePolicy, err, state.ErrCorrupt)
-		}
-	}
-	if err == nil {
-		err = state.LoadJSON(g.self.Store, fileLostPolicy, &p.lost)
-	}
+	p, errPolicy := g.readPolicy()
+	errLost := state.LoadJSON(g.self.Store, fileLostPolicy, &p.lost)
 	g.policy.current.Store(p)
 	g.policy.loaded = g.self.Now()
 	g.policy.awaited = g.SignerList().HasDocument()
-	return err
+	if p.Raw != nil { // the operator may have restored the file
+		g.self.Restored(state.FilePolicy)
+	}
+	return errors.Join(g.self.Tolerate(state.FilePolicy, errPolicy), g.self.Tolerate(fileLostPolicy, errLost))
+}
+
+// readPolicy returns the zero Policy if the store has none, and with an error.
+func (g *Registry) readPolicy() (*Policy, error) {
+	raw, err := g.self.Store.Load(state.FilePolicy)
+	if errors.Is(err, fs.ErrNotExist) {
+		return new(Policy), nil
+	}
+	if err != nil {
+		return new(Policy), err
+	}
+	p, err := g.verifyPolicy(raw)
+	if err != nil {
+		return new(Policy), fmt.Errorf("%s: %w: %w", state.FilePolicy, err, state.ErrCorrupt)
+	}
+	return p, nil
 }

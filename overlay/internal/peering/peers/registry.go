@@ -58,7 +58,7 @@ type Registry struct {
 	book            *record.Book
 	directory       *record.Book // of leaves; see leaves.go
 	revocations     *trust.Revocations
-	archive         *trust.Revocations // see fileExpired
+	archive         *trust.Revocations // see state.FileExpiredRevocations
 	stored          [][]byte           // records of the last run, until Restore
 	expiredWhileOff bool
 	replaced        atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
@@ -74,7 +74,7 @@ type Registry struct {
 	expiredSaved atomic.Int64 // how many of them the file of records has
 
 	saving       sync.Mutex // guards archiveSaved; keeps an older version of a file from being written last
-	archiveSaved [32]byte   // the digest of fileExpired
+	archiveSaved [32]byte   // the digest of state.FileExpiredRevocations
 }
 
 // replacement is a gateway that introduced itself after another took its name, and the record of that other.
@@ -94,7 +94,7 @@ func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record
 	g.directory.Consult(g)
 	g.rollbacks.last, g.rollbacks.pending = make(map[trust.GatewayID]*record.Record), make(map[trust.GatewayID]*record.Record)
 	g.loadHistory()
-	if err := state.LoadJSON(self.Store, state.FileSigners, &g.signers.list); err != nil {
+	if err := g.loadPins(); err != nil {
 		return nil, err
 	}
 	if err := g.loadRevocations(); err != nil {
@@ -106,13 +106,15 @@ func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record
 	if err := g.loadPolicy(); err != nil {
 		return nil, err
 	}
-	if err := state.LoadJSON(g.self.Store, filePeerKeys, &g.peerKeys.list); err != nil {
-		return nil, err
-	}
 	var err error
-	if g.stored, err = state.LoadList(self.Store, state.FileRecords); err != nil {
+	g.stored, err = state.LoadList(self.Store, state.FileRecords)
+	if err := self.Tolerate(state.FileRecords, err); err != nil {
 		return nil, err
 	}
+	if err := g.loadPeerKeys(); err != nil {
+		return nil, err
+	}
+	g.noteDamagedPolicy()
 	return g, g.loadExpired()
 }
 

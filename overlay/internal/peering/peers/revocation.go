@@ -12,13 +12,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-const (
-	fileRevocations = "revocations"
-	// fileExpired has the revocations of identities that have expired, for as long as their certificates could still
-	// be renewed. They are not replicated, but they stop a gateway that an issuer has renewed from an old backup.
-	fileExpired = "revocations.expired"
-)
-
 // Revoked reports whether a certificate is revoked.
 func (g *Registry) Revoked(chain trust.Chain) bool {
 	return g.revocations.Revoked(chain) || g.archive.Revoked(chain) || g.SignerListOf(chain.Delegation).Revokes(chain)
@@ -129,27 +122,27 @@ func (g *Registry) FlushRevocations() error {
 func (g *Registry) saveRevocations() error {
 	g.saving.Lock()
 	defer g.saving.Unlock()
-	files := []state.File{{Name: fileRevocations, Data: state.EncodeList(g.revocations.Raw())}}
+	files := []state.File{{Name: state.FileRevocations, Data: state.EncodeList(g.revocations.Raw())}}
 	if digest := g.archive.Digest(); digest != g.archiveSaved {
-		files, g.archiveSaved = append(files, state.File{Name: fileExpired, Data: state.EncodeList(g.archive.Raw())}), digest
+		files, g.archiveSaved = append(files, state.File{Name: state.FileExpiredRevocations, Data: state.EncodeList(g.archive.Raw())}), digest
 	}
 	return g.self.SaveOrRetry(files...)
 }
 
 func (g *Registry) loadRevocations() error {
-	if err := g.loadRevocationFile(fileExpired); err != nil {
+	if err := g.loadRevocationFile(state.FileExpiredRevocations); err != nil {
 		return err
 	}
 	g.archiveSaved = g.archive.Digest()
-	return g.loadRevocationFile(fileRevocations)
+	return g.loadRevocationFile(state.FileRevocations)
 }
 
 func (g *Registry) loadRevocationFile(name string) error {
 	raws, err := state.LoadList(g.self.Store, name)
 	for _, raw := range raws {
 		if _, err := g.revocations.Add(raw, g.self.Now()); err != nil {
-			return fmt.Errorf("%s: %w: %w", name, err, state.ErrCorrupt)
+			return g.self.Tolerate(name, fmt.Errorf("%s: %w: %w", name, err, state.ErrCorrupt))
 		}
 	}
-	return err
+	return g.self.Tolerate(name, err)
 }

@@ -246,19 +246,22 @@ func (g *Registry) auditSigners(before trust.SignerList, v *trust.SignerVersion)
 
 // loadSigners reads the versions that this gateway, or the issuer of its first certificate, has accepted.
 func (g *Registry) loadSigners() error {
-	raws, err := state.LoadList(g.self.Store, state.FileSignerLists)
-	if err != nil {
-		return err
-	}
+	log, err := g.readSigners()
+	g.signerLists.current.Store(log)
+	g.revocations.Distrust(g.KeyRevoked)
+	return g.self.Tolerate(state.FileSignerLists, err)
+}
+
+// readSigners returns the stored versions up to the first error.
+func (g *Registry) readSigners() (*signerLog, error) {
 	log := new(signerLog)
+	raws, err := state.LoadList(g.self.Store, state.FileSignerLists)
 	for _, raw := range raws {
 		v, err := g.self.Root.VerifySignerVersion(raw)
 		if err != nil {
-			return fmt.Errorf("%s: %w: %w", state.FileSignerLists, err, state.ErrCorrupt)
+			return log, fmt.Errorf("%s: %w: %w", state.FileSignerLists, err, state.ErrCorrupt)
 		}
 		log = log.with(v)
 	}
-	g.signerLists.current.Store(log)
-	g.revocations.Distrust(g.KeyRevoked)
-	return nil
+	return log, err
 }

@@ -110,7 +110,7 @@ func OpenTable(registry *Registry, port Port, prober Prober, l TableListener) (*
 		stopped:   make(map[trust.GatewayID]time.Time),
 	}
 	var stored map[string]netip.AddrPort
-	if err := state.LoadJSON(t.self.Store, filePeers, &stored); err != nil {
+	if err := t.self.Tolerate(filePeers, state.LoadJSON(t.self.Store, filePeers, &stored)); err != nil {
 		return nil, err
 	}
 	for text, addr := range stored {
@@ -143,7 +143,7 @@ func (t *Table) Save() error {
 
 // State is what routes and the device configuration depend on.
 type State struct {
-	Validated bool // the peer answered a challenge and showed that it holds Key
+	Validated bool // the peer answered a challenge and showed that it holds Key, and is known not to be revoked
 	Alive     bool
 	Steady    bool              // alive and out of hold-down
 	Returning bool              // in hold-down ever since the peer became alive
@@ -153,6 +153,7 @@ type State struct {
 
 // States returns the state of the gateway of each record. It reuses the memory of buf.
 func (t *Table) States(records []*record.Record, buf []State) []State {
+	judged := !t.registry.AwaitsRevocations()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	out := slices.Grow(buf[:0], len(records))[:len(records)]
@@ -168,7 +169,7 @@ func (t *Table) States(records []*record.Record, buf []State) []State {
 		out[i].Since = p.since
 		for _, key := range [...]trust.ExchangeKey{r.WireGuard, r.PreviousWireGuard} {
 			if slices.Contains(p.keys, key) {
-				out[i].Key, out[i].Validated = key, p.validated
+				out[i].Key, out[i].Validated = key, p.validated && judged
 				break
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
@@ -15,11 +16,15 @@ type Exports struct {
 }
 
 // LoadExports returns the Exports of a run. With strict it pins the grants that the gateway has at its first start with
-// strict, and a start without strict ends that.
-func LoadExports(self *state.Identity, strict bool) (Exports, error) {
+// strict, and a start without strict ends that. The routes of last, which is the record of the last run or nil, take
+// the place of a damaged pin.
+func LoadExports(self *state.Identity, strict bool, last *record.Record) (Exports, error) {
 	var pinned *[]netip.Prefix
 	if err := state.LoadJSON(self.Store, state.FileExports, &pinned); err != nil {
-		return Exports{}, err
+		pinned = new(prefixesOf(last))
+		if err := self.Tolerate(state.FileExports, err); err != nil {
+			return Exports{}, err
+		}
 	}
 	e := Exports{initial: append([]netip.Prefix{}, self.Granted()...), strict: strict}
 	switch {
@@ -32,6 +37,16 @@ func LoadExports(self *state.Identity, strict bool) (Exports, error) {
 		_ = self.SaveOrRetry(state.Deleted(state.FileExports))
 	}
 	return e, nil
+}
+
+func prefixesOf(r *record.Record) (announced []netip.Prefix) {
+	if r == nil {
+		return nil
+	}
+	for _, route := range r.Routes {
+		announced = append(announced, route.Prefix)
+	}
+	return cidr.Normalize(announced)
 }
 
 // InitialGrants is overlay.Mesh.InitialGrants.

@@ -32,12 +32,12 @@ const confirmWait = 3 * time.Second
 var ErrNoStandby = errors.New("no other gateway of this site can take over")
 
 // LoadDrained reports whether the last run was drained.
-func LoadDrained(store state.Store) (bool, error) {
-	_, err := store.Load(fileDrained)
+func LoadDrained(self *state.Identity) (bool, error) {
+	_, err := self.Store.Load(fileDrained)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
-	return true, err
+	return true, self.Tolerate(fileDrained, err)
 }
 
 // SetDrained implements overlay.Mesh.SetDrained.

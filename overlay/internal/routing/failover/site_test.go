@@ -73,13 +73,13 @@ func TestShutdownHandsOverOnlyToALiveStandby(t *testing.T) {
 
 func TestDrainNeedsAStandbyAndSurvivesARestart(t *testing.T) {
 	s, l, standby := newPair()
-	if err := s.SetDrained(t.Context(), true); err != nil || !statetest.Must(LoadDrained(l.Store)) {
+	if err := s.SetDrained(t.Context(), true); err != nil || !statetest.Must(LoadDrained(l.Self)) {
 		t.Fatalf("drain: %v", err)
 	}
 	l.Calls.Want(t, "drain", "routes changed", "published", "delivered")
 	statetest.Must(s, s.SetDrained(t.Context(), false))
 	l.SetPath(standby, "192.0.2.9:17946", false)
-	if err := s.SetDrained(t.Context(), true); !errors.Is(err, ErrNoStandby) || statetest.Must(LoadDrained(l.Store)) {
+	if err := s.SetDrained(t.Context(), true); !errors.Is(err, ErrNoStandby) || statetest.Must(LoadDrained(l.Self)) {
 		t.Errorf("drain without a standby: got %v, want ErrNoStandby and no change", err)
 	}
 }

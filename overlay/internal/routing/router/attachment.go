@@ -139,7 +139,7 @@ func (a *attachments) cleanUp() error {
 
 func (a *attachments) open(name string) (*hostnet.Host, error) {
 	return hostnet.Open(hostnet.Config{
-		Link: name, Journal: filepath.Join(a.dir, journalPrefix+name+journalSuffix), AllowFullDisk: true, Beside: a.mesh, Logger: a.log.With("interface", name),
+		Link: name, Journal: filepath.Join(a.dir, journalPrefix+name+journalSuffix), AllowBadDisk: true, Beside: a.mesh, Logger: a.log.With("interface", name),
 	})
 }
 

@@ -32,7 +32,7 @@ func Cleanup(cfg CleanupConfig) error {
 	if _, err := net.InterfaceByName(cfg.Interface); err == nil {
 		return fmt.Errorf("interface %s belongs to another process: %w", cfg.Interface, fs.ErrExist)
 	}
-	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(cfg.Dir, hostJournal), AllowFullDisk: true, Logger: cfg.Log})
+	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(cfg.Dir, hostJournal), AllowBadDisk: true, Logger: cfg.Log})
 	if err != nil {
 		return err
 	}

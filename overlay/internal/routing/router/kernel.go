@@ -56,7 +56,7 @@ func openKernel(cfg Config) (Host, error) {
 		return nil, errNoDir
 	}
 	dir, log := filepath.Clean(cfg.Dir), cfg.Report.Log
-	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, hostJournal), Keep: cfg.Adopt, Distance: cfg.Distance, AllowFullDisk: true, Logger: log})
+	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, hostJournal), Keep: cfg.Adopt, Distance: cfg.Distance, AllowBadDisk: true, Logger: log})
 	if err != nil {
 		return nil, err
 	}

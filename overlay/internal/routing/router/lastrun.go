@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 )
 
 // lastRunFile, in the state directory, exists while the host may have an nftables table or unreachable routes of this
@@ -42,10 +43,11 @@ func (r lastRun) save(dir string) error {
 }
 
 func removeLastRun(dir string) error {
-	if err := os.Remove(filepath.Join(dir, lastRunFile)); !errors.Is(err, fs.ErrNotExist) {
-		return err
+	err := os.Remove(filepath.Join(dir, lastRunFile))
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EROFS) { // a file that stays costs one needless cleanup
+		return nil
 	}
-	return nil
+	return err
 }
 
 // CleanupLastRun is Cleanup for what the last run has left and a start with cfg would not find, because it had another

@@ -33,14 +33,14 @@ func adoptionOf(store Store, chain trust.Chain) (*adoption, error) {
 	return &adoption{at: time.Now(), selfIssued: bytes.Equal(issuing, chain.Delegation.Raw())}, err
 }
 
-func loadClock(store Store) (clock, error) {
-	c := clock{loaded: time.Now()}
-	if err := LoadJSON(store, fileTime, &c.stored); err != nil {
-		return c, err
+func (s *Identity) loadClock() error {
+	s.clock = clock{loaded: time.Now()}
+	if err := s.Tolerate(fileTime, LoadJSON(s.Store, fileTime, &s.clock.stored)); err != nil {
+		return err
 	}
-	key, err := LoadOptional(store, FileIssuer)
-	c.issuer = key != nil
-	return c, err
+	key, err := LoadOptional(s.Store, FileIssuer)
+	s.clock.issuer = key != nil
+	return err
 }
 
 // Now returns the time by which this gateway checks validity.

@@ -30,6 +30,7 @@ type Identity struct {
 	journal *journal // Store
 	wall    func() time.Time
 	clock   clock
+	damage  damage
 	adopted atomic.Pointer[adoption]
 	issuing atomic.Pointer[ed25519.PrivateKey] // nil unless this gateway is an issuer
 	chain   atomic.Pointer[trust.Chain]
@@ -77,7 +78,7 @@ func Load(store Store, wall func() time.Time) (*Identity, error) {
 		return nil, err
 	}
 	s.adopted.Store(adopted)
-	if s.clock, err = loadClock(store); err != nil {
+	if err := s.loadClock(); err != nil {
 		return nil, err
 	}
 	if err := s.checkExpiry(chain, wall()); err != nil {
@@ -87,7 +88,13 @@ func Load(store Store, wall func() time.Time) (*Identity, error) {
 	s.ID = trust.IDOf(s.Mesh, chain.Certificate.Identity)
 	s.Overlay = trust.OverlayAddr(s.Mesh, chain.Delegation.Organisation, chain.Certificate.Identity)
 	s.Block = trust.OverlayBlock(s.Mesh)
-	return s, LoadJSON(store, FileSeeds, &s.Seeds)
+	s.loadInventory()
+	if s.clock.issuer { // package ca begins a new ledger in place of a damaged one, and has no means to warn
+		if _, err := store.Load(FileLedger); errors.Is(err, ErrCorrupt) {
+			_ = s.Tolerate(FileLedger, err) // the file is not essential
+		}
+	}
+	return s, s.Tolerate(FileSeeds, LoadJSON(store, FileSeeds, &s.Seeds))
 }
 
 // loadRoot reads the genesis and the epochs that followed it.

@@ -44,6 +44,18 @@ func OpenSequence(store Store) (*Sequence, error) {
 	return &Sequence{store: store, generation: stored.Generation, next: stored.Reserved, reserved: stored.Reserved}, nil
 }
 
+// OpenSequence is the function OpenSequence. In place of a damaged file it continues at the time in microseconds,
+// as Take does with a full disk.
+func (s *Identity) OpenSequence() (*Sequence, error) {
+	sequence, err := OpenSequence(s.Store)
+	if err != nil {
+		sequence = &Sequence{store: s.Store, generation: s.Certificate().Generation, next: max(1, microseconds())}
+	}
+	return sequence, s.Tolerate(fileSequence, err)
+}
+
+func microseconds() uint64 { return uint64(max(0, time.Now().UnixMicro())) }
+
 // SequenceFile is the file with which the next run continues a generation at next.
 func SequenceFile(generation, next uint64) File {
 	b, _ := json.Marshal(storedSequence{generation, next}) // two integers
@@ -63,7 +75,7 @@ func (s *Sequence) Take(generation uint64) (uint64, error) {
 		if SaveJSON(s.store, fileSequence, storedSequence{generation, upTo}) == nil {
 			s.reserved = upTo
 		} else {
-			s.next = max(s.next, uint64(max(0, time.Now().UnixMicro())))
+			s.next = max(s.next, microseconds())
 		}
 	}
 	s.next++

@@ -42,6 +42,12 @@ const (
 	FileExports     = "exports"     // the grants that strict has pinned
 	FileSigners     = "signers"     // the issuers that may sign the ACL
 	FileSignerLists = "signerlists" // the accepted versions of the signer lists of all organisations
+	FileLedger      = "issuer.ledger"
+	FilePolicy      = "policy"
+	FileRevocations = "revocations"
+	// FileExpiredRevocations has the revocations of identities that have expired, for as long as their certificates
+	// could still be renewed. They are not replicated, but they stop a gateway that an issuer has renewed from an old backup.
+	FileExpiredRevocations = "revocations.expired"
 )
 
 // File is a name in the store and its content.

@@ -1,0 +1,58 @@
+package overlay
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// damageShown is how long the status warns of a damaged file that needs no operator. The disk may be failing.
+const damageShown = 24 * time.Hour
+
+// warnOfDamage reports the files of some roles that this run could not read, and the revocations that it lacks.
+func (m *Mesh) warnOfDamage(roles ...state.Role) {
+	var found []finding.Finding
+	damaged := m.self.Damaged()
+	for _, name := range slices.Sorted(maps.Keys(damaged)) {
+		if role := state.Roles[name]; slices.Contains(roles, role) {
+			f := damageFindings[role]
+			f.Cause += ": " + damaged[name].Error()
+			found = append(found, f)
+		}
+	}
+	m.report.Set("state-damaged", found...)
+	if !m.registry.AwaitsRevocations() {
+		m.report.Set("revocations-missing")
+		return
+	}
+	m.report.Set("revocations-missing", finding.Finding{
+		Cause: "this gateway has lost its revocations, and opens no tunnel until its peers have restored them",
+		Fix:   "start the issuers of this organisation, or gateways of two of its sites (docs/reference/security.md)",
+	})
+}
+
+var damageFindings = map[state.Role]finding.Finding{
+	state.Cache:      {Cause: "this gateway has started without a cache file", Fix: "check the disk"},
+	state.Replicated: {Cause: "this gateway has started without a file whose content its peers restore", Fix: "check the disk"},
+	state.Local: {
+		Cause: "this gateway has started without a file that no peer has",
+		Fix:   "check the disk, and look up the file in docs/reference/security.md; restore or delete it, and restart meshd",
+	},
+}
+
+// repairState restores what the store has lost, and ends the warnings about that.
+func (m *Mesh) repairState(ctx context.Context) error {
+	if m.antiEntropy.RestoreRevocations(ctx) {
+		m.warnOfDamage(state.Cache, state.Replicated, state.Local)
+		m.reconciler.Trigger()
+	}
+	if len(m.self.Damaged()) > 0 && loop.Sleep(ctx, damageShown) {
+		m.warnOfDamage(state.Local)
+	}
+	return nil
+}

@@ -1,0 +1,196 @@
+package state
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"sync"
+)
+
+// Role says what a gateway does if a file of its store is damaged.
+type Role string
+
+// The roles. docs/reference/security.md explains them to operators.
+const (
+	// Essential files are keys and certificates. The gateway does not start without those that it runs with.
+	Essential Role = "essential"
+	// Cache files can be lost: that neither undoes a revocation nor opens the ACL.
+	Cache Role = "cache"
+	// Replicated files restrict access, and peers have their content. The gateway denies until it has that content again.
+	Replicated Role = "replicated"
+	// Local files hold decisions that no peer has. The component that owns such a file says how the gateway runs without it.
+	Local Role = "local"
+)
+
+// Roles has every file that package overlay keeps in a store.
+var Roles = map[string]Role{
+	FileIdentity:        Essential,
+	fileLink:            Essential,
+	fileWireGuard:       Essential,
+	FileAuthority:       Essential,
+	FileIssuer:          Essential,
+	FileIssuing:         Essential,
+	FileGenesis:         Essential,
+	FileEpochs:          Essential,
+	FileDelegation:      Essential,
+	FileCertificate:     Essential,
+	filePending:         Essential,
+	"candidate.key":     Essential,
+	"next-identity.key": Essential,
+	"recovery":          Essential,
+
+	FileRecords:   Cache,
+	FileSeeds:     Cache,
+	FileRedeemer:  Cache,
+	fileSequence:  Cache,
+	fileTime:      Cache,
+	"peers":       Cache,
+	"history":     Cache,
+	"audit":       Cache,
+	"flows":       Cache,
+	"handed-over": Cache,
+
+	FileRevocations:        Replicated,
+	FileExpiredRevocations: Replicated,
+	FileSignerLists:        Replicated,
+	FilePolicy:             Replicated,
+	fileInventory:          Replicated,
+
+	FileLedger:           Local,
+	FileExports:          Local,
+	FileSigners:          Local,
+	"issuer.leaves":      Local,
+	"attached.revoked":   Local,
+	"policy.lost":        Local,
+	"policy.unconfirmed": Local,
+	"drained":            Local,
+}
+
+// fileInventory tells a lost Replicated file from a file that never existed, and keeps the loss across restarts.
+const fileInventory = "inventory"
+
+type inventory struct {
+	Version int      `json:"version"`
+	Stored  []string `json:"stored,omitempty"`  // the Replicated files that have existed
+	Awaited []string `json:"awaited,omitempty"` // the files whose content is lost, whatever the store has under their names
+}
+
+const inventoryVersion = 1
+
+// inventoried are the files whose absence is noticed.
+var inventoried = []string{FileRevocations, FileSignerLists, FilePolicy}
+
+// damage is the part of an Identity that knows the lost files.
+type damage struct {
+	mu        sync.Mutex // guards all below
+	inventory inventory
+	errs      map[string]error // of this run, by file
+}
+
+// Tolerate takes the result of loading a file. It returns err if the file is Essential or has no role. Otherwise it
+// notes the damage and returns nil, and the caller goes on without the file. The content of a Replicated file is
+// awaited from then on.
+func (s *Identity) Tolerate(name string, err error) error {
+	role, known := Roles[name]
+	if err == nil || !known || role == Essential {
+		return err
+	}
+	d := &s.damage
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.errs == nil {
+		d.errs = make(map[string]error)
+	}
+	d.errs[name] = err
+	if role != Replicated {
+		return nil
+	}
+	if name == fileInventory { // it may have said that the revocations are incomplete
+		s.awaitLocked(FileRevocations)
+		name = FileSignerLists
+	}
+	s.awaitLocked(name)
+	if _, err := s.Store.Load(FileLedger); err != nil && s.clock.issuer && name != FilePolicy {
+		s.awaitLocked(FileLedger) // the issuer begins a new ledger, which lacks the tombstones
+	}
+	return nil
+}
+
+func (s *Identity) awaitLocked(name string) {
+	if inv := &s.damage.inventory; !slices.Contains(inv.Awaited, name) {
+		inv.Awaited = append(inv.Awaited, name)
+		s.enqueueInventoryLocked()
+	}
+}
+
+// enqueueInventoryLocked makes the inventory a part of the next commit, so that no file is replaced before its loss is stored.
+func (s *Identity) enqueueInventoryLocked() {
+	s.damage.inventory.Version = inventoryVersion
+	b, _ := json.Marshal(s.damage.inventory) // only strings
+	s.journal.enqueue(File{fileInventory, b})
+	s.journal.dirty.Fire()
+}
+
+// Damaged returns the errors that Tolerate has accepted in this run, by file.
+func (s *Identity) Damaged() map[string]error {
+	s.damage.mu.Lock()
+	defer s.damage.mu.Unlock()
+	return maps.Clone(s.damage.errs)
+}
+
+// Awaits reports whether the content of any of some files is lost.
+func (s *Identity) Awaits(names ...string) bool {
+	s.damage.mu.Lock()
+	defer s.damage.mu.Unlock()
+	return slices.ContainsFunc(s.damage.inventory.Awaited, func(name string) bool { return slices.Contains(names, name) })
+}
+
+// Restored ends the loss of some files. Call it after their content has been given to SaveSigned or SaveOrRetry.
+func (s *Identity) Restored(names ...string) {
+	s.damage.mu.Lock()
+	defer s.damage.mu.Unlock()
+	inv := &s.damage.inventory
+	before := len(inv.Awaited)
+	inv.Awaited = slices.DeleteFunc(inv.Awaited, func(name string) bool { return slices.Contains(names, name) })
+	if len(inv.Awaited) < before {
+		s.enqueueInventoryLocked()
+	}
+}
+
+// UpdateInventory adds the files that have been written for the first time to the inventory. Flush stores the result.
+func (s *Identity) UpdateInventory() {
+	s.damage.mu.Lock()
+	defer s.damage.mu.Unlock()
+	inv := &s.damage.inventory
+	for _, name := range inventoried {
+		if slices.Contains(inv.Stored, name) {
+			continue
+		}
+		if _, err := s.Store.Load(name); err == nil {
+			inv.Stored = append(inv.Stored, name)
+			s.enqueueInventoryLocked()
+		}
+	}
+}
+
+// loadInventory reads the inventory, and notes the files that have disappeared. The stores of releases up to 0.5.0
+// have no inventory.
+func (s *Identity) loadInventory() {
+	var stored inventory
+	err := LoadJSON(s.Store, fileInventory, &stored)
+	if err == nil {
+		s.damage.inventory = stored
+	}
+	_ = s.Tolerate(fileInventory, err) // the file is not essential
+	for _, name := range inventoried {
+		if !slices.Contains(stored.Stored, name) {
+			continue
+		}
+		if _, err := s.Store.Load(name); errors.Is(err, fs.ErrNotExist) {
+			_ = s.Tolerate(name, fmt.Errorf("%s: the file has disappeared: %w", name, ErrCorrupt)) // the file is not essential
+		}
+	}
+}
