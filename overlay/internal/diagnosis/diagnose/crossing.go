@@ -152,6 +152,11 @@ func (c *crossing) loss(f flowtrace.Fate, want string) (none finding.Finding) {
 		return none
 	case c.Untraced != nil:
 		loss = found(checkNotForwarded, "%v enters %s and does not leave through %s; the firewall was not traced: %v", f.First, name, want, c.Untraced)
+	case f.Hook <= fw.Ingress && f.In == "": // netfilter has seen a frame that the capture has left out as another host's
+		loss = found(checkNeighbour, "%v reaches %s in a frame for another MAC address: the sender has a wrong ARP entry for its gateway",
+			f.First, name)
+		loss.Fix = "delete that entry on the sender, or on its router"
+		return loss
 	case f.Hook <= fw.Ingress:
 		return found(checkTrafficControl, "%v arrives on %s of %s, and is dropped before netfilter's prerouting hook, where tc filters and bridges act", f.First, f.In, name)
 	case !f.Passed:

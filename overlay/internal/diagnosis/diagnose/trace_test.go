@@ -104,6 +104,13 @@ func TestTraceNamesMachineAndStage(t *testing.T) {
 		{"host off", "tcp", silent(flowtrace.Answers{}), farLAN, "host-down"},
 		{"two hosts", "tcp", silent(flowtrace.Answers{ARP: []hostnet.MAC{hostMAC, routerMAC}}), farLAN, "duplicate-address"},
 		{"a wrong ARP entry", "tcp", silent(flowtrace.Answers{ARP: []hostnet.MAC{routerMAC}}), "far-gateway failed gw2", "neighbour" + there},
+		{"a wrong ARP entry on the host", "tcp", func(m []*gateway) {
+			m[1].alter = noReply
+			m[2].alter = func(f *flowtrace.Fates) {
+				stopsIn(flowtrace.Reply, fw.Ingress, true)(f)
+				f[flowtrace.Reply].In = ""
+			}
+		}, "far-gateway failed gw2", "neighbour" + there},
 		{"a silent UDP service", "udp", silent(flowtrace.Answers{Own: true, Remote: true}), "far-lan unknown 10.2.0.9", ""},
 		{"port closed", "tcp", func(m []*gateway) {
 			m[1].alter = func(f *flowtrace.Fates) { f[flowtrace.Reply].First.Refused = true }
