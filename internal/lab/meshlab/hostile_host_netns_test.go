@@ -59,7 +59,8 @@ func TestBadHostGivesOneClearLineAndChangesNothing(t *testing.T) {
 		{"interface taken", `ip link add pm0 type bridge; "$1" run --state "$2"; c=$?; ip link del pm0; exit $c`, []string{"pm0"}},
 		{"world-readable key", `chmod 644 "$2/wireguard.key"; "$1" run --state "$2"; c=$?; chmod 600 "$2/wireguard.key"; exit $c`, []string{"wireguard.key", "0644", "0600"}},
 		{"damaged certificate", `cp "$2/certificate" /run/c; echo x >> "$2/certificate"; "$1" run --state "$2"; c=$?; cp /run/c "$2/certificate"; exit $c`, []string{"certificate", "damaged"}},
-		{"damaged genesis", `cp "$2/genesis" /run/g; : > "$2/genesis"; "$1" run --state "$2"; c=$?; cp /run/g "$2/genesis"; exit $c`, []string{"genesis", "damaged"}},
+		{"damaged genesis", `cp "$2/genesis" /run/g; : > "$2/genesis"; "$1" run --state "$2"; c=$?; cp /run/g "$2/genesis"; exit $c`,
+			[]string{"genesis", "damaged"}},
 		{"full disk at init", `mkdir /run/full; mount -t tmpfs -o size=16k none /run/full; head -c 20k /dev/zero > /run/full/fill 2>/dev/null; ` +
 			`"$1" init --mesh m --site s --prefix 10.1.0.0/16 --state /run/full/state; c=$?; test -e /run/full/state/certificate && c=9; umount /run/full; exit $c`, []string{"no space left"}},
 		// meshd runs and warns, and fails when it cannot save at the stop.

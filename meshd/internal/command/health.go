@@ -51,6 +51,10 @@ It always fails on a gateway that was removed or replaced, has left, or whose ce
 			if err != nil {
 				return explain(err, &p)
 			}
+			if exit, used := exitGateway(s); used && exit.HasWarnings && len(prefixes) == 0 {
+				detailed, _ := ctl.GetStatus.Do(ctx, p.client(), ctl.StatusRequest{PeerFindings: true}) // else they are unknown
+				s.PeerFindings = detailed.PeerFindings
+			}
 			line, err := health(s, prefixes)
 			result := healthResult{Version: ctl.Version, Healthy: err == nil, Reason: line, Unknown: unknowns(s)}
 			if err != nil {
@@ -124,16 +128,68 @@ func forwardingFaults(s ctl.Status) (causes []string) {
 			causes = append(causes, failsClosed)
 		case "not-forwarding":
 			causes = append(causes, f.Cause)
+		case "lan-silent", "exit-source":
+			if !f.Note {
+				causes = append(causes, f.Cause)
+			}
 		case "exit":
 			if s.Self.ExitProblem != "" || (s.Self.ExitNode != "" && !f.Note) {
 				causes = append(causes, f.Cause)
 			}
 		}
 	}
+	causes = append(causes, lossOfAllLANs(s)...)
+	atExit, _ := findingsOfExit(s)
+	for _, f := range atExit {
+		if f.Check == "exit-source" && !f.Note {
+			causes = append(causes, fmt.Sprintf("exit gateway %s says: %s", s.Self.ExitGateway, f.Cause))
+		}
+	}
 	if cause := withoutTunnels(s); cause != "" {
 		causes = append(causes, cause)
 	}
 	return causes
+}
+
+// lossOfAllLANs returns the warning of one LAN without a link, if the gateway has lost every network that it announces.
+func lossOfAllLANs(s ctl.Status) (causes []string) {
+	for _, r := range s.Routes {
+		if !r.Local || r.Prefix.IsSingleIP() {
+			continue
+		}
+		at := slices.IndexFunc(s.Findings, func(f overlay.Finding) bool {
+			return f.Check == "lan" && !f.Note && strings.HasPrefix(f.Cause, r.Prefix.String()+" ")
+		})
+		if at < 0 {
+			return nil
+		}
+		causes = []string{s.Findings[at].Cause}
+	}
+	return causes
+}
+
+// exitGateway returns the exit that this gateway uses.
+func exitGateway(s ctl.Status) (_ overlay.PeerStatus, used bool) {
+	for _, p := range s.Peers {
+		if p.Gateway == s.Self.ExitGateway && p.Site == s.Self.ExitNode && s.Self.ExitGateway != "" {
+			return p, true
+		}
+	}
+	return overlay.PeerStatus{}, false
+}
+
+// findingsOfExit returns the findings of the exit in use, and false if that exit has warnings that are not known.
+func findingsOfExit(s ctl.Status) (_ []overlay.Finding, known bool) {
+	exit, used := exitGateway(s)
+	if !used || !exit.HasWarnings {
+		return nil, true
+	}
+	for _, g := range s.PeerFindings {
+		if g.Gateway == exit.Gateway && g.Site == exit.Site {
+			return g.Findings, g.Unknown == ""
+		}
+	}
+	return nil, false
 }
 
 // withoutTunnels says why no tunnel leads to another site, or returns "" if a tunnel does or none is expected.
@@ -169,6 +225,14 @@ func unknowns(s ctl.Status) (unknown []string) {
 	untested := peers(s, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.TxBytes > 0 && p.RxBytes == 0 })
 	if len(untested) > 0 {
 		unknown = append(unknown, "no WireGuard packet has arrived yet from "+abbreviate(gatewayNames(untested)))
+	}
+	for _, f := range s.Findings {
+		if f.Note && f.Fix != "" && (f.Check == "lan-silent" || f.Check == "exit-source") { // an acknowledged finding has no fix
+			unknown = append(unknown, f.Cause)
+		}
+	}
+	if _, known := findingsOfExit(s); !known {
+		unknown = append(unknown, "exit gateway "+s.Self.ExitGateway+" has warnings, which meshd status shows")
 	}
 	return unknown
 }

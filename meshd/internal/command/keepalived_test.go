@@ -111,6 +111,30 @@ func TestHealthCountsWorkingTunnelsToOtherSites(t *testing.T) {
 	}
 }
 
+func TestHealthTellsFaultsFromWhatIsUnknown(t *testing.T) {
+	var s ctl.Status
+	for _, check := range []string{"lan-silent", "exit-source"} {
+		s.Findings = []overlay.Finding{{Check: check, Cause: "silence", Fix: "look"}}
+		if line, err := health(s, nil); err == nil {
+			t.Errorf("with the warning %s, health says %q", check, line)
+		}
+		s.Findings[0].Note = true
+		if line, err := health(s, nil); err != nil || !strings.HasSuffix(line, "; unknown: silence") {
+			t.Errorf("with the note %s, health says %q, %v", check, line, err)
+		}
+	}
+	s.Findings = nil
+	s.Self = overlay.SelfStatus{ExitNode: "hq", ExitGateway: "gw-hq"}
+	s.Peers = []overlay.PeerStatus{{Gateway: "gw-hq", Site: "hq", State: overlay.PeerUp, HasWarnings: true}}
+	if line, err := health(s, nil); err != nil || !strings.Contains(line, "unknown: exit gateway gw-hq") {
+		t.Errorf("without the warnings of the exit, health says %q, %v", line, err)
+	}
+	s.PeerFindings = []overlay.GatewayFindings{{Gateway: "gw-hq", Site: "hq", Findings: []overlay.Finding{{Check: "exit-source"}}}}
+	if line, err := health(s, nil); err == nil {
+		t.Errorf("with a broken exit, health says %q", line)
+	}
+}
+
 func TestHealthAndPolicyShowSayThatTheGatewayFailsClosed(t *testing.T) {
 	var s ctl.Status
 	s.Findings = []overlay.Finding{{Check: "policy-missing"}}

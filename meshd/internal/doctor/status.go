@@ -77,15 +77,18 @@ func silent(s ctl.Status) []overlay.PeerStatus {
 	})
 }
 
-// Isolation returns the warning that says why TLS does not work either, if no peer answers.
+// Isolation returns the warning that names a cause at this site, if no peer answers: a fault of the uplink, lost
+// revocations, or why TLS does not work either.
 func Isolation(s ctl.Status) (_ overlay.Finding, found bool) {
-	i := slices.IndexFunc(s.Findings, func(f overlay.Finding) bool {
-		return !f.Note && (f.Check == "http-proxy" || f.Check == "relay-address")
-	})
-	if i < 0 || slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }) {
+	if slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }) {
 		return overlay.Finding{}, false
 	}
-	return s.Findings[i], true
+	for _, check := range []string{"uplink-down", "revocations-missing", "http-proxy", "relay-address"} {
+		if i := slices.IndexFunc(s.Findings, func(f overlay.Finding) bool { return !f.Note && f.Check == check }); i >= 0 {
+			return s.Findings[i], true
+		}
+	}
+	return overlay.Finding{}, false
 }
 
 func ofPeers(s ctl.Status) (found []overlay.Finding) {
@@ -98,8 +101,15 @@ func ofPeers(s ctl.Status) (found []overlay.Finding) {
 		if p.Blocked {
 			f.Fix = "follow the fix of blocked-path, here and on that gateway"
 		}
-		if cause, found := Isolation(s); found {
+		switch cause, isolated := Isolation(s); {
+		case cause.Check == "uplink-down", cause.Check == "revocations-missing":
+			f.Fix = "follow the fix of " + cause.Check + ": the cause is at this site"
+			f.Command = ""
+			f.Host = ""
+		case isolated:
 			f.Fix = "follow the fix of " + cause.Check + "; if this site allows UDP, " + f.Fix
+		case len(missing) > 1 && len(missing) == len(s.Peers):
+			f.Fix = "no gateway answers, so first check that this host reaches the internet; then " + f.Fix
 		}
 		if p.PathReason == overlay.PathPinned {
 			f.Fix = "change or remove the rule under \"paths:\" on this gateway; or " + f.Fix

@@ -94,6 +94,11 @@ var ofGateways = []fault{
 	{name: "IPv6 is off", gateway: "gw-kyoto", check: "ipv6", note: true, inject: "sysctl -w net.ipv6.conf.all.disable_ipv6=1"},
 	{name: "the LAN interface is down", gateway: "gw-kyoto", check: "lan", inject: "ip link set lan0 down"},
 	{name: "the uplink is down", gateway: "gw-kyoto", check: "uplink-down", inject: "ip link set wan0 down"},
+	{
+		name: "the uplink has lost its lease", gateway: "gw-kyoto", check: "uplink-down", manual: true,
+		inject: "ip -4 address save dev wan0 >lease; ip -4 route save default >routes; ip -4 address flush dev wan0",
+		undo:   "ip address restore <lease; ip route restore <routes",
+	},
 
 	{
 		name: "a VPN client's policy routing", gateway: "gw-kyoto", check: "policy-routing",

@@ -43,6 +43,18 @@ func captureNeighbours() (*capture, error) {
 	})
 }
 
+// captureUntaggedARP captures ARP packets. On a trunk, a packet socket also sees the frames of all other VLANs.
+func captureUntaggedARP() (*capture, error) {
+	return openFiltered([]bpf.Instruction{
+		bpf.LoadExtension{Num: bpf.ExtProto},
+		bpf.JumpIf{Val: unix.ETH_P_ARP, SkipFalse: 3},
+		bpf.LoadExtension{Num: bpf.ExtVLANTagPresent},
+		bpf.JumpIf{Val: 0, SkipFalse: 1},
+		bpf.RetConstant{Val: snapLength},
+		bpf.RetConstant{},
+	})
+}
+
 func openFiltered(filter []bpf.Instruction) (*capture, error) {
 	program, err := bpf.Assemble(filter)
 	if err != nil {

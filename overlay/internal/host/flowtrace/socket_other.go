@@ -13,6 +13,7 @@ type capture struct{}
 
 func openCapture(Config, bool) (*capture, error) { return nil, errors.ErrUnsupported }
 func captureNeighbours() (*capture, error)       { return nil, errors.ErrUnsupported }
+func captureUntaggedARP() (*capture, error)      { return nil, errors.ErrUnsupported }
 func (*capture) frames(func(frame) bool)         {}
 func (*capture) send(int, hostnet.MAC, []byte)   {}
 func (*capture) close()                          {}

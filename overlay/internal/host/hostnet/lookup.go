@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"time"
 )
 
 // Neighbour is an entry of the ARP or NDP cache.
@@ -18,6 +19,8 @@ type Neighbour struct {
 	// Static says that an administrator has set MAC.
 	Static bool
 	MAC    MAC
+	// Used and Confirmed say how long ago a packet has needed the entry, and the host was known to be reachable.
+	Used, Confirmed time.Duration
 }
 
 // InjectorPrefix begins the names of the TAP interfaces that inject packets.

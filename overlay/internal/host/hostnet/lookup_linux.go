@@ -3,6 +3,7 @@ package hostnet
 import (
 	"fmt"
 	"net/netip"
+	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -44,12 +45,18 @@ func (f Facts) Neighbours() ([]Neighbour, error) {
 	for _, e := range entries {
 		if a := addrOf(e.IP); a.IsGlobalUnicast() && e.State != netlink.NUD_NONE && e.State&netlink.NUD_NOARP == 0 {
 			n := Neighbour{Addr: a, Interface: names[e.LinkIndex], Failed: e.State&(netlink.NUD_FAILED|netlink.NUD_INCOMPLETE) != 0, Static: e.State&netlink.NUD_PERMANENT != 0}
+			n.Used = time.Duration(e.Used) * clockTick
+			n.Confirmed = time.Duration(e.Confirmed) * clockTick
 			copy(n.MAC[:], e.HardwareAddr)
 			found = append(found, n)
 		}
 	}
 	return found, nil
 }
+
+// clockTick is the unit of struct nda_cacheinfo: USER_HZ is 100 on every architecture that Go supports
+// (include/uapi/asm-generic/param.h).
+const clockTick = 10 * time.Millisecond
 
 // LinkPackets returns how many packets an interface has received and sent.
 func LinkPackets(name string) (received, sent int64, _ error) {

@@ -300,6 +300,7 @@ func (h *kernel) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	wg.Go(func() { h.fw.run(ctx, h.check) })
+	wg.Go(func() { h.watchLANs(ctx) })
 	if h.fw.table != nil {
 		wg.Go(func() { h.watchMisrouted(ctx) })
 		wg.Go(func() { h.watchUntracked(ctx) })

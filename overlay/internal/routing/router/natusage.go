@@ -31,18 +31,23 @@ const (
 	maxUsagePause = time.Minute
 )
 
-// watchNATUsage keeps the result of NATUsage current, until ctx ends.
+// watchNATUsage keeps the result of NATUsage and the finding CheckExitSource current, until ctx ends.
 func (h *kernel) watchNATUsage(ctx context.Context) {
+	sources := exitSourceWatch{routeTo: hostnet.RouteTo}
 	for pause := usagePause; loop.Sleep(ctx, pause); {
 		began := time.Now()
 		if want := h.applied.Load(); want != nil {
-			h.natUsage.Store(new(h.readNATUsage(want)))
+			facts := h.Facts()
+			sources.begin(facts)
+			h.natUsage.Store(new(h.readNATUsage(want, sources.add)))
+			h.cfg.Report.Set(CheckExitSource, sources.end(facts)...)
 		}
 		pause = min(max(usagePause, usageShare*time.Since(began)), maxUsagePause)
 	}
 }
 
-func (h *kernel) readNATUsage(want *State) NATUsage {
+// readNATUsage reads the conntrack table, and gives each connection through the exit to throughExit.
+func (h *kernel) readNATUsage(want *State, throughExit func(hostnet.Connection)) NATUsage {
 	isExit := want.Site.Self.Exit != 0
 	masqueraded := want.Site.Masqueraded()
 	if !isExit && len(masqueraded) == 0 {
@@ -66,6 +71,7 @@ func (h *kernel) readNATUsage(want *State) NATUsage {
 		}
 		if isExit && site.IsInternet(c.NATTo) && !within(granted, c.NATTo) {
 			users[route] = c.From
+			throughExit(c)
 		}
 		return hostnet.Keep
 	})

@@ -2,7 +2,7 @@
 //
 // A host with several uplinks uses the preferred one even if that loses every packet while its link stays up. So a
 // peer that does not answer is tried through the other uplinks, by a route for the gateway's packets to that peer's
-// address. No other traffic of the host moves.
+// address. No other traffic of the host moves. The package also reports the faults of the uplinks (report.go).
 package uplink
 
 import (
@@ -71,6 +71,7 @@ type Failover struct {
 	applied   map[netip.Addr]hostnet.BypassRoute
 	multiPath map[trust.GatewayID]bool      // the peers with several uplinks, and whether they answered at the last check
 	silent    map[trust.GatewayID]time.Time // since when a peer that was never reached is known
+	history   history
 }
 
 // choice is the uplink selection for one address.
@@ -139,15 +140,22 @@ func (f *Failover) confirm(ctx context.Context) {
 func (f *Failover) check(now time.Time) {
 	alive := f.cfg.Peers.All()
 	f.warnUnreached(alive, now)
+	facts := f.cfg.Host.Facts()
+	f.cfg.Report.Set(checkBackup, f.history.observe(facts)...)
+	f.cfg.Report.Set(router.CheckUplink+"/peers", f.history.faults(facts, f.contacts(alive), facts.Neighbours)...)
 	if f.cfg.KeepHost {
 		return
 	}
-	facts := f.cfg.Host.Facts()
+	onBackup := make(map[backupUse][]string)
 	known, multiPath := make(map[netip.Addr]bool), make(map[trust.GatewayID]bool)
 	for addr, to := range f.destinations(alive) {
 		if uplinks := facts.BypassTo(cidr.Host(addr)); len(uplinks) > 1 && !facts.Alone(addr) {
 			known[addr] = true
 			f.choose(addr, to, uplinks, now)
+			if c := f.choices[addr]; c != nil && c.via != nil && to.alive {
+				use := backupUse{backup: c.via.String(), preferred: uplinks[0].String()}
+				onBackup[use] = append(onBackup[use], f.names(to))
+			}
 			for _, id := range to.gateways {
 				multiPath[id] = alive[id]
 				f.cfg.Prober.SetBackupUplink(id, true)
@@ -162,6 +170,28 @@ func (f *Failover) check(now time.Time) {
 	f.multiPath = multiPath
 	maps.DeleteFunc(f.choices, func(a netip.Addr, _ *choice) bool { return !known[a] })
 	f.apply()
+	f.cfg.Report.Set(checkBackup+"/peers", backupsInUse(onBackup)...)
+}
+
+// contacts returns the addresses of the peers, in a stable order.
+func (f *Failover) contacts(peersAlive map[trust.GatewayID]bool) (all []contact) {
+	if !slices.Contains(slices.Collect(maps.Values(peersAlive)), false) {
+		return nil
+	}
+	for _, id := range slices.SortedFunc(maps.Keys(peersAlive), trust.GatewayID.Compare) {
+		r, known := f.cfg.Registry.Get(id)
+		if !known || (!peersAlive[id] && f.cfg.Registry.Intermittent(r)) {
+			continue
+		}
+		c := contact{alive: peersAlive[id], validated: f.validatedAddr(id)}
+		for _, e := range r.Endpoints {
+			if a := e.Addr().Unmap(); !a.IsPrivate() && !f.cfg.Discovery.InsideMesh(a) { // warnUnreached has the others
+				c.announced = append(c.announced, a)
+			}
+		}
+		all = append(all, c)
+	}
+	return all
 }
 
 // destinations returns the last validated address of each peer, or all its announced ones if it has none.

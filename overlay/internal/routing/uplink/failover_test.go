@@ -93,3 +93,61 @@ func TestPeerInsideTheMeshWithoutARouteIsAWarning(t *testing.T) {
 		t.Errorf("after it answered: %q", l.Report.Warnings())
 	}
 }
+
+func TestFaultsOfTheOwnUplinksAreNamed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, l, h := newFailover("wan0", "lte0")
+		two := l.Add(l.CA.Gateway("gw-two", "two").Record())
+		both := h.facts.Routes
+		onlyBackup := hostnet.RouteTable{}.With(hostnet.HostRoute{Prefix: netip.MustParsePrefix("0.0.0.0/0"), Interface: "lte0", Metric: 1})
+		for _, step := range []struct {
+			name   string
+			routes hostnet.RouteTable
+			alive  bool
+			want   string // the only warning
+		}{
+			{"both uplinks work", both, true, ""},
+			{"the lease ends", onlyBackup, true, "IPv4 runs on the backup uplink lte0, because uplink wan0 has no IPv4 address"},
+			{"the backup ends too", hostnet.RouteTable{}, false, "no route to other gateways: uplink wan0 has no IPv4 address"},
+			{"both are back", both, true, ""},
+			{"the peer is silent", both, false, ""},
+			{"it answers through the backup", both, true, "the tunnels to gw-two run on the backup uplink (lte0)"},
+		} {
+			h.facts.Routes = step.routes
+			l.SetPath(two.ID, endpoint, step.alive)
+			f.check(time.Now())
+			got := l.Report.Warnings()
+			if len(got) != min(1, len(step.want)) || !strings.Contains(strings.Join(got, ""), step.want) {
+				t.Errorf("%s: warnings %q, want %q", step.name, got, step.want)
+			}
+		}
+	})
+}
+
+func TestSilentRouterIsNamedOnlyIfNoPeerAnswersThroughIt(t *testing.T) {
+	router := netip.MustParseAddr("203.0.113.1")
+	facts := hostnet.Facts{Interfaces: []hostnet.Interface{{Name: "wan0", Up: true, Running: true}}}
+	facts.Routes = facts.Routes.With(hostnet.HostRoute{Prefix: netip.MustParsePrefix("0.0.0.0/0"), Interface: "wan0", NextHop: router})
+	silent := contact{validated: netip.MustParseAddr("192.0.2.9")}
+	answering := contact{validated: netip.MustParseAddr("192.0.2.10"), alive: true}
+	for name, c := range map[string]struct {
+		peers  []contact
+		failed bool
+		want   int
+	}{
+		"silent router":    {[]contact{silent}, true, 1},
+		"silent peer":      {[]contact{silent}, false, 0},
+		"outdated failure": {[]contact{silent, answering}, true, 0},
+	} {
+		var h history
+		cache := func() ([]hostnet.Neighbour, error) {
+			return []hostnet.Neighbour{{Addr: router, Interface: "wan0", Failed: c.failed}}, nil
+		}
+		if got := h.faults(facts, c.peers, cache); len(got) != 0 {
+			t.Errorf("%s: after one reading: %v", name, got)
+		}
+		if got := h.faults(facts, c.peers, cache); len(got) != c.want {
+			t.Errorf("%s: %v, want %d findings", name, got, c.want)
+		}
+	}
+}

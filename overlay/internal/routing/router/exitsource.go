@@ -1,0 +1,163 @@
+package router
+
+import (
+	"fmt"
+	"hash/maphash"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+)
+
+// CheckExitSource names the finding about an exit whose NAT uses an address to which no reply comes. It is stable.
+const CheckExitSource = "exit-source"
+
+const (
+	// silentDestinations is how many servers must be silent before the source address is to blame, if nothing else is
+	// known about that address.
+	silentDestinations = 3
+	// maxAnswered and maxUnanswered bound the connections of one reading, and maxAddresses the former addresses.
+	maxAnswered   = 1 << 16
+	maxUnanswered = 1 << 10
+	maxAddresses  = 1 << 12
+)
+
+// The flows that expect a reply, by IANA's numbers. Only a request of ICMP makes a conntrack entry.
+const (
+	protocolICMP   = 1
+	protocolTCP    = 6
+	protocolICMPv6 = 58
+	portDNS        = 53
+)
+
+// exitSourceWatch watches whether the connections through an exit get replies. A server may be down, and a provider may
+// route any address to the host. So a fault takes both missing replies and a doubtful source address.
+type exitSourceWatch struct {
+	routeTo  func(to, from netip.Addr) (hostnet.HostRoute, error)
+	seed     maphash.Seed
+	own      map[netip.Addr]bool // true: the host has the address now; false: the host had it earlier
+	families [2]exitReplies
+}
+
+// exitReplies has the readings of the conntrack table for one address family.
+type exitReplies struct {
+	last, current exitReading
+	excused       map[uint64]hostnet.Connection // unanswered while other connections were answered
+}
+
+// exitReading has connections by their hash.
+type exitReading struct {
+	unanswered map[uint64]hostnet.Connection
+	answered   map[uint64]bool // nil unless the previous reading had unanswered connections
+}
+
+// begin starts a reading.
+func (w *exitSourceWatch) begin(facts hostnet.Facts) {
+	if w.own == nil || len(w.own) > maxAddresses {
+		w.own = make(map[netip.Addr]bool)
+		w.seed = maphash.MakeSeed()
+	}
+	for addr := range w.own {
+		w.own[addr] = false
+	}
+	for _, s := range hostAddresses(facts) {
+		w.own[s.Prefix.Addr()] = true
+	}
+	for i := range w.families {
+		f := &w.families[i]
+		f.last = f.current
+		f.current = exitReading{unanswered: make(map[uint64]hostnet.Connection)}
+		if len(f.last.unanswered) > 0 {
+			f.current.answered = make(map[uint64]bool)
+		}
+	}
+}
+
+// add takes a translated connection through the exit.
+func (w *exitSourceWatch) add(c hostnet.Connection) {
+	r := &w.families[familyIndex(c.To.Is6())].current
+	identity := hostnet.Connection{From: c.From, To: c.To, FromPort: c.FromPort, ToPort: c.ToPort, Protocol: c.Protocol}
+	expectsReply := c.Protocol == protocolTCP || c.Protocol == protocolICMP || c.Protocol == protocolICMPv6 || c.ToPort == portDNS
+	switch {
+	case !c.Unreplied && r.answered != nil && len(r.answered) < maxAnswered:
+		r.answered[maphash.Comparable(w.seed, identity)] = true
+	case c.Unreplied && expectsReply && len(r.unanswered) < maxUnanswered:
+		r.unanswered[maphash.Comparable(w.seed, identity)] = c
+	}
+}
+
+// end completes a reading, and returns its findings.
+func (w *exitSourceWatch) end(facts hostnet.Facts) (found []finding.Finding) {
+	for i := range w.families {
+		bySource := w.families[i].unansweredBySource()
+		if len(bySource) > 0 { // the other addresses of a pool would repeat the finding
+			source := slices.MinFunc(slices.Collect(maps.Keys(bySource)), netip.Addr.Compare)
+			found = append(found, w.judge(source, bySource[source], facts))
+		}
+	}
+	return found
+}
+
+// unansweredBySource returns the connections that have had no reply in two readings, unless a new connection has had a
+// reply. Entries outlast their traffic by days, so older replies say nothing.
+func (f *exitReplies) unansweredBySource() map[netip.Addr][]hostnet.Connection {
+	if f.last.answered == nil {
+		return nil
+	}
+	for id := range f.current.answered {
+		if !f.last.answered[id] {
+			f.excused = f.current.unanswered
+			return nil
+		}
+	}
+	bySource := make(map[netip.Addr][]hostnet.Connection)
+	for id, c := range f.current.unanswered {
+		_, lasted := f.last.unanswered[id]
+		_, excused := f.excused[id]
+		if lasted && !excused {
+			bySource[c.NATFrom] = append(bySource[c.NATFrom], c)
+		}
+	}
+	return bySource
+}
+
+func (w *exitSourceWatch) judge(source netip.Addr, unanswered []hostnet.Connection, facts hostnet.Facts) finding.Finding {
+	servers := make(map[netip.Addr]bool)
+	for _, c := range unanswered {
+		servers[c.To] = true
+	}
+	isOwn, wasOwn := w.own[source]
+	if isOwn {
+		return w.judgeOwn(source, slices.MinFunc(slices.Collect(maps.Keys(servers)), netip.Addr.Compare), facts)
+	}
+	_, err := facts.OnLink(source)
+	isNeighbour := err == nil // the router sends the replies to another host, or to none
+	return finding.Finding{
+		Note: !wasOwn && !isNeighbour && len(servers) < silentDestinations,
+		Cause: fmt.Sprintf("this exit translates connections to %v, which is no address of this host, and no new connection gets a reply",
+			source),
+		Fix: "correct the address in the host's SNAT rule, or delete that rule: meshd masquerades the traffic of the exit",
+	}
+}
+
+// judgeOwn is judge for an address that the host has. Masquerading ignores the source address of a route
+// (nf_nat_masquerade_ipv4 in net/netfilter/nf_nat_masquerade.c), so it may choose an address that the uplink has left.
+func (w *exitSourceWatch) judgeOwn(source, server netip.Addr, facts hostnet.Facts) finding.Finding {
+	route, _ := w.routeTo(server, netip.Addr{}) // an error gives no interface
+	uplink, _ := facts.Interface(route.Interface)
+	onUplink := slices.ContainsFunc(uplink.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr() == source })
+	if source.Is4() && onUplink && route.Source.IsValid() && route.Source != source {
+		return finding.Finding{
+			Cause: fmt.Sprintf("this exit translates connections to %v, and no new connection gets a reply; the host itself sends from %v",
+				source, route.Source),
+			Fix: fmt.Sprintf("delete %v from %s if it is an old address", source, uplink.Name),
+		}
+	}
+	return finding.Finding{
+		Note:  true,
+		Cause: fmt.Sprintf("no new connection through this exit gets a reply: the servers are silent, or no reply comes to %v", source),
+		Fix:   "check that this host reaches the internet from that address",
+	}
+}

@@ -1,0 +1,217 @@
+package uplink
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+)
+
+// checkBackup names the warning of a gateway that runs on a backup uplink. The name is stable.
+const checkBackup = "backup-uplink"
+
+// maxNamed bounds the interfaces and gateways in one finding.
+const maxNamed = 4
+
+// family is "IPv4" or "IPv6".
+type family string
+
+func familyOf(a netip.Addr) family {
+	if a.Is4() {
+		return "IPv4"
+	}
+	return "IPv6"
+}
+
+// history remembers the default routes, because a lost lease or a lost link takes them out of the facts.
+type history struct {
+	preferred    map[family]preferredUplink
+	silentRouter netip.Addr // of the last check
+}
+
+// preferredUplink is the interface with the best default route of a family.
+type preferredUplink struct {
+	name      string
+	hadBackup bool // another interface had a default route at the same time
+}
+
+// usableDefaults returns the interfaces that have a carrier and a default route of a family, the best first.
+func usableDefaults(facts hostnet.Facts, of family) (names []string) {
+	routes := slices.Clone(facts.Routes.Defaults())
+	slices.SortStableFunc(routes, func(a, b hostnet.HostRoute) int { return cmp.Compare(a.Metric, b.Metric) })
+	for _, r := range routes {
+		i, ok := facts.Interface(r.Interface)
+		if ok && i.Running && !i.Ours && !i.Loopback && familyOf(r.Prefix.Addr()) == of && !slices.Contains(names, i.Name) {
+			names = append(names, i.Name)
+		}
+	}
+	return names
+}
+
+// observe takes the current default routes, and returns a finding for each family that has moved to its backup.
+func (h *history) observe(facts hostnet.Facts) (found []finding.Finding) {
+	if h.preferred == nil {
+		h.preferred = make(map[family]preferredUplink)
+	}
+	for _, of := range []family{"IPv4", "IPv6"} {
+		usable := usableDefaults(facts, of)
+		preferred := h.preferred[of]
+		switch {
+		case len(usable) == 0:
+		case !preferred.hadBackup || slices.Contains(usable, preferred.name):
+			h.preferred[of] = preferredUplink{name: usable[0], hadBackup: len(usable) > 1}
+		default:
+			found = append(found, finding.Finding{
+				Cause: fmt.Sprintf("%s runs on the backup uplink %s, because %s", of, usable[0], describe(facts, preferred.name, of)),
+				Fix:   "repair " + preferred.name + "; if that uplink is retired, restart meshd",
+			})
+		}
+	}
+	return found
+}
+
+// describe says why an uplink leads nowhere.
+func describe(facts hostnet.Facts, name string, of family) string {
+	i, exists := facts.Interface(name)
+	switch {
+	case !exists:
+		return "uplink " + name + " does not exist any more"
+	case !i.Up:
+		return "uplink " + name + " is switched off"
+	case !i.Running:
+		return "uplink " + name + " has no carrier"
+	case !hasAddress(i, of):
+		return fmt.Sprintf("uplink %s has no %s address", name, of)
+	}
+	return fmt.Sprintf("uplink %s has no %s default route", name, of)
+}
+
+func hasAddress(i hostnet.Interface, of family) bool {
+	return slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool {
+		return a.Prefix.Addr().IsGlobalUnicast() && familyOf(a.Prefix.Addr()) == of
+	})
+}
+
+// contact is where a peer is, and whether it answers.
+type contact struct {
+	alive     bool
+	validated netip.Addr   // in this run or an earlier run; may be zero
+	announced []netip.Addr // the public addresses of its record
+}
+
+// faults returns what keeps the packets for the silent peers from leaving this host.
+func (h *history) faults(facts hostnet.Facts, peers []contact, neighbours func() ([]hostnet.Neighbour, error)) []finding.Finding {
+	lastRouter := h.silentRouter
+	h.silentRouter = netip.Addr{}
+	if of, unrouted := unroutedFamily(facts, peers); unrouted {
+		return []finding.Finding{{
+			Cause: "this host has no route to other gateways: " + h.whyUnrouted(facts, of),
+			Fix:   "restore the address and the default route of this host's uplink: check its cable, and its DHCP lease or PPP session",
+		}}
+	}
+	route, suspect := routeWithoutAnswers(facts, peers)
+	if !suspect {
+		return nil
+	}
+	cache, _ := neighbours() // without the cache, nothing is known about the router
+	isSilent := func(n hostnet.Neighbour) bool {
+		return n.Failed && n.Addr == route.Via && n.Interface == route.Interface
+	}
+	if slices.ContainsFunc(cache, isSilent) {
+		h.silentRouter = route.Via
+	}
+	if !h.silentRouter.IsValid() || h.silentRouter != lastRouter { // a single reading may fall between a request and its reply
+		return nil
+	}
+	return []finding.Finding{{
+		Cause: fmt.Sprintf("router %v on uplink %s does not answer ARP requests or neighbour solicitations", route.Via, route.Interface),
+		Fix:   "check this site's router or modem, and the cable and the VLAN of " + route.Interface,
+	}}
+}
+
+// unroutedFamily finds a silent peer to which this host has no route.
+func unroutedFamily(facts hostnet.Facts, peers []contact) (_ family, found bool) {
+	uplinks := facts.Uplinks()
+	routed := func(a netip.Addr) bool {
+		hasDefault := slices.ContainsFunc(uplinks, func(r hostnet.HostRoute) bool { return r.Prefix.Addr().Is4() == a.Is4() })
+		return hasDefault || facts.Alone(a) || len(facts.BypassTo(cidr.Host(a))) > 0
+	}
+	for _, p := range peers {
+		switch {
+		case p.alive || slices.ContainsFunc(p.announced, routed):
+		case p.validated.IsValid() && !routed(p.validated):
+			return familyOf(p.validated), true
+		case !p.validated.IsValid() && len(p.announced) > 0 && len(uplinks) == 0:
+			return familyOf(p.announced[0]), true
+		}
+	}
+	return "", false
+}
+
+func (h *history) whyUnrouted(facts hostnet.Facts, of family) string {
+	if name := h.preferred[of].name; name != "" {
+		return describe(facts, name, of)
+	}
+	var bare []string
+	for _, i := range facts.Interfaces {
+		if i.Up && !i.Ours && !i.Loopback && i.Reach == hostnet.ReachWire && !hasAddress(i, of) {
+			bare = append(bare, i.Name)
+		}
+	}
+	why := fmt.Sprintf("no uplink has an %s default route", of)
+	if len(bare) > 0 {
+		why += fmt.Sprintf(", and there is no %s address on %s", of, textfmt.Abbreviate(bare, maxNamed, ", ", ", "))
+	}
+	return why
+}
+
+// routeWithoutAnswers returns the host's route to a silent peer, if no peer answers through the router of that route.
+func routeWithoutAnswers(facts hostnet.Facts, peers []contact) (_ hostnet.BypassRoute, found bool) {
+	var silent []hostnet.BypassRoute
+	answering := make(map[netip.Addr]bool)
+	for _, p := range peers {
+		if !p.validated.IsValid() {
+			continue
+		}
+		routes := facts.BypassTo(cidr.Host(p.validated))
+		switch {
+		case len(routes) == 0 || !routes[0].Via.IsValid():
+		case p.alive:
+			answering[routes[0].Via] = true
+		default:
+			silent = append(silent, routes[0])
+		}
+	}
+	for _, route := range silent {
+		if !answering[route.Via] {
+			return route, true
+		}
+	}
+	return hostnet.BypassRoute{}, false
+}
+
+// backupUse is a backup uplink that is in use, and the uplink that the host prefers.
+type backupUse struct{ backup, preferred string }
+
+// backupsInUse returns a finding for each backup uplink through which some gateways answer.
+func backupsInUse(gateways map[backupUse][]string) (found []finding.Finding) {
+	byName := func(a, b backupUse) int {
+		return cmp.Or(strings.Compare(a.backup, b.backup), strings.Compare(a.preferred, b.preferred))
+	}
+	for _, use := range slices.SortedFunc(maps.Keys(gateways), byName) {
+		names := textfmt.Abbreviate(slices.Sorted(slices.Values(gateways[use])), maxNamed, ", ", ", ")
+		found = append(found, finding.Finding{
+			Cause: fmt.Sprintf("the tunnels to %s run on the backup uplink (%s), because the preferred uplink (%s) has not reached them",
+				names, use.backup, use.preferred),
+			Fix: "repair the preferred uplink; meshd tries that uplink again after 10 minutes, and then less often",
+		})
+	}
+	return found
+}
