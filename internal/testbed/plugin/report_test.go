@@ -58,6 +58,15 @@ func TestReportSaysHowItWasMade(t *testing.T) {
 	})
 }
 
+func TestPredictionIsDrawnBesideItsMetric(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := latest(t, "  plot: {predictions: {latency_ms: model_ms, other: model_ms}}\n")
+		c.metrics += "model_ms,20\n"
+		mustRun(t, c, "test.yaml --set pods=2", "draws nothing for other")
+		mustHave(t, "test-results/figures/latency_ms-cdf.svg", ">pods=2 predicted<")
+	})
+}
+
 func TestSamplesWithTimesGiveRatesAndSeries(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := newCluster()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -194,8 +195,13 @@ func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool
 		s.Replay = original.Compare(d.Records)
 		s.Replay.SameImages = s.Replay.SameImages && samePrograms
 	}
-	if y := e.Plot.Y; y != "" && s.Runs > 0 && !slices.ContainsFunc(s.Results, func(s results.Summary) bool { return s.Metric == y }) {
+	if y := e.Plot.Y; y != "" && s.Runs > 0 && !s.has(y) {
 		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)
+	}
+	for _, metric := range slices.Sorted(maps.Keys(e.Plot.Predictions)) {
+		if model := e.Plot.Predictions[metric]; s.Runs > 0 && (!s.has(metric) || !s.has(model)) {
+			fmt.Fprintf(progress, "warning: spec.plot.predictions draws nothing for %s: the pods must write both %[1]s and %s\n", metric, model)
+		}
 	}
 	if f.json {
 		err = textfmt.PrintJSON(cmd.OutOrStdout(), s)
@@ -266,6 +272,10 @@ func (s *summary) add(d *results.Directory) {
 	for _, r := range d.Rejected {
 		s.Warnings = append(s.Warnings, r.Warnings...)
 	}
+}
+
+func (s summary) has(metric string) bool {
+	return slices.ContainsFunc(s.Results, func(r results.Summary) bool { return r.Metric == metric })
 }
 
 func (s summary) print(out io.Writer, records []results.Record) error {

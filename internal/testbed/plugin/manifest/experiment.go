@@ -103,8 +103,9 @@ type Parameter struct {
 
 // Axes names the parameter and the metric of the plot. Either may be empty.
 type Axes struct {
-	X, Y  string
-	Units map[string]string // of metrics and parameters, by their names
+	X, Y        string
+	Units       map[string]string // of metrics and parameters, by their names
+	Predictions map[string]string // for a metric, the metric whose samples predict its distribution
 }
 
 // Values has one value for each parameter.
@@ -246,6 +247,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 				yamldoc.Optional("x", r.Matched(&e.Plot.X, "a parameter", IsIdentifier)),
 				yamldoc.Optional("y", r.Matched(&e.Plot.Y, "a metric", IsIdentifier)),
 				yamldoc.Optional("units", e.readUnits(r)),
+				yamldoc.Optional("predictions", e.readPredictions(r)),
 			)),
 		)),
 	)(header, "")
@@ -255,7 +257,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 		e.Accept = append(e.Accept, Disturbance)
 	}
 	e.refuseNewerKeys(r, V1alpha2, "spec", "seed", "barriers", "events", "retries")
-	e.refuseNewerKeys(r, V1alpha4, "spec", "project", "tcp", "captures", "plot.units")
+	e.refuseNewerKeys(r, V1alpha4, "spec", "project", "tcp", "captures", "plot.units", "plot.predictions")
 	if e.Plot.X != "" && e.parameter(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}
@@ -265,6 +267,15 @@ func (e *Experiment) readUnits(r *yamldoc.Reader) yamldoc.Read {
 	e.Plot.Units = map[string]string{}
 	return named(r, `lines such as "goodput: Mbit/s"`, IsIdentifier, func(name string, n *yaml.Node, field string) {
 		e.Plot.Units[name], _ = r.Scalar(n, field, "a unit, such as Mbit/s")
+	})
+}
+
+func (e *Experiment) readPredictions(r *yamldoc.Reader) yamldoc.Read {
+	e.Plot.Predictions = map[string]string{}
+	return named(r, `lines such as "latency_ms: model_ms"`, IsIdentifier, func(name string, n *yaml.Node, field string) {
+		var model string
+		r.Matched(&model, "a metric", IsIdentifier)(n, field)
+		e.Plot.Predictions[name] = model
 	})
 }
 

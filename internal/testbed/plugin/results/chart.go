@@ -22,6 +22,12 @@ func (r *report) figures(metric string) map[string]figure.Figure {
 	cdfs := figure.Figure{Title: "CDF of " + metric, X: figure.Axis{Label: r.label(metric), Log: true},
 		Y: figure.Axis{Label: "Fraction of samples"}}
 	for i, runs := range combinations[:min(len(combinations), figure.Colours)] {
+		if model := r.experiment.Plot.Predictions[metric]; model != "" {
+			predicted := r.cdf(model, runs)
+			predicted.Name = strings.TrimSpace(runs[0].Parameters.String() + " predicted")
+			predicted.Colour, predicted.Dashed = i, true
+			cdfs.Lines = append(cdfs.Lines, predicted)
+		}
 		l := r.cdf(metric, runs)
 		l.Name, l.Colour = runs[0].Parameters.String(), i
 		if cdfs.Lines = append(cdfs.Lines, l); len(l.XYs) > 0 {
