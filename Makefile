@@ -35,7 +35,8 @@ OTHER_HOSTS   = $(patsubst linux-%,%,$(filter-out $(NATIVE),$(addprefix linux-,$
 
 ##@ Test
 
-SUITES_TOOL := bin/tools/suites
+# The program that reads the table runs on this machine, whatever platform the suite is about.
+RUN_SUITES := GOOS= GOARCH= $(STATIC) -o bin/tools/suites ./internal/lab/suites && bin/tools/suites
 
 # make demo has compiled the mesh. The other packages compile a third faster without optimisation.
 UNOPTIMISED := ./kubeinit/... ./internal/testbed/... gonum.org/... codeberg.org/... golang.org/x/image/... \
@@ -50,36 +51,33 @@ test: ## the fast tests, including whole meshes in virtual time; needs only Go
 unit: test ## the same as test
 
 ci check: export GOGC ?= 400
-ci: $(SUITES_TOOL) ## every suite of CI; .ci/run selects among them by what has changed; root
-	@$(SUITES_TOOL) ci $(if $(CHANGED),-changed)
+ci: deps ## every suite of CI; .ci/run selects among them by what has changed; root
+	@$(RUN_SUITES) ci $(if $(CHANGED),-changed)
 
-check: $(SUITES_TOOL) ## the suites of CI that need no privileges (the default)
-	@$(SUITES_TOOL) ci -unprivileged
+check: ## the suites of CI that need no privileges (the default)
+	@$(RUN_SUITES) ci -unprivileged
 
-suite: $(SUITES_TOOL) ## run the suite NAME=; make demo is short for make suite NAME=demo
-	@$(SUITES_TOOL) run '$(NAME)'
+suite: ## run the suite NAME=; make demo is short for make suite NAME=demo
+	@$(RUN_SUITES) run '$(NAME)'
 
-test-all: $(SUITES_TOOL) ## CI and the heavy suites; resumes (SINCE=COMMIT, SHARD=1 to 4, SUITES=, SKIP=, LOGS=DIR); root, hours
-	@$(SUITES_TOOL) all
+test-all: deps ## CI and the heavy suites; resumes (SINCE=COMMIT, SHARD=1 to 4, SUITES=, SKIP=, LOGS=DIR); root, hours
+	@$(RUN_SUITES) all
 
-suites: $(SUITES_TOOL) ## list what test-all would run
-	@$(SUITES_TOOL) list
+suites: ## list what test-all would run
+	@$(RUN_SUITES) list
 
-timing: $(SUITES_TOOL) ## every budget of real time and lost packets (SUITES=, SKIP=); root, an idle machine
-	@$(SUITES_TOOL) timing
+timing: ## every budget of real time and lost packets (SUITES=, SKIP=); root, an idle machine
+	@$(RUN_SUITES) timing
 
 deps: ## install the programs that tests need (as root with apt-get; otherwise list what is missing)
 	.ci/deps
-
-$(SUITES_TOOL):
-	@$(STATIC) -o $@ ./internal/lab/suites
 
 bin/tools/meshd-%:
 	.ci/release meshd $* $@
 
 # Every other target is the suite of that name.
-%: $(SUITES_TOOL)
-	@$(SUITES_TOOL) run '$@'
+%: always
+	@$(RUN_SUITES) run '$@'
 Makefile: ;
 
 ##@ Build
@@ -140,7 +138,7 @@ help: ## the targets of this file
 	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } \
 		/^[a-z0-9-]+:.*## / { printf "  make %-21s %s\n", $$1, $$2 }' Makefile
 
-help-all: help $(SUITES_TOOL) ## these targets, and every suite
-	@$(SUITES_TOOL) help
+help-all: help ## these targets, and every suite
+	@$(RUN_SUITES) help
 
-.PHONY: $(SUITES_TOOL) $(PROGRAMS) $(shell awk -F : '/^[a-z0-9-]+:.*\043\043 / { print $$1 }' Makefile)
+.PHONY: always $(PROGRAMS) $(shell awk -F : '/^[a-z0-9-]+:.*\043\043 / { print $$1 }' Makefile)

@@ -8,17 +8,19 @@
 #               manual: the suite runs only by its name.
 #   help        The line of make help-all. The suite's variables stand in parentheses.
 #   about       Packages, trees (DIR/...), files, or patterns of file names (*_linux.go). "..." is every package.
-#               make test-all SINCE= also counts everything that these packages import.
+#               make test-all SINCE= also counts everything that these packages import. For a suite of CI that is about
+#               "...", it counts every file, because tests read pages and examples.
 #   needs       Programs that .ci/deps installs first.
 #   builds      Make targets that are built first.
 #   run         Commands of bash. "$@" is TESTFLAGS.
 #   privileged  The suite needs root, and mostly waits. CI runs these suites beside the others.
 #   timed       The suite has budgets of real time or lost packets, which make timing and make test-all enforce.
 #   shard       The part of make test-all that has the suite; 1 by default.
-#   coveredBy   That other suite checks the same. A make target that runs the other suite as a whole leaves this suite out.
+#   coveredBy   That other suite checks the same, so this suite is left out if the other suite runs as a whole.
+#   combines    make test-all runs this suite in place of those suites, if it would run all of them.
 
 # A change to one of these files affects every suite.
-everything: go.mod go.sum Makefile
+everything: go.mod go.sum Makefile .ci/netadmin
 
 # Every command begins with these lines.
 prelude: |
@@ -106,9 +108,9 @@ suites:
 
   - name: integration
     tier: always
-    help: tests in network namespaces and with outside programs (RACE=no leaves out the race detector); root or user namespaces
+    help: tests in network namespaces and with the programs of make deps (RACE=no leaves out the race detector); root or user namespaces
     about: ... .ci/tagged
-    builds: deps bin/meshd
+    builds: bin/meshd
     run: |
       if [[ ${RACE:-} != no ]]; then
         use_race_detector
@@ -180,7 +182,7 @@ suites:
     help: the exported Go API is compatible with every release
     about: >
       overlay overlay/meshnet overlay/meshtest overlay/openvpn overlay/overlaytest overlay/wireguard meshd/control planet
-      overlay/internal/model/... internal/version .ci/released .ci/release
+      overlay/internal/model/... internal/version internal/tools/go.mod .ci/released .ci/release
     run: .ci/released
 
   - name: tidy-check
@@ -202,7 +204,8 @@ suites:
     tier: ci
     help: the robustness test with the scenarios that have found faults; root
     about: overlay/internal/host/... overlay/internal/routing/... overlay/internal/admission/acl internal/lab/robustness/...
-    builds: deps bin/meshd
+    needs: ip nft openvpn squid
+    builds: bin/meshd
     run: netns_run ./internal/lab/robustness -meshd bin/meshd -shrink 0 internal/lab/robustness/testdata/*.json
     privileged: true
 
@@ -273,7 +276,7 @@ suites:
   - name: demo-kernel
     tier: heavy
     help: kernel WireGuard in QEMU; meshd is killed during a transfer; root, minutes
-    about: meshd internal/lab/demo/kernel .ci/guest
+    about: meshd internal/lab/demo/kernel .ci/guest .ci/guest-kernel
     needs: busybox cpio ip modprobe nft qemu-system-x86_64
     builds: bin/meshd
     run: go run ./internal/lab/demo/kernel -meshd bin/meshd
@@ -281,7 +284,7 @@ suites:
   - name: kernel
     tier: heavy
     help: all tests of the kernel data path, in QEMU; root, minutes
-    about: meshd overlay/internal/datapath/wgdev internal/lab/meshlab .ci/kernel .ci/guest
+    about: meshd overlay/internal/datapath/wgdev internal/lab/meshlab .ci/kernel .ci/guest .ci/guest-kernel
     run: .ci/kernel
     timed: true
 
@@ -346,6 +349,14 @@ suites:
       netns_run ./internal/lab/robustness -meshd "${MESHD:-bin/meshd}" -seeds "${SEEDS:-50}" -seed "${SEED:-0}" "$@"
     timed: true
     shard: 2
+
+  - name: experiment-blocks
+    tier: heavy
+    help: block gossip over recorded latencies, on a real mesh and simulated, into the manual's blocks.svg; root, two minutes
+    about: meshd internal/lab/demo/blocks examples/planets/...
+    needs: ip nft
+    builds: bin/meshd
+    run: MESHD=$meshd netns_test -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot "$docs/blocks.svg"
 
   # ---- OpenVPN
 
@@ -465,7 +476,8 @@ suites:
     about: meshd packaging/... internal/lab/demo/routers
     needs: ip nft podman qemu-mips-static runc
     run: |
-      arches=${ARCHES:-amd64 arm64 arm mips mipsle riscv64}
+      platforms=${DIST_PLATFORMS:-linux/amd64 linux/arm64 linux/arm linux/mips linux/mipsle linux/riscv64}
+      arches=${ARCHES:-$(printf '%s\n' $platforms | sed -n 's|^linux/||p')}
       rm -rf bin/lab/routers
       make dist-meshd DIST_PLATFORMS="$(printf 'linux/%s ' amd64 $arches)" DIST=bin/lab/routers
       go run ./internal/lab/demo/routers -meshd "bin/dist/${native/\//-}/meshd" -dist bin/lab/routers vyos $arches
@@ -550,6 +562,23 @@ suites:
     run: go run ./internal/lab/sim/trust -defects -seeds 200 -seed "${SEED:-0}" -shrink 30s
     shard: 2
 
+  - name: sim-idle
+    tier: heavy
+    help: idle traffic and failure detection time of 400 simulated gateways; five minutes
+    about: overlay/overlaytest internal/lab/demo/whole-planet
+    run: |
+      go test -tags crowd -count=1 -v -run SmallestLargePlanet ./internal/lab/demo/whole-planet
+      go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
+      go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
+    shard: 2
+
+  - name: sim-removal
+    tier: manual
+    help: how fast a revocation reaches 100 simulated gateways, in MESHES (100) meshes; half an hour
+    run: go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay -seeds "${MESHES:-100}"
+
+  - {name: "sim-removal,MESHES=10", tier: heavy, shard: 2, about: overlay}
+
   # ---- The test bed
 
   - name: demo-experiment
@@ -586,7 +615,6 @@ suites:
     needs: ip nft
     builds: native
     run: on_testbed
-    coveredBy: e2e-testbed-studies
     shard: 3
 
   - name: e2e-studies
@@ -598,15 +626,12 @@ suites:
     run: |
       local_studies "$@"
       bin/lab/testbed -exec "$root/bin/lab/studies" "$@"
-    coveredBy: e2e-testbed-studies
     shard: 3
 
   - name: e2e-testbed-studies
-    tier: heavy
+    tier: manual
     help: e2e-studies and e2e-testbed on one cluster; root, an idle machine, 40 minutes
-    about: >
-      kubeinit/kubectl-planet kubeinit/planet-agent internal/lab/demo/testbed internal/lab/demo/studies internal/lab/testbedtest
-      examples/studies/... examples/experiments/...
+    combines: e2e-testbed e2e-studies
     needs: busybox etcd ip nft serf
     builds: native
     run: |
@@ -614,7 +639,6 @@ suites:
       local_studies
       bin/lab/testbed -exec sh -c 'bin/lab/studies && cd internal/lab/testbedtest && exec "$0" -test.v -test.timeout 40m' \
         "$root/bin/lab/testbedtest.test"
-    shard: 3
 
   - name: e2e-kubelab
     tier: heavy
@@ -655,7 +679,7 @@ suites:
   - name: e2e-vm
     tier: heavy
     help: a control plane on Debian 13's kernel in QEMU, with cgroup v2, AppArmor and a reboot (KUBE_VERSION=1.34); root, an idle machine, 40 minutes
-    about: kubeinit internal/lab/demo/vm .ci/guest
+    about: kubeinit internal/lab/demo/vm .ci/guest .ci/guest-kernel
     needs: gpg ip modprobe nft qemu-system-x86_64
     builds: bin/meshd bin/kubeinit
     run: go run ./internal/lab/demo/vm "$@"
@@ -688,7 +712,7 @@ suites:
 
   - {name: "e2e-kube,PART=install", tier: heavy, shard: 3, about: kubeinit/...}
   - {name: "e2e-kube,PART=options", tier: heavy, shard: 3, about: kubeinit/...}
-  - {name: "e2e-kube,PART=reference", tier: heavy, shard: 3, about: kubeinit/..., timed: true}
+  - {name: "e2e-kube,PART=reference", tier: heavy, shard: 3, about: kubeinit/... internal/lab/demo/kube/inventory.yaml, timed: true}
   - {name: "e2e-kube,PART=network", tier: heavy, shard: 3, about: kubeinit/... meshd}
   - {name: "e2e-kube,PART=check", tier: heavy, shard: 3, about: kubeinit/...}
   - {name: "e2e-kube,PART=other", tier: heavy, shard: 3, about: kubeinit/...}
@@ -709,7 +733,7 @@ suites:
   - name: e2e-second-year
     tier: heavy
     help: failover, renewal, backups and injected faults on the laboratory's second profile; root, 70 minutes
-    about: kubeinit internal/lab/demo/secondyear .ci/guest
+    about: kubeinit internal/lab/demo/secondyear .ci/guest .ci/guest-kernel
     needs: busybox cpio ip modprobe nft qemu-system-x86_64 script
     builds: bin/meshd bin/kubeinit
     run: go run ./internal/lab/demo/secondyear "$@"
@@ -857,26 +881,6 @@ suites:
     needs: ip ping nft
     builds: bin/meshd
     run: netns_run ./internal/lab/sim/real -doc "$benchmarks"
-
-  - name: sim-idle
-    tier: manual
-    help: idle traffic and failure detection time of 400 simulated gateways; five minutes
-    run: |
-      go test -tags crowd -count=1 -v -run SmallestLargePlanet ./internal/lab/demo/whole-planet
-      go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
-      go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
-
-  - name: sim-removal
-    tier: manual
-    help: how fast a revocation reaches 100 simulated gateways, in MESHES (100) meshes; half an hour
-    run: go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay -seeds "${MESHES:-100}"
-
-  - name: experiment-blocks
-    tier: manual
-    help: block gossip over recorded latencies, on a real mesh and simulated, into the manual's blocks.svg; root, two minutes
-    needs: ip nft
-    builds: bin/meshd
-    run: MESHD=$meshd netns_test -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot "$docs/blocks.svg"
 
   - name: experiment
     tier: manual

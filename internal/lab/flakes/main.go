@@ -79,6 +79,9 @@ func expand(ctx context.Context, tag string, patterns []string) (dirs []string, 
 	}
 	for _, pattern := range patterns {
 		dir, isTree := strings.CutSuffix(pattern, "...")
+		if _, err := os.Stat(dir); err != nil {
+			return nil, fmt.Errorf("%w; want a directory of the repository, such as ./overlay/... or ./overlay", err)
+		}
 		list := exec.CommandContext(ctx, "go", "-C", dir, "list", "-tags", tag, "-f", "{{.Dir}}", ".")
 		if isTree {
 			list.Args[len(list.Args)-1] = "./..."

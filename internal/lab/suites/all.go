@@ -20,7 +20,8 @@ func chooseFromEnvironment(t *table, candidates []suite) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	if named := strings.Fields(os.Getenv("SUITES")); len(named) > 0 {
+	named := strings.Fields(os.Getenv("SUITES"))
+	if len(named) > 0 {
 		candidates = nil
 		for _, name := range named {
 			s, found := t.find(name)
@@ -38,10 +39,13 @@ func chooseFromEnvironment(t *table, candidates []suite) ([]string, error) {
 		candidates = slices.DeleteFunc(candidates, func(s suite) bool { return !c.canAffect(s) })
 	}
 	var names []string
-	for _, s := range candidates {
+	for _, s := range withoutSkipped(candidates, strings.Fields(os.Getenv("SKIP"))) {
 		names = append(names, s.Name)
 	}
-	return withoutSkipped(names, strings.Fields(os.Getenv("SKIP"))), nil
+	if len(named) > 0 {
+		return names, nil
+	}
+	return t.withoutRepetition(names), nil
 }
 
 // ofShards returns the suites of the shards in a list such as "1 2" or "3/4". An empty list means all shards.
@@ -57,18 +61,19 @@ func ofShards(suites []suite, list string) ([]suite, error) {
 	return slices.DeleteFunc(suites, func(s suite) bool { return wanted != nil && !slices.Contains(wanted, s.Shard) }), nil
 }
 
-// withoutSkipped removes the names that match a pattern of make, such as demo-%. A suite stands for all its variants.
-func withoutSkipped(names, patterns []string) []string {
-	kept := slices.Clone(names)
+// withoutSkipped removes the suites that match a pattern of make, such as demo-%.
+// A suite stands for all its variants, and "ci" for the suites of CI.
+func withoutSkipped(suites []suite, patterns []string) []suite {
+	kept := slices.Clone(suites)
 	for _, pattern := range patterns {
-		skipped := func(name string) bool {
-			base, _ := splitName(name)
+		skipped := func(s suite) bool {
+			base, _ := splitName(s.Name)
 			glob := strings.ReplaceAll(pattern, "%", "*")
-			matchesName, _ := path.Match(glob, name) // a malformed pattern matches nothing, and gets the warning
+			matchesName, _ := path.Match(glob, s.Name) // a malformed pattern matches nothing, and gets the warning
 			matchesBase, _ := path.Match(glob, base)
-			return matchesName || matchesBase
+			return matchesName || matchesBase || (pattern == "ci" && s.inCI())
 		}
-		if !slices.ContainsFunc(names, skipped) {
+		if !slices.ContainsFunc(suites, skipped) {
 			fmt.Fprintf(os.Stderr, "suites: SKIP=%s matches none of these suites\n", pattern)
 		}
 		kept = slices.DeleteFunc(kept, skipped)

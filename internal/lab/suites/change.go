@@ -64,13 +64,14 @@ func (c *change) touches(s suite) bool {
 	})
 }
 
-// canAffect is touches, but also counts the code that the suite's packages import.
+// canAffect is touches, but also counts the code that the suite's packages import, and the files that tests may read.
 func (c *change) canAffect(s suite) bool {
 	imported := c.packages.importedBy(func(dir string) bool {
 		return slices.ContainsFunc(s.About.list(), func(pattern string) bool { return matchesPath(pattern, dir) })
 	})
 	isImportedCode := func(file string) bool { return imported[c.packages.owner(file)] && !isTestFile(file) }
-	return c.touches(s) || slices.ContainsFunc(c.files, isImportedCode)
+	mayReadAnyFile := s.inCI() && slices.Contains(s.About.list(), "...") && len(c.files) > 0
+	return c.touches(s) || mayReadAnyFile || slices.ContainsFunc(c.files, isImportedCode)
 }
 
 // matches reports whether a pattern of the key about covers a file.

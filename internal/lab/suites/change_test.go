@@ -20,7 +20,9 @@ func TestChangeSelectsSuites(t *testing.T) {
 		{"overlay/internal/datapath/udp/udp_windows.go", "cross", "openvpn", "model"},
 		{"overlay/meshnet/meshnet.go", "released", "e2e-embed", "openvpn"},
 		{"kubeinit/internal/operations/preflight/facts/facts.sh", "", "conformance firewalls", "demo-nat sim"},
-		{"docs/dns.md", "", "e2e-dns", "race demo-nat"},
+		{"docs/dns.md", "", "e2e-dns test-long", "race demo-nat"},
+		{".ci/deps", "", "integration", "demo-nat"},
+		{".ci/guest-kernel", "kernel-smoke", "kernel demo-kernel", "demo-nat"},
 		{"internal/lab/model/check.sh", "", "model", "demo-nat"},
 	}
 	for _, tt := range tests {

@@ -85,7 +85,7 @@ func runOne(ctx context.Context, t *table, name string) error {
 	name, variables := splitName(name)
 	s, found := t.find(name)
 	if !found {
-		return fmt.Errorf("%s is neither a target of the Makefile nor a suite of %s; make help-all lists both", name, tableFile)
+		return fmt.Errorf("%s has no suite %s; make help-all lists the suites and the other targets", tableFile, name)
 	}
 	for _, step := range []step{prepare(s), t.step(s)} {
 		command := step.command(ctx)

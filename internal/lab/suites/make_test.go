@@ -31,6 +31,7 @@ func newTree(t *testing.T) tree {
 		tr.write(name, read(t, root, name))
 	}
 	tr.write("docs/page.md", "published\n")
+	tr.write(".ci/deps", "#!/bin/sh\n")
 	tr.write("stubs/go", "#!/bin/sh\ncase $2 in GOOS) echo linux ;; GOARCH) echo amd64 ;; esac\n")
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", tr.dir+"/bin/tools/suites", ".").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
@@ -194,6 +195,14 @@ func TestCIAddsTheSuitesThatAreAboutTheChange(t *testing.T) {
 	expect("that commit, after it has passed", few, "")
 	tr.write("go.mod", "")
 	expect("a file that affects everything", all, "slow tests ./....")
+}
+
+func TestInterruptedCIHasNotPassed(t *testing.T) {
+	tr := newClone(t)
+	tr.write(tableFile, strings.Replace(stubTable, "interrupts, tier: manual", "interrupts, about: a, tier: always", 1))
+	if out, ok := tr.run(".ci/run"); ok || !strings.Contains(out, "ci: failed") || !slices.Contains(rows(out), "interrupts interrupted") {
+		t.Errorf("success = %v:\n%s", ok, out)
+	}
 }
 
 func TestCIInACloneOnANewMachine(t *testing.T) {

@@ -122,8 +122,10 @@ func minutes(d time.Duration) string {
 // report prints the table of results, and returns an error unless every step has passed.
 func report(out io.Writer, results []result) error {
 	width := len("suite")
+	count := make(map[outcome]int)
 	for _, r := range results {
 		width = max(width, len(r.name))
+		count[r.outcome]++
 	}
 	fmt.Fprintf(out, "\n%-*s  %-11s  %8s\n", width, "suite", "result", "duration")
 	for _, r := range results {
@@ -133,10 +135,13 @@ func report(out io.Writer, results []result) error {
 		}
 		fmt.Fprintf(out, "%-*s  %-11s  %8s%s\n", width, r.name, r.outcome, took, r.note)
 	}
-	others := slices.DeleteFunc(slices.Clone(results), func(r result) bool { return r.outcome == passed })
-	fmt.Fprintf(out, "suites: %d passed, %d failed\n", len(results)-len(others), len(others))
-	if len(others) > 0 {
-		return fmt.Errorf("%s has not passed", others[0].name)
+	summary := fmt.Sprintf("suites: %d passed, %d failed", count[passed], count[failed])
+	if unfinished := count[interrupted] + count[notRun]; unfinished > 0 {
+		summary += fmt.Sprintf(", %d unfinished", unfinished)
+	}
+	fmt.Fprintln(out, summary)
+	if i := slices.IndexFunc(results, func(r result) bool { return r.outcome != passed }); i >= 0 {
+		return fmt.Errorf("%s has not passed", results[i].name)
 	}
 	return nil
 }

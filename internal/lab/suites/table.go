@@ -54,6 +54,7 @@ type suite struct {
 	Timed      bool   `yaml:"timed"`
 	Shard      int    `yaml:"shard"`
 	CoveredBy  string `yaml:"coveredBy"`
+	Combines   words  `yaml:"combines"`
 }
 
 // words is a list whose items are separated by white space.
@@ -96,6 +97,10 @@ func (t *table) check(i int) error {
 	baseName, variables := splitName(s.Name)
 	base, _ := t.find(baseName)
 	cover, _ := t.find(s.CoveredBy)
+	isUnknown := func(name string) bool {
+		_, found := t.find(name)
+		return !found
+	}
 	switch {
 	case s.Name == "":
 		return errors.New("the suite has no name")
@@ -113,8 +118,10 @@ func (t *table) check(i int) error {
 		return errors.New("a suite of CI takes no variable in its name")
 	case s.Tier != tierManual && s.About == "":
 		return errors.New("the key about is missing, so no change would select the suite")
-	case s.CoveredBy != "" && !cover.inTestAll():
+	case s.CoveredBy != "" && (!cover.inTestAll() || cover.CoveredBy != ""):
 		return fmt.Errorf("coveredBy must name a suite that make test-all runs, and not %s", s.CoveredBy)
+	case slices.ContainsFunc(s.Combines.list(), isUnknown):
+		return fmt.Errorf("combines must name suites, and not %s", s.Combines)
 	}
 	return nil
 }
@@ -139,13 +146,30 @@ func (t *table) where(keep func(suite) bool) []suite {
 
 func (s suite) inCI() bool { return s.Tier == tierAlways || s.Tier == tierCI }
 
-func (s suite) inTestAll() bool { return (s.inCI() || s.Tier == tierHeavy) && s.CoveredBy == "" }
+func (s suite) inTestAll() bool { return s.inCI() || s.Tier == tierHeavy }
 
-// testAll returns the suites of make test-all, shard after shard.
+// testAll returns the candidates of make test-all, shard after shard.
 func (t *table) testAll() []suite {
 	suites := t.where(suite.inTestAll)
 	slices.SortStableFunc(suites, func(a, b suite) int { return a.Shard - b.Shard })
 	return suites
+}
+
+// withoutRepetition returns the names without the suites that others among them cover, and with combined suites for their parts.
+func (t *table) withoutRepetition(names []string) []string {
+	kept := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		s, _ := t.find(name)
+		return slices.Contains(names, s.CoveredBy)
+	})
+	for _, s := range t.where(func(s suite) bool { return s.Combines != "" }) {
+		parts := s.Combines.list()
+		if slices.ContainsFunc(parts, func(part string) bool { return !slices.Contains(kept, part) }) {
+			continue
+		}
+		kept[slices.Index(kept, parts[0])] = s.Name
+		kept = slices.DeleteFunc(kept, func(name string) bool { return slices.Contains(parts, name) })
+	}
+	return kept
 }
 
 // step returns the command of a suite, which expects that prepare has run.

@@ -70,6 +70,7 @@ func TestBadRowsAreRefused(t *testing.T) {
 		"{name: b, tier: ci, help: h, about: x}":                       "needs the keys",
 		"{name: b, tier: ci, help: h, run: r}":                         "about is missing",
 		"{name: b, tier: ci, help: h, about: x, run: r, coveredBy: b}": "coveredBy must",
+		"{name: b, tier: manual, help: h, run: r, combines: a c}":      "combines must",
 		"{name: 'b,X=1', tier: heavy, about: x}":                       "suite b needs",
 		"{name: 'a,X=1', tier: heavy, about: x, run: r}":               "delete the key run",
 		"{name: 'a,X=1', tier: ci, about: x}":                          "takes no variable",
@@ -86,7 +87,7 @@ func TestTestAllLeavesNothingOut(t *testing.T) {
 	for _, s := range table.Suites {
 		commands += s.Run + "\n"
 		hasVariants := slices.ContainsFunc(table.testAll(), func(v suite) bool { return strings.HasPrefix(v.Name, s.Name+",") })
-		if s.Tier == tierManual && !hasVariants && regexp.MustCompile(`^(demo|e2e|soak|fuzz)`).MatchString(s.Name) {
+		if s.Tier == tierManual && !hasVariants && s.Combines == "" && regexp.MustCompile(`^(demo|e2e|soak|fuzz)`).MatchString(s.Name) {
 			t.Errorf("%s has the tier manual, which make test-all does not run", s.Name)
 		}
 		if strings.Contains(s.Run, "docs/") && !strings.Contains(s.Run, "$docs/") {
@@ -191,5 +192,28 @@ func TestEachSuiteIsInOneShard(t *testing.T) {
 	}
 	if _, err := ofShards(nil, "1/3"); err == nil || !strings.Contains(err.Error(), "the shards are") {
 		t.Errorf("an unknown shard: %v", err)
+	}
+}
+
+func TestSuiteIsLeftOutOnlyIfAnotherSuiteDoesItsWork(t *testing.T) {
+	table := realTable(t)
+	for _, tt := range []struct{ shard, skip, with, without string }{
+		{with: "race e2e-testbed-studies sim-idle", without: "race-short demo-kube e2e-testbed e2e-studies"},
+		{shard: "1", with: "race-short", without: "race"},
+		{skip: "race e2e-kube%", with: "race-short demo-kube", without: "race e2e-kube,PART=apt"},
+		{skip: "ci e2e-studies", with: "e2e-testbed race", without: "lint integration e2e-studies e2e-testbed-studies"},
+	} {
+		for variable, value := range map[string]string{"SHARD": tt.shard, "SKIP": tt.skip, "SUITES": "", "SINCE": ""} {
+			t.Setenv(variable, value)
+		}
+		names, err := chooseFromEnvironment(table, table.testAll())
+		if err != nil {
+			t.Fatal(err)
+		}
+		for name := range strings.FieldsSeq(tt.with + " " + tt.without) {
+			if want := slices.Contains(strings.Fields(tt.with), name); slices.Contains(names, name) != want {
+				t.Errorf("SHARD=%s SKIP='%s' runs %s: want %v", tt.shard, tt.skip, name, want)
+			}
+		}
 	}
 }
