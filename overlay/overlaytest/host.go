@@ -22,10 +22,13 @@ type Host struct {
 	stats Stats
 	next  uint16 // where the search for a free port begins
 
-	current               netip.Addr // the address in datagrams; differs from addr after Gateway.Renumber
-	uplink                Uplink
-	stalledIn, stalledOut []datagram
+	current netip.Addr // the address in datagrams; differs from addr after Gateway.Renumber
+	uplink  Uplink
+	stalled *stalled // a pointer keeps Host comparable
 }
+
+// stalled has the datagrams that wait for the end of a stall.
+type stalled struct{ in, out []datagram }
 
 // firstPort is the first of the ports given to sockets that ask for any: the
 // beginning of the dynamic range (RFC 6335, section 6).
@@ -41,7 +44,7 @@ func (n *Network) Host(addr netip.Addr) *Host {
 func (n *Network) hostLocked(addr netip.Addr, nat *NAT) *Host {
 	h := n.hosts[addr]
 	if h == nil {
-		h = &Host{network: n, addr: addr, current: addr, number: uint32(len(n.hosts)), nat: nat, next: firstPort}
+		h = &Host{network: n, addr: addr, current: addr, number: uint32(len(n.hosts)), nat: nat, next: firstPort, stalled: new(stalled)}
 		n.hosts[addr] = h
 		n.reachable[addr] = h
 	}

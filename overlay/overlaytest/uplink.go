@@ -24,10 +24,10 @@ func (h *Host) SetUplink(u Uplink) {
 	defer n.mu.Unlock()
 	h.uplink = u
 	if !u.StallIn {
-		n.releaseLocked(&h.stalledIn)
+		n.releaseLocked(&h.stalled.in)
 	}
 	if !u.StallOut {
-		n.releaseLocked(&h.stalledOut)
+		n.releaseLocked(&h.stalled.out)
 	}
 }
 
@@ -47,9 +47,9 @@ func (n *Network) passUplinksLocked(h *Host, from netip.AddrPort, to *socket, b 
 	switch {
 	case n.drawLossLocked(out.LossOut), n.drawLossLocked(in.LossIn):
 	case out.StallOut:
-		queue = &h.stalledOut
+		queue = &h.stalled.out
 	case in.StallIn:
-		queue = &to.host.stalledIn
+		queue = &to.host.stalled.in
 	default:
 		return true
 	}
