@@ -1,11 +1,12 @@
 package overlay_test
 
 import (
-	"fmt"
 	"net/netip"
 	"os"
-	"strings"
+	"strconv"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -20,16 +21,32 @@ func TestProgramOpensAtMostSixUDPSockets(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer m.Close()
-	n, port := 0, fmt.Sprintf(":%04X", m.Status().Self.Port)
-	for _, table := range []string{"/proc/net/udp", "/proc/net/udp6"} {
-		text, _ := os.ReadFile(table) // the host may lack a family
-		for line := range strings.Lines(string(text)) {
-			if strings.HasSuffix(strings.Fields(line)[1], port) {
-				n++
-			}
+	// /proc/net/udp would repeat or omit lines while other programs open and close sockets.
+	descriptors, err := os.ReadDir("/proc/self/fd")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := 0
+	for _, entry := range descriptors {
+		if fd, err := strconv.Atoi(entry.Name()); err == nil && udpPort(fd) == int(m.Status().Self.Port) {
+			n++
 		}
 	}
 	if n == 0 || n > 6 {
 		t.Errorf("%d sockets have the port, want 1 to 6", n)
 	}
+}
+
+// udpPort returns the local port of a descriptor, or 0 if the descriptor is no UDP socket.
+func udpPort(fd int) int {
+	if protocol, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL); err != nil || protocol != unix.IPPROTO_UDP {
+		return 0
+	}
+	switch local, _ := unix.Getsockname(fd); local := local.(type) {
+	case *unix.SockaddrInet4:
+		return local.Port
+	case *unix.SockaddrInet6:
+		return local.Port
+	}
+	return 0
 }
