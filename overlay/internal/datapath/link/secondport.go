@@ -120,7 +120,17 @@ func (s *secondPorts) read(sp *secondPort, c *net.UDPConn, path via.Path) {
 // send returns how many datagrams were not sent.
 func (s *secondPorts) send(path via.Path, bufs [][]byte) (lost int) {
 	c := s.find(path).conn
-	if c == nil || c.SetWriteDeadline(time.Now().Add(secondPortWait)) != nil {
+	if c == nil {
+		return len(bufs)
+	}
+	return writeUntil(c, bufs, time.Now().Add(secondPortWait))
+}
+
+// writeUntil returns how many datagrams were not sent. The deadline applies only once the send buffer is full, because
+// on a busy machine the deadline can pass before the first write.
+func writeUntil(c *net.UDPConn, bufs [][]byte, deadline time.Time) (lost int) {
+	bufs = bufs[writeWithoutWaiting(c, bufs):]
+	if len(bufs) == 0 || c.SetWriteDeadline(deadline) != nil {
 		return len(bufs)
 	}
 	for _, b := range bufs {
