@@ -35,21 +35,25 @@ const seedLen = 32
 // programs insert. The error says how else it was damaged, and repeats none of it but the one
 // character that no ticket has.
 func TicketText(pasted string) (string, error) {
-	err := errTicketText
+	// The prefix can also stand in the surrounding words, and by chance within the ticket. The longest candidate is the ticket.
+	longest, fault := "", errTicketText
 	for _, start := range ticketStart.FindAllStringIndex(pasted, maxStarts) {
-		var text string
-		if text, err = ticketFrom(pasted[start[1]:]); err == nil {
-			return text, nil
+		text, err := ticketFrom(pasted[start[1]:])
+		if err == nil {
+			return ticketPrefix + text, nil
+		}
+		if len(text) >= len(longest) {
+			longest, fault = text, err
 		}
 	}
-	return "", err
+	return "", fault
 }
 
 // maxStarts is how many beginnings of a ticket are looked at: words around it may
 // mention how one begins.
 const maxStarts = 16
 
-// ticketFrom reads a ticket whose prefix was read.
+// ticketFrom reads a ticket whose prefix was read. It returns the characters that it has read, also with an error.
 func ticketFrom(pasted string) (string, error) {
 	var text strings.Builder
 	want := headText
@@ -60,28 +64,28 @@ func ticketFrom(pasted string) (string, error) {
 		case unicode.IsSpace(r), unicode.Is(unicode.Cf, r), strings.ContainsRune(">|\"'`*=\\", r):
 			continue
 		default:
-			return "", textError(fmt.Sprintf("the ticket has %q after %d characters, which no ticket has: "+
+			return text.String(), textError(fmt.Sprintf("the ticket has %q after %d characters, which no ticket has: "+
 				"a program shortened or changed it; want the text as meshd ticket printed it", r, len(ticketPrefix)+text.Len()))
 		}
 		if text.Len() != want {
 			continue
 		}
 		if want > headText {
-			return ticketPrefix + text.String(), nil
+			return text.String(), nil
 		}
 		head, err := base64.RawURLEncoding.DecodeString(text.String())
 		if err != nil {
-			return "", errTicketText
+			return text.String(), errTicketText
 		}
 		size, ok := wire.Size(wire.Ticket, head)
 		if want = base64.RawURLEncoding.EncodedLen(size + seedLen); !ok || want > maxTicketText {
-			return "", errTicketText
+			return text.String(), errTicketText
 		}
 	}
 	if want == headText {
-		return "", errTicketText
+		return text.String(), errTicketText
 	}
-	return "", textError(fmt.Sprintf("the ticket ends after %d of its %d characters; want the whole text from %s to its end",
+	return text.String(), textError(fmt.Sprintf("the ticket ends after %d of its %d characters; want the whole text from %s to its end",
 		len(ticketPrefix)+text.Len(), len(ticketPrefix)+want, ticketPrefix))
 }
 

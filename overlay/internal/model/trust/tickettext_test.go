@@ -50,6 +50,7 @@ func TestSpoiltTicketSaysWhatHappened(t *testing.T) {
 		"the prefix":      {"pm1-", "not a ticket"},
 		"no header":       {"pm1-AAAAAAAAAAAAAAAAA", "not a ticket"},
 		"cut off":         {text[:300], "the ticket ends after 300 of its "},
+		"with the prefix": {text[:100] + "pM1-" + text[104:300], "the ticket ends after 300 of its "},
 		"shortened":       {text[:24] + "…", `the ticket has '…' after 24 characters`},
 		"a long dash":     {text[:50] + "—" + text[52:], `the ticket has '—' after 50 characters`},
 	} {
