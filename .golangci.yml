@@ -4,7 +4,6 @@
 version: "2"
 
 run:
-  timeout: 15m
   build-tags: [integration, openvpn, e2ekube, crowd, released, monitoring, dns, firewalls, packages, routing, kernel]
 
 linters:
