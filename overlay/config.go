@@ -176,6 +176,10 @@ type Config struct {
 	// leaves this site. docs/organisations.md lists these defaults.
 	Strict bool
 
+	// Compatibility chooses the defaults of a release. Empty means those of the last run, or for a new member the
+	// latest defaults, so that an upgrade changes no reach.
+	Compatibility Compatibility
+
 	// TrustEphemeral lists the sites whose ephemeral members may request here what permanent members
 	// may, such as measurements and impairments. A site of another organisation is ORGANISATION/SITE.
 	TrustEphemeral []string
@@ -275,6 +279,7 @@ func (c Config) Validate() error {
 	default:
 		invalid("datapath %q: want auto, kernel, userspace or wireguard-go", c.Datapath)
 	}
+	errs = append(errs, c.Compatibility.validate())
 	switch c.PortMapping {
 	case "", PortMappingOff, PortMappingAuto:
 	default:

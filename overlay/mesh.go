@@ -52,6 +52,8 @@ import (
 // Mesh is a running gateway: this site's end of the network of all sites. All
 // its methods are safe for concurrent use.
 type Mesh struct {
+	compatibility Compatibility // as loaded at the start
+
 	cfg      Config
 	hooks    *simhook.Hooks
 	boot     trust.BootID

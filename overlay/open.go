@@ -187,6 +187,10 @@ func (m *Mesh) load() (last lastRun, err error) {
 	if err != nil {
 		return last, err
 	}
+	m.compatibility, err = loadCompatibility(m.self, m.cfg.Compatibility, m.registry.LastOwn())
+	if err != nil {
+		return last, err
+	}
 	last.drained, err = failover.LoadDrained(m.self)
 	return last, err
 }

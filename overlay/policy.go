@@ -36,9 +36,14 @@ type Policy struct {
 	Text         string    `json:"text"`
 	By           string    `json:"by,omitempty"` // the issuer that signed it; empty if none was ever set
 	Time         time.Time `json:"time,omitzero"`
-	Behind       []string  `json:"behind,omitempty"`  // gateways that have not yet confirmed this version
+	Behind       []string  `json:"behind,omitempty"`  // other gateways that do not enforce this version yet
 	TooOld       []string  `json:"tooOld,omitempty"`  // gateways whose release does not enforce ACLs
 	Missing      string    `json:"missing,omitempty"` // why this gateway denies all new connections instead of enforcing Text
+
+	// Pending says that this gateway has Text, and has not installed its rules yet.
+	Pending bool `json:"pending,omitempty"`
+	// Unenforced are the gateways that forward packets without the deny rules of Text, as with Config.KeepHost.
+	Unenforced []string `json:"unenforced,omitempty"`
 
 	Sites map[string]string `json:"sites,omitempty"` // the organisation to which the allow rules bind the name of a site
 	Local []string          `json:"local,omitempty"` // what this gateway enforces beside Text: Config.ACL, and the default of Config.Strict

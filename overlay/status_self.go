@@ -102,6 +102,8 @@ type SelfStatus struct {
 	Queue *QueueStatus `json:"queue,omitempty"`
 	// Strict is Config.Strict.
 	Strict bool `json:"strict,omitempty"`
+	// Compatibility is in effect; see Config.Compatibility. It is missing in the status of a gateway up to 0.5.0.
+	Compatibility Compatibility `json:"compatibility,omitempty"`
 }
 
 // Exclusion says why a gateway is no longer a member; the values are stable. An excluded gateway announces
@@ -149,32 +151,33 @@ func (m *Mesh) Self() SelfStatus {
 	own := m.publisher.Own()
 	c := chain.Certificate
 	s := SelfStatus{
-		Strict:       m.cfg.Strict,
-		Gateway:      c.Gateway,
-		Site:         c.Site,
-		ID:           m.self.ID.String(),
-		Overlay:      m.self.Overlay,
-		Organisation: chain.Delegation.Organisation,
-		Port:         m.port.LocalPort(),
-		MTU:          m.cfg.MTU,
-		Endpoints:    slices.Clone(own.Endpoints),
-		Routes:       m.Routes(),
-		Granted:      c.Prefixes(),
-		NotAfter:     c.NotAfter,
-		Started:      m.started,
-		Issuer:       m.membership.Issuer() != nil,
-		Issuers:      peers.Names(m.registry.Issuers()),
-		Sequence:     own.Sequence,
-		NAT:          NATKind(m.discovery.NAT()),
-		Drained:      m.lans.Drained(),
-		Ephemeral:    c.Ephemeral,
-		Address:      c.Address.Addr(),
-		CANotAfter:   chain.Delegation.NotAfter,
-		Map:          slices.Clone(m.cfg.Map),
-		Domains:      slices.Clone(c.Domains),
-		DNSServers:   m.DNS().servers(),
-		Leaf:         c.Leaf,
-		Metered:      m.cfg.Metered,
+		Compatibility: m.compatibility,
+		Strict:        m.cfg.Strict,
+		Gateway:       c.Gateway,
+		Site:          c.Site,
+		ID:            m.self.ID.String(),
+		Overlay:       m.self.Overlay,
+		Organisation:  chain.Delegation.Organisation,
+		Port:          m.port.LocalPort(),
+		MTU:           m.cfg.MTU,
+		Endpoints:     slices.Clone(own.Endpoints),
+		Routes:        m.Routes(),
+		Granted:       c.Prefixes(),
+		NotAfter:      c.NotAfter,
+		Started:       m.started,
+		Issuer:        m.membership.Issuer() != nil,
+		Issuers:       peers.Names(m.registry.Issuers()),
+		Sequence:      own.Sequence,
+		NAT:           NATKind(m.discovery.NAT()),
+		Drained:       m.lans.Drained(),
+		Ephemeral:     c.Ephemeral,
+		Address:       c.Address.Addr(),
+		CANotAfter:    chain.Delegation.NotAfter,
+		Map:           slices.Clone(m.cfg.Map),
+		Domains:       slices.Clone(c.Domains),
+		DNSServers:    m.DNS().servers(),
+		Leaf:          c.Leaf,
+		Metered:       m.cfg.Metered,
 	}
 	m.addExitAndSNAT(&s)
 	for _, id := range m.leaves.Homes() {

@@ -503,9 +503,10 @@ func (e events) CertificateChanged(before []netip.Prefix) error {
 
 func (e events) siteModel() *site.Model { return e.m.reconciler.Site() }
 
+// PolicyChanged leaves the publisher to the reconciler, so that the next record shows the ACL in force.
 func (e events) PolicyChanged() {
 	e.m.reconciler.Trigger()
-	e.m.publisher.Trigger()
+	e.m.reconciler.Expedite()
 }
 
 func (e events) SequenceExhausted() bool { return e.m.publisher.SequenceExhausted() }

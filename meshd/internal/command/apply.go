@@ -22,7 +22,7 @@ func newApply() *cobra.Command {
 		Use: "apply FILE", Short: "Change this organisation to what a file says", Args: cobra.ExactArgs(1),
 		Long: `Apply signs the document in a file of meshd export, changes the grants, and prints a ticket for
 each new gateway and pool. It asks before it revokes anything or adds a signer. It fails if a
-running gateway refuses the document. A second run changes nothing.`,
+running gateway refuses the document, or if a gateway enforces no ACL. A second run changes nothing.`,
 	}, func(t *target, args []string) error { return applyFile(t, args[0], flags, ttl) }))
 	cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	cmd.Flags().Duration(confirmFlag, 0, "roll back default, imports and acl unless meshd policy confirm runs within this time")
@@ -56,18 +56,51 @@ func applyFile(t *target, name string, flags planFlags, ttl time.Duration) error
 			return err
 		}
 	}
-	if err := p.applyDocument(t, within); err != nil {
+	err = p.applyInOrder(t, within, ttl)
+	if err != nil && !p.changed {
 		return err
 	}
-	err = cli.Hint(p.applyMembership(t, ttl), "the changes before this one are made; another meshd apply does the rest")
-	if err == nil {
-		p.Down, err = p.awaitDocument(t)
-	}
-	err = cmp.Or(printResult(t.cmd, p, printApplied), err, p.checkRevokedKeys(t)) // a ticket is shown only once, so also after an error
+	err = cmp.Or(printResult(t.cmd, p, printApplied), err, p.checkRevokedKeys(t), checkEnforced(t)) // a ticket is shown only once, so also after an error
 	if err == nil && len(p.Changes) > 0 && !wantsJSON(t.cmd) {
 		fmt.Fprintln(t.cmd.ErrOrStderr(), "the changes are applied")
 	}
 	return err
+}
+
+// applyInOrder closes first and opens last, so that no packet passes that both the old and the new file deny.
+func (p *organisationPlan) applyInOrder(t *target, within, ttl time.Duration) error {
+	unfinished := func(err error) error {
+		return cli.Hint(err, "the changes before this one are made; another meshd apply does the rest")
+	}
+	if err := p.withdraw(t); err != nil {
+		return unfinished(err)
+	}
+	if err := p.applyDocument(t, within); err != nil {
+		return err
+	}
+	p.changed = true
+	if err := p.remove(t, true); err != nil {
+		return unfinished(err)
+	}
+	var err error
+	p.Down, err = p.awaitDocument(t)
+	if err != nil && len(p.membership.Grant)+len(p.membership.Tickets) > 0 {
+		return fmt.Errorf("%w; the new grants and tickets are not made", err)
+	}
+	if err != nil {
+		return err
+	}
+	return unfinished(p.grant(t, ttl))
+}
+
+// checkEnforced returns an error if a gateway does not enforce the rules.
+func checkEnforced(t *target) error {
+	p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
+	if err != nil || len(p.Unenforced) == 0 {
+		return err
+	}
+	return cli.Hint(errors.New("the file is applied, but "+unenforcedReport(p.Unenforced)),
+		"meshd status on these gateways shows why; with keepHost, a gateway leaves nftables alone")
 }
 
 // awaitDocument waits until the running gateways have the document, and returns the gateways that are down.
@@ -106,14 +139,37 @@ func (p *organisationPlan) applyDocument(t *target, within time.Duration) error 
 	return nil
 }
 
-func (p *organisationPlan) applyMembership(t *target, ttl time.Duration) error {
-	ctx := t.cmd.Context()
+// withdraw cancels the tickets, removes the members that are no issuers, and releases the grants.
+func (p *organisationPlan) withdraw(t *target) error {
 	for _, ticket := range p.membership.Cancel {
-		if _, err := ctl.CancelTicket.Do(ctx, t.client, ctl.Name(ticket.ID)); err != nil {
+		if _, err := ctl.CancelTicket.Do(t.cmd.Context(), t.client, ctl.Name(ticket.ID)); err != nil {
 			return err
 		}
 	}
+	if err := p.remove(t, false); err != nil {
+		return err
+	}
+	for _, r := range p.membership.Withdraw {
+		g, err := ctl.ReleaseGrant.Do(t.cmd.Context(), t.client, ctl.GrantRequest(r))
+		if err != nil {
+			return err
+		}
+		g.ChangedRoles = overlay.Roles{} // its configuration needs nothing for them
+		if err := t.reportGrant(g); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// remove removes the issuers among the members to be removed, or the other members. The document has to revoke the key of
+// an issuer first.
+func (p *organisationPlan) remove(t *target, issuers bool) error {
+	ctx := t.cmd.Context()
 	for _, m := range p.membership.Remove {
+		if m.Issuer != issuers {
+			continue
+		}
 		if m.Issuer {
 			if _, err := ctl.RevokeIssuer.Do(ctx, t.client, ctl.Name(m.Gateway)); err != nil && !isUnknown(err) {
 				return err
@@ -123,21 +179,18 @@ func (p *organisationPlan) applyMembership(t *target, ttl time.Duration) error {
 			return err
 		}
 	}
-	for n, r := range slices.Concat(p.membership.Withdraw, p.membership.Grant) {
-		call := ctl.AddGrant
-		if n < len(p.membership.Withdraw) {
-			call = ctl.ReleaseGrant
-		}
-		g, err := call.Do(ctx, t.client, ctl.GrantRequest(r))
+	return nil
+}
+
+// grant adds the grants, and creates the tickets.
+func (p *organisationPlan) grant(t *target, ttl time.Duration) error {
+	ctx := t.cmd.Context()
+	for _, r := range p.membership.Grant {
+		g, err := ctl.AddGrant.Do(ctx, t.client, ctl.GrantRequest(r))
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(t.cmd.ErrOrStderr(), "%s: ", g.Gateway)
-		if n < len(p.membership.Withdraw) {
-			g.ChangedRoles = overlay.Roles{} // its configuration needs nothing for them
-		}
-		printPending(t.cmd.ErrOrStderr(), g)
-		if err := t.awaitGrant(g); err != nil {
+		if err := t.reportGrant(g); err != nil {
 			return err
 		}
 	}
@@ -150,6 +203,13 @@ func (p *organisationPlan) applyMembership(t *target, ttl time.Duration) error {
 		p.Tickets = append(p.Tickets, ticket)
 	}
 	return nil
+}
+
+// reportGrant prints a changed grant, and waits for it.
+func (t *target) reportGrant(g ctl.Grant) error {
+	fmt.Fprintf(t.cmd.ErrOrStderr(), "%s: ", g.Gateway)
+	printPending(t.cmd.ErrOrStderr(), g)
+	return t.awaitGrant(g)
 }
 
 // awaitGrant waits until a running gateway shows its new certificate. Only then are its withdrawn prefixes free.

@@ -8,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -41,7 +42,8 @@ func newCheck() *cobra.Command {
 Without FILE it checks the default one. It needs no daemon and changes nothing. Exit code 3 means
 that the file has errors.
 
-If a gateway runs, check also warns on standard error if the host lacks the source address that this release needs.`,
+If a gateway runs, check also warns on standard error if the host lacks the source address that this release needs,
+and names the networks whose packets this release drops although the running release forwards them.`,
 		Example: "  meshd check && meshd reload",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -63,7 +65,7 @@ If a gateway runs, check also warns on standard error if the host lacks the sour
 	return withJSON(cmd)
 }
 
-// upgradeWarnings returns what the host of the running gateway lacks for this release.
+// upgradeWarnings returns what the host of the running gateway lacks for this release, and what this release closes.
 func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
@@ -75,7 +77,22 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	for _, r := range s.Self.Routes {
 		announced = append(announced, r.Prefix)
 	}
-	return lancheck.SourceWarnings(s.Self.Map.Behind(announced), s.Self.Interface)
+	lans, link := s.Self.Map.Behind(announced), s.Self.Interface
+	warnings := lancheck.SourceWarnings(lans, link)
+	if s.Self.Compatibility != "" { // the gateway runs 0.6.0 or later
+		return warnings
+	}
+	for _, f := range s.Findings {
+		if f.Check == "policy-routing" {
+			warnings = append(warnings, printable(fmt.Sprintf("after the restart, packets for other sites are dropped where they now leave an uplink "+
+				"unencrypted, because %s; fix: %s", f.Cause, f.Command)))
+		}
+	}
+	warnings = append(warnings, lancheck.PartlyRoutedWarnings(lans, link)...)
+	if about, err := client.About(ctx); err != nil || !strings.Contains(about.Software, "0.5.") {
+		warnings = append(warnings, lancheck.NestedLANWarnings(lans, link)...)
+	}
+	return warnings
 }
 
 // checkConfig checks file, or defaultFile if that is empty.

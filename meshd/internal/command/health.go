@@ -32,7 +32,8 @@ func newHealth() *cobra.Command {
 		Use:   "health",
 		Short: "Health check for keepalived and load balancers",
 		Long: `Health prints one line. It succeeds while this gateway is not drained, does not deny all new connections
-for lack of the current ACL, is not seen to forward nothing, and has a working tunnel to another site if there is one.
+for lack of the current ACL, is not seen to forward nothing, has no flowtable that bypasses its ACL, and has a working
+tunnel to another site if there is one.
 A gateway with exitNode also needs an exit that works. What the gateway cannot tell follows the word "unknown",
 and is no failure.
 With --prefix it succeeds while this is the active gateway of its site for that prefix; then the LAN's virtual
@@ -126,7 +127,7 @@ func forwardingFaults(s ctl.Status) (causes []string) {
 		switch f.Check {
 		case "policy-missing":
 			causes = append(causes, failsClosed)
-		case "not-forwarding":
+		case "not-forwarding", "leak-blocked", "flow-offload":
 			causes = append(causes, f.Cause)
 		case "lan-silent", "exit-source":
 			if !f.Note {

@@ -64,6 +64,7 @@ type organisationPlan struct {
 	document   overlay.DocumentPlan
 	membership orgfile.Difference
 	appoint    []string // members that become issuers
+	changed    bool     // apply has signed the document, if that was needed
 }
 
 func makePlan(t *target, name string, flags planFlags) (*organisationPlan, error) {
@@ -102,6 +103,9 @@ func makePlan(t *target, name string, flags planFlags) (*organisationPlan, error
 	p.describeDocument(current)
 	p.describeMembership()
 	p.describeDrift()
+	if len(p.policy.Unenforced) > 0 {
+		p.Drift = append(p.Drift, "! "+unenforcedReport(p.policy.Unenforced))
+	}
 	if len(p.Changes) > 0 {
 		p.Connections = p.document.Connections
 	}

@@ -179,11 +179,18 @@ func policyLine(line string) string {
 	return printable(strings.ReplaceAll(strings.TrimRight(line, "\r\n"), "\t", " "))
 }
 
-func unenforced(p overlay.Policy) []string {
-	if len(p.TooOld) == 0 {
-		return nil
+func unenforced(p overlay.Policy) (lines []string) {
+	if len(p.TooOld) > 0 {
+		lines = append(lines, "these gateways enforce no policy until they are upgraded: "+strings.Join(p.TooOld, ", "))
 	}
-	return []string{"these gateways enforce no policy until they are upgraded: " + strings.Join(p.TooOld, ", ")}
+	if len(p.Unenforced) > 0 {
+		lines = append(lines, unenforcedReport(p.Unenforced))
+	}
+	return lines
+}
+
+func unenforcedReport(gateways []string) string {
+	return "these gateways enforce no ACL, so connections that the rules deny pass there: " + strings.Join(gateways, ", ")
 }
 
 const failsClosed = "all new connections from the mesh are denied until this gateway has the current policy"

@@ -27,7 +27,7 @@ func (t *target) awaitPolicy(strictFix string) (down []string, _ error) {
 }
 
 // awaitSignature is awaitPolicy after this gateway has signed a policy. It also waits for the gateways that have the
-// same rules under an earlier signature.
+// same rules under an earlier signature, or have not installed the rules yet.
 func (t *target) awaitSignature() (down []string, _ error) {
 	return t.awaitRollout(repeatOnOldestIssuer, func(s ctl.Status, p overlay.Policy) []string {
 		behind := peers(s, func(peer overlay.PeerStatus) bool {
@@ -35,6 +35,9 @@ func (t *target) awaitSignature() (down []string, _ error) {
 			return answers && peer.Organisation == s.Self.Organisation && slices.Contains(p.Behind, peer.Gateway)
 		})
 		names := append(gatewayNames(behind), runningWithout(p)...)
+		if p.Pending {
+			names = append(names, s.Self.Gateway)
+		}
 		slices.Sort(names)
 		return slices.Compact(names)
 	})

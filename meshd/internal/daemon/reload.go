@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"reflect"
+	"slices"
 	"strings"
 	"time"
 
@@ -95,13 +97,9 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 	}
 	want := next.desired()
 	want.BestEffort = false // the operator is there to correct the new entry
-	if err := g.set.Attachments(ctx, want); err != nil {
+	if err := g.changeAccess(ctx, old, c, want); err != nil {
 		return err
 	}
-	if err := errors.Join(g.set.Imports(c.Imports), g.set.Paths(c.Paths)); err != nil {
-		return errors.Join(err, g.set.Attachments(ctx, old.desired()))
-	}
-	_ = g.set.ACL(c.ACL) // package conf has checked the rules
 	g.set.ImpairAllow(c.ImpairAllow)
 	_ = g.set.Shaping(c.Shaping) // checked above
 	g.set.Acknowledged(c.Acknowledged)
@@ -111,6 +109,43 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 	_ = g.syncKeys(c) // the status warns; a removed peer has lost its access all the same
 	g.admissions.Update(c)
 	return nil
+}
+
+// changeAccess changes the attached peers, the imports, the paths and the local rules, or none of them. If the rules
+// change, the deny rules of both configurations hold meanwhile, so that no packet passes that both configurations deny.
+func (g *gateway) changeAccess(ctx context.Context, old *plan, c *conf.Config, attached attach.Desired) (err error) {
+	rules := c.ACL
+	awaitPass := func() { _ = g.set.SNAT(old.conf.SNAT) } // fails only if the mesh is closed
+	sameSources := reflect.DeepEqual(old.conf.Imports, c.Imports) && reflect.DeepEqual(old.conf.OpenVPN, c.OpenVPN) &&
+		reflect.DeepEqual(old.conf.WireGuard, c.WireGuard) && reflect.DeepEqual(old.conf.Routes, c.Routes)
+	closesFirst := !sameSources && !slices.Equal(old.conf.ACL, c.ACL)
+	if closesFirst {
+		_ = g.set.ACL(denyRules(slices.Concat(old.conf.ACL, c.ACL))) // package conf has checked the rules
+		awaitPass()
+	}
+	if err = g.set.Attachments(ctx, attached); err == nil {
+		if err = errors.Join(g.set.Imports(c.Imports), g.set.Paths(c.Paths)); err != nil {
+			err = errors.Join(err, g.set.Attachments(ctx, old.desired()))
+		}
+	}
+	if err != nil {
+		rules = old.conf.ACL
+	}
+	if closesFirst {
+		awaitPass()
+	}
+	if err == nil || closesFirst {
+		_ = g.set.ACL(rules)
+	}
+	return err
+}
+
+// denyRules returns the local rules without those that allow.
+func denyRules(rules []string) []string {
+	return slices.DeleteFunc(slices.Clone(rules), func(rule string) bool {
+		words := strings.Fields(strings.ToLower(rule))
+		return slices.Contains(words[:min(len(words), 2)], "allow")
+	})
 }
 
 // setters are the calls through which a reload changes the running gateway. The fields are exported so that

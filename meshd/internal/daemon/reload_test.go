@@ -1,12 +1,14 @@
 package daemon
 
 import (
+	"fmt"
 	"io"
 	"reflect"
 	"slices"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 const (
@@ -36,6 +38,7 @@ var keyChanges = map[string]struct{ file, line string }{
 	"accept":              {"", "accept: [10.0.0.0/8]"},
 	"acl":                 {"", "acl: [deny from any to any]"},
 	"strict":              {"", "strict: true"},
+	"compatibility":       {"", "compatibility: 0.4"},
 	"trustEphemeral":      {"", "trustEphemeral: [ci]"},
 	"policySigners":       {"", "policySigners: [010000000000000000000000000000ef]"},
 	"map":                 {withTUN, "map: {192.168.1.0/24: 10.128.1.0/24}"},
@@ -96,6 +99,40 @@ func TestSNATNeedsARestartOnAGatewayWithoutATable(t *testing.T) {
 		effective.Store = store
 		if err := effective.Validate(); err != nil {
 			t.Errorf("from %q: the gateway would not open after a key rotation: %v", before, err)
+		}
+	}
+}
+
+// The old file has no import, and the new file denies the import. In between, the gateway must not have the import
+// together with the old rules.
+func TestReloadDeniesBeforeItImports(t *testing.T) {
+	g, _ := newGateway(t)
+	const allow, deny = "allow from 10.9.0.0/16 to any", "deny from 10.9.0.0/16 to any"
+	before := withTUN + "acl: [" + allow + "]\n"
+	after := withTUN + "acl: [" + deny + "]\n" + keyChanges["accept"].line
+	file := before
+	load := func() (*conf.Config, error) { return conf.Parse("meshd.yaml", []byte(file)) }
+	observeReload(t, g, before, before) // replaces the setters that need root
+	var calls []string
+	g.set.ACL = func(rules []string) error {
+		calls = append(calls, fmt.Sprint("acl ", rules))
+		return nil
+	}
+	g.set.Imports = func([]overlay.Import) error {
+		calls = append(calls, "imports")
+		return nil
+	}
+	d := New(Config{Initial: g.current.Load().conf, Load: load, Hint: func(error) string { return "" }, Log: io.Discard})
+	for _, step := range []struct {
+		file string
+		want []string
+	}{
+		{after, []string{"acl [" + deny + "]", "imports", "acl [" + deny + "]"}},
+		{before, []string{"acl [" + deny + "]", "imports", "acl [" + allow + "]"}},
+	} {
+		file, calls = step.file, nil
+		if _, err := d.reload(t.Context(), g); err != nil || !slices.Equal(calls, step.want) {
+			t.Errorf("reload of %q: calls %q, %v, want %q", file, calls, err, step.want)
 		}
 	}
 }

@@ -57,8 +57,11 @@ type Reconciler interface {
 	Trigger()
 }
 
-// Host is the part of router.Host that has the counters of nftables.
-type Host interface{ CountHits() error }
+// Host is the part of router.Host that knows the state of nftables.
+type Host interface {
+	CountHits() error
+	Unenforced() error
+}
 
 // Config has the dependencies of a Service.
 type Config struct {
@@ -106,6 +109,8 @@ type Status struct {
 	Behind          []string
 	TooOld          []string
 	Missing         string
+	Pending         bool
+	Unenforced      []string
 	Sites           map[string]string
 	Local           []string
 	RollbackAt      time.Time
@@ -140,12 +145,34 @@ func (s *Service) Status() Status {
 		case r.ID == s.cfg.Self.ID, !registry.SameOrganisation(r):
 		case r.Capabilities&record.EnforcesACL == 0:
 			out.TooOld = append(out.TooOld, name)
-		case p.Stamp.After(r.Policy):
+		case p.Stamp.After(r.Policy), r.Capabilities&record.PolicyNotInForce != 0:
 			out.Behind = append(out.Behind, name)
 		}
 	}
+	out.Pending = !registry.Enforces(p.Stamp)
+	if denies(p.Rules) {
+		out.Unenforced = s.unfiltered()
+	}
 	s.addDocumentStatus(&out)
 	return out
+}
+
+func denies(rules []policy.Rule) bool {
+	return slices.ContainsFunc(rules, func(r policy.Rule) bool { return !r.Allow && !r.To.DNS })
+}
+
+// unfiltered returns the gateways of this organisation that forward packets without an ACL.
+func (s *Service) unfiltered() []string {
+	return peers.Names(slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
+		return !s.cfg.Registry.SameOrganisation(r) || !s.isUnfiltered(r)
+	}))
+}
+
+func (s *Service) isUnfiltered(r *record.Record) bool {
+	if r.ID == s.cfg.Self.ID {
+		return s.cfg.Host.Unenforced() != nil
+	}
+	return r.Capabilities&record.Unfiltered != 0
 }
 
 // textWithVerdict describes a local rule or a default rule. The text of a default rule has only the condition.
@@ -257,6 +284,9 @@ func (s *Service) check(file, text string, boundary *policy.Boundary, members []
 		warnings = append(warnings, file+`: no rule denies anything, so only gateways with "strict: true" restrict connections; end with: deny from any to any`)
 	}
 	warnings = append(warnings, s.olderGateways(f)...)
+	if names := s.unfiltered(); len(names) > 0 && (denies(f.Rules) || boundary != nil && boundary.Deny) {
+		warnings = append(warnings, file+": these gateways enforce no ACL, so the rules do not protect their sites: "+strings.Join(names, ", "))
+	}
 	signed, err = f.Signed()
 	if err == nil {
 		signed, err = boundary.Append(signed, s.cfg.Registry.OwnOrganisation())
@@ -290,7 +320,13 @@ func (s *Service) checkLocal() error {
 	if len(local) == 0 {
 		return nil
 	}
-	warnings := s.mesh().Warnings(local)
+	var sharing []policy.Member
+	for member := range s.cfg.Reconciler.Site().Members {
+		if self := s.cfg.Reconciler.Site().Self; member.ID == self.ID || self.SharesLAN(member.Placement) {
+			sharing = append(sharing, s.cfg.Registry.PolicyMember(*member))
+		}
+	}
+	warnings := s.mesh().LocalWarnings(local, sharing)
 	if len(warnings) == 0 {
 		return nil
 	}

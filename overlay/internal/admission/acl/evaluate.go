@@ -168,6 +168,9 @@ func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.M
 		return peerapi.Verdict{Allow: true, Rule: "both are at one site"}, nil
 	}
 	rule := filter.Match(flow)
+	if r, known := s.cfg.Registry.Get(at.ID); known && !rule.Allow && s.isUnfiltered(r) {
+		return peerapi.Verdict{Allow: true, Rule: "the gateway enforces no ACL, although a rule denies the flow: " + rule.Text}, nil
+	}
 	if rule.Allow && filter.Public != nil && !filter.Public.Match(flow).Allow {
 		forwarded, err := s.cfg.Reconciler.ForwardsPort(flow)
 		if err != nil {

@@ -66,6 +66,9 @@ func (s *Service) PermitsQuery(id trust.GatewayID) bool {
 		return len(rules) == 0
 	}
 	self := registry.PolicyMember(s.cfg.Reconciler.Site().Self)
+	if s.cfg.Reconciler.Site().Compatibility.OnlyDNSRulesRefuse && !self.HasDocument {
+		rules = slices.DeleteFunc(slices.Clone(rules), func(r policy.Rule) bool { return !r.To.DNS })
+	}
 	r := policy.MatchQueryWithin(self, rules, signed, registry.PolicyMember(s.member(from)))
 	if r.To.DNS {
 		s.cfg.Meter.Hit(r, 1)

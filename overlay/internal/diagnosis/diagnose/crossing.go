@@ -204,6 +204,8 @@ func (c *crossing) dropped(f flowtrace.Fate) finding.Finding {
 		}
 	case len(notrack) > 0 && reply:
 		drop = found(checkUntracked, "%s; the flow is exempted from conntrack%s, so its replies count as new connections", drop.Cause, by(notrack))
+	case r.StopsLeak():
+		drop = found(checkRouting, "%s has no route that names the destination of %v, and does not send packets of the mesh to an uplink", c.name(), f.Last)
 	case r.Ours:
 		drop.Fix = "that is meshd's own table: see meshd policy test for the ACL, and meshd routes for the announced prefixes"
 	case len(f.Drops) == 1 && f.Last.Kind != flowtrace.TooBig && r.Family != "bridge" && (!reply || f.Hook > fw.Ingress && r.Family != "netdev"): // a reply may need conntrack

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables/expr"
 	"github.com/mdlayher/netlink"
@@ -27,10 +28,10 @@ func newHitCounters(d Desired) hitCounters {
 		reported: make(map[string][]uint64),
 	}
 	if d.Policy.Observer != nil && d.Policy.Denies() {
-		h.sets = aclRulesOf(d)
+		h.sets = slices.DeleteFunc(aclRulesOf(d), func(s aclRules) bool { return s.filter.Observer == nil })
 	}
 	for _, set := range h.sets {
-		h.chains[set.name], _ = set.chains(d.logGroup, true)
+		h.chains[set.name], _ = set.compile(d, requests, true)
 		h.reported[set.name] = make([]uint64, len(set.rules))
 	}
 	return h

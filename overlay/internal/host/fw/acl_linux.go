@@ -1,292 +1,185 @@
 package fw
 
 import (
-	"encoding/binary"
-	"fmt"
-	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
-// Chain meshRules has the rules for connections out of the overlay, and chain siteRules has the rules of
-// policy.Filter.Inside. Chain outboundRules has the rules of policy.Filter.Outbound.
-const (
-	meshRules     = "judged"
-	siteRules     = "judged-site"
-	outboundRules = "judged-outbound"
-)
+// This file decides which rules of the ACL a packet meets. The interface and the direction of the conntrack entry say who
+// has opened the flow. A request travels from the initiator, and a reply towards the initiator.
+// A packet skips the rules only if its entry has the cached verdict of these rules (docs/decisions/0018-verdicts-are-a-cache.md).
 
-// aclChains apply the ACL to the first packet of each connection out of the overlay or from an attached interface:
-// after conntrack, and before foreign DNAT. With counted, the rules have hit counters.
+// beforeLeavingACL precedes both copies of the ACL in the postrouting hook, which precede the confirmation of conntrack entries.
+const beforeLeavingACL = afterAll - 3
+
+// aclBuilder collects the chains of one copy of the ACL.
+type aclBuilder struct {
+	link string
+	d    Desired
+	// early precedes foreign DNAT, and late follows all NAT. At both priorities, a packet has its addresses in the mesh.
+	early, late nftables.ChainPriority
+	chains      []chainRules
+}
+
+// aclChains returns the chains of the ACL. With counted, the rules have hit counters.
 //
 // An ACL that denies nothing only tracks connections, so that its first deny rule knows who has opened them.
 func aclChains(link string, d Desired, priority nftables.ChainPriority, counted bool) []chainRules {
-	arriving := chainRules{chain: baseChain("arriving", nftables.ChainHookPrerouting, priority)}
-	leaving := chainRules{chain: baseChain("leaving", nftables.ChainHookPostrouting, priority)}
-	denies := d.Policy.Denies()
-	if denies && d.Policy.Unsynced {
-		arriving.rules, leaving.rules = unsyncedRules(link)
+	b := &aclBuilder{link: link, d: d, early: priority, late: beforeLeavingACL + 1 + priority - *nftables.ChainPriorityMangle}
+	if !d.Policy.Denies() {
+		b.track()
+		return b.chains
 	}
-	track := func(link string, mark hostnet.Mark, rules string) {
-		in := matchInput(link)
-		out := matchOutput(link)
-		arriving.rules = append(arriving.rules, markMidstream(in, mark))
-		leaving.rules = append(leaving.rules, markMidstream(out, hostnet.MarkRecheck))
-		if denies {
-			arriving.rules = append(arriving.rules, slices.Concat(in, jumpTo("ongoing")), slices.Concat(in, jumpTo(rules)))
-			leaving.rules = append(leaving.rules, dropDenied(out))
-		}
-	}
-	track(link, hostnet.MarkAssumed, meshRules)
-	for _, a := range d.Attached {
-		track(a.Link, hostnet.MarkRecheck, "from-attached") // the rules may deny either direction
-	}
-	all := []chainRules{arriving, leaving}
-	if !denies {
-		return all
-	}
-	all = append(all, ongoingChain())
+	b.inbound()
+	b.outbound()
+	b.attached()
+	b.public()
 	for _, set := range aclRulesOf(d) {
-		chain, targets := set.chains(d.logGroup, counted)
-		all = append(all, chain.chainRules)
-		all = append(all, targets...)
+		b.chains = append(b.chains, set.chains(d, counted)...)
 	}
-	return slices.Concat(all, attachedChains(link, d, priority), publicChains(link, d, counted), outboundACLChains(link, d, priority, counted))
+	return slices.Concat(b.chains, relatedChains(d), d.generation.marker())
 }
 
-// beforeOutboundACL precedes both copies of the chain "outbound-hook", which precede the confirmation of conntrack entries.
-const beforeOutboundACL = afterAll - 3
+func (b *aclBuilder) chain(name string, rules ...[][]expr.Any) {
+	b.chains = append(b.chains, chainRules{&nftables.Chain{Name: name}, slices.Concat(rules...)})
+}
 
-// outboundACLChains apply the outbound rules after all NAT, so that the rules see the addresses of the mesh. priority
-// is that of the other chains of the ACL.
+func (b *aclBuilder) hook(name string, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...[][]expr.Any) {
+	b.chains = append(b.chains, chainRules{baseChain(name, hook, priority), slices.Concat(rules...)})
+}
+
+// oneRule returns a list with the rule that consists of some parts.
+func oneRule(parts ...[]expr.Any) [][]expr.Any { return [][]expr.Any{slices.Concat(parts...)} }
+
+// onEach returns one rule for each link.
+func onEach(links []string, match func(link string) []expr.Any, parts ...[]expr.Any) (rules [][]expr.Any) {
+	for _, l := range links {
+		rules = append(rules, slices.Concat(match(l), slices.Concat(parts...)))
+	}
+	return rules
+}
+
+func accept() []expr.Any { return withVerdict(expr.VerdictAccept) }
+
+func (b *aclBuilder) attachedLinks() []string { return b.d.tunnels(b.link)[1:] }
+
+func (b *aclBuilder) track() {
+	tunnels := b.d.tunnels(b.link)
+	b.hook("arriving", nftables.ChainHookPrerouting, b.early, onEach(tunnels, matchInput, b.d.markMidstream()))
+	b.hook("leaving", nftables.ChainHookPostrouting, b.late, onEach(tunnels, matchOutput, b.d.markMidstream()))
+}
+
+// requests adds a chain that sends the requests among its packets to the chain target, unless a rule of cached accepts them.
+// Every SYN counts as a request, because an entry may outlive its connection. So does every segment of a connection
+// whose initiator is unknown. The rules of first come before these segments are recognised.
+func (b *aclBuilder) requests(name string, cached, first [][]expr.Any, target string) {
+	b.chain(name, cached, oneRule(matchTCP(), jumpTo(name+"-tcp")), oneRule(matchReply(), accept()), oneRule(goTo(target)))
+	b.chain(name+"-tcp", oneRule(matchTCPFlags(tcpSYN|tcpACK, tcpSYN), goTo(target)), first, b.d.ifMidstream(goTo(target)))
+}
+
+// inbound applies the rules for the connections that other sites open. A connection whose initiator is unknown counts
+// as such a connection.
+func (b *aclBuilder) inbound() {
+	cached := b.d.acceptCached(inboundVerdict, 0)
+	mark := oneRule(b.d.markMidstream())
+	pickUp := b.d.pickUpRules()
+	b.hook("arriving", nftables.ChainHookPrerouting, b.early,
+		oneRule(matchInput(b.link), goTo("from-mesh")), onEach(b.attachedLinks(), matchInput, goTo("from-attached")))
+	b.requests("from-mesh", cached, slices.Concat(pickUp.arriving, mark), meshRules)
+
+	b.hook("leaving", nftables.ChainHookPostrouting, b.late,
+		oneRule(matchOutput(b.link), goTo("to-mesh")), onEach(b.attachedLinks(), matchOutput, goTo("to-attached-initiator")))
+	b.chain("to-mesh", pickUp.unanswered, cached, oneRule(matchTCP(), jumpTo("to-mesh-tcp")), oneRule(matchReply(), goTo(replies.chain(meshRules))))
+	b.chain("to-mesh-tcp", pickUp.leaving, mark, b.d.ifMidstream(goTo(replies.chain(meshRules))))
+}
+
+// outbound applies the rules for the connections that this site opens.
+func (b *aclBuilder) outbound() {
+	if len(b.d.Policy.OutboundRules) == 0 {
+		return
+	}
+	cached := b.d.acceptCached(outboundVerdict, 0)
+	b.hook("outbound-hook", nftables.ChainHookPostrouting, b.late, oneRule(matchOutput(b.link), goTo("outbound-requests")))
+	b.chain("outbound-requests", cached, oneRule(matchReply(), accept()), oneRule(goTo(outboundRules)))
+	b.hook("outbound-replies-hook", nftables.ChainHookPrerouting, b.early, oneRule(matchInput(b.link), goTo("outbound-replies")))
+	b.chain("outbound-replies", cached, oneRule(matchReply(), goTo(replies.chain(outboundRules))))
+}
+
+// attached applies the rules for the connections from and to attached peers. The gateway of another site decides about
+// a connection to that site. A connection from another site may come through another gateway of this site.
 //
-// A conntrack entry does not prove that the rules have allowed its flow, because the first packet may have taken
-// another route. The copy without hit counters therefore applies the rules until the flow has a reply.
-func outboundACLChains(link string, d Desired, priority nftables.ChainPriority, counted bool) []chainRules {
-	if len(d.Policy.OutboundRules) == 0 {
-		return nil
+// A segment whose initiator is unknown is a request in both directions, so its entry never uses the cache.
+func (b *aclBuilder) attached() {
+	links := b.attachedLinks()
+	if len(links) == 0 {
+		return
 	}
-	out := matchOutput(link)
-	accept := withVerdict(expr.VerdictAccept)
-	ongoing := jumpTo("ongoing")
-	if !counted {
-		ongoing = slices.Concat(matchStatus(ctSeenReply, true), ongoing)
+	for _, v := range views {
+		var toOtherSite, fromOtherSite [][]expr.Any
+		for _, p := range b.d.OtherSites {
+			toOtherSite = append(toOtherSite, slices.Concat(matchAddress(p, v.responder), goTo(allowChain(siteRules))))
+			fromOtherSite = append(fromOtherSite, slices.Concat(matchAddress(p, v.initiator), goTo(v.chain(meshRules))))
+		}
+		b.chain(v.chain("opened-by-attached"), toOtherSite, oneRule(goTo(v.chain(siteRules))))
+		b.chain(v.chain("opened-to-attached"), fromOtherSite, oneRule(goTo(v.chain(siteRules))))
 	}
-	offset := priority - *nftables.ChainPriorityMangle
-	return []chainRules{{baseChain("outbound-hook", nftables.ChainHookPostrouting, beforeOutboundACL+1+offset), [][]expr.Any{
-		slices.Concat(out, matchReply(), accept),
-		slices.Concat(out, matchRelated(), accept),
-		slices.Concat(out, ongoing),
-		slices.Concat(out, jumpTo(outboundRules)),
-	}}}
+	mark := oneRule(b.d.markMidstream())
+	cached := b.d.acceptCached(siteVerdict, hostnet.LabelMidstream)
+	b.requests("from-attached", cached, mark, "opened-by-attached")
+	b.chain("to-attached-initiator", mark, cached, oneRule(matchReply(), goTo(replies.chain("opened-by-attached"))))
+
+	// A flow between two tunnels has met the rules at the interface of its initiator.
+	tunnels := b.d.tunnels(b.link)
+	cached = slices.Concat(cached, b.d.acceptCached(inboundVerdict, hostnet.LabelMidstream))
+	b.requests("to-attached", cached, nil, "opened-to-attached")
+	b.chain("from-attached-responder",
+		cached, onEach(tunnels, matchOutput, accept()), oneRule(matchReply(), goTo(replies.chain("opened-to-attached"))))
+	fromResponder := onEach(links, matchInput, goTo("from-attached-responder"))
+	toResponder := onEach(links, matchOutput, goTo("to-attached"))
+	b.hook("forward-attached", nftables.ChainHookForward, b.early, fromResponder, oneRule(matchInput(b.link), accept()), toResponder)
+	b.hook("input-attached", nftables.ChainHookInput, b.early, fromResponder)
+	b.hook("output-attached", nftables.ChainHookOutput, b.early, toResponder)
 }
 
-// publicChains apply policy.Filter.Public before DNAT, except to the reflected ports. They need chain "ongoing".
-func publicChains(link string, d Desired, counted bool) (all []chainRules) {
-	if d.Policy.Public == nil {
-		return nil
+// public applies policy.Filter.Public, except to the reflected ports and to the connections that DNAT has translated.
+func (b *aclBuilder) public() {
+	if b.d.Policy.Public == nil {
+		return
 	}
-	base := chainRules{chain: baseChain("public-hook", nftables.ChainHookPrerouting, beforeForeignDNAT)}
-	forwarded := chainRules{chain: &nftables.Chain{Name: "public-forwarded"}}
-	for _, p := range d.reflected {
-		forwarded.rules = append(forwarded.rules, slices.Concat(p.match(), withVerdict(expr.VerdictAccept)))
+	passed := slices.Concat(b.d.acceptCached(publicVerdict, 0), oneRule(matchStatus(ctDestinationNAT, true), accept()))
+	var arriving, leaving [][]expr.Any
+	apply := func(set string, links []string) {
+		for _, v := range views {
+			var reflected [][]expr.Any
+			for _, p := range b.d.reflected {
+				reflected = append(reflected, slices.Concat(p.match(v), accept()))
+			}
+			b.chain(v.chain(set+"-ports"), reflected, oneRule(goTo(v.chain(set))))
+		}
+		b.requests(set+"-requests", passed, nil, set+"-ports")
+		b.chain(set+"-replies", passed, oneRule(matchReply(), goTo(replies.chain(set+"-ports"))))
+		arriving = append(arriving, onEach(links, matchInput, goTo(set+"-requests"))...)
+		leaving = append(leaving, onEach(links, matchOutput, goTo(set+"-replies"))...)
 	}
+	apply(publicRules, []string{b.link})
+	if links := b.attachedLinks(); len(links) > 0 {
+		apply(publicSiteRules, links)
+	}
+	b.hook("public-hook", nftables.ChainHookPrerouting, beforeForeignDNAT, arriving)
+	b.hook("public-replies-hook", nftables.ChainHookPostrouting, b.late, leaving)
+
 	// A reflected port must not lead to a service of this host while the NAT rules are flushed.
-	untranslated := chainRules{chain: &nftables.Chain{Name: "public-untranslated"}}
-	for _, p := range d.reflected {
-		if p.To.Addr() != p.Public || p.To.Port() != 0 && (p.To.Port() < p.Low || p.To.Port() > p.High) {
-			untranslated.rules = append(untranslated.rules, slices.Concat(p.match(), withVerdict(expr.VerdictDrop)))
+	var untranslated [][]expr.Any
+	for _, p := range b.d.reflected {
+		if p.translates() {
+			untranslated = append(untranslated, slices.Concat(p.match(requests), withVerdict(expr.VerdictDrop)))
 		}
 	}
-	afterNAT := chainRules{chain: baseChain("public-input", nftables.ChainHookInput, *nftables.ChainPriorityMangle)}
-	for _, l := range d.tunnels(link) {
-		afterNAT.rules = append(afterNAT.rules,
-			slices.Concat(matchInput(l), matchStatus(ctConfirmed|ctDestinationNAT, false), jumpTo(untranslated.chain.Name)))
-	}
-	all = append(all, forwarded, untranslated, afterNAT)
-	filter := func(set aclRules, links []string) {
-		for _, l := range links {
-			for _, chain := range []string{"ongoing", forwarded.chain.Name, set.name} {
-				base.rules = append(base.rules, slices.Concat(matchInput(l), jumpTo(chain)))
-			}
-		}
-		chain, targets := set.chains(0, counted)
-		all = append(all, chain.chainRules)
-		all = append(all, targets...)
-	}
-	filter(newACLRules("public", *d.Policy.Public, localAddresses{}), []string{link})
-	filter(newACLRules("public-site", d.Policy.Public.Inside(), localAddresses{mapping: d.Map}), d.tunnels(link)[1:])
-	return append(all, base)
-}
-
-// attachedChains choose the rules for connections from and to attached interfaces. A connection into the overlay
-// meets only the outbound rules here. A connection out of the overlay may come through another gateway of the site.
-func attachedChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
-	if len(d.Attached) == 0 {
-		return nil
-	}
-	from := chainRules{chain: &nftables.Chain{Name: "from-attached"}}
-	to := chainRules{chain: &nftables.Chain{Name: "to-attached"}, rules: [][]expr.Any{jumpTo("ongoing")}}
-	for _, p := range d.OtherSites {
-		from.rules = append(from.rules, slices.Concat(matchAddress(p, destination), withVerdict(expr.VerdictReturn)))
-		to.rules = append(to.rules, slices.Concat(matchAddress(p, source), goTo(meshRules)))
-	}
-	from.rules = append(from.rules, jumpTo(siteRules))
-	to.rules = append(to.rules, jumpTo(siteRules))
-
-	alreadyFiltered := [][]expr.Any{slices.Concat(matchInput(link), withVerdict(expr.VerdictAccept))}
-	var jumps [][]expr.Any
-	for _, a := range d.Attached {
-		alreadyFiltered = append(alreadyFiltered, slices.Concat(matchInput(a.Link), withVerdict(expr.VerdictAccept)))
-		jumps = append(jumps, slices.Concat(matchOutput(a.Link), jumpTo("to-attached")))
-	}
-	// The first packet of a connection may cause an ICMP error before its entry is confirmed.
-	related := slices.Concat(matchRelated(), withVerdict(expr.VerdictAccept))
-	return []chainRules{
-		from, to,
-		{baseChain("forward-attached", nftables.ChainHookForward, priority), append(alreadyFiltered, jumps...)},
-		{baseChain("output-attached", nftables.ChainHookOutput, priority), append([][]expr.Any{related}, jumps...)},
-	}
-}
-
-// aclRules is the content of meshRules, siteRules or outboundRules.
-type aclRules struct {
-	name   string
-	filter policy.Filter
-	local  localAddresses
-	rules  []policy.Rule // the rules of filter, each with one protocol number and with local addresses
-}
-
-func aclRulesOf(d Desired) []aclRules {
-	sets := []aclRules{newACLRules(meshRules, d.Policy, localAddresses{})}
-	if len(d.Attached) > 0 {
-		sets = append(sets, newACLRules(siteRules, d.Policy.Inside(), localAddresses{d.Map, d.Source, d.containerSubnets()}))
-	}
-	if len(d.Policy.OutboundRules) > 0 {
-		sets = append(sets, newACLRules(outboundRules, d.Policy.Outbound(), localAddresses{}))
-	}
-	return sets
-}
-
-func newACLRules(name string, f policy.Filter, local localAddresses) aclRules {
-	set := aclRules{name: name, filter: f, local: local}
-	for _, r := range f.Rules {
-		protocols := []policy.Protocol{r.Protocol}
-		if r.Protocol == policy.ICMP {
-			protocols = append(protocols, policy.ICMPv6)
-		}
-		destinations := local.prefixesOf(r.To.Prefix)
-		for _, from := range local.sourcesOf(r.From.Prefix) {
-			for _, to := range destinations {
-				for _, protocol := range protocols {
-					r.From.Prefix = from
-					r.To.Prefix = to
-					r.Protocol = protocol
-					set.rules = append(set.rules, r)
-				}
-			}
-		}
-	}
-	return set
-}
-
-// aclCounter names a counter of an ACL rule.
-type aclCounter struct {
-	rule     int  // the index in aclRules.rules
-	returned bool // the counter has the packets whose source or destination is not in the rule's group
-}
-
-// chains returns the chain of the set, and the targets of its jumps. A group of addresses has a chain of its own, so
-// that the number of rules is the sum of ACL lines and prefixes, not their product. The lines share that chain, so
-// each line has two counters: before the jump, and after a return.
-func (s aclRules) chains(logGroup uint16, counted bool) (chain countingChain[aclCounter], targets []chainRules) {
-	var counter []expr.Any
-	if counted {
-		counter = count()
-	}
-	chain = newCountingChain[aclCounter](&nftables.Chain{Name: s.name})
-	verdicts := map[bool][]expr.Any{true: withVerdict(expr.VerdictAccept), false: withVerdict(expr.VerdictDrop)}
-	if logGroup != 0 {
-		denied := chainRules{&nftables.Chain{Name: s.name + "-drop"}, [][]expr.Any{logDenial(logGroup, s.name), verdicts[false]}}
-		targets = append(targets, denied)
-		verdicts[false] = jumpTo(denied.chain.Name)
-	}
-	groups := make(map[policy.Rule]string)
-	kinds := map[addressField]string{source: "-senders-", destination: "-targets-"}
-	// viaGroup returns the jump to a chain that gives a verdict to the addresses of a group.
-	viaGroup := func(key policy.Rule, prefixes []netip.Prefix, field addressField, verdict []expr.Any) []expr.Any {
-		if groups[key] == "" {
-			groups[key] = fmt.Sprint(s.name, kinds[field], len(groups))
-			group := chainRules{chain: &nftables.Chain{Name: groups[key]}}
-			for _, p := range prefixes {
-				group.rules = append(group.rules, slices.Concat(matchAddress(p, field), verdict))
-			}
-			targets = append(targets, group)
-		}
-		return jumpTo(groups[key])
-	}
-	for i, r := range s.rules {
-		verdict := verdicts[r.Allow]
-		key := policy.Rule{Allow: r.Allow}
-		destinations, toGroup := s.filter.Targets[r.To]
-		if toGroup {
-			key.To = r.To
-			verdict = viaGroup(key, s.local.withoutLANs(destinations), destination, verdict)
-			r.To = policy.Who{}
-		}
-		sources, fromGroup := s.filter.Groups[r.From]
-		if fromGroup {
-			key.From = r.From
-			verdict = viaGroup(key, sources, source, verdict)
-			r.From = policy.Who{}
-		}
-		chain.add(aclCounter{rule: i}, matchRule(r), counter, verdict)
-		if counted && (toGroup || fromGroup) {
-			chain.add(aclCounter{rule: i, returned: true}, matchRule(r), counter)
-		}
-	}
-	return chain, targets
-}
-
-// ongoingChain filters the packets of connections that conntrack knows. A SYN always traverses the ACL rules,
-// because a conntrack entry may outlive its connection.
-func ongoingChain() chainRules {
-	return chainRules{chain: &nftables.Chain{Name: "ongoing"}, rules: [][]expr.Any{
-		slices.Concat(matchTCP(), matchTCPFlags(tcpSYN|tcpACK, tcpSYN), withVerdict(expr.VerdictReturn)),
-		slices.Concat(matchConnMark(hostnet.MarkRecheck), matchTCP(), withVerdict(expr.VerdictReturn)),
-		dropDenied(nil),
-		slices.Concat(matchStatus(ctConfirmed, true), withVerdict(expr.VerdictAccept)),
-	}}
-}
-
-// markMidstream marks the entry that conntrack makes for a TCP connection whose SYN it has not seen, as after a reboot.
-func markMidstream(match []expr.Any, mark hostnet.Mark) []expr.Any {
-	return slices.Concat(match, matchStatus(ctConfirmed, false), matchTCP(), matchTCPFlags(tcpSYN, 0), setConnMark(mark))
-}
-
-func dropDenied(match []expr.Any) []expr.Any {
-	return slices.Concat(match, matchConnMark(hostnet.MarkDenied), countAndDrop())
-}
-
-func matchRule(r policy.Rule) (match []expr.Any) {
-	if r.Protocol != 0 {
-		match = matchProtocol(byte(r.Protocol))
-	}
-	if r.Low != 0 {
-		match = append(match, loadTransport(destinationPort, 2),
-			&expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: binary.BigEndian.AppendUint16(nil, r.Low)},
-			&expr.Cmp{Op: expr.CmpOpLte, Register: 1, Data: binary.BigEndian.AppendUint16(nil, r.High)})
-	}
-	if r.From.Prefix.IsValid() {
-		match = append(match, matchAddress(r.From.Prefix, source)...)
-	}
-	if r.To.Prefix.IsValid() {
-		match = append(match, matchAddress(r.To.Prefix, destination)...)
-	}
-	return match
+	b.chain("public-untranslated", untranslated)
+	b.hook("public-input", nftables.ChainHookInput, *nftables.ChainPriorityMangle,
+		onEach(b.d.tunnels(b.link), matchInput, matchStatus(ctConfirmed|ctDestinationNAT, false), jumpTo("public-untranslated")))
 }

@@ -28,7 +28,7 @@ func TestACLHoldsWhileTheRulesetIsFlushed(t *testing.T) {
 	sh(t, "ip route add 10.1.1.1 via 192.168.10.2")
 	f := mustOpen(t, "pm0")
 	d := Desired{MTU: 1420, Restrict: true, Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24"), netip.MustParsePrefix("fd10::/64")}}
-	d.Policy = mustFilter(t, "allow from site:far to any tcp 7000\nallow from any to any icmp\ndeny from any to any")
+	d.Policy = mustFilter(t, "allow from site:far to any tcp 7000,7500\nallow from any to any icmp\ndeny from any to any")
 	mustApply(t, f, d)
 	if err := f.Unprotected(); err != nil {
 		t.Fatal(err)
@@ -51,7 +51,7 @@ func TestACLHoldsWhileTheRulesetIsFlushed(t *testing.T) {
 		}
 	}
 	outbound()
-	inbound := mustConverse(t, far, lan, "192.168.10.2:7000")
+	inbound := mustConverse(t, far, lan, "192.168.10.2:7500")
 
 	var large strings.Builder
 	for n := range 1999 {

@@ -57,26 +57,6 @@ func TestOutboundRulesAndTheDestinationInternet(t *testing.T) {
 	check(new(peer), far, "192.168.20.2:82", false)
 }
 
-func TestPrefixWithoutARouteStaysOffTheUplink(t *testing.T) {
-	if !isolated(t) {
-		return
-	}
-	lan, internet := newWorld(t) // pm0 is the uplink here
-	f := mustOpen(t, "pm1")
-	for _, tt := range []struct{ prefix, rejected, passes string }{
-		{"192.168.20.0/24", "192.168.20.2:80", "[fd20::2]:80"},
-		{"fd20::/64", "[fd20::2]:81", "192.168.20.2:81"},
-	} {
-		mustApply(t, f, Desired{Restrict: true, Unreachable: Unreachable{[]netip.Prefix{netip.MustParsePrefix(tt.prefix)}, []string{"pm0"}}})
-		if _, _, err := connect(t, lan, internet, tt.rejected); err == nil {
-			t.Errorf("%s is reached through the uplink", tt.rejected)
-		}
-		if _, _, err := connect(t, lan, internet, tt.passes); err != nil {
-			t.Errorf("%s: %v", tt.passes, err)
-		}
-	}
-}
-
 func TestRecipeLogsEachAllowedFlowOnce(t *testing.T) {
 	if !isolated(t) {
 		return

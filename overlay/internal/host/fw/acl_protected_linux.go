@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 
 	"github.com/google/nftables"
@@ -38,13 +39,24 @@ func (f *Firewall) protect(d Desired) {
 		}
 	}
 	if p.err == nil {
-		p.err = p.table.replace(withEarlyAccept(protectedChains(f.link, d, f.foreignNAT)))
+		p.err = f.replaceProtected(d)
 	}
 	p.digest = digest
 	if p.err != nil {
 		p.digest = ""
 		p.err = fmt.Errorf("set table inet %s: %w", protectedName(f.link), p.err)
 	}
+}
+
+// replaceProtected sets the chains of the owned table, which has to load on every kernel.
+func (f *Firewall) replaceProtected(d Desired) (err error) {
+	for _, missing := range []features{f.missing&featureLabels | featureReject, featureLabels | featureReject} {
+		err = f.protected.table.replace(withEarlyAccept(protectedChains(f.link, d.without(missing), f.foreignNAT)))
+		if !errors.Is(kernelError(err), errors.ErrUnsupported) {
+			break
+		}
+	}
+	return err
 }
 
 // inheritProtected takes over the copy of the previous process, which stays in force until protect replaces it.
@@ -65,12 +77,11 @@ func (f *Firewall) inheritProtected() error {
 // protectedChains come just after the chains of the main table, whose counters therefore show the drops.
 func protectedChains(link string, d Desired, foreign foreignNAT) []chainRules {
 	priority := *nftables.ChainPriorityMangle + 1
-	d.missing = featureReject // the copy has to load on every kernel
 	var all []chainRules
 	if d.Policy.Denies() {
 		all = aclChains(link, d, priority, false)
 	}
-	all = append(all, mapGuard(link, d, priority)...)
+	all = slices.Concat(all, mapGuard(link, d, priority), egressChains(link, d, afterAll))
 	all = append(all, d.KillSwitch.chains(link, priority, false)...)
 	if !d.Restrict {
 		return all

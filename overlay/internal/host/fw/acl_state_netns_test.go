@@ -95,8 +95,8 @@ func TestConnectionWithoutAnEntryCountsAsInboundWhateverItsPorts(t *testing.T) {
 		t.Error("an allowed connection ends")
 	}
 	for _, c := range denied {
-		if passes(c[1], c[0], testwait.Deadline); passes(c[0], c[1], 100*time.Millisecond) {
-			t.Errorf("the denied connection from %v goes on after its server has sent", c[0].LocalAddr())
+		if passes(c[1], c[0], 100*time.Millisecond) || passes(c[0], c[1], 100*time.Millisecond) {
+			t.Errorf("the denied connection from %v goes on", c[0].LocalAddr())
 		}
 	}
 }
@@ -206,8 +206,8 @@ func TestOutboundConnectionsSurviveAFailoverFromAnOldGateway(t *testing.T) {
 			t.Errorf("nothing passes from %v", c[0].LocalAddr())
 		}
 	}
-	if passes(deniedServer, deniedClient, testwait.Deadline); passes(deniedClient, deniedServer, 100*time.Millisecond) {
-		t.Error("a denied connection goes on after its server has sent")
+	if passes(deniedServer, deniedClient, 100*time.Millisecond) || passes(deniedClient, deniedServer, 100*time.Millisecond) {
+		t.Error("a denied connection goes on")
 	}
 }
 
@@ -216,20 +216,15 @@ func TestDeniedConnectionStopsInBothDirectionsUntilItIsAdmitted(t *testing.T) {
 		return
 	}
 	lan, far := newWorld(t)
-	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any udp")})
+	f, allowing := mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any udp")}
+	mustApply(t, f, allowing)
 	client, server := mustDial(t, far, lan, "192.168.20.2:80", "192.168.10.2:50000")
-	revise := func(r hostnet.Revision) {
-		for _, want := range []int{1, 0} {
-			n, err := hostnet.Conntrack{}.Revise([]netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}, func(hostnet.Connection) hostnet.Revision { return r })
-			if n != want || err != nil {
-				t.Fatalf("%d entries changed, want %d: %v", n, want, err)
-			}
-		}
-	}
-	if revise(hostnet.Deny); passes(server, client, 100*time.Millisecond) || passes(client, server, 100*time.Millisecond) {
+	mustApply(t, f, Desired{Policy: mustFilter(t, "deny from any to any tcp")})
+	if passes(server, client, 100*time.Millisecond) || passes(client, server, 100*time.Millisecond) {
 		t.Error("a denied connection goes on")
 	}
-	if revise(hostnet.Admit); !passes(client, server, testwait.Deadline) || !passes(server, client, testwait.Deadline) {
+	mustApply(t, f, allowing)
+	if !passes(client, server, testwait.Deadline) || !passes(server, client, testwait.Deadline) {
 		t.Error("it does not go on when it is allowed again")
 	}
 }
@@ -245,15 +240,10 @@ func TestOnlyEntriesWithoutSYNAreMidstream(t *testing.T) {
 		t.Fatal("a reply does not pass")
 	}
 	mustDial(t, far, lan, "192.168.20.2:80", "192.168.10.2:50000")
-	for _, revision := range []hostnet.Revision{hostnet.Loosen, hostnet.Keep} {
-		midstream := make(map[uint16]bool)
-		_, err := hostnet.Conntrack{}.Revise([]netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}, func(c hostnet.Connection) hostnet.Revision {
-			midstream[c.FromPort] = c.Mark.Midstream()
-			return revision
-		})
-		if want := map[uint16]bool{80: false, 81: true}; err != nil || !maps.Equal(midstream, want) {
-			t.Errorf("by source port: got %v, %v; want %v", midstream, err, want)
-		}
+	midstream := make(map[uint16]bool)
+	err := hostnet.Conntrack{}.Flows(func(f hostnet.Flow) { midstream[f.From.Port()] = f.Midstream })
+	if want := map[uint16]bool{80: false, 81: true}; err != nil || !maps.Equal(midstream, want) {
+		t.Errorf("by source port: got %v, %v; want %v", midstream, err, want)
 	}
 }
 
@@ -264,14 +254,16 @@ func TestCopyReplacesAnEntryThatBeganInMidstream(t *testing.T) {
 	lan, far := newWorld(t)
 	deniedClient, deniedServer := mustDial(t, far, lan, "192.168.20.2:701", "192.168.10.2:2049")
 	allowedClient, allowedServer := mustDial(t, lan, far, "192.168.10.2:702", "192.168.20.2:22")
-	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")})
+	f := mustOpen(t, "pm0")
+	mustApply(t, f, Desired{})
 	if !passes(deniedServer, deniedClient, testwait.Deadline) || !passes(allowedClient, allowedServer, testwait.Deadline) {
 		t.Fatal("the local host cannot send")
 	}
+	mustApply(t, f, Desired{Policy: mustFilter(t, "deny from any to any")})
 	var copies []hostnet.Flow
-	for c, mark := range map[net.Conn]hostnet.Mark{deniedClient: hostnet.MarkDenied, allowedClient: 0} {
+	for _, c := range []net.Conn{deniedClient, allowedClient} {
 		from, to := netip.MustParseAddrPort(c.LocalAddr().String()), netip.MustParseAddrPort(c.RemoteAddr().String())
-		copies = append(copies, hostnet.Flow{From: from, To: to, TCP: true, Mark: mark, Timeout: time.Hour})
+		copies = append(copies, hostnet.Flow{From: from, To: to, TCP: true, Timeout: time.Hour})
 	}
 	if err := (hostnet.Conntrack{}).Add(copies); err != nil {
 		t.Fatal(err)
@@ -341,7 +333,7 @@ func TestConntrackEntryAdmitsRepliesButNoNewConnection(t *testing.T) {
 }
 
 // The gateway would take these drops for a fault of its host, and yield.
-func TestTransitCountsNoPacketOfADeniedConnection(t *testing.T) {
+func TestTransitCountsNoLossOfADeniedConnection(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
@@ -350,14 +342,14 @@ func TestTransitCountsNoPacketOfADeniedConnection(t *testing.T) {
 	f := mustOpen(t, "pm0")
 	mustApply(t, f, Desired{CountTransit: true, Policy: mustFilter(t, "deny from any to any")})
 	from, to := netip.MustParseAddrPort(client.LocalAddr().String()), netip.MustParseAddrPort(client.RemoteAddr().String())
-	if err := (hostnet.Conntrack{}).Add([]hostnet.Flow{{From: from, To: to, TCP: true, Mark: hostnet.MarkDenied, Timeout: time.Hour}}); err != nil {
+	if err := (hostnet.Conntrack{}).Add([]hostnet.Flow{{From: from, To: to, TCP: true, Timeout: time.Hour}}); err != nil {
 		t.Fatal(err)
 	}
 	if passes(server, client, 100*time.Millisecond) || passes(client, server, 100*time.Millisecond) {
 		t.Error("a denied connection goes on")
 	}
-	if got, _, err := f.Transit(); err != nil || got[0].In.Offered > 0 || got[0].Out != (Direction{}) {
-		t.Errorf("got %+v, %v; want no packets", got[0], err)
+	if got, _, err := f.Transit(); err != nil || got[0].In.Offered > 0 || got[0].Out.Passed < got[0].Out.Offered {
+		t.Errorf("got %+v, %v; want no lost packets", got[0], err)
 	}
 	mustDial(t, lan, far, "192.168.10.2:702", "192.168.20.2:22")
 	if got, _, err := f.Transit(); err != nil || min(got[0].Out.Offered, got[0].Out.Left, got[0].Out.Passed, got[0].In.Passed, got[0].Requests) == 0 {

@@ -17,24 +17,36 @@ const (
 	ctAssured = 1 << 2
 )
 
-// unsyncedRules pick up the outbound connections that another gateway has not handed over: the connections of the
-// last second before its failure, or all connections of a gateway of 0.3.0. The rules come first in the chains
-// "arriving" and "leaving". A reset or an ICMP error in reply to such a segment is dropped, because the reply would
-// tell a denied site which hosts exist.
-func unsyncedRules(link string) (arriving, leaving [][]expr.Any) {
-	in := matchInput(link)
-	out := matchOutput(link)
-	pickedUp := func(client, server uint32) []expr.Any {
-		return slices.Concat(matchStatus(ctConfirmed, false), matchTCP(), matchTCPFlags(tcpSYN|tcpACK, tcpACK),
-			comparePort(client, expr.CmpOpGte, clientPorts), comparePort(server, expr.CmpOpLt, clientPorts))
+// pickUp has the rules for the outbound connections that another gateway has not handed over: the connections of the
+// last second before its failure, or all connections of a gateway of 0.3.0.
+type pickUp struct {
+	arriving, leaving [][]expr.Any // for TCP segments
+	// unanswered drops a reset or an ICMP error in reply to a segment that was picked up, because that reply would tell a
+	// denied site which hosts exist.
+	unanswered [][]expr.Any
+}
+
+// pickUpRules picks up connections while policy.Filter.Unsynced is set. These connections stay allowed afterwards.
+func (d Desired) pickUpRules() (rules pickUp) {
+	if d.missing.has(featureLabels) {
+		return rules
 	}
-	unanswered := slices.Concat(out, matchConnMark(hostnet.MarkReply), matchStatus(ctAssured, false))
-	arriving = [][]expr.Any{
-		slices.Concat(in, pickedUp(destinationPort, sourcePort), setConnMark(hostnet.MarkReply), withVerdict(expr.VerdictAccept)),
+	pickedUp := matchLabels(hostnet.LabelPickedUp, hostnet.LabelPickedUp)
+	if d.Policy.Unsynced {
+		firstSegment := func(v view) []expr.Any {
+			client := sourcePort + destinationPort - v.port
+			return slices.Concat(matchStatus(ctConfirmed, false), matchTCPFlags(tcpSYN|tcpACK, tcpACK),
+				comparePort(client, expr.CmpOpGte, clientPorts), comparePort(v.port, expr.CmpOpLt, clientPorts))
+		}
+		unanswered := slices.Concat(pickedUp, matchStatus(ctAssured, false))
+		rules.arriving = oneRule(firstSegment(replies), setLabels(hostnet.LabelPickedUp|hostnet.LabelMidstream))
+		rules.leaving = oneRule(firstSegment(requests), accept())
+		rules.unanswered = [][]expr.Any{
+			slices.Concat(unanswered, matchTCP(), matchTCPFlags(tcpRST, 0), accept()),
+			slices.Concat(unanswered, withVerdict(expr.VerdictDrop)),
+		}
 	}
-	return arriving, [][]expr.Any{
-		slices.Concat(out, pickedUp(sourcePort, destinationPort), withVerdict(expr.VerdictAccept)),
-		slices.Concat(unanswered, matchTCP(), matchTCPFlags(tcpRST, 0), withVerdict(expr.VerdictAccept)),
-		slices.Concat(unanswered, withVerdict(expr.VerdictDrop)),
-	}
+	rules.arriving = append(rules.arriving, slices.Concat(pickedUp, accept()))
+	rules.leaving = append(rules.leaving, slices.Concat(pickedUp, accept()))
+	return rules
 }

@@ -6,6 +6,8 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 // The base chains that every forwarded packet, and every packet for this host, passes.
@@ -46,6 +48,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 		exitClientChains(f.link, d.ExitClient),
 		icmpErrorChains(f.link, d.ErrorSource),
 		redirectChains(dnsPort, d.dns),
+		egressChains(f.link, d, afterAll-1),
 	)
 	if d.CountTransit {
 		all = append(all, newTransitChains(f.link, d.Policy.Denies()).all()...)
@@ -60,7 +63,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
 	if d.onlyTracks() {
-		all = append(all, trackingChains(f.link)...)
+		all = append(all, trackingChains(f.link, d)...)
 	} else if d.Policy.Denies() || !d.missing.has(featureConntrack) {
 		all = append(all, aclChains(f.link, d, *nftables.ChainPriorityMangle, true)...)
 	}
@@ -93,9 +96,8 @@ func (f *Firewall) forwardChains(d Desired, foreign foreignNAT) []chainRules {
 		return []chainRules{forward, segments, clamp}
 	}
 	jumps, restricted := restrictions(f.link, d, foreign, ofOverlay)
-	toUplinks, unreachable := d.Unreachable.chains(!d.missing.has(featureReject))
-	forward.rules = slices.Concat(forward.rules, toUplinks, jumps)
-	all := append([]chainRules{forward, segments, clamp, localCounter(f.link)}, unreachable...)
+	forward.rules = append(forward.rules, jumps...)
+	all := []chainRules{forward, segments, clamp, localCounter(f.link)}
 	if c := f.sourceChain(d, foreign); len(c.rules) > 0 {
 		all = append(all, c)
 	}
@@ -128,7 +130,26 @@ func restrictions(link string, d Desired, foreign foreignNAT, first [][]expr.Any
 			jumps = append(jumps, slices.Concat(matchOutput(a.Link), matchInput(s.Link), matchAddress(s.Prefix, source), jumpTo(rejectChain)))
 		}
 	}
+	chains = append(chains, withdrawnChains(link, d)...)
 	return jumps, append(chains, restrictTo("attached", d.tunnels(link), slices.Concat(d.Prefixes, d.AttachedElsewhere), allowed))
+}
+
+// withdrawnChains keep the hosts of a LAN that is granted and not announced away from the attached peers, which cannot
+// answer them. A connection that a rule of the host translates is the choice of the operator.
+func withdrawnChains(link string, d Desired) []chainRules {
+	withdrawn := cidr.Difference(d.Granted, slices.Concat(d.Prefixes, d.AttachedElsewhere))
+	if len(withdrawn) == 0 {
+		return nil
+	}
+	tunnels := d.tunnels(link)
+	c := chainRules{&nftables.Chain{Name: "withdrawn"}, slices.Concat(oneRule(matchLocal(true), accept()), onEach(tunnels, matchInput, accept()))}
+	if !d.missing.has(featureConntrack) {
+		c.rules = append(c.rules, slices.Concat(matchStatus(ctSourceNAT, true), accept()), slices.Concat(matchStatus(ctDestinationNAT, true), accept()))
+	}
+	for _, p := range withdrawn {
+		c.rules = append(c.rules, slices.Concat(matchAddress(p, source), countAndDrop()))
+	}
+	return []chainRules{c, {baseChain("withdrawn-hook", nftables.ChainHookPostrouting, afterAll), onEach(tunnels[1:], matchOutput, goTo(c.chain.Name))}}
 }
 
 // restrictTo returns a chain that drops a packet unless the packet leaves through one of the links, goes to one of

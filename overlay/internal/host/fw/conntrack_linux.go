@@ -10,10 +10,11 @@ import (
 // this host. Unlike "established" it holds for flows without replies.
 const ctConfirmed = 1 << 3
 
-// ctReply is IP_CT_DIR_REPLY of nf_conntrack_tuple_common.h. The status bits are IPS_SEEN_REPLY, IPS_SRC_NAT and
-// IPS_DST_NAT of nf_conntrack_common.h.
+// ctReply is IP_CT_DIR_REPLY of nf_conntrack_tuple_common.h. The status bits are IPS_EXPECTED, IPS_SEEN_REPLY,
+// IPS_SRC_NAT and IPS_DST_NAT of nf_conntrack_common.h.
 const (
 	ctReply          = 1
+	ctExpected       = 1 << 0
 	ctSeenReply      = 1 << 1
 	ctSourceNAT      = 1 << 4
 	ctDestinationNAT = 1 << 5
@@ -64,4 +65,24 @@ func matchConnMark(mark hostnet.Mark) []expr.Any {
 
 func setConnMark(mark hostnet.Mark) []expr.Any {
 	return append(loadConnMark(^hostnet.MarkMask, uint32(mark)), &expr.Ct{Register: 1, SourceRegister: true, Key: expr.CtKeyMARK})
+}
+
+// matchLabels matches the entries whose labels within mask are want.
+func matchLabels(mask, want hostnet.Labels) []expr.Any {
+	bits := mask.Bytes()
+	return []expr.Any{
+		&expr.Ct{Register: 1, Key: expr.CtKeyLABELS},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(len(bits)), Mask: bits, Xor: make([]byte, len(bits))},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: want.Bytes()},
+	}
+}
+
+// setLabels adds labels to an entry of zone 0. For another entry, it ends the rule.
+func setLabels(labels hostnet.Labels) []expr.Any {
+	return []expr.Any{
+		&expr.Ct{Register: 1, Key: expr.CtKeyZONE},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{0, 0}},
+		&expr.Immediate{Register: 1, Data: labels.Bytes()},
+		&expr.Ct{Register: 1, SourceRegister: true, Key: expr.CtKeyLABELS},
+	}
 }

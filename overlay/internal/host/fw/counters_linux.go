@@ -24,11 +24,12 @@ var ipVersions = [2]ipVersion{
 	{family: unix.NFPROTO_IPV6, icmp: unix.IPPROTO_ICMPV6, unreachable: 1}, // RFC 4443
 }
 
-// countingChain is a chain whose counters are read by name. Each rule must have a counter. The names exist only in this
-// process, so the counters of an adopted table can be read too.
+// countingChain is a chain whose counters are read by name. The names exist only in this process,
+// so the counters of an adopted table can be read too.
 type countingChain[Name comparable] struct {
 	chainRules
-	positions map[Name]int // in rules
+	positions map[Name]int // among the counters
+	counters  int          // how many rules have a counter
 }
 
 func newCountingChain[Name comparable](chain *nftables.Chain) countingChain[Name] {
@@ -37,13 +38,22 @@ func newCountingChain[Name comparable](chain *nftables.Chain) countingChain[Name
 
 // add appends a rule, and names the counter of the rule.
 func (c *countingChain[Name]) add(name Name, parts ...[]expr.Any) {
-	c.positions[name] = len(c.rules)
+	c.positions[name] = c.counters
 	c.addUnnamed(parts...)
 }
 
-// addUnnamed appends a rule whose counter is not read.
+// addUnnamed appends a rule that has no counter, or whose counter is not read.
 func (c *countingChain[Name]) addUnnamed(parts ...[]expr.Any) {
-	c.rules = append(c.rules, slices.Concat(parts...))
+	rule := slices.Concat(parts...)
+	c.rules = append(c.rules, rule)
+	if slices.ContainsFunc(rule, isCounter) {
+		c.counters++
+	}
+}
+
+func isCounter(e expr.Any) bool {
+	_, is := e.(*expr.Counter)
+	return is
 }
 
 // errChainChanged says that a chain is missing, or has other rules than we have installed.
@@ -67,8 +77,8 @@ func readChains[Name comparable](f *Firewall, chains ...countingChain[Name]) (ma
 		if err != nil {
 			return nil, fmt.Errorf("read the counters of chain %s: %w", c.chain.Name, err)
 		}
-		if len(counters) != len(c.rules) {
-			return nil, fmt.Errorf("chain %s has %d counters, want %d: %w", c.chain.Name, len(counters), len(c.rules), errChainChanged)
+		if len(counters) != c.counters {
+			return nil, fmt.Errorf("chain %s has %d counters, want %d: %w", c.chain.Name, len(counters), c.counters, errChainChanged)
 		}
 		for name, position := range c.positions {
 			packets[name] = counters[position]

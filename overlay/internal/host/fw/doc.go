@@ -41,12 +41,13 @@
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
 // The chains "output" and "midstream" track connections for a later ACL. With a deny rule or an attached interface,
-// the chains "arriving" and "leaving" replace them. An ACL with a deny rule adds the chains
-// "ongoing", "judged" and "judged-drop", and a chain for each named group of sources. With attached interfaces the
-// ACL also adds "judged-site" and the chains that end in "-attached". Outbound rules add "outbound-hook" and
-// "judged-outbound". A second table, which no other process can
+// the chains "arriving" and "leaving" replace them. acl_linux.go has the chains that choose the rules for a packet.
+// The rules are in the chains that begin with "judged" or "public", once for requests and once for replies.
+// A second table, which no other process can
 // delete, has a copy of these chains and of "inbound", "outbound" and "attached"
 // (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
+//
+// The chains that begin with "egress" keep the packets of the mesh off the uplinks, and chain "leak" counts the drops.
 //
 // The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
 // gateway without an announced address.

@@ -190,13 +190,13 @@ func inboundChain(c ExitClient) chainRules {
 	}
 	for _, opens := range [][]expr.Any{
 		slices.Concat(matchTCP(), matchTCPFlags(tcpSYN|tcpACK, tcpSYN)),
-		matchRule(policy.Rule{Protocol: policy.ICMP}), matchRule(policy.Rule{Protocol: policy.ICMPv6}), // only a request makes an entry
-		slices.Concat(matchRule(policy.Rule{Protocol: policy.UDP, Low: 1, High: lastSystemPort}),
+		requests.matchRule(policy.Rule{Protocol: policy.ICMP}), requests.matchRule(policy.Rule{Protocol: policy.ICMPv6}), // only a request makes an entry
+		slices.Concat(requests.matchRule(policy.Rule{Protocol: policy.UDP, Low: 1, High: lastSystemPort}),
 			comparePort(sourcePort, expr.CmpOpGt, lastSystemPort)),
 	} {
 		inbound.rules = append(inbound.rules, slices.Concat(opens, setConnMark(hostnet.MarkInbound)))
 	}
-	inbound.rules = append(inbound.rules, markMidstream(nil, hostnet.MarkRecheck)) // also after DNAT
+	inbound.rules = append(inbound.rules, slices.Concat(matchMidstreamStart(), setConnMark(hostnet.MarkMidstream))) // also after DNAT
 	return inbound
 }
 

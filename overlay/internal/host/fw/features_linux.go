@@ -7,6 +7,7 @@ var optionalFeatures = map[features]string{
 	featureNAT:       "source addresses are not translated; that needs the module nft_chain_nat of Linux 5.2",
 	featureLog:       "dropped sources and denials are not reported; that needs the modules nft_log and nft_limit",
 	featureReject:    "unannounced sources get no ICMP error; that needs the module nft_reject_inet",
+	featureLabels:    "every packet meets the rules of the ACL, which takes CPU time; a cache needs conntrack labels and zones",
 	featureConntrack: "connections are not tracked, so an ACL cannot be enforced; that needs the module nft_ct",
 }
 
@@ -17,11 +18,7 @@ func (f *Firewall) install(d Desired, foreign foreignNAT) (err error) {
 		if !missing.has(f.missing) {
 			continue
 		}
-		without := d
-		without.missing = missing
-		if missing.has(featureLog) {
-			without.logGroup = 0
-		}
+		without := d.without(missing)
 		chains := f.chains(without, foreign)
 		want := comments(without, chains)
 		err = f.set(chains, want)
@@ -48,4 +45,16 @@ func (f *Firewall) install(d Desired, foreign foreignNAT) (err error) {
 		return nil
 	}
 	return err
+}
+
+// without returns d for a kernel that lacks some features.
+func (d Desired) without(missing features) Desired {
+	d.missing = missing
+	if missing.has(featureLog) {
+		d.logGroup = 0
+	}
+	if missing.has(featureLabels) {
+		d.generation = generation{}
+	}
+	return d
 }

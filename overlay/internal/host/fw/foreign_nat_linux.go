@@ -17,6 +17,7 @@ type foreignNAT struct {
 	present   bool // a foreign rule does NAT
 	outbound  outbound
 	reflected []portForward
+	offloaded string // see Firewall.Offloaded
 }
 
 func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) foreignNAT {
@@ -25,6 +26,9 @@ func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) fo
 	if f.desired != nil {
 		t.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
 		t.reflected = rules.uplinkForwards(*f.desired)
+		if f.desired.Policy.Denies() {
+			t.offloaded = rules.offloadingChain(f.desired.tunnels(f.link))
+		}
 	}
 	return t
 }

@@ -90,8 +90,8 @@ type Desired struct {
 	ExitClient ExitClient
 	// KillSwitch has a table of its own, which Close leaves in force.
 	KillSwitch KillSwitch
-	// Unreachable backs up the unreachable routes.
-	Unreachable Unreachable
+	// Egress keeps the packets of the mesh off the uplinks.
+	Egress Egress
 	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
 	Ports Ports
 	// Unjoined are senders whose packets all stay at the port of the gateway.
@@ -111,11 +111,19 @@ type Desired struct {
 	// Expiries end the access of peers to and from the overlay.
 	Expiries []Expiry
 
-	outbound  outbound         // derived from the fields above and from foreign rules
-	reflected []portForward    // see foreignRules.uplinkForwards
-	dns       []netip.AddrPort // see RedirectDNS
-	missing   features         // the features that the table must not use
-	logGroup  uint16           // the NFLOG group for dropped sources; 0 for none
+	outbound     outbound         // derived from the fields above and from foreign rules
+	reflected    []portForward    // see foreignRules.uplinkForwards
+	dns          []netip.AddrPort // see RedirectDNS
+	missing      features         // the features that the table must not use
+	policyDigest string           // see digestPolicy
+	generation   generation       // of the rules of Policy
+	logGroup     uint16           // the NFLOG group for dropped sources; 0 for none
+}
+
+// generation says where the rules of an ACL cache their verdicts. With the zero value, every packet meets the rules.
+type generation struct {
+	slot  int    // selects the conntrack labels, from 1
+	rules string // a digest
 }
 
 // Exit lets connections out of the overlay and from attached interfaces go to the internet, masqueraded. The zero value
@@ -141,16 +149,11 @@ type KillSwitch struct {
 	Senders []hostnet.Sender `json:"senders"`
 	// Except are the parts of site.Global that follow the routes of the host.
 	Except []netip.Prefix `json:"except"`
+	// Exempt are the packets that routing rules of the host keep away from the exit node.
+	Exempt []hostnet.Selector `json:"exempt,omitempty"`
 	// Mesh are the prefixes of other sites. Packets of Senders for these prefixes must not leave through Uplinks.
 	Mesh    []netip.Prefix `json:"mesh"`
 	Uplinks []string       `json:"uplinks"`
-}
-
-// Unreachable rejects the forwarded packets for prefixes of the mesh that are about to leave through an uplink, as
-// they do after another program has deleted the unreachable routes. The zero value rejects nothing.
-type Unreachable struct {
-	Prefixes []netip.Prefix
-	Uplinks  []string
 }
 
 // portForward is a range of ports of a public address that DNAT rules of another program forward.
@@ -168,6 +171,7 @@ const (
 	featureNAT features = 1 << iota // in tables of family inet
 	featureLog
 	featureReject
+	featureLabels    // of conntrack
 	featureConntrack // optional only while the ACL denies nothing
 	allFeatures      = 1<<iota - 1
 )
@@ -276,16 +280,8 @@ func (d Desired) digest() string {
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
 	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing,
 		d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
-	if d.Policy.Denies() {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.Unsynced, d.OtherSites))
-		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Targets, d.Policy.OutboundRules, d.Policy.OutboundTargets))
-	}
-	if len(d.Unreachable.Prefixes) > 0 {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.Unreachable))
-	}
-	if public := d.Policy.Public; public != nil {
-		sum = sha256.Sum256(fmt.Append(sum[:], public.Rules, public.Groups, public.Within, d.reflected))
-	}
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Egress, d.generation, d.Granted))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.policyDigest, d.reflected))
 	if len(d.KillSwitch.Senders) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.KillSwitch))
 	}
@@ -302,8 +298,21 @@ func (d Desired) digest() string {
 	return fmt.Sprintf("%x", sum[:6])
 }
 
+// digestPolicy identifies the ACL. An ACL can be long, so Firewall.Apply calls digestPolicy once.
+func (d Desired) digestPolicy() string {
+	if !d.Policy.Denies() {
+		return ""
+	}
+	sum := sha256.New()
+	for f := &d.Policy; f != nil; f = f.Public {
+		fmt.Fprint(sum, f.Rules, f.Groups, f.Targets, f.Within, f.Unsynced, f.OutboundRules, f.OutboundTargets)
+	}
+	fmt.Fprint(sum, d.OtherSites)
+	return fmt.Sprintf("%x", sum.Sum(nil))
+}
+
 // tableVersion changes whenever the same desired state is made into other rules.
-const tableVersion = "13"
+const tableVersion = "14"
 
 // rejectChain counts and rejects the packets whose source may not enter the overlay.
 const rejectChain = "reject-source"

@@ -30,10 +30,12 @@ type Firewall struct {
 	closed       bool          // by Close or Detach
 	desired      *Desired      // the argument of the last Apply
 	ruleComments []string      // of the rules that we have installed or adopted
+	wanted       wantedTable
 	backoff      backoff
 	installed    uint64     // see Generation
 	foreignNAT   foreignNAT // at the last listing
 	protected    protectedACL
+	cache        verdictCache
 	drops        dropLog
 	hits         hitCounters
 	lans         []netip.Prefix   // Desired.notInternet of the table whose counters are read
@@ -42,6 +44,12 @@ type Firewall struct {
 	countTransit bool             // see CountTransit
 	rejected     rejections
 	missing      features // the features that the kernel has refused
+}
+
+// wantedTable has the comments of the main table for a state. Most passes change nothing, and then build no rules.
+type wantedTable struct {
+	state    string
+	comments []string
 }
 
 func (f *Firewall) lock() { f.semaphore <- struct{}{} }
@@ -99,6 +107,7 @@ func (f *Firewall) Apply(d Desired) error {
 	if err := d.validate(); err != nil {
 		return fmt.Errorf("firewall: %w", err)
 	}
+	d.policyDigest = d.digestPolicy()
 	f.lock()
 	defer f.unlock()
 	f.desired = &d
@@ -132,12 +141,15 @@ func (f *Firewall) repair() error {
 }
 
 func (f *Firewall) apply(d Desired) error {
+	var known *kernelState
 	have, err := f.readState()
 	if err == nil {
+		known = &have
 		f.foreignNAT = have.foreignNAT
 	}
 	d.outbound = f.foreignNAT.outbound
 	d.reflected = f.foreignNAT.reflected
+	d.generation = f.generationFor(d, known)
 	f.admitted.Store(new(d.outbound))
 	f.protect(d) // also if the main table cannot be read or set
 	if err != nil {
@@ -155,9 +167,13 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	d.CountTransit = d.CountTransit || f.countTransit
 	d.logGroup = f.drops.group
 	d.missing = f.missing
-	f.drops.setRules(d.digest())
-	chains := f.chains(d, have.foreignNAT)
-	want := comments(d, chains)
+	digest := d.digest()
+	f.drops.setRules(digest)
+	if state := fmt.Sprint(digest, have.foreignNAT.present); state != f.wanted.state {
+		f.wanted.state = state
+		f.wanted.comments = comments(d, f.chains(d, have.foreignNAT))
+	}
+	want := f.wanted.comments
 	if have.exists && slices.Equal(have.comments, want) {
 		if f.ruleComments == nil { // the table of the previous process
 			f.hits = newHitCounters(d)
@@ -255,10 +271,11 @@ func (f *Firewall) remove() error {
 
 // kernelState describes the ruleset of the kernel.
 type kernelState struct {
-	exists     bool     // our table exists
-	killSwitch bool     // the table of the kill switch exists
-	comments   []string // of the rules in our table, in order
-	foreignNAT foreignNAT
+	exists      bool     // our table exists
+	killSwitch  bool     // the table of the kill switch exists
+	comments    []string // of the rules in our table, in order
+	generations []generation
+	foreignNAT  foreignNAT
 }
 
 // readState reads one generation of the ruleset. A table with a rule that lacks our comment is not ours.
@@ -285,6 +302,7 @@ func (f *Firewall) readStateOnce() (kernelState, error) {
 		return have, fmt.Errorf("list chains: %w", kernelError(err))
 	}
 	have.foreignNAT = f.readForeignNAT(c, all)
+	have.generations = installedGenerations(all)
 	have.exists = slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == f.table })
 	have.killSwitch = slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == killSwitchName(f.link) })
 	if !have.exists {

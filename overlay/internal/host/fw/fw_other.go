@@ -55,6 +55,12 @@ func (*Firewall) Routed() (Routed, error) { return Routed{}, unsupported() }
 // Transit returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Transit() ([2]Transit, uint64, error) { return [2]Transit{}, 0, unsupported() }
 
+// Leaks returns an error that matches errors.ErrUnsupported.
+func (*Firewall) Leaks() (Leaks, error) { return Leaks{}, unsupported() }
+
+// Offloaded has no chain to report.
+func (*Firewall) Offloaded() string { return "" }
+
 // Unprotected has no ACL to report on.
 func (*Firewall) Unprotected() error { return nil }
 

@@ -11,6 +11,8 @@ import (
 	"github.com/mdlayher/netlink"
 	"github.com/mdlayher/netlink/nltest"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
 // kernel opens netlink connections to nftables. The zero value uses the real kernel.
@@ -24,6 +26,14 @@ func (k kernel) conn(options ...nftables.ConnOption) (*nftables.Conn, error) {
 		return nil, kernelError(err)
 	}
 	return c, nil
+}
+
+// clearLabels removes conntrack labels from all entries.
+func (k kernel) clearLabels(labels hostnet.Labels) error {
+	if k.fake != nil {
+		return nil
+	}
+	return hostnet.Conntrack{}.ClearLabels(labels)
 }
 
 // growBuffers makes room for a transaction of thousands of rules, and for its replies. The kernel allocates memory

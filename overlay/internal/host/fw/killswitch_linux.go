@@ -70,6 +70,9 @@ func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICM
 	for _, p := range s.Except {
 		destinations.rules = append(destinations.rules, slices.Concat(matchAddress(p, destination), accept))
 	}
+	for _, exempt := range s.Exempt {
+		destinations.rules = append(destinations.rules, slices.Concat(matchSelector(exempt), accept))
+	}
 	for _, p := range site.Global {
 		destinations.rules = append(destinations.rules, slices.Concat(matchAddress(p, destination), goTo(reject.chain.Name)))
 	}
@@ -84,4 +87,21 @@ func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICM
 		forward.rules = append(forward.rules, slices.Concat(match, goTo(destinations.chain.Name)))
 	}
 	return []chainRules{forward, destinations, mesh, reject}
+}
+
+func matchSelector(s hostnet.Selector) (match []expr.Any) {
+	if s.From.IsValid() {
+		match = append(match, matchAddress(s.From, source)...)
+	}
+	if s.To.IsValid() {
+		match = append(match, matchAddress(s.To, destination)...)
+	}
+	if s.Link != "" {
+		match = append(match, matchInput(s.Link)...)
+	}
+	if s.Mask != 0 {
+		match = append(match, loadPacketMark(s.Mask, 0)...)
+		match = append(match, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(s.Mark & s.Mask)})
+	}
+	return match
 }

@@ -105,8 +105,14 @@ func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Prot
 const beforeForeignDNAT = -105
 
 // match matches the packets for the forwarded ports, before DNAT.
-func (p portForward) match() []expr.Any {
-	return matchRule(policy.Rule{Protocol: p.Protocol, Low: p.Low, High: p.High, To: policy.Who{Prefix: cidr.Host(p.Public)}})
+func (p portForward) match(v view) []expr.Any {
+	return v.matchRule(policy.Rule{Protocol: p.Protocol, Low: p.Low, High: p.High, To: policy.Who{Prefix: cidr.Host(p.Public)}})
+}
+
+// translates reports whether DNAT changes the address or the port of the packets.
+func (p portForward) translates() bool {
+	keepsPort := p.To.Port() == 0 || p.Low <= p.To.Port() && p.To.Port() <= p.High
+	return p.To.Addr() != p.Public || !keepsPort
 }
 
 func reflectionChains(link string, d Desired) []chainRules {
@@ -115,7 +121,7 @@ func reflectionChains(link string, d Desired) []chainRules {
 	}
 	forwards := chainRules{chain: &nftables.Chain{Name: "reflection"}}
 	for _, p := range d.reflected {
-		rule := append(p.match(), &expr.Immediate{Register: 1, Data: p.To.Addr().AsSlice()})
+		rule := append(p.match(requests), &expr.Immediate{Register: 1, Data: p.To.Addr().AsSlice()})
 		nat := &expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(familyOf(cidr.Host(p.Public))), RegAddrMin: 1}
 		if p.To.Port() != 0 {
 			rule = append(rule, &expr.Immediate{Register: 2, Data: binary.BigEndian.AppendUint16(nil, p.To.Port())})

@@ -80,6 +80,9 @@ func (r Rule) String() string {
 // RejectsSource reports whether the rule is our filter for sources that are not announced.
 func (r Rule) RejectsSource() bool { return r.Ours && r.Chain == rejectChain }
 
+// StopsLeak reports whether the rule is our filter for unencrypted packets on an uplink.
+func (r Rule) StopsLeak() bool { return r.Ours && r.Chain == leakChain }
+
 // Match describes the packets of an Accept command. Only From is required.
 type Match struct {
 	From     netip.Prefix

@@ -20,17 +20,38 @@ func (d Desired) onlyTracks() bool {
 // trackingChains keep conntrack on, so that the first deny rule knows who has opened each connection. Unlike aclChains,
 // they add no base chain to the path of a forwarded packet, because forwardChains have the jump. The input hook needs no
 // chain: the ACL takes an entry that begins there for an inbound connection, with or without a mark.
-func trackingChains(link string) []chainRules {
+func trackingChains(link string, d Desired) []chainRules {
 	return []chainRules{
 		{baseChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityMangle), [][]expr.Any{jumpToMidstream()}},
-		{&nftables.Chain{Name: midstreamChain}, [][]expr.Any{
-			markMidstream(matchInput(link), hostnet.MarkAssumed),
-			markMidstream(matchOutput(link), hostnet.MarkRecheck),
-		}},
+		{&nftables.Chain{Name: midstreamChain}, slices.Concat(oneRule(matchInput(link), d.markMidstream()), oneRule(matchOutput(link), d.markMidstream()))},
 	}
 }
 
 // jumpToMidstream returns the rule that selects the first packet of a conntrack entry.
 func jumpToMidstream() []expr.Any {
 	return slices.Concat(matchStatus(ctConfirmed, false), jumpTo(midstreamChain))
+}
+
+// matchMidstreamStart matches the packet for which conntrack makes the entry of a TCP connection whose SYN it has not seen,
+// as after a reboot.
+func matchMidstreamStart() []expr.Any {
+	return slices.Concat(matchStatus(ctConfirmed, false), matchTCP(), matchTCPFlags(tcpSYN, 0))
+}
+
+// markMidstream returns the rule that notes in such an entry that its initiator is unknown.
+func (d Desired) markMidstream() []expr.Any {
+	rule := slices.Concat(matchMidstreamStart(), setConnMark(hostnet.MarkMidstream))
+	if d.missing.has(featureLabels) {
+		return rule
+	}
+	return append(rule, setLabels(hostnet.LabelMidstream)...)
+}
+
+// ifMidstream returns the rules that give a verdict to the packets of such an entry.
+func (d Desired) ifMidstream(verdict []expr.Any) [][]expr.Any {
+	rules := oneRule(matchConnMark(hostnet.MarkMidstream), verdict)
+	if d.missing.has(featureLabels) {
+		return rules
+	}
+	return append(rules, slices.Concat(matchLabels(hostnet.LabelMidstream, hostnet.LabelMidstream), verdict))
 }

@@ -6,8 +6,6 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-
-	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
 // The priorities of the chains that count. Only conntrack's confirmation comes later (NF_IP_PRI_CONNTRACK_CONFIRM).
@@ -71,7 +69,7 @@ func newTransitChains(link string, acl bool) *transitChains {
 	t := new(transitChains)
 	t.countInbound(link, inPrerouting, baseChain("transit-offered", nftables.ChainHookPrerouting, afterDefrag))
 	t.countInbound(link, inLocal, baseChain("transit-local", nftables.ChainHookInput, beforeAll))
-	t.countForward(link, acl)
+	t.countForward(link)
 	t.countPostrouting(link)
 	if acl { // these chains surround both copies of the chain "arriving"; this order of reading never underestimates the denials
 		t.countInbound(link, inAfterACL, baseChain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2))
@@ -99,14 +97,9 @@ func (t *transitChains) countInbound(link string, counter transitCounter, base *
 }
 
 // countForward adds the chains at both ends of the forward hook.
-func (t *transitChains) countForward(link string, acl bool) {
+func (t *transitChains) countForward(link string) {
 	entered := chainRules{chain: baseChain("transit-entered", nftables.ChainHookForward, beforeAll)}
 	left := chainRules{chain: baseChain("transit-left", nftables.ChainHookForward, afterAll)}
-	if acl { // the chain "leaving" drops denied connections after the forward hook, so their packets must not count
-		skipDenied := slices.Concat(matchOutput(link), matchConnMark(hostnet.MarkDenied), withVerdict(expr.VerdictAccept))
-		entered.rules = append(entered.rules, skipDenied)
-		left.rules = append(left.rules, skipDenied)
-	}
 	inTest := matchUDPPayload(TestInbound)
 	outTest := matchUDPPayload(TestOutbound)
 	t.branch(&entered, "-in", matchInput(link), func(ipVersion) []transitRule {
@@ -129,9 +122,10 @@ func (t *transitChains) countForward(link string, acl bool) {
 	t.selecting = append(t.selecting, entered, left)
 }
 
-// countPostrouting adds the chains at the end of the postrouting hook, which also drop the test packets.
+// countPostrouting adds the chains at the end of the postrouting hook, which also drop the test packets. These chains
+// precede the ACL, so that a denied packet counts as passed, and not as a fault of the host.
 func (t *transitChains) countPostrouting(link string) {
-	passed := chainRules{chain: baseChain("transit-passed", nftables.ChainHookPostrouting, beforeOutboundACL)}
+	passed := chainRules{chain: baseChain("transit-passed", nftables.ChainHookPostrouting, beforeLeavingACL)}
 	// Before Linux 5.5 postrouting does not know the incoming interface.
 	t.branch(&passed, "-tests", matchUDPPayload(testPayload), func(ipVersion) []transitRule {
 		return []transitRule{

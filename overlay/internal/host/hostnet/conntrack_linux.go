@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// forgetMost bounds what Revise keeps in memory at a time.
-const forgetMost = 1 << 16
+// maxRequests bounds what changeEntries keeps in memory at a time.
+const maxRequests = 1 << 16
 
 // Forget deletes the conntrack entries for which stale is true, in the address families of some prefixes. It returns
 // how many were deleted.
@@ -32,77 +32,92 @@ func (Conntrack) Revise(to []netip.Prefix, decide func(Connection) Revision) (in
 		if !slices.ContainsFunc(to, func(p netip.Prefix) bool { return p.Addr().Is4() == (family == unix.AF_INET) }) {
 			continue
 		}
-		for {
-			n, more, err := reviseSome(family, decide)
-			total += n
-			if err != nil {
-				return total, fmt.Errorf("change conntrack entries: %w", err)
+		n, err := changeEntries(family, func(e flowEntry) (request, bool) {
+			revision := decide(e.connection())
+			if revision == Loosen {
+				return request{nl.IPCTNL_MSG_CT_NEW, encodeTCP()}, !e.liberal
 			}
-			if !more || n == 0 {
-				break
-			}
+			return request{operation: nl.IPCTNL_MSG_CT_DELETE}, revision == Delete
+		})
+		total += n
+		if err != nil {
+			return total, fmt.Errorf("change conntrack entries: %w", err)
 		}
 	}
 	return total, nil
 }
 
-// reviseSome does so for one family, and reports whether there are more.
-func reviseSome(family uint8, decide func(Connection) Revision) (n int, more bool, err error) {
-	type request struct {
-		operation int
-		data      []byte
+// request is a message about one entry.
+type request struct {
+	operation  int
+	attributes []byte // beside those that name the entry
+}
+
+// changeEntries sends the request that decide returns for each entry of a family, and returns how many entries it has changed.
+// decide must return false for an entry that it has changed before.
+func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) (changed int, _ error) {
+	type addressed struct {
+		request
+		family uint8
 	}
-	var requests []request
-	err = conntrack(family, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, nil, func(m []byte) bool {
+	for {
+		var requests []addressed
+		more := false
+		err := listEntries(family, func(e flowEntry, m []byte) {
+			r, send := decide(e)
+			if !send {
+				return
+			}
+			if len(requests) == maxRequests {
+				more = true
+				return
+			}
+			tuple := whole(nl.CTA_TUPLE_ORIG, attribute(m, nl.CTA_TUPLE_ORIG))
+			r.attributes = slices.Concat(tuple, whole(nl.CTA_ZONE, attribute(m, nl.CTA_ZONE)), r.attributes)
+			requests = append(requests, addressed{r, e.original.family()})
+		})
+		if err != nil {
+			return changed, err
+		}
+		before := changed
+		for _, r := range requests {
+			switch err := conntrack(r.family, r.operation, unix.NLM_F_ACK, r.attributes, nil); {
+			case err == nil:
+				changed++
+			case !errors.Is(err, unix.ENOENT): // that entry has ended by itself
+				return changed, err
+			}
+		}
+		if !more || changed == before {
+			return changed, nil
+		}
+	}
+}
+
+// listEntries calls each with every entry of a family, and with the attributes of that entry.
+func listEntries(family uint8, each func(e flowEntry, attributes []byte)) error {
+	return conntrack(family, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, nil, func(m []byte) bool {
 		m = m[min(len(m), nl.SizeofNfgenmsg):]
-		e := parseFlow(m)
-		c := e.connection()
-		if !c.From.IsValid() || !c.NATFrom.IsValid() {
-			return true
-		}
-		r := request{operation: nl.IPCTNL_MSG_CT_NEW}
-		switch revision := decide(c); {
-		case revision == Delete:
-			r.operation = nl.IPCTNL_MSG_CT_DELETE
-		case revision == Recheck && e.mark != MarkRecheck:
-			r.data = encodeMark(MarkRecheck)
-		case revision == Deny && e.mark != MarkDenied:
-			r.data = encodeMark(MarkDenied)
-		case revision == Admit && e.mark == MarkDenied:
-			r.data = encodeMark(0)
-		case revision == Loosen && !e.liberal:
-			r.data = encodeTCP()
-		default:
-			return true
-		}
-		if more = len(requests) == forgetMost; !more {
-			r.data = slices.Concat(whole(nl.CTA_TUPLE_ORIG, attribute(m, nl.CTA_TUPLE_ORIG)), whole(nl.CTA_ZONE, attribute(m, nl.CTA_ZONE)), r.data)
-			requests = append(requests, r)
+		if e := parseFlow(m); e.original.from.Addr().IsValid() && e.reply.to.Addr().IsValid() {
+			each(e, m)
 		}
 		return true
 	})
-	if err != nil {
-		return 0, false, err
-	}
-	for _, r := range requests {
-		switch err := conntrack(family, r.operation, unix.NLM_F_ACK, r.data, nil); {
-		case err == nil:
-			n++
-		case !errors.Is(err, unix.ENOENT): // that one has ended by itself
-			return n, false, err
-		}
-	}
-	return n, more, nil
 }
 
-// conntrack makes one request to nf_conntrack_netlink.
+// conntrack makes one request about entries.
 func conntrack(family uint8, operation, flags int, data []byte, each func([]byte) bool) error {
+	return netfilterRequest(family, unix.NFNL_SUBSYS_CTNETLINK<<8|operation, flags, data, each)
+}
+
+// netfilterRequest makes one request to nf_conntrack_netlink.
+func netfilterRequest(family uint8, kind, flags int, data []byte, each func([]byte) bool) error {
 	if each == nil {
 		each = func([]byte) bool { return true }
 	}
 	var err error
 	for range dumpTries {
-		r := nl.NewNetlinkRequest(unix.NFNL_SUBSYS_CTNETLINK<<8|operation, flags)
+		r := nl.NewNetlinkRequest(kind, flags)
 		r.AddData(&nl.Nfgenmsg{NfgenFamily: family, Version: nl.NFNETLINK_V0})
 		r.AddRawData(data)
 		if err = r.ExecuteIter(unix.NETLINK_NETFILTER, 0, each); !transient(err) {

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
@@ -47,6 +48,29 @@ func (f Facts) Uplinks() []HostRoute {
 		routes = append(routes, r)
 	}
 	return slices.DeleteFunc(routes, func(r HostRoute) bool { return !f.LeavesHost(r) })
+}
+
+// AllUplinks returns Uplinks, and the default routes that policy routing has for only some packets.
+func (f Facts) AllUplinks() []HostRoute {
+	routes := f.Uplinks()
+	for _, r := range f.PolicyRoutes {
+		if r.Prefix.Bits() < widest && f.LeavesHost(r) && slices.ContainsFunc(site.Internet, r.Prefix.Overlaps) {
+			routes = append(routes, r)
+		}
+	}
+	return routes
+}
+
+// SpecificRoutes returns the routes of all tables for a prefix and its parts, without default routes.
+func (f Facts) SpecificRoutes(p netip.Prefix) []HostRoute {
+	routes := slices.AppendSeq(slices.Concat(f.LAN, f.PolicyRoutes), f.Routes.Within(p))
+	return slices.DeleteFunc(routes, func(r HostRoute) bool { return r.Prefix.Bits() < widest || !cidr.Covers(p, r.Prefix) })
+}
+
+// SummaryRoutes returns the routes of all tables for prefixes that contain p, without default routes.
+func (f Facts) SummaryRoutes(p netip.Prefix) []HostRoute {
+	routes := slices.AppendSeq(slices.Concat(f.LAN, f.PolicyRoutes), f.Routes.Covering(p))
+	return slices.DeleteFunc(routes, func(r HostRoute) bool { return r.Prefix.Bits() < widest || !cidr.Covers(r.Prefix, p) })
 }
 
 // Networks returns the subnets of the host and the destinations of its routes, without the overlay, default routes and
@@ -98,4 +122,13 @@ func (f Facts) internetRoutes(selects func(HostRoute) bool) (found []HostRoute) 
 		}
 	}
 	return found
+}
+
+// Selector describes the packets of a routing rule. A field with the zero value selects all packets.
+type Selector struct {
+	From netip.Prefix `json:"from,omitzero"`
+	To   netip.Prefix `json:"to,omitzero"`
+	Link string       `json:"link,omitempty"` // the incoming interface
+	Mark uint32       `json:"mark,omitempty"`
+	Mask uint32       `json:"mask,omitempty"`
 }

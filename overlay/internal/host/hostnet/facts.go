@@ -22,6 +22,10 @@ type Facts struct {
 	ByRule []HostRoute
 	// PolicyDefaults are the default routes in other tables than main that rules select for every source.
 	PolicyDefaults []HostRoute
+	// PolicyRoutes are the routes of all other tables than main that a foreign rule selects for some packets.
+	PolicyRoutes []HostRoute
+	// BeforeExit selects the packets of the foreign routing rules that precede the rules of Exit.
+	BeforeExit []Selector
 	// Bypass holds the installed bypass routes, see [Host.SetBypass].
 	Bypass []BypassRoute
 	// LAN are our routes through hosts of LANs. They collide with nothing.

@@ -71,6 +71,9 @@ func (h *Host) facts() (Facts, error) {
 		}
 	}
 	f.PolicyDefaults = h.policyDefaults(f)
+	if err := h.readPolicyRouting(&f, names); err != nil {
+		return Facts{}, err
+	}
 	f.ByRule, err = h.byRule(f)
 	return f, err
 }

@@ -22,14 +22,15 @@ type Flow struct {
 	// NATPorts replace the ports of From and To, unless both are 0. Add ignores them.
 	NATPorts [2]uint16
 	TCP      bool
-	Mark     Mark
+	// Midstream says that the entry began in the middle of its connection, so that From may be the server. Add ignores it.
+	Midstream bool
 	// Unreplied says that no reply has passed this host, as with an entry that Add has made. Add ignores it.
 	Unreplied bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
 }
 
-// Connection returns the flow as Revise describes it, without its mark.
+// Connection returns the flow as Revise describes it.
 func (f Flow) Connection() Connection {
 	const tcp, udp = 6, 17 // IANA protocol numbers
 	c := Connection{

@@ -38,23 +38,30 @@ type flowKey struct {
 
 func (k flowKey) reversed() flowKey { return flowKey{k.to, k.from, k.protocol} }
 
+func (k flowKey) family() uint8 { return uint8(familyOf(k.from.Addr())) }
+
 func (f Flow) key() flowKey { return flowKey{f.From, f.To, f.Connection().Protocol} }
 
 // flowEntry is an entry of the table.
 type flowEntry struct {
 	original, reply flowKey
 	timeout         time.Duration
-	open            bool // for TCP: established, and neither side has closed
-	replied         bool // both sides have sent
-	liberal         bool // sequence numbers are not checked
-	mark            Mark
+	open            bool    // for TCP: established, and neither side has closed
+	replied         bool    // both sides have sent
+	liberal         bool    // sequence numbers are not checked
+	zoned           bool    // the entry is not of zone 0
+	helped          bool    // a conntrack helper reads the connection
+	parent          flowKey // the connection whose helper has expected this connection
+	marked          bool    // with MarkMidstream
+	labels          Labels
 }
+
+func (e flowEntry) midstream() bool { return e.marked || e.labels&LabelMidstream != 0 }
 
 func (e flowEntry) connection() Connection {
 	return Connection{
 		From: e.original.from.Addr(), To: e.original.to.Addr(), NATFrom: e.reply.to.Addr(), NATTo: e.reply.from.Addr(),
-		FromPort: e.original.from.Port(), ToPort: e.original.to.Port(), Protocol: e.original.protocol, Mark: e.mark,
-		DNAT: e.original.to != e.reply.from, Unreplied: !e.replied,
+		FromPort: e.original.from.Port(), ToPort: e.original.to.Port(), Protocol: e.original.protocol, Unreplied: !e.replied,
 	}
 }
 
@@ -63,7 +70,7 @@ func (Conntrack) Flows(each func(Flow)) error {
 	return listFlows(func(e flowEntry) {
 		f := Flow{
 			From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP,
-			Mark: e.mark, Unreplied: !e.replied, Timeout: e.timeout,
+			Midstream: e.midstream(), Unreplied: !e.replied, Timeout: e.timeout,
 		}
 		if source := e.reply.to.Addr(); source != f.From.Addr() {
 			f.NATFrom = source
@@ -81,7 +88,7 @@ func (Conntrack) Flows(each func(Flow)) error {
 }
 
 // Add makes the kernel track flows that another host has seen begin, so TCP sequence numbers are not checked. An
-// existing entry of the same direction gets the mark of the flow unless it has MarkDenied, and never a shorter timeout.
+// existing entry of the same direction no longer counts as begun in midstream, and never gets a shorter timeout.
 // An entry of the opposite direction is replaced if it began in midstream, or if Replaces says so. Add goes on after an
 // error, and returns the first.
 func (c Conntrack) Add(flows []Flow) (first error) {
@@ -92,15 +99,13 @@ func (c Conntrack) Add(flows []Flow) (first error) {
 	outdated, reversed := make(map[flowKey][]byte), make(map[flowKey][]byte)
 	if err := listFlows(func(e flowEntry) {
 		if f, wanted := missing[e.original]; wanted {
-			if delete(missing, e.original); e.mark == MarkDenied {
-				f.Mark = MarkDenied
-			}
-			if e.timeout < f.Timeout/2 || f.TCP && !e.liberal || e.mark != f.Mark {
+			delete(missing, e.original)
+			if e.timeout < f.Timeout/2 || f.TCP && !e.liberal || e.midstream() {
 				f.Timeout = max(f.Timeout, e.timeout)
 				f.NATFrom, f.NATTo = netip.Addr{}, netip.Addr{} // the kernel refuses to change a translation
-				outdated[e.original] = encodeFlow(f, e.mark)
+				outdated[e.original] = append(encodeFlow(f), encodeKnownInitiator(e)...)
 			}
-		} else if f, wanted := missing[e.reply]; wanted && (e.mark.Midstream() || c.Replaces != nil && c.Replaces(f, e.replied)) {
+		} else if f, wanted := missing[e.reply]; wanted && (e.midstream() || c.Replaces != nil && c.Replaces(f, e.replied)) {
 			reversed[e.original] = encodeTuple(nl.CTA_TUPLE_ORIG, e.original)
 		} else {
 			delete(missing, e.reply)
@@ -109,7 +114,7 @@ func (c Conntrack) Add(flows []Flow) (first error) {
 		return err
 	}
 	send := func(key flowKey, operation, flags int, data []byte, overtaken error) {
-		if err := conntrack(uint8(familyOf(key.from.Addr())), operation, flags|unix.NLM_F_ACK, data, nil); err != nil && !errors.Is(err, overtaken) {
+		if err := conntrack(key.family(), operation, flags|unix.NLM_F_ACK, data, nil); err != nil && !errors.Is(err, overtaken) {
 			first = cmp.Or(first, fmt.Errorf("add conntrack entry from %v to %v: %w", key.from, key.to, err))
 		}
 	}
@@ -117,7 +122,7 @@ func (c Conntrack) Add(flows []Flow) (first error) {
 		send(key, nl.IPCTNL_MSG_CT_DELETE, 0, data, unix.ENOENT)
 	}
 	for key, f := range missing {
-		send(key, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_CREATE|unix.NLM_F_EXCL, encodeFlow(f, 0), unix.EEXIST)
+		send(key, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_CREATE|unix.NLM_F_EXCL, encodeFlow(f), unix.EEXIST)
 	}
 	for key, data := range outdated {
 		send(key, nl.IPCTNL_MSG_CT_NEW, 0, data, unix.ENOENT)
@@ -127,13 +132,10 @@ func (c Conntrack) Add(flows []Flow) (first error) {
 
 // listFlows calls each for TCP and UDP in zone 0.
 func listFlows(each func(flowEntry)) error {
-	err := conntrack(unix.AF_UNSPEC, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, nil, func(m []byte) bool {
-		m = m[min(len(m), nl.SizeofNfgenmsg):]
-		e := parseFlow(m)
-		if p := e.original.protocol; (p == unix.IPPROTO_TCP || p == unix.IPPROTO_UDP) && attribute(m, nl.CTA_ZONE) == nil {
+	err := listEntries(unix.AF_UNSPEC, func(e flowEntry, _ []byte) {
+		if p := e.original.protocol; (p == unix.IPPROTO_TCP || p == unix.IPPROTO_UDP) && !e.zoned {
 			each(e)
 		}
-		return true
 	})
 	if err != nil {
 		return fmt.Errorf("list conntrack entries: %w", err)
@@ -150,9 +152,13 @@ func parseFlow(m []byte) (e flowEntry) {
 	e.open = e.original.protocol != unix.IPPROTO_TCP || bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_STATE)) == tcpEstablished
 	flags := bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL)) >> 8 // flags, mask
 	e.liberal = flags&tcpLiberal != 0
-	if m := Mark(bigEndian(attribute(m, nl.CTA_MARK)) & MarkMask); m.Midstream() || m == MarkDenied {
-		e.mark = m
+	e.zoned = attribute(m, nl.CTA_ZONE) != nil
+	e.helped = attribute(m, ctaHelper) != nil
+	if parent := attribute(m, ctaParent); parent != nil {
+		e.parent = parseTuple(parent)
 	}
+	e.marked = Mark(bigEndian(attribute(m, nl.CTA_MARK))&MarkMask) == MarkMidstream
+	e.labels = parseLabels(attribute(m, ctaLabels))
 	return e
 }
 
@@ -181,18 +187,26 @@ func nested(kind uint16, attributes ...[]byte) []byte {
 }
 
 // encodeFlow has the reply tuple without translation. The kernel changes it for CTA_NAT_SRC and CTA_NAT_DST.
-// had is the mark of the entry: other programs may use the same bits, so they are written only for a change.
-func encodeFlow(f Flow, had Mark) []byte {
+func encodeFlow(f Flow) []byte {
 	b := slices.Concat(encodeTuple(nl.CTA_TUPLE_ORIG, f.key()), encodeTuple(nl.CTA_TUPLE_REPLY, f.key().reversed()),
 		leaf(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, uint32(f.Timeout/time.Second))),
 		encodeNAT(ctaNATSource, f.NATFrom), encodeNAT(ctaNATTarget, f.NATTo))
-	if f.Mark != had {
-		b = append(b, encodeMark(f.Mark)...)
-	}
 	if !f.TCP {
 		return b
 	}
 	return append(b, encodeTCP(leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished}))...)
+}
+
+// encodeKnownInitiator removes the mark and the labels of an entry that began in midstream. Other programs may use the
+// bits of the mark, and the kernel refuses labels for an entry without room, so only what the entry has is written.
+func encodeKnownInitiator(e flowEntry) (b []byte) {
+	if e.marked {
+		b = encodeMark(0)
+	}
+	if had := e.labels & (LabelMidstream | LabelPickedUp); had != 0 {
+		b = append(b, encodeLabels(0, had)...)
+	}
+	return b
 }
 
 // encodeNAT returns nothing for the zero address.

@@ -18,9 +18,9 @@ func TestEncodedFlowIsParsed(t *testing.T) {
 			return netip.AddrPortFrom(addr, uint16(random.Uint32()))
 		}
 		f := Flow{From: end(), To: end(), TCP: n%3 == 0, Timeout: time.Duration(random.IntN(1<<20)) * time.Second}
-		f.Mark = []Mark{0, MarkRecheck, MarkAssumed, MarkDenied}[random.IntN(4)]
-		want := flowEntry{original: f.key(), reply: f.key().reversed(), timeout: f.Timeout, open: true, liberal: f.TCP, mark: f.Mark}
-		if got := parseFlow(encodeFlow(f, 0)); got != want {
+		want := flowEntry{original: f.key(), reply: f.key().reversed(), timeout: f.Timeout, open: true, liberal: f.TCP}
+		want.labels = Labels(random.Uint64())
+		if got := parseFlow(append(encodeFlow(f), encodeLabels(want.labels, want.labels)...)); got != want {
 			t.Fatalf("got %+v, want %+v", got, want)
 		}
 	}

@@ -14,3 +14,6 @@ func (Conntrack) Add([]Flow) error { return unsupported() }
 func (Conntrack) Revise([]netip.Prefix, func(Connection) Revision) (int, error) {
 	return 0, unsupported()
 }
+
+// EndRelated returns an error that matches errors.ErrUnsupported.
+func (Conntrack) EndRelated(func(Connection) bool) error { return unsupported() }

@@ -134,3 +134,27 @@ func compareChanges(a, b Change) int {
 		a.Prefix.Compare(b.Prefix),
 	)
 }
+
+// Common returns before with only the prefixes that have the same peer in after. A device in that state passes no packet
+// that a device in the state before or after would not pass. The peers keep their sessions.
+func Common(before, after Desired) Desired {
+	wanted := make(map[trust.GatewayID][]netip.Prefix, len(after.Peers))
+	for _, p := range after.Peers {
+		wanted[p.ID] = p.Allowed
+	}
+	common := func(had, want []netip.Prefix) []netip.Prefix {
+		if slices.Equal(had, want) {
+			return had
+		}
+		return slices.DeleteFunc(slices.Clone(had), func(p netip.Prefix) bool { return !slices.Contains(want, p) })
+	}
+	before.Peers = slices.Clone(before.Peers)
+	for i, p := range before.Peers {
+		before.Peers[i].Allowed = common(p.Allowed, wanted[p.ID])
+	}
+	if before.Exit.Peer != after.Exit.Peer {
+		after.Exit.Prefixes = nil
+	}
+	before.Exit.Prefixes = common(before.Exit.Prefixes, after.Exit.Prefixes)
+	return before
+}

@@ -86,6 +86,25 @@ func TestExtendedRulesAndTheirWarnings(t *testing.T) {
 	}
 }
 
+func TestLocalRuleWithoutEffectIsAWarning(t *testing.T) {
+	m := newMeshWithExits()
+	lima := m.Members[1]
+	for text, want := range map[string]string{
+		"deny from site:zurich to any":           "does not stop connections to other organisations",
+		"deny from org:uni to 10.2.0.7":          "",
+		"outbound deny from 10.2.0.7 to org:uni": "",
+		"deny from 10.2.0.7 to site:lima":        "do not arrive from the mesh",
+		"deny from org:uni to site:zurich":       "filters only the connections to this site",
+		"outbound deny from 10.1.0.7 to org:uni": "leaves through this gateway",
+		"outbound deny from site:zurich to any":  "leaves through this gateway",
+	} {
+		got := m.LocalWarnings(mustParse(t, text).Rules, []Member{lima})[0]
+		if !strings.Contains(got, want) || want == "" && got != "" {
+			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+}
+
 func TestNextHolderInheritsNoAllowRule(t *testing.T) {
 	const text = "allow from 10.99.0.1 to any\nallow from 10.3.0.0/25 to any\ndeny from any to any\n"
 	m := newMeshWithExits()

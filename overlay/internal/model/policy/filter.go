@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -182,6 +183,20 @@ func (f Filter) Denies() bool {
 	return f.Public != nil || len(f.OutboundRules) > 0 || slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
 }
 
+// Equal reports whether two filters have the same rules for the same addresses.
+func (f Filter) Equal(g Filter) bool {
+	same := func(a, b map[Who][]netip.Prefix) bool { return maps.EqualFunc(a, b, slices.Equal) }
+	switch {
+	case !slices.Equal(f.Rules, g.Rules), !slices.Equal(f.Within, g.Within), !slices.Equal(f.OutboundRules, g.OutboundRules):
+		return false
+	case !same(f.Groups, g.Groups), !same(f.Targets, g.Targets), !same(f.OutboundTargets, g.OutboundTargets):
+		return false
+	case f.Public == nil || g.Public == nil:
+		return f.Public == g.Public
+	}
+	return f.Public.Equal(*g.Public)
+}
+
 // Flow is the first packet of a connection.
 type Flow struct {
 	From, To netip.Addr
@@ -190,12 +205,18 @@ type Flow struct {
 }
 
 // Match returns the first rule that fits; if none does, one without a text, which allows.
-func (f Filter) Match(c Flow) Rule {
+func (f Filter) Match(c Flow) Rule { return f.match(c, false) }
+
+// MatchEstablished is Match for a connection that is established, to which a rule with NewOnly does not apply.
+func (f Filter) MatchEstablished(c Flow) Rule { return f.match(c, true) }
+
+func (f Filter) match(c Flow, established bool) Rule {
 	if c.Protocol == ICMPv6 {
 		c.Protocol = ICMP
 	}
 	for i := range f.Rules {
 		switch r := &f.Rules[i]; {
+		case r.NewOnly && established:
 		case r.Protocol != 0 && r.Protocol != c.Protocol:
 		case r.Low != 0 && (c.Port < r.Low || c.Port > r.High):
 		case contains(f.Targets, r.To, c.To) && contains(f.Groups, r.From, c.From):

@@ -32,6 +32,37 @@ func (m Mesh) Warnings(rules []Rule) map[int]string {
 	return warnings
 }
 
+// LocalWarnings is Warnings for the local rules of a gateway, which filter only the packets that pass that gateway.
+// sharing has that gateway first, and then the other gateways of its LAN.
+func (m Mesh) LocalWarnings(rules []Rule, sharing []Member) map[int]string {
+	warnings := m.Warnings(rules)
+	if len(sharing) == 0 {
+		return warnings
+	}
+	self := sharing[0]
+	hasAttached := slices.ContainsFunc(sharing, func(s Member) bool { return len(s.Attached) > 0 })
+	isOwnLAN := func(p netip.Prefix) bool { return p.IsValid() && cidr.CoveredBy(p, self.Granted) }
+	for i, r := range rules {
+		switch {
+		case warnings[i] != "" || r.To.DNS || r.namesCertificate():
+		case r.Outbound && (!self.is(r.From) || r.From.Prefix.IsValid() && !slices.ContainsFunc(self.Prefixes, r.From.Prefix.Overlaps)):
+			warnings[i] = fmt.Sprintf("no connection from %s leaves through this gateway; put the rule into the signed policy", r.From.plain())
+		case r.Outbound:
+		case self.NotInternet == nil && !self.isDestination(r.To):
+			warnings[i] = fmt.Sprintf("a local rule filters only the connections to this site, and %s is elsewhere; put the rule into the signed policy", r.To.plain())
+		case isOwnLAN(r.From.Prefix) && !hasAttached && !m.hasStandaloneMember(self):
+			warnings[i] = fmt.Sprintf("%s is at this site, so its connections do not arrive from the mesh; "+
+				"use an outbound rule for other organisations, or the signed policy for your own sites", r.From.plain())
+		}
+	}
+	return warnings
+}
+
+// hasStandaloneMember reports whether a member of the site of self reaches that site through the mesh.
+func (m Mesh) hasStandaloneMember(self Member) bool {
+	return slices.ContainsFunc(m.Members, func(s Member) bool { return s.Standalone && s.Organisation == self.Organisation && s.Site == self.Site })
+}
+
 // linter has the facts about a mesh that the warnings need. Its check methods return a warning, or "".
 type linter struct {
 	Mesh

@@ -95,7 +95,12 @@ const (
 	ExitsIPv6      Capabilities = 1 << 23 // the same for IPv6
 	HasExitNode    Capabilities = 1 << 35 // sends the internet traffic of its site to an exit node
 
+	KeepsDefaults04 Capabilities = 1 << 51 // has the defaults of site.Release04; only the gateway itself reads the bit
+
 	ExtendedACL Capabilities = 1 << 48 // enforces outbound rules, the destinations internet and dns, and the holders of prefixes
+
+	PolicyNotInForce Capabilities = 1 << 49 // has the policy of Record.Policy, and has not installed its rules yet
+	Unfiltered       Capabilities = 1 << 50 // forwards packets that no ACL filters, as with keepHost or a flowtable
 
 	PolicyUnconfirmed Capabilities = 1 << 31 // rolls back the policy of Record.Policy unless it is confirmed
 	FollowsDocument   Capabilities = 1 << 44 // follows signer lists, revoked issuing keys and the imports of its organisation

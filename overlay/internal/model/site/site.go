@@ -16,8 +16,10 @@ import (
 
 // Model is the site of this gateway. It is immutable. Its addresses are those of the mesh unless a field says otherwise.
 type Model struct {
-	Self   Member   // ahead of the published record
-	Others []Member // the other members of the site, with valid records, whether they answer or not
+	// Compatibility has the defaults that this gateway keeps from an earlier release.
+	Compatibility Compatibility
+	Self          Member   // ahead of the published record
+	Others        []Member // the other members of the site, with valid records, whether they answer or not
 	// Attachments are the interfaces of this gateway that lead to attached peers.
 	Attachments []Attachment
 	// Map translates between the LANs of this gateway and the mesh.

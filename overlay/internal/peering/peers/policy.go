@@ -38,11 +38,12 @@ type Policy struct {
 
 // policyState is the part of a Registry that holds the ACL.
 type policyState struct {
-	current atomic.Pointer[Policy]      // never nil
-	local   atomic.Pointer[localPolicy] // nil: none
-	loaded  time.Time                   // when this run began
-	awaited bool                        // this run began with a document's signers, so a policy exists
-	mu      sync.Mutex                  // keeps an older ACL from being written last
+	current  atomic.Pointer[Policy]       // never nil
+	local    atomic.Pointer[localPolicy]  // nil: none
+	enforced atomic.Pointer[RulesVersion] // nil before the first SetEnforced
+	loaded   time.Time                    // when this run began
+	awaited  bool                         // this run began with a document's signers, so a policy exists
+	mu       sync.Mutex                   // keeps an older ACL from being written last
 }
 
 // Policy returns the current ACL, never nil. Do not change it.
@@ -109,21 +110,48 @@ func (g *Registry) OwnOrganisation() string {
 // Rules returns all rules that this gateway enforces.
 func (g *Registry) Rules() []policy.Rule { return g.WithLocalRules(g.SignedRules()) }
 
+// RulesVersion identifies the signed ACL and the local rules. Comparable.
+type RulesVersion struct {
+	signed *Policy
+	local  *localPolicy
+}
+
+// RulesVersion returns the current version.
+func (g *Registry) RulesVersion() RulesVersion {
+	return RulesVersion{g.Policy(), g.policy.local.Load()}
+}
+
+// SetEnforced notes the version whose rules and imports the data path has, and reports whether the version is new.
+func (g *Registry) SetEnforced(v RulesVersion) (changed bool) {
+	before := g.policy.enforced.Swap(&v)
+	return before == nil || *before != v
+}
+
+// Enforces reports whether the data path has the signed ACL with a stamp. A gateway begins with its stored ACL.
+func (g *Registry) Enforces(stamp trust.PolicyStamp) bool {
+	v := g.policy.enforced.Load()
+	return v == nil || v.signed.Stamp == stamp
+}
+
 // PolicyPending is the text of the rule that denies everything until the ACL has arrived. Peers read it in verdicts.
 const PolicyPending = "the policy has not arrived yet"
 
-// SignedRules returns the rules of the organisation, which deny everything while PolicyMissing returns an error.
+// SignedRules returns the rules of the organisation. While PolicyMissing returns an error, these rules deny all new
+// connections, and established connections keep the verdicts of the previous ACL. If that ACL is lost, they deny everything.
 func (g *Registry) SignedRules() []policy.Rule {
-	if err := g.PolicyMissing(); err != nil {
-		kept := slices.DeleteFunc(slices.Clone(g.Policy().Rules), policy.Rule.Inbound) // outbound rules and DNS rules
-		have := g.Policy()
-		isNew := have.Raw == nil && have.lost.Stamp == (trust.PolicyStamp{}) && !errors.Is(err, errNoOwnGateway)
-		if isNew || errors.Is(err, errPolicyDamaged) { // the missing policy may have outbound rules
-			kept = append(kept, policy.Rule{Text: PolicyPending, NewOnly: true, Outbound: true})
-		}
-		return append(kept, policy.Rule{Text: PolicyPending, NewOnly: true})
+	have := g.Policy()
+	err := g.PolicyMissing()
+	switch {
+	case err == nil:
+		return have.Rules
+	case have.lost.Stamp != trust.PolicyStamp{}, errors.Is(err, errPolicyDamaged):
+		return []policy.Rule{{Text: PolicyPending}, {Text: PolicyPending, Outbound: true}, {Text: PolicyPending, To: policy.Who{DNS: true}}}
 	}
-	return g.Policy().Rules
+	pending := []policy.Rule{{Text: PolicyPending, NewOnly: true}}
+	if have.Raw == nil && !errors.Is(err, errNoOwnGateway) { // the missing policy may have outbound rules
+		pending = append(pending, policy.Rule{Text: PolicyPending, NewOnly: true, Outbound: true})
+	}
+	return slices.Concat(pending, have.Rules)
 }
 
 // WithLocalRules returns what this gateway would enforce with some signed rules. Local rules only narrow a document.

@@ -48,6 +48,7 @@ type Config struct {
 	LANs     *router.LANs
 	Host     interface {
 		WithOwnAddresses([]record.Route) []record.Route
+		Unenforced() error
 	} // router.Host
 	Port     interface{ Relay(*link.RelayLimits) } // link.Port
 	Listener Listener
@@ -61,6 +62,7 @@ type Config struct {
 	Preshares   bool                          // the device takes preshared keys
 	Metered     bool                          // the uplink is paid by volume
 	Standalone  bool                          // the initial value of SetStandalone
+	Defaults04  bool                          // the value of record.KeepsDefaults04
 	Software    string
 	Names       func() [32]byte          // returns record.Record.Names; may be nil
 	Homes       func() []trust.GatewayID // returns record.Record.Homes; may be nil
@@ -247,6 +249,12 @@ func (p *Publisher) Draft() record.Record {
 	}
 	r.EndpointNames = p.cfg.EndpointNames[:min(len(p.cfg.EndpointNames), record.MaxEndpointNames)]
 	r.Capabilities |= record.ComparesDigests | record.KnowsLeaves | record.FollowsDocument | p.cfg.Registry.LocalPolicyCapabilities()
+	if !p.cfg.Registry.Enforces(r.Policy) {
+		r.Capabilities |= record.PolicyNotInForce
+	}
+	if p.cfg.Host.Unenforced() != nil {
+		r.Capabilities |= record.Unfiltered
+	}
 	if p.cfg.Homes != nil {
 		r.Homes = p.cfg.Homes()
 	}
@@ -262,6 +270,9 @@ func (p *Publisher) Draft() record.Record {
 	}
 	if p.cfg.Unconfirmed != nil && p.cfg.Unconfirmed() {
 		r.Capabilities |= record.PolicyUnconfirmed
+	}
+	if p.cfg.Defaults04 {
+		r.Capabilities |= record.KeepsDefaults04
 	}
 	if p.cfg.ECN {
 		r.Capabilities |= record.PropagatesECN

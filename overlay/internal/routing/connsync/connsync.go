@@ -293,7 +293,7 @@ func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
 	if f.Timeout < time.Second || f.NATPorts != [2]uint16{} || from.Is4() != to.Is4() || from != cmp.Or(f.NATFrom, f.From.Addr()) || s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to) {
 		return false
 	}
-	return !f.Mark.Midstream() && (s.between(from, to, local) || s.between(to, from, local))
+	return !f.Midstream && (s.between(from, to, local) || s.between(to, from, local))
 }
 
 // asForwarded returns a flow that a NAT rule of the host has translated, such as that of a container, as another gateway
@@ -346,7 +346,7 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req pee
 		case !s.needed(f, granted):
 		case f.Unreplied:
 			// The other gateway may have forwarded the replies to an inbound flow. With UDP, only this entry tells it so.
-			inboundUDP := !f.TCP && f.Mark != hostnet.MarkDenied && !cidr.CoveredBy(cidr.Host(s.cfg.Map.ToMesh(f.From.Addr())), granted)
+			inboundUDP := !f.TCP && !cidr.CoveredBy(cidr.Host(s.cfg.Map.ToMesh(f.From.Addr())), granted)
 			if (req.Copies || inboundUDP) && len(copies) < maxFlows {
 				copies = append(copies, tracked(f))
 			}

@@ -79,7 +79,7 @@ func TestStandbyCopiesTheFlowsWhoseInitiatorIsKnown(t *testing.T) {
 		f.NATFrom = netip.MustParseAddr(as)
 		return f
 	}
-	marked := func(f hostnet.Flow, m hostnet.Mark) hostnet.Flow { f.Mark = m; return f }
+	midstream := func(f hostnet.Flow) hostnet.Flow { f.Midstream = true; return f }
 	mapped := flow("10.2.0.9:701", "10.7.7.5:2049", true, time.Hour)
 	mapped.NATTo = netip.MustParseAddr("192.168.1.5")
 	want := []hostnet.Flow{
@@ -93,9 +93,9 @@ func TestStandbyCopiesTheFlowsWhoseInitiatorIsKnown(t *testing.T) {
 	}
 	denied := flow("10.2.0.9:443", "10.7.0.5:40000", true, time.Hour)
 	tables[0].flows = append(slices.Clone(want),
-		marked(denied, hostnet.MarkDenied), // the standby applies its own rules
-		marked(flow("10.2.0.9:444", "10.7.0.5:40000", true, time.Hour), hostnet.MarkAssumed),
-		marked(flow("10.7.0.5:50000", "10.2.0.9:22", true, time.Hour), hostnet.MarkRecheck),
+		denied, // the standby applies its own rules
+		midstream(flow("10.2.0.9:444", "10.7.0.5:40000", true, time.Hour)),
+		midstream(flow("10.7.0.5:50000", "10.2.0.9:22", true, time.Hour)),
 		flow("10.7.1.5:40000", "10.7.0.5:22", true, time.Hour),         // between two LANs
 		flow("192.168.1.6:40000", "10.2.0.9:5004", false, time.Minute), // should be mapped
 		flow("10.2.0.9:701", "10.7.7.6:2049", true, time.Hour),         // should be mapped
@@ -187,11 +187,12 @@ func TestGatewayGetsCopiesBackOnlyAfterItsStart(t *testing.T) {
 func TestInboundUDPFlowIsCopiedWithoutAReply(t *testing.T) {
 	_, services, tables := newPair(t)
 	inbound := flow("10.2.0.9:700", "10.7.0.5:53", false, time.Minute)
-	tables[0].flows = []hostnet.Flow{inbound, flow("10.2.0.9:701", "10.7.0.5:53", false, time.Minute), flow("10.7.0.5:702", "10.2.0.9:53", false, time.Minute)}
+	tables[0].flows = []hostnet.Flow{inbound, flow("10.7.0.5:702", "10.2.0.9:53", false, time.Minute)}
 	for i := range tables[0].flows {
 		tables[0].flows[i].Unreplied = true
 	}
-	tables[0].flows[1].Mark, services[1].answers, inbound.Unreplied = hostnet.MarkDenied, startRounds, true
+	services[1].answers = startRounds
+	inbound.Unreplied = true
 	if _, err := services[1].copy(t.Context()); err != nil || !slices.Equal(tables[1].flows, []hostnet.Flow{inbound}) {
 		t.Errorf("got %v, %v; want %v", tables[1].flows, err, inbound)
 	}

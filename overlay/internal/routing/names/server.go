@@ -141,7 +141,7 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 		reply.RecursionAvailable = true
 	case attached || local && (s.cfg.ExitNode != "" || len(s.current().Upstream) > 0):
 		s.fill(ctx, reply, q, local, allOtherNames)
-	case local:
+	case local && !s.cfg.Routes.Site().Compatibility.NoPublicNames:
 		s.fill(ctx, reply, q, local, publicNames)
 	default:
 		s.fill(ctx, reply, q, local, noOtherNames)

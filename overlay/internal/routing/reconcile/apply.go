@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -20,6 +21,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
+var errRulesChanged = errors.New("the ACL has changed during the pass")
+
 // apply is one pass: it computes the desired state and applies the difference.
 func (c *Reconciler) apply(ctx context.Context) error {
 	c.mu.Lock()
@@ -28,8 +31,17 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		c.nextPass = nil
 	}
 	c.mu.Unlock()
+	for {
+		if err := c.applyOnce(ctx); !errors.Is(err, errRulesChanged) {
+			return err
+		}
+	}
+}
+
+func (c *Reconciler) applyOnce(ctx context.Context) error {
 	buf := scratchPool.Get().(*scratch)
 	defer scratchPool.Put(buf)
+	rules := c.cfg.Registry.RulesVersion()
 	in := c.inputs(buf)
 	want, model := engine.Compute(in), c.buildSite(in)
 	c.addPools(in, &want)
@@ -37,30 +49,27 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	if len(before.Others) == 0 && len(model.Others) > 0 { // a new standby needs the attached peers before it can become active
 		c.publishSite(model)
 	}
+	host := c.hostState(in, want, model)
+	if c.cfg.Registry.RulesVersion() != rules { // the imports may be of one document, and the rules of the next
+		c.site.Store(before)
+		return errRulesChanged
+	}
 	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now())) // before the routes move
 	had := c.Desired()
-	changes := engine.Diff(had, want)
-	held := func() []netip.Prefix { return c.held(in, want) }
-	if !slices.Equal(had.Held, want.Held) { // the reply to a packet from a new prefix must not follow a default route
-		c.cfg.Host.Hold(held)
-	}
-	filter := c.updateFilter(in, want, len(changes) > 0) // after Hold, so that no further flow begins on a default route
-	c.switching.Lock()
-	if err := c.cfg.Device.Apply(ctx, changes); err != nil {
-		c.switching.Unlock()
-		return fmt.Errorf("configure device: %w", err)
-	}
-	routeMTU := c.routeMTUs(want)
-	if stack := c.cfg.Device.Netstack(); stack != nil {
-		stack.SetRouteMTUs(routeMTU)
-		stack.SetFilter(filter)
+	if err := c.closeFirst(ctx, want, host); err != nil {
+		return err
 	}
 	added := newPeers(had, want)
-	c.initiate(added)
-	c.cfg.Peers.Configured(want.Peers)
-	lan := c.LANRoutes()
-	c.applied.Store(&applied{desired: want})
-	c.switching.Unlock()
+	err := c.configureDevice(ctx, want, func() {
+		if stack := c.cfg.Device.Netstack(); stack != nil {
+			stack.SetRouteMTUs(host.RouteMTU)
+		}
+		c.initiate(added)
+		c.cfg.Peers.Configured(want.Peers)
+	})
+	if err != nil {
+		return err
+	}
 	if err := c.UpdateStack(); err != nil {
 		return fmt.Errorf("configure network stack: %w", err)
 	}
@@ -68,28 +77,73 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	c.monitorActive(want, buf)
 	c.reportChanges(had, want, added)
 
-	err := c.cfg.Host.Apply(ctx, router.State{
-		Site:      model,
-		Overlay:   c.cfg.Self.Overlay,
-		MTU:       c.cfg.MTU,
-		Routes:    hostRoutes(want),
-		Pools:     unannouncedPools(want),
-		Exported:  c.exported(model, want),
-		Announced: model.Self.Announced,
-		Address:   c.cfg.Self.Certificate().Address,
-		ViaExit:   want.Exit.Prefixes,
-		RouteMTU:  routeMTU,
-		LAN:       lan,
-		Filter:    filter,
-		Expiries:  func() []fw.Expiry { return c.expiries(want) },
-		Held:      held,
-	})
+	err = c.cfg.Host.Apply(ctx, host)
+	if c.cfg.Registry.SetEnforced(rules) {
+		c.cfg.Publisher.Trigger()
+	}
 	c.publishSite(model)
 	c.publishExit(model, had.Exit, want.Exit)
 	c.cfg.Discovery.CheckRoaming()
 	if err != nil {
 		return fmt.Errorf("configure host: %w", err)
 	}
+	return nil
+}
+
+// hostState returns what a desired state needs on the host.
+func (c *Reconciler) hostState(in engine.Inputs, want engine.Desired, model *site.Model) router.State {
+	return router.State{
+		Site:      model,
+		Overlay:   c.cfg.Self.Overlay,
+		MTU:       c.cfg.MTU,
+		Routes:    hostRoutes(want),
+		Exported:  c.exported(model, want),
+		Announced: model.Self.Announced,
+		Address:   c.cfg.Self.Certificate().Address,
+		ViaExit:   want.Exit.Prefixes,
+		RouteMTU:  c.routeMTUs(want),
+		LAN:       c.LANRoutes(),
+		Filter:    c.filterFor(in, want),
+		Expiries:  func() []fw.Expiry { return c.expiries(want) },
+		Held:      func() []netip.Prefix { return c.held(in, want) },
+	}
+}
+
+// closeFirst takes from the device the prefixes that want lacks, and then installs the rules of want. Before the rules
+// change, the gateway passes a part of what the old state allows, and afterwards a part of what the new state allows.
+// So no packet passes that both states deny. A failover changes no rule, and moves its prefixes in one step.
+func (c *Reconciler) closeFirst(ctx context.Context, want engine.Desired, host router.State) error {
+	had := c.Desired()
+	sameRules := host.Filter.Equal(c.filter) && slices.Equal(host.Announced, c.announced) && slices.Equal(had.Held, want.Held)
+	if sameRules {
+		return nil
+	}
+	common := engine.Common(had, want)
+	if len(engine.Diff(had, common)) > 0 {
+		if err := c.configureDevice(ctx, common, func() {}); err != nil {
+			return err
+		}
+	}
+	if stack := c.cfg.Device.Netstack(); stack != nil {
+		stack.SetFilter(host.Filter)
+	}
+	if len(engine.Diff(common, want)) > 0 { // otherwise Host.Apply is early enough
+		c.cfg.Host.Prepare(host)
+	}
+	c.filter = host.Filter
+	c.announced = host.Announced
+	return nil
+}
+
+// configureDevice gives the device a state, and calls configured before the lookups see that state.
+func (c *Reconciler) configureDevice(ctx context.Context, want engine.Desired, configured func()) error {
+	c.switching.Lock()
+	defer c.switching.Unlock()
+	if err := c.cfg.Device.Apply(ctx, engine.Diff(c.Desired(), want)); err != nil {
+		return fmt.Errorf("configure device: %w", err)
+	}
+	configured()
+	c.applied.Store(&applied{desired: want})
 	return nil
 }
 
@@ -178,16 +232,14 @@ func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 	return out
 }
 
-// updateFilter returns the ACL for a desired state. If the device is about to change, it first installs a filter for
-// both the old and the new peers, so that no packet is evaluated with an unknown source site.
-func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes bool) policy.Filter {
+// filterFor returns the ACL for a desired state.
+func (c *Reconciler) filterFor(in engine.Inputs, want engine.Desired) policy.Filter {
 	registry := c.cfg.Registry
 	rules := registry.Rules()
-	before := c.senders
-	c.senders = nil
 	if len(rules) == 0 && len(c.cfg.ExitNodes) == 0 && c.Site().Self.Exit == 0 {
 		return policy.Filter{}
 	}
+	var senders []policy.Member
 	for _, a := range in.Announcements {
 		if i, ok := findPeer(want, a.ID); ok {
 			member := site.Member{Placement: a.Placement(), Overlay: a.Overlay}
@@ -203,29 +255,19 @@ func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes
 				sender.Internet = want.Exit.Prefixes
 			}
 			sender.Prefixes = want.Peers[i].Allowed
-			c.senders = append(c.senders, sender)
+			senders = append(senders, sender)
 		}
 	}
 	if len(want.Exit.Prefixes) > 0 {
-		c.senders = append(c.senders, policy.Member{Site: internet, Prefixes: want.Exit.Prefixes})
+		senders = append(senders, policy.Member{Site: internet, Prefixes: want.Exit.Prefixes})
 	}
-	unsynced := slices.ContainsFunc(c.Site().Redundant(), func(m site.Member) bool {
+	filter := c.Filter(rules, senders)
+	filter.Observer = c.cfg.Observer
+	filter.Unsynced = slices.ContainsFunc(c.Site().Redundant(), func(m site.Member) bool {
 		r, ok := registry.Get(m.ID)
 		return ok && (r.Capabilities&record.CopiesAllFlows == 0 || !m.Alive && !r.Left)
 	})
-	filter := func(senders []policy.Member) policy.Filter {
-		f := c.Filter(rules, senders)
-		f.Observer, f.Unsynced = c.cfg.Observer, unsynced
-		return f
-	}
-	if changes {
-		both := filter(slices.Concat(before, c.senders))
-		c.cfg.Host.SetFilter(both, hostRoutes(want))
-		if stack := c.cfg.Device.Netstack(); stack != nil {
-			stack.SetFilter(both)
-		}
-	}
-	return filter(c.senders)
+	return filter
 }
 
 // reportChanges logs and emits the changes of peers, routes and conflicts.

@@ -143,6 +143,9 @@ func (c *Reconciler) closedAtExit(m *site.Model) (networks, public []netip.Prefi
 			open = append(open, cidr.Host(addr))
 		}
 	}
+	if m.Compatibility.ExitAddressesClosed {
+		public = nil
+	}
 	public = cidr.Without(cidr.Sorted(public), open)
 	return cidr.Difference(cidr.Normalize(networks), slices.Concat(open, public)), public
 }

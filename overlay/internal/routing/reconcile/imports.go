@@ -32,7 +32,9 @@ func (c *Reconciler) importFilter() engine.ImportFilter {
 	c.mu.Unlock()
 	own := c.cfg.Self.Chain().Delegation
 	f.Organisation = own.Organisation
-	f.Ranges = own.Ranges
+	if !c.cfg.Compatibility.OwnPrefixesAreForeign {
+		f.Ranges = own.Ranges
+	}
 	if b := c.cfg.Registry.Boundary(); b != nil && b.Imports != nil {
 		f.Declared = []engine.Import{}
 		for _, i := range b.Imports {

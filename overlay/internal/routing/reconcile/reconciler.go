@@ -70,6 +70,7 @@ type Config struct {
 	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
 	Exports func() bool
 
+	Compatibility    site.Compatibility
 	Map              netmap.Table
 	Redistribute     bool           // a routing daemon redistributes the attached prefixes too
 	AttachedPrefixes []netip.Prefix // the initial value of SetAttachedPrefixes
@@ -105,7 +106,8 @@ type Reconciler struct {
 	// Used by apply only.
 	announcements announcementCache
 	drains        drains
-	senders       []policy.Member
+	filter        policy.Filter // see closeFirst
+	announced     []netip.Prefix
 
 	mu               sync.Mutex // guards all below; nothing is called under it
 	lan              []hostnet.LANRoute

@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
@@ -32,18 +33,22 @@ import (
 // failingHost records the state that it is given and returns err.
 type failingHost struct {
 	router.Host
-	got  router.State
-	err  error
-	hold func([]netip.Prefix) // may be nil
+	got       router.State
+	err       error
+	installed func(router.State) // is called by Prepare and Apply; may be nil
 }
 
-func (h *failingHost) Hold(held func() []netip.Prefix) {
-	if h.hold != nil {
-		h.hold(held())
+func (h *failingHost) Prepare(want router.State) {
+	if h.installed != nil {
+		h.installed(want)
 	}
 }
 
-func (h *failingHost) Apply(_ context.Context, want router.State) error { h.got = want; return h.err }
+func (h *failingHost) Apply(_ context.Context, want router.State) error {
+	h.Prepare(want)
+	h.got = want
+	return h.err
+}
 
 // stub is prober, port and listener.
 type stub struct{ applied atomic.Bool }
@@ -124,8 +129,8 @@ func TestOnlyAValidatedPeerIsConfigured(t *testing.T) {
 // The reply to a packet from the new prefix would follow the default route.
 func TestNewPrefixIsUnreachableBeforeTheDeviceAcceptsItsPackets(t *testing.T) {
 	f, held := newFixture(t), false
-	f.host.hold = func(prefixes []netip.Prefix) {
-		held = held || slices.Contains(prefixes, netip.MustParsePrefix("10.2.0.0/16")) && len(f.c.cfg.Device.Peers()) == 0
+	f.host.installed = func(s router.State) {
+		held = held || slices.Contains(s.Held(), netip.MustParsePrefix("10.2.0.0/16")) && len(f.c.cfg.Device.Peers()) == 0
 	}
 	f.SetPath(f.two.ID, "192.0.2.9:17946", true)
 	f.Table.KeyValidated(f.two.ID, f.two.WireGuard)
@@ -266,4 +271,52 @@ func TestUnavailableExitIsNoWarningDuringTheStart(t *testing.T) {
 		}
 		f.c.started = f.c.started.Add(-adoptionTime)
 	}
+}
+
+// Neither the old state nor the new state admits the peer's prefix: one has a deny rule, and the other lacks the import.
+func TestDeviceNeverHasAPrefixUnderTheRulesOfAStateWithoutIt(t *testing.T) {
+	f, prefix := newFixture(t), netip.MustParsePrefix("10.2.0.0/16")
+	f.SetPath(f.two.ID, "192.0.2.9:17946", true)
+	f.Table.KeyValidated(f.two.ID, f.two.WireGuard)
+	device := &observedDevice{Device: f.c.cfg.Device, prefix: prefix}
+	f.c.cfg.Device = device
+	denies := false
+	device.changed = func() {
+		if device.has && !denies {
+			t.Error("the device has the prefix, and the host has no deny rule")
+		}
+	}
+	f.host.installed = func(s router.State) {
+		denies = s.Filter.Denies()
+		device.changed()
+	}
+	for _, imported := range []bool{true, false, true, false} {
+		rules, imports := []policy.Rule{{}}, []engine.Import(nil)
+		if !imported {
+			rules, imports = nil, []engine.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}}
+		}
+		f.Registry.SetLocalPolicy(rules, false)
+		f.c.SetImports(imports)
+		if f.mustApply(t); device.has != imported {
+			t.Fatalf("imported is %v, and the device has the prefix: %v", imported, device.has)
+		}
+	}
+}
+
+// observedDevice follows one prefix.
+type observedDevice struct {
+	wgdev.Device
+	prefix  netip.Prefix
+	has     bool
+	changed func()
+}
+
+func (d *observedDevice) Apply(ctx context.Context, changes engine.Changes) error {
+	for _, c := range changes {
+		if c.Prefix == d.prefix {
+			d.has = c.Op == engine.AddPrefix
+			d.changed()
+		}
+	}
+	return d.Device.Apply(ctx, changes)
 }

@@ -45,6 +45,7 @@ func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 		Placement: site.Placement{Site: site.Of(chain), Standalone: chain.Certificate.Address.IsValid() || c.cfg.Publisher.Standalone()},
 		Overlay:   self.Overlay, Granted: self.Granted(), Attached: site.AttachedOf(attachments, configured), Exit: c.offeredExit(),
 	}}
+	m.Compatibility = c.cfg.Compatibility
 	m.Self.Clients = site.ClientsOf(attachments, m.Self.Granted)
 	m.HostRouted = c.hostRouted()
 	m.HostNetworks = c.hostNetworks()

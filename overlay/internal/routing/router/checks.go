@@ -49,7 +49,6 @@ func (h *kernel) check() {
 	onHost.Announced = h.mapped(*want).OnHost(want.Announced)
 	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
 	c.neighbours, _ = facts.Neighbours() // without them fewer sources are tried
-	h.endDenied()
 	var attached []string
 	for _, a := range clampRules(want.Site.Attachments) {
 		attached = append(attached, a.Link)

@@ -29,7 +29,7 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 	}
 	granted := h.grantedOnHost(want)
 	public := slices.DeleteFunc(onHost.PublicRoutes(), func(r hostnet.HostRoute) bool {
-		return !onHost.LeavesHost(r) || cidr.CoveredBy(r.Prefix, granted)
+		return want.Site.Compatibility.ExitUsesDefaultRoutes || !onHost.LeavesHost(r) || cidr.CoveredBy(r.Prefix, granted)
 	})
 	exit.Uplinks = linksOf(slices.Concat(onHost.Uplinks(), public))
 	for _, link := range exit.Uplinks {

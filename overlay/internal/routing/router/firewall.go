@@ -14,7 +14,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -27,13 +26,15 @@ type firewall struct {
 	table  *fw.Firewall // nil: nftables is left alone
 
 	repair, diagnose loop.Trigger
-	aclChanged       loop.Trigger
+	changed          func() // reports another result of unenforced
 
-	denies   atomic.Bool  // the ACL has a deny rule
-	blocked  atomic.Bool  // a foreign chain certainly drops all new forwarded connections of one direction
-	warning  sync.Mutex   // held by warnUnannounced, so that an older result is never reported last
-	networks []fw.Network // guarded by warning
-	last     *fw.Desired  // used by the goroutine of Host.Apply only
+	denies   atomic.Bool           // the ACL has a deny rule
+	failure  atomic.Pointer[error] // why the rules are not in the kernel; nil if they are
+	diverted atomic.Bool           // policy routing leads packets past the overlay
+	blocked  atomic.Bool           // a foreign chain certainly drops all new forwarded connections of one direction
+	warning  sync.Mutex            // held by warnUnannounced, so that an older result is never reported last
+	networks []fw.Network          // guarded by warning
+	last     *fw.Desired           // used by the goroutine of Host.Apply only
 }
 
 const (
@@ -47,7 +48,8 @@ const (
 
 // openFirewall deletes the table of the last run or, with cfg.Adopt, keeps it until it is replaced.
 func openFirewall(cfg Config) (*firewall, error) {
-	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger(), aclChanged: loop.NewTrigger()}
+	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger()}
+	f.changed = cfg.Listener.AnnouncementChanged
 	if err := fw.RemoveTraces(f.link); err != nil {
 		f.report.Log.Debug("cannot remove the traces of the last run", "err", err)
 	}
@@ -76,18 +78,9 @@ func (f *firewall) apply(want fw.Desired) {
 	if f.table != nil {
 		f.warn(f.table.Apply(want))
 	} else {
-		f.warnUnenforced(errors.New("it needs nftables, without keepHost"))
+		f.warnUnenforced(errNoTable)
 	}
 	f.diagnose.Fire()
-}
-
-// setFilter changes only the ACL.
-func (f *firewall) setFilter(filter policy.Filter) {
-	if f.last != nil && filter.Denies() {
-		want := *f.last
-		want.Policy = filter
-		f.apply(want)
-	}
 }
 
 // lacksAttached reports whether the table has no rules for one of the interfaces.
@@ -125,11 +118,46 @@ func (f *firewall) warnUnannounced() {
 	f.report.Set(CheckUnannounced, append(blockedWarnings(f.table.Blocked(), f.link), droppedWarnings(f.table.Dropped(), f.networks, f.link)...)...)
 }
 
-func (f *firewall) warnUnenforced(err error) {
-	if !f.denies.Load() {
-		err = nil
+var errNoTable = errors.New("it needs nftables, without keepHost")
+
+// unenforced says why the ACL has no effect on some packets, or returns nil.
+func (f *firewall) unenforced() error {
+	if f.table == nil {
+		return errNoTable
 	}
-	f.report.WarnIf("firewall policy", "the policy of this organisation is NOT enforced here", err)
+	if err := f.failure.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// CheckOffload names the warning about a flowtable that bypasses the ACL. It is stable.
+const CheckOffload = "flow-offload"
+
+// warnUnenforced takes the reason why the rules are not in the kernel, which may be nil.
+func (f *firewall) warnUnenforced(err error) {
+	if f.denies.Load() {
+		f.report.WarnIf("firewall policy", "the policy of this organisation is NOT enforced here", err)
+	} else {
+		f.report.Set("firewall policy")
+	}
+	var offloaded []finding.Finding
+	if f.table != nil && f.table.Offloaded() != "" {
+		offloaded = append(offloaded, finding.Finding{
+			Cause: f.table.Offloaded() + " offloads flows, whose packets then bypass the ACL, so a deny rule does not stop them",
+			Fix: "switch flow offloading off, on OpenWrt in the general settings of the firewall; " +
+				fmt.Sprintf("or add iifname != %q oifname != %[1]q to the rule with flow add, and load the flowtable again", f.link),
+		})
+		err = cmp.Or(err, errors.New(offloaded[0].Cause))
+	}
+	f.report.Set(CheckOffload, offloaded...)
+	var failure *error
+	if err != nil {
+		failure = &err
+	}
+	if before := f.failure.Swap(failure); (before == nil) != (failure == nil) {
+		f.changed()
+	}
 }
 
 // warn sets or clears the warnings about a missing table. It returns the pause until a retry, or 0 for none.
@@ -180,15 +208,13 @@ func (f *firewall) run(ctx context.Context, check func()) {
 	}
 }
 
-// runChecks calls check whenever diagnose fires, until ctx ends. Its pause can last minutes after a check that got
-// little CPU, so a new ACL ends the pause: check stops the connections that the ACL denies.
+// runChecks calls check whenever diagnose fires, until ctx ends.
 func (f *firewall) runChecks(ctx context.Context, check func()) {
 	for {
 		began := time.Now()
 		check()
 		select {
 		case <-ctx.Done():
-		case <-f.aclChanged:
 		case <-time.After(rulesShare*time.Since(began) - rulesPause):
 		}
 		if !waitForRules(ctx, f.diagnose, rulesPause, 0) {
@@ -268,6 +294,7 @@ func (f *firewall) checkPolicyRouting(lans []netip.Prefix) {
 			Fix:   "give the main table's specific routes precedence, also where that rule is created at boot", Command: d.Fix,
 		})
 	}
+	f.diverted.Store(len(found) > 0)
 	f.report.Set(CheckPolicyRouting, found...)
 }
 

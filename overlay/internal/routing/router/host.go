@@ -60,11 +60,10 @@ type Host interface {
 
 	// SetKernelPort sets the listen port of the kernel's WireGuard device, which is opened after the host.
 	SetKernelPort(port uint16)
-	// SetFilter installs an ACL ahead of Apply, and stops the connections that the ACL denies to and from new peers.
-	// routes is State.Routes of that Apply.
-	SetFilter(f policy.Filter, routes []netip.Prefix)
-	// Hold installs ahead of Apply the unreachable routes that State.Held adds.
-	Hold(held func() []netip.Prefix)
+	// Prepare installs the nftables rules and the unreachable routes of a state, before the device gets its new prefixes.
+	Prepare(want State)
+	// Unenforced says why this host does not enforce an ACL, or returns nil.
+	Unenforced() error
 	// CountHits gives the Observer of the ACL the hits that it does not have yet.
 	CountHits() error
 	// BlockedExit returns the families in which a firewall of this host keeps all connections of the mesh from the internet.
@@ -77,7 +76,7 @@ type Host interface {
 	RoutedToStandby() []netip.Prefix
 	// RedirectDNS delivers the queries for port 53 that no socket takes to the listener with the same address.
 	RedirectDNS(listeners []netip.AddrPort) error
-	// Apply configures the host. Calls of Apply, SetFilter and Hold must not overlap.
+	// Apply configures the host. Calls of Apply and Prepare must not overlap.
 	Apply(ctx context.Context, want State) error
 
 	// SetBypass installs the routes that keep the gateway's own packets to endpoints and prefixes out of the overlay.
@@ -105,7 +104,6 @@ type State struct {
 	Overlay   netip.Addr
 	MTU       int
 	Routes    []netip.Prefix       // routed into the overlay
-	Pools     []netip.Prefix       // those of Routes that are pools of leaves, and that no peer announces
 	Exported  []netip.Prefix       // those of Routes and of the attachments that a routing daemon is to redistribute
 	Announced []netip.Prefix       // behind this gateway
 	ViaExit   []netip.Prefix       // what the device sends to the exit node now
@@ -131,7 +129,7 @@ type Port interface {
 type Listener interface {
 	// HostChanged reports a change of the host's addresses or routes, or of Host.BlockedExit.
 	HostChanged()
-	// AnnouncementChanged reports that LANs.Priority or Host.WithOwnAddresses has another result.
+	// AnnouncementChanged reports that LANs.Priority, Host.WithOwnAddresses or Host.Unenforced has another result.
 	AnnouncementChanged()
 	// Rank reports whether another gateway of the site announces a prefix with addr, and whether this one is preferred.
 	Rank(addr netip.Addr) (shared, first bool)

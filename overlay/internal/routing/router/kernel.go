@@ -13,29 +13,29 @@ import (
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
 // kernel is the Host of a gateway with a TUN device. It uses netlink and nftables.
 type kernel struct {
-	cfg         Config
-	net         *hostnet.Host
-	fw          *firewall
-	attached    attachments
-	leaks       leakGuard
-	stale       *staleFlows
-	blockedExit atomic.Uint64 // a site.Exit
-	natUsage    atomic.Pointer[NATUsage]
-	own         ownAddresses
-	paired      atomic.Bool            // another gateway of the site announces one of its LANs
-	lastSource  netip.Addr             // fw.Desired.Source; only Apply uses the field
-	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
-	applied     atomic.Pointer[State]  // nil before the first Apply
-	installed   atomic.Pointer[State]  // applied, once nftables has its rules
-	reading     sync.Mutex             // held by refresh, so that older facts are never stored last
-	checking    sync.Mutex             // held by check, so that an older result is never reported last
-	judging     sync.Mutex             // held while conntrack entries get their marks, so that none gets an older verdict last
-	deniedEnded State                  // what the conntrack entries were last checked against; guarded by judging
+	cfg          Config
+	net          *hostnet.Host
+	fw           *firewall
+	attached     attachments
+	leaks        leakGuard
+	stale        *staleFlows
+	blockedExit  atomic.Uint64 // a site.Exit
+	natUsage     atomic.Pointer[NATUsage]
+	own          ownAddresses
+	paired       atomic.Bool            // another gateway of the site announces one of its LANs
+	uplinks      []string               // see uplinksSeen; only Apply and Prepare use the field
+	lastSource   netip.Addr             // fw.Desired.Source; only Apply uses the field
+	kernelPort   atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
+	applied      atomic.Pointer[State]  // nil before the first Apply
+	reading      sync.Mutex             // held by refresh, so that older facts are never stored last
+	checking     sync.Mutex             // held by check, so that an older result is never reported last
+	relatedEnded policy.Filter          // the ACL of the last endRelated; only Apply uses the field
 
 	forwarding atomic.Pointer[[2]Forwarding] // nil unless the traffic is watched
 	testing    sync.Mutex                    // held while test packets are sent and counted
@@ -162,12 +162,17 @@ func (h *kernel) Bypasses(addr netip.Addr) bool {
 	return f.HasBypass(addr) || f.Alone(addr)
 }
 
-func (h *kernel) SetBypass(ctx context.Context, facts hostnet.Facts, endpoints []netip.Addr, prefixes []netip.Prefix) (bool, error) {
+// udpPorts returns the ports from which the gateway sends to its peers.
+func (h *kernel) udpPorts() []uint16 {
 	ports := []uint16{h.cfg.Port.LocalPort()}
 	if inner := h.kernelPort.Load(); inner != nil {
 		ports = append(ports, *inner)
 	}
-	changed, err := h.net.SetBypass(ctx, facts, ports, endpoints, prefixes)
+	return ports
+}
+
+func (h *kernel) SetBypass(ctx context.Context, facts hostnet.Facts, endpoints []netip.Addr, prefixes []netip.Prefix) (bool, error) {
+	changed, err := h.net.SetBypass(ctx, facts, h.udpPorts(), endpoints, prefixes)
 	if changed && ctx.Err() == nil && !errors.Is(err, hostnet.ErrClosed) {
 		err = errors.Join(err, h.refresh())
 	}
@@ -187,17 +192,17 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 
 func (h *kernel) apply(ctx context.Context, want State) error {
 	if err := h.refresh(); err != nil {
+		h.Prepare(want) // the ACL does not wait for new facts
 		return err
 	}
 	attached := want.Site.Attachments
 	if h.fw.lacksAttached(clampRules(attached)) {
 		h.fw.addAttached(h.firewallRules(want, h.Facts()))
-		h.aclInstalled(&want)
-		h.endDenied() // before the interface is up, because the rules admit every connection that conntrack has
 	}
 	errs := []error{h.attached.apply(ctx, attached, h.LANAddresses(want.Announced), want.Exported, h.Facts().IPv6)}
 	if len(attached) > 0 { // announced prefixes may lie behind them
 		if err := h.refresh(); err != nil {
+			h.Prepare(want)
 			return errors.Join(append(errs, err)...)
 		}
 	}
@@ -262,13 +267,15 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		announced: cidr.Difference(want.Announced, want.Site.Masqueraded()), masqueraded: want.Site.Masqueraded(),
 		sources: slices.Concat(want.Announced, d.Addresses), attached: want.attachedSources(),
 		mapping: mapped, viaExit: rules.KillSwitch, isExit: want.Site.Self.Exit != 0,
-		snatExempt: snatExempt(rules, onHost),
+		snatExempt: snatExempt(rules, onHost), denies: want.denies(onHost),
+		unrouted: slices.DeleteFunc(slices.Clone(want.Announced), func(p netip.Prefix) bool { return len(facts.InterfaceFor(p)) > 0 }),
 	})
 	if !h.cfg.Adopt || h.applied.Load() != nil { // after a takeover packets wait for the first pass, so check revises
 		h.stale.revise(h.fw.generation())
 	}
 	h.applied.Store(&want)
-	h.aclInstalled(&want)
+	h.endRelated(want)
+	h.fw.diagnose.Fire()
 	return errors.Join(errs...)
 }
 
@@ -304,6 +311,7 @@ func (h *kernel) Run(ctx context.Context) error {
 	if h.fw.table != nil {
 		wg.Go(func() { h.watchMisrouted(ctx) })
 		wg.Go(func() { h.watchUntracked(ctx) })
+		wg.Go(func() { h.watchLeaks(ctx) })
 		wg.Go(func() { h.watchTransit(ctx) })
 		wg.Go(func() { h.watchExit(ctx) })
 		wg.Go(func() { h.watchNATUsage(ctx) })

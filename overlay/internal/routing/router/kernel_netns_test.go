@@ -18,7 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
@@ -83,39 +82,18 @@ func TestMappedPrefixNeverFollowsTheDefaultRoute(t *testing.T) {
 	})
 }
 
-func TestHoldAddsUnreachableRoutesAndKeepsTheOthers(t *testing.T) {
+func TestPrepareAddsUnreachableRoutesAndKeepsTheOthers(t *testing.T) {
 	onGateway(t, Config{}, func(h Host, want State) error {
 		want.Held = func() []netip.Prefix { return prefixes("10.2.0.0/24") }
 		err := h.Apply(t.Context(), want)
-		h.Hold(func() []netip.Prefix { return prefixes("10.3.0.0/24") })
+		want.Held = func() []netip.Prefix { return prefixes("10.3.0.0/24") }
+		h.Prepare(want)
 		for addr, want := range map[string]bool{"10.2.0.5": false, "10.3.0.5": false, "10.4.0.5": true} {
 			if got := followsDefaultRoute(addr); got != want {
 				t.Errorf("%s follows the default route: %v, want %v", addr, got, want)
 			}
 		}
 		return err
-	})
-}
-
-// The conntrack entry is from the last run, or from another gateway. The phone has not connected yet.
-func TestDeniedConnectionIsStoppedBeforeItsPeerIsAttached(t *testing.T) {
-	rules, err := policy.Parse("acl", "deny from any to any")
-	if err != nil {
-		t.Fatal(err)
-	}
-	onGateway(t, Config{}, func(h Host, want State) error {
-		flows := []hostnet.Flow{{From: netip.MustParseAddrPort("10.66.0.7:40000"), To: netip.MustParseAddrPort("10.1.0.5:22"), TCP: true, Timeout: time.Hour}}
-		check := func(when string) error {
-			var marks []hostnet.Mark
-			err := hostnet.Conntrack{}.Flows(func(f hostnet.Flow) { marks = append(marks, f.Mark) })
-			if len(marks) != 1 || marks[0] != hostnet.MarkDenied {
-				t.Errorf("%s: the entries have the marks %#x, want %#x", when, marks, hostnet.MarkDenied)
-			}
-			return err
-		}
-		want.Filter, want.Site.Attachments = policy.At(policy.Member{}, rules, nil), []site.Attachment{{Interface: "wg0", MTU: 1420}}
-		want.Site.Self.Attached = []record.Attached{{Prefix: netip.MustParsePrefix("10.66.0.7/32")}}
-		return errors.Join(hostnet.Conntrack{}.Add(flows), h.Apply(t.Context(), want), check("after Apply"), hostnet.Conntrack{}.Add(flows), check("after another copy"))
 	})
 }
 
@@ -225,74 +203,12 @@ func TestFlowToALeafIsStoppedBeforeTheDeviceHasTheLeaf(t *testing.T) {
 			want.Filter = policy.At(self, rules, nil)
 			err := h.Apply(t.Context(), want)
 			check("before the lookup", 0)
-			h.SetFilter(policy.At(self, rules, []policy.Member{leaf}), leaf.Prefixes)
+			want.Filter = policy.At(self, rules, []policy.Member{leaf})
+			h.Prepare(want)
 			check("after the lookup", 53)
 			return err
 		})
 	}
-}
-
-// A standby has no session with the leaves whose flows it copies.
-func TestCopiedFlowOfALeafMeetsTheRulesWhenItsSessionBegins(t *testing.T) {
-	self := policy.Member{Organisation: "lab"}
-	leaf := policy.Member{Organisation: "uni", Prefixes: prefixes("10.200.0.7/32")}
-	rules, err := policy.Parse("acl", "allow from org:uni to any udp 54\ndeny from any to any")
-	if err != nil {
-		t.Fatal(err)
-	}
-	onGateway(t, Config{}, func(h Host, want State) error {
-		table, _ := ConntrackOf(h)
-		from := netip.MustParseAddrPort("10.200.0.7:5000")
-		check := func(when string, deniedPort uint16) {
-			entries := 0
-			err := table.Flows(func(f hostnet.Flow) {
-				if f.From != from {
-					return
-				}
-				entries++
-				if (f.Mark == hostnet.MarkDenied) != (f.To.Port() == deniedPort) {
-					t.Errorf("%s: the flow to %v has the mark %#x", when, f.To, f.Mark)
-				}
-			})
-			if err != nil || entries != 2 {
-				t.Errorf("%s: conntrack has %d of 2 flows: %v", when, entries, err)
-			}
-		}
-		want.Announced = prefixes("10.1.0.0/24")
-		want.Pools = prefixes("10.200.0.0/16")
-		want.Routes = want.Pools
-		want.Filter = policy.At(self, rules, nil)
-		err := errors.Join(h.Apply(t.Context(), want), table.Add([]hostnet.Flow{
-			{From: from, To: netip.MustParseAddrPort("10.1.0.5:53"), Timeout: time.Hour},
-			{From: from, To: netip.MustParseAddrPort("10.1.0.5:54"), Timeout: time.Hour},
-		}))
-		check("without a session", 0)
-		h.SetFilter(policy.At(self, rules, []policy.Member{leaf}), leaf.Prefixes)
-		check("with a session", 53)
-		return err
-	})
-}
-
-func TestFlowIsStoppedBeforeItsPrefixIsImported(t *testing.T) {
-	self := policy.Member{Organisation: "lab"}
-	peer := policy.Member{Organisation: "uni", Prefixes: prefixes("10.200.0.0/24")}
-	rules := []policy.Rule{{Outbound: true}}
-	flow := hostnet.Flow{From: netip.MustParseAddrPort("10.1.0.5:5000"), To: netip.MustParseAddrPort("10.200.0.7:53"), Timeout: time.Hour}
-	onGateway(t, Config{}, func(h Host, want State) error {
-		var table hostnet.Conntrack
-		want.Announced = prefixes("10.1.0.0/24")
-		want.Filter = policy.At(self, rules, nil)
-		err := errors.Join(h.Apply(t.Context(), want), table.Add([]hostnet.Flow{flow}))
-		h.SetFilter(policy.At(self, rules, []policy.Member{peer}), peer.Prefixes)
-		denied := false
-		err = errors.Join(err, table.Flows(func(f hostnet.Flow) {
-			denied = denied || f.To == flow.To && f.Mark == hostnet.MarkDenied
-		}))
-		if !denied {
-			t.Error("the flow is not denied")
-		}
-		return err
-	})
 }
 
 // ACL rules name the source address of a gateway's containers, so a withdrawal at either gateway must not change that address.

@@ -39,6 +39,9 @@ func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 	if len(s.Senders) == 0 {
 		return s
 	}
+	if want.Site.Compatibility.RulesBypassExit {
+		s.Exempt = onHost.BeforeExit
+	}
 	s.Mesh = withoutHostRoutes(want.Held(), want.Overlay, onHost)
 	s.Uplinks = linksOf(onHost.Uplinks())
 	if len(s.Uplinks) == 0 { // the default route is missing at boot, and while its link is configured again
@@ -104,6 +107,7 @@ func parseKillSwitch(data []byte) (stored storedKillSwitch, _ error) {
 	}
 	hasLongLink := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return len(s.Link) > maxLinkName })
 	hasBadUplink := slices.ContainsFunc(stored.Uplinks, func(name string) bool { return name == "" || len(name) > maxLinkName })
+	hasLongLink = hasLongLink || slices.ContainsFunc(stored.Exempt, func(s hostnet.Selector) bool { return len(s.Link) > maxLinkName })
 	if stored.Interface == "" || len(stored.Interface) > maxLinkName || hasLongLink || hasBadUplink {
 		return stored, errors.New("an interface name is missing or too long")
 	}

@@ -7,13 +7,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// leakGuard keeps packets for the mesh from leaving through an uplink, unencrypted and with the uplink's source
-// address. Not safe for concurrent use.
+// leakGuard has the unreachable routes, with which a sender gets an error at once. They also keep packets for the mesh
+// off the default route where fw.Egress is missing: with KeepHost, and while no gateway runs. Not safe for concurrent use.
 type leakGuard struct {
 	guard    *hostnet.Guard
 	link     string
@@ -42,29 +40,9 @@ func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []neti
 	return h.leaks.guard.Set(h.leaks.routes)
 }
 
-// unreachableRules has nftables back up the unreachable routes that are in effect, because systemd-networkd deletes
-// routes that it has not made (ManageForeignRoutes in networkd.conf(5)).
-func (h *kernel) unreachableRules(want State, onHost hostnet.Facts) fw.Unreachable {
-	routed := cidr.Sorted(want.Routes)
-	unrouted := slices.DeleteFunc(slices.Clone(want.Held()), func(p netip.Prefix) bool {
-		_, found := slices.BinarySearchFunc(routed, p, netip.Prefix.Compare)
-		return found
-	})
-	u := fw.Unreachable{Prefixes: withoutHostRoutes(unrouted, want.Overlay, onHost), Uplinks: linksOf(onHost.Uplinks())}
-	if len(u.Uplinks) == 0 && h.fw.last != nil { // the default route is missing while its link is configured again
-		u.Uplinks = h.fw.last.Unreachable.Uplinks
-	}
-	if len(u.Uplinks) == 0 {
-		return fw.Unreachable{}
-	}
-	return u
-}
-
-func (h *kernel) Hold(held func() []netip.Prefix) {
-	if !h.leaks.owned { // the interface has no routes yet, or has those of the last run
-		return
-	}
-	_ = h.leaks.guard.Add(slices.DeleteFunc(routable(h.Facts(), held()), func(p netip.Prefix) bool { // Apply reports the error
+// addUnreachable adds unreachable routes, and keeps the others.
+func (h *kernel) addUnreachable(held []netip.Prefix) {
+	_ = h.leaks.guard.Add(slices.DeleteFunc(routable(h.Facts(), held), func(p netip.Prefix) bool { // Apply reports the error
 		_, found := slices.BinarySearchFunc(h.leaks.routes, p, netip.Prefix.Compare)
 		return found
 	}))

@@ -25,7 +25,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
 	rules.Addresses = hostAddresses(onHost)
 	rules.KillSwitch = h.killSwitch(want, onHost)
-	rules.Unreachable = h.unreachableRules(want, onHost)
+	rules.Egress = h.egressRules(want, onHost, inSite)
 	for _, other := range want.Site.Others {
 		for _, addr := range other.NextHops {
 			rules.Gateways = append(rules.Gateways, cidr.Host(addr))
@@ -38,7 +38,9 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		rules.Ports, rules.Expiries = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}, want.Expiries()
 	}
 	rules.Source = h.sourceAddress(want, onHost)
-	rules.PeerSources = peerSources(attached, want.Announced)
+	if !want.Site.Compatibility.TunnelAddressesStay {
+		rules.PeerSources = peerSources(attached, want.Announced)
+	}
 	rules.CountUntracked = true
 	rules.CountSources = len(want.Site.Redundant()) > 0
 	rules.CountTransit = rules.CountSources || h.paired.Load() // see lossMonitor for other gateways

@@ -20,13 +20,15 @@ type flowPaths struct {
 	held        []netip.Prefix // unreachable while they are not routed
 	announced   []netip.Prefix // without those in SNAT mode
 	masqueraded []netip.Prefix // announced, in SNAT mode
+	unrouted    []netip.Prefix // announced, and still behind the default route
 	sources     []netip.Prefix // that packets into the mesh may have
 	attached    []netip.Prefix
 	snatExempt  []netip.Prefix
 	mapping     netmap.Table
 	viaExit     fw.KillSwitch
 	isExit      bool
-	generation  uint64 // of the nftables table, which may have been missing before each generation
+	denies      func(hostnet.Connection) bool // predicts the verdict of the ACL; may be nil
+	generation  uint64                        // of the nftables table, which may have been missing before each generation
 }
 
 // staleFlows deletes the conntrack entries whose route or NAT has changed. The kernel decides about NAT with the first
@@ -78,7 +80,7 @@ func (s *staleFlows) leaveExit() {
 
 func (s *staleFlows) reviseLocked(now flowPaths) {
 	if tests := staleTests(s.revised, now); len(tests) > 0 { // reading the table takes 20 ms or more
-		n, err := hostnet.Forget(everywhere, tests.match)
+		n, err := hostnet.Forget(everywhere, func(c hostnet.Connection) bool { return tests.match(c) && !now.keepsInitiator(c) })
 		if err != nil { // usually a kernel without conntrack
 			s.log.Debug("cannot read conntrack entries", "err", err)
 			return
@@ -93,9 +95,14 @@ func (s *staleFlows) reviseLocked(now flowPaths) {
 // flowTests select conntrack entries.
 type flowTests []func(hostnet.Connection) bool
 
-// match never selects a denied entry, because the server's next packet would make a new entry of an outbound connection.
 func (tests flowTests) match(c hostnet.Connection) bool {
-	return c.Mark != hostnet.MarkDenied && slices.ContainsFunc(tests, func(test func(hostnet.Connection) bool) bool { return test(c) })
+	return slices.ContainsFunc(tests, func(test func(hostnet.Connection) bool) bool { return test(c) })
+}
+
+// keepsInitiator reports whether an entry must stay because the ACL denies its flow. Without the entry, the server's next
+// datagram would begin a flow in the opposite direction.
+func (p flowPaths) keepsInitiator(c hostnet.Connection) bool {
+	return p.denies != nil && p.fromTunnel(c) && p.denies(c)
 }
 
 // staleTests returns a test for each difference between two states.
@@ -108,6 +115,7 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 
 	// The connection has the source address of an uplink, and now goes to the mesh or to an announced LAN.
 	entered := notIn(slices.Concat(now.routed, now.announced), slices.Concat(before.routed, before.announced, before.masqueraded))
+	entered = append(notIn(entered, now.unrouted), notIn(cidr.Intersect(before.unrouted, now.announced), now.unrouted)...)
 	when(len(entered) > 0, func(c hostnet.Connection) bool { return !now.hasMeshSource(c) && within(entered, c.To) })
 
 	// The connection has a source address for the mesh, and now follows the routes of the host.

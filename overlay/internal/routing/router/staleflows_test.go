@@ -55,10 +55,6 @@ func TestEntriesAreStaleWhenTheirRouteOrNATChanges(t *testing.T) {
 		if got := tests.match(entry); got != c.stale {
 			t.Errorf("%s: stale is %t, want %t", name, got, c.stale)
 		}
-		entry.Mark = hostnet.MarkDenied
-		if tests.match(entry) {
-			t.Errorf("%s: a denied entry is deleted", name)
-		}
 		if len(staleTests(c.now, c.now)) > 0 {
 			t.Errorf("%s: conntrack is read without a change", name)
 		}

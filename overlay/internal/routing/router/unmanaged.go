@@ -57,8 +57,8 @@ func (*unmanaged) Refresh([]netip.Prefix) error                     { return nil
 func (*unmanaged) Check()                                           {}
 func (*unmanaged) WithdrawOwnAddresses()                            {}
 func (*unmanaged) SetKernelPort(uint16)                             {}
-func (*unmanaged) SetFilter(policy.Filter, []netip.Prefix)          {}
-func (*unmanaged) Hold(func() []netip.Prefix)                       {}
+func (*unmanaged) Prepare(State)                                    {}
+func (*unmanaged) Unenforced() error                                { return nil }
 func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.BypassRoute)    {}
 func (*unmanaged) Apply(context.Context, State) error               { return nil }
 func (*unmanaged) Run(ctx context.Context) error                    { <-ctx.Done(); return nil }

@@ -62,12 +62,16 @@ var Roles = map[string]Role{
 	FileLedger:           Local,
 	FileExports:          Local,
 	FileSigners:          Local,
+	FileCompatibility:    Local,
 	"issuer.leaves":      Local,
 	"attached.revoked":   Local,
 	"policy.lost":        Local,
 	"policy.unconfirmed": Local,
 	"drained":            Local,
 }
+
+// FileCompatibility exists while a gateway keeps the defaults of an earlier release.
+const FileCompatibility = "compatibility"
 
 // fileInventory tells a lost Replicated file from a file that never existed, and keeps the loss across restarts.
 const fileInventory = "inventory"

@@ -34,3 +34,5 @@ func (s stub) RecordPublished(*record.Record)                      { s.calls.Add
 func (s stub) LocalRoutesChanged()                                 { s.calls.Add("routes changed") }
 func (stub) WithOwnAddresses(routes []record.Route) []record.Route { return routes }
 func (stub) Relay(*link.RelayLimits)                               {}
+
+func (stub) Unenforced() error { return nil }

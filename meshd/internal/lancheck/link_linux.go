@@ -1,0 +1,12 @@
+package lancheck
+
+import "github.com/vishvananda/netlink"
+
+// linkKind returns the kind of an interface, as ip -d link names it, or "".
+func linkKind(index int) string {
+	link, err := netlink.LinkByIndex(index)
+	if err != nil {
+		return ""
+	}
+	return link.Type()
+}

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package lancheck
+
+func linkKind(int) string { return "" }

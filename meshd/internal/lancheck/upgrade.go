@@ -1,0 +1,76 @@
+package lancheck
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// PartlyRoutedWarnings names the announced prefixes of which a part has only the default route. A gateway up to 0.5.0
+// sent the packets for that part to its uplink. A gateway that has only its uplink stands beside its router, and gets no warning.
+func PartlyRoutedWarnings(announced []netip.Prefix, mesh string) []string {
+	uplinks := uplinkDevices()
+	hasLAN := slices.ContainsFunc(lans(mesh), func(n network) bool {
+		return !slices.Contains(uplinks, n.device) && slices.ContainsFunc(announced, n.prefix.Overlaps)
+	})
+	if !hasLAN || len(uplinks) == 0 {
+		return nil
+	}
+	partly := slices.Clone(announced)
+	for n := range routed(mesh) {
+		partly = slices.DeleteFunc(partly, func(p netip.Prefix) bool { return n.prefix.Bits() <= p.Bits() && n.prefix.Overlaps(p) })
+	}
+	if len(partly) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("after the restart, packets from other sites for the parts of %s that have no route here are dropped, "+
+		"unless the default router has an address of this site; if hosts of these prefixes are behind the default route, add a route for them", join(partly))}
+}
+
+// NestedLANWarnings names the unannounced networks on the interfaces that a container has in place of network cards.
+// A gateway up to 0.4.0 took such a network for its own containers.
+func NestedLANWarnings(announced []netip.Prefix, mesh string) []string {
+	uplinks := uplinkDevices()
+	var nested []netip.Prefix
+	for _, n := range lans(mesh) {
+		if isVeth(n.device) && !slices.Contains(uplinks, n.device) && !slices.ContainsFunc(announced, n.prefix.Overlaps) {
+			nested = append(nested, n.prefix)
+		}
+	}
+	if len(nested) == 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("after the restart, the unannounced networks %s enter the mesh only if they are containers of this host; "+
+		"to keep a masqueraded LAN in the mesh, announce it, or add a NAT rule that names %s (docs/routing.md#which-sources-enter-the-mesh)", join(nested), mesh)}
+}
+
+func join(prefixes []netip.Prefix) string {
+	var texts []string
+	for _, p := range prefixes {
+		texts = append(texts, p.String())
+	}
+	return strings.Join(texts, ", ")
+}
+
+// uplinkDevices returns the interfaces with a default route.
+func uplinkDevices() (devices []string) {
+	onlyDefault := func(read func([]string) (network, bool)) func([]string) (network, bool) {
+		return func(fields []string) (network, bool) {
+			if n, ok := read(fields); ok && n.prefix.Bits() == 0 && !n.reject {
+				devices = append(devices, n.device)
+			}
+			return network{}, false
+		}
+	}
+	routesOf("/proc/net/route", onlyDefault(route4), "", nil)
+	routesOf("/proc/net/ipv6_route", onlyDefault(route6), "", nil)
+	return devices
+}
+
+// isVeth reports whether an interface has the name of a network card, and its other end in another network namespace.
+func isVeth(device string) bool {
+	i, err := net.InterfaceByName(device)
+	return err == nil && strings.HasPrefix(device, "eth") && linkKind(i.Index) == "veth"
+}

@@ -1,0 +1,32 @@
+package fw
+
+import "net/netip"
+
+// Egress drops the packets for the mesh, and from the mesh, that are about to leave through an uplink unencrypted.
+// The zero value drops nothing.
+type Egress struct {
+	Uplinks []string
+	// Mesh are the destinations that no packet may have on an uplink.
+	Mesh []netip.Prefix
+	// Own are the destinations that no packet out of a tunnel may have on an uplink.
+	Own []netip.Prefix
+	// Named are the parts of Mesh and Own for which the host has a route through an uplink.
+	Named []Subnet
+	// Ports are the UDP ports from which this host sends its encrypted packets.
+	Ports []uint16
+	// Addresses are those of the uplinks that are not in the mesh. A reply from such an address is not for the mesh.
+	Addresses []netip.Prefix
+}
+
+func (e Egress) applies() bool { return len(e.Uplinks) > 0 && len(e.Mesh)+len(e.Own) > 0 }
+
+// Leaks counts the packets that Egress has dropped.
+type Leaks struct {
+	FromMesh   uint64 // decrypted packets
+	Forwarded  uint64 // other packets that this host forwards
+	Local      uint64 // packets of this host
+	Generation uint64 // see Firewall.Generation
+}
+
+// leakChain counts and drops the packets that Egress keeps off the uplinks.
+const leakChain = "leak"

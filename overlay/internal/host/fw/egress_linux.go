@@ -1,0 +1,97 @@
+package fw
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+)
+
+// leakKind names a counter of leakChain.
+type leakKind int
+
+const (
+	leakFromTunnel leakKind = iota
+	leakForwarded
+	leakLocal
+)
+
+// egressChains returns the chains of d.Egress. The base chain comes after the routing decision and after all NAT, so the
+// result does not depend on how a packet has got to an uplink. Postrouting knows the incoming interface since Linux 5.5.
+func egressChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
+	e := d.Egress
+	if !e.applies() {
+		return nil
+	}
+	var all []chainRules
+	chain := func(name string, rules ...[][]expr.Any) {
+		all = append(all, chainRules{&nftables.Chain{Name: name}, slices.Concat(rules...)})
+	}
+	toEach := func(prefixes []netip.Prefix, target string) (rules [][]expr.Any) {
+		for _, p := range prefixes {
+			rules = append(rules, slices.Concat(matchAddress(p, destination), goTo(target)))
+		}
+		return rules
+	}
+
+	var encrypted [][]expr.Any
+	for _, port := range e.Ports {
+		encrypted = append(encrypted, slices.Concat(matchUDPPort(sourcePort, port), matchLocal(true), accept()))
+	}
+	var fromTunnel [][]expr.Any
+	if len(e.Own) > 0 {
+		fromTunnel = onEach(d.tunnels(link), matchInput, jumpTo("egress-own"))
+		chain("egress-own", toEach(e.Own, "egress-named"))
+	}
+	// The private prefixes have a chain of their own, so that their number costs the packets for the internet nothing.
+	private := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, site.Private) })
+	public := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return cidr.CoveredBy(p, site.Private) })
+	ranges := slices.DeleteFunc(slices.Clone(site.Private), func(p netip.Prefix) bool { return !slices.ContainsFunc(private, p.Overlaps) })
+	chain("egress", encrypted, fromTunnel, toEach(public, "egress-named"), toEach(ranges, "egress-private"))
+	chain("egress-private", toEach(private, "egress-named"))
+
+	var chosen [][]expr.Any
+	for _, s := range e.Named {
+		chosen = append(chosen, slices.Concat(matchOutput(s.Link), matchAddress(s.Prefix, destination), accept()))
+	}
+	if !d.missing.has(featureConntrack) {
+		for _, p := range e.Addresses {
+			chosen = append(chosen, slices.Concat(matchAddress(p, source), matchReply(), accept()))
+		}
+	}
+	chain("egress-named", chosen, oneRule(goTo(leakChain)))
+
+	hook := chainRules{baseChain("egress-hook", nftables.ChainHookPostrouting, priority), onEach(e.Uplinks, matchOutput, goTo("egress"))}
+	return append(all, leakCounters(link).chainRules, hook)
+}
+
+// matchLocal matches the packets that this host has sent, or else the packets that it forwards.
+func matchLocal(local bool) []expr.Any {
+	if local {
+		return compareMeta(expr.MetaKeyIIF, expr.CmpOpEq, hostOrder(0))
+	}
+	return compareMeta(expr.MetaKeyIIF, expr.CmpOpNeq, hostOrder(0))
+}
+
+func leakCounters(link string) countingChain[leakKind] {
+	c := newCountingChain[leakKind](&nftables.Chain{Name: leakChain})
+	c.add(leakFromTunnel, matchInput(link), countAndDrop())
+	c.add(leakForwarded, matchLocal(false), countAndDrop())
+	c.add(leakLocal, countAndDrop())
+	return c
+}
+
+// Leaks returns how many packets Egress has dropped since the table was installed.
+func (f *Firewall) Leaks() (Leaks, error) {
+	f.lock()
+	defer f.unlock()
+	if f.desired == nil || !f.desired.Egress.applies() {
+		return Leaks{Generation: f.installed}, nil
+	}
+	packets, err := leakCounters(f.link).read(f)
+	return Leaks{FromMesh: packets[leakFromTunnel], Forwarded: packets[leakForwarded], Local: packets[leakLocal], Generation: f.installed}, err
+}

@@ -1,0 +1,65 @@
+//go:build integration && linux
+
+package fw
+
+import (
+	"net/netip"
+	"testing"
+)
+
+// pm0 of the drawing is the uplink here, and lan0 stands for a tunnel.
+func TestPacketsOfTheMeshStayOffTheUplink(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, provider := newWorld(t)
+	gateway := new(peer)
+	p := netip.MustParsePrefix
+	far := []netip.Prefix{p("192.168.20.0/24"), p("fd20::/64")}
+	f := mustOpen(t, "lan0")
+	for name, tt := range map[string]struct {
+		egress                   Egress
+		forwarded, own, answered bool
+	}{
+		"for another site":          {egress: Egress{Mesh: far}},
+		"for another prefix":        {Egress{Mesh: []netip.Prefix{p("192.168.30.0/24"), p("2001:db8::/32")}}, true, true, true},
+		"a route names the prefix":  {Egress{Mesh: far, Named: []Subnet{{"pm0", far[0]}, {"pm0", far[1]}}}, true, true, true},
+		"on another uplink":         {egress: Egress{Mesh: far, Named: []Subnet{{"wan1", far[0]}, {"wan1", far[1]}}}},
+		"decrypted, for this site":  {egress: Egress{Own: far}, own: true, answered: true},
+		"from the uplink's address": {egress: Egress{Mesh: far, Addresses: []netip.Prefix{p("192.168.20.1/32"), p("fd20::1/128")}}, answered: true},
+	} {
+		tt.egress.Uplinks = []string{"pm0", "wan1"}
+		tt.egress.Named = append(tt.egress.Named, Subnet{"pm0", p("fd20::2/128")}) // neighbour discovery needs a connected network
+		mustApply(t, f, Desired{Egress: tt.egress})
+		for _, flow := range []struct {
+			from, to *peer
+			address  string
+			passes   bool
+		}{{lan, provider, "192.168.20.2:0", tt.forwarded}, {gateway, provider, "192.168.20.2:0", tt.own}, {provider, gateway, "192.168.20.1:0", tt.answered}} {
+			if _, _, err := connect(t, flow.from, flow.to, flow.address); (err == nil) != flow.passes {
+				t.Errorf("%s: connection to %s from process %d: %v", name, flow.address, flow.from.pid, err)
+			}
+		}
+		leaks, err := f.Leaks()
+		if err != nil || (leaks.FromMesh == 0) != tt.forwarded || tt.own && leaks.Local > 0 {
+			t.Errorf("%s: the counters are %+v, %v", name, leaks, err)
+		}
+	}
+}
+
+func TestOnlyTheGatewaysOwnDatagramsCountAsEncrypted(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, provider := newWorld(t)
+	egress := Egress{Uplinks: []string{"pm0"}, Mesh: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}, Ports: []uint16{17946}}
+	mustApply(t, mustOpen(t, "pm1"), Desired{Egress: egress})
+	for address, host := range map[string]*peer{"192.168.20.1:17946": new(peer), "192.168.10.2:17946": lan} {
+		sender := mustDialUDP(t, host, address, "192.168.20.2:7000")
+		receiver := mustDialUDP(t, provider, "192.168.20.2:7000", address)
+		if got := arrives(t, sender, receiver, host != lan); got != (host != lan) {
+			t.Errorf("the datagram from %s passes: %v", address, got)
+		}
+		_ = receiver.Close()
+	}
+}

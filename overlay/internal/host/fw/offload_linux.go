@@ -1,0 +1,83 @@
+package fw
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+)
+
+// A flowtable forwards the packets of established connections in the ingress hook, past all chains of the ACL
+// (Documentation/networking/nf_flowtable.rst). No rule in our tables can prevent that.
+
+// offloadTarget is the iptables target of OpenWrt 18.06 to 21.02.
+const offloadTarget = "FLOWOFFLOAD"
+
+// Offloaded returns the foreign chain that may offload the connections of a tunnel, as of the last Apply or Repair.
+// It returns "" if there is no such chain.
+func (f *Firewall) Offloaded() string {
+	f.lock()
+	defer f.unlock()
+	return f.foreignNAT.offloaded
+}
+
+// offloadingChain searches the forward chains and the targets of their jumps.
+func (r foreignRules) offloadingChain(tunnels []string) string {
+	for _, c := range r.forward {
+		if found := c.offloadingChain(c.base, tunnels, make(map[*nftables.Chain]bool)); found != nil {
+			return fmt.Sprintf("chain %s of table %s %s", found.Name, familyName(found.Table.Family), found.Table.Name)
+		}
+	}
+	return ""
+}
+
+func (c foreignChain) offloadingChain(chain *nftables.Chain, tunnels []string, visited map[*nftables.Chain]bool) *nftables.Chain {
+	if chain == nil || visited[chain] {
+		return nil
+	}
+	visited[chain] = true
+	for _, r := range c.rules.rulesOf(chain) {
+		if !slices.ContainsFunc(tunnels, func(link string) bool { return mayMatchLink(r, link) }) {
+			continue
+		}
+		if slices.ContainsFunc(r.Exprs, offloads) {
+			return chain
+		}
+		v, _ := verdictOf(r)
+		if found := c.offloadingChain(c.rules.chains[keyOf(chain.Table, v.Chain)], tunnels, visited); found != nil {
+			return found
+		}
+	}
+	return nil
+}
+
+func offloads(e expr.Any) bool {
+	switch e := e.(type) {
+	case *expr.FlowOffload:
+		return true
+	case *expr.Target:
+		return e.Name == offloadTarget
+	}
+	return false
+}
+
+// mayMatchLink is false if a rule compares the names of both interfaces so that neither interface can be link.
+func mayMatchLink(r *nftables.Rule, link string) bool {
+	name := append([]byte(link), 0)
+	excluded := make(map[expr.MetaKey]bool)
+	for i := 1; i < len(r.Exprs); i++ {
+		load, isMeta := r.Exprs[i-1].(*expr.Meta)
+		compare, isCmp := r.Exprs[i].(*expr.Cmp)
+		if !isMeta || !isCmp {
+			continue
+		}
+		// A name with a wildcard has no final NUL.
+		equal := bytes.HasPrefix(name, compare.Data) || bytes.HasPrefix(compare.Data, name)
+		if equal == (compare.Op == expr.CmpOpNeq) {
+			excluded[load.Key] = true
+		}
+	}
+	return !excluded[expr.MetaKeyIIFNAME] || !excluded[expr.MetaKeyOIFNAME]
+}

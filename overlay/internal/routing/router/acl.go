@@ -1,0 +1,106 @@
+package router
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+)
+
+// Prepare implements Host. Before the first Apply, the interface forwards nothing, or the rules of the last run apply.
+func (h *kernel) Prepare(want State) {
+	if h.applied.Load() == nil {
+		return
+	}
+	h.addUnreachable(want.Held())
+	h.fw.addAttached(h.firewallRules(want, h.Facts()))
+}
+
+// Unenforced implements Host.
+func (h *kernel) Unenforced() error { return h.fw.unenforced() }
+
+func (h *kernel) CountHits() error {
+	if h.fw.table == nil {
+		return nil
+	}
+	return h.fw.table.CountHits()
+}
+
+// endRelated ends the flows that a conntrack helper has admitted for a connection that the ACL now denies.
+func (h *kernel) endRelated(want State) {
+	if h.fw.table == nil || want.Filter.Equal(h.relatedEnded) {
+		return
+	}
+	var err error
+	if want.Filter.Denies() {
+		err = hostnet.Conntrack{}.EndRelated(want.denies(h.Facts()))
+	}
+	h.cfg.Report.WarnIf("firewall connections",
+		"flows that a conntrack helper has admitted, as for FTP, may outlast a deny rule; load the module nf_conntrack_netlink", err)
+	if err == nil {
+		h.relatedEnded = want.Filter
+	}
+}
+
+// denies returns a function that predicts the verdict of the ACL for a conntrack entry from its addresses. No packet
+// passes because of that prediction: the rules in nftables judge each packet by its interface.
+func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
+	attached := s.attachedSources()
+	isRemote := func(addr netip.Addr) bool {
+		route := longestCovering(s.Routes, cidr.Host(addr))
+		isLocal := addr == s.Overlay || longestCovering(s.Announced, cidr.Host(addr)).Bits() >= route.Bits()
+		return route.IsValid() && !isLocal && !facts.HasLongerRoute(addr, route)
+	}
+	return func(c hostnet.Connection) bool {
+		filter := s.Filter
+		flow := policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}
+		switch {
+		case isRemote(c.From):
+		case isRemote(c.NATTo) || within(s.ViaExit, c.NATTo) && s.Site.IsLocal(c.NATFrom):
+			filter = filter.Outbound()
+			flow.From = c.NATFrom
+			flow.To = c.NATTo
+		case within(attached, c.From) || within(attached, c.NATTo):
+			filter = filter.Inside()
+			flow.From = s.Site.Map.ToMesh(c.From)
+			flow.To = s.Site.Map.ToMesh(c.To)
+		default:
+			return false
+		}
+		return !filter.MatchEstablished(flow).Allow
+	}
+}
+
+// attachedSources returns all addresses behind the attached interfaces.
+func (s *State) attachedSources() (out []netip.Prefix) {
+	for _, a := range cmp.Or(s.Site, new(site.Model)).Attachments {
+		out = append(out, a.Sources()...)
+	}
+	return out
+}
+
+// otherSites returns fw.Desired.OtherSites: the routes into the mesh, without the more specific prefixes of this site
+// and host. It returns nothing without attached peers.
+func otherSites(want State, facts hostnet.Facts) (out []netip.Prefix) {
+	attached := want.attachedSources()
+	if len(attached) == 0 {
+		return nil
+	}
+	local := slices.Concat(attached, want.Announced, want.Site.Map.OnHost(want.Announced))
+	for _, other := range want.Site.Others {
+		local = append(local, other.Connected()...)
+	}
+	for _, i := range facts.Interfaces {
+		for _, a := range i.Addresses {
+			local = append(local, a.Prefix.Masked(), cidr.Host(a.Prefix.Addr()))
+		}
+	}
+	for _, route := range slices.Concat(want.Routes, want.ViaExit) {
+		out = append(out, cidr.Subtract(route, slices.DeleteFunc(slices.Clone(local), func(p netip.Prefix) bool { return !cidr.Covers(route, p) }))...)
+	}
+	return out
+}

@@ -1,0 +1,52 @@
+package router
+
+import (
+	"cmp"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+)
+
+// Conntrack is the conntrack table of a host whose ACL uses it.
+type Conntrack struct {
+	hostnet.Conntrack
+	host *kernel
+}
+
+// ConntrackOf returns false for a host without an ACL in nftables.
+func ConntrackOf(h Host) (Conntrack, bool) {
+	k, ok := h.(*kernel)
+	return Conntrack{host: k}, ok && k.fw.table != nil
+}
+
+// Denies reports whether the ACL of the host has a deny rule.
+func (c Conntrack) Denies() bool { return c.host.fw.denies.Load() }
+
+// Add is hostnet.Conntrack.Add. A new entry has no cached verdict, so its next packet meets the rules.
+func (c Conntrack) Add(flows []hostnet.Flow) error {
+	model := cmp.Or(c.host.applied.Load(), &State{Site: new(site.Model)}).Site
+	c.Replaces = func(f hostnet.Flow, replied bool) bool { return !f.TCP && c.prefersCopy(f, replied, model) }
+	return c.Conntrack.Add(flows)
+}
+
+// prefersCopy decides between the copy of a UDP flow and a local entry of the opposite direction, as after a failover.
+// Other sites send to the active gateway, so a standby that has seen their packets had the flow first. The flow is
+// therefore outbound if the standby's entry is outbound and has seen a reply. Otherwise the flow counts as inbound.
+func (c Conntrack) prefersCopy(copied hostnet.Flow, replied bool, m *site.Model) bool {
+	local, outbound := localEnd(copied, m)
+	_, active := c.host.cfg.Listener.Rank(local)
+	if outbound {
+		return active && !copied.Unreplied
+	}
+	return active || !replied
+}
+
+// localEnd returns the mesh address of the flow's end at this site, and whether that end has opened the flow.
+func localEnd(f hostnet.Flow, m *site.Model) (addr netip.Addr, outbound bool) {
+	if from := m.Map.ToMesh(f.From.Addr()); cidr.CoveredBy(cidr.Host(from), m.Self.Granted) {
+		return from, true
+	}
+	return f.To.Addr(), false
+}

@@ -1,0 +1,171 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// egressRules returns what must not leave through an uplink. onHost are the facts without the mapping.
+func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes) fw.Egress {
+	facts := withoutAttached(onHost, want.Site.Attachments)
+	announced := h.mapped(want).OnHost(want.Announced)
+	e := fw.Egress{Uplinks: h.uplinksSeen(facts), Ports: h.udpPorts()}
+	mesh := slices.Concat(want.Held(), inSite.unreachable)
+	for _, entry := range h.cfg.Map.Within(want.Site.Self.Granted...) {
+		mesh = append(mesh, entry.Mesh)
+	}
+	e.Mesh = cidr.Normalize(mesh)
+	if !defaultRouteLeadsIntoSite(facts, announced, h.grantedOnHost(want)) {
+		e.Own = cidr.Normalize(announced)
+	}
+	for _, r := range slices.Concat(want.LAN, inSite.viaLAN) { // Apply installs these routes after the rules
+		if i, err := facts.OnLink(r.Via); err == nil {
+			facts.LAN = append(slices.Clip(facts.LAN), hostnet.HostRoute{Prefix: r.Prefix, Interface: i.Name})
+		}
+	}
+	e.Named = namedRoutes(facts, e)
+	slices.SortFunc(e.Named, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
+	for _, address := range hostAddresses(facts) {
+		if slices.Contains(e.Uplinks, address.Link) && !cidr.CoveredBy(address.Prefix, announced) {
+			e.Addresses = append(e.Addresses, address.Prefix)
+		}
+	}
+	return e
+}
+
+// uplinksSeen returns the interfaces that have a default route in any table, or had such a route during this run.
+// The rule is then in place when a line comes back.
+func (h *kernel) uplinksSeen(facts hostnet.Facts) []string {
+	h.uplinks = slices.Concat(h.uplinks, linksOf(facts.AllUplinks()))
+	slices.Sort(h.uplinks)
+	h.uplinks = slices.Compact(h.uplinks)
+	if len(h.uplinks) > maxUplinks { // interfaces with ever new names
+		h.uplinks = linksOf(facts.AllUplinks())
+	}
+	return slices.Clone(h.uplinks)
+}
+
+const maxUplinks = 32
+
+// defaultRouteLeadsIntoSite reports whether hosts of the announced prefixes may be behind a default route, as they are for
+// a gateway beside the router of its site. That is so if the router has a granted address, or if the gateway has no
+// network card in a LAN of its own. The prefixes are those on the host.
+func defaultRouteLeadsIntoSite(facts hostnet.Facts, announced, granted []netip.Prefix) bool {
+	uplinks := facts.AllUplinks()
+	if slices.ContainsFunc(uplinks, func(r hostnet.HostRoute) bool { return within(granted, r.NextHop) }) {
+		return true
+	}
+	links := linksOf(uplinks)
+	isLAN := func(i hostnet.Interface) bool { return i.Reach == hostnet.ReachWire && !slices.Contains(links, i.Name) }
+	return !slices.ContainsFunc(announced, func(p netip.Prefix) bool { return slices.ContainsFunc(facts.InterfaceFor(p), isLAN) })
+}
+
+// namedRoutes returns fw.Egress.Named. For a prefix of this site, a route to a summary counts too. For a prefix of
+// another site it does not, because the route into the overlay is more specific.
+func namedRoutes(facts hostnet.Facts, e fw.Egress) (named []fw.Subnet) {
+	add := func(link string, p netip.Prefix) {
+		if s := (fw.Subnet{Link: link, Prefix: p}); slices.Contains(e.Uplinks, link) && !slices.Contains(named, s) {
+			named = append(named, s)
+		}
+	}
+	for _, p := range slices.Concat(e.Mesh, e.Own) {
+		for _, r := range facts.SpecificRoutes(p) {
+			add(r.Interface, r.Prefix)
+		}
+	}
+	for _, p := range e.Own {
+		for _, r := range facts.SummaryRoutes(p) {
+			add(r.Interface, p)
+		}
+	}
+	return named
+}
+
+// The names of the findings about dropped packets. They are stable.
+const (
+	// CheckLeak says that all traffic of the site for other sites is routed to an uplink, and dropped there.
+	CheckLeak = "leak-blocked"
+	// CheckUnrouted says that packets from other sites have no route into this site.
+	CheckUnrouted = "lan-unrouted"
+)
+
+// leakMonitor decides from the counters of fw.Egress whether the site is cut off.
+type leakMonitor struct {
+	leaks    fw.Leaks
+	entered  int64     // fw.Routed.Out
+	samples  int       // in a row, in which forwarded packets were dropped and none entered the overlay
+	unrouted time.Time // when a decrypted packet was last dropped
+}
+
+// step takes the counters, and returns how many packets were dropped since the last step. diverted says that policy routing
+// still leads packets past the overlay, so that an idle LAN is no sign of a repair.
+func (m *leakMonitor) step(now time.Time, leaks fw.Leaks, entered int64, diverted bool) (dropped uint64) {
+	if leaks.Generation != m.leaks.Generation { // a new table counts from zero
+		m.leaks = fw.Leaks{}
+		m.entered = 0
+	}
+	switch {
+	case entered > m.entered:
+		m.samples = 0
+	case leaks.Forwarded > m.leaks.Forwarded:
+		m.samples++
+	case !diverted:
+		m.samples = 0
+	}
+	if leaks.FromMesh > m.leaks.FromMesh {
+		m.unrouted = now
+	}
+	total := func(l fw.Leaks) uint64 { return l.FromMesh + l.Forwarded + l.Local }
+	dropped = total(leaks) - min(total(leaks), total(m.leaks))
+	m.leaks = leaks
+	m.entered = entered
+	return dropped
+}
+
+// cutOff ignores a single sample without a diversion, as while meshd restores routes that another program has deleted.
+func (m *leakMonitor) cutOff(diverted bool) bool { return m.samples > 1 || m.samples == 1 && diverted }
+
+// watchLeaks counts and reports the packets that fw.Egress drops, until ctx ends.
+func (h *kernel) watchLeaks(ctx context.Context) {
+	var m leakMonitor
+	for loop.Sleep(ctx, transitIdle) {
+		leaks, err := h.fw.table.Leaks()
+		if err != nil {
+			continue
+		}
+		routed, err := h.fw.table.Routed()
+		if err != nil || routed.Generation != leaks.Generation {
+			continue
+		}
+		diverted := h.fw.diverted.Load()
+		if dropped := m.step(time.Now(), leaks, routed.Out, diverted); dropped > 0 {
+			h.cfg.Report.Add("firewall.leak-dropped", dropped)
+		}
+		var cutOff, unrouted []finding.Finding
+		if m.cutOff(diverted) {
+			cutOff = append(cutOff, finding.Finding{
+				Cause: "this host routes all packets for other sites to an uplink, and meshd drops them there, because they are not encrypted",
+				Fix:   fmt.Sprintf("let these packets take the routes of %s; meshd doctor names a routing rule that diverts them", h.cfg.Interface),
+			})
+		}
+		if time.Since(m.unrouted) < transitMemory {
+			unrouted = append(unrouted, finding.Finding{
+				Note:  true,
+				Cause: "other sites send to announced addresses for which this host has only a default route, and meshd drops these packets",
+				Fix:   "none is needed if those addresses are unused or down; if they are behind the uplink's router, add a route for their prefix",
+			})
+		}
+		h.cfg.Report.Set(CheckLeak, cutOff...)
+		h.cfg.Report.Set(CheckUnrouted, unrouted...)
+	}
+}
