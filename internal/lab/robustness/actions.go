@@ -116,6 +116,32 @@ func (r *run) act(ctx context.Context, step scenario.Step) error {
 		return r.setUplinks(ctx, s, netlab.Cut)
 	case scenario.Heal:
 		return r.setUplinks(ctx, s, netlab.Link{})
+	case scenario.Divert:
+		return r.onGateways(ctx, s, fmt.Sprintf(`ip route add default via %v table 101; ip rule add pref 2001 fwmark 0x100/0x3f00 lookup 101
+			nft 'table ip dual_wan { chain mark_lan { type filter hook prerouting priority mangle; iifname lan0 meta mark set meta mark | 0x100; }; }'`,
+			underlay(provider, false)[0]))
+	case scenario.Undivert:
+		return r.onGateways(ctx, s, "ip rule del pref 2001; nft delete table ip dual_wan")
+	case scenario.Upgrade:
+		return r.upgrade(ctx, s)
+	}
+	return nil
+}
+
+func (r *run) onGateways(ctx context.Context, s scenario.Site, script string) (err error) {
+	for _, name := range s.Gateways() {
+		err = errors.Join(err, r.lab.Shell(ctx, name, script))
+	}
+	return err
+}
+
+// upgrade restarts the gateways of a site with the program under test, the standby first.
+func (r *run) upgrade(ctx context.Context, s scenario.Site) error {
+	for _, name := range slices.Backward(s.Gateways()) {
+		d := r.daemon(name)
+		if err := errors.Join(r.useProgram(d, r.meshd), r.restart(ctx, d, ":")); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 type route struct {
 	Prefix  netip.Prefix
 	Carrier string
+	Local   bool
 }
 
 type routes []route

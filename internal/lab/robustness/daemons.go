@@ -87,7 +87,7 @@ func (r *run) plan() {
 		var hosts []string
 		grant := meshLAN(s)
 		for _, e := range endpoints {
-			if e.Site.N == s.N && e.Attached() {
+			if e.Site.N == s.N && (e.Attached() || e.Is(scenario.Summary)) {
 				grant = append(grant, subnets(e.Mesh, 24)...)
 			}
 			for family, addr := range valid(e.Local) {

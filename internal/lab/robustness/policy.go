@@ -53,16 +53,19 @@ func (r *run) applyDocument(ctx context.Context, issuer *daemon) error {
 	return err
 }
 
-// checkACLVersions reports the connected daemons that do not have the ACL that they must have.
+// checkACLVersions reports the connected daemons that do not have the ACL that they must have, or do not enforce it yet.
 func (r *run) checkACLVersions(ctx context.Context) (err error) {
 	for _, d := range r.daemons {
 		want, known := r.model.Reports(d.name)
 		if !known {
 			continue
 		}
-		var policy struct{ Text, Missing string }
+		var policy struct {
+			Text, Missing string
+			Pending       bool
+		}
 		queryErr := r.query(ctx, d, "policy", "", &policy)
-		if queryErr == nil && (policy.Missing != "" || want.Version > 0 && !strings.Contains(policy.Text, versionComment(want))) {
+		if queryErr == nil && (policy.Missing != "" || policy.Pending || want.Version > 0 && !strings.Contains(policy.Text, versionComment(want))) {
 			queryErr = fmt.Errorf("%s reports the ACL %.40q instead of version %d %s", d.name, policy.Text, want.Version, policy.Missing)
 		}
 		err = errors.Join(err, queryErr)

@@ -42,12 +42,9 @@ func (r *run) startProxy(ctx context.Context) error {
 	}
 	for _, s := range sites {
 		for _, name := range s.Gateways() {
-			d := r.daemon(name)
-			script := fmt.Sprintf("#!/bin/sh\nNO_PROXY= no_proxy= HTTPS_PROXY=http://%v:%d exec %q \"$@\"\n", underlay(provider, false)[0], proxyPort, d.program)
-			if err := r.lab.World().Host(name).WriteFile(proxiedProgram, []byte(script), 0o755); err != nil {
+			if err := r.useProgram(r.daemon(name), r.daemon(name).program); err != nil {
 				return err
 			}
-			d.program = proxiedProgram
 		}
 	}
 	isp := r.lab.World().Host(providerHost)
@@ -67,4 +64,15 @@ func (r *run) startProxy(ctx context.Context) error {
 	ready, cancel := context.WithTimeout(ctx, r.patience)
 	defer cancel()
 	return squid.WaitLog(ready, "Accepting HTTP")
+}
+
+// useProgram gives a gateway a meshd, which is pointed at Squid if the site needs an HTTP proxy.
+func (r *run) useProgram(d *daemon, program string) error {
+	d.program = program
+	if !d.site.Has(scenario.Proxy) {
+		return nil
+	}
+	d.program = proxiedProgram
+	script := fmt.Sprintf("#!/bin/sh\nNO_PROXY= no_proxy= HTTPS_PROXY=http://%v:%d exec %q \"$@\"\n", underlay(provider, false)[0], proxyPort, program)
+	return r.lab.World().Host(d.name).WriteFile(proxiedProgram, []byte(script), 0o755)
 }

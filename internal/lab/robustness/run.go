@@ -171,6 +171,11 @@ func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.R
 	}
 	cancel()
 	load.Wait()
+	if err == nil {
+		reporting, cancel := context.WithTimeout(ctx, r.patience)
+		defer cancel()
+		err = r.checkInForce(reporting, step)
+	}
 	switch {
 	case err != nil:
 		return []finding{{invariant: "operation", subject: string(step.Op), text: err.Error()}}

@@ -115,9 +115,7 @@ func (t *traffic) expect(m *model.Model, step scenario.Step) {
 			continue
 		}
 		want := m.Verdict(p.Flow)
-		// One gateway may allow the flow before another gateway begins to refuse the flow.
-		// A restored gateway changes its rules too: it may answer a name by the new ACL while nftables has the old ACL.
-		moved := want.Reason != p.want.Reason && (step.Op.SetsRules() || step.Op == scenario.Restore && p.Query != "")
+		moved := want.Reason != p.want.Reason && (step.Op.SetsRules() || step.Op == scenario.Restore && p.Query != "") && m.ChangesInSteps(p.Flow)
 		// A rule that was set during a cut has not been seen in force. It may be a moment old, and datagrams from before it
 		// wait in the ARP queue of the uplink.
 		hidden := p.onlyCut && want.Reason != model.Cut

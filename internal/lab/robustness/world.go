@@ -136,6 +136,9 @@ func (b *builder) site(s scenario.Site) {
 	for i, name := range s.Gateways() {
 		own := s.LAN(scenario.GatewayHost + i)
 		h := b.plug(name, lan, "lan0", own)
+		if s.Has(scenario.ForeignMark) {
+			h.Firewall += chain("shaper", "filter", "forward", "ct mark set 0x10")
+		}
 		if s.Has(scenario.IsRouter) {
 			b.connect(name, s, underlay(publicHost(s, i), s.Has(scenario.DualStack)))
 			continue
@@ -192,6 +195,7 @@ var placements = map[scenario.Value]func(b *builder, e scenario.Endpoint, i int)
 		b.plug(providerHost, e.Name, "web0", next).Forward = true
 	},
 	scenario.Neighbour:   func(b *builder, e scenario.Endpoint, _ int) { b.plug(e.Name, wan, uplink, e.Local) },
+	scenario.Summary:     func(b *builder, e scenario.Endpoint, _ int) { b.plug(e.Name, e.Name, "eth0", e.Local) }, // no gateway has that network
 	scenario.Host:        (*builder).inLAN,
 	scenario.Outsider:    (*builder).inLAN,
 	scenario.StaticRoute: (*builder).behindStaticRoute,

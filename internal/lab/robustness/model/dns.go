@@ -64,6 +64,9 @@ func (m *Model) serves(d *daemon, f scenario.Flow) Result {
 		}
 		return queryResult(r.allow, r.allow)
 	}
+	if !d.Site.Since5() && !d.policy.Document { // an upgraded gateway keeps the default of 0.4.0
+		return Result{Must, answered}
+	}
 	wholeSite := func(s selector) bool {
 		return s == selector{} || d.policy.Document && s.site != "" && s.names(p.to)
 	}

@@ -30,6 +30,7 @@ type site struct {
 	revoked   bool
 	drained   bool
 	cut       bool
+	diverted  bool // a routing rule sends the packets of the LAN to the provider
 	restored  bool // the first issuer of the site's organisation has lost the current ACL
 	backup    Policy
 	unguarded map[string]bool // the endpoints that were revoked before a gateway of 0.4.0 joined, which has no unreachable route for them
@@ -44,18 +45,19 @@ type site struct {
 // daemon is the state of a meshd. A gateway is of the kind Gateway.
 type daemon struct {
 	scenario.Endpoint
-	absent  bool // it has not joined yet, or was stopped for good
-	down    bool
-	removed bool // revoked without its site
-	issuer  bool
-	joins   int // how many machines have had its name
-	policy  Policy
-	local   []*rule
-	strict  []*rule
-	accept  []scenario.Import
+	absent   bool // it has not joined yet, or was stopped for good
+	down     bool
+	removed  bool // revoked without its site
+	issuer   bool
+	upgraded bool // it keeps the defaults of the site's release
+	joins    int  // how many machines have had its name
+	policy   Policy
+	local    []*rule
+	strict   []*rule
+	accept   []scenario.Import
 }
 
-func (d *daemon) since5() bool { return d.Site.Since5() }
+func (d *daemon) since5() bool { return d.Site.Since5() || d.upgraded }
 
 // Model is the state of a mesh after the steps that it was given.
 type Model struct {
@@ -191,6 +193,8 @@ func (m *Model) applyToSite(step scenario.Step) {
 		s.drained = step.Op == scenario.Drain
 	case scenario.Cut, scenario.Heal:
 		s.cut = step.Op == scenario.Cut
+	case scenario.Divert, scenario.Undivert:
+		s.diverted = step.Op == scenario.Divert
 	}
 }
 
@@ -200,6 +204,8 @@ func (m *Model) applyToDaemon(step scenario.Step, d *daemon) {
 		d.absent = m.laterStandby(d)
 	case step.Op == scenario.SetLocalRules && d.Site.Hardened(d.Name):
 		d.setLocalRules(step.Event.Rules)
+	case step.Op == scenario.Upgrade && d.Is(scenario.Gateway):
+		d.upgraded = true
 	case step.Op == scenario.Accept:
 		d.accept = step.Event.Imports
 	case step.Op == scenario.AcceptAll:
@@ -289,6 +295,8 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 			return Either, Either
 		}
 		return MustNot, MustNot
+	case s.diverted: // health fails only while no packet at all enters the mesh
+		return Either, Either
 	case s.cut && d.Site.Has(scenario.Pair), m.failsClosed(d.Endpoint): // the gateways of a pair may reach each other in the LAN
 		return Either, Either
 	case s.cut:

@@ -56,6 +56,8 @@ func (m *Model) demand(f scenario.Flow) Result {
 	switch {
 	case f.To.Is(scenario.Silent):
 		return Result{MustNot, "the destination drops every packet"}
+	case f.To.Is(scenario.Summary):
+		return Result{MustNot, "no route leads to that part of the announced prefix"}
 	case f.To.Is(scenario.Resolver) && m.guardsPublicRange(f.From):
 		return Result{MustNot, "a prefix of the own organisation is routed or unreachable"}
 	case f.Local(), f.To.Is(scenario.StaticRoute), f.To.Is(scenario.Resolver) && !m.cut(f.From):
@@ -120,7 +122,7 @@ func (m *Model) DependsOnGateway(f scenario.Flow) bool {
 		return false
 	}
 	// A gateway that starts, or that loses or regains its uplink, may for a moment reach only the standby of the other site.
-	if m.last.Op.Is(scenario.Cut, scenario.Heal, scenario.Start, scenario.Restart, scenario.Restore, scenario.JoinSite) {
+	if m.last.Op.Is(scenario.Cut, scenario.Heal, scenario.Start, scenario.Restart, scenario.Restore, scenario.JoinSite, scenario.Upgrade) {
 		return m.pairDisagrees(f, f.From.Site) || m.pairDisagrees(f, f.To.Site)
 	}
 	return m.pairDisagrees(f, s)
@@ -155,7 +157,10 @@ func (m *Model) Encrypted(f scenario.Flow) bool {
 	if m.absent(f.From) || m.absent(f.To) {
 		return false
 	}
-	if d := m.refuser(f); d != nil && (!d.since5() || f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To)) {
+	if f.To.Is(scenario.StaticRoute) && m.sites[f.From.Site.N].diverted { // that flow is not for the mesh
+		return false
+	}
+	if d := m.refuser(f); d != nil && (!d.Site.Since5() || f.From.Site.Org() != f.To.Site.Org() || m.revoked(f.To)) {
 		return false
 	}
 	if m.sites[f.From.Site.N].unguarded[f.To.Name] || m.sites[f.To.Site.N].unguarded[f.From.Name] {
@@ -184,14 +189,8 @@ var exclusions = []exclusion{
 	{"by default, a gateway imports a public range that is granted to another site", func(m *Model, f scenario.Flow, r Result) bool {
 		return f.To.Is(scenario.Resolver) && r.Verdict == Must && m.meetsPublicRange(f.From) && !f.From.Site.Has(scenario.Strict)
 	}},
-	{"a gateway that begins to announce a range deletes the conntrack entries of masqueraded connections to that range", func(m *Model, f scenario.Flow, _ Result) bool {
-		return f.To.Is(scenario.Resolver) && m.publicGranted && f.Established && f.From.Site.N == scenario.Hub.N
-	}},
-	{"peers accept a LAN's addresses only from its active gateway, so not from the services and containers of a standby", func(m *Model, f scenario.Flow, r Result) bool {
-		onStandby := func(e scenario.Endpoint) bool {
-			return e.Is(scenario.Gateway, scenario.Container) && e.Daemon != m.Active(e.Site)
-		}
-		return (r.Reason == Allowed || inSite(f)) && (onStandby(f.From) || onStandby(f.To))
+	{"a routing rule of the host sends the packets of the LAN to the provider, and the gateway drops them", func(m *Model, f scenario.Flow, r Result) bool {
+		return r.Verdict == Must && !f.Local() && (m.sites[f.From.Site.N].diverted || m.sites[f.To.Site.N].diverted)
 	}},
 	{"a gateway that has been a standby announces a host route, which a narrow import admits", func(m *Model, f scenario.Flow, r Result) bool {
 		if r.Reason != NotImported {
@@ -209,20 +208,26 @@ var exclusions = []exclusion{
 		}
 		return f.Established && r.Verdict == Must && m.DependsOnGateway(f)
 	}},
-	{"a restored issuer denies new connections until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
+	{"a restored issuer denies all connections until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
 		asksGateway := f.Query != "" && f.From.Attached() && m.failsClosed(f.From)
-		return (r.Reason == Allowed || r.Reason == answered) && (m.failsClosed(f.To) || asksGateway)
+		leaves := m.failsClosed(f.From) && f.From.Site.Org() != f.To.Site.Org()
+		return (r.Reason == Allowed || r.Reason == answered) && (m.failsClosed(f.To) || asksGateway) || r.Reason == Allowed && leaves
 	}},
-	{"a restored issuer has the outbound and DNS rules of its backup until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
-		leaves := m.failsClosed(f.From) && f.From.Site.Org() != f.To.Site.Org() && (r.Reason == Allowed || r.Reason == deniedOutbound)
-		return leaves || m.failsClosed(f.To) && r.Reason == deniedQuery
+	{"a restored issuer of 0.5.0 has the outbound and DNS rules of its backup until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
+		stale := func(e scenario.Endpoint) bool { return m.failsClosed(e) && !m.daemon(e).current() }
+		return r.Reason == deniedOutbound && stale(f.From) || r.Reason == deniedQuery && stale(f.To)
 	}},
 	{"a revoked site may still forward between its own hosts and attached peers", func(m *Model, f scenario.Flow, r Result) bool {
 		return r.Reason == Revoked && m.revoked(f.From) && m.revoked(f.To) && f.From.Site.N == f.To.Site.N
 	}},
-	{"a withdrawn LAN may stay reachable for the attached peers of its site", func(m *Model, f scenario.Flow, r Result) bool {
+	{"attached peers reach the services and containers of their own gateway, also while its LAN is withdrawn", func(m *Model, f scenario.Flow, r Result) bool {
+		onGateway := f.From.Is(scenario.Gateway, scenario.Container) || f.To.Is(scenario.Gateway, scenario.Container)
 		attached := f.From.Attached() || f.To.Attached()
-		return m.sites[f.From.Site.N].withdrawn && (inSite(f) && attached || f.Query != "" && f.From.Attached() && r.Verdict == Must)
+		asksGateway := f.Query != "" && f.From.Attached() && r.Verdict == Must
+		return m.sites[f.From.Site.N].withdrawn && (inSite(f) && attached && onGateway || asksGateway)
+	}},
+	{"up to 0.5.0, a withdrawn LAN may still send to the attached peers of its site", func(m *Model, f scenario.Flow, _ Result) bool {
+		return m.sites[f.From.Site.N].withdrawn && inSite(f) && (f.From.Attached() || f.To.Attached()) && !m.daemon(f.From).current()
 	}},
 	{"a leaf opens no new session while it reaches no gateway of its organisation", func(m *Model, f scenario.Flow, r Result) bool {
 		homeless := func(e scenario.Endpoint) bool {

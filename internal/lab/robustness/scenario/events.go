@@ -77,6 +77,9 @@ const (
 	Restore        Op = "restore the backup"
 	Cut            Op = "cut the uplinks"
 	Heal           Op = "repair the uplinks"
+	Divert         Op = "route the LAN's packets by a table with only a default route"
+	Undivert       Op = "delete that routing rule"
+	Upgrade        Op = "upgrade the gateways"
 )
 
 // Is reports whether the operation is one of ops.
@@ -87,7 +90,7 @@ func (op Op) SetsRules() bool { return op.Is(SetACL, SetACLAtSecond, SetLocalRul
 
 // MovesTraffic reports whether another gateway or process may forward for the site during the operation, or after it.
 func (op Op) MovesTraffic() bool {
-	return op.Is(Restart, Restore, Kill, Start, Drain, Undrain, Cut, Heal, Withdraw, Announce, JoinSite)
+	return op.Is(Restart, Restore, Kill, Start, Drain, Undrain, Cut, Heal, Withdraw, Announce, JoinSite, Upgrade)
 }
 
 // The kinds of events.
@@ -116,6 +119,8 @@ const (
 	Draining        Value = "drain"
 	Restoring       Value = "restore"
 	Partition       Value = "partition"
+	PolicyRouting   Value = "policy-routing"
+	Upgrading       Value = "upgrade"
 )
 
 type eventKind struct {
@@ -153,10 +158,14 @@ var events = []eventKind{
 	{choice{Draining, 4, []Value{Pair}}, []Op{Drain, Undrain}},
 	{choice{Restoring, 2, nil}, []Op{Backup, SetACL, Restore, SetACL}},
 	{choice{Partition, 2, nil}, []Op{Cut, SetACL, Heal}},
+	{choice{PolicyRouting, 4, []Value{Current, IsRouter}}, []Op{Divert, Undivert}},
+	{choice{Upgrading, 12, []Value{Release4 + "|" + Release5}}, []Op{Upgrade}},
 }
 
 // exclusive are the kinds of events that do not happen at the same site.
-var exclusive = [][2]Value{{SecondIssuer, Departure}, {Replacement, LaterGrant}, {RemovedMember, LostLaptop}, {Departure, Revocation}}
+var exclusive = [][2]Value{
+	{SecondIssuer, Departure}, {Replacement, LaterGrant}, {RemovedMember, LostLaptop}, {Departure, Revocation}, {Replacement, Upgrading},
+}
 
 func kindOf(v Value) eventKind {
 	return events[slices.IndexFunc(events, func(k eventKind) bool { return k.value == v })]

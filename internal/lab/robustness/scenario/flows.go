@@ -179,8 +179,10 @@ func (sc Scenario) Pairs() (flows []Flow) {
 func tested(from, to Endpoint) bool {
 	sameSite := from.Site.N == to.Site.N
 	switch {
-	case from.Name == to.Name, from.Is(Resolver, Internet, Neighbour, Silent, StaticRoute), to.Is(Outsider, Guest):
+	case from.Name == to.Name, from.Is(Resolver, Internet, Neighbour, Silent, StaticRoute, Summary), to.Is(Outsider, Guest):
 		return false
+	case to.Is(Summary):
+		return from.Site.N == Hub.N
 	case to.Is(Silent):
 		return !sameSite && from.Is(Host)
 	case to.Is(StaticRoute):

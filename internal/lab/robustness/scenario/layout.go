@@ -88,6 +88,7 @@ const (
 	PoolSubnet
 	TunnelSubnet
 	ClientSubnet
+	SummarySubnet
 )
 
 // The hosts of a LAN. A site with PartOfLAN is granted the /28 that begins with its host.
@@ -137,7 +138,7 @@ func (e Endpoint) Is(kinds ...Value) bool { return slices.Contains(kinds, e.Kind
 
 // InMesh reports whether the endpoint is, or can become, part of the mesh.
 func (e Endpoint) InMesh() bool {
-	return !e.Is(Outsider, Guest, Resolver, Internet, Neighbour, Silent, StaticRoute)
+	return !e.Is(Outsider, Guest, Resolver, Internet, Neighbour, Silent, StaticRoute, Summary)
 }
 
 // Member reports whether the endpoint runs a meshd of its own.
@@ -187,6 +188,7 @@ func (sc Scenario) Endpoints() []Endpoint {
 		add(sc.Has(LaterGrant, s.N), Management, "bmc", "main", a, Addrs{s.Addrs(ManagementSubnet, 2)[0]}, Addrs{})
 		add(s.Has(Silent), Silent, "silent", "main", "", Addrs{s.Addrs(LANSubnet, SilentHost)[0]}, Addrs{s.LAN(SilentHost)[0]})
 		add(s.Has(StaticRoute), StaticRoute, "sip", "main", "", only("192.0.2.200"), Addrs{})
+		add(s.Has(Summary), Summary, "lost", "main", "", Addrs{s.Addrs(SummarySubnet, 2)[0]}, Addrs{})
 		add(s.Has(Phone), Phone, "phone", "main", attachAt, s.Addrs(PhoneSubnet, 7), Addrs{})
 		add(s.Has(Router), Router, "branch", "main", attachAt, s.Addrs(RouterSubnet, 1), Addrs{})
 		add(s.Has(Client), Client, "client", "main", attachAt, s.Addrs(ClientSubnet, 9), Addrs{})

@@ -11,7 +11,7 @@ import (
 // Value is a property of a site, a kind of endpoint, or a kind of event.
 type Value string
 
-// The values of a site. Container, Phone, Router, Client, Rootless, Office, Leaf, PoolLaptop, Ephemeral, Silent and StaticRoute each add endpoints to the site.
+// The values of a site. Container, Phone, Router, Client, Rootless, Office, Leaf, PoolLaptop, Ephemeral, Silent, StaticRoute and Summary each add endpoints to the site.
 const (
 	Single       Value = "one-gateway"
 	Pair         Value = "pair"
@@ -53,6 +53,8 @@ const (
 	PublicDomain Value = "public-domain"
 	Silent       Value = "silent-host"  // a host of the LAN whose firewall drops every packet
 	StaticRoute  Value = "static-route" // a server with a public address, behind a static route of the gateways
+	ForeignMark  Value = "foreign-mark" // a rule of the gateways overwrites the conntrack mark
+	Summary      Value = "summary"      // the gateway announces a prefix for which it has only its default route
 	absent       Value = ""
 )
 
@@ -95,6 +97,8 @@ var dimensions = [][]choice{
 	{{absent, 1, nil}, {ViaExit, 1, []Value{since5}}},
 	{{absent, 3, nil}, {Silent, 1, []Value{since5}}},
 	{{absent, 1, nil}, {StaticRoute, 1, []Value{IsRouter + "|" + ViaExit}}},
+	{{absent, 2, nil}, {ForeignMark, 1, []Value{Current}}},
+	{{absent, 1, nil}, {Summary, 1, []Value{Current, Single, IsRouter}}},
 }
 
 // Scenario is a mesh and what happens to it.

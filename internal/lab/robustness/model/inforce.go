@@ -1,0 +1,63 @@
+package model
+
+import (
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
+)
+
+// current reports whether a meshd runs the release under test. Earlier releases report what they have received, and enforce it later.
+func (d *daemon) current() bool { return d.Site.Has(scenario.Current) || d.upgraded }
+
+// Reporters returns the daemons whose report puts the prohibition of a flow into force, or nil if the flow may pass or no
+// daemon makes such a report.
+func (m *Model) Reporters(f scenario.Flow) []string {
+	var at *daemon
+	switch r := m.Verdict(f); {
+	case r.Verdict != MustNot:
+	case r.Reason == Denied:
+		at = m.enforcer(f, inbound)
+	case r.Reason == deniedOutbound:
+		at = m.enforcer(f, outbound)
+	case r.Reason == NotImported:
+		at = m.refuser(f)
+	case r.Reason != Revoked, f.From.Is(scenario.Leaf), f.To.Is(scenario.Leaf): // a gateway lists only the pool of a leaf
+	case !m.revoked(f.From):
+		at = m.daemon(f.From)
+	case !m.revoked(f.To):
+		at = m.daemon(f.To)
+	}
+	if at == nil {
+		return nil
+	}
+	names := []string{at.Name}
+	if at.Is(scenario.Gateway) && m.paired(at.Site) {
+		names = at.Site.Gateways()
+	}
+	silent := func(name string) bool {
+		_, reports := m.Reports(name)
+		return !reports || !m.daemons[name].current()
+	}
+	if slices.ContainsFunc(names, silent) {
+		return nil
+	}
+	return names
+}
+
+// RevokedEnd returns the revoked end of a flow.
+func (m *Model) RevokedEnd(f scenario.Flow) scenario.Endpoint {
+	if m.revoked(f.From) {
+		return f.From
+	}
+	return f.To
+}
+
+// ChangesInSteps reports whether a flow may pass while the reason of its prohibition changes. An earlier release may
+// open before it closes. A flow to a name is two flows: the new rules may answer the query, and the old rules pass the packet.
+func (m *Model) ChangesInSteps(f scenario.Flow) bool {
+	earlier := func(e scenario.Endpoint) bool {
+		d := m.daemon(e)
+		return d != nil && !d.current()
+	}
+	return f.Query != "" || f.From.InMesh() && earlier(f.From) || f.To.InMesh() && earlier(f.To)
+}
