@@ -318,16 +318,21 @@ suites:
 
   - name: e2e-released
     tier: heavy
-    help: rolling upgrade of a mesh from every release; root, minutes
+    help: rolling upgrade of a mesh from every release, and who reaches whom before and after it; root, minutes
     about: meshd internal/lab/meshlab .ci/release
+    needs: wg wireguard-go
     builds: deps bin/meshd
     run: |
       for release in $(.ci/release); do
         echo "upgrade from $release"
         make "bin/tools/meshd-$release"
         RELEASE=$release MESHD=$meshd MESHD_RELEASED=$root/bin/tools/meshd-$release \
-          netns_test -tags released -count=1 -v -run Released ./internal/lab/meshlab
+          netns_test -tags 'integration released' -count=1 -v -run ^TestReleased ./internal/lab/meshlab
       done
+      # The matrix of flows needs exits, which the first three releases lack.
+      UPGRADE_FROM=$(.ci/release | tail -n +4 | sed "s|^|$root/bin/tools/meshd-|") MESHD=$meshd \
+        netns_test -tags 'integration released' -count=1 -v -run ^TestUpgradeOpens ./internal/lab/meshlab | tee bin/upgrade.log
+      grep ^upgrade: bin/upgrade.log
     timed: true
 
   - name: e2e-consortium

@@ -144,3 +144,40 @@ func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
 	mustRun(t, lab, host, "ip", "link", "set", "eth1", "up")
 	becomes(func(now string) bool { return now == first }, false)
 }
+
+// The usual recipe for a second line marks the packets of the LAN, and selects a table that has only a default route.
+func TestRoutingRuleForASecondLineLeaksNothingAndFailsHealth(t *testing.T) {
+	t.Parallel()
+	lab := newExitLab(t)
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24 10.2.0.0/16", "")
+	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 192.168.1.5")
+	mustRun(t, lab, "isp", "nft", `table ip clear { chain c { type filter hook prerouting priority raw;
+		ip daddr { 192.168.0.0/16, 10.2.0.0/16 } counter; }; }`)
+	mustRun(t, lab, "nas", "sh", "-c", "! ping -c2 -i0.2 -W1 10.2.9.9") // a part of the summary that has no route
+	mustRun(t, lab, "lima", "sh", "-ec", `ip route add default via `+ispOnLink+` table 101; ip rule add pref 2001 fwmark 0x100 lookup 101
+		nft 'table ip dual { chain c { type filter hook prerouting priority mangle; iifname lan0 meta mark set 0x100; }; }'`)
+	if _, err := lab.World().Host("pc").Start(t.Context(), "ping", "-i0.2", "192.168.1.5"); err != nil {
+		t.Fatal(err)
+	}
+	mustPrint(t, lab, "lima", "routes all packets for other sites to an uplink", meshd+" health")
+	if counted := mustRun(t, lab, "isp", "nft", "list", "table", "ip", "clear"); !strings.Contains(counted, "packets 0 ") {
+		t.Errorf("the provider gets packets of the mesh:\n%s", counted)
+	}
+	mustRun(t, lab, "lima", "ip", "rule", "add", "pref", "2000", "lookup", "main", "suppress_prefixlength", "0")
+	mustPrint(t, lab, "lima", "1 of 1 other gateways up", meshd+" health")
+}
+
+func TestGatewayThatEnforcesNoACLIsNamed(t *testing.T) {
+	t.Parallel()
+	lab := newExitLab(t)
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "keepHost: true")
+	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 192.168.1.5")
+	mustWrite(t, lab, "zurich", "file", "organisation: planet\nissuers: [gw-zurich]\ndefault: allow\nacl: |\n  deny from any to any tcp 80\n")
+	for _, command := range []string{"apply file --yes", "plan file"} {
+		out, err := lab.World().Host("zurich").Command(t.Context(), meshd, strings.Fields(command)...).CombinedOutput()
+		if err == nil || !strings.Contains(string(out), "connections that the rules deny pass there: lima") {
+			t.Errorf("meshd %s: %v\n%s", command, err, out)
+		}
+	}
+	mustPrint(t, lab, "zurich", "enforces no ACL", meshd+" policy test 192.168.1.5 192.168.2.5 tcp 80")
+}
