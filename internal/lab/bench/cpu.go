@@ -56,14 +56,16 @@ const (
 	ourEndpoint  = "endpoint"
 	meshdRelayed = "meshd-relay"
 	meshdTLS     = "meshd-tls"
+	meshdACL     = "meshd-acl"
 )
 
 var (
 	cpuRivals   = []string{wireguard, tailscale, nebula, openvpnGCM}
-	cpuOrder    = slices.Concat(cpuRivals, []string{ourEndpoint, meshd, meshdRelayed, meshdTLS})
+	cpuOrder    = slices.Concat(cpuRivals, []string{ourEndpoint, meshd, meshdACL, meshdRelayed, meshdTLS})
 	cpuVariants = map[string]variant{
 		openvpnGCM:   endpoints.variants[tlsPair],
 		ourEndpoint:  endpoints.variants[tlsOurs],
+		meshdACL:     mesh{acl: true}.variant(),
 		meshdRelayed: mesh{relay: true, config: `paths: [{to: "*", use: relay}]`}.variant(),
 		meshdTLS:     mesh{relay: true, tls: true}.variant(),
 	}

@@ -123,6 +123,7 @@ func (r cpuReport) ratioTable() string {
 	compare(gsoForm, meshdTLS, meshd, 3)
 	for _, f := range r.forms {
 		compare(f.name, meshd, earlier, noGoal)
+		compare(f.name, meshdACL, earlierACL, 1.05)
 	}
 	if rows.Len() == 0 {
 		return ""

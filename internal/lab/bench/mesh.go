@@ -18,6 +18,16 @@ type mesh struct {
 	config string // the meshd.yaml of site 1
 	relay  bool   // the path leads through a third gateway on the underlay; not on a line
 	tls    bool   // only the founder may send UDP, and accepts TLS
+	acl    bool   // both sites have the rules of aclConfig
+}
+
+// aclConfig has 100 local rules. Only the last rule matches the measured traffic.
+func aclConfig() string {
+	text := "acl:\n"
+	for port := 1; port < 100; port++ {
+		text += fmt.Sprintf("  - deny from any to any tcp %d\n", port)
+	}
+	return text + "  - allow from any to any"
 }
 
 // unlimited makes a relayed path CPU-bound, as the other variants are. Below that rate, batches are smaller.
@@ -74,6 +84,8 @@ func (m mesh) open(ctx context.Context, l line, p programs) (bed, error) {
 			text = unlimited
 		} else if g.Host == sides()[0].host && m.config != "" {
 			text = m.config
+		} else if m.acl {
+			text = aclConfig()
 		}
 		file := filepath.Join(host.Dir(), "meshd.yaml") // the same name on every host
 		if err := host.WriteFile(file, []byte(text+"\n"), 0o600); err != nil {

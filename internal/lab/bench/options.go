@@ -138,7 +138,7 @@ func (o *options) choose(list string, given bool) error {
 	}
 	if o.has(cpuSection) {
 		if o.costed = slices.Clone(cpuOrder); o.earlier != "" {
-			o.costed = append(o.costed, earlier)
+			o.costed = append(o.costed, earlier, earlierACL)
 		}
 	}
 	if !given {

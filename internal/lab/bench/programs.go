@@ -45,7 +45,7 @@ func build(ctx context.Context, dir string, o options, out io.Writer) (p program
 		name, module string
 		args         []string
 	}{
-		{runs(meshd) || runs(meshdRelayed) || runs(meshdTLS) || len(o.shaped) > 0 || o.has(serverSection), &p.meshd, "meshd", "", []string{"build", "github.com/planetmesh/planetmesh/meshd"}},
+		{runs(meshd) || runs(meshdACL) || runs(meshdRelayed) || runs(meshdTLS) || len(o.shaped) > 0 || o.has(serverSection), &p.meshd, "meshd", "", []string{"build", "github.com/planetmesh/planetmesh/meshd"}},
 		{runs(wireguard), &p.wireguard, "wireguard-go", "", []string{"build", "golang.zx2c4.com/wireguard"}},
 		{runs(tailscale), &p.tailscale, "tailscale", rivalsModule, []string{"build", "github.com/tailscale/wireguard-go"}},
 		{runs(nebula), &p.nebula, "nebula", rivalsModule, []string{"build", "github.com/slackhq/nebula/cmd/nebula"}},

@@ -39,6 +39,8 @@ const (
 	meshd     = "meshd"
 	openvpn   = "openvpn"
 	earlier   = "meshd-earlier"
+	// earlierACL is meshdACL of that revision. Only the section cpu has this variant.
+	earlierACL = "meshd-earlier-acl"
 )
 
 // gateways compares ways to connect two sites.
@@ -60,10 +62,12 @@ func withEarlier(program string) suite {
 	s, g := gateways, gateways.groups[0]
 	g.order = append(slices.Clone(g.order), earlier)
 	s.groups, s.variants = []group{g}, maps.Clone(s.variants)
-	s.variants[earlier] = variant{processes: 2, open: func(ctx context.Context, l line, p programs) (bed, error) {
-		p.meshd = program
-		return gateways.variants[meshd].open(ctx, l, p)
-	}}
+	for name, m := range map[string]mesh{earlier: {}, earlierACL: {acl: true}} {
+		s.variants[name] = variant{processes: 2, open: func(ctx context.Context, l line, p programs) (bed, error) {
+			p.meshd = program
+			return m.open(ctx, l, p)
+		}}
+	}
 	return s
 }
 
