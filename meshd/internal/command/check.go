@@ -88,6 +88,7 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 				"unencrypted, because %s; fix: %s", f.Cause, f.Command)))
 		}
 	}
+	warnings = append(warnings, lancheck.PolicyRoutedWarnings(lans, link)...)
 	warnings = append(warnings, lancheck.PartlyRoutedWarnings(lans, link)...)
 	if about, err := client.About(ctx); err != nil || !strings.Contains(about.Software, "0.5.") {
 		warnings = append(warnings, lancheck.NestedLANWarnings(lans, link)...)

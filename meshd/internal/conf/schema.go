@@ -39,7 +39,7 @@ func (p *parser) schema(c *Config) []setting {
 		declare("accept", onReload, &c.Imports, resultOf(p.accept)),
 		declare("acl", onReload, &c.ACL, p.acl),
 		declare("strict", onRestart, &c.Strict, p.Bool),
-		declare("compatibility", onRestart, &c.Compatibility, oneOf(p, overlay.Compatibility04, overlay.Compatibility05)),
+		declare("compatibility", onRestart, &c.Compatibility, scalar(p, "0.4 or 0.5", parseCompatibility)),
 		declare("trustEphemeral", onRestart, &c.TrustEphemeral, p.trustEphemeral),
 		declare("policySigners", onRestart, &c.PolicySigners, p.policySigners),
 		declare("map", onRestart, &c.Map, p.prefixMap),

@@ -13,6 +13,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -157,6 +158,14 @@ func number[T int | uint16](p *parser, low, high int) func(*T) yamldoc.Read {
 // oneOf is the parser of one of a few words.
 func oneOf[T ~string](p *parser, words ...T) func(*T) yamldoc.Read {
 	return func(out *T) yamldoc.Read { return yamldoc.Word(&p.Reader, out, words...) }
+}
+
+// parseCompatibility is not oneOf, which would take an unknown release for a misspelt release.
+func parseCompatibility(text string) (overlay.Compatibility, error) {
+	if c := overlay.Compatibility(text); c == overlay.Compatibility04 || c == overlay.Compatibility05 {
+		return c, nil
+	}
+	return "", errors.New("no such release")
 }
 
 // scalar is the parser of a single value that parse accepts.

@@ -3,3 +3,5 @@
 package lancheck
 
 func linkKind(int) string { return "" }
+
+func sourceRules(string) []sourceRule { return nil }

@@ -30,6 +30,12 @@ type listener struct{ calls *peerstest.Calls }
 
 func (l listener) PolicyChanged() { l.calls.Add("changed") }
 
+// enforcing is a host with an intact firewall.
+type enforcing struct{}
+
+func (enforcing) CountHits() error  { return nil }
+func (enforcing) Unenforced() error { return nil }
+
 // grants is a Reconciler that routes every granted prefix.
 type grants struct{ l *peerstest.Local }
 
@@ -70,7 +76,7 @@ func newService(t *testing.T, l *peerstest.Local, network peerapitest.Network) (
 	}
 	s = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Membership: members, Listener: listener{calls},
-		Reconciler: grants{l},
+		Reconciler: grants{l}, Host: enforcing{},
 	})
 	return s, calls
 }
@@ -128,7 +134,7 @@ func TestPermittedHostIsAnnouncedAndNotDenied(t *testing.T) {
 	if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
 		t.Fatal(err)
 	}
-	s := New(Config{Self: l.Self, Registry: l.Registry, Reconciler: announcing{grants{l}}})
+	s := New(Config{Self: l.Self, Registry: l.Registry, Reconciler: announcing{grants{l}}, Host: enforcing{}})
 	for addr, want := range map[string]bool{"10.1.0.5": true, "10.1.0.66": false, "10.1.9.5": false} {
 		if got := s.PermitsHost(from, netip.MustParseAddr(addr)); got != want {
 			t.Errorf("%s: got %v, want %v", addr, got, want)

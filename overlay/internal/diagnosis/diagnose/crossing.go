@@ -52,7 +52,7 @@ var gatewayFixes = map[string]string{
 	checkUntracked:          "let conntrack track the traffic of the mesh: remove the NOTRACK rule, or limit it to other interfaces",
 	checkNotForwarded:       "follow the flow on that gateway itself, where doctor also traces the firewall",
 	router.CheckUnannounced: "if the source is meant to reach other sites, grant and announce its network",
-	router.CheckLANLink:     "bring the LAN interface up with its address, or announce the prefix that the LAN has now",
+	router.CheckLANLink:     "bring the LAN interface up with its address, add a route through the router that has that network, or announce the prefix that the LAN has now",
 }
 
 // dropCounters says what the kernel's counters of dropped packets mean (RFC 4293, and

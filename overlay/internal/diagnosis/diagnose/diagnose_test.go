@@ -85,7 +85,7 @@ func newMesh(t *testing.T) []*gateway {
 		api := network.Add(t.Context(), l.Self, l.Report, g.handle)
 		g.service = New(Config{
 			Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Prober: g, Reconciler: g, Host: g, Site: g, Device: g, Network: g,
-			ACL:   acl.New(acl.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Reconciler: g}),
+			ACL:   acl.New(acl.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, API: api, Reconciler: g, Host: enforcing{}}),
 			Clock: func() time.Time { return time.Now().Add(g.skew) }, Started: time.Now().Add(-time.Hour), Interface: "pm0", MTU: 1420, Probe: g.probe,
 			Excluded: func() bool { return g.excluded },
 		})
@@ -412,3 +412,9 @@ func TestFarGatewayAnswersOnlyWhatTheACLAllows(t *testing.T) {
 		t.Errorf("%d observations before Close and %d afterwards, want 2 and 0", running, far.observing.Load())
 	}
 }
+
+// enforcing is a host with an intact firewall.
+type enforcing struct{}
+
+func (enforcing) CountHits() error  { return nil }
+func (enforcing) Unenforced() error { return nil }

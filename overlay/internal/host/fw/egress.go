@@ -3,9 +3,15 @@ package fw
 import "net/netip"
 
 // Egress drops the packets for the mesh, and from the mesh, that are about to leave through an uplink unencrypted.
+// Every interface that is neither a tunnel nor in Inner counts as an uplink, so the rule precedes a new line.
 // The zero value drops nothing.
 type Egress struct {
+	// Uplinks are the interfaces with a default route.
 	Uplinks []string
+	// Inner are the other interfaces that such packets may take. A name that ends with * is a pattern, as in nft.
+	Inner []string
+	// IntoSite are the Uplinks behind which hosts of Own may be.
+	IntoSite []string
 	// Mesh are the destinations that no packet may have on an uplink.
 	Mesh []netip.Prefix
 	// Own are the destinations that no packet out of a tunnel may have on an uplink.
@@ -18,7 +24,7 @@ type Egress struct {
 	Addresses []netip.Prefix
 }
 
-func (e Egress) applies() bool { return len(e.Uplinks) > 0 && len(e.Mesh)+len(e.Own) > 0 }
+func (e Egress) applies() bool { return len(e.Mesh)+len(e.Own) > 0 }
 
 // Leaks counts the packets that Egress has dropped.
 type Leaks struct {

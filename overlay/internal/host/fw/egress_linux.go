@@ -3,6 +3,7 @@ package fw
 import (
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -45,7 +46,7 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	var fromTunnel [][]expr.Any
 	if len(e.Own) > 0 {
 		fromTunnel = onEach(d.tunnels(link), matchInput, jumpTo("egress-own"))
-		chain("egress-own", toEach(e.Own, "egress-named"))
+		chain("egress-own", onEach(e.IntoSite, matchOutput, withVerdict(expr.VerdictReturn)), toEach(e.Own, "egress-named"))
 	}
 	// The private prefixes have a chain of their own, so that their number costs the packets for the internet nothing.
 	private := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, site.Private) })
@@ -65,8 +66,20 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	}
 	chain("egress-named", chosen, oneRule(goTo(leakChain)))
 
-	hook := chainRules{baseChain("egress-hook", nftables.ChainHookPostrouting, priority), onEach(e.Uplinks, matchOutput, goTo("egress"))}
+	hook := chainRules{baseChain("egress-hook", nftables.ChainHookPostrouting, priority), slices.Concat(
+		onEach(e.Uplinks, matchOutput, goTo("egress")), // a pattern may match the name of an uplink
+		onEach(slices.Concat(d.tunnels(link), e.Inner), matchOutputPattern, accept()),
+		oneRule(goTo("egress")),
+	)}
 	return append(all, leakCounters(link).chainRules, hook)
+}
+
+// matchOutputPattern is "oifname pattern".
+func matchOutputPattern(pattern string) []expr.Any {
+	if start, ok := strings.CutSuffix(pattern, "*"); ok {
+		return compareMeta(expr.MetaKeyOIFNAME, expr.CmpOpEq, []byte(start))
+	}
+	return matchOutput(pattern)
 }
 
 // matchLocal matches the packets that this host has sent, or else the packets that it forwards.

@@ -52,6 +52,8 @@ type Interface struct {
 	Virtual Virtual
 	// Loopback and Ours mark the loopback and the overlay interface.
 	Loopback, Ours bool
+	// Bridge marks a bridge. Lower marks a port of a bridge or a bond, and the parent of a VLAN.
+	Bridge, Lower bool
 	// Addresses in the kernel's order.
 	Addresses []Address
 }

@@ -37,16 +37,22 @@ func (h *Host) facts() (Facts, error) {
 		return Facts{}, fmt.Errorf("list addresses: %w", err)
 	}
 	names, kinds := make(map[int]string, len(links)), make([]kind, len(links))
+	parents := make(map[int]bool)
 	for n, l := range links {
+		if l.Type() != "veth" && l.Attrs().NetNsID < 0 { // otherwise IFLA_LINK is a peer, or in another namespace
+			parents[l.Attrs().ParentIndex] = true
+		}
 		names[l.Attrs().Index] = l.Attrs().Name
 		kinds[n] = kind{name: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex}
 	}
-	reaches := reachesOf(kinds)
+	reaches := reachesOf(withCards(names, kinds))
 	virtuals := virtualsOf(names, kinds)
 	for n, l := range links {
 		i := h.interfaceOf(l.Attrs(), addrs)
 		i.Reach = reaches[n]
 		i.Virtual = virtuals[n]
+		i.Bridge = l.Type() == "bridge"
+		i.Lower = l.Attrs().MasterIndex != 0 || parents[i.Index]
 		f.Interfaces = append(f.Interfaces, i)
 	}
 	slices.SortFunc(f.Interfaces, func(a, b Interface) int { return cmp.Compare(a.Index, b.Index) })

@@ -23,15 +23,9 @@ const (
 
 // virtualsOf classifies all interfaces of a host. names has their names by index.
 func virtualsOf(names map[int]string, all []kind) (classes []Virtual) {
-	const card = "device"   // the kind of the loopback interface too
 	const loopbackIndex = 1 // LOOPBACK_IFINDEX of include/net/flow.h
 	isContainer := !slices.ContainsFunc(all, func(k kind) bool { return k.name == card && k.index != loopbackIndex })
-	all = slices.Clone(all)
-	for i, k := range all {
-		if k.name == "veth" && strings.HasPrefix(names[k.index], "eth") { // the usual name of the end inside a container
-			all[i].name = card
-		}
-	}
+	all = withCards(names, all)
 	for _, k := range all {
 		class := virtualOf(names[k.index], k, all)
 		if class == VirtualCable && isContainer {
@@ -40,6 +34,20 @@ func virtualsOf(names map[int]string, all []kind) (classes []Virtual) {
 		classes = append(classes, class)
 	}
 	return classes
+}
+
+// card is the kind of a network card, and of the loopback interface.
+const card = "device"
+
+// withCards gives the kind of a network card to the interfaces that a container has in place of network cards.
+func withCards(names map[int]string, all []kind) []kind {
+	all = slices.Clone(all)
+	for i, k := range all {
+		if k.name == "veth" && strings.HasPrefix(names[k.index], "eth") { // the usual name of the end inside a container
+			all[i].name = card
+		}
+	}
+	return all
 }
 
 // virtualOf classifies the interface with a name and a kind.

@@ -94,6 +94,7 @@ func TestLocalRuleWithoutEffectIsAWarning(t *testing.T) {
 		"deny from org:uni to 10.2.0.7":          "",
 		"outbound deny from 10.2.0.7 to org:uni": "",
 		"deny from 10.2.0.7 to site:lima":        "do not arrive from the mesh",
+		"deny from site:lima to site:lima":       "do not arrive from the mesh",
 		"deny from org:uni to site:zurich":       "filters only the connections to this site",
 		"outbound deny from 10.1.0.7 to org:uni": "leaves through this gateway",
 		"outbound deny from site:zurich to any":  "leaves through this gateway",

@@ -41,7 +41,8 @@ func (m Mesh) LocalWarnings(rules []Rule, sharing []Member) map[int]string {
 	}
 	self := sharing[0]
 	hasAttached := slices.ContainsFunc(sharing, func(s Member) bool { return len(s.Attached) > 0 })
-	isOwnLAN := func(p netip.Prefix) bool { return p.IsValid() && cidr.CoveredBy(p, self.Granted) }
+	isOwnLAN := func(w Who) bool { return w.Prefix.IsValid() && cidr.CoveredBy(w.Prefix, self.Granted) }
+	isOwnSite := func(w Who) bool { return w.Site != "" && self.is(w) && len(sharing) == m.countMembersOf(self) }
 	for i, r := range rules {
 		switch {
 		case warnings[i] != "" || r.To.DNS || r.namesCertificate():
@@ -50,12 +51,22 @@ func (m Mesh) LocalWarnings(rules []Rule, sharing []Member) map[int]string {
 		case r.Outbound:
 		case self.NotInternet == nil && !self.isDestination(r.To):
 			warnings[i] = fmt.Sprintf("a local rule filters only the connections to this site, and %s is elsewhere; put the rule into the signed policy", r.To.plain())
-		case isOwnLAN(r.From.Prefix) && !hasAttached && !m.hasStandaloneMember(self):
+		case (isOwnLAN(r.From) || isOwnSite(r.From)) && !hasAttached && !m.hasStandaloneMember(self):
 			warnings[i] = fmt.Sprintf("%s is at this site, so its connections do not arrive from the mesh; "+
 				"use an outbound rule for other organisations, or the signed policy for your own sites", r.From.plain())
 		}
 	}
 	return warnings
+}
+
+// countMembersOf returns the number of members of the site of self.
+func (m Mesh) countMembersOf(self Member) (n int) {
+	for _, s := range m.Members {
+		if s.Organisation == self.Organisation && s.Site == self.Site {
+			n++
+		}
+	}
+	return n
 }
 
 // hasStandaloneMember reports whether a member of the site of self reaches that site through the mesh.

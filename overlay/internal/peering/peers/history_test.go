@@ -155,7 +155,7 @@ func TestEarlierRecordCountsOnlyIfItIsOursAndNotFromTheFuture(t *testing.T) {
 	if err := l.Registry.OfferEarlierRecord(l.Gateway.Record(past)); err != nil || l.Registry.PolicyMissing() == nil {
 		t.Errorf("ours: %v, and the policy is not missing", err)
 	}
-	if inbound, outbound := pendingDenials(l); !inbound || outbound {
+	if inbound, outbound := pendingDenials(l); !inbound || !outbound { // the lost ACL may have outbound rules
 		t.Errorf("after a restore: denies inbound connections: %v, outbound connections: %v", inbound, outbound)
 	}
 	l.Add(other.Record(past))

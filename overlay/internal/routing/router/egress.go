@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -25,14 +27,16 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 		mesh = append(mesh, entry.Mesh)
 	}
 	e.Mesh = cidr.Normalize(mesh)
-	if !defaultRouteLeadsIntoSite(facts, announced, h.grantedOnHost(want)) {
-		e.Own = cidr.Normalize(announced)
-	}
+	e.Own = cidr.Normalize(announced)
+	var assumed bool
+	e.IntoSite, assumed = uplinksIntoSite(facts, announced, h.grantedOnHost(want))
+	h.noteBesideRouter(e.IntoSite, assumed && len(e.Own) > 0)
 	for _, r := range slices.Concat(want.LAN, inSite.viaLAN) { // Apply installs these routes after the rules
 		if i, err := facts.OnLink(r.Via); err == nil {
 			facts.LAN = append(slices.Clip(facts.LAN), hostnet.HostRoute{Prefix: r.Prefix, Interface: i.Name})
 		}
 	}
+	e.Inner = innerLinks(facts, e)
 	e.Named = namedRoutes(facts, e)
 	slices.SortFunc(e.Named, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
 	for _, address := range hostAddresses(facts) {
@@ -57,18 +61,90 @@ func (h *kernel) uplinksSeen(facts hostnet.Facts) []string {
 
 const maxUplinks = 32
 
-// defaultRouteLeadsIntoSite reports whether hosts of the announced prefixes may be behind a default route, as they are for
-// a gateway beside the router of its site. That is so if the router has a granted address, or if the gateway has no
-// network card in a LAN of its own. The prefixes are those on the host.
-func defaultRouteLeadsIntoSite(facts hostnet.Facts, announced, granted []netip.Prefix) bool {
+// uplinksIntoSite returns the uplinks behind which hosts of the announced prefixes may be, as for a gateway beside the
+// router of its site. These are the uplinks whose router has a granted address. A gateway without a LAN of its own has its
+// site behind any uplink, and assumed reports that result. The prefixes are those on the host.
+func uplinksIntoSite(facts hostnet.Facts, announced, granted []netip.Prefix) (links []string, assumed bool) {
 	uplinks := facts.AllUplinks()
-	if slices.ContainsFunc(uplinks, func(r hostnet.HostRoute) bool { return within(granted, r.NextHop) }) {
-		return true
+	links = linksOf(slices.DeleteFunc(slices.Clone(uplinks), func(r hostnet.HostRoute) bool { return !within(granted, r.NextHop) }))
+	if len(links) > 0 {
+		return links, false
 	}
-	links := linksOf(uplinks)
-	isLAN := func(i hostnet.Interface) bool { return i.Reach == hostnet.ReachWire && !slices.Contains(links, i.Name) }
-	return !slices.ContainsFunc(announced, func(p netip.Prefix) bool { return slices.ContainsFunc(facts.InterfaceFor(p), isLAN) })
+	if hasOwnLAN(facts, announced) {
+		return nil, false
+	}
+	return linksOf(uplinks), len(uplinks) > 0
 }
+
+// hasOwnLAN reports whether a network card other than an uplink leads to an announced prefix. A public router is seldom
+// the router of the site, so less evidence is enough there: a bridge for such a prefix, or a card without an address yet.
+func hasOwnLAN(facts hostnet.Facts, announced []netip.Prefix) bool {
+	uplinks := facts.AllUplinks()
+	hasPublicRouter := slices.ContainsFunc(uplinks, func(r hostnet.HostRoute) bool {
+		return !r.NextHop.IsValid() || r.NextHop.Is4() && !within(site.Private, r.NextHop) // PPP has no next hop
+	})
+	var toAnnounced []string
+	for _, p := range announced {
+		for _, i := range facts.InterfaceFor(p) {
+			toAnnounced = append(toAnnounced, i.Name)
+		}
+	}
+	return slices.ContainsFunc(facts.Interfaces, func(i hostnet.Interface) bool {
+		isCard := i.Reach == hostnet.ReachWire
+		hasAddress := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().IsGlobalUnicast() })
+		switch {
+		case i.Loopback, i.Ours, slices.Contains(linksOf(uplinks), i.Name):
+			return false
+		case slices.Contains(toAnnounced, i.Name):
+			return isCard || hasPublicRouter && i.Bridge
+		case hasAddress, i.Lower, !i.Running, i.Virtual == hostnet.VirtualCable:
+			return false
+		}
+		return isCard && hasPublicRouter
+	})
+}
+
+func (h *kernel) noteBesideRouter(links []string, assumed bool) {
+	var notes []finding.Finding
+	if assumed {
+		notes = append(notes, finding.Finding{
+			Note: true,
+			Cause: fmt.Sprintf("this gateway has no LAN of its own, so meshd assumes that the default route through %s leads into the site, "+
+				"and sends decrypted packets for announced addresses there", strings.Join(links, " and ")),
+			Fix: "none is needed beside the router of the site; on a server without a LAN, add an unreachable route for each announced prefix",
+		})
+	}
+	h.cfg.Report.Set(CheckBesideRouter, notes...)
+}
+
+// innerLinks returns fw.Egress.Inner: the interfaces with a route for a prefix of the mesh, and the interfaces whose packets
+// do not follow the host's routes, such as those of a VRF, or of a bridge with br_netfilter. The interfaces of containers
+// come and go, so one pattern stands for those with similar names.
+func innerLinks(facts hostnet.Facts, e fw.Egress) []string {
+	routed := make(map[string]bool)
+	for _, p := range cidr.Normalize(slices.Concat(e.Mesh, e.Own)) {
+		for _, r := range slices.Concat(facts.SpecificRoutes(p), facts.SummaryRoutes(p)) {
+			routed[r.Interface] = true
+		}
+	}
+	var names, patterns, loopback []string
+	for _, i := range facts.Interfaces {
+		switch {
+		case i.Ours || slices.Contains(e.Uplinks, i.Name):
+		case i.Loopback:
+			loopback = append(loopback, i.Name)
+		case routed[i.Name] && i.Virtual == hostnet.VirtualCable:
+			patterns = append(patterns, i.Name[:min(len(i.Name), patternLength)]+"*")
+		case routed[i.Name], i.Bridge, i.Reach == hostnet.ReachInside:
+			names = append(names, i.Name)
+		}
+	}
+	slices.Sort(patterns)
+	return slices.Concat(names, slices.Compact(patterns), loopback)
+}
+
+// patternLength fits the shortest start that the names of containers' interfaces have in common: Cilium's lxc.
+const patternLength = 3
 
 // namedRoutes returns fw.Egress.Named. For a prefix of this site, a route to a summary counts too. For a prefix of
 // another site it does not, because the route into the overlay is more specific.
@@ -97,6 +173,10 @@ const (
 	CheckLeak = "leak-blocked"
 	// CheckUnrouted says that packets from other sites have no route into this site.
 	CheckUnrouted = "lan-unrouted"
+	// CheckDiverted says that some packets for other sites are routed to an uplink, and dropped there.
+	CheckDiverted = "leak-dropped"
+	// CheckBesideRouter says that meshd takes an uplink for the way into the site, without proof.
+	CheckBesideRouter = "beside-router"
 )
 
 // leakMonitor decides from the counters of fw.Egress whether the site is cut off.
@@ -105,6 +185,8 @@ type leakMonitor struct {
 	entered  int64     // fw.Routed.Out
 	samples  int       // in a row, in which forwarded packets were dropped and none entered the overlay
 	unrouted time.Time // when a decrypted packet was last dropped
+	dropping int       // samples in a row in which forwarded packets were dropped
+	partly   time.Time // when that was last so for more than one sample
 }
 
 // step takes the counters, and returns how many packets were dropped since the last step. diverted says that policy routing
@@ -121,6 +203,12 @@ func (m *leakMonitor) step(now time.Time, leaks fw.Leaks, entered int64, diverte
 		m.samples++
 	case !diverted:
 		m.samples = 0
+	}
+	if m.dropping++; leaks.Forwarded == m.leaks.Forwarded {
+		m.dropping = 0
+	}
+	if m.dropping > 1 {
+		m.partly = now
 	}
 	if leaks.FromMesh > m.leaks.FromMesh {
 		m.unrouted = now
@@ -151,11 +239,16 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 		if dropped := m.step(time.Now(), leaks, routed.Out, diverted); dropped > 0 {
 			h.cfg.Report.Add("firewall.leak-dropped", dropped)
 		}
-		var cutOff, unrouted []finding.Finding
+		var cutOff, partly, unrouted []finding.Finding
 		if m.cutOff(diverted) {
 			cutOff = append(cutOff, finding.Finding{
 				Cause: "this host routes all packets for other sites to an uplink, and meshd drops them there, because they are not encrypted",
 				Fix:   fmt.Sprintf("let these packets take the routes of %s; meshd doctor names a routing rule that diverts them", h.cfg.Interface),
+			})
+		} else if time.Since(m.partly) < transitMemory {
+			partly = append(partly, finding.Finding{
+				Cause: "this host routes some packets for other sites to an uplink, and meshd drops them there, because they are not encrypted",
+				Fix:   "if these packets belong on a private line, add a route for their destination to the routing table of that line",
 			})
 		}
 		if time.Since(m.unrouted) < transitMemory {
@@ -166,6 +259,7 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 			})
 		}
 		h.cfg.Report.Set(CheckLeak, cutOff...)
+		h.cfg.Report.Set(CheckDiverted, partly...)
 		h.cfg.Report.Set(CheckUnrouted, unrouted...)
 	}
 }

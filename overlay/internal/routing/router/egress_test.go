@@ -1,7 +1,9 @@
 package router
 
 import (
+	"fmt"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
@@ -9,30 +11,62 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-func TestDefaultRouteLeadsIntoTheSiteOnlyBesideItsRouter(t *testing.T) {
-	link := func(name, address string, reach hostnet.Reach) hostnet.Interface {
-		return hostnet.Interface{Name: name, Up: true, Reach: reach, Addresses: []hostnet.Address{{Prefix: netip.MustParsePrefix(address)}}}
+func card(name string, addresses ...string) hostnet.Interface {
+	i := hostnet.Interface{Name: name, Up: true, Running: true}
+	for _, p := range addresses {
+		i.Addresses = append(i.Addresses, hostnet.Address{Prefix: netip.MustParsePrefix(p)})
 	}
-	lan, containers := link("lan0", "10.2.1.1/24", hostnet.ReachWire), link("docker0", "10.2.9.1/24", hostnet.ReachInside)
+	return i
+}
+
+func TestDefaultRouteLeadsIntoTheSiteOnlyBesideItsRouter(t *testing.T) {
+	lan, bare := card("lan0", "10.2.1.1/24"), card("lan0", "fe80::1/64")
+	containers, port := card("docker0", "10.2.9.1/24"), card("eth1")
+	containers.Reach = hostnet.ReachInside
+	containers.Bridge = true
+	port.Lower = true
 	for name, tt := range map[string]struct {
-		uplink, router string
-		others         []hostnet.Interface
-		want           bool
+		uplink, router, lanRouter string
+		other                     hostnet.Interface
+		want                      string
 	}{
-		"the gateway is the router":                   {"203.0.113.2/24", "203.0.113.1", []hostnet.Interface{lan}, false},
-		"in the LAN of the router":                    {"10.2.0.5/24", "10.2.0.1", nil, true},
-		"in the LAN of the router, and a second LAN":  {"10.2.0.5/24", "10.2.0.1", []hostnet.Interface{lan}, true},
-		"in a transit network":                        {"172.16.0.2/30", "172.16.0.1", nil, true},
-		"in a transit network, with containers":       {"172.16.0.2/30", "172.16.0.1", []hostnet.Interface{containers}, true},
-		"behind the provider's router, with its LANs": {"192.168.0.2/24", "192.168.0.1", []hostnet.Interface{lan}, false},
+		"the gateway is the router":                   {"198.51.99.2/24", "198.51.99.1", "", lan, "[] false"},
+		"its LAN has a default route too":             {"198.51.99.2/24", "198.51.99.1", "10.2.1.2", lan, "[lan0] false"},
+		"its LAN is a bridge for virtual machines":    {"198.51.99.2/24", "198.51.99.1", "", containers, "[] false"},
+		"its LAN has no address yet":                  {"198.51.99.2/24", "198.51.99.1", "", bare, "[] false"},
+		"behind the provider's router, with its LANs": {"192.168.0.2/24", "192.168.0.1", "", lan, "[] false"},
+		"in the LAN of the router":                    {"10.2.0.5/24", "10.2.0.1", "", bare, "[eth0] false"},
+		"in the LAN of the router, and a second LAN":  {"10.2.0.5/24", "10.2.0.1", "", lan, "[eth0] false"},
+		"in a transit network, with a spare card":     {"172.16.0.2/30", "172.16.0.1", "", bare, "[eth0] true"},
+		"in a transit network, with containers":       {"172.16.0.2/30", "172.16.0.1", "", containers, "[eth0] true"},
+		"in a public DMZ, with a bond":                {"198.51.99.2/24", "198.51.99.1", "", port, "[eth0] true"},
 	} {
-		facts := hostnet.Facts{
-			Interfaces: append(tt.others, link("eth0", tt.uplink, hostnet.ReachWire)),
-			Routes:     hostnet.NewRouteTable(hostnet.HostRoute{Prefix: everywhere[0], Interface: "eth0", NextHop: netip.MustParseAddr(tt.router)}),
+		routes := []hostnet.HostRoute{{Prefix: everywhere[0], Interface: "eth0", NextHop: netip.MustParseAddr(tt.router)}}
+		facts := hostnet.Facts{Interfaces: []hostnet.Interface{tt.other, card("eth0", tt.uplink)}, Routes: hostnet.NewRouteTable(routes...)}
+		if tt.lanRouter != "" {
+			facts.PolicyRoutes = []hostnet.HostRoute{{Prefix: everywhere[0], Interface: "lan0", NextHop: netip.MustParseAddr(tt.lanRouter)}}
 		}
-		if got := defaultRouteLeadsIntoSite(facts, prefixes("10.2.0.0/16"), prefixes("10.2.0.0/16")); got != tt.want {
-			t.Errorf("%s: got %v", name, got)
+		if got := fmt.Sprint(uplinksIntoSite(facts, prefixes("10.2.0.0/16"), prefixes("10.2.0.0/16"))); got != tt.want {
+			t.Errorf("%s: got %s, want %s", name, got, tt.want)
 		}
+	}
+}
+
+func TestInterfaceWithoutARouteForTheMeshCountsAsAnUplink(t *testing.T) {
+	facts := hostnet.Facts{Interfaces: []hostnet.Interface{
+		{Name: "lo", Loopback: true}, card("wan0"), card("ppp0"), card("lan0"), card("mpls0"), {Name: "vmbr1", Bridge: true},
+		{Name: "cali1f", Virtual: hostnet.VirtualCable}, {Name: "calie2", Virtual: hostnet.VirtualCable},
+	}}
+	var routes []hostnet.HostRoute
+	for link, p := range map[string]string{
+		"wan0": "10.3.0.0/24", "ppp0": "100.64.0.1/32", "lan0": "10.2.1.0/24", "mpls0": "10.0.0.0/8", "cali1f": "10.2.9.1/32", "calie2": "10.2.9.2/32",
+	} {
+		routes = append(routes, hostnet.HostRoute{Prefix: netip.MustParsePrefix(p), Interface: link})
+	}
+	facts.Routes = hostnet.NewRouteTable(routes...)
+	got := innerLinks(facts, fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16"), Own: prefixes("10.2.0.0/16")})
+	if want := []string{"lan0", "mpls0", "vmbr1", "cal*", "lo"}; !slices.Equal(got, want) {
+		t.Errorf("the inner interfaces are %q, want %q", got, want)
 	}
 }
 
@@ -56,6 +90,16 @@ func TestSiteIsCutOffOnlyWhileAllItsPacketsAreDropped(t *testing.T) {
 		m.step(time.Now(), fw.Leaks{Forwarded: sample.dropped}, sample.entered, sample.diverted)
 		if got := m.cutOff(sample.diverted); got != sample.cutOff {
 			t.Errorf("sample %d: cut off is %v", i, got)
+		}
+	}
+}
+
+func TestLastingDropsAreAWarningBesideOtherTraffic(t *testing.T) {
+	var m leakMonitor
+	for i, dropped := range []uint64{3, 3, 5, 7} {
+		m.step(time.Now(), fw.Leaks{Forwarded: dropped}, int64(i+1), false)
+		if warns := !m.partly.IsZero(); warns != (dropped == 7) {
+			t.Errorf("sample %d: the monitor warns: %v", i, warns)
 		}
 	}
 }
