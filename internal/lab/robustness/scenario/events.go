@@ -158,8 +158,8 @@ var events = []eventKind{
 	{choice{Draining, 4, []Value{Pair}}, []Op{Drain, Undrain}},
 	{choice{Restoring, 2, nil}, []Op{Backup, SetACL, Restore, SetACL}},
 	{choice{Partition, 2, nil}, []Op{Cut, SetACL, Heal}},
-	{choice{PolicyRouting, 4, []Value{Current, IsRouter}}, []Op{Divert, Undivert}},
-	{choice{Upgrading, 12, []Value{Release4 + "|" + Release5}}, []Op{Upgrade}},
+	{choice{PolicyRouting, 3, []Value{Current, IsRouter}}, []Op{Divert, Undivert}},
+	{choice{Upgrading, 7, []Value{Release4 + "|" + Release5}}, []Op{Upgrade}},
 }
 
 // exclusive are the kinds of events that do not happen at the same site.

@@ -7,8 +7,8 @@ import (
 	"slices"
 )
 
-// eventsPerSeed is the number of events after the first policies.
-const eventsPerSeed = 3
+// eventsPerSeed are the numbers of events after the first policies, from which a seed draws.
+var eventsPerSeed = []int{3, 3, 4}
 
 // random returns the generator for one decision. Each decision has its own, so a new dimension or a shrunk scenario
 // leaves the other decisions of the seed as they were.
@@ -65,7 +65,7 @@ func outline(seed uint64) Scenario {
 		}
 		add(s.Has(Differing) || r.IntN(3) == 0, LocalRules, s)
 	}
-	for range eventsPerSeed {
+	for range pick(random(seed, "number of events"), eventsPerSeed) {
 		var possible []Event
 		for _, s := range sc.Sites {
 			for _, k := range events {
