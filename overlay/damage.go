@@ -50,6 +50,7 @@ func (m *Mesh) repairState(ctx context.Context) error {
 	if m.antiEntropy.RestoreRevocations(ctx) {
 		m.warnOfDamage(state.Cache, state.Replicated, state.Local)
 		m.reconciler.Trigger()
+		m.publisher.RoutesChanged()
 	}
 	if len(m.self.Damaged()) > 0 && loop.Sleep(ctx, damageShown) {
 		m.warnOfDamage(state.Local)

@@ -37,7 +37,7 @@ tunnel to another site if there is one.
 A gateway with exitNode also needs an exit that works. What the gateway cannot tell follows the word "unknown",
 and is no failure.
 With --prefix it succeeds while this is the active gateway of its site for that prefix; then the LAN's virtual
-IP address belongs here (docs/keepalived.md).
+IP address belongs here (docs/keepalived.md). A gateway of a pair that reaches no other gateway is not active.
 
 It always fails on a gateway that was removed or replaced, has left, or whose certificate has expired.`,
 		Args: cobra.NoArgs,
@@ -99,6 +99,9 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		}
 	}
 	faults := forwardingFaults(s)
+	if len(carried) > 0 && isCutOffFromStandby(s) {
+		return "", errors.New(printable(withoutTunnels(s) + "; another gateway of this site may carry " + strings.Join(carried, ", ")))
+	}
 	if len(carried) > 0 {
 		// The LAN must follow the other sites, which still send these prefixes here. The standby may share each fault.
 		return joinClauses("carries "+strings.Join(carried, ", "), faults, unknowns(s)), nil
@@ -111,6 +114,19 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	}
 	up, members := countPeers(s)
 	return joinClauses(fmt.Sprintf("%d of %d other gateways up", up, members), nil, unknowns(s)), nil
+}
+
+// isCutOffFromStandby reports whether the site has another gateway, and no gateway at all answers probes. No other site
+// sends packets here then, and the other gateway has taken over unless it shares the fault.
+func isCutOffFromStandby(s ctl.Status) bool {
+	isStandby := func(p overlay.PeerStatus) bool {
+		return p.Site == s.Self.Site && p.Organisation == s.Self.Organisation && !p.Intermittent && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
+	}
+	return slices.ContainsFunc(s.Peers, isStandby) && !slices.ContainsFunc(s.Peers, answersProbes)
+}
+
+func answersProbes(p overlay.PeerStatus) bool {
+	return p.State == overlay.PeerUp || p.Blocked || p.OneWay
 }
 
 func joinClauses(result string, faults, unknown []string) string {
@@ -226,6 +242,10 @@ func unknowns(s ctl.Status) (unknown []string) {
 	untested := peers(s, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.TxBytes > 0 && p.RxBytes == 0 })
 	if len(untested) > 0 {
 		unknown = append(unknown, "no WireGuard packet has arrived yet from "+abbreviate(gatewayNames(untested)))
+	}
+	// An idle tunnel is up until a packet shows otherwise.
+	if blocked := peers(s, func(p overlay.PeerStatus) bool { return p.Blocked }); len(blocked) > 0 && withoutTunnels(s) == "" {
+		unknown = append(unknown, "whether the fault that blocks the tunnel to "+abbreviate(gatewayNames(blocked))+" is at this site, and also blocks the idle tunnels")
 	}
 	for _, f := range s.Findings {
 		if f.Note && f.Fix != "" && (f.Check == "lan-silent" || f.Check == "exit-source") { // an acknowledged finding has no fix

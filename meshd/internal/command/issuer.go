@@ -164,9 +164,13 @@ func isUp(s ctl.Status, gateway string) bool {
 func issuers(s ctl.Status) string {
 	names, up := slices.Clone(s.Self.Issuers), 0
 	for i, name := range names {
-		if isUp(s, name) {
+		switch {
+		case isUp(s, name):
 			up++
-		} else {
+		case slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == name && answersProbes(p) }):
+			up++ // a recovery would not repair the tunnel
+			names[i] += " (its tunnel fails)"
+		default:
 			names[i] += " (does not answer)"
 		}
 	}

@@ -135,6 +135,39 @@ func TestHealthTellsFaultsFromWhatIsUnknown(t *testing.T) {
 	}
 }
 
+func TestGatewayOfAPairThatReachesNobodyGivesUpTheAddress(t *testing.T) {
+	lan := netip.MustParsePrefix("192.168.1.0/24")
+	var s ctl.Status
+	s.Self = overlay.SelfStatus{Gateway: "gw-a", Site: "1"}
+	s.Routes = []overlay.RouteStatus{{Prefix: lan, Local: true, Carrier: "gw-a"}}
+	down := func(site string) overlay.PeerStatus {
+		return overlay.PeerStatus{Site: site, State: overlay.PeerUnreachable}
+	}
+	blocked := overlay.PeerStatus{Site: "2", State: overlay.PeerUnreachable, Blocked: true}
+	for name, tt := range map[string]struct {
+		peers  []overlay.PeerStatus
+		active bool
+	}{
+		"nobody answers":          {[]overlay.PeerStatus{down("1"), down("2")}, false},
+		"no standby":              {[]overlay.PeerStatus{down("2")}, true},
+		"the standby answers":     {[]overlay.PeerStatus{{Site: "1", State: overlay.PeerUp}, down("2")}, true},
+		"the other site is there": {[]overlay.PeerStatus{down("1"), blocked}, true},
+	} {
+		s.Peers = tt.peers
+		if line, err := health(s, []netip.Prefix{lan}); (err == nil) != tt.active {
+			t.Errorf("%s: health --prefix says %q, %v", name, line, err)
+		}
+	}
+}
+
+func TestIdleTunnelsBesideABlockedTunnelAreUnknown(t *testing.T) {
+	var s ctl.Status
+	s.Peers = []overlay.PeerStatus{{Gateway: "hub", Site: "2", State: overlay.PeerUnreachable, Blocked: true}, {Site: "3", State: overlay.PeerUp}}
+	if line, err := health(s, nil); err != nil || !strings.Contains(line, "unknown: whether the fault that blocks the tunnel to hub") {
+		t.Errorf("health says %q, %v", line, err)
+	}
+}
+
 func TestHealthAndPolicyShowSayThatTheGatewayFailsClosed(t *testing.T) {
 	var s ctl.Status
 	s.Findings = []overlay.Finding{{Check: "policy-missing"}}

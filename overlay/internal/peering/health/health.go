@@ -114,6 +114,7 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
 	case p.SeesDuplicate:
 		duplicate = fmt.Sprintf("duplicate identity: gateway %s gets answers from two machines with the keys of this gateway; stop the copy", m.cfg.Registry.NameOf(id))
+	case m.cfg.Registry.AwaitsRevocations(): // this gateway opens no tunnel, and has a warning of its own for that
 	case p.BlackHole && p.Defect == path.Blocked:
 		text = fmt.Sprintf("large datagrams to gateway %s are dropped, so TCP carries no data, and no other path works; "+
 			"fix: "+allowLargeDatagrams, m.cfg.Registry.NameOf(id))

@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -42,11 +43,15 @@ func (p *Publisher) Configured() []record.Route {
 	return slices.Clone(p.routes)
 }
 
-// EffectiveRoutes is Routes with the lower priorities of a drained gateway and of LANs that are down.
+// EffectiveRoutes is Routes with the lower priorities of a drained gateway, of LANs that are down, and of a gateway that
+// opens no tunnel because it has lost its revocations.
 func (p *Publisher) EffectiveRoutes() []record.Route {
 	routes := p.Routes()
 	for i, r := range routes {
 		routes[i].Priority = p.cfg.LANs.Priority(r.Prefix, r.Priority)
+		if p.cfg.Registry.AwaitsRevocations() {
+			routes[i].Priority = router.LastResort
+		}
 	}
 	return routes
 }

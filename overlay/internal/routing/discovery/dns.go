@@ -38,6 +38,8 @@ type hostName struct {
 	addrs []netip.AddrPort // of the last successful lookup
 	busy  bool             // a lookup is running
 	began time.Time        // of the last lookup
+
+	failure error // of the last lookup of a peer's name
 }
 
 // resolver caches the addresses of host names.

@@ -2,6 +2,7 @@ package discovery
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
@@ -54,6 +55,7 @@ func (s *Service) unreachableWithNames() []*record.Record {
 func (s *Service) resolvePeers(ctx context.Context, lookups *sync.WaitGroup) {
 	records := s.unreachableWithNames()
 	names, count := s.resolver.setPeers(records)
+	s.cfg.Report.WarnIf("dns/peers", "the host name of an unreachable gateway is of no use now", s.resolver.firstFailure(records))
 	for _, r := range records {
 		pause := slowLookupPause
 		if s.recentlyLost(r) {
@@ -70,6 +72,7 @@ func (s *Service) resolvePeers(ctx context.Context, lookups *sync.WaitGroup) {
 
 func (s *Service) refreshPeerName(ctx context.Context, id trust.GatewayID, n *hostName) {
 	changed, err := s.resolver.resolve(ctx, n)
+	s.resolver.setFailure(n, err)
 	if err != nil {
 		s.cfg.Report.Count("endpoint-name.failed")
 		s.cfg.Report.Log.Debug("host name of a peer not resolved", "peer", id.Short(), "name", n.text, "err", err)
@@ -108,6 +111,26 @@ func (r *resolver) setPeers(records []*record.Record) (names map[trust.GatewayID
 	}
 	r.ofPeers = names
 	return names, count
+}
+
+func (r *resolver) setFailure(n *hostName, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n.failure = err
+}
+
+// firstFailure returns the error of the last lookup, for the first name of the records that has such an error.
+func (r *resolver) firstFailure(records []*record.Record) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, rec := range records {
+		for _, n := range r.ofPeers[rec.ID] {
+			if n.failure != nil {
+				return fmt.Errorf("%s of gateway %s: %w", n.text, rec.Chain.Certificate.Gateway, n.failure)
+			}
+		}
+	}
+	return nil
 }
 
 // addrsOf returns the addresses of a peer's names.

@@ -2,9 +2,11 @@ package discovery
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -54,6 +56,24 @@ func TestNameOfAPeerIsResolvedOnlyWhileThePeerIsUnreachable(t *testing.T) {
 		during(recentOutage)
 		if got := during(10 * time.Minute); got != 10 {
 			t.Errorf("%d lookups in ten minutes of a long outage, want 10", got)
+		}
+	})
+}
+
+func TestFailedLookupOfAPeerIsAWarningDuringItsOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, l, _, _ := newService(Config{Virtual: true, LookupHost: func(context.Context, string) ([]netip.Addr, error) {
+			return nil, errors.New("no server answers")
+		}})
+		hub := l.Add(l.CA.Gateway("gw-hub", "hub", "10.3.0.0/16").Record(withNames("hub.example.org:9")))
+		go func() { _ = s.RunDNS(t.Context()) }()
+		for _, alive := range []bool{false, true} {
+			l.SetPath(hub.ID, "198.51.100.1:9", alive)
+			time.Sleep(time.Minute) // virtual
+			synctest.Wait()
+			if got := fmt.Sprint(l.Report.Warnings()); strings.Contains(got, "hub.example.org:9 of gateway gw-hub: no server answers") == alive {
+				t.Errorf("the peer answers: %t, and the warnings are %s", alive, got)
+			}
 		}
 	})
 }
