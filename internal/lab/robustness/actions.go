@@ -116,8 +116,9 @@ func (r *run) act(ctx context.Context, step scenario.Step) error {
 		return r.setUplinks(ctx, s, netlab.Cut)
 	case scenario.Heal:
 		return r.setUplinks(ctx, s, netlab.Link{})
-	case scenario.Divert:
-		return r.onGateways(ctx, s, fmt.Sprintf(`ip route add default via %v table 101; ip rule add pref 2001 fwmark 0x100/0x3f00 lookup 101
+	case scenario.Divert: // the table leaves out the network of the gateway's containers, which is no part of the mesh
+		return r.onGateways(ctx, s, fmt.Sprintf(`ip route add default via %v table 101; ip route add throw 172.17.0.0/24 table 101
+			ip rule add pref 2001 fwmark 0x100/0x3f00 lookup 101
 			nft 'table ip dual_wan { chain mark_lan { type filter hook prerouting priority mangle; iifname lan0 meta mark set meta mark | 0x100; }; }'`,
 			underlay(provider, false)[0]))
 	case scenario.Undivert:
