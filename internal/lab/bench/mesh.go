@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"path/filepath"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
@@ -23,11 +24,11 @@ type mesh struct {
 
 // aclConfig has 100 local rules. Only the last rule matches the measured traffic.
 func aclConfig() string {
-	text := "acl:\n"
+	var rules strings.Builder
 	for port := 1; port < 100; port++ {
-		text += fmt.Sprintf("  - deny from any to any tcp %d\n", port)
+		fmt.Fprintf(&rules, "  - deny from any to any tcp %d\n", port)
 	}
-	return text + "  - allow from any to any"
+	return "acl:\n" + rules.String() + "  - allow from any to any"
 }
 
 // unlimited makes a relayed path CPU-bound, as the other variants are. Below that rate, batches are smaller.

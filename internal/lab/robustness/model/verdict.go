@@ -193,7 +193,9 @@ var exclusions = []exclusion{
 		return r.Verdict == Must && !f.Local() && (m.sites[f.From.Site.N].diverted || m.sites[f.To.Site.N].diverted)
 	}},
 	{"while meshd is down, the services and containers of its own host have no route to other sites", func(m *Model, f scenario.Flow, r Result) bool {
-		withoutDaemon := func(e scenario.Endpoint) bool { return e.Is(scenario.Gateway, scenario.Container) && m.daemons[e.Daemon].down }
+		withoutDaemon := func(e scenario.Endpoint) bool {
+			return e.Is(scenario.Gateway, scenario.Container) && m.daemons[e.Daemon].down
+		}
 		return r.Verdict == Must && !f.Local() && (withoutDaemon(f.From) || withoutDaemon(f.To))
 	}},
 	{"a gateway that has been a standby announces a host route, which a narrow import admits", func(m *Model, f scenario.Flow, r Result) bool {
