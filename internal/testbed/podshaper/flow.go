@@ -7,7 +7,6 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/ti-mo/conntrack"
 	"golang.org/x/sys/unix"
 )
 
@@ -65,7 +64,7 @@ const (
 // backends finds the pod that has sent a reply from the address of a Service. kube-proxy has rewritten the source of
 // such a packet, and the node's conntrack table has the real one.
 type backends struct {
-	conntrack *conntrack.Conn
+	conntrack *conntrack
 	cache     map[flow]netip.Addr
 	last      map[netip.Addr]netip.Addr // by Service, for packets without ports: later fragments and ICMP errors
 	cleared   time.Time
@@ -73,7 +72,7 @@ type backends struct {
 
 // openBackends uses the conntrack table of the calling thread's namespace.
 func openBackends() (*backends, error) {
-	conn, err := conntrack.Dial(nil)
+	conn, err := openConntrack()
 	return &backends{conntrack: conn, cache: make(map[flow]netip.Addr), last: make(map[netip.Addr]netip.Addr)}, err
 }
 
@@ -89,16 +88,13 @@ func (b *backends) sender(h header, now time.Time) netip.Addr {
 	}
 	backend, ok := b.cache[h.flow]
 	if !ok || h.syn { // a new connection with the same ports may have another backend
-		entry, err := b.conntrack.Get(conntrack.Flow{TupleOrig: conntrack.Tuple{
-			IP:    conntrack.IPTuple{SourceAddress: h.to.Addr(), DestinationAddress: h.from.Addr()},
-			Proto: conntrack.ProtoTuple{Protocol: h.protocol, SourcePort: h.to.Port(), DestinationPort: h.from.Port()},
-		}})
+		source, err := b.conntrack.replySource(h.protocol, h.to, h.from)
 		if err == nil { // a TCP reset may have removed the entry
-			backend = entry.TupleReply.IP.SourceAddress
+			backend = source
 			b.cache[h.flow], b.last[h.from.Addr()] = backend, backend
 		}
 	}
 	return backend
 }
 
-func (b *backends) close() error { return b.conntrack.Close() }
+func (b *backends) close() error { return b.conntrack.close() }
