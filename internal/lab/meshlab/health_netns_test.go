@@ -8,10 +8,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 )
 
-// keepPinging pings from a host until the test ends.
+// keepPinging pings from a host until the test ends, with a new flow each second. An exit excuses a flow that has begun
+// while another flow got replies.
 func keepPinging(t *testing.T, lab *meshlab.Lab, host, to string) {
 	t.Helper()
-	ping := lab.World().Host(host).Command(t.Context(), "ping", "-q", to)
+	ping := lab.World().Host(host).Command(t.Context(), "sh", "-c", `while :; do ping -qc 1 -W 0.5 "$0"; sleep 0.5; done`, to)
 	if err := ping.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -182,7 +183,8 @@ func TestNextProcessTakesOver(t *testing.T) {
 	m := newManager(t, lagos, meshd)
 	m.start("", "MESHD_TICKET="+ticket)
 	m.await("STATUS=1 of 1 other gateways up")
-	testwait.True(t, "the ACL", func() bool { return strings.Contains(must(lagos, "nft list ruleset"), "senders-") && reaches() })
+	denyRule := regexp.MustCompile(`udp dport (>= )?9\b`)
+	testwait.True(t, "the ACL", func() bool { return denyRule.MatchString(must(lagos, "nft list ruleset")) && reaches() })
 	if out := must(lagos, `"$meshd" join --state state `+ticket); !strings.HasPrefix(out, "already joined mesh planet") {
 		t.Errorf("a repeated join prints %q", out)
 	}
