@@ -205,7 +205,7 @@ suites:
     help: the robustness test with the scenarios that have found faults; root
     about: overlay/internal/host/... overlay/internal/routing/... overlay/internal/admission/acl internal/lab/robustness/...
     needs: ip nft openvpn squid
-    builds: bin/meshd
+    builds: bin/meshd bin/tools/meshd-0.4.0
     run: netns_run ./internal/lab/robustness -meshd bin/meshd -shrink 0 internal/lab/robustness/testdata/*.json
     privileged: true
 
