@@ -17,6 +17,12 @@ func linkKind(index int) string {
 	return link.Type()
 }
 
+// isPort reports whether an interface is a port of a bridge or a bond.
+func isPort(index int) bool {
+	link, err := netlink.LinkByIndex(index)
+	return err == nil && link.Attrs().MasterIndex != 0
+}
+
 // sourceRules returns the routing rules that give a network or an interface a default route outside of the mesh.
 func sourceRules(mesh string) (found []sourceRule) {
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {

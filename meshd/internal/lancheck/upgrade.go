@@ -2,6 +2,7 @@ package lancheck
 
 import (
 	"fmt"
+	"iter"
 	"net"
 	"net/netip"
 	"slices"
@@ -12,10 +13,7 @@ import (
 // sent the packets for that part to its uplink. A gateway that has only its uplink stands beside its router, and gets no warning.
 func PartlyRoutedWarnings(announced []netip.Prefix, mesh string) []string {
 	uplinks := uplinkDevices()
-	hasLAN := slices.ContainsFunc(lans(mesh), func(n network) bool {
-		return !slices.Contains(uplinks, n.device) && slices.ContainsFunc(announced, n.prefix.Overlaps)
-	})
-	if !hasLAN || len(uplinks) == 0 {
+	if len(uplinks) == 0 || !mayHaveLAN(announced, uplinks, slices.Values(lans(mesh)), routed(mesh)) && !hasSpareCard(uplinks) {
 		return nil
 	}
 	partly := slices.Clone(announced)
@@ -28,6 +26,37 @@ func PartlyRoutedWarnings(announced []netip.Prefix, mesh string) []string {
 	return []string{fmt.Sprintf("after the restart, packets from other sites for the parts of %s that have no route here are dropped, "+
 		"unless the default router has an address of this site; if hosts of these prefixes are behind the default route, add a route for them", join(partly))}
 }
+
+// mayHaveLAN reports whether an interface other than an uplink has an address in an announced prefix, or a route to a part of one.
+func mayHaveLAN(announced []netip.Prefix, uplinks []string, tables ...iter.Seq[network]) bool {
+	for _, table := range tables {
+		for n := range table {
+			if !n.reject && !slices.Contains(uplinks, n.device) && slices.ContainsFunc(announced, n.prefix.Overlaps) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// hasSpareCard reports whether a network card has a link and no address. The gateway may take that card for its LAN.
+func hasSpareCard(uplinks []string) bool {
+	interfaces, _ := net.Interfaces() // without them there is nothing to warn of
+	return slices.ContainsFunc(interfaces, func(i net.Interface) bool {
+		if i.Flags&net.FlagRunning == 0 || i.Flags&net.FlagLoopback != 0 || slices.Contains(uplinks, i.Name) {
+			return false
+		}
+		addrs, _ := i.Addrs()
+		hasAddress := slices.ContainsFunc(addrs, func(a net.Addr) bool {
+			p, err := netip.ParsePrefix(a.String())
+			return err == nil && p.Addr().IsGlobalUnicast()
+		})
+		return !hasAddress && !isPort(i.Index) && (isVeth(i.Name) || slices.Contains(cardKinds, linkKind(i.Index)))
+	})
+}
+
+// cardKinds are network cards and what is made of them, as ip -d link names them.
+var cardKinds = []string{"device", "vlan", "bond", "bridge", "macvlan"}
 
 // sourceRule is a routing rule that selects packets by their source or their incoming interface.
 type sourceRule struct {
