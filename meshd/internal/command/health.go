@@ -119,10 +119,17 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 // isCutOffFromStandby reports whether the site has another gateway, and no gateway at all answers probes. No other site
 // sends packets here then, and the other gateway has taken over unless it shares the fault.
 func isCutOffFromStandby(s ctl.Status) bool {
-	isStandby := func(p overlay.PeerStatus) bool {
-		return p.Site == s.Self.Site && p.Organisation == s.Self.Organisation && !p.Intermittent && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
-	}
+	isStandby := func(p overlay.PeerStatus) bool { return isOfOwnSite(s, p) && isExpected(p) }
 	return slices.ContainsFunc(s.Peers, isStandby) && !slices.ContainsFunc(s.Peers, answersProbes)
+}
+
+func isOfOwnSite(s ctl.Status, p overlay.PeerStatus) bool {
+	return p.Site == s.Self.Site && p.Organisation == s.Self.Organisation
+}
+
+// isExpected reports whether a peer should always be up.
+func isExpected(p overlay.PeerStatus) bool {
+	return !p.Intermittent && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
 }
 
 func answersProbes(p overlay.PeerStatus) bool {
@@ -212,10 +219,7 @@ func findingsOfExit(s ctl.Status) (_ []overlay.Finding, known bool) {
 // withoutTunnels says why no tunnel leads to another site, or returns "" if a tunnel does or none is expected.
 func withoutTunnels(s ctl.Status) string {
 	isUp := func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }
-	isExpected := func(p overlay.PeerStatus) bool {
-		return !p.Intermittent && p.State != overlay.PeerLeft && p.State != overlay.PeerRevoked
-	}
-	ofOtherSites := peers(s, func(p overlay.PeerStatus) bool { return p.Site != s.Self.Site || p.Organisation != s.Self.Organisation })
+	ofOtherSites := peers(s, func(p overlay.PeerStatus) bool { return !isOfOwnSite(s, p) })
 	up, members := countPeers(s)
 	isolated := up == 0 && members > 0
 	siteIsolated := slices.ContainsFunc(ofOtherSites, isExpected) && !slices.ContainsFunc(ofOtherSites, isUp)
