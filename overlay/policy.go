@@ -42,6 +42,8 @@ type Policy struct {
 
 	// Pending says that this gateway has Text, and has not installed its rules yet.
 	Pending bool `json:"pending,omitempty"`
+	// Installing are the gateways of Behind that have Text, and have not installed its rules yet.
+	Installing []string `json:"installing,omitempty"`
 	// Unenforced are the gateways that forward packets without the deny rules of Text, as with Config.KeepHost.
 	Unenforced []string `json:"unenforced,omitempty"`
 

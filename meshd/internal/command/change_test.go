@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 func TestChangeReportsSuccessOnlyAfterConsentAndVerification(t *testing.T) {
@@ -42,5 +45,26 @@ func TestPolicyPreviewShowsAMovedRule(t *testing.T) {
 	got := policyDiff("allow a\ndeny b\nallow c\n", "deny b\nallow a\nallow c\n")
 	if want := []string{"- allow a", "+ allow a"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestGatewayThatInstallsAPolicyHasAcceptedIt(t *testing.T) {
+	var s ctl.Status
+	s.Self.Gateway = "issuer"
+	s.Peers = []overlay.PeerStatus{
+		{Gateway: "installs", State: overlay.PeerUp},
+		{Gateway: "refuses", State: overlay.PeerUp},
+		{Gateway: "died-meanwhile", State: overlay.PeerUnreachable},
+	}
+	p := overlay.Policy{
+		Pending:    true,
+		Behind:     []string{"installs", "refuses", "died-meanwhile"},
+		Installing: []string{"installs", "died-meanwhile"},
+	}
+	if got, want := withoutSignature(s, p), []string{"refuses"}; !slices.Equal(got, want) {
+		t.Errorf("without the signature: %v, want %v", got, want)
+	}
+	if got, want := stillInstalling(s, p), []string{"installs", "issuer"}; !slices.Equal(got, want) {
+		t.Errorf("installing: %v, want %v", got, want)
 	}
 }

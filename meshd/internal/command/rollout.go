@@ -11,8 +11,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// rolloutWait is how long a running gateway may take to show a change in its record.
-const rolloutWait = 15 * time.Second
+const (
+	// rolloutWait is how long a running gateway may take to show a change in its record.
+	rolloutWait = 15 * time.Second
+	// installWait is how long a gateway that has accepted a policy may take to install the rules. A small router needs
+	// many seconds for thousands of rules.
+	installWait = 2 * time.Minute
+)
 
 // What the operator does if a strict gateway refuses the signature of this issuer.
 const (
@@ -27,20 +32,46 @@ func (t *target) awaitPolicy(strictFix string) (down []string, _ error) {
 }
 
 // awaitSignature is awaitPolicy after this gateway has signed a policy. It also waits for the gateways that have the
-// same rules under an earlier signature, or have not installed the rules yet.
+// same rules under an earlier signature, and then until all running gateways have installed the rules.
 func (t *target) awaitSignature() (down []string, _ error) {
-	return t.awaitRollout(repeatOnOldestIssuer, func(s ctl.Status, p overlay.Policy) []string {
-		behind := peers(s, func(peer overlay.PeerStatus) bool {
-			answers := peer.State == overlay.PeerUp || peer.Blocked
-			return answers && peer.Organisation == s.Self.Organisation && slices.Contains(p.Behind, peer.Gateway)
-		})
-		names := append(gatewayNames(behind), runningWithout(p)...)
-		if p.Pending {
-			names = append(names, s.Self.Gateway)
+	down, err := t.awaitRollout(repeatOnOldestIssuer, withoutSignature)
+	if err != nil {
+		return down, err
+	}
+	return down, t.await(installWait, func(s ctl.Status) error {
+		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
+		busy := stillInstalling(s, p)
+		if err != nil || len(busy) == 0 {
+			return err
 		}
-		slices.Sort(names)
-		return slices.Compact(names)
+		return cli.Hint(fmt.Errorf("the change is signed, but these gateways have not installed its rules yet: %s", strings.Join(busy, ", ")),
+			"meshd policy show names a gateway until it enforces the rules; meshd doctor --all shows what delays the gateway")
 	})
+}
+
+// withoutSignature returns the running gateways that lack the policy, its signer list or its latest signature.
+func withoutSignature(s ctl.Status, p overlay.Policy) []string {
+	names := slices.DeleteFunc(answering(s, p.Behind), func(name string) bool { return slices.Contains(p.Installing, name) })
+	names = append(names, runningWithout(p)...)
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// stillInstalling returns the running gateways that have the policy and do not enforce it yet.
+func stillInstalling(s ctl.Status, p overlay.Policy) []string {
+	names := answering(s, p.Installing)
+	if p.Pending {
+		names = append(names, s.Self.Gateway)
+	}
+	return names
+}
+
+// answering returns those of some gateways of this organisation that answer probes.
+func answering(s ctl.Status, names []string) []string {
+	return gatewayNames(peers(s, func(peer overlay.PeerStatus) bool {
+		answers := peer.State == overlay.PeerUp || peer.Blocked
+		return answers && peer.Organisation == s.Self.Organisation && slices.Contains(names, peer.Gateway)
+	}))
 }
 
 // awaitRollout waits until pending returns no gateway.

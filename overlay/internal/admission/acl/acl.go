@@ -110,6 +110,7 @@ type Status struct {
 	TooOld          []string
 	Missing         string
 	Pending         bool
+	Installing      []string
 	Unenforced      []string
 	Sites           map[string]string
 	Local           []string
@@ -145,8 +146,11 @@ func (s *Service) Status() Status {
 		case r.ID == s.cfg.Self.ID, !registry.SameOrganisation(r):
 		case r.Capabilities&record.EnforcesACL == 0:
 			out.TooOld = append(out.TooOld, name)
-		case p.Stamp.After(r.Policy), r.Capabilities&record.PolicyNotInForce != 0:
+		case p.Stamp.After(r.Policy):
 			out.Behind = append(out.Behind, name)
+		case r.Capabilities&record.PolicyNotInForce != 0:
+			out.Behind = append(out.Behind, name)
+			out.Installing = append(out.Installing, name)
 		}
 	}
 	out.Pending = !registry.Enforces(p.Stamp)

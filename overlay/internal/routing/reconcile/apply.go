@@ -23,6 +23,10 @@ import (
 
 var errRulesChanged = errors.New("the ACL has changed during the pass")
 
+// slowPass is the time after which the gateway publishes a new ACL whose rules a pass still installs. The other gateways
+// then fetch that ACL meanwhile, and the issuer sees that this gateway has accepted it. A faster pass needs only one record.
+const slowPass = time.Second
+
 // apply is one pass: it computes the desired state and applies the difference.
 func (c *Reconciler) apply(ctx context.Context) error {
 	c.mu.Lock()
@@ -31,10 +35,17 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		c.nextPass = nil
 	}
 	c.mu.Unlock()
+	defer time.AfterFunc(slowPass, c.publishNewPolicy).Stop()
 	for {
 		if err := c.applyOnce(ctx); !errors.Is(err, errRulesChanged) {
 			return err
 		}
+	}
+}
+
+func (c *Reconciler) publishNewPolicy() {
+	if !c.cfg.Registry.Enforces(c.cfg.Registry.PolicyStamp()) {
+		c.cfg.Publisher.Trigger()
 	}
 }
 

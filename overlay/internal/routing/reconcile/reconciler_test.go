@@ -320,3 +320,31 @@ func (d *observedDevice) Apply(ctx context.Context, changes engine.Changes) erro
 	}
 	return d.Device.Apply(ctx, changes)
 }
+
+func TestPolicyIsPublishedWhileASlowPassInstallsIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		publisher := f.c.cfg.Publisher
+		go func() { _ = publisher.Run(t.Context()) }() // ends with the test, without an error
+		f.mustApply(t)
+		time.Sleep(time.Minute) // virtual
+
+		signed := trust.Policy{Delegation: f.CA.Delegation, Time: time.Now(), By: "gw-two", Text: "deny from any to any"}
+		if err := f.Registry.OfferPolicy(statetest.Must(signed.Sign(f.Self.Mesh, f.CA.Issuing))); err != nil {
+			t.Fatal(err)
+		}
+		wantRecord := func(when string, inForce bool) {
+			r := publisher.Own()
+			if r.Policy != f.Registry.PolicyStamp() || (r.Capabilities&record.PolicyNotInForce == 0) != inForce {
+				t.Errorf("%s: the record has the policy %v and the capabilities %b", when, r.Policy, r.Capabilities)
+			}
+		}
+		f.host.installed = func(router.State) {
+			time.Sleep(2 * slowPass)
+			wantRecord("during the pass", false)
+		}
+		f.mustApply(t)
+		time.Sleep(time.Second)
+		wantRecord("after the pass", true)
+	})
+}
