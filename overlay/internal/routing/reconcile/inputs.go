@@ -68,6 +68,7 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 			}
 		}
 	}
+	c.deferStandbys(records, buf)
 	in.Alive = eligible(in.Announcements, buf.alive, buf.steady)
 	for i, a := range in.Announcements {
 		if buf.heldDown(a.ID) && !in.Alive[a.ID] {

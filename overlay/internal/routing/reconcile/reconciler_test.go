@@ -348,3 +348,37 @@ func TestPolicyIsPublishedWhileASlowPassInstallsIt(t *testing.T) {
 		wantRecord("after the pass", true)
 	})
 }
+
+func TestStandbyThatAnswersFirstWaitsForThePreferredGateway(t *testing.T) {
+	for name, preferredAnswers := range map[string]bool{"both run": true, "only the standby runs": false} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f := newFixture(t)
+				lan := netip.MustParsePrefix("10.2.0.0/16")
+				standby := f.Add(f.CA.Gateway("gw-standby", "two", lan.String()).Record(func(r *record.Record) {
+					r.Routes, r.Capabilities = []record.Route{{Prefix: lan, Priority: 20}}, record.CarriesData
+				}))
+				go func() { _ = f.c.Run(t.Context()) }() // ends with the test, without an error
+				answers := func(r *record.Record) {
+					f.SetPath(r.ID, "192.0.2.9:17946", true)
+					f.Table.KeyValidated(r.ID, r.WireGuard)
+					f.c.Trigger()
+				}
+				answers(standby)
+				time.Sleep(sameOutage / 2) // virtual
+				if _, routed := findRoute(f.c.Desired(), lan); routed {
+					t.Error("the standby has the route at once")
+				}
+				want := standby
+				if preferredAnswers {
+					answers(f.two)
+					want = f.two
+				}
+				time.Sleep(sameOutage)
+				if owner, _ := f.c.Owner(lan.Addr()); owner != want.ID {
+					t.Errorf("%s does not have the route", want.Chain.Certificate.Gateway)
+				}
+			})
+		})
+	}
+}

@@ -156,6 +156,36 @@ func returnedWithItsSite(i int, all []engine.Announcement, states []peers.State)
 	return states[i].Returning && len(all[i].Routes) > 0
 }
 
+// deferStandbys gives a preferred gateway the time sameOutage to answer, if its standby has answered first. A gateway that
+// starts would otherwise send through the standby for a moment, whose source NAT resets the open connections.
+func (c *Reconciler) deferStandbys(records []*record.Record, buf *scratch) {
+	var unreached []*record.Record
+	for _, r := range records {
+		if !buf.validated[r.ID] && !r.Left && r.ID != c.cfg.Self.ID {
+			unreached = append(unreached, r)
+		}
+	}
+	for i, standby := range records {
+		left := sameOutage - time.Since(buf.states[i].Since)
+		isNew := buf.states[i].Validated && left > 0 && !c.HasPeer(standby.ID)
+		if !isNew || !slices.ContainsFunc(unreached, func(r *record.Record) bool { return isStandbyOf(standby, r) }) {
+			continue
+		}
+		buf.validated[standby.ID] = false
+		buf.alive[standby.ID] = false
+		buf.steady[standby.ID] = false
+		time.AfterFunc(left, c.Trigger)
+	}
+}
+
+// isStandbyOf reports whether another gateway is preferred for a prefix of standby.
+func isStandbyOf(standby, other *record.Record) bool {
+	return slices.ContainsFunc(standby.Routes, func(r record.Route) bool {
+		_, ahead := preferred(other, standby, r.Prefix)
+		return ahead
+	})
+}
+
 // isOwnAddress reports whether p is a host route within another prefix of the same gateway.
 func isOwnAddress(a engine.Announcement, p netip.Prefix) bool {
 	return p.IsSingleIP() && slices.ContainsFunc(a.Routes, func(r engine.AnnouncedRoute) bool {
