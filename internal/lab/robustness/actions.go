@@ -213,23 +213,33 @@ func (r *run) awaitGrant(ctx context.Context, d *daemon, prefix netip.Prefix) er
 }
 
 // followActive takes the place of VRRP until ctx ends: the LAN of a pair sends through the gateway that reports itself
-// as active.
+// as active. While neither gateway announces the LAN, the preferred gateway has the virtual address.
 func (r *run) followActive(ctx context.Context, s scenario.Site) {
 	for sleep.For(ctx, 250*time.Millisecond) == nil {
-		for i, name := range s.Gateways() {
-			if r.lab.Process(name) == nil {
-				continue
-			}
-			table, _ := r.routes(ctx, r.daemon(name)) // a gateway that does not answer is not active
-			if route := table.find(meshLAN(s)[0].Addr()); route == nil || route.Carrier != name {
-				continue
-			}
-			if next := r.nextHop[s.N]; int(next.Load()) != i && r.routeLAN(s, i) == nil {
-				next.Store(int32(i))
-			}
-			break
+		active, found := r.activeGateway(ctx, s)
+		if next := r.nextHop[s.N]; found && int(next.Load()) != active && r.routeLAN(s, active) == nil {
+			next.Store(int32(active))
 		}
 	}
+}
+
+// activeGateway returns the index of the gateway that has the virtual address of a pair.
+func (r *run) activeGateway(ctx context.Context, s scenario.Site) (_ int, found bool) {
+	withoutLAN := 0
+	for i, name := range s.Gateways() {
+		if r.lab.Process(name) == nil {
+			continue
+		}
+		table, err := r.routes(ctx, r.daemon(name))
+		switch route := table.find(meshLAN(s)[0].Addr()); {
+		case err != nil: // a gateway that does not answer is not active
+		case route == nil:
+			withoutLAN++
+		case route.Carrier == name:
+			return i, true
+		}
+	}
+	return 0, withoutLAN == len(s.Gateways())
 }
 
 // routeLAN routes the mesh's ranges through the i-th gateway, on the site's router or else on its host.

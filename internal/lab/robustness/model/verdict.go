@@ -137,15 +137,15 @@ func (m *Model) pairDisagrees(f scenario.Flow, s scenario.Site) bool {
 	})
 }
 
-// ownGatewayAllows reports whether an end of the flow is a service or container on a gateway whose own rules allow the flow.
-// A running standby announces its address as a host route, so such a flow need not meet the active gateway.
-func (m *Model) ownGatewayAllows(f scenario.Flow, e scenario.Endpoint) bool {
+// ownGatewayDisagrees reports whether an end of the flow is a service or container on a gateway whose own rules give another
+// verdict than r. A running standby announces its address as a host route, so such a flow need not meet the active gateway.
+func (m *Model) ownGatewayDisagrees(f scenario.Flow, e scenario.Endpoint, r Result) bool {
 	if !e.Is(scenario.Gateway, scenario.Container) {
 		return false
 	}
 	other := *m
 	other.standIn = m.daemons[e.Daemon]
-	return other.demand(f).Verdict == Must
+	return !other.standIn.down && other.demand(f).Verdict != r.Verdict
 }
 
 // Encrypted reports whether the payload of a flow must stay off the underlay. Packets for a network that was never granted, or that
@@ -209,8 +209,8 @@ var exclusions = []exclusion{
 		return f.Established && f.Masqueraded() && r.Verdict == Must && m.changesGateway(f.To.Site)
 	}},
 	{gatewaysDiffer, func(m *Model, f scenario.Flow, r Result) bool {
-		if r.Verdict == MustNot && r.byRules() {
-			return m.ownGatewayAllows(f, f.From) || m.ownGatewayAllows(f, f.To)
+		if r.byRules() && (m.ownGatewayDisagrees(f, f.From, r) || m.ownGatewayDisagrees(f, f.To, r)) {
+			return true
 		}
 		return f.Established && r.Verdict == Must && m.DependsOnGateway(f)
 	}},
