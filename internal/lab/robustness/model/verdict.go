@@ -235,6 +235,10 @@ var exclusions = []exclusion{
 	{"up to 0.5.0, a withdrawn LAN may still send to the attached peers of its site", func(m *Model, f scenario.Flow, _ Result) bool {
 		return m.sites[f.From.Site.N].withdrawn && inSite(f) && (f.From.Attached() || f.To.Attached()) && !m.daemon(f.From).current()
 	}},
+	{"up to 0.5.0, a gateway takes an open flow of its attached peer for inbound while the destination has no route", func(m *Model, f scenario.Flow, r Result) bool {
+		lostRoute := f.To.Attached() && m.changesGateway(f.To.Site)
+		return r.Verdict == Must && f.Established && f.From.Attached() && lostRoute && !m.daemon(f.From).current()
+	}},
 	{"a leaf opens no new session while it reaches no gateway of its organisation", func(m *Model, f scenario.Flow, r Result) bool {
 		homeless := func(e scenario.Endpoint) bool {
 			s := m.sites[e.Site.N]
