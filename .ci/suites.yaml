@@ -339,7 +339,7 @@ suites:
     tier: heavy
     help: three organisations change signers, sites and rules through their files; root, minutes
     about: meshd internal/lab/demo/consortium
-    needs: ip nft
+    needs: git ip nft
     builds: bin/meshd bin/tools/meshd-0.4.0
     run: go run ./internal/lab/demo/consortium -meshd bin/meshd -released bin/tools/meshd-0.4.0
 

@@ -173,7 +173,7 @@ type Config struct {
 	ACL []string
 
 	// Strict replaces each default under which a key of another gateway widens what enters or
-	// leaves this site. docs/organisations.md lists these defaults.
+	// leaves this site. docs/reference/overrides.md lists these defaults.
 	Strict bool
 
 	// Compatibility chooses the defaults of a release. Empty means those of the last run, or for a new member the

@@ -97,11 +97,15 @@ type ConnectionChange struct {
 // present verdicts. Errors: ErrNotIssuer.
 func (t *Trust) Document(ctx context.Context) (Document, error) {
 	d, err := t.m.acl.Document(ctx)
+	return publicDocument(d), err
+}
+
+func publicDocument(d acl.Document) Document {
 	out := Document{Organisation: d.Organisation, Issuers: publicSigners(d.Issuers), DefaultDeny: d.Boundary.Deny, ACL: d.ACL}
 	if d.Boundary.Imports != nil {
 		out.Imports = append([]Import{}, convert(d.Boundary.Imports, func(i policy.Import) Import { return Import(i) })...)
 	}
-	return out, err
+	return out
 }
 
 // PlanDocument validates a Document and changes nothing. Errors: ErrNotIssuer, ErrNotSigner, ErrRemovesItself, ErrClosed,
@@ -112,14 +116,21 @@ func (t *Trust) PlanDocument(ctx context.Context, d Document, opts DocumentOptio
 		return DocumentPlan{}, err
 	}
 	p, err := t.m.acl.PlanDocument(ctx, d.internal(), options)
-	return DocumentPlan{
-		First: p.First, Signs: p.Signs, Added: publicSigners(p.Added), Revoked: publicSigners(p.Revoked), Removed: p.Removed, Waiting: p.Waiting,
-		Unlisted: p.Unlisted, Reason: p.Reason, Digest: p.Digest,
-		Connections: convert(p.Connections, func(c policy.Change) ConnectionChange { return ConnectionChange(c) }), Warnings: p.Warnings,
-	}, err
+	return publicPlan(p), err
 }
 
-// ApplyDocument signs a Document. Policy shows which members lack it. Errors are those of PlanDocument and of the store;
+func publicPlan(p acl.Plan) DocumentPlan {
+	return DocumentPlan{
+		First: p.First, Signs: p.Signs, Added: publicSigners(p.Added), Revoked: publicSigners(p.Revoked), Removed: p.Removed, Waiting: p.Waiting,
+		Unlisted: p.Unlisted, Reason: p.Reason, Digest: p.Digest, Connections: publicConnections(p.Connections), Warnings: p.Warnings,
+	}
+}
+
+func publicConnections(changes []policy.Change) []ConnectionChange {
+	return convert(changes, func(c policy.Change) ConnectionChange { return ConnectionChange(c) })
+}
+
+// ApplyDocument signs a Document, and changes no membership; ApplyFile does both. Policy shows which members lack it. Errors are those of PlanDocument and of the store;
 // after the latter, another call does the rest.
 func (t *Trust) ApplyDocument(ctx context.Context, d Document, opts DocumentOptions) error {
 	if opts.ConfirmWithin < 0 {

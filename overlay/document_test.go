@@ -293,3 +293,11 @@ func TestDocumentKeepsBindingsAndSeesOtherIssuers(t *testing.T) {
 		}
 	})
 }
+
+func TestMembersReportANewSignerAtOnce(t *testing.T) {
+	withDocument(t, func(w *world, _ overlay.Secret, first, _, _ int) {
+		time.Sleep(time.Minute) // virtual; no other change needs a new record afterwards
+		w.must(w.meshes[first].Trust().AddIssuer(w.t.Context(), "gw-kyoto-second"))
+		w.until(3*time.Second, "the members report the new signer list", func() bool { return w.meshes[first].Trust().Policy().Differing == nil })
+	})
+}

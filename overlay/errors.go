@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
@@ -87,6 +88,7 @@ func (e *OverlapError) Error() string { return (*ca.OverlapError)(e).Error() }
 type SettingsError = hostnet.SettingsError
 
 // publicError replaces the internal forms of GrantError and OverlapError, which come alone or within errors.Join.
+// An OverlapError may also follow the name of a gateway.
 func publicError(err error) error {
 	switch e := err.(type) {
 	case *state.GrantError:
@@ -97,6 +99,10 @@ func publicError(err error) error {
 		_, grant := errors.AsType[*state.GrantError](err)
 		if _, overlap := errors.AsType[*ca.OverlapError](err); grant || overlap {
 			return errors.Join(convert(e.Unwrap(), publicError)...)
+		}
+	case interface{ Unwrap() error }:
+		if overlap, ok := e.Unwrap().(*ca.OverlapError); ok {
+			return fmt.Errorf("%s%w", strings.TrimSuffix(err.Error(), overlap.Error()), (*OverlapError)(overlap))
 		}
 	}
 	return err

@@ -19,6 +19,8 @@ type InitRequest struct {
 	Gateway string
 	// Prefixes are what the first gateway may announce.
 	Prefixes []netip.Prefix
+	// Closed begins the organisation with a Document as that of Document.Closed, whose only signer is this gateway.
+	Closed bool
 	// Now reads the wall clock; nil means time.Now.
 	Now func() time.Time
 	// Authorities are the three to seven public keys (see AuthorityKey) of a multi-party root CA, of which more
@@ -46,7 +48,7 @@ func Init(store Store, req InitRequest) (InitResult, error) {
 		req.Now = time.Now
 	}
 	r, err := ca.Init(store, ca.InitRequest{
-		Mesh: req.Mesh, First: ca.FirstGateway{Site: req.Site, Gateway: req.Gateway, Prefixes: req.Prefixes},
+		Mesh: req.Mesh, First: ca.FirstGateway{Site: req.Site, Gateway: req.Gateway, Prefixes: req.Prefixes, Closed: req.Closed},
 		Now: req.Now, Authorities: req.Authorities, Organisation: ca.Organisation(req.Organisation),
 	})
 	c := r.Certificate

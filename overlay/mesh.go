@@ -202,6 +202,7 @@ func (m *Mesh) start() {
 		{"impairments", m.wanemu.Run},
 		{"ledger replication", m.membership.Run},
 		{"acl", m.acl.Run},
+		{"organisation file", m.acl.RunChanges},
 		{"acl counters", m.acl.RunCounters},
 		{"conntrack sync", m.connsync.Run},
 		{"preshared keys", m.psk.Run},

@@ -15,4 +15,5 @@ type Organisation struct {
 type FirstGateway struct {
 	Site, Gateway string
 	Prefixes      []netip.Prefix
+	Closed        bool
 }

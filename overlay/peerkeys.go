@@ -10,3 +10,11 @@ func (t *Trust) SetPeerKeyRevoked(key [32]byte, revoked bool) {
 
 // PeerKeyRevoked reports whether a key is revoked. After a restore, the answer may change at the first contact with a gateway.
 func (t *Trust) PeerKeyRevoked(key [32]byte) bool { return t.m.registry.PeerKeys().Revoked(key) }
+
+// AwaitPeerKeys waits for up to two seconds until another running gateway has the decisions of SetPeerKeyRevoked. They then
+// survive a restore of this gateway.
+func (t *Trust) AwaitPeerKeys() {
+	if t.m.publisher.PublishIfChanged() == nil { // otherwise the publisher warns, and tries again
+		t.m.membership.DeliverToAPeer()
+	}
+}

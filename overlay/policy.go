@@ -67,6 +67,11 @@ type Policy struct {
 	KeepRevokedKeys []string `json:"keepRevokedKeys,omitempty"`
 	// Conflict names a concurrent version that this version has replaced here since the gateway started.
 	Conflict string `json:"conflict,omitempty"`
+
+	// Applying says what this issuer waits for, until it has carried out the last file of Trust.ApplyFile.
+	Applying string `json:"applying,omitempty"`
+	// ApplyError says which part of that file the issuer has not carried out.
+	ApplyError string `json:"applyError,omitempty"`
 }
 
 // Flow describes the first packet of a connection. JSON-stable.
@@ -132,7 +137,12 @@ func (m *Mesh) ACL() []string { return slices.Clone(*cmp.Or(m.localACL.Load(), &
 // CheckPolicy validates an ACL without applying it. The error lists its syntax errors or failed tests, and warnings its
 // rules that have no effect in the mesh as it is now. Each message begins with file.
 func (t *Trust) CheckPolicy(file, text string) (warnings []string, _ error) {
-	return t.m.acl.Check(file, text)
+	return t.CheckPolicyContext(context.Background(), file, text)
+}
+
+// CheckPolicyContext is CheckPolicy that ends early with ctx.
+func (t *Trust) CheckPolicyContext(ctx context.Context, file, text string) (warnings []string, _ error) {
+	return t.m.acl.Check(ctx, file, text)
 }
 
 // SetPolicy replaces the ACL of this gateway's organisation, whose gateways enforce it within seconds.

@@ -362,6 +362,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.names.HandleResolve(ctx, from, req, resp)
 	case peerapi.OpPolicy:
 		return m.acl.HandlePolicy(ctx, from, req, resp)
+	case peerapi.OpSettings:
+		return m.acl.HandleSettings(ctx, from, req, resp)
 	case peerapi.OpSigners:
 		return m.acl.HandleSigners(ctx, from, req, resp)
 	case peerapi.OpRollback:
@@ -504,10 +506,7 @@ func (e events) CertificateChanged(before []netip.Prefix) error {
 func (e events) siteModel() *site.Model { return e.m.reconciler.Site() }
 
 // PolicyChanged leaves the publisher to the reconciler, so that the next record shows the ACL in force.
-func (e events) PolicyChanged() {
-	e.m.reconciler.Trigger()
-	e.m.reconciler.Expedite()
-}
+func (e events) PolicyChanged() { e.m.reconciler.PolicyChanged() }
 
 func (e events) SequenceExhausted() bool { return e.m.publisher.SequenceExhausted() }
 func (e events) AwaitPortMapping()       { e.m.discovery.AwaitMapping(e.m.stopped) }

@@ -45,6 +45,14 @@ func (r *run) act(ctx context.Context, step scenario.Step) error {
 		return r.setACL(ctx, last)
 	case scenario.ApplyDocument:
 		return r.applyDocument(ctx, issuer)
+	case scenario.ApplyUnconfirmed:
+		return r.applyUnconfirmed(ctx, s)
+	case scenario.RollBack:
+		return r.rollBack(ctx, s)
+	case scenario.ApplyFile, scenario.ApplyAndKill:
+		return r.applyFile(ctx, s, step.Op == scenario.ApplyAndKill)
+	case scenario.ApplyStaleFile:
+		return r.applyStaleFile(ctx, s)
 	case scenario.SetLocalRules, scenario.Accept, scenario.AcceptAll, scenario.Withdraw, scenario.Announce:
 		return r.reconfigure(ctx, step)
 	case scenario.AddIssuer:

@@ -33,20 +33,23 @@ func (r *run) setACL(ctx context.Context, issuer *daemon) error {
 	})
 }
 
-// applyDocument has an issuer sign the document that its organisation has in the model.
-func (r *run) applyDocument(ctx context.Context, issuer *daemon) error {
-	org := issuer.site.Org()
+// documentText returns the file, without sites, that an organisation has in the model.
+func (r *run) documentText(org string) string {
 	p := r.model.Signed(org)
 	verdict := "allow"
 	if p.Deny {
 		verdict = "deny"
 	}
-	text := fmt.Appendf(nil, "organisation: %s\nissuers: %s\ndefault: %s\n", org, list("%s", r.model.Issuers(org)), verdict)
+	text := fmt.Sprintf("organisation: %s\nissuers: %s\ndefault: %s\n", org, list("%s", r.model.Issuers(org)), verdict)
 	if p.Imports != nil {
-		text = fmt.Appendf(text, "imports: %s\n", list("%v", p.Imports))
+		text += fmt.Sprintf("imports: %s\n", list("%v", p.Imports))
 	}
-	text = fmt.Appendf(text, "acl: |\n  %s\n", strings.Join(aclLines(p), "\n  "))
-	if err := r.lab.World().Host(issuer.name).WriteFile(documentFile, text, 0o600); err != nil {
+	return text + fmt.Sprintf("acl: |\n  %s\n", strings.Join(aclLines(p), "\n  "))
+}
+
+// applyDocument has an issuer sign the document that its organisation has in the model.
+func (r *run) applyDocument(ctx context.Context, issuer *daemon) error {
+	if err := r.lab.World().Host(issuer.name).WriteFile(documentFile, []byte(r.documentText(issuer.site.Org())), 0o600); err != nil {
 		return err
 	}
 	_, err := r.insist(ctx, issuer, "", "apply", documentFile, "--yes")

@@ -214,6 +214,9 @@ func (r *run) checkDelay(step scenario.Step, began time.Time) (findings []findin
 		scenario.RevokeClient, scenario.ReleaseExit, scenario.ReleaseDomain, scenario.Accept, scenario.Withdraw) {
 		return nil
 	}
+	if step.Op.Is(scenario.RollBack, scenario.ApplyAndKill) { // these steps begin with a wait
+		return nil
+	}
 	r.traffic.mu.Lock()
 	defer r.traffic.mu.Unlock()
 	for _, p := range r.traffic.probes {

@@ -128,14 +128,15 @@ func (t *traffic) expect(m *model.Model, step scenario.Step) {
 		}
 		// A connection that was interrupted need not resume. The model does not follow a connection whose gateway is gone
 		// for good, or has changed the address of its containers.
-		interrupted := p.want.Verdict != model.Must && want.Verdict != model.MustNot
-		readdressed := p.from != m.Source(p.Flow)
+		atSite := p.From.Site.N == step.Site.N || p.To.Site.N == step.Site.N
+		killed := step.Op == scenario.ApplyAndKill && atSite
+		interrupted := (p.want.Verdict != model.Must || killed) && want.Verdict != model.MustNot
+		readdressed := p.from != m.Source(p.Flow) || m.LosesMapping(p.Flow)
 		p.from = m.Source(p.Flow)
 		if p.conn != nil && (interrupted || readdressed || want.Reason == model.Absent) {
 			p.conn.Close() //nolint:errcheck // nothing more is expected of it
 			p.conn = nil
 		}
-		atSite := p.From.Site.N == step.Site.N || p.To.Site.N == step.Site.N
 		p.affected = p.affected || want != p.want || atSite && step.Op.MovesTraffic()
 		p.want = want
 	}

@@ -110,8 +110,8 @@ func (a *Admissions) Stale() bool {
 	return slices.ContainsFunc(peers, func(w conf.WireGuard) bool { return a.refusalText(w) != known[w.Name].Refusal })
 }
 
-// Update takes the attachments of the configuration that is in effect.
-func (a *Admissions) Update(c *conf.Config) {
+// Update takes the attachments of the configuration that is in effect, and reports whether it has revoked a key.
+func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 	known, _, err := a.snapshot()
 	next := make(map[string]admission)
 	for _, o := range c.OpenVPN {
@@ -132,7 +132,7 @@ func (a *Admissions) Update(c *conf.Config) {
 		}
 		next[w.Name] = admission{terms, w.PublicKey.String(), a.refusalText(w)}
 	}
-	a.setRevoked(known, next, true)
+	revoked = a.setRevoked(known, next, true)
 	a.setRevoked(next, known, false)
 	a.audit(known, next)
 	if err != nil || !maps.Equal(known, next) {
@@ -144,15 +144,18 @@ func (a *Admissions) Update(c *conf.Config) {
 	a.known = next
 	a.peers = peers
 	a.err = err
+	return revoked
 }
 
-// setRevoked decides about the keys that are in some admissions, and not in the others.
-func (a *Admissions) setRevoked(some, others map[string]admission, revoked bool) {
+// setRevoked decides about the keys that are in some admissions, and not in the others. It reports whether there are any.
+func (a *Admissions) setRevoked(some, others map[string]admission, revoked bool) (found bool) {
 	for _, entry := range some {
 		if key, err := wireguard.ParsePublicKey(entry.Key); err == nil && isAdded(others, entry.Key) {
 			a.trust.SetPeerKeyRevoked(key, revoked)
+			found = true
 		}
 	}
+	return found
 }
 
 func (a *Admissions) audit(known, next map[string]admission) {

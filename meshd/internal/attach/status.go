@@ -1,6 +1,8 @@
 package attach
 
 import (
+	"cmp"
+	"fmt"
 	"maps"
 	"net/netip"
 	"time"
@@ -144,4 +146,13 @@ func (s *Status) setConnection(e openvpn.Status) {
 	s.Restarts = e.Restarts
 	s.Heard = e.Heard
 	s.LastError = e.LastError
+}
+
+// Describe returns a line for each attached peer, for the review of who has access.
+func Describe(all []Status) (lines []string) {
+	kinds := map[string]string{"wireguard": "WireGuard peer", ModeServer: "OpenVPN server", ModeClient: "OpenVPN client"}
+	for _, s := range all {
+		lines = append(lines, fmt.Sprintf("%s %s with %v", cmp.Or(kinds[s.Mode], "OpenVPN router"), s.Name, s.Prefixes))
+	}
+	return lines
 }

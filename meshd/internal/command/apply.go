@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -17,27 +16,18 @@ import (
 
 func newApply() *cobra.Command {
 	var flags planFlags
-	var ttl time.Duration
 	cmd := flags.add(onIssuer(&cobra.Command{
 		Use: "apply FILE", Short: "Change this organisation to what a file says", Args: cobra.ExactArgs(1),
-		Long: `Apply signs the document in a file of meshd export, changes the grants, and prints a ticket for
-each new gateway and pool. It asks before it revokes anything or adds a signer. It fails if a
-running gateway refuses the document, or if a gateway enforces no ACL. A second run changes nothing.`,
-	}, func(t *target, args []string) error { return applyFile(t, args[0], flags, ttl) }))
+		Long: `Apply makes all changes of meshd plan as one transaction, and prints a ticket for each new gateway
+and pool. It asks before it revokes anything or adds a signer. It refuses a file that lacks a change
+of another administrator. It fails if a running gateway refuses the rules, or enforces no ACL. A second run
+changes nothing.`,
+	}, func(t *target, args []string) error { return applyFile(t, args[0], flags) }))
 	cmd.Flags().Bool("yes", false, "do not ask for confirmation")
-	cmd.Flags().Duration(confirmFlag, 0, "roll back default, imports and acl unless meshd policy confirm runs within this time")
-	cmd.Flags().DurationVar(&ttl, "ttl", overlay.DefaultTicketTTL, "how long the new tickets are valid")
 	return cmd
 }
 
-func applyFile(t *target, name string, flags planFlags, ttl time.Duration) error {
-	within, err := confirmWithin(t.cmd)
-	if err != nil {
-		return err
-	}
-	if ttl <= 0 {
-		return cli.Usage(fmt.Errorf("--ttl %v: want a time above zero, such as 7d", ttl))
-	}
+func applyFile(t *target, name string, flags planFlags) error {
 	p, err := makePlan(t, name, flags)
 	if err != nil {
 		return err
@@ -47,19 +37,25 @@ func applyFile(t *target, name string, flags planFlags, ttl time.Duration) error
 		preview = t.cmd.ErrOrStderr()
 	}
 	printPlan(preview, p, false)
-	if within > 0 && p.revokes() {
-		return cli.Hint(errors.New("no rollback undoes a revocation or a withdrawal; nothing was changed"), "apply those changes without --"+confirmFlag)
+	if err := p.checkBase(); err != nil {
+		return err
 	}
-	cancelsRollback := p.policy.Unconfirmed && within == 0
-	if p.revokes() || cancelsRollback || len(p.membership.Cancel)+len(p.document.Added)+len(p.appoint) > 0 {
+	if p.planned.NeedsConsent {
 		if err := confirm(t.cmd); err != nil {
 			return err
 		}
 	}
-	err = p.applyInOrder(t, within, ttl)
-	if err != nil && !p.changed {
+	p.request.Reviewed = p.planned.ID
+	applied, err := ctl.ApplyFile.Do(t.cmd.Context(), t.client, p.request)
+	if _, answered := errors.AsType[*ctl.Error](err); err != nil && !answered {
+		return cli.Hint(err, "the issuer applies either all of the file or nothing; once it runs, meshd plan shows which, and --new-tickets replaces the tickets that were not printed")
+	}
+	if err != nil {
 		return err
 	}
+	p.Tickets = applied.Tickets
+	p.Unconfirmed = p.request.ConfirmWithin > 0 && p.planned.Signs
+	err = p.awaitEffect(t, applied)
 	err = cmp.Or(printResult(t.cmd, p, printApplied), err, p.checkRevokedKeys(t), checkEnforced(t)) // a ticket is shown only once, so also after an error
 	if err == nil && len(p.Changes) > 0 && !wantsJSON(t.cmd) {
 		fmt.Fprintln(t.cmd.ErrOrStderr(), "the changes are applied")
@@ -67,30 +63,46 @@ func applyFile(t *target, name string, flags planFlags, ttl time.Duration) error
 	return err
 }
 
-// applyInOrder closes first and opens last, so that no packet passes that both the old and the new file deny.
-func (p *organisationPlan) applyInOrder(t *target, within, ttl time.Duration) error {
-	unfinished := func(err error) error {
-		return cli.Hint(err, "the changes before this one are made; another meshd apply does the rest")
-	}
-	if err := p.withdraw(t); err != nil {
-		return unfinished(err)
-	}
-	if err := p.applyDocument(t, within); err != nil {
-		return err
-	}
-	p.changed = true
-	if err := p.remove(t, true); err != nil {
-		return unfinished(err)
-	}
-	var err error
+// awaitEffect follows the issuer through a committed file, until the running gateways show all of it.
+func (p *organisationPlan) awaitEffect(t *target, applied ctl.AppliedFile) (err error) {
 	p.Down, err = p.awaitDocument(t)
-	if err != nil && len(p.membership.Grant)+len(p.membership.Tickets) > 0 {
-		return fmt.Errorf("%w; the new grants and tickets are not made", err)
+	if err != nil && len(p.planned.Granted)+len(p.planned.Tickets) > 0 {
+		return fmt.Errorf("%w; the new grants and tickets take effect once these gateways enforce the rules, or are down", err)
 	}
-	if err != nil {
+	if err := cmp.Or(err, t.awaitTransaction()); err != nil {
 		return err
 	}
-	return unfinished(p.grant(t, ttl))
+	for _, g := range applied.Grants {
+		if err := t.reportGrant(g, lastGrant(applied.Grants, g.Gateway)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// awaitTransaction waits until the issuer has carried out the last file.
+func (t *target) awaitTransaction() error {
+	var p overlay.Policy
+	err := t.await(installWait, func(ctl.Status) (err error) {
+		if p, err = ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{}); err != nil || p.Applying == "" {
+			return err
+		}
+		return cli.Hint(errors.New("the file is committed, and the issuer waits for "+p.Applying), "the issuer goes on by itself, and meshd status warns until it has finished")
+	})
+	if err == nil && p.ApplyError != "" {
+		return errors.New(p.ApplyError)
+	}
+	return err
+}
+
+// lastGrant returns what a gateway has after all changes.
+func lastGrant(grants []ctl.Grant, gateway string) (last ctl.Grant) {
+	for _, g := range grants {
+		if g.Gateway == gateway {
+			last = g
+		}
+	}
+	return last
 }
 
 // checkEnforced returns an error if a gateway does not enforce the rules.
@@ -105,7 +117,7 @@ func checkEnforced(t *target) error {
 
 // awaitDocument waits until the running gateways have the document, and returns the gateways that are down.
 func (p *organisationPlan) awaitDocument(t *target) (down []string, _ error) {
-	if p.document.Signs {
+	if p.planned.Signs {
 		return t.awaitSignature()
 	}
 	return t.awaitPolicy(repeatOnOldestIssuer)
@@ -114,116 +126,32 @@ func (p *organisationPlan) awaitDocument(t *target) (down []string, _ error) {
 // checkRevokedKeys returns an error if the holder of a key that the plan revokes still has access to some gateways.
 func (p *organisationPlan) checkRevokedKeys(t *target) error {
 	old := slices.DeleteFunc(slices.Clone(p.policy.KeepRevokedKeys), p.removes)
-	if len(old) == 0 || len(p.document.Revoked) == 0 {
+	if len(old) == 0 || len(p.planned.Revoked) == 0 {
 		return nil
 	}
 	return cli.Hint(fmt.Errorf("the file is applied, but these gateways accept a revoked issuing key until they are upgraded: %s", abbreviate(old)),
-		stolenIssuerFix(t.Status, p.document.Revoked[0].Gateway))
+		stolenIssuerFix(t.Status, p.planned.Revoked[0].Gateway))
 }
 
-func (p *organisationPlan) applyDocument(t *target, within time.Duration) error {
-	ctx := t.cmd.Context()
-	p.request.ConfirmWithin = within
-	for _, s := range p.document.Revoked {
-		p.request.Revoke = append(p.request.Revoke, s.Key)
+// reportGrant waits until a running gateway shows its last certificate, and prints a change of its grant.
+func (t *target) reportGrant(change, last ctl.Grant) error {
+	isShown := func(m overlay.Member) bool {
+		return m.Gateway == last.Gateway && grantText(m.Prefixes, m.Roles()) == grantText(last.Prefixes, last.Roles)
 	}
-	if _, err := ctl.ApplyDocument.Do(ctx, t.client, p.request); err != nil {
-		return err
-	}
-	p.Unconfirmed = within > 0 && p.document.Signs
-	for _, name := range p.appoint {
-		if _, err := ctl.AddIssuer.Do(ctx, t.client, ctl.Name(name)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// withdraw cancels the tickets, removes the members that are no issuers, and releases the grants.
-func (p *organisationPlan) withdraw(t *target) error {
-	for _, ticket := range p.membership.Cancel {
-		if _, err := ctl.CancelTicket.Do(t.cmd.Context(), t.client, ctl.Name(ticket.ID)); err != nil {
-			return err
-		}
-	}
-	if err := p.remove(t, false); err != nil {
-		return err
-	}
-	for _, r := range p.membership.Withdraw {
-		g, err := ctl.ReleaseGrant.Do(t.cmd.Context(), t.client, ctl.GrantRequest(r))
-		if err != nil {
-			return err
-		}
-		g.ChangedRoles = overlay.Roles{} // its configuration needs nothing for them
-		if err := t.reportGrant(g); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// remove removes the issuers among the members to be removed, or the other members. The document has to revoke the key of
-// an issuer first.
-func (p *organisationPlan) remove(t *target, issuers bool) error {
-	ctx := t.cmd.Context()
-	for _, m := range p.membership.Remove {
-		if m.Issuer != issuers {
-			continue
-		}
-		if m.Issuer {
-			if _, err := ctl.RevokeIssuer.Do(ctx, t.client, ctl.Name(m.Gateway)); err != nil && !isUnknown(err) {
-				return err
-			}
-		}
-		if _, err := ctl.RemoveMember.Do(ctx, t.client, ctl.Name(m.Gateway)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// grant adds the grants, and creates the tickets.
-func (p *organisationPlan) grant(t *target, ttl time.Duration) error {
-	ctx := t.cmd.Context()
-	for _, r := range p.membership.Grant {
-		g, err := ctl.AddGrant.Do(ctx, t.client, ctl.GrantRequest(r))
-		if err != nil {
-			return err
-		}
-		if err := t.reportGrant(g); err != nil {
-			return err
-		}
-	}
-	for _, r := range p.membership.Tickets {
-		r.TTL = ttl
-		ticket, err := ctl.CreateTicket.Do(ctx, t.client, ctl.TicketRequest(r))
-		if err != nil {
-			return fmt.Errorf("ticket for %s: %w", r.Gateway, err)
-		}
-		p.Tickets = append(p.Tickets, ticket)
-	}
-	return nil
-}
-
-// reportGrant prints a changed grant, and waits for it.
-func (t *target) reportGrant(g ctl.Grant) error {
-	fmt.Fprintf(t.cmd.ErrOrStderr(), "%s: ", g.Gateway)
-	printPending(t.cmd.ErrOrStderr(), g)
-	return t.awaitGrant(g)
-}
-
-// awaitGrant waits until a running gateway shows its new certificate. Only then are its withdrawn prefixes free.
-func (t *target) awaitGrant(g ctl.Grant) error {
-	return t.await(rolloutWait, func(s ctl.Status) error {
+	err := t.await(rolloutWait, func(s ctl.Status) error {
 		all, err := ctl.ListGrants.Do(t.cmd.Context(), t.client, ctl.None{})
-		shown := slices.ContainsFunc(all.Members, func(m overlay.Member) bool {
-			return m.Gateway == g.Gateway && grantText(m.Prefixes, m.Roles()) == grantText(g.Prefixes, g.Roles)
-		})
-		if err != nil || shown || !isUp(s, g.Gateway) {
+		shown := slices.ContainsFunc(all.Members, isShown)
+		change.Pending = when(last.Gateway != s.Self.Gateway && !isUp(s, last.Gateway), "it does not answer")
+		if err != nil || shown || change.Pending != "" {
 			return err
 		}
-		return fmt.Errorf("%s runs, but does not use its new certificate", g.Gateway)
+		return fmt.Errorf("%s runs, but does not use its new certificate", last.Gateway)
 	})
+	if err == nil {
+		fmt.Fprintf(t.cmd.ErrOrStderr(), "%s: ", change.Gateway)
+		printPending(t.cmd.ErrOrStderr(), change)
+	}
+	return err
 }
 
 func printApplied(w io.Writer, p *organisationPlan, _ bool) {
@@ -232,6 +160,6 @@ func printApplied(w io.Writer, p *organisationPlan, _ bool) {
 	}
 	printEffects(w, []string{
 		downReport(p.Down),
-		when(p.Unconfirmed, fmt.Sprintf("default, imports and acl are rolled back in %v, unless you run here: meshd policy confirm", p.request.ConfirmWithin)),
+		when(p.Unconfirmed, fmt.Sprintf("the file is rolled back in %v, unless you run here: meshd policy confirm", p.request.ConfirmWithin)),
 	})
 }

@@ -2,6 +2,7 @@ package command
 
 import (
 	"errors"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -66,5 +67,18 @@ func TestGatewayThatInstallsAPolicyHasAcceptedIt(t *testing.T) {
 	}
 	if got, want := stillInstalling(s, p), []string{"installs", "issuer"}; !slices.Equal(got, want) {
 		t.Errorf("installing: %v, want %v", got, want)
+	}
+}
+
+func TestExportNamesItsOmissions(t *testing.T) {
+	members := []overlay.Member{{Gateway: "gw", Site: "a", Issuer: true}}
+	laptop := overlay.DeclaredGateway{Name: "b-1", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.1/32")}}
+	file := overlay.OrganisationFile{Sites: []overlay.DeclaredSite{{Name: "b", Gateways: []overlay.DeclaredGateway{laptop}}}}
+	if got := omissions(file, members); len(got) != 2 {
+		t.Errorf("got %q", got)
+	}
+	file.Issuers = []overlay.Signer{{Gateway: "gw"}}
+	if got := omissions(file, members); len(got) != 1 {
+		t.Errorf("with the issuer: got %q", got)
 	}
 }

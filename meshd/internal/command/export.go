@@ -2,7 +2,9 @@ package command
 
 import (
 	"fmt"
-	"time"
+	"net/netip"
+	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -12,29 +14,52 @@ import (
 )
 
 func newExport() *cobra.Command {
-	return onIssuer(&cobra.Command{
+	var closed bool
+	cmd := onIssuer(&cobra.Command{
 		Use: "export", Short: "Print this organisation as a file for plan and apply", Args: cobra.NoArgs,
 		Long: `Export prints the issuers, default verdict, imports, ACL, sites, gateways and pools of this
-organisation. The file has no secrets. Run it on an issuer.`,
+organisation. Comments show what no file sets: phones, OpenVPN clients and routers, local rules
+and bindings. The file has no secrets. Run it on an issuer.`,
 		Example: "  meshd export > organisation.yaml",
 	}, func(t *target, _ []string) error {
-		document, membership, err := t.organisation()
+		file, err := ctl.ExportFile.Do(t.cmd.Context(), t.client, ctl.None{})
 		if err != nil {
 			return err
 		}
-		policy, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
+		members, err := ctl.ListGrants.Do(t.cmd.Context(), t.client, ctl.None{})
 		if err != nil {
 			return err
 		}
-		if policy.Missing != "" {
-			return fmt.Errorf("this gateway lacks the current policy: %s", policy.Missing)
+		if closed {
+			file.Document = file.Closed()
 		}
-		fmt.Fprint(t.cmd.OutOrStdout(), orgfile.File{Document: document, Sites: membership.Sites()}.Format())
-		for _, note := range membership.Omissions(document.Issuers) {
+		fmt.Fprint(t.cmd.OutOrStdout(), orgfile.Format(file.OrganisationFile, file.Outside))
+		for _, note := range omissions(file.OrganisationFile, members.Members) {
 			fmt.Fprintln(t.cmd.ErrOrStderr(), "warning:", note)
 		}
 		return nil
 	})
+	cmd.Flags().BoolVar(&closed, "closed", false, "print the file with the default and the imports of meshd init --closed")
+	return cmd
+}
+
+// omissions describes what an exported file leaves out.
+func omissions(file overlay.OrganisationFile, members []overlay.Member) (notes []string) {
+	for _, m := range members {
+		if m.Issuer && !slices.ContainsFunc(file.Issuers, func(i overlay.Signer) bool { return i.Gateway == m.Gateway }) {
+			notes = append(notes, m.Gateway+` is an issuer, but may not sign this file; to allow that, add the gateway to "issuers" and apply the file`)
+		}
+	}
+	for _, s := range file.Sites {
+		looksPooled := func(g overlay.DeclaredGateway) bool {
+			number, named := strings.CutPrefix(g.Name, s.Name+"-")
+			return named && strings.Trim(number, "0123456789") == "" && slices.ContainsFunc(g.Prefixes, netip.Prefix.IsSingleIP)
+		}
+		if len(s.Pools) == 0 && slices.ContainsFunc(s.Gateways, looksPooled) {
+			notes = append(notes, "this issuer knows no open ticket of site "+s.Name+"; if the site is a pool, replace its gateways with an entry in pools")
+		}
+	}
+	return slices.Compact(notes)
 }
 
 // onIssuer makes cmd a command that needs a running issuer.
@@ -52,18 +77,4 @@ func onIssuer(cmd *cobra.Command, run func(t *target, args []string) error) *cob
 	}
 	p.addRun(cmd)
 	return cmd
-}
-
-// organisation returns the present state of all that an organisation file has.
-func (t *target) organisation() (overlay.Document, orgfile.Membership, error) {
-	ctx := t.cmd.Context()
-	var members, tickets ctl.Listing
-	document, err := ctl.GetDocument.Do(ctx, t.client, ctl.None{})
-	if err == nil {
-		members, err = ctl.ListGrants.Do(ctx, t.client, ctl.None{})
-	}
-	if err == nil {
-		tickets, err = ctl.AllTickets.Do(ctx, t.client, ctl.None{})
-	}
-	return document, orgfile.NewMembership(members.Members, tickets.Tickets, time.Now()), err
 }

@@ -97,6 +97,7 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 			if len(done) == 0 {
 				return err
 			}
+			defer warnOfFailedTests(cmd, &p)
 			return cmp.Or(err, printResult(cmd, addedGrants{ctl.Version, done}, func(w io.Writer, added addedGrants, _ bool) {
 				for _, g := range added.Grants {
 					printGrant(w, g)
@@ -107,6 +108,18 @@ If no daemon runs, it works on the state directory, and takes only the name of a
 	p.addState(cmd)
 	p.addRun(cmd)
 	return withJSON(withRoles(&roles, cmd))
+}
+
+// warnOfFailedTests runs the test lines of the ACL again, because a new prefix can make a test fail.
+func warnOfFailedTests(cmd *cobra.Command, p *paths) {
+	ctx := cmd.Context()
+	policy, err := ctl.Policy.Do(ctx, p.client(), ctl.None{})
+	if err != nil || policy.Text == "" { // without a daemon, the next plan runs the tests
+		return
+	}
+	if _, err := ctl.CheckPolicy.Do(ctx, p.client(), ctl.Text{File: "acl", Text: policy.Text}); err != nil {
+		fmt.Fprintln(cmd.ErrOrStderr(), "warning: the ACL no longer passes its tests:", printable(err.Error()))
+	}
 }
 
 // membersNamed returns the members that the name of a gateway or a site means. Without a daemon it returns the name.

@@ -12,6 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
+const closedHelp = "deny other organisations unless a rule allows them, and import only their private prefixes and .internal domains"
+
 func newInit() *cobra.Command {
 	var (
 		p                paths
@@ -62,6 +64,7 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 	flags.StringVar(&req.Organisation.Name, "org", "", "for a multi-party root CA: `NAME` of this organisation")
 	flags.StringVar(&req.Organisation.SitePrefix, "site-prefix", "", sitePrefixHelp)
 	flags.StringArrayVar(&ranges, "range", nil, "`CIDR` of an address range of the organisation; may be repeated")
+	flags.BoolVar(&req.Closed, "closed", false, closedHelp)
 	flags.BoolVar(&ifMissing, "if-missing", false, "succeed without a change if this machine is that gateway of that mesh already")
 	cmd.MarkFlagsRequiredTogether("authority", "org", "site-prefix", "range")
 	p.addState(cmd)

@@ -163,11 +163,11 @@ func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
 // joinOrganisations adds a second organisation to the two sites.
 func (s newUser) joinOrganisations(w *netlab.World) {
 	s.prepare(w.Host("kyoto"))
-	withoutTerminal := strings.NewReplacer("meshd apply", "meshd apply --yes", "meshd policy set", "meshd policy set --yes")
 	var ticket string
 	for line := range strings.Lines(strings.Join(readmeBlocks(s.t, "Join organisations"), "")) {
 		host, command, _ := strings.Cut(line, "$ ")
-		screen := s.types(w.Host(host), withoutTerminal.Replace(command), ticket+"\n")
+		withoutTerminal := strings.Replace(command, "meshd policy set", "meshd policy set --yes", 1)
+		screen := s.types(w.Host(host), withoutTerminal, ticket+"\n")
 		if strings.Contains(screen, "error:") {
 			s.t.Fatalf("%s%s", line, screen)
 		}
@@ -187,12 +187,6 @@ func (s newUser) joinOrganisations(w *netlab.World) {
 			}
 			return nil
 		})
-	}
-	noChanges := regexp.MustCompile(`(?m)^no changes\r?$`)
-	for _, host := range []string{"zurich", "kyoto"} {
-		if screen := s.types(w.Host(host), "meshd plan organisation.yaml", ""); !noChanges.MatchString(screen) {
-			s.t.Errorf("the file that the commands leave on %s is not its organisation's document:\n%s", host, screen)
-		}
 	}
 	s.connects(w, "desk20", "desk30", "10.20.1.50:443", true)
 	s.connects(w, "desk10", "desk30", "10.20.1.50:443", true)

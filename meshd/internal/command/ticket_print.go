@@ -5,20 +5,15 @@ import (
 	"io"
 	"net/netip"
 	"os"
-	"path"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
-
-// setStrict is the command that turns on strict at a new gateway.
-var setStrict = "mkdir -p " + path.Dir(conf.DefaultFile) + " && echo 'strict: true' >>" + conf.DefaultFile
 
 // applyFirstDocument is the command that gives an organisation a document with its present verdicts.
 const applyFirstDocument = "meshd export >organisation.yaml && meshd apply organisation.yaml"
@@ -36,8 +31,7 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	}
 	who, next := ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral), "on the other gateway: meshd join -"+start
 	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
-		who, next = "organisation "+t.Site, "on its first gateway: meshd join - --site "+prefix+"NAME --prefix CIDR && "+setStrict+start
-		next += "\nthen, on that gateway: " + applyFirstDocument
+		who, next = "organisation "+t.Site, "on its first gateway: meshd join - --closed --site "+prefix+"NAME --prefix CIDR"+start
 	}
 	uses := "one use"
 	if t.Uses != 0 {

@@ -19,10 +19,15 @@ func (s *Server) document(ctx context.Context, _ None) (overlay.Document, error)
 
 func (s *Server) planDocument(ctx context.Context, in NewDocument) (overlay.DocumentPlan, error) {
 	plan, err := s.Trust.PlanDocument(ctx, in.Document, in.DocumentOptions)
+	return plan, refusedDocument(err)
+}
+
+// refusedDocument makes a bad request of every error that is not about this gateway.
+func refusedDocument(err error) error {
 	if errors.Is(err, overlay.ErrNotSigner) || errors.Is(err, overlay.ErrNotIssuer) {
-		return plan, err
+		return err
 	}
-	return plan, badRequest(err)
+	return badRequest(err)
 }
 
 func (s *Server) applyDocument(ctx context.Context, in NewDocument) (None, error) {

@@ -37,13 +37,13 @@ func (s *Server) policyHits(_ context.Context, _ None) (Hits, error) {
 	return Hits{Version: Version, Rules: rules}, err
 }
 
-func (s *Server) checkPolicy(_ context.Context, in Text) ([]string, error) {
-	warnings, err := s.Trust.CheckPolicy(in.File, in.Text)
+func (s *Server) checkPolicy(ctx context.Context, in Text) ([]string, error) {
+	warnings, err := s.Trust.CheckPolicyContext(ctx, in.File, in.Text)
 	return warnings, badRequest(err)
 }
 
-func (s *Server) setPolicy(_ context.Context, in NewPolicy) (None, error) {
-	if _, err := s.Trust.CheckPolicy(cmp.Or(in.File, "policy"), in.Text.Text); err != nil {
+func (s *Server) setPolicy(ctx context.Context, in NewPolicy) (None, error) {
+	if _, err := s.Trust.CheckPolicyContext(ctx, cmp.Or(in.File, "policy"), in.Text.Text); err != nil {
 		return None{}, badRequest(err)
 	}
 	if in.ConfirmWithin != 0 {

@@ -52,6 +52,10 @@ var (
 	ApplyDocument = newCall("PUT /v1/document", membersOnly((*Server).applyDocument)).within(policyBounds)
 	RevokeIssuer  = newCall("DELETE /v1/issuers/{name}", membersOnly((*Server).revokeIssuer))
 
+	ExportFile = newCall("GET /v1/file", (*Server).exportFile).within(fileBounds)
+	PlanFile   = newCall("POST /v1/file", (*Server).planFile).within(fileBounds)
+	ApplyFile  = newCall("PUT /v1/file", membersOnly((*Server).applyFile)).within(fileBounds)
+
 	ExportAuthority    = newCall("POST /v1/authority", (*Server).exportAuthority)
 	ImportAuthority    = newCall("PUT /v1/authority", (*Server).importAuthority)
 	DeleteAuthority    = newCall("DELETE /v1/authority", (*Server).deleteAuthority)
@@ -70,6 +74,7 @@ var calls = []route{
 	AddIssuer, Leave, Recover, GetAudit,
 	Policy, PolicyHits, CheckPolicy, SetPolicy, ConfirmPolicy, TestPolicy,
 	GetDocument, PlanDocument, ApplyDocument, RevokeIssuer,
+	ExportFile, PlanFile, ApplyFile,
 	ExportAuthority, ImportAuthority, DeleteAuthority, Request, Install, RemoveOrganisation, Rotate,
 }
 

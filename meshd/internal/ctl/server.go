@@ -40,6 +40,7 @@ type bounds struct {
 var (
 	surveyBounds = bounds{64 << 20, 2 * requestTimeout}                  // all pairs of sites, and the time of a survey
 	policyBounds = bounds{6*overlay.MaxPolicy + maxBody, requestTimeout} // a character is up to six in JSON
+	fileBounds   = bounds{8 << 20, 3 * time.Minute}                      // thousands of sites, on a small router
 )
 
 // Server answers requests about one mesh. A field is required unless its comment says what nil means.
@@ -295,12 +296,16 @@ func (s *Server) grant(ctx context.Context, req GrantRequest) (Grant, error) {
 	if err != nil {
 		return Grant{}, err
 	}
+	return grantIn(s.Mesh.Status(), w), nil
+}
+
+// grantIn is GrantOf with Grant.Strict.
+func grantIn(status overlay.Status, w overlay.Widened) Grant {
 	g := GrantOf(w)
-	status := s.Mesh.Status()
 	g.Strict = status.Self.Gateway == g.Gateway && status.Self.Strict || slices.ContainsFunc(status.Peers, func(p overlay.PeerStatus) bool {
 		return p.Gateway == g.Gateway && p.Site == g.Site && p.Strict
 	})
-	return g, nil
+	return g
 }
 
 func (s *Server) drain(ctx context.Context, _ None) (Status, error) {
@@ -389,7 +394,7 @@ func (s *Server) fail(w http.ResponseWriter, err error) {
 			body.Hint = now.issuerHint()
 		}
 	case errors.Is(err, overlay.ErrNotSigner):
-		body.Hint = "run this on a signer, which meshd policy show names, or run meshd issuer add GATEWAY there; if all signers are lost: docs/organisations.md"
+		body.Hint = "run this on a signer, which meshd policy show names, or run meshd issuer add GATEWAY there; if all signers are lost: docs/reference/overrides.md"
 	case errors.Is(err, overlay.ErrNoAuthority):
 		body.Hint = s.standing().rootKeyHint("meshd certificate request --help")
 	}

@@ -26,6 +26,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/internal/meshunit"
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
@@ -142,6 +143,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 	server.Hint = d.cfg.Hint
 	server.Logger = d.log
 	server.Attachments = g.attachments.Status
+	g.mesh.Trust().DescribeAttached(func() []string { return attach.Describe(g.attachments.Status()) })
 	server.RouteSets = g
 	server.PeerKeys = g
 	server.Origin = g.origin

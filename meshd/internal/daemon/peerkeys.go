@@ -77,7 +77,9 @@ func (g *gateway) ReplacePeerKey(ctx context.Context, name string, restore bool)
 	if err := g.peerKeys.Replace(name, restore, time.Now()); err != nil {
 		return err
 	}
-	g.admissions.Update(p.conf)
+	if g.admissions.Update(p.conf) {
+		defer g.mesh.Trust().AwaitPeerKeys()
+	}
 	if err := g.attachments.Apply(context.WithoutCancel(ctx), p.desired()); err != nil {
 		return fmt.Errorf("the key is stored, and takes effect at the next reload: %w", err)
 	}

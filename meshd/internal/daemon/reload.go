@@ -107,7 +107,9 @@ func (g *gateway) reconfigure(ctx context.Context, loaded *conf.Config) error {
 	g.set.DNS(c.DNS)
 	g.current.Store(next)
 	_ = g.syncKeys(c) // the status warns; a removed peer has lost its access all the same
-	g.admissions.Update(c)
+	if g.admissions.Update(c) {
+		defer g.mesh.Trust().AwaitPeerKeys()
+	}
 	return nil
 }
 

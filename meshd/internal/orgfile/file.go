@@ -1,5 +1,4 @@
-// Package orgfile reads and writes the organisation file (docs/reference/organisation-file.md), and compares its sites with
-// the members and tickets of an issuer. It does no I/O.
+// Package orgfile reads and writes the organisation file (docs/reference/organisation-file.md). It does no I/O.
 package orgfile
 
 import (
@@ -7,40 +6,20 @@ import (
 	"net/netip"
 	"regexp"
 	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// File is an organisation file.
+// File is an organisation file, with the places for messages about its ACL.
 type File struct {
-	overlay.Document
-	Sites []Site // nil: the file says nothing about membership
-}
-
-// Site has the permanent gateways and the pools of one site.
-type Site struct {
-	Name     string
-	Gateways []Gateway
-	Pools    []Pool
-}
-
-// Gateway is a permanent member, or a ticket for such a member.
-type Gateway struct {
-	Name     string
-	Prefixes []netip.Prefix
-	Roles    overlay.Roles
-}
-
-// Pool is a reusable or ephemeral ticket.
-type Pool struct {
-	Name      string       // how the names of its members begin
-	Prefix    netip.Prefix // zero: its members get no address from a pool
-	Ephemeral bool
-	Leaf      bool
+	overlay.OrganisationFile
+	Source overlay.FileSource
 }
 
 // MaxSize is the limit of a file in bytes.
@@ -73,7 +52,7 @@ type grant struct {
 func Parse(name string, text []byte) (File, error) {
 	const want = "the output of meshd export"
 	p := &parser{Reader: yamldoc.Reader{Report: yamldoc.Report{File: name}}, names: make(map[string]string)}
-	var f File
+	f := File{Source: overlay.FileSource{File: name}}
 	if root := p.Document(text, want); root != nil {
 		p.Mapping(root, "", want,
 			yamldoc.Required("organisation", `"organisation:" with its name`, p.name(&f.Organisation)),
@@ -84,6 +63,9 @@ func Parse(name string, text []byte) (File, error) {
 			}),
 			yamldoc.Optional("acl", func(n *yaml.Node, field string) {
 				f.ACL, _ = p.Scalar(n, field, `"acl: |" and the rules in the next lines`)
+				if n.Style == yaml.LiteralStyle {
+					f.Source.ACLLine = n.Line + 1
+				}
 			}),
 			yamldoc.Optional("sites", list(p, &f.Sites, maxEntries, p.site)),
 		)
@@ -95,7 +77,38 @@ func Parse(name string, text []byte) (File, error) {
 			p.Fault(fmt.Sprintf("issuers[%d]", n), i.Gateway+" is in no site", "a gateway that sites lists")
 		}
 	}
-	return f, p.Err()
+	if err := p.Err(); err != nil {
+		return f, err
+	}
+	var err error
+	f.Base, err = readBase(name, text)
+	return f, err
+}
+
+// basePrefix begins the line with the base. The base is a comment, so that an issuer of 0.5.0 can apply the file too.
+const basePrefix = "# meshd base: "
+
+var basePattern = regexp.MustCompile(`^[1-9][0-9]{0,11}-[0-9a-f]{8}$`)
+
+// BaseLine returns the line of a file that has a base.
+func BaseLine(base string) string { return basePrefix + base }
+
+// readBase returns the base of a file, or "".
+func readBase(name string, text []byte) (base string, _ error) {
+	for n, line := range strings.Split(plaintext.Typed(string(text)), "\n") {
+		value, found := strings.CutPrefix(line, strings.TrimSpace(basePrefix))
+		value = strings.TrimSpace(value)
+		switch {
+		case !found:
+		case base != "":
+			return "", fmt.Errorf("%s:%d: a second base: want one base, which is the earlier one after a merge", name, n+1)
+		case !basePattern.MatchString(value):
+			return "", fmt.Errorf("%s:%d: base %.40q: want the value that meshd export or meshd plan has printed", name, n+1, value)
+		default:
+			base = value
+		}
+	}
+	return base, nil
 }
 
 // Verdict is the value of the key default.
@@ -139,11 +152,11 @@ func (p *parser) issuer(n *yaml.Node, field string) (s overlay.Signer) {
 	return s
 }
 
-func (p *parser) site(n *yaml.Node, site string) (s Site) {
+func (p *parser) site(n *yaml.Node, site string) (s overlay.DeclaredSite) {
 	p.Mapping(n, site, `"name:" with "gateways:" or "pools:"`,
 		p.uniqueName("site", &s.Name),
-		yamldoc.Optional("gateways", list(p, &s.Gateways, maxEntries, func(n *yaml.Node, field string) Gateway { return p.gateway(n, field, site) })),
-		yamldoc.Optional("pools", list(p, &s.Pools, maxEntries, func(n *yaml.Node, field string) Pool { return p.pool(n, field, site) })),
+		yamldoc.Optional("gateways", list(p, &s.Gateways, maxEntries, func(n *yaml.Node, field string) overlay.DeclaredGateway { return p.gateway(n, field, site) })),
+		yamldoc.Optional("pools", list(p, &s.Pools, maxEntries, func(n *yaml.Node, field string) overlay.DeclaredPool { return p.pool(n, field, site) })),
 	)
 	for i := range s.Pools {
 		if s.Pools[i].Name == "" {
@@ -153,13 +166,13 @@ func (p *parser) site(n *yaml.Node, site string) (s Site) {
 	return s
 }
 
-func (p *parser) gateway(n *yaml.Node, field, site string) (g Gateway) {
+func (p *parser) gateway(n *yaml.Node, field, site string) (g overlay.DeclaredGateway) {
 	p.Mapping(n, field, `"name:" and "prefixes:"`,
 		p.uniqueName("gateway", &g.Name),
 		yamldoc.Optional("prefixes", list(p, &g.Prefixes, maxPrefixes, func(n *yaml.Node, field string) netip.Prefix { return p.grant(n, field, site) })),
-		yamldoc.Optional("relay", p.Bool(&g.Roles.Relay)),
-		yamldoc.Optional("exit", p.Bool(&g.Roles.Exit)),
-		yamldoc.Optional("domains", list(p, &g.Roles.Domains, maxDomains, func(n *yaml.Node, field string) (domain string) {
+		yamldoc.Optional("relay", p.Bool(&g.Relay)),
+		yamldoc.Optional("exit", p.Bool(&g.Exit)),
+		yamldoc.Optional("domains", list(p, &g.Domains, maxDomains, func(n *yaml.Node, field string) (domain string) {
 			p.name(&domain)(n, field)
 			return domain
 		})),
@@ -172,7 +185,7 @@ func (p *parser) gateway(n *yaml.Node, field, site string) (g Gateway) {
 	return g
 }
 
-func (p *parser) pool(n *yaml.Node, field, site string) (pool Pool) {
+func (p *parser) pool(n *yaml.Node, field, site string) (pool overlay.DeclaredPool) {
 	p.Mapping(n, field, `"prefix:" with the addresses of its members`,
 		yamldoc.Optional("name", p.name(&pool.Name)),
 		yamldoc.Optional("prefix", func(n *yaml.Node, field string) { pool.Prefix = p.grant(n, field, site) }),

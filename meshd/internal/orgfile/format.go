@@ -11,8 +11,18 @@ import (
 )
 
 // Format returns the text that Parse reads. Each issuer, import, gateway and pool has one line, for short diffs.
-func (f File) Format() string {
+// The lines of outside become comments at the top, where they stay out of the way of a script that appends a site.
+func Format(f overlay.OrganisationFile, outside []string) string {
 	var b strings.Builder
+	if f.Base != "" {
+		fmt.Fprintln(&b, BaseLine(f.Base))
+	}
+	if len(outside) > 0 {
+		b.WriteString("# No file sets these:\n")
+	}
+	for _, line := range outside {
+		fmt.Fprintln(&b, "#  ", line)
+	}
 	fmt.Fprintf(&b, "organisation: %s\nissuers:\n", scalar(f.Organisation))
 	for _, i := range f.Issuers {
 		fmt.Fprintf(&b, "  - %s\n", mapping(text("gateway", i.Gateway), text("key", i.Key)))
@@ -25,18 +35,18 @@ func (f File) Format() string {
 	}
 	for _, s := range f.Sites {
 		fmt.Fprintf(&b, "  - name: %s\n", scalar(s.Name))
-		writeList(&b, "gateways", s.Gateways)
-		writeList(&b, "pools", s.Pools)
+		writeList(&b, "gateways", s.Gateways, formatGateway)
+		writeList(&b, "pools", s.Pools, formatPool)
 	}
 	return b.String()
 }
 
-func writeList[T fmt.Stringer](b *strings.Builder, key string, entries []T) {
+func writeList[T any](b *strings.Builder, key string, entries []T, format func(T) string) {
 	if len(entries) > 0 {
 		fmt.Fprintf(b, "    %s:\n", key)
 	}
 	for _, entry := range entries {
-		fmt.Fprintf(b, "      - %s\n", entry)
+		fmt.Fprintf(b, "      - %s\n", format(entry))
 	}
 }
 
@@ -76,13 +86,11 @@ func formatACL(acl string) string {
 	return "acl: " + strconv.Quote(acl) + "\n"
 }
 
-// String returns the entry of the file.
-func (g Gateway) String() string {
-	return mapping(text("name", g.Name), sequence("prefixes", g.Prefixes), flag("relay", g.Roles.Relay), flag("exit", g.Roles.Exit), sequence("domains", g.Roles.Domains))
+func formatGateway(g overlay.DeclaredGateway) string {
+	return mapping(text("name", g.Name), sequence("prefixes", g.Prefixes), flag("relay", g.Relay), flag("exit", g.Exit), sequence("domains", g.Domains))
 }
 
-// String returns the entry of the file.
-func (p Pool) String() string {
+func formatPool(p overlay.DeclaredPool) string {
 	var prefix string
 	if p.Prefix.IsValid() {
 		prefix = p.Prefix.String()

@@ -13,9 +13,10 @@ import (
 // organisation is the content of one file, whose default is deny. Its verdicts use no code of the product.
 type organisation struct {
 	name    string
-	admin   string // the issuer on which its commands run
+	admin   string // the issuer of the administrator who works now
+	base    string // the first line of its export
 	issuers []string
-	imports []netip.Prefix // nil: all
+	imports []netip.Prefix
 	rules   []rule
 	sites   map[string][]string // the gateways of each site with a LAN
 	pool    string              // the prefix of the site NAME-laptops; empty: none
@@ -27,14 +28,11 @@ type rule struct {
 	port              int
 }
 
-const fileName = "organisation.yaml"
-
 func (o *organisation) text() string {
 	var b strings.Builder
+	fmt.Fprintln(&b, o.base)
 	fmt.Fprintf(&b, "organisation: %s\nissuers: [%s]\ndefault: deny\n", o.name, strings.Join(o.issuers, ", "))
-	if o.imports != nil {
-		fmt.Fprintln(&b, "imports:", strings.ReplaceAll(fmt.Sprint(o.imports), " ", ", "))
-	}
+	fmt.Fprintln(&b, "imports:", strings.ReplaceAll(fmt.Sprint(o.imports), " ", ", "))
 	fmt.Fprintln(&b, "acl: |")
 	for _, r := range o.rules {
 		fmt.Fprintf(&b, "  %s from %s to %s tcp %d\n", r.verdict, r.from, r.to, r.port)
@@ -54,7 +52,7 @@ func (o *organisation) text() string {
 
 // routes reports whether the members of the organisation send the packets for an endpoint into the mesh.
 func (o *organisation) routes(e *endpoint) bool {
-	return e.organisation == o || o.imports == nil || slices.ContainsFunc(o.imports, func(p netip.Prefix) bool { return p.Contains(e.address) })
+	return e.organisation == o || slices.ContainsFunc(o.imports, func(p netip.Prefix) bool { return p.Contains(e.address) })
 }
 
 func (o *organisation) allows(f flow) bool {
@@ -66,14 +64,10 @@ func (o *organisation) allows(f flow) bool {
 	return f.from.organisation == o
 }
 
-func (c *consortium) writeFile(o *organisation) error {
-	return c.World().Host(o.admin).WriteFile(fileName, []byte(o.text()), 0o644)
-}
-
-// apply applies the file of an organisation, and keeps the new tickets.
+// apply commits and applies the file of an organisation, and keeps the new tickets.
 func (c *consortium) apply(o *organisation, flags string) action {
 	return func(ctx context.Context) error {
-		if err := c.writeFile(o); err != nil {
+		if err := c.commit(ctx, o); err != nil {
 			return err
 		}
 		text, err := c.meshd(ctx, o.admin, "apply "+fileName+" --json "+flags)
@@ -97,7 +91,7 @@ func (c *consortium) apply(o *organisation, flags string) action {
 
 func (c *consortium) checkFiles(ctx context.Context) error {
 	for _, o := range []*organisation{c.eth, c.uni, c.inst} {
-		if err := c.writeFile(o); err != nil {
+		if err := c.commit(ctx, o); err != nil {
 			return err
 		}
 		if err := c.says(o.admin, "plan "+fileName, "no changes")(ctx); err != nil {

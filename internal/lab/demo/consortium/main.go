@@ -1,7 +1,8 @@
 // Consortium takes three organisations through the changes of a year, with the commands of docs/organisations.md. After each
 // step, meshd plan must find no difference to any of the three files, and the packets must agree with the files.
+// The files are in git, and one organisation has two administrators.
 //
-// The program needs root, and touches nothing of the machine's own network. This is make e2e-consortium.
+// The program needs root and git, and touches nothing of the machine's own network. This is make e2e-consortium.
 package main
 
 import (
@@ -10,6 +11,7 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"strings"
 	"time"
@@ -27,8 +29,9 @@ const (
 // consortium is the laboratory with the three files and the results of the run.
 type consortium struct {
 	*meshlab.Lab
-	out      io.Writer
-	released string // meshd of 0.4.0
+	out          io.Writer
+	released     string // meshd of 0.4.0
+	repositories string // the directory with the git repository of each organisation
 
 	eth, uni, inst *organisation
 	endpoints      []*endpoint
@@ -54,11 +57,16 @@ func run(ctx context.Context, meshd, released string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
+	repositories, err := os.MkdirTemp("", "consortium-")
+	if err != nil {
+		return err
+	}
+	defer os.RemoveAll(repositories)
 	lab, err := meshlab.Start(ctx, topology(), meshd)
 	if err != nil {
 		return err
 	}
-	c := &consortium{Lab: lab, out: out, released: released, tickets: make(map[string]string)}
+	c := &consortium{Lab: lab, out: out, released: released, repositories: repositories, tickets: make(map[string]string)}
 	steps := c.steps()
 	passed := 0
 	leftovers, err := lab.Tidily(ctx, func() error {

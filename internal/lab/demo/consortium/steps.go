@@ -16,18 +16,17 @@ type step struct {
 	run   action
 }
 
-const (
-	strict  = "strict: true\n"
-	standby = "announce: [{prefix: 10.20.2.0/24, priority: 100}]\n"
-)
+const standby = "announce: [{prefix: 10.20.2.0/24, priority: 100}]\n"
 
 func (c *consortium) steps() []step {
 	return []step{
-		{"Three organisations apply their first files", c.found},
+		{"Three organisations start closed, and apply their first files", c.found},
 		{"uni adds a site", c.addLab},
 		{"inst imports only a part of the mesh", c.limitImports},
 		{"The founder appoints a second issuer of uni, which cannot sign", c.appoint},
 		{"uni lists the second issuer, which closes a port", c.addSigner},
+		{"The first administrator's stale file is refused", c.applyStaleFile},
+		{"A pull request is checked without a daemon", c.checkPullRequest},
 		{"A standby without local settings takes over", c.failOver},
 		{"A laptop joins a pool", c.addLaptop},
 		{"The laptop is stolen", c.stealLaptop},
@@ -38,6 +37,7 @@ func (c *consortium) steps() []step {
 		{"The remaining signer is restored from before that departure", c.restore},
 		{"A gateway of 0.4.0 joins", c.addOldGateway},
 		{"The gateway of 0.4.0 follows a change", c.changeWithOldGateway},
+		{"The pool is deleted", c.deletePool},
 	}
 }
 
@@ -49,6 +49,7 @@ func (c *consortium) addSite(o *organisation, site string) {
 func (c *consortium) newOrganisation(name string, rules ...rule) *organisation {
 	first := "gw-" + name + "-main"
 	o := &organisation{name: name, admin: first, issuers: []string{first}, rules: rules, sites: make(map[string][]string)}
+	o.imports = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
 	c.addSite(o, name+"-main")
 	return o
 }
@@ -81,12 +82,14 @@ func (c *consortium) found(ctx context.Context) error {
 	c.uni = c.newOrganisation("uni", rule{"allow", "org:eth", "any", 22}, rule{"allow", "org:inst", "site:uni-main", 80})
 	c.inst = c.newOrganisation("inst", rule{"allow", "org:uni", "any", 80})
 	return harness.Steps(ctx,
-		c.do(ethMain, "init --mesh eth --site eth-main --prefix 10.10.1.0/24 --state "+c.StateDir(ethMain)), c.start(ethMain, ""),
+		c.do(ethMain, "init --closed --mesh eth --site eth-main --prefix 10.10.1.0/24 --state "+c.StateDir(ethMain)), c.start(ethMain, ""),
 		c.ticket("uni", ethMain, "ticket --org uni --site-prefix uni- --prefix 10.20.0.0/16"),
 		c.ticket("inst", ethMain, "ticket --org inst --site-prefix inst- --prefix 10.30.0.0/16"),
-		c.apply(c.eth, "--yes"),
-		c.join(uniMain, "uni", "--site uni-main --prefix 10.20.1.0/24"), c.start(uniMain, strict), c.apply(c.uni, "--yes"),
-		c.join(instMain, "inst", "--site inst-main --prefix 10.30.1.0/24"), c.start(instMain, ""), c.apply(c.inst, "--yes"))
+		c.createRepository(c.eth), c.apply(c.eth, "--yes"), // the file withdraws the role of a relay
+		c.join(uniMain, "uni", "--closed --site uni-main --prefix 10.20.1.0/24"), c.start(uniMain, ""),
+		c.createRepository(c.uni), c.apply(c.uni, "--yes"),
+		c.join(instMain, "inst", "--closed --site inst-main --prefix 10.30.1.0/24"), c.start(instMain, ""),
+		c.createRepository(c.inst), c.apply(c.inst, "--yes"))
 }
 
 func (c *consortium) addLab(ctx context.Context) error {
@@ -110,9 +113,34 @@ func (c *consortium) addSigner(ctx context.Context) error {
 	if err := harness.Steps(ctx, refused(c.apply(c.uni, ""), "add --yes"), c.apply(c.uni, "--yes")); err != nil {
 		return err
 	}
-	c.uni.admin = uniLab
+	if err := c.beginWork(ctx, c.uni, uniLab); err != nil {
+		return err
+	}
 	c.uni.rules[0].port = 443
 	return c.apply(c.uni, "")(ctx)
+}
+
+// applyStaleFile would open the port again that the second administrator has closed.
+func (c *consortium) applyStaleFile(ctx context.Context) error {
+	return harness.Steps(ctx,
+		refused(c.do(uniMain, "apply --yes "+fileName), "is stale"),
+		c.says(uniMain, "plan "+fileName, "tcp 22: removed by the file of"),
+		c.git(uniMain, "pull -q --ff-only"),
+		c.says(uniMain, "plan "+fileName, "no changes"))
+}
+
+// checkPullRequest runs on a host that is no member.
+func (c *consortium) checkPullRequest(ctx context.Context) error {
+	const reviewer = "uni-main"
+	const plan = "plan --from main.yaml " + fileName
+	opening := *c.uni
+	opening.rules = append(slices.Clone(c.uni.rules), rule{"allow", "org:eth", "site:uni-lab", 80})
+	misspelt := *c.uni
+	misspelt.rules = append(slices.Clone(c.uni.rules), rule{"deny", "any", "site:uni-lap", 80})
+	return harness.Steps(ctx,
+		c.shell(reviewer, "git clone -q '"+c.repository(c.uni)+"' git && cp "+fileName+" main.yaml"),
+		c.writeFile(reviewer, opening.text()), c.says(reviewer, plan, "-> uni-lab (10.20.2.0/24): tcp 80"),
+		c.writeFile(reviewer, misspelt.text()), refused(c.do(reviewer, plan), "site:uni-lap"))
 }
 
 func (c *consortium) failOver(ctx context.Context) error {
@@ -164,7 +192,7 @@ func (c *consortium) rollBack(ctx context.Context) error {
 func (c *consortium) replaceSigner(ctx context.Context) error {
 	c.uni.issuers = []string{uniLab}
 	err := harness.Steps(ctx, c.ticket(uniMain, uniLab, "replace "+uniMain),
-		c.stop(uniMain), c.shell(uniMain, "rm -r state"), c.join(uniMain, uniMain, ""), c.start(uniMain, strict),
+		c.stop(uniMain), c.shell(uniMain, "rm -r state"), c.join(uniMain, uniMain, ""), c.start(uniMain, ""),
 		c.says(uniLab, "issuer list", uniLab+"; to add"), c.apply(c.uni, "--yes"), c.checkFlows)
 	if err != nil {
 		return err
@@ -184,7 +212,9 @@ func (c *consortium) depart(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.uni.admin = uniMain
+	if err := c.beginWork(ctx, c.uni, uniMain); err != nil {
+		return err
+	}
 	c.uni.issuers = []string{uniMain}
 	c.uni.rules[1].port = 22
 	unpack := func(ctx context.Context) error {
@@ -192,7 +222,7 @@ func (c *consortium) depart(ctx context.Context) error {
 		cmd.Stdin = bytes.NewReader(backup)
 		return cmd.Run()
 	}
-	return harness.Steps(ctx, c.stop(uniMain), c.shell(uniMain, "cp -a state backup"), c.start(uniMain, strict),
+	return harness.Steps(ctx, c.stop(uniMain), c.shell(uniMain, "cp -a state backup"), c.start(uniMain, ""),
 		c.sees(uniMain, overlay.PeerUp, ethMain, instMain, uniLab, uniStandby, nextLaptop),
 		refused(c.apply(c.uni, ""), "add --yes"), c.apply(c.uni, "--yes"),
 		c.says(ethMain, "events", "is revoked by key"), c.says(uniLab, "health", "removed"), c.stop(uniLab),
@@ -201,8 +231,15 @@ func (c *consortium) depart(ctx context.Context) error {
 }
 
 func (c *consortium) restore(ctx context.Context) error {
-	return harness.Steps(ctx, c.stop(uniMain), c.shell(uniMain, "rm -r state; mv backup state"), c.start(uniMain, strict), c.checkFlows,
+	return harness.Steps(ctx, c.stop(uniMain), c.shell(uniMain, "rm -r state; mv backup state"), c.start(uniMain, ""), c.checkFlows,
 		c.says(uniMain, "plan "+fileName, "+ ticket for pool"), c.apply(c.uni, "")) // the backup lacks the pool's new ticket
+}
+
+func (c *consortium) deletePool(ctx context.Context) error {
+	c.uni.pool = ""
+	c.uni.rules = c.uni.rules[:2]
+	c.endpoints[len(c.endpoints)-1].revoked = true
+	return harness.Steps(ctx, refused(c.apply(c.uni, ""), "add --yes"), c.apply(c.uni, "--yes"), c.says(nextLaptop, "health", "removed"))
 }
 
 func (c *consortium) addOldGateway(ctx context.Context) error {

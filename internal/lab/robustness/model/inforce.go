@@ -61,3 +61,13 @@ func (m *Model) ChangesInSteps(f scenario.Flow) bool {
 	}
 	return f.Query != "" || f.From.InMesh() && earlier(f.From) || f.To.InMesh() && earlier(f.To)
 }
+
+// LosesMapping reports whether the last step has ended the translation of a UDP flow, whose conntrack entry ends with it.
+// The flow then belongs to the host that sends first.
+func (m *Model) LosesMapping(f scenario.Flow) bool {
+	s := m.last.Site
+	isMapped := func(e scenario.Endpoint) bool {
+		return e.Site.N == s.N && e.Is(scenario.Host, scenario.Gateway, scenario.Container)
+	}
+	return m.last.Op == scenario.Withdraw && s.Has(scenario.Mapped) && f.Protocol == scenario.UDP && (isMapped(f.From) || isMapped(f.To))
+}

@@ -33,6 +33,7 @@ type site struct {
 	diverted  bool // a routing rule sends the packets of the LAN to the provider
 	restored  bool // the first issuer of the site's organisation has lost the current ACL
 	backup    Policy
+	confirmed Policy          // to which a file is rolled back
 	unguarded map[string]bool // the endpoints that were revoked before a gateway of 0.4.0 joined, which has no unreachable route for them
 
 	failedOver      bool // the preferred gateway may have been the standby
@@ -123,6 +124,14 @@ func (m *Model) applyToPolicy(step scenario.Step) {
 		p.Document = true
 		p.Deny = step.Event.Deny
 		p.Imports = step.Event.Imports
+	case scenario.ApplyUnconfirmed, scenario.ApplyFile, scenario.ApplyAndKill:
+		m.sites[step.Site.N].confirmed = p
+		p.Lines = step.Event.Rules
+		p.Document = true
+	case scenario.RollBack:
+		m.signed[step.Site.Org()] = m.sites[step.Site.N].confirmed
+		m.CatchUp()
+		return
 	case scenario.AddIssuer:
 		p.Document = !m.scenario.NoDocuments
 	default:
@@ -151,7 +160,9 @@ func (m *Model) applyToSite(step scenario.Step) {
 		s.restored = step.Site.Has(scenario.OwnOrg) && s.backup.Version != preferred.policy.Version
 		preferred.policy = s.backup
 		s.phoneRestored = true
-	case scenario.Grant:
+	case scenario.RollBack:
+		s.granted = false
+	case scenario.Grant, scenario.ApplyUnconfirmed, scenario.ApplyFile, scenario.ApplyAndKill:
 		s.granted = true
 		for n, other := range m.sites {
 			if other.revoked {
@@ -206,6 +217,8 @@ func (m *Model) applyToDaemon(step scenario.Step, d *daemon) {
 		d.setLocalRules(step.Event.Rules)
 	case step.Op == scenario.Upgrade && d.Is(scenario.Gateway):
 		d.upgraded = true
+	case step.Op.Is(scenario.ApplyFile, scenario.ApplyAndKill) && d.Is(scenario.Ephemeral):
+		d.removed = true
 	case step.Op == scenario.Accept:
 		d.accept = step.Event.Imports
 	case step.Op == scenario.AcceptAll:
@@ -229,6 +242,9 @@ func (m *Model) CatchUp() {
 
 // Signed returns the last policy of an organisation.
 func (m *Model) Signed(org string) Policy { return m.signed[org] }
+
+// FileVersion returns the version of the rules in the file that an event at a site applies.
+func (m *Model) FileVersion(s scenario.Site) int { return m.sites[s.N].confirmed.Version + 1 }
 
 // Issuers returns the names of an organisation's issuers.
 func (m *Model) Issuers(org string) (names []string) {

@@ -122,7 +122,7 @@ func (m *Model) DependsOnGateway(f scenario.Flow) bool {
 		return false
 	}
 	// A gateway that starts, or that loses or regains its uplink, may for a moment reach only the standby of the other site.
-	if m.last.Op.Is(scenario.Cut, scenario.Heal, scenario.Start, scenario.Restart, scenario.Restore, scenario.JoinSite, scenario.Upgrade) {
+	if m.last.Op.Is(scenario.Cut, scenario.Heal, scenario.Start, scenario.Restart, scenario.Restore, scenario.JoinSite, scenario.Upgrade, scenario.ApplyAndKill) {
 		return m.pairDisagrees(f, f.From.Site) || m.pairDisagrees(f, f.To.Site)
 	}
 	return m.pairDisagrees(f, s)

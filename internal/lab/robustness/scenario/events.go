@@ -80,17 +80,26 @@ const (
 	Divert         Op = "route the LAN's packets by a table with only a default route"
 	Undivert       Op = "delete that routing rule"
 	Upgrade        Op = "upgrade the gateways"
+
+	// These files have new rules, the grant of the management network and a new pool.
+	ApplyUnconfirmed Op = "apply a file that needs a confirmation"
+	RollBack         Op = "let that file be rolled back"
+	ApplyFile        Op = "apply a file that also deletes the pool of ephemeral members"
+	ApplyAndKill     Op = "apply a file, and kill its issuer meanwhile"
+	ApplyStaleFile   Op = "apply a stale file"
 )
 
 // Is reports whether the operation is one of ops.
 func (op Op) Is(ops ...Op) bool { return slices.Contains(ops, op) }
 
 // SetsRules reports whether the operation puts the rules of its event into force.
-func (op Op) SetsRules() bool { return op.Is(SetACL, SetACLAtSecond, SetLocalRules, ApplyDocument) }
+func (op Op) SetsRules() bool {
+	return op.Is(SetACL, SetACLAtSecond, SetLocalRules, ApplyDocument, ApplyUnconfirmed, RollBack, ApplyFile, ApplyAndKill)
+}
 
 // MovesTraffic reports whether another gateway or process may forward for the site during the operation, or after it.
 func (op Op) MovesTraffic() bool {
-	return op.Is(Restart, Restore, Kill, Start, Drain, Undrain, Cut, Heal, Withdraw, Announce, JoinSite, Upgrade)
+	return op.Is(Restart, Restore, Kill, Start, Drain, Undrain, Cut, Heal, Withdraw, Announce, JoinSite, Upgrade, ApplyAndKill)
 }
 
 // The kinds of events.
@@ -121,6 +130,7 @@ const (
 	Partition       Value = "partition"
 	PolicyRouting   Value = "policy-routing"
 	Upgrading       Value = "upgrade"
+	Files           Value = "files"
 )
 
 type eventKind struct {
@@ -160,11 +170,13 @@ var events = []eventKind{
 	{choice{Partition, 2, nil}, []Op{Cut, SetACL, Heal}},
 	{choice{PolicyRouting, 3, []Value{Current, IsRouter}}, []Op{Divert, Undivert}},
 	{choice{Upgrading, 7, []Value{Release4 + "|" + Release5}}, []Op{Upgrade}},
+	{choice{Files, 4, []Value{Current}}, []Op{ApplyUnconfirmed, RollBack, ApplyFile, ApplyStaleFile}},
 }
 
 // exclusive are the kinds of events that do not happen at the same site.
 var exclusive = [][2]Value{
 	{SecondIssuer, Departure}, {Replacement, LaterGrant}, {RemovedMember, LostLaptop}, {Departure, Revocation}, {Replacement, Upgrading},
+	{Files, LaterGrant}, {Files, Replacement}, {Files, RemovedMember},
 }
 
 func kindOf(v Value) eventKind {
@@ -206,6 +218,9 @@ func (sc Scenario) Steps() []Step {
 			unchecked[owner] = true
 		}
 		for _, op := range kindOf(e.Kind).ops {
+			if op == ApplyFile && s.Has(OwnOrg) { // no fault hits the hub, which is the issuer of the other sites
+				op = ApplyAndKill
+			}
 			steps = append(steps, Step{op, s, e, op.Is(Backup, AddIssuer, Retire)})
 		}
 	}
@@ -254,7 +269,7 @@ func (sc Scenario) ForRelease4() Scenario {
 	sc = sc.clone()
 	sc.NoDocuments = true
 	for i, e := range sc.Events {
-		if e.Kind == Document {
+		if e.Kind == Document || e.Kind == Files {
 			sc.Events[i] = Event{Kind: ACLChange, Site: e.Site}
 		}
 		sc.Events[i].Rules = slices.DeleteFunc(e.Rules, func(rule string) bool {

@@ -20,6 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
@@ -85,6 +86,9 @@ type Service struct {
 	trigger  loop.Trigger
 	compared map[trust.GatewayID]comparison // see syncSigners
 
+	changes  changes
+	attached atomic.Pointer[func() []string] // see DescribeAttached
+
 	loadTrial sync.Once
 	trial     atomic.Pointer[trial] // as in the store; changed under Membership.HoldKeys
 
@@ -94,7 +98,10 @@ type Service struct {
 
 // New returns a Service.
 func New(cfg Config) *Service {
-	return &Service{cfg: cfg, trigger: loop.NewTrigger(), compared: make(map[trust.GatewayID]comparison)}
+	return &Service{
+		cfg: cfg, trigger: loop.NewTrigger(), compared: make(map[trust.GatewayID]comparison),
+		changes: changes{trigger: loop.NewTrigger(), started: time.Now()},
+	}
 }
 
 // Trigger reports that a peer may have a newer ACL, or that this gateway's certificate has changed.
@@ -123,6 +130,8 @@ type Status struct {
 	Down            []string
 	KeepRevokedKeys []string
 	Conflict        string
+	Applying        string
+	ApplyError      string
 }
 
 // Status returns the current ACL and the gateways of the organisation that do not enforce it.
@@ -158,6 +167,7 @@ func (s *Service) Status() Status {
 		out.Unenforced = s.unfiltered()
 	}
 	s.addDocumentStatus(&out)
+	out.Applying, out.ApplyError = s.progress()
 	return out
 }
 
@@ -246,8 +256,8 @@ func (s *Service) strictRulesOf(r *record.Record) []policy.Rule {
 
 // parse reads an ACL and binds its sites. A site stays with the organisation that it has in the current ACL, unless the
 // operator had written that organisation and has removed it.
-func (s *Service) parse(file, text string, mesh policy.Mesh) (*policy.File, error) {
-	f, err := policy.ParseFile(file, plaintext.Typed(text))
+func (s *Service) parse(source declared.Source, text string, mesh policy.Mesh) (*policy.File, error) {
+	f, err := source.Parse(plaintext.Typed(text))
 	if err != nil {
 		return nil, err
 	}
@@ -257,7 +267,7 @@ func (s *Service) parse(file, text string, mesh policy.Mesh) (*policy.File, erro
 	}
 	current := s.cfg.Registry.Policy()
 	bound := maps.Clone(current.Sites)
-	if written, err := policy.ParseFile(file, current.Source); err == nil {
+	if written, err := policy.ParseFile("", current.Source); err == nil {
 		maps.DeleteFunc(bound, func(site, _ string) bool { return written.Sites[site] != "" })
 	}
 	f.Bind(func(site string) string { return cmp.Or(bound[site], owners[site]) })
@@ -266,22 +276,23 @@ func (s *Service) parse(file, text string, mesh policy.Mesh) (*policy.File, erro
 }
 
 // Check returns the syntax errors and failed tests of an ACL, and warnings about rules without effect.
-func (s *Service) Check(file, text string) (warnings []string, err error) {
-	_, warnings, err = s.check(file, text, s.cfg.Registry.Boundary(), nil)
+func (s *Service) Check(ctx context.Context, file, text string) (warnings []string, err error) {
+	_, warnings, err = s.check(ctx, declared.Source{File: file, ACLLine: 1}, text, s.cfg.Registry.Boundary(), nil)
 	return warnings, err
 }
 
 // check also returns the text to be signed. members are Options.Members.
-func (s *Service) check(file, text string, boundary *policy.Boundary, members []Member) (signed string, warnings []string, _ error) {
+func (s *Service) check(ctx context.Context, source declared.Source, text string, boundary *policy.Boundary, members []Member) (signed string, warnings []string, _ error) {
 	mesh := s.declaredMesh(members)
-	f, err := s.parse(file, text, mesh)
+	f, err := s.parse(source, text, mesh)
 	if err != nil {
 		return "", nil, err
 	}
+	file := f.Name
 	if members == nil {
-		mesh = s.withTickets(mesh)
+		mesh = s.admittedMesh()
 	}
-	if warnings, err = f.Check(withBoundary(mesh, boundary)); err != nil {
+	if warnings, err = f.Check(ctx, withBoundary(mesh, boundary)); err != nil {
 		return "", warnings, err
 	}
 	if strings.TrimSpace(text) != "" && (boundary == nil || !boundary.Deny) && !(policy.Filter{Rules: f.Rules}).Denies() {
@@ -348,7 +359,7 @@ func (s *Service) Set(text string, confirmWithin time.Duration) error {
 	if err := s.cfg.Registry.PolicyMissing(); err != nil && s.cfg.Registry.SignerList().HasDocument() {
 		return fmt.Errorf("the default and the imports here may be outdated, so use meshd apply: %w", err)
 	}
-	signed, _, err := s.check("policy", text, s.cfg.Registry.Boundary(), nil)
+	signed, _, err := s.check(context.Background(), declared.Source{File: "policy", ACLLine: 1}, text, s.cfg.Registry.Boundary(), nil)
 	if err != nil {
 		return err
 	}
@@ -357,22 +368,33 @@ func (s *Service) Set(text string, confirmWithin time.Duration) error {
 
 // replace signs the result of check as the latest policy. The caller holds the keys.
 func (s *Service) replace(signed string, confirmWithin time.Duration) error {
-	var last time.Time
-	current := s.cfg.Registry.Policy()
-	if !s.isForwardDated(current) {
-		last = current.Time
+	if err := s.checkNotApplying(); err != nil {
+		return err
 	}
-	for _, r := range s.cfg.Registry.Issuers() { // also replaces a version that no gateway can fetch any more
-		signs := !s.cfg.Registry.SignerList().Excludes(r.Chain.Delegation.IssuingKey())
-		if signs && r.Policy != current.Stamp && r.Policy.Epoch() == s.cfg.Self.Root.Epoch() {
-			last = state.Latest(last, r.Policy.Time())
-		}
-	}
-	next := trust.Policy{Text: signed, By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)).Truncate(time.Second)}
+	defer s.changes.trigger.Fire() // a later policy ends a trial
+	next := s.nextPolicy(signed, nil)
 	if confirmWithin != 0 {
 		return s.signOnTrial(next, confirmWithin)
 	}
 	return s.sign(next, s.cfg.Registry.StorePolicy)
+}
+
+// nextPolicy returns a policy that is later than those of all signers. revoked are the keys that are about to be revoked.
+func (s *Service) nextPolicy(signed string, revoked []trust.IssuingKey) trust.Policy {
+	isSigner := func(d *trust.Delegation) bool {
+		return !s.cfg.Registry.SignerList().Excludes(d.IssuingKey()) && !slices.Contains(revoked, d.IssuingKey())
+	}
+	var last time.Time
+	current := s.cfg.Registry.Policy()
+	if current.Raw == nil || isSigner(current.Delegation) || !s.isInFuture(current) {
+		last = current.Time
+	}
+	for _, r := range s.cfg.Registry.Issuers() { // also replaces a version that no gateway can fetch any more
+		if isSigner(r.Chain.Delegation) && r.Policy != current.Stamp && r.Policy.Epoch() == s.cfg.Self.Root.Epoch() {
+			last = state.Latest(last, r.Policy.Time())
+		}
+	}
+	return trust.Policy{Text: signed, By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)).Truncate(time.Second)}
 }
 
 // sign signs an ACL and gives it to the registry through accept.
@@ -399,7 +421,7 @@ func (s *Service) Run(ctx context.Context) error {
 			return nil
 		case <-s.trigger:
 			backoff, triggered = time.Second, time.Now()
-		case <-time.After(min(backoff, s.superviseTrial())):
+		case <-time.After(backoff):
 			backoff = min(2*backoff, loop.Upkeep)
 		}
 		s.syncSigners(ctx)
@@ -409,8 +431,8 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", err)
 		s.cfg.Report.WarnIf("policy signers", "the ACL does not follow the list of its signers", s.cfg.Registry.CheckSigners())
-		s.cfg.Report.WarnIf("unlisted issuer", "the document of this organisation does not list an issuer", s.checkIssuers())
-		s.cfg.Report.WarnIf("unused signer", "a key that no known issuer uses is still a signer", s.checkUnusedSigners())
+		s.warnOfSigners()
+		s.changes.trigger.Fire() // a fetched policy ends a trial
 		s.cfg.Report.WarnIf("local rules", "a rule in acl has no effect", s.checkLocal())
 		missing := s.cfg.Registry.PolicyMissing()
 		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+

@@ -39,11 +39,6 @@ func (s *Service) ticketMembers() (members []Member) {
 	return members
 }
 
-// withTickets adds the sites that so far have only a ticket.
-func (s *Service) withTickets(m policy.Mesh) policy.Mesh {
-	return s.withMembers(m, slices.DeleteFunc(s.ticketMembers(), func(t Member) bool { return m.Owner(t.Site) != "" }))
-}
-
 // admittedMesh is mesh with all that the ledger admits, whether it runs or not.
 func (s *Service) admittedMesh() policy.Mesh {
 	members := s.ticketMembers()

@@ -1,14 +1,17 @@
 package acl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -46,6 +49,8 @@ type Options struct {
 	ConfirmWithin time.Duration
 	TakeOver      bool
 	Members       []Member
+
+	source declared.Source
 }
 
 // Plan is overlay.DocumentPlan.
@@ -58,6 +63,7 @@ type Plan struct {
 	Reason, Digest string
 	Connections    []policy.Change
 	Warnings       []string
+	Misspelt       []string
 
 	signed         string
 	added, revoked []trust.Signer
@@ -68,6 +74,10 @@ func (s *Service) Document(ctx context.Context) (Document, error) {
 	if err := s.catchUp(ctx); err != nil {
 		return Document{}, err
 	}
+	return s.document(), nil
+}
+
+func (s *Service) document() Document {
 	registry := s.cfg.Registry
 	p := registry.Policy()
 	d := Document{Organisation: registry.OwnOrganisation(), ACL: p.Source}
@@ -77,13 +87,13 @@ func (s *Service) Document(ctx context.Context) (Document, error) {
 		d.Boundary.Deny = s.namesOf(func(r *record.Record) bool { return registry.SameOrganisation(r) && r.Capabilities&record.Strict == 0 }) == ""
 	}
 	signers := registry.SignerList().Active()
-	for _, r := range registry.Issuers() {
-		if signer, _ := s.signerOf(r); !registry.SignerList().HasDocument() && checkRelease(r) == nil {
-			signers = append(signers, signer)
+	for _, key := range inState(s.signerFacts().present(), unlisted) {
+		if !registry.SignerList().HasDocument() && checkRelease(key.issuer) == nil {
+			signers = append(signers, key.Signer)
 		}
 	}
 	d.Issuers = issuersOf(signers)
-	return d, nil
+	return d
 }
 
 // PlanDocument returns what ApplyDocument would do.
@@ -91,33 +101,41 @@ func (s *Service) PlanDocument(ctx context.Context, d Document, opts Options) (P
 	if err := s.catchUp(ctx); err != nil {
 		return Plan{}, err
 	}
-	plan, err := s.plan(d, opts)
+	plan, err := s.plan(ctx, d, opts)
+	if err == nil {
+		err = s.describe(ctx, d, opts, &plan)
+	}
 	if err != nil {
 		return Plan{}, err
-	}
-	plan.Warnings = append(plan.Warnings, s.differingGateways(d, plan)...)
-	declared := s.declaredMesh(opts.Members)
-	plan.Warnings = append(plan.Warnings, declared.CheckImports(d.Boundary.Imports)...)
-	f, err := s.parse("acl", d.ACL, declared)
-	if err != nil {
-		return plan, err
-	}
-	plan.Digest = d.Boundary.Digest(f.Text, d.Organisation)
-	admitted := s.admittedMesh()
-	if opts.Members == nil {
-		declared = admitted
-	}
-	current := s.cfg.Registry.Policy()
-	var complete bool
-	plan.Connections, complete = policy.Diff(stateOf(admitted, current.Rules, current.Boundary),
-		stateOf(declared, slices.Concat(f.Rules, d.Boundary.Rules(d.Organisation)), &d.Boundary))
-	if !complete {
-		plan.Warnings = append(plan.Warnings, "the list of connections is not complete, because the members and rules have too many combinations")
 	}
 	return plan, nil
 }
 
-func (s *Service) plan(d Document, opts Options) (plan Plan, err error) {
+// describe adds to a plan what only a reviewer needs.
+func (s *Service) describe(ctx context.Context, d Document, opts Options, plan *Plan) error {
+	plan.Warnings = append(plan.Warnings, s.differingGateways(d, *plan)...)
+	after := s.declaredMesh(opts.Members)
+	plan.Warnings = append(plan.Warnings, after.CheckImports(d.Boundary.Imports)...)
+	f, err := s.parse(opts.source, d.ACL, after)
+	if err != nil {
+		return err
+	}
+	plan.Digest = d.Boundary.Digest(f.Text, d.Organisation)
+	before := s.admittedMesh()
+	if opts.Members == nil {
+		after = before
+	}
+	current := s.cfg.Registry.Policy()
+	var complete bool
+	plan.Connections, complete = policy.Diff(ctx, stateOf(before, current.Rules, current.Boundary),
+		stateOf(after, slices.Concat(f.Rules, d.Boundary.Rules(d.Organisation)), &d.Boundary))
+	if !complete {
+		plan.Warnings = append(plan.Warnings, declared.Incomplete)
+	}
+	return ctx.Err()
+}
+
+func (s *Service) plan(ctx context.Context, d Document, opts Options) (plan Plan, err error) {
 	registry := s.cfg.Registry
 	if own := registry.OwnOrganisation(); d.Organisation != own {
 		return plan, fmt.Errorf("the document is for organisation %.70q, and this gateway belongs to %s", d.Organisation, own)
@@ -125,13 +143,19 @@ func (s *Service) plan(d Document, opts Options) (plan Plan, err error) {
 	if err := s.checkSigner(); err != nil && (!opts.TakeOver || !errors.Is(err, trust.ErrNotSigner)) {
 		return plan, err
 	}
-	plan.signed, plan.Warnings, err = s.check("acl", d.ACL, &d.Boundary, opts.Members)
+	plan.signed, plan.Warnings, err = s.check(ctx, opts.source, d.ACL, &d.Boundary, opts.Members)
 	if err != nil {
 		return plan, err
 	}
-	if err := s.planSigners(s.withCurrentKeys(d.Issuers), &plan); err != nil {
+	if err := s.planSigners(s.signerFacts().states(d.Issuers), &plan); err != nil {
 		return plan, err
 	}
+	mesh := s.declaredMesh(opts.Members)
+	if opts.Members == nil {
+		mesh = s.admittedMesh()
+	}
+	rules, _ := policy.Parse("", plaintext.Typed(d.ACL)) // check has parsed it
+	plan.Misspelt = misspeltNames(mesh, registry.Policy().Rules, rules)
 	plan.First = !registry.SignerList().HasDocument()
 	plan.Reason = s.reasonToSign(plan.signed)
 	plan.Signs = plan.Reason != ""
@@ -155,77 +179,41 @@ func (s *Service) reasonToSign(signed string) string {
 	case len(status.Differing) > len(status.Down) && current.By != s.cfg.Self.Certificate().Gateway:
 		return "a running gateway has not accepted the signature of " + current.By
 	}
-	return ""
+	return s.discardedVersion()
 }
 
-// withCurrentKeys gives each entry without a key the key that its gateway uses now, so that the entry does not keep the
-// key of a replaced machine. The entry of a gateway that is no known issuer stays without a key.
-func (s *Service) withCurrentKeys(entries []Issuer) []Issuer {
-	entries = slices.Clone(entries)
-	for _, r := range s.cfg.Registry.Issuers() {
-		signer, _ := s.signerOf(r)
-		for i, entry := range entries {
-			if entry.matches(signer) {
-				entries[i].Key = signer.ID.String()
-			}
+// planSigners does for each key what the table of signerState says.
+func (s *Service) planSigners(keys []signerStatus, plan *Plan) error {
+	for _, key := range keys {
+		isOwn := key.issuer != nil && key.issuer.ID == s.cfg.Self.ID
+		if isOwn && (key.state == dropped || key.state == unlisted) {
+			return fmt.Errorf("issuers: %s with key %s is missing: %w", key.Gateway, key.ID, ca.ErrRemovesItself)
 		}
-	}
-	return entries
-}
-
-// lacksIssuingKey reports whether a gateway of this organisation is known to have no issuing key. A listed key with the
-// name of that gateway belongs to a replaced machine.
-func (s *Service) lacksIssuingKey(gateway string) bool {
-	return slices.ContainsFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
-		return r.Chain.Certificate.Gateway == gateway && s.cfg.Registry.SameOrganisation(r) && !r.Issues
-	})
-}
-
-func (s *Service) planSigners(wanted []Issuer, plan *Plan) error {
-	isWanted := func(signer trust.Signer) bool {
-		return slices.ContainsFunc(wanted, func(i Issuer) bool {
-			return i.matches(signer) && (i.Key != "" || !s.lacksIssuingKey(i.Gateway))
-		})
-	}
-	active := s.cfg.Registry.SignerList().Active()
-	var current []trust.Signer // the keys that issuers use now
-	for _, r := range s.cfg.Registry.Issuers() {
-		signer, listed := s.signerOf(r)
-		current = append(current, signer)
-		switch {
-		case isWanted(signer) && listed:
-		case isWanted(signer):
-			if err := checkRelease(r); err != nil {
+		switch key.state {
+		case signing, expired, retired:
+		case unused:
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("no known issuer uses key %s of %s; to revoke the key, delete its entry", key.ID, key.Gateway))
+		case dropped:
+			plan.Removed = append(plan.Removed, key.issuer.Chain.Certificate.Gateway)
+		case joining:
+			if err := checkRelease(key.issuer); err != nil {
 				return err
 			}
-			plan.added = append(plan.added, signer)
-		case r.ID == s.cfg.Self.ID:
-			return fmt.Errorf("issuers: %s with key %s is missing: %w", signer.Gateway, signer.ID, ca.ErrRemovesItself)
-		case listed:
-			plan.Removed = append(plan.Removed, r.Chain.Certificate.Gateway)
-		default:
-			if checkRelease(r) == nil { // no file can list an issuer of an earlier release
-				plan.Unlisted = append(plan.Unlisted, signer.Gateway)
+		case unlisted:
+			if checkRelease(key.issuer) == nil { // no file can list an issuer of an earlier release
+				plan.Unlisted = append(plan.Unlisted, key.Gateway)
 			}
-			plan.Warnings = append(plan.Warnings, fmt.Sprintf("issuer %s with key %s is not listed: it can certify gateways, but cannot sign the document", signer.Gateway, signer.ID))
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("issuer %s with key %s is not listed: it can certify gateways, but cannot sign the document", key.Gateway, key.ID))
+		case waiting:
+			plan.Waiting = append(plan.Waiting, key.Gateway)
+		case unknown:
+			return fmt.Errorf("issuers: key %.40s of %.70s is revoked or not known; compare the entry with meshd export", key.entry.Key, key.Gateway)
 		}
 	}
-	for _, i := range wanted {
-		switch {
-		case slices.ContainsFunc(current, i.matches):
-		case i.Key == "":
-			plan.Waiting = append(plan.Waiting, i.Gateway)
-		case slices.ContainsFunc(active, i.matches):
-			plan.Warnings = append(plan.Warnings, fmt.Sprintf("no known issuer uses key %s of %s; to revoke the key, delete its entry", i.Key, i.Gateway))
-		default:
-			return fmt.Errorf("issuers: key %.40s of %.70s is revoked or not known; compare the entry with meshd export", i.Key, i.Gateway)
-		}
-	}
-	// A key stays if any of its entries is wanted: a stolen key may have listed the keys of others under its own name.
-	plan.revoked = slices.DeleteFunc(slices.Clone(active), func(signer trust.Signer) bool {
-		return signer.Epoch > s.cfg.Self.Root.Epoch() ||
-			slices.ContainsFunc(active, func(other trust.Signer) bool { return other.IssuingKey == signer.IssuingKey && isWanted(other) })
-	})
+	plan.Warnings = slices.Compact(plan.Warnings) // a signer has a key for each root CA
+	plan.Removed = slices.Compact(plan.Removed)
+	plan.added = signersOf(inState(keys, joining))
+	plan.revoked = signersOf(inState(keys, dropped, retired))
 	plan.Added = issuersOf(plan.added)
 	plan.Revoked = issuersOf(plan.revoked)
 	return nil
@@ -270,8 +258,8 @@ func (s *Service) ApplyDocument(ctx context.Context, d Document, opts Options) e
 		return err
 	}
 	defer s.cfg.Membership.HoldKeys()()
-	plan, err := s.plan(d, opts)
-	if err != nil {
+	plan, err := s.plan(ctx, d, opts)
+	if err := cmp.Or(err, s.checkNotApplying()); err != nil {
 		return err
 	}
 	var keys []trust.IssuingKey
@@ -281,8 +269,7 @@ func (s *Service) ApplyDocument(ctx context.Context, d Document, opts Options) e
 		}
 		keys = append(keys, signer.IssuingKey)
 	}
-	// Also without a new signer: a member whose pins have refused the first version may accept this key.
-	if err := s.signList(trust.SignerList{Signers: plan.added}); err != nil {
+	if err := s.addSigners(plan.added); err != nil {
 		return err
 	}
 	switch err := s.revokeKeys(keys); {

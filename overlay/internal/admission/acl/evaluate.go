@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
@@ -75,7 +76,7 @@ func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req pee
 func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error) {
 	f.From, f.To = f.From.Unmap(), f.To.Unmap()
 	flow, invalid := parseFlow(f)
-	draft, syntax := s.parse(file, text, s.mesh())
+	draft, syntax := s.parse(declared.Source{File: file, ACLLine: 1}, text, s.mesh())
 	if invalid == nil && syntax == nil && s.bypassesExit(f) {
 		return s.bypassVerdict(), nil
 	}

@@ -1,6 +1,7 @@
 package acl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -59,14 +61,6 @@ func (s *Service) signList(more trust.SignerList) error {
 	return s.cfg.Registry.StoreSigners(raw)
 }
 
-// signerOf returns the entry that the key of an issuer has in the signer list, or would get.
-func (s *Service) signerOf(r *record.Record) (_ trust.Signer, listed bool) {
-	if signer, ok := s.cfg.Registry.SignerList().Signer(r.Chain.Delegation.IssuingKey()); ok {
-		return signer, true
-	}
-	return trust.NewSigner(r.Chain.Delegation, r.Chain.Certificate.Gateway), false
-}
-
 // checkRelease refuses a signer that would drop the default verdict and the imports from the next policy.
 func checkRelease(r *record.Record) error {
 	if r.Capabilities&record.FollowsDocument == 0 {
@@ -79,20 +73,41 @@ func checkRelease(r *record.Record) error {
 // another organisation.
 func (s *Service) AddSigner(gateway string) error {
 	defer s.cfg.Membership.HoldKeys()()
-	for _, r := range s.cfg.Registry.Issuers() {
-		signer, listed := s.signerOf(r)
-		if listed || !s.cfg.Registry.SignerList().HasDocument() || signer.Gateway != gateway && r.ID.String() != gateway {
+	if !s.cfg.Registry.SignerList().HasDocument() {
+		return nil
+	}
+	for _, key := range inState(s.signerFacts().present(), unlisted) {
+		if key.Gateway != gateway && key.issuer.ID.String() != gateway {
 			continue
 		}
-		if err := s.checkSigner(); err != nil {
+		if err := cmp.Or(s.checkSigner(), checkRelease(key.issuer)); err != nil {
 			return err
 		}
-		if err := checkRelease(r); err != nil {
-			return err
-		}
-		return s.signList(trust.SignerList{Signers: []trust.Signer{signer}})
+		return s.addSigners([]trust.Signer{key.Signer})
 	}
 	return nil
+}
+
+// addSigners signs the list also without a new signer, because a member whose pins have refused the first version may
+// accept the key of this gateway.
+func (s *Service) addSigners(signers []trust.Signer) error {
+	return s.signList(trust.SignerList{Signers: signers})
+}
+
+// issuingKeysOf returns all issuing keys that a gateway of this name has or had.
+func (s *Service) issuingKeysOf(gateway string) (keys []trust.IssuingKey) {
+	registry := s.cfg.Registry
+	for _, signer := range registry.SignerList().Signers {
+		if signer.Gateway == gateway {
+			keys = append(keys, signer.IssuingKey)
+		}
+	}
+	for _, r := range slices.Concat(registry.All(), registry.Expired()) {
+		if r.Issues && registry.SameOrganisation(r) && r.Chain.Certificate.Gateway == gateway {
+			keys = append(keys, r.Chain.Delegation.IssuingKey())
+		}
+	}
+	return keys
 }
 
 // RevokeIssuer revokes all issuing keys that a gateway of this name has or had.
@@ -108,17 +123,7 @@ func (s *Service) RevokeIssuer(ctx context.Context, gateway string) error {
 		return ca.ErrRemovesItself
 	}
 	registry := s.cfg.Registry
-	var keys []trust.IssuingKey
-	for _, signer := range registry.SignerList().Signers {
-		if signer.Gateway == gateway {
-			keys = append(keys, signer.IssuingKey)
-		}
-	}
-	for _, r := range slices.Concat(registry.All(), registry.Expired()) {
-		if r.Issues && registry.SameOrganisation(r) && r.Chain.Certificate.Gateway == gateway {
-			keys = append(keys, r.Chain.Delegation.IssuingKey())
-		}
-	}
+	keys := s.issuingKeysOf(gateway)
 	if len(keys) == 0 {
 		return fmt.Errorf("no issuing key of %q is known: %w", gateway, peers.ErrUnknownGateway)
 	}
@@ -147,23 +152,25 @@ func (s *Service) revokeKeys(keys []trust.IssuingKey) error {
 func (s *Service) signAgain(later time.Duration) error {
 	p := s.cfg.Registry.Policy()
 	next := trust.Policy{Text: p.Text, By: s.cfg.Self.Certificate().Gateway, Time: p.Time.Add(later)}
-	if s.isForwardDated(p) {
+	if s.cfg.Registry.Disowned(p) && s.isInFuture(p) {
 		next.Time = s.cfg.Self.Now().Truncate(time.Second)
 	}
 	return s.sign(next, s.cfg.Registry.StorePolicy)
 }
 
-// isForwardDated reports whether the time of a policy must not count: a stolen key can have set the latest possible time.
-func (s *Service) isForwardDated(p *peers.Policy) bool {
-	return s.cfg.Registry.Disowned(p) && p.Time.After(s.cfg.Self.Now().Add(trust.Tolerance))
+// isInFuture reports whether a policy has a time that must not count if its key is revoked: a stolen key can have set the
+// latest possible time.
+func (s *Service) isInFuture(p *peers.Policy) bool {
+	return p.Time.After(s.cfg.Self.Now().Add(trust.Tolerance))
 }
 
 // signingIssuers returns the issuers whose keys the document lists.
-func (s *Service) signingIssuers() []*record.Record {
-	return slices.DeleteFunc(s.cfg.Registry.Issuers(), func(r *record.Record) bool {
-		_, listed := s.signerOf(r)
-		return !listed
-	})
+func (s *Service) signingIssuers() (issuers []*record.Record) {
+	for _, key := range inState(s.signerFacts().present(), signing) {
+		issuers = append(issuers, key.issuer)
+	}
+	slices.SortFunc(issuers, peers.ByName)
+	return slices.Compact(issuers)
 }
 
 // CheckLeave returns an error if no issuer could sign the document without this gateway.
@@ -181,46 +188,55 @@ func (s *Service) followsDocument() bool {
 	return s.cfg.Registry.SignerList().HasDocument() && !s.cfg.Registry.Revoked(s.cfg.Self.Chain())
 }
 
-// checkIssuers returns an error if the root CA has appointed an issuer that the document does not list.
-func (s *Service) checkIssuers() error {
-	if !s.followsDocument() {
-		return nil
+// warnOfSigners reports the keys that the operator should list or revoke, and an organisation that should have a document.
+func (s *Service) warnOfSigners() {
+	var keys []signerStatus
+	if s.followsDocument() {
+		keys = s.signerFacts().present()
 	}
-	for _, r := range s.cfg.Registry.Issuers() {
-		signer, listed := s.signerOf(r)
-		if listed {
-			continue
-		}
-		fix := fmt.Sprintf("on a signer, run meshd issuer add %[1]s, or meshd remove %[1]s", signer.Gateway)
-		if len(s.signingIssuers()) == 0 {
-			fix = "no known issuer is a signer: start a signer, or if all signers are lost, see meshd apply --take-over in docs/organisations.md"
-		}
-		return fmt.Errorf("%s (ID %s) can certify gateways in its name; %s", signer.Gateway, r.ID, fix)
+	s.cfg.Report.WarnIf("unlisted issuer", "the document of this organisation does not list an issuer", unlistedIssuer(keys))
+	if s.checkSigner() != nil { // only a signer can revoke a key
+		keys = nil
 	}
-	return nil
+	s.cfg.Report.WarnIf("unused signer", "a key that no known issuer uses is still a signer", unusedSigners(keys, s.cfg.Self.Root.Epoch()))
+
+	var notes []finding.Finding
+	if s.cfg.Strict && s.cfg.Registry.Boundary() == nil {
+		notes = append(notes, finding.Finding{
+			Note: true,
+			Cause: "this organisation relies on strict, so its members without strict are open to other organisations, " +
+				"and this gateway accepts no new ACL once its first issuers have left",
+			Host:    "the oldest issuer",
+			Command: "meshd export --closed >organisation.yaml && meshd apply organisation.yaml",
+		})
+	}
+	s.cfg.Report.Set("strict without file", notes...)
 }
 
-// checkUnusedSigners returns an error if no known issuer uses the key of a signer, as after a replacement or a leave.
-// Only the signers check this, because only a signer can revoke the key.
-func (s *Service) checkUnusedSigners() error {
-	registry := s.cfg.Registry
-	if signs := s.checkSigner() == nil; !signs || !s.followsDocument() {
+// unlistedIssuer returns an error if the root CA has appointed an issuer that the document does not list.
+func unlistedIssuer(keys []signerStatus) error {
+	issuers := inState(keys, unlisted)
+	if len(issuers) == 0 {
 		return nil
 	}
-	inUse := make(map[trust.SignerID]bool)
-	for _, r := range slices.Concat(registry.Issuers(), registry.Expired()) {
-		if signer, listed := s.signerOf(r); listed && r.Issues {
-			inUse[signer.ID] = true
+	first := issuers[0]
+	fix := fmt.Sprintf("on a signer, run meshd issuer add %[1]s, or meshd remove %[1]s", first.Gateway)
+	if len(inState(keys, signing)) == 0 {
+		fix = "no known issuer is a signer: start a signer, or if all signers are lost, see meshd apply --take-over in docs/reference/overrides.md"
+	}
+	return fmt.Errorf("%s (ID %s) can certify gateways in its name; %s", first.Gateway, first.issuer.ID, fix)
+}
+
+// unusedSigners returns an error if no known issuer uses a key of the current root CA, as after a replacement or a leave.
+func unusedSigners(keys []signerStatus, epoch uint32) error {
+	var texts []string
+	for _, key := range inState(keys, unused) {
+		if key.Epoch == epoch {
+			texts = append(texts, fmt.Sprintf("key %s of %s", key.ID, key.Gateway))
 		}
 	}
-	var unused []string
-	for _, signer := range registry.SignerList().Active() {
-		if !inUse[signer.ID] && signer.Epoch == s.cfg.Self.Root.Epoch() {
-			unused = append(unused, fmt.Sprintf("key %s of %s", signer.ID, signer.Gateway))
-		}
-	}
-	if len(unused) == 0 {
+	if len(texts) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s; if such a machine was replaced or has left, write a new file with meshd export, delete the entry with its key, and run meshd apply FILE", strings.Join(unused, ", "))
+	return fmt.Errorf("%s; if such a machine was replaced or has left, write a new file with meshd export, delete the entry with its key, and run meshd apply FILE", strings.Join(texts, ", "))
 }

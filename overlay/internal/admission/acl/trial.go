@@ -1,12 +1,16 @@
 package acl
 
 import (
+	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -26,6 +30,18 @@ type trial struct {
 	First     time.Time `json:"first"`     // the times of the unconfirmed ACLs
 	Last      time.Time `json:"last"`
 	Deadline  time.Time `json:"deadline"`
+
+	// The unconfirmed files have made these changes beside the ACL.
+	Additions []declared.Addition `json:"additions,omitempty"` // which a rollback undoes
+	Signers   *signerChange       `json:"signers,omitempty"`   // which wait for the confirmation
+	Author    declared.Author     `json:"author,omitzero"`
+}
+
+// add takes a further file into the trial.
+func (t *trial) add(plan FilePlan, signers *signerChange) {
+	t.Additions = slices.Concat(t.Additions, plan.Additions)
+	t.Signers = signers
+	t.Author = declared.Author{Copy: plan.author.Copy, Lines: slices.Concat(t.Author.Lines, plan.author.Lines)}
 }
 
 // openTrial returns the trial of the current ACL. Any later ACL ends a trial.
@@ -65,12 +81,13 @@ func (s *Service) saveTrial(t trial) (err error) {
 		s.cfg.Report.Set("policy rollback")
 		s.cfg.Listener.PolicyChanged()
 		s.Trigger()
+		s.changes.trigger.Fire()
 	}
 	return err
 }
 
-// signOnTrial signs an ACL that is rolled back to the last confirmed one unless Confirm is called in time.
-func (s *Service) signOnTrial(next trust.Policy, within time.Duration) error {
+// checkTrial returns an error if this gateway has no confirmed ACL to roll back to.
+func (s *Service) checkTrial() error {
 	if err := s.cfg.Registry.PolicyMissing(); err != nil {
 		return fmt.Errorf("this gateway has no policy to roll back to: %w", err)
 	}
@@ -78,13 +95,27 @@ func (s *Service) signOnTrial(next trust.Policy, within time.Duration) error {
 		return fmt.Errorf("the policy in effect is not confirmed, so it is no policy to roll back to: confirm it on %s, wait for its rollback, or set the new policy there",
 			s.cfg.Registry.Policy().By)
 	}
-	before, open := s.openTrial()
-	t := before
+	return nil
+}
+
+// nextTrial returns the trial that includes a further ACL.
+func (s *Service) nextTrial(next trust.Policy, within time.Duration) trial {
+	t, open := s.openTrial()
 	if !open {
 		t = trial{Confirmed: s.cfg.Registry.Policy().Text, First: next.Time}
 	}
-	t.Last, t.Deadline = next.Time, s.cfg.Self.Now().Add(within)
-	if err := s.saveTrial(t); err != nil {
+	t.Last = next.Time
+	t.Deadline = s.cfg.Self.Now().Add(within)
+	return t
+}
+
+// signOnTrial signs an ACL that is rolled back to the last confirmed one unless Confirm is called in time.
+func (s *Service) signOnTrial(next trust.Policy, within time.Duration) error {
+	if err := s.checkTrial(); err != nil {
+		return err
+	}
+	before, _ := s.openTrial()
+	if err := s.saveTrial(s.nextTrial(next, within)); err != nil {
 		return err
 	}
 	if err := s.sign(next, s.cfg.Registry.StorePolicy); err != nil {
@@ -93,51 +124,132 @@ func (s *Service) signOnTrial(next trust.Policy, within time.Duration) error {
 	return nil
 }
 
-// Confirm keeps the ACL that this issuer would roll back.
+// appointTimeout bounds the appointments that follow a confirmation.
+const appointTimeout = 10 * time.Second
+
+// Confirm keeps the ACL that this issuer would roll back, and adds the signers of its file.
 func (s *Service) Confirm() error {
+	t, err := s.endTrial()
+	issuer := s.cfg.Membership.Issuer()
+	if err != nil || t.Signers == nil || issuer == nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), appointTimeout)
+	defer cancel()
+	if err := s.appoint(ctx, t.Signers.Appointed); err != nil {
+		return fmt.Errorf("the policy is confirmed, but %w", err)
+	}
 	defer s.cfg.Membership.HoldKeys()()
-	if err := loop.Closed(s.cfg.Stopped); err != nil {
-		return err
-	}
-	if t, open := s.openTrial(); !open || !s.cfg.Self.Now().Before(t.Deadline) {
-		return ErrNothingToConfirm
-	}
-	// A backup may still have the trial. Its rollback is one second later than the ACL, and so loses against this version.
-	if err := s.signAgain(2 * time.Second); err != nil {
-		return err
-	}
-	_ = s.saveTrial(trial{}) // the later ACL has ended the trial, and superviseTrial tries again
+	_ = s.record(issuer, t.Author) // otherwise the new signers count as the change of a command
 	return nil
 }
 
-// superviseTrial rolls back an ACL whose deadline has passed, and returns the time until it must run again.
-func (s *Service) superviseTrial() time.Duration {
-	const cause = "policy unconfirmed"
-	if t, _ := s.openTrial(); t.Deadline.IsZero() {
-		s.cfg.Report.Set(cause)
-		return loop.Upkeep
-	}
+func (s *Service) endTrial() (trial, error) {
 	defer s.cfg.Membership.HoldKeys()()
+	if err := cmp.Or(loop.Closed(s.cfg.Stopped), s.checkNotApplying()); err != nil {
+		return trial{}, err
+	}
 	t, open := s.openTrial()
+	if !open || !s.cfg.Self.Now().Before(t.Deadline) {
+		return trial{}, ErrNothingToConfirm
+	}
+	if t.Signers != nil {
+		if err := s.addSigners(t.Signers.Added); err != nil {
+			return trial{}, err
+		}
+	}
+	// A backup may still have the trial. Its rollback is one second later than the ACL, and so loses against this version.
+	if err := s.signAgain(2 * time.Second); err != nil {
+		return trial{}, err
+	}
+	_ = s.saveTrial(trial{}) // the later ACL has ended the trial, and superviseTrial tries again
+	return t, nil
+}
+
+// superviseTrial rolls back an ACL whose deadline has passed, and returns the time until it must run again.
+func (s *Service) superviseTrial(ctx context.Context) time.Duration {
+	const cause = "policy unconfirmed"
+	t, open := s.openTrial()
+	if t.Deadline.IsZero() {
+		s.cfg.Report.Set(cause)
+		return never
+	}
 	if left := t.Deadline.Sub(s.cfg.Self.Now()); open && left > 0 {
 		s.cfg.Report.Set(cause, finding.Finding{
 			Cause: "the policy is rolled back at " + t.Deadline.UTC().Format(time.DateTime) + " UTC unless it is confirmed", Command: "meshd policy confirm",
 		})
-		return left
+		return min(left, loop.Upkeep) // the wall clock may jump
 	}
-	var err error
-	if open {
-		// The earliest time that replaces the unconfirmed ACL: what another issuer has signed since then stays in force.
-		back := trust.Policy{Text: t.Confirmed, By: s.cfg.Self.Certificate().Gateway, Time: s.cfg.Registry.Policy().Time.Add(time.Second)}
-		if err = s.sign(back, s.cfg.Registry.OfferPolicy); err == nil {
-			s.cfg.Report.Log.Warn("policy was not confirmed and is rolled back")
-			s.cfg.Report.Audit(telemetry.Policy, back.By, "", "the policy was not confirmed in time, and is rolled back")
-		}
-	}
-	// OfferPolicy enforces the ACL even with a full disk. The file stays until that ACL is stored.
-	if err == nil && s.cfg.Self.Flush() == nil {
-		_ = s.saveTrial(trial{}) // the next pass tries again
+	err := s.undoAdditions(ctx)
+	if err == nil {
+		err = s.rollBack()
 	}
 	s.cfg.Report.WarnIf(cause, "the unconfirmed policy cannot be rolled back", err)
 	return loop.Retry
+}
+
+// isDue reports whether the current ACL must be rolled back now. The caller holds the keys.
+func (s *Service) isDue() (trial, bool) {
+	t, open := s.openTrial()
+	return t, open && !s.cfg.Self.Now().Before(t.Deadline) && s.checkNotApplying() == nil
+}
+
+// undoAdditions withdraws what the unconfirmed files have added, before the rules that confine it are rolled back.
+func (s *Service) undoAdditions(ctx context.Context) error {
+	if t, due := s.isDue(); !due || len(t.Additions) == 0 {
+		return nil
+	}
+	issuer, err := s.caughtUpIssuer(ctx)
+	if err != nil {
+		return err
+	}
+	if t := s.transaction(); t != nil && t.Trial != nil && t.isSigned() { // its additions must not follow the rollback
+		if err := s.finish(t, issuer, nil); err != nil {
+			return err
+		}
+	}
+	step, err := s.commitUndo(ctx, issuer)
+	if err != nil {
+		return err
+	}
+	return s.withdraw(ctx, issuer, step)
+}
+
+func (s *Service) commitUndo(ctx context.Context, issuer *ca.Issuer) (ca.Step, error) {
+	defer s.cfg.Membership.HoldKeys()()
+	t, due := s.isDue()
+	if !due {
+		return ca.Step{}, nil
+	}
+	plan, err := s.cfg.Membership.PlanSites(ctx, issuer, ca.SitesRequest{Sites: declared.Undo(issuer.Sites(), t.Additions), OnlyClose: true})
+	if err != nil {
+		return ca.Step{}, err
+	}
+	for _, a := range t.Additions { // also if an earlier run has committed the withdrawal
+		plan.Closing.Regranted = append(plan.Closing.Regranted, a.Gateway)
+	}
+	return plan.Closing, s.cfg.Membership.Commit(issuer, plan.Closing)
+}
+
+// rollBack signs the confirmed ACL again if that is due, and deletes a trial that has ended.
+func (s *Service) rollBack() error {
+	defer s.cfg.Membership.HoldKeys()()
+	t, due := s.isDue()
+	if due {
+		// The earliest time that replaces the unconfirmed ACL: what another issuer has signed since then stays in force.
+		back := trust.Policy{Text: t.Confirmed, By: s.cfg.Self.Certificate().Gateway, Time: s.cfg.Registry.Policy().Time.Add(time.Second)}
+		if err := s.sign(back, s.cfg.Registry.OfferPolicy); err != nil {
+			return err
+		}
+		s.cfg.Report.Log.Warn("policy was not confirmed and is rolled back")
+		s.cfg.Report.Audit(telemetry.Policy, back.By, "", "the policy was not confirmed in time, and is rolled back")
+	}
+	if issuer := s.cfg.Membership.Issuer(); due && issuer != nil && len(t.Author.Lines) > 0 {
+		_ = s.record(issuer, t.Author) // otherwise the rollback counts as the change of a command
+	}
+	// OfferPolicy enforces the ACL even with a full disk. The file stays until that ACL is stored.
+	if _, open := s.openTrial(); !open && s.cfg.Self.Flush() == nil {
+		_ = s.saveTrial(trial{}) // the next pass tries again
+	}
+	return nil
 }

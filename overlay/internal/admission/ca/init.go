@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -95,6 +96,7 @@ func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation
 type FirstGateway struct {
 	Site, Gateway string
 	Prefixes      []netip.Prefix
+	Closed        bool
 }
 
 func (f FirstGateway) name() string { return cmp.Or(f.Gateway, "gw-"+f.Site) }
@@ -125,7 +127,13 @@ func (f FirstGateway) Certify(cfg Config, key ed25519.PrivateKey, d *trust.Deleg
 	if err != nil {
 		return nil, nil, err
 	}
-	return chain.Certificate, append(keys.Files(),
+	var document []state.File
+	if f.Closed {
+		if document, err = i.closedDocument(f.name(), now); err != nil {
+			return nil, nil, err
+		}
+	}
+	return chain.Certificate, append(slices.Concat(keys.Files(), document),
 		state.KeyFile(state.FileIssuer, key.Seed()),
 		state.File{Name: state.FileGenesis, Data: cfg.Root.Genesis.Raw()},
 		state.File{Name: state.FileIssuing, Data: d.Raw()},

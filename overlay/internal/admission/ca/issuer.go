@@ -59,6 +59,7 @@ type Issuer struct {
 	cfg        Config
 	key        ed25519.PrivateKey
 	delegation *trust.Delegation
+	isDraft    bool // see draft
 
 	// Both pass from one issuing key of a gateway to the next; see WithLedgerOf.
 	mu     *sync.Mutex // guards *ledger
@@ -211,7 +212,7 @@ func (i *Issuer) recordsWith(hosts ...string) []*record.Record {
 }
 
 func (i *Issuer) revoked(chain trust.Chain) bool {
-	return i.cfg.Registry != nil && i.cfg.Registry.Revoked(chain)
+	return i.cfg.Registry != nil && i.cfg.Registry.Revoked(chain) || i.endsInDraft(chain.Certificate)
 }
 
 func (i *Issuer) unrevokedRecords() []*record.Record { return i.unrevoked(i.records()) }

@@ -143,12 +143,7 @@ func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (leas
 // preferUnrevoked returns the first slot whose name no removed member had, or else the first slot. Local rules, host
 // firewalls and older gateways may still trust the address of a removed member.
 func (l *ledger) preferUnrevoked(slots iter.Seq[lease]) (first lease, ok bool) {
-	revoked := make(map[string]bool)
-	for _, m := range l.members.rows {
-		if m.removed() {
-			revoked[m.Gateway] = true
-		}
-	}
+	revoked := l.removedGateways()
 	for slot := range slots {
 		if !revoked[slot.Gateway] {
 			return slot, true
@@ -385,13 +380,17 @@ func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {
 	return tickets
 }
 
-// hasMembersLocked reports whether a lease or a record has a certificate of a ticket that has not expired.
-func (i *Issuer) hasMembersLocked(id string, now time.Time) bool {
+// ticketsInUseLocked returns the IDs of the tickets of which a lease or a record has a certificate that has not expired.
+func (i *Issuer) ticketsInUseLocked(now time.Time) map[string]bool {
 	all := slices.Collect(i.ledger.allLeases())
 	for _, r := range i.records() {
 		all = append(all, leaseOf(r.Chain.Certificate))
 	}
-	return slices.ContainsFunc(all, func(s lease) bool { return s.Ticket == id && !now.After(s.Until) })
+	inUse := make(map[string]bool)
+	for _, s := range all {
+		inUse[s.Ticket] = inUse[s.Ticket] || !now.After(s.Until)
+	}
+	return inUse
 }
 
 // addressLocked returns the address from a pool that passes to the machine which replaces a gateway, if any.

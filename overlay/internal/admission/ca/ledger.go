@@ -25,6 +25,8 @@ type ledger struct {
 	organisations table[string, organisation]
 	removedNames  table[string, removedName]
 	carried       table[string, flag] // the chains of a replaced root CA that a recovery kept, by chainKey
+	pools         table[string, poolRow]
+	history       table[string, historyRow]
 
 	// Not replicated.
 	id        string                    // 16 random bytes in hex; a ledger that was lost gets another one
@@ -53,6 +55,8 @@ type rows struct {
 	Organisations map[string]organisation  `json:"organisations,omitempty"`
 	RemovedNames  map[string]removedName   `json:"removedNames,omitempty"`
 	Carried       map[string]flag          `json:"carried,omitempty"`
+	Pools         map[string]poolRow       `json:"pools,omitempty"`
+	History       map[string]historyRow    `json:"history,omitempty"`
 }
 
 // ledgerFile is the content of fileLedger: the format of release 0.2.0, which can still read it, and the tables.
@@ -74,6 +78,7 @@ func newLedger(d *trust.Delegation) *ledger {
 	return &ledger{
 		members: newTable[key, *member](v), tickets: newTable[string, *ledgerTicket](v), organisations: newTable[string, organisation](v),
 		removedNames: newTable[string, removedName](v), carried: newTable[string, flag](v),
+		pools: newTable[string, poolRow](v), history: newTable[string, historyRow](v),
 		id: randomHex(), nextGrant: 1, promised: make(map[string][]TicketStatus), term: termOf(d), session: randomHex(), version: v,
 		leaves: newLeafLeases(nil),
 	}
@@ -134,8 +139,16 @@ func (l *ledger) encode() ([]byte, error) {
 	return json.Marshal(ledgerFile{
 		ID: l.id, NextGrant: l.nextGrant, legacyLedger: l.legacy(), Tickets: own, Promised: l.promised, Clock: l.clock, Leases: l.leases,
 		LeafHorizon: l.leafHorizon,
-		Rows:        rows{l.members.rows, l.tickets.rows, l.organisations.rows, l.removedNames.rows, l.carried.rows},
+		Rows:        l.all(),
 	})
+}
+
+func (l *ledger) all() rows {
+	return rows{l.members.rows, l.tickets.rows, l.organisations.rows, l.removedNames.rows, l.carried.rows, l.pools.rows, l.history.rows}
+}
+
+func (r rows) size() int {
+	return len(r.Members) + len(r.Tickets) + len(r.Organisations) + len(r.RemovedNames) + len(r.Carried) + len(r.Pools) + len(r.History)
 }
 
 // check refuses rows that the other methods cannot work with.
@@ -163,6 +176,16 @@ func (r rows) check() error {
 			return fmt.Errorf("ticket %.64q has an invalid pool", id)
 		}
 	}
+	for name, p := range r.Pools {
+		if err := p.check(name); err != nil {
+			return err
+		}
+	}
+	for name, h := range r.History {
+		if name != historyKey || h.Check() != nil {
+			return errors.New("the history of the organisation is invalid")
+		}
+	}
 	return nil
 }
 
@@ -172,20 +195,24 @@ func (l *ledger) merge(r rows) {
 	l.organisations.putAll(r.Organisations)
 	l.removedNames.putAll(r.RemovedNames)
 	l.carried.putAll(r.Carried)
+	l.pools.putAll(r.Pools)
+	l.history.putAll(r.History)
 }
 
 // between returns the rows that last changed after one version and not after another.
 func (l *ledger) between(after, last uint64) rows {
 	return rows{
 		l.members.between(after, last), l.tickets.between(after, last), l.organisations.between(after, last),
-		l.removedNames.between(after, last), l.carried.between(after, last),
+		l.removedNames.between(after, last), l.carried.between(after, last), l.pools.between(after, last), l.history.between(after, last),
 	}
 }
 
 // versions returns the version of each row, ascending.
 func (l *ledger) versions() []uint64 {
 	out := slices.Collect(maps.Values(l.members.versions))
-	for _, versions := range []map[string]uint64{l.tickets.versions, l.organisations.versions, l.removedNames.versions, l.carried.versions} {
+	for _, versions := range []map[string]uint64{
+		l.tickets.versions, l.organisations.versions, l.removedNames.versions, l.carried.versions, l.pools.versions, l.history.versions,
+	} {
 		out = slices.AppendSeq(out, maps.Values(versions))
 	}
 	slices.Sort(out)
@@ -196,6 +223,7 @@ func (l *ledger) clone() *ledger {
 	c, v := *l, new(*l.version)
 	c.members, c.tickets, c.organisations = l.members.clone(v), l.tickets.clone(v), l.organisations.clone(v)
 	c.removedNames, c.carried, c.promised, c.version = l.removedNames.clone(v), l.carried.clone(v), maps.Clone(l.promised), v
+	c.pools, c.history = l.pools.clone(v), l.history.clone(v)
 	c.leases = slices.Clone(l.leases)
 	return &c
 }
@@ -206,6 +234,9 @@ func (l *ledger) clone() *ledger {
 func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
+	if i.isDraft { // after an error, the whole draft is dropped
+		return change(i.ledger)
+	}
 	l, before := i.ledger, *i.ledger
 	if l.retired {
 		return ErrNotIssuer

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state/statetest"
@@ -26,7 +27,10 @@ func randomRows(r *rand.Rand) rows {
 	prefix := func() netip.Prefix {
 		return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(small())}), 14+int(small())).Masked()
 	}
-	out := rows{map[key]*member{}, map[string]*ledgerTicket{}, map[string]organisation{}, map[string]removedName{}, map[string]flag{}}
+	out := rows{
+		map[key]*member{}, map[string]*ledgerTicket{}, map[string]organisation{}, map[string]removedName{}, map[string]flag{},
+		map[string]poolRow{}, map[string]historyRow{},
+	}
 	for range r.IntN(4) {
 		out.Members[key{byte(1 + small())}] = &member{
 			terms: terms{uint64(small()), name(), name(), key{byte(1 + small())}, small() == 0}, Generation: uint64(small()), Until: at(), Ran: small() == 0,
@@ -41,6 +45,11 @@ func randomRows(r *rand.Rand) rows {
 		out.Organisations[name()] = organisation{name(), []netip.Prefix{prefix()}}
 		out.RemovedNames[name()] = removedName{uint64(small()), at()}
 		out.Carried[name()] = small() == 0
+		pool := declared.SitePool{Site: name(), Pool: declared.Pool{Name: name()}}
+		out.Pools[pool.String()] = poolRow{pool, int64(small()), small() == 0}
+		lines := declared.Organisation{ACL: name()}.Lines()
+		author := declared.Author{Copy: declared.Copy{Name: name()}, Lines: declared.IDs(lines)}
+		out.History[historyKey] = historyRow{declared.History{}.Observe(nil, declared.Author{}, at()).Observe(lines, author, at())}
 	}
 	return out
 }

@@ -70,3 +70,6 @@ func (i *Issuer) membersLocked() []Member {
 	})
 	return out
 }
+
+// origin returns the key of the member's row.
+func (m Member) origin() key { return key(cmp.Or(m.Origin, m.Identity)) }

@@ -47,14 +47,14 @@ func (i *Issuer) checkFreeLocked(site string, prefixes []netip.Prefix, now time.
 		if c.Site == site || !r.ValidAt(now) || i.ledger.members.rows[originOf(c)].removed() {
 			continue
 		}
-		if e := firstOverlap(c.Site, c.Prefixes(), prefixes); e != nil {
+		if e := firstOverlap(c.Site, i.heldLocked(c), prefixes); e != nil {
 			return e
 		}
 	}
 	return nil
 }
 
-// overlap returns the first conflict of prefixes with a certified gateway or an open ticket of another site.
+// overlap returns the first conflict of prefixes with a certified gateway, an open ticket or a pool of another site.
 func (l *ledger) overlap(site string, prefixes []netip.Prefix, now time.Time) *OverlapError {
 	check := func(otherSite string, others []netip.Prefix) *OverlapError {
 		if otherSite == site {
@@ -70,6 +70,11 @@ func (l *ledger) overlap(site string, prefixes []netip.Prefix, now time.Time) *O
 	}
 	for _, t := range l.openTickets(now) {
 		if e := check(t.Site, t.Prefixes); e != nil {
+			return e
+		}
+	}
+	for _, p := range l.declaredPools() {
+		if e := check(p.Site, []netip.Prefix{p.Prefix}); e != nil {
 			return e
 		}
 	}

@@ -84,6 +84,7 @@ func (i *Issuer) pruneLocked(now time.Time) {
 	cutoff := horizon.Add(-retention)
 	l.members.deleteFunc(func(_ key, m *member) bool { return l.validUntil(m).Before(cutoff) })
 	l.removedNames.deleteFunc(func(_ string, r removedName) bool { return r.Since.Add(CertificateLifetime).Before(cutoff) })
+	l.pools.deleteFunc(func(_ string, p poolRow) bool { return p.Deleted && p.Changed < cutoff.Unix() })
 	l.organisations.deleteFunc(func(name string, _ organisation) bool { return i.organisationRevoked(Organisation{Name: name}) })
 	for origin, m := range l.members.rows {
 		l.pruneGrants(origin, m, cutoff)

@@ -48,11 +48,18 @@ func (i *Issuer) Page(cursor string) ([]byte, error) {
 	return i.ledger.page(cursor)
 }
 
-// Acknowledges reports whether an issuer that requests a cursor has merged a ticket of NewTicket.
-func (i *Issuer) Acknowledges(cursor string, t Ticket) bool {
+// Version returns the version of the ledger, for Acknowledges.
+func (i *Issuer) Version() uint64 {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.ledger.versionAt(cursor) >= t.version
+	return *i.ledger.version
+}
+
+// Acknowledges reports whether an issuer that requests a cursor has merged a version of the ledger.
+func (i *Issuer) Acknowledges(cursor string, version uint64) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.ledger.versionAt(cursor) >= version
 }
 
 // versionAt returns zero for a cursor that is invalid or from an earlier run.
@@ -107,9 +114,7 @@ func (i *Issuer) Merge(from trust.GatewayID, raw []byte) (Merged, error) {
 	return Merged{in.Cursor, in.More, conflicts}, err
 }
 
-func (l *ledger) size() int {
-	return len(l.members.rows) + len(l.tickets.rows) + len(l.organisations.rows) + len(l.removedNames.rows) + len(l.carried.rows)
-}
+func (l *ledger) size() int { return l.all().size() }
 
 func (l *ledger) checkSize() error {
 	if n := l.size(); n > maxRows {

@@ -34,8 +34,6 @@ type Ticket struct {
 	Text     Secret
 	Parsed   *trust.Ticket
 	Existing []Member // see overlay.Ticket.Existing
-
-	version uint64 // the first version of the ledger that has the ticket
 }
 
 // TicketStatus is overlay.TicketStatus. Its JSON form is part of ledger and snapshot.
@@ -161,7 +159,7 @@ func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seed
 	existing := slices.DeleteFunc(i.membersLocked(), func(m Member) bool {
 		return m.Ephemeral || m.Site != t.Site && (m.Gateway != t.Gateway || t.Reusable())
 	})
-	return Ticket{Secret(text), t, existing, *i.ledger.version}, nil
+	return Ticket{Secret(text), t, existing}, nil
 }
 
 // freeNameLocked returns the first of gw-SITE, gw-SITE-2, gw-SITE-3 and so on that is in no ledger entry or record.

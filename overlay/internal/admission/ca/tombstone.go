@@ -7,8 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
@@ -25,6 +27,8 @@ const revocationMargin = Backdate + trust.Tolerance
 type Removal struct {
 	Members []Member
 	Tickets []TicketStatus // unused ones
+
+	pools []declared.SitePool
 }
 
 // PlanRemoval returns what Remove would do. name is that of a gateway or, if no gateway has it, of a site. self is
@@ -44,13 +48,14 @@ func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal
 		Tickets: i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool {
 			return t.Identity == nil && (t.Redeemed.IsZero() || t.Ephemeral) && !stays(t.Gateway, t.Site)
 		})),
+		pools: slices.DeleteFunc(i.ledger.declaredPools(), func(p declared.SitePool) bool { return single || p.Site != name }),
 	}
 	// The revocation of a ticket covers its leaves, which may be more than the quota of revocations.
 	r.Members = slices.DeleteFunc(r.Members, func(m Member) bool {
 		return m.Leaf && slices.ContainsFunc(r.Tickets, func(t TicketStatus) bool { return t.ID == hex.EncodeToString(m.ticket[:]) })
 	})
 	switch {
-	case len(r.Members)+len(r.Tickets) == 0:
+	case len(r.Members)+len(r.Tickets)+len(r.pools) == 0:
 		return Removal{}, fmt.Errorf("no gateway or site %q was certified here: %w", name, peers.ErrUnknownGateway)
 	case slices.ContainsFunc(r.Members, func(m Member) bool { return m.Identity == self }):
 		return Removal{}, ErrRemovesItself
@@ -61,11 +66,15 @@ func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal
 // Remove makes tombstones of a gateway or a site and cancels its tickets, in one write. SignRevocations then returns
 // the revocations for the mesh.
 func (i *Issuer) Remove(name string, self trust.IdentityKey, now time.Time) (r Removal, err error) {
-	err = i.update(now, func(*ledger) error {
-		if r, err = i.planRemovalLocked(name, self); err == nil {
-			i.releaseLocked(r.Members, r.Tickets, now)
+	err = i.update(now, func(l *ledger) error {
+		if r, err = i.planRemovalLocked(name, self); err != nil {
+			return err
 		}
-		return err
+		i.releaseLocked(r.Members, r.Tickets, now)
+		for _, p := range r.pools {
+			l.setPool(p, true, now)
+		}
+		return nil
 	})
 	if err != nil {
 		return Removal{}, err
@@ -88,7 +97,7 @@ func (i *Issuer) releaseLocked(members []Member, tickets []TicketStatus, now tim
 		l.cancel(t.ID)
 	}
 	for _, m := range members {
-		origin := key(cmp.Or(m.Origin, m.Identity))
+		origin := m.origin()
 		l.members.put(origin, &member{
 			terms: terms{Gateway: m.Gateway, Site: m.Site, Identity: key(m.Identity)}, Until: m.NotAfter.UTC(), Removed: l.term, Ended: now.UTC(),
 		})
@@ -142,8 +151,9 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 			sign(trust.RevokeIdentity, identity[:], covered, until)
 		}
 	}
+	inUse := sync.OnceValue(func() map[string]bool { return i.ticketsInUseLocked(now) })
 	for id, t := range l.tickets.rows {
-		if until := state.Latest(t.Expiry, now); t.Cancelled && (now.Before(t.Expiry) || t.Ephemeral && i.hasMembersLocked(id, now)) {
+		if until := state.Latest(t.Expiry, now); t.Cancelled && (now.Before(t.Expiry) || t.Ephemeral && inUse()[id]) {
 			sign(trust.RevokeTicket, t.cancellation(id), until, until)
 		}
 	}

@@ -69,7 +69,7 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 		err = errors.New("join: empty ticket")
 	case t.SitePrefix != "":
 		err = opts.First.Check(t.Root, ca.Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes})
-	case opts.First.Site+opts.First.Gateway != "" || len(opts.First.Prefixes) > 0:
+	case opts.First.Site+opts.First.Gateway != "" || len(opts.First.Prefixes) > 0 || opts.First.Closed:
 		err = errors.New("join: this ticket names site, gateway and prefixes itself")
 	}
 	if err != nil {

@@ -49,6 +49,31 @@ func (s *Service) awaitNewMember(ctx context.Context, gateway string) {
 	}
 }
 
+// CheckAppointment returns the error with which AddIssuer would refuse a member.
+func (s *Service) CheckAppointment(i *ca.Issuer, r *record.Record) error {
+	if _, err := ca.LoadRootKey(s.self.Store, s.self.Root); err != nil {
+		return fmt.Errorf("%s is no issuer, and the root CA key is not here: the holder of that key must appoint it first, "+
+			"with meshd issuer add %[1]s or meshd certificate sign", r.Chain.Certificate.Gateway)
+	}
+	return checkCandidate(i, r)
+}
+
+func checkCandidate(i *ca.Issuer, r *record.Record) error {
+	if r.Chain.Certificate.Ephemeral {
+		return fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", r.Chain.Certificate.Gateway)
+	}
+	if r.Capabilities&record.RenewsPooled == 0 && slices.ContainsFunc(i.Tickets(), func(t ca.TicketStatus) bool { return t.Ephemeral || t.Pooled }) {
+		return fmt.Errorf("%s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it first", r.Chain.Certificate.Gateway)
+	}
+	if r.Capabilities&record.RenewsRoles == 0 && i.ChangedRoles() {
+		return fmt.Errorf("%s runs an earlier release, which would undo the changes of relays, exits and domains: upgrade it first", r.Chain.Certificate.Gateway)
+	}
+	if r.Capabilities&record.SharesDomains == 0 && i.SharesDomains() {
+		return fmt.Errorf("%s runs an earlier release, which would leave each domain to a single site: upgrade it first", r.Chain.Certificate.Gateway)
+	}
+	return nil
+}
+
 // appoint asks a member for the public half of a new key (HandleCandidate), signs its delegation and sends that
 // (HandleAppoint). The private key never leaves the member.
 func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
@@ -63,17 +88,8 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	if s.registry.IsIssuer(r) {
 		return nil
 	}
-	if r.Chain.Certificate.Ephemeral {
-		return fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", r.Chain.Certificate.Gateway)
-	}
-	if r.Capabilities&record.RenewsPooled == 0 && slices.ContainsFunc(i.Tickets(), func(t ca.TicketStatus) bool { return t.Ephemeral || t.Pooled }) {
-		return fmt.Errorf("%s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it first", r.Chain.Certificate.Gateway)
-	}
-	if r.Capabilities&record.RenewsRoles == 0 && i.ChangedRoles() {
-		return fmt.Errorf("%s runs an earlier release, which would undo the changes of relays, exits and domains: upgrade it first", r.Chain.Certificate.Gateway)
-	}
-	if r.Capabilities&record.SharesDomains == 0 && i.SharesDomains() {
-		return fmt.Errorf("%s runs an earlier release, which would leave each domain to a single site: upgrade it first", r.Chain.Certificate.Gateway)
+	if err := checkCandidate(i, r); err != nil {
+		return err
 	}
 	rootKey, err := ca.LoadRootKey(s.self.Store, s.self.Root)
 	if err != nil {

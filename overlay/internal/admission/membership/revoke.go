@@ -53,11 +53,17 @@ func (s *Service) Revoke(i *ca.Issuer, name string) (Revocation, error) {
 	return r, nil
 }
 
-// publishRevocations signs and enforces the missing revocations, and waits until a peer that is up has them, or for
-// peerapi.Timeout. They then survive the loss of this gateway's disk.
+// publishRevocations signs and enforces the missing revocations, and waits until a peer has them. They then
+// survive the loss of this gateway's disk.
 func (s *Service) publishRevocations(i *ca.Issuer) error {
 	fresh, err := s.signRevocations(i)
 	s.registry.EnforceRevocations(fresh)
+	s.DeliverToAPeer()
+	return err
+}
+
+// DeliverToAPeer waits until a peer that is up has the record and the revocations of this gateway, or for peerapi.Timeout.
+func (s *Service) DeliverToAPeer() {
 	ctx, cancel := context.WithTimeout(context.Background(), peerapi.Timeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -69,7 +75,6 @@ func (s *Service) publishRevocations(i *ca.Issuer) error {
 		})
 	}
 	wg.Wait()
-	return err
 }
 
 // reconcile merges what the mesh has signed into the ledger, and publishes the revocations that the ledger calls for.

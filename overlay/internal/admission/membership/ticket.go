@@ -33,23 +33,28 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 			s.report.Log.Warn("the ticket has only private addresses; for members in other networks, configure this issuer's public endpoints", "site", t.Site)
 		}
 		if t.Ephemeral && t.Reusable() {
-			for _, name := range s.awaitStandbys(i, ticket) {
-				s.report.Log.Warn("another issuer has not acknowledged the ticket; keep this issuer running until meshd tickets lists the ticket there", "peer", name, "site", t.Site)
-			}
+			s.replicateToStandbys(i, t.Site)
 		}
 	}
 	return ticket, err
 }
 
-// awaitStandbys asks the other issuers to pull the ledger until they have acknowledged a ticket, and returns the names
+// replicateToStandbys follows the new tickets of a site, which the other issuers redeem too.
+func (s *Service) replicateToStandbys(i *ca.Issuer, site string) {
+	for _, name := range s.awaitStandbys(i, i.Version()) {
+		s.report.Log.Warn("another issuer has not acknowledged the ticket; keep this issuer running until meshd tickets lists the ticket there", "peer", name, "site", site)
+	}
+}
+
+// awaitStandbys asks the other issuers to pull the ledger until they have acknowledged a version, and returns the names
 // of those that have not. It also waits for an issuer that seems down, because that issuer may just have started.
-func (s *Service) awaitStandbys(i *ca.Issuer, ticket ca.Ticket) []string {
+func (s *Service) awaitStandbys(i *ca.Issuer, version uint64) []string {
 	deadline := time.Now().Add(standbyWait)
 	for {
 		var missing []string
 		for _, r := range s.registry.Issuers() {
 			cursor, ok := s.requested.Load(r.ID)
-			if r.ID != s.self.ID && (!ok || !i.Acknowledges(cursor.(string), ticket)) {
+			if r.ID != s.self.ID && (!ok || !i.Acknowledges(cursor.(string), version)) {
 				missing = append(missing, r.Chain.Certificate.Gateway)
 			}
 		}

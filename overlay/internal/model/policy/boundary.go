@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/wire"
 )
 
@@ -126,4 +127,15 @@ func (b *Boundary) String() string {
 		return "default " + verdict + ", imports all"
 	}
 	return fmt.Sprintf("default %s, imports %v", verdict, b.Imports)
+}
+
+// Closed returns the Boundary with which an organisation can begin safely. It denies other organisations, and imports neither
+// their public prefixes nor their public domains, with which they could capture traffic for the internet.
+func Closed() Boundary {
+	b := Boundary{Deny: true}
+	for _, p := range site.Private {
+		b.Imports = append(b.Imports, Import{Prefix: p})
+	}
+	b.Imports = append(b.Imports, Import{Domain: "internal"}) // reserved for private use by ICANN Board Resolution 2024.07.29.06
+	return b
 }

@@ -77,7 +77,7 @@ func TestDiffNamesTheConnectionsThatChange(t *testing.T) {
 		{false, "s1 (10.0.1.0/24)", "s2 (10.0.2.0/24)", "all protocols"},
 	}
 	mesh := Mesh{Organisation: "uni", Members: threeSites()}
-	if got, complete := Diff(State{Mesh: mesh, Rules: before}, State{Mesh: mesh, Rules: after}); !complete || !slices.Equal(got, want) {
+	if got, complete := Diff(t.Context(), State{Mesh: mesh, Rules: before}, State{Mesh: mesh, Rules: after}); !complete || !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
@@ -102,7 +102,7 @@ func TestDiffCoversMembersImportsAndQueries(t *testing.T) {
 		"complete imports": {open, State{Mesh: mesh, Imports: right}, "[]"},
 		"dns rule":         {open, State{Mesh: mesh, Rules: noQueries}, "[{false s2 s1 reverse DNS queries}]"},
 	} {
-		if got, _ := Diff(c.before, c.after); fmt.Sprint(got) != c.want {
+		if got, _ := Diff(t.Context(), c.before, c.after); fmt.Sprint(got) != c.want {
 			t.Errorf("%s: got %v, want %s", name, got, c.want)
 		}
 	}
@@ -131,7 +131,7 @@ func TestDocumentDecidesQueriesForEachSite(t *testing.T) {
 	mesh := Mesh{Organisation: "uni", Members: threeSites()}
 	mesh.Members[0].Domains = []string{"uni.test"}
 	f, _ := ParseFile("", "deny from site:s1 to site:s0\ntest deny from site:s1 to site:s0")
-	if got, err := f.Check(mesh); err != nil || !strings.Contains(fmt.Sprint(got), "from site:s1 to dns:s0") {
+	if got, err := f.Check(t.Context(), mesh); err != nil || !strings.Contains(fmt.Sprint(got), "from site:s1 to dns:s0") {
 		t.Errorf("warnings %q, error %v", got, err)
 	}
 }

@@ -1,6 +1,7 @@
 package policy
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -40,7 +41,7 @@ func (m Mesh) internet() []netip.Prefix {
 const maxSteps = 20_000_000
 
 // Check runs the tests of the file, and warns of its rules without effect. Each message begins with the name of the file.
-func (f *File) Check(m Mesh) (warnings []string, _ error) {
+func (f *File) Check(ctx context.Context, m Mesh) (warnings []string, _ error) {
 	found := m.Warnings(f.Rules)
 	for i, r := range f.Rules {
 		if found[i] != "" {
@@ -48,18 +49,8 @@ func (f *File) Check(m Mesh) (warnings []string, _ error) {
 		}
 	}
 	t := tester{file: f, internet: m.internet(), steps: maxSteps, tried: make(map[int]bool), failed: make(map[int]error), answering: make(map[int]string)}
-	hasOutbound := slices.ContainsFunc(f.Tests, func(r Rule) bool { return r.Outbound })
-	for _, to := range m.Members {
-		for _, from := range m.Members {
-			switch {
-			case len(f.Tests) == 0 || t.steps < 0:
-			case to.Organisation == m.Organisation:
-				t.between(from, to)
-				t.queries(from, to)
-			case from.Organisation == m.Organisation && hasOutbound:
-				t.outbound(from, to)
-			}
-		}
+	if t.runAll(ctx, m); ctx.Err() != nil {
+		return nil, ctx.Err()
 	}
 	if t.steps < 0 {
 		return nil, fmt.Errorf("%s: the tests cover too many combinations of members and rules: want sites or prefixes in place of any", f.Name)
@@ -99,6 +90,46 @@ type tester struct {
 	answering map[int]string // a site that answers the DNS queries of a source which the test expects to be denied
 }
 
+// testedMember is a member with the tests and the rules that can match it.
+type testedMember struct {
+	Member
+	inTests, inRules scope
+}
+
+// runAll runs the tests for the pairs of members, until the steps are spent or ctx ends.
+func (t *tester) runAll(ctx context.Context, m Mesh) {
+	if len(t.file.Tests) == 0 {
+		return
+	}
+	c := newClassifier(slices.Concat(t.file.Rules, t.file.Tests))
+	selected := representatives(m.Members, func(i int) string { return c.class(m.Members[i]) })
+	var members []testedMember
+	for i, member := range m.Members {
+		if _, ok := selected[i]; ok {
+			members = append(members, testedMember{member, scopeOf(t.file.Tests, member), scopeOf(t.file.Rules, member)})
+		}
+	}
+	for _, to := range members {
+		if ctx.Err() != nil {
+			return
+		}
+		for _, from := range members {
+			if t.steps < 0 || !from.inTests.from.overlaps(to.inTests.to) {
+				continue
+			}
+			t.steps -= pairSteps
+			tests := inBoth(t.file.Tests, from.inTests.from, to.inTests.to)
+			rules := inBoth(t.file.Rules, from.inRules.from, to.inRules.to)
+			if to.Organisation == m.Organisation {
+				t.between(from.Member, to.Member, tests, rules)
+				t.queries(from.Member, to.Member, tests)
+			} else if from.Organisation == m.Organisation {
+				t.outbound(from.Member, to.Member, tests, rules)
+			}
+		}
+	}
+}
+
 func (m Member) sharesLAN(other Member) bool {
 	return m.Organisation == other.Organisation && m.Site == other.Site && !m.Standalone && !other.Standalone
 }
@@ -125,7 +156,7 @@ func inboundAt(to Member, rules []Rule, from Member) Filter {
 }
 
 // between runs the tests for all connections from one member to another that a gateway filters.
-func (t *tester) between(from, to Member) {
+func (t *tester) between(from, to Member, testRules, rules []Rule) {
 	toSite := filteredPairs(from, to, slices.Concat(to.Prefixes, to.Attached))
 	toAll := toSite
 	if to.NotInternet != nil {
@@ -136,7 +167,7 @@ func (t *tester) between(from, to Member) {
 		return inboundAt(to, rules, from)
 	}
 	var filter *Filter
-	tests := at(t.file.Tests)
+	tests := at(testRules)
 	for _, test := range tests.Rules {
 		ends := toAll
 		if test.To.Site != "" {
@@ -144,7 +175,7 @@ func (t *tester) between(from, to Member) {
 		}
 		for _, set := range tests.covered(test, ends) {
 			if filter == nil {
-				filter = new(at(slices.Concat(t.file.Rules, to.Default)))
+				filter = new(at(slices.Concat(rules, to.Default)))
 			}
 			t.run(test, set, *filter)
 		}
@@ -163,7 +194,7 @@ func (t *tester) run(test Rule, set flowSet, filter Filter) {
 }
 
 // outbound runs the tests for all connections from a member to a member of another organisation.
-func (t *tester) outbound(from, to Member) {
+func (t *tester) outbound(from, to Member, testRules, rules []Rule) {
 	if to.NotInternet != nil {
 		to.Internet = t.internet
 	}
@@ -175,9 +206,9 @@ func (t *tester) outbound(from, to Member) {
 			}
 		}
 	}
-	t.steps -= len(t.file.Tests) + len(t.file.Rules)
-	tests := outboundAt(from, t.file.Tests, []Member{to})
-	filter := outboundAt(from, t.file.Rules, []Member{to})
+	t.steps -= len(testRules) + len(rules)
+	tests := outboundAt(from, testRules, []Member{to})
+	filter := outboundAt(from, rules, []Member{to})
 	for _, test := range tests.Rules {
 		for _, set := range tests.covered(test, ends) {
 			t.run(test, set, filter)
@@ -186,11 +217,11 @@ func (t *tester) outbound(from, to Member) {
 }
 
 // queries runs the tests for the DNS queries of a member to another site.
-func (t *tester) queries(from, to Member) {
+func (t *tester) queries(from, to Member, tests []Rule) {
 	if from.Organisation == to.Organisation && from.Site == to.Site {
 		return
 	}
-	for _, test := range t.file.Tests {
+	for _, test := range tests {
 		deniesDomain := len(to.Domains) > 0 && test.Inbound() && !test.Allow && test.Protocol == 0 && !test.From.Prefix.IsValid() && !test.To.Internet && !test.namesCertificate()
 		if !test.To.DNS && !deniesDomain || !to.isDestination(test.To) || !from.is(test.From) {
 			continue

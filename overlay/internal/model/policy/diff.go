@@ -2,7 +2,9 @@ package policy
 
 import (
 	"cmp"
+	"context"
 	"fmt"
+	"maps"
 	"math"
 	"net/netip"
 	"slices"
@@ -37,10 +39,23 @@ type transition struct {
 	Member        // with the addresses of both states, split so that a state has all or none of each prefix
 	before, after Member
 	gained, lost  []netip.Prefix
+	similar       int // further sites or members for which this member stands
+
+	inBefore, inAfter, inChanged scope
+}
+
+func (t *transition) readdressed() bool { return len(t.gained)+len(t.lost) > 0 }
+
+// label completes a description of the member.
+func (t *transition) label(text string) string {
+	if t.similar == 0 {
+		return text
+	}
+	return fmt.Sprintf("%s and %d more like it", text, t.similar)
 }
 
 // transitions pairs the members of two states.
-func transitions(before, after State) map[string]*transition {
+func transitions(before, after State) []*transition {
 	all := make(map[string]*transition)
 	of := func(m Member) *transition {
 		key := fmt.Sprint(m.Site, " ", m.Overlay)
@@ -74,23 +89,51 @@ func transitions(before, after State) map[string]*transition {
 		t.before.Internet = internet
 		t.after.Internet = internet
 	}
-	return all
+	var sorted []*transition
+	for _, key := range slices.Sorted(maps.Keys(all)) {
+		sorted = append(sorted, all[key])
+	}
+	return sorted
+}
+
+// sampleTransitions leaves out the members for which another member stands.
+func sampleTransitions(all []*transition, rules []Rule) (kept []*transition) {
+	c := newClassifier(rules)
+	members := make([]Member, len(all))
+	for i, t := range all {
+		members[i] = t.Member
+	}
+	selected := representatives(members, func(i int) string {
+		t := all[i]
+		if t.readdressed() && t.before.Site != "" && t.after.Site != "" {
+			return t.Overlay.String()
+		}
+		return c.class(t.before) + "\nbecomes\n" + c.class(t.after)
+	})
+	for i, t := range all {
+		if similar, ok := selected[i]; ok {
+			t.similar = similar
+			kept = append(kept, t)
+		}
+	}
+	return kept
 }
 
 // filter returns the filter that the organisation applies to the connections between two members.
-func (s State) filter(from, to Member) Filter {
+func (s State) filter(from, to Member, asSource, asDestination scope) Filter {
+	rules := inBoth(s.Rules, asSource.from, asDestination.to)
 	if to.Organisation == s.Organisation {
-		return inboundAt(to, slices.Concat(s.Rules, to.Default), from)
+		return inboundAt(to, append(rules, to.Default...), from)
 	}
-	return outboundAt(from, s.Rules, []Member{to})
+	return outboundAt(from, rules, []Member{to})
 }
 
 // query returns the rule for the DNS queries of a member. A member that the state lacks is denied.
-func (s State) query(from, to Member) Rule {
+func (s State) query(from, to Member, asSource scope) Rule {
 	if from.Site == "" || to.Site == "" {
 		return Rule{}
 	}
-	return MatchQuery(to, slices.Concat(s.Rules, to.Default), from)
+	return MatchQuery(to, append(inBoth(s.Rules, asSource.from, asSource.from), to.Default...), from)
 }
 
 // queryChanges returns the domains of a member that another member begins or ceases to resolve.
@@ -98,40 +141,58 @@ func queryChanges(before, after State, from, to *transition) (changes []Change) 
 	was := Rule{Allow: from.before.Site != ""}
 	is := Rule{Allow: from.after.Site != ""}
 	if to.Organisation == after.Organisation {
-		was = before.query(from.before, to.before)
-		is = after.query(from.after, to.after)
+		was = before.query(from.before, to.before, from.inBefore)
+		is = after.query(from.after, to.after, from.inAfter)
 	}
 	domains := slices.Concat(to.before.Domains, to.after.Domains)
 	for _, domain := range domains {
 		includes := func(parent string) bool { return isSubdomain(domain, parent) }
 		allow := is.Allow && slices.ContainsFunc(to.after.Domains, includes)
 		if allow != (was.Allow && slices.ContainsFunc(to.before.Domains, includes)) {
-			changes = append(changes, Change{allow, from.Site, to.Site, "DNS queries for " + domain})
+			changes = append(changes, Change{allow, from.label(from.Site), to.label(to.Site), "DNS queries for " + domain})
 		}
 	}
 	if len(domains) == 0 && was.Allow != is.Allow && (was.To.DNS || is.To.DNS) {
-		changes = append(changes, Change{is.Allow, from.Site, to.Site, "reverse DNS queries"})
+		changes = append(changes, Change{is.Allow, from.label(from.Site), to.label(to.Site), "reverse DNS queries"})
 	}
 	return changes
 }
 
+// maxChanges bounds the result of Diff.
+const maxChanges = 20_000
+
 // Diff returns the connections whose verdict differs between two states. A state denies the addresses that it neither grants
-// nor imports. The result is not complete if the members and the rules have too many combinations.
-func Diff(before, after State) (changes []Change, complete bool) {
+// nor imports. The result is not complete if the members and the rules have too many combinations, or if ctx has ended.
+func Diff(ctx context.Context, before, after State) (changes []Change, complete bool) {
+	rules := slices.Concat(before.Rules, after.Rules)
+	members := sampleTransitions(transitions(before, after), rules)
 	d := differ{steps: maxSteps, sets: make(map[Change][]flowSet)}
-	members := transitions(before, after)
-	sameRules := slices.Equal(before.Rules, after.Rules)
+	changed := changedRules(before.Rules, after.Rules)
+	hasDNSRule := slices.ContainsFunc(rules, func(r Rule) bool { return r.To.DNS })
+	for _, t := range members {
+		t.inBefore = scopeOf(before.Rules, t.before, t.after)
+		t.inAfter = scopeOf(after.Rules, t.before, t.after)
+		t.inChanged = scopeOf(changed, t.before, t.after)
+	}
 	for _, to := range members {
+		hasDomains := len(to.before.Domains)+len(to.after.Domains) > 0
 		for _, from := range members {
 			if d.steps < 0 || to.Organisation != after.Organisation && from.Organisation != after.Organisation {
 				continue
 			}
-			if !sameRules || len(from.gained)+len(from.lost)+len(to.gained)+len(to.lost) > 0 {
-				d.compare(from, to, before.filter(from.before, to.before), after.filter(from.after, to.after))
+			if from.readdressed() || to.readdressed() || from.inChanged.from.overlaps(to.inChanged.to) {
+				was := before.filter(from.before, to.before, from.inBefore, to.inBefore)
+				d.compare(from, to, was, after.filter(from.after, to.after, from.inAfter, to.inAfter))
 			}
-			if from.Site != to.Site && (!sameRules || len(to.before.Domains)+len(to.after.Domains) > 0) {
+			mayChangeQueries := hasDNSRule && from.inChanged.from.overlaps(from.inChanged.from)
+			if from.Site != to.Site && (hasDomains || mayChangeQueries) {
+				d.steps -= pairSteps / 10
 				changes = append(changes, queryChanges(before, after, from, to)...)
 			}
+		}
+		if ctx.Err() != nil || len(changes)+len(d.sets) > maxChanges {
+			d.steps = -1
+			break
 		}
 	}
 	for c, sets := range d.sets {
@@ -151,7 +212,7 @@ type differ struct {
 }
 
 func (d *differ) compare(from, to *transition, before, after Filter) {
-	d.steps -= len(before.Rules) + len(after.Rules)
+	d.steps -= pairSteps + len(before.Rules) + len(after.Rules)
 	for _, ends := range filteredPairs(from.Member, to.Member, slices.Concat(to.Prefixes, to.Attached, to.Internet)) {
 		routedBefore := !cidr.CoveredBy(ends[0], from.gained) && !cidr.CoveredBy(ends[1], to.gained)
 		routedAfter := !cidr.CoveredBy(ends[0], from.lost) && !cidr.CoveredBy(ends[1], to.lost)
@@ -160,7 +221,7 @@ func (d *differ) compare(from, to *transition, before, after Filter) {
 				after.partition(set, &d.steps, func(set flowSet, allow bool) {
 					allow = allow && routedAfter
 					if allow != (was && routedBefore) {
-						c := Change{Allow: allow, From: from.describe(set.from), To: to.describe(set.to)}
+						c := Change{Allow: allow, From: from.label(from.describe(set.from)), To: to.label(to.describe(set.to))}
 						d.sets[c] = append(d.sets[c], set)
 					}
 				})

@@ -78,7 +78,7 @@ func TestExtendedRulesAndTheirWarnings(t *testing.T) {
 		var warnings []string
 		f, err := ParseFile("p", text)
 		if err == nil {
-			warnings, err = f.Check(newMeshWithExits())
+			warnings, err = f.Check(t.Context(), newMeshWithExits())
 		}
 		if got := fmt.Sprint(warnings, err); !strings.Contains(got, want) || want == "" && got != "[] <nil>" {
 			t.Errorf("%q: got %s, want %q", text, got, want)

@@ -32,6 +32,7 @@ type File struct {
 	Rules      []Rule
 	Tests      []Rule            // Allow is the expected verdict
 	Sites      map[string]string // the organisation to which the allow rules bind the name of a site
+	Qualified  map[string]string // the organisation that a deny rule writes before the name of a site
 
 	expanded string
 	holders  map[netip.Prefix]Holder // from the line markHolders, and from the lines "bind"
@@ -52,16 +53,19 @@ const (
 const maxMessages = 10
 
 // ParseFile reads a policy. The error has a line for each mistake, which begins with name.
-func ParseFile(name, text string) (*File, error) {
+func ParseFile(name, text string) (*File, error) { return ParsePart(name, text, 1) }
+
+// ParsePart is ParseFile for a policy that begins at a line of a larger file.
+func ParsePart(name, text string, firstLine int) (*File, error) {
 	if len(text) > MaxText {
 		return nil, fmt.Errorf("%s: %d bytes: want %d at most", name, len(text), MaxText)
 	}
-	f := &File{Name: name, Text: text, Sites: make(map[string]string), groups: make(map[string][]Who)}
+	f := &File{Name: name, Text: text, Sites: make(map[string]string), Qualified: make(map[string]string), groups: make(map[string][]Who)}
 	var errs []error
 	var expanded strings.Builder
 	bound := make(map[string]string)
 	f.holders = make(map[netip.Prefix]Holder)
-	n := 0
+	n := firstLine - 1
 	for line := range strings.Lines(text) {
 		n++
 		if sites, ok := strings.CutPrefix(line, markSites); ok {
@@ -118,6 +122,7 @@ func (f *File) addLine(n int, line string) (signed string, err error) {
 		switch w := f.Rules[i].remote(); {
 		case w.Site == "" || w.Organisation == "":
 		case !f.Rules[i].Allow: // denies the name in every organisation, as 0.3.0 does
+			f.Qualified[w.Site] = w.Organisation
 			w.Organisation = ""
 		case cmp.Or(f.Sites[w.Site], w.Organisation) != w.Organisation:
 			return "", fmt.Errorf("an earlier line has site:%s/%s: want one organisation for a site", f.Sites[w.Site], w.Site)

@@ -159,7 +159,7 @@ func TestCheckWarnsOfRulesWithoutEffectAndRunsTheTests(t *testing.T) {
 		"allow from site:lima to any\ndeny from any to any\ntest deny from any to site:lima":     "",
 		"allow from site:zurich to any\ndeny from any to any\ntest deny from any to site:zurich": "line 1 allows tcp from 10.1.0.",
 	} {
-		warnings, err := mustParse(t, text).Check(mesh)
+		warnings, err := mustParse(t, text).Check(t.Context(), mesh)
 		if err != nil {
 			warnings = append(warnings, err.Error())
 		}
@@ -202,7 +202,7 @@ func TestTestsCoverTheInternetAtAnExit(t *testing.T) {
 		"allow from any to site:zurich\ndeny from any to any\ntest allow from site:lima to 203.0.113.80 tcp 25": "line 2 denies",
 		"allow from any to 203.0.113.0/24\ndeny from any to any\ntest deny from site:lima to site:zurich":       "[] <nil>",
 	} {
-		if got := fmt.Sprint(mustParse(t, text).Check(m)); !strings.Contains(got, want) {
+		if got := fmt.Sprint(mustParse(t, text).Check(t.Context(), m)); !strings.Contains(got, want) {
 			t.Errorf("%q: got %s, want %s", text, got, want)
 		}
 	}

@@ -182,3 +182,20 @@ func (l *linter) covers(outer, inner Who) bool {
 	}
 	return inner.Prefix.IsValid() && cidr.CoveredBy(inner.Prefix, l.addresses[outer])
 }
+
+// UnknownNames returns the sites and organisations in some rules that the mesh does not have, as the rules write them.
+func (m Mesh) UnknownNames(rules []Rule) (names []string) {
+	l := newLinter(m)
+	for _, r := range rules {
+		for _, w := range []Who{r.From, r.To} {
+			name := Who{Site: w.Site}
+			if w.Site == "" {
+				name.Organisation = w.Organisation
+			}
+			if name.Named() && l.addresses[name] == nil && !slices.Contains(names, name.plain()) {
+				names = append(names, name.plain())
+			}
+		}
+	}
+	return names
+}

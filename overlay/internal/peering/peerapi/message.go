@@ -48,6 +48,7 @@ const (
 	OpResolve = "resolve" // passes a DNS query (Object) to the DNS server of the receiver's site, or to an exit node
 
 	// Package acl.
+	OpSettings = "settings" // requests the attached peers and local rules, within an organisation; Object of the response has lines in JSON
 	OpPolicy   = "policy"   // requests the signed ACL, within an organisation
 	OpSigners  = "signers"  // requests the versions of signer lists from number Since on; Version is the next Since, or zero
 	OpRollback = "rollback" // returns an earlier record of the receiver (Object), which has a later ACL

@@ -167,17 +167,29 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 // do not count.
 func (g *Registry) rememberDeparted(r *record.Record) {
 	d := r.Chain.Delegation
-	if r.Chain.Certificate.Ephemeral || g.KeyRevoked(d) || d.Epoch != g.self.Root.Epoch() {
+	if g.KeyRevoked(d) || d.Epoch != g.self.Root.Epoch() {
 		return
 	}
 	m := memberOf(r, g.self.Now())
 	h := &g.history
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.members[m.memberName] == nil && h.departed[m.memberName] == nil && len(h.departed) < MaxHistory {
-		h.departed[m.memberName] = &m
-		h.granted = nil
+	before := h.departed[m.memberName]
+	if h.members[m.memberName] != nil || before == nil && len(h.departed) >= MaxHistory {
+		return
 	}
+	if before != nil {
+		m.Seen = before.Seen
+		m.Prefixes = latestPrefixes(before.Prefixes, m.Prefixes)
+	}
+	h.departed[m.memberName] = &m
+	h.granted = nil
+}
+
+// latestPrefixes adds the prefixes of one more member to those of a series, and keeps as many as a certificate has.
+func latestPrefixes(before, next []netip.Prefix) []netip.Prefix {
+	all := slices.Concat(before, cidr.Without(next, before))
+	return all[max(0, len(all)-trust.MaxGrants):]
 }
 
 // put stores a member, and returns its previous entry, whether its organisation had an entry, and whether the oldest
@@ -193,9 +205,8 @@ func (h *history) put(next Member) (before Member, knownOrganisation, evicted bo
 		delete(h.members, oldest.memberName)
 		evicted = true
 	}
-	if strings.HasSuffix(next.Gateway, "*") { // the latest addresses of the series
-		all := slices.Concat(before.Prefixes, cidr.Without(next.Prefixes, before.Prefixes))
-		next.Prefixes = all[max(0, len(all)-trust.MaxGrants):]
+	if strings.HasSuffix(next.Gateway, "*") {
+		next.Prefixes = latestPrefixes(before.Prefixes, next.Prefixes)
 	}
 	if next.IssuingKey == nil { // the first record after a key rotation has no proof of the issuing key
 		next.IssuingKey = before.IssuingKey

@@ -89,6 +89,19 @@ func TestLaterGatewayLearnsThePrefixesOfFormerMembers(t *testing.T) {
 	})
 }
 
+func TestLaterGatewayLearnsTheAddressesOfFormerEphemeralMembers(t *testing.T) {
+	l := peerstest.New()
+	for _, n := range []string{"1", "2"} {
+		job := l.CA.Gateway("ci-"+n, "ci", "10.9.0."+n+"/32")
+		job.Renew(func(c *trust.Certificate) { c.Ephemeral, c.Address = true, c.Grants[0].Prefix })
+		expect(t, "the revocation", l.Registry.MergeRevocations([][]byte{l.CA.Revoke(job, time.Now().AddDate(0, 1, 5))}), nil)
+		l.Add(job.Record())
+	}
+	if history := l.Registry.History(); len(history) != 1 || len(history[0].Prefixes) != 2 {
+		t.Errorf("the history is %+v, want one entry with both addresses", history)
+	}
+}
+
 func TestRevokedOrReplacedKeyAddsNoFormerMember(t *testing.T) {
 	for name, withdraw := range map[string]func(*peerstest.Local, *statetest.Gateway){
 		"issuing key": func(l *peerstest.Local, _ *statetest.Gateway) {

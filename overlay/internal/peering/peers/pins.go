@@ -148,6 +148,9 @@ func (g *Registry) checkSigner(p, have *Policy) error {
 	if g.Disowned(p) {
 		return fmt.Errorf("the policy is signed by %s, whose key is revoked or is %w; to consent to a takeover, list the ID of that issuer in policySigners", p.By, trust.ErrNotSigner)
 	}
+	if have.Boundary != nil && p.Boundary == nil && len(p.Replaces) == 0 && g.SignerList().HasDocument() {
+		return fmt.Errorf("the policy is signed by %s with release 0.4.0 or older, and lacks the default and the imports; upgrade that issuer, and run meshd apply", p.By)
+	}
 	if g.maySign(p.Delegation) || have.Raw != nil && p.Text == have.Text && (p.Time.Equal(have.Time) || g.Disowned(have)) {
 		return nil
 	}

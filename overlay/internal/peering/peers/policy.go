@@ -221,7 +221,7 @@ func (g *Registry) PolicyMissing() error {
 		case !g.SameOrganisation(r):
 			foreign = true
 		case g.IsIssuer(r) && g.maySign(r.Chain.Delegation):
-			if issuer = true; r.Policy.After(have.Stamp) && !r.Policy.SameText(have.Stamp) && !g.inTransit(r.Policy) {
+			if issuer = true; g.replacesRules(r, have) {
 				return fmt.Errorf("issuer %s has another one, of %s", r.Chain.Certificate.Gateway, formatTime(r.Policy.Time()))
 			}
 		case r.ID != g.self.ID || r.Issues:
@@ -238,6 +238,14 @@ func (g *Registry) PolicyMissing() error {
 		return errNoOwnGateway
 	}
 	return nil
+}
+
+// replacesRules reports whether an issuer has a later ACL with other rules that this gateway should have by now.
+// An issuer that was downgraded to 0.4.0 can sign only an ACL that checkSigner refuses.
+func (g *Registry) replacesRules(issuer *record.Record, have *Policy) bool {
+	isDowngraded := have.Boundary != nil && g.SignerList().HasDocument() && issuer.Capabilities&record.FollowsDocument == 0
+	isOther := issuer.Policy.After(have.Stamp) && !issuer.Policy.SameText(have.Stamp)
+	return isOther && !g.inTransit(issuer.Policy) && !isDowngraded
 }
 
 // inTransit reports whether an ACL was signed during this run, and less than PolicyTransit ago.

@@ -173,3 +173,16 @@ func TestConcurrentPolicyIsReported(t *testing.T) {
 	offer(p, false)
 	offer(signPolicy(l, "# of an earlier release", at.Add(time.Second)), false)
 }
+
+func TestPolicyOfADowngradedSignerDoesNotDropTheDefault(t *testing.T) {
+	l := peerstest.New()
+	list := trust.SignerList{Signers: []trust.Signer{trust.NewSigner(l.CA.Delegation, "gw-two")}}
+	if err := l.Registry.StoreSigners(statetest.Must(trust.SignerVersion{Delegation: l.CA.Delegation, List: list}.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+		t.Fatal(err)
+	}
+	closed := statetest.Must(new(policy.Closed()).Append("", l.Registry.OwnOrganisation()))
+	mustOfferPolicy(t, l, signPolicy(l, closed, time.Now()))
+	if err := l.Registry.OfferPolicy(signPolicy(l, wideACL, time.Now().Add(time.Second)).Raw); err == nil || l.Registry.Boundary() == nil {
+		t.Errorf("a policy of 0.4.0 has replaced the document: %v", err)
+	}
+}

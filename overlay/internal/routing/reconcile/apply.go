@@ -27,6 +27,13 @@ var errRulesChanged = errors.New("the ACL has changed during the pass")
 // then fetch that ACL meanwhile, and the issuer sees that this gateway has accepted it. A faster pass needs only one record.
 const slowPass = time.Second
 
+// PolicyChanged schedules an urgent pass, after which the gateway publishes its policy and its signer lists.
+func (c *Reconciler) PolicyChanged() {
+	c.unpublished.Store(true)
+	c.Trigger()
+	c.Expedite()
+}
+
 // apply is one pass: it computes the desired state and applies the difference.
 func (c *Reconciler) apply(ctx context.Context) error {
 	c.mu.Lock()
@@ -35,6 +42,9 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		c.nextPass = nil
 	}
 	c.mu.Unlock()
+	if c.unpublished.Swap(false) {
+		defer c.cfg.Publisher.Trigger()
+	}
 	defer time.AfterFunc(slowPass, c.publishNewPolicy).Stop()
 	for {
 		if err := c.applyOnce(ctx); !errors.Is(err, errRulesChanged) {

@@ -99,6 +99,7 @@ type Reconciler struct {
 	site    atomic.Pointer[site.Model] // never nil
 
 	unreachable atomic.Pointer[[]Unreachable]
+	unpublished atomic.Bool // see PolicyChanged
 
 	switching     sync.RWMutex // held for writing while the device is ahead of applied
 	updatingStack sync.Mutex   // held by UpdateStack

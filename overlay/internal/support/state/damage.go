@@ -67,6 +67,7 @@ var Roles = map[string]Role{
 	"attached.revoked":   Local,
 	"policy.lost":        Local,
 	"policy.unconfirmed": Local,
+	"policy.applying":    Local,
 	"drained":            Local,
 }
 

@@ -1,0 +1,64 @@
+package ctl
+
+import (
+	"context"
+	"errors"
+	"net/http"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// ExportedFile is the answer to ExportFile.
+type ExportedFile struct {
+	overlay.OrganisationFile
+	Outside []string `json:"outside,omitempty"` // overlay.Trust.OutsideFile
+}
+
+// NewFile is the request of PlanFile and ApplyFile.
+type NewFile struct {
+	overlay.OrganisationFile
+	overlay.FileOptions
+}
+
+// FilePlan is the answer to PlanFile.
+type FilePlan struct {
+	overlay.FilePlan
+	Outside []string `json:"outside,omitempty"`
+}
+
+// AppliedFile is the answer to ApplyFile.
+type AppliedFile struct {
+	Tickets []Ticket `json:"tickets,omitempty"`
+	Grants  []Grant  `json:"grants,omitempty"`
+}
+
+func (s *Server) exportFile(ctx context.Context, _ None) (ExportedFile, error) {
+	f, err := s.Trust.ExportFile(ctx)
+	if err != nil {
+		return ExportedFile{}, err
+	}
+	return ExportedFile{f, s.Trust.OutsideFile(ctx)}, nil
+}
+
+func (s *Server) planFile(ctx context.Context, in NewFile) (FilePlan, error) {
+	plan, err := s.Trust.PlanFile(ctx, in.OrganisationFile, in.FileOptions)
+	if err != nil {
+		return FilePlan{}, refusedDocument(err)
+	}
+	return FilePlan{plan, s.Trust.OutsideFile(ctx)}, nil
+}
+
+func (s *Server) applyFile(ctx context.Context, in NewFile) (out AppliedFile, _ error) {
+	applied, err := s.Trust.ApplyFile(ctx, in.OrganisationFile, in.FileOptions)
+	if errors.Is(err, overlay.ErrStaleFile) || errors.Is(err, overlay.ErrNotReviewed) {
+		return out, &Error{Status: http.StatusConflict, Message: err.Error(), Hint: "meshd plan shows the present differences"}
+	}
+	for _, t := range applied.Tickets {
+		out.Tickets = append(out.Tickets, TicketOf(t))
+	}
+	status := s.Mesh.Status()
+	for _, w := range applied.Grants {
+		out.Grants = append(out.Grants, grantIn(status, w))
+	}
+	return out, err
+}

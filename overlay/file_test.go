@@ -1,0 +1,417 @@
+package overlay_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/overlaytest"
+)
+
+func (w *world) export(at int) overlay.OrganisationFile {
+	w.t.Helper()
+	f, err := w.meshes[at].Trust().ExportFile(w.t.Context())
+	w.must(err)
+	return f
+}
+
+// applyFile applies a file with consent to its plan.
+func (w *world) applyFile(at int, f overlay.OrganisationFile, opts overlay.FileOptions) (overlay.AppliedFile, error) {
+	ctx, cancel := context.WithTimeout(w.t.Context(), time.Minute)
+	defer cancel()
+	plan, err := w.meshes[at].Trust().PlanFile(ctx, f, opts)
+	if err != nil {
+		return overlay.AppliedFile{}, err
+	}
+	opts.Reviewed = plan.ID
+	return w.meshes[at].Trust().ApplyFile(ctx, f, opts)
+}
+
+func (w *world) mustApply(at int, f overlay.OrganisationFile, opts overlay.FileOptions) []overlay.Ticket {
+	w.t.Helper()
+	applied, err := w.applyFile(at, f, opts)
+	w.must(err)
+	w.until(time.Minute, "the file is carried out", func() bool { return w.meshes[at].Trust().Policy().Applying == "" })
+	return applied.Tickets
+}
+
+// content is what two files must share to describe the same organisation.
+func content(f overlay.OrganisationFile) string {
+	lines := []string{fmt.Sprint(f.DefaultDeny, f.ACL)}
+	for _, s := range f.Sites {
+		for _, g := range s.Gateways {
+			lines = append(lines, fmt.Sprint(s.Name, g.Name, slices.SortedFunc(slices.Values(g.Prefixes), netip.Prefix.Compare), g.Roles()))
+		}
+		for _, p := range s.Pools {
+			lines = append(lines, fmt.Sprint(s.Name, p))
+		}
+	}
+	slices.Sort(lines)
+	return strings.Join(lines, "\n")
+}
+
+func poolSite(name, prefix string) overlay.DeclaredSite {
+	return overlay.DeclaredSite{Name: name, Pools: []overlay.DeclaredPool{{Name: name, Prefix: netip.MustParsePrefix(prefix), Ephemeral: true}}}
+}
+
+func gatewaySite(name, prefix string) overlay.DeclaredSite {
+	return overlay.DeclaredSite{Name: name, Gateways: []overlay.DeclaredGateway{{Name: "gw-" + name, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}}}
+}
+
+// randomEdit returns a file with other rules, and with some other grants, gateways and pools. Its prefixes may collide.
+func randomEdit(r *rand.Rand, f overlay.OrganisationFile, onlyAdds bool) overlay.OrganisationFile {
+	f.ACL = fmt.Sprintf("deny from any to any tcp %d\n", 1+r.IntN(60000))
+	f.Sites = slices.Clone(f.Sites)
+	for range 1 + r.IntN(4) {
+		at := r.IntN(len(f.Sites))
+		site := &f.Sites[at]
+		site.Gateways = slices.Clone(site.Gateways)
+		prefix := fmt.Sprintf("10.%d.0.0/%d", 8+2*r.IntN(6), 15+r.IntN(2))
+		name := fmt.Sprint("new", r.Uint32())
+		switch choice := r.IntN(6); {
+		case choice == 0:
+			f.Sites = append(f.Sites, gatewaySite(name, prefix))
+		case choice == 1:
+			f.Sites = append(f.Sites, poolSite(name, prefix))
+		case choice == 2 && !onlyAdds && site.Name != "site0":
+			f.Sites = slices.Delete(f.Sites, at, at+1)
+		case len(site.Gateways) == 0 || onlyAdds && strings.HasPrefix(site.Name, "new"): // that would cancel its ticket
+		case choice == 3 && !onlyAdds:
+			site.Gateways[0].Prefixes = []netip.Prefix{netip.MustParsePrefix(prefix)}
+		case choice == 4:
+			site.Gateways[0].Exit = true
+		case !slices.ContainsFunc(site.Gateways[0].Prefixes, netip.MustParsePrefix(prefix).Overlaps):
+			site.Gateways[0].Prefixes = append(slices.Clip(site.Gateways[0].Prefixes), netip.MustParsePrefix(prefix))
+		}
+	}
+	return f
+}
+
+// dyingStore is the disk of a machine that is killed after some writes.
+type dyingStore struct {
+	*overlay.MemStore
+	writes atomic.Int32 // that are left
+	kill   func()
+}
+
+func (s *dyingStore) write(write func() error) error {
+	left := s.writes.Add(-1)
+	if left == -1 {
+		s.kill()
+	}
+	if left < 0 {
+		return syscall.EIO
+	}
+	return write()
+}
+
+func (s *dyingStore) Save(name string, b []byte) error {
+	return s.write(func() error { return s.MemStore.Save(name, b) })
+}
+
+func (s *dyingStore) Delete(name string) error {
+	return s.write(func() error { return s.MemStore.Delete(name) })
+}
+
+func TestFileIsAppliedWhollyOrNotAtAll(t *testing.T) {
+	testwait.Long(t)
+	for seed := range uint64(4) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			t.Parallel()
+			withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+				r := rand.New(rand.NewPCG(seed, 1))
+				outcomes := make(map[string]int)
+				for range 16 {
+					outcomes[w.killDuringApply(r)]++
+				}
+				if outcomes["new"] == 0 {
+					t.Errorf("no file was applied: %v", outcomes)
+				}
+				t.Log(outcomes)
+			})
+		})
+	}
+}
+
+// killDuringApply applies a random file, kills the issuer after a random number of writes, and says in which state the mesh ends.
+func (w *world) killDuringApply(r *rand.Rand) (outcome string) {
+	disk := &dyingStore{MemStore: w.stores[0], kill: func() { w.network.Host(underlay(0)).Crash() }}
+	disk.writes.Store(1 << 30)
+	w.reopen(0, func(c *overlay.Config) { c.Store = disk })
+	time.Sleep(10 * time.Second) // virtual
+	before := w.export(0)
+	after := randomEdit(r, before, false)
+	if _, err := w.meshes[0].Trust().PlanFile(w.t.Context(), after, overlay.FileOptions{}); err != nil {
+		if _, err := w.meshes[0].Trust().ApplyFile(w.t.Context(), after, overlay.FileOptions{}); err == nil || content(w.export(0)) != content(before) {
+			w.t.Fatalf("apply does not refuse what plan refuses:\n%s", content(after))
+		}
+		return "refused"
+	}
+	disk.writes.Store(r.Int32N(14))
+	_, err := w.applyFile(0, after, overlay.FileOptions{})
+	if err != nil && !errors.Is(err, syscall.EIO) {
+		w.t.Fatalf("apply refuses what plan accepts: %v", err)
+	}
+	time.Sleep(time.Duration(r.IntN(3000)) * time.Millisecond) // virtual
+	disk.writes.Store(0)
+	_ = w.meshes[0].Close() // fails with its disk
+	w.start(0)
+	want := after
+	outcome = "new"
+	if err != nil {
+		want = before
+		outcome = "old"
+	}
+	w.until(3*time.Minute, "the mesh is in the "+outcome+" state", func() bool { return content(w.export(0)) == content(want) && w.runs(want) })
+	return outcome
+}
+
+// runs reports whether the issuer's peers that a file lists have its rules and grants, and whether the others are removed.
+func (w *world) runs(f overlay.OrganisationFile) bool {
+	for _, m := range w.meshes {
+		self := m.Self()
+		at := slices.IndexFunc(f.Sites, func(s overlay.DeclaredSite) bool { return s.Name == self.Site })
+		if at < 0 {
+			if self.Excluded == "" {
+				return false
+			}
+			continue
+		}
+		granted := slices.SortedFunc(slices.Values(f.Sites[at].Gateways[0].Prefixes), netip.Prefix.Compare)
+		if m.Trust().Policy().Text != f.ACL || !slices.Equal(self.Granted, granted) {
+			return false
+		}
+	}
+	return true
+}
+
+func TestRollbackUndoesTheWholeFile(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		r := rand.New(rand.NewPCG(2, 3))
+		trial := overlay.FileOptions{ConfirmWithin: time.Minute}
+		before := w.export(0)
+		for round := range 8 {
+			f := before
+			for range 1 + r.IntN(2) {
+				if next := randomEdit(r, f, true); w.applies(next, trial) {
+					f = next
+				}
+			}
+			if round%2 == 0 {
+				w.restart(0)
+			}
+			time.Sleep(2 * time.Minute) // virtual
+			if got := w.export(0); content(got) != content(before) || !w.runs(before) || w.meshes[0].Trust().Policy().Signers != nil {
+				t.Fatalf("after the rollback of\n%s\nthe organisation is\n%s", content(f), content(got))
+			}
+		}
+
+		f := before
+		f.Sites = append(slices.Clone(f.Sites), gatewaySite("joined", "10.99.0.0/24"))
+		joined := w.startWith(w.mustApply(0, f, trial)[0])
+		time.Sleep(2 * time.Minute) // virtual
+		w.excluded(joined, overlay.ExcludedRemoved)
+
+		f.Issuers = append(slices.Clone(f.Issuers), overlay.Signer{Gateway: "gw-site1"})
+		w.mustApply(0, f, trial)
+		if w.meshes[1].Self().Issuer {
+			t.Error("an unconfirmed file has appointed an issuer")
+		}
+		w.must(w.meshes[0].Trust().ConfirmPolicy())
+		if got := w.meshes[0].Trust().Policy().Signers; !slices.Equal(got, []string{"gw-site0", "gw-site1"}) {
+			t.Errorf("the signers after the confirmation are %v", got)
+		}
+		f.Sites = f.Sites[:len(f.Sites)-1]
+		_, err := w.applyFile(0, f, trial)
+		w.refuses(err, "no rollback undoes")
+	})
+}
+
+// applies applies a file unless its prefixes collide.
+func (w *world) applies(f overlay.OrganisationFile, opts overlay.FileOptions) bool {
+	_, err := w.applyFile(0, f, opts)
+	if _, collides := errors.AsType[*overlay.OverlapError](err); err != nil && !collides {
+		w.t.Fatal(err)
+	}
+	return err == nil
+}
+
+func TestNewGrantWaitsUntilTheGatewaysEnforceTheRules(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		ownID, err := trust.ParseGatewayID(w.meshes[2].Self().ID)
+		w.must(err)
+		w.reopen(2, func(c *overlay.Config) { c.PolicySigners = []overlay.GatewayID{ownID} })
+		w.mustConverge(4, time.Minute)
+		f := w.export(0)
+		f.ACL = "deny from 10.9.0.0/24 to any\n"
+		f.Sites[1].Gateways[0].Prefixes = mustPrefixes(t, "10.1.0.0/16", "10.9.0.0/24")
+		_, err = w.applyFile(0, f, overlay.FileOptions{})
+		w.must(err)
+		w.warns(0, "not wholly applied", "gw-site2")
+		w.routesTo("10.9.0.0/24", "", 0, 2, 3)
+		w.reopen(2, func(*overlay.Config) {})
+		w.routesTo("10.9.0.0/24", "gw-site1", 0, 2, 3)
+	})
+}
+
+func TestPoolExistsUntilItIsDeleted(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		without := w.export(0)
+		with := without
+		with.Sites = append(slices.Clone(with.Sites), poolSite("ci", "10.9.0.0/24"))
+		short := overlay.FileOptions{TTL: time.Minute}
+		runner := w.startWith(w.mustApply(0, with, short)[0])
+		time.Sleep(2 * time.Minute) // virtual
+		if tickets := w.mustApply(0, with, short); tickets != nil || content(w.export(0)) != content(with) {
+			t.Errorf("after the expiry: %d tickets, and the organisation\n%s", len(tickets), content(w.export(0)))
+		}
+		_, err := w.meshes[0].Ticket(overlay.TicketRequest{Site: "other", Prefixes: mustPrefixes(t, "10.9.0.0/16")})
+		w.refuses(err, "overlaps")
+		if tickets := w.mustApply(0, with, overlay.FileOptions{NewTickets: true}); len(tickets) != 1 {
+			t.Errorf("%d new tickets", len(tickets))
+		}
+		w.routesTo("10.9.0.1/32", "ci-1", 1)
+		w.mustApply(0, without, short)
+		w.routesTo("10.9.0.1/32", "", 0, 1)
+		w.awaitEnd(runner, time.Minute)
+	})
+}
+
+func TestStaleFileIsRefusedAtEveryIssuer(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		anna, ben := overlay.FileOptions{Copy: "anna"}, overlay.FileOptions{Copy: "ben"}
+		f := w.export(0)
+		f.Issuers = append(f.Issuers, overlay.Signer{Gateway: "gw-site1"})
+		f.ACL = "allow from any to any tcp 22\n"
+		w.mustApply(0, f, anna)
+		stale := f
+		f.ACL = "allow from any to any tcp 443\n"
+		w.mustApply(0, f, anna)
+		if _, err := w.applyFile(1, stale, ben); !errors.Is(err, overlay.ErrStaleFile) || !strings.Contains(err.Error(), "tcp 22: removed by the file of anna") {
+			t.Errorf("the stale file: %v", err)
+		}
+		f.ACL += "allow from any to any udp\n" // after git pull
+		w.mustApply(1, f, ben)
+
+		// A gateway that was revoked gets no ticket from a stale file, and from any other file only with consent.
+		_, err := w.issuer(0).Remove("gw-site3")
+		w.must(err)
+		if _, err := w.applyFile(1, f, ben); !errors.Is(err, overlay.ErrStaleFile) {
+			t.Errorf("the file with a revoked gateway: %v", err)
+		}
+		f.Base = ""
+		if _, err := w.meshes[1].Trust().ApplyFile(t.Context(), f, ben); !errors.Is(err, overlay.ErrNotReviewed) {
+			t.Errorf("that file without a base: %v", err)
+		}
+	})
+}
+
+func TestWinnerOfAPartitionLearnsOfTheDiscardedFile(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		f := w.export(0)
+		f.Issuers = append(f.Issuers, overlay.Signer{Gateway: "gw-site1"})
+		w.mustApply(0, f, overlay.FileOptions{})
+		time.Sleep(time.Minute) // virtual
+		w.network.Partition([]netip.Addr{underlay(0), underlay(2)}, []netip.Addr{underlay(1), underlay(3)})
+		for at, rule := range []string{"deny from any to any tcp 22\n", "deny from any to any tcp 23\n"} {
+			time.Sleep(time.Minute) // virtual
+			f.ACL = rule
+			w.mustApply(at, f, overlay.FileOptions{Copy: fmt.Sprint("administrator ", at)})
+		}
+		w.network.Heal()
+		time.Sleep(3 * time.Minute) // virtual
+		plan, err := w.meshes[1].Trust().PlanFile(t.Context(), f, overlay.FileOptions{Copy: "administrator 1"})
+		if err != nil || !strings.Contains(plan.Reason, "administrator 0") {
+			t.Errorf("the reason to sign is %q, with error %v", plan.Reason, err)
+		}
+	})
+}
+
+func TestOnlyTheOwnOrganisationSeesWhatNoFileSets(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		kyoto := w.letKyotoIn()
+		for _, i := range []int{1, kyoto} {
+			w.must(w.meshes[i].SetACL([]string{"deny from any to any tcp 22"}))
+			w.meshes[i].Trust().DescribeAttached(func() []string { return []string{"phone\nanna"} })
+		}
+		w.mustPolice(0, "allow from site:kyoto-main to any")
+		time.Sleep(time.Minute) // virtual
+		want := []string{"gw-site1: phone?anna", "gw-site1: local rule 1: deny from any to any tcp 22", "acl: site:kyoto-main is bound to organisation kyoto-u"}
+		if got := w.meshes[0].Trust().OutsideFile(t.Context()); !slices.Equal(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	})
+}
+
+func TestClosedOrganisationDeniesOthersFromItsFirstPacket(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := &world{t: t, stores: []*overlay.MemStore{{}}, meshes: make([]*overlay.Mesh, 1), network: overlaytest.NewNetwork(overlaytest.Options{})}
+		defer w.stop()
+		_, err := overlay.Init(w.stores[0], overlay.InitRequest{Mesh: "test", Site: "site0", Prefixes: mustPrefixes(t, "10.0.0.0/16"), Closed: true})
+		w.must(err)
+		w.start(0)
+		f := w.export(0)
+		if plan, err := w.meshes[0].Trust().PlanFile(t.Context(), f, overlay.FileOptions{}); err != nil || plan.Signs || plan.First || plan.NeedsConsent {
+			t.Errorf("the first export has the plan %+v, with error %v", plan, err)
+		}
+		if want := (overlay.Document{}).Closed(); !f.DefaultDeny || !reflect.DeepEqual(f.Imports, want.Imports) {
+			t.Errorf("the first document is %+v", f.Document)
+		}
+		member := w.letIn(0, "site1", "", "10.1.0.0/16")
+		if p := w.meshes[member].Trust().Policy(); !p.DefaultDeny && p.Missing == "" {
+			t.Errorf("a new member begins open: %+v", p)
+		}
+		w.follow("", member)
+	})
+}
+
+// BenchmarkPlan plans a file that adds all its sites, and a file that then changes one rule for all sites.
+func BenchmarkPlan(b *testing.B) {
+	for _, sites := range []int{40, 400, 2000} {
+		w := newIssuer(b)
+		f := w.export(0)
+		for i := range sites {
+			f.Sites = append(f.Sites, gatewaySite(fmt.Sprint("x", i), fmt.Sprintf("172.%d.%d.0/24", 16+i>>8, i&0xff)))
+		}
+		plan := func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				p, err := w.meshes[0].Trust().PlanFile(b.Context(), f, overlay.FileOptions{})
+				if err != nil || len(p.Connections) == 0 || slices.ContainsFunc(p.Warnings, func(w string) bool { return strings.Contains(w, "not complete") }) {
+					b.Fatalf("%d connections, warnings %q, error %v", len(p.Connections), p.Warnings, err)
+				}
+			}
+		}
+		b.Run(fmt.Sprint("new sites/", sites), plan)
+		w.mustApply(0, f, overlay.FileOptions{})
+		f.ACL = "deny from any to any tcp 22\ntest deny from any to any tcp 22\n"
+		b.Run(fmt.Sprint("one rule/", sites), plan)
+		w.stop()
+	}
+}

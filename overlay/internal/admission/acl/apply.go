@@ -1,0 +1,156 @@
+package acl
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+)
+
+// ApplyFile commits the plan of a file by one write, and returns once the new policy is in effect here or ctx has ended.
+// After an error nothing has changed. Otherwise RunChanges carries out the whole plan, also after a restart.
+func (s *Service) ApplyFile(ctx context.Context, f File, opts FileOptions) (FilePlan, error) {
+	issuer, err := s.settledIssuer(ctx)
+	if err != nil {
+		return FilePlan{}, err
+	}
+	plan, t, err := s.commit(ctx, issuer, f, opts)
+	if err != nil {
+		return FilePlan{}, err
+	}
+	select {
+	case <-t.signed:
+	case <-ctx.Done():
+	case <-s.cfg.Stopped:
+	}
+	return plan, nil
+}
+
+func (s *Service) commit(ctx context.Context, issuer *ca.Issuer, f File, opts FileOptions) (FilePlan, *transaction, error) {
+	defer s.cfg.Membership.HoldKeys()()
+	if err := s.checkNotApplying(); err != nil {
+		return FilePlan{}, nil, err
+	}
+	if err := s.record(issuer, s.pendingAuthor()); err != nil {
+		return FilePlan{}, nil, err
+	}
+	plan, err := s.planFile(ctx, issuer, f, opts)
+	switch {
+	case err != nil:
+		return plan, nil, err
+	case len(plan.Reversals) > 0 && f.Base != declared.Base{}:
+		return plan, nil, fmt.Errorf("%w: %s", ErrStaleFile, strings.Join(plan.Reversals, "; "))
+	case opts.Reviewed != plan.ID && (plan.NeedsConsent || opts.Reviewed != ""):
+		return plan, nil, ErrNotReviewed
+	}
+	t, err := s.newTransaction(issuer, plan, opts)
+	if err != nil {
+		return plan, nil, err
+	}
+	if err := ctx.Err(); err != nil { // the operator would never see the tickets
+		return plan, nil, err
+	}
+	if err := state.SaveJSON(s.cfg.Self.Store, fileTransaction, t); err != nil {
+		return plan, nil, err
+	}
+	if s.transaction() != nil {
+		s.auditAbandoned("a later file")
+	}
+	s.begin(t)
+	return plan, t, nil
+}
+
+func (s *Service) newTransaction(issuer *ca.Issuer, plan FilePlan, opts FileOptions) (*transaction, error) {
+	t := &transaction{
+		Epoch: issuer.Delegation().Epoch, Author: plan.author, Revoked: plan.keys, Closing: plan.Closing, Opening: plan.Opening,
+		Stamp: s.cfg.Registry.PolicyStamp(), Signers: &signerChange{Added: plan.added, Appointed: plan.Appointed},
+	}
+	if !plan.Signs {
+		return t, nil
+	}
+	next := s.nextPolicy(plan.signed, plan.keys)
+	next.Replaces = s.cfg.Registry.Policy().History()
+	raw, err := issuer.SignPolicy(next)
+	if err != nil {
+		return nil, err
+	}
+	verified, err := s.cfg.Self.Root.VerifyPolicy(raw)
+	if err != nil {
+		return nil, err
+	}
+	t.Policy = raw
+	t.Stamp = verified.Stamp
+	t.Author.Policy = verified.Stamp[:]
+	if opts.ConfirmWithin > 0 {
+		t.Trial = new(s.nextTrial(next, opts.ConfirmWithin))
+		t.Trial.add(plan, t.Signers)
+		t.Signers = nil // the signer list only grows, so it waits for the confirmation
+	}
+	return t, nil
+}
+
+// settledIssuer is catchUp that also waits for a transaction, unless that has waited for other gateways for a while.
+func (s *Service) settledIssuer(ctx context.Context) (*ca.Issuer, error) {
+	for t := s.transaction(); t != nil && !t.isOverdue(); t = s.transaction() {
+		if !loop.Sleep(ctx, changePoll) {
+			return nil, ctx.Err()
+		}
+	}
+	return s.caughtUpIssuer(ctx)
+}
+
+func (s *Service) caughtUpIssuer(ctx context.Context) (*ca.Issuer, error) {
+	if err := s.catchUp(ctx); err != nil {
+		return nil, err
+	}
+	issuer := s.cfg.Membership.Issuer()
+	if issuer == nil {
+		return nil, ca.ErrNotIssuer
+	}
+	return issuer, s.awaitLastFile(ctx, issuer)
+}
+
+// lastFileWait is how long an issuer waits for the policy of a file that another issuer has applied. That policy may be lost.
+const lastFileWait = 5 * time.Second
+
+// awaitLastFile waits for the policy of the last file in the history, because the ledger can arrive before the policy.
+func (s *Service) awaitLastFile(ctx context.Context, issuer *ca.Issuer) error {
+	entries := issuer.History().Entries
+	if len(entries) == 0 || len(entries[0].Policy) != len(trust.PolicyStamp{}) {
+		return nil
+	}
+	waiting, cancel := context.WithTimeout(ctx, lastFileWait)
+	defer cancel()
+	for trust.PolicyStamp(entries[0].Policy).After(s.cfg.Registry.PolicyStamp()) {
+		if !loop.Sleep(waiting, changePoll) {
+			break
+		}
+	}
+	return ctx.Err()
+}
+
+// signerChange is what a file adds to the signer list. Its JSON form is stored.
+type signerChange struct {
+	Added     []trust.Signer `json:"added,omitempty"`
+	Appointed []string       `json:"appointed,omitempty"`
+}
+
+// appoint makes issuers and signers of some members. The caller does not hold the keys.
+func (s *Service) appoint(ctx context.Context, gateways []string) error {
+	for _, name := range gateways {
+		err := s.cfg.Membership.AddIssuer(ctx, name)
+		if err == nil {
+			err = s.AddSigner(name)
+		}
+		if err != nil {
+			return fmt.Errorf("%s has not become a signer; apply the file again when it runs: %w", name, err)
+		}
+	}
+	return nil
+}

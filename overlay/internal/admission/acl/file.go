@@ -1,0 +1,251 @@
+package acl
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// Package overlay exports and documents these errors.
+var (
+	ErrStaleFile   = errors.New("the file lacks changes that were made since its base")
+	ErrNotReviewed = errors.New("the organisation has changed since the plan was made; nothing was changed")
+)
+
+// File is overlay.OrganisationFile.
+type File struct {
+	Document
+	Sites []declared.Site
+	Base  declared.Base
+}
+
+// Declared returns the content of the file.
+func (f File) Declared() declared.Organisation {
+	o := declared.Organisation{Name: f.Organisation, Boundary: f.Boundary, ACL: f.ACL, Sites: f.Sites}
+	for _, i := range f.Issuers {
+		o.Issuers = append(o.Issuers, i.Gateway)
+	}
+	return o
+}
+
+// FileOptions is overlay.FileOptions.
+type FileOptions struct {
+	Source        declared.Source
+	Copy          string
+	ConfirmWithin time.Duration
+	TakeOver      bool
+	NewTickets    bool
+	TTL           time.Duration
+	Reviewed      string
+}
+
+// FilePlan is overlay.FilePlan.
+type FilePlan struct {
+	Plan
+	ca.SitesPlan
+	ID           string
+	Before       Document
+	Appointed    []string
+	Reversals    []string
+	Base         declared.Base
+	NeedsConsent bool
+
+	author declared.Author
+	keys   []trust.IssuingKey // to be revoked
+}
+
+// Export returns the file that describes the organisation now.
+func (s *Service) Export(ctx context.Context) (File, error) {
+	issuer, err := s.settledIssuer(ctx)
+	if err != nil {
+		return File{}, err
+	}
+	defer s.cfg.Membership.HoldKeys()()
+	if err := s.cfg.Registry.PolicyMissing(); err != nil {
+		return File{}, fmt.Errorf("this gateway lacks the current policy: %w", err)
+	}
+	f := s.present(issuer)
+	history := s.observe(issuer, f, s.pendingAuthor())
+	_ = s.cfg.Membership.SaveHistory(issuer, history) // the next observation finds the same changes, and gives them a later version
+	f.Base = declared.NewBase(history.Version)
+	return f, nil
+}
+
+func (s *Service) present(issuer *ca.Issuer) File {
+	return File{Document: s.document(), Sites: issuer.Sites()}
+}
+
+// PlanFile runs a file on a copy of the issuer's state. ApplyFile commits the result of the same run, so it refuses
+// a file only if PlanFile does, or if the plan has Reversals.
+func (s *Service) PlanFile(ctx context.Context, f File, opts FileOptions) (FilePlan, error) {
+	issuer, err := s.settledIssuer(ctx)
+	if err != nil {
+		return FilePlan{}, err
+	}
+	release := s.cfg.Membership.HoldKeys()
+	_ = s.record(issuer, s.pendingAuthor()) // so that FilePlan.Base stays valid; a full disk must not keep the operator from looking
+	release()
+	plan, err := s.planFile(ctx, issuer, f, opts)
+	if err != nil {
+		return FilePlan{}, err
+	}
+	if err := s.describe(ctx, f.Document, documentOptions(issuer, f, opts), &plan.Plan); err != nil {
+		return FilePlan{}, err
+	}
+	if f.Base == (declared.Base{}) {
+		plan.Warnings = append(plan.Warnings, withoutBase(plan)...)
+		plan.Reversals = nil
+	}
+	return plan, nil
+}
+
+func (s *Service) planFile(ctx context.Context, issuer *ca.Issuer, f File, opts FileOptions) (plan FilePlan, err error) {
+	before := s.present(issuer)
+	plan.Before = before.Document
+	s.compareWithHistory(issuer, before, f, opts, &plan)
+	if plan.Plan, err = s.plan(ctx, f.Document, documentOptions(issuer, f, opts)); err != nil {
+		return plan, err
+	}
+	plan.SitesPlan, err = s.cfg.Membership.PlanSites(ctx, issuer, ca.SitesRequest{
+		Sites: f.Sites, Revoked: plan.Plan.Removed, NewTickets: opts.NewTickets, TTL: opts.TTL,
+	})
+	if err != nil {
+		return plan, err
+	}
+	if err := s.planIssuers(issuer, f, &plan); err != nil {
+		return plan, err
+	}
+	if opts.ConfirmWithin > 0 {
+		if err := s.planTrial(opts, &plan); err != nil {
+			return plan, err
+		}
+	}
+	plan.Warnings = append(plan.Warnings, s.downGateways(plan.Withdrawn)...)
+	plan.NeedsConsent = s.needsConsent(plan, opts)
+	plan.ID = plan.fingerprint(s.cfg.Registry.Policy().Text)
+	return plan, nil
+}
+
+// documentOptions has the tests and the list of connections assume the sites of the file.
+func documentOptions(issuer *ca.Issuer, f File, opts FileOptions) Options {
+	out := Options{TakeOver: opts.TakeOver, source: opts.Source}
+	sites := make(map[string]declared.Site)
+	for _, s := range f.Sites {
+		sites[s.Name] = s
+	}
+	for _, m := range issuer.Members() {
+		if m.PooledIn(sites[m.Site]) {
+			out.Members = append(out.Members, Member{m.Gateway, m.Site, m.Prefixes, m.Roles.Exit, m.Roles.Domains})
+		}
+	}
+	for _, s := range f.Sites {
+		for _, g := range s.Gateways {
+			out.Members = append(out.Members, Member{g.Name, s.Name, g.Prefixes, g.Exit, g.Domains})
+		}
+		for _, p := range s.Pools {
+			pool := Member{Site: s.Name}
+			if p.Prefix.IsValid() {
+				pool.Prefixes = []netip.Prefix{p.Prefix}
+			}
+			out.Members = append(out.Members, pool)
+		}
+	}
+	return out
+}
+
+// planIssuers finds the keys to revoke and the members to appoint.
+func (s *Service) planIssuers(issuer *ca.Issuer, f File, plan *FilePlan) error {
+	for _, signer := range plan.revoked {
+		plan.keys = append(plan.keys, signer.IssuingKey)
+	}
+	for _, m := range plan.Difference.Removed {
+		if !m.Issuer {
+			continue
+		}
+		if slices.ContainsFunc(f.Issuers, func(i Issuer) bool { return i.Gateway == m.Gateway }) {
+			return fmt.Errorf("issuer %s is in no site: list it in both issuers and sites, or in neither", m.Gateway)
+		}
+		plan.keys = append(plan.keys, s.issuingKeysOf(m.Gateway)...)
+	}
+	members := s.signerFacts().members
+	for _, name := range plan.Waiting {
+		at := slices.IndexFunc(members, func(r *record.Record) bool { return r.Chain.Certificate.Gateway == name && s.cfg.Peers.Alive(r.ID) })
+		if at < 0 {
+			plan.Warnings = append(plan.Warnings, name+" does not run, and so does not become an issuer; apply the file again when it runs")
+			continue
+		}
+		if err := cmp.Or(s.cfg.Membership.CheckAppointment(issuer, members[at]), checkRelease(members[at])); err != nil {
+			return err
+		}
+		plan.Appointed = append(plan.Appointed, name)
+	}
+	return nil
+}
+
+// planTrial refuses a file that no rollback undoes. A rollback needs a signed version to go back from.
+func (s *Service) planTrial(opts FileOptions, plan *FilePlan) error {
+	takesOver := opts.TakeOver && s.checkSigner() != nil
+	if len(plan.keys) > 0 || takesOver || !plan.Reversible() {
+		return errors.New("no rollback undoes a revocation, a withdrawal or a cancellation; nothing was changed; apply those changes without --confirm-within")
+	}
+	if !plan.Signs && len(plan.Additions)+len(plan.added)+len(plan.Appointed) > 0 {
+		plan.Signs = true
+		plan.Reason = "the other changes are rolled back with this version"
+	}
+	if !plan.Signs {
+		return nil
+	}
+	return s.checkTrial()
+}
+
+// downGateways warns of the gateways that cannot fetch a narrower certificate now.
+func (s *Service) downGateways(withdrawn []declared.Gateway) []string {
+	names := s.namesOf(func(r *record.Record) bool {
+		loses := slices.ContainsFunc(withdrawn, func(g declared.Gateway) bool { return g.Name == r.Chain.Certificate.Gateway })
+		return loses && s.cfg.Registry.SameOrganisation(r) && r.ID != s.cfg.Self.ID && !s.cfg.Peers.Alive(r.ID)
+	})
+	if names == "" {
+		return nil
+	}
+	return []string{"these gateways do not answer, and keep their grants until they have reconnected and fetched a new certificate: " + names}
+}
+
+func (s *Service) needsConsent(plan FilePlan, opts FileOptions) bool {
+	revokes := len(plan.keys)+len(plan.Difference.Removed) > 0
+	withdraws := len(plan.Withdrawn)+len(plan.DeletedPools)+len(plan.Cancelled) > 0
+	addsSigner := len(plan.added)+len(plan.Appointed) > 0
+	cancelsRollback := opts.ConfirmWithin == 0 && s.Status().Unconfirmed
+	return revokes || withdraws || addsSigner || cancelsRollback || len(plan.Readmitted) > 0 || len(plan.Misspelt) > 0
+}
+
+// fingerprint identifies all that the operator reviews. current is the signed text in effect.
+func (p FilePlan) fingerprint(current string) string {
+	h := sha256.New()
+	fmt.Fprintf(h, "%q %q %v %v %v\n", current, p.signed, p.added, p.keys, p.Appointed)
+	fmt.Fprintln(h, p.DeletedPools, p.Withdrawn, p.Granted, p.Tickets)
+	for _, t := range p.Cancelled {
+		fmt.Fprintln(h, t.ID)
+	}
+	for _, m := range p.Difference.Removed {
+		fmt.Fprintln(h, m.ID)
+	}
+	return fmt.Sprintf("%.16x", h.Sum(nil))
+}
+
+// misspeltNames returns the names in the new deny rules that match nothing. Such a rule leaves open what it was meant to close.
+func misspeltNames(mesh policy.Mesh, current, next []policy.Rule) []string {
+	known := mesh.UnknownNames(current)
+	denials := slices.DeleteFunc(slices.Clone(next), func(r policy.Rule) bool { return r.Allow })
+	return slices.DeleteFunc(mesh.UnknownNames(denials), func(name string) bool { return slices.Contains(known, name) })
+}

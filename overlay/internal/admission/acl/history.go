@@ -1,0 +1,112 @@
+package acl
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// observe returns the history up to the present state. A gateway that lacks the current policy observes nothing.
+func (s *Service) observe(issuer *ca.Issuer, present File, author declared.Author) declared.History {
+	if s.cfg.Registry.PolicyMissing() != nil {
+		return issuer.History()
+	}
+	return issuer.History().Observe(present.Declared().Lines(), author, s.cfg.Self.Now())
+}
+
+// record stores the history up to the present state. The caller holds the keys.
+func (s *Service) record(issuer *ca.Issuer, author declared.Author) error {
+	return s.cfg.Membership.SaveHistory(issuer, s.observe(issuer, s.present(issuer), author))
+}
+
+// compareWithHistory sets Reversals, Base and author of a plan.
+func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts FileOptions, plan *FilePlan) {
+	name := opts.Copy[:min(len(opts.Copy), declared.MaxCopyName)]
+	workingCopy := declared.Copy{Export: f.Base.Export, Name: strings.ToValidUTF8(name, "")}
+	history := s.observe(issuer, present, s.pendingAuthor())
+	changes := declared.Changes(present.Declared(), f.Declared())
+	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(f.Base.Export, declared.NewBase(0).Export)}
+	plan.author = declared.Author{Copy: workingCopy, Includes: history.Version}
+	for _, c := range changes {
+		plan.author.Lines = append(plan.author.Lines, c.ID())
+	}
+	if s.cfg.Registry.PolicyMissing() != nil { // the changes are those to an outdated policy
+		return
+	}
+	for _, r := range history.Reversals(changes, workingCopy, f.Base.Version) {
+		onlyExpired := r.Edit == declared.Added && r.Holder != "" && r.Of.Copy == declared.Copy{} && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
+		if !onlyExpired {
+			plan.Reversals = append(plan.Reversals, describeReversal(r))
+		}
+	}
+}
+
+// has reports whether the file has a gateway with a name.
+func (f File) has(gateway string) bool {
+	for _, s := range f.Sites {
+		for _, g := range s.Gateways {
+			if g.Name == gateway {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// describeReversal says which change the file lacks.
+func describeReversal(r declared.Reversal) string {
+	verb := map[declared.Edit]string{declared.Added: "removed", declared.Removed: "added", declared.Moved: "moved"}[r.Edit]
+	switch {
+	case r.Of.Version == 0:
+		return fmt.Sprintf("%s: may have been %s; the history does not reach back to the base", r.Text, verb)
+	case r.Of.Copy.Name == "":
+		return fmt.Sprintf("%s: %s by a command, before %s", r.Text, verb, r.Of.Time.Format(time.RFC3339))
+	}
+	return fmt.Sprintf("%s: %s by the file of %s, at %s", r.Text, verb, r.Of.Copy.Name, r.Of.Time.Format(time.RFC3339))
+}
+
+// withoutBase warns of what a file without a base opens or restores.
+func withoutBase(plan FilePlan) (warnings []string) {
+	const most = 5
+	var opened []string
+	for _, c := range plan.Connections {
+		if c.Allow {
+			opened = append(opened, fmt.Sprintf("%s -> %s: %s", c.From, c.To, c.Services))
+		}
+	}
+	if len(opened) > 0 {
+		warnings = append(warnings, "the file has no base, so it may be stale, and it opens: "+textfmt.Abbreviate(opened, most, "; ", "; "))
+	}
+	for _, r := range plan.Reversals {
+		warnings = append(warnings, "the file has no base, and undoes a change: "+r)
+	}
+	return warnings
+}
+
+// discardedVersion names a file whose policy the current policy has replaced without knowing it, or returns "". The
+// issuer whose version has won never had the other version, and learns of it only from the history.
+func (s *Service) discardedVersion() string {
+	issuer := s.cfg.Membership.Issuer()
+	current := s.cfg.Registry.Policy()
+	if issuer == nil || len(current.Replaces) == 0 {
+		return ""
+	}
+	for _, e := range issuer.History().Entries {
+		if len(e.Policy) != len(trust.PolicyStamp{}) {
+			continue
+		}
+		stamp := trust.PolicyStamp(e.Policy)
+		concurrent := stamp.After(current.Replaces[0]) && current.Stamp.After(stamp)
+		if concurrent && !stamp.SameText(current.Stamp) {
+			return fmt.Sprintf("the rules that %s applied at %s are discarded, because %s signed a later version without knowing them",
+				e.Copy.Name, e.Time.Format(time.RFC3339), current.By)
+		}
+	}
+	return ""
+}

@@ -1,0 +1,125 @@
+package acl
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"unicode"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+)
+
+// Limits of the answers to peerapi.OpSettings.
+const (
+	maxSettings      = 256 // lines of one gateway
+	maxSettingLength = 200
+	settingsAtOnce   = 64 // gateways
+)
+
+// DescribeAttached sets the source of the lines about this gateway's attached peers.
+func (s *Service) DescribeAttached(lines func() []string) { s.attached.Store(&lines) }
+
+// OutsideFile describes what decides about access, and what no file sets: the attached peers and the local rules of each
+// gateway, and the bindings of the ACL.
+func (s *Service) OutsideFile(ctx context.Context) (lines []string) {
+	gateways := slices.DeleteFunc(s.signerFacts().members, func(r *record.Record) bool {
+		return r.ID != s.cfg.Self.ID && len(r.Attached)+len(r.Clients) == 0 && r.Capabilities&record.HasLocalACL == 0
+	})
+	for chunk := range slices.Chunk(gateways, settingsAtOnce) {
+		running := slices.DeleteFunc(slices.Clone(chunk), func(r *record.Record) bool { return r.ID != s.cfg.Self.ID && !s.cfg.Peers.Alive(r.ID) })
+		results := s.cfg.API.AskAll(ctx, peerapi.Timeout, running, peerapi.Same(peerapi.Request{Op: peerapi.OpSettings}))
+		for _, r := range chunk {
+			var settings []string
+			if at := slices.Index(running, r); at < 0 || results[at].Err != nil || json.Unmarshal(results[at].Response.Object, &settings) != nil {
+				settings = settingsInRecord(r)
+			}
+			for _, line := range boundedSettings(settings) {
+				lines = append(lines, r.Chain.Certificate.Gateway+": "+line)
+			}
+		}
+	}
+	return append(lines, s.bindings()...)
+}
+
+func (s *Service) bindings() (lines []string) {
+	p := s.cfg.Registry.Policy()
+	own := s.cfg.Registry.OwnOrganisation()
+	for _, site := range slices.Sorted(maps.Keys(p.Sites)) {
+		if p.Sites[site] != own {
+			lines = append(lines, fmt.Sprintf("acl: site:%s is bound to organisation %s", site, p.Sites[site]))
+		}
+	}
+	holders := policy.Holders(p.Rules)
+	for _, prefix := range slices.SortedFunc(maps.Keys(holders), netip.Prefix.Compare) {
+		if holders[prefix] != policy.Holder(own) {
+			lines = append(lines, fmt.Sprintf("acl: %v is bound to %s", prefix, holders[prefix]))
+		}
+	}
+	return lines
+}
+
+// settingsInRecord is all that is known of a gateway that does not answer, or that runs an earlier release.
+func settingsInRecord(r *record.Record) (lines []string) {
+	lines = attachedInRecord(r)
+	if r.Capabilities&record.HasLocalACL != 0 {
+		lines = append(lines, "strict or local rules, which are unknown here")
+	}
+	return lines
+}
+
+func attachedInRecord(r *record.Record) (lines []string) {
+	for _, a := range r.Attached {
+		lines = append(lines, fmt.Sprintf("an attached peer of unknown name: %v", a.Prefix))
+	}
+	for _, c := range r.Clients {
+		lines = append(lines, fmt.Sprintf("an OpenVPN client of unknown name: %v", c.Prefix))
+	}
+	return lines
+}
+
+// HandleSettings answers peerapi.OpSettings, for gateways of this organisation only.
+func (s *Service) HandleSettings(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) (err error) {
+	if r, ok := s.cfg.Registry.Get(from); !ok || !s.cfg.Registry.SameOrganisation(r) {
+		s.cfg.Report.Count("api.refused")
+		return errOtherOrganisation
+	}
+	var lines []string
+	if attached := s.attached.Load(); attached != nil {
+		lines = (*attached)()
+	} else if own, ok := s.cfg.Registry.Get(s.cfg.Self.ID); ok {
+		lines = attachedInRecord(own)
+	}
+	if s.cfg.Strict {
+		lines = append(lines, "strict")
+	}
+	s.mu.Lock()
+	for _, r := range s.local {
+		lines = append(lines, r.Text)
+	}
+	s.mu.Unlock()
+	resp.Object, err = json.Marshal(boundedSettings(slices.Compact(lines)))
+	return err
+}
+
+// boundedSettings returns few, short and printable lines.
+func boundedSettings(lines []string) (out []string) {
+	if len(lines) > maxSettings {
+		lines = append(slices.Clip(lines[:maxSettings-1]), fmt.Sprintf("and %d more", len(lines)-maxSettings+1))
+	}
+	for _, line := range lines {
+		out = append(out, strings.Map(func(r rune) rune {
+			if !unicode.IsPrint(r) {
+				return '?'
+			}
+			return r
+		}, line[:min(len(line), maxSettingLength)]))
+	}
+	return out
+}

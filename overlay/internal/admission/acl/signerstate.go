@@ -1,0 +1,164 @@
+package acl
+
+import (
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// signerState is the state of one issuing key, or of an entry of the file that names no known key. It follows from
+// three facts: whether the signer list has the key, whether a gateway uses the key, and whether the file wants the key.
+//
+//	state     listed  used     wanted  apply                              warning of the status
+//	signing   yes     yes      yes     -                                  -
+//	expired   yes     expired  yes     -                                  -
+//	unused    yes     no       yes     warns                              at each signer
+//	dropped   yes     yes      no      revokes the key and its gateway    -
+//	retired   yes     no       no      revokes the key                    -
+//	joining   no      yes      yes     lists the key                      -
+//	unlisted  no      yes      no      warns                              at each member
+//	waiting   no      no       by name appoints the gateway, if it runs   -
+//	unknown   no      no       by key  refuses the file                   -
+//
+// The warnings of the status have no file. They take every listed key for wanted, and no other key.
+type signerState int
+
+const (
+	signing signerState = iota
+	expired
+	unused
+	dropped
+	retired
+	joining
+	unlisted
+	waiting
+	unknown
+)
+
+// signerStatus is a key with its state.
+type signerStatus struct {
+	trust.Signer // has only Gateway if the state is waiting or unknown
+	state        signerState
+	issuer       *record.Record // of the gateway that uses the key; nil if none does
+	entry        Issuer         // of the file, if the state is waiting or unknown
+}
+
+// signerFacts is all that decides the states.
+type signerFacts struct {
+	list    trust.SignerList
+	epoch   uint32           // of the root CA
+	issuers []*record.Record // of this organisation
+	expired []*record.Record // the issuers whose certificates have expired
+	members []*record.Record // of this organisation; a member without an issuing key may have replaced a signer
+}
+
+// entryOf returns the entry that the key of an issuer has in the signer list, or would get.
+func (f signerFacts) entryOf(r *record.Record) (_ trust.Signer, listed bool) {
+	if signer, ok := f.list.Signer(r.Chain.Delegation.IssuingKey()); ok {
+		return signer, true
+	}
+	return trust.NewSigner(r.Chain.Delegation, r.Chain.Certificate.Gateway), false
+}
+
+// userOf returns the gateway that uses one of the keys of a signer, or nil.
+func (f signerFacts) userOf(signer trust.Signer, gateways []*record.Record) *record.Record {
+	for _, r := range gateways {
+		if entry, listed := f.entryOf(r); listed && entry.ID == signer.ID {
+			return r
+		}
+	}
+	return nil
+}
+
+// wants reports whether an entry of a file means a key. An entry without a key means the key that its gateway uses now,
+// and so not the key of a replaced machine. If that gateway is not known, the entry keeps all keys with its name.
+func (f signerFacts) wants(entry Issuer, signer trust.Signer) bool {
+	if entry.Gateway != signer.Gateway || entry.Key != "" {
+		return entry.matches(signer)
+	}
+	isNamed := func(r *record.Record) bool { return r.Chain.Certificate.Gateway == entry.Gateway }
+	for _, r := range f.issuers {
+		if current, _ := f.entryOf(r); current.Gateway == entry.Gateway && current.ID == signer.ID {
+			return true
+		}
+	}
+	return !slices.ContainsFunc(f.members, isNamed)
+}
+
+// states returns the state of each key for a file with some entries.
+func (f signerFacts) states(entries []Issuer) (all []signerStatus) {
+	active := f.list.Active()
+	isWanted := func(signer trust.Signer) bool {
+		return slices.ContainsFunc(entries, func(entry Issuer) bool { return f.wants(entry, signer) })
+	}
+	for _, signer := range active {
+		// A stolen key may have listed the key of another issuer under its own name, or a key of a future root CA.
+		keeps := func(other trust.Signer) bool { return other.IssuingKey == signer.IssuingKey && isWanted(other) }
+		wanted := slices.ContainsFunc(active, keeps) || signer.Epoch > f.epoch
+		issuer := f.userOf(signer, f.issuers)
+		all = append(all, signerStatus{Signer: signer, issuer: issuer, state: listedState(wanted, issuer != nil, f.userOf(signer, f.expired) != nil)})
+	}
+	for _, r := range f.issuers {
+		switch signer, listed := f.entryOf(r); {
+		case listed:
+		case isWanted(signer):
+			all = append(all, signerStatus{Signer: signer, issuer: r, state: joining})
+		default:
+			all = append(all, signerStatus{Signer: signer, issuer: r, state: unlisted})
+		}
+	}
+	for _, entry := range entries {
+		isMet := func(s signerStatus) bool { return entry.matches(s.Signer) && (entry.Key != "" || s.issuer != nil) }
+		switch {
+		case slices.ContainsFunc(all, isMet):
+		case entry.Key == "":
+			all = append(all, signerStatus{Signer: trust.Signer{Gateway: entry.Gateway}, entry: entry, state: waiting})
+		default:
+			all = append(all, signerStatus{Signer: trust.Signer{Gateway: entry.Gateway}, entry: entry, state: unknown})
+		}
+	}
+	return all
+}
+
+func listedState(wanted, used, usedByExpired bool) signerState {
+	switch {
+	case wanted && used:
+		return signing
+	case wanted && usedByExpired:
+		return expired
+	case wanted:
+		return unused
+	case used:
+		return dropped
+	}
+	return retired
+}
+
+// present is states without a file.
+func (f signerFacts) present() []signerStatus { return f.states(issuersOf(f.list.Active())) }
+
+// inState returns the keys that are in one of some states.
+func inState(all []signerStatus, states ...signerState) []signerStatus {
+	return slices.DeleteFunc(slices.Clone(all), func(s signerStatus) bool { return !slices.Contains(states, s.state) })
+}
+
+func signersOf(statuses []signerStatus) (signers []trust.Signer) {
+	for _, s := range statuses {
+		signers = append(signers, s.Signer)
+	}
+	return signers
+}
+
+// signerFacts reads the registry.
+func (s *Service) signerFacts() signerFacts {
+	registry := s.cfg.Registry
+	isForeign := func(r *record.Record) bool { return !registry.SameOrganisation(r) }
+	return signerFacts{
+		list:    registry.SignerList(),
+		epoch:   s.cfg.Self.Root.Epoch(),
+		issuers: registry.Issuers(),
+		expired: slices.DeleteFunc(slices.Clone(registry.Expired()), func(r *record.Record) bool { return !r.Issues || isForeign(r) }),
+		members: slices.DeleteFunc(registry.Members(), isForeign),
+	}
+}

@@ -1,0 +1,324 @@
+package acl
+
+import (
+	"context"
+	"errors"
+	"math"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// fileTransaction exists from the commit of a file until the issuer has carried out all of it.
+const fileTransaction = "policy.applying"
+
+const (
+	// changePoll is the interval at which a change looks at the records that it waits for.
+	changePoll = 50 * time.Millisecond
+	// renewalWait is how long a policy waits for running gateways to give up their grants. A gateway that refuses
+	// must not delay the rules that may be meant for it.
+	renewalWait = 15 * time.Second
+	// overdueAfter is the age at which an unfinished transaction is a warning, and no longer delays other commands.
+	overdueAfter = 30 * time.Second
+	// rediscovery is how long after a start a gateway that has not answered may still be running.
+	rediscovery = 5 * time.Second
+	// never is the pause of a loop that waits only for its trigger.
+	never = time.Duration(math.MaxInt64)
+)
+
+var errApplying = errors.New("another file is being applied; try again in a moment")
+
+// transaction is the content of fileTransaction: a file as the signed objects and the ledger rows that it results in
+// (docs/decisions/0019-apply-is-one-transaction.md). The issuer carries out the fields in their order. Each step can
+// be repeated, and none can be refused.
+type transaction struct {
+	Epoch   uint32             `json:"epoch"` // of the root CA
+	Author  declared.Author    `json:"author"`
+	Revoked []trust.IssuingKey `json:"revoked,omitempty"`
+	Closing ca.Step            `json:"closing"`
+	Trial   *trial             `json:"trial,omitempty"`
+	Policy  []byte             `json:"policy,omitempty"` // nil: the policy stays
+	Stamp   trust.PolicyStamp  `json:"stamp"`            // Opening is only for the rules of this policy
+	Opening ca.Step            `json:"opening"`
+	Signers *signerChange      `json:"signers,omitempty"` // nil: Trial has them
+
+	begun  time.Time     // in this run
+	signed chan struct{} // closed when the policy is in effect here
+}
+
+func (t *transaction) isOverdue() bool { return time.Since(t.begun) > overdueAfter }
+
+func (t *transaction) isSigned() bool { return loop.Closed(t.signed) != nil }
+
+// changes is the state of RunChanges.
+type changes struct {
+	trigger loop.Trigger
+	started time.Time
+	load    sync.Once
+
+	mu      sync.Mutex // guards all below
+	current *transaction
+	waits   string // what current waits for
+	failure error  // of the last transaction
+}
+
+// transaction returns the unfinished transaction, or nil.
+func (s *Service) transaction() *transaction {
+	s.changes.load.Do(func() {
+		var t *transaction
+		err := state.LoadJSON(s.cfg.Self.Store, fileTransaction, &t)
+		s.cfg.Report.WarnIf("interrupted apply", "a file may be applied only in part; apply it again", err)
+		if err == nil && t != nil {
+			s.begin(t)
+		}
+	})
+	s.changes.mu.Lock()
+	defer s.changes.mu.Unlock()
+	return s.changes.current
+}
+
+func (s *Service) begin(t *transaction) {
+	t.begun = time.Now()
+	t.signed = make(chan struct{})
+	s.changes.mu.Lock()
+	s.changes.current = t
+	s.changes.waits = "the gateways that lose grants"
+	s.changes.failure = nil
+	s.changes.mu.Unlock()
+	s.changes.trigger.Fire()
+}
+
+// progress returns the values of Status.Applying and Status.ApplyError.
+func (s *Service) progress() (waits, failure string) {
+	s.transaction()
+	s.changes.mu.Lock()
+	defer s.changes.mu.Unlock()
+	if s.changes.failure != nil {
+		failure = s.changes.failure.Error()
+	}
+	return s.changes.waits, failure
+}
+
+func (s *Service) pendingAuthor() declared.Author {
+	if t := s.transaction(); t != nil {
+		return t.Author
+	}
+	return declared.Author{}
+}
+
+// checkNotApplying refuses another policy while a committed policy waits for its turn.
+func (s *Service) checkNotApplying() error {
+	if t := s.transaction(); t != nil && !t.isSigned() {
+		return errApplying
+	}
+	return nil
+}
+
+// RunChanges carries out the committed files, and rolls back the unconfirmed ones, until ctx ends.
+func (s *Service) RunChanges(ctx context.Context) error {
+	for {
+		pause := s.advance(ctx)
+		if s.checkNotApplying() == nil {
+			pause = min(pause, s.superviseTrial(ctx))
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.changes.trigger:
+		case <-time.After(pause):
+		}
+	}
+}
+
+// advance carries out the steps of the transaction that are due, and returns the time until it must run again.
+func (s *Service) advance(ctx context.Context) time.Duration {
+	t := s.transaction()
+	if t == nil {
+		return never
+	}
+	waits, err := s.carryOut(ctx, t)
+	if ctx.Err() != nil || err == nil && waits == "" {
+		return never
+	}
+	pause := changePoll
+	if err != nil {
+		waits = "the end of this error: " + err.Error()
+	}
+	if err != nil || t.isOverdue() {
+		pause = loop.Retry
+		s.cfg.Report.Warn("unfinished apply", "the last file is not wholly applied yet, and this gateway waits for "+waits)
+	}
+	s.changes.mu.Lock()
+	defer s.changes.mu.Unlock()
+	if s.changes.current == t {
+		s.changes.waits = waits
+	}
+	return pause
+}
+
+// carryOut closes first and opens last, so that no packet passes that both the old and the new file deny.
+func (s *Service) carryOut(ctx context.Context, t *transaction) (waits string, _ error) {
+	issuer, err := s.cfg.Membership.ReadyIssuer(ctx)
+	if ctx.Err() != nil {
+		return "", ctx.Err()
+	}
+	if err != nil || issuer.Delegation().Epoch != t.Epoch || s.cfg.Registry.KeyRevoked(issuer.Delegation()) {
+		return "", s.finish(t, nil, errors.New("the key of this issuer was replaced or revoked before the file was wholly applied"))
+	}
+	if !t.isSigned() {
+		if err := s.closeAndSign(ctx, issuer, t); err != nil {
+			return "", err
+		}
+		close(t.signed)
+	}
+	if !t.Opening.IsEmpty() {
+		if !t.Stamp.SameText(s.cfg.Registry.PolicyStamp()) {
+			s.auditAbandoned("other rules")
+			return "", s.finish(t, issuer, errors.New("other rules have replaced those of the file, so its new grants and tickets were not made"))
+		}
+		if names := s.notEnforcing(t.Stamp); len(names) > 0 {
+			return "these gateways to enforce the rules, before it adds grants and tickets: " + strings.Join(names, ", "), nil
+		}
+		if err := s.open(ctx, issuer, t); err != nil {
+			return "", err
+		}
+	}
+	var failure error
+	if t.Signers != nil && s.transaction() == t {
+		failure = s.appoint(ctx, t.Signers.Appointed)
+	}
+	if ctx.Err() != nil {
+		return "", ctx.Err()
+	}
+	return "", s.finish(t, issuer, failure)
+}
+
+func (s *Service) closeAndSign(ctx context.Context, issuer *ca.Issuer, t *transaction) error {
+	if err := s.close(issuer, t); err != nil {
+		return err
+	}
+	if err := s.withdraw(ctx, issuer, t.Closing); err != nil {
+		return err
+	}
+	defer s.cfg.Membership.HoldKeys()()
+	current := s.cfg.Registry.Policy()
+	disowned := s.cfg.Registry.Disowned(current)
+	switch {
+	case t.Policy == nil && disowned: // a new member would refuse the policy of a revoked key
+		return s.signAgain(time.Second)
+	case t.Policy == nil, !t.Stamp.After(current.Stamp) && !disowned:
+		return nil
+	}
+	if t.Trial != nil {
+		if err := s.saveTrial(*t.Trial); err != nil {
+			return err
+		}
+	}
+	defer s.cfg.Listener.PolicyChanged()
+	return s.cfg.Registry.StorePolicy(t.Policy)
+}
+
+// close revokes the keys while the records of their gateways are still known, and then changes the ledger.
+func (s *Service) close(issuer *ca.Issuer, t *transaction) error {
+	defer s.cfg.Membership.HoldKeys()()
+	if t.Signers != nil {
+		if err := s.addSigners(t.Signers.Added); err != nil {
+			return err
+		}
+	}
+	if err := s.revokeKeys(t.Revoked); err != nil {
+		return err
+	}
+	return s.cfg.Membership.Commit(issuer, t.Closing)
+}
+
+// withdraw publishes a committed step, and waits until the running gateways show their narrower certificates.
+func (s *Service) withdraw(ctx context.Context, issuer *ca.Issuer, step ca.Step) error {
+	s.cfg.Membership.Publish(issuer, step)
+	waiting, cancel := context.WithTimeout(ctx, renewalWait)
+	defer cancel()
+	var asked time.Time
+	for {
+		outdated := slices.DeleteFunc(s.cfg.Membership.Outdated(issuer, step.Regranted), func(r *record.Record) bool { return !s.mayRun(r) })
+		if len(outdated) > 0 && time.Since(asked) >= time.Second {
+			s.cfg.Membership.AskToRenew(waiting, issuer, outdated)
+			asked = time.Now()
+		}
+		if len(outdated) == 0 || !loop.Sleep(waiting, changePoll) {
+			return ctx.Err()
+		}
+	}
+}
+
+// mayRun reports whether a gateway answers, or has not had the time to answer.
+func (s *Service) mayRun(r *record.Record) bool {
+	return r.ID == s.cfg.Self.ID || s.cfg.Peers.Alive(r.ID) || time.Since(s.changes.started) < rediscovery
+}
+
+// notEnforcing returns the running gateways that do not enforce the rules of a policy yet. A gateway that is down denies
+// all new connections when it returns, until it has the policy.
+func (s *Service) notEnforcing(stamp trust.PolicyStamp) []string {
+	registry := s.cfg.Registry
+	return peers.Names(slices.DeleteFunc(registry.Members(), func(r *record.Record) bool {
+		enforces := r.Policy.SameText(stamp) && r.Capabilities&record.PolicyNotInForce == 0
+		return enforces || !registry.SameOrganisation(r) || r.Capabilities&record.EnforcesACL == 0 || !s.mayRun(r)
+	}))
+}
+
+func (s *Service) open(ctx context.Context, issuer *ca.Issuer, t *transaction) (err error) {
+	release := s.cfg.Membership.HoldKeys()
+	if s.transaction() == t && t.Stamp.SameText(s.cfg.Registry.PolicyStamp()) {
+		err = s.cfg.Membership.Commit(issuer, t.Opening)
+	} else {
+		err = errors.New("the rules have just changed")
+	}
+	release()
+	if err != nil {
+		return err
+	}
+	s.cfg.Membership.AskToRenew(ctx, issuer, s.cfg.Membership.Outdated(issuer, t.Opening.Regranted))
+	s.cfg.Membership.Publish(issuer, t.Opening)
+	return nil
+}
+
+// finish ends a transaction, unless a later transaction has replaced it. issuer may be nil.
+func (s *Service) finish(t *transaction, issuer *ca.Issuer, failure error) error {
+	defer s.cfg.Membership.HoldKeys()()
+	if s.transaction() != t {
+		return nil
+	}
+	if issuer != nil {
+		if err := s.record(issuer, t.Author); err != nil {
+			return err
+		}
+	}
+	if err := s.cfg.Self.Store.Delete(fileTransaction); err != nil {
+		return err
+	}
+	if !t.isSigned() {
+		close(t.signed)
+	}
+	s.changes.mu.Lock()
+	s.changes.current = nil
+	s.changes.waits = ""
+	s.changes.failure = failure
+	s.changes.mu.Unlock()
+	s.cfg.Report.Set("interrupted apply")
+	s.cfg.Report.WarnIf("unfinished apply", "the last file was not wholly applied", failure)
+	return nil
+}
+
+func (s *Service) auditAbandoned(replacement string) {
+	s.cfg.Report.Audit(telemetry.Policy, s.cfg.Self.Certificate().Gateway, "",
+		"the new grants and tickets of a file are not made, because %s came before all gateways enforced its rules", replacement)
+}

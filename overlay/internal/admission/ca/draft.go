@@ -1,0 +1,276 @@
+package ca
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// SitesRequest is the part of an organisation file that changes the ledger.
+type SitesRequest struct {
+	Sites      []declared.Site // nil: only Revoked changes the members
+	Revoked    []string        // the issuers that lose their keys, and so leave the mesh
+	OnlyClose  bool            // the plan has no opening step
+	NewTickets bool
+	TTL        time.Duration
+
+	Self      *state.Identity
+	Seeds     func() []netip.AddrPort
+	SeedNames []string
+}
+
+// SitesPlan is the result of a SitesRequest on a copy of the ledger.
+type SitesPlan struct {
+	Difference
+	// Closing admits nothing that the ledger did not admit before, and Opening withdraws nothing.
+	Closing, Opening Step
+	NewTickets       []Ticket // for Difference.Tickets; they are valid once Opening is committed
+	Grants           []GrantChange
+	Readmitted       []string // the revoked gateways among those that get a ticket
+	Additions        []declared.Addition
+}
+
+// Step is a change to a ledger as the rows that it has written. Merging rows needs no check, and can be repeated.
+// Its JSON form is stored.
+type Step struct {
+	Rows         rows              `json:"rows"`
+	NextGrant    uint64            `json:"nextGrant,omitempty"`
+	Events       []telemetry.Event `json:"events,omitempty"`       // for the audit log
+	Regranted    []string          `json:"regranted,omitempty"`    // the gateways that need a new certificate
+	StandbySites []string          `json:"standbySites,omitempty"` // whose tickets the other issuers redeem too
+}
+
+// IsEmpty reports whether the step changes nothing.
+func (s Step) IsEmpty() bool { return s.Rows.size() == 0 }
+
+// Commit merges a step into the ledger, and reports whether the ledger lacked it.
+func (i *Issuer) Commit(s Step, now time.Time) (changed bool, _ error) {
+	if err := s.Rows.check(); err != nil {
+		return false, err
+	}
+	err := i.update(now, func(l *ledger) error {
+		before := *l.version
+		l.merge(s.Rows)
+		l.nextGrant = max(l.nextGrant, s.NextGrant)
+		changed = *l.version != before
+		return nil
+	})
+	return changed && err == nil, err
+}
+
+// draft is an issuer with a copy of the ledger, which it never stores. The commands of an issuer run on it with all their checks.
+type draft struct {
+	*Issuer
+	req  SitesRequest
+	now  time.Time
+	plan SitesPlan
+	step Step   // the events and gateways of the step in progress
+	from uint64 // the version of the ledger at which that step has begun
+}
+
+func (i *Issuer) newDraft(req SitesRequest) *draft {
+	i.mu.Lock()
+	l := i.ledger.clone()
+	l.leaves = newLeafLeases(slices.Clone(l.leaves.all))
+	i.mu.Unlock()
+	d := &draft{Issuer: &Issuer{cfg: i.cfg, key: i.key, delegation: i.delegation, mu: new(sync.Mutex), ledger: l}, req: req, now: i.now()}
+	d.catchUpLocked(d.now)
+	d.isDraft = true
+	d.from = *l.version
+	return d
+}
+
+// endsInDraft reports whether a draft has removed the holder of a certificate. The revocation follows the commit.
+func (i *Issuer) endsInDraft(c *trust.Certificate) bool {
+	if !i.isDraft {
+		return false
+	}
+	if c.Ephemeral {
+		t := i.ledger.tickets.rows[hex.EncodeToString(c.Ticket[:])]
+		return t != nil && t.Cancelled
+	}
+	return i.ledger.members.rows[originOf(c)].removed()
+}
+
+// heldLocked returns the prefixes of a certificate that another site cannot get. A draft counts on the member to fetch
+// its next certificate before the opening step.
+func (i *Issuer) heldLocked(c *trust.Certificate) []netip.Prefix {
+	m := i.ledger.members.rows[originOf(c)]
+	if !i.isDraft || m == nil {
+		return c.Prefixes()
+	}
+	return slices.DeleteFunc(slices.Clone(c.Prefixes()), func(p netip.Prefix) bool { return m.Grants[p].withdrawn() })
+}
+
+// PlanSites runs a request on a copy of the ledger, and changes nothing.
+func (i *Issuer) PlanSites(ctx context.Context, req SitesRequest) (SitesPlan, error) {
+	d := i.newDraft(req)
+	before := d.admittedLocked(d.now)
+	var err error
+	if d.plan.Difference, err = before.compare(req); err != nil {
+		return SitesPlan{}, err
+	}
+	narrower, further := before.splitGrants(d.plan.Granted)
+	if err := d.close(ctx, narrower); err != nil {
+		return SitesPlan{}, err
+	}
+	if d.plan.Closing = d.endStep(); req.OnlyClose {
+		return d.plan, nil
+	}
+	if err := d.open(ctx, further); err != nil {
+		return SitesPlan{}, err
+	}
+	d.plan.Opening = d.endStep()
+	d.plan.Additions = declared.Additions(before.sites(), d.admittedLocked(d.now).sites())
+	return d.plan, nil
+}
+
+// splitGrants separates the prefixes that lie within a present grant of their gateway. These open nothing, and belong
+// into the certificate that withdraws the wider prefix.
+func (a admitted) splitGrants(granted []declared.Gateway) (narrower, further []declared.Gateway) {
+	for _, g := range granted {
+		outside := cidr.Without(g.Prefixes, a.members[g.Name].Prefixes)
+		narrower = append(narrower, declared.Gateway{Name: g.Name, Prefixes: g.Without(declared.Gateway{Prefixes: outside}).Prefixes})
+		g.Prefixes = outside
+		further = append(further, g)
+	}
+	return slices.DeleteFunc(narrower, declared.Gateway.IsEmpty), slices.DeleteFunc(further, declared.Gateway.IsEmpty)
+}
+
+func (d *draft) endStep() Step {
+	step := d.step
+	step.Rows = d.ledger.between(d.from, *d.ledger.version)
+	step.NextGrant = d.ledger.nextGrant
+	d.step = Step{}
+	d.from = *d.ledger.version
+	return step
+}
+
+func (d *draft) audit(kind telemetry.Kind, gateway, site, format string, args ...any) {
+	d.step.Events = append(d.step.Events, telemetry.Event{Kind: kind, Gateway: gateway, Site: site, Text: fmt.Sprintf(format, args...)})
+}
+
+// each calls change for the items of a list, until the first error or the end of ctx.
+func each[T any](ctx context.Context, items []T, change func(T) error) error {
+	for _, item := range items {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := change(item); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *draft) close(ctx context.Context, narrower []declared.Gateway) error {
+	for _, t := range d.plan.Cancelled {
+		d.ledger.cancel(t.ID)
+		d.audit(telemetry.Ticket, t.Gateway, t.Site, "%.8s cancelled", t.ID)
+	}
+	for _, p := range d.plan.DeletedPools {
+		d.ledger.setPool(p, true, d.now)
+	}
+	if err := each(ctx, d.plan.Removed, d.remove); err != nil {
+		return err
+	}
+	if err := each(ctx, d.plan.Withdrawn, d.withdraw); err != nil {
+		return err
+	}
+	for _, s := range d.req.Sites {
+		for _, p := range s.Pools {
+			d.ledger.setPool(declared.SitePool{Site: s.Name, Pool: p}, false, d.now)
+		}
+	}
+	return each(ctx, narrower, d.grant)
+}
+
+func (d *draft) open(ctx context.Context, further []declared.Gateway) error {
+	if err := each(ctx, further, d.grant); err != nil || len(d.plan.Tickets) == 0 {
+		return err
+	}
+	revoked := d.ledger.removedGateways()
+	seeds := d.req.Seeds()
+	return each(ctx, d.plan.Tickets, func(r TicketRequest) error {
+		if r.Uses == 0 && revoked[r.Gateway] {
+			d.plan.Readmitted = append(d.plan.Readmitted, r.Gateway)
+		}
+		if err := d.newTicket(r, seeds); err != nil {
+			return fmt.Errorf("ticket for %s: %w", r.Gateway, err)
+		}
+		return nil
+	})
+}
+
+func (d *draft) remove(m Member) error {
+	if _, err := d.Remove(m.Gateway, d.req.Self.Certificate().Identity, d.now); err != nil {
+		return fmt.Errorf("gateway %s is in no site: %w", m.Gateway, err)
+	}
+	d.audit(telemetry.Removed, m.Gateway, m.Site, "removed here")
+	return nil
+}
+
+func requestFor(g declared.Gateway) WidenRequest {
+	return WidenRequest{Gateway: g.Name, Prefixes: g.Prefixes, Roles: Roles{g.Relay, g.Exit, g.Domains}}
+}
+
+func (d *draft) withdraw(lost declared.Gateway) error {
+	change, _, err := d.Narrow(requestFor(lost))
+	if err != nil {
+		return fmt.Errorf("gateway %s: %w", lost.Name, err)
+	}
+	d.regranted(change, "gives up", lost.Prefixes)
+	change.ChangedRoles = Roles{} // the configuration of the gateway needs nothing for them
+	d.plan.Grants = append(d.plan.Grants, change)
+	return nil
+}
+
+func (d *draft) grant(gained declared.Gateway) error {
+	change, _, err := d.Widen(requestFor(gained), d.now)
+	if err != nil {
+		return fmt.Errorf("gateway %s: %w", gained.Name, err)
+	}
+	d.regranted(change, "granted", change.Added)
+	d.plan.Grants = append(d.plan.Grants, change)
+	return nil
+}
+
+func (d *draft) regranted(change GrantChange, verb string, prefixes []netip.Prefix) {
+	d.step.Regranted = append(d.step.Regranted, change.Gateway)
+	if len(prefixes) > 0 {
+		d.audit(telemetry.Certified, change.Gateway, change.Site, "%s %v", verb, prefixes)
+	}
+	if roles := change.ChangedRoles.String(); roles != "" {
+		d.audit(telemetry.Certified, change.Gateway, change.Site, "%s %s", verb, roles)
+	}
+}
+
+func (d *draft) newTicket(r TicketRequest, seeds []netip.AddrPort) error {
+	if r.Pool.IsValid() && d.cfg.Registry != nil {
+		if err := CheckPool(r.Pool, d.cfg.Registry.Members()); err != nil {
+			return err
+		}
+	}
+	r.TTL = d.req.TTL
+	ticket, err := d.NewTicket(r, d.req.Self, seeds, d.now, d.req.SeedNames...)
+	if err != nil {
+		return err
+	}
+	t := ticket.Parsed
+	d.plan.NewTickets = append(d.plan.NewTickets, ticket)
+	if t.Ephemeral && t.Reusable() {
+		d.step.StandbySites = append(d.step.StandbySites, t.Site)
+	}
+	d.audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %v", t.ID[:], t.Prefixes)
+	return nil
+}

@@ -1,0 +1,57 @@
+package ca
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+)
+
+// poolRow is the row of a pool that a file has declared, under its description. Such a pool exists until it is deleted,
+// whatever becomes of its tickets.
+type poolRow struct {
+	declared.SitePool
+	Changed int64 `json:"changed"` // Unix time
+	Deleted bool  `json:"deleted,omitempty"`
+}
+
+// join keeps the later change, and of two at the same time the deletion.
+func (p poolRow) join(other poolRow) poolRow {
+	if cmp.Or(cmp.Compare(other.Changed, p.Changed), compareBools(other.Deleted, p.Deleted)) > 0 {
+		return other
+	}
+	return p
+}
+
+func (p poolRow) check(name string) error {
+	if name != p.String() || p.Prefix != p.Prefix.Masked() {
+		return fmt.Errorf("%.100q is invalid", name)
+	}
+	return nil
+}
+
+// declaredPools returns the pools that are not deleted.
+func (l *ledger) declaredPools() (pools []declared.SitePool) {
+	for _, p := range l.pools.rows {
+		if !p.Deleted {
+			pools = append(pools, p.SitePool)
+		}
+	}
+	return pools
+}
+
+// setPool declares or deletes a pool. The change wins over the row even if the clock was ahead before.
+func (l *ledger) setPool(p declared.SitePool, deleted bool, now time.Time) {
+	if old, known := l.pools.rows[p.String()]; !known || old.Deleted != deleted {
+		l.pools.put(p.String(), poolRow{p, max(now.Unix(), old.Changed+1), deleted})
+	}
+}
+
+func poolOf(t TicketStatus) declared.SitePool {
+	p := declared.SitePool{Site: t.Site, Pool: declared.Pool{Name: t.Gateway, Ephemeral: t.Ephemeral, Leaf: t.Leaf}}
+	if t.Pooled {
+		p.Prefix = t.Prefixes[0]
+	}
+	return p
+}

@@ -1,0 +1,116 @@
+package ca
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+)
+
+// admitted is all that the ledger admits to the mesh, in the terms of the organisation file.
+type admitted struct {
+	members map[string]Member // the newest permanent machine of each name, with the grants of its next certificate
+	tickets []TicketStatus    // open, for one permanent gateway
+	pools   map[declared.SitePool]bool
+	// poolTickets are the reusable and the ephemeral tickets, also the closed and the cancelled ones.
+	poolTickets map[declared.SitePool][]poolTicket
+}
+
+type poolTicket struct {
+	TicketStatus
+	usable    bool // it has uses and time left
+	cancelled bool
+}
+
+// Sites returns the sites of a file for which PlanSites finds no difference.
+func (i *Issuer) Sites() []declared.Site {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.admittedLocked(i.now()).sites()
+}
+
+func (i *Issuer) admittedLocked(now time.Time) admitted {
+	l := i.ledger
+	a := admitted{members: make(map[string]Member), pools: make(map[declared.SitePool]bool), poolTickets: make(map[declared.SitePool][]poolTicket)}
+	for _, m := range i.membersLocked() {
+		if row := l.members.rows[m.origin()]; row.live() && !m.Ephemeral {
+			m.Prefixes = cidr.Normalize(row.prefixes())
+			m.Roles = rolesIn(i.nextRolesLocked(row))
+		}
+		if !m.Ephemeral {
+			a.members[m.Gateway] = m
+		}
+	}
+	for _, p := range l.declaredPools() {
+		a.pools[p] = true
+	}
+	var all []TicketStatus
+	for _, id := range slices.Sorted(maps.Keys(l.tickets.rows)) {
+		all = append(all, l.tickets.rows[id].status(id))
+	}
+	inUse := i.ticketsInUseLocked(now)
+	for _, t := range i.describeLocked(all) {
+		row := l.tickets.rows[t.ID]
+		usable := t.Used.IsZero() && !now.After(t.Expiry)
+		switch {
+		case t.SitePrefix != "":
+		case t.Uses != 0 || t.Ephemeral:
+			pool := poolOf(t)
+			a.poolTickets[pool] = append(a.poolTickets[pool], poolTicket{t, usable, row.Cancelled})
+			if !row.Cancelled && (usable || t.Ephemeral && inUse[t.ID]) {
+				a.pools[pool] = true
+			}
+		case t.Pooled: // the address of a single-use ticket for a pool is not known yet
+		case usable && !row.Cancelled && !t.Orphaned:
+			a.tickets = append(a.tickets, t)
+		}
+	}
+	return a
+}
+
+func (a admitted) sites() []declared.Site {
+	sites := make(map[string]*declared.Site)
+	site := func(name string) *declared.Site {
+		if sites[name] == nil {
+			sites[name] = &declared.Site{Name: name}
+		}
+		return sites[name]
+	}
+	for p := range a.pools {
+		site(p.Site).Pools = append(site(p.Site).Pools, p.Pool)
+	}
+	listed := make(map[string]bool)
+	for _, m := range a.members {
+		listed[m.Gateway] = true
+		if s := site(m.Site); !m.PooledIn(*s) {
+			s.Gateways = append(s.Gateways, m.declared())
+		}
+	}
+	for _, t := range a.tickets {
+		if !listed[t.Gateway] {
+			listed[t.Gateway] = true
+			site(t.Site).Gateways = append(site(t.Site).Gateways, t.declared())
+		}
+	}
+	out := make([]declared.Site, 0, len(sites))
+	for _, s := range sites {
+		out = append(out, *s)
+	}
+	declared.Sort(out)
+	return out
+}
+
+// PooledIn reports whether a pool of the site accounts for the member.
+func (m Member) PooledIn(s declared.Site) bool {
+	return m.Site == s.Name && !m.Issuer && !m.Ephemeral && s.Pooled(m.Gateway)
+}
+
+func (m Member) declared() declared.Gateway {
+	return declared.Gateway{Name: m.Gateway, Prefixes: m.Prefixes, Relay: m.Roles.Relay, Exit: m.Roles.Exit, Domains: m.Roles.Domains}
+}
+
+func (t TicketStatus) declared() declared.Gateway {
+	return declared.Gateway{Name: t.Gateway, Prefixes: t.Prefixes, Relay: t.Relay, Exit: t.Exit, Domains: t.Domains}
+}

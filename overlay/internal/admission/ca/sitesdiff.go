@@ -1,0 +1,162 @@
+package ca
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// Difference is what turns the members and tickets of the ledger into those of a file.
+type Difference struct {
+	Cancelled    []TicketStatus
+	Removed      []Member
+	DeletedPools []declared.SitePool
+	Withdrawn    []declared.Gateway // the prefixes and roles that each gateway loses
+	Granted      []declared.Gateway // and those that it gains
+	Tickets      []TicketRequest
+}
+
+// differ compares what the ledger admits with a SitesRequest.
+type differ struct {
+	admitted
+	req  SitesRequest
+	kept map[string]bool // the names of members, and the IDs of tickets
+	Difference
+}
+
+func (a admitted) compare(req SitesRequest) (Difference, error) {
+	d := differ{admitted: a, req: req, kept: make(map[string]bool)}
+	open := make(map[string][]TicketStatus)
+	for _, t := range a.tickets {
+		open[t.Gateway] = append(open[t.Gateway], t)
+	}
+	sites := make(map[string]declared.Site)
+	for _, s := range req.Sites {
+		sites[s.Name] = s
+		for _, g := range s.Gateways {
+			if err := d.compareGateway(s.Name, g, open[g.Name]); err != nil {
+				return Difference{}, err
+			}
+		}
+		for _, p := range s.Pools {
+			d.comparePool(declared.SitePool{Site: s.Name, Pool: p})
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(a.members)) {
+		m := a.members[name]
+		isListed := req.Sites == nil || d.kept[name] || m.PooledIn(sites[m.Site])
+		if !isListed || slices.Contains(req.Revoked, name) {
+			d.Removed = append(d.Removed, m)
+			continue
+		}
+		for _, t := range open[name] { // of meshd replace
+			d.kept[t.ID] = true
+		}
+	}
+	if req.Sites != nil {
+		d.cancelUnlisted(sites)
+	}
+	return d.Difference, nil
+}
+
+func (d *differ) redeemable(t TicketStatus) bool {
+	return !t.Orphaned && !slices.Contains(d.req.Revoked, t.Issuer)
+}
+
+func (d *differ) compareGateway(site string, want declared.Gateway, open []TicketStatus) error {
+	m, joined := d.members[want.Name]
+	if joined && !slices.Contains(d.req.Revoked, want.Name) {
+		if m.Site != site {
+			return fmt.Errorf("gateway %s is of site %s, and cannot move to %s: give the gateway a new name", want.Name, m.Site, site)
+		}
+		d.kept[want.Name] = true
+		d.compareGrants(m.declared(), want)
+		return nil
+	}
+	hasTicket := false
+	for _, t := range open {
+		fits := t.Site == site && want.Equal(t.declared())
+		if fits && !joined && !d.req.NewTickets && d.redeemable(t) {
+			d.kept[t.ID] = true
+			hasTicket = true
+		}
+	}
+	if !hasTicket {
+		d.Tickets = append(d.Tickets, TicketRequest{
+			Site: site, Gateway: want.Name, Prefixes: want.Prefixes, Relay: want.Relay, Exit: want.Exit, Domains: want.Domains,
+		})
+	}
+	return nil
+}
+
+func (d *differ) compareGrants(have, want declared.Gateway) {
+	gained := want.Without(have)
+	lost := have.Without(want)
+	lost.Prefixes = slices.DeleteFunc(lost.Prefixes, func(p netip.Prefix) bool { return cidr.CoveredBy(p, gained.Prefixes) }) // the wider grant replaces it
+	if !lost.IsEmpty() {
+		d.Withdrawn = append(d.Withdrawn, lost)
+	}
+	if !gained.IsEmpty() {
+		d.Granted = append(d.Granted, gained)
+	}
+}
+
+// comparePool makes a ticket for a new pool, and in place of a ticket that has ended early. A ticket that has only
+// expired is no difference, because the pool is what the file declares.
+func (d *differ) comparePool(p declared.SitePool) {
+	var hasTicket, endedEarly bool
+	for _, t := range d.poolTickets[p] {
+		if t.usable && (t.cancelled || !d.redeemable(t.TicketStatus)) {
+			endedEarly = true
+			continue
+		}
+		d.kept[t.ID] = true
+		hasTicket = hasTicket || t.usable
+	}
+	hadTicket := slices.ContainsFunc(d.poolTickets[p], func(t poolTicket) bool { return !t.cancelled })
+	isNew := !d.pools[p] && !hadTicket
+	if !hasTicket && (isNew || endedEarly || d.req.NewTickets) {
+		d.Tickets = append(d.Tickets, TicketRequest{
+			Site: p.Site, Gateway: p.Name, Pool: p.Prefix, Ephemeral: p.Ephemeral, Leaf: p.Leaf, Uses: trust.UnlimitedUses,
+		})
+	}
+}
+
+// cancelUnlisted deletes the pools that the file leaves out, and cancels the tickets that no entry has kept. The
+// cancellation of an ephemeral ticket revokes its members, also after the ticket has expired.
+func (d *differ) cancelUnlisted(sites map[string]declared.Site) {
+	d.Cancelled = slices.DeleteFunc(slices.Clone(d.tickets), func(t TicketStatus) bool { return d.kept[t.ID] })
+	byName := func(a, b declared.SitePool) int { return cmp.Compare(a.String(), b.String()) }
+	for _, p := range slices.SortedFunc(maps.Keys(d.pools), byName) {
+		if !slices.Contains(sites[p.Site].Pools, p.Pool) {
+			d.DeletedPools = append(d.DeletedPools, p)
+		}
+		for _, t := range d.poolTickets[p] {
+			if !d.kept[t.ID] && !t.cancelled && (t.usable || t.Ephemeral) {
+				d.Cancelled = append(d.Cancelled, t.TicketStatus)
+			}
+		}
+	}
+}
+
+// Reversible reports whether declared.Undo returns to the state before the difference. A ticket that an equal ticket
+// replaces counts as the same ticket.
+func (d Difference) Reversible() bool {
+	isLost := func(old TicketStatus) bool {
+		return old.Ephemeral || !slices.ContainsFunc(d.Tickets, func(r TicketRequest) bool { return r.replaces(old) })
+	}
+	return len(d.Removed)+len(d.DeletedPools)+len(d.Withdrawn) == 0 && !slices.ContainsFunc(d.Cancelled, isLost)
+}
+
+func (r TicketRequest) replaces(old TicketStatus) bool {
+	if r.Uses != 0 {
+		return poolOf(old) == declared.SitePool{Site: r.Site, Pool: declared.Pool{Name: r.Gateway, Prefix: r.Pool, Ephemeral: r.Ephemeral, Leaf: r.Leaf}}
+	}
+	return r.Site == old.Site && old.declared().Equal(declared.Gateway{Name: r.Gateway, Prefixes: r.Prefixes, Relay: r.Relay, Exit: r.Exit, Domains: r.Domains})
+}

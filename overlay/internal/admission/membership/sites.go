@@ -1,0 +1,86 @@
+package membership
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+)
+
+// parallelRenewals is how many members are told at once to fetch a new certificate.
+const parallelRenewals = 16
+
+// PlanSites is ca.Issuer.PlanSites with the identity and the endpoints of this gateway.
+func (s *Service) PlanSites(ctx context.Context, i *ca.Issuer, req ca.SitesRequest) (ca.SitesPlan, error) {
+	req.Self = s.self
+	req.SeedNames = s.seedNames
+	req.Seeds = func() []netip.AddrPort {
+		s.listener.AwaitPortMapping()
+		return s.listener.Endpoints()
+	}
+	return i.PlanSites(ctx, req)
+}
+
+// Commit merges a step into the ledger. Publish then tells the mesh.
+func (s *Service) Commit(i *ca.Issuer, step ca.Step) error {
+	if step.IsEmpty() {
+		return nil
+	}
+	changed, err := i.Commit(step, s.self.Now())
+	if changed {
+		for _, e := range step.Events {
+			s.report.Audit(e.Kind, e.Gateway, e.Site, "%s", e.Text)
+		}
+		s.ledgerChanged()
+	}
+	return err
+}
+
+// Publish signs the revocations that a committed step calls for, and has the other issuers fetch its tickets.
+func (s *Service) Publish(i *ca.Issuer, step ca.Step) {
+	if step.IsEmpty() {
+		return
+	}
+	s.report.WarnIf("revocations", "removed gateways are not revoked", s.publishRevocations(i))
+	if len(step.StandbySites) > 0 {
+		s.replicateToStandbys(i, strings.Join(step.StandbySites, ","))
+	}
+}
+
+// Outdated returns those of some gateways whose records do not show the grants of the ledger.
+func (s *Service) Outdated(i *ca.Issuer, gateways []string) []*record.Record {
+	return slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool {
+		c := r.Chain.Certificate
+		isNamed := slices.Contains(gateways, c.Gateway) && s.registry.SameOrganisation(r)
+		return !isNamed || sameGrants(i.NextGrants(c), c.Prefixes()) && i.HasCurrentRoles(c)
+	})
+}
+
+// AskToRenew tells the running gateways among some gateways to fetch their next certificates. Upkeep repeats a failed request.
+func (s *Service) AskToRenew(ctx context.Context, i *ca.Issuer, gateways []*record.Record) {
+	var g errgroup.Group
+	g.SetLimit(parallelRenewals)
+	for _, r := range gateways {
+		if r.ID == s.self.ID || s.peers.Alive(r.ID) {
+			g.Go(func() error { return s.deliverGrants(ctx, i, r.ID, i.NextGrants(r.Chain.Certificate)) })
+		}
+	}
+	if err := g.Wait(); err != nil {
+		s.report.Log.Debug("new certificate not delivered", "err", err)
+	}
+}
+
+// SaveHistory stores a history in the ledger, and has the other issuers fetch it.
+func (s *Service) SaveHistory(i *ca.Issuer, h declared.History) error {
+	if h.Version == i.History().Version {
+		return nil
+	}
+	defer s.ledgerChanged()
+	return i.SaveHistory(h, s.self.Now())
+}

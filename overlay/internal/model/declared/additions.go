@@ -1,0 +1,66 @@
+package declared
+
+import "slices"
+
+// Addition is what a file has added to a site, for the rollback of that file. Its JSON form is stored.
+type Addition struct {
+	Gateway string    `json:"gateway,omitempty"`
+	Before  *Gateway  `json:"before,omitempty"` // the earlier grants of Gateway; nil if the gateway is new
+	Pool    *SitePool `json:"pool,omitempty"`
+}
+
+// Additions returns the gateways and pools of after that before lacks or has with other grants.
+func Additions(before, after []Site) (additions []Addition) {
+	gateways := make(map[string]Gateway)
+	pools := make(map[SitePool]bool)
+	for _, s := range before {
+		for _, g := range s.Gateways {
+			gateways[g.Name] = g
+		}
+		for _, p := range s.Pools {
+			pools[SitePool{s.Name, p}] = true
+		}
+	}
+	for _, s := range after {
+		for _, g := range s.Gateways {
+			if had, known := gateways[g.Name]; !known {
+				additions = append(additions, Addition{Gateway: g.Name})
+			} else if !had.Equal(g) {
+				additions = append(additions, Addition{Gateway: g.Name, Before: &had})
+			}
+		}
+		for _, p := range s.Pools {
+			if pool := (SitePool{s.Name, p}); !pools[pool] {
+				additions = append(additions, Addition{Pool: &pool})
+			}
+		}
+	}
+	return additions
+}
+
+// Undo returns the sites without some additions. Of several additions to one gateway, the first has its original grants.
+func Undo(sites []Site, additions []Addition) []Site {
+	original := make(map[string]*Gateway)
+	added := make(map[SitePool]bool)
+	for _, a := range slices.Backward(additions) {
+		if a.Pool != nil {
+			added[*a.Pool] = true
+		} else {
+			original[a.Gateway] = a.Before
+		}
+	}
+	out := []Site{}
+	for _, s := range sites {
+		kept := Site{Name: s.Name}
+		for _, g := range s.Gateways {
+			if before, changed := original[g.Name]; !changed {
+				kept.Gateways = append(kept.Gateways, g)
+			} else if before != nil {
+				kept.Gateways = append(kept.Gateways, *before)
+			}
+		}
+		kept.Pools = slices.DeleteFunc(slices.Clone(s.Pools), func(p Pool) bool { return added[SitePool{s.Name, p}] })
+		out = append(out, kept)
+	}
+	return out
+}

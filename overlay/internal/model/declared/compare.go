@@ -1,0 +1,128 @@
+package declared
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+)
+
+// Source says where the ACL of a description stands, for messages.
+type Source struct {
+	File    string
+	ACLLine int // the line of the file at which the ACL begins; zero counts from the ACL's own first line
+}
+
+// Parse reads an ACL that stands there.
+func (s Source) Parse(acl string) (*policy.File, error) {
+	if s.ACLLine == 0 {
+		return policy.ParseFile("acl", acl)
+	}
+	return policy.ParsePart(s.File, acl, s.ACLLine)
+}
+
+// Comparison is the result of Compare.
+type Comparison struct {
+	Changes     []Change
+	Connections []policy.Change
+	Warnings    []string
+	Digest      string
+}
+
+// Incomplete is the warning about a list of connections that policy.Diff has cut short.
+const Incomplete = "the list of connections is not complete, because the members and rules have too many combinations"
+
+// Compare checks a description without a mesh, and returns its differences to an earlier description. Stand-ins take the
+// place of the other organisations.
+func Compare(ctx context.Context, before, after Organisation, beforeSource, afterSource Source) (Comparison, error) {
+	if before.Name != after.Name {
+		return Comparison{}, fmt.Errorf("%s is for organisation %s, and %s is for %s", beforeSource.File, before.Name, afterSource.File, after.Name)
+	}
+	old, errOld := beforeSource.Parse(before.ACL)
+	next, errNext := afterSource.Parse(after.ACL)
+	if err := errors.Join(errOld, errNext); err != nil {
+		return Comparison{}, err
+	}
+	out := Comparison{Changes: Changes(before, after), Digest: after.Boundary.Digest(next.Text, after.Name)}
+	if after.Sites == nil {
+		after.Sites = before.Sites
+	}
+	if before.Sites == nil {
+		before.Sites = after.Sites
+	}
+	if after.Sites == nil {
+		out.Warnings = []string{"neither file has sites, so the names, the tests and the connections are not checked"}
+		return out, nil
+	}
+	others := standIns(before, after, old, next)
+	was, is := before.mesh(others), after.mesh(others)
+	if unknown := is.UnknownNames(slices.Concat(next.Rules, next.Tests)); len(unknown) > 0 {
+		return out, fmt.Errorf("%s: the file has no %s: correct the name or delete its rules, or write site:ORGANISATION/NAME for a site of another organisation",
+			afterSource.File, strings.Join(unknown, ", "))
+	}
+	warnings, err := next.Check(ctx, is)
+	if err != nil {
+		return out, err
+	}
+	var complete bool
+	out.Warnings = warnings
+	out.Connections, complete = policy.Diff(ctx, before.state(was, old), after.state(is, next))
+	for i, c := range out.Connections {
+		out.Connections[i].From = standInAddress.ReplaceAllString(c.From, "")
+		out.Connections[i].To = standInAddress.ReplaceAllString(c.To, "")
+	}
+	if !complete {
+		out.Warnings = append(out.Warnings, Incomplete)
+	}
+	return out, ctx.Err()
+}
+
+// state returns an argument of policy.Diff, whose rules end with the default verdict.
+func (o Organisation) state(m policy.Mesh, acl *policy.File) policy.State {
+	return policy.State{Mesh: m, Rules: slices.Concat(acl.Rules, o.Boundary.Rules(o.Name)), Imports: withStandIns(o.Boundary.Imports)}
+}
+
+// mesh returns the members of the description, and some others.
+func (o Organisation) mesh(others []policy.Member) policy.Mesh {
+	m := policy.Mesh{Organisation: o.Name, Internet: site.Internet, Members: slices.Clone(others)}
+	add := func(member policy.Member) {
+		member.Default = o.Boundary.Rules(o.Name)
+		member.HasDocument = true
+		m.Members = append(m.Members, member)
+	}
+	for _, s := range o.Sites {
+		for _, g := range s.Gateways {
+			member := newMember(o.Name, s.Name, g.Name, g.Prefixes)
+			member.Domains = g.Domains
+			if g.Exit {
+				member.NotInternet = cidr.Normalize(slices.Concat(site.Private, g.Prefixes))
+			}
+			add(member)
+		}
+		for _, p := range s.Pools {
+			member := newMember(o.Name, s.Name, SitePool{s.Name, p}.String(), nil)
+			if p.Prefix.IsValid() {
+				member = newMember(o.Name, s.Name, member.Gateway, []netip.Prefix{p.Prefix})
+			}
+			member.Standalone = true
+			add(member)
+		}
+	}
+	return m
+}
+
+func newMember(organisation, site, gateway string, granted []netip.Prefix) policy.Member {
+	overlay := trust.OverlayAddr(trust.MeshID{}, organisation, sha256.Sum256([]byte(gateway)))
+	return policy.Member{
+		Organisation: organisation, Site: site, Gateway: gateway, Overlay: overlay,
+		Granted: granted, Prefixes: append(slices.Clone(granted), cidr.Host(overlay)),
+	}
+}

@@ -1,0 +1,106 @@
+// Package declared is an organisation as its file describes it (docs/reference/organisation-file.md). It compares two
+// such descriptions, and keeps the history by which an issuer recognises a stale file. It is pure.
+package declared
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+)
+
+// Organisation is the content of a file.
+type Organisation struct {
+	Name     string
+	Issuers  []string
+	Boundary policy.Boundary
+	ACL      string
+	Sites    []Site // nil: the file says nothing about membership
+}
+
+// Site is overlay.DeclaredSite.
+type Site struct {
+	Name     string
+	Gateways []Gateway
+	Pools    []Pool
+}
+
+// Gateway is a permanent member, or a ticket for such a member. Its JSON form is stored.
+type Gateway struct {
+	Name     string         `json:"name"`
+	Prefixes []netip.Prefix `json:"prefixes,omitempty"`
+	Relay    bool           `json:"relay,omitempty"`
+	Exit     bool           `json:"exit,omitempty"`
+	Domains  []string       `json:"domains,omitempty"`
+}
+
+// Pool is overlay.DeclaredPool. Its JSON form is stored.
+type Pool struct {
+	Name      string       `json:"name"`
+	Prefix    netip.Prefix `json:"prefix,omitzero"`
+	Ephemeral bool         `json:"ephemeral,omitempty"`
+	Leaf      bool         `json:"leaf,omitempty"`
+}
+
+// SitePool identifies a pool. Its JSON form is stored.
+type SitePool struct {
+	Site string `json:"site"`
+	Pool
+}
+
+// String names the pool with all its settings.
+func (p SitePool) String() string {
+	text := "pool " + p.Name + " of site " + p.Site
+	if p.Prefix.IsValid() {
+		text += " with " + p.Prefix.String()
+	}
+	switch {
+	case p.Leaf:
+		text += " for leaves"
+	case p.Ephemeral:
+		text += " for ephemeral members"
+	}
+	return text
+}
+
+// Without returns the prefixes and roles that g has and other lacks.
+func (g Gateway) Without(other Gateway) Gateway {
+	return Gateway{
+		Name:     g.Name,
+		Prefixes: subtract(g.Prefixes, other.Prefixes),
+		Relay:    g.Relay && !other.Relay,
+		Exit:     g.Exit && !other.Exit,
+		Domains:  subtract(g.Domains, other.Domains),
+	}
+}
+
+// IsEmpty reports whether the gateway has neither a prefix nor a role.
+func (g Gateway) IsEmpty() bool { return len(g.Prefixes)+len(g.Domains) == 0 && !g.Relay && !g.Exit }
+
+// Equal ignores the order of prefixes and domains.
+func (g Gateway) Equal(other Gateway) bool {
+	return g.Name == other.Name && g.Without(other).IsEmpty() && other.Without(g).IsEmpty()
+}
+
+func subtract[T comparable](all, gone []T) []T {
+	return slices.DeleteFunc(slices.Clone(all), func(v T) bool { return slices.Contains(gone, v) })
+}
+
+// Pooled reports whether a permanent member of the site with a name is of one of its pools.
+func (s Site) Pooled(gateway string) bool {
+	return slices.ContainsFunc(s.Pools, func(p Pool) bool {
+		number, named := strings.CutPrefix(gateway, p.Name+"-")
+		return named && !p.Ephemeral && strings.Trim(number, "0123456789") == ""
+	})
+}
+
+// Sort orders the sites, and the gateways and pools of each site.
+func Sort(sites []Site) {
+	slices.SortFunc(sites, func(a, b Site) int { return cmp.Compare(a.Name, b.Name) })
+	for _, s := range sites {
+		slices.SortFunc(s.Gateways, func(a, b Gateway) int { return cmp.Compare(a.Name, b.Name) })
+		slices.SortFunc(s.Pools, func(a, b Pool) int { return cmp.Compare(SitePool{Pool: a}.String(), SitePool{Pool: b}.String()) })
+	}
+}

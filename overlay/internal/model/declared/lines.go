@@ -1,0 +1,169 @@
+package declared
+
+import (
+	"crypto/sha256"
+	"encoding/base64"
+	"slices"
+	"strings"
+)
+
+// Line is one statement about an organisation, such as a rule or a grant. The layout of a file does not change its lines.
+type Line struct {
+	Text   string
+	Holder string // the gateway or pool that the line is about, if any
+	isACL  bool   // only the order of these lines has a meaning
+}
+
+// LineID is a hash of a Line.
+type LineID string
+
+// aclMark begins the ID of a line of the ACL. Base64 does not have this character.
+const aclMark = "."
+
+// ID returns the hash of the line.
+func (l Line) ID() LineID {
+	sum := sha256.Sum256([]byte(l.Text))
+	id := base64.RawStdEncoding.EncodeToString(sum[:6])
+	if l.isACL {
+		return LineID(aclMark + id)
+	}
+	return LineID(id)
+}
+
+// IDs returns the hashes of some lines.
+func IDs(lines []Line) []LineID {
+	ids := make([]LineID, len(lines))
+	for i, l := range lines {
+		ids[i] = l.ID()
+	}
+	return ids
+}
+
+// Lines returns all statements about the organisation.
+func (o Organisation) Lines() (lines []Line) {
+	add := func(holder string, words ...string) {
+		lines = append(lines, Line{Text: strings.Join(words, " "), Holder: holder})
+	}
+	for _, name := range o.Issuers {
+		add("", "issuer", name)
+	}
+	if o.Boundary.Deny {
+		add("", "default: deny")
+	} else {
+		add("", "default: allow")
+	}
+	if o.Boundary.Imports == nil {
+		add("", "import everything")
+	}
+	for _, i := range o.Boundary.Imports {
+		add("", "import", strings.Replace(strings.TrimSuffix(i.String(), "@"), "@", " from ", 1))
+	}
+	for line := range strings.Lines(o.ACL) {
+		rule, _, _ := strings.Cut(line, "#")
+		if words := strings.Fields(rule); len(words) > 0 {
+			lines = append(lines, Line{Text: strings.Join(words, " "), isACL: true})
+		}
+	}
+	for _, s := range o.Sites {
+		for _, g := range s.Gateways {
+			add(g.Name, "gateway", g.Name, "of site", s.Name)
+			for _, grant := range g.grants() {
+				add(g.Name, "grant to", g.Name+":", grant)
+			}
+		}
+		for _, p := range s.Pools {
+			add(p.Name, SitePool{s.Name, p}.String())
+		}
+	}
+	return lines
+}
+
+func (g Gateway) grants() (words []string) {
+	for _, p := range g.Prefixes {
+		words = append(words, p.String())
+	}
+	if g.Relay {
+		words = append(words, "relay")
+	}
+	if g.Exit {
+		words = append(words, "exit")
+	}
+	for _, d := range g.Domains {
+		words = append(words, "domain "+d)
+	}
+	return words
+}
+
+// Edit says what happens to a line.
+type Edit string
+
+// The edits, as a plan prints them.
+const (
+	Added   Edit = "+"
+	Removed Edit = "-"
+	Moved   Edit = "~"
+)
+
+// Change is a line that differs between two descriptions.
+type Change struct {
+	Edit Edit
+	Line
+}
+
+// String returns the line after the sign of its edit.
+func (c Change) String() string {
+	if c.Edit == Moved {
+		return "~ move: " + c.Text
+	}
+	return string(c.Edit) + " " + c.Text
+}
+
+// Changes returns what turns one description into another. It ignores the sites unless after has sites.
+func Changes(before, after Organisation) (changes []Change) {
+	if after.Sites == nil {
+		before.Sites = nil
+	}
+	old, next := before.Lines(), after.Lines()
+	edits := editsBetween(IDs(old), IDs(next))
+	for _, l := range slices.Concat(old, next) {
+		if edit, differs := edits[l.ID()]; differs {
+			changes = append(changes, Change{edit, l})
+			delete(edits, l.ID())
+		}
+	}
+	return changes
+}
+
+// editsBetween takes a line of the ACL for moved if its position among the lines of both lists differs. The reverse
+// comparison therefore finds the same lines.
+func editsBetween(before, after []LineID) map[LineID]Edit {
+	edits := make(map[LineID]Edit)
+	commonRules := func(list, other []LineID, otherwise Edit) (rules []LineID) {
+		inOther := setOf(other)
+		seen := make(map[LineID]bool)
+		for _, id := range list {
+			if !inOther[id] {
+				edits[id] = otherwise
+			} else if strings.HasPrefix(string(id), aclMark) && !seen[id] {
+				rules = append(rules, id)
+			}
+			seen[id] = true
+		}
+		return rules
+	}
+	old, next := commonRules(before, after, Removed), commonRules(after, before, Added)
+	for i, id := range old {
+		if id != next[i] {
+			edits[id] = Moved
+		}
+	}
+	return edits
+}
+
+func setOf(ids []LineID) map[LineID]bool {
+	set := make(map[LineID]bool, len(ids))
+	for _, id := range ids {
+		set[id] = true
+	}
+	return set
+}

@@ -1,0 +1,210 @@
+package policy
+
+import (
+	"cmp"
+	"fmt"
+	"math/bits"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+)
+
+// Check and Diff look at pairs of members, and a large mesh has millions of pairs. This file has the two shortcuts:
+// a few members stand for all members that the rules cannot tell apart, and a pair meets only the rules that can match it.
+
+// maxUnsampled is the number of members up to which every member is looked at.
+const maxUnsampled = 64
+
+// pairSteps is the work for the filters of one pair of members, in the unit of maxSteps.
+const pairSteps = 200
+
+// classifier finds the members that some rules treat alike.
+type classifier struct {
+	sites    map[string]bool // that the rules name
+	prefixes []Who           // the ends of the rules that have a prefix
+}
+
+func newClassifier(rules []Rule) classifier {
+	c := classifier{sites: make(map[string]bool)}
+	seen := make(map[Who]bool)
+	for _, r := range rules {
+		for _, w := range []Who{r.From, r.To} {
+			c.sites[w.Site] = true
+			if w.Prefix.IsValid() && !seen[w] {
+				c.prefixes = append(c.prefixes, w)
+			}
+			seen[w] = true
+		}
+	}
+	return c
+}
+
+// class returns a text that two members share only if the rules treat both alike.
+func (c classifier) class(m Member) string {
+	if m.Site == "" {
+		return "absent"
+	}
+	unique := fmt.Sprint(m.Site, " ", m.Overlay)
+	if m.NotInternet != nil || len(m.Attached)+len(m.Clients)+len(m.Domains) > 0 {
+		return unique
+	}
+	var b strings.Builder
+	fmt.Fprintln(&b, m.Organisation, m.Standalone, m.hasOnlyAddresses(), m.HasDocument, m.Default)
+	if c.sites[m.Site] {
+		fmt.Fprintln(&b, m.Site)
+	}
+	for _, list := range [][]netip.Prefix{m.Prefixes, m.Granted} {
+		for _, p := range list {
+			fmt.Fprint(&b, " prefix ", p.Addr().Is4(), p.Addr() == m.Overlay)
+			for i, w := range c.prefixes {
+				if cidr.Covers(w.Prefix, p) {
+					fmt.Fprint(&b, " in ", i, m.holds(w.Holder))
+				} else if w.Prefix.Overlaps(p) {
+					return unique
+				}
+			}
+		}
+		fmt.Fprintln(&b)
+	}
+	return b.String()
+}
+
+// representatives selects two units of each class. A unit is the gateways of one LAN, or a standalone member. Two units show
+// the connections within a class. The result has, for each selected member, the number of units that it stands for beside its own.
+func representatives(members []Member, class func(i int) string) map[int]int {
+	selected := make(map[int]int)
+	if len(members) <= maxUnsampled {
+		for i := range members {
+			selected[i] = 0
+		}
+		return selected
+	}
+	classes := make(map[string][][]int)
+	for _, unit := range unitsOf(members) {
+		var texts []string
+		for _, i := range unit.members {
+			texts = append(texts, class(i))
+		}
+		slices.Sort(texts)
+		key := unit.site + "\n" + strings.Join(texts, "\n")
+		classes[key] = append(classes[key], unit.members)
+	}
+	for _, units := range classes {
+		for _, i := range units[0] {
+			selected[i] = max(len(units)-2, 0)
+		}
+		if len(units) > 1 {
+			for _, i := range units[1] {
+				selected[i] = 0
+			}
+		}
+	}
+	return selected
+}
+
+// unit has indexes of members. site is empty unless the site has further units.
+type unit struct {
+	site    string
+	members []int
+}
+
+func unitsOf(members []Member) (units []unit) {
+	lans := make(map[string]int)
+	count := make(map[string]int)
+	for i, m := range members {
+		if at, known := lans[m.Site]; known && !m.Standalone {
+			units[at].members = append(units[at].members, i)
+			continue
+		}
+		if !m.Standalone {
+			lans[m.Site] = len(units)
+		}
+		count[m.Site]++
+		units = append(units, unit{m.Site, []int{i}})
+	}
+	for i, u := range units {
+		if count[u.site] == 1 {
+			units[i].site = ""
+		}
+	}
+	return units
+}
+
+// ruleSet has a bit for each rule of a list.
+type ruleSet []uint64
+
+// scope has the rules of a list that can match a member, as the source and as the destination.
+type scope struct{ from, to ruleSet }
+
+func scopeOf(rules []Rule, states ...Member) scope {
+	s := scope{make(ruleSet, (len(rules)+63)/64), make(ruleSet, (len(rules)+63)/64)}
+	for _, m := range states {
+		addresses := slices.Concat(m.Prefixes, m.Granted, m.Attached)
+		mayBe := func(w Who) bool {
+			hasSite := w.Certificate != "" || cmp.Or(w.Site, m.Site) == m.Site
+			hasPrefix := !w.Prefix.IsValid() || m.NotInternet != nil || slices.ContainsFunc(addresses, w.Prefix.Overlaps)
+			return hasSite && hasPrefix
+		}
+		for i, r := range rules {
+			if mayBe(r.From) && cmp.Or(r.From.Organisation, m.Organisation) == m.Organisation {
+				s.from[i/64] |= 1 << (i % 64)
+			}
+			if mayBe(r.To) {
+				s.to[i/64] |= 1 << (i % 64)
+			}
+		}
+	}
+	return s
+}
+
+func (s ruleSet) overlaps(other ruleSet) bool {
+	for i, word := range s {
+		if word&other[i] != 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// inBoth returns the rules that are in two sets, in their order.
+func inBoth(rules []Rule, a, b ruleSet) (out []Rule) {
+	for i := range a {
+		for word := a[i] & b[i]; word != 0; word &= word - 1 {
+			out = append(out, rules[64*i+bits.TrailingZeros64(word)])
+		}
+	}
+	return out
+}
+
+// changedRules returns the rules that only one list has, or all rules if the order of the others differs.
+func changedRules(before, after []Rule) []Rule {
+	commonBefore, onlyBefore := splitBy(before, after)
+	commonAfter, onlyAfter := splitBy(after, before)
+	if !slices.Equal(commonBefore, commonAfter) {
+		return slices.Concat(before, after)
+	}
+	return slices.Concat(onlyBefore, onlyAfter)
+}
+
+// splitBy splits a list into the rules that another list has too, and the rest. The results have no lines and texts.
+func splitBy(rules, other []Rule) (common, rest []Rule) {
+	effect := func(r Rule) Rule {
+		r.Line = 0
+		r.Text = ""
+		return r
+	}
+	inOther := make(map[Rule]bool)
+	for _, r := range other {
+		inOther[effect(r)] = true
+	}
+	for _, r := range rules {
+		if inOther[effect(r)] {
+			common = append(common, effect(r))
+		} else {
+			rest = append(rest, effect(r))
+		}
+	}
+	return common, rest
+}
