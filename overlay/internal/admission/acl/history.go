@@ -40,8 +40,12 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts Fi
 		return
 	}
 	for _, r := range history.Reversals(changes, workingCopy, f.Base.Version) {
-		onlyExpired := r.Edit == declared.Added && r.Holder != "" && r.Of.Copy == declared.Copy{} && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
-		if !onlyExpired {
+		inSites := r.Holder != ""
+		byCommand := r.Of.Copy == declared.Copy{}
+		onlyExpired := inSites && r.Edit == declared.Added && byCommand && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
+		samePlace := workingCopy.Name != "" && r.Of.Copy.Name == workingCopy.Name
+		removesOwn := inSites && r.Edit == declared.Removed && samePlace // which needs consent, as each removal does
+		if !onlyExpired && !removesOwn {
 			plan.Reversals = append(plan.Reversals, describeReversal(r))
 		}
 	}
