@@ -21,9 +21,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
-func (w *world) export(at int) overlay.OrganisationFile {
+func (w *world) export() overlay.OrganisationFile {
 	w.t.Helper()
-	f, err := w.meshes[at].Trust().ExportFile(w.t.Context())
+	f, err := w.meshes[0].Trust().ExportFile(w.t.Context())
 	w.must(err)
 	return f
 }
@@ -152,10 +152,10 @@ func (w *world) killDuringApply(r *rand.Rand) (outcome string) {
 	disk.writes.Store(1 << 30)
 	w.reopen(0, func(c *overlay.Config) { c.Store = disk })
 	time.Sleep(10 * time.Second) // virtual
-	before := w.export(0)
+	before := w.export()
 	after := randomEdit(r, before, false)
 	if _, err := w.meshes[0].Trust().PlanFile(w.t.Context(), after, overlay.FileOptions{}); err != nil {
-		if _, err := w.meshes[0].Trust().ApplyFile(w.t.Context(), after, overlay.FileOptions{}); err == nil || content(w.export(0)) != content(before) {
+		if _, err := w.meshes[0].Trust().ApplyFile(w.t.Context(), after, overlay.FileOptions{}); err == nil || content(w.export()) != content(before) {
 			w.t.Fatalf("apply does not refuse what plan refuses:\n%s", content(after))
 		}
 		return "refused"
@@ -175,7 +175,7 @@ func (w *world) killDuringApply(r *rand.Rand) (outcome string) {
 		want = before
 		outcome = "old"
 	}
-	w.until(3*time.Minute, "the mesh is in the "+outcome+" state", func() bool { return content(w.export(0)) == content(want) && w.runs(want) })
+	w.until(3*time.Minute, "the mesh is in the "+outcome+" state", func() bool { return content(w.export()) == content(want) && w.runs(want) })
 	return outcome
 }
 
@@ -204,7 +204,7 @@ func TestRollbackUndoesTheWholeFile(t *testing.T) {
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		r := rand.New(rand.NewPCG(2, 3))
 		trial := overlay.FileOptions{ConfirmWithin: time.Minute}
-		before := w.export(0)
+		before := w.export()
 		for round := range 8 {
 			f := before
 			for range 1 + r.IntN(2) {
@@ -216,7 +216,7 @@ func TestRollbackUndoesTheWholeFile(t *testing.T) {
 				w.restart(0)
 			}
 			time.Sleep(2 * time.Minute) // virtual
-			if got := w.export(0); content(got) != content(before) || !w.runs(before) || w.meshes[0].Trust().Policy().Signers != nil {
+			if got := w.export(); content(got) != content(before) || !w.runs(before) || w.meshes[0].Trust().Policy().Signers != nil {
 				t.Fatalf("after the rollback of\n%s\nthe organisation is\n%s", content(f), content(got))
 			}
 		}
@@ -259,7 +259,7 @@ func TestNewGrantWaitsUntilTheGatewaysEnforceTheRules(t *testing.T) {
 		w.must(err)
 		w.reopen(2, func(c *overlay.Config) { c.PolicySigners = []overlay.GatewayID{ownID} })
 		w.mustConverge(4, time.Minute)
-		f := w.export(0)
+		f := w.export()
 		f.ACL = "deny from 10.9.0.0/24 to any\n"
 		f.Sites[1].Gateways[0].Prefixes = mustPrefixes(t, "10.1.0.0/16", "10.9.0.0/24")
 		_, err = w.applyFile(0, f, overlay.FileOptions{})
@@ -275,14 +275,14 @@ func TestPoolExistsUntilItIsDeleted(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
-		without := w.export(0)
+		without := w.export()
 		with := without
 		with.Sites = append(slices.Clone(with.Sites), poolSite("ci", "10.9.0.0/24"))
 		short := overlay.FileOptions{TTL: time.Minute}
 		runner := w.startWith(w.mustApply(0, with, short)[0])
 		time.Sleep(2 * time.Minute) // virtual
-		if tickets := w.mustApply(0, with, short); tickets != nil || content(w.export(0)) != content(with) {
-			t.Errorf("after the expiry: %d tickets, and the organisation\n%s", len(tickets), content(w.export(0)))
+		if tickets := w.mustApply(0, with, short); tickets != nil || content(w.export()) != content(with) {
+			t.Errorf("after the expiry: %d tickets, and the organisation\n%s", len(tickets), content(w.export()))
 		}
 		_, err := w.meshes[0].Ticket(overlay.TicketRequest{Site: "other", Prefixes: mustPrefixes(t, "10.9.0.0/16")})
 		w.refuses(err, "overlaps")
@@ -301,7 +301,7 @@ func TestStaleFileIsRefusedAtEveryIssuer(t *testing.T) {
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		anna, ben := overlay.FileOptions{Copy: "anna"}, overlay.FileOptions{Copy: "ben"}
-		f := w.export(0)
+		f := w.export()
 		f.Issuers = append(f.Issuers, overlay.Signer{Gateway: "gw-site1"})
 		f.ACL = "allow from any to any tcp 22\n"
 		w.mustApply(0, f, anna)
@@ -331,7 +331,7 @@ func TestWinnerOfAPartitionLearnsOfTheDiscardedFile(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
-		f := w.export(0)
+		f := w.export()
 		f.Issuers = append(f.Issuers, overlay.Signer{Gateway: "gw-site1"})
 		w.mustApply(0, f, overlay.FileOptions{})
 		time.Sleep(time.Minute) // virtual
@@ -376,7 +376,7 @@ func TestClosedOrganisationDeniesOthersFromItsFirstPacket(t *testing.T) {
 		_, err := overlay.Init(w.stores[0], overlay.InitRequest{Mesh: "test", Site: "site0", Prefixes: mustPrefixes(t, "10.0.0.0/16"), Closed: true})
 		w.must(err)
 		w.start(0)
-		f := w.export(0)
+		f := w.export()
 		if plan, err := w.meshes[0].Trust().PlanFile(t.Context(), f, overlay.FileOptions{}); err != nil || plan.Signs || plan.First || plan.NeedsConsent {
 			t.Errorf("the first export has the plan %+v, with error %v", plan, err)
 		}
@@ -395,7 +395,7 @@ func TestClosedOrganisationDeniesOthersFromItsFirstPacket(t *testing.T) {
 func BenchmarkPlan(b *testing.B) {
 	for _, sites := range []int{40, 400, 2000} {
 		w := newIssuer(b)
-		f := w.export(0)
+		f := w.export()
 		for i := range sites {
 			f.Sites = append(f.Sites, gatewaySite(fmt.Sprint("x", i), fmt.Sprintf("172.%d.%d.0/24", 16+i>>8, i&0xff)))
 		}

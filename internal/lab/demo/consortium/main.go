@@ -61,7 +61,7 @@ func run(ctx context.Context, meshd, released string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(repositories)
+	defer func() { _ = os.RemoveAll(repositories) }() // nothing depends on a temporary directory
 	lab, err := meshlab.Start(ctx, topology(), meshd)
 	if err != nil {
 		return err

@@ -238,7 +238,9 @@ func (c *consortium) restore(ctx context.Context) error {
 func (c *consortium) deletePool(ctx context.Context) error {
 	c.uni.pool = ""
 	c.uni.rules = c.uni.rules[:2]
-	c.endpoints[len(c.endpoints)-1].revoked = true
+	for _, e := range c.endpoints {
+		e.revoked = e.host == nextLaptop
+	}
 	return harness.Steps(ctx, refused(c.apply(c.uni, ""), "add --yes"), c.apply(c.uni, "--yes"), c.says(nextLaptop, "health", "removed"))
 }
 
