@@ -118,10 +118,12 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 	entered = append(notIn(entered, now.unrouted), notIn(cidr.Intersect(before.unrouted, now.announced), now.unrouted)...)
 	when(len(entered) > 0, func(c hostnet.Connection) bool { return !now.hasMeshSource(c) && within(entered, c.To) })
 
-	// The connection has a source address for the mesh, and now follows the routes of the host.
+	// The connection has a source address for the mesh, and now follows the routes of the host. A connection that the ACL
+	// has denied keeps its entry, which still knows the initiator when the route returns.
 	left := cidr.Without(notIn(before.routed, now.routed), now.held)
 	when(len(left) > 0, func(c hostnet.Connection) bool {
-		return within(left, c.To) && before.hasMeshSource(c) && !within(now.routed, c.To) && !within(now.held, c.To) && !within(now.sources, c.To)
+		followsHost := within(left, c.To) && !within(now.routed, c.To) && !within(now.held, c.To) && !within(now.sources, c.To)
+		return followsHost && before.hasMeshSource(c) && (before.denies == nil || !before.denies(c))
 	})
 
 	// The connection enters or leaves the exit node.
