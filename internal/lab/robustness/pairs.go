@@ -15,13 +15,19 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/model"
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
+
+// youngestFlow is the least age of the flows at a crash. The gateways of a pair copy their conntrack entries every second,
+// and a younger flow may lose its direction (docs/reference/policy.md).
+const youngestFlow = 3 * time.Second
 
 // checkStateSync reports a standby that does not get the conntrack entries of the connections that its LAN has opened.
 func (r *run) checkStateSync(ctx context.Context, s scenario.Site) []finding {
 	ctx, cancel := context.WithTimeout(ctx, r.patience)
 	defer cancel()
 	began := time.Now()
+	defer func() { _ = sleep.For(ctx, youngestFlow-time.Since(began)) }() // the next operation notices the end of ctx
 	err := meshlab.Await(ctx, func() error {
 		return r.traffic.hosts[s.LastGateway()].do(func() error {
 			entries, err := netlink.ConntrackTableList(netlink.ConntrackTable, netlink.FAMILY_ALL)
