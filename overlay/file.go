@@ -70,6 +70,8 @@ type FileOptions struct {
 	// Copy names the working copy of the file, such as its user and directory. A file is not stale for the changes that
 	// were applied with the same Copy and from the same export.
 	Copy string `json:"copy,omitempty"`
+	// Origin tells apart the files of one Copy, as their names do. A file needs consent to undo a change of another Origin.
+	Origin string `json:"origin,omitempty"`
 	// ConfirmWithin, unless it is zero, rolls the file back as SetPolicyUnconfirmed does. New signers wait for the confirmation.
 	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"`
 	// TakeOver is as in DocumentOptions.
@@ -88,6 +90,7 @@ type FilePlan struct {
 	ID     string   `json:"id"`
 	Before Document `json:"before"`
 	// NeedsConsent says that the file revokes, withdraws or cancels something, adds a signer, or has Readmitted or Misspelt.
+	// It is also set if the file undoes a change of another file, and is not known to be stale.
 	NeedsConsent bool `json:"needsConsent,omitempty"`
 	// Reversals are the changes since the base that the file would undo. ApplyFile refuses such a file. With Base in
 	// place of its own base, the file is no longer stale.
@@ -216,7 +219,7 @@ func (o FileOptions) check() error {
 
 func (o FileOptions) internal() acl.FileOptions {
 	return acl.FileOptions{
-		Source: declared.Source(o.Source), Copy: o.Copy, ConfirmWithin: o.ConfirmWithin,
+		Source: declared.Source(o.Source), Copy: o.Copy, Origin: o.Origin, ConfirmWithin: o.ConfirmWithin,
 		TakeOver: o.TakeOver, NewTickets: o.NewTickets, TTL: o.TTL, Reviewed: o.Reviewed,
 	}
 }

@@ -78,10 +78,21 @@ func (f planFlags) options(t *target, name string, file orgfile.File) (overlay.F
 	if err == nil && f.ttl <= 0 {
 		err = cli.Usage(fmt.Errorf("--ttl %v: want a time above zero, such as 7d", f.ttl))
 	}
-	return overlay.FileOptions{
-		Source: file.Source, Copy: cmp.Or(f.as, workingCopy(t.Self.Gateway, name)), ConfirmWithin: within,
-		TakeOver: f.takeOver, NewTickets: f.newTickets, TTL: f.ttl,
-	}, err
+	opts := overlay.FileOptions{Source: file.Source, Copy: f.as, ConfirmWithin: within, TakeOver: f.takeOver, NewTickets: f.newTickets, TTL: f.ttl}
+	if f.as == "" {
+		opts.Copy = workingCopy(t.Self.Gateway, name)
+		opts.Origin = origin(name)
+	}
+	return opts, err
+}
+
+// origin tells apart the administrators who share a login and a directory: by the name of the file, and by their SSH client.
+func origin(file string) string {
+	name := filepath.Base(inputName(file))
+	if client, _, _ := strings.Cut(os.Getenv("SSH_CONNECTION"), " "); client != "" { // ssh(1), section ENVIRONMENT
+		return name + " from " + client
+	}
+	return name
 }
 
 // workingCopy names the user and the directory of a file. Standard input counts as a file of the current directory.
@@ -152,7 +163,8 @@ func (p *organisationPlan) checkBase() error {
 		return nil
 	}
 	return cli.Hint(fmt.Errorf("%s is stale, and would undo the changes above; nothing was changed", p.request.Source.File),
-		"merge these changes into the file, with git pull or from a new meshd export; to undo them on purpose, change the base in the file to: "+
+		"merge these changes into the file, with git pull or from a new meshd export; "+
+			"if the file has them already, or undoes them on purpose, change the base in the file to: "+
 			orgfile.BaseLine(p.planned.Base))
 }
 

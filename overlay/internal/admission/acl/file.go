@@ -43,6 +43,7 @@ func (f File) Declared() declared.Organisation {
 type FileOptions struct {
 	Source        declared.Source
 	Copy          string
+	Origin        string
 	ConfirmWithin time.Duration
 	TakeOver      bool
 	NewTickets    bool
@@ -62,6 +63,7 @@ type FilePlan struct {
 	NeedsConsent bool
 
 	author declared.Author
+	undone []string           // the reversals that need consent, and do not make the file stale
 	keys   []trust.IssuingKey // to be revoked
 }
 
@@ -106,6 +108,9 @@ func (s *Service) PlanFile(ctx context.Context, f File, opts FileOptions) (FileP
 	if f.Base == (declared.Base{}) {
 		plan.Warnings = append(plan.Warnings, withoutBase(plan)...)
 		plan.Reversals = nil
+	}
+	for _, change := range plan.undone {
+		plan.Warnings = append(plan.Warnings, "the file undoes a change that was made since its base: "+change)
 	}
 	return plan, nil
 }
@@ -226,7 +231,8 @@ func (s *Service) needsConsent(plan FilePlan, opts FileOptions) bool {
 	withdraws := len(plan.Withdrawn)+len(plan.DeletedPools)+len(plan.Cancelled) > 0
 	addsSigner := len(plan.added)+len(plan.Appointed) > 0
 	cancelsRollback := opts.ConfirmWithin == 0 && s.Status().Unconfirmed
-	return revokes || withdraws || addsSigner || cancelsRollback || len(plan.Readmitted) > 0 || len(plan.Misspelt) > 0
+	mayBeMistaken := len(plan.Readmitted)+len(plan.Misspelt)+len(plan.undone) > 0
+	return revokes || withdraws || addsSigner || cancelsRollback || mayBeMistaken
 }
 
 // fingerprint identifies all that the operator reviews. current is the signed text in effect.

@@ -25,30 +25,46 @@ func (s *Service) record(issuer *ca.Issuer, author declared.Author) error {
 	return s.cfg.Membership.SaveHistory(issuer, s.observe(issuer, s.present(issuer), author))
 }
 
-// compareWithHistory sets Reversals, Base and author of a plan.
+// compareWithHistory sets Reversals, Base, undone and author of a plan.
 func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts FileOptions, plan *FilePlan) {
-	name := opts.Copy[:min(len(opts.Copy), declared.MaxCopyName)]
-	workingCopy := declared.Copy{Export: f.Base.Export, Name: strings.ToValidUTF8(name, "")}
 	history := s.observe(issuer, present, s.pendingAuthor())
 	changes := declared.Changes(present.Declared(), f.Declared())
 	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(f.Base.Export, declared.NewBase(0).Export)}
-	plan.author = declared.Author{Copy: workingCopy, Includes: history.Version}
+	plan.author = declared.Author{
+		Copy:     declared.Copy{Export: f.Base.Export, Name: boundedName(opts.Copy)},
+		Origin:   boundedName(opts.Origin),
+		Includes: history.Version,
+	}
 	for _, c := range changes {
 		plan.author.Lines = append(plan.author.Lines, c.ID())
 	}
 	if s.cfg.Registry.PolicyMissing() != nil { // the changes are those to an outdated policy
 		return
 	}
-	for _, r := range history.Reversals(changes, workingCopy, f.Base.Version) {
+	base := f.Base.Version
+	unknownBase := base > history.Version // after a restore, in a partition, or by a typo
+	if unknownBase {
+		base = 0
+	}
+	for _, r := range history.Reversals(changes, plan.author, base) {
 		inSites := r.Holder != ""
 		byCommand := r.Of.Copy == declared.Copy{}
 		onlyExpired := inSites && r.Edit == declared.Added && byCommand && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
-		samePlace := workingCopy.Name != "" && r.Of.Copy.Name == workingCopy.Name
-		removesOwn := inSites && r.Edit == declared.Removed && samePlace // which needs consent, as each removal does
-		if !onlyExpired && !removesOwn {
+		samePlace := opts.Copy != "" && r.Of.Copy.Name == plan.author.Copy.Name
+		removesOwn := inSites && r.Edit == declared.Removed && samePlace
+		switch {
+		case onlyExpired:
+		case r.Of.Copy == plan.author.Copy && !r.Stale && r.OnlyCloses(): // as when a script writes each version to a new file
+		case r.Stale && !removesOwn && !unknownBase:
 			plan.Reversals = append(plan.Reversals, describeReversal(r))
+		case f.Base != declared.Base{}:
+			plan.undone = append(plan.undone, describeReversal(r))
 		}
 	}
+}
+
+func boundedName(name string) string {
+	return strings.ToValidUTF8(name[:min(len(name), declared.MaxCopyName)], "")
 }
 
 // has reports whether the file has a gateway with a name.
@@ -72,7 +88,14 @@ func describeReversal(r declared.Reversal) string {
 	case r.Of.Copy.Name == "":
 		return fmt.Sprintf("%s: %s by a command, before %s", r.Text, verb, r.Of.Time.Format(time.RFC3339))
 	}
-	return fmt.Sprintf("%s: %s by the file of %s, at %s", r.Text, verb, r.Of.Copy.Name, r.Of.Time.Format(time.RFC3339))
+	file := "the file of " + r.Of.Copy.Name
+	if r.Of.Origin != "" {
+		file += " (" + r.Of.Origin + ")"
+	}
+	if r.Of.RolledBack {
+		file = "the rollback of " + file + ", which was not confirmed"
+	}
+	return fmt.Sprintf("%s: %s by %s, at %s", r.Text, verb, file, r.Of.Time.Format(time.RFC3339))
 }
 
 // withoutBase warns of what a file without a base opens or restores.

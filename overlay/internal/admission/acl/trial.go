@@ -41,7 +41,7 @@ type trial struct {
 func (t *trial) add(plan FilePlan, signers *signerChange) {
 	t.Additions = slices.Concat(t.Additions, plan.Additions)
 	t.Signers = signers
-	t.Author = declared.Author{Copy: plan.author.Copy, Lines: slices.Concat(t.Author.Lines, plan.author.Lines)}
+	t.Author = declared.Author{Copy: plan.author.Copy, Origin: plan.author.Origin, Lines: slices.Concat(t.Author.Lines, plan.author.Lines)}
 }
 
 // openTrial returns the trial of the current ACL. Any later ACL ends a trial.
@@ -245,6 +245,7 @@ func (s *Service) rollBack() error {
 		s.cfg.Report.Audit(telemetry.Policy, back.By, "", "the policy was not confirmed in time, and is rolled back")
 	}
 	if issuer := s.cfg.Membership.Issuer(); due && issuer != nil && len(t.Author.Lines) > 0 {
+		t.Author.RolledBack = true
 		_ = s.record(issuer, t.Author) // otherwise the rollback counts as the change of a command
 	}
 	// OfferPolicy enforces the ACL even with a full disk. The file stays until that ACL is stored.

@@ -52,7 +52,8 @@ func Compare(ctx context.Context, before, after Organisation, beforeSource, afte
 		return Comparison{}, err
 	}
 	out := Comparison{Changes: Changes(before, after), Digest: after.Boundary.Digest(next.Text, after.Name)}
-	if after.Sites == nil {
+	if after.Sites == nil && before.Sites != nil {
+		out.Changes = append(out.Changes, Change{Removed, Line{Text: "the key sites, so apply no longer compares the members"}})
 		after.Sites = before.Sites
 	}
 	if before.Sites == nil {
@@ -68,12 +69,13 @@ func Compare(ctx context.Context, before, after Organisation, beforeSource, afte
 		return out, fmt.Errorf("%s: the file has no %s: correct the name or delete its rules, or write site:ORGANISATION/NAME for a site of another organisation",
 			afterSource.File, strings.Join(unknown, ", "))
 	}
+	skipped := dropUndecidableTests(next, is)
 	warnings, err := next.Check(ctx, is)
 	if err != nil {
 		return out, err
 	}
 	var complete bool
-	out.Warnings = warnings
+	out.Warnings = append(skipped, warnings...)
 	out.Connections, complete = policy.Diff(ctx, before.state(was, old), after.state(is, next))
 	for i, c := range out.Connections {
 		out.Connections[i].From = standInAddress.ReplaceAllString(c.From, "")

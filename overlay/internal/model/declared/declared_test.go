@@ -37,7 +37,7 @@ func TestFileIsRefusedIfItLacksACommit(t *testing.T) {
 		commits := 0
 		apply := func(a *administrator, rules []string) (refused bool) {
 			changes := Changes(withRules(head), withRules(rules))
-			if h.Reversals(changes, a.copy, a.base) != nil {
+			if slices.ContainsFunc(h.Reversals(changes, Author{Copy: a.copy}, a.base), func(r Reversal) bool { return r.Stale }) {
 				return true
 			}
 			author := Author{Copy: a.copy, Includes: h.Version}
@@ -94,6 +94,33 @@ func TestJoinOfHistoriesIgnoresTheOrder(t *testing.T) {
 	}
 }
 
+// Each file has one of the rules that the organisation has ever had, as an old branch or an old copy does.
+func TestNoFileUndoesAnotherFileUnnoticed(t *testing.T) {
+	r := rand.New(rand.NewPCG(4, 5))
+	now := time.Unix(1_800_000_000, 0)
+	head := withRules([]string{"0"})
+	h := History{}.Observe(head.Lines(), Author{}, now)
+	base := h.Version
+	changedBy := make(map[LineID]string)
+	for step := range 200 {
+		author := Author{Copy: Copy{"one export", fmt.Sprint(r.IntN(2))}, Origin: fmt.Sprint(r.IntN(2)), Includes: h.Version}
+		file := author.Copy.Name + author.Origin
+		next := withRules([]string{fmt.Sprint(r.IntN(4))})
+		changes := Changes(head, next)
+		reversals := h.Reversals(changes, author, base)
+		for _, c := range changes {
+			undoes := changedBy[c.ID()] != "" && changedBy[c.ID()] != file
+			if noticed := slices.ContainsFunc(reversals, func(r Reversal) bool { return r.Change == c }); noticed != undoes {
+				t.Fatalf("step %d: %v undoes another file: %t, but is a reversal: %t", step, c, undoes, noticed)
+			}
+			changedBy[c.ID()] = file
+			author.Lines = append(author.Lines, c.ID())
+		}
+		h = h.Observe(next.Lines(), author, now)
+		head = next
+	}
+}
+
 func TestFileFromBeforeTheHistoryIsStale(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	h := History{}.Observe(withRules([]string{"old"}).Lines(), Author{}, now)
@@ -102,7 +129,7 @@ func TestFileFromBeforeTheHistoryIsStale(t *testing.T) {
 		h = h.Observe(withRules([]string{fmt.Sprint(i)}).Lines(), Author{}, now)
 	}
 	restores := []Change{{Added, withRules([]string{"old"}).Lines()[2]}}
-	if len(h.Reversals(restores, Copy{}, base)) != 1 || h.Reversals(restores, Copy{}, h.Version) != nil {
+	if len(h.Reversals(restores, Author{}, base)) != 1 || h.Reversals(restores, Author{}, h.Version) != nil {
 		t.Error("only the old base must be refused")
 	}
 }
@@ -133,12 +160,14 @@ func TestCompareKnowsOtherOrganisationsOnlyFromTheFiles(t *testing.T) {
 		"deny from site:eth-mian to any":                                 "f: the file has no site:eth-mian",
 		"allow from any to site:lba":                                     "f: the file has no site:lba",
 		"allow from any to any tcp\ntest deny from org:eth to any tcp 2": "f:9: test failed",
+		"allow from org:eth to any\ntest allow from 10.1.0.1 to any":     "f:9: the test is not run",
+		"allow from org:eth to any\ntest deny from 10.1.0.1 to any":      "f:9: the test is not run",
 		"permit all": "f:8:",
 	} {
 		after := before
 		after.ACL = known + rules
 		c, err := Compare(t.Context(), before, after, Source{"old", 7}, Source{"f", 7})
-		if got := fmt.Sprint(c.Connections, err); !strings.Contains(got, want) {
+		if got := fmt.Sprint(c.Connections, err, c.Warnings); !strings.Contains(got, want) {
 			t.Errorf("%s: got %s, want %s", rules, got, want)
 		}
 	}

@@ -34,10 +34,12 @@ type Entry struct {
 
 // Author is a file that was applied. The zero value stands for the other commands, and for issuers of earlier releases.
 type Author struct {
-	Copy     Copy     `json:"copy,omitzero"`
-	Includes Version  `json:"includes,omitempty"` // the file had all changes up to this version
-	Lines    []LineID `json:"lines,omitempty"`    // that it has changed
-	Policy   []byte   `json:"policy,omitempty"`   // the trust.PolicyStamp of what it has signed
+	Copy       Copy     `json:"copy,omitzero"`
+	Origin     string   `json:"origin,omitempty"`     // tells apart the files of one working copy
+	RolledBack bool     `json:"rolledBack,omitempty"` // the change is the rollback of that file
+	Includes   Version  `json:"includes,omitempty"`   // the file had all changes up to this version
+	Lines      []LineID `json:"lines,omitempty"`      // that it has changed
+	Policy     []byte   `json:"policy,omitempty"`     // the trust.PolicyStamp of what it has signed
 }
 
 // Copy identifies a working copy of a file.
@@ -50,7 +52,7 @@ type Copy struct {
 const (
 	maxEntries      = 256
 	maxChangedLines = 16384
-	// MaxCopyName is the limit of Copy.Name in bytes.
+	// MaxCopyName is the limit of Copy.Name and Author.Origin in bytes.
 	MaxCopyName = 200
 	// maxVersion is the end of the year 9999.
 	maxVersion = 253402300799
@@ -58,7 +60,7 @@ const (
 
 // Check refuses a History that no issuer writes.
 func (h History) Check() error {
-	outside := func(e Entry) bool { return e.Version > h.Version || len(e.Copy.Name) > MaxCopyName }
+	outside := func(e Entry) bool { return e.Version > h.Version || max(len(e.Copy.Name), len(e.Origin)) > MaxCopyName }
 	if h.Version < 0 || h.Version > maxVersion || h.Dropped > h.Version || slices.ContainsFunc(h.Entries, outside) {
 		return errors.New("the history of the organisation is invalid")
 	}
@@ -91,6 +93,7 @@ func compareEntries(a, b Entry) int {
 		cmp.Compare(b.Version, a.Version),
 		cmp.Compare(a.Copy.Name, b.Copy.Name),
 		cmp.Compare(a.Copy.Export, b.Copy.Export),
+		cmp.Compare(a.Origin, b.Origin),
 		slices.Compare(a.Lines, b.Lines),
 		a.Time.Compare(b.Time),
 	)
@@ -148,16 +151,18 @@ func (h History) hasOthersBetween(c Copy, after, last Version) bool {
 	})
 }
 
-// Reversal is a change of a file that undoes a change which the file does not know.
+// Reversal is a change of a file that undoes a change which was made after the base of that file.
 type Reversal struct {
 	Change
 	Of Entry // zero if the history no longer reaches back to the file
+	// Stale says that the working copy has never had that change. Otherwise the working copy has had the change, and the
+	// file may or may not, as with an old branch.
+	Stale bool
 }
 
-// Reversals returns those changes of a working copy whose lines another author has changed since its base, and since
-// that copy was last applied. A file is stale if it has such a change.
-func (h History) Reversals(changes []Change, c Copy, base Version) (reversals []Reversal) {
-	known := max(base, h.includedBy(c))
+// Reversals returns those changes of a file whose lines were changed since its base, other than by the same file.
+func (h History) Reversals(changes []Change, by Author, base Version) (reversals []Reversal) {
+	known := max(base, h.includedBy(by.Copy))
 	latest := make(map[LineID]Entry)
 	for _, e := range slices.Backward(h.Entries) {
 		for _, id := range e.Lines {
@@ -166,8 +171,12 @@ func (h History) Reversals(changes []Change, c Copy, base Version) (reversals []
 	}
 	for _, change := range changes {
 		e, recorded := latest[change.ID()]
-		if recorded && e.Copy != c && e.Version > known || !recorded && known < h.Dropped {
-			reversals = append(reversals, Reversal{change, e})
+		sameFile := e.Copy == by.Copy && e.Origin == by.Origin
+		switch {
+		case !recorded && known < h.Dropped:
+			reversals = append(reversals, Reversal{Change: change, Stale: true})
+		case recorded && e.Version > base && !sameFile:
+			reversals = append(reversals, Reversal{Change: change, Of: e, Stale: e.Copy != by.Copy && e.Version > known})
 		}
 	}
 	return reversals

@@ -2,6 +2,7 @@ package declared
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"net/netip"
 	"regexp"
@@ -34,10 +35,7 @@ func standIns(before, after Organisation, old, next *policy.File) (members []pol
 	owners := map[string]string{unnamed: unnamed} // by site
 	var ruled []netip.Prefix                      // the foreign prefixes in the rules
 	for i, r := range slices.Concat(oldRules, nextRules) {
-		remote := r.From
-		if r.Outbound {
-			remote = r.To
-		}
+		remote := remoteEnd(r)
 		organisation := cmp.Or(remote.Organisation, next.Sites[remote.Site], next.Qualified[remote.Site])
 		switch {
 		case remote.Prefix.IsValid() && !slices.ContainsFunc(taken, remote.Prefix.Overlaps):
@@ -69,6 +67,34 @@ func standIns(before, after Organisation, old, next *policy.File) (members []pol
 		members = append(members, newMember(holderOf(p, imported), "the holder of "+p.String(), p.String(), []netip.Prefix{p}))
 	}
 	return members
+}
+
+// dropUndecidableTests takes the tests out of an ACL whose verdict depends on who holds an address of another organisation,
+// and returns a warning for each test. Only the imports can show the organisation.
+func dropUndecidableTests(acl *policy.File, m policy.Mesh) (warnings []string) {
+	namesOthers := slices.ContainsFunc(acl.Rules, func(r policy.Rule) bool {
+		remote := remoteEnd(r)
+		return remote.Named() && cmp.Or(remote.Organisation, m.Owner(remote.Site)) != m.Organisation
+	})
+	acl.Tests = slices.DeleteFunc(acl.Tests, func(test policy.Rule) bool {
+		p := remoteEnd(test).Prefix
+		hasUnknownHolder := p.IsValid() && slices.ContainsFunc(m.Members, func(holder policy.Member) bool {
+			return holder.Organisation == unnamed && slices.ContainsFunc(holder.Granted, p.Overlaps)
+		})
+		if namesOthers && hasUnknownHolder {
+			warnings = append(warnings, fmt.Sprintf("%s:%d: the test is not run, because the files do not say which site holds %v", acl.Name, test.Line, p))
+		}
+		return namesOthers && hasUnknownHolder
+	})
+	return warnings
+}
+
+// remoteEnd returns the end of a rule that can be in another organisation.
+func remoteEnd(r policy.Rule) policy.Who {
+	if r.Outbound {
+		return r.To
+	}
+	return r.From
 }
 
 // withStandIns adds the stand-ins to imports that have a prefix from any organisation, because a stand-in may have that prefix.

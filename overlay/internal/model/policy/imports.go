@@ -48,6 +48,7 @@ func (m Mesh) CheckImports(imports []Import) (warnings []string) {
 			return member.Organisation != m.Organisation && len(got.Domains)+len(cidr.Intersect(got.Prefixes, member.Granted)) > 0
 		}
 		switch {
+		case slices.Contains(Closed().Imports, i): // the operator has not written this entry
 		case !slices.ContainsFunc(m.Members, func(member Member) bool { return member.is(Who{Organisation: i.From}) }):
 			warnings = append(warnings, fmt.Sprintf("imports[%d]: the mesh has no organisation %s now; meshd organisations lists them", n, i.From))
 		case !slices.ContainsFunc(m.Members, used):
