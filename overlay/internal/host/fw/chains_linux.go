@@ -143,6 +143,9 @@ func withdrawnChains(link string, d Desired) []chainRules {
 	}
 	tunnels := d.tunnels(link)
 	c := chainRules{&nftables.Chain{Name: "withdrawn"}, slices.Concat(oneRule(matchLocal(true), accept()), onEach(tunnels, matchInput, accept()))}
+	for _, p := range d.Unmapped {
+		c.rules = append(c.rules, slices.Concat(matchAddress(p, source), countAndDrop()))
+	}
 	if !d.missing.has(featureConntrack) {
 		c.rules = append(c.rules, slices.Concat(matchStatus(ctSourceNAT, true), accept()), slices.Concat(matchStatus(ctDestinationNAT, true), accept()))
 	}

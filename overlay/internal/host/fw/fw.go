@@ -53,6 +53,8 @@ type Desired struct {
 	Prefixes []netip.Prefix
 	// Granted are the prefixes that may become Prefixes.
 	Granted []netip.Prefix
+	// Unmapped are the mesh prefixes of the withdrawn LANs that have a mapping. Older connections still have these addresses.
+	Unmapped []netip.Prefix
 	// Address is the IPv6 address of the overlay interface. Packets for this address may pass after DNAT, as for a
 	// published port of a container.
 	Address netip.Addr
@@ -280,7 +282,7 @@ func (d Desired) digest() string {
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
 	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing,
 		d.AttachedElsewhere, d.Masquerade, d.Gateways, d.Exit, d.ExitClient))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Egress, d.generation, d.Granted))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Egress, d.generation, d.Granted, d.Unmapped))
 	sum = sha256.Sum256(fmt.Append(sum[:], d.policyDigest, d.reflected))
 	if len(d.KillSwitch.Senders) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.KillSwitch))

@@ -22,6 +22,11 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		Attached: clampRules(attached), AttachedElsewhere: inSite.elsewhere, Masquerade: mapped.OnHost(want.Site.Masqueraded()),
 		Policy: want.Filter, OtherSites: otherSites(want, onHost), Unjoined: h.cfg.Port.FragmentedPeers(),
 	}
+	for _, entry := range h.cfg.Map.Within(want.Site.Self.Granted...) {
+		if !slices.Contains(mapped, entry) {
+			rules.Unmapped = append(rules.Unmapped, entry.Mesh)
+		}
+	}
 	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
 	rules.Addresses = hostAddresses(onHost)
 	rules.KillSwitch = h.killSwitch(want, onHost)
