@@ -25,9 +25,9 @@ type NATUsage struct {
 const (
 	// usagePause is the minimum pause between two readings of the conntrack table.
 	usagePause = 5 * time.Second
-	// usageShare bounds the CPU time for a large table: the pause is this many times the duration of the last reading.
-	usageShare = 200
-	// maxUsagePause bounds the age of the result on a busy host, where a reading mostly waits for the CPU.
+	// pausePerEntry bounds the CPU time for a large table. The duration of a reading would mostly measure the load of the host.
+	pausePerEntry = time.Millisecond
+	// maxUsagePause bounds the age of the result.
 	maxUsagePause = time.Minute
 )
 
@@ -35,23 +35,25 @@ const (
 func (h *kernel) watchNATUsage(ctx context.Context) {
 	sources := exitSourceWatch{routeTo: hostnet.RouteTo}
 	for pause := usagePause; loop.Sleep(ctx, pause); {
-		began := time.Now()
-		if want := h.applied.Load(); want != nil {
-			facts := h.Facts()
-			sources.begin(facts)
-			h.natUsage.Store(new(h.readNATUsage(want, sources.add)))
-			h.cfg.Report.Set(CheckExitSource, sources.end(facts)...)
+		want := h.applied.Load()
+		if want == nil {
+			continue
 		}
-		pause = min(max(usagePause, usageShare*time.Since(began)), maxUsagePause)
+		facts := h.Facts()
+		sources.begin(facts)
+		usage, entries := h.readNATUsage(want, sources.add)
+		h.natUsage.Store(&usage)
+		h.cfg.Report.Set(CheckExitSource, sources.end(facts)...)
+		pause = min(max(usagePause, time.Duration(entries)*pausePerEntry), maxUsagePause)
 	}
 }
 
 // readNATUsage reads the conntrack table, and gives each connection through the exit to throughExit.
-func (h *kernel) readNATUsage(want *State, throughExit func(hostnet.Connection)) NATUsage {
+func (h *kernel) readNATUsage(want *State, throughExit func(hostnet.Connection)) (_ NATUsage, entries int) {
 	isExit := want.Site.Self.Exit != 0
 	masqueraded := want.Site.Masqueraded()
 	if !isExit && len(masqueraded) == 0 {
-		return NATUsage{}
+		return NATUsage{}, 0
 	}
 	var tunneled lpm.Table[bool]
 	for _, p := range slices.Concat(want.Routes, want.attachedSources()) {
@@ -62,6 +64,7 @@ func (h *kernel) readNATUsage(want *State, throughExit func(hostnet.Connection))
 	users := make(map[netip.Prefix]netip.Addr)
 	inUse := make(map[netip.Prefix]bool)
 	_, err := hostnet.Conntrack{}.Revise(everywhere, func(c hostnet.Connection) hostnet.Revision {
+		entries++
 		route, routed, _ := tunneled.LookupPrefix(cidr.Host(c.From))
 		if !routed || c.NATFrom == c.From || facts.HasLongerRoute(c.From, route) {
 			return hostnet.Keep
@@ -78,7 +81,7 @@ func (h *kernel) readNATUsage(want *State, throughExit func(hostnet.Connection))
 	if err != nil {
 		h.cfg.Report.Log.Debug("cannot read conntrack entries", "err", err)
 	}
-	return NATUsage{ExitUsers: slices.Collect(maps.Values(users)), SNAT: slices.SortedFunc(maps.Keys(inUse), netip.Prefix.Compare)}
+	return NATUsage{ExitUsers: slices.Collect(maps.Values(users)), SNAT: slices.SortedFunc(maps.Keys(inUse), netip.Prefix.Compare)}, entries
 }
 
 func (h *kernel) NATUsage() NATUsage {
