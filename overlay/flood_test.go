@@ -227,6 +227,10 @@ func measure() resources {
 	return resources{goroutines: len(bubble()), heap: m.HeapAlloc}
 }
 
+func forgedSource(i int) netip.Addr {
+	return netip.AddrFrom4([4]byte{100, byte(64 + i>>16), byte(i >> 8), byte(i)})
+}
+
 // flood sends a datagram from each of n forged sources to gateway 0.
 func (w *world) flood(n int, b func(i int) []byte) (packets, total uint64) {
 	for i := range n {
@@ -234,8 +238,7 @@ func (w *world) flood(n int, b func(i int) []byte) (packets, total uint64) {
 		if i%100 == 0 {
 			synctest.Wait()
 		}
-		source := netip.AddrFrom4([4]byte{100, byte(64 + i>>16), byte(i >> 8), byte(i)})
-		forged := w.outsider(source, 40000)
+		forged := w.outsider(forgedSource(i), 40000)
 		d := b(i)
 		forged.send(endpoint(0), d)
 		_ = forged.conn.Close()
@@ -256,6 +259,9 @@ func TestFloodFromForgedSourcesBuysNothing(t *testing.T) {
 		defer w.stop()
 		mesh := mustRoot(t, w.stores[0]).ID()
 		flight := w.firstFlight(mesh)
+		for i := range floodSize { // the simulated network keeps each host, and that memory is not the gateway's
+			_ = w.outsider(forgedSource(i), 40000).conn.Close()
+		}
 		time.Sleep(time.Minute) // virtual: what the recording has left at the gateway is over
 		for _, c := range []struct {
 			name string

@@ -340,7 +340,7 @@ func TestPolicyIsPublishedWhileASlowPassInstallsIt(t *testing.T) {
 			}
 		}
 		f.host.installed = func(router.State) {
-			time.Sleep(2 * slowPass)
+			time.Sleep(slowPass + slowPass/2) // virtual, and between two checks of the publisher
 			wantRecord("during the pass", false)
 		}
 		f.mustApply(t)
