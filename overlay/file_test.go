@@ -409,7 +409,9 @@ func BenchmarkPlan(b *testing.B) {
 			}
 		}
 		b.Run(fmt.Sprint("new sites/", sites), plan)
-		w.mustApply(0, f, overlay.FileOptions{})
+		_, err := w.applyFile(0, f, overlay.FileOptions{})
+		w.must(err)
+		f = w.export() // waits until the issuer has carried out the file
 		f.ACL = "deny from any to any tcp 22\ntest deny from any to any tcp 22\n"
 		b.Run(fmt.Sprint("one rule/", sites), plan)
 		w.stop()
