@@ -35,13 +35,14 @@ func (i *Issuer) admittedLocked(now time.Time) admitted {
 	l := i.ledger
 	a := admitted{members: make(map[string]Member), pools: make(map[declared.SitePool]bool), poolTickets: make(map[declared.SitePool][]poolTicket)}
 	for _, m := range i.membersLocked() {
-		if row := l.members.rows[m.origin()]; row.live() && !m.Ephemeral {
+		if m.Ephemeral {
+			continue
+		}
+		if row := l.members.rows[m.origin()]; row.live() {
 			m.Prefixes = cidr.Normalize(row.prefixes())
 			m.Roles = rolesIn(i.nextRolesLocked(row))
 		}
-		if !m.Ephemeral {
-			a.members[m.Gateway] = m
-		}
+		a.members[m.Gateway] = m
 	}
 	for _, p := range l.declaredPools() {
 		a.pools[p] = true
@@ -59,7 +60,8 @@ func (i *Issuer) admittedLocked(now time.Time) admitted {
 		case t.Uses != 0 || t.Ephemeral:
 			pool := poolOf(t)
 			a.poolTickets[pool] = append(a.poolTickets[pool], poolTicket{t, usable, row.Cancelled})
-			if !row.Cancelled && (usable || t.Ephemeral && inUse[t.ID]) {
+			hasMembers := t.Ephemeral && inUse[t.ID]
+			if !row.Cancelled && (usable || hasMembers) {
 				a.pools[pool] = true
 			}
 		case t.Pooled: // the address of a single-use ticket for a pool is not known yet

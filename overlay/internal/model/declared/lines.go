@@ -171,5 +171,7 @@ func setOf(ids []LineID) map[LineID]bool {
 // OnlyCloses reports whether the change adds a denial or removes a permission, and so cannot open a connection.
 func (c Change) OnlyCloses() bool {
 	verdict, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(c.Text, "outbound "), "default: "), " ")
-	return c.Edit == Added && verdict == "deny" || c.Edit == Removed && verdict == "allow"
+	addsDenial := c.Edit == Added && verdict == "deny"
+	removesPermission := c.Edit == Removed && verdict == "allow"
+	return addsDenial || removesPermission
 }
