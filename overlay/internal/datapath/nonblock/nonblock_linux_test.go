@@ -3,6 +3,7 @@ package nonblock
 import (
 	"os"
 	"runtime"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -30,20 +31,23 @@ func TestYieldRunsTheReadersOfOtherDescriptors(t *testing.T) {
 		}
 	}()
 
-	// The monitor thread alone polls every 10 ms: thousands of turns for each byte.
 	const bytes, turnsPerByte = 200, 10
-	y, turns := NewYielder(), 0
-	for sent := int32(1); sent <= bytes; sent++ {
+	y, turns := NewYielder(), make([]int, bytes)
+	for i := range int32(bytes) {
 		var b byte
 		if n, errno := Call(unix.SYS_WRITE, uintptr(pipe[1]), unsafe.Pointer(&b), 1, 0); n != 1 {
 			t.Fatal(errno)
 		}
-		for ; read.Load() < sent; turns++ {
+		for ; read.Load() <= i; turns[i]++ {
 			y.since = time.Now().Add(-slice)
 			y.Yield()
 		}
 	}
-	if turns > bytes*turnsPerByte {
-		t.Errorf("%d turns for %d bytes", turns, bytes)
+	// The monitor thread alone polls every 10 ms, which takes thousands of turns for every byte.
+	// A single byte takes as long if the monitor thread gets its event first, and the kernel then preempts that thread.
+	// The test therefore reads the median, and not the sum.
+	slices.Sort(turns)
+	if median := turns[bytes/2]; median > turnsPerByte {
+		t.Errorf("the reader needs %d turns for a byte, want at most %d", median, turnsPerByte)
 	}
 }
