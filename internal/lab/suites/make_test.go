@@ -3,12 +3,14 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -24,6 +26,21 @@ type tree struct {
 	home string
 }
 
+// buildProgram links this program once for all tests, and returns the content of its file.
+var buildProgram = sync.OnceValues(func() (string, error) {
+	dir, err := os.MkdirTemp("", "suites")
+	if err != nil {
+		return "", err
+	}
+	defer os.RemoveAll(dir) //nolint:errcheck // the directory is temporary
+	file := filepath.Join(dir, "suites")
+	if out, err := exec.Command("go", "build", "-buildvcs=false", "-o", file, ".").CombinedOutput(); err != nil {
+		return "", fmt.Errorf("go build: %w\n%s", err, out)
+	}
+	program, err := os.ReadFile(file)
+	return string(program), err
+})
+
 func newTree(t *testing.T) tree {
 	t.Helper()
 	tr := tree{t, t.TempDir(), t.TempDir()}
@@ -33,9 +50,11 @@ func newTree(t *testing.T) tree {
 	tr.write("docs/page.md", "published\n")
 	tr.write(".ci/deps", "#!/bin/sh\n")
 	tr.write("stubs/go", "#!/bin/sh\ncase $2 in GOOS) echo linux ;; GOARCH) echo amd64 ;; esac\n")
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", tr.dir+"/bin/tools/suites", ".").CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
+	program, err := buildProgram()
+	if err != nil {
+		t.Fatal(err)
 	}
+	tr.write("bin/tools/suites", program)
 	return tr
 }
 
