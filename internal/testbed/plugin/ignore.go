@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/moby/patternmatcher"
 	"github.com/moby/patternmatcher/ignorefile"
@@ -43,15 +44,39 @@ func projectSource(p manifest.Project, home, experimentFile string) (project.Sou
 		return project.Source{}, err
 	}
 	own, _ := resolvePath(experimentFile) // planet new has not written it yet
-	skip := func(name string) bool {
-		file := filepath.Join(dir, name)
-		included := p.Include == nil || slices.ContainsFunc(p.Include, func(part string) bool {
+	included := func(name string) bool {
+		return p.Include == nil || slices.ContainsFunc(p.Include, func(part string) bool {
 			return part == "." || hostview.Inside(name, part) || hostview.Inside(part, name)
 		})
-		matches, _ := ignored.MatchesOrParentMatches(name) // readIgnoreFile has compiled the patterns
-		return !included || matches || file == own
 	}
-	return project.Source{Dir: dir, MaxSize: p.MaxSize, Skip: skip, SkipDirectory: results.IsDirectory}, nil
+	skip := func(name string) bool {
+		matches, _ := ignored.MatchesOrParentMatches(name) // readIgnoreFile has compiled the patterns
+		return !included(name) || matches || filepath.Join(dir, name) == own
+	}
+	prune := func(name string) bool {
+		return !included(name) || skip(name) && !hasExceptionBelow(ignored, name) || results.IsDirectory(filepath.Join(dir, name))
+	}
+	return project.Source{Dir: dir, MaxSize: p.MaxSize, Skip: skip, Prune: prune}, nil
+}
+
+// hasExceptionBelow reports whether a pattern that begins with ! can match a path below a directory.
+func hasExceptionBelow(ignored *patternmatcher.PatternMatcher, dir string) bool {
+	return slices.ContainsFunc(ignored.Patterns(), func(p *patternmatcher.Pattern) bool {
+		return p.Exclusion() && reachesBelow(strings.Split(p.String(), "/"), strings.Split(dir, "/"))
+	})
+}
+
+// reachesBelow compares the elements of a pattern with the elements of a directory's path.
+func reachesBelow(pattern, dir []string) bool {
+	for i, element := range pattern {
+		if i == len(dir) || strings.Contains(element, "**") {
+			return true
+		}
+		if matches, _ := filepath.Match(element, dir[i]); !matches { // readIgnoreFile has checked the syntax
+			return false
+		}
+	}
+	return false
 }
 
 func resolvePath(name string) (string, error) {

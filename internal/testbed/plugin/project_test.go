@@ -2,7 +2,10 @@ package plugin
 
 import (
 	"errors"
+	"maps"
+	"math/rand/v2"
 	"os"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -41,6 +44,42 @@ func TestProjectLeavesOutWhatIsIgnoredOrNotIncluded(t *testing.T) {
 	writeFiles(t, dir, map[string]string{ignoreFile: "a["})
 	if _, err := projectSource(manifest.Project{Directory: dir}, "", "test.yaml"); err == nil || !strings.Contains(err.Error(), ignoreFile) {
 		t.Errorf("an invalid pattern gives %v", err)
+	}
+}
+
+// The reference is the library's verdict on each single file, which does not depend on a walk through the directories.
+func TestProjectHasExactlyTheFilesThatNoPatternIgnores(t *testing.T) {
+	dir := t.TempDir()
+	files := map[string]string{"z": "", "a/z": "", "a/y.log": "", "a/a/z": "", "a/b/z": "", "a/b/y.log": "", "b/a/z": "", "b/y.log": ""}
+	writeFiles(t, dir, files)
+	elements := []string{"a", "b", "z", "*", "**", "*.log", "[ab]"}
+	for seed := range uint64(200) {
+		random := rand.New(rand.NewPCG(seed, 0))
+		var patterns []string
+		for i := range 2 + random.IntN(3) {
+			pattern := ""
+			for range 1 + random.IntN(3) {
+				pattern = path.Join(pattern, elements[random.IntN(len(elements))])
+			}
+			patterns = append(patterns, strings.Repeat("!", i%2)+pattern)
+		}
+		writeFiles(t, dir, map[string]string{ignoreFile: strings.Join(patterns, "\n")})
+		ignored, err := readIgnoreFile(filepath.Join(dir, ignoreFile))
+		must(t, err)
+		source, err := projectSource(manifest.Project{Directory: dir, MaxSize: 1 << 20}, "", "test.yaml")
+		must(t, err)
+		names, err := source.List()
+		must(t, err)
+		for _, file := range slices.Sorted(maps.Keys(files)) {
+			if matches, _ := ignored.MatchesOrParentMatches(file); matches == slices.Contains(names, file) {
+				t.Errorf("the patterns %q give %q, which is wrong for %s", patterns, names, file)
+			}
+		}
+		for i, name := range names {
+			if parent := path.Dir(name); parent != "." && !slices.Contains(names[:i], parent) || slices.Contains(names[:i], name) {
+				t.Errorf("the patterns %q give %q; want %s once, after its directory", patterns, names, name)
+			}
+		}
 	}
 }
 

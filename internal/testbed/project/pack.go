@@ -27,25 +27,30 @@ var ErrTooLarge = errors.New("the project is too large")
 type Source struct {
 	Dir     string
 	MaxSize int64                  // bytes
-	Skip    func(name string) bool // gets a path below Dir, with slashes; the content of a skipped directory is skipped too
-	// SkipDirectory gets the full path of each other directory.
-	SkipDirectory func(dir string) bool
+	Skip    func(name string) bool // gets a path below Dir, with slashes; a skipped directory stays if any of its content stays
+	// Prune reports whether a directory is left out with all its content. It gets the same kind of path as Skip.
+	Prune func(name string) bool
 }
 
 // List returns the files, directories and symbolic links of the snapshot. It leaves out sockets, pipes and devices.
 func (s Source) List() (names []string, _ error) {
 	var total int64
 	sizes := map[string]int64{} // of the entries of Dir
+	var parents []string        // the skipped directories above the current entry that names lacks
 	err := filepath.WalkDir(s.Dir, func(file string, entry fs.DirEntry, err error) error {
 		relative, _ := filepath.Rel(s.Dir, file) // file begins with Dir
 		name := filepath.ToSlash(relative)
+		parents = slices.DeleteFunc(parents, func(dir string) bool { return !strings.HasPrefix(name, dir+"/") })
 		switch {
 		case err != nil || name == ".":
 			return err
 		case entry.Type()&^(fs.ModeDir|fs.ModeSymlink) != 0:
 			return nil
-		case entry.IsDir() && (s.Skip(name) || s.SkipDirectory(file)):
+		case entry.IsDir() && s.Prune(name):
 			return fs.SkipDir
+		case entry.IsDir() && s.Skip(name):
+			parents = append(parents, name)
+			return nil
 		case s.Skip(name):
 			return nil
 		}
@@ -57,7 +62,9 @@ func (s Source) List() (names []string, _ error) {
 			sizes[top] += info.Size()
 			total += info.Size()
 		}
-		if names = append(names, name); len(names) > MaxFiles {
+		names = append(append(names, parents...), name)
+		parents = nil
+		if len(names) > MaxFiles {
 			return fmt.Errorf("%w: it has more than %d files", ErrTooLarge, MaxFiles)
 		}
 		return nil

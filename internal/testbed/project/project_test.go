@@ -23,7 +23,7 @@ func must(t testing.TB, err error) {
 
 func source(dir string) Source {
 	skipped := func(name string) bool { return name == "skipped" }
-	return Source{Dir: dir, MaxSize: 1 << 20, Skip: skipped, SkipDirectory: skipped}
+	return Source{Dir: dir, MaxSize: 1 << 20, Skip: skipped, Prune: skipped}
 }
 
 func snapshot(t *testing.T, dir, into string) Index {
