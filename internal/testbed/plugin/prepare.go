@@ -96,6 +96,7 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 			return err
 		}
 		r.Changed = append(r.Changed, taken.changedPrograms)
+		r.ProjectDigest = taken.digest
 	}
 	for _, doubt := range d.Doubts {
 		fmt.Fprintln(progress, "warning:", cli.Plain(doubt))

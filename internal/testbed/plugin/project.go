@@ -3,6 +3,7 @@ package plugin
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +14,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
@@ -34,16 +38,19 @@ type snapshot struct {
 	stored func(name string, read func(io.Reader) error) error
 	// trusted says that the pods may see the user's own programs, and not only those of the system.
 	trusted bool
+	resumes bool // the directory has runs, and their snapshot
 
-	files    string // the temporary directory with the unpacked snapshot
-	index    project.Index
-	view     hostview.View
-	programs hostview.Digests
+	files string // the temporary directory with the unpacked snapshot
+	index project.Index
+	view  hostview.View
+	info  results.Project
+	// digest stores the snapshot at its first call. It is nil with a base image.
+	digest func() (string, error)
 }
 
 // newSnapshot finds the project of an experiment file, or of an archive.
 func newSnapshot(file string, e *manifest.Experiment, d *results.Directory, replay bool, getenv func(string) string) (*snapshot, error) {
-	s := &snapshot{experiment: e, directory: d, getenv: getenv, trusted: !replay}
+	s := &snapshot{experiment: e, directory: d, getenv: getenv, trusted: !replay, resumes: len(d.Records) > 0}
 	switch {
 	case replay:
 		s.stored = func(name string, read func(io.Reader) error) error { return results.ReadFile(file, name, read) }
@@ -85,44 +92,118 @@ func (s *snapshot) pack(w io.Writer) error {
 }
 
 // take takes the snapshot, unless the directory has runs of an earlier snapshot, and gives it to the experiment.
-func (s *snapshot) take(words []string, images *image.Set) (err error) {
-	d, p := s.directory, &s.experiment.Project
-	if len(d.Records) == 0 {
-		if err := d.WriteSnapshot(s.pack); err != nil {
+func (s *snapshot) take(words []string, images *image.Set) error {
+	var changed []string
+	var comparing errgroup.Group
+	if s.resumes {
+		comparing.Go(func() (err error) {
+			changed, err = s.changedFiles()
 			return err
-		}
+		})
 	}
-	if p.Image == "" {
-		if s.files, err = os.MkdirTemp("", "planet-project-"); err != nil {
-			return err
-		}
-	}
-	err = readFile(d.SnapshotPath(), func(r io.Reader) (err error) {
-		s.index, err = project.Unpack(r, project.Target{Dir: s.files, MaxSize: p.MaxSize})
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("read the snapshot of the project: %w", err)
-	}
-	info := results.Project{Digest: s.index.Digest()}
-	if p.Image != "" {
-		err = images.AddFile(manifest.ProjectContainer, d.SnapshotPath())
+	var err error
+	if s.experiment.Project.Image == "" {
+		err = s.takeCopy(words)
 	} else {
-		info, err = s.surround(words)
+		err = s.takeImage(images)
 	}
-	if err != nil {
+	if err := cmp.Or(err, comparing.Wait()); err != nil {
 		return err
 	}
 	s.doubtFiles()
-	if len(d.Records) > 0 {
-		return s.checkUnchanged(info)
+	if s.resumes {
+		return s.checkUnchanged(changed)
 	}
-	return d.SetProject(info)
+	return nil
+}
+
+// takeCopy makes the copy that local pods mount. The pods need neither the file of the snapshot nor its digest, so store
+// makes both from the copy, after the first run.
+func (s *snapshot) takeCopy(words []string) (err error) {
+	s.files, err = os.MkdirTemp("", "planet-project-")
+	if err != nil {
+		return err
+	}
+	write := s.pack
+	if s.resumes {
+		write = s.copyStored
+	}
+	err = pipe(write, func(r io.Reader) (err error) {
+		s.index, err = project.Unpack(r, project.Target{Dir: s.files, MaxSize: s.experiment.Project.MaxSize})
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("take the snapshot of the project: %w", err)
+	}
+	// The back end adds symbolic links to the copy.
+	added := func(name string) bool { return !s.has(name) }
+	copied := project.Source{Dir: s.files, MaxSize: s.experiment.Project.MaxSize, Skip: added, Prune: added}
+	s.digest = sync.OnceValues(func() (string, error) { return s.store(copied.Pack) })
+	return s.surround(words)
+}
+
+// takeImage makes the image from which the pods unpack the snapshot on a base image.
+func (s *snapshot) takeImage(images *image.Set) error {
+	if _, err := s.store(s.pack); err != nil {
+		return err
+	}
+	err := readFile(s.directory.SnapshotPath(), func(r io.Reader) (err error) {
+		s.index, err = project.ReadIndex(r, s.experiment.Project.MaxSize)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return images.AddFile(manifest.ProjectContainer, s.directory.SnapshotPath())
+}
+
+// store gives a results directory without runs the snapshot, and returns the digest of the directory's snapshot.
+func (s *snapshot) store(write func(io.Writer) error) (digest string, _ error) {
+	if !s.resumes {
+		if err := s.directory.WriteSnapshot(write); err != nil {
+			return "", err
+		}
+	}
+	hashes, err := s.hash(s.copyStored)
+	if err != nil {
+		return "", fmt.Errorf("read the snapshot of the project: %w", err)
+	}
+	s.info.Digest = hashes.Digest()
+	if s.resumes {
+		return s.info.Digest, nil
+	}
+	return s.info.Digest, s.directory.SetProject(s.info)
+}
+
+// copyStored writes the snapshot of the results directory.
+func (s *snapshot) copyStored(w io.Writer) error {
+	return readFile(s.directory.SnapshotPath(), func(r io.Reader) error {
+		_, err := bufio.NewReaderSize(struct{ io.Reader }{r}, 256<<10).WriteTo(w) // File.WriteTo has a small buffer
+		return err
+	})
+}
+
+func (s *snapshot) hash(write func(io.Writer) error) (hashes project.Hashes, err error) {
+	err = pipe(write, func(r io.Reader) (err error) {
+		hashes, err = project.Hash(r, s.experiment.Project.MaxSize)
+		return err
+	})
+	return hashes, err
+}
+
+// pipe runs both functions at the same time. read gets the error of write.
+func pipe(write func(io.Writer) error, read func(io.Reader) error) error {
+	var writing sync.WaitGroup
+	defer writing.Wait()
+	r, w := io.Pipe()
+	defer r.Close()
+	writing.Go(func() { w.CloseWithError(write(w)) })
+	return read(r)
 }
 
 // changedPrograms names the programs outside the project that have changed since take.
 func (s *snapshot) changedPrograms() []string {
-	return s.programs.Differences(s.view.Hash(s.programs.Files()))
+	return s.info.Programs.Differences(s.view.Hash(s.info.Programs.Files()))
 }
 
 func (s *snapshot) doubt(format string, args ...any) {
@@ -171,18 +252,14 @@ func (s *snapshot) has(name string) bool {
 }
 
 // surround decides which programs and variables of this machine the pods get with their copy.
-func (s *snapshot) surround(words []string) (info results.Project, err error) {
-	var view hostview.View
+func (s *snapshot) surround(words []string) (err error) {
 	if s.live != nil {
-		info, view = s.resolveCommands(words)
-	} else if info, view, err = s.findAuthorsPrograms(); err != nil {
-		return info, err
+		s.info, s.view = s.resolveCommands(words)
+	} else {
+		s.info, s.view, err = s.findAuthorsPrograms()
 	}
-	info.Digest = s.index.Digest()
-	s.view = view
-	s.programs = info.Programs
-	s.experiment.Project.Copy = &manifest.Copy{Files: s.files, Digest: info.Digest, Dir: info.Directory, Env: info.Env, View: view}
-	return info, nil
+	s.experiment.Project.Copy = &manifest.Copy{Files: s.files, Dir: s.info.Directory, Env: s.info.Env, View: s.view}
+	return err
 }
 
 // resolveCommands finds the programs that the user's shell would run.
@@ -205,8 +282,7 @@ func (s *snapshot) resolveCommands(words []string) (results.Project, hostview.Vi
 // findAuthorsPrograms compares this machine's programs with those of an archive.
 func (s *snapshot) findAuthorsPrograms() (info results.Project, view hostview.View, _ error) {
 	err := s.stored(results.ProjectInfoFile, func(r io.Reader) error {
-		return json.NewDecoder(io.LimitReader(r,
-			manifest.MaxSize)).Decode(&info)
+		return json.NewDecoder(io.LimitReader(r, manifest.MaxSize)).Decode(&info)
 	})
 	if err == nil && (!filepath.IsAbs(info.Directory) || filepath.Clean(info.Directory) != info.Directory) {
 		err = errors.New("directory: want an absolute path")
@@ -242,16 +318,12 @@ func (s *snapshot) findAuthorsPrograms() (info results.Project, view hostview.Vi
 }
 
 // checkUnchanged refuses to add runs to those of other files or programs.
-func (s *snapshot) checkUnchanged(now results.Project) error {
+func (s *snapshot) checkUnchanged(changed []string) error {
 	before, err := s.directory.Project()
 	if err != nil {
 		return err
 	}
-	changed, err := s.changedFiles()
-	if err != nil {
-		return err
-	}
-	if changed = append(changed, before.Programs.Differences(now.Programs)...); len(changed) > 0 {
+	if changed = append(changed, before.Programs.Differences(s.info.Programs)...); len(changed) > 0 {
 		return cli.Hint(fmt.Errorf("the project has changed since the runs in %s: %s", s.directory.Path, abbreviate(changed)),
 			"name another directory with --out; if these files do not matter, list them in "+ignoreFile+
 				", and the runs go on with the first snapshot")
@@ -266,14 +338,15 @@ func (s *snapshot) changedFiles() ([]string, error) {
 	if err == nil {
 		return nil, nil
 	}
-	r, w := io.Pipe()
-	defer r.Close()
-	go func() { w.CloseWithError(s.pack(w)) }() // until r is closed
-	current, err := project.Unpack(r, project.Target{MaxSize: s.experiment.Project.MaxSize})
+	stored, err := s.hash(s.copyStored)
+	if err != nil {
+		return nil, fmt.Errorf("read the snapshot of the project: %w", err)
+	}
+	current, err := s.hash(s.pack)
 	if err != nil {
 		return nil, err
 	}
-	changed := s.index.Changed(current)
+	changed := stored.Changed(current)
 	if s.live != nil {
 		changed = slices.DeleteFunc(changed, s.live.Skip)
 	}

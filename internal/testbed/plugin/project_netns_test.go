@@ -41,7 +41,7 @@ echo answer,$(cat data/n) >> /outputs/metrics.csv`
 	cmd.Stdout, cmd.Stderr = &out, &out
 	must(t, cmd.Start())
 	testwait.True(t, "the snapshot has been taken", func() bool {
-		_, err := os.Stat(r.home + "/test-results/project.json")
+		_, err := os.Stat(r.home + "/test-results/unfinished")
 		return err == nil
 	})
 	writeFiles(t, r.home, map[string]string{"work/data/n": "500"})

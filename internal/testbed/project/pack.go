@@ -3,6 +3,7 @@ package project
 
 import (
 	"archive/tar"
+	"bufio"
 	"cmp"
 	"errors"
 	"fmt"
@@ -13,6 +14,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
@@ -84,31 +87,35 @@ func largest(sizes map[string]int64) string {
 	return textfmt.Abbreviate(names, 3, ", ", " and ")
 }
 
-// Pack writes the snapshot. It has the modes and the times of the files, and not their owners.
+// Pack writes the snapshot. It has only what Unpack restores, so a project and its copy give the same bytes:
+// the modes of a writable copy, and the times of regular files.
 func (s Source) Pack(out io.Writer) error {
 	names, err := s.List()
 	if err != nil {
 		return err
 	}
-	w := tar.NewWriter(out)
+	buffered := bufio.NewWriterSize(out, bufferSize)
+	w := tar.NewWriter(buffered)
 	buffer := make([]byte, bufferSize)
 	for _, name := range names {
 		if err := pack(w, name, filepath.Join(s.Dir, name), buffer); err != nil {
 			return err
 		}
 	}
-	return w.Close()
+	return errors.Join(w.Close(), buffered.Flush())
 }
 
 const bufferSize = 256 << 10
+
+// nonblocking has no effect on a regular file. Without the flag, package os makes four more system calls for each file.
+const nonblocking = syscall.O_NONBLOCK
 
 func pack(w *tar.Writer, name, file string, buffer []byte) error {
 	info, err := os.Lstat(file)
 	if err != nil {
 		return err
 	}
-	// Package tar would round the time, and Python compares its whole seconds with those in a .pyc file.
-	h := &tar.Header{Name: name, Mode: int64(info.Mode().Perm()), ModTime: info.ModTime().Truncate(1e9)}
+	h := &tar.Header{Name: name, Mode: int64(writable(info.Mode()))}
 	switch {
 	case info.IsDir():
 		h.Typeflag = tar.TypeDir
@@ -120,12 +127,14 @@ func pack(w *tar.Writer, name, file string, buffer []byte) error {
 		}
 		return w.WriteHeader(h)
 	}
-	f, err := os.Open(file)
+	f, err := os.OpenFile(file, os.O_RDONLY|nonblocking, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
 	h.Size = info.Size()
+	// Package tar would round the time, and Python compares its whole seconds with those in a .pyc file.
+	h.ModTime = info.ModTime().Truncate(time.Second)
 	if err := w.WriteHeader(h); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 )
 
 func must(t testing.TB, err error) {
@@ -26,13 +27,18 @@ func source(dir string) Source {
 	return Source{Dir: dir, MaxSize: 1 << 20, Skip: skipped, Prune: skipped}
 }
 
-func snapshot(t *testing.T, dir, into string) Index {
+func snapshot(t *testing.T, dir string) *bytes.Buffer {
 	t.Helper()
 	var packed bytes.Buffer
 	must(t, source(dir).Pack(&packed))
-	index, err := Unpack(&packed, Target{Dir: into, MaxSize: 1 << 20})
+	return &packed
+}
+
+func hash(t *testing.T, dir string) Hashes {
+	t.Helper()
+	hashes, err := Hash(snapshot(t, dir), 1<<20)
 	must(t, err)
-	return index
+	return hashes
 }
 
 func TestCopyEqualsTheProjectAndEachEditIsNamed(t *testing.T) {
@@ -43,23 +49,28 @@ func TestCopyEqualsTheProjectAndEachEditIsNamed(t *testing.T) {
 		for i := range 1 + random.IntN(8) {
 			name := fmt.Sprint(strings.Repeat("é dir/", random.IntN(3)), i)
 			must(t, os.MkdirAll(filepath.Dir(dir+"/"+name), 0o755))
-			must(t, os.WriteFile(dir+"/"+name, bytes.Repeat([]byte{byte(i)}, random.IntN(40_000)), []os.FileMode{0o400, 0o755}[i%2]|0o200))
+			must(t, os.WriteFile(dir+"/"+name, bytes.Repeat([]byte{byte(i)}, random.IntN(40_000)), []os.FileMode{0o400, 0o755}[i%2]))
+			past := time.Unix(random.Int64N(1<<30), random.Int64N(1e9))
+			must(t, errors.Join(os.Chtimes(dir+"/"+name, past, past), os.Chtimes(filepath.Dir(dir+"/"+name), past, past)))
 			files = append(files, name)
 		}
-		index := snapshot(t, dir, copied)
-		if _, has := index["skipped/deep"]; has || index["link"].Link != "/etc" || snapshot(t, copied, "").Digest() != index.Digest() {
+		index, err := Unpack(snapshot(t, dir), Target{Dir: copied, MaxSize: 1 << 20})
+		must(t, err)
+		same := bytes.Equal(snapshot(t, copied).Bytes(), snapshot(t, dir).Bytes())
+		if _, has := index["skipped/deep"]; has || index["link"].Link != "/etc" || !same {
 			t.Errorf("seed %d: the copy differs from %v", seed, index)
 		}
 		edited := files[random.IntN(len(files))]
 		if seed%2 == 0 {
-			must(t, os.WriteFile(dir+"/"+edited, []byte("edited"), 0))
+			must(t, errors.Join(os.Chmod(dir+"/"+edited, 0o600), os.WriteFile(dir+"/"+edited, []byte("edited"), 0)))
 		} else {
 			must(t, os.Remove(dir+"/"+edited))
 		}
-		now := snapshot(t, dir, "")
-		if want := []string{edited}; !slices.Equal(index.Changed(now), want) || !slices.Equal(now.Changed(index), want) ||
-			now.Digest() == index.Digest() {
-			t.Errorf("seed %d: changed %v, want %v", seed, index.Changed(now), want)
+		before := hash(t, copied)
+		now := hash(t, dir)
+		if want := []string{edited}; !slices.Equal(before.Changed(now), want) || !slices.Equal(now.Changed(before), want) ||
+			now.Digest() == before.Digest() {
+			t.Errorf("seed %d: changed %v, want %v", seed, before.Changed(now), want)
 		}
 	}
 }
@@ -78,7 +89,9 @@ func TestSecretsAreFoundByNameAndByContent(t *testing.T) {
 	for name, text := range map[string]string{".env": "A=1", "deploy": "-----BEGIN OPENSSH PRIVATE KEY-----", "node.py": "key = 1"} {
 		must(t, os.WriteFile(dir+"/"+name, []byte(text), 0o644))
 	}
-	if got := snapshot(t, dir, "").Secrets(); !slices.Equal(got, []string{".env", "deploy"}) {
+	index, err := ReadIndex(snapshot(t, dir), 1<<20)
+	must(t, err)
+	if got := index.Secrets(); !slices.Equal(got, []string{".env", "deploy"}) {
 		t.Errorf("got %v", got)
 	}
 }

@@ -21,14 +21,14 @@ var (
 )
 
 func looksSecret(name string, head []byte) bool {
-	hasName := slices.ContainsFunc(secretNames, func(pattern string) bool {
-		matches, _ := path.Match(pattern, path.Base(name)) // the patterns are valid
-		return matches
-	})
 	// The libraries of a project have keys in their tests and parsers.
 	if strings.Contains(name, "site-packages/") || strings.Contains(name, "node_modules/") {
 		return false
 	}
+	hasName := slices.ContainsFunc(secretNames, func(pattern string) bool {
+		matches, _ := path.Match(pattern, path.Base(name)) // the patterns are valid
+		return matches
+	})
 	return hasName || slices.ContainsFunc(secretTexts, func(text string) bool { return bytes.Contains(head, []byte(text)) })
 }
 

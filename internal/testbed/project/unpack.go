@@ -2,136 +2,86 @@ package project
 
 import (
 	"archive/tar"
-	"bufio"
-	"crypto/sha256"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
-	"maps"
 	"os"
-	"slices"
-	"strings"
+	"path"
 )
-
-// Index describes the entries of a snapshot, by their paths.
-type Index map[string]File
-
-// File is a file, a directory or a symbolic link.
-type File struct {
-	Link       string // its target
-	Executable bool
-	Secret     bool // the name or the content suggests a secret
-	content    [sha256.Size]byte
-}
-
-// Digest identifies the content of the snapshot, whatever the times of its files are.
-func (x Index) Digest() string {
-	sum := sha256.New()
-	for _, name := range slices.Sorted(maps.Keys(x)) {
-		fmt.Fprintf(sum, "%q %q %t %x\n", name, x[name].Link, x[name].Executable, x[name].content)
-	}
-	return fmt.Sprintf("sha256:%x", sum.Sum(nil))
-}
-
-// Changed lists the entries that differ in another snapshot, or that only one of the snapshots has.
-func (x Index) Changed(other Index) (names []string) {
-	for name, f := range x {
-		if theirs, ok := other[name]; !ok || theirs != f {
-			names = append(names, name)
-		}
-	}
-	for name := range other {
-		if _, ok := x[name]; !ok {
-			names = append(names, name)
-		}
-	}
-	slices.Sort(names)
-	return names
-}
 
 // Target says where and how Unpack writes the files.
 type Target struct {
-	Dir     string // empty: Unpack only reads the snapshot
-	MaxSize int64  // bytes
-	Shared  bool   // every user can read and write the files
+	Dir     string
+	MaxSize int64 // bytes
+	Shared  bool  // every user can read and write the files
 }
 
-// Unpack reads a snapshot, which may come from another person. It writes nothing outside the target.
-func Unpack(snapshot io.Reader, to Target) (_ Index, err error) {
-	var root *os.Root
-	if to.Dir != "" {
-		if root, err = os.OpenRoot(to.Dir); err != nil {
-			return nil, err
-		}
-		defer root.Close()
+// Unpack writes the files of a snapshot, which may come from another person. It writes nothing outside the target.
+func Unpack(snapshot io.Reader, to Target) (Index, error) {
+	root, err := os.OpenRoot(to.Dir)
+	if err != nil {
+		return nil, err
 	}
-	index, left := Index{}, to.MaxSize
-	r := tar.NewReader(bufio.NewReader(snapshot))
-	content := bufio.NewReaderSize(nil, bufferSize)
-	for {
-		h, err := r.Next()
-		if errors.Is(err, io.EOF) {
-			return index, nil
-		} else if err != nil {
-			return nil, err
-		}
-		if left -= h.Size; left < 0 || h.Size < 0 || len(index) == MaxFiles {
-			return nil, fmt.Errorf("%w: want at most %d MiB and %d files", ErrTooLarge, to.MaxSize>>20, MaxFiles)
-		}
-		// ValidPath wants UTF-8, and a file's name need not be that.
-		if _, twice := index[h.Name]; twice || !fs.ValidPath(strings.ToValidUTF8(h.Name, "_")) || h.Name == "." {
-			return nil, fmt.Errorf("the snapshot has %.100q twice, or that is no relative path", h.Name)
-		}
-		content.Reset(r)
-		if index[h.Name], err = to.unpack(root, h, content); err != nil {
-			return nil, err
-		}
+	defer root.Close()
+	u := unpacker{root: root, shared: to.Shared}
+	defer u.leave()
+	return read(snapshot, to.MaxSize, u.write)
+}
+
+// unpacker keeps the directory of the last entry open, because os.Root opens each element of a path for each operation.
+type unpacker struct {
+	root   *os.Root
+	shared bool
+
+	dir     *os.Root // nil before the first entry
+	dirName string
+}
+
+func (u *unpacker) enter(name string) (err error) {
+	if u.dir != nil && name == u.dirName {
+		return nil
+	}
+	u.leave()
+	u.dirName = name
+	u.dir, err = u.root.OpenRoot(name)
+	return err
+}
+
+func (u *unpacker) leave() {
+	if u.dir != nil {
+		_ = u.dir.Close() // a directory has nothing to flush
 	}
 }
 
-func (to Target) unpack(root *os.Root, h *tar.Header, content *bufio.Reader) (f File, err error) {
-	mode := fs.FileMode(h.Mode).Perm() | 0o600
-	if h.Typeflag == tar.TypeDir {
-		mode |= 0o100
+func (u *unpacker) write(h *tar.Header, _ File, content io.Reader) error {
+	if err := u.enter(path.Dir(h.Name)); err != nil {
+		return err
 	}
-	if to.Shared {
+	name := path.Base(h.Name)
+	mode := writable(h.FileInfo().Mode())
+	if u.shared {
 		owner := mode >> 6
 		mode |= owner<<3 | owner
 	}
 	switch h.Typeflag {
 	case tar.TypeDir:
-		if root != nil {
-			err = errors.Join(root.MkdirAll(h.Name, mode), root.Chmod(h.Name, mode))
-		}
-		return f, err
+		return errors.Join(u.dir.MkdirAll(name, mode), u.dir.Chmod(name, mode))
 	case tar.TypeSymlink:
-		if root != nil {
-			_ = root.Remove(h.Name) // an init container may run again
-			err = root.Symlink(h.Linkname, h.Name)
-		}
-		return File{Link: h.Linkname}, err
-	case tar.TypeReg:
-	default:
-		return f, fmt.Errorf("%.100q in the snapshot is no file, directory or symbolic link", h.Name)
+		_ = u.dir.Remove(name) // an init container may run again
+		return u.dir.Symlink(h.Linkname, name)
 	}
-	head, _ := content.Peek(secretWindow) // the copy reports an error
-	f = File{Executable: mode&0o100 != 0, Secret: looksSecret(h.Name, head)}
-	sum := sha256.New()
-	if root == nil {
-		_, err = io.Copy(sum, content)
-	} else {
-		err = writeFile(root, h, mode, content, sum)
-	}
-	sum.Sum(f.content[:0])
-	return f, err
-}
-
-func writeFile(root *os.Root, h *tar.Header, mode fs.FileMode, content io.Reader, sum io.Writer) error {
-	out, err := root.OpenFile(h.Name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, mode)
+	out, err := u.dir.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC|nonblocking, mode)
 	if err != nil {
 		return err
 	}
-	_, err = io.Copy(io.MultiWriter(out, sum), content)
-	return errors.Join(err, out.Chmod(mode), out.Close(), root.Chtimes(h.Name, h.ModTime, h.ModTime))
+	_, err = io.Copy(struct{ io.Writer }{out}, content) // File.ReadFrom would allocate a buffer for each file
+	return errors.Join(err, out.Chmod(mode), out.Close(), u.dir.Chtimes(name, h.ModTime, h.ModTime))
+}
+
+// writable returns the permissions that an entry has in a copy.
+func writable(mode fs.FileMode) fs.FileMode {
+	if mode.IsDir() {
+		return mode.Perm() | 0o700
+	}
+	return mode.Perm() | 0o600
 }

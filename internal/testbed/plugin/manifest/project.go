@@ -44,11 +44,10 @@ type Project struct {
 
 // Copy is what a container with ProjectImage has.
 type Copy struct {
-	Files  string // the directory with the unpacked snapshot
-	Digest string
-	Dir    string // where the container has the files
-	Env    []string
-	View   hostview.View
+	Files string // the directory with the unpacked snapshot
+	Dir   string // where the container has the files
+	Env   []string
+	View  hostview.View
 }
 
 func (e *Experiment) readProject(r *yamldoc.Reader) yamldoc.Read {

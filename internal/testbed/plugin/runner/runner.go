@@ -44,6 +44,8 @@ type Runner struct {
 	Command    string       // for the records
 	// Each of Changed names programs of this machine that have changed since the command began.
 	Changed []func() []string
+	// ProjectDigest returns the digest of manifest.ProjectImage, and is nil without that image. It takes long, so it is called after a run.
+	ProjectDigest func() (string, error)
 
 	relaxed bool // the user has been told that a replay relaxes the scheduling constraints
 }
@@ -227,6 +229,9 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	if err := w.collect(ctx, cancel, failed != nil); err != nil {
 		return err
 	}
+	if err := r.addProjectDigest(record.Pods); err != nil {
+		return err
+	}
 	record.Nodes = maps.Clone(c.Nodes)
 	maps.DeleteFunc(record.Nodes, func(name string, _ results.Node) bool {
 		return !slices.ContainsFunc(record.Pods, func(p results.Pod) bool { return p.Node == name })
@@ -246,6 +251,21 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 			where+"; the same command repeats this run, and spec.accept: ["+strings.ReplaceAll(record.Unmet(), " ", ", ")+"] lets such a run count"))
 	}
 	return nil
+}
+
+func (r *Runner) addProjectDigest(pods []results.Pod) error {
+	if r.ProjectDigest == nil {
+		return nil
+	}
+	digest, err := r.ProjectDigest()
+	for _, p := range pods {
+		for i, c := range p.Containers {
+			if c.Image == manifest.ProjectImage {
+				p.Containers[i].ImageID = digest
+			}
+		}
+	}
+	return err
 }
 
 func (r *Runner) render(record results.Record) (*manifest.Run, error) {

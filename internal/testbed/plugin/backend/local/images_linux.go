@@ -10,6 +10,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
@@ -30,6 +31,8 @@ type images struct {
 	libraries []container.Mount // that the agent needs
 	host      []container.Mount // the content of manifest.HostImage
 
+	agentDigest func() (string, error)
+
 	projectView []container.Mount // what manifest.ProjectImage has of this machine
 	projectDir  string
 }
@@ -44,25 +47,27 @@ func newImages(dir string, progress io.Writer) (*images, error) {
 	if dynamic {
 		s.libraries = []container.Mount{{Source: dir + "/agent" + libraryDir, Target: libraryDir, ReadOnly: true}}
 	}
-	program, err := os.Open(self)
-	if err != nil {
-		return nil, err
-	}
-	defer program.Close()
-	digest, _, err := v1.SHA256(program)
-	if err != nil {
-		return nil, err
-	}
+	s.agentDigest = sync.OnceValues(func() (string, error) { return hashFile(self) })
 	for _, dir := range HostDirs() {
 		s.host = append(s.host, container.Mount{Source: dir, Target: dir, ReadOnly: true})
 	}
 	s.host = append(s.host, withoutNameServer()...)
 	working, _ := os.Getwd() // without it, containers begin in /
 	s.unpacked = map[string]image.Unpacked{
-		manifest.BuiltInAgent: {Dir: dir + "/agent", ID: digest.String(), Config: v1.Config{Entrypoint: []string{sidecar.Program}}},
+		manifest.BuiltInAgent: {Dir: dir + "/agent", Config: v1.Config{Entrypoint: []string{sidecar.Program}}},
 		manifest.HostImage:    {Dir: dir + "/host", Config: v1.Config{WorkingDir: working, Env: []string{"PATH=" + os.Getenv("PATH"), "HOME=/var/tmp"}}},
 	}
 	return s, errors.Join(os.MkdirAll(dir+"/host/tmp", 0o777), os.MkdirAll(dir+"/host/var/tmp", 0o777))
+}
+
+func hashFile(name string) (string, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	digest, _, err := v1.SHA256(f)
+	return digest.String(), err
 }
 
 // withoutNameServer hides the host's name server, which pods cannot reach. With an empty file, a lookup goes to localhost
@@ -95,7 +100,12 @@ func (s *images) load(set *image.Set) (map[string]string, error) {
 // get returns the image of a container, and pulls the image if necessary.
 func (s *images) get(ctx context.Context, c containerSpec) (image.Unpacked, error) {
 	if unpacked, ok := s.unpacked[c.Image]; ok {
-		return unpacked, nil
+		var err error
+		// The digest of this program delays the start, and the results have only the digests of the user's containers.
+		if c.Image == manifest.BuiltInAgent && c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
+			unpacked.ID, err = s.agentDigest()
+		}
+		return unpacked, err
 	}
 	const hint = "name an image of a registry, a file in spec.images, or $(planet.project) for the programs of this machine"
 	if c.ImagePullPolicy == "Never" {

@@ -37,8 +37,7 @@ func (s *images) addProject(c *manifest.Copy) error {
 	}
 	s.projectView = append(s.projectView, withoutNameServer()...)
 	s.projectDir = dir
-	s.unpacked[manifest.ProjectImage] = image.Unpacked{Dir: root, ID: c.Digest,
-		Config: v1.Config{WorkingDir: dir, Env: c.Env, User: container.Caller()}}
+	s.unpacked[manifest.ProjectImage] = image.Unpacked{Dir: root, Config: v1.Config{WorkingDir: dir, Env: c.Env, User: container.Caller()}}
 	return err
 }
 

@@ -1,0 +1,71 @@
+package project
+
+import (
+	"archive/tar"
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"strings"
+)
+
+// Index describes the entries of a snapshot, by their paths.
+type Index map[string]File
+
+// File is a file, a directory or a symbolic link.
+type File struct {
+	Link       string // its target
+	Executable bool
+	Secret     bool // the name or the content suggests a secret
+}
+
+// ReadIndex describes a snapshot of at most maxSize bytes.
+func ReadIndex(snapshot io.Reader, maxSize int64) (Index, error) {
+	return read(snapshot, maxSize, func(*tar.Header, File, io.Reader) error { return nil })
+}
+
+// read checks each entry of a snapshot, which may come from another person, and passes the entry to use.
+func read(snapshot io.Reader, maxSize int64, use func(h *tar.Header, f File, content io.Reader) error) (Index, error) {
+	index := Index{}
+	left := maxSize
+	r := tar.NewReader(bufio.NewReaderSize(snapshot, bufferSize))
+	content := bufio.NewReaderSize(nil, bufferSize)
+	for {
+		h, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return index, nil
+		} else if err != nil {
+			return nil, err
+		}
+		if left -= h.Size; left < 0 || h.Size < 0 || len(index) == MaxFiles {
+			return nil, fmt.Errorf("%w: want at most %d MiB and %d files", ErrTooLarge, maxSize>>20, MaxFiles)
+		}
+		// ValidPath wants UTF-8, and a file's name need not be that.
+		if _, twice := index[h.Name]; twice || !fs.ValidPath(strings.ToValidUTF8(h.Name, "_")) || h.Name == "." {
+			return nil, fmt.Errorf("the snapshot has %.100q twice, or that is no relative path", h.Name)
+		}
+		content.Reset(r)
+		f, err := describe(h, content)
+		if err != nil {
+			return nil, err
+		}
+		index[h.Name] = f
+		if err := use(h, f, content); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func describe(h *tar.Header, content *bufio.Reader) (File, error) {
+	switch h.Typeflag {
+	case tar.TypeDir:
+		return File{}, nil
+	case tar.TypeSymlink:
+		return File{Link: h.Linkname}, nil
+	case tar.TypeReg:
+		head, _ := content.Peek(secretWindow) // the next read reports an error
+		return File{Executable: h.Mode&0o100 != 0, Secret: looksSecret(h.Name, head)}, nil
+	}
+	return File{}, fmt.Errorf("%.100q in the snapshot is no file, directory or symbolic link", h.Name)
+}
