@@ -132,6 +132,20 @@ func TestSteadilyLatePacketsInvalidateARunWithoutADisturbedSecond(t *testing.T) 
 	})
 }
 
+func TestWaiverOfTheDelayCoversLatePacketsAndNotTheWaitForACPU(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		const run = "run test.yaml --set pods=2"
+		c := latest(t, "  retries: 0\n  accept: [delay]\n")
+		c.edit = func(p *planetapi.Planet, age time.Duration) {
+			packets := 1000 * int64(age.Seconds())
+			p.Status.Nodes = []planetapi.Node{{Name: "n", Counters: planetapi.Counters{Packets: packets, Late: packets}}}
+		}
+		mustExit(t.Context(), t, c, 0, run, "the network emulation released", "node n released 100 % of its packets late", "(criterion: delay)")
+		c.streamed = journal(`"cpuWait": 8000000000, "period": 8000000000`)
+		mustExit(t.Context(), t, c, 3, run+" --out starved", "waited for a CPU", "spec.accept: [disturbance]")
+	})
+}
+
 func TestHaltedRunsHaveARateOfZeroAndEarlySamplesAreNamed(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := windowed(t, "  runs: 2\n")

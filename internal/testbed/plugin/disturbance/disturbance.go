@@ -112,10 +112,13 @@ func (m *Meter) AddStalls(subject string, from float64, awake []Period) {
 }
 
 // Report returns the disturbed seconds.
-func (m *Meter) Report() (r Report) {
+func (m *Meter) Report() Report { return m.ReportOf(CPU, Stall, Late, Probes) }
+
+// ReportOf returns the seconds that some causes have disturbed.
+func (m *Meter) ReportOf(causes ...Cause) (r Report) {
 	for s, c := range m.counts {
 		s.Level = min(1, math.Round(1000*c.bad/max(c.total, leastTotal[s.Cause]))/1000)
-		if s.Level > Threshold {
+		if s.Level > Threshold && slices.Contains(causes, s.Cause) {
 			r.Seconds = append(r.Seconds, s)
 		}
 	}

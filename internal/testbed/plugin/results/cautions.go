@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/disturbance"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
@@ -25,7 +26,7 @@ func (d *Directory) Cautions() []string {
 		ofRuns(func(r Record) bool { return r.missed(c, true) }, "are invalid by the criterion "+string(c))
 	}
 	ofRuns(func(r Record) bool {
-		return len(r.Disturbance.Seconds) > 0 && !r.found(manifest.Disturbance)
+		return len(r.Disturbance.Seconds) > 0 && r.Disturbance.Share <= disturbance.Limit
 	}, "had disturbed seconds, within the limit")
 	ofRuns(Record.crashedEarly, "had a container that crashed before the timeline")
 	ofRuns(func(r Record) bool { return len(r.Pods) > 0 && !slices.ContainsFunc(r.Pods, Pod.hasSamples) }, "have no samples")

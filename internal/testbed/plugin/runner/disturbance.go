@@ -114,10 +114,20 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 	}
 	w.record.Network = rtt.Compare(target, probes)
 	w.record.Disturbance = meter.Report()
-	if w.record.Disturbance.Share > disturbance.Limit {
+	if meter.ReportOf(disturbance.CPU, disturbance.Stall).Share > disturbance.Limit {
 		w.record.Find(manifest.Disturbance, "%v; %s", w.record.Disturbance, disturbanceFix)
+	} else if w.record.Disturbance.Share > disturbance.Limit {
+		w.record.Find(w.latePacketsCriterion(), "%v; %s", w.record.Disturbance, disturbanceFix)
 	}
 	w.judgeLatePackets()
+}
+
+// latePacketsCriterion lets an experiment accept inexact delays, and still reject programs that waited for a CPU or stood still.
+func (w *watcher) latePacketsCriterion() manifest.Criterion {
+	if w.Experiment.Since(manifest.V1alpha4) && w.Experiment.Accepts(manifest.Delay) {
+		return manifest.Delay
+	}
+	return manifest.Disturbance
 }
 
 const disturbanceFix = "use fewer pods, or machines with more CPUs and less other load"
@@ -125,7 +135,7 @@ const disturbanceFix = "use fewer pods, or machines with more CPUs and less othe
 // judgeLatePackets rejects a run whose packets were steadily late, which need not disturb any single second.
 func (w *watcher) judgeLatePackets() {
 	if c := w.planet.total; c.Late > max(disturbance.AllowedLate, c.Packets*disturbance.LatePercent/100) {
-		w.record.Find(manifest.Disturbance, "the network emulation released %d of %d packets late, and the limit is %d %%; %s",
+		w.record.Find(w.latePacketsCriterion(), "the network emulation released %d of %d packets late, and the limit is %d %%; %s",
 			c.Late, c.Packets, disturbance.LatePercent, disturbanceFix)
 	}
 }
