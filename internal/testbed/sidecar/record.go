@@ -28,9 +28,6 @@ const (
 // UnlimitedVariable is set in a container that has no cgroup of its own, and therefore no limit that could throttle it.
 const UnlimitedVariable = "PLANET_UNLIMITED"
 
-// CongestionVariable has the congestion control of the pod's routes, which overrides that of the sysctl.
-const CongestionVariable = "PLANET_CONGESTION_CONTROL"
-
 // StartBarrier is released when the timeline starts.
 const StartBarrier = "start"
 
@@ -129,22 +126,10 @@ func (v volumes) send(w io.Writer, name string, offsets map[string]int64) error 
 	}
 }
 
-// tcpSettings are the sysctls below net.ipv4 that decide the rate of TCP on a long link (Linux: networking/ip-sysctl.rst).
-var tcpSettings = []string{"tcp_congestion_control", "tcp_rmem", "tcp_wmem", "tcp_slow_start_after_idle", "tcp_sack", "tcp_ecn", "tcp_timestamps"}
-
 // attend records the TCP settings and the stalls, and scrapes until ctx ends. If the pod is deleted during the run, it then
 // keeps the sidecar running until record has sent the last probes and the last output of the programs.
 func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) error {
-	e := Entry{TCP: map[string]string{}}
-	for _, name := range tcpSettings {
-		if text, err := os.ReadFile("/proc/sys/net/ipv4/" + name); err == nil {
-			e.TCP[name] = strings.Join(strings.Fields(string(text)), " ")
-		}
-	}
-	if algorithm := os.Getenv(CongestionVariable); algorithm != "" {
-		e.TCP["tcp_congestion_control"] = algorithm
-	}
-	if err := v.journal(e); err != nil {
+	if err := v.journal(Entry{TCP: readTCPSettings()}); err != nil {
 		return err
 	}
 	for _, s := range scrapes {

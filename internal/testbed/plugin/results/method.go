@@ -114,6 +114,10 @@ func describeTCP(settings map[string]string) string {
 		sizes := cmp.Or(settings[name], "unknown")
 		return sizes[strings.LastIndex(sizes, " ")+1:]
 	}
-	return fmt.Sprintf("%s, with send buffers of up to %s bytes and receive buffers of up to %s bytes",
+	text := fmt.Sprintf("%s, with send buffers of up to %s bytes and receive buffers of up to %s bytes",
 		cmp.Or(settings["tcp_congestion_control"], "an unknown congestion control"), largest("tcp_wmem"), largest("tcp_rmem"))
+	if settings["wmem_max"] != "" { // release 0.5.0 did not record these limits
+		text += fmt.Sprintf(", and limits of %s bytes for SO_SNDBUF and %s bytes for SO_RCVBUF", largest("wmem_max"), largest("rmem_max"))
+	}
+	return text
 }

@@ -96,7 +96,7 @@ type Pod struct {
 	Running    bool              `json:"running,omitempty"` // a container had not exited when the files were collected
 	Deleted    bool              `json:"deleted,omitempty"` // during the run
 	Skipped    []string          `json:"skipped,omitempty"` // what the runner could not read
-	TCP        map[string]string `json:"tcp,omitempty"`     // sysctls below net.ipv4
+	TCP        map[string]string `json:"tcp,omitempty"`     // sysctls below net.ipv4 and net.core
 }
 
 // Container is a container of a pod.
