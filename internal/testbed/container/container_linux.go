@@ -48,7 +48,7 @@ type Container struct {
 
 // Start returns when the container's program has been executed. The end of ctx kills the container.
 func Start(ctx context.Context, spec Spec, output io.Writer) (*Container, error) {
-	attr := &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC, Setsid: true}
+	attr := separate(&syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC})
 	if spec.User != (User{}) {
 		mapUser(attr, spec.User)
 		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_DAC_OVERRIDE, unix.CAP_SETPCAP} // until the launcher drops them

@@ -2,6 +2,7 @@ package container
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -37,7 +38,7 @@ func Caller() string { return os.Getenv(callerVariable) }
 // process, Isolate mounts Scratch and returns. The end of ctx sends the second process SIGTERM.
 func Isolate(ctx context.Context) error {
 	if Isolated() {
-		return mountPrivate()
+		return errors.Join(leaveTerminal(), mountPrivate())
 	}
 	runtime.LockOSThread() // the kernel sends Pdeathsig when the parent thread ends
 	defer runtime.UnlockOSThread()
@@ -49,8 +50,8 @@ func Isolate(ctx context.Context) error {
 	cmd.Stdout = os.Stdout
 	cmd.Stderr = os.Stderr
 	cmd.Cancel = func() error { return cmd.Process.Signal(unix.SIGTERM) }
-	// In a session of its own, the process gets Ctrl-C only once, from us.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID, Pdeathsig: unix.SIGKILL, Setsid: true}
+	// The process gets Ctrl-C only once, from us.
+	cmd.SysProcAttr = separate(&syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID, Pdeathsig: unix.SIGKILL})
 	if !privileged() {
 		mapUser(cmd.SysProcAttr, User{})
 	}

@@ -24,6 +24,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
+	"github.com/planetmesh/planetmesh/internal/testbed/container"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/backendtest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
 	"github.com/planetmesh/planetmesh/internal/testwait"
@@ -276,6 +277,8 @@ echo send,$(cut -f 3 /proc/sys/net/ipv4/tcp_wmem) >> /outputs/metrics.csv; barri
 	r := newResearcher(t, current(keys)+job("cubic"))
 	r.planet(0, "run test.yaml", "send 6.7109e+07")
 	mustHave(t, r.home+"/test-results/runs/001-001/run.json", `"tcp_congestion_control": "cubic"`)
+	mustHave(t, r.home+"/test-results/runs/001-001/run.json", `"wmem_max": "`)
+	mustHave(t, r.home+"/test-results/report.html", "bytes for SO_RCVBUF")
 	writeFiles(t, r.home, map[string]string{
 		"reno.yaml":    current(keys+", tcp: {congestionControl: reno, sendBuffer: 64Ki}") + job("reno"),
 		"unknown.yaml": current(keys+", tcp: {congestionControl: none}") + job("none"),
@@ -301,6 +304,31 @@ until head -c 50000 /dev/zero | busybox nc app-0 9000; do sleep 0.2; done`)).pla
 func TestLocalCrashLoopEndsTheRunWithItsLog(t *testing.T) {
 	newResearcher(t, current("")+hostJob(1, "OnFailure", "barrier start; echo unknown flag; exit 2")).
 		planet(1, "run test.yaml", "| unknown flag", "exited with code 2 (Error) again")
+}
+
+func TestLocalDaemonThatCrashesIsNamed(t *testing.T) {
+	const script = `(sh -c 'sleep 1; exit 7' & echo $! >/tmp/pid); while test -e /proc/$(cat /tmp/pid); do sleep 0.2; done`
+	newResearcher(t, current(waived)+hostJob(1, "Never", script)).
+		planet(0, "run test.yaml", "pod app-0: container app: a background process ended with exit code 7")
+}
+
+// With autogroups, a nice value counts only among the processes of one session (sched(7)).
+func TestLocalPodsOfACallerWithANiceValueStayInItsAutogroup(t *testing.T) {
+	const group = "cat /proc/self/autogroup || echo none"
+	r := newResearcher(t, hostPod("{ nice; "+group+"; } >/outputs/priority"))
+	cmd := r.command("planet", "run", "test.yaml")
+	priority, err := syscall.Getpriority(syscall.PRIO_PROCESS, 0)
+	must(t, err)
+	nice := 20 - priority // getpriority(2)
+	var want []byte
+	must(t, container.OnThread(func() (err error) { // the nice value belongs to the thread, which must outlive its children
+		if err := syscall.Setpriority(syscall.PRIO_PROCESS, 0, max(1, nice)); err != nil {
+			return err
+		}
+		want, err = exec.Command("sh", "-c", "nice; "+group).Output()
+		return errors.Join(err, cmd.Run())
+	}))
+	mustHave(t, r.home+"/test-results/runs/001-001/pods/app/outputs/priority", string(want))
 }
 
 func TestLocalUpSaysWhyThePodsDoNotStart(t *testing.T) {

@@ -35,6 +35,8 @@ type supervisor struct {
 	done     int  // orders
 	hook     int  // the process of preStop, while it runs
 	ending   bool // the kubelet has sent SIGTERM
+	stopping bool // the program has got a signal that ends it, so its background processes may fail
+	warned   bool // of a background process that has failed
 	signals  chan os.Signal
 	pid      int // 0: the program is down
 	counters counters
@@ -180,6 +182,7 @@ func (s *supervisor) apply(action Action) error {
 
 func (s *supervisor) start() (err error) {
 	s.cpu.active = true
+	s.stopping = false
 	s.pid, err = spawn(s.command)
 	return err
 }
@@ -198,6 +201,7 @@ func spawn(command []string) (pid int, err error) {
 // signalAll signals all processes of the program. For process 1 of a PID namespace, these are all other processes of
 // the container (kill(2)). In a namespace that is shared with other containers, they are its process group.
 func (s *supervisor) signalAll(sig unix.Signal) {
+	s.stopping = s.stopping || sig == unix.SIGKILL
 	if os.Getpid() == 1 {
 		_ = unix.Kill(-1, sig) // fails if there is no process
 	} else if s.pid != 0 {
@@ -230,17 +234,34 @@ func (s *supervisor) wait(d time.Duration) (code int, ended bool) {
 				s.hook = 0
 			} else if pid > 0 && pid == s.pid {
 				s.signalAll(unix.SIGKILL) // as the kernel does when process 1 exits
-				if s.pid = 0; status.Signaled() {
-					return 128 + int(status.Signal()), true
-				}
-				return status.ExitStatus(), true
+				s.pid = 0
+				return exitCode(status), true
+			} else if pid > 0 {
+				s.noteOrphan(exitCode(status))
 			}
 		}
 	}
 }
 
+func exitCode(status unix.WaitStatus) int {
+	if status.Signaled() {
+		return 128 + int(status.Signal())
+	}
+	return status.ExitStatus()
+}
+
+// noteOrphan reports the first failure of a process that has outlived its parent, as a daemon does. No other process gets its exit code.
+func (s *supervisor) noteOrphan(code int) {
+	if code == 0 || code == 128+int(unix.SIGTERM) || s.stopping || s.warned {
+		return
+	}
+	s.warned = true
+	s.note(Entry{Problem: fmt.Sprintf("a background process ended with exit code %d", code)})
+}
+
 func (s *supervisor) forward(sig unix.Signal) {
 	if _ = unix.Kill(s.pid, sig); terminates(sig) { // the program may have just exited
+		s.stopping = true
 		s.signalAll(unix.SIGCONT)
 	}
 }
@@ -250,6 +271,7 @@ func (s *supervisor) terminate() int {
 	if s.pid == 0 {
 		return 128 + int(unix.SIGKILL)
 	}
+	s.stopping = true
 	s.signalAll(unix.SIGCONT)
 	var err error
 	if command := s.preStop.Exec.Command; len(command) > 0 {
