@@ -624,7 +624,7 @@ suites:
 
   - name: e2e-studies
     tier: heavy
-    help: etcd, a file server and Serf against predictions, and sabotaged runs, on both back ends (TESTFLAGS='-only REGEXP'); root, an idle machine, 35 minutes
+    help: etcd, a file server and Serf against predictions, and sabotaged runs, on both back ends (TESTFLAGS='-only REGEXP'); root, an idle machine, 40 minutes
     about: kubeinit/kubectl-planet kubeinit/planet-agent internal/lab/demo/testbed internal/lab/demo/studies examples/studies/...
     needs: busybox etcd ip nft serf
     builds: native
@@ -635,7 +635,7 @@ suites:
 
   - name: e2e-testbed-studies
     tier: manual
-    help: e2e-studies and e2e-testbed on one cluster; root, an idle machine, 40 minutes
+    help: e2e-studies and e2e-testbed on one cluster; root, an idle machine, 45 minutes
     combines: e2e-testbed e2e-studies
     needs: busybox etcd ip nft serf
     builds: native

@@ -42,7 +42,10 @@ spec:
           args:
             - |
               me=$(awk -v me=$HOSTNAME '$1 == me {print $2}' /planet/peers)
-              all=$(awk '{printf "%s%s=http://%s:2380", (NR > 1 ? "," : ""), $1, $2}' /planet/peers)
+              # /planet/peers has the pod of the model too, which would raise the quorum to four.
+              all=$(awk '/^etcd-/ {printf "%s%s=http://%s:2380", (n++ ? "," : ""), $1, $2}' /planet/peers)
+              # The period of the kills is a multiple of the tick, so the restarts would put the clocks of all members in phase.
+              usleep $((RANDOM * $(params.timeout_ms) * 100 / 32768))
               # The log tells the moment of an election more exactly than a scrape.
               etcd --name $HOSTNAME --data-dir /data/etcd --initial-cluster $all --pre-vote=false \
                 --election-timeout $(params.timeout_ms) --heartbeat-interval $(($(params.timeout_ms) / 10)) --initial-election-tick-advance=false \
@@ -56,10 +59,11 @@ spec:
                 echo "$line"
               done
 ---
-# With the timeout T, a follower waits for 10 to 19 ticks of T/10 after a heartbeat, and its first tick comes early. So it waits
-# for 0.9 T to 1.9 T, and the first of the four followers wins. The last heartbeat left up to T/10 before the crash and
-# travelled for 10 ms, and the votes take 20 ms. The model has only the first round: an election that needs a
-# further round, as after a split vote, takes about twice as long, and forms a second step in the measured CDF.
+# The model follows etcd's rules for the four members that are left:
+#
+# - Each member has a clock that ticks every T/10, with a phase of its own. It becomes a candidate after 10 to 19 ticks without a heartbeat.
+# - For the first 10 ticks after a heartbeat, a member ignores requests for its vote (CheckQuorum; section 4.2.3 of Ongaro's dissertation).
+# - A member has one vote in each term, and a candidate needs three votes. A vote and a candidacy restart the member's timer.
 apiVersion: batch/v1
 kind: Job
 metadata: {name: model}
@@ -70,13 +74,39 @@ spec:
       containers:
         - name: model
           image: tools
+          resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {cpu: 1, memory: 64Mi}}
           command: [awk, -v, "T=$(params.timeout_ms)"]
           args:
             - |
-              BEGIN {
-                for (i = 0; i < 2000; i++) {
-                  first = 1
-                  for (follower = 0; follower < 4; follower++) if ((r = rand()) < first) first = r
-                  print "model_ms," (0.9 + first - rand() / 10) * T + 30 >>"/outputs/metrics.csv"
+              function afterTicks(member, now, count) { return now - (now + phase[member]) % tick + count * tick }
+              function restartTimer(member, now) { deadline[member] = afterTicks(member, now, 10 + int(rand() * 10)) }
+              # Returns the time from the arrival of the last heartbeat to a new leader.
+              function elect(  member, candidate, arrival, votes) {
+                for (member = 0; member < 4; member++) {
+                  phase[member] = rand() * tick
+                  lease[member] = afterTicks(member, 0, 10)
+                  term[member] = 0
+                  restartTimer(member, 0)
                 }
+                while (votes < 3) {
+                  candidate = 0
+                  for (member = 1; member < 4; member++) if (deadline[member] < deadline[candidate]) candidate = member
+                  arrival = deadline[candidate] + delay
+                  term[candidate]++
+                  restartTimer(candidate, deadline[candidate] + tick / 2)
+                  votes = 1
+                  for (member = 0; member < 4; member++) {
+                    if (arrival < lease[member] || arrival >= deadline[member] || term[member] >= term[candidate]) continue
+                    term[member] = term[candidate]
+                    restartTimer(member, arrival)
+                    votes++
+                  }
+                }
+                return arrival + delay
+              }
+              BEGIN {
+                tick = T / 10
+                delay = 10
+                # The last heartbeat left up to one tick before the crash.
+                for (i = 0; i < 1000; i++) print "model_ms," (delay - rand() * tick + elect()) >>"/outputs/metrics.csv"
               }

@@ -96,7 +96,11 @@ func run(ctx context.Context, out io.Writer) (err error) {
 	check(&predictions, "etcd", l.etcd)
 	check(&predictions, "transfer", l.transfer)
 	check(&predictions, "gossip", l.gossip)
+	if *local { // a cluster runs the same events in the study "project"
+		check(&predictions, "election", l.election)
+	}
 	check(new(score), "access", l.access)
+	check(new(score), "project", l.project)
 	for _, s := range sabotages() {
 		check(&sabotaged, s.name, func(ctx context.Context, _ string) error { return l.sabotage(ctx, s) })
 	}
@@ -133,8 +137,12 @@ func (l lab) shell(ctx context.Context, script string) (string, error) {
 }
 
 // experiment runs NAME.yaml as the tenant, and returns all its runs, also the rejected runs, and the exit code.
-// The file planet.pid has the ID of the process, for sabotages.
 func (l lab) experiment(ctx context.Context, name string, progress io.Writer, flags ...string) (runs []results.Record, code int, _ error) {
+	return l.runFile(ctx, name+".yaml", name+"-results", progress, flags...)
+}
+
+// runFile is experiment for any file or archive. The file planet.pid has the ID of the process, for sabotages.
+func (l lab) runFile(ctx context.Context, file, out string, progress io.Writer, flags ...string) (runs []results.Record, code int, _ error) {
 	path, err := filepath.Abs(*program)
 	if err != nil {
 		return nil, 0, err
@@ -142,14 +150,15 @@ func (l lab) experiment(ctx context.Context, name string, progress io.Writer, fl
 	if *local {
 		flags = append(flags, "--backend", "local")
 	}
-	cmd := exec.CommandContext(ctx, "sh", append([]string{"-c", `echo $$ >planet.pid; exec "$0" "$@"`, path, "run", name + ".yaml", "--out", name + "-results"}, flags...)...)
+	args := []string{"-c", `echo $$ >planet.pid; exec "$0" "$@"`, path, "run", file, "--out", out}
+	cmd := exec.CommandContext(ctx, "sh", append(args, flags...)...)
 	cmd.Dir, cmd.Env = l.dir, append(os.Environ(), "KUBECONFIG="+filepath.Join(l.dir, tenant+".kubeconfig"))
 	cmd.Stdout, cmd.Cancel = io.MultiWriter(l.out, progress), func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.Stderr = cmd.Stdout
 	if err := cmd.Run(); err != nil && cmd.ProcessState.ExitCode() != 3 {
 		return nil, 0, err
 	}
-	files, _ := filepath.Glob(filepath.Join(l.dir, name+"-results", "r*", "*", "run.json"))
+	files, _ := filepath.Glob(filepath.Join(l.dir, out, "r*", "*", "run.json"))
 	runs = make([]results.Record, len(files))
 	for i, file := range files {
 		text, err := os.ReadFile(file)

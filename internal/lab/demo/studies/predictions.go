@@ -14,6 +14,8 @@ import (
 	"strconv"
 	"strings"
 
+	"gonum.org/v1/gonum/stat"
+
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/planet"
@@ -21,6 +23,7 @@ import (
 
 // sample is a row of samples.csv.
 type sample struct {
+	run               string // the values of the parameters, and the repetition
 	pod, site, metric string
 	at, value         float64
 }
@@ -37,8 +40,10 @@ func (l lab) study(ctx context.Context, name string) (runs []results.Record, sam
 	}
 	rows, err := csv.NewReader(strings.NewReader(string(text))).ReadAll()
 	for _, row := range rows[min(1, len(rows)):] {
-		row = row[slices.Index(rows[0], "pod"):]
-		s := sample{pod: row[0], site: row[1], metric: row[2]}
+		first := slices.Index(rows[0], "pod")
+		run := strings.Join(row[:first], ",")
+		row = row[first:]
+		s := sample{run: run, pod: row[0], site: row[1], metric: row[2]}
 		s.at, _ = strconv.ParseFloat(row[3], 64) // empty for a sample without a time
 		s.value, _ = strconv.ParseFloat(row[4], 64)
 		samples = append(samples, s)
@@ -115,6 +120,40 @@ func (l lab) etcd(ctx context.Context, name string) error {
 	}
 	return err
 }
+
+// election compares the distribution of the election times with that of the model, for each timeout.
+func (l lab) election(ctx context.Context, name string) error {
+	runs, samples, err := l.study(ctx, name)
+	if err != nil {
+		return err
+	}
+	for _, r := range runs {
+		times := map[string][]float64{} // by metric, in seconds
+		for _, s := range samples {
+			if s.run == r.Parameters["timeout_ms"]+",1" {
+				times[s.metric] = append(times[s.metric], s.value/1000)
+			}
+		}
+		measured := slices.Sorted(slices.Values(times["time_to_leader_ms"]))
+		predicted := slices.Sorted(slices.Values(times["model_ms"]))
+		if len(measured) < minElections || len(predicted) == 0 {
+			return fmt.Errorf("%v: %d elections and %d samples of the model; want %d", r.Parameters, len(measured), len(predicted), minElections)
+		}
+		distance := stat.KolmogorovSmirnov(measured, nil, predicted, nil)
+		// The critical value of the two-sample Kolmogorov-Smirnov test, for a level of 0.1 %.
+		limit := 1.95 * math.Sqrt(1/float64(len(measured))+1/float64(len(predicted)))
+		fmt.Fprintf(l.out, "%v: the CDF of %d elections is within %.2f of the model, and the limit is %.2f\n",
+			r.Parameters, len(measured), distance, limit)
+		if distance > limit {
+			err = errors.Join(err, fmt.Errorf("%v: the election times do not have the distribution of the model", r.Parameters))
+		}
+		err = errors.Join(err, l.compare("median election time with "+r.Parameters.String(), median(measured), median(predicted), 15))
+	}
+	return err
+}
+
+// minElections leaves room for a few kills that come before the previous election has ended.
+const minElections = 27
 
 // transfer compares the time of the last client with size × clients ÷ goodput.
 func (l lab) transfer(ctx context.Context, name string) error {
