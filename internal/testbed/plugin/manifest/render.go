@@ -8,12 +8,14 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
@@ -279,7 +281,11 @@ func (r *Run) setPlanet(o Object) error {
 	}
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.DisallowUnknownFields()
-	return decoder.Decode(&r.Planet)
+	err = decoder.Decode(&r.Planet)
+	if mismatch, ok := errors.AsType[*json.UnmarshalTypeError](err); ok && mismatch.Value == "number" && mismatch.Type.Kind() == reflect.String {
+		return fmt.Errorf("%s: a plain number; want a value with its unit, such as 50ms, 1%% or 10mbit, or a name in quotes", mismatch.Field)
+	}
+	return inputerr.JSON(err)
 }
 
 // completePlanet merges the planet file into the Planet, and restricts that to the pods of the run.

@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 )
@@ -180,7 +181,7 @@ func Objects(list []byte) ([]Object, error) {
 	objects := make([]Object, len(l.Items))
 	for i, text := range l.Items {
 		if err := objects[i].decode(text); err != nil {
-			return nil, fmt.Errorf("%s: %w", objects[i], err)
+			return nil, fmt.Errorf("%s: %w", objects[i], inputerr.JSON(err))
 		}
 	}
 	return objects, nil
