@@ -7,6 +7,7 @@ kind: Experiment
 metadata: {name: election}
 spec:
   images: {tools: root}
+  warmUp: 1s # the members elect their first leader
   duration: 92s
   parameters:
     timeout_ms: [400, 800]

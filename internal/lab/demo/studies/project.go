@@ -51,12 +51,11 @@ func (l lab) runProject(ctx context.Context, file, out string) error {
 	if err != nil || code != 0 {
 		return errors.Join(err, errors.New("no valid run"))
 	}
-	statistics := runs[len(runs)-1].Statistics // the rejected runs come first
-	failovers := statistics["time_to_leader_ms"]
+	r := runs[len(runs)-1] // the rejected runs come first
 	got := fmt.Sprintf("answer %.0f, send buffer %.0f, starts %.0f, failovers %.0f",
-		statistics["answer"][results.Mean], statistics["send_buffer"][results.Mean], statistics["starts"][results.Max], failovers[results.Count])
+		r.Metrics["answer"], r.Metrics["send_buffer"], r.Statistics["starts"][results.Max], r.Statistics["time_to_leader_ms"][results.Count])
 	return errors.Join(
 		harness.Expect(got, "answer 42, send buffer 8388608, starts 3, failovers 2"),
-		l.compare("time from a kill to the next leader", failovers[results.Mean]/1000, 3, 10),
+		l.compare("time from a kill to the next leader", r.Metrics["time_to_leader_ms"]/1000, 3, 10),
 	)
 }
