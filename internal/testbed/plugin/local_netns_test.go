@@ -306,9 +306,11 @@ func TestLocalCrashLoopEndsTheRunWithItsLog(t *testing.T) {
 		planet(1, "run test.yaml", "| unknown flag", "exited with code 2 (Error) again")
 }
 
+// A pod gets one such warning, and the process that the restart kills must not take its place.
 func TestLocalDaemonThatCrashesIsNamed(t *testing.T) {
-	const script = `(sh -c 'sleep 1; exit 7' & echo $! >/tmp/pid); while test -e /proc/$(cat /tmp/pid); do sleep 0.2; done`
-	newResearcher(t, current(waived)+hostJob(1, "Never", script)).
+	const script = `if mkdir /tmp/first; then trap 'exit 0' TERM; sleep 600 & echo up,1 >>/outputs/metrics.csv; wait; fi
+(sh -c 'sleep 1; exit 7' & echo $! >/tmp/pid); while test -e /proc/$(cat /tmp/pid); do sleep 0.2; done`
+	newResearcher(t, current(waived+", events: [{when: up, action: restart, pods: app}]")+hostJob(1, "Never", script)).
 		planet(0, "run test.yaml", "pod app-0: container app: a background process ended with exit code 7")
 }
 

@@ -182,9 +182,18 @@ func (s *supervisor) apply(action Action) error {
 
 func (s *supervisor) start() (err error) {
 	s.cpu.active = true
+	reapAll()
+	s.hook = 0
 	s.stopping = false
 	s.pid, err = spawn(s.command)
 	return err
+}
+
+// reapAll drops the exit codes of the processes that an earlier program has left.
+func reapAll() {
+	for pid := 1; pid > 0; {
+		pid, _ = unix.Wait4(-1, nil, unix.WNOHANG, nil)
+	}
 }
 
 func spawn(command []string) (pid int, err error) {
@@ -251,8 +260,10 @@ func exitCode(status unix.WaitStatus) int {
 }
 
 // noteOrphan reports the first failure of a process that has outlived its parent, as a daemon does. No other process gets its exit code.
+// The supervisor's own SIGKILL may take effect after the next start, and count reports the OOM kills.
 func (s *supervisor) noteOrphan(code int) {
-	if code == 0 || code == 128+int(unix.SIGTERM) || s.stopping || s.warned {
+	killed := code == 128+int(unix.SIGTERM) || code == 128+int(unix.SIGKILL)
+	if code == 0 || killed || s.stopping || s.warned {
 		return
 	}
 	s.warned = true
