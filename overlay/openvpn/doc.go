@@ -10,7 +10,8 @@
 // unprotected, under tls-auth or under tls-crypt. Both run over UDP and over TCP, listening or
 // connecting. Compressed packets of the peer are understood; nothing is ever sent compressed.
 //
-// A Server also has an address pool, pushed options and tls-crypt-v2. There is no tap mode, and there are no passwords.
+// A Server also has an address pool, pushed options and tls-crypt-v2. With a [Replacement] it behaves like an OpenVPN
+// process. There is no tap mode, and there are no passwords.
 //
 // # Usage
 //

@@ -13,23 +13,36 @@ type leases struct {
 	pool     Pool
 	bySlot   map[int]lease
 	reserved map[int]bool // the slots of fixed addresses
+	// anonymous assigns the first free address whatever the name is, as OpenVPN does with --duplicate-cn.
+	anonymous bool
 }
 
 type lease struct {
 	name     string
 	inUse    bool
+	fixed    bool // no other name gets the address
 	released time.Time
 }
 
 func newLeases(pool Pool, previous map[string]netip.Addr) *leases {
 	l := &leases{pool: pool, bySlot: make(map[int]lease)}
-	first, last := pool.slots()
 	for _, name := range slices.Sorted(maps.Keys(previous)) {
-		if slot := pool.slotOf(previous[name]); slot >= first && slot <= last {
-			l.bySlot[slot] = lease{name: name}
-		}
+		l.restore(Lease{Name: name, Address: previous[name]}, false)
 	}
 	return l
+}
+
+// restore skips an address outside the pool.
+func (l *leases) restore(previous Lease, fixed bool) {
+	first, last := l.pool.slots()
+	if slot := l.pool.slotOf(previous.Address); slot >= first && slot <= last {
+		l.bySlot[slot] = lease{name: previous.Name, fixed: fixed}
+	}
+}
+
+// forget frees the dynamic address that a name had.
+func (l *leases) forget(name string) {
+	maps.DeleteFunc(l.bySlot, func(_ int, held lease) bool { return held.name == name && !held.inUse })
 }
 
 // reserve keeps the fixed addresses of clients out of the pool.
@@ -48,25 +61,26 @@ func (l *leases) reserve(clients map[string]ClientConfig) {
 func (l *leases) acquire(name string) int {
 	slot := l.choose(name)
 	if slot >= 0 {
-		l.bySlot[slot] = lease{name: name, inUse: true}
+		l.bySlot[slot] = lease{name: name, inUse: true, fixed: l.bySlot[slot].fixed}
 	}
 	return slot
 }
 
 func (l *leases) choose(name string) int {
 	oldest := -1
-	for slot, held := range l.bySlot {
-		switch {
-		case held.inUse || l.reserved[slot]:
+	for _, slot := range slices.Sorted(maps.Keys(l.bySlot)) {
+		switch held := l.bySlot[slot]; {
+		case held.inUse || l.reserved[slot] || l.anonymous:
 		case held.name == name:
 			return slot
+		case held.fixed:
 		case oldest < 0 || held.released.Before(l.bySlot[oldest].released):
 			oldest = slot
 		}
 	}
 	first, last := l.pool.slots()
 	for slot := first; slot <= last; slot++ {
-		if _, held := l.bySlot[slot]; !held && !l.reserved[slot] {
+		if held, known := l.bySlot[slot]; (!known || l.anonymous && !held.inUse) && !l.reserved[slot] {
 			return slot
 		}
 	}
@@ -75,7 +89,7 @@ func (l *leases) choose(name string) int {
 
 func (l *leases) release(slot int) {
 	if held, found := l.bySlot[slot]; found {
-		l.bySlot[slot] = lease{name: held.name, released: time.Now()}
+		l.bySlot[slot] = lease{name: held.name, fixed: held.fixed, released: time.Now()}
 	}
 }
 

@@ -19,6 +19,9 @@ type Pool struct {
 	// First and Last limit the dynamic IPv4 addresses (--ifconfig-pool), and with them the IPv6 addresses. Zero means the
 	// whole subnet.
 	First, Last netip.Addr
+	// First6 is the first dynamic IPv6 address (--ifconfig-ipv6-pool). Zero means that of --server-ipv6, plus the distance
+	// of First from the start of Subnet.
+	First6 netip.Addr
 }
 
 // Validate returns the first error of the pool.
@@ -31,6 +34,8 @@ func (p Pool) Validate() error {
 		return fmt.Errorf("subnet %v is not an IPv6 prefix of /64 to /124", v6)
 	case (p.First.IsValid() || p.Last.IsValid()) && (!v4.Contains(p.First) || !v4.Contains(p.Last)):
 		return fmt.Errorf("range %v-%v is not within %v", p.First, p.Last, v4)
+	case p.First6.IsValid() && !v6.Contains(p.First6):
+		return fmt.Errorf("%v is not within the IPv6 subnet %v", p.First6, v6)
 	}
 	if first, last := p.slots(); first > last {
 		return fmt.Errorf("range %v-%v has no address for a client", p.First, p.Last)
@@ -101,19 +106,22 @@ func rangePrefixes(first, last netip.Addr) (out []netip.Prefix) {
 // slots returns the numbers of the first and the last dynamic address.
 func (p Pool) slots() (first, last int) {
 	last = p.slotOf(addTo(p.Subnet.Addr(), 1<<(32-p.Subnet.Bits())-2))
+	if p.First.IsValid() {
+		first = max(0, p.slotOf(p.First))
+		if p.address(first).Less(p.First) {
+			first++
+		}
+		last = min(last, p.slotOf(p.Last))
+		if p.Last.Less(p.address(last)) {
+			last--
+		}
+	}
 	if p.Subnet6.Bits() >= 112 {
-		last = min(last, 1<<(128-p.Subnet6.Bits())-3)
-	}
-	if !p.First.IsValid() {
-		return 0, last
-	}
-	first = max(0, p.slotOf(p.First))
-	if p.address(first).Less(p.First) {
-		first++
-	}
-	last = min(last, p.slotOf(p.Last))
-	if p.Last.Less(p.address(last)) {
-		last--
+		size := 1 << (128 - p.Subnet6.Bits())
+		if p.First6.IsValid() {
+			return first, min(last, first+size-1-int(low64(p.First6)-low64(p.Subnet6.Addr())))
+		}
+		last = min(last, size-3)
 	}
 	return first, last
 }
@@ -143,6 +151,9 @@ func (p Pool) address6(slot int) netip.Addr {
 	switch {
 	case !p.Subnet6.IsValid():
 		return netip.Addr{}
+	case p.First6.IsValid():
+		first, _ := p.slots()
+		return addTo(p.First6, slot-first)
 	case p.Subnet6.Bits() < 112:
 		return addTo(p.Subnet6.Addr(), slot+0x1000)
 	}

@@ -52,7 +52,7 @@ func (a *assignment) configuredOptions(s *Settings) []string {
 
 // missingRoutes returns an option for each of the routes that the options in pushed do not cover. outer is the address
 // at which the client reaches the server: a route for that address would loop, unless the address is behind a NAT.
-func (a *assignment) missingRoutes(routes []netip.Prefix, pushed []string, pool Pool, outer netip.Addr) (out []string) {
+func (a *assignment) missingRoutes(routes []netip.Prefix, pushed []string, pool Pool, outer netip.Addr, namesGateway6 bool) (out []string) {
 	covered := slices.Concat(a.config.Prefixes, pool.Subnets())
 	for _, option := range pushed {
 		covered = append(covered, RoutesOf(option)...)
@@ -62,8 +62,11 @@ func (a *assignment) missingRoutes(routes []netip.Prefix, pushed []string, pool 
 		case coveredBy(p, covered) || p.Contains(outer) && !outer.IsPrivate():
 		case p.Addr().Is4():
 			out = append(out, fmt.Sprintf("route %v %v vpn_gateway %d", p.Addr(), netmask(p), routeMetric))
-		case a.address6.IsValid():
+		case !a.address6.IsValid():
+		case namesGateway6:
 			out = append(out, fmt.Sprintf("route-ipv6 %v %v %d", p, pool.Subnet6.Addr().Next(), routeMetric))
+		default: // Linux gives such a route the metric 1024
+			out = append(out, fmt.Sprintf("route-ipv6 %v", p))
 		}
 	}
 	return slices.DeleteFunc(out, a.withholds)
@@ -92,6 +95,13 @@ func RoutesOf(option string) []netip.Prefix {
 
 func netmask(p netip.Prefix) net.IP { return net.IP(net.CIDRMask(p.Bits(), 32)) }
 
+// otherEnd returns the other host address of a /30.
+func otherEnd(a netip.Addr) netip.Addr {
+	other := a.As4()
+	other[3] ^= 3
+	return netip.AddrFrom4(other)
+}
+
 // interfaceOptions returns the options for the client's interface and timers, in the order of OpenVPN.
 func (a *assignment) interfaceOptions(cfg *ServerConfig) (out []string) {
 	add := func(format string, args ...any) { out = append(out, fmt.Sprintf(format, args...)) }
@@ -103,9 +113,7 @@ func (a *assignment) interfaceOptions(cfg *ServerConfig) (out []string) {
 	if pool.Net30 {
 		add("route %v %s", pool.Subnet.Addr(), remote)
 		add("topology net30")
-		other := a.address.As4()
-		other[3] ^= 3 // the other host address of the /30
-		remote = netip.AddrFrom4(other).String()
+		remote = otherEnd(a.address).String()
 	} else {
 		add("route-gateway %v", pool.Subnet.Addr().Next())
 		add("topology subnet")
@@ -120,13 +128,12 @@ func (a *assignment) interfaceOptions(cfg *ServerConfig) (out []string) {
 }
 
 // agreeWithClient chooses the cipher and the formats, and returns the options that tell the client. The rules are those of
-// ncp_get_best_cipher and prepare_push_reply in OpenVPN.
-func agreeWithClient(cfg *Config, theirs *keyMessage, peerID uint32) (a agreement, options []string, err error) {
+// ncp_get_best_cipher and prepare_push_reply in OpenVPN. r may be nil.
+func agreeWithClient(cfg *Config, r *Replacement, theirs *keyMessage, peerID uint32) (a agreement, options []string, err error) {
 	info := parsePeerInfo(theirs.peerInfo)
-	announces := func(variable string) bool { return strings.Contains("\n"+theirs.peerInfo, "\n"+variable) }
 	offered := info.ciphers
 	if len(offered) == 0 {
-		if announces("IV_NCP=2") {
+		if theirs.announces("IV_NCP=2") {
 			info.ciphers = []Cipher{CipherAES256GCM, CipherAES128GCM}
 		}
 		offered = append(slices.Clone(info.ciphers), Cipher(theirs.option("cipher")))
@@ -135,14 +142,22 @@ func agreeWithClient(cfg *Config, theirs *keyMessage, peerID uint32) (a agreemen
 	if len(info.ciphers) > 0 && !slices.Contains(offered, fallback) {
 		fallback = ""
 	}
-	a, err = agree(TLSServer, peerInfo{cfg.TLS.Ciphers, protoSupported}, peerInfo{offered, info.proto | protoP2P}, fallback)
+	ours := peerInfo{cfg.TLS.Ciphers, protoSupported}
+	if r != nil && (len(info.ciphers) > 0 || theirs.option("cipher") != "") { // multi_client_set_protocol_options
+		fallback = ""
+	}
+	hasFlags := r == nil || !r.NoProtocolFlags
+	if !hasFlags {
+		ours.proto = protoDataV2 | protoP2P
+	}
+	a, err = agree(TLSServer, ours, peerInfo{offered, info.proto | protoP2P}, fallback)
 	if err != nil {
 		return a, nil, fmt.Errorf("%w: the client offers only %.200q", err, fmt.Sprint(offered))
 	}
 	if a.dataV2 {
 		options = append(options, fmt.Sprint("peer-id ", peerID))
 	}
-	if len(info.ciphers) > 0 {
+	if len(info.ciphers) > 0 && (r == nil || !r.NoCipherPush) {
 		options = append(options, "cipher "+string(a.cipher.name))
 	}
 	var flags string
@@ -160,18 +175,26 @@ func agreeWithClient(cfg *Config, theirs *keyMessage, peerID uint32) (a agreemen
 	if flags != "" {
 		options = append(options, "protocol-flags"+flags)
 	}
-	if announces("IV_MTU=") {
+	if hasFlags && theirs.announces("IV_MTU=") {
 		options = append(options, fmt.Sprint("tun-mtu ", cfg.MTU))
 	}
 	return a, options, theirs.checkOptions(info, a.cipher, cfg.Digest)
 }
 
-// pushReplies packs options into control texts that are shorter than maxText.
-func pushReplies(options []string) (texts []string) {
+// announces reports whether a line of the peer info begins with a text.
+func (m *keyMessage) announces(start string) bool {
+	return strings.Contains("\n"+m.peerInfo, "\n"+start)
+}
+
+// pushLimit keeps a text with a further comma and its continuation shorter than maxText.
+const pushLimit = maxText - len(",,push-continuation 2")
+
+// pushReplies packs options into control texts. A text ends when it would reach the limit together with the next option.
+func pushReplies(options []string, limit int) (texts []string) {
 	const start, more, last = "PUSH_REPLY", ",push-continuation 2", ",push-continuation 1"
 	text := []byte(start)
 	for _, option := range options {
-		if len(text)+1+len(option)+len(more) >= maxText {
+		if len(text)+len(option) >= limit {
 			texts = append(texts, string(text)+more)
 			text = text[:len(start)]
 		}

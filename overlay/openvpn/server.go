@@ -19,6 +19,7 @@ type Server struct {
 	tr         transport
 	admission  *admission
 	handshakes *handshakeLimiter
+	attempts   handshakeLog
 	clients    *clientTable
 	settings   atomic.Pointer[Settings]
 	count      counters // of packets that belong to no client
@@ -39,6 +40,8 @@ type ServerStatus struct {
 	Clients []ClientStatus
 	// Handshakes is the number of connections that are not authenticated yet.
 	Handshakes int
+	// Unfinished shows that clients try to connect, and that none succeeds.
+	Unfinished Unfinished
 	// Counters are the totals since Listen.
 	Counters Counters
 }
@@ -46,9 +49,11 @@ type ServerStatus struct {
 // ClientStatus is a snapshot of the connection to one client.
 type ClientStatus struct {
 	Status
-	// Name is the key of Settings.Clients, and Serial is the serial number of the certificate in hexadecimal. Both are empty
-	// unless the certificate was verified.
+	// Name is the key of Settings.Clients or the argument of Replacement.Client, and Serial is the serial number of the
+	// certificate in hexadecimal. Both are empty unless the certificate was verified.
 	Name, Serial string
+	// ID counts the connections since Listen, from 0.
+	ID uint64
 	// Address and Address6 are the inner addresses, and Prefixes are those of the ClientConfig.
 	Address, Address6 netip.Addr
 	Prefixes          []netip.Prefix
@@ -137,7 +142,9 @@ func (s *Server) Update(settings Settings) error {
 func (s *Server) apply(settings Settings) {
 	s.updateMu.Lock()
 	defer s.updateMu.Unlock()
-	s.clients.reserve(settings.Clients)
+	if s.cfg.Replacement == nil {
+		s.clients.reserve(settings.Clients)
+	}
 	s.settings.Store(&settings)
 	for _, c := range s.clients.all() {
 		notify(c.updated)
@@ -164,6 +171,7 @@ func (s *Server) Leases() []Lease { return s.clients.listLeases() }
 func (s *Server) Status() ServerStatus {
 	status := s.clients.status()
 	status.Local = s.tr.local()
+	status.Unfinished = s.attempts.snapshot()
 	status.Counters.add(s.count.snapshot())
 	slices.SortFunc(status.Clients, func(a, b ClientStatus) int { return cmp.Or(cmp.Compare(a.Name, b.Name), a.Address.Compare(b.Address)) })
 	return status
@@ -173,6 +181,9 @@ func (s *Server) Status() ServerStatus {
 func (s *Server) accept(from path, p []byte) (*client, error) {
 	if s.clients.isClosed() { // a client with a cookie of this process would wait for its handshake timeout
 		return nil, ReasonLimit
+	}
+	if r := s.cfg.Replacement; r != nil && r.IPv4Only && !from.addr.Addr().Unmap().Is4() {
+		return nil, ReasonAddress
 	}
 	reply, validated, err := s.admission.check(from, p, time.Now())
 	if reply != nil {

@@ -27,13 +27,17 @@ type client struct {
 	channel  *tlsChannel
 	session  sessionID // chosen by the client
 	peerID   uint32
+	id       uint64
 
 	// The goroutine of the first key writes these fields before it notifies pulled.
 	pullsAtOnce     bool
 	protocolOptions []string
+	isOpenVPN3      bool
+	mss             int // of inner IPv4 packets; 0 means any
 
 	pulled  chan struct{} // capacity 1: the client waits for its options
 	updated chan struct{} // capacity 1: the settings have changed
+	rekeyed chan struct{} // capacity 1: a renegotiation has succeeded
 
 	outer      atomic.Pointer[path]
 	identity   atomic.Pointer[identity]
@@ -61,6 +65,7 @@ var (
 
 func newClient(s *Server, from path, v *validatedSession) *client {
 	c := &client{server: s, session: v.packet.sid, pulled: make(chan struct{}, 1), updated: make(chan struct{}, 1)}
+	c.rekeyed = make(chan struct{}, 1)
 	c.outer.Store(&from)
 	cfg := s.connection
 	cfg.TLS = v.tls
@@ -98,6 +103,7 @@ func (c *client) run() {
 	if c.connected.Load() {
 		c.report(ClientDisconnected, err)
 	} else {
+		c.server.attempts.fail(c.path().addr, err)
 		c.report(ClientRefused, err)
 	}
 }
@@ -127,44 +133,89 @@ func (c *client) serve(helpers *sync.WaitGroup) error {
 	case <-c.pulled:
 	}
 	settings := c.server.settings.Load()
-	config := settings.client(c.identity.Load().name)
-	if err := c.authorize(settings); err != nil {
+	config, err := c.config(settings)
+	if err != nil {
+		return err
+	}
+	if err := c.authorize(settings, config); err != nil {
 		return err
 	}
 	if err := c.server.clients.assign(c, config); err != nil {
 		return err
 	}
 	c.server.tr.adopt(c.path())
-	a := c.assignment.Load()
-	configured := a.configuredOptions(settings)
-	options := slices.Concat(configured, c.missingRoutes(settings.Routes, configured), a.interfaceOptions(&c.server.cfg), c.protocolOptions)
+	options := c.options(settings)
 	c.pushed.Store(&options)
 	helpers.Go(func() { c.push(options) }) // ends with the channel
+	if c.server.cfg.Replacement != nil {
+		return c.followReplacement()
+	}
+	return c.followSettings(settings)
+}
+
+func (c *client) config(settings *Settings) (ClientConfig, error) {
+	name := c.identity.Load().name
+	if r := c.server.cfg.Replacement; r != nil {
+		return r.Client(name)
+	}
+	return settings.client(name), nil
+}
+
+// options returns all that the server pushes to an assigned client.
+func (c *client) options(settings *Settings) []string {
+	a := c.assignment.Load()
+	cfg := &c.server.cfg
+	if cfg.Replacement != nil {
+		return slices.Concat(a.config.Push, c.missingRoutes(settings.Routes, a.config.Push), a.addressOptions(cfg.Pool), c.protocolOptions)
+	}
+	configured := a.configuredOptions(settings)
+	return slices.Concat(configured, c.missingRoutes(settings.Routes, configured), a.interfaceOptions(cfg), c.protocolOptions)
+}
+
+// followSettings returns why the connection ends. first are the settings with which the client has connected.
+func (c *client) followSettings(first *Settings) error {
+	a := c.assignment.Load()
 	for {
 		select {
 		case err := <-c.link.ended:
 			return err
 		case <-c.updated:
 		}
-		settings = c.server.settings.Load()
-		if err := c.authorize(settings); err != nil {
+		settings := c.server.settings.Load()
+		next := assignment{config: settings.client(c.identity.Load().name)}
+		if err := c.authorize(settings, next.config); err != nil {
 			return err
 		}
-		next := assignment{config: settings.client(c.identity.Load().name)}
-		if !slices.Equal(config.Fixed(), next.config.Fixed()) || !slices.Equal(config.PushRemove, next.config.PushRemove) ||
-			!slices.Equal(configured, next.configuredOptions(settings)) {
+		if !slices.Equal(a.config.Fixed(), next.config.Fixed()) || !slices.Equal(a.config.PushRemove, next.config.PushRemove) ||
+			!slices.Equal(a.configuredOptions(first), next.configuredOptions(settings)) {
 			return errNewSettings
 		}
 	}
 }
 
+// followReplacement is followSettings for a client that keeps its settings until it reconnects.
+func (c *client) followReplacement() error {
+	for {
+		var config ClientConfig
+		select {
+		case err := <-c.link.ended:
+			return err
+		case <-c.updated:
+		case <-c.rekeyed:
+			config, _ = c.config(nil) // an error is about settings that the client does not get now
+		}
+		if err := c.authorize(c.server.settings.Load(), config); err != nil {
+			return err
+		}
+	}
+}
+
 // authorize checks a client with a verified certificate against the current settings.
-func (c *client) authorize(settings *Settings) error {
-	id := c.identity.Load()
-	if settings.client(id.name).Disabled {
+func (c *client) authorize(settings *Settings, config ClientConfig) error {
+	if config.Disabled {
 		return errDisabled
 	}
-	if err := verifyPeer(c.tlsSettings(settings), id.chain, c.endpoint.cfg.Now()); err != nil {
+	if err := verifyPeer(c.tlsSettings(settings), c.identity.Load().chain, c.endpoint.cfg.Now()); err != nil {
 		return &certificateError{err}
 	}
 	return nil
@@ -177,7 +228,10 @@ func (c *client) tlsSettings(settings *Settings) *TLS {
 }
 
 func (c *client) missingRoutes(routes []netip.Prefix, pushed []string) []string {
-	return c.assignment.Load().missingRoutes(routes, pushed, c.server.cfg.Pool, c.path().local)
+	// OpenVPN 3 skips a route whose gateway is an address (route_target in tunprop.hpp). The other clients of a server that
+	// is no Replacement keep their text, because a client without root exits when the text changes.
+	namesGateway6 := c.server.cfg.Replacement == nil && !c.isOpenVPN3
+	return c.assignment.Load().missingRoutes(routes, pushed, c.server.cfg.Pool, c.path().local, namesGateway6)
 }
 
 // push sends the options, each text after the client has acknowledged all before.
@@ -188,7 +242,11 @@ func (c *client) push(options []string) {
 	}
 	timeout := c.channel.t.HandshakeTimeout
 	err := k.awaitAcks(timeout)
-	for _, text := range pushReplies(options) {
+	limit := pushLimit
+	if c.server.cfg.Replacement != nil {
+		limit = pushBundle
+	}
+	for _, text := range pushReplies(options, limit) {
 		if err == nil {
 			err = k.sendText(text, timeout)
 		}
@@ -198,6 +256,7 @@ func (c *client) push(options []string) {
 		return
 	}
 	c.connected.Store(true)
+	c.server.attempts.succeed()
 	c.report(ClientConnected, nil)
 }
 
@@ -217,7 +276,7 @@ func (c *client) report(kind EventKind, err error) {
 }
 
 func (c *client) status() ClientStatus {
-	s := ClientStatus{Status: c.endpoint.Status()}
+	s := ClientStatus{Status: c.endpoint.Status(), ID: c.id}
 	if id := c.identity.Load(); id != nil {
 		s.Name = id.name
 		s.Serial = fmt.Sprintf("%X", id.chain[0].SerialNumber)
@@ -234,12 +293,19 @@ func (c *client) status() ClientStatus {
 func (c *client) handshake(ctx context.Context, stream net.Conn) (*tls.Conn, error) {
 	stream, done := c.server.handshakes.limit(ctx, stream)
 	defer done()
-	conn := tls.Server(stream, tlsConfig(c.tlsSettings(c.server.settings.Load()), c.endpoint.cfg.Now))
+	config := tlsConfig(c.tlsSettings(c.server.settings.Load()), c.endpoint.cfg.Now)
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if err := c.verify(state.PeerCertificates); err != nil {
+			return &certificateError{err}
+		}
+		return nil
+	}
+	conn := tls.Server(stream, config)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return nil, err
 	}
 	chain := conn.ConnectionState().PeerCertificates
-	name := clientName(chain[0].Subject.CommonName)
+	name := clientName(chain[0].Subject.CommonName, c.server.cfg.Replacement != nil)
 	if name == "" {
 		return nil, &certificateError{errors.New("it has no common name")}
 	}
@@ -249,10 +315,28 @@ func (c *client) handshake(ctx context.Context, stream net.Conn) (*tls.Conn, err
 	return conn, nil
 }
 
-// clientName returns the name of a common name's file in OpenVPN's client-config-dir (platform_gen_path).
-func clientName(commonName string) string {
+// verify checks the chain of a handshake.
+func (c *client) verify(chain []*x509.Certificate) error {
+	settings := c.server.settings.Load()
+	err := verifyPeer(c.tlsSettings(settings), chain, c.endpoint.cfg.Now())
+	r := c.server.cfg.Replacement
+	if err != nil && !errors.Is(err, ErrRevoked) || r == nil || r.Verify == nil {
+		return err
+	}
+	if err := r.Verify(chain); err != nil {
+		return err
+	}
+	if updated := c.server.settings.Load(); updated != settings { // Verify has found another CRL
+		return verifyPeer(c.tlsSettings(updated), chain, c.endpoint.cfg.Now())
+	}
+	return err
+}
+
+// clientName returns the name of a common name's file in OpenVPN's client-config-dir (platform_gen_path). With keepSlash
+// it returns the name that OpenVPN shows (string_mod_remap_name).
+func clientName(commonName string, keepSlash bool) string {
 	return strings.Map(func(r rune) rune {
-		if r == '/' || unicode.IsControl(r) {
+		if r == '/' && !keepSlash || unicode.IsControl(r) {
 			return '_'
 		}
 		return r
@@ -261,17 +345,26 @@ func clientName(commonName string) string {
 
 // agree implements negotiator.
 func (c *client) agree(_ peerInfo, _ *tls.ConnectionState, theirs *keyMessage) (agreement, uint32, error) {
-	a, options, err := agreeWithClient(&c.endpoint.cfg, theirs, c.peerID)
+	r := c.server.cfg.Replacement
+	a, options, err := agreeWithClient(&c.endpoint.cfg, r, theirs, c.peerID)
 	c.protocolOptions = options
+	c.isOpenVPN3 = theirs.announces("IV_VER=3.")
+	if r != nil {
+		c.mss = r.MSSFix.mss(&c.endpoint.cfg, a, c.path().addr.Addr().Unmap())
+	}
 	c.pullsAtOnce = parsePeerInfo(theirs.peerInfo).proto&protoPull != 0
 	return a, c.peerID, err
 }
 
 // negotiated implements negotiator. A failed renegotiation ends the session too, because the certificate may have expired.
 func (c *client) negotiated(err error) {
-	if err != nil {
+	switch {
+	case err != nil:
 		c.link.end(err)
-	} else if c.pullsAtOnce {
+	case c.connected.Load():
+		c.server.attempts.succeed()
+		notify(c.rekeyed)
+	case c.pullsAtOnce:
 		notify(c.pulled)
 	}
 }

@@ -48,6 +48,8 @@ type ServerConfig struct {
 	MaxClients int
 	// Settings are in effect until Server.Update.
 	Settings Settings
+	// Replacement may be nil.
+	Replacement *Replacement
 
 	// Device is where the inner packets of all clients come from and go to. Required.
 	Device Device
@@ -83,6 +85,10 @@ type ClientConfig struct {
 	// Address and Address6 are fixed addresses (--ifconfig-push, --ifconfig-ipv6-push). As in OpenVPN, a client with only
 	// Address gets no IPv6 address.
 	Address, Address6 netip.Addr
+	// Remote, Bits6 and Remote6 are pushed after the addresses, fixed or dynamic. Only a Replacement uses them. Remote is
+	// a netmask or the other end; zero means the other host of a /30.
+	Remote, Remote6 netip.Addr
+	Bits6           int
 	// Prefixes are behind the client (--iroute). Routes within them are not pushed to this client.
 	Prefixes []netip.Prefix
 	// Push are further options.
@@ -109,9 +115,14 @@ func (s *Settings) client(name string) ClientConfig {
 func (c ServerConfig) connection() Config {
 	c.TLS.Role = TLSServer
 	c.TLS.silent = true // a server pushes its choices
+	pingRestart := 2 * c.PingRestart
+	if r := c.Replacement; r != nil {
+		c.Ping = never(r.Ping)
+		pingRestart = never(r.PingRestart)
+	}
 	return Config{
 		Transport: c.Transport, Local: c.Local, TLS: &c.TLS, Digest: c.Digest, Framing: c.Framing, Fragment: c.Fragment, MTU: c.MTU,
-		Ping: c.Ping, PingRestart: 2 * c.PingRestart, Device: c.Device, Now: c.Now, transport: c.transport,
+		Ping: c.Ping, PingRestart: pingRestart, Device: c.Device, Now: c.Now, transport: c.transport,
 	}.withDefaults()
 }
 
@@ -128,6 +139,9 @@ func (c ServerConfig) Validate() error {
 	errs := []error{c.connection().Validate(), c.Settings.Validate(c.Pool)}
 	if c.Transport == TCPConnect {
 		errs = append(errs, errors.New("a server needs udp or tcp-listen"))
+	}
+	if c.Replacement != nil && c.Replacement.Client == nil {
+		errs = append(errs, errors.New("a replacement needs the function Client"))
 	}
 	if len(c.TLS.CRLs) > 0 {
 		errs = append(errs, errors.New("the CRLs of a server belong in its settings"))

@@ -122,38 +122,60 @@ type clientDevice struct {
 
 // WritePackets reorders packets, which linkReceiver permits.
 func (d clientDevice) WritePackets(packets [][]byte) error {
+	c := d.client
+	var verified netip.Addr
 	packets = slices.DeleteFunc(packets, func(p []byte) bool {
-		reason := d.client.filter(p)
+		reason := c.filter(p, &verified)
 		if reason != 0 {
-			d.client.endpoint.count.dropped[reason].Add(1)
+			c.endpoint.count.dropped[reason].Add(1)
 		}
 		return reason != 0
 	})
+	c.clamp(packets)
+	if c.server.cfg.Replacement != nil && c.server.settings.Load().ClientToClient {
+		packets = c.forwardToClients(packets)
+	}
 	if len(packets) == 0 {
 		return nil
 	}
 	if err := d.Device.WritePackets(packets); err != nil {
-		d.client.server.stop(fmt.Errorf("write device: %w", err))
+		c.server.stop(fmt.Errorf("write device: %w", err))
 	}
 	return nil
 }
 
-// filter returns why an inner packet of the client is dropped, or 0.
-func (c *client) filter(p []byte) Reason {
+// filter returns why an inner packet of the client is dropped, or 0. verified is the last valid source of the batch.
+func (c *client) filter(p []byte, verified *netip.Addr) Reason {
 	if !c.forwards.Load() {
 		return ReasonNoPeer
 	}
 	source, destination := addressesOf(p)
-	if !slices.ContainsFunc(c.assignment.Load().sources, func(own netip.Prefix) bool { return own.Contains(source) }) {
+	if !source.IsValid() || source != *verified && c.server.clients.ofAddress(source) != c {
 		if source.Is6() && (source.IsLinkLocalUnicast() || source.IsUnspecified()) {
 			return ReasonLinkLocal
 		}
 		return ReasonSource
 	}
-	if !c.server.settings.Load().ClientToClient && c.server.isForClient(destination) {
+	*verified = source
+	if c.server.cfg.Replacement == nil && !c.server.settings.Load().ClientToClient && c.server.isForClient(destination) {
 		return ReasonClientToClient
 	}
 	return 0
+}
+
+// clamp applies Replacement.MSSFix to packets from or to a client that forwards.
+func (c *client) clamp(packets [][]byte) {
+	if len(packets) == 0 || c.mss == 0 {
+		return
+	}
+	for _, p := range packets {
+		clampMSS(p, c.mss)
+	}
+}
+
+func (c *client) send(out *sendBuffer, packets [][]byte) {
+	c.clamp(packets)
+	c.endpoint.forward(out, packets)
 }
 
 // isForClient also covers the clients of another server that has the same subnets.
@@ -184,7 +206,11 @@ func (s *Server) readDevice() error {
 		for len(packets) > 0 {
 			destination, n := groupByFirstDestination(packets)
 			if c := s.clients.ofAddress(destination); c != nil {
-				c.endpoint.forward(&out, packets[:n])
+				c.send(&out, packets[:n])
+			} else if s.cfg.Replacement != nil && destination.IsMulticast() {
+				for _, c := range s.clients.forwarding() {
+					c.send(&out, packets[:n])
+				}
 			} else {
 				s.count.dropped[ReasonNoPeer].Add(uint64(n))
 			}

@@ -16,12 +16,12 @@ type clientTable struct {
 	closed    bool
 	bySession map[sessionID]*client // all clients
 	byPeerID  map[uint32]*client    // all clients
-	lastID    uint32
-	pending   []*client // without an assignment, oldest first
+	added     uint64                // clients since the start
+	pending   []*client             // without an assignment, oldest first
 	assigned  map[*client]bool
 	byPath    map[path]*client // assigned clients, for packets without a peer ID
 	routes    map[netip.Prefix]*client
-	lengths   []int // of the prefixes that routes has ever had
+	lengths   []int // of the prefixes that routes has ever had, descending
 	leases    *leases
 	ended     Counters // of removed clients
 }
@@ -30,11 +30,18 @@ type clientTable struct {
 const noPeerID = 1<<24 - 1
 
 func newClientTable(cfg *ServerConfig) *clientTable {
-	return &clientTable{
+	t := &clientTable{
 		cfg: cfg, bySession: map[sessionID]*client{}, byPeerID: map[uint32]*client{}, assigned: map[*client]bool{},
 		byPath: map[path]*client{}, routes: map[netip.Prefix]*client{},
 		leases: newLeases(cfg.Pool, cfg.Leases), ended: Counters{Dropped: map[Reason]uint64{}},
 	}
+	if r := cfg.Replacement; r != nil {
+		t.leases = &leases{pool: cfg.Pool, bySlot: map[int]lease{}, anonymous: cfg.DuplicateCN}
+		for _, previous := range r.Leases {
+			t.leases.restore(previous, r.FixedLeases)
+		}
+	}
+	return t
 }
 
 // add gives a client its peer ID and runs the client in a group, unless the table is closed.
@@ -50,10 +57,12 @@ func (t *clientTable) add(c *client, group *sync.WaitGroup) bool {
 		t.pending[i].endpoint.count.dropped[ReasonLimit].Add(1)
 		t.pending = slices.Delete(t.pending, i, i+1)
 	}
-	for t.byPeerID[t.lastID] != nil {
-		t.lastID = (t.lastID + 1) % noPeerID
+	for t.byPeerID[c.peerID] != nil { // the lowest free ID, as in OpenVPN
+		c.peerID++
 	}
-	c.peerID = t.lastID
+	c.id = t.added
+	t.added++
+	c.server.attempts.begin()
 	t.byPeerID[c.peerID] = c
 	t.bySession[c.session] = c
 	t.pending = append(t.pending, c)
@@ -80,7 +89,10 @@ func oldestOfBusiestSource[T any](list []T, pathOf func(T) path) int {
 func (t *clientTable) assign(c *client, config ClientConfig) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	fixed := config.Fixed()
+	fixed := config.Fixed() // what no other client may have
+	if t.cfg.Replacement != nil {
+		fixed = nil
+	}
 	overlaps := func(p netip.Prefix) bool { return slices.ContainsFunc(fixed, p.Overlaps) }
 	name := c.identity.Load().name
 	for other := range t.assigned {
@@ -101,12 +113,16 @@ func (t *clientTable) assign(c *client, config ClientConfig) error {
 		}
 		a.address = t.cfg.Pool.address(a.slot)
 		a.address6 = cmp.Or(a.address6, t.cfg.Pool.address6(a.slot))
+	} else if t.cfg.Replacement != nil {
+		t.leases.forget(name)
 	}
 	a.sources = append(hostPrefixes(a.address, a.address6), config.Prefixes...)
 	for _, p := range a.sources {
 		t.routes[p] = c
 		if !slices.Contains(t.lengths, p.Bits()) {
 			t.lengths = append(t.lengths, p.Bits())
+			slices.Sort(t.lengths)
+			slices.Reverse(t.lengths)
 		}
 	}
 	t.pending = slices.DeleteFunc(t.pending, func(other *client) bool { return other == c })
@@ -177,8 +193,11 @@ func (t *clientTable) ofData(from path, peerID uint32) *client {
 	return t.byPeerID[peerID]
 }
 
-// ofAddress returns the client that has an inner address, or nil. The prefixes of clients do not overlap.
+// ofAddress returns the client with the longest prefix for an inner address, or nil.
 func (t *clientTable) ofAddress(a netip.Addr) *client {
+	if r := t.cfg.Replacement; r != nil && a == r.Local {
+		return nil
+	}
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	for _, bits := range t.lengths {
@@ -193,6 +212,13 @@ func (t *clientTable) all() []*client {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return slices.Collect(maps.Values(t.bySession))
+}
+
+// forwarding returns the clients that have their addresses.
+func (t *clientTable) forwarding() []*client {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return slices.Collect(maps.Keys(t.assigned))
 }
 
 // close refuses further clients, and returns the present clients.

@@ -366,14 +366,14 @@ func FuzzPush(f *testing.F) {
 	cfg := ServerConfig{}.connection()
 	f.Fuzz(func(t *testing.T, info, announced, option string) {
 		RoutesOf(option)
-		a, options, err := agreeWithClient(&cfg, &keyMessage{peerInfo: info, options: announced}, 1)
+		a, options, err := agreeWithClient(&cfg, nil, &keyMessage{peerInfo: info, options: announced}, 1)
 		if errors.Join(err, CheckPush(option)) != nil {
 			return
 		}
 		if !slices.Contains(cfg.TLS.Ciphers, a.cipher.name) {
 			t.Errorf("cipher %s", a.cipher.name)
 		}
-		for _, text := range pushReplies(append(options, slices.Repeat([]string{option}, 99)...)) {
+		for _, text := range pushReplies(append(options, slices.Repeat([]string{option}, 99)...), pushLimit) {
 			if len(text) >= maxText || strings.Contains(text, "\x00") {
 				t.Errorf("text %q", text)
 			}

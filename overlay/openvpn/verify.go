@@ -112,7 +112,7 @@ func revoked(lists []*x509.RevocationList, chain []*x509.Certificate) error {
 			}
 			for _, entry := range list.RevokedCertificateEntries {
 				if entry.SerialNumber.Cmp(c.SerialNumber) == 0 {
-					return fmt.Errorf("%q is revoked", c.Subject)
+					return fmt.Errorf("%q is %w", c.Subject, ErrRevoked)
 				}
 			}
 		}

@@ -1,0 +1,101 @@
+package openvpn
+
+import (
+	"encoding/binary"
+	"math/bits"
+	"net/netip"
+)
+
+// MSSFix is --mssfix. The zero value clamps nothing.
+type MSSFix struct {
+	// Size is the largest payload of an outer packet that a TCP segment may cause, in bytes.
+	Size int
+	// Outer says that Size includes the outer IP header, and the UDP or TCP header.
+	Outer bool
+	// Fixed says that Size is that of the inner packet.
+	Fixed bool
+}
+
+// Sizes of headers without options, in bytes.
+const (
+	ipv4Header = 20
+	ipv6Header = 40
+	udpHeader  = 8
+	tcpHeader  = 20
+)
+
+// mss returns the largest segment size of inner IPv4 packets, or 0 for any. It follows frame_calculate_mssfix of OpenVPN 2.6.
+func (m MSSFix) mss(cfg *Config, a agreement, peer netip.Addr) int {
+	const packetID, aeadTag = 4, 16
+	if m.Size == 0 {
+		return 0
+	}
+	size := m.Size
+	take := func(applies bool, bytes int) {
+		if applies && !m.Fixed {
+			size -= bytes
+		}
+	}
+	take(m.Outer && peer.Is4(), ipv4Header)
+	take(m.Outer && !peer.Is4(), ipv6Header)
+	take(m.Outer && cfg.Transport == UDP, udpHeader)
+	take(m.Outer && cfg.Transport != UDP, tcpHeader)
+	take(cfg.Transport != UDP, frameHeaderSize)
+	take(a.dataV2, dataV2Size)
+	take(!a.dataV2, 1)
+	take(a.cipher.aead, aeadTag)
+	if block := a.cipher.block; !a.cipher.aead && block > 0 {
+		take(true, block+cfg.Digest.size()) // the IV and the HMAC
+		take(true, size%block+1)            // the padding
+	}
+	take(true, packetID)
+	take(cfg.Framing.firstVersion(), 1)
+	take(cfg.Fragment != 0, fragmentHeaderSize)
+	return max(size-ipv4Header-tcpHeader, minMTU)
+}
+
+// clampMSS lowers the maximum segment size option of a TCP SYN (RFC 9293, section 3.2). mss is that for IPv4.
+func clampMSS(packet []byte, mss int) {
+	const protocolTCP, flagSYN, optionEnd, optionNOP, optionMSS = 6, 2, 0, 1, 2
+	var tcp []byte
+	switch {
+	case len(packet) < ipv4Header+tcpHeader:
+	case packet[0]>>4 == 4 && packet[9] == protocolTCP && binary.BigEndian.Uint16(packet[6:])&0x1fff == 0: // the first fragment
+		tcp = packet[min(max(int(packet[0]&15)*4, ipv4Header), len(packet)):]
+	case packet[0]>>4 == 6 && packet[6] == protocolTCP:
+		tcp = packet[ipv6Header:]
+		mss -= ipv6Header - ipv4Header
+	}
+	if len(tcp) < tcpHeader || tcp[13]&flagSYN == 0 {
+		return
+	}
+	end := min(int(tcp[12]>>4)*4, len(tcp))
+	for at := tcpHeader; at+4 <= end && tcp[at] != optionEnd; {
+		switch {
+		case tcp[at] == optionNOP:
+			at++
+		case tcp[at+1] < 2:
+			return
+		case tcp[at] == optionMSS && tcp[at+1] == 4 && int(binary.BigEndian.Uint16(tcp[at+2:])) > mss:
+			setTCPField(tcp, at+2, uint16(mss))
+			return
+		default:
+			at += int(tcp[at+1])
+		}
+	}
+}
+
+// setTCPField writes 16 bits of a TCP header, and updates the checksum (RFC 1624, equation 3).
+func setTCPField(tcp []byte, at int, value uint16) {
+	const checksum = 16
+	old := binary.BigEndian.Uint16(tcp[at:])
+	binary.BigEndian.PutUint16(tcp[at:], value)
+	if at%2 == 1 { // the bytes belong to two words of the sum
+		old = bits.ReverseBytes16(old)
+		value = bits.ReverseBytes16(value)
+	}
+	sum := uint32(^binary.BigEndian.Uint16(tcp[checksum:])) + uint32(^old) + uint32(value)
+	sum = sum>>16 + sum&0xffff
+	sum += sum >> 16
+	binary.BigEndian.PutUint16(tcp[checksum:], ^uint16(sum))
+}

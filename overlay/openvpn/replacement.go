@@ -1,0 +1,127 @@
+package openvpn
+
+import (
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Replacement makes a Server behave like the OpenVPN process whose place it takes:
+//
+//   - The server pushes only what Client returns, then Settings.Routes, and then the addresses and the protocol options.
+//   - Fixed addresses are not kept out of the pool. The last client that claims an address or a prefix gets its packets,
+//     and the longest prefix wins.
+//   - With Settings.ClientToClient, packets between clients do not pass the Device. Without that setting, they all do.
+//   - Multicast packets of the Device go to all clients.
+//
+// Settings.Clients, Settings.Others and Settings.Push have no effect. Several goroutines call the functions.
+type Replacement struct {
+	// Client returns the settings of a common name when its client connects. ClientConfig.Push is the whole list of
+	// options. After a renegotiation only ClientConfig.Disabled counts. An error refuses the client. Required.
+	Client func(name string) (ClientConfig, error)
+	// Verify can refuse a certificate that has passed the other checks, in each TLS handshake. It may call Server.Update,
+	// and may be nil.
+	Verify func(chain []*x509.Certificate) error
+	// Direct reports whether packets between two addresses of clients may bypass the Device. nil means always.
+	Direct func(a, b netip.Addr) bool
+
+	// Local is the server's inner IPv4 address, which no client can claim.
+	Local netip.Addr
+	// Ping and PingRestart are the server's own timers, in place of those of ServerConfig. Zero means never.
+	Ping, PingRestart time.Duration
+	// MSSFix clamps the TCP segments from and to all clients.
+	MSSFix MSSFix
+	// Leases replace ServerConfig.Leases. With FixedLeases, no other name ever gets their addresses.
+	Leases      []Lease
+	FixedLeases bool
+	// IPv4Only ignores clients with an outer IPv6 address.
+	IPv4Only bool
+	// NoProtocolFlags pushes none of the protocol options that came with OpenVPN 2.6.
+	NoProtocolFlags bool
+	// NoCipherPush does not push the cipher, like OpenVPN 2.4 with --ncp-disable.
+	NoCipherPush bool
+}
+
+// ErrRevoked is the cause of a refusal because of a CRL. Replacement.Verify may wrap it too.
+var ErrRevoked = errors.New("revoked")
+
+// pushBundle is safe_cap in send_push_reply of OpenVPN. A client reopens its interface if the texts are split elsewhere.
+const pushBundle = 1024 - 84
+
+// never converts a timer of a Replacement to a timer of a Config.
+func never(d time.Duration) time.Duration {
+	if d == 0 {
+		return -1
+	}
+	return d
+}
+
+// addressOptions returns the options for the client's addresses, as prepare_push_reply of OpenVPN does.
+func (a *assignment) addressOptions(pool Pool) (out []string) {
+	c := a.config
+	if a.address6.IsValid() && !slices.Contains(c.PushRemove, "ifconfig-ipv6") {
+		out = append(out, fmt.Sprintf("ifconfig-ipv6 %v/%d %v", a.address6, c.Bits6, c.Remote6))
+	}
+	remote := c.Remote
+	if pool.Net30 && !remote.IsValid() {
+		remote = otherEnd(a.address)
+	}
+	if !slices.Contains(c.PushRemove, "ifconfig") {
+		out = append(out, fmt.Sprintf("ifconfig %v %v", a.address, remote))
+	}
+	return out
+}
+
+var sendBuffers = sync.Pool{New: func() any { return new(sendBuffer) }}
+
+// forwardToClients sends the packets of a client that are for other clients, and returns the packets for the Device.
+func (c *client) forwardToClients(packets [][]byte) (rest [][]byte) {
+	s := c.server
+	out := sendBuffers.Get().(*sendBuffer)
+	defer sendBuffers.Put(out)
+	rest = packets[:0]
+	for len(packets) > 0 {
+		source, destination, n := firstRun(packets)
+		run := packets[:n]
+		packets = packets[n:]
+		if destination.IsMulticast() {
+			for _, other := range s.clients.forwarding() {
+				if other != c && s.isDirect(source, other.assignment.Load().addressLike(source)) {
+					other.send(out, run)
+				}
+			}
+		} else if other := s.clients.ofAddress(destination); other != nil && s.isDirect(source, destination) {
+			other.send(out, run)
+			continue
+		}
+		rest = append(rest, run...)
+	}
+	return rest
+}
+
+func (s *Server) isDirect(a, b netip.Addr) bool {
+	return s.cfg.Replacement.Direct == nil || s.cfg.Replacement.Direct(a, b)
+}
+
+// addressLike returns the client's address of the same family as another address.
+func (a *assignment) addressLike(other netip.Addr) netip.Addr {
+	if other.Is4() {
+		return a.address
+	}
+	return a.address6
+}
+
+// firstRun returns the addresses of the first packet, and how many packets in a row have them.
+func firstRun(packets [][]byte) (source, destination netip.Addr, n int) {
+	source, destination = addressesOf(packets[0])
+	for n = 1; n < len(packets); n++ {
+		if from, to := addressesOf(packets[n]); from != source || to != destination {
+			break
+		}
+	}
+	return source, destination, n
+}
