@@ -42,6 +42,42 @@ type Attachment struct {
 	// Certificates has the addresses and prefixes of authenticated peers by
 	// common name, for cert:SITE/NAME in the ACL. It may be nil.
 	Certificates map[string][]netip.Prefix
+
+	// HostTunnel, if not nil, leaves the packets of the interface to the routes, the firewall and the NAT of the host.
+	// The mesh then filters only what enters or leaves the overlay, and what the ACL denies. Prefixes are not routed:
+	// they are the part that belongs to the mesh, and without them no packet passes between the interface and the overlay.
+	// ClampMTU, Peers and PeerSources must be zero.
+	HostTunnel *HostTunnel
+}
+
+// HostTunnel has the addresses and routes of an interface, as ip(8) would set them. They end with the interface, and
+// must not change while the interface exists.
+type HostTunnel struct {
+	// Addresses have the length of their subnets.
+	Addresses []netip.Prefix
+	// Peer is the other end of a point-to-point IPv4 address, or zero.
+	Peer netip.Addr
+	// Routes never replace a route of the host.
+	Routes []TunnelRoute
+}
+
+// TunnelRoute is a route through a HostTunnel.
+type TunnelRoute struct {
+	Prefix netip.Prefix
+	Via    netip.Addr // zero means no next hop
+	Metric int        // 0 means the kernel's default
+}
+
+func (a Attachment) model() site.Attachment {
+	m := site.Attachment{
+		Interface: a.Interface, MTU: a.MTU, ClampMTU: a.ClampMTU, Local: a.Local, Peers: a.Peers, Prefixes: a.Prefixes,
+		PeerSources: a.PeerSources, Certificates: a.Certificates,
+	}
+	if t := a.HostTunnel; t != nil {
+		routes := convert(t.Routes, func(r TunnelRoute) site.TunnelRoute { return site.TunnelRoute(r) })
+		m.HostTunnel = &site.HostTunnel{Addresses: t.Addresses, Peer: t.Peer, Routes: routes}
+	}
+	return m
 }
 
 // SetAttachments replaces the attached interfaces: all, or none if one of them
@@ -55,8 +91,12 @@ func (m *Mesh) SetAttachments(list []Attachment) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
-	return m.reconciler.SetAttachments(convert(list, func(a Attachment) site.Attachment { return site.Attachment(a) }))
+	return m.reconciler.SetAttachments(convert(list, Attachment.model))
 }
+
+// Unfiltered reports whether the ACL allows every connection between two attached peers, in both directions. Only then
+// may the program forward their packets without the kernel, where the ACL is enforced.
+func (m *Mesh) Unfiltered(a, b netip.Addr) bool { return m.reconciler.Unfiltered(a, b) }
 
 // TakesFrom reports whether a part of a network is behind the attached prefix p, so that the network is not announced by
 // default. A single address takes nothing: the network around it stays where it is.

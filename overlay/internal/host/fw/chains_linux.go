@@ -113,6 +113,7 @@ func restrictions(link string, d Desired, foreign foreignNAT, first [][]expr.Any
 	}
 	toInternet, jumps, chains := exitChains(d.Exit)
 	allowed = append(allowed, toInternet...)
+	jumps = append(jumps, hostTunnelRules(link, d)...)
 	jumps = append(jumps, // with the counters of Firewall.Routed
 		slices.Concat(matchInput(link), count(), jumpTo("inbound")),
 		slices.Concat(matchOutput(link), count(), jumpTo("outbound")))
@@ -124,21 +125,22 @@ func restrictions(link string, d Desired, foreign foreignNAT, first [][]expr.Any
 	if len(d.Attached) == 0 {
 		return jumps, chains
 	}
-	for _, a := range d.Attached {
+	for _, a := range d.meshAttached() {
 		jumps = append(jumps, slices.Concat(matchInput(a.Link), jumpTo("attached")))
 		for _, s := range d.outbound.blocked {
 			jumps = append(jumps, slices.Concat(matchOutput(a.Link), matchInput(s.Link), matchAddress(s.Prefix, source), jumpTo(rejectChain)))
 		}
 	}
 	chains = append(chains, withdrawnChains(link, d)...)
-	return jumps, append(chains, restrictTo("attached", d.tunnels(link), slices.Concat(d.Prefixes, d.AttachedElsewhere), allowed))
+	return jumps, append(chains, restrictTo("attached", d.joinedTunnels(link), slices.Concat(d.Prefixes, d.AttachedElsewhere), allowed))
 }
 
 // withdrawnChains keep the hosts of a LAN that is granted and not announced away from the attached peers, which cannot
 // answer them. A connection that a rule of the host translates is the choice of the operator.
 func withdrawnChains(link string, d Desired) []chainRules {
 	withdrawn := cidr.Difference(d.Granted, slices.Concat(d.Prefixes, d.AttachedElsewhere))
-	if len(withdrawn) == 0 {
+	attached := d.meshTunnels(link)[1:]
+	if len(withdrawn) == 0 || len(attached) == 0 {
 		return nil
 	}
 	tunnels := d.tunnels(link)
@@ -152,7 +154,7 @@ func withdrawnChains(link string, d Desired) []chainRules {
 	for _, p := range withdrawn {
 		c.rules = append(c.rules, slices.Concat(matchAddress(p, source), countAndDrop()))
 	}
-	return []chainRules{c, {baseChain("withdrawn-hook", nftables.ChainHookPostrouting, afterAll), onEach(tunnels[1:], matchOutput, goTo(c.chain.Name))}}
+	return []chainRules{c, {baseChain("withdrawn-hook", nftables.ChainHookPostrouting, afterAll), onEach(attached, matchOutput, goTo(c.chain.Name))}}
 }
 
 // restrictTo returns a chain that drops a packet unless the packet leaves through one of the links, goes to one of

@@ -14,7 +14,7 @@
 //	oifname LINK                 jump to chain "outbound", if restricted
 //
 // Every attached interface has rules of the same kind, with its own MTU in both directions, and a jump to chain
-// "attached" instead of "inbound".
+// "attached" instead of "inbound". A host tunnel has only the ACL and the rules of host_tunnel_linux.go.
 //
 // The rules with a fixed MSS apply where the return route leads elsewhere, as with several gateways at one site.
 // The kernel never raises the MSS.

@@ -45,7 +45,7 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	}
 	var fromTunnel [][]expr.Any
 	if len(e.Own) > 0 {
-		fromTunnel = onEach(d.tunnels(link), matchInput, jumpTo("egress-own"))
+		fromTunnel = onEach(d.meshTunnels(link), matchInput, jumpTo("egress-own"))
 		chain("egress-own", onEach(e.IntoSite, matchOutput, withVerdict(expr.VerdictReturn)), toEach(e.Own, "egress-named"))
 	}
 	// The private prefixes have a chain of their own, so that their number costs the packets for the internet nothing.

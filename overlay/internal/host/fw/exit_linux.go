@@ -58,7 +58,7 @@ func exitCounters(name string, except []netip.Prefix, field addressField) counti
 
 func exitCounterChains(link string, d Desired) (chains []chainRules) {
 	var matches [][]expr.Any
-	for _, in := range d.tunnels(link) {
+	for _, in := range d.meshTunnels(link) {
 		for _, out := range d.Exit.Uplinks {
 			matches = append(matches, slices.Concat(matchInput(in), matchOutput(out)))
 		}

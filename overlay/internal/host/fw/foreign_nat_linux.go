@@ -103,7 +103,7 @@ func (f *Firewall) sourceChain(d Desired, foreign foreignNAT) chainRules {
 		}
 	}
 	translate(f.link, slices.Concat(d.Own, d.outbound.masqueraded))
-	for _, a := range d.Attached {
+	for _, a := range d.meshAttached() {
 		translate(a.Link, d.containerSubnets())
 	}
 	return c

@@ -231,8 +231,20 @@ type Expiry struct {
 type Attached struct {
 	// Link is the name of the interface. It need not exist.
 	Link string
-	// MTU in bytes, for the clamp; at least 576.
+	// MTU in bytes, for the clamp; at least 576. A host tunnel has no clamp.
 	MTU int
+	// Host is set for a host tunnel.
+	Host HostTunnel
+}
+
+// HostTunnel describes an attached interface whose packets follow the firewall and the NAT of the host. Only the ACL, and
+// the rules for the overlay interface, apply to them.
+type HostTunnel struct {
+	Enabled bool
+	// Isolated says that no prefix behind the interface belongs to the mesh.
+	Isolated bool
+	// Forwards4 and Forwards6 say that the host forwards the packets of the interface without this gateway.
+	Forwards4, Forwards6 bool
 }
 
 // Ports are two UDP ports. WireGuard packets for Outer are delivered to Inner, and packets from Inner get the

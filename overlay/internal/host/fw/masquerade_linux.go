@@ -23,10 +23,8 @@ func snatChains(link string, d Desired) []chainRules {
 		Priority: new(nftables.ChainPriority(beforeSourceNAT + 1)),
 	}}
 	hide := chainRules{chain: &nftables.Chain{Name: "hide-source"}}
-	for _, l := range d.tunnels(link) {
-		base.rules = append(base.rules, slices.Concat(matchInput(l), jumpTo(hide.chain.Name)))
-		hide.rules = append(hide.rules, slices.Concat(matchOutput(l), withVerdict(expr.VerdictReturn)))
-	}
+	base.rules = onEach(d.meshTunnels(link), matchInput, jumpTo(hide.chain.Name))
+	hide.rules = onEach(d.tunnels(link), matchOutput, withVerdict(expr.VerdictReturn))
 	for _, p := range slices.Concat(d.AttachedElsewhere, d.Gateways) {
 		hide.rules = append(hide.rules, slices.Concat(matchAddress(p, destination), withVerdict(expr.VerdictReturn)))
 	}

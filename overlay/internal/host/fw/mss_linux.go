@@ -22,7 +22,7 @@ func clampChain(link string, d Desired) chainRules {
 	}
 	clamp(matchOutput(link), 0)
 	clamp(matchInput(link), d.MTU)
-	for _, a := range d.Attached {
+	for _, a := range d.meshAttached() {
 		clamp(matchOutput(a.Link), a.MTU)
 		clamp(matchInput(a.Link), a.MTU)
 	}

@@ -46,6 +46,10 @@ func mapChains(link string, d Desired, foreign foreignNAT) []chainRules {
 				translate = rewriteDestination(e.LAN)
 			}
 			in.rules = append(in.rules, slices.Concat(from, matchAddress(e.Mesh, destination), translate))
+		}
+	}
+	for _, l := range d.meshTunnels(link) { // the peers behind a host tunnel see the addresses of the LAN
+		for _, e := range d.Map {
 			out.rules = append(out.rules, slices.Concat(matchOutput(l), matchAddress(e.LAN, source), mapTo(e.Mesh, source, expr.NATTypeSourceNAT)))
 		}
 	}

@@ -33,7 +33,7 @@ func outboundChain(d Desired, foreign foreignNAT) chainRules {
 		reject(matchAddress(cidr.Host(d.Address), source))
 	}
 	passPrefixes(true)
-	for _, a := range d.Attached { // their endpoints check the sources
+	for _, a := range d.meshAttached() { // their endpoints check the sources
 		pass(matchInput(a.Link))
 	}
 	for _, uplink := range d.Exit.Uplinks {

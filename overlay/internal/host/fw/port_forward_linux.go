@@ -131,7 +131,7 @@ func reflectionChains(link string, d Desired) []chainRules {
 	}
 	base := chainRules{chain: baseChain("reflection-hook", nftables.ChainHookPrerouting, beforeForeignDNAT)}
 	base.chain.Type = nftables.ChainTypeNAT
-	for _, l := range d.tunnels(link) {
+	for _, l := range d.meshTunnels(link) {
 		base.rules = append(base.rules, slices.Concat(matchInput(l), jumpTo(forwards.chain.Name)))
 	}
 	return []chainRules{base, forwards}

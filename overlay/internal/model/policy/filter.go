@@ -226,6 +226,21 @@ func (f Filter) match(c Flow, established bool) Rule {
 	return Rule{Allow: true}
 }
 
+// AllowsAll reports whether every connection from one address to another is allowed, whatever its protocol and port. In
+// doubt the answer is false.
+func (f Filter) AllowsAll(from, to netip.Addr) bool {
+	for i := range f.Rules {
+		switch r := &f.Rules[i]; {
+		case !contains(f.Targets, r.To, to) || !contains(f.Groups, r.From, from):
+		case !r.Allow:
+			return false
+		case r.Protocol == 0 && r.Low == 0:
+			return true
+		}
+	}
+	return true
+}
+
 // contains reports whether one end of a rule has an address. groups are Filter.Groups or Filter.Targets.
 func contains(groups map[Who][]netip.Prefix, w Who, addr netip.Addr) bool {
 	if group, ok := groups[w]; ok {

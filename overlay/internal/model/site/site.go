@@ -49,6 +49,21 @@ type Attachment struct {
 	Prefixes     []netip.Prefix
 	PeerSources  map[netip.Addr]netip.Addr
 	Certificates map[string][]netip.Prefix
+	HostTunnel   *HostTunnel
+}
+
+// HostTunnel is overlay.HostTunnel.
+type HostTunnel struct {
+	Addresses []netip.Prefix
+	Peer      netip.Addr
+	Routes    []TunnelRoute
+}
+
+// TunnelRoute is overlay.TunnelRoute.
+type TunnelRoute struct {
+	Prefix netip.Prefix
+	Via    netip.Addr
+	Metric int
 }
 
 // Sources returns all addresses behind the interface: the prefixes and the tunnel addresses of its peers.
@@ -57,7 +72,27 @@ func (a Attachment) Sources() []netip.Prefix {
 	for _, addr := range a.Peers {
 		out = append(out, cidr.Host(addr))
 	}
+	if t := a.HostTunnel; t != nil {
+		for _, p := range t.Addresses {
+			out = append(out, p.Masked())
+		}
+		for _, r := range t.Routes {
+			out = append(out, r.Prefix)
+		}
+	}
 	return cidr.Sorted(out)
+}
+
+// AttachedSources returns the Sources of the interfaces that the mesh forwards for, and of those that have a HostTunnel.
+func (m *Model) AttachedSources() (ofMesh, ofHost []netip.Prefix) {
+	for _, a := range m.Attachments {
+		if a.HostTunnel == nil {
+			ofMesh = append(ofMesh, a.Sources()...)
+		} else {
+			ofHost = append(ofHost, a.Sources()...)
+		}
+	}
+	return ofMesh, ofHost
 }
 
 // AttachedOf returns Member.Attached of a gateway, ascending. configured has the prefixes of all its attached peers.
@@ -74,12 +109,12 @@ func AttachedOf(list []Attachment, configured []netip.Prefix) (out []record.Atta
 	return out
 }
 
-// ClientsOf returns Member.Clients of a gateway, in a stable order.
+// ClientsOf returns Member.Clients of a gateway, in a stable order. The clients behind a HostTunnel need no grant.
 func ClientsOf(list []Attachment, granted []netip.Prefix) (out []record.Client) {
 	for _, a := range list {
 		for _, name := range slices.Sorted(maps.Keys(a.Certificates)) {
 			for _, p := range a.Certificates[name] {
-				if cidr.CoveredBy(p, granted) {
+				if a.HostTunnel != nil || cidr.CoveredBy(p, granted) {
 					out = append(out, record.Client{Name: record.HashName(name), Prefix: p.Masked()})
 				}
 			}
@@ -124,7 +159,11 @@ func (m *Model) Locate(addr netip.Addr) (at Location) {
 		if slices.Contains(a.Local, addr) {
 			return Location{Kind: Gateway, Member: &m.Self}
 		}
-		for _, p := range a.Prefixes {
+		behind := a.Prefixes
+		if a.HostTunnel != nil {
+			behind = a.Sources()
+		}
+		for _, p := range behind {
 			offer(p, connected, Location{Kind: AttachedPeer, Member: &m.Self, Interface: a.Interface})
 		}
 		for _, peer := range a.Peers {

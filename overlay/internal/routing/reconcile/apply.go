@@ -75,6 +75,7 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 		c.site.Store(before)
 		return errRulesChanged
 	}
+	c.inside.Store(new(host.Filter.Inside()))
 	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now())) // before the routes move
 	had := c.Desired()
 	if err := c.closeFirst(ctx, want, host); err != nil {

@@ -97,12 +97,14 @@ func (c *Reconciler) Filter(acl []policy.Rule, senders []policy.Member) policy.F
 		builtIn = append(builtIn, policy.Rule{To: policy.Who{Prefix: p}, Text: RuleExitNetworks})
 	}
 	filter := policy.At(self, slices.Concat(builtIn, acl), senders)
+	filter.Within = withoutHostTunnels(filter.Within, m)
 	if len(public) > 0 {
 		rules := slices.DeleteFunc(slices.Clone(acl), func(r policy.Rule) bool { return !r.Allow || !slices.Contains(public, r.To.Prefix) })
 		for _, p := range public {
 			rules = append(rules, policy.Rule{To: policy.Who{Prefix: p}, Text: RuleExitAddress})
 		}
 		filter.Public = new(policy.At(self, rules, senders))
+		filter.Public.Within = withoutHostTunnels(filter.Public.Within, m)
 	}
 	return filter
 }

@@ -99,7 +99,8 @@ type Reconciler struct {
 	site    atomic.Pointer[site.Model] // never nil
 
 	unreachable atomic.Pointer[[]Unreachable]
-	unpublished atomic.Bool // see PolicyChanged
+	unpublished atomic.Bool                   // see PolicyChanged
+	inside      atomic.Pointer[policy.Filter] // see Unfiltered
 
 	switching     sync.RWMutex // held for writing while the device is ahead of applied
 	updatingStack sync.Mutex   // held by UpdateStack

@@ -38,6 +38,9 @@ func validateAttachments(list []site.Attachment, mesh string) error {
 		if a.ClampMTU != 0 && (a.ClampMTU < 576 || a.ClampMTU > a.MTU) {
 			fail("clamp to mtu %d: want 576 to %d", a.ClampMTU, a.MTU)
 		}
+		if a.HostTunnel != nil && (a.ClampMTU != 0 || len(a.Peers) > 0) {
+			fail("a host tunnel has no clamp and no peers")
+		}
 		for _, addr := range slices.Concat(a.Local, a.Peers) {
 			if !addr.IsValid() || addr.Is4In6() || addr.Zone() != "" || addr.IsUnspecified() || addr.IsMulticast() {
 				fail("address %v: want that of one host", addr)
@@ -95,7 +98,7 @@ func desiredOf(a site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv
 func proxies(f hostnet.Facts, list []site.Attachment) (out []hostnet.Proxy) {
 	for _, a := range list {
 		for _, p := range a.Prefixes {
-			if !p.IsSingleIP() {
+			if !p.IsSingleIP() || a.HostTunnel != nil {
 				continue
 			}
 			lan, err := f.OnLink(p.Addr())
@@ -147,12 +150,16 @@ func (a *attachments) open(name string) (*hostnet.Host, error) {
 func (a *attachments) apply(ctx context.Context, want []site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv6 bool) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(a.hosts)) {
-		if !slices.ContainsFunc(want, func(w site.Attachment) bool { return w.Interface == name }) {
+		if !slices.ContainsFunc(want, func(w site.Attachment) bool { return w.Interface == name && w.HostTunnel == nil }) {
 			errs = append(errs, a.hosts[name].Close())
 			delete(a.hosts, name)
 		}
 	}
 	for _, w := range want {
+		if w.HostTunnel != nil {
+			errs = append(errs, hostnet.ConfigureTunnel(w.Interface, *w.HostTunnel))
+			continue
+		}
 		h := a.hosts[w.Interface]
 		if h == nil {
 			var err error
@@ -178,11 +185,20 @@ func (a *attachments) close() error {
 	return errors.Join(errs...)
 }
 
-// clampRules returns the interfaces with the MTU to which TCP segments are clamped.
-func clampRules(list []site.Attachment) []fw.Attached {
+// attachedRules returns the interfaces as the nftables table needs them.
+func (h *kernel) attachedRules(list []site.Attachment) []fw.Attached {
 	var out []fw.Attached
 	for _, a := range list {
-		out = append(out, fw.Attached{Link: a.Interface, MTU: cmp.Or(a.ClampMTU, a.MTU)})
+		rules := fw.Attached{Link: a.Interface, MTU: cmp.Or(a.ClampMTU, a.MTU)}
+		if a.HostTunnel != nil {
+			rules.Host = fw.HostTunnel{
+				Enabled:   true,
+				Isolated:  len(a.Prefixes) == 0,
+				Forwards4: h.net.ForwardsForOthers(a.Interface, everywhere[0]),
+				Forwards6: h.net.ForwardsForOthers(a.Interface, everywhere[1]),
+			}
+		}
+		out = append(out, rules)
 	}
 	return out
 }

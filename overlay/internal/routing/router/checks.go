@@ -49,11 +49,14 @@ func (h *kernel) check() {
 	onHost.Announced = h.mapped(*want).OnHost(want.Announced)
 	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
 	c.neighbours, _ = facts.Neighbours() // without them fewer sources are tried
-	var attached []string
-	for _, a := range clampRules(want.Site.Attachments) {
-		attached = append(attached, a.Link)
+	var attached, ofMesh []string
+	for _, a := range want.Site.Attachments {
+		attached = append(attached, a.Interface)
+		if a.HostTunnel == nil { // the rules for a host tunnel are the choice of the operator
+			ofMesh = append(ofMesh, a.Interface)
+		}
 	}
-	h.fw.checkForeignRules(attached, slices.DeleteFunc(c.lans().Forward, func(link string) bool { return slices.Contains(attached, link) }))
+	h.fw.checkForeignRules(ofMesh, slices.DeleteFunc(c.lans().Forward, func(link string) bool { return slices.Contains(attached, link) }))
 	h.fw.checkPolicyRouting(onHost.Announced)
 	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())
 	h.stale.revise(h.fw.generation())

@@ -179,7 +179,9 @@ func (h *kernel) sourceSpecificRouting(want State, onHost hostnet.Facts) (e host
 	}
 	e.Tunnels = []string{h.cfg.Interface}
 	for _, a := range want.Site.Attachments {
-		e.Tunnels = append(e.Tunnels, a.Interface)
+		if a.HostTunnel == nil {
+			e.Tunnels = append(e.Tunnels, a.Interface)
+		}
 	}
 	return e
 }

@@ -196,7 +196,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		return err
 	}
 	attached := want.Site.Attachments
-	if h.fw.lacksAttached(clampRules(attached)) {
+	if h.fw.lacksAttached(h.attachedRules(attached)) {
 		h.fw.addAttached(h.firewallRules(want, h.Facts()))
 	}
 	errs := []error{h.attached.apply(ctx, attached, h.LANAddresses(want.Announced), want.Exported, h.Facts().IPv6)}
@@ -262,12 +262,13 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
 	d.NoGROList = h.kernelPort.Load() != nil
 	errs = append(errs, h.setUnreachable(facts, want, inSite.unreachable), h.net.SetExit(ctx, h.exitRouting(want, onHost)), h.net.Apply(ctx, d))
+	ofMesh, ofHost := want.Site.AttachedSources()
 	h.stale.set(flowPaths{
 		routed: routed, held: h.leaks.routes,
 		announced: cidr.Difference(want.Announced, want.Site.Masqueraded()), masqueraded: want.Site.Masqueraded(),
-		sources: slices.Concat(want.Announced, d.Addresses), attached: want.attachedSources(),
+		sources: slices.Concat(want.Announced, d.Addresses), attached: ofMesh,
 		mapping: mapped, viaExit: rules.KillSwitch, isExit: want.Site.Self.Exit != 0,
-		snatExempt: snatExempt(rules, onHost), denies: want.denies(onHost),
+		snatExempt: append(snatExempt(rules, onHost), ofHost...), denies: want.denies(onHost),
 		unrouted: slices.DeleteFunc(slices.Clone(want.Announced), func(p netip.Prefix) bool { return len(facts.InterfaceFor(p)) > 0 }),
 	})
 	if !h.cfg.Adopt || h.applied.Load() != nil { // after a takeover packets wait for the first pass, so check revises

@@ -19,7 +19,7 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		MTU: want.MTU, Restrict: true, Address: want.Overlay, Map: mapped,
 		Prefixes: mapped.OnHost(want.Announced), Granted: h.grantedOnHost(want),
 		Networks: localNetworks(onHost, attached), Remote: want.Routes, Far: firstIPv4(want.Routes),
-		Attached: clampRules(attached), AttachedElsewhere: inSite.elsewhere, Masquerade: mapped.OnHost(want.Site.Masqueraded()),
+		Attached: h.attachedRules(attached), AttachedElsewhere: inSite.elsewhere, Masquerade: mapped.OnHost(want.Site.Masqueraded()),
 		Policy: want.Filter, OtherSites: otherSites(want, onHost), Unjoined: h.cfg.Port.FragmentedPeers(),
 	}
 	for _, entry := range h.cfg.Map.Within(want.Site.Self.Granted...) {

@@ -8,6 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
 // dropsAll reports whether a chain of the forward hook certainly drops all new connections of a family in one direction.
@@ -75,10 +76,10 @@ func (h *kernel) testFlows(want State, ipv6 bool) (flows []testFlow) {
 // testedLANs returns the announced networks that interfaces of this host lead to, not mapped, and those interfaces.
 // It leaves out attached interfaces, which have an ACL of their own.
 func (h *kernel) testedLANs(want State) (lans []netip.Prefix, links []string) {
-	attached := clampRules(want.Site.Attachments)
+	attached := want.Site.Attachments
 	for _, p := range h.mapped(want).OnHost(want.Announced) {
 		for _, i := range h.Facts().InterfaceFor(p) {
-			if i.Ours || i.Loopback || slices.ContainsFunc(attached, func(a fw.Attached) bool { return a.Link == i.Name }) {
+			if i.Ours || i.Loopback || slices.ContainsFunc(attached, func(a site.Attachment) bool { return a.Interface == i.Name }) {
 				continue
 			}
 			lans, links = append(lans, p), append(links, i.Name)

@@ -1,0 +1,57 @@
+package fw
+
+import (
+	"slices"
+
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// meshAttached returns the attached interfaces without the host tunnels.
+func (d Desired) meshAttached() []Attached {
+	return slices.DeleteFunc(slices.Clone(d.Attached), func(a Attached) bool { return a.Host.Enabled })
+}
+
+// meshTunnels is tunnels without the host tunnels.
+func (d Desired) meshTunnels(link string) []string {
+	return Desired{Attached: d.meshAttached()}.tunnels(link)
+}
+
+// joinedTunnels is tunnels without the isolated host tunnels.
+func (d Desired) joinedTunnels(link string) []string {
+	joined := slices.DeleteFunc(slices.Clone(d.Attached), func(a Attached) bool { return a.Host.Isolated })
+	return Desired{Attached: joined}.tunnels(link)
+}
+
+// hostTunnelRules returns the rules of the forward chain for the host tunnels. An isolated tunnel exchanges no packet with
+// the overlay. Where only this gateway has enabled forwarding, a tunnel gains nothing but the mesh from that.
+func hostTunnelRules(link string, d Desired) (rules [][]expr.Any) {
+	add := func(parts ...[]expr.Any) { rules = append(rules, slices.Concat(parts...)) }
+	for _, a := range d.Attached {
+		if !a.Host.Enabled {
+			continue
+		}
+		from := matchInput(a.Link)
+		to := matchOutput(a.Link)
+		if a.Host.Isolated {
+			add(from, matchOutput(link), jumpTo(rejectChain))
+			add(matchInput(link), to, countAndDrop())
+		}
+		restrict := func(family []expr.Any) {
+			if a.Host.Isolated {
+				add(from, family, countAndDrop())
+				add(to, family, countAndDrop())
+			} else {
+				add(from, to, family, countAndDrop())
+				add(from, family, jumpTo("attached"))
+			}
+		}
+		if !a.Host.Forwards4 {
+			restrict(matchFamily(unix.NFPROTO_IPV4))
+		}
+		if !a.Host.Forwards6 {
+			restrict(matchFamily(unix.NFPROTO_IPV6))
+		}
+	}
+	return rules
+}
