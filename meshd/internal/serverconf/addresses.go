@@ -1,0 +1,281 @@
+package serverconf
+
+import (
+	"encoding/binary"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// This file expands the options "server", "server-ipv6" and "keepalive" as helper.c does, and reads the routes.
+
+const (
+	topologySubnet = "subnet"
+	topologyNet30  = "net30"
+	topologyP2P    = "p2p"
+)
+
+func (r *reader) topology() string {
+	switch o := r.last("topology", "ifconfig-pool-linear"); {
+	case o.Name == "topology":
+		return o.Args[0]
+	case o.isSet():
+		return topologyP2P
+	case r.server.Version >= V27 && r.has("server"):
+		return topologySubnet
+	}
+	return topologyNet30
+}
+
+func (r *reader) readAddresses() {
+	r.only("topology", topologySubnet, topologyNet30, topologyP2P)
+	refusals := len(r.Refusals)
+	origin := r.last("server")
+	switch {
+	case origin.isSet():
+		r.readServer(origin)
+	case r.has("ifconfig") && r.has("mode"):
+		origin = r.last("ifconfig")
+		r.readIfconfig(origin)
+	default:
+		r.refuse(Option{Name: "server"}, "the option is missing, and meshd needs an IPv4 subnet", "")
+	}
+	if len(r.Refusals) > refusals {
+		return
+	}
+	r.readPool(origin)
+	r.readAddresses6()
+	if len(r.Refusals) == refusals && r.check(origin, r.server.Pool.Validate()) {
+		r.readRoutes()
+	}
+}
+
+func (r *reader) readServer(o Option) {
+	s := r.server
+	subnet, err := parseNetwork(o.Args[0], o.Args[1])
+	if err == nil && (subnet != subnet.Masked() || subnet.Bits() < 16 || subnet.Bits() > 29) {
+		err = fmt.Errorf("%v is not a subnet of /16 to /29", subnet)
+	}
+	if !r.check(o, err) {
+		return
+	}
+	base := subnet.Addr()
+	broadcast := offset(base, 1<<(32-subnet.Bits())-1)
+	s.Pool.Subnet = subnet
+	s.noPool = o.arg(2) == "nopool"
+	if r.topology() != topologySubnet {
+		s.Interface.Addresses = []netip.Prefix{netip.PrefixFrom(offset(base, 1), 32)}
+		s.Interface.Peer = offset(base, 2)
+		s.Pool.First = offset(base, 4)
+		s.Pool.Last = offset(broadcast, -4)
+		if subnet.Bits() == 29 {
+			s.Pool.Last = broadcast
+		}
+		return
+	}
+	s.Interface.Addresses = []netip.Prefix{netip.PrefixFrom(offset(base, 1), subnet.Bits())}
+	s.Pool.First = offset(base, 2)
+	s.Pool.Last = offset(broadcast, -1)
+	if s.Version == V24 {
+		s.Pool.Last = offset(broadcast, -2)
+	}
+}
+
+// readIfconfig reads a server that spells out what the option "server" stands for.
+func (r *reader) readIfconfig(o Option) {
+	s := r.server
+	s.noPool = true
+	if r.topology() == topologySubnet {
+		own, err := parseNetwork(o.Args[0], o.Args[1])
+		r.check(o, err)
+		s.Interface.Addresses = []netip.Prefix{own}
+	} else {
+		s.Interface.Addresses = []netip.Prefix{netip.PrefixFrom(r.address(o, 0), 32)}
+		s.Interface.Peer = r.address(o, 1)
+	}
+	own := s.Interface.Addresses[0]
+	s.Pool.Subnet = netip.PrefixFrom(own.Addr(), min(max(own.Bits(), 16), 29)).Masked()
+}
+
+// readPool follows ifconfig_pool_init and multi_select_virtual_addr.
+func (r *reader) readPool(origin Option) {
+	s := r.server
+	own := s.Interface.Addresses[0]
+	switch r.topology() {
+	case topologySubnet:
+		s.defaults.Remote = netmask(own)
+	case topologyP2P:
+		s.defaults.Remote = own.Addr()
+	default:
+		s.Pool.Net30 = true
+	}
+	o := r.last("ifconfig-pool")
+	if !o.isSet() {
+		return
+	}
+	if !s.noPool {
+		r.refuse(o, origin.Name+" has a pool already", `add "nopool" to that line`)
+	}
+	first := r.address(o, 0)
+	last := r.address(o, 1)
+	if len(o.Args) > 2 && r.topology() == topologySubnet {
+		s.defaults.Remote = r.address(o, 2)
+	}
+	if !first.IsValid() || !last.IsValid() {
+		return
+	}
+	reserved := 2 // the addresses at the start of a subnet that package openvpn never assigns
+	if s.Pool.Net30 {
+		first = netip.PrefixFrom(first, 30).Masked().Addr()
+		last = offset(netip.PrefixFrom(last, 30).Masked().Addr(), 3)
+		reserved = 4
+	}
+	for bits := s.Pool.Subnet.Bits(); bits >= 16; bits-- {
+		subnet := netip.PrefixFrom(first, bits).Masked()
+		if subnet.Contains(last) && !first.Less(offset(subnet.Addr(), reserved)) {
+			s.noPool = false
+			s.Pool.Subnet = subnet
+			s.Pool.First = first
+			s.Pool.Last = last
+			return
+		}
+	}
+	r.refuse(o, fmt.Sprintf("meshd needs a pool within one /16, without the first %d addresses", reserved), "")
+}
+
+func (r *reader) readAddresses6() {
+	s := r.server
+	var own, pool netip.Prefix
+	if o := r.last("server-ipv6"); o.isSet() {
+		subnet, err := parseNetwork6(o.Args[0])
+		r.check(o, err)
+		first := 0x1000
+		if subnet.Bits() >= 112 && s.Version > V24 {
+			first = 2
+		}
+		own = netip.PrefixFrom(offset(subnet.Addr(), 1), subnet.Bits())
+		pool = netip.PrefixFrom(offset(subnet.Addr(), first), subnet.Bits())
+	} else if o := r.last("ifconfig-ipv6"); o.isSet() {
+		var err error
+		own, err = parseNetwork6(o.Args[0])
+		r.check(o, err)
+		if o := r.last("ifconfig-ipv6-pool"); o.isSet() {
+			pool, err = parseNetwork6(o.Args[0])
+			r.check(o, err)
+			hostPart := netip.PrefixFrom(pool.Addr(), max(pool.Bits(), 96))
+			if hostPart == hostPart.Masked() && s.Version > V24 { // the anycast address of the subnet
+				pool = netip.PrefixFrom(pool.Addr().Next(), pool.Bits())
+			}
+		}
+	}
+	if own.IsValid() {
+		s.Interface.Addresses = append(s.Interface.Addresses, own)
+		s.defaults.Remote6 = own.Addr()
+		s.defaults.Bits6 = own.Bits()
+		s.Pool.Subnet6 = pool.Masked()
+		s.Pool.First6 = pool.Addr()
+	}
+}
+
+// readRoutes follows do_init_route_list and init_route. It skips the routes that the kernel refuses to OpenVPN too.
+func (r *reader) readRoutes() {
+	s := r.server
+	gateway := s.Interface.Peer
+	if o := r.last("route-gateway"); o.isSet() {
+		gateway = r.address(o, 0)
+	} else if !gateway.IsValid() && r.has("server") {
+		gateway = s.Interface.Addresses[0].Addr().Next()
+	}
+	metric := r.number(r.last("route-metric"), 0, 0, 0, maxNumber)
+	routes := r.all("route")
+	if server := r.last("server"); server.isSet() && s.Interface.Peer.IsValid() {
+		server.Args = server.Args[:2]
+		routes = append(routes, server)
+	}
+	for _, o := range routes {
+		route := overlay.TunnelRoute{Via: gateway, Metric: metric}
+		var err error
+		route.Prefix, err = parseNetwork(o.Args[0], o.arg(1))
+		if via := o.arg(2); via != "" && via != "default" && via != "vpn_gateway" {
+			route.Via, _ = parseAddress4(via)
+		}
+		if o.arg(3) != "default" {
+			route.Metric = r.number(o, 3, metric, 0, maxNumber)
+		}
+		onLink := route.Via.IsValid() && (route.Via == s.Interface.Peer || s.Interface.Addresses[0].Contains(route.Via))
+		switch {
+		case !r.check(o, err):
+		case !onLink && !s.Pool.Subnet.Contains(route.Via):
+			r.refuse(o, "meshd adds only routes through the tunnel", "move the route to the network configuration of the host")
+		case !onLink || route.Prefix != route.Prefix.Masked():
+			r.warn(o, "the kernel refuses this route, also to OpenVPN", "correct the network or the gateway")
+		default:
+			s.Interface.Routes = append(s.Interface.Routes, route)
+		}
+	}
+	for _, o := range r.all("route-ipv6") { // a route through a TUN interface has no gateway (add_route_ipv6)
+		prefix, err := parseNetwork6(o.Args[0])
+		if r.check(o, err) {
+			route := overlay.TunnelRoute{Prefix: prefix.Masked(), Metric: r.number(o, 2, metric, 0, maxNumber)}
+			s.Interface.Routes = append(s.Interface.Routes, route)
+		}
+	}
+}
+
+// readPush builds the list in the order of options_postprocess_mutate: the lines of the file, and then the expansions.
+func (r *reader) readPush() {
+	s := r.server
+	push := func(format string, args ...any) {
+		s.defaults.Push = append(s.defaults.Push, fmt.Sprintf(format, args...))
+	}
+	for _, o := range r.all("push") {
+		option := strings.Join(o.Args, " ")
+		if strings.Contains(option, ",") || len(option) > maxWord {
+			r.refuse(o, "a pushed option is too long or has a comma", "correct the line")
+		}
+		push("%s", option)
+	}
+	if r.has("server-ipv6") {
+		push("tun-ipv6")
+	}
+	if o := r.last("server"); o.isSet() && len(s.Interface.Addresses) > 0 {
+		own := s.Interface.Addresses[0].Addr()
+		switch {
+		case r.topology() == topologySubnet:
+			push("route-gateway %v", own)
+		case s.ClientToClient:
+			push("route %s %s", o.Args[0], o.Args[1])
+		case r.topology() == topologyNet30:
+			push("route %v", own)
+		}
+		push("topology %s", r.topology())
+	}
+	s.Ping = r.seconds(r.last("ping"), 0, 0)
+	s.PingRestart = r.seconds(r.last("ping-restart", "ping-exit"), 0, 0)
+	if o := r.last("keepalive"); o.isSet() && !slices.Equal(o.Args, []string{"0", "0"}) {
+		s.Ping = r.seconds(o, 0, 0)
+		timeout := r.seconds(o, 1, 0)
+		s.PingRestart = 2 * timeout
+		push("ping %.0f", s.Ping.Seconds())
+		push("ping-restart %.0f", timeout.Seconds())
+	}
+	if r.has("tcp-nodelay") {
+		push("socket-flags TCP_NODELAY")
+	}
+}
+
+func netmask(p netip.Prefix) netip.Addr { return netip.AddrFrom4([4]byte(net.CIDRMask(p.Bits(), 32))) }
+
+// offset adds to an address of either family.
+func offset(a netip.Addr, n int) netip.Addr {
+	if !a.IsValid() {
+		return a
+	}
+	b := a.As16()
+	binary.BigEndian.PutUint64(b[8:], binary.BigEndian.Uint64(b[8:])+uint64(n))
+	return netip.AddrFrom16(b).Unmap()
+}

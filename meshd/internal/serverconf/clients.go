@@ -1,0 +1,309 @@
+package serverconf
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// clientDir is the client-config-dir.
+type clientDir struct {
+	path      string // empty without the option
+	exclusive bool
+	jail      string // the directory of chroot, or empty
+	// OpenVPN looks the directory up from base, as user and group.
+	base, user, group string
+}
+
+// defaultClient is the file for the clients without a file of their own.
+const defaultClient = "DEFAULT"
+
+// FileName returns the name of a client's file (platform_gen_path).
+func FileName(commonName string) string { return strings.ReplaceAll(commonName, "/", "_") }
+
+// Client reads the settings of a common name from the client-config-dir. It is openvpn.Replacement.Client.
+func (s *Server) Client(name string) (openvpn.ClientConfig, error) {
+	c, own, err := s.readClient(FileName(name))
+	switch {
+	case s.clientDir.exclusive && err == nil && (!own || name == defaultClient), c.config.Disabled:
+		return openvpn.ClientConfig{Disabled: true}, nil
+	case err != nil:
+		return openvpn.ClientConfig{}, err
+	case len(c.refusals) > 0:
+		return openvpn.ClientConfig{}, c.refusals[0]
+	case s.noPool && !c.config.Address.IsValid():
+		return openvpn.ClientConfig{}, errors.New("the server has no pool, and the client has no ifconfig-push")
+	}
+	return c.finish(), nil
+}
+
+// readClient follows multi_client_connect_source_ccd. own says that the client has a file.
+func (s *Server) readClient(name string) (c *clientReader, own bool, _ error) {
+	c = s.newClientReader()
+	if s.clientDir.path == "" {
+		return c, false, nil
+	}
+	for _, file := range []string{name, defaultClient} {
+		if file == "." || file == ".." {
+			continue
+		}
+		path := filepath.Join(s.clientDir.path, file)
+		text, err := ReadFile(path)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		c.addText(path, string(text))
+		return c, file == name, err
+	}
+	_, err := os.Stat(s.clientDir.path) // without the directory, a disabled client would connect
+	return c, false, err
+}
+
+// Clients is the content of a client-config-dir.
+type Clients struct {
+	// Fixed has the fixed addresses and the prefixes of the enabled clients, by the name of the file.
+	Fixed              map[string][]netip.Prefix
+	Refusals, Warnings inputerr.List
+}
+
+// ReadClients reads all files of the client-config-dir.
+func (s *Server) ReadClients() Clients {
+	all := Clients{Fixed: make(map[string][]netip.Prefix)}
+	if s.clientDir.path == "" {
+		return all
+	}
+	entries, err := os.ReadDir(s.clientDir.path)
+	if err != nil {
+		all.Refusals = append(all.Refusals, inputerr.Error{Problem: err.Error()})
+	}
+	for _, entry := range entries {
+		c, own, err := s.readClient(entry.Name())
+		switch {
+		case errors.Is(err, errNotRegular), err == nil && !own, c.config.Disabled:
+		case err != nil:
+			all.Refusals = append(all.Refusals, inputerr.Error{Problem: err.Error()})
+		default:
+			all.Refusals = append(all.Refusals, c.refusals...)
+			all.Warnings = append(all.Warnings, c.warnings...)
+			all.Fixed[entry.Name()] = c.config.Fixed()
+		}
+	}
+	return all
+}
+
+// ClientsChanged returns when a file was last added to the client-config-dir or removed from it, or the zero time.
+func (s *Server) ClientsChanged() time.Time {
+	info, err := os.Stat(s.clientDir.path)
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
+}
+
+// CheckClient returns the refusals and the warnings about the options of a client that are in no file.
+func (s *Server) CheckClient(options []Option) (refusals, warnings inputerr.List) {
+	c := s.newClientReader()
+	for _, o := range options {
+		c.add(o)
+	}
+	return c.refusals, c.warnings
+}
+
+// clientReader applies the options of a client's file.
+type clientReader struct {
+	server             *Server
+	config             openvpn.ClientConfig
+	includes           int
+	refusals, warnings inputerr.List
+}
+
+func (s *Server) newClientReader() *clientReader {
+	c := &clientReader{server: s, config: s.defaults}
+	c.config.Push = slices.Clone(c.config.Push)
+	return c
+}
+
+func (c *clientReader) addText(file, text string) {
+	options, faults := parseText(file, text)
+	c.warnings = append(c.warnings, faults...)
+	for _, o := range options {
+		c.add(o)
+	}
+}
+
+// clientArgs has the least and the most arguments of the options that OpenVPN applies in a client's file
+// (CLIENT_CONNECT_OPT_MASK in multi.c). OpenVPN logs every other line, and skips it.
+var clientArgs = map[string][2]int{
+	"auth-token": {1, 1}, "auth-token-user": {1, 1}, "bind-dev": {1, 1}, "cipher": {1, 1}, "comp-lzo": {0, 1}, "comp-noadapt": {0, 0},
+	"compress": {0, 1}, "config": {1, 1}, "data-ciphers": {1, 1}, "data-ciphers-fallback": {1, 1}, "disable": {0, 0}, "echo": {0, 16},
+	"ifconfig-ipv6-push": {1, 2}, "ifconfig-push": {2, 3}, "inactive": {1, 2}, "iroute": {1, 2}, "iroute-ipv6": {1, 1},
+	"ncp-ciphers": {1, 1}, "ping": {1, 1}, "ping-exit": {1, 1}, "ping-restart": {1, 1}, "ping-timer-rem": {0, 0}, "push": {1, 1},
+	"push-remove": {1, 1}, "push-reset": {0, 0}, "session-timeout": {1, 1}, "socket-flags": {0, 16}, "vlan-pvid": {1, 1},
+}
+
+func (c *clientReader) add(o Option) {
+	o, _ = withoutSetenvOpt(o)
+	args, applies := clientArgs[o.Name]
+	switch {
+	case !applies:
+		c.skip(o, errors.New("the option is not valid for a client"))
+	case len(o.Args) < args[0] || len(o.Args) > args[1]:
+		c.skip(o, errors.New("the number of values is wrong"))
+	case !hasNoEffect(o.Name):
+		if err := c.apply(o); err != nil {
+			c.refusals = append(c.refusals, o.Message(err.Error(), "change the line, or "+RunBeside))
+		}
+	}
+}
+
+func (c *clientReader) skip(o Option, cause error) {
+	c.warnings = append(c.warnings, o.Message(fmt.Sprintf("meshd skips the line as OpenVPN does, because %v", cause), ""))
+}
+
+var errNotForOneClient = errors.New("meshd has no such setting for a single client")
+
+// apply returns an error for a line that OpenVPN would apply, and that meshd cannot apply.
+func (c *clientReader) apply(o Option) error {
+	config := &c.config
+	switch o.Name {
+	case "disable":
+		config.Disabled = true
+	case "push":
+		if strings.Contains(o.Args[0], ",") {
+			c.skip(o, errors.New("a pushed option must not have a comma"))
+		} else {
+			config.Push = append(config.Push, o.Args[0])
+		}
+	case "push-reset":
+		config.Push = nil
+		config.PushRemove = append(config.PushRemove, "route") // those of the mesh
+	case "push-remove":
+		start := o.Args[0]
+		config.PushRemove = append(config.PushRemove, start)
+		if start != "ifconfig" && start != "ifconfig-ipv6" {
+			config.Push = slices.DeleteFunc(config.Push, func(option string) bool { return strings.HasPrefix(option, start) })
+		}
+	case "iroute", "iroute-ipv6":
+		return c.addPrefix(o)
+	case "ifconfig-push":
+		return c.setAddress(o)
+	case "ifconfig-ipv6-push":
+		c.setAddress6(o)
+	case "config":
+		return c.include(o)
+	case "comp-lzo", "compress":
+		if framing, err := framingOf(o); err != nil || framing != c.server.Framing {
+			return errNotForOneClient
+		}
+	default:
+		return errNotForOneClient
+	}
+	return nil
+}
+
+func (c *clientReader) addPrefix(o Option) error {
+	if o.Name == "iroute-ipv6" {
+		if p, err := parseNetwork6(o.Args[0]); err != nil {
+			c.skip(o, err)
+		} else {
+			c.config.Prefixes = append(c.config.Prefixes, p.Masked())
+		}
+		return nil
+	}
+	p, err := parseNetwork(o.Args[0], o.arg(1))
+	switch {
+	case err != nil:
+		return err
+	case p != p.Masked():
+		c.skip(o, fmt.Errorf("%v has host bits", p))
+	default:
+		c.config.Prefixes = append(c.config.Prefixes, p)
+	}
+	return nil
+}
+
+// setAddress refuses host names, which OpenVPN would resolve.
+func (c *clientReader) setAddress(o Option) error {
+	address, badAddress := parseAddress4(o.Args[0])
+	remote, badRemote := parseAddress4(o.Args[1])
+	switch {
+	case badAddress != nil:
+		return badAddress
+	case badRemote != nil:
+		return badRemote
+	case len(o.Args) > 2:
+		return errors.New("meshd pushes no alias of an address")
+	}
+	c.config.Address = address
+	c.config.Remote = remote
+	return nil
+}
+
+func (c *clientReader) setAddress6(o Option) {
+	own, err := parseNetwork6(o.Args[0])
+	remote := netip.PrefixFrom(c.server.defaults.Remote6, 128)
+	if err == nil && (len(o.Args) > 1 || !remote.IsValid()) {
+		remote, err = parseNetwork6(o.arg(1))
+	}
+	if err != nil {
+		c.skip(o, err)
+		return
+	}
+	c.config.Address6 = own.Addr()
+	c.config.Bits6 = own.Bits()
+	c.config.Remote6 = remote.Addr()
+}
+
+func (c *clientReader) include(o Option) error {
+	c.includes++
+	if c.includes > maxIncludes {
+		return fmt.Errorf("more than %d files are included, or a file includes itself", maxIncludes)
+	}
+	path := resolve(c.server.dir, o.Args[0])
+	if jail := c.server.clientDir.jail; jail != "" {
+		path = inJail(jail, o.Args[0])
+	}
+	text, err := ReadFile(path)
+	c.addText(path, string(text))
+	return err
+}
+
+// finish removes the routes that are equal to a prefix of the client (remove_iroutes_from_push_route_list).
+func (c *clientReader) finish() openvpn.ClientConfig {
+	config := c.config
+	config.Push = slices.DeleteFunc(config.Push, func(option string) bool {
+		words, _ := splitLine(option)
+		var route netip.Prefix
+		switch {
+		case len(words) == 2 && words[0] == "route-ipv6" && c.server.Version >= V26:
+			route, _ = parseNetwork6(words[1])
+		case (len(words) == 2 || len(words) == 3) && words[0] == "route":
+			route, _ = parseNetwork(words[1], strings.Join(words[2:], ""))
+		}
+		return slices.Contains(config.Prefixes, route)
+	})
+	return config
+}
+
+// AddressOption returns the option of a client's file that gives the client a fixed address of either family.
+func (s *Server) AddressOption(address string) (name string, args []string) {
+	a, _ := netip.ParseAddr(address)
+	switch {
+	case a.Is6():
+		return "ifconfig-ipv6-push", []string{netip.PrefixFrom(a, s.defaults.Bits6).String()}
+	case a.Is4() && s.Pool.Net30:
+		other := a.As4()
+		other[3] ^= 3 // the other host of the /30
+		return "ifconfig-push", []string{address, netip.AddrFrom4(other).String()}
+	}
+	return "ifconfig-push", []string{address, s.defaults.Remote.String()}
+}

@@ -1,0 +1,176 @@
+package serverconf
+
+import (
+	"cmp"
+	"crypto/tls"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// This file reads the options of TLS and of the data channel.
+
+// readCiphers follows options_postprocess_cipher and options_set_backwards_compatible_options of each version.
+func (r *reader) readCiphers() {
+	s := r.server
+	defaults := "AES-256-GCM:AES-128-GCM"
+	if s.Version >= V26 {
+		defaults += ":CHACHA20-POLY1305"
+	}
+	list := r.last("data-ciphers", "ncp-ciphers")
+	for name := range strings.SplitSeq(strings.ReplaceAll(cmp.Or(list.arg(0), defaults), "DEFAULT", defaults), ":") {
+		name, optional := strings.CutPrefix(name, "?")
+		if _, err := openvpn.ParseCipher(name); err == nil || !optional {
+			r.offer(r.cipher(list, name))
+		}
+	}
+
+	behavesLike := s.Version
+	if o := r.last("compat-mode"); o.isSet() {
+		var minor Version
+		if _, err := fmt.Sscanf(o.Args[0], "2.%d", &minor); err != nil {
+			r.refuseValue(o, o.Args[0])
+		} else if minor < V25 {
+			behavesLike = min(minor+1, behavesLike) // compat-mode 2.4 gives the behaviour of 2.5
+		}
+	}
+	own := r.last("cipher", "data-ciphers-fallback")
+	name := own.arg(0)
+	if name == "" && behavesLike <= V24 {
+		name = string(openvpn.CipherBlowfishCBC)
+	}
+	switch noNCP := r.has("ncp-disable") && s.Version < V26; {
+	case name == "":
+	case noNCP:
+		s.Fallback = r.cipher(own, name)
+		s.Ciphers = []openvpn.Cipher{s.Fallback}
+		s.NoCipherPush = s.Version == V24
+	case r.has("data-ciphers-fallback"):
+		s.Fallback = r.cipher(own, name)
+	case behavesLike < V26:
+		s.Fallback = r.cipher(own, name)
+		r.offer(s.Fallback)
+	}
+	if len(s.Ciphers) == 0 {
+		r.refuse(list, "meshd has none of these ciphers", "")
+	}
+	if slices.Contains(s.Ciphers, openvpn.CipherBlowfishCBC) { // the other ciphers have one key size
+		r.only("keysize", "128")
+	}
+	r.only("key-method", "2")
+	r.readDigest()
+}
+
+func (r *reader) cipher(o Option, name string) openvpn.Cipher {
+	c, err := openvpn.ParseCipher(name)
+	if err != nil || c == openvpn.CipherNone {
+		r.refuseValue(o, name)
+	}
+	return c
+}
+
+func (r *reader) offer(c openvpn.Cipher) {
+	if !slices.Contains(r.server.Ciphers, c) {
+		r.server.Ciphers = append(r.server.Ciphers, c)
+	}
+}
+
+// readDigest accepts any digest where no packet has an HMAC.
+func (r *reader) readDigest() {
+	s := r.server
+	s.Digest = openvpn.DigestSHA1
+	o := r.last("auth")
+	if !o.isSet() {
+		return
+	}
+	name := strings.NewReplacer("RSA-", "", "SHA2-", "SHA", "-", "").Replace(strings.ToUpper(o.Args[0])) // the aliases of OpenSSL
+	isCBC := func(c openvpn.Cipher) bool { return strings.HasSuffix(string(c), "-CBC") }
+	if digest, err := openvpn.ParseDigest(name); err == nil && digest != openvpn.DigestNone {
+		s.Digest = digest
+	} else if r.has("tls-auth") || isCBC(s.Fallback) || slices.ContainsFunc(s.Ciphers, isCBC) {
+		r.refuseValue(o, o.Args[0])
+	}
+}
+
+func (r *reader) readTLS() {
+	s := r.server
+	s.Renegotiate = r.seconds(r.last("reneg-sec"), 0, 3600)
+	s.HandshakeTimeout = r.seconds(r.last("hand-window"), 0, 60)
+	r.only("tls-version-min", "1.0", "1.1", "1.2", "1.3")
+	r.only("tls-version-max", "1.2", "1.3")
+	s.MinTLS = tls.VersionTLS12
+	switch o := r.last("tls-version-min"); o.arg(0) {
+	case "1.0", "1.1":
+		r.warn(o, "meshd needs TLS 1.2", "upgrade the clients that are older than OpenVPN 2.4")
+	case "1.3":
+		s.MinTLS = tls.VersionTLS13
+	}
+	if r.last("tls-version-max").arg(0) == "1.2" {
+		s.MaxTLS = tls.VersionTLS12
+	}
+	suites := r.last("tls-cipher")
+	onlyDHE := strings.Contains(suites.arg(0), "DHE-") && !strings.Contains(suites.arg(0), "ECDHE")
+	switch {
+	case onlyDHE && s.MaxTLS == tls.VersionTLS12:
+		r.refuse(suites, "meshd has ECDHE in place of DHE, which clients with the same line refuse", "")
+	case onlyDHE:
+		r.warn(suites, "meshd has ECDHE in place of DHE, so a client with the same line needs TLS 1.3", "")
+	}
+}
+
+// KeyOptions are the names in Report.Keys.
+var KeyOptions = []string{"ca", "cert", "extra-certs", "key", "tls-auth", "tls-crypt", "tls-crypt-v2"}
+
+func (r *reader) readKeys() {
+	s := r.server
+	r.Keys = make(map[string]Option)
+	for _, name := range KeyOptions {
+		if o := r.last(name); o.isSet() {
+			o.Args = []string{r.path(o)}
+			r.Keys[name] = o
+		} else if name == "ca" || name == "cert" || name == "key" {
+			r.refuse(Option{Name: name}, "the option is missing", "")
+		}
+	}
+	switch {
+	case r.has("tls-auth") && r.has("tls-crypt"):
+		r.refuse(r.last("tls-auth", "tls-crypt"), "tls-auth and tls-crypt exclude each other", "remove one of them")
+	case r.has("tls-crypt"):
+		s.Wrap = openvpn.WrapCrypt
+	case r.has("tls-auth"):
+		s.Wrap = openvpn.WrapAuth
+		r.readDirection()
+	}
+	if o := r.last("tls-crypt-v2"); o.arg(1) == "force-cookie" {
+		r.refuseValue(o, o.Args[1])
+	}
+	switch o := r.last("crl-verify"); {
+	case o.Inline != "":
+		s.InlineCRL = o.Inline
+	case o.arg(1) == "dir":
+		s.peers.revokedDir, _ = r.laterPath(o)
+	case o.isSet():
+		s.CRL, _ = r.laterPath(o)
+	}
+}
+
+// readDirection takes the last direction. An inline key keeps the direction of an earlier line.
+func (r *reader) readDirection() {
+	for _, o := range r.all("tls-auth", "key-direction") {
+		word := o.arg(0)
+		if o.Name == "tls-auth" {
+			word = o.arg(1)
+		}
+		switch word {
+		case "":
+		case "0":
+			r.server.WrapDirection = openvpn.Direction0
+		case "1":
+			r.server.WrapDirection = openvpn.Direction1
+		default:
+			r.refuseValue(o, word)
+		}
+	}
+}

@@ -1,0 +1,208 @@
+package serverconf
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// Instance is one OpenVPN server that uses a file.
+type Instance struct {
+	Source Source
+	// Origin names the process or the unit whose command line is in Source. It is empty if there is none.
+	Origin string
+	// Device is the interface of a running server, or empty.
+	Device string
+}
+
+// Find returns the running servers that use a file, or else the server that a systemd unit would start, or else the file
+// alone. Source.Version is zero if no OpenVPN program is found. root is "/" except in tests, and file is absolute.
+func Find(root, file string) ([]Instance, error) {
+	found, err := findProcesses(root, file)
+	if err != nil || len(found) > 0 {
+		return found, err
+	}
+	instance, err := findUnit(root, file)
+	if instance.Origin == "" {
+		instance.Source.File = file
+		program, _ := exec.LookPath("openvpn")
+		instance.Source.Version = versionOf(program)
+	}
+	return []Instance{instance}, err
+}
+
+// parseArguments follows parse_argv in options.c.
+func parseArguments(args []string) (options []Option) {
+	if len(args) == 1 && !strings.HasPrefix(args[0], "--") {
+		return []Option{{Name: "config", Args: args}}
+	}
+	for _, arg := range args {
+		if name, isOption := strings.CutPrefix(arg, "--"); isOption || options == nil {
+			options = append(options, Option{Name: name})
+		} else {
+			last := &options[len(options)-1]
+			last.Args = append(last.Args, arg)
+		}
+	}
+	return options
+}
+
+// errNoFile says that a command line names a configuration file that does not exist.
+var errNoFile = errors.New("no such configuration file")
+
+// sourceOf splits a command line at the option that names a file. The process has started in dir, and sees the file system
+// below root. Source.File is empty if the command line names other files.
+func sourceOf(options []Option, root, dir, file string) (source Source, err error) {
+	wanted, err := os.Stat(file)
+	if err != nil {
+		return source, err
+	}
+	lines := &source.Before
+	for _, o := range options {
+		isBefore := source.File == "" && len(o.Args) > 0
+		switch {
+		case hasNoEffect(o.Name) && o.Name != "setenv" && o.Name != "management":
+		case isBefore && o.Name == "cd":
+			dir = resolve(dir, o.Args[0])
+		case isBefore && o.Name == "config":
+			path := resolve(dir, o.Args[0])
+			info, missing := os.Stat(filepath.Join(root, path))
+			if missing != nil {
+				return Source{}, errNoFile
+			}
+			if !os.SameFile(info, wanted) {
+				source.Before = append(source.Before, Option{Name: o.Name, Args: []string{path}}.String())
+				continue
+			}
+			source.File = file
+			if dir != filepath.Dir(file) {
+				source.Before = append([]string{Option{Name: "cd", Args: []string{dir}}.String()}, source.Before...)
+			}
+			lines = &source.After
+		default:
+			*lines = append(*lines, o.String())
+		}
+	}
+	return source, nil
+}
+
+// title is title_string of options.c.
+var title = regexp.MustCompile(`OpenVPN 2\.(\d{1,2})[^\x00]{0,160}\[SSL`)
+
+// versionOf reads the version of a program without running it. The result is zero if the version is unknown.
+func versionOf(program string) Version {
+	const maxProgram = 32 << 20
+	f, err := os.Open(program)
+	if err != nil {
+		return 0
+	}
+	defer f.Close()
+	code, _ := io.ReadAll(io.LimitReader(f, maxProgram))
+	m := title.FindSubmatch(code)
+	if m == nil {
+		return 0
+	}
+	minor, _ := strconv.Atoi(string(m[1]))
+	return min(max(Version(minor), V24), V27)
+}
+
+// process is a directory of /proc.
+type process string
+
+func (p process) read(name string) string {
+	text, _ := os.ReadFile(filepath.Join(string(p), name)) // the process may have ended
+	return string(text)
+}
+
+func (p process) link(name string) string {
+	target, _ := os.Readlink(filepath.Join(string(p), name))
+	return target
+}
+
+func findProcesses(root, file string) (found []Instance, _ error) {
+	self := process(filepath.Join(root, "proc/self"))
+	dirs, _ := filepath.Glob(filepath.Join(root, "proc/[0-9]*")) // the pattern is valid
+	var elsewhere error
+	for _, dir := range dirs {
+		p := process(dir)
+		args := strings.Split(strings.TrimSuffix(p.read("cmdline"), "\x00"), "\x00")
+		if !strings.HasPrefix(filepath.Base(args[0]), "openvpn") {
+			continue
+		}
+		origin := "process " + filepath.Base(dir)
+		options := parseArguments(args[1:])
+		switch namespace := p.link("ns/net"); {
+		case namespace == "": // only root may look at the process
+			if p.source(options, root, file).File != "" {
+				elsewhere = fmt.Errorf("%s may serve this file, and only root can read its options", origin)
+			}
+		case namespace != self.link("ns/net"):
+			if p.source(options, filepath.Join(dir, "root"), file).File != "" {
+				elsewhere = fmt.Errorf("%s serves this file in another network namespace, whose routes and firewall meshd would not have", origin)
+			}
+		default:
+			source := p.source(options, root, file)
+			device := p.device()
+			// Any user can start a program of that name, and must not choose the options of meshd's server.
+			if source.File != "" && (device != "" || p.link("ns/user") == self.link("ns/user") && p.hasNetAdmin()) {
+				source.Version = versionOf(filepath.Join(dir, "exe"))
+				found = append(found, Instance{Source: source, Origin: origin, Device: device})
+			}
+		}
+	}
+	if len(found) > 0 {
+		return found, nil
+	}
+	return nil, elsewhere
+}
+
+// source tries the directories in which the process may have started. The options daemon, chroot and cd leave that directory.
+func (p process) source(options []Option, root, file string) Source {
+	var dirs []string
+	if cwd := p.link("cwd"); cwd != p.link("root") {
+		dirs = append(dirs, cwd)
+	}
+	for variable := range strings.SplitSeq(p.read("environ"), "\x00") {
+		if dir, found := strings.CutPrefix(variable, "PWD="); found && filepath.IsAbs(dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+	for _, dir := range append(dirs, filepath.Dir(file)) {
+		if source, err := sourceOf(options, root, dir, file); !errors.Is(err, errNoFile) {
+			return source
+		}
+	}
+	return Source{}
+}
+
+var (
+	tunDescriptor = regexp.MustCompile(`(?m)^iff:\t(\S+)$`) // tun_chr_show_fdinfo in drivers/net/tun.c
+	capabilities  = regexp.MustCompile(`(?m)^CapEff:\t([0-9a-f]+)$`)
+)
+
+// device returns the TUN interface that the process holds. A server with data channel offload holds none.
+func (p process) device() string {
+	descriptors, _ := os.ReadDir(filepath.Join(string(p), "fdinfo"))
+	for _, d := range descriptors {
+		if m := tunDescriptor.FindStringSubmatch(p.read("fdinfo/" + d.Name())); m != nil {
+			return m[1]
+		}
+	}
+	return ""
+}
+
+func (p process) hasNetAdmin() bool {
+	const netAdmin = 12 // CAP_NET_ADMIN in linux/capability.h
+	m := capabilities.FindStringSubmatch(p.read("status"))
+	if m == nil {
+		return false
+	}
+	set, _ := strconv.ParseUint(m[1], 16, 64)
+	return set&(1<<netAdmin) != 0
+}

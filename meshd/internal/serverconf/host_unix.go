@@ -1,0 +1,29 @@
+//go:build unix
+
+package serverconf
+
+import (
+	"io/fs"
+	"os"
+	"strconv"
+	"syscall"
+)
+
+// noBlock keeps the open of a FIFO without a reader from blocking.
+const noBlock = syscall.O_NONBLOCK
+
+// permits reports whether the mode of a file gives a user one permission bit. In doubt the answer is true.
+func permits(path, uid, gid string, permission fs.FileMode) bool {
+	info, err := os.Stat(path)
+	if err != nil {
+		return true
+	}
+	owner := info.Sys().(*syscall.Stat_t)
+	switch {
+	case strconv.FormatUint(uint64(owner.Uid), 10) == uid:
+		permission <<= 6
+	case strconv.FormatUint(uint64(owner.Gid), 10) == gid:
+		permission <<= 3
+	}
+	return info.Mode()&permission != 0
+}

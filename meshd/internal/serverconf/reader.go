@@ -1,0 +1,292 @@
+package serverconf
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// reader collects the supported options in their order, and then derives a Server from them.
+type reader struct {
+	Report
+	server *Server
+	file   string
+
+	options       []Option
+	includes      int
+	unknownIgnore []string // the names of ignore-unknown-option
+	ignoresAll    bool     // FORWARD_COMPATIBLE is set
+}
+
+// maxIncludes also ends a file that includes itself.
+const maxIncludes = 32
+
+func newReader(file, dir string, version Version) *reader {
+	return &reader{server: &Server{Version: cmp.Or(version, DefaultVersion), dir: dir}, file: file}
+}
+
+func (r *reader) addLines(lines []string) {
+	for _, line := range lines {
+		options, faults := parseText(commandLine, line)
+		r.Refusals = append(r.Refusals, faults...)
+		for _, o := range options {
+			o.Line = 0
+			r.add(o)
+		}
+	}
+}
+
+func (r *reader) addText(file, text string) {
+	options, faults := parseText(file, text)
+	r.Refusals = append(r.Refusals, faults...)
+	for _, o := range options {
+		r.add(o)
+	}
+}
+
+// withoutSetenvOpt returns the option that "setenv opt" makes optional.
+func withoutSetenvOpt(o Option) (_ Option, optional bool) {
+	if o.Name != "setenv" || o.arg(0) != "opt" || len(o.Args) < 2 {
+		return o, false
+	}
+	o.Name = o.Args[1]
+	o.Args = o.Args[2:]
+	return o, true
+}
+
+func (r *reader) add(o Option) {
+	o, optional := withoutSetenvOpt(o)
+	if o.Name == "setenv" && slices.Equal(o.Args, []string{"FORWARD_COMPATIBLE", "1"}) {
+		r.ignoresAll = true
+	}
+	if o.Name == "server" || o.Name == "server-bridge" || o.Name == "server-ipv6" || o.Name == "mode" && o.arg(0) == "server" {
+		r.IsServer = true
+	}
+	switch rule := ruleOf()[o.Name]; {
+	case rule == nil && (optional || r.ignoresAll || slices.Contains(r.unknownIgnore, o.Name)):
+		r.Ignored = append(r.Ignored, o)
+	case rule == nil:
+		r.refuse(o, "OpenVPN 2.4 to 2.7 has no such option", "correct or remove the line")
+	case rule.refusal != "":
+		r.refuse(o, rule.refusal, rule.fix)
+	case rule.warning != "":
+		r.warn(o, rule.warning, rule.fix)
+	case !rule.supported:
+		r.Ignored = append(r.Ignored, o)
+	case len(o.Args) < rule.least:
+		r.refuse(o, "a value is missing", "complete the line")
+	case o.Name == "config":
+		r.include(o)
+	case o.Name == "cd":
+		r.server.dir = resolve(r.server.dir, o.Args[0])
+	case o.Name == "ignore-unknown-option":
+		r.unknownIgnore = append(r.unknownIgnore, o.Args...)
+	default:
+		r.options = append(r.options, o)
+	}
+}
+
+func (r *reader) include(o Option) {
+	r.includes++
+	if r.includes > maxIncludes {
+		r.refuse(o, fmt.Sprintf("more than %d files are included, or a file includes itself", maxIncludes), "remove the line")
+		return
+	}
+	path := resolve(r.server.dir, o.Args[0])
+	text, err := ReadFile(path)
+	if r.check(o, err) {
+		r.addText(path, string(text))
+	}
+}
+
+func resolve(dir, name string) string {
+	if filepath.IsAbs(name) {
+		return filepath.Clean(name)
+	}
+	return filepath.Join(dir, name)
+}
+
+func inJail(jail, name string) string { return filepath.Join(jail, filepath.Join("/", name)) }
+
+// path returns the file that an option names, or "" without the option.
+func (r *reader) path(o Option) string {
+	if !o.isSet() {
+		return ""
+	}
+	return resolve(r.server.dir, o.Args[0])
+}
+
+// laterPath is path for a file that OpenVPN opens after its chroot. base is the directory at which the lookup begins.
+func (r *reader) laterPath(o Option) (path, base string) {
+	switch jail := r.path(r.last("chroot")); {
+	case jail != "":
+		return inJail(jail, o.Args[0]), jail
+	case filepath.IsAbs(o.Args[0]):
+		return r.path(o), "/"
+	}
+	return r.path(o), r.server.dir
+}
+
+func (r *reader) finish() Report {
+	if len(r.Refusals) == 0 {
+		r.readSocket()
+		r.readDevice()
+		r.readAddresses()
+		r.readCiphers()
+		r.readPackets()
+		r.readTLS()
+		r.readKeys()
+		r.readPeerChecks()
+		r.readClients()
+		r.readFiles()
+	}
+	if len(r.Refusals) == 0 {
+		r.Server = r.server
+	}
+	return r.Report
+}
+
+func (r *reader) refuse(o Option, problem, fix string) {
+	if fix != "" {
+		fix += ", or "
+	}
+	o.File = cmp.Or(o.File, r.file)
+	r.Refusals = append(r.Refusals, o.Message(problem, fix+RunBeside))
+}
+
+func (r *reader) warn(o Option, problem, fix string) {
+	r.Warnings = append(r.Warnings, o.Message(problem, fix))
+}
+
+// check refuses an option with an error, and reports whether there was none.
+func (r *reader) check(o Option, err error) bool {
+	if err != nil {
+		r.refuse(o, err.Error(), "")
+	}
+	return err == nil
+}
+
+// all returns the options with one of some names, in their order.
+func (r *reader) all(names ...string) []Option {
+	return slices.DeleteFunc(slices.Clone(r.options), func(o Option) bool { return !slices.Contains(names, o.Name) })
+}
+
+// last returns the option that decides, or the zero Option.
+func (r *reader) last(names ...string) Option {
+	for _, o := range slices.Backward(r.options) {
+		if slices.Contains(names, o.Name) {
+			return o
+		}
+	}
+	return Option{}
+}
+
+func (r *reader) has(name string) bool { return r.last(name).isSet() }
+
+// only refuses an option unless its first argument is one of some values.
+func (r *reader) only(name string, values ...string) {
+	if o := r.last(name); len(o.Args) > 0 && !slices.Contains(values, o.Args[0]) {
+		r.refuseValue(o, o.Args[0])
+	}
+}
+
+func (r *reader) refuseValue(o Option, value string) {
+	r.refuse(o, fmt.Sprintf("meshd does not support %.60q", value), "")
+}
+
+// number returns an argument within bounds, or else fallback.
+func (r *reader) number(o Option, i, fallback, least, most int) int {
+	if i >= len(o.Args) {
+		return fallback
+	}
+	n, err := strconv.Atoi(o.Args[i])
+	if err != nil || n < least || n > most {
+		r.refuse(o, fmt.Sprintf("%.20q is not a number from %d to %d", o.Args[i], least, most), "correct the line")
+		return fallback
+	}
+	return n
+}
+
+const maxNumber = 1<<31 - 1
+
+func (r *reader) seconds(o Option, i, fallback int) time.Duration {
+	return time.Duration(r.number(o, i, fallback, 0, maxNumber)) * time.Second
+}
+
+// address returns the zero address after a refusal.
+func (r *reader) address(o Option, i int) netip.Addr {
+	a, err := parseAddress4(o.arg(i))
+	r.check(o, err)
+	return a
+}
+
+func parseAddress4(text string) (netip.Addr, error) {
+	a, _ := netip.ParseAddr(text)
+	if !a.Is4() {
+		return netip.Addr{}, fmt.Errorf("%.60q is not an IPv4 address", text)
+	}
+	return a, nil
+}
+
+// parseNetwork reads an address and a netmask, which may be empty. The result keeps the host bits.
+func parseNetwork(address, netmask string) (netip.Prefix, error) {
+	a, err := parseAddress4(address)
+	if err != nil || netmask == "" || netmask == "default" {
+		return netip.PrefixFrom(a, 32), err
+	}
+	mask, _ := parseAddress4(netmask)
+	bits, size := net.IPMask(mask.AsSlice()).Size()
+	if size == 0 {
+		return netip.Prefix{}, fmt.Errorf("%.60q is not a netmask", netmask)
+	}
+	return netip.PrefixFrom(a, bits), nil
+}
+
+// parseNetwork6 reads ADDRESS[/BITS] as get_ipv6_addr does. The result keeps the host bits.
+func parseNetwork6(text string) (netip.Prefix, error) {
+	p, err := netip.ParsePrefix(text)
+	if err != nil {
+		p, _ = netip.ParsePrefix(text + "/64")
+	}
+	if !p.Addr().Is6() || p.Addr().Is4In6() {
+		return netip.Prefix{}, fmt.Errorf("%.60q is not an IPv6 address", text)
+	}
+	return p, nil
+}
+
+func (r *reader) readFiles() {
+	s := r.server
+	s.Status = StatusFile{Path: r.path(r.last("status")), Version: r.number(r.last("status-version"), 0, 1, 1, 3), Interval: time.Minute}
+	for _, o := range r.all("status") { // a line without an interval keeps the previous interval
+		s.Status.Interval = r.seconds(o, 1, int(s.Status.Interval/time.Second))
+	}
+	persist := r.last("ifconfig-pool-persist")
+	s.Leases = LeaseFile{Path: r.path(persist), Fixed: r.seconds(persist, 1, 1) == 0}
+}
+
+func (r *reader) readClients() {
+	s := r.server
+	s.ClientToClient = r.has("client-to-client")
+	s.DuplicateCN = r.has("duplicate-cn")
+	limit := r.last("max-clients")
+	s.MaxClients = r.number(limit, 0, openvpn.DefaultMaxClients, 1, maxNumber)
+	if s.MaxClients > openvpn.MaxClients {
+		s.MaxClients = openvpn.MaxClients
+		r.warn(limit, fmt.Sprintf("meshd serves at most %d clients at once", s.MaxClients), "")
+	}
+	s.clientDir = clientDir{exclusive: r.has("ccd-exclusive"), user: r.last("user").arg(0), group: r.last("group").arg(0)}
+	if o := r.last("client-config-dir"); o.isSet() {
+		s.clientDir.path, s.clientDir.base = r.laterPath(o)
+		s.clientDir.jail = r.path(r.last("chroot"))
+	} else if s.clientDir.exclusive {
+		r.refuse(r.last("ccd-exclusive"), "client-config-dir is missing", "add that line")
+	}
+	r.readPush()
+}

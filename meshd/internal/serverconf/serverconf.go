@@ -1,0 +1,198 @@
+// Package serverconf reads the files of an OpenVPN server as OpenVPN 2.4 to 2.7 does, and writes the files that the server
+// writes. It refuses each option whose effect meshd cannot reproduce.
+//
+// [Read] reads the options, [Server.Client] reads a file of the client-config-dir, and [Find] finds the command line.
+// The comments name the functions of OpenVPN that a rule comes from.
+package serverconf
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// Version is a release line of OpenVPN 2, by its minor number. The lines differ in defaults and in the pushed text.
+type Version int
+
+// The release lines.
+const (
+	V24 Version = iota + 4
+	V25
+	V26
+	V27
+)
+
+// DefaultVersion applies where the version is unknown.
+const DefaultVersion = V26
+
+// String returns a number such as 2.6.
+func (v Version) String() string { return fmt.Sprintf("2.%d", int(v)) }
+
+// Source says where the options of a server are.
+type Source struct {
+	// File is the absolute path of server.conf. Relative paths begin in its directory, unless an option is "cd".
+	File string
+	// Before and After are the options of the command line around --config, each in the syntax of a line of the file.
+	Before, After []string
+	Version       Version
+}
+
+// Server is the meaning of the options. It has no secrets and no line numbers, so equal servers behave alike.
+type Server struct {
+	Version   Version
+	Transport openvpn.Transport
+	Listen    netip.AddrPort // an invalid address means every address
+	IPv4Only  bool
+
+	Device    string // DynamicDevice, or a name
+	MTU       int
+	Interface overlay.HostTunnel
+	MSSFix    openvpn.MSSFix
+	Framing   openvpn.Framing
+	Fragment  int
+
+	Pool           openvpn.Pool
+	Leases         LeaseFile
+	Status         StatusFile
+	ClientToClient bool
+	DuplicateCN    bool
+	MaxClients     int
+
+	Ciphers          []openvpn.Cipher
+	Fallback         openvpn.Cipher
+	NoCipherPush     bool
+	Digest           openvpn.Digest
+	MinTLS, MaxTLS   uint16
+	Wrap             openvpn.Wrap
+	WrapDirection    openvpn.Direction
+	RemoteCertTLS    bool
+	CRL              string // a path, or empty
+	InlineCRL        string
+	Renegotiate      time.Duration // 0 means never
+	HandshakeTimeout time.Duration
+	Ping             time.Duration // 0 means never
+	PingRestart      time.Duration // 0 means never
+
+	dir       string               // the working directory
+	defaults  openvpn.ClientConfig // of a client without a file
+	noPool    bool
+	clientDir clientDir
+	peers     peerChecks
+}
+
+// DynamicDevice lets the kernel choose the first free name, as "dev tun" does.
+const DynamicDevice = "tun%d"
+
+// Report is the result of reading. Server is nil if there are refusals.
+type Report struct {
+	Server *Server
+	// Keys are the options that name a file with certificates or a key, by their names. The path is absolute.
+	Keys map[string]Option
+	// IsServer says that an option selects the server mode.
+	IsServer bool
+	// Refusals are the options that keep meshd from behaving like OpenVPN.
+	Refusals inputerr.List
+	// Warnings are about differences that no client notices.
+	Warnings inputerr.List
+	// Ignored are the options without effect.
+	Ignored []Option
+}
+
+// Read reads the options of a server. It opens no key file and no file of a client.
+func Read(source Source) Report {
+	text, err := ReadFile(source.File)
+	if err != nil {
+		return Report{Refusals: inputerr.List{{Problem: err.Error()}}, IsServer: true}
+	}
+	return Parse(source, text)
+}
+
+// Parse is Read with the text of source.File.
+func Parse(source Source, text []byte) Report {
+	r := newReader(source.File, filepath.Dir(source.File), source.Version)
+	r.addLines(source.Before)
+	r.addText(source.File, string(text))
+	r.addLines(source.After)
+	report := r.finish()
+	if report.Server == nil || report.Server.clientDir.path == "" {
+		return report
+	}
+	if _, err := os.Stat(report.Server.clientDir.path); err != nil {
+		report.Refusals = append(report.Refusals, r.last("client-config-dir").Message(err.Error(), "create the directory"))
+		report.Server = nil
+	}
+	return report
+}
+
+// Interpret is Read for options that are in no file. It opens only the files of "config".
+func Interpret(options []Option, version Version) Report {
+	r := newReader("", "/", version)
+	for _, o := range options {
+		r.add(o)
+	}
+	return r.finish()
+}
+
+// maxFile is the size of the largest file, which is a CRL. A revoked certificate takes about 50 bytes.
+const maxFile = 8 << 20
+
+var errNotRegular = fmt.Errorf("not a regular file of at most %d bytes", maxFile)
+
+// ReadFile reads a file that a server names.
+func ReadFile(path string) ([]byte, error) {
+	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxFile) {
+		return nil, &fs.PathError{Op: "read", Path: path, Err: errNotRegular}
+	}
+	return os.ReadFile(path)
+}
+
+// overwrite writes a file in place as OpenVPN does, so that the file keeps its owner and mode (status.c).
+func overwrite(path string, text []byte) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|noBlock, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(text)
+	if info, statErr := f.Stat(); err == nil && statErr == nil && info.Mode().IsRegular() {
+		err = f.Truncate(int64(len(text)))
+	}
+	return errors.Join(err, f.Close())
+}
+
+// Written returns the files that the server writes.
+func (s *Server) Written() (paths []string) {
+	if s.Status.Path != "" {
+		paths = append(paths, s.Status.Path)
+	}
+	if s.writesLeases() {
+		paths = append(paths, s.Leases.Path)
+	}
+	return paths
+}
+
+// Local returns the addresses of the server.
+func (s *Server) Local() (addrs []netip.Addr) {
+	for _, p := range s.Interface.Addresses {
+		addrs = append(addrs, p.Addr())
+	}
+	return addrs
+}
+
+// Prefixes returns what the host routes to the interface. They may overlap.
+func (s *Server) Prefixes() (prefixes []netip.Prefix) {
+	for _, p := range s.Interface.Addresses {
+		prefixes = append(prefixes, p.Masked())
+	}
+	for _, r := range s.Interface.Routes {
+		prefixes = append(prefixes, r.Prefix)
+	}
+	return prefixes
+}

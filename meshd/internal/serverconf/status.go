@@ -1,0 +1,152 @@
+package serverconf
+
+import (
+	"fmt"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// StatusFile is the option "status".
+type StatusFile struct {
+	Path     string        // empty without the option
+	Version  int           // 1 to 3
+	Interval time.Duration // 0 means that the file is never written
+}
+
+// WriteStatus writes the status file, if there is one.
+func (s *Server) WriteStatus(clients []openvpn.ClientStatus, now time.Time) error {
+	if s.Status.Path == "" || s.Status.Interval == 0 {
+		return nil
+	}
+	w := &statusWriter{server: s}
+	if s.Status.Version == 1 {
+		w.version1(clients, now)
+	} else {
+		w.version2(clients, now)
+	}
+	w.row("END")
+	return overwrite(s.Status.Path, w.text)
+}
+
+// statusWriter follows multi_print_status in multi.c.
+type statusWriter struct {
+	server *Server
+	text   []byte
+}
+
+func (w *statusWriter) row(fields ...string) {
+	separator := ","
+	if w.server.Status.Version == 3 {
+		separator = "\t"
+	}
+	w.text = append(append(w.text, strings.Join(fields, separator)...), '\n')
+}
+
+const queueLength = "Max bcast/mcast queue length"
+
+func (w *statusWriter) version1(clients []openvpn.ClientStatus, now time.Time) {
+	w.row("OpenVPN CLIENT LIST")
+	w.row("Updated", w.time(now))
+	w.row("Common Name", "Real Address", "Bytes Received", "Bytes Sent", "Connected Since")
+	for _, c := range clients {
+		w.row(c.Name, w.realAddress(c), decimal(c.Counters.ReceivedBytes), decimal(c.Counters.SentBytes), w.time(c.Since))
+	}
+	w.row("ROUTING TABLE")
+	w.row("Virtual Address", "Common Name", "Real Address", "Last Ref")
+	for _, c := range clients {
+		for _, route := range routesOf(c) {
+			w.row(route, c.Name, w.realAddress(c), w.time(lastHeard(c)))
+		}
+	}
+	w.row("GLOBAL STATS")
+	w.row(queueLength, "0")
+}
+
+// version2 also writes version 3, which differs only in the separator.
+func (w *statusWriter) version2(clients []openvpn.ClientStatus, now time.Time) {
+	version := w.server.Version
+	clientRow := func(fields ...string) {
+		if version == V24 { // it has no column for the cipher
+			fields = fields[:len(fields)-1]
+		}
+		w.row(fields...)
+	}
+	w.row("TITLE", fmt.Sprintf("OpenVPN %v.0 compatible meshd", version))
+	w.row("TIME", w.time(now), unixTime(now))
+	clientRow("HEADER", "CLIENT_LIST", "Common Name", "Real Address", "Virtual Address", "Virtual IPv6 Address", "Bytes Received",
+		"Bytes Sent", "Connected Since", "Connected Since (time_t)", "Username", "Client ID", "Peer ID", "Data Channel Cipher")
+	for _, c := range clients {
+		clientRow("CLIENT_LIST", c.Name, w.realAddress(c), addressText(c.Address), addressText(c.Address6),
+			decimal(c.Counters.ReceivedBytes), decimal(c.Counters.SentBytes), w.time(c.Since), unixTime(c.Since),
+			"UNDEF", decimal(c.ID), decimal(uint64(c.PeerID)), string(c.Cipher))
+	}
+	w.row("HEADER", "ROUTING_TABLE", "Virtual Address", "Common Name", "Real Address", "Last Ref", "Last Ref (time_t)")
+	for _, c := range clients {
+		for _, route := range routesOf(c) {
+			w.row("ROUTING_TABLE", route, c.Name, w.realAddress(c), w.time(lastHeard(c)), unixTime(lastHeard(c)))
+		}
+	}
+	w.row("GLOBAL_STATS", queueLength, "0")
+	if version >= V26 {
+		w.row("GLOBAL_STATS", "dco_enabled", "0")
+	}
+}
+
+func decimal(n uint64) string { return strconv.FormatUint(n, 10) }
+
+func unixTime(t time.Time) string { return strconv.FormatInt(t.Unix(), 10) }
+
+// time follows time_string in otime.c.
+func (w *statusWriter) time(t time.Time) string {
+	if w.server.Version == V24 {
+		return t.Local().Format(time.ANSIC)
+	}
+	return t.Local().Format(time.DateTime)
+}
+
+func lastHeard(c openvpn.ClientStatus) time.Time {
+	if c.Heard.IsZero() {
+		return c.Since
+	}
+	return c.Heard
+}
+
+// realAddress follows mroute_addr_print_ex.
+func (w *statusWriter) realAddress(c openvpn.ClientStatus) string {
+	s := w.server
+	peer := netip.AddrPortFrom(c.Peer.Addr().Unmap().WithZone(""), c.Peer.Port())
+	if s.Version < V27 {
+		if peer.Addr().Is6() {
+			return peer.Addr().String()
+		}
+		return peer.String()
+	}
+	family := 6
+	if s.IPv4Only {
+		family = 4
+	}
+	if s.Transport == openvpn.UDP {
+		return fmt.Sprintf("udp%d:%v", family, peer)
+	}
+	return fmt.Sprintf("tcp%d-server:%v", family, peer)
+}
+
+// routesOf returns the addresses and the prefixes of a client.
+func routesOf(c openvpn.ClientStatus) []string {
+	routes := []string{c.Address.String()}
+	if c.Address6.IsValid() {
+		routes = append(routes, c.Address6.String())
+	}
+	for _, p := range c.Prefixes {
+		if p.Addr().Is4() && p.IsSingleIP() {
+			routes = append(routes, p.Addr().String())
+		} else {
+			routes = append(routes, p.String())
+		}
+	}
+	return routes
+}

@@ -1,0 +1,159 @@
+package serverconf
+
+import (
+	"errors"
+	"fmt"
+	"regexp"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/inputerr"
+)
+
+// Option is a line of a file, or an option of a command line.
+type Option struct {
+	Name string
+	Args []string
+	// Inline is the text between <NAME> and </NAME>. Such an option has the one argument inlineTag.
+	Inline string
+	File   string
+	Line   int
+}
+
+const (
+	inlineTag = "[inline]"
+	// maxWord is below OPTION_PARM_SIZE.
+	maxWord = 255
+	// commandLine is Option.File of an option that is in no file.
+	commandLine = "the command line"
+)
+
+// InlineOption returns an option whose file is a text.
+func InlineOption(name, text string) Option {
+	return Option{Name: name, Args: []string{inlineTag}, Inline: text}
+}
+
+// String returns the option in the syntax of a file, with its inline text.
+func (o Option) String() string {
+	if o.Inline != "" {
+		return fmt.Sprintf("<%s>\n%s</%[1]s>", o.Name, o.Inline)
+	}
+	words := []string{quote(o.Name)}
+	for _, arg := range o.Args {
+		words = append(words, quote(arg))
+	}
+	return strings.Join(words, " ")
+}
+
+func quote(word string) string {
+	if word != "" && !strings.ContainsAny(word, spaces+`"'\#;<`) {
+		return word
+	}
+	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(word) + `"`
+}
+
+// plainName does not match the lines of a key, which a damaged file may have outside their block.
+var plainName = regexp.MustCompile(`^[a-z0-9_-]{0,20}[g-z_-][a-z0-9_-]{0,20}$`)
+
+// Message returns a problem of the option, with its place.
+func (o Option) Message(problem, fix string) inputerr.Error {
+	if plainName.MatchString(o.Name) {
+		problem = o.Name + ": " + problem
+	}
+	return inputerr.Error{File: o.File, Line: o.Line, Problem: problem, Fix: fix}
+}
+
+// arg returns an argument, or "" if the option has fewer.
+func (o Option) arg(i int) string {
+	if i < len(o.Args) {
+		return o.Args[i]
+	}
+	return ""
+}
+
+func (o Option) isSet() bool { return o.Name != "" }
+
+// parseText returns the options of a file, and the lines that cannot be read (read_config_file in options.c).
+func parseText(file, text string) (options []Option, faults inputerr.List) {
+	lines := strings.Split(strings.TrimPrefix(text, "\ufeff"), "\n")
+	for i := 0; i < len(lines); i++ {
+		o := Option{File: file, Line: i + 1}
+		words, err := splitLine(lines[i])
+		if err != nil {
+			faults = append(faults, o.Message(err.Error(), "correct the line"))
+		}
+		if len(words) == 0 {
+			continue
+		}
+		o.Name = strings.TrimPrefix(words[0], "--")
+		o.Args = words[1:]
+		if len(words) == 1 && strings.HasPrefix(o.Name, "<") && strings.HasSuffix(o.Name, ">") {
+			o.Name = o.Name[1 : len(o.Name)-1]
+			end := i + 1
+			for end < len(lines) && !strings.HasPrefix(strings.TrimLeft(lines[end], spaces), "</"+o.Name+">") {
+				end++
+			}
+			if end == len(lines) {
+				return options, append(faults, o.Message("the block has no end tag", "complete the file"))
+			}
+			o.Args = []string{inlineTag}
+			o.Inline = strings.Join(lines[i+1:end], "\n") + "\n"
+			i = end
+		}
+		options = append(options, o)
+	}
+	return options, faults
+}
+
+const spaces = " \t\n\v\f\r\x00"
+
+func isSpace(c byte) bool { return strings.IndexByte(spaces, c) >= 0 }
+
+// splitLine returns the words of a line (parse_line in options.c). A quote or a comment counts only at the start of a word.
+func splitLine(line string) (words []string, _ error) {
+	line, _, _ = strings.Cut(line, "\x00")
+	for {
+		line = strings.TrimLeft(line, spaces)
+		if line == "" || line[0] == '#' || line[0] == ';' {
+			return words, nil
+		}
+		word, rest, err := cutWord(line)
+		if err == nil && len(word) > maxWord {
+			err = fmt.Errorf("a word has more than %d characters", maxWord)
+		}
+		if err != nil {
+			return nil, err
+		}
+		words = append(words, word)
+		line = rest
+	}
+}
+
+var errOpenQuote = errors.New("a quotation mark is not closed")
+
+func cutWord(line string) (word, rest string, _ error) {
+	if single, found := strings.CutPrefix(line, "'"); found {
+		word, rest, closed := strings.Cut(single, "'")
+		if !closed {
+			return "", "", errOpenQuote
+		}
+		return word, rest, nil
+	}
+	line, quoted := strings.CutPrefix(line, `"`)
+	var b strings.Builder
+	for i := 0; i < len(line); i++ {
+		switch c := line[i]; {
+		case c == '\\':
+			i++
+			if i == len(line) || line[i] != '\\' && line[i] != '"' && !isSpace(line[i]) {
+				return "", "", errors.New("a backslash must come before a backslash, a quotation mark or a space")
+			}
+		case quoted && c == '"', !quoted && isSpace(c):
+			return b.String(), line[i+1:], nil
+		}
+		b.WriteByte(line[i])
+	}
+	if quoted {
+		return "", "", errOpenQuote
+	}
+	return b.String(), "", nil
+}

@@ -1,0 +1,105 @@
+package serverconf
+
+import (
+	"crypto/rsa"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/bits"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// peerChecks are the demands on the certificate of a client, besides its chain and the CRL.
+type peerChecks struct {
+	name, namePrefix string
+	keyUsages        []uint8 // each has the bits in the order of the certificate; one of them must be complete
+	clientAuth       bool
+	minRSABits       int
+	revokedDir       string // has a file for each revoked serial number
+}
+
+func (r *reader) readPeerChecks() {
+	p := &r.server.peers
+	r.only("verify-client-cert", "require")
+	r.only("ns-cert-type", "client") // the TLS library of OpenVPN checks that purpose anyway
+	r.only("remote-cert-tls", "client")
+	r.only("remote-cert-eku", "TLS Web Client Authentication", "1.3.6.1.5.5.7.3.2")
+	r.only("tls-cert-profile", "insecure", "legacy", "preferred")
+	if o := r.last("x509-username-field"); o.isSet() && !strings.EqualFold(strings.Join(o.Args, " "), "CN") {
+		r.refuse(o, "meshd names a client only by its common name", "")
+	}
+	r.server.RemoteCertTLS = r.has("remote-cert-tls")
+	p.clientAuth = r.has("remote-cert-eku")
+	if r.last("tls-cert-profile").arg(0) == "preferred" {
+		p.minRSABits = 2048
+	}
+	if o := r.last("remote-cert-ku"); o.isSet() {
+		for _, word := range o.Args {
+			usage, err := strconv.ParseUint(strings.TrimPrefix(word, "0x"), 16, 8)
+			if err != nil || usage == 0 {
+				r.refuseValue(o, word)
+			}
+			p.keyUsages = append(p.keyUsages, uint8(usage))
+		}
+		if len(o.Args) == 0 {
+			p.keyUsages = []uint8{0}
+		}
+	}
+	switch o := r.last("verify-x509-name"); {
+	case !o.isSet():
+	case o.arg(1) == "name" && o.Args[0] != "":
+		p.name = o.Args[0]
+	case o.arg(1) == "name-prefix":
+		p.namePrefix = o.Args[0]
+	default:
+		r.refuse(o, "meshd compares only the common name", `use the type "name"`)
+	}
+}
+
+// Verify applies the options about the certificates of clients to a chain (verify_peer_cert in ssl_verify.c).
+func (s *Server) Verify(chain []*x509.Certificate) error {
+	p := s.peers
+	leaf := chain[0]
+	name := leaf.Subject.CommonName
+	usage := bits.Reverse8(uint8(leaf.KeyUsage))
+	hasUsage := func(wanted uint8) bool { return usage != 0 && usage&wanted == wanted }
+	switch {
+	case p.name != "" && name != p.name, !strings.HasPrefix(name, p.namePrefix):
+		return fmt.Errorf("verify-x509-name does not match %q", name)
+	case p.keyUsages != nil && !slices.ContainsFunc(p.keyUsages, hasUsage):
+		return errors.New("remote-cert-ku does not match the key usage")
+	case p.clientAuth && !slices.Contains(leaf.ExtKeyUsage, x509.ExtKeyUsageClientAuth):
+		return errors.New("remote-cert-eku does not match the extended key usage")
+	}
+	for _, c := range chain {
+		if key, isRSA := c.PublicKey.(*rsa.PublicKey); isRSA && key.N.BitLen() < p.minRSABits {
+			return fmt.Errorf("tls-cert-profile refuses the RSA key of %d bits", key.N.BitLen())
+		}
+		if err := p.checkSerial(c); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkSerial follows verify_check_crl_dir. Unlike OpenVPN, it admits no client while the directory cannot be read.
+func (p peerChecks) checkSerial(c *x509.Certificate) error {
+	if p.revokedDir == "" {
+		return nil
+	}
+	_, err := os.Stat(filepath.Join(p.revokedDir, c.SerialNumber.String()))
+	if err == nil {
+		return fmt.Errorf("%q is %w", c.Subject, openvpn.ErrRevoked)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		_, err = os.Stat(p.revokedDir)
+	}
+	return err
+}
