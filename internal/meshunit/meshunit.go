@@ -75,6 +75,15 @@ func Text(program string) string {
 	return strings.ReplaceAll(text, "PROGRAM", quoted(program))
 }
 
+// WritableDropIn is a drop-in that lets the unit write files in some directories, also files of other users.
+func WritableDropIn(dirs []string) string {
+	lines := []string{"# meshd writes the status file and the pool file of an OpenVPN server.", "[Service]"}
+	for _, dir := range dirs {
+		lines = append(lines, "ReadWritePaths="+quoted("-"+dir))
+	}
+	return strings.Join(lines, "\n") + "\nCapabilityBoundingSet=CAP_DAC_OVERRIDE\n"
+}
+
 // KillSwitchName is the unit that installs the kill switch of an exit node at boot. The unit Name pulls it in, so it is
 // not enabled itself.
 const KillSwitchName = "meshd-killswitch.service"

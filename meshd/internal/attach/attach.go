@@ -10,7 +10,7 @@
 // An attachment may send only from its prefixes and its own tunnel addresses. This is checked
 // on every packet, here for routers and by the endpoint for the others, so it also holds on hosts
 // without nftables and with keepHost. The firewall (package overlay) restricts the
-// destinations.
+// destinations. For an OpenVPN server that is read in place, the firewall of the host does.
 package attach
 
 import (
@@ -91,6 +91,8 @@ type Config struct {
 	Refusal func(conf.WireGuard) error
 	// Shape is overlay.Mesh.Shape; nil means no shaping.
 	Shape func(overlay.ReadFunc) overlay.ReadFunc
+	// Unfiltered is overlay.Mesh.Unfiltered; nil means that there is no ACL.
+	Unfiltered func(a, b netip.Addr) bool
 	// Audit records the events of the clients of OpenVPN servers; only servers need it.
 	Audit func(kind overlay.EventKind, name, text string)
 	// Logger receives the log; nil discards it.
@@ -168,7 +170,7 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 		return err
 	}
 	kept, gone, added := compare(before, specs)
-	if err := checkCRLs(added...); err != nil && !want.BestEffort { // a stopped server could not start again
+	if err := checkServers(added...); err != nil && !want.BestEffort { // a stopped server could not start again
 		return err
 	}
 	undo, err := adapt(kept, specs)

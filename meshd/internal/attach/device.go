@@ -10,10 +10,11 @@ import (
 type shapedDevice struct {
 	openvpn.Device
 	read overlay.ReadFunc // the offset is always 0
+	name string           // as the kernel has chosen it
 }
 
 // openDevice makes the interface of an OpenVPN entry.
-func (s *Set) openDevice(o *conf.OpenVPN) (openvpn.Batcher, error) {
+func (s *Set) openDevice(o *conf.OpenVPN) (*shapedDevice, error) {
 	d, err := s.cfg.Device(o.Device, o.Tunnel.MTU)
 	if err != nil {
 		return nil, err
@@ -22,7 +23,11 @@ func (s *Set) openDevice(o *conf.OpenVPN) (openvpn.Batcher, error) {
 	if s.cfg.Shape != nil {
 		read = s.cfg.Shape(read)
 	}
-	return &shapedDevice{d, read}, nil
+	name := o.Device
+	if named, ok := d.(interface{ Name() string }); ok {
+		name = named.Name()
+	}
+	return &shapedDevice{d, read, name}, nil
 }
 
 // Batch implements openvpn.Batcher.

@@ -198,15 +198,17 @@ func inOrder(links []link, want []spec) []link {
 type attached struct {
 	list, name string
 	prefixes   []netip.Prefix
+	inPlace    bool
+	routed     []netip.Prefix // conf.OpenVPN.Routed
 }
 
 func (d Desired) attached() []attached {
 	var out []attached
 	for _, o := range d.OpenVPN {
-		out = append(out, attached{"openvpn", o.Name, o.Prefixes})
+		out = append(out, attached{list: "openvpn", name: o.Name, prefixes: o.Prefixes, inPlace: o.InPlace(), routed: o.Routed()})
 	}
 	for _, w := range d.WireGuard {
-		out = append(out, attached{"wireguard", w.Name, w.Prefixes})
+		out = append(out, attached{list: "wireguard", name: w.Name, prefixes: w.Prefixes})
 	}
 	return out
 }
@@ -219,7 +221,20 @@ func (d Desired) Prefixes() (out []netip.Prefix) {
 	return out
 }
 
-// has reports whether a part of the network g is behind the attachment.
+// Withheld returns the prefixes that are not announced before the first Apply: those of all attachments, and those that
+// the host routes to servers in place.
+func (d Desired) Withheld() (out []netip.Prefix) {
+	for _, a := range d.attached() {
+		out = slices.Concat(out, a.prefixes, a.routed)
+	}
+	return out
+}
+
+// has reports whether a part of the network g is behind the attachment. A network around a server in place is not, because
+// the routes of the host divide that network.
 func (a attached) has(g netip.Prefix) bool {
+	if a.inPlace {
+		return within(g, a.prefixes) || within(g, a.routed)
+	}
 	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return overlay.TakesFrom(p, g) })
 }

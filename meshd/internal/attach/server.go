@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -24,6 +25,7 @@ type server struct {
 	done chan struct{}
 
 	leases     leaseFile   // used by run
+	files      fileWriter  // used by run
 	hasEvents  atomic.Bool // a client has connected or left since the last poll
 	reconnects rateLimit
 	refusals   rateLimit
@@ -35,7 +37,14 @@ type server struct {
 	lost      error           // why there is no endpoint
 	crl       crlFile
 	applied   openvpn.Settings
-	newRoutes bool // a connected client may lack a route
+	newRoutes bool   // a connected client may lack a route
+	joined    bool   // the clients must reconnect for the routes of the mesh
+	device    string // the name of the interface
+
+	// Only a server in place has these fields.
+	clients                     serverconf.Clients
+	clientsRead, clientsChanged time.Time
+	writeErrors                 []error
 }
 
 // pollInterval is how often a server looks at its CRL file and at the prefixes of the mesh.
@@ -44,7 +53,7 @@ const pollInterval = 2 * time.Second
 // openServer is like openRouter.
 func openServer(ctx context.Context, set *Set, o conf.OpenVPN, retry bool) (*server, error) {
 	s := &server{
-		set: set, name: o.Name, conf: o, since: time.Now(), done: make(chan struct{}),
+		set: set, name: o.Name, conf: o, device: o.Device, since: time.Now(), done: make(chan struct{}),
 		leases: leaseFile{store: set.cfg.Store, name: "openvpn-" + o.Name + ".leases"},
 		// Any site can announce new prefixes, and any host can fail a handshake.
 		reconnects: rateLimit{burst: 8, interval: 10 * time.Minute}, refusals: rateLimit{burst: 20, interval: time.Minute},
@@ -64,10 +73,19 @@ func openServer(ctx context.Context, set *Set, o conf.OpenVPN, retry bool) (*ser
 func (s *server) open(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.crl.refresh(&s.conf); err != nil && s.crl.lists == nil {
+	if fault := s.conf.Server.Fault; fault != "" {
+		return fmt.Errorf("%s; then run meshd reload", fault)
+	}
+	err := s.crl.refresh(&s.conf)
+	if err != nil && s.crl.lists == nil {
 		return err
 	}
-	leases, err := s.leases.load(s.conf.Server, s.set.log)
+	cfg := s.conf.ServerConfig()
+	if cfg.Replacement != nil {
+		err = s.completeReplacementLocked(cfg.Replacement)
+	} else {
+		cfg.Leases, err = s.leases.load(s.conf.Server, s.set.log)
+	}
 	if err != nil {
 		return err
 	}
@@ -76,9 +94,8 @@ func (s *server) open(ctx context.Context) error {
 		return err
 	}
 	s.applied = s.settingsLocked()
-	cfg := s.conf.ServerConfig()
+	s.device = device.name
 	cfg.Device = device
-	cfg.Leases = leases
 	cfg.Settings = s.applied
 	cfg.Events = s.handleEvent
 	s.endpoint, err = openvpn.Listen(ctx, cfg)
@@ -103,7 +120,15 @@ func (s *server) run(ctx context.Context) {
 
 // follow returns when the endpoint has ended, at the latest with ctx.
 func (s *server) follow(ctx context.Context, endpoint *openvpn.Server) error {
-	defer s.saveLeases(endpoint)
+	file := s.spec().router.Server.File
+	save := func() { s.saveLeases(endpoint) }
+	var statusDue <-chan time.Time
+	if file != nil {
+		save = func() { s.writeFiles(file, endpoint) }
+		statusDue = time.Tick(file.Status.Interval)
+		save()
+	}
+	defer save()
 	ended := make(chan error, 1)
 	go func() { ended <- endpoint.Wait() }() // ends with the endpoint
 	ticker := time.NewTicker(pollInterval)
@@ -116,12 +141,15 @@ func (s *server) follow(ctx context.Context, endpoint *openvpn.Server) error {
 		case err := <-ended:
 			s.set.log.Error("attachment ended and is restarted", "attachment", s.name, "err", err)
 			return err
+		case <-statusDue:
+			save()
+			continue
 		case <-ticker.C:
 		}
 		s.poll()
 		_, nowShared := s.set.cfg.Mesh.AttachedElsewhere()[s.spec().router.Server.Pool.Subnet]
 		if s.hasEvents.Swap(false) || nowShared != shared {
-			s.saveLeases(endpoint)
+			save()
 			s.set.wake()
 		}
 		shared = nowShared
@@ -138,6 +166,13 @@ func (s *server) saveLeases(endpoint *openvpn.Server) {
 func (s *server) poll() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.joined {
+		s.joined = false
+		s.endpoint.RefreshRoutes()
+	}
+	if s.conf.InPlace() && s.readClientsLocked() {
+		s.set.wake()
+	}
 	if s.newRoutes && s.conf.Server.ReconnectForRoutes && s.reconnects.available() { // the routes of one interval cause one reconnection
 		s.newRoutes = false
 		if s.endpoint.RefreshRoutes() > 0 {
@@ -164,11 +199,8 @@ func (s *server) updateLocked() error {
 func (s *server) settingsLocked() openvpn.Settings {
 	settings := s.conf.Server.Settings
 	settings.CRLs = s.crl.lists
-	if s.conf.Server.MeshRoutes {
-		routes := slices.Concat(s.set.cfg.Mesh.KnownPrefixes(), *s.set.prefixes.Load())
-		settings.Routes = conf.Outermost(slices.DeleteFunc(routes, func(p netip.Prefix) bool {
-			return !settings.ClientToClient && within(p, s.conf.Prefixes)
-		}))
+	if s.conf.JoinsMesh() {
+		settings.Routes = s.conf.MeshRoutes(slices.Concat(s.set.cfg.Mesh.KnownPrefixes(), *s.set.prefixes.Load()))
 	}
 	return settings
 }
@@ -220,10 +252,11 @@ func (s *server) adapt(w spec) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if w.router.Server.CRL != s.conf.Server.CRL {
-		if err := checkCRLs(w); err != nil {
+		if err := checkServers(w); err != nil {
 			return err
 		}
 	}
+	s.joined = w.router.InPlace() && w.router.JoinsMesh() && (s.joined || !s.conf.JoinsMesh())
 	s.conf = *w.router
 	_ = s.crl.refresh(&s.conf) // the status warns
 	if err := s.updateLocked(); err != nil {
@@ -248,11 +281,15 @@ func withoutAdaptable(o conf.OpenVPN) conf.OpenVPN {
 func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.endpoint == nil {
+		return overlay.Attachment{}, nil, false
+	}
+	if s.conf.InPlace() {
+		a, routes := s.hostAttachmentLocked()
+		return a, routes, true
+	}
 	pool := s.conf.Server.Pool
 	a := overlay.Attachment{Interface: s.conf.Device, MTU: s.conf.Tunnel.MTU, ClampMTU: clamp(&s.conf), Local: pool.Local()}
-	if s.endpoint == nil {
-		return a, nil, false
-	}
 	clients := s.endpoint.Status().Clients
 	_, shared := s.set.cfg.Mesh.AttachedElsewhere()[pool.Subnet]
 	if shared && len(clients) == 0 {

@@ -25,6 +25,9 @@ type crlFile struct {
 
 // refresh reads the file if it has changed. After an error the previous lists stay in effect.
 func (f *crlFile) refresh(o *conf.OpenVPN) error {
+	if o.InPlace() && o.Server.CRL == "" && f.lists != nil { // the CRL is inline
+		return nil
+	}
 	info, _ := os.Stat(o.Server.CRL) // ReadCRLs has the same error
 	if f.err == nil && os.SameFile(info, f.info) && info.ModTime().Equal(f.info.ModTime()) && info.Size() == f.info.Size() {
 		return nil
@@ -43,19 +46,30 @@ func (f *crlFile) problem() string {
 	if f.err != nil {
 		return "the previous CRL stays in effect until meshd restarts: " + f.err.Error()
 	}
-	for _, list := range f.lists {
-		if !list.NextUpdate.IsZero() && time.Now().After(list.NextUpdate) {
-			return fmt.Sprintf("the CRL of %q expired on %s and stays in effect; make a new CRL", list.Issuer, list.NextUpdate.Format(time.DateOnly))
-		}
+	if list := f.expired(); list != nil {
+		return fmt.Sprintf("the CRL of %q expired on %s and stays in effect; make a new CRL", list.Issuer, list.NextUpdate.Format(time.DateOnly))
 	}
 	return ""
 }
 
-// checkCRLs returns an *Error for the first server whose CRL cannot be read.
-func checkCRLs(specs ...spec) error {
+// expired returns a list whose next update is overdue, or nil.
+func (f *crlFile) expired() *x509.RevocationList {
+	for _, list := range f.lists {
+		if !list.NextUpdate.IsZero() && time.Now().After(list.NextUpdate) {
+			return list
+		}
+	}
+	return nil
+}
+
+// checkServers returns an *Error for the first server whose server.conf or CRL cannot be read.
+func checkServers(specs ...spec) error {
 	for _, w := range specs {
 		if w.router == nil || w.router.Server == nil {
 			continue
+		}
+		if fault := w.router.Server.Fault; fault != "" {
+			return &Error{"openvpn", w.router.Name, errors.New(fault)}
 		}
 		if _, err := w.router.ReadCRLs(); err != nil {
 			return &Error{"openvpn", w.router.Name, err}

@@ -1,10 +1,13 @@
 package attach
 
 import (
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
+	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -14,13 +17,18 @@ func (s *server) status() []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	base := Status{
-		Interface: s.conf.Device, Mode: ModeClient, Transport: s.conf.Transport.String(), Priority: s.conf.Priority, State: StateDown, Since: s.since,
+		Interface: s.device, Mode: ModeClient, Transport: s.conf.Transport.String(), Priority: s.conf.Priority, State: StateDown, Since: s.since,
 	}
 	pool := s.conf.Server.Pool
 	own := base
 	own.Name = s.name
 	own.Mode = ModeServer
-	own.Prefixes = pool.Subnets()
+	own.Prefixes = []netip.Prefix{}
+	if pool.Subnet.IsValid() { // unless server.conf cannot be read
+		own.Prefixes = pool.Subnets()
+	}
+	own.MeshRoutes = s.conf.JoinsMesh()
+	fault := own.setCertificates(s.conf.CheckCertificates(s.crl.lists, time.Now()))
 	if s.endpoint == nil {
 		own.LastError = s.lost.Error()
 		return []Status{own}
@@ -31,9 +39,19 @@ func (s *server) status() []Status {
 	own.Local = now.Local
 	own.add(now.Counters)
 	own.LastError = s.crl.problem()
+	own.Findings = append(own.Findings, s.findingsLocked(now)...)
 	isElsewhere := func(p netip.Prefix) bool { return elsewhere[p] }
 	isDynamic := func(c openvpn.ClientStatus) bool { return !s.applied.Clients[c.Name].Address.IsValid() }
-	if elsewhere[pool.Subnet] && slices.ContainsFunc(now.Clients, isDynamic) && (pool.Range() == nil || slices.ContainsFunc(pool.Range(), isElsewhere)) {
+	sharesRange := pool.Range() == nil || slices.ContainsFunc(pool.Range(), isElsewhere)
+	switch {
+	case fault != "":
+		own.State = StateDown
+		own.LastError = "no client can connect, because " + fault
+	case s.conf.InPlace():
+		if elsewhere[pool.Subnet] && len(s.conf.Prefixes) > 0 {
+			own.LastError = "another gateway of this site announces the same pool; give each server its own subnet"
+		}
+	case elsewhere[pool.Subnet] && slices.ContainsFunc(now.Clients, isDynamic) && sharesRange:
 		own.LastError = `another gateway of this site has clients with the same pool; give each gateway its own "range"`
 	}
 	out := []Status{own}
@@ -52,16 +70,51 @@ func (s *server) status() []Status {
 	return out
 }
 
+// A server warns of handshakes that do not succeed when there are so many, and the first of them is so old.
+const (
+	unfinishedCount = 2
+	unfinishedAge   = 10 * time.Second
+)
+
+func (s *server) findingsLocked(now openvpn.ServerStatus) (found []overlay.Finding) {
+	if u := now.Unfinished; u.Count >= unfinishedCount && time.Since(u.Since) > unfinishedAge {
+		f := overlay.Finding{
+			Check: "openvpn-handshake",
+			Cause: fmt.Sprintf("%d handshakes have begun since %s, and none has succeeded", u.Count, u.Since.Format(time.TimeOnly)),
+			Fix:   "read the log of a client, which names a certificate that the client refuses; meshd events lists the refusals of the server",
+		}
+		if u.LastError != "" {
+			f.Cause += "; the last failure was with " + u.LastError
+		}
+		found = append(found, f)
+	}
+	for _, err := range s.writeErrors {
+		if err != nil {
+			found = append(found, overlay.Finding{
+				Check: "openvpn-files", Cause: "a file of the server is out of date: " + err.Error(),
+				Fix: "create the directory; under systemd, add the directory to ReadWritePaths= in a drop-in of meshd.service",
+			})
+		}
+	}
+	if refusals := s.clients.Refusals; len(refusals) > 0 {
+		found = append(found, overlay.Finding{
+			Check: "openvpn-clients", Cause: "a client is refused because of " + refusals[0].Error(),
+			Fix: "correct the file; meshd check lists all such lines",
+		})
+	}
+	return found
+}
+
 func (s *server) clientStatusLocked(row Status, c openvpn.ClientStatus) Status {
 	row.Name = s.name + "/" + c.Name
-	if s.conf.Server.DuplicateCN && len(c.Prefixes) == 0 {
+	if s.conf.Server.DuplicateCN && (len(c.Prefixes) == 0 || s.conf.InPlace()) {
 		row.Name += "/" + c.Address.String()
 	}
 	row.State = StateConnecting
 	if c.State == openvpn.StateUp {
 		row.State = StateUp
 	}
-	row.Prefixes = openvpn.ClientConfig{Address: c.Address, Address6: c.Address6, Prefixes: c.Prefixes}.Fixed()
+	row.Prefixes = sourcesOf(c)
 	row.setConnection(c.Status)
 	row.add(c.Counters)
 	return row

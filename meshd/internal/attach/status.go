@@ -7,6 +7,8 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -50,7 +52,33 @@ type Status struct {
 	LastError  string         `json:"lastError,omitempty"`
 	PublicKey  string         `json:"publicKey,omitempty"` // of a WireGuard peer
 	LockedOut  bool           `json:"lockedOut,omitempty"` // its clock went back, and WireGuard refuses its handshakes
+	// MeshRoutes says that a server pushes the routes of the mesh.
+	MeshRoutes bool `json:"meshRoutes,omitempty"`
+	// Expires is conf.CertificateHealth.Expires.
+	Expires map[string]time.Time `json:"expires,omitempty"`
+	// Findings are about an OpenVPN entry, and do not name that entry.
+	Findings []overlay.Finding `json:"findings,omitempty"`
 	Counters
+}
+
+// setCertificates returns the fault, which the caller reports.
+func (s *Status) setCertificates(h conf.CertificateHealth) (fault string) {
+	s.Expires = h.Expires
+	for _, cause := range h.Warnings {
+		s.Findings = append(s.Findings, certificateFinding(cause))
+	}
+	if h.Note != "" {
+		s.Findings = append(s.Findings, overlay.Finding{
+			Check: checkCertificate, Note: true, Cause: h.Note, Fix: "none is needed if the peers have that CA; otherwise add it to the file of the CA",
+		})
+	}
+	return h.Fault
+}
+
+const checkCertificate = "openvpn-certificate"
+
+func certificateFinding(cause string) overlay.Finding {
+	return overlay.Finding{Check: checkCertificate, Cause: cause, Fix: "renew it; a new certificate needs meshd reload, and a new CRL does not"}
 }
 
 // Counters count since the attachment was started. Packets are those inside.
@@ -87,6 +115,10 @@ func (r *router) now() Status {
 		Prefixes: r.conf.Prefixes, Priority: r.conf.Priority,
 		State: StateDown, Since: r.since,
 		Counters: r.countersLocked(),
+	}
+	// The state is observed: a session outlasts its certificates, and a peer with a fingerprint ignores their dates.
+	if fault := s.setCertificates(r.conf.CheckCertificates(nil, time.Now())); fault != "" {
+		s.Findings = append(s.Findings, certificateFinding(fault))
 	}
 	if r.endpoint == nil {
 		if r.lost != nil {

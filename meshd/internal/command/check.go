@@ -43,7 +43,8 @@ Without FILE it checks the default one. It needs no daemon and changes nothing. 
 that the file has errors.
 
 If a gateway runs, check also warns on standard error if the host lacks the source address that this release needs,
-and names the networks whose packets this release drops although the running release forwards them.`,
+and names the networks whose packets this release drops although the running release forwards them.
+It warns of OpenVPN certificates that expire, and says what "meshRoutes" changes for the clients of a server.`,
 		Example: "  meshd check && meshd reload",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -57,7 +58,7 @@ and names the networks whose packets this release drops although the running rel
 				return errors.New("read configuration: the file name is empty")
 			}
 			printLines(cmd.ErrOrStderr(), upgradeWarnings(cmd.Context(), p.client()), false)
-			return checkConfig(cmd, file, defaultLocations().config)
+			return checkConfig(cmd, p.client(), file, defaultLocations().config)
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", configUsage)
@@ -97,16 +98,20 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 }
 
 // checkConfig checks file, or defaultFile if that is empty.
-func checkConfig(cmd *cobra.Command, file, defaultFile string) error {
+func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile string) error {
 	result := checked{Version: ctl.Version, File: inputName(cmp.Or(file, defaultFile)), Errors: []configError{}}
+	var c *conf.Config
 	var err error
 	if file == stdio {
 		var text []byte
 		if text, err = readInput(cmd, file, conf.MaxSize); err == nil {
-			_, err = conf.Read(result.File, text)
+			c, err = conf.Read(result.File, text)
 		}
 	} else {
-		_, err = conf.Load(result.File)
+		c, err = conf.Load(result.File)
+	}
+	if err == nil {
+		printWarnings(cmd.ErrOrStderr(), openVPNWarnings(cmd.Context(), client, c), false)
 	}
 	errs, invalid := errors.AsType[conf.Faults](err)
 	switch {

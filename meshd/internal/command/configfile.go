@@ -38,6 +38,9 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 	mode := os.FileMode(0o644)
 	for _, f := range append([]newFile{{filepath.Base(output), config}}, keys...) {
 		name := filepath.Join(filepath.Dir(output), f.name)
+		if err = os.MkdirAll(filepath.Dir(name), 0o750); err != nil {
+			return err
+		}
 		if err = outfile.Create(name, f.data, mode); errors.Is(err, os.ErrExist) {
 			return cli.Hint(fmt.Errorf("%s exists already; nothing was written", name), "use another -o FILE, in an empty directory")
 		}

@@ -4,10 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -21,76 +19,44 @@ import (
 func newOpenVPN() *cobra.Command {
 	var files []string
 	var output, addTo, iface string
+	var p paths
 	cmd := &cobra.Command{
 		Use:   "openvpn --import FILE",
 		Short: "Import the configuration of an OpenVPN server",
-		Long: `Openvpn converts a server.conf with its client-config-dir, or the interfaces of a VyOS configuration
-that are in mode server, so that meshd serves the same clients. Relative paths begin in the directory
-of FILE. The result names the existing certificates and CRL. If the server has passwords, plug-ins,
-scripts or "dev tap", the command names the line and writes nothing. "meshd vyos --import" reads
-point-to-point tunnels.`,
+		Long: `Openvpn checks that meshd can take the place of an OpenVPN server, and writes an entry that names the
+server's file. meshd then reads that file, its client-config-dir and its CRL in place. The entry also has
+the options on the command line of the running server or of its systemd unit. Under systemd, a drop-in
+lets meshd write the status file and the pool file.
+
+If the server has passwords, plug-ins, scripts or "dev tap", the command names the line and writes
+nothing. For the interfaces of a VyOS configuration that are in mode server, it writes the files of
+OpenVPN too. "meshd vyos --import" reads point-to-point tunnels.`,
 		Example: `  meshd openvpn --import /etc/openvpn/server/server.conf --add-to /etc/meshd/meshd.yaml`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(files) == 0 || output == stdio || addTo == stdio || output != "" && addTo != "" {
 				return cli.Hint(cli.Usage(errors.New("want --import FILE, and at most one of -o FILE and --add-to FILE")), "meshd openvpn --help")
 			}
-			return importServers(cmd, files, iface, func(im *vyos.Imported) error {
-				switch {
-				case addTo != "":
-					return addImported(cmd.ErrOrStderr(), addTo, im)
-				case output == "" && len(im.Files) > 0:
-					return cli.Hint(fmt.Errorf("the configuration needs the new files %v, for keys that are inline or that other users can read", im.Files),
-						"--add-to FILE or -o FILE writes them beside FILE")
+			im := &serverImport{cmd: cmd, notes: cmd.ErrOrStderr(), iface: iface}
+			for _, file := range files {
+				if err := im.read(file); err != nil {
+					return err
 				}
-				return emitImported(cmd, output, im)
-			})
+			}
+			im.keepAnnounced(p.client())
+			if err := im.write(output, addTo); err != nil {
+				return err
+			}
+			return im.conclude(output + addTo)
 		},
 	}
 	flags := cmd.Flags()
 	flags.StringArrayVar(&files, "import", nil, "read the server's configuration from `FILE`; may be repeated")
 	flags.StringVar(&iface, "interface", "", "import only `vtunN` of a VyOS configuration")
-	flags.StringVarP(&output, "output", "o", "", "write the configuration to `FILE`, and inline keys beside it; nothing is overwritten")
-	flags.StringVar(&addTo, "add-to", "", "add the servers to the existing configuration `FILE`, and write inline keys beside it")
+	flags.StringVarP(&output, "output", "o", "", "write the configuration to `FILE`; nothing is overwritten")
+	flags.StringVar(&addTo, "add-to", "", "add the servers to the existing configuration `FILE`")
+	p.addRun(cmd)
 	return cmd
-}
-
-func importServers(cmd *cobra.Command, files []string, iface string, emit func(*vyos.Imported) error) error {
-	all := &vyos.Imported{Config: []byte("openvpn:\n")}
-	var prefixes, routes []netip.Prefix
-	for _, file := range files {
-		text, err := readInput(cmd, file, vyos.MaxSize)
-		if err != nil {
-			return fmt.Errorf("read the server's configuration: %w", err)
-		}
-		im, err := vyos.ImportServers(string(text), vyos.ImportOptions{File: file, Interface: iface})
-		printImportMessages(cmd.ErrOrStderr(), "warning", file, im.Warnings)
-		printImportMessages(cmd.ErrOrStderr(), "error", file, im.Refusals)
-		switch {
-		case errors.Is(err, vyos.ErrNoServer):
-			return cli.Hint(fmt.Errorf("%s: %w", file, err), "for a point-to-point tunnel, give the router's configuration to meshd vyos --import")
-		case err != nil:
-			return cli.Hint(fmt.Errorf("%s: %w", file, err), "see the errors above; meshd can also run beside the unchanged server (docs/migrate-from-openvpn.md)")
-		}
-		printPassed(cmd.ErrOrStderr(), file, &im.Imported)
-		all.Config = append(all.Config, im.Config...)
-		all.Files = append(all.Files, im.Files...)
-		all.Missing = append(all.Missing, im.Missing...)
-		prefixes = append(prefixes, im.Prefixes...)
-		routes = append(routes, im.Routes...)
-	}
-	if err := emit(all); err != nil {
-		return err
-	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "note: the server uses %s; if meshd init or the ticket did not grant that, run meshd grants add\n", strings.Trim(fmt.Sprint(conf.Outermost(prefixes)), "[]"))
-	routes = slices.DeleteFunc(conf.Outermost(routes), func(p netip.Prefix) bool { return conf.Covers(prefixes, p) })
-	if len(routes) > 0 {
-		fmt.Fprintf(cmd.ErrOrStderr(), "note: the same applies to each pushed route that no other site announces: %s\n", joinPrefixes(routes))
-	}
-	if _, err := conf.Parse("imported configuration", all.Config); err != nil { // such as too many prefixes, which only the operator can summarise
-		return cli.Hint(err, "edit the imported configuration: docs/reference/openvpn-server.md")
-	}
-	return nil
 }
 
 // addImported adds the servers to a configuration file and creates their key files, or changes nothing.
@@ -119,7 +85,7 @@ func addImported(notes io.Writer, file string, im *vyos.Imported) (err error) {
 	}()
 	for _, f := range im.Files {
 		name := filepath.Join(filepath.Dir(file), f.Name)
-		if err := outfile.Create(name, f.Data, 0o600); err != nil {
+		if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o750), outfile.Create(name, f.Data, 0o600)); err != nil {
 			return err
 		}
 		created = append(created, name)

@@ -19,7 +19,11 @@ func newReload() *cobra.Command {
 the file has an error, nothing changes and the exit code is 1. It names the changed keys that take
 effect only at the next start.`,
 	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Reloaded, error) {
+		changes := pendingMeshChanges(cmd.Context(), p.client())
 		result, err := ctl.Reload.Do(cmd.Context(), p.client(), ctl.None{})
+		if err == nil {
+			printWarnings(cmd.ErrOrStderr(), changes, false)
+		}
 		if _, refused := errors.AsType[*ctl.Error](err); refused {
 			err = fmt.Errorf("%w\nthe previous configuration stays in effect", err)
 		}

@@ -81,7 +81,7 @@ func Default() *Config {
 func Load(path string) (*Config, error) { return load(path, DefaultState, allFiles) }
 
 // LoadWithState is Load with another default for the key state, and without the CRLs and leases of OpenVPN servers.
-// Other programs write those files, and a damaged file must stop only its server.
+// Other programs write those files, and a damaged file must stop only its server. So does a server.conf: see Server.Fault.
 func LoadWithState(path, state string) (*Config, error) { return load(path, state, keyFiles) }
 
 func load(path, state string, files fileScope) (*Config, error) {

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -83,10 +84,10 @@ func (p *parser) checkPair(a, b *attachment) {
 	switch {
 	case a.Name != "" && a.Name == b.Name:
 		twice("name", a.Name)
-	case a.Device != "" && a.Device == b.Device:
+	case a.Device != "" && a.Device == b.Device && a.Device != serverconf.DynamicDevice:
 		p.Fault(a.at("device"), fmt.Sprintf("%s is the interface of %s too", a.Device, b.path), "\"device:\" with another name")
 	}
-	if p.Written(a.at("listen")) && p.Written(b.at("listen")) && clash(a, b) {
+	if clash(a, b) {
 		listen := a.Listen.String()
 		if !a.Listen.Addr().IsValid() {
 			listen = fmt.Sprintf(":%d", a.Listen.Port())
@@ -115,6 +116,11 @@ func clash(a, b *attachment) bool {
 func (p *parser) checkAnnounced(c *Config, list []*attachment) {
 	routes := len(c.Routes)
 	for _, a := range list {
+		if a.InPlace() { // the host routes its prefixes, so an announced prefix may contain them
+			announceInPlace(c, a)
+			routes += len(a.Prefixes)
+			continue
+		}
 		routes += len(a.Prefixes)
 		for _, prefix := range a.Prefixes {
 			for _, r := range c.Routes {

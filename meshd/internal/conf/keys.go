@@ -29,6 +29,8 @@ type Keys struct {
 	CryptV2     openvpn.CryptV2Key
 
 	authorities []*x509.Certificate // those of CAs
+	chain       []*x509.Certificate // the own certificate and its issuers, as far as they are known
+	chainError  error               // a CA has the name of an issuer, and another key
 	// sum changes with the content of any of the files.
 	sum [sha256.Size]byte
 }
@@ -45,6 +47,9 @@ const maxKeyFile = 64 << 10
 
 // readKeys reads the key files of an entry and notes what is wrong with them.
 func (p *parser) readKeys(a *attachment) {
+	if a.InPlace() { // its keys are read with its options
+		return
+	}
 	var all bytes.Buffer
 	if a.Mode == ModeStatic {
 		a.Keys.Static = p.staticKey(a, "key", a.Key, &all)
@@ -52,8 +57,9 @@ func (p *parser) readKeys(a *attachment) {
 	if t := a.TLS; t != nil && a.Mode != ModeStatic {
 		p.certificate(a, &all)
 		if t.CA != "" {
-			a.Keys.CAs = p.authorities(a, &all)
+			p.authorities(a, &all)
 		}
+		_ = a.Keys.completeChain() // the peers may have stronger signatures, or be known by their fingerprints
 		if t.WrapKey != "" {
 			a.Keys.Wrap = p.staticKey(a, "tls.wrapKey", t.WrapKey, &all)
 		}
@@ -83,35 +89,49 @@ func (p *parser) certificate(a *attachment, all *bytes.Buffer) {
 		return
 	}
 	if passphrase(key) {
-		p.Fault(a.at("tls.key"), a.TLS.Key+": is encrypted, and the daemon cannot prompt for a passphrase",
+		p.Fault(a.at("tls.key"), a.TLS.Key+": "+errEncrypted.Error(),
 			"an unencrypted key: openssl pkey -in "+filepath.Base(a.TLS.Key)+" -out NEW")
 		return
 	}
-	pair, err := tls.X509KeyPair(cert, key)
-	if err != nil {
-		p.Fault(a.at("tls.cert"), fmt.Sprintf("%s with %s: %s", a.TLS.Cert, a.TLS.Key, strings.TrimPrefix(err.Error(), "tls: ")),
-			"a certificate in PEM form and its private key")
-		return
+	if err := a.Keys.setCertificate(cert, key); err != nil {
+		p.Fault(a.at("tls.cert"), fmt.Sprintf("%s with %s: %v", a.TLS.Cert, a.TLS.Key, err), wantKeyPair)
 	}
-	a.Keys.Certificate = pair
 }
 
-func (p *parser) authorities(a *attachment, all *bytes.Buffer) *x509.CertPool {
+const wantKeyPair = "a certificate in PEM form and its private key"
+
+var errEncrypted = errors.New("is encrypted, and the daemon cannot prompt for a passphrase")
+
+func (k *Keys) setCertificate(cert, key []byte) error {
+	pair, err := tls.X509KeyPair(cert, key)
+	if err != nil {
+		return errors.New(strings.TrimPrefix(err.Error(), "tls: "))
+	}
+	k.Certificate = pair
+	return nil
+}
+
+func (p *parser) authorities(a *attachment, all *bytes.Buffer) {
 	text, ok := p.keyFile(a, "tls.ca", a.TLS.CA, false, all)
 	if !ok {
-		return nil
+		return
 	}
+	if err := a.Keys.setAuthorities(text); err != nil {
+		p.Fault(a.at("tls.ca"), fmt.Sprintf("%s: %v", a.TLS.CA, err), "certificates in PEM form")
+	}
+}
+
+func (k *Keys) setAuthorities(text []byte) error {
 	certs, err := parseAuthorities(text)
 	if err != nil {
-		p.Fault(a.at("tls.ca"), fmt.Sprintf("%s: %v", a.TLS.CA, err), "certificates in PEM form")
-		return nil
+		return err
 	}
-	a.Keys.authorities = certs
-	pool := x509.NewCertPool()
+	k.authorities = certs
+	k.CAs = x509.NewCertPool()
 	for _, cert := range certs {
-		pool.AddCert(cert)
+		k.CAs.AddCert(cert)
 	}
-	return pool
+	return nil
 }
 
 // parseAuthorities takes every certificate of the text or none.

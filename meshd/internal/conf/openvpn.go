@@ -44,7 +44,7 @@ type OpenVPN struct {
 	ExitNotify   bool
 	NoExitNotify bool // the file says false; without the key, only the TLS modes notify
 
-	Prefixes []netip.Prefix // behind the router; those of a server include Server.Prefixes
+	Prefixes []netip.Prefix // behind the router; those of a server include Server.Prefixes, unless it is InPlace
 	Priority uint16         // of their routes
 
 	Keys Keys
@@ -127,6 +127,11 @@ func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 		a := &attachment{path: field}
 		a.Tunnel.MTU, a.Auth = defaultTunnelMTU, openvpn.DigestSHA1
 		a.Ping, a.PingRestart, a.Renegotiate = defaultPing, defaultPingRestart, defaultRenegotiate
+		if namesServerFile(n) {
+			p.inPlace(a, n)
+			list = append(list, a)
+			return
+		}
 		p.attachment(a, n)
 		if n.Kind == yaml.MappingNode {
 			p.checkAttachment(a)
@@ -140,7 +145,8 @@ func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 // attachment reads the keys of one entry, each for itself.
 func (p *parser) attachment(a *attachment, n *yaml.Node) {
 	r := &p.Reader
-	isServer := hasPair(n, "mode", string(ModeServer))
+	mode := valueOf(n, "mode")
+	isServer := mode != nil && mode.Value == string(ModeServer)
 	requiredOfTunnel := func(name, want string, read yamldoc.Read) yamldoc.Key {
 		if isServer {
 			return yamldoc.Optional(name, read)
@@ -148,7 +154,7 @@ func (p *parser) attachment(a *attachment, n *yaml.Node) {
 		return yamldoc.Required(name, want, read)
 	}
 	p.Mapping(n, a.path, "the keys of an attachment, such as \"name: r30a\"",
-		yamldoc.Required("name", "\"name:\" with 1 to 15 letters, digits, \".\", \"_\" or \"-\", such as r30a", p.interfaceName(&a.Name)),
+		p.nameKey(a),
 		yamldoc.Required("mode", "\"mode:\" with static, tls-server, tls-client or server", yamldoc.Word(r, &a.Mode, ModeStatic, ModeTLSServer, ModeTLSClient, ModeServer)),
 		yamldoc.Optional("transport", yamldoc.Choice(r, &a.Transport, openvpn.Transport.String, openvpn.UDP, openvpn.TCPListen, openvpn.TCPConnect)),
 		yamldoc.Optional("listen", p.listen(&a.Listen)),
@@ -180,19 +186,17 @@ func (p *parser) attachment(a *attachment, n *yaml.Node) {
 		}),
 		requiredOfTunnel("prefixes", "\"prefixes:\" with what is behind the router, such as 192.168.30.0/24",
 			func(n *yaml.Node, f string) { a.Prefixes = p.attachedPrefixes(n, f) }),
-		yamldoc.Optional("priority", yamldoc.Number(r, &a.Priority, 0, math.MaxUint16)),
+		p.priorityKey(a),
 		yamldoc.Optional("server", resultOf(p.server)(&a.Server)),
 	)
 }
 
-// hasPair reports whether a mapping has a key with a value.
-func hasPair(n *yaml.Node, key, value string) bool {
-	for i := 1; i < len(n.Content); i += 2 {
-		if n.Content[i-1].Value == key {
-			return n.Content[i].Value == value
-		}
-	}
-	return false
+func (p *parser) nameKey(a *attachment) yamldoc.Key {
+	return yamldoc.Required("name", `"name:" with 1 to 15 letters, digits, ".", "_" or "-", such as r30a`, p.interfaceName(&a.Name))
+}
+
+func (p *parser) priorityKey(a *attachment) yamldoc.Key {
+	return yamldoc.Optional("priority", yamldoc.Number(&p.Reader, &a.Priority, 0, math.MaxUint16))
 }
 
 func (p *parser) tunnel(t *Tunnel, n *yaml.Node, field string) {

@@ -10,6 +10,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
 
 // ClientDir identifies the content of OpenVPN's client-config-dir, so that doctor notices edits after the import.
@@ -29,7 +30,7 @@ func ReadClientDir(path string) (ClientDir, error) {
 		if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() {
 			continue
 		}
-		text, err := readServerFile(file)
+		text, err := serverconf.ReadFile(file)
 		if err != nil {
 			return ClientDir{}, err
 		}
@@ -39,7 +40,7 @@ func ReadClientDir(path string) (ClientDir, error) {
 }
 
 func (p *parser) clientDir(out *ClientDir) yamldoc.Read {
-	const want = `"dir:" and "digest:", as meshd openvpn --import writes them`
+	const want = `"dir:" and "digest:", as meshd 0.5.0 wrote them`
 	return func(n *yaml.Node, field string) {
 		p.Mapping(n, field, want,
 			yamldoc.Required("dir", want, p.Path(&out.Path)),

@@ -9,27 +9,21 @@ import (
 	"fmt"
 	"io/fs"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
-
-// maxServerFile is the size of the largest CRL or lease file. A revoked certificate takes about 50 bytes.
-const maxServerFile = 8 << 20
-
-func readServerFile(path string) ([]byte, error) {
-	if info, err := os.Stat(path); err == nil && (!info.Mode().IsRegular() || info.Size() > maxServerFile) {
-		return nil, fmt.Errorf("%s is not a regular file of at most %d bytes", path, maxServerFile)
-	}
-	return os.ReadFile(path)
-}
 
 // ReadCRLs reads the revocation lists of a server, if it has any. It needs the Keys that Load read.
 func (o *OpenVPN) ReadCRLs() ([]*x509.RevocationList, error) {
+	if f := o.Server.File; f != nil && f.InlineCRL != "" {
+		return parseCRLs(pemLines([]byte(f.InlineCRL)), o.Keys.authorities)
+	}
 	if o.Server.CRL == "" {
 		return nil, nil
 	}
-	text, err := readServerFile(o.Server.CRL)
+	text, err := serverconf.ReadFile(o.Server.CRL)
 	if err != nil {
 		return nil, err
 	}
@@ -91,7 +85,7 @@ func parseCRL(der []byte) (*x509.RevocationList, error) {
 
 // ReadLeases reads the addresses that OpenVPN has given to the clients. As for OpenVPN, a missing file has none.
 func (s *Server) ReadLeases() (map[string]netip.Addr, error) {
-	text, err := readServerFile(s.Leases)
+	text, err := serverconf.ReadFile(s.Leases)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}

@@ -14,6 +14,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -27,6 +28,12 @@ type Server struct {
 	RemoteCertTLS bool
 	DuplicateCN   bool
 	MaxClients    int
+
+	// Source names the server.conf of a server in place. File is its content, unless Fault says why the server cannot run or
+	// the configuration was read without its files.
+	Source serverconf.Source
+	File   *serverconf.Server
+	Fault  string
 }
 
 // Reloadable has the keys that a running server can change.
@@ -55,7 +62,7 @@ func (p *parser) server(n *yaml.Node, field string) *Server {
 	var dynamic [2]netip.Addr
 	fields := make(map[string]string) // of the clients, by name
 	p.Mapping(n, field, `"subnet:" below it`,
-		yamldoc.Required("subnet", `"subnet:" with the addresses for clients, such as 10.8.0.0/24`, subnet(&s.Pool.Subnet)),
+		yamldoc.Required("subnet", `"config:" with a server.conf, or "subnet:" with the addresses for clients, such as 10.8.0.0/24`, subnet(&s.Pool.Subnet)),
 		yamldoc.Optional("subnet6", subnet(&s.Pool.Subnet6)),
 		yamldoc.Optional("topology", yamldoc.Word(&p.Reader, &topology, "subnet", "net30")),
 		yamldoc.Optional("range", yamldoc.Parsed(&p.Reader, &dynamic, "FIRST-LAST, such as 10.8.0.128-10.8.0.191", parseAddressRange)),
@@ -239,9 +246,15 @@ func (p *parser) readServerKeys(a *attachment, all *bytes.Buffer) {
 func (o *OpenVPN) ServerConfig() openvpn.ServerConfig {
 	t := o.endpointTLS()
 	t.PeerUsage = o.Server.RemoteCertTLS
-	return openvpn.ServerConfig{
+	c := openvpn.ServerConfig{
 		Transport: o.Transport, Local: o.Listen, TLS: *t, CryptV2Key: o.Keys.CryptV2,
 		Digest: o.Auth, Framing: o.Compression, Fragment: o.Fragment, MTU: o.Tunnel.MTU, Ping: o.Ping, PingRestart: o.PingRestart,
 		Pool: o.Server.Pool, DuplicateCN: o.Server.DuplicateCN, MaxClients: o.Server.MaxClients,
 	}
+	if f := o.Server.File; f != nil {
+		c.TLS.MaxVersion = f.MaxTLS
+		c.TLS.HandshakeTimeout = f.HandshakeTimeout
+		c.Replacement = replacement(f)
+	}
+	return c
 }

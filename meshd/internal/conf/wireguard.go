@@ -233,7 +233,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 			if a.Device == w.Device() {
 				p.Fault(at, fmt.Sprintf("%s is the interface of %s too", a.Device, a.path), "another port")
 			}
-			p.checkOverlap(w.at("prefixes"), w.Prefixes, a.at("prefixes"), a.Prefixes)
+			p.checkOverlap(w.at("prefixes"), w.Prefixes, a.at("prefixes"), Outermost(append(a.Routed(), a.Prefixes...)))
 		}
 		for _, prefix := range w.Prefixes {
 			for _, r := range c.Routes {

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"net/netip"
 	"os"
@@ -83,8 +84,29 @@ func (d *Daemon) pending() []overlay.Finding {
 			Check: "restart-pending", Cause: "the running meshd does not have these settings of " + next.File + ": " + strings.Join(keys, ", "), Fix: "restart meshd",
 		}}
 	}
-	if last := d.loaded.Load(); d.reloadWarning.Load() != nil || bytes.Equal(last.text, newLoadedFile(next).text) || reflect.DeepEqual(last.conf, next) {
+	last := d.loaded.Load()
+	if d.reloadWarning.Load() != nil {
 		return nil
 	}
+	if bytes.Equal(last.text, newLoadedFile(next).text) || reflect.DeepEqual(last.conf, next) {
+		return changedServerFiles(last.conf, next)
+	}
 	return []overlay.Finding{{Check: "reload-pending", Cause: next.File + " has changed since meshd has read it", Fix: "reload the configuration"}}
+}
+
+// changedServerFiles warns of the servers in place whose options or keys have changed. OpenVPN too reads them only at its start.
+func changedServerFiles(last, next *conf.Config) (found []overlay.Finding) {
+	for _, now := range next.OpenVPN {
+		i := slices.IndexFunc(last.OpenVPN, func(o conf.OpenVPN) bool { return o.Name == now.Name && o.InPlace() })
+		if i < 0 || !now.InPlace() {
+			continue
+		}
+		if before := last.OpenVPN[i]; !before.Keys.Equal(now.Keys) || !reflect.DeepEqual(before.Server.File, now.Server.File) {
+			found = append(found, overlay.Finding{
+				Check: "reload-pending", Cause: now.Server.Source.File + " or one of its keys has changed since meshd has read it",
+				Fix: cmp.Or(now.Server.Fault, "reload the configuration"),
+			})
+		}
+	}
+	return found
 }

@@ -42,7 +42,7 @@ type gateway struct {
 // openGateway opens the mesh, and applies the attachments of c and the stored route sets.
 // config is c.Config with a Store and a Logger.
 func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*gateway, error) {
-	config.AttachedPrefixes = attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Prefixes() // no packet leaks before Apply
+	config.AttachedPrefixes = attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Withheld() // no packet leaks before Apply
 	config.Names = dnsd.Initial(c.DNS)
 	mesh, err := overlay.Open(ctx, config)
 	if refused, ok := errors.AsType[*overlay.GrantError](err); ok {
@@ -61,12 +61,16 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	if err != nil {
 		config.Logger.Warn("attached peers of the last run are unknown", "err", err)
 	}
+	attachments := attach.New(attach.Config{
+		Mesh: mesh, Shape: mesh.Shape, Unfiltered: mesh.Unfiltered, Audit: mesh.Trust().Audit, Refusal: admissions.Refusal,
+		Dir: c.State, Store: config.Store, Logger: config.Logger,
+	})
 	g := &gateway{
 		admissions:  admissions,
 		proxies:     proxies,
 		dns:         dnsd.Start(mesh.DNS(), c.DNS, mesh.Self().Interface, config.Logger),
 		mesh:        mesh,
-		attachments: attach.New(attach.Config{Mesh: mesh, Shape: mesh.Shape, Audit: mesh.Trust().Audit, Refusal: admissions.Refusal, Dir: c.State, Store: config.Store, Logger: config.Logger}),
+		attachments: attachments,
 		store:       config.Store,
 		peerKeys:    attach.PeerKeys{Store: config.Store, Dir: c.State},
 		log:         config.Logger,

@@ -21,7 +21,7 @@ type ungranted struct {
 }
 
 // grantedPart returns the routes and attachments of c without the prefixes that are not granted. An attachment that
-// has no other prefix is left out.
+// has no other prefix is left out, except for a server in place.
 func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left []ungranted) {
 	leaveOut := func(p netip.Prefix, list, name string) bool {
 		covered := conf.Covers(granted, p)
@@ -37,7 +37,7 @@ func grantedPart(c *conf.Config, granted []netip.Prefix) (d attach.Desired, left
 	}
 	d.Announce = slices.DeleteFunc(slices.Clone(c.Routes), func(r overlay.Route) bool { return leaveOut(r.Prefix, "", "") })
 	for _, o := range c.OpenVPN {
-		if usable(&o.Prefixes, "openvpn", o.Name) {
+		if usable(&o.Prefixes, "openvpn", o.Name) || o.InPlace() {
 			d.OpenVPN = append(d.OpenVPN, o)
 		}
 	}

@@ -134,6 +134,13 @@ func ofAttachments(attachments []attach.Status) (found []overlay.Finding) {
 			kind, sender = "peer", fmt.Sprintf("peers at %s sent %%d packets from sources that are not among their prefixes", a.Interface)
 		}
 		if a.Mode == attach.ModeServer {
+			kind = "OpenVPN server"
+		}
+		for _, f := range a.Findings {
+			f.Cause = fmt.Sprintf("%s %s: %s", kind, a.Name, f.Cause)
+			found = append(found, f)
+		}
+		if a.Mode == attach.ModeServer {
 			found = append(found, ofServer(a)...)
 			continue
 		}

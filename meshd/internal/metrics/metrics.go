@@ -5,7 +5,10 @@
 package metrics
 
 import (
+	"maps"
 	"net/http"
+	"slices"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -38,7 +41,7 @@ func Handler(source Source, software string) http.Handler {
 		fs.addPeers(s)
 		fs.addRoutes(s)
 		fs.addServices(s.Status)
-		fs.addAttachments(s.Attachments)
+		fs.addAttachments(s.Attachments, s.Time)
 		fs.addCounters(s.Counters)
 		fs.addLimits(source.Limits())
 		rest, err := process.Gather()
@@ -119,12 +122,13 @@ func (fs *families) addServices(s overlay.Status) {
 	}
 }
 
-func (fs *families) addAttachments(attachments []attach.Status) {
+func (fs *families) addAttachments(attachments []attach.Status, now time.Time) {
 	var (
 		up       = fs.gauge("attachment_up", "1 if an attached OpenVPN router or plain WireGuard peer is up.")
 		received = fs.counter("attachment_received_bytes", "Bytes received from an attachment.")
 		sent     = fs.counter("attachment_sent_bytes", "Bytes sent to an attachment.")
 		dropped  = fs.counter("attachment_dropped_packets", "Packets of an attachment that were dropped, by reason.")
+		expiry   = fs.gauge("attachment_certificate_remaining_seconds", "Time until the certificate, a CA or a CRL of an OpenVPN entry expires.")
 	)
 	for _, a := range attachments {
 		kind := "openvpn"
@@ -136,6 +140,9 @@ func (fs *families) addAttachments(attachments []attach.Status) {
 		received.set(float64(a.RxBytes), l...)
 		sent.set(float64(a.TxBytes), l...)
 		dropped.setEach(a.Dropped, "reason", l...)
+		for _, name := range slices.Sorted(maps.Keys(a.Expires)) {
+			expiry.set(a.Expires[name].Sub(now).Seconds(), labels("attachment", a.Name, "kind", kind, "certificate", name)...)
+		}
 	}
 }
 

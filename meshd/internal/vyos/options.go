@@ -11,7 +11,6 @@ type setting struct {
 	name   string
 	args   []string
 	inline string // text of a file that is inline in the configuration
-	file   string // empty for the imported file itself
 	line   int
 	source string // how the router says it, for messages
 }

@@ -3,14 +3,14 @@ package vyos
 import (
 	"errors"
 	"fmt"
-	"net/netip"
-	"path/filepath"
+	"maps"
+	"path"
 	"slices"
 	"strings"
+	"unicode"
 
 	"github.com/planetmesh/planetmesh/internal/inputerr"
-	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/overlay/openvpn"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
 
 // Errors of ImportServers. ImportedServers.Refusals has the lines.
@@ -19,33 +19,40 @@ var (
 	ErrServerRefused = errors.New("meshd cannot replace this server")
 )
 
-// ImportedServers are the OpenVPN servers of one file. Config has only the items of the list openvpn. A warning with a File
-// is about an included file or a file of the client-config-dir.
+// ImportedServers are the OpenVPN servers of a router. Files has a server.conf for each, and the files of its clients.
+// Config is empty.
 type ImportedServers struct {
 	Imported
-	// Prefixes are what the gateway must be granted.
-	Prefixes []netip.Prefix
-	// Routes are pushed to clients, so some site must announce them.
-	Routes []netip.Prefix
+	Servers []ImportedServer
 	// Refusals are the causes of ErrServerRefused.
 	Refusals inputerr.List
 }
 
-// ImportServers converts a server.conf with its client-config-dir, or the interfaces of a VyOS configuration that are in mode
-// server. Of the options it uses File, Version and Interface. After an error the result has only warnings and refusals.
+// ImportedServer names the server.conf of an interface.
+type ImportedServer struct {
+	Name, File string
+	Version    serverconf.Version
+}
+
+// IsRouter reports whether a text is the configuration of a router, and not the file of an OpenVPN.
+func IsRouter(text string) bool {
+	r := newReader(text)
+	r.read()
+	return r.commands > 0
+}
+
+// ImportServers converts the interfaces of a VyOS configuration that are in mode server into the files of OpenVPN. Of the
+// options it uses Version and Interface. After an error the result has only warnings and refusals.
 func ImportServers(text string, o ImportOptions) (*ImportedServers, error) {
 	out := new(ImportedServers)
 	im := &importer{out: &out.Imported, options: o, reader: newReader(text)}
 	im.read()
-	var servers []*server
-	if im.commands > 0 {
-		servers = im.vyosServers()
-	} else {
-		servers = im.serverFile()
-	}
+	im.version()
+	out.Warnings = nil // they are about point-to-point tunnels
+	servers := im.vyosServers()
 	for _, s := range servers {
-		s.finish()
 		out.Refusals = append(out.Refusals, s.refusals...)
+		out.Servers = append(out.Servers, ImportedServer{Name: s.name, File: s.name + ".conf", Version: s.version()})
 	}
 	slices.SortStableFunc(out.Warnings, func(a, b inputerr.Error) int { return a.Line - b.Line })
 	switch {
@@ -53,65 +60,37 @@ func ImportServers(text string, o ImportOptions) (*ImportedServers, error) {
 		return out, ErrNoServer
 	case len(out.Refusals) > 0:
 		out.Files = nil
+		out.Servers = nil
 		return out, ErrServerRefused
-	}
-	for _, s := range servers {
-		out.Config = append(out.Config, s.yaml()...)
-		out.Tunnels = append(out.Tunnels, s.name)
-		out.Prefixes = append(out.Prefixes, s.config.Prefixes()...)
-		routes, _ := s.config.PushedRoutes()
-		out.Routes = append(out.Routes, routes...)
 	}
 	return out, nil
 }
 
-// server is an OpenVPN server while its options are read.
+// server is an OpenVPN server of a router while its options are collected.
 type server struct {
 	im       *importer
 	name     string
-	dir      string // where relative paths begin; empty if the files are on a router
 	refusals inputerr.List
-	includes int  // the number of files that config lines have named
-	isServer bool // an option has selected the server mode
-
-	last   map[string]setting // the last occurrence of each option
-	config conf.Server
-	keys   map[string]string // the scalars of the entry as YAML, such as "tls.cert"
-	listen netip.AddrPort
-	lines  map[string][]setting // the options of the clients of a router, by name
+	options  []serverconf.Option
+	clients  map[string][]setting
 }
 
-func newServer(im *importer, name, dir string) *server {
-	s := &server{
-		im: im, name: name, dir: dir, listen: netip.AddrPortFrom(netip.Addr{}, 1194),
-		last: map[string]setting{}, keys: map[string]string{}, lines: map[string][]setting{},
-	}
-	s.config.Pool.Net30 = true
-	s.config.Settings.Clients = make(map[string]openvpn.ClientConfig)
-	return s
-}
-
-func (im *importer) serverFile() []*server {
-	im.faults = nil // those of reading the text as commands
-	name := strings.TrimSuffix(filepath.Base(im.options.File), filepath.Ext(im.options.File))
-	if !isName(name) || name == "-" {
-		name = "server"
-	}
-	dir, err := filepath.Abs(filepath.Dir(im.options.File))
-	s := newServer(im, name, dir)
-	s.check(setting{source: "the directory"}, err)
-	for _, o := range s.optionsOf(im, "") {
-		s.option(o)
-	}
-	if !s.isServer {
-		im.reportFaults("")
-		return nil
-	}
-	return []*server{s}
+// version is that of the OpenVPN in the release of VyOS.
+func (s *server) version() serverconf.Version {
+	return min(serverconf.V24+serverconf.Version(s.im.out.Version-V12), serverconf.V26)
 }
 
 func (o setting) message(problem, fix string) inputerr.Error {
-	return inputerr.Error{File: o.file, Line: o.line, Problem: shown(o.source) + ": " + problem, Fix: fix}
+	return inputerr.At(o.line, shown(o.source)+": "+problem, fix)
+}
+
+func (o setting) option() serverconf.Option {
+	option := serverconf.Option{Name: o.name, Args: o.args}
+	if o.inline != "" {
+		option = serverconf.InlineOption(o.name, o.inline)
+	}
+	option.Line = o.line
+	return option
 }
 
 func (s *server) warn(o setting, problem, fix string) {
@@ -130,57 +109,95 @@ func (s *server) check(o setting, err error) bool {
 	return err == nil
 }
 
-func (s *server) pass(o setting) {
-	if o.file != "" {
-		o.source += " in " + filepath.Base(o.file)
-	}
-	s.im.out.Passed = append(s.im.out.Passed, Passed{o.line, o.source})
+func (s *server) pass(o setting) { s.im.out.Passed = append(s.im.out.Passed, Passed{o.line, o.source}) }
+
+// localSuffix ends the names of the files that must be copied from the router.
+var localSuffix = map[string]string{
+	"ca": "-ca.crt", "cert": ".crt", "extra-certs": "-chain.crt", "key": ".key", "crl-verify": "-crl.pem",
+	"tls-auth": "-auth.key", "tls-crypt": "-crypt.key", "tls-crypt-v2": "-crypt-v2.key", "ifconfig-pool-persist": "-ipp.txt",
 }
 
-func (s *server) has(name string) bool { return s.last[name].name != "" }
+// option adds an option, with local names in place of the paths on the router.
+func (s *server) option(o setting) {
+	if o.name == "setenv" && len(o.args) > 1 && o.args[0] == "opt" {
+		o.name = o.args[1]
+		o.args = o.args[2:]
+	}
+	switch suffix := localSuffix[o.name]; {
+	case !s.isPrintable(o):
+		return
+	case o.name == "config" || o.name == "client-config-dir" || o.name == "crl-verify" && len(o.args) > 1:
+		s.refuse(o, "the files are on the router and may restrict clients", "copy them together with the generated server.conf, and import that file")
+		return
+	case slices.Contains([]string{"cd", "chroot", "user", "group", "dh", "status", "status-version"}, o.name):
+		s.pass(o)
+		return
+	case suffix != "" && o.inline == "" && len(o.args) > 0:
+		s.im.out.Missing = append(s.im.out.Missing, Missing{s.name + suffix, o.args[0] + " of the router"})
+		o.args = append([]string{s.name + suffix}, o.args[1:]...)
+	}
+	s.options = append(s.options, o.option())
+}
 
-// finish handles what depends on several options.
-func (s *server) finish() {
-	whole := setting{source: s.name}
-	for _, name := range []string{"server", "ca", "cert", "key"} {
-		if !s.has(name) {
-			s.refuse(whole, fmt.Sprintf("the option %s is missing", name), "")
+// isPrintable refuses an option that would not be one line of a file.
+func (s *server) isPrintable(o setting) bool {
+	printable := !strings.ContainsFunc(o.name+strings.Join(o.args, ""), unicode.IsControl)
+	if !printable {
+		s.refuse(o, "a value has a control character", pasteAgain)
+	}
+	return printable
+}
+
+// finish checks the options, and adds the files. The result is nil after a refusal.
+func (s *server) finish() *serverconf.Server {
+	dir := s.name + "-ccd"
+	exclusive := slices.ContainsFunc(s.options, func(o serverconf.Option) bool { return o.Name == "ccd-exclusive" })
+	if exclusive && len(s.clients) == 0 {
+		s.clients["DEFAULT"] = nil // so that the directory exists
+	}
+	if len(s.clients) > 0 {
+		s.options = append(s.options, serverconf.Option{Name: "client-config-dir", Args: []string{dir}})
+	}
+	report := serverconf.Interpret(s.options, s.version())
+	out := s.im.out
+	s.refusals = append(s.refusals, report.Refusals...)
+	out.Warnings = append(out.Warnings, report.Warnings...)
+	for _, o := range report.Ignored {
+		out.Passed = append(out.Passed, Passed{o.Line, o.Name})
+	}
+	if report.Server == nil {
+		return nil
+	}
+	out.Files = append(out.Files, File{s.name + ".conf", fileOf(s.options)})
+	for _, name := range slices.Sorted(maps.Keys(s.clients)) {
+		var options []serverconf.Option
+		for _, o := range s.clients[name] {
+			if s.isPrintable(o) {
+				options = append(options, withRemote(o.option(), report.Server))
+			}
 		}
+		refusals, skipped := report.Server.CheckClient(options)
+		s.refusals = slices.Concat(s.refusals, refusals, skipped)
+		if name == "" || name == "." || name == ".." {
+			s.refuse(setting{source: "server client " + name}, "no file can have that name", "")
+		}
+		out.Files = append(out.Files, File{path.Join(dir, serverconf.FileName(name)), fileOf(options)})
 	}
-	subnet := s.last["server"]
-	if slices.Contains(subnet.args, "nopool") && !s.has("ifconfig-pool") {
-		s.refuse(subnet, "nopool gives other clients no address", "remove nopool, and add ccd-exclusive")
-	}
-	if len(s.refusals) > 0 || !s.check(subnet, s.config.Pool.Validate()) {
-		return
-	}
-	s.takeFiles()
-	s.takeClients()
-	s.check(whole, s.config.Settings.Validate(s.config.Pool))
-	s.nameDevice()
-	for _, addr := range s.config.PushedAsDNS() {
-		s.warn(whole, fmt.Sprintf("clients get %v as their DNS server", addr), `if meshd is to answer there, its configuration needs the key "dns"`)
-	}
-	if !s.has("topology") {
-		s.warn(subnet, "without a topology, net30 is assumed, as up to OpenVPN 2.6", `for OpenVPN 2.7, add "topology subnet" and import again`)
-	}
-	if !s.has("client-to-client") {
-		s.warn(subnet, "without client-to-client, meshd drops the packets between clients", `if the host has forwarded them so far, add "clientToClient: true" below "server:"`)
-	}
+	return report.Server
 }
 
-// nameDevice chooses an interface name that the host's firewall rules for OpenVPN still match.
-func (s *server) nameDevice() {
-	if s.dir == "" || !s.has("dev") { // the import lists the rules of a router
-		return
+// withRemote completes the fixed address of a client.
+func withRemote(o serverconf.Option, server *serverconf.Server) serverconf.Option {
+	if o.Name != "ifconfig-push" || len(o.Args) != 1 {
+		return o
 	}
-	const maxInterfaceName = 15
-	dev := s.last["dev"]
-	name := dev.args[0]
-	if name == "tun" { // the kernel chose the number
-		name = "tun-" + s.name
-		name = name[:min(len(name), maxInterfaceName)]
-		s.warn(dev, "the interface will be "+name+", so firewall rules for tun+ apply, and rules for tun0 do not", `if rules name tun0, set "device: tun0"`)
+	o.Name, o.Args = server.AddressOption(o.Args[0])
+	return o
+}
+
+func fileOf(options []serverconf.Option) (text []byte) {
+	for _, o := range options {
+		text = fmt.Appendln(text, o)
 	}
-	s.keys["device"] = quote(name)
+	return text
 }

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
 
 // vyosServers turns each interface in mode server into the options that VyOS gives to OpenVPN (server.conf.j2 and
@@ -24,12 +26,14 @@ func (im *importer) vyosServers() (servers []*server) {
 		case mode != "server" || n.get("disable") != nil || !isInterface(name):
 			im.warn(line, "meshd vyos --import reads site-to-site tunnels", "%s is not an enabled server; skipped", shown(name))
 		default:
-			v := vyosServer{newServer(im, name, ""), n}
+			v := vyosServer{&server{im: im, name: name, clients: map[string][]setting{}}, n}
 			v.read()
 			if im.reportFaults(name) {
 				v.refuse(setting{source: name}, "a line that could not be read may be about this server", "fix the lines in the warnings")
 			}
-			im.listReferences(name, v.config.Pool.Subnets())
+			if file := v.finish(); file != nil {
+				im.listReferences(name, file.Pool.Subnets())
+			}
 			servers = append(servers, v.server)
 		}
 	}
@@ -54,7 +58,10 @@ var serverNodes = map[string]string{
 }
 
 func (v vyosServer) read() {
-	v.give(setting{source: v.name}, "key-direction", "0")
+	whole := setting{source: v.name}
+	v.give(whole, "dev", v.name)
+	v.give(whole, "dev-type tun")
+	v.give(whole, "key-direction 0")
 	v.readKeepalive()
 	v.walk(v.node, nil)
 	raw := v.node.get("openvpn-option") // last, as on the router
@@ -78,20 +85,21 @@ func (o setting) as(words string, args ...string) setting {
 	name, first, _ := strings.Cut(words, " ")
 	o.name = name
 	o.args = append(strings.Fields(first), args...)
+	if name == "push" {
+		o.args = []string{strings.Join(o.args, " ")}
+	}
 	return o
 }
 
 // readKeepalive multiplies, because failure-count is a number of pings in mode server.
 func (v vyosServer) readKeepalive() {
-	if n := v.node.get("keep-alive"); n != nil {
-		at := setting{line: n.line, source: "keep-alive"}
-		interval, _ := n.value("interval")
-		failures, _ := n.value("failure-count")
-		seconds, badInterval := strconv.Atoi(cmp.Or(interval, "10"))
-		pings, badCount := strconv.Atoi(cmp.Or(failures, "60"))
-		if v.check(at, cmp.Or(badInterval, badCount)) {
-			v.give(at, "keepalive", strconv.Itoa(seconds), strconv.Itoa(seconds*pings))
-		}
+	interval, intervalLine := v.node.value("keep-alive", "interval")
+	failures, failuresLine := v.node.value("keep-alive", "failure-count")
+	at := setting{line: cmp.Or(intervalLine, failuresLine), source: "keep-alive"}
+	seconds, badInterval := strconv.Atoi(cmp.Or(interval, "10"))
+	pings, badCount := strconv.Atoi(cmp.Or(failures, "60"))
+	if v.check(at, cmp.Or(badInterval, badCount)) {
+		v.give(at, "keepalive", strconv.Itoa(seconds), strconv.Itoa(seconds*pings))
 	}
 }
 
@@ -113,6 +121,9 @@ func (v vyosServer) walk(parent *node, above []string) {
 		default:
 			for _, value := range n.values() {
 				at.line = n.at(value)
+				if option == "proto" && value == "tcp-passive" {
+					value = "tcp-server"
+				}
 				v.give(at, option, value)
 			}
 		}
@@ -121,7 +132,7 @@ func (v vyosServer) walk(parent *node, above []string) {
 
 func (v vyosServer) readCiphers(at setting, option string, words []string) {
 	if option == "disable-ncp" {
-		v.pass(at)
+		v.give(at, "ncp-disable")
 		return
 	}
 	if len(words) == 0 { // "encryption aes256" of 1.2 and EdgeOS
@@ -143,9 +154,13 @@ func (v vyosServer) readNode(at setting, n *node) {
 	case "description", "ip-version", "offload":
 		v.pass(at)
 	case "firewall", "ip", "ipv6", "policy", "traffic-policy", "mirror", "redirect", "vrf":
-		v.warn(at, "does not apply to the interface of meshd", "repeat the setting on the gateway, or use the ACL")
+		v.warn(at, "does not apply to the interface of meshd", "repeat the setting in the firewall of the gateway, or use the ACL")
 	case "server subnet":
+		pool := v.node.get("server", "client-ip-pool")
 		for _, o := range networkOptions(at, n, "server") {
+			if o.name == "server" && pool != nil && pool.get("disable") == nil {
+				o.args = append(o.args, "nopool")
+			}
 			v.option(o)
 		}
 	case "server push-route":
@@ -160,7 +175,10 @@ func (v vyosServer) readNode(at setting, n *node) {
 		}
 	case "server client":
 		for _, name := range n.values() {
-			v.lines[name] = clientOptions(n.get(name))
+			v.clients[name] = clientOptions(n.get(name))
+			for _, o := range networkOptions(at, n.get(name, "subnet"), "route") { // a static route on the router
+				v.option(o)
+			}
 		}
 	case "tls ca-certificate":
 		var certificates, lists []string
@@ -186,7 +204,7 @@ func (v vyosServer) readNode(at setting, n *node) {
 		at.inline = "-----BEGIN OpenVPN Static key V1-----\n" + key + "\n-----END OpenVPN Static key V1-----\n"
 		v.give(at, strings.NewReplacer(" ", "-", "-key", "").Replace(at.source))
 	default:
-		v.refuse(at, "meshd has no such setting for a server", runBeside)
+		v.refuse(at, "meshd has no such setting for a server", serverconf.RunBeside)
 	}
 }
 
@@ -217,7 +235,7 @@ func networkOptions(at setting, n *node, option string) (out []setting) {
 		if p, _ := netip.ParsePrefix(value); p.Addr().Is4() {
 			o = at.as(fmt.Sprint(option, " ", p.Addr(), " ", net.IP(net.CIDRMask(p.Bits(), 32))))
 			if metric, _ := n.value(value, "metric"); metric != "" {
-				o.args = append(o.args, "vpn_gateway", metric)
+				o.args[len(o.args)-1] += " vpn_gateway " + metric // only a pushed route has a metric
 			}
 		}
 		out = append(out, o)

@@ -1,0 +1,130 @@
+package command
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// certificateWarnings returns what a peer would find in the certificates of an OpenVPN entry, now or soon.
+func certificateWarnings(o *conf.OpenVPN) []string {
+	health := o.CheckCertificates(nil, time.Now())
+	if o.Server != nil {
+		crls, _ := o.ReadCRLs() // the caller has checked the file
+		health = o.CheckCertificates(crls, time.Now())
+	}
+	if health.Fault != "" {
+		return append([]string{"peers cannot connect, because " + health.Fault}, health.Warnings...)
+	}
+	return health.Warnings
+}
+
+// meshChanges says what a configuration changes for the clients of each server in place whose key meshRoutes differs from
+// that of the running gateway. Without a gateway it says nothing.
+func meshChanges(ctx context.Context, client *ctl.Client, c *conf.Config) (lines []string) {
+	if !slices.ContainsFunc(c.OpenVPN, func(o conf.OpenVPN) bool { return o.InPlace() }) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	s, err := client.Status(ctx)
+	if err != nil {
+		return nil
+	}
+	routes, err := ctl.GetRoutes.Do(ctx, client, ctl.None{})
+	if err != nil {
+		return nil
+	}
+	known := slices.Concat(routes.Known, configuredPeers(c))
+	for _, o := range c.OpenVPN {
+		wasJoined := slices.ContainsFunc(s.Attachments, func(a attach.Status) bool { return a.Name == o.Name && a.MeshRoutes })
+		switch {
+		case !o.InPlace() || o.Server.File == nil || o.JoinsMesh() == wasJoined:
+		case wasJoined:
+			lines = append(lines, fmt.Sprintf("OpenVPN server %s no longer pushes the routes of the mesh, and announces %s; "+
+				"clients keep their routes until they reconnect", o.Name, prefixesOrNothing(o.Prefixes)))
+		default:
+			lines = append(lines, joinEffects(&o, o.MeshRoutes(known), s.Attachments)...)
+		}
+	}
+	return lines
+}
+
+func joinEffects(o *conf.OpenVPN, routes []netip.Prefix, attachments []attach.Status) []string {
+	var restarting []string
+	for _, a := range attachments {
+		name, isClient := strings.CutPrefix(a.Name, o.Name+"/")
+		if !isClient {
+			continue
+		}
+		name = strings.TrimSuffix(name, "/"+a.Prefixes[0].Addr().String()) // with duplicate-cn
+		config, _ := o.Server.File.Client(name)                            // after an error, the client lacks every route
+		if slices.ContainsFunc(routes, func(route netip.Prefix) bool { return lacksRoute(config, a.Prefixes, route) }) {
+			restarting = append(restarting, name)
+		}
+	}
+	restarts := "no connected client restarts, because none lacks one of these routes"
+	if len(restarting) > 0 {
+		restarts = "these clients restart for the new routes: " + textfmt.Enumerate(restarting, "and")
+	}
+	return []string{
+		fmt.Sprintf("OpenVPN server %s joins the mesh: it announces %s, and pushes routes for %s", o.Name, joinPrefixes(o.Prefixes), prefixesOrNothing(routes)),
+		restarts + `; a client with "user nobody" exits when its routes change, and must be started again`,
+	}
+}
+
+// lacksRoute reports whether a client with some addresses and prefixes would get a further route.
+func lacksRoute(config openvpn.ClientConfig, own []netip.Prefix, route netip.Prefix) bool {
+	covered := slices.Clone(own)
+	for _, option := range config.Push {
+		covered = append(covered, openvpn.RoutesOf(option)...)
+	}
+	option := "route " + route.Addr().String()
+	if route.Addr().Is6() {
+		option = "route-ipv6 " + route.String()
+	}
+	hasFamily := slices.ContainsFunc(own, func(p netip.Prefix) bool { return p.Addr().Is6() == route.Addr().Is6() })
+	withheld := slices.ContainsFunc(config.PushRemove, func(start string) bool {
+		return strings.HasPrefix(option, start) || strings.HasPrefix(start, option+" ")
+	})
+	return hasFamily && !withheld && !conf.Covers(covered, route)
+}
+
+func prefixesOrNothing(prefixes []netip.Prefix) string {
+	if len(prefixes) == 0 {
+		return "nothing"
+	}
+	return joinPrefixes(prefixes)
+}
+
+// pendingMeshChanges is meshChanges for the configuration file of the running gateway.
+func pendingMeshChanges(ctx context.Context, client *ctl.Client) []string {
+	about, err := client.About(ctx)
+	if err != nil || about.Config == "" {
+		return nil
+	}
+	c, err := conf.LoadWithState(about.Config, about.State)
+	if err != nil { // the reload reports it
+		return nil
+	}
+	return meshChanges(ctx, client, c)
+}
+
+// openVPNWarnings returns what meshd check says about a valid configuration.
+func openVPNWarnings(ctx context.Context, client *ctl.Client, c *conf.Config) (lines []string) {
+	for _, o := range c.OpenVPN {
+		for _, warning := range certificateWarnings(&o) {
+			lines = append(lines, fmt.Sprintf("openvpn %s: %s", o.Name, warning))
+		}
+	}
+	return append(lines, meshChanges(ctx, client, c)...)
+}

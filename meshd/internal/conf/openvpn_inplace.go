@@ -1,0 +1,230 @@
+package conf
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// This file reads the entries that name a server.conf, into the same OpenVPN as the entries that spell a server out.
+
+// InPlace reports whether the entry names a server.conf. Such a server behaves like OpenVPN, and needs no grant.
+func (o *OpenVPN) InPlace() bool { return o.Server != nil && o.Server.Source.File != "" }
+
+// JoinsMesh reports whether the clients of a server get the routes of the mesh.
+func (o *OpenVPN) JoinsMesh() bool { return o.Server.MeshRoutes && len(o.Prefixes) > 0 }
+
+// Routed returns the prefixes that the host routes to a server in place, whether or not they are announced.
+func (o *OpenVPN) Routed() []netip.Prefix {
+	if o.Server == nil || o.Server.File == nil {
+		return nil
+	}
+	isTooWide := func(p netip.Prefix) bool { return p.Bits() < 8 || p.Addr().Is6() && p.Bits() < 16 } // for a grant
+	return Outermost(slices.DeleteFunc(o.Server.File.Prefixes(), isTooWide))
+}
+
+// MeshRoutes returns the part of the mesh's prefixes that a server pushes.
+func (o *OpenVPN) MeshRoutes(known []netip.Prefix) []netip.Prefix {
+	if !o.JoinsMesh() {
+		return nil
+	}
+	own := append(o.Routed(), o.Prefixes...)
+	pushesOwn := o.Server.Settings.ClientToClient && !o.InPlace() // otherwise the file says which clients reach each other
+	return Outermost(slices.DeleteFunc(slices.Clone(known), func(p netip.Prefix) bool { return !pushesOwn && Covers(own, p) }))
+}
+
+// namesServerFile reports whether the mapping of an entry has the key server.config.
+func namesServerFile(n *yaml.Node) bool {
+	server := valueOf(n, "server")
+	return server != nil && valueOf(server, "config") != nil
+}
+
+func valueOf(n *yaml.Node, key string) *yaml.Node {
+	for i := 1; i < len(n.Content) && n.Kind == yaml.MappingNode; i += 2 {
+		if n.Content[i-1].Value == key {
+			return n.Content[i]
+		}
+	}
+	return nil
+}
+
+// inPlace reads such an entry and its files.
+func (p *parser) inPlace(a *attachment, n *yaml.Node) {
+	s := &Server{Source: serverconf.Source{Version: serverconf.DefaultVersion}}
+	a.Server = s
+	versions := []serverconf.Version{serverconf.V24, serverconf.V25, serverconf.V26, serverconf.V27}
+	p.Mapping(n, a.path, "the keys of an attachment",
+		p.nameKey(a),
+		yamldoc.Required("mode", `"mode: server"`, yamldoc.Word(&p.Reader, &a.Mode, ModeServer)),
+		yamldoc.Optional("device", p.interfaceName(&a.Device)),
+		yamldoc.Optional("prefixes", resultOf(p.attachedPrefixes)(&a.Prefixes)),
+		p.priorityKey(a),
+		yamldoc.Optional("server", func(n *yaml.Node, field string) {
+			p.Mapping(n, field, `"config:" below it`,
+				yamldoc.Optional("config", p.Path(&s.Source.File)),
+				yamldoc.Optional("version", yamldoc.Choice(&p.Reader, &s.Source.Version, serverconf.Version.String, versions...)),
+				yamldoc.Optional("optionsBefore", p.optionLines(&s.Source.Before)),
+				yamldoc.Optional("optionsAfter", p.optionLines(&s.Source.After)),
+				yamldoc.Optional("meshRoutes", p.Bool(&s.MeshRoutes)),
+				yamldoc.Optional("reconnectForRoutes", p.Bool(&s.ReconnectForRoutes)),
+			)
+		}),
+	)
+	if p.Broken(a.path) || p.files == noFiles {
+		return
+	}
+	s.Source.File, _ = filepath.Abs(s.Source.File) // without a working directory, the file is not found
+	report := serverconf.Read(s.Source)
+	refusals := a.TakeServerFile(report)
+	if p.files == allFiles && len(refusals) == 0 {
+		refusals, _ = a.CheckServerFiles()
+	}
+	for _, refusal := range refusals {
+		text := refusal.Error()
+		if refusal.Fix != "" {
+			text += "; fix: " + refusal.Fix
+		}
+		if p.files == allFiles {
+			p.Fault(a.at("server.config"), text, "")
+		}
+		s.Fault = cmp.Or(s.Fault, text)
+	}
+	if s.MeshRoutes && a.Prefixes == nil {
+		a.Prefixes = a.Routed()
+	}
+}
+
+func (p *parser) optionLines(out *[]string) yamldoc.Read {
+	const want = `a line of an OpenVPN file, such as "crl-verify crl.pem"`
+	return func(n *yaml.Node, field string) {
+		p.List(n, field, "a list, each item "+want, maxPushOptions, func(n *yaml.Node, field string) {
+			line, _ := p.Scalar(n, field, want)
+			*out = append(*out, line)
+		})
+	}
+}
+
+// TakeServerFile fills an entry from the options of its server.conf, and reads the keys. The entry needs Server.Source.
+func (o *OpenVPN) TakeServerFile(report serverconf.Report) (refusals inputerr.List) {
+	f := report.Server
+	if f == nil {
+		return report.Refusals
+	}
+	o.Keys, refusals = readServerKeys(report.Keys)
+	if len(refusals) > 0 {
+		return refusals
+	}
+	o.Transport = f.Transport
+	o.Listen = f.Listen
+	o.Device = cmp.Or(o.Device, f.Device)
+	o.Tunnel.MTU = f.MTU
+	o.Cipher = f.Fallback
+	o.DataCiphers = f.Ciphers
+	o.Auth = f.Digest
+	o.Compression = f.Framing
+	o.Fragment = f.Fragment
+	o.Renegotiate = f.Renegotiate
+	o.TLS = &TLS{Wrap: f.Wrap, WrapDirection: f.WrapDirection, MinVersion: f.MinTLS}
+	s := o.Server
+	s.File = f
+	s.Pool = f.Pool
+	s.CRL = f.CRL
+	s.RemoteCertTLS = f.RemoteCertTLS
+	s.DuplicateCN = f.DuplicateCN
+	s.MaxClients = f.MaxClients
+	s.Settings.ClientToClient = f.ClientToClient
+	return nil
+}
+
+// CheckServerFiles reads the files that a server in place reads while it runs.
+func (o *OpenVPN) CheckServerFiles() (refusals, warnings inputerr.List) {
+	clients := o.Server.File.ReadClients()
+	refusals = clients.Refusals
+	if _, err := o.ReadCRLs(); err != nil {
+		refusals = append(refusals, inputerr.Error{Problem: "crl-verify: " + err.Error(), Fix: "make the CRL with easyrsa gen-crl"})
+	}
+	if _, err := o.Server.File.ReadLeases(); err != nil {
+		refusals = append(refusals, inputerr.Error{Problem: "ifconfig-pool-persist: " + err.Error()})
+	}
+	return refusals, clients.Warnings
+}
+
+// readServerKeys accepts keys that other users can read, as OpenVPN does.
+func readServerKeys(options map[string]serverconf.Option) (k Keys, refusals inputerr.List) {
+	refuse := func(name, problem, want string) {
+		refusals = append(refusals, options[name].Message(problem, "name "+want))
+	}
+	texts := make(map[string][]byte)
+	var all bytes.Buffer
+	for _, name := range serverconf.KeyOptions {
+		o, found := options[name]
+		if !found {
+			continue
+		}
+		text := pemLines([]byte(o.Inline))
+		if o.Inline == "" {
+			var problem string
+			if text, problem, _ = readFile(o.Args[0], false); problem != "" {
+				refuse(name, o.Args[0]+": "+problem, "a readable file in PEM form")
+			}
+		}
+		texts[name] = text
+		fmt.Fprintf(&all, "%s %d\n%s", name, len(text), text)
+	}
+	if len(refusals) > 0 {
+		return k, refusals
+	}
+	k.sum = sha256.Sum256(all.Bytes())
+	if passphrase(texts["key"]) {
+		refuse("key", errEncrypted.Error(), "an unencrypted copy: openssl pkey -in KEY -out NEW")
+	} else if err := k.setCertificate(slices.Concat(texts["cert"], texts["extra-certs"]), texts["key"]); err != nil {
+		refuse("cert", err.Error(), wantKeyPair)
+	}
+	if err := k.setAuthorities(texts["ca"]); err != nil {
+		refuse("ca", err.Error(), "certificates in PEM form")
+	}
+	for name, text := range texts {
+		var err error
+		if name == "tls-crypt-v2" {
+			k.CryptV2, err = openvpn.ParseCryptV2Key(text)
+		} else if strings.HasPrefix(name, "tls-") {
+			k.Wrap, err = openvpn.ParseStaticKey(text)
+		}
+		if err != nil {
+			refuse(name, err.Error(), "the file that openvpn --genkey makes")
+		}
+	}
+	if err := k.completeChain(); err != nil {
+		refuse("cert", err.Error(), "certificates with SHA-256 signatures, or "+serverconf.RunBeside)
+	}
+	return k, refusals
+}
+
+// replacement returns the settings with which a server behaves like OpenVPN, without leases.
+func replacement(f *serverconf.Server) *openvpn.Replacement {
+	return &openvpn.Replacement{
+		Client: f.Client, Verify: f.Verify, Local: f.Local()[0], Ping: f.Ping, PingRestart: f.PingRestart, MSSFix: f.MSSFix,
+		FixedLeases: f.Leases.Fixed, IPv4Only: f.IPv4Only, NoProtocolFlags: f.Version < serverconf.V26, NoCipherPush: f.NoCipherPush,
+	}
+}
+
+// announceInPlace adds to a server in place the parts of its prefixes that the key announce has.
+func announceInPlace(c *Config, a *attachment) {
+	for _, r := range c.Routes {
+		if Covers(a.Routed(), r.Prefix) && !Covers(a.Prefixes, r.Prefix) {
+			a.Prefixes = Outermost(append(a.Prefixes, r.Prefix))
+		}
+	}
+}
