@@ -403,6 +403,14 @@ suites:
     builds: bin/meshd
     run: netns_run ./internal/lab/demo/tutorials -migrate bin/meshd -only "${PART:-}"
 
+  - name: e2e-openvpn-alike
+    tier: heavy
+    help: meshd behaves like the distribution's OpenVPN for SERVERS (40) generated servers from SEED (1) on; root, minutes
+    about: meshd internal/lab/demo/alike README.md
+    needs: ip make-cadir nft openvpn
+    builds: bin/meshd
+    run: netns_run ./internal/lab/demo/alike -meshd bin/meshd -servers "${SERVERS:-40}" -seed "${SEED:-1}"
+
   # ---- Outside programs
 
   - name: e2e-monitoring

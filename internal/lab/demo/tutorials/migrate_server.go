@@ -53,14 +53,15 @@ func followServerMigration(ctx context.Context, r *reader, meshd string) error {
 
 func (m *serverMigration) perform(ctx context.Context) error {
 	var cuts []int
-	for _, text := range []string{"meshd openvpn --import", "revoke dora", "openvpn-client@"} {
+	for _, text := range []string{"meshd openvpn --import", "meshRoutes", "revoke dora", "openvpn-client@"} {
 		cuts = append(cuts, slices.IndexFunc(m.steps, func(s step) bool { return strings.Contains(s.command, text) }))
 	}
 	if cuts[0] < 0 || !slices.IsSorted(cuts) {
-		return errors.New("the guide does not import, revoke and move a branch, in this order")
+		return errors.New("the guide does not import, join, revoke and move a branch, in this order")
 	}
 	const lima = "192.168.40.1"
 	overUDP := slices.DeleteFunc(slices.Clone(vpnClients), func(c vpnClient) bool { return c.tcp })
+	overTCP := slices.DeleteFunc(slices.Clone(vpnClients), func(c vpnClient) bool { return !c.tcp })
 	follow := func(steps []step) func(context.Context) error { return m.followIn(steps, m.anyShell) }
 	return harness.Steps(ctx,
 		m.check("with OpenVPN", vpnClients),
@@ -68,12 +69,14 @@ func (m *serverMigration) perform(ctx context.Context) error {
 		m.check("with meshd beside OpenVPN", overUDP, [3]string{"ben", lima, "10.8.0.8"}, [3]string{"lima", "192.168.20.5", lima}),
 		m.resetLeaks,
 		follow(m.steps[cuts[0]:cuts[1]]),
-		m.check("with meshd", vpnClients, [3]string{"carl", lima, "10.8.1.6"}), // no file has this route
+		m.check("with meshd", vpnClients),
+		follow(m.steps[cuts[1]:cuts[2]]),
+		m.check("with the routes of the mesh", overTCP, [3]string{"carl", lima, "10.8.1.6"}), // no file has this route
 		m.countLeaks,
 		m.kill(serverFlows()), m.check("after kill -9 and a start", vpnClients),
 		m.countLeaks, m.checkUnchanged, m.checkACL, m.check("without the ACL", nil),
-		follow(m.steps[cuts[1]:cuts[2]]), m.checkRevoked,
-		follow(m.steps[cuts[2]:]), m.check("with north as a gateway", nil),
+		follow(m.steps[cuts[2]:cuts[3]]), m.checkRevoked,
+		follow(m.steps[cuts[3]:]), m.check("with north as a gateway", nil),
 		m.countLeaks,
 		func(ctx context.Context) error { return m.systemctl(ctx, false, "meshd") },
 		m.findLeftovers)
