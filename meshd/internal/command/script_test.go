@@ -1,6 +1,10 @@
 package command
 
 import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"net"
@@ -76,9 +80,23 @@ func TestScripts(t *testing.T) {
 			return nil
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
-			"exits": exits, "until": until, "signal": sendSignal,
+			"exits": exits, "until": until, "signal": sendSignal, "selfsigned": selfSigned,
 		},
 	})
+}
+
+// selfSigned writes a certificate and its key: selfsigned CERT KEY.
+func selfSigned(ts *testscript.TestScript, _ bool, args []string) {
+	public, private, err := ed25519.GenerateKey(nil)
+	ts.Check(err)
+	template := &x509.Certificate{NotAfter: time.Now().AddDate(1, 0, 0)}
+	template.Subject.CommonName = args[0]
+	certificate, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
+	ts.Check(err)
+	key, err := x509.MarshalPKCS8PrivateKey(private)
+	ts.Check(err)
+	ts.Check(os.WriteFile(ts.MkAbs(args[0]), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}), 0o600))
+	ts.Check(os.WriteFile(ts.MkAbs(args[1]), pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key}), 0o600))
 }
 
 // concurrentT runs all scripts at once, whatever -parallel is: they spend most of their time waiting for timeouts.

@@ -200,8 +200,9 @@ func (r *reader) readRoutes() {
 		route := overlay.TunnelRoute{Via: gateway, Metric: metric}
 		var err error
 		route.Prefix, err = parseNetwork(o.Args[0], o.arg(1))
-		if via := o.arg(2); via != "" && via != "default" && via != "vpn_gateway" {
-			route.Via, _ = parseAddress4(via)
+		hasGateway := !slices.Contains([]string{"", "default", "vpn_gateway"}, o.arg(2))
+		if hasGateway {
+			route.Via, _ = parseAddress4(o.arg(2))
 		}
 		if o.arg(3) != "default" {
 			route.Metric = r.number(o, 3, metric, 0, maxNumber)
@@ -209,6 +210,8 @@ func (r *reader) readRoutes() {
 		onLink := route.Via.IsValid() && (route.Via == s.Interface.Peer || s.Interface.Addresses[0].Contains(route.Via))
 		switch {
 		case !r.check(o, err):
+		case !hasGateway && !gateway.IsValid():
+			r.warn(o, "the route has no gateway, so OpenVPN skips it too", "add route-gateway")
 		case !onLink && !s.Pool.Subnet.Contains(route.Via):
 			r.refuse(o, "meshd adds only routes through the tunnel", "move the route to the network configuration of the host")
 		case !onLink || route.Prefix != route.Prefix.Masked():

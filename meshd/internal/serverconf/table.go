@@ -48,7 +48,7 @@ var rules = []rule{
 		"connect-timeout dhcp-option dhcp-pre-release dhcp-release dhcp-renew dns-updown foreign-option http-proxy-retry " +
 		"http-proxy-timeout ifconfig-nowarn ip-remote-hint ip-win32 msg-channel pause-exit preresolve register-dns remote-random " +
 		"remote-random-hostname resolv-retry route-delay route-ipv6-gateway route-method route-nopull rport server-poll-timeout " +
-		"service socks-proxy-retry tap-sleep win-sys windows-driver"},
+		"remote-ip-hint service socks-proxy-retry tap-sleep win-sys windows-driver"},
 	{names: "management-client-group management-client-user management-forget-disconnect management-log-cache management-up-down"},
 
 	{names: "management", warning: "meshd has no management interface", fix: "read the status file, or meshd status --json"},
@@ -82,7 +82,7 @@ var rules = []rule{
 	},
 	{
 		names: "compat-names force-tls-key-material-export no-name-remapping opt-verify peer-fingerprint single-session " +
-			"tls-crypt-v2-max-age tls-exit verify-hash",
+			"tls-crypt-v2-max-age tls-exit tls-remote verify-hash",
 		refusal: "meshd lacks this check, and would admit other clients",
 	},
 	{names: "inactive session-timeout", refusal: "meshd does not end a session after a time"},

@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 )
 
@@ -26,7 +27,8 @@ type server struct {
 }
 
 func (s *server) String() string {
-	return fmt.Sprintf("%s\narguments %q, files %q, forwarding %t\n%s", strings.Join(s.lines, "\n"), s.arguments, s.files, s.forwards, s.firewall)
+	return fmt.Sprintf("%s\narguments %q, keys %q, files %q, forwarding %t\n%s",
+		strings.Join(s.lines, "\n"), s.arguments, s.inline, s.files, s.forwards, s.firewall)
 }
 
 type generator struct {
@@ -151,6 +153,10 @@ func (g *generator) addresses() {
 	case kind == 0:
 		g.add(subnet+" nopool", fmt.Sprintf("ifconfig-pool %s.100 %[1]s.199", g.pool))
 	case kind == 1 && !g.net30:
+		if i := slices.IndexFunc(g.lines, func(line string) bool { return strings.HasPrefix(line, "proto tcp") }); i >= 0 {
+			g.lines[i] = "proto tcp-server" // only the option "server" lets OpenVPN guess the role
+		}
+		g.maybe(50, "route-gateway "+g.pool+".2")
 		g.add("mode server\ntls-server", "ifconfig "+g.pool+".1 255.255.255.0", fmt.Sprintf("ifconfig-pool %s.10 %[1]s.99", g.pool),
 			`push "topology subnet"`, `push "route-gateway `+g.pool+`.1"`)
 	default:

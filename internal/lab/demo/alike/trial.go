@@ -70,6 +70,7 @@ func (t *trial) topology() netlab.Topology {
 	hub.Forward = t.server.forwards
 	hub.Firewall = t.server.firewall
 	isp := host("isp", on("wan", "203.0.113.1/24"))
+	isp.Forward = true // a client with redirect-gateway reaches the server through its default gateway
 	isp.Routes = []netlab.Route{{Dst: netip.MustParsePrefix(t.server.pool + ".0/24"), Via: hub.Addr(false)}}
 	nas := host("nas", on("lan", "192.168.10.5/24", "192.168.10.6/24", "fd10::5/64"), "192.168.10.1", "fd10::1")
 	topology := netlab.Topology{Hosts: []netlab.HostSpec{hub, isp, nas}, Nets: []netlab.Net{
@@ -231,6 +232,10 @@ func (t *trial) close(ctx context.Context) {
 	}
 	for _, l := range t.listeners {
 		_ = l.Close()
+	}
+	if t.err != nil && t.running != nil {
+		log := t.running.Log()
+		t.err = fmt.Errorf("%w\nThe log of the server ends with:\n%s", t.err, log[max(0, len(log)-1500):])
 	}
 	if t.err == nil {
 		errStop := t.running.Stop(ctx)
