@@ -66,6 +66,14 @@ func (l *leases) acquire(name string) int {
 	return slot
 }
 
+// nextAddress6 returns the IPv6 address of the slot that acquire would return. It is invalid if there is none.
+func (l *leases) nextAddress6(name string) netip.Addr {
+	if slot := l.choose(name); slot >= 0 {
+		return l.pool.address6(slot)
+	}
+	return netip.Addr{}
+}
+
 func (l *leases) choose(name string) int {
 	oldest := -1
 	for _, slot := range slices.Sorted(maps.Keys(l.bySlot)) {

@@ -3,7 +3,6 @@ package openvpn
 import (
 	"encoding/binary"
 	"math/bits"
-	"net/netip"
 )
 
 // MSSFix is --mssfix. The zero value clamps nothing.
@@ -25,7 +24,7 @@ const (
 )
 
 // mss returns the largest segment size of inner IPv4 packets, or 0 for any. It follows frame_calculate_mssfix of OpenVPN 2.6.
-func (m MSSFix) mss(cfg *Config, a agreement, peer netip.Addr) int {
+func (m MSSFix) mss(cfg *Config, a agreement, overIPv4 bool) int {
 	const packetID, aeadTag = 4, 16
 	if m.Size == 0 {
 		return 0
@@ -36,8 +35,8 @@ func (m MSSFix) mss(cfg *Config, a agreement, peer netip.Addr) int {
 			size -= bytes
 		}
 	}
-	take(m.Outer && peer.Is4(), ipv4Header)
-	take(m.Outer && !peer.Is4(), ipv6Header)
+	take(m.Outer && overIPv4, ipv4Header)
+	take(m.Outer && !overIPv4, ipv6Header)
 	take(m.Outer && cfg.Transport == UDP, udpHeader)
 	take(m.Outer && cfg.Transport != UDP, tcpHeader)
 	take(cfg.Transport != UDP, frameHeaderSize)

@@ -38,7 +38,11 @@ type Replacement struct {
 	// Leases replace ServerConfig.Leases. With FixedLeases, no other name ever gets their addresses.
 	Leases      []Lease
 	FixedLeases bool
-	// IPv4Only ignores clients with an outer IPv6 address.
+	// BorrowAddress6 gives a client with only a fixed IPv4 address the next IPv6 address of the pool, which stays free for
+	// a later client. OpenVPN does so since 2.5 (multi_client_connect_early_setup in multi.c).
+	BorrowAddress6 bool
+	// IPv4Only ignores clients with an outer IPv6 address. Without it, MSSFix counts an IPv6 header for every client, as
+	// OpenVPN does for a socket of both families (get_ip_encap_overhead in mss.c).
 	IPv4Only bool
 	// NoProtocolFlags pushes none of the protocol options that came with OpenVPN 2.6.
 	NoProtocolFlags bool

@@ -57,6 +57,8 @@ type ClientStatus struct {
 	// Address and Address6 are the inner addresses, and Prefixes are those of the ClientConfig.
 	Address, Address6 netip.Addr
 	Prefixes          []netip.Prefix
+	// Routes are the addresses and prefixes that lead to the client. With a Replacement, a later client can take some over.
+	Routes []netip.Prefix
 }
 
 // EventKind says what has happened to a client.

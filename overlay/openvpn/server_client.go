@@ -350,7 +350,7 @@ func (c *client) agree(_ peerInfo, _ *tls.ConnectionState, theirs *keyMessage) (
 	c.protocolOptions = options
 	c.isOpenVPN3 = theirs.announces("IV_VER=3.")
 	if r != nil {
-		c.mss = r.MSSFix.mss(&c.endpoint.cfg, a, c.path().addr.Addr().Unmap())
+		c.mss = r.MSSFix.mss(&c.endpoint.cfg, a, r.IPv4Only)
 	}
 	c.pullsAtOnce = parsePeerInfo(theirs.peerInfo).proto&protoPull != 0
 	return a, c.peerID, err

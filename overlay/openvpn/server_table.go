@@ -113,7 +113,10 @@ func (t *clientTable) assign(c *client, config ClientConfig) error {
 		}
 		a.address = t.cfg.Pool.address(a.slot)
 		a.address6 = cmp.Or(a.address6, t.cfg.Pool.address6(a.slot))
-	} else if t.cfg.Replacement != nil {
+	} else if r := t.cfg.Replacement; r != nil {
+		if r.BorrowAddress6 && !a.address6.IsValid() {
+			a.address6 = t.leases.nextAddress6(name)
+		}
 		t.leases.forget(name)
 	}
 	a.sources = append(hostPrefixes(a.address, a.address6), config.Prefixes...)
@@ -263,8 +266,15 @@ func (t *clientTable) status() ServerStatus {
 		status := c.status()
 		s.Counters.add(status.Counters)
 		if c.connected.Load() && c.forwards.Load() {
+			status.Routes = t.routesOf(c)
 			s.Clients = append(s.Clients, status)
 		}
 	}
 	return s
+}
+
+func (t *clientTable) routesOf(c *client) []netip.Prefix {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	return slices.DeleteFunc(slices.Clone(c.assignment.Load().sources), func(p netip.Prefix) bool { return t.routes[p] != c })
 }

@@ -88,7 +88,7 @@ func (s *server) hostAttachmentLocked() (overlay.Attachment, []overlay.Route) {
 	clients := s.endpoint.Status().Clients
 	here := file.Pool.Subnets()
 	for _, c := range clients {
-		here = append(here, sourcesOf(c)...)
+		here = append(here, c.Routes...)
 	}
 	var routes []overlay.Route
 	for _, p := range s.conf.Prefixes {
@@ -101,17 +101,13 @@ func (s *server) hostAttachmentLocked() (overlay.Attachment, []overlay.Route) {
 	}, routes
 }
 
-func sourcesOf(c openvpn.ClientStatus) []netip.Prefix {
-	return openvpn.ClientConfig{Address: c.Address, Address6: c.Address6, Prefixes: c.Prefixes}.Fixed()
-}
-
 // claimsLocked is certificatesLocked for a server whose files may give one address to several names. A connected client wins.
 func (s *server) claimsLocked(connected []openvpn.ClientStatus) map[string][]netip.Prefix {
 	out := make(map[string][]netip.Prefix)
 	taken := make(map[netip.Prefix]bool)
 	for _, c := range connected {
 		name := serverconf.FileName(c.Name)
-		for _, p := range sourcesOf(c) {
+		for _, p := range c.Routes {
 			out[name] = append(out[name], p)
 			taken[p] = true
 		}

@@ -114,7 +114,7 @@ func (s *server) clientStatusLocked(row Status, c openvpn.ClientStatus) Status {
 	if c.State == openvpn.StateUp {
 		row.State = StateUp
 	}
-	row.Prefixes = sourcesOf(c)
+	row.Prefixes = openvpn.ClientConfig{Address: c.Address, Address6: c.Address6, Prefixes: c.Prefixes}.Fixed()
 	row.setConnection(c.Status)
 	row.add(c.Counters)
 	return row

@@ -226,6 +226,7 @@ func TestVerifyAppliesEachOption(t *testing.T) {
 func TestStatusFileHasThreeVersions(t *testing.T) {
 	dir := t.TempDir()
 	anna := openvpn.ClientStatus{Name: "anna", Address: netip.MustParseAddr("10.8.0.2")}
+	anna.Routes = []netip.Prefix{netip.PrefixFrom(anna.Address, 32)}
 	anna.Peer = netip.MustParseAddrPort("192.0.2.1:5000")
 	write(t, dir, map[string]string{"status.log": strings.Repeat("an older and longer text\n", 100)})
 	for version, want := range map[string]string{

@@ -136,13 +136,9 @@ func (w *statusWriter) realAddress(c openvpn.ClientStatus) string {
 }
 
 // routesOf returns the addresses and the prefixes of a client.
-func routesOf(c openvpn.ClientStatus) []string {
-	routes := []string{c.Address.String()}
-	if c.Address6.IsValid() {
-		routes = append(routes, c.Address6.String())
-	}
-	for _, p := range c.Prefixes {
-		if p.Addr().Is4() && p.IsSingleIP() {
+func routesOf(c openvpn.ClientStatus) (routes []string) {
+	for _, p := range c.Routes {
+		if p.IsSingleIP() && (p.Addr().Is4() || p.Addr() == c.Address6) {
 			routes = append(routes, p.Addr().String())
 		} else {
 			routes = append(routes, p.String())

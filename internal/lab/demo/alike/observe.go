@@ -26,6 +26,8 @@ type observation map[string]string
 const (
 	unreachable = "unreachable"
 	flowPrefix  = "flow "
+	// maxDifferences limits the report about one server.
+	maxDifferences = 5
 	// probeTimeout lets a lost SYN be sent again.
 	probeTimeout = 1500 * time.Millisecond
 )
@@ -70,7 +72,7 @@ func (o observation) diff(now observation) error {
 			errs = append(errs, fmt.Errorf("%s was\n%s\nand is\n%s", what, o[what], now[what]))
 		}
 	}
-	return errors.Join(errs...)
+	return errors.Join(errs[:min(len(errs), maxDifferences)]...)
 }
 
 var (

@@ -88,3 +88,36 @@ func TestACLAppliesToAttachedPeersAndCountsEachLine(t *testing.T) {
 		return line == 7
 	})
 }
+
+func TestHostTunnelGainsNothingFromTheGateway(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	client := newPeer(t, "tun0")
+	sh(t, "ip addr add 10.8.0.1/24 dev tun0; echo 1 > /proc/sys/net/ipv4/conf/tun0/forwarding")
+	client.sh(t, "ip addr add 10.8.0.2/24 dev e0; ip route add default via 10.8.0.1")
+	f, err := Open(Config{Link: "pm0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	for _, tt := range []struct {
+		host      HostTunnel
+		lan, mesh bool
+	}{
+		{HostTunnel{Enabled: true, Isolated: true, Forwards4: true}, true, false},
+		{HostTunnel{Enabled: true, Isolated: true}, false, false},
+		{HostTunnel{Enabled: true, Forwards4: true}, true, true},
+	} {
+		mustApply(t, f, Desired{Attached: []Attached{{Link: "tun0", MTU: 1500, Host: tt.host}}})
+		expect := func(from, to *peer, address string, allowed bool) {
+			if _, _, err := connect(t, from, to, address); (err == nil) != allowed {
+				t.Errorf("%+v, to %s: %v", tt.host, address, err)
+			}
+		}
+		expect(client, lan, "192.168.10.2:22", tt.lan)
+		expect(client, far, "192.168.20.2:22", tt.mesh)
+		expect(far, client, "10.8.0.2:22", tt.mesh)
+	}
+}
