@@ -47,7 +47,8 @@ func (f *crlFile) problem() string {
 		return "the previous CRL stays in effect until meshd restarts: " + f.err.Error()
 	}
 	if list := f.expired(); list != nil {
-		return fmt.Sprintf("the CRL of %q expired on %s and stays in effect; make a new CRL", list.Issuer, list.NextUpdate.Format(time.DateOnly))
+		return fmt.Sprintf("the CRL of %q expired on %s and stays in effect; make a new CRL",
+			list.Issuer, list.NextUpdate.Format(time.DateOnly))
 	}
 	return ""
 }

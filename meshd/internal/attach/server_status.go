@@ -17,7 +17,8 @@ func (s *server) status() []Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	base := Status{
-		Interface: s.device, Mode: ModeClient, Transport: s.conf.Transport.String(), Priority: s.conf.Priority, State: StateDown, Since: s.since,
+		Interface: s.device, Mode: ModeClient, Transport: s.conf.Transport.String(), Priority: s.conf.Priority,
+		State: StateDown, Since: s.since,
 	}
 	pool := s.conf.Server.Pool
 	own := base
@@ -81,7 +82,7 @@ func (s *server) findingsLocked(now openvpn.ServerStatus) (found []overlay.Findi
 		f := overlay.Finding{
 			Check: "openvpn-handshake",
 			Cause: fmt.Sprintf("%d handshakes have begun since %s, and none has succeeded", u.Count, u.Since.Format(time.TimeOnly)),
-			Fix:   "read the log of a client, which names a certificate that the client refuses; meshd events lists the refusals of the server",
+			Fix:   "the log of a client names a certificate that the client refuses; meshd events lists the refusals of the server",
 		}
 		if u.LastError != "" {
 			f.Cause += "; the last failure was with " + u.LastError

@@ -69,7 +69,8 @@ func (s *Status) setCertificates(h conf.CertificateHealth) (fault string) {
 	}
 	if h.Note != "" {
 		s.Findings = append(s.Findings, overlay.Finding{
-			Check: checkCertificate, Note: true, Cause: h.Note, Fix: "none is needed if the peers have that CA; otherwise add it to the file of the CA",
+			Check: checkCertificate, Note: true, Cause: h.Note,
+			Fix: "none is needed if the peers have that CA; otherwise add it to the file of the CA",
 		})
 	}
 	return h.Fault
@@ -78,7 +79,8 @@ func (s *Status) setCertificates(h conf.CertificateHealth) (fault string) {
 const checkCertificate = "openvpn-certificate"
 
 func certificateFinding(cause string) overlay.Finding {
-	return overlay.Finding{Check: checkCertificate, Cause: cause, Fix: "renew it; a new certificate needs meshd reload, and a new CRL does not"}
+	const fix = "renew it; a new certificate needs meshd reload, and a new CRL does not"
+	return overlay.Finding{Check: checkCertificate, Cause: cause, Fix: fix}
 }
 
 // Counters count since the attachment was started. Packets are those inside.

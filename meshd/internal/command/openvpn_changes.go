@@ -77,7 +77,8 @@ func joinEffects(o *conf.OpenVPN, routes []netip.Prefix, attachments []attach.St
 		restarts = "these clients restart for the new routes: " + textfmt.Enumerate(restarting, "and")
 	}
 	return []string{
-		fmt.Sprintf("OpenVPN server %s joins the mesh: it announces %s, and pushes routes for %s", o.Name, joinPrefixes(o.Prefixes), prefixesOrNothing(routes)),
+		fmt.Sprintf("OpenVPN server %s joins the mesh: it announces %s, and pushes routes for %s",
+			o.Name, joinPrefixes(o.Prefixes), prefixesOrNothing(routes)),
 		restarts + `; a client with "user nobody" exits when its routes change, and must be started again`,
 	}
 }

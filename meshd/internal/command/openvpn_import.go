@@ -58,7 +58,8 @@ func (im *serverImport) read(file string) error {
 
 func explainImport(file string, err error) error {
 	if errors.Is(err, vyos.ErrNoServer) {
-		return cli.Hint(fmt.Errorf("%s: %w", file, err), "for a point-to-point tunnel, give the router's configuration to meshd vyos --import")
+		return cli.Hint(fmt.Errorf("%s: %w", file, err),
+			"for a point-to-point tunnel, give the router's configuration to meshd vyos --import")
 	}
 	return cli.Hint(fmt.Errorf("%s: %w", file, err), "see the errors above, or "+serverconf.RunBeside)
 }
@@ -123,7 +124,8 @@ func (im *serverImport) readInPlace(file string) error {
 			fmt.Fprintf(im.notes, "note: %s: the entry has the command line of %s\n", file, instance.Origin)
 		}
 		if !known {
-			fmt.Fprintf(im.notes, "warning: %s: OpenVPN is not installed, so the defaults of %v apply (correct \"version\")\n", file, instance.Source.Version)
+			fmt.Fprintf(im.notes, "warning: %s: OpenVPN is not installed, so the defaults of %v apply (correct \"version\")\n",
+				file, instance.Source.Version)
 		}
 	}
 	return nil
@@ -266,7 +268,8 @@ func (im *serverImport) write(output, addTo string) error {
 	case addTo != "":
 		return addImported(im.notes, addTo, &im.result)
 	case output == "" && len(im.result.Files) > 0:
-		return cli.Hint(fmt.Errorf("the configuration needs the new files %v", im.result.Files), "--add-to FILE or -o FILE writes them beside FILE")
+		return cli.Hint(fmt.Errorf("the configuration needs the new files %v", im.result.Files),
+			"--add-to FILE or -o FILE writes them beside FILE")
 	}
 	return emitImported(im.cmd, output, &im.result)
 }
@@ -276,7 +279,8 @@ func (im *serverImport) conclude(config string) error {
 	path, _ := filepath.Abs(config)
 	for _, e := range im.entries {
 		if len(e.Prefixes) > 0 {
-			fmt.Fprintf(im.notes, "note: %s: the running gateway announces %s, and the key \"prefixes\" keeps that\n", e.Name, joinPrefixes(e.Prefixes))
+			fmt.Fprintf(im.notes, "note: %s: the running gateway announces %s, and the key \"prefixes\" keeps that\n",
+				e.Name, joinPrefixes(e.Prefixes))
 		}
 		var dirs []string
 		if e.Server.File != nil {

@@ -62,7 +62,8 @@ func (p *parser) server(n *yaml.Node, field string) *Server {
 	var dynamic [2]netip.Addr
 	fields := make(map[string]string) // of the clients, by name
 	p.Mapping(n, field, `"subnet:" below it`,
-		yamldoc.Required("subnet", `"config:" with a server.conf, or "subnet:" with the addresses for clients, such as 10.8.0.0/24`, subnet(&s.Pool.Subnet)),
+		yamldoc.Required("subnet", `"config:" with a server.conf, or "subnet:" with the addresses for clients, such as 10.8.0.0/24`,
+			subnet(&s.Pool.Subnet)),
 		yamldoc.Optional("subnet6", subnet(&s.Pool.Subnet6)),
 		yamldoc.Optional("topology", yamldoc.Word(&p.Reader, &topology, "subnet", "net30")),
 		yamldoc.Optional("range", yamldoc.Parsed(&p.Reader, &dynamic, "FIRST-LAST, such as 10.8.0.128-10.8.0.191", parseAddressRange)),

@@ -128,7 +128,8 @@ func (fs *families) addAttachments(attachments []attach.Status, now time.Time) {
 		received = fs.counter("attachment_received_bytes", "Bytes received from an attachment.")
 		sent     = fs.counter("attachment_sent_bytes", "Bytes sent to an attachment.")
 		dropped  = fs.counter("attachment_dropped_packets", "Packets of an attachment that were dropped, by reason.")
-		expiry   = fs.gauge("attachment_certificate_remaining_seconds", "Time until the certificate, a CA or a CRL of an OpenVPN entry expires.")
+		expiry   = fs.gauge("attachment_certificate_remaining_seconds",
+			"Time until the certificate, a CA or a CRL of an OpenVPN entry expires.")
 	)
 	for _, a := range attachments {
 		kind := "openvpn"

@@ -69,7 +69,10 @@ func newStatus() fixed {
 		},
 		Attachments: []attach.Status{
 			{Name: "r30", Mode: "static", State: attach.StateUp, Counters: attach.Counters{RxBytes: 5, TxBytes: 6, Dropped: map[string]uint64{"source": 1}}},
-			{Name: "vpn", Mode: attach.ModeServer, State: attach.StateUp, Expires: map[string]time.Time{"ca": now.Add(time.Hour), "crl": now}},
+			{
+				Name: "vpn", Mode: attach.ModeServer, State: attach.StateUp,
+				Expires: map[string]time.Time{"ca": now.Add(time.Hour), "crl": now},
+			},
 			{Name: "phone", Mode: attach.ModeWireGuard, State: attach.StateConnecting},
 		},
 	}}

@@ -144,7 +144,7 @@ func findProcesses(root, file string) (found []Instance, _ error) {
 			}
 		case namespace != self.link("ns/net"):
 			if p.source(options, filepath.Join(dir, "root"), file).File != "" {
-				elsewhere = fmt.Errorf("%s serves this file in another network namespace, whose routes and firewall meshd would not have", origin)
+				elsewhere = fmt.Errorf("%s serves this file in another network namespace, with other routes and another firewall", origin)
 			}
 		default:
 			source := p.source(options, root, file)

@@ -11,7 +11,9 @@ import (
 )
 
 // unitDirs have the units of the system, in the order of their precedence (systemd.unit(5)).
-var unitDirs = []string{"etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"}
+var unitDirs = []string{
+	"etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system", "lib/systemd/system",
+}
 
 // findUnit returns the zero Instance if no unit starts OpenVPN with the file. It tries a template with the name of the file.
 func findUnit(root, file string) (Instance, error) {

@@ -139,7 +139,9 @@ func framingOf(o Option) (openvpn.Framing, error) {
 	if len(o.Args) == 0 {
 		return openvpn.FramingStub, nil
 	}
-	for _, f := range []openvpn.Framing{openvpn.FramingLZO, openvpn.FramingStub, openvpn.FramingStubV2, openvpn.FramingLZ4, openvpn.FramingLZ4V2} {
+	for _, f := range []openvpn.Framing{
+		openvpn.FramingLZO, openvpn.FramingStub, openvpn.FramingStubV2, openvpn.FramingLZ4, openvpn.FramingLZ4V2,
+	} {
 		if o.Args[0] == f.String() {
 			return f, nil
 		}

@@ -85,13 +85,16 @@ func TestOptionsWithoutEffectChangeNothing(t *testing.T) {
 
 func TestNoAuthenticationIsDropped(t *testing.T) {
 	for _, line := range []string{
-		"plugin pam.so login", "setenv opt plugin x", "auth-user-pass-verify x via-env", "verify-client-cert none", "management-client-auth",
+		"plugin pam.so login", "setenv opt plugin x", "auth-user-pass-verify x via-env", "verify-client-cert none",
 		"tls-verify x", "client-connect x", "tls-crypt-v2-verify x", "verify-x509-name CN=a", "remote-cert-eku x", "peer-fingerprint AA",
-		"x509-username-field emailAddress", "verify-hash AA", "dev tap0", "up x", "ignore-unknown-option plugin\nplugin x",
+		"x509-username-field emailAddress", "verify-hash AA",
+		"management-client-auth", "dev tap0", "up x", "ignore-unknown-option plugin\nplugin x",
 	} {
 		report := parse(t.TempDir(), line)
 		last := strings.Count(base+line, "\n") + 1
-		named := slices.ContainsFunc(report.Refusals, func(e inputerr.Error) bool { return e.Line == last && strings.Contains(e.Fix, RunBeside) })
+		named := slices.ContainsFunc(report.Refusals, func(e inputerr.Error) bool {
+			return e.Line == last && strings.Contains(e.Fix, RunBeside)
+		})
 		if report.Server != nil || !named {
 			t.Errorf("%s: refusals %v", line, report.Refusals)
 		}
@@ -172,7 +175,7 @@ func TestRandomOptionsAreTakenOrRefused(t *testing.T) {
 }
 
 func FuzzInterpret(f *testing.F) {
-	f.Add(base + "server-ipv6 fd08::/64\nroute 10.1.0.0 255.255.0.0\npush \"route 10.2.0.0\"\n<tls-crypt>\nx\n</tls-crypt>\nkeepalive 10 120")
+	f.Add(base + "server-ipv6 fd08::/64\nroute 10.1.0.0 255.255.0.0\npush \"route 10.2.0.0\"\n<tls-crypt>\nx\n</tls-crypt>")
 	f.Fuzz(checkOptions)
 }
 
@@ -269,9 +272,10 @@ func TestFindTakesOptionsOnlyFromTheServer(t *testing.T) {
 	link("proc/self/ns/net", "net:[1]")
 	link("proc/7/ns/net", "net:[1]")
 	write(t, root, map[string]string{
-		"lib/systemd/system/vpn@.service": "WorkingDirectory=" + dir + "\nExecStart=/sbin/openvpn --verb 3 --status %t/%i --config %i.conf\n",
-		"proc/7/cmdline":                  "openvpn\x00--config\x00" + file + "\x00--crl-verify\x00crl.pem\x00",
-		"proc/7/status":                   "CapEff:\t0000000000000000\n",
+		"lib/systemd/system/vpn@.service": "WorkingDirectory=" + dir +
+			"\nExecStart=/sbin/openvpn --verb 3 --status %t/%i --config %i.conf\n",
+		"proc/7/cmdline": "openvpn\x00--config\x00" + file + "\x00--crl-verify\x00crl.pem\x00",
+		"proc/7/status":  "CapEff:\t0000000000000000\n",
 	})
 	expect("vpn@hub.service[status /run/hub] []") // any user can start such a process
 	write(t, root, map[string]string{"proc/7/fdinfo/4": "iff:\ttun3\n"})

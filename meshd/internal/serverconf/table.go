@@ -25,9 +25,9 @@ var rules = []rule{
 	{supported: true, least: 1, names: "auth ca cd cert chroot cipher client-config-dir compat-mode config crl-verify data-ciphers " +
 		"data-ciphers-fallback dev dev-node dev-type extra-certs fragment group hand-window ifconfig-ipv6 ifconfig-ipv6-pool " +
 		"ifconfig-pool-persist ignore-unknown-option key key-direction key-method keysize local lport max-clients mode ncp-ciphers " +
-		"ns-cert-type ping ping-exit ping-restart port proto push remote-cert-eku remote-cert-tls reneg-sec route route-gateway route-ipv6 " +
-		"route-metric server-ipv6 status status-version tls-auth tls-cert-profile tls-cipher tls-crypt tls-crypt-v2 tls-version-max " +
-		"tls-version-min topology tun-mtu tun-mtu-extra user verify-client-cert verify-x509-name x509-username-field"},
+		"ns-cert-type ping ping-exit ping-restart port proto push remote-cert-eku remote-cert-tls reneg-sec route " +
+		"route-gateway route-ipv6 route-metric server-ipv6 status status-version tls-auth tls-cert-profile tls-cipher tls-crypt " +
+		"tls-crypt-v2 tls-version-max tls-version-min topology tun-mtu tun-mtu-extra user verify-client-cert verify-x509-name x509-username-field"},
 	{supported: true, least: 2, names: "ifconfig ifconfig-pool keepalive server"},
 
 	// The process and its log.

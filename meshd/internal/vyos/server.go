@@ -127,7 +127,8 @@ func (s *server) option(o setting) {
 	case !s.isPrintable(o):
 		return
 	case o.name == "config" || o.name == "client-config-dir" || o.name == "crl-verify" && len(o.args) > 1:
-		s.refuse(o, "the files are on the router and may restrict clients", "copy them together with the generated server.conf, and import that file")
+		s.refuse(o, "the files are on the router and may restrict clients",
+			"copy them together with the generated server.conf, and import that file")
 		return
 	case slices.Contains([]string{"cd", "chroot", "user", "group", "dh", "status", "status-version"}, o.name):
 		s.pass(o)

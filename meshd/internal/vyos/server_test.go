@@ -60,16 +60,19 @@ func TestServersAreImportedInAnyOrderOfLines(t *testing.T) {
 func TestServerImportDropsNoAuthentication(t *testing.T) {
 	commands := []string{"server mfa totp digits 6", "tls peer-fingerprint AA"}
 	for _, line := range []string{
-		"plugin pam.so login", "setenv opt plugin x", "auth-user-pass-verify x via-env", "verify-client-cert none", "management-client-auth",
+		"plugin pam.so login", "setenv opt plugin x", "auth-user-pass-verify x via-env", "verify-client-cert none",
 		"tls-verify x", "client-connect x", "tls-crypt-v2-verify x", "verify-x509-name CN=a", "remote-cert-eku x", "peer-fingerprint AA",
-		"x509-username-field emailAddress", "verify-hash AA", "config more.conf", "crl-verify revoked dir", "dev-type tap", "up x",
+		"x509-username-field emailAddress", "verify-hash AA",
+		"management-client-auth", "config more.conf", "crl-verify revoked dir", "dev-type tap", "up x",
 	} {
 		commands = append(commands, "openvpn-option '"+line+"'")
 	}
 	last := strings.Count(serverCommands, "\n") + 1
 	for _, command := range commands {
 		im, err := ImportServers(serverCommands+"set interfaces openvpn vtun1 "+command, ImportOptions{})
-		named := slices.ContainsFunc(im.Refusals, func(w inputerr.Error) bool { return w.Line == last && !strings.Contains(w.Fix, "remove the line") })
+		named := slices.ContainsFunc(im.Refusals, func(w inputerr.Error) bool {
+			return w.Line == last && !strings.Contains(w.Fix, "remove the line")
+		})
 		if !errors.Is(err, ErrServerRefused) || im.Files != nil || !named {
 			t.Errorf("%s: error %v, refusals %v", command, err, im.Refusals)
 		}

@@ -50,7 +50,8 @@ func run(ctx context.Context, out io.Writer) error {
 		for _, t := range batch {
 			leftovers = append(leftovers, t.leftovers...)
 			if t.err == nil {
-				fmt.Fprintf(out, "seed %d: identical in %d observations, with %d flows that pass\n", t.server.seed, len(t.before), t.passing())
+				fmt.Fprintf(out, "seed %d: identical in %d observations, with %d flows that pass\n",
+					t.server.seed, len(t.before), t.passing())
 				continue
 			}
 			different++

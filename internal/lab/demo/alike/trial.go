@@ -141,7 +141,8 @@ func (t *trial) startOpenVPN(ctx context.Context) (err error) {
 }
 
 func (t *trial) startClient(ctx context.Context, host, name string) (err error) {
-	lines := append([]string{"client", "dev tun", "nobind", "persist-key", "persist-tun", "connect-retry 1 1", "verb 3"}, t.server.client...)
+	lines := []string{"client", "dev tun", "nobind", "persist-key", "persist-tun", "connect-retry 1 1", "verb 3"}
+	lines = append(lines, t.server.client...)
 	if name == "anna" {
 		lines = slices.Concat(lines, t.server.anna, []string{"user nobody"})
 	}

@@ -154,7 +154,8 @@ func withdrawnChains(link string, d Desired) []chainRules {
 	for _, p := range withdrawn {
 		c.rules = append(c.rules, slices.Concat(matchAddress(p, source), countAndDrop()))
 	}
-	return []chainRules{c, {baseChain("withdrawn-hook", nftables.ChainHookPostrouting, afterAll), onEach(attached, matchOutput, goTo(c.chain.Name))}}
+	hook := baseChain("withdrawn-hook", nftables.ChainHookPostrouting, afterAll)
+	return []chainRules{c, {hook, onEach(attached, matchOutput, goTo(c.chain.Name))}}
 }
 
 // restrictTo returns a chain that drops a packet unless the packet leaves through one of the links, goes to one of
