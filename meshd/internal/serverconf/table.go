@@ -27,7 +27,8 @@ var rules = []rule{
 		"ifconfig-pool-persist ignore-unknown-option key key-direction key-method keysize local lport max-clients mode ncp-ciphers " +
 		"ns-cert-type ping ping-exit ping-restart port proto push remote-cert-eku remote-cert-tls reneg-sec route " +
 		"route-gateway route-ipv6 route-metric server-ipv6 status status-version tls-auth tls-cert-profile tls-cipher tls-crypt " +
-		"tls-crypt-v2 tls-version-max tls-version-min topology tun-mtu tun-mtu-extra user verify-client-cert verify-x509-name x509-username-field"},
+		"tls-crypt-v2 tls-version-max tls-version-min topology tun-mtu tun-mtu-extra user " +
+		"verify-client-cert verify-x509-name x509-username-field"},
 	{supported: true, least: 2, names: "ifconfig ifconfig-pool keepalive server"},
 
 	// The process and its log.
