@@ -177,10 +177,15 @@ func (g *generator) addresses() {
 
 // fixed returns the option for an address that ends in a number, which is the second host of a /30.
 func (g *generator) fixed(number int) string {
-	if g.net30 {
-		return fmt.Sprintf("ifconfig-push %s.%d %[1]s.%[3]d\n", g.pool, number, number-1)
+	var ipv6 string
+	// Such a client would get the first IPv6 address that the pool file lacks, which a restart of OpenVPN changes too.
+	if _, persists := g.files["ipp.txt"]; persists && g.ipv6 {
+		ipv6 = fmt.Sprintf("ifconfig-ipv6-push fd08::%d/112\n", number)
 	}
-	return fmt.Sprintf("ifconfig-push %s.%d 255.255.255.0\n", g.pool, number)
+	if g.net30 {
+		return fmt.Sprintf("ifconfig-push %s.%d %[1]s.%[3]d\n", g.pool, number, number-1) + ipv6
+	}
+	return fmt.Sprintf("ifconfig-push %s.%d 255.255.255.0\n", g.pool, number) + ipv6
 }
 
 func (g *generator) clientFiles() {
