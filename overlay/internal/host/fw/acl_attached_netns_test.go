@@ -102,6 +102,7 @@ func TestHostTunnelGainsNothingFromTheGateway(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
+	announced := []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24"), netip.MustParsePrefix("10.0.0.0/8")}
 	for _, tt := range []struct {
 		host      HostTunnel
 		lan, mesh bool
@@ -110,7 +111,7 @@ func TestHostTunnelGainsNothingFromTheGateway(t *testing.T) {
 		{HostTunnel{Enabled: true, Isolated: true}, false, false},
 		{HostTunnel{Enabled: true, Forwards4: true}, true, true},
 	} {
-		mustApply(t, f, Desired{Attached: []Attached{{Link: "tun0", MTU: 1500, Host: tt.host}}})
+		mustApply(t, f, Desired{Restrict: true, Prefixes: announced, Attached: []Attached{{Link: "tun0", MTU: 1500, Host: tt.host}}})
 		expect := func(from, to *peer, address string, allowed bool) {
 			if _, _, err := connect(t, from, to, address); (err == nil) != allowed {
 				t.Errorf("%+v, to %s: %v", tt.host, address, err)

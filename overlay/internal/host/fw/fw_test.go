@@ -31,7 +31,8 @@ func TestDesiredIsChecked(t *testing.T) {
 	if err := good.validate(); err != nil {
 		t.Error(err)
 	}
-	bad := Desired{MTU: 100, Attached: []Attached{{"ov-a", 500}, {"ov$a", 1500}}, Prefixes: []netip.Prefix{{}, netip.MustParsePrefix("10.0.0.1/8"), netip.MustParsePrefix("::ffff:10.0.0.0/104")}}
+	bad := Desired{MTU: 100, Attached: []Attached{{Link: "ov-a", MTU: 500}, {Link: "ov$a", MTU: 1500}},
+		Prefixes: []netip.Prefix{{}, netip.MustParsePrefix("10.0.0.1/8"), netip.MustParsePrefix("::ffff:10.0.0.0/104")}}
 	err := bad.validate()
 	if err == nil {
 		t.Fatal("accepted")
@@ -49,7 +50,8 @@ func TestCommentTellsDesiredStatesApart(t *testing.T) {
 	for _, d := range []Desired{
 		{}, {MTU: 1420}, {MTU: 1400}, {Restrict: true}, {Restrict: true, MTU: 1420},
 		{Restrict: true, Prefixes: []netip.Prefix{p("10.0.0.0/8")}}, {Restrict: true, Prefixes: []netip.Prefix{p("10.0.0.0/9")}},
-		{Attached: []Attached{{"ov-a", 1500}}}, {Attached: []Attached{{"ov-b", 1500}}}, {Attached: []Attached{{"ov-a", 1400}}},
+		{Attached: []Attached{{Link: "ov-a", MTU: 1500}}}, {Attached: []Attached{{Link: "ov-b", MTU: 1500}}},
+		{Attached: []Attached{{Link: "ov-a", MTU: 1400}}},
 	} {
 		c := comment(d.digest(), 1, 4)
 		if other, ok := seen[c]; ok {
