@@ -87,6 +87,8 @@ func (a Attachment) model() site.Attachment {
 // gateway announces, and nowhere else. What the host refuses shows as a warning
 // in Status. The interfaces themselves stay; Close takes all the rest away.
 // Returns ErrUnsupported without DeviceTUN, and ErrClosed.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetAttachments(list []Attachment) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
@@ -100,6 +102,8 @@ func (m *Mesh) Unfiltered(a, b netip.Addr) bool { return m.reconciler.Unfiltered
 
 // TakesFrom reports whether a part of a network is behind the attached prefix p, so that the network is not announced by
 // default. A single address takes nothing: the network around it stays where it is.
+//
+// Deprecated: Only meshd needs this function. It keeps working.
 func TakesFrom(p, network netip.Prefix) bool {
 	return p.Overlaps(network) && (!p.IsSingleIP() || p == network)
 }
@@ -110,6 +114,8 @@ func (c Config) behindAttachment(network netip.Prefix) bool {
 }
 
 // SetAttachedPrefixes replaces Config.AttachedPrefixes. It returns an error for a prefix with host bits, and ErrClosed.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetAttachedPrefixes(prefixes []netip.Prefix) error {
 	if err := cmp.Or(loop.Closed(m.stopped), validateAttachedPrefixes(prefixes)); err != nil {
 		return err
@@ -121,10 +127,14 @@ func (m *Mesh) SetAttachedPrefixes(prefixes []netip.Prefix) error {
 // KnownPrefixes returns what an attached peer must route to this gateway, ascending: the prefixes that this site and the
 // other sites announce, also while their gateways do not answer, and those of their attached peers. The list omits
 // prefixes that this gateway refuses, and its own attached prefixes.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) KnownPrefixes() []netip.Prefix { return m.reconciler.Known() }
 
 // AttachedElsewhere returns the prefixes of the peers that are attached to the other gateways of this site. The value is
 // true if the peer is connected to a gateway that answers.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) AttachedElsewhere() map[netip.Prefix]bool {
 	out := make(map[netip.Prefix]bool)
 	for _, other := range m.reconciler.Site().Others {

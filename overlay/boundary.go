@@ -27,9 +27,13 @@ type Import struct {
 }
 
 // SetAccept replaces the import filter: it sets Config.Accept and empties Config.Imports.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetAccept(accept []netip.Prefix) error { return m.SetImports(allImports(accept, nil)) }
 
 // SetImports replaces the import filter: it sets Config.Imports and empties Config.Accept.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetImports(imports []Import) error {
 	if err := cmp.Or(loop.Closed(m.stopped), checkImports(imports)); err != nil {
 		return err
@@ -41,6 +45,8 @@ func (m *Mesh) SetImports(imports []Import) error {
 
 // InitialGrants returns the granted prefixes that this gateway already had at its start; with Config.Strict, at its first
 // start with Config.Strict. A strict gateway announces other grants only if Config.Routes or SetRoutes lists them.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) InitialGrants() []netip.Prefix { return m.publisher.InitialGrants() }
 
 func allImports(accept []netip.Prefix, imports []Import) []Import {

@@ -4,12 +4,11 @@ import (
 	"context"
 	"math"
 	"net/netip"
-	"slices"
-	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/teardown"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // ErrUndelivered says that a peer did not acknowledge what was written to a TCP connection before it was closed.
@@ -39,25 +38,30 @@ func (m *Mesh) drainUntil(ctx context.Context, stall time.Duration) error {
 	return stack.Shutdown(ctx, stall)
 }
 
-// probeConnections ends the program's connections that a gateway has lost in a restart.
-func (m *Mesh) probeConnections(id GatewayID) {
-	r, known := m.registry.Get(id)
-	if stack := m.device.Netstack(); stack != nil && known {
-		stack.Probe(r.HasAddress)
+// buildTeardown builds the component that ends the connections of members whose run has ended.
+func (m *Mesh) buildTeardown() {
+	cfg := teardown.Config{
+		Self:       m.self,
+		Report:     m.report,
+		Registry:   m.registry,
+		Peers:      m.peers,
+		Prober:     m.prober,
+		API:        m.api,
+		Leaves:     m.leaves,
+		Forwards:   m.host.Managed(),
+		PortClosed: m.portClosed,
 	}
+	if stack := m.device.Netstack(); stack != nil {
+		cfg.Connections = stack
+	} else if cfg.Forwards {
+		m.hostConnections = router.NewConnections(m.cfg.Interface, m.report)
+		cfg.Connections = m.hostConnections
+	}
+	m.teardown = teardown.New(cfg)
 }
 
-// resetOrphans ends the program's connections to addresses that no member has any more. Those to a LAN with
-// another gateway stay.
-func (m *Mesh) resetOrphans() {
-	stack := m.device.Netstack()
-	if stack == nil {
-		return
-	}
-	members := sync.OnceValue(m.registry.Members)
-	stack.Reset(func(addr netip.Addr) bool {
-		return !slices.Contains(stack.Addresses(), addr) && !m.usesExit(addr) && !slices.ContainsFunc(members(), func(r *record.Record) bool {
-			return r.Overlay == addr || !m.self.Block.Contains(addr) && r.HasAddress(addr)
-		})
-	})
+// portClosed uses a socket of the host, which neither a virtual underlay nor the bypass routes know.
+func (m *Mesh) portClosed(ctx context.Context, endpoint netip.AddrPort) bool {
+	entersMesh := m.host.Managed() && m.discovery.InsideMesh(endpoint.Addr())
+	return m.cfg.ListenPacket == nil && !entersMesh && teardown.PortClosed(ctx, endpoint)
 }

@@ -51,6 +51,8 @@ type Listener struct {
 }
 
 // DiagnoseListeners returns the firewall rules of this host that close the ports of listeners. It needs DeviceTUN.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) DiagnoseListeners(listeners []Listener) []Finding {
 	if !m.host.Managed() {
 		return nil

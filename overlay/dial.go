@@ -48,7 +48,7 @@ const synTimeout = time.Second
 func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	stack, err := m.stack()
 	if err != nil {
-		return nil, err
+		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
 	host, port, err := net.SplitHostPort(address)
 	if err != nil || host == "" {
@@ -197,7 +197,7 @@ func isTimeout(err error) bool {
 func (m *Mesh) Listen(network, address string) (net.Listener, error) {
 	stack, err := m.stack()
 	if err != nil {
-		return nil, err
+		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	}
 	return stack.Listen(network, m.withoutOwnName(address))
 }
@@ -206,7 +206,7 @@ func (m *Mesh) Listen(network, address string) (net.Listener, error) {
 func (m *Mesh) ListenPacket(network, address string) (net.PacketConn, error) {
 	stack, err := m.stack()
 	if err != nil {
-		return nil, err
+		return nil, &net.OpError{Op: "listen", Net: network, Err: err}
 	}
 	return stack.ListenPacket(network, m.withoutOwnName(address))
 }

@@ -34,18 +34,8 @@
 //
 // # Names that exist for meshd
 //
-// These names and their types serve the daemon. They keep working, but other programs can skip them, and the package
-// gains no more of them:
-//
-//   - Restarts and the host: [Cleanup], [DescribeHost], [RestoreKillSwitch], [Mesh.CloseForTakeover], [Mesh.CloseToRestart].
-//   - Attached routers: [TakesFrom], [Mesh.AttachedElsewhere], [Mesh.KnownPrefixes], [Mesh.SetAttachedPrefixes],
-//     [Mesh.SetAttachments], [Mesh.Shape].
-//   - Checking and reloading meshd.yaml: [CheckACL], [CheckDomain], [ParseHostPort], [PolicyBoundaries],
-//     [Mesh.CheckLANRoutes], [Mesh.CheckShaping], [Mesh.InitialGrants], [Mesh.LANRoutes], [Mesh.SetAccept],
-//     [Mesh.SetAcknowledged], [Mesh.SetImports], [Mesh.SetLANRoutes], [Mesh.SetSNAT].
-//   - Its commands: [Existing], [Joined], [Mesh.AllFindings], [Mesh.Carrier], [Mesh.DiagnoseListeners], [Mesh.Matrix],
-//     [Mesh.MatrixHosts], [Mesh.MatrixRow], [Mesh.PeerFindings], [Mesh.ShareFindings].
-//   - Its proxy: [Mesh.Destinations], [Mesh.ProxyLAN].
+// The functions and methods that only the daemon needs are marked as deprecated, so that the documentation folds them.
+// They keep working, as every released name does. The package gains no more of them.
 //
 // # Trust
 //

@@ -84,7 +84,15 @@ type OverlapError struct {
 func (e *OverlapError) Error() string { return (*ca.OverlapError)(e).Error() }
 
 // SettingsError says that forwarding is off on this host and cannot be switched
-// on from here, as in most containers. It names the sysctls to set outside.
+// on from here, as in most containers. It names the sysctls to set outside:
+//
+//	type SettingsError struct {
+//		Settings []string // as for sysctl(8): name=value
+//		Err      error    // why they cannot be set here
+//	}
+//
+//	func (e *SettingsError) Error() string // names all settings
+//	func (e *SettingsError) Unwrap() error // returns Err
 type SettingsError = hostnet.SettingsError
 
 // publicError replaces the internal forms of GrantError and OverlapError, which come alone or within errors.Join.

@@ -87,6 +87,8 @@ func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (Jo
 // Joined describes the gateway in a store if it has joined with this ticket and knows of no revocation of itself. It
 // changes nothing and takes no lock, so the gateway may be running. Call it before Join to make a join with any
 // ticket repeatable.
+//
+// Deprecated: Only meshd needs this function. It keeps working.
 func Joined(store Store, ticket Ticket) (JoinResult, bool) {
 	r, ok := enrol.Joined(store, ticket.t, time.Now)
 	return JoinResult(r), ok
@@ -94,6 +96,8 @@ func Joined(store Store, ticket Ticket) (JoinResult, bool) {
 
 // Existing describes the gateway in a store, however it was made. The gateway may be running. A store that cannot be
 // read counts as empty.
+//
+// Deprecated: Only meshd needs this function. It keeps working.
 func Existing(store Store) (JoinResult, bool) {
 	r, ok := enrol.Existing(store)
 	return JoinResult(r), ok

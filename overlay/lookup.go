@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
@@ -64,6 +65,7 @@ type query struct {
 
 // resolve waits until an address of a host is reachable, and returns all that are, in the order for a dial.
 func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
+	m.awaitExpiry(ctx)
 	if err := m.closed(); err != nil {
 		return nil, err
 	}
@@ -90,15 +92,22 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 			events = m.Watch(watching)
 			continue // a change may have come before that
 		}
+		pause := dialRecheck
+		if q.limited { // events must not shift the time at which a dial fails
+			pause = min(pause, patience-time.Since(began))
+		}
 		select {
 		case <-ctx.Done():
 			return nil, m.unresolved(q.host, found, ctx.Err())
+		case <-m.stopped:
+			return nil, m.closed()
 		case _, open := <-events:
 			if !open { // the mesh ends
 				<-m.stopped
 				return nil, m.closed()
 			}
-		case <-time.After(dialRecheck):
+			m.settle()
+		case <-time.After(pause):
 		}
 	}
 }
@@ -173,7 +182,7 @@ func (m *Mesh) worthTrying(r *record.Record, tried []netip.Addr) bool {
 func (m *Mesh) published(ctx context.Context, name string, spread bool) ([]netip.Addr, error) {
 	addrs, err := m.names.Lookup(ctx, name)
 	if spread {
-		shuffle(addrs)
+		shuffle(m.hooks, addrs)
 	}
 	ipv4 := slices.ContainsFunc(m.Routes(), func(r Route) bool { return r.Prefix.Addr().Is4() })
 	return slices.Concat(ofFamily(addrs, ipv4), ofFamily(addrs, !ipv4)), err
@@ -195,7 +204,7 @@ func (m *Mesh) addressesOf(gateways []*record.Record, spread bool) (addrs []neti
 		}
 	}
 	if spread {
-		shuffle(standalone)
+		shuffle(m.hooks, standalone)
 	}
 	for _, r := range slices.Concat(routers, standalone) {
 		addrs = append(addrs, r.Overlay)
@@ -230,8 +239,12 @@ func ofFamily(addrs []netip.Addr, ipv4 bool) []netip.Addr {
 	return slices.DeleteFunc(slices.Clone(addrs), func(a netip.Addr) bool { return a.Is4() != ipv4 })
 }
 
-func shuffle[T any](list []T) {
-	rand.Shuffle(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+func shuffle[T any](hooks *simhook.Hooks, list []T) {
+	permute := hooks.Shuffle
+	if permute == nil {
+		permute = rand.Shuffle
+	}
+	permute(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
 }
 
 // Addrs returns the overlay address of this gateway, followed by the other addresses of its network stack.

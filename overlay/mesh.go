@@ -34,6 +34,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/replicas"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/replicate"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/shaping"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/teardown"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/connsync"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/discovery"
@@ -87,6 +88,7 @@ type Mesh struct {
 	broadcaster *replicate.Broadcaster
 	leaves      *leaves.Service
 	replicas    *replicas.Failover
+	teardown    *teardown.Service
 	unrouted    leaves.Unrouted
 	reconciler  *reconcile.Reconciler
 	acl         *acl.Service
@@ -102,6 +104,9 @@ type Mesh struct {
 	overview    *overview.Service
 	diagnose    *diagnose.Service
 
+	hostConnections *router.Connections // nil without a TUN device
+	certificateDue  loop.Trigger        // wakes upkeep
+
 	stop      context.CancelFunc
 	restarts  atomic.Bool // the host keeps the unreachable routes for the next run
 	handOver  sync.Once
@@ -109,15 +114,24 @@ type Mesh struct {
 	fds       *fdset.Set    // the descriptors for that; nil without a TUN device
 	overloads atomic.Uint64 // of the UDP port, for the netstack
 	unlock    func() error
+	ending    sync.Once
+	finished  chan struct{} // closed when the goroutines have ended too, which is later only in a simulated crash
 	stopped   chan struct{} // closed when the mesh has ended
 	err       error         // valid once stopped is closed
 }
 
-// GatewayID identifies a gateway within its mesh: a hash of its identity key. Its
-// String method gives 32 hex digits.
+// GatewayID identifies a gateway within its mesh: a hash of its identity key. It is a comparable array of 16 bytes:
+//
+//	func (id GatewayID) String() string              // 32 hex digits
+//	func (id GatewayID) Short() string               // the first ten of them
+//	func (id GatewayID) IsZero() bool                // id names no gateway
+//	func (id GatewayID) Compare(other GatewayID) int // orders IDs by their bytes
 type GatewayID = trust.GatewayID
 
-// MeshID identifies a mesh: the hash of its genesis.
+// MeshID identifies a mesh: the hash of its genesis. It is a comparable array of 32 bytes:
+//
+//	func (id MeshID) String() string // 64 hex digits
+//	func (id MeshID) Short() string  // the first ten of them
 type MeshID = trust.MeshID
 
 // Close stops the gateway, waits for its goroutines and restores the host.
@@ -129,7 +143,7 @@ func (m *Mesh) Close() error {
 	undelivered := m.drain()
 	m.handOver.Do(func() { m.connsync.HandOver(context.Background()) })
 	m.stop()
-	<-m.stopped
+	<-m.finished
 	return cmp.Or(m.err, undelivered)
 }
 
@@ -139,6 +153,8 @@ func (m *Mesh) Close() error {
 // everything else is restored. A reboot ends that too, and so does Close of the
 // next run. A mesh that ends because of an error leaves the host in the same
 // state. Without DeviceTUN it is Close.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CloseToRestart() error {
 	m.restarts.Store(true)
 	return m.Close()
@@ -181,6 +197,8 @@ func (m *Mesh) start() {
 		{"state repair", m.repairState},
 		{"leaves", m.leaves.Run},
 		{"replica failover", m.replicas.Run},
+		{"teardown", m.teardown.Run},
+		{"host connections", m.hostConnections.Run},
 		{"dns", m.discovery.RunDNS},
 		{"dns forwarding", m.names.RunPipelines},
 		{"dns checks", m.names.RunChecks},
@@ -257,8 +275,16 @@ func (m *Mesh) finish(cause error) {
 	}
 	errs = append(errs, m.closeDataPath(cause == nil && m.successor.Load()), m.unlock())
 	m.report.Close()
-	m.err = errors.Join(errs...)
-	close(m.stopped)
+	m.end(errors.Join(errs...))
+	close(m.finished)
+}
+
+// end wakes Wait. The first cause stays.
+func (m *Mesh) end(cause error) {
+	m.ending.Do(func() {
+		m.err = cause
+		close(m.stopped)
+	})
 }
 
 // closeDataPath closes device, host and port. For a takeover it leaves them in the kernel.

@@ -51,15 +51,17 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 
 func newMesh(ctx context.Context, cfg Config) *Mesh {
 	m := &Mesh{
-		cfg:     cfg,
-		hooks:   simhook.FromContext(ctx),
-		started: cfg.Now(),
-		stopped: make(chan struct{}),
-		lans:    new(router.LANs),
+		cfg:      cfg,
+		hooks:    simhook.FromContext(ctx),
+		started:  cfg.Now(),
+		stopped:  make(chan struct{}),
+		finished: make(chan struct{}),
+		lans:     new(router.LANs),
 	}
 	m.trust = Trust{m}
 	m.unrouted = leaves.NewUnrouted()
 	m.hostChanged = loop.NewTrigger()
+	m.certificateDue = loop.NewTrigger()
 	_, _ = rand.Read(m.boot[:]) // never fails (crypto/rand)
 	return m
 }

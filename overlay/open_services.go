@@ -35,6 +35,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	m.buildDiscovery(e)
 	m.buildAnnouncement(e, last)
 	m.buildReplication(e)
+	m.buildTeardown()
 	m.buildControlLoop(e)
 	m.buildConnSync()
 	m.buildDNS()
@@ -77,7 +78,6 @@ func (m *Mesh) buildDiscovery(e events) {
 
 // buildAnnouncement builds the publisher of this gateway's record, and the failover between the gateways of the site.
 func (m *Mesh) buildAnnouncement(e events, last lastRun) {
-	_, preshares := m.device.(wgdev.Presharer)
 	m.publisher = announce.New(announce.Config{
 		Self:        m.self,
 		Report:      m.report,
@@ -89,7 +89,7 @@ func (m *Mesh) buildAnnouncement(e events, last lastRun) {
 		Listener:    e,
 		Routes:      recordRoutes(m.cfg.Routes),
 		Relay:       m.cfg.Relaying.limits(),
-		Preshares:   preshares,
+		Preshares:   m.presharer() != nil,
 		Software:    m.cfg.Software,
 		Metered:     m.cfg.Metered,
 		CarriesData: m.cfg.Device != DeviceNone || m.hooks.Device != nil,
@@ -208,6 +208,7 @@ func (m *Mesh) buildControlLoop(e events) {
 		OfferExit:        m.cfg.OfferExit,
 		ExitNodes:        m.cfg.exitNodes(),
 		ExitNetworks:     slices.Clone(m.cfg.ExitNetworks),
+		Debounce:         m.hooks.Debounce,
 	})
 	m.acl = acl.New(acl.Config{
 		Self:       m.self,
@@ -271,14 +272,13 @@ func (m *Mesh) buildDNS() {
 
 // buildSessionServices builds the preshared-key exchange, the shaper and the health check of WireGuard sessions.
 func (m *Mesh) buildSessionServices() {
-	presharer, _ := m.device.(wgdev.Presharer) // nil if the device has no preshared keys
 	m.psk = psk.New(psk.Config{
 		Self:     m.self,
 		Report:   m.report,
 		Registry: m.registry,
 		Peers:    m.peers,
 		API:      m.api,
-		Device:   presharer,
+		Device:   m.presharer(),
 	})
 	m.shaping = shaping.New(shaping.Config{
 		Report:   m.report,
@@ -295,6 +295,15 @@ func (m *Mesh) buildSessionServices() {
 		Prober:   m.prober,
 		Keys:     m.psk,
 	})
+}
+
+// presharer returns nil if the device has no preshared keys.
+func (m *Mesh) presharer() wgdev.Presharer {
+	if m.hooks.NoPresharedKeys {
+		return nil
+	}
+	presharer, _ := m.device.(wgdev.Presharer)
+	return presharer
 }
 
 // buildMeasurement builds the WAN emulation and the measurements.

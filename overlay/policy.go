@@ -113,6 +113,8 @@ func (t *Trust) PolicyHits() ([]RuleHits, error) {
 }
 
 // CheckACL returns the first syntax error in rules for Config.ACL.
+//
+// Deprecated: Only meshd needs this function. It keeps working.
 func CheckACL(rules []string) error {
 	_, err := policy.ParseLocal("", rules)
 	return err
@@ -181,6 +183,8 @@ func (t *Trust) TryPolicy(file, text string, f Flow) (Verdict, error) {
 
 // PolicyBoundaries returns the addresses at which the verdict of an ACL may change: the first of each prefix that a
 // rule or one of routes names, and the first after it. A text with syntax errors has none of its own.
+//
+// Deprecated: Only meshd needs this function. It keeps working.
 func PolicyBoundaries(text string, routes ...netip.Prefix) (boundaries []netip.Addr) {
 	rules, _ := policy.Parse("", text) // CheckPolicy and TryPolicy report them
 	prefixes := slices.Clone(routes)

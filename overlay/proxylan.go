@@ -16,6 +16,8 @@ import (
 //
 // stop ends it and resets its connections; so does Close. One can run at a time. It needs DeviceNetstack, else it
 // returns ErrUnsupported.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, network, address string) (net.Conn, error)) (stop func(), err error) {
 	stack, err := m.stack()
 	if err != nil {

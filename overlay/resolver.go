@@ -64,6 +64,8 @@ type Destinations struct {
 }
 
 // Destinations includes the members that are down, and on a leaf the gateways with which it has no session.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Destinations() Destinations {
 	want := m.reconciler.Desired()
 	d := Destinations{

@@ -40,6 +40,8 @@ func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
 // best live gateway of this site, as the other sites choose it. This gateway does not count as
 // active while no gateway of another site answers here, nor for some seconds after a start that
 // follows a crash. Empty for other prefixes.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Carrier(prefix netip.Prefix) string { return m.site.Active(prefix) }
 
 // SetDrained fails all prefixes of this gateway over to the other gateways of its site, or undoes
@@ -111,6 +113,8 @@ type LANRoute struct {
 // joined: a next hop that it is in no network with, a prefix that it has or
 // routes elsewhere itself. Nothing changes. Returns ErrUnsupported without
 // DeviceTUN unless there are none, and ErrClosed.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
@@ -123,6 +127,8 @@ func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
 // *GrantError. The host follows within a second, and repairs what others change;
 // what it refuses shows as a warning in Status. Close takes the routes away.
 // Returns ErrUnsupported without DeviceTUN unless there are none, and ErrClosed.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetLANRoutes(routes []LANRoute) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
@@ -131,6 +137,8 @@ func (m *Mesh) SetLANRoutes(routes []LANRoute) error {
 }
 
 // LANRoutes returns the routes through hosts of the LANs.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) LANRoutes() []LANRoute {
 	return convert(m.reconciler.LANRoutes(), func(r hostnet.LANRoute) LANRoute { return LANRoute(r) })
 }

@@ -65,6 +65,8 @@ func (s Shaping) check(device DeviceKind, datapath Datapath) error {
 
 // CheckShaping returns the error that SetShaping would: ErrUnsupported if the running data path cannot shape,
 // ErrClosed, or that s is not valid.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CheckShaping(s Shaping) error {
 	datapath := m.cfg.Datapath
 	if m.datapath.Kind != "" {
@@ -88,6 +90,8 @@ type ReadFunc = func(bufs [][]byte, sizes []int, offset int) (n int, err error)
 // Shape puts the packets of another tunnel on the same uplink under Shaping.Upload. The returned function, which is for
 // one goroutine, gives the packets of read after they have passed the gateway's flow queues. The tunnel gets the share
 // of one peer. Close the tunnel before the Mesh.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Shape(read ReadFunc) ReadFunc { return m.egress.Shape(read) }
 
 // QueueStatus describes the send queue for one peer, or all of them together.

@@ -11,6 +11,8 @@ import (
 
 // SetSNAT replaces Config.SNAT, and waits until the host has been configured with all current settings. Established
 // connections keep their source address. It returns the errors of Config.Validate, and ErrClosed.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetSNAT(prefixes []netip.Prefix) error {
 	if err := cmp.Or(loop.Closed(m.stopped), m.cfg.checkSNAT(prefixes)); err != nil {
 		return err

@@ -25,6 +25,8 @@ import (
 //
 // If no process takes them, the host is as after a crash; the next Open or Cleanup restores it. Without DeviceTUN, or if
 // the mesh has ended already, it returns no files. Files are valid even with an error.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CloseForTakeover() (map[string]*os.File, error) {
 	m.successor.Store(m.fds != nil)
 	err := m.CloseToRestart()
@@ -164,6 +166,8 @@ func closeFiles(files map[string]*os.File) {
 //
 // It returns ErrNoState, ErrStateInUse, or os.ErrExist if another process has the interface, and changes nothing of that
 // interface then.
+//
+// Deprecated: Only meshd needs this function. It keeps working.
 func Cleanup(cfg Config) (err error) {
 	if err := cfg.Validate(); err != nil {
 		return err

@@ -97,6 +97,7 @@ func (e events) OwnRecordSeen(r *record.Record) {
 
 func (e events) PeerUpdated(r *record.Record) {
 	e.m.prober.SetTraits(r.ID, traitsOf(r))
+	e.m.teardown.PeerUpdated(r)
 	e.m.discovery.UpdateCandidates(r)
 }
 
@@ -107,8 +108,7 @@ func (e events) PeerRemoved(id GatewayID) {
 	e.m.leaves.PeerRemoved(id)
 	e.m.psk.Forget(id)
 	e.m.names.Forget(id)
-	e.m.resetOrphans()
-	e.m.probeConnections(id) // another machine may have its addresses now
+	e.m.teardown.PeerRemoved(id)
 }
 
 func (e events) PeerAlive(id GatewayID, alive bool) {
@@ -119,6 +119,7 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 		e.m.reconciler.Expedite()
 	}
 	e.m.replicas.Trigger()
+	e.m.teardown.PeerAlive(id, alive)
 	if alive {
 		e.m.membership.PeerUp(id)
 		r, known := e.m.registry.Get(id)
@@ -137,7 +138,9 @@ func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
 	if err := e.m.device.Restart(key); err != nil && !errors.Is(err, wgdev.ErrNoPeer) {
 		e.m.report.Log.Debug("session of a restarted peer not renewed", "peer", id.Short(), "err", err)
 	}
-	e.m.probeConnections(id)
+	e.m.settle()
+	e.m.teardown.PeerRestarted(id)
+	e.m.settle()
 }
 
 func (e events) PeersChanged(idle bool) {
@@ -225,6 +228,7 @@ func (e events) pathChanged(id GatewayID, p path.Path, ok bool) {
 
 func (e events) bootSeen(id GatewayID, boot trust.BootID) {
 	e.m.peers.BootSeen(id, boot)
+	e.m.teardown.PeerStarted(id)
 	e.m.peers.ClearStopped(id)
 }
 
@@ -376,6 +380,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.leaves.HandleRegister(ctx, from, req, resp)
 	case peerapi.OpConnect:
 		return m.leaves.HandleConnect(ctx, from, req, resp)
+	case peerapi.OpReachable:
+		return m.teardown.HandleReachable(ctx, from, req, resp)
 	case peerapi.OpFlows:
 		return m.connsync.HandleFlows(ctx, from, req, resp)
 	case peerapi.OpForwarding:
@@ -417,6 +423,11 @@ func (e events) EndpointsChanged() {
 func (e events) BypassChanged() {
 	e.m.port.ClearSources()
 	e.m.reconciler.Trigger()
+}
+
+func (e events) Resumed() {
+	e.m.certificateDue.Fire()
+	e.m.antiEntropy.Trigger()
 }
 
 // From the publisher: announce.Listener.
@@ -514,6 +525,13 @@ func (e events) Deliver(ctx context.Context, peer GatewayID) error {
 	return e.m.antiEntropy.Deliver(ctx, peer)
 }
 
+// settle lets a simulation finish a handshake before the next packet is sent.
+func (m *Mesh) settle() {
+	if m.hooks.Settle != nil {
+		m.hooks.Settle()
+	}
+}
+
 // inside implements seam.Inside for the simulator.
 type inside struct{ m *Mesh }
 
@@ -529,10 +547,13 @@ func (i inside) Answers(peer GatewayID) bool {
 	return ok && p.Alive
 }
 
-func (i inside) ProbePeers() {
-	for id := range i.m.peers.All() {
-		i.m.prober.ProbeAll(id)
+func (i inside) ProbeAfresh(peer GatewayID) { i.m.prober.ProbeAfresh(peer) }
+
+func (i inside) Crash(cause error) {
+	if stack := i.m.device.Netstack(); stack != nil {
+		stack.EndSockets()
 	}
+	i.m.end(cause)
 }
 
 func (i inside) OpenStream(ctx context.Context, peer GatewayID, kind byte) (net.Conn, error) {

@@ -1,5 +1,3 @@
-// Package simulated shows how to test code that uses a mesh. Package meshtest runs a real gateway for each site of a
-// planet file, over an in-memory network and in virtual time: no privileges, and no waiting.
 package simulated
 
 import (

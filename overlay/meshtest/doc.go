@@ -1,40 +1,38 @@
-// Package meshtest runs a test on the sites of a planet file, in virtual time. Each site has a [meshnet.Gateway], whose
-// connections have the latency, loss and rate of the file. The test needs no privileges and opens no socket of the host.
+// Package meshtest runs distributed programs on the sites of a planet file, in virtual time, and crashes them. Each member
+// has a [meshnet.Gateway] with the latency, loss and rate of the file. The test needs no privileges and opens no socket
+// of the host.
 //
-//	meshtest.Run(t, "cities.json", func(t *testing.T, p *meshtest.Planet) {
-//		listener, err := p.Gateway("tokyo").Listen("tcp", ":80")
-//		conn, err := p.Gateway("sydney").DialContext(t.Context(), "tcp", "tokyo:80")
-//		p.Partition([]string{"tokyo"})
-//		time.Sleep(time.Minute) // virtual time
-//		p.Heal()
-//	})
-//
-// The function runs in a bubble of package testing/synctest, and the rules of that package apply: time passes only
-// while all goroutines wait, a goroutine that waits for a mutex or for real I/O stops the clock, and all goroutines
-// must end with the test.
-//
-// # Repeating a run
-//
-// A test that fails prints its seed, and MESHTEST_SEED=N repeats the run. [RunSeeds] tries many seeds:
-//
-//	meshtest.RunSeeds(t, meshtest.Options{Planet: cities}, 50, func(t *testing.T, p *meshtest.Planet) {
-//		start := func(site string) { startServer(t, p.Gateway(site)) }
+//	meshtest.RunSeeds(t, meshtest.Options{Planet: cities}, 20, func(t *testing.T, p *meshtest.Planet) {
 //		for _, site := range p.Sites() {
-//			start(site)
+//			p.Go(site, func(ctx context.Context, m *meshtest.Member) error {
+//				return serve(ctx, m.Gateway, m.Disk) // your program
+//			})
 //		}
-//		p.InjectFaults(5*time.Minute, start)
+//		p.InjectFaults(5*time.Minute, nil)
 //		checkConsistency(t)
 //	})
 //
-// With one seed, a program that sends the same packets at the same times gets the same loss, jitter and order of
-// deliveries. For that, the mesh's own probes are not lost at random, and WireGuard handshakes take no time. These
-// things still vary between runs:
+// A crash cancels the context of the program, ends its sockets and loses what it has not flushed to its [Disk].
+// The next start calls the program again. examples/simulated-test is a replicated store with such a test.
+//
+// # Virtual and real time
+//
+// The test runs in a bubble of package testing/synctest, and the rules of that package apply: time passes only while all
+// goroutines wait, and all goroutines must end with the test. A goroutine that waits for a mutex stops the clock.
+// So a library that holds a mutex while it waits for the network cannot run in virtual time. x/crypto/ssh, yamux and the
+// HTTP/2 of net/http do that under load. Such a test fails within seconds, names the mutex, and passes with [Options].RealTime.
+//
+// # Repeating a run
+//
+// Every run prints its seed, and MESHTEST_SEED=N repeats the run. With one seed, the faults are the same, and a program
+// that sends the same packets at the same times gets the same loss, jitter, order of deliveries and replicas.
+// For that, the mesh's own probes are not lost at random, WireGuard handshakes take no time, and a member that has restarted
+// has no preshared keys. These things still vary:
 //
 //   - Go chooses the order of the goroutines that are ready at one instant, among the ready cases of a select, and the
 //     order of a map. Packets that several sockets send on one link at one instant may therefore swap their fates.
 //   - Keys, IPv6 addresses and ephemeral ports are random.
-//   - The timers of the mesh are random. They decide when a dial notices an outage in the timeline of the file, and can
-//     shift the first packets after a start or after a partition of more than ten seconds.
+//   - In real time, only the faults repeat.
 //
 // docs/wan-emulation.md describes the file. Package overlaytest has NATs, clock skew and large meshes.
 package meshtest

@@ -2,8 +2,8 @@ package meshtest
 
 import (
 	"context"
-	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -13,57 +13,58 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
-	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
-	"github.com/planetmesh/planetmesh/overlay/meshnet"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Planet is a running mesh named "test", with one gateway for each site. The gateway of the first site is the issuer.
-// Call the methods from the goroutine of the test. An error, such as an unknown site, ends the test.
+// Planet is a running mesh named "test". Its first member is the issuer.
+// Call the methods from the goroutine of the test. An error, such as an unknown name, ends the test.
 type Planet struct {
-	t       testing.TB
-	options Options
-	network *overlaytest.Network
-	sites   map[string]*site
-	hosts   map[string][]netip.Addr // by site
-	random  *rand.Rand              // of InjectFaults
-	running sync.WaitGroup          // the replay of the file, and gateways that are closing
-}
+	t        testing.TB
+	options  Options
+	network  *overlaytest.Network
+	machines []*machine
+	hosts    map[string][]netip.Addr // by site
+	random   *rand.Rand              // of InjectFaults
+	running  sync.WaitGroup          // the replay of the file, and gateways that are closing
 
-// site is a host and its disk.
-type site struct {
-	host    *overlaytest.Host
-	store   *overlay.MemStore
-	gateway *meshnet.Gateway // nil: stopped
-	inside  simhook.Inside   // of gateway
+	mu        sync.Mutex           // guards all below and machine.inside, which the replay of the file uses too
+	links     planet.Table         // in effect
+	connected map[[2]*machine]bool // whether probes passed between two members at the last change
 }
 
 // Options are the arguments of [RunWith].
 type Options struct {
 	// Planet has the sites and links. Required.
 	Planet *planet.Planet
+	// Members is the number of members of each site that has more than one. They are replicas behind the name of the
+	// site, and are called SITE-1, SITE-2 and so on. The only member of a site has the name of that site.
+	Members map[string]int
 	// Seed determines loss, jitter and the faults of [Planet.InjectFaults]. The environment variable MESHTEST_SEED
 	// replaces it.
 	Seed uint64
-	// Configure changes the configuration of a gateway before each start, for example its Logger. It may be nil.
-	Configure func(site string, c *overlay.Config)
+	// RealTime runs the test outside of a testing/synctest bubble, for libraries that hold a mutex while they wait for
+	// the network. A sleep then takes its real time.
+	RealTime bool
+	// Configure changes the configuration of a member before each start, for example its Logger. It may be nil.
+	Configure func(member string, c *overlay.Config)
 }
 
-// Limits in virtual time.
 const (
 	// setUpTimeout bounds the wait until all gateways reach each other.
 	setUpTimeout = 5 * time.Minute
-	// settleTime lets the gateways agree on their preshared keys. The test begins at a multiple of settleTime.
+	// settleTime lets the gateways agree on their preshared keys. In virtual time, the test begins at a multiple of settleTime.
 	settleTime = 30 * time.Second
 	// linger lets packets in flight arrive, and the timeouts of closed gateways expire. A bubble must not end earlier.
 	linger = 2 * planet.MaxDelay
+	// siteDelay is the one-way latency between the members of a site.
+	siteDelay = 250 * time.Microsecond
 )
 
-// Run starts a gateway for each site of a planet file, calls test when all gateways reach each other, and closes them
+// Run starts a member for each site of a planet file, calls test when all members reach each other, and stops them
 // after the cleanup functions of test. The timeline of the file begins with the call of test. Its last links stay in effect.
 //
-// A gateway has the name of its site and one IPv4 address. Gateways do not relay, so every packet takes the link of the file.
+// A member has one IPv4 address. Members do not relay, so every packet takes the link of the file.
 func Run(t *testing.T, file string, test func(*testing.T, *Planet)) {
 	t.Helper()
 	loaded, err := planet.Load(file)
@@ -79,11 +80,17 @@ func RunWith(t *testing.T, o Options, test func(*testing.T, *Planet)) {
 	if seed, set := seedFromEnvironment(t); set {
 		o.Seed = seed
 	}
-	synctest.Test(t, func(t *testing.T) {
+	announceSeed(t, o.Seed)
+	run := func(t *testing.T) {
 		p := newPlanet(t, o)
 		p.begin()
 		test(t, p)
-	})
+	}
+	if !o.RealTime {
+		runInBubble(t, o.Seed, run)
+	} else if !t.Run("real-time", run) { // the cleanup functions run before RunWith returns, as in a bubble
+		t.FailNow()
+	}
 }
 
 func newPlanet(t testing.TB, o Options) *Planet {
@@ -94,61 +101,104 @@ func newPlanet(t testing.TB, o Options) *Planet {
 	if o.Planet, reduced = o.Planet.BetweenSites(); len(reduced) > 0 {
 		t.Logf("meshtest: upload, download and links within a site are not emulated; the planet has them for %v", reduced)
 	}
-	p := &Planet{t: t, options: o, network: overlaytest.NewNetwork(overlaytest.Options{Seed: o.Seed}), sites: make(map[string]*site)}
-	p.hosts = make(map[string][]netip.Addr)
-	p.random = rand.New(rand.NewPCG(o.Seed, 0))
+	p := &Planet{
+		t:         t,
+		options:   o,
+		network:   overlaytest.NewNetwork(overlaytest.Options{Seed: o.Seed}),
+		hosts:     make(map[string][]netip.Addr),
+		random:    rand.New(rand.NewPCG(o.Seed, 0)),
+		links:     make(planet.Table),
+		connected: make(map[[2]*machine]bool),
+	}
 	t.Cleanup(p.logSeed)
 	t.Cleanup(p.close)
-	for i, name := range p.Sites() {
-		p.sites[name] = &site{host: p.network.Host(overlaytest.Underlay(i)), store: new(overlay.MemStore)}
-		p.hosts[name] = p.sites[name].host.Addrs()
-	}
+	p.check(p.addMachines())
 
 	// The joins must succeed even if the timeline begins with an outage.
 	lossless := o.Planet.At(0)
 	for pair, link := range lossless {
 		lossless[pair] = planet.Link{Delay: link.Delay, MTU: link.MTU}
 	}
-	p.check(p.network.SetDistances(lossless, p.hosts))
+	for _, site := range p.Sites() {
+		lossless[planet.Pair{From: site, To: site}] = planet.Link{Delay: siteDelay}
+	}
+	p.check(p.setLinks(lossless))
 	p.check(p.createMesh())
 	p.check(p.awaitPeers())
 	return p
 }
 
+func (p *Planet) addMachines() error {
+	for site, n := range p.options.Members {
+		if !slices.Contains(p.Sites(), site) || n < 1 {
+			return fmt.Errorf("the option Members has %d for %q; want at least 1, for one of the sites %v", n, site, p.Sites())
+		}
+	}
+	for _, site := range p.Sites() {
+		n := max(1, p.options.Members[site])
+		for i := range n {
+			name := site
+			if n > 1 {
+				name = fmt.Sprint(site, "-", i+1)
+			}
+			if n > 1 && slices.Contains(p.Sites(), name) {
+				return fmt.Errorf("%s is the name of a site and of a member of %s; rename one of the sites", name, site)
+			}
+			m := newMachine(name, site, p.network.Host(overlaytest.Underlay(len(p.machines))))
+			m.random = rand.New(rand.NewPCG(p.options.Seed, uint64(1+len(p.machines))))
+			m.debounce = time.Duration(1+len(p.machines)) * 10 * time.Microsecond
+			p.machines = append(p.machines, m)
+			p.hosts[site] = append(p.hosts[site], m.host.Addr())
+		}
+	}
+	return nil
+}
+
 // begin starts the timeline of the file.
 func (p *Planet) begin() {
-	time.Sleep(time.Until(time.Now().Truncate(settleTime).Add(2 * settleTime)))
+	if !p.options.RealTime {
+		time.Sleep(time.Until(time.Now().Truncate(settleTime).Add(2 * settleTime)))
+	}
 	p.network.MakeRepeatable()
+	p.check(p.setLinks(p.options.Planet.At(0)))
 	ctx := p.t.Context()
 	p.running.Go(func() { // ends with the test
-		err := p.options.Planet.Play(ctx, 0, func(_ time.Duration, links planet.Table) error { return p.network.SetDistances(links, p.hosts) })
+		err := p.options.Planet.Play(ctx, 0, func(_ time.Duration, links planet.Table) error { return p.setLinks(links) })
 		if err != nil && ctx.Err() == nil {
 			p.t.Errorf("meshtest: %v", err)
 		}
 	})
-	synctest.Wait()
+	if !p.options.RealTime {
+		synctest.Wait()
+	}
 }
 
-// createMesh creates the mesh at the first site, and joins the other sites.
+func (p *Planet) setLinks(links planet.Table) error {
+	if err := p.network.SetDistances(links, p.hosts); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	maps.Copy(p.links, links)
+	p.mu.Unlock()
+	p.noticeChanges()
+	return nil
+}
+
+// createMesh creates the mesh at the first member, and joins the other members.
 func (p *Planet) createMesh() error {
-	var issuer *overlay.Mesh
-	for i, name := range p.Sites() {
+	for i, m := range p.machines {
 		address := []netip.Prefix{netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, byte(i / 250), byte(i%250 + 1)}), 32)}
-		var ticket string
-		if issuer == nil {
-			if _, err := overlay.Init(p.sites[name].store, overlay.InitRequest{Mesh: "test", Site: name, Gateway: name, Prefixes: address}); err != nil {
-				return fmt.Errorf("site %s: %w", name, err)
-			}
+		var ticket overlay.Ticket
+		var err error
+		if i == 0 {
+			_, err = overlay.Init(m.store, overlay.InitRequest{Mesh: "test", Site: m.site, Gateway: m.name, Prefixes: address})
 		} else {
-			t, err := issuer.Ticket(overlay.TicketRequest{Site: name, Gateway: name, Prefixes: address})
-			if err != nil {
-				return fmt.Errorf("site %s: %w", name, err)
-			}
-			ticket = t.Text()
+			ticket, err = p.machines[0].run.gateway.Mesh().Ticket(overlay.TicketRequest{Site: m.site, Gateway: m.name, Prefixes: address})
 		}
-		if g := p.start(name, ticket); issuer == nil {
-			issuer = g.Mesh()
+		if err != nil {
+			return fmt.Errorf("site %s: %w", m.site, err)
 		}
+		p.start(m, ticket.Text())
 	}
 	return nil
 }
@@ -157,11 +207,11 @@ func (p *Planet) createMesh() error {
 func (p *Planet) awaitPeers() error {
 	ctx, cancel := context.WithTimeout(p.t.Context(), setUpTimeout)
 	defer cancel()
-	for _, from := range p.Sites() {
-		for _, to := range p.Sites() {
-			for _, addr := range p.Gateway(to).Addrs() {
-				if err := p.Gateway(from).Mesh().WaitReachable(ctx, addr.String()); err != nil {
-					return fmt.Errorf("%s does not reach %s: %w", from, to, err)
+	for _, from := range p.machines {
+		for _, to := range p.machines {
+			for _, addr := range to.run.gateway.Addrs() {
+				if err := from.run.gateway.Mesh().WaitReachable(ctx, addr.String()); err != nil {
+					return fmt.Errorf("%s does not reach %s: %w", from.name, to.name, err)
 				}
 			}
 		}
@@ -172,99 +222,78 @@ func (p *Planet) awaitPeers() error {
 // Sites returns the names of the sites, in the order of the file.
 func (p *Planet) Sites() []string { return p.options.Planet.Names() }
 
-// Gateway returns the running gateway of a site.
-func (p *Planet) Gateway(site string) *meshnet.Gateway {
-	p.t.Helper()
-	g := p.site(site).gateway
-	if g == nil {
-		p.t.Fatalf("meshtest: the gateway of %s is stopped; call Start first", site)
+// Members returns the names of the members, in the order of their sites.
+func (p *Planet) Members() []string { return namesOf(p.machines) }
+
+func namesOf(machines []*machine) (names []string) {
+	for _, m := range machines {
+		names = append(names, m.name)
 	}
-	return g
+	return names
 }
 
-// Partition drops the packets between groups of sites, and replaces an earlier partition. The sites that are in no
-// group form one more group.
+// Partition drops the packets between groups of members, and replaces an earlier partition. A site stands for all its
+// members. The members that are in no group form one more group.
+//
+// If a member is cut off for more than 40 s, a group of two or more members takes it for dead, and resets its connections.
 func (p *Planet) Partition(groups ...[]string) {
 	p.t.Helper()
 	hosts := make([][]netip.Addr, len(groups))
 	for i, group := range groups {
 		for _, name := range group {
-			hosts[i] = append(hosts[i], p.site(name).host.Addr())
+			for _, m := range p.named(name) {
+				hosts[i] = append(hosts[i], m.host.Addr())
+			}
 		}
 	}
 	p.network.Partition(hosts...)
-	p.probePeers()
+	p.noticeChanges()
 }
 
-// Heal ends the partition. The gateways reach each other again after a round trip.
+// Heal ends the partition. The members reach each other again after a round trip.
 func (p *Planet) Heal() {
 	p.network.Heal()
-	p.probePeers()
+	p.noticeChanges()
 }
 
-// probePeers makes the gateways notice a change after a fixed time. Their own probes have random intervals.
-func (p *Planet) probePeers() {
-	for _, s := range p.sites {
-		if s.gateway != nil {
-			s.inside.ProbePeers()
+// noticeChanges makes two members notice after a fixed time that they have lost or found each other.
+// Their own probes have random intervals.
+func (p *Planet) noticeChanges() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	passes := func(from, to *machine) bool {
+		outage := p.links[planet.Pair{From: from.site, To: to.site}].Loss >= 1
+		return from.inside != nil && !outage && p.network.Connected(from.host.Addr(), to.host.Addr())
+	}
+	for _, a := range p.machines {
+		for _, b := range p.machines {
+			pair, connected := [2]*machine{a, b}, passes(a, b) && passes(b, a)
+			if connected != p.connected[pair] && a.inside != nil {
+				a.inside.ProbeAfresh(b.id)
+			}
+			p.connected[pair] = connected
 		}
 	}
 }
 
-// Stop closes the gateway of a site like a program that exits, and returns the error of [meshnet.Gateway.Close].
-func (p *Planet) Stop(site string) error {
+// named returns the member with a name, or the members of that site.
+func (p *Planet) named(name string) []*machine {
 	p.t.Helper()
-	g := p.Gateway(site)
-	p.sites[site].gateway = nil
-	defer p.probePeers()
-	return g.Close()
+	found := slices.DeleteFunc(slices.Clone(p.machines), func(m *machine) bool { return m.name != name && m.site != name })
+	if len(found) == 0 {
+		p.t.Fatalf("meshtest: the planet has no member and no site %q; want one of %v", name, p.Members())
+	}
+	return found
 }
 
-// Crash ends the gateway of a site like a power failure: its sockets return errors, and its peers receive nothing more.
-func (p *Planet) Crash(site string) {
+// one is named for a method that needs a single member.
+func (p *Planet) one(name string) *machine {
 	p.t.Helper()
-	g, s := p.Gateway(site), p.sites[site]
-	s.host.Crash()
-	s.gateway, s.store = nil, s.store.Clone()
-	p.running.Go(func() { _ = g.Close() }) // it cannot deliver written data
-	p.probePeers()
-}
-
-// Start starts a new gateway for a site after Stop or Crash, with the same keys and addresses. Listen on it again.
-func (p *Planet) Start(site string) *meshnet.Gateway {
-	p.t.Helper()
-	if p.site(site).gateway != nil {
-		p.t.Fatalf("meshtest: the gateway of %s is running; call Stop or Crash first", site)
+	found := p.named(name)
+	if len(found) > 1 {
+		p.t.Fatalf("meshtest: site %s has several members; want one of %v", name, namesOf(found))
 	}
-	defer p.probePeers()
-	return p.start(site, "")
-}
-
-func (p *Planet) start(name, ticket string) *meshnet.Gateway {
-	p.t.Helper()
-	s := p.sites[name]
-	c := overlay.Config{
-		Store: s.store, Port: overlay.DefaultPort, ListenPacket: s.host.ListenPacket, LocalAddrs: s.host.Addrs,
-		Relaying: overlay.Relaying{Off: true},
-	}
-	if p.options.Configure != nil {
-		p.options.Configure(name, &c)
-	}
-	ctx := simhook.NewContext(p.t.Context(), &simhook.Hooks{Opened: func(i simhook.Inside) { s.inside = i }})
-	g, err := meshnet.Start(ctx, meshnet.Config{Ticket: ticket, Overlay: c})
-	if err != nil {
-		p.t.Fatalf("meshtest: start the gateway of %s: %v", name, err)
-	}
-	s.gateway = g
-	return g
-}
-
-func (p *Planet) site(name string) *site {
-	p.t.Helper()
-	if !slices.Contains(p.Sites(), name) {
-		p.t.Fatalf("meshtest: the planet has no site %q; want one of %v", name, p.Sites())
-	}
-	return p.sites[name]
+	return found[0]
 }
 
 func (p *Planet) check(err error) {
@@ -274,18 +303,13 @@ func (p *Planet) check(err error) {
 	}
 }
 
-// close closes all gateways at once, so written data may stay undelivered.
+// close stops all members at once, so written data may stay undelivered.
 func (p *Planet) close() {
-	for name, s := range p.sites {
-		if s.gateway == nil {
-			continue
-		}
-		p.running.Go(func() {
-			if err := s.gateway.Close(); err != nil && !errors.Is(err, overlay.ErrUndelivered) {
-				p.t.Errorf("meshtest: close the gateway of %s: %v", name, err)
-			}
-		})
+	for _, m := range p.machines {
+		p.running.Go(func() { p.shutDown(m) })
 	}
 	p.running.Wait()
-	time.Sleep(linger)
+	if !p.options.RealTime {
+		time.Sleep(linger)
+	}
 }

@@ -200,6 +200,7 @@ func TestMistakesEndTheTestWithTheirCause(t *testing.T) {
 		{nil, nil, "at least one site"},
 		{[]planet.Site{{Name: "a"}, {Name: "São_Paulo"}}, nil, "site São_Paulo: "},
 		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.Partition([]string{"b"}) }, `no site "b"; want one of [a]`},
+		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.InjectFaults(time.Minute, nil) }, "needs two running members"},
 		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.Start("a") }, "call Stop or Crash first"},
 		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.Crash("a"); p.Gateway("a") }, "call Start first"},
 	} {

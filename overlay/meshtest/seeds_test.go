@@ -1,6 +1,8 @@
 package meshtest
 
 import (
+	"context"
+	"flag"
 	"fmt"
 	"io"
 	"slices"
@@ -12,9 +14,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/planet"
 )
+
+var repeatedSeeds = flag.Int("seeds", 3, "how many seeds TestSeedRepeatsLossAndFaultsTogether runs twice")
 
 func star(link planet.Link) *planet.Planet {
 	return &planet.Planet{
@@ -94,6 +99,42 @@ func TestSeedRepeatsABulkTransfer(t *testing.T) {
 	}
 	if slices.Min(took) != slices.Max(took) {
 		t.Errorf("runs with one seed took %v", took)
+	}
+}
+
+// requests returns the results of HTTP requests between all members, with loss and faults together.
+func requests(t *testing.T, seed uint64) (events []string) {
+	link := planet.Link{Delay: 20 * time.Millisecond, Jitter: 3 * time.Millisecond, Loss: 0.03}
+	var mu sync.Mutex
+	RunWith(t, Options{Planet: star(link), Members: map[string]int{"b": 2}, Seed: seed}, func(_ *testing.T, p *Planet) {
+		for _, site := range []string{"a", "b"} {
+			p.Go(site, serveNames)
+		}
+		for from, to := range map[string]string{"a": "b", "c": "a"} {
+			p.Go(from, func(ctx context.Context, m *Member) error {
+				client := m.Gateway.HTTPClient()
+				client.Timeout = 3 * time.Second
+				for sleep.For(ctx, 317*time.Millisecond) == nil {
+					name, err := get(client, to)
+					mu.Lock()
+					events = append(events, fmt.Sprint(time.Now().Format(time.StampMicro), " ", from, " ", name, " ", err == nil))
+					mu.Unlock()
+				}
+				return nil
+			})
+		}
+		p.InjectFaults(100*time.Second, nil)
+	})
+	slices.Sort(events)
+	return events
+}
+
+func TestSeedRepeatsLossAndFaultsTogether(t *testing.T) {
+	testwait.Slow(t)
+	for seed := range uint64(*repeatedSeeds) {
+		if diff := cmp.Diff(requests(t, seed), requests(t, seed)); diff != "" {
+			t.Errorf("two runs with the seed %d differ:\n%.900s", seed, diff)
+		}
 	}
 }
 

@@ -198,7 +198,7 @@ func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 	n.noteLocked(h, from, to, b, now)
 	from, to, inside := n.translateLocked(h, from, to, now)
 	s := n.sockets[to]
-	if s == nil || !inside || !n.connectedLocked(h.addr, s.host.addr) {
+	if s == nil || !inside || !n.connectedLocked(h.addr, s.host.addr) && !n.far.repeatable.exempts(b) {
 		n.loseLocked(h)
 		n.mu.Unlock()
 		return

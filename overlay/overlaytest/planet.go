@@ -93,15 +93,17 @@ func (n *Network) travelLocked(h *Host, from netip.AddrPort, to *socket, b []byt
 		n.loseLocked(h)
 		return true
 	}
+	sent := time.Now()
 	if r := d.repeatable; r != nil {
 		if !carriesData(b) {
 			n.sendControlLocked(h, p.Link, datagram{from: from, to: to, b: slices.Clone(b)})
 			return true
 		}
-		r.reseed(p, d.seed, h, to.host)
+		sent = r.began.Add(sent.Sub(r.began).Truncate(timeSlot))
+		r.reseed(p, d.seed, h, to.host, sent)
 	}
 	before := p.Lost + p.Overflow
-	d.shaper.Arrive(p, time.Since(d.began), shaper.Packet{Data: d.frame, Send: func(b []byte) {
+	d.shaper.Arrive(p, sent.Sub(d.began), shaper.Packet{Data: d.frame, Send: func(b []byte) {
 		d.due = append(d.due, datagram{from: from, to: to, b: slices.Clone(b[len(headers):])})
 	}})
 	if p.Lost+p.Overflow > before {

@@ -17,6 +17,10 @@ const (
 	keepaliveSize = 32
 )
 
+// timeSlot is the resolution of the time at which a program's packet is sent. The scheduler can delay a packet by
+// microseconds, as when a segment finds its socket locked, and that must change neither its fate nor its arrival.
+const timeSlot = 100 * time.Microsecond
+
 // repeatable is the state of Network.MakeRepeatable. Network.mu guards all fields.
 type repeatable struct {
 	began    time.Time
@@ -27,7 +31,7 @@ type repeatable struct {
 // MakeRepeatable makes the loss, jitter and order of the programs' packets on the links of SetDistances a function of
 // Options.Seed, of the link, and of the time since this call. The traffic of the mesh itself follows random keys and
 // timers, so it must not affect those packets. From now on, that traffic gets only the delay, the MTU and the outages of
-// a link, and WireGuard handshakes take no time. Relayed packets count as traffic of the mesh.
+// a link, and WireGuard handshakes take no time and pass every outage. Relayed packets count as traffic of the mesh.
 func (n *Network) MakeRepeatable() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -38,22 +42,29 @@ func carriesData(b []byte) bool {
 	return len(b) > 0 && b[0] == typeFragment || len(b) > keepaliveSize && b[0] == typeTransport
 }
 
+// exempts reports whether a datagram is a handshake message, or the keepalive that confirms a handshake. The age of a
+// session is random, so no packet of a program may ever wait for a handshake. It is false if r is nil.
+func (r *repeatable) exempts(b []byte) bool {
+	return r != nil && len(b) >= keepaliveSize && b[0] <= typeTransport && !carriesData(b)
+}
+
 // sendControlLocked carries a datagram of the mesh itself.
 func (n *Network) sendControlLocked(h *Host, link planet.Link, d datagram) {
-	if link.Loss >= 1 {
+	d.at = time.Now()
+	switch {
+	case n.far.repeatable.exempts(d.b):
+	case link.Loss >= 1:
 		n.loseLocked(h)
 		return
-	}
-	d.at = time.Now()
-	if handshake := len(d.b) > 0 && d.b[0] < typeTransport; !handshake {
-		d.at = d.at.Add(link.Delay)
+	default:
+		d.at = d.at.Add(link.Delay + time.Duration(h.number)) // the replies of two peers never arrive at one instant
 	}
 	n.launchLocked(d)
 }
 
-// reseed gives a link new random numbers at each instant, so that an extra packet does not shift the later draws.
-func (r *repeatable) reseed(p *shaper.Path, seed uint64, from, to *Host) {
-	link, now := pair{from.addr, to.addr}, time.Now()
+// reseed gives a link new random numbers in each time slot, so that an extra packet does not shift the later draws.
+func (r *repeatable) reseed(p *shaper.Path, seed uint64, from, to *Host, now time.Time) {
+	link := pair{from.addr, to.addr}
 	if r.lastSent[link].Equal(now) {
 		return
 	}

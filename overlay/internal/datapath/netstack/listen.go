@@ -61,6 +61,9 @@ func (s *Stack) bind(known bool, network, address string, queue *waiter.Queue, t
 		if !isWildcard(at.Addr()) && !s.local.Load().contains(at.Addr()) {
 			return os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)
 		}
+		if strings.HasSuffix(network, "4") && !s.local.Load().first(true).IsValid() {
+			return ErrNoIPv4
+		}
 		ep.SocketOptions().SetReuseAddress(isTCP(network)) // as package net: connections do not block the port
 		if err := ep.Bind(fullAddress(at)); err != nil {
 			return syscallError("bind", err)

@@ -3,6 +3,7 @@ package netstack
 import (
 	"iter"
 	"net/netip"
+	"slices"
 	"time"
 
 	"gvisor.dev/gvisor/pkg/buffer"
@@ -72,6 +73,7 @@ func (s *Stack) Probe(behindGateway func(netip.Addr) bool) {
 			}
 		}
 	}
+	slices.SortFunc(doubted, func(a, b connection) int { return byAge(a.conn, b.conn) })
 	s.probe(doubted, firstProbePause)
 }
 
@@ -95,8 +97,8 @@ func (s *Stack) probe(list []connection, pause time.Duration) {
 	}
 }
 
-// Reset ends the connections to hosts that the mesh has no more. Their readers get what has arrived, and then
-// ECONNRESET.
+// Reset ends the connections to hosts that are dead, or that the mesh has no more.
+// Their readers get what has arrived, and then ECONNRESET.
 func (s *Stack) Reset(gone func(netip.Addr) bool) {
 	s.reset(func(_, remote netip.Addr) bool { return gone(remote) })
 }

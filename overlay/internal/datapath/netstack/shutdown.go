@@ -41,9 +41,9 @@ func (s *Stack) Shutdown(ctx context.Context, stall time.Duration) error {
 }
 
 func (s *Stack) drain(ctx context.Context, stall time.Duration) error {
-	s.endSockets()
+	s.EndSockets()
 	s.mu.Lock()
-	conns := slices.Collect(maps.Values(s.conns))
+	conns := slices.SortedFunc(maps.Values(s.conns), byAge)
 	s.mu.Unlock()
 	conns = slices.DeleteFunc(conns, (*tcpConn).ended)
 	for _, c := range conns {

@@ -71,6 +71,7 @@ type Stack struct {
 	mu        sync.Mutex                  // guards the rest; gVisor is not called under it
 	conns     map[tcpip.Endpoint]*tcpConn // open, or closed and still sending
 	listeners map[*tcpListener]struct{}
+	opened    uint64 // the number of TCP connections so far
 }
 
 // ErrClosed is returned by a closed stack and its sockets. It also matches net.ErrClosed.
@@ -161,7 +162,7 @@ func (s *Stack) SetRouteMTUs(mtus map[netip.Prefix]int) {
 
 // close ends all connections and waits for gVisor's goroutines. It is called once.
 func (s *Stack) close() error {
-	s.endSockets()
+	s.EndSockets()
 	s.lan.Load().stop()
 	close(s.closed)
 	s.stepper.stop()
@@ -173,8 +174,8 @@ func (s *Stack) close() error {
 	return nil
 }
 
-// endSockets makes all calls on sockets return ErrClosed, and refuses new sockets.
-func (s *Stack) endSockets() {
+// EndSockets makes all calls on sockets return ErrClosed, and refuses new sockets.
+func (s *Stack) EndSockets() {
 	s.opening.Lock()
 	defer s.opening.Unlock()
 	if !isDone(s.closing) {

@@ -37,7 +37,8 @@ type tcpConn struct {
 	untilDecrease             int64        // the bytes to read before the ceiling may fall again
 	overloads                 uint64       // the last value of memory.overloads
 
-	inbound    bool // the peer has opened it
+	serial     uint64 // orders the connections of a stack by age
+	inbound    bool   // the peer has opened it
 	readClosed atomic.Bool
 	doubted    atomic.Bool // the peer restarted or was removed
 	broken     atomic.Bool // the peer was removed, or is a replica that is down
@@ -55,10 +56,23 @@ func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network strin
 	c.watch(queue, c)
 	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) // fails only if the stack is closed
 	s.mu.Lock()
+	s.opened++
+	c.serial = s.opened
 	s.conns[ep] = c
 	s.mu.Unlock()
 	s.checkEstablished(c)
 	return c
+}
+
+// byAge makes the order of the segments of several connections repeatable in a simulation. nil comes first.
+func byAge(a, b *tcpConn) int {
+	serial := func(c *tcpConn) uint64 {
+		if c == nil {
+			return 0
+		}
+		return c.serial
+	}
+	return cmp.Compare(serial(a), serial(b))
 }
 
 // NotifyEvent implements waiter.EventListener.

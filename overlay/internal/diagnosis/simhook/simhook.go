@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/ecdh"
 	"net"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/engine"
@@ -33,6 +34,14 @@ type Hooks struct {
 	// the square of their number.
 	Records *record.Memo
 	Agree   func(*ecdh.PrivateKey, *ecdh.PublicKey) ([]byte, error)
+	// Shuffle orders the addresses of a name; nil means rand.Shuffle.
+	Shuffle func(n int, swap func(i, j int))
+	// Debounce is reconcile.Config.Debounce.
+	Debounce time.Duration
+	// Settle is called between the steps that follow the restart of a peer, and may wait for the packets of the last step.
+	Settle func()
+	// NoPresharedKeys turns the exchange of preshared keys off. Both sides then never replace a session at one instant.
+	NoPresharedKeys bool
 	// Opened gets the inside of the mesh before anything of it runs.
 	Opened func(Inside)
 }
@@ -49,8 +58,10 @@ type Inside interface {
 	Desired() engine.Desired
 	// Answers reports whether a peer answers probes.
 	Answers(peer trust.GatewayID) bool
-	// ProbePeers probes all peers now.
-	ProbePeers()
+	// ProbeAfresh is path.Prober.ProbeAfresh.
+	ProbeAfresh(peer trust.GatewayID)
+	// Crash makes all sockets fail and Wait return cause, at this instant. The caller must still close the mesh.
+	Crash(cause error)
 	// Device is the WireGuard device.
 	Device() wgdev.Device
 	// SendGossip sends a packet as memberlist would.

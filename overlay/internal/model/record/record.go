@@ -108,6 +108,8 @@ const (
 	HasLocalAllow     Capabilities = 1 << 46 // has a local allow rule
 	HasLocalRules     Capabilities = 1 << 47 // has any local rule
 
+	ReportsReachable Capabilities = 1 << 58 // tells a peer whether a program answers its probes
+
 	ComparesDigests Capabilities = 1 << 28 // compares records in buckets, and reads digests of up to 4 MiB
 	KnowsLeaves     Capabilities = 1 << 29 // accepts the certificates of leaves, and sessions with them
 	HasLeaves       Capabilities = 1 << 30 // serves leaves, and its directory is not empty

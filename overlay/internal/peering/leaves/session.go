@@ -142,6 +142,12 @@ func (s *Service) Obstacle(members ...*record.Record) (err error) {
 	return err
 }
 
+// CanConnect reports whether a member is in the mesh, and this member may have a session with it.
+func (s *Service) CanConnect(id trust.GatewayID) bool {
+	r, ok := s.member(id)
+	return ok && s.Obstacle(r) == nil && !s.cfg.Registry.Revoked(s.cfg.Self.Chain())
+}
+
 // open opens a session unless there is one, and applies why to it.
 func (s *Service) open(id trust.GatewayID, why func(*session, time.Time)) error {
 	s.switching.Lock()

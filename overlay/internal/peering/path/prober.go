@@ -3,6 +3,7 @@ package path
 import (
 	"cmp"
 	"log/slog"
+	"maps"
 	"net/netip"
 	"slices"
 	"sync"
@@ -315,6 +316,30 @@ func (p *Prober) ProbeAll(id trust.GatewayID) {
 		p.wakeUpIfNeeded()
 	}
 	p.mu.Unlock()
+}
+
+// ProbeAfresh forgets the outstanding probes of a peer, and probes all its addresses now. The time at which the peer is
+// found up or down then depends on no earlier probe, which lets a simulation repeat.
+func (p *Prober) ProbeAfresh(id trust.GatewayID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	pe := p.peers[id]
+	if pe == nil {
+		return
+	}
+	now := time.Now()
+	maps.DeleteFunc(p.outstanding, func(_ [16]byte, probe *pendingProbe) bool { return probe.peer == pe })
+	delete(p.limits.peer, id)
+	for _, a := range pe.addresses {
+		delete(p.limits.dest, a.via.Addr().Addr())
+		a.inFlight = nil
+		a.suspectSince = time.Time{}
+		a.burstLeft = 0
+		a.skipsQueue = !a.validated
+		a.due = now
+	}
+	p.schedule(pe, now)
+	p.wakeUp()
 }
 
 // OnProbe handles an authenticated probe from a peer with the given boot ID, like a triggered check of ICE.

@@ -50,7 +50,7 @@ func (f EphemeralFilter) permits(op string) bool {
 		return true
 	case OpPolicy, OpSigners, OpRollback: // the member enforces the ACL itself
 		return true
-	case OpWatch, OpRegister, OpConnect:
+	case OpWatch, OpRegister, OpConnect, OpReachable:
 		return true
 	case OpNames, OpResolve:
 		return !f.Strict

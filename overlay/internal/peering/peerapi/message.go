@@ -60,6 +60,9 @@ const (
 	OpRegister = "register" // delivers the record of a leaf (Object) to a home gateway
 	OpConnect  = "connect"  // requests the records for Host, and has those members open a session with the sender
 
+	// Package teardown.
+	OpReachable = "reachable" // asks which programs of a list of IDs (Object) answer the receiver's probes
+
 	// Package connsync.
 	OpFlows      = "flows"      // requests the flows in the conntrack table, within a site
 	OpForwarding = "forwarding" // asks whether the traffic of the last seconds has passed, within a site

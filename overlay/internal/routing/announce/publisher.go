@@ -249,6 +249,7 @@ func (p *Publisher) Draft() record.Record {
 	}
 	r.EndpointNames = p.cfg.EndpointNames[:min(len(p.cfg.EndpointNames), record.MaxEndpointNames)]
 	r.Capabilities |= record.ComparesDigests | record.KnowsLeaves | record.FollowsDocument | p.cfg.Registry.LocalPolicyCapabilities()
+	r.Capabilities |= record.ReportsReachable
 	if !p.cfg.Registry.Enforces(r.Policy) {
 		r.Capabilities |= record.PolicyNotInForce
 	}

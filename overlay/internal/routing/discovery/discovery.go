@@ -41,6 +41,8 @@ type Listener interface {
 	EndpointsChanged()
 	// BypassChanged reports new bypass routes: source addresses may differ, and more prefixes may be routable.
 	BypassChanged()
+	// Resumed reports the end of a suspend or a freeze, in which certificates and records may have expired.
+	Resumed()
 }
 
 // Config is the configuration of a Service.

@@ -29,6 +29,7 @@ func (candidates) LocalPort() uint16                                   { return 
 func (candidates) ResetSources(func(netip.Addr) bool)                  {}
 func (candidates) TLSPath(netip.AddrPort) via.Path                     { return via.Path{} }
 func (candidates) EndpointsChanged()                                   {}
+func (candidates) Resumed()                                            {}
 func (candidates) BypassChanged()                                      {}
 
 // newService returns the discovery of a gateway that has one peer.

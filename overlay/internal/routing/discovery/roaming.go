@@ -54,12 +54,14 @@ const (
 
 // RunSuspendWatch revalidates all paths when the machine resumes, and restarts the sessions after a long suspend.
 func (s *Service) RunSuspendWatch(ctx context.Context) error {
-	watchSuspend(ctx, func() time.Time { return time.Now().Round(0) }, func(d time.Duration) {
+	watchSuspend(ctx, func() time.Time { return s.cfg.Self.Now().Round(0) }, func(d time.Duration) {
 		s.cfg.Report.Log.Info("this machine was suspended, or its clock was set", "dur", d.Round(time.Second))
 		s.cfg.Prober.Moved()
 		if d < sessionSuspend {
 			return
 		}
+		s.seedsChanged.Fire() // peers may have dropped this gateway, so introductions begin without backoff
+		s.cfg.Listener.Resumed()
 		for key, stats := range s.cfg.Device.Stats() {
 			if !stats.LastHandshake.IsZero() {
 				_ = s.cfg.Device.Restart(key) // fails only if the peer was removed or the device closed

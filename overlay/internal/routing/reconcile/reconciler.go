@@ -3,6 +3,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"slices"
@@ -86,6 +87,9 @@ type Config struct {
 	MTU     int
 	Learn   bool // announce the routes of routing daemons
 	Adopted bool // router.Datapath.Adopted: Device has the sessions of the last run
+
+	// Debounce replaces all pauses between passes in a simulation, so that an unrelated event cannot shift a pass. Zero: none.
+	Debounce time.Duration
 }
 
 // Reconciler is the only component that changes the peers and routes of the device. Safe for concurrent use.
@@ -174,7 +178,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 			continue
 		case <-time.After(c.cfg.LANs.Due(time.Now(), again)):
 		}
-		if !loop.Sleep(ctx, loop.Debounce) {
+		if !loop.Sleep(ctx, cmp.Or(c.cfg.Debounce, loop.Debounce)) {
 			return nil
 		}
 		c.pace.deferred.Store(false)
@@ -192,6 +196,8 @@ func (c *Reconciler) Run(ctx context.Context) error {
 		}
 		c.cfg.Report.Warn("apply", text)
 		last = text
-		c.pace.wait(ctx, c.cfg.Registry.Len())
+		if c.cfg.Debounce == 0 {
+			c.pace.wait(ctx, c.cfg.Registry.Len())
+		}
 	}
 }

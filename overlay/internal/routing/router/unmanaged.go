@@ -74,8 +74,8 @@ func (*unmanaged) SetBypass(context.Context, hostnet.Facts, []netip.Addr, []neti
 // there are no others.
 func interfaceAddrs() []netip.Addr {
 	interfaces, err := net.Interfaces()
-	if err != nil {
-		return nil
+	if err != nil { // it needs netlink, which systemd's RestrictAddressFamilies and Android may forbid
+		return defaultSources()
 	}
 	var found, loopback []netip.Addr
 	for _, i := range interfaces {
@@ -99,6 +99,21 @@ func interfaceAddrs() []netip.Addr {
 	}
 	if len(found) == 0 {
 		return loopback
+	}
+	return found
+}
+
+// defaultSources returns the source addresses of the default routes. Connecting a UDP socket sends no packet.
+func defaultSources() (found []netip.Addr) {
+	for _, documentation := range []string{"192.0.2.1:9", "[2001:db8::1]:9"} { // RFC 5737 and RFC 3849
+		conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(documentation)))
+		if err != nil {
+			continue
+		}
+		if source := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap(); source.IsGlobalUnicast() {
+			found = append(found, source)
+		}
+		_ = conn.Close()
 	}
 	return found
 }

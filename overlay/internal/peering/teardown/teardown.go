@@ -1,0 +1,193 @@
+// Package teardown ends the TCP connections of a member whose run has ended, as a kernel does for a process that exits.
+// The network stack of a killed program sends no FIN and no reset, so the other ends would wait for hours.
+//
+// A run ends with a restart, an expiry, a removal, or a death that the mesh has confirmed (death.go).
+// All four lead to Service.end. docs/decisions/0022-the-end-of-a-run.md has the reasons.
+package teardown
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+// inheritFor is how long after its start a gateway expects connections that are older than its own run.
+const inheritFor = 15 * time.Minute
+
+// Connections are the TCP connections that this member has or forwards. netstack.Stack and router.Connections implement it.
+// Probe and Reset do not block, and may call their argument later.
+type Connections interface {
+	// Remotes returns at least the addresses of other members with which there is a connection.
+	Remotes() []netip.Addr
+	// Probe makes the connections with some addresses send a segment. A host that has lost a connection answers with a reset.
+	Probe(func(netip.Addr) bool)
+	// Reset ends the connections with some addresses.
+	Reset(func(netip.Addr) bool)
+}
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Self     *state.Identity
+	Report   *telemetry.Reporter
+	Registry *peers.Registry
+	Peers    *peers.Table
+	Prober   *path.Prober
+	API      *peerapi.API
+	Leaves   *leaves.Service
+	// Connections is nil if this member has no data path.
+	Connections Connections
+	// Forwards says that the connections are those of the kernel and of LAN hosts, which outlast the runs of gateways.
+	Forwards bool
+	// PortClosed reports whether a host answers a datagram with "port unreachable".
+	PortClosed func(context.Context, netip.AddrPort) bool
+}
+
+// Service is safe for concurrent use.
+type Service struct {
+	cfg     Config
+	started time.Time
+	changed loop.Trigger
+
+	mu       sync.Mutex                         // guards all below, and the suspects; nothing is called under it
+	records  map[trust.GatewayID]*record.Record // of the peers; the registry drops a record before it reports the removal
+	suspects map[trust.GatewayID]*suspect
+}
+
+// New returns a Service.
+func New(cfg Config) *Service {
+	return &Service{
+		cfg:      cfg,
+		started:  time.Now(),
+		changed:  loop.NewTrigger(),
+		records:  make(map[trust.GatewayID]*record.Record),
+		suspects: make(map[trust.GatewayID]*suspect),
+	}
+}
+
+// PeerUpdated takes the record of a peer. A new peer counts as silent until it answers.
+func (s *Service) PeerUpdated(r *record.Record) {
+	if s.cfg.Connections == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.records[r.ID] == nil {
+		s.suspectLocked(r, time.Now())
+	}
+	s.records[r.ID] = r
+}
+
+// PeerStarted reports a boot ID that is new to this run. A program may have restarted while this gateway was off.
+func (s *Service) PeerStarted(id trust.GatewayID) {
+	if r := s.record(id); r != nil && s.cfg.Forwards && isProgram(r) && time.Since(s.started) < inheritFor {
+		s.end(restarted, r)
+	}
+}
+
+// PeerRestarted reports that a peer has another boot ID than before.
+func (s *Service) PeerRestarted(id trust.GatewayID) {
+	if r := s.record(id); r != nil {
+		s.end(restarted, r)
+	}
+}
+
+// PeerRemoved reports that a peer has left, was revoked or has expired, or that its session with a leaf has ended.
+func (s *Service) PeerRemoved(id trust.GatewayID) {
+	s.mu.Lock()
+	r := s.records[id]
+	delete(s.records, id)
+	s.mu.Unlock()
+	if r == nil || s.mayReturn(id) {
+		return
+	}
+	s.mu.Lock()
+	delete(s.suspects, id)
+	s.mu.Unlock()
+	s.end(gone, r)
+}
+
+func (s *Service) record(id trust.GatewayID) *record.Record {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.records[id]
+}
+
+// mayReturn reports whether a member is still in the mesh, with or without a session.
+func (s *Service) mayReturn(id trust.GatewayID) bool {
+	r, known := s.cfg.Registry.Get(id)
+	return known && s.cfg.Registry.IsMember(r) || s.cfg.Leaves.CanConnect(id)
+}
+
+// outcome says what has followed a run.
+type outcome int
+
+const (
+	restarted outcome = iota // a later run has answered
+	gone                     // the member was removed, has expired or is dead
+)
+
+// end is the one event of this package: a run of these members has ended.
+//
+// If a later run or another member has an address now, only that host knows which connections it has, so they are probed.
+// The connections with the other addresses are reset.
+func (s *Service) end(next outcome, members ...*record.Record) {
+	matching := func(hasSuccessor bool) func(netip.Addr) bool {
+		return func(addr netip.Addr) bool {
+			i := slices.IndexFunc(members, func(r *record.Record) bool { return s.concerns(r, addr) })
+			return i >= 0 && hasSuccessor == (next == restarted || s.hasSuccessor(members[i], addr))
+		}
+	}
+	s.cfg.Connections.Reset(matching(false))
+	s.cfg.Connections.Probe(matching(true))
+}
+
+// concerns reports whether the connections with an address depend on the run of a member.
+// A connection between the hosts of two LANs depends on no run.
+func (s *Service) concerns(r *record.Record, addr netip.Addr) bool {
+	if s.cfg.Forwards && !site.PlacementOf(r).Standalone {
+		return addr == r.Overlay
+	}
+	return r.HasAddress(addr)
+}
+
+// hasSuccessor reports whether a member has an address after a run of r has ended.
+func (s *Service) hasSuccessor(r *record.Record, addr netip.Addr) bool {
+	least := 0
+	if site.PlacementOf(r).Standalone || addr == r.Overlay { // the LAN around such an address has none of its connections
+		least = longestMatch(r, addr)
+	}
+	holders := s.cfg.Registry.Find(func(other *record.Record) bool { return longestMatch(other, addr) >= least })
+	return slices.ContainsFunc(holders, func(other *record.Record) bool {
+		return s.cfg.Registry.IsMember(other) && (other.ID != r.ID || s.cfg.Peers.Alive(r.ID))
+	})
+}
+
+// longestMatch returns the length of a member's longest prefix with an address, or -1.
+func longestMatch(r *record.Record, addr netip.Addr) int {
+	if addr == r.Overlay {
+		return addr.BitLen()
+	}
+	bits := -1
+	for _, route := range r.Routes {
+		if route.Prefix.Contains(addr) {
+			bits = max(bits, route.Prefix.Bits())
+		}
+	}
+	return bits
+}
+
+// isProgram reports whether the sockets of a member are in its process, and so end with that process.
+func isProgram(r *record.Record) bool { return r.Capabilities&record.Standalone != 0 }

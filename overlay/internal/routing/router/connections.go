@@ -1,0 +1,165 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/tcpreset"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
+)
+
+const (
+	// teardownRounds is how often a connection is probed or reset. A member that has just started may have no session yet.
+	teardownRounds = 5
+	// teardownPause is the least time between two readings of conntrack. The pause of a request doubles with each round.
+	teardownPause = time.Second
+)
+
+// Connections probes and resets the TCP connections that this host and the hosts behind it have with the mesh.
+// It implements teardown.Connections, and is safe for concurrent use.
+type Connections struct {
+	link   string
+	report *telemetry.Reporter
+	added  loop.Trigger
+
+	mu      sync.Mutex // guards waiting
+	waiting []*teardownRequest
+}
+
+// teardownRequest is a call of Probe or Reset.
+type teardownRequest struct {
+	remote func(netip.Addr) bool
+	reset  bool
+
+	rounds int
+	due    time.Time
+	left   []tcpreset.Connection // after the first round, which finds the connections
+}
+
+// NewConnections returns the Connections of a host whose overlay interface is link.
+func NewConnections(link string, report *telemetry.Reporter) *Connections {
+	return &Connections{link: link, report: report, added: loop.NewTrigger()}
+}
+
+// Remotes returns both ends of all TCP connections in conntrack.
+func (c *Connections) Remotes() []netip.Addr {
+	return slices.Collect(maps.Keys(c.byRemote()))
+}
+
+// Probe makes the connections with some addresses of the mesh send an ACK.
+func (c *Connections) Probe(remote func(netip.Addr) bool) { c.add(&teardownRequest{remote: remote}) }
+
+// Reset ends the connections with some addresses of the mesh.
+func (c *Connections) Reset(remote func(netip.Addr) bool) {
+	c.add(&teardownRequest{remote: remote, reset: true})
+}
+
+func (c *Connections) add(r *teardownRequest) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.waiting = append(c.waiting, r)
+	c.added.Fire()
+}
+
+// Run carries out the requests until ctx ends. It returns at once if c is nil.
+func (c *Connections) Run(ctx context.Context) error {
+	if c == nil {
+		return nil
+	}
+	var active []*teardownRequest
+	for {
+		if len(active) == 0 {
+			select {
+			case <-ctx.Done():
+				return nil
+			case <-c.added:
+			}
+		}
+		c.mu.Lock()
+		active = append(active, c.waiting...)
+		c.waiting = nil
+		c.mu.Unlock()
+
+		began := time.Now()
+		table := sync.OnceValue(c.byRemote)
+		active = slices.DeleteFunc(active, func(r *teardownRequest) bool { return !r.due.After(began) && c.round(ctx, r, table()) })
+		if !loop.Sleep(ctx, max(teardownPause, time.Since(began))) {
+			return nil
+		}
+	}
+}
+
+// round probes or resets the connections of a request, and reports whether the request is done.
+// A later round leaves out the connections that have ended, and never adds a connection.
+func (c *Connections) round(ctx context.Context, r *teardownRequest, table map[netip.Addr][]tcpreset.Connection) (done bool) {
+	earlier := make(map[tcpreset.Connection]bool, len(r.left))
+	for _, connection := range r.left {
+		earlier[connection] = true
+	}
+	var found []tcpreset.Connection
+	for addr, connections := range table {
+		if !r.remote(addr) || !c.inMesh(addr) {
+			continue
+		}
+		for _, connection := range connections {
+			if r.rounds == 0 || earlier[connection] {
+				found = append(found, connection)
+			}
+		}
+	}
+	if len(found) == 0 {
+		return true
+	}
+	var err error
+	if r.reset {
+		r.left, err = tcpreset.Reset(ctx, found)
+		if n := len(found) - len(r.left); n > 0 {
+			c.report.Log.Info("reset the connections of members that have ended", "connections", n)
+		}
+	} else {
+		r.left = found
+		err = tcpreset.Probe(found)
+	}
+	c.report.WarnIf("teardown", "the hosts of this site keep their connections with members that have ended", err)
+	r.due = time.Now().Add(teardownPause << r.rounds)
+	r.rounds++
+	return len(r.left) == 0 || r.rounds == teardownRounds
+}
+
+// inMesh reports whether this host sends the packets for an address into the mesh, or nowhere.
+// A member may announce an address that is in use elsewhere, and whose route this gateway has refused.
+func (c *Connections) inMesh(addr netip.Addr) bool {
+	route, err := hostnet.RouteTo(addr, netip.Addr{})
+	return route.Interface == c.link || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
+}
+
+// byRemote reads conntrack. Either end may be the remote end, so each connection is in the result twice.
+func (c *Connections) byRemote() map[netip.Addr][]tcpreset.Connection {
+	table := make(map[netip.Addr][]tcpreset.Connection)
+	err := hostnet.Conntrack{}.Flows(func(f hostnet.Flow) {
+		if !f.TCP {
+			return
+		}
+		from := netip.AddrPortFrom(cmp.Or(f.NATFrom, f.From.Addr()), cmp.Or(f.NATPorts[0], f.From.Port()))
+		to := netip.AddrPortFrom(cmp.Or(f.NATTo, f.To.Addr()), cmp.Or(f.NATPorts[1], f.To.Port()))
+		initiator := tcpreset.Ends{Local: f.From, Remote: f.To}
+		responder := tcpreset.Ends{Local: to, Remote: from}
+		inbound := tcpreset.Connection{Outer: initiator.Reversed(), Inner: responder, Inbound: true}
+		outbound := tcpreset.Connection{Outer: responder.Reversed(), Inner: initiator}
+		table[f.From.Addr()] = append(table[f.From.Addr()], inbound)
+		table[to.Addr()] = append(table[to.Addr()], outbound)
+	})
+	if err != nil { // usually a kernel without conntrack
+		c.report.Log.Debug("cannot read conntrack entries", "err", err)
+	}
+	return table
+}

@@ -1,0 +1,113 @@
+package meshtest
+
+import (
+	"io/fs"
+	"maps"
+	"slices"
+	"sync"
+)
+
+// Disk has the files of a member. A change is visible at once, but survives a crash only after [Disk.Sync].
+// No method takes time, so a program may hold a mutex meanwhile. A Disk is safe for concurrent use.
+//
+// Each run of a member has its own Disk. After the run, all methods return [ErrCrashed] or [ErrStopped].
+type Disk struct {
+	mu         sync.Mutex        // guards all below
+	files      map[string][]byte // the bytes within the length of a slice never change
+	flushed    map[string][]byte
+	err        error
+	beforeSync func() // of a crash that InjectFaults has prepared; nil: none
+}
+
+func newDisk(files map[string][]byte) *Disk {
+	d := &Disk{files: make(map[string][]byte)}
+	for name, b := range files {
+		d.files[name] = slices.Clip(b)
+	}
+	d.flushed = maps.Clone(d.files)
+	return d
+}
+
+// ReadFile returns the content of a file, or an error that matches fs.ErrNotExist.
+func (d *Disk) ReadFile(name string) ([]byte, error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.err != nil {
+		return nil, d.err
+	}
+	b, exists := d.files[name]
+	if !exists {
+		return nil, &fs.PathError{Op: "read", Path: name, Err: fs.ErrNotExist}
+	}
+	return slices.Clone(b), nil
+}
+
+// WriteFile creates or replaces a file.
+func (d *Disk) WriteFile(name string, b []byte) error {
+	return d.change(func() { d.files[name] = slices.Clone(b) })
+}
+
+// Append adds to the end of a file, and creates the file if necessary.
+func (d *Disk) Append(name string, b []byte) error {
+	return d.change(func() { d.files[name] = append(d.files[name], b...) })
+}
+
+// Remove deletes a file. A file that does not exist is no error.
+func (d *Disk) Remove(name string) error {
+	return d.change(func() { delete(d.files, name) })
+}
+
+// Sync flushes all changes. [Planet.InjectFaults] may crash the member in this call, before anything is flushed.
+func (d *Disk) Sync() error {
+	d.mu.Lock()
+	crash := d.beforeSync
+	d.mu.Unlock()
+	if crash != nil {
+		crash()
+	}
+	return d.change(func() { d.flushed = maps.Clone(d.files) })
+}
+
+func (d *Disk) change(f func()) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.err == nil {
+		f()
+	}
+	return d.err
+}
+
+func (d *Disk) setBeforeSync(f func()) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.beforeSync = f
+}
+
+// crash loses the changes that are not flushed. It calls others first, and no call of the program returns in between.
+func (d *Disk) crash(others func()) {
+	_ = d.change(func() { // the first crash counts
+		others()
+		d.err = ErrCrashed
+	})
+}
+
+func (d *Disk) hasCrashed() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.err == ErrCrashed
+}
+
+// close flushes all changes, as the kernel does after a program has exited.
+func (d *Disk) close() {
+	_ = d.change(func() { // a crash stays a crash
+		d.flushed = d.files
+		d.err = ErrStopped
+	})
+}
+
+// next returns the Disk of the next run.
+func (d *Disk) next() *Disk {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return newDisk(d.flushed)
+}

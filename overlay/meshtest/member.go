@@ -1,0 +1,268 @@
+package meshtest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"runtime/debug"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
+	"github.com/planetmesh/planetmesh/overlay/overlaytest"
+)
+
+// Member is what one run of a program has: from a start until the next crash or stop.
+type Member struct {
+	// Name is that of the member, and Site is that of its site.
+	Name, Site string
+	// Gateway has the sockets of this run.
+	Gateway *meshnet.Gateway
+	// Disk has the files that the earlier runs have left.
+	Disk *Disk
+}
+
+// Program is the code of a member. It must return when ctx ends. context.Cause(ctx) is then [ErrCrashed] or [ErrStopped].
+// An error or a panic before that fails the test. A Program that returns nil earlier leaves its member running.
+type Program func(ctx context.Context, m *Member) error
+
+// These errors say why a run has ended.
+var (
+	// ErrCrashed says that the member has crashed. Its Disk and [meshnet.Gateway.Wait] return this error too.
+	ErrCrashed = errors.New("meshtest: the member has crashed")
+	// ErrStopped says that the member is asked to stop, as by SIGTERM. Its sockets and its Disk work until the Program returns.
+	ErrStopped = errors.New("meshtest: the member is stopped")
+)
+
+// returnTimeout is how long a Program may take to return after its context has ended.
+const returnTimeout = time.Minute
+
+// machine is what the runs of a member share.
+type machine struct {
+	name, site string
+	host       *overlaytest.Host
+	store      *overlay.MemStore
+	programs   []Program
+	run        *run // the last one
+	running    bool
+	debounce   time.Duration // differs between members, so that their WireGuard handshakes never cross
+
+	id     overlay.GatewayID
+	inside simhook.Inside // nil unless it is running
+
+	mu     sync.Mutex // guards random
+	random *rand.Rand // chooses among replicas
+}
+
+// run is one run of a member.
+type run struct {
+	gateway  *meshnet.Gateway
+	disk     *Disk
+	inside   simhook.Inside
+	launch   func(Program)
+	cancel   context.CancelCauseFunc
+	returned []chan struct{} // of each Program
+}
+
+func newMachine(name, site string, host *overlaytest.Host) *machine {
+	return &machine{name: name, site: site, host: host, store: new(overlay.MemStore), run: &run{disk: newDisk(nil)}}
+}
+
+func (m *machine) shuffle(n int, swap func(i, j int)) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.random.Shuffle(n, swap)
+}
+
+// Go runs a program on a member, or on each member of a site: now, and again after each start. A member can have
+// several programs, which share its Gateway and its Disk.
+func (p *Planet) Go(name string, program Program) {
+	p.t.Helper()
+	for _, m := range p.named(name) {
+		m.programs = append(m.programs, program)
+		if m.running {
+			m.run.launch(program)
+		}
+	}
+}
+
+// Gateway returns the gateway of a running member.
+func (p *Planet) Gateway(member string) *meshnet.Gateway {
+	p.t.Helper()
+	m := p.one(member)
+	p.mustRun(m)
+	return m.run.gateway
+}
+
+func (p *Planet) mustRun(m *machine) {
+	p.t.Helper()
+	if !m.running {
+		p.t.Fatalf("meshtest: the gateway of %s is stopped; call Start first", m.name)
+	}
+}
+
+// Stop ends a member like a program that exits. It cancels the programs with [ErrStopped], waits until they return,
+// flushes the disk, and returns the error of [meshnet.Gateway.Close].
+func (p *Planet) Stop(member string) error {
+	p.t.Helper()
+	m := p.one(member)
+	p.mustRun(m)
+	err := p.stop(m)
+	p.setRunning(m, false)
+	return err
+}
+
+func (p *Planet) stop(m *machine) error {
+	m.run.cancel(ErrStopped)
+	p.awaitReturn(m)
+	m.run.disk.close()
+	return m.run.gateway.Close()
+}
+
+// Crash ends a member, or all members of a site, like a power failure. At that instant the sockets return errors, the
+// disk loses what was not flushed, and the programs are cancelled with [ErrCrashed]. Peers receive nothing more.
+func (p *Planet) Crash(name string) {
+	p.t.Helper()
+	for _, m := range p.named(name) {
+		p.mustRun(m)
+		p.crash(m)
+	}
+}
+
+func (p *Planet) crash(m *machine) {
+	m.host.Crash()
+	m.store = m.store.Clone()
+	r := m.run
+	r.kill()
+	ended, cancel := context.WithCancel(context.Background())
+	cancel()
+	p.running.Go(func() { _ = r.gateway.Shutdown(ended) }) // it cannot deliver written data
+	p.setRunning(m, false)
+}
+
+// kill takes from the programs all that they could affect. Any goroutine may call it, also several times.
+func (r *run) kill() {
+	r.disk.crash(func() {
+		r.inside.Crash(fmt.Errorf("%w: %w", ErrCrashed, overlay.ErrClosed))
+		r.cancel(ErrCrashed)
+	})
+}
+
+// Start starts a member after Stop or Crash, with the same keys and addresses, and calls its programs again.
+// It first waits until the programs of the last run have returned.
+func (p *Planet) Start(member string) *meshnet.Gateway {
+	p.t.Helper()
+	m := p.one(member)
+	if m.running {
+		p.t.Fatalf("meshtest: the gateway of %s is running; call Stop or Crash first", member)
+	}
+	if !p.awaitReturn(m) {
+		p.t.FailNow()
+	}
+	p.start(m, "")
+	return m.run.gateway
+}
+
+func (p *Planet) start(m *machine, ticket string) {
+	p.t.Helper()
+	r := &run{disk: m.run.disk.next()}
+	listen := func(ctx context.Context, port uint16) (net.PacketConn, error) {
+		if r.disk.hasCrashed() { // the gateway of that run may still be closing
+			return nil, ErrCrashed
+		}
+		return m.host.ListenPacket(ctx, port)
+	}
+	c := overlay.Config{
+		Store:        m.store,
+		Port:         overlay.DefaultPort,
+		ListenPacket: listen,
+		LocalAddrs:   m.host.Addrs,
+		Relaying:     overlay.Relaying{Off: true},
+	}
+	if p.options.Configure != nil {
+		p.options.Configure(m.name, &c)
+	}
+	hooks := &simhook.Hooks{
+		Shuffle:  m.shuffle,
+		Debounce: m.debounce,
+		// The exchange after a restart has a random time, and its two instant handshakes would drop the packets in flight.
+		NoPresharedKeys: m.run.gateway != nil,
+		Settle:          func() { time.Sleep(time.Microsecond) }, // in a bubble, all other goroutines then wait
+		Opened:          func(i simhook.Inside) { r.inside = i },
+	}
+	g, err := meshnet.Start(simhook.NewContext(p.t.Context(), hooks), meshnet.Config{Ticket: ticket, Overlay: c})
+	if err != nil {
+		p.t.Fatalf("meshtest: start the gateway of %s: %v", m.name, err)
+	}
+	ctx, cancel := context.WithCancelCause(context.WithoutCancel(p.t.Context()))
+	r.gateway = g
+	r.cancel = cancel
+	r.launch = func(program Program) {
+		returned := make(chan struct{})
+		r.returned = append(r.returned, returned)
+		go func() { // ends with ctx
+			defer close(returned)
+			p.call(ctx, program, &Member{Name: m.name, Site: m.site, Gateway: g, Disk: r.disk})
+		}()
+	}
+	m.run = r
+	p.setRunning(m, true)
+	for _, program := range m.programs {
+		r.launch(program)
+	}
+}
+
+// call reports how a program fails. After a crash a real program would not run, so nothing counts that it does then.
+func (p *Planet) call(ctx context.Context, program Program, m *Member) {
+	defer func() {
+		if value := recover(); value != nil && !m.Disk.hasCrashed() {
+			p.t.Errorf("meshtest: the program of %s has panicked: %v\n%s", m.Name, value, debug.Stack())
+		}
+	}()
+	if err := program(ctx, m); err != nil && !m.Disk.hasCrashed() && ctx.Err() == nil {
+		p.t.Errorf("meshtest: the program of %s has failed: %v", m.Name, err)
+	}
+}
+
+func (p *Planet) setRunning(m *machine, running bool) {
+	m.running = running
+	p.mu.Lock()
+	m.id = m.run.inside.ID()
+	m.inside = nil
+	if running {
+		m.inside = m.run.inside
+	}
+	p.mu.Unlock()
+	p.noticeChanges()
+}
+
+// awaitReturn waits for the programs of a run that was cancelled, and fails the test if one does not return.
+func (p *Planet) awaitReturn(m *machine) bool {
+	timeout := time.After(returnTimeout)
+	programs := m.run.returned
+	m.run.returned = nil
+	for _, returned := range programs {
+		select {
+		case <-returned:
+		case <-timeout:
+			p.t.Errorf("meshtest: the program of %s still runs %v after its context has ended; make it return then", m.name, returnTimeout)
+			return false
+		}
+	}
+	return true
+}
+
+// shutDown ends a member with the test.
+func (p *Planet) shutDown(m *machine) {
+	if !m.running {
+		p.awaitReturn(m)
+		return
+	}
+	if err := p.stop(m); err != nil && !errors.Is(err, overlay.ErrUndelivered) && !errors.Is(err, ErrCrashed) {
+		p.t.Errorf("meshtest: close the gateway of %s: %v", m.name, err)
+	}
+}

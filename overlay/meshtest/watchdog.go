@@ -1,0 +1,195 @@
+package meshtest
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+const (
+	// checkPause is the real time between two checks of a bubble.
+	checkPause = time.Second
+	// frozenChecks is how many checks in a row must find the same goroutines blocked. A goroutine outside of the bubble may
+	// hold a mutex for a moment.
+	frozenChecks = 3
+	// warnChecks is how many checks without progress of the clock cause a warning, whatever the goroutines do.
+	warnChecks = 10
+	// shownGoroutines and shownFrames bound a message.
+	shownGoroutines = 4
+	shownFrames     = 4
+)
+
+// runInBubble is synctest.Test, but fails the test if the clock of the bubble can never advance again.
+// Nothing can wake a goroutine that waits for a mutex, so such a bubble is abandoned, and the other tests go on.
+func runInBubble(t *testing.T, seed uint64, test func(*testing.T)) {
+	t.Helper()
+	var w watchdog
+	returned := false
+	done := make(chan struct{})
+	go func() { // ends with the bubble
+		defer close(done)
+		defer func() {
+			if value := recover(); value != nil { // goroutines remain; the panic would lose the log of the test
+				t.Errorf("meshtest: %v; all goroutines must end with the test:\n%smeshtest: repeat this run with %s=%d",
+					value, describe(w.goroutines()), seedVariable, seed)
+			}
+		}()
+		synctest.Test(t, func(t *testing.T) {
+			w.bubble.Store(new(parseStacks(stacks(false))[0].bubble))
+			go w.beat(t.Context().Done()) // ends with the test
+			test(t)
+		})
+		returned = true
+	}()
+	ticker := time.NewTicker(checkPause)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-done:
+			if !returned { // synctest.Test has called FailNow
+				t.FailNow()
+			}
+			return
+		case <-ticker.C:
+		}
+		if waiting := w.check(t.Name()); len(waiting) > 0 {
+			t.Fatalf("meshtest: virtual time has stopped, because a goroutine waits for a mutex "+
+				"whose holder waits for the network or a timer:\n%s"+
+				"Set Options.RealTime in meshtest.RunWith to run this test in real time.\nmeshtest: repeat this run with %s=%d",
+				describe(waiting), seedVariable, seed)
+		}
+	}
+}
+
+// watchdog observes a bubble from outside.
+type watchdog struct {
+	bubble atomic.Pointer[string]
+	beats  atomic.Uint64 // virtual seconds
+
+	// Only check uses the rest.
+	lastBeats uint64
+	stalled   int      // checks since the last beat
+	blocked   []string // the goroutines that stopped the clock at the last check
+	frozen    int      // checks in a row that have found them
+}
+
+func (w *watchdog) beat(done <-chan struct{}) {
+	ticker := time.NewTicker(time.Second)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-done:
+			return
+		case <-ticker.C:
+			w.beats.Add(1)
+		}
+	}
+}
+
+// check returns the goroutines that wait for a mutex, if the bubble is frozen. Real I/O stops the clock too, but may
+// end, so it causes only a warning.
+func (w *watchdog) check(test string) (waiting []goroutine) {
+	if beats := w.beats.Load(); beats != w.lastBeats {
+		w.lastBeats = beats
+		w.stalled = 0
+		w.frozen = 0
+		return nil
+	}
+	awake := slices.DeleteFunc(w.goroutines(), goroutine.durable)
+	w.stalled++
+	if w.stalled == warnChecks && len(awake) > 0 {
+		fmt.Fprintf(os.Stderr, "meshtest: %s: less than a virtual second has passed in %v, because these goroutines run or wait outside of "+
+			"the bubble:\n%sIf the test hangs, set Options.RealTime.\n", test, warnChecks*checkPause, describe(awake))
+	}
+	var blocked []string
+	for _, g := range awake {
+		blocked = append(blocked, g.id+g.state)
+	}
+	if !slices.Equal(blocked, w.blocked) || slices.ContainsFunc(awake, goroutine.works) {
+		w.frozen = 0
+	}
+	w.blocked = blocked
+	w.frozen++
+	if w.frozen < frozenChecks {
+		return nil
+	}
+	return slices.DeleteFunc(awake, func(g goroutine) bool { return !g.waitsForMutex() })
+}
+
+// goroutines returns those of the bubble.
+func (w *watchdog) goroutines() []goroutine {
+	bubble := w.bubble.Load()
+	return slices.DeleteFunc(parseStacks(stacks(true)), func(g goroutine) bool { return bubble == nil || g.bubble != *bubble })
+}
+
+// goroutine is an entry of runtime.Stack.
+type goroutine struct {
+	id, state, bubble string
+	stack             string
+}
+
+// The states are waitReasonStrings of runtime/runtime2.go, to which goroutineheader in runtime/traceback.go adds "(durable)".
+func (g goroutine) durable() bool { return strings.Contains(g.state, "(durable)") }
+
+func (g goroutine) waitsForMutex() bool { return strings.Contains(g.state, "Mutex.") }
+
+// works reports whether a goroutine may still release a mutex: it runs, or waits for the kernel or the collector.
+func (g goroutine) works() bool {
+	waits := func(prefix string) bool { return strings.HasPrefix(g.state, prefix) }
+	return !slices.ContainsFunc([]string{"sync.", "chan ", "select"}, waits)
+}
+
+func stacks(all bool) string {
+	for size := 1 << 16; ; size *= 4 {
+		b := make([]byte, size)
+		if n := runtime.Stack(b, all); n < size {
+			return string(b[:n])
+		}
+	}
+}
+
+var (
+	headerPattern = regexp.MustCompile(`^goroutine (\d+) [^\[]*\[([^,\]]*)(?:.*synctest bubble (\d+))?`)
+	framePattern  = regexp.MustCompile(`(?m)^(\S+)\(.*\)\n\t(.+:\d+)`)
+)
+
+func parseStacks(text string) (list []goroutine) {
+	for entry := range strings.SplitSeq(text, "\n\n") {
+		header := headerPattern.FindStringSubmatch(entry)
+		if header == nil {
+			continue
+		}
+		list = append(list, goroutine{id: header[1], state: header[2], bubble: header[3], stack: entry})
+	}
+	return list
+}
+
+// parseFrames leaves out the frames of the runtime and of package sync.
+func parseFrames(entry string) (frames []string) {
+	for _, frame := range framePattern.FindAllStringSubmatch(entry, -1) {
+		pkg, _, _ := strings.Cut(frame[1], ".")
+		if pkg != "runtime" && pkg != "sync" && pkg != "internal/sync" {
+			frames = append(frames, frame[1]+" at "+frame[2])
+		}
+	}
+	return frames
+}
+
+func describe(list []goroutine) string {
+	var text strings.Builder
+	for _, g := range list[:min(len(list), shownGoroutines)] {
+		fmt.Fprintf(&text, "goroutine %s [%s]:\n", g.id, g.state)
+		frames := parseFrames(g.stack)
+		for _, frame := range frames[:min(len(frames), shownFrames)] {
+			fmt.Fprintf(&text, "\t%s\n", frame)
+		}
+	}
+	return text.String()
+}
