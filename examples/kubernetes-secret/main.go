@@ -19,7 +19,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
@@ -28,7 +27,7 @@ func main() {
 	store, err := newSecretStore(os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT"),
 		"/var/run/secrets/kubernetes.io/serviceaccount", os.Getenv("STATE_SECRET"))
 	if err == nil {
-		err = serve(ctx, meshnet.Config{Ticket: os.Getenv("MESH_TICKET"), Overlay: overlay.Config{Store: store, Logger: slog.Default()}})
+		err = serve(ctx, meshnet.Config{Ticket: os.Getenv("MESH_TICKET"), Store: store, Logger: slog.Default()})
 	}
 	stop()
 	if err != nil {

@@ -16,10 +16,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
-// secretStore is an overlay.Store in a Kubernetes Secret, one key for each name. It needs two calls of the API, and so
+// secretStore is a meshnet.Store in a Kubernetes Secret, one key for each name. It needs two calls of the API, and so
 // does without client-go. A Secret holds at most 1 MiB.
 //
 // A StatefulSet runs at most one pod of a name, so a Secret for each pod needs no lease. Should two processes use one
@@ -90,7 +90,7 @@ func (s *secretStore) Delete(name string) error {
 func (s *secretStore) Lock() (func() error, error) {
 	holder := []byte(rand.Text())
 	if !s.holder.CompareAndSwap(nil, &holder) {
-		return nil, overlay.ErrStateInUse
+		return nil, meshnet.ErrStateInUse
 	}
 	patch, err := json.Marshal(secret{Data: map[string][]byte{lockKey: holder}})
 	if err == nil {

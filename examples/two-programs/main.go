@@ -16,7 +16,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
@@ -25,7 +24,7 @@ func main() {
 	err := errors.New("usage: two-programs serve|call")
 	switch strings.Join(os.Args[1:], " ") {
 	case "serve":
-		err = serve(ctx, meshnet.Config{Dir: "state", Overlay: overlay.Config{Port: overlay.DefaultPort}}, os.Stdout)
+		err = serve(ctx, meshnet.Config{Dir: "state", Port: meshnet.DefaultPort}, os.Stdout)
 	case "call":
 		err = call(ctx, meshnet.Config{Ticket: os.Getenv("MESH_TICKET")}, os.Stdout)
 	}
@@ -37,7 +36,7 @@ func main() {
 
 // serve greets each caller by name until ctx ends.
 func serve(ctx context.Context, cfg meshnet.Config, out io.Writer) (err error) {
-	g, recovery, err := meshnet.Found(ctx, cfg, overlay.InitRequest{Mesh: "example", Site: "server"})
+	g, recovery, err := meshnet.Create(ctx, cfg, "example", "server")
 	if secret := recovery.Reveal(); secret != "" { // only at the first start
 		fmt.Fprintln(out, "keep this recovery secret offline:", secret)
 	}
@@ -50,7 +49,7 @@ func serve(ctx context.Context, cfg meshnet.Config, out io.Writer) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := ensureTicket(g.Mesh(), out); err != nil {
+	if err := ensureTicket(g, out); err != nil {
 		return err
 	}
 
@@ -70,8 +69,8 @@ func serve(ctx context.Context, cfg meshnet.Config, out io.Writer) (err error) {
 }
 
 // ensureTicket makes and prints a ticket, unless the ticket of an earlier start is still valid.
-func ensureTicket(mesh *overlay.Mesh, out io.Writer) error {
-	issuer, err := mesh.Issuer()
+func ensureTicket(g *meshnet.Gateway, out io.Writer) error {
+	issuer, err := g.Mesh().Issuer()
 	if err != nil {
 		return err
 	}
@@ -81,7 +80,7 @@ func ensureTicket(mesh *overlay.Mesh, out io.Writer) error {
 			return nil
 		}
 	}
-	ticket, err := mesh.Ticket(overlay.TicketRequest{Site: "client", Uses: overlay.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour})
+	ticket, err := g.Ticket(meshnet.TicketRequest{Site: "client", Uses: meshnet.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour})
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@
 //
 // The first start joins the mesh and stores keys and a certificate in Dir; later starts need no ticket.
 //
-// A mesh needs no meshd at all: one program creates it with [Found], and makes the tickets for the others.
+// A mesh needs no meshd at all: one program creates it with [Create], and admits the others with [Gateway.Ticket].
 // Package [github.com/planetmesh/planetmesh/meshd/control] lets meshd's commands operate such a program.
 //
 // # Connections
@@ -23,6 +23,8 @@
 //	response, err := g.HTTPClient().Get("http://zurich/")
 //	listener, err := g.Listen("tcp", ":80")
 //
+// If a program ends without [Gateway.Close], its peers reset its connections within a minute, also at the hosts of LANs.
+//
 // # The caller's identity
 //
 // [Gateway.WhoIs] names the gateway, site and organisation behind a remote address, from its certificate. A server
@@ -30,6 +32,6 @@
 //
 // # Everything else
 //
-// [Gateway.Mesh] returns the [overlay.Mesh] beneath, for status, events, tickets and ACLs. The examples show
-// serving, dialling, gRPC, founding and tickets. docs/library.md is the guide.
+// [Gateway.Mesh] returns the [overlay.Mesh] beneath, for status, events and ACLs. The examples show
+// serving, dialling, gRPC, a new mesh and tickets. docs/library.md is the guide.
 package meshnet

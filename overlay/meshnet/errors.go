@@ -2,7 +2,7 @@ package meshnet
 
 import "github.com/planetmesh/planetmesh/overlay"
 
-// These are the errors of [Start] and [Found]. Test all errors with errors.Is. Each is the same value as in package overlay.
+// These are the errors of [Start] and [Create]. Test all errors with errors.Is. Each is the same value as in package overlay.
 var (
 	// ErrNoState says that there is neither state nor a ticket.
 	ErrNoState = overlay.ErrNoState
@@ -22,6 +22,14 @@ var (
 	ErrTicketRefused = overlay.ErrTicketRefused
 	// ErrPoolExhausted says that the ticket has no free name or address now. A later start may succeed.
 	ErrPoolExhausted = overlay.ErrPoolExhausted
+)
+
+// These are the errors of [Gateway.Ticket].
+var (
+	// ErrNotIssuer says that this member has no issuing key.
+	ErrNotIssuer = overlay.ErrNotIssuer
+	// ErrTicketRequest says that the request is invalid, or describes a ticket that cannot work.
+	ErrTicketRequest = overlay.ErrTicketRequest
 )
 
 // These are the errors of dials and lookups. Their text names the gateway or the rule.

@@ -31,7 +31,7 @@ func Example() {
 		return overlay.Config{Port: overlay.DefaultPort, ListenPacket: h.ListenPacket, LocalAddrs: h.Addrs}
 	}
 
-	server, _, err := meshnet.Found(ctx, meshnet.Config{Overlay: host(0)}, overlay.InitRequest{Mesh: "example", Site: "zurich"})
+	server, _, err := meshnet.Create(ctx, meshnet.Config{Overlay: host(0)}, "example", "zurich")
 	if err != nil {
 		panic(err)
 	}
@@ -43,7 +43,7 @@ func Example() {
 	go http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { //nolint:errcheck // ends with the listener
 		fmt.Fprintln(w, "hello from zurich")
 	}))
-	ticket, err := server.Mesh().Ticket(overlay.TicketRequest{Site: "lagos", Ephemeral: true})
+	ticket, err := server.Ticket(meshnet.TicketRequest{Site: "lagos", Ephemeral: true})
 	if err != nil {
 		panic(err)
 	}
@@ -65,11 +65,11 @@ func Example() {
 }
 
 // An issuer makes a ticket for all replicas of a service, and cancels the ticket later.
-func Example_tickets() {
+func ExampleGateway_Ticket() {
 	mesh := newTestMesh()
 	defer mesh.close()
-	ticket := must(mesh.zurich.Mesh().Ticket(overlay.TicketRequest{
-		Site: "web", Uses: overlay.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour, // the default TTL is one day
+	ticket := must(mesh.zurich.Ticket(meshnet.TicketRequest{
+		Site: "web", Uses: meshnet.UnlimitedUses, Ephemeral: true, TTL: 90 * 24 * time.Hour, // the default TTL is one day
 	}))
 
 	replica := must(meshnet.Start(context.Background(), meshnet.Config{Ticket: ticket.Text(), Overlay: mesh.host()}))
@@ -143,8 +143,8 @@ func ExampleStart_restart() {
 func ExampleStart_ephemeral() {
 	mesh := newTestMesh()
 	defer mesh.close()
-	ticket := must(mesh.zurich.Mesh().Ticket(overlay.TicketRequest{
-		Site: "ci", Uses: overlay.UnlimitedUses, Ephemeral: true, Pool: netip.MustParsePrefix("10.200.0.0/24"),
+	ticket := must(mesh.zurich.Ticket(meshnet.TicketRequest{
+		Site: "ci", Uses: meshnet.UnlimitedUses, Ephemeral: true, Pool: netip.MustParsePrefix("10.200.0.0/24"),
 	}))
 
 	for range 2 {
@@ -158,17 +158,17 @@ func ExampleStart_ephemeral() {
 }
 
 // Two programs connect with no meshd anywhere: one creates the mesh and makes the ticket for the other.
-func ExampleFound() {
+func ExampleCreate() {
 	ctx := context.Background()
 	loopback := overlay.Config{LocalAddrs: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} }}
 
-	// A real program sets Dir and Overlay.Port instead.
-	kyoto, recovery, err := meshnet.Found(ctx, meshnet.Config{Overlay: loopback}, overlay.InitRequest{Mesh: "planet", Site: "kyoto"})
+	// A real program sets Dir and Port instead.
+	kyoto, recovery, err := meshnet.Create(ctx, meshnet.Config{Overlay: loopback}, "planet", "kyoto")
 	check(err)
 	defer kyoto.Close()
 	fmt.Println("recovery secret:", recovery) // show recovery.Reveal() to the operator
 	listener := must(kyoto.Listen("tcp", ":80"))
-	ticket := must(kyoto.Mesh().Ticket(overlay.TicketRequest{Site: "lima", Ephemeral: true}))
+	ticket := must(kyoto.Ticket(meshnet.TicketRequest{Site: "lima", Ephemeral: true}))
 
 	lima := must(meshnet.Start(ctx, meshnet.Config{Ticket: ticket.Text(), Overlay: loopback}))
 	defer lima.Close()

@@ -4,25 +4,34 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Found creates a mesh if there is no state yet, and starts its first gateway, which is the mesh's issuer. req needs
-// Mesh and Site. Other programs join with a ticket from [overlay.Mesh.Ticket], and must be able to reach this gateway's
-// UDP port, Config.Overlay.Port. Behind a NAT, also set Config.Overlay.Endpoints or EndpointNames, or the tickets have
-// only private addresses. Without Config.Dir and a store, the state is kept in memory and is lost at Close.
+// Create creates a mesh if there is no state yet, and starts its first member, which is the mesh's issuer. mesh and site
+// are names of lower-case letters, digits and hyphens. A prefix such as 10.99.0.1/32 gives that member an IPv4 address.
+//
+// Other programs join with a ticket from [Gateway.Ticket], and must be able to reach this member's UDP port, Config.Port.
+// Behind a NAT, also set Config.Endpoints, or the tickets have only private addresses. Without Config.Dir and
+// Config.Store, the state is kept in memory and is lost at Close.
 //
 // recovery is the only thing that can replace a lost root CA key, and is stored nowhere. Only the call that creates the
 // mesh returns it, also together with an error; otherwise its Reveal method returns "".
 //
 // Errors are those of [Start]: [ErrStateExists] if the state has another mesh name or site.
+func Create(ctx context.Context, cfg Config, mesh, site string, prefixes ...netip.Prefix) (_ *Gateway, recovery overlay.Secret, _ error) {
+	return Found(ctx, cfg, overlay.InitRequest{Mesh: mesh, Site: site, Prefixes: prefixes})
+}
+
+// Found is [Create] with all settings of a new mesh. req needs Mesh and Site.
 func Found(ctx context.Context, cfg Config, req overlay.InitRequest) (_ *Gateway, recovery overlay.Secret, _ error) {
 	if cfg.Ticket != "" {
-		return nil, recovery, errors.New("meshnet: Found takes no Config.Ticket; to join a mesh, call Start")
+		return nil, recovery, errors.New("meshnet: a new mesh takes no Config.Ticket; to join a mesh, call Start")
 	}
 	if req.Mesh == "" || req.Site == "" {
-		return nil, recovery, errors.New("meshnet: Found needs the names of the mesh and of its first site; set InitRequest.Mesh and Site")
+		return nil, recovery, errors.New("meshnet: a new mesh needs its name and that of its first site; " +
+			"pass them to Create, or set InitRequest.Mesh and Site")
 	}
 	c, err := cfg.overlay()
 	if err != nil {

@@ -17,7 +17,8 @@ import (
 // Gateway is a program's membership in a mesh. Its methods are safe for concurrent use.
 type Gateway struct {
 	state     atomic.Pointer[state]
-	sockets   *rebind.Set // nil unless the member is ephemeral
+	wanted    chan struct{} // capacity 1: a call waits for the next mesh
+	sockets   *rebind.Set   // nil unless the member is ephemeral
 	transport *http.Transport
 
 	stop    *context.CancelFunc // ends run; a pointer keeps Gateway comparable
@@ -25,16 +26,21 @@ type Gateway struct {
 	failure error               // why the member could not join again; valid once done is closed
 }
 
-// state is the last mesh that a Gateway has opened.
+// state is the last mesh that a Gateway has opened. A state is replaced, and never changed.
 type state struct {
-	mesh *overlay.Mesh
-	err  error // why no other mesh has followed one that has ended
+	mesh     *overlay.Mesh
+	err      error         // why no other mesh has followed one that has ended
+	replaced chan struct{} // closed when the next state is stored; nil if there will be none
 }
 
 // newGateway takes only the values of ctx.
 func newGateway(ctx context.Context, mesh *overlay.Mesh, c overlay.Config, reusable *overlay.Ticket) *Gateway {
-	g := &Gateway{stop: new(context.CancelFunc), done: make(chan struct{})}
-	g.state.Store(&state{mesh: mesh})
+	g := &Gateway{stop: new(context.CancelFunc), done: make(chan struct{}), wanted: make(chan struct{}, 1)}
+	first := &state{mesh: mesh}
+	if reusable != nil {
+		first.replaced = make(chan struct{})
+	}
+	g.state.Store(first)
 	if mesh.Self().Ephemeral {
 		g.sockets = rebind.NewSet(mesh)
 	}
@@ -50,38 +56,44 @@ func newGateway(ctx context.Context, mesh *overlay.Mesh, c overlay.Config, reusa
 
 // DialContext connects over "tcp" or "udp" to "host:port", where host is as in [Gateway.Lookup]. Dials of a site's name
 // spread over its replicas, and a TCP dial tries the next address if one fails. It waits up to ten seconds for a
-// gateway that is not reached yet. Errors are *net.OpError, and match [ErrNoPath], [ErrUnknownGateway], [ErrDenied],
-// [ErrNoIPv4] or an errno such as ECONNREFUSED.
+// gateway that is not reached yet, and as long for an ephemeral member that joins again. Errors are *net.OpError,
+// and match [ErrNoPath], [ErrUnknownGateway], [ErrDenied], [ErrNoIPv4] or an errno such as ECONNREFUSED.
 //
+// A TCP connection is reset within a minute after the program at its other end has ended.
 // If the replica of a TCP connection stops answering while another replica answers, the connection is reset.
 func (g *Gateway) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
-	s := g.state.Load()
-	if s.err != nil {
-		return nil, &net.OpError{Op: "dial", Net: network, Err: s.err}
-	}
-	return s.mesh.DialContext(ctx, network, address)
+	conn, err := withMesh(ctx, g, func(mesh *overlay.Mesh) (net.Conn, error) { return mesh.DialContext(ctx, network, address) })
+	return conn, opError("dial", network, err)
 }
 
 // Listen accepts TCP connections from the mesh. An address such as ":80" means all of [Gateway.Addrs].
 func (g *Gateway) Listen(network, address string) (net.Listener, error) {
-	switch s := g.state.Load(); {
-	case s.err != nil:
-		return nil, &net.OpError{Op: "listen", Net: network, Err: s.err}
-	case g.sockets == nil:
-		return s.mesh.Listen(network, address)
-	}
-	return g.sockets.Listen(network, address)
+	listener, err := withMesh(context.Background(), g, func(mesh *overlay.Mesh) (net.Listener, error) {
+		if g.sockets == nil {
+			return mesh.Listen(network, address)
+		}
+		return g.sockets.Listen(network, address)
+	})
+	return listener, opError("listen", network, err)
 }
 
 // ListenPacket sends and receives UDP datagrams in the mesh. The address is as in [Gateway.Listen].
 func (g *Gateway) ListenPacket(network, address string) (net.PacketConn, error) {
-	switch s := g.state.Load(); {
-	case s.err != nil:
-		return nil, &net.OpError{Op: "listen", Net: network, Err: s.err}
-	case g.sockets == nil:
-		return s.mesh.ListenPacket(network, address)
+	conn, err := withMesh(context.Background(), g, func(mesh *overlay.Mesh) (net.PacketConn, error) {
+		if g.sockets == nil {
+			return mesh.ListenPacket(network, address)
+		}
+		return g.sockets.ListenPacket(network, address)
+	})
+	return conn, opError("listen", network, err)
+}
+
+// opError wraps an error as package net does, unless it is nil or wrapped.
+func opError(op, network string, err error) error {
+	if _, wrapped := err.(*net.OpError); wrapped || err == nil {
+		return err
 	}
-	return g.sockets.ListenPacket(network, address)
+	return &net.OpError{Op: op, Net: network, Err: err}
 }
 
 // HTTPClient returns a new client that connects through the mesh and ignores HTTP_PROXY. All clients of a gateway
@@ -92,22 +104,14 @@ func (g *Gateway) HTTPClient() *http.Client { return &http.Client{Transport: g.t
 // (its first gateway that is up), or an IP address in the mesh. DNS is never queried. It waits as a dial does; the
 // error matches [ErrNoPath], [ErrUnknownGateway] or [ErrClosed].
 func (g *Gateway) Lookup(ctx context.Context, host string) (netip.Addr, error) {
-	s := g.state.Load()
-	if s.err != nil {
-		return netip.Addr{}, s.err
-	}
-	return s.mesh.Lookup(ctx, host)
+	return withMesh(ctx, g, func(mesh *overlay.Mesh) (netip.Addr, error) { return mesh.Lookup(ctx, host) })
 }
 
 // Resolver returns all addresses of a host, in the order in which a dial tries them. It is for libraries such as pgx,
 // which look up a host before they call their dial function.
 func (g *Gateway) Resolver() overlay.Resolver {
 	return func(ctx context.Context, network, host string) ([]netip.Addr, error) {
-		s := g.state.Load()
-		if s.err != nil {
-			return nil, s.err
-		}
-		return s.mesh.Resolver()(ctx, network, host)
+		return withMesh(ctx, g, func(mesh *overlay.Mesh) ([]netip.Addr, error) { return mesh.Resolver()(ctx, network, host) })
 	}
 }
 

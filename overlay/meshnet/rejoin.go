@@ -7,19 +7,64 @@ import (
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
+	"net"
 	"syscall"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// rejoinPause is the mean time between two joins of a member. It varies, because all members of a ticket expire together.
-const rejoinPause = 10 * time.Second
+const (
+	// rejoinPause is the mean time after a join that has failed. It varies, because all members of a ticket expire together.
+	rejoinPause = 10 * time.Second
+	// minRejoinPause applies while a call waits for the join.
+	minRejoinPause = time.Second
+	// rejoinWait is how long a call waits for a join, which is as long as a dial waits for a path.
+	rejoinWait = 10 * time.Second
+)
+
+// withMesh calls f with the current mesh. If that mesh has ended and the member joins again, withMesh waits for the next mesh.
+func withMesh[T any](ctx context.Context, g *Gateway, f func(*overlay.Mesh) (T, error)) (result T, err error) {
+	var timeout <-chan time.Time
+	for {
+		s := g.state.Load()
+		err = s.err
+		if err == nil {
+			result, err = f(s.mesh)
+		}
+		ended := s.err != nil || errors.Is(err, net.ErrClosed)
+		if !ended || s.replaced == nil {
+			return result, err
+		}
+		if timeout == nil {
+			timeout = time.After(rejoinWait)
+		}
+		select {
+		case g.wanted <- struct{}{}:
+		default:
+		}
+		select {
+		case <-s.replaced:
+		case <-timeout:
+			return result, err
+		case <-ctx.Done():
+			return result, fmt.Errorf("%w (%w)", err, ctx.Err())
+		}
+	}
+}
+
+// replace stores the next state, and wakes the calls that wait. Only run calls it.
+func (g *Gateway) replace(next state) {
+	if last := g.state.Swap(&next); last.replaced != nil {
+		close(last.replaced)
+	}
+}
 
 // run replaces the mesh of an ephemeral member whenever its certificate has expired, until ctx ends or the member ends
 // for another reason. A revoked member does not join again: an operator has removed it. ticket is nil unless it is reusable.
 func (g *Gateway) run(ctx context.Context, c overlay.Config, ticket *overlay.Ticket) {
 	defer close(g.done)
+	defer func() { g.replace(state{mesh: g.Mesh(), err: g.state.Load().err}) }()
 	for {
 		last := g.Mesh()
 		select {
@@ -40,34 +85,52 @@ func (g *Gateway) run(ctx context.Context, c overlay.Config, ticket *overlay.Tic
 				g.failure = fmt.Errorf("%w; joining again: %w", cause, err)
 			}
 			closed := closedBy(cmp.Or(g.failure, overlay.ErrClosed))
-			g.state.Store(&state{last, closed})
+			g.replace(state{mesh: last, err: closed})
 			g.endSockets(closed)
 			return
 		}
 		g.sockets.Move(next)
-		g.state.Store(&state{mesh: next})
+		g.replace(state{mesh: next, replaced: make(chan struct{})})
 	}
 }
 
-// rejoin repeats a join while no issuer answers, the pool is exhausted, or a system call fails, as with EMFILE.
+// rejoin joins at once, and again while no issuer answers, the pool is exhausted, or a system call fails, as with EMFILE.
 func (g *Gateway) rejoin(ctx context.Context, c overlay.Config, ticket overlay.Ticket, cause error) (*overlay.Mesh, error) {
 	logger(c).Warn("joining again", "err", cause)
-	for err := overlay.ErrNoPath; ; {
-		g.state.Store(&state{g.Mesh(), fmt.Errorf("%w; joining again: %w", cause, err)})
-		select {
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		case <-time.After(rand.N(2 * rejoinPause)):
-		}
+	failed := func(err error) {
+		g.replace(state{mesh: g.Mesh(), err: fmt.Errorf("%w; joining again: %w", cause, err), replaced: make(chan struct{})})
+	}
+	failed(fmt.Errorf("no issuer has answered yet: %w", ErrNoPath))
+	for {
 		var mesh *overlay.Mesh
-		err = join(ctx, c, ticket)
+		err := join(ctx, c, ticket)
 		if err == nil {
 			mesh, err = overlay.Open(ctx, c)
 		}
 		if _, local := errors.AsType[syscall.Errno](err); !local && !errors.Is(err, ErrNoPath) && !errors.Is(err, ErrPoolExhausted) {
 			return mesh, err
 		}
+		failed(err)
+		if err := g.pause(ctx); err != nil {
+			return nil, err
+		}
 	}
+}
+
+// pause waits between two joins. A call that needs the mesh cuts the pause short.
+func (g *Gateway) pause(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(minRejoinPause):
+	}
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-g.wanted:
+	case <-time.After(rand.N(2 * rejoinPause)):
+	}
+	return nil
 }
 
 func (g *Gateway) endSockets(cause error) {

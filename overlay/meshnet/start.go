@@ -1,9 +1,13 @@
 package meshnet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -13,15 +17,40 @@ import (
 // joinTimeout bounds a join whose context has no deadline.
 const joinTimeout = time.Minute
 
+// DefaultPort is the UDP port of meshd, and a good choice for Config.Port.
+const DefaultPort = 17946
+
+// Store keeps the state of a member in another place than a directory, such as a Kubernetes Secret. Names are short file
+// names. A Store must be safe for concurrent use.
+type Store interface {
+	// Load returns what Save has stored under name, or an error that matches fs.ErrNotExist or [ErrStateCorrupt].
+	Load(name string) ([]byte, error)
+	// Save stores b under name atomically, and returns when b survives a crash.
+	Save(name string, b []byte) error
+	// Delete removes name. A name that is not there is no error.
+	Delete(name string) error
+	// Lock makes the caller the only user until unlock, or returns [ErrStateInUse] at once.
+	Lock() (unlock func() error, err error)
+}
+
 // Config says where a gateway keeps its state and how it joins.
 type Config struct {
-	// Dir is the state directory, for keys and certificate; Start creates it. Without Dir and Overlay.Store the state
+	// Dir is the state directory, for keys and certificate; Start creates it. Without Dir and Store the state
 	// is kept in memory, and the ticket must be an ephemeral one.
 	Dir string
 	// Ticket is the text of a ticket. It is redeemed if there is no state yet. An ephemeral ticket also replaces
 	// an ephemeral member that has joined with another ticket.
 	Ticket string
-	// Overlay has the optional settings, such as Logger, Port, or a Store in place of Dir.
+	// Store keeps the state in place of Dir. It may be nil.
+	Store Store
+	// Port is the UDP port. Zero means the port of the last run, or a free port. An issuer needs a fixed port.
+	Port uint16
+	// Endpoints are where other members reach this member from outside, such as the public side of a cloud NAT.
+	// Each is ADDRESS:PORT or HOST:PORT. There are at most 8.
+	Endpoints []string
+	// Logger receives the log. With nil, nothing is logged.
+	Logger *slog.Logger
+	// Overlay has the rarely needed settings. A setting that is also a field above may be made in only one place.
 	Overlay overlay.Config
 }
 
@@ -30,7 +59,7 @@ type Config struct {
 //
 // An ephemeral member whose certificate expires, because no issuer answers, joins again by itself if Config.Ticket is
 // reusable. It is then a new member with new addresses. Its connections end, and its listeners and the sockets of
-// [Gateway.ListenPacket] stay open.
+// [Gateway.ListenPacket] stay open. Dials wait for that join, so a member works again as soon as its machine wakes up.
 //
 // The errors include [ErrTicketExpired], [ErrNoPath] if no issuer answers, [ErrNoState] with neither state nor ticket, and
 // [ErrStateExists] if the state belongs to another mesh than the ticket, or to a member that was removed.
@@ -51,6 +80,9 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	if strings.TrimSpace(cfg.Ticket) == "" {
 		ticketErr = errNoTicket
 	}
+	if err := c.Validate(); err != nil { // before a join spends the ticket
+		return nil, err
+	}
 	mesh, err := open(ctx, c, ticket, ticketErr)
 	if err != nil {
 		return nil, err
@@ -64,13 +96,34 @@ func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 // overlay returns the settings of the mesh. Their Store is nil if the program has named no place for the state.
 func (cfg Config) overlay() (overlay.Config, error) {
 	c := cfg.Overlay
+	var errs []error
+	either := func(first, second string, both bool) {
+		if both {
+			errs = append(errs, fmt.Errorf("meshnet: set Config.%s or Config.%s, not both", first, second))
+		}
+	}
+	either("Dir", "Store", cfg.Dir != "" && cfg.Store != nil)
+	either("Dir", "Overlay.Store", cfg.Dir != "" && c.Store != nil)
+	either("Store", "Overlay.Store", cfg.Store != nil && c.Store != nil)
+	either("Port", "Overlay.Port", cfg.Port != 0 && c.Port != 0)
+	either("Logger", "Overlay.Logger", cfg.Logger != nil && c.Logger != nil)
+	either("Endpoints", "Overlay.Endpoints and EndpointNames", len(cfg.Endpoints) > 0 && len(c.Endpoints)+len(c.EndpointNames) > 0)
 	switch {
-	case cfg.Dir != "" && c.Store != nil:
-		return c, errors.New("meshnet: set Config.Dir or Config.Overlay.Store, not both")
 	case cfg.Dir != "":
 		c.Store = overlay.OpenDir(cfg.Dir)
+	case cfg.Store != nil:
+		c.Store = cfg.Store
 	}
-	return c, nil
+	c.Port = cmp.Or(cfg.Port, c.Port)
+	c.Logger = cmp.Or(cfg.Logger, c.Logger)
+	for _, text := range cfg.Endpoints {
+		if endpoint, err := netip.ParseAddrPort(text); err == nil {
+			c.Endpoints = append(slices.Clip(c.Endpoints), endpoint)
+		} else {
+			c.EndpointNames = append(slices.Clip(c.EndpointNames), text)
+		}
+	}
+	return c, errors.Join(errs...)
 }
 
 var errNoTicket = errors.New("meshnet: the first start needs Config.Ticket, which an issuer of the mesh makes")
