@@ -311,10 +311,14 @@ suites:
 
   - name: e2e-embed
     tier: heavy
-    help: nettest, gRPC and raft on the sockets of the Go library, and a program against a LAN; root, a minute
+    help: nettest, gRPC and raft on the sockets of the Go library, PostgreSQL in a LAN, and three libraries under meshtest; root, three minutes
     about: internal/lab/embedtest/... examples/studies/cities.json
-    needs: ip nft
-    run: cd internal/lab/embedtest && netns_test -count=1 ./...
+    needs: ip nft pg_createcluster setpriv
+    run: |
+      cd internal/lab/embedtest
+      netns_test -count=1 . ./grpcexample ./raftexample
+      go test -vet=off -c -o "$root/bin/lab/ended" ./ended
+      "$root/.ci/netadmin" "$root/bin/lab/ended"
 
   - name: e2e-released
     tier: heavy
