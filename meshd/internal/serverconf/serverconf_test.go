@@ -147,7 +147,7 @@ func checkOptions(t *testing.T, text string) {
 			t.Fatalf("the server is %v, and the refusals are %v, for\n%s", report.Server, report.Refusals, text)
 		}
 		if report.Server != nil {
-			report.Server.CheckClient(options)
+			_, _ = report.Server.CheckClient(options) // it must not panic
 		}
 	}
 }
