@@ -61,6 +61,9 @@ func (s Source) List() (names []string, _ error) {
 		if err != nil {
 			return err
 		}
+		if info.Mode()&0o400 == 0 { // in its user namespace, this process could read the file nevertheless
+			return fmt.Errorf("%s has the mode %03o, which forbids its owner to read it: %w", name, info.Mode().Perm(), fs.ErrPermission)
+		}
 		if top, _, _ := strings.Cut(name, "/"); info.Mode().IsRegular() {
 			sizes[top] += info.Size()
 			total += info.Size()

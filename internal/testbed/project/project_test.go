@@ -96,6 +96,35 @@ func TestSecretsAreFoundByNameAndByContent(t *testing.T) {
 	}
 }
 
+func TestTokensAreSecretsAndOrdinaryCodeIsNot(t *testing.T) {
+	random := strings.Repeat("a1B2", 6)
+	for _, c := range []struct {
+		name, text string
+		want       bool
+	}{
+		{"conf/secrets.yaml", "", true},
+		{"kaggle.json", "", true},
+		{"config.py", `OPENAI_API_KEY="sk-proj-` + random + `"`, true},
+		{"run.sh", "curl -H 'Authorization: Bearer ghp_" + random + "'", true},
+		{"settings.json", `{"apiKey": "` + random + `"}`, true},
+		{"db.yaml", "password: " + random + "\n", true},
+		{"node.py", `key = os.environ["OPENAI_API_KEY"]; token = next_token_of_the_ring`, false},
+		{"jobs.txt", "task-" + random, false},
+	} {
+		if got := looksSecret(c.name, []byte(c.text)); got != c.want {
+			t.Errorf("%s with %q: got %t", c.name, c.text, got)
+		}
+	}
+}
+
+func TestFileThatItsOwnerMayNotReadIsRefused(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.WriteFile(dir+"/private", nil, 0))
+	if _, err := source(dir).List(); !errors.Is(err, os.ErrPermission) {
+		t.Errorf("got %v", err)
+	}
+}
+
 func archive(headers ...tar.Header) []byte {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
