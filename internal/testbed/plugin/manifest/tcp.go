@@ -14,7 +14,7 @@ import (
 // The sysctls that spec.tcp sets (Linux: networking/ip-sysctl.rst).
 const (
 	CongestionControl = "net.ipv4.tcp_congestion_control"
-	sendBuffer        = "net.ipv4.tcp_wmem"
+	SendBuffer        = "net.ipv4.tcp_wmem"
 	receiveBuffer     = "net.ipv4.tcp_rmem"
 )
 
@@ -29,7 +29,7 @@ const (
 func defaultTCP() map[string]string {
 	return map[string]string{
 		CongestionControl: "cubic",
-		sendBuffer:        buffer(initialSendBuffer, 64<<20),
+		SendBuffer:        buffer(initialSendBuffer, 64<<20),
 		receiveBuffer:     buffer(initialReceiveBuffer, 128<<20),
 	}
 }
@@ -54,7 +54,7 @@ func readTCP(r *yamldoc.Reader, run *Run, n *yaml.Node, field string) {
 		settings[CongestionControl] = algorithm
 	}
 	if send > 0 {
-		settings[sendBuffer] = buffer(initialSendBuffer, send)
+		settings[SendBuffer] = buffer(initialSendBuffer, send)
 	}
 	if receive > 0 {
 		settings[receiveBuffer] = buffer(initialReceiveBuffer, receive)

@@ -84,6 +84,17 @@ func newRouter(file string) error {
 	return newNamespace(file, map[string]string{"net.ipv4.ip_forward": "1"}, func() error { return nil })
 }
 
+// maxSegments limits segmentation offload for a small send buffer, and returns 0 for the kernel's default.
+// TCP checks the buffer only before it begins a packet of up to 64 KiB, so the data in flight can exceed the buffer by that packet.
+func maxSegments(sendBuffer string) uint32 {
+	const packetsInBuffer, segmentSize, offloadSize = 16, 1500, 64 << 10
+	var least, initial, largest uint32
+	if _, err := fmt.Sscan(sendBuffer, &least, &initial, &largest); err != nil || largest >= packetsInBuffer*offloadSize {
+		return 0
+	}
+	return max(1, largest/packetsInBuffer/segmentSize)
+}
+
 // connect creates the network namespace of a pod, and its link to the router.
 func connect(file, router string, address netip.Addr, own map[string]string) error {
 	routerNamespace, err := os.Open(router)
@@ -100,6 +111,7 @@ func connect(file, router string, address netip.Addr, own map[string]string) err
 	err = newNamespace(file, sysctls, func() error {
 		attributes := netlink.NewLinkAttrs()
 		attributes.Name = "eth0"
+		attributes.GSOMaxSegs = maxSegments(own[manifest.SendBuffer])
 		veth := netlink.NewVeth(attributes)
 		veth.PeerName = port
 		veth.PeerNamespace = netlink.NsFd(routerNamespace.Fd())
