@@ -91,11 +91,12 @@ func (d *draft) file() string { return d.Name + ".yaml" }
 
 // complete checks the draft, and chooses its image and its project.
 func (d *draft) complete(home string) error {
+	clients := min(1, len(d.Client))
 	switch {
 	case !isNewName(d.Name):
 		return fmt.Errorf("the name %q; want a letter, and then at most 49 lower-case letters, digits and hyphens", d.Name)
-	case d.Pods < 2 || d.Pods+min(1, len(d.Client)) > planetapi.MaxPods:
-		return fmt.Errorf("--pods: want 2 to %d, with the client", planetapi.MaxPods)
+	case d.Pods+clients < 2 || d.Pods+clients > planetapi.MaxPods:
+		return fmt.Errorf("--pods: want %d to %d", 2-clients, planetapi.MaxPods-clients)
 	case d.Duration < 0:
 		return errors.New("--duration: want a time such as 30s")
 	case len(d.Command) == 0 && (d.Image != "" || d.Duration > 0 || d.Client != nil):

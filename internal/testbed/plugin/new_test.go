@@ -11,6 +11,7 @@ func TestNewWritesAValidExperimentAndOverwritesNothing(t *testing.T) {
 	for name, args := range map[string]string{
 		"null": "", "own": `--pods 40 -- sh -c "a:#$$'`, "pulled": "--image busybox -- anything",
 		"true": "--duration 90s --image busybox -- httpd", "no": "--client wget --image busybox -- httpd",
+		"single": "--pods 1 --client wget --image busybox -- httpd",
 	} {
 		mustExit(t.Context(), t, nil, 0, "new "+name+" "+args)
 		e, _, err := load(name + ".yaml")
