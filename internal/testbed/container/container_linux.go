@@ -48,16 +48,31 @@ type Container struct {
 
 // Start returns when the container's program has been executed. The end of ctx kills the container.
 func Start(ctx context.Context, spec Spec, output io.Writer) (*Container, error) {
-	attr := separate(&syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC})
-	if spec.User != (User{}) {
-		mapUser(attr, spec.User)
-		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_DAC_OVERRIDE, unix.CAP_SETPCAP} // until the launcher drops them
-	}
-	cmd, err := startLauncher(ctx, request{Spec: spec}, attr, output, spec.Network)
+	cmd, err := startLauncher(ctx, request{Spec: spec}, separate(spec.namespaces()), output, spec.Network)
 	if err != nil {
 		return nil, err
 	}
 	return &Container{spec, cmd}, nil
+}
+
+// Run runs a container with the standard files of a user, and returns its exit code as Wait does.
+func Run(ctx context.Context, spec Spec, stdio Stdio) (int, error) {
+	attr := spec.namespaces()
+	attr.Setsid = true
+	cmd, err := startLauncher(ctx, request{Spec: spec, Stdio: stdio, HasStdio: len(stdio.Files) > 0}, attr, nil, spec.Network)
+	if err != nil {
+		return 0, err
+	}
+	return wait(cmd), nil
+}
+
+func (s Spec) namespaces() *syscall.SysProcAttr {
+	attr := &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC}
+	if s.User != (User{}) {
+		mapUser(attr, s.User)
+		attr.AmbientCaps = []uintptr{unix.CAP_SYS_ADMIN, unix.CAP_DAC_OVERRIDE, unix.CAP_SETPCAP} // until the launcher drops them
+	}
+	return attr
 }
 
 // Wait returns the exit code, or 128 plus the number of the signal that ended the program.

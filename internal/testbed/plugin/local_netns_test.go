@@ -4,6 +4,7 @@ package plugin
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -43,20 +44,25 @@ func TestMain(m *testing.M) {
 type researcher struct {
 	*testing.T
 	home string
+	env  []string // in addition to the defaults of command
 }
 
 func newResearcher(t *testing.T, experiment string) researcher {
 	t.Parallel()
-	r := researcher{t, filepath.Dir(writeFile(t, "test.yaml", experiment))}
+	r := researcher{T: t, home: filepath.Dir(writeFile(t, "test.yaml", experiment))}
 	must(t, errors.Join(os.Chmod(filepath.Dir(r.home), 0o755), os.Chmod(r.home, 0o777)))
 	return r
 }
 
 func (r researcher) command(args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(testwait.Context(r), "/proc/self/exe")
+	return r.commandWithin(testwait.Context(r), args...)
+}
+
+func (r researcher) commandWithin(ctx context.Context, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = args
 	cmd.Dir = r.home
-	cmd.Env = []string{"PATH=/usr/bin:/bin", "HOME=" + r.home, "TMPDIR=" + r.home}
+	cmd.Env = append([]string{"PATH=/usr/bin:/bin", "HOME=" + r.home, "TMPDIR=" + r.home}, r.env...)
 	// A user namespace around the tests has no other user.
 	if users, _ := os.ReadFile("/proc/self/uid_map"); os.Geteuid() == 0 && bytes.Contains(users, []byte("4294967295")) {
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
@@ -334,8 +340,8 @@ func TestLocalPodsOfACallerWithANiceValueStayInItsAutogroup(t *testing.T) {
 }
 
 func TestLocalUpSaysWhyThePodsDoNotStart(t *testing.T) {
-	const neverReady = "{name: app, readinessProbe: {tcpSocket: {port: 1}}, image"
-	newResearcher(t, current("")+strings.Replace(hostJob(1, "Never", "echo unknown flag; exit 2"), "{name: app, image", neverReady, 1)).
+	const failingInit = `initContainers: [{name: init, image: $(planet.host), command: [sh, -c, "echo unknown flag; exit 2"]}], containers:`
+	newResearcher(t, current("")+strings.Replace(hostJob(1, "Never", "true"), "containers:", failingInit, 1)).
 		planet(1, "up test.yaml", "| unknown flag", "exited with code 2", "the experiment is not up")
 }
 

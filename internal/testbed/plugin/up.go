@@ -31,7 +31,8 @@ func newUp(c *connection) *cobra.Command {
 		Use:   "up FILE|ARCHIVE",
 		Short: "Start the network and the pods of an experiment on this machine, and leave them running",
 		Long: `Start the network and the pods of an experiment on this machine, with the first value of each parameter. The command
-returns when the pods are ready. Nothing is measured or kept, and the events of the file wait for the command event.`,
+returns when the pods are ready. Nothing is measured or kept, and the events of the file wait for the command event.
+If a program crashes, the pods stay for the command exec, and the exit code is 3.`,
 		Example: `  kubectl planet up raft.yaml --set pods=3
   kubectl planet exec raft-0
   kubectl planet event kill raft-0 --for 10s
@@ -55,6 +56,12 @@ returns when the pods are ready. Nothing is measured or kept, and the events of 
 	return cmd
 }
 
+// detachedVariable is set for the process that detach starts. Its standard input gets one byte once the user knows that the pods are up.
+const detachedVariable = "PLANET_DETACHED"
+
+// crashedPods is in the line of up if programs have crashed.
+const crashedPods = ", but the program has crashed in "
+
 // detach runs the command again with --foreground in a session of its own, and returns after its first line of standard output.
 func detach(cmd *cobra.Command) error {
 	program, err := os.Executable()
@@ -70,6 +77,11 @@ func detach(cmd *cobra.Command) error {
 	child.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	child.Stderr = &lockedWriter{w: cmd.ErrOrStderr()} // through a pipe, so that the child does not keep the user's file open
 	child.WaitDelay = time.Minute
+	child.Env = append(os.Environ(), detachedVariable+"=1")
+	confirmation, err := child.StdinPipe()
+	if err != nil {
+		return err
+	}
 	out, err := child.StdoutPipe()
 	if err != nil {
 		return err
@@ -79,7 +91,14 @@ func detach(cmd *cobra.Command) error {
 	}
 	defer context.AfterFunc(cmd.Context(), func() { _ = child.Process.Signal(syscall.SIGTERM) })()
 	if line, err := bufio.NewReader(out).ReadString('\n'); err == nil {
+		if _, err := fmt.Fprintln(confirmation); err != nil {
+			return fmt.Errorf("the experiment has ended: %w", err)
+		}
 		_, err = fmt.Fprint(cmd.OutOrStdout(), line)
+		if err == nil && strings.Contains(line, crashedPods) {
+			return cli.Faults(cli.Hint(errors.New("not all pods are ready"),
+				fmt.Sprintf("%s exec POD opens a shell, and %[1]s event start POD starts the program again", kubectl.PluginName())))
+		}
 		return err
 	}
 	_ = child.Wait() // the child has printed why
@@ -96,6 +115,13 @@ func up(cmd *cobra.Command, file string, f runFlags) (err error) {
 	}
 	ctx, down := context.WithCancel(cmd.Context())
 	defer down()
+	if os.Getenv(detachedVariable) != "" {
+		go func() { // until detach confirms the start, or is killed
+			if _, err := os.Stdin.Read(make([]byte, 1)); err != nil {
+				down()
+			}
+		}()
+	}
 	return prepare(cmd, openLocal, file, &f, func(r *runner.Runner, _ manifest.Checked) error {
 		name, program := r.Experiment.Name, kubectl.PluginName()
 		r.Live, err = live.Listen(local.Caller(), name, live.UpID, down)
@@ -106,8 +132,12 @@ func up(cmd *cobra.Command, file string, f runFlags) (err error) {
 		}
 		defer r.Live.Close()
 		return f.images.run(ctx, r, func() error {
-			return r.Up(ctx, func(pods []string) {
-				fmt.Fprintf(cmd.OutOrStdout(), "%s is up, with the pods %s; end it with: %s down\n", name, abbreviate(pods), program)
+			return r.Up(ctx, func(pods, crashed []string) {
+				state := abbreviate(pods)
+				if len(crashed) > 0 {
+					state += crashedPods + abbreviate(crashed)
+				}
+				fmt.Fprintf(cmd.OutOrStdout(), "%s is up, with the pods %s; end it with: %s down\n", name, state, program)
 			})
 		})
 	})

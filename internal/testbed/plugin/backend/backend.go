@@ -104,7 +104,10 @@ type Inspector interface {
 	// HasPod returns an error that names the pods, unless the run has this pod.
 	HasPod(pod string) error
 	// Exec runs a command with standard input, output and error, and returns its exit code. terminal is TERM if the files are a terminal.
+	// If the container has exited, the command runs in a new container with the same volumes.
 	Exec(ctx context.Context, pod, container string, command []string, files []*os.File, terminal string) (int, error)
+	// StartExited starts the containers of a pod that have exited, without any back-off. It returns when they have been started.
+	StartExited(ctx context.Context, pod string) error
 	// CopyLog writes the output of a container, and with follow also what it gains.
 	CopyLog(ctx context.Context, pod, container string, follow bool, out io.Writer) error
 	// Dial connects to a TCP port from inside the pod.

@@ -129,7 +129,7 @@ func (w *watcher) count() count {
 		if finished || forGood && m.workload.Finishes {
 			c.finished++
 		}
-		if finished || m.pod.Ready() || idle && m.present.Load() {
+		if finished || m.pod.Ready() || idle && m.present.Load() || w.byHand != nil && m.isDown() {
 			c.ready++
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/live"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
@@ -17,8 +18,8 @@ import (
 )
 
 // Up starts the pods of the first combination, and leaves them running until ctx ends. It measures nothing, and the events
-// wait for the user. It calls ready with the names of the pods at the start of the timeline.
-func (r *Runner) Up(ctx context.Context, ready func(pods []string)) (err error) {
+// wait for the user. At the start of the timeline, Up calls ready with the names of all pods, and of the pods that have crashed.
+func (r *Runner) Up(ctx context.Context, ready func(pods, crashed []string)) (err error) {
 	r.Experiment.Judged = true // the timeline waits for the pods
 	record := results.Record{Combination: 1, Repetition: 1, Parameters: r.Experiment.Combinations()[0]}
 	c, err := r.Backend.Describe(ctx)
@@ -66,7 +67,7 @@ func (w *watcher) attach(fire func(context.Context, live.Event) (string, error))
 
 // byHand is the state of a run that Up has started.
 type byHand struct {
-	ready    func(pods []string) // nil once it has been called
+	ready    func(pods, crashed []string) // nil once it has been called
 	requests chan *firing
 	pending  []*firing
 }
@@ -76,8 +77,9 @@ type firing struct {
 	event  live.Event
 	result chan error
 
-	step  timeline.Step
-	parts []issued
+	step   timeline.Step
+	parts  []issued
+	exited []string // the pods whose containers the event has started again
 }
 
 // fire passes an event to the watcher's loop.
@@ -90,7 +92,7 @@ func (h *byHand) fire(ctx context.Context, event live.Event) (string, error) {
 	}
 	select {
 	case err := <-f.result:
-		return fmt.Sprint(f.step.Action, " ", strings.Join(f.step.Subjects, " ")), err
+		return fmt.Sprint(f.step.Action, " ", strings.Join(slices.Concat(f.exited, f.step.Subjects), " ")), err
 	case <-ctx.Done():
 		return "", context.Cause(ctx)
 	}
@@ -110,8 +112,24 @@ func (w *watcher) fire(ctx context.Context, f *firing) {
 		f.result <- err
 		return
 	}
-	if f.step = w.timeline.Fire(event, w.now(), w.states()); len(f.step.Subjects) == 0 {
+	pods := w.states()
+	exited, err := w.startExited(ctx, event)
+	if err != nil {
+		f.result <- err
+		return
+	}
+	pods = slices.DeleteFunc(pods, func(p timeline.Pod) bool { return slices.Contains(exited, p.ID) })
+	f.step = w.timeline.Fire(event, w.now(), pods)
+	f.exited = exited
+	switch {
+	case len(f.step.Subjects) == 0 && len(exited) > 0:
+		f.result <- nil
+		return
+	case len(f.step.Subjects) == 0:
 		f.result <- errors.New("no pod fits the event; check the name, and whether the pod is running or down")
+		return
+	case timeline.Cuts(event.Action) && !slices.ContainsFunc(pods, func(p timeline.Pod) bool { return p.Site != "" && !f.step.Hits(p) }):
+		f.result <- errors.New("the partition would separate no pods, because it has all pods on one side; name a single pod")
 		return
 	}
 	w.issued, w.record.Findings = nil, nil
@@ -121,6 +139,35 @@ func (w *watcher) fire(ctx context.Context, f *firing) {
 		return
 	}
 	w.byHand.pending = append(w.byHand.pending, f)
+}
+
+// startExited applies a start or a restart to the pods whose containers have exited, and returns those pods.
+// Such a container has no supervisor that could take an order.
+func (w *watcher) startExited(ctx context.Context, e timeline.Event) (started []string, _ error) {
+	inspector, ok := w.objects.(backend.Inspector)
+	if !ok || e.Action != sidecar.Start && e.Action != sidecar.Restart || e.Metric != "" || e.Count > 0 {
+		return nil, nil
+	}
+	for _, m := range w.current {
+		if e.Names(m.place) && m.isDown() {
+			if err := inspector.StartExited(ctx, m.podName); err != nil {
+				return nil, err
+			}
+			started = append(started, m.place.ID)
+		}
+	}
+	return started, nil
+}
+
+// hasStarted reports whether the pod has passed its init containers.
+func (m *member) hasStarted() bool { return m.pod.Status.Phase == "Running" }
+
+// isDown reports whether a container has exited, and is not restarted at once.
+func (m *member) isDown() bool {
+	return slices.ContainsFunc(m.pod.Status.ContainerStatuses, func(s kubeobj.ContainerStatus) bool {
+		exit := s.State.Terminated
+		return exit != nil && (s.RestartCount > 0 || m.pod.Spec.RestartPolicy == "Never" || m.workload.Finishes && exit.ExitCode == 0)
+	})
 }
 
 func (w *watcher) eventOf(asked live.Event) (e timeline.Event, _ error) {
@@ -161,11 +208,14 @@ func (w *watcher) attendUser() error {
 		return errTimeout
 	}
 	if h.ready != nil && !w.start.IsZero() && w.now().After(w.start) {
-		var names []string
+		var names, crashed []string
 		for _, m := range w.current {
 			names = append(names, m.podName)
+			if m.isDown() && !m.finished() {
+				crashed = append(crashed, m.podName)
+			}
 		}
-		h.ready(names)
+		h.ready(names, crashed)
 		h.ready = nil
 	}
 	h.pending = slices.DeleteFunc(h.pending, func(f *firing) bool {

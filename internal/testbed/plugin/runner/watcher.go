@@ -257,7 +257,7 @@ func (w *watcher) attend(ctx, streams context.Context) error {
 			m.streamed = make(chan error, 1)
 			w.background.Go(func() { m.streamed <- m.stream(streams, w.objects) })
 		}
-		inspected := w.byHand != nil && w.byHand.ready == nil // the user wants to look at a crash
+		inspected := w.byHand != nil && (w.byHand.ready == nil || m.hasStarted()) // the user wants to look at a crash
 		if err := cmp.Or(w.failure(m.pod), w.reportCrashes(ctx, m)); err != nil && !inspected {
 			return failure{fmt.Errorf("pod %s: %w", m.podName, err)}
 		}

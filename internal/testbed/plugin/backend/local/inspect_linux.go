@@ -47,18 +47,63 @@ func (r *run) container(podName, name string) (*pod, *podContainer, error) {
 }
 
 func (r *run) Exec(ctx context.Context, podName, name string, command []string, files []*os.File, terminal string) (int, error) {
-	_, c, err := r.container(podName, name)
+	p, c, err := r.container(podName, name)
 	if err != nil {
 		return 0, err
 	}
 	r.podState.Lock()
 	process := c.process
-	r.visited = r.visited || process != nil
+	hasRun := c.log != nil
+	r.visited = r.visited || hasRun
 	r.podState.Unlock()
-	if process == nil {
-		return 0, fmt.Errorf("container %s of pod %s does not run; planet logs has its output", c.Name, podName)
+	stdio := container.Stdio{Files: files, Terminal: terminal}
+	switch {
+	case process != nil:
+		return process.Exec(ctx, command, stdio)
+	case !hasRun:
+		return 0, fmt.Errorf("container %s of pod %s has not started yet", c.Name, podName)
 	}
-	return process.Exec(ctx, command, container.Stdio{Files: files, Terminal: terminal})
+	spec := c.launch
+	spec.Command = command
+	spec.Dir, err = os.MkdirTemp(p.dir, "container")
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = os.RemoveAll(spec.Dir) }() // run.close tries again
+	return container.Run(ctx, spec, stdio)
+}
+
+func (r *run) StartExited(ctx context.Context, name string) error {
+	p, err := r.pod(name)
+	if err != nil {
+		return err
+	}
+	restarts := map[*podContainer]int{}
+	r.podState.Lock()
+	for _, c := range p.containers {
+		if !c.init && c.status.State.Terminated != nil {
+			restarts[c] = c.status.RestartCount
+			select {
+			case c.restart <- struct{}{}:
+			default: // another command has just asked for the restart
+			}
+		}
+	}
+	r.podState.Unlock()
+	for c, before := range restarts {
+		for !r.hasRestarted(c, before) {
+			if err := sleep.For(ctx, 20*time.Millisecond); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (r *run) hasRestarted(c *podContainer, before int) bool {
+	r.podState.Lock()
+	defer r.podState.Unlock()
+	return c.status.RestartCount > before && (c.status.State.Running != nil || c.status.State.Terminated != nil)
 }
 
 func (r *run) CopyLog(ctx context.Context, podName, name string, follow bool, out io.Writer) error {

@@ -16,7 +16,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
-	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/internal/testbed/container"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
@@ -40,8 +39,9 @@ type pod struct {
 // podContainer is a container of a pod, over all its restarts.
 type podContainer struct {
 	containerSpec
-	init   bool
-	launch container.Spec
+	init    bool
+	launch  container.Spec
+	restart chan struct{} // asks for a start of the container after its exit
 
 	// pod.state guards these fields.
 	status           kubeobj.ContainerStatus
@@ -68,6 +68,7 @@ func newPod(w *workload, index int, address netip.Addr, site string, shared *sta
 	p.fixed.Status.PodIP = address
 	for i, spec := range w.Spec.all() {
 		c := &podContainer{containerSpec: spec, init: i < len(w.Spec.InitContainers), status: kubeobj.ContainerStatus{Name: spec.Name}}
+		c.restart = make(chan struct{}, 1)
 		p.containers = append(p.containers, c)
 		described := kubeobj.Container{Name: c.Name, Image: c.Image, Command: c.Command, Args: c.Args}
 		if container.Delegated() != "" { // the results have only the limits that held
@@ -136,7 +137,7 @@ func (p *pod) createVolumes(files map[string]map[string][]byte) (err error) {
 	return errors.Join(err, sidecar.Volumes(p.dir).Create(), os.WriteFile(p.dir+sidecar.LocationFile, []byte(p.site), 0o644))
 }
 
-// run returns when all containers have ended for good. In place of a process for planet-wait, it waits for the channels.
+// run returns when ctx ends, or an init container fails. In place of a process for planet-wait, it waits for the channels.
 func (p *pod) run(ctx context.Context, conditions ...<-chan struct{}) {
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -160,7 +161,7 @@ func (p *pod) run(ctx context.Context, conditions ...<-chan struct{}) {
 	}
 }
 
-// keepRunning applies the restart policy, and reports whether the container has succeeded. Like a kubelet, it restarts at
+// keepRunning applies the restart policy, and reports whether an init container has succeeded. Like a kubelet, it restarts at
 // once the first time, and then after 10 s to 5 min (Kubernetes: Pod Lifecycle, "Container restarts").
 func (p *pod) keepRunning(ctx context.Context, c *podContainer) bool {
 	policy := p.fixed.Spec.RestartPolicy
@@ -184,13 +185,23 @@ func (p *pod) keepRunning(ctx context.Context, c *podContainer) bool {
 			c.process = nil
 		})
 		succeeded := end.Terminated.ExitCode == 0
-		if policy == "Never" || succeeded && (c.init || policy == "OnFailure") {
+		var due <-chan time.Time
+		switch final := policy == "Never" || succeeded && (c.init || policy == "OnFailure"); {
+		case final && c.init:
 			return succeeded
+		case !final:
+			due = time.After(backoff)
 		}
-		if sleep.For(ctx, backoff) != nil {
+		select {
+		case <-due:
+		case <-c.restart:
+		case <-ctx.Done():
+		}
+		if ctx.Err() != nil {
 			return false
 		}
 		p.state.change(func() {
+			c.restart = make(chan struct{}, 1) // drops a request that came together with the end of the back-off
 			c.status.State = kubeobj.ContainerState{}
 			c.status.LastState = end
 			c.status.RestartCount++
