@@ -6,6 +6,9 @@
 #   /outputs/metrics.csv    takes your results, as lines "NAME,NUMBER"; other files in /outputs are collected too
 #
 # A line "NAME,NUMBER,UNIX_TIME" counts only after the start, for which "/planet-run/planet-agent barrier start" waits.
+#
+# Of your shell's variables, a pod inherits at most PATH and the few others that select programs. Set any other variable
+# in the container, as in: env: [{name: ROUNDS, value: "50"}]
 apiVersion: planetmesh.io/v1alpha4
 kind: Experiment
 metadata: {name: "{{.Name}}"}

@@ -83,19 +83,23 @@ func prepare(cmd *cobra.Command, open opener, file string, f *runFlags, use func
 		Unpinned: f.unpinned, Progress: progress}
 	r.Command = f.commandLine(file)
 	if checked.UsesHost {
-		r.Changed = append(r.Changed, watchHostFiles(checked.HostWords))
+		changes := watchHostFiles(checked.HostWords)
+		r.Checks = append(r.Checks, func(run *results.Record) { noteChanges(run, changes()) })
 	}
 	if checked.UsesProject {
-		taken, err := newSnapshot(file, e, d, original != nil, cli.StdOf(cmd).Getenv)
+		taken, err := newSnapshot(file, e, d, original != nil, cli.StdOf(cmd))
 		if err != nil {
 			return err
 		}
 		defer taken.close()
 		taken.trusted = taken.trusted || f.allowHost
-		if err := taken.take(checked.ProjectWords, &f.images.set); err != nil {
+		if err := taken.take(checked, &f.images.set); err != nil {
 			return err
 		}
-		r.Changed = append(r.Changed, taken.changedPrograms)
+		for _, warning := range taken.warnings {
+			fmt.Fprintln(progress, "warning:", cli.Plain(warning))
+		}
+		r.Checks = append(r.Checks, taken.checkOutside)
 		r.ProjectDigest = taken.digest
 	}
 	for _, doubt := range d.Doubts {

@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -13,7 +12,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -31,14 +29,17 @@ import (
 type snapshot struct {
 	experiment *manifest.Experiment
 	directory  *results.Directory
-	getenv     func(string) string
+	shell      cli.Std
 
 	// The files come from the project's directory, or else from an archive, which may be unpacked.
 	live   *project.Source
 	stored func(name string, read func(io.Reader) error) error
 	// trusted says that the pods may see the user's own programs, and not only those of the system.
-	trusted bool
-	resumes bool // the directory has runs, and their snapshot
+	trusted  bool
+	unpacked string          // the directory of an unpacked archive, or ""
+	resumes  bool            // the directory has runs, and their snapshot
+	earlier  results.Project // of those runs
+	warnings []string        // for the user; the report does not need them
 
 	files string // the temporary directory with the unpacked snapshot
 	index project.Index
@@ -49,15 +50,16 @@ type snapshot struct {
 }
 
 // newSnapshot finds the project of an experiment file, or of an archive.
-func newSnapshot(file string, e *manifest.Experiment, d *results.Directory, replay bool, getenv func(string) string) (*snapshot, error) {
-	s := &snapshot{experiment: e, directory: d, getenv: getenv, trusted: !replay, resumes: len(d.Records) > 0}
+func newSnapshot(file string, e *manifest.Experiment, d *results.Directory, replay bool, shell cli.Std) (*snapshot, error) {
+	s := &snapshot{experiment: e, directory: d, shell: shell, trusted: !replay, resumes: len(d.Records) > 0}
 	switch {
 	case replay:
 		s.stored = func(name string, read func(io.Reader) error) error { return results.ReadFile(file, name, read) }
 	case results.FileOf(file, manifest.ProjectFile) != "":
+		s.unpacked = filepath.Dir(file)
 		s.stored = func(name string, read func(io.Reader) error) error { return readFile(results.FileOf(file, name), read) }
 	default:
-		source, err := projectSource(e.Project, getenv("HOME"), file)
+		source, err := projectSource(e.Project, shell.Getenv("HOME"), file)
 		s.live = &source
 		return s, err
 	}
@@ -92,18 +94,21 @@ func (s *snapshot) pack(w io.Writer) error {
 }
 
 // take takes the snapshot, unless the directory has runs of an earlier snapshot, and gives it to the experiment.
-func (s *snapshot) take(words []string, images *image.Set) error {
+func (s *snapshot) take(checked manifest.Checked, images *image.Set) (err error) {
 	var changed []string
 	var comparing errgroup.Group
 	if s.resumes {
+		s.earlier, err = s.directory.Project()
+		if err != nil {
+			return err
+		}
 		comparing.Go(func() (err error) {
 			changed, err = s.changedFiles()
 			return err
 		})
 	}
-	var err error
 	if s.experiment.Project.Image == "" {
-		err = s.takeCopy(words)
+		err = s.takeCopy(checked)
 	} else {
 		err = s.takeImage(images)
 	}
@@ -112,14 +117,17 @@ func (s *snapshot) take(words []string, images *image.Set) error {
 	}
 	s.doubtFiles()
 	if s.resumes {
-		return s.checkUnchanged(changed)
+		err = cmp.Or(s.checkUnchanged(changed), s.checkOutsideUnchanged())
 	}
-	return nil
+	if err == nil && s.unpacked != "" {
+		err = s.doubtEdits()
+	}
+	return err
 }
 
 // takeCopy makes the copy that local pods mount. The pods need neither the file of the snapshot nor its digest, so store
 // makes both from the copy, after the first run.
-func (s *snapshot) takeCopy(words []string) (err error) {
+func (s *snapshot) takeCopy(checked manifest.Checked) (err error) {
 	s.files, err = os.MkdirTemp("", "planet-project-")
 	if err != nil {
 		return err
@@ -139,7 +147,7 @@ func (s *snapshot) takeCopy(words []string) (err error) {
 	added := func(name string) bool { return !s.has(name) }
 	copied := project.Source{Dir: s.files, MaxSize: s.experiment.Project.MaxSize, Skip: added, Prune: added}
 	s.digest = sync.OnceValues(func() (string, error) { return s.store(copied.Pack) })
-	return s.surround(words)
+	return s.surround(checked)
 }
 
 // takeImage makes the image from which the pods unpack the snapshot on a base image.
@@ -201,13 +209,27 @@ func pipe(write func(io.Writer) error, read func(io.Reader) error) error {
 	return read(r)
 }
 
-// changedPrograms names the programs outside the project that have changed since take.
-func (s *snapshot) changedPrograms() []string {
-	return s.info.Programs.Differences(s.view.Hash(s.info.Programs.Files()))
-}
-
 func (s *snapshot) doubt(format string, args ...any) {
 	s.directory.Doubts = append(s.directory.Doubts, fmt.Sprintf(format, args...))
+}
+
+func (s *snapshot) warn(format string, args ...any) {
+	s.warnings = append(s.warnings, fmt.Sprintf(format, args...))
+}
+
+// doubtEdits says that the pods of an unpacked archive get its snapshot, and names the files that the user has edited beside it.
+func (s *snapshot) doubtEdits() error {
+	s.warn("the pods get the files in %s; to run edited files, unpack that file into a new directory, and copy experiment.yaml there",
+		filepath.Join(s.unpacked, manifest.ProjectFile))
+	var edited []string
+	err := pipe(s.pack, func(r io.Reader) (err error) {
+		edited, err = project.Edited(r, s.experiment.Project.MaxSize, s.unpacked)
+		return err
+	})
+	if len(edited) > 0 {
+		s.doubt("the runs use the archive's snapshot, and not your edits of %s", abbreviate(edited))
+	}
+	return err
 }
 
 // doubtFiles names what the author of an archive must know about its files.
@@ -218,6 +240,9 @@ func (s *snapshot) doubtFiles() {
 	if secrets := s.index.Secrets(); len(secrets) > 0 {
 		s.doubt("the archive gets files that look like secrets: %s; to leave them out, list them in %s and choose a new --out",
 			abbreviate(secrets), ignoreFile)
+	}
+	if s.experiment.Project.Image == "" { // resolveCommands has named the targets of the links
+		return
 	}
 	if data := slices.DeleteFunc(s.linksThatLeave(), isProgram); len(data) > 0 {
 		s.doubt("the archive lacks what these links point to outside the project: %s", abbreviate(data))
@@ -251,79 +276,9 @@ func (s *snapshot) has(name string) bool {
 	return ok
 }
 
-// surround decides which programs and variables of this machine the pods get with their copy.
-func (s *snapshot) surround(words []string) (err error) {
-	if s.live != nil {
-		s.info, s.view = s.resolveCommands(words)
-	} else {
-		s.info, s.view, err = s.findAuthorsPrograms()
-	}
-	s.experiment.Project.Copy = &manifest.Copy{Files: s.files, Dir: s.info.Directory, Env: s.info.Env, View: s.view}
-	return err
-}
-
-// resolveCommands finds the programs that the user's shell would run.
-func (s *snapshot) resolveCommands(words []string) (results.Project, hostview.View) {
-	env := hostview.Environment(s.getenv)
-	b := hostview.NewBuilder(hostview.Project{Dir: s.live.Dir, Has: s.has}, s.getenv("HOME"))
-	b.ShowEnvironment(env)
-	for _, word := range hostview.Words(words) {
-		b.AddProgram(word, env)
-	}
-	for _, link := range s.linksThatLeave() {
-		if !b.AddProgram(link, env) {
-			b.Show(link)
-		}
-	}
-	view := b.View()
-	return results.Project{Directory: s.live.Dir, Env: env, Programs: view.Hash(b.Programs())}, view
-}
-
-// findAuthorsPrograms compares this machine's programs with those of an archive.
-func (s *snapshot) findAuthorsPrograms() (info results.Project, view hostview.View, _ error) {
-	err := s.stored(results.ProjectInfoFile, func(r io.Reader) error {
-		return json.NewDecoder(io.LimitReader(r, manifest.MaxSize)).Decode(&info)
-	})
-	if err == nil && (!filepath.IsAbs(info.Directory) || filepath.Clean(info.Directory) != info.Directory) {
-		err = errors.New("directory: want an absolute path")
-	}
-	if err != nil {
-		return info, view, fmt.Errorf("read %s of the archive: %w", results.ProjectInfoFile, err)
-	}
-	info.Env = hostview.Environment(cli.Std{Env: info.Env}.Getenv)
-	b := hostview.NewBuilder(hostview.Project{Dir: info.Directory, Has: s.has}, s.getenv("HOME"))
-	search, advice := "/usr/local/bin:/usr/bin:/bin", "; --allow-host lets the pods see your own programs too"
-	if s.trusted {
-		search, advice = s.getenv("PATH"), ""
-		b.ShowEnvironment(append(hostview.Environment(s.getenv), info.Env...))
-		for _, file := range info.Programs.Files() {
-			b.ShowProgram(file)
-		}
-		for _, f := range s.index {
-			b.Show(f.Link)
-		}
-	}
-	for i, entry := range info.Env {
-		if strings.HasPrefix(entry, "PATH=") {
-			info.Env[i] += ":" + search
-		}
-	}
-	view = b.View()
-	here := view.Hash(info.Programs.Files())
-	if differences := info.Programs.Differences(here); len(differences) > 0 {
-		s.doubt("the pods do not have the programs of the archive's author: %s%s", strings.Join(differences, ", "), advice)
-	}
-	info.Programs = here
-	return info, view, nil
-}
-
-// checkUnchanged refuses to add runs to those of other files or programs.
+// checkUnchanged refuses to add runs to those of other files.
 func (s *snapshot) checkUnchanged(changed []string) error {
-	before, err := s.directory.Project()
-	if err != nil {
-		return err
-	}
-	if changed = append(changed, before.Programs.Differences(s.info.Programs)...); len(changed) > 0 {
+	if len(changed) > 0 {
 		return cli.Hint(fmt.Errorf("the project has changed since the runs in %s: %s", s.directory.Path, abbreviate(changed)),
 			"name another directory with --out; if these files do not matter, list them in "+ignoreFile+
 				", and the runs go on with the first snapshot")

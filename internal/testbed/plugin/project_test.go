@@ -29,9 +29,12 @@ func TestProjectLeavesOutWhatIsIgnoredOrNotIncluded(t *testing.T) {
 	dir := t.TempDir()
 	writeFiles(t, dir, map[string]string{
 		ignoreFile: "# logs\n**/*.log\n!keep.log\nbig\n", "test.yaml": "", "keep.log": "", "src/a.py": "", "src/a.log": "", "big/x": "",
-		".git/config": "", "old/state.json": "", "old/experiment.yaml": "",
+		".git/config": "", "old/state.json": `{"id": "a", "hash": "b"}`, "old/experiment.yaml": "",
+		"own/state.json": "{}", "own/experiment.yaml": "",
 	})
-	for want, include := range map[string][]string{"keep.log src src/a.py": nil, "src src/a.py": {"src/a.py"}, "": {}} {
+	for want, include := range map[string][]string{
+		"keep.log own own/experiment.yaml own/state.json src src/a.py": nil, "src src/a.py": {"src/a.py"}, "": {},
+	} {
 		source, err := projectSource(manifest.Project{Directory: dir, Include: include, MaxSize: 1 << 20}, "", dir+"/test.yaml")
 		must(t, err)
 		if names, err := source.List(); strings.Join(names, " ") != want {

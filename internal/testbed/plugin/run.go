@@ -168,7 +168,6 @@ func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool
 	if len(d.All()) == 0 {
 		return errors.Join(append(abandoned, err)...)
 	}
-	samePrograms := len(d.Doubts) == 0 // a replay has no other doubts until now
 	if original != nil {
 		if other := original.Compare(d.Records).OtherTCP; len(other) > 0 {
 			d.Doubts = append(d.Doubts, "TCP has other settings than in the archive: "+strings.Join(other, "; "))
@@ -193,7 +192,7 @@ func measure(cmd *cobra.Command, r *runner.Runner, f *runFlags, usesProject bool
 	s.add(d)
 	if original != nil {
 		s.Replay = original.Compare(d.Records)
-		s.Replay.SameImages = s.Replay.SameImages && samePrograms
+		s.Replay.SameImages = s.Replay.SameImages && !d.OtherPrograms
 	}
 	if y := e.Plot.Y; y != "" && s.Runs > 0 && !s.has(y) {
 		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)

@@ -2,10 +2,13 @@ package project
 
 import (
 	"archive/tar"
+	"bytes"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"slices"
 )
 
@@ -22,6 +25,34 @@ func Hash(snapshot io.Reader, maxSize int64) (Hashes, error) {
 		return err
 	})
 	return hashes, err
+}
+
+// Edited lists the regular files of a snapshot that a directory has with another content.
+func Edited(snapshot io.Reader, maxSize int64, dir string) (names []string, _ error) {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	_, err = read(snapshot, maxSize, func(h *tar.Header, _ File, content io.Reader) error {
+		info, _ := root.Lstat(h.Name) // the directory need not have the file
+		if info == nil || !info.Mode().IsRegular() || h.Typeflag != tar.TypeReg {
+			return nil
+		}
+		f, err := root.Open(h.Name)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		stored, current := sha256.New(), sha256.New()
+		_, storedErr := io.Copy(stored, content)
+		_, currentErr := io.Copy(current, f)
+		if !bytes.Equal(stored.Sum(nil), current.Sum(nil)) {
+			names = append(names, h.Name)
+		}
+		return errors.Join(storedErr, currentErr)
+	})
+	return names, err
 }
 
 // Digest identifies the content of the snapshot.

@@ -83,3 +83,26 @@ func TestProgramsThatAreMissingOrDifferAreNamed(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestEditableInstallsAreVisibleAndRecorded(t *testing.T) {
+	home := newHome(t)
+	packages := home + "/project/.venv/lib/python3.13/site-packages"
+	must(t, errors.Join(os.MkdirAll(packages, 0o755), os.Mkdir(home+"/a", 0o755), os.Mkdir(home+"/b", 0o755),
+		os.Symlink("/bin/sh", home+"/project/.venv/bin/python"), os.WriteFile(packages+"/a.pth", []byte(home+"/a\n"), 0o644),
+		os.WriteFile(packages+"/__editable___b_finder.py", []byte("MAPPING = {'b': '"+home+"/b'}"), 0o644)))
+	b := NewBuilder(Project{home + "/project", func(string) bool { return true }}, home)
+	b.AddCommands([]string{".venv/bin/python"}, nil)
+	observe := func() Record { return b.View().Observe(b.Paths(nil), func(string) bool { return false }) }
+	before := observe()
+	if got, want := before.Private(), []string{home + "/a", home + "/b"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	for _, size := range []int64{1, maxHashed + 1, maxHashed + 2} {
+		must(t, errors.Join(os.WriteFile(home+"/b/m.py", nil, 0o644), os.Truncate(home+"/b/m.py", size)))
+		now := observe()
+		if got, want := before.Differences(now), []string{home + "/b differs"}; !slices.Equal(got, want) {
+			t.Errorf("%d bytes: got %q, want %q", size, got, want)
+		}
+		before = now
+	}
+}

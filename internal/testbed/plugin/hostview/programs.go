@@ -31,6 +31,28 @@ func Environment(getenv func(string) string) (env []string) {
 	return env
 }
 
+// OtherVariables returns the names of the inherited variables that differ between two environments.
+func OtherVariables(a, b []string) []string {
+	return slices.DeleteFunc(slices.Clone(inherited), func(name string) bool {
+		return cli.Std{Env: a}.Getenv(name) == cli.Std{Env: b}.Getenv(name)
+	})
+}
+
+// Relocate returns the variables for a project that has moved from one directory to another.
+func Relocate(env []string, from, to string) (moved []string) {
+	for _, entry := range env {
+		name, value, _ := strings.Cut(entry, "=")
+		dirs := filepath.SplitList(value)
+		for i, dir := range dirs {
+			if from != "" && Inside(dir, from) {
+				dirs[i] = to + strings.TrimPrefix(dir, from)
+			}
+		}
+		moved = append(moved, name+"="+strings.Join(dirs, string(filepath.ListSeparator)))
+	}
+	return moved
+}
+
 // Words returns the words of commands, and the words inside those that are shell scripts.
 func Words(commands []string) []string {
 	words := slices.Clone(commands)
@@ -41,17 +63,15 @@ func Words(commands []string) []string {
 	return slices.Compact(words)
 }
 
-// lookPath returns the file that a shell in the project's directory would run for a word, or "".
-func (b *Builder) lookPath(word string, env []string) string {
-	dirs := filepath.SplitList(cli.Std{Env: env}.Getenv("PATH"))
+func searchPath(env []string) []string { return filepath.SplitList(cli.Std{Env: env}.Getenv("PATH")) }
+
+// lookPathIn returns the file that a shell in the project's directory would run for a word, or "".
+func (b *Builder) lookPathIn(dirs []string, word string) string {
 	if strings.Contains(word, "/") {
 		dirs = []string{""}
 	}
 	for _, dir := range dirs {
-		file := filepath.Join(dir, word)
-		if !filepath.IsAbs(file) {
-			file = filepath.Join(b.project.Dir, file)
-		}
+		file := b.inProject(filepath.Join(dir, word))
 		if _, err := exec.LookPath(file); err == nil {
 			return file
 		}
@@ -61,11 +81,23 @@ func (b *Builder) lookPath(word string, env []string) string {
 
 // AddProgram adds the program that a word names, with its interpreter or its libraries. It reports whether there is such a program.
 func (b *Builder) AddProgram(word string, env []string) bool {
-	file := b.ShowProgram(b.lookPath(word, env))
-	if file == "" || b.programs[file] {
-		return file != ""
+	named := b.lookPathIn(searchPath(env), word)
+	if named == "" || b.programs[named] {
+		return named != ""
 	}
+	file := b.ShowProgram(named)
+	for _, dir := range installationsOf(named) {
+		b.recordLibraries(dir, b.files)
+		b.recordVersions(dir)
+	}
+	known := b.programs[file]
 	b.programs[file] = true
+	if !inSystem(named) { // without this link, a pod would run the next program in PATH
+		b.programs[named] = true
+	}
+	if known {
+		return true
+	}
 	for _, interpreter := range interpreterOf(file) {
 		b.AddProgram(interpreter, env)
 	}
@@ -126,7 +158,7 @@ func librariesOf(program string, env []string) (files []string) {
 	return append(files, linker)
 }
 
-// Digests has the digest of each program and library outside the project, by its path without symbolic links.
+// Digests has the digests of files or directories outside the project, by their paths.
 type Digests map[string]string
 
 // Programs returns the files that AddProgram has found outside the copy of the project.
@@ -142,15 +174,25 @@ func (v View) Hash(files []string) Digests {
 		if info, statErr := os.Stat(resolved); err != nil || statErr != nil || !info.Mode().IsRegular() || !v.Has(resolved) {
 			continue
 		}
-		if f, err := os.Open(resolved); err == nil {
-			sum := sha256.New()
-			if _, err := io.Copy(sum, f); err == nil {
-				digests[file] = fmt.Sprintf("sha256:%x", sum.Sum(nil))
-			}
-			_ = f.Close()
+		if digest := hashFile(resolved); digest != "" {
+			digests[file] = digest
 		}
 	}
 	return digests
+}
+
+// hashFile returns "" for a file that cannot be read.
+func hashFile(name string) string {
+	f, err := os.Open(name)
+	if err != nil {
+		return ""
+	}
+	defer f.Close()
+	sum := sha256.New()
+	if _, err := io.Copy(sum, f); err != nil {
+		return ""
+	}
+	return fmt.Sprintf("sha256:%x", sum.Sum(nil))
 }
 
 // Files returns the paths, sorted.

@@ -9,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
 )
 
 // View is the part of this machine that a pod can read. Each path leads to the same file as on this machine.
@@ -25,24 +27,42 @@ type Project struct {
 
 // Builder collects a View, and the programs in the View that commands name.
 type Builder struct {
-	project  Project
-	home     string
-	mounts   map[string]bool
-	links    map[string]string
-	programs map[string]bool
+	project Project
+	homes   []string
+	mounts  map[string]bool
+	links   map[string]string
+
+	programs, files, searched map[string]bool // the paths of the Record
+	shellWords                map[string]bool // of the commands and of their shell scripts
+	scripts                   map[string]bool // that have been read
+	variables                 map[string]bool // that the commands and the scripts name
 }
 
 // systemDirs have what a distribution installs. They hold no user's files.
 var systemDirs = []string{"/bin", "/etc", "/lib", "/lib32", "/lib64", "/nix/store", "/sbin", "/usr"}
 
+func inSystem(name string) bool {
+	return slices.ContainsFunc(systemDirs, func(dir string) bool { return Inside(name, dir) })
+}
+
 // NewBuilder begins with the directories of the system. No View has the whole home directory.
 func NewBuilder(project Project, home string) *Builder {
-	b := &Builder{project: project, mounts: map[string]bool{}, links: map[string]string{}, programs: map[string]bool{}}
-	b.home, _ = filepath.EvalSymlinks(home) // a user may have none
+	b := &Builder{
+		project: project, mounts: map[string]bool{}, links: map[string]string{}, programs: map[string]bool{},
+		files: map[string]bool{}, searched: map[string]bool{}, scripts: map[string]bool{}, variables: map[string]bool{},
+		shellWords: map[string]bool{},
+	}
+	b.hideHome(home)
 	for _, dir := range systemDirs {
 		b.Show(dir)
 	}
 	return b
+}
+
+func (b *Builder) hideHome(home string) {
+	if resolved, err := filepath.EvalSymlinks(home); err == nil { // a user may have none
+		b.homes = append(b.homes, resolved)
+	}
 }
 
 // Inside reports whether a clean, absolute path is a directory, or is below that directory.
@@ -100,9 +120,10 @@ func (b *Builder) Show(name string) (resolved string) {
 
 // mount reports whether the View can have a path as a whole.
 func (b *Builder) mount(name string) bool {
-	shared := slices.Contains([]string{"/", "/tmp", "/var/tmp", b.home + "/.local"}, name)
+	shared := slices.Contains([]string{"/", "/tmp", "/var/tmp"}, name)
+	private := slices.ContainsFunc(b.homes, func(home string) bool { return Inside(home, name) || name == home+"/.local" })
 	special := Inside(name, "/proc") || Inside(name, "/dev") || Inside(name, "/sys")
-	if shared || special || Inside(b.home, name) || b.copied(name) {
+	if shared || special || private || b.copied(name) {
 		return false
 	}
 	b.mounts[name] = true
@@ -113,19 +134,49 @@ func (b *Builder) mount(name string) bool {
 // such as ~/.pyenv for ~/.pyenv/shims, or else the directory lib beside it.
 func (b *Builder) showInstallation(dir string) {
 	prefix := filepath.Dir(dir)
-	if slices.Contains([]string{"bin", "sbin", "shims"}, filepath.Base(dir)) && !b.mount(prefix) {
+	if isProgramDirectory(dir) && !b.mount(prefix) {
 		b.Show(filepath.Join(prefix, "lib"))
 	}
 	b.mount(dir)
 }
 
-// ShowProgram adds a program with its installation, and returns what Show returns.
-func (b *Builder) ShowProgram(name string) string {
-	resolved := b.Show(name)
-	if resolved != "" {
-		b.showInstallation(filepath.Dir(resolved))
+func isProgramDirectory(dir string) bool {
+	return slices.Contains([]string{"bin", "sbin", "shims"}, filepath.Base(dir))
+}
+
+// installationsOf returns the directory of a program, and the directories of programs that have a link on the path to the program.
+// The interpreter of a virtual environment is such a link, and the interpreter finds its modules beside the link.
+func installationsOf(program string) (dirs []string) {
+	resolved, links, err := follow(program)
+	if err != nil || !filepath.IsAbs(program) {
+		return nil
 	}
-	return resolved
+	for link := range links {
+		if dir := filepath.Dir(link); isProgramDirectory(dir) {
+			dirs = append(dirs, dir)
+		}
+	}
+	return append(dirs, filepath.Dir(resolved))
+}
+
+// ShowProgram adds a program with its installations, and returns what Show returns.
+func (b *Builder) ShowProgram(name string) string {
+	for _, dir := range installationsOf(name) {
+		b.showInstallation(dir)
+	}
+	return b.Show(name)
+}
+
+// ShowRecord adds what another user's pods had, as far as this machine has it. No View has that user's whole home directory.
+func (b *Builder) ShowRecord(r Record) {
+	b.hideHome(cli.Std{Env: r.Env}.Getenv("HOME"))
+	b.ShowEnvironment(r.Env)
+	for _, file := range r.Programs.Files() {
+		b.ShowProgram(file)
+	}
+	for _, file := range r.Files.Files() {
+		b.AddFiles(file)
+	}
 }
 
 // ShowEnvironment adds /opt, the directories that the variables of Environment name, and the programs in PATH.
@@ -134,8 +185,15 @@ func (b *Builder) ShowEnvironment(env []string) {
 	for _, entry := range env {
 		name, value, _ := strings.Cut(entry, "=")
 		for _, dir := range filepath.SplitList(value) {
-			if dir = b.Show(dir); dir != "" && name == "PATH" {
+			switch dir = b.Show(dir); {
+			case dir == "" || name == "HOME":
+			case name == "PATH":
 				b.showSearchDirectory(dir)
+			case inSystem(dir):
+			case name == "PYTHONPATH" || name == "LD_LIBRARY_PATH":
+				b.AddFiles(dir)
+			default: // the prefix of an installation
+				b.recordLibraries(filepath.Join(dir, "bin"), b.searched)
 			}
 		}
 	}
@@ -144,6 +202,10 @@ func (b *Builder) ShowEnvironment(env []string) {
 // showSearchDirectory follows the links in a directory of PATH. If one dangled, a pod would go on to the next directory.
 func (b *Builder) showSearchDirectory(dir string) {
 	b.showInstallation(dir)
+	if !inSystem(dir) {
+		b.record(dir, b.searched)
+		b.recordLibraries(dir, b.searched)
+	}
 	if slices.Contains([]string{"/bin", "/sbin", "/usr/bin", "/usr/sbin"}, dir) { // their thousands of links stay in the system
 		return
 	}

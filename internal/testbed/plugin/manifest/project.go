@@ -88,6 +88,17 @@ func size(r *yamldoc.Reader, out *int64, least, most int64) yamldoc.Read {
 // UsesProjectOnHost reports whether a container has ProjectImage.
 func (r *Run) UsesProjectOnHost() bool { return r.usesImage(ProjectImage) }
 
+func (r *Run) projectVariables() (names []string) {
+	for _, w := range r.Workloads {
+		for _, c := range w.containers() {
+			if c.text("image") == ProjectImage {
+				names = append(names, variablesOf(c)...)
+			}
+		}
+	}
+	return names
+}
+
 // resolveProject gives the containers with ProjectImage their base image, and a volume for the copy of the project.
 func (e *Experiment) resolveProject(r *Run) error {
 	r.Copy = e.Project.Copy

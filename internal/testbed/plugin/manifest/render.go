@@ -411,6 +411,7 @@ type Checked struct {
 	HostWords           []string // the commands and arguments of such containers
 	UsesProject         bool     // a container has $(planet.project)
 	ProjectWords        []string // the commands and arguments of such containers, without a base image
+	ProjectVariables    []string // the names in env of such containers, without a base image
 }
 
 // Check renders every combination of parameters.
@@ -452,6 +453,7 @@ func (e *Experiment) Check() (c Checked, _ error) {
 		c.HostWords = union(c.HostWords, r.words(HostImage))
 		c.UsesProject = c.UsesProject || r.used["$(planet.project)"] || r.UsesProjectOnHost()
 		c.ProjectWords = union(c.ProjectWords, r.words(ProjectImage))
+		c.ProjectVariables = union(c.ProjectVariables, r.projectVariables())
 		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
 	}
 	c.Warnings = append(c.Warnings, e.unusedImages(used)...)

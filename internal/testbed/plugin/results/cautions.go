@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/disturbance"
@@ -28,6 +29,13 @@ func (d *Directory) Cautions() []string {
 	ofRuns(func(r Record) bool {
 		return len(r.Disturbance.Seconds) > 0 && r.Disturbance.Share <= disturbance.Limit
 	}, "had disturbed seconds, within the limit")
+	var inPath []string
+	for _, r := range d.Records {
+		inPath = append(inPath, r.ChangedInPath...)
+	}
+	slices.Sort(inPath)
+	ofRuns(func(r Record) bool { return len(r.ChangedInPath) > 0 },
+		"may have run programs from PATH that changed during the experiment: "+strings.Join(slices.Compact(inPath), ", "))
 	ofRuns(Record.crashedEarly, "had a container that crashed before the timeline")
 	ofRuns(func(r Record) bool { return len(r.Pods) > 0 && !slices.ContainsFunc(r.Pods, Pod.hasSamples) }, "have no samples")
 	silent := map[string]string{} // an example of each workload

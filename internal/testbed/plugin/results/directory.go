@@ -50,6 +50,8 @@ type Directory struct {
 	Records  []Record // the runs that count, by combination and repetition
 	Rejected []Record // failed runs, and the invalid runs of an experiment that repeats them
 	Doubts   []string // about all runs; Cautions begins with them
+	// OtherPrograms says that the pods of a replay lack programs or files that the archive has recorded.
+	OtherPrograms bool
 
 	warmUp   time.Duration // of the experiment, from Begin
 	judged   bool
@@ -172,9 +174,12 @@ func (d *Directory) dropRejected() error {
 
 // IsDirectory reports whether a directory holds results.
 func IsDirectory(dir string) bool {
-	_, noState := os.Stat(filepath.Join(dir, stateFile))
-	_, noExperiment := os.Stat(filepath.Join(dir, experimentFile))
-	return noState == nil && noExperiment == nil
+	if _, err := os.Stat(filepath.Join(dir, experimentFile)); err != nil {
+		return false
+	}
+	var s State // a user's own directory may have files with the same names
+	text, err := os.ReadFile(filepath.Join(dir, stateFile))
+	return err == nil && json.Unmarshal(text, &s) == nil && s.ID != "" && s.Hash != ""
 }
 
 // Has reports whether a run is finished.

@@ -13,10 +13,9 @@ const ProjectInfoFile = "project.json"
 
 // Project describes the snapshot of a project, and the surroundings in which the pods ran it.
 type Project struct {
-	Digest    string           `json:"digest"`
-	Directory string           `json:"directory,omitempty"` // these three are missing with a base image
-	Env       []string         `json:"env,omitempty"`
-	Programs  hostview.Digests `json:"programs,omitempty"`
+	Digest    string `json:"digest"`
+	Directory string `json:"directory,omitempty"` // with a base image, the directory and the record are empty
+	hostview.Record
 }
 
 // Project returns the project of the directory's runs.

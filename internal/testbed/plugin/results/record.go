@@ -53,6 +53,9 @@ type Record struct {
 	Stopwatches []*Stopwatch           `json:"stopwatches,omitempty"`
 	Disturbance disturbance.Report     `json:"disturbance,omitzero"`
 	Changed     map[string][]Statistic `json:"changed,omitempty"` // the statistics of each metric that the disturbance may have changed
+
+	// ChangedInPath names the user's directories in PATH, and their libraries, that differ from those of the first run.
+	ChangedInPath []string `json:"changedInPath,omitempty"`
 }
 
 func (r Record) value(metric string, s Statistic) (value float64, ok bool) {

@@ -42,8 +42,8 @@ type Runner struct {
 	Progress   io.Writer
 	Live       *live.Server // nil on a cluster
 	Command    string       // for the records
-	// Each of Changed names programs of this machine that have changed since the command began.
-	Changed []func() []string
+	// After a run, each of Checks notes in the run's record which files of this machine have changed.
+	Checks []func(*results.Record)
 	// ProjectDigest returns the digest of manifest.ProjectImage, and is nil without that image. It takes long, so it is called after a run.
 	ProjectDigest func() (string, error)
 
@@ -219,10 +219,8 @@ func (r *Runner) runOne(ctx context.Context, c backend.Description, record resul
 	if r.Original != nil && run.UsesHost() {
 		record.Note("the pods ran programs of this machine; whether those equal the programs of the archive's author is unknown")
 	}
-	for _, changed := range r.Changed {
-		for _, change := range changed() {
-			record.Find(manifest.Image, "a program has changed during the experiment: %s", change)
-		}
+	for _, check := range r.Checks {
+		check(&record)
 	}
 	record.Started = w.began
 	record.Metrics = map[string]float64{results.ReadySeconds: w.ready.Round(time.Millisecond).Seconds(), results.Seconds: w.ended.Round(time.Millisecond).Seconds()}
@@ -272,6 +270,9 @@ func (r *Runner) render(record results.Record) (*manifest.Run, error) {
 	run, err := r.Experiment.Render(manifest.Input{ID: r.Directory.State.ID, Image: r.Agent.Image, Namespace: r.Backend.Target().Namespace, Values: record.Parameters, Repetition: record.Repetition})
 	if err == nil && r.instruments() {
 		run.Instrument()
+		if r.Experiment.Since(manifest.V1alpha4) {
+			run.UnbufferOutput()
+		}
 	}
 	if err != nil || r.Original == nil {
 		return run, err

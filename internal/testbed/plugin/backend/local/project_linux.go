@@ -37,7 +37,8 @@ func (s *images) addProject(c *manifest.Copy) error {
 	}
 	s.projectView = append(s.projectView, withoutNameServer()...)
 	s.projectDir = dir
-	s.unpacked[manifest.ProjectImage] = image.Unpacked{Dir: root, Config: v1.Config{WorkingDir: dir, Env: c.Env, User: container.Caller()}}
+	env := hostview.Relocate(c.Env, c.Dir, dir)
+	s.unpacked[manifest.ProjectImage] = image.Unpacked{Dir: root, Config: v1.Config{WorkingDir: dir, Env: env, User: container.Caller()}}
 	return err
 }
 

@@ -1,0 +1,124 @@
+package hostview
+
+import (
+	"bytes"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// maxScript is the size of the largest file that is read as a script.
+const maxScript = 128 << 10
+
+var (
+	commentLine  = regexp.MustCompile(`(?m)^\s*#.*`)
+	shellLine    = regexp.MustCompile(`^#!.*\b(ba|da|k|z)?sh\b`)
+	variableName = regexp.MustCompile(`\b[A-Z][A-Z0-9_]+\b`)
+	// The variables that tune common runtimes and numerical libraries, which no script needs to name.
+	tuningVariable = regexp.MustCompile(`^(OMP_|MALLOC_|CUDA_VISIBLE_|RUST_LOG)|_NUM_THREADS$|` +
+		`^(GOMAXPROCS|GOGC|GOMEMLIMIT|GODEBUG|JAVA_TOOL_OPTIONS|NODE_OPTIONS|LD_PRELOAD|PYTHONHASHSEED|PYTHONOPTIMIZE)$`)
+)
+
+// podVariables have a value of their own in a pod, or need none.
+var podVariables = []string{"HOSTNAME", "OLDPWD", "PWD", "PYTHONUNBUFFERED", "SHELL", "SHLVL", "TERM", "TMPDIR"}
+
+// AddCommands adds the programs that commands name, and the programs that the scripts of those commands name.
+func (b *Builder) AddCommands(commands, env []string) {
+	for _, word := range Words(commands) {
+		b.shellWords[word] = true
+		b.AddProgram(word, env)
+		b.addScript(word, env)
+	}
+	b.noteVariables(strings.Join(commands, " "))
+}
+
+// addScript reads a text file of the copy, if the word names such a file.
+func (b *Builder) addScript(word string, env []string) {
+	file := b.inProject(word)
+	if b.scripts[file] || !b.copied(file) {
+		return
+	}
+	b.scripts[file] = true
+	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() || info.Size() > maxScript {
+		return
+	}
+	content, _ := os.ReadFile(file) // the snapshot has just read the file
+	if bytes.IndexByte(content, 0) >= 0 {
+		return
+	}
+	isShell := filepath.Ext(file) == ".sh" || shellLine.Match(content)
+	text := commentLine.ReplaceAllString(string(content), "")
+	b.noteVariables(text)
+	for _, word := range Words([]string{text}) {
+		b.addScript(word, env)
+		b.addScript(filepath.Join(filepath.Dir(file), word+".py"), env) // a module
+		if isShell {
+			b.shellWords[word] = true
+		}
+		// In other languages, a word such as time or sort is rarely the program of the system.
+		if isShell || b.isOwnProgram(word, env) {
+			b.AddProgram(word, env)
+		}
+	}
+}
+
+func (b *Builder) isOwnProgram(word string, env []string) bool {
+	own := slices.DeleteFunc(searchPath(env), inSystem)
+	file := b.lookPathIn(own, word)
+	return file != "" && !inSystem(file)
+}
+
+// inProject returns the absolute path for a path that a shell in the project's directory uses.
+func (b *Builder) inProject(name string) string {
+	for _, home := range []string{"~/", "$HOME/", "${HOME}/"} {
+		if rest, found := strings.CutPrefix(name, home); found && len(b.homes) > 0 {
+			return filepath.Join(b.homes[0], rest)
+		}
+	}
+	if filepath.IsAbs(name) {
+		return filepath.Clean(name)
+	}
+	return filepath.Join(b.project.Dir, name)
+}
+
+func (b *Builder) noteVariables(text string) {
+	for _, name := range variableName.FindAllString(text, -1) {
+		b.variables[name] = true
+	}
+}
+
+// Withheld returns the names of the variables of a shell that the pods do not inherit, although the commands are likely to read them.
+func (b *Builder) Withheld(shell []string) (names []string) {
+	for _, entry := range shell {
+		name, _, _ := strings.Cut(entry, "=")
+		matters := b.variables[name] || tuningVariable.MatchString(name)
+		if matters && !slices.Contains(inherited, name) && !slices.Contains(podVariables, name) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// Hidden returns the words of the commands and their shell scripts that name a regular file of this machine which a pod cannot read.
+func (b *Builder) Hidden() (hidden []string) {
+	view := b.View()
+	for _, word := range slices.Sorted(maps.Keys(b.shellWords)) {
+		file := b.inProject(word)
+		special := Inside(file, "/proc") || Inside(file, "/sys")
+		if info, err := os.Stat(file); err == nil && info.Mode().IsRegular() && !special &&
+			!b.copied(file) && !b.isLinked(file) && !view.Reaches(file) {
+			hidden = append(hidden, word)
+		}
+	}
+	return hidden
+}
+
+// isLinked reports whether the path to a file has a symbolic link of the copy.
+func (b *Builder) isLinked(file string) bool {
+	_, links, _ := follow(file) // a path that cannot be resolved has no links
+	return slices.ContainsFunc(slices.Collect(maps.Keys(links)), b.copied)
+}

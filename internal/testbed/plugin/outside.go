@@ -1,0 +1,158 @@
+package plugin
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+)
+
+// This file decides what local pods get from outside the snapshot. The first run of a results directory writes a hostview.Record
+// of that. Each later run and each replay gets the recorded variables, and names the recorded files that differ.
+
+// surround gives the experiment the copy of the project, with the variables and the files of this machine.
+func (s *snapshot) surround(checked manifest.Checked) (err error) {
+	env := hostview.Environment(s.shell.Getenv)
+	if s.resumes {
+		env = s.recordedEnvironment(env)
+	}
+	if s.live != nil {
+		s.resolveCommands(checked, env)
+	} else {
+		err = s.compareWithAuthor(env)
+	}
+	s.experiment.Project.Copy = &manifest.Copy{Files: s.files, Dir: s.info.Directory, Env: s.info.Env, View: s.view}
+	return err
+}
+
+// recordedEnvironment returns the variables of the directory's earlier runs.
+func (s *snapshot) recordedEnvironment(shell []string) []string {
+	if s.live == nil {
+		return s.earlier.Env
+	}
+	recorded := hostview.Relocate(s.earlier.Env, s.earlier.Directory, s.live.Dir)
+	if names := hostview.OtherVariables(recorded, shell); len(names) > 0 {
+		s.warn("the pods get the variables of the earlier runs in %s, and your shell has another %s; "+
+			"to use the variables of your shell, choose a new --out", s.directory.Path, abbreviate(names))
+	}
+	return recorded
+}
+
+// resolveCommands finds the programs that the user's shell would run, and the files that the project refers to.
+func (s *snapshot) resolveCommands(checked manifest.Checked, env []string) {
+	b := hostview.NewBuilder(hostview.Project{Dir: s.live.Dir, Has: s.has}, s.shell.Getenv("HOME"))
+	b.ShowEnvironment(env)
+	b.AddCommands(checked.ProjectWords, env)
+	var dangling []string
+	for _, link := range s.linksThatLeave() {
+		if !b.AddProgram(link, env) && !b.AddFiles(link) {
+			dangling = append(dangling, link)
+		}
+	}
+	s.view = b.View()
+	s.info.Directory = s.live.Dir
+	s.info.Record = s.observe(b.Paths(env))
+
+	if private := s.info.Private(); len(private) > 0 {
+		s.doubt("the archive lacks these programs and files outside the snapshot, so a replay by another user runs without them: %s",
+			abbreviate(private))
+	}
+	if hidden := append(dangling, b.Hidden()...); len(hidden) > 0 {
+		s.warn("the pods cannot read %s, which the snapshot lacks; move the files into the project, and check spec.project and %s",
+			abbreviate(hidden), ignoreFile)
+	}
+	withheld := slices.DeleteFunc(b.Withheld(s.shell.Env), func(name string) bool { return slices.Contains(checked.ProjectVariables, name) })
+	if len(withheld) > 0 {
+		s.doubt("the pods do not get these variables of your shell: %s; to set them, list them in env of the container",
+			abbreviate(withheld))
+	}
+}
+
+// compareWithAuthor gives the pods the variables of an archive, and names the files of the archive's author that the pods lack.
+func (s *snapshot) compareWithAuthor(env []string) error {
+	author, err := s.readAuthorsRecord()
+	if err != nil {
+		return fmt.Errorf("read %s of the archive: %w", results.ProjectInfoFile, err)
+	}
+	b := hostview.NewBuilder(hostview.Project{Dir: author.Directory, Has: s.has}, s.shell.Getenv("HOME"))
+	search, advice := "/usr/local/bin:/usr/bin:/bin", "; --allow-host lets the pods see your own programs too"
+	if s.trusted {
+		search, advice = cli.Std{Env: env}.Getenv("PATH"), ""
+		b.ShowRecord(author.Record)
+		b.ShowEnvironment(env)
+		for _, f := range s.index {
+			b.Show(f.Link)
+		}
+	}
+	s.view = b.View()
+	s.info.Directory = author.Directory
+	s.info.Record = s.observe(author.Record)
+	if differences := author.Differences(s.info.Record); len(differences) > 0 {
+		s.directory.OtherPrograms = true
+		s.doubt("the pods do not have the programs and files of the archive's author: %s%s", strings.Join(differences, ", "), advice)
+	}
+	if differences := author.Searched.Differences(s.info.Searched); len(differences) > 0 {
+		s.doubt("the author's pods could also run programs from PATH that no command or script names: %s", abbreviate(differences))
+	}
+	s.info.Searched = s.observe(hostview.Record{Searched: b.Paths(nil).Searched}).Searched
+	for i, entry := range s.info.Env {
+		if strings.HasPrefix(entry, "PATH=") {
+			s.info.Env[i] += ":" + search
+		}
+	}
+	if s.resumes {
+		s.info.Env = env
+	}
+	return nil
+}
+
+func (s *snapshot) readAuthorsRecord() (author results.Project, _ error) {
+	err := s.stored(results.ProjectInfoFile, func(r io.Reader) error {
+		return json.NewDecoder(io.LimitReader(r, manifest.MaxSize)).Decode(&author)
+	})
+	if err == nil && (!filepath.IsAbs(author.Directory) || filepath.Clean(author.Directory) != author.Directory) {
+		err = errors.New("directory: want an absolute path")
+	}
+	author.Env = hostview.Environment(cli.Std{Env: author.Env}.Getenv)
+	return author, err
+}
+
+// observe returns the current state of the paths of a record. A recorded directory may contain the project, or results.
+func (s *snapshot) observe(r hostview.Record) hostview.Record {
+	return s.view.Observe(r, func(dir string) bool { return dir == s.info.Directory || results.IsDirectory(dir) })
+}
+
+// checkOutside notes in the record of a run what has changed outside the snapshot since the first run.
+func (s *snapshot) checkOutside(run *results.Record) {
+	now := s.observe(s.info.Record)
+	noteChanges(run, s.info.Differences(now))
+	first := s.info.Searched
+	if s.resumes {
+		first = s.earlier.Searched
+	}
+	run.ChangedInPath = first.Differences(now.Searched)
+}
+
+func noteChanges(run *results.Record, changes []string) {
+	for _, change := range changes {
+		run.Find(manifest.Image, "a program or a file of this machine has changed during the experiment: %s", change)
+	}
+}
+
+// checkOutsideUnchanged refuses to add runs to the runs of other programs or files.
+func (s *snapshot) checkOutsideUnchanged() error {
+	changed := append(s.earlier.Differences(s.info.Record), s.earlier.Additions(s.info.Record)...)
+	if len(changed) == 0 {
+		return nil
+	}
+	return cli.Hint(fmt.Errorf("files outside the snapshot have changed since the runs in %s: %s", s.directory.Path, abbreviate(changed)),
+		"restore those files, or name another directory with --out")
+}
