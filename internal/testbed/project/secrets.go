@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"maps"
 	"path"
-	"regexp"
 	"slices"
 	"strings"
 )
@@ -23,10 +22,8 @@ var (
 
 	// The tokens of OpenAI, GitHub, GitLab, Hugging Face, Slack, AWS and Google begin with these prefixes.
 	tokenPrefixes = []string{"sk-", "ghp_", "github_pat_", "glpat-", "hf_", "xoxb-", "AKIA", "AIza"}
-	tokenRest     = regexp.MustCompile(`^([\w-]{16,})`)
-	// The names of variables for secrets end with these words, some of which lack their first letter here.
-	secretWords = []string{"KEY", "key", "Key", "TOKEN", "oken", "SECRET", "ecret", "PASSWORD", "assword"}
-	assignment  = regexp.MustCompile(`^["']?[ \t]*[:=][ \t]*["']?([\w+/=-]{16,})(?:["'\s]|$)`)
+	// The names of variables for secrets end with these words.
+	secretWords = []string{"key", "token", "secret", "password"}
 )
 
 func looksSecret(name string, head []byte) bool {
@@ -42,29 +39,57 @@ func looksSecret(name string, head []byte) bool {
 		return true
 	}
 	isText := bytes.IndexByte(head, 0) < 0
-	return isText && (hasRandomValue(head, tokenPrefixes, tokenRest) || hasRandomValue(head, secretWords, assignment))
+	return isText && hasToken(head)
 }
 
-// hasRandomValue reports whether a marker is followed by a value with letters and digits, which the pattern's group matches.
-// A search for the markers is much faster than a search with one regular expression.
-func hasRandomValue(text []byte, markers []string, pattern *regexp.Regexp) bool {
-	for _, marker := range markers {
-		for rest := text; ; {
-			before, after, found := bytes.Cut(rest, []byte(marker))
-			if !found {
-				break
-			}
-			rest = after
-			if marker == "sk-" && len(before) > 0 && before[len(before)-1] >= 'a' { // as in task- and disk-
-				continue
-			}
-			match := pattern.FindSubmatch(rest[:min(len(rest), 256)])
-			if match != nil && bytes.ContainsAny(match[1], "0123456789") && len(bytes.Trim(match[1], "0123456789")) > 0 {
-				return true
-			}
+// shortestToken is the least length of a token.
+const shortestToken = 16
+
+// inToken is true for the characters of a token.
+var inToken = func() (table [256]bool) {
+	for _, c := range "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789+/_-" {
+		table[c] = true
+	}
+	return table
+}()
+
+// hasToken looks only at long words, and skips most other bytes, because the search delays the first run.
+func hasToken(text []byte) bool {
+	for at := shortestToken - 1; at < len(text); at += shortestToken {
+		if !inToken[text[at]] {
+			continue
+		}
+		start := at
+		for start > 0 && inToken[text[start-1]] {
+			start--
+		}
+		for at < len(text) && inToken[text[at]] {
+			at++
+		}
+		if at-start >= shortestToken && isToken(text[:start], text[start:at]) {
+			return true
 		}
 	}
 	return false
+}
+
+// isToken reports whether a word has letters and digits, and either a known prefix or an assignment to a secret before it.
+func isToken(before, word []byte) bool {
+	const digits = "0123456789"
+	if !bytes.ContainsAny(word, digits) || len(bytes.TrimLeft(word, digits)) == 0 {
+		return false
+	}
+	if slices.ContainsFunc(tokenPrefixes, func(prefix string) bool { return bytes.HasPrefix(word, []byte(prefix)) }) {
+		return true
+	}
+	const padding = " \t\"'"
+	before = bytes.TrimRight(before, padding)
+	name := bytes.TrimRight(before, ":=")
+	if len(name) == len(before) {
+		return false
+	}
+	name = bytes.TrimRight(name, padding)
+	return slices.ContainsFunc(secretWords, func(end string) bool { return bytes.EqualFold(name[max(0, len(name)-len(end)):], []byte(end)) })
 }
 
 // Secrets lists the files that look like secrets.
