@@ -114,8 +114,12 @@ func (w *watcher) judgeDisturbance(from time.Time, target rtt.Timeline, probes [
 	}
 	w.record.Network = rtt.Compare(target, probes)
 	w.record.Disturbance = meter.Report()
-	if meter.ReportOf(disturbance.CPU, disturbance.Stall).Share > disturbance.Limit {
-		w.record.Find(manifest.Disturbance, "%v; %s", w.record.Disturbance, disturbanceFix)
+	if ofPrograms := meter.ReportOf(disturbance.CPU, disturbance.Stall); ofPrograms.Share > disturbance.Limit {
+		cause := w.record.Disturbance
+		if w.latePacketsCriterion() != manifest.Disturbance { // the late packets are waived, so the message must not blame them
+			cause = ofPrograms
+		}
+		w.record.Find(manifest.Disturbance, "%v; %s", cause, disturbanceFix)
 	} else if w.record.Disturbance.Share > disturbance.Limit {
 		w.record.Find(w.latePacketsCriterion(), "%v; %s", w.record.Disturbance, disturbanceFix)
 	}
