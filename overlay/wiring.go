@@ -428,6 +428,7 @@ func (e events) BypassChanged() {
 func (e events) Resumed() {
 	e.m.certificateDue.Fire()
 	e.m.antiEntropy.Trigger()
+	e.m.teardown.Resumed()
 }
 
 // From the publisher: announce.Listener.

@@ -24,6 +24,8 @@
 //	listener, err := g.Listen("tcp", ":80")
 //
 // If a program ends without [Gateway.Close], its peers reset its connections within a minute, also at the hosts of LANs.
+// If the program's machine disappears too, a peer needs a third member outside its LAN to confirm that.
+// docs/reference/sockets.md has the limits.
 //
 // # The caller's identity
 //

@@ -9,6 +9,7 @@ import (
 	"net"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -56,6 +57,50 @@ func TestFirstDialAfterASleepOfAnyLengthSucceeds(t *testing.T) {
 			})
 		})
 	}
+}
+
+// The server takes the sleeping laptop for dead, and forgets their connection. No keep-alive helps the laptop here.
+func TestReadEndsSoonAfterASleepInWhichThePeerHasResetTheConnection(t *testing.T) {
+	testwait.Slow(t)
+	synctest.Test(t, func(t *testing.T) {
+		defer time.Sleep(time.Minute) // for the last timers of the closed gateways
+		var slept atomic.Int64
+		mesh := &testMesh{network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 25 * time.Millisecond}})}
+		config := func(ticket string) meshnet.Config {
+			host := mesh.host()
+			host.Now = func() time.Time { return time.Now().Add(time.Duration(slept.Load())) }
+			return meshnet.Config{Ticket: ticket, Store: new(overlay.MemStore), Overlay: host}
+		}
+		server, _, err := meshnet.Create(t.Context(), config(""), "example", "zurich")
+		defer must(server, err).Close()
+		join := func(site string) *meshnet.Gateway {
+			return must(meshnet.Start(t.Context(), config(must(server.Ticket(meshnet.TicketRequest{Site: site})).Text())))
+		}
+		defer join("lagos").Close() // confirms the death
+		cfg := config(must(server.Ticket(meshnet.TicketRequest{Site: "laptop"})).Text())
+		laptop := must(meshnet.Start(t.Context(), cfg))
+		defer laptop.Close()
+		listener := must(server.Listen("tcp", ":80"))
+		conn := must(laptop.DialContext(t.Context(), "tcp", "zurich:80"))
+		if err := conn.(interface{ SetKeepAlive(bool) error }).SetKeepAlive(false); err != nil {
+			t.Fatal(err)
+		}
+		accepted := must(listener.Accept())
+		time.Sleep(10 * time.Second)
+
+		mesh.network.Partition(cfg.Overlay.LocalAddrs())
+		if _, err := accepted.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+			t.Fatalf("the server has read %v", err)
+		}
+		accepted.Close()
+		time.Sleep(time.Second)
+		mesh.network.Heal()
+		slept.Add(int64(time.Minute))
+		_ = conn.SetReadDeadline(time.Now().Add(5 * time.Second))
+		if _, err := conn.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
+			t.Errorf("the laptop has read %v", err)
+		}
+	})
 }
 
 func TestDialWaitsForAJoinThatIsUnderWay(t *testing.T) {

@@ -124,7 +124,8 @@ func TestHostsLearnThatTheRunOfAProgramHasEnded(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			lab := newLab(t, lanTopology(
-				lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}}, lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}}))
+				lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},
+				lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}}))
 			mustRun(t, lab, "zurich", "ip", "address", "add", "fd01::1/64", "dev", "lan0", "nodad")
 			mustRun(t, lab, "nas", "sh", "-ec", "ip address add fd01::5/64 dev eth0 nodad; ip route add ::/0 via fd01::1")
 			mustEnrol(t, lab, "zurich", "zurich", site.lan+".0/24 fd01::/64", site.config)
@@ -153,4 +154,39 @@ func TestHostsLearnThatTheRunOfAProgramHasEnded(t *testing.T) {
 			mustStay(t, unaffected)
 		})
 	}
+}
+
+// The gateway keeps the records of leaves in memory, so after its restart only conntrack tells of the dead leaf.
+func TestRestartedGatewayResetsTheConnectionsOfALeafThatHasDied(t *testing.T) {
+	t.Parallel()
+	lab := newLab(t, lanTopology(
+		lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},
+		lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}}))
+	mustRun(t, lab, "zurich", "ip", "address", "add", "fd01::1/64", "dev", "lan0", "nodad")
+	mustRun(t, lab, "nas", "sh", "-ec", "ip address add fd01::5/64 dev eth0 nodad; ip route add ::/0 via fd01::1")
+	mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24 fd01::/64", "")
+	ticket, err := lab.Ticket(t.Context(), "zurich", meshlab.Gateway{Site: "app"}, "--leaf", "--uses", "2", "--pool", "10.99.0.0/24")
+	if err != nil {
+		t.Fatal(err)
+	}
+	living, _ := startProgram(t, lab.World().Host("lima"), meshnet.Config{Ticket: ticket})
+	unaffected := hostEnds(t, lab, living, "192.168.1")
+	dying, kill := startProgram(t, lab.World().Host("lima"), meshnet.Config{Ticket: ticket})
+	orphaned := hostEnds(t, lab, dying, "192.168.1")
+
+	if err := lab.Stop(testwait.Context(t), "zurich"); err != nil {
+		t.Fatal(err)
+	}
+	kill()
+	if err := lab.Run(testwait.Context(t), "zurich"); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range orphaned {
+		testwait.True(t, "the connection of the dead leaf has ended", func() bool {
+			_ = c.SetReadDeadline(time.Now().Add(time.Second))
+			_, err := c.Read(make([]byte, 1))
+			return err != nil && !errors.Is(err, os.ErrDeadlineExceeded)
+		})
+	}
+	mustStay(t, unaffected)
 }

@@ -91,6 +91,7 @@ func (s *Service) suspectLocked(r *record.Record, lastReply time.Time) {
 func (s *Service) Run(ctx context.Context) error {
 	var checks sync.WaitGroup
 	defer checks.Wait()
+	checks.Go(func() { s.runInherited(ctx) }) // ends with ctx at the latest
 	for {
 		due, next := s.takeDue()
 		if len(due) > 0 {

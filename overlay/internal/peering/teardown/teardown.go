@@ -3,6 +3,7 @@
 //
 // A run ends with a restart, an expiry, a removal, or a death that the mesh has confirmed (death.go).
 // All four lead to Service.end. docs/decisions/0022-the-end-of-a-run.md has the reasons.
+// inherit.go finds the runs that have ended while a gateway was off.
 package teardown
 
 import (
@@ -25,6 +26,7 @@ import (
 )
 
 // inheritFor is how long after its start a gateway expects connections that are older than its own run.
+// An ephemeral certificate from before that start is accepted no longer (ca.EphemeralLifetime and trust.EphemeralTolerance).
 const inheritFor = 15 * time.Minute
 
 // Connections are the TCP connections that this member has or forwards. netstack.Stack and router.Connections implement it.
@@ -117,6 +119,13 @@ func (s *Service) PeerRemoved(id trust.GatewayID) {
 	delete(s.suspects, id)
 	s.mu.Unlock()
 	s.end(gone, r)
+}
+
+// Resumed reports that this member has slept. Its peers may have taken it for dead, so it probes its own connections.
+func (s *Service) Resumed() {
+	if s.cfg.Connections != nil && !s.cfg.Forwards {
+		s.cfg.Connections.Probe(func(netip.Addr) bool { return true })
+	}
 }
 
 func (s *Service) record(id trust.GatewayID) *record.Record {
