@@ -23,7 +23,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
 func main() {
@@ -46,52 +46,41 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) (err e
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
-	store := overlay.OpenDir(*state)
-	if *found != "" {
-		if _, err := overlay.Init(store, overlay.InitRequest{Mesh: "example", Site: *found}); err != nil {
-			return err
-		}
-	}
+	cfg := meshnet.Config{Dir: *state, Port: uint16(*port)}
 	if *join {
-		if err := redeem(ctx, store, in, out); err != nil {
-			return err
+		fmt.Fprintln(out, "paste the ticket:")
+		text, err := bufio.NewReader(in).ReadString('\n')
+		if err != nil {
+			return fmt.Errorf("read the ticket: %w", err)
 		}
+		cfg.Ticket = strings.TrimSpace(text)
 	}
-	mesh, err := overlay.Open(ctx, overlay.Config{Store: store, Port: uint16(*port)})
+	var g *meshnet.Gateway
+	if *found != "" {
+		g, _, err = meshnet.Create(ctx, cfg, "example", *found) // a real program shows the recovery secret to its operator
+	} else {
+		g, err = meshnet.Start(ctx, cfg)
+	}
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, mesh.Close()) }()
+	defer func() { err = errors.Join(err, g.Close()) }()
 
 	for site := range strings.FieldsFuncSeq(*invite, func(r rune) bool { return r == ',' }) {
-		ticket, err := mesh.Ticket(overlay.TicketRequest{Site: site})
+		ticket, err := g.Ticket(meshnet.TicketRequest{Site: site})
 		if err != nil {
 			return err
 		}
 		fmt.Fprintf(out, "ticket for %s: %s\n", site, ticket.Text())
 	}
-	return greet(ctx, mesh, out)
-}
-
-// redeem reads a ticket and joins the mesh with it.
-func redeem(ctx context.Context, store overlay.Store, in io.Reader, out io.Writer) error {
-	fmt.Fprintln(out, "paste the ticket:")
-	text, err := bufio.NewReader(in).ReadString('\n')
-	if err != nil {
-		return fmt.Errorf("read the ticket: %w", err)
-	}
-	ticket, err := overlay.ParseTicket(strings.TrimSpace(text))
-	if err != nil {
-		return err
-	}
-	_, err = overlay.Join(ctx, store, ticket, overlay.JoinOptions{})
-	return err
+	return greet(ctx, g, out)
 }
 
 // greet answers the other gateways, and greets each once, until ctx ends.
-func greet(ctx context.Context, mesh *overlay.Mesh, out io.Writer) (err error) {
+func greet(ctx context.Context, g *meshnet.Gateway, out io.Writer) (err error) {
+	mesh := g.Mesh() // has the status and the events
 	events := mesh.Watch(ctx)
-	listener, err := mesh.Listen("tcp", ":80")
+	listener, err := g.Listen("tcp", ":80")
 	if err != nil {
 		return err
 	}
@@ -104,12 +93,12 @@ func greet(ctx context.Context, mesh *overlay.Mesh, out io.Writer) (err error) {
 	go func() { _ = server.Serve(listener) }() // ends with server.Close
 	defer func() { err = errors.Join(err, server.Close()) }()
 
-	client := &http.Client{Transport: &http.Transport{DialContext: mesh.DialContext}}
+	client := g.HTTPClient()
 	defer client.CloseIdleConnections()
 	greeted := make(map[string]bool)
 	for {
 		for _, peer := range mesh.Status().Peers {
-			if peer.State != overlay.PeerUp || greeted[peer.Gateway] {
+			if peer.State != "up" || greeted[peer.Gateway] {
 				continue
 			}
 			text, err := get(ctx, client, "http://"+peer.Gateway) // names of gateways and sites are hosts
