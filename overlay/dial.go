@@ -55,9 +55,13 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 		return stack.DialContext(ctx, network, address) // which knows what is wrong
 	}
 	q := query{host: host, network: network, limited: true, spread: true}
+	began := time.Now()
 	addrs, err := m.resolve(ctx, q)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+	}
+	if m.hooks.Resolved != nil {
+		m.hooks.Resolved(time.Since(began), dialTimeout)
 	}
 	dial := func(ctx context.Context, to netip.Addr) (net.Conn, error) {
 		return m.dialAddr(ctx, stack, network, host, to, port)

@@ -30,7 +30,8 @@
 // has no preshared keys. These things still vary:
 //
 //   - Go chooses the order of the goroutines that are ready at one instant, among the ready cases of a select, and the
-//     order of a map. Packets that several sockets send on one link at one instant may therefore swap their fates.
+//     order of a map. A member sends the packets of one instant in the order in which their flows began, so only flows
+//     that a program opens on one link at one instant may swap their fates.
 //   - Keys, IPv6 addresses and ephemeral ports are random.
 //   - In real time, only the faults repeat.
 //

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -19,7 +20,7 @@ const (
 	// syncWait is how long a member has to call Disk.Sync before it crashes anyway.
 	syncWait = 2 * time.Second
 	// sendTime lets the packets leave that a program has written before it crashed in Disk.Sync.
-	sendTime = 100 * time.Microsecond
+	sendTime = simhook.TimeSlot
 )
 
 // faultKind is what a fault does to its members.
@@ -202,6 +203,7 @@ func (in *injection) stop(m *machine) {
 func (in *injection) crashAtNextSync(m *machine) {
 	r := m.run
 	r.disk.setBeforeSync(func() {
+		awaitIdle() // otherwise the scheduler would decide what the other goroutines have sent
 		r.kill()
 		in.syncing.Fire()
 	})

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"net/http"
 	"runtime/debug"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,7 +29,10 @@ type Member struct {
 }
 
 // Program is the code of a member. It must return when ctx ends. context.Cause(ctx) is then [ErrCrashed] or [ErrStopped].
-// An error or a panic before that fails the test. A Program that returns nil earlier leaves its member running.
+// A Program that returns nil earlier leaves its member running.
+//
+// An error or a panic fails the test, unless the member has crashed. During a stop, a Program may also return an error
+// that only reports the stop: [ErrStopped], context.Canceled, net.ErrClosed or http.ErrServerClosed.
 type Program func(ctx context.Context, m *Member) error
 
 // These errors say why a run has ended.
@@ -93,26 +98,31 @@ func (p *Planet) Go(name string, program Program) {
 // Gateway returns the gateway of a running member.
 func (p *Planet) Gateway(member string) *meshnet.Gateway {
 	p.t.Helper()
-	m := p.one(member)
-	p.mustRun(m)
-	return m.run.gateway
+	return p.inState(p.one(member).name, true)[0].run.gateway
 }
 
-func (p *Planet) mustRun(m *machine) {
+// inState returns the members of a name that are running, or those that are not. It ends the test if there is none.
+func (p *Planet) inState(name string, running bool) []*machine {
 	p.t.Helper()
-	if !m.running {
-		p.t.Fatalf("meshtest: the gateway of %s is stopped; call Start first", m.name)
+	found := slices.DeleteFunc(p.named(name), func(m *machine) bool { return m.running != running })
+	switch {
+	case len(found) > 0:
+	case running:
+		p.t.Fatalf("meshtest: the gateway of %s is stopped; call Start first", name)
+	default:
+		p.t.Fatalf("meshtest: the gateway of %s is running; call Stop or Crash first", name)
 	}
+	return found
 }
 
-// Stop ends a member like a program that exits. It cancels the programs with [ErrStopped], waits until they return,
-// flushes the disk, and returns the error of [meshnet.Gateway.Close].
-func (p *Planet) Stop(member string) error {
+// Stop ends a member, or the running members of a site, like a program that exits. It cancels the programs with
+// [ErrStopped], waits until they return, flushes the disk, and returns the errors of [meshnet.Gateway.Close].
+func (p *Planet) Stop(name string) (err error) {
 	p.t.Helper()
-	m := p.one(member)
-	p.mustRun(m)
-	err := p.stop(m)
-	p.setRunning(m, false)
+	for _, m := range p.inState(name, true) {
+		err = errors.Join(err, p.stop(m))
+		p.setRunning(m, false)
+	}
 	return err
 }
 
@@ -123,12 +133,11 @@ func (p *Planet) stop(m *machine) error {
 	return m.run.gateway.Close()
 }
 
-// Crash ends a member, or all members of a site, like a power failure. At that instant the sockets return errors, the
-// disk loses what was not flushed, and the programs are cancelled with [ErrCrashed]. Peers receive nothing more.
+// Crash ends a member, or the running members of a site, like a power failure. At that instant the sockets return errors,
+// the disk loses what was not flushed, and the programs are cancelled with [ErrCrashed]. Peers receive nothing more.
 func (p *Planet) Crash(name string) {
 	p.t.Helper()
-	for _, m := range p.named(name) {
-		p.mustRun(m)
+	for _, m := range p.inState(name, true) {
 		p.crash(m)
 	}
 }
@@ -152,19 +161,19 @@ func (r *run) kill() {
 	})
 }
 
-// Start starts a member after Stop or Crash, with the same keys and addresses, and calls its programs again.
-// It first waits until the programs of the last run have returned.
-func (p *Planet) Start(member string) *meshnet.Gateway {
+// Start starts a member after Stop or Crash, or the members of a site that are not running. A member keeps its keys and
+// addresses. Start waits until the programs of the last run have returned, and calls them again.
+// It returns the gateway of the first member that it has started.
+func (p *Planet) Start(name string) *meshnet.Gateway {
 	p.t.Helper()
-	m := p.one(member)
-	if m.running {
-		p.t.Fatalf("meshtest: the gateway of %s is running; call Stop or Crash first", member)
+	stopped := p.inState(name, false)
+	for _, m := range stopped {
+		if !p.awaitReturn(m) {
+			p.t.FailNow()
+		}
+		p.start(m, "")
 	}
-	if !p.awaitReturn(m) {
-		p.t.FailNow()
-	}
-	p.start(m, "")
-	return m.run.gateway
+	return stopped[0].run.gateway
 }
 
 func (p *Planet) start(m *machine, ticket string) {
@@ -183,12 +192,16 @@ func (p *Planet) start(m *machine, ticket string) {
 		LocalAddrs:   m.host.Addrs,
 		Relaying:     overlay.Relaying{Off: true},
 	}
+	if p.options.Logger != nil {
+		c.Logger = p.options.Logger.With("gateway", m.name)
+	}
 	if p.options.Configure != nil {
 		p.options.Configure(m.name, &c)
 	}
 	hooks := &simhook.Hooks{
 		Shuffle:  m.shuffle,
 		Debounce: m.debounce,
+		Resolved: dialInTurn,
 		// The exchange after a restart has a random time, and its two instant handshakes would drop the packets in flight.
 		NoPresharedKeys: m.run.gateway != nil,
 		Settle:          func() { time.Sleep(time.Microsecond) }, // in a bubble, all other goroutines then wait
@@ -197,6 +210,9 @@ func (p *Planet) start(m *machine, ticket string) {
 	g, err := meshnet.Start(simhook.NewContext(p.t.Context(), hooks), meshnet.Config{Ticket: ticket, Overlay: c})
 	if err != nil {
 		p.t.Fatalf("meshtest: start the gateway of %s: %v", m.name, err)
+	}
+	if stack := r.inside.Device().Netstack(); stack != nil && !p.options.RealTime {
+		stack.SendInOrder(simhook.TimeSlot)
 	}
 	ctx, cancel := context.WithCancelCause(context.WithoutCancel(p.t.Context()))
 	r.gateway = g
@@ -216,6 +232,14 @@ func (p *Planet) start(m *machine, ticket string) {
 	}
 }
 
+// dialInTurn lets the dials that have waited for one path go on in the order of their calls.
+// A dial goes on a nanosecond earlier for each time slot that it has waited.
+func dialInTurn(waited, limit time.Duration) {
+	if waited > 0 {
+		time.Sleep((limit - waited) / simhook.TimeSlot)
+	}
+}
+
 // call reports how a program fails. After a crash a real program would not run, so nothing counts that it does then.
 func (p *Planet) call(ctx context.Context, program Program, m *Member) {
 	defer func() {
@@ -223,9 +247,14 @@ func (p *Planet) call(ctx context.Context, program Program, m *Member) {
 			p.t.Errorf("meshtest: the program of %s has panicked: %v\n%s", m.Name, value, debug.Stack())
 		}
 	}()
-	if err := program(ctx, m); err != nil && !m.Disk.hasCrashed() && ctx.Err() == nil {
+	if err := program(ctx, m); err != nil && !m.Disk.hasCrashed() && (ctx.Err() == nil || !reportsStop(err)) {
 		p.t.Errorf("meshtest: the program of %s has failed: %v", m.Name, err)
 	}
+}
+
+func reportsStop(err error) bool {
+	expected := []error{ErrStopped, context.Canceled, net.ErrClosed, http.ErrServerClosed}
+	return slices.ContainsFunc(expected, func(target error) bool { return errors.Is(err, target) })
 }
 
 func (p *Planet) setRunning(m *machine, running bool) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"net"
 	"net/http"
 	"slices"
@@ -185,4 +186,59 @@ func TestFaultsOverlapAndEnd(t *testing.T) {
 			t.Errorf("the name of the site leads to %v", reached)
 		}
 	})
+}
+
+func TestNameOfASiteMeansItsMembersThatCanChange(t *testing.T) {
+	o := twoSites()
+	o.Members = map[string]int{"b": 2}
+	RunWith(t, o, func(t *testing.T, p *Planet) {
+		var runs atomic.Int64
+		p.Go("b", func(context.Context, *Member) error { runs.Add(1); return nil })
+		p.Crash("b-1")
+		p.Crash("b")
+		p.Start("b-2")
+		if p.Start("b") != p.Gateway("b-1") {
+			t.Error("Start has returned the gateway of a member that was running")
+		}
+		if err := p.Stop("b"); err != nil {
+			t.Error(err)
+		}
+		p.Start("b")
+		if synctest.Wait(); runs.Load() != 6 {
+			t.Errorf("the two members had %d runs, want 6", runs.Load())
+		}
+	})
+}
+
+// errorLog keeps the errors of a test.
+type errorLog struct {
+	testing.TB
+	text string
+}
+
+func (e *errorLog) Errorf(format string, args ...any) { e.text += fmt.Sprintf(format, args...) }
+
+func TestErrorDuringAStopFailsTheTest(t *testing.T) {
+	RunWith(t, twoSites(), func(t *testing.T, p *Planet) {
+		reported := &errorLog{TB: t}
+		p.t = reported
+		p.Go("a", func(ctx context.Context, _ *Member) error { <-ctx.Done(); return ctx.Err() })
+		p.Go("b", func(ctx context.Context, _ *Member) error { <-ctx.Done(); return errors.New("no flush") })
+		if err := errors.Join(p.Stop("a"), p.Stop("b")); err != nil {
+			t.Error(err)
+		}
+		if want := "meshtest: the program of b has failed: no flush"; reported.text != want {
+			t.Errorf("got %q, want %q", reported.text, want)
+		}
+	})
+}
+
+func TestLoggerNamesTheMember(t *testing.T) {
+	var log strings.Builder
+	o := twoSites()
+	o.Logger = slog.New(slog.NewTextHandler(&log, nil))
+	RunWith(t, o, func(*testing.T, *Planet) {})
+	if !strings.Contains(log.String(), "gateway=b") {
+		t.Errorf("the log is %q", log.String())
+	}
 }

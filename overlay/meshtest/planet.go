@@ -3,6 +3,7 @@ package meshtest
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"net/netip"
@@ -46,7 +47,9 @@ type Options struct {
 	// RealTime runs the test outside of a testing/synctest bubble, for libraries that hold a mutex while they wait for
 	// the network. A sleep then takes its real time.
 	RealTime bool
-	// Configure changes the configuration of a member before each start, for example its Logger. It may be nil.
+	// Logger receives the log of all members, each with its name as the attribute "gateway". With nil, nothing is logged.
+	Logger *slog.Logger
+	// Configure changes the rarely needed settings of a member before each start. It may be nil.
 	Configure func(member string, c *overlay.Config)
 }
 

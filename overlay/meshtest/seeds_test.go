@@ -5,9 +5,11 @@ import (
 	"flag"
 	"fmt"
 	"io"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -183,5 +185,100 @@ func TestFailurePrintsItsSeed(t *testing.T) {
 	})
 	if !strings.Contains(f.log, "MESHTEST_SEED=42") {
 		t.Errorf("log: %q", f.log)
+	}
+}
+
+// Eight sockets send on one link at the same instants. In the two runs, they write in opposite orders.
+func TestFateOfAPacketDoesNotDependOnTheOrderOfGoroutines(t *testing.T) {
+	arrivals := func(reversed bool) (events []string) {
+		RunWith(t, Options{Planet: star(planet.Link{Delay: 20 * time.Millisecond, Loss: 0.3})}, func(t *testing.T, p *Planet) {
+			in := must(p.Gateway("a").ListenPacket("udp", ":9"))
+			var sends []func(round int)
+			for i := range 8 {
+				out := must(p.Gateway("b").DialContext(t.Context(), "udp", "a:9"))
+				sends = append(sends, func(round int) { must(fmt.Fprint(out, round, i)) })
+			}
+			for round := range 10 {
+				for _, send := range sends {
+					send(round)
+				}
+				if round == 0 && reversed {
+					slices.Reverse(sends)
+				}
+				time.Sleep(100 * time.Millisecond)
+			}
+			_ = in.SetReadDeadline(time.Now().Add(time.Second))
+			b := make([]byte, 16)
+			for n, _, err := in.ReadFrom(b); err == nil; n, _, err = in.ReadFrom(b) {
+				events = append(events, string(b[:n]))
+			}
+		})
+		return events
+	}
+	first := arrivals(false)
+	if diff := cmp.Diff(first, arrivals(true)); diff != "" || len(first) == 0 {
+		t.Errorf("%d datagrams have arrived, and the runs differ in:\n%s", len(first), diff)
+	}
+}
+
+func TestCrashInSyncWaitsForTheOtherGoroutines(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var held sync.Mutex
+		held.Lock()
+		defer held.Unlock()
+		var steps atomic.Int64
+		go func() {
+			for range 1000 {
+				steps.Add(1)
+				runtime.Gosched()
+			}
+			held.Lock()
+			defer held.Unlock()
+		}()
+		if awaitIdle(); steps.Load() != 1000 {
+			t.Errorf("the other goroutine has made %d of 1000 steps", steps.Load())
+		}
+	})
+}
+
+func TestDialsThatWaitForAPathGoOnInTheOrderOfTheirCalls(t *testing.T) {
+	RunWith(t, twoSites(), func(t *testing.T, p *Planet) {
+		listener := must(p.Gateway("a").Listen("tcp", ":9"))
+		g := p.Gateway("b")
+		p.Partition([]string{"b"})
+		time.Sleep(20 * time.Second)
+		const dials = 16
+		for i := range byte(dials) {
+			go func() { must(must(g.DialContext(t.Context(), "tcp", "a:9")).Write([]byte{i})) }()
+			time.Sleep(time.Millisecond)
+		}
+		p.Heal()
+		order := make([]byte, dials)
+		for i := range order {
+			must(must(listener.Accept()).Read(order[i : i+1]))
+		}
+		if !slices.IsSorted(order) {
+			t.Errorf("the dials have arrived in the order %v", order)
+		}
+	})
+}
+
+// The retransmission timeout of a busy connection converges to the RTT.
+func TestSeedRepeatsThePacketsOfAConnectionWithAConstantRTT(t *testing.T) {
+	testwait.Slow(t)
+	var took []time.Duration
+	for range 4 {
+		RunWith(t, Options{Planet: star(planet.Link{Delay: 120 * time.Millisecond, Loss: 0.01}), Seed: 2}, func(t *testing.T, p *Planet) {
+			serveEcho(p.Gateway("a"))
+			began := time.Now()
+			c := must(p.Gateway("b").DialContext(t.Context(), "tcp", "a:7"))
+			for range 300 {
+				must(roundTrip(c))
+			}
+			took = append(took, time.Since(began))
+		})
+	}
+	if slices.Min(took) != slices.Max(took) {
+		t.Errorf("runs with one seed took %v", took)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -99,7 +100,7 @@ func (n *Network) travelLocked(h *Host, from netip.AddrPort, to *socket, b []byt
 			n.sendControlLocked(h, p.Link, datagram{from: from, to: to, b: slices.Clone(b)})
 			return true
 		}
-		sent = r.began.Add(sent.Sub(r.began).Truncate(timeSlot))
+		sent = r.began.Add(sent.Sub(r.began).Truncate(simhook.TimeSlot))
 		r.reseed(p, d.seed, h, to.host, sent)
 	}
 	before := p.Lost + p.Overflow

@@ -17,10 +17,6 @@ const (
 	keepaliveSize = 32
 )
 
-// timeSlot is the resolution of the time at which a program's packet is sent. The scheduler can delay a packet by
-// microseconds, as when a segment finds its socket locked, and that must change neither its fate nor its arrival.
-const timeSlot = 100 * time.Microsecond
-
 // repeatable is the state of Network.MakeRepeatable. Network.mu guards all fields.
 type repeatable struct {
 	began    time.Time

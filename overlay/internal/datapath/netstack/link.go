@@ -30,6 +30,7 @@ type link struct {
 	*channel.Endpoint
 	queued loop.Trigger
 	idle   atomic.Bool    // the device has sent what it took, and waits
+	slot   atomic.Int64   // the time.Duration of SendInOrder, or 0
 	events chan tun.Event // never used, closed with the stack
 }
 
@@ -54,6 +55,7 @@ type stackDevice struct {
 	segmenter  segmenter // used by Read only
 	zeroWindow zeroWindowFix
 	acks       ackFilter
+	order      sendOrder // used by Read only
 }
 
 // Read hands over what the stack sends. One goroutine calls it.
@@ -66,6 +68,7 @@ func (d *stackDevice) Read(bufs [][]byte, sizes []int, offset int) (int, error) 
 		select {
 		case <-d.s.link.queued:
 			d.s.link.idle.Store(false)
+			d.order.collect(d.s.link)
 		case <-d.s.closed:
 			return 0, os.ErrClosed
 		}
@@ -81,7 +84,7 @@ func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
 			}
 			continue
 		}
-		pkt := d.s.link.Read()
+		pkt := d.order.next(d.s.link)
 		if pkt == nil {
 			break
 		}

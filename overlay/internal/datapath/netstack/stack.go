@@ -80,12 +80,14 @@ var ErrClosed = loop.ErrClosed
 // New returns a stack with an MTU in bytes and with addresses as in SetAddresses.
 // Closing its TUN closes it.
 func New(mtu int, addresses []netip.Addr) (*Stack, error) {
+	l := newLink(mtu)
 	s := &Stack{
 		stack: stack.New(stack.Options{
 			NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
 			TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol, icmp.NewProtocol4, icmp.NewProtocol6},
+			Clock:              newClock(l),
 		}),
-		link:      newLink(mtu),
+		link:      l,
 		closing:   make(chan struct{}),
 		closed:    make(chan struct{}),
 		conns:     make(map[tcpip.Endpoint]*tcpConn),

@@ -20,10 +20,15 @@ type stepper struct {
 	stopped, done chan struct{}
 }
 
+// inBubble reports whether time.Now has no monotonic reading (time_runtimeNow in runtime/time.go), which Round(0) strips.
+func inBubble() bool {
+	now := time.Now()
+	return now == now.Round(0)
+}
+
 // startStepper returns nil outside of a bubble.
 func startStepper(gvisor *stack.Stack) *stepper {
-	// In a bubble time.Now has no monotonic reading (time_runtimeNow in runtime/time.go), which Round(0) strips.
-	if now := time.Now(); now != now.Round(0) {
+	if !inBubble() {
 		return nil
 	}
 	p := &stepper{due: loop.NewTrigger(), stopped: make(chan struct{}), done: make(chan struct{})}

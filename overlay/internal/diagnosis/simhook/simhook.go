@@ -15,6 +15,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
+// TimeSlot is the resolution of the time at which a program's packet is sent in a repeatable run. The scheduler can delay
+// a packet by microseconds, as when a segment finds its socket locked, and that must change neither its fate nor its arrival.
+const TimeSlot = 100 * time.Microsecond
+
 // Hooks are called by the goroutines of a mesh, several at a time; they must
 // be quick and must not call it back. Each may be nil.
 type Hooks struct {
@@ -40,6 +44,8 @@ type Hooks struct {
 	Debounce time.Duration
 	// Settle is called between the steps that follow the restart of a peer, and may wait for the packets of the last step.
 	Settle func()
+	// Resolved is called when a dial has its addresses, with the time that it has waited and may wait. It may delay the dial.
+	Resolved func(waited, limit time.Duration)
 	// NoPresharedKeys turns the exchange of preshared keys off. Both sides then never replace a session at one instant.
 	NoPresharedKeys bool
 	// Opened gets the inside of the mesh before anything of it runs.

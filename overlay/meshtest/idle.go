@@ -1,0 +1,19 @@
+package meshtest
+
+import (
+	"runtime"
+	"slices"
+	"strings"
+)
+
+// awaitIdle returns when the other goroutines of the bubble have done all that they can do at this instant.
+// The caller may hold a mutex, so it can neither sleep nor call synctest.Wait. In real time, awaitIdle returns at once.
+func awaitIdle() {
+	bubble := parseStacks(stacks(false))[0].bubble
+	busy := func(g goroutine) bool {
+		return g.bubble == bubble && !g.durable() && g.works() && !strings.Contains(g.stack, "meshtest.awaitIdle(")
+	}
+	for bubble != "" && slices.ContainsFunc(parseStacks(stacks(true)), busy) {
+		runtime.Gosched()
+	}
+}
