@@ -32,6 +32,7 @@
 //   - Go chooses the order of the goroutines that are ready at one instant, among the ready cases of a select, and the
 //     order of a map. A member sends the packets of one instant in the order in which their flows began, so only flows
 //     that a program opens on one link at one instant may swap their fates.
+//   - A library can depend on that order too. With many requests at once, net/http may send a request on another connection.
 //   - Keys, IPv6 addresses and ephemeral ports are random.
 //   - In real time, only the faults repeat.
 //

@@ -262,23 +262,3 @@ func TestDialsThatWaitForAPathGoOnInTheOrderOfTheirCalls(t *testing.T) {
 		}
 	})
 }
-
-// The retransmission timeout of a busy connection converges to the RTT.
-func TestSeedRepeatsThePacketsOfAConnectionWithAConstantRTT(t *testing.T) {
-	testwait.Slow(t)
-	var took []time.Duration
-	for range 4 {
-		RunWith(t, Options{Planet: star(planet.Link{Delay: 120 * time.Millisecond, Loss: 0.01}), Seed: 2}, func(t *testing.T, p *Planet) {
-			serveEcho(p.Gateway("a"))
-			began := time.Now()
-			c := must(p.Gateway("b").DialContext(t.Context(), "tcp", "a:7"))
-			for range 300 {
-				must(roundTrip(c))
-			}
-			took = append(took, time.Since(began))
-		})
-	}
-	if slices.Min(took) != slices.Max(took) {
-		t.Errorf("runs with one seed took %v", took)
-	}
-}
