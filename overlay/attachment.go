@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -44,8 +45,9 @@ type Attachment struct {
 	Certificates map[string][]netip.Prefix
 
 	// HostTunnel, if not nil, leaves the packets of the interface to the routes, the firewall and the NAT of the host.
-	// The mesh then filters only what enters or leaves the overlay, and what the ACL denies. Prefixes are not routed:
-	// they are the part that belongs to the mesh, and without them no packet passes between the interface and the overlay.
+	// The mesh then filters only what enters or leaves the overlay, and what a rule denies that names an address or a
+	// certificate behind the interface. Prefixes are not routed: they are the part that belongs to the mesh, and without them
+	// no packet passes between the interface and the overlay.
 	// ClampMTU, Peers and PeerSources must be zero.
 	HostTunnel *HostTunnel
 }
@@ -59,6 +61,8 @@ type HostTunnel struct {
 	Peer netip.Addr
 	// Routes never replace a route of the host.
 	Routes []TunnelRoute
+	// QueueLength is the length of the transmit queue in packets; 0 means the kernel's default.
+	QueueLength int
 }
 
 // TunnelRoute is a route through a HostTunnel.
@@ -75,7 +79,7 @@ func (a Attachment) model() site.Attachment {
 	}
 	if t := a.HostTunnel; t != nil {
 		routes := convert(t.Routes, func(r TunnelRoute) site.TunnelRoute { return site.TunnelRoute(r) })
-		m.HostTunnel = &site.HostTunnel{Addresses: t.Addresses, Peer: t.Peer, Routes: routes}
+		m.HostTunnel = &site.HostTunnel{Addresses: t.Addresses, Peer: t.Peer, Routes: routes, QueueLength: t.QueueLength}
 	}
 	return m
 }
@@ -98,7 +102,18 @@ func (m *Mesh) SetAttachments(list []Attachment) error {
 
 // Unfiltered reports whether the ACL allows every connection between two attached peers, in both directions. Only then
 // may the program forward their packets without the kernel, where the ACL is enforced.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Unfiltered(a, b netip.Addr) bool { return m.reconciler.Unfiltered(a, b) }
+
+// AwaitCertificates reports whether the ACL names a certificate of this site. If so, it first waits until the host applies
+// the ACL to the Certificates of the last SetAttachments. A peer with a new address must pass no packet before that.
+// The only error is that of ctx.
+//
+// Deprecated: Only meshd needs this method. It keeps working.
+func (m *Mesh) AwaitCertificates(ctx context.Context) (named bool, _ error) {
+	return m.reconciler.AwaitCertificates(ctx)
+}
 
 // TakesFrom reports whether a part of a network is behind the attached prefix p, so that the network is not announced by
 // default. A single address takes nothing: the network around it stays where it is.

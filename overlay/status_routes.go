@@ -89,7 +89,8 @@ func (m *Mesh) addRoutes(s *Status) {
 	}
 	for _, r := range desired.Refused {
 		refused := RefusedStatus{Prefix: r.Prefix, Gateway: r.Name, Reason: r.Reason, Filtered: r.Filtered}
-		if hostRoute, collides := facts.Collision(r.Prefix); collides && hostRoute.Prefix == r.Prefix {
+		hostRoute, collides := facts.Collision(r.Prefix)
+		if collides && hostRoute.Prefix == r.Prefix && !m.reconciler.Site().IsTunnelRoute(hostRoute.Interface, r.Prefix) {
 			refused.Command = hostRoute.DeleteCommand()
 		}
 		s.Refused = append(s.Refused, refused)

@@ -20,6 +20,15 @@ type negotiator interface {
 	pushRequested()
 }
 
+// statedRefusal is an error of negotiator.agree, with a control text that tells the peer the cause.
+type statedRefusal struct {
+	text string
+	err  error
+}
+
+func (e *statedRefusal) Error() string { return e.err.Error() }
+func (e *statedRefusal) Unwrap() error { return e.err }
+
 // pointToPoint is the negotiator of an Endpoint.
 type pointToPoint struct {
 	l   *link

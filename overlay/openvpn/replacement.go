@@ -29,6 +29,9 @@ type Replacement struct {
 	// Direct reports whether packets between two addresses of clients may bypass the Device. nil means always.
 	Direct func(a, b netip.Addr) bool
 
+	// TLS restricts the cipher suites and the groups.
+	TLS TLSLimits
+
 	// Local is the server's inner IPv4 address, which no client can claim.
 	Local netip.Addr
 	// Ping and PingRestart are the server's own timers, in place of those of ServerConfig. Zero means never.

@@ -38,6 +38,8 @@ type ServerStatus struct {
 	Local netip.AddrPort
 	// Clients have acknowledged their pushed options. They are sorted by name and address.
 	Clients []ClientStatus
+	// Connecting have their addresses, and have not acknowledged their options yet.
+	Connecting []ClientStatus
 	// Handshakes is the number of connections that are not authenticated yet.
 	Handshakes int
 	// Unfinished shows that clients try to connect, and that none succeeds.
@@ -188,6 +190,10 @@ func (s *Server) accept(from path, p []byte) (*client, error) {
 		return nil, ReasonAddress
 	}
 	reply, validated, err := s.admission.check(from, p, time.Now())
+	isReset := p[0]>>3 == opResetClient || p[0]>>3 == opResetWKc
+	if isReset && err != nil && slices.Contains([]Reason{ReasonAuth, ReasonShort, ReasonMalformed}, reasonOf(err)) {
+		s.attempts.failUnreadable(from.addr, sessionID(p[1:controlHeader]))
+	}
 	if reply != nil {
 		_, err = s.tr.send(from, [][]byte{reply}, false)
 	}

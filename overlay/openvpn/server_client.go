@@ -19,7 +19,7 @@ import (
 // client is one session of a Server. The session runs on the link and the TLS channel of an Endpoint that is not started,
 // because the server reads the socket and the device.
 //
-//	cookie ─▶ TLS handshake ─▶ pull ─▶ assigned ─▶ options acknowledged: connected ─▶ ended
+//	cookie ─▶ TLS handshake ─▶ pull ─▶ assigned ─▶ admitted ─▶ options acknowledged: connected ─▶ ended
 type client struct {
 	server   *Server
 	endpoint *Endpoint
@@ -44,6 +44,7 @@ type client struct {
 	assignment atomic.Pointer[assignment]
 	pushed     atomic.Pointer[[]string]
 	forwards   atomic.Bool // the assignment is in effect
+	admitted   atomic.Bool // ServerConfig.Admit has returned
 	connected  atomic.Bool // the client has acknowledged its options
 }
 
@@ -88,7 +89,7 @@ func (c *client) run() {
 	ctx, cancel := context.WithCancel(context.Background())
 	var helpers sync.WaitGroup
 	helpers.Go(func() { c.link.timers(ctx) }) // ends with ctx
-	err := c.serve(&helpers)
+	err := c.serve(ctx, &helpers)
 	c.server.clients.unassign(c)
 	if text := exitText(err); text != "" {
 		if k := c.currentKey(); k != nil {
@@ -124,7 +125,7 @@ func exitText(err error) string {
 }
 
 // serve returns why the connection ends.
-func (c *client) serve(helpers *sync.WaitGroup) error {
+func (c *client) serve(ctx context.Context, helpers *sync.WaitGroup) error {
 	select {
 	case err := <-c.link.ended:
 		return err
@@ -146,11 +147,30 @@ func (c *client) serve(helpers *sync.WaitGroup) error {
 	c.server.tr.adopt(c.path())
 	options := c.options(settings)
 	c.pushed.Store(&options)
-	helpers.Go(func() { c.push(options) }) // ends with the channel
+	helpers.Go(func() { // ends with ctx and the channel
+		if err := c.admit(ctx); err != nil {
+			c.link.end(err)
+			return
+		}
+		c.push(options)
+	})
 	if c.server.cfg.Replacement != nil {
 		return c.followReplacement()
 	}
 	return c.followSettings(settings)
+}
+
+// admit lets the packets of an assigned client pass.
+func (c *client) admit(ctx context.Context) error {
+	if admit := c.server.cfg.Admit; admit != nil {
+		ctx, cancel := context.WithTimeout(ctx, c.channel.t.HandshakeTimeout)
+		defer cancel()
+		if err := admit(ctx); err != nil {
+			return err
+		}
+	}
+	c.admitted.Store(true)
+	return nil
 }
 
 func (c *client) config(settings *Settings) (ClientConfig, error) {
@@ -300,6 +320,9 @@ func (c *client) handshake(ctx context.Context, stream net.Conn) (*tls.Conn, err
 		}
 		return nil
 	}
+	if r := c.server.cfg.Replacement; r != nil {
+		r.TLS.restrict(config)
+	}
 	conn := tls.Server(stream, config)
 	if err := conn.HandshakeContext(ctx); err != nil {
 		return nil, err
@@ -347,6 +370,9 @@ func clientName(commonName string, keepSlash bool) string {
 func (c *client) agree(_ peerInfo, _ *tls.ConnectionState, theirs *keyMessage) (agreement, uint32, error) {
 	r := c.server.cfg.Replacement
 	a, options, err := agreeWithClient(&c.endpoint.cfg, r, theirs, c.peerID)
+	if r != nil && errors.Is(err, ReasonCipher) { // the text of multi_client_set_protocol_options in multi.c
+		err = &statedRefusal{"AUTH_FAILED,Data channel cipher negotiation failed (no shared cipher)", err}
+	}
 	c.protocolOptions = options
 	c.isOpenVPN3 = theirs.announces("IV_VER=3.")
 	if r != nil {

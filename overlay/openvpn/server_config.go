@@ -55,6 +55,9 @@ type ServerConfig struct {
 	Device Device
 	// Events, if not nil, is called for each event, by several goroutines. It must not call Server.Close.
 	Events func(Event)
+	// Admit, if not nil, is called when a client has got its addresses, and is in ServerStatus.Connecting. No packet from or
+	// to the client passes before Admit returns, and an error refuses the client. Admit must return when ctx ends.
+	Admit func(ctx context.Context) error
 	// Now is the wall clock for certificates. nil means time.Now.
 	Now func() time.Time
 

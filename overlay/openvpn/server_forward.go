@@ -146,7 +146,7 @@ func (d clientDevice) WritePackets(packets [][]byte) error {
 
 // filter returns why an inner packet of the client is dropped, or 0. verified is the last valid source of the batch.
 func (c *client) filter(p []byte, verified *netip.Addr) Reason {
-	if !c.forwards.Load() {
+	if !c.forwards.Load() || !c.admitted.Load() {
 		return ReasonNoPeer
 	}
 	source, destination := addressesOf(p)
@@ -174,6 +174,10 @@ func (c *client) clamp(packets [][]byte) {
 }
 
 func (c *client) send(out *sendBuffer, packets [][]byte) {
+	if !c.admitted.Load() {
+		c.endpoint.count.dropped[ReasonNoPeer].Add(uint64(len(packets)))
+		return
+	}
 	c.clamp(packets)
 	c.endpoint.forward(out, packets)
 }

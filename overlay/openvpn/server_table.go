@@ -263,11 +263,17 @@ func (t *clientTable) status() ServerStatus {
 	clients := slices.Collect(maps.Values(t.bySession))
 	t.mu.RUnlock()
 	for _, c := range clients {
+		assigned := c.forwards.Load() // before the status, which then has the assignment
 		status := c.status()
 		s.Counters.add(status.Counters)
-		if c.connected.Load() && c.forwards.Load() {
-			status.Routes = t.routesOf(c)
+		if !assigned {
+			continue
+		}
+		status.Routes = t.routesOf(c)
+		if c.connected.Load() {
 			s.Clients = append(s.Clients, status)
+		} else {
+			s.Connecting = append(s.Connecting, status)
 		}
 	}
 	return s

@@ -1,6 +1,7 @@
 package openvpn
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -404,4 +405,60 @@ func TestInterleavedPacketsAreGroupedInOrder(t *testing.T) {
 			t.Fatalf("a group of %d in %v", n, packets)
 		}
 	}
+}
+
+func TestClientPassesNothingBeforeItIsAdmitted(t *testing.T) {
+	var verdicts chan error
+	admit := func(ctx context.Context) error {
+		select {
+		case err := <-verdicts:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	withAdmit := func(cfg *ServerConfig) {
+		verdicts = make(chan error, 1) // in the bubble
+		cfg.Admit = admit
+	}
+	withServer(t, withAdmit, func(t *testing.T, m *memServer) {
+		anna := m.connect(m.issue("anna"))
+		if s := m.Status(); len(s.Clients) != 0 || len(s.Connecting) != 1 || len(s.Connecting[0].Routes) != 1 {
+			t.Fatalf("status %+v", s)
+		}
+		m.wantFlow(anna, "10.8.0.2", "192.168.1.2", false)
+		toAnna := innerPacket(0, 40)
+		copy(toAnna[16:], netip.MustParseAddr("10.8.0.2").AsSlice())
+		m.device.in <- toAnna
+		synctest.Wait()
+		if len(anna.cfg.Device.(*chanDevice).out) > 0 {
+			t.Error("a packet has reached the client")
+		}
+		verdicts <- nil
+		m.wantEvent(ClientConnected, "10.8.0.2")
+		m.wantFlow(anna, "10.8.0.2", "192.168.1.2", true)
+
+		verdicts <- errors.New("no rules")
+		m.connect(m.issue("bob"))
+		time.Sleep(leaveTime)
+		m.wantEvent(ClientRefused, "no rules")
+	})
+}
+
+func TestWrongControlKeyCountsAsUnfinishedHandshake(t *testing.T) {
+	withKey := func(cfg *ServerConfig) {
+		cfg.TLS.Wrap = WrapCrypt
+		cfg.TLS.WrapKey = StaticKey{[staticKeySize]byte{1}}
+	}
+	withServer(t, withKey, func(t *testing.T, m *memServer) {
+		mustOpen(t, m.clientConfig(m.issue("anna")))
+		synctest.Wait()
+		if u := m.Status().Unfinished; u.Count != 0 {
+			t.Errorf("after one packet: %+v", u)
+		}
+		time.Sleep(20 * time.Second)
+		if u := m.Status().Unfinished; u.Count != 1 || !strings.Contains(u.LastError, "tls-crypt") {
+			t.Errorf("after the retransmissions: %+v", u)
+		}
+	})
 }

@@ -26,11 +26,38 @@ type handshakeLog struct {
 	mu         sync.Mutex // guards all below
 	unfinished Unfinished
 	last       time.Time // when a handshake last began
+	// unreadable has, for each source of unreadable resets, the session that was last counted. That session may be zero.
+	unreadable map[netip.Addr]sessionID
+}
+
+var errUnreadable = errors.New("the first packet does not fit the key of tls-auth, tls-crypt or tls-crypt-v2")
+
+// failUnreadable records a reset that fails the protection of the control channel. Each session counts once. The first packet
+// of an address does not count, because a port scan sends one packet and a client tries again.
+func (l *handshakeLog) failUnreadable(peer netip.AddrPort, session sessionID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	counted, isKnown := l.unreadable[peer.Addr()]
+	switch {
+	case !isKnown:
+		if l.unreadable == nil || len(l.unreadable) == maxHandshakes {
+			l.unreadable = make(map[netip.Addr]sessionID)
+		}
+		l.unreadable[peer.Addr()] = sessionID{}
+	case counted != session:
+		l.unreadable[peer.Addr()] = session
+		l.beginLocked()
+		l.unfinished.LastError = fmt.Sprintf("%v: %v", peer, errUnreadable)
+	}
 }
 
 func (l *handshakeLog) begin() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.beginLocked()
+}
+
+func (l *handshakeLog) beginLocked() {
 	now := time.Now()
 	if l.unfinished.Count == 0 || now.Sub(l.last) > unfinishedMemory {
 		l.unfinished = Unfinished{Since: now}

@@ -385,10 +385,16 @@ func (c *tlsChannel) exchange(s *session, k *key, conn *tls.Conn) error {
 	if err != nil {
 		return err
 	}
-	return c.install(s, k, conn, &ours, &theirs, func() error {
+	answer := func() error {
 		_, err := conn.Write(ours.encode(TLSServer))
 		return err
-	})
+	}
+	err = c.install(s, k, conn, &ours, &theirs, answer)
+	if refusal, ok := errors.AsType[*statedRefusal](err); ok && answer() == nil && k.awaitAcks(leaveTime) == nil {
+		_, _ = conn.Write([]byte(refusal.text + "\x00")) // without the text, the peer times out
+		_ = k.awaitAcks(leaveTime)
+	}
+	return err
 }
 
 // readKeyMessage reads until the message is whole. Nothing of a well-behaved

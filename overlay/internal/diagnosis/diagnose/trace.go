@@ -266,7 +266,8 @@ func (t *tracer) collision(cause string) finding.Finding {
 		Check: "route-collision", Cause: cause,
 		Fix: fmt.Sprintf("see ip route get %v, meshd routes and \"accept:\"; if two networks have these addresses, renumber one, or map both (docs/overlapping-lans.md)", t.Flow.To),
 	}
-	if r, ok := t.cfg.Host.Facts().Overrides(t.Flow.To, t.prefix); ok && r.DeleteCommand() != "" {
+	r, ok := t.cfg.Host.Facts().Overrides(t.Flow.To, t.prefix)
+	if ok && r.DeleteCommand() != "" && !t.cfg.Reconciler.Site().IsTunnelRoute(r.Interface, r.Prefix) {
 		f.Fix, f.Command = "delete the route of this host, unless that address is meant to be reached without the mesh", r.DeleteCommand()
 	}
 	return f

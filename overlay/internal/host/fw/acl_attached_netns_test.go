@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 )
 
 // observer has the hits by line, and the line that has denied each flow.
@@ -120,5 +121,65 @@ func TestHostTunnelGainsNothingFromTheGateway(t *testing.T) {
 		expect(client, lan, "192.168.10.2:22", tt.lan)
 		expect(client, far, "192.168.20.2:22", tt.mesh)
 		expect(far, client, "10.8.0.2:22", tt.mesh)
+	}
+}
+
+func TestGatewayFiltersItsClientsTowardsOtherSites(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	_, far := newWorld(t)
+	client := newPeer(t, "tun0")
+	sh(t, "ip addr add 10.8.0.1/24 dev tun0; echo 1 > /proc/sys/net/ipv4/conf/tun0/forwarding")
+	client.sh(t, "ip addr add 10.8.0.2/24 dev e0; ip route add default via 10.8.0.1")
+	f, err := Open(Config{Link: "pm0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	rules, err := policy.Parse("acl", "allow from cert:here/anna to site:far\ndeny from site:here to site:far")
+	if err != nil {
+		t.Fatal(err)
+	}
+	address := netip.MustParsePrefix("10.8.0.2/32")
+	peers := []policy.Member{{Site: "far", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}}}
+	for _, name := range []string{"anna", "bob"} {
+		self := policy.Member{Site: "here", Clients: []record.Client{{Name: record.HashName(name), Prefix: address}}}
+		d := Desired{Attached: []Attached{{Link: "tun0", MTU: 1500}}, OtherSites: peers[0].Prefixes, Policy: policy.At(self, rules, peers)}
+		d.Policy.FromClients = policy.ClientsAt(self, []netip.Prefix{address}, rules, peers)
+		mustApply(t, f, d)
+		if _, _, err := connect(t, client, far, "192.168.20.2:22"); (err == nil) != (name == "anna") {
+			t.Errorf("from %s: %v", name, err)
+		}
+		if _, _, err := connect(t, far, client, "10.8.0.2:22"); err != nil {
+			t.Errorf("to %s: %v", name, err)
+		}
+	}
+}
+
+func TestLANGainsOnlyTheMeshFromTheForwardingOfTheGateway(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	outside := newPeer(t, "wan7")
+	sh(t, "ip addr add 10.4.0.1/24 dev wan7; echo 1 > /proc/sys/net/ipv4/conf/wan7/forwarding")
+	outside.sh(t, "ip addr add 10.4.0.2/24 dev e0; ip route add default via 10.4.0.1")
+	f, err := Open(Config{Link: "pm0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.Close()
+	for _, meshOnly := range [][]string{nil, {"lan0"}} {
+		mustApply(t, f, Desired{
+			Restrict: true, Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")}, MeshOnly4: meshOnly,
+			Attached: []Attached{{Link: "tun0", MTU: 1500, Host: HostTunnel{Enabled: true, Isolated: true}}},
+		})
+		if _, _, err := connect(t, lan, outside, "10.4.0.2:22"); (err == nil) != (meshOnly == nil) {
+			t.Errorf("%v, to the uplink: %v", meshOnly, err)
+		}
+		if _, _, err := connect(t, lan, far, "192.168.20.2:22"); err != nil {
+			t.Errorf("%v, to the mesh: %v", meshOnly, err)
+		}
 	}
 }

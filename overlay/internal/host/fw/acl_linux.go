@@ -110,7 +110,8 @@ func (b *aclBuilder) outbound() {
 }
 
 // attached applies the rules for the connections from and to attached peers. The gateway of another site decides about
-// a connection to that site. A connection from another site may come through another gateway of this site.
+// a connection to that site, unless policy.Filter.FromClients denies that connection here. A connection from another site
+// may come through another gateway of this site.
 //
 // A segment whose initiator is unknown is a request in both directions, so its entry never uses the cache.
 func (b *aclBuilder) attached() {
@@ -119,9 +120,13 @@ func (b *aclBuilder) attached() {
 		return
 	}
 	for _, v := range views {
+		leaving := allowChain(siteRules)
+		if b.d.Policy.FromClients != nil {
+			leaving = v.chain(clientRules)
+		}
 		var toOtherSite, fromOtherSite [][]expr.Any
 		for _, p := range b.d.OtherSites {
-			toOtherSite = append(toOtherSite, slices.Concat(matchAddress(p, v.responder), goTo(allowChain(siteRules))))
+			toOtherSite = append(toOtherSite, slices.Concat(matchAddress(p, v.responder), goTo(leaving)))
 			fromOtherSite = append(fromOtherSite, slices.Concat(matchAddress(p, v.initiator), goTo(v.chain(meshRules))))
 		}
 		b.chain(v.chain("opened-by-attached"), toOtherSite, oneRule(goTo(v.chain(siteRules))))

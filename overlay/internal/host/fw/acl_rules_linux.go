@@ -13,10 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
-// The chains with the rules of policy.Filter and of its parts Inside, Outbound and Public.
+// The chains with the rules of policy.Filter and of its parts Inside, FromClients, Outbound and Public.
 const (
 	meshRules       = "judged"
 	siteRules       = "judged-site"
+	clientRules     = "judged-clients"
 	outboundRules   = "judged-outbound"
 	publicRules     = "public"
 	publicSiteRules = "public-site"
@@ -69,6 +70,9 @@ func aclRulesOf(d Desired) []aclRules {
 	sets := []aclRules{newACLRules(meshRules, inboundVerdict, d.Policy, localAddresses{})}
 	if attached {
 		sets = append(sets, newACLRules(siteRules, siteVerdict, d.Policy.Inside(), localAddresses{d.Map, d.Source, d.containerSubnets()}))
+	}
+	if clients := d.Policy.FromClients; attached && clients != nil {
+		sets = append(sets, newACLRules(clientRules, siteVerdict, *clients, localAddresses{}))
 	}
 	if len(d.Policy.OutboundRules) > 0 {
 		sets = append(sets, newACLRules(outboundRules, outboundVerdict, d.Policy.Outbound(), localAddresses{}))

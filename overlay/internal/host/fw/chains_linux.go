@@ -131,6 +131,7 @@ func restrictions(link string, d Desired, foreign foreignNAT, first [][]expr.Any
 			jumps = append(jumps, slices.Concat(matchOutput(a.Link), matchInput(s.Link), matchAddress(s.Prefix, source), jumpTo(rejectChain)))
 		}
 	}
+	jumps = append(jumps, meshOnlyRules(d)...)
 	chains = append(chains, withdrawnChains(link, d)...)
 	return jumps, append(chains, restrictTo("attached", d.joinedTunnels(link), slices.Concat(d.Prefixes, d.AttachedElsewhere), allowed))
 }

@@ -104,6 +104,9 @@ type Desired struct {
 	Policy policy.Filter
 	// OtherSites are the addresses of Remote that are not of this site or host. Only a Policy with Attached needs them.
 	OtherSites []netip.Prefix
+	// MeshOnly4 and MeshOnly6 are the interfaces whose packets the host would not forward without this gateway. They then
+	// reach only the mesh and its prefixes. Both need Restrict and an entry in Attached.
+	MeshOnly4, MeshOnly6 []string
 	// CountTransit adds the counters of Firewall.Transit.
 	CountTransit bool
 	// CountUntracked adds the counter of Firewall.Untracked.
@@ -302,6 +305,9 @@ func (d Desired) digest() string {
 	if len(d.Map) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))
 	}
+	if len(d.MeshOnly4)+len(d.MeshOnly6) > 0 {
+		sum = sha256.Sum256(fmt.Append(sum[:], d.MeshOnly4, d.MeshOnly6))
+	}
 	if len(d.PeerSources) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.PeerSources))
 	}
@@ -320,6 +326,9 @@ func (d Desired) digestPolicy() string {
 	sum := sha256.New()
 	for f := &d.Policy; f != nil; f = f.Public {
 		fmt.Fprint(sum, f.Rules, f.Groups, f.Targets, f.Within, f.Unsynced, f.OutboundRules, f.OutboundTargets)
+	}
+	if f := d.Policy.FromClients; f != nil {
+		fmt.Fprint(sum, f.Rules, f.Groups, f.Targets)
 	}
 	fmt.Fprint(sum, d.OtherSites)
 	return fmt.Sprintf("%x", sum.Sum(nil))

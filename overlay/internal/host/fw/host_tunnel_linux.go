@@ -55,3 +55,17 @@ func hostTunnelRules(link string, d Desired) (rules [][]expr.Any) {
 	}
 	return rules
 }
+
+// meshOnlyRules returns the rules of the forward chain for Desired.MeshOnly4 and MeshOnly6.
+func meshOnlyRules(d Desired) (rules [][]expr.Any) {
+	restrict := func(links []string, family byte) {
+		for _, link := range links {
+			// With br_netfilter, the packets between the ports of a bridge pass this hook without being routed.
+			leaves := compareMeta(expr.MetaKeyOIFNAME, expr.CmpOpNeq, append([]byte(link), 0))
+			rules = append(rules, slices.Concat(matchInput(link), leaves, matchFamily(family), jumpTo("attached")))
+		}
+	}
+	restrict(d.MeshOnly4, unix.NFPROTO_IPV4)
+	restrict(d.MeshOnly6, unix.NFPROTO_IPV6)
+	return rules
+}

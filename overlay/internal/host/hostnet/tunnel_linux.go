@@ -22,6 +22,11 @@ func ConfigureTunnel(name string, t site.HostTunnel) error {
 		return fmt.Errorf("bring %s up: %w", name, err)
 	}
 	var errs []error
+	if t.QueueLength != 0 && link.Attrs().TxQLen != t.QueueLength {
+		if err := netlink.LinkSetTxQLen(link, t.QueueLength); err != nil {
+			errs = append(errs, fmt.Errorf("set the queue length of %s: %w", name, err))
+		}
+	}
 	for _, p := range t.Addresses {
 		address := &netlink.Addr{IPNet: ipNetHost(p)}
 		if p.Addr().Is4() {

@@ -23,6 +23,7 @@ type Member struct {
 	Internet           []netip.Prefix  // of a peer: the destinations for which it is the exit
 	Key                string          // site.Member.PoolKey
 	HasDocument        bool            // the rules are those of a document; see MatchQuery
+	HasLocalAllow      bool            // for ClientsAt: a local rule of the member may allow what the signed rules deny
 	Gateway            string          // for Check and Diff, as the next fields: its name; empty for a pool without members
 	Announced          []netip.Prefix
 	Domains            []string
@@ -69,6 +70,9 @@ type Filter struct {
 	// OutboundRules and OutboundTargets make up Outbound. They are empty unless one of these rules denies.
 	OutboundRules   []Rule
 	OutboundTargets map[Who][]netip.Prefix
+	// FromClients is a second filter for the connections from OpenVPN clients to other sites, which learn late which
+	// certificate has an address. It may be nil. See ClientsAt.
+	FromClients *Filter
 }
 
 // At makes the filter of a member.
@@ -180,7 +184,8 @@ func (f Filter) PublicRules() []Rule {
 
 // Denies reports whether anything may be denied.
 func (f Filter) Denies() bool {
-	return f.Public != nil || len(f.OutboundRules) > 0 || slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
+	hasDenyingPart := f.Public != nil || f.FromClients != nil || len(f.OutboundRules) > 0
+	return hasDenyingPart || slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
 }
 
 // Equal reports whether two filters have the same rules for the same addresses.
@@ -191,10 +196,15 @@ func (f Filter) Equal(g Filter) bool {
 		return false
 	case !same(f.Groups, g.Groups), !same(f.Targets, g.Targets), !same(f.OutboundTargets, g.OutboundTargets):
 		return false
-	case f.Public == nil || g.Public == nil:
-		return f.Public == g.Public
 	}
-	return f.Public.Equal(*g.Public)
+	return equalParts(f.Public, g.Public) && equalParts(f.FromClients, g.FromClients)
+}
+
+func equalParts(f, g *Filter) bool {
+	if f == nil || g == nil {
+		return f == g
+	}
+	return f.Equal(*g)
 }
 
 // Flow is the first packet of a connection.

@@ -54,9 +54,10 @@ type Attachment struct {
 
 // HostTunnel is overlay.HostTunnel.
 type HostTunnel struct {
-	Addresses []netip.Prefix
-	Peer      netip.Addr
-	Routes    []TunnelRoute
+	Addresses   []netip.Prefix
+	Peer        netip.Addr
+	Routes      []TunnelRoute
+	QueueLength int
 }
 
 // TunnelRoute is overlay.TunnelRoute.
@@ -93,6 +94,16 @@ func (m *Model) AttachedSources() (ofMesh, ofHost []netip.Prefix) {
 		}
 	}
 	return ofMesh, ofHost
+}
+
+// IsTunnelRoute reports whether a route of the host belongs to a HostTunnel. The gateway would add a deleted route again.
+func (m *Model) IsTunnelRoute(link string, p netip.Prefix) bool {
+	return slices.ContainsFunc(m.Attachments, func(a Attachment) bool {
+		if a.Interface != link || a.HostTunnel == nil {
+			return false
+		}
+		return slices.ContainsFunc(a.HostTunnel.Routes, func(r TunnelRoute) bool { return r.Prefix == p })
+	})
 }
 
 // AttachedOf returns Member.Attached of a gateway, ascending. configured has the prefixes of all its attached peers.

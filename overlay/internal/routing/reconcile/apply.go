@@ -63,6 +63,11 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	buf := scratchPool.Get().(*scratch)
 	defer scratchPool.Put(buf)
 	rules := c.cfg.Registry.RulesVersion()
+	attachments := c.attachmentsSet.Load()
+	named := len(policy.CertificatesAt(c.cfg.Self.Certificate().Site, c.cfg.Registry.Rules())) > 0
+	if named {
+		c.namesCertificates.Store(true)
+	}
 	in := c.inputs(buf)
 	want, model := engine.Compute(in), c.buildSite(in)
 	c.addPools(in, &want)
@@ -100,6 +105,8 @@ func (c *Reconciler) applyOnce(ctx context.Context) error {
 	c.reportChanges(had, want, added)
 
 	err = c.cfg.Host.Apply(ctx, host)
+	c.attachmentsApplied.Store(attachments)
+	c.namesCertificates.Store(named)
 	if c.cfg.Registry.SetEnforced(rules) {
 		c.cfg.Publisher.Trigger()
 	}
@@ -268,11 +275,14 @@ func (c *Reconciler) filterFor(in engine.Inputs, want engine.Desired) policy.Fil
 			for _, g := range a.Grants {
 				member.Granted = append(member.Granted, g.Prefix)
 			}
+			var capabilities record.Capabilities
 			if r, ok := registry.Get(a.ID); ok {
+				capabilities = r.Capabilities
 				member.Clients = r.Clients
 				member.PoolKey = site.PoolKeyOf(r.Chain.Certificate)
 			}
 			sender := registry.PolicyMember(member)
+			sender.HasLocalAllow = capabilities&record.HasLocalAllow != 0 && !sender.HasDocument
 			if a.ID == want.Exit.Peer {
 				sender.Internet = want.Exit.Prefixes
 			}
@@ -285,6 +295,7 @@ func (c *Reconciler) filterFor(in engine.Inputs, want engine.Desired) policy.Fil
 	}
 	filter := c.Filter(rules, senders)
 	filter.Observer = c.cfg.Observer
+	filter.FromClients = c.clientFilter(senders)
 	filter.Unsynced = slices.ContainsFunc(c.Site().Redundant(), func(m site.Member) bool {
 		r, ok := registry.Get(m.ID)
 		return ok && (r.Capabilities&record.CopiesAllFlows == 0 || !m.Alive && !r.Left)

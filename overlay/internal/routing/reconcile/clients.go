@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -34,23 +35,39 @@ func (c *Reconciler) Unfiltered(a, b netip.Addr) bool {
 	return inside != nil && inside.AllowsAll(a, b) && inside.AllowsAll(b, a)
 }
 
-// withoutHostTunnels limits the built-in rules of an exit, among the rules for attached peers, to the peers that the mesh
-// forwards for. The firewall of the host decides about the peers behind a host tunnel.
-func withoutHostTunnels(within []policy.Rule, m *site.Model) (out []policy.Rule) {
-	ofMesh, ofHost := m.AttachedSources()
-	if len(ofHost) == 0 {
-		return within
-	}
-	ofMesh = cidr.Normalize(ofMesh)
-	for _, r := range within {
-		if r.Text != RuleExitNetworks && r.Text != RuleExitAddress {
-			out = append(out, r)
-			continue
-		}
-		for _, source := range ofMesh {
-			r.From.Prefix = source
-			out = append(out, r)
+// clientFilter returns policy.Filter.FromClients.
+func (c *Reconciler) clientFilter(peers []policy.Member) *policy.Filter {
+	m := c.Site()
+	var sources []netip.Prefix
+	for _, a := range m.Attachments {
+		if a.Certificates != nil && len(a.Prefixes) > 0 {
+			sources = append(sources, a.Sources()...)
 		}
 	}
-	return out
+	if len(sources) == 0 {
+		return nil
+	}
+	filter := policy.ClientsAt(c.cfg.Registry.PolicyMember(m.Self), cidr.Normalize(sources), c.cfg.Registry.Policy().Rules, peers)
+	if filter != nil {
+		filter.Observer = c.cfg.Observer
+	}
+	return filter
+}
+
+// AwaitCertificates implements overlay.Mesh.AwaitCertificates. It needs no pass for rules that name no certificate, because
+// the pass that installs later rules reads the attachments after those rules.
+func (c *Reconciler) AwaitCertificates(ctx context.Context) (named bool, _ error) {
+	wanted := c.attachmentsSet.Load()
+	own := c.cfg.Self.Certificate().Site
+	if len(policy.CertificatesAt(own, c.cfg.Registry.Rules())) == 0 && !c.namesCertificates.Load() {
+		return false, nil
+	}
+	for c.attachmentsApplied.Load() < wanted {
+		select {
+		case <-c.NextPass():
+		case <-ctx.Done():
+			return true, ctx.Err()
+		}
+	}
+	return true, nil
 }

@@ -106,6 +106,10 @@ type Reconciler struct {
 	unpublished atomic.Bool                   // see PolicyChanged
 	inside      atomic.Pointer[policy.Filter] // see Unfiltered
 
+	attachmentsSet     atomic.Uint64 // counts the calls of SetAttachments
+	attachmentsApplied atomic.Uint64 // the value of attachmentsSet whose rules the host has
+	namesCertificates  atomic.Bool   // the rules of the host may name a certificate of this site
+
 	switching     sync.RWMutex // held for writing while the device is ahead of applied
 	updatingStack sync.Mutex   // held by UpdateStack
 

@@ -18,6 +18,7 @@ func (c *Reconciler) SetAttachments(list []site.Attachment) error {
 	c.mu.Lock()
 	c.attachments = slices.Clone(list)
 	c.mu.Unlock()
+	c.attachmentsSet.Add(1)
 	c.Trigger()
 	return nil
 }

@@ -61,6 +61,9 @@ func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 		switch {
 		case isRemote(c.From):
 		case isRemote(c.NATTo) || within(s.ViaExit, c.NATTo) && s.Site.IsLocal(c.NATFrom):
+			if clients := filter.FromClients; clients != nil && !clients.MatchEstablished(flow).Allow {
+				return true
+			}
 			filter = filter.Outbound()
 			flow.From = c.NATFrom
 			flow.To = c.NATTo

@@ -203,6 +203,22 @@ func (h *kernel) attachedRules(list []site.Attachment) []fw.Attached {
 	return out
 }
 
+// meshOnly returns the interfaces on which no other program has enabled forwarding for a family. It returns none without
+// a host tunnel: only such a gateway promises that the host forwards as it did before.
+func (h *kernel) meshOnly(list []site.Attachment, facts hostnet.Facts, family netip.Prefix) (links []string) {
+	if !slices.ContainsFunc(list, func(a site.Attachment) bool { return a.HostTunnel != nil }) {
+		return nil
+	}
+	for _, i := range withoutAttached(facts, list).Interfaces {
+		hasAddress := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().IsGlobalUnicast() })
+		isPort := i.Lower && !hasAddress // ports come and go with containers, and their packets are those of the bridge
+		if !i.Ours && !i.Loopback && !isPort && !h.net.ForwardsForOthers(i.Name, family) {
+			links = append(links, i.Name)
+		}
+	}
+	return links
+}
+
 // withoutAttached leaves out the attached interfaces: a tunnel to a router is neither an uplink nor a LAN.
 func withoutAttached(f hostnet.Facts, list []site.Attachment) hostnet.Facts {
 	f.Interfaces = slices.DeleteFunc(slices.Clone(f.Interfaces), func(i hostnet.Interface) bool {

@@ -322,10 +322,16 @@ func (c hostChecks) overrides() (found []finding.Finding) {
 			if r.Prefix == p || r.Prefix.IsSingleIP() || r.Interface == c.link || seen[r] {
 				continue
 			}
-			seen[r], found = true, append(found, finding.Finding{
+			seen[r] = true
+			f := finding.Finding{
 				Note: true, Cause: fmt.Sprintf("route %v of this host takes a part of %v away from the mesh", r, p),
 				Fix: "delete that route, unless those hosts are meant to be reached without the mesh", Command: r.DeleteCommand(),
-			})
+			}
+			if c.want.Site != nil && c.want.Site.IsTunnelRoute(r.Interface, r.Prefix) {
+				f.Fix = "remove that route from the configuration of the tunnel, unless those hosts are behind the tunnel"
+				f.Command = ""
+			}
+			found = append(found, f)
 		}
 	}
 	return found

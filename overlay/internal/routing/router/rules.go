@@ -28,6 +28,8 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		}
 	}
 	rules.Exit, rules.ExitClient = h.exitRules(want, onHost)
+	rules.MeshOnly4 = h.meshOnly(attached, onHost, everywhere[0])
+	rules.MeshOnly6 = h.meshOnly(attached, onHost, everywhere[1])
 	rules.Addresses = hostAddresses(onHost)
 	rules.KillSwitch = h.killSwitch(want, onHost)
 	rules.Egress = h.egressRules(want, onHost, inSite)

@@ -1,0 +1,65 @@
+package reconcile
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+)
+
+// withoutHostTunnels rewrites policy.Filter.Within for a gateway with host tunnels. Within the site, the clients behind such
+// a tunnel are like the hosts of a LAN: the firewall of the host decides, unless a rule names their certificates or addresses.
+// So every other deny rule is limited to the connections from and to the attached peers that the mesh forwards for.
+func withoutHostTunnels(within []policy.Rule, m *site.Model) (out []policy.Rule) {
+	ofMesh, ofHost := m.AttachedSources()
+	if len(ofHost) == 0 {
+		return within
+	}
+	for _, other := range m.Others {
+		ofMesh = append(ofMesh, cidr.Without(other.Connected(), ofHost)...)
+	}
+	ofMesh = cidr.Normalize(ofMesh)
+	for _, a := range m.Attachments {
+		for _, prefixes := range a.Certificates {
+			if a.HostTunnel != nil { // the host may lack a route for the prefix of a client
+				ofHost = append(ofHost, cidr.Without(prefixes, ofHost)...)
+			}
+		}
+	}
+	namesClients := func(w policy.Who) bool {
+		return !w.Named() && w.Prefix.Bits() > 0 && slices.ContainsFunc(ofHost, w.Prefix.Overlaps)
+	}
+	for _, r := range within {
+		ofExit := r.Text == RuleExitNetworks || r.Text == RuleExitAddress
+		isPending := r.Text == peers.PolicyPending // the missing policy may name the clients
+		if r.Allow || isPending || !ofExit && (namesClients(r.From) || namesClients(r.To)) {
+			out = append(out, r)
+			continue
+		}
+		for _, p := range partOf(r.From, ofMesh) {
+			limited := r
+			limited.From.Prefix = p
+			out = append(out, limited)
+		}
+		if ofExit || r.To.Internet {
+			continue
+		}
+		for _, p := range partOf(r.To, ofMesh) {
+			limited := r
+			limited.To.Prefix = p
+			out = append(out, limited)
+		}
+	}
+	return out
+}
+
+// partOf returns the part of some prefixes that one end of a rule for attached peers has.
+func partOf(w policy.Who, prefixes []netip.Prefix) []netip.Prefix {
+	if !w.Prefix.IsValid() {
+		return prefixes
+	}
+	return cidr.Intersect([]netip.Prefix{w.Prefix}, prefixes)
+}
