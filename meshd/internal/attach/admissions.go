@@ -115,7 +115,7 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 	known, _, err := a.snapshot()
 	next := make(map[string]admission)
 	for _, o := range c.OpenVPN {
-		next[o.Name] = admission{Terms: fmt.Sprintf("OpenVPN peer with %v", o.Prefixes)}
+		next[o.Name] = admission{Terms: termsOf(&o)}
 	}
 	var peers []conf.WireGuard
 	for _, w := range c.WireGuard {
@@ -145,6 +145,17 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 	a.peers = peers
 	a.err = err
 	return revoked
+}
+
+// termsOf describes an OpenVPN entry. The terms are stored, so the text for the entries of 0.5.0 must not change.
+func termsOf(o *conf.OpenVPN) string {
+	switch {
+	case !o.InPlace():
+		return fmt.Sprintf("OpenVPN peer with %v", o.Prefixes)
+	case len(o.Prefixes) == 0:
+		return fmt.Sprintf("OpenVPN server of %s, which announces nothing", o.Server.Source.File)
+	}
+	return fmt.Sprintf("OpenVPN server of %s, which announces %v", o.Server.Source.File, o.Prefixes)
 }
 
 // setRevoked decides about the keys that are in some admissions, and not in the others. It reports whether there are any.

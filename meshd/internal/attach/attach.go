@@ -49,6 +49,8 @@ type Set struct {
 	// prefixes are those of all configured attachments, which servers push to their clients.
 	prefixes atomic.Pointer[[]netip.Prefix]
 
+	nextUpdate atomic.Pointer[update] // never nil; has not read the attachments yet
+
 	changing chan struct{} // semaphore of one: its holder may change the fields below
 	closed   bool
 	ready    bool // once Apply has succeeded
@@ -93,6 +95,8 @@ type Config struct {
 	Shape func(overlay.ReadFunc) overlay.ReadFunc
 	// Unfiltered is overlay.Mesh.Unfiltered; nil means that there is no ACL.
 	Unfiltered func(a, b netip.Addr) bool
+	// AwaitCertificates is overlay.Mesh.AwaitCertificates; nil means that there is no ACL.
+	AwaitCertificates func(context.Context) (named bool, _ error)
 	// Audit records the events of the clients of OpenVPN servers; only servers need it.
 	Audit func(kind overlay.EventKind, name, text string)
 	// Logger receives the log; nil discards it.
@@ -129,6 +133,7 @@ func New(cfg Config) *Set {
 	s.links.Store(new([]link))
 	s.keyless.Store(new([]Status))
 	s.prefixes.Store(new([]netip.Prefix))
+	s.nextUpdate.Store(newUpdate())
 	s.loadLastPaths()
 	s.wg.Go(func() { s.follow(ctx) }) // ends with Close
 	return s
@@ -236,12 +241,17 @@ func (s *Set) follow(ctx context.Context) {
 		case <-s.dirty:
 		}
 		s.changing <- struct{}{}
+		u := s.nextUpdate.Swap(newUpdate())
 		if s.ready && !s.closed {
 			granted := s.cfg.Mesh.Self().Granted
-			if err := s.announce(ctx, s.want, *s.links.Load(), granted); err != nil && ctx.Err() == nil {
-				s.log.Error("prefixes of attached routers cannot be announced", "err", err)
+			u.err = s.announce(ctx, s.want, *s.links.Load(), granted)
+			if u.err != nil && ctx.Err() == nil {
+				s.log.Error("prefixes of attached routers cannot be announced", "err", u.err)
 			}
+			close(u.done)
 			s.saveLastPaths()
+		} else {
+			close(u.done)
 		}
 		<-s.changing
 	}

@@ -1,6 +1,7 @@
 package attach
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -98,6 +99,7 @@ func (s *server) open(ctx context.Context) error {
 	cfg.Device = device
 	cfg.Settings = s.applied
 	cfg.Events = s.handleEvent
+	cfg.Admit = s.set.admitClient
 	s.endpoint, err = openvpn.Listen(ctx, cfg)
 	if err != nil {
 		return errors.Join(err, device.Close())
@@ -290,7 +292,7 @@ func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	}
 	pool := s.conf.Server.Pool
 	a := overlay.Attachment{Interface: s.conf.Device, MTU: s.conf.Tunnel.MTU, ClampMTU: clamp(&s.conf), Local: pool.Local()}
-	clients := s.endpoint.Status().Clients
+	clients := s.assignedLocked()
 	_, shared := s.set.cfg.Mesh.AttachedElsewhere()[pool.Subnet]
 	if shared && len(clients) == 0 {
 		return a, nil, true
@@ -311,6 +313,14 @@ func (s *server) attachment() (overlay.Attachment, []overlay.Route, bool) {
 		routes = append(routes, overlay.Route{Prefix: p, Priority: s.conf.Priority})
 	}
 	return a, routes, true
+}
+
+// assignedLocked returns the clients that have addresses, in a stable order.
+func (s *server) assignedLocked() []openvpn.ClientStatus {
+	status := s.endpoint.Status()
+	clients := append(status.Clients, status.Connecting...)
+	slices.SortFunc(clients, func(a, b openvpn.ClientStatus) int { return cmp.Compare(a.ID, b.ID) })
+	return clients
 }
 
 // certificatesLocked includes absent clients, so that the ACL applies to the first packet of a client that returns.

@@ -41,6 +41,15 @@ func (f *crlFile) refresh(o *conf.OpenVPN) error {
 	return err
 }
 
+// damage returns an error while the file exists and has no valid CRL. OpenVPN then refuses every client, and keeps its
+// lists only while the file is missing (tls_ctx_reload_crl in ssl.c).
+func (f *crlFile) damage() error {
+	if f.err == nil || errors.Is(f.err, fs.ErrNotExist) {
+		return nil
+	}
+	return fmt.Errorf("the CRL cannot be read: %w", f.err)
+}
+
 // problem says why recent revocations may be missing, or returns "".
 func (f *crlFile) problem() string {
 	if f.err != nil {

@@ -25,7 +25,7 @@ func (s *server) completeReplacementLocked(r *openvpn.Replacement) (err error) {
 	return err
 }
 
-// refreshCRL reads a changed CRL within a handshake. As in OpenVPN, an expired CRL refuses the client.
+// refreshCRL reads a changed CRL within a handshake. As in OpenVPN, an expired or damaged CRL refuses the client.
 func (s *server) refreshCRL() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -36,7 +36,7 @@ func (s *server) refreshCRL() error {
 	if list := s.crl.expired(); list != nil {
 		return fmt.Errorf("the CRL of %q has expired", list.Issuer)
 	}
-	return nil
+	return s.crl.damage()
 }
 
 // readClientsLocked reads the client-config-dir for the ACL and the status, and reports whether it had to. A client gets
@@ -85,7 +85,7 @@ func (s *server) writeFiles(file *serverconf.Server, endpoint *openvpn.Server) {
 // hostAttachmentLocked announces the pool, and a further prefix while a client has a part of that prefix.
 func (s *server) hostAttachmentLocked() (overlay.Attachment, []overlay.Route) {
 	file := s.conf.Server.File
-	clients := s.endpoint.Status().Clients
+	clients := s.assignedLocked()
 	here := file.Pool.Subnets()
 	for _, c := range clients {
 		here = append(here, c.Routes...)

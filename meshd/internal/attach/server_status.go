@@ -1,10 +1,13 @@
 package attach
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"maps"
 	"net/netip"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
@@ -28,8 +31,12 @@ func (s *server) status() []Status {
 	if pool.Subnet.IsValid() { // unless server.conf cannot be read
 		own.Prefixes = pool.Subnets()
 	}
+	own.InPlace = s.conf.InPlace()
 	own.MeshRoutes = s.conf.JoinsMesh()
 	fault := own.setCertificates(s.conf.CheckCertificates(s.crl.lists, time.Now()))
+	if err := s.crl.damage(); fault == "" && err != nil && s.conf.InPlace() {
+		fault = err.Error()
+	}
 	if s.endpoint == nil {
 		own.LastError = s.lost.Error()
 		return []Status{own}
@@ -82,7 +89,7 @@ func (s *server) findingsLocked(now openvpn.ServerStatus) (found []overlay.Findi
 		f := overlay.Finding{
 			Check: "openvpn-handshake",
 			Cause: fmt.Sprintf("%d handshakes have begun since %s, and none has succeeded", u.Count, u.Since.Format(time.TimeOnly)),
-			Fix:   "the log of a client names a certificate that the client refuses; meshd events lists the refusals of the server",
+			Fix:   "compare the keys and certificates of a client with those of the server; see the log of that client, and meshd events",
 		}
 		if u.LastError != "" {
 			f.Cause += "; the last failure was with " + u.LastError
@@ -93,7 +100,7 @@ func (s *server) findingsLocked(now openvpn.ServerStatus) (found []overlay.Findi
 		if err != nil {
 			found = append(found, overlay.Finding{
 				Check: "openvpn-files", Cause: "a file of the server is out of date: " + err.Error(),
-				Fix: "create the directory; under systemd, add the directory to ReadWritePaths= in a drop-in of meshd.service",
+				Fix: writeFix(err),
 			})
 		}
 	}
@@ -104,6 +111,17 @@ func (s *server) findingsLocked(now openvpn.ServerStatus) (found []overlay.Findi
 		})
 	}
 	return found
+}
+
+// writeFix returns the fix for an error of the status file or the pool file.
+func writeFix(err error) string {
+	switch {
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		return "free space on the file system of that file"
+	case errors.Is(err, fs.ErrNotExist):
+		return "create the directory"
+	}
+	return "make the file writable; under systemd, add the directory to ReadWritePaths= in a drop-in of meshd.service"
 }
 
 func (s *server) clientStatusLocked(row Status, c openvpn.ClientStatus) Status {

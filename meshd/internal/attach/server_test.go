@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
@@ -48,5 +49,34 @@ func TestDamagedCRLStopsOnlyItsServer(t *testing.T) {
 	}
 	if got := w.mesh.attached()[0].ClampMTU; got != 1200-24 {
 		t.Errorf("mssfix 1200 clamps to %d", got)
+	}
+}
+
+func TestOnlyAMissingCRLIsNoDamage(t *testing.T) {
+	o := &conf.OpenVPN{Server: new(conf.Server)}
+	o.Server.CRL = filepath.Join(t.TempDir(), "crl.pem")
+	var crl crlFile
+	if err := crl.refresh(o); err == nil || crl.damage() != nil {
+		t.Errorf("a missing file: error %v, damage %v", err, crl.damage())
+	}
+	if err := os.WriteFile(o.Server.CRL, nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := crl.refresh(o); err == nil || crl.damage() == nil {
+		t.Errorf("an empty file: error %v, damage %v", err, crl.damage())
+	}
+}
+
+func TestTextsAboutAServerFitTheCase(t *testing.T) {
+	inPlace := &conf.OpenVPN{Server: new(conf.Server)}
+	inPlace.Server.Source.File = "/server.conf"
+	for got, want := range map[string]string{
+		termsOf(inPlace): "which announces nothing",
+		termsOf(&conf.OpenVPN{Server: new(conf.Server)}): "OpenVPN peer with []",
+		writeFix(&os.PathError{Err: syscall.ENOSPC}):     "free space",
+	} {
+		if !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

@@ -54,6 +54,8 @@ type Status struct {
 	LockedOut  bool           `json:"lockedOut,omitempty"` // its clock went back, and WireGuard refuses its handshakes
 	// MeshRoutes says that a server pushes the routes of the mesh.
 	MeshRoutes bool `json:"meshRoutes,omitempty"`
+	// InPlace says that a server reads a server.conf in place.
+	InPlace bool `json:"inPlace,omitempty"`
 	// Expires is conf.CertificateHealth.Expires.
 	Expires map[string]time.Time `json:"expires,omitempty"`
 	// Findings are about an OpenVPN entry, and do not name that entry.

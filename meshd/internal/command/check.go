@@ -112,6 +112,7 @@ func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile strin
 	}
 	if err == nil {
 		printWarnings(cmd.ErrOrStderr(), openVPNWarnings(cmd.Context(), client, c), false)
+		err = checkServerGrants(cmd.Context(), client, result.File, c)
 	}
 	errs, invalid := errors.AsType[conf.Faults](err)
 	switch {

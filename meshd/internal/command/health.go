@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -34,8 +35,9 @@ func newHealth() *cobra.Command {
 		Long: `Health prints one line. It succeeds while this gateway is not drained, does not deny all new connections
 for lack of the current ACL, is not seen to forward nothing, has no flowtable that bypasses its ACL, and has a working
 tunnel to another site if there is one.
-A gateway with exitNode also needs an exit that works. What the gateway cannot tell follows the word "unknown",
-and is no failure.
+A gateway with exitNode also needs an exit that works. An OpenVPN server that reads a server.conf must be up;
+any other OpenVPN server that is down is only named.
+What the gateway cannot tell follows the word "unknown", and is no failure.
 With --prefix it succeeds while this is the active gateway of its site for that prefix; then the LAN's virtual
 IP address belongs here (docs/keepalived.md). A gateway of a pair that reaches no other gateway is not active.
 
@@ -98,13 +100,14 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 			return "", fmt.Errorf("gateway %s carries %v", text(carrier).text, prefix)
 		}
 	}
-	faults := forwardingFaults(s)
+	failing, named := serversDown(s)
+	faults := append(forwardingFaults(s), failing...)
 	if len(carried) > 0 && isCutOffFromStandby(s) {
 		return "", errors.New(printable(withoutTunnels(s) + "; another gateway of this site may carry " + strings.Join(carried, ", ")))
 	}
 	if len(carried) > 0 {
 		// The LAN must follow the other sites, which still send these prefixes here. The standby may share each fault.
-		return joinClauses("carries "+strings.Join(carried, ", "), faults, unknowns(s)), nil
+		return joinClauses("carries "+strings.Join(carried, ", "), append(faults, named...), unknowns(s)), nil
 	}
 	if s.Self.Drained {
 		return "", errors.New("this gateway is drained")
@@ -113,7 +116,24 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		return "", errors.New(printable(strings.Join(faults, "; ")))
 	}
 	up, members := countPeers(s)
-	return joinClauses(fmt.Sprintf("%d of %d other gateways up", up, members), nil, unknowns(s)), nil
+	return joinClauses(fmt.Sprintf("%d of %d other gateways up", up, members), named, unknowns(s)), nil
+}
+
+// serversDown describes the OpenVPN servers that are down. A server without a server.conf does not fail the check, because
+// scripts and load balancers know that exit code from 0.5.0.
+func serversDown(s ctl.Status) (failing, named []string) {
+	for _, a := range s.Attachments {
+		if a.Mode != attach.ModeServer || a.State != attach.StateDown {
+			continue
+		}
+		cause := fmt.Sprintf("OpenVPN server %s is down: %s", a.Name, a.LastError)
+		if a.InPlace {
+			failing = append(failing, cause)
+		} else {
+			named = append(named, cause)
+		}
+	}
+	return failing, named
 }
 
 // isCutOffFromStandby reports whether the site has another gateway, and no gateway at all answers probes. No other site

@@ -64,6 +64,9 @@ func fix(err error, p *paths) string {
 		}
 		if attached, ok := errors.AsType[*attach.Error](err); ok {
 			list = "the prefixes of " + attached.Name
+			if attached.List == "openvpn" {
+				list += `, or "meshRoutes: true" from an entry without prefixes`
+			}
 		}
 		return fmt.Sprintf("remove %v from %s; to announce it, run meshd grants add NAME %v on an issuer, and try again",
 			grant.Prefix, list, grant.Prefix)

@@ -38,6 +38,9 @@ OpenVPN too. "meshd vyos --import" reads point-to-point tunnels.`,
 				return cli.Hint(cli.Usage(errors.New("want --import FILE, and at most one of -o FILE and --add-to FILE")), "meshd openvpn --help")
 			}
 			im := &serverImport{cmd: cmd, notes: cmd.ErrOrStderr(), iface: iface}
+			if addTo != "" {
+				im.readExisting(addTo)
+			}
 			for _, file := range files {
 				if err := im.read(file); err != nil {
 					return err

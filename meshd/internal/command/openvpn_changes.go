@@ -3,7 +3,9 @@ package command
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"net/netip"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -54,6 +57,7 @@ func meshChanges(ctx context.Context, client *ctl.Client, c *conf.Config) (lines
 				"clients keep their routes until they reconnect", o.Name, prefixesOrNothing(o.Prefixes)))
 		default:
 			lines = append(lines, joinEffects(&o, o.MeshRoutes(known), s.Attachments)...)
+			lines = append(lines, forwardingEffects(os.DirFS("/"), &o, s.Attachments)...)
 		}
 	}
 	return lines
@@ -81,6 +85,57 @@ func joinEffects(o *conf.OpenVPN, routes []netip.Prefix, attachments []attach.St
 			o.Name, joinPrefixes(o.Prefixes), prefixesOrNothing(routes)),
 		restarts + `; a client with "user nobody" exits when its routes change, and must be started again`,
 	}
+}
+
+// forwardingEffects says for which families a server that joins the mesh gets the forwarding that its interface lacks now.
+func forwardingEffects(root fs.FS, o *conf.OpenVPN, attachments []attach.Status) (lines []string) {
+	at := slices.IndexFunc(attachments, func(a attach.Status) bool { return a.Name == o.Name })
+	if at < 0 {
+		return nil
+	}
+	link := attachments[at].Interface
+	for _, family := range []struct {
+		name, setting string
+		is6           bool
+	}{{"IPv4", "ipv4/conf/" + link + "/forwarding", false}, {"IPv6", "ipv6/conf/all/forwarding", true}} {
+		value, _ := fs.ReadFile(root, "proc/sys/net/"+family.setting) // a missing setting says nothing
+		announced := slices.ContainsFunc(o.Prefixes, func(p netip.Prefix) bool { return p.Addr().Is6() == family.is6 })
+		if announced && strings.TrimSpace(string(value)) == "0" {
+			lines = append(lines, fmt.Sprintf("the gateway turns on %s forwarding for %s, which is off now; "+
+				"the clients and the announced LANs of this host then reach each other too", family.name, link))
+		}
+	}
+	return lines
+}
+
+// checkServerGrants returns the faults for which the running gateway would refuse to reload a file with servers in place.
+func checkServerGrants(ctx context.Context, client *ctl.Client, file string, c *conf.Config) error {
+	if !slices.ContainsFunc(c.OpenVPN, func(o conf.OpenVPN) bool { return o.InPlace() }) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	var faults conf.Faults
+	if s, err := client.Status(ctx); err == nil { // without a gateway, the grants are unknown
+		faults = ungrantedServers(file, c, s.Self)
+	}
+	if faults == nil {
+		return nil
+	}
+	return faults
+}
+
+func ungrantedServers(file string, c *conf.Config, self overlay.SelfStatus) (faults conf.Faults) {
+	for _, o := range c.OpenVPN {
+		for _, p := range o.Prefixes {
+			if o.InPlace() && !conf.Covers(self.Granted, p) {
+				problem := fmt.Sprintf("OpenVPN server %s would announce %v, which is not granted to this gateway; "+
+					"on an issuer: meshd grants add %s %[2]v", o.Name, p, self.Gateway)
+				faults = append(faults, conf.Fault{File: file, Problem: problem})
+			}
+		}
+	}
+	return faults
 }
 
 // lacksRoute reports whether a client with some addresses and prefixes would get a further route.

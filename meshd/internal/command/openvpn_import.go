@@ -33,8 +33,9 @@ type serverImport struct {
 	notes io.Writer
 	iface string
 
-	entries []serverEntry
-	result  vyos.Imported
+	existing []conf.OpenVPN // in the file of --add-to
+	entries  []serverEntry
+	result   vyos.Imported
 }
 
 // serverEntry is an entry of meshd.yaml that names a server.conf.
@@ -114,7 +115,7 @@ func (im *serverImport) readInPlace(file string) error {
 	for _, instance := range instances {
 		known := instance.Source.Version != 0
 		instance.Source.Version = cmp.Or(instance.Source.Version, serverconf.DefaultVersion)
-		if err := im.add(im.freeName(stem), instance, serverconf.Read(instance.Source)); err != nil {
+		if err := im.add(im.freeName(stem, path), instance, serverconf.Read(instance.Source)); err != nil {
 			return err
 		}
 		if instance.Origin == "" {
@@ -131,12 +132,25 @@ func (im *serverImport) readInPlace(file string) error {
 	return nil
 }
 
-// freeName returns a valid name that no earlier server of this import has.
-func (im *serverImport) freeName(stem string) string {
+// readExisting reads the entries of the configuration that gets the servers.
+func (im *serverImport) readExisting(config string) {
+	text, _ := os.ReadFile(config) // addImported reports the errors
+	if c, err := conf.Read(config, text); err == nil {
+		im.existing = c.OpenVPN
+	}
+}
+
+// freeName returns a valid name that no other server has. A second import of a file gets the same name, and is refused.
+func (im *serverImport) freeName(stem, file string) string {
+	isTaken := func(name string) bool {
+		ofOtherFile := func(o conf.OpenVPN) bool { return o.Name == name && o.InPlace() && o.Server.Source.File != file }
+		isImported := func(e serverEntry) bool { return e.Name == name }
+		return slices.ContainsFunc(im.existing, ofOtherFile) || slices.ContainsFunc(im.entries, isImported)
+	}
 	const maxName = 15
 	stem = cmp.Or(strings.Trim(stem, "."), "server")
 	name := stem[:min(len(stem), maxName)]
-	for n := 2; slices.ContainsFunc(im.entries, func(e serverEntry) bool { return e.Name == name }); n++ {
+	for n := 2; isTaken(name); n++ {
 		suffix := "-" + strconv.Itoa(n)
 		name = stem[:min(len(stem), maxName-len(suffix))] + suffix
 	}
@@ -160,6 +174,9 @@ func (im *serverImport) add(name string, instance serverconf.Instance, report se
 		refusals, skipped = e.CheckServerFiles()
 		refusals = append(refusals, e.Server.File.CheckHost(cmp.Or(e.device, e.Device))...)
 		warnings = slices.Concat(warnings, skipped, keyWarnings(&e.OpenVPN, report.Keys))
+		for _, client := range e.Server.File.UnstatedLimits() {
+			warnings = append(warnings, inputerr.Error{Problem: "meshd cannot admit " + client, Fix: "check the files of the clients"})
+		}
 	}
 	printImportMessages(im.notes, "warning", file, warnings)
 	printImportMessages(im.notes, "error", file, refusals)
@@ -301,8 +318,8 @@ func (im *serverImport) conclude(config string) error {
 // allowWrites writes a drop-in if the unit reads the configuration, and prints it otherwise.
 func (im *serverImport) allowWrites(server string, dirs []string, isOfUnit bool) error {
 	text := meshunit.WritableDropIn(dirs)
-	name := filepath.Join("/etc/systemd/system", meshunit.Name+".d", "openvpn-"+server+".conf")
-	if existing, _ := os.ReadFile(name); string(existing) == text {
+	name, exists := dropInFor(filepath.Join("/etc/systemd/system", meshunit.Name+".d"), server, text)
+	if exists {
 		return nil
 	}
 	if !isOfUnit {
@@ -314,4 +331,16 @@ func (im *serverImport) allowWrites(server string, dirs []string, isOfUnit bool)
 	}
 	fmt.Fprintf(im.notes, "wrote %s\n", name)
 	return nil
+}
+
+// dropInFor returns the drop-in of a server that has a text, or else a free name. systemd adds up the paths of all drop-ins.
+func dropInFor(dir, server, text string) (name string, exists bool) {
+	name = filepath.Join(dir, "openvpn-"+server+".conf")
+	for n := 2; ; n++ {
+		existing, err := os.ReadFile(name)
+		if err != nil || string(existing) == text {
+			return name, err == nil
+		}
+		name = filepath.Join(dir, fmt.Sprintf("openvpn-%s.%d.conf", server, n))
+	}
 }

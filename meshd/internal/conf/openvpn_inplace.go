@@ -217,7 +217,7 @@ func replacement(f *serverconf.Server) *openvpn.Replacement {
 	return &openvpn.Replacement{
 		Client: f.Client, Verify: f.Verify, Local: f.Local()[0], Ping: f.Ping, PingRestart: f.PingRestart, MSSFix: f.MSSFix,
 		FixedLeases: f.Leases.Fixed, IPv4Only: f.IPv4Only, NoProtocolFlags: f.Version < serverconf.V26, NoCipherPush: f.NoCipherPush,
-		BorrowAddress6: f.Version >= serverconf.V25,
+		BorrowAddress6: f.Version >= serverconf.V25, TLS: f.TLSLimits,
 	}
 }
 

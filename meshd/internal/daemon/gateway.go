@@ -62,8 +62,8 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 		config.Logger.Warn("attached peers of the last run are unknown", "err", err)
 	}
 	attachments := attach.New(attach.Config{
-		Mesh: mesh, Shape: mesh.Shape, Unfiltered: mesh.Unfiltered, Audit: mesh.Trust().Audit, Refusal: admissions.Refusal,
-		Dir: c.State, Store: config.Store, Logger: config.Logger,
+		Mesh: mesh, Shape: mesh.Shape, Unfiltered: mesh.Unfiltered, AwaitCertificates: mesh.AwaitCertificates,
+		Audit: mesh.Trust().Audit, Refusal: admissions.Refusal, Dir: c.State, Store: config.Store, Logger: config.Logger,
 	})
 	g := &gateway{
 		admissions:  admissions,

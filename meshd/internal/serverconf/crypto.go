@@ -110,14 +110,9 @@ func (r *reader) readTLS() {
 	if r.last("tls-version-max").arg(0) == "1.2" {
 		s.MaxTLS = tls.VersionTLS12
 	}
-	suites := r.last("tls-cipher")
-	onlyDHE := strings.Contains(suites.arg(0), "DHE-") && !strings.Contains(suites.arg(0), "ECDHE")
-	switch {
-	case onlyDHE && s.MaxTLS == tls.VersionTLS12:
-		r.refuse(suites, "meshd has ECDHE in place of DHE, which clients with the same line refuse", "")
-	case onlyDHE:
-		r.warn(suites, "meshd has ECDHE in place of DHE, so a client with the same line needs TLS 1.3", "")
-	}
+	r.readSuites12()
+	r.readSuites13()
+	r.readGroups()
 }
 
 // KeyOptions are the names in Report.Keys.

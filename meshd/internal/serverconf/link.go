@@ -50,6 +50,7 @@ var (
 
 func (r *reader) readDevice() {
 	r.only("dev-node", "/dev/net/tun")
+	r.server.Interface.QueueLength = r.number(r.last("txqueuelen"), 0, 0, 0, maxNumber)
 	dev := r.last("dev")
 	kind := r.last("dev-type")
 	if !kind.isSet() {

@@ -71,6 +71,7 @@ type Server struct {
 	NoCipherPush     bool
 	Digest           openvpn.Digest
 	MinTLS, MaxTLS   uint16
+	TLSLimits        openvpn.TLSLimits
 	Wrap             openvpn.Wrap
 	WrapDirection    openvpn.Direction
 	RemoteCertTLS    bool
@@ -100,7 +101,7 @@ type Report struct {
 	IsServer bool
 	// Refusals are the options that keep meshd from behaving like OpenVPN.
 	Refusals inputerr.List
-	// Warnings are about differences that no client notices.
+	// Warnings are about differences for the administrator, or for clients with unusual settings.
 	Warnings inputerr.List
 	// Ignored are the options without effect.
 	Ignored []Option

@@ -27,7 +27,7 @@ var rules = []rule{
 		"ifconfig-pool-persist ignore-unknown-option key key-direction key-method keysize local lport max-clients mode ncp-ciphers " +
 		"ns-cert-type ping ping-exit ping-restart port proto push remote-cert-eku remote-cert-tls reneg-sec route " +
 		"route-gateway route-ipv6 route-metric server-ipv6 status status-version tls-auth tls-cert-profile tls-cipher tls-crypt " +
-		"tls-crypt-v2 tls-version-max tls-version-min topology tun-mtu tun-mtu-extra user " +
+		"tls-ciphersuites tls-crypt-v2 tls-groups tls-version-max tls-version-min topology tun-mtu tun-mtu-extra txqueuelen user " +
 		"verify-client-cert verify-x509-name x509-username-field"},
 	{supported: true, least: 2, names: "ifconfig ifconfig-pool keepalive server"},
 
@@ -39,10 +39,10 @@ var rules = []rule{
 	// Sockets, queues and tables.
 	{names: "bcast-buffers connect-freq connect-freq-initial explicit-exit-notify float hash-size max-routes max-routes-per-client " +
 		"mtu-disc multihome ping-timer-rem rcvbuf replay-persist replay-window sndbuf socket-flags stale-routes-check tcp-queue-limit " +
-		"tun-ipv6 tun-mtu-max txqueuelen"},
+		"tun-ipv6 tun-mtu-max"},
 	// TLS and the data channel.
 	{names: "allow-compression allow-deprecated-insecure-static-crypto askpass auth-nocache comp-noadapt dh disable-occ ecdh-curve " +
-		"keying-material-exporter push-peer-info reneg-bytes reneg-pkts tls-ciphersuites tls-export-cert tls-groups tls-server " +
+		"keying-material-exporter push-peer-info reneg-bytes reneg-pkts tls-export-cert tls-server " +
 		"tls-timeout tran-window x509-track"},
 	// Options that only a client or Windows uses.
 	{names: "allow-nonadmin allow-pull-fqdn allow-recursive-routing auth-retry block-outside-dns connect-retry connect-retry-max " +

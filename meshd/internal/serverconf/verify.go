@@ -31,7 +31,12 @@ func (r *reader) readPeerChecks() {
 	r.only("ns-cert-type", "client") // the TLS library of OpenVPN checks that purpose anyway
 	r.only("remote-cert-tls", "client")
 	r.only("remote-cert-eku", "TLS Web Client Authentication", "1.3.6.1.5.5.7.3.2")
-	r.only("tls-cert-profile", "insecure", "legacy", "preferred")
+	if o := r.last("tls-cert-profile"); o.arg(0) == "insecure" {
+		r.refuse(o, "this profile admits certificates that are signed with SHA-1 or MD5, which meshd cannot verify",
+			"sign those certificates again with SHA-256 and remove the line")
+	} else {
+		r.only("tls-cert-profile", "legacy", "preferred")
+	}
 	if o := r.last("x509-username-field"); o.isSet() && !strings.EqualFold(strings.Join(o.Args, " "), "CN") {
 		r.refuse(o, "meshd names a client only by its common name", "")
 	}

@@ -1,0 +1,37 @@
+package attach
+
+import (
+	"context"
+	"errors"
+	"fmt"
+)
+
+// update is one transfer of the attachments to the mesh.
+type update struct {
+	done chan struct{}
+	err  error // valid when done is closed
+}
+
+var errNotRunning = errors.New("the attachments are not running")
+
+func newUpdate() *update { return &update{done: make(chan struct{}), err: errNotRunning} }
+
+// admitClient is openvpn.ServerConfig.Admit. It returns when the ACL of this gateway knows which certificate has the
+// addresses of each connecting client.
+func (s *Set) admitClient(ctx context.Context) error {
+	if s.cfg.AwaitCertificates == nil {
+		return nil
+	}
+	u := s.nextUpdate.Load()
+	s.wake()
+	select {
+	case <-u.done:
+	case <-ctx.Done():
+		return fmt.Errorf("wait for the update of the mesh: %w", ctx.Err())
+	}
+	named, err := s.cfg.AwaitCertificates(ctx)
+	if err := errors.Join(u.err, err); named && err != nil {
+		return fmt.Errorf("the ACL names certificates, and cannot be applied to this client: %w", err)
+	}
+	return nil
+}
