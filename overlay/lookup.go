@@ -61,6 +61,7 @@ type query struct {
 	unreached bool   // the addresses of a published name need not be reachable
 
 	tried []netip.Addr // the members with these addresses have failed, and do not count
+	began time.Time    // resolve sets the time of its call
 }
 
 // resolve waits until an address of a host is reachable, and returns all that are, in the order for a dial.
@@ -70,7 +71,7 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 		return nil, err
 	}
 	var events <-chan Event
-	for began := time.Now(); ; {
+	for q.began = time.Now(); ; {
 		complete := m.knowsMembers() // before the lookup, which must have seen those records
 		found := m.lookUp(ctx, q)
 		if len(found.reached) > 0 {
@@ -83,7 +84,7 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 		if len(q.tried) > 0 && !found.known && complete {
 			patience = 0
 		}
-		if ctx.Err() != nil || q.limited && (time.Since(began) >= patience || m.publisher.Excluded()) {
+		if ctx.Err() != nil || q.limited && (time.Since(q.began) >= patience || m.publisher.Excluded()) {
 			return nil, m.unresolved(q.host, found, ctx.Err())
 		}
 		if events == nil {
@@ -94,7 +95,7 @@ func (m *Mesh) resolve(ctx context.Context, q query) ([]netip.Addr, error) {
 		}
 		pause := dialRecheck
 		if q.limited { // events must not shift the time at which a dial fails
-			pause = min(pause, patience-time.Since(began))
+			pause = min(pause, patience-time.Since(q.began))
 		}
 		select {
 		case <-ctx.Done():
@@ -149,10 +150,10 @@ func (m *Mesh) lookUp(ctx context.Context, q query) lookupResult {
 		if len(gateways) > 0 || len(q.tried) > 0 || !m.names.Resolves(name) {
 			gateways = slices.DeleteFunc(gateways, func(r *record.Record) bool { return len(q.tried) > 0 && !m.worthTrying(r, q.tried) })
 			m.replicas.Resolved(name, gateways)
-			found.reached, found.known = m.addressesOf(gateways, q.spread), len(gateways) > 0
+			found.reached, found.known = m.addressesOf(gateways, q), len(gateways) > 0
 			return found
 		}
-		if addrs, found.err = m.published(ctx, name, q.spread); found.err != nil {
+		if addrs, found.err = m.published(ctx, name, q); found.err != nil {
 			found.known = !errors.Is(found.err, names.ErrNotFound)
 			return found
 		}
@@ -179,10 +180,10 @@ func (m *Mesh) worthTrying(r *record.Record, tried []netip.Addr) bool {
 }
 
 // published returns the addresses of a name that a site answers for. IPv4 comes first if this gateway announces an IPv4 prefix.
-func (m *Mesh) published(ctx context.Context, name string, spread bool) ([]netip.Addr, error) {
+func (m *Mesh) published(ctx context.Context, name string, q query) ([]netip.Addr, error) {
 	addrs, err := m.names.Lookup(ctx, name)
-	if spread {
-		shuffle(m.hooks, addrs)
+	if q.spread {
+		shuffle(m.hooks, q.began, addrs)
 	}
 	ipv4 := slices.ContainsFunc(m.Routes(), func(r Route) bool { return r.Prefix.Addr().Is4() })
 	return slices.Concat(ofFamily(addrs, ipv4), ofFamily(addrs, !ipv4)), err
@@ -191,7 +192,8 @@ func (m *Mesh) published(ctx context.Context, name string, spread bool) ([]netip
 // addressesOf returns the overlay addresses of the gateways that are up, and then the single addresses of the standalone
 // ones; an address in a larger prefix may be that of a LAN host. Standalone members are replicas of one service, unless
 // the site has a gateway with a LAN, which then comes first.
-func (m *Mesh) addressesOf(gateways []*record.Record, spread bool) (addrs []netip.Addr) {
+func (m *Mesh) addressesOf(gateways []*record.Record, q query) (addrs []netip.Addr) {
+	spread := q.spread
 	var routers, standalone []*record.Record
 	for _, r := range gateways {
 		spread = spread && site.PlacementOf(r).Standalone
@@ -204,7 +206,7 @@ func (m *Mesh) addressesOf(gateways []*record.Record, spread bool) (addrs []neti
 		}
 	}
 	if spread {
-		shuffle(m.hooks, standalone)
+		shuffle(m.hooks, q.began, standalone)
 	}
 	for _, r := range slices.Concat(routers, standalone) {
 		addrs = append(addrs, r.Overlay)
@@ -239,12 +241,13 @@ func ofFamily(addrs []netip.Addr, ipv4 bool) []netip.Addr {
 	return slices.DeleteFunc(slices.Clone(addrs), func(a netip.Addr) bool { return a.Is4() != ipv4 })
 }
 
-func shuffle[T any](hooks *simhook.Hooks, list []T) {
-	permute := hooks.Shuffle
-	if permute == nil {
-		permute = rand.Shuffle
+func shuffle[T any](hooks *simhook.Hooks, began time.Time, list []T) {
+	swap := func(i, j int) { list[i], list[j] = list[j], list[i] }
+	if hooks.Shuffle != nil {
+		hooks.Shuffle(began, len(list), swap)
+		return
 	}
-	permute(len(list), func(i, j int) { list[i], list[j] = list[j], list[i] })
+	rand.Shuffle(len(list), swap)
 }
 
 // Addrs returns the overlay address of this gateway, followed by the other addresses of its network stack.

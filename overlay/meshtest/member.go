@@ -59,6 +59,7 @@ type machine struct {
 	id     overlay.GatewayID
 	inside simhook.Inside // nil unless it is running
 
+	seed   uint64
 	mu     sync.Mutex // guards random
 	random *rand.Rand // chooses among replicas
 }
@@ -77,7 +78,13 @@ func newMachine(name, site string, host *overlaytest.Host) *machine {
 	return &machine{name: name, site: site, host: host, store: new(overlay.MemStore), run: &run{disk: newDisk(nil)}}
 }
 
-func (m *machine) shuffle(n int, swap func(i, j int)) {
+// shuffle orders replicas. The lookups that have waited for a path wake at one instant, in the order of the scheduler.
+// Each of those lookups therefore draws from a generator of its own, which depends on the time of its call.
+func (m *machine) shuffle(began time.Time, n int, swap func(i, j int)) {
+	if time.Now().After(began) {
+		rand.New(rand.NewPCG(m.seed, uint64(began.Truncate(simhook.TimeSlot).UnixNano()))).Shuffle(n, swap)
+		return
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.random.Shuffle(n, swap)

@@ -149,6 +149,7 @@ func (p *Planet) addMachines() error {
 			}
 			m := newMachine(name, site, p.network.Host(overlaytest.Underlay(len(p.machines))))
 			m.random = rand.New(rand.NewPCG(p.options.Seed, uint64(1+len(p.machines))))
+			m.seed = p.options.Seed ^ uint64(len(p.machines))<<32
 			m.debounce = time.Duration(1+len(p.machines)) * 10 * time.Microsecond
 			p.machines = append(p.machines, m)
 			p.hosts[site] = append(p.hosts[site], m.host.Addr())

@@ -262,3 +262,27 @@ func TestDialsThatWaitForAPathGoOnInTheOrderOfTheirCalls(t *testing.T) {
 		}
 	})
 }
+
+func TestDialsThatWaitForAPathGetTheSameReplicasInEachRun(t *testing.T) {
+	replicas := func() (names [16]string) {
+		o := Options{Planet: star(planet.Link{Delay: 20 * time.Millisecond}), Members: map[string]int{"b": 2}}
+		RunWith(t, o, func(_ *testing.T, p *Planet) {
+			p.Go("b", serveNames)
+			client := p.Gateway("a").HTTPClient()
+			p.Partition([]string{"b"})
+			time.Sleep(20 * time.Second)
+			var requests sync.WaitGroup
+			for i := range names {
+				requests.Go(func() { names[i] = must(get(client, "b")) })
+				time.Sleep(time.Millisecond)
+			}
+			p.Heal()
+			requests.Wait()
+			client.CloseIdleConnections()
+		})
+		return names
+	}
+	if first, second := replicas(), replicas(); first != second {
+		t.Errorf("two runs with one seed have reached\n%v and\n%v", first, second)
+	}
+}

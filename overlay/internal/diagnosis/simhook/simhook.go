@@ -38,8 +38,8 @@ type Hooks struct {
 	// the square of their number.
 	Records *record.Memo
 	Agree   func(*ecdh.PrivateKey, *ecdh.PublicKey) ([]byte, error)
-	// Shuffle orders the addresses of a name; nil means rand.Shuffle.
-	Shuffle func(n int, swap func(i, j int))
+	// Shuffle orders the addresses of a name for a lookup that began at some time; nil means rand.Shuffle.
+	Shuffle func(began time.Time, n int, swap func(i, j int))
 	// Debounce is reconcile.Config.Debounce.
 	Debounce time.Duration
 	// Settle is called between the steps that follow the restart of a peer, and may wait for the packets of the last step.
