@@ -69,6 +69,7 @@ func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, und
 // and firewalls still know.
 func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
 	m.egress = egress.NewSender()
+	m.egress.OneFlow = m.hooks.OneFlow
 	cfg := link.Config{
 		Mesh: m.self.Mesh,
 		Own: link.OwnKeys{

@@ -209,6 +209,7 @@ func (p *Planet) start(m *machine, ticket string) {
 		Shuffle:  m.shuffle,
 		Debounce: m.debounce,
 		Resolved: dialInTurn,
+		OneFlow:  !p.options.RealTime,
 		// The exchange after a restart has a random time, and its two instant handshakes would drop the packets in flight.
 		NoPresharedKeys: m.run.gateway != nil,
 		Settle:          func() { time.Sleep(time.Microsecond) }, // in a bubble, all other goroutines then wait

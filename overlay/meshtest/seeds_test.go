@@ -188,17 +188,18 @@ func TestFailurePrintsItsSeed(t *testing.T) {
 	}
 }
 
-// Eight sockets send on one link at the same instants. In the two runs, they write in opposite orders.
+// Many sockets send on one link at the same instants. In the two runs, they write in opposite orders.
+// With 100 flows, some would share one of the 1,024 queues of FQ-CoDel in nearly every run.
 func TestFateOfAPacketDoesNotDependOnTheOrderOfGoroutines(t *testing.T) {
 	arrivals := func(reversed bool) (events []string) {
 		RunWith(t, Options{Planet: star(planet.Link{Delay: 20 * time.Millisecond, Loss: 0.3})}, func(t *testing.T, p *Planet) {
 			in := must(p.Gateway("a").ListenPacket("udp", ":9"))
 			var sends []func(round int)
-			for i := range 8 {
+			for i := range 100 {
 				out := must(p.Gateway("b").DialContext(t.Context(), "udp", "a:9"))
 				sends = append(sends, func(round int) { must(fmt.Fprint(out, round, i)) })
 			}
-			for round := range 10 {
+			for round := range 3 {
 				for _, send := range sends {
 					send(round)
 				}

@@ -44,6 +44,9 @@ type Queue = fq.Queue[Destination, Packet]
 // exist only while there is a backlog.
 type Sender struct {
 	CPUs int // that the reader and the workers use at most; set before use
+	// OneFlow puts all packets for a Destination into one flow queue; set before use. A repeatable simulation needs that,
+	// because random ports and the random key of FlowHash decide which flows share a queue.
+	OneFlow bool
 
 	began   time.Time
 	worker  func() // work, made once: a function value is memory

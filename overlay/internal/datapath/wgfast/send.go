@@ -90,10 +90,17 @@ func (s *sender) classify(frames []*frame) {
 		}
 		f.peer = peer
 		if peer != nil {
-			f.Flow = egress.FlowHash(s.seed, f.packet)
+			f.Flow = s.flowOf(f.packet)
 			f.ECT = trafficClass(f.packet)&udp.ECNMask != udp.NotECT
 		}
 	}
+}
+
+func (s *sender) flowOf(packet []byte) uint32 {
+	if s.OneFlow {
+		return 0
+	}
+	return egress.FlowHash(s.seed, packet)
 }
 
 func (s *sender) enqueueLocked(frames []*frame) {

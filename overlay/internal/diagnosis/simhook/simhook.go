@@ -48,6 +48,8 @@ type Hooks struct {
 	Resolved func(waited, limit time.Duration)
 	// NoPresharedKeys turns the exchange of preshared keys off. Both sides then never replace a session at one instant.
 	NoPresharedKeys bool
+	// OneFlow is egress.Sender.OneFlow.
+	OneFlow bool
 	// Opened gets the inside of the mesh before anything of it runs.
 	Opened func(Inside)
 }
