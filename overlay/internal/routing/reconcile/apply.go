@@ -30,6 +30,7 @@ const slowPass = time.Second
 // PolicyChanged schedules an urgent pass, after which the gateway publishes its policy and its signer lists.
 func (c *Reconciler) PolicyChanged() {
 	c.unpublished.Store(true)
+	time.AfterFunc(slowPass, c.publishNewPolicy) // also an earlier pass that still runs delays the rules
 	c.Trigger()
 	c.Expedite()
 }
@@ -45,7 +46,6 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	if c.unpublished.Swap(false) {
 		defer c.cfg.Publisher.Trigger()
 	}
-	defer time.AfterFunc(slowPass, c.publishNewPolicy).Stop()
 	for {
 		if err := c.applyOnce(ctx); !errors.Is(err, errRulesChanged) {
 			return err

@@ -329,9 +329,12 @@ func TestPolicyIsPublishedWhileASlowPassInstallsIt(t *testing.T) {
 		f.mustApply(t)
 		time.Sleep(time.Minute) // virtual
 
-		signed := trust.Policy{Delegation: f.CA.Delegation, Time: time.Now(), By: "gw-two", Text: "deny from any to any"}
-		if err := f.Registry.OfferPolicy(statetest.Must(signed.Sign(f.Self.Mesh, f.CA.Issuing))); err != nil {
-			t.Fatal(err)
+		offer := func(text string) {
+			signed := trust.Policy{Delegation: f.CA.Delegation, Time: time.Now(), By: "gw-two", Text: text}
+			if err := f.Registry.OfferPolicy(statetest.Must(signed.Sign(f.Self.Mesh, f.CA.Issuing))); err != nil {
+				t.Fatal(err)
+			}
+			f.c.PolicyChanged()
 		}
 		wantRecord := func(when string, inForce bool) {
 			r := publisher.Own()
@@ -339,13 +342,21 @@ func TestPolicyIsPublishedWhileASlowPassInstallsIt(t *testing.T) {
 				t.Errorf("%s: the record has the policy %v and the capabilities %b", when, r.Policy, r.Capabilities)
 			}
 		}
+		const slow = slowPass + slowPass/4 // virtual, and between two checks of the publisher
+		offer("deny from any to any")
 		f.host.installed = func(router.State) {
-			time.Sleep(slowPass + slowPass/2) // virtual, and between two checks of the publisher
+			f.host.installed = func(router.State) {}
+			time.Sleep(slow)
 			wantRecord("during the pass", false)
+			time.Sleep(time.Minute) // virtual; the publisher has ended its checks
+			offer("deny from any to any tcp")
+			time.Sleep(slow)
+			wantRecord("after a second policy during the pass", false)
 		}
 		f.mustApply(t)
+		f.mustApply(t)
 		time.Sleep(time.Second)
-		wantRecord("after the pass", true)
+		wantRecord("after the passes", true)
 	})
 }
 
