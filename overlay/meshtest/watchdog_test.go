@@ -5,6 +5,8 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"runtime"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -68,7 +70,8 @@ func TestEveryFailureNamesItsCauseAndItsSeed(t *testing.T) {
 			}
 			t.Parallel()
 			cmd := exec.CommandContext(testwait.Context(t), os.Args[0], "-test.run=^"+t.Name()+"$")
-			cmd.Env = append(os.Environ(), inside+"=1", seedVariable+"=42")
+			// The race detector can crash in a bubble with two CPUs, so the child process keeps the limit of -cpu.
+			cmd.Env = append(os.Environ(), inside+"=1", seedVariable+"=42", "GOMAXPROCS="+strconv.Itoa(runtime.GOMAXPROCS(0)))
 			out, err := cmd.CombinedOutput()
 			for _, want := range append(row.says, "MESHTEST_SEED=42") {
 				if err == nil || !strings.Contains(string(out), want) {
