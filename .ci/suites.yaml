@@ -487,6 +487,14 @@ suites:
       go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' \
         ./kubeinit/internal/operations/cluster ./kubeinit/internal/command
 
+  - name: ciphers
+    tier: heavy
+    help: each implementation of ChaCha20-Poly1305 against x/crypto, on x86 and ARMv7 CPUs under qemu-user; a minute
+    about: overlay/internal/datapath/chachapoly
+    needs: qemu-arm-static
+    run: go test -tags 'integration qemu' -count=1 -v -run OnEmulatedCPUs ./overlay/internal/datapath/chachapoly
+    shard: 2
+
   - name: e2e-routers
     tier: heavy
     help: the image with podman as on VyOS, and each Linux architecture under qemu-user (ARCHES=mips); root, amd64, minutes

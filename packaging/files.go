@@ -131,6 +131,32 @@ func (r *release) notices(prog program, p platform) ([]byte, error) {
 		if b.Len() == before {
 			return nil, fmt.Errorf("%s has no licence file in %s", module, dir)
 		}
+		if module == cipherModule && p.arch == "arm" {
+			text, err := leadingComment(filepath.Join(dir, cryptogamsFile))
+			if err != nil {
+				return nil, err
+			}
+			fmt.Fprintf(&b, "\n==== %s: %s\n\n%s\n", module, cryptogamsFile, text)
+		}
 	}
 	return b.Bytes(), nil
+}
+
+// The cipher for ARMv7 derives from CRYPTOGAMS, whose licence must accompany a binary and is in no licence file.
+const (
+	cipherModule   = "github.com/tailscale/wireguard-go"
+	cryptogamsFile = "tsasm/arm/chacha20/chacha20_arm.s"
+)
+
+// leadingComment returns the licence with which a source file begins.
+func leadingComment(path string) (string, error) {
+	source, err := os.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	comment, _, _ := strings.Cut(string(source), "\n\n")
+	if !strings.Contains(comment, "Copyright") {
+		return "", fmt.Errorf("%s does not begin with a licence", path)
+	}
+	return comment, nil
 }

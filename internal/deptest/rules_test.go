@@ -73,9 +73,12 @@ var rules = []rule{
 		scope: []string{"overlay/meshnet/..."}, local: true, allow: []string{"overlay", "overlay/meshnet/..."},
 	},
 	{
-		name:  "openvpn uses sockets and TUN interfaces only, nothing of the mesh",
+		name:  "openvpn uses sockets, TUN interfaces and the cipher only, nothing of the mesh",
 		scope: []string{"overlay/openvpn/..."}, except: testSupport, local: true,
-		allow: []string{"overlay/openvpn/...", "internal/sleep", "overlay/internal/datapath/udp", "overlay/internal/datapath/tunif", "internal/atomicfile"},
+		allow: []string{
+			"overlay/openvpn/...", "internal/sleep", "internal/atomicfile",
+			"overlay/internal/datapath/udp", "overlay/internal/datapath/tunif", "overlay/internal/datapath/chachapoly",
+		},
 	},
 	{
 		name:  "udp and tunif import only offload, codel, nonblock and memlimit from this module",

@@ -14,7 +14,8 @@ import (
 	"strings"
 
 	"golang.org/x/crypto/blowfish" //nolint:staticcheck // deprecated as a cipher, not as a package: old routers have no other
-	"golang.org/x/crypto/chacha20poly1305"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/chachapoly"
 )
 
 // Cipher names a data channel cipher as OpenVPN spells it. The zero value selects the default of the
@@ -163,7 +164,7 @@ func (s cipherSpec) newAEAD(key []byte) (cipher.AEAD, error) {
 		}
 		return cipher.NewGCM(block)
 	case CipherChaCha20Poly1305:
-		return chacha20poly1305.New(key)
+		return chachapoly.New(key)
 	}
 	return nil, fmt.Errorf("%s is not an AEAD cipher", s.name)
 }

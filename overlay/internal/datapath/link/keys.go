@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/crypto/chacha20poly1305"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/chachapoly"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
@@ -171,11 +172,11 @@ func (p *pairKeys) gossip(own, peer trust.BootID) (*gossipKeys, error) {
 	const label = "planetmesh/1/gossip\x00"
 	var g gossipKeys
 	var err error
-	g.sendID, g.send, err = p.direction(label, chacha20poly1305.New, p.own[:], p.peer[:], own[:], peer[:])
+	g.sendID, g.send, err = p.direction(label, chachapoly.New, p.own[:], p.peer[:], own[:], peer[:])
 	if err != nil {
 		return nil, err
 	}
-	g.receiveID, g.receive, err = p.direction(label, chacha20poly1305.New, p.peer[:], p.own[:], peer[:], own[:])
+	g.receiveID, g.receive, err = p.direction(label, chachapoly.New, p.peer[:], p.own[:], peer[:], own[:])
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 	"golang.zx2c4.com/wireguard/device"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/chachapoly"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
@@ -72,7 +73,7 @@ func openField(own *ecdh.PrivateKey, chain *[blake2s.Size]byte, h [blake2s.Size]
 	}
 	keys := derive(*chain, shared)
 	*chain = keys[0]
-	aead, err := chacha20poly1305.New(keys[1][:])
+	aead, err := chachapoly.New(keys[1][:])
 	if err != nil {
 		return nil, false
 	}

@@ -8,6 +8,8 @@ import (
 	"golang.org/x/crypto/blake2s"
 	"golang.org/x/crypto/chacha20poly1305"
 	"golang.org/x/crypto/curve25519"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/chachapoly"
 )
 
 // These strings are mixed into handshakes (paper, section 5.4).
@@ -115,7 +117,7 @@ func newHash() hash.Hash {
 }
 
 func newAEAD(key *Key) aead {
-	a, err := chacha20poly1305.New(key[:])
+	a, err := chachapoly.New(key[:])
 	if err != nil {
 		panic(err) // fails only for a key of the wrong length
 	}

@@ -1,0 +1,5 @@
+//go:build !(amd64 || arm.6) || purego
+
+package chachapoly
+
+func tailscale() (_ choice, available bool) { return choice{}, false }

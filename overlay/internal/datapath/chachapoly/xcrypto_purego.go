@@ -1,0 +1,5 @@
+//go:build purego
+
+package chachapoly
+
+func detectXCrypto() Implementation { return Generic }
