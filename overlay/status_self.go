@@ -5,8 +5,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/chachapoly"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
 // SelfStatus describes this gateway.
@@ -56,6 +58,9 @@ type SelfStatus struct {
 	// Domains are the DNS domains that this gateway is granted.
 	Domains []string `json:"domains,omitempty"`
 
+	// Cipher names the code that computes ChaCha20-Poly1305 for WireGuard: avx2, ssse3, neon, vector, scalar or generic.
+	// It is missing if this process encrypts no packets, as with DatapathKernel.
+	Cipher string `json:"cipher,omitempty"`
 	// OffloadsOff names the offloads that Config.Offload or the kernel version has turned off.
 	OffloadsOff []string `json:"offloadsOff,omitempty"`
 
@@ -178,6 +183,7 @@ func (m *Mesh) Self() SelfStatus {
 		DNSServers:    m.DNS().servers(),
 		Leaf:          c.Leaf,
 		Metered:       m.cfg.Metered,
+		Cipher:        string(m.cipher()),
 	}
 	m.addExitAndSNAT(&s)
 	for _, id := range m.leaves.Homes() {
@@ -202,6 +208,17 @@ func (m *Mesh) Self() SelfStatus {
 	s.PortMapping = m.portMappingStatus()
 	s.Relaying = m.relayStatuses()
 	return s
+}
+
+// cipher returns the implementation of ChaCha20-Poly1305 in the device, or "" if the device is not in this process.
+func (m *Mesh) cipher() chachapoly.Implementation {
+	switch {
+	case m.cfg.Device == DeviceNone, m.datapath.Kind == router.DatapathKernel:
+		return ""
+	case m.cfg.Datapath == DatapathWireGuardGo:
+		return chachapoly.OfXCrypto()
+	}
+	return chachapoly.Fastest()
 }
 
 // addExitAndSNAT fills in the exit node and the masqueraded prefixes of the last applied state.

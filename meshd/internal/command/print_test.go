@@ -50,6 +50,7 @@ func newStatusOfMany() ctl.Status {
 		Mesh:    overlay.MeshStatus{Name: "planet", ID: strings.Repeat("0123456789abcdef", 4)},
 		Self: overlay.SelfStatus{
 			Gateway: "gw-10", Site: "10", Overlay: netip.MustParseAddr("fd12::1"), Interface: "pm0", Port: 17946, MTU: 1420,
+			Cipher:    "avx2",
 			Endpoints: []netip.AddrPort{netip.MustParseAddrPort("10.4.0.90:17946"), netip.MustParseAddrPort("[2001:db8::90]:17946")},
 			Routes: []overlay.Route{
 				{Prefix: netip.MustParsePrefix("192.168.10.0/24")},

@@ -124,6 +124,9 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if self.Datapath != "" {
 		field("data path", fmt.Sprintf("%s (%s)", self.Datapath, self.DatapathWhy))
 	}
+	if self.Cipher != "" {
+		field("cipher", fmt.Sprintf("ChaCha20-Poly1305 (%s)", self.Cipher))
+	}
 	field("queue", queueLine(s.Status))
 	if len(self.OffloadsOff) > 0 {
 		field("offloads", "off: "+strings.Join(self.OffloadsOff, ", "))

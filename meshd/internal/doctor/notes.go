@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -11,7 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// notes returns what meshd status shows in its fields and not as a warning: NAT, indirect paths, path MTUs and issuers.
+// notes returns what meshd status shows in its fields and not as a warning: NAT, indirect paths, path MTUs, issuers and
+// the cipher.
 func notes(s ctl.Status) (found []overlay.Finding) {
 	if s.Self.Excluded != "" {
 		return nil
@@ -48,7 +50,7 @@ func notes(s ctl.Status) (found []overlay.Finding) {
 			"this gateway keeps the defaults of 0.4.0 for exits, attached routers, DNS and imports")
 	}
 	_, relays := ofRelays(s)
-	return slices.Concat(found, ofIssuers(s), relays)
+	return slices.Concat(found, ofIssuers(s), relays, ofCipher(s.Self, runtime.GOARCH))
 }
 
 // up returns the peers that answer and fit.

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path/filepath"
@@ -10,13 +11,16 @@ import (
 
 // emulators has the command of qemu-user for each GOARCH, with a CPU that routers have.
 var emulators = map[string]string{
-	"amd64":   "qemu-x86_64-static",
+	"amd64":   "qemu-x86_64-static -cpu Westmere",
 	"arm":     "qemu-arm-static -cpu cortex-a7",
 	"arm64":   "qemu-aarch64-static -cpu cortex-a53",
 	"mips":    "qemu-mips-static -cpu 24Kc",
 	"mipsle":  "qemu-mipsel-static -cpu 24Kc",
 	"riscv64": "qemu-riscv64-static",
 }
+
+// vectorCiphers has the cipher that the status must name on those CPUs that have vector code.
+var vectorCiphers = map[string]string{"amd64": "ssse3", "arm": "neon", "arm64": "neon"}
 
 // testArchitecture joins and forwards with the program of an OpenWrt package. qemu-user has no NETLINK_NETFILTER, so
 // the gateway runs without nftables.
@@ -54,6 +58,13 @@ func (l *lab) testArchitecture(ctx context.Context, arch string) error {
 	}
 	if err := l.transfer(ctx, "hq", "branch"); err != nil {
 		return err
+	}
+	status, err := l.Status(ctx, router)
+	if err != nil {
+		return err
+	}
+	if want := cmp.Or(vectorCiphers[arch], "generic"); status.Self.Cipher != want {
+		return fmt.Errorf("the cipher is %q, want %q", status.Self.Cipher, want)
 	}
 	return l.Show(ctx, l.out, router, "status")
 }

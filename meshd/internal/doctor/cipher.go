@@ -1,0 +1,43 @@
+package doctor
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// slowCiphers says what each slow value of SelfStatus.Cipher lacks.
+var slowCiphers = map[string]string{
+	"ssse3":   "AVX2",
+	"scalar":  "NEON",
+	"generic": "vector instructions",
+}
+
+// ofCipher notes a slow implementation of ChaCha20-Poly1305. arch is the GOARCH of meshd.
+func ofCipher(self overlay.SelfStatus, arch string) []overlay.Finding {
+	lacking, slow := slowCiphers[self.Cipher]
+	if !slow {
+		return nil
+	}
+	var remedies []string
+	if arch == "amd64" {
+		remedies = append(remedies, "give a virtual machine the CPU type host or x86-64-v3")
+	}
+	userspaceHasAssembly := arch == "amd64" || arch == "arm"
+	if self.Datapath == overlay.DatapathWireGuardGo && userspaceHasAssembly {
+		remedies = append(remedies, `set "datapath: userspace"`)
+	}
+	if hasTUN := self.Datapath != ""; hasTUN {
+		remedies = append(remedies, `set "datapath: kernel"`)
+	}
+	if len(remedies) == 0 {
+		remedies = append(remedies, "use a machine with AVX2 or NEON")
+	}
+	return []overlay.Finding{{
+		Check: "slow-cipher",
+		Note:  true,
+		Cause: fmt.Sprintf("ChaCha20-Poly1305 runs without %s here (%s), so traffic needs more CPU time", lacking, self.Cipher),
+		Fix:   "if the CPU limits the throughput, " + strings.Join(remedies, ", or "),
+	}}
+}
