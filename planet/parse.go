@@ -13,6 +13,7 @@ import (
 	"unicode"
 
 	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // Version is that of the files that are read and written.
@@ -285,7 +286,7 @@ func (r *reader) change() error {
 }
 
 func moment(key, value string) (time.Duration, error) {
-	d, err := time.ParseDuration(value)
+	d, err := textfmt.ParseDuration(value)
 	if err != nil || d < 0 {
 		return 0, fmt.Errorf("%s %.40q: want a time since the beginning, such as 90s or 1h30m", key, value)
 	}

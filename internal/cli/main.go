@@ -42,7 +42,7 @@ func (s Std) Getenv(name string) string {
 // cancelled and the command gave that back, the error line says what cancelled it. Commands may ignore errors of writing
 // to std.Out: the first one makes a command that was done a failed one.
 //
-// Every duration flag takes days, see ParseDuration.
+// Every duration flag takes days, see textfmt.ParseDuration. The flags --out and --output are the same flag.
 //
 // Main changes root (streams, error handling, wrapped run functions and flags), so root is used once. Commands find the
 // Std again with StdOf.
@@ -115,6 +115,7 @@ func (o *output) failure() error {
 func execute(ctx context.Context, root *cobra.Command) error {
 	requireSubcommand(root)
 	acceptDays(root)
+	acceptOutAndOutput(root)
 	root.SetUsageFunc(withoutBareGroups(root.UsageFunc()))
 	own := false
 	watchHooks(root, &own)
@@ -182,6 +183,7 @@ func requireSubcommand(cmd *cobra.Command) {
 }
 
 func usageError(cmd *cobra.Command, err error) error {
+	err = nameFlags(nameArguments(cmd, err))
 	err = Usage(Hint(err, cmd.CommandPath()+" --help"))
 	if word, ok := unknownWord(err); ok {
 		for _, path := range slices.Backward(suggestions(cmd, word)) { // the outermost hint is printed first

@@ -85,8 +85,8 @@ func TestMainMapsOutcomesToExitCodesAndLines(t *testing.T) {
 			"bad flag value", "ticket --site x --ttl soon", ExitUsage, "",
 			"error: invalid argument \"soon\" for \"--ttl\" flag: want a duration such as 90d, 1d12h or 30m\nhint: meshd ticket --help\n",
 		},
-		{"required flag", "ticket", ExitUsage, "", "error: required flag(s) \"site\" not set\nhint: meshd ticket --help\n"},
-		{"missing argument", "check", ExitUsage, "", "error: accepts 1 arg(s), received 0\nhint: meshd check --help\n"},
+		{"required flag", "ticket", ExitUsage, "", "error: missing --site\nhint: meshd ticket --help\n"},
+		{"missing argument", "check", ExitUsage, "", "error: missing FILE; usage: meshd check FILE\nhint: meshd check --help\n"},
 		{
 			"misspelt command", "tikcet", ExitUsage, "",
 			"error: unknown command \"tikcet\" for \"meshd\"\nhint: meshd ticket\nhint: meshd --help\n",

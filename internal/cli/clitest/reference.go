@@ -44,7 +44,8 @@ func reference(root *cobra.Command) string {
 	writeDescription(&b, root)
 	writeFlags(&b, "Flag", localFlags(root))
 	common := commonFlags(root)
-	fmt.Fprintf(&b, "`%s COMMAND --help` has examples, and says which of these common flags the command takes.\n\n", root.Name())
+	fmt.Fprintf(&b, "`%s COMMAND --help` says which of these common flags the command takes. "+
+		"The help has an example if a guide uses the command. `--out` and `--output` are the same flag.\n\n", root.Name())
 	writeFlags(&b, "Common flag", common)
 	b.WriteString("| Group | Commands |\n|---|---|\n")
 	var ordered []*cobra.Command

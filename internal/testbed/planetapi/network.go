@@ -179,7 +179,7 @@ func linesToFields(message string, fields []string) string {
 }
 
 func (n *Network) addPartition(p Partition) error {
-	at, err := time.ParseDuration(cmp.Or(p.At, "0s"))
+	at, err := textfmt.ParseDuration(cmp.Or(p.At, "0s"))
 	if err != nil || at < 0 || at >= forever || n.Ended(at) {
 		return fmt.Errorf("at: %.40q: want a time since the beginning and before the end, such as 90s", p.At)
 	}
@@ -188,7 +188,7 @@ func (n *Network) addPartition(p Partition) error {
 		return fmt.Errorf("direction: %.40q: want %s or %s, or no such key for both", p.Direction, Ingress, Egress)
 	}
 	if p.For != "" {
-		length, err := time.ParseDuration(p.For)
+		length, err := textfmt.ParseDuration(p.For)
 		if err != nil || length <= 0 || length >= forever {
 			return fmt.Errorf("for: %.40q: want a duration, such as 30s", p.For)
 		}

@@ -35,7 +35,9 @@ func newExec() *cobra.Command {
 		Use:   "exec POD [-- COMMAND...]",
 		Short: "Run a shell or a command in a pod of a running experiment",
 		Long:  "Run a command in a pod, by default sh, and exit with its exit code. The command gets a terminal if you have one.",
-		Args:  cobra.MinimumNArgs(1),
+		Example: `  kubectl planet exec raft-0
+  kubectl planet exec raft-0 -- cat /planet/peers`,
+		Args: cobra.MinimumNArgs(1),
 	}
 	addContainerFlag(cmd, &r)
 	return onExperiment(cmd, false, func(e live.Experiment, args []string) (err error) {
@@ -59,7 +61,10 @@ func newExec() *cobra.Command {
 
 func newLogs() *cobra.Command {
 	r := live.Request{Operation: live.Logs}
-	cmd := &cobra.Command{Use: "logs POD", Short: "Print the output of a pod of a running experiment", Args: cobra.ExactArgs(1)}
+	cmd := &cobra.Command{
+		Use: "logs POD", Short: "Print the output of a pod of a running experiment", Args: cobra.ExactArgs(1),
+		Example: "  kubectl planet logs raft-0 --follow",
+	}
 	addContainerFlag(cmd, &r)
 	cmd.Flags().BoolVarP(&r.Follow, "follow", "f", false, "go on printing until the run ends")
 	return onExperiment(cmd, false, func(e live.Experiment, args []string) error {
@@ -71,10 +76,11 @@ func newLogs() *cobra.Command {
 
 func newForward() *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "forward POD [LOCAL:]PORT",
-		Short: "Forward a TCP port of 127.0.0.1 to a pod of a running experiment",
-		Long:  "Forward a TCP port of 127.0.0.1 to a pod, without any emulated delay, until Ctrl-C. The LOCAL port 0 is any free port.",
-		Args:  cobra.ExactArgs(2),
+		Use:     "forward POD [LOCAL:]PORT",
+		Short:   "Forward a TCP port of 127.0.0.1 to a pod of a running experiment",
+		Long:    "Forward a TCP port of 127.0.0.1 to a pod, without any emulated delay, until Ctrl-C. The LOCAL port 0 is any free port.",
+		Example: "  kubectl planet forward raft-0 8080:8000",
+		Args:    cobra.ExactArgs(2),
 	}
 	return onExperiment(cmd, false, func(e live.Experiment, args []string) error {
 		first, second, _ := strings.Cut(args[1], ":")

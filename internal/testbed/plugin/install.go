@@ -47,7 +47,8 @@ func newInstall(c *connection) *cobra.Command {
 		Long: `Install or upgrade the Planet resource, its controller, and an agent on every node. Then measure an emulated delay
 between two pods, directly and through a Service, and delete these pods.
 This needs a cluster administrator. A cluster whose inventory enables the test bed gets them from kubeinit instead.`,
-		Args: cobra.NoArgs,
+		Example: "  kubectl planet install --image localhost/planet-agent:1",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(strings.Fields(image)) != 1 {
 				return cli.Usage(cli.Hint(errors.New("--image: want the name of the planet-agent image, which every node has or can pull"), getAgent))
@@ -92,7 +93,9 @@ func newUninstall(c *connection) *cobra.Command {
 		Use:   "uninstall",
 		Short: "Remove what install made, and all Planets",
 		Long:  "List what install made and the Planets of all namespaces, and delete them with --yes. Pods go on with the real network.",
-		Args:  cobra.NoArgs,
+		Example: `  kubectl planet uninstall          # lists the objects
+  kubectl planet uninstall --yes    # deletes the objects`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			client, progress, err := c.openSystem(cmd)
 			if err != nil {

@@ -4,6 +4,10 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli/clitest"
 )
 
 func TestExperimentsOfTheManualAreValid(t *testing.T) {
@@ -25,4 +29,8 @@ func TestExperimentsOfTheManualAreValid(t *testing.T) {
 			t.Errorf("%s has no experiment", page)
 		}
 	}
+}
+
+func TestCommandsOfTheGuidesHaveExamples(t *testing.T) {
+	clitest.Examples(t, func() *cobra.Command { return newRoot(nil) }, "planet", "../../..")
 }

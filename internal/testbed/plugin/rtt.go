@@ -34,7 +34,8 @@ func newRTT(c *connection) *cobra.Command {
 The tolerance is 1 ms or 2 %, whichever is more, plus the link's jitter. Exit code 3 means that a pair is outside it.
 
 It uses the pods that run "planet-agent echo", as those of kubectl planet run do. For other Planets, use --probe-pods.`,
-		Args: cobra.ExactArgs(1),
+		Example: "  kubectl planet rtt world --probe-pods",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if count < 3 || count > 1000 {
 				return cli.Usage(errors.New("--count: want 3 to 1000"))

@@ -327,10 +327,11 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 
 func newClean(c *connection) *cobra.Command {
 	return &cobra.Command{
-		Use:   "clean DIRECTORY",
-		Short: "Delete the objects that a killed run left in the cluster",
-		Long:  "Delete the objects that carry the label of the experiment whose results are in DIRECTORY. The results stay.",
-		Args:  cobra.ExactArgs(1),
+		Use:     "clean DIRECTORY",
+		Short:   "Delete the objects that a killed run left in the cluster",
+		Long:    "Delete the objects that carry the label of the experiment whose results are in DIRECTORY. The results stay.",
+		Example: "  kubectl planet clean hello-results",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d, err := results.Open(args[0])
 			if err != nil {

@@ -144,7 +144,10 @@ func up(cmd *cobra.Command, file string, f runFlags) (err error) {
 }
 
 func newDown() *cobra.Command {
-	cmd := &cobra.Command{Use: "down", Short: "End an experiment that up has started", Args: cobra.NoArgs}
+	cmd := &cobra.Command{
+		Use: "down", Short: "End an experiment that up has started", Args: cobra.NoArgs,
+		Example: "  kubectl planet down",
+	}
 	return onExperiment(cmd, true, func(e live.Experiment, _ []string) error {
 		if _, err := e.Call(cmd.Context(), live.Request{Operation: live.Down}); err != nil || cmd.Context().Err() != nil {
 			return errors.Join(err, context.Cause(cmd.Context()))

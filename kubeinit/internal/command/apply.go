@@ -9,9 +9,10 @@ import (
 func newPlan() *cobra.Command {
 	var p cluster.Plan
 	cmd := &cobra.Command{
-		Use:   "plan [-f FILE] [-o PLAN]",
-		Short: "Show what apply would change",
-		Args:  cobra.NoArgs,
+		Use:     "plan [-f FILE] [-o PLAN]",
+		Short:   "Show what apply would change",
+		Example: "  kubeinit plan -f cluster.yaml -o change.plan",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return p.Run(cmd.Context(), console(cmd))
 		},
@@ -35,6 +36,9 @@ resumes an interrupted run, and changes nothing that already matches the invento
 that step is rolled back on that host only. It never resets a host that has joined the cluster. If kubeadm was
 interrupted on a host and left it half installed, the plan says DESTRUCTIVE and needs --allow-reset. A first
 control plane that has only an unused CA keeps that CA and needs no reset.`,
+		Example: `  kubeinit apply
+  kubeinit apply -f cluster.yaml --plan change.plan
+  kubeinit apply -f cluster.yaml --limit worker7,lagos`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.Run(cmd.Context(), console(cmd)) },
 	}

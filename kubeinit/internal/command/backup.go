@@ -33,7 +33,8 @@ API server or etcd quorum. kubeinit restore rebuilds the control plane from it.
 The file is encrypted to the inventory's backup.recipients and to this workstation's key or --identity, or only to
 --recipient. A first backup without any key generates a key, with a warning. Keep a copy of that key away from this
 workstation: no backup can be read without it. The last seven backups in the file stay as FILE.previous-N.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit backup -f cluster.yaml --out cluster.age",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return b.Run(cmd.Context(), console(cmd))
 		},

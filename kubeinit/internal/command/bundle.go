@@ -47,8 +47,9 @@ credentials of docker login. --pull-image pulls others. Failed downloads are ret
 for a minute. --image adds archives from "ctr images export" or "docker save".
 Images that kubeadm needs and no archive has are listed at the end. Debian packages, such as runc and its
 dependencies, are installed on nodes that have no version of them.`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return createBundle(cmd, &c, caFile) },
+		Example: "  kubeinit bundle create --version 1.37.2 --out cluster.bundle --pull --binaries ./bin",
+		Args:    cobra.NoArgs,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return createBundle(cmd, &c, caFile) },
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&c.Version, "version", "", "Kubernetes `VERSION`, including the patch level")

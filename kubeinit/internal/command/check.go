@@ -28,6 +28,8 @@ unreachable host is a finding; the other hosts are still checked.
 Exit code 3 means that at least one finding is an error.
 
 With --firewall it contacts no host, and prints the firewall rules that the cluster needs.`,
+		Example: `  kubeinit check -f cluster.yaml
+  kubeinit check -f cluster.yaml --firewall ufw`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			std := cli.StdOf(cmd)

@@ -10,3 +10,7 @@ import (
 func TestCommandReferenceIsCurrent(t *testing.T) {
 	clitest.Reference(t, newRoot(), "../../../docs/reference/kubeinit-commands.md", golden.Updating())
 }
+
+func TestCommandsOfTheGuidesHaveExamples(t *testing.T) {
+	clitest.Examples(t, newRoot, "kubeinit", "../../..")
+}

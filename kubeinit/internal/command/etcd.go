@@ -28,7 +28,8 @@ file holds every Secret of the cluster, but not the files in /etc/kubernetes: CA
 keys; kubeinit backup saves those too. The output line works with sha256sum -c. After quorum loss, the most recent
 remaining member is copied. kubeinit etcd restore restores the file. The last seven snapshots in the file stay as
 FILE.previous-N.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit etcd snapshot -f cluster.yaml --out now.db",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.SaveSnapshot(cmd.Context(), console(cmd), file, out, func(s etcd.Snapshot) {
 				fmt.Fprintf(cmd.OutOrStdout(), "%s  %s\n", s.SHA256, out)

@@ -39,7 +39,7 @@ func TestArgumentsAreCheckedBeforeLogin(t *testing.T) {
 		{newKubeconfig, nil, "file"},
 		{newKubeconfig, []string{"-f", file, "--ttl", "1m"}, "10m"},
 		{newKubeconfig, []string{"-f", file, "--server", "https://x"}, "https://x"},
-		{newInit, nil, "at least 1"},
+		{newInit, nil, "missing [USER@]ADDRESS"},
 		{newInit, []string{"-f", file, "192.0.2.1"}, "exists already"},
 		{newInit, []string{"192.0.2.1", "a b"}, "want [USER@]ADDRESS[:PORT]"},
 		{newInit, []string{"192.0.2.1", "admin@192.0.2.1:22"}, "named twice"},

@@ -83,7 +83,8 @@ func newInviteList() *cobra.Command {
 		Short: "List invitations and lent nodes",
 		Long: `List shows each invitation until its node leaves or it is revoked. Its state is open, joined, expired, or used:
 redeemed, but without a Node.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit invite list -f cluster.yaml",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.ListInvitations(cmd.Context(), console(cmd), file, func(records []lent.Record) error {
 				all := []listedInvitation{}
@@ -119,7 +120,8 @@ func newInviteRevoke() *cobra.Command {
 		Long: `Revoke invalidates the invitation and frees its name and pod range. If the server has joined, its pods are
 deleted, its Node is removed, and its kubelet can neither register again nor renew its certificate. The server itself
 is not changed: its owner runs kubeinit node leave.`,
-		Args: cobra.ExactArgs(1),
+		Example: "  kubeinit invite revoke node04 -f cluster.yaml",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return cluster.RevokeInvitation(cmd.Context(), console(cmd), a, args[0])
 		},

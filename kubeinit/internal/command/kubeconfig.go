@@ -24,7 +24,8 @@ the group kubeadm:cluster-admins.
 
 With --server the kubeconfig names an API address other than the endpoint. That address must be in the API server's
 certificate: see externalNames in the inventory.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit kubeconfig --server 203.0.113.10 --out admin.conf",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			merged, err := cluster.IssueKubeconfig(cmd.Context(), console(cmd), file, out, o)
 			if err == nil && merged != "" {

@@ -80,7 +80,8 @@ func newNodeLimit() *cobra.Command {
 		Short: "Show or change the CPU and memory that this server lends",
 		Long: `Limit changes the limits and restarts the kubelet. Pods that no longer fit are stopped. Without flags it checks
 that the limits are in effect, and prints them.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit node limit --cpu 2 --memory 4Gi",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.Limit(cmd.Context(), console(cmd))
 		},
@@ -99,7 +100,8 @@ func newNodeUpgrade() *cobra.Command {
 		Long: `Upgrade reads the cluster's current configuration, shows what differs on this server and asks. For a new version
 of Kubernetes it first deletes the node's pods and replaces the kubelet. It also installs this kubeinit and the
 programs beside it, adds the routes to new sites, and repairs what was changed by hand.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit node upgrade --dry-run",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.Upgrade(cmd.Context(), console(cmd), server)
 		},
@@ -120,7 +122,8 @@ func newNodeLeave() *cobra.Command {
 		Short: "Remove this server from its cluster, and roll back all changes",
 		Long: `Leave stops the node's pods, removes the node from the cluster and the mesh, and restores this server from its
 journal. It needs no action by the operator. Repeat the command to resume an interrupted run.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit node leave --dry-run",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.Leave(cmd.Context(), console(cmd), offline)
 		},

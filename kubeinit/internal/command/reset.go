@@ -19,6 +19,8 @@ cluster. At a terminal, reset asks first. Without a terminal, only the destructi
 
 With --dead the hosts are not contacted: a working control plane removes their Node and
 their etcd member. It refuses a host whose etcd member or kubelet still runs.`,
+		Example: `  kubeinit reset -f cluster.yaml worker3 --dry-run
+  kubeinit reset -f cluster.yaml cp1 --dead`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.Hosts = args
 			return r.Run(cmd.Context(), console(cmd))

@@ -23,8 +23,9 @@ After quorum loss the remaining members still have their data, and snapshot can 
 Control planes named by --dead leave the cluster. If two of them start again with their old data, they revive the
 old etcd cluster. Reinstall them, or start them one at a time, each followed by kubeinit reset HOST with the others
 left out of the inventory; apply then joins them again.`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return r.FromSnapshot(cmd.Context(), console(cmd)) },
+		Example: "  kubeinit etcd restore -f cluster.yaml --from now.db --dead master02,master03",
+		Args:    cobra.NoArgs,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return r.FromSnapshot(cmd.Context(), console(cmd)) },
 	}
 	addRestoreFlags(cmd, &r, "`SNAPSHOT` written by kubeinit etcd snapshot or etcdctl snapshot save")
 	addNoBackup(cmd, &r.Consent)
@@ -62,8 +63,9 @@ Workers reconnect without a reset, and their pods keep running. Workers that are
 
 If control planes are left, restore replaces their etcd data and encryption keys, as etcd restore does with a
 snapshot; see there for --dead.`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return r.FromBackup(cmd.Context(), console(cmd), identity) },
+		Example: "  kubeinit restore -f cluster.yaml --from cluster.age --identity backup.key",
+		Args:    cobra.NoArgs,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return r.FromBackup(cmd.Context(), console(cmd), identity) },
 	}
 	addRestoreFlags(cmd, &r, "`BACKUP` written by kubeinit backup")
 	addIdentity(cmd, &identity)

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/internal/version"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 )
@@ -33,7 +33,7 @@ func readWait(cmd *cobra.Command, _ []string) error {
 	if text == "" {
 		return nil
 	}
-	timeout, err := time.ParseDuration(text)
+	timeout, err := textfmt.ParseDuration(text)
 	if err != nil || timeout <= 0 {
 		return fmt.Errorf("KUBEINIT_WAIT=%s: want a positive duration, such as 20m", text)
 	}

@@ -29,7 +29,8 @@ func newStatus() *cobra.Command {
 		Long: `Status shows the nodes and the etcd members. It checks the control-plane components, etcd's alarms and size, all
 certificates, the backups, the services of the hosts, the gateways, the add-ons, the pod network and DNS, and prints
 each finding with a fix. It changes nothing. Errors give exit code 3; warnings do not.`,
-		Args: cobra.NoArgs,
+		Example: "  kubeinit status -f cluster.yaml",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.Status(cmd.Context(), console(cmd), file, ignore, func(s status.Cluster) error {
 				if asJSON {

@@ -93,7 +93,8 @@ func newTenantAdd() *cobra.Command {
 is limited to it. The cluster needs testbed: true in its inventory.
 
 After --ttl the kubeconfig expires and the tenant's pods are stopped. Its other objects stay until kubeinit tenant remove.`,
-		Args: cobra.ExactArgs(1),
+		Example: "  kubeinit tenant add alice -f cluster.yaml --cpu 2 --memory 1Gi --ttl 30d",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := checkGrantFlags(cmd, &g, args[0]); err != nil {
 				return err
@@ -118,7 +119,8 @@ func newTenantUpdate() *cobra.Command {
 
 With --ttl the tenant's lifetime ends that long from now, and a new kubeconfig is written. This also works after the
 tenant has expired. Earlier kubeconfigs end when they would have, or with the tenant.`,
-		Args: cobra.ExactArgs(1),
+		Example: "  kubeinit tenant update alice -f cluster.yaml --cpu 8 --ttl 90d",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := checkGrantFlags(cmd, &g, args[0]); err != nil {
 				return err
@@ -139,10 +141,11 @@ func newTenantList() *cobra.Command {
 		asJSON bool
 	)
 	cmd := &cobra.Command{
-		Use:   "list -f FILE",
-		Short: "Show tenants, their usage and their expiry",
-		Long:  "List shows each tenant's usage against its limits. It exits with 3 if there are tenants and a node does not isolate them.",
-		Args:  cobra.NoArgs,
+		Use:     "list -f FILE",
+		Short:   "Show tenants, their usage and their expiry",
+		Long:    "List shows each tenant's usage against its limits. It exits with 3 if there are tenants and a node does not isolate them.",
+		Example: "  kubeinit tenant list -f cluster.yaml",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.ListTenants(cmd.Context(), console(cmd), file, func(all []tenant.Status) error {
 				return printTenants(cmd.OutOrStdout(), all, asJSON)
@@ -180,10 +183,11 @@ func newTenantRemove() *cobra.Command {
 		yes  bool
 	)
 	cmd := &cobra.Command{
-		Use:   "remove NAME -f FILE [--yes]",
-		Short: "Revoke a tenant's access and delete its namespace",
-		Long:  "Remove shows what the tenant has, asks, revokes its kubeconfigs, and deletes its namespace with everything in it.",
-		Args:  cobra.ExactArgs(1),
+		Use:     "remove NAME -f FILE [--yes]",
+		Short:   "Revoke a tenant's access and delete its namespace",
+		Long:    "Remove shows what the tenant has, asks, revokes its kubeconfigs, and deletes its namespace with everything in it.",
+		Example: "  kubeinit tenant remove alice -f cluster.yaml",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return cluster.RemoveTenant(cmd.Context(), console(cmd), file, args[0], func(t tenant.Status) error {
 				count := func(resource string) string { return cmp.Or(t.Objects[resource], "?") }

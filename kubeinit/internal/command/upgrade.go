@@ -22,6 +22,8 @@ node, control planes first, is drained, gets the new kubelet, and is uncordoned 
 workload needs a second replica and a graceful shutdown.
 
 An interrupted upgrade resumes when it is run again. --dry-run shows what it would change.`,
+		Example: `  kubeinit upgrade -f cluster.yaml --dry-run
+  kubeinit upgrade -f cluster.yaml`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return u.Run(cmd.Context(), console(cmd)) },
 	}

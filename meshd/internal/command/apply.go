@@ -22,6 +22,8 @@ func newApply() *cobra.Command {
 and pool. It asks before it revokes anything or adds a signer. It refuses a file that lacks a change
 of another administrator. It fails if a running gateway refuses the rules, or enforces no ACL. A second run
 changes nothing.`,
+		Example: `  meshd apply organisation.yaml --confirm-within 5m
+  meshd apply organisation.yaml --as ci --yes`,
 	}, func(t *target, args []string) error { return applyFile(t, args[0], flags) }))
 	cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	return cmd

@@ -27,6 +27,7 @@ func newAuthority() *cobra.Command {
 	var p paths
 	export := changing(&p, &cobra.Command{
 		Use: "export FILE", Short: "Move the root CA key into a passphrase-encrypted file", Args: cobra.ExactArgs(1),
+		Example: "  meshd authority export /media/stick/root.age",
 	}, checkExport)
 	show := querying(&cobra.Command{
 		Use: "show", Short: "Show whether the root CA key is on this gateway, and list the organisations", Args: cobra.NoArgs,
@@ -36,11 +37,13 @@ func newAuthority() *cobra.Command {
 	}, printRootCA)
 	restore := &cobra.Command{
 		Use: "import FILE", Short: "Import the root CA key on this gateway", Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return explain(importAuthority(cmd, &p, args[0]), &p) },
+		Example: "  meshd authority import /media/stick/root.age",
+		RunE:    func(cmd *cobra.Command, args []string) error { return explain(importAuthority(cmd, &p, args[0]), &p) },
 	}
 	p.addRun(restore)
 	draw := &cobra.Command{
 		Use: "new FILE", Short: "Generate one key of a multi-party root CA, for init --authority", Args: cobra.ExactArgs(1),
+		Example: "  meshd authority new ours.age",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := checkNewFile(args[0]); err != nil {
 				return err

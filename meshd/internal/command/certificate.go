@@ -29,6 +29,7 @@ func newCertificate() *cobra.Command {
 	}
 	cmd.AddCommand(newRequest(), newSign(), newInstall(), withJSON(&cobra.Command{
 		Use: "show FILE", Short: "Show a signing request and its signatures", Args: cobra.ExactArgs(1),
+		Example: "  meshd certificate show request",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			_, err := showRequest(cmd, args[0])
 			return err
@@ -82,6 +83,7 @@ func newSign() *cobra.Command {
 		Long: `Sign shows a signing request, asks for confirmation and for the passphrase of KEYFILE, and adds the
 signature to FILE. With "-" as FILE it prints the signed request, and everything else on standard
 error.`,
+		Example: "  meshd certificate sign request --authority /media/stick/root.age",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			out := cmd.OutOrStdout()
 			if args[0] == stdio && keyFile == stdio {
@@ -152,6 +154,7 @@ func newInstall() *cobra.Command {
 	)
 	cmd := withConfirmation(&p, &cobra.Command{
 		Use: "install FILE", Short: "Install a signed request; with --site, on the first gateway of a new organisation", Args: cobra.ExactArgs(1),
+		Example: "  meshd certificate install request",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			request, err := showRequest(cmd, args[0])
 			if err := errors.Join(err, first.parse()); err != nil {

@@ -29,3 +29,7 @@ func TestEveryCommandWithJSONIsDocumented(t *testing.T) {
 	}
 	check(newRoot())
 }
+
+func TestCommandsOfTheGuidesHaveExamples(t *testing.T) {
+	clitest.Examples(t, newRoot, "meshd", "../../..")
+}

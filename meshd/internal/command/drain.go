@@ -39,6 +39,8 @@ traffic; then the machine can be stopped. It changes nothing if no other gateway
 
 The gateway stays drained, also across restarts, until "meshd drain --undo". If the other gateways
 fail meanwhile, it becomes active again.`,
+		Example: `  meshd drain          # before maintenance
+  meshd drain --undo   # afterwards`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			out := cmd.OutOrStdout()

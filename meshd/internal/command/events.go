@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
@@ -15,6 +16,7 @@ func newEvents() *cobra.Command {
 	var since string
 	cmd := querying(&cobra.Command{
 		Use: "events", Short: "Show the audit log: tickets, joins, revocations and other security events", Args: cobra.NoArgs,
+		Example: "  meshd events --since 7d",
 	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Audit, error) {
 		from, err := parseSince(since)
 		if err != nil {
@@ -39,7 +41,7 @@ func printAudit(w io.Writer, audit ctl.Audit, colour bool) {
 }
 
 func parseSince(word string) (time.Time, error) {
-	if age, err := cli.ParseDuration(word); err == nil {
+	if age, err := textfmt.ParseDuration(word); err == nil {
 		return time.Now().Add(-age.Abs()), nil
 	}
 	for _, layout := range []string{time.DateOnly, time.DateTime, time.RFC3339} {

@@ -35,6 +35,7 @@ func newGrants() *cobra.Command {
 		return checkRelease(t, args, roles)
 	})
 	release.Flags().StringVar(&p.state, "state", "", "state `DIR` that the running daemon must use")
+	cmd.Example = "  meshd grants\n  meshd grants --json"
 	cmd.AddCommand(newGrantsAdd(), release)
 	return cmd
 }
@@ -178,7 +179,7 @@ func printGrant(w io.Writer, g ctl.Grant) {
 	if len(g.Added) == 0 && g.ChangedRoles.String() == "" {
 		fmt.Fprintf(w, "gateway %s of site %s had that already: %s\n", g.Gateway, g.Site, grantText(g.Prefixes, g.Roles))
 	} else {
-		fmt.Fprintf(w, "granted %s to gateway %s of site %s, which has now %s\n",
+		fmt.Fprintf(w, "granted %s to gateway %s of site %s, which now has %s\n",
 			grantText(g.Added, g.ChangedRoles), g.Gateway, g.Site, grantText(g.Prefixes, g.Roles))
 	}
 	printPending(w, g)
@@ -214,7 +215,8 @@ func checkRelease(t *target, args []string, roles overlay.Roles) (change, error)
 	all := slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(slices.Collect(maps.Values(granted))...)), netip.Prefix.Compare))
 	for _, p := range prefixes {
 		if !slices.Contains(all, p) {
-			return change{}, cli.Hint(fmt.Errorf("%s has no grant %v: want one of %v", args[0], p, all), "only whole grants are released; meshd grants lists them")
+			return change{}, cli.Hint(fmt.Errorf("%s has no grant %v: want one of %s", args[0], p, joinPrefixes(all)),
+				"only whole grants are released; meshd grants lists them")
 		}
 	}
 	var requests []ctl.GrantRequest
@@ -277,7 +279,7 @@ func relayLoss(m overlay.Matrix, left []string) []string {
 }
 
 func releaseReport(g ctl.Grant) string {
-	report := fmt.Sprintf("gateway %s of site %s has now %v%s\n", g.Gateway, g.Site, g.Prefixes, when(g.Roles.String() != "", ", "+g.Roles.String()))
+	report := fmt.Sprintf("gateway %s of site %s now has %s\n", g.Gateway, g.Site, cmp.Or(grantText(g.Prefixes, g.Roles), "no grant"))
 	if g.Pending == "" {
 		return report + "the gateway has its certificate; you need not run anything on that gateway"
 	}

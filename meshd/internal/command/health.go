@@ -42,6 +42,8 @@ With --prefix it succeeds while this is the active gateway of its site for that 
 IP address belongs here (docs/keepalived.md). A gateway of a pair that reaches no other gateway is not active.
 
 It always fails on a gateway that was removed or replaced, has left, or whose certificate has expired.`,
+		Example: `  meshd health
+  meshd health --prefix 192.168.10.0/24`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			prefixes, err := parsePrefixes(words)

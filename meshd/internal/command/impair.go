@@ -160,7 +160,8 @@ func newImpairShow() *cobra.Command {
 	var f impairFlags
 	cmd := &cobra.Command{
 		Use: "show", Short: "List impairments with their destination and remaining time",
-		RunE: func(cmd *cobra.Command, _ []string) error { return f.ask(cmd) },
+		Example: "  meshd impair show --all",
+		RunE:    func(cmd *cobra.Command, _ []string) error { return f.ask(cmd) },
 	}
 	f.add(cmd)
 	return cmd
@@ -171,6 +172,8 @@ func newImpairClear() *cobra.Command {
 	f := impairFlags{request: overlay.ImpairRequest{Clear: true}}
 	cmd := &cobra.Command{
 		Use: "clear", Short: "Clear all impairments, or that towards one site or prefix",
+		Example: `  meshd impair clear --to kyoto
+  meshd impair clear --all`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return e.ask(cmd, &f, overlay.Impairment{}) },
 	}
 	f.add(cmd)

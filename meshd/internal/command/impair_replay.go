@@ -101,7 +101,8 @@ func newImpairReplay() *cobra.Command {
 		Long: `Replay applies the links in FILE on the gateways of all its sites, and follows the recorded changes
 until the end or Ctrl-C. It starts only if all of these gateways accept. If this command is killed,
 they clear the impairments within 30 seconds.`,
-		Args: cobra.ExactArgs(1),
+		Example: "  meshd impair replay planet.json --rename site1=zurich,site2=lagos",
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.cmd, r.file.name = cmd, args[0]
 			return r.run(cmd.Context())

@@ -15,10 +15,14 @@ import (
 )
 
 func newIssuer() *cobra.Command {
-	list := querying(&cobra.Command{Use: "list", Short: "List the issuers and whether they are reachable", Args: cobra.NoArgs}, listIssuers,
+	list := querying(&cobra.Command{
+		Use: "list", Short: "List the issuers and whether they are reachable", Args: cobra.NoArgs,
+		Example: "  meshd issuer list",
+	}, listIssuers,
 		func(w io.Writer, l issuerList, _ bool) { fmt.Fprintln(w, l.summary) })
 	add := changing(new(paths), &cobra.Command{
 		Use: "add GATEWAY|SITE", Short: "Make a gateway an issuer; run this on the gateway with the root CA key", Args: cobra.ExactArgs(1),
+		Example: "  meshd issuer add gw-lagos",
 	}, checkAddIssuer)
 	cmd := &cobra.Command{Use: "issuer", Short: "List or add issuers (intermediate CAs), which issue tickets and renew certificates"}
 	cmd.AddCommand(list, add)

@@ -20,6 +20,7 @@ func newKey() *cobra.Command {
 	var p paths
 	cmd := &cobra.Command{
 		Use: "key", Short: "Print this machine's public identity key, for ticket --for", Args: cobra.NoArgs,
+		Example: "  meshd key",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := p.load()
 			if err != nil {

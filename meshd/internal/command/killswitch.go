@@ -18,7 +18,8 @@ func newKillSwitch() *cobra.Command {
 		Long: `Killswitch installs the nftables rules that keep the internet traffic of the LANs off the local uplink, if the
 gateway had exitNode when it last ran. The unit ` + meshunit.KillSwitchName + ` runs it at boot, before the
 network is up. A normal stop of the gateway and meshd cleanup remove the rules.`,
-		Args: cobra.NoArgs,
+		Example: "  meshd killswitch --config /etc/meshd/meshd.yaml",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, configErr := p.load() // with such an error the gateway does not start, so the rules matter all the more
 			installed, err := overlay.RestoreKillSwitch(overlay.OpenDir(cmp.Or(p.dir, p.state, defaultLocations().state)))

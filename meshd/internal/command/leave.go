@@ -13,7 +13,10 @@ import (
 )
 
 func newLeave() *cobra.Command {
-	return changing(new(paths), &cobra.Command{Use: "leave", Short: "Remove this gateway from the mesh permanently", Args: cobra.NoArgs}, checkLeave)
+	return changing(new(paths), &cobra.Command{
+		Use: "leave", Short: "Remove this gateway from the mesh permanently", Args: cobra.NoArgs,
+		Example: "  meshd leave",
+	}, checkLeave)
 }
 
 func checkLeave(t *target, _ []string) (change, error) {

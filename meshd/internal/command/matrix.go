@@ -28,6 +28,8 @@ within 2 s, – is the gateway itself, and ~ after a number marks a relayed path
 
 With --hosts every gateway also measures the hosts in FILE ("-" is standard input), one address per
 line. A host that its ACL does not let this gateway ping shows ? in the rows of other gateways.`,
+		Example: `  meshd matrix
+  meshd matrix --json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if hostsFile != "" {

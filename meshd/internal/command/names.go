@@ -12,6 +12,7 @@ import (
 func newNames() *cobra.Command {
 	return querying(&cobra.Command{
 		Use: "names", Short: "List the DNS names of the hosts and gateways of all sites", Args: cobra.NoArgs,
+		Example: "  meshd names",
 	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Names, error) {
 		return ctl.GetNames.Do(cmd.Context(), p.client(), ctl.None{})
 	}, printNames)

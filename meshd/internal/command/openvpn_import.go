@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/inputerr"
 	"github.com/planetmesh/planetmesh/internal/meshunit"
 	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
@@ -285,7 +286,7 @@ func (im *serverImport) write(output, addTo string) error {
 	case addTo != "":
 		return addImported(im.notes, addTo, &im.result)
 	case output == "" && len(im.result.Files) > 0:
-		return cli.Hint(fmt.Errorf("the configuration needs the new files %v", im.result.Files),
+		return cli.Hint(fmt.Errorf("the configuration needs the new files %s", textfmt.List(im.result.Files, len(im.result.Files))),
 			"--add-to FILE or -o FILE writes them beside FILE")
 	}
 	return emitImported(im.cmd, output, &im.result)

@@ -92,6 +92,7 @@ func newPlanetShow() *cobra.Command {
 		Use:     "show FILE",
 		Aliases: []string{"list"},
 		Short:   "Check a planet file, and list its sites with their round-trip times",
+		Example: "  meshd planet show planet.json",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			p, err := readPlanetAt(cmd, args[0], at)

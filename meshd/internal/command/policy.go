@@ -24,16 +24,25 @@ func newPolicy() *cobra.Command {
 	var p paths
 	set := changing(&p, &cobra.Command{
 		Use: "set FILE", Short: "Replace the ACL of this organisation; run this on one of its issuers", Args: cobra.ExactArgs(1),
+		Example: `  meshd policy set policy.txt
+  meshd policy set policy.txt --confirm-within 5m`,
 	}, checkSetPolicy)
 	set.Flags().Duration(confirmFlag, 0, "roll back unless meshd policy confirm runs within this time, such as 5m")
 	clearAll := changing(&p, &cobra.Command{
 		Use: "clear", Short: "Remove all rules of the ACL, which leaves the default verdict", Args: cobra.NoArgs,
+		Example: "  meshd policy clear",
 	}, checkClearPolicy)
-	show := &cobra.Command{Use: "show", Short: "Print the ACL of this organisation and the gateways that lack it", Args: cobra.NoArgs}
+	show := &cobra.Command{
+		Use: "show", Short: "Print the ACL of this organisation and the gateways that lack it", Args: cobra.NoArgs,
+		Example: "  meshd policy show",
+	}
 	querying(show, func(cmd *cobra.Command, p *paths, _ []string) (overlay.Policy, error) {
 		return ctl.Policy.Do(cmd.Context(), p.client(), ctl.None{})
 	}, func(w io.Writer, p overlay.Policy, _ bool) { printPolicy(w, show.ErrOrStderr(), p) })
-	hits := &cobra.Command{Use: "hits", Short: "Print the hit counter of each rule that this gateway enforces", Args: cobra.NoArgs}
+	hits := &cobra.Command{
+		Use: "hits", Short: "Print the hit counter of each rule that this gateway enforces", Args: cobra.NoArgs,
+		Example: "  meshd policy hits",
+	}
 	querying(hits, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Hits, error) {
 		return ctl.PolicyHits.Do(cmd.Context(), p.client(), ctl.None{})
 	}, printHits)
@@ -58,6 +67,8 @@ func newPolicyConfirm() *cobra.Command {
 	var p paths
 	cmd := &cobra.Command{
 		Use: "confirm", Short: "Keep the ACL that was set here with --confirm-within", Args: cobra.NoArgs,
+		Example: `  meshd policy set policy.txt --confirm-within 5m
+  meshd policy confirm`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			_, err := ctl.ConfirmPolicy.Do(cmd.Context(), p.client(), ctl.None{})
 			if remote, ok := errors.AsType[*ctl.Error](err); ok && remote.Status == http.StatusConflict {

@@ -18,6 +18,7 @@ func newReload() *cobra.Command {
 		Long: `Reload makes the daemon read its configuration again, as SIGHUP does, and waits for the result. If
 the file has an error, nothing changes and the exit code is 1. It names the changed keys that take
 effect only at the next start.`,
+		Example: "  meshd check && meshd reload",
 	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Reloaded, error) {
 		changes := pendingMeshChanges(cmd.Context(), p.client())
 		result, err := ctl.Reload.Do(cmd.Context(), p.client(), ctl.None{})

@@ -30,6 +30,9 @@ tickets. Run it on an issuer. It shows what it will revoke and asks for confirma
 Within seconds all gateways reject packets from the revoked keys, also from an attacker who has a
 copy of them. A disconnected gateway learns of the revocation when it reconnects. The names and
 prefixes can be reused at once.`,
+		Example: `  meshd remove gw-lagos
+  meshd remove gw-lagos --stolen
+  meshd remove --org kyoto-u`,
 		Args: cobra.ExactArgs(1),
 	}
 	cmd.Flags().BoolVar(&stolen, "stolen", false, "its keys were stolen: refuse if revoking would not lock the attacker out")

@@ -20,6 +20,7 @@ func newReplace() *cobra.Command {
 		Use: "replace GATEWAY|SITE", Short: "Print a ticket for a machine that replaces a gateway", Args: cobra.ExactArgs(1),
 		Long: `Replace prints a ticket with the name, site, prefixes and roles of a gateway, and cancels this
 issuer's earlier unused tickets for that name. The old machine keeps forwarding until the new one runs.`,
+		Example: "  meshd replace gw-lagos > ticket",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			t, err := newTarget(cmd, &p)
 			if err == nil {

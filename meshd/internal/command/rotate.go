@@ -16,8 +16,10 @@ func newRotate() *cobra.Command {
 	cmd := &cobra.Command{Use: "rotate", Short: "Rotate keys while the mesh runs; for stolen keys use remove or recover"}
 	cmd.AddCommand(changing(&p, &cobra.Command{
 		Use: "gateway", Short: "Rotate the identity, link and WireGuard keys of this gateway", Args: cobra.NoArgs,
+		Example: "  meshd rotate gateway",
 	}, checkRotateGateway), changing(&p, &cobra.Command{
 		Use: "authority", Short: "Rotate the keys of the root CA and of all issuers; reads the recovery secret", Args: cobra.NoArgs,
+		Example: "  meshd rotate authority",
 	}, func(t *target, _ []string) (change, error) {
 		return checkRecover(t, ctl.RecoverRequest{KeepIssuers: true})
 	}))

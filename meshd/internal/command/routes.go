@@ -14,6 +14,8 @@ import (
 func newRoutes() *cobra.Command {
 	return querying(&cobra.Command{
 		Use: "routes", Short: "Show the routing table: the gateway for each prefix, and why", Args: cobra.NoArgs,
+		Example: `  meshd routes
+  meshd routes --json`,
 	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Routes, error) {
 		return ctl.GetRoutes.Do(cmd.Context(), p.client(), ctl.None{})
 	}, printRoutes)

@@ -35,6 +35,8 @@ func newStatus() *cobra.Command {
 		Short: "Show this gateway, its peers and their paths",
 		Long: `Status shows this gateway, every peer with its path, attached routers, and warnings. With --watch it
 refreshes every second, and RX and TX are rates.`,
+		Example: `  meshd status
+  meshd status --watch`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if watch {

@@ -27,8 +27,8 @@ func newTicket() *cobra.Command {
 		ifMissing           bool
 	)
 	cmd := &cobra.Command{
-		Use:   "ticket --site SITE --prefix CIDR... | ticket --site SITE --pool CIDR | ticket --gateway NAME|SITE --prefix CIDR...",
-		Short: "Issue a join ticket for a new gateway, or grant a member more prefixes",
+		Use:   "ticket --site SITE --prefix CIDR... | ticket --site SITE --pool CIDR",
+		Short: "Issue a join ticket for a new gateway",
 		Long: `Ticket prints a single-use join token for one gateway, valid for exactly this site and these
 prefixes. Keep it secret until it is used. Run this on an issuer.
 

@@ -16,6 +16,7 @@ import (
 
 func newTickets() *cobra.Command {
 	cmd := newTicketList("tickets")
+	cmd.Example = "  meshd tickets\n  meshd tickets --json"
 	cmd.AddCommand(newTicketCancel())
 	return cmd
 }

@@ -143,7 +143,7 @@ func (w *wireguardCommand) peerAddress(ctx context.Context, c *conf.Config, poli
 		}
 	}
 	return netip.Prefix{}, cli.Hint(errors.New("this gateway has no subnet of phones with a free address"),
-		fmt.Sprintf("--address ADDRESS, with an unused address within %v", status.Self.Granted))
+		"--address ADDRESS, with an unused address within "+joinPrefixes(status.Self.Granted))
 }
 
 // checkPeerAddress refuses the addresses of this host, and the network and broadcast addresses of its IPv4 subnets.

@@ -12,6 +12,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
@@ -126,11 +127,11 @@ func (p *parser) fragment(out *int) yamldoc.Read {
 	}
 }
 
-// duration reads whole seconds, such as 10s or 1h30m.
+// duration reads whole seconds, such as 10s, 1h30m or 7d.
 func (p *parser) duration(out *time.Duration, low, high time.Duration) yamldoc.Read {
-	want := fmt.Sprintf("a duration of whole seconds from %v to %v, such as 10s", low, high)
+	want := fmt.Sprintf("a duration of whole seconds from %s to %s", textfmt.Duration(low), textfmt.Duration(high))
 	return yamldoc.Parsed(&p.Reader, out, want, func(text string) (time.Duration, error) {
-		v, err := time.ParseDuration(text)
+		v, err := textfmt.ParseDuration(text)
 		if v < low || v > high || v%time.Second != 0 {
 			err = os.ErrInvalid
 		}

@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -197,7 +198,7 @@ func duration(r *yamldoc.Reader, out *time.Duration, least time.Duration) yamldo
 		want += ", of at least " + least.String()
 	}
 	return yamldoc.Parsed(r, out, want, func(text string) (time.Duration, error) {
-		d, err := cli.ParseDuration(text)
+		d, err := textfmt.ParseDuration(text)
 		if err == nil && (d < least || d > 365*24*time.Hour) {
 			err = strconv.ErrRange
 		}

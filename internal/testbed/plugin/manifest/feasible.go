@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
@@ -44,7 +45,7 @@ func (e *Experiment) checkFeasiblePlanet(r *Run) error {
 	}
 	end, key := e.longestRun(r)
 	checkTime := func(list string, i int, text string) error {
-		if at, _ := time.ParseDuration(text); at > end && e.Judged && !e.Accepts(Event) { // Compile has checked the text
+		if at, _ := textfmt.ParseDuration(text); at > end && e.Judged && !e.Accepts(Event) { // Compile has checked the text
 			return fmt.Errorf("spec.%s[%d].at: every run ends by %v; want an earlier time, or a longer %s in the Experiment", list, i, end, key)
 		}
 		return nil

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 )
 
 // planetState changes the Planet of a run, and follows its status. Without a Planet it does nothing.
@@ -139,12 +140,12 @@ func (p *planetState) judge(end time.Duration, judged bool, pods []timeline.Pod)
 		r.Find(manifest.Delay, "the Planet's duration of %s ended during the run, and traffic was unshaped afterwards", p.run.Planet.Spec.Duration)
 	}
 	for i, link := range p.run.Written.Links { // a planet file may well be longer than a run
-		if at, _ := time.ParseDuration(link.At); at > end {
+		if at, _ := textfmt.ParseDuration(link.At); at > end {
 			r.Find(manifest.Event, "the Planet's links[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
 		}
 	}
 	for i, partition := range p.run.Planet.Spec.Partitions {
-		at, _ := time.ParseDuration(partition.At) // Compile has checked it
+		at, _ := textfmt.ParseDuration(partition.At) // Compile has checked it
 		has := func(inside bool) bool {
 			return slices.ContainsFunc(pods, func(p timeline.Pod) bool {
 				return p.Site != "" && (slices.Contains(partition.Sites, p.Site) || slices.Contains(partition.Pods, p.ID)) == inside

@@ -10,7 +10,7 @@ import (
 	"filippo.io/age"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
@@ -121,7 +121,7 @@ func (p *parser) backup(n *yaml.Node, field string) *Backup {
 			}
 		}),
 		yamldoc.Optional("every", yamldoc.Parsed(&p.Reader, &b.Every, "a whole number of hours or days, such as 6h or 7d", func(text string) (time.Duration, error) {
-			d, err := cli.ParseDuration(text)
+			d, err := textfmt.ParseDuration(text)
 			if d <= 0 || d%time.Hour != 0 {
 				err = strconv.ErrRange
 			}

@@ -1,4 +1,4 @@
-package cli
+package textfmt
 
 import (
 	"math/rand/v2"
@@ -26,6 +26,18 @@ func TestDurationsTakeDays(t *testing.T) {
 		text := strconv.Itoa(days) + "d" + rest.String()
 		if got, err := ParseDuration(text); got != time.Duration(days)*day+rest || err != nil {
 			t.Fatalf("%q: got %v, %v", text, got, err)
+		}
+	}
+}
+
+func TestWrittenDurationsAreReadBack(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	for _, unit := range []time.Duration{time.Millisecond, time.Second, time.Minute, time.Hour, day} {
+		for range 200 {
+			want := time.Duration(random.IntN(5000)) * unit
+			if got, err := ParseDuration(Duration(want)); got != want || err != nil {
+				t.Fatalf("%v is written as %s, and read as %v, %v", want, Duration(want), got, err)
+			}
 		}
 	}
 }
