@@ -427,6 +427,35 @@ suites:
       MESHD=$meshd SCREENSHOTS=${SCREENSHOTS:+$(realpath -m "$SCREENSHOTS")} \
         netns_test -tags 'integration monitoring' -count=1 -v -timeout 30m ./meshd/internal/monitor
 
+  - name: site
+    tier: manual
+    help: build the manual as a site with search, in bin/site
+    needs: mkdocs npm
+    run: |
+      install -D -m 644 -t bin/tools/site packaging/site/package{,-lock}.json
+      npm ci --prefix bin/tools/site --ignore-scripts --no-audit --no-fund --loglevel error
+      PYTHONDONTWRITEBYTECODE=1 mkdocs build --config-file packaging/site/mkdocs.yml
+      echo "to read the site: python3 -m http.server --bind 127.0.0.1 --directory bin/site"
+
+  - name: e2e-site
+    tier: heavy
+    help: Chromium searches the manual's site, follows every link and draws the diagrams; root or user namespaces
+    about: docs/... packaging/site/... internal/lab/sitetest/... internal/lab/browser
+    needs: chromium ip nft
+    builds: site
+    run: netns_test -tags site -count=1 "$@" ./internal/lab/sitetest
+
+  # The demo prints faster than a person reads, so the recording shows its output line by line.
+  - name: record-demo
+    tier: manual
+    help: record make demo as the animation of the README; root or user namespaces
+    needs: ip ping nft termtosvg
+    builds: bin/meshd
+    run: |
+      { echo '$ make demo' && netns_run ./internal/lab/demo/three-sites -meshd bin/meshd; } | tee bin/demo.txt
+      python3 packaging/site/asciicast.py <bin/demo.txt >bin/demo.cast
+      termtosvg render bin/demo.cast "$docs/demo.svg" --template window_frame --loop-delay 5000
+
   # systemd-resolved is unpacked and not installed: its package would take over this machine's /etc/resolv.conf.
   - name: e2e-dns
     tier: heavy

@@ -27,3 +27,8 @@ updates:
     groups:
       actions:
         patterns: ["*"]
+
+  - package-ecosystem: npm
+    directory: /packaging/site
+    schedule:
+      interval: weekly

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/browser"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
@@ -29,41 +30,41 @@ var traffic = flag.Duration("traffic", time.Second, "how long data is sent befor
 func TestPageFollowsALinkThatIsCutAndHealed(t *testing.T) {
 	w := newMesh(t, meshlab.Site{Name: "zurich", Args: []string{"--metrics", "9946"}}, meshlab.Site{Name: "kyoto"},
 		meshlab.Site{Name: "lagos", Link: netlab.Link{Delay: 20 * time.Millisecond}})
-	b := newBrowser(t, w.First(), pageURL)
+	b := browser.Open(t, w.First(), pageURL)
 	healthy := func() {
 		t.Helper()
-		b.awaitText("#health", "^All peers up")
-		b.await("$$('#graph .edge.direct').length === 3 && $$('#matrix .cells text').length === 6 && !$('#matrix .cell-down') && !$('#routes .down')")
+		b.AwaitText("#health", "^All peers up")
+		b.Await("$$('#graph .edge.direct').length === 3 && $$('#matrix .cells text').length === 6 && !$('#matrix .cell-down') && !$('#routes .down')")
 	}
 	healthy()
 
-	b.tabTo("#matrix")
-	b.press("ArrowRight") // kyoto, lagos, zurich
-	b.awaitText("#readout", `^gw-kyoto → gw-lagos: [\d.]+ ms, [\d.]+ % loss, direct`)
-	b.tabTo("#peers button")
-	b.press("Enter")
-	b.awaitText("#history-note", "^gw-kyoto")
-	b.press("Escape")
-	b.awaitText("#history-note", "^all peers")
+	b.TabTo("#matrix")
+	b.Press("ArrowRight") // kyoto, lagos, zurich
+	b.AwaitText("#readout", `^gw-kyoto → gw-lagos: [\d.]+ ms, [\d.]+ % loss, direct`)
+	b.TabTo("#peers button")
+	b.Press("Enter")
+	b.AwaitText("#history-note", "^gw-kyoto")
+	b.Press("Escape")
+	b.AwaitText("#history-note", "^all peers")
 
 	setUplink(t, w, "gw-lagos", netlab.Cut)
-	b.awaitText("#health", "^1 of 2 peers down$")
-	b.awaitText("#readout", "^gw-kyoto → gw-lagos: down")
-	b.awaitText("#peers tbody tr", `^gw-lagos\s+unreachable[^]*it has not answered`)
-	b.awaitText("#routes", `10.0.3.0/24\s+down\s+lagos\s+gw-lagos`)
-	b.awaitText("#events", `peer-down\s+gw-lagos`)
-	b.await("$$('#graph .edge.down').length === 2 && $('#graph .node.down text').textContent === 'lagos'")
-	b.await("$('#history .outage').getAttribute('d') !== ''")
-	b.await("document.activeElement.innerText === 'gw-kyoto'") // refreshes have kept the focus
-	b.checkLayouts("3-cut")
+	b.AwaitText("#health", "^1 of 2 peers down$")
+	b.AwaitText("#readout", "^gw-kyoto → gw-lagos: down")
+	b.AwaitText("#peers tbody tr", `^gw-lagos\s+unreachable[^]*it has not answered`)
+	b.AwaitText("#routes", `10.0.3.0/24\s+down\s+lagos\s+gw-lagos`)
+	b.AwaitText("#events", `peer-down\s+gw-lagos`)
+	b.Await("$$('#graph .edge.down').length === 2 && $('#graph .node.down text').textContent === 'lagos'")
+	b.Await("$('#history .outage').getAttribute('d') !== ''")
+	b.Await("document.activeElement.innerText === 'gw-kyoto'") // refreshes have kept the focus
+	checkLayouts(t, b, "3-cut")
 
 	setUplink(t, w, "gw-lagos", netlab.Link{})
 	healthy()
-	b.awaitText("#events", `peer-up\s+gw-lagos[^]*peer-down\s+gw-lagos`)
-	b.await("performance.getEntriesByType('resource').every(r => r.name.startsWith(location.origin))")
+	b.AwaitText("#events", `peer-up\s+gw-lagos[^]*peer-down\s+gw-lagos`)
+	b.Await("performance.getEntriesByType('resource').every(r => r.name.startsWith(location.origin))")
 
 	must(t, w.Stop(t.Context(), "gw-zurich"))
-	b.awaitText("#health", "^meshd does not answer; this is the status of")
+	b.AwaitText("#health", "^meshd does not answer; this is the status of")
 	must(t, w.Run(t.Context(), "gw-zurich", "--metrics", "9946"))
 	healthy()
 }
@@ -108,10 +109,10 @@ func TestPageShowsRelaysAndStandbyGateways(t *testing.T) {
 		must(t, err)
 	}
 
-	b := newBrowser(t, w.First(), pageURL)
-	b.awaitText("#routes", `10.0.2.0/24\s+up\s+london\s+gw-london(-b)?\s+gw-london`)
-	b.await("$$('#matrix .cells text').length === 72 && !!$('#matrix .mark-relayed') && !!$('#graph .edge.relayed') && $$('#graph .site').length === 1")
-	b.checkLayouts("9")
+	b := browser.Open(t, w.First(), pageURL)
+	b.AwaitText("#routes", `10.0.2.0/24\s+up\s+london\s+gw-london(-b)?\s+gw-london`)
+	b.Await("$$('#matrix .cells text').length === 72 && !!$('#matrix .mark-relayed') && !!$('#graph .edge.relayed') && $$('#graph .site').length === 1")
+	checkLayouts(t, b, "9")
 }
 
 // markup would run a script if the page parsed it.
@@ -190,29 +191,29 @@ func TestPageOfAHundredSitesIsReadableAndTextStaysText(t *testing.T) {
 	go func() { _ = server.Serve(l) }() // ends with Close
 	go page.Run(t.Context())
 
-	b := newBrowser(t, host, pageURL)
-	b.awaitText("#health", "^1 of 99 peers down$")
-	b.await("$$('#graph .edge.down:not(.own)').length === 1 && $('#matrix .cell-unknown').getAttribute('d').split('z').length === 100") // the row of the peer that is down
+	b := browser.Open(t, host, pageURL)
+	b.AwaitText("#health", "^1 of 99 peers down$")
+	b.Await("$$('#graph .edge.down:not(.own)').length === 1 && $('#matrix .cell-unknown').getAttribute('d').split('z').length === 100") // the row of the peer that is down
 	for _, id := range []string{"warnings", "services", "peers", "routes", "attachments", "events"} {
-		b.await(fmt.Sprintf("$('#%s').innerText.includes(%q)", id, markup))
+		b.Await(fmt.Sprintf("$('#%s').innerText.includes(%q)", id, markup))
 	}
-	b.await("!$('main img, main script') && document.title !== 'parsed'")
+	b.Await("!$('main img, main script') && document.title !== 'parsed'")
 
 	// All labels are there, none overlaps the next, and the whole matrix fits a desktop.
-	b.await(`$$('#matrix .rows text').length === 100 && $$('#matrix .rows text').slice(1).every(
+	b.Await(`$$('#matrix .rows text').length === 100 && $$('#matrix .rows text').slice(1).every(
 		t => t.getAttribute('y') - t.previousSibling.getAttribute('y') > parseFloat(getComputedStyle(t).fontSize) && t.getBBox().x >= 0)`)
-	b.await("$('#matrix').scrollWidth === $('#matrix').clientWidth && $$('#graph .node text').length === 100")
-	b.checkLayouts("100")
+	b.Await("$('#matrix').scrollWidth === $('#matrix').clientWidth && $$('#graph .node text').length === 100")
+	checkLayouts(t, b, "100")
 
-	b.tabTo("[data-measure=loss]")
-	b.press("Enter", "Tab")
-	b.press(slices.Repeat([]string{"PageDown"}, 7)...)
-	b.press("ArrowDown")
-	b.awaitText("#readout", `^gw-europe-11 → gw-africa-00: \d+ ms, 8 % loss`)
-	b.await("!!$('#matrix .loss4') && !$('#matrix .rtt0')")
-	b.checkLayouts("100-loss")
+	b.TabTo("[data-measure=loss]")
+	b.Press("Enter", "Tab")
+	b.Press(slices.Repeat([]string{"PageDown"}, 7)...)
+	b.Press("ArrowDown")
+	b.AwaitText("#readout", `^gw-europe-11 → gw-africa-00: \d+ ms, 8 % loss`)
+	b.Await("!!$('#matrix .loss4') && !$('#matrix .rtt0')")
+	checkLayouts(t, b, "100-loss")
 
-	b.press("/", "a", "s", "i", "a")
-	b.await("$$('#matrix .rows text').length === 21 && $$('#peers tbody tr').length === 20 && $$('#routes tbody tr').length === 20")
-	b.checkLayouts("21")
+	b.Press("/", "a", "s", "i", "a")
+	b.Await("$$('#matrix .rows text').length === 21 && $$('#peers tbody tr').length === 20 && $$('#routes tbody tr').length === 20")
+	checkLayouts(t, b, "21")
 }
