@@ -191,6 +191,17 @@ suites:
     about: ...
     run: for module in "${modules[@]}"; do go -C "$module" mod tidy -diff; done
 
+  - name: schemas
+    tier: ci
+    help: an outside validator checks every example, and random changes of the examples, against the JSON schemas
+    about: >
+      docs/schemas/... examples/... internal/yamldoc/... meshd/internal/conf meshd/internal/orgfile
+      kubeinit/internal/model/inventory internal/testbed/plugin/manifest
+    needs: /usr/bin/jsonschema
+    run: |
+      go_test -tags schemas -run TestSchemaAccepts "$@" ./meshd/internal/conf ./meshd/internal/orgfile \
+        ./kubeinit/internal/model/inventory ./internal/testbed/plugin/manifest
+
   - name: sim-ci
     tier: ci
     help: the simulator with 50 fixed fault schedules and 50 fixed histories, and the membership simulator with ten seeds

@@ -23,6 +23,13 @@ type file struct {
 	data []byte
 }
 
+// schemas has the JSON schemas of the files that each program reads.
+var schemas = map[string][]string{
+	meshd.name:         {"meshd.json", "organisation.json"},
+	kubeinit.name:      {"inventory.json"},
+	kubectlPlanet.name: {"experiment.json"},
+}
+
 // files returns what every format installs for a program.
 func (r *release) files(prog program, p platform) ([]file, error) {
 	var files []file
@@ -51,6 +58,9 @@ func (r *release) files(prog program, p platform) ([]file, error) {
 		add("share/man/man5/meshd.yaml.5.gz", 0o644)(r.manPage("meshd.yaml", "5", "configuration of meshd", "reference/configuration.md"))
 		pages, err := r.manual(doc)
 		files, errs = append(files, pages...), append(errs, err)
+	}
+	for _, schema := range schemas[name] {
+		add("share/"+name+"/"+schema, 0o644)(os.ReadFile(filepath.Join(r.source, "docs/schemas", schema)))
 	}
 	add(doc+"copyright", 0o644)([]byte(copyright), nil)
 	add(doc+noticesFile, 0o644)(r.notices(prog, p))

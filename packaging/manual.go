@@ -13,7 +13,7 @@ func (r *release) manual(dir string) ([]file, error) {
 	var files []file
 	source := os.DirFS(r.source)
 	err := fs.WalkDir(source, "docs", func(name string, _ fs.DirEntry, err error) error {
-		if err != nil || !slices.Contains([]string{".md", ".svg", ".png"}, path.Ext(name)) {
+		if err != nil || !slices.Contains([]string{".md", ".svg", ".png", ".json"}, path.Ext(name)) {
 			return err
 		}
 		data, err := fs.ReadFile(source, name)

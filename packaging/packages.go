@@ -79,9 +79,10 @@ func (r *release) nfpm(format nfpm.Packager, name string, prog program, arch str
 	add := func(source, target, kind string, mode fs.FileMode) {
 		info.Contents = append(info.Contents, r.content(source, target, kind, mode))
 	}
+	isOwn := func(dir string) bool { return strings.HasPrefix(dir, "share/doc/") || dir == "share/"+prog.name }
 	owned := make(map[string]bool) // rpm removes only the directories that a package lists
 	for i, f := range files {
-		for dir := path.Dir(f.path); strings.HasPrefix(dir, "share/doc/") && !owned[dir]; dir = path.Dir(dir) {
+		for dir := path.Dir(f.path); isOwn(dir) && !owned[dir]; dir = path.Dir(dir) {
 			owned[dir] = true
 			add("", "/usr/"+dir, contents.TypeDir, 0o755)
 		}

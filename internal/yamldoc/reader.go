@@ -15,6 +15,8 @@ type Reader struct {
 	// Meant maps keys that users know from other programs, in lower case without "-" and "_", to
 	// the keys of this format.
 	Meant map[string]string
+
+	recording *valueSyntax // of the current value; nil except in Schema
 }
 
 // Read reads the value of a field.
@@ -53,6 +55,11 @@ func (r *Reader) Document(text []byte, want string) *yaml.Node {
 func (r *Reader) Mapping(n *yaml.Node, field, want string, keys ...Key) {
 	if n.Kind != yaml.MappingNode {
 		r.Fault(field, Describe(n), want)
+		return
+	}
+	if r.recording != nil {
+		r.recordMapping(keys)
+		r.Distrust(field) // the caller gets no values that it could check
 		return
 	}
 	names := make([]string, len(keys))
@@ -101,6 +108,10 @@ func (r *Reader) List(n *yaml.Node, field, want string, most int, read Read) {
 		r.Fault(field, Describe(n), want)
 		return
 	}
+	if r.recording != nil {
+		r.recordList(want, most, read)
+		return
+	}
 	if len(n.Content) > most {
 		r.Fault(field, fmt.Sprintf("%d entries", len(n.Content)), fmt.Sprintf("at most %d", most))
 		return
@@ -114,6 +125,14 @@ func (r *Reader) List(n *yaml.Node, field, want string, most int, read Read) {
 
 // Scalar returns the text of n, or notes that it is not a single value.
 func (r *Reader) Scalar(n *yaml.Node, field, want string) (string, bool) {
+	if r.isRecording(n, yaml.ScalarNode) {
+		r.recording.scalar = textSchema(want)
+	}
+	return r.text(n, field, want)
+}
+
+// text is Scalar for a caller that records a narrower schema.
+func (r *Reader) text(n *yaml.Node, field, want string) (string, bool) {
 	if n.Kind != yaml.ScalarNode || IsNull(n) || n.Value == "" {
 		r.Fault(field, Describe(n), want)
 		return "", false

@@ -50,7 +50,8 @@ func Choice[T any](r *Reader, out *T, name func(T) string, values ...T) Read {
 	}
 	want := textfmt.Enumerate(names, "or")
 	return func(n *yaml.Node, field string) {
-		text, ok := r.Scalar(n, field, want)
+		r.recordWords(n, names)
+		text, ok := r.text(n, field, want)
 		if !ok {
 			return
 		}
@@ -75,7 +76,10 @@ func (r *Reader) Bool(out *bool) Read { return Choice(r, out, strconv.FormatBool
 func Number[T int | uint16](r *Reader, out *T, low, high int) Read {
 	want := fmt.Sprintf("a number from %d to %d", low, high)
 	return func(n *yaml.Node, field string) {
-		text, ok := r.Scalar(n, field, want)
+		if r.isRecording(n, yaml.ScalarNode) {
+			r.recording.scalar = numberSchema(want, low, high)
+		}
+		text, ok := r.text(n, field, want)
 		if !ok {
 			return
 		}

@@ -4,6 +4,7 @@
 // Root parses the text. A Reader walks the nodes and collects all errors (Faults) at once:
 // each names its line, its field, the problem and the expected value. meshd.yaml and
 // inventories both use it, so that they accept and reject the same syntax.
+// Reader.Schema derives a JSON schema from the functions that read a file.
 package yamldoc
 
 import (

@@ -3,13 +3,11 @@ package clitest
 import (
 	"fmt"
 	"maps"
-	"os"
 	"runtime"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
@@ -18,19 +16,7 @@ import (
 // With update it rewrites the file instead. The name of the calling test must contain "CommandReference".
 func Reference(t *testing.T, root *cobra.Command, file string, update bool) {
 	t.Helper()
-	want := reference(root)
-	if update {
-		if err := os.WriteFile(file, []byte(want), 0o644); err != nil { //nolint:gosec // no secrets
-			t.Fatal(err)
-		}
-	}
-	got, err := os.ReadFile(file) //nolint:gosec // a file of the test
-	if err != nil {
-		t.Fatalf("%v; to generate it: %s", err, updateCommand(root))
-	}
-	if diff := cmp.Diff(string(got), want); diff != "" {
-		t.Errorf("%s is stale; to regenerate it: %s\n(-page +help texts)\n%s", file, updateCommand(root), diff)
-	}
+	checkGenerated(t, file, reference(root), update)
 }
 
 func updateCommand(root *cobra.Command) string {

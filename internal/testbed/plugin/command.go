@@ -61,7 +61,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 a run stayed invalid, 
 	flags.StringVar(&c.options.Context, "context", "", "the kubeconfig's context `NAME`")
 	flags.StringVarP(&c.options.Namespace, "namespace", "n", "", "the `NAMESPACE` (default: that of the context)")
 	root.AddCommand(newNew(), newRun(c), newClean(c), newRTT(c), dataset.ImportCommand(kubectl.PluginName()), newImage(), newInstall(c), newUninstall(c))
-	root.AddCommand(newUp(c), newExec(), newLogs(), newForward(), newCapture(), newEvent(), newDown())
+	root.AddCommand(newUp(c), newExec(), newLogs(), newForward(), newCapture(), newEvent(), newDown(), newSchema())
 	return root
 }
 

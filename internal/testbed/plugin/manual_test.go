@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
+	"github.com/planetmesh/planetmesh/internal/golden"
 )
 
 func TestExperimentsOfTheManualAreValid(t *testing.T) {
@@ -33,4 +34,8 @@ func TestExperimentsOfTheManualAreValid(t *testing.T) {
 
 func TestCommandsOfTheGuidesHaveExamples(t *testing.T) {
 	clitest.Examples(t, func() *cobra.Command { return newRoot(nil) }, "planet", "../../..")
+}
+
+func TestPublishedSchemaIsCurrent(t *testing.T) {
+	clitest.Output(t, newRoot(nil), "schema", "../../../docs/schemas/experiment.json", golden.Updating())
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/project"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
 // firstExperiment is a template for a draft.
@@ -122,6 +123,7 @@ func (d *draft) text() ([]byte, error) {
 	}
 	command := func(words []string) string { return strings.ReplaceAll(list(words), "$$", "$$$$") } // Kubernetes turns $$ into $
 	var text bytes.Buffer
+	text.WriteString(yamldoc.Modeline("experiment"))
 	err := template.Must(template.New("").Funcs(template.FuncMap{"list": list, "command": command}).Parse(firstExperiment)).Execute(&text, d)
 	return text.Bytes(), err
 }

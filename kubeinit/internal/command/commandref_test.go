@@ -14,3 +14,7 @@ func TestCommandReferenceIsCurrent(t *testing.T) {
 func TestCommandsOfTheGuidesHaveExamples(t *testing.T) {
 	clitest.Examples(t, newRoot, "kubeinit", "../../..")
 }
+
+func TestPublishedSchemaIsCurrent(t *testing.T) {
+	clitest.Output(t, newRoot(), "schema", "../../../docs/schemas/inventory.json", golden.Updating())
+}

@@ -16,7 +16,7 @@ import (
 var (
 	harmlessCommands = []string{
 		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd snapshot", "init", "invite create", "invite list",
-		"kubeconfig", "plan", "report", "status", "tenant add", "tenant list", "tenant update", "version",
+		"kubeconfig", "plan", "report", "status", "tenant add", "tenant list", "tenant update", "version", "schema",
 	}
 	harmlessFlags = []string{
 		"bundle", "cpu", "drain-timeout", "dry-run", "file", "from", "identity", "json", "keep-containerd", "keep-failed", "limit", "memory", "parallel",

@@ -68,7 +68,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
 			root.AddCommand(cmd)
 		}
 	}
-	group("Install", newInit(), newCheck(), newPlan(), newApply(), newBundle())
+	group("Install", newInit(), newSchema(), newCheck(), newPlan(), newApply(), newBundle())
 	group("Access and inspect", newKubeconfig(), newTenant(), newStatus(), newReport())
 	group("Maintain", newUpgrade(), newBackup(), newRestore(), newCerts(), newEtcd(), newSecrets(), newReset())
 	group("Lend servers", newInvite(), newNode())

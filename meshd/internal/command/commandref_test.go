@@ -33,3 +33,8 @@ func TestEveryCommandWithJSONIsDocumented(t *testing.T) {
 func TestCommandsOfTheGuidesHaveExamples(t *testing.T) {
 	clitest.Examples(t, newRoot, "meshd", "../../..")
 }
+
+func TestPublishedSchemaIsCurrent(t *testing.T) {
+	clitest.Output(t, newRoot(), "schema", "../../../docs/schemas/meshd.json", golden.Updating())
+	clitest.Output(t, newRoot(), "schema --organisation", "../../../docs/schemas/organisation.json", golden.Updating())
+}

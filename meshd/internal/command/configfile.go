@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
@@ -35,6 +36,7 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 			}
 		}
 	}()
+	config = append([]byte(yamldoc.Modeline("meshd")), config...)
 	mode := os.FileMode(0o644)
 	for _, f := range append([]newFile{{filepath.Base(output), config}}, keys...) {
 		name := filepath.Join(filepath.Dir(output), f.name)

@@ -72,6 +72,7 @@ var withoutJSON = map[string]string{
 	"meshd policy confirm":      "it prints no data",
 	"meshd record":              "it writes a JSON file",
 	"meshd run":                 "it has --log-format json",
+	"meshd schema":              "it prints a JSON file",
 	"meshd unit":                "it prints a file",
 	"meshd cleanup":             "it prints no data",
 	"meshd killswitch":          "it prints no data",

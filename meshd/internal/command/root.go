@@ -60,7 +60,8 @@ found a difference.`,
 		}
 		root.AddCommand(commands...)
 	}
-	group("Set up and run a gateway", newInit(), newTicket(), newJoin(), newRun(), newCheck(), newReload(), newUnit(), newKillSwitch(), newCleanup())
+	group("Set up and run a gateway", newInit(), newTicket(), newJoin(), newRun(), newCheck(), newSchema(), newReload(),
+		newUnit(), newKillSwitch(), newCleanup())
 	group("Monitor and troubleshoot", newStatus(), newDoctor(), newHealth(), withList(newRoutes), withList(newNames), withList(newMatrix), newPing(), withList(newEvents), newBugreport(), newVersion())
 	group("Routing, failover and access control", newRouteSet(), newDrain(), newPolicy())
 	group("The organisation as a file", newExport(), newPlan(), newApply())

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
 // AddPeer puts an entry, a YAML mapping in one line, at the start of the list wireguard of a valid configuration
@@ -16,7 +18,11 @@ func AddPeer(text []byte, entry string) ([]byte, error) {
 }
 
 // AddEntries is like AddPeer for a section: a line with the key of a list, and then entries that are indented by two spaces.
+// An empty file also gets the comment that names its schema.
 func AddEntries(text []byte, section string) ([]byte, error) {
+	if len(text) == 0 {
+		text = []byte(yamldoc.Modeline("meshd"))
+	}
 	var document, added yaml.Node
 	name, entries, _ := strings.Cut(section, ":\n")
 	if err := errors.Join(yaml.Unmarshal(text, &document), yaml.Unmarshal([]byte(section), &added)); err != nil {

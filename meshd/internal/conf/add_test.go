@@ -8,7 +8,7 @@ import (
 
 func TestAddPeerKeepsTheOtherLines(t *testing.T) {
 	for text, kept := range map[string]string{
-		"": "", "{}": "", "# empty": "# empty", "wireguard: []": "",
+		"": "schemas/meshd.json\n", "{}": "", "# empty": "# empty", "wireguard: []": "",
 		"port:   1234 # ours":                                                        "port:   1234 # ours\n",
 		"wireguard: [{name: ben, prefixes: [10.66.0.3/32]}]":                         "name: ben",
 		"wireguard:\n# Ben\n- name: ben\n  prefixes: [10.66.0.3/32]\n\nport: 1234\n": "# Ben\n- name: ben\n  prefixes: [10.66.0.3/32]\n\nport",

@@ -44,6 +44,7 @@ func ReadImports(p *yamldoc.Reader, n *yaml.Node, field string) (out []overlay.I
 		var entry overlay.Import
 		prefix := func(n *yaml.Node, f string) { entry.Prefix, _ = p.Prefix(n, f) }
 		if n.Kind == yaml.MappingNode {
+			p.Variant("{domain: corp.example}")
 			subject := yamldoc.Required("prefix", "\"prefix:\" with "+yamldoc.WantPrefix+", or \"domain:\"", prefix)
 			for pair := range slices.Chunk(n.Content, 2) {
 				if pair[0].Value == "domain" {

@@ -56,7 +56,8 @@ func (p *parser) dnsListen(out *DNS) yamldoc.Read {
 	const want = "auto, off, or a list of " + wantDNSAddress
 	return func(n *yaml.Node, field string) {
 		out.Explicit = true
-		if out.Auto = n.Value == "auto"; out.Auto || n.Value == "off" {
+		out.Auto = n.Value == "auto"
+		if p.Keyword(n, "auto", "off") {
 			return
 		}
 		p.dnsAddresses(&out.Listen, want, maxDNSListen)(n, field)

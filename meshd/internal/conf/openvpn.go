@@ -127,6 +127,7 @@ func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 		a := &attachment{path: field}
 		a.Tunnel.MTU, a.Auth = defaultTunnelMTU, openvpn.DigestSHA1
 		a.Ping, a.PingRestart, a.Renegotiate = defaultPing, defaultPingRestart, defaultRenegotiate
+		p.Variant("{server: {config: server.conf}}")
 		if namesServerFile(n) {
 			p.inPlace(a, n)
 			list = append(list, a)
@@ -145,6 +146,7 @@ func (p *parser) openvpn(n *yaml.Node, field string) []*attachment {
 // attachment reads the keys of one entry, each for itself.
 func (p *parser) attachment(a *attachment, n *yaml.Node) {
 	r := &p.Reader
+	p.Variant("{mode: server}")
 	mode := valueOf(n, "mode")
 	isServer := mode != nil && mode.Value == string(ModeServer)
 	requiredOfTunnel := func(name, want string, read yamldoc.Read) yamldoc.Key {

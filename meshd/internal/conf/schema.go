@@ -71,6 +71,13 @@ func (p *parser) schema(c *Config) []setting {
 	}
 }
 
+// JSONSchema describes meshd.yaml for editors.
+func JSONSchema() *yamldoc.Schema {
+	p := new(parser)
+	file := p.section("", "", p.schema(Default())...)
+	return p.Schema(file.read).OfFile("meshd.yaml")
+}
+
 // effect says when the change of a key takes effect.
 type effect string
 

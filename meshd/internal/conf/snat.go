@@ -17,7 +17,7 @@ func (p *parser) snat(out *[]netip.Prefix) yamldoc.Read {
 		switch {
 		case n.Value == "true":
 			*out = []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}
-		case n.Value != "false":
+		case !p.Keyword(n, "true", "false"):
 			p.List(n, field, want, maxRoutes, func(n *yaml.Node, field string) {
 				if prefix, ok := p.Prefix(n, field); ok {
 					*out = append(*out, prefix)

@@ -48,29 +48,16 @@ type grant struct {
 	prefix netip.Prefix
 }
 
+const wantFile = "the output of meshd export"
+
 // Parse reads a file. The error is a yamldoc.Faults, whose entries begin with name.
 func Parse(name string, text []byte) (File, error) {
-	const want = "the output of meshd export"
 	p := &parser{Reader: yamldoc.Reader{Report: yamldoc.Report{File: name}}, names: make(map[string]string)}
 	f := File{Source: overlay.FileSource{File: name}}
-	if root := p.Document(text, want); root != nil {
-		p.Mapping(root, "", want,
-			yamldoc.Required("organisation", `"organisation:" with its name`, p.name(&f.Organisation)),
-			yamldoc.Required("issuers", `"issuers:" with a list of gateways`, list(p, &f.Issuers, maxEntries, p.issuer)),
-			yamldoc.Required("default", `"default: deny" or "default: allow"`, yamldoc.Choice(&p.Reader, &f.DefaultDeny, Verdict, true, false)),
-			yamldoc.Optional("imports", func(n *yaml.Node, field string) {
-				f.Imports = append([]overlay.Import{}, conf.ReadImports(&p.Reader, n, field)...)
-			}),
-			yamldoc.Optional("acl", func(n *yaml.Node, field string) {
-				f.ACL, _ = p.Scalar(n, field, `"acl: |" and the rules in the next lines`)
-				if n.Style == yaml.LiteralStyle {
-					f.Source.ACLLine = n.Line + 1
-				}
-			}),
-			yamldoc.Optional("sites", list(p, &f.Sites, maxEntries, p.site)),
-		)
+	if root := p.Document(text, wantFile); root != nil {
+		p.file(&f, root)
 	} else if p.Err() == nil {
-		p.Fault("", "the file is empty", want)
+		p.Fault("", "the file is empty", wantFile)
 	}
 	for n, i := range f.Issuers {
 		if f.Sites != nil && i.Gateway != "" && i.Key == "" && p.names["gateway "+i.Gateway] == "" {
@@ -83,6 +70,30 @@ func Parse(name string, text []byte) (File, error) {
 	var err error
 	f.Base, err = readBase(name, text)
 	return f, err
+}
+
+// JSONSchema describes the organisation file for editors.
+func JSONSchema() *yamldoc.Schema {
+	p := new(parser)
+	return p.Schema(func(n *yaml.Node, _ string) { p.file(new(File), n) }).OfFile("The organisation file of meshd")
+}
+
+func (p *parser) file(f *File, root *yaml.Node) {
+	p.Mapping(root, "", wantFile,
+		yamldoc.Required("organisation", `"organisation:" with its name`, p.name(&f.Organisation)),
+		yamldoc.Required("issuers", `"issuers:" with a list of gateways`, list(p, &f.Issuers, maxEntries, p.issuer)),
+		yamldoc.Required("default", `"default: deny" or "default: allow"`, yamldoc.Choice(&p.Reader, &f.DefaultDeny, Verdict, true, false)),
+		yamldoc.Optional("imports", func(n *yaml.Node, field string) {
+			f.Imports = append([]overlay.Import{}, conf.ReadImports(&p.Reader, n, field)...)
+		}),
+		yamldoc.Optional("acl", func(n *yaml.Node, field string) {
+			f.ACL, _ = p.Scalar(n, field, `"acl: |" and the rules in the next lines`)
+			if n.Style == yaml.LiteralStyle {
+				f.Source.ACLLine = n.Line + 1
+			}
+		}),
+		yamldoc.Optional("sites", list(p, &f.Sites, maxEntries, p.site)),
+	)
 }
 
 // basePrefix begins the line with the base. The base is a comment, so that an issuer of 0.5.0 can apply the file too.

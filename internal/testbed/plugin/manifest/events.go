@@ -96,7 +96,30 @@ func (e *Experiment) resolveAction(run *Run, event timeline.Event, field string)
 func (e *Experiment) readPlan(run *Run, x *expander, repetition int) error {
 	r, plan := &yamldoc.Reader{Report: yamldoc.Report{File: e.file}}, &run.Plan
 	x.file, plan.Seed, plan.Barriers = e.file, repetition, map[string]int{}
-	read := map[string]yamldoc.Read{
+	read := e.planReaders(r, run)
+	for _, key := range planKeys {
+		if e.plan[key] == nil {
+			continue
+		}
+		n, err := x.replaced(e.plan[key])
+		if err != nil {
+			return err
+		}
+		r.Place("spec."+key, n.Line)
+		if read[key](n, "spec."+key); !e.Sidecar && (key == "barriers" || key == "scrape") {
+			r.Fault("spec."+key, "this key needs the sidecar", "spec.sidecar: true")
+		}
+	}
+	if run.Planet != nil && e.Judged {
+		run.Planet.Spec.StartTime, run.Planet.Spec.Seed = Held, cmp.Or(run.Planet.Spec.Seed, int64(plan.Seed))
+	}
+	return r.Err()
+}
+
+// planReaders returns the function that reads each of the planKeys into a run.
+func (e *Experiment) planReaders(r *yamldoc.Reader, run *Run) map[string]yamldoc.Read {
+	plan := &run.Plan
+	return map[string]yamldoc.Read{
 		"seed": yamldoc.Number(r, &plan.Seed, 1, 1<<31-1),
 		"barriers": named(r, "lines such as \"loaded: 3\"", IsIdentifier, func(name string, n *yaml.Node, field string) {
 			var pods int
@@ -124,23 +147,6 @@ func (e *Experiment) readPlan(run *Run, x *expander, repetition int) error {
 			r.List(n, field, "a list of endpoints", maxScrapes, func(n *yaml.Node, field string) { readScrape(r, run, n, field) })
 		},
 	}
-	for _, key := range planKeys {
-		if e.plan[key] == nil {
-			continue
-		}
-		n, err := x.replaced(e.plan[key])
-		if err != nil {
-			return err
-		}
-		r.Place("spec."+key, n.Line)
-		if read[key](n, "spec."+key); !e.Sidecar && (key == "barriers" || key == "scrape") {
-			r.Fault("spec."+key, "this key needs the sidecar", "spec.sidecar: true")
-		}
-	}
-	if run.Planet != nil && e.Judged {
-		run.Planet.Spec.StartTime, run.Planet.Spec.Seed = Held, cmp.Or(run.Planet.Spec.Seed, int64(plan.Seed))
-	}
-	return r.Err()
 }
 
 // named reads a mapping whose keys the user chooses.

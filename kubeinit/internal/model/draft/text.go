@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
@@ -11,6 +12,7 @@ import (
 func (d *Draft) Text() []byte {
 	var b strings.Builder
 	line := func(format string, args ...any) { fmt.Fprintf(&b, format+"\n", args...) }
+	b.WriteString(yamldoc.Modeline("inventory"))
 	line("# Written by kubeinit init. Names, sites and addresses are easy to change only before the first kubeinit apply.")
 	line("cluster:")
 	line("  name: %q", d.name)

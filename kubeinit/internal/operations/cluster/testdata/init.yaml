@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/inventory.json
 # Written by kubeinit init. Names, sites and addresses are easy to change only before the first kubeinit apply.
 cluster:
   name: "planet"

@@ -1,0 +1,85 @@
+package yamldoc
+
+import (
+	"encoding/json"
+	"slices"
+)
+
+// Schema is the part of JSON Schema (draft 7) that describes our files. The zero value accepts every value.
+type Schema struct {
+	Dialect     string   `json:"$schema,omitempty"`
+	Title       string   `json:"title,omitempty"`
+	Description string   `json:"description,omitempty"`
+	Types       []string `json:"type,omitempty"`
+
+	Enum    []json.RawMessage `json:"enum,omitempty"`
+	Pattern string            `json:"pattern,omitempty"`
+	Minimum *int              `json:"minimum,omitempty"`
+	Maximum *int              `json:"maximum,omitempty"`
+
+	MaxItems int     `json:"maxItems,omitempty"`
+	Items    *Schema `json:"items,omitempty"`
+
+	Required             []string           `json:"required,omitempty"`
+	AdditionalProperties *bool              `json:"additionalProperties,omitempty"`
+	Properties           map[string]*Schema `json:"properties,omitempty"`
+
+	AnyOf []*Schema `json:"anyOf,omitempty"`
+	If    *Schema   `json:"if,omitempty"`
+	Then  *Schema   `json:"then,omitempty"`
+}
+
+// OfFile returns s as the schema of a whole file.
+func (s Schema) OfFile(title string) *Schema {
+	s.Dialect = "http://json-schema.org/draft-07/schema#"
+	s.Title = title
+	return &s
+}
+
+// Allow lets each single value below s match another schema instead of its own schema.
+func (s *Schema) Allow(other *Schema) {
+	for _, child := range s.Properties {
+		child.Allow(other)
+	}
+	for _, form := range s.AnyOf {
+		form.Allow(other)
+	}
+	if s.Items != nil {
+		s.Items.Allow(other)
+	}
+	if s.Enum != nil || s.Pattern != "" {
+		own := *s
+		*s = Schema{AnyOf: []*Schema{&own, other}}
+	}
+}
+
+// Modeline returns the comment that points editors to the schema docs/schemas/NAME.json. Its syntax is that of
+// yaml-language-server.
+func Modeline(name string) string {
+	return "# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/" + name + ".json\n"
+}
+
+// A Reader looks only at the text of a single value, so the following schemas accept that text with and without quotes.
+
+func textSchema(want string) *Schema {
+	return &Schema{Description: want, Types: []string{"string", "number", "boolean"}}
+}
+
+func numberSchema(want string, low, high int) *Schema {
+	return &Schema{Description: want, Types: []string{"integer", "string"}, Pattern: "^[-+]?[0-9]+$", Minimum: &low, Maximum: &high}
+}
+
+func choiceSchema(words []string) *Schema {
+	if slices.Equal(words, []string{"true", "false"}) {
+		return &Schema{Types: []string{"boolean", "string"}, Pattern: "^(true|false)$"}
+	}
+	s := new(Schema)
+	for _, word := range words {
+		quoted, _ := json.Marshal(word) // every string has an encoding
+		s.Enum = append(s.Enum, quoted)
+		if json.Valid([]byte(word)) { // a number, such as the version 1.2
+			s.Enum = append(s.Enum, json.RawMessage(word))
+		}
+	}
+	return s
+}

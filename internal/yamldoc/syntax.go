@@ -1,0 +1,131 @@
+package yamldoc
+
+import (
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// Schema returns the schema of what read accepts. The function read must use r, and r is of no use afterwards.
+//
+// The schema has no declarations of its own. The Reader calls read with a single value, an empty list and an empty mapping,
+// and records the arguments that read passes to Scalar, Number, Choice, List and Mapping. The Reader does the same for the
+// items and the keys. A value whose function calls none of these may be anything.
+func (r *Reader) Schema(read Read) *Schema {
+	var root valueSyntax
+	r.record(&root, read)
+	return root.schema()
+}
+
+// Variant declares that the current value has other keys if it looks like a sample, such as "{mode: server}". A function that
+// chooses its keys by the content of a mapping must call Variant, because Schema would see only the keys of an empty mapping.
+func (r *Reader) Variant(sample string) {
+	if s := r.recording; s != nil && !slices.Contains(s.samples, sample) {
+		s.samples = append(s.samples, sample)
+	}
+}
+
+// Keyword reports whether n is one of a few words that may stand in place of another value.
+func (r *Reader) Keyword(n *yaml.Node, words ...string) bool {
+	r.recordWords(n, words)
+	return slices.Contains(words, n.Value)
+}
+
+// valueSyntax is what a Reader has recorded about one value.
+type valueSyntax struct {
+	samples []string // the YAML texts that the value's function gets
+
+	words  []string
+	scalar *Schema // of a single value that is none of the words
+
+	list  *Schema
+	items *valueSyntax
+
+	keys     map[string]*valueSyntax
+	required []string // the keys that every variant requires
+}
+
+// record adds to s what read does with each sample.
+func (r *Reader) record(s *valueSyntax, read Read) {
+	outer := r.recording
+	r.recording = s
+	s.samples = []string{"null", "[]", "{}"}
+	for i := 0; i < len(s.samples); i++ { // Variant adds samples
+		var document yaml.Node
+		if err := yaml.Unmarshal([]byte(s.samples[i]), &document); err != nil {
+			panic(err) // the samples are constants
+		}
+		read(document.Content[0], "sample")
+	}
+	r.recording = outer
+}
+
+func (r *Reader) isRecording(n *yaml.Node, kind yaml.Kind) bool {
+	return r.recording != nil && n.Kind == kind
+}
+
+func (r *Reader) recordWords(n *yaml.Node, words []string) {
+	if !r.isRecording(n, yaml.ScalarNode) {
+		return
+	}
+	for _, word := range words {
+		if !slices.Contains(r.recording.words, word) {
+			r.recording.words = append(r.recording.words, word)
+		}
+	}
+}
+
+func (r *Reader) recordList(want string, most int, item Read) {
+	s := r.recording
+	if s.list == nil {
+		s.list = &Schema{Description: want, Types: []string{"array"}}
+		s.items = new(valueSyntax)
+	}
+	s.list.MaxItems = max(s.list.MaxItems, most)
+	r.record(s.items, item)
+}
+
+func (r *Reader) recordMapping(keys []Key) {
+	s := r.recording
+	isFirstVariant := s.keys == nil
+	if isFirstVariant {
+		s.keys = make(map[string]*valueSyntax)
+	}
+	var required []string
+	for _, key := range keys {
+		if s.keys[key.name] == nil {
+			s.keys[key.name] = new(valueSyntax)
+		}
+		r.record(s.keys[key.name], key.read)
+		requiredSoFar := isFirstVariant || slices.Contains(s.required, key.name)
+		if key.need != "" && requiredSoFar {
+			required = append(required, key.name)
+		}
+	}
+	s.required = required
+}
+
+func (s *valueSyntax) schema() *Schema {
+	var forms []*Schema
+	if s.words != nil {
+		forms = append(forms, choiceSchema(s.words))
+	}
+	if s.scalar != nil {
+		forms = append(forms, s.scalar)
+	}
+	if s.list != nil {
+		s.list.Items = s.items.schema()
+		forms = append(forms, s.list)
+	}
+	if s.keys != nil {
+		properties := make(map[string]*Schema)
+		for name, value := range s.keys {
+			properties[name] = value.schema()
+		}
+		forms = append(forms, &Schema{Types: []string{"object"}, Required: s.required, AdditionalProperties: new(false), Properties: properties})
+	}
+	if len(forms) == 1 {
+		return forms[0]
+	}
+	return &Schema{AnyOf: forms}
+}

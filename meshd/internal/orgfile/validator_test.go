@@ -1,0 +1,16 @@
+//go:build schemas
+
+package orgfile
+
+import (
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/yamldoc/schematest"
+)
+
+func TestSchemaAcceptsWhatTheParserAccepts(t *testing.T) {
+	schematest.Compare(t, "../../..", JSONSchema(), func(file string, text []byte) error {
+		_, err := Parse(file, text)
+		return err
+	})
+}
