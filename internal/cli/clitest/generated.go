@@ -19,11 +19,11 @@ func Output(t *testing.T, root *cobra.Command, args, file string, update bool) {
 	if code := cli.Main(t.Context(), root, strings.Fields(args), std); code != cli.ExitDone {
 		t.Fatalf("%s %s: exit code %d", root.Name(), args, code)
 	}
-	checkGenerated(t, file, out.String(), update)
+	Generated(t, file, out.String(), update)
 }
 
-// checkGenerated fails if file has another text than want. With update it rewrites the file instead.
-func checkGenerated(t *testing.T, file, want string, update bool) {
+// Generated fails if file has another text than want. With update it rewrites the file instead.
+func Generated(t *testing.T, file, want string, update bool) {
 	t.Helper()
 	if update {
 		if err := os.WriteFile(file, []byte(want), 0o644); err != nil {

@@ -16,7 +16,7 @@ import (
 // With update it rewrites the file instead. The name of the calling test must contain "CommandReference".
 func Reference(t *testing.T, root *cobra.Command, file string, update bool) {
 	t.Helper()
-	checkGenerated(t, file, reference(root), update)
+	Generated(t, file, reference(root), update)
 }
 
 func updateCommand(root *cobra.Command) string {

@@ -40,7 +40,8 @@ func newCheck() *cobra.Command {
 		Short: "Validate a configuration file",
 		Long: `Check reads a configuration file as meshd run would, and prints every error with its line number.
 Without FILE it checks the default one. It needs no daemon and changes nothing. Exit code 3 means
-that the file has errors.
+that the file has errors. An unknown name under "acknowledged:" is an error here, although meshd run
+starts with such a name.
 
 If a gateway runs, check also warns on standard error if the host lacks the source address that this release needs,
 and names the networks whose packets this release drops although the running release forwards them.
@@ -62,6 +63,7 @@ It warns of OpenVPN certificates that expire, and says what "meshRoutes" changes
 		},
 	}
 	cmd.Flags().StringVar(&file, "config", "", configUsage)
+	cmd.Flags().Bool("lenient", false, "only warn of an unknown name under \"acknowledged:\"")
 	p.addRun(cmd)
 	return withJSON(cmd)
 }
@@ -112,7 +114,7 @@ func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile strin
 	}
 	if err == nil {
 		printWarnings(cmd.ErrOrStderr(), openVPNWarnings(cmd.Context(), client, c), false)
-		err = checkServerGrants(cmd.Context(), client, result.File, c)
+		err = cmp.Or(checkServerGrants(cmd.Context(), client, result.File, c), checkTolerated(cmd, c))
 	}
 	errs, invalid := errors.AsType[conf.Faults](err)
 	switch {
@@ -133,4 +135,16 @@ func checkConfig(cmd *cobra.Command, client *ctl.Client, file, defaultFile strin
 			fmt.Fprintf(w, "%s: no faults\n", c.File)
 		}
 	}))
+}
+
+// checkTolerated returns the errors with which a gateway still starts. With --lenient, it prints the errors as warnings instead.
+func checkTolerated(cmd *cobra.Command, c *conf.Config) error {
+	if len(c.Tolerated) == 0 {
+		return nil
+	}
+	if lenient, _ := cmd.Flags().GetBool("lenient"); !lenient {
+		return c.Tolerated
+	}
+	printWarnings(cmd.ErrOrStderr(), strings.Split(c.Tolerated.Error(), "\n"), false)
+	return nil
 }

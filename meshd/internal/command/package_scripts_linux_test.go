@@ -50,7 +50,7 @@ func TestPurgeKeepsCAKeys(t *testing.T) {
 }
 
 func TestUpgradeRestartsOnlyWithAValidConfiguration(t *testing.T) {
-	for check, want := range map[string]bool{"exit 0": true, "echo unknown key >&2; exit 3": false} {
+	for check, want := range map[string]bool{`test "$*" = "check --lenient"`: true, "echo unknown key >&2; exit 3": false} {
 		_, out := runPackageScript(t, "postinstall", "configure", map[string]string{"usr/bin/meshd": check})
 		if strings.Contains(out, "called: restart") != want || strings.Contains(out, "unknown key") == want {
 			t.Errorf("meshd check does %q, want a restart: %v\n%s", check, want, out)

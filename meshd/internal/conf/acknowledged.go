@@ -1,11 +1,15 @@
 package conf
 
 import (
+	"cmp"
 	"regexp"
+	"slices"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/meshd/internal/checks"
 )
 
 var acknowledgement = regexp.MustCompile(`^[a-z][a-z0-9-]*( \S.*)?$`)
@@ -16,7 +20,19 @@ func (p *parser) acknowledged(out *[]string) yamldoc.Read {
 		p.List(n, field, "a list of findings", maxAccept, func(n *yaml.Node, field string) {
 			var entry string
 			p.Matched(&entry, "the name of a check as meshd doctor prints it, optionally followed by words of its cause", acknowledgement.MatchString)(n, field)
+			p.warnOfUnknownCheck(entry, field)
 			*out = append(*out, entry)
 		})
 	}
+}
+
+// warnOfUnknownCheck does not report a fault, because a file that an earlier release has accepted must still start a gateway.
+func (p *parser) warnOfUnknownCheck(entry, field string) {
+	name, _, _ := strings.Cut(entry, " ")
+	known := checks.Catalogue().Names()
+	if name == "" || slices.Contains(known, name) {
+		return
+	}
+	want := cmp.Or(yamldoc.Nearest(name, known, nil), "a name that meshd doctor prints; docs/reference/doctor.md lists the names")
+	p.Warn(field, "no check has the name "+yamldoc.Quote(name), want)
 }

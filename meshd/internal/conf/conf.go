@@ -40,6 +40,9 @@ type Config struct {
 	DNS          DNS         // names and the DNS server
 	Acknowledged []string    // findings that count as notes
 	Log          Log
+
+	// Tolerated has the errors that do not keep a gateway from starting or reloading.
+	Tolerated Faults
 }
 
 // Log says what is logged and how.

@@ -48,6 +48,7 @@ func parse(name string, b []byte, state string, files fileScope) (*Config, error
 	if err := p.Err(); err != nil {
 		return nil, err
 	}
+	c.Tolerated = p.Warnings()
 	return c, nil
 }
 
