@@ -8,7 +8,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/orgfile"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -34,7 +33,7 @@ and bindings. The file has no secrets. Run it on an issuer.`,
 		if closed {
 			file.Document = file.Closed()
 		}
-		fmt.Fprint(t.cmd.OutOrStdout(), yamldoc.Modeline("organisation"), orgfile.Format(file.OrganisationFile, file.Outside))
+		fmt.Fprint(t.cmd.OutOrStdout(), orgfile.Format(file.OrganisationFile, file.Outside))
 		for _, note := range omissions(file.OrganisationFile, members.Members) {
 			fmt.Fprintln(t.cmd.ErrOrStderr(), "warning:", note)
 		}

@@ -7,6 +7,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -17,6 +18,7 @@ func Format(f overlay.OrganisationFile, outside []string) string {
 	if f.Base != "" {
 		fmt.Fprintln(&b, BaseLine(f.Base))
 	}
+	b.WriteString(yamldoc.Modeline("organisation")) // scripts expect the base in the first line
 	if len(outside) > 0 {
 		b.WriteString("# No file sets these:\n")
 	}

@@ -82,3 +82,11 @@ func FuzzParse(f *testing.F) {
 		}
 	})
 }
+
+func TestBaseIsTheFirstLineAndTheSchemaFollows(t *testing.T) {
+	const base = "1798970400-5f0c2a91"
+	text := Format(overlay.OrganisationFile{Base: base}, nil)
+	if !strings.HasPrefix(text, BaseLine(base)+"\n# yaml-language-server: ") {
+		t.Errorf("got:\n%s", text)
+	}
+}
