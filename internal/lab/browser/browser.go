@@ -6,6 +6,7 @@ package browser
 import (
 	"bufio"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -45,13 +46,10 @@ func Open(t *testing.T, host *netlab.Host, url string) *Tab {
 	cmd.ExtraFiles = []*os.File{in, out}
 	cmd.Env = append(os.Environ(), "HOME=/run", "TMPDIR=/run")
 	_, err = host.StartCommand(cmd)
-	in.Close()
-	out.Close()
-	must(t, err)
+	must(t, errors.Join(err, in.Close(), out.Close()))
 	b := &Tab{t: t, commands: commands, answers: answers, reader: bufio.NewReader(answers)}
 	t.Cleanup(func() {
-		commands.Close()
-		answers.Close()
+		must(t, errors.Join(commands.Close(), answers.Close()))
 		if len(b.errors) > 0 {
 			t.Errorf("errors of the page:\n%s", strings.Join(b.errors, "\n"))
 		}
