@@ -120,7 +120,7 @@ func (t *traffic) expect(m *model.Model, step scenario.Step) {
 		// wait in the ARP queue of the uplink.
 		hidden := p.onlyCut && want.Reason != model.Cut
 		p.onlyCut = want.Reason == model.Cut && (p.onlyCut || p.forbiddenFrom == 0)
-		if want.Verdict != model.MustNot || hidden || moved || m.DependsOnGateway(p.Flow) {
+		if want.Verdict != model.MustNot || hidden || moved || m.DependsOnGateway(p.Flow) || m.AwaitsSweep(p.Flow) {
 			p.forbiddenFrom = 0
 		}
 		if !m.Encrypted(p.Flow) {

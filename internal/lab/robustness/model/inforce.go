@@ -62,6 +62,25 @@ func (m *Model) ChangesInSteps(f scenario.Flow) bool {
 	return f.Query != "" || f.From.InMesh() && earlier(f.From) || f.To.InMesh() && earlier(f.To)
 }
 
+// AwaitsSweep reports whether only the rules of an earlier release stop an established flow. Such a gateway marks the denied
+// conntrack entries in a sweep after each change of its rules or peers, and packets pass until that sweep has run.
+func (m *Model) AwaitsSweep(f scenario.Flow) bool {
+	if !f.Established {
+		return false
+	}
+	switch m.Verdict(f).Reason {
+	case Denied:
+		return !m.enforcer(f, inbound).current() && !m.currentSenderDenies(f)
+	case deniedOutbound:
+		return !m.currentSenderDenies(f)
+	}
+	return false
+}
+
+func (m *Model) currentSenderDenies(f scenario.Flow) bool {
+	return !m.allows(f, outbound) && m.enforcer(f, outbound).current()
+}
+
 // LosesMapping reports whether the last step has ended the translation of a UDP flow, whose conntrack entry ends with it.
 // The flow then belongs to the host that sends first.
 func (m *Model) LosesMapping(f scenario.Flow) bool {
