@@ -141,10 +141,17 @@ func (m *Model) Source(f scenario.Flow) netip.Addr {
 	case m.paired(s):
 	case s.Has(scenario.Release3), s.Has(scenario.WholeLAN):
 		return s.Addrs(scenario.LANSubnet, 0)[0]
-	case m.announced(scenario.Endpoint{Kind: scenario.Management, Site: s}): // the only whole subnet that the site announces
+	case m.announcesManagementSubnet(s): // the only whole subnet that the site announces
 		return s.Addrs(scenario.ManagementSubnet, 0)[0]
 	}
 	return f.From.Mesh[f.Family]
+}
+
+// announcesManagementSubnet reports whether the gateway announces its management network, and is connected to that network.
+// A file grants the same prefix to a gateway that has no such interface.
+func (m *Model) announcesManagementSubnet(s scenario.Site) bool {
+	connected := m.scenario.Has(scenario.LaterGrant, s.N)
+	return connected && m.announced(scenario.Endpoint{Kind: scenario.Management, Site: s})
 }
 
 // usesAttachedPrefix reports whether the endpoint is a container whose gateway announces the prefix of an OpenVPN
