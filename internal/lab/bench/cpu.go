@@ -12,8 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
 	"github.com/planetmesh/planetmesh/internal/sleep"
 )
@@ -57,15 +55,17 @@ const (
 	meshdRelayed = "meshd-relay"
 	meshdTLS     = "meshd-tls"
 	meshdACL     = "meshd-acl"
+	meshdNoAVX2  = "meshd-no-avx2"
 )
 
 var (
 	cpuRivals   = []string{wireguard, tailscale, nebula, openvpnGCM}
-	cpuOrder    = slices.Concat(cpuRivals, []string{ourEndpoint, meshd, meshdACL, meshdRelayed, meshdTLS})
+	cpuOrder    = slices.Concat(cpuRivals, []string{ourEndpoint, meshd, meshdACL, meshdRelayed, meshdTLS, meshdNoAVX2})
 	cpuVariants = map[string]variant{
 		openvpnGCM:   endpoints.variants[tlsPair],
 		ourEndpoint:  endpoints.variants[tlsOurs],
 		meshdACL:     mesh{acl: true}.variant(),
+		meshdNoAVX2:  mesh{noAVX2: true}.variant(),
 		meshdRelayed: mesh{relay: true, config: `paths: [{to: "*", use: relay}]`}.variant(),
 		meshdTLS:     mesh{relay: true, tls: true}.variant(),
 	}
@@ -74,12 +74,7 @@ var (
 // cost is the CPU time of each process of a variant, in the unit of a form.
 type cost []float64
 
-func (c cost) total() (sum float64) {
-	for _, part := range c {
-		sum += part
-	}
-	return sum
-}
+func (c cost) total() float64 { return sum(c) }
 
 // measureCPU keeps the worlds of all variants, and loads one at a time.
 func measureCPU(ctx context.Context, o options, p programs, out io.Writer) (_ string, err error) {
@@ -108,6 +103,9 @@ func (r cpuReport) measureCosts(ctx context.Context, o options, p programs, out 
 		}
 		for round := range o.rounds {
 			for _, name := range rotated(r.names, round) {
+				if onlyBulk := name == meshdNoAVX2 || name == earlierNoAVX2; onlyBulk && f.name != gsoForm {
+					continue
+				}
 				b := all[slices.Index(r.names, name)]
 				c, mbps, err := b.cost(ctx, f, o.duration)
 				if err != nil {
@@ -168,26 +166,15 @@ func (b bed) usageOf(host string) (u usage, err error) {
 // cost measures traffic that has run for a quarter of the duration, and returns its rate in Mbit/s too.
 func (b bed) cost(ctx context.Context, f form, duration time.Duration) (c cost, mbps float64, err error) {
 	var before, after usage
-	limited, cancel := context.WithTimeout(ctx, upTimeout+2*duration)
-	defer cancel()
-	g, sending := errgroup.WithContext(limited)
-	started := make(chan struct{})
-	g.Go(func() error { return f.traffic(sending, b, func() { close(started) }) })
-	g.Go(func() (err error) {
-		select {
-		case <-started:
-		case <-sending.Done():
-			return fmt.Errorf("the flows did not start: %w", sending.Err())
-		}
+	err = b.during(ctx, f.traffic, 2*duration, func(sending context.Context) (err error) {
 		if before, err = b.usageAfter(sending, duration/4); err != nil {
 			return err
 		}
 		after, err = b.usageAfter(sending, duration)
-		cancel()
 		return err
 	})
 	// The pause lets the queues of the tunnel drain.
-	if err := errors.Join(g.Wait(), b.unfragmented(), b.checkPath(ctx), sleep.For(ctx, duration/20)); err != nil {
+	if err := errors.Join(err, b.unfragmented(), b.checkPath(ctx), sleep.For(ctx, duration/20)); err != nil {
 		return nil, 0, err
 	}
 	bytes := after.bytes - before.bytes

@@ -38,7 +38,20 @@ func (r cpuReport) ratio(form, variant, baseline string) (spread, bool) {
 }
 
 func (r cpuReport) markdown() string {
-	return r.costTable() + r.uploadTable() + generated.Details + r.ratioTable()
+	return r.costTable() + r.uploadTable() + r.goals().markdown() + generated.Details + r.ratioTable()
+}
+
+func (r cpuReport) goals() (all goals) {
+	compare := func(form, variant, baseline string, limit float64) {
+		ours := values(r.costs[cell{form, variant}], cost.total)
+		theirs := values(r.costs[cell{form, baseline}], cost.total)
+		all.add(form+": "+variant+" / "+baseline, ours, theirs, limit)
+	}
+	compare(gsoForm, meshdNoAVX2, earlierNoAVX2, goalNoAVX2)
+	for _, f := range r.forms {
+		compare(f.name, meshd, earlier, goalNoWorse)
+	}
+	return all
 }
 
 func (r cpuReport) costTable() string {
@@ -52,6 +65,10 @@ func (r cpuReport) costTable() string {
 		fmt.Fprintf(&b, "| %s | %s |", f.name, f.unit())
 		for _, name := range r.names {
 			rounds := r.costs[cell{f.name, name}]
+			if len(rounds) == 0 {
+				b.WriteString(" – |")
+				continue
+			}
 			fmt.Fprintf(&b, " %.1f", generated.Median(values(rounds, cost.total)))
 			if relay := len(sides()); len(rounds[0]) > relay {
 				fmt.Fprintf(&b, " (%.1f)", generated.Median(values(rounds, func(c cost) float64 { return c[relay] })))
@@ -79,32 +96,20 @@ func (r cpuReport) uploadTable() string {
 	return b.String()
 }
 
-// ratioTable has the ratios whose variants and forms were measured, and then a verdict for each ratio that has a goal.
+// ratioTable has the ratios without a goal whose variants and forms were measured.
 func (r cpuReport) ratioTable() string {
-	var rows, goals strings.Builder
+	var rows strings.Builder
 	add := func(measure string, s spread) {
 		fmt.Fprintf(&rows, "| %s | %s |\n", measure, s.digits(2))
 	}
-	const noGoal = 0
-	compare := func(form, variant, baseline string, goal float64) {
-		s, ok := r.ratio(form, variant, baseline)
-		if !ok {
-			return
+	compare := func(form, variant, baseline string) {
+		if s, ok := r.ratio(form, variant, baseline); ok {
+			add(form+": "+variant+" / "+baseline, s)
 		}
-		measure := form + ": " + variant + " / " + baseline
-		add(measure, s)
-		if goal == noGoal {
-			return
-		}
-		verdict := "missed"
-		if s.median <= goal {
-			verdict = "met"
-		}
-		fmt.Fprintf(&goals, "\nGoal: %s is at most %.2f: %.3f, %s.\n", measure, goal, s.median, verdict)
 	}
 	tcp := slices.DeleteFunc(slices.Clone(r.forms), func(f form) bool { return f.perPacket })
 	for _, f := range tcp {
-		compare(f.name, meshd, wireguard, 0.45)
+		compare(f.name, meshd, wireguard)
 	}
 	for _, f := range tcp {
 		best, worst := "", spread{}
@@ -117,16 +122,15 @@ func (r cpuReport) ratioTable() string {
 			add(f.name+": meshd / the best rival, "+best, worst)
 		}
 	}
-	compare(sparseForm, meshd, openvpnGCM, 1)
-	compare(sparseForm, ourEndpoint, openvpnGCM, noGoal)
-	compare(gsoForm, meshdRelayed, meshd, noGoal)
-	compare(gsoForm, meshdTLS, meshd, 3)
+	compare(sparseForm, meshd, openvpnGCM)
+	compare(sparseForm, ourEndpoint, openvpnGCM)
+	compare(gsoForm, meshdRelayed, meshd)
+	compare(gsoForm, meshdTLS, meshd)
 	for _, f := range r.forms {
-		compare(f.name, meshd, earlier, noGoal)
-		compare(f.name, meshdACL, earlierACL, 1.05)
+		compare(f.name, meshdACL, earlierACL)
 	}
 	if rows.Len() == 0 {
 		return ""
 	}
-	return "\nRatios are of CPU time, round by round; median (smallest to largest):\n\n| measure | ratio |\n|---|---:|\n" + rows.String() + goals.String()
+	return "\nRatios are of CPU time, round by round; median (smallest to largest):\n\n| measure | ratio |\n|---|---:|\n" + rows.String()
 }

@@ -74,13 +74,17 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
+	setup, err := describeSetup(ctx, o, p)
+	if err != nil {
+		return err
+	}
 	for _, s := range o.sections {
 		began := time.Now()
 		tables, err := s.measure(ctx, o, p, out)
 		if err != nil {
 			return fmt.Errorf("section %s: %w", s.name, err)
 		}
-		text := o.heading(s, generated.Machine(), began.UTC()) + tables
+		text := o.heading(s, generated.Machine(), began.UTC()) + setup + tables
 		fmt.Fprintf(out, "\n%s\nsection %s took %v\n\n", text, s.name, time.Since(began).Round(time.Second))
 		if o.out != "" {
 			if err := generated.Write(o.out, s.target(o.suite), text); err != nil {
@@ -134,14 +138,13 @@ func rotated[T any](list []T, round int) []T {
 // installed says which program of the machine is missing.
 func installed(o options) error {
 	need := []string{"ip", "nft", "ping", "tc"}
-	variants := slices.Concat(o.variants, o.costed)
 	if len(o.costed) > 0 {
 		need = append(need, "ethtool")
 	}
-	if slices.Contains(variants, wireguard) || slices.Contains(variants, tailscale) {
+	if o.runs(wireguard) || o.runs(tailscale) {
 		need = append(need, "wg")
 	}
-	if o.suite.name == endpoints.name || slices.Contains(variants, openvpn) || slices.Contains(variants, openvpnGCM) {
+	if o.runsOpenVPN() {
 		need = append(need, "openvpn")
 	}
 	var missing []string

@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/textfmt"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -20,6 +21,7 @@ type mesh struct {
 	relay  bool   // the path leads through a third gateway on the underlay; not on a line
 	tls    bool   // only the founder may send UDP, and accepts TLS
 	acl    bool   // both sites have the rules of aclConfig
+	noAVX2 bool   // the gateways do not use AVX2
 }
 
 // aclConfig has 100 local rules. Only the last rule matches the measured traffic.
@@ -93,6 +95,11 @@ func (m mesh) open(ctx context.Context, l line, p programs) (bed, error) {
 			return b, err
 		}
 		lab.RunArgs = []string{"--config", file}
+		if m.noAVX2 {
+			if err := hideAVX2(lab, host, p.meshd); err != nil {
+				return b, err
+			}
+		}
 	}
 	if err := lab.Up(ctx, "bench", m.gateways()); err != nil {
 		return b, err
@@ -104,6 +111,17 @@ func (m mesh) open(ctx context.Context, l line, p programs) (bed, error) {
 		b.processes = append(b.processes, lab.Process(relayHost))
 	}
 	return b, meshlab.Await(ctx, func() error { return b.checkPath(ctx) })
+}
+
+// hideAVX2 makes the laboratory start meshd through a script on the host.
+func hideAVX2(lab *meshlab.Lab, host *netlab.Host, program string) error {
+	program, err := filepath.Abs(program)
+	if err != nil {
+		return err
+	}
+	script := filepath.Join(host.Dir(), "meshd-no-avx2")
+	lab.Use(script)
+	return host.WriteFile(script, fmt.Appendf(nil, "#!/bin/sh\nexec env GODEBUG=cpu.avx2=off %s \"$@\"\n", textfmt.ShellWord(program)), 0o755)
 }
 
 // checkPath is an error unless both sites use the kind of path that is to be measured.

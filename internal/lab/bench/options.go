@@ -7,6 +7,7 @@ import (
 	"flag"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -23,6 +24,7 @@ type options struct {
 	shaped   []string        // variants that only the section bloated has
 	costed   []string        // variants of the section cpu
 	forms    []string        // of the section cpu
+	peers    []int           // numbers of busy peers in the section hub
 	rtts     []time.Duration // of the section long
 	programs string          // folder that keeps the programs; empty means a temporary one
 	out      string          // file whose generated part is replaced; empty means none
@@ -39,7 +41,7 @@ const defaultOut = "docs/dev/benchmarks.md"
 // parse reads the command line. Only a complete run writes a file without
 // being told to, and only if it compares with no other build.
 func parse(args []string) (options, error) {
-	o := options{args: args, rtts: longRTTs, forms: formNames()}
+	o := options{args: args, rtts: longRTTs, peers: hubSizes, forms: formNames()}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.IntVar(&o.rounds, "rounds", 5, "rounds over all variants")
 	flags.DurationVar(&o.duration, "duration", time.Second, "length of one throughput measurement in the section lan; those of the other sections are multiples of it")
@@ -55,6 +57,14 @@ func parse(args []string) (options, error) {
 			return fmt.Errorf("want a duration from 1ms to %v", maxRTT)
 		}
 		o.rtts = []time.Duration{rtt}
+		return nil
+	})
+	flags.Func("peers", "only this `number` of busy peers in the section hub", func(text string) error {
+		busy, err := strconv.Atoi(text)
+		if err != nil || busy < 1 || busy > slices.Max(hubSizes) {
+			return fmt.Errorf("want a number from 1 to %d", slices.Max(hubSizes))
+		}
+		o.peers = []int{busy}
 		return nil
 	})
 	flags.Func("forms", "only these `forms` of traffic in the section cpu, comma-separated: "+strings.Join(formNames(), ", "), func(list string) (err error) {
@@ -81,6 +91,9 @@ func parse(args []string) (options, error) {
 	if o.quick && !given["duration"] {
 		o.duration = 300 * time.Millisecond
 	}
+	if o.quick && !given["peers"] {
+		o.peers = hubSizes[:1]
+	}
 	if o.rounds < 1 || o.duration <= 0 {
 		return o, cli.Usage(fmt.Errorf("%d rounds of %v: both must be positive", o.rounds, o.duration))
 	}
@@ -105,7 +118,7 @@ func parse(args []string) (options, error) {
 	}
 	withBind := o.bind
 	o.bind = o.bind && o.suite.bind && o.has(lanSection)
-	if !given["out"] && (o.quick || o.earlier != "" || !withBind || given["variants"] || given["rtt"] || given["forms"]) {
+	if !given["out"] && (o.quick || o.earlier != "" || !withBind || given["variants"] || given["rtt"] || given["peers"] || given["forms"]) {
 		o.out = ""
 	}
 	return o, nil
@@ -128,6 +141,23 @@ func (o *options) chooseSections(list string) error {
 
 func (o options) has(section string) bool { return slices.Contains(namesOf(o.sections), section) }
 
+// chosenOf returns those variants of a section that the command line has not left out.
+func (o options) chosenOf(variants []string) []string {
+	return slices.DeleteFunc(slices.Clone(variants), func(name string) bool { return !slices.Contains(o.variants, name) })
+}
+
+// runs reports whether any section starts the processes of a variant.
+func (o options) runs(variant string) bool {
+	inPair := o.has(lanSection) || o.has(bloatedSection) || o.has(longSection)
+	asHub := o.has(hubSection) && slices.Contains(hubVariants, variant)
+	whileIdle := o.has(idleSection) && slices.Contains(idleVariants, variant)
+	return (inPair || asHub || whileIdle) && slices.Contains(o.variants, variant) || slices.Contains(o.costed, variant)
+}
+
+func (o options) runsOpenVPN() bool {
+	return o.suite.name == endpoints.name || o.runs(openvpn) || o.runs(openvpnGCM)
+}
+
 // choose takes a comma-separated list of variants, or all if none is given.
 func (o *options) choose(list string, given bool) error {
 	if !o.has(cpuSection) || len(o.sections) > 1 {
@@ -138,7 +168,7 @@ func (o *options) choose(list string, given bool) error {
 	}
 	if o.has(cpuSection) {
 		if o.costed = slices.Clone(cpuOrder); o.earlier != "" {
-			o.costed = append(o.costed, earlier, earlierACL)
+			o.costed = append(o.costed, earlier, earlierACL, earlierNoAVX2)
 		}
 	}
 	if !given {
@@ -176,7 +206,7 @@ func subset(kind, list string, all []string) ([]string, error) {
 
 // limit is how long a whole run may take. Each step has its own timeout; this one ends a run that hangs in spite of them.
 func (o options) limit() time.Duration {
-	one := upTimeout + 20*time.Second + 30*o.duration
+	one := upTimeout + 20*time.Second + idleFactor*o.duration
 	return 10*time.Minute + time.Duration(o.rounds*(len(o.variants)+len(o.shaped)+len(o.costed))*len(o.sections))*one
 }
 

@@ -35,21 +35,19 @@ func build(ctx context.Context, dir string, o options, out io.Writer) (p program
 	if dir, err = filepath.Abs(dir); err != nil {
 		return p, err
 	}
-	tunnels := o.has(lanSection) || o.has(bloatedSection) || o.has(longSection)
-	runs := func(variant string) bool {
-		return tunnels && slices.Contains(o.variants, variant) || slices.Contains(o.costed, variant)
-	}
+	meshVariants := []string{meshd, meshdACL, meshdRelayed, meshdTLS, meshdNoAVX2}
+	runsMeshd := slices.ContainsFunc(meshVariants, o.runs) || len(o.shaped) > 0 || o.has(serverSection)
 	for _, b := range []struct {
 		needed       bool
 		path         *string
 		name, module string
 		args         []string
 	}{
-		{runs(meshd) || runs(meshdACL) || runs(meshdRelayed) || runs(meshdTLS) || len(o.shaped) > 0 || o.has(serverSection), &p.meshd, "meshd", "", []string{"build", "github.com/planetmesh/planetmesh/meshd"}},
-		{runs(wireguard), &p.wireguard, "wireguard-go", "", []string{"build", "golang.zx2c4.com/wireguard"}},
-		{runs(tailscale), &p.tailscale, "tailscale", rivalsModule, []string{"build", "github.com/tailscale/wireguard-go"}},
-		{runs(nebula), &p.nebula, "nebula", rivalsModule, []string{"build", "github.com/slackhq/nebula/cmd/nebula"}},
-		{runs(nebula), &p.nebulaCert, "nebula-cert", rivalsModule, []string{"build", "github.com/slackhq/nebula/cmd/nebula-cert"}},
+		{runsMeshd, &p.meshd, "meshd", "", []string{"build", "github.com/planetmesh/planetmesh/meshd"}},
+		{o.runs(wireguard), &p.wireguard, "wireguard-go", "", []string{"build", "golang.zx2c4.com/wireguard"}},
+		{o.runs(tailscale), &p.tailscale, "tailscale", rivalsModule, []string{"build", "github.com/tailscale/wireguard-go"}},
+		{o.runs(nebula), &p.nebula, "nebula", rivalsModule, []string{"build", "github.com/slackhq/nebula/cmd/nebula"}},
+		{o.runs(nebula), &p.nebulaCert, "nebula-cert", rivalsModule, []string{"build", "github.com/slackhq/nebula/cmd/nebula-cert"}},
 		{o.has(coresSection), &p.wgbench, "wgbench", "", []string{"build", wgbenchPackage}},
 		{o.bind, &p.bind, "link.test", "", []string{"test", "-c", bindPackage}},
 	} {

@@ -194,3 +194,10 @@ func values[S any](samples []S, value func(S) float64) []float64 {
 	}
 	return out
 }
+
+func sum(list []float64) (total float64) {
+	for _, v := range list {
+		total += v
+	}
+	return total
+}

@@ -177,7 +177,7 @@ func TestBadCommandLines(t *testing.T) {
 
 func TestMissingProgramsAreNamed(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
-	err := installed(options{variants: []string{openvpn}})
+	err := installed(options{sections: sections, variants: []string{openvpn}})
 	if err == nil || !strings.Contains(err.Error(), "openvpn") || strings.Contains(err.Error(), "wg") {
 		t.Fatalf("got %v", err)
 	}

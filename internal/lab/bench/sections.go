@@ -18,6 +18,8 @@ type section struct {
 const (
 	lanSection     = "lan"
 	cpuSection     = "cpu"
+	hubSection     = "hub"
+	idleSection    = "idle"
 	bloatedSection = "bloated"
 	longSection    = "long"
 	coresSection   = "cores"
@@ -25,7 +27,10 @@ const (
 )
 
 // sections are those of the suite gateways.
-var sections = []section{{lanSection, measureLAN}, {cpuSection, measureCPU}, {bloatedSection, measureBloated}, {longSection, measureLong}, {coresSection, measureCores}}
+var sections = []section{
+	{lanSection, measureLAN}, {cpuSection, measureCPU}, {hubSection, measureHub}, {idleSection, measureIdle},
+	{bloatedSection, measureBloated}, {longSection, measureLong}, {coresSection, measureCores},
+}
 
 // target is the command that runs the section, and names its place in the document.
 func (s section) target(of suite) string {

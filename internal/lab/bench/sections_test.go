@@ -54,12 +54,33 @@ func TestCPURatiosCountTheRelayAndTheBestRival(t *testing.T) {
 	}, uploads: [][]upload{{{45, 250}}, {{40, 12}}}}
 	text := r.markdown()
 	checkReport(t, text, "| gso | s/GB | 8.0 | 4.0 | 4.0 | 8.0 (2.0) |", "| sparse | µs/packet | 80.0 |",
-		"| gso: meshd / wireguard-go | 0.50 (0.50–0.50) |", "wireguard-go is at most 0.45: 0.500, missed.", "the best rival, openvpn-gcm | 1.00 ",
-		"sparse: meshd / openvpn-gcm is at most 1.00: 0.750, met.", "gso: meshd-relay / meshd | 2.00 ",
+		"| gso: meshd / wireguard-go | 0.50 (0.50–0.50) |", "the best rival, openvpn-gcm | 1.00 ",
+		"sparse: meshd / openvpn-gcm | 0.75 ", "gso: meshd-relay / meshd | 2.00 ",
 		"| none | 45.0 (45.0–45.0) | 250.0 ", "| auto | 40.0 (40.0–40.0) | 12.0 ")
 	if strings.Contains(text, ourEndpoint) {
 		t.Errorf("%s was not measured, but is in\n%s", ourEndpoint, text)
 	}
+}
+
+func TestGoalsAreJudgedRoundByRound(t *testing.T) {
+	cpu := cpuReport{names: []string{meshd, meshdNoAVX2}, forms: forms[:2], costs: map[cell][]cost{
+		{gsoForm, meshd}: {{9}, {11}, {12}}, {gsoForm, earlier}: {{10}, {10}, {10}},
+		{gsoForm, meshdNoAVX2}: {{7}}, {gsoForm, earlierNoAVX2}: {{10}},
+	}}
+	checkReport(t, cpu.markdown(), "no-avx2 is at most 0.68: 0.700, missed.", "1.100, above, but within the spread", "| s/GB | – | – |")
+	idle := idleReport{names: []string{meshd}, msPerMinute: map[string][]float64{meshd: {30}, earlier: {100}}}
+	checkReport(t, idle.markdown(), "| meshd | 30.0 (30.0–30.0) |", "is at most 0.40: 0.300, met.")
+}
+
+func TestHubIsComparedWithOnePeerAndWithItsRivals(t *testing.T) {
+	cases := []hubCase{{meshd, 1}, {tailscale, 100}, {meshd, 100}}
+	r := hubReport{cases: cases, results: map[hubRow][]hubSample{
+		{cases[0], hubSends}: {{cpuPerGB: 2}},
+		{cases[1], hubSends}: {{cpuPerGB: 5}},
+		{cases[2], hubSends}: {{cpuPerGB: 4, fairness: jainIndex([]float64{7, 0, 0, 0})}},
+	}}
+	checkReport(t, r.markdown(), "| sends | 100 | meshd | 0.00 | 4.00 | 0 | 0.25 |",
+		"100 peers / 1 peer is at most 1.50: 2.000, missed.", "100 busy: meshd / tailscale is at most 1.00: 0.800, met.")
 }
 
 func TestCoresAreComparedRoundByRound(t *testing.T) {

@@ -5,9 +5,13 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
+	"sync/atomic"
+	"syscall"
 	"time"
 	"unsafe"
 
@@ -15,11 +19,42 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// traffic sends from near to far until ctx ends. It calls started once all flows exist.
+// traffic flows to or from far until ctx ends. It calls started once all flows exist.
 type traffic func(ctx context.Context, b bed, started func()) error
 
-// tcpFlows share a rate in bit/s, to which the kernel paces them; 0 means no limit.
+// during calls measure, which takes about the given duration, while traffic flows.
+func (b bed) during(ctx context.Context, t traffic, duration time.Duration, measure func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, upTimeout+duration)
+	defer cancel()
+	g, sending := errgroup.WithContext(ctx)
+	started := make(chan struct{})
+	g.Go(func() error { return t(sending, b, func() { close(started) }) })
+	g.Go(func() error {
+		select {
+		case <-started:
+		case <-sending.Done():
+			return fmt.Errorf("the flows did not start: %w", sending.Err())
+		}
+		defer cancel()
+		return measure(sending)
+	})
+	return g.Wait()
+}
+
+// tcpFlow is a connection from a host to far.
+type tcpFlow struct {
+	client   string
+	download bool          // far sends
+	rate     int           // bit/s to which the kernel paces the flow; 0 means no limit
+	received *atomic.Int64 // bytes
+}
+
+// tcpFlows upload from near, and share a rate.
 func tcpFlows(flows, rate int) traffic {
+	return tcpTraffic(slices.Repeat([]tcpFlow{{client: near, rate: rate / flows, received: new(atomic.Int64)}}, flows))
+}
+
+func tcpTraffic(flows []tcpFlow) traffic {
 	return func(ctx context.Context, b bed, started func()) error {
 		receiver := b.world.Host(far)
 		l, err := receiver.Listen(ctx, "tcp", netip.AddrPortFrom(receiver.Addr(), 0).String())
@@ -30,32 +65,32 @@ func tcpFlows(flows, rate int) traffic {
 		g, open := errgroup.WithContext(ctx)
 		context.AfterFunc(open, func() { _ = l.Close() })
 		var transfers []func() error
-		add := func(c net.Conn, transfer func([]byte) (int, error), buf []byte) {
+		resetAtEnd := func(c net.Conn) {
 			// A reset discards what is not yet sent, which would else disturb the next measurement.
 			context.AfterFunc(open, func() { _, _ = c.(*net.TCPConn).SetLinger(0), c.Close() })
-			transfers = append(transfers, func() (err error) {
-				for err == nil {
-					_, err = transfer(buf)
-				}
-				return err
-			})
 		}
 		g.Go(func() error {
-			payload := make([]byte, 128<<10)
-			for range flows {
-				client, err := b.world.Host(near).Dial(open, "tcp", l.Addr().String())
+			payload := make([]byte, transferSize)
+			for _, f := range flows {
+				source, err := b.dialWithCUBIC(open, f.client, l.Addr())
 				if err != nil {
 					return err
 				}
-				add(client, client.Write, payload)
-				server, err := l.Accept()
+				resetAtEnd(source)
+				sink, err := l.Accept()
 				if err != nil {
 					return err
 				}
-				add(server, server.Read, make([]byte, len(payload)))
-				if err := pace(client.(*net.TCPConn), rate/flows); err != nil {
+				resetAtEnd(sink)
+				if f.download {
+					source, sink = sink, source
+				}
+				if err := pace(source.(*net.TCPConn), f.rate); err != nil {
 					return err
 				}
+				transfers = append(transfers,
+					func() error { return writeUntilClosed(source, payload) },
+					func() error { return readUntilClosed(sink, f.received) })
 			}
 			for _, transfer := range transfers {
 				g.Go(transfer) // ends when its connection is closed
@@ -67,6 +102,42 @@ func tcpFlows(flows, rate int) traffic {
 			return err
 		}
 		return nil
+	}
+}
+
+// dialWithCUBIC also works on a host whose routes belong to meshd, and therefore name no congestion control.
+func (b bed) dialWithCUBIC(ctx context.Context, host string, to net.Addr) (c net.Conn, err error) {
+	dialer := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error {
+		var optionErr error
+		err := raw.Control(func(fd uintptr) {
+			optionErr = unix.SetsockoptString(int(fd), unix.IPPROTO_TCP, unix.TCP_CONGESTION, "cubic")
+		})
+		return errors.Join(err, optionErr)
+	}}
+	err = b.world.Host(host).Do(func() (err error) {
+		c, err = dialer.DialContext(ctx, "tcp", to.String())
+		return err
+	})
+	return c, err
+}
+
+// transferSize is the size of one read or write of a TCP flow.
+const transferSize = 128 << 10
+
+func writeUntilClosed(c net.Conn, payload []byte) (err error) {
+	for err == nil {
+		_, err = c.Write(payload)
+	}
+	return err
+}
+
+func readUntilClosed(c net.Conn, received *atomic.Int64) error {
+	for buf := make([]byte, transferSize); ; {
+		n, err := c.Read(buf)
+		if err != nil {
+			return err
+		}
+		received.Add(int64(n))
 	}
 }
 

@@ -39,8 +39,9 @@ const (
 	meshd     = "meshd"
 	openvpn   = "openvpn"
 	earlier   = "meshd-earlier"
-	// earlierACL is meshdACL of that revision. Only the section cpu has this variant.
-	earlierACL = "meshd-earlier-acl"
+	// These are meshdACL and meshdNoAVX2 of that revision. Only the section cpu has these variants.
+	earlierACL    = "meshd-earlier-acl"
+	earlierNoAVX2 = "meshd-earlier-no-avx2"
 )
 
 // gateways compares ways to connect two sites.
@@ -62,7 +63,7 @@ func withEarlier(program string) suite {
 	s, g := gateways, gateways.groups[0]
 	g.order = append(slices.Clone(g.order), earlier)
 	s.groups, s.variants = []group{g}, maps.Clone(s.variants)
-	for name, m := range map[string]mesh{earlier: {}, earlierACL: {acl: true}} {
+	for name, m := range map[string]mesh{earlier: {}, earlierACL: {acl: true}, earlierNoAVX2: {noAVX2: true}} {
 		s.variants[name] = variant{processes: 2, open: func(ctx context.Context, l line, p programs) (bed, error) {
 			p.meshd = program
 			return m.open(ctx, l, p)
@@ -217,27 +218,15 @@ func upDevice(ctx context.Context, w *netlab.World, program string) ([]*netlab.P
 	var processes []*netlab.Process
 	public := make(map[string]string)
 	for _, s := range sides() {
-		// The daemon outlives ctx, which bounds its start: the world ends it.
-		cmd := w.Host(s.host).Command(context.WithoutCancel(ctx), program, "-f", "wg0")
-		cmd.Env = append(cmd.Environ(), "LOG_LEVEL=error", "WG_PROCESS_FOREGROUND=1")
-		daemon, err := w.Host(s.host).StartCommand(cmd)
+		daemon, key, err := startDevice(ctx, w, s.host, program)
 		if err != nil {
 			return processes, err
 		}
 		processes = append(processes, daemon)
-		key, err := w.Host(s.host).Run(ctx, "sh", "-ec", "umask 077; wg genkey > key; wg pubkey < key")
-		if err != nil {
-			return processes, err
-		}
-		public[s.host] = strings.TrimSpace(key)
+		public[s.host] = key
 	}
-	for i, s := range sides() {
-		if err := await(ctx, w, s.host, processes[i], "wg show wg0"); err != nil {
-			return processes, err
-		}
-		if err := runAll(ctx, w, s.host,
-			fmt.Sprintf("wg set wg0 private-key key listen-port 51820 peer %s endpoint %s:51820 allowed-ips %s", public[s.far.host], s.far.underlay, s.far.lan),
-			fmt.Sprintf("ip link set wg0 mtu %d up", innerMTU)); err != nil {
+	for _, s := range sides() {
+		if err := runAll(ctx, w, s.host, "wg set wg0"+devicePeer(public[s.far.host], s.far.underlay, s.far.lan)); err != nil {
 			return processes, err
 		}
 		if err := through(ctx, w, s, "wg0"); err != nil {
@@ -245,6 +234,30 @@ func upDevice(ctx context.Context, w *netlab.World, program string) ([]*netlab.P
 		}
 	}
 	return processes, nil
+}
+
+// startDevice brings wg0 up without peers, and returns its public key.
+func startDevice(ctx context.Context, w *netlab.World, host, program string) (_ *netlab.Process, public string, _ error) {
+	// The daemon outlives ctx, which bounds its start: the world ends it.
+	cmd := w.Host(host).Command(context.WithoutCancel(ctx), program, "-f", "wg0")
+	cmd.Env = append(cmd.Environ(), "LOG_LEVEL=error", "WG_PROCESS_FOREGROUND=1")
+	daemon, err := w.Host(host).StartCommand(cmd)
+	if err != nil {
+		return nil, "", err
+	}
+	key, err := w.Host(host).Run(ctx, "sh", "-ec", "umask 077; wg genkey > key; wg pubkey < key")
+	if err != nil {
+		return nil, "", err
+	}
+	if err := await(ctx, w, host, daemon, "wg set wg0 private-key key listen-port 51820"); err != nil {
+		return nil, "", fmt.Errorf("%w\n%s", err, daemon.Log())
+	}
+	return daemon, strings.TrimSpace(key), runAll(ctx, w, host, fmt.Sprintf("ip link set wg0 mtu %d up", innerMTU))
+}
+
+// devicePeer returns the arguments of wg set for one peer.
+func devicePeer(public, address, allowed string) string {
+	return fmt.Sprintf(" peer %s endpoint %s:51820 allowed-ips %s", public, address, allowed)
 }
 
 // staticKeyConsent is the option without which OpenVPN 2.7 refuses static keys,
