@@ -68,6 +68,7 @@ type Mesh struct {
 	report      *telemetry.Reporter
 	registry    *peers.Registry
 	saver       state.Saver
+	activity    *loop.Activity
 	port        *link.Port
 	prober      *path.Prober
 	peers       *peers.Table

@@ -57,6 +57,7 @@ func newMesh(ctx context.Context, cfg Config) *Mesh {
 		stopped:  make(chan struct{}),
 		finished: make(chan struct{}),
 		lans:     new(router.LANs),
+		activity: loop.NewActivity(),
 	}
 	m.trust = Trust{m}
 	m.unrouted = leaves.NewUnrouted()
@@ -170,6 +171,7 @@ func (m *Mesh) load() (last lastRun, err error) {
 	}
 	m.saver = state.Saver{
 		Dirty: m.self.Unsaved(),
+		Stale: loop.NewTrigger(),
 		Save:  func() error { return cmp.Or(m.save(), m.self.Checkpoint()) },
 		Pause: func() time.Duration { return m.registry.Scale(state.SavePause) },
 		Report: func(err error) {

@@ -49,6 +49,7 @@ func (m *Mesh) buildDiscovery(e events) {
 	m.discovery = discovery.New(discovery.Config{
 		Self:          m.self,
 		Report:        m.report,
+		Activity:      m.activity,
 		Registry:      m.registry,
 		Peers:         m.peers,
 		Host:          m.host,
@@ -67,6 +68,7 @@ func (m *Mesh) buildDiscovery(e events) {
 	})
 	m.uplinks = uplink.New(uplink.Config{
 		Report:    m.report,
+		Activity:  m.activity,
 		Registry:  m.registry,
 		Peers:     m.peers,
 		Prober:    m.prober,
@@ -129,6 +131,7 @@ func (m *Mesh) buildReplication(e events) {
 	m.introducer = introduce.New(introduce.Config{
 		Self:      m.self,
 		Report:    m.report,
+		Activity:  m.activity,
 		Registry:  m.registry,
 		Peers:     m.peers,
 		Port:      m.port,
@@ -146,6 +149,7 @@ func (m *Mesh) buildReplication(e events) {
 	replication := replicate.Config{
 		Self:     m.self,
 		Report:   m.report,
+		Activity: m.activity,
 		Registry: m.registry,
 		Peers:    m.peers,
 		Prober:   m.prober,
@@ -182,6 +186,7 @@ func (m *Mesh) buildControlLoop(e events) {
 	m.reconciler = reconcile.New(reconcile.Config{
 		Self:             m.self,
 		Report:           m.report,
+		Activity:         m.activity,
 		Registry:         m.registry,
 		Peers:            m.peers,
 		Prober:           m.prober,
@@ -275,6 +280,7 @@ func (m *Mesh) buildSessionServices() {
 	m.psk = psk.New(psk.Config{
 		Self:     m.self,
 		Report:   m.report,
+		Activity: m.activity,
 		Registry: m.registry,
 		Peers:    m.peers,
 		API:      m.api,
@@ -346,6 +352,7 @@ func (m *Mesh) buildDiagnosis(e events) {
 	m.overview = overview.New(overview.Config{
 		Self:     m.self.ID,
 		Report:   m.report,
+		Activity: m.activity,
 		Registry: m.registry,
 		Peers:    m.peers,
 		API:      m.api,

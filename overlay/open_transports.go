@@ -93,6 +93,7 @@ func (m *Mesh) buildGossip(e events) (err error) {
 		Alone:     m.self.Certificate().Leaf,
 		Crowd:     crowd,
 		Monitored: crowd.Monitored,
+		Activity:  m.activity,
 		Send:      e.SendGossip,
 		Open:      e.openGossipStream,
 		OnUser:    e.gossipReceived,

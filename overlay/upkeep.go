@@ -10,11 +10,11 @@ import (
 // upkeep drops what has expired and renews certificates. It returns an error when an ephemeral member has ended.
 func (m *Mesh) upkeep(ctx context.Context) error {
 	audited := make(map[string]uint64)
-	next := time.After(loop.Upkeep)
+	next := time.After(loop.Aligned(loop.Upkeep))
 	expire := func() {
 		m.report.AuditFloods(audited, m.streams.Counters(), m.gossip.Counters())
 		if m.registry.Expire() {
-			m.saver.Dirty.Fire()
+			m.saver.Stale.Fire()
 		}
 		m.publisher.CheckMembership()
 		m.reconciler.Trigger()
@@ -36,7 +36,7 @@ func (m *Mesh) upkeep(ctx context.Context) error {
 			return err
 		}
 		if next == nil {
-			next = time.After(loop.Upkeep)
+			next = time.After(loop.Aligned(loop.Upkeep))
 		}
 	}
 }

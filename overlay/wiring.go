@@ -51,7 +51,11 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 		m.publisher.CheckMembership()
 	}
 	m.reconciler.Trigger()
-	m.saver.Dirty.Fire()
+	if m.registry.ChangesMembership(r) {
+		m.saver.Dirty.Fire()
+	} else {
+		m.saver.Stale.Fire()
+	}
 	m.broadcaster.ForwardRecord(r, from)
 }
 
@@ -67,7 +71,7 @@ func (e events) GatewayRemoved(id GatewayID) {
 		m.site.NotifyRevoked(r)
 	}
 	m.peers.Remove(id)
-	m.saver.Dirty.Fire()
+	m.saver.Stale.Fire()
 }
 
 func (e events) RevocationsAdded(raws [][]byte) {
@@ -96,6 +100,7 @@ func (e events) OwnRecordSeen(r *record.Record) {
 // From the peer table: peers.TableListener.
 
 func (e events) PeerUpdated(r *record.Record) {
+	e.m.activity.Note()
 	e.m.prober.SetTraits(r.ID, traitsOf(r))
 	e.m.teardown.PeerUpdated(r)
 	e.m.discovery.UpdateCandidates(r)
@@ -112,6 +117,7 @@ func (e events) PeerRemoved(id GatewayID) {
 }
 
 func (e events) PeerAlive(id GatewayID, alive bool) {
+	e.m.activity.Note()
 	if e.m.hooks.Reachable != nil {
 		e.m.hooks.Reachable(id, alive)
 	}
@@ -133,6 +139,7 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 }
 
 func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
+	e.m.activity.Note()
 	e.m.psk.Forget(id)
 	e.m.health.Restarted(id)
 	if err := e.m.device.Restart(key); err != nil && !errors.Is(err, wgdev.ErrNoPeer) {
@@ -144,6 +151,7 @@ func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
 }
 
 func (e events) PeersChanged(idle bool) {
+	e.m.activity.Note()
 	if idle {
 		e.m.reconciler.TriggerLater()
 	} else {
@@ -151,11 +159,20 @@ func (e events) PeersChanged(idle bool) {
 	}
 }
 
-func (e events) PeerIntroduced(r *record.Record) { e.m.discovery.UpdateCandidates(r) }
-func (e events) PeerReached()                    { e.m.antiEntropy.Trigger() } // either side may have missed records
-func (e events) EndpointsUnsaved()               { e.m.saver.Dirty.Fire() }
-func (e events) ReflexiveAddressChanged()        { e.m.publisher.Trigger() }
-func (e events) InDevice(id GatewayID) bool      { return e.m.reconciler.HasPeer(id) }
+func (e events) PeerIntroduced(r *record.Record) {
+	e.m.activity.Note()
+	e.m.discovery.UpdateCandidates(r)
+}
+
+func (e events) PeerReached()      { e.m.antiEntropy.Trigger() } // either side may have missed records
+func (e events) EndpointsUnsaved() { e.m.saver.Stale.Fire() }
+
+func (e events) ReflexiveAddressChanged() {
+	e.m.activity.Note()
+	e.m.publisher.Trigger()
+}
+
+func (e events) InDevice(id GatewayID) bool { return e.m.reconciler.HasPeer(id) }
 
 // From the UDP port: link.Handler and link.Users.
 
@@ -200,6 +217,7 @@ func (e events) Gossip(peer GatewayID, _ trust.BootID, b []byte) {
 }
 
 func (e events) peerUsed(id GatewayID) {
+	e.m.activity.Note()
 	e.m.prober.Used(id)
 	e.m.health.Used(id)
 	e.m.psk.Used(id)
@@ -303,7 +321,10 @@ func (e events) gossipReceived(from GatewayID, b []byte) {
 	}
 }
 
-func (e events) memberChanged(peer GatewayID, _ bool) { e.m.prober.ProbeAll(peer) }
+func (e events) memberChanged(peer GatewayID, _ bool) {
+	e.m.activity.Note()
+	e.m.prober.ProbeAll(peer)
+}
 
 func (e events) openGossipStream(ctx context.Context, peer GatewayID) (net.Conn, error) {
 	return e.m.streams.OpenStream(ctx, peer, stream.TypeGossip)
@@ -396,6 +417,7 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 // From the host: router.Listener.
 
 func (e events) HostChanged() {
+	e.m.activity.Note()
 	e.m.hostChanged.Fire()
 	e.m.port.ClearSources()
 	e.m.reconciler.Trigger()
@@ -414,6 +436,7 @@ func (e events) OthersForwarding(ctx context.Context, query peerapi.ForwardingQu
 // From endpoint discovery: discovery.Listener.
 
 func (e events) EndpointsChanged() {
+	e.m.activity.Note()
 	e.m.publisher.Trigger()
 	if e.m.cfg.OfferExit { // an exit closes its own endpoints
 		e.m.reconciler.Trigger()

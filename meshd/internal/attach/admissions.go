@@ -19,6 +19,9 @@ import (
 // fileAdmissions is a JSON object with an admission for each name.
 const fileAdmissions = "attached"
 
+// admissionsInterval is how often end dates are compared with the clock. A timer would miss a step of the clock.
+const admissionsInterval = time.Second
+
 var errRevoked = errors.New("its key was revoked before this gateway was restored from a backup")
 
 // accessEnded begins the refusal of a peer after its end date.
@@ -49,6 +52,7 @@ type Admissions struct {
 	store overlay.Store
 	trust Trust
 	now   func() time.Time
+	poll  *time.Ticker // runs while there are WireGuard peers
 
 	mu    sync.Mutex           // guards all below
 	known map[string]admission // nil before the first Update of a state directory; replaced, never changed
@@ -58,7 +62,7 @@ type Admissions struct {
 
 // LoadAdmissions reads the admissions of the last run. After an error, the first Update takes all attachments for new.
 func LoadAdmissions(store overlay.Store, trust Trust, now func() time.Time) (*Admissions, error) {
-	a := &Admissions{store: store, trust: trust, now: now}
+	a := &Admissions{store: store, trust: trust, now: now, poll: time.NewTicker(admissionsInterval)}
 	data, err := store.Load(fileAdmissions)
 	if errors.Is(err, fs.ErrNotExist) {
 		return a, nil
@@ -104,6 +108,9 @@ func (a *Admissions) refusalText(w conf.WireGuard) string {
 	return ""
 }
 
+// Due returns a channel that says when to call Stale.
+func (a *Admissions) Due() <-chan time.Time { return a.poll.C }
+
 // Stale reports whether the Refusal of a peer has changed since the last Update.
 func (a *Admissions) Stale() bool {
 	known, peers, _ := a.snapshot()
@@ -142,6 +149,11 @@ func (a *Admissions) Update(c *conf.Config) (revoked bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.known = next
+	if len(peers) == 0 {
+		a.poll.Stop()
+	} else if len(a.peers) == 0 {
+		a.poll.Reset(admissionsInterval)
+	}
 	a.peers = peers
 	a.err = err
 	return revoked

@@ -172,10 +172,9 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 	go func() { ended <- server.Serve(serving, socket) }() // ends with serving
 	d.notify(d.cfg.Service.Ready())
 	watchdog := d.cfg.Service.Watchdog()
-	admissions := time.Tick(time.Second) // a timer for an end date would miss a step of the clock
 	for {
 		select {
-		case <-admissions:
+		case <-g.admissions.Due():
 			g.followAdmissions(ctx)
 		case <-watchdog:
 			d.resetWatchdog(g)

@@ -13,9 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// linkPollInterval is how soon a change of the interface is noticed if its netlink notification was
-// lost.
-const linkPollInterval = time.Second
+// linkPollInterval is how soon a change of the interface is noticed if the netlink socket has failed. Lost
+// notifications cause a poll at once.
+const linkPollInterval = 30 * time.Second
 
 // tunEvents is a TUN device that tells the driver when its interface goes up or down or changes its
 // MTU. wireguard-go's own listener parses the notifications of all interfaces and ends the device when
@@ -93,7 +93,7 @@ func (e *tunEvents) run() {
 		case <-e.stop:
 			return
 		case <-news:
-		case <-time.After(loop.Coarse(linkPollInterval)):
+		case <-time.After(loop.Aligned(linkPollInterval)):
 		}
 	}
 }

@@ -27,6 +27,8 @@ import (
 const (
 	// samplePause is the interval at which a gateway looks at its own findings. Its record follows two equal samples.
 	samplePause = 5 * time.Second
+	// idleSamplePause is that interval for an idle gateway whose components report no change. A sample builds the whole status.
+	idleSamplePause = time.Minute
 	// answerAge is how long the own findings are reused, which bounds the work that peers can cause.
 	answerAge = time.Second
 	// cacheAge is how long Warned reuses the answer of a peer.
@@ -45,6 +47,7 @@ var aboutPeers = []string{"peer-down", "peer-stopped", "silent-gateways", "route
 type Config struct {
 	Self     trust.GatewayID
 	Report   *telemetry.Reporter
+	Activity *loop.Activity
 	Registry *peers.Registry
 	Peers    *peers.Table
 	API      *peerapi.API
@@ -108,7 +111,17 @@ func (s *Service) Run(ctx context.Context) error {
 	case <-ctx.Done():
 	case <-s.shared:
 	}
-	for last := false; loop.Sleep(ctx, s.cfg.Registry.Scale(samplePause)); {
+	var sampled time.Time
+	var reported []finding.Finding
+	for last := false; loop.Sleep(ctx, loop.Aligned(s.cfg.Registry.Scale(samplePause))); {
+		_, idle := s.cfg.Activity.Idle()
+		current := s.cfg.Report.Findings()
+		settled := last == s.warns.Load() && slices.Equal(current, reported)
+		if idle && settled && time.Since(sampled) < idleSamplePause {
+			continue
+		}
+		sampled = time.Now()
+		reported = current
 		warns := slices.ContainsFunc(s.findings(), func(f finding.Finding) bool { return !f.Note && !slices.Contains(aboutPeers, f.Check) })
 		if warns == last && s.warns.Swap(warns) != warns {
 			s.cfg.Changed()

@@ -3,12 +3,16 @@ package overview
 import (
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 func TestFindingsOfAPeerAreBoundedPrintableAndHaveNoCommand(t *testing.T) {
@@ -31,4 +35,28 @@ func TestFindingsAreRefusedOutsideTheOrganisation(t *testing.T) {
 			t.Errorf("%s: got %q, %v", l.Registry.NameOf(id), resp.Object, err)
 		}
 	}
+}
+
+func TestIdleGatewaySamplesRarelyUntilAComponentWarns(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := peerstest.New()
+		s := New(Config{Report: l.Report, Activity: loop.NewActivity(), Registry: l.Registry, Changed: func() {}})
+		var samples atomic.Int64
+		s.Share(func() []finding.Finding {
+			samples.Add(1)
+			return l.Report.Findings()
+		})
+		go func() { _ = s.Run(t.Context()) }()
+		time.Sleep(loop.IdleAfter + time.Second) // virtual
+		samples.Store(0)
+		time.Sleep(10 * idleSamplePause)
+		if got := samples.Load(); got != 10 {
+			t.Errorf("%d samples, want 10", got)
+		}
+		l.Report.Warn("disk", "the disk is full")
+		time.Sleep(2 * samplePause)
+		if !s.HasWarnings() {
+			t.Error("the warning is not shared after two samples")
+		}
+	})
 }

@@ -163,7 +163,7 @@ func (m *Mapper) Run(ctx context.Context) error {
 		if first {
 			close(m.settled)
 		}
-		wait := loop.Coarse(lookInterval)
+		wait := loop.Aligned(lookInterval)
 		if left := time.Until(m.due); left > 0 {
 			wait = min(wait, left)
 		}

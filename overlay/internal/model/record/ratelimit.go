@@ -48,6 +48,13 @@ func (b *Book) releaseLocked(e *entry, tick time.Time) *Record {
 	return r
 }
 
+// HasDeferred reports whether a record waits for ReleaseDeferred.
+func (b *Book) HasDeferred() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.waiting) > 0
+}
+
 // ReleaseDeferred accepts the records that the rate limit deferred and now allows, and returns them: the caller
 // handles them as after Accepted.
 func (b *Book) ReleaseDeferred(tick time.Time) []*Record {

@@ -27,14 +27,34 @@ func (d *delegate) NotifyMsg([]byte) {}
 // offers a whole packet, and it holds no lock (gossip and getBroadcasts in memberlist).
 func (d *delegate) GetBroadcasts(_, limit int) [][]byte {
 	if limit == packetBuffer-compoundOverhead {
+		pause := loop.Coarse(time.Second) // memberlist does not announce its own suspicions
+		resumed, idle := (*Gossip)(d).idle()
+		if idle {
+			pause = loop.Aligned(idlePause)
+		}
 		select {
 		case <-d.news:
 		case <-d.transport.done:
-		case <-time.After(loop.Coarse(time.Second)): // memberlist does not announce its own suspicions
+		case <-time.After(pause):
+		case <-resumed:
 		}
 	}
 	return nil
 }
+
+// NotifyPingComplete holds up the next probe of an idle member. memberlist holds no lock meanwhile (probeNode).
+func (d *delegate) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {
+	if resumed, idle := (*Gossip)(d).idle(); idle {
+		select {
+		case <-d.transport.done:
+		case <-time.After(loop.Aligned(idlePause)):
+		case <-resumed:
+		}
+	}
+}
+
+// AckPayload is empty.
+func (d *delegate) AckPayload() []byte { return nil }
 
 // LocalState is empty: records travel by anti-entropy, which does not depend on memberlist.
 func (d *delegate) LocalState(bool) []byte { return nil }

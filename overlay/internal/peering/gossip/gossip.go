@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 const (
@@ -64,6 +66,8 @@ type Config struct {
 	// Monitored reports whether the caller knows that a peer is up, and would notice its failure. Such a peer gets
 	// neither pings nor periodic state exchanges; the caller must Join it if it is not among Members. nil: none is.
 	Monitored func(peer trust.GatewayID) bool
+	// Activity slows memberlist down on an idle gateway of a small mesh. It may be nil.
+	Activity *loop.Activity
 	// OnUser gets the messages that peers broadcast, with the peer that passed it on, one at a time; b is the callee's. nil ignores them.
 	OnUser func(peer trust.GatewayID, b []byte)
 	// OnHint is called when a member seems to have come or gone, one at a time. Of hints that come
@@ -236,6 +240,7 @@ func (g *Gossip) settings() *memberlist.Config {
 	c.MetricLabels = []metrics.Label{{Name: "library", Value: "planetmesh"}}
 	d := (*delegate)(g)
 	c.Delegate, c.Events, c.Alive = d, d, d
+	c.Ping = d
 	return c
 }
 
@@ -335,6 +340,19 @@ func (g *Gossip) deliverUsers(ctx context.Context) {
 	}
 }
 
+// idlePause is the time between two rounds of memberlist at an idle member.
+const idlePause = time.Minute
+
+// idle is loop.Activity.Idle, if memberlist has no failure to detect: the mesh is small, and the caller monitors all members.
+func (g *Gossip) idle() (resumed <-chan struct{}, idle bool) {
+	resumed, idle = g.cfg.Activity.Idle()
+	unmonitored := func(id trust.GatewayID) bool { return !g.cfg.Monitored(id) }
+	if !idle || g.crowd() > 0 || slices.ContainsFunc(g.Members(), unmonitored) {
+		return nil, false
+	}
+	return resumed, true
+}
+
 // smallMesh is the number of members up to which state is exchanged each Tuning.PushPull
 // (pushPullScaleThreshold of memberlist).
 const smallMesh = 32
@@ -346,10 +364,14 @@ const smallMesh = 32
 func (g *Gossip) compare(ctx context.Context) {
 	least := g.cfg.Tuning.PushPull
 	for pause := least * 2 / 3; ; {
+		wait := pause/2 + rand.N(pause)
+		if _, idle := g.idle(); idle {
+			wait = loop.Aligned(wait)
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(pause/2 + rand.N(pause)):
+		case <-time.After(wait):
 		}
 		members := g.Members()
 		if n := len(members); n > 0 {

@@ -266,11 +266,15 @@ func (s *Service) PeerRemoved(id trust.GatewayID) { s.cfg.Directory.Forget(id) }
 // runDirectory opens exchanges of the directory. A mesh without leaves has none.
 func (s *Service) runDirectory(ctx context.Context) {
 	for {
+		pause := loop.Coarse(directoryInterval/2 + rand.N(directoryInterval))
+		if s.cfg.Registry.Directory().Len() == 0 {
+			pause = loop.Aligned(directoryInterval)
+		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-s.unsynced:
-		case <-time.After(loop.Coarse(directoryInterval/2 + rand.N(directoryInterval))):
+		case <-time.After(pause):
 		}
 		s.listSites()
 		empty := s.cfg.Registry.Directory().Len() == 0

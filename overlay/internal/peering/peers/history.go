@@ -279,6 +279,12 @@ func (g *Registry) saveHistory() error {
 	return err
 }
 
+func (h *history) isUnsaved() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.unsaved
+}
+
 func (h *history) setUnsaved(unsaved bool) (was bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

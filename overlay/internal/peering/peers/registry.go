@@ -55,19 +55,21 @@ type Registry struct {
 	report   *telemetry.Reporter
 	listener RegistryListener
 
-	book            *record.Book
-	directory       *record.Book // of leaves; see leaves.go
-	revocations     *trust.Revocations
-	archive         *trust.Revocations // see state.FileExpiredRevocations
-	stored          [][]byte           // records of the last run, until Restore
-	expiredWhileOff bool
-	replaced        atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
-	policy          policyState
-	signers         signers
-	signerLists     signerLists
-	rollbacks       rollbacks
-	peerKeys        peerKeys
-	history         history
+	book             *record.Book
+	directory        *record.Book // of leaves; see leaves.go
+	revocations      *trust.Revocations
+	archive          *trust.Revocations // see state.FileExpiredRevocations
+	stored           [][]byte           // records of the last run, until Restore
+	expiredWhileOff  bool
+	replaced         atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
+	policy           policyState
+	signers          signers
+	signerLists      signerLists
+	rollbacks        rollbacks
+	peerKeys         peerKeys
+	history          history
+	deferred         loop.Trigger                               // fired when the rate limit has deferred a record
+	savedGenerations atomic.Pointer[map[trust.GatewayID]uint64] // of the certificates in the last Save
 
 	expiredMu    sync.Mutex // guards expired
 	expired      []*record.Record
@@ -86,6 +88,7 @@ type replacement struct {
 // OpenRegistry reads what the last run stored. memo is nil outside simulations.
 func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record.Memo, l RegistryListener) (*Registry, error) {
 	g := &Registry{self: self, report: report, listener: l, book: record.NewBook(self.Root, self.ID), revocations: trust.NewRevocations(self.Root)}
+	g.deferred = loop.NewTrigger()
 	g.book.Share(memo)
 	g.archive = g.revocations.Archive(state.RenewalGrace)
 	g.book.Consult(g)
@@ -151,14 +154,32 @@ func (g *Registry) LastPort() (most uint16) {
 // Save stores all records and the history, and the revocations if their last write failed.
 func (g *Registry) Save() error {
 	var raws [][]byte
+	generations := make(map[trust.GatewayID]uint64)
 	expired := g.Expired()
 	for _, r := range append(g.book.All(), expired...) {
 		if !r.Leaf() || r.ID == g.self.ID {
 			raws = append(raws, r.Raw)
+			generations[r.ID] = r.Chain.Certificate.Generation
 		}
 	}
+	g.savedGenerations.Store(&generations)
 	g.expiredSaved.Store(int64(len(expired))) // the caller repeats a failed write
 	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
+}
+
+// ChangesMembership reports whether an accepted record must survive a crash: a permanent member has joined, has left, or
+// has another certificate or other prefixes than at the last Save.
+func (g *Registry) ChangesMembership(r *record.Record) bool {
+	certificate := r.Chain.Certificate
+	if certificate.Ephemeral {
+		return false
+	}
+	saved := g.savedGenerations.Load()
+	if saved == nil {
+		return true
+	}
+	generation, known := (*saved)[r.ID]
+	return !known || generation != certificate.Generation || r.Left || g.history.isUnsaved()
 }
 
 // Offer verifies a received record, keeps it if it is the newest of its gateway, and notifies the listener.
@@ -229,6 +250,7 @@ func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, f
 		g.report.Emit(telemetry.Event{Kind: telemetry.Refused, Gateway: c.Gateway, Site: c.Site, Text: "two records with one sequence number"})
 		g.accept(r, from)
 	case record.Limited:
+		g.deferred.Fire()
 		g.report.Refuse(r.Chain.Certificate.Gateway, "its records come too fast; the newest waits")
 	case record.OwnAhead:
 		g.noteOwnPolicy(r.Policy)
@@ -259,10 +281,13 @@ const recordInterval = time.Second
 
 // Run accepts the records that the rate limit deferred, so that the newest takes effect even if no peer resends it.
 func (g *Registry) Run(ctx context.Context) error {
-	for loop.Sleep(ctx, loop.Coarse(recordInterval)) {
+	for g.deferred.Wait(ctx) && loop.Sleep(ctx, loop.Coarse(recordInterval)) {
 		for _, r := range append(g.book.ReleaseDeferred(time.Now()), g.directory.ReleaseDeferred(time.Now())...) {
 			g.report.Count("record.accepted")
 			g.accept(r, FromRateLimit)
+		}
+		if g.book.HasDeferred() || g.directory.HasDeferred() {
+			g.deferred.Fire()
 		}
 	}
 	return nil

@@ -64,6 +64,7 @@ var errUnexpected = errors.New("unexpected preshared key request")
 type Config struct {
 	Self     *state.Identity
 	Report   *telemetry.Reporter
+	Activity *loop.Activity
 	Registry *peers.Registry
 	Peers    *peers.Table
 	API      *peerapi.API
@@ -163,7 +164,7 @@ func (s *Service) Run(ctx context.Context) error {
 	var negotiations sync.WaitGroup
 	defer negotiations.Wait()
 	idle := rate.NewLimiter(rate.Every(idleInterval), burst)
-	for s.cfg.Device != nil && loop.Sleep(ctx, loop.Coarse(s.cfg.Registry.Scale(interval/2+rand.N(interval)))) {
+	for s.cfg.Device != nil && s.cfg.Activity.Sleep(ctx, loop.Coarse(s.cfg.Registry.Scale(interval/2+rand.N(interval)))) {
 		s.prune()
 		stats, started := sync.OnceValue(s.cfg.Device.Stats), 0
 		for _, r := range s.inTurn() {

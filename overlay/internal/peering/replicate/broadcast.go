@@ -138,7 +138,10 @@ const rejoinInterval = 2 * time.Second
 // Run repairs memberlist's view until ctx ends, because memberlist never heals a partition by itself. Each pass
 // joins one peer that answers probes but is no member, and probes one member that does not answer.
 func (b *Broadcaster) Run(ctx context.Context) error {
-	for !b.cfg.Self.Certificate().Leaf && loop.Sleep(ctx, loop.Coarse(b.cfg.Registry.Scale(rejoinInterval/2+rand.N(rejoinInterval)))) {
+	if b.cfg.Self.Certificate().Leaf {
+		return nil
+	}
+	for b.cfg.Activity.Sleep(ctx, loop.Coarse(b.cfg.Registry.Scale(rejoinInterval/2+rand.N(rejoinInterval)))) {
 		members := make(map[trust.GatewayID]bool)
 		for _, id := range b.cfg.Gossip.Members() {
 			members[id] = true

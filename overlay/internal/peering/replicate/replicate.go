@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
@@ -18,6 +19,7 @@ import (
 type Config struct {
 	Self     *state.Identity
 	Report   *telemetry.Reporter
+	Activity *loop.Activity
 	Registry *peers.Registry
 	Peers    *peers.Table
 	Prober   Prober

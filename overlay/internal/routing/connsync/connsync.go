@@ -111,10 +111,14 @@ func (s *Service) RoutesChanged() { s.changed.Fire() }
 
 // wait returns after a pause or a change of the site. It returns false if ctx ends.
 func (s *Service) wait(ctx context.Context, pause time.Duration) bool {
+	pause = loop.Coarse(pause)
+	if alone := !slices.ContainsFunc(s.cfg.Registry.All(), s.sharesLAN); alone {
+		pause = loop.Aligned(maxInterval)
+	}
 	select {
 	case <-ctx.Done():
 	case <-s.changed:
-	case <-time.After(loop.Coarse(pause)):
+	case <-time.After(pause):
 	}
 	return ctx.Err() == nil
 }

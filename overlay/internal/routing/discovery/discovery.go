@@ -49,6 +49,7 @@ type Listener interface {
 type Config struct {
 	Self     *state.Identity
 	Report   *telemetry.Reporter
+	Activity *loop.Activity
 	Registry *peers.Registry
 	Peers    *peers.Table
 	Host     router.Host
@@ -97,9 +98,12 @@ func (s *Service) Run(ctx context.Context) error {
 		next := time.After(refreshInterval/2 + rand.N(refreshInterval))
 		for waits := true; waits; {
 			var again <-chan time.Time
+			var resumed <-chan struct{}
 			if s.cfg.Host.Managed() {
 				s.UpdateBypass(ctx)
-				again = time.After(loop.Coarse(s.cfg.Registry.Scale(bypassInterval)))
+				pause := loop.Coarse(s.cfg.Registry.Scale(bypassInterval))
+				pause, resumed = s.cfg.Activity.Extend(pause)
+				again = time.After(pause)
 			}
 			select {
 			case <-ctx.Done():
@@ -107,6 +111,7 @@ func (s *Service) Run(ctx context.Context) error {
 			case <-next:
 				waits = false
 			case <-again:
+			case <-resumed:
 			}
 		}
 		for _, r := range s.cfg.Registry.All() {

@@ -150,7 +150,7 @@ func (s *Service) RunDNS(ctx context.Context) error {
 			}
 		}
 		s.resolvePeers(ctx, &lookups)
-		if !loop.Sleep(ctx, loop.Coarse(lookupTick)) {
+		if !loop.Sleep(ctx, loop.Aligned(lookupTick)) {
 			return nil
 		}
 	}

@@ -54,7 +54,7 @@ const (
 
 // RunSuspendWatch revalidates all paths when the machine resumes, and restarts the sessions after a long suspend.
 func (s *Service) RunSuspendWatch(ctx context.Context) error {
-	watchSuspend(ctx, func() time.Time { return s.cfg.Self.Now().Round(0) }, func(d time.Duration) {
+	watchSuspend(ctx, s.cfg.Activity, func() time.Time { return s.cfg.Self.Now().Round(0) }, func(d time.Duration) {
 		s.cfg.Report.Log.Info("this machine was suspended, or its clock was set", "dur", d.Round(time.Second))
 		s.cfg.Prober.Moved()
 		if d < sessionSuspend {
@@ -72,13 +72,20 @@ func (s *Service) RunSuspendWatch(ctx context.Context) error {
 }
 
 // watchSuspend calls resumed whenever the wall clock has advanced while this process did not run, until ctx ends.
-func watchSuspend(ctx context.Context, wall func() time.Time, resumed func(time.Duration)) {
+// An idle gateway notices that with its first packet, with a change of the host, or after loop.IdleInterval.
+func watchSuspend(ctx context.Context, activity *loop.Activity, wall func() time.Time, resumed func(time.Duration)) {
 	for {
-		before, pause := wall(), loop.Coarse(suspendInterval)
-		if !loop.Sleep(ctx, pause) {
+		before := wall()
+		began := time.Now()
+		pause, active := activity.Extend(loop.Coarse(suspendInterval))
+		select {
+		case <-ctx.Done():
 			return
+		case <-time.After(pause):
+		case <-active:
 		}
-		if d := wall().Sub(before) - pause; d >= minSuspend {
+		slept := min(pause, time.Since(began)) // the monotonic clock goes on while the process is frozen
+		if d := wall().Sub(before) - slept; d >= minSuspend {
 			resumed(d)
 		}
 	}

@@ -8,13 +8,15 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 func TestSuspendIsNoticedAndSmallStepsOfTheClockAreNot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var ahead atomic.Int64
 		woke := make(chan time.Duration, 10)
-		go watchSuspend(t.Context(), func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }, func(d time.Duration) { woke <- d })
+		wall := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+		go watchSuspend(t.Context(), nil, wall, func(d time.Duration) { woke <- d })
 		for _, step := range []time.Duration{0, time.Second, -time.Minute, time.Hour} {
 			ahead.Add(int64(step))
 			time.Sleep(suspendInterval) // virtual
@@ -22,6 +24,22 @@ func TestSuspendIsNoticedAndSmallStepsOfTheClockAreNot(t *testing.T) {
 		}
 		if len(woke) != 1 || <-woke != time.Hour {
 			t.Error("want one suspend of an hour")
+		}
+	})
+}
+
+func TestIdleGatewayNoticesASuspendWithItsFirstPacket(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var ahead, suspended atomic.Int64
+		activity := loop.NewActivity()
+		wall := func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+		go watchSuspend(t.Context(), activity, wall, func(d time.Duration) { suspended.Add(int64(d)) })
+		time.Sleep(2*loop.IdleAfter + time.Millisecond) // virtual
+		ahead.Store(int64(minSuspend))
+		activity.Note()
+		synctest.Wait()
+		if got := time.Duration(suspended.Load()); got != minSuspend {
+			t.Errorf("a suspend of %v, want %v", got, minSuspend)
 		}
 	})
 }

@@ -80,6 +80,7 @@ type Listener interface {
 type Config struct {
 	Self      *state.Identity
 	Report    *telemetry.Reporter
+	Activity  *loop.Activity
 	Registry  *peers.Registry
 	Peers     *peers.Table
 	Port      Port
@@ -153,7 +154,7 @@ func (i *Introducer) Run(ctx context.Context) error {
 // retrySeeds introduces this gateway to the configured seeds without backoff during a recent outage, until ctx ends.
 // A seed may be the only known address of the lost peer, and the prober does not know whose address a seed is.
 func (i *Introducer) retrySeeds(ctx context.Context) {
-	for loop.Sleep(ctx, loop.Coarse(seedPause)) {
+	for loop.Sleep(ctx, loop.Aligned(seedPause)) {
 		silent := slices.DeleteFunc(i.cfg.Discovery.ConfiguredSeeds(), i.cfg.Peers.IsLiveEndpoint)
 		if len(silent) > 0 && i.cfg.Discovery.InRecentOutage() {
 			each(ctx, i.cfg.Discovery.DirectPaths(silent), i.introduce)

@@ -34,9 +34,12 @@ type backoff struct {
 
 // RunOneWay introduces this gateway again to peers that answer its probes but send none (NAT traversal).
 func (i *Introducer) RunOneWay(ctx context.Context) error {
-	for loop.Sleep(ctx, loop.Coarse(i.cfg.Registry.Scale(oneWayInterval/2+rand.N(oneWayInterval)))) {
+	for i.cfg.Activity.Sleep(ctx, loop.Coarse(i.cfg.Registry.Scale(oneWayInterval/2+rand.N(oneWayInterval)))) {
 		// Concurrently: after a mass start behind a NAT, all peers may need it.
 		each(ctx, i.oneWayDue(time.Now()), i.reintroduce)
+		if len(i.oneWay) > 0 {
+			i.cfg.Activity.Note()
+		}
 	}
 	return nil
 }

@@ -73,7 +73,7 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 // RunTLS introduces this gateway over TLS, with backoff, while no relay answers over UDP.
 func (i *Introducer) RunTLS(ctx context.Context) error {
 	var metered meteredRounds
-	for wait := tlsAfter; loop.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
+	for wait := tlsAfter; i.cfg.Activity.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
 		if !i.cfg.Prober.NeedsTLS() {
 			i.cfg.Report.Set(checkProxy)
 			i.cfg.Report.Set(checkRelayAddress)

@@ -55,6 +55,7 @@ type Listener interface {
 type Config struct {
 	Self      *state.Identity
 	Report    *telemetry.Reporter
+	Activity  *loop.Activity
 	Registry  *peers.Registry
 	Peers     *peers.Table
 	Prober    Prober
@@ -185,6 +186,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 		if !loop.Sleep(ctx, cmp.Or(c.cfg.Debounce, loop.Debounce)) {
 			return nil
 		}
+		c.dirty.Clear()
 		c.pace.deferred.Store(false)
 		text := ""
 		if err := c.apply(ctx); err != nil && ctx.Err() == nil {
@@ -196,7 +198,7 @@ func (c *Reconciler) Run(ctx context.Context) error {
 			}
 			again = min(2*again, resync)
 		} else {
-			again = resync
+			again = c.untilResync()
 		}
 		c.cfg.Report.Warn("apply", text)
 		last = text
@@ -204,4 +206,12 @@ func (c *Reconciler) Run(ctx context.Context) error {
 			c.pace.wait(ctx, c.cfg.Registry.Len())
 		}
 	}
+}
+
+// untilResync returns the time until the next pass without an event. An idle gateway has only the passes of its upkeep.
+func (c *Reconciler) untilResync() time.Duration {
+	if _, idle := c.cfg.Activity.Idle(); idle {
+		return loop.Aligned(loop.Upkeep)
+	}
+	return loop.Aligned(resync)
 }

@@ -226,12 +226,12 @@ func (m *leakMonitor) cutOff(diverted bool) bool { return m.samples > 1 || m.sam
 // watchLeaks counts and reports the packets that fw.Egress drops, until ctx ends.
 func (h *kernel) watchLeaks(ctx context.Context) {
 	var m leakMonitor
-	for loop.Sleep(ctx, transitIdle) {
+	for loop.Sleep(ctx, loop.Aligned(transitIdle)) {
 		leaks, err := h.fw.table.Leaks()
 		if err != nil {
 			continue
 		}
-		routed, err := h.fw.table.Routed()
+		routed, err := h.packetTotals()
 		if err != nil || routed.Generation != leaks.Generation {
 			continue
 		}

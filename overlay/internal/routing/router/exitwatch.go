@@ -50,13 +50,13 @@ func (s *exitState) step(now fw.Direction, blocked func() bool) {
 // replies that have come through an exit, and keeps the result of BlockedExit current, until ctx ends.
 func (h *kernel) watchExit(ctx context.Context) {
 	var states [2]exitState
-	for loop.Sleep(ctx, transitSample) {
+	for loop.Sleep(ctx, samplePause(transitSample, h.offersOrUsesExit())) {
 		want := h.applied.Load()
 		if want == nil {
 			continue
 		}
 		var now [2]fw.Direction
-		if want.Site.Self.Exit != 0 || len(want.Site.ExitNodes) > 0 {
+		if h.offersOrUsesExit() {
 			now = h.fw.table.ExitTransit()
 		}
 		var found []finding.Finding
@@ -77,6 +77,12 @@ func (h *kernel) watchExit(ctx context.Context) {
 			h.cfg.Listener.HostChanged()
 		}
 	}
+}
+
+// offersOrUsesExit includes an exit that has withdrawn its offer.
+func (h *kernel) offersOrUsesExit() bool {
+	want := h.applied.Load()
+	return h.BlockedExit() != 0 || want != nil && (want.Site.Self.Exit != 0 || len(want.Site.ExitNodes) > 0)
 }
 
 func (h *kernel) BlockedExit() site.Exit { return site.Exit(h.blockedExit.Load()) }

@@ -40,6 +40,7 @@ type kernel struct {
 	forwarding atomic.Pointer[[2]Forwarding] // nil unless the traffic is watched
 	testing    sync.Mutex                    // held while test packets are sent and counted
 	misrouted  misroutedLANs
+	totals     totalsCache
 
 	mu     sync.Mutex // guards all below
 	facts  hostnet.Facts

@@ -3,6 +3,7 @@ package router
 import (
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
@@ -80,7 +81,29 @@ func (h *kernel) countOnLoss(m *lossMonitor, failing bool) bool {
 	return m.counting
 }
 
+// totalsMaxAge lets the loops that wake up together share one reading of the counters.
+const totalsMaxAge = 100 * time.Millisecond
+
+// totalsCache has the last result of readPacketTotals.
+type totalsCache struct {
+	mu     sync.Mutex // guards the fields below; held during a reading
+	totals packetTotals
+	err    error
+	read   time.Time
+}
+
 func (h *kernel) packetTotals() (packetTotals, error) {
+	c := &h.totals
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if time.Since(c.read) > totalsMaxAge {
+		c.totals, c.err = h.readPacketTotals()
+		c.read = time.Now()
+	}
+	return c.totals, c.err
+}
+
+func (h *kernel) readPacketTotals() (packetTotals, error) {
 	var t packetTotals
 	var errBefore, errRouted, errAfter error
 	t.before.received, t.before.sent, errBefore = hostnet.LinkPackets(h.cfg.Interface)

@@ -94,7 +94,7 @@ func (h *kernel) RoutedToStandby() []netip.Prefix { return h.misrouted.atStandby
 
 // watchMisrouted sets the warning CheckMisrouted, and reports to the site's other gateways, until ctx ends.
 func (h *kernel) watchMisrouted(ctx context.Context) {
-	for loop.Sleep(ctx, misroutedSample) {
+	for loop.Sleep(ctx, samplePause(misroutedSample, h.paired.Load())) {
 		want := h.applied.Load()
 		onHost, err := h.fw.table.Sources()
 		if want == nil || err != nil {

@@ -34,7 +34,7 @@ const (
 // watchNATUsage keeps the result of NATUsage and the finding CheckExitSource current, until ctx ends.
 func (h *kernel) watchNATUsage(ctx context.Context) {
 	sources := exitSourceWatch{routeTo: hostnet.RouteTo}
-	for pause := usagePause; loop.Sleep(ctx, pause); {
+	for pause := usagePause; loop.Sleep(ctx, loop.Aligned(pause)); {
 		want := h.applied.Load()
 		if want == nil {
 			continue

@@ -118,7 +118,7 @@ func (h *kernel) watchLANs(ctx context.Context) {
 // listenToLANs waits for the next sample, and reports whether ctx goes on. It listens while a LAN is silent.
 func (h *kernel) listenToLANs(ctx context.Context, lans map[string]*lanEvidence) bool {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(lans)), func(e *lanEvidence) bool { return e.silences > 0 }) {
-		return loop.Sleep(ctx, loop.Coarse(lanSample))
+		return loop.Sleep(ctx, loop.Aligned(lanSample))
 	}
 	senders, err := flowtrace.Overhear(ctx, lanSample)
 	if err != nil {

@@ -19,6 +19,14 @@ const (
 	transitIdle   = 5 * time.Second
 )
 
+// samplePause returns the time until the next reading of the counters of a feature.
+func samplePause(interval time.Duration, inUse bool) time.Duration {
+	if inUse {
+		return loop.Coarse(interval)
+	}
+	return loop.Aligned(transitIdle)
+}
+
 // watchTransit reports a gateway that is seen to forward nothing, and makes it yield to a standby that does, until ctx ends.
 func (h *kernel) watchTransit(ctx context.Context) {
 	var (
@@ -34,7 +42,7 @@ func (h *kernel) watchTransit(ctx context.Context) {
 		if !paired && !h.countOnLoss(&monitor, failing) {
 			states = [2]transitState{{damping: states[0].damping}, {damping: states[1].damping}}
 			h.publishTransit(states)
-			pause = transitIdle
+			pause = loop.Aligned(transitIdle)
 			continue
 		}
 		counters, current, err := h.fw.table.Transit()
@@ -57,7 +65,7 @@ func (h *kernel) watchTransit(ctx context.Context) {
 		h.publishTransit(states)
 		pause = transitSample - time.Since(now) // a test takes a part of the pause
 		if !paired && states[0].dropped+states[1].dropped == 0 {
-			pause = transitIdle
+			pause = loop.Aligned(transitIdle)
 		}
 	}
 }

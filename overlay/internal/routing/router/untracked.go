@@ -15,7 +15,7 @@ const CheckUntracked = "untracked"
 func (h *kernel) watchUntracked(ctx context.Context) {
 	var last uint64
 	var seen time.Time
-	for loop.Sleep(ctx, transitIdle) {
+	for loop.Sleep(ctx, loop.Aligned(transitIdle)) {
 		packets, needed, err := h.fw.table.Untracked()
 		if err != nil {
 			continue

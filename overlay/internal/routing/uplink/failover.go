@@ -53,6 +53,7 @@ type Prober interface {
 // Config has the dependencies and settings of a Failover.
 type Config struct {
 	Report    *telemetry.Reporter
+	Activity  *loop.Activity
 	Registry  *peers.Registry
 	Peers     *peers.Table
 	Prober    Prober
@@ -105,13 +106,15 @@ func (f *Failover) Run(ctx context.Context) error {
 	}
 	for {
 		pause := checkInterval/2 + rand.N(checkInterval)
+		var resumed <-chan struct{}
 		if len(f.multiPath) == 0 { // there is nothing to fail over to
-			pause = loop.Coarse(f.cfg.Registry.Scale(pause))
+			pause, resumed = f.cfg.Activity.Extend(loop.Coarse(f.cfg.Registry.Scale(pause)))
 		}
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(pause):
+		case <-resumed:
 		case <-f.peerDown:
 		}
 		f.confirm(ctx)

@@ -46,6 +46,23 @@ func (t Trigger) Fire() {
 	}
 }
 
+// Wait waits for an event, and reports whether ctx is still live.
+func (t Trigger) Wait(ctx context.Context) bool {
+	select {
+	case <-ctx.Done():
+	case <-t:
+	}
+	return ctx.Err() == nil
+}
+
+// Clear discards the events so far. A loop calls it before a pass that covers those events.
+func (t Trigger) Clear() {
+	select {
+	case <-t:
+	default:
+	}
+}
+
 // Sleep is sleep.For as the condition of a loop: it reports whether ctx is still live.
 func Sleep(ctx context.Context, d time.Duration) bool { return sleep.For(ctx, d) == nil }
 

@@ -3,7 +3,9 @@ package state_test
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -103,6 +105,48 @@ func TestSaverRetriesUntilTheDiskHasRoom(t *testing.T) {
 		s.Dirty.Fire()
 		if err := s.Run(ctx); err != nil || !slices.Equal(results, []error{syscall.ENOSPC, nil}) {
 			t.Errorf("results %v, error %v; want one failure and one success", results, err)
+		}
+	})
+}
+
+func TestSaverLimitsTheWritesOfCachesOnly(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var writes atomic.Int64
+		s := state.Saver{
+			Dirty:  loop.NewTrigger(),
+			Stale:  loop.NewTrigger(),
+			Save:   func() error { writes.Add(1); return nil },
+			Pause:  func() time.Duration { return state.SavePause },
+			Report: func(error) {},
+		}
+		go func() { _ = s.Run(t.Context()) }()
+		expectWrite := func(change loop.Trigger, within time.Duration) {
+			t.Helper()
+			before := writes.Load()
+			change.Fire()
+			time.Sleep(within + 2*state.SavePause)
+			if writes.Load() == before {
+				t.Fatalf("a change was not written within %v", within)
+			}
+		}
+		expectWrite(s.Stale, 0)
+		allowed := int64(state.CacheBurst)
+		began := time.Now()
+		for range 5000 {
+			switch rand.N(200) {
+			case 0:
+				allowed++
+				expectWrite(s.Dirty, 0)
+			case 1:
+				expectWrite(s.Stale, state.CacheInterval)
+			default:
+				s.Stale.Fire()
+				time.Sleep(rand.N(10 * time.Second))
+			}
+		}
+		allowed += 1 + int64(time.Since(began)/state.CacheInterval)
+		if writes.Load() > allowed {
+			t.Errorf("%d writes in %v, want at most %d", writes.Load(), time.Since(began), allowed)
 		}
 	})
 }

@@ -23,6 +23,7 @@ const (
 type audit struct {
 	store state.Store
 	dirty loop.Trigger
+	stale loop.Trigger // fired for a refusal, of which a peer can cause many
 
 	mu      sync.Mutex // guards all below
 	events  []Event
@@ -62,7 +63,7 @@ func (r *Reporter) AuditSince(t time.Time) []Event {
 // AuditSaver stores the audit log. It has a loop of its own, so that no record waits for the pause after an event.
 func (r *Reporter) AuditSaver() state.Saver {
 	return state.Saver{
-		Dirty: r.audit.dirty, Save: r.saveAudit, Pause: func() time.Duration { return state.SavePause },
+		Dirty: r.audit.dirty, Stale: r.audit.stale, Save: r.saveAudit, Pause: func() time.Duration { return state.SavePause },
 		Report: func(err error) { r.WarnIf("save audit", "events are not stored", err) },
 	}
 }
@@ -112,7 +113,11 @@ func (a *audit) add(e Event) bool {
 		a.events = slices.Delete(a.events, oldest, oldest+1)
 	}
 	a.events, a.unsaved = append(a.events, e), true
-	a.dirty.Fire()
+	if e.Kind == Refused {
+		a.stale.Fire()
+	} else {
+		a.dirty.Fire()
+	}
 	return true
 }
 

@@ -33,7 +33,7 @@ type Reporter struct {
 // New returns a Reporter that continues the audit log in store. A damaged audit log is a warning, not an error.
 func New(log *slog.Logger, now func() time.Time, store state.Store) *Reporter {
 	r := &Reporter{
-		Log: log, now: now, audit: audit{store: store, dirty: loop.NewTrigger()},
+		Log: log, now: now, audit: audit{store: store, dirty: loop.NewTrigger(), stale: loop.NewTrigger()},
 		counters: map[string]uint64{counterLost: 0}, findings: make(map[string][]finding.Finding), watchers: make(map[*watcher]struct{}),
 	}
 	if err := state.LoadJSON(store, fileAudit, &r.audit.events); err != nil {

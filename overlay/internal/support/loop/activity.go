@@ -1,0 +1,88 @@
+package loop
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	// IdleInterval is the time between two wake-ups that the loops of an idle gateway share.
+	IdleInterval = 5 * time.Second
+	// IdleAfter is the time without traffic or a change after which a gateway is idle. It exceeds the 25 s between
+	// two reports of traffic on a path.
+	IdleAfter = 30 * time.Second
+	// alignmentSlack keeps a loop that has woken slightly early by the wall clock from running twice.
+	alignmentSlack = 500 * time.Millisecond
+)
+
+// Aligned is Coarse for a pause of IdleInterval or more. The pause ends at a multiple of IdleInterval, and exceeds d
+// by at most half a second.
+func Aligned(d time.Duration) time.Duration {
+	now := time.Now()
+	return now.Add(max(d, IdleInterval) + alignmentSlack).Truncate(IdleInterval).Sub(now)
+}
+
+// Activity knows whether a gateway is idle. Loops that poll for the consequences of traffic or of a change then
+// run only once in IdleInterval. A nil Activity is never idle. Safe for concurrent use.
+type Activity struct {
+	mu      sync.Mutex    // guards the fields below
+	last    time.Time     // of the last call of Note
+	resumed chan struct{} // closed by the next Note; nil until Idle needs the channel
+}
+
+// NewActivity returns an Activity that becomes idle after IdleAfter.
+func NewActivity() *Activity { return &Activity{last: time.Now()} }
+
+// Note records traffic or a change. It never blocks, so it may be called under any lock.
+func (a *Activity) Note() {
+	if a == nil {
+		return
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.last = time.Now()
+	if a.resumed != nil {
+		close(a.resumed)
+		a.resumed = nil
+	}
+}
+
+// Idle reports whether the gateway is idle. If it is, resumed is closed by the next Note.
+func (a *Activity) Idle() (resumed <-chan struct{}, idle bool) {
+	if a == nil {
+		return nil, false
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if time.Since(a.last) < IdleAfter {
+		return nil, false
+	}
+	if a.resumed == nil {
+		a.resumed = make(chan struct{})
+	}
+	return a.resumed, true
+}
+
+// Extend returns pause and nil, unless the gateway is idle. Then it extends a short pause to the next shared wake-up,
+// and also returns the channel of Idle.
+func (a *Activity) Extend(pause time.Duration) (_ time.Duration, resumed <-chan struct{}) {
+	if resumed, idle := a.Idle(); idle && pause < IdleInterval {
+		return Aligned(IdleInterval), resumed
+	}
+	return pause, nil
+}
+
+// Sleep is the function Sleep for a positive pause that Extend may extend. After a Note, Sleep returns no later than a
+// loop that has polled all the time.
+func (a *Activity) Sleep(ctx context.Context, pause time.Duration) bool {
+	began := time.Now()
+	extended, resumed := a.Extend(pause)
+	select {
+	case <-ctx.Done():
+	case <-time.After(extended):
+	case <-resumed:
+		return Sleep(ctx, pause-time.Since(began)%pause)
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,45 @@
+package loop
+
+import (
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestIdleLoopsShareTheirWakeUps(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		activity := NewActivity()
+		time.Sleep(IdleAfter)
+		for range 1000 {
+			time.Sleep(rand.N(time.Minute))
+			began := time.Now()
+			activity.Sleep(t.Context(), 1+rand.N(IdleInterval-1))
+			slept := time.Since(began)
+			shared := time.Now().Truncate(IdleInterval).Equal(time.Now())
+			if !shared || slept < alignmentSlack || slept > IdleInterval+alignmentSlack {
+				t.Fatalf("a pause from %v lasted %v", began, slept)
+			}
+		}
+	})
+}
+
+func TestLoopFollowsActivityWithinItsUsualPause(t *testing.T) {
+	for range 1000 {
+		synctest.Test(t, func(t *testing.T) {
+			activity := NewActivity()
+			pause := time.Second + rand.N(2*time.Second)
+			delay := rand.N(4 * IdleAfter)
+			noted := time.Now().Add(delay)
+			time.AfterFunc(delay, activity.Note)
+			for last := noted; time.Since(noted) < IdleAfter && activity.Sleep(t.Context(), pause); {
+				if late := time.Since(last); late > pause {
+					t.Fatalf("activity after %v: a pause of %v lasted %v", delay, pause, late)
+				}
+				if time.Now().After(noted) {
+					last = time.Now()
+				}
+			}
+		})
+	}
+}
