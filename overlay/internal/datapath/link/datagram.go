@@ -51,12 +51,13 @@ func isWireGuard(b []byte) bool {
 	return len(b) >= 4 && binary.LittleEndian.Uint32(b)-1 < 4
 }
 
-// isData reports whether b is a transport message of WireGuard or a fragment of one, relayed or not.
+// isData reports whether b is a transport message of WireGuard or a fragment of one, relayed or not. A framed probe
+// is no data: if an overloaded gateway dropped such probes, its peers would take the path for filtered.
 func isData(b []byte) bool {
 	if len(b) > relayAt && isRelayed(b) {
 		b = b[relayAt:]
 	}
-	return len(b) > 0 && (b[0] == typeTransport || b[0] == typeFragment)
+	return len(b) > 0 && (b[0] == typeTransport || b[0] == typeFragment) && !hasProbeFrame(b)
 }
 
 // tagger computes the tag of a mesh: the first 8 bytes of keyed BLAKE2s-128 over

@@ -42,8 +42,13 @@ func (f frame) length() int {
 
 // isFramedProbe reports whether b, which begins like a WireGuard message, is a framed probe or reply.
 func (p *Port) isFramedProbe(b []byte) bool {
+	return hasProbeFrame(b) && p.tags.holds(b[framedAt:framedEnd])
+}
+
+// hasProbeFrame is isFramedProbe without the check of the tag.
+func hasProbeFrame(b []byte) bool {
 	return len(b) == frame(b[0]).length() && b[framedAt] == typeProbe && b[framedAt+1] == version &&
-		[12]byte(b[framedEnd:]) == [12]byte{} && p.tags.holds(b[framedAt:framedEnd])
+		[12]byte(b[framedEnd:]) == [12]byte{}
 }
 
 // SendFramedProbe is SendProbe in the frame of a handshake initiation, or else of a transport message. It is
