@@ -29,19 +29,27 @@ func (i *Issuer) Limits(now time.Time) []Limit {
 func (i *Issuer) limitsLocked(now time.Time) []Limit {
 	l := i.ledger
 	open := len(l.openTickets(now))
-	revocations, running := open, open
+	revocations := open
+	running := open
 	for _, m := range l.members.rows {
 		if m.live() {
 			revocations++
 		}
 	}
 	if g := i.cfg.Registry; g != nil {
-		revocations, running = revocations+len(g.RevocationsUnder(i.delegation)), running+g.Running(i.delegation)
+		revocations += len(g.RevocationsUnder(i.delegation))
+		running += g.Running(i.delegation)
 	}
 	const ephemeral = "use ephemeral tickets for short-lived gateways"
 	return []Limit{
-		{"gateways_and_tickets", running, record.MaxPerDelegation, "running gateways and open tickets", "cancel tickets, or remove gateways"},
-		{"members_and_revocations", revocations, trust.RevocationQuota * 3 / 4, "members, open tickets and revocations", "remove unused gateways, whose revocations expire after 31 days; " + ephemeral},
+		{
+			"gateways_and_tickets", running, record.MaxPerDelegation,
+			"running gateways and open tickets", "cancel tickets, or remove gateways",
+		},
+		{
+			"members_and_revocations", revocations, trust.RevocationQuota * 3 / 4,
+			"members, open tickets and revocations", "remove unused gateways, whose revocations expire after 31 days; " + ephemeral,
+		},
 		{"ledger_entries", l.size(), maxRows * 3 / 4, "ledger entries", ephemeral},
 	}
 }
@@ -49,7 +57,8 @@ func (i *Issuer) limitsLocked(now time.Time) []Limit {
 // checkCapacityLocked refuses a ticket whose gateway the mesh could not take, or could not remove again.
 func (i *Issuer) checkCapacityLocked(now time.Time) error {
 	if !now.Before(i.delegation.NotAfter) {
-		return fmt.Errorf("the issuing key of this gateway expired on %s: rotate the authority", i.delegation.NotAfter.UTC().Format(time.DateOnly))
+		return fmt.Errorf("the issuing key of this gateway expired on %s: rotate the authority",
+			i.delegation.NotAfter.UTC().Format(time.DateOnly))
 	}
 	for _, l := range i.limitsLocked(now) {
 		if l.Used >= l.Max {
@@ -70,20 +79,25 @@ func (i *Issuer) Warnings(now time.Time) (out []string) {
 		}
 	}
 	if end := i.delegation.NotAfter; end.Sub(now) < 3*CertificateLifetime {
-		out = append(out, fmt.Sprintf("the issuing key of this gateway expires on %s: rotate the authority", end.UTC().Format(time.DateOnly)))
+		out = append(out, fmt.Sprintf("the issuing key of this gateway expires on %s: rotate the authority",
+			end.UTC().Format(time.DateOnly)))
 	}
 	out = append(out, i.ticketWarningsLocked(now)...)
 	for _, name := range i.missedRemovalsLocked() {
-		out = append(out, fmt.Sprintf("gateway %s was removed under a replaced root CA key, and the recovery kept it; fix: meshd remove %[1]s", name))
+		out = append(out, fmt.Sprintf("gateway %s was removed under a replaced root CA key, and the recovery kept it; "+
+			"fix: meshd remove %[1]s", name))
 	}
 	var lost []string
 	for _, m := range i.ledger.members.rows {
-		if m.live() && m.Issued == i.ledger.term && !m.Until.IsZero() && now.Sub(m.Until) > CertificateLifetime {
+		isIssuer := m.live() && m.Issued == i.ledger.term
+		if isIssuer && !m.Until.IsZero() && now.Sub(m.Until) > CertificateLifetime {
 			lost = append(lost, m.Gateway)
 		}
 	}
-	if slices.Sort(lost); len(lost) > 0 {
-		out = append(out, fmt.Sprintf("no revocation expires while issuer %s is out of reach: start it, or remove it", strings.Join(lost, ", ")))
+	slices.Sort(lost)
+	if len(lost) > 0 {
+		out = append(out, fmt.Sprintf("no revocation expires while issuer %s is out of reach: start it, or remove it",
+			strings.Join(lost, ", ")))
 	}
 	return out
 }

@@ -19,7 +19,9 @@ func (i *Issuer) catchUpLocked(now time.Time) {
 		switch d := r.Chain.Delegation; {
 		case i.learnsFrom(r.Chain):
 			l.learnRecord(r, now)
-		case d.Organisation != "" && !d.Kin(i.delegation) && (d.Epoch == i.delegation.Epoch || bool(l.carried.rows[chainKey(r.Chain)])) && !i.revoked(r.Chain):
+		case d.Organisation == "" || d.Kin(i.delegation): // not of another organisation
+		case d.Epoch != i.delegation.Epoch && !bool(l.carried.rows[chainKey(r.Chain)]): // the last recovery has not kept the chain
+		case !i.revoked(r.Chain):
 			if len(cidr.Without(d.Ranges, l.organisations.rows[d.Organisation].Ranges)) > 0 {
 				l.organisations.put(d.Organisation, organisation{d.SitePrefix, d.Ranges})
 			}
@@ -50,14 +52,17 @@ func (i *Issuer) Learn(r *record.Record, now time.Time) error {
 func (l *ledger) learnRecord(r *record.Record, now time.Time) {
 	c := r.Chain.Certificate
 	l.learn(c, now)
-	if m, term := l.members.rows[originOf(c)], termOf(r.Chain.Delegation); r.Issues && m != nil && m.Issued < term {
+	m := l.members.rows[originOf(c)]
+	term := termOf(r.Chain.Delegation)
+	if r.Issues && m != nil && m.Issued < term {
 		l.members.put(originOf(c), &member{Issued: term})
 	}
 }
 
 // learn merges a certificate that its holder has shown.
 func (l *ledger) learn(c *trust.Certificate, now time.Time) {
-	if l.countUse(c, now); c.Ephemeral {
+	l.countUse(c, now)
+	if c.Ephemeral {
 		return
 	}
 	origin := originOf(c)
@@ -74,20 +79,26 @@ func (l *ledger) learn(c *trust.Certificate, now time.Time) {
 
 // has reports whether a member is known to have shown c or a later certificate.
 func (m *member) has(c *trust.Certificate) bool {
-	if m == nil || !m.Ran || m.From < c.Generation || m.Until.Before(c.NotAfter) || !m.Roles.knows(c) {
+	if m == nil || !m.Ran {
+		return false
+	}
+	rowIsOlder := m.From < c.Generation || m.Until.Before(c.NotAfter)
+	if rowIsOlder || !m.Roles.knows(c) {
 		return false
 	}
 	if m.ended() || m.From > c.Generation {
 		return true
 	}
 	for p, g := range m.Grants {
-		if !g.withdrawn() && g.Shown != 0 && g.Shown < c.Generation && !slices.Contains(c.Prefixes(), p) {
+		shownEarlier := g.Shown != 0 && g.Shown < c.Generation
+		if !g.withdrawn() && shownEarlier && !slices.Contains(c.Prefixes(), p) {
 			return false
 		}
 	}
 	return !slices.ContainsFunc(c.Grants, func(g trust.Grant) bool {
 		had := m.Grants[g.Prefix]
-		return had.grantedAgainBy(g) || !had.withdrawn() && had.Shown < c.Generation
+		notShownYet := !had.withdrawn() && had.Shown < c.Generation
+		return had.grantedAgainBy(g) || notShownYet
 	})
 }
 
@@ -130,7 +141,12 @@ func (m *member) differences(c *trust.Certificate, now time.Time) *member {
 func (l *ledger) endReplaced(now time.Time) {
 	holders := l.holders()
 	for origin, m := range l.members.rows {
-		if h := l.members.rows[holders[m.Gateway]]; m.live() && h != nil && h.Ran && h.Generation-m.Generation > successorLead/2 && now.Before(h.Until) {
+		holder := l.members.rows[holders[m.Gateway]]
+		if !m.live() || holder == nil {
+			continue
+		}
+		isSuccessor := holder.Generation-m.Generation > successorLead/2
+		if holder.Ran && isSuccessor && now.Before(holder.Until) {
 			l.members.put(origin, &member{Replaced: l.term, Ended: now.UTC()})
 		}
 	}
@@ -142,7 +158,8 @@ func (l *ledger) carryOver(own *trust.Delegation, kept []*record.Record) {
 		if r.Chain.Certificate.Ephemeral {
 			continue
 		}
-		if l.carried.put(chainKey(r.Chain), true); r.Chain.Delegation.Kin(own) {
+		l.carried.put(chainKey(r.Chain), true)
+		if r.Chain.Delegation.Kin(own) {
 			l.learnRecord(r, own.NotBefore)
 		}
 	}

@@ -43,7 +43,8 @@ func (i *Issuer) Renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 
 // RenewAs is Renew for a new identity key. The old one is renewed too, until the member has shown the new one.
 func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (next trust.Chain, err error) {
-	c, origin := chain.Certificate, originOf(chain.Certificate)
+	c := chain.Certificate
+	origin := originOf(chain.Certificate)
 	if i.ofRevokedKey(chain) && !i.vouchesFor(c) {
 		return trust.Chain{}, errors.New("the issuing key of this certificate is revoked; join with a new ticket")
 	}
@@ -65,7 +66,15 @@ func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time
 			return err
 		}
 		m := l.members.rows[origin]
-		req := certifyRequest{gateway: m.Gateway, site: m.Site, prefixes: i.nextGrantsLocked(m, c, now), identity: identity, relay: m.Relay, ticket: c.Ticket, use: c.Use}
+		req := certifyRequest{
+			gateway:  m.Gateway,
+			site:     m.Site,
+			prefixes: i.nextGrantsLocked(m, c, now),
+			identity: identity,
+			relay:    m.Relay,
+			ticket:   c.Ticket,
+			use:      c.Use,
+		}
 		if slices.Contains(req.prefixes, c.Address) {
 			req.address = c.Address
 		}
@@ -75,7 +84,11 @@ func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time
 		if next, err = i.signLocked(req, max(m.Generation, c.Generation)+1, now); err != nil {
 			return err
 		}
-		signed := &member{Generation: next.Certificate.Generation, Until: next.Certificate.NotAfter.UTC(), Grants: make(map[netip.Prefix]grant)}
+		signed := &member{
+			Generation: next.Certificate.Generation,
+			Until:      next.Certificate.NotAfter.UTC(),
+			Grants:     make(map[netip.Prefix]grant),
+		}
 		for _, g := range next.Certificate.Grants {
 			signed.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].Turn, Number: g.Number}
 		}
@@ -90,19 +103,29 @@ func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time
 
 // checkRenewalLocked refuses the holder of a chain that is no longer a member.
 func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKey, now time.Time) error {
-	l, c := i.ledger, chain.Certificate
-	m, expired := l.members.rows[originOf(c)], now.After(c.NotAfter.Add(trust.Tolerance))
-	if m == nil || m.removed() || l.members.rows[key(identity)].removed() || l.members.rows[key(c.Identity)].removed() ||
-		expired && c.Generation <= l.removedNames.rows[c.Gateway].Generation {
+	l := i.ledger
+	c := chain.Certificate
+	m := l.members.rows[originOf(c)]
+	expired := now.After(c.NotAfter.Add(trust.Tolerance))
+	if m == nil || m.removed() {
+		return errRemoved
+	}
+	keyRemoved := l.members.rows[key(identity)].removed() || l.members.rows[key(c.Identity)].removed()
+	nameRemoved := expired && c.Generation <= l.removedNames.rows[c.Gateway].Generation
+	if keyRemoved || nameRemoved {
 		return errRemoved
 	}
 	if now.After(c.NotAfter.Add(state.RenewalGrace)) && !i.isOwn(c) {
 		return fmt.Errorf("the certificate of %s expired more than a year ago; join with a new ticket", c.Gateway)
 	}
 	// Until its successor runs, a replaced machine is renewed, but not early: that would use up the successor's lead.
-	holder, aged := l.members.rows[l.holders()[m.Gateway]], now.Sub(c.NotBefore) >= c.NotAfter.Sub(c.NotBefore)/3
-	standsIn := holder != nil && !holder.Ran && aged && holder.Generation > max(m.Generation, c.Generation)+1
-	if m.ended() || holder != m && !standsIn || m.Identity != key(c.Identity) && m.Identity != key(identity) {
+	holder := l.members.rows[l.holders()[m.Gateway]]
+	aged := now.Sub(c.NotBefore) >= c.NotAfter.Sub(c.NotBefore)/3
+	successorWaits := holder != nil && !holder.Ran
+	standsIn := successorWaits && aged && holder.Generation > max(m.Generation, c.Generation)+1
+	lostName := holder != m && !standsIn
+	hasOtherKey := m.Identity != key(c.Identity) && m.Identity != key(identity)
+	if m.ended() || lostName || hasOtherKey {
 		return fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
 	}
 	return nil
@@ -116,7 +139,8 @@ func (i *Issuer) isOwn(c *trust.Certificate) bool {
 
 // certifyLocked signs the first certificate of a gateway, and makes it a member.
 func (i *Issuer) certifyLocked(req certifyRequest, now time.Time) (trust.Chain, error) {
-	l, origin := i.ledger, key(req.identity)
+	l := i.ledger
+	origin := key(req.identity)
 	if l.members.rows[origin].ended() || i.IsRevoked(req.identity) {
 		return trust.Chain{}, errRemoved
 	}
@@ -171,7 +195,10 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 		return trust.Chain{}, err
 	}
 	for _, p := range cidr.Sorted(req.prefixes) {
-		c.Grants = append(c.Grants, trust.Grant{Prefix: p, Number: i.grantNumberLocked(key(cmp.Or(req.origin, req.identity)), req.site, p, now)})
+		c.Grants = append(c.Grants, trust.Grant{
+			Prefix: p,
+			Number: i.grantNumberLocked(key(cmp.Or(req.origin, req.identity)), req.site, p, now),
+		})
 	}
 	signed, err := c.Sign(i.cfg.Root.ID(), i.delegation, i.key)
 	if err != nil {
@@ -195,16 +222,25 @@ func (i *Issuer) Renews(chain trust.Chain) bool {
 }
 
 func (i *Issuer) renewsLocked(chain trust.Chain) bool {
-	c, d := chain.Certificate, chain.Delegation
+	c := chain.Certificate
+	d := chain.Delegation
 	m := i.ledger.members.rows[originOf(c)]
-	return i.sharesLedger(d) || d.Kin(i.delegation) && d.Epoch < i.delegation.Epoch && m != nil && m.Identity == key(c.Identity) && i.cfg.Root.VerifyDelegation(d) == nil
+	if i.sharesLedger(d) {
+		return true
+	}
+	underReplacedRoot := d.Kin(i.delegation) && d.Epoch < i.delegation.Epoch
+	inLedger := m != nil && m.Identity == key(c.Identity)
+	return underReplacedRoot && inLedger && i.cfg.Root.VerifyDelegation(d) == nil
 }
 
 // CarriedOver reports whether the last recovery kept a certificate of the replaced root CA.
 func (i *Issuer) CarriedOver(chain trust.Chain) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return bool(i.ledger.carried.rows[chainKey(chain)]) || chain.Delegation.Epoch < i.delegation.Epoch && i.renewsLocked(chain)
+	if i.ledger.carried.rows[chainKey(chain)] {
+		return true
+	}
+	return chain.Delegation.Epoch < i.delegation.Epoch && i.renewsLocked(chain)
 }
 
 // NotYetValid reports whether peers, with their clock skew, may find that a certificate is not valid yet.

@@ -124,7 +124,8 @@ func (i *Issuer) PlanSites(ctx context.Context, req SitesRequest) (SitesPlan, er
 	if err := d.close(ctx, narrower); err != nil {
 		return SitesPlan{}, err
 	}
-	if d.plan.Closing = d.endStep(); req.OnlyClose {
+	d.plan.Closing = d.endStep()
+	if req.OnlyClose {
 		return d.plan, nil
 	}
 	if err := d.open(ctx, further); err != nil {

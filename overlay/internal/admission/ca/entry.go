@@ -53,9 +53,15 @@ func (m *member) join(other *member) *member {
 		Removed: max(m.Removed, other.Removed), Replaced: max(m.Replaced, other.Replaced), Recovered: max(m.Recovered, other.Recovered),
 		Ended: latest(m.Ended, other.Ended), Grants: cloned(m.Grants), Roles: m.Roles.join(other.Roles),
 	}
-	if a, b := m.terms, other.terms; cmp.Or(cmp.Compare(b.From, a.From), bytes.Compare(a.Identity[:], b.Identity[:]),
-		cmp.Compare(b.Gateway, a.Gateway), cmp.Compare(b.Site, a.Site), compareBools(b.Relay, a.Relay)) > 0 {
-		out.terms = b
+	order := cmp.Or(
+		cmp.Compare(other.From, m.From),
+		bytes.Compare(m.Identity[:], other.Identity[:]),
+		cmp.Compare(other.Gateway, m.Gateway),
+		cmp.Compare(other.Site, m.Site),
+		compareBools(other.Relay, m.Relay),
+	)
+	if order > 0 {
+		out.terms = other.terms
 	}
 	for p, g := range other.Grants {
 		out.Grants[p] = out.Grants[p].join(g)
@@ -148,10 +154,19 @@ type ledgerTicket struct {
 func (t *ledgerTicket) join(other *ledgerTicket) *ledgerTicket {
 	out := *t
 	out.Standby = t.Standby.join(other.Standby)
-	out.Cancelled, out.Joins = t.Cancelled || other.Cancelled, max(t.Joins, other.Joins)
-	if cmp.Or(compareBools(other.Identity != nil, t.Identity != nil), compareBools(other.Certificate != nil, t.Certificate != nil),
-		other.Redeemed.Compare(t.Redeemed), bytes.Compare(other.Identity, t.Identity), bytes.Compare(other.Certificate, t.Certificate)) > 0 {
-		out.Identity, out.Redeemed, out.Certificate = other.Identity, other.Redeemed, other.Certificate
+	out.Cancelled = t.Cancelled || other.Cancelled
+	out.Joins = max(t.Joins, other.Joins)
+	order := cmp.Or(
+		compareBools(other.Identity != nil, t.Identity != nil),
+		compareBools(other.Certificate != nil, t.Certificate != nil),
+		other.Redeemed.Compare(t.Redeemed),
+		bytes.Compare(other.Identity, t.Identity),
+		bytes.Compare(other.Certificate, t.Certificate),
+	)
+	if order > 0 {
+		out.Identity = other.Identity
+		out.Redeemed = other.Redeemed
+		out.Certificate = other.Certificate
 	}
 	return &out
 }

@@ -95,7 +95,12 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		}
 		// A dry run: the ledger must not hold grants that cannot be signed.
 		chain, err := i.signLocked(certifyRequest{
-			gateway: req.Gateway, site: m.Site, prefixes: out.Prefixes, identity: identity, origin: trust.IdentityKey(origin), relay: m.Relay,
+			gateway:  req.Gateway,
+			site:     m.Site,
+			prefixes: out.Prefixes,
+			identity: identity,
+			origin:   trust.IdentityKey(origin),
+			relay:    m.Relay,
 		}, m.Generation+1, now)
 		if err != nil {
 			return err
@@ -117,7 +122,9 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 
 // Narrow is the opposite of Widen: it withdraws whole grants, and roles.
 func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.IdentityKey, _ error) {
-	now, gateway, prefixes := i.now(), req.Gateway, req.Prefixes
+	now := i.now()
+	gateway := req.Gateway
+	prefixes := req.Prefixes
 	err := i.update(now, func(l *ledger) error {
 		origin, m, err := l.holder(gateway, req.Site)
 		if err != nil {
@@ -129,8 +136,10 @@ func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.Ident
 				return fmt.Errorf("gateway %s has no grant %v: want one of %v", gateway, p, granted)
 			}
 		}
-		l.members.put(origin, m.withdrawal(slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, prefixes) }), now))
-		out, identity = GrantChange{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}, trust.IdentityKey(m.Identity)
+		covered := slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, prefixes) })
+		l.members.put(origin, m.withdrawal(covered, now))
+		out = GrantChange{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}
+		identity = trust.IdentityKey(m.Identity)
 		return i.changeRolesLocked(origin, req.Roles, false, &out, now)
 	})
 	if err != nil {
@@ -165,7 +174,9 @@ func (i *Issuer) grantNumberLocked(origin key, site string, p netip.Prefix, now 
 		return own.Number
 	}
 	for _, m := range l.members.rows {
-		if g := m.Grants[p]; m.live() && m.Site == site && !g.withdrawn() && g.Number > own.Number {
+		g := m.Grants[p]
+		inSite := m.live() && m.Site == site
+		if inSite && !g.withdrawn() && g.Number > own.Number {
 			lowest = lowest.join(grant{Number: g.Number})
 		}
 	}

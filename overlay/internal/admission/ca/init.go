@@ -41,11 +41,22 @@ func Init(store state.Store, req InitRequest) (InitResult, error) {
 }
 
 func initLocked(store state.Store, req InitRequest) (InitResult, error) {
-	now, rootKey, recovery, issuingKey := req.Now(), state.NewSigningKey(), state.NewSigningKey(), state.NewSigningKey()
-	genesis := trust.Genesis{Name: req.Mesh, Authority: state.PublicKey(rootKey), RecoveryHash: trust.RecoveryHash(recovery.Public().(ed25519.PublicKey))}
-	founder, secret, files := unconstrained(), SecretOf(recovery), []state.File{state.KeyFile(state.FileAuthority, rootKey.Seed())}
+	now := req.Now()
+	rootKey := state.NewSigningKey()
+	recovery := state.NewSigningKey()
+	issuingKey := state.NewSigningKey()
+	genesis := trust.Genesis{
+		Name:         req.Mesh,
+		Authority:    state.PublicKey(rootKey),
+		RecoveryHash: trust.RecoveryHash(recovery.Public().(ed25519.PublicKey)),
+	}
+	founder := unconstrained()
+	secret := SecretOf(recovery)
+	files := []state.File{state.KeyFile(state.FileAuthority, rootKey.Seed())}
 	if len(req.Authorities) > 0 {
-		founder, secret, files = req.Organisation, "", nil
+		founder = req.Organisation
+		secret = ""
+		files = nil
 	} else if req.Organisation.Name != "" {
 		return InitResult{}, errors.New("the founder can be a named organisation only if there are several authorities")
 	}
@@ -79,7 +90,8 @@ func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation
 		if err != nil || text == "" {
 			return nil, fmt.Errorf("authority %d: want its public key, 32 bytes in base64", n+1)
 		}
-		genesis.RootKeys, genesis.First = append(genesis.RootKeys, key), m.Terms
+		genesis.RootKeys = append(genesis.RootKeys, key)
+		genesis.First = m.Terms
 	}
 	raw, err := genesis.Encode()
 	if err != nil {
@@ -112,7 +124,9 @@ func (f FirstGateway) Check(root *trust.Root, o Organisation) error {
 
 // Certify generates the gateway's keys and certifies them with a new issuing key. It stores the ledger, and returns
 // the other state files for the caller to store in order.
-func (f FirstGateway) Certify(cfg Config, key ed25519.PrivateKey, d *trust.Delegation, now time.Time) (*trust.Certificate, []state.File, error) {
+func (f FirstGateway) Certify(
+	cfg Config, key ed25519.PrivateKey, d *trust.Delegation, now time.Time,
+) (*trust.Certificate, []state.File, error) {
 	o := OrganisationOf(d)
 	keys, err := state.NewKeys()
 	if err := errors.Join(err, f.Check(cfg.Root, o)); err != nil {
@@ -121,7 +135,13 @@ func (f FirstGateway) Certify(cfg Config, key ed25519.PrivateKey, d *trust.Deleg
 	i := New(cfg, key, d, nil) // not with the ledger of an interrupted attempt, whose gateway had other keys
 	var chain trust.Chain
 	err = i.update(now, func(*ledger) (err error) {
-		chain, err = i.certifyLocked(certifyRequest{gateway: f.name(), site: f.Site, prefixes: f.Prefixes, identity: state.PublicKey(keys.Identity), relay: o.Relay}, now)
+		chain, err = i.certifyLocked(certifyRequest{
+			gateway:  f.name(),
+			site:     f.Site,
+			prefixes: f.Prefixes,
+			identity: state.PublicKey(keys.Identity),
+			relay:    o.Relay,
+		}, now)
 		return err
 	})
 	if err != nil {

@@ -1,8 +1,3 @@
-// Package ca is the certificate authority of a mesh, without any network. Init creates the root CA ("authority").
-// Issuer is an intermediate CA: it makes and redeems tickets, signs certificates and revocations, and keeps a ledger
-// of the names and prefixes that it has assigned. SigningRequest goes to root CA keys that are kept offline.
-//
-// Package enrol brings join requests here, and package membership brings renewals and the ledgers of other issuers.
 package ca
 
 import (
@@ -70,7 +65,8 @@ type Issuer struct {
 // root CA signed them. Nothing is stored until Save.
 func New(cfg Config, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record) *Issuer {
 	i := &Issuer{cfg: cfg, key: key, delegation: d, mu: new(sync.Mutex), ledger: newLedger(d)}
-	if i.ledger.carryOver(d, kept); cfg.Previous != nil {
+	i.ledger.carryOver(d, kept)
+	if cfg.Previous != nil {
 		i.mu = cfg.Previous.mu
 	}
 	return i
@@ -212,7 +208,8 @@ func (i *Issuer) recordsWith(hosts ...string) []*record.Record {
 }
 
 func (i *Issuer) revoked(chain trust.Chain) bool {
-	return i.cfg.Registry != nil && i.cfg.Registry.Revoked(chain) || i.endsInDraft(chain.Certificate)
+	inRegistry := i.cfg.Registry != nil && i.cfg.Registry.Revoked(chain)
+	return inRegistry || i.endsInDraft(chain.Certificate)
 }
 
 func (i *Issuer) unrevokedRecords() []*record.Record { return i.unrevoked(i.records()) }
@@ -223,5 +220,8 @@ func (i *Issuer) unrevoked(records []*record.Record) []*record.Record {
 
 // IsRevoked reports whether peers would reject any certificate from this issuer for an identity.
 func (i *Issuer) IsRevoked(identity trust.IdentityKey) bool {
-	return identity != trust.IdentityKey{} && i.revoked(trust.Chain{Delegation: i.delegation, Certificate: &trust.Certificate{Identity: identity}})
+	if identity == (trust.IdentityKey{}) {
+		return false
+	}
+	return i.revoked(trust.Chain{Delegation: i.delegation, Certificate: &trust.Certificate{Identity: identity}})
 }

@@ -61,7 +61,9 @@ func ParsePublicKey(text string) (trust.IdentityKey, error) {
 // LoadRootKey returns ErrNoRootKey unless the store has the key of the current root CA.
 func LoadRootKey(store state.Store, root *trust.Root) (ed25519.PrivateKey, error) {
 	key, err := state.LoadSigningKey(store, state.FileAuthority)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && !root.IsAuthority(state.PublicKey(key)) {
+	missing := errors.Is(err, fs.ErrNotExist)
+	replaced := err == nil && !root.IsAuthority(state.PublicKey(key))
+	if missing || replaced {
 		return nil, ErrNoRootKey
 	}
 	return key, err

@@ -39,9 +39,11 @@ func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now ti
 // withLease adds the leaf of a name that is known only from its lease: it has stopped, or this issuer has just started.
 func (i *Issuer) withLease(members []Member, name string) []Member {
 	for _, s := range i.ledger.findLeases(leaseKey{gateway: name}) {
-		t, identity := i.ledger.tickets.rows[s.Ticket], trust.IdentityKey(s.Identity)
-		if s.Leaf && t != nil && !t.Cancelled && !i.ledger.members.rows[s.Identity].ended() &&
-			!slices.ContainsFunc(members, func(m Member) bool { return m.Identity == identity }) {
+		t := i.ledger.tickets.rows[s.Ticket]
+		identity := trust.IdentityKey(s.Identity)
+		hasTicket := t != nil && !t.Cancelled
+		isLiveLeaf := s.Leaf && hasTicket && !i.ledger.members.rows[s.Identity].ended()
+		if isLiveLeaf && !slices.ContainsFunc(members, func(m Member) bool { return m.Identity == identity }) {
 			members = append(members, Member{
 				Gateway: name, Site: t.Site, ID: trust.IDOf(i.cfg.Root.ID(), identity).String(), Identity: identity,
 				NotAfter: latest(s.Until, i.ledger.unsavedUntil), Ephemeral: true, Leaf: true,
@@ -53,7 +55,9 @@ func (i *Issuer) withLease(members []Member, name string) []Member {
 
 // leaves returns how many leaves of this organisation have a record that is not revoked.
 func (i *Issuer) leaves() int {
-	return len(i.cfg.Registry.Directory().Find(func(r *record.Record) bool { return r.Chain.Delegation.Kin(i.delegation) && !i.revoked(r.Chain) }))
+	return len(i.cfg.Registry.Directory().Find(func(r *record.Record) bool {
+		return r.Chain.Delegation.Kin(i.delegation) && !i.revoked(r.Chain)
+	}))
 }
 
 // LeafPools returns the address pools of the tickets for leaves. Two issuers that made tickets at the same time can exceed

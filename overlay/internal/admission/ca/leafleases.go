@@ -31,7 +31,8 @@ type leaseKey struct {
 }
 
 func (s *lease) keys() []leaseKey {
-	return slices.DeleteFunc([]leaseKey{{gateway: s.Gateway}, {address: s.Address}, {identity: s.Identity}}, func(k leaseKey) bool { return k == leaseKey{} })
+	all := []leaseKey{{gateway: s.Gateway}, {address: s.Address}, {identity: s.Identity}}
+	return slices.DeleteFunc(all, func(k leaseKey) bool { return k == leaseKey{} })
 }
 
 func newLeafLeases(all []lease) *leafLeases {
@@ -49,7 +50,9 @@ func (l *ledger) loadLeafLeases(store state.Store) error {
 	var all []lease
 	err := state.LoadJSON(store, fileLeaves, &all)
 	if errors.Is(err, state.ErrCorrupt) {
-		l.leavesDamaged, all, err = err, nil, nil
+		l.leavesDamaged = err
+		all = nil
+		err = nil
 	}
 	l.leaves = newLeafLeases(all)
 	return err
@@ -78,7 +81,8 @@ func (l *ledger) moveLeafLeases() {
 		return same != nil
 	})
 	cursor := l.leaves.cursor
-	l.leases, l.leaves = slices.DeleteFunc(l.leases, func(s lease) bool { return s.Leaf }), newLeafLeases(append(older, recent...))
+	l.leases = slices.DeleteFunc(l.leases, func(s lease) bool { return s.Leaf })
+	l.leaves = newLeafLeases(append(older, recent...))
 	l.leaves.cursor = cursor
 	*l.version++
 }
@@ -86,7 +90,9 @@ func (l *ledger) moveLeafLeases() {
 // findLeases returns the leases of both files that have a key.
 func (l *ledger) findLeases(k leaseKey) (found []*lease) {
 	for n := range l.leases {
-		if s := &l.leases[n]; s.Gateway == k.gateway || s.Identity == k.identity || s.Address == k.address && k.address.IsValid() {
+		s := &l.leases[n]
+		sameAddress := s.Address == k.address && k.address.IsValid()
+		if s.Gateway == k.gateway || s.Identity == k.identity || sameAddress {
 			found = append(found, s)
 		}
 	}

@@ -116,10 +116,13 @@ func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
 // freeSlotLocked returns the first name and address of a ticket that nothing holds. The first, because a reused
 // name supersedes the record that gateways of release 0.2.0 keep for two more hours.
 func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (lease, error) {
-	if g := i.cfg.Registry; g != nil && t.Leaf && g.Directory().Len() >= record.MaxLeaves && i.leaves() >= record.MaxLeaves {
+	switch registry := i.cfg.Registry; {
+	case registry == nil:
+	case t.Leaf && registry.Directory().Len() >= record.MaxLeaves && i.leaves() >= record.MaxLeaves:
 		return lease{}, fmt.Errorf("the organisation has %d leaves, which is the limit", record.MaxLeaves)
-	} else if g != nil && t.Ephemeral && !t.Leaf && g.Running(i.delegation) >= record.MaxPerDelegation*3/4 {
-		return lease{}, fmt.Errorf("the organisation has %d gateways, and keeps the remaining places for permanent ones", record.MaxPerDelegation*3/4)
+	case t.Ephemeral && !t.Leaf && registry.Running(i.delegation) >= record.MaxPerDelegation*3/4:
+		return lease{}, fmt.Errorf("the organisation has %d gateways, and keeps the remaining places for permanent ones",
+			record.MaxPerDelegation*3/4)
 	}
 	if err := i.checkCapacityLocked(now); err != nil && !t.Ephemeral {
 		return lease{}, err
@@ -159,7 +162,9 @@ func (l *ledger) preferUnrevoked(slots iter.Seq[lease]) (first lease, ok bool) {
 // freeSlotsLocked yields the slots of a ticket whose name and address are in no lease, member, valid record or other
 // open ticket. The name of a ticket for one permanent gateway may be that of a member, which it replaces.
 func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter.Seq[lease] {
-	l, names, addresses := i.ledger, make(map[string]bool), make(map[netip.Prefix]bool)
+	l := i.ledger
+	names := make(map[string]bool)
+	addresses := make(map[netip.Prefix]bool)
 	replaces := !t.Reusable() && !t.Ephemeral
 	var wider []netip.Prefix
 	hold := func(name string, prefixes ...netip.Prefix) {
@@ -195,7 +200,9 @@ func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter
 	}
 	slotAt := i.slotOrderLocked(t)
 	return func(yield func(lease) bool) {
-		slots, start, found := t.Slots(t.Prefixes), l.leaves.cursor[id], false
+		slots := t.Slots(t.Prefixes)
+		start := l.leaves.cursor[id]
+		found := false
 		for n := range slots {
 			n = (start + n) % slots
 			name, prefixes := t.Slot(slotAt(n), t.Gateway, t.Prefixes)
@@ -203,12 +210,14 @@ func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter
 			if t.Pooled {
 				slot.Address = prefixes[0]
 			}
-			if names[name] || addresses[slot.Address] || slices.ContainsFunc(wider, slot.Address.Overlaps) ||
-				slices.ContainsFunc(i.leavesInLocked(slot, now), func(leaf string) bool { return !replaces || leaf != t.Gateway }) {
+			taken := names[name] || addresses[slot.Address] || slices.ContainsFunc(wider, slot.Address.Overlaps)
+			stays := func(leaf string) bool { return !replaces || leaf != t.Gateway }
+			if taken || slices.ContainsFunc(i.leavesInLocked(slot, now), stays) {
 				continue
 			}
 			if t.Leaf && id != "" && !found {
-				l.leaves.cursor[id], found = n, true
+				l.leaves.cursor[id] = n
+				found = true
 			}
 			if !yield(slot) {
 				return
@@ -228,7 +237,9 @@ func (i *Issuer) leavesInLocked(slot lease, now time.Time) (names []string) {
 		return names
 	}
 	for _, r := range i.unrevoked(i.cfg.Registry.Directory().Leaves(slot.Gateway, slot.Address.Addr().String())) {
-		if c := r.Chain.Certificate; r.ValidAt(now) && (c.Gateway == slot.Gateway || c.Site != slot.Gateway) {
+		c := r.Chain.Certificate
+		onlySiteMatches := c.Gateway != slot.Gateway && c.Site == slot.Gateway
+		if r.ValidAt(now) && !onlySiteMatches {
 			names = append(names, c.Gateway)
 		}
 	}
@@ -248,17 +259,19 @@ func (i *Issuer) signEphemeralLocked(req certifyRequest, above uint64, now time.
 
 // renewEphemeralLocked is RenewAs for an ephemeral certificate, whose terms never change.
 func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
-	l, c := i.ledger, chain.Certificate
+	l := i.ledger
+	c := chain.Certificate
 	t := l.tickets.rows[hex.EncodeToString(c.Ticket[:])]
 	leases := append(l.findLeases(leaseKey{gateway: c.Gateway}), l.findLeases(leaseKey{address: c.Address})...)
 	rival := func(s *lease) bool { return s.Identity != key(c.Identity) && !now.After(s.Until) }
 	_, permanent := l.holders()[c.Gateway]
+	hasTicket := t != nil && !t.Cancelled && t.Ephemeral
 	switch {
 	case identity != c.Identity:
 		return trust.Chain{}, errors.New("an ephemeral member does not rotate its keys; join again")
 	case now.After(c.AcceptedUntil()):
 		return trust.Chain{}, trust.ErrEphemeralExpired
-	case t == nil || t.Cancelled || !t.Ephemeral || !i.sharesLedger(chain.Delegation):
+	case !hasTicket || !i.sharesLedger(chain.Delegation):
 		return trust.Chain{}, errors.New("the ticket of this ephemeral member was cancelled, or is not known here")
 	case l.members.rows[key(identity)].ended() || i.revoked(chain):
 		return trust.Chain{}, errRemoved
@@ -270,11 +283,13 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 		ephemeral: true, leaf: c.Leaf, use: c.Use, address: c.Address,
 	}, c.Generation, now)
 	admittedHere := slices.ContainsFunc(leases, func(s *lease) bool { return s.Identity == key(c.Identity) })
-	if err != nil || t.Owner != l.id && !admittedHere {
+	keepsLease := t.Owner == l.id || admittedHere
+	if err != nil || !keepsLease {
 		return next, err
 	}
 	if n := slices.IndexFunc(leases, func(s *lease) bool { return s.Leaf && s.Identity == key(c.Identity) }); n >= 0 {
-		leases[n].Until, leases[n].Left = latest(leases[n].Until, next.Certificate.AcceptedUntil().UTC()), false
+		leases[n].Until = latest(leases[n].Until, next.Certificate.AcceptedUntil().UTC())
+		leases[n].Left = false
 	} else {
 		l.putLease(next.Certificate)
 	}
@@ -301,16 +316,22 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 		}
 		expire := func(leases []lease) (kept []lease, changed bool) {
 			for _, s := range leases {
-				r, m := valid[s.Identity], l.members.rows[s.Identity]
+				r := valid[s.Identity]
+				m := l.members.rows[s.Identity]
 				if r != nil && (!synced || s.Left) {
 					s.Left = r.Left
 				}
-				over := r == nil && now.After(s.Until) && (synced || s.Left) && (!s.Leaf || now.After(l.unsavedUntil))
-				if !over && (m == nil || m.live() && !m.Ran) {
+				expired := r == nil && now.After(s.Until)
+				mayBeRenewedElsewhere := !synced && !s.Left
+				mayHaveUnsavedRenewal := s.Leaf && !now.After(l.unsavedUntil)
+				over := expired && !mayBeRenewedElsewhere && !mayHaveUnsavedRenewal
+				awaitsFirstRun := m != nil && m.live() && !m.Ran
+				if !over && (m == nil || awaitsFirstRun) {
 					kept = append(kept, s)
 				}
 			}
-			if changed = !slices.Equal(kept, leases); changed {
+			changed = !slices.Equal(kept, leases)
+			if changed {
 				clear(l.leaves.cursor)
 				*l.version++
 			}
@@ -328,7 +349,8 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 // members is made to be used up.
 func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 	if l := i.ledger; l.leavesDamaged != nil && now.Before(l.unsavedUntil) {
-		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another", l.leavesDamaged, l.unsavedUntil.Format(time.DateTime)))
+		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another",
+			l.leavesDamaged, l.unsavedUntil.Format(time.DateTime)))
 	}
 	for _, s := range i.ticketsLocked() {
 		t := i.ledger.tickets.rows[s.ID]
@@ -338,13 +360,16 @@ func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 		if i.ledger.lacksSuccessor(t, now) {
 			warn("it admits no member, because its issuer was removed: make a new ticket, or cancel this one")
 		}
-		if t.Owner != i.ledger.id || !t.Reusable() || now.After(t.Expiry) || !t.Ephemeral && !t.Redeemed.IsZero() {
+		ownReusable := t.Owner == i.ledger.id && t.Reusable()
+		usedUp := !t.Ephemeral && !t.Redeemed.IsZero()
+		if !ownReusable || now.After(t.Expiry) || usedUp {
 			continue
 		}
 		slots := t.Slots(t.Prefixes)
 		taken := slots
 		for range i.freeSlotsLocked(s.ID, t, now) {
-			if taken--; taken*5 < slots*4 {
+			taken--
+			if taken*5 < slots*4 {
 				break
 			}
 		}
@@ -363,7 +388,8 @@ func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 
 // describeLocked adds the number of its members to the status of each reusable, ephemeral or pooled ticket.
 func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {
-	members, now := make(map[string]int), i.now()
+	members := make(map[string]int)
+	now := i.now()
 	for _, r := range i.unrevokedRecords() {
 		if c := r.Chain.Certificate; c.Use != 0 && !r.Left && r.ValidAt(now) {
 			members[hex.EncodeToString(c.Ticket[:])]++

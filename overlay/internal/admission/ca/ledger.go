@@ -120,13 +120,19 @@ func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
 		return nil, err
 	}
 	l := newLedger(d)
-	l.id, l.nextGrant, l.promised, l.clock, l.leases = f.ID, f.NextGrant, cloned(f.Promised), f.Clock, f.Leases
-	l.leafHorizon, l.unsavedUntil = f.LeafHorizon, f.LeafHorizon
+	l.id = f.ID
+	l.nextGrant = f.NextGrant
+	l.promised = cloned(f.Promised)
+	l.clock = f.Clock
+	l.leases = f.Leases
+	l.leafHorizon = f.LeafHorizon
+	l.unsavedUntil = f.LeafHorizon
 	l.merge(f.Rows)
 	l.mergeLegacy(f.legacyLedger)
 	for id, t := range f.Tickets {
 		t.Owner = l.id
-		if l.tickets.put(id, t); t.SitePrefix != "" && t.Identity != nil {
+		l.tickets.put(id, t)
+		if t.SitePrefix != "" && t.Identity != nil {
 			l.organisations.put(t.Site, organisation{t.SitePrefix, t.Prefixes})
 		}
 	}
@@ -169,10 +175,15 @@ func (r rows) check() error {
 		}
 	}
 	for id, t := range r.Tickets {
-		if raw, err := hex.DecodeString(id); err != nil || len(raw) != 16 || t == nil || len(t.Key) != len(key{}) || t.Identity != nil && len(t.Identity) != len(key{}) {
+		raw, err := hex.DecodeString(id)
+		badID := err != nil || len(raw) != 16
+		badKey := t == nil || len(t.Key) != len(key{})
+		badIdentity := t != nil && t.Identity != nil && len(t.Identity) != len(key{})
+		if badID || badKey || badIdentity {
 			return fmt.Errorf("ticket %.64q has an invalid ID or key", id)
 		}
-		if t.Pooled && (len(t.Prefixes) != 1 || !t.Prefixes[0].IsValid() || t.Prefixes[0] != t.Prefixes[0].Masked()) {
+		hasOneNetwork := len(t.Prefixes) == 1 && t.Prefixes[0].IsValid() && t.Prefixes[0] == t.Prefixes[0].Masked()
+		if t.Pooled && !hasOneNetwork {
 			return fmt.Errorf("ticket %.64q has an invalid pool", id)
 		}
 	}
@@ -220,10 +231,17 @@ func (l *ledger) versions() []uint64 {
 }
 
 func (l *ledger) clone() *ledger {
-	c, v := *l, new(*l.version)
-	c.members, c.tickets, c.organisations = l.members.clone(v), l.tickets.clone(v), l.organisations.clone(v)
-	c.removedNames, c.carried, c.promised, c.version = l.removedNames.clone(v), l.carried.clone(v), maps.Clone(l.promised), v
-	c.pools, c.history = l.pools.clone(v), l.history.clone(v)
+	c := *l
+	v := new(*l.version)
+	c.members = l.members.clone(v)
+	c.tickets = l.tickets.clone(v)
+	c.organisations = l.organisations.clone(v)
+	c.removedNames = l.removedNames.clone(v)
+	c.carried = l.carried.clone(v)
+	c.promised = maps.Clone(l.promised)
+	c.version = v
+	c.pools = l.pools.clone(v)
+	c.history = l.history.clone(v)
 	c.leases = slices.Clone(l.leases)
 	return &c
 }
@@ -237,7 +255,8 @@ func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 	if i.isDraft { // after an error, the whole draft is dropped
 		return change(i.ledger)
 	}
-	l, before := i.ledger, *i.ledger
+	l := i.ledger
+	before := *i.ledger
 	if l.retired {
 		return ErrNotIssuer
 	}
@@ -252,7 +271,8 @@ func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 	if err := change(l); err != nil {
 		return err
 	}
-	if i.pruneLocked(now); *l.version == *before.version {
+	i.pruneLocked(now)
+	if *l.version == *before.version {
 		return nil
 	}
 	b, err := l.encode()
@@ -269,7 +289,10 @@ func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 func (l *ledger) holders() map[string]key {
 	out := make(map[string]key)
 	for origin, m := range l.members.rows {
-		if other, taken := out[m.Gateway]; m.live() && m.Identity != (key{}) && (!taken || m.outranks(l.members.rows[other])) {
+		if !m.live() || m.Identity == (key{}) {
+			continue
+		}
+		if other, taken := out[m.Gateway]; !taken || m.outranks(l.members.rows[other]) {
 			out[m.Gateway] = origin
 		}
 	}
@@ -282,8 +305,13 @@ func (l *ledger) open(t *ledgerTicket, now time.Time) bool {
 	if t.Ephemeral {
 		now = now.Add(-EphemeralLifetime - trust.EphemeralTolerance)
 	}
-	spent := t.Identity != nil || !t.Redeemed.IsZero() && (!t.Ephemeral || now.After(t.Redeemed))
-	return !spent && !t.Cancelled && !now.After(t.Expiry) && (t.Owner == l.id || !l.members.rows[t.By].ended())
+	lastMemberMayStart := t.Ephemeral && !now.After(t.Redeemed)
+	usedUp := !t.Redeemed.IsZero() && !lastMemberMayStart
+	spent := t.Identity != nil || usedUp
+	if spent || t.Cancelled || now.After(t.Expiry) {
+		return false
+	}
+	return t.Owner == l.id || !l.members.rows[t.By].ended()
 }
 
 // openTickets returns those of all issuers.

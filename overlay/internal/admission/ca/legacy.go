@@ -53,8 +53,17 @@ func (l *ledger) legacy() legacyLedger {
 	numbers := make(map[string]map[netip.Prefix]grant)
 	for name, origin := range l.holders() {
 		m := l.members.rows[origin]
-		g := &legacyGateway{Site: m.Site, Identity: m.Identity[:], Generation: m.From, Prefixes: m.prefixes(), Relay: m.Relay, Until: m.Until, Issuer: m.Issued == l.term}
-		if out.Gateways[name] = g; origin != m.Identity {
+		g := &legacyGateway{
+			Site:       m.Site,
+			Identity:   m.Identity[:],
+			Generation: m.From,
+			Prefixes:   m.prefixes(),
+			Relay:      m.Relay,
+			Until:      m.Until,
+			Issuer:     m.Issued == l.term,
+		}
+		out.Gateways[name] = g
+		if origin != m.Identity {
 			g.Origin = trust.IdentityKey(origin)
 		}
 		if numbers[m.Site] == nil {
@@ -100,7 +109,12 @@ func (old legacyLedger) check() error {
 
 func (old legacyLedger) member(name string) *member {
 	g := old.Gateways[name]
-	m := &member{terms: terms{g.Generation, name, g.Site, key(g.Identity), g.Relay}, Generation: g.Generation, Until: g.Until.UTC(), Grants: make(map[netip.Prefix]grant)}
+	m := &member{
+		terms:      terms{g.Generation, name, g.Site, key(g.Identity), g.Relay},
+		Generation: g.Generation,
+		Until:      g.Until.UTC(),
+		Grants:     make(map[netip.Prefix]grant),
+	}
 	for p, turn := range g.Turns {
 		if has := (grant{Turn: turn}); has.withdrawn() {
 			m.Grants[p] = has
@@ -131,7 +145,8 @@ func (l *ledger) mergeLegacy(old legacyLedger) {
 		}
 	}
 	for name, g := range old.Gateways {
-		m, origin := old.member(name), cmp.Or(key(g.Origin), key(g.Identity))
+		m := old.member(name)
+		origin := cmp.Or(key(g.Origin), key(g.Identity))
 		if g.Issuer {
 			m.Issued = l.term
 		}

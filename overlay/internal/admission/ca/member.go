@@ -34,10 +34,16 @@ func (i *Issuer) Members() []Member {
 }
 
 func (i *Issuer) membersLocked() []Member {
-	l, all := i.ledger, make(map[key]Member)
+	l := i.ledger
+	all := make(map[key]Member)
 	holders := l.holders()
 	for origin, m := range l.members.rows {
-		if h := l.members.rows[holders[m.Gateway]]; m.live() && h != nil && (h == m || !h.Ran && h.Generation-m.Generation > successorLead/2) {
+		holder := l.members.rows[holders[m.Gateway]]
+		if !m.live() || holder == nil {
+			continue
+		}
+		successorWaits := !holder.Ran && holder.Generation-m.Generation > successorLead/2
+		if holder == m || successorWaits {
 			all[origin] = Member{
 				Gateway: m.Gateway, Site: m.Site, Prefixes: m.prefixes(), Roles: rolesIn(i.nextRolesLocked(m)), Issuer: m.Issued == l.term,
 				Identity: trust.IdentityKey(m.Identity), generation: m.Generation,
@@ -52,21 +58,35 @@ func (i *Issuer) membersLocked() []Member {
 		if r.Chain.Delegation.Kin(i.delegation) && !l.members.rows[originOf(c)].removed() {
 			stored := all[originOf(c)]
 			all[originOf(c)] = Member{
-				Gateway: c.Gateway, Site: c.Site, Prefixes: cidr.Normalize(slices.Concat(stored.Prefixes, c.Prefixes())), Roles: RolesOf(c),
-				NotAfter: c.NotAfter, Issuer: r.Issues || stored.Issuer, Identity: c.Identity, generation: max(stored.generation, c.Generation),
-				Ephemeral: c.Ephemeral, Leaf: c.Leaf, ticket: c.Ticket,
+				Gateway:    c.Gateway,
+				Site:       c.Site,
+				Prefixes:   cidr.Normalize(slices.Concat(stored.Prefixes, c.Prefixes())),
+				Roles:      RolesOf(c),
+				NotAfter:   c.NotAfter,
+				Issuer:     r.Issues || stored.Issuer,
+				Identity:   c.Identity,
+				generation: max(stored.generation, c.Generation),
+				Ephemeral:  c.Ephemeral,
+				Leaf:       c.Leaf,
+				ticket:     c.Ticket,
 			}
 		}
 	}
 	out := make([]Member, 0, len(all))
 	for origin, m := range all {
-		if m.ID = trust.IDOf(i.cfg.Root.ID(), m.Identity).String(); origin != key(m.Identity) {
+		m.ID = trust.IDOf(i.cfg.Root.ID(), m.Identity).String()
+		if origin != key(m.Identity) {
 			m.Origin = trust.IdentityKey(origin)
 		}
 		out = append(out, m)
 	}
 	slices.SortFunc(out, func(a, b Member) int {
-		return cmp.Or(cmp.Compare(a.Site, b.Site), cmp.Compare(a.Gateway, b.Gateway), cmp.Compare(a.generation, b.generation), cmp.Compare(a.ID, b.ID))
+		return cmp.Or(
+			cmp.Compare(a.Site, b.Site),
+			cmp.Compare(a.Gateway, b.Gateway),
+			cmp.Compare(a.generation, b.generation),
+			cmp.Compare(a.ID, b.ID),
+		)
 	})
 	return out
 }

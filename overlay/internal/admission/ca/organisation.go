@@ -47,8 +47,15 @@ func Successor(d *trust.Delegation) Organisation {
 // Delegation returns the unsigned delegation of an issuing key.
 func (o Organisation) Delegation(key [32]byte, epoch uint32, now time.Time) trust.Delegation {
 	d := trust.Delegation{
-		Kind: trust.KindIssuer, Number: trust.NumberOf(o.Name), Key: key, Organisation: o.Name, SitePrefix: o.SitePrefix, Ranges: cidr.Sorted(o.Ranges),
-		NotBefore: now.Add(-Backdate), NotAfter: now.Add(DelegationLifetime), Epoch: epoch,
+		Kind:         trust.KindIssuer,
+		Number:       trust.NumberOf(o.Name),
+		Key:          key,
+		Organisation: o.Name,
+		SitePrefix:   o.SitePrefix,
+		Ranges:       cidr.Sorted(o.Ranges),
+		NotBefore:    now.Add(-Backdate),
+		NotAfter:     now.Add(DelegationLifetime),
+		Epoch:        epoch,
 	}
 	if o.Name != "" {
 		d.Kind = trust.KindOrganisation
@@ -146,7 +153,8 @@ func (i *Issuer) otherOrganisationsLocked(except *ledgerTicket, now time.Time) (
 // delegateLocked signs, with the root CA key, the delegation that an organisation's ticket describes. It returns
 // an error if the organisation's names or addresses are in use.
 func (i *Issuer) delegateLocked(t *ledgerTicket, key [32]byte, now time.Time) (*trust.Delegation, error) {
-	o, root := t.organisation(), i.cfg.Root
+	o := t.organisation()
+	root := i.cfg.Root
 	rootKey, err := LoadRootKey(i.cfg.Store, root)
 	if err != nil {
 		return nil, err

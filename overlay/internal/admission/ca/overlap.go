@@ -91,7 +91,8 @@ func (i *Issuer) inUseLocked(site string, p netip.Prefix, now time.Time) bool {
 	}
 	for _, m := range i.ledger.members.rows {
 		for other, g := range m.Grants {
-			if other.Overlaps(p) && m.Site != site && g.Shown != 0 && m.live() && now.Before(m.Until.Add(trust.Tolerance)) {
+			shownByOtherSite := other.Overlaps(p) && m.Site != site && g.Shown != 0
+			if shownByOtherSite && m.live() && now.Before(m.Until.Add(trust.Tolerance)) {
 				return true
 			}
 		}

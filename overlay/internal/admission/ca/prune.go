@@ -29,13 +29,16 @@ type pruneClock struct {
 
 // step reports whether the clock has changed.
 func (c *pruneClock) step(now time.Time) bool {
-	if now = now.UTC(); now.Sub(c.Read).Abs() < week {
+	now = now.UTC()
+	if now.Sub(c.Read).Abs() < week {
 		return false
 	}
 	if next := c.Time.Add(maxClockStep); !c.Time.IsZero() && next.Before(now) {
-		c.Time, c.Read = next, now
+		c.Time = next
+		c.Read = now
 	} else {
-		c.Time, c.Read = now, now
+		c.Time = now
+		c.Read = now
 	}
 	return true
 }
@@ -133,7 +136,9 @@ func (l *ledger) renewLateWithdrawals(theirs map[key]*member) {
 			continue
 		}
 		for p, g := range m.Grants {
-			if had, ok := own.Grants[p]; ok && !had.withdrawn() && g.withdrawn() && g.At.Before(l.clock.Time) {
+			had, ok := own.Grants[p]
+			isNewWithdrawal := ok && !had.withdrawn() && g.withdrawn()
+			if isNewWithdrawal && g.At.Before(l.clock.Time) {
 				g.At = l.clock.Time
 				l.members.put(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
 			}
@@ -144,7 +149,10 @@ func (l *ledger) renewLateWithdrawals(theirs map[key]*member) {
 // pruneGrants drops the grants of a tombstone, and withdrawals that no renewable certificate predates.
 func (l *ledger) pruneGrants(origin key, m *member, cutoff time.Time) {
 	obsolete := func(_ netip.Prefix, g grant) bool {
-		return m.ended() || !g.At.IsZero() && g.At.Add(CertificateLifetime).Before(cutoff)
+		if m.ended() {
+			return true
+		}
+		return !g.At.IsZero() && g.At.Add(CertificateLifetime).Before(cutoff)
 	}
 	for p, g := range m.Grants {
 		if obsolete(p, g) {

@@ -43,7 +43,8 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 	err := i.update(now, func(l *ledger) error {
 		before = l.tickets.rows[id]
 		reply = i.decideLocked(id, req, now)
-		if after = l.tickets.rows[id]; reply.Delegation == nil {
+		after = l.tickets.rows[id]
+		if reply.Delegation == nil {
 			return errRefused
 		}
 		return nil
@@ -55,7 +56,13 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 	case before != after:
 		admitted = true
 		if c, err := trust.DecodeCertificate(reply.Certificate); err == nil {
-			i.cfg.Listener.TicketRedeemed(Member{Gateway: c.Gateway, Site: c.Site, Prefixes: c.Prefixes(), Ephemeral: c.Ephemeral, Leaf: c.Leaf}, after.Uses)
+			i.cfg.Listener.TicketRedeemed(Member{
+				Gateway:   c.Gateway,
+				Site:      c.Site,
+				Prefixes:  c.Prefixes(),
+				Ephemeral: c.Ephemeral,
+				Leaf:      c.Leaf,
+			}, after.Uses)
 		} else {
 			i.cfg.Listener.TicketRedeemed(Member{Gateway: after.Gateway, Site: after.Site}, after.Uses) // an organisation
 		}
@@ -70,7 +77,11 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	l := i.ledger
 	entry := l.tickets.rows[id]
 	if entry == nil || !i.redeemsLocked(entry) || l.invalidated(entry) {
-		return trust.EnrolReply{Status: trust.EnrolUnknownTicket, Reason: "the issuer does not know this ticket: the ticket was cancelled or expired long ago, its issuer was removed, or the ledger was reset"}
+		return trust.EnrolReply{
+			Status: trust.EnrolUnknownTicket,
+			Reason: "the issuer does not know this ticket: " +
+				"the ticket was cancelled or expired long ago, its issuer was removed, or the ledger was reset",
+		}
 	}
 	// Only the holder of the ticket's seed and of the identity key learns more.
 	if err := req.Verify(i.cfg.Root.ID(), ed25519.PublicKey(entry.Key)); err != nil {
@@ -82,9 +93,9 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	if !entry.plain() {
 		return i.admitLocked(id, entry, req, now)
 	}
-	if by, at := entry.Identity, entry.Redeemed; by != nil && !bytes.Equal(by, req.Identity[:]) {
+	if by := entry.Identity; by != nil && !bytes.Equal(by, req.Identity[:]) {
 		return trust.EnrolReply{Status: trust.EnrolUsed, Reason: fmt.Sprintf("used by %s at %s",
-			trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(by)).Short(), at.UTC().Format(time.DateTime))}
+			trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(by)).Short(), entry.Redeemed.UTC().Format(time.DateTime))}
 	}
 	if c, err := trust.DecodeCertificate(entry.Certificate); err == nil && !NotYetValid(c, now) {
 		return i.grant(entry.Certificate) // the reply was lost: the same identity gets the same certificate
@@ -95,7 +106,9 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	if entry.SitePrefix != "" {
 		return i.admitOrganisationLocked(id, entry, req.Identity, now)
 	}
-	if err := cmp.Or(i.checkFreeLocked(entry.Site, entry.Prefixes, now), i.checkRolesLocked(entry.Site, nil, entry.Roles, now)); err != nil {
+	prefixErr := i.checkFreeLocked(entry.Site, entry.Prefixes, now)
+	roleErr := i.checkRolesLocked(entry.Site, nil, entry.Roles, now)
+	if err := cmp.Or(prefixErr, roleErr); err != nil {
 		return refuse(err.Error())
 	}
 	chain, err := i.certifyLocked(certifyRequest{
@@ -120,7 +133,8 @@ func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing tru
 		i.ledger.organisations.put(t.Site, organisation{t.SitePrefix, t.Prefixes})
 	}
 	reply := i.grant(nil)
-	reply.Status, reply.Delegation = trust.EnrolDelegated, i.ledger.tickets.rows[id].Certificate
+	reply.Status = trust.EnrolDelegated
+	reply.Delegation = i.ledger.tickets.rows[id].Certificate
 	return reply
 }
 

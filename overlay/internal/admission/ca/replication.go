@@ -74,11 +74,13 @@ func (l *ledger) page(cursor string) ([]byte, error) {
 	after := l.versionAt(cursor)
 	versions := slices.DeleteFunc(l.versions(), func(v uint64) bool { return v <= after })
 	for n := pageRows; ; n /= 2 {
-		p, last := page{More: len(versions) > n}, *l.version
+		p := page{More: len(versions) > n}
+		last := *l.version
 		if p.More {
 			last = versions[n-1]
 		}
-		p.Rows, p.Cursor = l.between(after, last), l.session+strconv.FormatUint(last, 10)
+		p.Rows = l.between(after, last)
+		p.Cursor = l.session + strconv.FormatUint(last, 10)
 		if b, err := json.Marshal(p); len(b) <= pageSize || n == 1 {
 			return b, err
 		}
@@ -146,9 +148,13 @@ func (i *Issuer) updateNames(now time.Time, change func(*ledger) error) (conflic
 			return err
 		}
 		for name, origin := range l.holders() {
-			if old, m := l.members.rows[before[name]], l.members.rows[origin]; old.live() && old != m && old.Gateway == name && m.Generation-old.Generation <= successorLead/2 {
+			old := l.members.rows[before[name]]
+			m := l.members.rows[origin]
+			lostName := old.live() && old != m && old.Gateway == name
+			if lostName && m.Generation-old.Generation <= successorLead/2 {
+				winner := trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity))
 				conflicts = append(conflicts, telemetry.Event{Kind: telemetry.Conflict, Gateway: name, Site: m.Site,
-					Text: "another issuer gave the name to " + trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity)).Short() + ", which keeps it"})
+					Text: "another issuer gave the name to " + winner.Short() + ", which keeps it"})
 			}
 		}
 		return nil

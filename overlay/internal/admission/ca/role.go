@@ -79,7 +79,9 @@ func (t roleTable) join(other roleTable) roleTable {
 	}
 	out := cloned(t)
 	for r, c := range other {
-		if had, ok := out[r]; !ok || c.At > had.At || c.At == had.At && !c.Granted {
+		had, ok := out[r]
+		winsTie := c.At == had.At && !c.Granted
+		if !ok || c.At > had.At || winsTie {
 			out[r] = c
 		}
 	}
@@ -96,7 +98,8 @@ func (t roleTable) changes(roles []trust.Role, granted bool, now time.Time) role
 }
 
 func roleTableOf(c *trust.Certificate) roleTable {
-	out, granted := make(roleTable), c.Roles()
+	out := make(roleTable)
+	granted := c.Roles()
 	for r, at := range c.Changed {
 		out[r] = roleChange{at, slices.Contains(granted, r)}
 	}
@@ -110,7 +113,9 @@ func (t roleTable) knows(c *trust.Certificate) bool { return maps.Equal(t, t.joi
 // more domains than a certificate holds: the earlier grants win.
 func (i *Issuer) nextRolesLocked(m *member) (out []trust.Role) {
 	relay, changed := m.Roles[trust.RoleRelay]
-	if (relay.Granted || !changed && m.Relay) && i.delegation.Permissions&trust.MayRelay != 0 {
+	relaysByTicket := !changed && m.Relay
+	mayGrantRelay := i.delegation.Permissions&trust.MayRelay != 0
+	if (relay.Granted || relaysByTicket) && mayGrantRelay {
 		out = append(out, trust.RoleRelay)
 	}
 	if m.Roles[trust.RoleExit].Granted {
@@ -144,7 +149,9 @@ func (i *Issuer) SharesDomains() bool {
 	defer i.mu.Unlock()
 	for _, m := range i.ledger.members.rows {
 		for role, change := range m.Roles {
-			if _, isDomain := role.Domain(); isDomain && change.Granted && m.live() && i.ledger.grantedElsewhere(role, m.Site) {
+			_, isDomain := role.Domain()
+			holdsDomain := isDomain && change.Granted && m.live()
+			if holdsDomain && i.ledger.grantedElsewhere(role, m.Site) {
 				return true
 			}
 		}
@@ -158,7 +165,9 @@ func (i *Issuer) setRolesLocked(c *trust.Certificate, m *member) {
 	if roles.Relay {
 		c.Permissions |= trust.MayRelay
 	}
-	c.Exit, c.Domains, c.Changed = roles.Exit, roles.Domains, make(map[trust.Role]uint64)
+	c.Exit = roles.Exit
+	c.Domains = roles.Domains
+	c.Changed = make(map[trust.Role]uint64)
 	for r, change := range m.Roles {
 		c.Changed[r] = change.At
 	}
@@ -182,7 +191,9 @@ func (i *Issuer) HasCurrentRoles(c *trust.Certificate) bool {
 func (i *Issuer) ChangedRoles() bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return slices.ContainsFunc(slices.Collect(maps.Values(i.ledger.members.rows)), func(m *member) bool { return m.live() && len(m.Roles) > 0 })
+	return slices.ContainsFunc(slices.Collect(maps.Values(i.ledger.members.rows)), func(m *member) bool {
+		return m.live() && len(m.Roles) > 0
+	})
 }
 
 // changeRolesLocked grants or withdraws roles of a member, and notes the result in out.
@@ -196,7 +207,8 @@ func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *G
 		}
 		return !slices.Contains(held, r) && !m.Roles[r].Granted
 	})
-	if out.Roles = rolesIn(held); len(list) == 0 {
+	out.Roles = rolesIn(held)
+	if len(list) == 0 {
 		return nil
 	}
 	err := i.checkIssuersLocked(record.RenewsRoles)
@@ -207,7 +219,8 @@ func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *G
 		return err
 	}
 	l.members.put(origin, &member{Roles: m.Roles.changes(list, granted, now)})
-	out.Roles, out.ChangedRoles = rolesIn(i.nextRolesLocked(l.members.rows[origin])), rolesIn(list)
+	out.Roles = rolesIn(i.nextRolesLocked(l.members.rows[origin]))
+	out.ChangedRoles = rolesIn(list)
 	return nil
 }
 
@@ -215,7 +228,8 @@ func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *G
 func (i *Issuer) checkIssuersLocked(needed record.Capabilities) error {
 	for _, r := range i.unrevokedRecords() {
 		if c := r.Chain.Certificate; i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&needed != needed && !i.isOwn(c) {
-			return invalid("issuer %s runs an earlier release, which would undo the change when it renews a certificate: upgrade it", c.Gateway)
+			return invalid("issuer %s runs an earlier release, which would undo the change when it renews a certificate: upgrade it",
+				c.Gateway)
 		}
 	}
 	return nil
@@ -254,11 +268,16 @@ func (i *Issuer) checkDomainLocked(domain string, now time.Time) error {
 		return fmt.Errorf("it lies in %s, the zone of the mesh", zone)
 	}
 	for _, r := range i.unrevokedRecords() {
-		c, foreign := r.Chain.Certificate, !r.Chain.Delegation.Kin(i.delegation)
+		c := r.Chain.Certificate
+		foreign := !r.Chain.Delegation.Kin(i.delegation)
 		for _, d := range c.Domains {
 			overlaps := trust.InDomain(d, domain) || trust.InDomain(domain, d)
-			if overlaps && foreign && r.ValidAt(now) && !i.ledger.members.rows[originOf(c)].removed() {
-				return fmt.Errorf("gateway %s of site %s has %s in its certificate, and belongs to another organisation", c.Gateway, c.Site, d)
+			if !overlaps || !foreign {
+				continue
+			}
+			if r.ValidAt(now) && !i.ledger.members.rows[originOf(c)].removed() {
+				return fmt.Errorf("gateway %s of site %s has %s in its certificate, and belongs to another organisation",
+					c.Gateway, c.Site, d)
 			}
 		}
 	}

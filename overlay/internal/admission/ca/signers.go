@@ -93,8 +93,11 @@ func (i *Issuer) RecoverSigner(gateway string, recovery ed25519.PrivateKey) ([]b
 	d := i.delegation
 	list := i.cfg.Registry.SignerList()
 	raw, err := HandOver(i.cfg, d)
-	if raw != nil || err != nil || !list.HasDocument() || d.Kind != trust.KindIssuer {
+	if raw != nil || err != nil {
 		return raw, err
+	}
+	if !list.HasDocument() || d.Kind != trust.KindIssuer {
+		return nil, nil
 	}
 	mesh := i.cfg.Root.ID()
 	list = list.Merge(trust.SignerList{Signers: []trust.Signer{trust.NewSigner(d, gateway)}})
@@ -132,5 +135,6 @@ func (i *Issuer) vouchesFor(c *trust.Certificate) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	m := i.ledger.members.rows[originOf(c)]
-	return !c.Ephemeral && m.live() && m.Identity == key(c.Identity) && m.Issued != i.ledger.term
+	isPermanentMember := !c.Ephemeral && m.live() && m.Identity == key(c.Identity)
+	return isPermanentMember && m.Issued != i.ledger.term
 }

@@ -70,9 +70,12 @@ func (p Payload) Verify() (SigningRequest, error) {
 		r.Missing = max(1, g.Quorum()-len(r.Signers))
 	}
 	if d != nil {
-		r.Key, r.Organisation, r.Until = FormatPublicKey(d.Key), OrganisationOf(d), d.NotAfter
+		r.Key = FormatPublicKey(d.Key)
+		r.Organisation = OrganisationOf(d)
+		r.Until = d.NotAfter
 	} else {
-		r.Organisation.Name, r.Until = string(revocation.Target), revocation.KeepUntil
+		r.Organisation.Name = string(revocation.Target)
+		r.Until = revocation.KeepUntil
 	}
 	if g.RootKeys != nil {
 		if d, _, err = root.Read(trust.Proposal{Type: wire.Delegation, Terms: g.First}); err != nil {

@@ -33,7 +33,11 @@ func (i *Issuer) Sites() []declared.Site {
 
 func (i *Issuer) admittedLocked(now time.Time) admitted {
 	l := i.ledger
-	a := admitted{members: make(map[string]Member), pools: make(map[declared.SitePool]bool), poolTickets: make(map[declared.SitePool][]poolTicket)}
+	a := admitted{
+		members:     make(map[string]Member),
+		pools:       make(map[declared.SitePool]bool),
+		poolTickets: make(map[declared.SitePool][]poolTicket),
+	}
 	for _, m := range i.membersLocked() {
 		if m.Ephemeral {
 			continue
@@ -106,7 +110,8 @@ func (a admitted) sites() []declared.Site {
 
 // PooledIn reports whether a pool of the site accounts for the member.
 func (m Member) PooledIn(s declared.Site) bool {
-	return m.Site == s.Name && !m.Issuer && !m.Ephemeral && s.Pooled(m.Gateway)
+	isPlainMember := !m.Issuer && !m.Ephemeral
+	return m.Site == s.Name && isPlainMember && s.Pooled(m.Gateway)
 }
 
 func (m Member) declared() declared.Gateway {

@@ -82,7 +82,8 @@ func (d *differ) compareGateway(site string, want declared.Gateway, open []Ticke
 	hasTicket := false
 	for _, t := range open {
 		fits := t.Site == site && want.Equal(t.declared())
-		if fits && !joined && !d.req.NewTickets && d.redeemable(t) {
+		mayKeep := !joined && !d.req.NewTickets
+		if fits && mayKeep && d.redeemable(t) {
 			d.kept[t.ID] = true
 			hasTicket = true
 		}
@@ -98,7 +99,8 @@ func (d *differ) compareGateway(site string, want declared.Gateway, open []Ticke
 func (d *differ) compareGrants(have, want declared.Gateway) {
 	gained := want.Without(have)
 	lost := have.Without(want)
-	lost.Prefixes = slices.DeleteFunc(lost.Prefixes, func(p netip.Prefix) bool { return cidr.CoveredBy(p, gained.Prefixes) }) // the wider grant replaces it
+	// A prefix that a wider grant replaces is not lost.
+	lost.Prefixes = slices.DeleteFunc(lost.Prefixes, func(p netip.Prefix) bool { return cidr.CoveredBy(p, gained.Prefixes) })
 	if !lost.IsEmpty() {
 		d.Withdrawn = append(d.Withdrawn, lost)
 	}
@@ -138,7 +140,8 @@ func (d *differ) cancelUnlisted(sites map[string]declared.Site) {
 			d.DeletedPools = append(d.DeletedPools, p)
 		}
 		for _, t := range d.poolTickets[p] {
-			if !d.kept[t.ID] && !t.cancelled && (t.usable || t.Ephemeral) {
+			mayGiveAccess := t.usable || t.Ephemeral
+			if !d.kept[t.ID] && !t.cancelled && mayGiveAccess {
 				d.Cancelled = append(d.Cancelled, t.TicketStatus)
 			}
 		}
@@ -156,7 +159,16 @@ func (d Difference) Reversible() bool {
 
 func (r TicketRequest) replaces(old TicketStatus) bool {
 	if r.Uses != 0 {
-		return poolOf(old) == declared.SitePool{Site: r.Site, Pool: declared.Pool{Name: r.Gateway, Prefix: r.Pool, Ephemeral: r.Ephemeral, Leaf: r.Leaf}}
+		return poolOf(old) == declared.SitePool{
+			Site: r.Site,
+			Pool: declared.Pool{Name: r.Gateway, Prefix: r.Pool, Ephemeral: r.Ephemeral, Leaf: r.Leaf},
+		}
 	}
-	return r.Site == old.Site && old.declared().Equal(declared.Gateway{Name: r.Gateway, Prefixes: r.Prefixes, Relay: r.Relay, Exit: r.Exit, Domains: r.Domains})
+	return r.Site == old.Site && old.declared().Equal(declared.Gateway{
+		Name:     r.Gateway,
+		Prefixes: r.Prefixes,
+		Relay:    r.Relay,
+		Exit:     r.Exit,
+		Domains:  r.Domains,
+	})
 }

@@ -24,7 +24,10 @@ type standbyKeys struct {
 }
 
 func (k *standbyKeys) join(other *standbyKeys) *standbyKeys {
-	if k == nil || other != nil && bytes.Compare(slices.Concat(other.Request, other.Delegation), slices.Concat(k.Request, k.Delegation)) > 0 {
+	if k == nil {
+		return other
+	}
+	if other != nil && bytes.Compare(slices.Concat(other.Request, other.Delegation), slices.Concat(k.Request, k.Delegation)) > 0 {
 		return other
 	}
 	return k
@@ -73,12 +76,17 @@ func (i *Issuer) redeemsLocked(t *ledgerTicket) bool {
 		return false
 	}
 	d, err := trust.DecodeDelegation(t.Standby.Delegation)
-	return err == nil && i.sharesLedger(d) && !i.revoked(AnyChain(*d)) && (i.cfg.Registry == nil || !i.cfg.Registry.KeyRevoked(d))
+	if err != nil || !i.sharesLedger(d) || i.revoked(AnyChain(*d)) {
+		return false
+	}
+	keyRevoked := i.cfg.Registry != nil && i.cfg.Registry.KeyRevoked(d)
+	return !keyRevoked
 }
 
 // lacksSuccessor reports whether the removal of its owner has ended a ticket in use, and no reusable ticket replaces it.
 func (l *ledger) lacksSuccessor(t *ledgerTicket, now time.Time) bool {
-	inUse := t.hasStandbys() && t.Joins > 0 && t.Redeemed.IsZero() && !t.Cancelled && !now.After(t.Expiry)
+	usable := t.Redeemed.IsZero() && !t.Cancelled && !now.After(t.Expiry)
+	inUse := t.hasStandbys() && t.Joins > 0 && usable
 	replaces := func(other TicketStatus) bool { return other.Site == t.Site && other.Uses != 0 }
 	return inUse && !l.open(t, now) && !slices.ContainsFunc(l.openTickets(now), replaces)
 }

@@ -24,7 +24,8 @@ func newTable[K comparable, V row[V]](version *uint64) table[K, V] {
 // put joins v with the row of k.
 func (t table[K, V]) put(k K, v V) {
 	if old, ok := t.rows[k]; ok {
-		if v = old.join(v); sameJSON(old, v) {
+		v = old.join(v)
+		if sameJSON(old, v) {
 			return
 		}
 	}
@@ -40,7 +41,8 @@ func (t table[K, V]) putAll(rows map[K]V) {
 // set replaces a row. Like deleteFunc it is for pruning alone: it is not replicated.
 func (t table[K, V]) set(k K, v V) {
 	*t.version++
-	t.rows[k], t.versions[k] = v, *t.version
+	t.rows[k] = v
+	t.versions[k] = *t.version
 }
 
 func (t table[K, V]) deleteFunc(obsolete func(K, V) bool) {

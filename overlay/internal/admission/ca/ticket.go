@@ -70,7 +70,9 @@ func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPo
 
 // NewTicket signs and stores a ticket of the gateway self. seeds are that gateway's endpoints, and seedNames are
 // host names with a port.
-func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time, seedNames ...string) (Ticket, error) {
+func (i *Issuer) NewTicket(
+	req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time, seedNames ...string,
+) (Ticket, error) {
 	entry, err := req.row(i.delegation, i.cfg.Root.ID(), now)
 	if err != nil {
 		return Ticket{}, err
@@ -89,10 +91,13 @@ func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []neti
 	return ticket, nil
 }
 
-func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seeds []netip.AddrPort, seedNames []string, now time.Time) (Ticket, error) {
+func (i *Issuer) newTicketLocked(
+	entry *ledgerTicket, self *state.Identity, seeds []netip.AddrPort, seedNames []string, now time.Time,
+) (Ticket, error) {
 	var bound trust.IdentityKey
 	copy(bound[:], entry.Bound)
-	entry.Owner, entry.By = i.ledger.id, originOf(self.Certificate())
+	entry.Owner = i.ledger.id
+	entry.By = originOf(self.Certificate())
 	switch {
 	case i.ledger.members.rows[entry.By].removed():
 		return Ticket{}, errors.New("this gateway was removed from the mesh; make the ticket at another issuer")
@@ -104,7 +109,8 @@ func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seed
 		return Ticket{}, err
 	}
 	if entry.Leaf && len(cidr.Normalize(append(i.ledger.leafPools(), entry.Prefixes...))) > record.MaxPools {
-		return Ticket{}, fmt.Errorf("the tickets for leaves have %d pools, which is the limit; cancel one with meshd tickets cancel", record.MaxPools)
+		return Ticket{}, fmt.Errorf("the tickets for leaves have %d pools, which is the limit; cancel one with meshd tickets cancel",
+			record.MaxPools)
 	}
 	if entry.SitePrefix != "" {
 		entry.Gateway = entry.Site
@@ -157,14 +163,18 @@ func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seed
 	entry.Key = t.Key[:]
 	i.ledger.tickets.put(hex.EncodeToString(t.ID[:]), entry)
 	existing := slices.DeleteFunc(i.membersLocked(), func(m Member) bool {
-		return m.Ephemeral || m.Site != t.Site && (m.Gateway != t.Gateway || t.Reusable())
+		isReplaced := m.Gateway == t.Gateway && !t.Reusable()
+		unrelated := m.Site != t.Site && !isReplaced
+		return m.Ephemeral || unrelated
 	})
 	return Ticket{Secret(text), t, existing}, nil
 }
 
 // freeNameLocked returns the first of gw-SITE, gw-SITE-2, gw-SITE-3 and so on that is in no ledger entry or record.
 func (i *Issuer) freeNameLocked(site string, now time.Time) string {
-	name, holders, taken := "gw-"+site, i.ledger.holders(), peers.Names(i.unrevokedRecords())
+	name := "gw-" + site
+	holders := i.ledger.holders()
+	taken := peers.Names(i.unrevokedRecords())
 	for _, t := range i.ledger.openTickets(now) {
 		taken = append(taken, t.Gateway)
 	}
@@ -188,12 +198,15 @@ func (i *Issuer) OtherTickets() []TicketStatus {
 	defer i.mu.Unlock()
 	l := i.ledger
 	return i.describeLocked(l.listTickets(func(t *ledgerTicket) bool {
-		return t.Owner != l.id && !t.Reusable() && !t.Ephemeral && l.open(t, i.now())
+		forOnePermanentMember := !t.Reusable() && !t.Ephemeral
+		return t.Owner != l.id && forOnePermanentMember && l.open(t, i.now())
 	}))
 }
 
 func (i *Issuer) ticketsLocked() []TicketStatus {
-	return i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool { return t.Owner == i.ledger.id || t.Reusable() || t.Ephemeral }))
+	return i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool {
+		return t.Owner == i.ledger.id || t.Reusable() || t.Ephemeral
+	}))
 }
 
 // listTickets returns the tickets that match and are not invalidated, sorted by expiry.
@@ -210,7 +223,10 @@ func (l *ledger) listTickets(match func(*ledgerTicket) bool) []TicketStatus {
 
 // invalidated reports whether a ticket was cancelled, or made a gateway that was removed since.
 func (l *ledger) invalidated(t *ledgerTicket) bool {
-	return t.Cancelled || t.Identity != nil && l.members.rows[key(t.Identity)].removed()
+	if t.Cancelled {
+		return true
+	}
+	return t.Identity != nil && l.members.rows[key(t.Identity)].removed()
 }
 
 func (t *ledgerTicket) status(id string) TicketStatus {

@@ -49,11 +49,16 @@ func (r TicketRequest) row(d *trust.Delegation, mesh trust.MeshID, now time.Time
 		Gateway: r.Gateway, Site: r.Site, Prefixes: cidr.Sorted(r.Prefixes), Relay: r.Relay, SitePrefix: r.SitePrefix,
 		Expiry: now.Add(cmp.Or(r.TTL, DefaultTicketTTL)).Truncate(time.Second), Roles: Roles{Exit: r.Exit, Domains: r.Domains}.list(),
 	}
-	if t.Leaf, t.Ephemeral, t.Pooled = r.Leaf, r.Ephemeral || r.Leaf, r.Pool != (netip.Prefix{}); t.Pooled {
+	t.Leaf = r.Leaf
+	t.Ephemeral = r.Ephemeral || r.Leaf
+	t.Pooled = r.Pool != (netip.Prefix{})
+	if t.Pooled {
 		t.Prefixes = []netip.Prefix{r.Pool}
 	}
 	if r.Uses != 0 && r.Uses != 1 {
-		t.Uses, t.Gateway, t.Made = r.Uses, cmp.Or(r.Gateway, r.Site), now.UTC()
+		t.Uses = r.Uses
+		t.Gateway = cmp.Or(r.Gateway, r.Site)
+		t.Made = now.UTC()
 	}
 	bound, err := ParsePublicKey(r.For)
 	if bound != (trust.IdentityKey{}) {
@@ -83,7 +88,8 @@ func (r TicketRequest) row(d *trust.Delegation, mesh trust.MeshID, now time.Time
 		return nil, requestError{err}
 	}
 	if slots := t.Slots(t.Prefixes); !t.Ephemeral && t.Uses > slots {
-		return nil, invalid("%d uses, but the ticket has names and addresses for %d permanent members: want fewer uses, a larger pool, or ephemeral members", t.Uses, slots)
+		return nil, invalid("%d uses, but the ticket has names and addresses for %d permanent members: "+
+			"want fewer uses, a larger pool, or ephemeral members", t.Uses, slots)
 	}
 	return t, nil
 }
@@ -122,7 +128,8 @@ func CheckPool(pool netip.Prefix, members []*record.Record) error {
 		c := r.Chain.Certificate
 		for _, e := range r.Endpoints {
 			if pool.Contains(e.Addr()) && !cidr.CoveredBy(cidr.Host(e.Addr()), c.Prefixes()) {
-				return invalid("pool %v contains %v, an endpoint of %s: want addresses that the underlay does not use", pool, e.Addr(), c.Gateway)
+				return invalid("pool %v contains %v, an endpoint of %s: want addresses that the underlay does not use",
+					pool, e.Addr(), c.Gateway)
 			}
 		}
 	}
@@ -134,33 +141,41 @@ func CheckPool(pool netip.Prefix, members []*record.Record) error {
 func (i *Issuer) checkAdmissionLocked(t *ledgerTicket, self trust.GatewayID, now time.Time) error {
 	l := i.ledger
 	_, replaces := l.holders()[t.Gateway]
+	addsMember := !replaces || t.Reusable()
 	for id, other := range l.tickets.rows {
 		switch {
 		case !l.open(other, now):
 		case other.Ephemeral && !t.Reusable() && other.names(t.Gateway):
 			return invalid("the name %s belongs to the ephemeral ticket %.8s", t.Gateway, id)
-		case other.Pooled && !t.Pooled && other.Site == t.Site && (!replaces || t.Reusable()):
+		case other.Pooled && other.Site == t.Site && // the site has a pool
+			!t.Pooled && addsMember:
 			return invalid("site %s has the pool of ticket %.8s, and a pool needs a site of its own", t.Site, id)
 		case other.Owner == l.id: // one ledger has the leases of both
-		case t.Reusable() && other.Reusable() && t.Gateway == other.Gateway, t.Pooled && other.Pooled && t.Prefixes[0].Overlaps(other.Prefixes[0]):
+		case t.Reusable() && other.Reusable() && t.Gateway == other.Gateway, // the same names
+			t.Pooled && other.Pooled && t.Prefixes[0].Overlaps(other.Prefixes[0]): // the same addresses
 			return invalid("ticket %.8s of another issuer has the same names or addresses: make this ticket there, or cancel that one; "+
 				"if that issuer is gone for good, remove the issuer first, which keeps the running members", id)
 		}
 	}
 	for _, m := range i.membersLocked() {
+		isReplaced := m.Gateway == t.Gateway && !t.Reusable()
 		switch {
-		case m.Gateway == t.Gateway && !t.Reusable() && (m.Ephemeral || t.Ephemeral):
+		case isReplaced && (m.Ephemeral || t.Ephemeral):
 			return invalid("gateway %s exists, and an ephemeral member neither replaces one nor is replaced", m.Gateway)
 		case t.Pooled && m.Site == t.Site && !slices.ContainsFunc(m.Prefixes, netip.Prefix.IsSingleIP):
 			return invalid("site %s has the gateway %s, and a pool needs a site of its own", t.Site, m.Gateway)
 		}
 	}
 	for _, r := range i.unrevokedRecords() {
-		if t.Leaf && r.ID != self && i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&record.KnowsLeaves == 0 {
+		isIssuerWithout := func(ability record.Capabilities) bool {
+			return r.ID != self && i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&ability == 0
+		}
+		if t.Leaf && isIssuerWithout(record.KnowsLeaves) {
 			return invalid("issuer %s runs an earlier release, which cannot renew leaves: upgrade it", r.Chain.Certificate.Gateway)
 		}
-		if (t.Ephemeral || t.Pooled) && r.ID != self && i.cfg.Registry.IsOwnIssuer(r) && r.Capabilities&record.RenewsPooled == 0 {
-			return invalid("issuer %s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it", r.Chain.Certificate.Gateway)
+		if (t.Ephemeral || t.Pooled) && isIssuerWithout(record.RenewsPooled) {
+			return invalid("issuer %s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it",
+				r.Chain.Certificate.Gateway)
 		}
 	}
 	if _, err := i.freeSlotLocked("", t, now); t.Pooled && !t.Ephemeral && err != nil {
@@ -176,5 +191,6 @@ func (t *ledgerTicket) names(gateway string) bool {
 	}
 	number, ok := strings.CutPrefix(gateway, t.Gateway+"-")
 	n, err := strconv.Atoi(number)
-	return ok && err == nil && n >= 1 && n <= t.Slots(t.Prefixes)
+	isNumbered := ok && err == nil
+	return isNumbered && n >= 1 && n <= t.Slots(t.Prefixes)
 }

@@ -42,11 +42,15 @@ func (i *Issuer) PlanRemoval(name string, self trust.IdentityKey) (Removal, erro
 func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal, error) {
 	members := i.withLease(i.membersLocked(), name)
 	single := slices.ContainsFunc(members, func(m Member) bool { return m.Gateway == name })
-	stays := func(gateway, site string) bool { return gateway != name && (single || site != name) }
+	stays := func(gateway, site string) bool {
+		inRemovedSite := !single && site == name
+		return gateway != name && !inRemovedSite
+	}
 	r := Removal{
 		Members: slices.DeleteFunc(members, func(m Member) bool { return stays(m.Gateway, m.Site) }),
 		Tickets: i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool {
-			return t.Identity == nil && (t.Redeemed.IsZero() || t.Ephemeral) && !stays(t.Gateway, t.Site)
+			mayGiveAccess := t.Redeemed.IsZero() || t.Ephemeral
+			return t.Identity == nil && mayGiveAccess && !stays(t.Gateway, t.Site)
 		})),
 		pools: slices.DeleteFunc(i.ledger.declaredPools(), func(p declared.SitePool) bool { return single || p.Site != name }),
 	}
@@ -92,14 +96,18 @@ func (i *Issuer) Release(members []Member, tickets []TicketStatus) error {
 }
 
 func (i *Issuer) releaseLocked(members []Member, tickets []TicketStatus, now time.Time) {
-	l, last := i.ledger, make(map[string]uint64)
+	l := i.ledger
+	last := make(map[string]uint64)
 	for _, t := range tickets {
 		l.cancel(t.ID)
 	}
 	for _, m := range members {
 		origin := m.origin()
 		l.members.put(origin, &member{
-			terms: terms{Gateway: m.Gateway, Site: m.Site, Identity: key(m.Identity)}, Until: m.NotAfter.UTC(), Removed: l.term, Ended: now.UTC(),
+			terms:   terms{Gateway: m.Gateway, Site: m.Site, Identity: key(m.Identity)},
+			Until:   m.NotAfter.UTC(),
+			Removed: l.term,
+			Ended:   now.UTC(),
 		})
 		last[m.Gateway] = max(last[m.Gateway], l.members.rows[origin].Generation)
 		delete(l.promised, trust.IDOf(i.cfg.Root.ID(), m.Identity).String())
@@ -130,21 +138,27 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 			return
 		}
 		raw, failed := i.signRevocation(kind, target, until, now)
-		raws, err = append(raws, raw), cmp.Or(err, failed)
+		raws = append(raws, raw)
+		err = cmp.Or(err, failed)
 	}
 	l := i.ledger
-	holders, horizon := l.holders(), l.horizon(now)
+	holders := l.holders()
+	horizon := l.horizon(now)
 	for origin, m := range l.members.rows {
 		until := l.validUntil(m)
 		if !m.ended() || horizon.After(until.Add(trust.Tolerance)) {
 			continue
 		}
-		if h := l.members.rows[holders[m.Gateway]]; !m.removed() && m.Issued != l.term && h != nil && h.Ran && h.outranks(m) {
+		holder := l.members.rows[holders[m.Gateway]]
+		needsRevocation := m.removed() || m.Issued == l.term
+		holderRan := holder != nil && holder.Ran
+		if !needsRevocation && holderRan && holder.outranks(m) {
 			continue // the record of its successor keeps it out
 		}
 		covered := until
 		if horizon.Before(now) && until.Before(now.Add(week)) {
-			covered, until = now.Add(week), now.Add(CertificateLifetime)
+			covered = now.Add(week)
+			until = now.Add(CertificateLifetime)
 		}
 		// Release 0.1.0 does not know that the identity with which a gateway joined covers its later ones.
 		for _, identity := range slices.Compact([]key{origin, cmp.Or(m.Identity, origin)}) {
@@ -153,7 +167,12 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 	}
 	inUse := sync.OnceValue(func() map[string]bool { return i.ticketsInUseLocked(now) })
 	for id, t := range l.tickets.rows {
-		if until := state.Latest(t.Expiry, now); t.Cancelled && (now.Before(t.Expiry) || t.Ephemeral && inUse()[id]) {
+		if !t.Cancelled {
+			continue
+		}
+		hasMembers := func() bool { return t.Ephemeral && inUse()[id] }
+		if now.Before(t.Expiry) || hasMembers() {
+			until := state.Latest(t.Expiry, now)
 			sign(trust.RevokeTicket, t.cancellation(id), until, until)
 		}
 	}
@@ -202,7 +221,9 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 	if i.cfg.Registry == nil {
 		return
 	}
-	l, rotated, cancelled := i.ledger, make(map[key]key), make(map[string]bool)
+	l := i.ledger
+	rotated := make(map[key]key)
+	cancelled := make(map[string]bool)
 	for origin, m := range l.members.rows {
 		if m.Identity != origin {
 			rotated[m.Identity] = origin
@@ -216,7 +237,10 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 			if target := key(v.Target); target != (key{}) {
 				// The revocation of a replaced member says nothing new, and must not extend itself.
 				if origin := cmp.Or(rotated[target], target); !l.members.rows[origin].ended() {
-					l.members.put(origin, &member{Removed: l.term, Ended: earliest(now, v.KeepUntil.Add(-revocationMargin-CertificateLifetime)).UTC()})
+					l.members.put(origin, &member{
+						Removed: l.term,
+						Ended:   earliest(now, v.KeepUntil.Add(-revocationMargin-CertificateLifetime)).UTC(),
+					})
 				}
 			}
 		}
@@ -232,7 +256,8 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 // who gets that key later can sign such a revocation, so the operator decides. Keys that were declared stolen are ignored.
 func (i *Issuer) missedRemovalsLocked() (names []string) {
 	for old := *i.delegation; old.Epoch > 0 && i.cfg.Registry != nil; {
-		if old.Epoch--; i.revoked(AnyChain(old)) {
+		old.Epoch--
+		if i.revoked(AnyChain(old)) {
 			break
 		}
 		for _, v := range slices.Concat(i.cfg.Registry.RevocationsUnder(&old), i.cfg.Registry.ExpiredRevocationsUnder(&old)) {
@@ -254,8 +279,11 @@ func (l *ledger) inherit(old rows, now time.Time) {
 	for origin, m := range old.Members {
 		if m.ended() {
 			l.members.put(origin, &member{
-				terms: terms{Gateway: m.Gateway, Site: m.Site, Identity: m.Identity}, Ended: earliest(m.Ended, now).UTC(),
-				Until: earliest(m.Until, now.Add(CertificateLifetime)).UTC(), Removed: min(m.Removed, l.term-1), Replaced: min(m.Replaced, l.term-1),
+				terms:    terms{Gateway: m.Gateway, Site: m.Site, Identity: m.Identity},
+				Ended:    earliest(m.Ended, now).UTC(),
+				Until:    earliest(m.Until, now.Add(CertificateLifetime)).UTC(),
+				Removed:  min(m.Removed, l.term-1),
+				Replaced: min(m.Replaced, l.term-1),
 			})
 		}
 	}
