@@ -1,6 +1,3 @@
-// Package acl signs an organisation's ACL or document, distributes it among that organisation's gateways, and evaluates it for
-// operators (docs/policy.md). Package policy has the language, peers.Registry the current version, and package
-// reconcile enforces it.
 package acl
 
 import (
@@ -138,7 +135,14 @@ type Status struct {
 func (s *Service) Status() Status {
 	registry := s.cfg.Registry
 	p := registry.Policy()
-	out := Status{Organisation: registry.OwnOrganisation(), Text: p.Source, By: p.By, Time: p.Time, Sites: maps.Clone(p.Sites), Conflict: p.Conflict}
+	out := Status{
+		Organisation: registry.OwnOrganisation(),
+		Text:         p.Source,
+		By:           p.By,
+		Time:         p.Time,
+		Sites:        maps.Clone(p.Sites),
+		Conflict:     p.Conflict,
+	}
 	for _, r := range registry.WithLocalRules(nil) {
 		out.Local = append(out.Local, textWithVerdict(r))
 	}
@@ -217,8 +221,13 @@ func (s *Service) addDocumentStatus(out *Status) {
 		if !follows {
 			out.KeepRevokedKeys = append(out.KeepRevokedKeys, name)
 		}
-		same := r.Policy.SameText(p.Stamp) && (!follows || r.Signers.Own == digest)
-		if same || r.ID == s.cfg.Self.ID || !registry.SameOrganisation(r) || r.Capabilities&record.EnforcesACL == 0 {
+		sameSigners := !follows || r.Signers.Own == digest
+		same := r.Policy.SameText(p.Stamp) && sameSigners
+		if same || r.ID == s.cfg.Self.ID {
+			continue
+		}
+		sharesPolicy := registry.SameOrganisation(r) && r.Capabilities&record.EnforcesACL != 0
+		if !sharesPolicy {
 			continue
 		}
 		out.Differing = append(out.Differing, name)
@@ -282,7 +291,9 @@ func (s *Service) Check(ctx context.Context, file, text string) (warnings []stri
 }
 
 // check also returns the text to be signed. members are Options.Members.
-func (s *Service) check(ctx context.Context, source declared.Source, text string, boundary *policy.Boundary, members []Member) (signed string, warnings []string, _ error) {
+func (s *Service) check(
+	ctx context.Context, source declared.Source, text string, boundary *policy.Boundary, members []Member,
+) (signed string, warnings []string, _ error) {
 	mesh := s.declaredMesh(members)
 	f, err := s.parse(source, text, mesh)
 	if err != nil {
@@ -295,12 +306,16 @@ func (s *Service) check(ctx context.Context, source declared.Source, text string
 	if warnings, err = f.Check(ctx, withBoundary(mesh, boundary)); err != nil {
 		return "", warnings, err
 	}
-	if strings.TrimSpace(text) != "" && (boundary == nil || !boundary.Deny) && !(policy.Filter{Rules: f.Rules}).Denies() {
-		warnings = append(warnings, file+`: no rule denies anything, so only gateways with "strict: true" restrict connections; end with: deny from any to any`)
+	hasText := strings.TrimSpace(text) != ""
+	deniesByDefault := boundary != nil && boundary.Deny
+	if hasText && !deniesByDefault && !(policy.Filter{Rules: f.Rules}).Denies() {
+		warnings = append(warnings,
+			file+`: no rule denies anything, so only gateways with "strict: true" restrict connections; end with: deny from any to any`)
 	}
 	warnings = append(warnings, s.olderGateways(f)...)
-	if names := s.unfiltered(); len(names) > 0 && (denies(f.Rules) || boundary != nil && boundary.Deny) {
-		warnings = append(warnings, file+": these gateways enforce no ACL, so the rules do not protect their sites: "+strings.Join(names, ", "))
+	if names := s.unfiltered(); len(names) > 0 && (denies(f.Rules) || deniesByDefault) {
+		warnings = append(warnings, file+": these gateways enforce no ACL, "+
+			"so the rules do not protect their sites: "+strings.Join(names, ", "))
 	}
 	signed, err = f.Signed()
 	if err == nil {
@@ -394,7 +409,11 @@ func (s *Service) nextPolicy(signed string, revoked []trust.IssuingKey) trust.Po
 			last = state.Latest(last, r.Policy.Time())
 		}
 	}
-	return trust.Policy{Text: signed, By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)).Truncate(time.Second)}
+	return trust.Policy{
+		Text: signed,
+		By:   s.cfg.Self.Certificate().Gateway,
+		Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)).Truncate(time.Second),
+	}
 }
 
 // sign signs an ACL and gives it to the registry through accept.
@@ -414,13 +433,15 @@ func (s *Service) sign(next trust.Policy, accept func(raw []byte) error) error {
 
 // Run fetches the ACL from peers whose records advertise a newer one, with exponential backoff, until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
-	denying, triggered := false, time.Now()
+	denying := false
+	triggered := time.Now()
 	for backoff := time.Second; ; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-s.trigger:
-			backoff, triggered = time.Second, time.Now()
+			backoff = time.Second
+			triggered = time.Now()
 		case <-time.After(backoff):
 			backoff = min(2*backoff, loop.Upkeep)
 		}
@@ -447,9 +468,12 @@ func (s *Service) Run(ctx context.Context) error {
 }
 
 func (s *Service) update(ctx context.Context) (err error) {
-	current, root, issues := s.cfg.Registry.Policy().Policy, s.cfg.Self.Root, s.checkSigner() == nil
+	current := s.cfg.Registry.Policy().Policy
+	root := s.cfg.Self.Root
+	issues := s.checkSigner() == nil
 	disowned := s.cfg.Registry.Disowned(s.cfg.Registry.Policy())
-	if current.Raw != nil && current.Delegation.Epoch < root.Epoch() && issues && !disowned {
+	underReplacedRoot := current.Raw != nil && current.Delegation.Epoch < root.Epoch()
+	if underReplacedRoot && issues && !disowned {
 		// Gateways refuse an ACL that was signed under a replaced root CA, so sign it again.
 		if current.Time.After(s.cfg.Self.Now()) { // an attacker with the old key may have set the latest possible time
 			current.Time = s.cfg.Self.Now()
@@ -458,9 +482,11 @@ func (s *Service) update(ctx context.Context) (err error) {
 		return s.sign(current, s.cfg.Registry.OfferPolicy)
 	}
 	ahead := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
-		newer := r.Policy.After(current.Stamp) || issues && root.MissedPolicy(r.Policy, current.Stamp)
+		newer := r.Policy.After(current.Stamp)
+		missed := !newer && issues && root.MissedPolicy(r.Policy, current.Stamp)
 		replaces := disowned && r.Policy != current.Stamp && r.Policy != trust.PolicyStamp{}
-		return !newer && !replaces || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
+		isAhead := newer || missed || replaces
+		return !isAhead || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
 	})
 	for _, r := range peers.Sample(ahead, fetchTries) {
 		if err = s.fetch(ctx, r); err == nil {

@@ -41,12 +41,13 @@ func (s *Service) commit(ctx context.Context, issuer *ca.Issuer, f File, opts Fi
 		return FilePlan{}, nil, err
 	}
 	plan, err := s.planFile(ctx, issuer, f, opts)
+	needsReview := plan.NeedsConsent || opts.Reviewed != ""
 	switch {
 	case err != nil:
 		return plan, nil, err
 	case len(plan.Reversals) > 0 && f.Base != declared.Base{}:
 		return plan, nil, fmt.Errorf("%w: %s", ErrStaleFile, strings.Join(plan.Reversals, "; "))
-	case opts.Reviewed != plan.ID && (plan.NeedsConsent || opts.Reviewed != ""):
+	case needsReview && opts.Reviewed != plan.ID:
 		return plan, nil, ErrNotReviewed
 	}
 	t, err := s.newTransaction(issuer, plan, opts)

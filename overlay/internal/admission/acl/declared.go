@@ -28,7 +28,9 @@ func (s *Service) ticketMembers() (members []Member) {
 		return nil
 	}
 	for _, t := range slices.Concat(issuer.Tickets(), issuer.OtherTickets()) {
-		if !t.Used.IsZero() || t.Orphaned || t.SitePrefix != "" || s.cfg.Self.Now().After(t.Expiry) {
+		ended := !t.Used.IsZero() || t.Orphaned
+		forOrganisation := t.SitePrefix != ""
+		if ended || forOrganisation || s.cfg.Self.Now().After(t.Expiry) {
 			continue
 		}
 		if t.Pooled || t.Ephemeral || t.Uses != 0 {
@@ -66,14 +68,22 @@ func (s *Service) declaredMesh(members []Member) policy.Mesh {
 
 // includes reports whether a member of this organisation is the gateway, or belongs to the pool.
 func (m Member) includes(have policy.Member) bool {
-	return m.Site == have.Site && (m.Gateway == have.Gateway && m.Gateway != "" || m.Gateway == "" && len(cidr.Without(have.Granted, m.Prefixes)) == 0)
+	if m.Site != have.Site {
+		return false
+	}
+	if isPool := m.Gateway == ""; isPool {
+		return len(cidr.Without(have.Granted, m.Prefixes)) == 0
+	}
+	return m.Gateway == have.Gateway
 }
 
 // withMembers sets the grants of some members, and adds the missing members. A pool counts as one member while it is empty.
 func (s *Service) withMembers(m policy.Mesh, members []Member) policy.Mesh {
 	m.Members = slices.Clone(m.Members)
 	for _, want := range members {
-		i := slices.IndexFunc(m.Members, func(have policy.Member) bool { return have.Organisation == m.Organisation && want.includes(have) })
+		i := slices.IndexFunc(m.Members, func(have policy.Member) bool {
+			return have.Organisation == m.Organisation && want.includes(have)
+		})
 		if i < 0 {
 			i = len(m.Members)
 			m.Members = append(m.Members, s.newMember(want))

@@ -22,12 +22,14 @@ func (s *Service) Denial(ctx context.Context, f peerapi.Flow) (_ peerapi.Verdict
 	if verdict, denied := s.outboundDenial(registry.SignedRules(), flow, at); denied {
 		return verdict, true
 	}
-	signed, local := registry.Policy(), at.Capabilities&record.HasLocalACL != 0
+	signed := registry.Policy()
+	local := at.Capabilities&record.HasLocalACL != 0
 	switch {
 	case !local && at.Policy == (trust.PolicyStamp{}):
 	case !local && at.Policy == signed.Stamp && registry.SameOrganisation(at):
 		v, err := s.match(signed.Rules, flow, s.cfg.Reconciler.Site().Self, s.member(at))
-		v.Gateway, v.Organisation = at.Chain.Certificate.Gateway, registry.OrganisationOf(at)
+		v.Gateway = at.Chain.Certificate.Gateway
+		v.Organisation = registry.OrganisationOf(at)
 		return v, err == nil && !v.Allow
 	case !s.cfg.Self.Certificate().Ephemeral:
 		ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)

@@ -84,7 +84,8 @@ func (s *Service) document() Document {
 	if p.Boundary != nil {
 		d.Boundary = *p.Boundary
 	} else {
-		d.Boundary.Deny = s.namesOf(func(r *record.Record) bool { return registry.SameOrganisation(r) && r.Capabilities&record.Strict == 0 }) == ""
+		notStrict := func(r *record.Record) bool { return registry.SameOrganisation(r) && r.Capabilities&record.Strict == 0 }
+		d.Boundary.Deny = s.namesOf(notStrict) == ""
 	}
 	signers := registry.SignerList().Active()
 	for _, key := range inState(s.signerFacts().present(), unlisted) {
@@ -140,8 +141,11 @@ func (s *Service) plan(ctx context.Context, d Document, opts Options) (plan Plan
 	if own := registry.OwnOrganisation(); d.Organisation != own {
 		return plan, fmt.Errorf("the document is for organisation %.70q, and this gateway belongs to %s", d.Organisation, own)
 	}
-	if err := s.checkSigner(); err != nil && (!opts.TakeOver || !errors.Is(err, trust.ErrNotSigner)) {
-		return plan, err
+	if err := s.checkSigner(); err != nil {
+		takesOver := opts.TakeOver && errors.Is(err, trust.ErrNotSigner)
+		if !takesOver {
+			return plan, err
+		}
 	}
 	plan.signed, plan.Warnings, err = s.check(ctx, opts.source, d.ACL, &d.Boundary, opts.Members)
 	if err != nil {
@@ -186,13 +190,15 @@ func (s *Service) reasonToSign(signed string) string {
 func (s *Service) planSigners(keys []signerStatus, plan *Plan) error {
 	for _, key := range keys {
 		isOwn := key.issuer != nil && key.issuer.ID == s.cfg.Self.ID
-		if isOwn && (key.state == dropped || key.state == unlisted) {
+		missingInFile := key.state == dropped || key.state == unlisted
+		if isOwn && missingInFile {
 			return fmt.Errorf("issuers: %s with key %s is missing: %w", key.Gateway, key.ID, ca.ErrRemovesItself)
 		}
 		switch key.state {
 		case signing, expired, retired:
 		case unused:
-			plan.Warnings = append(plan.Warnings, fmt.Sprintf("no known issuer uses key %s of %s; to revoke the key, delete its entry", key.ID, key.Gateway))
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("no known issuer uses key %s of %s; to revoke the key, delete its entry",
+				key.ID, key.Gateway))
 		case dropped:
 			plan.Removed = append(plan.Removed, key.issuer.Chain.Certificate.Gateway)
 		case joining:
@@ -203,11 +209,13 @@ func (s *Service) planSigners(keys []signerStatus, plan *Plan) error {
 			if checkRelease(key.issuer) == nil { // no file can list an issuer of an earlier release
 				plan.Unlisted = append(plan.Unlisted, key.Gateway)
 			}
-			plan.Warnings = append(plan.Warnings, fmt.Sprintf("issuer %s with key %s is not listed: it can certify gateways, but cannot sign the document", key.Gateway, key.ID))
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("issuer %s with key %s is not listed: "+
+				"it can certify gateways, but cannot sign the document", key.Gateway, key.ID))
 		case waiting:
 			plan.Waiting = append(plan.Waiting, key.Gateway)
 		case unknown:
-			return fmt.Errorf("issuers: key %.40s of %.70s is revoked or not known; compare the entry with meshd export", key.entry.Key, key.Gateway)
+			return fmt.Errorf("issuers: key %.40s of %.70s is revoked or not known; compare the entry with meshd export",
+				key.entry.Key, key.Gateway)
 		}
 	}
 	plan.Warnings = slices.Compact(plan.Warnings) // a signer has a key for each root CA
@@ -231,15 +239,19 @@ func (s *Service) differingGateways(d Document, plan Plan) (warnings []string) {
 	warn(true, "these gateways are too old for issuers and imports, and enforce at most acl and default",
 		func(r *record.Record) bool { return own(r) && old(r) })
 	warn(plan.Signs && s.cfg.Registry.Policy().By != s.cfg.Self.Certificate().Gateway && len(s.cfg.Registry.Issuers()) > 1,
-		"if these old gateways are strict and this issuer was appointed after their first start, they refuse its signature and DENY ALL new connections; apply the file on the oldest issuer, or upgrade them",
+		"if these old gateways are strict and this issuer was appointed after their first start, "+
+			"they refuse its signature and DENY ALL new connections; apply the file on the oldest issuer, or upgrade them",
 		func(r *record.Record) bool { return own(r) && old(r) && r.Capabilities&record.HasLocalACL != 0 })
-	warn(len(plan.revoked)+len(s.cfg.Registry.SignerList().Revoked) > 0, "these gateways are too old to refuse the certificates of a revoked issuing key", old)
+	warn(len(plan.revoked)+len(s.cfg.Registry.SignerList().Revoked) > 0,
+		"these gateways are too old to refuse the certificates of a revoked issuing key", old)
 	warn(s.cfg.Registry.Policy().Boundary == nil, "the local allow rules of these gateways will no longer override the ACL and the default",
 		func(r *record.Record) bool { return own(r) && r.Capabilities&record.HasLocalAllow != 0 })
 	warn(!d.Boundary.Deny, "these gateways are strict, and deny other organisations by default",
 		func(r *record.Record) bool { return own(r) && r.Capabilities&record.Strict != 0 })
 	warn(plan.Signs, "the list of connections leaves out the local rules of these gateways", func(r *record.Record) bool {
-		return own(r) && (r.Capabilities&record.HasLocalRules != 0 || old(r) && r.Capabilities&record.HasLocalACL != 0)
+		hasRules := r.Capabilities&record.HasLocalRules != 0
+		mayHaveRules := old(r) && r.Capabilities&record.HasLocalACL != 0
+		return own(r) && (hasRules || mayHaveRules)
 	})
 	return warnings
 }

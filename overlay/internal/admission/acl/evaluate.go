@@ -23,7 +23,8 @@ var ErrInvalidFlow = errors.New("invalid flow")
 
 // Evaluate asks the gateway of a flow's destination, which may be this one, whether its ACL allows the flow.
 func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict, error) {
-	f.From, f.To = f.From.Unmap(), f.To.Unmap()
+	f.From = f.From.Unmap()
+	f.To = f.To.Unmap()
 	flow, err := parseFlow(f)
 	if err != nil {
 		return peerapi.Verdict{}, err
@@ -39,16 +40,20 @@ func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict
 		return verdict, nil
 	}
 	// A leaf may have no session with this gateway, and knows few sources. Its rules are those of its organisation.
-	if at.Leaf() && at.ID != s.cfg.Self.ID && s.cfg.Registry.SameOrganisation(at) && at.Capabilities&record.HasLocalACL == 0 {
+	otherLeaf := at.Leaf() && at.ID != s.cfg.Self.ID
+	hasLocalACL := at.Capabilities&record.HasLocalACL != 0
+	if otherLeaf && s.cfg.Registry.SameOrganisation(at) && !hasLocalACL {
 		return s.verdictAt(at, s.cfg.Registry.SignedRules(), flow)
 	}
-	req, resp := peerapi.Request{Op: peerapi.OpVerdict, Flow: f}, peerapi.Response{}
+	req := peerapi.Request{Op: peerapi.OpVerdict, Flow: f}
+	resp := peerapi.Response{}
 	if at.ID == s.cfg.Self.ID {
 		err = s.HandleVerdict(ctx, at.ID, req, &resp)
 	} else if resp, err = s.cfg.API.Ask(ctx, at.ID, req); err != nil {
 		err = fmt.Errorf("no verdict from %s: %s", at.Chain.Certificate.Gateway, peerapi.Explain(err))
 	}
-	resp.Verdict.Gateway, resp.Verdict.Organisation = at.Chain.Certificate.Gateway, s.cfg.Registry.OrganisationOf(at)
+	resp.Verdict.Gateway = at.Chain.Certificate.Gateway
+	resp.Verdict.Organisation = s.cfg.Registry.OrganisationOf(at)
 	return resp.Verdict, err
 }
 
@@ -63,7 +68,11 @@ func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req pee
 	if err != nil {
 		return err
 	}
-	if r, ok := registry.Get(from); !ok || !registry.SameOrganisation(r) && !r.Chain.Delegation.Kin(source.Chain.Delegation) {
+	client, known := registry.Get(from)
+	mayAsk := known &&
+		(registry.SameOrganisation(client) ||
+			client.Chain.Delegation.Kin(source.Chain.Delegation)) // the flow comes from the client's organisation
+	if !mayAsk {
 		s.cfg.Report.Count("api.refused")
 		return errOtherOrganisation
 	}
@@ -74,7 +83,8 @@ func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req pee
 // Try evaluates an ACL that is not in effect, as the gateway of a flow's destination would. It knows the local
 // rules of this gateway only.
 func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error) {
-	f.From, f.To = f.From.Unmap(), f.To.Unmap()
+	f.From = f.From.Unmap()
+	f.To = f.To.Unmap()
 	flow, invalid := parseFlow(f)
 	draft, syntax := s.parse(declared.Source{File: file, ACLLine: 1}, text, s.mesh())
 	if invalid == nil && syntax == nil && s.bypassesExit(f) {
@@ -88,7 +98,8 @@ func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error
 		return verdict, nil
 	}
 	if !s.cfg.Registry.SameOrganisation(at) {
-		return peerapi.Verdict{}, fmt.Errorf("%w: %v belongs to organisation %s, which has its own policy", ErrInvalidFlow, f.To, s.cfg.Registry.OrganisationOf(at))
+		return peerapi.Verdict{}, fmt.Errorf("%w: %v belongs to organisation %s, which has its own policy",
+			ErrInvalidFlow, f.To, s.cfg.Registry.OrganisationOf(at))
 	}
 	rules := slices.Concat(draft.Rules, s.cfg.Registry.Boundary().Rules(s.cfg.Registry.OwnOrganisation()))
 	if at.ID == s.cfg.Self.ID {
@@ -106,7 +117,8 @@ func (s *Service) verdictAt(at *record.Record, rules []policy.Rule, flow policy.
 		return peerapi.Verdict{}, err
 	}
 	verdict, err := s.match(rules, flow, s.member(source), s.member(at))
-	verdict.Gateway, verdict.Organisation = at.Chain.Certificate.Gateway, s.cfg.Registry.OrganisationOf(at)
+	verdict.Gateway = at.Chain.Certificate.Gateway
+	verdict.Organisation = s.cfg.Registry.OrganisationOf(at)
 	return verdict, err
 }
 
@@ -122,13 +134,16 @@ func (s *Service) Permits(from *record.Record, f peerapi.Flow) bool {
 
 // PermitsInternet reports whether the ACL of this exit allows a member any TCP or UDP flow to the internet.
 func (s *Service) PermitsInternet(from *record.Record) bool {
-	registry, self := s.cfg.Registry, s.cfg.Reconciler.Site().Self
+	registry := s.cfg.Registry
+	self := s.cfg.Reconciler.Site().Self
 	sender := registry.PolicyMember(s.member(from))
 	filter := policy.At(registry.PolicyMember(self), registry.Rules(), []policy.Member{sender})
 	if !filter.Denies() {
 		return true
 	}
-	public := slices.DeleteFunc(slices.Concat(self.Granted, s.cfg.Reconciler.Desired().Held), func(p netip.Prefix) bool { return p.Addr().IsPrivate() })
+	public := slices.DeleteFunc(slices.Concat(self.Granted, s.cfg.Reconciler.Desired().Held), func(p netip.Prefix) bool {
+		return p.Addr().IsPrivate()
+	})
 	return self.Exit != 0 && filter.AllowsAny(sender.Prefixes, cidr.Difference(site.Internet, public))
 }
 
@@ -161,8 +176,10 @@ func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.M
 	if at.ID == s.cfg.Self.ID {
 		filter = s.cfg.Reconciler.Filter(rules, []policy.Member{sender})
 	}
+	usesOverlayAddress := flow.From == source.Overlay || flow.To == at.Overlay
+	crossesTunnel := source.ID != at.ID && (!source.SharesLAN(at.Placement) || usesOverlayAddress)
 	switch {
-	case source.ID != at.ID && (!source.SharesLAN(at.Placement) || flow.From == source.Overlay || flow.To == at.Overlay):
+	case crossesTunnel:
 	case s.attachedPeer(source, flow.From) != s.attachedPeer(at, flow.To):
 		filter = filter.Inside()
 	default:
@@ -205,7 +222,9 @@ func (s *Service) attachedPeer(m site.Member, addr netip.Addr) netip.Prefix {
 // it leads from an attached peer to a LAN of this site. For the internet it is this gateway's exit.
 func (s *Service) judgeOf(f peerapi.Flow) (*record.Record, error) {
 	model := s.cfg.Reconciler.Site()
-	if to := model.Locate(f.To); model.Locate(f.From).Kind == site.AttachedPeer && to.Kind == site.Network && !to.Member.Standalone && !model.Self.Standalone {
+	to := model.Locate(f.To)
+	attachedToLAN := model.Locate(f.From).Kind == site.AttachedPeer && to.Kind == site.Network
+	if attachedToLAN && !to.Member.Standalone && !model.Self.Standalone {
 		return s.gatewayOf(f.From)
 	}
 	r, err := s.gatewayOf(f.To)
@@ -242,8 +261,11 @@ func (s *Service) bypassVerdict() peerapi.Verdict {
 // gatewayOf returns the record of the gateway to which addr is routed.
 func (s *Service) gatewayOf(addr netip.Addr) (*record.Record, error) {
 	id, routed := s.cfg.Reconciler.Owner(addr)
-	if at := s.cfg.Reconciler.Site().Locate(addr); at.Kind == site.AttachedPeer || !routed && at.Member != nil {
-		id, routed = at.Member.ID, true
+	at := s.cfg.Reconciler.Site().Locate(addr)
+	onlyInSite := !routed && at.Member != nil
+	if at.Kind == site.AttachedPeer || onlyInSite {
+		id = at.Member.ID
+		routed = true
 	}
 	if r, ok := s.cfg.Registry.Get(id); ok && routed {
 		return r, nil

@@ -33,8 +33,9 @@ func (s *Service) olderGateways(f *policy.File) []string {
 		return nil
 	}
 	const most = 10
-	return []string{fmt.Sprintf("%s:%d: gateways of 0.4.0 and older skip rules with outbound, cert or dns and rules that allow the internet, "+
-		"and deny all public addresses for a rule that denies the internet; upgrade %s", f.Name, f.Rules[first].Line, textfmt.Abbreviate(peers.Names(old), most, ", ", " "))}
+	return []string{fmt.Sprintf("%s:%d: gateways of 0.4.0 and older skip rules with outbound, cert or dns "+
+		"and rules that allow the internet, and deny all public addresses for a rule that denies the internet; upgrade %s",
+		f.Name, f.Rules[first].Line, textfmt.Abbreviate(peers.Names(old), most, ", ", " "))}
 }
 
 // outboundDenial returns the verdict of this organisation's gateway on a flow that leaves for the gateway to, and whether
@@ -42,7 +43,11 @@ func (s *Service) olderGateways(f *policy.File) []string {
 func (s *Service) outboundDenial(rules []policy.Rule, flow policy.Flow, to *record.Record) (_ peerapi.Verdict, denied bool) {
 	registry := s.cfg.Registry
 	from, err := s.gatewayOf(flow.From)
-	if err != nil || registry.SameOrganisation(to) || !registry.SameOrganisation(from) || from.Capabilities&record.ExtendedACL == 0 {
+	if err != nil {
+		return peerapi.Verdict{}, false
+	}
+	isOutbound := !registry.SameOrganisation(to) && registry.SameOrganisation(from)
+	if !isOutbound || from.Capabilities&record.ExtendedACL == 0 {
 		return peerapi.Verdict{}, false
 	}
 	if from.ID == s.cfg.Self.ID {
@@ -53,7 +58,12 @@ func (s *Service) outboundDenial(rules []policy.Rule, flow policy.Flow, to *reco
 		peer.Internet = []netip.Prefix{host}
 	}
 	r := policy.At(registry.PolicyMember(s.member(from)), rules, []policy.Member{peer}).Outbound().Match(flow)
-	return peerapi.Verdict{Line: r.Line, Rule: r.Text, Gateway: from.Chain.Certificate.Gateway, Organisation: registry.OwnOrganisation()}, !r.Allow
+	return peerapi.Verdict{
+		Line:         r.Line,
+		Rule:         r.Text,
+		Gateway:      from.Chain.Certificate.Gateway,
+		Organisation: registry.OwnOrganisation(),
+	}, !r.Allow
 }
 
 // PermitsQuery reports whether the ACL allows a member to query the DNS servers of this site.

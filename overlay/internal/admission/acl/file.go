@@ -185,7 +185,9 @@ func (s *Service) planIssuers(issuer *ca.Issuer, f File, plan *FilePlan) error {
 	}
 	members := s.signerFacts().members
 	for _, name := range plan.Waiting {
-		at := slices.IndexFunc(members, func(r *record.Record) bool { return r.Chain.Certificate.Gateway == name && s.cfg.Peers.Alive(r.ID) })
+		at := slices.IndexFunc(members, func(r *record.Record) bool {
+			return r.Chain.Certificate.Gateway == name && s.cfg.Peers.Alive(r.ID)
+		})
 		if at < 0 {
 			plan.Warnings = append(plan.Warnings, name+" does not run, and so does not become an issuer; apply the file again when it runs")
 			continue
@@ -202,7 +204,8 @@ func (s *Service) planIssuers(issuer *ca.Issuer, f File, plan *FilePlan) error {
 func (s *Service) planTrial(opts FileOptions, plan *FilePlan) error {
 	takesOver := opts.TakeOver && s.checkSigner() != nil
 	if len(plan.keys) > 0 || takesOver || !plan.Reversible() {
-		return errors.New("no rollback undoes a revocation, a withdrawal or a cancellation; nothing was changed; apply those changes without --confirm-within")
+		return errors.New("no rollback undoes a revocation, a withdrawal or a cancellation; nothing was changed; " +
+			"apply those changes without --confirm-within")
 	}
 	if !plan.Signs && len(plan.Additions)+len(plan.added)+len(plan.Appointed) > 0 {
 		plan.Signs = true
@@ -218,12 +221,16 @@ func (s *Service) planTrial(opts FileOptions, plan *FilePlan) error {
 func (s *Service) downGateways(withdrawn []declared.Gateway) []string {
 	names := s.namesOf(func(r *record.Record) bool {
 		loses := slices.ContainsFunc(withdrawn, func(g declared.Gateway) bool { return g.Name == r.Chain.Certificate.Gateway })
-		return loses && s.cfg.Registry.SameOrganisation(r) && r.ID != s.cfg.Self.ID && !s.cfg.Peers.Alive(r.ID)
+		if !loses || !s.cfg.Registry.SameOrganisation(r) {
+			return false
+		}
+		return r.ID != s.cfg.Self.ID && !s.cfg.Peers.Alive(r.ID)
 	})
 	if names == "" {
 		return nil
 	}
-	return []string{"these gateways do not answer, and keep their grants until they have reconnected and fetched a new certificate: " + names}
+	return []string{"these gateways do not answer, " +
+		"and keep their grants until they have reconnected and fetched a new certificate: " + names}
 }
 
 func (s *Service) needsConsent(plan FilePlan, opts FileOptions) bool {

@@ -49,7 +49,8 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts Fi
 	for _, r := range history.Reversals(changes, plan.author, base) {
 		inSites := r.Holder != ""
 		byCommand := r.Of.Copy == declared.Copy{}
-		onlyExpired := inSites && r.Edit == declared.Added && byCommand && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
+		addsAgain := inSites && r.Edit == declared.Added && byCommand
+		onlyExpired := addsAgain && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
 		samePlace := opts.Copy != "" && r.Of.Copy.Name == plan.author.Copy.Name
 		removesOwn := inSites && r.Edit == declared.Removed && samePlace
 		switch {

@@ -32,7 +32,12 @@ type line struct {
 
 // NewMeter returns a Meter without hits.
 func NewMeter(report *telemetry.Reporter) *Meter {
-	return &Meter{report: report, limit: rate.NewLimiter(policy.DenialsPerSecond, policy.DenialBurst), stale: loop.NewTrigger(), hits: make(map[line]uint64)}
+	return &Meter{
+		report: report,
+		limit:  rate.NewLimiter(policy.DenialsPerSecond, policy.DenialBurst),
+		stale:  loop.NewTrigger(),
+		hits:   make(map[line]uint64),
+	}
 }
 
 // Hit implements policy.Observer.
@@ -42,14 +47,16 @@ func (m *Meter) Hit(r policy.Rule, packets uint64) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.hits[line{r.Line, r.Text}] += packets; len(m.hits) > 4*policy.MaxRules {
+	m.hits[line{r.Line, r.Text}] += packets
+	if len(m.hits) > 4*policy.MaxRules {
 		m.stale.Fire() // forgets the lines of earlier policies
 	}
 }
 
 // Denied implements policy.Observer.
 func (m *Meter) Denied(c policy.Flow, r policy.Rule) {
-	if m.stale.Fire(); !m.limit.Allow() {
+	m.stale.Fire()
+	if !m.limit.Allow() {
 		return
 	}
 	rule := r.Text
@@ -75,7 +82,8 @@ func (m *Meter) keep(rules []policy.Rule) (out []Hits) {
 	listed := make(map[line]bool)
 	for _, r := range rules {
 		if l := (line{r.Line, r.Text}); !listed[l] {
-			listed[l], out = true, append(out, Hits{r.Line, r.Text, m.hits[l]})
+			listed[l] = true
+			out = append(out, Hits{r.Line, r.Text, m.hits[l]})
 		}
 	}
 	maps.DeleteFunc(m.hits, func(l line, _ uint64) bool { return !listed[l] })

@@ -33,11 +33,15 @@ func (s *Service) OutsideFile(ctx context.Context) (lines []string) {
 		return r.ID != s.cfg.Self.ID && len(r.Attached)+len(r.Clients) == 0 && r.Capabilities&record.HasLocalACL == 0
 	})
 	for chunk := range slices.Chunk(gateways, settingsAtOnce) {
-		running := slices.DeleteFunc(slices.Clone(chunk), func(r *record.Record) bool { return r.ID != s.cfg.Self.ID && !s.cfg.Peers.Alive(r.ID) })
+		running := slices.DeleteFunc(slices.Clone(chunk), func(r *record.Record) bool {
+			return r.ID != s.cfg.Self.ID && !s.cfg.Peers.Alive(r.ID)
+		})
 		results := s.cfg.API.AskAll(ctx, peerapi.Timeout, running, peerapi.Same(peerapi.Request{Op: peerapi.OpSettings}))
 		for _, r := range chunk {
 			var settings []string
-			if at := slices.Index(running, r); at < 0 || results[at].Err != nil || json.Unmarshal(results[at].Response.Object, &settings) != nil {
+			at := slices.Index(running, r)
+			answered := at >= 0 && results[at].Err == nil
+			if !answered || json.Unmarshal(results[at].Response.Object, &settings) != nil {
 				settings = settingsInRecord(r)
 			}
 			for _, line := range boundedSettings(settings) {

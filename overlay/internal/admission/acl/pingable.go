@@ -88,7 +88,8 @@ func (s *Service) mayPing(from, at *record.Record, hosts []netip.Addr) []netip.A
 	if site.PlacementOf(from).SharesLAN(site.PlacementOf(at)) {
 		return hosts
 	}
-	granted, overlay := from.Chain.Certificate.Prefixes(), cidr.Host(from.Overlay)
+	granted := from.Chain.Certificate.Prefixes()
+	overlay := cidr.Host(from.Overlay)
 	registry := s.cfg.Registry
 	rules := registry.SignedRules()
 	if at.ID == s.cfg.Self.ID {

@@ -222,7 +222,8 @@ func unlistedIssuer(keys []signerStatus) error {
 	first := issuers[0]
 	fix := fmt.Sprintf("on a signer, run meshd issuer add %[1]s, or meshd remove %[1]s", first.Gateway)
 	if len(inState(keys, signing)) == 0 {
-		fix = "no known issuer is a signer: start a signer, or if all signers are lost, see meshd apply --take-over in docs/reference/overrides.md"
+		fix = "no known issuer is a signer: " +
+			"start a signer, or if all signers are lost, see meshd apply --take-over in docs/reference/overrides.md"
 	}
 	return fmt.Errorf("%s (ID %s) can certify gateways in its name; %s", first.Gateway, first.issuer.ID, fix)
 }
@@ -238,5 +239,6 @@ func unusedSigners(keys []signerStatus, epoch uint32) error {
 	if len(texts) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%s; if such a machine was replaced or has left, write a new file with meshd export, delete the entry with its key, and run meshd apply FILE", strings.Join(texts, ", "))
+	return fmt.Errorf("%s; if such a machine was replaced or has left, write a new file with meshd export, "+
+		"delete the entry with its key, and run meshd apply FILE", strings.Join(texts, ", "))
 }

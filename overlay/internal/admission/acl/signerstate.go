@@ -97,7 +97,11 @@ func (f signerFacts) states(entries []Issuer) (all []signerStatus) {
 		keeps := func(other trust.Signer) bool { return other.IssuingKey == signer.IssuingKey && isWanted(other) }
 		wanted := slices.ContainsFunc(active, keeps) || signer.Epoch > f.epoch
 		issuer := f.userOf(signer, f.issuers)
-		all = append(all, signerStatus{Signer: signer, issuer: issuer, state: listedState(wanted, issuer != nil, f.userOf(signer, f.expired) != nil)})
+		all = append(all, signerStatus{
+			Signer: signer,
+			issuer: issuer,
+			state:  listedState(wanted, issuer != nil, f.userOf(signer, f.expired) != nil),
+		})
 	}
 	for _, r := range f.issuers {
 		switch signer, listed := f.entryOf(r); {

@@ -147,7 +147,8 @@ func (s *Service) advance(ctx context.Context) time.Duration {
 		return never
 	}
 	waits, err := s.carryOut(ctx, t)
-	if ctx.Err() != nil || err == nil && waits == "" {
+	done := err == nil && waits == ""
+	if ctx.Err() != nil || done {
 		return never
 	}
 	pause := changePoll
@@ -184,7 +185,8 @@ func (s *Service) carryOut(ctx context.Context, t *transaction) (waits string, _
 	if !t.Opening.IsEmpty() {
 		if !t.Stamp.SameText(s.cfg.Registry.PolicyStamp()) {
 			s.auditAbandoned("other rules")
-			return "", s.finish(t, issuer, errors.New("other rules have replaced those of the file, so its new grants and tickets were not made"))
+			return "", s.finish(t, issuer, errors.New("other rules have replaced those of the file, "+
+				"so its new grants and tickets were not made"))
 		}
 		if names := s.notEnforcing(t.Stamp); len(names) > 0 {
 			return "these gateways to enforce the rules, before it adds grants and tickets: " + strings.Join(names, ", "), nil
@@ -249,7 +251,9 @@ func (s *Service) withdraw(ctx context.Context, issuer *ca.Issuer, step ca.Step)
 	defer cancel()
 	var asked time.Time
 	for {
-		outdated := slices.DeleteFunc(s.cfg.Membership.Outdated(issuer, step.Regranted), func(r *record.Record) bool { return !s.mayRun(r) })
+		outdated := slices.DeleteFunc(s.cfg.Membership.Outdated(issuer, step.Regranted), func(r *record.Record) bool {
+			return !s.mayRun(r)
+		})
 		if len(outdated) > 0 && time.Since(asked) >= time.Second {
 			s.cfg.Membership.AskToRenew(waiting, issuer, outdated)
 			asked = time.Now()
@@ -271,7 +275,11 @@ func (s *Service) notEnforcing(stamp trust.PolicyStamp) []string {
 	registry := s.cfg.Registry
 	return peers.Names(slices.DeleteFunc(registry.Members(), func(r *record.Record) bool {
 		enforces := r.Policy.SameText(stamp) && r.Capabilities&record.PolicyNotInForce == 0
-		return enforces || !registry.SameOrganisation(r) || r.Capabilities&record.EnforcesACL == 0 || !s.mayRun(r)
+		if enforces {
+			return true
+		}
+		sharesPolicy := registry.SameOrganisation(r) && r.Capabilities&record.EnforcesACL != 0
+		return !sharesPolicy || !s.mayRun(r)
 	}))
 }
 

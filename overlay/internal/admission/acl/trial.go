@@ -52,8 +52,14 @@ func (s *Service) openTrial() (trial, bool) {
 		s.cfg.Report.WarnIf("policy rollback", "an unconfirmed policy is not rolled back", err)
 		s.trial.Store(&t)
 	})
-	t, p := *s.trial.Load(), s.cfg.Registry.Policy()
-	return t, !t.Deadline.IsZero() && p.By == s.cfg.Self.Certificate().Gateway && !p.Time.Before(t.First) && !p.Time.After(t.Last)
+	t := *s.trial.Load()
+	p := s.cfg.Registry.Policy()
+	if t.Deadline.IsZero() {
+		return t, false
+	}
+	signedHere := p.By == s.cfg.Self.Certificate().Gateway
+	signedInTrial := !p.Time.Before(t.First) && !p.Time.After(t.Last)
+	return t, signedHere && signedInTrial
 }
 
 // AwaitsConfirmation is the value of record.PolicyUnconfirmed.
@@ -92,7 +98,8 @@ func (s *Service) checkTrial() error {
 		return fmt.Errorf("this gateway has no policy to roll back to: %w", err)
 	}
 	if s.unconfirmedElsewhere() { // only that issuer has the last confirmed ACL
-		return fmt.Errorf("the policy in effect is not confirmed, so it is no policy to roll back to: confirm it on %s, wait for its rollback, or set the new policy there",
+		return fmt.Errorf("the policy in effect is not confirmed, so it is no policy to roll back to: "+
+			"confirm it on %s, wait for its rollback, or set the new policy there",
 			s.cfg.Registry.Policy().By)
 	}
 	return nil
@@ -176,7 +183,8 @@ func (s *Service) superviseTrial(ctx context.Context) time.Duration {
 	}
 	if left := t.Deadline.Sub(s.cfg.Self.Now()); open && left > 0 {
 		s.cfg.Report.Set(cause, finding.Finding{
-			Cause: "the policy is rolled back at " + t.Deadline.UTC().Format(time.DateTime) + " UTC unless it is confirmed", Command: "meshd policy confirm",
+			Cause:   "the policy is rolled back at " + t.Deadline.UTC().Format(time.DateTime) + " UTC unless it is confirmed",
+			Command: "meshd policy confirm",
 		})
 		return min(left, loop.Upkeep) // the wall clock may jump
 	}
@@ -221,7 +229,10 @@ func (s *Service) commitUndo(ctx context.Context, issuer *ca.Issuer) (ca.Step, e
 	if !due {
 		return ca.Step{}, nil
 	}
-	plan, err := s.cfg.Membership.PlanSites(ctx, issuer, ca.SitesRequest{Sites: declared.Undo(issuer.Sites(), t.Additions), OnlyClose: true})
+	plan, err := s.cfg.Membership.PlanSites(ctx, issuer, ca.SitesRequest{
+		Sites:     declared.Undo(issuer.Sites(), t.Additions),
+		OnlyClose: true,
+	})
 	if err != nil {
 		return ca.Step{}, err
 	}

@@ -1,0 +1,30 @@
+// Package acl signs an organisation's ACL or document, distributes it among that organisation's gateways, and evaluates it for
+// operators (docs/policy.md). Package policy has the language, peers.Registry the current version, and package
+// reconcile enforces it.
+//
+// # States
+//
+// An issuer applies an organisation file as a transaction, which closes first and opens last (Service.carryOut).
+// The transaction is stored, so the issuer repeats its steps after a restart.
+//
+//	STATE    THE ISSUER                          EVENT                                        NEXT STATE
+//	idle                                         a file is committed                          closing
+//	closing  revokes, withdraws and cancels      running gateways have renewed, or 15 s pass  signed
+//	signed   has put the new policy into effect  running gateways enforce the policy          opening
+//	                                             the file adds no grant or ticket             opening
+//	                                             other rules replace the policy               idle, with an error
+//	opening  adds grants, tickets and issuers    the last step is done                        idle
+//
+// The transaction also ends with an error if the key of the issuer is replaced or revoked.
+//
+// A policy that was set with Options.ConfirmWithin is on trial at the issuer that signed the policy (trial.go).
+//
+//	STATE      EVENT                                                                            NEXT STATE
+//	confirmed  a policy is signed with ConfirmWithin                                            on trial
+//	on trial   a further policy is signed here with ConfirmWithin                               on trial, with a new deadline
+//	           Service.Confirm, or any other later policy                                       confirmed
+//	           the deadline passes                                                              due
+//	due        the issuer withdraws what the files added, and signs the confirmed policy again  confirmed
+//
+// The states of an issuing key are in the table at signerState.
+package acl
