@@ -37,7 +37,8 @@ func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
 // awaitNewMember gives a member that has joined, and has no record yet, catchUpWait to start and to answer.
 func (s *Service) awaitNewMember(ctx context.Context, gateway string) {
 	i := s.Issuer()
-	if _, err := s.registry.Resolve(gateway); err == nil || i == nil || !slices.ContainsFunc(i.Members(), func(m ca.Member) bool { return m.Gateway == gateway }) {
+	hasName := func(m ca.Member) bool { return m.Gateway == gateway }
+	if _, err := s.registry.Resolve(gateway); err == nil || i == nil || !slices.ContainsFunc(i.Members(), hasName) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpWait)
@@ -62,14 +63,18 @@ func checkCandidate(i *ca.Issuer, r *record.Record) error {
 	if r.Chain.Certificate.Ephemeral {
 		return fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", r.Chain.Certificate.Gateway)
 	}
-	if r.Capabilities&record.RenewsPooled == 0 && slices.ContainsFunc(i.Tickets(), func(t ca.TicketStatus) bool { return t.Ephemeral || t.Pooled }) {
-		return fmt.Errorf("%s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it first", r.Chain.Certificate.Gateway)
+	ephemeralOrPooled := func(t ca.TicketStatus) bool { return t.Ephemeral || t.Pooled }
+	if r.Capabilities&record.RenewsPooled == 0 && slices.ContainsFunc(i.Tickets(), ephemeralOrPooled) {
+		return fmt.Errorf("%s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it first",
+			r.Chain.Certificate.Gateway)
 	}
 	if r.Capabilities&record.RenewsRoles == 0 && i.ChangedRoles() {
-		return fmt.Errorf("%s runs an earlier release, which would undo the changes of relays, exits and domains: upgrade it first", r.Chain.Certificate.Gateway)
+		return fmt.Errorf("%s runs an earlier release, which would undo the changes of relays, exits and domains: upgrade it first",
+			r.Chain.Certificate.Gateway)
 	}
 	if r.Capabilities&record.SharesDomains == 0 && i.SharesDomains() {
-		return fmt.Errorf("%s runs an earlier release, which would leave each domain to a single site: upgrade it first", r.Chain.Certificate.Gateway)
+		return fmt.Errorf("%s runs an earlier release, which would leave each domain to a single site: upgrade it first",
+			r.Chain.Certificate.Gateway)
 	}
 	return nil
 }
@@ -82,7 +87,8 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 		return ca.ErrNotIssuer
 	}
 	r, ok := s.registry.Get(id)
-	if !ok || r.Chain.Delegation.Epoch < s.self.Root.Epoch() && !i.CarriedOver(r.Chain) {
+	dropped := ok && r.Chain.Delegation.Epoch < s.self.Root.Epoch() && !i.CarriedOver(r.Chain)
+	if !ok || dropped {
 		return fmt.Errorf("the last recovery has not kept it: %w", peers.ErrUnknownGateway)
 	}
 	if s.registry.IsIssuer(r) {
@@ -100,7 +106,8 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	if err != nil || len(resp.Object) != ed25519.PublicKeySize {
 		return fmt.Errorf("%s made no key: %s", c.Gateway, peerapi.Explain(err))
 	}
-	d, err := ca.Successor(r.Chain.Delegation).Delegation([32]byte(resp.Object), s.self.Root.Epoch(), s.self.Now()).Sign(s.self.Mesh, rootKey)
+	unsigned := ca.Successor(r.Chain.Delegation).Delegation([32]byte(resp.Object), s.self.Root.Epoch(), s.self.Now())
+	d, err := unsigned.Sign(s.self.Mesh, rootKey)
 	if err != nil {
 		return err
 	}
@@ -157,16 +164,20 @@ func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req p
 
 // becomeIssuer installs an issuing key, in one commit with more. A gateway that is an issuer already keeps its
 // ledger. The caller holds keyMu.
-func (s *Service) becomeIssuer(ctx context.Context, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record, by string, more ...state.File) error {
+func (s *Service) becomeIssuer(
+	ctx context.Context, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record, by string, more ...state.File,
+) error {
 	if key == nil || d.Key != state.PublicKey(key) {
 		return fmt.Errorf("this delegation is not for this gateway: %w", ca.ErrOtherKey)
 	}
-	i, root := ca.New(s.issuerConfig(), key, d, kept), s.self.Root
+	i := ca.New(s.issuerConfig(), key, d, kept)
+	root := s.self.Root
 	if d.Epoch != root.Epoch() || root.VerifyDelegation(d) != nil || !i.Renews(s.self.Chain()) {
 		return errors.New("this delegation is not from the root CA that has certified this gateway")
 	}
 	if now := s.self.Now(); d.NotBefore.After(now.Add(trust.Tolerance)) { // this gateway's clock would follow it
-		return fmt.Errorf("the delegation begins %s, and it is %s here: correct the wrong clock", d.NotBefore.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))
+		return fmt.Errorf("the delegation begins %s, and it is %s here: correct the wrong clock",
+			d.NotBefore.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))
 	}
 	if previous := s.Issuer(); previous != nil {
 		i = i.WithLedgerOf(previous)

@@ -39,6 +39,7 @@ func (s *Service) expireLeases(complete bool) {
 		s.incomplete = time.Now()
 	}
 	alone := len(s.registry.Issuers()) <= 1
-	err := i.ExpireLeases(s.self.Now(), complete && (alone || time.Since(s.incomplete) >= loop.Upkeep && time.Since(s.opened) >= loop.Upkeep))
+	recordsArrived := func() bool { return time.Since(s.incomplete) >= loop.Upkeep && time.Since(s.opened) >= loop.Upkeep }
+	err := i.ExpireLeases(s.self.Now(), complete && (alone || recordsArrived()))
 	s.report.WarnIf("leases", "the addresses of ephemeral members that have stopped are not free", err)
 }

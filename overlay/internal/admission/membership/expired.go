@@ -36,7 +36,8 @@ func (s *Service) AcceptRenewalReply(raw []byte) error {
 	defer s.renewMu.Unlock()
 	err := s.acceptReply(raw)
 	if err == nil {
-		s.lastRenewal, s.refusal = time.Now(), nil
+		s.lastRenewal = time.Now()
+		s.refusal = nil
 		s.warnUnrenewed(nil)
 	} else if s.self.Expired() {
 		s.refusal = err
@@ -124,7 +125,9 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, forward bool) (
 
 // checkRenewal refuses what needs no issuer to refuse. The reply has the proof.
 func (s *Service) checkRenewal(q *trust.RenewalRequest) (trust.RenewalReply, error) {
-	c, now, asking := q.Chain.Certificate, s.self.Now(), &record.Record{Chain: q.Chain}
+	c := q.Chain.Certificate
+	now := s.self.Now()
+	asking := &record.Record{Chain: q.Chain}
 	if revocations := s.registry.RevocationsAgainst(q.Chain); len(revocations) > 0 {
 		return trust.RenewalReply{Revocations: revocations}, errors.New("this gateway was removed from the mesh")
 	}
@@ -163,13 +166,15 @@ func (s *Service) renewExpired(ctx context.Context, old trust.Chain, request []b
 		return reply, err
 	}
 	c := chain.Certificate
-	s.report.Audit(telemetry.Certified, name, c.Site, "expired %s, renewed here until %s", old.Certificate.NotAfter.UTC().Format(time.RFC3339), c.NotAfter.UTC().Format(time.RFC3339))
+	s.report.Audit(telemetry.Certified, name, c.Site, "expired %s, renewed here until %s",
+		old.Certificate.NotAfter.UTC().Format(time.RFC3339), c.NotAfter.UTC().Format(time.RFC3339))
 	return trust.RenewalReply{Delegation: chain.Delegation.Raw(), Certificate: c.Raw()}, nil
 }
 
 // forwardRenewal asks the issuers of the chain's organisation that are up, until one decides.
 func (s *Service) forwardRenewal(ctx context.Context, chain trust.Chain, raw []byte) (reply trust.RenewalReply, err error) {
-	err = fmt.Errorf("%s reaches no issuer; fix: start one, or recover the mesh (meshd recover, or Trust.Recover in Go)", s.self.Certificate().Gateway)
+	err = fmt.Errorf("%s reaches no issuer; fix: start one, or recover the mesh (meshd recover, or Trust.Recover in Go)",
+		s.self.Certificate().Gateway)
 	for _, r := range s.registry.Members() {
 		if !s.registry.IsIssuer(r) || !r.Chain.Delegation.Kin(chain.Delegation) || !s.peers.Alive(r.ID) {
 			continue

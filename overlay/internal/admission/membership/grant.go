@@ -28,8 +28,9 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 	s.pullLedgers(ctx)
 	defer s.ledgerChanged()
 	for _, r := range s.registry.All() {
-		if r.Chain.Certificate.Gateway == req.Gateway && s.registry.SameOrganisation(r) && s.registry.Revoked(r.Chain) &&
-			!slices.ContainsFunc(i.Members(), func(m ca.Member) bool { return m.Gateway == req.Gateway && m.ID != r.ID.String() }) {
+		isNamed := r.Chain.Certificate.Gateway == req.Gateway && s.registry.SameOrganisation(r)
+		isSuccessor := func(m ca.Member) bool { return m.Gateway == req.Gateway && m.ID != r.ID.String() }
+		if isNamed && s.registry.Revoked(r.Chain) && !slices.ContainsFunc(i.Members(), isSuccessor) {
 			return ca.GrantChange{}, fmt.Errorf("gateway %s: its certificate was revoked: %w", req.Gateway, peers.ErrUnknownGateway)
 		}
 	}
@@ -82,7 +83,8 @@ func (s *Service) remind(ctx context.Context) {
 			return
 		}
 		c := r.Chain.Certificate
-		if !s.peers.Alive(r.ID) && r.ID != s.self.ID || s.registry.Revoked(r.Chain) {
+		isDown := !s.peers.Alive(r.ID) && r.ID != s.self.ID
+		if isDown || s.registry.Revoked(r.Chain) {
 			continue
 		}
 		var err error

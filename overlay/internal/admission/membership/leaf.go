@@ -25,7 +25,8 @@ func (s *Service) renewLeaf(ctx context.Context) error {
 		asking, cancel := context.WithTimeout(ctx, 3*peerapi.Timeout)
 		var resp peerapi.Response
 		resp, err = s.api.Ask(asking, r.ID, peerapi.Request{Op: peerapi.OpRenewExpired, Object: request})
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			err = s.acceptReply(resp.Object)
 		}
 		if err == nil {
@@ -37,7 +38,8 @@ func (s *Service) renewLeaf(ctx context.Context) error {
 
 // answerLeaf is answerRenewal for the verified request of a leaf.
 func (s *Service) answerLeaf(ctx context.Context, old trust.Chain, request []byte, forward bool) (reply trust.RenewalReply, err error) {
-	if reply.Revocations = s.registry.RevocationsAgainst(old); len(reply.Revocations) > 0 {
+	reply.Revocations = s.registry.RevocationsAgainst(old)
+	if len(reply.Revocations) > 0 {
 		return reply, errors.New("this leaf was removed from the mesh")
 	}
 	i, err := s.ReadyIssuer(ctx)

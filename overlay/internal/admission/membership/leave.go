@@ -57,7 +57,8 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 	if c.Ephemeral {
 		return errEphemeral
 	}
-	if err := i.Release([]ca.Member{{Gateway: c.Gateway, Site: c.Site, Identity: c.Identity, Origin: c.Origin, NotAfter: c.NotAfter}}, nil); err != nil {
+	leaving := ca.Member{Gateway: c.Gateway, Site: c.Site, Identity: c.Identity, Origin: c.Origin, NotAfter: c.NotAfter}
+	if err := i.Release([]ca.Member{leaving}, nil); err != nil {
 		return err
 	}
 	fresh, err := s.signRevocations(i)

@@ -36,7 +36,9 @@ func (s *Service) ledgerChanged() {
 
 // RecordAccepted starts a round of Run if a record is that of an issuer, or has a certificate that the ledger lacks.
 func (s *Service) RecordAccepted(r *record.Record) {
-	if i := s.Issuer(); r.Issues || i != nil && !i.Knows(r) {
+	i := s.Issuer()
+	ledgerLacks := func() bool { return i != nil && !i.Knows(r) }
+	if r.Issues || ledgerLacks() {
 		s.stale.Fire()
 	}
 }
@@ -48,7 +50,12 @@ func (s *Service) PeerUp(id trust.GatewayID) {
 	if s.needsIssuer() && (s.isOwnIssuer(id) || s.self.Certificate().Leaf) { // a leaf renews through any gateway
 		s.issuerUp.Fire()
 	}
-	if i := s.Issuer(); i != nil && (s.isOwnIssuer(id) || i.Delegation().Epoch > 0 && slices.Contains(i.FormerIssuers(), id)) {
+	i := s.Issuer()
+	if i == nil {
+		return
+	}
+	wasIssuer := func() bool { return i.Delegation().Epoch > 0 && slices.Contains(i.FormerIssuers(), id) }
+	if s.isOwnIssuer(id) || wasIssuer() {
 		s.stale.Fire()
 	}
 }
@@ -71,7 +78,8 @@ func (s *Service) pullLedgers(ctx context.Context) (complete bool) {
 	}
 	s.reconcile(i) // not after the pulls alone: a removed gateway may be back, and they can take seconds
 	issuers := slices.DeleteFunc(s.registry.Issuers(), func(r *record.Record) bool { return r.ID == s.self.ID })
-	pulled, back := make([]bool, len(issuers)), s.unreplicated.Swap(false)
+	pulled := make([]bool, len(issuers))
+	back := s.unreplicated.Swap(false)
 	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -80,7 +88,8 @@ func (s *Service) pullLedgers(ctx context.Context) (complete bool) {
 			wg.Go(func() { pulled[n] = s.pullLedger(ctx, r.ID, back, i.Merge) == nil })
 		}
 	}
-	if wg.Wait(); len(issuers) > 0 {
+	wg.Wait()
+	if len(issuers) > 0 {
 		s.reconcile(i)
 	}
 	s.warnOfLedger(i, issuers)
@@ -88,9 +97,12 @@ func (s *Service) pullLedgers(ctx context.Context) (complete bool) {
 }
 
 // pullLedger merges the pages of one issuer that it has not merged yet. back asks that issuer to pull in turn.
-func (s *Service) pullLedger(ctx context.Context, id trust.GatewayID, back bool, merge func(trust.GatewayID, []byte) (ca.Merged, error)) error {
+func (s *Service) pullLedger(
+	ctx context.Context, id trust.GatewayID, back bool, merge func(trust.GatewayID, []byte) (ca.Merged, error),
+) error {
 	at := s.position(id)
-	for more, pages := true, 0; more; pages++ {
+	more := true
+	for pages := 0; more; pages++ {
 		resp, err := s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpLedger, Object: at.hash, Cursor: at.cursor, Back: back && pages == 0})
 		var m ca.Merged
 		if err == nil && resp.Ledger != nil {
@@ -99,14 +111,19 @@ func (s *Service) pullLedger(ctx context.Context, id trust.GatewayID, back bool,
 		if err != nil {
 			s.report.Count("ledger.failed")
 			s.report.Log.Debug("ledger of another issuer not merged", "peer", s.registry.NameOf(id), "err", err)
-			at.failures, at.err = at.failures+1, err
-			if s.merged.Store(id, at); pages > 0 || at.failures < warnAfter {
+			at.failures++
+			at.err = err
+			s.merged.Store(id, at)
+			if pages > 0 || at.failures < warnAfter {
 				s.stale.Fire()
 			}
 			return err
 		}
 		s.reportConflicts(m.Conflicts)
-		switch at.failures, at.err, more = 0, nil, m.More; {
+		at.failures = 0
+		at.err = nil
+		more = m.More
+		switch {
 		case m.Cursor != "":
 			at.cursor = m.Cursor
 		case resp.Ledger != nil:
@@ -205,7 +222,8 @@ func (s *Service) snapshot(i *ca.Issuer, from trust.GatewayID, known []byte) ([]
 	raw, err := i.Snapshot(s.self.Now())
 	var warning string
 	if len(raw) > peerapi.MaxResponse*4/5 {
-		warning = fmt.Sprintf("the ledger has %d KiB, and issuer %s cannot read more than %d KiB: upgrade it", len(raw)>>10, s.registry.NameOf(from), peerapi.MaxResponse>>10)
+		warning = fmt.Sprintf("the ledger has %d KiB, and issuer %s cannot read more than %d KiB: upgrade it",
+			len(raw)>>10, s.registry.NameOf(from), peerapi.MaxResponse>>10)
 	}
 	s.report.Warn("ledger size", warning)
 	if sum := sha256.Sum256(raw); bytes.Equal(sum[:], known) {
@@ -217,7 +235,10 @@ func (s *Service) snapshot(i *ca.Issuer, from trust.GatewayID, known []byte) ([]
 // requireIssuer refuses a peer that has not shown an issuing key. The root CA may be at another organisation, but
 // only issuers of this organisation get the ledger.
 func (s *Service) requireIssuer(from trust.GatewayID, req peerapi.Request) error {
-	if r, ok := s.registry.Get(from); ok && s.registry.IsIssuer(r) && (req.Op != peerapi.OpLedger || s.registry.SameOrganisation(r)) {
+	r, known := s.registry.Get(from)
+	isIssuer := known && s.registry.IsIssuer(r)
+	forAnyOrganisation := req.Op != peerapi.OpLedger
+	if isIssuer && (forAnyOrganisation || s.registry.SameOrganisation(r)) {
 		return nil
 	}
 	s.report.Count("api.refused")

@@ -74,7 +74,8 @@ func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, er
 	}
 	// There is no rollback, and stolen keys must be revoked.
 	behind, err := s.finishRecovery(context.WithoutCancel(ctx), rest, kept[1:], recoveryWait)
-	if out.Behind = peers.Names(behind); err != nil {
+	out.Behind = peers.Names(behind)
+	if err != nil {
 		s.recovering.Fire()
 		return out, fmt.Errorf("%w: %w", ErrRecoveryUnfinished, err)
 	}
@@ -90,7 +91,8 @@ func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
 	if err != nil {
 		return nil, err
 	}
-	public, why := key.Public().(ed25519.PublicKey), "it is mistyped, or of another mesh"
+	public := key.Public().(ed25519.PublicKey)
+	why := "it is mistyped, or of another mesh"
 	if root.Recovers(root.Epoch(), public) {
 		return key, nil
 	}
@@ -129,7 +131,10 @@ func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map
 	ids := make(map[trust.GatewayID]bool)
 	for _, name := range names {
 		named := slices.DeleteFunc(slices.Clone(members), func(r *record.Record) bool {
-			return r.ID == s.self.ID || r.Chain.Certificate.Gateway != name && r.ID.String() != name
+			if r.ID == s.self.ID {
+				return true
+			}
+			return r.Chain.Certificate.Gateway != name && r.ID.String() != name
 		})
 		if slices.ContainsFunc(named, s.registry.SameOrganisation) {
 			named = slices.DeleteFunc(named, func(r *record.Record) bool { return !s.registry.SameOrganisation(r) })
@@ -138,8 +143,10 @@ func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map
 			err = errors.Join(err, fmt.Errorf("no other member is called %q: %w", name, peers.ErrUnknownGateway))
 		}
 		for _, r := range named {
-			if ids[r.ID] = true; !r.Chain.Delegation.Kin(named[0].Chain.Delegation) {
-				err = errors.Join(err, fmt.Errorf("%q is a name at several organisations, want an ID such as %s: %w", name, r.ID, peers.ErrUnknownGateway))
+			ids[r.ID] = true
+			if !r.Chain.Delegation.Kin(named[0].Chain.Delegation) {
+				err = errors.Join(err, fmt.Errorf("%q is a name at several organisations, want an ID such as %s: %w",
+					name, r.ID, peers.ErrUnknownGateway))
 			}
 		}
 	}
@@ -148,10 +155,13 @@ func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map
 
 // issuersAfter returns the other gateways that get new issuing keys.
 func (s *Service) issuersAfter(kept []*record.Record, req RecoverRequest) (map[trust.GatewayID]bool, error) {
-	issuers, served := make(map[trust.GatewayID]bool), map[string]bool{s.registry.OrganisationOf(kept[0]): true}
+	issuers := make(map[trust.GatewayID]bool)
+	served := map[string]bool{s.registry.OrganisationOf(kept[0]): true}
 	for _, r := range kept {
-		if r.Issues && !s.registry.KeyRevoked(r.Chain.Delegation) && r.ValidAt(s.self.Now()) && (req.KeepIssuers || !s.registry.SameOrganisation(r)) {
-			issuers[r.ID], served[s.registry.OrganisationOf(r)] = true, true
+		isValidIssuer := r.Issues && !s.registry.KeyRevoked(r.Chain.Delegation) && r.ValidAt(s.self.Now())
+		if isValidIssuer && (req.KeepIssuers || !s.registry.SameOrganisation(r)) {
+			issuers[r.ID] = true
+			served[s.registry.OrganisationOf(r)] = true
 		}
 	}
 	for _, r := range kept {
@@ -164,17 +174,27 @@ func (s *Service) issuersAfter(kept []*record.Record, req RecoverRequest) (map[t
 
 // planRecovery lists what the new root CA would certify. Plan is a hash of that list.
 func (s *Service) planRecovery(kept []*record.Record, issuers map[trust.GatewayID]bool) (out Recovery) {
-	sum, shown := sha256.New(), make(map[string]bool)
+	sum := sha256.New()
+	shown := make(map[string]bool)
 	for _, r := range kept {
 		c := r.Chain.Certificate
-		m := ca.Member{Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Prefixes: c.Prefixes(), Roles: ca.RolesOf(c), NotAfter: c.NotAfter}
+		m := ca.Member{
+			Gateway:  c.Gateway,
+			Site:     c.Site,
+			ID:       r.ID.String(),
+			Prefixes: c.Prefixes(),
+			Roles:    ca.RolesOf(c),
+			NotAfter: c.NotAfter,
+		}
 		m.Issuer = issuers[r.ID] || r == kept[0]
 		o := ca.OrganisationOf(r.Chain.Delegation)
 		if o.Name != "" && !shown[fmt.Sprint(o)] {
-			out.Organisations, shown[fmt.Sprint(o)] = append(out.Organisations, o), true
+			out.Organisations = append(out.Organisations, o)
+			shown[fmt.Sprint(o)] = true
 		}
 		fmt.Fprintln(sum, m.Gateway, m.Site, m.ID, m.Prefixes, m.Roles, m.Issuer, o)
-		if out.Members = append(out.Members, m); r.ID != s.self.ID && !s.peers.Alive(r.ID) {
+		out.Members = append(out.Members, m)
+		if r.ID != s.self.ID && !s.peers.Alive(r.ID) {
 			out.Behind = append(out.Behind, m.Gateway)
 		}
 	}
@@ -217,7 +237,8 @@ func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []
 		return err
 	}
 	epochs := state.File{Name: state.FileEpochs, Data: state.EncodeList(append(s.self.Root.Epochs(), signed))}
-	if err := i.Save(s.self, epochs, state.KeyFile(state.FileAuthority, e.rootKey.Seed()), state.File{Name: fileRecovery, Data: steps}); err != nil {
+	rootKeyFile := state.KeyFile(state.FileAuthority, e.rootKey.Seed())
+	if err := i.Save(s.self, epochs, rootKeyFile, state.File{Name: fileRecovery, Data: steps}); err != nil {
 		return err
 	}
 	s.activate(i)

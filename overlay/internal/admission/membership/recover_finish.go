@@ -19,7 +19,8 @@ import (
 )
 
 // ErrRecoveryUnfinished is overlay.ErrRecoveryUnfinished.
-var ErrRecoveryUnfinished = errors.New("the recovery is stored and the new secret is valid, but it is not finished; the gateway retries by itself")
+var ErrRecoveryUnfinished = errors.New("the recovery is stored and the new secret is valid, but it is not finished; " +
+	"the gateway retries by itself")
 
 // fileRecovery holds recoverySteps. It is committed with the new epoch and deleted after the last step.
 const fileRecovery = "recovery"
@@ -42,7 +43,9 @@ type recoverySteps struct {
 }
 
 // remainingSteps signs the revocations of a recovery. It keeps those of an earlier one that is not finished.
-func (s *Service) remainingSteps(e epoch, members, dropped []*record.Record, issuers map[trust.GatewayID]bool, stolen bool) (recoverySteps, error) {
+func (s *Service) remainingSteps(
+	e epoch, members, dropped []*record.Record, issuers map[trust.GatewayID]bool, stolen bool,
+) (recoverySteps, error) {
 	var earlier recoverySteps
 	err := state.LoadJSON(s.self.Store, fileRecovery, &earlier)
 	steps := recoverySteps{Epoch: e.number, Without: earlier.Without, Stolen: earlier.Stolen}
@@ -78,7 +81,9 @@ func (s *Service) remainingSteps(e epoch, members, dropped []*record.Record, iss
 }
 
 // finishRecovery performs the steps, and returns the members that have not renewed. The caller holds keyMu.
-func (s *Service) finishRecovery(ctx context.Context, steps recoverySteps, members []*record.Record, wait time.Duration) (behind []*record.Record, err error) {
+func (s *Service) finishRecovery(
+	ctx context.Context, steps recoverySteps, members []*record.Record, wait time.Duration,
+) (behind []*record.Record, err error) {
 	_ = s.registry.MergeRevocations(steps.Without) // enforced in any case, and flushed below
 	if i := s.Issuer(); steps.Epoch == s.self.Root.Epoch() && i != nil {
 		if steps.Signers != nil {
@@ -144,7 +149,9 @@ func (s *Service) retryRecovery(ctx context.Context) error {
 	if err := state.LoadJSON(s.self.Store, fileRecovery, &steps); err != nil || steps.Epoch == 0 {
 		return err
 	}
-	members := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool { return r.ID == s.self.ID || r.Chain.Certificate.Ephemeral })
+	members := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool {
+		return r.ID == s.self.ID || r.Chain.Certificate.Ephemeral
+	})
 	_, err := s.finishRecovery(ctx, steps, members, resumedWait)
 	return err
 }
@@ -179,7 +186,8 @@ func (s *Service) awaitMembers(ctx context.Context, steps recoverySteps, members
 		loop.Sleep(waiting, roundPause)
 		behind = slices.DeleteFunc(behind, func(r *record.Record) bool {
 			now, ok := s.registry.Get(r.ID)
-			return ok && now.Chain.Delegation.Epoch == steps.Epoch && (now.Issues || !issues(r))
+			renewed := ok && now.Chain.Delegation.Epoch == steps.Epoch
+			return renewed && (now.Issues || !issues(r))
 		})
 	}
 	ctx, cancel = context.WithTimeout(ctx, peerapi.Timeout)

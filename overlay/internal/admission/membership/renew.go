@@ -36,8 +36,10 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	urgent := s.listener.SequenceExhausted() || s.unusable(now)
 	lifetime := c.NotAfter.Sub(c.NotBefore)
 	// An ephemeral certificate would expire unrenewed if the clock here were some minutes behind.
-	old := s.pastHalfLife() || c.Ephemeral && time.Since(s.lastRenewal) >= lifetime/2
-	if !urgent && (!old || time.Since(s.lastRenewal) < min(renewPause, lifetime/4)) {
+	heldForHalfLife := func() bool { return c.Ephemeral && time.Since(s.lastRenewal) >= lifetime/2 }
+	old := s.pastHalfLife() || heldForHalfLife()
+	due := old && time.Since(s.lastRenewal) >= min(renewPause, lifetime/4)
+	if !urgent && !due {
 		s.report.Warn("renew", "") // it may have been renewed for another reason
 		return
 	}
@@ -54,7 +56,8 @@ func (s *Service) renewIfDue(ctx context.Context) {
 
 // warnUnrenewed shows the result of a renewal in the status.
 func (s *Service) warnUnrenewed(err error) {
-	c, now := s.self.Certificate(), s.self.Now()
+	c := s.self.Certificate()
+	now := s.self.Now()
 	if err != nil && now.After(c.NotAfter) {
 		err = fmt.Errorf("%w; it has expired by the clock here, which says %s", err, now.UTC().Format(time.DateTime))
 	}
@@ -63,17 +66,24 @@ func (s *Service) warnUnrenewed(err error) {
 
 // unusable reports whether this gateway's certificate is outdated, has expired, or was signed here while the clock was ahead.
 func (s *Service) unusable(now time.Time) bool {
-	return s.outdated() || s.self.Expired() || s.self.SelfIssued() && ca.NotYetValid(s.self.Certificate(), now)
+	if s.outdated() || s.self.Expired() {
+		return true
+	}
+	return s.self.SelfIssued() && ca.NotYetValid(s.self.Certificate(), now)
 }
 
 // outdated reports whether this gateway's certificate is from a replaced root CA or a revoked key. An issuer's certificate must also
 // be signed by its own issuing key: that is how peers recognise it as an issuer.
 func (s *Service) outdated() bool {
-	d, i := s.self.Chain().Delegation, s.Issuer()
+	d := s.self.Chain().Delegation
+	i := s.Issuer()
 	if s.registry.KeyRevoked(d) && i == nil && !s.removed() {
 		return true
 	}
-	return d.Epoch < s.self.Root.Epoch() || i != nil && d.Key != i.Delegation().Key
+	if d.Epoch < s.self.Root.Epoch() {
+		return true
+	}
+	return i != nil && d.Key != i.Delegation().Key
 }
 
 // Resume completes what the last run left unfinished, and lets an issuer replace its own certificate if peers would
@@ -83,7 +93,8 @@ func (s *Service) Resume() error {
 		return err
 	}
 	s.finishRotation()
-	now, i := s.self.Now(), s.Issuer()
+	now := s.self.Now()
+	i := s.Issuer()
 	if i != nil && !i.IsRevoked(s.self.Certificate().Identity) {
 		_, _ = s.signRevocations(i) // for tombstones whose revocations missed the disk; reconcile repeats it and warns
 	}
@@ -224,7 +235,8 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 	if err := s.limitRenewals(name); err != nil {
 		return err
 	}
-	identity, kind := r.Chain.Certificate.Identity, telemetry.Certified
+	identity := r.Chain.Certificate.Identity
+	kind := telemetry.Certified
 	if n := len(identity); req.Op == peerapi.OpRotate {
 		// The zero key means "none" in certificates and the ledger. It has a small order, so a signature proves nothing.
 		if len(req.Object) < n || trust.IdentityKey(req.Object) == (trust.IdentityKey{}) ||
@@ -233,7 +245,8 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 			s.report.Refuse(name, "it asked for a key that it does not have")
 			return trust.ErrSignature
 		}
-		identity, kind = trust.IdentityKey(req.Object), telemetry.Rotated
+		identity = trust.IdentityKey(req.Object)
+		kind = telemetry.Rotated
 		defer s.ledgerChanged()
 	}
 	chain, err := i.RenewAs(r.Chain, identity, s.self.Now())

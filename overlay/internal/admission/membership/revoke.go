@@ -20,7 +20,8 @@ import (
 var ErrRevokesItself = ca.ErrRemovesItself
 
 // errFlooded cannot follow from tickets, which stop before the quota does.
-var errFlooded = errors.New("peers drop its revocation, because an issuing key of this organisation has signed too many others: recover the mesh")
+var errFlooded = errors.New("peers drop its revocation, because an issuing key of this organisation has signed too many others: " +
+	"recover the mesh")
 
 // Revocation is overlay.Removal.
 type Revocation = ca.Removal
@@ -104,7 +105,8 @@ func (s *Service) signRevocations(i *ca.Issuer) (fresh [][]byte, _ error) {
 	if len(raws) == 0 {
 		return nil, err
 	}
-	if fresh, _ = s.registry.StoreRevocations(raws); len(fresh) < len(raws) {
+	fresh, _ = s.registry.StoreRevocations(raws)
+	if len(fresh) < len(raws) {
 		err = errFlooded
 	}
 	return fresh, err

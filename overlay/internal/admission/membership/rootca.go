@@ -44,7 +44,8 @@ func (s *Service) KeepRootKey(rootKey ca.Secret, here bool) error {
 	case err != nil || !s.self.Root.IsAuthority(state.PublicKey(key)):
 		return trust.ErrNotAuthority
 	case here:
-		text, err = "its key is on this machine now", state.SaveFiles(s.self.Store, state.KeyFile(state.FileAuthority, key.Seed()))
+		text = "its key is on this machine now"
+		err = state.SaveFiles(s.self.Store, state.KeyFile(state.FileAuthority, key.Seed()))
 	default:
 		err = s.self.Store.Delete(state.FileAuthority)
 	}
@@ -76,7 +77,9 @@ func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
 }
 
 func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
-	o, others, own := p.Organisation, s.registry.Members(), ca.OrganisationOf(s.self.Chain().Delegation)
+	o := p.Organisation
+	others := s.registry.Members()
+	own := ca.OrganisationOf(s.self.Chain().Delegation)
 	key, err := ca.ParsePublicKey(p.For)
 	switch {
 	case err != nil:
@@ -84,12 +87,19 @@ func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
 		err = errors.New("want the name of another organisation than this gateway's")
 	case p.Remove:
 		// Its number comes after those of a recovery.
-		return trust.Revocation{Kind: trust.RevokeOrganisation, Target: []byte(o.Name), KeepUntil: s.self.Now().Add(2 * ca.DelegationLifetime), Number: 3}.Proposal()
+		return trust.Revocation{
+			Kind:      trust.RevokeOrganisation,
+			Target:    []byte(o.Name),
+			KeepUntil: s.self.Now().Add(2 * ca.DelegationLifetime),
+			Number:    3,
+		}.Proposal()
 	case (o.Name == "") != (p.For == ""):
 		err = errors.New("a new organisation needs both a name and the key of its first machine")
 	case o.Name == "":
-		own.Ranges, own.Relay = cidr.Normalize(slices.Concat(own.Ranges, o.Ranges)), own.Relay || o.Relay
-		o, others = own, slices.DeleteFunc(others, func(r *record.Record) bool { return own.Name == "" || s.registry.SameOrganisation(r) })
+		own.Ranges = cidr.Normalize(slices.Concat(own.Ranges, o.Ranges))
+		own.Relay = own.Relay || o.Relay
+		o = own
+		others = slices.DeleteFunc(others, func(r *record.Record) bool { return own.Name == "" || s.registry.SameOrganisation(r) })
 		key, err = s.storedCandidate()
 	}
 	if err := errors.Join(err, o.CheckFree(others)); err != nil {

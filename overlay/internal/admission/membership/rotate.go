@@ -41,16 +41,23 @@ func (s *Service) Rotate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c, name := chain.Certificate, s.self.Certificate().Gateway
+	c := chain.Certificate
+	name := s.self.Certificate().Gateway
 	own, ok := s.registry.Get(s.self.ID)
 	if !ok {
 		return loop.ErrClosed
 	}
 	next := *own
-	next.Chain, next.Sequence, next.IssuerProof = chain, 1, nil
-	next.Link, next.WireGuard = trust.ExchangeKey(keys.Link.PublicKey().Bytes()), trust.ExchangeKey(keys.WireGuard.PublicKey().Bytes())
-	if s.self.Root.VerifyChain(chain, s.self.Now()) != nil || c.Identity != state.PublicKey(keys.Identity) || c.Gateway != name ||
-		c.Site != own.Chain.Certificate.Site || !next.Supersedes(own) {
+	next.Chain = chain
+	next.Sequence = 1
+	next.IssuerProof = nil
+	next.Link = trust.ExchangeKey(keys.Link.PublicKey().Bytes())
+	next.WireGuard = trust.ExchangeKey(keys.WireGuard.PublicKey().Bytes())
+	if s.self.Root.VerifyChain(chain, s.self.Now()) != nil ||
+		c.Identity != state.PublicKey(keys.Identity) ||
+		c.Gateway != name ||
+		c.Site != own.Chain.Certificate.Site ||
+		!next.Supersedes(own) {
 		return errors.New("the issuer's certificate does not match the new key")
 	}
 	raw, err := next.Sign(s.self.Mesh, keys.Identity)
@@ -120,7 +127,10 @@ func nextKeys(store state.Store) (state.Keys, error) {
 		return keys, err
 	}
 	pending, err := state.LoadSigningKey(store, fileNextIdentity)
-	if current, _ := state.LoadSigningKey(store, state.FileIdentity); errors.Is(err, fs.ErrNotExist) || err == nil && pending.Equal(current) {
+	current, _ := state.LoadSigningKey(store, state.FileIdentity)
+	nonePending := errors.Is(err, fs.ErrNotExist)
+	alreadyInUse := err == nil && pending.Equal(current)
+	if nonePending || alreadyInUse {
 		return keys, state.SaveFiles(store, state.KeyFile(fileNextIdentity, keys.Identity.Seed()))
 	}
 	keys.Identity = pending
@@ -131,7 +141,8 @@ func nextKeys(store state.Store) (state.Keys, error) {
 func (s *Service) certifyNext(ctx context.Context, identity ed25519.PrivateKey) (chain trust.Chain, err error) {
 	i, err := s.ReadyIssuer(ctx) // after a restore, peers may have a later certificate of the old key
 	if errors.Is(err, ca.ErrNotIssuer) {
-		proof := append(new(state.PublicKey(identity))[:], ed25519.Sign(identity, trust.RotationProof(s.self.Mesh, s.self.Certificate().Identity))...)
+		proof := append(new(state.PublicKey(identity))[:],
+			ed25519.Sign(identity, trust.RotationProof(s.self.Mesh, s.self.Certificate().Identity))...)
 		err = s.tryIssuers(func(id trust.GatewayID) (err error) {
 			chain, err = s.fetchChain(ctx, id, peerapi.Request{Op: peerapi.OpRotate, Object: proof})
 			return err
@@ -142,7 +153,8 @@ func (s *Service) certifyNext(ctx context.Context, identity ed25519.PrivateKey) 
 	}
 	for _, r := range s.registry.Members() {
 		if s.registry.SameOrganisation(r) && r.Capabilities&record.Recovers == 0 {
-			return chain, fmt.Errorf("the version of %s knows its issuer by the old key alone: upgrade it first", r.Chain.Certificate.Gateway)
+			return chain, fmt.Errorf("the version of %s knows its issuer by the old key alone: upgrade it first",
+				r.Chain.Certificate.Gateway)
 		}
 	}
 	return i.RenewAs(s.self.Chain(), state.PublicKey(identity), s.self.Now())

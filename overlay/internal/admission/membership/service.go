@@ -1,6 +1,3 @@
-// Package membership is the certificate lifecycle of a running gateway: renewal, changes of grants, revocation, key
-// rotation, new issuers, ledger replication between issuers, and recovery of the root CA. Package ca signs; this
-// package decides when, and talks to the other gateways through the peer API.
 package membership
 
 import (
@@ -120,7 +117,13 @@ func Open(cfg Config) (*Service, error) {
 
 func (s *Service) issuerConfig() ca.Config {
 	return ca.Config{
-		Store: s.self.Store, Root: s.self.Root, Registry: s.registry, Listener: s, Lifetime: s.lifetime, Now: s.self.Now, Previous: s.issuer.Load(),
+		Store:    s.self.Store,
+		Root:     s.self.Root,
+		Registry: s.registry,
+		Listener: s,
+		Lifetime: s.lifetime,
+		Now:      s.self.Now,
+		Previous: s.issuer.Load(),
 	}
 }
 
@@ -209,7 +212,8 @@ func (s *Service) Run(ctx context.Context) error {
 			backoff = loop.Upkeep
 		}
 		s.collectTombstones(ctx)
-		if s.expireLeases(s.pullLedgers(ctx)); s.retryLedger.Swap(false) {
+		s.expireLeases(s.pullLedgers(ctx))
+		if s.retryLedger.Swap(false) {
 			backoff = min(backoff, loop.Retry)
 		}
 		if s.Issuer() != nil {

@@ -58,7 +58,10 @@ func (s *Service) Outdated(i *ca.Issuer, gateways []string) []*record.Record {
 	return slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool {
 		c := r.Chain.Certificate
 		isNamed := slices.Contains(gateways, c.Gateway) && s.registry.SameOrganisation(r)
-		return !isNamed || sameGrants(i.NextGrants(c), c.Prefixes()) && i.HasCurrentRoles(c)
+		if !isNamed {
+			return true
+		}
+		return sameGrants(i.NextGrants(c), c.Prefixes()) && i.HasCurrentRoles(c)
 	})
 }
 

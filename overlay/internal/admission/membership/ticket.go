@@ -30,7 +30,8 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %v", t.ID[:], t.Prefixes)
 		s.ledgerChanged()
 		if len(t.SeedNames) == 0 && discovery.AllPrivate(t.Seeds) {
-			s.report.Log.Warn("the ticket has only private addresses; for members in other networks, configure this issuer's public endpoints", "site", t.Site)
+			s.report.Log.Warn("the ticket has only private addresses; "+
+				"for members in other networks, configure this issuer's public endpoints", "site", t.Site)
 		}
 		if t.Ephemeral && t.Reusable() {
 			s.replicateToStandbys(i, t.Site)
@@ -42,7 +43,8 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 // replicateToStandbys follows the new tickets of a site, which the other issuers redeem too.
 func (s *Service) replicateToStandbys(i *ca.Issuer, site string) {
 	for _, name := range s.awaitStandbys(i, i.Version()) {
-		s.report.Log.Warn("another issuer has not acknowledged the ticket; keep this issuer running until meshd tickets lists the ticket there", "peer", name, "site", site)
+		s.report.Log.Warn("another issuer has not acknowledged the ticket; "+
+			"keep this issuer running until meshd tickets lists the ticket there", "peer", name, "site", site)
 	}
 }
 
@@ -53,8 +55,11 @@ func (s *Service) awaitStandbys(i *ca.Issuer, version uint64) []string {
 	for {
 		var missing []string
 		for _, r := range s.registry.Issuers() {
+			if r.ID == s.self.ID {
+				continue
+			}
 			cursor, ok := s.requested.Load(r.ID)
-			if r.ID != s.self.ID && (!ok || !i.Acknowledges(cursor.(string), version)) {
+			if !ok || !i.Acknowledges(cursor.(string), version) {
 				missing = append(missing, r.Chain.Certificate.Gateway)
 			}
 		}
