@@ -17,7 +17,8 @@ func Joined(store state.Store, t *trust.Ticket, now func() time.Time) (Result, b
 	}
 	chain := self.Chain()
 	// The first gateway of an organisation signs its own certificate, which names no ticket.
-	if chain.Certificate.Ticket != t.ID && (t.SitePrefix == "" || chain.Delegation.Organisation != t.Site) {
+	foundedByTicket := t.SitePrefix != "" && chain.Delegation.Organisation == t.Site
+	if chain.Certificate.Ticket != t.ID && !foundedByTicket {
 		return Result{}, false
 	}
 	if registry, err := peers.ReadRegistry(self); err != nil || registry.Revoked(chain) {

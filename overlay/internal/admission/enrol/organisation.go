@@ -23,18 +23,23 @@ func JoinSigned(store state.Store, r ca.SigningRequest, first ca.FirstGateway) (
 		return Result{}, err
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
-	return joinAsOrganisation(store, r.Root, &trust.EnrolReply{Delegation: r.Payload.Signed}, r.Payload.Seeds, Options{First: first, Now: time.Now})
+	reply := &trust.EnrolReply{Delegation: r.Payload.Signed}
+	return joinAsOrganisation(store, r.Root, reply, r.Payload.Seeds, Options{First: first, Now: time.Now})
 }
 
 // joinAsOrganisation makes the key of the request the organisation's issuing key. The gateway gets new keys, which
 // that key certifies.
-func joinAsOrganisation(store state.Store, root *trust.Root, reply *trust.EnrolReply, seeds []netip.AddrPort, opts Options) (Result, error) {
+func joinAsOrganisation(
+	store state.Store, root *trust.Root, reply *trust.EnrolReply, seeds []netip.AddrPort, opts Options,
+) (Result, error) {
 	d, err := trust.DecodeDelegation(reply.Delegation)
 	if err != nil {
 		return Result{}, err
 	}
 	key, err := state.LoadSigningKey(store, state.FileIdentity)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && state.PublicKey(key) != d.Key {
+	missing := errors.Is(err, fs.ErrNotExist)
+	differs := err == nil && state.PublicKey(key) != d.Key
+	if missing || differs {
 		return Result{}, ca.ErrOtherKey
 	}
 	seedFile, badSeeds := json.Marshal(seeds)

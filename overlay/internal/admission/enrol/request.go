@@ -33,7 +33,13 @@ const (
 // request opens a temporary port and returns the issuer's reply.
 func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, opts Options) (*trust.EnrolReply, error) {
 	port, err := link.Open(ctx, link.Config{
-		Mesh: t.Root.ID(), Own: link.OwnKeys{}, Port: opts.Port, ListenPacket: opts.ListenPacket, TLS: true, FewSockets: true, Logger: opts.Logger,
+		Mesh:         t.Root.ID(),
+		Own:          link.OwnKeys{},
+		Port:         opts.Port,
+		ListenPacket: opts.ListenPacket,
+		TLS:          true,
+		FewSockets:   true,
+		Logger:       opts.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -63,7 +69,9 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 
 // askSeeds sends the encrypted request on all paths until one brings a reply. [Server.Handle] is the other end.
 // An invalid HTTPS_PROXY ends the attempt after one round, in which UDP and a direct TLS connection may still succeed.
-func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey, paths []via.Path, proxyErr func() error) (*trust.EnrolReply, error) {
+func askSeeds(
+	ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey, paths []via.Path, proxyErr func() error,
+) (*trust.EnrolReply, error) {
 	replyKey, err := ecdh.X25519().GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, err
@@ -95,10 +103,12 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, i
 				last = errors.New(last.Error())
 			}
 			if discovery.AllPrivate(t.Seeds) {
-				last = fmt.Errorf("%w; all these addresses are private, so if the issuer is behind a NAT, configure its public endpoint as a seed here", last)
+				last = fmt.Errorf("%w; all these addresses are private, so if the issuer is behind a NAT, "+
+					"configure its public endpoint as a seed here", last)
 			}
 			if t.Ephemeral && t.Reusable() {
-				last = fmt.Errorf("%w; if the issuer that made the ticket is down, start it, because other issuers answer only after they have received the ticket from it", last)
+				last = fmt.Errorf("%w; if the issuer that made the ticket is down, start it, "+
+					"because other issuers answer only after they have received the ticket from it", last)
 			}
 			return nil, fmt.Errorf("no answer from %v: %w: %w", t.Seeds, peers.ErrNoPath, last)
 		}
@@ -106,7 +116,9 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, i
 }
 
 // firstReply asks all seeds with staggered starts, and returns the first reply or the last error.
-func firstReply(ctx context.Context, seeds []via.Path, ask func(context.Context, via.Path) (*trust.EnrolReply, error)) (*trust.EnrolReply, error) {
+func firstReply(
+	ctx context.Context, seeds []via.Path, ask func(context.Context, via.Path) (*trust.EnrolReply, error),
+) (*trust.EnrolReply, error) {
 	type result struct {
 		reply *trust.EnrolReply
 		err   error
