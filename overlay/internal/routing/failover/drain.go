@@ -67,7 +67,8 @@ func (s *Site) SetDrained(ctx context.Context, drained bool) error {
 		})
 	}
 	_ = g.Wait() // no function returns an error
-	if missed = slices.DeleteFunc(missed, func(name string) bool { return name == "" }); len(missed) > 0 {
+	missed = slices.DeleteFunc(missed, func(name string) bool { return name == "" })
+	if len(missed) > 0 {
 		return fmt.Errorf("it is announced, but %s may not know yet: %w", strings.Join(missed, ", "), peers.ErrNoPath)
 	}
 	return nil
@@ -95,7 +96,10 @@ func (s *Site) markDrained(drained bool) {
 		s.cfg.Report.Set("drained")
 		return
 	}
-	s.cfg.Report.Set("drained", finding.Finding{Cause: "this gateway is drained: the other gateways of its site are preferred", Command: "meshd drain --undo"})
+	s.cfg.Report.Set("drained", finding.Finding{
+		Cause:   "this gateway is drained: the other gateways of its site are preferred",
+		Command: "meshd drain --undo",
+	})
 }
 
 // withoutStandby returns the announced prefixes that would stay with this gateway if it were drained. Attached peers do

@@ -12,25 +12,31 @@ import (
 // exportPause is the interval of RunExport.
 const exportPause = 250 * time.Millisecond
 
-// Exports reports whether the site's routers are to learn the mesh's routes from this gateway: it is the active one
-// for the first prefix that it shares with a live gateway. All gateways of the site decide by the same records.
+// Exports reports whether the site's routers are to learn the mesh's routes from this gateway. In a pair, that is the job
+// of the active gateway for the lowest shared prefix. A gateway that shares none of its prefixes
+// with a live gateway exports too. All gateways of the site decide by the same records.
 func (s *Site) Exports() bool {
 	own := s.cfg.Publisher.Own()
 	if !s.cfg.Redistribute || own == nil || s.cutOff() {
 		return false
 	}
-	others := slices.DeleteFunc(s.others(), func(r *record.Record) bool { return s.probed.Load() && !s.cfg.Peers.Alive(r.ID) })
-	for _, route := range slices.SortedFunc(slices.Values(own.Routes), func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) }) {
+	isDown := func(r *record.Record) bool { return s.probed.Load() && !s.cfg.Peers.Alive(r.ID) }
+	others := slices.DeleteFunc(s.others(), isDown)
+	byPrefix := func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) }
+	for _, route := range slices.SortedFunc(slices.Values(own.Routes), byPrefix) {
 		if s.isAttached(route.Prefix) { // comes and goes with its peer
 			continue
 		}
+		ours := candidate{id: own.ID, priority: route.Priority}
 		shared := false
 		for _, r := range others {
 			i := slices.IndexFunc(r.Routes, func(theirs record.Route) bool { return theirs.Prefix == route.Prefix })
 			if i < 0 {
 				continue
 			}
-			if shared = true; (candidate{id: r.ID, priority: r.Routes[i].Priority}).compare(candidate{id: own.ID, priority: route.Priority}) < 0 {
+			shared = true
+			theirs := candidate{id: r.ID, priority: r.Routes[i].Priority}
+			if theirs.compare(ours) < 0 {
 				return false
 			}
 		}
@@ -44,23 +50,45 @@ func (s *Site) Exports() bool {
 // cutOff reports whether the site has another gateway, and no peer at all answers. Then this gateway's uplink has
 // failed and the other one exports, or there is no site to route to.
 func (s *Site) cutOff() bool {
-	if !s.probed.Load() || s.cfg.Adopted && s.cfg.Self.Now().Sub(s.cfg.Started) < holdDown {
+	if !s.probed.Load() {
+		return false
+	}
+	justAdopted := s.cfg.Adopted && s.cfg.Self.Now().Sub(s.cfg.Started) < holdDown
+	if justAdopted {
 		return false
 	}
 	others := s.others()
-	return len(others) > 0 && !s.reachesOtherSite() &&
-		!slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Peers.Alive(r.ID) })
+	if len(others) == 0 || s.reachesOtherSite() {
+		return false
+	}
+	reachesOwnSite := slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Peers.Alive(r.ID) })
+	return !reachesOwnSite
 }
 
 // updateIsolation announces the worst priority while this gateway cannot connect its site to the others, and reports
-// whether that has changed. The standby may still reach it, and would else not know that it has to export.
+// whether that has changed. The standby may still reach this gateway, and learns only from the priority that it must export.
 func (s *Site) updateIsolation() bool {
 	s.probed.Store(true)
+	return s.cfg.LANs.SetIsolated(s.isolated())
+}
+
+// isolated reports whether the site has another gateway, and this gateway cannot connect the site to other sites.
+func (s *Site) isolated() bool {
 	others := s.others()
+	if len(others) == 0 {
+		return false
+	}
 	lacksRoutes := slices.ContainsFunc(others, func(r *record.Record) bool {
 		return s.cfg.Peers.Alive(r.ID) && s.cfg.Publisher.LearnsNoneOf(r.Routes)
 	})
-	return s.cfg.LANs.SetIsolated(len(others) > 0 && (lacksRoutes || !s.reachesOtherSite() || !s.cfg.Adopted && s.heldDown()))
+	if lacksRoutes {
+		return true
+	}
+	if !s.reachesOtherSite() {
+		return true
+	}
+	mayHaveCrashed := !s.cfg.Adopted && s.heldDown()
+	return mayHaveCrashed
 }
 
 // RunExport keeps the priority and the exported routes up to date, until ctx ends.
@@ -69,7 +97,8 @@ func (s *Site) RunExport(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	for exported := s.Exports(); loop.Sleep(ctx, exportPause); {
+	exported := s.Exports()
+	for loop.Sleep(ctx, exportPause) {
 		changed := s.updateIsolation()
 		if exports := s.Exports(); changed || exports != exported {
 			exported = exports

@@ -41,7 +41,8 @@ func (s *Site) Run(ctx context.Context) error {
 // before this gateway stops, and do not hold it down as after a crash. Withdrawing the prefixes would not do: if
 // both gateways of a pair stop together, packets would follow the default route, unencrypted.
 func (s *Site) handOver() {
-	candidates, log := s.candidates(), s.cfg.Report.Log
+	candidates := s.candidates()
+	log := s.cfg.Report.Log
 	handed := s.cfg.Publisher.SetPriority(func(p netip.Prefix) bool { return len(candidates[p]) > 0 }, router.LastResort)
 	if len(handed) == 0 {
 		return

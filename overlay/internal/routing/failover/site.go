@@ -1,5 +1,3 @@
-// Package failover coordinates the gateways of one site that announce the same prefixes: which of them is active,
-// draining, the handover at shutdown, and the report of a standby that the active gateway is down.
 package failover
 
 import (
@@ -80,7 +78,12 @@ func (s *Site) Active(prefix netip.Prefix) string {
 			continue
 		}
 		self := candidate{s.cfg.Self.Certificate().Gateway, s.cfg.Self.ID, own.Priority}
-		if others := s.candidates()[prefix]; len(others) > 0 && (others[0].compare(self) < 0 || !s.eligible()) {
+		others := s.candidates()[prefix]
+		if len(others) == 0 {
+			return self.name
+		}
+		outranked := others[0].compare(self) < 0
+		if outranked || !s.eligible() {
 			return others[0].name
 		}
 		return self.name
@@ -118,8 +121,11 @@ func (s *Site) reachesOtherSite() bool {
 func (s *Site) Rank(a netip.Addr) (shared, first bool) {
 	longest := func(routes []record.Route) (r record.Route, ok bool) {
 		for _, other := range routes {
-			if other.Prefix.Contains(a) && !other.Prefix.IsSingleIP() && (!ok || other.Prefix.Bits() > r.Prefix.Bits()) {
-				r, ok = other, true
+			inNetwork := other.Prefix.Contains(a) && !other.Prefix.IsSingleIP()
+			longer := !ok || other.Prefix.Bits() > r.Prefix.Bits()
+			if inNetwork && longer {
+				r = other
+				ok = true
 			}
 		}
 		return r, ok
@@ -135,7 +141,12 @@ func (s *Site) Rank(a netip.Addr) (shared, first bool) {
 			continue
 		}
 		shared = true
-		if cmp.Or(cmp.Compare(theirs.Prefix.Bits(), mine.Prefix.Bits()), cmp.Compare(mine.Priority, theirs.Priority), s.cfg.Self.ID.Compare(r.ID)) > 0 {
+		theirLead := cmp.Or(
+			cmp.Compare(theirs.Prefix.Bits(), mine.Prefix.Bits()), // the longer prefix wins
+			cmp.Compare(mine.Priority, theirs.Priority),           // then the lower priority value
+			s.cfg.Self.ID.Compare(r.ID),                           // then the lower ID
+		)
+		if theirLead > 0 {
 			first = false
 		}
 	}
