@@ -115,7 +115,8 @@ func (c *Controller) Add(p Probe) {
 	fall := c.variation.add(s)
 	above := s.Delay > c.threshold()
 	if !c.drain.active && (!above || c.paused(s)) {
-		c.queued, c.since = c.queued[:0], s.Sent
+		c.queued = c.queued[:0]
+		c.since = s.Sent
 	}
 	if fall > minThreshold {
 		c.since = s.Sent
@@ -144,7 +145,8 @@ func (c *Controller) Add(p Probe) {
 	case !above && c.rate > 0:
 		c.grow(s)
 	}
-	c.last, c.gap = s, s.Sent-c.last.Sent
+	c.gap = s.Sent - c.last.Sent
+	c.last = s
 }
 
 func (c *Controller) threshold() time.Duration {
@@ -187,7 +189,9 @@ func (c *Controller) isQueue(s Sample) bool {
 // held both back. The rate at which packets arrive around such a stall is not the capacity.
 func (c *Controller) stalled() (n int) {
 	for i := max(len(c.queued)-queueSamples+1, 1); i < len(c.queued); i++ {
-		if first, second := c.queued[i-1], c.queued[i]; first.Delay-second.Delay > (second.Sent-first.Sent)*4/5 {
+		first := c.queued[i-1]
+		second := c.queued[i]
+		if first.Delay-second.Delay > (second.Sent-first.Sent)*4/5 {
 			n++
 		}
 	}
@@ -201,21 +205,21 @@ func (c *Controller) beginDrain(s Sample) {
 }
 
 func (c *Controller) continueDrain(s Sample) {
-	d, delivered := &c.drain, max(deliveryRate(c.queued[0], s), c.minimum())
+	d := &c.drain
+	delivered := max(deliveryRate(c.queued[0], s), c.minimum())
 	d.peak = max(d.peak, s.Delay)
 	d.samples++
-	if sent := sendRate(c.last, s); c.last.Sent >= d.began && s.Limited && sent > c.rate*drainShare {
+	sent := sendRate(c.last, s)
+	atLimit := s.Limited && sent > c.rate*drainShare
+	if c.last.Sent >= d.began && atLimit {
 		d.spared += time.Duration(float64(s.Sent-c.last.Sent) * (1 - sent/c.capacity))
 	}
-	d.vain = d.vain || d.spared > d.peak && s.Delay > d.peak/2 && s.Delay < c.queued[0].Delay+minThreshold
-	switch {
-	case d.measured == 0, s.Sent <= d.began && s.Delay >= c.last.Delay:
-		c.capacity, d.measured = delivered, delivered
-	case s.Sent <= d.began:
-	case s.Delay > minThreshold+maxVariation, // a full buffer drops packets, so less arrives than was measured
-		!s.Limited && delivered < c.rate*nearShare && d.before.trusted && s.Delay > c.queued[0].Delay-hysteresis: // the queue stands below the limit: the capacity has fallen again
-		c.capacity = min(max(delivered, d.measured/maxCut), d.measured)
+	shouldHaveDrained := d.spared > d.peak
+	delayStands := s.Delay > d.peak/2 && s.Delay < c.queued[0].Delay+minThreshold
+	if shouldHaveDrained && delayStands {
+		d.vain = true
 	}
+	c.updateCapacity(s, delivered)
 	if d.peak >= certainDelay {
 		c.floor = 0
 	}
@@ -235,8 +239,32 @@ func (c *Controller) continueDrain(s Sample) {
 	if s.Delay <= minThreshold+maxVariation { // too short for a buffer that other traffic keeps full
 		return
 	}
-	if c.failures++; c.failures > 1 {
-		c.rate, c.suspended = 0, s.Sent+suspension
+	c.failures++
+	if c.failures > 1 {
+		c.rate = 0
+		c.suspended = s.Sent + suspension
+	}
+}
+
+// updateCapacity sets the capacity during a drain, from the rate that arrives.
+func (c *Controller) updateCapacity(s Sample, delivered float64) {
+	d := &c.drain
+	beforeDecrease := s.Sent <= d.began
+	queueGrows := beforeDecrease && s.Delay >= c.last.Delay
+	if d.measured == 0 || queueGrows {
+		c.capacity = delivered
+		d.measured = delivered
+		return
+	}
+	if beforeDecrease {
+		return
+	}
+	bufferFull := s.Delay > minThreshold+maxVariation // a full buffer drops packets, so less arrives than was measured
+	belowLimit := !s.Limited && delivered < c.rate*nearShare
+	queueStands := s.Delay > c.queued[0].Delay-hysteresis
+	fellAgain := belowLimit && d.before.trusted && queueStands
+	if bufferFull || fellAgain {
+		c.capacity = min(max(delivered, d.measured/maxCut), d.measured)
 	}
 }
 
@@ -251,16 +279,21 @@ func (c *Controller) floored() float64 {
 // endedByItself reports whether the delay of a drain has fallen faster than the decrease explains. No queue drains
 // faster than the clock.
 func (c *Controller) endedByItself(s Sample, fall time.Duration) bool {
-	return max(fall, c.last.Delay-s.Delay-(s.Sent-c.last.Sent)) > max(c.drain.peak/2, minThreshold)
+	beyondClock := c.last.Delay - s.Delay - (s.Sent - c.last.Sent)
+	return max(fall, beyondClock) > max(c.drain.peak/2, minThreshold)
 }
 
 // undo ends a drain that has not helped.
 func (c *Controller) undo(s Sample) {
-	c.limit, c.drain, c.queued, c.limitedAt = c.drain.before, drain{}, c.queued[:0], s.Sent
+	c.limit = c.drain.before
+	c.drain = drain{}
+	c.queued = c.queued[:0]
+	c.limitedAt = s.Sent
 }
 
 func (c *Controller) endDrain(s Sample) {
-	c.failures, c.queued = 0, c.queued[:0]
+	c.failures = 0
+	c.queued = c.queued[:0]
 	c.doubtful = c.drain.before.rate == 0 && c.drain.peak <= minThreshold+maxVariation
 	c.confirmed = math.Abs(c.capacity-c.drain.before.capacity) < c.capacity*agreement
 	if !c.variation.varies() {
@@ -268,7 +301,10 @@ func (c *Controller) endDrain(s Sample) {
 	}
 	c.floor = max(c.floor, min(c.capacity, cmp.Or(c.drain.before.capacity, c.capacity))*floorShare)
 	c.trusted = c.confirmed || c.drain.before.confirmed
-	c.drain, c.growth, c.limitedAt, c.rate = drain{}, 0, s.Sent, c.capacity*cruiseShare
+	c.drain = drain{}
+	c.growth = 0
+	c.limitedAt = s.Sent
+	c.rate = c.capacity * cruiseShare
 }
 
 // grow raises the rate while it is used. It passes the capacity after 1.7 s, and has doubled after 4.2 s; on a path
@@ -280,10 +316,12 @@ func (c *Controller) grow(s Sample) {
 		}
 		return
 	}
-	c.capacity, c.limitedAt = c.floored(), s.Sent
+	c.capacity = c.floored()
+	c.limitedAt = s.Sent
 	c.growth += min(s.Sent-c.last.Sent, drainTime)
 	t := c.growth.Seconds() / (1 + float64(s.RTT)/float64(drainTime))
-	if c.rate = c.capacity * cruiseShare * math.Exp(0.02*t+0.002*t*t*t*t); c.rate > maxGrowth*c.capacity {
+	c.rate = c.capacity * cruiseShare * math.Exp(0.02*t+0.002*t*t*t*t)
+	if c.rate > maxGrowth*c.capacity {
 		c.rate = 0
 	}
 }

@@ -1,8 +1,3 @@
-// Package autorate finds the rate at which a path builds no queue, from the delay of probes that are sent among
-// the packets. [Estimator] measures the queueing delay, [Controller] sets a rate from it, and [Detector] recognises
-// bufferbloat on a path without one.
-//
-// The package reads no clock. Nothing is safe for concurrent use.
 package autorate
 
 import "time"
@@ -55,7 +50,9 @@ func (e *Estimator) Reset(now, rtt time.Duration) { *e = Estimator{least: rtt, w
 // Sample measures a probe.
 func (e *Estimator) Sample(p Probe) Sample {
 	if p.Sent-e.window > baseWindow {
-		e.before, e.least, e.window = e.least, 0, p.Sent
+		e.before = e.least
+		e.least = 0
+		e.window = p.Sent
 	}
 	if e.least == 0 || p.RTT < e.least {
 		e.least = max(p.RTT, 1)
@@ -74,6 +71,7 @@ func (e *Estimator) Sample(p Probe) Sample {
 	if e.hasOneWay {
 		delay = min(max(oneWay-e.oneWay, 0), delay)
 	}
-	e.oneWay, e.hasOneWay = oneWay-delay, true
+	e.oneWay = oneWay - delay
+	e.hasOneWay = true
 	return Sample{p, delay}
 }

@@ -32,7 +32,9 @@ func (d *Detector) Add(s Sample) (Bloat, bool) {
 		*d = Detector{}
 		return Bloat{}, false
 	}
-	if d.least, d.most = min(d.least, s.Delay), max(d.most, s.Delay); d.samples == 0 || d.most > 2*d.least {
+	d.least = min(d.least, s.Delay)
+	d.most = max(d.most, s.Delay)
+	if d.samples == 0 || d.most > 2*d.least {
 		*d = Detector{first: s, least: s.Delay, most: s.Delay}
 	}
 	d.samples++
@@ -40,7 +42,8 @@ func (d *Detector) Add(s Sample) (Bloat, bool) {
 	if s.Sent-d.first.Sent < bloatTime || d.samples < bloatSamples {
 		return Bloat{}, false
 	}
-	delay, rate := d.total/time.Duration(d.samples), deliveryRate(d.first, s)
+	delay := d.total / time.Duration(d.samples)
+	rate := deliveryRate(d.first, s)
 	*d = Detector{}
 	return Bloat{delay, int64(rate)}, delay.Seconds()*rate/8 >= bloatBytes
 }

@@ -20,8 +20,12 @@ const (
 // variation estimates how much of a path's delay does not depend on our load, as on a radio link. A queue of ours
 // shrinks only while we send less than when it grew, and by no more than the difference. Any further fall of the
 // delay is variation.
+//
+// For example, the delay rises to 30 ms while we send 10 Mbit/s. If we then send 9 Mbit/s for 100 ms, a queue of ours
+// still has at least 20 ms. A sample with a delay of 5 ms therefore shows a fall of 15 ms.
 type variation struct {
-	value, most time.Duration
+	value time.Duration // the second largest fall in periods
+	most  time.Duration // the largest fall in periods
 
 	periods [variationPeriods]time.Duration // the largest fall in each; the present period is first
 	began   time.Duration                   // the present period
@@ -38,35 +42,59 @@ func (v *variation) add(s Sample) (fall time.Duration) {
 	for _, r := range v.recent[:queueSamples] { // only a delay that all of them have can pass for a queue
 		s.Delay = min(s.Delay, r.Delay)
 	}
+	ours := v.leastOwnQueue(s)
+	v.updateTop(s, ours)
+	v.last = s.Delay
+	fall = max(ours-s.Delay, 0)
+	v.note(fall)
+	v.updatePeriods()
+	return fall
+}
+
+// leastOwnQueue returns the delay that would be left at a sample if the delay of top was a queue of ours.
+func (v *variation) leastOwnQueue(s Sample) time.Duration {
+	if v.rate <= 0 {
+		return 0
+	}
+	sending := time.Duration(float64(s.Bytes-v.top.Bytes) * 8 / v.rate * float64(time.Second))
+	drained := max(s.Sent-v.top.Sent-sending, 0)
+	return v.top.Delay - drained
+}
+
+// updateTop makes a sample the new top if the delay rises, or if the top is old. ours is the result of leastOwnQueue.
+func (v *variation) updateTop(s Sample, ours time.Duration) {
 	first := queueSamples - 1 // since then a queue of ours has not run empty
 	for first+1 < len(v.recent) && v.recent[first+1].Delay > hysteresis {
 		first++
 	}
+	rate := sendRate(v.recent[first], s)
 
-	ours := time.Duration(0)
-	if v.rate > 0 {
-		sending := time.Duration(float64(s.Bytes-v.top.Bytes) * 8 / v.rate * float64(time.Second))
-		ours = v.top.Delay - max(s.Sent-v.top.Sent-sending, 0)
+	reachesTop := s.Delay >= v.top.Delay
+	risesAgain := ours <= 0 && s.Delay > v.last
+	topIsOld := s.Sent-v.top.Sent > 2*variationPeriod
+	switch {
+	case reachesTop || risesAgain:
+		v.top = s
+		v.rate = rate
+	case topIsOld:
+		v.top = s
+		v.rate = max(v.rate, rate)
 	}
-	switch rate := sendRate(v.recent[first], s); {
-	case s.Delay >= v.top.Delay, ours <= 0 && s.Delay > v.last:
-		v.top, v.rate = s, rate
-	case s.Sent-v.top.Sent > 2*variationPeriod:
-		v.top, v.rate = s, max(v.rate, rate)
-	}
-	v.last, fall = s.Delay, max(ours-s.Delay, 0)
+}
 
-	v.note(fall)
+// updatePeriods begins a new period if one is due, and sets value and most.
+func (v *variation) updatePeriods() {
 	// A period ends only between two falls, so that none counts twice. A pause of the traffic forgets nothing.
 	if v.top.Sent-v.began >= variationPeriod {
 		push(v.periods[:], 0)
 		v.began = v.top.Sent
 	}
-	v.value, v.most = 0, 0
+	v.value = 0
+	v.most = 0
 	for _, d := range v.periods {
-		v.value, v.most = max(v.value, min(d, v.most)), max(v.most, d)
+		v.value = max(v.value, min(d, v.most))
+		v.most = max(v.most, d)
 	}
-	return fall
 }
 
 // note counts a delay that was no queue of ours.
