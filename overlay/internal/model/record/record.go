@@ -64,57 +64,6 @@ type Route struct {
 	Priority uint16 // lower is preferred
 }
 
-// Capabilities are a bit set.
-type Capabilities uint64
-
-// The capabilities.
-const (
-	CarriesData    Capabilities = 1 << 0  // has a device for packets
-	Relays         Capabilities = 1 << 1  // forwards for others
-	Reassembles    Capabilities = 1 << 2  // reassembles fragmented packets
-	Rests          Capabilities = 1 << 3  // knows that a path without packets is seldom asked for
-	Recovers       Capabilities = 1 << 4  // renews at any issuer, and takes in epochs while it runs
-	Preshares      Capabilities = 1 << 5  // agrees on preshared keys by ML-KEM
-	EnforcesACL    Capabilities = 1 << 6  // follows the policy of its organisation
-	ReportsFailure Capabilities = 1 << 7  // as a standby, reports the failure of the active gateway to all peers
-	Tombstones     Capabilities = 1 << 8  // keeps trust.RevocationQuota revocations, and replicates its ledger in pages
-	ReportsDefects Capabilities = 1 << 9  // answers framed probes, follows the defects in probe replies, and resolves a preshared key in doubt as the initiator
-	RenewsPooled   Capabilities = 1 << 12 // as an issuer, keeps Ephemeral and Address of a certificate when it renews
-	PropagatesECN  Capabilities = 1 << 13 // does not discard a CE mark of the outer header (RFC 6040), also as a relay
-	KnowsMetered   Capabilities = 1 << 14 // sends and expects few probes on an idle path if either end is Metered
-	Metered        Capabilities = 1 << 15 // its uplink is paid by volume
-	Standalone     Capabilities = 1 << 16 // is not connected to the networks of its site, and reaches them through the mesh
-	RenewsRoles    Capabilities = 1 << 18 // as an issuer, keeps the roles of a certificate when it renews
-	SharesDomains  Capabilities = 1 << 43 // as an issuer, keeps a domain that several sites are granted
-	HasWarnings    Capabilities = 1 << 19 // has warnings now, which its organisation can request
-	RelayData      Capabilities = 1 << 24 // accepts relayed transport messages whose seal leaves out the payload
-	PipelinesDNS   Capabilities = 1 << 25 // answers DNS queries on a stream of type 7
-	HasLocalACL    Capabilities = 1 << 20 // enforces local rules or the strict default beside the signed ACL
-	CopiesAllFlows Capabilities = 1 << 21 // hands over conntrack entries whatever their ports
-	ExitsIPv4      Capabilities = 1 << 22 // forwards IPv4 packets to the internet; counts only if its certificate has the role of an exit
-	ExitsIPv6      Capabilities = 1 << 23 // the same for IPv6
-	HasExitNode    Capabilities = 1 << 35 // sends the internet traffic of its site to an exit node
-
-	KeepsDefaults04 Capabilities = 1 << 51 // has the defaults of site.Release04; only the gateway itself reads the bit
-
-	ExtendedACL Capabilities = 1 << 48 // enforces outbound rules, the destinations internet and dns, and the holders of prefixes
-
-	PolicyNotInForce Capabilities = 1 << 49 // has the policy of Record.Policy, and has not installed its rules yet
-	Unfiltered       Capabilities = 1 << 50 // forwards packets that no ACL filters, as with keepHost or a flowtable
-
-	PolicyUnconfirmed Capabilities = 1 << 31 // rolls back the policy of Record.Policy unless it is confirmed
-	FollowsDocument   Capabilities = 1 << 44 // follows signer lists, revoked issuing keys and the imports of its organisation
-	Strict            Capabilities = 1 << 45 // denies other organisations by default, and announces later grants only if told to
-	HasLocalAllow     Capabilities = 1 << 46 // has a local allow rule
-	HasLocalRules     Capabilities = 1 << 47 // has any local rule
-
-	ReportsReachable Capabilities = 1 << 58 // tells a peer whether a program answers its probes
-
-	ComparesDigests Capabilities = 1 << 28 // compares records in buckets, and reads digests of up to 4 MiB
-	KnowsLeaves     Capabilities = 1 << 29 // accepts the certificates of leaves, and sessions with them
-	HasLeaves       Capabilities = 1 << 30 // serves leaves, and its directory is not empty
-)
-
 // Limits (docs/dev/protocol.md, section 2).
 const (
 	MaxRoutes    = 64

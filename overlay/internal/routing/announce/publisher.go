@@ -243,13 +243,12 @@ func (p *Publisher) Draft() record.Record {
 		Routes:    p.cfg.Host.WithOwnAddresses(p.EffectiveRoutes()),
 		Software:  p.cfg.Software,
 
-		Capabilities: record.RenewsRoles | record.SharesDomains | record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered | record.CopiesAllFlows | record.RelayData,
+		Capabilities: record.Abilities,
 		Policy:       p.cfg.Registry.PolicyStamp(),
 		Signers:      p.cfg.Registry.SignerDigests(),
 	}
 	r.EndpointNames = p.cfg.EndpointNames[:min(len(p.cfg.EndpointNames), record.MaxEndpointNames)]
-	r.Capabilities |= record.ComparesDigests | record.KnowsLeaves | record.FollowsDocument | p.cfg.Registry.LocalPolicyCapabilities()
-	r.Capabilities |= record.ReportsReachable
+	r.Capabilities |= p.cfg.Registry.LocalPolicyCapabilities()
 	if !p.cfg.Registry.Enforces(r.Policy) {
 		r.Capabilities |= record.PolicyNotInForce
 	}
@@ -284,7 +283,6 @@ func (p *Publisher) Draft() record.Record {
 	if r.Serves() && p.cfg.Registry.Directory().Len() > 0 {
 		r.Capabilities |= record.HasLeaves
 	}
-	r.Capabilities |= record.ExtendedACL
 	if p.cfg.Preshares {
 		r.Capabilities |= record.Preshares
 	}
