@@ -247,7 +247,7 @@ func (c *consortium) deletePool(ctx context.Context) error {
 func (c *consortium) addOldGateway(ctx context.Context) error {
 	c.addSite(c.uni, "uni-old")
 	return harness.Steps(ctx, c.apply(c.uni, ""), c.join(uniOld, uniOld, ""), c.start(uniOld, ""),
-		c.says(uniMain, "plan "+fileName, "enforce at most acl and default: "+uniOld))
+		c.says(uniMain, "plan "+fileName, "need an upgrade: "+uniOld))
 }
 
 func (c *consortium) changeWithOldGateway(ctx context.Context) error {

@@ -114,6 +114,7 @@ func (s *Service) PlanDocument(ctx context.Context, d Document, opts Options) (P
 
 // describe adds to a plan what only a reviewer needs.
 func (s *Service) describe(ctx context.Context, d Document, opts Options, plan *Plan) error {
+	plan.Warnings = append(plan.Warnings, s.neededUpgrades(*plan).warning()...)
 	plan.Warnings = append(plan.Warnings, s.differingGateways(d, *plan)...)
 	after := s.declaredMesh(opts.Members)
 	plan.Warnings = append(plan.Warnings, after.CheckImports(d.Boundary.Imports)...)
@@ -227,30 +228,21 @@ func (s *Service) planSigners(keys []signerStatus, plan *Plan) error {
 	return nil
 }
 
-// differingGateways names the gateways whose verdicts do not follow from the document alone.
+// differingGateways names the gateways whose local settings change the verdicts of the document.
 func (s *Service) differingGateways(d Document, plan Plan) (warnings []string) {
 	own := s.cfg.Registry.SameOrganisation
-	old := func(r *record.Record) bool { return r.Capabilities&record.FollowsDocument == 0 }
 	warn := func(applies bool, text string, match func(*record.Record) bool) {
 		if names := s.namesOf(match); applies && names != "" {
 			warnings = append(warnings, text+": "+names)
 		}
 	}
-	warn(true, "these gateways are too old for issuers and imports, and enforce at most acl and default",
-		func(r *record.Record) bool { return own(r) && old(r) })
-	warn(plan.Signs && s.cfg.Registry.Policy().By != s.cfg.Self.Certificate().Gateway && len(s.cfg.Registry.Issuers()) > 1,
-		"if these old gateways are strict and this issuer was appointed after their first start, "+
-			"they refuse its signature and DENY ALL new connections; apply the file on the oldest issuer, or upgrade them",
-		func(r *record.Record) bool { return own(r) && old(r) && r.Capabilities&record.HasLocalACL != 0 })
-	warn(len(plan.revoked)+len(s.cfg.Registry.SignerList().Revoked) > 0,
-		"these gateways are too old to refuse the certificates of a revoked issuing key", old)
 	warn(s.cfg.Registry.Policy().Boundary == nil, "the local allow rules of these gateways will no longer override the ACL and the default",
 		func(r *record.Record) bool { return own(r) && r.Capabilities&record.HasLocalAllow != 0 })
 	warn(!d.Boundary.Deny, "these gateways are strict, and deny other organisations by default",
 		func(r *record.Record) bool { return own(r) && r.Capabilities&record.Strict != 0 })
 	warn(plan.Signs, "the list of connections leaves out the local rules of these gateways", func(r *record.Record) bool {
 		hasRules := r.Capabilities&record.HasLocalRules != 0
-		mayHaveRules := old(r) && r.Capabilities&record.HasLocalACL != 0
+		mayHaveRules := predatesDocuments(r) && r.Capabilities&record.HasLocalACL != 0
 		return own(r) && (hasRules || mayHaveRules)
 	})
 	return warnings
