@@ -82,9 +82,10 @@ suites:
 
   - name: lint
     tier: always
-    help: gofmt, staticcheck and the other linters of .golangci.yml
-    about: ... .golangci.yml
+    help: gofmt, staticcheck and the other linters of .golangci.yml, and the length of new lines
+    about: ... .golangci.yml .ci/long-lines
     run: |
+      .ci/long-lines
       linter=$PLANETMESH_CACHE/tools/golangci-lint
       go -C internal/tools build -buildvcs=false -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o "$linter" \
         github.com/golangci/golangci-lint/v2/cmd/golangci-lint # the flags save the compiler work

@@ -370,3 +370,32 @@ func TestTestAllResumesOnTheSameRevisionOnly(t *testing.T) {
 	tr.mustMake("commit")
 	expect("a new commit", bothRun)
 }
+
+func TestOnlyNewLongLinesFail(t *testing.T) {
+	const script = ".ci/long-lines"
+	const commit = "git init -q && git add . && git -c user.name=test -c user.email=test@example.com commit -q -m test"
+	line := func(letter string, columns int) string { return strings.Repeat(letter, columns) + "\n" }
+	// check runs a command and then the script. An empty finding means that the script must pass.
+	check := func(tr tree, command, finding string) {
+		t.Helper()
+		out, ok := tr.run("sh", "-c", command+" && "+script)
+		if ok != (finding == "") || !strings.Contains(out, finding) {
+			t.Errorf("after %q: passed is %v, want the finding %q:\n%s", command, ok, finding, out)
+		}
+	}
+	origin := tree{t, t.TempDir(), t.TempDir()}
+	origin.write(script, read(t, root, script))
+	origin.write("old.go", line("a", 150))
+	check(origin, "true", "") // as in a source archive
+	check(origin, commit, "")
+	origin.write("moved.go", "\t"+line("a", 150)+line("µ", 140))
+	check(origin, "true", "")
+	origin.write("new.go", line("b", 141))
+	check(origin, "true", "new.go:1: the line has 141 columns")
+	check(origin, commit, "new.go:1:")
+
+	shallow := tree{t, t.TempDir(), t.TempDir()}
+	check(shallow, "git clone -q --depth 1 file://"+origin.dir+" .", "")
+	shallow.write("old.go", line("c", 141))
+	check(shallow, "true", "old.go:1:")
+}
