@@ -60,7 +60,8 @@ func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 		flow := policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}
 		switch {
 		case isRemote(c.From):
-		case isRemote(c.NATTo) || within(s.ViaExit, c.NATTo) && s.Site.IsLocal(c.NATFrom):
+		case isRemote(c.NATTo), // to another site
+			within(s.ViaExit, c.NATTo) && s.Site.IsLocal(c.NATFrom): // to the exit node
 			if clients := filter.FromClients; clients != nil && !clients.MatchEstablished(flow).Allow {
 				return true
 			}
@@ -103,7 +104,8 @@ func otherSites(want State, facts hostnet.Facts) (out []netip.Prefix) {
 		}
 	}
 	for _, route := range slices.Concat(want.Routes, want.ViaExit) {
-		out = append(out, cidr.Subtract(route, slices.DeleteFunc(slices.Clone(local), func(p netip.Prefix) bool { return !cidr.Covers(route, p) }))...)
+		localParts := slices.DeleteFunc(slices.Clone(local), func(p netip.Prefix) bool { return !cidr.Covers(route, p) })
+		out = append(out, cidr.Subtract(route, localParts)...)
 	}
 	return out
 }

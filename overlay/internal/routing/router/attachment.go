@@ -32,7 +32,9 @@ func validateAttachments(list []site.Attachment, mesh string) error {
 		if a.Interface == mesh || slices.ContainsFunc(list[:i], func(b site.Attachment) bool { return b.Interface == a.Interface }) {
 			fail("interface is in use")
 		}
-		if a.MTU < 576 || a.MTU > mtu.Max || slices.ContainsFunc(a.Local, netip.Addr.Is6) && a.MTU < mtu.Min {
+		outOfRange := a.MTU < 576 || a.MTU > mtu.Max
+		tooLowForIPv6 := slices.ContainsFunc(a.Local, netip.Addr.Is6) && a.MTU < mtu.Min
+		if outOfRange || tooLowForIPv6 {
 			fail("mtu %d: want 576 to %d, with ipv6 at least %d", a.MTU, mtu.Max, mtu.Min)
 		}
 		if a.ClampMTU != 0 && (a.ClampMTU < 576 || a.ClampMTU > a.MTU) {
@@ -42,7 +44,9 @@ func validateAttachments(list []site.Attachment, mesh string) error {
 			fail("a host tunnel has no clamp and no peers")
 		}
 		for _, addr := range slices.Concat(a.Local, a.Peers) {
-			if !addr.IsValid() || addr.Is4In6() || addr.Zone() != "" || addr.IsUnspecified() || addr.IsMulticast() {
+			malformed := !addr.IsValid() || addr.Is4In6() || addr.Zone() != ""
+			notUnicast := addr.IsUnspecified() || addr.IsMulticast()
+			if malformed || notUnicast {
 				fail("address %v: want that of one host", addr)
 			}
 		}
@@ -142,7 +146,11 @@ func (a *attachments) cleanUp() error {
 
 func (a *attachments) open(name string) (*hostnet.Host, error) {
 	return hostnet.Open(hostnet.Config{
-		Link: name, Journal: filepath.Join(a.dir, journalPrefix+name+journalSuffix), AllowBadDisk: true, Beside: a.mesh, Logger: a.log.With("interface", name),
+		Link:         name,
+		Journal:      filepath.Join(a.dir, journalPrefix+name+journalSuffix),
+		AllowBadDisk: true,
+		Beside:       a.mesh,
+		Logger:       a.log.With("interface", name),
 	})
 }
 
@@ -212,7 +220,10 @@ func (h *kernel) meshOnly(list []site.Attachment, facts hostnet.Facts, family ne
 	for _, i := range withoutAttached(facts, list).Interfaces {
 		hasAddress := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().IsGlobalUnicast() })
 		isPort := i.Lower && !hasAddress // ports come and go with containers, and their packets are those of the bridge
-		if !i.Ours && !i.Loopback && !isPort && !h.net.ForwardsForOthers(i.Name, family) {
+		if i.Ours || i.Loopback || isPort {
+			continue
+		}
+		if !h.net.ForwardsForOthers(i.Name, family) {
 			links = append(links, i.Name)
 		}
 	}

@@ -44,7 +44,8 @@ func (h *kernel) check() {
 	if want == nil {
 		return
 	}
-	report, facts := h.cfg.Report, h.Facts()
+	report := h.cfg.Report
+	facts := h.Facts()
 	onHost := *want
 	onHost.Announced = h.mapped(*want).OnHost(want.Announced)
 	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
@@ -104,7 +105,10 @@ func sysctlCommand(value int, paths ...string) string {
 func (c hostChecks) lans() hostnet.Desired {
 	d := hostnet.Desired{LAN: c.want.LAN}
 	enableForwarding(&d, c.facts, slices.DeleteFunc(slices.Clone(c.want.Announced), func(p netip.Prefix) bool {
-		return p == c.want.Address || p.IsSingleIP() && ownAddress(c.facts, p).IsValid()
+		if p == c.want.Address {
+			return true
+		}
+		return p.IsSingleIP() && ownAddress(c.facts, p).IsValid()
 	}))
 	return d
 }
@@ -145,20 +149,29 @@ func (c hostChecks) forwarding() []finding.Finding {
 // transitLinks notes the links to the site's routers that do not forward. A router with ECMP also sends over a link
 // that no route of this host uses. Such a link looks like a management network, so meshd leaves its forwarding off.
 func (c hostChecks) transitLinks() (found []finding.Finding) {
-	granted, lans := c.want.Site.Self.Granted, c.lans().Forward
+	granted := c.want.Site.Self.Granted
+	lans := c.lans().Forward
 	if !slices.ContainsFunc(granted, func(p netip.Prefix) bool { return len(c.facts.Learned(p, 1)) > 0 }) {
 		return nil
 	}
 	for _, i := range c.facts.Interfaces {
 		transit := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool {
-			return a.Prefix.Addr().Is4() && !a.Prefix.IsSingleIP() && (a.Prefix.Bits() >= 30 || cidr.CoveredBy(a.Prefix.Masked(), granted))
+			isSubnet := a.Prefix.Addr().Is4() && !a.Prefix.IsSingleIP()
+			isPointToPoint := a.Prefix.Bits() >= 30
+			return isSubnet && (isPointToPoint || cidr.CoveredBy(a.Prefix.Masked(), granted))
 		})
+		if !transit || !i.Running || i.Ours {
+			continue
+		}
+		hasOtherRole := slices.Contains(lans, i.Name) || isUplink(c.facts, i.Name)
 		path := "net/ipv4/conf/" + i.Name + "/forwarding"
-		if transit && i.Running && !i.Ours && !slices.Contains(lans, i.Name) && !isUplink(c.facts, i.Name) && c.sysctl(path) == 0 {
+		if !hasOtherRole && c.sysctl(path) == 0 {
 			found = append(found, finding.Finding{
-				Note:    true,
-				Cause:   fmt.Sprintf("IP forwarding is off on %s, so packets that a router of this site sends over that link are dropped", i.Name),
-				Fix:     "if a BGP or OSPF neighbour is there, announce the subnet of the link, or enable forwarding, also in /etc/sysctl.d",
+				Note: true,
+				Cause: fmt.Sprintf("IP forwarding is off on %s, so packets that a router of this site sends over that link are dropped",
+					i.Name),
+				Fix: "if a BGP or OSPF neighbour is there, announce the subnet of the link, or enable forwarding, " +
+					"also in /etc/sysctl.d",
 				Command: sysctlCommand(1, path),
 			})
 		}
@@ -178,7 +191,12 @@ func (c hostChecks) reversePath() (found []finding.Finding) {
 	lans := c.lans().Forward
 	for _, i := range c.facts.Interfaces {
 		path := "net/ipv4/conf/" + i.Name + "/rp_filter"
-		if i.Ours || i.Loopback || !i.Running || i.Reach != hostnet.ReachWire || max(c.sysctl("net/ipv4/conf/all/rp_filter"), c.sysctl(path)) != 1 {
+		isCard := !i.Ours && !i.Loopback && i.Reach == hostnet.ReachWire
+		if !isCard || !i.Running {
+			continue
+		}
+		isStrict := max(c.sysctl("net/ipv4/conf/all/rp_filter"), c.sysctl(path)) == 1
+		if !isStrict {
 			continue
 		}
 		if source, back, ok := c.asymmetric(i); ok {
@@ -187,15 +205,19 @@ func (c hostChecks) reversePath() (found []finding.Finding) {
 				from = "the internet"
 			}
 			f := finding.Finding{
-				Note:    source == internetHost || !slices.Contains(lans, i.Name),
-				Cause:   fmt.Sprintf("strict rp_filter on %s drops packets from %s, because the route back leaves through %s", i.Name, from, back),
+				Note: source == internetHost || !slices.Contains(lans, i.Name),
+				Cause: fmt.Sprintf("strict rp_filter on %s drops packets from %s, because the route back leaves through %s",
+					i.Name, from, back),
 				Fix:     "correct that route; if it is intended, use loose mode for the whole interface, also in /etc/sysctl.d",
 				Command: sysctlCommand(2, path),
 			}
 			// With loose mode, the replies to a host of the LAN would still go to a router on the other interface.
 			connected := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Contains(source) })
-			if r, ok := c.facts.Overrides(source, netip.PrefixFrom(source, 1)); ok && connected && r.Interface == back && r.NextHop.IsValid() && r.DeleteCommand() != "" {
-				f.Fix, f.Command = "delete that route, which leads away from a directly connected host", r.DeleteCommand()
+			r, overridden := c.facts.Overrides(source, netip.PrefixFrom(source, 1))
+			leadsToRouter := overridden && r.Interface == back && r.NextHop.IsValid()
+			if connected && leadsToRouter && r.DeleteCommand() != "" {
+				f.Fix = "delete that route, which leads away from a directly connected host"
+				f.Command = r.DeleteCommand()
 			}
 			found = append(found, f)
 		}
@@ -212,7 +234,8 @@ func (c hostChecks) asymmetric(i hostnet.Interface) (source netip.Addr, back str
 	own := i.Addresses[at].Prefix
 	var sources []netip.Addr
 	for _, n := range c.neighbours {
-		if n.Interface == i.Name && n.Addr.Is4() && !n.Failed && len(sources) < maxSources {
+		isSource := n.Interface == i.Name && n.Addr.Is4() && !n.Failed
+		if isSource && len(sources) < maxSources {
 			sources = append(sources, n.Addr)
 		}
 	}
@@ -224,8 +247,11 @@ func (c hostChecks) asymmetric(i hostnet.Interface) (source netip.Addr, back str
 	}
 	for _, source := range sources {
 		r, err := c.routeTo(source, own.Addr())
+		other, known := c.facts.Interface(r.Interface)
+		leavesElsewhere := err == nil && known && other.Name != i.Name
 		// A host of the LAN that is routed into a tunnel is an attached device or a standby gateway.
-		if other, known := c.facts.Interface(r.Interface); err == nil && known && other.Name != i.Name && !other.Loopback && !other.Ours && other.Reach != hostnet.ReachTunnel {
+		isTunnel := other.Ours || other.Reach == hostnet.ReachTunnel
+		if leavesElsewhere && !other.Loopback && !isTunnel {
 			return source, other.Name, true
 		}
 	}
@@ -234,7 +260,8 @@ func (c hostChecks) asymmetric(i hostnet.Interface) (source netip.Addr, back str
 
 // isBackupUplink reports whether an interface has an IPv4 default route, and another one a better one.
 func (c hostChecks) isBackupUplink(link string) bool {
-	best, own := -1, -1
+	best := -1
+	own := -1
 	for _, r := range c.facts.Routes.Defaults() {
 		if !r.Prefix.Addr().Is4() {
 			continue
@@ -253,12 +280,14 @@ func (c hostChecks) isBackupUplink(link string) bool {
 // namespace (net/netfilter/nf_conntrack_standalone.c).
 func (c hostChecks) conntrack() []finding.Finding {
 	const path = "net/netfilter/nf_conntrack_max"
-	count, limit := c.sysctl("net/netfilter/nf_conntrack_count"), c.sysctl(path)
+	count := c.sysctl("net/netfilter/nf_conntrack_count")
+	limit := c.sysctl(path)
 	if limit <= 0 || count < limit-limit/10 {
 		return nil
 	}
 	return []finding.Finding{{
-		Cause:   fmt.Sprintf("the conntrack table has used over 90%% of its %d entries; when it is full, the kernel drops new connections", limit),
+		Cause: fmt.Sprintf("the conntrack table has used over 90%% of its %d entries; when it is full, the kernel drops new connections",
+			limit),
 		Fix:     "raise the limit, also in /etc/sysctl.d; for a container, on its host",
 		Command: sysctlCommand(4*limit, path),
 	}}
@@ -268,7 +297,8 @@ func (c hostChecks) conntrack() []finding.Finding {
 // lead to no announced prefix.
 func (c hostChecks) outside() []hostnet.Interface {
 	all := slices.DeleteFunc(slices.Clone(c.facts.Interfaces), func(i hostnet.Interface) bool { return i.Ours || i.Loopback })
-	if routed := slices.DeleteFunc(slices.Clone(all), func(i hostnet.Interface) bool { return !isUplink(c.facts, i.Name) }); len(routed) > 0 {
+	routed := slices.DeleteFunc(slices.Clone(all), func(i hostnet.Interface) bool { return !isUplink(c.facts, i.Name) })
+	if len(routed) > 0 {
 		return routed
 	}
 	lans := c.lans().Forward
@@ -293,10 +323,17 @@ func (c hostChecks) downUplinks() (found []finding.Finding) {
 		switch {
 		case len(i.Addresses) == 0 || i.Running:
 		case i.Up:
-			found = append(found, finding.Finding{Note: true, Cause: "uplink " + i.Name + " has no carrier", Fix: "check its cable and the device at the other end"})
+			found = append(found, finding.Finding{
+				Note:  true,
+				Cause: "uplink " + i.Name + " has no carrier",
+				Fix:   "check its cable and the device at the other end",
+			})
 		default:
 			found = append(found, finding.Finding{
-				Note: true, Cause: "uplink " + i.Name + " is switched off", Fix: "switch it on, and restore its default route", Command: linkUpCommand(i.Name),
+				Note:    true,
+				Cause:   "uplink " + i.Name + " is switched off",
+				Fix:     "switch it on, and restore its default route",
+				Command: linkUpCommand(i.Name),
 			})
 		}
 	}
@@ -319,7 +356,8 @@ func (c hostChecks) overrides() (found []finding.Finding) {
 			if len(found) == maxOverrides {
 				return found
 			}
-			if r.Prefix == p || r.Prefix.IsSingleIP() || r.Interface == c.link || seen[r] {
+			isSubnet := r.Prefix != p && !r.Prefix.IsSingleIP()
+			if !isSubnet || r.Interface == c.link || seen[r] {
 				continue
 			}
 			seen[r] = true

@@ -32,12 +32,23 @@ func Cleanup(cfg CleanupConfig) error {
 	if _, err := net.InterfaceByName(cfg.Interface); err == nil {
 		return fmt.Errorf("interface %s belongs to another process: %w", cfg.Interface, fs.ErrExist)
 	}
-	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(cfg.Dir, hostJournal), AllowBadDisk: true, Logger: cfg.Log})
+	host, err := hostnet.Open(hostnet.Config{
+		Link:         cfg.Interface,
+		Journal:      filepath.Join(cfg.Dir, hostJournal),
+		AllowBadDisk: true,
+		Logger:       cfg.Log,
+	})
 	if err != nil {
 		return err
 	}
 	attached := attachments{dir: cfg.Dir, log: cfg.Log}
-	leaks := leakGuard{guard: hostnet.NewGuard(cfg.Interface, cfg.Log), link: cfg.Interface, keepHost: cfg.KeepHost, stale: newStaleFlows(cfg.Dir, cfg.Log), owned: true}
+	leaks := leakGuard{
+		guard:    hostnet.NewGuard(cfg.Interface, cfg.Log),
+		link:     cfg.Interface,
+		keepHost: cfg.KeepHost,
+		stale:    newStaleFlows(cfg.Dir, cfg.Log),
+		owned:    true,
+	}
 	errs := []error{leaks.close(host, cfg.Restart), host.Close(), attached.cleanUp()}
 	if !cfg.KeepHost {
 		if _, err := fw.Open(fw.Config{Link: cfg.Interface, Logger: cfg.Log}); !errors.Is(err, errors.ErrUnsupported) { // deletes the table

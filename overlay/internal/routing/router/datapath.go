@@ -58,7 +58,8 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 	switch {
 	case cfg.Want == DatapathUserspace:
 	case cfg.Want == DatapathWireGuardGo:
-		d.Kind, err = DatapathWireGuardGo, errors.New("configured")
+		d.Kind = DatapathWireGuardGo
+		err = errors.New("configured")
 	case cfg.Inherited:
 		err = errors.New("the TUN device of the previous process was taken over")
 	default:
@@ -66,7 +67,8 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 	}
 	switch {
 	case err == nil:
-		d.Kind, d.Why = DatapathKernel, "the kernel has WireGuard"
+		d.Kind = DatapathKernel
+		d.Why = "the kernel has WireGuard"
 		return d, nil
 	case cfg.Want == DatapathKernel:
 		return d, errcode.KernelDatapath.Errorf("datapath kernel: %w", err)

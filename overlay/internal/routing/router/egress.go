@@ -81,7 +81,10 @@ func uplinksIntoSite(facts hostnet.Facts, announced, granted []netip.Prefix) (li
 func hasOwnLAN(facts hostnet.Facts, announced []netip.Prefix) bool {
 	uplinks := facts.AllUplinks()
 	hasPublicRouter := slices.ContainsFunc(uplinks, func(r hostnet.HostRoute) bool {
-		return !r.NextHop.IsValid() || r.NextHop.Is4() && !within(site.Private, r.NextHop) // PPP has no next hop
+		if !r.NextHop.IsValid() { // PPP has no next hop
+			return true
+		}
+		return r.NextHop.Is4() && !within(site.Private, r.NextHop)
 	})
 	var toAnnounced []string
 	for _, p := range announced {
@@ -96,7 +99,7 @@ func hasOwnLAN(facts hostnet.Facts, announced []netip.Prefix) bool {
 		case i.Loopback, i.Ours, slices.Contains(linksOf(uplinks), i.Name):
 			return false
 		case slices.Contains(toAnnounced, i.Name):
-			return isCard || hasPublicRouter && i.Bridge
+			return isCard || (hasPublicRouter && i.Bridge)
 		case hasAddress, i.Lower, !i.Running, i.Virtual == hostnet.VirtualCable:
 			return false
 		}
@@ -109,9 +112,11 @@ func (h *kernel) noteBesideRouter(links []string, assumed bool) {
 	if assumed {
 		notes = append(notes, finding.Finding{
 			Note: true,
-			Cause: fmt.Sprintf("this gateway has no LAN of its own, so meshd assumes that the default route through %s leads into the site, "+
+			Cause: fmt.Sprintf("this gateway has no LAN of its own, "+
+				"so meshd assumes that the default route through %s leads into the site, "+
 				"and sends decrypted packets for announced addresses there", strings.Join(links, " and ")),
-			Fix: "none is needed beside the router of the site; on a server without a LAN, add an unreachable route for each announced prefix",
+			Fix: "none is needed beside the router of the site; " +
+				"on a server without a LAN, add an unreachable route for each announced prefix",
 		})
 	}
 	h.cfg.Report.Set(CheckBesideRouter, notes...)
@@ -204,7 +209,8 @@ func (m *leakMonitor) step(now time.Time, leaks fw.Leaks, entered int64, diverte
 	case !diverted:
 		m.samples = 0
 	}
-	if m.dropping++; leaks.Forwarded == m.leaks.Forwarded {
+	m.dropping++
+	if leaks.Forwarded == m.leaks.Forwarded {
 		m.dropping = 0
 	}
 	if m.dropping > 1 {
@@ -221,7 +227,12 @@ func (m *leakMonitor) step(now time.Time, leaks fw.Leaks, entered int64, diverte
 }
 
 // cutOff ignores a single sample without a diversion, as while meshd restores routes that another program has deleted.
-func (m *leakMonitor) cutOff(diverted bool) bool { return m.samples > 1 || m.samples == 1 && diverted }
+func (m *leakMonitor) cutOff(diverted bool) bool {
+	if m.samples == 1 {
+		return diverted
+	}
+	return m.samples > 1
+}
 
 // watchLeaks counts and reports the packets that fw.Egress drops, until ctx ends.
 func (h *kernel) watchLeaks(ctx context.Context) {
@@ -242,20 +253,25 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 		var cutOff, partly, unrouted []finding.Finding
 		if m.cutOff(diverted) {
 			cutOff = append(cutOff, finding.Finding{
-				Cause: "this host routes all packets for other sites to an uplink, and meshd drops them there, because they are not encrypted",
-				Fix:   fmt.Sprintf("let these packets take the routes of %s; meshd doctor names a routing rule that diverts them", h.cfg.Interface),
+				Cause: "this host routes all packets for other sites to an uplink, and meshd drops them there, " +
+					"because they are not encrypted",
+				Fix: fmt.Sprintf("let these packets take the routes of %s; meshd doctor names a routing rule that diverts them",
+					h.cfg.Interface),
 			})
 		} else if time.Since(m.partly) < transitMemory {
 			partly = append(partly, finding.Finding{
-				Cause: "this host routes some packets for other sites to an uplink, and meshd drops them there, because they are not encrypted",
-				Fix:   "if these packets belong on a private line, add a route for their destination to the routing table of that line",
+				Cause: "this host routes some packets for other sites to an uplink, and meshd drops them there, " +
+					"because they are not encrypted",
+				Fix: "if these packets belong on a private line, add a route for their destination to the routing table of that line",
 			})
 		}
 		if time.Since(m.unrouted) < transitMemory {
 			unrouted = append(unrouted, finding.Finding{
-				Note:  true,
-				Cause: "other sites send to announced addresses for which this host has only a default route, and meshd drops these packets",
-				Fix:   "none is needed if those addresses are unused or down; if they are behind the uplink's router, add a route for their prefix",
+				Note: true,
+				Cause: "other sites send to announced addresses for which this host has only a default route, " +
+					"and meshd drops these packets",
+				Fix: "none is needed if those addresses are unused or down; " +
+					"if they are behind the uplink's router, add a route for their prefix",
 			})
 		}
 		h.cfg.Report.Set(CheckLeak, cutOff...)

@@ -15,7 +15,8 @@ import (
 // without the mapping.
 func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, client fw.ExitClient) {
 	client.Enabled = len(want.Site.ExitNodes) > 0
-	if h.fw.table == nil || !client.Enabled && want.Site.Self.Exit == 0 {
+	usesOrOffersExit := client.Enabled || want.Site.Self.Exit != 0
+	if h.fw.table == nil || !usesOrOffersExit {
 		return exit, client
 	}
 	lans := hostnet.Desired{LAN: want.LAN}
@@ -95,7 +96,9 @@ func enableExit(d *hostnet.Desired, rules fw.Desired, families site.Exit, ipv6 b
 	d.ValidMark = rules.ExitClient.Uplinks
 	if len(rules.Exit.Uplinks) > 0 {
 		d.Forward = append(d.Forward, rules.Exit.Uplinks...)
-		d.Forward4, d.Forward6 = d.Forward4 || families.Has(everywhere[0]), d.Forward6 || families.Has(everywhere[1]) && ipv6
+		d.Forward4 = d.Forward4 || families.Has(everywhere[0])
+		exitsIPv6 := families.Has(everywhere[1]) && ipv6
+		d.Forward6 = d.Forward6 || exitsIPv6
 	}
 }
 
@@ -134,7 +137,8 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 	}
 	// The main table has an unreachable route behind the route of each held prefix. A default route gives no such protection.
 	held := slices.DeleteFunc(want.Held(), func(p netip.Prefix) bool { return p.Bits() == 0 || p.Addr().IsPrivate() })
-	e.Unreachable, e.Except = site.Global, cidr.Intersect(append(local, held...), site.Global)
+	e.Unreachable = site.Global
+	e.Except = cidr.Intersect(append(local, held...), site.Global)
 	for _, p := range routable(onHost, slices.Clone(site.Global)) {
 		if i := slices.IndexFunc(want.ViaExit, p.Overlaps); i >= 0 && !cidr.CoveredBy(p, e.Except) {
 			e.Routes = append(e.Routes, hostnet.Route{Prefix: p, MTU: want.RouteMTU[want.ViaExit[i]]})

@@ -79,7 +79,8 @@ func (w *exitSourceWatch) begin(facts hostnet.Facts) {
 func (w *exitSourceWatch) add(c hostnet.Connection) {
 	r := &w.families[familyIndex(c.To.Is6())].current
 	identity := hostnet.Connection{From: c.From, To: c.To, FromPort: c.FromPort, ToPort: c.ToPort, Protocol: c.Protocol}
-	expectsReply := c.Protocol == protocolTCP || c.Protocol == protocolICMP || c.Protocol == protocolICMPv6 || c.ToPort == portDNS
+	isICMP := c.Protocol == protocolICMP || c.Protocol == protocolICMPv6
+	expectsReply := c.Protocol == protocolTCP || isICMP || c.ToPort == portDNS
 	switch {
 	case !c.Unreplied && r.answered != nil && len(r.answered) < maxAnswered:
 		r.answered[maphash.Comparable(w.seed, identity)] = true
@@ -148,7 +149,8 @@ func (w *exitSourceWatch) judgeOwn(source, server netip.Addr, facts hostnet.Fact
 	route, _ := w.routeTo(server, netip.Addr{}) // an error gives no interface
 	uplink, _ := facts.Interface(route.Interface)
 	onUplink := slices.ContainsFunc(uplink.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr() == source })
-	if source.Is4() && onUplink && route.Source.IsValid() && route.Source != source {
+	hostUsesOther := route.Source.IsValid() && route.Source != source
+	if source.Is4() && onUplink && hostUsesOther {
 		return finding.Finding{
 			Cause: fmt.Sprintf("this exit translates connections to %v, and no new connection gets a reply; the host itself sends from %v",
 				source, route.Source),

@@ -82,7 +82,12 @@ func (h *kernel) watchExit(ctx context.Context) {
 // offersOrUsesExit includes an exit that has withdrawn its offer.
 func (h *kernel) offersOrUsesExit() bool {
 	want := h.applied.Load()
-	return h.BlockedExit() != 0 || want != nil && (want.Site.Self.Exit != 0 || len(want.Site.ExitNodes) > 0)
+	if h.BlockedExit() != 0 {
+		return true
+	}
+	offers := want != nil && want.Site.Self.Exit != 0
+	uses := want != nil && len(want.Site.ExitNodes) > 0
+	return offers || uses
 }
 
 func (h *kernel) BlockedExit() site.Exit { return site.Exit(h.blockedExit.Load()) }
@@ -90,18 +95,22 @@ func (h *kernel) BlockedExit() site.Exit { return site.Exit(h.blockedExit.Load()
 func exitDrops(m *site.Model, family site.Exit, withdrawn bool) finding.Finding {
 	if withdrawn {
 		return finding.Finding{
-			Cause: fmt.Sprintf("this exit forwards no %v packets to the internet, and has withdrawn its offer: a firewall of this host drops all new connections", family),
-			Fix:   "let the firewall forward from the tunnels to the uplink",
+			Cause: fmt.Sprintf("this exit forwards no %v packets to the internet, and has withdrawn its offer: "+
+				"a firewall of this host drops all new connections", family),
+			Fix: "let the firewall forward from the tunnels to the uplink",
 		}
 	}
 	if len(m.ExitNodes) > 0 {
 		return finding.Finding{
-			Cause: fmt.Sprintf("no %v reply from the exit node reaches the LAN: a firewall or a reverse path filter of this host has dropped all recent replies", family),
-			Fix:   "meshd doctor --to ADDRESS, with an address of the internet, names the rule; a reverse path filter must use the packet's mark",
+			Cause: fmt.Sprintf("no %v reply from the exit node reaches the LAN: "+
+				"a firewall or a reverse path filter of this host has dropped all recent replies", family),
+			Fix: "meshd doctor --to ADDRESS, with an address of the internet, names the rule; " +
+				"a reverse path filter must use the packet's mark",
 		}
 	}
 	return finding.Finding{
-		Cause: fmt.Sprintf("this exit forwards no %v packets to the internet: a firewall of this host has dropped all recent packets", family),
-		Fix:   "let the firewall forward from the tunnels to the uplink; until then, meshd drain moves the traffic to a standby",
+		Cause: fmt.Sprintf("this exit forwards no %v packets to the internet: a firewall of this host has dropped all recent packets",
+			family),
+		Fix: "let the firewall forward from the tunnels to the uplink; until then, meshd drain moves the traffic to a standby",
 	}
 }

@@ -115,7 +115,9 @@ func (f *firewall) warnUnannounced() {
 	if n := f.table.TakeRejected(); n > 0 {
 		f.report.Add("firewall.source-rejected", n)
 	}
-	f.report.Set(CheckUnannounced, append(blockedWarnings(f.table.Blocked(), f.link), droppedWarnings(f.table.Dropped(), f.networks, f.link)...)...)
+	blocked := blockedWarnings(f.table.Blocked(), f.link)
+	dropped := droppedWarnings(f.table.Dropped(), f.networks, f.link)
+	f.report.Set(CheckUnannounced, append(blocked, dropped...)...)
 }
 
 var errNoTable = errors.New("it needs nftables, without keepHost")
@@ -162,7 +164,8 @@ func (f *firewall) warnUnenforced(err error) {
 
 // warn sets or clears the warnings about a missing table. It returns the pause until a retry, or 0 for none.
 func (f *firewall) warn(err error) time.Duration {
-	unenforced, unprotected := err, error(nil)
+	unenforced := err
+	var unprotected error
 	if f.table != nil {
 		unprotected = f.table.Unprotected()
 		f.warnUnannounced()
@@ -273,7 +276,10 @@ func chainFindings(heading string, note bool, chains []fw.Finding) (found []find
 			Fix: "accept these packets, also in the firewall's saved rules", Command: c.Fix,
 		}
 		if !c.Certain {
-			f.Note, f.Command, f.Fix = true, "", "none is needed if the firewall accepts the flows that are in use; meshd doctor --from HOST --to HOST --port PORT tests a flow"
+			f.Note = true
+			f.Command = ""
+			f.Fix = "none is needed if the firewall accepts the flows that are in use; " +
+				"meshd doctor --from HOST --to HOST --port PORT tests a flow"
 		}
 		found = append(found, f)
 	}

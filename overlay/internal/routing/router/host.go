@@ -1,5 +1,3 @@
-// Package router configures the machine that a gateway runs on: addresses, routes, forwarding and nftables rules.
-// It decides what the host needs; packages hostnet and fw talk to the kernel.
 package router
 
 import (

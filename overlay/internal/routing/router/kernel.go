@@ -56,8 +56,16 @@ func openKernel(cfg Config) (Host, error) {
 	if cfg.Dir == "" {
 		return nil, errNoDir
 	}
-	dir, log := filepath.Clean(cfg.Dir), cfg.Report.Log
-	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, hostJournal), Keep: cfg.Adopt, Distance: cfg.Distance, AllowBadDisk: true, Logger: log})
+	dir := filepath.Clean(cfg.Dir)
+	log := cfg.Report.Log
+	host, err := hostnet.Open(hostnet.Config{
+		Link:         cfg.Interface,
+		Journal:      filepath.Join(dir, hostJournal),
+		Keep:         cfg.Adopt,
+		Distance:     cfg.Distance,
+		AllowBadDisk: true,
+		Logger:       log,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -185,7 +193,8 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	h.wanted = want.Site.Attachments
 	h.mu.Unlock()
 	// A peer has moved here from another gateway. The first pass deletes the route through that gateway.
-	if connected := want.Site.Self.Connected(); slices.ContainsFunc(h.Facts().LAN, func(r hostnet.HostRoute) bool { return slices.Contains(connected, r.Prefix) }) {
+	connected := want.Site.Self.Connected()
+	if slices.ContainsFunc(h.Facts().LAN, func(r hostnet.HostRoute) bool { return slices.Contains(connected, r.Prefix) }) {
 		_ = h.apply(ctx, want) // the second pass returns the errors that remain
 	}
 	return h.apply(ctx, want)
@@ -207,11 +216,14 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 			return errors.Join(append(errs, err)...)
 		}
 	}
-	onHost, mapped := h.Facts(), h.mapped(want)
+	onHost := h.Facts()
+	mapped := h.mapped(want)
 	rules := h.firewallRules(want, onHost)
-	h.cfg.Report.WarnIf("firewall/kill-switch", "the kill switch for the next boot is not up to date", storeKillSwitch(h.cfg.Dir, h.cfg.Interface, rules.KillSwitch))
+	h.cfg.Report.WarnIf("firewall/kill-switch", "the kill switch for the next boot is not up to date",
+		storeKillSwitch(h.cfg.Dir, h.cfg.Interface, rules.KillSwitch))
 	h.fw.apply(rules) // first: the device has its peers, and forwards as soon as it is up and routed
-	facts, inSite := withMapped(onHost, mapped), routeSite(want, onHost)
+	facts := withMapped(onHost, mapped)
+	inSite := routeSite(want, onHost)
 	d := hostnet.Desired{MTU: want.MTU}
 	if facts.IPv6 {
 		d.Addresses = []netip.Prefix{netip.PrefixFrom(want.Overlay, 128)}
@@ -230,9 +242,11 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	switch a := want.Address.Addr(); {
 	case len(lans) == len(want.Announced):
 	case a.Is4():
-		d.Addresses, v4 = append(d.Addresses, want.Address), a
+		d.Addresses = append(d.Addresses, want.Address)
+		v4 = a
 	case facts.IPv6:
-		d.Addresses, v6 = append(d.Addresses, want.Address), a
+		d.Addresses = append(d.Addresses, want.Address)
+		v6 = a
 	}
 	// Our route would not only lose against that of a routing daemon: FRRouting would withdraw its own for it.
 	routed := slices.DeleteFunc(slices.Clone(want.Routes), func(p netip.Prefix) bool { _, lost := facts.Preferred(p); return lost })
@@ -262,7 +276,11 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	}
 	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
 	d.NoGROList = h.kernelPort.Load() != nil
-	errs = append(errs, h.setUnreachable(facts, want, inSite.unreachable), h.net.SetExit(ctx, h.exitRouting(want, onHost)), h.net.Apply(ctx, d))
+	errs = append(errs,
+		h.setUnreachable(facts, want, inSite.unreachable),
+		h.net.SetExit(ctx, h.exitRouting(want, onHost)),
+		h.net.Apply(ctx, d),
+	)
 	ofMesh, ofHost := want.Site.AttachedSources()
 	h.stale.set(flowPaths{
 		routed: routed, held: h.leaks.routes,
@@ -294,7 +312,8 @@ func enableForwarding(d *hostnet.Desired, facts hostnet.Facts, announced []netip
 			add(i)
 		}
 		d.Forward4 = d.Forward4 || p.Addr().Is4()
-		d.Forward6 = d.Forward6 || p.Addr().Is6() && facts.IPv6
+		needsIPv6 := p.Addr().Is6() && facts.IPv6
+		d.Forward6 = d.Forward6 || needsIPv6
 	}
 	for _, r := range d.LAN {
 		if i, err := facts.OnLink(r.Via); err == nil {

@@ -108,7 +108,8 @@ func parseKillSwitch(data []byte) (stored storedKillSwitch, _ error) {
 	hasLongLink := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return len(s.Link) > maxLinkName })
 	hasBadUplink := slices.ContainsFunc(stored.Uplinks, func(name string) bool { return name == "" || len(name) > maxLinkName })
 	hasLongLink = hasLongLink || slices.ContainsFunc(stored.Exempt, func(s hostnet.Selector) bool { return len(s.Link) > maxLinkName })
-	if stored.Interface == "" || len(stored.Interface) > maxLinkName || hasLongLink || hasBadUplink {
+	hasBadInterface := stored.Interface == "" || len(stored.Interface) > maxLinkName
+	if hasBadInterface || hasLongLink || hasBadUplink {
 		return stored, errors.New("an interface name is missing or too long")
 	}
 	lacksSource := slices.ContainsFunc(stored.Senders, func(s hostnet.Sender) bool { return !s.From.IsValid() })

@@ -56,7 +56,8 @@ func (l *LANs) update(now time.Time, announced []netip.Prefix, facts hostnet.Fac
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	before := l.lans
-	l.lans, l.next = make(map[netip.Prefix]*lanState, len(announced)), time.Time{}
+	l.lans = make(map[netip.Prefix]*lanState, len(announced))
+	l.next = time.Time{}
 	for _, p := range announced {
 		s := before[p]
 		if s == nil {
@@ -65,7 +66,9 @@ func (l *LANs) update(now time.Time, announced []netip.Prefix, facts hostnet.Fac
 		}
 		l.lans[p] = s
 		was := s.lost
-		if due := s.step(now, facts, p); !due.IsZero() && (l.next.IsZero() || due.Before(l.next)) {
+		due := s.step(now, facts, p)
+		isEarliest := l.next.IsZero() || due.Before(l.next)
+		if !due.IsZero() && isEarliest {
 			l.next = due
 		}
 		changed = changed || was != s.lost
@@ -91,7 +94,8 @@ func (s *lanState) step(now time.Time, facts hostnet.Facts, p netip.Prefix) (due
 			s.penalise(now) // down again during the hold-down
 		}
 	}
-	s.links, s.problem = links, problem
+	s.links = links
+	s.problem = problem
 	switch {
 	case s.lost == (problem != ""):
 		return time.Time{}
@@ -133,7 +137,9 @@ func (l *LANs) SetIsolated(isolated bool) bool { return l.isolated.Swap(isolated
 func (l *LANs) Priority(p netip.Prefix, configured uint16) uint16 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if s := l.lans[p]; s != nil && s.lost || l.isolated.Load() || l.isBlocked(p) {
+	s := l.lans[p]
+	lost := s != nil && s.lost
+	if lost || l.isolated.Load() || l.isBlocked(p) {
 		return LastResort
 	}
 	if l.Drained() {
@@ -143,7 +149,10 @@ func (l *LANs) Priority(p netip.Prefix, configured uint16) uint16 {
 }
 
 func (l *LANs) isBlocked(p netip.Prefix) bool {
-	return p.Addr().Is4() && l.blocked[0].Load() || p.Addr().Is6() && l.blocked[1].Load()
+	if p.Addr().Is4() {
+		return l.blocked[0].Load()
+	}
+	return p.Addr().Is6() && l.blocked[1].Load()
 }
 
 // Due returns the time until Host.Apply must run for a grace or hold-down to expire, at most limit.
@@ -160,14 +169,16 @@ func (l *LANs) Due(now time.Time, limit time.Duration) time.Duration {
 func (l *LANs) Why(p netip.Prefix) string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	switch s := l.lans[p]; {
-	case (s == nil || !s.lost) && l.isBlocked(p):
+	s := l.lans[p]
+	lost := s != nil && s.lost
+	switch {
+	case !lost && l.isBlocked(p):
 		return "announced as a last resort: the traffic through this gateway has failed"
-	case (s == nil || !s.lost) && l.Drained():
+	case !lost && l.Drained():
 		return "announced as a last resort: this gateway is drained"
-	case (s == nil || !s.lost) && l.isolated.Load():
+	case !lost && l.isolated.Load():
 		return "announced as a last resort: this gateway has just started, reaches no other site, or has learned no route of its own site"
-	case s == nil || !s.lost:
+	case !lost:
 		return "announced here"
 	case s.problem == "":
 		return fmt.Sprintf("announced as a last resort: %s is back, and must stay for %v", s.links, s.hold)
@@ -185,12 +196,14 @@ func (l *LANs) warnings(facts hostnet.Facts) (found []finding.Finding) {
 			continue
 		}
 		f := finding.Finding{
-			Cause: fmt.Sprintf("%v is not reached from here: %s; if this site has other gateways, they are preferred until the LAN is back", p, s.problem),
-			Fix:   "check the interface, its address and its cable",
+			Cause: fmt.Sprintf("%v is not reached from here: %s; if this site has other gateways, they are preferred until the LAN is back",
+				p, s.problem),
+			Fix: "check the interface, its address and its cable",
 		}
 		switch i, ok := facts.Interface(s.links); {
 		case ok && !i.Up:
-			f.Fix, f.Command = "", linkUpCommand(i.Name)
+			f.Fix = ""
+			f.Command = linkUpCommand(i.Name)
 		case !i.Running && i.Virtual == hostnet.VirtualNetwork:
 			f.Note = true
 			f.Fix = "none is needed while no container or virtual machine is attached to " + i.Name
@@ -218,10 +231,12 @@ func linkState(facts hostnet.Facts, p netip.Prefix, before string) (links, probl
 		return "", ""
 	}
 	var names []string
-	up, running := false, false
+	up := false
+	running := false
 	for _, i := range found {
 		names = append(names, i.Name)
-		up, running = up || i.Up, running || i.Up && i.Running
+		up = up || i.Up
+		running = running || (i.Up && i.Running)
 	}
 	links = strings.Join(names, ", ")
 	switch {
@@ -236,8 +251,11 @@ func linkState(facts hostnet.Facts, p netip.Prefix, before string) (links, probl
 // isUsable reports whether one of the interfaces that linkState has named is running and has an address.
 func isUsable(facts hostnet.Facts, links string) bool {
 	return slices.ContainsFunc(facts.Interfaces, func(i hostnet.Interface) bool {
-		return slices.Contains(strings.Split(links, ", "), i.Name) && i.Up && i.Running &&
-			slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return !a.Prefix.Addr().IsLinkLocalUnicast() })
+		isNamed := slices.Contains(strings.Split(links, ", "), i.Name)
+		if !isNamed || !i.Up || !i.Running {
+			return false
+		}
+		return slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return !a.Prefix.Addr().IsLinkLocalUnicast() })
 	})
 }
 

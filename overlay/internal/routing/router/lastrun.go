@@ -53,10 +53,13 @@ func removeLastRun(dir string) error {
 // CleanupLastRun is Cleanup for what the last run has left and a start with cfg would not find, because it had another
 // Interface or KeepHost. Interface is empty for a gateway that has none now.
 func CleanupLastRun(cfg CleanupConfig) error {
-	last, now := readLastRun(cfg.Dir), thisRun(cfg.Interface, cfg.KeepHost)
+	last := readLastRun(cfg.Dir)
+	now := thisRun(cfg.Interface, cfg.KeepHost)
 	if last.Interface == "" || last.Boot != now.Boot || last == now {
 		return nil
 	}
-	cfg.Interface, cfg.KeepHost, cfg.Restart = last.Interface, last.KeepHost, last.Interface == cfg.Interface
+	cfg.Restart = last.Interface == cfg.Interface
+	cfg.Interface = last.Interface
+	cfg.KeepHost = last.KeepHost
 	return Cleanup(cfg)
 }

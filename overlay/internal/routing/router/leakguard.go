@@ -35,7 +35,8 @@ func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []neti
 	for _, e := range h.cfg.Map.Within(want.Site.Self.Granted...) {
 		lost = append(lost, e.Mesh)
 	}
-	h.leaks.owned, h.leaks.routes = true, routable(facts, slices.Concat(want.Held(), lost, attached))
+	h.leaks.owned = true
+	h.leaks.routes = routable(facts, slices.Concat(want.Held(), lost, attached))
 	slices.SortFunc(h.leaks.routes, netip.Prefix.Compare)
 	return h.leaks.guard.Set(h.leaks.routes)
 }

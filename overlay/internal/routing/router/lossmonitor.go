@@ -63,14 +63,16 @@ func lostBetween(last, now packetTotals, blocked bool) bool {
 	sentAtMost := now.after.sent - last.before.sent
 	lostInbound := receivedAtLeast-in-local > lossTolerance
 	lostOutbound := out-sentAtMost > lossTolerance && sentAtMost < busyPackets
-	return lostInbound || lostOutbound || blocked && in+out > 0
+	meetsFirewall := blocked && in+out > 0
+	return lostInbound || lostOutbound || meetsFirewall
 }
 
 // countOnLoss has the transit counters installed or removed, and reports whether they are needed. failing says that
 // those counters show drops.
 func (h *kernel) countOnLoss(m *lossMonitor, failing bool) bool {
 	totals, err := h.packetTotals()
-	if err == nil && m.suggestsLoss(totals, h.fw.blocked.Load()) || failing {
+	suspected := err == nil && m.suggestsLoss(totals, h.fw.blocked.Load())
+	if suspected || failing {
 		m.until = time.Now().Add(transitHold)
 	}
 	if needed := time.Now().Before(m.until); needed != m.counting {

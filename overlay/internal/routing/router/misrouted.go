@@ -19,7 +19,8 @@ import (
 const CheckMisrouted = "standby-forwarding"
 
 // FixMisrouted is the fix for CheckMisrouted.
-const FixMisrouted = "move the LAN's router address or routes to the active gateway: check that keepalived runs on both gateways, and that VRRP passes; " +
+const FixMisrouted = "move the LAN's router address or routes to the active gateway: " +
+	"check that keepalived runs on both gateways, and that VRRP passes; " +
 	"until then, meshd drain on the active gateway makes the standby active"
 
 const (

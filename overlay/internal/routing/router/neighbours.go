@@ -41,7 +41,9 @@ func solicitedHosts(facts hostnet.Facts, links []string, ipv6 bool, candidates [
 	for _, addr := range candidates {
 		i, err := facts.OnLink(addr)
 		at := slices.IndexFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Contains(addr) })
-		if err != nil || at < 0 || addr.Is6() != ipv6 || !slices.Contains(links, i.Name) || perLink[i.Name] == maxSolicited {
+		onLink := err == nil && at >= 0
+		wanted := onLink && addr.Is6() == ipv6 && slices.Contains(links, i.Name)
+		if !wanted || perLink[i.Name] == maxSolicited {
 			continue
 		}
 		host := flowtrace.Host{Link: i.Name, Hop: addr, Own: i.Addresses[at].Prefix.Addr()}

@@ -24,7 +24,8 @@ func withMapped(facts hostnet.Facts, table netmap.Table) hostnet.Facts {
 		return facts
 	}
 	seen := facts
-	seen.Interfaces, seen.LAN = slices.Clone(facts.Interfaces), slices.Clone(facts.LAN)
+	seen.Interfaces = slices.Clone(facts.Interfaces)
+	seen.LAN = slices.Clone(facts.LAN)
 	for _, e := range table {
 		for _, i := range facts.InterfaceFor(e.LAN) {
 			seen.LAN = append(seen.LAN, hostnet.HostRoute{Prefix: e.Mesh, Interface: i.Name})
@@ -47,14 +48,18 @@ func mapWarnings(table netmap.Table, want State) (found []finding.Finding) {
 		if !slices.ContainsFunc(want.Announced, e.Mesh.Overlaps) {
 			found = append(found, finding.Finding{
 				Cause: fmt.Sprintf("%v is not mapped, because this gateway does not announce %v", e.LAN, e.Mesh),
-				Fix:   fmt.Sprintf("grant it with meshd grants add GATEWAY %v on an issuer, and name it in announce in place of %v", e.Mesh, e.LAN),
+				Fix: fmt.Sprintf("grant it with meshd grants add GATEWAY %v on an issuer, and name it in announce in place of %v",
+					e.Mesh, e.LAN),
 			})
 		}
 		for _, r := range want.Filter.Rules {
-			if to := r.To.Prefix; to.IsValid() && !r.To.Named() && to.Overlaps(e.LAN) && !cidr.Covers(to, e.Mesh) {
+			to := r.To.Prefix
+			namesLAN := to.IsValid() && !r.To.Named() && to.Overlaps(e.LAN)
+			if namesLAN && !cidr.Covers(to, e.Mesh) {
 				found = append(found, finding.Finding{
-					Cause: fmt.Sprintf("%s of the ACL names %v, and does not match this site's hosts in %v: they are mapped", r.Place(), to, e.LAN),
-					Fix:   fmt.Sprintf("if it is meant for them, name their addresses in %v", e.Mesh),
+					Cause: fmt.Sprintf("%s of the ACL names %v, and does not match this site's hosts in %v: they are mapped",
+						r.Place(), to, e.LAN),
+					Fix: fmt.Sprintf("if it is meant for them, name their addresses in %v", e.Mesh),
 				})
 				break
 			}

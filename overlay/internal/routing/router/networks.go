@@ -43,7 +43,8 @@ func (h *kernel) Admits(addr netip.Addr) bool {
 func blockedWarnings(blocked []fw.Subnet, link string) (found []finding.Finding) {
 	for _, s := range blocked {
 		found = append(found, finding.Finding{
-			Cause: fmt.Sprintf("%v on %s is not announced, so its packets for other sites are dropped, although a source NAT rule of this host matches them", s.Prefix, s.Link),
+			Cause: fmt.Sprintf("%v on %s is not announced, so its packets for other sites are dropped, "+
+				"although a source NAT rule of this host matches them", s.Prefix, s.Link),
 			Fix: fmt.Sprintf("to keep the network out of the mesh, limit that rule to the uplink; to let the network in, announce it, "+
 				"or add a rule that names the mesh's interface (-s %v -o %s -j MASQUERADE)", s.Prefix, link),
 		})
@@ -67,7 +68,8 @@ func droppedWarnings(sources []netip.Addr, networks []fw.Network, link string) [
 		}
 	}
 	return []finding.Finding{{
-		Cause: "packets for other sites were dropped in the last minutes, because their sources are not announced: " + strings.Join(names, ", "),
+		Cause: "packets for other sites were dropped in the last minutes, " +
+			"because their sources are not announced: " + strings.Join(names, ", "),
 		Fix: fmt.Sprintf("to let a network in, grant it (meshd grants add GATEWAY %s on an issuer) and announce it, "+
 			"or add a source NAT rule that names the mesh's interface (-s %[1]s -o %s -j MASQUERADE)", network, link),
 	}}

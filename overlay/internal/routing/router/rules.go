@@ -13,7 +13,8 @@ import (
 
 // firewallRules derives the nftables table from a state. onHost are the facts without the mapping.
 func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
-	mapped, attached := h.mapped(want), want.Site.Attachments
+	mapped := h.mapped(want)
+	attached := want.Site.Attachments
 	inSite := routeSite(want, onHost)
 	rules := fw.Desired{
 		MTU: want.MTU, Restrict: true, Address: want.Overlay, Map: mapped,
@@ -42,7 +43,8 @@ func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
 		rules.ViaLAN = append(rules.ViaLAN, r.Prefix)
 	}
 	if inner := h.kernelPort.Load(); inner != nil {
-		rules.Ports, rules.Expiries = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}, want.Expiries()
+		rules.Ports = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}
+		rules.Expiries = want.Expiries()
 	}
 	rules.Source = h.sourceAddress(want, onHost)
 	if !want.Site.Compatibility.TunnelAddressesStay {

@@ -33,7 +33,8 @@ type siteRoutes struct {
 // routeSite derives the routes from the model. onHost are the facts without the mapping.
 func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 	m := want.Site
-	lans, taken := m.Map.Within(m.Self.Announced...).OnHost(m.Self.Announced), m.Self.Connected()
+	lans := m.Map.Within(m.Self.Announced...).OnHost(m.Self.Announced)
+	taken := m.Self.Connected()
 	for _, r := range want.LAN {
 		taken = append(taken, r.Prefix)
 	}
@@ -41,15 +42,19 @@ func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 		for _, a := range other.Attached {
 			p := a.Prefix
 			// The grant of another gateway must not take a public range, or a prefix of another site, from this host.
-			if !cidr.CoveredBy(p, m.Self.Granted) && !p.Addr().IsPrivate() || slices.ContainsFunc(want.Routes, p.Overlaps) {
+			isForeignPublic := !cidr.CoveredBy(p, m.Self.Granted) && !p.Addr().IsPrivate()
+			if isForeignPublic || slices.ContainsFunc(want.Routes, p.Overlaps) {
 				continue
 			}
 			s.elsewhere = append(s.elsewhere, p)
-			if _, dynamic := onHost.Preferred(p); dynamic || !a.Connected || !other.Alive || slices.Contains(taken, p) {
+			_, dynamic := onHost.Preferred(p)
+			reachable := a.Connected && other.Alive
+			if dynamic || !reachable || slices.Contains(taken, p) {
 				continue
 			}
 			if r, ok := routeVia(other, p, lans, onHost); ok {
-				s.viaLAN, taken = append(s.viaLAN, r), append(taken, p)
+				s.viaLAN = append(s.viaLAN, r)
+				taken = append(taken, p)
 			}
 		}
 	}
@@ -58,7 +63,9 @@ func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
 	for _, a := range m.Self.Attached {
 		attached = append(attached, a.Prefix)
 	}
-	s.unreachable = slices.DeleteFunc(cidr.Sorted(append(attached, addressPools(lans, attached)...)), func(p netip.Prefix) bool { return !onHost.NeedsGuard(p) })
+	s.unreachable = slices.DeleteFunc(cidr.Sorted(append(attached, addressPools(lans, attached)...)), func(p netip.Prefix) bool {
+		return !onHost.NeedsGuard(p)
+	})
 	return s
 }
 
@@ -81,7 +88,9 @@ func routeVia(gateway site.Member, p netip.Prefix, lans []netip.Prefix, onHost h
 func addressPools(announced, attached []netip.Prefix) []netip.Prefix {
 	const subnet4, subnet6 = 24, 64
 	return slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool {
-		return p.Bits() < subnet4 || p.Addr().Is6() && p.Bits() < subnet6 ||
-			!slices.ContainsFunc(attached, func(a netip.Prefix) bool { return a.IsSingleIP() && cidr.Covers(p, a) })
+		tooLarge := p.Bits() < subnet4
+		tooLargeForIPv6 := p.Addr().Is6() && p.Bits() < subnet6
+		isHostWithin := func(a netip.Prefix) bool { return a.IsSingleIP() && cidr.Covers(p, a) }
+		return tooLarge || tooLargeForIPv6 || !slices.ContainsFunc(attached, isHostWithin)
 	})
 }

@@ -20,7 +20,9 @@ func ownAddress(facts hostnet.Facts, p netip.Prefix) netip.Addr {
 	for _, i := range facts.Interfaces {
 		for _, a := range i.Addresses {
 			ip := a.Prefix.Addr()
-			if i.Up && !i.Ours && p.Contains(ip) && ip.IsGlobalUnicast() && !a.Tentative && !a.Deprecated {
+			onHostLink := i.Up && !i.Ours
+			usable := ip.IsGlobalUnicast() && !a.Tentative && !a.Deprecated
+			if onHostLink && p.Contains(ip) && usable {
 				found = append(found, a)
 			}
 		}
@@ -71,7 +73,8 @@ func ownSources(facts hostnet.Facts, announced []netip.Prefix) (v4, v6 netip.Add
 //  3. The network address of a prefix in which this host has no address.
 //  4. A copy of this host's address, as with a /31 (RFC 3021) or /32.
 func overlaySource(facts hostnet.Facts, mapped netmap.Table, announced []netip.Prefix) netip.Addr {
-	networks, subnets := slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool { return !isIPv4Network(p) }), connectedIPv4(facts)
+	networks := slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool { return !isIPv4Network(p) })
+	subnets := connectedIPv4(facts)
 	for _, p := range networks {
 		for _, s := range subnets {
 			if a := s.Masked().Addr(); p.Contains(mapped.ToMesh(a)) && isNetworkAddress(facts, a) {
@@ -124,16 +127,21 @@ func isNetworkAddress(facts hostnet.Facts, a netip.Addr) bool {
 	if len(subnets) == 0 {
 		subnets = []netip.Prefix{netip.PrefixFrom(a, largestSubnet)}
 	}
-	return (connected || a.As4()[3] == 0) &&
-		!slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return !isIPv4Network(p) || p.Masked().Addr() != a })
+	if !connected && a.As4()[3] != 0 {
+		return false
+	}
+	return !slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return !isIPv4Network(p) || p.Masked().Addr() != a })
 }
 
 // isBroadcastAddress reports whether an IPv4 address is the last address of its subnet. Behind a router, the address
 // must end a route, and end in .255.
 func isBroadcastAddress(facts hostnet.Facts, a netip.Addr) bool {
 	subnets, connected := subnetsOf(facts, a)
-	return (connected || len(subnets) > 0 && a.As4()[3] == 255) &&
-		!slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return !isIPv4Network(p) || cidr.Last(p.Masked()) != a })
+	mayEndRoute := !connected && len(subnets) > 0 && a.As4()[3] == 255
+	if !connected && !mayEndRoute {
+		return false
+	}
+	return !slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return !isIPv4Network(p) || cidr.Last(p.Masked()) != a })
 }
 
 // translateOwnPackets adds the rules for a gateway that has no announced IPv4 address. Its ICMP errors can have any
@@ -146,7 +154,8 @@ func translateOwnPackets(rules *fw.Desired, facts hostnet.Facts, announced []net
 		}
 		rules.ErrorSource = p.Addr()
 		if last := cidr.Last(p); isBroadcastAddress(facts, rules.Map.ToLAN(last)) {
-			rules.Source, rules.ErrorSource = last, last
+			rules.Source = last
+			rules.ErrorSource = last
 			for _, own := range connectedIPv4(facts) {
 				rules.Own = append(rules.Own, cidr.Host(own.Addr()))
 			}
@@ -175,7 +184,8 @@ func missingSource(source netip.Addr, announced []netip.Prefix) []finding.Findin
 		return nil
 	}
 	return []finding.Finding{{
-		Cause: fmt.Sprintf("this host has no address in %v, so its own programs and containers cannot reach other sites over IPv4", announced[at]),
+		Cause: fmt.Sprintf("this host has no address in %v, so its own programs and containers cannot reach other sites over IPv4",
+			announced[at]),
 		Fix: "give this host an unused address of that prefix, or grant and announce one of its addresses as a /32; " +
 			"if the prefix is a whole subnet behind a router and ends in .0, a route for exactly that prefix is enough",
 	}}

@@ -122,8 +122,15 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 	// has denied keeps its entry, which still knows the initiator when the route returns.
 	left := cidr.Without(notIn(before.routed, now.routed), now.held)
 	when(len(left) > 0, func(c hostnet.Connection) bool {
-		followsHost := within(left, c.To) && !within(now.routed, c.To) && !within(now.held, c.To) && !within(now.sources, c.To)
-		return followsHost && before.hasMeshSource(c) && (before.denies == nil || !before.denies(c))
+		followsHost := within(left, c.To) &&
+			!within(now.routed, c.To) &&
+			!within(now.held, c.To) &&
+			!within(now.sources, c.To)
+		if !followsHost || !before.hasMeshSource(c) {
+			return false
+		}
+		wasDenied := before.denies != nil && before.denies(c)
+		return !wasDenied
 	})
 
 	// The connection enters or leaves the exit node.
@@ -133,7 +140,11 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 		if now.usesExit(c) {
 			return !now.hasMeshSource(c)
 		}
-		return before.usesExit(c) && (before.hasMeshSource(c) || now.hasMeshSource(c)) && !within(now.held, c.To)
+		if !before.usesExit(c) {
+			return false
+		}
+		hasMeshSource := before.hasMeshSource(c) || now.hasMeshSource(c)
+		return hasMeshSource && !within(now.held, c.To)
 	})
 
 	// SNAT mode was switched. A TCP connection that works would not survive another source address.
@@ -142,12 +153,15 @@ func staleTests(before, now flowPaths) (tests flowTests) {
 		translated := c.NATFrom != c.From
 		switchedOn := !translated && within(before.announced, c.To) && within(now.masqueraded, c.To)
 		switchedOff := translated && within(before.masqueraded, c.To) && within(now.announced, c.To)
-		return (switchedOn || switchedOff) && now.fromTunnel(c) && !now.keepsSource(c) && policy.Protocol(c.Protocol) != policy.TCP
+		switched := switchedOn || switchedOff
+		affected := switched && now.fromTunnel(c) && !now.keepsSource(c)
+		return affected && policy.Protocol(c.Protocol) != policy.TCP
 	})
 
 	// The connection began while our NAT rules or its route were missing.
 	rulesChanged := before.generation != now.generation || snatChanged || exitChanged || len(entered) > 0
-	when(rulesChanged && (len(now.masqueraded) > 0 || now.isExit), now.lacksMasquerade)
+	masquerades := len(now.masqueraded) > 0 || now.isExit
+	when(rulesChanged && masquerades, now.lacksMasquerade)
 	when(rulesChanged && len(now.mapping) > 0, now.lacksMapping)
 	return tests
 }
@@ -182,16 +196,26 @@ func (p flowPaths) usesExit(c hostnet.Connection) bool {
 }
 
 func (p flowPaths) lacksMasquerade(c hostnet.Connection) bool {
-	if !c.Unreplied || c.NATFrom != c.From || !p.fromTunnel(c) || p.keepsSource(c) {
+	waitsUntranslated := c.Unreplied && c.NATFrom == c.From
+	if !waitsUntranslated || !p.fromTunnel(c) || p.keepsSource(c) {
 		return false
 	}
-	return within(p.masqueraded, c.To) || p.isExit && site.IsInternet(c.To) && !within(p.announced, c.To)
+	if within(p.masqueraded, c.To) {
+		return true
+	}
+	return p.isExit && site.IsInternet(c.To) && !within(p.announced, c.To)
 }
 
 func (p flowPaths) lacksMapping(c hostnet.Connection) bool {
 	inMesh := p.mapping.ToMesh(c.From)
-	outbound := inMesh != c.From && c.NATFrom != inMesh && (within(p.routed, c.To) || c.Unreplied && p.usesExit(c))
-	return outbound || p.mapping.ToLAN(c.To) != c.To && c.NATTo == c.To // another address is that of a published port
+	sourceUnmapped := inMesh != c.From && c.NATFrom != inMesh
+	switch {
+	case sourceUnmapped && within(p.routed, c.To): // to another site
+		return true
+	case sourceUnmapped && c.Unreplied && p.usesExit(c): // to the exit node
+		return true
+	}
+	return p.mapping.ToLAN(c.To) != c.To && c.NATTo == c.To // another address is that of a published port
 }
 
 func within(list []netip.Prefix, addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), list) }

@@ -98,7 +98,8 @@ func (o *ownAddresses) set(routes []netip.Prefix) {
 func (o *ownAddresses) setAttached(prefixes []netip.Prefix) (changed bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	changed, o.attached = !slices.Equal(o.attached, prefixes), prefixes
+	changed = !slices.Equal(o.attached, prefixes)
+	o.attached = prefixes
 	return changed
 }
 

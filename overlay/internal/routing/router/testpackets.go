@@ -19,7 +19,12 @@ func (h *kernel) dropsAll(ipv6 bool) bool {
 	}
 	_, lans := h.testedLANs(*want)                       // what Docker accepts for its own bridges does not count
 	chains, _ := fw.Diagnose(h.cfg.Interface, nil, lans) // a chain that cannot be read is not certain
-	return slices.ContainsFunc(chains, func(c fw.Finding) bool { return c.Certain4 && !ipv6 || c.Certain6 && ipv6 })
+	return slices.ContainsFunc(chains, func(c fw.Finding) bool {
+		if ipv6 {
+			return c.Certain6
+		}
+		return c.Certain4
+	})
 }
 
 // testPackets reports whether test packets of both directions pass this host, and whether the test could run.
@@ -82,7 +87,8 @@ func (h *kernel) testedLANs(want State) (lans []netip.Prefix, links []string) {
 			if i.Ours || i.Loopback || slices.ContainsFunc(attached, func(a site.Attachment) bool { return a.Interface == i.Name }) {
 				continue
 			}
-			lans, links = append(lans, p), append(links, i.Name)
+			lans = append(lans, p)
+			links = append(links, i.Name)
 			for _, a := range i.Addresses { // most of a large prefix may be unused
 				if cidr.Covers(p, a.Prefix.Masked()) {
 					lans = append(lans, a.Prefix.Masked())
@@ -105,7 +111,9 @@ type testFlow struct {
 
 // randomHost returns an address in one of the prefixes of a family, and the interface that leads to it or "".
 func randomHost(random *rand.Rand, prefixes []netip.Prefix, ipv6 bool) (netip.Addr, string) {
-	prefixes = slices.DeleteFunc(cidr.Sorted(slices.Clone(prefixes)), func(p netip.Prefix) bool { return p.Addr().Is6() != ipv6 || !p.Addr().IsGlobalUnicast() })
+	prefixes = slices.DeleteFunc(cidr.Sorted(slices.Clone(prefixes)), func(p netip.Prefix) bool {
+		return p.Addr().Is6() != ipv6 || !p.Addr().IsGlobalUnicast()
+	})
 	if len(prefixes) == 0 {
 		return netip.Addr{}, ""
 	}

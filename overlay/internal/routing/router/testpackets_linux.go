@@ -50,18 +50,31 @@ func inject(link string, packets [][]byte) error {
 
 func udpPacket(from, to netip.AddrPort, payload string) []byte {
 	const hopLimit = 64
-	source, destination := tcpip.AddrFromSlice(from.Addr().AsSlice()), tcpip.AddrFromSlice(to.Addr().AsSlice())
+	source := tcpip.AddrFromSlice(from.Addr().AsSlice())
+	destination := tcpip.AddrFromSlice(to.Addr().AsSlice())
 	udp := header.UDP(append(make([]byte, header.UDPMinimumSize), payload...))
 	size := uint16(len(udp))
 	udp.Encode(&header.UDPFields{SrcPort: from.Port(), DstPort: to.Port(), Length: size})
 	udp.SetChecksum(^checksum.Checksum(udp, header.PseudoHeaderChecksum(header.UDPProtocolNumber, source, destination, size)))
 	if from.Addr().Is6() {
 		ip := make(header.IPv6, header.IPv6MinimumSize)
-		ip.Encode(&header.IPv6Fields{PayloadLength: size, TransportProtocol: header.UDPProtocolNumber, HopLimit: hopLimit, SrcAddr: source, DstAddr: destination})
+		ip.Encode(&header.IPv6Fields{
+			PayloadLength:     size,
+			TransportProtocol: header.UDPProtocolNumber,
+			HopLimit:          hopLimit,
+			SrcAddr:           source,
+			DstAddr:           destination,
+		})
 		return append(ip, udp...)
 	}
 	ip := make(header.IPv4, header.IPv4MinimumSize)
-	ip.Encode(&header.IPv4Fields{TotalLength: header.IPv4MinimumSize + size, Protocol: uint8(header.UDPProtocolNumber), TTL: hopLimit, SrcAddr: source, DstAddr: destination})
+	ip.Encode(&header.IPv4Fields{
+		TotalLength: header.IPv4MinimumSize + size,
+		Protocol:    uint8(header.UDPProtocolNumber),
+		TTL:         hopLimit,
+		SrcAddr:     source,
+		DstAddr:     destination,
+	})
 	ip.SetChecksum(^ip.CalculateChecksum())
 	return append(ip, udp...)
 }

@@ -82,11 +82,15 @@ func (h *kernel) publishTransit(states [2]transitState) {
 		forwarding[family] = s.forwarding(time.Now())
 		changed = h.cfg.LANs.blocked[family].Swap(s.yields()) != s.yields() || changed
 		if cause := s.warning(name); cause != "" {
-			found = append(found, finding.Finding{Cause: cause, Fix: "follow the other warnings; meshd doctor --to HOST shows where packets stop"})
+			found = append(found, finding.Finding{
+				Cause: cause,
+				Fix:   "follow the other warnings; meshd doctor --to HOST shows where packets stop",
+			})
 		}
 	}
 	h.forwarding.Store(&forwarding)
-	if h.cfg.Report.Set(CheckTransit, found...); changed {
+	h.cfg.Report.Set(CheckTransit, found...)
+	if changed {
 		h.cfg.Listener.AnnouncementChanged()
 	}
 }

@@ -8,10 +8,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// The thresholds and timers of docs/dev/forwarding-test.md.
+// The thresholds and timers of docs/dev/forwarding-test.md. transitDropped is above the 11 SYNs that one connection sends
+// at most (tcp_syn_retries, tcp_syn_linear_timeouts).
 const (
 	transitFailures = 3                       // samples in which traffic fails, before the gateway reports a failure
-	transitDropped  = 12                      // samples with drops, before a warning; one connection sends at most 11 SYNs (tcp_syn_retries, tcp_syn_linear_timeouts)
+	transitDropped  = 12                      // samples with drops, before a warning
 	transitMemory   = time.Minute             // failures are forgotten after so long without another
 	transitRecent   = 3 * time.Second         // what Forwarding covers
 	transitReply    = 1500 * time.Millisecond // for a reply, which may fall into the next sample
@@ -113,10 +114,11 @@ func (s *transitState) count(now time.Time, in transitSampled) bool {
 	if sends {
 		s.sent = now
 	}
-	if in.In.Passed > 0 {
+	receives := in.In.Passed > 0
+	if receives {
 		s.received = now
 	}
-	works := (sends || in.In.Passed > 0) && s.sent.Sub(s.received).Abs() < transitReply
+	works := (sends || receives) && s.sent.Sub(s.received).Abs() < transitReply
 	if works {
 		s.both = now
 	}
@@ -126,11 +128,17 @@ func (s *transitState) count(now time.Time, in transitSampled) bool {
 		s.suspected = false
 		s.nextTest = time.Time{}
 	}
-	drops := func(p fw.Direction) bool { // what the forward hook refuses is a fault only if it admits no connection at all
-		return p.Offered > 0 && (p.Left == 0 || p.Passed == 0) && (p.Entered == 0 || p.Left > 0 || in.dropsAll())
+	drops := func(p fw.Direction, lastPassed time.Time) bool {
+		quiet := now.Sub(lastPassed) >= transitReply
+		nonePassed := p.Left == 0 || p.Passed == 0
+		// What the forward hook refuses is a fault only if the hook admits no connection at all.
+		outsideHook := p.Entered == 0 || p.Left > 0
+		stopped := quiet && p.Offered > 0 && nonePassed
+		return stopped && (outsideHook || in.dropsAll())
 	}
-	inHost := !works && (now.Sub(s.received) >= transitReply && drops(in.In) || now.Sub(s.sent) >= transitReply && drops(in.Out))
-	if !inHost && (works || in.Requests == 0) {
+	inHost := !works && (drops(in.In, s.received) || drops(in.Out, s.sent))
+	unanswered := !works && in.Requests != 0
+	if !inHost && !unanswered {
 		return false
 	}
 	if inHost && !s.inHost { // the last test was for a silent host
@@ -152,7 +160,8 @@ func (s *transitState) warning(family string) string {
 	drops := "this gateway drops all " + family + " packets that it should forward from or to the mesh"
 	switch {
 	case !s.repaired.IsZero():
-		return fmt.Sprintf("this gateway takes its %s prefixes back after a hold-down of %v, because no other gateway does better any more", family, s.damping.hold)
+		return fmt.Sprintf("this gateway takes its %s prefixes back after a hold-down of %v, because no other gateway does better any more",
+			family, s.damping.hold)
 	case s.fault == faultLAN:
 		return "no " + family + " host on a LAN of this gateway answers its ARP requests or neighbour solicitations" + preferred
 	case s.yields():

@@ -1,0 +1,41 @@
+// Package router configures the machine that a gateway runs on: addresses, routes, forwarding and nftables rules.
+// It decides what the host needs; packages hostnet and fw talk to the kernel.
+//
+// # States
+//
+// The link behind each announced prefix is in one of four states (lans.go). While the link is lost or held down, the
+// gateway announces the prefix with the priority [LastResort].
+//
+//	STATE      FIELDS OF lanState  EVENT               NEXT STATE
+//	up         !lost, no problem   the link fails      failing
+//	failing    !lost, a problem    the link returns    up
+//	                               1 s passes          lost
+//	lost       lost, a problem     the link returns    held down
+//	held down  lost, no problem    the hold-down ends  up
+//	                               the link fails      lost
+//
+// A link that is down from the start is lost at once. The hold-down is 5 s, and doubles up to 5 min with each further
+// loss within 15 min.
+//
+// The forwarding of each address family is in one of four states (yield.go). At a site with a second gateway, failing
+// traffic starts the test of docs/dev/forwarding-test.md. In the last two states, the gateway announces [LastResort] too.
+//
+//	STATE       FIELDS OF transitState  EVENT                                       NEXT STATE
+//	forwarding  !suspected, no fault    a test finds a fault                        suspected
+//	suspected   suspected, no fault     the next test finds a fault                 yielding
+//	                                    that test finds no fault                    forwarding
+//	                                    traffic works, or has not failed for 1 min  forwarding
+//	yielding    a fault                 a test finds no fault                       held down
+//	held down   a fault, repaired set   a test finds a fault                        yielding
+//	                                    the hold-down ends                          forwarding
+//
+// The gateway also stops yielding when it is no longer one of a pair, or after an hour if the host drops the test packets.
+//
+// A LAN whose hosts do not answer only causes a finding (silentlan.go). Any answer of a host leads back to the first state.
+//
+//	STATE          FINDING    EVENT                                                 NEXT STATE
+//	normal         none       packets wait for a host, and two tests get no answer  silent
+//	silent         a note     the interface hears a host of another subnet          wrong segment
+//	                          no packet has waited for 1 min                        normal
+//	wrong segment  a warning  no such host is heard for 5 min                       silent
+package router
