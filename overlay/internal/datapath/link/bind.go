@@ -346,7 +346,8 @@ func (r *receiver) refresh() bool {
 	if err != nil || generation == r.generation {
 		return false
 	}
-	r.raw, r.generation = raw, generation
+	r.raw = raw
+	r.generation = generation
 	return true
 }
 

@@ -70,21 +70,48 @@ func (p *Port) Counters() Counters {
 	c := &p.counters
 	var tlsQueueFull, tlsRefused uint64
 	if p.tunnels != nil {
-		tlsQueueFull, tlsRefused = p.tunnels.Dropped(), p.tunnels.Refused()
+		tlsQueueFull = p.tunnels.Dropped()
+		tlsRefused = p.tunnels.Refused()
 	}
 	buffer := p.sock.counters()
 	return Counters{
-		ReceiveDelay: buffer.Delayed, ReceiveMarked: buffer.Marked, ReceiveBufferFull: buffer.BufferFull,
-		TLSQueueFull: tlsQueueFull, TLSRefused: tlsRefused,
-		Probes: c.probes.Load(), Replies: c.replies.Load(), Gossip: c.gossip.Load(), Stream: c.stream.Load(),
-		ProbesSent: c.probesSent.Load(), GossipSent: c.gossipSent.Load(), StreamSent: c.streamSent.Load(),
-		SendErrors: c.sendErrors.Load(), ReceiveErrors: c.receiveErrors.Load(),
-		Short: c.short.Load(), Oversize: c.oversize.Load(), Type: c.typ.Load(), Version: c.version.Load(), Tag: c.tag.Load(),
-		UnknownKey: c.unknownKey.Load(), Seal: c.seal.Load(), Format: c.format.Load(), Replay: c.replay.Load(),
-		Challenge: c.challenge.Load(), QueueFull: c.queueFull.Load(), NoReader: c.noReader.Load(),
-		NoHandler: c.noHandler.Load(), NoDevice: c.noDevice.Load(), NoPath: c.noPath.Load(),
-		NoHop: c.noHop.Load(), Incomplete: c.incomplete.Load(),
-		PacketErrors: c.packetErrors.Load(), SendBufferFull: c.sendBufferFull.Load(), CongestionMark: c.congestionMark.Load(),
-		Relayed: c.relayed.Load(), RelayRefused: c.relayRefused.Load(), RelayLimited: c.relayLimited.Load(), RelayNoPath: c.relayNoPath.Load(),
+		ReceiveDelay:      buffer.Delayed,
+		ReceiveMarked:     buffer.Marked,
+		ReceiveBufferFull: buffer.BufferFull,
+		TLSQueueFull:      tlsQueueFull,
+		TLSRefused:        tlsRefused,
+		Probes:            c.probes.Load(),
+		Replies:           c.replies.Load(),
+		Gossip:            c.gossip.Load(),
+		Stream:            c.stream.Load(),
+		ProbesSent:        c.probesSent.Load(),
+		GossipSent:        c.gossipSent.Load(),
+		StreamSent:        c.streamSent.Load(),
+		SendErrors:        c.sendErrors.Load(),
+		ReceiveErrors:     c.receiveErrors.Load(),
+		Short:             c.short.Load(),
+		Oversize:          c.oversize.Load(),
+		Type:              c.typ.Load(),
+		Version:           c.version.Load(),
+		Tag:               c.tag.Load(),
+		UnknownKey:        c.unknownKey.Load(),
+		Seal:              c.seal.Load(),
+		Format:            c.format.Load(),
+		Replay:            c.replay.Load(),
+		Challenge:         c.challenge.Load(),
+		QueueFull:         c.queueFull.Load(),
+		NoReader:          c.noReader.Load(),
+		NoHandler:         c.noHandler.Load(),
+		NoDevice:          c.noDevice.Load(),
+		NoPath:            c.noPath.Load(),
+		NoHop:             c.noHop.Load(),
+		Incomplete:        c.incomplete.Load(),
+		PacketErrors:      c.packetErrors.Load(),
+		SendBufferFull:    c.sendBufferFull.Load(),
+		CongestionMark:    c.congestionMark.Load(),
+		Relayed:           c.relayed.Load(),
+		RelayRefused:      c.relayRefused.Load(),
+		RelayLimited:      c.relayLimited.Load(),
+		RelayNoPath:       c.relayNoPath.Load(),
 	}
 }

@@ -125,5 +125,6 @@ var packets = sync.Pool{New: func() any { return new(packet) }}
 
 // begin writes the header without the tag.
 func begin(b []byte, typ byte) {
-	b[0], b[1] = typ, version
+	b[0] = typ
+	b[1] = version
 }

@@ -32,4 +32,25 @@
 // request arrived at. So does everything else to a peer, once a reply to a probe has come in there;
 // where the kernel picks that address anyway, the choice stays with it. On systems other than Linux it
 // always is the kernel's. An uplink failover resets the choice ([Port.ResetSources]).
+//
+// # States
+//
+// Package path has the states of a path. A Port keeps only the state of keys and sockets.
+//
+// While a gateway changes its keys, a pair of gateways has several pair keys. The replies of the peer decide which key the
+// Port uses (peer.hear).
+//
+//	STATE    GOSSIP USES     PROBES USE                 EVENT                                       NEXT STATE
+//	unheard  the newest key  each key in turn           a reply under key K                         heard K
+//	heard K  K               K, and the others in turn  a reply under a newer key L                 heard L
+//	                                                    a reply under an older key J, 10 s after K  heard J
+//	                                                    SetPeer drops K                             unheard
+//
+// The path from a second port has a socket only while the path is in use (secondport.go).
+//
+//	STATE           EVENT                                                   NEXT STATE
+//	unknown         Port.SecondPort returns the path                        closed
+//	closed          the path is probed                                      open
+//	open            nothing arrives for 1 min                               closed
+//	closed or open  the peer is removed, or gets a path to another address  unknown
 package link

@@ -121,13 +121,16 @@ func (p *Port) admit(from, to trust.GatewayID, size int, now time.Time) *pair {
 	s.used = max(0, s.used-now.Sub(s.at).Seconds()*c.limits.Rate)
 	s.at = now
 	r := s.to[to]
-	if s.used+float64(size) > c.limits.Rate*forwardBurst || r == nil && len(s.to) >= c.limits.Pairs {
+	overRate := s.used+float64(size) > c.limits.Rate*forwardBurst
+	tooManyPairs := !overRate && r == nil && len(s.to) >= c.limits.Pairs
+	if overRate || tooManyPairs {
 		p.counters.relayLimited.Add(1)
 		return nil
 	}
 	if r == nil {
 		r = &pair{RelayTraffic: RelayTraffic{From: from, To: to}, port: p}
-		r.queue, s.to[to] = p.egress.NewOutlet(r), r
+		r.queue = p.egress.NewOutlet(r)
+		s.to[to] = r
 	}
 	s.used += float64(size)
 	r.Bytes += uint64(size) //nolint:gosec // not negative
@@ -159,7 +162,9 @@ func (p *Port) forward(e *envelopes, b []byte, from, to trust.GatewayID, tos byt
 		if e.pair != r || e.tos != tos {
 			e.release()
 		}
-		e.pair, e.tos, e.list = r, tos, append(e.list, b)
+		e.pair = r
+		e.tos = tos
+		e.list = append(e.list, b)
 	}
 }
 

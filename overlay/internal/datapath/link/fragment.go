@@ -80,7 +80,8 @@ func (p *Port) sendFragmented(bufs [][]byte, fits int, to conn.Endpoint, o udp.O
 	fragments, err := p.sock.write(e.list, to, o)
 	var r udp.Result
 	for _, b := range bufs {
-		if fragments.Taken -= fragmentCount(len(b), fits); fragments.Taken >= 0 {
+		fragments.Taken -= fragmentCount(len(b), fits)
+		if fragments.Taken >= 0 {
 			r.Taken++
 		}
 	}
@@ -116,8 +117,10 @@ func (p *Port) reassemble(fragment, into []byte) int {
 	if !p.headed(fragment, fragmentAt) {
 		return 0
 	}
-	name, length := binary.BigEndian.Uint64(fragment[headerLen:]), int(binary.BigEndian.Uint16(fragment[fragmentLengthAt:]))
-	number, count := int(fragment[fragmentNumberAt]), int(fragment[fragmentCountAt])
+	name := binary.BigEndian.Uint64(fragment[headerLen:])
+	length := int(binary.BigEndian.Uint16(fragment[fragmentLengthAt:]))
+	number := int(fragment[fragmentNumberAt])
+	count := int(fragment[fragmentCountAt])
 	if number >= count || count > maxFragments || length > min(MaxProbe, len(into)) {
 		c.format.Add(1)
 		return 0
@@ -130,14 +133,17 @@ func (p *Port) reassemble(fragment, into []byte) int {
 	p.reassembler.mu.Lock()
 	defer p.reassembler.mu.Unlock()
 	s := &p.reassembler.slots[name%maxReassemblies]
-	if s.missing == 0 || s.name != name || s.count != count || len(s.packet) != length {
-		if s.missing != 0 {
+	inProgress := s.missing != 0
+	samePacket := inProgress && s.name == name && s.count == count && len(s.packet) == length
+	if !samePacket {
+		if inProgress {
 			c.incomplete.Add(1)
 		}
 		*s = reassembly{name, count, 1<<count - 1, append(s.packet[:0], make([]byte, length)...)}
 	}
 	copy(s.packet[from:], fragment[fragmentAt:])
-	if s.missing &^= 1 << number; s.missing != 0 {
+	s.missing &^= 1 << number
+	if s.missing != 0 {
 		return 0
 	}
 	if !isWireGuard(s.packet) {

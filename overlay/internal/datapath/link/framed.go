@@ -47,8 +47,10 @@ func (p *Port) isFramedProbe(b []byte) bool {
 
 // hasProbeFrame is isFramedProbe without the check of the tag.
 func hasProbeFrame(b []byte) bool {
-	return len(b) == frame(b[0]).length() && b[framedAt] == typeProbe && b[framedAt+1] == version &&
-		[12]byte(b[framedEnd:]) == [12]byte{}
+	return len(b) == frame(b[0]).length() &&
+		b[framedAt] == typeProbe &&
+		b[framedAt+1] == version &&
+		[12]byte(b[framedEnd:]) == [12]byte{} // the padding
 }
 
 // SendFramedProbe is SendProbe in the frame of a handshake initiation, or else of a transport message. It is
@@ -70,9 +72,11 @@ func (p *Port) SendFramedProbe(id trust.GatewayID, to via.Path, challenge [16]by
 func (p *Port) sendInFrame(id trust.GatewayID, keys *pairKeys, kind byte, pr *Probe, f frame, to conn.Endpoint, sent *atomic.Uint64) error {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
-	b, inner := pk.data[:ProbeSize], pk.data[:ProbeSize]
+	b := pk.data[:ProbeSize]
+	inner := pk.data[:ProbeSize]
 	if f != unframed {
-		b, inner = pk.data[:f.length()], pk.data[framedAt:framedEnd]
+		b = pk.data[:f.length()]
+		inner = pk.data[framedAt:framedEnd]
 	}
 	clear(b)
 	b[0] = byte(f)

@@ -208,7 +208,9 @@ func (p *Port) receiveGossip(b []byte) {
 		return
 	}
 	owner, ok := p.lookup(keyID(b[headerLen:counterAt]))
-	if !ok || owner.session == nil || (!owner.until.IsZero() && time.Now().After(owner.until)) {
+	if !ok ||
+		owner.session == nil || // the key is for probes
+		(!owner.until.IsZero() && time.Now().After(owner.until)) { // the key of the peer's previous start has expired
 		p.counters.unknownKey.Add(1)
 		return
 	}

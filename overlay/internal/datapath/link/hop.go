@@ -109,7 +109,8 @@ func (p *Port) hop(id trust.GatewayID) *net.UDPConn {
 
 // fromKernel sends on what the kernel sends to a hop.
 func (p *Port) fromKernel(hop *net.UDPConn, to *Endpoint) {
-	buf, list := make([]byte, MaxProbe+1), make([][]byte, 1)
+	buf := make([]byte, MaxProbe+1)
+	list := make([][]byte, 1)
 	for {
 		n, err := hop.Read(buf)
 		switch {
@@ -167,7 +168,8 @@ func (h *hops) note(id trust.GatewayID, path netip.AddrPort) {
 		delete(h.whose, before)
 	}
 	if path.IsValid() {
-		h.whose[path], h.paths[id] = id, path
+		h.whose[path] = id
+		h.paths[id] = path
 		return
 	}
 	if c := h.of[id]; c != nil {

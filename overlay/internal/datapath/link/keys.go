@@ -122,7 +122,8 @@ func products(shared Agreement, own, ownBefore *ecdh.PrivateKey, peer, peerBefor
 			continue
 		}
 		for i, key := range []trust.ExchangeKey{peer, peerBefore} {
-			if i > 0 && (key == trust.ExchangeKey{} || key == peer) {
+			isPrevious := i > 0
+			if isPrevious && (key == trust.ExchangeKey{} || key == peer) {
 				continue
 			}
 			public, err := ecdh.X25519().NewPublicKey(key[:])

@@ -69,7 +69,8 @@ func (p *Port) Run(ctx context.Context) error {
 	})
 	for i := range p.lanes {
 		readers.Go(func() { // ends with ctx, Close or an error, which ends the others, too
-			if errs[i] = p.readLane(ctx, i); errs[i] != nil {
+			errs[i] = p.readLane(ctx, i)
+			if errs[i] != nil {
 				stop()
 			}
 		})

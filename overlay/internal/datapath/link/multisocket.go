@@ -62,7 +62,8 @@ func (o *multiSocket) write(bufs [][]byte, to conn.Endpoint, options udp.Options
 func (o *multiSocket) wait(to conn.Endpoint, flow uint64) {
 	if e, ok := to.(*relayed); ok {
 		relay, _ := o.of.direct(e.relay)
-		to, flow = relay.endpoint, flowOf(e.peer)
+		to = relay.endpoint
+		flow = flowOf(e.peer)
 	}
 	if e, ok := to.(*tlsEndpoint); ok && o.of.tunnels != nil {
 		o.of.tunnels.Wait(via.Named(e.addr))

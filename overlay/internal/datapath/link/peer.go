@@ -57,7 +57,8 @@ func (pe *peer) sendKeys() *pairKeys {
 // that of its replies, and the others in turn; the newer one first. Before that, and to addresses that
 // have not answered yet, one.
 func (pe *peer) probeKeys() (first, second *pairKeys) {
-	all, h := *pe.all.Load(), pe.heard.Load()
+	all := *pe.all.Load()
+	h := pe.heard.Load()
 	if len(all) == 1 {
 		return all[0], nil
 	}
@@ -77,7 +78,8 @@ func (pe *peer) probeKeys() (first, second *pairKeys) {
 // at once, an older one only a key that has fallen silent.
 func (pe *peer) hear(keys *pairKeys) {
 	now := time.Now()
-	all, h := *pe.all.Load(), pe.heard.Load()
+	all := *pe.all.Load()
+	h := pe.heard.Load()
 	if !slices.Contains(all, keys) {
 		return // dropped meanwhile
 	}
@@ -223,8 +225,10 @@ func (p *Port) indexLocked(pe *peer) {
 		put(k.receiveID, keyOwner{peer: pe, keys: k})
 	}
 	for i, st := range pe.starts {
-		if i > 1 || (i == 1 && st.until.IsZero()) {
-			break // only the present start and the one before
+		isPresent := i == 0
+		isPrevious := i == 1 && !st.until.IsZero()
+		if !isPresent && !isPrevious {
+			break
 		}
 		for _, s := range st.sessions {
 			put(s.keys.receiveID, keyOwner{peer: pe, keys: s.pair, session: s, until: st.until})

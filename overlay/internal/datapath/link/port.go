@@ -165,7 +165,12 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 	if cfg.TLS && cfg.ListenPacket == nil {
 		out.inbox = newInbox(sock.lanes())
 		p.secondPorts = &secondPorts{inbox: out.inbox, of: make(map[via.Path]*secondPort)}
-		p.tunnels = tlstunnel.New(tlstunnel.Config{Receive: out.inbox.put, Ours: p.tagged, Proxy: tlstunnel.ProxyFromEnvironment, Logger: p.log})
+		p.tunnels = tlstunnel.New(tlstunnel.Config{
+			Receive: out.inbox.put,
+			Ours:    p.tagged,
+			Proxy:   tlstunnel.ProxyFromEnvironment,
+			Logger:  p.log,
+		})
 	}
 	p.sock = out
 	if cfg.Shared {
@@ -182,7 +187,15 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 
 func openSocket(ctx context.Context, cfg *Config, rtts *rttCache) (socket, error) {
 	if cfg.ListenPacket == nil {
-		options := udp.Config{Offload: cfg.Offload, DSCP: cfg.DSCP, IsData: isData, RTT: rtts.of, Files: cfg.Files, FewSockets: cfg.FewSockets, Overloads: cfg.Overloads}
+		options := udp.Config{
+			Offload:    cfg.Offload,
+			DSCP:       cfg.DSCP,
+			IsData:     isData,
+			RTT:        rtts.of,
+			Files:      cfg.Files,
+			FewSockets: cfg.FewSockets,
+			Overloads:  cfg.Overloads,
+		}
 		if cfg.Shared { // some of the datagrams that the kernel would coalesce are for another socket
 			options.Offload.UDPGRO = offload.Off
 		}
@@ -305,7 +318,8 @@ func (p *Port) demux(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
 				if b[0] == typeFragment {
 					n = p.reassemble(b[:n], bufs[i])
 				}
-				sizes[i], eps[i] = n, from
+				sizes[i] = n
+				eps[i] = from
 			}
 		default:
 			p.divert(b, eps[i])

@@ -253,7 +253,9 @@ func (p *Port) reply(peer trust.GatewayID, keys *pairKeys, answer *Probe, f fram
 		return
 	}
 	p.counters.probes.Add(1)
-	answer.Boot, answer.Observed, answer.Time = p.own.Boot, observed, time.Now().UnixMicro()
+	answer.Boot = p.own.Boot
+	answer.Observed = observed
+	answer.Time = time.Now().UnixMicro()
 	_ = p.sendInFrame(peer, keys, kindReply, answer, f, from, nil) // counted; a lost answer is asked for again
 }
 

@@ -231,7 +231,8 @@ func flowOf(id trust.GatewayID) uint64 { return binary.BigEndian.Uint64(id[:])<<
 // seal writes the part of a relayed datagram's header that belongs to one leg.
 func (p *Port) seal(e *envelopes, d []byte, l leg) {
 	clear(d[:relayFromAt])
-	if begin(d, typeRelay); l.peer.relayData.Load() && isTransport(d[relayAt:]) {
+	begin(d, typeRelay)
+	if l.peer.relayData.Load() && isTransport(d[relayAt:]) {
 		d[0] = typeRelayData
 	}
 	copy(d[headerLen:], l.session.keys.sendID[:])
@@ -239,7 +240,8 @@ func (p *Port) seal(e *envelopes, d []byte, l leg) {
 	binary.BigEndian.PutUint64(d[counterAt:], counter)
 	e.nonce = gossipNonce(counter)
 	l.session.keys.send.Seal(e.mac[:0], e.nonce[:], nil, e.cover(d))
-	if copy(d[relaySealAt:], e.mac[:]); d[0] == typeRelay {
+	copy(d[relaySealAt:], e.mac[:])
+	if d[0] == typeRelay {
 		p.tags.put(d[:relayAt])
 	}
 }
@@ -269,11 +271,13 @@ func (p *Port) authenticate(e *envelopes, b []byte) keyOwner {
 	}
 	if key := keyID(b[headerLen:counterAt]); e.owner.session == nil || key != e.key {
 		owner, _ := p.lookup(key)
-		if owner.session == nil || (!owner.until.IsZero() && time.Now().After(owner.until)) {
+		if owner.session == nil || // the key is unknown, or for probes
+			(!owner.until.IsZero() && time.Now().After(owner.until)) { // the key of the peer's previous start has expired
 			c.unknownKey.Add(1)
 			return keyOwner{}
 		}
-		e.key, e.owner = key, owner
+		e.key = key
+		e.owner = owner
 	}
 	e.nonce = gossipNonce(binary.BigEndian.Uint64(b[counterAt:]))
 	copy(e.mac[:], b[relaySealAt:])
@@ -293,7 +297,10 @@ func (p *Port) relay(e *envelopes, b []byte, tos byte) (size int, from conn.Endp
 	if owner.session == nil {
 		return 0, nil
 	}
-	last, source, to, inner := owner.peer, trust.GatewayID(b[relayFromAt:]), trust.GatewayID(b[relayToAt:]), b[relayAt:]
+	last := owner.peer
+	source := trust.GatewayID(b[relayFromAt:])
+	to := trust.GatewayID(b[relayToAt:])
+	inner := b[relayAt:]
 	known := e.from != nil && e.from.relay == last.id && e.from.peer == source
 	switch {
 	case !owner.session.fresh(binary.BigEndian.Uint64(b[counterAt:])):

@@ -107,7 +107,8 @@ func (s *secondPorts) read(sp *secondPort, c *net.UDPConn, path via.Path) {
 		if errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}
-		if heard = err == nil; heard { // else ICMP about a datagram of ours
+		heard = err == nil
+		if heard { // else ICMP about a datagram of ours
 			s.inbox.put(buf[:n], path)
 		}
 	}

@@ -70,7 +70,9 @@ func openReal(port uint16, newBind func() conn.Bind) (socket, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.fns, s.num, s.generation = fns, num, 1
+	s.fns = fns
+	s.num = num
+	s.generation = 1
 	return s, nil
 }
 
@@ -126,7 +128,8 @@ func (s *udpSocket) renew() error {
 	defer s.mu.Unlock()
 	s.fns = fns
 	s.generation++
-	if s.err = err; err != nil {
+	s.err = err
+	if err != nil {
 		s.err = fmt.Errorf("reopen udp port %d: %w", s.num, err)
 	} else if s.mark != 0 {
 		s.err = s.bind.SetMark(s.mark)

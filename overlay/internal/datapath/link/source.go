@@ -108,7 +108,8 @@ func (w *sourceTable) learn(s socket, from conn.Endpoint, proven bool) conn.Endp
 	defer w.mu.Unlock()
 	a := w.entryLocked(addr)
 	if proven {
-		a.validated, a.silent = next, 0
+		a.validated = next
+		a.silent = 0
 	} else {
 		a.asked = next
 	}
@@ -160,6 +161,7 @@ func (w *sourceTable) invalidate() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, a := range w.at {
-		a.validated.stale, a.asked.stale = true, true
+		a.validated.stale = true
+		a.asked.stale = true
 	}
 }

@@ -148,7 +148,8 @@ func (i *inbox) fill(d delivery, bufs [][]byte, sizes []int, eps []conn.Endpoint
 			sizes[n] = copy(bufs[n], *d.b)
 		}
 		deliveries.Put(d.b)
-		if n++; n == len(bufs) {
+		n++
+		if n == len(bufs) {
 			return n
 		}
 		select {

@@ -31,7 +31,8 @@ func (p *Port) OnUse(u Users) { p.users.Store(&u) }
 // Sent notes that packets of up to so many bytes went to the peer. It is for a device that
 // does not send through the Bind.
 func (e *Endpoint) Sent(longest int) {
-	u, users := &e.use, e.port.users.Load()
+	u := &e.use
+	users := e.port.users.Load()
 	if !u.any.Load() && !u.any.Swap(true) && users != nil {
 		users.Any(e.peer)
 	}
