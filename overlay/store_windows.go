@@ -78,7 +78,7 @@ func checkPrivate(f *os.File, _ fs.FileInfo) error {
 		if entry.Header.AceType == windows.ACCESS_DENIED_ACE_TYPE || entry.Mask&access == 0 {
 			continue
 		}
-		sid := (*windows.SID)(unsafe.Pointer(&entry.SidStart)) //nolint:gosec // the SID begins at this field
+		sid := (*windows.SID)(unsafe.Pointer(&entry.SidStart)) // the SID begins at this field
 		if !sid.Equals(self) && !sid.IsWellKnown(windows.WinLocalSystemSid) && !sid.IsWellKnown(windows.WinBuiltinAdministratorsSid) {
 			return fmt.Errorf(`%s is open to %[2]v; run icacls "%[1]s" /inheritance:r /grant:r *%[3]v:F /remove *%[2]v: %[4]w`, f.Name(), sid, self, ErrStateExposed)
 		}

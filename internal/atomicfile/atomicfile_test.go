@@ -11,7 +11,7 @@ import (
 
 func TestFilesAreReplacedAsAWhole(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "out")
-	if err := os.WriteFile(file, []byte("old"), 0o644); err != nil { //nolint:gosec // the replacement must not inherit this mode
+	if err := os.WriteFile(file, []byte("old"), 0o644); err != nil { // the replacement must not inherit this mode
 		t.Fatal(err)
 	}
 	half := errors.New("half")

@@ -97,7 +97,7 @@ func TestREQ3And4PortsAreNobodyElsesAndOfTheirRangeAndParity(t *testing.T) {
 		l := newLab(t, o)
 		owners := make(map[netip.AddrPort]netip.AddrPort)
 		for range 500 {
-			port := uint16(1 + random.IntN(40)) //nolint:gosec // small: they collide
+			port := uint16(1 + random.IntN(40)) // small: they collide
 			if random.IntN(2) == 0 {
 				port += 2000
 			}

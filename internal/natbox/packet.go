@@ -322,5 +322,5 @@ func sum(b []byte) uint16 {
 
 func fold(s uint32) uint16 {
 	s = s>>16 + s&0xffff
-	return uint16(s + s>>16) //nolint:gosec // folded
+	return uint16(s + s>>16)
 }

@@ -12,7 +12,7 @@ func ipv4(protocol Protocol, from, to netip.Addr, body []byte) []byte {
 	p := make([]byte, headerLength, headerLength+len(body))
 	p[0], p[8], p[9] = 0x45, 64, byte(protocol)
 	p = append(p, body...)
-	binary.BigEndian.PutUint16(p[lengthAt:], uint16(len(p))) //nolint:gosec // short
+	binary.BigEndian.PutUint16(p[lengthAt:], uint16(len(p)))
 	copy(p[fromAt:], from.AsSlice())
 	copy(p[toAt:], to.AsSlice())
 	binary.BigEndian.PutUint16(p[sumAt:], ^sum(p[:headerLength]))
@@ -28,7 +28,7 @@ func transportSum(p []byte) uint16 {
 		return sum(p[headerLength:])
 	}
 	pseudo := append(bytes.Clone(p[fromAt:headerLength]), 0, p[protocolAt])
-	pseudo = binary.BigEndian.AppendUint16(pseudo, uint16(len(p)-headerLength)) //nolint:gosec // short
+	pseudo = binary.BigEndian.AppendUint16(pseudo, uint16(len(p)-headerLength))
 	return sum(append(pseudo, p[headerLength:]...))
 }
 

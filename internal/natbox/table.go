@@ -212,7 +212,7 @@ func (t *table) choose(want socket, now time.Time) (socket, bool) {
 	}
 	for range span / 2 {
 		t.next = (t.next + 2) % (endPorts - freePorts)                         // a multiple of both spans
-		s := socket{want.protocol, uint16(begin+t.next%span)&^1 | want.port&1} //nolint:gosec // below 1<<16
+		s := socket{want.protocol, uint16(begin+t.next%span)&^1 | want.port&1} // below 1<<16
 		if s.port != 0 && s.port != want.port && t.at(s, now) == nil {
 			return s, true
 		}

@@ -63,7 +63,7 @@ func (w *World) Lie(i int, kind Lie) {
 	ctx, stop := context.WithCancel(context.Background())
 	l := &attacker{
 		g: g, inside: g.inside, stop: stop,
-		random: rand.New(rand.NewPCG(w.random.Uint64(), uint64(i))), //nolint:gosec // repeatable on purpose
+		random: rand.New(rand.NewPCG(w.random.Uint64(), uint64(i))), // repeatable on purpose
 	}
 	g.attacker = l
 	l.wg.Go(func() { l.run(ctx, kind) })
@@ -207,7 +207,7 @@ func accusation(kind byte, node, from trust.GatewayID, incarnation uint32) []byt
 		if len(s) < 32 {
 			return append(append(b, 0xa0|byte(len(s))), s...)
 		}
-		return append(binary.BigEndian.AppendUint16(append(b, 0xda), uint16(len(s))), s...) //nolint:gosec // an ID in hex
+		return append(binary.BigEndian.AppendUint16(append(b, 0xda), uint16(len(s))), s...)
 	}
 	b := []byte{kind, 0x83}
 	b = text(text(b, "From"), from.String())

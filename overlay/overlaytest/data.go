@@ -79,12 +79,12 @@ func newTraffic(w *World) *traffic {
 func packet(from, to netip.Prefix, a, b int) []byte {
 	p := make([]byte, 28)
 	p[0], p[8], p[9] = 0x45, 64, 253
-	binary.BigEndian.PutUint16(p[2:], uint16(len(p))) //nolint:gosec // 28
+	binary.BigEndian.PutUint16(p[2:], uint16(len(p)))
 	src, dst := from.Addr().Next().As4(), to.Addr().Next().As4()
 	copy(p[12:], src[:])
 	copy(p[16:], dst[:])
-	binary.BigEndian.PutUint32(p[20:], uint32(a)) //nolint:gosec // an index
-	binary.BigEndian.PutUint32(p[24:], uint32(b)) //nolint:gosec // an index
+	binary.BigEndian.PutUint32(p[20:], uint32(a))
+	binary.BigEndian.PutUint32(p[24:], uint32(b))
 	return p
 }
 

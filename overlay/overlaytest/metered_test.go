@@ -130,7 +130,7 @@ func TestProbesOfAMeteredGatewayFollowItsTraffic(t *testing.T) {
 				w.traffic.mu.Unlock()
 				send := func(i, j int) {
 					p := append(packet(w.Gateway(i).Prefixes[0], w.Gateway(j).Prefixes[0], i, j), make([]byte, row.size-28)...)
-					binary.BigEndian.PutUint16(p[2:], uint16(len(p))) //nolint:gosec // below the MTU
+					binary.BigEndian.PutUint16(p[2:], uint16(len(p))) // below the MTU
 					w.Gateway(i).device().Inject(p)
 				}
 				const window, delay = 4 * time.Minute, 50 * time.Millisecond

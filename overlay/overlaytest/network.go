@@ -79,7 +79,7 @@ type Stats struct {
 func NewNetwork(o Options) *Network {
 	return &Network{
 		link:    o.Link,
-		random:  rand.New(rand.NewPCG(o.Seed, 0)), //nolint:gosec // repeatable on purpose
+		random:  rand.New(rand.NewPCG(o.Seed, 0)), // repeatable on purpose
 		digest:  fnv.New64a(),
 		hosts:   make(map[netip.Addr]*Host),
 		sockets: make(map[netip.AddrPort]*socket),
@@ -257,7 +257,7 @@ func (n *Network) noteLocked(h *Host, from, to netip.AddrPort, b []byte, now tim
 	h.stats.Packets++
 	h.stats.Bytes += uint64(len(b))
 	var head [52]byte
-	binary.BigEndian.PutUint64(head[0:], uint64(now.UnixNano())) //nolint:gosec // any 64 bits do
+	binary.BigEndian.PutUint64(head[0:], uint64(now.UnixNano()))
 	src, dst := from.Addr().As16(), to.Addr().As16()
 	copy(head[8:], src[:])
 	copy(head[24:], dst[:])

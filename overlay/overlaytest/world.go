@@ -102,11 +102,11 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 	}
 	w := &World{
 		t: t, options: o, network: NewNetwork(o.Network), founded: time.Now(),
-		random: rand.New(rand.NewPCG(o.Seed, 1)), //nolint:gosec // repeatable on purpose
+		random: rand.New(rand.NewPCG(o.Seed, 1)), // repeatable on purpose
 	}
 	w.slim()
 	w.invariants, w.traffic = newInvariants(w), newTraffic(w)
-	w.gossip.random = rand.New(rand.NewPCG(o.Seed, 2)) //nolint:gosec // repeatable on purpose
+	w.gossip.random = rand.New(rand.NewPCG(o.Seed, 2)) // repeatable on purpose
 	for i := range o.Gateways {
 		w.gateways = append(w.gateways, w.newGateway(i))
 	}

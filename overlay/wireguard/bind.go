@@ -25,7 +25,7 @@ type countingBind struct {
 func (b countingBind) Send(bufs [][]byte, to conn.Endpoint) error {
 	b.sources.note(bufs, to)
 	r, err := b.Write(bufs, to, udp.Options{Class: udp.ClassOf(bufs)})
-	b.full.Add(uint64(len(bufs) - r.Taken)) //nolint:gosec // not negative
+	b.full.Add(uint64(len(bufs) - r.Taken))
 	return err
 }
 

@@ -37,7 +37,7 @@ func ReleasedJSON(t *testing.T, file string, values ...any) {
 func keepsLines(t *testing.T, file string, now []string) {
 	t.Helper()
 	update := os.Getenv("UPDATE") != ""
-	text, err := os.ReadFile(file) //nolint:gosec // a file of the test
+	text, err := os.ReadFile(file)
 	if err != nil && !(update && os.IsNotExist(err)) {
 		t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func keepsLines(t *testing.T, file string, now []string) {
 		return
 	}
 	all := slices.Compact(slices.Sorted(slices.Values(slices.DeleteFunc(slices.Concat(released, now), func(l string) bool { return l == "" }))))
-	if err := os.WriteFile(file, []byte(strings.Join(all, "\n")+"\n"), 0o644); err != nil { //nolint:gosec // no secrets
+	if err := os.WriteFile(file, []byte(strings.Join(all, "\n")+"\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -26,7 +26,7 @@ func runOne(t *testing.T, cmd *cobra.Command, args ...string) (code int, problem
 
 func TestArgumentsAreCheckedBeforeLogin(t *testing.T) {
 	bin := t.TempDir()
-	if err := os.WriteFile(filepath.Join(bin, "ssh"), []byte("#!/bin/sh\n: >\"$0.called\"\nexit 255\n"), 0o755); err != nil { //nolint:gosec // a program
+	if err := os.WriteFile(filepath.Join(bin, "ssh"), []byte("#!/bin/sh\n: >\"$0.called\"\nexit 255\n"), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", bin)

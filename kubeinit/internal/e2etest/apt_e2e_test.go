@@ -56,7 +56,7 @@ func (c *cluster) serveRepository(a *kubelab.Assets, port int) {
 		if err != nil {
 			c.t.Fatal(err)
 		}
-		if err := os.WriteFile(filepath.Join(dir, p.name+".deb"), data, 0o644); err != nil { //nolint:gosec // no secret
+		if err := os.WriteFile(filepath.Join(dir, p.name+".deb"), data, 0o644); err != nil {
 			c.t.Fatal(err)
 		}
 		control, err := c.world.Operator().Command(c.t.Context(), "dpkg-deb", "--field", file).Output()
@@ -65,7 +65,7 @@ func (c *cluster) serveRepository(a *kubelab.Assets, port int) {
 		}
 		fmt.Fprintf(&index, "%sFilename: ./%s.deb\nSize: %d\nSHA256: %x\n\n", control, p.name, len(data), sha256.Sum256(data))
 	}
-	if err := os.WriteFile(filepath.Join(dir, "Packages"), index.Bytes(), 0o644); err != nil { //nolint:gosec // no secret
+	if err := os.WriteFile(filepath.Join(dir, "Packages"), index.Bytes(), 0o644); err != nil {
 		c.t.Fatal(err)
 	}
 	l, err := c.world.Operator().Net().Listen(c.t.Context(), "tcp", address)

@@ -100,7 +100,7 @@ func (c *cluster) buildDeb(name, version, depends string, files map[string]strin
 		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 			c.t.Fatal(err)
 		}
-		if err := os.WriteFile(file, []byte(text), 0o755); err != nil { //nolint:gosec // programs and maintainer scripts
+		if err := os.WriteFile(file, []byte(text), 0o755); err != nil {
 			c.t.Fatal(err)
 		}
 	}

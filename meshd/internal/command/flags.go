@@ -144,11 +144,11 @@ func (p *paths) daemon(ctx context.Context) (*ctl.Client, error) {
 	about, err := client.About(ctx)
 	switch {
 	case errors.Is(err, ctl.ErrNotRunning):
-		return nil, nil //nolint:nilnil // there is none
+		return nil, nil // there is none
 	case err != nil:
 		return nil, err
 	case p.state != "" && !sameDir(p.state, about.State):
-		return nil, nil //nolint:nilnil // it has another state
+		return nil, nil // it has another state
 	}
 	return client, nil
 }

@@ -83,7 +83,7 @@ func watchdogOf(getenv func(string) string, pid int) time.Duration {
 	if owner := getenv("WATCHDOG_PID"); err != nil || owner != "" && owner != strconv.Itoa(pid) {
 		return 0
 	}
-	return time.Duration(usec) * time.Microsecond //nolint:gosec // 48 bits
+	return time.Duration(usec) * time.Microsecond
 }
 
 // Inherited returns the descriptors that the previous process stored, once. The caller closes them.

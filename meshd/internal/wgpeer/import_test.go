@@ -112,7 +112,7 @@ func TestImportNamesWhatItCannotTake(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := Import(c.text, Options{File: "wg0.conf"})
-			faults, ok := err.(inputerr.List) //nolint:errorlint // it is never wrapped here
+			faults, ok := err.(inputerr.List) // it is never wrapped here
 			if !ok || len(faults) == 0 {
 				t.Fatalf("error %v", err)
 			}
@@ -144,7 +144,7 @@ func FuzzImport(f *testing.F) {
 		}
 		if _, err := conf.Parse("f", im.Config); err == nil {
 			return
-		} else if faults, ok := err.(conf.Faults); ok { //nolint:errorlint // it is never wrapped here
+		} else if faults, ok := err.(conf.Faults); ok { // it is never wrapped here
 			for _, fault := range faults {
 				if strings.Contains(fault.Problem, "unknown key") || strings.Contains(fault.Problem, "not YAML") {
 					t.Errorf("%v in\n%s", fault, im.Config)

@@ -98,7 +98,7 @@ func hashTree(root string, skip func(dir string) bool) string {
 	_ = filepath.WalkDir(root, func(name string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
-			return nil //nolint:nilerr // a pod cannot read the directory either
+			return nil // a pod cannot read the directory either
 		case entry.IsDir() && name != root && (entry.Name() == ".git" || entry.Name() == "__pycache__" || skip(name)):
 			return fs.SkipDir
 		case entry.IsDir():

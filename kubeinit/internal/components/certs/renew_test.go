@@ -218,7 +218,7 @@ func TestManifestIsAwayUntilThePodHasStopped(t *testing.T) {
 	// This awk reports a listener once, and records where the manifest is.
 	awk := "#!/bin/sh\ncat >/dev/null\nls \"$DIR\" \"$DIR/manifests\" >>\"$DIR/seen\"\n[ ! -e \"$DIR/once\" ] || exit 1\n: >\"$DIR/once\"\n"
 	bin := t.TempDir()
-	if err := os.WriteFile(filepath.Join(bin, "awk"), []byte(awk), 0o700); err != nil { //nolint:gosec // it is run
+	if err := os.WriteFile(filepath.Join(bin, "awk"), []byte(awk), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	if out, err := restartHere(t, dir, 2379, 5, bin); err != nil {

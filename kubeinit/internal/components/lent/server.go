@@ -41,7 +41,7 @@ type Settings struct {
 func ReadSettings(ctx context.Context, h host.Host) (*Settings, error) {
 	text, err := h.ReadFile(ctx, settingsFile)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil //nolint:nilnil // there are none
+		return nil, nil // there are none
 	}
 	if err != nil {
 		return nil, err

@@ -69,7 +69,7 @@ func (l *hostState) inspect(ctx context.Context, h host.Host) {
 // sets Program and Recovery. The errors name what keeps hosts from joining.
 func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (*Config, error) {
 	if len(inv.Members()) == 0 {
-		return nil, nil //nolint:nilnil // there are none
+		return nil, nil // there are none
 	}
 	looks := inspectAll(ctx, inv, hosts)
 	if ctx.Err() != nil {

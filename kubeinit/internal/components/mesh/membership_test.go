@@ -479,7 +479,7 @@ mkdir -p "$STATE"; echo "$*" >> "$STATE/certificate"
 [ -e "$STATE.dies" ] && { rm "$STATE.dies"; exit 9; }
 printf 'RECOVERY SECRET, shown this once\n\n'
 `
-	if err := os.WriteFile(filepath.Join(dir, "meshd"), []byte(meshd), 0o755); err != nil { //nolint:gosec // a program
+	if err := os.WriteFile(filepath.Join(dir, "meshd"), []byte(meshd), 0o755); err != nil {
 		t.Fatal(err)
 	}
 	run := func() error {

@@ -264,7 +264,7 @@ func (c *Creator) fetch(ctx context.Context, arch, name string) (string, error) 
 func (c *Creator) save(ctx context.Context, name string, download func(io.Writer) error) (string, error) {
 	file := filepath.Join(c.scratch, name)
 	return file, Retry(ctx, c.Logf, func() error {
-		f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o700) //nolint:gosec // may be a program, which is asked for its version
+		f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o700) // may be a program, which is asked for its version
 		if err != nil {
 			return err
 		}

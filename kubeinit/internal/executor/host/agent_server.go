@@ -85,7 +85,7 @@ func (o agentOutput) Write(p []byte) (int, error) {
 
 // run runs a command, and sends its output and its exit status.
 func (s *agentServer) run(ctx context.Context, r agentRequest) {
-	c := exec.Command(r.Args[0], r.Args[1:]...) //nolint:gosec // that is what it is for
+	c := exec.Command(r.Args[0], r.Args[1:]...)
 	c.Env = append(os.Environ(), r.Env...)
 	c.Stdout, c.Stderr = agentOutput{s, r.ID, false}, agentOutput{s, r.ID, true}
 	end := agentReply{ID: r.ID, End: true}

@@ -45,7 +45,7 @@ func (l *Local) Run(ctx context.Context, c Command) (Output, error) {
 		return Output{}, fmt.Errorf("%s: %w", l.name, err)
 	}
 	output := newCapture(c, mark)
-	cmd := exec.Command("/bin/sh", "-c", line) //nolint:gosec // line quotes the arguments
+	cmd := exec.Command("/bin/sh", "-c", line) // line quotes the arguments
 	cmd.Stdout, cmd.Stderr = output.stdout, output.stderr
 	err = runProcess(ctx, l.done, cmd, c.Stdin)
 	out, _ := output.end()

@@ -247,7 +247,7 @@ func (t target) address() string { return net.JoinHostPort(t.hostname, t.port) }
 // resolve evaluates the configuration with ssh -G.
 func (h *SSH) resolve(ctx context.Context, program string, args []string) (target, error) {
 	var said bytes.Buffer
-	cmd := exec.CommandContext(ctx, program, append(slices.Clone(args), "-G", "--", h.config.Address)...) //nolint:gosec // the user's ssh
+	cmd := exec.CommandContext(ctx, program, append(slices.Clone(args), "-G", "--", h.config.Address)...)
 	cmd.Stderr, cmd.Env = &said, h.sshEnv()
 	out, err := cmd.Output()
 	if err != nil {
@@ -288,7 +288,7 @@ type master struct {
 
 func (h *SSH) startMaster(a attempt, dir string, args []string) (*master, error) {
 	m := &master{log: &sshLog{}, ended: make(chan struct{})}
-	cmd := exec.Command("/bin/sh", append([]string{"-c", masterScript, "kubeinit-ssh", dir, a.program}, args...)...) //nolint:gosec,noctx // it outlives the login
+	cmd := exec.Command("/bin/sh", append([]string{"-c", masterScript, "kubeinit-ssh", dir, a.program}, args...)...) // it outlives the login
 	cmd.Env, cmd.WaitDelay = h.sshEnv(), masterExit
 	if a.interactive {
 		cmd.Stderr = h.config.Prompter.out

@@ -59,7 +59,7 @@ func (p *Prompter) sudoPassword(ctx context.Context, login string, refused *stri
 
 // readPassword reads a line from a terminal without echo.
 func readPassword(ctx context.Context, terminal *os.File) (string, error) {
-	fd := int(terminal.Fd()) //nolint:gosec // a file descriptor fits
+	fd := int(terminal.Fd())
 	state, err := term.GetState(fd)
 	if err != nil {
 		return "", err

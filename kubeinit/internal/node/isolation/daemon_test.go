@@ -26,7 +26,7 @@ func (n fakeNodes) Annotate(_ context.Context, node, value string) error {
 // newDaemon returns a daemon whose node has a pod of alice, 10.128.16.7, and one of bob, 10.128.16.8.
 func newDaemon(t *testing.T, nodes Nodes) (*Daemon, *fakeKernel) {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "isolation") //nolint:usetesting // the path of a socket must be short
+	dir, err := os.MkdirTemp("", "isolation") // the path of a socket must be short
 	if err != nil {
 		t.Fatal(err)
 	}

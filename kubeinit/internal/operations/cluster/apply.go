@@ -78,7 +78,7 @@ func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error 
 // planned is the plan that was kept, nil if none was named.
 func (a *Apply) planned() (*plan.File, error) {
 	if a.Plan == "" {
-		return nil, nil //nolint:nilnil // there is none
+		return nil, nil // there is none
 	}
 	text, err := ReadText(a.Plan, maxPlanFile, "a plan written by kubeinit plan -o")
 	if err != nil {

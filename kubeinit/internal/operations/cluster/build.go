@@ -291,7 +291,7 @@ func readDecisions(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 		}
 	}
 	if from == nil {
-		return nil, nil //nolint:nilnil // there are none
+		return nil, nil // there are none
 	}
 	d, err := plan.DecodeDecisions(newest)
 	if err != nil {

@@ -67,7 +67,7 @@ func planMeshJoin(ctx context.Context, s *session) (*meshJoin, error) {
 		return nil, err
 	}
 	if m.Outside = slices.DeleteFunc(m.Outside, func(name string) bool { return s.skipped[name] }); len(m.Outside) == 0 {
-		return nil, nil //nolint:nilnil // none has to join
+		return nil, nil // none has to join
 	}
 	j := &meshJoin{mesh: m, steps: mesh.Join(s.inv, s.hosts, m).Without(func(step phase.Step) bool { return s.skipped[step.Host] })}
 	j.plan, err = (&phase.Executor{Hosts: s.hosts}).Plan(ctx, j.steps)

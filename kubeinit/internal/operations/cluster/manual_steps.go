@@ -55,7 +55,7 @@ func manualStepFindings(ctx context.Context, inv *inventory.Inventory, hosts map
 	d, _ := plan.Decide(inv, observed(r), earlier, plan.Options{})
 	all, err := mesh.ReadManualSteps(ctx, inv, d, hosts)
 	if err != nil {
-		return nil, nil //nolint:nilerr // an incomplete report has findings of its own
+		return nil, nil // an incomplete report has findings of its own
 	}
 	var findings []preflight.Finding
 	for _, h := range all {

@@ -32,7 +32,7 @@ type slowHost struct {
 func (h *slowHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
 	if h.runs++; h.runs == h.hangs {
 		<-ctx.Done()
-		time.Sleep(10 * time.Second) //nolint:forbidigo // in virtual time: what killing a command takes
+		time.Sleep(10 * time.Second) // in virtual time: what killing a command takes
 		return host.Output{}, ctx.Err()
 	}
 	if c.Stdin != nil {
@@ -60,7 +60,7 @@ func TestReachNamesTheDirectionOfABlackHole(t *testing.T) {
 			if !tt.check(err) || time.Since(began) != tt.took {
 				t.Errorf("command %d hangs: %v after %s, want it after %s", tt.hangs, err, time.Since(began), tt.took)
 			}
-			time.Sleep(time.Minute) //nolint:forbidigo // in virtual time, until the command has ended
+			time.Sleep(time.Minute) // in virtual time, until the command has ended
 		})
 	}
 	late := &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}

@@ -76,7 +76,7 @@ func New(cfg Config, key ed25519.PrivateKey, d *trust.Delegation, kept []*record
 func Load(cfg Config) (*Issuer, error) {
 	key, err := state.LoadSigningKey(cfg.Store, state.FileIssuer)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil //nolint:nilnil // most gateways are not issuers
+		return nil, nil // most gateways are not issuers
 	}
 	if err != nil {
 		return nil, err
@@ -93,7 +93,7 @@ func Load(cfg Config) (*Issuer, error) {
 		return nil, fmt.Errorf("%s: %w", state.FileIssuing, err)
 	}
 	if d.Epoch < cfg.Root.Epoch() {
-		return nil, nil //nolint:nilnil // its root CA was replaced
+		return nil, nil // its root CA was replaced
 	}
 	l, err := loadLedger(cfg.Store, d)
 	if err != nil {

@@ -25,5 +25,5 @@ func FlowHash(seed maphash.Seed, b []byte) uint32 {
 	if hasPorts(key[0]) && len(b) >= transport+4 {
 		copy(key[33:], b[transport:])
 	}
-	return uint32(maphash.Bytes(seed, key[:])) //nolint:gosec // any 32 bits
+	return uint32(maphash.Bytes(seed, key[:]))
 }

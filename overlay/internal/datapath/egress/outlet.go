@@ -155,7 +155,7 @@ func newSegments(packets [][]byte) *segments {
 	for ; n < len(packets) && len(packets[n-1]) == size && len(packets[n]) <= size && total+size <= maxSegmentBytes; n++ {
 		total += len(packets[n])
 	}
-	class := bits.Len(uint(max(total, 1) - 1)) //nolint:gosec // not negative
+	class := bits.Len(uint(max(total, 1) - 1))
 	s, ok := segmentPools[class].Get().(*segments)
 	if !ok {
 		s = &segments{data: make([]byte, 1<<class)}
@@ -171,6 +171,6 @@ func newSegments(packets [][]byte) *segments {
 // Drop implements Packet.
 func (s *segments) Drop(n int, _ fq.Reason) {
 	if s.pending -= n; s.pending == 0 {
-		segmentPools[bits.Len(uint(cap(s.data)-1))].Put(s) //nolint:gosec // not negative
+		segmentPools[bits.Len(uint(cap(s.data)-1))].Put(s)
 	}
 }

@@ -70,7 +70,7 @@ func NewSender() *Sender {
 	s.worker = s.work
 	s.Queues = fq.New[Destination](memlimit.Scale(queueMemory), func(p Packet, segments int, why fq.Reason) {
 		if why != fq.Trimmed { // the Destination that trims knows why
-			s.drops[why].Add(uint64(segments)) //nolint:gosec // not negative
+			s.drops[why].Add(uint64(segments))
 		}
 		p.Drop(segments, why)
 	})

@@ -230,7 +230,7 @@ func (s *Scheduler[P, T]) Dequeue(q *Queue[P, T], now time.Duration, b Budget, r
 	q.member.deficit -= sent
 	q.pacer.charge(now, sent)
 	s.pacer.charge(now, sent)
-	q.stats.Sent += uint64(sent) //nolint:gosec // not negative
+	q.stats.Sent += uint64(sent)
 	average := q.Stats(now).Delay
 	q.stats.Delay, q.dequeued = average+(longest-average)/16, now
 	return runs, b.Segments == 0 || sent >= burst
@@ -259,7 +259,7 @@ func (s *Scheduler[P, T]) shed() {
 func (s *Scheduler[P, T]) discard(q *Queue[P, T], f *flow[T], n int, why Reason) {
 	value := f.head.Value
 	s.remove(q, f, n)
-	q.stats.Drops += uint64(n) //nolint:gosec // not negative
+	q.stats.Drops += uint64(n)
 	s.drop(value, n, why)
 }
 

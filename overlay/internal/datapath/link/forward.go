@@ -133,7 +133,7 @@ func (p *Port) admit(from, to trust.GatewayID, size int, now time.Time) *pair {
 		s.to[to] = r
 	}
 	s.used += float64(size)
-	r.Bytes += uint64(size) //nolint:gosec // not negative
+	r.Bytes += uint64(size)
 	r.Packets++
 	r.Last = now
 	return r
@@ -195,8 +195,8 @@ func (r *pair) write(datagrams [][]byte, o udp.Options) (taken int) {
 	e := manyEnvelopes.Get().(*envelopes)
 	defer e.put()
 	result, _ := r.port.sendLeg(e, datagrams, next, o) // counted
-	c.relayed.Add(uint64(result.Taken - result.Lost))  //nolint:gosec // not negative
-	c.sendErrors.Add(uint64(result.Lost))              //nolint:gosec // not negative
+	c.relayed.Add(uint64(result.Taken - result.Lost))
+	c.sendErrors.Add(uint64(result.Lost))
 	return result.Taken
 }
 

@@ -43,7 +43,7 @@ func (p *Port) SetFragmentSize(id trust.GatewayID, size int) {
 		size = min(max(size, longPacket), MaxProbe)
 	}
 	if pe := p.peer(id); pe != nil {
-		pe.endpoint.fits.Store(int32(size)) //nolint:gosec // bounded above
+		pe.endpoint.fits.Store(int32(size)) // bounded above
 	}
 }
 
@@ -67,7 +67,7 @@ func (p *Port) sendFragmented(bufs [][]byte, fits int, to conn.Endpoint, o udp.O
 			start := len(e.data)
 			e.data = append(e.data, make([]byte, headerLen)...)
 			e.data = append(e.data, b[len(b)-fragmentNameLen:]...)
-			e.data = binary.BigEndian.AppendUint16(e.data, uint16(len(b))) //nolint:gosec // at most MaxProbe
+			e.data = binary.BigEndian.AppendUint16(e.data, uint16(len(b))) // at most MaxProbe
 			from, until := fragmentBounds(len(b), number, count)
 			e.data = append(append(e.data, byte(number), byte(count)), b[from:until]...)
 			d := e.data[start:len(e.data):len(e.data)]

@@ -77,7 +77,7 @@ func encodeProbe(b []byte, kind byte, pr *Probe) {
 		return
 	}
 	if len(b) >= probePayload {
-		binary.BigEndian.PutUint64(b[timeAt:], uint64(pr.Time)) //nolint:gosec // the same bits
+		binary.BigEndian.PutUint64(b[timeAt:], uint64(pr.Time))
 		b[defectAt] = pr.Defect
 	}
 	o := b[observedAt : observedAt+observedLen]
@@ -107,7 +107,7 @@ func decodeProbe(b []byte) (kind byte, pr Probe, err error) {
 		return kindProbe, pr, nil
 	case kindReply:
 		if len(b) >= probePayload {
-			pr.Time = int64(binary.BigEndian.Uint64(b[timeAt:])) //nolint:gosec // the same bits
+			pr.Time = int64(binary.BigEndian.Uint64(b[timeAt:]))
 			pr.Defect = b[defectAt]
 		}
 		pr.Observed, err = decodeObserved(b[observedAt : observedAt+observedLen])

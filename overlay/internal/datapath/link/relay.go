@@ -252,7 +252,7 @@ func (e *envelopes) cover(d []byte) []byte {
 		return d
 	}
 	b := append(append(e.covered[:0], d[:relayAt+transportHeader]...), d[len(d)-transportTag:]...)
-	return binary.BigEndian.AppendUint16(b, uint16(len(d))) //nolint:gosec // a datagram is not longer
+	return binary.BigEndian.AppendUint16(b, uint16(len(d)))
 }
 
 // authenticate checks the seal of a relayed datagram, which it overwrites. It returns the sender of this leg, or the

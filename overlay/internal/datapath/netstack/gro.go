@@ -77,7 +77,7 @@ func continues(a, b []byte, network, headers int) bool {
 		return false
 	}
 	before, after := header.TCP(a[network:]), header.TCP(b[network:])
-	return after.SequenceNumber() == before.SequenceNumber()+uint32(len(a)-headers) && //nolint:gosec // below maxPacket
+	return after.SequenceNumber() == before.SequenceNumber()+uint32(len(a)-headers) && // below maxPacket
 		same(network, network+header.TCPSeqNumOffset) && after.AckNumber() == before.AckNumber() && after.WindowSize() == before.WindowSize() &&
 		same(network+header.TCPMinimumSize, headers)
 }

@@ -72,13 +72,13 @@ func (g *segmenter) read(to []byte, n int) {
 // finish turns the headers of the whole packet into those of a segment.
 func (g *segmenter) finish(packet []byte) {
 	segment := header.TCP(packet[g.network:])
-	segment.SetSequenceNumber(segment.SequenceNumber() + uint32(g.done*g.mss)) //nolint:gosec // below maxPacket
+	segment.SetSequenceNumber(segment.SequenceNumber() + uint32(g.done*g.mss)) // below maxPacket
 	if g.left > 0 {
 		segment.SetFlags(uint8(segment.Flags() &^ (header.TCPFlagPsh | header.TCPFlagFin)))
 	}
 	if header.IPVersion(packet) == header.IPv4Version {
 		ip := header.IPv4(packet)
-		ip.SetID(ip.ID() + uint16(g.done)) //nolint:gosec // below maxPacket
+		ip.SetID(ip.ID() + uint16(g.done)) // below maxPacket
 	}
 	setLength(packet, len(packet))
 	setTCPChecksum(packet, g.network)
@@ -87,11 +87,11 @@ func (g *segmenter) finish(packet []byte) {
 // setLength writes the size of an IP packet into its header.
 func setLength(ipHeader []byte, size int) {
 	if header.IPVersion(ipHeader) == header.IPv6Version {
-		header.IPv6(ipHeader).SetPayloadLength(uint16(size - header.IPv6MinimumSize)) //nolint:gosec // at most maxPacket
+		header.IPv6(ipHeader).SetPayloadLength(uint16(size - header.IPv6MinimumSize)) // at most maxPacket
 		return
 	}
 	ip := header.IPv4(ipHeader)
-	ip.SetTotalLength(uint16(size)) //nolint:gosec // at most maxPacket
+	ip.SetTotalLength(uint16(size)) // at most maxPacket
 	ip.SetChecksum(0)
 	ip.SetChecksum(^ip.CalculateChecksum())
 }
@@ -108,6 +108,6 @@ func tcpSum(packet []byte, network int) uint16 {
 	if header.IPVersion(packet) == header.IPv6Version {
 		addresses = packet[8:40]
 	}
-	pseudo := checksum.Combine(uint16(header.TCPProtocolNumber), uint16(len(packet)-network)) //nolint:gosec // at most maxPacket
+	pseudo := checksum.Combine(uint16(header.TCPProtocolNumber), uint16(len(packet)-network)) // at most maxPacket
 	return checksum.Checksum(packet[network:], checksum.Checksum(addresses, pseudo))
 }

@@ -35,7 +35,7 @@ type link struct {
 }
 
 func newLink(mtu int) *link {
-	l := &link{Endpoint: channel.New(linkQueue, uint32(mtu), ""), queued: loop.NewTrigger(), events: make(chan tun.Event)} //nolint:gosec // an MTU
+	l := &link{Endpoint: channel.New(linkQueue, uint32(mtu), ""), queued: loop.NewTrigger(), events: make(chan tun.Event)}
 	l.SupportedGSOKind = stack.HostGSOSupported
 	l.AddNotify(l)
 	return l

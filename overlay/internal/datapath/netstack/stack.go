@@ -154,7 +154,7 @@ func (s *Stack) SetRouteMTUs(mtus map[netip.Prefix]int) {
 		if p.Addr().Is4() {
 			head = header.IPv4MinimumSize
 		}
-		routes = append(routes, tcpip.Route{Destination: to.Subnet(), NIC: nic, MTU: uint32(mtu - head)}) //nolint:gosec // an MTU
+		routes = append(routes, tcpip.Route{Destination: to.Subnet(), NIC: nic, MTU: uint32(mtu - head)})
 	}
 	// The stack puts longer prefixes first.
 	s.stack.SetRouteTable(append(routes,

@@ -193,7 +193,7 @@ func (c *tunnel) write(ctx context.Context, conn io.Writer, limitUnsent func(byt
 				case d = <-c.queued:
 				}
 			}
-			record = append(binary.BigEndian.AppendUint16(record, uint16(len(*d))), *d...) //nolint:gosec // Send refuses what is longer
+			record = append(binary.BigEndian.AppendUint16(record, uint16(len(*d))), *d...) // Send refuses what is longer
 			datagrams.Put(d)
 		}
 		if c.hasRoom() {

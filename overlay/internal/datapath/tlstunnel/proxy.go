@@ -224,7 +224,7 @@ func throughProxy(ctx context.Context, proxy *url.URL, server netip.AddrPort) (n
 func readFinalStatus(conn io.Reader, request *http.Request) (int, error) {
 	replies := bufio.NewReader(io.LimitReader(conn, maxProxyReply))
 	for {
-		reply, err := http.ReadResponse(replies, request) //nolint:bodyclose // the body is the tunnel
+		reply, err := http.ReadResponse(replies, request) // the body is the tunnel
 		if err != nil {
 			return 0, err
 		}

@@ -39,6 +39,6 @@ func serverConfig() (*tls.Config, error) {
 func clientConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
-		InsecureSkipVerify: true, //nolint:gosec // see above
+		InsecureSkipVerify: true, // see above
 	}
 }

@@ -217,7 +217,7 @@ func TestMembersAreLimitedByIdentity(t *testing.T) {
 }
 
 func isTimeout(err error) bool {
-	e, ok := err.(net.Error) //nolint:errorlint // as the socket returns it
+	e, ok := err.(net.Error) // as the socket returns it
 	return ok && e.Timeout()
 }
 

@@ -11,7 +11,7 @@ import (
 
 // TestGrantIndexMatchesALinearScan compares the index with a look at all grants while records come and go.
 func TestGrantIndexMatchesALinearScan(t *testing.T) {
-	random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // repeatable on purpose
+	random := rand.New(rand.NewPCG(1, 2)) // repeatable on purpose
 	address := func() netip.Addr {
 		if random.IntN(2) == 0 {
 			return netip.AddrFrom4([4]byte{10, byte(random.IntN(2)), byte(random.IntN(4)), byte(random.IntN(256))})

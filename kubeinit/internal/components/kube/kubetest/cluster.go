@@ -171,7 +171,7 @@ func CompareSteps(t *testing.T, name string, all []phase.Step) {
 	}
 	file := filepath.Join("testdata", name+".txt")
 	if os.Getenv("UPDATE") != "" {
-		if err := os.WriteFile(file, got.Bytes(), 0o644); err != nil { //nolint:gosec // no secrets
+		if err := os.WriteFile(file, got.Bytes(), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}

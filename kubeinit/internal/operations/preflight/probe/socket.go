@@ -86,7 +86,7 @@ func (s *socket) read(buf []byte) (datagram, error) {
 	d := datagram{payload: buf[:n], from: netip.AddrPortFrom(from.Addr().Unmap(), from.Port()), at: now.UnixNano(), read: now}
 	messages, err := unix.ParseSocketControlMessage(s.oob[:oobn])
 	if err != nil {
-		return d, nil //nolint:nilerr // then without time and TTL of the kernel
+		return d, nil // then without time and TTL of the kernel
 	}
 	for _, m := range messages {
 		d.control(m)
