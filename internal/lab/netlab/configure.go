@@ -104,7 +104,25 @@ func (h *Host) configure(ctx context.Context) error {
 			return err
 		}
 	}
-	return h.onHost(func() error { return awaitLinks(ctx, h.spec) })
+	if err := h.onHost(func() error { return awaitLinks(ctx, h.spec.Interfaces) }); err != nil {
+		return err
+	}
+	return h.awaitPorts(ctx)
+}
+
+// awaitPorts waits for the bridge ports of the host. The kernel reports the carrier of each end of a veth pair in an
+// event of its own (net/core/link_watch.c), and a bridge drops the frames of a port until that event.
+func (h *Host) awaitPorts(ctx context.Context) error {
+	var ports []Iface
+	for _, c := range h.cables {
+		ports = append(ports, Iface{Name: c.port})
+	}
+	return onThread(func() error {
+		if err := h.world.base.enterNet(); err != nil {
+			return err
+		}
+		return awaitLinks(ctx, ports)
+	})
 }
 
 // onHost is [Host.Do] with the host's own /proc, whose settings can be written even where those of the machine's cannot.
@@ -291,12 +309,12 @@ const linkTimeout = time.Minute
 
 // awaitLinks polls until the interfaces carry packets and their IPv6 link-local addresses are there, so that later nothing
 // changes by itself.
-func awaitLinks(ctx context.Context, h HostSpec) error {
+func awaitLinks(ctx context.Context, links []Iface) error {
 	ctx, cancel := context.WithTimeout(ctx, linkTimeout)
 	defer cancel()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	for _, iface := range h.Interfaces {
+	for _, iface := range links {
 		for {
 			up, err := linkReady(iface.Name)
 			if err != nil {

@@ -38,7 +38,7 @@ func TestLinkIsReadyWhileAddressesChange(t *testing.T) {
 		})
 	}()
 	for len(changed) == 0 {
-		if err := h.onHost(func() error { return awaitLinks(t.Context(), h.Spec()) }); err != nil {
+		if err := h.onHost(func() error { return awaitLinks(t.Context(), h.Spec().Interfaces) }); err != nil {
 			t.Error(err)
 			break
 		}
