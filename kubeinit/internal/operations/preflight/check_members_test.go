@@ -205,3 +205,23 @@ func TestHostMayJoinASiteThatHasAMember(t *testing.T) {
 		t.Errorf("findings: %q", got)
 	}
 }
+
+func TestReinstalledHostMayJoinWhileTheRestOfItsSiteIsDown(t *testing.T) {
+	x := newMembers()
+	reinstalled := x.facts("node03")
+	reinstalled.Mesh = nil
+	reinstalled.Addresses = nil
+	down := x.r.Host("node04")
+	*down = HostReport{Name: down.Name, Site: down.Site, Reason: ReasonSkipped}
+	for _, gateway := range []string{"gw10", "gw20"} {
+		peers := x.facts(gateway).Mesh.Peers
+		for i, p := range peers {
+			if strings.HasPrefix(p.Gateway, "node") {
+				peers[i].State = "down"
+			}
+		}
+	}
+	if got := strings.Join(x.summaries(), "\n"); strings.Contains(got, "mesh-no-route") {
+		t.Errorf("the join is refused:\n%s", got)
+	}
+}

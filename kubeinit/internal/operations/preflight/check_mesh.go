@@ -86,14 +86,22 @@ func (ck *checker) unreached(m *facts.Mesh, t *inventory.Site, announced map[str
 			return "it has no route to " + h.NodeIP.String(), false
 		}
 	}
-	if len(t.Gateways) > 0 && !slices.ContainsFunc(t.Gateways, func(g string) bool { return !ck.outside(g) }) {
-		return "", false // the mesh remembers members that were reset, and are about to join again
+	if !ck.mustAnswer(t) {
+		return "", false
 	}
 	peers := ck.peersIn(m, t)
 	if len(peers) > 0 && !slices.ContainsFunc(peers, func(p facts.MeshPeer) bool { return p.State == "up" }) {
 		return "no gateway there answers", true
 	}
 	return "", false
+}
+
+// mustAnswer reports whether this run needs a host of a site in the mesh now. The mesh also remembers the members that the run
+// skips, and those that were reset and are about to join again.
+func (ck *checker) mustAnswer(s *inventory.Site) bool {
+	return slices.ContainsFunc(ck.inv.Hosts, func(h inventory.Host) bool {
+		return h.Site == s.Name && ck.reports[h.Name].Reason != ReasonSkipped && !ck.outside(h.Name)
+	})
 }
 
 // peersIn returns the gateways of a site as one in the mesh knows them. Gateways and sites need not
