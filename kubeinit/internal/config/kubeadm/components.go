@@ -3,6 +3,8 @@ package kubeadm
 import (
 	"maps"
 	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
 // Latency is how patient the cluster is with nodes behind slow or flapping
@@ -53,11 +55,12 @@ func (c Cluster) kubelet() kubeletConfiguration {
 }
 
 type kubeProxyConfiguration struct {
-	head            `yaml:",inline"`
-	Mode            string    `yaml:"mode"`
-	DetectLocalMode string    `yaml:"detectLocalMode"`
-	ClusterCIDR     string    `yaml:"clusterCIDR"`
-	Conntrack       conntrack `yaml:"conntrack,omitempty"`
+	head              `yaml:",inline"`
+	Mode              string    `yaml:"mode"`
+	DetectLocalMode   string    `yaml:"detectLocalMode"`
+	ClusterCIDR       string    `yaml:"clusterCIDR"`
+	Conntrack         conntrack `yaml:"conntrack,omitempty"`
+	NodePortAddresses []string  `yaml:"nodePortAddresses,omitempty"`
 }
 
 type conntrack struct {
@@ -73,12 +76,25 @@ func (c Cluster) kubeProxy() kubeProxyConfiguration {
 		mode = "nftables"
 	}
 	return kubeProxyConfiguration{
-		head:            head{"kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration"},
-		Mode:            mode,
-		DetectLocalMode: "ClusterCIDR",
-		ClusterCIDR:     both(c.PodSubnet, c.SecondPods),
-		Conntrack:       conntrack{c.KubeProxy.ConntrackMaxPerCore, c.KubeProxy.ConntrackMin},
+		head:              head{"kubeproxy.config.k8s.io/v1alpha1", "KubeProxyConfiguration"},
+		Mode:              mode,
+		DetectLocalMode:   "ClusterCIDR",
+		ClusterCIDR:       both(c.PodSubnet, c.SecondPods),
+		Conntrack:         conntrack{c.KubeProxy.ConntrackMaxPerCore, c.KubeProxy.ConntrackMin},
+		NodePortAddresses: c.nodePortAddresses(),
 	}
+}
+
+// nodePortAddresses makes both modes of kube-proxy alike. By default, NodePorts answer at all addresses in the mode iptables, and
+// at the node's address in the mode nftables (kubernetes.io, "Virtual IPs and Service Proxies").
+func (c Cluster) nodePortAddresses() []string {
+	switch {
+	case c.Exposed == nil:
+		return nil
+	case c.Exposed.Has(inventory.ExposeNodePorts):
+		return []string{"0.0.0.0/0", "::/0"}
+	}
+	return []string{"primary"}
 }
 
 // Bases of the time-outs: kubeadm's own, but for etcd calls, where the

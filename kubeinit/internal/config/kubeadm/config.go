@@ -75,6 +75,7 @@ type Cluster struct {
 	// AllowCgroupV1 accepts hosts with cgroup v1.
 	AllowCgroupV1 bool
 	KubeProxy     inventory.KubeProxy
+	Exposed       inventory.Exposure // nil leaves the addresses of NodePorts to kube-proxy
 	// WorkerLatency is how patient the cluster is with its nodes.
 	WorkerLatency Latency
 	// APIServer are further flags of API servers; nil leaves those of one that runs.

@@ -35,6 +35,7 @@ func ClusterOf(inv *inventory.Inventory, d plan.Decisions) (Cluster, error) {
 		RTT:             d.RTT,
 		AllowCgroupV1:   c.AllowCgroupV1,
 		KubeProxy:       c.KubeProxy,
+		Exposed:         d.Exposed,
 		WorkerLatency:   Latency(c.WorkerLatency),
 	}, nil
 }

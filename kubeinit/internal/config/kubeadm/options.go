@@ -300,7 +300,11 @@ func (c Cluster) AmendProxy(config []byte) ([]byte, []Difference, error) {
 	if want.Conntrack.Min != nil {
 		track["min"] = *want.Conntrack.Min
 	}
-	return amendFields("kube-proxy", "KubeProxyConfiguration", config, map[string]any{"mode": want.Mode, "conntrack": track})
+	fields := map[string]any{"mode": want.Mode, "conntrack": track}
+	if want.NodePortAddresses != nil {
+		fields["nodePortAddresses"] = want.NodePortAddresses
+	}
+	return amendFields("kube-proxy", "KubeProxyConfiguration", config, fields)
 }
 
 // amendFields sets fields of a configuration, and removes those that are nil. A mapping

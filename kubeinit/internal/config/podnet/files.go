@@ -60,8 +60,9 @@ func indented(v any) []byte {
 // that lists it, and the images of kube-proxy up to 1.34.5 and 1.35.3 have one of
 // 2023 (1.0.6): there would be no Services on this node. Old programs read an
 // anonymous set.
-func table(rules []string, routes []byte) (file []byte, mark string) {
-	body := "\tchain postrouting {\n\t\ttype nat hook postrouting priority srcnat; policy accept;\n" + strings.Join(rules, "") + "\t}\n}\n"
+func table(rules []string, filter string, routes []byte) (file []byte, mark string) {
+	nat := "\tchain postrouting {\n\t\ttype nat hook postrouting priority srcnat; policy accept;\n" + strings.Join(rules, "") + "\t}\n"
+	body := nat + filter + "}\n"
 	sum := sha256.Sum256(append([]byte(body), routes...))
 	mark = fmt.Sprintf("kubeinit %x", sum[:8])
 	b := bytes.NewBufferString("#!/usr/sbin/nft -f\n" + header)

@@ -7,7 +7,7 @@
 // own site directly over the LAN, all others through the site's gateway, which
 // announces one block of pods for the whole site. A node that is not known yet
 // is reached through the gateway, too. A node that is a member of the mesh itself
-// announces its own pods.
+// announces its own pods, and has a [Filter].
 //
 //	pod ── pmpods0 (bridge) ── node ──┬── LAN ── node of the same site
 //	                                  └── gateway of the site ═ mesh ═ gateway ── node
@@ -75,6 +75,8 @@ type Network struct {
 	Tenants bool
 	// Program is the path of kubeinit on the node whose files are written.
 	Program string
+	// Filter is that of the node whose files are written.
+	Filter Filter
 }
 
 // Site is a place with LANs of its own.
@@ -130,19 +132,21 @@ func Files(n Network, node string, second ...Network) ([]File, error) {
 		me, _ := n.node(node)
 		routes, rules, pods = append(routes, more...), append(rules, n.rule(me)), append(pods, me.Range)
 	}
-	return append(unitFiles(node, n.Program, routes, rules), File{ConflistFile, conflist(pods, n), 0o644}), nil
+	return append(unitFiles(node, n.Program, routes, rules, n.Filter.chain(true)), File{ConflistFile, conflist(pods, n), 0o644}), nil
 }
 
-// FilesForOtherCNI are [Files] without routes, rules and a CNI configuration. The empty table only shows a flush of the ruleset.
-func FilesForOtherCNI(node, program string) []File { return unitFiles(node, program, nil, nil) }
+// FilesForOtherCNI are [Files] without routes, source NAT and a CNI configuration. Even an empty table shows a flush of the ruleset.
+func FilesForOtherCNI(node, program string, filter Filter) []File {
+	return unitFiles(node, program, nil, nil, filter.chain(false))
+}
 
 // HasRules reports whether the content of a TableFile is from [Files].
 func HasRules(table []byte) bool { return bytes.Contains(table, []byte(" masquerade ")) }
 
 // unitFiles are the service, its timer and what the service reads.
-func unitFiles(node, program string, routes []Route, rules []string) []File {
+func unitFiles(node, program string, routes []Route, rules []string, filter string) []File {
 	batch := renderRoutes(routes)
-	table, mark := table(rules, batch)
+	table, mark := table(rules, filter, batch)
 	return []File{
 		{RoutesFile, batch, 0o644},
 		{TableFile, table, 0o644},

@@ -42,6 +42,7 @@ func check(inv *Inventory, r *yamldoc.Report) {
 	c.cluster()
 	c.etcd()
 	c.members()
+	c.exposure()
 	c.overlaps()
 	for i := range inv.Sites {
 		c.site(&inv.Sites[i], fmt.Sprintf("sites[%d]", i))

@@ -63,6 +63,7 @@ func (p *parser) cluster(n *yaml.Node, field string, c *Cluster) {
 		yamldoc.Optional("version", p.version(&c.Version)),
 		yamldoc.Optional("endpoint", yamldoc.Word(&p.Reader, &c.Endpoint, EndpointProxy, EndpointHAProxy)),
 		yamldoc.Optional("externalNames", func(n *yaml.Node, f string) { c.ExternalNames = p.externalNames(n, f) }),
+		yamldoc.Optional("expose", func(n *yaml.Node, f string) { c.Expose = p.exposure(n, f) }),
 		yamldoc.Optional("podSupernet", p.families(p.prefix(&c.PodSupernet), p.prefix(&c.SecondPods))),
 		yamldoc.Optional("serviceSubnet", p.families(p.prefix(&c.ServiceSubnet), p.prefix(&c.SecondServices))),
 		yamldoc.Optional("dnsDomain", p.domain(&c.DNSDomain)),

@@ -36,6 +36,8 @@ type Cluster struct {
 	// ExternalNames are further names and addresses in the certificate of the
 	// API servers.
 	ExternalNames []string
+	// Expose is nil if the file lacks the key; see Exposure.
+	Expose Exposure `json:",omitzero"`
 	// PodSupernet is divided into one block per site and a range per node, a
 	// /24 in IPv4 and a /64 in IPv6.
 	PodSupernet   netip.Prefix

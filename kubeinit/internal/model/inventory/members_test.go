@@ -76,3 +76,12 @@ func TestMembersThatCannotBe(t *testing.T) {
 		})
 	}
 }
+
+func TestExposeRefusesWhatItCannotOpen(t *testing.T) {
+	for _, value := range []string{"[etcd]", "[api, api]", "api", "null"} {
+		_, err := Parse("cluster.yaml", []byte(strings.Replace(single, "name: lab", "name: lab, expose: "+value, 1)))
+		if err == nil || !strings.Contains(err.Error(), "cluster.expose") {
+			t.Errorf("expose: %s: got %v, want an error about the key", value, err)
+		}
+	}
+}

@@ -89,6 +89,7 @@ func Decide(inv *inventory.Inventory, o Observed, earlier *Decisions, opt Option
 	d.blocks()
 	d.second()
 	d.names()
+	d.exposure()
 	d.labels()
 	d.versions()
 	d.etcd()
@@ -164,6 +165,17 @@ func (d *decider) names() {
 		return
 	}
 	d.out.CertSANs = unique(slices.Concat(d.earlier.CertSANs, sans))
+}
+
+// exposure follows the inventory. A cluster that was built without a filter gets the filter only with the key expose, because
+// clients may depend on its open ports.
+func (d *decider) exposure() {
+	isNew := d.earlier == nil && len(d.seen.Running.Kubelets) == 0
+	isFiltered := d.earlier != nil && d.earlier.Exposed != nil
+	hasKey := d.inv.Cluster.Expose != nil
+	if isFiltered || hasKey || isNew && len(d.inv.Members()) > 0 {
+		d.out.Exposed = d.inv.Cluster.Exposure()
+	}
 }
 
 // unique drops repetitions and keeps the order.

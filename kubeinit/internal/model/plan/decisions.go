@@ -57,6 +57,8 @@ type Decisions struct {
 	Endpoint Endpoint `json:"endpoint"`
 	// CertSANs are names and addresses in the certificates of the API servers.
 	CertSANs []string `json:"certSANs"`
+	// Exposed is what the nodes that are members of the mesh serve outside the mesh. Nil means that kubeinit filters nothing.
+	Exposed inventory.Exposure `json:"exposed,omitzero"`
 
 	PodSupernet netip.Prefix `json:"podSupernet"`
 	// PodBlocks has the pods of each site, and NodeRanges those of each node:

@@ -204,6 +204,7 @@ func (d *Decisions) fields() []fieldText {
 		{"mtu", fmt.Sprint(d.MTU)},
 		{"endpoint", d.Endpoint.String()},
 		{"certSANs", fmt.Sprint(d.CertSANs)},
+		{"exposed", d.Exposed.String()},
 		{"podSupernet", d.PodSupernet.String()},
 		{"podBlocks", fmt.Sprint(d.PodBlocks)},
 		{"nodeRanges", fmt.Sprint(d.NodeRanges)},

@@ -42,3 +42,44 @@ hosts:
 		t.Errorf("site c has the block %v, and the mesh keeps %v for n1", got, was)
 	}
 }
+
+func TestOnlyANewClusterOrTheKeyClosesPorts(t *testing.T) {
+	decide := func(keys string, earlier *Decisions) *Decisions {
+		inv := mustParse(t, "cluster: {name: lab"+keys+`}
+sites: [{name: a, mesh: node}]
+hosts: [{name: m1, site: a, nodeIP: 10.77.0.1, roles: [control-plane, worker], ssh: {address: 203.0.113.1}}]`)
+		d := mustDecide(t, inv, measured(inv, 20*ms, 1420), earlier)
+		text, err := d.Encode()
+		if err != nil {
+			t.Fatal(err)
+		}
+		stored, err := DecodeDecisions(text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return stored
+	}
+	const names = ", externalNames: [203.0.113.1]"
+	released := decide("", nil)
+	released.Exposed = nil
+	for name, tt := range map[string]struct {
+		got  *Decisions
+		want string
+	}{
+		"new":                {decide("", nil), "[]"},
+		"second run":         {decide("", decide("", nil)), "[]"},
+		"external name":      {decide(names, nil), "[api]"},
+		"key beats name":     {decide(names+", expose: []", nil), "[]"},
+		"key deleted":        {decide("", decide(", expose: [kubelet]", nil)), "[]"},
+		"released":           {decide(names, released), "unfiltered"},
+		"released, with key": {decide(", expose: [nodePorts]", released), "[nodePorts]"},
+	} {
+		got := "unfiltered"
+		if tt.got.Exposed != nil {
+			got = tt.got.Exposed.String()
+		}
+		if got != tt.want {
+			t.Errorf("%s: got %s, want %s", name, got, tt.want)
+		}
+	}
+}

@@ -14,7 +14,7 @@ func Catalogue() finding.Catalogue {
 var controlPlaneEntries = []finding.Entry{{
 	Name:  "api-down",
 	Cause: "No API server is ready.",
-	Fix:   "Fix the other findings first. After a loss of etcd's quorum, run `kubeinit etcd restore`.",
+	Fix:   "Fix the other findings first. After a loss of etcd's quorum, run `kubeinit backup`, and then `kubeinit restore --dead`.",
 }, {
 	Name:  "api-unreachable",
 	Cause: "A node does not reach an API server.",
@@ -47,7 +47,7 @@ var controlPlaneEntries = []finding.Entry{{
 }, {
 	Name:  "certificate-expires",
 	Cause: "A certificate expires within 30 days, or a renewal is unfinished.",
-	Fix:   "Run the printed command: `kubeinit certs renew` or `kubeinit apply`. A CA needs a manual rotation.",
+	Fix:   "Run `kubeinit apply`. A CA needs a manual rotation.",
 }, {
 	Name:  "certificate-damaged",
 	Cause: "The file of a certificate is missing, empty or unreadable.",
@@ -90,6 +90,10 @@ var nodeEntries = []finding.Entry{{
 	Name:  "policy-unenforced",
 	Cause: "Nothing enforces the cluster's NetworkPolicies.",
 	Fix:   "Set `networkPolicy: true`, and run `kubeinit apply`.",
+}, {
+	Name:  "port-exposed",
+	Cause: "A node with `mesh: node` has open ports that `cluster.expose` lacks. This is a warning for a cluster that never had the filter.",
+	Fix:   "Add the printed line `expose:` if the inventory lacks it, and run `kubeinit apply`.",
 }, {
 	Name:  "not-checked",
 	Cause: "Warning: a check could not run.",

@@ -65,7 +65,8 @@ func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []pre
 		}
 	}
 	if s.Problem != "" {
-		k.add("api-down", fault, "", s.Problem, "fix the other findings first; without a cluster: "+k.kubeinit("apply")+"; after a loss of etcd's quorum: kubeinit etcd restore")
+		k.add("api-down", fault, "", s.Problem, "fix the other findings first; without a cluster: "+k.kubeinit("apply")+
+			"; after a loss of etcd's quorum: kubeinit backup, then restore --dead")
 		return k.findings
 	}
 	k.etcd()

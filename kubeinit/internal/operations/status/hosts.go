@@ -20,8 +20,8 @@ import (
 )
 
 // hostScript prints a line for each unit that must run and does not, for each timer whose last run failed, and for missing
-// parts of the pod network. It also prints the age in seconds and the path of the last scheduled backup. The arguments are
-// further units.
+// parts of the pod network. It also prints the age in seconds and the path of the last scheduled backup, whether the host has
+// joined, and the rules that close its ports. The arguments are further units.
 const hostScript = `[ ! -e ` + kube.KubeletConf + ` ] || set -- "$@" containerd.service kubelet.service
 for f in /etc/systemd/system/kubeinit-*.timer /etc/systemd/system/kubeinit-*.service; do
 	if grep -qs '^WantedBy=' "$f" && ! grep -q '^Type=oneshot' "$f"; then set -- "$@" "${f##*/}"; fi
@@ -33,6 +33,8 @@ done
 for u in ` + certs.Unit + `.service ` + backup.Unit + `.service; do ! systemctl is-failed --quiet $u || echo "failed $u"; done
 [ ! -e ` + kube.KubeletConf + ` ] || [ "$(cat /proc/sys/net/$family)" = 1 ] || echo "network IP forwarding is off"
 [ ! -e ` + podnet.ScriptFile + ` ] || ` + podnet.ScriptFile + ` check 2>&1 | sed 's/^podnet: /network /'
+[ ! -e ` + kube.KubeletConf + ` ] || echo joined
+PATH=$PATH:/usr/sbin nft list chain inet ` + podnet.Table + ` ` + podnet.FilterChain + ` 2>/dev/null | sed 's/^/filter /'
 if ` + backup.LastIsIntact + `; then echo "backup $(($(date +%s) - $(stat -c %Y ` + backup.LastFile + `))) $file"; fi`
 
 // hosts checks the services of nodes and load balancers. The API shows a stopped kubelet only after a minute, and a stopped
@@ -53,16 +55,19 @@ func (k *checker) hosts(ctx context.Context) {
 		}
 	}
 	wg.Wait()
+	answers := map[string]string{}
 	for i, of := range k.Inventory.Hosts {
 		switch {
 		case errs[i] != nil:
 			k.add("not-checked", warning, of.Name, fmt.Sprintf("the services of %s are unknown: %v", of.Name, errs[i]), k.kubeinit("status"))
 		case k.Hosts[of.Name] != nil:
 			k.host(&of, outputs[i].Stdout)
+			answers[of.Name] = outputs[i].Stdout
 		case !of.IsNode():
 			k.add("host-unreachable", fault, of.Name, of.Name+" is unreachable over SSH", "switch "+of.Name+" on, or correct its address in "+k.File)
 		}
 	}
+	k.exposure(answers)
 }
 
 // host judges the output of hostScript.

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
@@ -38,8 +39,16 @@ func (b *Builder) otherNetwork() {
 		b.steps.Add(phase.PodNet, first.Name, "manifest", &objects{api: b.api, name: "manifest " + c.Manifest, text: b.in.Manifest}, b.joined(first))
 	}
 	for _, h := range b.in.Inventory.Nodes() {
-		if !b.in.FormerPodNetwork[h.Name] && (!b.in.NoNFT[h.Name] || cluster.Source.Packaged()) {
-			b.networkFiles(h, podnet.FilesForOtherCNI(h.Name, b.in.Program(h.Name).Path()))
+		filter := podnet.FilterOf(b.in.Inventory, b.in.Decisions, h)
+		hasNFT := !b.in.NoNFT[h.Name] || cluster.Source.Packaged()
+		switch {
+		case hasNFT && !b.in.FormerPodNetwork[h.Name]:
+			b.networkFiles(h, podnet.FilesForOtherCNI(h.Name, b.in.Program(h.Name).Path(), filter))
+		case filter.IsZero():
+		case !hasNFT:
+			b.fail(cli.Hint(fmt.Errorf("%s has no nft, which closes its ports outside the mesh", h.Name), "install nftables on "+h.Name))
+		case b.in.Warn != nil:
+			b.in.Warn(h.Name + " keeps the rules of kubeinit's former pod network, whatever cluster.expose says; reset the host, and apply")
 		}
 	}
 }
@@ -65,6 +74,7 @@ func FindFormerPodNetwork(ctx context.Context, inv *inventory.Inventory, hosts m
 func (b *Builder) nodeNetwork(h *inventory.Host) {
 	network := b.network
 	network.Program = b.in.Program(h.Name).Path()
+	network.Filter = podnet.FilterOf(b.in.Inventory, b.in.Decisions, h)
 	files, err := podnet.Files(network, h.Name, b.second...)
 	b.fail(err)
 	b.networkFiles(h, files)

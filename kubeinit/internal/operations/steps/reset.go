@@ -61,7 +61,7 @@ func (m *member) leaveEtcd(ctx context.Context, h host.Host) error {
 		return nil // kubeadm may still find members that the inventory lacks
 	} else if err != nil {
 		return cli.Hint(fmt.Errorf("%w; %s keeps its data", err, m.node.Name),
-			"repeat the command when kubeinit status shows a healthy etcd; after a loss of quorum: kubeinit etcd restore")
+			"repeat the command when kubeinit status shows a healthy etcd; after a loss of quorum: kubeinit backup, then restore --dead")
 	}
 	return h.Remove(ctx, kube.AdminConf)
 }

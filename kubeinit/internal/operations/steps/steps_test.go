@@ -187,7 +187,7 @@ func TestAnotherCNILeavesTheFormerPodNetworkAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, files := range map[string][]podnet.File{"node01": former, "node02": podnet.FilesForOtherCNI("node02", "")} {
+	for name, files := range map[string][]podnet.File{"node01": former, "node02": podnet.FilesForOtherCNI("node02", "", podnet.Filter{})} {
 		for _, f := range files {
 			if err := in.Hosts[name].WriteFile(t.Context(), f.Path, f.Data, f.Mode); err != nil {
 				t.Fatal(err)

@@ -1,0 +1,95 @@
+package podnet
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
+)
+
+// FilterChain is the chain of Table that has the rules of a Filter.
+const FilterChain = "underlay"
+
+// Filter keeps connections from outside the mesh away from the listeners of Kubernetes on a node that is its own gateway.
+// Bind addresses would not do: Linux accepts packets for the node's address on every interface, so any machine in the provider's
+// LAN could connect. A filter also changes without a restart of a component. The zero Filter has no rules.
+type Filter struct {
+	Address      netip.Addr // of the node, in the mesh
+	Services     netip.Prefix
+	ControlPlane bool
+	Exposed      inventory.Exposure
+}
+
+// FilterOf returns the filter of a node.
+func FilterOf(inv *inventory.Inventory, d plan.Decisions, h *inventory.Host) Filter {
+	if d.Exposed == nil || inv.Site(h.Site).Mesh != inventory.MeshNode {
+		return Filter{}
+	}
+	return Filter{Address: h.NodeIP, Services: d.ServiceSubnet, ControlPlane: h.IsControlPlane(), Exposed: d.Exposed}
+}
+
+// IsZero reports whether the filter has no rules.
+func (f Filter) IsZero() bool { return !f.Address.IsValid() }
+
+// The TCP ports of kubernetes.io, "Ports and Protocols". Load balancers in front of NodePorts probe kube-proxy's health port.
+const (
+	etcdPorts           = "2379-2380"
+	apiPort             = "6443"
+	kubeletPort         = "10250"
+	kubeProxyHealthPort = "10256"
+)
+
+// chain returns FilterChain. The chain follows destination NAT, whose priority is -100, so that it can tell a Service from another
+// program of the host, such as an sshd in the range of NodePorts. kube-proxy itself limits NodePorts to the node's address.
+// ownCNI says that all pods are behind Bridge.
+func (f Filter) chain(ownCNI bool) string {
+	if f.IsZero() {
+		return ""
+	}
+	family := "ip"
+	if f.Address.Is6() {
+		family = "ip6"
+	}
+	toCluster := fmt.Sprintf("ct original %s daddr { %s, %s }", family, f.Address, f.Services)
+	rules := []string{
+		"type filter hook prerouting priority -90; policy accept;",
+		"ct state established,related accept",
+		`iifname "lo" accept`,
+	}
+	if ownCNI {
+		rules = append(rules,
+			`iifname "`+Bridge+`" accept`,
+			toCluster+` meta iifkind "tun" accept`, // by kind, because meshd.yaml can rename the interface
+			toCluster+` meta iifkind "wireguard" accept`,
+			toCluster+" ct status dnat drop",
+		)
+	} else { // neither the interfaces nor the addresses of the pods are known
+		rules = append(rules, toCluster+" accept")
+	}
+	closePorts := func(ports string, l inventory.Listener) {
+		if !f.Exposed.Has(l) {
+			rules = append(rules, "tcp dport "+ports+" fib daddr type local "+closedMark(l))
+		}
+	}
+	if f.ControlPlane {
+		closePorts(etcdPorts, "etcd")
+		closePorts(apiPort, inventory.ExposeAPI)
+	}
+	closePorts(kubeletPort, inventory.ExposeKubelet)
+	closePorts(kubeProxyHealthPort, inventory.ExposeNodePorts)
+	return "\tchain " + FilterChain + " {\n\t\t" + strings.Join(rules, "\n\t\t") + "\n\t}\n"
+}
+
+// closedMark ends the rule that closes a listener.
+func closedMark(l inventory.Listener) string { return fmt.Sprintf("drop comment %q", l) }
+
+// Unfiltered returns the listeners of a node for which nft's listing of FilterChain has no rule.
+func Unfiltered(listing string, controlPlane bool) inventory.Exposure {
+	return slices.DeleteFunc(inventory.Listeners(), func(l inventory.Listener) bool {
+		runs := controlPlane || l != inventory.ExposeAPI
+		return !runs || strings.Contains(listing, closedMark(l))
+	})
+}

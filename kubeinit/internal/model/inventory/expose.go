@@ -1,0 +1,79 @@
+package inventory
+
+import (
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
+)
+
+// Listener is a part of Kubernetes that can answer outside the mesh. etcd never does.
+type Listener string
+
+// The values of cluster.expose.
+const (
+	ExposeAPI       Listener = "api"
+	ExposeKubelet   Listener = "kubelet"
+	ExposeNodePorts Listener = "nodePorts"
+)
+
+// Exposure lists what the nodes of sites with MeshNode serve outside the mesh. Nil means unspecified, and differs from the empty list.
+type Exposure []Listener
+
+// Listeners returns everything that can be exposed.
+func Listeners() Exposure { return Exposure{ExposeAPI, ExposeKubelet, ExposeNodePorts} }
+
+// Has reports whether a listener is exposed.
+func (e Exposure) Has(l Listener) bool { return slices.Contains(e, l) }
+
+// String returns the list in YAML, such as [api, kubelet].
+func (e Exposure) String() string {
+	var words []string
+	for _, l := range e {
+		words = append(words, string(l))
+	}
+	return "[" + strings.Join(words, ", ") + "]"
+}
+
+// Exposure returns Expose or its default, and never nil. ExternalNames are for clients outside the mesh, so they expose the API.
+func (c *Cluster) Exposure() Exposure {
+	switch {
+	case c.Expose != nil:
+		return c.Expose
+	case len(c.ExternalNames) > 0:
+		return Exposure{ExposeAPI}
+	}
+	return Exposure{}
+}
+
+// ExternalName returns the first of ExternalNames that is not a wildcard, or "".
+func (c *Cluster) ExternalName() string {
+	for _, name := range c.ExternalNames {
+		if !strings.HasPrefix(name, "*.") {
+			return name
+		}
+	}
+	return ""
+}
+
+func (p *parser) exposure(n *yaml.Node, field string) Exposure {
+	exposed := Exposure{}
+	seen := map[string]string{}
+	p.List(n, field, "a list with any of "+Listeners().String()+", or []", maxNames, func(n *yaml.Node, f string) {
+		var l Listener
+		yamldoc.Word(&p.Reader, &l, Listeners()...)(n, f)
+		if l != "" && p.Unique(seen, string(l), f, "each value once") {
+			exposed = append(exposed, l)
+		}
+	})
+	return exposed
+}
+
+// exposure warns of a key that closes no port.
+func (c *checker) exposure() {
+	if c.inv.Cluster.Expose != nil && len(c.inv.Members()) == 0 {
+		c.Warn("cluster.expose", "no site has mesh: node, and nodes behind a gateway always answer in their LAN", "no expose")
+	}
+}

@@ -1,0 +1,54 @@
+package status
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
+)
+
+// exposure names what answers outside the mesh although the inventory does not expose it. outputs are those of hostScript, by host.
+func (k *checker) exposure(outputs map[string]string) {
+	cluster := &k.Inventory.Cluster
+	wanted := cluster.Exposure()
+	severity := fault
+	fix := k.kubeinit("apply")
+	neverFiltered := k.Decisions == nil || k.Decisions.Exposed == nil
+	if neverFiltered && cluster.Expose == nil {
+		severity = warning
+		fix = fmt.Sprintf("add the line \"expose: %s\" under cluster: in %s, then %s", wanted, k.File, fix)
+	}
+	open := map[inventory.Listener][]string{}
+	var hosts []string
+	for _, h := range k.Inventory.Members() {
+		if !slices.Contains(strings.Split(outputs[h.Name], "\n"), "joined") {
+			continue
+		}
+		for _, l := range slices.DeleteFunc(podnet.Unfiltered(outputs[h.Name], h.IsControlPlane()), wanted.Has) {
+			open[l] = append(open[l], h.Name)
+			hosts = append(hosts, h.Name)
+		}
+	}
+	if len(hosts) == 0 {
+		return
+	}
+	names := map[inventory.Listener]string{
+		inventory.ExposeAPI:       "the API server (TCP 6443)",
+		inventory.ExposeKubelet:   "the kubelet (TCP 10250)",
+		inventory.ExposeNodePorts: "NodePorts and kube-proxy's health port (TCP 10256)",
+	}
+	if neverFiltered && cluster.KubeProxy.Mode == inventory.KubeProxyNFTables { // that mode has NodePorts only at nodeIP by default
+		names[inventory.ExposeNodePorts] = "kube-proxy's health port (TCP 10256)"
+	}
+	var parts []string
+	for _, l := range inventory.Listeners() {
+		if len(open[l]) > 0 {
+			parts = append(parts, names[l]+" on "+textfmt.Enumerate(open[l], "and"))
+		}
+	}
+	text := "these ports answer outside the mesh, unless a firewall of yours closes them: " + strings.Join(parts, "; ")
+	k.add("port-exposed", severity, strings.Join(slices.Compact(hosts), " "), text, fix)
+}
