@@ -1,5 +1,5 @@
 # One Kubernetes cluster on three empty machines in two sites; see docs/kubernetes/tutorial.md.
-# Replace the SSH addresses. Each nodeIP is any unused address: the host gets it inside the mesh.
+# Replace the public addresses. Each nodeIP is any unused address: the host gets it inside the mesh.
 #
 #   kubeinit check -f cluster.yaml
 #   kubeinit apply -f cluster.yaml
@@ -9,7 +9,9 @@ cluster:
   version: "1.37"
   source: packages
   packageRepository: https://pkgs.k8s.io
-  networkPolicy: true
+  encryptSecrets: true
+  expose: [api] # answers at the public address, for kubectl; all else answers only in the mesh
+  externalNames: [203.0.113.10]
 
 sites:
   - {name: zurich, mesh: node}

@@ -18,7 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
 
-// Operator is the machine from which people work on the others: 192.168.10.250, in the network of site 10 and with the files
+// Operator is the machine from which people work on the others: 192.168.10.250 unless [Options.Outside] is set, with the files
 // of this machine, so that programs under test can be run in place. It has no program of a cluster in its PATH, and in its
 // home directory an SSH key that every other host lets in as root, and their host keys.
 type Operator struct {

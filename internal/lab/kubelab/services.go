@@ -39,8 +39,8 @@ http: {addr: ":5000"}
 `
 
 // addServices adds a host for the services to each LAN.
-func addServices(t *netlab.Topology) {
-	for _, site := range []byte{10, 20, 30} {
+func addServices(t *netlab.Topology, sites []byte) {
+	for _, site := range sites {
 		t.Hosts = append(t.Hosts, lanHost(fmt.Sprint(servicesPrefix, site), site, servicesNumber))
 	}
 }

@@ -60,6 +60,8 @@ type Options struct {
 	// Services gives each LAN a resolver, and site 10 a registry. The nodes have no images, and pull from the registry as
 	// their mirror.
 	Services bool
+	// Outside puts the operator into a fourth site, which has no other machine, and adds [Stranger]. It needs [Options.Routed].
+	Outside bool
 	// VM reserves the address of a machine in QEMU, which [World.StartVM] boots.
 	VM bool
 	// Logf reports steps that take long; nil discards the messages.
@@ -174,7 +176,7 @@ func (w *World) build(ctx context.Context, layer string) error {
 	}
 	for _, spec := range topology.Hosts {
 		switch {
-		case spec.Name == operatorName, spec.Name == VMName:
+		case spec.Name == operatorName, spec.Name == VMName, spec.Name == Stranger:
 		case slices.Contains(topology.Routers(), spec.Name), slices.Contains(PairGateways, spec.Name):
 			w.routers[spec.Name] = w.newRouter(spec.Name)
 		case strings.HasPrefix(spec.Name, servicesPrefix):
@@ -213,6 +215,9 @@ func each(all []*Host, step func(*Host) error) error {
 
 const operatorName = "operator"
 
+// Stranger is a host of [World.Net] in the LAN of site 10 that belongs to no cluster and no mesh.
+const Stranger = "stranger"
+
 // topology is the reference deployment with the machines that the options name, and the operator.
 func (w *World) topology() netlab.Topology {
 	t := netlab.Reference()
@@ -220,11 +225,19 @@ func (w *World) topology() netlab.Topology {
 	t.Hosts = slices.DeleteFunc(t.Hosts, func(h netlab.HostSpec) bool {
 		return slices.Contains(leaves, h.Name) && !slices.Contains(w.options.Hosts, h.Name)
 	})
+	sites := []byte{10, 20, 30}
+	operatorSite := sites[0]
+	if w.options.Outside {
+		operatorSite = 40
+		sites = append(sites, operatorSite)
+		t.AddSite(netlab.Site{Number: int(operatorSite)})
+		t.Hosts = append(t.Hosts, lanHost(Stranger, 10, 66))
+	}
 	if w.options.Routed {
 		routeDirectly(&t)
 	}
 	if w.options.Services {
-		addServices(&t)
+		addServices(&t, sites)
 	}
 	if w.options.VM {
 		t.Hosts = append(t.Hosts, lanHost(VMName, 10, 110))
@@ -232,7 +245,7 @@ func (w *World) topology() netlab.Topology {
 	if w.options.Pair {
 		addPair(&t)
 	}
-	t.Hosts = append(t.Hosts, lanHost(operatorName, 10, 250))
+	t.Hosts = append(t.Hosts, lanHost(operatorName, operatorSite, 250))
 	return t
 }
 
@@ -316,7 +329,7 @@ func (w *World) Assets() *Assets { return w.assets }
 // Net is the world of networks that the machines are in, for cutting and slowing links.
 func (w *World) Net() *netlab.World { return w.net }
 
-// Operator is where people sit: an ordinary machine on site 10 with an SSH key and the host keys of all others.
+// Operator is where people sit: an ordinary machine with an SSH key and the host keys of all others.
 func (w *World) Operator() *Operator { return w.operator }
 
 // Host returns the machine or the router of that name. It panics if the world has none, which is a mistake in the program.

@@ -22,7 +22,7 @@ func newCertsRenew() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "renew -f FILE [HOST...]",
-		Short: "Renew control-plane certificates",
+		Short: "Renew control-plane certificates now; kubeinit apply renews those that are due",
 		Long: `Renew has kubeadm renew all certificates of the named control planes (default: all), and restarts the components
 that use them: one host and one component at a time, each after the previous one is ready. It does not start on a
 host while an etcd member is unhealthy. It also works when all certificates have expired and no API server answers.

@@ -22,7 +22,7 @@ func newEtcdSnapshot() *cobra.Command {
 	var file, out string
 	cmd := &cobra.Command{
 		Use:   "snapshot -f FILE --out FILE",
-		Short: "Save an etcd snapshot",
+		Short: "Save a plain etcd snapshot; prefer kubeinit backup",
 		Long: `Snapshot has an etcd member save a snapshot, downloads it and verifies its digest. No copy stays on the host. The
 file holds every Secret of the cluster, but not the files in /etc/kubernetes: CA, service-account key and encryption
 keys; kubeinit backup saves those too. The output line works with sha256sum -c. After quorum loss, the most recent

@@ -1,7 +1,6 @@
 package command
 
 import (
-	"cmp"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -23,7 +22,7 @@ Init never replaces a file.`,
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.Targets = args
-			return o.Run(cmd.Context(), console(cmd), func(text []byte, api string) {
+			return o.Run(cmd.Context(), console(cmd), func(text []byte) {
 				file := ""
 				if o.File != defaultInventory {
 					file = " -f " + host.Quote(o.File)
@@ -31,7 +30,7 @@ Init never replaces a file.`,
 				out := cmd.OutOrStdout()
 				fmt.Fprintf(out, "%s\nwrote %s; read it, and then run:\n", text, o.File)
 				fmt.Fprintf(out, "  kubeinit apply%s\n", file)
-				fmt.Fprintf(out, "  kubeinit kubeconfig%s --server %s --out admin.conf\n", file, cmp.Or(api, "ADDRESS"))
+				fmt.Fprintf(out, "  kubeinit kubeconfig%s --out ~/.kube/config\n", file)
 			})
 		},
 	}

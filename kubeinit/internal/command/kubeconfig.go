@@ -22,9 +22,9 @@ func newKubeconfig() *cobra.Command {
 prints both as a kubeconfig. The certificate expires after --ttl; the key is sent to no host. It has the rights of
 the group kubeadm:cluster-admins.
 
-With --server the kubeconfig names an API address other than the endpoint. That address must be in the API server's
-certificate: see externalNames in the inventory.`,
-		Example: "  kubeinit kubeconfig --server 203.0.113.10 --out admin.conf",
+If the inventory has expose: [api], the kubeconfig names the first of externalNames. Otherwise it names the endpoint,
+which only the nodes resolve. --server names another address, which must be in the API server's certificate.`,
+		Example: "  kubeinit kubeconfig --out ~/.kube/config",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			merged, err := cluster.IssueKubeconfig(cmd.Context(), console(cmd), file, out, o)
@@ -36,7 +36,7 @@ certificate: see externalNames in the inventory.`,
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &file)
-	flags.StringVar(&o.Server, "server", "", "`NAME` or address of the API, with or without a port (default: the endpoint)")
+	flags.StringVar(&o.Server, "server", "", "`NAME` or address of the API, with or without a port")
 	flags.DurationVar(&o.TTL, "ttl", 24*time.Hour, "lifetime of the certificate, at least 10m")
 	flags.StringVar(&out, "out", "", "write to `FILE`, with mode 0600, instead of standard output; an existing kubeconfig is merged")
 	return cmd

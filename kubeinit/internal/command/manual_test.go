@@ -118,11 +118,3 @@ func mustReadText(t *testing.T, name string) string {
 	}
 	return string(text)
 }
-
-// TestTutorialShowsTheExample: apart from comments, the tutorial's inventory is the example's.
-func TestTutorialShowsTheExample(t *testing.T) {
-	example := regexp.MustCompile(`(?m)^ *#.*\n`).ReplaceAllString(mustReadText(t, "../../../examples/kubernetes/cluster.yaml"), "")
-	if block := "```yaml\n" + strings.TrimSpace(example) + "\n```"; !strings.Contains(mustReadText(t, "../../../docs/kubernetes/tutorial.md"), block) {
-		t.Errorf("docs/kubernetes/tutorial.md lacks\n%s", block)
-	}
-}

@@ -10,19 +10,9 @@ func newEtcdRestore() *cobra.Command {
 	var r cluster.Restore
 	cmd := &cobra.Command{
 		Use:   "restore -f FILE --from SNAPSHOT [--dead HOST,...]",
-		Short: "Restore etcd from a snapshot, also after quorum loss",
-		Long: `Restore loads a snapshot into every remaining control plane and forms a new etcd cluster from them. API changes
-made after the snapshot are lost; the old data directory is kept on each host. It shows the plan, asks for
-confirmation, and resumes if it was interrupted.
-
-After quorum loss the remaining members still have their data, and snapshot can read it:
-
-  kubeinit etcd snapshot -f cluster.yaml --out now.db
-  kubeinit etcd restore -f cluster.yaml --from now.db --dead master02,master03
-
-Control planes named by --dead leave the cluster. If two of them start again with their old data, they revive the
-old etcd cluster. Reinstall them, or start them one at a time, each followed by kubeinit reset HOST with the others
-left out of the inventory; apply then joins them again.`,
+		Short: "Restore a plain etcd snapshot; prefer kubeinit restore",
+		Long: `Restore does what kubeinit restore does while control planes are left, with a plain etcd snapshot instead of a
+backup. A snapshot has no keys, so it cannot rebuild a cluster that has lost all control planes.`,
 		Example: "  kubeinit etcd restore -f cluster.yaml --from now.db --dead master02,master03",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return r.FromSnapshot(cmd.Context(), console(cmd)) },
@@ -61,8 +51,15 @@ If all control planes are lost, name new or reinstalled machines in the inventor
 differ from the old ones. Restore rebuilds the first with the old CA, keys and data, and then does what apply does.
 Workers reconnect without a reset, and their pods keep running. Workers that are unreachable are left to a later apply.
 
-If control planes are left, restore replaces their etcd data and encryption keys, as etcd restore does with a
-snapshot; see there for --dead.`,
+If control planes are left, restore replaces their etcd data and encryption keys, and keeps the old data directory.
+After quorum loss the remaining members still have their data, and backup can read it:
+
+  kubeinit backup -f cluster.yaml --out now.age
+  kubeinit restore -f cluster.yaml --from now.age --dead cp2,cp3
+
+Control planes named by --dead leave the cluster. If two of them start again with their old data, they revive the
+old etcd cluster. Reinstall them, or start them one at a time, each followed by kubeinit reset HOST with the others
+left out of the inventory; apply then joins them again.`,
 		Example: "  kubeinit restore -f cluster.yaml --from cluster.age --identity backup.key",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return r.FromBackup(cmd.Context(), console(cmd), identity) },

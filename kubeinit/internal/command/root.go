@@ -52,7 +52,7 @@ A first cluster:
 
   kubeinit init ADDRESS...
   kubeinit apply
-  kubeinit kubeconfig --server ADDRESS --out admin.conf
+  kubeinit kubeconfig --out ~/.kube/config
 
 In bash, the Tab key completes commands and flags after: source <(kubeinit completion bash)
 Other shells: kubeinit completion --help.

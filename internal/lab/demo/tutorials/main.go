@@ -34,6 +34,7 @@ var (
 	dist    = flag.String("dist", "dist", "`DIR` with the files of make dist")
 	only    = flag.String("only", "", "run only the `PART` local, mesh, cluster or first-year, which is cluster without the tutorial of the test bed. With -migrate: tunnels or server")
 	migrate = flag.String("migrate", "", "follow only the guide to migration, with this `PROGRAM` as meshd")
+	inspect = flag.String("inspect", "", "shell `COMMAND` for the cluster's workstation after a failed step; if it succeeds, the run goes on")
 	collect = flag.String("collect", "", "`DIR` for the logs of the cluster's machines after a failure")
 )
 

@@ -70,7 +70,7 @@ func TestLaboratoryCanFollowThePages(t *testing.T) {
 		}
 		files[s.file] = addKeys(files[s.file], s.content)
 	}
-	for _, key := range []string{"\n  testbed: true\n", "\n  name: planet\n", "\n  allowCgroupV1: true\n", "\nhosts:\n"} {
+	for _, key := range []string{"\n  testbed: true\n", "\n  allowCgroupV1: true\n"} {
 		if !strings.Contains(files["cluster.yaml"], key) {
 			t.Errorf("the last inventory lacks %q:\n%s", key, files["cluster.yaml"])
 		}

@@ -5,9 +5,11 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,6 +26,7 @@ type reader struct {
 
 	pages, commands int
 	mismatches      []error // output that differs from a page; the reader goes on
+	inspected       []error // failed steps after which the run went on
 }
 
 // shell prepares a script on the machine of a prompt.
@@ -56,13 +59,32 @@ func (r *reader) follow(ctx context.Context, steps []step, sh shell, write func(
 	return nil
 }
 
-// addKeys puts the keys of a block into a file that begins with the block's first line. Any other file is replaced.
+// addKeys puts the keys of a block into a file that has the block's first line. Any other file is replaced.
 func addKeys(file, block string) string {
 	section, _, _ := strings.Cut(block, "\n")
-	if rest, ok := strings.CutPrefix(file, section+"\n"); ok {
-		return block + rest
+	lines := strings.SplitAfter(file, "\n")
+	at := slices.Index(lines, section+"\n")
+	if at < 0 {
+		return block
 	}
-	return block
+	lines[at] = block
+	return strings.Join(lines, "")
+}
+
+// screenLines is the height of a terminal.
+const screenLines = 24
+
+// checkQuestions fails unless a command has asked at most once, and on its first screen.
+func checkQuestions(printed string) error {
+	const question = "[y/N]"
+	before, after, asked := strings.Cut(printed, question)
+	if line := strings.Count(before, "\n") + 1; asked && line > screenLines {
+		return fmt.Errorf("the question is in line %d", line)
+	}
+	if strings.Contains(after, question) {
+		return errors.New("the command asks twice")
+	}
+	return nil
 }
 
 // enter runs one command, and compares its output with the page.
@@ -79,6 +101,9 @@ func (r *reader) enter(ctx context.Context, s step, sh shell) error {
 	fmt.Fprint(r.out, secret.ReplaceAllString(printed, "…"))
 	if err != nil {
 		return fmt.Errorf("%s: %w", s.command, err)
+	}
+	if err := checkQuestions(printed); err != nil {
+		r.mismatches = append(r.mismatches, fmt.Errorf("%s: %w", s.where, err))
 	}
 	for _, line := range s.missing(printed) {
 		r.mismatches = append(r.mismatches, fmt.Errorf("%s: %s did not print %q", s.where, s.command, line))

@@ -161,7 +161,8 @@ func checkServerName(ctx context.Context, plane host.Host, server string) error 
 		return err
 	}
 	if err := cert.VerifyHostname(name); err != nil {
-		return cli.Hint(fmt.Errorf("%s: %s: %w", plane.Name(), apiCertificate, err), "use a name that is in the certificate; kubeinit certs renew adds the inventory's externalNames")
+		return cli.Hint(fmt.Errorf("%s: %s: %w", plane.Name(), apiCertificate, err),
+			"use a name that is in the certificate; kubeinit apply adds the inventory's externalNames")
 	}
 	return nil
 }

@@ -9,6 +9,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
 	"slices"
 
 	"go.yaml.in/yaml/v3"
@@ -61,6 +64,18 @@ func Check(file string) error {
 		_, err := parse(old)
 		return err
 	})
+}
+
+// MakeDefaultDirectory creates kubectl's directory .kube for a file in it. A workstation lacks that directory before its first cluster.
+func MakeDefaultDirectory(file string) error {
+	dir := filepath.Dir(file)
+	if filepath.Base(dir) != ".kube" {
+		return nil
+	}
+	if err := os.Mkdir(dir, 0o700); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
 }
 
 // Save writes issued, a kubeconfig with one cluster, user and context, to a file. If the file is a kubeconfig already,

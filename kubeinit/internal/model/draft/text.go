@@ -26,11 +26,13 @@ func (d *Draft) Text() []byte {
 	if d.services != inventory.DefaultServiceSubnet() {
 		line("  serviceSubnet: %s # a host has a route into the default range", d.services)
 	}
-	line("  # The API servers (TCP 6443) and the kubelets (TCP 10250) listen on all addresses of their hosts, also on public ones.")
-	line("  # In the providers' firewalls, close 10250, and open 6443 only to the users of kubectl, who connect to this address:")
 	if d.API == "" {
+		line("  # Kubernetes answers only in the mesh. For kubectl, write [api], and add the address of a control plane.")
+		line("  expose: []")
 		line("  # externalNames: [ADDRESS]")
 	} else {
+		line("  # The API (TCP 6443) answers at the public addresses, for kubectl. With [], Kubernetes answers only in the mesh.")
+		line("  expose: [api]")
 		line("  externalNames: [%q]", d.API)
 	}
 	line("\n# Hosts share a site if the RTT between them is low. Each host joins the mesh itself, and needs UDP port 17946.")

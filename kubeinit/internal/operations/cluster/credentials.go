@@ -20,7 +20,13 @@ import (
 // the name of the context if it has merged the kubeconfig into an existing file.
 func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.KubeconfigOptions) (merged string, err error) {
 	check := func(inv *inventory.Inventory) error {
+		if o.Server == "" && inv.Cluster.Expose.Has(inventory.ExposeAPI) {
+			o.Server = inv.Cluster.ExternalName()
+		}
 		if _, err := o.Check(inv); err != nil || out == "" {
+			return err
+		}
+		if err := kubeconfig.MakeDefaultDirectory(out); err != nil {
 			return err
 		}
 		return kubeconfig.Check(out)
@@ -31,6 +37,7 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 		if err != nil {
 			return err
 		}
+		s.warnOfClosedAPI(o.Server)
 		if out != "" {
 			merged, err = kubeconfig.Save(out, text)
 			return err
@@ -39,6 +46,21 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 		return err
 	})
 	return merged, err
+}
+
+// warnOfClosedAPI warns of a kubeconfig that does not work outside the mesh. server is as in certs.KubeconfigOptions.
+func (s *session) warnOfClosedAPI(server string) {
+	planes := slices.DeleteFunc(s.inv.Members(), func(h *inventory.Host) bool { return !h.IsControlPlane() })
+	isMeshAddress := slices.ContainsFunc(s.inv.Members(), func(h *inventory.Host) bool { return h.NodeIP.String() == server })
+	expose := s.inv.Cluster.Expose
+	fix := "for other machines, set expose: [api] and externalNames: [ADDRESS] in " + s.file + ", and run kubeinit apply"
+	switch {
+	case len(planes) == 0:
+	case server == "":
+		s.warn("this kubeconfig works only on the nodes; " + fix)
+	case isMeshAddress, expose != nil && !expose.Has(inventory.ExposeAPI):
+		s.warn("this kubeconfig works only in the mesh; " + fix)
+	}
 }
 
 // RenewCertificates renews the certificates of the named control planes, or of all if there are no names.
@@ -99,7 +121,7 @@ func (a *Apply) renewCertificates(ctx context.Context, s *session) error {
 		}
 	}
 	if err := due.Renew(ctx, s.inv, s.hosts, s.warn); err != nil {
-		s.warn(fmt.Sprintf("%v; repeat with kubeinit certs renew -f %s", err, s.file))
+		s.warn(fmt.Sprintf("%v; repeat with kubeinit apply -f %s", err, s.file))
 	}
 	return ctx.Err()
 }

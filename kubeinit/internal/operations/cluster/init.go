@@ -31,8 +31,8 @@ type Init struct {
 // once ten are unauthenticated (MaxStartups in sshd_config(5)).
 const parallelInspections = 8
 
-// Run inspects the machines, writes the inventory, and passes it to show. api is the address of the API for kubectl, or "".
-func (o *Init) Run(ctx context.Context, c Console, show func(text []byte, api string)) (err error) {
+// Run inspects the machines, writes the inventory, and passes it to show.
+func (o *Init) Run(ctx context.Context, c Console, show func(text []byte)) (err error) {
 	logins, err := o.check()
 	if err != nil {
 		return cli.Usage(err)
@@ -63,7 +63,7 @@ func (o *Init) Run(ctx context.Context, c Console, show func(text []byte, api st
 	if err := outfile.Create(o.File, d.Text(), 0o644); err != nil {
 		return err
 	}
-	show(d.Text(), d.API)
+	show(d.Text())
 	return nil
 }
 

@@ -40,7 +40,7 @@ func runInit(t *testing.T, moreFacts string, targets ...string) (file, warnings 
 		return hosts, func() error { return nil }, nil
 	}
 	o := Init{File: filepath.Join(t.TempDir(), "cluster.yaml"), Name: "planet", Targets: targets}
-	err = o.Run(t.Context(), c, func([]byte, string) {})
+	err = o.Run(t.Context(), c, func([]byte) {})
 	return o.File, out.String(), err
 }
 

@@ -196,7 +196,7 @@ func (s *session) clusterSurvives(ctx context.Context, leaving []string) (bool, 
 		is, err := etcd.IsMember(ctx, api, name)
 		if err != nil {
 			return false, cli.Hint(fmt.Errorf("cannot tell whether %s has the cluster's data: %w; nothing was changed", name, err),
-				"after a loss of quorum: kubeinit etcd restore; to give the cluster up: kubeinit reset -f "+s.file+" --yes")
+				"after a loss of quorum: kubeinit backup, then restore --dead; to give the cluster up: kubeinit reset -f "+s.file+" --yes")
 		}
 		if is {
 			return true, nil

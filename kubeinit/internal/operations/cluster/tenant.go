@@ -127,8 +127,8 @@ func (g *TenantGrant) CheckOut(t tenant.Tenant) error {
 // outsideServer returns an address of the API for a client that is not a node: only nodes resolve the endpoint's
 // name.
 func outsideServer(inv *inventory.Inventory) string {
-	if names := inv.Cluster.ExternalNames; len(names) > 0 {
-		return names[0]
+	if name := inv.Cluster.ExternalName(); name != "" {
+		return name
 	}
 	return slices.Concat(inv.With(inventory.LoadBalancer), inv.With(inventory.ControlPlane))[0].NodeIP.String()
 }
@@ -145,10 +145,12 @@ func (g *TenantGrant) grant(ctx context.Context, s *session, api *kube.Client, t
 		show(Granted{Tenant: t, Inventory: s.inv})
 		return nil
 	}
-	server, ca, err := certs.Server(ctx, s.inv, api, cmp.Or(g.Server, outsideServer(s.inv)))
+	name := cmp.Or(g.Server, outsideServer(s.inv))
+	server, ca, err := certs.Server(ctx, s.inv, api, name)
 	if err != nil {
 		return err
 	}
+	s.warnOfClosedAPI(name)
 	file := g.kubeconfigFile(t)
 	t.Expires = time.Now().Add(g.TTL).Truncate(time.Second)
 	if err := outfile.Write(file, 0o600, kubeconfig.TenantGuard(t.Name, t.Namespace(), ca), func(w io.Writer) error { // nothing is granted unless the file can be created

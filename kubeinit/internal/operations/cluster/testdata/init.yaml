@@ -6,8 +6,8 @@ cluster:
   source: packages
   packageRepository: https://pkgs.k8s.io
   encryptSecrets: true
-  # The API servers (TCP 6443) and the kubelets (TCP 10250) listen on all addresses of their hosts, also on public ones.
-  # In the providers' firewalls, close 10250, and open 6443 only to the users of kubectl, who connect to this address:
+  # The API (TCP 6443) answers at the public addresses, for kubectl. With [], Kubernetes answers only in the mesh.
+  expose: [api]
   externalNames: ["203.0.113.10"]
 
 # Hosts share a site if the RTT between them is low. Each host joins the mesh itself, and needs UDP port 17946.
