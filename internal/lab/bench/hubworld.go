@@ -103,7 +103,7 @@ func connectHub(ctx context.Context, c hubCase, p programs) (bed, error) {
 	return b, nil
 }
 
-// upMeshHub lets all peers join before the first peer starts, so that the mesh converges once.
+// upMeshHub lets all peers join before the first peer starts, while the CPUs are still free.
 func upMeshHub(ctx context.Context, lab *meshlab.Lab, busy int) (*netlab.Process, error) {
 	gateway := func(host, prefix string) meshlab.Gateway {
 		return meshlab.Gateway{Host: host, Site: host, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}
@@ -122,7 +122,12 @@ func upMeshHub(ctx context.Context, lab *meshlab.Lab, busy int) (*netlab.Process
 		}
 		hosts = append(hosts, peer.host())
 	}
-	return lab.Process(hubHost), forEach(hosts, func(i int) error { return lab.Run(ctx, hosts[i]) })
+	for _, host := range hosts {
+		if err := lab.Run(ctx, host); err != nil {
+			return nil, err
+		}
+	}
+	return lab.Process(hubHost), nil
 }
 
 func upDeviceHub(ctx context.Context, w *netlab.World, program string, busy int) (*netlab.Process, error) {

@@ -36,6 +36,9 @@ const (
 	// dropped first, which makes room for short datagrams.
 	maxBulkDelay = 20 * time.Millisecond
 	maxDelay     = 50 * time.Millisecond
+	// maxSparedDelay is the delay up to which only the senders with at least an average share lose datagrams. Beyond
+	// that delay, the other senders alone overload the reader.
+	maxSparedDelay = 500 * time.Millisecond
 	// windowGrace is the grace of a reader with Config.Overloads. That reader shrinks its TCP receive windows by a
 	// quarter in each round trip, so a large window needs several round trips to drain the queue.
 	windowGrace = 2 * time.Second
@@ -88,9 +91,11 @@ func (a *aqm) observeEmpty() { a.observe(0, 0, 0, 0) }
 // active reports whether decide may mark or drop a datagram.
 func (a *aqm) active() bool { return a.signalPending || a.standingDelay > maxBulkDelay }
 
-// decide returns the action for a data datagram.
-func (a *aqm) decide(size int, tos byte) action {
+// decide returns the action for a data datagram. belowAverage is the result of shares.add for its sender.
+func (a *aqm) decide(size int, tos byte, belowAverage bool) action {
 	switch {
+	case belowAverage && a.standingDelay <= maxSparedDelay:
+		return pass
 	case a.standingDelay > maxDelay && a.messages > floodMessages, a.standingDelay > maxBulkDelay && size >= bulkSize:
 		return drop
 	case !a.signalPending || size < bulkSize:

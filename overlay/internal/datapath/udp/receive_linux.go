@@ -1,6 +1,7 @@
 package udp
 
 import (
+	"hash/maphash"
 	"net"
 	"net/netip"
 	"strconv"
@@ -21,30 +22,33 @@ const (
 	readBytes = 256 << 10
 	// readSize is the buffer size for one message.
 	readSize = 1 << 16
-	// endpointCacheSize is the number of slots in Reader.endpoints.
-	endpointCacheSize = 64
+	// senderSlots is the size of the tables with a slot for each sender. It is the number of queues in RFC 8290.
+	senderSlots = 1024
 )
 
 // Reader reads datagrams from a socket. It is not safe for concurrent use.
 type Reader struct {
 	socket   *socket
+	seed     maphash.Seed
 	names    [readSlots]unix.RawSockaddrInet6
 	messages [readSlots]mmsghdr
 	iovecs   [readSlots]unix.Iovec
 	control  []byte // controlSize bytes for each message
 	bufs     [readSlots][]byte
 
-	slots     int                          // the number of messages that the next recvmmsg may return
-	count     int                          // the number of messages that the last recvmmsg returned
-	current   int                          // the index of the message that Next is reading
-	offset    int                          // the offset of the next datagram in the current message
-	segment   int                          // the size of the datagrams in the current message
-	from      *Endpoint                    // the source of the current message
-	endpoints [endpointCacheSize]*Endpoint // a cache of recent sources, which avoids an allocation for each message
+	slots     int                    // the number of messages that the next recvmmsg may return
+	count     int                    // the number of messages that the last recvmmsg returned
+	current   int                    // the index of the message that Next is reading
+	offset    int                    // the offset of the next datagram in the current message
+	segment   int                    // the size of the datagrams in the current message
+	from      *Endpoint              // the source of the current message
+	endpoints [senderSlots]*Endpoint // a cache of recent sources, which avoids an allocation for each message
 
-	aqm     aqm
-	started time.Time // the origin of the AQM's clock
-	dropped uint32    // the last value of ancillary.dropped
+	aqm          aqm
+	shares       shares
+	belowAverage bool      // the share of the current message's sender
+	started      time.Time // the origin of the AQM's clock
+	dropped      uint32    // the last value of ancillary.dropped
 
 	yielder      *nonblock.Yielder
 	errno        unix.Errno
@@ -54,6 +58,7 @@ type Reader struct {
 func newReader(s *socket) *Reader {
 	r := &Reader{
 		socket:  s,
+		seed:    maphash.MakeSeed(),
 		control: make([]byte, readSlots*controlSize),
 		slots:   readSlots,
 		count:   readSlots,
@@ -116,7 +121,7 @@ func (r *Reader) Next() ([]byte, *Endpoint, error) {
 
 // applyAQM marks, drops or passes a data datagram.
 func (r *Reader) applyAQM(b []byte, from *Endpoint) ([]byte, *Endpoint) {
-	switch r.aqm.decide(len(b), from.tos) {
+	switch r.aqm.decide(len(b), from.tos, r.belowAverage) {
 	case drop:
 		r.socket.counters.delayed.Add(1)
 		return nil, from
@@ -204,7 +209,12 @@ func (r *Reader) startMessage() {
 		if r.aqm.loaded() && r.socket.rtt != nil {
 			rtt = r.socket.rtt(r.bufs[r.current][:m.length], r.from.to)
 		}
-		r.aqm.observe(now.Sub(r.started), time.Duration(now.UnixNano()-control.arrival), rtt, int(m.length))
+		clock := now.Sub(r.started)
+		delay := time.Duration(now.UnixNano() - control.arrival)
+		r.aqm.observe(clock, delay, rtt, int(m.length))
+		if delay >= receiveTarget {
+			r.belowAverage = r.shares.add(clock, r.senderSlot(r.from.to), int(m.length))
+		}
 		if r.aqm.signalPending && r.socket.overloads != nil {
 			r.aqm.signalPending = false
 			r.socket.overloads.Add(1)
@@ -223,9 +233,7 @@ func (r *Reader) endpoint(name *unix.RawSockaddrInet6, source netip.Addr, tos by
 		addr = netip.AddrFrom16(name.Addr).Unmap()
 		scope = name.Scope_id
 	}
-	bytes := addr.As16()
-	hash := uint16(bytes[15]) ^ uint16(bytes[14])<<3 ^ port ^ uint16(tos^tos>>4)
-	slot := &r.endpoints[hash%endpointCacheSize]
+	slot := &r.endpoints[r.senderSlot(netip.AddrPortFrom(addr, port))^uint32(tos)]
 	e := *slot
 	if e != nil && e.scope == scope && e.source == source && e.tos == tos &&
 		e.to.Port() == port && e.to.Addr().WithZone("") == addr {
@@ -237,6 +245,10 @@ func (r *Reader) endpoint(name *unix.RawSockaddrInet6, source netip.Addr, tos by
 	}
 	*slot = &Endpoint{to: netip.AddrPortFrom(addr, port), scope: scope, source: source, tos: tos}
 	return *slot
+}
+
+func (r *Reader) senderSlot(from netip.AddrPort) uint32 {
+	return uint32(maphash.Comparable(r.seed, from) % senderSlots)
 }
 
 // zoneOf returns the IPv6 zone of an interface index, in the form that package net uses.
