@@ -93,7 +93,18 @@ func (b *Bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 // receive is a conn.ReceiveFunc. A datagram longer than the first buffer is truncated. A datagram that does not
 // fit into a later buffer is left for the next call.
 func (r *Reader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
-	for n := range bufs {
+	if err := r.await(); err != nil {
+		return 0, err
+	}
+	spares := sparesOf(bufs)
+	for n := 0; n < len(bufs); {
+		if len(spares) > 0 {
+			if count := r.handOver(bufs[n:], sizes[n:], eps[n:], &spares[0]); count > 0 {
+				spares = spares[1:]
+				n += count
+				continue
+			}
+		}
 		if n > 0 && !r.nextFits(len(bufs[n]), len(bufs)-n) {
 			return n, nil
 		}
@@ -103,6 +114,7 @@ func (r *Reader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, 
 		}
 		sizes[n] = copy(bufs[n], b)
 		eps[n] = from
+		n++
 	}
 	return len(bufs), nil
 }

@@ -9,6 +9,7 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/nonblock"
 )
@@ -99,11 +100,23 @@ func (r *Reader) reset() {
 // is false. A datagram that the AQM dropped is empty. The error is net.ErrClosed, or an error of the system after
 // which the caller may try again.
 func (r *Reader) Next() ([]byte, *Endpoint, error) {
-	for r.current == r.count {
-		if err := r.fill(); err != nil {
-			return nil, nil, err
-		}
+	if err := r.await(); err != nil {
+		return nil, nil, err
 	}
+	b, from := r.take()
+	return b, from, nil
+}
+
+// await waits until More is true.
+func (r *Reader) await() (err error) {
+	for err == nil && !r.More() {
+		err = r.fill()
+	}
+	return err
+}
+
+// take returns the next datagram. More must be true.
+func (r *Reader) take() ([]byte, *Endpoint) {
 	size := int(r.messages[r.current].length)
 	end := min(r.offset+r.segment, size)
 	b := r.bufs[r.current][r.offset:end:end]
@@ -116,7 +129,33 @@ func (r *Reader) Next() ([]byte, *Endpoint, error) {
 		r.current++
 		r.startMessage()
 	}
-	return b, from, nil
+	return b, from
+}
+
+// handOver puts all datagrams of the next message into a Batch, and exchanges the buffer of that message for a spare
+// buffer. It returns the number of datagrams, or 0 unless the message is a whole GRO message that fits.
+func (r *Reader) handOver(bufs [][]byte, sizes []int, eps []conn.Endpoint, spare *[]byte) (count int) {
+	slot := r.current
+	startsGRO := r.More() && r.offset == 0 && r.segment < int(r.messages[slot].length)
+	if !startsGRO || !r.nextFits(len(bufs[len(bufs)-1]), len(bufs)) {
+		return 0
+	}
+	for ; r.current == slot; count++ {
+		b, from := r.take()
+		if len(b) > 0 && b[0] == typeTransport {
+			bufs[count] = b
+		} else {
+			copy(bufs[count], b) // package link reassembles a packet in the buffer of its last fragment
+		}
+		sizes[count] = len(b)
+		eps[count] = from
+	}
+	if *spare == nil {
+		*spare = make([]byte, readSize)
+	}
+	r.bufs[slot], *spare = *spare, r.bufs[slot]
+	r.iovecs[slot].Base = &r.bufs[slot][0]
+	return count
 }
 
 // applyAQM marks, drops or passes a data datagram.

@@ -54,10 +54,11 @@ const (
 	Control
 )
 
-// These are the types of WireGuard's handshake messages (WireGuard paper, sections 5.4.2 and 5.4.3).
+// These are the types of WireGuard's messages (WireGuard paper, sections 5.4.2, 5.4.3 and 5.4.6).
 const (
 	typeInitiation = 1
 	typeResponse   = 2
+	typeTransport  = 4
 )
 
 // ClassOf is the class of WireGuard messages from a device without a queue: Control for a handshake

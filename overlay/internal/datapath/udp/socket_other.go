@@ -8,6 +8,8 @@ import (
 	"syscall"
 
 	"github.com/planetmesh/planetmesh/internal/memlimit"
+
+	"golang.zx2c4.com/wireguard/conn"
 )
 
 const batchSize = 1
@@ -107,3 +109,8 @@ func (r *Reader) Next() ([]byte, *Endpoint, error) {
 func (*Reader) More() bool { return false }
 
 func (*Reader) nextFits(_, _ int) bool { return false }
+
+// await leaves the waiting to Next.
+func (*Reader) await() error { return nil }
+
+func (*Reader) handOver([][]byte, []int, []conn.Endpoint, *[]byte) int { return 0 }

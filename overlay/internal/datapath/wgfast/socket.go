@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
 // socket is one receive function of the bind, and the goroutines that serve the function. The goroutines read in
@@ -50,7 +52,7 @@ func (d *Device) serveSocket(receive conn.ReceiveFunc) {
 	}
 	s.readToken <- struct{}{}
 	r := d.newReceiver()
-	b := s.newBatch()
+	b := s.newBatch(idleBatch)
 	for n := 0; n >= 0; {
 		n = s.serveBatch(r, b)
 	}
@@ -59,7 +61,7 @@ func (d *Device) serveSocket(receive conn.ReceiveFunc) {
 // runWorker serves the socket while there is a backlog, and sleeps in between.
 func (s *socket) runWorker() {
 	r := s.device.newReceiver()
-	b := s.newBatch()
+	b := s.newBatch(idleBatch)
 	for {
 		if s.serveBatch(r, b) > backlogBatch {
 			continue
@@ -71,7 +73,7 @@ func (s *socket) runWorker() {
 }
 
 // serveBatch reads and delivers one batch. It returns the number of datagrams, or readEnded.
-func (s *socket) serveBatch(r *receiver, b *datagrams) int {
+func (s *socket) serveBatch(r *receiver, b *udp.Batch) int {
 	if _, open := <-s.readToken; !open {
 		return readEnded
 	}
@@ -82,24 +84,24 @@ func (s *socket) serveBatch(r *receiver, b *datagrams) int {
 		return readEnded
 	}
 	r.begin()
-	for i, size := range b.sizes[:n] {
-		r.add(b.bufs[i][:size], b.from[i])
+	for i := range n {
+		r.add(b.Datagram(i))
 	}
 	if n > backlogBatch {
 		s.wakeWorker()
 	}
 	s.readToken <- struct{}{}
 	r.finish()
-	if n == len(b.bufs) && n < s.batchSize {
-		b.bufs = append(b.bufs, buffers(s.batchSize-n, len(b.bufs[n-1]))...)
+	if n == b.Size() && n < s.batchSize {
+		*b = *s.newBatch(s.batchSize)
 	}
 	return n
 }
 
 // read fills b, and returns the number of datagrams or readEnded.
-func (s *socket) read(b *datagrams) int {
+func (s *socket) read(b *udp.Batch) int {
 	for failed := 0; ; failed++ {
-		n, err := s.receive(b.bufs, b.sizes, b.from)
+		n, err := b.Receive(s.receive)
 		if err == nil {
 			return n
 		}
@@ -122,13 +124,6 @@ func (s *socket) wakeWorker() {
 	}
 }
 
-// datagrams is the memory for one call of a receive function.
-type datagrams struct {
-	bufs  [][]byte
-	sizes []int
-	from  []conn.Endpoint
-}
-
 // These constants size the receive buffers with Config.Compact.
 const (
 	// jumboFrame is the minimum size of a buffer, in which package link reassembles up to link.MaxProbe bytes.
@@ -138,16 +133,13 @@ const (
 	idleBatch = 8
 )
 
-func (s *socket) newBatch() *datagrams {
+// newBatch returns a full batch, or with Config.Compact a batch of at most compactCount datagrams.
+func (s *socket) newBatch(compactCount int) *udp.Batch {
 	size := min(max(s.device.maxPacketSize+overhead, jumboFrame), maxPacket)
 	count := s.batchSize
 	if size < maxPacket {
-		count = min(count, idleBatch)
+		count = min(count, compactCount)
 	}
 	// The first buffer takes any datagram: a peer may have a larger MTU.
-	return &datagrams{
-		bufs:  append(buffers(1, maxPacket), buffers(count-1, size)...),
-		sizes: make([]int, s.batchSize),
-		from:  make([]conn.Endpoint, s.batchSize),
-	}
+	return udp.NewBatch(append(buffers(1, maxPacket), buffers(count-1, size)...))
 }
