@@ -7,8 +7,11 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"path/filepath"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
@@ -18,9 +21,10 @@ import (
 //
 //	near, peer1 … peerN ─ wan ─ hub ─ hubLAN ─ far
 const (
-	hubHost     = "hub"
-	hubUnderlay = "198.18.255.2"
-	hubLAN      = "192.168.2.0/24"
+	hubHost       = "hub"
+	hubUnderlay   = "198.18.255.2"
+	peersUnderlay = "198.18.0.0/17"
+	hubLAN        = "192.168.2.0/24"
 	// hubTimeout bounds the start of a hub and all its peers.
 	hubTimeout = 10 * time.Minute
 )
@@ -38,7 +42,17 @@ func (p hubPeer) host() string {
 func (p hubPeer) underlay() string { return fmt.Sprintf("198.18.%d.2", p) }
 func (p hubPeer) address() string  { return fmt.Sprintf("10.1.%d.1", p) }
 
-// hubTopology gives each peer a network of its own. In a common network, a full mesh would overflow the ARP cache.
+// yield gives all threads of a busy peer the lowest priority. Otherwise the hub would get the CPU share of one process
+// among a hundred, and the figures would describe the kernel's scheduler.
+func (p hubPeer) yield(process *netlab.Process) error {
+	const lowestPriority = 19
+	if p.host() == near {
+		return nil
+	}
+	return unix.Setpriority(unix.PRIO_PGRP, process.Pid(), lowestPriority)
+}
+
+// hubTopology gives each peer a network of its own.
 func hubTopology(busy int) netlab.Topology {
 	var t netlab.Topology
 	attach := func(router *netlab.HostSpec, name, address string) netlab.HostSpec {
@@ -78,7 +92,8 @@ func connectHub(ctx context.Context, c hubCase, p programs) (bed, error) {
 		return b, err
 	}
 	for peer := range hubPeer(c.busy + 1) {
-		if err := runAll(ctx, b.world, peer.host(), "ip address add "+peer.address()+"/32 dev lo"); err != nil {
+		isolate := "ip route add unreachable " + peersUnderlay
+		if err := runAll(ctx, b.world, peer.host(), "ip address add "+peer.address()+"/32 dev lo", isolate); err != nil {
 			return b, err
 		}
 	}
@@ -103,12 +118,30 @@ func connectHub(ctx context.Context, c hubCase, p programs) (bed, error) {
 	return b, nil
 }
 
-// upMeshHub lets all peers join before the first peer starts, while the CPUs are still free.
+// A full mesh of 100 gateways does not converge on two cores. The peers therefore reach only the hub, which does not
+// relay, and do as little as possible about each other.
+const (
+	hubConfig  = "relay: off"
+	peerConfig = "{accept: [" + hubLAN + "], keepHost: true, metered: true, portMapping: off}"
+)
+
+// upMeshHub lets all peers join before the first peer starts, so that the mesh converges once.
 func upMeshHub(ctx context.Context, lab *meshlab.Lab, busy int) (*netlab.Process, error) {
 	gateway := func(host, prefix string) meshlab.Gateway {
 		return meshlab.Gateway{Host: host, Site: host, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}
 	}
-	if err := lab.Up(ctx, "bench", []meshlab.Gateway{gateway(hubHost, hubLAN)}); err != nil {
+	run := func(name, config string) error {
+		host := lab.World().Host(name)
+		file := filepath.Join(host.Dir(), "meshd.yaml")
+		if err := host.WriteFile(file, []byte(config), 0o600); err != nil {
+			return err
+		}
+		return lab.Run(ctx, name, "--config", file)
+	}
+	if _, err := lab.Init(ctx, "bench", gateway(hubHost, hubLAN)); err != nil {
+		return nil, err
+	}
+	if err := run(hubHost, hubConfig); err != nil {
 		return nil, err
 	}
 	var hosts []string
@@ -122,12 +155,12 @@ func upMeshHub(ctx context.Context, lab *meshlab.Lab, busy int) (*netlab.Process
 		}
 		hosts = append(hosts, peer.host())
 	}
-	for _, host := range hosts {
-		if err := lab.Run(ctx, host); err != nil {
-			return nil, err
+	return lab.Process(hubHost), forEach(hosts, func(i int) error {
+		if err := run(hosts[i], peerConfig); err != nil {
+			return err
 		}
-	}
-	return lab.Process(hubHost), nil
+		return hubPeer(i).yield(lab.Process(hosts[i]))
+	})
 }
 
 func upDeviceHub(ctx context.Context, w *netlab.World, program string, busy int) (*netlab.Process, error) {
@@ -137,8 +170,11 @@ func upDeviceHub(ctx context.Context, w *netlab.World, program string, busy int)
 	}
 	var peers strings.Builder
 	for peer := range hubPeer(busy + 1) {
-		_, key, err := startDevice(ctx, w, peer.host(), program)
+		daemon, key, err := startDevice(ctx, w, peer.host(), program)
 		if err != nil {
+			return nil, err
+		}
+		if err := peer.yield(daemon); err != nil {
 			return nil, err
 		}
 		peers.WriteString(devicePeer(key, peer.underlay(), peer.address()))
