@@ -21,12 +21,12 @@ func ofCipher(self overlay.SelfStatus, arch string) []overlay.Finding {
 		return nil
 	}
 	var remedies []string
-	if arch == "amd64" {
-		remedies = append(remedies, "give a virtual machine the CPU type host or x86-64-v3")
-	}
 	userspaceHasAssembly := arch == "amd64" || arch == "arm"
 	if self.Datapath == overlay.DatapathWireGuardGo && userspaceHasAssembly {
 		remedies = append(remedies, `set "datapath: userspace"`)
+	}
+	if arch == "amd64" {
+		remedies = append(remedies, "give a virtual machine the CPU type host or x86-64-v3")
 	}
 	if hasTUN := self.Datapath != ""; hasTUN {
 		remedies = append(remedies, `set "datapath: kernel"`)
