@@ -164,8 +164,15 @@ func (e events) PeerIntroduced(r *record.Record) {
 	e.m.discovery.UpdateCandidates(r)
 }
 
-func (e events) PeerReached()      { e.m.antiEntropy.Trigger() } // either side may have missed records
-func (e events) EndpointsUnsaved() { e.m.saver.Stale.Fire() }
+func (e events) PeerReached() { e.m.antiEntropy.Trigger() } // either side may have missed records
+
+func (e events) EndpointsUnsaved(id GatewayID) {
+	if e.m.peers.HasUnsavedEndpoint(id) {
+		e.m.saver.Dirty.Fire()
+	} else {
+		e.m.saver.Stale.Fire()
+	}
+}
 
 func (e events) ReflexiveAddressChanged() {
 	e.m.activity.Note()

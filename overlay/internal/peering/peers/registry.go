@@ -55,21 +55,21 @@ type Registry struct {
 	report   *telemetry.Reporter
 	listener RegistryListener
 
-	book             *record.Book
-	directory        *record.Book // of leaves; see leaves.go
-	revocations      *trust.Revocations
-	archive          *trust.Revocations // see state.FileExpiredRevocations
-	stored           [][]byte           // records of the last run, until Restore
-	expiredWhileOff  bool
-	replaced         atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
-	policy           policyState
-	signers          signers
-	signerLists      signerLists
-	rollbacks        rollbacks
-	peerKeys         peerKeys
-	history          history
-	deferred         loop.Trigger                               // fired when the rate limit has deferred a record
-	savedGenerations atomic.Pointer[map[trust.GatewayID]uint64] // of the certificates in the last Save
+	book            *record.Book
+	directory       *record.Book // of leaves; see leaves.go
+	revocations     *trust.Revocations
+	archive         *trust.Revocations // see state.FileExpiredRevocations
+	stored          [][]byte           // records of the last run, until Restore
+	expiredWhileOff bool
+	replaced        atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
+	policy          policyState
+	signers         signers
+	signerLists     signerLists
+	rollbacks       rollbacks
+	peerKeys        peerKeys
+	history         history
+	deferred        loop.Trigger                                       // fired when the rate limit has deferred a record
+	saved           atomic.Pointer[map[trust.GatewayID]*record.Record] // the records of the last Save
 
 	expiredMu    sync.Mutex // guards expired
 	expired      []*record.Record
@@ -154,15 +154,15 @@ func (g *Registry) LastPort() (most uint16) {
 // Save stores all records and the history, and the revocations if their last write failed.
 func (g *Registry) Save() error {
 	var raws [][]byte
-	generations := make(map[trust.GatewayID]uint64)
+	saved := make(map[trust.GatewayID]*record.Record)
 	expired := g.Expired()
 	for _, r := range append(g.book.All(), expired...) {
 		if !r.Leaf() || r.ID == g.self.ID {
 			raws = append(raws, r.Raw)
-			generations[r.ID] = r.Chain.Certificate.Generation
+			saved[r.ID] = r
 		}
 	}
-	g.savedGenerations.Store(&generations)
+	g.saved.Store(&saved)
 	g.expiredSaved.Store(int64(len(expired))) // the caller repeats a failed write
 	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
 }
@@ -174,12 +174,17 @@ func (g *Registry) ChangesMembership(r *record.Record) bool {
 	if certificate.Ephemeral {
 		return false
 	}
-	saved := g.savedGenerations.Load()
-	if saved == nil {
-		return true
+	saved := g.savedRecord(r.ID)
+	newCertificate := saved == nil || saved.Chain.Certificate.Generation != certificate.Generation
+	return newCertificate || r.Left || g.history.isUnsaved()
+}
+
+// savedRecord returns the record of a gateway in the last Save, or nil.
+func (g *Registry) savedRecord(id trust.GatewayID) *record.Record {
+	if saved := g.saved.Load(); saved != nil {
+		return (*saved)[id]
 	}
-	generation, known := (*saved)[r.ID]
-	return !known || generation != certificate.Generation || r.Left || g.history.isUnsaved()
+	return nil
 }
 
 // Offer verifies a received record, keeps it if it is the newest of its gateway, and notifies the listener.

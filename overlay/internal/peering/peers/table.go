@@ -35,6 +35,7 @@ type Table struct {
 	mu        sync.Mutex // guards all below; nothing is called under it
 	peers     map[trust.GatewayID]*peer
 	validated map[trust.GatewayID]netip.AddrPort // the last validated endpoint of each peer, also from earlier runs
+	saved     map[trust.GatewayID]netip.AddrPort // validated, at the last Save
 	observed  map[trust.GatewayID]netip.AddrPort // this gateway's reflexive address, as each peer reports it
 	stopped   map[trust.GatewayID]time.Time      // when a peer announced its shutdown
 }
@@ -92,8 +93,8 @@ type TableListener interface {
 	PeerRestarted(id trust.GatewayID, key trust.ExchangeKey)
 	// PeersChanged reports a change that may affect routes or the device. idle: only an unused path went down.
 	PeersChanged(idle bool)
-	// EndpointsUnsaved reports that Table.Save has something to write.
-	EndpointsUnsaved()
+	// EndpointsUnsaved reports that Table.Save has something to write about a peer.
+	EndpointsUnsaved(trust.GatewayID)
 	// ReflexiveAddressChanged reports that a peer sees this gateway at another address.
 	ReflexiveAddressChanged()
 	// InDevice reports whether the WireGuard device has a peer. Until it does, the peer is not reported as up.
@@ -125,6 +126,7 @@ func OpenTable(registry *Registry, port Port, prober Prober, l TableListener) (*
 func (t *Table) Save() error {
 	t.mu.Lock()
 	validated := maps.Clone(t.validated)
+	t.saved = maps.Clone(validated)
 	t.mu.Unlock()
 	stored := make(map[string]netip.AddrPort, len(validated))
 	for _, r := range append(t.registry.All(), t.registry.Expired()...) {
@@ -139,6 +141,20 @@ func (t *Table) Save() error {
 	}
 	t.mu.Unlock()
 	return state.SaveJSON(t.self.Store, filePeers, stored)
+}
+
+// HasUnsavedEndpoint reports whether a permanent peer answers at an endpoint that this gateway would not know after a crash.
+func (t *Table) HasUnsavedEndpoint(id trust.GatewayID) bool {
+	t.mu.Lock()
+	endpoint := t.validated[id]
+	moved := endpoint != t.saved[id]
+	t.mu.Unlock()
+	current, known := t.registry.Get(id)
+	if !moved || !known || current.Chain.Certificate.Ephemeral {
+		return false
+	}
+	saved := t.registry.savedRecord(id)
+	return saved == nil || !slices.Contains(saved.Endpoints, endpoint)
 }
 
 // State is what routes and the device configuration depend on.

@@ -1,6 +1,8 @@
 package peers_test
 
 import (
+	"errors"
+	"math/rand/v2"
 	"net/netip"
 	"testing"
 	"time"
@@ -49,6 +51,24 @@ func TestPeerGoesUpDownAndRoams(t *testing.T) {
 	l.Restart()
 	if got, _, _ := l.Table.EndpointsOf(two.ID); got != netip.MustParseAddrPort("198.51.100.9:1000") {
 		t.Errorf("after a restart the validated endpoint is %v", got)
+	}
+}
+
+func TestOnlyAnEndpointThatIsInNoFileNeedsAWrite(t *testing.T) {
+	l, two := withPeer(t)
+	announced := netip.MustParseAddrPort("192.0.2.9:1000")
+	l.Add(two.Record(func(r *record.Record) { r.Endpoints = []netip.AddrPort{announced} }))
+	var saved netip.AddrPort
+	for range 200 {
+		endpoint := netip.AddrPortFrom(announced.Addr(), announced.Port()+rand.N[uint16](3))
+		l.SetPath(two.ID, endpoint.String(), true)
+		want := !saved.IsValid() || endpoint != saved && endpoint != announced
+		if got := l.Table.HasUnsavedEndpoint(two.ID); got != want {
+			t.Fatalf("at %v, with %v saved: got %t", endpoint, saved, got)
+		}
+		if rand.N(2) == 0 {
+			saved = statetest.Must(endpoint, errors.Join(l.Registry.Save(), l.Table.Save()))
+		}
 	}
 }
 

@@ -158,7 +158,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 	switch {
 	case alive && !wasAlive && !t.listener.InDevice(id): // the reconciler calls ReportUp once it has added the peer
 		t.listener.PeersChanged(false)
-		t.listener.EndpointsUnsaved()
+		t.listener.EndpointsUnsaved(id)
 		return
 	case alive && !wasAlive:
 		t.ReportUp(r, to)
@@ -177,7 +177,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 	}
 	t.listener.PeersChanged(to.IdleDown)
 	if moved {
-		t.listener.EndpointsUnsaved()
+		t.listener.EndpointsUnsaved(id)
 	}
 }
 

@@ -124,7 +124,7 @@ func (s stub) PeersChanged(idle bool) {
 
 func (s stub) PeerRestarted(trust.GatewayID, trust.ExchangeKey) { s.calls.Add("restarted") }
 func (s stub) ReflexiveAddressChanged()                         { s.calls.Add("reflexive") }
-func (stub) EndpointsUnsaved()                                  {}
+func (stub) EndpointsUnsaved(trust.GatewayID)                   {}
 func (stub) InDevice(trust.GatewayID) bool                      { return true }
 
 func (s stub) SetPeer(link.PeerKeys) error               { s.calls.Add("set keys"); return nil }
