@@ -285,8 +285,9 @@ func (g *Registry) accept(r *record.Record, from Source) {
 const recordInterval = time.Second
 
 // Run accepts the records that the rate limit deferred, so that the newest takes effect even if no peer resends it.
+// While records wait, Run tries at each full second.
 func (g *Registry) Run(ctx context.Context) error {
-	for g.deferred.Wait(ctx) && loop.Sleep(ctx, loop.Coarse(recordInterval)) {
+	for g.deferred.Wait(ctx) && loop.Sleep(ctx, loop.Coarse(recordInterval/2)) {
 		for _, r := range append(g.book.ReleaseDeferred(time.Now()), g.directory.ReleaseDeferred(time.Now())...) {
 			g.report.Count("record.accepted")
 			g.accept(r, FromRateLimit)
