@@ -13,14 +13,14 @@ import (
 // FilterChain is the chain of Table that has the rules of a Filter.
 const FilterChain = "underlay"
 
-// Filter keeps connections from outside the mesh away from the listeners of Kubernetes on a node that is its own gateway.
+// Filter keeps connections from outside the mesh away from the pods and the listeners of Kubernetes on a node that is its own gateway.
 // Bind addresses would not do: Linux accepts packets for the node's address on every interface, so any machine in the provider's
 // LAN could connect. A filter also changes without a restart of a component. The zero Filter has no rules.
 type Filter struct {
-	Address      netip.Addr // of the node, in the mesh
-	Services     netip.Prefix
-	ControlPlane bool
-	Exposed      inventory.Exposure
+	Address        netip.Addr // of the node, in the mesh
+	Pods, Services netip.Prefix
+	ControlPlane   bool
+	Exposed        inventory.Exposure
 }
 
 // FilterOf returns the filter of a node.
@@ -28,7 +28,7 @@ func FilterOf(inv *inventory.Inventory, d plan.Decisions, h *inventory.Host) Fil
 	if d.Exposed == nil || inv.Site(h.Site).Mesh != inventory.MeshNode {
 		return Filter{}
 	}
-	return Filter{Address: h.NodeIP, Services: d.ServiceSubnet, ControlPlane: h.IsControlPlane(), Exposed: d.Exposed}
+	return Filter{Address: h.NodeIP, Pods: d.PodSupernet, Services: d.ServiceSubnet, ControlPlane: h.IsControlPlane(), Exposed: d.Exposed}
 }
 
 // IsZero reports whether the filter has no rules.
@@ -56,16 +56,17 @@ func (f Filter) chain(ownCNI bool) string {
 	toCluster := fmt.Sprintf("ct original %s daddr { %s, %s }", family, f.Address, f.Services)
 	rules := []string{
 		"type filter hook prerouting priority -90; policy accept;",
-		"ct state established,related accept",
+		"ct direction reply accept", // not the state established: a port also closes for the connections that it has
 		`iifname "lo" accept`,
 	}
 	if ownCNI {
-		rules = append(rules,
-			`iifname "`+Bridge+`" accept`,
-			toCluster+` meta iifkind "tun" accept`, // by kind, because meshd.yaml can rename the interface
-			toCluster+` meta iifkind "wireguard" accept`,
-			toCluster+" ct status dnat drop",
-		)
+		toPods := fmt.Sprintf("ct original %s daddr %s", family, f.Pods)
+		rules = append(rules, `iifname "`+Bridge+`" accept`)
+		for _, kind := range []string{"tun", "wireguard"} { // not by name, because meshd.yaml can rename the interface
+			fromMesh := fmt.Sprintf(" meta iifkind %q accept", kind)
+			rules = append(rules, toPods+fromMesh, toCluster+fromMesh)
+		}
+		rules = append(rules, toPods+" drop", toCluster+" ct status dnat drop")
 	} else { // neither the interfaces nor the addresses of the pods are known
 		rules = append(rules, toCluster+" accept")
 	}

@@ -13,11 +13,12 @@ import (
 )
 
 // probeFromLAN prints the destinations among its arguments that a neighbour of the node reaches. No program listens, so a
-// connection that passes the filter is refused. The NAT rules stand for a NodePort and a ClusterIP.
+// connection that passes the filter is refused. The NAT rules stand for a NodePort and a ClusterIP, and 10.128.0.5 for a pod.
 const probeFromLAN = `
 ip address add 203.0.113.1/24 dev lan0
 ip address add 2001:db8::1/64 dev lan0 nodad
 ip address add 10.77.0.1 dev lo
+ip address add 10.128.0.5 dev lo
 nft -f $dir/podnet.nft
 nft 'add table ip proxy; add chain ip proxy services { type nat hook prerouting priority -100; }
 add rule ip proxy services ip daddr { 10.77.0.1, 10.96.0.1 } tcp dport 30080 dnat to 10.77.0.1:80'
@@ -44,7 +45,7 @@ func TestNeighbourReachesOnlyWhatIsExposed(t *testing.T) {
 		}
 		t.Run(fmt.Sprint(subset), func(t *testing.T) {
 			t.Parallel()
-			targets := []string{"10.77.0.1/30080", "10.96.0.1/30080"}
+			targets := []string{"10.77.0.1/30080", "10.96.0.1/30080", "10.128.0.5/80"}
 			var want []string
 			for _, address := range []string{"203.0.113.1", "2001:db8::1", "10.77.0.1"} {
 				for port, l := range ports {
@@ -55,7 +56,7 @@ func TestNeighbourReachesOnlyWhatIsExposed(t *testing.T) {
 				}
 			}
 			n := network()
-			n.Filter = Filter{netip.MustParseAddr("10.77.0.1"), netip.MustParsePrefix("10.96.0.0/16"), true, exposed}
+			n.Filter = Filter{netip.MustParseAddr("10.77.0.1"), n.Supernet, n.Services, true, exposed}
 			out := newNode(t, n, n.Nodes[0].Name)(probeFromLAN + strings.Join(targets, " ") + "\nnft list table inet " + Table)
 			reached, listing, _ := strings.Cut(out, "table")
 			got := strings.Fields(reached)

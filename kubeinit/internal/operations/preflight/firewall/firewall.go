@@ -47,11 +47,23 @@ type Rule struct {
 	From, To []netip.Prefix
 }
 
+// listeners are the values of cluster.expose that open a port. Connections to NodePorts are forwarded to pods.
+var listeners = map[uint16]inventory.Listener{
+	APIPort:       inventory.ExposeAPI,
+	KubeletPort:   inventory.ExposeKubelet,
+	kubeProxyPort: inventory.ExposeNodePorts,
+}
+
 // rulesOf are the rules of one host. Sources are addresses of hosts, not whole LANs.
 func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
 	var rules []Rule
 	pods := PodRanges(inv)
+	isMember := slices.Contains(inv.Members(), h)
 	for _, s := range Services() {
+		if isMember && s.Serves(inv, h) && inv.Cluster.Expose.Has(listeners[s.Port]) {
+			rules = append(rules, Rule{comment: s.Name + ", which the inventory exposes", Protocol: "tcp", Port: s.Port})
+			continue
+		}
 		if s.neededBy == nil || !s.Serves(inv, h) {
 			continue
 		}

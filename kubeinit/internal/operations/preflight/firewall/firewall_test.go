@@ -44,3 +44,13 @@ func TestIPTablesFixIsAlsoWrittenToTheRulesFile(t *testing.T) {
 		t.Errorf("%s: %v\n%s", fix, err, got)
 	}
 }
+
+func TestRulesOpenWhatTheInventoryExposes(t *testing.T) {
+	inv := preflighttest.Inventory()
+	inv.Sites[0].Mesh = inventory.MeshNode
+	inv.Cluster.Expose = inventory.Exposure{inventory.ExposeAPI}
+	got := strings.Join(ufwCommands(rulesOf(inv, inv.Host("master01"))), "\n")
+	if !strings.Contains(got, "allow 6443/tcp") || strings.Contains(got, "allow 10250/tcp") {
+		t.Errorf("want only the API open to all addresses:\n%s", got)
+	}
+}
