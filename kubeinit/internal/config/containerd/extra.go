@@ -12,6 +12,12 @@ import (
 // table is a decoded TOML table. Its values are not interpreted; containerd says what is wrong with them.
 type table = map[string]any
 
+// CheckSyntax refuses a Config.ExtraTOML that is not TOML.
+func CheckSyntax(extra string) error {
+	_, err := parseExtra(extra)
+	return err
+}
+
 // parseExtra decodes Config.ExtraTOML.
 func parseExtra(text string) (table, error) {
 	var extra table

@@ -52,8 +52,8 @@ type Draft struct {
 	hosts                 []inventory.Host
 	sites                 []string
 	podSupernet, services netip.Prefix
-	// API is the address at which the workstation reaches the first control plane; empty if that is not known.
-	API string
+	// APIs are the addresses at which the workstation reaches the control planes, as far as they are known.
+	APIs []string
 }
 
 // The ranges to choose from, best first. No range of one list overlaps a range of another list.
@@ -93,8 +93,11 @@ func New(cluster string, machines []Machine) (*Draft, error) {
 		return nil, errors.New("no machine has the 2 CPUs and 1700 MiB of memory that a control plane needs")
 	}
 	d := &Draft{name: cluster, podSupernet: pods, services: services}
-	if first := machines[planes[0]].SSH.Address; !IsAlias(first) {
-		d.API = strings.ToLower(first)
+	for _, i := range planes {
+		address := strings.ToLower(machines[i].SSH.Address)
+		if !IsAlias(address) && !slices.Contains(d.APIs, address) {
+			d.APIs = append(d.APIs, address)
+		}
 	}
 	siteNames := map[int]string{}
 	address := nodes.Addr()

@@ -26,14 +26,14 @@ func (d *Draft) Text() []byte {
 	if d.services != inventory.DefaultServiceSubnet() {
 		line("  serviceSubnet: %s # a host has a route into the default range", d.services)
 	}
-	if d.API == "" {
+	if len(d.APIs) == 0 {
 		line("  # Kubernetes answers only in the mesh. For kubectl, write [api], and add the address of a control plane.")
 		line("  expose: []")
 		line("  # externalNames: [ADDRESS]")
 	} else {
 		line("  # The API (TCP 6443) answers at the public addresses, for kubectl. With [], Kubernetes answers only in the mesh.")
 		line("  expose: [api]")
-		line("  externalNames: [%q]", d.API)
+		line(`  externalNames: ["%s"]`, strings.Join(d.APIs, `", "`))
 	}
 	line("\n# Hosts share a site if the RTT between them is low. Each host joins the mesh itself, and needs UDP port 17946.")
 	line("sites:")

@@ -27,6 +27,10 @@ func (c *checker) cluster() {
 	if k.Containerd.Mode == ContainerdExisting && k.Containerd.ExtraTOML != "" && !c.Broken("cluster.containerd") {
 		c.Fault("cluster.containerd.extraToml", "is not used, because mode existing leaves containerd's configuration alone", "mode: managed, or no extraToml")
 	}
+	isManaged := func(h *Host) bool { return h.Containerd != ContainerdExisting }
+	if k.Containerd.ExtraTOML != "" && !slices.ContainsFunc(c.inv.Nodes(), isManaged) {
+		c.Warn("cluster.containerd.extraToml", "is not used, because every node has containerd: existing", "no extraToml")
+	}
 	c.families()
 	c.serviceSize()
 	c.second()

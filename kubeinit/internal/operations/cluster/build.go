@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/config/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/etcdtune"
@@ -130,6 +131,9 @@ func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err er
 // measures; b.removeAgents, unless nil, removes that again.
 func (b *build) preflight(ctx context.Context) (src *packageSource, program programs, err error) {
 	inv, hosts := b.inv, b.hosts
+	if err := containerd.CheckSyntax(inv.Cluster.Containerd.ExtraTOML); err != nil { // before a host joins the mesh
+		return nil, program, cli.Hint(err, "correct cluster.containerd.extraToml in "+b.file)
+	}
 	if b.upgrades {
 		src, err = newPackageSource(inv, hosts)
 	} else {
@@ -168,7 +172,11 @@ func (s *session) reportFindings(findings []preflight.Finding) error {
 			s.warn(f.Text + "; " + f.Fix)
 			continue
 		}
-		errs = append(errs, cli.Hint(fmt.Errorf("%s: %s [%s]", strings.Join(f.Hosts, ", "), f.Text, f.ID), f.Fix))
+		text := f.Text
+		if len(f.Hosts) > 0 {
+			text = strings.Join(f.Hosts, ", ") + ": " + text
+		}
+		errs = append(errs, cli.Hint(fmt.Errorf("%s [%s]", text, f.ID), f.Fix))
 	}
 	return cli.Faults(errors.Join(errs...))
 }

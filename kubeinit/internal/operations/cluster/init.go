@@ -64,6 +64,13 @@ func (o *Init) Run(ctx context.Context, c Console, show func(text []byte)) (err 
 		return err
 	}
 	show(d.Text())
+	if slices.ContainsFunc(machines, func(m draft.Machine) bool { return draft.IsAlias(m.SSH.Address) }) {
+		c.Warn("neither kubectl nor the mesh can use an alias of ssh_config; " +
+			"for hosts with a public address, write that address into ssh.address, and the key file into ssh.key")
+	}
+	if len(d.APIs) == 0 {
+		c.Warn("kubectl will not reach the API from this workstation; set expose: [api] and externalNames: [ADDRESS] in " + o.File)
+	}
 	return nil
 }
 

@@ -44,7 +44,8 @@ func findSites(ctx context.Context, logins *inventory.Inventory, hosts map[strin
 		}, unknown)
 		if len(unknown) > 0 && ctx.Err() == nil {
 			others := strings.Join(slices.Sorted(maps.Keys(unknown)), ", ")
-			warn(fmt.Sprintf("the RTT between %s and %s is unknown, so they are in different sites", first.Name, others))
+			warn(fmt.Sprintf("the RTT between %s and %s is unknown, so they are in different sites", first.Name, others) +
+				"; correct the sites in the inventory, or let ping or SSH pass between the machines")
 		}
 		left = without(left, slices.Collect(maps.Keys(sites)))
 	}
