@@ -8,6 +8,7 @@ import (
 	"debug/buildinfo"
 	"fmt"
 	"os/exec"
+	"regexp"
 	"strings"
 
 	"golang.org/x/sys/cpu"
@@ -34,6 +35,9 @@ func cpuFeatures() string {
 	return cmp.Or(strings.Join(names, ", "), "none")
 }
 
+// pseudoVersion matches the version of a module without releases, which the report names by its date.
+var pseudoVersion = regexp.MustCompile(`^v0\.0\.0-(\d{4})(\d\d)(\d\d).*`)
+
 // describeSetup returns a line with the CPU's features, and the version that each compared program reports.
 func describeSetup(ctx context.Context, o options, p programs) (string, error) {
 	var versions []string
@@ -45,7 +49,7 @@ func describeSetup(ctx context.Context, o options, p programs) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		versions = append(versions, built.name+" "+info.Main.Version)
+		versions = append(versions, built.name+" "+pseudoVersion.ReplaceAllString(info.Main.Version, "of $1-$2-$3"))
 	}
 	for _, given := range []struct {
 		name, path string
