@@ -431,7 +431,13 @@ func (e events) HostChanged() {
 	e.m.publisher.Trigger()
 }
 
-func (e events) AnnouncementChanged()                      { e.m.publisher.Trigger() }
+// AnnouncementChanged may be called while the host opens, before the publisher exists. The first record then has the change.
+func (e events) AnnouncementChanged() {
+	if e.m.publisher != nil {
+		e.m.publisher.Trigger()
+	}
+}
+
 func (e events) Rank(addr netip.Addr) (shared, first bool) { return e.m.site.Rank(addr) }
 
 func (e events) IsStandby(p netip.Prefix) bool { return e.m.site.IsStandby(p) }
