@@ -100,13 +100,21 @@ func (o *Init) check() (*inventory.Inventory, error) {
 	return logins, nil
 }
 
+// withLoginHint gives a failed login a hint, unless the error has a hint of its own.
+func withLoginHint(err error) error {
+	if hintOf(err) != "" {
+		return err
+	}
+	return cli.Hint(err, "name the machine as [USER@]ADDRESS[:PORT]; ssh must log in there as root, or as a user with sudo")
+}
+
 // inspectMachines reads the facts of the machines, in the order of logins.
 func inspectMachines(ctx context.Context, logins *inventory.Inventory, hosts map[string]host.Host) ([]draft.Machine, error) {
 	var mu sync.Mutex // guards gathered
 	gathered, errs := map[string]*facts.Facts{}, map[string]error{}
 	eachHost(logins, parallelInspections, func(h *inventory.Host) error {
 		if err := preflight.Reach(ctx, hosts[h.Name]); err != nil {
-			return err
+			return withLoginHint(err)
 		}
 		f, err := facts.Gather(ctx, hosts[h.Name])
 		if _, unreadable := errors.AsType[*facts.ParseError](err); unreadable {

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
@@ -29,6 +30,9 @@ func runInit(t *testing.T, moreFacts string, targets ...string) (file, warnings 
 		for i, h := range logins.Hosts {
 			f := hosttest.NewFake(h.Name)
 			f.On("*", func(_ context.Context, c hosttest.Call) hosttest.Result {
+				if h.SSH.User == "nobody" {
+					return hosttest.Result{Code: 1}
+				}
 				if len(c.Args) == 6 && c.Args[3] == "kubeinit-rtt" {
 					return fakeRTT(h.SSH.Address, c.Args[4])
 				}
@@ -73,6 +77,15 @@ func TestInitRefusesANodeOfACluster(t *testing.T) {
 	file, _, err := runInit(t, "member\tjournal\n", "203.0.113.10")
 	if _, statErr := os.Stat(file); err == nil || !strings.Contains(err.Error(), "a node of a cluster already") || statErr == nil {
 		t.Errorf("error %v; the file: %v", err, statErr)
+	}
+}
+
+func TestInitSaysHowToLogIn(t *testing.T) {
+	_, _, err := runInit(t, "", "nobody@203.0.113.10")
+	var printed strings.Builder
+	cli.Print(&printed, err)
+	if !strings.Contains(printed.String(), "hint: name the machine as") {
+		t.Errorf("the error %v has no hint on the login", err)
 	}
 }
 
