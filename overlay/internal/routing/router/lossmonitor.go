@@ -99,17 +99,20 @@ func (h *kernel) packetTotals() (packetTotals, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if time.Since(c.read) > totalsMaxAge {
-		c.totals, c.err = h.readPacketTotals()
+		c.totals, c.err = h.readPacketTotals(c.totals.Routed)
 		c.read = time.Now()
 	}
 	return c.totals, c.err
 }
 
-func (h *kernel) readPacketTotals() (packetTotals, error) {
+func (h *kernel) readPacketTotals(last fw.Routed) (packetTotals, error) {
 	var t packetTotals
 	var errBefore, errRouted, errAfter error
 	t.before.received, t.before.sent, errBefore = hostnet.LinkPackets(h.cfg.Interface)
 	t.Routed, errRouted = h.fw.table.Routed()
-	t.after.received, t.after.sent, errAfter = hostnet.LinkPackets(h.cfg.Interface)
+	t.after = t.before
+	if t.Routed != last { // otherwise the rules had the same counters when the link was read
+		t.after.received, t.after.sent, errAfter = hostnet.LinkPackets(h.cfg.Interface)
+	}
 	return t, errors.Join(errBefore, errRouted, errAfter)
 }
