@@ -1,4 +1,5 @@
-# Three clients behind NATs and one bottleneck download and then upload 1 MB each. The server pings a client.
+# Three clients behind NATs and one bottleneck download for 8 s, and then upload 1 MB each. The server pings a client.
+# The downloads end together, because BBR needs seconds to take over the share of a flow that has ended.
 apiVersion: planetmesh.io/v1alpha3
 kind: Experiment
 metadata: {name: access}
@@ -26,7 +27,7 @@ spec:
       command: [sh, -c]
       args:
         - |
-          head -c 1000000 /dev/zero >/tmp/file
+          head -c 8000000 /dev/zero >/tmp/file
           httpd -p 8080 -h /tmp
           nc -ll -p 9000 -e wc -c &
           /planet-run/planet-agent barrier start
@@ -53,6 +54,10 @@ spec:
               server=$(awk '$1 == "server" {print $2}' /planet/peers)
               /planet-run/planet-agent barrier start
               /planet-run/planet-agent barrier phase 1
-              time -f 'download_seconds,%e' -a -o /outputs/metrics.csv wget -qO /tmp/file http://$server:8080/file
+              wget -qO /tmp/download http://$server:8080/file &
+              sleep 8
+              kill $!
+              echo download_bytes,$(wc -c </tmp/download) >>/outputs/metrics.csv
+              head -c 1000000 /dev/zero >/tmp/file
               /planet-run/planet-agent barrier phase 2
               time -f 'upload_seconds,%e' -a -o /outputs/metrics.csv nc $server 9000 </tmp/file | grep -x 1000000
