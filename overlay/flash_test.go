@@ -51,6 +51,7 @@ func TestRestartingPeerCausesFewWritesAndDelaysNoNewMember(t *testing.T) {
 			return len(mustLoad(t, w.stores[0], state.FileRecords)) > len(before)*5/4
 		})
 
+		time.Sleep(10 * state.SavePause) // virtual; the write of the new member's endpoint would store the next record too
 		restartPeer(1)
 		before = mustLoad(t, w.stores[0], state.FileRecords)
 		w.must(w.meshes[0].Close())
