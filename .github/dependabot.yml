@@ -17,6 +17,8 @@ updates:
     ignore:
       # gVisor has no releases and no stable API; see docs/reference/library.md.
       - dependency-name: gvisor.dev/gvisor
+      # This version must be that of tsnet; see .ci/newer-gvisor.
+      - dependency-name: github.com/tailscale/wireguard-go
 
   - package-ecosystem: github-actions
     directories:

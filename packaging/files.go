@@ -109,7 +109,11 @@ func (r *release) notices(prog program, p platform) ([]byte, error) {
 	}
 	list := exec.Command("go", "list", "-C", module, "-m", "-f", "{{.Path}} {{.Dir}}")
 	for _, m := range dependencies(info) {
-		list.Args = append(list.Args, m.Path)
+		query := m.Path
+		if m.Path == cipherModule { // .ci/with-ssse3 selects another version than go.mod
+			query += "@" + m.Version
+		}
+		list.Args = append(list.Args, query)
 	}
 	modules, err := output(list)
 	if err != nil {

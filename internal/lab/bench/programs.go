@@ -60,7 +60,11 @@ func build(ctx context.Context, dir string, o options, out io.Writer) (p program
 			continue
 		}
 		fmt.Fprintln(out, "building", b.name)
-		cmd := exec.CommandContext(ctx, "go", slices.Insert(b.args, 1, "-trimpath", "-o", *b.path)...)
+		command := append([]string{"go"}, slices.Insert(b.args, 1, "-trimpath", "-o", *b.path)...)
+		if b.path == &p.meshd && o.runs(meshdNoAVX2) {
+			command = slices.Insert(command, 0, ".ci/with-ssse3")
+		}
+		cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 		cmd.Dir, cmd.Env = b.module, append(os.Environ(), "CGO_ENABLED=0")
 		if text, err := cmd.CombinedOutput(); err != nil {
 			return p, fmt.Errorf("build %s: %w: %s", b.name, err, text)

@@ -2,8 +2,5 @@
 
 package chachapoly
 
-import "github.com/tailscale/wireguard-go/tsasm/amd64/chacha20poly1305"
-
-func tailscale() (_ choice, available bool) {
-	return choice{SSSE3, chacha20poly1305.New}, chacha20poly1305.Available()
-}
+// The version of the fork in go.mod has no code for x86. .ci/with-ssse3 replaces this file by the file in _ssse3, and says why.
+func tailscale() (_ choice, available bool) { return choice{}, false }
