@@ -118,7 +118,10 @@ func parse(args []string) (options, error) {
 	}
 	withBind := o.bind
 	o.bind = o.bind && o.suite.bind && o.has(lanSection)
-	if !given["out"] && (o.quick || o.earlier != "" || !withBind || given["variants"] || given["rtt"] || given["peers"] || given["forms"]) {
+	selectsRows := given["variants"] || given["rtt"] || given["peers"] || given["forms"]
+	incomplete := o.quick || !withBind || selectsRows
+	comparesBuilds := o.earlier != ""
+	if !given["out"] && (incomplete || comparesBuilds) {
 		o.out = ""
 	}
 	return o, nil
@@ -151,7 +154,9 @@ func (o options) runs(variant string) bool {
 	inPair := o.has(lanSection) || o.has(bloatedSection) || o.has(longSection)
 	asHub := o.has(hubSection) && slices.Contains(hubVariants, variant)
 	whileIdle := o.has(idleSection) && slices.Contains(idleVariants, variant)
-	return (inPair || asHub || whileIdle) && slices.Contains(o.variants, variant) || slices.Contains(o.costed, variant)
+	inCPUSection := slices.Contains(o.costed, variant)
+	inOtherSection := (inPair || asHub || whileIdle) && slices.Contains(o.variants, variant)
+	return inCPUSection || inOtherSection
 }
 
 func (o options) runsOpenVPN() bool {
