@@ -196,7 +196,7 @@ suites:
     tier: ci
     help: an outside validator checks every example, and random changes of the examples, against the JSON schemas
     about: >
-      docs/schemas/... examples/... internal/yamldoc/... meshd/internal/conf meshd/internal/orgfile
+      docs/schemas/... examples/... internal/text/yamldoc/... meshd/internal/conf meshd/internal/orgfile
       kubeinit/internal/model/inventory internal/testbed/plugin/manifest
     needs: /usr/bin/jsonschema
     run: |

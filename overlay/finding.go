@@ -1,6 +1,6 @@
 package overlay
 
-import "github.com/planetmesh/planetmesh/internal/finding"
+import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 
 // Finding is something that is wrong with a gateway or its surroundings, with its fix. JSON-stable.
 type Finding struct {

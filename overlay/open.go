@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/errcode"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/leaves"
@@ -161,7 +161,8 @@ func (m *Mesh) load() (last lastRun, err error) {
 		return last, err
 	}
 	if m.self.Certificate().Leaf && m.cfg.Device == DeviceTUN {
-		return last, errcode.LeafDevice.Errorf("a leaf has no TUN interface; use the device netstack, or a ticket that makes no leaves: %w", ErrUnsupported)
+		return last, inputerr.LeafDevice.Errorf(
+			"a leaf has no TUN interface; use the device netstack, or a ticket that makes no leaves: %w", ErrUnsupported)
 	}
 	store := m.self.Store
 	m.report = telemetry.New(m.cfg.Logger.With("gateway", m.self.Certificate().Gateway), m.cfg.Now, store)

@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/diagnosis/overview"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )

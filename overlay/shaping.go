@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/errcode"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/shaping"
@@ -56,9 +56,10 @@ func (s Shaping) check(device DeviceKind, datapath Datapath) error {
 	case !s.Auto && (s.Upload < MinUpload || s.Upload > MaxUpload):
 		return fmt.Errorf("shaping: upload of %d bit/s: want %s to %s", s.Upload, planet.FormatRate(MinUpload), planet.FormatRate(MaxUpload))
 	case device == DeviceNone && s.Auto:
-		return errcode.Shaping.Errorf("shaping: %w: auto needs packets of this gateway, and device none has none; set a rate", ErrUnsupported)
+		return inputerr.Shaping.Errorf("shaping: %w: auto needs packets of this gateway, and device none has none; set a rate", ErrUnsupported)
 	case datapath == DatapathKernel, datapath == DatapathWireGuardGo:
-		return errcode.Shaping.Errorf("shaping: %w: data path %s cannot shape; start the gateway with datapath userspace", ErrUnsupported, datapath)
+		return inputerr.Shaping.Errorf(
+			"shaping: %w: data path %s cannot shape; start the gateway with datapath userspace", ErrUnsupported, datapath)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"unique"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
+	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
 // Store keeps a gateway's state: keys, certificate, records, ledger. Names

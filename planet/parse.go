@@ -12,8 +12,8 @@ import (
 	"time"
 	"unicode"
 
-	"github.com/planetmesh/planetmesh/internal/plaintext"
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
 // Version is that of the files that are read and written.

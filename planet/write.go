@@ -7,7 +7,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
+	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
 // Text is the file, with a line for each site and for each change.

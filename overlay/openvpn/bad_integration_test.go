@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // badStep is one input of section "bad input" of the matrix.

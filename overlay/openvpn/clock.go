@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
+	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
 // TimeStore persists the newest start time that was used with a key, in Unix seconds, across runs of

@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // pinger sends echo requests and remembers which were answered. ping itself gives

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // admission validates the address of a client before the server keeps a session for the client. As in OpenVPN 2.6

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/suitebin"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // tableSection is the part of the table that these tests fill.

@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 )
 
 // NAT is a router that translates hosts, and other NATs, to one address.

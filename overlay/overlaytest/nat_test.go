@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
-	"github.com/planetmesh/planetmesh/internal/natbox/natboxtest"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox/natboxtest"
 )
 
 func TestNATsBehaveAsTheirKind(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/internal/emulation/shaper"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

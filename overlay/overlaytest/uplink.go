@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 )
 
 // Uplink describes the faults between a host and all other hosts. They occur outside of the host's NATs, so a lost

@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 var wide = Options{Link: Link{Delay: 25 * time.Millisecond, Jitter: 10 * time.Millisecond}, Seed: 1}

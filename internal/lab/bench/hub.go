@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 var (

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/sleep"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // The section server compares meshd with the distribution's OpenVPN as a server for the same real clients.

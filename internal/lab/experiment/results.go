@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/lab/plot"
+	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
 // reference are the seconds that the hand-built cluster needed, by milliseconds and containers.

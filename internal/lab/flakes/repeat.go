@@ -100,7 +100,7 @@ func (p *program) run(ctx context.Context, wrapper string) ([]byte, error) {
 	}
 	command := exec.CommandContext(ctx, args[0], args[1:]...)
 	command.Dir = p.dir
-	command.Env = append(os.Environ(), "PLANETMESH_FLAKES=1") // see internal/testwait
+	command.Env = append(os.Environ(), "PLANETMESH_FLAKES=1") // see internal/testsupport/testwait
 	command.Cancel = func() error { return command.Process.Signal(os.Interrupt) }
 	command.WaitDelay = time.Minute // a process that the tests have left behind holds the output open
 	return command.CombinedOutput()

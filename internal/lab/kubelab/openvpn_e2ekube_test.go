@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 func TestSiteBehindOpenVPNIsInTheMesh(t *testing.T) {

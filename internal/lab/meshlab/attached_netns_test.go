@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // An OpenVPN router is attached to the standby, and the LAN sends to the active gateway:

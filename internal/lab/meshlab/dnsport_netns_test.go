@@ -11,7 +11,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 const publishedNames = "dns: {hosts: {nas: 192.168.1.5}}\n"

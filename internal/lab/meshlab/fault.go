@@ -8,9 +8,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/natbox"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // Fault is a failure that is injected while the hosts of the sites "a" and "b" exchange traffic.

@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // How long each takes is measured by make bench-failover.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // lanSite is a /24 with a host at .5 and gateways from .1 on. All gateways are in 203.0.113.0/24, numbered from 1.

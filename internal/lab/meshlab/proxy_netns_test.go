@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // squidConf has Debian's rule for CONNECT, and requires the user "site" with the password "p@ss".

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/natbox"
 )
 
 // Site is one of an [Internet]: a LAN with one host, which has the name of the site, and the

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // mustReflect has a host answer each TCP connection to port 80 with the client's address.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // A single packet costs a read, a write, and a read that finds nothing. The waits of Go's scheduler depend on the

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 

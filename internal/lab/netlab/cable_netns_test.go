@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // pairWorld is two hosts on one network, a 10.1.0.1 and b 10.1.0.2; the faults are on the link of a.

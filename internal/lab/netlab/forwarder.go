@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/internal/emulation/shaper"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

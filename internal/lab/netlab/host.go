@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/internal/exectest"
+	"github.com/planetmesh/planetmesh/internal/testsupport/exectest"
 )
 
 // privateDir is a host's own directory, on its private /run.

@@ -19,8 +19,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/internal/exectest"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/exectest"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // Not parallel: the test counts the goroutines of the process.

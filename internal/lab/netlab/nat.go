@@ -5,7 +5,7 @@ import (
 	"net/netip"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 )
 
 // NAT makes a host what home and office routers are for IPv4: packets that leave by Out carry the address of Out, and

@@ -14,9 +14,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
-	"github.com/planetmesh/planetmesh/internal/natbox/natboxtest"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox/natboxtest"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // natWorld is a home network behind a router with NAT, and two servers outside, one of which has a route

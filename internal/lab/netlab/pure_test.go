@@ -13,7 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/net/icmp"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 )
 
 func TestSettingsOfAnInterfaceComeAfterThoseOfAll(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/internal/golden"
-	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
+	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
 )
 
 func TestReferenceDeploymentsAreDrawnAsAgreed(t *testing.T) {

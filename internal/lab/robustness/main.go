@@ -37,7 +37,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/model"
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // timedLimit stands for the manual's "within seconds".

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/model"
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // settings are the same for all runs.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // silentPeriod exceeds the time for which a gateway remembers traffic that works, plus the time that it needs to yield.

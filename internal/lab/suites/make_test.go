@@ -16,7 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/internal/exectest"
+	"github.com/planetmesh/planetmesh/internal/testsupport/exectest"
 )
 
 // A tree is a copy of the build files in a temporary directory, with a docs directory of one page and with this program.

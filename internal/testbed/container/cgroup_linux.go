@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // Cgroup is the directory of a cgroup of version 2 (Linux: admin-guide/cgroup-v2.rst).

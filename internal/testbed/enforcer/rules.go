@@ -9,7 +9,7 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/podshaper"
 	"github.com/planetmesh/planetmesh/planet"

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

@@ -28,7 +28,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/container"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/backendtest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend/local"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // TestMain lets the test program act as planet, and as the programs of its pods.

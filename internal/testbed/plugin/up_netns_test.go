@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // newLiveResearcher returns a researcher whose experiment has a name of its own, because all tests run as one user.

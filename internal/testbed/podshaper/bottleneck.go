@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/internal/emulation/shaper"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 

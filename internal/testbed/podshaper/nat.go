@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 )
 
 // nat translates the ports of a pod. Its public address is the address of the pod, which every CNI plug-in routes.

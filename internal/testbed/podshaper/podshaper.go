@@ -16,8 +16,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/natbox"
-	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
+	"github.com/planetmesh/planetmesh/internal/emulation/shaper"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

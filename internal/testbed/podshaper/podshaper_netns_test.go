@@ -20,11 +20,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
-	"github.com/planetmesh/planetmesh/internal/natbox"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

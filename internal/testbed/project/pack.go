@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
 // MaxFiles is how many files, directories and links a snapshot may have.

@@ -18,7 +18,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // Host is the registry in references. containerd takes plain HTTP from a loopback address without any configuration

@@ -12,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/internal/blocks"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/emulation/blocks"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 const (

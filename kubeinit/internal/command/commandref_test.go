@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
-	"github.com/planetmesh/planetmesh/internal/golden"
+	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
 )
 
 func TestCommandReferenceIsCurrent(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // issuerScript starts the issuer of a separate mesh, whose proxy is the client of the replicas, and stores a ticket.

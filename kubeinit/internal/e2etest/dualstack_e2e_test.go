@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // enableIPv6 gives both LANs an IPv6 prefix, which their gateways announce.

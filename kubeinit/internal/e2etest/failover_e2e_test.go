@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // failoverBudget is the longest outage of the API endpoint when a control plane fails. The outage of the kubernetes

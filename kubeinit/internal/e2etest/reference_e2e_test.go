@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // referenceNodes are the nodes of the reference deployment and their addresses.

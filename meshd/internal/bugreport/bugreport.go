@@ -17,7 +17,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
 // Report is the content of an archive. A part that cannot be collected is listed in its file missing.txt.

@@ -1,7 +1,7 @@
 // Package checks explains the name of each warning and note of a gateway.
 package checks
 
-import "github.com/planetmesh/planetmesh/internal/finding"
+import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 
 // Catalogue returns the checks of meshd status and meshd doctor. Their names are the names that the key acknowledged takes.
 func Catalogue() finding.Catalogue {

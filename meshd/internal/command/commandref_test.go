@@ -7,7 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
-	"github.com/planetmesh/planetmesh/internal/golden"
+	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
 )
 
 func TestCommandReferenceIsCurrent(t *testing.T) {

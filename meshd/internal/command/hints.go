@@ -14,8 +14,8 @@ import (
 	"syscall"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/errcode"
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -222,11 +222,11 @@ func hostFix(err error, _ *paths) string {
 		return "run this as root (sudo)"
 	case errors.Is(err, fs.ErrPermission):
 		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\", which needs neither and offers a proxy"
-	case errors.Is(err, errors.ErrUnsupported) && errcode.Of(err) == errcode.KernelDatapath:
+	case errors.Is(err, errors.ErrUnsupported) && inputerr.CodeOf(err) == inputerr.KernelDatapath:
 		return "modprobe wireguard; on a kernel without that module set \"datapath: wireguard-go\" or \"datapath: userspace\""
-	case errors.Is(err, errors.ErrUnsupported) && errcode.Of(err) == errcode.Shaping:
+	case errors.Is(err, errors.ErrUnsupported) && inputerr.CodeOf(err) == inputerr.Shaping:
 		return "set \"datapath: userspace\" and restart meshd; a reload does not change the data path"
-	case errors.Is(err, errors.ErrUnsupported) && errcode.Of(err) == errcode.LeafDevice:
+	case errors.Is(err, errors.ErrUnsupported) && inputerr.CodeOf(err) == inputerr.LeafDevice:
 		return "set \"device: netstack\", or run with --device netstack"
 	case errors.Is(err, errors.ErrUnsupported):
 		return "routing a LAN needs \"device: tun\" and a kernel with TUN support (modprobe tun)"

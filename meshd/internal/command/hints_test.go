@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/errcode"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -74,7 +74,7 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{os.ErrPermission, "root"},
 		{errors.ErrUnsupported, "modprobe tun"},
 		{overlay.Config{Device: overlay.DeviceTUN, Datapath: overlay.DatapathKernel, Shaping: overlay.Shaping{Auto: true}}.Validate(), "\"datapath: userspace\" and restart"},
-		{errcode.KernelDatapath.Errorf("datapath kernel: %w", errors.ErrUnsupported), "modprobe wireguard"},
+		{inputerr.KernelDatapath.Errorf("datapath kernel: %w", errors.ErrUnsupported), "modprobe wireguard"},
 	} {
 		got := fix(fmt.Errorf("do it: %w", tt.err), p)
 		if os.Geteuid() == 0 && errors.Is(tt.err, os.ErrPermission) && tt.want == "root" {

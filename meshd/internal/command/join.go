@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/errcode"
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
 	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
@@ -145,7 +145,7 @@ func warnUnrouted(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, g
 
 // explainJoin is explain with a hint for an issuer that does not answer.
 func explainJoin(err error, p *paths) error {
-	if errors.Is(err, overlay.ErrNoPath) && errcode.Of(err) == errcode.ProxySetting {
+	if errors.Is(err, overlay.ErrNoPath) && inputerr.CodeOf(err) == inputerr.ProxySetting {
 		return cli.Hint(err, "correct HTTPS_PROXY; if this site needs no proxy, unset it, and check that meshd runs there and that no firewall blocks UDP")
 	}
 	if errors.Is(err, overlay.ErrNoPath) || errors.Is(err, context.DeadlineExceeded) || isTimeout(err) {

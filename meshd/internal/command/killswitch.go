@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/internal/meshunit"
+	"github.com/planetmesh/planetmesh/internal/system/meshunit"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 

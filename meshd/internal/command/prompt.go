@@ -12,7 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 )
 
 // withConfirmation adds the flags --yes, for confirm, and --run to a command.

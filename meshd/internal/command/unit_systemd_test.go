@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/meshunit"
+	"github.com/planetmesh/planetmesh/internal/system/meshunit"
 )
 
 // TestSystemdUnderstandsTheUnit, and starts it again for as long as it

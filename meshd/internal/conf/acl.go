@@ -5,8 +5,8 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/planetmesh/planetmesh/internal/inputerr"
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 

@@ -3,7 +3,7 @@ package conf
 import (
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // Fault is one thing that is wrong in a configuration.

@@ -5,7 +5,7 @@ package conf
 import (
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/yamldoc/schematest"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc/schematest"
 )
 
 func TestSchemaAcceptsWhatTheParserAccepts(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netcopy"
+	"github.com/planetmesh/planetmesh/internal/system/netcopy"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 

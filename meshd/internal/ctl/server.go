@@ -13,7 +13,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"

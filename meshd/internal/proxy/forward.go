@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netcopy"
+	"github.com/planetmesh/planetmesh/internal/system/netcopy"
 )
 
 const (

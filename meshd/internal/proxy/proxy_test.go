@@ -23,7 +23,7 @@ import (
 
 	socks "golang.org/x/net/proxy"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 

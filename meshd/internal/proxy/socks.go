@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/planetmesh/planetmesh/internal/netcopy"
+	"github.com/planetmesh/planetmesh/internal/system/netcopy"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay"
 )

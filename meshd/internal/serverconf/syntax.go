@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
 // Option is a line of a file, or an option of a command line.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
 

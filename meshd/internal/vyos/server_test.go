@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
 const serverCommands = `set interfaces openvpn vtun1 mode 'server'

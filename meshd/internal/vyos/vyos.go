@@ -12,7 +12,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
 // Version is a release line of VyOS. The zero value is none.

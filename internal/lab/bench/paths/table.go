@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/emulation/natbox"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/natbox"
 )
 
 // place is where a gateway may stand, and what that comes to in the words of RFC 4787.

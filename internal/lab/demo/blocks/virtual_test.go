@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/blocks"
+	"github.com/planetmesh/planetmesh/internal/emulation/blocks"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 	"github.com/planetmesh/planetmesh/planet"
 )

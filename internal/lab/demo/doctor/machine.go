@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // systemctl stands in for systemd, which a network namespace does not have, so that doctor's commands run as printed.

@@ -24,7 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 var sites = []meshlab.Site{{Name: "zurich"}, {Name: "app", NATs: meshlab.Home}, {Name: "laptop", NATs: meshlab.Home}, {Name: "r1"}, {Name: "r2"}, {Name: "r3"}}

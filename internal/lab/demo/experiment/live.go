@@ -23,7 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/live"
 )
 

@@ -15,7 +15,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // Main parses the flags, and calls run with a context that SIGINT or SIGTERM cancels. If run fails, the process exits

@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // leakCounter is the provider's rule set. A leak is a packet on the uplink of a branch that is for the public web and

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // The noise of an hour.

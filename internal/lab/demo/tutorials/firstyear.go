@@ -12,8 +12,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/sleep"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // event is a step in the first year of the tutorial's cluster. Its fields take effect in their order.

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/sleep"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // reader follows tutorials as a person does.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/demo/harness/kubeharness"
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // suite has the steps of the test.

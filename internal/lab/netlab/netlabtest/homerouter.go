@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // HomeTopology is a LAN behind the router of a provider's customer, and somebody in the internet:

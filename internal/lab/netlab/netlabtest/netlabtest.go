@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // Start builds the world and closes it at the end of the test, which fails if something of the world is left over then. It

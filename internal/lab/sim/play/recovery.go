@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/sim/history"
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/sim/history"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/play"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/schedule"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 var (

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // TestMain runs the tests again in a new network namespace, because a Prober opens its sockets on any thread.

@@ -8,7 +8,7 @@ import (
 	"os"
 	"sync"
 
-	"github.com/planetmesh/planetmesh/internal/netcopy"
+	"github.com/planetmesh/planetmesh/internal/system/netcopy"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"
 )
 

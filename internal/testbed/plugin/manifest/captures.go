@@ -7,7 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // The least and the most bytes that a capture keeps of a packet.

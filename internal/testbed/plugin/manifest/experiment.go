@@ -21,8 +21,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/pattern"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
-	"github.com/planetmesh/planetmesh/internal/textfmt"
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
-	"github.com/planetmesh/planetmesh/internal/textfmt"
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // longestRun returns the latest time of the timeline that a run can reach, and the key that sets that time.

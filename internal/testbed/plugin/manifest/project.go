@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/hostview"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/quota"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // ProjectImage is the value of $(planet.project). Without a base image, only the local back end has it.

@@ -6,7 +6,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/yamldoc/schematest"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc/schematest"
 )
 
 func TestSchemaAcceptsWhatTheParserAccepts(t *testing.T) {

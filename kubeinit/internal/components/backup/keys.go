@@ -9,7 +9,7 @@ import (
 
 	"filippo.io/age"
 
-	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/system/outfile"
 )
 
 // ReadKeys reads an age identity file, as age-keygen writes it.

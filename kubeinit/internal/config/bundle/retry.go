@@ -9,7 +9,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // statusError is an HTTP response other than 200.

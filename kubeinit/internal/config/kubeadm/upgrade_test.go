@@ -3,7 +3,7 @@ package kubeadm
 import (
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/golden"
+	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
 )
 
 func TestUpgradeConfigurationByMinor(t *testing.T) {

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // Each host with a ProxyJump makes its own connection to the bastion. By default, the sshd of the bastion begins to

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
 // Quote writes words so that a POSIX shell reads exactly these words, whatever

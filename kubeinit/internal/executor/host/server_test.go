@@ -21,8 +21,8 @@ import (
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/knownhosts"
 
-	"github.com/planetmesh/planetmesh/internal/exectest"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/exectest"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // server is an SSH server in this process. It runs commands with this machine's

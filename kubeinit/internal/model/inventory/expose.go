@@ -6,7 +6,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // Listener is a part of Kubernetes that can answer outside the mesh. etcd never does.

@@ -10,8 +10,8 @@ import (
 	"filippo.io/age"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/planetmesh/planetmesh/internal/textfmt"
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // Maximum lengths of lists. They bound the work of the checks, and are far above what one control plane supports.

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // Geography says where a site is. Every part may be missing.

@@ -14,7 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
-	"github.com/planetmesh/planetmesh/internal/golden"
+	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
 )
 
 // equal compares inventories; netip types have unexported fields.

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 )
 
 // Load reads and checks the inventory in a file, and not more of the file than

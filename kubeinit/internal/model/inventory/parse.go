@@ -3,7 +3,7 @@ package inventory
 import (
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // MaxSize is the size of the largest inventory in bytes. A host needs about a

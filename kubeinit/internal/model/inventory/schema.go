@@ -3,7 +3,7 @@ package inventory
 import (
 	"go.yaml.in/yaml/v3"
 
-	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
 // JSONSchema describes the inventory for editors.

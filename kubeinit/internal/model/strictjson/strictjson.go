@@ -9,7 +9,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/planetmesh/planetmesh/internal/inputerr"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
 // Decode reads one JSON value of at most limit bytes.

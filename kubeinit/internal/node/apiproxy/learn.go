@@ -17,8 +17,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/node/kubehttp"
 )
 

@@ -28,8 +28,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // patient looks often, and waits long for what must not depend on the speed of

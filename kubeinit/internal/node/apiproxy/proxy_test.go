@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // three are API servers a, b and c of one authority, on 127.0.9.11 to 13.

@@ -17,7 +17,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
+	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
 // Kernel is the network of the node.

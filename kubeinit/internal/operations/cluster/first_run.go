@@ -3,7 +3,7 @@ package cluster
 import (
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 

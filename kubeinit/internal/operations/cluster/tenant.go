@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/system/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kubeconfig"

@@ -1,6 +1,6 @@
 package preflight
 
-import "github.com/planetmesh/planetmesh/internal/finding"
+import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 
 // Catalogue explains the IDs of the findings of kubeinit check.
 func Catalogue() finding.Catalogue {

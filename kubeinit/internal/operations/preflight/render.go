@@ -5,7 +5,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/preflight/probe"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/output/grid"

@@ -1,6 +1,6 @@
 package status
 
-import "github.com/planetmesh/planetmesh/internal/finding"
+import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 
 // Catalogue explains the IDs that kubeinit status adds to those of preflight.Catalogue.
 func Catalogue() finding.Catalogue {

@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
 // Missing returns the cell of a pair without a measurement.

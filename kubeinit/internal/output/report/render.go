@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
 // Render writes one run of a file as text: result, times, versions, decisions, the matrix, failures, the rollback

@@ -12,8 +12,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/internal/golden"
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/golden"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 const ms = time.Millisecond

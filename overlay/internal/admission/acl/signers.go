@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"

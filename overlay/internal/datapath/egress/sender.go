@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/memlimit"
+	"github.com/planetmesh/planetmesh/internal/system/memlimit"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
 )
 

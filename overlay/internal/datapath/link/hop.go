@@ -9,7 +9,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/internal/memlimit"
+	"github.com/planetmesh/planetmesh/internal/system/memlimit"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 

@@ -5,7 +5,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 

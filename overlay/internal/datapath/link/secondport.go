@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/memlimit"
+	"github.com/planetmesh/planetmesh/internal/system/memlimit"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )

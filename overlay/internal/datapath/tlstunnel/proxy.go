@@ -16,7 +16,7 @@ import (
 
 	"golang.org/x/net/http/httpproxy"
 
-	"github.com/planetmesh/planetmesh/internal/errcode"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 )
 
 const (
@@ -37,10 +37,12 @@ const (
 
 var (
 	// ErrInvalidProxy says that HTTPS_PROXY cannot be used.
-	ErrInvalidProxy = errcode.ProxySetting.Errorf("HTTPS_PROXY is not valid: want http://[USER:PASSWORD@]HOST:PORT, with special characters percent-encoded")
+	ErrInvalidProxy = inputerr.ProxySetting.Errorf(
+		"HTTPS_PROXY is not valid: want http://[USER:PASSWORD@]HOST:PORT, with special characters percent-encoded")
 
-	errCredentials = errcode.ProxySetting.Errorf("status 407: want the right USER:PASSWORD in HTTPS_PROXY, and a proxy that accepts basic authentication")
-	errSlowProxy   = fmt.Errorf("no reply within %v", fallbackDelay)
+	errCredentials = inputerr.ProxySetting.Errorf(
+		"status 407: want the right USER:PASSWORD in HTTPS_PROXY, and a proxy that accepts basic authentication")
+	errSlowProxy = fmt.Errorf("no reply within %v", fallbackDelay)
 )
 
 // proxyState is the result of the requests to the proxy so far.

@@ -3,7 +3,7 @@ package udp
 import (
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/memlimit"
+	"github.com/planetmesh/planetmesh/internal/system/memlimit"
 )
 
 // bufferLimit is the size of a send buffer. The size follows the rate at which the interface drains the buffer,

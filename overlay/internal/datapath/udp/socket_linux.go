@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/internal/memlimit"
+	"github.com/planetmesh/planetmesh/internal/system/memlimit"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/planetmesh/planetmesh/internal/memlimit"
+	"github.com/planetmesh/planetmesh/internal/system/memlimit"
 
 	"golang.zx2c4.com/wireguard/conn"
 )

@@ -12,7 +12,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/tun"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // As many interfaces as a host of containers starts and stops together make the

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // traced sends a datagram from the LAN to a port of the far host, and returns the last thing that netfilter did with it.

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
+	"github.com/planetmesh/planetmesh/internal/system/atomicfile"
 )
 
 // store keeps the journal in a file. Saving is atomic and durable: after it

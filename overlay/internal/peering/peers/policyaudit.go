@@ -3,7 +3,7 @@ package peers
 import (
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 

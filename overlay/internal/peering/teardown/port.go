@@ -8,7 +8,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netcopy"
+	"github.com/planetmesh/planetmesh/internal/system/netcopy"
 )
 
 // Linux sends one ICMP error a second to each address (icmp_ratelimit in ip-sysctl.rst), and the probes and the gossip

@@ -4,7 +4,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 func TestPortIsClosedOnlyWithoutItsSocket(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 )
 
 // leakProbe is a query for a random name of the internet, which this gateway sends to a DNS server of its own host. If

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/internal/errcode"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
@@ -71,7 +71,7 @@ func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
 		d.Why = "the kernel has WireGuard"
 		return d, nil
 	case cfg.Want == DatapathKernel:
-		return d, errcode.KernelDatapath.Errorf("datapath kernel: %w", err)
+		return d, inputerr.KernelDatapath.Errorf("datapath kernel: %w", err)
 	}
 	d.Why = err.Error()
 	return d, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner)

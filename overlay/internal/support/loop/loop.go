@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 const (

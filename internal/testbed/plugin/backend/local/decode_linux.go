@@ -12,7 +12,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 )
 
 // decode converts an object to a type of the schema. The error has the path of each field that the type lacks, and of each

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 	"github.com/planetmesh/planetmesh/internal/testbed/capture"
 	"github.com/planetmesh/planetmesh/internal/testbed/container"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/backend"

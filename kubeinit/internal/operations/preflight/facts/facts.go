@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
 )
 

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/internal/testsupport/testwait"
 )
 
 // testAgent is an agent that a test speaks to line by line.

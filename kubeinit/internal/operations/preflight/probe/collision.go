@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/system/sleep"
 )
 
 // PortInUse reports whether the text of an error of Group.Start says that another process has the probe port.

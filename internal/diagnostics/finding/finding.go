@@ -1,0 +1,61 @@
+// Package finding describes what a check of a gateway has found, with its fix. The warnings of meshd status and the
+// output of meshd doctor are both made of findings.
+package finding
+
+import (
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+)
+
+// Finding is overlay.Finding, which documents the fields.
+type Finding struct {
+	Check   string
+	Note    bool
+	Cause   string
+	Fix     string
+	Command string
+	Host    string
+}
+
+// String returns one line with the cause and, if there is one, the command or else the fix.
+func (f Finding) String() string {
+	switch {
+	case f.Command != "" && f.Host != "":
+		return f.Cause + "; fix, on " + f.Host + ": " + f.Command
+	case f.Command != "":
+		return f.Cause + "; fix: " + f.Command
+	case f.Fix != "":
+		return f.Cause + "; fix: " + f.Fix
+	}
+	return f.Cause
+}
+
+// Command joins words into a command for a POSIX shell, and quotes those that need it. Whatever is not a constant, an
+// address or a number gets into Finding.Command only through this function.
+func Command(words ...string) string {
+	quoted := make([]string, len(words))
+	for i, word := range words {
+		quoted[i] = textfmt.ShellWord(word)
+	}
+	return strings.Join(quoted, " ")
+}
+
+// acknowledgedPrefix begins the cause of an acknowledged finding.
+const acknowledgedPrefix = "acknowledged: "
+
+// Matches reports whether an acknowledgement is about the finding. An acknowledgement is the name of a check,
+// optionally followed by a space and a part of the cause.
+func (f Finding) Matches(acknowledgement string) bool {
+	check, words, _ := strings.Cut(acknowledgement, " ")
+	return f.Check == check && strings.Contains(f.Cause, words)
+}
+
+// Acknowledged returns the finding as a note without a fix if one of the acknowledgements matches, and else unchanged.
+func (f Finding) Acknowledged(acknowledgements []string) Finding {
+	if !slices.ContainsFunc(acknowledgements, f.Matches) {
+		return f
+	}
+	return Finding{Check: f.Check, Note: true, Cause: acknowledgedPrefix + strings.TrimPrefix(f.Cause, acknowledgedPrefix)}
+}

@@ -1,0 +1,189 @@
+// Package schematest compares the JSON schema of a file format with the format's parser, by means of an outside validator.
+package schematest
+
+import (
+	"bytes"
+	_ "embed"
+	"encoding/json"
+	"errors"
+	"io"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
+)
+
+//go:embed validate.py
+var validator string
+
+// mutations is the number of random changes that Compare tries.
+const mutations = 1500
+
+// Compare checks that the schema accepts each text that parse accepts. The texts are the YAML files of the repository, the
+// YAML blocks of its pages, and random changes of both. The schema must refuse each example after a key is misspelt.
+func Compare(t *testing.T, repository string, schema *yamldoc.Schema, parse func(file string, text []byte) error) {
+	t.Helper()
+	isRefused := func(s sample) bool { return parse(s.file, s.text) != nil }
+	examples := slices.DeleteFunc(readSamples(t, repository), isRefused)
+	if len(examples) < 2 {
+		t.Fatalf("the parser accepts %d examples, want more", len(examples))
+	}
+	random := rand.New(rand.NewPCG(1, 2))
+	var changed, misspelt []sample
+	for i := range mutations {
+		changed = append(changed, examples[i%len(examples)].edit(t, func(root *yaml.Node) { mutate(random, root) }))
+	}
+	changed = slices.DeleteFunc(changed, isRefused)
+	for _, example := range examples {
+		misspelt = append(misspelt, example.edit(t, func(root *yaml.Node) { root.Content[0].Value += "x" }))
+	}
+	t.Logf("the parser accepts %d examples and %d random changes", len(examples), len(changed))
+
+	valid := slices.Concat(examples, changed)
+	for i, problem := range validate(t, schema, valid) {
+		if problem != "" {
+			t.Fatalf("%s: only the schema refuses this text: %s\n%s", valid[i].file, problem, valid[i].text)
+		}
+	}
+	for i, problem := range validate(t, schema, misspelt) {
+		if problem == "" {
+			t.Errorf("%s: the schema accepts a misspelt first key", misspelt[i].file)
+		}
+	}
+}
+
+// sample is a YAML text whose first document is a mapping.
+type sample struct {
+	file string
+	text []byte
+}
+
+func readSamples(t *testing.T, repository string) (samples []sample) {
+	t.Helper()
+	add := func(name string, text []byte) {
+		var keys map[string]yaml.Node
+		if yaml.Unmarshal(text, &keys) == nil && len(keys) > 0 {
+			samples = append(samples, sample{path.Join(repository, name), text})
+		}
+	}
+	tree := os.DirFS(repository)
+	for _, dir := range []string{"docs", "examples", "internal", "kubeinit", "meshd"} {
+		must(t, fs.WalkDir(tree, dir, func(name string, _ fs.DirEntry, err error) error {
+			if err != nil || !slices.Contains([]string{".md", ".yaml"}, path.Ext(name)) {
+				return err
+			}
+			text, err := fs.ReadFile(tree, name)
+			if path.Ext(name) == ".yaml" {
+				add(name, text)
+				return err
+			}
+			for _, block := range strings.Split(string(text), "```yaml\n")[1:] {
+				block, _, _ = strings.Cut(block, "```")
+				add(name, []byte(block))
+			}
+			return err
+		}))
+	}
+	return samples
+}
+
+// edit returns the sample with a changed first document.
+func (s sample) edit(t *testing.T, change func(root *yaml.Node)) sample {
+	t.Helper()
+	documents := decodeAll[yaml.Node](t, s.text)
+	change(documents[0].Content[0])
+	var text bytes.Buffer
+	encoder := yaml.NewEncoder(&text)
+	for _, document := range documents {
+		must(t, encoder.Encode(&document))
+	}
+	must(t, encoder.Close())
+	return sample{s.file, text.Bytes()}
+}
+
+// replacements are values of each type, and words that parsers often take in place of another value.
+var replacements = []string{"null", "[]", "{}", "true", `"false"`, "auto", "off", "0", "1", `"2"`, "1.5", "[10.9.0.0/16]", "{a: b}"}
+
+// mutate deletes or changes one value below a mapping or a list that is not empty.
+func mutate(random *rand.Rand, parent *yaml.Node) {
+	width := 1 // nodes of an entry
+	if parent.Kind == yaml.MappingNode {
+		width = 2
+	}
+	first := width * random.IntN(len(parent.Content)/width)
+	value := parent.Content[first+width-1]
+	hasEntries := len(value.Content) > 0
+	switch choice := random.IntN(6); {
+	case hasEntries && random.IntN(4) > 0:
+		mutate(random, value)
+	case choice == 0:
+		parent.Content = slices.Delete(parent.Content, first, first+width)
+	case choice == 1:
+		*value = yaml.Node{Kind: yaml.SequenceNode, Content: []*yaml.Node{new(*value)}}
+	case choice == 2 && hasEntries:
+		*value = *value.Content[0]
+	default:
+		var document yaml.Node
+		_ = yaml.Unmarshal([]byte(replacements[random.IntN(len(replacements))]), &document) // the texts are valid
+		*value = *document.Content[0]
+	}
+}
+
+// validate returns for each sample the errors of its documents, or "".
+func validate(t *testing.T, schema *yamldoc.Schema, samples []sample) []string {
+	t.Helper()
+	request := struct {
+		Schema    *yamldoc.Schema
+		Documents []any
+	}{Schema: schema}
+	var sampleOf []int // by document
+	for i, s := range samples {
+		for _, document := range decodeAll[any](t, s.text) {
+			request.Documents = append(request.Documents, document)
+			sampleOf = append(sampleOf, i)
+		}
+	}
+	input, err := json.Marshal(request)
+	must(t, err)
+	cmd := exec.CommandContext(t.Context(), "/usr/bin/python3", "-c", validator) // the Python that has the distribution's modules
+	cmd.Stdin = bytes.NewReader(input)
+	cmd.Stderr = t.Output()
+	output, err := cmd.Output()
+	must(t, err)
+	var ofDocuments []string
+	must(t, json.Unmarshal(output, &ofDocuments))
+	problems := make([]string, len(samples))
+	for document, i := range sampleOf {
+		problems[i] += ofDocuments[document]
+	}
+	return problems
+}
+
+func decodeAll[T any](t *testing.T, text []byte) (documents []T) {
+	t.Helper()
+	decoder := yaml.NewDecoder(bytes.NewReader(text))
+	for {
+		var document T
+		err := decoder.Decode(&document)
+		if errors.Is(err, io.EOF) {
+			return documents
+		}
+		must(t, err)
+		documents = append(documents, document)
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
