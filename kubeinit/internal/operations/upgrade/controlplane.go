@@ -109,8 +109,13 @@ func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string))
 
 // Verify queries the version of the host's own API server.
 func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
-	if from, err := p.runs(ctx, h); err != nil || from != "" {
-		return cli.Hint(fmt.Errorf("%s still runs %s: %w", p.of.Name, from, err), "on "+p.of.Name+": ls /etc/kubernetes/tmp   # where kubeadm keeps the previous manifests")
+	fix := "on " + p.of.Name + ": ls /etc/kubernetes/tmp   # where kubeadm keeps the previous manifests"
+	from, err := p.runs(ctx, h)
+	if err != nil {
+		return cli.Hint(fmt.Errorf("read the version of control plane %s: %w", p.of.Name, err), fix)
+	}
+	if from != "" {
+		return cli.Hint(fmt.Errorf("%s still runs %s", p.of.Name, from), fix)
 	}
 	server := "https://" + netip.AddrPortFrom(p.of.NodeIP, kubeadm.APIPort).String()
 	out, err := h.Run(ctx, kube.Kubectl("--server", server, "get", "--raw", "/version"))
