@@ -11,35 +11,61 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// catchUpLocked merges the certificates and revocations that this gateway knows. They are newer than a ledger that
-// was restored from a backup, or that has not been replicated yet.
+// catchUpLocked merges the certificates and revocations that this gateway has received into the ledger. They can be
+// newer than the ledger, if the ledger was restored from a backup or another issuer's rows have not arrived yet.
 func (i *Issuer) catchUpLocked(now time.Time) {
 	l := i.ledger
 	for _, r := range i.gatewayRecords() {
-		switch d := r.Chain.Delegation; {
-		case i.learnsFrom(r.Chain):
+		if i.learnsFrom(r.Chain) {
 			l.learnRecord(r, now)
-		case d.Organisation == "" || d.Kin(i.delegation): // not of another organisation
-		case d.Epoch != i.delegation.Epoch && !bool(l.carried.rows[chainKey(r.Chain)]): // the last recovery has not kept the chain
-		case !i.revoked(r.Chain):
-			if len(cidr.Without(d.Ranges, l.organisations.rows[d.Organisation].Ranges)) > 0 {
-				l.organisations.put(d.Organisation, organisation{d.SitePrefix, d.Ranges})
-			}
+		} else if i.isOfOtherOrganisationLocked(r.Chain) {
+			l.learnOrganisation(r.Chain.Delegation)
 		}
 	}
 	i.learnRevocationsLocked(now)
 	l.endReplaced(now)
 }
 
-// Knows reports whether the ledger has the certificate of a record, or needs nothing of it.
+// isOfOtherOrganisationLocked reports whether a chain belongs to another organisation, and can still be trusted.
+// A replaced root CA key may have been stolen, so its chains count only if the last recovery has kept them.
+func (i *Issuer) isOfOtherOrganisationLocked(chain trust.Chain) bool {
+	d := chain.Delegation
+	if d.Organisation == "" || d.Kin(i.delegation) {
+		return false
+	}
+	hasOtherRootKey := d.Epoch != i.delegation.Epoch
+	if hasOtherRootKey && !i.ledger.keptByRecovery(chain) {
+		return false
+	}
+	return !i.revoked(chain)
+}
+
+// keptByRecovery reports whether carryOver has recorded a chain.
+func (l *ledger) keptByRecovery(chain trust.Chain) bool { return bool(l.carried.rows[chainKey(chain)]) }
+
+// learnOrganisation records the address ranges of another organisation, so that this issuer assigns no prefix in them.
+func (l *ledger) learnOrganisation(d *trust.Delegation) {
+	known := l.organisations.rows[d.Organisation].Ranges
+	unknown := cidr.Without(d.Ranges, known)
+	if len(unknown) > 0 {
+		l.organisations.merge(d.Organisation, organisation{SitePrefix: d.SitePrefix, Ranges: d.Ranges})
+	}
+}
+
+// Knows reports whether the ledger already accounts for the certificate of a record. Knows is also true for the
+// certificates that get no row: ephemeral certificates, and those that learnsFrom rejects.
 func (i *Issuer) Knows(r *record.Record) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	c := r.Chain.Certificate
-	return c.Ephemeral || !i.learnsFrom(r.Chain) || i.ledger.members.rows[originOf(c)].has(c)
+	if c.Ephemeral || !i.learnsFrom(r.Chain) {
+		return true
+	}
+	return i.ledger.members.rows[originOf(c)].has(c)
 }
 
-// Learn merges a record that the registry does not keep: one of this gateway from after its backup was made.
+// Learn merges a record that catchUpLocked cannot find, because the registry does not keep the record. The case is
+// a gateway that was restored from a backup, and receives a record that it published after the backup was made.
 func (i *Issuer) Learn(r *record.Record, now time.Time) error {
 	return i.update(now, func(l *ledger) error {
 		if i.learnsFrom(r.Chain) {
@@ -49,35 +75,43 @@ func (i *Issuer) Learn(r *record.Record, now time.Time) error {
 	})
 }
 
+// learnRecord merges the certificate of a record. If the gateway is an issuer, learnRecord also notes under which root
+// CA key the gateway issues.
 func (l *ledger) learnRecord(r *record.Record, now time.Time) {
 	c := r.Chain.Certificate
 	l.learn(c, now)
 	m := l.members.rows[originOf(c)]
+	if m == nil || !r.Issues {
+		return
+	}
 	term := termOf(r.Chain.Delegation)
-	if r.Issues && m != nil && m.Issued < term {
-		l.members.put(originOf(c), &member{Issued: term})
+	if m.Issued < term {
+		l.members.merge(originOf(c), &member{Issued: term})
 	}
 }
 
-// learn merges a certificate that its holder has shown.
+// learn merges a certificate that a gateway has shown. The certificate proves that the gateway has run, and that its
+// ticket was used.
 func (l *ledger) learn(c *trust.Certificate, now time.Time) {
 	l.countUse(c, now)
 	if c.Ephemeral {
-		return
+		return // An ephemeral member has a lease instead of a row.
 	}
 	origin := originOf(c)
 	if m := l.members.rows[origin]; !m.has(c) {
-		news := m.differences(c, now)
-		news.Ran = true
-		l.members.put(origin, news)
+		change := m.rowFor(c, now)
+		change.Ran = true
+		l.members.merge(origin, change)
 	}
 	id := hex.EncodeToString(c.Ticket[:])
-	if t := l.tickets.rows[id]; t != nil && t.Identity == nil && t.plain() {
-		l.tickets.put(id, &ledgerTicket{Identity: origin[:], Redeemed: now.UTC()})
+	t := l.tickets.rows[id]
+	seemsUnused := t != nil && t.Identity == nil
+	if seemsUnused && t.plain() { // countUse has handled the other kinds of tickets.
+		l.tickets.merge(id, &ledgerTicket{Identity: origin[:], Redeemed: now.UTC()})
 	}
 }
 
-// has reports whether a member is known to have shown c or a later certificate.
+// has reports whether the row already records that the member has shown c or a later certificate. m may be nil.
 func (m *member) has(c *trust.Certificate) bool {
 	if m == nil || !m.Ran {
 		return false
@@ -86,58 +120,87 @@ func (m *member) has(c *trust.Certificate) bool {
 	if rowIsOlder || !m.Roles.knows(c) {
 		return false
 	}
-	if m.ended() || m.From > c.Generation {
+	if m.ignoresGrantsOf(c) {
 		return true
 	}
-	for p, g := range m.Grants {
-		shownEarlier := g.Shown != 0 && g.Shown < c.Generation
-		if !g.withdrawn() && shownEarlier && !slices.Contains(c.Prefixes(), p) {
+	for prefix, stored := range m.Grants {
+		missesWithdrawal := stored.shownBefore(c) && !slices.Contains(c.Prefixes(), prefix)
+		if missesWithdrawal {
 			return false
 		}
 	}
-	return !slices.ContainsFunc(c.Grants, func(g trust.Grant) bool {
-		had := m.Grants[g.Prefix]
-		notShownYet := !had.withdrawn() && had.Shown < c.Generation
-		return had.grantedAgainBy(g) || notShownYet
-	})
+	for _, certified := range c.Grants {
+		stored := m.Grants[certified.Prefix]
+		notShownYet := !stored.withdrawn() && stored.Shown < c.Generation
+		if notShownYet || stored.grantedAgainBy(certified) {
+			return false
+		}
+	}
+	return true
 }
 
-// grantedAgainBy reports whether a certificate's grant was made after a withdrawal.
-func (g grant) grantedAgainBy(later trust.Grant) bool {
-	return g.withdrawn() && g.Number != 0 && later.Number > g.Number
+// ignoresGrantsOf reports whether the grants of c are obsolete: the member is a tombstone, or the row is from a later
+// certificate than c.
+func (m *member) ignoresGrantsOf(c *trust.Certificate) bool {
+	return m.ended() || m.From > c.Generation
 }
 
-// differences returns the row that, joined with m, accounts for a certificate of that member. m may be nil.
-func (m *member) differences(c *trust.Certificate, now time.Time) *member {
-	out := &member{
-		terms:      terms{c.Generation, c.Gateway, c.Site, key(c.Identity), c.Permissions&trust.MayRelay != 0},
-		Generation: c.Generation, Until: c.NotAfter.UTC(), Grants: make(map[netip.Prefix]grant), Roles: roleTableOf(c),
+// shownBefore reports whether the prefix is granted, and the member has shown the prefix in an earlier certificate than c.
+// If c lacks such a prefix, an issuer has withdrawn the prefix between the two certificates.
+func (g grant) shownBefore(c *trust.Certificate) bool {
+	return !g.withdrawn() && g.Shown != 0 && g.Shown < c.Generation
+}
+
+// grantedAgainBy reports whether g is withdrawn, and a certificate's grant of the prefix was made after that withdrawal.
+// A withdrawal covers the grant numbers up to g.Number. If that number is unknown, the withdrawal stays in effect.
+func (g grant) grantedAgainBy(certified trust.Grant) bool {
+	return g.withdrawn() && g.Number != 0 && certified.Number > g.Number
+}
+
+// rowFor returns the partial row that the caller merges into m, so that m accounts for a certificate of that member.
+// m is nil for a new member.
+func (m *member) rowFor(c *trust.Certificate, now time.Time) *member {
+	change := &member{
+		certFields: certFields{
+			From:     c.Generation,
+			Gateway:  c.Gateway,
+			Site:     c.Site,
+			Identity: key(c.Identity),
+			Relay:    c.Permissions&trust.MayRelay != 0,
+		},
+		Generation: c.Generation,
+		Until:      c.NotAfter.UTC(),
+		Grants:     make(map[netip.Prefix]grant),
+		Roles:      roleTableOf(c),
 	}
 	if m == nil {
 		m = new(member)
 	}
-	if m.ended() || m.From > c.Generation {
-		return out
+	if m.ignoresGrantsOf(c) {
+		return change
 	}
-	for p, g := range m.Grants {
-		if !g.withdrawn() && g.Shown != 0 && g.Shown < c.Generation { // unless c has it, an issuer has withdrawn it since
-			out.Grants[p] = grant{Turn: g.Turn + 1, Number: g.Number, At: now.UTC()}
+	// Withdraw all prefixes of earlier certificates. The second loop overwrites the entries of the prefixes that c still has.
+	for prefix, stored := range m.Grants {
+		if stored.shownBefore(c) {
+			change.Grants[prefix] = stored.asWithdrawn(now)
 		}
 	}
-	for _, g := range c.Grants {
-		had := m.Grants[g.Prefix]
-		if had.grantedAgainBy(g) {
-			had.Turn++
+	for _, certified := range c.Grants {
+		stored := m.Grants[certified.Prefix]
+		if stored.grantedAgainBy(certified) {
+			stored = stored.asGrantedAgain(certified.Number)
 		}
-		if !had.withdrawn() {
-			out.Grants[g.Prefix] = grant{Turn: had.Turn, Number: g.Number, Shown: c.Generation}
+		if !stored.withdrawn() {
+			change.Grants[certified.Prefix] = grant{Turn: stored.Turn, Number: certified.Number, Shown: c.Generation}
 		}
 	}
-	return out
+	return change
 }
 
-// endReplaced makes a tombstone of each member whose successor has run. Two gateways that got one name from
-// partitioned issuers both stay: issuers may disagree for a while about which one is ahead.
+// endReplaced makes a tombstone of each member whose successor has run and has an unexpired certificate.
+//
+// If partitioned issuers have given one name to two gateways, neither gateway is a successor, and both rows stay live.
+// The issuers may disagree for a while about which of the two gateways has the higher generation.
 func (l *ledger) endReplaced(now time.Time) {
 	holders := l.holders()
 	for origin, m := range l.members.rows {
@@ -145,20 +208,21 @@ func (l *ledger) endReplaced(now time.Time) {
 		if !m.live() || holder == nil {
 			continue
 		}
-		isSuccessor := holder.Generation-m.Generation > successorLead/2
-		if holder.Ran && isSuccessor && now.Before(holder.Until) {
-			l.members.put(origin, &member{Replaced: l.term, Ended: now.UTC()})
+		holderIsInService := holder.Ran && now.Before(holder.Until)
+		if holderIsInService && holder.succeeds(m) {
+			l.members.merge(origin, &member{Replaced: l.term, Ended: now.UTC()})
 		}
 	}
 }
 
-// carryOver fills a new ledger with the members that a recovery keeps.
+// carryOver fills the new ledger after a recovery. The ledger notes the chain of each permanent gateway that the
+// recovery keeps, and gets a row for each such gateway of its own organisation.
 func (l *ledger) carryOver(own *trust.Delegation, kept []*record.Record) {
 	for _, r := range kept {
 		if r.Chain.Certificate.Ephemeral {
 			continue
 		}
-		l.carried.put(chainKey(r.Chain), true)
+		l.carried.merge(chainKey(r.Chain), true)
 		if r.Chain.Delegation.Kin(own) {
 			l.learnRecord(r, own.NotBefore)
 		}

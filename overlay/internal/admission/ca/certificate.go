@@ -14,8 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// successorLead is how far the generation of a new machine is ahead of the last one with its name. The old machine
-// is renewed until the new one runs, or longer behind a partition, and must not supersede it by that.
+// successorLead is how many generations a new machine begins ahead of the previous machine with its name. Issuers renew
+// the old machine until the new machine runs, or longer behind a partition. Those renewals must not overtake the new machine.
 const successorLead = 10000
 
 var errRemoved = errors.New("these keys were removed from the mesh; join with an empty state directory")
@@ -92,7 +92,7 @@ func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time
 		for _, g := range next.Certificate.Grants {
 			signed.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].Turn, Number: g.Number}
 		}
-		l.members.put(origin, signed)
+		l.members.merge(origin, signed)
 		return nil
 	})
 	if err != nil {
@@ -157,7 +157,7 @@ func (i *Issuer) certifyLocked(req certifyRequest, now time.Time) (trust.Chain, 
 	if err != nil {
 		return trust.Chain{}, err
 	}
-	l.members.put(origin, l.members.rows[origin].differences(chain.Certificate, now))
+	l.members.merge(origin, l.members.rows[origin].rowFor(chain.Certificate, now))
 	return chain, nil
 }
 
@@ -185,7 +185,7 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if c.NotAfter.After(i.delegation.NotAfter) {
 		c.NotAfter = i.delegation.NotAfter
 	}
-	m := &member{terms: terms{Site: req.site, Relay: req.relay}}
+	m := &member{certFields: certFields{Site: req.site, Relay: req.relay}}
 	if row := i.ledger.members.rows[key(cmp.Or(req.origin, req.identity))]; row != nil && row.Site == req.site {
 		m.Roles = row.Roles
 	}

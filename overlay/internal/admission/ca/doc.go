@@ -4,6 +4,29 @@
 //
 // Package enrol brings join requests here, and package membership brings renewals and the ledgers of other issuers.
 //
+// # Terms
+//
+//	TERM        MEANING
+//	row         an entry of the ledger; a change is a partial row that table.merge joins with the stored row
+//	origin      the identity key with which a gateway joined; the key of its row, also after a key rotation
+//	generation  the sequence number of a gateway's certificates; each renewal raises the generation
+//	shown       a member has used a certificate in a record or a renewal request, and so has received the certificate
+//	holder      the live member with the highest generation among the members with one name
+//	successor   a new machine that was certified with the name of a member, in order to replace that member
+//	tombstone   the row of a member that was removed or replaced
+//	recovery    the replacement of the root CA key, which raises trust.Delegation.Epoch
+//	term        the epoch of a root CA key plus 1 (docs/dev/protocol.md), so that a stored 0 means "never"
+//	grant       a prefix that a member may announce
+//
+// The rows have these counters.
+//
+//	FIELD              MEANING
+//	member.Generation  the highest generation that an issuer has signed for the member
+//	member.From        the generation of the certificate from which the row has its name, site and identity
+//	grant.Shown        the highest generation with the prefix that the member has shown; 0 if there is none
+//	grant.Turn         orders the changes of one grant; even while the prefix is granted, odd while it is withdrawn
+//	grant.Number       the grant number in certificates; if grants conflict, the lower number wins
+//
 // # States
 //
 // The ledger has a row for each permanent member and for each ticket. Issuers merge their rows with the join methods of

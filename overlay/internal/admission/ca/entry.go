@@ -14,28 +14,28 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// member is the row of a gateway, under the identity with which it joined. With Removed or Replaced it is a tombstone.
+// member is the row of a gateway, under the identity with which the gateway joined. The package comment lists its states.
 type member struct {
-	terms
-	Generation uint64                 `json:"generation,omitempty"` // the highest that was signed
+	certFields
+	Generation uint64                 `json:"generation,omitempty"` // the highest generation that was signed
 	Until      time.Time              `json:"until,omitzero"`       // the latest expiry of its certificates
-	Ran        bool                   `json:"ran,omitempty"`        // it has shown a certificate
+	Ran        bool                   `json:"ran,omitempty"`        // the gateway has shown a certificate
 	Grants     map[netip.Prefix]grant `json:"grants,omitempty"`
-	Roles      roleTable              `json:"roles,omitempty"` // overrides terms.Relay
+	Roles      roleTable              `json:"roles,omitempty"` // overrides certFields.Relay
 
-	// Each of these is the last term (see termOf) in which the gateway did so, or zero.
-	Issued     uint32 `json:"issued,omitempty"`     // it had an issuing key
+	// Each of these fields is the last term (see termOf) in which the event happened, or zero if it never happened.
+	Issued     uint32 `json:"issued,omitempty"`     // the gateway had an issuing key
 	HandedOver uint32 `json:"handedOver,omitempty"` // a later issuer has the tombstones of its ledger of that term
-	Removed    uint32 `json:"removed,omitempty"`    // it was removed, or it left
+	Removed    uint32 `json:"removed,omitempty"`    // the gateway was removed, or left
 	Replaced   uint32 `json:"replaced,omitempty"`   // another machine ran with its name
-	Recovered  uint32 `json:"recovered,omitempty"`  // it replaced the root CA key, which voids earlier tombstones of it
+	Recovered  uint32 `json:"recovered,omitempty"`  // the gateway replaced the root CA key, which cancels Removed and Replaced
 
-	Ended time.Time `json:"ended,omitzero"` // when it became a tombstone
+	Ended time.Time `json:"ended,omitzero"` // when the row became a tombstone
 }
 
-// terms are what a member's certificate says: the latest that it has shown, or its first. One that was only signed
-// does not count, because the member may never have received it.
-type terms struct {
+// certFields are copied from the latest certificate that a member has shown, or else from its first certificate.
+// A renewal that was only signed does not count, because the member may never have received the renewal.
+type certFields struct {
 	From     uint64 `json:"from,omitempty"` // the generation of that certificate
 	Gateway  string `json:"gateway,omitempty"`
 	Site     string `json:"site,omitempty"`
@@ -43,15 +43,26 @@ type terms struct {
 	Relay    bool   `json:"relay,omitempty"`
 }
 
-// termOf numbers the root CA keys from 1, so that zero means never.
+// termOf returns the term of the root CA key that signed d. Terms number the root CA keys from 1, whereas epochs
+// begin at 0, so that a zero in a row means "never".
 func termOf(d *trust.Delegation) uint32 { return d.Epoch + 1 }
 
+// join merges two rows of one member. Counters and times take the higher value, and the certFields are those of the
+// later certificate. The further comparisons only make all issuers decide a tie alike.
 func (m *member) join(other *member) *member {
 	out := &member{
-		terms: m.terms, Generation: max(m.Generation, other.Generation), Until: latest(m.Until, other.Until), Ran: m.Ran || other.Ran,
-		Issued: max(m.Issued, other.Issued), HandedOver: max(m.HandedOver, other.HandedOver),
-		Removed: max(m.Removed, other.Removed), Replaced: max(m.Replaced, other.Replaced), Recovered: max(m.Recovered, other.Recovered),
-		Ended: latest(m.Ended, other.Ended), Grants: cloned(m.Grants), Roles: m.Roles.join(other.Roles),
+		certFields: m.certFields,
+		Generation: max(m.Generation, other.Generation),
+		Until:      latest(m.Until, other.Until),
+		Ran:        m.Ran || other.Ran,
+		Grants:     cloned(m.Grants),
+		Roles:      m.Roles.join(other.Roles),
+		Issued:     max(m.Issued, other.Issued),
+		HandedOver: max(m.HandedOver, other.HandedOver),
+		Removed:    max(m.Removed, other.Removed),
+		Replaced:   max(m.Replaced, other.Replaced),
+		Recovered:  max(m.Recovered, other.Recovered),
+		Ended:      latest(m.Ended, other.Ended),
 	}
 	order := cmp.Or(
 		cmp.Compare(other.From, m.From),
@@ -61,7 +72,7 @@ func (m *member) join(other *member) *member {
 		compareBools(other.Relay, m.Relay),
 	)
 	if order > 0 {
-		out.terms = other.terms
+		out.certFields = other.certFields
 	}
 	for p, g := range other.Grants {
 		out.Grants[p] = out.Grants[p].join(g)
@@ -69,14 +80,24 @@ func (m *member) join(other *member) *member {
 	return out
 }
 
+// These methods test the states of the package comment. A nil row, of an unknown gateway, is in none of the states.
+
 func (m *member) removed() bool { return m != nil && m.Removed > m.Recovered }
 func (m *member) ended() bool   { return m != nil && max(m.Removed, m.Replaced) > m.Recovered }
 func (m *member) live() bool    { return m != nil && !m.ended() }
 
-// outranks is record.Record.Supersedes for two members with one name.
+// outranks reports whether m gets a name that other has too. The higher generation wins, then the lower identity
+// key, as in record.Record.Supersedes.
 func (m *member) outranks(other *member) bool {
 	return cmp.Or(cmp.Compare(m.Generation, other.Generation), bytes.Compare(other.Identity[:], m.Identity[:])) > 0
 }
+
+// succeeds reports whether m was certified in order to replace old, which has the same name and which m outranks.
+// Otherwise two partitioned issuers have assigned the name independently.
+//
+// A successor begins successorLead generations ahead. Renewals of the old machine reduce that lead, and members with
+// independent certificates differ only by their renewals. Half of successorLead separates the two cases.
+func (m *member) succeeds(old *member) bool { return m.Generation-old.Generation > successorLead/2 }
 
 // prefixes returns the grants that are not withdrawn, sorted.
 func (m *member) prefixes() (out []netip.Prefix) {
@@ -90,16 +111,25 @@ func (m *member) prefixes() (out []netip.Prefix) {
 
 // grant is the state of one prefix of a member.
 type grant struct {
-	// Turn is odd if the prefix is withdrawn. The higher turn wins, with all other fields.
+	// Turn increases with each grant and withdrawal of the prefix. Turn is even while the prefix is granted, and odd
+	// while the prefix is withdrawn. In a join, the grant with the higher turn replaces the other grant entirely.
 	Turn uint32 `json:"turn,omitempty"`
-	// Number is the grant number in certificates; of a withdrawn prefix, the highest one that is withdrawn.
+	// Number is the grant number in certificates; after a withdrawal, the highest number that is withdrawn.
 	// Zero means unknown.
 	Number uint64    `json:"number,omitempty"`
-	Shown  uint64    `json:"shown,omitempty"` // a generation in which the member had it; zero: it has yet to fetch it
-	At     time.Time `json:"at,omitzero"`     // of the withdrawal; see ledger.renewWithdrawals
+	Shown  uint64    `json:"shown,omitempty"` // the highest shown generation with the prefix; zero if there is none
+	At     time.Time `json:"at,omitzero"`     // the time of the withdrawal; see ledger.renewWithdrawals
 }
 
 func (g grant) withdrawn() bool { return g.Turn%2 == 1 }
+
+// asWithdrawn returns the withdrawal that directly follows g, which must be granted.
+func (g grant) asWithdrawn(now time.Time) grant {
+	return grant{Turn: g.Turn + 1, Number: g.Number, At: now.UTC()}
+}
+
+// asGrantedAgain returns the grant that directly follows g, which must be withdrawn.
+func (g grant) asGrantedAgain(number uint64) grant { return grant{Turn: g.Turn + 1, Number: number} }
 
 func (g grant) join(other grant) grant {
 	switch {
@@ -110,13 +140,13 @@ func (g grant) join(other grant) grant {
 	}
 	number := max(g.Number, other.Number)
 	if !g.withdrawn() && g.Number != 0 && other.Number != 0 {
-		number = min(g.Number, other.Number) // the lower one wins conflicts
+		number = min(g.Number, other.Number) // the lower number wins conflicts
 	}
 	return grant{Turn: g.Turn, Number: number, Shown: max(g.Shown, other.Shown), At: latest(g.At, other.At)}
 }
 
-// nextTurn is the turn of an operator's change. It follows the clock, so that the later of two changes wins even if
-// its issuer did not know of the earlier one.
+// nextTurn returns the turn for an operator's withdrawal or grant. The turn is at least twice the Unix time in minutes,
+// so that the later of two changes wins even if its issuer did not know of the earlier change.
 func (g grant) nextTurn(withdrawn bool, now time.Time) uint32 {
 	turn := max(g.Turn+1, 2*uint32(max(0, now.Unix()/60)))
 	if (turn%2 == 1) != withdrawn {
@@ -145,7 +175,7 @@ type ledgerTicket struct {
 	Redeemed    time.Time `json:"redeemed,omitzero"`
 	Certificate []byte    `json:"certificate,omitempty"` // what that identity was given
 	Cancelled   bool      `json:"cancelled,omitempty"`
-	// Joins counts the uses of a ticket with an Admission. That has no Identity, and is Redeemed with its last use.
+	// Joins counts the uses of a ticket with an Admission. Such a ticket has no Identity, and its last use sets Redeemed.
 	Joins uint64 `json:"joins,omitempty"`
 	// Standby is nil if only the owner redeems the ticket.
 	Standby *standbyKeys `json:"standby,omitempty"`

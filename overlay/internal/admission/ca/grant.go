@@ -111,7 +111,7 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 				change.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].nextTurn(false, now), Number: g.Number}
 			}
 		}
-		l.members.put(origin, change)
+		l.members.merge(origin, change)
 		return nil
 	})
 	if err != nil {
@@ -137,7 +137,7 @@ func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.Ident
 			}
 		}
 		covered := slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, prefixes) })
-		l.members.put(origin, m.withdrawal(covered, now))
+		l.members.merge(origin, m.withdrawal(covered, now))
 		out = GrantChange{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}
 		identity = trust.IdentityKey(m.Identity)
 		return i.changeRolesLocked(origin, req.Roles, false, &out, now)
@@ -153,13 +153,14 @@ func (m *member) withdrawal(prefixes []netip.Prefix, now time.Time) *member {
 	out := &member{Grants: make(map[netip.Prefix]grant)}
 	for _, p := range prefixes {
 		g := m.Grants[p]
-		out.Grants[p] = grant{Turn: g.nextTurn(true, now), Number: max(g.Number, firstGrantNumber(now.Add(time.Second))-1), At: now.UTC()}
+		lastOfThisSecond := firstGrantNumber(now.Add(time.Second)) - 1
+		out.Grants[p] = grant{Turn: g.nextTurn(true, now), Number: max(g.Number, lastOfThisSecond), At: now.UTC()}
 	}
 	return out
 }
 
-// firstGrantNumber is the lowest number of a second. So the earlier of two partitioned issuers wins, and a ledger
-// that was reset repeats no number.
+// firstGrantNumber returns the lowest grant number that an issuer allocates in the second of now. Because the numbers
+// follow the clock, the earlier grant of two partitioned issuers wins, and a ledger that was reset repeats no number.
 func firstGrantNumber(now time.Time) uint64 { return uint64(now.Unix()) << 24 }
 
 // grantNumberLocked returns the number of a member's grant: the lowest that a gateway of its site has for the
@@ -183,7 +184,9 @@ func (i *Issuer) grantNumberLocked(origin key, site string, p netip.Prefix, now 
 	if lowest.Number != 0 {
 		return lowest.Number
 	}
-	number := max(l.nextGrant, own.Number+1, firstGrantNumber(now)|uint64(i.delegation.Key[0])<<16|uint64(i.delegation.Key[1])<<8)
+	// Two bytes of the issuing key make it unlikely that two issuers allocate the same number in one second.
+	issuerBits := uint64(i.delegation.Key[0])<<16 | uint64(i.delegation.Key[1])<<8
+	number := max(l.nextGrant, own.Number+1, firstGrantNumber(now)|issuerBits)
 	l.nextGrant = number + 1
 	return number
 }
@@ -198,7 +201,7 @@ func (i *Issuer) NextGrants(c *trust.Certificate) []netip.Prefix {
 	}
 	now := i.now()
 	if !m.has(c) {
-		m = m.join(m.differences(c, now))
+		m = m.join(m.rowFor(c, now))
 	}
 	return i.nextGrantsLocked(m, c, now)
 }

@@ -23,7 +23,7 @@ func (i *Issuer) History() declared.History {
 // SaveHistory merges a result of declared.History.Observe into the ledger.
 func (i *Issuer) SaveHistory(h declared.History, now time.Time) error {
 	return i.update(now, func(l *ledger) error {
-		l.history.put(historyKey, historyRow{h})
+		l.history.merge(historyKey, historyRow{h})
 		return nil
 	})
 }

@@ -145,10 +145,10 @@ func (i *Issuer) Save(self *state.Identity, more ...state.File) error {
 	}
 	if old.id != l.id {
 		l.inherit(rows{Members: old.members.rows}, i.now())
-		l.removedNames.putAll(old.removedNames.rows)
+		l.removedNames.mergeAll(old.removedNames.rows)
 	}
 	if c := self.Certificate(); i.delegation.Epoch > i.cfg.Root.Epoch() { // an attacker may have removed this gateway
-		l.members.put(originOf(c), &member{Recovered: l.term - 1})
+		l.members.merge(originOf(c), &member{Recovered: l.term - 1})
 	}
 	b, err := l.encode()
 	if err != nil {

@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, so it writes the ledger only once a minute,
-// with a time that no certificate of that minute outlasts. The new end of a lease reaches the disk with the next write of its file.
+// renewLeaf is RenewAs for a leaf. Ten thousand leaves renew 33 times a second, which is too often to save the ledger.
+// renewLeaf therefore saves only ledger.leafHorizon, once a minute: a time that no certificate of that minute outlasts.
+// The new end of a lease reaches the disk with the next write of fileLeaves.
 func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
 	until := now.Add(EphemeralLifetime + trust.EphemeralTolerance)
 	i.mu.Lock()
@@ -36,7 +37,8 @@ func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now ti
 	return i.renewEphemeralLocked(chain, identity, now)
 }
 
-// withLease adds the leaf of a name that is known only from its lease: it has stopped, or this issuer has just started.
+// withLease adds the leaf with a name to members, if the leaf has a lease but no record. That is the case if the leaf has
+// stopped, or if this issuer has just started.
 func (i *Issuer) withLease(members []Member, name string) []Member {
 	for _, s := range i.ledger.findLeases(leaseKey{gateway: name}) {
 		t := i.ledger.tickets.rows[s.Ticket]

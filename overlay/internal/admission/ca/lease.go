@@ -13,20 +13,20 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// EphemeralLifetime is that of an ephemeral certificate. With trust.EphemeralTolerance it bounds how long a member
-// that was killed keeps its name and address; half of it, plus the tolerance, is how long all issuers may be down.
+// EphemeralLifetime is the lifetime of an ephemeral certificate. A member that was killed keeps its name and address
+// for at most this time plus trust.EphemeralTolerance. All issuers may be down for half of this time plus the tolerance.
 const EphemeralLifetime = 10 * time.Minute
 
-// lease is a name and address that a reusable, ephemeral or pooled ticket gave to an identity. It is not
-// replicated. It is all that a ledger keeps of an ephemeral member; a permanent one has it until it runs.
+// lease is a name and address that a reusable, ephemeral or pooled ticket gave to an identity. Leases are not
+// replicated. An ephemeral member has a lease and no row. A permanent member has a lease until the member has run.
 type lease struct {
 	Ticket   string       `json:"ticket"`
 	Identity key          `json:"identity"`
 	Use      uint64       `json:"use"`
 	Gateway  string       `json:"gateway"`
 	Address  netip.Prefix `json:"address,omitzero"`
-	Until    time.Time    `json:"until"`          // peers accept its certificates
-	Left     bool         `json:"left,omitempty"` // its last record says so
+	Until    time.Time    `json:"until"`          // peers accept the member's certificates until this time
+	Left     bool         `json:"left,omitempty"` // the member's last record says that the member has left
 	Leaf     bool         `json:"leaf,omitempty"` // see renewLeaf
 }
 
@@ -109,12 +109,12 @@ func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
 		if !t.Allows(c.Use + 1) {
 			used.Redeemed = now.UTC()
 		}
-		l.tickets.put(id, used)
+		l.tickets.merge(id, used)
 	}
 }
 
-// freeSlotLocked returns the first name and address of a ticket that nothing holds. The first, because a reused
-// name supersedes the record that gateways of release 0.2.0 keep for two more hours.
+// freeSlotLocked returns the first free name and address of a ticket. Names are reused as early as possible, because
+// a reused name supersedes the record that gateways of release 0.2.0 would keep for two more hours.
 func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (lease, error) {
 	switch registry := i.cfg.Registry; {
 	case registry == nil:
@@ -345,8 +345,8 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 	})
 }
 
-// ticketWarningsLocked names the reusable tickets that will soon refuse a join, or do. One for permanent
-// members is made to be used up.
+// ticketWarningsLocked warns of reusable tickets that refuse joins, or soon will. A used-up ticket for permanent members
+// causes no warning, because such a ticket is meant to be used up.
 func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 	if l := i.ledger; l.leavesDamaged != nil && now.Before(l.unsavedUntil) {
 		out = append(out, fmt.Sprintf("%v; until %s a new leaf can get the address of another",
@@ -369,14 +369,14 @@ func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 		taken := slots
 		for range i.freeSlotsLocked(s.ID, t, now) {
 			taken--
-			if taken*5 < slots*4 {
+			if !nearlyAll(taken, slots) {
 				break
 			}
 		}
-		if taken*5 >= slots*4 && t.Redeemed.IsZero() {
+		if nearlyAll(taken, slots) && t.Redeemed.IsZero() {
 			warn("%d of %d names and addresses are taken, and joins fail when all are: make a ticket with a larger pool", taken, slots)
 		}
-		if t.Uses > 0 && t.Joins*5 >= uint64(t.Uses)*4 {
+		if t.Uses > 0 && nearlyAll(t.Joins, uint64(t.Uses)) {
 			warn("%d of %d uses are spent: make a new ticket, and cancel this one when it is no longer used", t.Joins, t.Uses)
 		}
 		if t.Ephemeral && t.Joins > 0 && t.Expiry.Sub(now) < min(week, t.Expiry.Sub(t.Made)/5) {
@@ -385,6 +385,9 @@ func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 	}
 	return out
 }
+
+// nearlyAll reports whether part is at least 80 % of total.
+func nearlyAll[N int | uint32 | uint64](part, total N) bool { return part*5 >= total*4 }
 
 // describeLocked adds the number of its members to the status of each reusable, ephemeral or pooled ticket.
 func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {

@@ -39,8 +39,8 @@ type ledger struct {
 	leafHorizon time.Time // no renewal of a leaf is accepted after it
 
 	// Not stored.
-	term         uint32    // of the issuing key
-	session      string    // random; versions count within it
+	term         uint32    // the term of the root CA key that signed the issuing key; see termOf
+	session      string    // random for each run; a version is valid only within its session
 	version      *uint64   // increases with every change
 	unsavedUntil time.Time // leafHorizon at the start: the leases of leaves may last until then
 	retired      bool      // the store has the ledger of a later issuing key
@@ -131,9 +131,9 @@ func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
 	l.mergeLegacy(f.legacyLedger)
 	for id, t := range f.Tickets {
 		t.Owner = l.id
-		l.tickets.put(id, t)
+		l.tickets.merge(id, t)
 		if t.SitePrefix != "" && t.Identity != nil {
-			l.organisations.put(t.Site, organisation{t.SitePrefix, t.Prefixes})
+			l.organisations.merge(t.Site, organisation{t.SitePrefix, t.Prefixes})
 		}
 	}
 	return l, nil
@@ -201,16 +201,16 @@ func (r rows) check() error {
 }
 
 func (l *ledger) merge(r rows) {
-	l.members.putAll(r.Members)
-	l.tickets.putAll(r.Tickets)
-	l.organisations.putAll(r.Organisations)
-	l.removedNames.putAll(r.RemovedNames)
-	l.carried.putAll(r.Carried)
-	l.pools.putAll(r.Pools)
-	l.history.putAll(r.History)
+	l.members.mergeAll(r.Members)
+	l.tickets.mergeAll(r.Tickets)
+	l.organisations.mergeAll(r.Organisations)
+	l.removedNames.mergeAll(r.RemovedNames)
+	l.carried.mergeAll(r.Carried)
+	l.pools.mergeAll(r.Pools)
+	l.history.mergeAll(r.History)
 }
 
-// between returns the rows that last changed after one version and not after another.
+// between returns the rows whose version is higher than after, and not higher than last.
 func (l *ledger) between(after, last uint64) rows {
 	return rows{
 		l.members.between(after, last), l.tickets.between(after, last), l.organisations.between(after, last),
@@ -299,8 +299,8 @@ func (l *ledger) holders() map[string]key {
 	return out
 }
 
-// open reports whether a ticket can be redeemed, and so reserves its name and prefixes. An ephemeral one reserves them
-// until its last member has run, which no row says.
+// open reports whether a ticket can be redeemed, and so reserves its name and prefixes. No row says when the last
+// ephemeral member of a ticket has started, so such a ticket stays open for one more certificate lifetime.
 func (l *ledger) open(t *ledgerTicket, now time.Time) bool {
 	if t.Ephemeral {
 		now = now.Add(-EphemeralLifetime - trust.EphemeralTolerance)
@@ -311,10 +311,11 @@ func (l *ledger) open(t *ledgerTicket, now time.Time) bool {
 	if spent || t.Cancelled || now.After(t.Expiry) {
 		return false
 	}
-	return t.Owner == l.id || !l.members.rows[t.By].ended()
+	orphaned := t.Owner != l.id && l.members.rows[t.By].ended()
+	return !orphaned
 }
 
-// openTickets returns those of all issuers.
+// openTickets returns the open tickets of all issuers.
 func (l *ledger) openTickets(now time.Time) (out []TicketStatus) {
 	for id, t := range l.tickets.rows {
 		if l.open(t, now) {

@@ -33,7 +33,8 @@ func randomRows(r *rand.Rand) rows {
 	}
 	for range r.IntN(4) {
 		out.Members[key{byte(1 + small())}] = &member{
-			terms: terms{uint64(small()), name(), name(), key{byte(1 + small())}, small() == 0}, Generation: uint64(small()), Until: at(), Ran: small() == 0,
+			certFields: certFields{uint64(small()), name(), name(), key{byte(1 + small())}, small() == 0},
+			Generation: uint64(small()), Until: at(), Ran: small() == 0,
 			Grants: map[netip.Prefix]grant{prefix(): {small(), uint64(small()), uint64(small()), at()}},
 			Issued: small(), HandedOver: small(), Removed: small(), Replaced: small(), Recovered: small(), Ended: at(),
 		}
@@ -121,7 +122,7 @@ func pull(to, from *Issuer, cursor string) (_ string, pages, bytes int) {
 func TestLedgerIsReplicatedInPagesAndThenOnlyItsChanges(t *testing.T) {
 	f := newFounder(t)
 	for n := range 2 * pageRows {
-		f.ledger.members.put(key{1, byte(n >> 8), byte(n)}, &member{Removed: 1, Ended: f.now.UTC()})
+		f.ledger.members.merge(key{1, byte(n >> 8), byte(n)}, &member{Removed: 1, Ended: f.now.UTC()})
 	}
 	other := f.second()
 	cursor, pages, _ := pull(other, f.Issuer, FirstPage)
@@ -199,7 +200,7 @@ func TestTombstoneIsPrunedOnlyWhenNoIssuerCanRenewItsMember(t *testing.T) {
 		"after 15 months":                    {func(f *founder) { f.pass(65) }, false},
 		"after a jump of the clock by years": {func(f *founder) { f.now = f.now.Add(1000 * day); f.pass(1) }, true},
 		"with an issuer out of reach": {func(f *founder) {
-			f.ledger.members.put(key{9}, &member{terms: terms{Gateway: "lost"}, Issued: 1, Until: f.now.Add(day).UTC()})
+			f.ledger.members.merge(key{9}, &member{certFields: certFields{Gateway: "lost"}, Issued: 1, Until: f.now.Add(day).UTC()})
 			f.pass(65)
 			if raws, warnings := statetest.Must(f.SignRevocations(f.now)), f.Warnings(f.now); len(raws) != 1 || len(warnings) != 1 || !strings.Contains(warnings[0], "issuer lost") {
 				t.Errorf("with an issuer out of reach: %d revocations, want 1; warnings %q", len(raws), warnings)
@@ -226,14 +227,14 @@ func TestWithdrawalOutlastsAPartitionBetweenIssuers(t *testing.T) {
 		t.Fatal(err)
 	}
 	otherIssuerValidFor := func(d time.Duration) {
-		f.ledger.members.put(key{9}, &member{terms: terms{Gateway: "other"}, Issued: 1, Until: f.now.Add(d).UTC()})
+		f.ledger.members.merge(key{9}, &member{certFields: certFields{Gateway: "other"}, Issued: 1, Until: f.now.Add(d).UTC()})
 	}
 	kept := func() bool { return f.ledger.members.rows[originOf(chain.Certificate)].Grants[two[0]].withdrawn() }
 	otherIssuerValidFor(day)
 	f.pass(72)
 	// The partition heals. The other issuer has renewed the member with the prefix until now.
 	otherIssuerValidFor(1000 * day)
-	f.ledger.members.put(originOf(chain.Certificate), &member{Until: f.now.Add(1000 * day).UTC()})
+	f.ledger.members.merge(originOf(chain.Certificate), &member{Until: f.now.Add(1000 * day).UTC()})
 	if f.pass(52); !kept() {
 		t.Error("the withdrawal was pruned while a certificate with its prefix can be renewed")
 	}
@@ -282,7 +283,10 @@ func TestLimitWarnsThenStopsTicketsButNotRemovals(t *testing.T) {
 	fill := func(members int) {
 		for n := range members {
 			identity := key{1, byte(n >> 8), byte(n)}
-			f.ledger.members.put(identity, &member{terms: terms{Gateway: fmt.Sprint("job", n), Site: "jobs", Identity: identity}, Until: f.now.UTC()})
+			f.ledger.members.merge(identity, &member{
+				certFields: certFields{Gateway: fmt.Sprint("job", n), Site: "jobs", Identity: identity},
+				Until:      f.now.UTC(),
+			})
 		}
 	}
 	fill(trust.RevocationQuota * 3 / 5)

@@ -110,7 +110,7 @@ func (old legacyLedger) check() error {
 func (old legacyLedger) member(name string) *member {
 	g := old.Gateways[name]
 	m := &member{
-		terms:      terms{g.Generation, name, g.Site, key(g.Identity), g.Relay},
+		certFields: certFields{From: g.Generation, Gateway: name, Site: g.Site, Identity: key(g.Identity), Relay: g.Relay},
 		Generation: g.Generation,
 		Until:      g.Until.UTC(),
 		Grants:     make(map[netip.Prefix]grant),
@@ -132,7 +132,7 @@ func (old legacyLedger) member(name string) *member {
 
 // mergeLegacy merges a ledger that has passed check.
 func (l *ledger) mergeLegacy(old legacyLedger) {
-	l.carried.putAll(old.Carried)
+	l.carried.mergeAll(old.Carried)
 	known := make(map[string]uint64)
 	for _, m := range l.members.rows {
 		if m.removed() {
@@ -141,7 +141,7 @@ func (l *ledger) mergeLegacy(old legacyLedger) {
 	}
 	for name, generation := range old.Removed {
 		if generation > known[name] {
-			l.removedNames.put(name, removedName{Generation: generation})
+			l.removedNames.merge(name, removedName{Generation: generation})
 		}
 	}
 	for name, g := range old.Gateways {
@@ -150,11 +150,15 @@ func (l *ledger) mergeLegacy(old legacyLedger) {
 		if g.Issuer {
 			m.Issued = l.term
 		}
-		if had := l.members.rows[origin]; had.ended() {
-			m.Grants = nil
-		} else if had == nil && g.Generation <= l.removedNames.rows[name].Generation && g.Generation > old.Removed[name] {
-			continue // removed at another issuer of that release
+		stored := l.members.rows[origin]
+		removed := g.Generation <= l.removedNames.rows[name].Generation
+		senderMissedRemoval := removed && g.Generation > old.Removed[name]
+		if stored == nil && senderMissedRemoval {
+			continue // Another issuer of release 0.2.0 has removed the gateway, which must not become a member again.
 		}
-		l.members.put(origin, m)
+		if stored.ended() {
+			m.Grants = nil // A tombstone keeps no grants.
+		}
+		l.members.merge(origin, m)
 	}
 }

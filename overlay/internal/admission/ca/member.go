@@ -42,7 +42,7 @@ func (i *Issuer) membersLocked() []Member {
 		if !m.live() || holder == nil {
 			continue
 		}
-		successorWaits := !holder.Ran && holder.Generation-m.Generation > successorLead/2
+		successorWaits := !holder.Ran && holder.succeeds(m)
 		if holder == m || successorWaits {
 			all[origin] = Member{
 				Gateway: m.Gateway, Site: m.Site, Prefixes: m.prefixes(), Roles: rolesIn(i.nextRolesLocked(m)), Issuer: m.Issued == l.term,

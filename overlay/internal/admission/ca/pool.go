@@ -41,10 +41,11 @@ func (l *ledger) declaredPools() (pools []declared.SitePool) {
 	return pools
 }
 
-// setPool declares or deletes a pool. The change wins over the row even if the clock was ahead before.
+// setPool declares or deletes a pool. The change gets a later time than the stored row, so that the change wins even if
+// the row was written while a clock was ahead.
 func (l *ledger) setPool(p declared.SitePool, deleted bool, now time.Time) {
 	if old, known := l.pools.rows[p.String()]; !known || old.Deleted != deleted {
-		l.pools.put(p.String(), poolRow{p, max(now.Unix(), old.Changed+1), deleted})
+		l.pools.merge(p.String(), poolRow{p, max(now.Unix(), old.Changed+1), deleted})
 	}
 }
 

@@ -27,7 +27,8 @@ type pruneClock struct {
 	Read time.Time `json:"read"` // the host's clock at the last step
 }
 
-// step reports whether the clock has changed.
+// step moves the clock to now, but forward by at most maxClockStep, if the host's clock has moved by a week since the
+// last step. step reports whether it has changed the clock.
 func (c *pruneClock) step(now time.Time) bool {
 	now = now.UTC()
 	if now.Sub(c.Read).Abs() < week {
@@ -63,21 +64,22 @@ func (l *ledger) validUntil(m *member) time.Time {
 	return state.Latest(m.Until, m.Ended.Add(CertificateLifetime))
 }
 
-// pruneLocked deletes what can no longer matter. Each issuer prunes for itself, and deletes again what one that is
-// behind sends it.
+// pruneLocked deletes the rows that can no longer affect a decision. Deletions are not replicated: each issuer prunes
+// its own ledger, and deletes a row again if another issuer still sends the row.
 func (i *Issuer) pruneLocked(now time.Time) {
 	l := i.ledger
-	if l.clock.step(now) {
-		*l.version++
+	stepped := l.clock.step(now)
+	if stepped {
+		*l.version++ // Issuer.update saves the ledger only if the version has changed.
 	}
 	for origin, m := range l.members.rows {
 		if m.live() && m.Until.IsZero() { // release 0.1.0 did not record it
-			l.members.put(origin, &member{Until: now.Add(CertificateLifetime).UTC()})
+			l.members.merge(origin, &member{Until: now.Add(CertificateLifetime).UTC()})
 		}
 	}
 	for name, r := range l.removedNames.rows {
 		if r.Since.IsZero() {
-			l.removedNames.put(name, removedName{Since: now.UTC()})
+			l.removedNames.merge(name, removedName{Since: now.UTC()})
 		}
 	}
 	horizon := l.horizon(l.clock.Time)
@@ -121,7 +123,7 @@ func (l *ledger) renewWithdrawals(horizon time.Time) {
 		for p, g := range m.Grants {
 			if g.withdrawn() && g.At.Before(l.clock.Time) && g.At.Add(CertificateLifetime).After(horizon) {
 				g.At = l.clock.Time
-				l.members.put(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
+				l.members.merge(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
 			}
 		}
 	}
@@ -140,7 +142,7 @@ func (l *ledger) renewLateWithdrawals(theirs map[key]*member) {
 			isNewWithdrawal := ok && !had.withdrawn() && g.withdrawn()
 			if isNewWithdrawal && g.At.Before(l.clock.Time) {
 				g.At = l.clock.Time
-				l.members.put(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
+				l.members.merge(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
 			}
 		}
 	}

@@ -28,7 +28,7 @@ func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (ans
 		return nil, false, err
 	}
 	reply, admitted := i.decide(req, now)
-	if reply.Delegation == nil {
+	if isRefusal(reply) {
 		i.cfg.Listener.TicketRefused(fmt.Sprintf("ticket %.4x: %s", req.TicketID[:], reply.Reason))
 	}
 	answer, err = trust.SealReply(self.Mesh, req, sealed, reply)
@@ -44,16 +44,18 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 		before = l.tickets.rows[id]
 		reply = i.decideLocked(id, req, now)
 		after = l.tickets.rows[id]
-		if reply.Delegation == nil {
+		if isRefusal(reply) {
 			return errRefused
 		}
 		return nil
 	})
+	ticketSpent := before != after // Rows are immutable, so a use of the ticket replaces its row.
 	switch {
 	case errors.Is(err, errRefused):
+		return reply, false
 	case err != nil:
 		return refuse(err.Error()), false
-	case before != after:
+	case ticketSpent:
 		admitted = true
 		if c, err := trust.DecodeCertificate(reply.Certificate); err == nil {
 			i.cfg.Listener.TicketRedeemed(Member{
@@ -69,6 +71,9 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 	}
 	return reply, admitted
 }
+
+// isRefusal reports whether a reply refuses the request. Every reply that admits a gateway or an organisation has a delegation.
+func isRefusal(reply trust.EnrolReply) bool { return reply.Delegation == nil }
 
 // errRefused makes update discard the changes of a request that is refused.
 var errRefused = errors.New("refused")
@@ -118,7 +123,7 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	if err != nil {
 		return refuse(err.Error())
 	}
-	l.tickets.put(id, &ledgerTicket{Identity: req.Identity[:], Redeemed: now.UTC(), Certificate: chain.Certificate.Raw()})
+	l.tickets.merge(id, &ledgerTicket{Identity: req.Identity[:], Redeemed: now.UTC(), Certificate: chain.Certificate.Raw()})
 	return i.grant(chain.Certificate.Raw())
 }
 
@@ -129,8 +134,8 @@ func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing tru
 		if err != nil {
 			return refuse(err.Error())
 		}
-		i.ledger.tickets.put(id, &ledgerTicket{Identity: issuing[:], Redeemed: now.UTC(), Certificate: d.Raw()})
-		i.ledger.organisations.put(t.Site, organisation{t.SitePrefix, t.Prefixes})
+		i.ledger.tickets.merge(id, &ledgerTicket{Identity: issuing[:], Redeemed: now.UTC(), Certificate: d.Raw()})
+		i.ledger.organisations.merge(t.Site, organisation{t.SitePrefix, t.Prefixes})
 	}
 	reply := i.grant(nil)
 	reply.Status = trust.EnrolDelegated
@@ -145,7 +150,8 @@ func (i *Issuer) grant(certificate []byte) trust.EnrolReply {
 	}
 	reply := trust.EnrolReply{Status: trust.EnrolGranted, Delegation: i.delegation.Raw(), Certificate: certificate, Signers: signers}
 	room := replyRoom - len(bytes.Join(signers, nil))
-	var issuers, others []*record.Record // a strict gateway accepts ACLs from the issuers that it starts with
+	// The records of issuers come first, because a strict gateway accepts ACLs from the issuers that it starts with.
+	var issuers, others []*record.Record
 	for _, r := range i.unrevoked(i.gatewayRecords()) {
 		if r.Issues && r.Chain.Delegation.Kin(i.delegation) {
 			issuers = append(issuers, r)

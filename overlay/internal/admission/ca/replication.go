@@ -107,7 +107,10 @@ func (i *Issuer) Merge(from trust.GatewayID, raw []byte) (Merged, error) {
 		l.renewLateWithdrawals(in.Rows.Members)
 		l.merge(in.Rows)
 		l.mergeLegacy(in.legacyLedger)
-		if id := from.String(); len(in.Open)+len(l.promised[id]) > 0 && !sameJSON(in.Open, l.promised[id]) {
+		// An issuer of release 0.2.0 sends no ticket rows, but the whole list of its open tickets.
+		id := from.String()
+		bothEmpty := len(in.Open) == 0 && len(l.promised[id]) == 0
+		if !bothEmpty && !sameJSON(in.Open, l.promised[id]) {
 			l.promised[id] = in.Open
 			*l.version++
 		}
@@ -138,7 +141,8 @@ func (i *Issuer) CatchUp(now time.Time) ([]telemetry.Event, error) {
 	})
 }
 
-// updateNames is update. It reports the names that a member loses to one that was not meant to replace it.
+// updateNames calls update, and returns an event for each member that has lost its name to a gateway other than its
+// successor. That happens when partitioned issuers have assigned one name twice.
 func (i *Issuer) updateNames(now time.Time, change func(*ledger) error) (conflicts []telemetry.Event, _ error) {
 	i.mu.Lock()
 	before := i.ledger.holders()
@@ -151,7 +155,7 @@ func (i *Issuer) updateNames(now time.Time, change func(*ledger) error) (conflic
 			old := l.members.rows[before[name]]
 			m := l.members.rows[origin]
 			lostName := old.live() && old != m && old.Gateway == name
-			if lostName && m.Generation-old.Generation <= successorLead/2 {
+			if lostName && !m.succeeds(old) {
 				winner := trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity))
 				conflicts = append(conflicts, telemetry.Event{Kind: telemetry.Conflict, Gateway: name, Site: m.Site,
 					Text: "another issuer gave the name to " + winner.Short() + ", which keeps it"})
@@ -171,7 +175,9 @@ func (i *Issuer) FormerIssuers() (out []trust.GatewayID) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	for _, m := range i.ledger.members.rows {
-		if m.live() && m.Issued < i.ledger.term && m.HandedOver < m.Issued {
+		issuedUnderEarlierKey := m.Issued < i.ledger.term
+		tombstonesPending := m.HandedOver < m.Issued
+		if m.live() && issuedUnderEarlierKey && tombstonesPending {
 			out = append(out, trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity)))
 		}
 	}
@@ -188,7 +194,7 @@ func FormerPage(store state.Store, d *trust.Delegation, cursor string) ([]byte, 
 	l := newLedger(d)
 	l.session = old.id
 	for _, origin := range old.tombstones() {
-		l.members.put(origin, old.members.rows[origin])
+		l.members.merge(origin, old.members.rows[origin])
 	}
 	return l.page(cursor)
 }
@@ -221,7 +227,7 @@ func (i *Issuer) Inherit(from trust.GatewayID, raw []byte) (Merged, error) {
 		l.inherit(p.Rows, now)
 		for origin, m := range l.members.rows {
 			if !p.More && m.Issued > 0 && trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(m.Identity)) == from {
-				l.members.put(origin, &member{HandedOver: m.Issued})
+				l.members.merge(origin, &member{HandedOver: m.Issued})
 			}
 		}
 		return l.checkSize()

@@ -182,7 +182,7 @@ func (i *Issuer) HasCurrentRoles(c *trust.Certificate) bool {
 		return true
 	}
 	if !m.has(c) {
-		m = m.join(m.differences(c, i.now()))
+		m = m.join(m.rowFor(c, i.now()))
 	}
 	return slices.Equal(i.nextRolesLocked(m), c.Roles())
 }
@@ -218,7 +218,7 @@ func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *G
 	if err != nil {
 		return err
 	}
-	l.members.put(origin, &member{Roles: m.Roles.changes(list, granted, now)})
+	l.members.merge(origin, &member{Roles: m.Roles.changes(list, granted, now)})
 	out.Roles = rolesIn(i.nextRolesLocked(l.members.rows[origin]))
 	out.ChangedRoles = rolesIn(list)
 	return nil

@@ -58,7 +58,7 @@ func TestStandbyRefuses(t *testing.T) {
 	other.now = f.now.Add(DefaultTicketTTL + time.Minute)
 	other.wantNoJoin("an expired ticket", ticket, trust.EnrolExpired)
 	other.now = f.now
-	other.ledger.members.put(originOf(f.local.Self.Certificate()), &member{Removed: 1, Ended: f.now})
+	other.ledger.members.merge(originOf(f.local.Self.Certificate()), &member{Removed: 1, Ended: f.now})
 	other.wantNoJoin("the ticket of a removed issuer", ticket, trust.EnrolUnknownTicket)
 }
 

@@ -21,8 +21,9 @@ func newTable[K comparable, V row[V]](version *uint64) table[K, V] {
 	return table[K, V]{make(map[K]V), make(map[K]uint64), version}
 }
 
-// put joins v with the row of k.
-func (t table[K, V]) put(k K, v V) {
+// merge joins v with the row of k, or adds v if k has no row. Usually v has only the fields that are to change, and
+// the row keeps its other fields.
+func (t table[K, V]) merge(k K, v V) {
 	if old, ok := t.rows[k]; ok {
 		v = old.join(v)
 		if sameJSON(old, v) {
@@ -32,13 +33,14 @@ func (t table[K, V]) put(k K, v V) {
 	t.set(k, v)
 }
 
-func (t table[K, V]) putAll(rows map[K]V) {
+func (t table[K, V]) mergeAll(rows map[K]V) {
 	for k, v := range rows {
-		t.put(k, v)
+		t.merge(k, v)
 	}
 }
 
-// set replaces a row. Like deleteFunc it is for pruning alone: it is not replicated.
+// set overwrites a row. Apart from merge, only pruning may call set or deleteFunc: other issuers join rows, and
+// therefore never learn that a value was removed.
 func (t table[K, V]) set(k K, v V) {
 	*t.version++
 	t.rows[k] = v
@@ -55,7 +57,7 @@ func (t table[K, V]) deleteFunc(obsolete func(K, V) bool) {
 	}
 }
 
-// between returns the rows that last changed after one version and not after another.
+// between returns the rows whose version is higher than after, and not higher than last.
 func (t table[K, V]) between(after, last uint64) map[K]V {
 	out := make(map[K]V)
 	for k, version := range t.versions {

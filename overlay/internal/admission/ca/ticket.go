@@ -161,7 +161,7 @@ func (i *Issuer) newTicketLocked(
 		return Ticket{}, err
 	}
 	entry.Key = t.Key[:]
-	i.ledger.tickets.put(hex.EncodeToString(t.ID[:]), entry)
+	i.ledger.tickets.merge(hex.EncodeToString(t.ID[:]), entry)
 	existing := slices.DeleteFunc(i.membersLocked(), func(m Member) bool {
 		isReplaced := m.Gateway == t.Gateway && !t.Reusable()
 		unrelated := m.Site != t.Site && !isReplaced

@@ -41,9 +41,9 @@ func (i *Issuer) PlanRemoval(name string, self trust.IdentityKey) (Removal, erro
 
 func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal, error) {
 	members := i.withLease(i.membersLocked(), name)
-	single := slices.ContainsFunc(members, func(m Member) bool { return m.Gateway == name })
+	namesGateway := slices.ContainsFunc(members, func(m Member) bool { return m.Gateway == name })
 	stays := func(gateway, site string) bool {
-		inRemovedSite := !single && site == name
+		inRemovedSite := !namesGateway && site == name
 		return gateway != name && !inRemovedSite
 	}
 	r := Removal{
@@ -52,7 +52,7 @@ func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal
 			mayGiveAccess := t.Redeemed.IsZero() || t.Ephemeral
 			return t.Identity == nil && mayGiveAccess && !stays(t.Gateway, t.Site)
 		})),
-		pools: slices.DeleteFunc(i.ledger.declaredPools(), func(p declared.SitePool) bool { return single || p.Site != name }),
+		pools: slices.DeleteFunc(i.ledger.declaredPools(), func(p declared.SitePool) bool { return namesGateway || p.Site != name }),
 	}
 	// The revocation of a ticket covers its leaves, which may be more than the quota of revocations.
 	r.Members = slices.DeleteFunc(r.Members, func(m Member) bool {
@@ -103,11 +103,11 @@ func (i *Issuer) releaseLocked(members []Member, tickets []TicketStatus, now tim
 	}
 	for _, m := range members {
 		origin := m.origin()
-		l.members.put(origin, &member{
-			terms:   terms{Gateway: m.Gateway, Site: m.Site, Identity: key(m.Identity)},
-			Until:   m.NotAfter.UTC(),
-			Removed: l.term,
-			Ended:   now.UTC(),
+		l.members.merge(origin, &member{
+			certFields: certFields{Gateway: m.Gateway, Site: m.Site, Identity: key(m.Identity)},
+			Until:      m.NotAfter.UTC(),
+			Removed:    l.term,
+			Ended:      now.UTC(),
 		})
 		last[m.Gateway] = max(last[m.Gateway], l.members.rows[origin].Generation)
 		delete(l.promised, trust.IDOf(i.cfg.Root.ID(), m.Identity).String())
@@ -115,14 +115,14 @@ func (i *Issuer) releaseLocked(members []Member, tickets []TicketStatus, now tim
 	// Earlier machines of these names must not get them back. A successor stays if the machine that it replaces leaves.
 	for origin, m := range l.members.rows {
 		if m.live() && m.Generation < last[m.Gateway] {
-			l.members.put(origin, &member{Removed: l.term, Ended: now.UTC()})
+			l.members.merge(origin, &member{Removed: l.term, Ended: now.UTC()})
 		}
 	}
 }
 
 func (l *ledger) cancel(id string) {
 	if l.tickets.rows[id] != nil {
-		l.tickets.put(id, &ledgerTicket{Cancelled: true})
+		l.tickets.merge(id, &ledgerTicket{Cancelled: true})
 	}
 }
 
@@ -132,7 +132,7 @@ func (l *ledger) cancel(id string) {
 func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	// sign revokes a target until a time, unless it is revoked until covered already.
+	// sign adds a revocation that lasts until the time until, unless the registry has a revocation that lasts until covered.
 	sign := func(kind trust.RevocationKind, target []byte, covered, until time.Time) {
 		if i.cfg.Registry.RevokedUntil(i.delegation, kind, target, covered) {
 			return
@@ -153,10 +153,12 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 		needsRevocation := m.removed() || m.Issued == l.term
 		holderRan := holder != nil && holder.Ran
 		if !needsRevocation && holderRan && holder.outranks(m) {
-			continue // the record of its successor keeps it out
+			continue // Peers refuse the replaced machine, because its successor's record supersedes its record.
 		}
 		covered := until
-		if horizon.Before(now) && until.Before(now.Add(week)) {
+		// An unreachable issuer may still renew the member, so the revocation is extended a week before it ends.
+		issuerUnreachable := horizon.Before(now)
+		if issuerUnreachable && until.Before(now.Add(week)) {
 			covered = now.Add(week)
 			until = now.Add(CertificateLifetime)
 		}
@@ -237,7 +239,7 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 			if target := key(v.Target); target != (key{}) {
 				// The revocation of a replaced member says nothing new, and must not extend itself.
 				if origin := cmp.Or(rotated[target], target); !l.members.rows[origin].ended() {
-					l.members.put(origin, &member{
+					l.members.merge(origin, &member{
 						Removed: l.term,
 						Ended:   earliest(now, v.KeepUntil.Add(-revocationMargin-CertificateLifetime)).UTC(),
 					})
@@ -278,12 +280,12 @@ func (i *Issuer) missedRemovalsLocked() (names []string) {
 func (l *ledger) inherit(old rows, now time.Time) {
 	for origin, m := range old.Members {
 		if m.ended() {
-			l.members.put(origin, &member{
-				terms:    terms{Gateway: m.Gateway, Site: m.Site, Identity: m.Identity},
-				Ended:    earliest(m.Ended, now).UTC(),
-				Until:    earliest(m.Until, now.Add(CertificateLifetime)).UTC(),
-				Removed:  min(m.Removed, l.term-1),
-				Replaced: min(m.Replaced, l.term-1),
+			l.members.merge(origin, &member{
+				certFields: certFields{Gateway: m.Gateway, Site: m.Site, Identity: m.Identity},
+				Ended:      earliest(m.Ended, now).UTC(),
+				Until:      earliest(m.Until, now.Add(CertificateLifetime)).UTC(),
+				Removed:    min(m.Removed, l.term-1),
+				Replaced:   min(m.Replaced, l.term-1),
 			})
 		}
 	}
