@@ -4,6 +4,14 @@
 // The gateways hold no election. Each gateway announces a priority for each prefix. The live gateway with the lowest
 // value is active, and the lower ID decides a tie. The other gateways are standbys.
 //
+// # Terms
+//
+//	TERM           MEANING
+//	record         the signed announcement of a gateway, with its prefixes and their priorities
+//	attached peer  a plain WireGuard or OpenVPN peer of a gateway, which is not a member of the mesh
+//	export         to offer the mesh's routes to the routers of the site (Site.Exports)
+//	adopted        this process has taken over a data path that kept forwarding during the restart
+//
 // # States
 //
 // A gateway gives up its prefixes by announcing a worse priority. If several states apply, the worst priority counts.

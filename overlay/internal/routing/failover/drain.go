@@ -19,13 +19,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// fileDrained exists while the gateway is drained, because maintenance includes restarts.
+// fileDrained exists while the gateway is drained. A drain must outlast a restart, because maintenance includes restarts.
 const fileDrained = "drained"
 
 // parallelDeliveries is how many peers are sent the record at a time.
 const parallelDeliveries = 32
 
-// confirmWait bounds how long a slow peer delays the failover of the LAN's virtual IP address in a drain.
+// confirmWait is how long a drain waits at most for the peers before Active names the standby. A slow peer therefore
+// cannot delay the failover of the LAN's virtual IP address for longer.
 const confirmWait = 3 * time.Second
 
 // ErrNoStandby is overlay.ErrNoStandby.
@@ -40,27 +41,48 @@ func LoadDrained(self *state.Identity) (bool, error) {
 	return true, self.Tolerate(fileDrained, err)
 }
 
-// SetDrained implements overlay.Mesh.SetDrained.
+// SetDrained implements overlay.Mesh.SetDrained. It announces the new priority, and delivers the new record to each live peer.
 func (s *Site) SetDrained(ctx context.Context, drained bool) error {
-	if alone := s.withoutStandby(); drained && len(alone) > 0 {
-		return fmt.Errorf("%w %v", ErrNoStandby, alone)
-	}
-	if before := s.cfg.Publisher.Own(); drained && s.beforeDrain.CompareAndSwap(nil, before) {
-		// VRRP follows Active, and a peer drops the packets of the standby until it has the new record.
-		release := func() { s.beforeDrain.CompareAndSwap(before, nil) }
+	if drained {
+		if prefixes := s.withoutStandby(); len(prefixes) > 0 {
+			return fmt.Errorf("%w %v", ErrNoStandby, prefixes)
+		}
+		release := s.delayVRRPFailover()
 		defer release()
-		defer time.AfterFunc(confirmWait, release).Stop()
 	}
 	if err := s.announceDrained(drained); err != nil {
 		return err
 	}
+	return s.deliverRecord(ctx)
+}
+
+// delayVRRPFailover makes Active use the record from before the drain, until release is called or confirmWait has passed.
+//
+// VRRP moves the LAN's virtual IP address to the gateway that Active names. A peer drops the packets of the standby
+// until the peer has the new record, so the address must not move before the peers have that record.
+func (s *Site) delayVRRPFailover() (release func()) {
+	before := s.cfg.Publisher.Own()
+	stored := s.beforeDrain.CompareAndSwap(nil, before)
+	if !stored {
+		return func() {} // A concurrent drain already delays the failover, and will end the delay.
+	}
+	endDelay := func() { s.beforeDrain.CompareAndSwap(before, nil) }
+	timer := time.AfterFunc(confirmWait, endDelay)
+	return func() {
+		timer.Stop()
+		endDelay()
+	}
+}
+
+// deliverRecord sends this gateway's newest record to all live peers. The error names the peers that have not confirmed.
+func (s *Site) deliverRecord(ctx context.Context) error {
 	var g errgroup.Group
 	g.SetLimit(parallelDeliveries)
 	live := s.livePeers()
 	missed := make([]string, len(live))
 	for i, id := range live {
 		g.Go(func() error {
-			if s.cfg.Listener.Deliver(ctx, id) != nil {
+			if err := s.cfg.Listener.Deliver(ctx, id); err != nil {
 				missed[i] = s.cfg.Registry.NameOf(id)
 			}
 			return nil
@@ -74,6 +96,7 @@ func (s *Site) SetDrained(ctx context.Context, drained bool) error {
 	return nil
 }
 
+// announceDrained saves the state for the next start, and publishes a record with the resulting priorities.
 func (s *Site) announceDrained(drained bool) (err error) {
 	s.draining.Lock()
 	defer s.draining.Unlock()
@@ -86,10 +109,11 @@ func (s *Site) announceDrained(drained bool) (err error) {
 		return err
 	}
 	s.markDrained(drained)
-	s.cfg.Publisher.RoutesChanged() // the publisher retries if the next line fails
+	s.cfg.Publisher.RoutesChanged() // This makes the publisher retry if PublishIfChanged fails.
 	return s.cfg.Publisher.PublishIfChanged()
 }
 
+// markDrained sets the priority of the LANs, and adds or clears the finding that reminds the operator of the drain.
 func (s *Site) markDrained(drained bool) {
 	s.cfg.LANs.SetDrained(drained)
 	if !drained {
@@ -102,25 +126,33 @@ func (s *Site) markDrained(drained bool) {
 	})
 }
 
-// withoutStandby returns the announced prefixes that would stay with this gateway if it were drained. Attached peers do
-// not count: many have one tunnel at a time, and connect to the standby only after the drain has moved the virtual IP address.
-func (s *Site) withoutStandby() (out []netip.Prefix) {
+// withoutStandby returns the prefixes that forbid a drain, because no standby would take them over.
+//
+// The prefix of an attached peer normally needs no standby. Many such peers have one tunnel at a time, and connect to
+// the standby only after the drain has moved the virtual IP address. The exception is a gateway that announces nothing
+// but such prefixes, none of them with a standby: the drain would move nothing, so these prefixes are returned.
+func (s *Site) withoutStandby() []netip.Prefix {
 	candidates := s.candidates()
-	var attached []netip.Prefix
+	var ofSite, ofAttachedPeers []netip.Prefix
 	for prefix, others := range candidates {
-		switch {
-		case len(others) > 0 && others[0].priority < router.DrainedPriority:
-		case s.isAttached(prefix):
-			attached = append(attached, prefix)
-		default:
-			out = append(out, prefix)
+		if slices.ContainsFunc(others, candidate.outranksDrained) {
+			continue
+		}
+		if s.isAttached(prefix) {
+			ofAttachedPeers = append(ofAttachedPeers, prefix)
+		} else {
+			ofSite = append(ofSite, prefix)
 		}
 	}
-	if len(attached) == len(candidates) { // the drain would move nothing
-		out = attached
+	drainMovesNothing := len(ofAttachedPeers) == len(candidates)
+	if drainMovesNothing {
+		return cidr.Sorted(ofAttachedPeers)
 	}
-	return cidr.Sorted(out)
+	return cidr.Sorted(ofSite)
 }
+
+// outranksDrained reports whether the candidate has a better priority than a drained gateway.
+func (c candidate) outranksDrained() bool { return c.priority < router.DrainedPriority }
 
 // isAttached reports whether a prefix belongs to an attached peer of this gateway.
 func (s *Site) isAttached(p netip.Prefix) bool {

@@ -20,11 +20,12 @@ func (s *Site) Exports() bool {
 	if !s.cfg.Redistribute || own == nil || s.cutOff() {
 		return false
 	}
+	// Right after the start no gateway has answered yet, so no gateway counts as down.
 	isDown := func(r *record.Record) bool { return s.probed.Load() && !s.cfg.Peers.Alive(r.ID) }
 	others := slices.DeleteFunc(s.others(), isDown)
 	byPrefix := func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) }
 	for _, route := range slices.SortedFunc(slices.Values(own.Routes), byPrefix) {
-		if s.isAttached(route.Prefix) { // comes and goes with its peer
+		if s.isAttached(route.Prefix) { // The prefix is announced only while its peer is connected.
 			continue
 		}
 		ours := candidate{id: own.ID, priority: route.Priority}
@@ -41,14 +42,14 @@ func (s *Site) Exports() bool {
 			}
 		}
 		if shared {
-			break
+			break // This gateway is active for the lowest shared prefix, and higher prefixes do not matter.
 		}
 	}
 	return len(own.Routes) > 0
 }
 
-// cutOff reports whether the site has another gateway, and no peer at all answers. Then this gateway's uplink has
-// failed and the other one exports, or there is no site to route to.
+// cutOff reports whether the site has another gateway, and no peer at all answers. Either the uplink of this gateway has
+// failed and the other gateway exports, or there is no site to route to. In both cases this gateway must not export.
 func (s *Site) cutOff() bool {
 	if !s.probed.Load() {
 		return false
@@ -65,8 +66,8 @@ func (s *Site) cutOff() bool {
 	return !reachesOwnSite
 }
 
-// updateIsolation announces the worst priority while this gateway cannot connect its site to the others, and reports
-// whether that has changed. The standby may still reach this gateway, and learns only from the priority that it must export.
+// updateIsolation sets the worst priority while this gateway cannot connect its site to other sites, and reports whether
+// the isolation has changed. The standby may still reach this gateway, and so learns only from the priority that it must export.
 func (s *Site) updateIsolation() bool {
 	s.probed.Store(true)
 	return s.cfg.LANs.SetIsolated(s.isolated())

@@ -13,10 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// fileHandedOver exists after a graceful shutdown, until peers would no longer hold this gateway down.
+// fileHandedOver tells the next start that the shutdown was graceful, so that peers do not hold this gateway down.
+// handOver writes the file, and Run deletes the file holdDown after the start.
 const fileHandedOver = "handed-over"
 
-// A notice is sent several times because datagrams get lost. The pauses let peers act on it while this gateway
+// Notify sends its datagram several times, because datagrams get lost. The pauses let peers react while this gateway
 // still forwards.
 const (
 	noticeCount = 3
@@ -29,7 +30,7 @@ func (s *Site) Run(ctx context.Context) error {
 	if !loop.Sleep(ctx, holdDown) {
 		return nil
 	}
-	// The next shutdown may be a crash.
+	// If this run ends in a crash, the next start must not find the marker of the previous shutdown.
 	if err := s.cfg.Self.Store.Delete(fileHandedOver); err != nil {
 		s.cfg.Report.Log.Debug("marker of the last shutdown not removed", "err", err)
 	}
@@ -43,7 +44,8 @@ func (s *Site) Run(ctx context.Context) error {
 func (s *Site) handOver() {
 	candidates := s.candidates()
 	log := s.cfg.Report.Log
-	handed := s.cfg.Publisher.SetPriority(func(p netip.Prefix) bool { return len(candidates[p]) > 0 }, router.LastResort)
+	hasStandby := func(p netip.Prefix) bool { return len(candidates[p]) > 0 }
+	handed := s.cfg.Publisher.SetPriority(hasStandby, router.LastResort)
 	if len(handed) == 0 {
 		return
 	}
@@ -75,24 +77,29 @@ func (s *Site) Notify(object []byte, pause time.Duration) {
 	}
 }
 
-// NotifyRevoked sends a peer its revocation, before it is removed from the port. If the datagram is lost, the peer
-// learns it after its next introduction is refused.
+// NotifyRevoked sends a revoked peer its revocation, before the peer is removed from the port. If the datagram is lost,
+// the peer learns of the revocation when its next introduction is refused.
 func (s *Site) NotifyRevoked(r *record.Record) {
-	if revocations := s.cfg.Registry.RevocationsAgainst(r.Chain); len(revocations) > 0 && s.cfg.Peers.Alive(r.ID) {
-		if packet, err := gossip.Datagram(revocations[0]); err == nil {
-			_ = s.cfg.Listener.SendGossip(r.ID, packet) // the port counts errors
-		}
+	revocations := s.cfg.Registry.RevocationsAgainst(r.Chain)
+	if len(revocations) == 0 || !s.cfg.Peers.Alive(r.ID) {
+		return
+	}
+	if packet, err := gossip.Datagram(revocations[0]); err == nil {
+		_ = s.cfg.Listener.SendGossip(r.ID, packet) // the port counts errors
 	}
 }
 
-// PeerDown takes a closely probed peer that stopped answering. In a large mesh, peers probe a gateway closely only
-// while they send to it. Its standby always does, and reports its failure to all.
+// PeerDown is called when a peer with fast failure detection stops answering. If the peer is a gateway of this site and
+// the mesh is large, PeerDown queues a report to all peers. In a large mesh, other sites use fast failure detection only
+// while they send to a gateway, whereas the gateway's standby always uses it.
 func (s *Site) PeerDown(id trust.GatewayID) {
-	if r, ok := s.cfg.Registry.Get(id); ok && s.cfg.Registry.Large() && peers.SameSite(r.Chain, s.cfg.Self.Chain()) {
-		select {
-		case s.down <- id:
-		default: // the peers' own probes detect it
-		}
+	r, known := s.cfg.Registry.Get(id)
+	if !known || !s.cfg.Registry.Large() || !peers.SameSite(r.Chain, s.cfg.Self.Chain()) {
+		return
+	}
+	select {
+	case s.down <- id:
+	default: // The queue is full. The peers' own probes will detect the failure.
 	}
 }
 

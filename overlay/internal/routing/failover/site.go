@@ -56,7 +56,7 @@ type Site struct {
 	probed   atomic.Bool          // the other gateways of this site have had time to answer
 	draining sync.Mutex           // held from the write of fileDrained until the record is published
 
-	beforeDrain atomic.Pointer[record.Record] // the own record that peers may still have during SetDrained; else nil
+	beforeDrain atomic.Pointer[record.Record] // nil except during a drain; see delayVRRPFailover
 }
 
 // pendingReports is how many failure reports may wait to be sent.
@@ -73,7 +73,9 @@ func New(cfg Config) *Site {
 // Active returns the name of the gateway to which other sites send a prefix that this gateway announces.
 // It returns "" for other prefixes.
 func (s *Site) Active(prefix netip.Prefix) string {
-	for _, own := range cmp.Or(s.beforeDrain.Load(), s.cfg.Publisher.Own()).Routes {
+	// During a drain, peers may still route by the previous record.
+	knownToPeers := cmp.Or(s.beforeDrain.Load(), s.cfg.Publisher.Own())
+	for _, own := range knownToPeers.Routes {
 		if own.Prefix != prefix {
 			continue
 		}
@@ -82,9 +84,10 @@ func (s *Site) Active(prefix netip.Prefix) string {
 		if len(others) == 0 {
 			return self.name
 		}
-		outranked := others[0].compare(self) < 0
+		bestOther := others[0] // candidates sorts the best gateway first.
+		outranked := bestOther.compare(self) < 0
 		if outranked || !s.eligible() {
-			return others[0].name
+			return bestOther.name
 		}
 		return self.name
 	}
@@ -106,7 +109,8 @@ func (s *Site) heldDown() bool {
 		return false
 	}
 	_, err := s.cfg.Self.Store.Load(fileHandedOver)
-	return err != nil
+	shutdownWasGraceful := err == nil
+	return !shutdownWasGraceful
 }
 
 func (s *Site) reachesOtherSite() bool {
@@ -168,6 +172,7 @@ type candidate struct {
 	priority uint16
 }
 
+// compare is negative if c is preferred: the lower priority value wins, then the lower ID.
 func (c candidate) compare(other candidate) int {
 	return cmp.Or(cmp.Compare(c.priority, other.priority), c.id.Compare(other.id))
 }
