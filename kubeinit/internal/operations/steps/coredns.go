@@ -42,7 +42,8 @@ func (b *Builder) CoreDNS() phase.Action {
 	}
 	// The pods that a rollout replaces must not count, neither here nor in kubeadm's anti-affinity:
 	// they are on the first control plane, and would keep new ones out of its site.
-	selector, sameRevision := map[string]any{"matchLabels": map[string]any{"k8s-app": "kube-dns"}}, []string{"pod-template-hash"}
+	selector := map[string]any{"matchLabels": map[string]any{"k8s-app": "kube-dns"}}
+	sameRevision := []string{"pod-template-hash"}
 	notLent := map[string]any{"requiredDuringSchedulingIgnoredDuringExecution": map[string]any{"nodeSelectorTerms": []any{
 		map[string]any{"matchExpressions": []any{map[string]any{"key": kubeobj.LentLabel, "operator": "DoesNotExist"}}},
 	}}}
@@ -73,7 +74,7 @@ type whenZonesReady struct {
 	changes *atomic.Bool
 }
 
-// Observe notes that there are changes.
+// Observe returns the changes of the action. If there are any, Observe tells dnsSpread that this run replaces the replicas.
 func (w *whenZonesReady) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	changes, err := w.Action.Observe(ctx, h)
 	if len(changes) > 0 {
@@ -100,9 +101,7 @@ func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string
 		nodes, err := kube.List[kubeobj.Node](ctx, w.api, "nodes")
 		for _, n := range nodes {
 			zone := n.Metadata.Labels[kubeadm.ZoneLabel]
-			if !n.Down() && !slices.ContainsFunc(nodes, func(o kubeobj.Node) bool {
-				return o.Metadata.Labels[kubeadm.ZoneLabel] == zone && o.Status.Conditions.Ready() && !justReady(o)
-			}) {
+			if !n.Down() && !hasReadyNode(nodes, zone) {
 				return errors.New("no node is ready in zone " + zone)
 			}
 		}
@@ -111,6 +110,13 @@ func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string
 		log(err.Error())
 	}
 	return w.Action.Apply(ctx, h, log)
+}
+
+// hasReadyNode reports whether a zone has a node that is ready, and no longer has the taint not-ready.
+func hasReadyNode(nodes []kubeobj.Node, zone string) bool {
+	return slices.ContainsFunc(nodes, func(n kubeobj.Node) bool {
+		return n.Metadata.Labels[kubeadm.ZoneLabel] == zone && n.Status.Conditions.Ready() && !justReady(n)
+	})
 }
 
 // dnsSpread moves CoreDNS replicas to zones that have none. The scheduler never moves a pod, so
@@ -137,9 +143,16 @@ type dnsPlacement struct {
 // takesDNS reports whether CoreDNS can be scheduled on a node. The tolerations are kubeadm's
 // (phases/addons/dns/manifests.go).
 func takesDNS(n kubeobj.Node) bool {
-	return n.Status.Conditions.Ready() && !n.Spec.Unschedulable && !n.Lent() && !slices.ContainsFunc(n.Spec.Taints, func(t kubeobj.Taint) bool {
-		return t.Effect != "PreferNoSchedule" && t.Key != "CriticalAddonsOnly" && taintID(t) != taintID(controlPlaneTaint)
-	})
+	if !n.Status.Conditions.Ready() || n.Spec.Unschedulable || n.Lent() {
+		return false
+	}
+	for _, t := range n.Spec.Taints {
+		tolerated := t.Key == "CriticalAddonsOnly" || taintID(t) == taintID(controlPlaneTaint)
+		if !tolerated && t.Effect != "PreferNoSchedule" {
+			return false
+		}
+	}
+	return true
 }
 
 // nodes lists the nodes when none has just become ready. A replica that is deleted earlier would be scheduled in its
@@ -175,10 +188,13 @@ func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 	if len(pods) == 0 {
 		return p, err
 	}
-	zoneOf, missing, served := map[string]string{}, map[string]bool{}, map[string]bool{}
+	zoneOf := map[string]string{} // by node name
+	missing := map[string]bool{}  // the zones that could run a replica and have none
+	served := map[string]bool{}   // the zones with a ready replica
 	for _, n := range nodes {
 		zone := n.Metadata.Labels[kubeadm.ZoneLabel]
-		if zoneOf[n.Metadata.Name] = zone; zone != "" && takesDNS(n) {
+		zoneOf[n.Metadata.Name] = zone
+		if zone != "" && takesDNS(n) {
 			missing[zone] = true
 		}
 	}
@@ -236,7 +252,8 @@ func (s *dnsSpread) Apply(ctx context.Context, _ host.Host, log func(string)) er
 			return err
 		}
 		err = kube.Poll(ctx, kube.ReadyTimeout, func() (err error) {
-			if p, err = s.read(ctx); err == nil && !p.settled {
+			p, err = s.read(ctx) // The next round of the loop uses the new placement.
+			if err == nil && !p.settled {
 				err = errors.New("a CoreDNS replica is not ready: kubectl -n kube-system describe pods -l k8s-app=kube-dns")
 			}
 			return err

@@ -26,7 +26,7 @@ type credentials struct {
 	mu    sync.Mutex // guards all below
 	token kubeadm.Token
 	key   kubeadm.CertificateKey
-	known bool               // to the cluster: this run initialised it with them
+	known bool               // the cluster knows token and key, from kubeadm init or from publish
 	ready *kubeadm.Discovery // nil until hosts can join
 }
 
@@ -94,8 +94,7 @@ func (c *credentials) initialised() {
 	c.known = true
 }
 
-// publish makes the secrets of this run known to a cluster that is there. The
-// caller holds mu.
+// publish makes the token and the certificate key of this run known to an existing cluster. The caller holds mu.
 func (c *credentials) publish(ctx context.Context, h host.Host) error {
 	text, err := kubeadm.Init(c.cluster, c.node, c.token, c.key)
 	if err != nil {

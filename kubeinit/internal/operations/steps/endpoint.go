@@ -1,7 +1,6 @@
 package steps
 
 import (
-	"fmt"
 	"net/netip"
 	"path"
 
@@ -147,8 +146,4 @@ func (b *Builder) haproxy(h *inventory.Host) {
 	b.steps.Add(phase.Proxy, h.Name, "haproxy", action.Unit{
 		Name: haproxyUnit, Files: []action.File{file}, Reloads: true, Enabled: action.Yes, Active: action.Yes,
 	})
-}
-
-func needsOf(host string) []string {
-	return []string{fmt.Sprintf("%s/%s/", phase.Prepare, host), fmt.Sprintf("%s/%s/", phase.Proxy, host)}
 }

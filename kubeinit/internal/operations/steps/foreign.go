@@ -14,8 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 )
 
-// observeHost runs observeScript. It fails if a rollback would delete a file that foreign says
-// is not ours.
+// observeHost returns the output of observeScript. It fails if a rollback would delete a file for which foreign returns
+// true, which means that kubeinit has not created the file.
 func observeHost(ctx context.Context, h host.Host, foreign func(file string) bool) (string, error) {
 	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", observeScript}})
 	if err != nil {
@@ -74,7 +74,8 @@ func (m *member) resetLosses(ctx context.Context, h host.Host, s ownership.State
 func listByDirectory(files []string) string {
 	var groups []string
 	for len(files) > 0 {
-		dir, names := path.Dir(files[0]), []string(nil)
+		dir := path.Dir(files[0])
+		var names []string
 		for ; len(files) > 0 && path.Dir(files[0]) == dir; files = files[1:] {
 			names = append(names, path.Base(files[0]))
 		}

@@ -21,36 +21,51 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// initialise makes the first control plane.
+// initialise adds the step that runs kubeadm init on the first control plane, and returns the credentials for the joins.
 func (b *Builder) initialise() *credentials {
 	first := b.controlPlanes()[0]
 	c := &credentials{api: b.api, cluster: b.cluster, node: b.node(first), random: b.in.Random}
-	b.steps.Add(phase.Init, first.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(first), first: true, backup: b.backup}, append(needsOf(first.Name), fmt.Sprintf("%s/%s/", phase.Decide, first.Name))...)
-	b.steps.Last().UndoOnFailure, b.steps.Last().Stays = true, true
+	m := b.member(first, c)
+	m.first = true
+	m.backup = b.backup
+	b.addKubeadm(phase.Init, m, hostStepsOf(phase.Decide, first.Name))
 	return c
 }
 
 // join adds the other control planes one at a time, and the workers in parallel with them.
-// Workers wait for the second control plane: while it joins, etcd has two members of which one
-// does not respond yet, so writes fail, and the more kubelets try meanwhile the longer each
-// waits.
+//
+// Workers wait for the second control plane. While that control plane joins, etcd has two members, of which one does not
+// respond yet. Writes fail during that time, and the more kubelets try to join, the longer each kubelet waits.
 func (b *Builder) join(c *credentials) {
 	planes := b.controlPlanes()
-	begun := fmt.Sprintf("%s/%s/kubeadm", phase.Init, planes[0].Name)
-	before := b.steps.Add(phase.Init, planes[0].Name, "kubeadm-config", b.KubeadmConfig(), begun)
-	for i, h := range planes[1:] {
-		before = b.steps.Add(phase.JoinCP, h.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(h)}, append(needsOf(h.Name), fmt.Sprintf("%s/%s/", phase.Decide, h.Name), before)...)
-		b.steps.Last().UndoOnFailure, b.steps.Last().Stays, b.steps.Last().Retry = true, true, planeRetries
-		if i == 0 {
-			begun = before
-		}
+	initialised := b.joined(planes[0])
+	previous := b.steps.Add(phase.Init, planes[0].Name, "kubeadm-config", b.KubeadmConfig(), initialised)
+	for _, h := range planes[1:] {
+		previous = b.addKubeadm(phase.JoinCP, b.member(h, c), hostStepsOf(phase.Decide, h.Name), previous)
+		b.steps.Last().Retry = planeRetries
+	}
+	workersMayJoin := initialised
+	if len(planes) > 1 {
+		workersMayJoin = b.joined(planes[1])
 	}
 	for _, h := range b.in.Inventory.Nodes() {
 		if !h.Is(inventory.ControlPlane) {
-			b.steps.Add(phase.Join, h.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(h)}, append(needsOf(h.Name), begun)...)
-			b.steps.Last().UndoOnFailure, b.steps.Last().Stays = true, true
+			b.addKubeadm(phase.Join, b.member(h, c), workersMayJoin)
 		}
 	}
+}
+
+// member returns the action that runs kubeadm join on a host.
+func (b *Builder) member(h *inventory.Host, c *credentials) *member {
+	return &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(h)}
+}
+
+// addKubeadm adds the step that runs kubeadm on a prepared host, and returns the ID of the step.
+func (b *Builder) addKubeadm(p phase.Name, m *member, needs ...string) string {
+	id := b.steps.Add(p, m.node.Name, "kubeadm", m, append(hostPrepared(m.node.Name), needs...)...)
+	b.steps.Last().UndoOnFailure = true // If kubeadm fails, the step is rolled back.
+	b.steps.Last().Stays = true         // If a later step fails, the node stays in the cluster.
+	return id
 }
 
 // planeRetries is how often a control plane retries its join. kubeadm gives up if etcd, just
@@ -58,7 +73,7 @@ func (b *Builder) join(c *credentials) {
 // Kubernetes 1.34).
 const planeRetries = 2
 
-// joined is the step that makes a host a node.
+// joined returns the ID of the step that makes a host a node, with kubeadm init or kubeadm join.
 func (b *Builder) joined(h *inventory.Host) string {
 	p := phase.Join
 	switch {
@@ -90,7 +105,7 @@ func (m *member) String() string {
 	return "kubeadm join"
 }
 
-// verb is what kubeadm is to do now.
+// verb returns the command that kubeadm is to run: "init" or "join".
 func (m *member) verb(ctx context.Context) (string, error) {
 	if !m.first {
 		return "join", nil
@@ -101,7 +116,8 @@ func (m *member) verb(ctx context.Context) (string, error) {
 	return "init", nil
 }
 
-// unitOf is the name of the transient unit: a killed kubeinit finds it again.
+// unitOf returns the name of the transient systemd unit in which kubeadm runs. If kubeinit is killed, its next run finds
+// kubeadm by this name.
 func unitOf(verb string) string { return "kubeadm-" + verb }
 
 // progress is how far a host has come.
@@ -118,7 +134,7 @@ const (
 // interrupted kubeadm finished after all: a missing object alone proves nothing, because an
 // administrator may have deleted it.
 func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.State, error) {
-	running, err := kube.KubeadmActive(ctx, h) // first: the files change while it runs
+	running, err := kube.KubeadmActive(ctx, h) // This comes first, because the files change while kubeadm runs.
 	if err != nil {
 		return empty, ownership.State{}, err
 	}
@@ -138,7 +154,8 @@ func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.
 	case !s.Has(ownership.KubeletConf):
 		files, err := m.resetLosses(ctx, h, s)
 		files = slices.Compact(slices.Sorted(slices.Values(append(files, s.Files...))))
-		if err == nil && (len(files) == 0 || m.first && slices.Equal(files, unusedCA)) {
+		hasOnlyUnusedCA := m.first && slices.Equal(files, unusedCA)
+		if err == nil && (len(files) == 0 || hasOnlyUnusedCA) {
 			return empty, s, nil
 		}
 		return interrupted, s, err
@@ -147,8 +164,10 @@ func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.
 	if finished {
 		return joined, s, nil
 	}
-	if _, ran := errors.AsType[*host.ExitError](err); m.first && (ran || errors.Is(err, kube.ErrNoCluster)) {
-		err = nil // init did not get as far as an API
+	_, kubectlFailed := errors.AsType[*host.ExitError](err)
+	noAPI := kubectlFailed || errors.Is(err, kube.ErrNoCluster)
+	if m.first && noAPI {
+		err = nil // kubeadm init was interrupted before the API server ran.
 	}
 	return interrupted, s, err
 }
@@ -451,7 +470,7 @@ const (
 	memberWait  = 2 * time.Minute
 )
 
-// Verify waits until the API says so.
+// Verify waits until the API has a Node with the host's name and addresses.
 func (m *member) Verify(ctx context.Context, h host.Host) error {
 	ctx, cancel := context.WithTimeout(ctx, memberWait)
 	defer cancel()

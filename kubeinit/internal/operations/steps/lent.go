@@ -19,8 +19,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/plan"
 )
 
-// Owner says that the steps run on a lent server, which is the only host of Input.Hosts. The inventory and
-// the decisions of the Input are those of its lent.Config.
+// Owner has the inputs for an installation on a lent server: a worker that its owner installs, without giving SSH access
+// to the cluster's operator. That server is the only host of Input.Hosts, and its lent.Config supplies the inventory and
+// the decisions of the Input.
 type Owner struct {
 	Settings *lent.Settings
 	Capacity lent.Resources
@@ -36,7 +37,8 @@ func LentNode(in Input) ([]phase.Step, error) {
 	if err != nil {
 		return nil, err
 	}
-	o, config := in.Owner, &in.Owner.Settings.Config
+	o := in.Owner
+	config := &o.Settings.Config
 	h := in.Inventory.Host(config.Name)
 	if config.Node().InMesh() {
 		ticket := ""
@@ -45,7 +47,7 @@ func LentNode(in Input) ([]phase.Step, error) {
 		}
 		b.steps = mesh.JoinWithTicket(in.Inventory, h, o.Meshd, ticket)
 	}
-	if o.Invitation != nil { // early: a refusal then leaves little to roll back
+	if o.Invitation != nil { // The invitation is redeemed early, so that a refusal leaves little to roll back.
 		b.steps.Add(phase.Mesh, h.Name, "invitation", lent.Redemption{Redeemer: lent.NewRedeemer(o.Invitation, config.Servers())})
 	}
 	if in.Inventory.Cluster.NetworkPolicy {
@@ -54,17 +56,18 @@ func LentNode(in Input) ([]phase.Step, error) {
 	b.prepare(h)
 	b.proxy(h)
 	node := b.node(h)
-	node.ConfigDir, node.ResolvConf, node.InPodRange = lent.KubeletConfigDir, in.ResolvConf[h.Name], config.Node().InMesh()
+	node.ConfigDir = lent.KubeletConfigDir
+	node.ResolvConf = in.ResolvConf[h.Name]
+	node.InPodRange = config.Node().InMesh()
 	c := &credentials{cluster: b.cluster, invited: func(ctx context.Context) (kubeadm.Discovery, error) {
 		pairs, err := lent.ReadCredentials(ctx, in.Hosts[h.Name])
 		return kubeadm.Discovery{CA: o.Settings.CA, File: kube.ConfigFile("discovery"), Client: pairs.Client}, err
 	}}
-	joined := b.steps.Add(phase.Join, h.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.cluster.Name, node: node}, needsOf(h.Name)...)
-	b.steps.Last().UndoOnFailure, b.steps.Last().Stays = true, true
+	joined := b.addKubeadm(phase.Join, &member{api: b.api, credentials: c, cluster: b.cluster.Name, node: node})
 	b.steps.Add(phase.Join, h.Name, "kubelet-certificate", servingPair{}, joined)
 	limits, err := lent.LimitSteps(h.Name, o.Settings.Limits, o.Capacity, joined)
 	b.fail(err)
-	b.steps = append(b.steps, limits...) // before the pod network, with which the node gets pods
+	b.steps = append(b.steps, limits...) // The limits come first, because the node gets pods once it has a pod network.
 	b.nodeNetwork(h)
 	b.steps.Add(phase.Policy, h.Name, "node", b.nodeObject(h), joined)
 	b.timers(h)
@@ -135,10 +138,10 @@ func (b *Builder) WithLentNodes(list phase.List) phase.List {
 		}
 		r.Config = lent.NewConfig(b.in.Inventory, b.in.Decisions, name)
 		record := &objects{api: b.api, name: fmt.Sprintf("configuration of the lent node %s", name), text: r.ConfigMap()}
-		list.Add(phase.Policy, b.apiPlane(), "lent-"+name, record, string(phase.Verify)+"/")
+		list.Add(phase.Policy, b.apiPlane(), "lent-"+name, record, allStepsOf(phase.Verify))
 		if r.State == lent.Joined {
 			labels := &nodeObject{api: b.api, name: name, labels: r.Config.Decisions.Labels[name]}
-			list.Add(phase.Policy, b.apiPlane(), "labels-"+name, labels, string(phase.Verify)+"/")
+			list.Add(phase.Policy, b.apiPlane(), "labels-"+name, labels, allStepsOf(phase.Verify))
 		}
 	}
 	return list

@@ -16,13 +16,18 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// repairManifests precedes the steps that need a healthy etcd, and returns its last step.
-func (b *Builder) repairManifests(secrets *credentials) string {
-	var last []string
+// repairManifests adds the steps that restore lost static pod manifests, on one control plane at a time. It returns the ID
+// of the last step. The steps that need a healthy etcd must wait for that step.
+func (b *Builder) repairManifests(secrets *credentials) (last string) {
 	for _, h := range b.controlPlanes() {
-		last = []string{b.steps.Add(phase.Policy, h.Name, "manifests", &manifests{secrets, h, b.node(h)}, append(last, b.joined(h))...)}
+		var needs []string
+		if last != "" {
+			needs = append(needs, last)
+		}
+		needs = append(needs, b.joined(h))
+		last = b.steps.Add(phase.Policy, h.Name, "manifests", &manifests{secrets: secrets, of: h, node: b.node(h)}, needs...)
 	}
-	return last[0]
+	return last
 }
 
 // manifests has kubeadm write the manifests of static pods that a control plane has lost.
@@ -35,7 +40,8 @@ type manifests struct {
 // String is the title of the step.
 func (*manifests) String() string { return "manifests of the control plane" }
 
-// missing leaves out a host that has not joined, and a manifest that a renewal or a restore has moved aside.
+// missing returns the static pods whose manifests are lost. A manifest does not count as lost if the host has not joined,
+// or if a certificate renewal or a restore has moved the manifest aside.
 func (*manifests) missing(ctx context.Context, h host.Host) (pods []kube.StaticPod, err error) {
 	lacks := func(file string) bool {
 		_, statErr := h.Stat(ctx, file)
@@ -45,8 +51,10 @@ func (*manifests) missing(ctx context.Context, h host.Host) (pods []kube.StaticP
 		}
 		return true
 	}
+	hasJoined := func() bool { return !lacks(kube.AdminConf) && !lacks(kube.KubeletConf) }
 	for _, p := range kube.StaticPods {
-		if lacks(kube.Dir+"/manifests/"+p.Name+".yaml") && lacks(kube.Dir+"/kubeinit-"+p.Name+".yaml") && !lacks(kube.AdminConf) && !lacks(kube.KubeletConf) {
+		lost := lacks(kube.Dir+"/manifests/"+p.Name+".yaml") && lacks(kube.Dir+"/kubeinit-"+p.Name+".yaml")
+		if lost && hasJoined() {
 			pods = append(pods, p)
 		}
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -152,7 +151,7 @@ func (n *noEngine) Observe(ctx context.Context, _ host.Host) ([]phase.Change, er
 
 // Apply removes it. What its pods leave in nftables lets everything pass without them.
 func (n *noEngine) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	for _, what := range []string{"daemonset", "serviceaccount", "clusterrolebinding", "clusterrole"} {

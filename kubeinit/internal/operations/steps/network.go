@@ -44,7 +44,7 @@ func (b *Builder) otherNetwork() {
 		switch {
 		case hasNFT && !b.in.FormerPodNetwork[h.Name]:
 			b.networkFiles(h, podnet.FilesForOtherCNI(h.Name, b.in.Program(h.Name).Path(), filter))
-		case filter.IsZero():
+		case filter.IsZero(): // The node needs no packet filter, so nothing is missing.
 		case !hasNFT:
 			b.fail(cli.Hint(fmt.Errorf("%s has no nft, which closes its ports outside the mesh", h.Name), "install nftables on "+h.Name))
 		case b.in.Warn != nil:
@@ -80,10 +80,11 @@ func (b *Builder) nodeNetwork(h *inventory.Host) {
 	b.networkFiles(h, files)
 }
 
-// networkFiles prepares a node's network while it waits for its turn to join; the
-// first host, for which the others wait, comes after that.
+// networkFiles adds the steps that install the files and units of a node's pod network. A node runs most of these steps
+// while it waits for its turn to join. The first control plane runs them after kubeadm init, because all other nodes wait for init.
 func (b *Builder) networkFiles(h *inventory.Host, files []podnet.File) {
-	before, joined := needsOf(h.Name), b.joined(h)
+	before := hostPrepared(h.Name)
+	joined := b.joined(h)
 	if h.Name == b.controlPlanes()[0].Name {
 		before = []string{joined}
 	}
@@ -112,7 +113,7 @@ func (b *Builder) networkFiles(h *inventory.Host, files []podnet.File) {
 		b.steps.Add(phase.PodNet, h.Name, "timer", timer, joined)
 		return
 	}
-	// The node becomes Ready with this. The timer, which only repairs, starts
+	// The node becomes Ready when it has the CNI configuration. The timer, which only repairs, starts
 	// network-online.target, whose previous state the kubeadm rollback must have recorded by then.
 	up := fmt.Sprintf("%s/%s/up", phase.PodNet, h.Name)
 	configured := b.steps.Add(phase.PodNet, h.Name, path.Base(conflist.Path), conflist, append([]string{joined, up}, b.tenantPlugin(h, before)...)...)

@@ -68,19 +68,23 @@ func (n *nodeObject) patch(is *kubeobj.Node) (patch []byte, diffs []string) {
 	labels := map[string]any{}
 	for _, key := range managed {
 		if value, has := is.Metadata.Labels[key]; !has || value != n.labels[key] {
-			labels[key], diffs = n.labels[key], append(diffs, "label "+key+"="+n.labels[key])
+			labels[key] = n.labels[key]
+			diffs = append(diffs, "label "+key+"="+n.labels[key])
 		}
 	}
 	for _, key := range before {
 		if _, has := is.Metadata.Labels[key]; has && !slices.Contains(managed, key) {
-			labels[key], diffs = nil, append(diffs, "label "+key+"-")
+			labels[key] = nil // In a merge patch, null deletes the label.
+			diffs = append(diffs, "label "+key+"-")
 		}
 	}
-	taints, labelDiffs := slices.Clone(is.Spec.Taints), len(diffs)
+	labelDiffs := len(diffs)
+	taints := slices.Clone(is.Spec.Taints)
 	for _, t := range n.taints {
 		managed = append(managed, taintID(t))
 		if !slices.ContainsFunc(taints, func(o kubeobj.Taint) bool { return taintID(o) == taintID(t) && o.Value == t.Value }) {
-			taints = append(slices.DeleteFunc(taints, func(o kubeobj.Taint) bool { return taintID(o) == taintID(t) }), t)
+			taints = slices.DeleteFunc(taints, func(o kubeobj.Taint) bool { return taintID(o) == taintID(t) })
+			taints = append(taints, t)
 			diff := "taint " + t.Key + "=" + t.Value + ":" + t.Effect
 			if t.Effect == "NoExecute" {
 				diff += " (EVICTS the pods that do not tolerate it, with their emptyDir volumes)"
@@ -90,7 +94,8 @@ func (n *nodeObject) patch(is *kubeobj.Node) (patch []byte, diffs []string) {
 	}
 	taints = slices.DeleteFunc(taints, func(t kubeobj.Taint) bool {
 		id := taintID(t)
-		dropped := (slices.Contains(before, id) || id == taintID(controlPlaneTaint)) && !slices.Contains(managed, id)
+		wasManaged := slices.Contains(before, id) || id == taintID(controlPlaneTaint)
+		dropped := wasManaged && !slices.Contains(managed, id)
 		if dropped {
 			diffs = append(diffs, "taint "+id+"-")
 		}
@@ -98,11 +103,15 @@ func (n *nodeObject) patch(is *kubeobj.Node) (patch []byte, diffs []string) {
 	})
 	metadata := map[string]any{"labels": labels, "annotations": map[string]string{managedAnnotation: strings.Join(managed, " ")}}
 	spec := map[string]any{}
-	if len(diffs) > labelDiffs { // the list is replaced, so it must not have changed meanwhile
-		spec["taints"], metadata["resourceVersion"] = taints, is.Metadata.ResourceVersion
+	taintsDiffer := len(diffs) > labelDiffs
+	if taintsDiffer {
+		// The patch replaces the whole list. With resourceVersion, the API refuses the patch if the Node has changed meanwhile.
+		spec["taints"] = taints
+		metadata["resourceVersion"] = is.Metadata.ResourceVersion
 	}
-	if is.Spec.PodCIDR == "" && len(n.ranges) > 0 { // a range cannot be changed
-		spec["podCIDR"], spec["podCIDRs"] = n.ranges[0], n.ranges
+	if is.Spec.PodCIDR == "" && len(n.ranges) > 0 { // Kubernetes does not allow changing a range that is set.
+		spec["podCIDR"] = n.ranges[0]
+		spec["podCIDRs"] = n.ranges
 		diffs = append(diffs, "podCIDR "+strings.Join(n.ranges, " "))
 	}
 	if len(diffs) == 0 && !slices.Equal(before, managed) {
@@ -117,8 +126,10 @@ func (n *nodeObject) Observe(ctx context.Context, _ host.Host) ([]phase.Change, 
 	if err != nil && !errors.Is(err, kube.ErrNoCluster) {
 		return nil, err
 	}
-	if is == nil || is.Metadata.Annotations[managedAnnotation] == "" && is.Spec.PodCIDR == "" {
-		return []phase.Change{{What: n.String()}}, nil // the same before and after the node joins
+	neverPatched := is != nil && is.Metadata.Annotations[managedAnnotation] == "" && is.Spec.PodCIDR == ""
+	if is == nil || neverPatched {
+		// The change has no details, so that a plan from before the join still matches after the join.
+		return []phase.Change{{What: n.String()}}, nil
 	}
 	if _, diffs := n.patch(is); len(diffs) > 0 {
 		return []phase.Change{{What: n.String(), To: strings.Join(diffs, ", ")}}, nil

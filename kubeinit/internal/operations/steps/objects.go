@@ -10,7 +10,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
@@ -19,7 +18,8 @@ type objects struct {
 	api  *kube.Client
 	name string
 	text []byte
-	// amends names the object of kube-system that text only adds to. If it was removed, it stays so.
+	// amends names the object of kube-system that text only adds to. If an administrator has removed that object, the
+	// action does nothing.
 	amends string
 }
 
@@ -31,7 +31,7 @@ func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 	// kubectl diff compares two API responses, so a status update between them shows as a
 	// difference. Only a persistent difference counts.
 	for try := range kube.Attempts(ctx, diffPause) {
-		differs, moved, err := o.differs(ctx)
+		differs, writtenMeanwhile, err := o.differs(ctx)
 		if errors.Is(err, kube.ErrNoCluster) {
 			return []phase.Change{{What: o.name}}, nil
 		}
@@ -41,7 +41,7 @@ func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 		if err != nil || !differs {
 			return nil, err
 		}
-		if !moved || try == diffTries {
+		if !writtenMeanwhile || try == diffTries {
 			return []phase.Change{{What: o.name}}, nil
 		}
 	}
@@ -54,13 +54,14 @@ const (
 	diffPause = 500 * time.Millisecond
 )
 
-// movedLine is in the difference if another client wrote the object between the two responses:
+// concurrentWriteLine is in the difference if another client wrote the object between the two responses:
 // a dry run keeps its version (DryRunnableStorage in k8s.io/apiserver,
 // pkg/registry/generic/registry/dryrun.go).
-const movedLine = "\n-  resourceVersion: "
+const concurrentWriteLine = "\n-  resourceVersion: "
 
-// differs asks the API whether putting the objects would change something.
-func (o *objects) differs(ctx context.Context) (differs, moved bool, _ error) {
+// differs asks the API whether applying the objects would change something. writtenMeanwhile means that another client
+// may have caused the difference.
+func (o *objects) differs(ctx context.Context) (differs, writtenMeanwhile bool, _ error) {
 	out, err := o.api.Run(ctx, func() host.Command {
 		c := kube.Kubectl("diff", "--server-side", "--field-manager", "kubeinit", "--force-conflicts", "-f", "-")
 		c.Env = []string{"KUBECTL_EXTERNAL_DIFF=diff -U0"}
@@ -68,15 +69,16 @@ func (o *objects) differs(ctx context.Context) (differs, moved bool, _ error) {
 		return c
 	})
 	exit, ran := errors.AsType[*host.ExitError](err)
-	if ran && (exit.Code == 1 || errors.Is(err, kubeobj.ErrNotFound)) { // a Node does not exist before its join
-		return true, out.Truncated || strings.Contains(out.Stdout, movedLine), nil
+	// kubectl diff exits with 1 if there is a difference. ErrNotFound counts too, because a Node does not exist before its join.
+	if ran && (exit.Code == 1 || errors.Is(err, kubeobj.ErrNotFound)) {
+		return true, out.Truncated || strings.Contains(out.Stdout, concurrentWriteLine), nil
 	}
 	return false, false, err
 }
 
 // Apply sets what differs.
 func (o *objects) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	return o.api.Apply(ctx, o.text)

@@ -19,7 +19,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
@@ -28,13 +27,13 @@ import (
 // has some kilobytes.
 const maxOptionFile = 1 << 20
 
-// options adds the options of the inventory to the cluster, and puts the files that they
-// name on every control plane before its API server starts. A file is named after its
-// content: API servers read most of them only when they start, and another name is
-// another flag.
+// options adds the options of the inventory to the cluster, and puts the files that the options name on every control
+// plane before its API server starts. An API server reads most of these files only at its start. The name of each file
+// therefore contains a hash of its content: new content changes a flag, which restarts the API server.
 func (b *Builder) options() {
 	k := b.in.Inventory.Cluster
-	files, contents := map[string]string{}, map[string][]byte{}
+	files := map[string]string{}    // the path on the hosts, by flag
+	contents := map[string][]byte{} // by that path
 	for _, name := range slices.Sorted(maps.Keys(k.APIServer)) {
 		from, isText := k.APIServer[name].(string)
 		if !isText || !inventory.APIServerFile(name) {
@@ -48,11 +47,13 @@ func (b *Builder) options() {
 		files[name] = fmt.Sprintf("%s/%s-%.8x", kubeadm.OptionDir, name, sha256.Sum256(text))
 		contents[files[name]] = text
 	}
-	b.cluster.APIServer, b.cluster.Kubelet = kubeadm.Flags(k.APIServer, files), k.Kubelet
+	b.cluster.APIServer = kubeadm.Flags(k.APIServer, files)
+	b.cluster.Kubelet = k.Kubelet
 	b.encryption()
 	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
 		for _, file := range slices.Sorted(maps.Keys(contents)) {
-			b.steps.Add(phase.Decide, h.Name, path.Base(file), action.File{Path: file, Content: contents[file], Secret: true}, needsOf(h.Name)...)
+			write := action.File{Path: file, Content: contents[file], Secret: true}
+			b.steps.Add(phase.Decide, h.Name, path.Base(file), write, hostPrepared(h.Name)...)
 		}
 		if k.APIServer["audit-policy-file"] != nil {
 			dir := path.Dir(inventory.AuditLog)
@@ -61,7 +62,7 @@ func (b *Builder) options() {
 				Unless:   []string{"test", "-d", dir},
 				Do:       [][]string{{"install", "-d", "-m", "0700", dir}},
 				Rollback: [][]string{{"sh", "-c", "rm -rf " + dir + "; rmdir " + path.Dir(dir) + " 2>/dev/null; true"}},
-			}, needsOf(h.Name)...)
+			}, hostPrepared(h.Name)...)
 		}
 	}
 }
@@ -83,8 +84,9 @@ func (b *Builder) reconfigureOptions(last string) string {
 	kubelets := b.steps.Add(phase.Policy, first, "options-kubelets", &configMap{
 		api: b.api, name: "kubelet-config", key: "kubelet", amend: b.cluster.AmendKubelet,
 	}, last)
+	// A queue orders these steps instead of Needs, so that a node that fails to join does not block the other nodes.
 	turn := newQueue()
-	for _, h := range b.in.Inventory.Nodes() { // a node that fails to join does not block the others
+	for _, h := range b.in.Inventory.Nodes() {
 		b.steps.Add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, queue: turn}, kubelets, b.joined(h))
 	}
 	b.steps.Add(phase.Policy, first, "options-kube-proxy", &configMap{
@@ -116,8 +118,8 @@ func (o *podOptions) manifest() string {
 	return path.Join(kube.Dir, "manifests", string(o.component)+".yaml")
 }
 
-// Observe reads the manifest. A control plane that joins in this run gets its own from the
-// ConfigMap kubeadm-config.
+// Observe compares the flags in the manifest. A host without a manifest needs no change: a control plane that joins in
+// this run gets its flags from the ConfigMap kubeadm-config.
 func (o *podOptions) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	text, err := h.ReadFile(ctx, o.manifest())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -136,7 +138,7 @@ const optionWait = 3 * time.Minute
 // Apply changes the manifest, so that the kubelet restarts the pod. If the pod does not come
 // up, the flags are rolled back.
 func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	old, err := h.ReadFile(ctx, o.manifest())
@@ -161,12 +163,14 @@ func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) e
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	said := lastLogLine(ctx, h, string(o.component))
+	logLine := lastLogLine(ctx, h, string(o.component))
 	log(o.String() + " are rolled back")
 	if undoErr := o.replace(ctx, h, old); undoErr != nil {
 		return errors.Join(err, undoErr)
 	}
-	return cli.Hint(fmt.Errorf("%s does not run with its new flags, which were rolled back: %s: %w", o.component, said, errors.Join(err, kube.WaitReady(ctx, optionWait, o.of, h))),
+	readyErr := kube.WaitReady(ctx, optionWait, o.of, h)
+	err = errors.Join(err, readyErr)
+	return cli.Hint(fmt.Errorf("%s does not run with its new flags, which were rolled back: %s: %w", o.component, logLine, err),
 		"correct cluster.apiServer in the inventory, then apply")
 }
 
@@ -177,7 +181,7 @@ const maxStarts = 3
 // waitServing waits until the component runs as command and the host's API server is ready. A crash loop ends the
 // wait. earlier is the result of containerLogs before the manifest changed.
 func (o *podOptions) waitServing(ctx context.Context, h host.Host, command, earlier []string) error {
-	starts := map[string]bool{} // the kubelet deletes old logs
+	starts := map[string]bool{} // The logs are collected across polls, because the kubelet deletes old logs.
 	err := kube.Poll(ctx, optionWait, func() error {
 		logs, err := o.containerLogs(ctx, h)
 		if err != nil {
@@ -189,7 +193,7 @@ func (o *podOptions) waitServing(ctx context.Context, h host.Host, command, earl
 			}
 		}
 		if len(starts) >= maxStarts {
-			return nil
+			return nil // This ends the polling. The crash loop is reported below.
 		}
 		if err := runsAs(ctx, h, command); err != nil {
 			return err
@@ -260,7 +264,7 @@ func (b *Builder) encryption() {
 	}
 	r := encryption.NewRings(b.api, b.in.Inventory, b.in.Random)
 	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
-		b.steps.Add(phase.Decide, h.Name, "encryption", r.Install(), needsOf(h.Name)...)
+		b.steps.Add(phase.Decide, h.Name, "encryption", r.Install(), hostPrepared(h.Name)...)
 	}
 	b.cluster.Encryption = encryption.File
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
@@ -24,20 +23,20 @@ const kubeletConfig = "/var/lib/kubelet/config.yaml"
 
 // queue changes one host at a time, and stops after the first failure.
 type queue struct {
-	free   chan struct{}
-	failed string // host name; guarded by free
+	lock   chan struct{} // holds an element while a host is being changed
+	failed string        // the name of the host that has failed; guarded by lock
 }
 
-func newQueue() *queue { return &queue{free: make(chan struct{}, 1)} }
+func newQueue() *queue { return &queue{lock: make(chan struct{}, 1)} }
 
 // take runs change when it is the host's turn.
 func (q *queue) take(ctx context.Context, host string, change func() error) error {
 	select {
-	case q.free <- struct{}{}:
+	case q.lock <- struct{}{}:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	defer func() { <-q.free }()
+	defer func() { <-q.lock }()
 	if q.failed != "" {
 		return fmt.Errorf("%s is left unchanged, because %s failed with this change", host, q.failed)
 	}
@@ -80,7 +79,7 @@ const (
 // Apply writes the file and restarts the kubelet; pods keep running. If the kubelet does not
 // start, the file is rolled back.
 func (k *kubeletOptions) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	return k.queue.take(ctx, h.Name(), func() error { return k.change(ctx, h, log) })
@@ -100,14 +99,17 @@ func (k *kubeletOptions) change(ctx context.Context, h host.Host, log func(strin
 		return err
 	}
 	out, journalErr := h.Run(ctx, host.Command{Args: []string{"journalctl", "-u", "kubelet", "-n", "50", "-o", "cat", "--no-pager"}})
-	said := "no error in the kubelet's log"
+	logLine := "no error in the kubelet's log"
 	for line := range strings.Lines(out.Stdout) {
 		if journalErr == nil && strings.Contains(line, "err=") {
-			said = strings.TrimSpace(line)
+			logLine = strings.TrimSpace(line)
 		}
 	}
 	log("rolling back the kubelet configuration")
-	return cli.Hint(fmt.Errorf("%s: the kubelet does not start with its new configuration, which was rolled back: %s: %w", h.Name(), said, errors.Join(err, restartWith(ctx, h, old))),
+	rollbackErr := restartWith(ctx, h, old)
+	err = errors.Join(err, rollbackErr)
+	return cli.Hint(
+		fmt.Errorf("%s: the kubelet does not start with its new configuration, which was rolled back: %s: %w", h.Name(), logLine, err),
 		"correct cluster.kubelet in the inventory, then apply")
 }
 
@@ -150,7 +152,8 @@ func (c *configMap) amended(ctx context.Context) ([]byte, []kubeadm.Difference, 
 	return c.amend([]byte(text))
 }
 
-// Observe compares it. A cluster that this run makes will have it right.
+// Observe compares the ConfigMap with the inventory. If there is no cluster yet, kubeadm init will write the right values.
+// If an administrator has removed the ConfigMap or its DaemonSet, there is nothing to change.
 func (c *configMap) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	_, diffs, err := c.amended(ctx)
 	switch {
@@ -165,7 +168,7 @@ func (c *configMap) Observe(ctx context.Context, _ host.Host) ([]phase.Change, e
 // Apply updates the ConfigMap, and an annotation that triggers a rolling restart of its
 // DaemonSet.
 func (c *configMap) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	text, _, err := c.amended(ctx)

@@ -212,7 +212,7 @@ func (b *Builder) unit(h *inventory.Host, f bundle.File) phase.Action {
 		return action.Fallback{Upload: b.Upload(f, kubeletUnit+".d/"+bundle.DropIn), Elsewhere: pathsIn(unitDirs, name), Unit: bundle.KubeletUnit}
 	case bundle.ContainerdUnit:
 		if b.installsRuntime(h) {
-			// It names our containerd, and is of no use to another one.
+			// The unit starts the bundle's containerd, so a host that has another containerd does not get the unit.
 			theirs := append(pathsIn(unitDirs, bundle.ContainerdUnit), "/usr/sbin/containerd", "/usr/bin/containerd")
 			return action.Fallback{Upload: b.Upload(f, runtimeUnit), Elsewhere: theirs, Unit: bundle.ContainerdUnit}
 		}

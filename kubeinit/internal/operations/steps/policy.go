@@ -10,13 +10,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/inventory"
 )
 
-// decide stores the decisions before any step that depends on them and cannot be repeated: a
-// run that resumes an interrupted one must decide the same.
+// decide adds the steps that store the decisions, and the API server's option files, on each control plane. kubeadm runs
+// after these steps and cannot be repeated with other values, so a run that resumes an interrupted run must find the decisions.
 func (b *Builder) decide() {
 	b.options()
 	text := b.Decisions()
 	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
-		b.steps.Add(phase.Decide, h.Name, "decisions.json", action.File{Path: kube.DecisionsFile, Content: text}, needsOf(h.Name)...)
+		b.steps.Add(phase.Decide, h.Name, "decisions.json", action.File{Path: kube.DecisionsFile, Content: text}, hostPrepared(h.Name)...)
 	}
 }
 
@@ -36,30 +36,63 @@ func (b *Builder) DecisionsMap(text []byte) phase.Action {
 	})}
 }
 
-// policy sets what only an administrator can, when all control planes have joined:
-// before, it would only slow them down.
+// policy adds the steps of phase.Policy, which configure the cluster that kubeadm has created:
+//
+//   - the ConfigMap with the decisions
+//   - the Node object and the kubelet's serving certificate of each node
+//   - cluster DNS, the NetworkPolicy engine and the test bed
+//   - the settings of control-plane components that are already running
+//   - the systemd timers for certificate renewal and backups
+//
+// The steps that change API objects wait until all control planes have joined, so that they do not slow those joins down.
 func (b *Builder) policy(secrets *credentials) {
-	text := b.Decisions()
+	decisions := b.Decisions()
 	planes := b.controlPlanes()
-	first, last := planes[0], b.joined(planes[len(planes)-1])
-	b.steps.Add(phase.Policy, first.Name, "configmap", b.DecisionsMap(text), last)
-	var nodes []string
-	for _, h := range b.in.Inventory.Nodes() {
-		nodes = append(nodes, b.steps.Add(phase.Policy, first.Name, "node-"+h.Name, b.nodeObject(h), slices.Compact([]string{b.joined(h), last})...))
-		b.steps.Add(phase.Policy, h.Name, "kubelet-certificate", certs.Kubelet{API: b.api, Node: h, Joins: true}, slices.Compact([]string{b.joined(h), last})...)
-	}
-	b.steps.Add(phase.Policy, first.Name, "kube-dns", b.ZoneLocalDNS(), last)
-	b.networkPolicy(last)
-	b.reconfigured = b.reconfigureOptions(b.reconfigure(b.repairManifests(secrets)))
-	b.leader(b.reconfigured) // after the others, because a restarting member gives up leadership
-	// The scheduler spreads the replicas over the nodes that are ready then.
-	dns := b.CoreDNS()
-	if b.in.Inventory.Cluster.CNI.Mode != inventory.CNINone {
-		dns = &whenZonesReady{dns, b.api, &b.dnsReplaced}
-	}
-	b.steps.Add(phase.Policy, first.Name, "coredns", dns, append(nodes, string(phase.PodNet)+"/")...)
-	b.testbed(last)
+	firstPlane := planes[0].Name
+	// Control planes join one at a time, so all have joined when the step with this ID is done.
+	planesJoined := b.joined(planes[len(planes)-1])
+
+	b.steps.Add(phase.Policy, firstPlane, "configmap", b.DecisionsMap(decisions), planesJoined)
+	nodeSteps := b.configureNodes(firstPlane, planesJoined)
+	b.steps.Add(phase.Policy, firstPlane, "kube-dns", b.ZoneLocalDNS(), planesJoined)
+	b.networkPolicy(planesJoined)
+	b.updateControlPlanes(secrets)
+	b.configureCoreDNS(firstPlane, nodeSteps)
+	b.testbed(planesJoined)
 	for _, h := range b.in.Inventory.Nodes() {
 		b.timers(h)
 	}
+}
+
+// configureNodes adds two steps for each node: one updates the Node object, and one provides the kubelet's serving
+// certificate. configureNodes returns the IDs of the steps for the Node objects.
+func (b *Builder) configureNodes(firstPlane, planesJoined string) (nodeSteps []string) {
+	for _, h := range b.in.Inventory.Nodes() {
+		needs := slices.Compact([]string{b.joined(h), planesJoined}) // For the last control plane, both IDs are the same.
+		id := b.steps.Add(phase.Policy, firstPlane, "node-"+h.Name, b.nodeObject(h), needs...)
+		nodeSteps = append(nodeSteps, id)
+		certificate := certs.Kubelet{API: b.api, Node: h, Joins: true}
+		b.steps.Add(phase.Policy, h.Name, "kubelet-certificate", certificate, slices.Clone(needs)...)
+	}
+	return nodeSteps
+}
+
+// updateControlPlanes adds the steps that may restart control-plane components. Each group of steps waits for the last step
+// of the previous group.
+func (b *Builder) updateControlPlanes(secrets *credentials) {
+	manifestsRepaired := b.repairManifests(secrets)
+	decisionsApplied := b.reconfigure(manifestsRepaired)
+	b.reconfigured = b.reconfigureOptions(decisionsApplied)
+	b.leader(b.reconfigured) // The leader moves last, because an etcd member loses the leadership when it restarts.
+}
+
+// configureCoreDNS adds the step that configures CoreDNS. The scheduler spreads new replicas only over the nodes that are
+// Ready when the step runs. The step therefore waits for the Node objects, for the pod network, and for a Ready node in each zone.
+func (b *Builder) configureCoreDNS(firstPlane string, nodeSteps []string) {
+	dns := b.CoreDNS()
+	installsPodNetwork := b.in.Inventory.Cluster.CNI.Mode != inventory.CNINone
+	if installsPodNetwork { // Otherwise the nodes may not become Ready during this run.
+		dns = &whenZonesReady{Action: dns, api: b.api, changes: &b.dnsReplaced}
+	}
+	b.steps.Add(phase.Policy, firstPlane, "coredns", dns, append(nodeSteps, allStepsOf(phase.PodNet))...)
 }

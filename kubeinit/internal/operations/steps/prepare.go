@@ -21,11 +21,14 @@ func (b *Builder) prepare(h *inventory.Host) {
 	add("swap", action.NoSwap())
 	add("overlay", action.Module{Name: "overlay", Sign: "/sys/module/overlay", Stays: true})
 	add("br_netfilter", action.Module{Name: "br_netfilter", Sign: "/proc/sys/net/bridge", Stays: true})
-	var kept []string // these steps run first, because forwarding disables router advertisements
+	// With IPv6 forwarding, the kernel ignores router advertisements by default. The step that keeps them must come first.
+	var beforeForwarding []string
 	if values := b.in.AcceptRA[h.Name]; (h.NodeIP.Is6() || h.SecondIP.Is6()) && len(values) > 0 {
-		kept = append(kept, b.steps.Add(phase.Prepare, h.Name, "advertisements", action.Sysctl{Name: "advertisements", Values: values}))
+		id := b.steps.Add(phase.Prepare, h.Name, "advertisements", action.Sysctl{Name: "advertisements", Values: values})
+		beforeForwarding = append(beforeForwarding, id)
 	}
-	b.steps.Add(phase.Prepare, h.Name, "sysctl", action.Sysctl{Name: "kubernetes", Values: forwarding(h.NodeIP, h.SecondIP)}, kept...)
+	sysctl := action.Sysctl{Name: "kubernetes", Values: forwarding(h.NodeIP, h.SecondIP)}
+	b.steps.Add(phase.Prepare, h.Name, "sysctl", sysctl, beforeForwarding...)
 	add("inotify", action.SysctlMinimum{Name: "inotify", Values: inotifyLimits})
 	b.packages(h)
 	b.containerd(h)
@@ -45,9 +48,11 @@ func forwarding(of ...netip.Addr) map[string]string {
 	for _, a := range of {
 		switch {
 		case a.Is6():
-			values["net.ipv6.conf.all.forwarding"], values["net.bridge.bridge-nf-call-ip6tables"] = "1", "1"
+			values["net.ipv6.conf.all.forwarding"] = "1"
+			values["net.bridge.bridge-nf-call-ip6tables"] = "1"
 		case a.Is4():
-			values["net.ipv4.ip_forward"], values["net.bridge.bridge-nf-call-iptables"] = "1", "1"
+			values["net.ipv4.ip_forward"] = "1"
+			values["net.bridge.bridge-nf-call-iptables"] = "1"
 		}
 	}
 	return values

@@ -10,7 +10,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
@@ -37,10 +36,14 @@ func (r *kubeadmConfig) amended(ctx context.Context) ([]byte, []kubeadm.Differen
 	return r.cluster.Amend([]byte(text))
 }
 
-// Observe compares it. A cluster that this run makes will have it right.
+// Observe compares the ConfigMap with the decisions. If there is no cluster yet, kubeadm init will write the right values.
+// A ConfigMap that an administrator has removed is not created again.
 func (r *kubeadmConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	_, diffs, err := r.amended(ctx)
-	if errors.Is(err, kube.ErrNoCluster) || err != nil && r.api.Removed(ctx, "configmap/kubeadm-config") {
+	if errors.Is(err, kube.ErrNoCluster) {
+		return nil, nil
+	}
+	if err != nil && r.api.Removed(ctx, "configmap/kubeadm-config") {
 		return nil, nil
 	}
 	var changes []phase.Change
@@ -52,7 +55,7 @@ func (r *kubeadmConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Chang
 
 // Apply updates the ConfigMap.
 func (r *kubeadmConfig) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	text, _, err := r.amended(ctx)

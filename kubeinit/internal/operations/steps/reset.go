@@ -93,7 +93,7 @@ func releaseVolumes(ctx context.Context, h host.Host, paths ...string) error {
 	if err != nil || len(volumes) == 0 {
 		return err
 	}
-	for batch := range slices.Chunk(volumes, 100) { // a command line is limited
+	for batch := range slices.Chunk(volumes, 100) { // The length of a command line is limited.
 		if _, err := h.Run(ctx, host.Command{Args: append([]string{"sh", "-c", unmountScript, "kubeinit-unmount"}, batch...)}); err != nil {
 			return err
 		}
@@ -115,7 +115,9 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 	if err := errors.Join(host.StopUnit(ctx, h, unitOf("init")), host.StopUnit(ctx, h, unitOf("join"))); err != nil {
 		return err
 	}
-	if !m.node.ControlPlane && slices.Contains(tx.Deletes(), etcdFiles) { // the script of 0.2.0 and older
+	// The rollback script of release 0.2.0 and older empties the directory of etcd even on a worker, where the data belongs
+	// to another program. observeHost refuses the rollback if there is such data.
+	if !m.node.ControlPlane && slices.Contains(tx.Deletes(), etcdFiles) {
 		if _, err := observeHost(ctx, h, func(file string) bool { return strings.HasPrefix(file, kube.EtcdData) }); err != nil {
 			return err
 		}
@@ -154,7 +156,8 @@ func withResetNetwork(ctx context.Context, h host.Host, warn func(string), reset
 	if errors.Is(err, host.ErrLost) { // the executor repeats the rollback
 		return err
 	}
-	if err != nil && warn != nil { // on a full disk, only the reset frees space
+	// The reset goes on without the file, because on a full disk only the reset frees space.
+	if err != nil && warn != nil {
 		warn(fmt.Sprintf("the sandboxes of pods may stay in containerd: %v", err))
 	}
 	return errors.Join(reset(ctx), removeResetNetwork(context.WithoutCancel(ctx), h))
@@ -214,7 +217,8 @@ func Drain(ctx context.Context, left *inventory.Inventory, hosts map[string]host
 func ResetSteps(inv *inventory.Inventory, hosts map[string]host.Host) []phase.Step {
 	a := kube.NewClient(inv, hosts, "")
 	var out []phase.Step
-	for _, h := range inv.Hosts { // roles may have changed since a host joined
+	// Each host gets the steps of all three roles, because its role may have changed since it joined.
+	for _, h := range inv.Hosts {
 		for _, p := range []phase.Name{phase.Init, phase.JoinCP, phase.Join} {
 			out = append(out, phase.Step{
 				ID: fmt.Sprintf("%s/%s/kubeadm", p, h.Name), Phase: p, Host: h.Name,

@@ -43,19 +43,21 @@ func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
 		}
 	}
 	first := b.controlPlanes()[0]
-	b.steps.Add(phase.Decide, first.Name, "restoring", action.File{Path: RestoringFile, Content: []byte(from.Snapshot.SHA256)}, needsOf(first.Name)...)
+	marker := action.File{Path: RestoringFile, Content: []byte(from.Snapshot.SHA256)}
+	b.steps.Add(phase.Decide, first.Name, "restoring", marker, hostPrepared(first.Name)...)
 	b.decide()
 	b.initialise()
 	lost := b.steps.Add(phase.Restore, first.Name, "lost-nodes", restoreAction{"Nodes of the lost control planes", "deleted", b.deleteLost}, b.joined(first))
 	for _, h := range in.Inventory.Nodes() {
 		if !h.Is(inventory.ControlPlane) && !in.Skipped[h.Name] {
-			b.steps.Add(phase.Restore, h.Name, "kubelet", restoreAction{"kubelet", "restarted; pods keep running", reconnect}, append(needsOf(h.Name), lost)...)
+			restart := restoreAction{"kubelet", "restarted; pods keep running", reconnect}
+			b.steps.Add(phase.Restore, h.Name, "kubelet", restart, append(hostPrepared(h.Name), lost)...)
 		}
 	}
-	// Not action.Absent: the plan would miss a file that an earlier step writes.
+	// action.Absent cannot remove the marker: the marker does not exist yet when the plan is made, so the plan would lack the change.
 	b.steps.Add(phase.Restore, first.Name, "end", restoreAction{"restore", "finished", func(ctx context.Context, h host.Host, _ func(string)) error {
 		return h.Remove(ctx, RestoringFile)
-	}}, string(phase.Restore)+"/")
+	}}, allStepsOf(phase.Restore))
 	return b.withoutSkipped(b.steps), b.Err()
 }
 
@@ -64,7 +66,7 @@ func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
 func (b *Builder) restoreKeys() {
 	if keys := b.backup.Files[encryption.File]; keys != nil {
 		first := b.controlPlanes()[0].Name
-		b.steps.Add(phase.Decide, first, "encryption", action.File{Path: encryption.File, Content: keys, Secret: true}, needsOf(first)...)
+		b.steps.Add(phase.Decide, first, "encryption", action.File{Path: encryption.File, Content: keys, Secret: true}, hostPrepared(first)...)
 		b.cluster.Encryption = encryption.File
 	}
 }

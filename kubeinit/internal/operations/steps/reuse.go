@@ -51,8 +51,8 @@ func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.
 	return added
 }
 
-// WithVerification returns list followed by the steps that verify the cluster. CoreDNS is spread
-// last, because a node that has just joined is ready only then.
+// WithVerification returns list followed by the steps that verify the cluster. The replicas of CoreDNS are spread
+// last, because a node that has just joined is known to be Ready only after the verification.
 func (b *Builder) WithVerification(list phase.List) phase.List {
 	list = verify.Append(list, verify.Config{
 		Inventory: b.verified(), Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Warn: b.in.Warn,
@@ -63,6 +63,7 @@ func (b *Builder) WithVerification(list phase.List) phase.List {
 	if b.in.Skipped[first] {
 		return list
 	}
-	list.Add(phase.Verify, first, "coredns-spread", &dnsSpread{api: b.api, warn: b.in.Warn, replaced: &b.dnsReplaced}, string(phase.Verify)+"/")
+	spread := &dnsSpread{api: b.api, warn: b.in.Warn, replaced: &b.dnsReplaced}
+	list.Add(phase.Verify, first, "coredns-spread", spread, allStepsOf(phase.Verify))
 	return list
 }

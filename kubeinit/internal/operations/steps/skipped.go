@@ -11,48 +11,80 @@ import (
 // Steps are made from the whole inventory, so that routes and upstreams to a skipped host
 // stay. This file then takes out the steps of Input.Skipped.
 
-// apiPlane is the first control plane that is connected.
+// apiPlane returns the name of the control plane that runs the steps which only use the API: the first control plane
+// that is connected.
 func (b *Builder) apiPlane() string {
 	planes := b.controlPlanes()
-	return planes[max(0, slices.IndexFunc(planes, func(h *inventory.Host) bool { return b.in.Hosts[h.Name] != nil }))].Name
+	for _, h := range planes {
+		if b.in.Hosts[h.Name] != nil {
+			return h.Name
+		}
+	}
+	return planes[0].Name
 }
 
-// withoutSkipped keeps of the steps of skipped hosts only those that the other hosts cannot do
-// without: the record of their pod ranges, their Node objects, and their gateways' routes.
+// withoutSkipped removes the steps of skipped hosts. A skipped host that is connected keeps the steps that the other hosts
+// depend on: storing the decisions, updating the Node objects of other hosts, and setting the pod routes of a gateway.
 func (b *Builder) withoutSkipped(list phase.List) phase.List {
 	if len(b.in.Skipped) == 0 {
 		return list
 	}
-	inv, first, api := b.in.Inventory, b.controlPlanes()[0].Name, b.apiPlane()
-	name := func(s phase.Step) string { return s.ID[strings.LastIndexByte(s.ID, '/')+1:] }
-	node := func(s phase.Step) (string, bool) {
-		node, ok := strings.CutPrefix(name(s), "node-")
-		return node, ok && s.Phase == phase.Policy && inv.Host(node) != nil
-	}
-	record := func(s phase.Step) bool {
-		return s.Phase == phase.Decide && name(s) == "decisions.json" || s.Phase == phase.Policy && name(s) == "configmap"
-	}
-	for _, s := range list { // these only talk to the API, so any control plane can run them
-		if _, isNode := node(s); first != api && s.Host == first && s.Phase == phase.Policy && (isNode || record(s)) {
-			list.Add(s.Phase, api, name(s), s.Action, s.Needs...)
+	list = b.copyAPISteps(list)
+	inv := b.in.Inventory
+	siteHasUnskippedNode := map[string]bool{}
+	for _, h := range inv.Nodes() {
+		if !b.in.Skipped[h.Name] {
+			siteHasUnskippedNode[h.Site] = true
 		}
 	}
-	sites := map[string]bool{}
-	for _, h := range inv.Nodes() {
-		sites[h.Site] = sites[h.Site] || !b.in.Skipped[h.Name]
-	}
-	return list.Without(func(s phase.Step) bool {
-		node, isNode := node(s)
-		switch h := inv.Host(s.Host); {
-		case b.in.Hosts[s.Host] == nil:
+	return list.Without(func(s phase.Step) (drop bool) {
+		connected := b.in.Hosts[s.Host] != nil
+		if !connected {
 			return true
-		case isNode:
+		}
+		if node, ok := b.nodeUpdatedBy(s); ok {
 			return b.in.Skipped[node]
-		case record(s), s.Phase == phase.PodNet && !h.IsNode() && sites[h.Site]:
+		}
+		h := inv.Host(s.Host)
+		setsNeededRoutes := s.Phase == phase.PodNet && !h.IsNode() && siteHasUnskippedNode[h.Site]
+		if storesDecisions(s) || setsNeededRoutes {
 			return false
 		}
 		return b.in.Skipped[s.Host]
 	})
+}
+
+// copyAPISteps handles a first control plane that is not connected. Its steps for the Node objects and for the ConfigMap of
+// the decisions only use the API, so another control plane gets copies of these steps.
+func (b *Builder) copyAPISteps(list phase.List) phase.List {
+	first := b.controlPlanes()[0].Name
+	substitute := b.apiPlane()
+	if substitute == first {
+		return list
+	}
+	for _, s := range list {
+		if s.Host != first || s.Phase != phase.Policy {
+			continue
+		}
+		_, updatesNode := b.nodeUpdatedBy(s)
+		if updatesNode || storesDecisions(s) {
+			list.Add(s.Phase, substitute, stepName(s), s.Action, s.Needs...)
+		}
+	}
+	return list
+}
+
+// nodeUpdatedBy returns the name of the node whose Node object a step updates. ok is false for other steps.
+func (b *Builder) nodeUpdatedBy(s phase.Step) (node string, ok bool) {
+	node, ok = strings.CutPrefix(stepName(s), "node-")
+	return node, ok && s.Phase == phase.Policy && b.in.Inventory.Host(node) != nil
+}
+
+// storesDecisions reports whether a step writes the decisions, which include the pod ranges, to a file or to the ConfigMap.
+func storesDecisions(s phase.Step) bool {
+	writesFile := s.Phase == phase.Decide && stepName(s) == "decisions.json"
+	writesConfigMap := s.Phase == phase.Policy && stepName(s) == "configmap"
+	return writesFile || writesConfigMap
 }
 
 // verified is the inventory without the skipped nodes, except the control plane that runs the

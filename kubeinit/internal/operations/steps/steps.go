@@ -1,12 +1,20 @@
 // Package steps turns an inventory and its decisions into the steps that install a cluster:
 // what must be on each host, and in which order. All is the entry point. Packages mesh, etcd,
 // certs, encryption and verify contribute their own steps and actions.
+//
+// A step has an ID of the form phase/host/name, and lists the IDs of the steps that it waits for (phase.Step.Needs).
+// Most methods of Builder only add steps. The executor later calls the action of each step: Observe returns the changes that
+// are still needed, Apply makes those changes, Verify checks the result, and Undo rolls the step back.
+//
+// A lent server is a worker that its owner installs, without giving SSH access to the cluster's operator (package lent).
 package steps
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"sync/atomic"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/backup"
@@ -97,7 +105,7 @@ type Builder struct {
 	backup  *backup.Backup // nil unless the cluster is restored
 	steps   phase.List
 	errs    []error
-	// reconfigured is the last step that restarts a control-plane component.
+	// reconfigured is the ID of the last step that restarts a control-plane component.
 	reconfigured string
 
 	dnsReplaced atomic.Bool // see dnsSpread
@@ -121,7 +129,9 @@ func All(in Input) ([]phase.Step, error) {
 	b.join(secrets)
 	b.podNetwork()
 	b.policy(secrets)
-	b.steps = b.WithLentNodes(b.WithVerification(b.withoutSkipped(b.steps)))
+	b.steps = b.withoutSkipped(b.steps)
+	b.steps = b.WithVerification(b.steps)
+	b.steps = b.WithLentNodes(b.steps)
 	if err := b.Err(); err != nil {
 		return nil, err
 	}
@@ -168,9 +178,9 @@ func (b *Builder) node(h *inventory.Host) kubeadm.Node {
 	}
 }
 
-// resolvConf is a node's own file with name servers, if not all nodes have the same: kubeadm
-// checks on the first control plane whether systemd-resolved runs, and writes the path into
-// the configuration of all kubelets (componentconfigs/kubelet.go, Default).
+// resolvConf returns the path of a node's resolver file, or "" if all nodes have the same path. kubeadm checks only
+// on the first control plane whether systemd-resolved runs, and writes the resulting path into the configuration of all
+// kubelets (componentconfigs/kubelet.go, Default). If the nodes differ, each node therefore needs its own setting.
 func (b *Builder) resolvConf(name string) string {
 	for _, other := range b.in.ResolvConf {
 		if other != b.in.ResolvConf[name] {
@@ -183,4 +193,25 @@ func (b *Builder) resolvConf(name string) string {
 // controlPlanes are the control planes, beginning with the one that runs kubeadm init.
 func (b *Builder) controlPlanes() []*inventory.Host {
 	return kube.ControlPlanes(b.in.Inventory, b.in.Decisions.First)
+}
+
+// allStepsOf returns the entry of phase.Step.Needs that makes a step wait for a whole phase.
+func allStepsOf(p phase.Name) string { return string(p) + "/" }
+
+// hostStepsOf returns the entry of phase.Step.Needs that makes a step wait for the steps of one host in a phase.
+func hostStepsOf(p phase.Name, host string) string { return allStepsOf(p) + host + "/" }
+
+// hostPrepared returns the entries of phase.Step.Needs that make a step wait until a host is prepared and has its API proxy.
+func hostPrepared(host string) []string {
+	return []string{hostStepsOf(phase.Prepare, host), hostStepsOf(phase.Proxy, host)}
+}
+
+// stepName returns the last part of a step's ID.
+func stepName(s phase.Step) string { return s.ID[strings.LastIndexByte(s.ID, '/')+1:] }
+
+// requireJournal fails unless the executor has begun a journal transaction for the step. An action calls it before its
+// first change, even if the action saves nothing for a rollback: the transaction shows a later run that the step was interrupted.
+func requireJournal(ctx context.Context) error {
+	_, err := journal.From(ctx)
+	return err
 }

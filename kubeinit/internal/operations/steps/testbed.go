@@ -21,7 +21,8 @@ import (
 
 // testbed installs or removes the API objects of the test bed. testbed_node.go has the part of each node.
 func (b *Builder) testbed(joined string) {
-	first, after := b.controlPlanes()[0].Name, []string{joined}
+	first := b.controlPlanes()[0].Name
+	after := []string{joined}
 	if !b.in.Inventory.Cluster.Testbed {
 		b.steps.Add(phase.Policy, first, "testbed", &noTestbed{b.api}, after...)
 		return
@@ -34,7 +35,7 @@ func (b *Builder) testbed(joined string) {
 			ready.nodes = append(ready.nodes, h.Name)
 		}
 	}
-	b.steps.Add(phase.Policy, first, "testbed", ready, planets, string(phase.PodNet)+"/")
+	b.steps.Add(phase.Policy, first, "testbed", ready, planets, allStepsOf(phase.PodNet))
 }
 
 // testbedReady waits until the test bed works on the nodes of this run.

@@ -18,7 +18,8 @@ const hourly = "OnCalendar=hourly\nRandomizedDelaySec=20min"
 
 // timers lets a node renew its certificates, and a control plane save backups, without the workstation.
 func (b *Builder) timers(h *inventory.Host) {
-	p, last := b.in.Program(h.Name), b.joined(h)
+	p := b.in.Program(h.Name)
+	last := b.joined(h) // Each step that add makes waits for the previous step.
 	add := func(name string, a phase.Action) { last = b.steps.Add(phase.Policy, h.Name, name, a, last) }
 	timer := func(name, description, conditions, when, arguments string) {
 		header := generated + "[Unit]\nDescription=" + description + "\n"
@@ -38,7 +39,8 @@ func (b *Builder) timers(h *inventory.Host) {
 	}
 	renew := fmt.Sprint("renew ", b.cluster.Name, " ", h.Name, " ", h.NodeIP)
 	index := slices.Index(b.controlPlanes(), h)
-	if index < 0 {
+	isWorker := index < 0
+	if isWorker {
 		timer(certs.Unit, "Renew the serving certificate of the kubelet", "", hourly, renew)
 		return
 	}
@@ -46,7 +48,8 @@ func (b *Builder) timers(h *inventory.Host) {
 	// restart together. For the same reason, the timer does not catch up after a boot.
 	timer(certs.Unit, "Renew the certificates of this control plane", "", fmt.Sprintf("OnCalendar=*-*-* %02d:17 UTC", (index+1)%24), renew)
 
-	settings, conditions := b.in.Inventory.Cluster.Backup, "ConditionPathExists="+backup.ScheduleFile+"\n"
+	settings := b.in.Inventory.Cluster.Backup
+	conditions := "ConditionPathExists=" + backup.ScheduleFile + "\n"
 	if settings == nil {
 		add("backup.json", action.Absent{Path: backup.ScheduleFile})
 	} else {
@@ -57,7 +60,9 @@ func (b *Builder) timers(h *inventory.Host) {
 		add("backup.json", action.File{Path: backup.ScheduleFile, Content: schedule, Secret: len(b.in.MeshSecrets) > 0})
 	}
 	timer(backup.Unit, "Save a backup of the cluster if the inventory has scheduled backups", conditions, hourly, "backup "+backup.ScheduleFile)
-	if settings != nil { // after the steps that restart components, and so that a backup that cannot be saved fails the run
+	if settings != nil {
+		// The first backup is part of the run, so that the run fails if backups cannot be saved. The step waits until the
+		// control-plane components have been restarted.
 		b.steps.Add(phase.Policy, h.Name, "first-backup", action.Command{
 			Name:   "scheduled backup in " + settings.Directory,
 			Unless: []string{"sh", "-c", `[ "$0" -nt "$1" ] && ` + backup.LastIsIntact, backup.LastFile, backup.ScheduleFile},
