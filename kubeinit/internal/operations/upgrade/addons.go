@@ -9,7 +9,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/config/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/phase"
 )
 
@@ -26,17 +25,20 @@ type addons struct {
 // String is the title of the step.
 func (*addons) String() string { return "kube-proxy and CoreDNS" }
 
-// old reports whether they still have the old version. kube-proxy may have been removed.
-func (a *addons) old(ctx context.Context) (bool, error) {
-	s, err := kube.Get[kube.DaemonSet](ctx, a.api, "daemonset", "kube-proxy", "-n", "kube-system")
-	return s != nil && !slices.ContainsFunc(s.Spec.Template.Spec.Containers, func(c struct{ Image string }) bool {
-		return strings.HasSuffix(c.Image, ":"+a.cluster.Version.Tag())
-	}), err
+// proxyIsOld reports whether the DaemonSet kube-proxy exists and lacks the target version. The version of kube-proxy
+// stands for both add-ons, because the image tag of CoreDNS is not a Kubernetes version.
+func (a *addons) proxyIsOld(ctx context.Context) (bool, error) {
+	proxy, err := kube.Get[kube.DaemonSet](ctx, a.api, "daemonset", "kube-proxy", "-n", "kube-system")
+	if proxy == nil {
+		return false, err
+	}
+	hasTargetVersion := func(c struct{ Image string }) bool { return strings.HasSuffix(c.Image, ":"+a.cluster.Version.Tag()) }
+	return !slices.ContainsFunc(proxy.Spec.Template.Spec.Containers, hasTargetVersion), err
 }
 
-// Observe reads their version, and whether the rollout of an earlier run is unfinished.
+// Observe reports a change if kube-proxy has an old version, or if the rollout of an earlier run is unfinished.
 func (a *addons) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	old, err := a.old(ctx)
+	old, err := a.proxyIsOld(ctx)
 	if err == nil && !old {
 		var r kube.Rollout
 		r, err = a.api.Rollout(ctx, "kube-proxy")
@@ -48,12 +50,12 @@ func (a *addons) Observe(ctx context.Context, _ host.Host) ([]phase.Change, erro
 	return []phase.Change{{What: a.String(), To: a.cluster.Version.Tag()}}, nil
 }
 
-// Apply has kubeadm upgrade them.
+// Apply has kubeadm upgrade the add-ons. If only the rollout is unfinished, Apply does nothing, and Verify waits.
 func (a *addons) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
-	if old, err := a.old(ctx); err != nil || !old {
+	if old, err := a.proxyIsOld(ctx); err != nil || !old {
 		return err
 	}
 	which := "all"
@@ -71,7 +73,7 @@ func dnsRemoved(ctx context.Context, api *kube.Client) bool {
 
 // Verify waits until all pods of kube-proxy are new.
 func (a *addons) Verify(ctx context.Context, _ host.Host) error {
-	if old, err := a.old(ctx); err != nil || old {
+	if old, err := a.proxyIsOld(ctx); err != nil || old {
 		return errors.Join(err, errors.New("kube-proxy still has its old version"))
 	}
 	return a.api.WaitRollout(ctx, "kube-proxy")
@@ -80,14 +82,19 @@ func (a *addons) Verify(ctx context.Context, _ host.Host) error {
 // Undo does nothing.
 func (*addons) Undo(context.Context, host.Host) error { return nil }
 
-// pending says whether kubeadm has yet to put its own addons into the place of ours.
+// pending reports whether kubeadm has yet to upgrade a control plane or the add-ons. That upgrade will overwrite
+// kubeinit's changes to the add-ons.
 func (a *addons) pending(ctx context.Context) (bool, error) {
 	for _, p := range a.planes {
-		if _, behind, err := p.behind(ctx, a.hosts[p.of.Name]); err != nil || behind {
-			return behind, err
+		changes, err := p.Observe(ctx, a.hosts[p.of.Name])
+		if err != nil {
+			return false, err
+		}
+		if len(changes) > 0 {
+			return true, nil
 		}
 	}
-	return a.old(ctx)
+	return a.proxyIsOld(ctx)
 }
 
 // afterAddons wraps an action that must run again after control planes and add-ons are
@@ -97,16 +104,17 @@ type afterAddons struct {
 	addons *addons
 }
 
-// Observe reports a change while that upgrade is pending.
+// Observe reports a change while the upgrade of control planes or add-ons is pending. Afterwards the wrapped action decides.
 func (a *afterAddons) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	yes, err := a.addons.pending(ctx)
-	if err == nil && !yes {
-		var changes []phase.Change
-		changes, err = a.Action.Observe(ctx, h)
-		yes = len(changes) > 0
-	}
-	if err != nil || !yes {
+	pending, err := a.addons.pending(ctx)
+	if err != nil {
 		return nil, err
+	}
+	if !pending {
+		changes, err := a.Action.Observe(ctx, h)
+		if err != nil || len(changes) == 0 {
+			return nil, err
+		}
 	}
 	return []phase.Change{{What: a.Action.String()}}, nil
 }

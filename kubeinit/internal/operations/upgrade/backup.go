@@ -26,7 +26,7 @@ type etcdBackup struct {
 	of      *inventory.Host
 }
 
-// file is named after the target version.
+// file returns the path of the snapshot, which contains the target version.
 func (e *etcdBackup) file() string {
 	return path.Join(BackupDir, "before-"+e.cluster.Version.Tag()+".db")
 }
@@ -34,27 +34,47 @@ func (e *etcdBackup) file() string {
 // String is the title of the step.
 func (e *etcdBackup) String() string { return "etcd snapshot" }
 
-// Observe asks for a fresh snapshot until kubeadm upgrades the first control plane: an earlier attempt
-// may be months old. From then on a snapshot that exists is kept, as the last one of the old version.
-// kubeadm outlives an interrupted run, and restarts etcd meanwhile.
+// Observe reports a change if the host needs a snapshot. A host whose control plane is already upgraded needs none.
+//
+// Until the upgrade of the first control plane begins, each run saves a new snapshot, because an earlier attempt may be
+// months old. Afterwards an existing snapshot is kept, because that snapshot is the last one of the old version.
 func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	p := planeUpgrade{api: e.api, cluster: e.cluster, of: e.of}
-	if from, err := p.runs(ctx, h); err != nil || from == "" {
+	upgraded, err := e.hasTargetVersion(ctx, h)
+	if err != nil || upgraded {
 		return nil, err
 	}
-	first := e.api.Hosts()[0]
-	from, err := p.runs(ctx, first)
+	begun, err := e.upgradeHasBegun(ctx)
 	if err != nil {
 		return nil, err
 	}
-	running, err := kube.UnitActive(ctx, first, kubeadmUnit)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := h.Stat(ctx, e.file()); (from == "" || running) && !errors.Is(err, fs.ErrNotExist) {
+	_, err = h.Stat(ctx, e.file())
+	missing := errors.Is(err, fs.ErrNotExist)
+	if begun && !missing {
 		return nil, err
 	}
 	return []phase.Change{{What: e.String(), To: e.file()}}, nil
+}
+
+// hasTargetVersion reports whether the manifests of a control plane are upgraded.
+func (e *etcdBackup) hasTargetVersion(ctx context.Context, h host.Host) (bool, error) {
+	p := planeUpgrade{cluster: e.cluster}
+	version, err := p.manifestVersion(ctx, h)
+	return version == p.target(), err
+}
+
+// upgradeHasBegun reports whether kubeadm has upgraded the first control plane, or is upgrading it. kubeadm keeps running
+// when kubeinit is interrupted, and restarts etcd meanwhile.
+func (e *etcdBackup) upgradeHasBegun(ctx context.Context) (bool, error) {
+	first := e.api.Hosts()[0]
+	upgraded, err := e.hasTargetVersion(ctx, first)
+	if err != nil {
+		return false, err
+	}
+	kubeadmRunning, err := kube.UnitActive(ctx, first, kubeadmUnit)
+	if err != nil {
+		return false, err
+	}
+	return upgraded || kubeadmRunning, nil
 }
 
 // keepScript moves a snapshot into place after checking it: its pages, multiples of 512 bytes,
@@ -77,15 +97,15 @@ mv -f "$to.part" "$to"
 for f in "$dir"/before-*.db; do [ "$f" = "$to" ] || rm -f "$f"; done
 `
 
-// Apply has the member of the host itself write it.
+// Apply has the host's own etcd member write a snapshot, and moves the snapshot to BackupDir.
 func (e *etcdBackup) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	file := path.Join(kube.EtcdData, "kubeinit-before.db")
 	if err := etcd.Save(ctx, e.api, h, file); err != nil {
-		always := context.WithoutCancel(ctx)
-		return errors.Join(fmt.Errorf("snapshot: %w", err), h.Remove(always, file), h.Remove(always, file+".part"))
+		cleanupCtx := context.WithoutCancel(ctx)
+		return errors.Join(fmt.Errorf("snapshot: %w", err), h.Remove(cleanupCtx, file), h.Remove(cleanupCtx, file+".part"))
 	}
 	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", keepScript, "kubeinit-backup", file, e.file()}, Output: log})
 	return err

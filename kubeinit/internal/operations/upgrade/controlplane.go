@@ -19,14 +19,14 @@ import (
 // kubeadmUnit is the transient unit in which kubeadm upgrades a host.
 const kubeadmUnit = "kubeadm-upgrade"
 
-// planeUpgrade has kubeadm upgrade a control plane: etcd, API server, controller manager and
-// scheduler, with their certificates. If one does not come up, kubeadm rolls back itself.
+// planeUpgrade runs kubeadm to upgrade a control plane: etcd, API server, controller manager and scheduler, with their
+// certificates. If a component does not start, kubeadm itself restores the previous manifests.
 type planeUpgrade struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
 	of      *inventory.Host
-	step    string // its own ID, by which the journal knows it
-	first   bool   // it also updates the ConfigMap kubeadm-config
+	step    string // the ID of this step in the host's journal
+	first   bool   // the first control plane, whose upgrade also updates the ConfigMap kubeadm-config
 }
 
 // String names the command.
@@ -42,89 +42,113 @@ func (p *planeUpgrade) verb() []string {
 // versionedComponents have the Kubernetes version as their image tag.
 var versionedComponents = []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler"}
 
-// runs returns the version of the first component that is not at the target version, or "".
-func (p *planeUpgrade) runs(ctx context.Context, h host.Host) (string, error) {
+// manifestVersion returns the Kubernetes version in the static pod manifests of a host. If the manifests are upgraded only
+// in part, the result is the version of the first manifest that does not have the target version.
+func (p *planeUpgrade) manifestVersion(ctx context.Context, h host.Host) (string, error) {
 	for _, name := range versionedComponents {
 		file := "/etc/kubernetes/manifests/" + name + ".yaml"
 		text, err := h.ReadFile(ctx, file)
 		if err != nil {
 			return "", err
 		}
-		is := kubeadm.ManifestVersion(text)
-		if is == "" {
+		version := kubeadm.ManifestVersion(text)
+		if version == "" {
 			return "", fmt.Errorf("%s: %s is not as kubeadm writes it: it names no version of Kubernetes", h.Name(), file)
 		}
-		if is != p.cluster.Version.Tag() {
-			return is, nil
+		if version != p.target() {
+			return version, nil
 		}
 	}
-	return "", nil
+	return p.target(), nil
 }
 
-// behind reports whether kubeadm must run, and the current version. kubeadm replaces the
-// manifests first, so an interrupted run must be repeated even if they are new.
-func (p *planeUpgrade) behind(ctx context.Context, h host.Host) (from string, yes bool, err error) {
-	if from, err = p.runs(ctx, h); err != nil || from != "" {
-		return from, err == nil, err
+// target returns the target version as an image tag, such as v1.34.4.
+func (p *planeUpgrade) target() string { return p.cluster.Version.Tag() }
+
+// Observe reports a change if kubeadm must run on the host. kubeadm replaces the manifests before its other work, so an
+// interrupted upgrade must be repeated even if the manifests have the target version.
+func (p *planeUpgrade) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	version, err := p.manifestVersion(ctx, h)
+	if err != nil {
+		return nil, err
+	}
+	change := phase.Change{What: "control plane " + p.of.Name, To: p.target()}
+	if version != p.target() {
+		change.From = version
+		return []phase.Change{change}, nil
 	}
 	log, err := journal.Open(ctx, h)
 	if err != nil {
-		return "", false, err
-	}
-	return "", log.Interrupted(p.step), nil
-}
-
-// Observe reads the manifests and the journal.
-func (p *planeUpgrade) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	from, behind, err := p.behind(ctx, h)
-	if err != nil || !behind {
 		return nil, err
 	}
-	return []phase.Change{{What: "control plane " + p.of.Name, From: from, To: p.cluster.Version.Tag()}}, nil
+	if log.Interrupted(p.step) {
+		return []phase.Change{change}, nil
+	}
+	return nil, nil
 }
 
-// Apply runs kubeadm once etcd is healthy, because a member restarts.
+// Apply runs kubeadm, and waits until the control plane is ready.
 func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
-	if running, err := kube.UnitActive(ctx, h, kubeadmUnit); err != nil {
+	if err := p.waitForEtcd(ctx, h); err != nil {
 		return err
-	} else if !running {
-		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return p.api.CheckEtcd(ctx) }); err != nil {
-			return err
-		}
 	}
-	// The add-ons have a step of their own, which goes by the version of kube-proxy. Without kube-proxy,
-	// kubeadm upgrades CoreDNS together with the last control plane.
-	skip := "addon"
-	if p.api.Removed(ctx, kube.KubeProxy) && !dnsRemoved(ctx, p.api) {
-		skip = "addon/kube-proxy"
-	}
-	if err := kubeadmUpgrade(ctx, h, p.cluster, log, append(p.verb(), "--skip-phases", skip)...); err != nil {
+	args := append(p.verb(), "--skip-phases", p.skippedPhase(ctx))
+	if err := kubeadmUpgrade(ctx, h, p.cluster, log, args...); err != nil {
 		return err
 	}
 	return kube.WaitReady(ctx, kube.ReadyTimeout, p.of, h)
 }
 
-// Verify queries the version of the host's own API server.
+// waitForEtcd waits until etcd is healthy. kubeadm restarts the host's etcd member, which could cost the quorum while
+// another member is down.
+//
+// If kubeadm is still running from an interrupted run of kubeinit, the upgrade has begun, and kubeadm may be restarting
+// the member right now. waitForEtcd then returns at once, and Apply follows the running kubeadm.
+func (p *planeUpgrade) waitForEtcd(ctx context.Context, h host.Host) error {
+	kubeadmRunning, err := kube.UnitActive(ctx, h, kubeadmUnit)
+	if err != nil {
+		return err
+	}
+	if kubeadmRunning {
+		return nil
+	}
+	return kube.Poll(ctx, kube.ReadyTimeout, func() error { return p.api.CheckEtcd(ctx) })
+}
+
+// skippedPhase returns the phase of kubeadm that the upgrade of a control plane leaves out.
+//
+// Normally kubeadm skips both add-ons, kube-proxy and CoreDNS, because the later step addons upgrades them. That step
+// tells from the version of kube-proxy whether it has work. If an administrator has removed kube-proxy but not CoreDNS,
+// that step does nothing. kubeadm then skips only kube-proxy, and upgrades CoreDNS together with the last control plane.
+func (p *planeUpgrade) skippedPhase(ctx context.Context) string {
+	if p.api.Removed(ctx, kube.KubeProxy) && !dnsRemoved(ctx, p.api) {
+		return "addon/kube-proxy"
+	}
+	return "addon"
+}
+
+// Verify checks that the manifests and the host's own API server have the target version.
 func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
 	fix := "on " + p.of.Name + ": ls /etc/kubernetes/tmp   # where kubeadm keeps the previous manifests"
-	from, err := p.runs(ctx, h)
+	version, err := p.manifestVersion(ctx, h)
 	if err != nil {
 		return cli.Hint(fmt.Errorf("read the version of control plane %s: %w", p.of.Name, err), fix)
 	}
-	if from != "" {
-		return cli.Hint(fmt.Errorf("%s still runs %s", p.of.Name, from), fix)
+	if version != p.target() {
+		return cli.Hint(fmt.Errorf("%s still runs %s", p.of.Name, version), fix)
 	}
 	server := "https://" + netip.AddrPortFrom(p.of.NodeIP, kubeadm.APIPort).String()
 	out, err := h.Run(ctx, kube.Kubectl("--server", server, "get", "--raw", "/version"))
 	if err != nil {
 		return err
 	}
-	var is struct{ GitVersion string }
-	if err := json.Unmarshal([]byte(out.Stdout), &is); err != nil || is.GitVersion != p.cluster.Version.Tag() {
-		return fmt.Errorf("the API server of %s reports %.200q, want %s", p.of.Name, strings.TrimSpace(out.Stdout), p.cluster.Version.Tag())
+	var reply struct{ GitVersion string }
+	err = json.Unmarshal([]byte(out.Stdout), &reply)
+	if err != nil || reply.GitVersion != p.target() {
+		return fmt.Errorf("the API server of %s reports %.200q, want %s", p.of.Name, strings.TrimSpace(out.Stdout), p.target())
 	}
 	return nil
 }

@@ -3,7 +3,6 @@ package upgrade
 import (
 	"context"
 	"errors"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/executor/host"
@@ -11,8 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/steps"
 )
 
-// LentNode returns the steps with which the owner of a lent server upgrades its kubelet; in.Owner is set.
-// They are those of a worker, as far as a kubelet's credentials allow them.
+// LentNode returns the steps that upgrade the kubelet of a lent server. in.Owner must be set.
+//
+// A lent server is a worker that its owner installs and upgrades, without giving SSH access to the cluster's operator
+// (package lent). The steps run on that server, and have only the kubelet's credentials for the API. They are the steps
+// of an ordinary worker, with another drain and without the step for the kubelet's serving certificate.
 func LentNode(in steps.Input, o Options) ([]phase.Step, error) {
 	b, err := steps.NewBuilder(in)
 	if err != nil {
@@ -27,26 +29,31 @@ func LentNode(in steps.Input, o Options) ([]phase.Step, error) {
 			u.steps[i].Action = ownDrain{d}
 		}
 	}
-	own := u.steps.Without(func(s phase.Step) bool { return s.Host != name || strings.HasSuffix(s.ID, "/kubelet-certificate") })
+	own := u.steps.Without(func(s phase.Step) bool {
+		return s.Host != name || stepName(s) == "kubelet-certificate"
+	})
 	return own, errors.Join(append(u.errs, b.Err())...)
 }
 
-// ownDrain is a drain by the node itself.
+// ownDrain is the drain of a lent server by the server itself. A kubelet lacks the rights for kubectl drain, so ownDrain
+// deletes the pods, and does not consult PodDisruptionBudgets.
 type ownDrain struct{ *drainNode }
 
 // Observe checks whether the kubelet is yet to be replaced.
 func (d ownDrain) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	return d.differs(ctx, phase.Change{What: d.String(), To: "its pods are deleted, with their emptyDir volumes"})
+	return d.ifKubeletIsOld(ctx, phase.Change{What: d.String(), To: "its pods are deleted, with their emptyDir volumes"})
 }
 
 // Apply cordons the node and deletes its pods.
 func (d ownDrain) Apply(ctx context.Context, _ host.Host, log func(string)) error {
 	s, err := d.read(ctx)
-	if err == nil && !s.Spec.Unschedulable {
-		err = d.setSchedulable(ctx, false)
-	}
 	if err != nil {
 		return err
+	}
+	if !s.Spec.Unschedulable {
+		if err := d.setSchedulable(ctx, false); err != nil {
+			return err
+		}
 	}
 	return lent.Drain(ctx, d.api, d.name, log)
 }

@@ -19,19 +19,27 @@ import (
 
 // Drain says how pods leave a node.
 type Drain struct {
-	// Timeout is how long they may take, and a PodDisruptionBudget may hold them.
+	// Timeout is how long the eviction may take, including the time for which a PodDisruptionBudget blocks it.
 	Timeout time.Duration
 	// Lose also evicts pods without a controller, which are not recreated.
 	Lose bool
 }
 
+// requireJournal fails unless the executor has begun a journal transaction for the step. An action calls it before its
+// first change, even if the action saves nothing for a rollback: the transaction shows a later run that the step was interrupted.
+func requireJournal(ctx context.Context) error {
+	_, err := journal.From(ctx)
+	return err
+}
+
 // replacement is an action that replaces files or packages of the installation.
 type replacement struct {
 	phase.Action
-	replaced []string
+	replaced []string // the IDs of the steps that may have installed the files before
 }
 
-// Apply records no previous state that the journal already has.
+// Apply runs the action. If one of the replaced steps has saved the host's original state in the journal, the action
+// saves no copies of the files that it overwrites.
 func (r *replacement) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -45,8 +53,8 @@ type nodeUpgrade struct {
 	api           *kube.Client
 	cluster       kubeadm.Cluster
 	name, version string
-	ready         bool // it is to be Ready
-	plane         bool // it is a control plane
+	wantReady     bool // the node must become Ready; false if kubeinit installs no pod network
+	controlPlane  bool
 }
 
 // cordonAnnotation marks a node that an upgrade has cordoned. A node that an administrator
@@ -67,15 +75,15 @@ func (n *nodeUpgrade) read(ctx context.Context) (*kubeobj.Node, error) {
 	return s, nil
 }
 
-// behind reports whether the running kubelet is not at the target version.
-func (n *nodeUpgrade) behind(s *kubeobj.Node) bool {
+// kubeletIsOld reports whether the running kubelet is not at the target version.
+func (n *nodeUpgrade) kubeletIsOld(s *kubeobj.Node) bool {
 	return s.Status.NodeInfo.KubeletVersion != n.version
 }
 
-// differs returns a change as long as the kubelet is to be replaced.
-func (n *nodeUpgrade) differs(ctx context.Context, c phase.Change) ([]phase.Change, error) {
+// ifKubeletIsOld returns the change c until the node reports a kubelet with the target version.
+func (n *nodeUpgrade) ifKubeletIsOld(ctx context.Context, c phase.Change) ([]phase.Change, error) {
 	s, err := n.read(ctx)
-	if err != nil || !n.behind(s) {
+	if err != nil || !n.kubeletIsOld(s) {
 		return nil, err
 	}
 	return []phase.Change{c}, nil
@@ -83,14 +91,14 @@ func (n *nodeUpgrade) differs(ctx context.Context, c phase.Change) ([]phase.Chan
 
 // setSchedulable cordons or uncordons the node, and updates cordonAnnotation in the same
 // write.
-func (n *nodeUpgrade) setSchedulable(ctx context.Context, yes bool) error {
+func (n *nodeUpgrade) setSchedulable(ctx context.Context, schedulable bool) error {
 	mark := any(n.version)
-	if yes {
-		mark = nil
+	if schedulable {
+		mark = nil // In a merge patch, null deletes the annotation.
 	}
 	_, err := n.api.Kubectl(ctx, "patch", "node", n.name, "--type", "merge", "-p", string(kube.JSON(map[string]any{
 		"metadata": map[string]any{"annotations": map[string]any{cordonAnnotation: mark}},
-		"spec":     map[string]any{"unschedulable": !yes},
+		"spec":     map[string]any{"unschedulable": !schedulable},
 	})))
 	return err
 }
@@ -114,7 +122,7 @@ func (d *drainNode) args(more ...string) []string {
 
 // Observe also does a dry run, to find blocking pods before anything is upgraded.
 func (d *drainNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	changes, err := d.differs(ctx, phase.Change{What: d.String(), To: "its pods are evicted"})
+	changes, err := d.ifKubeletIsOld(ctx, phase.Change{What: d.String(), To: "its pods are evicted"})
 	if err != nil || len(changes) == 0 {
 		return nil, err
 	}
@@ -128,11 +136,11 @@ func (d *drainNode) explain(err error) error {
 	if !ran {
 		return err
 	}
-	said := strings.Join(exit.Tail, "\n")
+	output := strings.Join(exit.Tail, "\n")
 	switch {
-	case strings.Contains(said, "declare no controller"):
+	case strings.Contains(output, "declare no controller"):
 		err = cli.Hint(err, "delete these pods, or kubeinit upgrade --lose-pods: no controller recreates them")
-	case strings.Contains(said, "disruption budget") || strings.Contains(said, "timeout reached"):
+	case strings.Contains(output, "disruption budget") || strings.Contains(output, "timeout reached"):
 		err = cli.Hint(err, "kubectl get poddisruptionbudgets -A shows what blocks the eviction; add replicas, or raise --drain-timeout")
 	}
 	return err
@@ -141,7 +149,7 @@ func (d *drainNode) explain(err error) error {
 // Apply cordons the node once the control plane is healthy, and waits until its pods are
 // evicted.
 func (d *drainNode) Apply(ctx context.Context, _ host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return d.api.CheckEtcd(ctx) }); err != nil {
@@ -188,15 +196,19 @@ func (u *uncordonNode) String() string { return "node " + u.name + " is uncordon
 // Observe checks whether the upgrade has cordoned the node, or will.
 func (u *uncordonNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	s, err := u.read(ctx)
-	if err != nil || !cordonedByUpgrade(s) && (s.Spec.Unschedulable || !u.behind(s)) {
+	if err != nil {
 		return nil, err
+	}
+	willBeCordoned := !s.Spec.Unschedulable && u.kubeletIsOld(s)
+	if !cordonedByUpgrade(s) && !willBeCordoned {
+		return nil, nil
 	}
 	return []phase.Change{{What: u.String()}}, nil
 }
 
 // Apply uncordons the node.
 func (u *uncordonNode) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	return u.setSchedulable(ctx, true)
@@ -214,7 +226,7 @@ func (u *uncordonNode) Verify(ctx context.Context, _ host.Host) error {
 // Undo does nothing.
 func (*uncordonNode) Undo(context.Context, host.Host) error { return nil }
 
-// nodeConfig has kubeadm write what the new kubelet of a worker reads, before it runs.
+// nodeConfig has kubeadm write the configuration of a worker's new kubelet, before that kubelet starts.
 type nodeConfig struct{ *nodeUpgrade }
 
 // String names the command.
@@ -222,12 +234,12 @@ func (*nodeConfig) String() string { return "kubeadm upgrade node" }
 
 // Observe checks whether the kubelet is yet to be replaced.
 func (c *nodeConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	return c.differs(ctx, phase.Change{What: "kubelet configuration of " + c.name, To: c.version})
+	return c.ifKubeletIsOld(ctx, phase.Change{What: "kubelet configuration of " + c.name, To: c.version})
 }
 
 // Apply runs kubeadm.
 func (c *nodeConfig) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	return kubeadmUpgrade(ctx, h, c.cluster, log, "node")
@@ -262,15 +274,16 @@ func (k *kubeletRestart) String() string { return "kubelet of " + k.name }
 // Observe reads the running kubelet's version.
 func (k *kubeletRestart) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	s, err := k.read(ctx)
-	if err != nil || !k.behind(s) {
+	if err != nil || !k.kubeletIsOld(s) {
 		return nil, err
 	}
 	return []phase.Change{{What: k.String(), From: s.Status.NodeInfo.KubeletVersion, To: k.version}}, nil
 }
 
-// Apply restarts it and waits until the API reports the new version.
+// Apply restarts the kubelet, and waits until the API reports the new version. On a control plane, Apply also waits
+// for the static pods.
 func (k *kubeletRestart) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	if _, err := journal.From(ctx); err != nil {
+	if err := requireJournal(ctx); err != nil {
 		return err
 	}
 	for _, args := range [][]string{{"systemctl", "daemon-reload"}, {"systemctl", "restart", "kubelet.service"}} {
@@ -279,7 +292,7 @@ func (k *kubeletRestart) Apply(ctx context.Context, h host.Host, log func(string
 		}
 	}
 	return kube.Poll(ctx, kube.ReadyTimeout, func() error {
-		if err := k.Verify(ctx, h); err != nil || !k.plane {
+		if err := k.Verify(ctx, h); err != nil || !k.controlPlane {
 			return err
 		}
 		return staticPodsReady(ctx, k.api, k.name)
@@ -293,10 +306,10 @@ func (k *kubeletRestart) Verify(ctx context.Context, _ host.Host) error {
 		return err
 	}
 	fix := "on " + k.name + ": journalctl -u kubelet"
-	if k.behind(s) {
+	if k.kubeletIsOld(s) {
 		return cli.Hint(fmt.Errorf("node %s runs kubelet %s, want %s", k.name, s.Status.NodeInfo.KubeletVersion, k.version), fix)
 	}
-	if k.ready && !s.Status.Conditions.Ready() {
+	if k.wantReady && !s.Status.Conditions.Ready() {
 		return cli.Hint(fmt.Errorf("node %s is not ready", k.name), fix)
 	}
 	return nil

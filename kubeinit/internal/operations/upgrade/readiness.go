@@ -57,8 +57,8 @@ func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 	return nil
 }
 
-// probeService selects no pod. The controller gives it an empty EndpointSlice all the same
-// (the placeholder in reconciler.go of k8s.io/endpointslice).
+// probeService is a temporary Service that shows whether a controller manager works. The Service selects no pod, but the
+// controller still creates an empty EndpointSlice for it (the placeholder in reconciler.go of k8s.io/endpointslice).
 const probeService = "kubeinit-upgrade"
 
 // waitEndpointController waits until a controller manager maintains the endpoints of Services.
@@ -83,8 +83,8 @@ func waitEndpointController(ctx context.Context, a *kube.Client) error {
 	return errors.Join(err, removeProbeService(ctx, a))
 }
 
-// newProbeService creates the Service and returns its UID. One left by an interrupted run
-// would verify nothing.
+// newProbeService creates probeService and returns its UID. A Service from an interrupted run is deleted first, because
+// its EndpointSlice would not prove that a controller manager works now.
 func newProbeService(ctx context.Context, a *kube.Client) (string, error) {
 	if err := removeProbeService(ctx, a); err != nil {
 		return "", err

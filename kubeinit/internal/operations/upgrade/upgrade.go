@@ -45,7 +45,7 @@ func Steps(in steps.Input, o Options) ([]phase.Step, error) {
 		u.upgradeNode(h)
 	}
 	u.steps = b.WithVerification(u.steps)
-	u.chain()
+	u.serialiseNodes()
 	u.moveLeader()
 	u.storeDecisions()
 	u.steps = b.WithLentNodes(u.steps)
@@ -66,8 +66,8 @@ type builder struct {
 	options   Options
 	planes    []*planeUpgrade
 	addons    *addons
-	last      string            // the step that the next one comes after
-	firstStep map[string]string // the first step of each node
+	last      string            // the ID of the step that addNext has added last
+	firstStep map[string]string // the ID of each node's first step, by host name
 }
 
 // order returns the nodes in upgrade order, control planes first, without the skipped ones.
@@ -81,14 +81,26 @@ func (u *builder) order() []*inventory.Host {
 	return slices.DeleteFunc(all, func(h *inventory.Host) bool { return u.in.Skipped[h.Name] })
 }
 
-// move appends a step of the installation in another phase, after the last step.
-func (u *builder) move(p phase.Name, s phase.Step) {
-	name := s.ID[strings.LastIndexByte(s.ID, '/')+1:]
-	u.after(p, s.Host, name, &replacement{Action: s.Action, replaced: []string{s.ID, fmt.Sprintf("%s/%s/packages", phase.Prepare, s.Host), fmt.Sprintf("%s/%s/%s", p, s.Host, name)}})
+// reuse adds a step of the installation as the next step of phase p. The step replaces what an installation or an earlier
+// upgrade has put on the host.
+func (u *builder) reuse(p phase.Name, s phase.Step) {
+	name := stepName(s)
+	replaced := []string{
+		s.ID,
+		fmt.Sprintf("%s/%s/packages", phase.Prepare, s.Host), // the installation from packages
+		fmt.Sprintf("%s/%s/%s", p, s.Host, name),             // this step in an earlier upgrade
+	}
+	u.addNext(p, s.Host, name, &replacement{Action: s.Action, replaced: replaced})
 }
 
-// after adds a step that comes after the last one, and is the last then.
-func (u *builder) after(p phase.Name, host, name string, a phase.Action) {
+// stepName returns the last part of a step's ID, which has the form phase/host/name.
+func stepName(s phase.Step) string { return s.ID[strings.LastIndexByte(s.ID, '/')+1:] }
+
+// allStepsOf returns the entry of phase.Step.Needs that makes a step wait for a whole phase.
+func allStepsOf(p phase.Name) string { return string(p) + "/" }
+
+// addNext adds a step that waits for u.last, and makes the new step u.last. Such steps therefore run one at a time.
+func (u *builder) addNext(p phase.Name, host, name string, a phase.Action) {
 	var needs []string
 	if u.last != "" {
 		needs = append(needs, u.last)
@@ -96,15 +108,15 @@ func (u *builder) after(p phase.Name, host, name string, a phase.Action) {
 	u.last = u.steps.Add(p, host, name, a, needs...)
 }
 
-// prepare uploads what is harmless next to the old version: images and missing files. The
-// ConfigMap kubeadm-config must be current before new manifests are made from it.
+// prepare adds the steps that do not disturb the running version: they upload images and missing files. prepare also
+// updates the ConfigMap kubeadm-config, from which kubeadm generates the new manifests.
 func (u *builder) prepare() {
 	for _, h := range u.in.Inventory.Nodes() {
 		if u.in.Skipped[h.Name] {
 			continue
 		}
 		for _, s := range u.install.BundleSteps(h) {
-			if !u.replaces(s) {
+			if !overwritesProgram(s) {
 				u.steps = append(u.steps, s)
 			}
 		}
@@ -114,23 +126,29 @@ func (u *builder) prepare() {
 	u.steps.Add(phase.Prepare, u.controlPlanes()[0].Name, "kubeadm-config", u.install.KubeadmConfig())
 }
 
-// replaces reports whether a bundle step overwrites a binary in use, and so must wait for its
-// node's upgrade.
-func (*builder) replaces(s phase.Step) bool {
-	name := s.ID[strings.LastIndexByte(s.ID, '/')+1:]
-	return slices.Contains(steps.Programs, strings.TrimPrefix(name, "bin-")) || strings.HasPrefix(name, string(bundle.Plugin)+"-")
+// overwritesProgram reports whether a bundle step overwrites a Kubernetes program or a CNI plug-in. These files are in
+// use, so the step must wait for the upgrade of its node.
+func overwritesProgram(s phase.Step) bool {
+	name := stepName(s)
+	isProgram := slices.Contains(steps.Programs, strings.TrimPrefix(name, "bin-"))
+	isPlugin := strings.HasPrefix(name, string(bundle.Plugin)+"-")
+	return isProgram || isPlugin
 }
 
-// programs replaces Kubernetes binaries on a host, from the cluster's source.
-func (u *builder) programs(p phase.Name, h *inventory.Host, names ...string) {
+// upgradePrograms replaces Kubernetes binaries on a host, from the cluster's source.
+func (u *builder) upgradePrograms(p phase.Name, h *inventory.Host, names ...string) {
 	version := u.cluster.Version.Tag()
 	switch u.in.Inventory.Cluster.Source {
 	case inventory.SourceBundle:
 		for _, s := range u.install.BundleSteps(h) {
-			name := strings.TrimPrefix(s.ID[strings.LastIndexByte(s.ID, '/')+1:], "bin-")
-			plugin := !slices.Contains(steps.Programs, name) && slices.Contains(names, "kubelet")
-			if u.replaces(s) && (plugin || slices.Contains(names, name)) {
-				u.move(p, s)
+			if !overwritesProgram(s) {
+				continue
+			}
+			name := strings.TrimPrefix(stepName(s), "bin-")
+			isPlugin := !slices.Contains(steps.Programs, name)
+			goesWithKubelet := isPlugin && slices.Contains(names, "kubelet")
+			if goesWithKubelet || slices.Contains(names, name) {
+				u.reuse(p, s)
 			}
 		}
 	case inventory.SourceAPT, inventory.SourcePackages:
@@ -138,29 +156,30 @@ func (u *builder) programs(p phase.Name, h *inventory.Host, names ...string) {
 		for _, n := range names {
 			versions[n] = strings.TrimPrefix(version, "v") + "-*"
 		}
-		u.move(p, phase.Step{
+		u.reuse(p, phase.Step{
 			ID: fmt.Sprintf("%s/%s/packages-%s", p, h.Name, names[0]), Host: h.Name,
 			Action: action.Verified{Action: u.install.Packages(h, action.Packages{Versions: versions, Upgrade: true}), Check: steps.Installed(version, names...)},
 		})
-	default:
-		u.after(p, h.Name, "programs-"+names[0], steps.Installed(version, names...))
+	default: // An administrator installs the programs, so the step only checks their version.
+		u.addNext(p, h.Name, "programs-"+names[0], steps.Installed(version, names...))
 	}
 }
 
 // upgradeControlPlanes upgrades the control planes one at a time, then the add-ons.
 func (u *builder) upgradeControlPlanes() {
 	for i, h := range u.controlPlanes() {
-		u.programs(phase.Planes, h, "kubeadm")
-		p := &planeUpgrade{api: u.api, cluster: u.cluster, of: h, step: fmt.Sprintf("%s/%s/kubeadm-upgrade", phase.Planes, h.Name), first: i == 0}
+		u.upgradePrograms(phase.Planes, h, "kubeadm")
+		id := fmt.Sprintf("%s/%s/kubeadm-upgrade", phase.Planes, h.Name)
+		p := &planeUpgrade{api: u.api, cluster: u.cluster, of: h, step: id, first: i == 0}
 		u.planes = append(u.planes, p)
-		u.after(phase.Planes, h.Name, "kubeadm-upgrade", p)
+		u.addNext(phase.Planes, h.Name, "kubeadm-upgrade", p)
 		u.steps.Last().Retry = upgradeRetries
-		if i == 0 { // everything that can be prepared is there, and nothing was changed yet
-			u.steps.Last().Needs = append(u.steps.Last().Needs, string(phase.Prepare)+"/", string(phase.Backup)+"/")
+		if i == 0 { // kubeadm changes nothing until all hosts are prepared and all snapshots are saved.
+			u.steps.Last().Needs = append(u.steps.Last().Needs, allStepsOf(phase.Prepare), allStepsOf(phase.Backup))
 		}
 	}
 	u.addons = &addons{api: u.api, cluster: u.cluster, planes: u.planes, hosts: u.in.Hosts}
-	u.after(phase.Planes, u.controlPlanes()[0].Name, "addons", u.addons)
+	u.addNext(phase.Planes, u.controlPlanes()[0].Name, "addons", u.addons)
 }
 
 // upgradeRetries is how often kubeadm tries again to upgrade a host: it ends with an error if
@@ -175,16 +194,16 @@ func (u *builder) reapplyDNS() {
 		name string
 		phase.Action
 	}{{"coredns", u.install.CoreDNS()}, {"kube-dns", u.install.ZoneLocalDNS()}} {
-		u.after(phase.Policy, first, s.name, &afterAddons{Action: s.Action, addons: u.addons})
+		u.addNext(phase.Policy, first, s.name, &afterAddons{Action: s.Action, addons: u.addons})
 	}
 }
 
-// moveLeader comes after all nodes: an etcd member also gives up leadership when its kubelet
-// is replaced.
+// moveLeader adds the step that moves etcd's leader to the decided member. The step comes after all nodes, because an
+// etcd member also loses the leadership when its kubelet is replaced.
 func (u *builder) moveLeader() {
 	if len(u.planes) > 1 {
 		l := etcd.MoveLeader(u.api, u.in.Decisions.Leader, u.in.Warn)
-		u.after(phase.Policy, u.controlPlanes()[0].Name, "etcd-leader", &afterAddons{Action: l, addons: u.addons})
+		u.addNext(phase.Policy, u.controlPlanes()[0].Name, "etcd-leader", &afterAddons{Action: l, addons: u.addons})
 	}
 }
 
@@ -192,40 +211,43 @@ func (u *builder) moveLeader() {
 func (u *builder) upgradeNode(h *inventory.Host) {
 	n := &nodeUpgrade{
 		api: u.api, cluster: u.cluster, name: h.Name, version: u.cluster.Version.Tag(),
-		ready: u.in.Inventory.Cluster.CNI.Mode != inventory.CNINone, plane: h.Is(inventory.ControlPlane),
+		wantReady: u.in.Inventory.Cluster.CNI.Mode != inventory.CNINone, controlPlane: h.Is(inventory.ControlPlane),
 	}
-	u.after(phase.Nodes, h.Name, "drain", &drainNode{nodeUpgrade: n, Drain: u.options.Drain})
+	u.addNext(phase.Nodes, h.Name, "drain", &drainNode{nodeUpgrade: n, Drain: u.options.Drain})
 	u.firstStep[h.Name] = u.last
-	u.steps.Last().UndoOnFailure, u.steps.Last().Stays = true, true
+	u.steps.Last().UndoOnFailure = true // If the drain fails, the node is uncordoned.
+	u.steps.Last().Stays = true         // If a later step fails, the node stays cordoned.
 	if !h.Is(inventory.ControlPlane) {
-		u.programs(phase.Nodes, h, "kubeadm")
-		u.after(phase.Nodes, h.Name, "kubeadm-upgrade", &nodeConfig{nodeUpgrade: n})
+		u.upgradePrograms(phase.Nodes, h, "kubeadm")
+		u.addNext(phase.Nodes, h.Name, "kubeadm-upgrade", &nodeConfig{nodeUpgrade: n})
 		u.steps.Last().Retry = upgradeRetries
 	}
-	u.runtime(h)
-	u.programs(phase.Nodes, h, "kubelet", "kubectl")
-	u.after(phase.Nodes, h.Name, "kubelet-certificate", certs.Kubelet{API: u.api, Node: h})
-	u.after(phase.Nodes, h.Name, "kubelet", &kubeletRestart{n})
-	u.after(phase.Nodes, h.Name, "uncordon", &uncordonNode{n})
+	u.containerd(h)
+	u.upgradePrograms(phase.Nodes, h, "kubelet", "kubectl")
+	u.addNext(phase.Nodes, h.Name, "kubelet-certificate", certs.Kubelet{API: u.api, Node: h})
+	u.addNext(phase.Nodes, h.Name, "kubelet", &kubeletRestart{n})
+	u.addNext(phase.Nodes, h.Name, "uncordon", &uncordonNode{n})
 }
 
-// chain makes each node wait for the verification of the previous one.
-func (u *builder) chain() {
-	before := ""
+// serialiseNodes makes the first step of each node wait for the verification of the previous node.
+func (u *builder) serialiseNodes() {
+	previousVerified := ""
 	for _, h := range u.order() {
 		for i := range u.steps {
-			if s := &u.steps[i]; s.ID == u.firstStep[h.Name] && before != "" {
-				s.Needs = append(s.Needs, before)
+			s := &u.steps[i]
+			if s.ID == u.firstStep[h.Name] && previousVerified != "" {
+				s.Needs = append(s.Needs, previousVerified)
 			}
 		}
-		before = fmt.Sprintf("%s/%s/node", phase.Verify, h.Name)
+		previousVerified = fmt.Sprintf("%s/%s/node", phase.Verify, h.Name)
 	}
 }
 
-// storeDecisions stores the version last: until then, apply reports an unfinished upgrade.
+// storeDecisions stores the decisions, which contain the target version, after the verification. Until then,
+// kubeinit apply reports an unfinished upgrade.
 func (u *builder) storeDecisions() {
 	text := u.install.Decisions()
-	verified := string(phase.Verify) + "/"
+	verified := allStepsOf(phase.Verify)
 	for _, h := range u.in.Inventory.With(inventory.ControlPlane) {
 		u.steps.Add(phase.Decide, h.Name, "decisions.json", action.File{Path: kube.DecisionsFile, Content: text}, verified, u.last)
 	}
@@ -240,7 +262,7 @@ func (u *builder) backup() {
 	}
 }
 
-// controlPlanes are in the order of their upgrade.
+// controlPlanes returns the control planes in the order of their upgrade.
 func (u *builder) controlPlanes() []*inventory.Host {
 	return kube.ControlPlanes(u.in.Inventory, u.in.Decisions.First)
 }

@@ -213,7 +213,7 @@ func TestContainerdThatIsTooOldIsRenewedInItsNodesTurn(t *testing.T) {
 		}
 	}
 	h := hosttest.NewFake("a")
-	if err := ownRuntime("2.1.4").Test(t.Context(), h); err == nil || !strings.Contains(err.Error(), "was not installed from a bundle") {
+	if err := bundledRuntime("2.1.4").Test(t.Context(), h); err == nil || !strings.Contains(err.Error(), "was not installed from a bundle") {
 		t.Errorf("unmanaged containerd: %v", err)
 	}
 }
