@@ -141,6 +141,11 @@ func (r *run) startTraffic(ctx context.Context) (err error) {
 
 // step carries out an operation under traffic, and checks the state after it.
 func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.Result]int) (findings []finding) {
+	if step.Op == scenario.ApplyAndKill { // the issuer may be killed before any gateway has the new rules
+		restart := scenario.Step{Op: scenario.Restart, Site: step.Site}
+		r.model.Apply(restart)
+		r.traffic.expect(r.model, restart)
+	}
 	r.model.Apply(step)
 	r.traffic.expect(r.model, step)
 	if step.Op == scenario.Restore || step.Op == scenario.Heal { // a gateway returns with an older ACL

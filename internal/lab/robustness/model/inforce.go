@@ -15,6 +15,7 @@ func (m *Model) Reporters(f scenario.Flow) []string {
 	var at *daemon
 	switch r := m.Verdict(f); {
 	case r.Verdict != MustNot:
+	case r.Reason != Revoked && m.DependsOnGateway(f): // a standby with other local rules may still forward
 	case r.Reason == Denied:
 		at = m.enforcer(f, inbound)
 	case r.Reason == deniedOutbound:

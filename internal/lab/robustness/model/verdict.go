@@ -179,6 +179,16 @@ func old(e scenario.Endpoint) bool { return e.Site.Has(scenario.Release3) }
 // inSite reports whether both ends belong to the same site of the mesh, and the flow needs meshd.
 func inSite(f scenario.Flow) bool { return f.From.SiteName == f.To.SiteName && !f.Local() }
 
+// resetsWithdrawn reports whether a rootless member of an earlier release may have reset a connection with an attached
+// peer, whose prefix is withdrawn while its gateway restarts. A leaf drops a peer whenever a session becomes idle.
+func (m *Model) resetsWithdrawn(f scenario.Flow, r Result) bool {
+	resets := func(member, peer scenario.Endpoint) bool {
+		return member.Netstack() && !m.daemon(member).current() && peer.Attached() && m.changesGateway(peer.Site)
+	}
+	isConnection := f.Established && f.Protocol == scenario.TCP
+	return r.Verdict == Must && isConnection && (resets(f.From, f.To) || resets(f.To, f.From))
+}
+
 // An exclusion turns the demand r into "either".
 type exclusion struct {
 	reason  string
@@ -239,6 +249,7 @@ var exclusions = []exclusion{
 		lostRoute := f.To.Attached() && m.changesGateway(f.To.Site)
 		return r.Verdict == Must && f.Established && f.From.Attached() && lostRoute && !m.daemon(f.From).current()
 	}},
+	{"up to 0.5.0, a rootless member that drops any peer resets its connections to a withdrawn prefix", (*Model).resetsWithdrawn},
 	{"a leaf opens no new session while it reaches no gateway of its organisation", func(m *Model, f scenario.Flow, r Result) bool {
 		homeless := func(e scenario.Endpoint) bool {
 			s := m.sites[e.Site.N]
