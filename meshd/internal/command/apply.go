@@ -68,7 +68,8 @@ func applyFile(t *target, name string, flags planFlags) error {
 // awaitEffect follows the issuer through a committed file, until the running gateways show all of it.
 func (p *organisationPlan) awaitEffect(t *target, applied ctl.AppliedFile) (err error) {
 	p.Down, err = p.awaitDocument(t)
-	if err != nil && len(p.planned.Granted)+len(p.planned.Tickets) > 0 {
+	opens := len(p.planned.Granted)+len(p.planned.Tickets) > 0
+	if err != nil && opens && !errors.Is(err, errDiscarded) {
 		return fmt.Errorf("%w; the new grants and tickets take effect once these gateways enforce the rules, or are down", err)
 	}
 	if err := cmp.Or(err, t.awaitTransaction()); err != nil {

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -18,6 +19,8 @@ const (
 	// many seconds for thousands of rules.
 	installWait = 2 * time.Minute
 )
+
+var errDiscarded = errors.New("the change is not in force")
 
 // What the operator does if a strict gateway refuses the signature of this issuer.
 const (
@@ -38,8 +41,10 @@ func (t *target) awaitSignature() (down []string, _ error) {
 	if err != nil {
 		return down, err
 	}
-	return down, t.await(installWait, func(s ctl.Status) error {
+	var current overlay.Policy
+	err = t.await(installWait, func(s ctl.Status) error {
 		p, err := ctl.Policy.Do(t.cmd.Context(), t.client, ctl.None{})
+		current = p
 		busy := stillInstalling(s, p)
 		if err != nil || len(busy) == 0 {
 			return err
@@ -47,6 +52,10 @@ func (t *target) awaitSignature() (down []string, _ error) {
 		return cli.Hint(fmt.Errorf("the change is signed, but these gateways have not installed its rules yet: %s", strings.Join(busy, ", ")),
 			"meshd policy show names a gateway until it enforces the rules; meshd doctor --all shows what delays the gateway")
 	})
+	if current.Conflict != "" { // the gateways agree on the rules of another issuer
+		return down, cli.Hint(fmt.Errorf("%w: %s", errDiscarded, current.Conflict), "merge both changes, and run this command again")
+	}
+	return down, err
 }
 
 // withoutSignature returns the running gateways that lack the policy, its signer list or its latest signature.
