@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -346,6 +347,92 @@ func TestWinnerOfAPartitionLearnsOfTheDiscardedFile(t *testing.T) {
 		plan, err := w.meshes[1].Trust().PlanFile(t.Context(), f, overlay.FileOptions{Copy: "administrator 1"})
 		if err != nil || !strings.Contains(plan.Reason, "administrator 0") {
 			t.Errorf("the reason to sign is %q, with error %v", plan.Reason, err)
+		}
+	})
+}
+
+// randomAdditions returns a valid file that adds a grant, and some random gateways, grants and pools.
+func (w *world) randomAdditions(r *rand.Rand) overlay.OrganisationFile {
+	for {
+		f := w.export()
+		g := &f.Sites[r.IntN(len(f.Sites))].Gateways[0]
+		g.Prefixes = append(g.Prefixes, netip.MustParsePrefix("10.200.0.0/24"))
+		f = randomEdit(r, f, true)
+		if _, err := w.meshes[0].Trust().PlanFile(w.t.Context(), f, overlay.FileOptions{}); err == nil {
+			return f
+		}
+	}
+}
+
+// Two issuers apply random files without knowing of each other. Afterwards, no grant is left without the rules of its file.
+func TestGrantsOfADiscardedFileAreWithdrawn(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	for seed := range uint64(4) {
+		withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+			r := rand.New(rand.NewPCG(seed, 0))
+			f := w.export()
+			f.Issuers = append(f.Issuers, overlay.Signer{Gateway: "gw-site1"})
+			w.mustApply(0, f, overlay.FileOptions{})
+			time.Sleep(time.Minute) // virtual
+			loser := r.IntN(2)
+			files := [2]overlay.OrganisationFile{w.randomAdditions(r), w.export()}
+			files[0].ACL = "deny from any to any tcp 22\n"
+			files[1].ACL = "deny from any to any tcp 23\n"
+			files[0].Sites = append(files[0].Sites, poolSite("lost", "10.201.0.0/24"), poolSite("shared", "10.202.0.0/24"))
+			files[1].Sites = append(files[1].Sites, poolSite("kept", "10.203.0.0/24"), poolSite("shared", "10.202.0.0/24"))
+
+			w.network.Partition([]netip.Addr{underlay(0), underlay(2)}, []netip.Addr{underlay(1), underlay(3)})
+			for i, at := range []int{loser, 1 - loser} {
+				time.Sleep(time.Minute) // virtual
+				w.mustApply(at, files[i], overlay.FileOptions{Copy: fmt.Sprint("administrator ", at)})
+			}
+			w.network.Heal()
+			time.Sleep(3 * time.Minute) // virtual
+			if got, want := content(w.export()), content(files[1]); got != want {
+				t.Fatalf("seed %d: the organisation is\n%s\nwant the later file:\n%s", seed, got, want)
+			}
+
+			merged := w.export()
+			merged.Sites = append(merged.Sites, poolSite("lost", "10.201.0.0/24"))
+			w.mustApply(0, merged, overlay.FileOptions{Copy: "administrator 0"})
+			time.Sleep(3 * time.Minute) // virtual
+			if got, want := content(w.export()), content(merged); got != want {
+				t.Errorf("seed %d: the organisation is\n%s\nwant the merged file:\n%s", seed, got, want)
+			}
+		})
+	}
+}
+
+// A file that withdraws a grant waits for the renewal before its rules are signed. Another issuer signs meanwhile.
+func TestFileFailsIfOtherRulesComeBeforeItsOwn(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		f := w.export()
+		f.Issuers = append(f.Issuers, overlay.Signer{Gateway: "gw-site1"})
+		w.mustApply(0, f, overlay.FileOptions{})
+		time.Sleep(time.Minute) // virtual
+		f = w.export()
+		f.ACL = "deny from any to any tcp 22\n"
+		for _, s := range f.Sites {
+			if s.Name == "site3" {
+				s.Gateways[0].Prefixes = nil
+			}
+		}
+		plan, err := w.meshes[0].Trust().PlanFile(t.Context(), f, overlay.FileOptions{})
+		w.must(err)
+		w.network.Partition([]netip.Addr{underlay(0), underlay(1), underlay(2)}, []netip.Addr{underlay(3)})
+		var applying sync.WaitGroup
+		applying.Go(func() { _, err = w.meshes[0].Trust().ApplyFile(t.Context(), f, overlay.FileOptions{Reviewed: plan.ID}) })
+		w.until(time.Minute, "the file is committed", func() bool { return w.meshes[0].Trust().Policy().Applying != "" })
+		const other = "deny from any to any tcp 23\n"
+		w.must(w.meshes[1].Trust().SetPolicy(other))
+		applying.Wait()
+		w.must(err)
+		time.Sleep(time.Minute) // virtual
+		if p := w.meshes[0].Trust().Policy(); p.Text != other || !strings.Contains(p.ApplyError, "gw-site1") {
+			t.Errorf("the rules are %q, and the error of the file is %q; want the other rules, and their signer", p.Text, p.ApplyError)
 		}
 	})
 }

@@ -10,12 +10,14 @@
 //	STATE    THE ISSUER                          EVENT                                        NEXT STATE
 //	idle                                         a file is committed                          closing
 //	closing  revokes, withdraws and cancels      running gateways have renewed, or 15 s pass  signed
+//	                                             another issuer has signed since the commit   idle, with an error
 //	signed   has put the new policy into effect  running gateways enforce the policy          opening
 //	                                             the file adds no grant or ticket             opening
 //	                                             other rules replace the policy               idle, with an error
 //	opening  adds grants, tickets and issuers    the last step is done                        idle
 //
 // The transaction also ends with an error if the key of the issuer is replaced or revoked.
+// If a concurrent policy discards the policy of a finished file, the issuers withdraw what that file has added (discarded.go).
 //
 // A policy that was set with Options.ConfirmWithin is on trial at the issuer that signed the policy (trial.go).
 //

@@ -9,7 +9,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
-	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
 // observe returns the history up to the present state. A gateway that lacks the current policy observes nothing.
@@ -94,7 +93,7 @@ func describeReversal(r declared.Reversal) string {
 		file += " (" + r.Of.Origin + ")"
 	}
 	if r.Of.RolledBack {
-		file = "the rollback of " + file + ", which was not confirmed"
+		file = "the rollback of " + file + ", which was unconfirmed or discarded"
 	}
 	return fmt.Sprintf("%s: %s by %s, at %s", r.Text, verb, file, r.Of.Time.Format(time.RFC3339))
 }
@@ -115,26 +114,4 @@ func withoutBase(plan FilePlan) (warnings []string) {
 		warnings = append(warnings, "the file has no base, and undoes a change: "+r)
 	}
 	return warnings
-}
-
-// discardedVersion names a file whose policy the current policy has replaced without knowing it, or returns "". The
-// issuer whose version has won never had the other version, and learns of it only from the history.
-func (s *Service) discardedVersion() string {
-	issuer := s.cfg.Membership.Issuer()
-	current := s.cfg.Registry.Policy()
-	if issuer == nil || len(current.Replaces) == 0 {
-		return ""
-	}
-	for _, e := range issuer.History().Entries {
-		if len(e.Policy) != len(trust.PolicyStamp{}) {
-			continue
-		}
-		stamp := trust.PolicyStamp(e.Policy)
-		concurrent := stamp.After(current.Replaces[0]) && current.Stamp.After(stamp)
-		if concurrent && !stamp.SameText(current.Stamp) {
-			return fmt.Sprintf("the rules that %s applied at %s are discarded, because %s signed a later version without knowing them",
-				e.Copy.Name, e.Time.Format(time.RFC3339), current.By)
-		}
-	}
-	return ""
 }

@@ -3,6 +3,7 @@ package acl
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"strings"
@@ -36,7 +37,10 @@ const (
 	never = time.Duration(math.MaxInt64)
 )
 
-var errApplying = errors.New("another file is being applied; try again in a moment")
+var (
+	errApplying   = errors.New("another file is being applied; try again in a moment")
+	errOtherRules = errors.New("only the withdrawals of the file are applied; merge both changes, and apply the file again")
+)
 
 // transaction is the content of fileTransaction: a file as the signed objects and the ledger rows that it results in
 // (docs/decisions/0019-apply-is-one-transaction.md). The issuer carries out the fields in their order. Each step can
@@ -124,12 +128,12 @@ func (s *Service) checkNotApplying() error {
 	return nil
 }
 
-// RunChanges carries out the committed files, and rolls back the unconfirmed ones, until ctx ends.
+// RunChanges carries out the committed files, and rolls back the unconfirmed and the discarded files, until ctx ends.
 func (s *Service) RunChanges(ctx context.Context) error {
 	for {
 		pause := s.advance(ctx)
 		if s.checkNotApplying() == nil {
-			pause = min(pause, s.superviseTrial(ctx))
+			pause = min(pause, s.superviseTrial(ctx), s.withdrawDiscarded(ctx))
 		}
 		select {
 		case <-ctx.Done():
@@ -177,7 +181,11 @@ func (s *Service) carryOut(ctx context.Context, t *transaction) (waits string, _
 		return "", s.finish(t, nil, errors.New("the key of this issuer was replaced or revoked before the file was wholly applied"))
 	}
 	if !t.isSigned() {
-		if err := s.closeAndSign(ctx, issuer, t); err != nil {
+		err := s.closeAndSign(ctx, issuer, t)
+		if errors.Is(err, errOtherRules) {
+			return "", s.finish(t, issuer, err)
+		}
+		if err != nil {
 			return "", err
 		}
 		close(t.signed)
@@ -218,8 +226,15 @@ func (s *Service) closeAndSign(ctx context.Context, issuer *ca.Issuer, t *transa
 	switch {
 	case t.Policy == nil && disowned: // a new member would refuse the policy of a revoked key
 		return s.signAgain(time.Second)
-	case t.Policy == nil, !t.Stamp.After(current.Stamp) && !disowned:
+	case t.Policy == nil:
 		return nil
+	case disowned:
+	case slices.Contains(current.History(), t.Stamp): // stored before a restart
+		return nil
+	case current.Stamp.After(t.Stamp) && current.Stamp.SameText(t.Stamp): // another issuer has signed the same rules
+		return nil
+	case s.isOvertaken(t, current.Stamp): // the other signer may have reported its rules as in force
+		return fmt.Errorf("%s has signed other rules meanwhile, so %w", current.By, errOtherRules)
 	}
 	if t.Trial != nil {
 		if err := s.saveTrial(*t.Trial); err != nil {
@@ -228,6 +243,12 @@ func (s *Service) closeAndSign(ctx context.Context, issuer *ca.Issuer, t *transa
 	}
 	defer s.cfg.Listener.PolicyChanged()
 	return s.cfg.Registry.StorePolicy(t.Policy)
+}
+
+// isOvertaken reports whether the current policy has arrived after the commit of a transaction.
+func (s *Service) isOvertaken(t *transaction, current trust.PolicyStamp) bool {
+	next, err := s.cfg.Self.Root.VerifyPolicy(t.Policy)
+	return current.After(t.Stamp) || (err == nil && next.Discards(current))
 }
 
 // close revokes the keys while the records of their gateways are still known, and then changes the ledger.

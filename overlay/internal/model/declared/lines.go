@@ -68,15 +68,21 @@ func (o Organisation) Lines() (lines []Line) {
 		for _, g := range s.Gateways {
 			add(g.Name, "gateway", g.Name, "of site", s.Name)
 			for _, grant := range g.grants() {
-				add(g.Name, "grant to", g.Name+":", grant)
+				lines = append(lines, g.grantLine(grant))
 			}
 		}
 		for _, p := range s.Pools {
-			add(p.Name, SitePool{s.Name, p}.String())
+			lines = append(lines, SitePool{s.Name, p}.line())
 		}
 	}
 	return lines
 }
+
+func (g Gateway) grantLine(grant string) Line {
+	return Line{Text: "grant to " + g.Name + ": " + grant, Holder: g.Name}
+}
+
+func (p SitePool) line() Line { return Line{Text: p.String(), Holder: p.Name} }
 
 func (g Gateway) grants() (words []string) {
 	for _, p := range g.Prefixes {

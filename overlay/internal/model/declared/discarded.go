@@ -1,0 +1,57 @@
+package declared
+
+import (
+	"net/netip"
+	"slices"
+)
+
+// WithoutFile returns the sites without the grants and pools that an entry has added and no later file has changed.
+// The gateways stay members, because a later file can give a grant back, and cannot undo a revocation.
+// The second result has the lines that are left out.
+func (h History) WithoutFile(sites []Site, file Entry) (kept []Site, lines []LineID) {
+	added := h.lastChangedBy(file)
+	leavesOut := func(l Line) bool {
+		if added[l.ID()] {
+			lines = append(lines, l.ID())
+		}
+		return added[l.ID()]
+	}
+	kept = []Site{}
+	for _, s := range sites {
+		rest := Site{Name: s.Name}
+		for _, g := range s.Gateways {
+			rest.Gateways = append(rest.Gateways, g.without(leavesOut))
+		}
+		rest.Pools = slices.DeleteFunc(slices.Clone(s.Pools), func(p Pool) bool { return leavesOut(SitePool{s.Name, p}.line()) })
+		kept = append(kept, rest)
+	}
+	return kept, lines
+}
+
+// lastChangedBy returns the lines of an entry that no later file has changed. The entries of commands do not count,
+// because an issuer that first sees the lines after a partition attributes those lines to a command.
+func (h History) lastChangedBy(file Entry) map[LineID]bool {
+	lines := setOf(file.Lines)
+	for _, e := range h.Entries {
+		isFile := e.Copy != Copy{} || e.Policy != nil || e.RolledBack
+		if !isFile || compareEntries(e, file) >= 0 {
+			continue
+		}
+		for _, id := range e.Lines {
+			delete(lines, id)
+		}
+	}
+	return lines
+}
+
+// without returns the gateway without the grants whose lines match.
+func (g Gateway) without(matches func(Line) bool) Gateway {
+	leavesOut := func(only Gateway) bool { return matches(g.grantLine(only.grants()[0])) }
+	g.Prefixes = slices.DeleteFunc(slices.Clone(g.Prefixes), func(p netip.Prefix) bool {
+		return leavesOut(Gateway{Prefixes: []netip.Prefix{p}})
+	})
+	g.Domains = slices.DeleteFunc(slices.Clone(g.Domains), func(d string) bool { return leavesOut(Gateway{Domains: []string{d}}) })
+	g.Relay = g.Relay && !leavesOut(Gateway{Relay: true})
+	g.Exit = g.Exit && !leavesOut(Gateway{Exit: true})
+	return g
+}
