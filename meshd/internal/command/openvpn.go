@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/system/outfile"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
 func newOpenVPN() *cobra.Command {
@@ -63,7 +63,7 @@ OpenVPN too. "meshd vyos --import" reads point-to-point tunnels.`,
 }
 
 // addImported adds the servers to a configuration file and creates their key files, or changes nothing.
-func addImported(notes io.Writer, file string, im *vyos.Imported) (err error) {
+func addImported(notes io.Writer, file string, im *imported.Result) (err error) {
 	before, err := os.ReadFile(file)
 	if err != nil {
 		return cli.Hint(err, "-o FILE writes a new configuration")

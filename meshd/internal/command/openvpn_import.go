@@ -24,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 )
@@ -36,7 +37,7 @@ type serverImport struct {
 
 	existing []conf.OpenVPN // in the file of --add-to
 	entries  []serverEntry
-	result   vyos.Imported
+	result   imported.Result
 }
 
 // serverEntry is an entry of meshd.yaml that names a server.conf.
@@ -46,7 +47,7 @@ type serverEntry struct {
 }
 
 func (im *serverImport) read(file string) error {
-	text, err := readInput(im.cmd, file, vyos.MaxSize)
+	text, err := readInput(im.cmd, file, imported.MaxSize)
 	switch {
 	case err == nil && vyos.IsRouter(string(text)):
 		return im.readRouter(file, string(text))
@@ -59,7 +60,7 @@ func (im *serverImport) read(file string) error {
 }
 
 func explainImport(file string, err error) error {
-	if errors.Is(err, vyos.ErrNoServer) {
+	if errors.Is(err, serverconf.ErrNoServer) {
 		return cli.Hint(fmt.Errorf("%s: %w", file, err),
 			"for a point-to-point tunnel, give the router's configuration to meshd vyos --import")
 	}
@@ -73,7 +74,7 @@ func (im *serverImport) readRouter(file, text string) error {
 	if err != nil {
 		return explainImport(file, err)
 	}
-	printPassed(im.notes, file, &router.Imported)
+	printPassed(im.notes, file, &router.Result)
 	fmt.Fprintf(im.notes, "warning: %s: this host must forward and translate the packets of the clients as the router did\n", file)
 	im.result.Files = append(im.result.Files, router.Files...)
 	im.result.Missing = append(im.result.Missing, router.Missing...)
@@ -97,7 +98,7 @@ func (im *serverImport) readCopy(text []byte) error {
 		return err
 	}
 	im.entries[len(im.entries)-1].Server.Source.File = copyName
-	im.result.Files = append(im.result.Files, vyos.File{Name: copyName, Data: text})
+	im.result.Files = append(im.result.Files, imported.File{Name: copyName, Data: text})
 	return nil
 }
 
@@ -162,7 +163,7 @@ func (im *serverImport) freeName(stem, file string) string {
 func (im *serverImport) add(name string, instance serverconf.Instance, report serverconf.Report) error {
 	file := instance.Source.File
 	if !report.IsServer {
-		return explainImport(file, vyos.ErrNoServer)
+		return explainImport(file, serverconf.ErrNoServer)
 	}
 	e := serverEntry{OpenVPN: conf.OpenVPN{Name: name, Mode: conf.ModeServer, Server: &conf.Server{Source: instance.Source}}}
 	refusals := e.TakeServerFile(report)
@@ -182,12 +183,12 @@ func (im *serverImport) add(name string, instance serverconf.Instance, report se
 	printImportMessages(im.notes, "warning", file, warnings)
 	printImportMessages(im.notes, "error", file, refusals)
 	if len(refusals) > 0 {
-		return explainImport(file, vyos.ErrServerRefused)
+		return explainImport(file, serverconf.ErrRefused)
 	}
-	var ignored vyos.Imported
+	var ignored imported.Result
 	for _, o := range report.Ignored {
 		if o.File == file {
-			ignored.Passed = append(ignored.Passed, vyos.Passed{Line: o.Line, What: o.Name})
+			ignored.Pass(o.Line, o.Name)
 		}
 	}
 	printPassed(im.notes, file, &ignored)

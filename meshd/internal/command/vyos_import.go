@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 )
 
@@ -31,18 +32,18 @@ func (v *vyosCommand) importRouter(cmd *cobra.Command) error {
 	im, err := vyos.Import(text, o)
 	notes := cmd.ErrOrStderr()
 	printImportMessages(notes, "warning", v.importFile, im.Warnings)
-	printPassed(notes, v.importFile, im)
+	printPassed(notes, v.importFile, &im.Result)
 	switch {
 	case errors.Is(err, vyos.ErrNoCommands):
 		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "on the router: show configuration commands; or a copy of /config/config.boot, or the .ovpn file of another router")
 	case err != nil:
 		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "see the warnings; the relevant part of a router's configuration is \"interfaces openvpn\"")
 	}
-	return emitImported(cmd, v.output, im)
+	return emitImported(cmd, v.output, &im.Result)
 }
 
 // emitImported writes the result of an import to the file output, or else to standard output.
-func emitImported(cmd *cobra.Command, output string, im *vyos.Imported) error {
+func emitImported(cmd *cobra.Command, output string, im *imported.Result) error {
 	notes := cmd.ErrOrStderr()
 	if output == "" {
 		fmt.Fprintf(cmd.OutOrStdout(), "%s", im.Config)
@@ -56,14 +57,14 @@ func emitImported(cmd *cobra.Command, output string, im *vyos.Imported) error {
 	return nil
 }
 
-func printMissing(notes io.Writer, im *vyos.Imported) {
+func printMissing(notes io.Writer, im *imported.Result) {
 	for _, m := range im.Missing {
 		fmt.Fprintf(notes, "note: %s is needed beside the configuration (mode 0600): %s\n", m.Name, oneLine(m.From))
 	}
 }
 
 func (v *vyosCommand) readRouter(cmd *cobra.Command) (string, error) {
-	text, err := readInput(cmd, v.importFile, vyos.MaxSize)
+	text, err := readInput(cmd, v.importFile, imported.MaxSize)
 	if _, large := errors.AsType[*plaintext.SizeError](err); large {
 		return "", cli.Hint(fmt.Errorf("read the router's configuration: %w", err),
 			"remove the unrelated sections: grep -vE '^set (firewall|nat|policy) ' FILE > SMALLER")
@@ -86,7 +87,7 @@ func printImportMessages(w io.Writer, label, file string, messages inputerr.List
 
 // printPassed lists in one line the settings that were understood and need no counterpart in
 // the configuration.
-func printPassed(w io.Writer, file string, im *vyos.Imported) {
+func printPassed(w io.Writer, file string, im *imported.Result) {
 	var order []string
 	lines := make(map[string][]string)
 	for _, p := range im.Passed {
@@ -112,7 +113,7 @@ func printPassed(w io.Writer, file string, im *vyos.Imported) {
 func oneLine(s string) string { return text(s).text }
 
 // writeImported writes all files or none. It overwrites nothing.
-func writeImported(notes io.Writer, output string, im *vyos.Imported) error {
+func writeImported(notes io.Writer, output string, im *imported.Result) error {
 	var keys []newFile
 	for _, f := range im.Files {
 		keys = append(keys, newFile{f.Name, f.Data})

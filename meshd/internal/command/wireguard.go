@@ -19,8 +19,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/checkscript"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 	"github.com/planetmesh/planetmesh/meshd/internal/wgpeer"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
@@ -119,7 +119,7 @@ type wireguardCommand struct {
 	importFile, output   string
 
 	prefixes []netip.Prefix
-	checked  []vyos.CheckedTunnel
+	checked  []checkscript.Tunnel
 }
 
 // portableName is what every software takes as the name of an interface.
@@ -215,7 +215,7 @@ func (w *wireguardCommand) parseTunnels(errs *usageErrors) {
 			errs.add("--tunnel %q: want INTERFACE=ADDRESS, such as wg1=10.90.0.1", text)
 			continue
 		}
-		w.checked = append(w.checked, vyos.CheckedTunnel{Interface: device, Far: addr})
+		w.checked = append(w.checked, checkscript.Tunnel{Interface: device, Far: addr})
 	}
 	if len(w.tunnels) != 2 {
 		errs.add("--check-script needs --tunnel twice, the preferred one first")
@@ -441,7 +441,7 @@ func (w *wireguardCommand) printScript(cmd *cobra.Command) error {
 			return err
 		}
 	}
-	fmt.Fprint(cmd.OutOrStdout(), vyos.CheckScript("meshd wireguard --check-script", w.checked, prefixes))
+	fmt.Fprint(cmd.OutOrStdout(), checkscript.Text("meshd wireguard --check-script", w.checked, prefixes))
 	return nil
 }
 

@@ -30,6 +30,12 @@ const (
 	V27
 )
 
+// Errors of a command that imports a server.
+var (
+	ErrNoServer = errors.New("no OpenVPN server to import")
+	ErrRefused  = errors.New("meshd cannot replace this server")
+)
+
 // DefaultVersion applies where the version is unknown.
 const DefaultVersion = V26
 

@@ -61,7 +61,7 @@ func TestEveryOptionHasOneClass(t *testing.T) {
 			seen[name] = true
 		}
 	}
-	names, err := os.ReadFile("../vyos/testdata/options.txt")
+	names, err := os.ReadFile("../tunnelconf/testdata/options.txt")
 	if err != nil {
 		t.Fatal(err)
 	}

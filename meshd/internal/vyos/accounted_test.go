@@ -3,17 +3,19 @@ package vyos
 import (
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
+
+const allOptions = "../tunnelconf/testdata/options.txt"
 
 func listed(t testing.TB, name string) []string {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("testdata", name))
+	text, err := os.ReadFile(name)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,36 +28,12 @@ func listed(t testing.TB, name string) []string {
 	return all
 }
 
-func TestTheTableHasAllOptionsOfOpenVPN(t *testing.T) {
-	known := listed(t, "options.txt")
-	for _, name := range known {
-		if optionRules()[name] == nil && name != "connection" { // whose options are read
-			t.Errorf("%s has no rule", name)
-		}
-	}
-	for name := range optionRules() {
-		if !slices.Contains(known, name) {
-			t.Errorf("%s is no option", name)
-		}
-	}
-	names := 0
-	for _, rule := range options {
-		names += len(strings.Fields(rule.names))
-		if rule.refuse != "" && rule.fix == "" {
-			t.Errorf("%s has no fix", rule.names)
-		}
-	}
-	if names != len(optionRules()) {
-		t.Errorf("%d names for %d options: one stands in two rules", names, len(optionRules()))
-	}
-}
-
 // accounted reports what became of a line: the configuration is another one
 // with it, or the line is named.
 func accounted(with, without *Imported, line int) bool {
 	return string(with.Config) != string(without.Config) || !slices.Equal(with.Missing, without.Missing) ||
 		slices.ContainsFunc(with.Warnings, func(w inputerr.Error) bool { return w.Line == line }) ||
-		slices.ContainsFunc(with.Passed, func(p Passed) bool { return p.Line == line })
+		slices.ContainsFunc(with.Passed, func(p imported.Passed) bool { return p.Line == line })
 }
 
 func TestNoLineOfATunnelIsIgnored(t *testing.T) {
@@ -83,7 +61,7 @@ set interfaces openvpn vtun1 encryption cipher aes256
 			t.Errorf("%q is ignored", text)
 		}
 	}
-	for _, path := range listed(t, "nodes.txt") {
+	for _, path := range listed(t, "testdata/nodes.txt") {
 		if path == "mode" || path == "description" { // which the tunnel has, and which says nothing
 			continue
 		}
@@ -96,7 +74,7 @@ set interfaces openvpn vtun1 encryption cipher aes256
 		check("set interfaces openvpn vtun1 " + path + " " + value)
 		check("set interfaces openvpn vtun1 " + path + " " + value + " more")
 	}
-	for _, name := range append(listed(t, "options.txt"), "no-such-option") {
+	for _, name := range append(listed(t, allOptions), "no-such-option") {
 		for _, args := range []string{"", " 1", " 1 2 3 4 5 6 7 8 9"} {
 			check(fmt.Sprintf("set interfaces openvpn vtun1 openvpn-option '--%s%s'", name, args))
 		}
@@ -122,12 +100,12 @@ func TestEveryRefusalHasAFix(t *testing.T) {
 			}
 		}
 	}
-	for _, path := range listed(t, "nodes.txt") {
+	for _, path := range listed(t, "testdata/nodes.txt") {
 		for _, value := range []string{"", " 1", " nonsense", " 1 2"} {
 			check("set interfaces openvpn vtun1 mode site-to-site\nset interfaces openvpn vtun1 " + strings.ReplaceAll(path, "*", "1") + value)
 		}
 	}
-	for _, name := range listed(t, "options.txt") {
+	for _, name := range listed(t, allOptions) {
 		for _, value := range []string{"", " 1", " nonsense", " 1 2", " 1 2 3 4 5 6 7 8 9"} {
 			check(office + "secret k\n" + name + value)
 		}

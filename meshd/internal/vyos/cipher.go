@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -36,7 +37,7 @@ func cipherWord(v Version, c openvpn.Cipher) (word, problem, fix string) {
 	switch {
 	case i < 0:
 		return "", fmt.Sprintf("vyos has no setting for cipher %s", c), "\"cipher: AES-256-CBC\" or another AES cipher"
-	case v == V12 && isGCM(c):
+	case v == V12 && tunnelconf.IsGCM(c):
 		return "", fmt.Sprintf("vyos 1.2 has no cipher %s", c), "\"cipher: AES-256-CBC\""
 	case v == V12 && c == openvpn.CipherNone:
 		return "", "vyos 1.2 cannot do without a cipher", useAES
@@ -59,13 +60,6 @@ func cipherNamed(word string) (openvpn.Cipher, bool) {
 	}
 	return "", false
 }
-
-func isGCM(c openvpn.Cipher) bool {
-	return c == openvpn.CipherAES128GCM || c == openvpn.CipherAES192GCM || c == openvpn.CipherAES256GCM
-}
-
-// negotiated is what OpenVPN 2.6 offers without data-ciphers.
-var negotiated = []openvpn.Cipher{openvpn.CipherAES256GCM, openvpn.CipherAES128GCM, openvpn.CipherChaCha20Poly1305}
 
 // digests are the words of VyOS for digests; 1.2 has no sha384.
 var digests = []struct {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -188,10 +189,7 @@ func (p *printer) options(t *Tunnel, base string) {
 	if t.Fragment > 0 {
 		p.set(base+" openvpn-option", fmt.Sprintf("--fragment %d", t.Fragment))
 	}
-	if t.Tunnel.MTU != defaultMTU {
+	if t.Tunnel.MTU != tunnelconf.DefaultMTU {
 		p.set(base+" openvpn-option", fmt.Sprintf("--tun-mtu %d", t.Tunnel.MTU))
 	}
 }
-
-// defaultMTU is the tun-mtu of OpenVPN.
-const defaultMTU = 1500

@@ -9,9 +9,7 @@ import (
 // Bounds of what Import reads. A router's whole configuration has some
 // thousand lines; the longest hold certificates.
 const (
-	MaxSize  = 4 << 20 // bytes of a file
-	maxWords = 32      // in a line
-	maxDepth = 24      // of braces; VyOS has no more than 12
+	maxDepth = 24 // of braces; VyOS has no more than 12
 	maxLines = 100_000
 )
 
@@ -91,52 +89,3 @@ func (n *node) remove(words []string) bool {
 	delete(n.children, words[last])
 	return true
 }
-
-// split cuts a line into words as a shell does: single quotes keep everything,
-// double quotes all but the backslash, and # at the beginning of a word ends
-// the line.
-func split(line string) (words []string, problem string) { return cut(line, true) }
-
-func cut(line string, comments bool) (words []string, problem string) {
-	var word strings.Builder
-	inside, quote := false, byte(0)
-	for i := 0; i < len(line); i++ {
-		c := line[i]
-		switch {
-		case quote != 0 && c == quote:
-			quote = 0
-		case c == '\\' && quote != '\'' && i+1 < len(line):
-			i++
-			word.WriteByte(line[i])
-			inside = true
-		case quote != 0:
-			word.WriteByte(c)
-		case c == '\'' || c == '"':
-			quote, inside = c, true
-		case c == '#' && !inside && comments:
-			return words, ""
-		case c == ' ' || c == '\t' || c == '\n':
-			if inside {
-				words = append(words, word.String())
-				word.Reset()
-				inside = false
-			}
-		default:
-			word.WriteByte(c)
-			inside = true
-		}
-		if len(words) > maxWords {
-			return nil, "the line has more words than any command"
-		}
-	}
-	if quote != 0 {
-		return nil, openQuote
-	}
-	if inside {
-		words = append(words, word.String())
-	}
-	return words, ""
-}
-
-// openQuote is the problem of a line that goes on in the next one.
-const openQuote = "a quote is not closed"

@@ -9,7 +9,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
-	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
+	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 )
 
 // ImportOptions is what a router's configuration does not say.
@@ -22,46 +23,13 @@ type ImportOptions struct {
 	File      string         // name of the text, for the tunnel of an openvpn, which has none
 }
 
-// Imported is a router's site-to-site tunnels as attachments.
+// Imported is a router's site-to-site tunnels as attachments. One tunnel of Config is in force; other tunnels of the
+// same router are comments, because each belongs to another gateway.
 type Imported struct {
+	imported.Result
 	Version Version
-	// Config is a meshd.yaml with the list openvpn. One tunnel is in force;
-	// others of the same router are comments, because each belongs to another
-	// gateway.
-	Config []byte
-	// Files are the key files that Config names and that the router's
-	// configuration had.
-	Files []File
-	// Missing are the files that Config names and that must come from elsewhere.
-	Missing []Missing
-	// Warnings are about lines of the router.
-	Warnings inputerr.List
-	// Passed are all other lines about the tunnels that Config has nothing of.
-	Passed []Passed
 	// Tunnels are the interfaces that were understood, in their order.
 	Tunnels []string
-}
-
-// File is a file beside meshd.yaml, readable by its owner only.
-type File struct {
-	Name string
-	Data []byte
-}
-
-// Format writes the name only.
-func (f File) Format(s fmt.State, _ rune) { fmt.Fprint(s, f.Name) }
-
-// Missing is a file that the operator has to supply.
-type Missing struct {
-	Name string
-	From string // where it is or how to make it
-}
-
-// Passed is a line that was understood and changes nothing at the gateway's
-// end.
-type Passed struct {
-	Line int
-	What string // such as verb, or "no command"
 }
 
 // ErrNoTunnels says that a configuration has no site-to-site tunnel that could
@@ -84,7 +52,7 @@ func Import(text string, o ImportOptions) (*Imported, error) {
 		im.version()
 		im.findPrefixes()
 		im.tunnels()
-	case isOptions(im.lines):
+	case tunnelconf.IsFile(im.lines):
 		im.out.Version, im.prefixes = o.Version, o.Prefixes
 		im.optionFile()
 	default:
@@ -93,7 +61,7 @@ func Import(text string, o ImportOptions) (*Imported, error) {
 	}
 	im.write()
 	slices.SortStableFunc(im.out.Warnings, func(a, b inputerr.Error) int { return a.Line - b.Line })
-	slices.SortStableFunc(im.out.Passed, func(a, b Passed) int { return a.Line - b.Line })
+	slices.SortStableFunc(im.out.Passed, func(a, b imported.Passed) int { return a.Line - b.Line })
 	if len(im.out.Tunnels) == 0 {
 		return im.out, ErrNoTunnels
 	}
@@ -107,11 +75,7 @@ type importer struct {
 	out      *Imported
 	prefixes []netip.Prefix
 	guessed  string // where prefixes are from; empty if they were given
-	entries  []*entry
-}
-
-func (im *importer) warn(line int, fix, format string, args ...any) {
-	im.out.Warnings = append(im.out.Warnings, inputerr.At(line, fmt.Sprintf(format, args...), fix))
+	entries  []*tunnelconf.Entry
 }
 
 // reportFaults names the lines that could not be read, and reports whether one
@@ -125,7 +89,7 @@ func (im *importer) reportFaults(iface string) bool {
 		}
 		if !f.told {
 			f.told = true
-			im.warn(f.line, f.fix, "%s", f.text)
+			im.out.Warn(f.line, f.fix, "%s", f.text)
 		}
 	}
 	return concerned
@@ -171,18 +135,18 @@ func (im *importer) version() {
 	found(im.root.get("firewall", "ipv4"), V14, V15)
 	switch {
 	case lowest > highest:
-		im.warn(line, "--vyos-version", "this line and others are of different vyos versions; assuming %v", lowest)
+		im.out.Warn(line, "--vyos-version", "this line and others are of different vyos versions; assuming %v", lowest)
 		im.out.Version = lowest
 	case lowest == highest:
 		im.out.Version = lowest
 	case highest == V13:
 		// Of the two, 1.3 is the one whose keepalive counts are misread.
-		im.warn(0, "--vyos-version 1.2 or 1.3", "vyos 1.2 and 1.3 look the same here; assuming 1.3, whose failure-count is in seconds")
+		im.out.Warn(0, "--vyos-version 1.2 or 1.3", "vyos 1.2 and 1.3 look the same here; assuming 1.3, whose failure-count is in seconds")
 		im.out.Version = V13
 	case lowest == V14:
 		im.out.Version = V14
 	default:
-		im.warn(0, "--vyos-version 1.2, 1.3, 1.4 or 1.5", "nothing here tells the version of vyos; assuming 1.4")
+		im.out.Warn(0, "--vyos-version 1.2, 1.3, 1.4 or 1.5", "nothing here tells the version of vyos; assuming 1.4")
 		im.out.Version = V14
 	}
 }
@@ -229,7 +193,8 @@ func (im *importer) findPrefixes() {
 	}
 	im.guessed = strings.Join(slices.Compact(names), ", ")
 	if len(im.prefixes) > 0 {
-		im.warn(0, "check them in the output, or name them with --prefix", "prefixes behind the router were guessed from %s: %s", im.guessed, joinPrefixes(im.prefixes))
+		im.out.Warn(0, "check them in the output, or name them with --prefix",
+			"prefixes behind the router were guessed from %s: %s", im.guessed, joinPrefixes(im.prefixes))
 	}
 }
 
@@ -289,28 +254,28 @@ func (im *importer) tunnels() {
 	all := im.root.get("interfaces", "openvpn")
 	names := all.values()
 	if im.options.Interface != "" && !slices.Contains(names, im.options.Interface) {
-		im.warn(0, "", "there is no interface %s", im.options.Interface)
+		im.out.Warn(0, "", "there is no interface %s", im.options.Interface)
 	}
 	for _, name := range names {
 		if im.options.Interface != "" && name != im.options.Interface {
 			continue
 		}
-		e := &entry{im: im, node: all.get(name), iface: name, line: all.at(name)}
+		e := im.newEntry(name, all.get(name))
 		broken := im.reportFaults(name)
 		taken := e.readNode()
 		if taken && broken {
-			e.refuse(0, "fix the lines that are reported here", "a line that could not be read may be about this tunnel")
+			e.Refuse(0, "fix the lines that are reported here", "a line that could not be read may be about this tunnel")
 		}
 		if !taken || broken {
 			continue
 		}
-		im.listReferences(name, e.networks())
-		im.entries = append(im.entries, e)
+		im.listReferences(name, e.Networks())
+		im.entries = append(im.entries, e.Entry)
 		im.out.Tunnels = append(im.out.Tunnels, name)
 	}
 	im.reportFaults("")
 	for _, line := range im.passed {
-		im.out.Passed = append(im.out.Passed, Passed{line, "no command"})
+		im.out.Pass(line, "no command")
 	}
 	im.shared(all)
 }
@@ -323,14 +288,14 @@ func (im *importer) shared(all *node) {
 		for _, word := range []string{"shared-secret-key", "shared-secret-key-file"} {
 			key, line := t.value(word)
 			if other := keys[word+key]; key != "" && other != "" {
-				im.warn(line, "a key of its own for each", "%s has the key of %s; each decrypts what is for the other", name, other)
+				im.out.Warn(line, "a key of its own for each", "%s has the key of %s; each decrypts what is for the other", name, other)
 			}
 			keys[word+key] = name
 		}
 		port, line := t.value("local-port")
 		protocol, _ := t.value("protocol")
 		if other := ports[protocol+port]; port != "" && other != "" {
-			im.warn(line, "a port of its own for each", "%s has the port of %s", name, other)
+			im.out.Warn(line, "a port of its own for each", "%s has the port of %s", name, other)
 		}
 		ports[protocol+port] = name
 	}
@@ -351,13 +316,13 @@ func (im *importer) write() {
 		fmt.Fprintf(&b, "# The prefixes were guessed from %s. The gateway's certificate must grant them.\n", im.guessed)
 	}
 	for i, e := range im.entries {
-		text := e.yaml()
+		text := e.YAML()
 		if i == 0 {
 			b.WriteString("openvpn:\n" + text)
-			im.out.Files, im.out.Missing = e.files, e.missing
+			im.out.Files, im.out.Missing = e.Files()
 			continue
 		}
-		fmt.Fprintf(&b, "\n# Another tunnel of the router, for the gateway at its far end (--interface %s gives its file):\n", e.iface)
+		fmt.Fprintf(&b, "\n# Another tunnel of the router, for the gateway at its far end (--interface %s gives its file):\n", e.Interface())
 		for line := range strings.Lines(text) {
 			b.WriteString("# " + line)
 		}
@@ -365,11 +330,4 @@ func (im *importer) write() {
 	if len(im.entries) > 0 {
 		im.out.Config = []byte(b.String())
 	}
-}
-
-// faults are what conf says about the entry alone.
-func (e *entry) faults() conf.Faults {
-	_, err := conf.Parse("meshd.yaml", []byte("openvpn:\n"+e.yaml()))
-	faults, _ := errors.AsType[conf.Faults](err)
-	return faults
 }

@@ -407,30 +407,6 @@ func TestHostileNamesStayInTheirPlace(t *testing.T) {
 	}
 }
 
-func TestLinesAreSplitAsAShellDoes(t *testing.T) {
-	tests := map[string]string{
-		"a b  c":                 "[a b c]",
-		`a 'b c' ''`:             "[a b c ]",
-		`a 'it'\''s'`:            "[a it's]",
-		`a "b \" 'c'"`:           `[a b " 'c']`,
-		`a\ b`:                   "[a b]",
-		"a # b":                  "[a]",
-		"a#b":                    "[a#b]",
-		"'a":                     "a quote is not closed",
-		strings.Repeat("a ", 40): "the line has more words than any command",
-	}
-	for line, want := range tests {
-		words, problem := split(line)
-		got := fmt.Sprint(words)
-		if problem != "" {
-			got = problem
-		}
-		if got != want {
-			t.Errorf("%q: %s, want %s", line, got, want)
-		}
-	}
-}
-
 func FuzzImport(f *testing.F) {
 	for _, name := range []string{"router-1.2.txt", "router-1.3.txt"} {
 		text, err := os.ReadFile(filepath.Join("testdata", name))

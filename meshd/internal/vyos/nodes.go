@@ -4,6 +4,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
+	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 )
 
 // kind is what follows the words of a node.
@@ -21,8 +24,8 @@ const (
 type nodeRule struct {
 	path   string
 	kind   kind
-	as     string                // the option that it becomes
-	take   func(*entry, setting) // for what is more than a name for an option
+	as     string                          // the option that it becomes
+	take   func(*entry, tunnelconf.Option) // for what is more than a name for an option
 	refuse string
 	warn   string
 	fix    string
@@ -157,7 +160,7 @@ func expand(path []string) (full []string, problem string) {
 			full[i] = fit[0]
 			return true
 		}
-		problem = fmt.Sprintf("%s may be short for %s", shown(full[i]), strings.Join(fit, ", "))
+		problem = fmt.Sprintf("%s may be short for %s", imported.Quote(full[i]), strings.Join(fit, ", "))
 		return false
 	}
 	if !word(0, topWords) || full[0] != "interfaces" || !word(1, interfaceWords) || full[1] != "openvpn" {
@@ -196,7 +199,7 @@ func wantsValue(path []string) bool {
 
 // visit finds the settings of the interface, by their rules, and refuses what
 // has none.
-func (e *entry) visit(path string, n *node, found map[*nodeRule][]setting) {
+func (e *entry) visit(path string, n *node, found map[*nodeRule][]tunnelconf.Option) {
 	for _, word := range n.values() {
 		child, name := n.children[word], strings.TrimSpace(path+" "+word)
 		rule := nodeRuleOf(name)
@@ -204,11 +207,13 @@ func (e *entry) visit(path string, n *node, found map[*nodeRule][]setting) {
 		case rule == nil && len(following(name)) > 0 && len(child.children) > 0:
 			e.visit(name, child, found)
 		case rule == nil && nodeRuleOf(path) != nil && len(child.children) == 0: // the value of a node that has others below it
-			found[nodeRuleOf(path)] = append(found[nodeRuleOf(path)], setting{name: path, args: []string{word}, line: child.line, source: path})
+			found[nodeRuleOf(path)] = append(found[nodeRuleOf(path)],
+				tunnelconf.Option{Name: path, Args: []string{word}, Line: child.line, Source: path})
 		case rule == nil:
-			e.refuse(child.line, "compare with the router; remove the line if the tunnel works without it", "%s is not a known tunnel setting", shown(name))
+			e.Refuse(child.line, "compare with the router; remove the line if the tunnel works without it",
+				"%s is not a known tunnel setting", imported.Quote(name))
 		case rule.kind == subtree:
-			found[rule] = append(found[rule], setting{name: name, line: child.line, source: name})
+			found[rule] = append(found[rule], tunnelconf.Option{Name: name, Line: child.line, Source: name})
 		case len(following(name)) > 0 && len(child.children) > 0:
 			e.visit(name, child, found)
 		default:
@@ -218,32 +223,32 @@ func (e *entry) visit(path string, n *node, found map[*nodeRule][]setting) {
 }
 
 // valuesOf are the values of a node, each as a setting.
-func (e *entry) valuesOf(rule *nodeRule, n *node) []setting {
+func (e *entry) valuesOf(rule *nodeRule, n *node) []tunnelconf.Option {
 	said := rule.path
 	if rule.kind == noValue {
 		if len(n.children) > 0 {
-			e.refuse(n.line, pasteAgain, "%s takes no value", said)
+			e.Refuse(n.line, pasteAgain, "%s takes no value", said)
 		}
-		return []setting{{name: said, line: n.line, source: said}}
+		return []tunnelconf.Option{{Name: said, Line: n.line, Source: said}}
 	}
-	var list []setting
+	var list []tunnelconf.Option
 	for _, text := range n.values() {
 		v := n.children[text]
 		switch more := v.values(); {
 		case len(more) == 0:
 		case rule.path == "local-address" && more[0] == "subnet-mask":
-			e.pass(v.children[more[0]].line, "subnet-mask of a tap device")
+			e.Pass(v.children[more[0]].line, "subnet-mask of a tap device")
 		default:
-			e.refuse(v.line, pasteAgain, "%s takes one value, and has %s", said, shown(text+" "+more[0]))
+			e.Refuse(v.line, pasteAgain, "%s takes one value, and has %s", said, imported.Quote(text+" "+more[0]))
 		}
-		list = append(list, setting{name: said, args: []string{text}, line: v.line, source: said})
+		list = append(list, tunnelconf.Option{Name: said, Args: []string{text}, Line: v.line, Source: said})
 	}
 	switch {
 	case len(list) == 0:
-		e.refuse(n.line, pasteAgain, "%s ends without a value", said)
+		e.Refuse(n.line, pasteAgain, "%s ends without a value", said)
 	case rule.kind == oneValue:
 		for _, old := range list[:len(list)-1] {
-			e.pass(old.line, said+" is set again")
+			e.Pass(old.Line, said+" is set again")
 		}
 		return list[len(list)-1:]
 	}
@@ -252,19 +257,19 @@ func (e *entry) valuesOf(rule *nodeRule, n *node) []setting {
 
 // settings imports all that the router's configuration says of the tunnel.
 func (e *entry) settings() {
-	found := make(map[*nodeRule][]setting)
+	found := make(map[*nodeRule][]tunnelconf.Option)
 	e.visit("", e.node, found)
 	for i := range nodes {
 		rule := &nodes[i]
 		for _, s := range found[rule] {
 			switch {
 			case rule.as != "":
-				s.name = rule.as
-				e.option(s)
+				s.Name = rule.as
+				e.Apply(s)
 			case rule.take != nil:
 				rule.take(e, s)
 			case rule.path != "mode" && rule.path != "description":
-				e.report(s, rule.refuse, rule.warn, rule.fix)
+				e.Report(s, rule.refuse, rule.warn, rule.fix)
 			}
 		}
 	}

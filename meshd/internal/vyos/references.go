@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
 // listReferences warns of the lines outside "interfaces openvpn IFACE" that name the interface or an address of the
@@ -21,17 +22,9 @@ func (im *importer) listReferences(iface string, networks []netip.Prefix) {
 		for i, line := range lines {
 			numbers[i] = strconv.Itoa(line)
 		}
-		im.warn(lines[0], referenceFix(section), "%s: %s names the tunnel's interface or addresses in %s %s",
-			iface, shown(section), textfmt.Plural(len(lines), "line", "lines"), strings.Join(numbers, ", "))
+		im.out.Warn(lines[0], referenceFix(section), "%s: %s names the tunnel's interface or addresses in %s %s",
+			iface, imported.Quote(section), textfmt.Plural(len(lines), "line", "lines"), strings.Join(numbers, ", "))
 	}
-}
-
-// networks returns the tunnel addresses of both ends as host prefixes.
-func (e *entry) networks() (list []netip.Prefix) {
-	for _, addr := range slices.Concat(e.tunnel.Ours(), e.tunnel.Theirs()) {
-		list = append(list, netip.PrefixFrom(addr, addr.BitLen()))
-	}
-	return list
 }
 
 // referenceSearch collects the lines that name one tunnel.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -57,9 +58,6 @@ const (
 	maxInterval     = 600 * time.Second // keep-alive interval
 	maxFailureCount = 1000              // keep-alive failure-count
 )
-
-// defaultPort is that of OpenVPN, which VyOS does not set either.
-const defaultPort = 1194
 
 // validate finds everything that the router cannot do or that cannot work.
 func (r *Router) validate() inputerr.List {
@@ -231,8 +229,10 @@ func (c *check) tlsCipher() {
 		c.refuse("\"cipher: AES-256-CBC\", which is for peers that do not negotiate", "openvpn of vyos %v does not negotiate a cipher between two ends, and this end has no \"cipher:\"", v)
 		return
 	}
-	if t.DataCiphers != nil && !slices.ContainsFunc(t.DataCiphers, func(d openvpn.Cipher) bool { return slices.Contains(negotiated, d) }) {
-		c.refuse("AES-256-GCM in dataCiphers, or \"cipher:\" as well", "the router offers %s, and dataCiphers has none of them", joinCiphers(negotiated))
+	isOffered := func(d openvpn.Cipher) bool { return slices.Contains(tunnelconf.Negotiated, d) }
+	if t.DataCiphers != nil && !slices.ContainsFunc(t.DataCiphers, isOffered) {
+		c.refuse("AES-256-GCM in dataCiphers, or \"cipher:\" as well",
+			"the router offers %s, and dataCiphers has none of them", tunnelconf.JoinCiphers(tunnelconf.Negotiated))
 	}
 }
 
@@ -285,15 +285,15 @@ func (r *Router) localPort(i int) uint16 {
 // splitHost cuts what conf has checked already: HOST, HOST:PORT, ADDRESS.
 func splitHost(remote string) (host string, port uint16) {
 	if addr, err := netip.ParseAddr(strings.Trim(remote, "[]")); err == nil {
-		return addr.String(), defaultPort
+		return addr.String(), tunnelconf.DefaultPort
 	}
 	host, text, found := cutLast(remote, ":")
 	if !found {
-		return remote, defaultPort
+		return remote, tunnelconf.DefaultPort
 	}
 	n, err := strconv.ParseUint(text, 10, 16)
 	if err != nil {
-		return remote, defaultPort
+		return remote, tunnelconf.DefaultPort
 	}
 	return strings.Trim(host, "[]"), uint16(n)
 }
@@ -311,14 +311,6 @@ func listenText(a netip.AddrPort) string {
 		return ":" + strconv.Itoa(int(a.Port()))
 	}
 	return a.String()
-}
-
-func joinCiphers(list []openvpn.Cipher) string {
-	words := make([]string, len(list))
-	for i, c := range list {
-		words[i] = string(c)
-	}
-	return strings.Join(words, ", ")
 }
 
 // Warnings is what works but should not stay, or may surprise.
@@ -344,8 +336,9 @@ func (r *Router) Warnings() []string {
 		if t.Auth == openvpn.DigestMD5 {
 			add("digest MD5 is obsolete")
 		}
-		if r.Version >= V14 && t.Mode != conf.ModeStatic && t.Cipher != "" && !isGCM(t.Cipher) {
-			add("the router negotiates, so that the data goes with one of %s and not with %s", joinCiphers(negotiated), t.Cipher)
+		if r.Version >= V14 && t.Mode != conf.ModeStatic && t.Cipher != "" && !tunnelconf.IsGCM(t.Cipher) {
+			add("the router negotiates, so that the data goes with one of %s and not with %s",
+				tunnelconf.JoinCiphers(tunnelconf.Negotiated), t.Cipher)
 		}
 	}
 	if len(r.Tunnels) == 2 {

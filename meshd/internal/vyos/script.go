@@ -1,14 +1,12 @@
 package vyos
 
 import (
-	_ "embed"
 	"fmt"
 	"net/netip"
 	"strings"
-)
 
-//go:embed check.sh.tmpl
-var checkText string
+	"github.com/planetmesh/planetmesh/meshd/internal/checkscript"
+)
 
 // CheckScript is a POSIX shell script for the router that tests the tunnels
 // and moves the routes to the first one that works. It runs on any Linux with
@@ -25,31 +23,15 @@ func (r *Router) CheckScript() (string, error) {
 	if len(found) > 0 {
 		return "", found
 	}
-	var tunnels []CheckedTunnel
+	var tunnels []checkscript.Tunnel
 	for _, t := range r.Tunnels {
 		far := t.Tunnel.Local
 		if !far.IsValid() {
 			far = t.Tunnel.Local6
 		}
-		tunnels = append(tunnels, CheckedTunnel{t.Interface, far})
+		tunnels = append(tunnels, checkscript.Tunnel{Interface: t.Interface, Far: far})
 	}
-	return CheckScript("meshd vyos --check-script for "+r.names(), tunnels, through), nil
-}
-
-// CheckedTunnel is a tunnel as the failover script sees it.
-type CheckedTunnel struct {
-	Interface string
-	Far       netip.Addr // answers pings if the tunnel works
-}
-
-// CheckScript is the script for tunnels of any kind, the preferred one first. by says
-// what printed it.
-func CheckScript(by string, tunnels []CheckedTunnel, prefixes []netip.Prefix) string {
-	words := make([]string, len(tunnels))
-	for i, t := range tunnels {
-		words[i] = t.Interface + "," + t.Far.String()
-	}
-	return strings.NewReplacer("{{.By}}", by, "{{.Tunnels}}", strings.Join(words, " "), "{{.Prefixes}}", joinPrefixes(prefixes)).Replace(checkText)
+	return checkscript.Text("meshd vyos --check-script for "+r.names(), tunnels, through), nil
 }
 
 func joinPrefixes(list []netip.Prefix) string {

@@ -1,7 +1,6 @@
 package vyos
 
 import (
-	"errors"
 	"fmt"
 	"maps"
 	"path"
@@ -10,13 +9,9 @@ import (
 	"unicode"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
-)
-
-// Errors of ImportServers. ImportedServers.Refusals has the lines.
-var (
-	ErrNoServer      = errors.New("no OpenVPN server to import")
-	ErrServerRefused = errors.New("meshd cannot replace this server")
+	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 )
 
 // ImportedServers are the OpenVPN servers of a router. Files has a server.conf for each, and the files of its clients.
@@ -24,7 +19,7 @@ var (
 type ImportedServers struct {
 	Imported
 	Servers []ImportedServer
-	// Refusals are the causes of ErrServerRefused.
+	// Refusals are the causes of serverconf.ErrRefused.
 	Refusals inputerr.List
 }
 
@@ -42,7 +37,8 @@ func IsRouter(text string) bool {
 }
 
 // ImportServers converts the interfaces of a VyOS configuration that are in mode server into the files of OpenVPN. Of the
-// options it uses Version and Interface. After an error the result has only warnings and refusals.
+// options it uses Version and Interface. The error is serverconf.ErrNoServer or serverconf.ErrRefused, and the result then
+// has only warnings and refusals.
 func ImportServers(text string, o ImportOptions) (*ImportedServers, error) {
 	out := new(ImportedServers)
 	im := &importer{out: &out.Imported, options: o, reader: newReader(text)}
@@ -57,11 +53,11 @@ func ImportServers(text string, o ImportOptions) (*ImportedServers, error) {
 	slices.SortStableFunc(out.Warnings, func(a, b inputerr.Error) int { return a.Line - b.Line })
 	switch {
 	case len(servers) == 0:
-		return out, ErrNoServer
+		return out, serverconf.ErrNoServer
 	case len(out.Refusals) > 0:
 		out.Files = nil
 		out.Servers = nil
-		return out, ErrServerRefused
+		return out, serverconf.ErrRefused
 	}
 	return out, nil
 }
@@ -72,7 +68,7 @@ type server struct {
 	name     string
 	refusals inputerr.List
 	options  []serverconf.Option
-	clients  map[string][]setting
+	clients  map[string][]tunnelconf.Option
 }
 
 // version is that of the OpenVPN in the release of VyOS.
@@ -80,36 +76,36 @@ func (s *server) version() serverconf.Version {
 	return min(serverconf.V24+serverconf.Version(s.im.out.Version-V12), serverconf.V26)
 }
 
-func (o setting) message(problem, fix string) inputerr.Error {
-	return inputerr.At(o.line, shown(o.source)+": "+problem, fix)
+func message(o tunnelconf.Option, problem, fix string) inputerr.Error {
+	return inputerr.At(o.Line, imported.Quote(o.Source)+": "+problem, fix)
 }
 
-func (o setting) option() serverconf.Option {
-	option := serverconf.Option{Name: o.name, Args: o.args}
-	if o.inline != "" {
-		option = serverconf.InlineOption(o.name, o.inline)
+func serverOption(o tunnelconf.Option) serverconf.Option {
+	option := serverconf.Option{Name: o.Name, Args: o.Args}
+	if o.Inline != "" {
+		option = serverconf.InlineOption(o.Name, o.Inline)
 	}
-	option.Line = o.line
+	option.Line = o.Line
 	return option
 }
 
-func (s *server) warn(o setting, problem, fix string) {
-	s.im.out.Warnings = append(s.im.out.Warnings, o.message(problem, fix))
+func (s *server) warn(o tunnelconf.Option, problem, fix string) {
+	s.im.out.Warnings = append(s.im.out.Warnings, message(o, problem, fix))
 }
 
-func (s *server) refuse(o setting, problem, fix string) {
-	s.refusals = append(s.refusals, o.message(problem, fix))
+func (s *server) refuse(o tunnelconf.Option, problem, fix string) {
+	s.refusals = append(s.refusals, message(o, problem, fix))
 }
 
 // check refuses an option with an error, and reports whether there was none.
-func (s *server) check(o setting, err error) bool {
+func (s *server) check(o tunnelconf.Option, err error) bool {
 	if err != nil {
 		s.refuse(o, err.Error(), "")
 	}
 	return err == nil
 }
 
-func (s *server) pass(o setting) { s.im.out.Passed = append(s.im.out.Passed, Passed{o.line, o.source}) }
+func (s *server) pass(o tunnelconf.Option) { s.im.out.Pass(o.Line, o.Source) }
 
 // localSuffix ends the names of the files that must be copied from the router.
 var localSuffix = map[string]string{
@@ -118,31 +114,31 @@ var localSuffix = map[string]string{
 }
 
 // option adds an option, with local names in place of the paths on the router.
-func (s *server) option(o setting) {
-	if o.name == "setenv" && len(o.args) > 1 && o.args[0] == "opt" {
-		o.name = o.args[1]
-		o.args = o.args[2:]
+func (s *server) option(o tunnelconf.Option) {
+	if o.Name == "setenv" && len(o.Args) > 1 && o.Args[0] == "opt" {
+		o.Name = o.Args[1]
+		o.Args = o.Args[2:]
 	}
-	switch suffix := localSuffix[o.name]; {
+	switch suffix := localSuffix[o.Name]; {
 	case !s.isPrintable(o):
 		return
-	case o.name == "config" || o.name == "client-config-dir" || o.name == "crl-verify" && len(o.args) > 1:
+	case o.Name == "config" || o.Name == "client-config-dir" || o.Name == "crl-verify" && len(o.Args) > 1:
 		s.refuse(o, "the files are on the router and may restrict clients",
 			"copy them together with the generated server.conf, and import that file")
 		return
-	case slices.Contains([]string{"cd", "chroot", "user", "group", "dh", "status", "status-version"}, o.name):
+	case slices.Contains([]string{"cd", "chroot", "user", "group", "dh", "status", "status-version"}, o.Name):
 		s.pass(o)
 		return
-	case suffix != "" && o.inline == "" && len(o.args) > 0:
-		s.im.out.Missing = append(s.im.out.Missing, Missing{s.name + suffix, o.args[0] + " of the router"})
-		o.args = append([]string{s.name + suffix}, o.args[1:]...)
+	case suffix != "" && o.Inline == "" && len(o.Args) > 0:
+		s.im.out.Missing = append(s.im.out.Missing, imported.Missing{Name: s.name + suffix, From: o.Args[0] + " of the router"})
+		o.Args = append([]string{s.name + suffix}, o.Args[1:]...)
 	}
-	s.options = append(s.options, o.option())
+	s.options = append(s.options, serverOption(o))
 }
 
 // isPrintable refuses an option that would not be one line of a file.
-func (s *server) isPrintable(o setting) bool {
-	printable := !strings.ContainsFunc(o.name+strings.Join(o.args, ""), unicode.IsControl)
+func (s *server) isPrintable(o tunnelconf.Option) bool {
+	printable := !strings.ContainsFunc(o.Name+strings.Join(o.Args, ""), unicode.IsControl)
 	if !printable {
 		s.refuse(o, "a value has a control character", pasteAgain)
 	}
@@ -164,25 +160,25 @@ func (s *server) finish() *serverconf.Server {
 	s.refusals = append(s.refusals, report.Refusals...)
 	out.Warnings = append(out.Warnings, report.Warnings...)
 	for _, o := range report.Ignored {
-		out.Passed = append(out.Passed, Passed{o.Line, o.Name})
+		out.Pass(o.Line, o.Name)
 	}
 	if report.Server == nil {
 		return nil
 	}
-	out.Files = append(out.Files, File{s.name + ".conf", fileOf(s.options)})
+	out.Files = append(out.Files, imported.File{Name: s.name + ".conf", Data: fileOf(s.options)})
 	for _, name := range slices.Sorted(maps.Keys(s.clients)) {
 		var options []serverconf.Option
 		for _, o := range s.clients[name] {
 			if s.isPrintable(o) {
-				options = append(options, withRemote(o.option(), report.Server))
+				options = append(options, withRemote(serverOption(o), report.Server))
 			}
 		}
 		refusals, skipped := report.Server.CheckClient(options)
 		s.refusals = slices.Concat(s.refusals, refusals, skipped)
 		if name == "" || name == "." || name == ".." {
-			s.refuse(setting{source: "server client " + name}, "no file can have that name", "")
+			s.refuse(tunnelconf.Option{Source: "server client " + name}, "no file can have that name", "")
 		}
-		out.Files = append(out.Files, File{path.Join(dir, serverconf.FileName(name)), fileOf(options)})
+		out.Files = append(out.Files, imported.File{Name: path.Join(dir, serverconf.FileName(name)), Data: fileOf(options)})
 	}
 	return report.Server
 }

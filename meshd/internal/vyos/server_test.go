@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
 )
 
 const serverCommands = `set interfaces openvpn vtun1 mode 'server'
@@ -73,7 +74,7 @@ func TestServerImportDropsNoAuthentication(t *testing.T) {
 		named := slices.ContainsFunc(im.Refusals, func(w inputerr.Error) bool {
 			return w.Line == last && !strings.Contains(w.Fix, "remove the line")
 		})
-		if !errors.Is(err, ErrServerRefused) || im.Files != nil || !named {
+		if !errors.Is(err, serverconf.ErrRefused) || im.Files != nil || !named {
 			t.Errorf("%s: error %v, refusals %v", command, err, im.Refusals)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
 // reader collects what a text says about a router. The text may be the output
@@ -192,7 +193,8 @@ func (r *reader) setting(verb, rest string, number int) []string {
 		problem = "the line ends without a value"
 	}
 	if problem == "" && misplaced(path) {
-		r.fault(number, nil, "the output of: show configuration commands", "%s is not a valid path for a tunnel setting", shown(strings.Join(path, " ")))
+		r.fault(number, nil, "the output of: show configuration commands",
+			"%s is not a valid path for a tunnel setting", imported.Quote(strings.Join(path, " ")))
 		return path
 	}
 	if problem != "" {
@@ -220,23 +222,23 @@ const maxWrapped = 256
 // whole reads the words of a command and goes on in the next lines as long as a
 // quote is open or the value is missing.
 func (r *reader) whole(rest string, number int) (words []string, problem string) {
-	words, problem = split(rest)
-	for end := number + maxWrapped; problem == openQuote && r.next < min(end, len(r.lines)); {
+	words, problem = imported.Split(rest)
+	for end := number + maxWrapped; problem == imported.OpenQuote && r.next < min(end, len(r.lines)); {
 		if command.MatchString(r.lines[r.next]) {
 			break
 		}
 		line, _ := r.take()
 		rest += "\n" + line
-		words, problem = split(rest)
+		words, problem = imported.Split(rest)
 	}
 	if problem != "" {
-		words, _ = split(strings.NewReplacer("'", " ", `"`, " ").Replace(firstLine(rest)))
+		words, _ = imported.Split(strings.NewReplacer("'", " ", `"`, " ").Replace(firstLine(rest)))
 		return words[:min(len(words), 3)], problem
 	}
 	path, _ := expand(append(slices.Clone(r.level), words...))
 	if wantsValue(path) && r.next < len(r.lines) {
 		line := r.lines[r.next]
-		value, trouble := split(line)
+		value, trouble := imported.Split(line)
 		if trouble == "" && len(value) == 1 && !noise.MatchString(line) && !command.MatchString(line) {
 			r.next++
 			words = append(words, value[0])

@@ -1,338 +1,203 @@
 package vyos
 
 import (
-	"net/netip"
+	"crypto/x509"
+	"encoding/base64"
+	"encoding/pem"
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
+	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file has what options of OpenVPN say about the router's end.
+// This file has what settings of VyOS say that are not simply another name for
+// an option of OpenVPN.
 
-func (e *entry) takeDevice(s setting) {
-	if strings.HasPrefix(s.args[0], "tap") {
-		e.refuse(s.line, "a tun device on both ends", "%s: a tap device carries Ethernet, the mesh carries IP", s.source)
-		return
-	}
-	e.pass(s.line, s.source)
+// applyAs applies the option of OpenVPN that a setting stands for.
+func (e *entry) applyAs(s tunnelconf.Option, name string, args ...string) {
+	s.Name = name
+	s.Args = args
+	e.Apply(s)
 }
 
-func (e *entry) takeDeviceType(s setting) {
-	switch s.args[0] {
-	case "tun", "tap":
-		e.takeDevice(s)
-	default:
-		e.refuse(s.line, "tun", "%s %s is unknown", s.source, shown(s.args[0]))
-	}
+// applyInline applies an option whose file is in the router's configuration.
+func (e *entry) applyInline(s tunnelconf.Option, name, text string) {
+	s.Inline = text
+	e.applyAs(s, name)
 }
 
-func (e *entry) takeProtocol(s setting) {
-	switch word := strings.NewReplacer("4", "", "6", "").Replace(s.args[0]); word {
-	case "udp", "tcp-client", "tcp-server":
-		put(e, &e.protocol, word, s)
-	default:
-		e.refuse(s.line, "udp, tcp-client or tcp-server", "%s %s is unknown", s.source, shown(s.args[0]))
-	}
-}
-
-func (e *entry) takeLocal(s setting) { put(e, &e.localHost, s.args[0], s) }
-
-func (e *entry) takeRemote(s setting) {
-	e.remotes = append(e.remotes, given[string]{s.args[0], s.line})
-	if len(s.args) > 1 {
-		before := e.remotePort
-		e.takePort(setting{name: "rport", args: s.args[1:2], line: s.line, source: s.source})
-		if len(e.remotes) > 1 && before.or(defaultPort) != e.remotePort.or(defaultPort) {
-			e.refuse(s.line, "one port for all of them", "%s: the router tries more than one port, and the gateway has one", s.source)
-		}
-	}
-	if len(s.args) > 2 {
-		e.takeProtocol(setting{args: s.args[2:3], line: s.line, source: s.source})
-	}
-}
-
-func (e *entry) takePort(s setting) {
-	n, err := strconv.ParseUint(s.args[0], 10, 16)
-	if err == nil && n == 0 && s.name == "lport" {
-		e.takeUnbound(s)
-		return
-	}
-	if err != nil || n == 0 {
-		e.refuse(s.line, "a number from 1 to 65535", "%s %s is not a port", s.source, shown(s.args[0]))
-		return
-	}
-	if s.name != "rport" {
-		put(e, &e.localPort, uint16(n), s)
-	}
-	if s.name != "lport" {
-		put(e, &e.remotePort, uint16(n), s)
-	}
-}
-
-func (e *entry) takeUnbound(s setting) { put(e, &e.unbound, s.source, s) }
-
-func (e *entry) takeAddresses(s setting) {
-	for i, text := range s.args {
-		e.takeAddress(i, setting{args: []string{text}, line: s.line, source: s.source})
-	}
-}
-
-// takeAddress takes the local (0) or the remote (1) address in the tunnel.
-func (e *entry) takeAddress(end int, s setting) {
-	text, _, masked := strings.Cut(s.args[0], "/")
-	addr, err := netip.ParseAddr(text)
-	switch {
-	case err != nil || addr.Zone() != "" || masked && addr.Is4():
-		e.refuse(s.line, "the address of that end, such as 10.90.0.2", "%s: %s is not an address", s.source, shown(s.args[0]))
-	case end == 1 && strings.HasPrefix(text, "255."):
-		e.refuse(s.line, "the addresses of both ends: ifconfig LOCAL REMOTE", "%s has a mask where the gateway's address belongs", s.source)
-	case addr.Is4():
-		put(e, &e.addrs[0][end], addr, s)
-	default:
-		put(e, &e.addrs[1][end], addr, s)
-	}
-}
-
-func (o setting) secret() secret {
-	if o.inline != "" {
-		return secret{text: o.inline}
-	}
-	return secret{from: o.args[0]}
-}
-
-func (e *entry) takeSecret(s setting) {
-	put(e, &e.static, s.secret(), s)
-	if len(s.args) > 1 {
-		e.takeDirection(setting{args: s.args[1:], line: s.line, source: s.source})
-	}
-}
-
-func (e *entry) takeDirection(s setting) {
-	switch s.args[0] {
-	case "0":
-		put(e, &e.direction, openvpn.Direction0, s)
-	case "1":
-		put(e, &e.direction, openvpn.Direction1, s)
-	default:
-		e.refuse(s.line, "0 or 1", "%s: %s is not a key direction", s.source, shown(s.args[0]))
-	}
-}
-
-// cipherNames are other names that OpenSSL has for ciphers.
-var cipherNames = map[string]openvpn.Cipher{
-	"AES128": openvpn.CipherAES128CBC, "AES192": openvpn.CipherAES192CBC, "AES256": openvpn.CipherAES256CBC,
-	"BF": openvpn.CipherBlowfishCBC, "BLOWFISH": openvpn.CipherBlowfishCBC, "DES3": openvpn.CipherTripleDESCBC,
-}
-
-func parseCipher(name string) (openvpn.Cipher, error) {
-	if c, ok := cipherNames[strings.ToUpper(name)]; ok {
-		return c, nil
-	}
-	return openvpn.ParseCipher(name)
-}
-
-func (e *entry) takeCipher(s setting) {
-	c, err := parseCipher(s.args[0])
-	if err != nil {
-		e.refuse(s.line, "AES-256-CBC, or AES-256-GCM with tls, on both ends", "%s: the gateway has no cipher %s", s.source, shown(s.args[0]))
-		return
-	}
-	put(e, &e.cipherSaid, c, s)
-}
-
-// takeDataCiphers reads a list with colons; a question mark is before what an
-// openvpn may lack.
-func (e *entry) takeDataCiphers(s setting) {
-	var known []openvpn.Cipher
-	for name := range strings.SplitSeq(s.args[0], ":") {
-		if name == "DEFAULT" {
-			known = append(known, negotiated...)
-			continue
-		}
-		if c, err := parseCipher(strings.TrimPrefix(name, "?")); err == nil {
-			known = append(known, c)
-		} else {
-			e.warn(s.line, "", "%s: the gateway has no cipher %s", s.source, shown(name))
-		}
-	}
-	if len(known) == 0 {
-		e.refuse(s.line, "AES-256-GCM in the list", "%s has no cipher that the gateway has", s.source)
-		return
-	}
-	put(e, &e.offered, known, s)
-}
-
-func (e *entry) takeKeySize(s setting) {
-	n, err := strconv.Atoi(s.args[0])
-	if err != nil {
-		e.refuse(s.line, "AES-256-CBC without keysize", "%s %s is not a number", s.source, shown(s.args[0]))
-		return
-	}
-	put(e, &e.keySize, n, s)
-}
-
-func (e *entry) takeDigest(s setting) {
-	name := strings.TrimPrefix(strings.ToUpper(s.args[0]), "RSA-")
-	name = strings.Replace(strings.Replace(name, "SHA2-", "SHA", 1), "SHA-", "SHA", 1)
-	d, err := openvpn.ParseDigest(name)
-	if err != nil {
-		e.refuse(s.line, "SHA256 on both ends", "%s: the gateway has no digest %s", s.source, shown(s.args[0]))
-		return
-	}
-	put(e, &e.digest, d, s)
-}
-
-// takeCompression finds the framing. OpenVPN makes that of lzo for every
-// comp-lzo, "no" included, and none at all for "compress migrate" between two
-// ends (options.c and comp.c of 2.4 to 2.7).
-func (e *entry) takeCompression(s setting) {
-	word := ""
-	if len(s.args) > 0 {
-		word = s.args[0]
-	}
-	framings := map[string]openvpn.Framing{
-		"": openvpn.FramingStub, "stub": openvpn.FramingStub, "stub-v2": openvpn.FramingStubV2, "migrate": openvpn.FramingNone,
-		"lzo": openvpn.FramingLZO, "lz4": openvpn.FramingLZ4, "lz4-v2": openvpn.FramingLZ4V2,
-	}
-	if s.name == "comp-lzo" {
-		framings = map[string]openvpn.Framing{"": openvpn.FramingLZO, "yes": openvpn.FramingLZO, "no": openvpn.FramingLZO, "adaptive": openvpn.FramingLZO}
-	}
-	framing, known := framings[word]
+func (e *entry) vyosProtocol(s tunnelconf.Option) {
+	words := map[string]string{"udp": "udp", "tcp-active": "tcp-client", "tcp-passive": "tcp-server"}
+	word, known := words[s.Args[0]]
 	if !known {
-		e.refuse(s.line, "remove the option on both ends", "%s: compression %s is not supported", s.source, shown(word))
+		e.Refuse(s.Line, "udp, tcp-active or tcp-passive", "protocol %s is unknown", imported.Quote(s.Args[0]))
 		return
 	}
-	e.framing = framing
-	if framing == openvpn.FramingNone {
-		e.pass(s.line, s.source)
+	e.applyAs(s, "proto", word)
+}
+
+func (e *entry) vyosAddress(s tunnelconf.Option) {
+	end := 0
+	if s.Name == "remote-address" {
+		end = 1
+	}
+	isIPv6 := e.TakeAddress(end, s)
+	if e.im.out.Version == V12 && isIPv6 {
+		e.Warn(s.Line, "", "vyos 1.2 has no ipv6 addresses in a tunnel")
+	}
+}
+
+func (e *entry) vyosHash(s tunnelconf.Option) {
+	digest, known := digestNamed(s.Args[0])
+	if !known {
+		e.Refuse(s.Line, "sha256 or another one of VyOS", "hash %s is unknown", imported.Quote(s.Args[0]))
 		return
 	}
-	e.warn(s.line, "", "compression %v: the gateway understands it and sends nothing compressed; remove it on both ends at once, or neither", framing)
+	e.applyAs(s, "auth", string(digest))
 }
 
-// maxInner is the largest MTU that conf takes.
-const maxInner = 65000
-
-func (e *entry) size(s setting, out *int) bool {
-	n, err := strconv.Atoi(s.args[0])
-	if err != nil || n < 1 || n > maxInner {
-		e.refuse(s.line, "a number of bytes, such as 1300", "%s %s is not a number", s.source, shown(s.args[0]))
-		return false
+// vyosInterval is how often the router pings. 1.2 takes its defaults for both
+// numbers unless both are set (Config.pm of vyatta-openvpn, get_command).
+func (e *entry) vyosInterval(s tunnelconf.Option) {
+	e.applyAs(s, "ping", s.Args[0])
+	interval, _ := e.Ping()
+	count, _ := e.node.value("keep-alive", "failure-count")
+	bothSet := count != "" && count != "0" && interval != 0
+	if e.im.out.Version == V12 && !bothSet {
+		e.applyAs(s, "ping", strconv.Itoa(defaultInterval))
 	}
-	*out = n
-	return true
 }
 
-func (e *entry) takeFragment(s setting) {
-	if len(s.args) > 1 && s.args[1] != "mtu" {
-		e.refuse(s.line, pasteAgain, "%s: %s after the number is unknown", s.source, shown(s.args[1]))
+// vyosFailureCount is a number of pings in 1.2 and seconds since.
+func (e *entry) vyosFailureCount(s tunnelconf.Option) {
+	e.applyAs(s, "ping-restart", s.Args[0])
+	seconds, line := e.PingRestart()
+	if line != s.Line || seconds > maxFailureCount {
+		e.Refuse(s.Line, "60", "failure-count %s is not a number from 0 to %d", imported.Quote(s.Args[0]), maxFailureCount)
 		return
 	}
-	e.size(s, &e.fragment)
-}
-
-func (e *entry) takeMTU(s setting) {
-	if e.size(s, &e.mtu) && e.mtu != defaultMTU {
-		e.warn(s.line, "", "tun-mtu %d: both ends must have it, or only warn", e.mtu)
+	interval, intervalLine := e.Ping()
+	if intervalLine == 0 {
+		interval = defaultInterval
 	}
-}
-
-func (e *entry) takePing(s setting) {
-	n, err := strconv.Atoi(s.args[0])
-	if err != nil || n < 0 {
-		e.refuse(s.line, "a whole number, such as 10", "%s %s is not a number of seconds", s.source, shown(s.args[0]))
-		return
-	}
-	switch s.name {
-	case "ping":
-		put(e, &e.ping, n, s)
-	case "ping-exit":
-		e.warn(s.line, "ping-restart in its place", "%s ends the router's openvpn when the gateway is silent for %d s", s.source, n)
-		fallthrough
-	default:
-		put(e, &e.restart, n, s)
-	}
-}
-
-func (e *entry) takeKeepalive(s setting) {
-	e.takePing(setting{name: "ping", args: s.args[:1], line: s.line, source: s.source})
-	e.takePing(setting{name: "ping-restart", args: s.args[1:], line: s.line, source: s.source})
-}
-
-func (e *entry) takeRole(s setting) { put(e, &e.role, s.name, s) }
-
-func (e *entry) takeAuthority(s setting) { put(e, &e.authority, s.secret(), s) }
-
-func (e *entry) takeCertificate(s setting) { put(e, &e.ownCert, s.secret(), s) }
-
-func (e *entry) takeFingerprint(s setting) {
-	put(e, &e.prints, "the router wants the fingerprint of the gateway's certificate", s)
-}
-
-func (e *entry) takeWrap(s setting) {
-	put(e, &e.wrap, s.secret(), s)
-	e.wrapKind = openvpn.WrapCrypt
-	if s.name == "tls-auth" {
-		e.wrapKind = openvpn.WrapAuth
-	}
-	if len(s.args) > 1 {
-		e.takeDirection(setting{args: s.args[1:], line: s.line, source: s.source})
-	}
-}
-
-func (e *entry) takeTLSVersion(s setting) {
-	version, low := s.args[0], s.name == "tls-version-min"
 	switch {
-	case len(s.args) > 1 && s.args[1] != "or-highest" || version != "1.0" && version != "1.1" && version != "1.2" && version != "1.3":
-		e.refuse(s.line, "1.2 or 1.3", "%s %s is not a TLS version", s.source, shown(strings.Join(s.args, " ")))
-	case !low && version < "1.2":
-		e.refuse(s.line, "1.2 or higher", "%s %s: the gateway wants TLS 1.2 at least", s.source, version)
-	case low && version < "1.2":
-		e.warn(s.line, "", "tls %s is permitted on the router; the gateway wants 1.2 at least", version)
-	case low && version == "1.3":
-		e.tlsMin = version
+	case e.im.out.Version == V12 && (seconds == 0 || intervalLine == 0):
+		e.applyAs(s, "ping-restart", strconv.Itoa(defaultRestart))
+	case e.im.out.Version == V12:
+		e.applyAs(s, "ping-restart", strconv.Itoa(seconds*interval))
+	case seconds > 0 && seconds < 2*interval:
+		e.Warn(s.Line, "keep-alive failure-count "+seconds60(interval)+" on the router",
+			"failure-count is in seconds since vyos 1.3: the router restarts after %d s without a packet and pings every %d s, so that an idle tunnel flaps; the gateway pings more often to keep it up", seconds, interval)
+	}
+}
+
+func (e *entry) vyosRole(s tunnelconf.Option) {
+	switch s.Args[0] {
+	case "active":
+		e.applyAs(s, "tls-client")
+	case "passive":
+		e.applyAs(s, "tls-server")
 	default:
-		e.pass(s.line, s.source)
+		e.Refuse(s.Line, "active or passive", "tls role %s is unknown", imported.Quote(s.Args[0]))
 	}
 }
 
-// takeSuites looks for a suite that Go has too: those of TLS 1.2 with ECDHE.
-func (e *entry) takeSuites(s setting) {
-	if strings.Contains(strings.ToUpper(s.args[0]), "ECDHE") || strings.ContainsAny(s.args[0], "!@+") || strings.HasPrefix(s.args[0], "DEFAULT") {
-		e.pass(s.line, s.source)
+// vyosCipher translates the cipher names of VyOS, some of which are misleading.
+func (e *entry) vyosCipher(s tunnelconf.Option) {
+	const useAES = "encryption cipher aes256 on the router, and import again"
+	word, version := s.Args[0], e.im.out.Version
+	blowfish := word == "bf128" || word == "bf256"
+	cipher, known := cipherNamed(word)
+	switch {
+	case word == "des":
+		e.Refuse(s.Line, "aes256", "cipher des is broken, and the gateway does not have it")
+	case blowfish && version == V14:
+		e.Refuse(s.Line, useAES, "openvpn of vyos 1.4 does not start with cipher %s", word)
+	case blowfish && version == V15:
+		e.Refuse(s.Line, useAES, "vyos 1.5 has no cipher %s", word)
+	case word == "bf256" && version == V13:
+		e.Refuse(s.Line, useAES, "vyos 1.3 makes a key of 24 bits out of bf256")
+	case word == "bf256":
+		e.Refuse(s.Line, "another cipher on the router, such as aes256", "the gateway has Blowfish with keys of 128 bits only")
+	case !known:
+		e.Refuse(s.Line, "aes256 or another one of VyOS", "cipher %s is unknown", imported.Quote(word))
+	default:
+		e.applyAs(s, "cipher", string(cipher))
+	}
+}
+
+// vyosOption reads what goes to openvpn as it is.
+func (e *entry) vyosOption(s tunnelconf.Option) {
+	if e.im.out.Version <= V13 {
+		e.Warn(s.Line, "reset openvpn interface "+e.Interface(), "a changed openvpn-option may need a restart by hand on this version")
+	}
+	list, problem := tunnelconf.ParseArguments(s.Args[0])
+	if problem != "" {
+		e.Refuse(s.Line, pasteAgain, "openvpn-option: %s", problem)
 		return
 	}
-	e.refuse(s.line, "remove it, or add TLS-ECDHE-ECDSA-WITH-AES-256-GCM-SHA384 and TLS-ECDHE-RSA-WITH-AES-256-GCM-SHA384", "%s has no suite with ECDHE, and the gateway has no other", s.source)
+	for _, o := range list {
+		o.Line, o.Source = s.Line, "openvpn-option "+o.Name
+		e.Apply(o)
+	}
 }
 
-func (e *entry) takePeerUsage(s setting) {
-	if s.args[0] != "client" && s.args[0] != "server" {
-		e.refuse(s.line, "client or server", "%s %s is unknown", s.source, shown(s.args[0]))
+// vyosSecret takes a key that is inline in the configuration.
+func (e *entry) vyosSecret(s tunnelconf.Option) { e.sharedSecret(s, "secret") }
+
+func (e *entry) vyosCryptKey(s tunnelconf.Option) { e.sharedSecret(s, "tls-crypt") }
+
+// sharedSecret applies an option with a key of the section pki as its file.
+func (e *entry) sharedSecret(s tunnelconf.Option, option string) {
+	object := s.Args[0]
+	text, line := e.im.root.value("pki", "openvpn", "shared-secret", object, "key")
+	if isHidden(text) {
+		e.Warn(s.Line, "", "pki openvpn shared-secret %s key is not in the file", object)
+		e.applyAs(s, option, "pki openvpn shared-secret "+object)
 		return
 	}
-	put(e, &e.usage, s.args[0], s)
-	e.warn(s.line, "-addext keyUsage=digitalSignature -addext extendedKeyUsage="+s.args[0]+"Auth when openssl makes it",
-		"%s: the gateway's certificate must be one for a %s, or the router refuses it", s.source, s.args[0])
+	text = "-----BEGIN OpenVPN Static key V1-----\n" + text + "\n-----END OpenVPN Static key V1-----\n"
+	if _, err := openvpn.ParseStaticKey([]byte(text)); err != nil { // the error could quote the secret
+		e.Refuse(line, "512 hexadecimal digits, in one line", "pki openvpn shared-secret %s is not a static key", object)
+		return
+	}
+	e.applyInline(s, option, text)
 }
 
-func (e *entry) takePeerName(s setting) {
-	e.warn(s.line, "", "%s: the router wants %s of the gateway's certificate", s.source, shown(strings.Join(s.args, " ")))
-}
+// isHidden reports whether a router left a secret out or put stars in its place.
+func isHidden(text string) bool { return strings.Trim(text, "*xX") == "" }
 
-func (e *entry) takeMode(s setting) {
-	if s.args[0] != "p2p" {
-		e.refuse(s.line, "a tunnel of its own for the gateway, with ifconfig and both addresses", "%s %s is for many clients; the gateway is the other end of one tunnel", s.source, shown(s.args[0]))
+func (e *entry) vyosAuthority(s tunnelconf.Option) {
+	earlier, line := e.CA()
+	if der := e.certificate(s.Line, "ca", s.Args[0]); der != nil {
+		e.applyInline(s, "ca", earlier+string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
+	} else if line == 0 {
+		e.applyAs(s, "ca", "pki ca "+s.Args[0])
 	}
 }
 
-func (e *entry) takeKeyMethod(s setting) {
-	if s.args[0] != "2" {
-		e.refuse(s.line, "key-method 2 on the router", "%s %s is older than OpenVPN 2.0", s.source, shown(s.args[0]))
+func (e *entry) vyosCertificate(s tunnelconf.Option) {
+	if der := e.certificate(s.Line, "certificate", s.Args[0]); der != nil {
+		e.applyInline(s, "cert", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})))
 	}
 }
 
-func (e *entry) takePersistent(s setting) {
-	e.persistent = true
-	e.pass(s.line, s.source)
+// certificate is pki KIND NAME certificate in DER form.
+func (e *entry) certificate(line int, kind, name string) []byte {
+	text, at := e.im.root.value("pki", kind, name, "certificate")
+	if isHidden(text) {
+		e.Warn(line, "", "pki %s %s certificate is not in the file", kind, name)
+		return nil
+	}
+	der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(text), ""))
+	if err == nil {
+		_, err = x509.ParseCertificate(der)
+	}
+	if err != nil {
+		e.Refuse(at, "the whole line, as the router prints it", "pki %s %s certificate is invalid", kind, name)
+		return nil
+	}
+	return der
 }

@@ -3,6 +3,8 @@ package vyos
 import (
 	"slices"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
 // tree reads a configuration with braces, as config.boot and "show
@@ -64,7 +66,8 @@ func (r *reader) leaf(path []string, number int) {
 	r.commands++
 	r.root.add(path, number)
 	if misplaced(path) {
-		r.fault(number, nil, "the file as it is on the router, /config/config.boot", "%s is not a valid path for a tunnel setting", shown(strings.Join(path, " ")))
+		r.fault(number, nil, "the file as it is on the router, /config/config.boot",
+			"%s is not a valid path for a tunnel setting", imported.Quote(strings.Join(path, " ")))
 	}
 }
 
@@ -99,7 +102,7 @@ type statement struct {
 func (r *reader) statements(line string, number int) ([]statement, string) {
 	for end := number + maxWrapped; ; {
 		found, problem := cutStatements(line)
-		if problem != openQuote || r.next >= min(end, len(r.lines)) {
+		if problem != imported.OpenQuote || r.next >= min(end, len(r.lines)) {
 			return found, problem
 		}
 		next, _ := r.take()
@@ -111,7 +114,7 @@ func cutStatements(line string) ([]statement, string) {
 	var found []statement
 	begin, quote := 0, byte(0)
 	flush := func(end int, open bool) string {
-		words, problem := cut(line[begin:end], false)
+		words, problem := imported.SplitWithoutComments(line[begin:end])
 		if problem == "" && (len(words) > 0 || open) {
 			found = append(found, statement{words: words, open: open})
 		}
@@ -138,7 +141,7 @@ func cutStatements(line string) ([]statement, string) {
 		}
 	}
 	if quote != 0 {
-		return nil, openQuote
+		return nil, imported.OpenQuote
 	}
 	return found, flush(len(line), false)
 }

@@ -1,7 +1,8 @@
 // Package vyos handles the configuration language of VyOS routers: it prints
 // the commands for the router's end of an attachment, and reads a router's
-// commands back into attachments. Everything in it is a function of its
-// arguments; no file is read and no daemon asked.
+// commands back into attachments. The import translates the router's settings
+// into options of OpenVPN. Package tunnelconf interprets the options of a
+// site-to-site tunnel, and package serverconf those of a server.
 //
 // What each version makes of its commands is said where it matters. Versions
 // are 1.2 (OpenVPN 2.3 or 2.4), 1.3 (2.5), 1.4 (2.6) and 1.5 (2.6, and 2.7

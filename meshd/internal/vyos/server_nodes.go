@@ -11,7 +11,9 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
+	"github.com/planetmesh/planetmesh/meshd/internal/tunnelconf"
 )
 
 // vyosServers turns each interface in mode server into the options that VyOS gives to OpenVPN (server.conf.j2 and
@@ -24,12 +26,12 @@ func (im *importer) vyosServers() (servers []*server) {
 		switch {
 		case im.options.Interface != "" && im.options.Interface != name:
 		case mode != "server" || n.get("disable") != nil || !isInterface(name):
-			im.warn(line, "meshd vyos --import reads site-to-site tunnels", "%s is not an enabled server; skipped", shown(name))
+			im.out.Warn(line, "meshd vyos --import reads site-to-site tunnels", "%s is not an enabled server; skipped", imported.Quote(name))
 		default:
-			v := vyosServer{&server{im: im, name: name, clients: map[string][]setting{}}, n}
+			v := vyosServer{&server{im: im, name: name, clients: map[string][]tunnelconf.Option{}}, n}
 			v.read()
 			if im.reportFaults(name) {
-				v.refuse(setting{source: name}, "a line that could not be read may be about this server", "fix the lines in the warnings")
+				v.refuse(tunnelconf.Option{Source: name}, "a line that could not be read may be about this server", "fix the lines in the warnings")
 			}
 			if file := v.finish(); file != nil {
 				im.listReferences(name, file.Pool.Subnets())
@@ -58,7 +60,7 @@ var serverNodes = map[string]string{
 }
 
 func (v vyosServer) read() {
-	whole := setting{source: v.name}
+	whole := tunnelconf.Option{Source: v.name}
 	v.give(whole, "dev", v.name)
 	v.give(whole, "dev-type tun")
 	v.give(whole, "key-direction 0")
@@ -66,27 +68,30 @@ func (v vyosServer) read() {
 	v.walk(v.node, nil)
 	raw := v.node.get("openvpn-option") // last, as on the router
 	for _, text := range raw.values() {
-		at := setting{line: raw.at(text), source: "openvpn-option"}
-		list, problem := rawOptions(strings.ReplaceAll(text, "&quot;", `"`))
+		at := tunnelconf.Option{Line: raw.at(text), Source: "openvpn-option"}
+		list, problem := tunnelconf.ParseArguments(strings.ReplaceAll(text, "&quot;", `"`))
 		if problem != "" {
 			v.refuse(at, problem, pasteAgain)
 		}
 		for _, o := range list {
-			at.source = "openvpn-option " + o.name
-			v.give(at, o.name, o.args...)
+			at.Source = "openvpn-option " + o.Name
+			v.give(at, o.Name, o.Args...)
 		}
 	}
 }
 
 // give passes on an option. words are its name and first arguments.
-func (v vyosServer) give(at setting, words string, args ...string) { v.option(at.as(words, args...)) }
+func (v vyosServer) give(at tunnelconf.Option, words string, args ...string) {
+	v.option(asOption(at, words, args...))
+}
 
-func (o setting) as(words string, args ...string) setting {
+// asOption returns an option with the line and the source of o. words are its name and first arguments.
+func asOption(o tunnelconf.Option, words string, args ...string) tunnelconf.Option {
 	name, first, _ := strings.Cut(words, " ")
-	o.name = name
-	o.args = append(strings.Fields(first), args...)
+	o.Name = name
+	o.Args = append(strings.Fields(first), args...)
 	if name == "push" {
-		o.args = []string{strings.Join(o.args, " ")}
+		o.Args = []string{strings.Join(o.Args, " ")}
 	}
 	return o
 }
@@ -95,7 +100,7 @@ func (o setting) as(words string, args ...string) setting {
 func (v vyosServer) readKeepalive() {
 	interval, intervalLine := v.node.value("keep-alive", "interval")
 	failures, failuresLine := v.node.value("keep-alive", "failure-count")
-	at := setting{line: cmp.Or(intervalLine, failuresLine), source: "keep-alive"}
+	at := tunnelconf.Option{Line: cmp.Or(intervalLine, failuresLine), Source: "keep-alive"}
 	seconds, badInterval := strconv.Atoi(cmp.Or(interval, "10"))
 	pings, badCount := strconv.Atoi(cmp.Or(failures, "60"))
 	if v.check(at, cmp.Or(badInterval, badCount)) {
@@ -107,10 +112,10 @@ func (v vyosServer) walk(parent *node, above []string) {
 	for _, word := range parent.values() {
 		n := parent.get(word)
 		path := append(slices.Clip(above), word)
-		at := setting{line: n.line, source: strings.Join(path, " ")}
-		option, plain := serverNodes[at.source]
+		at := tunnelconf.Option{Line: n.line, Source: strings.Join(path, " ")}
+		option, plain := serverNodes[at.Source]
 		switch {
-		case at.source == "server" || at.source == "tls" || at.source == "encryption":
+		case at.Source == "server" || at.Source == "tls" || at.Source == "encryption":
 			v.walk(n, path)
 		case path[0] == "encryption":
 			v.readCiphers(at, word, n.values())
@@ -120,7 +125,7 @@ func (v vyosServer) walk(parent *node, above []string) {
 			v.give(at, option)
 		default:
 			for _, value := range n.values() {
-				at.line = n.at(value)
+				at.Line = n.at(value)
 				if option == "proto" && value == "tcp-passive" {
 					value = "tcp-server"
 				}
@@ -130,7 +135,7 @@ func (v vyosServer) walk(parent *node, above []string) {
 	}
 }
 
-func (v vyosServer) readCiphers(at setting, option string, words []string) {
+func (v vyosServer) readCiphers(at tunnelconf.Option, option string, words []string) {
 	if option == "disable-ncp" {
 		v.give(at, "ncp-disable")
 		return
@@ -147,9 +152,9 @@ func (v vyosServer) readCiphers(at setting, option string, words []string) {
 }
 
 // readNode handles the settings that are more than another name for an option.
-func (v vyosServer) readNode(at setting, n *node) {
+func (v vyosServer) readNode(at tunnelconf.Option, n *node) {
 	value, _ := n.value()
-	switch at.source {
+	switch at.Source {
 	case "keep-alive", "openvpn-option": // see read
 	case "description", "ip-version", "offload":
 		v.pass(at)
@@ -158,8 +163,8 @@ func (v vyosServer) readNode(at setting, n *node) {
 	case "server subnet":
 		pool := v.node.get("server", "client-ip-pool")
 		for _, o := range networkOptions(at, n, "server") {
-			if o.name == "server" && pool != nil && pool.get("disable") == nil {
-				o.args = append(o.args, "nopool")
+			if o.Name == "server" && pool != nil && pool.get("disable") == nil {
+				o.Args = append(o.Args, "nopool")
 			}
 			v.option(o)
 		}
@@ -201,8 +206,8 @@ func (v vyosServer) readNode(at setting, n *node) {
 		if isHidden(key) {
 			v.refuse(at, pkiMissing, pkiFix)
 		}
-		at.inline = "-----BEGIN OpenVPN Static key V1-----\n" + key + "\n-----END OpenVPN Static key V1-----\n"
-		v.give(at, strings.NewReplacer(" ", "-", "-key", "").Replace(at.source))
+		at.Inline = "-----BEGIN OpenVPN Static key V1-----\n" + key + "\n-----END OpenVPN Static key V1-----\n"
+		v.give(at, strings.NewReplacer(" ", "-", "-key", "").Replace(at.Source))
 	default:
 		v.refuse(at, "meshd has no such setting for a server", serverconf.RunBeside)
 	}
@@ -214,7 +219,7 @@ const (
 	pkiFix     = "import a copy of /config/config.boot"
 )
 
-func (v vyosServer) givePEM(at setting, option, kind string, values ...string) {
+func (v vyosServer) givePEM(at tunnelconf.Option, option, kind string, values ...string) {
 	var file []byte
 	for _, value := range values {
 		der, err := base64.StdEncoding.DecodeString(strings.Join(strings.Fields(value), ""))
@@ -223,19 +228,19 @@ func (v vyosServer) givePEM(at setting, option, kind string, values ...string) {
 		}
 		file = append(file, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})...)
 	}
-	at.inline = string(file)
+	at.Inline = string(file)
 	v.give(at, option)
 }
 
 // networkOptions returns an option for each prefix below n, with "-ipv6" or with a netmask.
-func networkOptions(at setting, n *node, option string) (out []setting) {
+func networkOptions(at tunnelconf.Option, n *node, option string) (out []tunnelconf.Option) {
 	for _, value := range n.values() {
-		at.line = n.at(value)
-		o := at.as(option+"-ipv6", value)
+		at.Line = n.at(value)
+		o := asOption(at, option+"-ipv6", value)
 		if p, _ := netip.ParsePrefix(value); p.Addr().Is4() {
-			o = at.as(fmt.Sprint(option, " ", p.Addr(), " ", net.IP(net.CIDRMask(p.Bits(), 32))))
+			o = asOption(at, fmt.Sprint(option, " ", p.Addr(), " ", net.IP(net.CIDRMask(p.Bits(), 32))))
 			if metric, _ := n.value(value, "metric"); metric != "" {
-				o.args[len(o.args)-1] += " vpn_gateway " + metric // only a pushed route has a metric
+				o.Args[len(o.Args)-1] += " vpn_gateway " + metric // only a pushed route has a metric
 			}
 		}
 		out = append(out, o)
@@ -243,10 +248,10 @@ func networkOptions(at setting, n *node, option string) (out []setting) {
 	return out
 }
 
-func clientOptions(client *node) (out []setting) {
+func clientOptions(client *node) (out []tunnelconf.Option) {
 	for _, word := range client.values() {
 		n := client.get(word)
-		at := setting{line: n.line, source: "server client " + word}
+		at := tunnelconf.Option{Line: n.line, Source: "server client " + word}
 		switch word {
 		case "subnet":
 			out = append(out, networkOptions(at, n, "iroute")...)
@@ -254,10 +259,10 @@ func clientOptions(client *node) (out []setting) {
 			out = append(out, networkOptions(at, n, "push route")...)
 		case "ip":
 			for _, addr := range n.values() {
-				out = append(out, at.as("ifconfig-push", addr))
+				out = append(out, asOption(at, "ifconfig-push", addr))
 			}
 		default:
-			out = append(out, at.as(word))
+			out = append(out, asOption(at, word))
 		}
 	}
 	return out

@@ -1,4 +1,4 @@
-package vyos
+package tunnelconf
 
 import (
 	"fmt"
@@ -10,11 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// yaml is the entry as text of meshd.yaml, indented below openvpn.
-func (e *entry) yaml() string {
+// YAML is the entry as text of meshd.yaml, indented below openvpn.
+func (e *Entry) YAML() string {
 	var b strings.Builder
 	line := func(key string, value any) { fmt.Fprintf(&b, "    %s: %v\n", key, value) }
-	fmt.Fprintf(&b, "  - name: %s\n", quote(e.name))
+	fmt.Fprintf(&b, "  - name: %s\n", quote(e.Name))
 	line("mode", e.mode)
 	line("transport", e.transport)
 	if e.transport != "tcp-connect" {
@@ -45,13 +45,13 @@ func (e *entry) yaml() string {
 	line("ping", fmt.Sprintf("%ds", e.pingEvery))
 	line("pingRestart", fmt.Sprintf("%ds", e.pingRestart))
 	b.WriteString("    prefixes:\n")
-	for _, p := range e.im.prefixes {
+	for _, p := range e.router.Prefixes {
 		fmt.Fprintf(&b, "      - %s\n", quote(p.String()))
 	}
 	return b.String()
 }
 
-func (e *entry) yamlKeys(line func(string, any), b *strings.Builder) {
+func (e *Entry) yamlKeys(line func(string, any), b *strings.Builder) {
 	if e.mode == conf.ModeStatic {
 		line("key", quote(e.keyName()))
 		if e.keyDirection != openvpn.DirectionNone {
@@ -62,17 +62,17 @@ func (e *entry) yamlKeys(line func(string, any), b *strings.Builder) {
 		line("cipher", e.cipher)
 	}
 	if len(e.dataCiphers) > 0 {
-		line("dataCiphers", "["+joinCiphers(e.dataCiphers)+"]")
+		line("dataCiphers", "["+JoinCiphers(e.dataCiphers)+"]")
 	}
 	line("auth", e.auth)
 	if e.mode == conf.ModeStatic {
 		return
 	}
 	b.WriteString("    tls:\n")
-	line("  cert", quote(e.name+".crt"))
-	line("  key", quote(e.name+".pem"))
+	line("  cert", quote(e.Name+".crt"))
+	line("  key", quote(e.Name+".pem"))
 	if e.ca {
-		line("  ca", quote(e.name+"-ca.crt"))
+		line("  ca", quote(e.Name+"-ca.crt"))
 	}
 	if len(e.fingerprints) > 0 {
 		b.WriteString("      peerFingerprints:\n")

@@ -1,18 +1,20 @@
-package vyos
+package tunnelconf
 
 import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 )
 
-// setting is one option that the router's openvpn runs with.
-type setting struct {
-	name   string
-	args   []string
-	inline string // text of a file that is inline in the configuration
-	line   int
-	source string // how the router says it, for messages
+// Option is one option that the router's openvpn runs with.
+type Option struct {
+	Name   string
+	Args   []string
+	Inline string // text of a file that is inline in the configuration
+	Line   int
+	Source string // how the router says it, for messages
 }
 
 // optionRule is what options mean for the other end of the tunnel. An option
@@ -21,7 +23,7 @@ type optionRule struct {
 	names  string // of all that the rule holds for
 	least  int    // arguments; checked only with take
 	most   int
-	take   func(*entry, setting)
+	take   func(*Entry, Option)
 	refuse string // why there is no far end for it
 	warn   string // what will happen
 	fix    string
@@ -30,39 +32,39 @@ type optionRule struct {
 // options are all options of OpenVPN 2.3 to 2.7 (options.c of these branches,
 // add_option). What an option does to packets is what counts, not who may use it.
 var options = []optionRule{
-	{names: "dev", least: 1, most: 1, take: (*entry).takeDevice},
-	{names: "dev-type", least: 1, most: 1, take: (*entry).takeDeviceType},
-	{names: "proto", least: 1, most: 1, take: (*entry).takeProtocol},
-	{names: "local", least: 1, most: 1, take: (*entry).takeLocal},
-	{names: "remote", least: 1, most: 3, take: (*entry).takeRemote},
-	{names: "lport rport port", least: 1, most: 1, take: (*entry).takePort},
-	{names: "nobind http-proxy socks-proxy", most: 4, take: (*entry).takeUnbound},
-	{names: "ifconfig ifconfig-ipv6", least: 2, most: 2, take: (*entry).takeAddresses},
-	{names: "secret", least: 1, most: 2, take: (*entry).takeSecret},
-	{names: "key-direction", least: 1, most: 1, take: (*entry).takeDirection},
-	{names: "cipher", least: 1, most: 1, take: (*entry).takeCipher},
-	{names: "data-ciphers ncp-ciphers", least: 1, most: 1, take: (*entry).takeDataCiphers},
-	{names: "data-ciphers-fallback", least: 1, most: 1, take: (*entry).takeCipher},
-	{names: "keysize", least: 1, most: 1, take: (*entry).takeKeySize},
-	{names: "auth", least: 1, most: 1, take: (*entry).takeDigest},
-	{names: "comp-lzo compress", most: 1, take: (*entry).takeCompression},
-	{names: "fragment", least: 1, most: 2, take: (*entry).takeFragment},
-	{names: "tun-mtu", least: 1, most: 1, take: (*entry).takeMTU},
-	{names: "ping ping-restart ping-exit", least: 1, most: 1, take: (*entry).takePing},
-	{names: "keepalive", least: 2, most: 2, take: (*entry).takeKeepalive},
-	{names: "tls-client tls-server", take: (*entry).takeRole},
-	{names: "ca capath", least: 1, most: 1, take: (*entry).takeAuthority},
-	{names: "pkcs12", least: 1, most: 1, take: (*entry).takeAuthority},
-	{names: "cert", least: 1, most: 1, take: (*entry).takeCertificate},
-	{names: "peer-fingerprint", least: 1, most: 1, take: (*entry).takeFingerprint},
-	{names: "tls-auth", least: 1, most: 2, take: (*entry).takeWrap},
-	{names: "tls-crypt", least: 1, most: 1, take: (*entry).takeWrap},
-	{names: "tls-version-min tls-version-max", least: 1, most: 2, take: (*entry).takeTLSVersion},
-	{names: "tls-cipher", least: 1, most: 1, take: (*entry).takeSuites},
-	{names: "remote-cert-tls ns-cert-type", least: 1, most: 1, take: (*entry).takePeerUsage},
-	{names: "remote-cert-ku remote-cert-eku verify-x509-name tls-remote verify-hash", least: 1, most: 8, take: (*entry).takePeerName},
-	{names: "mode", least: 1, most: 1, take: (*entry).takeMode},
-	{names: "persist-tun", take: (*entry).takePersistent},
+	{names: "dev", least: 1, most: 1, take: (*Entry).takeDevice},
+	{names: "dev-type", least: 1, most: 1, take: (*Entry).takeDeviceType},
+	{names: "proto", least: 1, most: 1, take: (*Entry).takeProtocol},
+	{names: "local", least: 1, most: 1, take: (*Entry).takeLocal},
+	{names: "remote", least: 1, most: 3, take: (*Entry).takeRemote},
+	{names: "lport rport port", least: 1, most: 1, take: (*Entry).takePort},
+	{names: "nobind http-proxy socks-proxy", most: 4, take: (*Entry).takeUnbound},
+	{names: "ifconfig ifconfig-ipv6", least: 2, most: 2, take: (*Entry).takeAddresses},
+	{names: "secret", least: 1, most: 2, take: (*Entry).takeSecret},
+	{names: "key-direction", least: 1, most: 1, take: (*Entry).takeDirection},
+	{names: "cipher", least: 1, most: 1, take: (*Entry).takeCipher},
+	{names: "data-ciphers ncp-ciphers", least: 1, most: 1, take: (*Entry).takeDataCiphers},
+	{names: "data-ciphers-fallback", least: 1, most: 1, take: (*Entry).takeCipher},
+	{names: "keysize", least: 1, most: 1, take: (*Entry).takeKeySize},
+	{names: "auth", least: 1, most: 1, take: (*Entry).takeDigest},
+	{names: "comp-lzo compress", most: 1, take: (*Entry).takeCompression},
+	{names: "fragment", least: 1, most: 2, take: (*Entry).takeFragment},
+	{names: "tun-mtu", least: 1, most: 1, take: (*Entry).takeMTU},
+	{names: "ping ping-restart ping-exit", least: 1, most: 1, take: (*Entry).takePing},
+	{names: "keepalive", least: 2, most: 2, take: (*Entry).takeKeepalive},
+	{names: "tls-client tls-server", take: (*Entry).takeRole},
+	{names: "ca capath", least: 1, most: 1, take: (*Entry).takeAuthority},
+	{names: "pkcs12", least: 1, most: 1, take: (*Entry).takeAuthority},
+	{names: "cert", least: 1, most: 1, take: (*Entry).takeCertificate},
+	{names: "peer-fingerprint", least: 1, most: 1, take: (*Entry).takeFingerprint},
+	{names: "tls-auth", least: 1, most: 2, take: (*Entry).takeWrap},
+	{names: "tls-crypt", least: 1, most: 1, take: (*Entry).takeWrap},
+	{names: "tls-version-min tls-version-max", least: 1, most: 2, take: (*Entry).takeTLSVersion},
+	{names: "tls-cipher", least: 1, most: 1, take: (*Entry).takeSuites},
+	{names: "remote-cert-tls ns-cert-type", least: 1, most: 1, take: (*Entry).takePeerUsage},
+	{names: "remote-cert-ku remote-cert-eku verify-x509-name tls-remote verify-hash", least: 1, most: 8, take: (*Entry).takePeerName},
+	{names: "mode", least: 1, most: 1, take: (*Entry).takeMode},
+	{names: "persist-tun", take: (*Entry).takePersistent},
 
 	{
 		names:  "client pull auth-user-pass static-challenge pull-filter route-nopull push-peer-info auth-retry allow-pull-fqdn auth-token auth-token-user",
@@ -78,7 +80,7 @@ var options = []optionRule{
 		fix:    "meshd openvpn --import to replace the server, or a tunnel of its own for the gateway, with ifconfig and both addresses",
 	},
 	{names: "no-replay no-iv", refuse: "omits the packet ID or IV, which the gateway needs", fix: "remove it on the router"},
-	{names: "key-method", least: 1, most: 1, take: (*entry).takeKeyMethod},
+	{names: "key-method", least: 1, most: 1, take: (*Entry).takeKeyMethod},
 	{names: "tls-crypt-v2 tls-crypt-v2-verify tls-crypt-v2-max-age", refuse: "is not known to the gateway", fix: "tls-crypt with a key for both ends"},
 	{names: "link-mtu udp-mtu", refuse: "makes the MTU of the tunnel depend on the cipher", fix: "tun-mtu 1500 in its place"},
 	{names: "client-nat", refuse: "applies NAT to packets entering the tunnel", fix: "remove it: sites of a mesh have addresses of their own"},
@@ -129,33 +131,34 @@ var optionRules = sync.OnceValue(func() map[string]*optionRule {
 	return all
 })
 
-// report warns of, or refuses, a setting that is not imported.
-func (e *entry) report(s setting, refuse, warn, fix string) {
+// Report warns of, or refuses, a setting that is not imported.
+func (e *Entry) Report(s Option, refuse, warn, fix string) {
 	switch {
 	case refuse != "":
-		e.refuse(s.line, fix, "%s %s", s.source, refuse)
+		e.Refuse(s.Line, fix, "%s %s", s.Source, refuse)
 	case warn != "":
-		e.warn(s.line, fix, "%s: %s", s.source, warn)
+		e.Warn(s.Line, fix, "%s: %s", s.Source, warn)
 	default:
-		e.pass(s.line, s.source)
+		e.Pass(s.Line, s.Source)
 	}
 }
 
-// option imports one option, or says why not.
-func (e *entry) option(s setting) {
-	if s.name == "setenv" && len(s.args) > 1 && s.args[0] == "opt" { // "setenv opt x" is x where openvpn knows it
-		s.name, s.args = s.args[1], s.args[2:]
+// Apply imports one option, or says why not.
+func (e *Entry) Apply(s Option) {
+	if s.Name == "setenv" && len(s.Args) > 1 && s.Args[0] == "opt" { // "setenv opt x" is x where openvpn knows it
+		s.Name, s.Args = s.Args[1], s.Args[2:]
 	}
-	rule := optionRules()[s.name]
+	rule := optionRules()[s.Name]
 	switch {
 	case rule == nil:
-		e.refuse(s.line, "compare with the manual of openvpn; remove it if the tunnel works without it", "%s: openvpn 2.3 to 2.7 has no option %s", s.source, shown(s.name))
-	case rule.take != nil && s.inline == "" && (len(s.args) < rule.least || len(s.args) > rule.most):
-		e.refuse(s.line, pasteAgain, "%s has %d values after it; %s", s.source, len(s.args), wantsCount(rule))
+		e.Refuse(s.Line, "compare with the manual of openvpn; remove it if the tunnel works without it",
+			"%s: openvpn 2.3 to 2.7 has no option %s", s.Source, imported.Quote(s.Name))
+	case rule.take != nil && s.Inline == "" && (len(s.Args) < rule.least || len(s.Args) > rule.most):
+		e.Refuse(s.Line, e.router.CopyFix, "%s has %d values after it; %s", s.Source, len(s.Args), wantsCount(rule))
 	case rule.take != nil:
 		rule.take(e, s)
 	default:
-		e.report(s, rule.refuse, rule.warn, rule.fix)
+		e.Report(s, rule.refuse, rule.warn, rule.fix)
 	}
 }
 
@@ -169,18 +172,18 @@ func wantsCount(rule *optionRule) string {
 	return "it takes " + count(rule.least) + " to " + count(rule.most)
 }
 
-// rawOptions cuts what a router hands to openvpn as it is: one option or more,
+// ParseArguments cuts what a router hands to openvpn as it is: one option or more,
 // with or without dashes before the first one.
-func rawOptions(text string) (list []setting, problem string) {
-	words, problem := split(text)
+func ParseArguments(text string) (list []Option, problem string) {
+	words, problem := imported.Split(text)
 	for i, w := range words {
 		name, dashed := strings.CutPrefix(w, "--")
 		if i == 0 || dashed {
-			list = append(list, setting{name: name})
+			list = append(list, Option{Name: name})
 			continue
 		}
 		last := &list[len(list)-1]
-		last.args = append(last.args, w)
+		last.Args = append(last.Args, w)
 	}
 	return slices.Clip(list), problem
 }

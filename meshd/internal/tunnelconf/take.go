@@ -1,0 +1,346 @@
+package tunnelconf
+
+import (
+	"net/netip"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// This file has what options of OpenVPN say about the router's end.
+
+func (e *Entry) takeDevice(s Option) {
+	if strings.HasPrefix(s.Args[0], "tap") {
+		e.Refuse(s.Line, "a tun device on both ends", "%s: a tap device carries Ethernet, the mesh carries IP", s.Source)
+		return
+	}
+	e.Pass(s.Line, s.Source)
+}
+
+func (e *Entry) takeDeviceType(s Option) {
+	switch s.Args[0] {
+	case "tun", "tap":
+		e.takeDevice(s)
+	default:
+		e.Refuse(s.Line, "tun", "%s %s is unknown", s.Source, imported.Quote(s.Args[0]))
+	}
+}
+
+func (e *Entry) takeProtocol(s Option) {
+	switch word := strings.NewReplacer("4", "", "6", "").Replace(s.Args[0]); word {
+	case "udp", "tcp-client", "tcp-server":
+		put(e, &e.protocol, word, s)
+	default:
+		e.Refuse(s.Line, "udp, tcp-client or tcp-server", "%s %s is unknown", s.Source, imported.Quote(s.Args[0]))
+	}
+}
+
+func (e *Entry) takeLocal(s Option) { put(e, &e.localHost, s.Args[0], s) }
+
+func (e *Entry) takeRemote(s Option) {
+	e.remotes = append(e.remotes, given[string]{s.Args[0], s.Line})
+	if len(s.Args) > 1 {
+		before := e.remotePort
+		e.takePort(Option{Name: "rport", Args: s.Args[1:2], Line: s.Line, Source: s.Source})
+		if len(e.remotes) > 1 && before.or(DefaultPort) != e.remotePort.or(DefaultPort) {
+			e.Refuse(s.Line, "one port for all of them", "%s: the router tries more than one port, and the gateway has one", s.Source)
+		}
+	}
+	if len(s.Args) > 2 {
+		e.takeProtocol(Option{Args: s.Args[2:3], Line: s.Line, Source: s.Source})
+	}
+}
+
+func (e *Entry) takePort(s Option) {
+	n, err := strconv.ParseUint(s.Args[0], 10, 16)
+	if err == nil && n == 0 && s.Name == "lport" {
+		e.takeUnbound(s)
+		return
+	}
+	if err != nil || n == 0 {
+		e.Refuse(s.Line, "a number from 1 to 65535", "%s %s is not a port", s.Source, imported.Quote(s.Args[0]))
+		return
+	}
+	if s.Name != "rport" {
+		put(e, &e.localPort, uint16(n), s)
+	}
+	if s.Name != "lport" {
+		put(e, &e.remotePort, uint16(n), s)
+	}
+}
+
+func (e *Entry) takeUnbound(s Option) { put(e, &e.unbound, s.Source, s) }
+
+func (e *Entry) takeAddresses(s Option) {
+	for i, text := range s.Args {
+		e.TakeAddress(i, Option{Args: []string{text}, Line: s.Line, Source: s.Source})
+	}
+}
+
+// TakeAddress takes the local (0) or the remote (1) address in the tunnel. It reports whether the line of the option
+// has set an IPv6 address.
+func (e *Entry) TakeAddress(end int, s Option) (isIPv6 bool) {
+	text, _, masked := strings.Cut(s.Args[0], "/")
+	addr, err := netip.ParseAddr(text)
+	switch {
+	case err != nil || addr.Zone() != "" || masked && addr.Is4():
+		e.Refuse(s.Line, "the address of that end, such as 10.90.0.2", "%s: %s is not an address", s.Source, imported.Quote(s.Args[0]))
+	case end == 1 && strings.HasPrefix(text, "255."):
+		e.Refuse(s.Line, "the addresses of both ends: ifconfig LOCAL REMOTE", "%s has a mask where the gateway's address belongs", s.Source)
+	case addr.Is4():
+		put(e, &e.addrs[0][end], addr, s)
+	default:
+		put(e, &e.addrs[1][end], addr, s)
+	}
+	return e.addrs[1][end].line == s.Line
+}
+
+func (o Option) secret() secret {
+	if o.Inline != "" {
+		return secret{text: o.Inline}
+	}
+	return secret{from: o.Args[0]}
+}
+
+func (e *Entry) takeSecret(s Option) {
+	put(e, &e.static, s.secret(), s)
+	if len(s.Args) > 1 {
+		e.takeDirection(Option{Args: s.Args[1:], Line: s.Line, Source: s.Source})
+	}
+}
+
+func (e *Entry) takeDirection(s Option) {
+	switch s.Args[0] {
+	case "0":
+		put(e, &e.direction, openvpn.Direction0, s)
+	case "1":
+		put(e, &e.direction, openvpn.Direction1, s)
+	default:
+		e.Refuse(s.Line, "0 or 1", "%s: %s is not a key direction", s.Source, imported.Quote(s.Args[0]))
+	}
+}
+
+// cipherNames are other names that OpenSSL has for ciphers.
+var cipherNames = map[string]openvpn.Cipher{
+	"AES128": openvpn.CipherAES128CBC, "AES192": openvpn.CipherAES192CBC, "AES256": openvpn.CipherAES256CBC,
+	"BF": openvpn.CipherBlowfishCBC, "BLOWFISH": openvpn.CipherBlowfishCBC, "DES3": openvpn.CipherTripleDESCBC,
+}
+
+func parseCipher(name string) (openvpn.Cipher, error) {
+	if c, ok := cipherNames[strings.ToUpper(name)]; ok {
+		return c, nil
+	}
+	return openvpn.ParseCipher(name)
+}
+
+func (e *Entry) takeCipher(s Option) {
+	c, err := parseCipher(s.Args[0])
+	if err != nil {
+		e.Refuse(s.Line, "AES-256-CBC, or AES-256-GCM with tls, on both ends",
+			"%s: the gateway has no cipher %s", s.Source, imported.Quote(s.Args[0]))
+		return
+	}
+	put(e, &e.cipherSaid, c, s)
+}
+
+// takeDataCiphers reads a list with colons; a question mark is before what an
+// openvpn may lack.
+func (e *Entry) takeDataCiphers(s Option) {
+	var known []openvpn.Cipher
+	for name := range strings.SplitSeq(s.Args[0], ":") {
+		if name == "DEFAULT" {
+			known = append(known, Negotiated...)
+			continue
+		}
+		if c, err := parseCipher(strings.TrimPrefix(name, "?")); err == nil {
+			known = append(known, c)
+		} else {
+			e.Warn(s.Line, "", "%s: the gateway has no cipher %s", s.Source, imported.Quote(name))
+		}
+	}
+	if len(known) == 0 {
+		e.Refuse(s.Line, "AES-256-GCM in the list", "%s has no cipher that the gateway has", s.Source)
+		return
+	}
+	put(e, &e.offered, known, s)
+}
+
+func (e *Entry) takeKeySize(s Option) {
+	n, err := strconv.Atoi(s.Args[0])
+	if err != nil {
+		e.Refuse(s.Line, "AES-256-CBC without keysize", "%s %s is not a number", s.Source, imported.Quote(s.Args[0]))
+		return
+	}
+	put(e, &e.keySize, n, s)
+}
+
+func (e *Entry) takeDigest(s Option) {
+	name := strings.TrimPrefix(strings.ToUpper(s.Args[0]), "RSA-")
+	name = strings.Replace(strings.Replace(name, "SHA2-", "SHA", 1), "SHA-", "SHA", 1)
+	d, err := openvpn.ParseDigest(name)
+	if err != nil {
+		e.Refuse(s.Line, "SHA256 on both ends", "%s: the gateway has no digest %s", s.Source, imported.Quote(s.Args[0]))
+		return
+	}
+	put(e, &e.digest, d, s)
+}
+
+// takeCompression finds the framing. OpenVPN makes that of lzo for every
+// comp-lzo, "no" included, and none at all for "compress migrate" between two
+// ends (options.c and comp.c of 2.4 to 2.7).
+func (e *Entry) takeCompression(s Option) {
+	word := ""
+	if len(s.Args) > 0 {
+		word = s.Args[0]
+	}
+	framings := map[string]openvpn.Framing{
+		"": openvpn.FramingStub, "stub": openvpn.FramingStub, "stub-v2": openvpn.FramingStubV2, "migrate": openvpn.FramingNone,
+		"lzo": openvpn.FramingLZO, "lz4": openvpn.FramingLZ4, "lz4-v2": openvpn.FramingLZ4V2,
+	}
+	if s.Name == "comp-lzo" {
+		framings = map[string]openvpn.Framing{"": openvpn.FramingLZO, "yes": openvpn.FramingLZO, "no": openvpn.FramingLZO, "adaptive": openvpn.FramingLZO}
+	}
+	framing, known := framings[word]
+	if !known {
+		e.Refuse(s.Line, "remove the option on both ends", "%s: compression %s is not supported", s.Source, imported.Quote(word))
+		return
+	}
+	e.framing = framing
+	if framing == openvpn.FramingNone {
+		e.Pass(s.Line, s.Source)
+		return
+	}
+	e.Warn(s.Line, "",
+		"compression %v: the gateway understands it and sends nothing compressed; remove it on both ends at once, or neither", framing)
+}
+
+// maxInner is the largest MTU that conf takes.
+const maxInner = 65000
+
+func (e *Entry) size(s Option, out *int) bool {
+	n, err := strconv.Atoi(s.Args[0])
+	if err != nil || n < 1 || n > maxInner {
+		e.Refuse(s.Line, "a number of bytes, such as 1300", "%s %s is not a number", s.Source, imported.Quote(s.Args[0]))
+		return false
+	}
+	*out = n
+	return true
+}
+
+func (e *Entry) takeFragment(s Option) {
+	if len(s.Args) > 1 && s.Args[1] != "mtu" {
+		e.Refuse(s.Line, e.router.CopyFix, "%s: %s after the number is unknown", s.Source, imported.Quote(s.Args[1]))
+		return
+	}
+	e.size(s, &e.fragment)
+}
+
+func (e *Entry) takeMTU(s Option) {
+	if e.size(s, &e.mtu) && e.mtu != DefaultMTU {
+		e.Warn(s.Line, "", "tun-mtu %d: both ends must have it, or only warn", e.mtu)
+	}
+}
+
+func (e *Entry) takePing(s Option) {
+	n, err := strconv.Atoi(s.Args[0])
+	if err != nil || n < 0 {
+		e.Refuse(s.Line, "a whole number, such as 10", "%s %s is not a number of seconds", s.Source, imported.Quote(s.Args[0]))
+		return
+	}
+	switch s.Name {
+	case "ping":
+		put(e, &e.ping, n, s)
+	case "ping-exit":
+		e.Warn(s.Line, "ping-restart in its place", "%s ends the router's openvpn when the gateway is silent for %d s", s.Source, n)
+		fallthrough
+	default:
+		put(e, &e.restart, n, s)
+	}
+}
+
+func (e *Entry) takeKeepalive(s Option) {
+	e.takePing(Option{Name: "ping", Args: s.Args[:1], Line: s.Line, Source: s.Source})
+	e.takePing(Option{Name: "ping-restart", Args: s.Args[1:], Line: s.Line, Source: s.Source})
+}
+
+func (e *Entry) takeRole(s Option) { put(e, &e.role, s.Name, s) }
+
+func (e *Entry) takeAuthority(s Option) { put(e, &e.authority, s.secret(), s) }
+
+func (e *Entry) takeCertificate(s Option) { put(e, &e.ownCert, s.secret(), s) }
+
+func (e *Entry) takeFingerprint(s Option) {
+	put(e, &e.prints, "the router wants the fingerprint of the gateway's certificate", s)
+}
+
+func (e *Entry) takeWrap(s Option) {
+	put(e, &e.wrap, s.secret(), s)
+	e.wrapKind = openvpn.WrapCrypt
+	if s.Name == "tls-auth" {
+		e.wrapKind = openvpn.WrapAuth
+	}
+	if len(s.Args) > 1 {
+		e.takeDirection(Option{Args: s.Args[1:], Line: s.Line, Source: s.Source})
+	}
+}
+
+func (e *Entry) takeTLSVersion(s Option) {
+	version, low := s.Args[0], s.Name == "tls-version-min"
+	switch {
+	case len(s.Args) > 1 && s.Args[1] != "or-highest" || version != "1.0" && version != "1.1" && version != "1.2" && version != "1.3":
+		e.Refuse(s.Line, "1.2 or 1.3", "%s %s is not a TLS version", s.Source, imported.Quote(strings.Join(s.Args, " ")))
+	case !low && version < "1.2":
+		e.Refuse(s.Line, "1.2 or higher", "%s %s: the gateway wants TLS 1.2 at least", s.Source, version)
+	case low && version < "1.2":
+		e.Warn(s.Line, "", "tls %s is permitted on the router; the gateway wants 1.2 at least", version)
+	case low && version == "1.3":
+		e.tlsMin = version
+	default:
+		e.Pass(s.Line, s.Source)
+	}
+}
+
+// takeSuites looks for a suite that Go has too: those of TLS 1.2 with ECDHE.
+func (e *Entry) takeSuites(s Option) {
+	if strings.Contains(strings.ToUpper(s.Args[0]), "ECDHE") || strings.ContainsAny(s.Args[0], "!@+") || strings.HasPrefix(s.Args[0],
+		"DEFAULT") {
+		e.Pass(s.Line, s.Source)
+		return
+	}
+	e.Refuse(s.Line, "remove it, or add TLS-ECDHE-ECDSA-WITH-AES-256-GCM-SHA384 and TLS-ECDHE-RSA-WITH-AES-256-GCM-SHA384",
+		"%s has no suite with ECDHE, and the gateway has no other", s.Source)
+}
+
+func (e *Entry) takePeerUsage(s Option) {
+	if s.Args[0] != "client" && s.Args[0] != "server" {
+		e.Refuse(s.Line, "client or server", "%s %s is unknown", s.Source, imported.Quote(s.Args[0]))
+		return
+	}
+	put(e, &e.usage, s.Args[0], s)
+	e.Warn(s.Line, "-addext keyUsage=digitalSignature -addext extendedKeyUsage="+s.Args[0]+"Auth when openssl makes it",
+		"%s: the gateway's certificate must be one for a %s, or the router refuses it", s.Source, s.Args[0])
+}
+
+func (e *Entry) takePeerName(s Option) {
+	e.Warn(s.Line, "", "%s: the router wants %s of the gateway's certificate", s.Source, imported.Quote(strings.Join(s.Args, " ")))
+}
+
+func (e *Entry) takeMode(s Option) {
+	if s.Args[0] != "p2p" {
+		e.Refuse(s.Line, "a tunnel of its own for the gateway, with ifconfig and both addresses",
+			"%s %s is for many clients; the gateway is the other end of one tunnel", s.Source, imported.Quote(s.Args[0]))
+	}
+}
+
+func (e *Entry) takeKeyMethod(s Option) {
+	if s.Args[0] != "2" {
+		e.Refuse(s.Line, "key-method 2 on the router", "%s %s is older than OpenVPN 2.0", s.Source, imported.Quote(s.Args[0]))
+	}
+}
+
+func (e *Entry) takePersistent(s Option) {
+	e.persistent = true
+	e.Pass(s.Line, s.Source)
+}

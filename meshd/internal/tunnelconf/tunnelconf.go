@@ -1,0 +1,62 @@
+// Package tunnelconf derives an entry of meshd.yaml from the OpenVPN options of a router that is one end of a
+// point-to-point tunnel. The gateway becomes the other end. Package serverconf reads the options of a server.
+//
+// [ParseFile] reads the options of an .ovpn file, and package vyos translates a router's settings into options. The caller
+// gives each option to [Entry.Apply], and then calls [Entry.Finish] and [Entry.YAML]. The package reads no file.
+// Some fixes in its messages name the setting of VyOS beside the option.
+package tunnelconf
+
+import (
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/imported"
+	"github.com/planetmesh/planetmesh/meshd/internal/serverconf"
+	"github.com/planetmesh/planetmesh/overlay/openvpn"
+)
+
+// Defaults of OpenVPN.
+const (
+	DefaultPort = 1194
+	DefaultMTU  = 1500 // tun-mtu
+)
+
+// Negotiated is what OpenVPN 2.6 offers without data-ciphers.
+var Negotiated = []openvpn.Cipher{openvpn.CipherAES256GCM, openvpn.CipherAES128GCM, openvpn.CipherChaCha20Poly1305}
+
+// IsGCM reports whether a cipher is AES-GCM.
+func IsGCM(c openvpn.Cipher) bool {
+	return c == openvpn.CipherAES128GCM || c == openvpn.CipherAES192GCM || c == openvpn.CipherAES256GCM
+}
+
+// JoinCiphers lists ciphers with commas.
+func JoinCiphers(list []openvpn.Cipher) string {
+	words := make([]string, len(list))
+	for i, c := range list {
+		words[i] = string(c)
+	}
+	return strings.Join(words, ", ")
+}
+
+// Router is what the options of a tunnel do not say about the router.
+type Router struct {
+	Address  string         // or name, as the gateway reaches the router; empty means what the options say, or to learn it
+	Prefixes []netip.Prefix // behind the router
+	Now      time.Time      // when certificates are judged; zero means not to
+
+	OpenVPN serverconf.Version // 0 if unknown
+	System  string             // names the router's software in messages, such as "vyos 1.5"
+	CopyFix string             // the fix for a line that was damaged when it was copied
+
+	// Ping and PingRestart are the seconds that apply if no option sets them.
+	Ping, PingRestart int
+	// PersistSetting is the router's word for persist-tun, and PersistFix is the command that sets it.
+	// Both are empty if the router takes the option itself.
+	PersistSetting, PersistFix string
+}
+
+// NewEntry begins the tunnel of an interface, whose settings start in a line. The entry adds its messages to out.
+func NewEntry(router Router, iface string, line int, out *imported.Result) *Entry {
+	return &Entry{Name: iface, router: router, out: out, iface: iface, line: line}
+}
