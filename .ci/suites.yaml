@@ -31,7 +31,7 @@ prelude: |
   # make test-all points DOCS at a copy, and sets INTEROP_LOG and KUBE_FAULTS to nothing.
   docs=$(realpath -m "${DOCS:-docs}")
   benchmarks=$docs/dev/benchmarks.md
-  interop_log=${INTEROP_LOG-$root/overlay/openvpn/testdata/interop-log.md}
+  interop_log=${INTEROP_LOG-$root/bin/interop-log.md}
 
   # These compile as the user, and give only the resulting program the capabilities for network namespaces.
   netns_run() { go run -exec "$root/.ci/netadmin" "$@"; }

@@ -4,8 +4,10 @@ package openvpn
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -13,6 +15,12 @@ import (
 
 // tableEnv names the file whose table a run replaces, if all its tests passed.
 const tableEnv = "OPENVPN_TABLE"
+
+// tableHeader begins a new file.
+const tableHeader = `# Tests against real OpenVPN
+
+Each row is one test. docs/dev/openvpn-tests.md explains the rows and the columns.
+`
 
 // tableLine is what one test found out about one row of the matrix.
 type tableLine struct {
@@ -84,7 +92,7 @@ func (l *tableLine) cells() []string {
 	return []string{l.id, l.what, l.version, l.role, l.transport, l.result, lost, strings.Join(l.notes, "; ")}
 }
 
-// save puts the lines of the run between the marks of its section.
+// save puts the lines of the run between the marks of its section. It creates the file and the section if they are missing.
 func (t *table) save(path string) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -99,10 +107,17 @@ func (t *table) save(path string) error {
 	}
 	b.WriteString("\n")
 	old, err := os.ReadFile(path)
+	if errors.Is(err, os.ErrNotExist) {
+		old = []byte(tableHeader)
+		err = os.MkdirAll(filepath.Dir(path), 0o755)
+	}
 	if err != nil {
 		return err
 	}
 	begin, end := "<!-- begin "+tableSection+" -->\n", "<!-- end "+tableSection+" -->\n"
+	if !strings.Contains(string(old), begin) {
+		old = fmt.Appendf(old, "\n## OpenVPN: %s\n\n%s%s", tableSection, begin, end)
+	}
 	before, rest, ok := strings.Cut(string(old), begin)
 	_, after, ok2 := strings.Cut(rest, end)
 	if !ok || !ok2 {
