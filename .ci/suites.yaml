@@ -772,7 +772,7 @@ suites:
       else
         tests=(-run TestOperations/PodsRunOnThisVersion)
       fi
-      export KUBE_FAULTS=${KUBE_FAULTS-$root/kubeinit/internal/e2etest/testdata/injected-faults.md}
+      export KUBE_FAULTS=${KUBE_FAULTS-$root/bin/injected-faults.md}
       go test -tags e2ekube -count=1 -p 1 -v -timeout 360m "${tests[@]}" \
         ./kubeinit/internal/e2etest ./kubeinit/internal/node/isolation ./kubeinit/internal/config/podnet ./kubeinit/internal/operations/steps
 

@@ -17,46 +17,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/operations/status"
 )
 
-// TestRecordOfInjectedFaultsIsCurrent compares the page that the laboratory writes with what it
-// injects now: a fault that was added, renamed or taken out wants a new run.
-func TestRecordOfInjectedFaultsIsCurrent(t *testing.T) {
-	text, err := os.ReadFile("../e2etest/testdata/injected-faults.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	begin, end := generated.Marks("make e2e-kube")
-	_, table, _ := strings.Cut(string(text), begin)
-	table, _, found := strings.Cut(table, end)
-	if !found {
-		t.Fatal("the page has no table")
-	}
-	files, err := filepath.Glob("../e2etest/faults_*_e2e_test.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	names := map[string]bool{}
-	for _, name := range files {
-		code, err := os.ReadFile(name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, m := range regexp.MustCompile(`\{name: "([^"]+)",`).FindAllStringSubmatch(string(code), -1) {
-			names[m[1]] = true
-			if !strings.Contains(table, "\n| "+m[1]+" ") {
-				t.Errorf("%s: %s is not in the table; run make e2e-kube", name, m[1])
-			}
-		}
-	}
-	for _, m := range regexp.MustCompile(`(?m)^\| ([^|(]+?) [|(]`).FindAllStringSubmatch(table, -1) {
-		if !names[m[1]] && m[1] != "fault" {
-			t.Errorf("the table has %s, which no test injects any more", m[1])
-		}
-	}
-	if len(names) < 50 {
-		t.Errorf("%d faults", len(names))
-	}
-}
-
 // findingID matches the places where the code names a finding.
 var findingID = regexp.MustCompile(`(?m)(?:\b(?:say|add\w*)\(|\bID: |\bid, [a-z, ]+ :?= |\{(?:probe\.)?Port\w+, |^\t+)"([a-z][a-z0-9-]*)",`)
 

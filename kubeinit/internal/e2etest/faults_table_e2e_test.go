@@ -3,8 +3,10 @@
 package e2etest
 
 import (
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -74,6 +76,16 @@ func (r *faultRow) line() string {
 	return fmt.Sprintf("| %s | %s | %s | %s | %s |\n", name, r.how, says, strings.Join(r.fixes, "<br>"), r.after)
 }
 
+// createFaultsPage writes a page with an empty table.
+func createFaultsPage(page string) error {
+	if err := os.MkdirAll(filepath.Dir(page), 0o755); err != nil {
+		return err
+	}
+	const header = "# Faults injected by make e2e-kube\n\ndocs/dev/kubeinit-tests.md explains the table.\n\n"
+	begin, end := generated.Marks("make e2e-kube")
+	return os.WriteFile(page, []byte(header+begin+"\n"+end+"\n"), 0o644)
+}
+
 // write puts the table into the page that the environment names.
 func (t faultTable) write(tb testing.TB, order []injection) {
 	tb.Helper()
@@ -82,6 +94,9 @@ func (t faultTable) write(tb testing.TB, order []injection) {
 		return
 	}
 	old, err := os.ReadFile(page)
+	if errors.Is(err, os.ErrNotExist) {
+		err = createFaultsPage(page)
+	}
 	if err != nil {
 		tb.Fatal(err)
 	}
