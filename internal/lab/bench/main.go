@@ -107,7 +107,7 @@ func measureLAN(ctx context.Context, o options, p programs, out io.Writer) (_ st
 		}
 	}
 	if o.out != "" && o.suite.plot {
-		err = r.keep(o.out)
+		err = r.keep(o.out, rawFile)
 	}
 	return r.markdown(), err
 }

@@ -32,15 +32,12 @@ type raw struct {
 	PerForwarded  time.Duration `json:"forwardedPacketNanos"`
 }
 
-// Files beside the document of a suite that is plotted.
-func besideOf(document string) (figures, svg string) {
-	dir := filepath.Dir(document)
-	return filepath.Join(dir, "bench-figures.jsonl"), filepath.Join(dir, "bench.svg")
-}
+// rawFile gets the raw data of a suite that is plotted. No page shows that data.
+const rawFile = "bin/bench-figures.jsonl"
 
-// keep writes the raw data and the plot.
-func (r report) keep(document string) error {
-	figures, svg := besideOf(document)
+// keep writes the raw data to the file figures, and the plot beside the document.
+func (r report) keep(document, figures string) error {
+	svg := filepath.Join(filepath.Dir(document), "bench.svg")
 	var lines strings.Builder
 	for _, name := range r.options.variants {
 		for i, s := range r.results[name] {
@@ -54,6 +51,7 @@ func (r report) keep(document string) error {
 		}
 	}
 	return errors.Join(
+		os.MkdirAll(filepath.Dir(figures), 0o755),
 		os.WriteFile(figures, []byte(lines.String()), 0o644),
 		os.WriteFile(svg, r.plot(), 0o644),
 	)

@@ -256,7 +256,7 @@ func TestPlotHasABarForEachTunnel(t *testing.T) {
 		}
 	}
 	dir := t.TempDir()
-	if err := r.keep(filepath.Join(dir, "performance.md")); err != nil {
+	if err := r.keep(filepath.Join(dir, "performance.md"), filepath.Join(dir, rawFile)); err != nil {
 		t.Fatal(err)
 	}
 	plot, err := os.ReadFile(filepath.Join(dir, "bench.svg"))
@@ -273,7 +273,7 @@ func TestPlotHasABarForEachTunnel(t *testing.T) {
 	if len(doc.Rects) != 1+2*len(bars) || !slices.Contains(doc.Texts, "20") || slices.Contains(doc.Texts, none) {
 		t.Errorf("%d rectangles, texts %q", len(doc.Rects), doc.Texts)
 	}
-	figures, err := os.ReadFile(filepath.Join(dir, "bench-figures.jsonl"))
+	figures, err := os.ReadFile(filepath.Join(dir, rawFile))
 	if err != nil || strings.Count(string(figures), "\n") != 5 || !strings.Contains(string(figures), `"variant":"meshd","round":2,`) {
 		t.Errorf("raw data: %v\n%s", err, figures)
 	}
