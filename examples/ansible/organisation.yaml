@@ -1,4 +1,4 @@
-organisation: planet
+organisation: acme
 issuers: [gw-zurich, gw-lagos]
 default: deny
 acl: |

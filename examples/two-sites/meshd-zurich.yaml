@@ -1,7 +1,7 @@
 # /etc/meshd/meshd.yaml of the first gateway. Its LAN is 192.168.10.0/24. Peers reach it at 203.0.113.10, UDP port 17946.
 # docs/reference/configuration.md has every key. As root, with meshd.service in /etc/systemd/system:
 #
-#   meshd init --mesh planet --site zurich --prefix 192.168.10.0/24
+#   meshd init --mesh acme --site zurich --prefix 192.168.10.0/24
 #   systemctl enable --now meshd
 #   meshd ticket --site lagos --prefix 192.168.20.0/24
 

@@ -163,7 +163,7 @@ func ExampleCreate() {
 	loopback := overlay.Config{LocalAddrs: func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} }}
 
 	// A real program sets Dir and Port instead.
-	kyoto, recovery, err := meshnet.Create(ctx, meshnet.Config{Overlay: loopback}, "planet", "kyoto")
+	kyoto, recovery, err := meshnet.Create(ctx, meshnet.Config{Overlay: loopback}, "acme", "kyoto")
 	check(err)
 	defer kyoto.Close()
 	fmt.Println("recovery secret:", recovery) // show recovery.Reveal() to the operator

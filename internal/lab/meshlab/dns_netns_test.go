@@ -56,35 +56,36 @@ func TestNamesWithRealResolvers(t *testing.T) {
 	dnsmasq := func(host, config string) *netlab.Process {
 		return start(host, "dnsmasq", "--no-daemon", "--no-resolv", "--no-hosts", "--stop-dns-rebind", "--bogus-priv", "--conf-file="+mustWrite(t, lab, host, "dnsmasq.conf", config))
 	}
-	dnsmasq("nas", recipe(t, "dnsmasq-zone")+"local=/corp.example/\nhost-record=dc.corp.example,192.168.10.5\ncname=ldap.zurich.planet.internal,dc.corp.example\naddn-hosts="+mustWrite(t, lab, "nas", "hosts", "192.168.10.8 leased\n")+"\n")
+	dnsmasq("nas", recipe(t, "dnsmasq-zone")+"local=/corp.example/\nhost-record=dc.corp.example,192.168.10.5\n"+
+		"cname=ldap.zurich.acme.internal,dc.corp.example\naddn-hosts="+mustWrite(t, lab, "nas", "hosts", "192.168.10.8 leased\n")+"\n")
 
 	mustRun(t, lab, "zurich", meshd, "grants", "add", "zurich", "--domain", "corp.example")
 
 	resolves := func(server string) {
 		t.Helper()
 		for query, want := range map[string]string{
-			"+short nas.zurich.planet.internal":      "192.168.10.5",
-			"+short +tcp nas.zurich.planet.internal": "192.168.10.5",
-			"+short files.zurich.planet.internal":    "192.168.10.7",
-			"+short leased.zurich.planet.internal":   "192.168.10.8",
-			"+short -x 192.168.10.5":                 "nas.zurich.planet.internal.",
-			"+short -x 192.168.10.8":                 "leased.zurich.planet.internal.",
-			"typo.zurich.planet.internal":            "status: NXDOMAIN",
+			"+short nas.zurich.acme.internal":      "192.168.10.5",
+			"+short +tcp nas.zurich.acme.internal": "192.168.10.5",
+			"+short files.zurich.acme.internal":    "192.168.10.7",
+			"+short leased.zurich.acme.internal":   "192.168.10.8",
+			"+short -x 192.168.10.5":               "nas.zurich.acme.internal.",
+			"+short -x 192.168.10.8":               "leased.zurich.acme.internal.",
+			"typo.zurich.acme.internal":            "status: NXDOMAIN",
 		} {
 			mustPrint(t, lab, "pc", want, "dig -r @"+server+" "+query)
 		}
 	}
 	resolves("192.168.20.1")
 	mustPrint(t, lab, "pc", "status: REFUSED", "dig -r @192.168.20.1 printer.lan")
-	mustPrint(t, lab, "pc", "192.168.10.5", "dig -r +short @192.168.10.1 nas.zurich.planet.internal")
+	mustPrint(t, lab, "pc", "192.168.10.5", "dig -r +short @192.168.10.1 nas.zurich.acme.internal")
 	mustRun(t, lab, "laptop", "ip", "route", "add", "192.168.20.0/24", "via", "203.0.113.2")
-	mustPrint(t, lab, "laptop", "status: REFUSED", "dig -r @192.168.20.1 nas.zurich.planet.internal") // from the internet
-	mustPrint(t, lab, "lima", "files.zurich.planet.internal", meshd+" names")
+	mustPrint(t, lab, "laptop", "status: REFUSED", "dig -r @192.168.20.1 nas.zurich.acme.internal") // from the internet
+	mustPrint(t, lab, "lima", "files.zurich.acme.internal", meshd+" names")
 
 	forwarder := dnsmasq("pc", recipe(t, "dnsmasq")+recipe(t, "dnsmasq-domain"))
 	resolves("127.0.0.1")
 	mustPrint(t, lab, "pc", "192.168.10.5", "dig -r +short @127.0.0.1 dc.corp.example")
-	mustPrint(t, lab, "pc", "dc.corp.example.\n192.168.10.5", "dig -r +short @127.0.0.1 ldap.zurich.planet.internal")
+	mustPrint(t, lab, "pc", "dc.corp.example.\n192.168.10.5", "dig -r +short @127.0.0.1 ldap.zurich.acme.internal")
 	if err := forwarder.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -105,11 +106,12 @@ func TestNamesWithRealResolvers(t *testing.T) {
 	web := &http.Server{ReadHeaderTimeout: time.Minute, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "hello ", r.Host) })}
 	defer web.Close()
 	go func() { _ = web.Serve(listener) }()
-	mustPrint(t, lab, "laptop", "hello nas.zurich.planet.internal", "curl -qsS --noproxy none --proxy socks5h://127.0.0.1:1080 http://nas.zurich.planet.internal/")
+	mustPrint(t, lab, "laptop", "hello nas.zurich.acme.internal",
+		"curl -qsS --noproxy none --proxy socks5h://127.0.0.1:1080 http://nas.zurich.acme.internal/")
 	mustPrint(t, lab, "laptop", "hello dc.corp.example", "curl -qsS --noproxy none --proxy socks5h://127.0.0.1:1080 http://dc.corp.example/")
 
 	mustWrite(t, lab, "zurich", "hosts", "192.168.10.77 files\n")
-	mustPrint(t, lab, "pc", "192.168.10.77", "dig -r +short @192.168.20.1 files.zurich.planet.internal")
+	mustPrint(t, lab, "pc", "192.168.10.77", "dig -r +short @192.168.20.1 files.zurich.acme.internal")
 
 	// The host's /run and mounts are its own, so these daemons are not the machine's.
 	root := os.Getenv("RESOLVED_ROOT")
@@ -124,8 +126,8 @@ func TestNamesWithRealResolvers(t *testing.T) {
 	mustPrint(t, lab, "lima", "pm0", "resolvectl dns")
 	mustWrite(t, lab, "lima", "meshd.yaml", "dns: {resolved: true}\n")
 	mustRun(t, lab, "lima", meshd, "reload")
-	mustPrint(t, lab, "lima", "192.168.10.5", "dig -r +short @127.0.0.53 nas.zurich.planet.internal")
-	mustPrint(t, lab, "lima", "nas.zurich.planet.internal.", "dig -r +short @127.0.0.53 -x 192.168.10.5")
+	mustPrint(t, lab, "lima", "192.168.10.5", "dig -r +short @127.0.0.53 nas.zurich.acme.internal")
+	mustPrint(t, lab, "lima", "nas.zurich.acme.internal.", "dig -r +short @127.0.0.53 -x 192.168.10.5")
 	mustPrint(t, lab, "lima", "192.168.10.5", "dig -r +short @127.0.0.53 dc.corp.example")
 	mustPrint(t, lab, "lima", "): no", "resolvectl default-route pm0")
 	mustWrite(t, lab, "lima", "meshd.yaml", "")

@@ -82,7 +82,8 @@ func mustGetRcode(t *testing.T, lab *meshlab.Lab, want int) {
 			return err
 		}
 		defer c.Close()
-		reply, _, err := new(dns.Client).ExchangeWithConn(new(dns.Msg).SetQuestion("nas.zurich.planet.internal.", dns.TypeA), &dns.Conn{Conn: c})
+		query := new(dns.Msg).SetQuestion("nas.zurich.acme.internal.", dns.TypeA)
+		reply, _, err := new(dns.Client).ExchangeWithConn(query, &dns.Conn{Conn: c})
 		if err == nil && reply.Rcode != want {
 			err = fmt.Errorf("%s from %s to %s: got %s, want %s", network, from, server, dns.RcodeToString[reply.Rcode], dns.RcodeToString[want])
 		}

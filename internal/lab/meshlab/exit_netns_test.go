@@ -305,7 +305,7 @@ func TestProxyUsesTheExit(t *testing.T) {
 	t.Parallel()
 	lab := newExitLab(t)
 	mustRun(t, lab, "zurich", meshd, "grants", "add", "gw-zurich", "--exit", "--state", lab.StateDir("zurich"))
-	mustEnrol(t, lab, "laptop", "laptop", "10.66.0.7/32", "device: netstack\nproxy: 127.0.0.1:1080\nexitNode: planet/zurich")
+	mustEnrol(t, lab, "laptop", "laptop", "10.66.0.7/32", "device: netstack\nproxy: 127.0.0.1:1080\nexitNode: acme/zurich")
 	const curl = "curl --silent --show-error --http0.9 --max-time 2 --noproxy none --proxy socks5h://127.0.0.1:1080 http://"
 	mustPrint(t, lab, "laptop", "2001:db8::1", curl+"["+web6+"]")
 	mustPrint(t, lab, "laptop", "203.0.113.1", curl+web4)

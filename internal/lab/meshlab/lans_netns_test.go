@@ -51,7 +51,7 @@ func mustWrite(t testing.TB, lab *meshlab.Lab, host, name, text string) string {
 	return path
 }
 
-// mustEnrol starts a gateway with a configuration. Host zurich founds the mesh planet. Prefixes are separated by spaces.
+// mustEnrol starts a gateway with a configuration. Host zurich founds the mesh acme. Prefixes are separated by spaces.
 func mustEnrol(t testing.TB, lab *meshlab.Lab, host, site, prefixes, config string) {
 	const founder = "zurich"
 	t.Helper()
@@ -62,7 +62,7 @@ func mustEnrol(t testing.TB, lab *meshlab.Lab, host, site, prefixes, config stri
 	var ticket string
 	var err error
 	if host == founder {
-		_, err = lab.Init(ctx, "planet", g)
+		_, err = lab.Init(ctx, "acme", g)
 	} else if ticket, err = lab.Ticket(ctx, founder, g, "--gateway", host); err == nil {
 		_, err = lab.Join(ctx, host, ticket)
 	}

@@ -172,7 +172,7 @@ func TestGatewayThatEnforcesNoACLIsNamed(t *testing.T) {
 	lab := newExitLab(t)
 	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "keepHost: true")
 	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 192.168.1.5")
-	mustWrite(t, lab, "zurich", "file", "organisation: planet\nissuers: [gw-zurich]\ndefault: allow\nacl: |\n  deny from any to any tcp 80\n")
+	mustWrite(t, lab, "zurich", "file", "organisation: acme\nissuers: [gw-zurich]\ndefault: allow\nacl: |\n  deny from any to any tcp 80\n")
 	for _, command := range []string{"apply file --yes", "plan file"} {
 		out, err := lab.World().Host("zurich").Command(t.Context(), meshd, strings.Fields(command)...).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "connections that the rules deny pass there: lima") {

@@ -41,7 +41,7 @@ func TestSitesWithTheSameLANReachEachOther(t *testing.T) {
 	mustPrint(t, lab, "lima-a", "192.168.1.0/24 as 10.200.7.0/24", meshd+" status")
 	mustPrint(t, lab, "lima-a", "mapped from 192.168.1.0/24", meshd+" routes")
 	mustPrint(t, lab, "zurich", "10.200.6.5 (192.168.1.5 here)", meshd+" names")
-	mustPrint(t, lab, "lima-a", "10.200.6.5 answers", meshd+" doctor --to nas.zurich.planet.internal")
+	mustPrint(t, lab, "lima-a", "10.200.6.5 answers", meshd+" doctor --to nas.zurich.acme.internal")
 	if warnings := strings.Join(mustStatus(t, lab, "zurich").Warnings, "\n"); strings.Contains(warnings, "10.200.6") {
 		t.Errorf("warnings about the mapped prefix:\n%s", warnings)
 	}

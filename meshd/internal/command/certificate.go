@@ -24,7 +24,7 @@ func newCertificate() *cobra.Command {
 		Long: `Carry a signing request to the offline root CA (the authority) and back. The file contains no secret.
 
   gateway$  meshd certificate request > stick/request
-  offline$  meshd certificate sign stick/request --authority planet.age
+  offline$  meshd certificate sign stick/request --authority acme.age
   gateway$  meshd certificate install stick/request`,
 	}
 	cmd.AddCommand(newRequest(), newSign(), newInstall(), withJSON(&cobra.Command{

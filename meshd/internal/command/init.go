@@ -28,7 +28,7 @@ func newInit() *cobra.Command {
 authority) and of the gateway to the state directory, and prints the recovery secret once.
 
 The prefixes are the subnets of the LANs behind this gateway.`,
-		Example: "  meshd init --mesh planet --site 10 --prefix 192.168.10.0/24",
+		Example: "  meshd init --mesh acme --site 10 --prefix 192.168.10.0/24",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error

@@ -137,7 +137,7 @@ func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
 		t.Fatalf("no ticket or no recovery secret:\n%s", screen)
 	}
 	screen = s.types(w.Host("lagos"), blocks[1], ticket+"\n")
-	if !strings.Contains(screen, "joined mesh planet as gateway gw-lagos of site lagos with 192.168.20.0/24\n") {
+	if !strings.Contains(screen, "joined mesh acme as gateway gw-lagos of site lagos with 192.168.20.0/24\n") {
 		t.Fatalf("not joined:\n%s", screen)
 	}
 	screen = s.types(w.Host("lagos"), blocks[2], "")

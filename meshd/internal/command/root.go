@@ -33,7 +33,7 @@ server.
 
 One site creates the mesh; every other site joins it with a ticket:
 
-  site 10$ meshd init --mesh planet --site 10 --prefix 192.168.10.0/24
+  site 10$ meshd init --mesh acme --site 10 --prefix 192.168.10.0/24
   site 10$ meshd run &
   site 10$ meshd ticket --site 20 --prefix 192.168.20.0/24
   site 20$ meshd join -

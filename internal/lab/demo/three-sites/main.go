@@ -70,8 +70,8 @@ func connect(ctx context.Context, lab *meshlab.Lab, out io.Writer) (before, afte
 	show := func(host, format string, args ...any) {
 		fmt.Fprintf(out, "%s$ %s\n", host, fmt.Sprintf(format, args...))
 	}
-	show(first.Host, "meshd init --mesh planet --site %s --prefix %v && meshd run &", first.Site, first.Prefixes[0])
-	if _, err := lab.Init(ctx, "planet", first); err != nil {
+	show(first.Host, "meshd init --mesh acme --site %s --prefix %v && meshd run &", first.Site, first.Prefixes[0])
+	if _, err := lab.Init(ctx, "acme", first); err != nil {
 		return nil, nil, err
 	}
 	if err := lab.Run(ctx, first.Host); err != nil {
