@@ -336,6 +336,10 @@ func (m *Model) Evaluator(f scenario.Flow) string {
 	if f.To.Is(scenario.Ephemeral, scenario.Leaf) { // an ephemeral member has no right to this request
 		at = f.To.Site.Issuer()
 	}
+	// A member of 0.4.0 ignores the imports of a document. Its issuer follows them, and so knows no route to the source.
+	if !f.OverlaySource() && !m.daemons[at].importsRoute(f.From.Site, m.Source(f)) {
+		return ""
+	}
 	// The command judges all addresses of a site's name together, and 0.3.0 allows everything inside a site.
 	several := f.Overlay() && (f.From.Is(scenario.Office) || f.From.Mesh[1].IsValid() || f.To.Mesh[1].IsValid())
 	if _, connected := m.Reports(at); !connected || several || old(f.To) && inSite(f) {
