@@ -5,6 +5,7 @@ package netlab
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -161,7 +162,7 @@ func (w *World) hold(ctx context.Context) error {
 	}
 	if err != nil || line != "ready\n" {
 		cmd.Process.Kill() //nolint:errcheck // then it has ended
-		err = w.holder.Wait()
+		err = cmp.Or(w.holder.Wait(), err, fmt.Errorf("unexpected output %q", line))
 		return fmt.Errorf("prepare mounts: %w: %s", err, strings.TrimSpace(stderr.String()))
 	}
 	if w.base, err = openNamespaces(w.proc, fmt.Sprintf("%d/ns", cmd.Process.Pid)); err != nil {
