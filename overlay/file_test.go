@@ -297,6 +297,72 @@ func TestPoolExistsUntilItIsDeleted(t *testing.T) {
 	})
 }
 
+func TestChangedPoolLosesItsMembers(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withPrefix := func(prefix string) func(*overlay.DeclaredSite) {
+		return func(s *overlay.DeclaredSite) { s.Pools[0].Prefix = netip.MustParsePrefix(prefix) }
+	}
+	for name, edit := range map[string]func(*overlay.DeclaredSite){
+		"other prefix":    withPrefix("10.10.0.0/24"),
+		"narrower prefix": withPrefix("10.9.0.0/25"),
+		"wider prefix":    withPrefix("10.9.0.0/23"),
+		"no prefix":       func(s *overlay.DeclaredSite) { s.Pools[0].Prefix = netip.Prefix{} },
+		"name":            func(s *overlay.DeclaredSite) { s.Pools[0].Name = "build" },
+		"site":            func(s *overlay.DeclaredSite) { s.Name = "build" },
+		"ephemeral":       func(s *overlay.DeclaredSite) { s.Pools[0].Ephemeral = true },
+		"leaf":            func(s *overlay.DeclaredSite) { s.Pools[0].Leaf = true },
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newIssuer(t)
+				defer w.stop()
+				f := w.export()
+				f.Sites = append(f.Sites, poolSite("ci", "10.9.0.0/24"))
+				f.Sites[1].Pools[0].Ephemeral = false
+				member := w.startWith(w.mustApply(0, f, overlay.FileOptions{})[0])
+				w.routesTo("10.9.0.1/32", "ci-1", 0)
+				if plan := w.planFile(f); plan.NeedsConsent {
+					t.Fatalf("the unchanged file revokes %v", plan.RevokedMembers)
+				}
+				edit(&f.Sites[1])
+				if plan := w.planFile(f); len(plan.RevokedMembers) != 1 {
+					t.Fatalf("the file revokes %v, want ci-1", plan.RevokedMembers)
+				}
+				w.mustApply(0, f, overlay.FileOptions{})
+				w.excluded(member, overlay.ExcludedRemoved)
+			})
+		})
+	}
+}
+
+func TestNewPoolTakesOnlyTheMembersWithinItsPrefix(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newIssuer(t)
+		defer w.stop()
+		f := w.export()
+		ticket, err := w.meshes[0].Ticket(overlay.TicketRequest{Site: "ci", Uses: 2, Pool: netip.MustParsePrefix("10.9.0.0/24"), TTL: time.Minute})
+		w.must(err)
+		w.startWith(ticket)
+		time.Sleep(2 * time.Minute) // virtual
+		f.Sites = append(f.Sites, overlay.DeclaredSite{Name: "ci"})
+		for prefix, want := range map[string]int{"10.9.0.0/24": 0, "10.10.0.0/24": 1} {
+			f.Sites[1].Pools = []overlay.DeclaredPool{{Prefix: netip.MustParsePrefix(prefix)}}
+			if plan := w.planFile(f); len(plan.RevokedMembers) != want {
+				t.Errorf("a pool with %s revokes %v", prefix, plan.RevokedMembers)
+			}
+		}
+	})
+}
+
+func (w *world) planFile(f overlay.OrganisationFile) overlay.FilePlan {
+	w.t.Helper()
+	plan, err := w.meshes[0].Trust().PlanFile(w.t.Context(), f, overlay.FileOptions{})
+	w.must(err)
+	return plan
+}
+
 func TestStaleFileIsRefusedAtEveryIssuer(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()

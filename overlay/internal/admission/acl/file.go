@@ -145,14 +145,8 @@ func (s *Service) planFile(ctx context.Context, issuer *ca.Issuer, f File, opts 
 // documentOptions has the tests and the list of connections assume the sites of the file.
 func documentOptions(issuer *ca.Issuer, f File, opts FileOptions) Options {
 	out := Options{TakeOver: opts.TakeOver, source: opts.Source}
-	sites := make(map[string]declared.Site)
-	for _, s := range f.Sites {
-		sites[s.Name] = s
-	}
-	for _, m := range issuer.Members() {
-		if m.PooledIn(sites[m.Site]) {
-			out.Members = append(out.Members, Member{m.Gateway, m.Site, m.Prefixes, m.Roles.Exit, m.Roles.Domains})
-		}
+	for _, m := range issuer.PoolMembers(f.Sites) {
+		out.Members = append(out.Members, Member{m.Gateway, m.Site, m.Prefixes, m.Roles.Exit, m.Roles.Domains})
 	}
 	for _, s := range f.Sites {
 		for _, g := range s.Gateways {

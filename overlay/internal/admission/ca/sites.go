@@ -1,6 +1,7 @@
 package ca
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -90,7 +91,7 @@ func (a admitted) sites() []declared.Site {
 	listed := make(map[string]bool)
 	for _, m := range a.members {
 		listed[m.Gateway] = true
-		if s := site(m.Site); !m.PooledIn(*s) {
+		if s := site(m.Site); len(m.poolsAmong(s.Pools)) == 0 {
 			s.Gateways = append(s.Gateways, m.declared())
 		}
 	}
@@ -108,10 +109,44 @@ func (a admitted) sites() []declared.Site {
 	return out
 }
 
-// PooledIn reports whether a pool of the site accounts for the member.
-func (m Member) PooledIn(s declared.Site) bool {
-	isPlainMember := !m.Issuer && !m.Ephemeral
-	return m.Site == s.Name && isPlainMember && s.Pooled(m.Gateway)
+// poolsAmong returns those pools of the member's site that account for the member.
+func (m Member) poolsAmong(pools []declared.Pool) []declared.Pool {
+	if m.Issuer {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(pools), func(p declared.Pool) bool { return !p.Fits(m.declared()) })
+}
+
+// PoolMembers returns the permanent members that stay in the mesh because of the pools of a file.
+func (i *Issuer) PoolMembers(sites []declared.Site) []Member {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	members := i.admittedLocked(i.now()).poolMembers(sites)
+	return slices.SortedFunc(maps.Values(members), func(a, b Member) int { return cmp.Compare(a.Gateway, b.Gateway) })
+}
+
+// poolMembers is PoolMembers by name. A member ends with its pool, even if a new pool fits the member too. A new pool
+// takes only the members that have no pool, as after the expiry of a ticket that no file has declared.
+func (a admitted) poolMembers(sites []declared.Site) map[string]Member {
+	present := make(map[string][]declared.Pool)
+	for p := range a.pools {
+		present[p.Site] = append(present[p.Site], p.Pool)
+	}
+	listed := make(map[string][]declared.Pool)
+	for _, s := range sites {
+		listed[s.Name] = s.Pools
+	}
+	members := make(map[string]Member)
+	for name, m := range a.members {
+		before := m.poolsAmong(present[m.Site])
+		after := m.poolsAmong(listed[m.Site])
+		keepsPool := slices.ContainsFunc(before, func(p declared.Pool) bool { return slices.Contains(after, p) })
+		getsFirstPool := len(before) == 0 && len(after) > 0
+		if keepsPool || getsFirstPool {
+			members[name] = m
+		}
+	}
+	return members
 }
 
 func (m Member) declared() declared.Gateway {

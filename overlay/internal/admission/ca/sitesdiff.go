@@ -48,9 +48,11 @@ func (a admitted) compare(req SitesRequest) (Difference, error) {
 			d.comparePool(declared.SitePool{Site: s.Name, Pool: p})
 		}
 	}
+	pooled := a.poolMembers(req.Sites)
 	for _, name := range slices.Sorted(maps.Keys(a.members)) {
 		m := a.members[name]
-		isListed := req.Sites == nil || d.kept[name] || m.PooledIn(sites[m.Site])
+		_, inPool := pooled[name]
+		isListed := req.Sites == nil || d.kept[name] || inPool
 		if !isListed || slices.Contains(req.Revoked, name) {
 			d.Removed = append(d.Removed, m)
 			continue

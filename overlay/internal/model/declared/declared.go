@@ -88,12 +88,12 @@ func subtract[T comparable](all, gone []T) []T {
 	return slices.DeleteFunc(slices.Clone(all), func(v T) bool { return slices.Contains(gone, v) })
 }
 
-// Pooled reports whether a permanent member of the site with a name is of one of its pools.
-func (s Site) Pooled(gateway string) bool {
-	return slices.ContainsFunc(s.Pools, func(p Pool) bool {
-		number, named := strings.CutPrefix(gateway, p.Name+"-")
-		return named && !p.Ephemeral && strings.Trim(number, "0123456789") == ""
-	})
+// Fits reports whether a permanent gateway has a name and an address that the pool assigns.
+func (p Pool) Fits(g Gateway) bool {
+	number, hasName := strings.CutPrefix(g.Name, p.Name+"-")
+	isNumbered := hasName && strings.Trim(number, "0123456789") == ""
+	hasAddress := !p.Prefix.IsValid() || slices.ContainsFunc(g.Prefixes, p.Prefix.Overlaps)
+	return !p.Ephemeral && isNumbered && hasAddress
 }
 
 // Sort orders the sites, and the gateways and pools of each site.
