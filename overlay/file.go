@@ -90,7 +90,7 @@ type FilePlan struct {
 	ID     string   `json:"id"`
 	Before Document `json:"before"`
 	// NeedsConsent says that the file revokes, withdraws or cancels something, adds a signer, or has Readmitted or Misspelt.
-	// It is also set if the file undoes a change of another file, and is not known to be stale.
+	// It is also set if the file undoes a change of another file in the same place, or has a base that the issuer does not know.
 	NeedsConsent bool `json:"needsConsent,omitempty"`
 	// Reversals are the changes since the base that the file would undo. ApplyFile refuses such a file. With Base in
 	// place of its own base, the file is no longer stale.

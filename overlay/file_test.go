@@ -394,6 +394,29 @@ func TestStaleFileIsRefusedAtEveryIssuer(t *testing.T) {
 	})
 }
 
+func TestOldCommitIsStaleAlsoAfterALaterCommitWasApplied(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newIssuer(t)
+		defer w.stop()
+		anna, ci := overlay.FileOptions{Copy: "anna"}, overlay.FileOptions{Copy: "ci"}
+		old := w.export()
+		old.ACL = "allow from any to any tcp 22\n"
+		w.mustApply(0, old, ci)
+		head := old
+		head.ACL = "allow from any to any tcp 443\n"
+		head.Base = w.export().Base
+		w.mustApply(0, head, anna)
+		head.Base = old.Base
+		w.mustApply(0, head, ci)
+		if _, err := w.applyFile(0, old, ci); !errors.Is(err, overlay.ErrStaleFile) {
+			t.Errorf("the old commit: %v", err)
+		}
+		old.Base = w.planFile(old).Base
+		w.mustApply(0, old, ci)
+	})
+}
+
 func TestWinnerOfAPartitionLearnsOfTheDiscardedFile(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()

@@ -14,7 +14,7 @@ import (
 type organisation struct {
 	name    string
 	admin   string // the issuer of the administrator who works now
-	base    string // the first line of its export
+	base    string // the first line of its file
 	issuers []string
 	imports []netip.Prefix
 	rules   []rule

@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
@@ -20,7 +22,7 @@ func (c *consortium) git(host string, commands ...string) action {
 
 func (c *consortium) repository(o *organisation) string { return filepath.Join(c.repositories, o.name) }
 
-// createRepository commits the first export of an organisation. The organisation keeps the base of that export for good.
+// createRepository commits the first export of an organisation. The file keeps that base until takeNewBase.
 func (c *consortium) createRepository(o *organisation) action {
 	return func(ctx context.Context) error {
 		exported, err := c.meshd(ctx, o.admin, "export")
@@ -47,9 +49,22 @@ func (c *consortium) commit(ctx context.Context, o *organisation) error {
 	return harness.Steps(ctx, c.writeFile(o.admin, o.text()), c.push(o.admin))
 }
 
-// beginWork lets the administrator at a host begin as the guide says: with git pull, and with an apply that changes nothing.
+// beginWork lets the administrator at a host begin with git pull.
 func (c *consortium) beginWork(ctx context.Context, o *organisation, host string) error {
 	o.admin = host
 	clone := fmt.Sprintf("test -d git || git clone -q '%s' git", c.repository(o))
-	return harness.Steps(ctx, c.shell(host, clone), c.git(host, "pull -q --ff-only"), c.says(host, "apply "+fileName, "no changes"))
+	return harness.Steps(ctx, c.shell(host, clone), c.git(host, "pull -q --ff-only"), c.says(host, "plan "+fileName, "no changes"))
+}
+
+var baseLine = regexp.MustCompile(`# meshd base: [0-9]+-[0-9a-f]+`)
+
+// takeNewBase expects the refusal of a file that changes a line of a colleague, and copies the printed base, as the guide says.
+func (c *consortium) takeNewBase(o *organisation) action {
+	return func(ctx context.Context) error {
+		err := c.apply(o, "--yes")(ctx)
+		if o.base = baseLine.FindString(fmt.Sprint(err)); o.base == "" {
+			return errors.Join(errors.New("want a refusal with a new base"), err)
+		}
+		return nil
+	}
 }

@@ -117,7 +117,7 @@ func (c *consortium) addSigner(ctx context.Context) error {
 		return err
 	}
 	c.uni.rules[0].port = 443
-	return harness.Steps(ctx, refused(c.apply(c.uni, ""), "add --yes"), c.apply(c.uni, "--yes")) // the rule is from the first administrator
+	return harness.Steps(ctx, c.takeNewBase(c.uni), c.apply(c.uni, "")) // the rule is from the first administrator
 }
 
 // applyStaleFile would open the port again that the second administrator has closed.
@@ -252,5 +252,5 @@ func (c *consortium) addOldGateway(ctx context.Context) error {
 
 func (c *consortium) changeWithOldGateway(ctx context.Context) error {
 	c.uni.rules[0] = rule{"allow", "org:eth", "site:uni-old", 80}
-	return c.apply(c.uni, "--yes")(ctx) // the rule is from the second administrator
+	return harness.Steps(ctx, c.takeNewBase(c.uni), c.apply(c.uni, "--yes")) // the rule is from the second administrator
 }

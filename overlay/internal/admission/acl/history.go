@@ -30,9 +30,8 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts Fi
 	changes := declared.Changes(present.Declared(), f.Declared())
 	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(f.Base.Export, declared.NewBase(0).Export)}
 	plan.author = declared.Author{
-		Copy:     declared.Copy{Export: f.Base.Export, Name: boundedName(opts.Copy)},
-		Origin:   boundedName(opts.Origin),
-		Includes: history.Version,
+		Copy:   declared.Copy{Export: f.Base.Export, Name: boundedName(opts.Copy)},
+		Origin: boundedName(opts.Origin),
 	}
 	for _, c := range changes {
 		plan.author.Lines = append(plan.author.Lines, c.ID())

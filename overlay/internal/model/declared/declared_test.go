@@ -40,7 +40,7 @@ func TestFileIsRefusedIfItLacksACommit(t *testing.T) {
 			if slices.ContainsFunc(h.Reversals(changes, Author{Copy: a.copy}, a.base), func(r Reversal) bool { return r.Stale }) {
 				return true
 			}
-			author := Author{Copy: a.copy, Includes: h.Version}
+			author := Author{Copy: a.copy}
 			for _, c := range changes {
 				author.Lines = append(author.Lines, c.ID())
 			}
@@ -54,8 +54,15 @@ func TestFileIsRefusedIfItLacksACommit(t *testing.T) {
 			if a.commits < commits && !slices.Equal(a.rules, head) && !apply(a, a.rules) {
 				t.Fatalf("seed %d, step %d: a clone that is behind is applied", seed, step)
 			}
+			old := a.rules
 			if apply(a, head) {
 				t.Fatalf("seed %d, step %d: the file is refused after git pull", seed, step)
+			}
+			if !slices.Equal(old, head) && !apply(a, old) {
+				t.Fatalf("seed %d, step %d: the old commit is applied after git pull", seed, step)
+			}
+			if a.commits < commits {
+				a.base = h.Version
 			}
 			next := slices.Clone(head)
 			switch choice := r.IntN(3); {
@@ -67,7 +74,7 @@ func TestFileIsRefusedIfItLacksACommit(t *testing.T) {
 				next = append(next, fmt.Sprint("rule ", step))
 			}
 			if apply(a, next) {
-				t.Fatalf("seed %d, step %d: an edit of the current file is refused", seed, step)
+				t.Fatalf("seed %d, step %d: an edit of the current file with a new base is refused", seed, step)
 			}
 			commits++
 			a.commits = commits
@@ -103,7 +110,7 @@ func TestNoFileUndoesAnotherFileUnnoticed(t *testing.T) {
 	base := h.Version
 	changedBy := make(map[LineID]string)
 	for step := range 200 {
-		author := Author{Copy: Copy{"one export", fmt.Sprint(r.IntN(2))}, Origin: fmt.Sprint(r.IntN(2)), Includes: h.Version}
+		author := Author{Copy: Copy{"one export", fmt.Sprint(r.IntN(2))}, Origin: fmt.Sprint(r.IntN(2))}
 		file := author.Copy.Name + author.Origin
 		next := withRules([]string{fmt.Sprint(r.IntN(4))})
 		changes := Changes(head, next)
@@ -131,6 +138,26 @@ func TestFileFromBeforeTheHistoryIsStale(t *testing.T) {
 	restores := []Change{{Added, withRules([]string{"old"}).Lines()[2]}}
 	if len(h.Reversals(restores, Author{}, base)) != 1 || h.Reversals(restores, Author{}, h.Version) != nil {
 		t.Error("only the old base must be refused")
+	}
+}
+
+func TestScriptKeepsItsBaseBeyondTheHistory(t *testing.T) {
+	now := time.Unix(1_800_000_000, 0)
+	head := withRules(nil)
+	h := History{}.Observe(head.Lines(), Author{}, now)
+	base := h.Version
+	for i := range maxEntries + 10 {
+		next := withRules([]string{fmt.Sprint(i % (maxEntries + 5))})
+		script := Author{Copy: Copy{"one export", "script"}}
+		changes := Changes(head, next)
+		if reversals := h.Reversals(changes, script, base); reversals != nil {
+			t.Fatalf("file %d undoes %v", i, reversals)
+		}
+		for _, c := range changes {
+			script.Lines = append(script.Lines, c.ID())
+		}
+		h = h.Observe(next.Lines(), script, now)
+		head = next
 	}
 }
 

@@ -37,7 +37,6 @@ type Author struct {
 	Copy       Copy     `json:"copy,omitzero"`
 	Origin     string   `json:"origin,omitempty"`     // tells apart the files of one working copy
 	RolledBack bool     `json:"rolledBack,omitempty"` // the change is the rollback of that file
-	Includes   Version  `json:"includes,omitempty"`   // the file had all changes up to this version
 	Lines      []LineID `json:"lines,omitempty"`      // that it has changed
 	Policy     []byte   `json:"policy,omitempty"`     // the trust.PolicyStamp of what it has signed
 }
@@ -119,7 +118,7 @@ func (h History) Observe(present []Line, author Author, now time.Time) History {
 	if len(others.Lines) > 0 {
 		h = h.with(others, ids, now)
 	}
-	if len(author.Lines) > 0 || author.Copy != (Copy{}) && h.hasOthersBetween(author.Copy, h.includedBy(author.Copy), author.Includes) {
+	if len(author.Lines) > 0 {
 		h = h.with(author, ids, now)
 	}
 	return h
@@ -134,35 +133,19 @@ func (h History) with(author Author, lines []LineID, now time.Time) History {
 	return h.Join(History{Version: version, Lines: lines, Entries: []Entry{{version, now.UTC().Truncate(time.Second), author}}})
 }
 
-// includedBy returns the version up to which a working copy had all changes when it was last applied.
-func (h History) includedBy(c Copy) (version Version) {
-	for _, e := range h.Entries {
-		if e.Copy == c {
-			version = max(version, e.Includes)
-		}
-	}
-	return version
-}
-
-// hasOthersBetween reports whether anything but a working copy may have changed a line after one version and not after another.
-func (h History) hasOthersBetween(c Copy, after, last Version) bool {
-	return after < min(h.Dropped, last) || slices.ContainsFunc(h.Entries, func(e Entry) bool {
-		return e.Copy != c && len(e.Lines) > 0 && after < e.Version && e.Version <= last
-	})
-}
-
 // Reversal is a change of a file that undoes a change which was made after the base of that file.
 type Reversal struct {
 	Change
 	Of Entry // zero if the history no longer reaches back to the file
-	// Stale says that the working copy has never had that change. Otherwise the working copy has had the change, and the
-	// file may or may not, as with an old branch.
+	// Stale says that the change is not from this working copy. Otherwise the change is from another Author.Origin.
 	Stale bool
 }
 
 // Reversals returns those changes of a file whose lines were changed since its base, other than by the same file.
 func (h History) Reversals(changes []Change, by Author, base Version) (reversals []Reversal) {
-	known := max(base, h.includedBy(by.Copy))
+	// A script keeps its base for more changes than the history holds. Its last file was applied after the dropped changes.
+	appliedSince := by.Copy != Copy{} && slices.ContainsFunc(h.Entries, func(e Entry) bool { return e.Copy == by.Copy })
+	mayLackDropped := base < h.Dropped && !appliedSince
 	latest := make(map[LineID]Entry)
 	for _, e := range slices.Backward(h.Entries) {
 		for _, id := range e.Lines {
@@ -173,10 +156,10 @@ func (h History) Reversals(changes []Change, by Author, base Version) (reversals
 		e, recorded := latest[change.ID()]
 		sameFile := e.Copy == by.Copy && e.Origin == by.Origin
 		switch {
-		case !recorded && known < h.Dropped:
+		case !recorded && mayLackDropped:
 			reversals = append(reversals, Reversal{Change: change, Stale: true})
 		case recorded && e.Version > base && !sameFile:
-			reversals = append(reversals, Reversal{Change: change, Of: e, Stale: e.Copy != by.Copy && e.Version > known})
+			reversals = append(reversals, Reversal{Change: change, Of: e, Stale: e.Copy != by.Copy})
 		}
 	}
 	return reversals
