@@ -126,7 +126,7 @@ func (t *Trust) ExportFile(ctx context.Context) (OrganisationFile, error) {
 }
 
 // OutsideFile describes what decides about access, and what no file sets: the attached peers and the local rules of the
-// organisation's gateways, and the bindings of the ACL. Its lines are for people.
+// organisation's gateways, the further grants of pools, and the bindings of the ACL. Its lines are for people.
 func (t *Trust) OutsideFile(ctx context.Context) []string { return t.m.acl.OutsideFile(ctx) }
 
 // DescribeAttached sets the function that names this gateway's attached peers for OutsideFile, one in each line.

@@ -363,6 +363,45 @@ func (w *world) planFile(f overlay.OrganisationFile) overlay.FilePlan {
 	return plan
 }
 
+func TestUnchangedExportChangesNoConnection(t *testing.T) {
+	t.Parallel()
+	lan := mustPrefixes(t, "10.9.0.0/24")
+	for name, request := range map[string]overlay.TicketRequest{
+		"reusable":            {Uses: 3, Prefixes: lan},
+		"ephemeral":           {Uses: 3, Prefixes: lan, Ephemeral: true},
+		"pool":                {Uses: 3, Pool: lan[0]},
+		"one address of pool": {Pool: lan[0]},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w := newIssuer(t)
+				defer w.stop()
+				check := func(when string) {
+					f := w.export()
+					if plan := w.planFile(f); len(plan.Connections) > 0 {
+						t.Errorf("%s: the export changes %v", when, plan.Connections)
+					}
+					outside := w.meshes[0].Trust().OutsideFile(t.Context())
+					if shown := strings.Contains(fmt.Sprint(outside), "10.9.0.0/24"); shown != (request.Prefixes != nil) {
+						t.Errorf("%s: the comments are %q", when, outside)
+					}
+					w.mustApply(0, f, overlay.FileOptions{})
+				}
+				request.Site = "ci"
+				request.TTL = 2 * time.Minute
+				ticket, err := w.meshes[0].Ticket(request)
+				w.must(err)
+				check("before the join")
+				w.startWith(ticket)
+				w.mustConverge(2, time.Minute)
+				check("after the join")
+				time.Sleep(3 * time.Minute) // virtual
+				check("after the expiry")
+			})
+		})
+	}
+}
+
 func TestStaleFileIsRefusedAtEveryIssuer(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()

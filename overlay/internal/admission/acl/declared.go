@@ -6,7 +6,9 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/admission/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
@@ -21,37 +23,38 @@ type Member struct {
 	Domains  []string
 }
 
-// ticketMembers returns the gateways and pools that the open tickets of all issuers admit.
-func (s *Service) ticketMembers() (members []Member) {
-	issuer := s.cfg.Membership.Issuer()
-	if issuer == nil {
-		return nil
+// membersOf returns the gateways and pools that the ledger admits once it has the sites of a file.
+func (s *Service) membersOf(issuer *ca.Issuer, sites []declared.Site) (members []Member) {
+	for _, m := range issuer.PoolMembers(sites) {
+		members = append(members, Member{m.Gateway, m.Site, m.Prefixes, m.Roles.Exit, m.Roles.Domains})
+	}
+	grants := issuer.PoolGrants()
+	for _, listed := range sites {
+		for _, g := range listed.Gateways {
+			members = append(members, Member{g.Name, listed.Name, g.Prefixes, g.Exit, g.Domains})
+		}
+		for _, p := range listed.Pools {
+			further := grants[declared.SitePool{Site: listed.Name, Pool: p}]
+			members = append(members, Member{Site: listed.Name, Prefixes: slices.Concat(p.Prefixes(), further.Prefixes)})
+		}
 	}
 	for _, t := range slices.Concat(issuer.Tickets(), issuer.OtherTickets()) {
-		ended := !t.Used.IsZero() || t.Orphaned
-		forOrganisation := t.SitePrefix != ""
-		if ended || forOrganisation || s.cfg.Self.Now().After(t.Expiry) {
-			continue
+		outsideFile := t.Pooled && t.Uses == 0 && !t.Ephemeral // no file lists or cancels a single-use ticket for a pool
+		ended := !t.Used.IsZero() || t.Orphaned || s.cfg.Self.Now().After(t.Expiry)
+		if outsideFile && !ended {
+			members = append(members, Member{Site: t.Site, Prefixes: t.Prefixes})
 		}
-		if t.Pooled || t.Ephemeral || t.Uses != 0 {
-			t.Gateway = ""
-		}
-		members = append(members, Member{t.Gateway, t.Site, t.Prefixes, t.Exit, t.Domains})
 	}
 	return members
 }
 
 // admittedMesh is mesh with all that the ledger admits, whether it runs or not.
 func (s *Service) admittedMesh() policy.Mesh {
-	members := s.ticketMembers()
-	if issuer := s.cfg.Membership.Issuer(); issuer != nil {
-		for _, m := range issuer.Members() {
-			if !m.Ephemeral {
-				members = append(members, Member{m.Gateway, m.Site, m.Prefixes, m.Roles.Exit, m.Roles.Domains})
-			}
-		}
+	issuer := s.cfg.Membership.Issuer()
+	if issuer == nil {
+		return s.mesh()
 	}
-	return s.withMembers(s.mesh(), members)
+	return s.withMembers(s.mesh(), s.membersOf(issuer, issuer.Sites()))
 }
 
 // declaredMesh is mesh after the organisation has changed its members to Options.Members.

@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -102,7 +101,7 @@ func (s *Service) PlanFile(ctx context.Context, f File, opts FileOptions) (FileP
 	if err != nil {
 		return FilePlan{}, err
 	}
-	if err := s.describe(ctx, f.Document, documentOptions(issuer, f, opts), &plan.Plan); err != nil {
+	if err := s.describe(ctx, f.Document, s.documentOptions(issuer, f, opts), &plan.Plan); err != nil {
 		return FilePlan{}, err
 	}
 	if f.Base == (declared.Base{}) {
@@ -119,7 +118,7 @@ func (s *Service) planFile(ctx context.Context, issuer *ca.Issuer, f File, opts 
 	before := s.present(issuer)
 	plan.Before = before.Document
 	s.compareWithHistory(issuer, before, f, opts, &plan)
-	if plan.Plan, err = s.plan(ctx, f.Document, documentOptions(issuer, f, opts)); err != nil {
+	if plan.Plan, err = s.plan(ctx, f.Document, s.documentOptions(issuer, f, opts)); err != nil {
 		return plan, err
 	}
 	plan.SitesPlan, err = s.cfg.Membership.PlanSites(ctx, issuer, ca.SitesRequest{
@@ -143,22 +142,10 @@ func (s *Service) planFile(ctx context.Context, issuer *ca.Issuer, f File, opts 
 }
 
 // documentOptions has the tests and the list of connections assume the sites of the file.
-func documentOptions(issuer *ca.Issuer, f File, opts FileOptions) Options {
+func (s *Service) documentOptions(issuer *ca.Issuer, f File, opts FileOptions) Options {
 	out := Options{TakeOver: opts.TakeOver, source: opts.Source}
-	for _, m := range issuer.PoolMembers(f.Sites) {
-		out.Members = append(out.Members, Member{m.Gateway, m.Site, m.Prefixes, m.Roles.Exit, m.Roles.Domains})
-	}
-	for _, s := range f.Sites {
-		for _, g := range s.Gateways {
-			out.Members = append(out.Members, Member{g.Name, s.Name, g.Prefixes, g.Exit, g.Domains})
-		}
-		for _, p := range s.Pools {
-			pool := Member{Site: s.Name}
-			if p.Prefix.IsValid() {
-				pool.Prefixes = []netip.Prefix{p.Prefix}
-			}
-			out.Members = append(out.Members, pool)
-		}
+	if f.Sites != nil {
+		out.Members = s.membersOf(issuer, f.Sites)
 	}
 	return out
 }

@@ -27,7 +27,7 @@ const (
 func (s *Service) DescribeAttached(lines func() []string) { s.attached.Store(&lines) }
 
 // OutsideFile describes what decides about access, and what no file sets: the attached peers and the local rules of each
-// gateway, and the bindings of the ACL.
+// gateway, the further grants of pools, and the bindings of the ACL.
 func (s *Service) OutsideFile(ctx context.Context) (lines []string) {
 	gateways := slices.DeleteFunc(s.signerFacts().members, func(r *record.Record) bool {
 		return r.ID != s.cfg.Self.ID && len(r.Attached)+len(r.Clients) == 0 && r.Capabilities&record.HasLocalACL == 0
@@ -49,7 +49,26 @@ func (s *Service) OutsideFile(ctx context.Context) (lines []string) {
 			}
 		}
 	}
-	return append(lines, s.bindings()...)
+	return slices.Concat(lines, s.poolGrants(), s.bindings())
+}
+
+func (s *Service) poolGrants() (lines []string) {
+	issuer := s.cfg.Membership.Issuer()
+	if issuer == nil {
+		return nil
+	}
+	for pool, grants := range issuer.PoolGrants() {
+		var words []string
+		for _, p := range grants.Prefixes {
+			words = append(words, p.String())
+		}
+		if roles := grants.Roles.String(); roles != "" {
+			words = append(words, roles)
+		}
+		lines = append(lines, fmt.Sprintf("%v: its tickets or members have %s", pool, strings.Join(words, ", ")))
+	}
+	slices.Sort(lines)
+	return lines
 }
 
 func (s *Service) bindings() (lines []string) {

@@ -3,6 +3,7 @@ package ca
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -23,6 +24,7 @@ type poolTicket struct {
 	TicketStatus
 	usable    bool // it has uses and time left
 	cancelled bool
+	active    bool // it admits members, or its ephemeral members run
 }
 
 // Sites returns the sites of a file for which PlanSites finds no difference.
@@ -64,9 +66,10 @@ func (i *Issuer) admittedLocked(now time.Time) admitted {
 		case t.SitePrefix != "":
 		case t.Uses != 0 || t.Ephemeral:
 			pool := poolOf(t)
-			a.poolTickets[pool] = append(a.poolTickets[pool], poolTicket{t, usable, row.Cancelled})
 			hasMembers := t.Ephemeral && inUse[t.ID]
-			if !row.Cancelled && (usable || hasMembers) {
+			active := !row.Cancelled && (usable || hasMembers)
+			a.poolTickets[pool] = append(a.poolTickets[pool], poolTicket{t, usable, row.Cancelled, active})
+			if active {
 				a.pools[pool] = true
 			}
 		case t.Pooled: // the address of a single-use ticket for a pool is not known yet
@@ -128,10 +131,7 @@ func (i *Issuer) PoolMembers(sites []declared.Site) []Member {
 // poolMembers is PoolMembers by name. A member ends with its pool, even if a new pool fits the member too. A new pool
 // takes only the members that have no pool, as after the expiry of a ticket that no file has declared.
 func (a admitted) poolMembers(sites []declared.Site) map[string]Member {
-	present := make(map[string][]declared.Pool)
-	for p := range a.pools {
-		present[p.Site] = append(present[p.Site], p.Pool)
-	}
+	present := a.poolsBySite()
 	listed := make(map[string][]declared.Pool)
 	for _, s := range sites {
 		listed[s.Name] = s.Pools
@@ -147,6 +147,54 @@ func (a admitted) poolMembers(sites []declared.Site) map[string]Member {
 		}
 	}
 	return members
+}
+
+// PoolGrants is what the tickets and members of a pool have beside the prefix of the pool. No file sets these grants.
+type PoolGrants struct {
+	Prefixes []netip.Prefix
+	Roles    Roles
+}
+
+// PoolGrants returns the pools that have such grants, as from a reusable ticket with prefixes.
+func (i *Issuer) PoolGrants() map[declared.SitePool]PoolGrants {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	a := i.admittedLocked(i.now())
+	grants := make(map[declared.SitePool]PoolGrants)
+	add := func(p declared.SitePool, g declared.Gateway) {
+		g.Prefixes = cidr.Without(g.Prefixes, p.Prefixes())
+		if g.IsEmpty() {
+			return
+		}
+		sum := grants[p]
+		sum.Prefixes = cidr.Normalize(slices.Concat(sum.Prefixes, g.Prefixes))
+		sum.Roles.Relay = sum.Roles.Relay || g.Relay
+		sum.Roles.Exit = sum.Roles.Exit || g.Exit
+		sum.Roles.Domains = slices.Compact(slices.Sorted(slices.Values(slices.Concat(sum.Roles.Domains, g.Domains))))
+		grants[p] = sum
+	}
+	for p, tickets := range a.poolTickets {
+		for _, t := range tickets {
+			if t.active {
+				add(p, t.declared())
+			}
+		}
+	}
+	pools := a.poolsBySite()
+	for _, m := range a.members {
+		for _, p := range m.poolsAmong(pools[m.Site]) {
+			add(declared.SitePool{Site: m.Site, Pool: p}, m.declared())
+		}
+	}
+	return grants
+}
+
+func (a admitted) poolsBySite() map[string][]declared.Pool {
+	pools := make(map[string][]declared.Pool)
+	for p := range a.pools {
+		pools[p.Site] = append(pools[p.Site], p.Pool)
+	}
+	return pools
 }
 
 func (m Member) declared() declared.Gateway {

@@ -110,10 +110,7 @@ func (o Organisation) mesh(others []policy.Member) policy.Mesh {
 			add(member)
 		}
 		for _, p := range s.Pools {
-			member := newMember(o.Name, s.Name, SitePool{s.Name, p}.String(), nil)
-			if p.Prefix.IsValid() {
-				member = newMember(o.Name, s.Name, member.Gateway, []netip.Prefix{p.Prefix})
-			}
+			member := newMember(o.Name, s.Name, SitePool{s.Name, p}.String(), p.Prefixes())
 			member.Standalone = true
 			add(member)
 		}

@@ -88,6 +88,14 @@ func subtract[T comparable](all, gone []T) []T {
 	return slices.DeleteFunc(slices.Clone(all), func(v T) bool { return slices.Contains(gone, v) })
 }
 
+// Prefixes returns the prefix of the pool, if the pool has a prefix.
+func (p Pool) Prefixes() []netip.Prefix {
+	if !p.Prefix.IsValid() {
+		return nil
+	}
+	return []netip.Prefix{p.Prefix}
+}
+
 // Fits reports whether a permanent gateway has a name and an address that the pool assigns.
 func (p Pool) Fits(g Gateway) bool {
 	number, hasName := strings.CutPrefix(g.Name, p.Name+"-")
