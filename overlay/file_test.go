@@ -456,6 +456,27 @@ func TestOldCommitIsStaleAlsoAfterALaterCommitWasApplied(t *testing.T) {
 	})
 }
 
+func TestJoinDoesNotMakeTheFirstFileStale(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newIssuer(t)
+		defer w.stop()
+		w.reopen(0, func(c *overlay.Config) { c.Strict = true })
+		ticket, err := w.meshes[0].Ticket(overlay.TicketRequest{Site: "site1", Prefixes: mustPrefixes(t, "10.1.0.0/16")})
+		w.must(err)
+		f := w.export()
+		w.startWith(ticket)
+		w.mustConverge(2, time.Minute)
+		if !f.DefaultDeny || w.export().DefaultDeny {
+			t.Fatal("the gateway without strict has not changed the default of the export")
+		}
+		for _, deny := range []bool{true, false} {
+			f.DefaultDeny = deny
+			w.mustApply(0, f, overlay.FileOptions{Copy: "anna"})
+		}
+	})
+}
+
 func TestWinnerOfAPartitionLearnsOfTheDiscardedFile(t *testing.T) {
 	testwait.Long(t)
 	t.Parallel()

@@ -16,7 +16,17 @@ func (s *Service) observe(issuer *ca.Issuer, present File, author declared.Autho
 	if s.cfg.Registry.PolicyMissing() != nil {
 		return issuer.History()
 	}
-	return issuer.History().Observe(present.Declared().Lines(), author, s.cfg.Self.Now())
+	return issuer.History().Observe(s.tracked(present).Lines(), author, s.cfg.Self.Now())
+}
+
+// tracked returns the present state as the history sees it. An organisation without a document has the default allow.
+// Its export says deny while all gateways are strict, but strict is a local setting, and changes with every join.
+func (s *Service) tracked(present File) declared.Organisation {
+	o := present.Declared()
+	if s.cfg.Registry.Policy().Boundary == nil {
+		o.Boundary.Deny = false
+	}
+	return o
 }
 
 // record stores the history up to the present state. The caller holds the keys.
@@ -27,7 +37,7 @@ func (s *Service) record(issuer *ca.Issuer, author declared.Author) error {
 // compareWithHistory sets Reversals, Base, undone and author of a plan.
 func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts FileOptions, plan *FilePlan) {
 	history := s.observe(issuer, present, s.pendingAuthor())
-	changes := declared.Changes(present.Declared(), f.Declared())
+	changes := declared.Changes(s.tracked(present), f.Declared())
 	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(f.Base.Export, declared.NewBase(0).Export)}
 	plan.author = declared.Author{
 		Copy:   declared.Copy{Export: f.Base.Export, Name: boundedName(opts.Copy)},
