@@ -50,7 +50,7 @@ func applyFile(t *target, name string, flags planFlags) error {
 	p.request.Reviewed = p.planned.ID
 	applied, err := ctl.ApplyFile.Do(t.cmd.Context(), t.client, p.request)
 	if _, answered := errors.AsType[*ctl.Error](err); err != nil && !answered {
-		return cli.Hint(err, "the issuer applies either all of the file or nothing; once it runs, meshd plan shows which, and --new-tickets replaces the tickets that were not printed")
+		return cli.Hint(err, lostAnswerHint(p.planned.Tickets))
 	}
 	if err != nil {
 		return err
@@ -63,6 +63,28 @@ func applyFile(t *target, name string, flags planFlags) error {
 		fmt.Fprintln(t.cmd.ErrOrStderr(), "the changes are applied")
 	}
 	return err
+}
+
+// lostAnswerHint says how to go on if the issuer may have committed a file whose tickets were not printed.
+// The flag --new-tickets keeps the open ticket of a pool, because playbooks pass that flag in every run.
+func lostAnswerHint(tickets []overlay.TicketStatus) string {
+	var gateways, pools []string
+	for _, t := range tickets {
+		if t.Uses == 0 {
+			gateways = append(gateways, t.Gateway)
+		} else {
+			pools = append(pools, t.Gateway)
+		}
+	}
+	hint := "the issuer applies either all of the file or nothing; once it runs, meshd plan shows which"
+	if len(tickets) == 0 {
+		return hint
+	}
+	hint += "; if the file is applied, replace the tickets that were not printed: "
+	if len(pools) > 0 {
+		hint += "find the new ticket of each pool (" + abbreviate(pools) + ") in meshd tickets, run meshd tickets cancel ID, and "
+	}
+	return hint + "apply the file again" + when(len(gateways) > 0, " with --new-tickets")
 }
 
 // awaitEffect follows the issuer through a committed file, until the running gateways show all of it.

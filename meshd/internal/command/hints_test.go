@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -82,6 +83,20 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		}
 		if !strings.Contains(got, tt.want) {
 			t.Errorf("fix of %v is %q, want %q in it", tt.err, got, tt.want)
+		}
+	}
+}
+
+func TestHintReplacesEachKindOfLostTicket(t *testing.T) {
+	gateway := overlay.TicketStatus{Gateway: "gw-lab"}
+	pool := overlay.TicketStatus{Gateway: "ci", Uses: overlay.UnlimitedUses}
+	for _, tickets := range [][]overlay.TicketStatus{nil, {gateway}, {pool}, {gateway, pool}} {
+		hint := lostAnswerHint(tickets)
+		for advice, name := range map[string]string{"--new-tickets": gateway.Gateway, "meshd tickets cancel": pool.Gateway} {
+			want := slices.ContainsFunc(tickets, func(t overlay.TicketStatus) bool { return t.Gateway == name })
+			if strings.Contains(hint, advice) != want {
+				t.Errorf("want %q in the hint for %v: %t, got %q", advice, tickets, want, hint)
+			}
 		}
 	}
 }
