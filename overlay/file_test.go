@@ -342,7 +342,8 @@ func TestNewPoolTakesOnlyTheMembersWithinItsPrefix(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
 		f := w.export()
-		ticket, err := w.meshes[0].Ticket(overlay.TicketRequest{Site: "ci", Uses: 2, Pool: netip.MustParsePrefix("10.9.0.0/24"), TTL: time.Minute})
+		pool := netip.MustParsePrefix("10.9.0.0/24")
+		ticket, err := w.meshes[0].Ticket(overlay.TicketRequest{Site: "ci", Uses: 2, Pool: pool, TTL: time.Minute})
 		w.must(err)
 		w.startWith(ticket)
 		time.Sleep(2 * time.Minute) // virtual
