@@ -48,6 +48,7 @@
 // (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
 //
 // The chains that begin with "egress" keep the packets of the mesh off the uplinks, and chain "leak" counts the drops.
+// Only these chains stay in the table during a restart, so their rules must not jump to other chains.
 //
 // The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
 // gateway without an announced address.

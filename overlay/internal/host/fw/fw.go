@@ -30,8 +30,10 @@ var ErrClosed = errors.New("firewall closed")
 type Config struct {
 	// Link is the name of the overlay interface. It need not exist. Required.
 	Link string
-	// Keep leaves the table of an earlier run in force until Apply replaces it.
+	// Keep leaves the whole table of an earlier run in force until Apply replaces it. Otherwise only Egress stays in force.
 	Keep bool
+	// Port is the UDP port of this run. Without Keep, the Egress of an earlier run lets the packets from Port pass.
+	Port uint16
 	// Files has the socket that owns the ACL's table after a takeover, and gets the socket from Detach. It may be nil.
 	Files *fdset.Set
 	// LogDrops lets the kernel report dropped sources to WatchDrops.

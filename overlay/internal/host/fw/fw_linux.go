@@ -56,8 +56,8 @@ func (f *Firewall) lock() { f.semaphore <- struct{}{} }
 
 func (f *Firewall) unlock() { <-f.semaphore }
 
-// Open deletes a table that an earlier run left for this interface, or keeps it. It fails
-// with an error that matches errors.ErrUnsupported if the kernel has no
+// Open deletes what an earlier run left in the table for this interface, except for the rules of Egress, or keeps the
+// whole table. It fails with an error that matches errors.ErrUnsupported if the kernel has no
 // nftables, os.ErrPermission without CAP_NET_ADMIN, and ErrForeignTable if a
 // table with our name is not ours.
 func Open(cfg Config) (*Firewall, error) { return open(cfg, kernel{}) }
@@ -77,7 +77,7 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 	if f.log == nil {
 		f.log = slog.New(slog.DiscardHandler)
 	}
-	handleLeftover := f.remove
+	handleLeftover := func() error { return f.reduceToEgress(cfg.Port) }
 	if cfg.Keep {
 		handleLeftover = func() error {
 			_, err := f.readState()
@@ -224,14 +224,21 @@ func (f *Firewall) set(chains []chainRules, comments []string) error {
 
 // Close deletes our tables, except for the kill switch. It is idempotent; later calls of Apply return
 // ErrClosed.
-func (f *Firewall) Close() error {
+func (f *Firewall) Close() error { return f.close(f.remove) }
+
+// CloseForRestart is Close, but the rules of Egress stay in force until the next run replaces or deletes the table.
+func (f *Firewall) CloseForRestart() error {
+	return f.close(func() error { return f.reduceToEgress(0) })
+}
+
+func (f *Firewall) close(clearTable func() error) error {
 	f.lock()
 	defer f.unlock()
 	if f.closed {
 		return nil
 	}
 	f.drops.close()
-	if err := errors.Join(f.protected.close(), f.remove()); err != nil {
+	if err := errors.Join(f.protected.close(), clearTable()); err != nil {
 		return fmt.Errorf("firewall: %w", err)
 	}
 	f.closed = true
@@ -258,6 +265,10 @@ func (f *Firewall) remove() error {
 	if err != nil || !have.exists {
 		return err
 	}
+	return f.deleteTable()
+}
+
+func (f *Firewall) deleteTable() error {
 	c, err := f.conn()
 	if err != nil {
 		return err
@@ -271,9 +282,10 @@ func (f *Firewall) remove() error {
 
 // kernelState describes the ruleset of the kernel.
 type kernelState struct {
-	exists      bool     // our table exists
-	killSwitch  bool     // the table of the kill switch exists
-	comments    []string // of the rules in our table, in order
+	exists      bool              // our table exists
+	killSwitch  bool              // the table of the kill switch exists
+	comments    []string          // of the rules in our table, in order
+	chains      []*nftables.Chain // of our table
 	generations []generation
 	foreignNAT  foreignNAT
 }
@@ -307,6 +319,11 @@ func (f *Firewall) readStateOnce() (kernelState, error) {
 	have.killSwitch = slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == killSwitchName(f.link) })
 	if !have.exists {
 		return have, nil
+	}
+	for _, chain := range all {
+		if chain.Table.Family == nftables.TableFamilyINet && chain.Table.Name == f.table {
+			have.chains = append(have.chains, chain)
+		}
 	}
 	have.comments, err = f.ownComments()
 	return have, err

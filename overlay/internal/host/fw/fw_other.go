@@ -79,6 +79,9 @@ func Watch(context.Context, func()) error { return unsupported() }
 // Close has nothing to remove.
 func (*Firewall) Close() error { return nil }
 
+// CloseForRestart has nothing to keep.
+func (*Firewall) CloseForRestart() error { return nil }
+
 // Generation is 0: no table is ever installed.
 func (*Firewall) Generation() uint64 { return 0 }
 

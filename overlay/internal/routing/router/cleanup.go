@@ -16,7 +16,7 @@ import (
 type CleanupConfig struct {
 	Interface, Owner, Dir string
 	KeepHost              bool
-	Restart               bool // the unreachable routes stay, as in Host.Close
+	Restart               bool // the unreachable routes stay; the nftables table does not, because the next run may have KeepHost
 	Log                   *slog.Logger
 }
 
@@ -51,12 +51,22 @@ func Cleanup(cfg CleanupConfig) error {
 	}
 	errs := []error{leaks.close(host, cfg.Restart), host.Close(), attached.cleanUp()}
 	if !cfg.KeepHost {
-		if _, err := fw.Open(fw.Config{Link: cfg.Interface, Logger: cfg.Log}); !errors.Is(err, errors.ErrUnsupported) { // deletes the table
-			errs = append(errs, err)
-		}
+		errs = append(errs, removeTable(cfg))
 	}
 	if err := errors.Join(errs...); err != nil || cfg.Restart {
 		return err
 	}
 	return errors.Join(storeKillSwitch(cfg.Dir, cfg.Interface, fw.KillSwitch{}), removeLastRun(cfg.Dir))
+}
+
+// removeTable deletes the main nftables table, including the rule for uplinks.
+func removeTable(cfg CleanupConfig) error {
+	table, err := fw.Open(fw.Config{Link: cfg.Interface, Keep: true, Logger: cfg.Log})
+	if errors.Is(err, errors.ErrUnsupported) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return table.Close()
 }

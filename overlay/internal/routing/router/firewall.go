@@ -46,7 +46,7 @@ const (
 	rulesShare = 20
 )
 
-// openFirewall deletes the table of the last run or, with cfg.Adopt, keeps it until it is replaced.
+// openFirewall keeps the last run's rule for uplinks or, with cfg.Adopt, its whole table, until apply replaces the table.
 func openFirewall(cfg Config) (*firewall, error) {
 	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger()}
 	f.changed = cfg.Listener.AnnouncementChanged
@@ -56,7 +56,9 @@ func openFirewall(cfg Config) (*firewall, error) {
 	if cfg.KeepHost {
 		return f, nil
 	}
-	table, err := fw.Open(fw.Config{Link: f.link, Keep: cfg.Adopt, Files: cfg.Files, LogDrops: true, Logger: f.report.Log})
+	table, err := fw.Open(fw.Config{
+		Link: f.link, Keep: cfg.Adopt, Port: cfg.Port.LocalPort(), Files: cfg.Files, LogDrops: true, Logger: f.report.Log,
+	})
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 		f.warn(err)
@@ -321,9 +323,12 @@ func (f *firewall) generation() uint64 {
 	return f.table.Generation()
 }
 
-func (f *firewall) close() error {
+func (f *firewall) close(keepEgress bool) error {
 	if f.table == nil {
 		return nil
+	}
+	if keepEgress {
+		return f.table.CloseForRestart()
 	}
 	return f.table.Close()
 }

@@ -90,7 +90,8 @@ type Host interface {
 	AnswerForwarding(context.Context, peerapi.ForwardingQuery) *[2]Forwarding
 	// Run reports changes of addresses and routes and repairs the nftables table, until ctx ends.
 	Run(ctx context.Context) error
-	// Close restores the host. With restart the unreachable routes stay, so that nothing leaks until the next run.
+	// Close restores the host. With restart, the unreachable routes, the rule for uplinks and the kill switch stay,
+	// so that nothing leaks until the next run.
 	Close(restart bool) error
 	// Detach is Close for a takeover: it restores only the attached interfaces, which end with this process.
 	Detach() error

@@ -341,8 +341,9 @@ func (h *kernel) Run(ctx context.Context) error {
 }
 
 func (h *kernel) Close(restart bool) error {
-	err := errors.Join(h.fw.close(), h.attached.close(), h.leaks.close(h.net, restart), h.net.Close())
-	if err != nil || restart || !h.leaks.owned {
+	staysProtected := h.leaks.stays(restart)
+	err := errors.Join(h.fw.close(staysProtected), h.attached.close(), h.leaks.close(h.net, restart), h.net.Close())
+	if err != nil || staysProtected {
 		return err
 	}
 	return removeLastRun(h.cfg.Dir)

@@ -36,9 +36,21 @@ func (alone) IsStandby(netip.Prefix) bool { return false }
 
 func (alone) OthersForwarding(context.Context, peerapi.ForwardingQuery) []*[2]Forwarding { return nil }
 
-// onGateway runs test in the namespace of a gateway that has the LAN 10.1.0.0/24, a default route, and the interfaces
-// pm0 and wg0. The state announces nothing. Host.Run is not called, so only the calls of the test change the host.
+// onGateway is inNamespace with an open Host. Host.Run is not called, so only the calls of the test change the host.
 func onGateway(t *testing.T, cfg Config, test func(h Host, want State) error) {
+	t.Helper()
+	inNamespace(t, cfg, func(cfg Config, want State) error {
+		h, err := Open(cfg)
+		if err != nil {
+			return err
+		}
+		return errors.Join(test(h, want), h.Close(false))
+	})
+}
+
+// inNamespace runs test in the namespace of a gateway that has the LAN 10.1.0.0/24, a default route, and the interfaces
+// pm0 and wg0. The state announces nothing.
+func inNamespace(t *testing.T, cfg Config, test func(cfg Config, want State) error) {
 	t.Helper()
 	gateway := netlabtest.Start(t, netlab.Topology{
 		Nets: []netlab.Net{{Name: "lan", Prefixes: prefixes("10.1.0.0/24")}},
@@ -52,12 +64,8 @@ func onGateway(t *testing.T, cfg Config, test func(h Host, want State) error) {
 		if err := exec.Command("sh", "-ec", "ip tuntap add pm0 mode tun; ip tuntap add wg0 mode tun").Run(); err != nil {
 			return err
 		}
-		h, err := Open(cfg)
-		if err != nil {
-			return err
-		}
 		want := State{Site: &site.Model{Map: cfg.Map}, Overlay: netip.MustParseAddr("fd00::1"), MTU: 1420, Held: func() []netip.Prefix { return nil }}
-		return errors.Join(test(h, want), h.Close(false))
+		return test(cfg, want)
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -95,6 +103,82 @@ func TestPrepareAddsUnreachableRoutesAndKeepsTheOthers(t *testing.T) {
 		}
 		return err
 	})
+}
+
+// otherPort is the Port of a gateway whose port has changed.
+type otherPort struct{ alone }
+
+func (otherPort) LocalPort() uint16 { return 17947 }
+
+// A routing rule for a second line takes the packets past the unreachable routes, so only the nftables rule drops them.
+func TestRuleForUplinksLastsAsLongAsTheUnreachableRoutes(t *testing.T) {
+	restart := func(h Host) error { return h.Close(true) }
+	crash := Host.Detach // also leaves the whole table in the kernel
+	for name, end := range map[string]func(Host) error{"restart": restart, "crash": crash} {
+		for _, removal := range []string{"stop", "cleanup", "keepHost", "another interface"} {
+			inNamespace(t, Config{}, func(cfg Config, want State) error {
+				h, err := Open(cfg)
+				if err != nil {
+					return err
+				}
+				must := func(err error) {
+					if err != nil {
+						t.Errorf("%s, %s: %v", name, removal, err)
+					}
+				}
+				check := func(when string, port uint16, passes bool) {
+					err := exchange(netip.AddrPortFrom(netip.MustParseAddr("10.1.0.1"), port), netip.MustParseAddrPort("10.2.0.5:53"), false)
+					if (err == nil) != passes {
+						t.Errorf("%s, %s: datagram from port %d %s: %v", name, removal, port, when, err)
+					}
+				}
+				must(exec.Command("sh", "-ec", "ip route add default via 10.1.0.254 table 101; ip rule add pref 2001 lookup 101").Run())
+				want.Held = func() []netip.Prefix { return prefixes("10.2.0.0/24") }
+				want.Filter = policy.Filter{Rules: []policy.Rule{{}}}
+				must(h.Apply(t.Context(), want))
+				check("while the gateway runs", 5000, false)
+				must(end(h))
+				check("between two runs", 5000, false)
+
+				cfg.Port = otherPort{}
+				failed, err := Open(cfg)
+				if err != nil {
+					return err
+				}
+				check("before the first Apply", 5000, false)
+				check("before the first Apply", cfg.Port.LocalPort(), true)
+				if rules, _ := exec.Command("nft", "list", "table", "inet", "planetmesh-pm0").Output(); strings.Contains(string(rules), "judged") {
+					t.Errorf("%s: the ACL of the last run has stayed", name)
+				}
+				must(failed.Close(false))
+				check("after a start that has failed", 5000, false)
+
+				next, err := Open(cfg)
+				if err != nil {
+					return err
+				}
+				must(next.Apply(t.Context(), want))
+				check("after the first Apply", 5000, false)
+				must(next.Close(removal != "stop"))
+				must(exec.Command("ip", "link", "delete", "pm0").Run())
+				cleanup := CleanupConfig{Interface: "pm0", Dir: cfg.Dir, Log: cfg.Report.Log}
+				switch removal {
+				case "cleanup":
+					must(Cleanup(cleanup))
+				case "keepHost":
+					cleanup.KeepHost = true
+					must(CleanupLastRun(cleanup))
+				case "another interface":
+					cleanup.Interface = "pm1"
+					must(CleanupLastRun(cleanup))
+				}
+				if tables, err := exec.Command("nft", "list", "tables").Output(); err != nil || len(tables) > 0 {
+					t.Errorf("%s, %s: the host has the tables %q, %v", name, removal, tables, err)
+				}
+				return nil
+			})
+		}
+	}
 }
 
 // ranked is the Listener of a gateway of a pair.

@@ -11,7 +11,8 @@ import (
 )
 
 // leakGuard has the unreachable routes, with which a sender gets an error at once. They also keep packets for the mesh
-// off the default route where fw.Egress is missing: with KeepHost, and while no gateway runs. Not safe for concurrent use.
+// off the default route where fw.Egress is missing: with KeepHost, and after a flush of the ruleset.
+// Not safe for concurrent use.
 type leakGuard struct {
 	guard    *hostnet.Guard
 	link     string
@@ -54,10 +55,13 @@ func routable(facts hostnet.Facts, prefixes []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(prefixes, func(p netip.Prefix) bool { return p.Addr().Is6() && !facts.IPv6 })
 }
 
-// close deletes the unreachable routes and the policy routing and kill switch for an exit node, unless the gateway
-// restarts. Those of an earlier run stay if this run never installed its own.
+// stays reports whether the protection against leaks outlasts this run. The protection of an earlier run stays if this
+// run never installed its own.
+func (l *leakGuard) stays(restart bool) bool { return restart || !l.owned }
+
+// close deletes the unreachable routes and the policy routing and kill switch for an exit node, unless they stay.
 func (l *leakGuard) close(host *hostnet.Host, restart bool) error {
-	if restart || !l.owned {
+	if l.stays(restart) {
 		return nil
 	}
 	err := errors.Join(l.guard.Set(nil), host.SetExit(context.Background(), hostnet.Exit{}))

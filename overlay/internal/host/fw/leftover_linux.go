@@ -1,0 +1,76 @@
+package fw
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/userdata"
+)
+
+// Between two runs, the main table has only the chains of Egress. Every release deletes or replaces that table when it
+// starts, so the chains do not outlast a downgrade (docs/decisions/0018-verdicts-are-a-cache.md).
+
+// nextPortChain accepts the encrypted packets of a process that has not called Apply yet. The port of that process may
+// differ from the port of the last run.
+const nextPortChain = "egress-next-port"
+
+func isEgressChain(c *nftables.Chain) bool {
+	return strings.HasPrefix(c.Name, "egress") || c.Name == leakChain
+}
+
+// reduceToEgress deletes the other chains of the main table in one transaction, and lets the packets from a local UDP
+// port pass, unless port is 0. It deletes a table that has no chain of Egress.
+func (f *Firewall) reduceToEgress(port uint16) error {
+	have, err := f.readState()
+	if err != nil || !have.exists {
+		return err
+	}
+	if !slices.ContainsFunc(have.chains, isEgressChain) {
+		return f.deleteTable()
+	}
+	c, err := f.conn()
+	if err != nil {
+		return err
+	}
+	others := slices.DeleteFunc(slices.Clone(have.chains), isEgressChain)
+	// The kernel refuses to delete the target of a jump (nf_tables_delchain in net/netfilter/nf_tables_api.c).
+	for _, chain := range others {
+		c.FlushChain(chain)
+	}
+	for _, chain := range others {
+		c.DelChain(&nftables.Chain{Table: chain.Table, Name: chain.Name})
+	}
+	if port != 0 {
+		acceptNextPort(c, have.chains, port)
+	}
+	if err := c.Flush(); err != nil {
+		return fmt.Errorf("reduce table inet %s to the rule for uplinks: %w", f.table, kernelError(err))
+	}
+	return nil
+}
+
+// acceptNextPort adds nextPortChain to a transaction. chains are those that the main table has now.
+func acceptNextPort(c *nftables.Conn, chains []*nftables.Chain, port uint16) {
+	table := chains[0].Table
+	comment := userdata.AppendString(nil, userdata.TypeComment, commentPrefix+"next port")
+	insert := func(chain *nftables.Chain, rule []expr.Any) {
+		c.InsertRule(&nftables.Rule{Table: table, Chain: chain, Exprs: rule, UserData: comment})
+	}
+	next := c.AddChain(&nftables.Chain{Table: table, Name: nextPortChain})
+	c.FlushChain(next)
+	insert(next, slices.Concat(matchUDPPort(sourcePort, port), matchLocal(true), accept()))
+
+	hasJump := slices.ContainsFunc(chains, func(chain *nftables.Chain) bool { return chain.Name == nextPortChain })
+	if hasJump {
+		return
+	}
+	for _, chain := range chains {
+		isBaseChain := chain.Hooknum != nil
+		if isBaseChain && isEgressChain(chain) {
+			insert(chain, jumpTo(nextPortChain))
+		}
+	}
+}
