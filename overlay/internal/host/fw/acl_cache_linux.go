@@ -39,12 +39,13 @@ func (g generation) label(kind verdictKind) hostnet.Labels {
 }
 
 // acceptCached returns the rule that accepts the packets of a flow that has a verdict, and none of the labels in unless.
+// The denial of a parent overrides a verdict, because the flow may get its verdict before meshd has stored that denial.
 func (d Desired) acceptCached(kind verdictKind, unless hostnet.Labels) [][]expr.Any {
 	if d.generation.slot == 0 {
 		return nil
 	}
 	allowed := d.generation.label(kind)
-	return oneRule(matchLabels(allowed|unless, allowed), accept())
+	return oneRule(matchLabels(allowed|unless|hostnet.LabelParentDenied, allowed), accept())
 }
 
 func (d Desired) cacheVerdict(kind verdictKind) [][]expr.Any {

@@ -231,42 +231,105 @@ func TestPendingPolicyKeepsEstablishedFlowsUnderThePreviousRules(t *testing.T) {
 	}
 }
 
-// The server of TFTP answers from another port. Here that server is at the other site, so its answer is an inbound flow.
 func TestFlowThatAHelperExpectsFollowsItsParent(t *testing.T) {
-	if !isolated(t) {
-		return
+	if isolated(t) {
+		playTransfers(t, 0)
 	}
+}
+
+func TestFlowThatAHelperExpectsFollowsItsParentOnAKernelWithoutLabels(t *testing.T) {
+	if isolated(t) {
+		playTransfers(t, featureLabels)
+	}
+}
+
+// The server of TFTP answers from another port, so a transfer has the opposite direction of its parent.
+func playTransfers(t *testing.T, missing features) {
 	lan, far := newWorld(t)
+	phone := newPeer(t, "wg0")
+	sh(t, "ip addr add 10.66.0.1/24 dev wg0; echo 1 > /proc/sys/net/ipv4/conf/wg0/forwarding")
+	phone.sh(t, "ip addr add 10.66.0.7/24 dev e0; ip route add default via 10.66.0.1")
 	sh(t, `nft 'table ip helper { ct helper tftp { type "tftp" protocol udp; };
 		chain c { type filter hook prerouting priority 0; udp dport 69 ct helper set "tftp"; }; }'`)
-	f := mustOpen(t, "pm0")
-	mustApply(t, f, Desired{Policy: mustFilter(t, "deny from any to any")})
-	// request sends a read request from a port, and returns the two ends of the transfer.
-	request := func(port int) (server, client net.Conn) {
-		local := fmt.Sprint("192.168.10.2:", port)
-		listener, first := mustDialUDP(t, far, "192.168.20.2:69", local), mustDialUDP(t, lan, local, "192.168.20.2:69")
+	addresses := map[*peer]string{lan: "192.168.10.2", far: "192.168.20.2", phone: "10.66.0.7"}
+	port := 5000
+	// request sends a read request, and returns the two ends of the transfer.
+	request := func(from, to *peer) (server, client net.Conn) {
+		port++
+		local, service := fmt.Sprint(addresses[from], ":", port), addresses[to]+":69"
+		listener, first := mustDialUDP(t, to, service, local), mustDialUDP(t, from, local, service)
 		_, _ = first.Write([]byte("\x00\x01file\x00octet\x00"))
 		_ = listener.SetReadDeadline(time.Now().Add(testwait.Deadline))
 		if _, err := listener.Read(make([]byte, 100)); err != nil {
 			t.Fatal(err)
 		}
 		_, _ = listener.Close(), first.Close()
-		remote := fmt.Sprint("192.168.20.2:", port)
-		return mustDialUDP(t, far, remote, local), mustDialUDP(t, lan, local, remote)
+		remote := fmt.Sprint(addresses[to], ":", port)
+		return mustDialUDP(t, to, remote, local), mustDialUDP(t, from, local, remote)
 	}
-	runningServer, runningClient := request(5000)
-	expectedServer, expectedClient := request(5001)
-	for _, denied := range []bool{false, false, true} {
-		if err := (hostnet.Conntrack{}).EndRelated(func(parent hostnet.Connection) bool { return denied && parent.ToPort == 69 }); err != nil {
+	type transfer struct{ server, client net.Conn }
+	var running []transfer
+	begin := func() {
+		for _, ends := range [][2]*peer{{lan, far}, {far, lan}, {phone, lan}, {lan, phone}, {phone, far}, {far, phone}} {
+			server, client := request(ends[0], ends[1])
+			if !arrives(t, server, client, true) {
+				t.Fatalf("the transfer from %v does not begin", server.LocalAddr())
+			}
+			running = append(running, transfer{server, client})
+		}
+	}
+	check := func(when string, allowed bool) {
+		for _, r := range running {
+			if arrives(t, r.server, r.client, allowed) != allowed || arrives(t, r.client, r.server, allowed) != allowed {
+				t.Fatalf("%s: the transfer from %v to %v passes: %v", when, r.server.LocalAddr(), r.client.LocalAddr(), !allowed)
+			}
+		}
+	}
+	follow := func(verdict hostnet.Verdict) {
+		judge := func(parent hostnet.Connection) hostnet.Verdict {
+			if parent.ToPort != 69 {
+				t.Errorf("%+v is no parent", parent)
+			}
+			return verdict
+		}
+		if err := (hostnet.Conntrack{}).FollowParents(judge); err != nil {
 			t.Fatal(err)
 		}
-		if got := arrives(t, runningServer, runningClient, !denied); got == denied {
-			t.Errorf("the parent is denied: %v; the transfer passes: %v", denied, got)
-		}
-		mustApply(t, f, Desired{Policy: mustFilter(t, "deny from any to any udp")})
 	}
-	if arrives(t, expectedServer, expectedClient, false) {
+
+	begin() // these entries have no room for labels
+	f := mustOpen(t, "pm0")
+	f.missing = missing
+	d := Desired{Attached: []Attached{{Link: "wg0", MTU: 1400}}, OtherSites: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}}
+	d.Policy = mustFilter(t, "allow from any to any udp 69\ndeny from any to any")
+	mustApply(t, f, d)
+	begin()
+	expires := func(c hostnet.Connection) bool { return c.ToPort == 69 && c.To.String() == addresses[lan] }
+	if n, err := hostnet.Forget(d.OtherSites, expires); n == 0 || err != nil {
+		t.Fatalf("%d parents have left the table: %v", n, err)
+	}
+	pendingServer, pendingClient := request(lan, far)
+	follow(hostnet.Allowed)
+	check("the parent is allowed", true)
+
+	d.Policy = mustFilter(t, "deny from any to any")
+	mustApply(t, f, d)
+	check("the new rules cache a verdict", true)
+	follow(hostnet.Denied)
+	check("the parent is denied", false)
+	if arrives(t, pendingServer, pendingClient, false) {
 		t.Error("the expectation of a denied parent admits a flow")
+	}
+	follow(hostnet.Unfiltered)
+	check("the gateway of another mesh has changed its rules", false)
+	follow(hostnet.Allowed)
+	check("the parent is allowed again", true)
+
+	if missing == 0 {
+		running = running[len(running)/2:] // the entries with labels
+		follow(hostnet.Denied)
+		sh(t, "nft 'table ip qos { chain c { type filter hook prerouting priority -160; ct mark set 0x10; }; }'")
+		check("another program overwrites the mark", false)
 	}
 }
 

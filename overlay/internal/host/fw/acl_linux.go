@@ -77,7 +77,7 @@ func (b *aclBuilder) track() {
 // Every SYN counts as a request, because an entry may outlive its connection. So does every segment of a connection
 // whose initiator is unknown. The rules of first come before these segments are recognised.
 func (b *aclBuilder) requests(name string, cached, first [][]expr.Any, target string) {
-	b.chain(name, cached, oneRule(matchTCP(), jumpTo(name+"-tcp")), oneRule(matchReply(), accept()), oneRule(goTo(target)))
+	b.chain(name, cached, oneRule(matchTCP(), jumpTo(name+"-tcp")), b.d.acceptUnlessParentDenied(matchReply()), oneRule(goTo(target)))
 	b.chain(name+"-tcp", oneRule(matchTCPFlags(tcpSYN|tcpACK, tcpSYN), goTo(target)), first, b.d.ifMidstream(goTo(target)))
 }
 
@@ -93,7 +93,8 @@ func (b *aclBuilder) inbound() {
 
 	b.hook("leaving", nftables.ChainHookPostrouting, b.late,
 		oneRule(matchOutput(b.link), goTo("to-mesh")), onEach(b.attachedLinks(), matchOutput, goTo("to-attached-initiator")))
-	b.chain("to-mesh", pickUp.unanswered, cached, oneRule(matchTCP(), jumpTo("to-mesh-tcp")), oneRule(matchReply(), goTo(replies.chain(meshRules))))
+	b.chain("to-mesh", pickUp.unanswered, cached, oneRule(matchTCP(), jumpTo("to-mesh-tcp")),
+		b.d.acceptUnlessParentDenied(matchRequest()), oneRule(matchReply(), goTo(replies.chain(meshRules))))
 	b.chain("to-mesh-tcp", pickUp.leaving, mark, b.d.ifMidstream(goTo(replies.chain(meshRules))))
 }
 
@@ -135,7 +136,8 @@ func (b *aclBuilder) attached() {
 	mark := oneRule(b.d.markMidstream())
 	cached := b.d.acceptCached(siteVerdict, hostnet.LabelMidstream)
 	b.requests("from-attached", cached, mark, "opened-by-attached")
-	b.chain("to-attached-initiator", mark, cached, oneRule(matchReply(), goTo(replies.chain("opened-by-attached"))))
+	b.chain("to-attached-initiator", mark, cached,
+		b.d.acceptUnlessParentDenied(matchRequest()), oneRule(matchReply(), goTo(replies.chain("opened-by-attached"))))
 
 	// A flow between two tunnels has met the rules at the interface of its initiator.
 	tunnels := b.d.tunnels(b.link)

@@ -155,7 +155,8 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 	}
 
 	chain = newCountingChain[aclCounter](&nftables.Chain{Name: name})
-	chain.addUnnamed(matchStatus(ctExpected, true), allow) // the flow ends with its parent, see hostnet.Conntrack.EndRelated
+	chain.addUnnamed(matchStatus(ctExpected, true), jumpTo(parentDeniedChain))
+	chain.addUnnamed(matchStatus(ctExpected, true), allow)
 	chain.addUnnamed(matchRelated(), goTo(icmpErrorChain))
 	for i, r := range s.rules {
 		verdict := allow
@@ -220,5 +221,5 @@ func relatedChains(d Desired) []chainRules {
 			slices.Concat(matchLabels(hostnet.LabelWritable|hostnet.LabelPickedUp, hostnet.LabelWritable), countAndDrop()),
 		}
 	}
-	return []chainRules{{&nftables.Chain{Name: icmpErrorChain}, append(rules, accept())}}
+	return []chainRules{{&nftables.Chain{Name: icmpErrorChain}, append(rules, accept())}, parentDeniedRules(d)}
 }

@@ -10,9 +10,10 @@ import (
 // this host. Unlike "established" it holds for flows without replies.
 const ctConfirmed = 1 << 3
 
-// ctReply is IP_CT_DIR_REPLY of nf_conntrack_tuple_common.h. The status bits are IPS_EXPECTED, IPS_SEEN_REPLY,
-// IPS_SRC_NAT and IPS_DST_NAT of nf_conntrack_common.h.
+// The directions are IP_CT_DIR_ORIGINAL and IP_CT_DIR_REPLY of nf_conntrack_tuple_common.h. The status bits are
+// IPS_EXPECTED, IPS_SEEN_REPLY, IPS_SRC_NAT and IPS_DST_NAT of nf_conntrack_common.h.
 const (
+	ctOriginal       = 0
 	ctReply          = 1
 	ctExpected       = 1 << 0
 	ctSeenReply      = 1 << 1
@@ -21,8 +22,13 @@ const (
 )
 
 // matchReply matches the packets that answer a connection, also with an ICMP error.
-func matchReply() []expr.Any {
-	return []expr.Any{&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{ctReply}}}
+func matchReply() []expr.Any { return matchDirection(ctReply) }
+
+// matchRequest matches the packets from the initiator of a connection.
+func matchRequest() []expr.Any { return matchDirection(ctOriginal) }
+
+func matchDirection(direction byte) []expr.Any {
+	return []expr.Any{&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{direction}}}
 }
 
 // matchRelated is "ct state related".
@@ -61,6 +67,10 @@ func loadConnMark(mask, xor uint32) []expr.Any {
 
 func matchConnMark(mark hostnet.Mark) []expr.Any {
 	return append(loadConnMark(hostnet.MarkMask, 0), &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(uint32(mark))})
+}
+
+func matchOtherConnMark(mark hostnet.Mark) []expr.Any {
+	return append(loadConnMark(hostnet.MarkMask, 0), &expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: hostOrder(uint32(mark))})
 }
 
 func setConnMark(mark hostnet.Mark) []expr.Any {

@@ -43,6 +43,7 @@
 // The chains "output" and "midstream" track connections for a later ACL. With a deny rule or an attached interface,
 // the chains "arriving" and "leaving" replace them. acl_linux.go has the chains that choose the rules for a packet.
 // The rules are in the chains that begin with "judged" or "public", once for requests and once for replies.
+// Chain "parent-denied" drops the flows that a conntrack helper has expected for a denied connection.
 // A second table, which no other process can
 // delete, has a copy of these chains and of "inbound", "outbound" and "attached"
 // (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.

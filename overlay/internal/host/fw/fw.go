@@ -337,7 +337,7 @@ func (d Desired) digestPolicy() string {
 }
 
 // tableVersion changes whenever the same desired state is made into other rules.
-const tableVersion = "14"
+const tableVersion = "15"
 
 // rejectChain counts and rejects the packets whose source may not enter the overlay.
 const rejectChain = "reject-source"

@@ -12,6 +12,8 @@ const (
 	MarkMidstream Mark = RouteProtocol << 24
 	// MarkInbound says that a host of the internet has opened the connection past the exit node.
 	MarkInbound Mark = (RouteProtocol + 4) << 24
+	// MarkParentDenied repeats LabelParentDenied, for kernels and entries without labels.
+	MarkParentDenied Mark = (RouteProtocol + 5) << 24
 )
 
 // Labels are the conntrack labels 64 to 127 of an entry in zone 0. A rule can set a label, but no rule can clear it.
@@ -26,6 +28,8 @@ const (
 	// LabelWritable shows whether an entry has room for labels. An entry that is older than the first rule that sets a
 	// label has no room (nf_ct_labels_ext_add in include/net/netfilter/nf_conntrack_labels.h).
 	LabelWritable Labels = 1 << 61
+	// LabelParentDenied says that a conntrack helper has expected the flow for a connection that the ACL denies.
+	LabelParentDenied Labels = 1 << 60
 )
 
 // Connection is a conntrack entry, with its addresses before and after NAT.
@@ -35,6 +39,16 @@ type Connection struct {
 	Protocol                 uint8
 	Unreplied                bool // only the initiator has sent packets
 }
+
+// Verdict is what the ACL of a gateway says about a connection.
+type Verdict int
+
+// The verdicts.
+const (
+	Unfiltered Verdict = iota // the connection crosses no tunnel of this gateway
+	Allowed
+	Denied
+)
 
 // Revision is a change of a conntrack entry.
 type Revision int

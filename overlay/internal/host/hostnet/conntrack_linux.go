@@ -72,8 +72,7 @@ func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) 
 				more = true
 				return
 			}
-			tuple := whole(nl.CTA_TUPLE_ORIG, attribute(m, nl.CTA_TUPLE_ORIG))
-			r.attributes = slices.Concat(tuple, whole(nl.CTA_ZONE, attribute(m, nl.CTA_ZONE)), r.attributes)
+			r.attributes = slices.Concat(entryName(m), r.attributes)
 			requests = append(requests, addressed{r, e.original.family()})
 		})
 		if err != nil {
@@ -92,6 +91,12 @@ func changeEntries(family uint8, decide func(flowEntry) (_ request, send bool)) 
 			return changed, nil
 		}
 	}
+}
+
+// entryName returns those attributes of a listed entry that name the entry in a request.
+func entryName(m []byte) []byte {
+	tuple := whole(nl.CTA_TUPLE_ORIG, attribute(m, nl.CTA_TUPLE_ORIG))
+	return slices.Concat(tuple, whole(nl.CTA_ZONE, attribute(m, nl.CTA_ZONE)))
 }
 
 // listEntries calls each with every entry of a family, and with the attributes of that entry.

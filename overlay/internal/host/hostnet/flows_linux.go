@@ -53,6 +53,7 @@ type flowEntry struct {
 	helped          bool    // a conntrack helper reads the connection
 	parent          flowKey // the connection whose helper has expected this connection
 	marked          bool    // with MarkMidstream
+	parentDenied    bool    // with MarkParentDenied
 	labels          Labels
 }
 
@@ -157,7 +158,9 @@ func parseFlow(m []byte) (e flowEntry) {
 	if parent := attribute(m, ctaParent); parent != nil {
 		e.parent = parseTuple(parent)
 	}
-	e.marked = Mark(bigEndian(attribute(m, nl.CTA_MARK))&MarkMask) == MarkMidstream
+	mark := Mark(bigEndian(attribute(m, nl.CTA_MARK)) & MarkMask)
+	e.marked = mark == MarkMidstream
+	e.parentDenied = mark == MarkParentDenied
 	e.labels = parseLabels(attribute(m, ctaLabels))
 	return e
 }

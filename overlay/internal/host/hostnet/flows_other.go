@@ -15,5 +15,5 @@ func (Conntrack) Revise([]netip.Prefix, func(Connection) Revision) (int, error) 
 	return 0, unsupported()
 }
 
-// EndRelated returns an error that matches errors.ErrUnsupported.
-func (Conntrack) EndRelated(func(Connection) bool) error { return unsupported() }
+// FollowParents returns an error that matches errors.ErrUnsupported.
+func (Conntrack) FollowParents(func(Connection) Verdict) error { return unsupported() }

@@ -3,6 +3,7 @@ package hostnet
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
@@ -19,36 +20,126 @@ const (
 	ctaExpectTuple    = 2
 )
 
-// EndRelated ends what a conntrack helper has derived from the connections for which denied is true: the expectations
-// that are pending, and the connections that were expected, such as the data connections of FTP.
-func (Conntrack) EndRelated(denied func(parent Connection) bool) error {
-	parents := make(map[flowKey]Connection)
-	err := listEntries(unix.AF_UNSPEC, func(e flowEntry, _ []byte) {
-		if e.helped {
-			parents[e.original] = e.connection()
-		}
-		if _, listed := parents[e.parent]; e.hasParent() && !listed { // the parent may have left the table
-			parents[e.parent] = flowEntry{original: e.parent, reply: e.parent.reversed()}.connection()
-		}
-	})
-	if err == nil && len(parents) > 0 {
-		isDenied := func(parent flowKey) bool {
-			c, listed := parents[parent]
-			return listed && denied(c)
-		}
+// FollowParents gives the verdict for a connection to what a conntrack helper has derived from that connection.
+// For a denied parent, FollowParents deletes the pending expectations, and sets MarkParentDenied and LabelParentDenied
+// in the entries that were expected, such as the data connections of FTP. For an allowed parent, it clears both.
+//
+// The entries stay, because the next datagram of the server would otherwise begin a flow in its own direction.
+func (Conntrack) FollowParents(judge func(parent Connection) Verdict) error {
+	known, err := listRelated()
+	if err == nil && len(known) > 0 {
+		verdictOf := func(parent flowKey) Verdict { return judge(known.firstConnection(parent)) }
+		isDenied := func(parent flowKey) bool { return verdictOf(parent) == Denied }
 		err = deleteExpectations(isDenied) // first, so that no further connection begins
-		_, deleteErr := changeEntries(unix.AF_UNSPEC, func(e flowEntry) (request, bool) {
-			return request{operation: nl.IPCTNL_MSG_CT_DELETE}, e.hasParent() && isDenied(e.parent)
-		})
-		err = errors.Join(err, deleteErr)
+		err = errors.Join(err, markExpected(verdictOf))
 	}
 	if err != nil {
-		return fmt.Errorf("end related connections: %w", err)
+		return fmt.Errorf("update related connections: %w", err)
 	}
 	return nil
 }
 
 func (e flowEntry) hasParent() bool { return e.parent.from.Addr().IsValid() }
+
+// relatedEntries has the entries that have a helper or a parent, and their parents, by the original tuple.
+type relatedEntries map[flowKey]flowEntry
+
+func listRelated() (relatedEntries, error) {
+	known := make(relatedEntries)
+	err := listEntries(unix.AF_UNSPEC, func(e flowEntry, _ []byte) {
+		if e.helped || e.hasParent() {
+			known[e.original] = e
+		}
+		if _, listed := known[e.parent]; e.hasParent() && !listed { // the parent may have left the table
+			known[e.parent] = e.presumedParent()
+		}
+	})
+	return known, err
+}
+
+// presumedParent returns the parent as the expected entry describes it. The kernel names only the parent's original tuple,
+// but gives an expected connection the NAT of its parent (nf_nat_follow_master in net/netfilter/nf_nat_helper.c).
+func (e flowEntry) presumedParent() flowEntry {
+	parent := flowEntry{original: e.parent, reply: e.parent.reversed()}
+	switch initiator := e.parent.from.Addr(); initiator {
+	case e.original.from.Addr(): // the direction of the parent, as with passive FTP
+		parent.reply = e.reply
+	case e.reply.from.Addr(): // the opposite direction, as with TFTP
+		parent.reply = e.original
+	}
+	return parent
+}
+
+// maxGenerations is more than the longest chain of parents that a helper makes, which is that of H.323.
+const maxGenerations = 8
+
+// firstConnection follows a chain of parents to the connection that no helper has expected.
+func (known relatedEntries) firstConnection(key flowKey) Connection {
+	for range maxGenerations { // a tuple that is used again could close a loop
+		if !known[key].hasParent() {
+			break
+		}
+		key = known[key].parent
+	}
+	e, listed := known[key]
+	if !listed { // the connection has begun after the listing
+		e = flowEntry{original: key, reply: key.reversed()}
+	}
+	return e.connection()
+}
+
+// markExpected stores the verdict for its parent in each expected entry. It goes on after errors.
+func markExpected(verdictOf func(parent flowKey) Verdict) error {
+	type change struct {
+		family     uint8
+		attributes []byte
+	}
+	var changes []change
+	err := listEntries(unix.AF_UNSPEC, func(e flowEntry, m []byte) {
+		if !e.hasParent() {
+			return
+		}
+		for _, attributes := range encodeParentVerdict(e, verdictOf(e.parent)) {
+			changes = append(changes, change{e.original.family(), slices.Concat(entryName(m), attributes)})
+		}
+	})
+	for _, c := range changes {
+		changeErr := conntrack(c.family, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_ACK, c.attributes, nil)
+		hasEnded := errors.Is(changeErr, unix.ENOENT)
+		// The mark is enough in these two cases (ctnetlink_attach_labels in net/netfilter/nf_conntrack_netlink.c).
+		entryLacksLabels := errors.Is(changeErr, unix.ENOSPC)
+		kernelLacksLabels := errors.Is(changeErr, unix.EOPNOTSUPP)
+		if !hasEnded && !entryLacksLabels && !kernelLacksLabels {
+			err = errors.Join(err, changeErr)
+		}
+	}
+	return err
+}
+
+// encodeParentVerdict returns separate changes for the mark and the label, because the kernel may refuse the label.
+func encodeParentVerdict(e flowEntry, verdict Verdict) (changes [][]byte) {
+	hasMark := e.parentDenied
+	hasLabel := e.labels&LabelParentDenied != 0
+	mayUseLabels := !e.zoned // see ClearLabels
+	switch verdict {
+	case Denied:
+		if !hasMark {
+			changes = append(changes, encodeMark(MarkParentDenied))
+		}
+		if mayUseLabels && !hasLabel {
+			changes = append(changes, encodeLabels(LabelParentDenied, LabelParentDenied))
+		}
+	case Allowed:
+		if hasMark {
+			changes = append(changes, encodeMark(0))
+		}
+		if mayUseLabels && hasLabel {
+			changes = append(changes, encodeLabels(0, LabelParentDenied))
+		}
+	case Unfiltered: // the gateway of another mesh on this host may have denied the parent
+	}
+	return changes
+}
 
 // deleteExpectations deletes the expectations of some parents.
 func deleteExpectations(of func(parent flowKey) bool) error {

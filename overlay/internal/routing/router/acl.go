@@ -30,32 +30,39 @@ func (h *kernel) CountHits() error {
 	return h.fw.table.CountHits()
 }
 
-// endRelated ends the flows that a conntrack helper has admitted for a connection that the ACL now denies.
-func (h *kernel) endRelated(want State) {
-	if h.fw.table == nil || want.Filter.Equal(h.relatedEnded) {
+// followParents stops the flows that a conntrack helper has admitted for a connection that the ACL now denies, and lets
+// such flows go on if the ACL allows the connection again.
+func (h *kernel) followParents(want State) {
+	if h.fw.table == nil || want.Filter.Equal(h.parentsACL) {
 		return
 	}
 	var err error
-	if want.Filter.Denies() {
-		err = hostnet.Conntrack{}.EndRelated(want.denies(h.Facts()))
+	if want.Filter.Denies() { // otherwise no rule reads the denials
+		err = hostnet.Conntrack{}.FollowParents(want.verdicts(h.Facts()))
 	}
 	h.cfg.Report.WarnIf("firewall connections",
 		"flows that a conntrack helper has admitted, as for FTP, may outlast a deny rule; load the module nf_conntrack_netlink", err)
 	if err == nil {
-		h.relatedEnded = want.Filter
+		h.parentsACL = want.Filter
 	}
 }
 
-// denies returns a function that predicts the verdict of the ACL for a conntrack entry from its addresses. No packet
-// passes because of that prediction: the rules in nftables judge each packet by its interface.
+// denies returns a function that reports whether the result of verdicts is a denial.
 func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
+	verdictOf := s.verdicts(facts)
+	return func(c hostnet.Connection) bool { return verdictOf(c) == hostnet.Denied }
+}
+
+// verdicts returns a function that predicts the verdict of the ACL for a conntrack entry from its addresses. Only the
+// flows that a helper expects depend on that prediction: the rules in nftables judge each other packet by its interface.
+func (s State) verdicts(facts hostnet.Facts) func(hostnet.Connection) hostnet.Verdict {
 	attached := s.attachedSources()
 	isRemote := func(addr netip.Addr) bool {
 		route := longestCovering(s.Routes, cidr.Host(addr))
 		isLocal := addr == s.Overlay || longestCovering(s.Announced, cidr.Host(addr)).Bits() >= route.Bits()
 		return route.IsValid() && !isLocal && !facts.HasLongerRoute(addr, route)
 	}
-	return func(c hostnet.Connection) bool {
+	return func(c hostnet.Connection) hostnet.Verdict {
 		filter := s.Filter
 		flow := policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}
 		switch {
@@ -63,7 +70,7 @@ func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 		case isRemote(c.NATTo), // to another site
 			within(s.ViaExit, c.NATTo) && s.Site.IsLocal(c.NATFrom): // to the exit node
 			if clients := filter.FromClients; clients != nil && !clients.MatchEstablished(flow).Allow {
-				return true
+				return hostnet.Denied
 			}
 			filter = filter.Outbound()
 			flow.From = c.NATFrom
@@ -73,9 +80,12 @@ func (s State) denies(facts hostnet.Facts) func(hostnet.Connection) bool {
 			flow.From = s.Site.Map.ToMesh(c.From)
 			flow.To = s.Site.Map.ToMesh(c.To)
 		default:
-			return false
+			return hostnet.Unfiltered
 		}
-		return !filter.MatchEstablished(flow).Allow
+		if filter.MatchEstablished(flow).Allow {
+			return hostnet.Allowed
+		}
+		return hostnet.Denied
 	}
 }
 

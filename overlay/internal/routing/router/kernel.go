@@ -19,23 +19,23 @@ import (
 
 // kernel is the Host of a gateway with a TUN device. It uses netlink and nftables.
 type kernel struct {
-	cfg          Config
-	net          *hostnet.Host
-	fw           *firewall
-	attached     attachments
-	leaks        leakGuard
-	stale        *staleFlows
-	blockedExit  atomic.Uint64 // a site.Exit
-	natUsage     atomic.Pointer[NATUsage]
-	own          ownAddresses
-	paired       atomic.Bool            // another gateway of the site announces one of its LANs
-	uplinks      []string               // see uplinksSeen; only Apply and Prepare use the field
-	lastSource   netip.Addr             // fw.Desired.Source; only Apply uses the field
-	kernelPort   atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
-	applied      atomic.Pointer[State]  // nil before the first Apply
-	reading      sync.Mutex             // held by refresh, so that older facts are never stored last
-	checking     sync.Mutex             // held by check, so that an older result is never reported last
-	relatedEnded policy.Filter          // the ACL of the last endRelated; only Apply uses the field
+	cfg         Config
+	net         *hostnet.Host
+	fw          *firewall
+	attached    attachments
+	leaks       leakGuard
+	stale       *staleFlows
+	blockedExit atomic.Uint64 // a site.Exit
+	natUsage    atomic.Pointer[NATUsage]
+	own         ownAddresses
+	paired      atomic.Bool            // another gateway of the site announces one of its LANs
+	uplinks     []string               // see uplinksSeen; only Apply and Prepare use the field
+	lastSource  netip.Addr             // fw.Desired.Source; only Apply uses the field
+	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
+	applied     atomic.Pointer[State]  // nil before the first Apply
+	reading     sync.Mutex             // held by refresh, so that older facts are never stored last
+	checking    sync.Mutex             // held by check, so that an older result is never reported last
+	parentsACL  policy.Filter          // the ACL of the last followParents; only Apply uses the field
 
 	forwarding atomic.Pointer[[2]Forwarding] // nil unless the traffic is watched
 	testing    sync.Mutex                    // held while test packets are sent and counted
@@ -197,7 +197,9 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	if slices.ContainsFunc(h.Facts().LAN, func(r hostnet.HostRoute) bool { return slices.Contains(connected, r.Prefix) }) {
 		_ = h.apply(ctx, want) // the second pass returns the errors that remain
 	}
-	return h.apply(ctx, want)
+	err := h.apply(ctx, want)
+	h.followParents(want) // also a pass that fails installs the ACL
+	return err
 }
 
 func (h *kernel) apply(ctx context.Context, want State) error {
@@ -294,7 +296,6 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		h.stale.revise(h.fw.generation())
 	}
 	h.applied.Store(&want)
-	h.endRelated(want)
 	h.fw.diagnose.Fire()
 	return errors.Join(errs...)
 }

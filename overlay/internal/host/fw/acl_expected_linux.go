@@ -1,0 +1,36 @@
+package fw
+
+import (
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+)
+
+// No rule can read the parent of a flow that a conntrack helper has expected, so hostnet.Conntrack.FollowParents stores
+// the denial of the parent in the entry of the flow. The gateway drops the packets of that entry in both directions,
+// whoever has opened the flow: the gateway at the other end may still admit the flow as expected.
+
+// parentDeniedChain drops the packets of an expected flow whose parent is denied, and returns for other packets.
+const parentDeniedChain = "parent-denied"
+
+func parentDeniedRules(d Desired) chainRules {
+	drop := withVerdict(expr.VerdictDrop)
+	rules := oneRule(matchConnMark(hostnet.MarkParentDenied), drop)
+	if !d.missing.has(featureLabels) {
+		rules = append(rules, slices.Concat(matchLabels(hostnet.LabelParentDenied, hostnet.LabelParentDenied), drop))
+	}
+	return chainRules{&nftables.Chain{Name: parentDeniedChain}, rules}
+}
+
+// acceptUnlessParentDenied returns the rules that accept the packets of one direction, and drop the packets of both
+// directions if the parent of their flow is denied. An accepted packet meets only the first rule.
+func (d Desired) acceptUnlessParentDenied(direction []expr.Any) [][]expr.Any {
+	match := slices.Concat(direction, matchOtherConnMark(hostnet.MarkParentDenied))
+	if !d.missing.has(featureLabels) {
+		match = append(match, matchLabels(hostnet.LabelParentDenied, 0)...)
+	}
+	return [][]expr.Any{slices.Concat(match, accept()), jumpTo(parentDeniedChain)}
+}
