@@ -109,16 +109,16 @@ func (r *run) killDuringApply(ctx context.Context, issuer *daemon) error {
 	applying, ended := context.WithCancel(ctx)
 	go func() {
 		defer ended()
-		_, _ = r.command(ctx, issuer, "", "apply", documentFile, "--yes") // fails with its daemon
+		_, _ = r.command(ctx, issuer, "", "apply", documentFile, "--yes") // may fail with its daemon
 	}()
 	for awaitsCommit := random.IntN(4) > 0; awaitsCommit && sleep.For(applying, 2*time.Millisecond) == nil; {
 		_, err := os.Stat(committed)
 		awaitsCommit = err != nil
 	}
 	_ = sleep.For(applying, time.Millisecond<<random.IntN(10)) // at the latest, the issuer is killed when the command ends
-	err := r.lab.Kill(issuer.name)
-	<-applying.Done()
-	return errors.Join(err, r.start(ctx, issuer))
+	err := errors.Join(r.lab.Kill(issuer.name), r.start(ctx, issuer))
+	<-applying.Done() // after the commit, the command waits for its daemon to return
+	return err
 }
 
 // hasFile reports whether the organisation has all changes of editFile. It returns an error if the organisation has only some.
