@@ -200,7 +200,8 @@ var exclusions = []exclusion{
 		return f.To.Is(scenario.Resolver) && r.Verdict == Must && m.meetsPublicRange(f.From) && !f.From.Site.Has(scenario.Strict)
 	}},
 	{"a routing rule of the host sends the packets of the LAN to the provider, and the gateway drops them", func(m *Model, f scenario.Flow, r Result) bool {
-		return r.Verdict == Must && !f.Local() && (m.sites[f.From.Site.N].diverted || m.sites[f.To.Site.N].diverted)
+		diverted := func(e scenario.Endpoint) bool { return m.sites[e.Site.N].diverted && !e.Member() }
+		return r.Verdict == Must && !f.Local() && (diverted(f.From) || diverted(f.To))
 	}},
 	{"while meshd is down, the services and containers of its own host have no route to other sites", func(m *Model, f scenario.Flow, r Result) bool {
 		withoutDaemon := func(e scenario.Endpoint) bool {
