@@ -34,7 +34,7 @@ type site struct {
 	restored  bool // the first issuer of the site's organisation has lost the current ACL
 	backup    Policy
 	confirmed Policy          // to which a file is rolled back
-	unguarded map[string]bool // the endpoints that were revoked before a gateway of 0.4.0 joined, which has no unreachable route for them
+	unguarded map[string]bool // the revoked endpoints for which a gateway of an earlier release has no unreachable route
 
 	failedOver      bool // the preferred gateway may have been the standby
 	domainWithdrawn bool
@@ -144,11 +144,8 @@ func (m *Model) applyToSite(step scenario.Step) {
 	s := m.sites[step.Site.N]
 	preferred := m.daemons[step.Site.Gateways()[0]]
 	last := m.daemons[step.Site.LastGateway()]
-	if step.Site.Has(scenario.Release4) && step.Op.Is(scenario.JoinSite, scenario.JoinStandby, scenario.Replace) {
-		s.unguarded = make(map[string]bool)
-		for _, e := range m.scenario.Endpoints() {
-			s.unguarded[e.Name] = m.revoked(e)
-		}
+	if step.Op.Is(scenario.JoinSite, scenario.JoinStandby, scenario.Replace) {
+		s.unguarded = m.unguardedAfterJoin(step.Site)
 	}
 	if step.Op.MovesTraffic() {
 		s.failedOver = true
@@ -207,6 +204,17 @@ func (m *Model) applyToSite(step scenario.Step) {
 	case scenario.Divert, scenario.Undivert:
 		s.diverted = step.Op == scenario.Divert
 	}
+}
+
+// unguardedAfterJoin returns the revoked endpoints for which a gateway that joins a site now gets no unreachable route.
+// Release 0.4.0 learns the addresses of no member that was revoked earlier, and 0.5.0 misses those of ephemeral members.
+func (m *Model) unguardedAfterJoin(s scenario.Site) map[string]bool {
+	unguarded := make(map[string]bool)
+	for _, e := range m.scenario.Endpoints() {
+		missed := s.Has(scenario.Release4) || s.Has(scenario.Release5) && e.Is(scenario.Ephemeral)
+		unguarded[e.Name] = missed && m.revoked(e)
+	}
+	return unguarded
 }
 
 func (m *Model) applyToDaemon(step scenario.Step, d *daemon) {
