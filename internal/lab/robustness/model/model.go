@@ -60,6 +60,8 @@ type daemon struct {
 
 func (d *daemon) since5() bool { return d.Site.Since5() || d.upgraded }
 
+func (d *daemon) runs4() bool { return d.Site.Has(scenario.Release4) && !d.upgraded }
+
 // Model is the state of a mesh after the steps that it was given.
 type Model struct {
 	scenario      scenario.Scenario
@@ -306,7 +308,7 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 	plain, withPrefix = Must, Must
 	if gateway != m.Active(d.Site) {
 		withPrefix = MustNot
-		if d.Site.Has(scenario.Release4) && d.Site.Has(scenario.AtStandby) { // 0.4.0 yields without a forwarding test
+		if d.runs4() && d.Site.Has(scenario.AtStandby) { // 0.4.0 yields without a forwarding test
 			plain = Either
 		}
 	}

@@ -258,9 +258,9 @@ var exclusions = []exclusion{
 		}
 		return r.Verdict == Must && !f.Established && (homeless(f.From) || homeless(f.To))
 	}},
-	{"0.4.0 may give the first IPv6 packet to a mapped LAN a wrong checksum", func(_ *Model, f scenario.Flow, r Result) bool {
-		mapped := f.To.Site.Has(scenario.Release4) && f.To.Site.Has(scenario.Mapped) && f.To.Is(scenario.Host, scenario.Gateway)
-		return mapped && f.Protocol == scenario.ICMP && f.Family == 1 && r.Reason == Allowed
+	{"0.4.0 may give the first IPv6 packet to a mapped LAN a wrong checksum", func(m *Model, f scenario.Flow, r Result) bool {
+		mapped := f.To.Site.Has(scenario.Mapped) && f.To.Is(scenario.Host, scenario.Gateway)
+		return mapped && m.daemon(f.To).runs4() && f.Protocol == scenario.ICMP && f.Family == 1 && r.Reason == Allowed
 	}},
 	{"0.3.0 refuses the certificates of leaves", func(_ *Model, f scenario.Flow, _ Result) bool {
 		return f.From.Is(scenario.Leaf) && old(f.To) || old(f.From) && f.To.Is(scenario.Leaf)
