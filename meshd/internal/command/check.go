@@ -8,15 +8,18 @@ import (
 	"io"
 	"io/fs"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/diagnostics/upgradecheck"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // checked is the output of meshd check.
@@ -85,18 +88,38 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	if s.Self.Compatibility != "" { // the gateway runs 0.6.0 or later
 		return warnings
 	}
-	for _, f := range s.Findings {
-		if f.Check == "policy-routing" {
-			warnings = append(warnings, printable(fmt.Sprintf("after the restart, packets for other sites are dropped where they now leave an uplink "+
-				"unencrypted, because %s; fix: %s", f.Cause, f.Command)))
-		}
+	gateway := upgradecheck.Gateway{Link: link, Remote: remotePrefixes(s.Status)}
+	for _, w := range upgradecheck.EgressWarnings(gateway) {
+		warnings = append(warnings, printable(w))
 	}
-	warnings = append(warnings, lancheck.PolicyRoutedWarnings(lans, link)...)
 	warnings = append(warnings, lancheck.PartlyRoutedWarnings(lans, link)...)
 	if about, err := client.About(ctx); err != nil || !strings.Contains(about.Software, "0.5.") {
 		warnings = append(warnings, lancheck.NestedLANWarnings(lans, link)...)
 	}
 	return warnings
+}
+
+// remotePrefixes returns upgradecheck.Gateway.Remote.
+func remotePrefixes(s overlay.Status) []netip.Prefix {
+	const overlayBlockBits = 48 // all overlay addresses of a mesh lie in one /48
+	remote := slices.Clone(s.Pools)
+	for _, r := range s.Routes {
+		if !r.Local {
+			remote = append(remote, r.Prefix)
+		}
+	}
+	for _, r := range s.Refused {
+		if !r.Filtered {
+			remote = append(remote, r.Prefix)
+		}
+	}
+	for _, u := range s.Unreachable {
+		remote = append(remote, u.Prefix)
+	}
+	if block, err := s.Self.Overlay.Prefix(overlayBlockBits); err == nil && block.IsValid() {
+		remote = append(remote, block)
+	}
+	return remote
 }
 
 // checkConfig checks file, or defaultFile if that is empty.

@@ -5,5 +5,3 @@ package lancheck
 func linkKind(int) string { return "" }
 
 func isPort(int) bool { return false }
-
-func sourceRules(string) []sourceRule { return nil }

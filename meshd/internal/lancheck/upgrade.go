@@ -58,42 +58,6 @@ func hasSpareCard(uplinks []string) bool {
 // cardKinds are network cards and what is made of them, as ip -d link names them.
 var cardKinds = []string{"device", "vlan", "bond", "bridge", "macvlan"}
 
-// sourceRule is a routing rule that selects packets by their source or their incoming interface.
-type sourceRule struct {
-	priority int
-	from     netip.Prefix
-	device   string
-}
-
-// PolicyRoutedWarnings names the unannounced networks that have a default route of their own. A gateway up to 0.5.0 let
-// their packets for other sites take that route. The running gateway reports such a rule for an announced network.
-func PolicyRoutedWarnings(announced []netip.Prefix, mesh string) (warnings []string) {
-	connected := lans(mesh)
-	for _, r := range sourceRules(mesh) {
-		sources := []netip.Prefix{r.from}
-		if !r.from.IsValid() {
-			sources = nil
-			for _, n := range connected {
-				if n.device == r.device {
-					sources = append(sources, n.prefix)
-				}
-			}
-		}
-		sources = slices.DeleteFunc(sources, func(p netip.Prefix) bool { return isOwnAddress(p) || slices.ContainsFunc(announced, p.Overlaps) })
-		if len(sources) > 0 {
-			warnings = append(warnings, fmt.Sprintf("after the restart, packets from %s for other sites are dropped where routing rule %d gives them a default route; "+
-				"if that route is a private line to these sites, add their prefixes to the table of that rule", join(sources), r.priority))
-		}
-	}
-	return warnings
-}
-
-// isOwnAddress reports whether a prefix is one address of this host. A host with two uplinks has a rule for each such address.
-func isOwnAddress(p netip.Prefix) bool {
-	addrs, _ := net.InterfaceAddrs()
-	return p.IsSingleIP() && slices.ContainsFunc(addrs, func(a net.Addr) bool { return strings.HasPrefix(a.String(), p.Addr().String()+"/") })
-}
-
 // NestedLANWarnings names the unannounced networks on the interfaces that a container has in place of network cards.
 // A gateway up to 0.4.0 took such a network for its own containers.
 func NestedLANWarnings(announced []netip.Prefix, mesh string) []string {

@@ -202,14 +202,16 @@ func (q *question) refuses(rule netlink.Rule, to netip.Addr, answer error) bool 
 func leadsNowhere(r netlink.Rule) bool { return r.Table == 0 && r.Goto < 0 }
 
 func diversion(r netlink.Rule, to netip.Prefix, out string) *Diversion {
+	return &Diversion{Rule: ruleText(r), Prefix: to, Interface: out, Fix: mainFirstCommand(r, to.Addr().Is6())}
+}
+
+// mainFirstCommand returns the command that puts the specific routes of the main table before a rule.
+func mainFirstCommand(r netlink.Rule, ipv6 bool) string {
 	command := "ip"
-	if to.Addr().Is6() {
+	if ipv6 {
 		command = "ip -6"
 	}
-	return &Diversion{
-		Rule: ruleText(r), Prefix: to, Interface: out,
-		Fix: fmt.Sprintf("%s rule add priority %d lookup main suppress_prefixlength 0", command, max(r.Priority-1, 0)),
-	}
+	return fmt.Sprintf("%s rule add priority %d lookup main suppress_prefixlength 0", command, max(r.Priority-1, 0))
 }
 
 func contains(n *net.IPNet, a netip.Addr) bool { return n == nil || n.Contains(a.AsSlice()) }
