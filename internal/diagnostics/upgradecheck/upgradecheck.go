@@ -8,6 +8,9 @@ import "net/netip"
 type Gateway struct {
 	Link   string         // the overlay interface
 	Remote []netip.Prefix // the prefixes of other sites, and the overlay addresses
+
+	// Announced and Granted are the prefixes of this site, with their addresses on the host.
+	Announced, Granted []netip.Prefix
 }
 
 // EgressWarnings names the packets that the gateway sends through an uplink now, and that this release drops.

@@ -380,6 +380,10 @@ var routeEntries = []finding.Entry{{
 	Cause: "This host routes some packets for other sites to an uplink, where meshd drops them.",
 	Fix:   "If the packets belong on a private line, add a route for their destination to the table of that line.",
 }, {
+	Name:  "pushed-route",
+	Cause: "DHCP or a router advertisement on an uplink has installed a route for another site, and meshd drops the packets.",
+	Fix:   "Let the host ignore that route. If the route is intended, add it as a static route.",
+}, {
 	Name:  "lan-unrouted",
 	Cause: "Other sites send to announced addresses for which this host has only a default route, and meshd drops the packets.",
 	Fix:   "If those addresses are behind the uplink's router, add a route for their prefix.",

@@ -88,7 +88,10 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	if s.Self.Compatibility != "" { // the gateway runs 0.6.0 or later
 		return warnings
 	}
-	gateway := upgradecheck.Gateway{Link: link, Remote: remotePrefixes(s.Status)}
+	gateway := upgradecheck.Gateway{
+		Link: link, Remote: remotePrefixes(s.Status),
+		Announced: lans, Granted: s.Self.Map.Behind(s.Self.Granted),
+	}
 	for _, w := range upgradecheck.EgressWarnings(gateway) {
 		warnings = append(warnings, printable(w))
 	}

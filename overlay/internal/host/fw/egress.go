@@ -16,7 +16,7 @@ type Egress struct {
 	Mesh []netip.Prefix
 	// Own are the destinations that no packet out of a tunnel may have on an uplink.
 	Own []netip.Prefix
-	// Named are the parts of Mesh and Own for which the host has a route through an uplink.
+	// Named are the parts of Mesh and Own that have a route of the operator, or a connected network, on an uplink.
 	Named []Subnet
 	// Ports are the UDP ports from which this host sends its encrypted packets.
 	Ports []uint16

@@ -9,3 +9,6 @@ func Diverted(string, []netip.Prefix, func() uint32) ([]*Diversion, error) { ret
 
 // DefaultRules returns an error that matches errors.ErrUnsupported.
 func DefaultRules(string, []netip.Prefix) ([]DefaultRule, error) { return nil, unsupported() }
+
+// ReadFacts returns an error that matches errors.ErrUnsupported.
+func ReadFacts(string) (Facts, error) { return Facts{}, unsupported() }

@@ -93,22 +93,15 @@ func (f Facts) LeavesHost(r HostRoute) bool {
 	return ok && !i.Loopback && !i.Ours
 }
 
-// RTPROT_RA and RTPROT_DHCP of rtnetlink.h.
-const (
-	protocolRA   = 9
-	protocolDHCP = 16
-)
-
 // PublicRoutes returns the routes to particular networks of the internet, without connected subnets. It leaves out the
 // routes from DHCP and router advertisements on an uplink, with which a provider could lead any traffic past an exit.
 func (f Facts) PublicRoutes() []HostRoute {
-	uplinks := f.Uplinks()
+	uplinks := Links(f.Uplinks())
 	return f.internetRoutes(func(r HostRoute) bool {
 		if r.Prefix.Bits() < widest || r.Protocol == ProtocolKernel || r.Protocol == RouteProtocol {
 			return false
 		}
-		onUplink := slices.ContainsFunc(uplinks, func(u HostRoute) bool { return u.Interface == r.Interface })
-		return !onUplink || r.Protocol != protocolRA && r.Protocol != protocolDHCP
+		return !r.isFromProvider(uplinks)
 	})
 }
 

@@ -163,7 +163,7 @@ func isDynamic(protocol int) bool {
 // shorter routes and backup routes do not collide either, nor do the overlay's
 // own addresses, nor the routes of routing daemons (see Preferred).
 func (f Facts) Collision(p netip.Prefix) (HostRoute, bool) {
-	if r, ok := f.occupied(p); ok {
+	if r, ok := f.occupied(p, func(HostRoute) bool { return false }); ok {
 		return r, true
 	}
 	return f.rival(p, func(r HostRoute) bool { return !isDynamic(r.Protocol) })
@@ -205,19 +205,21 @@ func (f Facts) rival(p netip.Prefix, kind func(HostRoute) bool) (HostRoute, bool
 const widest = 8
 
 // NeedsGuard reports whether packets for p would follow a default route if p had no route of its own, and whether a
-// Guard may stop them without cutting this host off from a network or a router.
+// Guard may stop them without cutting this host off from a network or a router. A pushed route counts as a default route.
 func (f Facts) NeedsGuard(p netip.Prefix) bool {
 	for r := range f.Routes.Covering(p) {
-		if bits := r.Prefix.Bits(); bits < p.Bits() && bits >= widest && !f.ours(r.Interface) {
+		isSummary := r.Prefix.Bits() < p.Bits() && r.Prefix.Bits() >= widest
+		if isSummary && !f.ours(r.Interface) && !f.isPushed(r) {
 			return false
 		}
 	}
-	_, occupied := f.occupied(p)
+	_, occupied := f.occupied(p, f.isPushed)
 	return !occupied
 }
 
-// occupied is the part of Collision that is about connected networks and next hops.
-func (f Facts) occupied(p netip.Prefix) (HostRoute, bool) {
+// occupied is the part of Collision that is about connected networks and next hops. It skips the next hops of
+// the ignored routes.
+func (f Facts) occupied(p netip.Prefix, ignored func(HostRoute) bool) (HostRoute, bool) {
 	if !p.IsValid() {
 		return HostRoute{}, false
 	}
@@ -238,7 +240,7 @@ func (f Facts) occupied(p netip.Prefix) (HostRoute, bool) {
 		}
 	}
 	for r := range f.Routes.hops() {
-		if p.Contains(r.NextHop) && !isDynamic(r.Protocol) && !f.ours(r.Interface) && !f.HasLongerRoute(r.NextHop, p) {
+		if p.Contains(r.NextHop) && !isDynamic(r.Protocol) && !f.ours(r.Interface) && !f.HasLongerRoute(r.NextHop, p) && !ignored(r) {
 			return r, true
 		}
 	}

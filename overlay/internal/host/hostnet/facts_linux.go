@@ -28,34 +28,10 @@ func (h *Host) Facts() (Facts, error) {
 
 func (h *Host) facts() (Facts, error) {
 	f := Facts{IPv6: h.sys.ipv6(h.cfg.Link), Bypass: h.bypass, Distance: h.cfg.Distance}
-	links, err := retry(h.nl.LinkList)
+	names, err := h.readInterfaces(&f)
 	if err != nil {
-		return Facts{}, fmt.Errorf("list interfaces: %w", err)
+		return Facts{}, err
 	}
-	addrs, err := retry(func() ([]netlink.Addr, error) { return h.nl.AddrList(nil, netlink.FAMILY_ALL) })
-	if err != nil {
-		return Facts{}, fmt.Errorf("list addresses: %w", err)
-	}
-	names, kinds := make(map[int]string, len(links)), make([]kind, len(links))
-	parents := make(map[int]bool)
-	for n, l := range links {
-		if l.Type() != "veth" && l.Attrs().NetNsID < 0 { // otherwise IFLA_LINK is a peer, or in another namespace
-			parents[l.Attrs().ParentIndex] = true
-		}
-		names[l.Attrs().Index] = l.Attrs().Name
-		kinds[n] = kind{name: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex}
-	}
-	reaches := reachesOf(withCards(names, kinds))
-	virtuals := virtualsOf(names, kinds)
-	for n, l := range links {
-		i := h.interfaceOf(l.Attrs(), addrs)
-		i.Reach = reaches[n]
-		i.Virtual = virtuals[n]
-		i.Bridge = l.Type() == "bridge"
-		i.Lower = l.Attrs().MasterIndex != 0 || parents[i.Index]
-		f.Interfaces = append(f.Interfaces, i)
-	}
-	slices.SortFunc(f.Interfaces, func(a, b Interface) int { return cmp.Compare(a.Index, b.Index) })
 	if f.Routes, err = h.routes.current(); err != nil {
 		return Facts{}, err
 	}
@@ -82,6 +58,39 @@ func (h *Host) facts() (Facts, error) {
 	}
 	f.ByRule, err = h.byRule(f)
 	return f, err
+}
+
+// readInterfaces sets Facts.Interfaces, and returns their names by index.
+func (h *Host) readInterfaces(f *Facts) (map[int]string, error) {
+	links, err := retry(h.nl.LinkList)
+	if err != nil {
+		return nil, fmt.Errorf("list interfaces: %w", err)
+	}
+	addrs, err := retry(func() ([]netlink.Addr, error) { return h.nl.AddrList(nil, netlink.FAMILY_ALL) })
+	if err != nil {
+		return nil, fmt.Errorf("list addresses: %w", err)
+	}
+	names, kinds := make(map[int]string, len(links)), make([]kind, len(links))
+	parents := make(map[int]bool)
+	for n, l := range links {
+		if l.Type() != "veth" && l.Attrs().NetNsID < 0 { // otherwise IFLA_LINK is a peer, or in another namespace
+			parents[l.Attrs().ParentIndex] = true
+		}
+		names[l.Attrs().Index] = l.Attrs().Name
+		kinds[n] = kind{name: l.Type(), index: l.Attrs().Index, master: l.Attrs().MasterIndex}
+	}
+	reaches := reachesOf(withCards(names, kinds))
+	virtuals := virtualsOf(names, kinds)
+	for n, l := range links {
+		i := h.interfaceOf(l.Attrs(), addrs)
+		i.Reach = reaches[n]
+		i.Virtual = virtuals[n]
+		i.Bridge = l.Type() == "bridge"
+		i.Lower = l.Attrs().MasterIndex != 0 || parents[i.Index]
+		f.Interfaces = append(f.Interfaces, i)
+	}
+	slices.SortFunc(f.Interfaces, func(a, b Interface) int { return cmp.Compare(a.Index, b.Index) })
+	return names, nil
 }
 
 func (h *Host) interfaceOf(a *netlink.LinkAttrs, addrs []netlink.Addr) Interface {

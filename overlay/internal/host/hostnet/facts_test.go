@@ -218,3 +218,24 @@ func TestGuestTakesNothingFromItsLAN(t *testing.T) {
 		})
 	}
 }
+
+func TestRouteThatAnUplinkHasPushedDoesNotReplaceAGuard(t *testing.T) {
+	for _, tt := range []struct {
+		prefix, via, link string
+		protocol          int
+		guarded           bool
+	}{
+		{"172.16.0.0/12", "203.0.113.1", "wan0", 4, false},
+		{"172.16.0.0/12", "192.168.10.254", "lan0", protocolDHCP, false},
+		{"172.16.0.0/12", "203.0.113.1", "wan0", protocolDHCP, true},
+		{"198.18.0.1/32", "172.30.0.1", "wan0", protocolDHCP, true},
+		{"0.0.0.0/0", "172.30.0.1", "wan0", protocolDHCP, false},
+	} {
+		r := HostRoute{Prefix: netip.MustParsePrefix(tt.prefix), NextHop: netip.MustParseAddr(tt.via), Interface: tt.link, Protocol: tt.protocol}
+		f := gatewayFacts()
+		f.Routes = f.Routes.With(r)
+		if got := f.NeedsGuard(netip.MustParsePrefix("172.30.0.0/24")); got != tt.guarded {
+			t.Errorf("with %v, the prefix needs a guard: %v", r, got)
+		}
+	}
+}

@@ -39,6 +39,7 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 	e.Inner = innerLinks(facts, e)
 	e.Named = namedRoutes(facts, e)
 	slices.SortFunc(e.Named, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
+	h.cfg.Report.Set(CheckPushedRoute, pushedWarnings(facts, e, want)...)
 	for _, address := range hostAddresses(facts) {
 		if slices.Contains(e.Uplinks, address.Link) && !cidr.CoveredBy(address.Prefix, announced) {
 			e.Addresses = append(e.Addresses, address.Prefix)
@@ -50,11 +51,11 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 // uplinksSeen returns the interfaces that have a default route in any table, or had such a route during this run.
 // The rule is then in place when a line comes back.
 func (h *kernel) uplinksSeen(facts hostnet.Facts) []string {
-	h.uplinks = slices.Concat(h.uplinks, linksOf(facts.AllUplinks()))
+	h.uplinks = slices.Concat(h.uplinks, hostnet.Links(facts.AllUplinks()))
 	slices.Sort(h.uplinks)
 	h.uplinks = slices.Compact(h.uplinks)
 	if len(h.uplinks) > maxUplinks { // interfaces with ever new names
-		h.uplinks = linksOf(facts.AllUplinks())
+		h.uplinks = hostnet.Links(facts.AllUplinks())
 	}
 	return slices.Clone(h.uplinks)
 }
@@ -66,14 +67,15 @@ const maxUplinks = 32
 // site behind any uplink, and assumed reports that result. The prefixes are those on the host.
 func uplinksIntoSite(facts hostnet.Facts, announced, granted []netip.Prefix) (links []string, assumed bool) {
 	uplinks := facts.AllUplinks()
-	links = linksOf(slices.DeleteFunc(slices.Clone(uplinks), func(r hostnet.HostRoute) bool { return !within(granted, r.NextHop) }))
+	hasForeignRouter := func(r hostnet.HostRoute) bool { return !within(granted, r.NextHop) }
+	links = hostnet.Links(slices.DeleteFunc(slices.Clone(uplinks), hasForeignRouter))
 	if len(links) > 0 {
 		return links, false
 	}
 	if hasOwnLAN(facts, announced) {
 		return nil, false
 	}
-	return linksOf(uplinks), len(uplinks) > 0
+	return hostnet.Links(uplinks), len(uplinks) > 0
 }
 
 // hasOwnLAN reports whether a network card other than an uplink leads to an announced prefix. A public router is seldom
@@ -96,7 +98,7 @@ func hasOwnLAN(facts hostnet.Facts, announced []netip.Prefix) bool {
 		isCard := i.Reach == hostnet.ReachWire
 		hasAddress := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().IsGlobalUnicast() })
 		switch {
-		case i.Loopback, i.Ours, slices.Contains(linksOf(uplinks), i.Name):
+		case i.Loopback, i.Ours, slices.Contains(hostnet.Links(uplinks), i.Name):
 			return false
 		case slices.Contains(toAnnounced, i.Name):
 			return isCard || (hasPublicRouter && i.Bridge)
@@ -154,22 +156,53 @@ const patternLength = 3
 // namedRoutes returns fw.Egress.Named. For a prefix of this site, a route to a summary counts too. For a prefix of
 // another site it does not, because the route into the overlay is more specific.
 func namedRoutes(facts hostnet.Facts, e fw.Egress) (named []fw.Subnet) {
-	add := func(link string, p netip.Prefix) {
-		if s := (fw.Subnet{Link: link, Prefix: p}); slices.Contains(e.Uplinks, link) && !slices.Contains(named, s) {
+	add := func(r hostnet.HostRoute, p netip.Prefix) {
+		if s := (fw.Subnet{Link: r.Interface, Prefix: p}); isChosen(facts, r, e.Uplinks) && !slices.Contains(named, s) {
 			named = append(named, s)
 		}
 	}
 	for _, p := range slices.Concat(e.Mesh, e.Own) {
 		for _, r := range facts.SpecificRoutes(p) {
-			add(r.Interface, r.Prefix)
+			add(r, r.Prefix)
 		}
 	}
 	for _, p := range e.Own {
 		for _, r := range facts.SummaryRoutes(p) {
-			add(r.Interface, p)
+			add(r, p)
 		}
 	}
 	return named
+}
+
+// isChosen reports whether a route through an uplink is a route of the operator, or that of a connected network.
+func isChosen(facts hostnet.Facts, r hostnet.HostRoute, uplinks []string) bool {
+	return slices.Contains(uplinks, r.Interface) && !facts.IsPushed(r, uplinks)
+}
+
+// isNamed reports whether one of the named routes permits all packets of a route.
+func isNamed(r hostnet.HostRoute, named []fw.Subnet) bool {
+	return slices.ContainsFunc(named, func(s fw.Subnet) bool { return s.Link == r.Interface && cidr.Covers(s.Prefix, r.Prefix) })
+}
+
+// pushedWarnings names the pushed routes that take packets for other sites to an uplink.
+func pushedWarnings(facts hostnet.Facts, e fw.Egress, want State) (found []finding.Finding) {
+	for _, p := range e.Mesh {
+		for _, r := range facts.SpecificRoutes(p) {
+			if !facts.IsPushed(r, e.Uplinks) || isNamed(r, e.Named) || len(found) == maxOverrides {
+				continue
+			}
+			if slices.Contains(want.Routes, r.Prefix) { // the route into the overlay has the lower metric
+				continue
+			}
+			found = append(found, finding.Finding{
+				Cause: fmt.Sprintf("the network of an uplink has pushed the route %v, "+
+					"and meshd drops the packets for other sites that take this route, because they are not encrypted", r),
+				Fix: "let the DHCP client or the receiver of router advertisements ignore that route; " +
+					"if the route is intended, add it as a static route",
+			})
+		}
+	}
+	return found
 }
 
 // The names of the findings about dropped packets. They are stable.
@@ -180,6 +213,8 @@ const (
 	CheckUnrouted = "lan-unrouted"
 	// CheckDiverted says that some packets for other sites are routed to an uplink, and dropped there.
 	CheckDiverted = "leak-dropped"
+	// CheckPushedRoute says that DHCP or a router advertisement leads packets for other sites to an uplink.
+	CheckPushedRoute = "pushed-route"
 	// CheckBesideRouter says that meshd takes an uplink for the way into the site, without proof.
 	CheckBesideRouter = "beside-router"
 )
@@ -255,7 +290,7 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 			cutOff = append(cutOff, finding.Finding{
 				Cause: "this host routes all packets for other sites to an uplink, and meshd drops them there, " +
 					"because they are not encrypted",
-				Fix: fmt.Sprintf("let these packets take the routes of %s; meshd doctor names a routing rule that diverts them",
+				Fix: fmt.Sprintf("let these packets take the routes of %s; meshd doctor names a rule or a route that diverts them",
 					h.cfg.Interface),
 			})
 		} else if time.Since(m.partly) < transitMemory {

@@ -7,8 +7,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/diagnostics/upgradecheck"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
 func card(name string, addresses ...string) hostnet.Interface {
@@ -100,6 +102,54 @@ func TestLastingDropsAreAWarningBesideOtherTraffic(t *testing.T) {
 		m.step(time.Now(), fw.Leaks{Forwarded: dropped}, int64(i+1), false)
 		if warns := !m.partly.IsZero(); warns != (dropped == 7) {
 			t.Errorf("sample %d: the monitor warns: %v", i, warns)
+		}
+	}
+}
+
+func TestRouteThatAnUplinkHasPushedNamesNoPrefix(t *testing.T) {
+	const static, ra, dhcp, bgp = 4, 9, 16, 186
+	for name, tt := range map[string]struct {
+		prefix, via string
+		protocol    int
+		named       bool
+	}{
+		"a static route":                     {"10.3.0.0/25", "192.168.0.1", static, true},
+		"a route of a routing daemon":        {"10.3.0.0/25", "192.168.0.1", bgp, true},
+		"a longer prefix by DHCP":            {"10.3.0.0/25", "192.168.0.1", dhcp, false},
+		"the same prefix by DHCP":            {"10.3.0.0/16", "192.168.0.1", dhcp, false},
+		"an on-link route by DHCP":           {"10.3.0.0/25", "", dhcp, false},
+		"a prefix of this site by DHCP":      {"10.2.0.0/25", "192.168.0.1", dhcp, false},
+		"a summary for this site by DHCP":    {"10.0.0.0/8", "192.168.0.1", dhcp, false},
+		"a route of a router advertisement":  {"fd03:0:0:1::/64", "fe80::1", ra, false},
+		"the subnet of a DHCP lease":         {"10.3.9.0/24", "", dhcp, true},
+		"the on-link prefix of DHCPv6":       {"fd03:0:0:9::/64", "", ra, true},
+		"the host route to a default router": {"10.3.8.1/32", "", dhcp, true},
+	} {
+		via, _ := netip.ParseAddr(tt.via)
+		route := hostnet.HostRoute{Prefix: netip.MustParsePrefix(tt.prefix), Interface: "wan0", NextHop: via, Protocol: tt.protocol}
+		byDefault := hostnet.HostRoute{Prefix: everywhere[0], Interface: "wan0", NextHop: netip.MustParseAddr("10.3.8.1"), Protocol: dhcp}
+		facts := hostnet.Facts{
+			Interfaces: []hostnet.Interface{card("wan0", "192.168.0.2/24", "10.3.9.2/24", "fd03:0:0:9::2/128")},
+			Routes:     hostnet.NewRouteTable(byDefault, route),
+		}
+		e := fw.Egress{Uplinks: []string{"wan0"}, Mesh: prefixes("10.3.0.0/16", "fd03::/48"), Own: prefixes("10.2.0.0/16")}
+		if got := namedRoutes(facts, e); (len(got) > 0) != tt.named {
+			t.Errorf("%s: the named routes are %v", name, got)
+		}
+		e.Named = namedRoutes(facts, e)
+		dropsForOtherSite := !tt.named && cidr.CoveredBy(route.Prefix, e.Mesh)
+		if got := pushedWarnings(facts, e, State{}); (len(got) > 0) != dropsForOtherSite {
+			t.Errorf("%s: the gateway warns of %v", name, got)
+		}
+		facts.Interfaces = append(facts.Interfaces, card("lan0", "10.2.1.1/24"))
+		old := upgradecheck.Gateway{Remote: e.Mesh, Announced: e.Own, Granted: e.Own}
+		if got := pushedRouteWarnings(facts, old); (len(got) == 0) != tt.named {
+			t.Errorf("%s: meshd check warns of %q", name, got)
+		}
+		route.Protocol = static
+		facts.Routes = facts.Routes.With(route)
+		if got := pushedRouteWarnings(facts, old); len(got) > 0 {
+			t.Errorf("%s: beside a static route, meshd check warns of %q", name, got)
 		}
 	}
 }

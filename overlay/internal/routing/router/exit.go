@@ -25,14 +25,14 @@ func (h *kernel) exitRules(want State, onHost hostnet.Facts) (exit fw.Exit, clie
 		routing := h.exitRouting(want, onHost)
 		client.Senders = senderPrefixes(routing.Senders)
 		client.Local = cidr.Normalize(slices.Concat(site.Private, routing.Except))
-		client.Uplinks = slices.DeleteFunc(linksOf(onHost.Uplinks()), func(link string) bool { return slices.Contains(lans.Forward, link) })
+		client.Uplinks = slices.DeleteFunc(hostnet.Links(onHost.Uplinks()), func(link string) bool { return slices.Contains(lans.Forward, link) })
 		return exit, client
 	}
 	granted := h.grantedOnHost(want)
 	public := slices.DeleteFunc(onHost.PublicRoutes(), func(r hostnet.HostRoute) bool {
 		return want.Site.Compatibility.ExitUsesDefaultRoutes || !onHost.LeavesHost(r) || cidr.CoveredBy(r.Prefix, granted)
 	})
-	exit.Uplinks = linksOf(slices.Concat(onHost.Uplinks(), public))
+	exit.Uplinks = hostnet.Links(slices.Concat(onHost.Uplinks(), public))
 	for _, link := range exit.Uplinks {
 		for _, family := range everywhere { // forwarding is enabled on all interfaces for the same families
 			if !slices.Contains(lans.Forward, link) && !h.net.ForwardsForOthers(link, family) {
@@ -61,16 +61,6 @@ func hostAddresses(facts hostnet.Facts) (all []fw.Subnet) {
 		}
 	}
 	return all
-}
-
-// linksOf returns the interfaces of some routes, without duplicates.
-func linksOf(routes []hostnet.HostRoute) (links []string) {
-	for _, r := range routes {
-		if !slices.Contains(links, r.Interface) {
-			links = append(links, r.Interface)
-		}
-	}
-	return links
 }
 
 // senderPrefixes leaves out the senders that are selected by interface.
@@ -113,7 +103,7 @@ func (h *kernel) exitRouting(want State, onHost hostnet.Facts) (e hostnet.Exit) 
 		return e
 	}
 	facts := withoutAttached(onHost, want.Site.Attachments)
-	uplinks := linksOf(facts.Uplinks())
+	uplinks := hostnet.Links(facts.Uplinks())
 	hasIPv4 := make(map[string]bool) // for each LAN
 	for _, p := range exitSources(h.grantedOnHost(want), want.Site.ExitNetworks, facts) {
 		e.Senders = append(e.Senders, hostnet.Sender{From: p})

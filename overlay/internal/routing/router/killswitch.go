@@ -43,7 +43,7 @@ func (h *kernel) killSwitch(want State, onHost hostnet.Facts) fw.KillSwitch {
 		s.Exempt = onHost.BeforeExit
 	}
 	s.Mesh = withoutHostRoutes(want.Held(), want.Overlay, onHost)
-	s.Uplinks = linksOf(onHost.Uplinks())
+	s.Uplinks = hostnet.Links(onHost.Uplinks())
 	if len(s.Uplinks) == 0 { // the default route is missing at boot, and while its link is configured again
 		stored, _ := readKillSwitch(h.cfg.Dir) // the start has reported a damaged file
 		s.Uplinks = stored.Uplinks

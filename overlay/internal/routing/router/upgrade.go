@@ -4,26 +4,61 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/diagnostics/upgradecheck"
+	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
 func init() { upgradecheck.EgressWarnings = egressWarnings }
 
 // egressWarnings implements upgradecheck.EgressWarnings. It only reads the host.
 func egressWarnings(g upgradecheck.Gateway) (warnings []string) {
-	rules, err := hostnet.DefaultRules(g.Link, cidr.Sorted(g.Remote))
+	rules, rulesErr := hostnet.DefaultRules(g.Link, cidr.Sorted(g.Remote))
 	for _, r := range rules {
 		warnings = append(warnings, fmt.Sprintf("after the restart, packets for %s are dropped "+
 			"where routing rule %d gives them a default route; "+
 			"if that route is a private line to other sites, add a route for each of their prefixes to table %d; otherwise run: %s",
 			firstPrefixes(r.Prefixes), r.Priority, r.Table, r.Fix))
 	}
-	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
+	facts, factsErr := hostnet.ReadFacts(g.Link)
+	warnings = append(warnings, pushedRouteWarnings(facts, g)...)
+	if err := errors.Join(rulesErr, factsErr); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		warnings = append(warnings, fmt.Sprintf("cannot tell which packets are dropped after the restart: %v", err))
+	}
+	return warnings
+}
+
+// egressAfterRestart returns the parts of fw.Egress that the warnings depend on.
+func egressAfterRestart(facts hostnet.Facts, g upgradecheck.Gateway) fw.Egress {
+	e := fw.Egress{Uplinks: hostnet.Links(facts.AllUplinks()), Mesh: cidr.Normalize(g.Remote), Own: cidr.Normalize(g.Announced)}
+	e.IntoSite, _ = uplinksIntoSite(facts, g.Announced, g.Granted)
+	return e
+}
+
+// pushedRouteWarnings names the pushed routes that packets of the mesh may take. The status of an older gateway lacks
+// the grants that other sites do not announce, so every private network counts as a possible summary of such a grant.
+func pushedRouteWarnings(facts hostnet.Facts, g upgradecheck.Gateway) (warnings []string) {
+	e := egressAfterRestart(facts, g)
+	routes := slices.Concat(facts.SpecificRoutes(everywhere[0]), facts.SpecificRoutes(everywhere[1]))
+	for _, r := range routes {
+		if !facts.IsPushed(r, e.Uplinks) {
+			continue
+		}
+		hasStaticTwin := slices.ContainsFunc(routes, func(other hostnet.HostRoute) bool {
+			return other.Prefix == r.Prefix && other.Interface == r.Interface && isChosen(facts, other, e.Uplinks)
+		})
+		toOtherSite := slices.ContainsFunc(e.Mesh, r.Prefix.Overlaps)
+		toThisSite := slices.ContainsFunc(e.Own, r.Prefix.Overlaps) && !slices.Contains(e.IntoSite, r.Interface)
+		mayCoverGrant := cidr.CoveredBy(r.Prefix, site.Private) && !r.Prefix.IsSingleIP() && !cidr.CoveredBy(r.Prefix, g.Granted)
+		if (toOtherSite || toThisSite || mayCoverGrant) && !hasStaticTwin {
+			warnings = append(warnings, fmt.Sprintf("after the restart, packets of the mesh are dropped where they take the route %v, "+
+				"because the network of an uplink has pushed that route; if the route is intended, add it as a static route, also at boot", r))
+		}
 	}
 	return warnings
 }
