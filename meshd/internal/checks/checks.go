@@ -384,9 +384,10 @@ var routeEntries = []finding.Entry{{
 	Cause: "DHCP or a router advertisement on an uplink has installed a route for another site, and meshd drops the packets.",
 	Fix:   "Let the host ignore that route. If the route is intended, add it as a static route.",
 }, {
-	Name:  "lan-unrouted",
-	Cause: "Other sites send to announced addresses for which this host has only a default route, and meshd drops the packets.",
-	Fix:   "If those addresses are behind the uplink's router, add a route for their prefix.",
+	Name: "lan-unrouted",
+	Cause: "Other sites send to announced addresses, or through DNAT to private addresses, for which this host has only a default route. " +
+		"meshd drops the packets.",
+	Fix: "If those addresses are behind the uplink's router, add a route for their prefix.",
 }, {
 	Name:  "beside-router",
 	Cause: "The gateway has no LAN of its own, so meshd sends decrypted packets along the default route.",

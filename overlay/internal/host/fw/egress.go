@@ -18,6 +18,9 @@ type Egress struct {
 	Own []netip.Prefix
 	// Named are the parts of Mesh and Own that have a route of the operator, or a connected network, on an uplink.
 	Named []Subnet
+	// Routed are the private networks that have a route of the operator, or are connected, on one of Uplinks.
+	// DNAT may send a packet out of a tunnel to no other private address on Uplinks, except on those of IntoSite.
+	Routed []Subnet
 	// Ports are the UDP ports from which this host sends its encrypted packets.
 	Ports []uint16
 	// Addresses are those of the uplinks that are not in the mesh. A reply from such an address is not for the mesh.

@@ -43,11 +43,18 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	for _, port := range e.Ports {
 		encrypted = append(encrypted, slices.Concat(matchUDPPort(sourcePort, port), matchLocal(true), accept()))
 	}
-	var fromTunnel [][]expr.Any
-	if len(e.Own) > 0 {
-		fromTunnel = onEach(d.meshTunnels(link), matchInput, jumpTo("egress-own"))
-		chain("egress-own", onEach(e.IntoSite, matchOutput, withVerdict(expr.VerdictReturn)), toEach(e.Own, "egress-named"))
+	fromTunnel := onEach(d.meshTunnels(link), matchInput, jumpTo("egress-own"))
+	// Only DNAT gives a request out of a tunnel a private destination outside of Own: the forward chain drops the others.
+	var translated, routed [][]expr.Any
+	if !d.missing.has(featureConntrack) {
+		translated = onEach(e.Uplinks, matchOutput, slices.Concat(matchStatus(ctDestinationNAT, true), matchRequest(), goTo("egress-dnat")))
 	}
+	for _, s := range e.Routed {
+		routed = append(routed, slices.Concat(matchOutput(s.Link), matchAddress(s.Prefix, destination), withVerdict(expr.VerdictReturn)))
+	}
+	chain("egress-own", onEach(e.IntoSite, matchOutput, withVerdict(expr.VerdictReturn)), toEach(e.Own, "egress-named"), translated)
+	chain("egress-dnat", routed, toEach(site.Private, leakChain))
+
 	// The private prefixes have a chain of their own, so that their number costs the packets for the internet nothing.
 	private := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, site.Private) })
 	public := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return cidr.CoveredBy(p, site.Private) })

@@ -3,6 +3,7 @@
 package fw
 
 import (
+	"fmt"
 	"net/netip"
 	"testing"
 )
@@ -67,5 +68,70 @@ func TestOnlyTheGatewaysOwnDatagramsCountAsEncrypted(t *testing.T) {
 			t.Errorf("the datagram from %s passes: %v", address, got)
 		}
 		_ = receiver.Close()
+	}
+}
+
+// pm0 of the drawing is the uplink here, and lan0 stands for a tunnel.
+func TestTranslatedPacketsFromATunnelNeedARouteToAPrivateAddress(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	tunnel, provider := newWorld(t)
+	provider.sh(t, "ip address add 198.51.100.2/32 dev e0; ip address add 172.20.0.2/32 dev e0")
+	sh(t, `ip route add default via 192.168.20.2
+		nft 'table ip own { chain c { type nat hook prerouting priority dstnat
+			udp dport 7001 dnat to 172.20.0.2
+			udp dport 7002 dnat to 198.51.100.2
+			udp dport 7003 dnat to 192.168.10.2; }; }'`)
+	f := mustOpen(t, "lan0")
+	dmz := netip.MustParsePrefix("172.20.0.0/24")
+	port := 5000
+	for name, tt := range map[string]struct {
+		egress       Egress
+		port, target string
+		passes       bool
+	}{
+		"a private address":          {Egress{}, "7001", "172.20.0.2", false},
+		"a route leads there":        {Egress{Routed: []Subnet{{"pm0", dmz}}}, "7001", "172.20.0.2", true},
+		"a route on another uplink":  {Egress{Routed: []Subnet{{"wan1", dmz}}}, "7001", "172.20.0.2", false},
+		"a summary for another site": {Egress{Routed: []Subnet{{"pm0", dmz}}, Mesh: []netip.Prefix{dmz}}, "7001", "172.20.0.2", false},
+		"beside the router":          {Egress{IntoSite: []string{"pm0"}}, "7001", "172.20.0.2", true},
+		"a public address":           {Egress{}, "7002", "198.51.100.2", true},
+	} {
+		tt.egress.Uplinks = []string{"pm0", "wan1"}
+		tt.egress.Mesh = append(tt.egress.Mesh, netip.MustParsePrefix("192.168.10.0/24"))
+		mustApply(t, f, Desired{Egress: tt.egress})
+		port++
+		from := fmt.Sprint("192.168.10.2:", port)
+		sender := mustDialUDP(t, tunnel, from, "192.168.10.1:"+tt.port)
+		receiver := mustDialUDP(t, provider, tt.target+":"+tt.port, from)
+		if got := arrives(t, sender, receiver, tt.passes); got != tt.passes {
+			t.Errorf("%s: the datagram passes: %v", name, got)
+		}
+		_ = receiver.Close()
+	}
+
+	mustApply(t, f, Desired{Egress: Egress{Uplinks: []string{"pm0"}, Own: []netip.Prefix{netip.MustParsePrefix("10.2.0.0/16")}}})
+	client := mustDialUDP(t, provider, "172.20.0.2:5000", "192.168.20.1:7003")
+	server := mustDialUDP(t, tunnel, "192.168.10.2:7003", "172.20.0.2:5000")
+	if !arrives(t, client, server, true) || !arrives(t, server, client, true) {
+		t.Error("a private client behind the uplink gets no reply from a port that is forwarded into the mesh")
+	}
+}
+
+func TestDNATTargetsAreRead(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	sh(t, `nft 'table inet own { chain c { type nat hook prerouting priority dstnat
+			udp dport 7001 dnat ip to 172.20.0.2
+			udp dport 7002 dnat ip6 to fd20::2
+			udp dport 7003 redirect to 53; }; }'`)
+	if targets, complete, err := DNATTargets("pm0"); fmt.Sprint(targets) != "[172.20.0.2 fd20::2]" || !complete || err != nil {
+		t.Errorf("got %v, %v, %v", targets, complete, err)
+	}
+	sh(t, "nft 'add rule inet own c dnat ip to udp dport map { 7004 : 172.20.0.4 }'")
+	if _, complete, err := DNATTargets("pm0"); complete || err != nil {
+		t.Errorf("with a map: got %v, %v", complete, err)
 	}
 }

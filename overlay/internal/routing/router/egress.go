@@ -39,6 +39,7 @@ func (h *kernel) egressRules(want State, onHost hostnet.Facts, inSite siteRoutes
 	e.Inner = innerLinks(facts, e)
 	e.Named = namedRoutes(facts, e)
 	slices.SortFunc(e.Named, func(a, b fw.Subnet) int { return cmp.Or(a.Prefix.Compare(b.Prefix), cmp.Compare(a.Link, b.Link)) })
+	e.Routed = routedPrivate(facts, e)
 	h.cfg.Report.Set(CheckPushedRoute, pushedWarnings(facts, e, want)...)
 	for _, address := range hostAddresses(facts) {
 		if slices.Contains(e.Uplinks, address.Link) && !cidr.CoveredBy(address.Prefix, announced) {
@@ -174,6 +175,24 @@ func namedRoutes(facts hostnet.Facts, e fw.Egress) (named []fw.Subnet) {
 	return named
 }
 
+// routedPrivate returns fw.Egress.Routed.
+func routedPrivate(facts hostnet.Facts, e fw.Egress) (routed []fw.Subnet) {
+	byLink := make(map[string][]netip.Prefix)
+	for _, p := range site.Private {
+		for _, r := range slices.Concat(facts.SpecificRoutes(p), facts.SummaryRoutes(p)) {
+			if isChosen(facts, r, e.Uplinks) && !slices.Contains(e.IntoSite, r.Interface) {
+				byLink[r.Interface] = append(byLink[r.Interface], r.Prefix)
+			}
+		}
+	}
+	for _, link := range e.Uplinks {
+		for _, p := range cidr.Normalize(byLink[link]) {
+			routed = append(routed, fw.Subnet{Link: link, Prefix: p})
+		}
+	}
+	return routed
+}
+
 // isChosen reports whether a route through an uplink is a route of the operator, or that of a connected network.
 func isChosen(facts hostnet.Facts, r hostnet.HostRoute, uplinks []string) bool {
 	return slices.Contains(uplinks, r.Interface) && !facts.IsPushed(r, uplinks)
@@ -303,8 +322,8 @@ func (h *kernel) watchLeaks(ctx context.Context) {
 		if time.Since(m.unrouted) < transitMemory {
 			unrouted = append(unrouted, finding.Finding{
 				Note: true,
-				Cause: "other sites send to announced addresses for which this host has only a default route, " +
-					"and meshd drops these packets",
+				Cause: "other sites send to announced addresses, or through DNAT to private addresses, " +
+					"for which this host has only a default route, and meshd drops these packets",
 				Fix: "none is needed if those addresses are unused or down; " +
 					"if they are behind the uplink's router, add a route for their prefix",
 			})

@@ -27,7 +27,9 @@ func egressWarnings(g upgradecheck.Gateway) (warnings []string) {
 	}
 	facts, factsErr := hostnet.ReadFacts(g.Link)
 	warnings = append(warnings, pushedRouteWarnings(facts, g)...)
-	if err := errors.Join(rulesErr, factsErr); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+	targets, complete, dnatErr := fw.DNATTargets(g.Link)
+	warnings = append(warnings, dnatWarnings(facts, g, targets, complete)...)
+	if err := errors.Join(rulesErr, factsErr, dnatErr); err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		warnings = append(warnings, fmt.Sprintf("cannot tell which packets are dropped after the restart: %v", err))
 	}
 	return warnings
@@ -59,6 +61,33 @@ func pushedRouteWarnings(facts hostnet.Facts, g upgradecheck.Gateway) (warnings 
 			warnings = append(warnings, fmt.Sprintf("after the restart, packets of the mesh are dropped where they take the route %v, "+
 				"because the network of an uplink has pushed that route; if the route is intended, add it as a static route, also at boot", r))
 		}
+	}
+	return warnings
+}
+
+// dnatWarnings names the private targets of DNAT that are behind the default route of an uplink.
+// complete says that the host has no other targets.
+func dnatWarnings(facts hostnet.Facts, g upgradecheck.Gateway, targets []netip.Addr, complete bool) (warnings []string) {
+	e := egressAfterRestart(facts, g)
+	outOfSite := slices.DeleteFunc(facts.AllUplinks(), func(r hostnet.HostRoute) bool { return slices.Contains(e.IntoSite, r.Interface) })
+	var dropped []netip.Prefix
+	for _, target := range targets {
+		p := cidr.Host(target)
+		isRoutedThere := func(r hostnet.HostRoute) bool { return !facts.IsPushed(r, e.Uplinks) }
+		hasRoute := slices.ContainsFunc(facts.SummaryRoutes(p), isRoutedThere) || cidr.CoveredBy(p, e.Mesh)
+		isOwnAddress := slices.ContainsFunc(hostAddresses(facts), func(a fw.Subnet) bool { return a.Prefix == p })
+		hasDefault := slices.ContainsFunc(outOfSite, func(r hostnet.HostRoute) bool { return r.Prefix.Contains(target) })
+		if cidr.CoveredBy(p, site.Private) && hasDefault && !hasRoute && !isOwnAddress {
+			dropped = append(dropped, p)
+		}
+	}
+	const text = "after the restart, packets from other sites that DNAT sends to %s are dropped where they take a default route; " +
+		"if such a host is behind the default router, add a static route for that host"
+	if len(dropped) > 0 {
+		warnings = append(warnings, fmt.Sprintf(text, firstPrefixes(dropped)))
+	}
+	if !complete && len(outOfSite) > 0 {
+		warnings = append(warnings, fmt.Sprintf(text, "a private address")+"; meshd cannot read the targets of all DNAT rules")
 	}
 	return warnings
 }

@@ -1,0 +1,73 @@
+package fw
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"golang.org/x/sys/unix"
+)
+
+// DNATTargets returns the addresses to which foreign rules translate arriving packets, ascending. complete is false if a
+// rule cannot be read, or if its target is no constant. DNATTargets changes nothing.
+func DNATTargets(link string) (targets []netip.Addr, complete bool, err error) {
+	var k kernel
+	err = k.readConsistently(func() error {
+		c, err := k.conn()
+		if err != nil {
+			return err
+		}
+		chains, err := c.ListChains()
+		if err != nil {
+			return fmt.Errorf("list chains: %w", kernelError(err))
+		}
+		rs := newRuleset(c, chains)
+		targets, complete = destinationNAT(link, rs, chains).dnatTargets()
+		complete = complete && len(rs.errs) == 0
+		return nil
+	})
+	if errors.Is(err, errors.ErrUnsupported) { // without nftables, Egress drops nothing
+		return nil, true, nil
+	}
+	if err != nil {
+		return nil, false, fmt.Errorf("firewall: %w", err)
+	}
+	return targets, complete, nil
+}
+
+// destinationNAT returns foreignRules with only the chains for DNAT, of nftables and of iptables-legacy.
+func destinationNAT(link string, rs *ruleset, chains []*nftables.Chain) (rules foreignRules) {
+	for _, c := range chains {
+		if c.Type == nftables.ChainTypeNAT && isAtHook(c, nftables.ChainHookPrerouting) && !isOurs(c.Table.Name, link) {
+			rules.destinationNAT = append(rules.destinationNAT, foreignChain{rs, c})
+		}
+	}
+	for _, l := range []legacy{legacy4, legacy6} {
+		if !slices.Contains(legacyTables(l), legacyPrerouting.table) {
+			continue
+		}
+		if rs, base, err := l.read(legacyPrerouting); err == nil {
+			rules.destinationNAT = append(rules.destinationNAT, foreignChain{rs, base})
+		}
+	}
+	return rules
+}
+
+func (r foreignRules) dnatTargets() (targets []netip.Addr, complete bool) {
+	unchanged := netip.IPv6Loopback() // stands for the target of REDIRECT, and of a rule that translates only the port
+	complete = true
+	for _, family := range []byte{unix.NFPROTO_IPV4, unix.NFPROTO_IPV6} {
+		for _, rule := range r.dnatRules(packet{family: family}) {
+			switch addr := rule.target(unchanged, unchanged).addr; {
+			case !addr.IsValid():
+				complete = false
+			case addr != unchanged:
+				targets = append(targets, addr)
+			}
+		}
+	}
+	slices.SortFunc(targets, netip.Addr.Compare)
+	return slices.Compact(targets), complete
+}
