@@ -308,7 +308,7 @@ func (m *Model) Health(gateway string) (plain, withPrefix Verdict) {
 	plain, withPrefix = Must, Must
 	if gateway != m.Active(d.Site) {
 		withPrefix = MustNot
-		if d.runs4() && d.Site.Has(scenario.AtStandby) { // 0.4.0 yields without a forwarding test
+		if d.runs4() { // 0.4.0 yields without a forwarding test
 			plain = Either
 		}
 	}
