@@ -8,14 +8,12 @@ import (
 	"io"
 	"io/fs"
 	"net/netip"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/diagnostics/upgradecheck"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
@@ -88,11 +86,7 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 	if s.Self.Compatibility != "" { // the gateway runs 0.6.0 or later
 		return warnings
 	}
-	gateway := upgradecheck.Gateway{
-		Link: link, Remote: remotePrefixes(s.Status),
-		Announced: lans, Granted: s.Self.Map.Behind(s.Self.Granted),
-	}
-	for _, w := range upgradecheck.EgressWarnings(gateway) {
+	for _, w := range overlay.UpgradeWarnings(s.Status) {
 		warnings = append(warnings, printable(w))
 	}
 	warnings = append(warnings, lancheck.PartlyRoutedWarnings(lans, link)...)
@@ -100,29 +94,6 @@ func upgradeWarnings(ctx context.Context, client *ctl.Client) []string {
 		warnings = append(warnings, lancheck.NestedLANWarnings(lans, link)...)
 	}
 	return warnings
-}
-
-// remotePrefixes returns upgradecheck.Gateway.Remote.
-func remotePrefixes(s overlay.Status) []netip.Prefix {
-	const overlayBlockBits = 48 // all overlay addresses of a mesh lie in one /48
-	remote := slices.Clone(s.Pools)
-	for _, r := range s.Routes {
-		if !r.Local {
-			remote = append(remote, r.Prefix)
-		}
-	}
-	for _, r := range s.Refused {
-		if !r.Filtered {
-			remote = append(remote, r.Prefix)
-		}
-	}
-	for _, u := range s.Unreachable {
-		remote = append(remote, u.Prefix)
-	}
-	if block, err := s.Self.Overlay.Prefix(overlayBlockBits); err == nil && block.IsValid() {
-		remote = append(remote, block)
-	}
-	return remote
 }
 
 // checkConfig checks file, or defaultFile if that is empty.

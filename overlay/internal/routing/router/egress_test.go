@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/upgradecheck"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
@@ -143,7 +142,7 @@ func TestRouteThatAnUplinkHasPushedNamesNoPrefix(t *testing.T) {
 			t.Errorf("%s: the gateway warns of %v", name, got)
 		}
 		facts.Interfaces = append(facts.Interfaces, card("lan0", "10.2.1.1/24"))
-		old := upgradecheck.Gateway{Remote: e.Mesh, Announced: e.Own, Granted: e.Own}
+		old := OlderGateway{Remote: e.Mesh, Announced: e.Own, Granted: e.Own}
 		if got := pushedRouteWarnings(facts, old); (len(got) == 0) != tt.named {
 			t.Errorf("%s: meshd check warns of %q", name, got)
 		}
@@ -166,7 +165,7 @@ func TestCheckNamesTheDNATTargetsThatTheUpgradeCloses(t *testing.T) {
 		Routes: hostnet.NewRouteTable(route("0.0.0.0/0", "wan0", dhcp), route("192.168.0.0/24", "wan0", hostnet.ProtocolKernel),
 			route("172.21.0.0/24", "wan0", static), route("172.22.0.0/24", "wan0", dhcp), route("172.23.0.0/24", "lan0", static)),
 	}
-	old := upgradecheck.Gateway{Remote: prefixes("10.3.0.0/16"), Announced: prefixes("10.2.0.0/16"), Granted: prefixes("10.2.0.0/16")}
+	old := OlderGateway{Remote: prefixes("10.3.0.0/16"), Announced: prefixes("10.2.0.0/16"), Granted: prefixes("10.2.0.0/16")}
 	if got := fmt.Sprint(routedPrivate(facts, egressAfterRestart(facts, old))); got != "[{wan0 172.21.0.0/24} {wan0 192.168.0.0/24}]" {
 		t.Errorf("the private networks on the uplink are %s", got)
 	}

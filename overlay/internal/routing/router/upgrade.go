@@ -7,17 +7,24 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/diagnostics/upgradecheck"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
 
-func init() { upgradecheck.EgressWarnings = egressWarnings }
+// OlderGateway describes a running gateway of release 0.5.0 or older.
+type OlderGateway struct {
+	Link   string         // the overlay interface
+	Remote []netip.Prefix // the prefixes of other sites, and the overlay addresses
 
-// egressWarnings implements upgradecheck.EgressWarnings. It only reads the host.
-func egressWarnings(g upgradecheck.Gateway) (warnings []string) {
+	// Announced and Granted are the prefixes of this site, with their addresses on the host.
+	Announced, Granted []netip.Prefix
+}
+
+// EgressWarnings names the packets that the gateway sends through an uplink now, and that this release drops.
+// The function only reads the host.
+func EgressWarnings(g OlderGateway) (warnings []string) {
 	rules, rulesErr := hostnet.DefaultRules(g.Link, cidr.Sorted(g.Remote))
 	for _, r := range rules {
 		warnings = append(warnings, fmt.Sprintf("after the restart, packets for %s are dropped "+
@@ -36,7 +43,7 @@ func egressWarnings(g upgradecheck.Gateway) (warnings []string) {
 }
 
 // egressAfterRestart returns the parts of fw.Egress that the warnings depend on.
-func egressAfterRestart(facts hostnet.Facts, g upgradecheck.Gateway) fw.Egress {
+func egressAfterRestart(facts hostnet.Facts, g OlderGateway) fw.Egress {
 	e := fw.Egress{Uplinks: hostnet.Links(facts.AllUplinks()), Mesh: cidr.Normalize(g.Remote), Own: cidr.Normalize(g.Announced)}
 	e.IntoSite, _ = uplinksIntoSite(facts, g.Announced, g.Granted)
 	return e
@@ -44,7 +51,7 @@ func egressAfterRestart(facts hostnet.Facts, g upgradecheck.Gateway) fw.Egress {
 
 // pushedRouteWarnings names the pushed routes that packets of the mesh may take. The status of an older gateway lacks
 // the grants that other sites do not announce, so every private network counts as a possible summary of such a grant.
-func pushedRouteWarnings(facts hostnet.Facts, g upgradecheck.Gateway) (warnings []string) {
+func pushedRouteWarnings(facts hostnet.Facts, g OlderGateway) (warnings []string) {
 	e := egressAfterRestart(facts, g)
 	routes := slices.Concat(facts.SpecificRoutes(everywhere[0]), facts.SpecificRoutes(everywhere[1]))
 	for _, r := range routes {
@@ -67,7 +74,7 @@ func pushedRouteWarnings(facts hostnet.Facts, g upgradecheck.Gateway) (warnings 
 
 // dnatWarnings names the private targets of DNAT that are behind the default route of an uplink.
 // complete says that the host has no other targets.
-func dnatWarnings(facts hostnet.Facts, g upgradecheck.Gateway, targets []netip.Addr, complete bool) (warnings []string) {
+func dnatWarnings(facts hostnet.Facts, g OlderGateway, targets []netip.Addr, complete bool) (warnings []string) {
 	e := egressAfterRestart(facts, g)
 	outOfSite := slices.DeleteFunc(facts.AllUplinks(), func(r hostnet.HostRoute) bool { return slices.Contains(e.IntoSite, r.Interface) })
 	var dropped []netip.Prefix

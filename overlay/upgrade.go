@@ -1,0 +1,48 @@
+package overlay
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+)
+
+// UpgradeWarnings takes the status of a gateway of release 0.5.0 or older that runs on this host. It names the packets
+// which that gateway sends through an uplink unencrypted, and which this release drops.
+//
+// Deprecated: Only meshd needs this function. It keeps working.
+func UpgradeWarnings(s Status) []string {
+	var announced []netip.Prefix
+	for _, r := range s.Self.Routes {
+		announced = append(announced, r.Prefix)
+	}
+	return router.EgressWarnings(router.OlderGateway{
+		Link:      s.Self.Interface,
+		Remote:    remotePrefixes(s),
+		Announced: s.Self.Map.Behind(announced),
+		Granted:   s.Self.Map.Behind(s.Self.Granted),
+	})
+}
+
+// remotePrefixes returns the prefixes of other sites, and the overlay addresses.
+func remotePrefixes(s Status) []netip.Prefix {
+	const overlayBlockBits = 48 // all overlay addresses of a mesh lie in one /48
+	remote := slices.Clone(s.Pools)
+	for _, r := range s.Routes {
+		if !r.Local {
+			remote = append(remote, r.Prefix)
+		}
+	}
+	for _, r := range s.Refused {
+		if !r.Filtered {
+			remote = append(remote, r.Prefix)
+		}
+	}
+	for _, u := range s.Unreachable {
+		remote = append(remote, u.Prefix)
+	}
+	if block, err := s.Self.Overlay.Prefix(overlayBlockBits); err == nil && block.IsValid() {
+		remote = append(remote, block)
+	}
+	return remote
+}
