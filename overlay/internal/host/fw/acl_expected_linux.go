@@ -11,7 +11,7 @@ import (
 
 // No rule can read the parent of a flow that a conntrack helper has expected, so hostnet.Conntrack.FollowParents stores
 // the denial of the parent in the entry of the flow. The gateway drops the packets of that entry in both directions,
-// whoever has opened the flow: the gateway at the other end may still admit the flow as expected.
+// whichever host has opened the flow: the gateway at the other end may still admit the flow as expected.
 
 // parentDeniedChain drops the packets of an expected flow whose parent is denied, and returns for other packets.
 const parentDeniedChain = "parent-denied"
