@@ -90,6 +90,20 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 				w.start(0)
 				w.warns(kyoto, "older backup")
 				expect("after a restore and a renewal before any peer answered", true)
+
+				// Outbound connections stop only if the lost policy may have denied some of them.
+				for lost, leaves := range map[string]bool{tight: true, "outbound deny from any to any tcp 25\n" + tight: false} {
+					set(loose)
+					backup = w.stores[kyoto].Clone()
+					set(lost)
+					for _, when := range []string{"after a restore", "after a second restore"} {
+						startFrom(backup.Clone())
+						expect(when, true)
+						if v, err := w.judge(kyoto, "10.20.1.1", "10.0.0.1"); err != nil || v.Allow != leaves {
+							t.Fatalf("%s that has lost %q: outbound %+v, %v; want allowed %t", when, lost, v, err, leaves)
+						}
+					}
+				}
 			})
 		})
 	}

@@ -73,4 +73,5 @@ const (
 	PolicyUnconfirmed Capabilities = 1 << 31 // rolls back the policy of Record.Policy unless it is confirmed
 	PolicyNotInForce  Capabilities = 1 << 49 // has the policy of Record.Policy, and has not installed its rules yet
 	Unfiltered        Capabilities = 1 << 50 // forwards packets that no ACL filters, as with keepHost or a flowtable
+	AllowsOutbound    Capabilities = 1 << 59 // the policy of Record.Policy has neither an outbound deny rule nor imports
 )

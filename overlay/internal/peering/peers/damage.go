@@ -69,6 +69,6 @@ func (g *Registry) noteDamagedPolicy() {
 		return
 	}
 	if last := g.LastOwn(); last != nil {
-		g.noteOwnPolicy(last.Policy)
+		g.noteOwnPolicy(last)
 	}
 }

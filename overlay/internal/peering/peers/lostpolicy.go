@@ -2,35 +2,53 @@ package peers
 
 import (
 	"encoding/json"
+	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
 const fileLostPolicy = "policy.lost"
 
-// lostPolicy is an ACL that this gateway enforced before its state was restored from an older backup. Only the stamp is
-// known, from the gateway's own record at a peer. The zero value means that no ACL is lost.
+// lostPolicy is an ACL that this gateway enforced before its state was restored from an older backup. Its fields are
+// from the gateway's own record at a peer. The zero value means that no ACL is lost.
 type lostPolicy struct {
 	Stamp   trust.PolicyStamp `json:"stamp,omitzero"`
 	Noticed time.Time         `json:"noticed,omitzero"`
+	// AllowsOutbound is record.AllowsOutbound.
+	AllowsOutbound bool `json:"allowsOutbound,omitempty"`
 	// Discarded is when this gateway last went back from a disowned ACL to an earlier one. That is no loss.
 	Discarded time.Time `json:"discarded,omitzero"`
 }
 
-// PolicyStamp returns the stamp for this gateway's record. A lost ACL stays in the record, so that the peers reveal a
-// second restore too.
+// PolicyStamp returns the stamp of AdvertisedPolicy.
 func (g *Registry) PolicyStamp() trust.PolicyStamp {
-	have := g.Policy()
-	if have.lost.Stamp.After(have.Stamp) {
-		return have.lost.Stamp
-	}
-	return have.Stamp
+	stamp, _ := g.AdvertisedPolicy()
+	return stamp
 }
 
-// noteOwnPolicy takes the stamp of a record that this gateway signed in another run.
-func (g *Registry) noteOwnPolicy(stamp trust.PolicyStamp) {
+// AdvertisedPolicy returns the stamp and the value of record.AllowsOutbound for this gateway's record. A lost ACL stays
+// in the record, so that the peers reveal a second restore too.
+func (g *Registry) AdvertisedPolicy() (_ trust.PolicyStamp, allowsOutbound bool) {
+	have := g.Policy()
+	if have.lost.Stamp.After(have.Stamp) {
+		return have.lost.Stamp, have.lost.AllowsOutbound
+	}
+	return have.Stamp, have.Raw != nil && !have.limitsOutbound()
+}
+
+// limitsOutbound reports whether a policy can stop a connection to another organisation.
+func (p *Policy) limitsOutbound() bool {
+	hasImports := p.Boundary != nil && p.Boundary.Imports != nil
+	return hasImports || slices.ContainsFunc(p.Rules, func(r policy.Rule) bool { return r.Outbound && !r.Allow })
+}
+
+// noteOwnPolicy takes the policy of a record that this gateway signed in another run.
+func (g *Registry) noteOwnPolicy(own *record.Record) {
+	stamp := own.Policy
 	g.policy.mu.Lock()
 	defer g.policy.mu.Unlock()
 	next := *g.Policy()
@@ -38,6 +56,7 @@ func (g *Registry) noteOwnPolicy(stamp trust.PolicyStamp) {
 		return
 	}
 	next.lost.Stamp = stamp
+	next.lost.AllowsOutbound = own.Capabilities&record.AllowsOutbound != 0
 	next.lost.Noticed = g.self.Now()
 	g.policy.current.Store(&next)
 	_ = g.self.SaveOrRetry(next.lost.file()) // the status warns until it is written

@@ -137,7 +137,8 @@ func (g *Registry) Enforces(stamp trust.PolicyStamp) bool {
 const PolicyPending = "the policy has not arrived yet"
 
 // SignedRules returns the rules of the organisation. While PolicyMissing returns an error, these rules deny all new
-// connections, and established connections keep the verdicts of the previous ACL. If that ACL is lost, they deny everything.
+// connections, and established connections keep the verdicts of the previous ACL. If that ACL is lost, they deny
+// everything that the lost ACL may have denied.
 func (g *Registry) SignedRules() []policy.Rule {
 	have := g.Policy()
 	err := g.PolicyMissing()
@@ -145,7 +146,11 @@ func (g *Registry) SignedRules() []policy.Rule {
 	case err == nil:
 		return have.Rules
 	case have.lost.Stamp != trust.PolicyStamp{}, errors.Is(err, errPolicyDamaged):
-		return []policy.Rule{{Text: PolicyPending}, {Text: PolicyPending, Outbound: true}, {Text: PolicyPending, To: policy.Who{DNS: true}}}
+		denials := []policy.Rule{{Text: PolicyPending}, {Text: PolicyPending, To: policy.Who{DNS: true}}}
+		if !have.lost.AllowsOutbound {
+			denials = append(denials, policy.Rule{Text: PolicyPending, Outbound: true})
+		}
+		return denials
 	}
 	pending := []policy.Rule{{Text: PolicyPending, NewOnly: true}}
 	if have.Raw == nil && !errors.Is(err, errNoOwnGateway) { // the missing policy may have outbound rules

@@ -258,7 +258,7 @@ func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, f
 		g.deferred.Fire()
 		g.report.Refuse(r.Chain.Certificate.Gateway, "its records come too fast; the newest waits")
 	case record.OwnAhead:
-		g.noteOwnPolicy(r.Policy)
+		g.noteOwnPolicy(r)
 		g.MergePeerKeys(r.PeerKeys)
 		g.listener.OwnRecordSeen(r)
 	case record.Refused:

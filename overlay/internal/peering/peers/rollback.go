@@ -77,7 +77,7 @@ func (g *Registry) OfferEarlierRecord(raw []byte) error {
 	case r.ID != g.self.ID:
 		return errors.New("not a record of this gateway")
 	case !r.Policy.Time().After(g.self.Now()):
-		g.noteOwnPolicy(r.Policy)
+		g.noteOwnPolicy(r)
 	}
 	g.MergePeerKeys(r.PeerKeys)
 	return nil

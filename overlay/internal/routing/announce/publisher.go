@@ -244,10 +244,14 @@ func (p *Publisher) Draft() record.Record {
 		Software:  p.cfg.Software,
 
 		Capabilities: record.Abilities,
-		Policy:       p.cfg.Registry.PolicyStamp(),
 		Signers:      p.cfg.Registry.SignerDigests(),
 	}
 	r.EndpointNames = p.cfg.EndpointNames[:min(len(p.cfg.EndpointNames), record.MaxEndpointNames)]
+	stamp, allowsOutbound := p.cfg.Registry.AdvertisedPolicy()
+	r.Policy = stamp
+	if allowsOutbound {
+		r.Capabilities |= record.AllowsOutbound
+	}
 	r.Capabilities |= p.cfg.Registry.LocalPolicyCapabilities()
 	if !p.cfg.Registry.Enforces(r.Policy) {
 		r.Capabilities |= record.PolicyNotInForce
