@@ -7,7 +7,7 @@
 #   kubeinit apply -f cluster.yaml
 
 cluster:
-  name: planet
+  name: acme
   version: "1.37"
   networkPolicy: true
 

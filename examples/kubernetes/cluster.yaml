@@ -5,7 +5,7 @@
 #   kubeinit apply -f cluster.yaml
 
 cluster:
-  name: planet
+  name: acme
   version: "1.37"
   source: packages
   packageRepository: https://pkgs.k8s.io

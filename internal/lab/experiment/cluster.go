@@ -36,7 +36,7 @@ func (c *cluster) start(ctx context.Context) error {
 	for _, router := range w.Routers() {
 		err = errors.Join(err, router.WriteFile(ctx, "/etc/meshd/meshd.yaml", []byte(meshlab.ImpairAllow), 0o644))
 	}
-	if err := errors.Join(err, w.StartMesh(ctx, "planet")); err != nil {
+	if err := errors.Join(err, w.StartMesh(ctx, "acme")); err != nil {
 		return err
 	}
 	apply := w.Operator().Command(ctx, kubeinit, "apply", "-f", "cluster.yaml", "--yes")

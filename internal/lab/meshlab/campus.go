@@ -80,7 +80,7 @@ func (c *Campus) Connect(ctx context.Context, daemon, protocol string) error {
 	} {
 		gateway := Gateway{Host: g.host, Site: g.site, Prefixes: prefixes(g.grant)}
 		if g.host == founder {
-			_, err = c.Init(ctx, "planet", gateway)
+			_, err = c.Init(ctx, "acme", gateway)
 		} else {
 			err = c.enrol(ctx, founder, gateway, "--gateway", g.host)
 		}

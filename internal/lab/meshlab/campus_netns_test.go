@@ -110,7 +110,7 @@ func TestGatewaysInsideTheLANsThatTheyAnnounce(t *testing.T) {
 	lab := newLab(t, topology)
 	mustRun(t, lab, "gw2", "sh", "-ec", "ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up")
 	netlabtest.Snapshots(t, lab.World(), "gw1")
-	if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", gateways); err != nil {
 		t.Fatal(err)
 	}
 	hosts := netlab.PingOptions{Hosts: []string{"h1", "h2"}}

@@ -66,7 +66,7 @@ func TestContainersOfBothGatewaysOfAPairReachOtherSites(t *testing.T) {
 	topology := newPairWithContainers()
 	lab := newLab(t, topology)
 	gateways := meshlab.ReferenceGateways(topology)
-	if _, err := lab.Init(testwait.Context(t), "planet", gateways[0]); err != nil {
+	if _, err := lab.Init(testwait.Context(t), "acme", gateways[0]); err != nil {
 		t.Fatal(err)
 	}
 	if err := lab.Run(testwait.Context(t), "gw10", "--config", announce(t, lab, "gw10", 10)); err != nil {

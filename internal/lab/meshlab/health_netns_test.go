@@ -56,7 +56,7 @@ func TestGatewayStartsWithAReadOnlyAndDamagedState(t *testing.T) {
 	t.Parallel()
 	lab := newLab(t, lanTopology(lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}}))
 	const script = `meshd=$0; state=$1/state; run=$1/run
-		$meshd init --state $state --mesh planet --site zurich --prefix 192.168.1.0/24
+		$meshd init --state $state --mesh acme --site zurich --prefix 192.168.1.0/24
 		for file in peers records hostnet.journal hostnet.interface; do : >$state/$file; done
 		mount --bind $state $state; mount -o remount,ro,bind $state
 		timeout 120 $meshd run --state $state --run $run & trap "kill $!; wait" EXIT

@@ -25,7 +25,7 @@ func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
 	netlabtest.StartPortForwarding(t, home, "enable_natpmp=yes", "enable_upnp=no")
 	site := meshlab.Gateway{Host: "gw", Site: "home", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.1.0/24")}}
 	ctx := testwait.Context(t)
-	if _, err := lab.Init(ctx, "planet", site); err != nil {
+	if _, err := lab.Init(ctx, "acme", site); err != nil {
 		t.Fatal(err)
 	}
 	if err := lab.Run(ctx, "gw"); err != nil {

@@ -47,7 +47,7 @@ func TestBadHostGivesOneClearLineAndChangesNothing(t *testing.T) {
 	topology := netlab.Reference()
 	lab := newLab(t, topology)
 	gw10 := lab.World().Host("gw10")
-	if _, err := lab.Init(testwait.Context(t), "planet", gateway(t, topology, "gw10")); err != nil {
+	if _, err := lab.Init(testwait.Context(t), "acme", gateway(t, topology, "gw10")); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -185,7 +185,7 @@ func TestPrefixThatCollidesWithALANIsRefusedLoudly(t *testing.T) {
 	lab := newLab(t, topology)
 	gateways := meshlab.ReferenceGateways(topology)
 	gateways[1].Prefixes = gateways[1].Prefixes[:1]
-	if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", gateways); err != nil {
 		t.Fatal(err)
 	}
 	testwait.Until(t, func() error {

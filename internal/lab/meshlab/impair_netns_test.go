@@ -45,7 +45,7 @@ func TestRecordingIsReplayedWhereItIsAllowed(t *testing.T) {
 	w.must(errors.Join(w.World().Host("gw-b").WriteFile("meshd.yaml", []byte("impair: {allow: [others]}\n"), 0o644), w.Reload("gw-b")))
 	w.must(w.Process("gw-b").WaitLog(ctx, "configuration applied"))
 	for args, want := range map[string]string{
-		"impair replay planet.json":              "impair: {allow: [planet]}",
+		"impair replay planet.json":              "impair: {allow: [acme]}",
 		"impair replay planet.json --rename b=c": "has the sites a, c, this mesh has a, b",
 		"impair set --to c --delay 1s":           "want a site of this mesh",
 		"impair set --to b --loss 0.5":           "such as 0.5%",

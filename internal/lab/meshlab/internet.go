@@ -84,7 +84,7 @@ func (w *Internet) Found(ctx context.Context) error {
 			var err error
 			if host != founder {
 				err = w.enrol(ctx, founder, g, "--gateway", host, fmt.Sprintf("--relay=%v", s.Relays))
-			} else if w.founded, err = w.Init(ctx, "planet", g); err == nil {
+			} else if w.founded, err = w.Init(ctx, "acme", g); err == nil {
 				err = w.Run(ctx, host, s.args()...)
 			}
 			if err != nil {

@@ -95,7 +95,7 @@ func TestKernelForwardsWhileMeshdRestarts(t *testing.T) {
 		before[g.Host] = snapshot(ctx, t, lab, g.Host)
 	}
 	lab.RunArgs = []string{"--datapath", "auto"}
-	if err := lab.Up(ctx, "planet", gateways); err != nil {
+	if err := lab.Up(ctx, "acme", gateways); err != nil {
 		t.Fatal(err)
 	}
 	full := func() {
@@ -158,7 +158,7 @@ func TestKernelFlowOffloadingFailsHealthUntilItExcludesTheMesh(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	must(lab.Up(ctx, "planet", meshlab.ReferenceGateways(lab.World().Topology())))
+	must(lab.Up(ctx, "acme", meshlab.ReferenceGateways(lab.World().Topology())))
 	must(lab.Shell(ctx, "gw10", "echo deny from any to any tcp 23 >policy"))
 	_, err := lab.Meshd(ctx, "gw10", "policy", "set", "policy", "--yes")
 	must(err)

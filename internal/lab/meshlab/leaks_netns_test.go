@@ -87,7 +87,7 @@ func TestContainerNetworkInsideAForeignPrefix(t *testing.T) {
 	topology := netlab.Reference()
 	lab := newLab(t, topology)
 	mustRun(t, lab, "gw20", "sh", "-c", "ip link add ct0 type bridge && ip addr add 192.168.30.193/26 dev ct0 && ip link set ct0 up")
-	if err := lab.Up(testwait.Context(t), "planet", meshlab.ReferenceGateways(topology)); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", meshlab.ReferenceGateways(topology)); err != nil {
 		t.Fatal(err)
 	}
 	mustBeFull(t, lab, netlab.PingOptions{})

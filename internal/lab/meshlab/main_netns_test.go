@@ -68,7 +68,7 @@ func newLab(t testing.TB, topology netlab.Topology) *meshlab.Lab {
 func newMesh(t *testing.T, topology netlab.Topology) *meshlab.Lab {
 	t.Helper()
 	lab := newLab(t, topology)
-	if err := lab.Up(testwait.Context(t), "planet", meshlab.ReferenceGateways(topology)); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", meshlab.ReferenceGateways(topology)); err != nil {
 		t.Fatal(err)
 	}
 	return lab

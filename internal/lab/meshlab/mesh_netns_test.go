@@ -44,7 +44,7 @@ func TestThreeSitesBecomeOneNetwork(t *testing.T) {
 				mustReachOnlyTheirLAN(t, lab, o)
 			}
 			gateways := meshlab.ReferenceGateways(c.topology)
-			if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
+			if err := lab.Up(testwait.Context(t), "acme", gateways); err != nil {
 				t.Fatal(err)
 			}
 			for _, o := range c.pings {
@@ -109,7 +109,7 @@ func TestKillLeavesNothingThatTheNextStartDoesNotHeal(t *testing.T) {
 	topology := netlab.Reference()
 	lab := newLab(t, topology)
 	before := mustSnapshot(t, lab)
-	if err := lab.Up(testwait.Context(t), "planet", meshlab.ReferenceGateways(topology)); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", meshlab.ReferenceGateways(topology)); err != nil {
 		t.Fatal(err)
 	}
 	mustBeFull(t, lab, netlab.PingOptions{})
@@ -160,7 +160,7 @@ func TestFourthSiteNeedsNoChangeElsewhere(t *testing.T) {
 	topology.AddSite(netlab.Site{Number: 40, Hosts: []netlab.SiteHost{{Name: "node05", Number: 101}, {Name: "node06", Number: 102}}})
 	lab := newLab(t, topology)
 	gateways := meshlab.ReferenceGateways(topology)
-	if err := lab.Up(testwait.Context(t), "planet", gateways[:3]); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", gateways[:3]); err != nil {
 		t.Fatal(err)
 	}
 	old := []string{"lb", "master01", "master02", "master03", "node01", "node02", "node03", "node04"}
@@ -176,7 +176,7 @@ func TestWithdrawnPrefixLeavesEveryRoutingTable(t *testing.T) {
 	topology := netlab.Reference()
 	lab := newLab(t, topology)
 	gateways := meshlab.ReferenceGateways(topology)
-	if err := lab.Up(testwait.Context(t), "planet", gateways[:2]); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", gateways[:2]); err != nil {
 		t.Fatal(err)
 	}
 	g := gateways[2]

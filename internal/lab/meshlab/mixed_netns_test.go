@@ -36,7 +36,7 @@ func newMixed(t *testing.T) *meshlab.Mixed {
 	m.RunArgs = []string{"--log-level", "debug"}
 	before := mixedSnapshots(t, m)
 	t.Cleanup(func() { endMixed(t, m, before) })
-	if err := m.Up(testwait.Context(t), "planet"); err != nil {
+	if err := m.Up(testwait.Context(t), "acme"); err != nil {
 		t.Fatal(err)
 	}
 	setup, err := m.RouterSetup(testwait.Context(t))

@@ -17,7 +17,7 @@ func TestTCPPassesAPMTUBlackHole(t *testing.T) {
 	topology, gateways := behindRelays()
 	topology.Host("gw4").Interfaces[0].Out, topology.Host("gw4").Interfaces[0].In = netlab.Link{MTU: 1300}, netlab.Link{MTU: 1300}
 	lab := newLab(t, topology)
-	if err := lab.Up(testwait.Context(t), "planet", gateways[:2]); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", gateways[:2]); err != nil {
 		t.Fatal(err)
 	}
 	testwait.Until(t, func() error {

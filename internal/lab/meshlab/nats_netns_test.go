@@ -71,7 +71,7 @@ func TestGatewaysBehindNATsMeet(t *testing.T) {
 	t.Parallel()
 	topology, gateways := homes()
 	lab := newLab(t, topology)
-	if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", gateways); err != nil {
 		t.Fatal(err)
 	}
 	// Those pairs between which no hole can be punched, from both sides.

@@ -68,7 +68,7 @@ func TestSiteWithOnlyAnHTTPProxyJoinsAndConnects(t *testing.T) {
 		t.Fatal(err)
 	}
 	lab.RunArgs = slices.Concat(lab.RunArgs, []string{"--config", conf})
-	if err := lab.Up(ctx, "planet", gateways[:1]); err != nil { // gw3
+	if err := lab.Up(ctx, "acme", gateways[:1]); err != nil { // gw3
 		t.Fatal(err)
 	}
 	ticket, err := lab.Ticket(ctx, "gw3", gateways[2])

@@ -71,7 +71,7 @@ func TestSitesBehindSymmetricNATsUseRelays(t *testing.T) {
 	t.Parallel()
 	topology, gateways := behindRelays()
 	lab := newLab(t, topology)
-	if err := lab.Up(testwait.Context(t), "planet", gateways[:1]); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", gateways[:1]); err != nil {
 		t.Fatal(err)
 	}
 	for i, g := range gateways[1:] {
@@ -125,7 +125,7 @@ func TestStuckFlowIsReplacedByAnotherSourcePort(t *testing.T) {
 	t.Parallel()
 	topology, gateways := behindRelays()
 	lab := newLab(t, topology)
-	if err := lab.Up(testwait.Context(t), "planet", []meshlab.Gateway{gateways[0], gateways[2]}); err != nil { // gw3, gw1
+	if err := lab.Up(testwait.Context(t), "acme", []meshlab.Gateway{gateways[0], gateways[2]}); err != nil { // gw3, gw1
 		t.Fatal(err)
 	}
 	hosts := netlab.PingOptions{Hosts: []string{"h1", "h3"}}

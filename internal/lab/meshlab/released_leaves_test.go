@@ -36,7 +36,7 @@ func TestReleasedGatewaySharesAMeshWithLeaves(t *testing.T) {
 	if knowsLeaves {
 		current = gateways[:1]
 	}
-	w.must(w.Up(ctx, "planet", current))
+	w.must(w.Up(ctx, "acme", current))
 	ticket, err := w.Ticket(ctx, "gw-first", gateways[2])
 	w.must(err)
 	w.Use(os.Getenv("MESHD_RELEASED"))

@@ -32,7 +32,7 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 	for i, s := range w.Sites {
 		gateways = append(gateways, meshlab.Gateway{Host: "gw-" + s.Name, Site: s.Name, Prefixes: []netip.Prefix{netip.MustParsePrefix(fmt.Sprintf("10.0.%d.0/24", i+1))}})
 	}
-	w.must(w.Up(ctx, "planet", gateways))
+	w.must(w.Up(ctx, "acme", gateways))
 	w.Use(program)
 	says := func(host, command, want string) string {
 		t.Helper()

@@ -59,7 +59,7 @@ func newPods(t *testing.T) *meshlab.Lab {
 	}
 	ctx := testwait.Context(t)
 	gateways := meshlab.ReferenceGateways(topology)
-	if _, err := lab.Init(ctx, "planet", gateways[0]); err != nil {
+	if _, err := lab.Init(ctx, "acme", gateways[0]); err != nil {
 		t.Fatal(err)
 	}
 	mustStart(t, lab, "gw10")

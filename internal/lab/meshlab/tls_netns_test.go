@@ -34,7 +34,7 @@ func TestSiteWithoutUDPComesInOverTLS(t *testing.T) {
 	lab := newLab(t, topology)
 	plain := lab.RunArgs
 	lab.RunArgs = slices.Concat(plain, []string{"--config", conf})
-	if err := lab.Up(testwait.Context(t), "planet", gateways[:1]); err != nil { // gw3
+	if err := lab.Up(testwait.Context(t), "acme", gateways[:1]); err != nil { // gw3
 		t.Fatal(err)
 	}
 	if err := lab.Add(testwait.Context(t), "gw3", gateways[1], "--relay"); err != nil { // gw4

@@ -75,7 +75,7 @@ func (w *Internet) SetACL(ctx context.Context, site, text string, port int) erro
 func UnmatchedRules(n int) string {
 	var text strings.Builder
 	for i := range n {
-		fmt.Fprintf(&text, "deny from org:planet to 172.16.%d.%d tcp\n", i>>8, i&0xff)
+		fmt.Fprintf(&text, "deny from org:acme to 172.16.%d.%d tcp\n", i>>8, i&0xff)
 	}
 	return text.String()
 }

@@ -35,7 +35,7 @@ func TestDrillAfterTheTheftOfTheFounder(t *testing.T) {
 		}
 		return strings.TrimSpace(string(out))
 	}
-	secret := regexp.MustCompile(`\n  \S{43}\n`).FindString(says("gw-old", "", "init --state state --mesh planet --site old --prefix 10.0.1.0/24", "issuer add"))
+	secret := regexp.MustCompile(`\n  \S{43}\n`).FindString(says("gw-old", "", "init --state state --mesh acme --site old --prefix 10.0.1.0/24", "issuer add"))
 	w.must(w.Run(ctx, "gw-old"))
 	for site, prefix := range map[string]string{"a": "10.0.2.0/24", "b": "10.0.3.0/24"} {
 		g := meshlab.Gateway{Host: "gw-" + site, Site: site, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}
@@ -96,7 +96,7 @@ func TestKernelEnforcesWhatPolicyTestSays(t *testing.T) {
 	w.must(w.SetACL(ctx, "b", meshlab.UnmatchedRules(1990)+`allow from site:a to site:b tcp 22,8000-8080
 allow from 10.0.3.0/24 to 10.0.2.9 tcp 80
 allow from site:c to any icmp
-deny from org:planet to site:b`, 4711))
+deny from org:acme to site:b`, 4711))
 	gateway, err := w.Peer(ctx, "a", "b")
 	w.must(err)
 	connect := func(from, to string, allowed bool) {

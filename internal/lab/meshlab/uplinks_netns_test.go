@@ -60,7 +60,7 @@ func TestUplinkFailoverUsesEveryKindOfUplink(t *testing.T) {
 	t.Parallel()
 	topology, gateways := uplinks()
 	lab := newLab(t, topology)
-	if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "acme", gateways); err != nil {
 		t.Fatal(err)
 	}
 	mustBeFull(t, lab, netlab.PingOptions{})

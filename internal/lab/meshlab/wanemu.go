@@ -10,7 +10,7 @@ import (
 )
 
 // ImpairAllow is the configuration that lets the founder's organisation impair.
-const ImpairAllow = "impair: {allow: [planet]}\n"
+const ImpairAllow = "impair: {allow: [acme]}\n"
 
 // ImpairableSites returns sites whose gateways have ImpairAllow, and further arguments.
 func ImpairableSites(names []string, args ...string) (sites []Site) {

@@ -35,6 +35,6 @@ Init never replaces a file.`,
 		},
 	}
 	cmd.Flags().StringVarP(&o.File, "file", "f", defaultInventory, "inventory `FILE` to create")
-	cmd.Flags().StringVar(&o.Name, "name", "planet", "`NAME` of the cluster")
+	cmd.Flags().StringVar(&o.Name, "name", "cluster1", "`NAME` of the cluster")
 	return cmd
 }

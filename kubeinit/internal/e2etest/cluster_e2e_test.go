@@ -102,7 +102,7 @@ func newCluster(t *testing.T, o kubelab.Options) *cluster {
 		t.Fatal(err)
 	}
 	c := clusterIn(t, w)
-	if err := w.StartMesh(t.Context(), "planet"); err != nil {
+	if err := w.StartMesh(t.Context(), "acme"); err != nil {
 		t.Fatal(err)
 	}
 	c.before, c.gatewaysBefore = c.snapshots(), c.gatewaySnapshots()

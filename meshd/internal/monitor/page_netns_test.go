@@ -150,7 +150,7 @@ func (largeMesh) cell(from, to int) overlay.MatrixCell {
 
 func (m largeMesh) Status() overlay.Status {
 	self, now := m.peer(0), time.Now()
-	s := overlay.Status{Time: now, Mesh: overlay.MeshStatus{Name: "planet"}, Warnings: []string{markup}, Self: overlay.SelfStatus{
+	s := overlay.Status{Time: now, Mesh: overlay.MeshStatus{Name: "acme"}, Warnings: []string{markup}, Self: overlay.SelfStatus{
 		Gateway: self.Gateway, Site: self.Site, ID: self.ID, Started: now, NotAfter: now.Add(500 * time.Hour),
 		OffersExit: true, ExitFamilies: []string{"IPv4"}, ExitUsers: []string{"asia-01", markup}, SNAT: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")},
 		DNSServers: []overlay.DNSServerStatus{{Addr: netip.MustParseAddrPort("10.0.0.5:53"), Zone: "corp.example", State: "refusing"}},

@@ -162,7 +162,7 @@ func measure(ctx context.Context, w variant, o options) (f figure, err error) {
 	defer func() { err = errors.Join(err, world.Close()) }()
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	if err := world.StartMesh(ctx, "planet"); err != nil {
+	if err := world.StartMesh(ctx, "acme"); err != nil {
 		return figure{}, err
 	}
 	return w.build(ctx, world, o)

@@ -25,7 +25,7 @@ type host struct {
 	resolvers  []string // the gateways of its site
 }
 
-func (h host) fqdn() string { return h.name + "." + h.site + ".planet.internal" }
+func (h host) fqdn() string { return h.name + "." + h.site + ".acme.internal" }
 
 var (
 	nas   = host{"nas", "zurich", "10.200.6.5", []string{"192.168.1.1"}}

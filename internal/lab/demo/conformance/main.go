@@ -52,7 +52,7 @@ func run(ctx context.Context, out io.Writer) error {
 			return err
 		}
 		shell := kubeharness.Shell{World: world, Out: out, Bin: dir, User: kubeharness.Operator}
-		if err := world.StartMesh(ctx, "planet"); err != nil {
+		if err := world.StartMesh(ctx, "acme"); err != nil {
 			return err
 		}
 		if err := shell.Build(ctx, inventory, true); err != nil {

@@ -86,7 +86,7 @@ func run(ctx context.Context, out io.Writer) (err error) {
 
 func (d *demo) show(ctx context.Context, world *kubelab.World) error {
 	d.world = world
-	if err := d.world.StartMesh(ctx, "planet"); err != nil {
+	if err := d.world.StartMesh(ctx, "acme"); err != nil {
 		return err
 	}
 	before, err := d.world.Snapshots(ctx)

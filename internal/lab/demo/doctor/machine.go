@@ -37,7 +37,7 @@ func (d *demo) install(ctx context.Context, meshd string) error {
 	}
 	for i, s := range d.Sites {
 		gateway, config := d.World().Host("gw-"+s.Name), "log: {level: info}\n"
-		enrol := fmt.Sprintf("meshd init --mesh planet --site %s --prefix 10.0.1.0/24", s.Name)
+		enrol := fmt.Sprintf("meshd init --mesh acme --site %s --prefix 10.0.1.0/24", s.Name)
 		if i > 0 {
 			ticket, err := d.sh(ctx, "gw-zurich", fmt.Sprintf("meshd ticket --relay --site %s --prefix 10.0.%d.0/24 2>/dev/null", s.Name, i+1))
 			if err := errors.Join(err, gateway.WriteFile("ticket", []byte(ticket), 0o600)); err != nil {

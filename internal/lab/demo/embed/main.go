@@ -201,7 +201,7 @@ func (d *demo) program(ctx context.Context) error {
 	d.checkUnprivileged(ctx, "app")
 	const page = "page of zurich for 10.99.0.2"
 	d.check(ctx, "it fetches http://10.0.1.9/\n          "+page, func(ctx context.Context) error { return d.processes["app"].WaitLog(ctx, page) })
-	d.curl(ctx, "zurich", "http://10.99.0.2/", "hello, 10.0.1.9: gateway gw-zurich, site zurich, organisation planet, LAN true")
+	d.curl(ctx, "zurich", "http://10.99.0.2/", "hello, 10.0.1.9: gateway gw-zurich, site zurich, organisation acme, LAN true")
 	return nil
 }
 
@@ -229,7 +229,7 @@ func (d *demo) proxy(ctx context.Context) error {
 	}
 	d.checkUnprivileged(ctx, "laptop")
 	d.curl(ctx, "gw-laptop", "--proxy socks5h://127.0.0.1:1080 http://10.0.1.9/", "page of zurich for 10.99.0.3")
-	d.curl(ctx, "gw-laptop", "--proxy socks5h://127.0.0.1:1080 http://app/", "gateway gw-laptop, site laptop, organisation planet, LAN false")
+	d.curl(ctx, "gw-laptop", "--proxy socks5h://127.0.0.1:1080 http://app/", "gateway gw-laptop, site laptop, organisation acme, LAN false")
 	d.curl(ctx, "gw-laptop", "--proxy http://127.0.0.1:1080 http://10.0.1.9/", "page of zurich for 10.99.0.3")
 	d.curl(ctx, "gw-laptop", "--proxy http://127.0.0.1:1080 http://127.0.0.1:8888/", "no gateway of the mesh announces this address")
 	d.curl(ctx, "gw-laptop", "http://127.0.0.1:8080/", "page of zurich for 10.99.0.3")

@@ -112,7 +112,7 @@ func (d *demo) join(ctx context.Context) error {
 	meshlab.Section(d.out, "zurich founds the mesh, the others join")
 	for i, m := range d.machines {
 		site := fmt.Sprintf(" --site %s --prefix 10.0.%d.0/24", m.site, m.number)
-		enter := "meshd init --mesh planet" + site
+		enter := "meshd init --mesh acme" + site
 		if i > 0 {
 			ticket, err := d.machines[0].run(ctx, "meshd ticket 2>/dev/null"+site)
 			if err != nil {

@@ -89,7 +89,7 @@ func behindOpenVPN(inventory []byte) []byte {
 
 func (d *demo) show(ctx context.Context, world *kubelab.World) error {
 	d.world = world
-	if err := d.world.StartMesh(ctx, "planet"); err != nil {
+	if err := d.world.StartMesh(ctx, "acme"); err != nil {
 		return err
 	}
 	var err error

@@ -73,7 +73,7 @@ func (o *office) enrol(ctx context.Context, g gateway) error {
 		flags = append(flags, "--prefix", prefix)
 	}
 	if g.host == preferred {
-		_, err := o.Meshd(ctx, preferred, append([]string{"init", "--mesh", "planet"}, flags...)...)
+		_, err := o.Meshd(ctx, preferred, append([]string{"init", "--mesh", "acme"}, flags...)...)
 		return err
 	}
 	ticket, err := o.Meshd(ctx, preferred, append([]string{"ticket"}, flags...)...)

@@ -28,7 +28,7 @@ func (d *demo) install(ctx context.Context) error {
 	if _, err := d.dpkg(ctx, "gw10", d.old); err != nil {
 		return err
 	}
-	if err := d.follow(ctx, "gw10", "meshd init --mesh planet --site 10 --prefix 192.168.10.0/24"); err != nil {
+	if err := d.follow(ctx, "gw10", "meshd init --mesh acme --site 10 --prefix 192.168.10.0/24"); err != nil {
 		return err
 	}
 	for _, host := range joiners {
@@ -120,7 +120,7 @@ func (d *demo) container(ctx context.Context) error {
 		}
 	}
 	err := d.awaitPing(ctx, "pc20", "gw40")
-	return errors.Join(err, d.expect(ctx, "gw40", "head -n 5 /root/container.log", "joined mesh planet"))
+	return errors.Join(err, d.expect(ctx, "gw40", "head -n 5 /root/container.log", "joined mesh acme"))
 }
 
 // migrate follows docs/upgrading.md from a release that has no package and cannot be taken over.

@@ -74,7 +74,7 @@ func runPart(ctx context.Context, meshd, dist, name string, out io.Writer) (left
 	}
 	return world.Tidily(ctx, func() error {
 		hq := meshlab.Gateway{Host: founder, Site: "hq", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.1.0/24")}}
-		if err := world.Up(ctx, "planet", []meshlab.Gateway{hq}); err != nil {
+		if err := world.Up(ctx, "acme", []meshlab.Gateway{hq}); err != nil {
 			return err
 		}
 		ticket, err := world.Ticket(ctx, founder, branch)

@@ -84,7 +84,7 @@ func run(ctx context.Context, out io.Writer) error {
 // run continues after a part has failed, because the cluster takes minutes to build.
 func (s *suite) run(ctx context.Context, world *kubelab.World) error {
 	s.World = world
-	if err := world.StartMesh(ctx, "planet"); err != nil {
+	if err := world.StartMesh(ctx, "acme"); err != nil {
 		return err
 	}
 	before, err := world.Snapshots(ctx)

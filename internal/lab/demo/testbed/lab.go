@@ -36,7 +36,7 @@ func (l *lab) shell(u user) kubeharness.Shell {
 
 // build makes the mesh and the cluster.
 func (l *lab) build(ctx context.Context) error {
-	if err := l.world.StartMesh(ctx, "planet"); err != nil {
+	if err := l.world.StartMesh(ctx, "acme"); err != nil {
 		return err
 	}
 	return l.shell(operator).Build(ctx, l.world.Assets().Inventory(inventory), false)

@@ -73,7 +73,7 @@ on $(address cp1) '! meshd ping -c 1 worker2'`
 const (
 	checkLine      = "kubeinit check -f cluster.yaml"
 	applyLine      = "kubeinit apply -f cluster.yaml"
-	backupLine     = "kubeinit backup -f cluster.yaml --out planet.age"
+	backupLine     = "kubeinit backup -f cluster.yaml --out cluster.age"
 	kubeconfigLine = "kubeinit kubeconfig -f cluster.yaml --out ~/.kube/config"
 )
 
@@ -139,8 +139,8 @@ var firstYear = []event{
 	{
 		title:    "all control planes and the recovery file are lost, and the backup is restored while a worker is down",
 		powerOff: []string{"node03"}, reinstall: "master01",
-		prepare:  "rm *.recovery; sed -i '/name: cp2/d' cluster.yaml; cp laptop/planet.age laptop/.config/kubeinit/backup.key .",
-		commands: []string{"kubeinit restore -f cluster.yaml --from planet.age --identity backup.key"},
+		prepare:  "rm *.recovery; sed -i '/name: cp2/d' cluster.yaml; cp laptop/cluster.age laptop/.config/kubeinit/backup.key .",
+		commands: []string{"kubeinit restore -f cluster.yaml --from cluster.age --identity backup.key"},
 		check:    "serves && kube get configmap older && ! kube get configmap newer",
 	},
 	{title: "the worker returns", powerOn: "node03", check: "on $cp1 meshd ping -c 1 worker1"},

@@ -103,7 +103,7 @@ func (d *demo) pingBefore(ctx context.Context) (err error) {
 // connect founds the mesh and starts the four gateways.
 func (d *demo) connect(ctx context.Context) error {
 	meshlab.Section(d.out, "A mesh of gw10, gw20, gw30a and gw30b: meshd init, then ticket and join for each further one")
-	if err := d.Up(ctx, "planet"); err != nil {
+	if err := d.Up(ctx, "acme"); err != nil {
 		return err
 	}
 	for _, g := range meshlab.MixedGateways() {
