@@ -223,17 +223,16 @@ func (s *Service) closeAndSign(ctx context.Context, issuer *ca.Issuer, t *transa
 	defer s.cfg.Membership.HoldKeys()()
 	current := s.cfg.Registry.Policy()
 	disowned := s.cfg.Registry.Disowned(current)
-	switch {
-	case t.Policy == nil && disowned: // a new member would refuse the policy of a revoked key
-		return s.signAgain(time.Second)
-	case t.Policy == nil:
+	if t.Policy == nil {
+		if disowned { // a new member would refuse the policy of a revoked key
+			return s.signAgain(time.Second)
+		}
 		return nil
-	case disowned:
-	case slices.Contains(current.History(), t.Stamp): // stored before a restart
+	}
+	if !disowned && t.hasTakenEffect(current) {
 		return nil
-	case current.Stamp.After(t.Stamp) && current.Stamp.SameText(t.Stamp): // another issuer has signed the same rules
-		return nil
-	case s.isOvertaken(t, current.Stamp): // the other signer may have reported its rules as in force
+	}
+	if !disowned && s.isOvertaken(t, current.Stamp) { // the other signer may have reported its rules as in force
 		return fmt.Errorf("%s has signed other rules meanwhile, so %w", current.By, errOtherRules)
 	}
 	if t.Trial != nil {
@@ -243,6 +242,13 @@ func (s *Service) closeAndSign(ctx context.Context, issuer *ca.Issuer, t *transa
 	}
 	defer s.cfg.Listener.PolicyChanged()
 	return s.cfg.Registry.StorePolicy(t.Policy)
+}
+
+// hasTakenEffect reports whether the policy of a transaction need not be stored any more.
+func (t *transaction) hasTakenEffect(current *peers.Policy) bool {
+	storedBeforeRestart := slices.Contains(current.History(), t.Stamp)
+	signedByOtherIssuer := current.Stamp.After(t.Stamp) && current.Stamp.SameText(t.Stamp)
+	return storedBeforeRestart || signedByOtherIssuer
 }
 
 // isOvertaken reports whether the current policy has arrived after the commit of a transaction.

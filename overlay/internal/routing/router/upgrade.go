@@ -5,13 +5,16 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/model/site"
 )
+
+// listedPrefixes is how many prefixes a warning names. The warning counts the others.
+const listedPrefixes = 8
 
 // OlderGateway describes a running gateway of release 0.5.0 or older.
 type OlderGateway struct {
@@ -30,7 +33,7 @@ func EgressWarnings(g OlderGateway) (warnings []string) {
 		warnings = append(warnings, fmt.Sprintf("after the restart, packets for %s are dropped "+
 			"where routing rule %d gives them a default route; "+
 			"if that route is a private line to other sites, add a route for each of their prefixes to table %d; otherwise run: %s",
-			firstPrefixes(r.Prefixes), r.Priority, r.Table, r.Fix))
+			textfmt.List(r.Prefixes, listedPrefixes), r.Priority, r.Table, r.Fix))
 	}
 	facts, factsErr := hostnet.ReadFacts(g.Link)
 	warnings = append(warnings, pushedRouteWarnings(facts, g)...)
@@ -91,23 +94,10 @@ func dnatWarnings(facts hostnet.Facts, g OlderGateway, targets []netip.Addr, com
 	const text = "after the restart, packets from other sites that DNAT sends to %s are dropped where they take a default route; " +
 		"if such a host is behind the default router, add a static route for that host"
 	if len(dropped) > 0 {
-		warnings = append(warnings, fmt.Sprintf(text, firstPrefixes(dropped)))
+		warnings = append(warnings, fmt.Sprintf(text, textfmt.List(dropped, listedPrefixes)))
 	}
 	if !complete && len(outOfSite) > 0 {
 		warnings = append(warnings, fmt.Sprintf(text, "a private address")+"; meshd cannot read the targets of all DNAT rules")
 	}
 	return warnings
-}
-
-// firstPrefixes lists the prefixes, and only counts those that would make a warning too long.
-func firstPrefixes(prefixes []netip.Prefix) string {
-	const listed = 8
-	var texts []string
-	for _, p := range prefixes[:min(len(prefixes), listed)] {
-		texts = append(texts, p.String())
-	}
-	if len(prefixes) > listed {
-		return fmt.Sprintf("%s and %d more prefixes", strings.Join(texts, ", "), len(prefixes)-listed)
-	}
-	return strings.Join(texts, ", ")
 }
