@@ -31,7 +31,7 @@ import (
 )
 
 const (
-	// syncPause lets many changes share one pass.
+	// syncPause is the pause after each pass of Run. The triggers that arrive during the pause share the next pass.
 	syncPause = 200 * time.Millisecond
 	// fetchTries is how many peers one pass asks, because a peer may advertise a version that it does not have.
 	fetchTries = 3
@@ -80,17 +80,17 @@ type Config struct {
 // Service keeps the ACL of this gateway current. Safe for concurrent use.
 type Service struct {
 	cfg      Config
-	trigger  loop.Trigger
-	compared map[trust.GatewayID]comparison // see syncSigners
+	trigger  loop.Trigger                   // wakes Run
+	compared map[trust.GatewayID]comparison // the state at the last fetch of each peer's signer lists; only Run uses the map
 
 	changes  changes
-	attached atomic.Pointer[func() []string] // see DescribeAttached
+	attached atomic.Pointer[func() []string] // describes the attached peers of this gateway; see DescribeAttached
 
-	loadTrial sync.Once
+	loadTrial sync.Once             // reads trial from the store at the first use
 	trial     atomic.Pointer[trial] // as in the store; changed under Membership.HoldKeys
 
-	mu    sync.Mutex // guards local
-	local []policy.Rule
+	mu    sync.Mutex    // guards local
+	local []policy.Rule // the rules from this gateway's configuration; see SetLocal
 }
 
 // New returns a Service.
@@ -156,7 +156,7 @@ func (s *Service) Status() Status {
 	}
 	for _, r := range registry.Members() {
 		switch name := r.Chain.Certificate.Gateway; {
-		case r.ID == s.cfg.Self.ID, !registry.SameOrganisation(r):
+		case r.ID == s.cfg.Self.ID, !registry.SameOrganisation(r): // Only the other gateways of this organisation are listed.
 		case r.Capabilities&record.EnforcesACL == 0:
 			out.TooOld = append(out.TooOld, name)
 		case p.Stamp.After(r.Policy):
@@ -167,7 +167,7 @@ func (s *Service) Status() Status {
 		}
 	}
 	out.Pending = !registry.Enforces(p.Stamp)
-	if denies(p.Rules) {
+	if deniesTraffic(p.Rules) {
 		out.Unenforced = s.unfiltered()
 	}
 	s.addDocumentStatus(&out)
@@ -175,7 +175,8 @@ func (s *Service) Status() Status {
 	return out
 }
 
-func denies(rules []policy.Rule) bool {
+// deniesTraffic reports whether any rule denies packets. A rule for DNS queries does not count.
+func deniesTraffic(rules []policy.Rule) bool {
 	return slices.ContainsFunc(rules, func(r policy.Rule) bool { return !r.Allow && !r.To.DNS })
 }
 
@@ -186,6 +187,7 @@ func (s *Service) unfiltered() []string {
 	}))
 }
 
+// isUnfiltered reports whether a gateway forwards packets without an ACL. For this gateway, the host is asked directly.
 func (s *Service) isUnfiltered(r *record.Record) bool {
 	if r.ID == s.cfg.Self.ID {
 		return s.cfg.Host.Unenforced() != nil
@@ -204,6 +206,8 @@ func textWithVerdict(r policy.Rule) string {
 	return "deny: " + r.Text
 }
 
+// addDocumentStatus sets the fields of a Status that concern the document: the default verdict, the signers, the gateways
+// that accept revoked keys, and the gateways whose rules or signers differ from those here.
 func (s *Service) addDocumentStatus(out *Status) {
 	registry := s.cfg.Registry
 	p := registry.Policy()
@@ -256,6 +260,7 @@ func (s *Service) mesh() policy.Mesh {
 	return m
 }
 
+// strictRulesOf returns the default rules that a gateway enforces because it is strict, or nil if it is not strict.
 func (s *Service) strictRulesOf(r *record.Record) []policy.Rule {
 	if r.Capabilities&record.Strict == 0 {
 		return nil
@@ -263,8 +268,9 @@ func (s *Service) strictRulesOf(r *record.Record) []policy.Rule {
 	return s.cfg.Registry.StrictRules()
 }
 
-// parse reads an ACL and binds its sites. A site stays with the organisation that it has in the current ACL, unless the
-// operator had written that organisation and has removed it.
+// parse reads an ACL, and binds its site names to organisations and its prefixes to holders.
+// A site keeps the organisation that the current ACL has bound it to. The exception is a site whose organisation the
+// operator wrote in the current ACL. If the new text omits that organisation, the site is bound to its present owner in mesh.
 func (s *Service) parse(source declared.Source, text string, mesh policy.Mesh) (*policy.File, error) {
 	f, err := source.Parse(plaintext.Typed(text))
 	if err != nil {
@@ -290,7 +296,8 @@ func (s *Service) Check(ctx context.Context, file, text string) (warnings []stri
 	return warnings, err
 }
 
-// check also returns the text to be signed. members are Options.Members.
+// check parses an ACL, runs its tests under a boundary, and returns the text to be signed and the warnings.
+// members is Options.Members: the members that the organisation will have, or nil for the members that the ledger admits.
 func (s *Service) check(
 	ctx context.Context, source declared.Source, text string, boundary *policy.Boundary, members []Member,
 ) (signed string, warnings []string, _ error) {
@@ -312,8 +319,8 @@ func (s *Service) check(
 		warnings = append(warnings,
 			file+`: no rule denies anything, so only gateways with "strict: true" restrict connections; end with: deny from any to any`)
 	}
-	warnings = append(warnings, s.olderGateways(f)...)
-	if names := s.unfiltered(); len(names) > 0 && (denies(f.Rules) || deniesByDefault) {
+	warnings = append(warnings, s.olderGatewayWarnings(f)...)
+	if names := s.unfiltered(); len(names) > 0 && (deniesTraffic(f.Rules) || deniesByDefault) {
 		warnings = append(warnings, file+": these gateways enforce no ACL, "+
 			"so the rules do not protect their sites: "+strings.Join(names, ", "))
 	}
@@ -350,7 +357,7 @@ func (s *Service) checkLocal() error {
 	if len(local) == 0 {
 		return nil
 	}
-	var sharing []policy.Member
+	var sharing []policy.Member // this gateway, and the gateways on its LAN
 	for member := range s.cfg.Reconciler.Site().Members {
 		if self := s.cfg.Reconciler.Site().Self; member.ID == self.ID || self.SharesLAN(member.Placement) {
 			sharing = append(sharing, s.cfg.Registry.PolicyMember(*member))
@@ -364,10 +371,10 @@ func (s *Service) checkLocal() error {
 	return fmt.Errorf("%s: %s", local[first].Place(), warnings[first])
 }
 
-// Set signs a new ACL and makes it the current one. Only an issuer can. Unless confirmWithin is zero, it is rolled
-// back if Confirm is not called in time.
+// Set signs a new ACL and puts it into effect. Only an issuer can call Set. If confirmWithin is not zero, the issuer
+// rolls the ACL back unless Confirm is called within that time.
 func (s *Service) Set(text string, confirmWithin time.Duration) error {
-	defer s.cfg.Membership.HoldKeys()() // also gives each version a later time
+	defer s.cfg.Membership.HoldKeys()() // The lock also ensures that concurrent calls sign versions with increasing times.
 	if err := s.checkSigner(); err != nil {
 		return err
 	}
@@ -394,17 +401,22 @@ func (s *Service) replace(signed string, confirmWithin time.Duration) error {
 	return s.sign(next, s.cfg.Registry.StorePolicy)
 }
 
-// nextPolicy returns a policy that is later than those of all signers. revoked are the keys that are about to be revoked.
+// nextPolicy returns the unsigned next policy, whose text is a result of check. Its time is later than that of the current
+// policy, and than that of each policy that a signer advertises. revoked are the keys that are about to be revoked,
+// which do not count as signers.
 func (s *Service) nextPolicy(signed string, revoked []trust.IssuingKey) trust.Policy {
 	isSigner := func(d *trust.Delegation) bool {
 		return !s.cfg.Registry.SignerList().Excludes(d.IssuingKey()) && !slices.Contains(revoked, d.IssuingKey())
 	}
 	var last time.Time
 	current := s.cfg.Registry.Policy()
-	if current.Raw == nil || isSigner(current.Delegation) || !s.isInFuture(current) {
+	// The key of a former signer may be stolen, and may have signed a policy with the latest possible time.
+	hasUntrustedTime := current.Raw != nil && !isSigner(current.Delegation) && s.isInFuture(current)
+	if !hasUntrustedTime {
 		last = current.Time
 	}
-	for _, r := range s.cfg.Registry.Issuers() { // also replaces a version that no gateway can fetch any more
+	// The advertised stamps count, so that the next policy also replaces a version that no gateway can fetch any more.
+	for _, r := range s.cfg.Registry.Issuers() {
 		if isSigner(r.Chain.Delegation) && r.Policy != current.Stamp && r.Policy.Epoch() == s.cfg.Self.Root.Epoch() {
 			last = state.Latest(last, r.Policy.Time())
 		}
@@ -416,7 +428,8 @@ func (s *Service) nextPolicy(signed string, revoked []trust.IssuingKey) trust.Po
 	}
 }
 
-// sign signs an ACL and gives it to the registry through accept.
+// sign signs a policy as the successor of the current policy, and passes the result to accept.
+// accept is Registry.StorePolicy if the policy must be on disk before it takes effect, and otherwise Registry.OfferPolicy.
 func (s *Service) sign(next trust.Policy, accept func(raw []byte) error) error {
 	issuer := s.cfg.Membership.Issuer()
 	if issuer == nil {
@@ -431,9 +444,10 @@ func (s *Service) sign(next trust.Policy, accept func(raw []byte) error) error {
 	return accept(raw)
 }
 
-// Run fetches the ACL from peers whose records advertise a newer one, with exponential backoff, until ctx ends.
+// Run fetches the signer lists and the ACL from peers whose records advertise newer versions, until ctx ends.
+// Each pass also updates the warnings about the ACL. Without a trigger, the passes follow with exponential backoff.
 func (s *Service) Run(ctx context.Context) error {
-	denying := false
+	denying := false // the gateway denies all new connections, because it lacks the current policy
 	triggered := time.Now()
 	for backoff := time.Second; ; {
 		select {
@@ -446,8 +460,9 @@ func (s *Service) Run(ctx context.Context) error {
 			backoff = min(2*backoff, loop.Upkeep)
 		}
 		s.syncSigners(ctx)
-		err := s.update(ctx)
-		if err != nil && time.Since(triggered) < peers.PolicyTransit { // so that the gateway fails closed on time
+		err := s.updatePolicy(ctx)
+		// The gateway must fail closed when PolicyTransit ends. Until then, a failed fetch does not raise the backoff.
+		if err != nil && time.Since(triggered) < peers.PolicyTransit {
 			backoff = time.Second
 		}
 		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", err)
@@ -458,8 +473,8 @@ func (s *Service) Run(ctx context.Context) error {
 		missing := s.cfg.Registry.PolicyMissing()
 		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
 			"(bring back a gateway that has it, or run meshd policy set on an issuer that this gateway accepts)", missing)
-		if denying != (missing != nil) {
-			denying = !denying
+		if mustDeny := missing != nil; mustDeny != denying {
+			denying = mustDeny
 			s.cfg.Reconciler.Trigger()
 		}
 		s.reportRollbacks(ctx)
@@ -467,13 +482,15 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 }
 
-func (s *Service) update(ctx context.Context) (err error) {
+// updatePolicy fetches the policy from a live gateway of this organisation that advertises a policy which replaces the
+// current policy. If the current policy was signed under a replaced root CA key, a signer signs that policy again instead.
+func (s *Service) updatePolicy(ctx context.Context) (err error) {
 	current := s.cfg.Registry.Policy().Policy
 	root := s.cfg.Self.Root
-	issues := s.checkSigner() == nil
+	isSigner := s.checkSigner() == nil
 	disowned := s.cfg.Registry.Disowned(s.cfg.Registry.Policy())
 	underReplacedRoot := current.Raw != nil && current.Delegation.Epoch < root.Epoch()
-	if underReplacedRoot && issues && !disowned {
+	if underReplacedRoot && isSigner && !disowned {
 		// Gateways refuse an ACL that was signed under a replaced root CA, so sign it again.
 		if current.Time.After(s.cfg.Self.Now()) { // an attacker with the old key may have set the latest possible time
 			current.Time = s.cfg.Self.Now()
@@ -483,9 +500,9 @@ func (s *Service) update(ctx context.Context) (err error) {
 	}
 	ahead := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
 		newer := r.Policy.After(current.Stamp)
-		missed := !newer && issues && root.MissedPolicy(r.Policy, current.Stamp)
-		replaces := disowned && r.Policy != current.Stamp && r.Policy != trust.PolicyStamp{}
-		isAhead := newer || missed || replaces
+		missedByRecovery := !newer && isSigner && root.MissedPolicy(r.Policy, current.Stamp)
+		replacesDisowned := disowned && r.Policy != current.Stamp && r.Policy != trust.PolicyStamp{}
+		isAhead := newer || missedByRecovery || replacesDisowned
 		return !isAhead || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
 	})
 	for _, r := range peers.Sample(ahead, fetchTries) {
@@ -498,6 +515,7 @@ func (s *Service) update(ctx context.Context) (err error) {
 	return err
 }
 
+// fetch asks a peer for its policy, and puts that policy into effect. A policy that is refused is counted and reported.
 func (s *Service) fetch(ctx context.Context, from *record.Record) error {
 	ctx, cancel := context.WithTimeout(ctx, 5*peerapi.Timeout)
 	defer cancel()
@@ -513,7 +531,8 @@ func (s *Service) fetch(ctx context.Context, from *record.Record) error {
 	return fmt.Errorf("from %s: %w", name, err)
 }
 
-// accept makes a fetched ACL the current one. An issuer signs it again if a recovery has missed it.
+// accept puts a fetched policy into effect. The registry refuses a policy of a replaced root CA key.
+// If the recovery of the root CA has kept an earlier policy in place of such a policy, a signer signs the missed policy again.
 func (s *Service) accept(raw []byte) error {
 	err := s.cfg.Registry.OfferPolicy(raw)
 	if err == nil || s.checkSigner() != nil {

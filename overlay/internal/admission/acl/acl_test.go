@@ -202,7 +202,7 @@ func TestDenialsAreCountedAndLoggedAtALimitedRate(t *testing.T) {
 		if n := strings.Count(log.String(), "from=10.2.0.9"); n != policy.DenialBurst || report.Counters()["acl.denied"] != 100 {
 			t.Errorf("counters %v, log:\n%s", report.Counters(), &log)
 		}
-		if got := meter.keep([]policy.Rule{rule, rule}); !slices.Equal(got, []Hits{{3, rule.Text, 100}}) {
+		if got := meter.retain([]policy.Rule{rule, rule}); !slices.Equal(got, []Hits{{3, rule.Text, 100}}) {
 			t.Errorf("got %v", got)
 		}
 	})

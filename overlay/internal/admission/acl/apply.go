@@ -20,7 +20,7 @@ func (s *Service) ApplyFile(ctx context.Context, f File, opts FileOptions) (File
 	if err != nil {
 		return FilePlan{}, err
 	}
-	plan, t, err := s.commit(ctx, issuer, f, opts)
+	plan, t, err := s.commitFile(ctx, issuer, f, opts)
 	if err != nil {
 		return FilePlan{}, err
 	}
@@ -32,12 +32,14 @@ func (s *Service) ApplyFile(ctx context.Context, f File, opts FileOptions) (File
 	return plan, nil
 }
 
-func (s *Service) commit(ctx context.Context, issuer *ca.Issuer, f File, opts FileOptions) (FilePlan, *transaction, error) {
+// commitFile plans a file, stores the plan as a transaction, and wakes RunChanges. It refuses a stale file, and a plan that
+// needs a review and differs from the reviewed plan. The new transaction replaces an unfinished transaction whose policy is in effect.
+func (s *Service) commitFile(ctx context.Context, issuer *ca.Issuer, f File, opts FileOptions) (FilePlan, *transaction, error) {
 	defer s.cfg.Membership.HoldKeys()()
 	if err := s.checkNotApplying(); err != nil {
 		return FilePlan{}, nil, err
 	}
-	if err := s.record(issuer, s.pendingAuthor()); err != nil {
+	if err := s.recordHistory(issuer, s.pendingAuthor()); err != nil {
 		return FilePlan{}, nil, err
 	}
 	plan, err := s.planFile(ctx, issuer, f, opts)
@@ -54,7 +56,7 @@ func (s *Service) commit(ctx context.Context, issuer *ca.Issuer, f File, opts Fi
 	if err != nil {
 		return plan, nil, err
 	}
-	if err := ctx.Err(); err != nil { // the operator would never see the tickets
+	if err := ctx.Err(); err != nil { // The request has ended, so the operator would never see the new tickets.
 		return plan, nil, err
 	}
 	if err := state.SaveJSON(s.cfg.Self.Store, fileTransaction, t); err != nil {
@@ -67,6 +69,8 @@ func (s *Service) commit(ctx context.Context, issuer *ca.Issuer, f File, opts Fi
 	return plan, t, nil
 }
 
+// newTransaction turns a plan into a transaction. If the plan has a new policy, newTransaction signs that policy, but does not
+// put it into effect.
 func (s *Service) newTransaction(issuer *ca.Issuer, plan FilePlan, opts FileOptions) (*transaction, error) {
 	t := &transaction{
 		Epoch: issuer.Delegation().Epoch, Author: plan.author, Revoked: plan.keys, Closing: plan.Closing, Opening: plan.Opening,
@@ -91,12 +95,12 @@ func (s *Service) newTransaction(issuer *ca.Issuer, plan FilePlan, opts FileOpti
 	if opts.ConfirmWithin > 0 {
 		t.Trial = new(s.nextTrial(next, opts.ConfirmWithin))
 		t.Trial.add(plan, t.Signers)
-		t.Signers = nil // the signer list only grows, so it waits for the confirmation
+		t.Signers = nil // The signer list only grows, so the trial keeps the new signers until the confirmation.
 	}
 	return t, nil
 }
 
-// settledIssuer is catchUp that also waits for a transaction, unless that has waited for other gateways for a while.
+// settledIssuer waits until the transaction in progress has ended or is overdue, and then returns the result of caughtUpIssuer.
 func (s *Service) settledIssuer(ctx context.Context) (*ca.Issuer, error) {
 	for t := s.transaction(); t != nil && !t.isOverdue(); t = s.transaction() {
 		if !loop.Sleep(ctx, changePoll) {
@@ -106,6 +110,7 @@ func (s *Service) settledIssuer(ctx context.Context) (*ca.Issuer, error) {
 	return s.caughtUpIssuer(ctx)
 }
 
+// caughtUpIssuer returns the issuer of this gateway, after fetching the ledgers, signer lists and policy of the other members.
 func (s *Service) caughtUpIssuer(ctx context.Context) (*ca.Issuer, error) {
 	if err := s.catchUp(ctx); err != nil {
 		return nil, err

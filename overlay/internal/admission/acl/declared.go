@@ -48,7 +48,7 @@ func (s *Service) membersOf(issuer *ca.Issuer, sites []declared.Site) (members [
 	return members
 }
 
-// admittedMesh is mesh with all that the ledger admits, whether it runs or not.
+// admittedMesh returns Service.mesh plus the gateways and pools that the ledger admits, even if they do not run.
 func (s *Service) admittedMesh() policy.Mesh {
 	issuer := s.cfg.Membership.Issuer()
 	if issuer == nil {
@@ -57,19 +57,23 @@ func (s *Service) admittedMesh() policy.Mesh {
 	return s.withMembers(s.mesh(), s.membersOf(issuer, issuer.Sites()))
 }
 
-// declaredMesh is mesh after the organisation has changed its members to Options.Members.
+// declaredMesh returns Service.mesh as it would be if this organisation had exactly the given members (Options.Members).
+// If members is nil, the mesh is unchanged.
 func (s *Service) declaredMesh(members []Member) policy.Mesh {
 	m := s.mesh()
 	if members == nil {
 		return m
 	}
+	isDeclared := func(have policy.Member) bool {
+		return slices.ContainsFunc(members, func(want Member) bool { return want.includes(have) })
+	}
 	m.Members = slices.DeleteFunc(m.Members, func(have policy.Member) bool {
-		return have.Organisation == m.Organisation && !slices.ContainsFunc(members, func(want Member) bool { return want.includes(have) })
+		return have.Organisation == m.Organisation && !isDeclared(have)
 	})
 	return s.withMembers(m, members)
 }
 
-// includes reports whether a member of this organisation is the gateway, or belongs to the pool.
+// includes reports whether have, a member of this organisation, is the gateway that m declares, or belongs to the pool that m declares.
 func (m Member) includes(have policy.Member) bool {
 	if m.Site != have.Site {
 		return false
@@ -80,7 +84,8 @@ func (m Member) includes(have policy.Member) bool {
 	return m.Gateway == have.Gateway
 }
 
-// withMembers sets the grants of some members, and adds the missing members. A pool counts as one member while it is empty.
+// withMembers returns a copy of m in which the given members have their declared grants. It adds the members that m lacks.
+// A pool without members is added as one member that has all prefixes of the pool.
 func (s *Service) withMembers(m policy.Mesh, members []Member) policy.Mesh {
 	m.Members = slices.Clone(m.Members)
 	for _, want := range members {
@@ -91,7 +96,7 @@ func (s *Service) withMembers(m policy.Mesh, members []Member) policy.Mesh {
 			i = len(m.Members)
 			m.Members = append(m.Members, s.newMember(want))
 		} else if want.Gateway == "" {
-			continue
+			continue // The pool has members, which keep their own grants.
 		}
 		member := &m.Members[i]
 		member.Granted = want.Prefixes
@@ -128,7 +133,8 @@ func withBoundary(m policy.Mesh, boundary *policy.Boundary) policy.Mesh {
 	return m
 }
 
-// stateOf returns an argument of policy.Diff. The rules end with the default verdict.
+// stateOf returns one side of the comparison in policy.Diff. rules must already end with the default verdict of the boundary.
+// The members therefore get an empty boundary, which only marks them as having a document.
 func stateOf(m policy.Mesh, rules []policy.Rule, boundary *policy.Boundary) policy.State {
 	if boundary == nil {
 		return policy.State{Mesh: m, Rules: rules}

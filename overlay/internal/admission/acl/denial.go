@@ -9,13 +9,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
-// Denial returns the verdict on a flow from this gateway, and whether it is known to be a lasting denial. It uses the
-// ACL here if the destination enforces exactly that ACL. Otherwise it asks the destination, unless this gateway is
-// ephemeral and would be refused.
+// Denial returns the verdict on a flow from this gateway. denied is true only if an ACL is known to deny the flow.
+// A destination that denies the flow only until it has the current policy does not count.
+//
+// Denial evaluates the ACL locally if the destination's gateway enforces exactly the ACL that this gateway has.
+// Otherwise Denial asks the destination's gateway, unless this gateway is ephemeral and its request would be refused.
 func (s *Service) Denial(ctx context.Context, f peerapi.Flow) (_ peerapi.Verdict, denied bool) {
 	registry := s.cfg.Registry
 	flow, invalid := parseFlow(f)
-	at, unrouted := s.judgeOf(f)
+	at, unrouted := s.enforcingGateway(f)
 	if invalid != nil || unrouted != nil {
 		return peerapi.Verdict{}, false
 	}
@@ -23,10 +25,10 @@ func (s *Service) Denial(ctx context.Context, f peerapi.Flow) (_ peerapi.Verdict
 		return verdict, true
 	}
 	signed := registry.Policy()
-	local := at.Capabilities&record.HasLocalACL != 0
+	hasLocalACL := at.Capabilities&record.HasLocalACL != 0
 	switch {
-	case !local && at.Policy == (trust.PolicyStamp{}):
-	case !local && at.Policy == signed.Stamp && registry.SameOrganisation(at):
+	case !hasLocalACL && at.Policy == (trust.PolicyStamp{}): // The destination has no ACL at all.
+	case !hasLocalACL && at.Policy == signed.Stamp && registry.SameOrganisation(at):
 		v, err := s.match(signed.Rules, flow, s.cfg.Reconciler.Site().Self, s.member(at))
 		v.Gateway = at.Chain.Certificate.Gateway
 		v.Organisation = registry.OrganisationOf(at)

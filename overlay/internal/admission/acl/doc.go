@@ -2,6 +2,20 @@
 // operators (docs/policy.md). Package policy has the language, peers.Registry the current version, and package
 // reconcile enforces it.
 //
+// # Terms
+//
+//	TERM      MEANING
+//	document  the ACL of an organisation with its default verdict, its imports and its signers
+//	boundary  the default verdict and the imports of a document
+//	policy    one signed version of the ACL and the boundary; its stamp orders it among the other versions
+//	signer    an issuer whose key is in the signer list, and which may therefore sign the policy
+//	disowned  the key that signed a policy is revoked, or is no signer
+//	file      an organisation file: a document, and the sites with their gateways, grants and pools
+//	history   the record in the ledger of which file or command has changed which lines of the organisation
+//	base      the version of the history from which a file was exported
+//
+// "The caller holds the keys" means the lock of membership.Service.HoldKeys, which serialises the changes of an issuer.
+//
 // # States
 //
 // An issuer applies an organisation file as a transaction, which closes first and opens last (Service.carryOut).

@@ -32,6 +32,7 @@ type Issuer struct {
 	Key     string
 }
 
+// issuersOf returns the entries that a document has for some signers. The successive keys of one issuer share an entry.
 func issuersOf(signers []trust.Signer) (issuers []Issuer) {
 	for _, s := range signers {
 		issuers = append(issuers, Issuer{s.Gateway, s.ID.String()})
@@ -39,6 +40,7 @@ func issuersOf(signers []trust.Signer) (issuers []Issuer) {
 	return slices.Compact(issuers)
 }
 
+// matches reports whether the entry names a signer. An entry without a key matches every signer with its gateway name.
 func (i Issuer) matches(s trust.Signer) bool {
 	return i.Gateway == s.Gateway && (i.Key == "" || i.Key == s.ID.String())
 }
@@ -50,7 +52,7 @@ type Options struct {
 	TakeOver      bool
 	Members       []Member
 
-	source declared.Source
+	source declared.Source // where the ACL is in its file, for messages
 }
 
 // Plan is overlay.DocumentPlan.
@@ -65,11 +67,12 @@ type Plan struct {
 	Warnings       []string
 	Misspelt       []string
 
-	signed         string
-	added, revoked []trust.Signer
+	signed         string         // the text of the policy to be signed
+	added, revoked []trust.Signer // the keys behind Added and Revoked
 }
 
-// Document returns the document of the organisation. Without one, it returns the document that keeps the present verdicts.
+// Document returns the document of the organisation. If the organisation has no document yet, Document returns
+// a first document that would keep the present verdicts.
 func (s *Service) Document(ctx context.Context) (Document, error) {
 	if err := s.catchUp(ctx); err != nil {
 		return Document{}, err
@@ -77,6 +80,8 @@ func (s *Service) Document(ctx context.Context) (Document, error) {
 	return s.document(), nil
 }
 
+// document is Document without the fetch from other members. A first document denies by default if all gateways
+// of the organisation are strict, and lists every issuer whose release can sign a document.
 func (s *Service) document() Document {
 	registry := s.cfg.Registry
 	p := registry.Policy()
@@ -112,10 +117,10 @@ func (s *Service) PlanDocument(ctx context.Context, d Document, opts Options) (P
 	return plan, nil
 }
 
-// describe adds to a plan what only a reviewer needs.
+// describe adds the parts of a plan that only a reviewer needs: further warnings, the digest, and the connections whose verdict changes.
 func (s *Service) describe(ctx context.Context, d Document, opts Options, plan *Plan) error {
 	plan.Warnings = append(plan.Warnings, s.neededUpgrades(*plan).warning()...)
-	plan.Warnings = append(plan.Warnings, s.differingGateways(d, *plan)...)
+	plan.Warnings = append(plan.Warnings, s.differingGatewayWarnings(d, *plan)...)
 	after := s.declaredMesh(opts.Members)
 	plan.Warnings = append(plan.Warnings, after.CheckImports(d.Boundary.Imports)...)
 	f, err := s.parse(opts.source, d.ACL, after)
@@ -137,6 +142,7 @@ func (s *Service) describe(ctx context.Context, d Document, opts Options, plan *
 	return ctx.Err()
 }
 
+// plan checks a document, and returns which signers it adds and revokes, and whether a new policy must be signed. It changes nothing.
 func (s *Service) plan(ctx context.Context, d Document, opts Options) (plan Plan, err error) {
 	registry := s.cfg.Registry
 	if own := registry.OwnOrganisation(); d.Organisation != own {
@@ -167,7 +173,7 @@ func (s *Service) plan(ctx context.Context, d Document, opts Options) (plan Plan
 	return plan, nil
 }
 
-// reasonToSign says why a text must be signed, or returns "".
+// reasonToSign returns why the issuer must sign a new policy with the given text, or "" if the current policy can stay.
 func (s *Service) reasonToSign(signed string) string {
 	current := s.cfg.Registry.Policy()
 	switch status := s.Status(); {
@@ -184,10 +190,11 @@ func (s *Service) reasonToSign(signed string) string {
 	case len(status.Differing) > len(status.Down) && current.By != s.cfg.Self.Certificate().Gateway:
 		return "a running gateway has not accepted the signature of " + current.By
 	}
-	return s.discardedVersion()
+	return s.discardedVersionReason()
 }
 
-// planSigners does for each key what the table of signerState says.
+// planSigners fills in the parts of a plan that concern the signers. The column "apply" of the table at signerState
+// has the action for each state. planSigners refuses a document that leaves out the key of this gateway.
 func (s *Service) planSigners(keys []signerStatus, plan *Plan) error {
 	for _, key := range keys {
 		isOwn := key.issuer != nil && key.issuer.ID == s.cfg.Self.ID
@@ -196,7 +203,7 @@ func (s *Service) planSigners(keys []signerStatus, plan *Plan) error {
 			return fmt.Errorf("issuers: %s with key %s is missing: %w", key.Gateway, key.ID, ca.ErrRemovesItself)
 		}
 		switch key.state {
-		case signing, expired, retired:
+		case signing, expired, retired: // These states need no check and no warning. The retired keys are revoked below.
 		case unused:
 			plan.Warnings = append(plan.Warnings, fmt.Sprintf("no known issuer uses key %s of %s; to revoke the key, delete its entry",
 				key.ID, key.Gateway))
@@ -228,8 +235,8 @@ func (s *Service) planSigners(keys []signerStatus, plan *Plan) error {
 	return nil
 }
 
-// differingGateways names the gateways whose local settings change the verdicts of the document.
-func (s *Service) differingGateways(d Document, plan Plan) (warnings []string) {
+// differingGatewayWarnings warns of the gateways whose local settings change the verdicts of the document.
+func (s *Service) differingGatewayWarnings(d Document, plan Plan) (warnings []string) {
 	own := s.cfg.Registry.SameOrganisation
 	warn := func(applies bool, text string, match func(*record.Record) bool) {
 		if names := s.namesOf(match); applies && names != "" {
@@ -248,7 +255,7 @@ func (s *Service) differingGateways(d Document, plan Plan) (warnings []string) {
 	return warnings
 }
 
-// namesOf lists the members that match, or returns "".
+// namesOf returns the names of the matching members as one abbreviated list for a message, or "" if no member matches.
 func (s *Service) namesOf(match func(*record.Record) bool) string {
 	const most = 50
 	members := slices.DeleteFunc(s.cfg.Registry.MembersOfAllSites(), func(r *record.Record) bool { return !match(r) })
@@ -276,12 +283,13 @@ func (s *Service) ApplyDocument(ctx context.Context, d Document, opts Options) e
 	if err := s.addSigners(plan.added); err != nil {
 		return err
 	}
-	switch err := s.revokeKeys(keys); {
-	case err != nil:
+	if err := s.revokeKeys(keys); err != nil {
 		return err
+	}
+	switch {
 	case plan.Signs:
 		return s.replace(plan.signed, opts.ConfirmWithin)
-	case s.cfg.Registry.Disowned(s.cfg.Registry.Policy()):
+	case s.cfg.Registry.Disowned(s.cfg.Registry.Policy()): // A new member would refuse the policy of a revoked key.
 		return s.signAgain(time.Second)
 	}
 	return nil

@@ -32,14 +32,15 @@ func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict
 	if s.bypassesExit(f) {
 		return s.bypassVerdict(), nil
 	}
-	at, err := s.judgeOf(f)
+	at, err := s.enforcingGateway(f)
 	if err != nil {
 		return peerapi.Verdict{}, err
 	}
 	if verdict, denied := s.outboundDenial(s.cfg.Registry.SignedRules(), flow, at); denied {
 		return verdict, nil
 	}
-	// A leaf may have no session with this gateway, and knows few sources. Its rules are those of its organisation.
+	// A leaf may have no session with this gateway, and knows few sources, so this gateway answers in its place.
+	// A leaf of this organisation without local rules has the same rules as this gateway.
 	otherLeaf := at.Leaf() && at.ID != s.cfg.Self.ID
 	hasLocalACL := at.Capabilities&record.HasLocalACL != 0
 	if otherLeaf && s.cfg.Registry.SameOrganisation(at) && !hasLocalACL {
@@ -49,8 +50,11 @@ func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict
 	resp := peerapi.Response{}
 	if at.ID == s.cfg.Self.ID {
 		err = s.HandleVerdict(ctx, at.ID, req, &resp)
-	} else if resp, err = s.cfg.API.Ask(ctx, at.ID, req); err != nil {
-		err = fmt.Errorf("no verdict from %s: %s", at.Chain.Certificate.Gateway, peerapi.Explain(err))
+	} else {
+		resp, err = s.cfg.API.Ask(ctx, at.ID, req)
+		if err != nil {
+			err = fmt.Errorf("no verdict from %s: %s", at.Chain.Certificate.Gateway, peerapi.Explain(err))
+		}
 	}
 	resp.Verdict.Gateway = at.Chain.Certificate.Gateway
 	resp.Verdict.Organisation = s.cfg.Registry.OrganisationOf(at)
@@ -90,7 +94,7 @@ func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error
 	if invalid == nil && syntax == nil && s.bypassesExit(f) {
 		return s.bypassVerdict(), nil
 	}
-	at, noDestination := s.judgeOf(f)
+	at, noDestination := s.enforcingGateway(f)
 	if err := cmp.Or(invalid, syntax, noDestination); err != nil {
 		return peerapi.Verdict{}, err
 	}
@@ -110,7 +114,7 @@ func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error
 	return s.verdictAt(at, rules, flow)
 }
 
-// verdictAt evaluates rules in place of another member.
+// verdictAt returns the verdict that the gateway at would give on a flow if it enforced the given rules.
 func (s *Service) verdictAt(at *record.Record, rules []policy.Rule, flow policy.Flow) (peerapi.Verdict, error) {
 	source, err := s.gatewayOf(flow.From)
 	if err != nil {
@@ -141,10 +145,11 @@ func (s *Service) PermitsInternet(from *record.Record) bool {
 	if !filter.Denies() {
 		return true
 	}
-	public := slices.DeleteFunc(slices.Concat(self.Granted, s.cfg.Reconciler.Desired().Held), func(p netip.Prefix) bool {
+	// The public prefixes of this gateway and of other sites belong to the mesh, and do not count as the internet.
+	publicInMesh := slices.DeleteFunc(slices.Concat(self.Granted, s.cfg.Reconciler.Desired().Held), func(p netip.Prefix) bool {
 		return p.Addr().IsPrivate()
 	})
-	return self.Exit != 0 && filter.AllowsAny(sender.Prefixes, cidr.Difference(site.Internet, public))
+	return self.Exit != 0 && filter.AllowsAny(sender.Prefixes, cidr.Difference(site.Internet, publicInMesh))
 }
 
 // PermitsHost reports whether this gateway announces an address, and its ACL allows a member any TCP or UDP flow to that address.
@@ -160,7 +165,8 @@ func (s *Service) PermitsHost(from *record.Record, addr netip.Addr) bool {
 	return !filter.Denies() || filter.AllowsAny(sender.Prefixes, []netip.Prefix{host})
 }
 
-// member returns the member of a record. For this gateway it has all attached peers, which a record may not.
+// member returns the site model's view of the gateway of a record. For this gateway, member uses the local model,
+// because the record may not list all attached peers.
 func (s *Service) member(r *record.Record) site.Member {
 	if r.ID == s.cfg.Self.ID {
 		return s.cfg.Reconciler.Site().Self
@@ -168,7 +174,7 @@ func (s *Service) member(r *record.Record) site.Member {
 	return site.MemberOf(r)
 }
 
-// match returns what rules decide at a gateway about a flow that comes through source.
+// match returns the verdict of some rules on a flow that enters the mesh at the gateway source, and is filtered at the gateway at.
 func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.Member) (peerapi.Verdict, error) {
 	sender := s.cfg.Registry.PolicyMember(source)
 	sender.Prefixes = []netip.Prefix{cidr.Host(flow.From)}
@@ -179,8 +185,8 @@ func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.M
 	usesOverlayAddress := flow.From == source.Overlay || flow.To == at.Overlay
 	crossesTunnel := source.ID != at.ID && (!source.SharesLAN(at.Placement) || usesOverlayAddress)
 	switch {
-	case crossesTunnel:
-	case s.attachedPeer(source, flow.From) != s.attachedPeer(at, flow.To):
+	case crossesTunnel: // The filter for traffic from the mesh applies unchanged.
+	case s.attachedPeer(source, flow.From) != s.attachedPeer(at, flow.To): // The flow leaves or enters an attached peer within the site.
 		filter = filter.Inside()
 	default:
 		return peerapi.Verdict{Allow: true, Rule: "both are at one site"}, nil
@@ -189,6 +195,7 @@ func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.M
 	if r, known := s.cfg.Registry.Get(at.ID); known && !rule.Allow && s.isUnfiltered(r) {
 		return peerapi.Verdict{Allow: true, Rule: "the gateway enforces no ACL, although a rule denies the flow: " + rule.Text}, nil
 	}
+	// An exit has a second filter for its own public addresses. The ports that the host forwards for the whole internet are exempt.
 	if rule.Allow && filter.Public != nil && !filter.Public.Match(flow).Allow {
 		forwarded, err := s.cfg.Reconciler.ForwardsPort(flow)
 		if err != nil {
@@ -201,8 +208,8 @@ func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.M
 	return peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule matches")}, nil
 }
 
-// attachedPeer returns the prefix or tunnel address of an attached peer that has an address of a member's site, or the
-// zero prefix.
+// attachedPeer identifies the attached peer that has the address addr in the site of m. The result is the peer's prefix
+// or tunnel address, or the zero prefix if addr belongs to no attached peer.
 func (s *Service) attachedPeer(m site.Member, addr netip.Addr) netip.Prefix {
 	model := s.cfg.Reconciler.Site()
 	if m.Site != model.Self.Site {
@@ -218,26 +225,27 @@ func (s *Service) attachedPeer(m site.Member, addr netip.Addr) netip.Prefix {
 	return cidr.Host(addr)
 }
 
-// judgeOf returns the record of the gateway whose rules a flow meets: that of its destination, or that of its source if
-// it leads from an attached peer to a LAN of this site. For the internet it is this gateway's exit.
-func (s *Service) judgeOf(f peerapi.Flow) (*record.Record, error) {
+// enforcingGateway returns the record of the gateway whose ACL filters a flow. That is usually the gateway of the destination.
+// For a flow from an attached peer to a LAN of this site, it is the gateway of the source.
+// For a flow to the internet, it is the exit node that this gateway uses, or this gateway if it is an exit node.
+func (s *Service) enforcingGateway(f peerapi.Flow) (*record.Record, error) {
 	model := s.cfg.Reconciler.Site()
 	to := model.Locate(f.To)
 	attachedToLAN := model.Locate(f.From).Kind == site.AttachedPeer && to.Kind == site.Network
 	if attachedToLAN && !to.Member.Standalone && !model.Self.Standalone {
 		return s.gatewayOf(f.From)
 	}
-	r, err := s.gatewayOf(f.To)
+	destination, noRoute := s.gatewayOf(f.To)
 	exit := s.cfg.Reconciler.Desired().Exit.Peer
 	if model.Self.Exit != 0 {
 		exit = s.cfg.Self.ID
 	} else if !model.UsesExit(f.To) || !model.InExitNetworks(f.From) {
-		return r, err
+		return destination, noRoute
 	}
-	if at, ok := s.cfg.Registry.Get(exit); ok && err != nil && site.IsInternet(f.To) {
+	if at, ok := s.cfg.Registry.Get(exit); ok && noRoute != nil && site.IsInternet(f.To) {
 		return at, nil
 	}
-	return r, err
+	return destination, noRoute
 }
 
 // bypassesExit reports whether a flow from a LAN of this gateway to the internet follows the routes of the host, although
@@ -250,6 +258,7 @@ func (s *Service) bypassesExit(f peerapi.Flow) bool {
 	return !routed
 }
 
+// bypassVerdict returns the verdict on a flow for which bypassesExit is true.
 func (s *Service) bypassVerdict() peerapi.Verdict {
 	self := &record.Record{Chain: s.cfg.Self.Chain()}
 	return peerapi.Verdict{
@@ -278,6 +287,7 @@ func (s *Service) gatewayOf(addr netip.Addr) (*record.Record, error) {
 	return nil, fmt.Errorf("no route of the mesh leads to %v: %w", addr, peers.ErrUnknownGateway)
 }
 
+// parseFlow converts a flow of the peer API, and checks that the flow has a port exactly if its protocol has ports.
 func parseFlow(f peerapi.Flow) (policy.Flow, error) {
 	protocol, err := policy.ParseProtocol(f.Protocol)
 	if err == nil && protocol.HasPorts() != (f.Port != 0) {

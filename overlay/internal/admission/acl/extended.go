@@ -23,8 +23,8 @@ func (s *Service) bindPrefixes(f *policy.File, mesh policy.Mesh) {
 	f.BindPrefixes(func(p netip.Prefix) policy.Holder { return cmp.Or(bound[p], mesh.HolderOf(p)) })
 }
 
-// olderGateways warns of the gateways of this organisation whose release lacks some rules of a file.
-func (s *Service) olderGateways(f *policy.File) []string {
+// olderGatewayWarnings warns of the gateways of this organisation whose release cannot enforce some rules of a file.
+func (s *Service) olderGatewayWarnings(f *policy.File) []string {
 	first := slices.IndexFunc(f.Rules, policy.Rule.Extended)
 	old := slices.DeleteFunc(s.cfg.Registry.MembersOfAllSites(), func(r *record.Record) bool {
 		return !s.cfg.Registry.SameOrganisation(r) || r.Capabilities&record.ExtendedACL != 0
@@ -38,8 +38,9 @@ func (s *Service) olderGateways(f *policy.File) []string {
 		f.Name, f.Rules[first].Line, textfmt.Abbreviate(peers.Names(old), most, ", ", " "))}
 }
 
-// outboundDenial returns the verdict of this organisation's gateway on a flow that leaves for the gateway to, and whether
-// that verdict is a denial. It knows the local rules of this gateway only.
+// outboundDenial evaluates the outbound rules for a flow from this organisation to the gateway to of another organisation.
+// It returns the verdict of the source's gateway, and whether that verdict is a denial. For any other flow, denied is false.
+// Local rules count only if the source's gateway is this gateway, because those of other gateways are not known here.
 func (s *Service) outboundDenial(rules []policy.Rule, flow policy.Flow, to *record.Record) (_ peerapi.Verdict, denied bool) {
 	registry := s.cfg.Registry
 	from, err := s.gatewayOf(flow.From)
@@ -55,7 +56,7 @@ func (s *Service) outboundDenial(rules []policy.Rule, flow policy.Flow, to *reco
 	}
 	peer := registry.PolicyMember(s.member(to))
 	if host := cidr.Host(flow.To); !cidr.CoveredBy(host, peer.Prefixes) {
-		peer.Internet = []netip.Prefix{host}
+		peer.Internet = []netip.Prefix{host} // The peer does not own the destination, and so is the exit node for it.
 	}
 	r := policy.At(registry.PolicyMember(s.member(from)), rules, []policy.Member{peer}).Outbound().Match(flow)
 	return peerapi.Verdict{
@@ -72,8 +73,11 @@ func (s *Service) PermitsQuery(id trust.GatewayID) bool {
 	signed := registry.SignedRules()
 	rules := registry.WithLocalRules(signed)
 	from, known := registry.Get(id)
-	if len(rules) == 0 || !known {
-		return len(rules) == 0
+	if len(rules) == 0 {
+		return true
+	}
+	if !known {
+		return false
 	}
 	self := registry.PolicyMember(s.cfg.Reconciler.Site().Self)
 	if s.cfg.Reconciler.Site().Compatibility.OnlyDNSRulesRefuse && !self.HasDocument {

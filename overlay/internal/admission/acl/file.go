@@ -61,9 +61,9 @@ type FilePlan struct {
 	Base         declared.Base
 	NeedsConsent bool
 
-	author declared.Author
+	author declared.Author    // what the history records about this file
 	undone []string           // the reversals that need consent, and do not make the file stale
-	keys   []trust.IssuingKey // to be revoked
+	keys   []trust.IssuingKey // the issuing keys to be revoked
 }
 
 // Export returns the file that describes the organisation now.
@@ -76,14 +76,16 @@ func (s *Service) Export(ctx context.Context) (File, error) {
 	if err := s.cfg.Registry.PolicyMissing(); err != nil {
 		return File{}, fmt.Errorf("this gateway lacks the current policy: %w", err)
 	}
-	f := s.present(issuer)
-	history := s.observe(issuer, f, s.pendingAuthor())
-	_ = s.cfg.Membership.SaveHistory(issuer, history) // the next observation finds the same changes, and gives them a later version
+	f := s.presentFile(issuer)
+	history := s.observeHistory(issuer, f, s.pendingAuthor())
+	// After a failed write, the next observation finds the same changes, and gives them a later version.
+	_ = s.cfg.Membership.SaveHistory(issuer, history)
 	f.Base = declared.NewBase(history.Version)
 	return f, nil
 }
 
-func (s *Service) present(issuer *ca.Issuer) File {
+// presentFile returns the present state of the organisation as a file without a base.
+func (s *Service) presentFile(issuer *ca.Issuer) File {
 	return File{Document: s.document(), Sites: issuer.Sites()}
 }
 
@@ -95,7 +97,8 @@ func (s *Service) PlanFile(ctx context.Context, f File, opts FileOptions) (FileP
 		return FilePlan{}, err
 	}
 	release := s.cfg.Membership.HoldKeys()
-	_ = s.record(issuer, s.pendingAuthor()) // so that FilePlan.Base stays valid; a full disk must not keep the operator from looking
+	// Storing the history keeps FilePlan.Base valid. An error is ignored, so that the operator can still plan with a full disk.
+	_ = s.recordHistory(issuer, s.pendingAuthor())
 	release()
 	plan, err := s.planFile(ctx, issuer, f, opts)
 	if err != nil {
@@ -105,7 +108,7 @@ func (s *Service) PlanFile(ctx context.Context, f File, opts FileOptions) (FileP
 		return FilePlan{}, err
 	}
 	if f.Base == (declared.Base{}) {
-		plan.Warnings = append(plan.Warnings, withoutBase(plan)...)
+		plan.Warnings = append(plan.Warnings, missingBaseWarnings(plan)...)
 		plan.Reversals = nil
 	}
 	for _, change := range plan.undone {
@@ -114,8 +117,10 @@ func (s *Service) PlanFile(ctx context.Context, f File, opts FileOptions) (FileP
 	return plan, nil
 }
 
+// planFile is the part of a plan that PlanFile and ApplyFile share. It compares the file with the history, the document
+// and the ledger, and changes nothing.
 func (s *Service) planFile(ctx context.Context, issuer *ca.Issuer, f File, opts FileOptions) (plan FilePlan, err error) {
-	before := s.present(issuer)
+	before := s.presentFile(issuer)
 	plan.Before = before.Document
 	s.compareWithHistory(issuer, before, f, opts, &plan)
 	if plan.Plan, err = s.plan(ctx, f.Document, s.documentOptions(issuer, f, opts)); err != nil {
@@ -135,13 +140,14 @@ func (s *Service) planFile(ctx context.Context, issuer *ca.Issuer, f File, opts 
 			return plan, err
 		}
 	}
-	plan.Warnings = append(plan.Warnings, s.downGateways(plan.Withdrawn)...)
+	plan.Warnings = append(plan.Warnings, s.downGatewayWarnings(plan.Withdrawn)...)
 	plan.NeedsConsent = s.needsConsent(plan, opts)
 	plan.ID = plan.fingerprint(s.cfg.Registry.Policy().Text)
 	return plan, nil
 }
 
-// documentOptions has the tests and the list of connections assume the sites of the file.
+// documentOptions returns the Options for the document of a file. If the file has sites, the tests of the ACL and the list
+// of connections assume the members of those sites.
 func (s *Service) documentOptions(issuer *ca.Issuer, f File, opts FileOptions) Options {
 	out := Options{TakeOver: opts.TakeOver, source: opts.Source}
 	if f.Sites != nil {
@@ -181,7 +187,8 @@ func (s *Service) planIssuers(issuer *ca.Issuer, f File, plan *FilePlan) error {
 	return nil
 }
 
-// planTrial refuses a file that no rollback undoes. A rollback needs a signed version to go back from.
+// planTrial prepares the plan of a file that is applied with ConfirmWithin. It refuses changes that a rollback cannot undo.
+// A trial belongs to a signed policy, so a file that only adds grants, tickets or signers also signs a new version.
 func (s *Service) planTrial(opts FileOptions, plan *FilePlan) error {
 	takesOver := opts.TakeOver && s.checkSigner() != nil
 	if len(plan.keys) > 0 || takesOver || !plan.Reversible() {
@@ -198,8 +205,8 @@ func (s *Service) planTrial(opts FileOptions, plan *FilePlan) error {
 	return s.checkTrial()
 }
 
-// downGateways warns of the gateways that cannot fetch a narrower certificate now.
-func (s *Service) downGateways(withdrawn []declared.Gateway) []string {
+// downGatewayWarnings warns of the gateways that lose grants, but do not answer, and so cannot fetch their narrower certificates.
+func (s *Service) downGatewayWarnings(withdrawn []declared.Gateway) []string {
 	names := s.namesOf(func(r *record.Record) bool {
 		loses := slices.ContainsFunc(withdrawn, func(g declared.Gateway) bool { return g.Name == r.Chain.Certificate.Gateway })
 		if !loses || !s.cfg.Registry.SameOrganisation(r) {
@@ -214,6 +221,7 @@ func (s *Service) downGateways(withdrawn []declared.Gateway) []string {
 		"and keep their grants until they have reconnected and fetched a new certificate: " + names}
 }
 
+// needsConsent reports whether ApplyFile accepts the plan only with its ID in FileOptions.Reviewed.
 func (s *Service) needsConsent(plan FilePlan, opts FileOptions) bool {
 	revokes := len(plan.keys)+len(plan.Difference.Removed) > 0
 	withdraws := len(plan.Withdrawn)+len(plan.DeletedPools)+len(plan.Cancelled) > 0
@@ -223,7 +231,7 @@ func (s *Service) needsConsent(plan FilePlan, opts FileOptions) bool {
 	return revokes || withdraws || addsSigner || cancelsRollback || mayBeMistaken
 }
 
-// fingerprint identifies all that the operator reviews. current is the signed text in effect.
+// fingerprint returns FilePlan.ID, a hash of all that the operator reviews. current is the text of the policy in effect.
 func (p FilePlan) fingerprint(current string) string {
 	h := sha256.New()
 	fmt.Fprintf(h, "%q %q %v %v %v\n", current, p.signed, p.added, p.keys, p.Appointed)
@@ -237,9 +245,10 @@ func (p FilePlan) fingerprint(current string) string {
 	return fmt.Sprintf("%.16x", h.Sum(nil))
 }
 
-// misspeltNames returns the names in the new deny rules that match nothing. Such a rule leaves open what it was meant to close.
+// misspeltNames returns the names of sites and organisations in the deny rules of next that the mesh does not have.
+// Such a rule leaves open what it was meant to close. A name that the current rules already use is not reported again.
 func misspeltNames(mesh policy.Mesh, current, next []policy.Rule) []string {
-	known := mesh.UnknownNames(current)
+	inCurrentRules := mesh.UnknownNames(current)
 	denials := slices.DeleteFunc(slices.Clone(next), func(r policy.Rule) bool { return r.Allow })
-	return slices.DeleteFunc(mesh.UnknownNames(denials), func(name string) bool { return slices.Contains(known, name) })
+	return slices.DeleteFunc(mesh.UnknownNames(denials), func(name string) bool { return slices.Contains(inCurrentRules, name) })
 }

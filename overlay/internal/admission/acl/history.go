@@ -11,17 +11,20 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 )
 
-// observe returns the history up to the present state. A gateway that lacks the current policy observes nothing.
-func (s *Service) observe(issuer *ca.Issuer, present File, author declared.Author) declared.History {
+// observeHistory returns the history with entries for the changes since the last recorded state, and stores nothing.
+// The changes of author.Lines are attributed to author, and all other changes to a command.
+// A gateway that lacks the current policy returns the history unchanged.
+func (s *Service) observeHistory(issuer *ca.Issuer, present File, author declared.Author) declared.History {
 	if s.cfg.Registry.PolicyMissing() != nil {
 		return issuer.History()
 	}
-	return issuer.History().Observe(s.tracked(present).Lines(), author, s.cfg.Self.Now())
+	return issuer.History().Observe(s.trackedState(present).Lines(), author, s.cfg.Self.Now())
 }
 
-// tracked returns the present state as the history sees it. An organisation without a document has the default allow.
-// Its export says deny while all gateways are strict, but strict is a local setting, and changes with every join.
-func (s *Service) tracked(present File) declared.Organisation {
+// trackedState returns the present state as the history records it. For an organisation without a document, the history
+// records the default allow. The export of such an organisation says deny while all its gateways are strict.
+// But strict is a local setting, so that default can change with every join.
+func (s *Service) trackedState(present File) declared.Organisation {
 	o := present.Declared()
 	if s.cfg.Registry.Policy().Boundary == nil {
 		o.Boundary.Deny = false
@@ -29,15 +32,17 @@ func (s *Service) tracked(present File) declared.Organisation {
 	return o
 }
 
-// record stores the history up to the present state. The caller holds the keys.
-func (s *Service) record(issuer *ca.Issuer, author declared.Author) error {
-	return s.cfg.Membership.SaveHistory(issuer, s.observe(issuer, s.present(issuer), author))
+// recordHistory stores the result of observeHistory in the ledger. The caller holds the keys.
+func (s *Service) recordHistory(issuer *ca.Issuer, author declared.Author) error {
+	return s.cfg.Membership.SaveHistory(issuer, s.observeHistory(issuer, s.presentFile(issuer), author))
 }
 
-// compareWithHistory sets Reversals, Base, undone and author of a plan.
+// compareWithHistory finds the reversals of the file f: its changes that undo a change which was made since the base of f.
+// A reversal either makes the file stale (plan.Reversals), needs the operator's consent (plan.undone), or is harmless.
+// compareWithHistory also sets plan.Base and plan.author.
 func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts FileOptions, plan *FilePlan) {
-	history := s.observe(issuer, present, s.pendingAuthor())
-	changes := declared.Changes(s.tracked(present), f.Declared())
+	history := s.observeHistory(issuer, present, s.pendingAuthor())
+	changes := declared.Changes(s.trackedState(present), f.Declared())
 	plan.Base = declared.Base{Version: history.Version, Export: cmp.Or(f.Base.Export, declared.NewBase(0).Export)}
 	plan.author = declared.Author{
 		Copy:   declared.Copy{Export: f.Base.Export, Name: boundedName(opts.Copy)},
@@ -46,7 +51,7 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts Fi
 	for _, c := range changes {
 		plan.author.Lines = append(plan.author.Lines, c.ID())
 	}
-	if s.cfg.Registry.PolicyMissing() != nil { // the changes are those to an outdated policy
+	if s.cfg.Registry.PolicyMissing() != nil { // The file was compared with an outdated policy, so the changes are unreliable.
 		return
 	}
 	base := f.Base.Version
@@ -61,9 +66,10 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts Fi
 		onlyExpired := addsAgain && !issuer.Withdrew(r.Holder) && !present.has(r.Holder)
 		samePlace := opts.Copy != "" && r.Of.Copy.Name == plan.author.Copy.Name
 		removesOwn := inSites && r.Edit == declared.Removed && samePlace
+		onlyClosesInSameCopy := r.Of.Copy == plan.author.Copy && !r.Stale && r.OnlyCloses()
 		switch {
-		case onlyExpired:
-		case r.Of.Copy == plan.author.Copy && !r.Stale && r.OnlyCloses(): // as when a script writes each version to a new file
+		case onlyExpired: // The line disappeared because its ticket expired, and no operator has removed it.
+		case onlyClosesInSameCopy: // This is harmless, and happens when a script writes each version to a new file.
 		case r.Stale && !removesOwn && !unknownBase:
 			plan.Reversals = append(plan.Reversals, describeReversal(r))
 		case f.Base != declared.Base{}:
@@ -72,6 +78,7 @@ func (s *Service) compareWithHistory(issuer *ca.Issuer, present, f File, opts Fi
 	}
 }
 
+// boundedName cuts a name to the length that the history allows, and drops invalid UTF-8.
 func boundedName(name string) string {
 	return strings.ToValidUTF8(name[:min(len(name), declared.MaxCopyName)], "")
 }
@@ -88,7 +95,7 @@ func (f File) has(gateway string) bool {
 	return false
 }
 
-// describeReversal says which change the file lacks.
+// describeReversal describes the earlier change that a file would undo. The verb is thus the opposite of the file's edit.
 func describeReversal(r declared.Reversal) string {
 	verb := map[declared.Edit]string{declared.Added: "removed", declared.Removed: "added", declared.Moved: "moved"}[r.Edit]
 	switch {
@@ -107,8 +114,8 @@ func describeReversal(r declared.Reversal) string {
 	return fmt.Sprintf("%s: %s by %s, at %s", r.Text, verb, file, r.Of.Time.Format(time.RFC3339))
 }
 
-// withoutBase warns of what a file without a base opens or restores.
-func withoutBase(plan FilePlan) (warnings []string) {
+// missingBaseWarnings lists the connections that a file without a base opens, and the changes that the file undoes.
+func missingBaseWarnings(plan FilePlan) (warnings []string) {
 	const most = 5
 	var opened []string
 	for _, c := range plan.Connections {

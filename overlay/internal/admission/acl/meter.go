@@ -17,14 +17,14 @@ import (
 // Meter is the policy.Observer of a gateway: it has the hit counters, and logs denials. Safe for concurrent use.
 type Meter struct {
 	report *telemetry.Reporter
-	limit  *rate.Limiter
-	stale  loop.Trigger // the counters should be read
+	limit  *rate.Limiter // limits the log lines about denials
+	stale  loop.Trigger  // makes RunCounters read the counters
 
 	mu   sync.Mutex // guards hits
 	hits map[line]uint64
 }
 
-// line names all rules of one line, across changes of other lines.
+// line is the key of a hit counter. All rules from one line of an ACL share a counter, which survives changes to other lines.
 type line struct {
 	number int
 	text   string
@@ -49,7 +49,7 @@ func (m *Meter) Hit(r policy.Rule, packets uint64) {
 	defer m.mu.Unlock()
 	m.hits[line{r.Line, r.Text}] += packets
 	if len(m.hits) > 4*policy.MaxRules {
-		m.stale.Fire() // forgets the lines of earlier policies
+		m.stale.Fire() // Reading the counters also drops the lines of earlier policies.
 	}
 }
 
@@ -75,8 +75,8 @@ type Hits struct {
 	Packets uint64
 }
 
-// keep returns the counters of some rules, and forgets all others.
-func (m *Meter) keep(rules []policy.Rule) (out []Hits) {
+// retain returns one counter for each line of the given rules, in their order, and deletes all other counters.
+func (m *Meter) retain(rules []policy.Rule) (out []Hits) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	listed := make(map[line]bool)
@@ -93,12 +93,12 @@ func (m *Meter) keep(rules []policy.Rule) (out []Hits) {
 // Hits returns a counter for each line of the rules that this gateway enforces, in their order.
 func (s *Service) Hits() ([]Hits, error) {
 	err := s.cfg.Host.CountHits()
-	return s.cfg.Meter.keep(s.cfg.Registry.Rules()), err
+	return s.cfg.Meter.retain(s.cfg.Registry.Rules()), err
 }
 
 const (
-	// countPause follows a reported denial. It is longer than the gap between two reports, so the counters then
-	// include the denials that the kernel has not reported.
+	// countPause is how long RunCounters waits after a reported denial. The pause is longer than the gap between two reports,
+	// so the counters then include the denials that the kernel has not reported.
 	countPause = 2 * time.Second / policy.DenialsPerSecond
 	// countShare bounds the CPU time for long policies: the pause is this many times the duration of the last reading.
 	countShare = 50

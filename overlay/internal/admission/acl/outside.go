@@ -20,17 +20,18 @@ import (
 const (
 	maxSettings      = 256 // lines of one gateway
 	maxSettingLength = 200
-	settingsAtOnce   = 64 // gateways
+	settingsAtOnce   = 64 // gateways that are asked concurrently
 )
 
 // DescribeAttached sets the source of the lines about this gateway's attached peers.
 func (s *Service) DescribeAttached(lines func() []string) { s.attached.Store(&lines) }
 
-// OutsideFile describes what decides about access, and what no file sets: the attached peers and the local rules of each
-// gateway, the further grants of pools, and the bindings of the ACL.
+// OutsideFile describes the settings that affect access but are not in the organisation file: the attached peers and the
+// local rules of each gateway, the further grants of pools, and the bindings of the ACL.
 func (s *Service) OutsideFile(ctx context.Context) (lines []string) {
 	gateways := slices.DeleteFunc(s.signerFacts().members, func(r *record.Record) bool {
-		return r.ID != s.cfg.Self.ID && len(r.Attached)+len(r.Clients) == 0 && r.Capabilities&record.HasLocalACL == 0
+		hasSettings := len(r.Attached)+len(r.Clients) > 0 || r.Capabilities&record.HasLocalACL != 0
+		return r.ID != s.cfg.Self.ID && !hasSettings
 	})
 	for chunk := range slices.Chunk(gateways, settingsAtOnce) {
 		running := slices.DeleteFunc(slices.Clone(chunk), func(r *record.Record) bool {
@@ -52,6 +53,7 @@ func (s *Service) OutsideFile(ctx context.Context) (lines []string) {
 	return slices.Concat(lines, s.poolGrants(), s.bindings())
 }
 
+// poolGrants returns a line for each pool whose tickets or members have roles, or prefixes outside the pool.
 func (s *Service) poolGrants() (lines []string) {
 	issuer := s.cfg.Membership.Issuer()
 	if issuer == nil {
@@ -71,6 +73,7 @@ func (s *Service) poolGrants() (lines []string) {
 	return lines
 }
 
+// bindings returns a line for each site and prefix that the ACL binds to something other than this organisation.
 func (s *Service) bindings() (lines []string) {
 	p := s.cfg.Registry.Policy()
 	own := s.cfg.Registry.OwnOrganisation()
@@ -88,7 +91,8 @@ func (s *Service) bindings() (lines []string) {
 	return lines
 }
 
-// settingsInRecord is all that is known of a gateway that does not answer, or that runs an earlier release.
+// settingsInRecord describes the settings of a gateway from its record alone. It is the fallback for a gateway that does not
+// answer, or that runs an earlier release.
 func settingsInRecord(r *record.Record) (lines []string) {
 	lines = attachedInRecord(r)
 	if r.Capabilities&record.HasLocalACL != 0 {
@@ -131,7 +135,7 @@ func (s *Service) HandleSettings(_ context.Context, from trust.GatewayID, _ peer
 	return err
 }
 
-// boundedSettings returns few, short and printable lines.
+// boundedSettings limits the number and the length of some lines, and replaces unprintable characters with "?".
 func boundedSettings(lines []string) (out []string) {
 	if len(lines) > maxSettings {
 		lines = append(slices.Clip(lines[:maxSettings-1]), fmt.Sprintf("and %d more", len(lines)-maxSettings+1))

@@ -16,9 +16,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
-// Pingable returns those of hosts that this gateway may ping for a requester: the hosts that the ACL of their site
-// would let the requester ping itself. It asks the gateways whose rules it does not have, and leaves out
-// the hosts of one that does not answer.
+// Pingable returns the hosts that this gateway may ping on behalf of a requester: the hosts that the ACL of their site
+// would let the requester ping itself. If this gateway does not have the rules of a host's gateway, it asks that gateway.
+// The hosts of a gateway that does not answer are left out.
 func (s *Service) Pingable(ctx context.Context, requester trust.GatewayID, hosts []netip.Addr) (allowed []netip.Addr) {
 	if requester == s.cfg.Self.ID { // the destination filters this gateway's packets
 		return hosts
@@ -27,26 +27,26 @@ func (s *Service) Pingable(ctx context.Context, requester trust.GatewayID, hosts
 	if !ok {
 		return nil
 	}
-	foreign := make(map[*record.Record][]netip.Addr)
+	toAsk := make(map[*record.Record][]netip.Addr) // the hosts of each gateway whose rules are not known here
 	for at, hosts := range s.byGateway(hosts) {
 		switch {
 		case at.ID != s.cfg.Self.ID && at.Capabilities&record.HasLocalACL != 0:
-			foreign[at] = hosts
+			toAsk[at] = hosts
 		case s.cfg.Registry.SameOrganisation(at):
 			allowed = append(allowed, s.mayPing(from, at, hosts)...)
-		case at.Policy == (trust.PolicyStamp{}):
+		case at.Policy == (trust.PolicyStamp{}): // The gateway has no ACL.
 			allowed = append(allowed, hosts...)
 		default:
-			foreign[at] = hosts
+			toAsk[at] = hosts
 		}
 	}
-	gateways := slices.Collect(maps.Keys(foreign))
-	for i, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout/2, gateways, func(i int) peerapi.Request {
-		return peerapi.Request{Op: peerapi.OpPingable, Object: requester[:], Hosts: foreign[gateways[i]]}
-	}) {
-		allowed = append(allowed, slices.DeleteFunc(foreign[gateways[i]], func(host netip.Addr) bool {
-			return !slices.Contains(result.Response.Hosts, host)
-		})...)
+	gateways := slices.Collect(maps.Keys(toAsk))
+	request := func(i int) peerapi.Request {
+		return peerapi.Request{Op: peerapi.OpPingable, Object: requester[:], Hosts: toAsk[gateways[i]]}
+	}
+	for i, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout/2, gateways, request) {
+		isRefused := func(host netip.Addr) bool { return !slices.Contains(result.Response.Hosts, host) }
+		allowed = append(allowed, slices.DeleteFunc(toAsk[gateways[i]], isRefused)...)
 	}
 	return allowed
 }
@@ -82,8 +82,8 @@ func (s *Service) byGateway(hosts []netip.Addr) map[*record.Record][]netip.Addr 
 	return out
 }
 
-// mayPing returns the hosts behind gateway at, which is of this organisation, that every address of gateway from may
-// ping. Without a grant in the host's address family, from has its overlay address only.
+// mayPing returns the hosts behind the gateway at that every granted address of the gateway from may ping.
+// The gateway at must belong to this organisation. If from has no grant in a host's address family, its overlay address counts.
 func (s *Service) mayPing(from, at *record.Record, hosts []netip.Addr) []netip.Addr {
 	if site.PlacementOf(from).SharesLAN(site.PlacementOf(at)) {
 		return hosts

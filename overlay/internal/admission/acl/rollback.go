@@ -9,7 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// reportRollbacks returns its earlier record to each live gateway that has gone back to an older ACL.
+// reportRollbacks notifies each live gateway that has gone back to an older ACL, as after a restore from a backup.
+// The request has that gateway's own earlier record, which proves to the gateway that it once had a later ACL.
 func (s *Service) reportRollbacks(ctx context.Context) {
 	earlier := slices.DeleteFunc(s.cfg.Registry.RolledBack(), func(r *record.Record) bool { return !s.cfg.Peers.Alive(r.ID) })
 	request := func(i int) peerapi.Request { return peerapi.Request{Op: peerapi.OpRollback, Object: earlier[i].Raw} }

@@ -44,7 +44,7 @@ func (s *Service) catchUp(ctx context.Context) error {
 	for _, r := range peers.Sample(others, fetchTries) {
 		s.fetchSigners(ctx, r)
 	}
-	_ = s.update(ctx) // Run repeats it, and warns
+	_ = s.updatePolicy(ctx) // Run repeats it, and warns
 	return nil
 }
 
@@ -88,8 +88,8 @@ func (s *Service) AddSigner(gateway string) error {
 	return nil
 }
 
-// addSigners signs the list also without a new signer, because a member whose pins have refused the first version may
-// accept the key of this gateway.
+// addSigners adds signers to the signer list. It signs the list even if signers is empty: a member whose pinned signers
+// made it refuse the first version of the list may accept a version with the key of this gateway.
 func (s *Service) addSigners(signers []trust.Signer) error {
 	return s.signList(trust.SignerList{Signers: signers})
 }
@@ -139,7 +139,8 @@ func (s *Service) revokeKeys(keys []trust.IssuingKey) error {
 	if issuer == nil {
 		return ca.ErrNotIssuer
 	}
-	// A stolen key may have listed this key under its own name, or a key of a future root CA.
+	// Neither this issuer's key nor a key of a future root CA is revoked. An attacker with a stolen key may have listed
+	// such keys under the name of the stolen issuer.
 	own := issuer.Delegation().IssuingKey()
 	keys = slices.DeleteFunc(keys, func(k trust.IssuingKey) bool { return k == own || k.Epoch > own.Epoch })
 	if len(keys) == 0 {
@@ -148,7 +149,8 @@ func (s *Service) revokeKeys(keys []trust.IssuingKey) error {
 	return s.signList(trust.SignerList{Revoked: issuer.KeyRevocations(keys)})
 }
 
-// signAgain signs the current policy with a slightly later time, so that a change at another issuer stays in force.
+// signAgain signs the text of the current policy with the key of this issuer. The time of the policy advances only by
+// later, so that a change which another issuer has signed in the meantime stays in force.
 func (s *Service) signAgain(later time.Duration) error {
 	p := s.cfg.Registry.Policy()
 	next := trust.Policy{Text: p.Text, By: s.cfg.Self.Certificate().Gateway, Time: p.Time.Add(later)}
@@ -158,8 +160,8 @@ func (s *Service) signAgain(later time.Duration) error {
 	return s.sign(next, s.cfg.Registry.StorePolicy)
 }
 
-// isInFuture reports whether a policy has a time that must not count if its key is revoked: a stolen key can have set the
-// latest possible time.
+// isInFuture reports whether the time of a policy is ahead of the clock by more than the tolerance. Callers ignore such
+// a time if the policy's key is revoked, because an attacker with a stolen key can have set the latest possible time.
 func (s *Service) isInFuture(p *peers.Policy) bool {
 	return p.Time.After(s.cfg.Self.Now().Add(trust.Tolerance))
 }
@@ -228,7 +230,8 @@ func unlistedIssuer(keys []signerStatus) error {
 	return fmt.Errorf("%s (ID %s) can certify gateways in its name; %s", first.Gateway, first.issuer.ID, fix)
 }
 
-// unusedSigners returns an error if no known issuer uses a key of the current root CA, as after a replacement or a leave.
+// unusedSigners returns an error that names the listed keys of the current root CA which no known issuer uses.
+// A key remains in that state after its machine was replaced or has left.
 func unusedSigners(keys []signerStatus, epoch uint32) error {
 	var texts []string
 	for _, key := range inState(keys, unused) {

@@ -21,7 +21,7 @@ import (
 //	waiting   no      no       by name appoints the gateway, if it runs   -
 //	unknown   no      no       by key  refuses the file                   -
 //
-// The warnings of the status have no file. They take every listed key for wanted, and no other key.
+// The status has no file to compare with. For its warnings, exactly the listed keys count as wanted.
 type signerState int
 
 const (
@@ -40,11 +40,11 @@ const (
 type signerStatus struct {
 	trust.Signer // has only Gateway if the state is waiting or unknown
 	state        signerState
-	issuer       *record.Record // of the gateway that uses the key; nil if none does
-	entry        Issuer         // of the file, if the state is waiting or unknown
+	issuer       *record.Record // the gateway that uses the key; nil if no gateway does
+	entry        Issuer         // the entry in the file, if the state is waiting or unknown
 }
 
-// signerFacts is all that decides the states.
+// signerFacts is a snapshot of the registry, from which the state of each key follows.
 type signerFacts struct {
 	list    trust.SignerList
 	epoch   uint32           // of the root CA
@@ -86,16 +86,18 @@ func (f signerFacts) wants(entry Issuer, signer trust.Signer) bool {
 	return !slices.ContainsFunc(f.members, isNamed)
 }
 
-// states returns the state of each key for a file with some entries.
+// states returns the state of each key, given the issuer entries of a file. The result has first the listed keys, then
+// the keys of the issuers that are not listed, and last the entries that match no key.
 func (f signerFacts) states(entries []Issuer) (all []signerStatus) {
 	active := f.list.Active()
 	isWanted := func(signer trust.Signer) bool {
 		return slices.ContainsFunc(entries, func(entry Issuer) bool { return f.wants(entry, signer) })
 	}
 	for _, signer := range active {
-		// A stolen key may have listed the key of another issuer under its own name, or a key of a future root CA.
-		keeps := func(other trust.Signer) bool { return other.IssuingKey == signer.IssuingKey && isWanted(other) }
-		wanted := slices.ContainsFunc(active, keeps) || signer.Epoch > f.epoch
+		// An attacker with a stolen key may have listed the key of another issuer under the stolen issuer's name, or a key
+		// of a future root CA. A key is therefore wanted if any of its listings is wanted, and a future key is always wanted.
+		isWantedListing := func(other trust.Signer) bool { return other.IssuingKey == signer.IssuingKey && isWanted(other) }
+		wanted := slices.ContainsFunc(active, isWantedListing) || signer.Epoch > f.epoch
 		issuer := f.userOf(signer, f.issuers)
 		all = append(all, signerStatus{
 			Signer: signer,
@@ -105,7 +107,7 @@ func (f signerFacts) states(entries []Issuer) (all []signerStatus) {
 	}
 	for _, r := range f.issuers {
 		switch signer, listed := f.entryOf(r); {
-		case listed:
+		case listed: // The first loop has handled the key.
 		case isWanted(signer):
 			all = append(all, signerStatus{Signer: signer, issuer: r, state: joining})
 		default:
@@ -113,9 +115,10 @@ func (f signerFacts) states(entries []Issuer) (all []signerStatus) {
 		}
 	}
 	for _, entry := range entries {
-		isMet := func(s signerStatus) bool { return entry.matches(s.Signer) && (entry.Key != "" || s.issuer != nil) }
+		// An entry without a key is satisfied only by a key that a gateway uses.
+		satisfiesEntry := func(s signerStatus) bool { return entry.matches(s.Signer) && (entry.Key != "" || s.issuer != nil) }
 		switch {
-		case slices.ContainsFunc(all, isMet):
+		case slices.ContainsFunc(all, satisfiesEntry): // The result already has the key of the entry.
 		case entry.Key == "":
 			all = append(all, signerStatus{Signer: trust.Signer{Gateway: entry.Gateway}, entry: entry, state: waiting})
 		default:
@@ -125,6 +128,7 @@ func (f signerFacts) states(entries []Issuer) (all []signerStatus) {
 	return all
 }
 
+// listedState returns the state of a key that is in the signer list.
 func listedState(wanted, used, usedByExpired bool) signerState {
 	switch {
 	case wanted && used:
@@ -139,7 +143,7 @@ func listedState(wanted, used, usedByExpired bool) signerState {
 	return retired
 }
 
-// present is states without a file.
+// present returns the state of each key when there is no file: exactly the listed keys count as wanted.
 func (f signerFacts) present() []signerStatus { return f.states(issuersOf(f.list.Active())) }
 
 // inState returns the keys that are in one of some states.

@@ -18,12 +18,12 @@ const (
 	maxSignerPages = 64
 )
 
-// comparison has all that decides which versions of a peer this gateway accepts. While it stays the same, another fetch
-// from that peer is of no use.
+// comparison has everything that decides which of a peer's signer lists this gateway accepts. While the comparison
+// for a peer stays the same, another fetch from that peer is of no use.
 type comparison struct {
 	theirs, ours record.SignerDigests
-	policy       trust.PolicyStamp
-	epoch        uint32
+	policy       trust.PolicyStamp // the policy that the peer advertises
+	epoch        uint32            // the epoch of the root CA here
 }
 
 func (s *Service) compare(r *record.Record, ours record.SignerDigests) comparison {
@@ -53,7 +53,8 @@ func (s *Service) syncSigners(ctx context.Context) {
 	}
 }
 
-// fetchSigners reports whether the peer has answered.
+// fetchSigners fetches the signer lists of a peer page by page, and offers them to the registry.
+// It reports whether the peer has answered every request, even if the registry has refused a list.
 func (s *Service) fetchSigners(ctx context.Context, from *record.Record) bool {
 	ctx, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
 	defer cancel()
@@ -67,7 +68,7 @@ func (s *Service) fetchSigners(ctx context.Context, from *record.Record) bool {
 			s.cfg.Report.Count("policy.refused")
 			s.cfg.Report.Refuse(from.Chain.Certificate.Gateway, "%v", err)
 		}
-		if resp.Version == 0 {
+		if resp.Version == 0 { // This was the last page.
 			break
 		}
 		req.Since = resp.Version
@@ -76,6 +77,7 @@ func (s *Service) fetchSigners(ctx context.Context, from *record.Record) bool {
 }
 
 // HandleSigners answers peerapi.OpSigners for any member, because every gateway enforces the revoked keys.
+// req.Since is the index of the first version to send. resp.Version is the index of the next page, or zero on the last page.
 func (s *Service) HandleSigners(_ context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	all := s.cfg.Registry.SignerVersions()
 	size := 0

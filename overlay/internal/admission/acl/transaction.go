@@ -20,14 +20,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// fileTransaction exists from the commit of a file until the issuer has carried out all of it.
+// fileTransaction is the state file that exists from the commit of an organisation file until the issuer has carried out all of it.
 const fileTransaction = "policy.applying"
 
 const (
 	// changePoll is the interval at which a change looks at the records that it waits for.
 	changePoll = 50 * time.Millisecond
-	// renewalWait is how long a policy waits for running gateways to give up their grants. A gateway that refuses
-	// must not delay the rules that may be meant for it.
+	// renewalWait is how long a new policy waits for running gateways to give up their withdrawn grants. The wait is bounded,
+	// because the new rules may be aimed at the very gateway that refuses to renew.
 	renewalWait = 15 * time.Second
 	// overdueAfter is the age at which an unfinished transaction is a warning, and no longer delays other commands.
 	overdueAfter = 30 * time.Second
@@ -46,18 +46,18 @@ var (
 // (docs/decisions/0019-apply-is-one-transaction.md). The issuer carries out the fields in their order. Each step can
 // be repeated, and none can be refused.
 type transaction struct {
-	Epoch   uint32             `json:"epoch"` // of the root CA
-	Author  declared.Author    `json:"author"`
-	Revoked []trust.IssuingKey `json:"revoked,omitempty"`
-	Closing ca.Step            `json:"closing"`
-	Trial   *trial             `json:"trial,omitempty"`
-	Policy  []byte             `json:"policy,omitempty"` // nil: the policy stays
-	Stamp   trust.PolicyStamp  `json:"stamp"`            // Opening is only for the rules of this policy
-	Opening ca.Step            `json:"opening"`
-	Signers *signerChange      `json:"signers,omitempty"` // nil: Trial has them
+	Epoch   uint32             `json:"epoch"`             // the epoch of the root CA at the commit
+	Author  declared.Author    `json:"author"`            // what the history records about the file
+	Revoked []trust.IssuingKey `json:"revoked,omitempty"` // the issuing keys to revoke
+	Closing ca.Step            `json:"closing"`           // the removals, withdrawals and cancellations
+	Trial   *trial             `json:"trial,omitempty"`   // nil: the file needs no confirmation
+	Policy  []byte             `json:"policy,omitempty"`  // the signed policy; nil: the current policy stays
+	Stamp   trust.PolicyStamp  `json:"stamp"`             // Opening is committed only while the rules of this policy are in effect
+	Opening ca.Step            `json:"opening"`           // the new grants and tickets
+	Signers *signerChange      `json:"signers,omitempty"` // the new signers; nil: Trial has them
 
-	begun  time.Time     // in this run
-	signed chan struct{} // closed when the policy is in effect here
+	begun  time.Time     // when this process began or resumed the transaction
+	signed chan struct{} // closed when the policy is in effect here, or the transaction has ended
 }
 
 func (t *transaction) isOverdue() bool { return time.Since(t.begun) > overdueAfter }
@@ -66,17 +66,17 @@ func (t *transaction) isSigned() bool { return loop.Closed(t.signed) != nil }
 
 // changes is the state of RunChanges.
 type changes struct {
-	trigger loop.Trigger
-	started time.Time
-	load    sync.Once
+	trigger loop.Trigger // wakes RunChanges
+	started time.Time    // when the Service was created
+	load    sync.Once    // reads fileTransaction at the first use
 
-	mu      sync.Mutex // guards all below
-	current *transaction
-	waits   string // what current waits for
-	failure error  // of the last transaction
+	mu      sync.Mutex   // guards all below
+	current *transaction // the unfinished transaction, or nil
+	waits   string       // what current waits for, in words for the operator
+	failure error        // why the last transaction was not wholly carried out, or nil
 }
 
-// transaction returns the unfinished transaction, or nil.
+// transaction returns the unfinished transaction, or nil. The first call resumes a transaction that a restart has interrupted.
 func (s *Service) transaction() *transaction {
 	s.changes.load.Do(func() {
 		var t *transaction
@@ -91,6 +91,7 @@ func (s *Service) transaction() *transaction {
 	return s.changes.current
 }
 
+// begin makes t the current transaction, and wakes RunChanges.
 func (s *Service) begin(t *transaction) {
 	t.begun = time.Now()
 	t.signed = make(chan struct{})
@@ -104,7 +105,7 @@ func (s *Service) begin(t *transaction) {
 
 // progress returns the values of Status.Applying and Status.ApplyError.
 func (s *Service) progress() (waits, failure string) {
-	s.transaction()
+	s.transaction() // loads a stored transaction
 	s.changes.mu.Lock()
 	defer s.changes.mu.Unlock()
 	if s.changes.failure != nil {
@@ -113,6 +114,8 @@ func (s *Service) progress() (waits, failure string) {
 	return s.changes.waits, failure
 }
 
+// pendingAuthor returns the author of the unfinished transaction, so that the history attributes the completed steps to its file.
+// Without a transaction, the result is the zero Author, which stands for a command.
 func (s *Service) pendingAuthor() declared.Author {
 	if t := s.transaction(); t != nil {
 		return t.Author
@@ -120,7 +123,7 @@ func (s *Service) pendingAuthor() declared.Author {
 	return declared.Author{}
 }
 
-// checkNotApplying refuses another policy while a committed policy waits for its turn.
+// checkNotApplying returns errApplying while the policy of a committed file is not in effect yet. No other policy may be signed then.
 func (s *Service) checkNotApplying() error {
 	if t := s.transaction(); t != nil && !t.isSigned() {
 		return errApplying
@@ -171,7 +174,11 @@ func (s *Service) advance(ctx context.Context) time.Duration {
 	return pause
 }
 
-// carryOut closes first and opens last, so that no packet passes that both the old and the new file deny.
+// carryOut runs the remaining steps of a transaction. It withdraws access first, then puts the policy into effect, and
+// grants access last, so that no packet passes that both the old and the new file deny.
+//
+// waits says what the next step waits for. If waits is not empty or there is an error, the caller must call carryOut again.
+// A permanent failure is not returned: carryOut passes it to finish, which ends the transaction.
 func (s *Service) carryOut(ctx context.Context, t *transaction) (waits string, _ error) {
 	issuer, err := s.cfg.Membership.ReadyIssuer(ctx)
 	if ctx.Err() != nil {
@@ -199,7 +206,7 @@ func (s *Service) carryOut(ctx context.Context, t *transaction) (waits string, _
 		if names := s.notEnforcing(t.Stamp); len(names) > 0 {
 			return "these gateways to enforce the rules, before it adds grants and tickets: " + strings.Join(names, ", "), nil
 		}
-		if err := s.open(ctx, issuer, t); err != nil {
+		if err := s.commitOpening(ctx, issuer, t); err != nil {
 			return "", err
 		}
 	}
@@ -213,8 +220,10 @@ func (s *Service) carryOut(ctx context.Context, t *transaction) (waits string, _
 	return "", s.finish(t, issuer, failure)
 }
 
+// closeAndSign commits and publishes the closing step of a transaction, and then puts the transaction's policy into effect.
+// It returns errOtherRules if another issuer has signed other rules since the commit.
 func (s *Service) closeAndSign(ctx context.Context, issuer *ca.Issuer, t *transaction) error {
-	if err := s.close(issuer, t); err != nil {
+	if err := s.commitClosing(issuer, t); err != nil {
 		return err
 	}
 	if err := s.withdraw(ctx, issuer, t.Closing); err != nil {
@@ -257,8 +266,9 @@ func (s *Service) isOvertaken(t *transaction, current trust.PolicyStamp) bool {
 	return current.After(t.Stamp) || (err == nil && next.Discards(current))
 }
 
-// close revokes the keys while the records of their gateways are still known, and then changes the ledger.
-func (s *Service) close(issuer *ca.Issuer, t *transaction) error {
+// commitClosing adds the new signers, revokes the keys, and commits the closing step to the ledger.
+// The keys are revoked before the ledger changes, because the records of their gateways must still be known.
+func (s *Service) commitClosing(issuer *ca.Issuer, t *transaction) error {
 	defer s.cfg.Membership.HoldKeys()()
 	if t.Signers != nil {
 		if err := s.addSigners(t.Signers.Added); err != nil {
@@ -272,6 +282,7 @@ func (s *Service) close(issuer *ca.Issuer, t *transaction) error {
 }
 
 // withdraw publishes a committed step, and waits until the running gateways show their narrower certificates.
+// It asks those gateways to renew once a second, and gives up without an error after renewalWait.
 func (s *Service) withdraw(ctx context.Context, issuer *ca.Issuer, step ca.Step) error {
 	s.cfg.Membership.Publish(issuer, step)
 	waiting, cancel := context.WithTimeout(ctx, renewalWait)
@@ -310,7 +321,9 @@ func (s *Service) notEnforcing(stamp trust.PolicyStamp) []string {
 	}))
 }
 
-func (s *Service) open(ctx context.Context, issuer *ca.Issuer, t *transaction) (err error) {
+// commitOpening commits and publishes the opening step, and asks the gateways with new grants to renew.
+// Under the lock, it checks once more that neither a later transaction nor other rules have replaced t.
+func (s *Service) commitOpening(ctx context.Context, issuer *ca.Issuer, t *transaction) (err error) {
 	release := s.cfg.Membership.HoldKeys()
 	if s.transaction() == t && t.Stamp.SameText(s.cfg.Registry.PolicyStamp()) {
 		err = s.cfg.Membership.Commit(issuer, t.Opening)
@@ -326,14 +339,15 @@ func (s *Service) open(ctx context.Context, issuer *ca.Issuer, t *transaction) (
 	return nil
 }
 
-// finish ends a transaction, unless a later transaction has replaced it. issuer may be nil.
+// finish ends a transaction, unless a later transaction has replaced it. It records the changes in the history unless issuer
+// is nil, and deletes fileTransaction. failure says why the transaction is incomplete, and appears in the status.
 func (s *Service) finish(t *transaction, issuer *ca.Issuer, failure error) error {
 	defer s.cfg.Membership.HoldKeys()()
 	if s.transaction() != t {
 		return nil
 	}
 	if issuer != nil {
-		if err := s.record(issuer, t.Author); err != nil {
+		if err := s.recordHistory(issuer, t.Author); err != nil {
 			return err
 		}
 	}
@@ -353,6 +367,7 @@ func (s *Service) finish(t *transaction, issuer *ca.Issuer, failure error) error
 	return nil
 }
 
+// auditAbandoned writes to the audit log that the opening step of a transaction is dropped. replacement names the cause.
 func (s *Service) auditAbandoned(replacement string) {
 	s.cfg.Report.Audit(telemetry.Policy, s.cfg.Self.Certificate().Gateway, "",
 		"the new grants and tickets of a file are not made, because %s came before all gateways enforced its rules", replacement)

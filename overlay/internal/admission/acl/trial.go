@@ -18,23 +18,24 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// fileTrial exists at the issuer that has signed an ACL which is not confirmed yet.
+// fileTrial is the state file that an issuer has while an ACL that it has signed waits for a confirmation.
 const fileTrial = "policy.unconfirmed"
 
 // ErrNothingToConfirm is overlay.ErrNothingToConfirm.
 var ErrNothingToConfirm = errors.New("no policy waits for a confirmation at this gateway")
 
-// trial is the content of fileTrial, which is written before the ACL that it is about. The zero value is none.
+// trial is the content of fileTrial: the ACLs that this issuer rolls back unless the operator confirms them.
+// The issuer stores the trial before it puts such an ACL into effect. The zero value means that there is no trial.
 type trial struct {
 	Confirmed string    `json:"confirmed"` // the signed text to roll back to
-	First     time.Time `json:"first"`     // the times of the unconfirmed ACLs
-	Last      time.Time `json:"last"`
-	Deadline  time.Time `json:"deadline"`
+	First     time.Time `json:"first"`     // the time of the first unconfirmed ACL
+	Last      time.Time `json:"last"`      // the time of the last unconfirmed ACL
+	Deadline  time.Time `json:"deadline"`  // when the rollback is due
 
 	// The unconfirmed files have made these changes beside the ACL.
-	Additions []declared.Addition `json:"additions,omitempty"` // which a rollback undoes
-	Signers   *signerChange       `json:"signers,omitempty"`   // which wait for the confirmation
-	Author    declared.Author     `json:"author,omitzero"`
+	Additions []declared.Addition `json:"additions,omitempty"` // a rollback undoes these additions
+	Signers   *signerChange       `json:"signers,omitempty"`   // the confirmation adds these signers
+	Author    declared.Author     `json:"author,omitzero"`     // the last file, with the changed lines of all files
 }
 
 // add takes a further file into the trial.
@@ -44,7 +45,8 @@ func (t *trial) add(plan FilePlan, signers *signerChange) {
 	t.Author = declared.Author{Copy: plan.author.Copy, Origin: plan.author.Origin, Lines: slices.Concat(t.Author.Lines, plan.author.Lines)}
 }
 
-// openTrial returns the trial of the current ACL. Any later ACL ends a trial.
+// openTrial returns the stored trial, and whether that trial is open. A trial is open while the current ACL is one of its
+// unconfirmed ACLs, even after the deadline. Any later ACL ends a trial.
 func (s *Service) openTrial() (trial, bool) {
 	s.loadTrial.Do(func() {
 		var t trial
@@ -76,6 +78,7 @@ func (s *Service) unconfirmedElsewhere() bool {
 	})
 }
 
+// saveTrial stores a trial, or deletes fileTrial if t is the zero trial. After a success, it announces the change and wakes both loops.
 func (s *Service) saveTrial(t trial) (err error) {
 	if t.Deadline.IsZero() {
 		err = s.cfg.Self.Store.Delete(fileTrial)
@@ -105,7 +108,7 @@ func (s *Service) checkTrial() error {
 	return nil
 }
 
-// nextTrial returns the trial that includes a further ACL.
+// nextTrial returns the open trial, or else a new trial, with next as its last ACL and a new deadline. It stores nothing.
 func (s *Service) nextTrial(next trust.Policy, within time.Duration) trial {
 	t, open := s.openTrial()
 	if !open {
@@ -116,7 +119,7 @@ func (s *Service) nextTrial(next trust.Policy, within time.Duration) trial {
 	return t
 }
 
-// signOnTrial signs an ACL that is rolled back to the last confirmed one unless Confirm is called in time.
+// signOnTrial signs an ACL that the issuer rolls back to the last confirmed ACL unless Confirm is called in time.
 func (s *Service) signOnTrial(next trust.Policy, within time.Duration) error {
 	if err := s.checkTrial(); err != nil {
 		return err
@@ -147,10 +150,11 @@ func (s *Service) Confirm() error {
 		return fmt.Errorf("the policy is confirmed, but %w", err)
 	}
 	defer s.cfg.Membership.HoldKeys()()
-	_ = s.record(issuer, t.Author) // otherwise the new signers count as the change of a command
+	_ = s.recordHistory(issuer, t.Author) // After an error, the history only attributes the new signers to a command instead of the file.
 	return nil
 }
 
+// endTrial confirms the open trial and returns it. It adds the trial's keys to the signer list, and signs the current ACL again.
 func (s *Service) endTrial() (trial, error) {
 	defer s.cfg.Membership.HoldKeys()()
 	if err := cmp.Or(loop.Closed(s.cfg.Stopped), s.checkNotApplying()); err != nil {
@@ -165,11 +169,12 @@ func (s *Service) endTrial() (trial, error) {
 			return trial{}, err
 		}
 	}
-	// A backup may still have the trial. Its rollback is one second later than the ACL, and so loses against this version.
+	// An issuer that is restored from a backup may still have the trial, and roll it back. A rollback is one second later
+	// than the unconfirmed ACL. The confirmation is two seconds later, and so wins.
 	if err := s.signAgain(2 * time.Second); err != nil {
 		return trial{}, err
 	}
-	_ = s.saveTrial(trial{}) // the later ACL has ended the trial, and superviseTrial tries again
+	_ = s.saveTrial(trial{}) // The later ACL has already ended the trial. After an error, superviseTrial deletes the file.
 	return t, nil
 }
 
@@ -196,13 +201,15 @@ func (s *Service) superviseTrial(ctx context.Context) time.Duration {
 	return loop.Retry
 }
 
-// isDue reports whether the current ACL must be rolled back now. The caller holds the keys.
+// isDue returns the stored trial, and whether the current ACL must be rolled back at once.
+// The result stays valid only while the caller holds the keys.
 func (s *Service) isDue() (trial, bool) {
 	t, open := s.openTrial()
 	return t, open && !s.cfg.Self.Now().Before(t.Deadline) && s.checkNotApplying() == nil
 }
 
-// undoAdditions withdraws what the unconfirmed files have added, before the rules that confine it are rolled back.
+// undoAdditions withdraws the grants, tickets and pools that the unconfirmed files have added, if the rollback is due.
+// It runs before rollBack, because the unconfirmed rules confine those additions.
 func (s *Service) undoAdditions(ctx context.Context) error {
 	if t, due := s.isDue(); !due || len(t.Additions) == 0 {
 		return nil
@@ -211,7 +218,8 @@ func (s *Service) undoAdditions(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if t := s.transaction(); t != nil && t.Trial != nil && t.isSigned() { // its additions must not follow the rollback
+	// End the unfinished transaction of an unconfirmed file, so that its opening step cannot add grants after the rollback.
+	if t := s.transaction(); t != nil && t.Trial != nil && t.isSigned() {
 		if err := s.finish(t, issuer, nil); err != nil {
 			return err
 		}
@@ -223,6 +231,8 @@ func (s *Service) undoAdditions(ctx context.Context) error {
 	return s.withdraw(ctx, issuer, step)
 }
 
+// commitUndo removes the additions of the trial from the ledger, and returns the step for the caller to publish.
+// The step is empty if the rollback is not due.
 func (s *Service) commitUndo(ctx context.Context, issuer *ca.Issuer) (ca.Step, error) {
 	defer s.cfg.Membership.HoldKeys()()
 	t, due := s.isDue()
@@ -236,7 +246,8 @@ func (s *Service) commitUndo(ctx context.Context, issuer *ca.Issuer) (ca.Step, e
 	if err != nil {
 		return ca.Step{}, err
 	}
-	for _, a := range t.Additions { // also if an earlier run has committed the withdrawal
+	// An earlier attempt may have committed the withdrawal, so that this plan lacks it. The gateways must renew in that case too.
+	for _, a := range t.Additions {
 		plan.Closing.Regranted = append(plan.Closing.Regranted, a.Gateway)
 	}
 	return plan.Closing, s.cfg.Membership.Commit(issuer, plan.Closing)
@@ -247,7 +258,7 @@ func (s *Service) rollBack() error {
 	defer s.cfg.Membership.HoldKeys()()
 	t, due := s.isDue()
 	if due {
-		// The earliest time that replaces the unconfirmed ACL: what another issuer has signed since then stays in force.
+		// The rollback gets the earliest time that replaces the unconfirmed ACL, so a later ACL of another issuer stays in force.
 		back := trust.Policy{Text: t.Confirmed, By: s.cfg.Self.Certificate().Gateway, Time: s.cfg.Registry.Policy().Time.Add(time.Second)}
 		if err := s.sign(back, s.cfg.Registry.OfferPolicy); err != nil {
 			return err
@@ -257,9 +268,9 @@ func (s *Service) rollBack() error {
 	}
 	if issuer := s.cfg.Membership.Issuer(); due && issuer != nil && len(t.Author.Lines) > 0 {
 		t.Author.RolledBack = true
-		_ = s.record(issuer, t.Author) // otherwise the rollback counts as the change of a command
+		_ = s.recordHistory(issuer, t.Author) // After an error, the history only attributes the rollback to a command instead of the file.
 	}
-	// OfferPolicy enforces the ACL even with a full disk. The file stays until that ACL is stored.
+	// OfferPolicy enforces the ACL even with a full disk. fileTrial must stay until that ACL is stored.
 	if _, open := s.openTrial(); !open && s.cfg.Self.Flush() == nil {
 		_ = s.saveTrial(trial{}) // the next pass tries again
 	}

@@ -8,7 +8,7 @@ import (
 
 // upgrades describes the gateways whose release is too old for a plan. Each string is a result of namesOf.
 type upgrades struct {
-	all         string
+	all         string // every gateway that needs an upgrade
 	own         string // the gateways of this organisation
 	mayRefuse   string // the gateways that may refuse the signature of this issuer
 	revokedKeys bool   // the organisation has a revoked issuing key, which concerns the gateways of all organisations
@@ -16,6 +16,7 @@ type upgrades struct {
 
 func predatesDocuments(r *record.Record) bool { return r.Capabilities&record.FollowsDocument == 0 }
 
+// neededUpgrades finds the gateways that cannot follow a plan, because their release does not know documents.
 func (s *Service) neededUpgrades(plan Plan) (u upgrades) {
 	registry := s.cfg.Registry
 	ownAndOld := func(r *record.Record) bool { return registry.SameOrganisation(r) && predatesDocuments(r) }
