@@ -14,7 +14,7 @@ import (
 type Limit struct {
 	Name      string // see overlay.Limit
 	Used, Max int
-	what, fix string
+	what, fix string // for messages: what is counted, and what the operator can do at the limit
 }
 
 // Limits returns the use of the limits that stop new tickets.
@@ -24,8 +24,9 @@ func (i *Issuer) Limits(now time.Time) []Limit {
 	return i.limitsLocked(now)
 }
 
-// limitsLocked returns the limits that stop new tickets. No limit stops a removal: the last quarter of the quota of
-// revocations is never promised, which leaves a second one for each running gateway that rotates its keys.
+// limitsLocked returns the limits that stop new tickets. No limit stops a removal, because each live member and open ticket
+// counts as one future revocation. Tickets stop at three quarters of the revocation quota. The last quarter leaves room for
+// a second revocation for each running gateway that rotates its keys.
 func (i *Issuer) limitsLocked(now time.Time) []Limit {
 	l := i.ledger
 	open := len(l.openTickets(now))
@@ -36,9 +37,9 @@ func (i *Issuer) limitsLocked(now time.Time) []Limit {
 			revocations++
 		}
 	}
-	if g := i.cfg.Registry; g != nil {
-		revocations += len(g.RevocationsUnder(i.delegation))
-		running += g.Running(i.delegation)
+	if registry := i.cfg.Registry; registry != nil {
+		revocations += len(registry.RevocationsUnder(i.delegation))
+		running += registry.Running(i.delegation)
 	}
 	const ephemeral = "use ephemeral tickets for short-lived gateways"
 	return []Limit{

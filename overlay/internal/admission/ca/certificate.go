@@ -27,12 +27,12 @@ type certifyRequest struct {
 	identity      trust.IdentityKey
 	origin        trust.IdentityKey // the identity with which the gateway joined; zero means identity
 	relay         bool
-	roles         []trust.Role // of the ticket, for the first certificate
+	roles         []trust.Role // the roles of the ticket, for the first certificate
 	ticket        [16]byte     // zero means none
 	ephemeral     bool
 	leaf          bool
-	use           uint64
-	address       netip.Prefix
+	use           uint64       // which use of a reusable, ephemeral or pooled ticket admitted the gateway, from 1
+	address       netip.Prefix // the gateway's address from a pool, if any
 }
 
 // Renew signs the next certificate for the holder of a chain, which may have expired up to state.RenewalGrace ago.
@@ -41,7 +41,7 @@ func (i *Issuer) Renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 	return i.RenewAs(chain, chain.Certificate.Identity, now)
 }
 
-// RenewAs is Renew for a new identity key. The old one is renewed too, until the member has shown the new one.
+// RenewAs is Renew for a new identity key. The issuer also keeps renewing the old key, until the member has shown the new key.
 func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (next trust.Chain, err error) {
 	c := chain.Certificate
 	origin := originOf(chain.Certificate)
@@ -84,6 +84,7 @@ func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time
 		if next, err = i.signLocked(req, max(m.Generation, c.Generation)+1, now); err != nil {
 			return err
 		}
+		// Record what was signed. The certFields and grant.Shown change only when the member shows the certificate.
 		signed := &member{
 			Generation: next.Certificate.Generation,
 			Until:      next.Certificate.NotAfter.UTC(),
@@ -101,7 +102,8 @@ func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time
 	return next, nil
 }
 
-// checkRenewalLocked refuses the holder of a chain that is no longer a member.
+// checkRenewalLocked refuses a renewal if the gateway was removed or replaced, or if its certificate expired too long ago.
+// identity is the key that the next certificate is for.
 func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKey, now time.Time) error {
 	l := i.ledger
 	c := chain.Certificate
@@ -118,12 +120,13 @@ func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKe
 	if now.After(c.NotAfter.Add(state.RenewalGrace)) && !i.isOwn(c) {
 		return fmt.Errorf("the certificate of %s expired more than a year ago; join with a new ticket", c.Gateway)
 	}
-	// Until its successor runs, a replaced machine is renewed, but not early: that would use up the successor's lead.
+	// A machine that is being replaced can renew until its successor runs. The machine must wait for a third of its
+	// certificate's lifetime, because early renewals would use up the successor's lead in generations.
 	holder := l.members.rows[l.holders()[m.Gateway]]
 	aged := now.Sub(c.NotBefore) >= c.NotAfter.Sub(c.NotBefore)/3
 	successorWaits := holder != nil && !holder.Ran
-	standsIn := successorWaits && aged && holder.Generation > max(m.Generation, c.Generation)+1
-	lostName := holder != m && !standsIn
+	renewsUntilSuccessorRuns := successorWaits && aged && holder.Generation > max(m.Generation, c.Generation)+1
+	lostName := holder != m && !renewsUntilSuccessorRuns
 	hasOtherKey := m.Identity != key(c.Identity) && m.Identity != key(identity)
 	if m.ended() || lostName || hasOtherKey {
 		return fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
@@ -138,6 +141,7 @@ func (i *Issuer) isOwn(c *trust.Certificate) bool {
 }
 
 // certifyLocked signs the first certificate of a gateway, and makes it a member.
+// If the name or the identity was certified before, the generation begins successorLead above the highest earlier generation.
 func (i *Issuer) certifyLocked(req certifyRequest, now time.Time) (trust.Chain, error) {
 	l := i.ledger
 	origin := key(req.identity)
@@ -167,6 +171,7 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if req.ephemeral {
 		lifetime = EphemeralLifetime
 	}
+	// The backdating is proportional to the lifetime: Backdate for a certificate with CertificateLifetime.
 	begin := state.Latest(now.Add(-lifetime/(CertificateLifetime/Backdate)), i.delegation.NotBefore)
 	c := trust.Certificate{
 		Gateway:    req.gateway,
@@ -185,6 +190,7 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if c.NotAfter.After(i.delegation.NotAfter) {
 		c.NotAfter = i.delegation.NotAfter
 	}
+	// m is a temporary row with the roles to certify: the stored roles of the member, and those of the request.
 	m := &member{certFields: certFields{Site: req.site, Relay: req.relay}}
 	if row := i.ledger.members.rows[key(cmp.Or(req.origin, req.identity))]; row != nil && row.Site == req.site {
 		m.Roles = row.Roles
@@ -213,8 +219,9 @@ func (i *Issuer) sharesLedger(d *trust.Delegation) bool {
 	return d.Kin(i.delegation) && d.Epoch == i.delegation.Epoch && i.cfg.Root.VerifyDelegation(d) == nil
 }
 
-// Renews reports whether this issuer accepts a chain for renewal. A replaced key may have been stolen, so a
-// certificate that it signed counts only for an identity that the recovery kept, and only the ledger says for what.
+// Renews reports whether this issuer accepts a chain for renewal. A replaced root CA key may have been stolen.
+// A chain under such a key therefore counts only if the recovery has kept its identity in the ledger.
+// The name, site and grants of the next certificate then come from the ledger alone.
 func (i *Issuer) Renews(chain trust.Chain) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()

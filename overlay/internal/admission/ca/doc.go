@@ -17,6 +17,10 @@
 //	recovery    the replacement of the root CA key, which raises trust.Delegation.Epoch
 //	term        the epoch of a root CA key plus 1 (docs/dev/protocol.md), so that a stored 0 means "never"
 //	grant       a prefix that a member may announce
+//	lease       the name and address that a reusable, ephemeral or pooled ticket has given to an identity
+//	slot        one name of a ticket, with one address if the ticket has a pool
+//	owner       the issuer that has made a ticket
+//	standby     another issuer, which redeems a reusable ephemeral ticket while the owner is unreachable
 //
 // The rows have these counters.
 //

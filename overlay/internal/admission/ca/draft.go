@@ -24,9 +24,9 @@ type SitesRequest struct {
 	NewTickets bool
 	TTL        time.Duration
 
-	Self      *state.Identity
-	Seeds     func() []netip.AddrPort
-	SeedNames []string
+	Self      *state.Identity         // the gateway of this issuer
+	Seeds     func() []netip.AddrPort // returns the endpoints for new tickets; called only if the plan makes a ticket
+	SeedNames []string                // host names with a port, for new tickets
 }
 
 // SitesPlan is the result of a SitesRequest on a copy of the ledger.
@@ -40,8 +40,8 @@ type SitesPlan struct {
 	Additions        []declared.Addition
 }
 
-// Step is a change to a ledger as the rows that it has written. Merging rows needs no check, and can be repeated.
-// Its JSON form is stored.
+// Step is a change to a ledger, in the form of the rows that a draft has written. Commit merges the rows without the checks
+// of the commands, and can be repeated. The JSON form of a Step is stored.
 type Step struct {
 	Rows         rows              `json:"rows"`
 	NextGrant    uint64            `json:"nextGrant,omitempty"`
@@ -68,7 +68,8 @@ func (i *Issuer) Commit(s Step, now time.Time) (changed bool, _ error) {
 	return changed && err == nil, err
 }
 
-// draft is an issuer with a copy of the ledger, which it never stores. The commands of an issuer run on it with all their checks.
+// draft is an issuer with a copy of the ledger, which it never stores. PlanSites runs the ordinary commands, such as Remove,
+// Widen and NewTicket, on a draft with all their checks. The rows that the commands write become the steps of the plan.
 type draft struct {
 	*Issuer
 	req  SitesRequest
@@ -78,6 +79,7 @@ type draft struct {
 	from uint64 // the version of the ledger at which that step has begun
 }
 
+// newDraft copies the ledger, and merges what the registry knows into the copy before the first step begins.
 func (i *Issuer) newDraft(req SitesRequest) *draft {
 	i.mu.Lock()
 	l := i.ledger.clone()
@@ -90,8 +92,9 @@ func (i *Issuer) newDraft(req SitesRequest) *draft {
 	return d
 }
 
-// endsInDraft reports whether a draft has removed the holder of a certificate. The revocation follows the commit.
-func (i *Issuer) endsInDraft(c *trust.Certificate) bool {
+// removedInDraft reports whether i is a draft that has removed the holder of a certificate, or cancelled its ephemeral ticket.
+// The registry cannot show such a removal, because the revocation is signed only after the commit.
+func (i *Issuer) removedInDraft(c *trust.Certificate) bool {
 	if !i.isDraft {
 		return false
 	}
@@ -102,8 +105,8 @@ func (i *Issuer) endsInDraft(c *trust.Certificate) bool {
 	return i.ledger.members.rows[originOf(c)].removed()
 }
 
-// heldLocked returns the prefixes of a certificate that another site cannot get. A draft counts on the member to fetch
-// its next certificate before the opening step.
+// heldLocked returns the prefixes of a certificate that another site cannot get. In a draft, withdrawn prefixes are left out,
+// because the member is expected to fetch its next certificate before the opening step.
 func (i *Issuer) heldLocked(c *trust.Certificate) []netip.Prefix {
 	m := i.ledger.members.rows[originOf(c)]
 	if !i.isDraft || m == nil {
@@ -121,14 +124,14 @@ func (i *Issuer) PlanSites(ctx context.Context, req SitesRequest) (SitesPlan, er
 		return SitesPlan{}, err
 	}
 	narrower, further := before.splitGrants(d.plan.Granted)
-	if err := d.close(ctx, narrower); err != nil {
+	if err := d.runClosing(ctx, narrower); err != nil {
 		return SitesPlan{}, err
 	}
 	d.plan.Closing = d.endStep()
 	if req.OnlyClose {
 		return d.plan, nil
 	}
-	if err := d.open(ctx, further); err != nil {
+	if err := d.runOpening(ctx, further); err != nil {
 		return SitesPlan{}, err
 	}
 	d.plan.Opening = d.endStep()
@@ -136,8 +139,9 @@ func (i *Issuer) PlanSites(ctx context.Context, req SitesRequest) (SitesPlan, er
 	return d.plan, nil
 }
 
-// splitGrants separates the prefixes that lie within a present grant of their gateway. These open nothing, and belong
-// into the certificate that withdraws the wider prefix.
+// splitGrants divides new grants between the two steps. narrower has the prefixes that lie within a present grant of their
+// gateway. Those prefixes give no new access, and belong in the same certificate that withdraws the wider prefix.
+// further has all other prefixes and the roles, for the opening step.
 func (a admitted) splitGrants(granted []declared.Gateway) (narrower, further []declared.Gateway) {
 	for _, g := range granted {
 		outside := cidr.Without(g.Prefixes, a.members[g.Name].Prefixes)
@@ -148,6 +152,7 @@ func (a admitted) splitGrants(granted []declared.Gateway) (narrower, further []d
 	return slices.DeleteFunc(narrower, declared.Gateway.IsEmpty), slices.DeleteFunc(further, declared.Gateway.IsEmpty)
 }
 
+// endStep returns the step in progress with the rows that have changed since its start, and begins the next step.
 func (d *draft) endStep() Step {
 	step := d.step
 	step.Rows = d.ledger.between(d.from, *d.ledger.version)
@@ -157,6 +162,7 @@ func (d *draft) endStep() Step {
 	return step
 }
 
+// audit adds an event to the step in progress. The event reaches the audit log when the step is committed.
 func (d *draft) audit(kind telemetry.Kind, gateway, site, format string, args ...any) {
 	d.step.Events = append(d.step.Events, telemetry.Event{Kind: kind, Gateway: gateway, Site: site, Text: fmt.Sprintf(format, args...)})
 }
@@ -174,7 +180,9 @@ func each[T any](ctx context.Context, items []T, change func(T) error) error {
 	return nil
 }
 
-func (d *draft) close(ctx context.Context, narrower []declared.Gateway) error {
+// runClosing runs the closing step: it cancels tickets, deletes pools, removes members and withdraws grants.
+// It also declares the pools of the file and grants the narrower prefixes, because neither gives new access.
+func (d *draft) runClosing(ctx context.Context, narrower []declared.Gateway) error {
 	for _, t := range d.plan.Cancelled {
 		d.ledger.cancel(t.ID)
 		d.audit(telemetry.Ticket, t.Gateway, t.Site, "%.8s cancelled", t.ID)
@@ -196,7 +204,8 @@ func (d *draft) close(ctx context.Context, narrower []declared.Gateway) error {
 	return each(ctx, narrower, d.grant)
 }
 
-func (d *draft) open(ctx context.Context, further []declared.Gateway) error {
+// runOpening runs the opening step: it adds the further grants, and makes the new tickets.
+func (d *draft) runOpening(ctx context.Context, further []declared.Gateway) error {
 	if err := each(ctx, further, d.grant); err != nil || len(d.plan.Tickets) == 0 {
 		return err
 	}
@@ -230,8 +239,8 @@ func (d *draft) withdraw(lost declared.Gateway) error {
 	if err != nil {
 		return fmt.Errorf("gateway %s: %w", lost.Name, err)
 	}
-	d.regranted(change, "gives up", lost.Prefixes)
-	change.ChangedRoles = Roles{} // the configuration of the gateway needs nothing for them
+	d.noteGrantChange(change, "gives up", lost.Prefixes)
+	change.ChangedRoles = Roles{} // A withdrawn role needs no change to the gateway's configuration, so the plan omits the role.
 	d.plan.Grants = append(d.plan.Grants, change)
 	return nil
 }
@@ -241,12 +250,13 @@ func (d *draft) grant(gained declared.Gateway) error {
 	if err != nil {
 		return fmt.Errorf("gateway %s: %w", gained.Name, err)
 	}
-	d.regranted(change, "granted", change.Added)
+	d.noteGrantChange(change, "granted", change.Added)
 	d.plan.Grants = append(d.plan.Grants, change)
 	return nil
 }
 
-func (d *draft) regranted(change GrantChange, verb string, prefixes []netip.Prefix) {
+// noteGrantChange notes in the step that a gateway needs a new certificate, and adds audit events for its prefixes and roles.
+func (d *draft) noteGrantChange(change GrantChange, verb string, prefixes []netip.Prefix) {
 	d.step.Regranted = append(d.step.Regranted, change.Gateway)
 	if len(prefixes) > 0 {
 		d.audit(telemetry.Certified, change.Gateway, change.Site, "%s %v", verb, prefixes)

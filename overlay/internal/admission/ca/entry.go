@@ -131,6 +131,8 @@ func (g grant) asWithdrawn(now time.Time) grant {
 // asGrantedAgain returns the grant that directly follows g, which must be withdrawn.
 func (g grant) asGrantedAgain(number uint64) grant { return grant{Turn: g.Turn + 1, Number: number} }
 
+// join keeps the grant with the higher turn. Within one turn, a granted prefix keeps the lowest known number,
+// and a withdrawal keeps the highest number.
 func (g grant) join(other grant) grant {
 	switch {
 	case g.Turn > other.Turn:
@@ -163,12 +165,12 @@ type ledgerTicket struct {
 	Relay      bool           `json:"relay,omitempty"`
 	Key        []byte         `json:"key"` // the ticket's public key
 	Expiry     time.Time      `json:"expiry"`
-	Bound      []byte         `json:"bound,omitempty"`      // the only identity that may redeem it
-	SitePrefix string         `json:"sitePrefix,omitempty"` // of an organisation, whose name is Site
-	Owner      string         `json:"owner,omitempty"`      // the ID of the ledger that has made it
-	By         key            `json:"by,omitzero"`          // the member that has that ledger
-	Made       time.Time      `json:"made,omitzero"`        // of a reusable one
-	Roles      []trust.Role   `json:"roles,omitempty"`      // other than Relay
+	Bound      []byte         `json:"bound,omitempty"`      // the only identity that may redeem the ticket
+	SitePrefix string         `json:"sitePrefix,omitempty"` // set if the ticket admits an organisation, whose name is then Site
+	Owner      string         `json:"owner,omitempty"`      // the ID of the ledger of the issuer that has made the ticket
+	By         key            `json:"by,omitzero"`          // the origin of that issuer's gateway
+	Made       time.Time      `json:"made,omitzero"`        // when the ticket was made; set only if the ticket is reusable
+	Roles      []trust.Role   `json:"roles,omitempty"`      // the roles other than Relay
 	trust.Admission
 
 	Identity    []byte    `json:"identity,omitempty"` // the identity that redeemed it
@@ -181,6 +183,9 @@ type ledgerTicket struct {
 	Standby *standbyKeys `json:"standby,omitempty"`
 }
 
+// join merges the fields of two rows that can change. Identity, Redeemed and Certificate come together from one row:
+// the row with an identity, then the row with a certificate, then the row with the later redemption.
+// The further comparisons only make all issuers decide a tie alike.
 func (t *ledgerTicket) join(other *ledgerTicket) *ledgerTicket {
 	out := *t
 	out.Standby = t.Standby.join(other.Standby)
@@ -217,8 +222,8 @@ func (o organisation) join(other organisation) organisation {
 
 // removedName is all that release 0.2.0 kept of a removed gateway, under its name.
 type removedName struct {
-	Generation uint64    `json:"generation"`     // the last of the removed gateway
-	Since      time.Time `json:"since,omitzero"` // when this release first saw it
+	Generation uint64    `json:"generation"`     // the last generation of the removed gateway
+	Since      time.Time `json:"since,omitzero"` // when a release later than 0.2.0 first saw the row
 }
 
 func (r removedName) join(other removedName) removedName {
@@ -246,6 +251,7 @@ func originOf(c *trust.Certificate) key { return key(cmp.Or(c.Origin, c.Identity
 
 func latest(a, b time.Time) time.Time { return state.Latest(a, b).UTC() }
 
+// compareBools is cmp.Compare with false before true.
 func compareBools(a, b bool) int {
 	switch {
 	case a == b:

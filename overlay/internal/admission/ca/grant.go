@@ -47,7 +47,8 @@ func WidenOffline(store state.Store, req WidenRequest) (GrantChange, error) {
 			out.Pending = errNotRunning
 			return out, nil
 		}
-		if len(cidr.Without(out.Prefixes, self.Granted())) == 0 && i.HasCurrentRoles(self.Certificate()) {
+		hasAllPrefixes := len(cidr.Without(out.Prefixes, self.Granted())) == 0
+		if hasAllPrefixes && i.HasCurrentRoles(self.Certificate()) {
 			return out, nil
 		}
 		chain, err := i.Renew(self.Chain(), now)
@@ -82,7 +83,7 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		}
 		identity = trust.IdentityKey(m.Identity)
 		out = GrantChange{Gateway: req.Gateway, Site: m.Site, Added: cidr.Without(cidr.Normalize(req.Prefixes), m.prefixes())}
-		// What the member has already is checked too, because a partitioned issuer may have granted it.
+		// The prefixes that the member already has are checked too, because a partitioned issuer may have granted them.
 		if err := i.checkFreeLocked(m.Site, cidr.Normalize(req.Prefixes), now); err != nil {
 			return err
 		}
@@ -90,8 +91,11 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		if n := len(out.Prefixes); n > trust.MaxGrants {
 			return fmt.Errorf("gateway %s would have %d prefixes, want at most %d", req.Gateway, n, trust.MaxGrants)
 		}
-		if err := i.changeRolesLocked(origin, req.Roles, true, &out, now); err != nil || len(out.Added) == 0 {
+		if err := i.changeRolesLocked(origin, req.Roles, true, &out, now); err != nil {
 			return err
+		}
+		if len(out.Added) == 0 {
+			return nil
 		}
 		// A dry run: the ledger must not hold grants that cannot be signed.
 		chain, err := i.signLocked(certifyRequest{
@@ -105,7 +109,9 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 		if err != nil {
 			return err
 		}
-		change := m.withdrawal(slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return slices.Contains(out.Prefixes, p) }), now)
+		// Normalisation can merge a present prefix into a wider prefix, which then replaces the present prefix.
+		replaced := slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return slices.Contains(out.Prefixes, p) })
+		change := m.withdrawal(replaced, now)
 		for _, g := range chain.Certificate.Grants {
 			if slices.Contains(out.Added, g.Prefix) {
 				change.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].nextTurn(false, now), Number: g.Number}
@@ -148,7 +154,8 @@ func (i *Issuer) Narrow(req WidenRequest) (out GrantChange, identity trust.Ident
 	return out, identity, nil
 }
 
-// withdrawal returns the row that withdraws prefixes of m, under any number that an issuer has given them until now.
+// withdrawal returns the partial row that withdraws prefixes of m. The withdrawal covers every grant number that any
+// issuer can have allocated up to the end of the present second.
 func (m *member) withdrawal(prefixes []netip.Prefix, now time.Time) *member {
 	out := &member{Grants: make(map[netip.Prefix]grant)}
 	for _, p := range prefixes {
@@ -163,8 +170,9 @@ func (m *member) withdrawal(prefixes []netip.Prefix, now time.Time) *member {
 // follow the clock, the earlier grant of two partitioned issuers wins, and a ledger that was reset repeats no number.
 func firstGrantNumber(now time.Time) uint64 { return uint64(now.Unix()) << 24 }
 
-// grantNumberLocked returns the number of a member's grant: the lowest that a gateway of its site has for the
-// prefix, or a new one. It is above any number that was withdrawn from this member.
+// grantNumberLocked returns the grant number for a prefix in a member's certificate. A member that has the prefix keeps its
+// number. Otherwise the member gets the lowest number that a gateway of its site has for the prefix, or else a new number.
+// The result is always above any number that was withdrawn from this member.
 func (i *Issuer) grantNumberLocked(origin key, site string, p netip.Prefix, now time.Time) uint64 {
 	l := i.ledger
 	var own, lowest grant
@@ -206,19 +214,20 @@ func (i *Issuer) NextGrants(c *trust.Certificate) []netip.Prefix {
 	return i.nextGrantsLocked(m, c, now)
 }
 
-// nextGrantsLocked returns the grants of m for the certificate after c. What c does not grant now is left out if
-// another site uses it: the ledger may be from a backup, and the member may have been away for months.
+// nextGrantsLocked returns the grants of m for the certificate after c. If c lacks a prefix or has expired, the prefix is left
+// out while another site uses it: the ledger may be from a backup, and the member may have been away for months.
 func (i *Issuer) nextGrantsLocked(m *member, c *trust.Certificate, now time.Time) []netip.Prefix {
 	var held []netip.Prefix
 	if !now.After(c.NotAfter.Add(trust.Tolerance)) {
 		held = c.Prefixes()
 	}
 	out := slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !slices.Contains(held, p) && i.inUseLocked(m.Site, p, now) })
+	// Two issuers may each have granted up to the limit. The prefixes that the member has already shown are then kept first.
 	slices.SortStableFunc(out, func(a, b netip.Prefix) int { return compareBools(m.Grants[a].Shown == 0, m.Grants[b].Shown == 0) })
-	return cidr.Sorted(out[:min(len(out), trust.MaxGrants)]) // two issuers may each have granted up to the limit
+	return cidr.Sorted(out[:min(len(out), trust.MaxGrants)])
 }
 
-// holder returns the member that has a name. An empty site means any.
+// holder returns the origin and the row of the member that has a name. Unless site is empty, the member must be of that site.
 func (l *ledger) holder(name, site string) (key, *member, error) {
 	origin, ok := l.holders()[name]
 	if !ok {

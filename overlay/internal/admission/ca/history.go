@@ -28,8 +28,8 @@ func (i *Issuer) SaveHistory(h declared.History, now time.Time) error {
 	})
 }
 
-// Withdrew reports whether a gateway or a pool with a name was removed, or has a cancelled ticket. A name that has
-// disappeared without that belonged to a ticket that has expired.
+// Withdrew reports whether a gateway or a pool with a name was removed, or has a cancelled ticket. If a name has
+// disappeared from the sites and Withdrew is false, the name belonged to a ticket that has expired.
 func (i *Issuer) Withdrew(name string) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -53,7 +53,7 @@ func initLocked(store state.Store, req InitRequest) (InitResult, error) {
 	founder := unconstrained()
 	secret := SecretOf(recovery)
 	files := []state.File{state.KeyFile(state.FileAuthority, rootKey.Seed())}
-	if len(req.Authorities) > 0 {
+	if len(req.Authorities) > 0 { // With a multi-party root CA, the generated key is not stored, and there is no recovery secret.
 		founder = req.Organisation
 		secret = ""
 		files = nil
@@ -80,6 +80,8 @@ func initLocked(store state.Store, req InitRequest) (InitResult, error) {
 	return InitResult{MeshID: root.ID(), Certificate: c, Recovery: secret}, nil
 }
 
+// newRoot returns the root CA of a new mesh. authorities are the public keys of a multi-party root CA, if there is one.
+// The genesis then also has the terms of first, the founder's delegation.
 func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation) (*trust.Root, error) {
 	m, err := first.Proposal()
 	if err != nil {
@@ -132,7 +134,7 @@ func (f FirstGateway) Certify(
 	if err := errors.Join(err, f.Check(cfg.Root, o)); err != nil {
 		return nil, nil, err
 	}
-	i := New(cfg, key, d, nil) // not with the ledger of an interrupted attempt, whose gateway had other keys
+	i := New(cfg, key, d, nil) // A stored ledger is not loaded: it is from an interrupted attempt, whose gateway had other keys.
 	var chain trust.Chain
 	err = i.update(now, func(*ledger) (err error) {
 		chain, err = i.certifyLocked(certifyRequest{
@@ -158,6 +160,6 @@ func (f FirstGateway) Certify(
 		state.File{Name: state.FileGenesis, Data: cfg.Root.Genesis.Raw()},
 		state.File{Name: state.FileIssuing, Data: d.Raw()},
 		state.File{Name: state.FileDelegation, Data: d.Raw()},
-		state.File{Name: state.FileCertificate, Data: chain.Certificate.Raw()}, // last: with it the store holds a gateway
+		state.File{Name: state.FileCertificate, Data: chain.Certificate.Raw()}, // last, because this file marks the store as complete
 	), nil
 }

@@ -18,12 +18,12 @@ import (
 
 const (
 	// CertificateLifetime is the default and the maximum for a gateway certificate; gateways renew at half of it.
-	// It bounds how long a gateway that was revoked on the other side of a partition is still trusted on this one.
+	// It bounds how long a gateway that was revoked on one side of a partition is still trusted on the other side.
 	CertificateLifetime = 30 * 24 * time.Hour
-	// Backdate is how long before its signing a certificate becomes valid. The certificates of an issuer whose
-	// clock is ahead by less, such as one that takes local time for UTC, are accepted at once.
+	// Backdate is how long before its signing a certificate becomes valid. Peers therefore accept a certificate at once
+	// if the issuer's clock is ahead by less than Backdate, as when the issuer takes local time for UTC.
 	Backdate = 24 * time.Hour
-	// DelegationLifetime is that of an intermediate CA: the life of a mesh.
+	// DelegationLifetime is the lifetime of an intermediate CA, which is meant to last as long as the mesh.
 	DelegationLifetime = 10 * 365 * 24 * time.Hour
 )
 
@@ -52,11 +52,11 @@ type Issuer struct {
 	keepsLeases atomic.Bool // the last call of ExpireLeases lacked the ledger of another issuer
 
 	cfg        Config
-	key        ed25519.PrivateKey
-	delegation *trust.Delegation
-	isDraft    bool // see draft
+	key        ed25519.PrivateKey // the issuing key
+	delegation *trust.Delegation  // the root CA's certificate for key
+	isDraft    bool               // the ledger is a copy that is never stored; see draft
 
-	// Both pass from one issuing key of a gateway to the next; see WithLedgerOf.
+	// When a gateway gets a new issuing key, the new Issuer can share mu and ledger with the old Issuer; see WithLedgerOf.
 	mu     *sync.Mutex // guards *ledger
 	ledger *ledger
 }
@@ -133,8 +133,8 @@ func (i *Issuer) WithLedgerOf(previous *Issuer) *Issuer {
 	return &Issuer{cfg: i.cfg, key: i.key, delegation: i.delegation, mu: previous.mu, ledger: previous.ledger}
 }
 
-// Save stores key, delegation, ledger and the given files atomically. A new ledger inherits the tombstones of the
-// one in the store, which can no longer be changed afterwards. A recovery calls Save before it extends the root.
+// Save stores key, delegation, ledger and the given files atomically. If the store has another ledger, the new ledger
+// inherits its tombstones, and the old ledger can no longer be changed. A recovery calls Save before it extends the root.
 func (i *Issuer) Save(self *state.Identity, more ...state.File) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -147,7 +147,8 @@ func (i *Issuer) Save(self *state.Identity, more ...state.File) error {
 		l.inherit(rows{Members: old.members.rows}, i.now())
 		l.removedNames.mergeAll(old.removedNames.rows)
 	}
-	if c := self.Certificate(); i.delegation.Epoch > i.cfg.Root.Epoch() { // an attacker may have removed this gateway
+	// During a recovery, cancel any removal of this gateway under the old root CA key, because an attacker may have removed it.
+	if c := self.Certificate(); i.delegation.Epoch > i.cfg.Root.Epoch() {
 		l.members.merge(originOf(c), &member{Recovered: l.term - 1})
 	}
 	b, err := l.encode()
@@ -187,7 +188,8 @@ func (i *Issuer) SignPolicy(p trust.Policy) ([]byte, error) {
 	return p.Sign(i.cfg.Root.ID(), i.key)
 }
 
-// records returns those of all gateways and leaves. A join or a renewal calls recordsWith instead.
+// records returns the records of all gateways and leaves. There can be thousands of leaves, so a join or a renewal calls
+// recordsWith instead.
 func (i *Issuer) records() []*record.Record { return append(i.gatewayRecords(), i.leafRecords()...) }
 
 func (i *Issuer) gatewayRecords() []*record.Record { return i.recordsWith() }
@@ -207,13 +209,15 @@ func (i *Issuer) recordsWith(hosts ...string) []*record.Record {
 	return append(i.cfg.Registry.Find(func(r *record.Record) bool { return !r.Leaf() }), i.cfg.Registry.Directory().Leaves(hosts...)...)
 }
 
+// revoked reports whether the registry has a revocation for a chain, or a draft has removed the holder of the chain.
 func (i *Issuer) revoked(chain trust.Chain) bool {
 	inRegistry := i.cfg.Registry != nil && i.cfg.Registry.Revoked(chain)
-	return inRegistry || i.endsInDraft(chain.Certificate)
+	return inRegistry || i.removedInDraft(chain.Certificate)
 }
 
 func (i *Issuer) unrevokedRecords() []*record.Record { return i.unrevoked(i.records()) }
 
+// unrevoked deletes the records of revoked chains from a slice, in place.
 func (i *Issuer) unrevoked(records []*record.Record) []*record.Record {
 	return slices.DeleteFunc(records, func(r *record.Record) bool { return i.revoked(r.Chain) })
 }

@@ -37,9 +37,9 @@ func (i *Issuer) renewLeaf(chain trust.Chain, identity trust.IdentityKey, now ti
 	return i.renewEphemeralLocked(chain, identity, now)
 }
 
-// withLease adds the leaf with a name to members, if the leaf has a lease but no record. That is the case if the leaf has
+// withLeasedLeaf adds the leaf with a name to members, if the leaf has a lease but no record. That is the case if the leaf has
 // stopped, or if this issuer has just started.
-func (i *Issuer) withLease(members []Member, name string) []Member {
+func (i *Issuer) withLeasedLeaf(members []Member, name string) []Member {
 	for _, s := range i.ledger.findLeases(leaseKey{gateway: name}) {
 		t := i.ledger.tickets.rows[s.Ticket]
 		identity := trust.IdentityKey(s.Identity)
@@ -55,15 +55,15 @@ func (i *Issuer) withLease(members []Member, name string) []Member {
 	return members
 }
 
-// leaves returns how many leaves of this organisation have a record that is not revoked.
-func (i *Issuer) leaves() int {
+// leafCount returns how many leaves of this organisation have a record that is not revoked.
+func (i *Issuer) leafCount() int {
 	return len(i.cfg.Registry.Directory().Find(func(r *record.Record) bool {
 		return r.Chain.Delegation.Kin(i.delegation) && !i.revoked(r.Chain)
 	}))
 }
 
-// LeafPools returns the address pools of the tickets for leaves. Two issuers that made tickets at the same time can exceed
-// the limit, which NewTicket enforces.
+// LeafPools returns the address pools of the tickets for leaves, at most record.MaxPools. NewTicket enforces that limit,
+// but two issuers that made tickets at the same time can exceed it.
 func (i *Issuer) LeafPools() []netip.Prefix {
 	i.mu.Lock()
 	defer i.mu.Unlock()

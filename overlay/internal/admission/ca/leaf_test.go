@@ -123,7 +123,7 @@ func TestJoinRefusesACertificateOfAnotherKindThanTheTicket(t *testing.T) {
 	ticket := f.ticketFor(leafTicket("10.200.0.0/16"))
 	c := *f.wantJoin(ticket, "app-1 [10.200.0.1/32]").chain.Certificate
 	c.Leaf = false
-	reply := f.grant(statetest.Must(c.Sign(f.local.Self.Mesh, f.delegation, f.key)).Raw())
+	reply := f.grantReply(statetest.Must(c.Sign(f.local.Self.Mesh, f.delegation, f.key)).Raw())
 	if _, err := trust.VerifyReply(ticket.Parsed, c.Identity, &reply); !errors.Is(err, trust.ErrTicketMismatch) {
 		t.Errorf("got %v", err)
 	}

@@ -23,13 +23,14 @@ type leafLeases struct {
 	cursor map[string]int // by ticket: where the search for a free slot begins
 }
 
-// leaseKey selects leases by one of its fields.
+// leaseKey selects leases by name, address or identity. Exactly one field is set.
 type leaseKey struct {
 	gateway  string
 	address  netip.Prefix
 	identity key
 }
 
+// keys returns a leaseKey for each of the name, address and identity that the lease has.
 func (s *lease) keys() []leaseKey {
 	all := []leaseKey{{gateway: s.Gateway}, {address: s.Address}, {identity: s.Identity}}
 	return slices.DeleteFunc(all, func(k leaseKey) bool { return k == leaseKey{} })
@@ -45,7 +46,8 @@ func newLeafLeases(all []lease) *leafLeases {
 	return l
 }
 
-// loadLeafLeases loads no leases in place of damaged ones: running leaves have records, and get a lease when they renew.
+// loadLeafLeases reads fileLeaves. A damaged file counts as empty and only causes a warning, because running leaves have
+// records, and get a lease again when they renew.
 func (l *ledger) loadLeafLeases(store state.Store) error {
 	var all []lease
 	err := state.LoadJSON(store, fileLeaves, &all)
@@ -58,7 +60,8 @@ func (l *ledger) loadLeafLeases(store state.Store) error {
 	return err
 }
 
-// moveLeafLeases moves the leases of leaves out of the ledger's own file if that has too many.
+// moveLeafLeases moves the leases of leaves from l.leases to l.leaves once there are maxRecentLeaves of them.
+// A moved lease replaces an older lease with the same name and identity, and keeps the later end of the two.
 func (l *ledger) moveLeafLeases() {
 	var recent []lease
 	for _, s := range l.leases {
@@ -69,16 +72,21 @@ func (l *ledger) moveLeafLeases() {
 	if len(recent) < maxRecentLeaves {
 		return
 	}
-	moved := make(map[[2]leaseKey]*lease)
+	type holder struct {
+		gateway  string
+		identity key
+	}
+	moved := make(map[holder]*lease)
 	for n, s := range recent {
-		moved[[2]leaseKey{{gateway: s.Gateway}, {identity: s.Identity}}] = &recent[n]
+		moved[holder{s.Gateway, s.Identity}] = &recent[n]
 	}
 	older := slices.DeleteFunc(slices.Clone(l.leaves.all), func(s lease) bool {
-		same := moved[[2]leaseKey{{gateway: s.Gateway}, {identity: s.Identity}}]
-		if same != nil {
-			same.Until = latest(same.Until, s.Until)
+		replacement := moved[holder{s.Gateway, s.Identity}]
+		if replacement == nil {
+			return false
 		}
-		return same != nil
+		replacement.Until = latest(replacement.Until, s.Until)
+		return true
 	})
 	cursor := l.leaves.cursor
 	l.leases = slices.DeleteFunc(l.leases, func(s lease) bool { return s.Leaf })
@@ -87,7 +95,7 @@ func (l *ledger) moveLeafLeases() {
 	*l.version++
 }
 
-// findLeases returns the leases of both files that have a key.
+// findLeases returns the leases that match k, from the ledger's own file and from fileLeaves.
 func (l *ledger) findLeases(k leaseKey) (found []*lease) {
 	for n := range l.leases {
 		s := &l.leases[n]

@@ -37,7 +37,8 @@ func leaseOf(c *trust.Certificate) lease {
 	}
 }
 
-// putLease records a certificate that was just signed.
+// putLease records the lease of a certificate that was just signed. The lease replaces an earlier lease with the same
+// name and identity, and keeps the later end of the two.
 func (l *ledger) putLease(c *trust.Certificate) {
 	next := leaseOf(c)
 	l.leases = slices.DeleteFunc(l.leases, func(old lease) bool {
@@ -51,7 +52,9 @@ func (l *ledger) putLease(c *trust.Certificate) {
 	*l.version++
 }
 
-// admitLocked is the end of decideLocked for a reusable, ephemeral or pooled ticket.
+// admitLocked redeems a reusable, ephemeral or pooled ticket, after decideLocked has verified the request.
+// It certifies the identity for a free slot, records the lease, and counts the use. An identity that still has a lease
+// from this ticket is repeating its request, and gets the same slot without spending another use.
 func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest, now time.Time) trust.EnrolReply {
 	l := i.ledger
 	var slot lease
@@ -82,12 +85,13 @@ func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest
 	if t.Pooled {
 		next.prefixes = []netip.Prefix{slot.Address}
 	}
+	if err := i.checkFreeLocked(t.Site, next.prefixes, now); err != nil {
+		return refuse(err.Error())
+	}
 	var chain trust.Chain
-	switch err = i.checkFreeLocked(t.Site, next.prefixes, now); {
-	case err != nil:
-	case t.Ephemeral:
+	if t.Ephemeral {
 		chain, err = i.signEphemeralLocked(next, 0, now)
-	default:
+	} else {
 		chain, err = i.certifyLocked(next, now)
 	}
 	if err != nil {
@@ -95,10 +99,10 @@ func (i *Issuer) admitLocked(id string, t *ledgerTicket, req *trust.EnrolRequest
 	}
 	l.putLease(chain.Certificate)
 	l.countUse(chain.Certificate, now)
-	return i.withHomes(i.grant(chain.Certificate.Raw()), chain)
+	return i.withHomes(i.grantReply(chain.Certificate.Raw()), chain)
 }
 
-// countUse raises the count of a ticket to the use that made a certificate.
+// countUse raises the join count of a certificate's ticket to the certificate's use number. The last use marks the ticket as redeemed.
 func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
 	if c.Use == 0 {
 		return
@@ -117,8 +121,8 @@ func (l *ledger) countUse(c *trust.Certificate, now time.Time) {
 // a reused name supersedes the record that gateways of release 0.2.0 would keep for two more hours.
 func (i *Issuer) freeSlotLocked(id string, t *ledgerTicket, now time.Time) (lease, error) {
 	switch registry := i.cfg.Registry; {
-	case registry == nil:
-	case t.Leaf && registry.Directory().Len() >= record.MaxLeaves && i.leaves() >= record.MaxLeaves:
+	case registry == nil: // Without a registry, the numbers of leaves and gateways are unknown.
+	case t.Leaf && registry.Directory().Len() >= record.MaxLeaves && i.leafCount() >= record.MaxLeaves:
 		return lease{}, fmt.Errorf("the organisation has %d leaves, which is the limit", record.MaxLeaves)
 	case t.Ephemeral && !t.Leaf && registry.Running(i.delegation) >= record.MaxPerDelegation*3/4:
 		return lease{}, fmt.Errorf("the organisation has %d gateways, and keeps the remaining places for permanent ones",
@@ -160,64 +164,67 @@ func (l *ledger) preferUnrevoked(slots iter.Seq[lease]) (first lease, ok bool) {
 }
 
 // freeSlotsLocked yields the slots of a ticket whose name and address are in no lease, member, valid record or other
-// open ticket. The name of a ticket for one permanent gateway may be that of a member, which it replaces.
+// open ticket. A ticket for one permanent gateway may take the name and address of a member, which it then replaces.
+// id is empty for a ticket that is not stored yet.
 func (i *Issuer) freeSlotsLocked(id string, t *ledgerTicket, now time.Time) iter.Seq[lease] {
 	l := i.ledger
-	names := make(map[string]bool)
-	addresses := make(map[netip.Prefix]bool)
+	takenNames := make(map[string]bool)
+	takenAddresses := make(map[netip.Prefix]bool)
+	var takenNetworks []netip.Prefix // the prefixes of more than one address that overlap the pool
 	replaces := !t.Reusable() && !t.Ephemeral
-	var wider []netip.Prefix
-	hold := func(name string, prefixes ...netip.Prefix) {
-		if replaces && name == t.Gateway {
+	blocksSlot := func(gateway string) bool { return !replaces || gateway != t.Gateway }
+	markTaken := func(name string, prefixes ...netip.Prefix) {
+		if !blocksSlot(name) {
 			return
 		}
-		names[name] = true
+		takenNames[name] = true
 		for _, p := range prefixes {
 			if p.IsSingleIP() {
-				addresses[p] = true
+				takenAddresses[p] = true
 			} else if t.Pooled && p.Overlaps(t.Prefixes[0]) {
-				wider = append(wider, p)
+				takenNetworks = append(takenNetworks, p)
 			}
 		}
 	}
 	for _, s := range l.leases {
-		hold(s.Gateway, s.Address)
+		markTaken(s.Gateway, s.Address)
 	}
 	for _, m := range l.members.rows {
 		if m.live() {
-			hold(m.Gateway, m.prefixes()...)
+			markTaken(m.Gateway, m.prefixes()...)
 		}
 	}
 	for _, r := range i.unrevoked(i.gatewayRecords()) {
 		if c := r.Chain.Certificate; r.ValidAt(now) {
-			hold(c.Gateway, c.Prefixes()...)
+			markTaken(c.Gateway, c.Prefixes()...)
 		}
 	}
 	for _, other := range l.openTickets(now) {
 		if other.ID != id && other.Uses == 0 && !other.Pooled {
-			hold(other.Gateway, other.Prefixes...)
+			markTaken(other.Gateway, other.Prefixes...)
 		}
 	}
 	slotAt := i.slotOrderLocked(t)
 	return func(yield func(lease) bool) {
 		slots := t.Slots(t.Prefixes)
+		// For a ticket for leaves, the search resumes at the first slot that the last search found free.
 		start := l.leaves.cursor[id]
-		found := false
-		for n := range slots {
-			n = (start + n) % slots
-			name, prefixes := t.Slot(slotAt(n), t.Gateway, t.Prefixes)
+		cursorSaved := false
+		for offset := range slots {
+			position := (start + offset) % slots
+			name, prefixes := t.Slot(slotAt(position), t.Gateway, t.Prefixes)
 			slot := lease{Gateway: name}
 			if t.Pooled {
 				slot.Address = prefixes[0]
 			}
-			taken := names[name] || addresses[slot.Address] || slices.ContainsFunc(wider, slot.Address.Overlaps)
-			stays := func(leaf string) bool { return !replaces || leaf != t.Gateway }
-			if taken || slices.ContainsFunc(i.leavesInLocked(slot, now), stays) {
+			taken := takenNames[name] || takenAddresses[slot.Address] || slices.ContainsFunc(takenNetworks, slot.Address.Overlaps)
+			// There can be thousands of leaves, so they are looked up for each slot instead of being marked above.
+			if taken || slices.ContainsFunc(i.leavesInLocked(slot, now), blocksSlot) {
 				continue
 			}
-			if t.Leaf && id != "" && !found {
-				l.leaves.cursor[id] = n
-				found = true
+			if t.Leaf && id != "" && !cursorSaved {
+				l.leaves.cursor[id] = position
+				cursorSaved = true
 			}
 			if !yield(slot) {
 				return
@@ -246,8 +253,9 @@ func (i *Issuer) leavesInLocked(slot lease, now time.Time) (names []string) {
 	return names
 }
 
-// signEphemeralLocked signs a certificate above a generation. Generations follow the clock, so that a later holder
-// of a name supersedes all earlier ones, of which nothing is stored.
+// signEphemeralLocked signs an ephemeral certificate. Its generation is higher than above, and than that of any record with
+// the same name. The ledger stores nothing of earlier holders of the name, so the generation is also at least the Unix time.
+// A later holder thus supersedes all earlier holders.
 func (i *Issuer) signEphemeralLocked(req certifyRequest, above uint64, now time.Time) (trust.Chain, error) {
 	for _, r := range i.recordsWith(req.gateway) {
 		if c := r.Chain.Certificate; c.Gateway == req.gateway && i.sharesLedger(r.Chain.Delegation) {
@@ -263,8 +271,8 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 	c := chain.Certificate
 	t := l.tickets.rows[hex.EncodeToString(c.Ticket[:])]
 	leases := append(l.findLeases(leaseKey{gateway: c.Gateway}), l.findLeases(leaseKey{address: c.Address})...)
-	rival := func(s *lease) bool { return s.Identity != key(c.Identity) && !now.After(s.Until) }
-	_, permanent := l.holders()[c.Gateway]
+	heldByOther := func(s *lease) bool { return s.Identity != key(c.Identity) && !now.After(s.Until) }
+	_, nameIsPermanent := l.holders()[c.Gateway]
 	hasTicket := t != nil && !t.Cancelled && t.Ephemeral
 	switch {
 	case identity != c.Identity:
@@ -275,18 +283,20 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 		return trust.Chain{}, errors.New("the ticket of this ephemeral member was cancelled, or is not known here")
 	case l.members.rows[key(identity)].ended() || i.revoked(chain):
 		return trust.Chain{}, errRemoved
-	case permanent || slices.ContainsFunc(leases, rival):
+	case nameIsPermanent || slices.ContainsFunc(leases, heldByOther):
 		return trust.Chain{}, fmt.Errorf("the name or address of %s went to another gateway", c.Gateway)
 	}
 	next, err := i.signEphemeralLocked(certifyRequest{
 		gateway: c.Gateway, site: c.Site, prefixes: c.Prefixes(), identity: identity, relay: t.Relay, ticket: c.Ticket,
 		ephemeral: true, leaf: c.Leaf, use: c.Use, address: c.Address,
 	}, c.Generation, now)
+	// Only the owner of the ticket and the issuer that admitted the member keep a lease.
 	admittedHere := slices.ContainsFunc(leases, func(s *lease) bool { return s.Identity == key(c.Identity) })
 	keepsLease := t.Owner == l.id || admittedHere
 	if err != nil || !keepsLease {
 		return next, err
 	}
+	// The lease of a leaf is extended in place, without a new version of the ledger; see renewLeaf.
 	if n := slices.IndexFunc(leases, func(s *lease) bool { return s.Leaf && s.Identity == key(c.Identity) }); n >= 0 {
 		leases[n].Until = latest(leases[n].Until, next.Certificate.AcceptedUntil().UTC())
 		leases[n].Left = false
@@ -297,8 +307,8 @@ func (i *Issuer) renewEphemeralLocked(chain trust.Chain, identity trust.Identity
 }
 
 // ExpireLeases frees the names and addresses that no valid certificate has. synced says that this gateway has the
-// records of all other issuers. Without them it frees only those of members that have left: another issuer may have
-// renewed the rest.
+// records of all other issuers. If synced is false, ExpireLeases frees only the leases of members that have left,
+// because another issuer may have renewed the other members.
 func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 	i.keepsLeases.Store(!synced)
 	i.mu.Lock()
@@ -314,6 +324,7 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 				valid[key(r.Chain.Certificate.Identity)] = r
 			}
 		}
+		// expire returns the leases that are still needed, with their field Left updated from the records.
 		expire := func(leases []lease) (kept []lease, changed bool) {
 			for _, s := range leases {
 				r := valid[s.Identity]
@@ -326,7 +337,8 @@ func (i *Issuer) ExpireLeases(now time.Time, synced bool) error {
 				mayHaveUnsavedRenewal := s.Leaf && !now.After(l.unsavedUntil)
 				over := expired && !mayBeRenewedElsewhere && !mayHaveUnsavedRenewal
 				awaitsFirstRun := m != nil && m.live() && !m.Ran
-				if !over && (m == nil || awaitsFirstRun) {
+				supersededByRow := m != nil && !awaitsFirstRun // The member has run, or has a tombstone.
+				if !over && !supersededByRow {
 					kept = append(kept, s)
 				}
 			}
@@ -366,6 +378,7 @@ func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 			continue
 		}
 		slots := t.Slots(t.Prefixes)
+		// Count down from all slots, and stop as soon as enough free slots rule out the warning.
 		taken := slots
 		for range i.freeSlotsLocked(s.ID, t, now) {
 			taken--
@@ -389,7 +402,8 @@ func (i *Issuer) ticketWarningsLocked(now time.Time) (out []string) {
 // nearlyAll reports whether part is at least 80 % of total.
 func nearlyAll[N int | uint32 | uint64](part, total N) bool { return part*5 >= total*4 }
 
-// describeLocked adds the number of its members to the status of each reusable, ephemeral or pooled ticket.
+// describeLocked completes the status of some tickets, in place. A reusable, ephemeral or pooled ticket gets the number
+// of its members. A ticket of another issuer gets the name of that issuer, and whether the issuer was removed or replaced.
 func (i *Issuer) describeLocked(tickets []TicketStatus) []TicketStatus {
 	members := make(map[string]int)
 	now := i.now()
@@ -422,8 +436,9 @@ func (i *Issuer) ticketsInUseLocked(now time.Time) map[string]bool {
 	return inUse
 }
 
-// addressLocked returns the address from a pool that passes to the machine which replaces a gateway, if any.
-func (i *Issuer) addressLocked(t *ledgerTicket) netip.Prefix {
+// inheritedAddressLocked returns the pool address of the gateway that a ticket replaces, if the ticket grants that address.
+// The new machine takes over the address. Otherwise the result is the zero prefix.
+func (i *Issuer) inheritedAddressLocked(t *ledgerTicket) netip.Prefix {
 	for _, r := range i.records() {
 		if c := r.Chain.Certificate; c.Gateway == t.Gateway && slices.Contains(t.Prefixes, c.Address) {
 			return c.Address

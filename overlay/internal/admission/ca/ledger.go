@@ -29,20 +29,20 @@ type ledger struct {
 	history       table[string, historyRow]
 
 	// Not replicated.
-	id        string                    // 16 random bytes in hex; a ledger that was lost gets another one
+	id        string                    // 16 random bytes in hex; the replacement of a lost ledger gets a new ID
 	nextGrant uint64                    // the next grant number
 	promised  map[string][]TicketStatus // the open tickets of issuers of release 0.2.0, by their gateway IDs
-	clock     pruneClock
-	leases    []lease
-	leaves    *leafLeases
+	clock     pruneClock                // the time by which rows are pruned
+	leases    []lease                   // the leases in the ledger's own file
+	leaves    *leafLeases               // the leases in fileLeaves
 
-	leafHorizon time.Time // no renewal of a leaf is accepted after it
+	leafHorizon time.Time // peers accept no renewed certificate of a leaf after this time; see renewLeaf
 
 	// Not stored.
 	term         uint32    // the term of the root CA key that signed the issuing key; see termOf
 	session      string    // random for each run; a version is valid only within its session
 	version      *uint64   // increases with every change
-	unsavedUntil time.Time // leafHorizon at the start: the leases of leaves may last until then
+	unsavedUntil time.Time // leafHorizon when the ledger was loaded; unsaved renewals of leaves may last until then
 	retired      bool      // the store has the ledger of a later issuing key
 
 	leavesDamaged error // why fileLeaves could not be read at the start
@@ -64,7 +64,7 @@ type ledgerFile struct {
 	ID        string `json:"epoch"`
 	NextGrant uint64 `json:"nextGrant"`
 	legacyLedger
-	Tickets  map[string]*ledgerTicket  `json:"tickets"` // the plain ones of this ledger that are not cancelled
+	Tickets  map[string]*ledgerTicket  `json:"tickets"` // for release 0.2.0: the plain tickets of this ledger that are not cancelled
 	Promised map[string][]TicketStatus `json:"promised,omitempty"`
 	Clock    pruneClock                `json:"clock,omitzero"`
 	Leases   []lease                   `json:"leases,omitempty"`
@@ -90,8 +90,8 @@ func randomHex() string {
 	return hex.EncodeToString(b[:])
 }
 
-// loadLedger reads the ledger of any release. In place of a missing or damaged one it returns an empty one with a
-// new ID, which redeems no earlier ticket. What can be read of a damaged one is kept under another name.
+// loadLedger reads the ledger of any release. If the file is missing or damaged, loadLedger returns an empty ledger with a
+// new ID, which redeems no earlier ticket. A file that can be read but not decoded is kept under another name.
 func loadLedger(store state.Store, d *trust.Delegation) (*ledger, error) {
 	b, err := store.Load(fileLedger)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, state.ErrCorrupt) {
@@ -108,6 +108,7 @@ func loadLedger(store state.Store, d *trust.Delegation) (*ledger, error) {
 	return l, l.loadLeafLeases(store)
 }
 
+// decodeLedger checks a ledgerFile, and merges its tables with its part in the format of release 0.2.0.
 func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
 	var f ledgerFile
 	if err := json.Unmarshal(b, &f); err != nil {
@@ -230,6 +231,7 @@ func (l *ledger) versions() []uint64 {
 	return out
 }
 
+// clone returns a copy whose tables and leases can change without affecting l. The copy shares l.leaves with l.
 func (l *ledger) clone() *ledger {
 	c := *l
 	v := new(*l.version)
@@ -285,7 +287,7 @@ func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 	return i.cfg.Store.Save(fileLedger, b)
 }
 
-// holders returns, for each name in use, the member that has it.
+// holders returns, for each name in use, the origin of the live member that has the name.
 func (l *ledger) holders() map[string]key {
 	out := make(map[string]key)
 	for origin, m := range l.members.rows {
@@ -299,8 +301,8 @@ func (l *ledger) holders() map[string]key {
 	return out
 }
 
-// open reports whether a ticket can be redeemed, and so reserves its name and prefixes. No row says when the last
-// ephemeral member of a ticket has started, so such a ticket stays open for one more certificate lifetime.
+// open reports whether a ticket can be redeemed, and so reserves its name and prefixes. An ephemeral member has no row
+// that shows when it has started. An ephemeral ticket therefore stays open for one certificate lifetime after its expiry or last use.
 func (l *ledger) open(t *ledgerTicket, now time.Time) bool {
 	if t.Ephemeral {
 		now = now.Add(-EphemeralLifetime - trust.EphemeralTolerance)

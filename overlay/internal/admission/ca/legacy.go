@@ -48,9 +48,11 @@ func (i *Issuer) Snapshot(now time.Time) ([]byte, error) {
 	}{i.ledger.legacy(), open})
 }
 
+// legacy converts the ledger to the format of release 0.2.0. That format has one gateway for each name, one grant number
+// for each prefix of a site, and only the last generation of each removed name.
 func (l *ledger) legacy() legacyLedger {
 	out := legacyLedger{make(map[string][]legacyGrant), make(map[string]*legacyGateway), make(map[string]uint64), l.carried.rows}
-	numbers := make(map[string]map[netip.Prefix]grant)
+	numbers := make(map[string]map[netip.Prefix]grant) // the lowest grant number, by site and prefix
 	for name, origin := range l.holders() {
 		m := l.members.rows[origin]
 		g := &legacyGateway{
@@ -69,13 +71,13 @@ func (l *ledger) legacy() legacyLedger {
 		if numbers[m.Site] == nil {
 			numbers[m.Site] = make(map[netip.Prefix]grant)
 		}
-		for p, has := range m.Grants {
-			if has.Turn > 0 {
+		for p, stored := range m.Grants {
+			if stored.Turn > 0 {
 				g.Turns = cloned(g.Turns)
-				g.Turns[p] = has.Turn
+				g.Turns[p] = stored.Turn
 			}
-			if !has.withdrawn() && has.Number != 0 {
-				numbers[m.Site][p] = numbers[m.Site][p].join(grant{Number: has.Number})
+			if !stored.withdrawn() && stored.Number != 0 {
+				numbers[m.Site][p] = numbers[m.Site][p].join(grant{Number: stored.Number})
 			}
 		}
 	}
@@ -95,6 +97,7 @@ func (l *ledger) legacy() legacyLedger {
 	return out
 }
 
+// check refuses a ledger whose gateways cannot be converted to valid rows.
 func (old legacyLedger) check() error {
 	for name, g := range old.Gateways {
 		if g == nil || len(g.Identity) != len(key{}) || key(g.Identity) == (key{}) {
@@ -107,6 +110,7 @@ func (old legacyLedger) check() error {
 	return nil
 }
 
+// member converts the gateway with a name to a row, with its withdrawn and its granted prefixes.
 func (old legacyLedger) member(name string) *member {
 	g := old.Gateways[name]
 	m := &member{
@@ -116,24 +120,25 @@ func (old legacyLedger) member(name string) *member {
 		Grants:     make(map[netip.Prefix]grant),
 	}
 	for p, turn := range g.Turns {
-		if has := (grant{Turn: turn}); has.withdrawn() {
-			m.Grants[p] = has
+		if converted := (grant{Turn: turn}); converted.withdrawn() {
+			m.Grants[p] = converted
 		}
 	}
 	for _, p := range cidr.Sorted(g.Prefixes) {
-		has := grant{Turn: g.Turns[p]}
-		if at := slices.IndexFunc(old.Grants[g.Site], func(n legacyGrant) bool { return n.Prefix == p }); at >= 0 && !has.withdrawn() {
-			has.Number = old.Grants[g.Site][at].Number
+		converted := grant{Turn: g.Turns[p]}
+		at := slices.IndexFunc(old.Grants[g.Site], func(n legacyGrant) bool { return n.Prefix == p })
+		if at >= 0 && !converted.withdrawn() {
+			converted.Number = old.Grants[g.Site][at].Number
 		}
-		m.Grants[p] = has
+		m.Grants[p] = converted
 	}
 	return m
 }
 
-// mergeLegacy merges a ledger that has passed check.
+// mergeLegacy merges a ledger in the format of release 0.2.0, which must have passed legacyLedger.check.
 func (l *ledger) mergeLegacy(old legacyLedger) {
 	l.carried.mergeAll(old.Carried)
-	known := make(map[string]uint64)
+	known := make(map[string]uint64) // by name, the highest generation whose removal a tombstone already records
 	for _, m := range l.members.rows {
 		if m.removed() {
 			known[m.Gateway] = max(known[m.Gateway], m.Generation)

@@ -21,8 +21,8 @@ type Member struct {
 
 	Identity   trust.IdentityKey
 	Origin     trust.IdentityKey // as in certificates
-	generation uint64
-	ticket     [16]byte
+	generation uint64            // the highest known generation; orders the machines with one name
+	ticket     [16]byte          // the ticket of the certificate; zero if the member has no record
 }
 
 // Members returns the gateways of the ledger and those known only from their records. A gateway that was replaced
@@ -33,6 +33,8 @@ func (i *Issuer) Members() []Member {
 	return i.membersLocked()
 }
 
+// membersLocked is Members. It first lists the live rows, and then adds the records of this organisation.
+// If a member has both, the record's fields win, but the prefixes of both are combined.
 func (i *Issuer) membersLocked() []Member {
 	l := i.ledger
 	all := make(map[key]Member)

@@ -35,8 +35,8 @@ func OrganisationOf(d *trust.Delegation) Organisation {
 	return Organisation{d.Organisation, d.SitePrefix, cidr.Sorted(d.Ranges), d.Permissions&trust.MayRelay != 0}
 }
 
-// Successor returns the constraints for a further issuer of the organisation of d. The founder's are not taken from d,
-// which an attacker with a stolen root CA key may have signed.
+// Successor returns the constraints for a further issuer of the organisation of d. The constraints of the founder's organisation
+// are not taken from d, because an attacker with a stolen root CA key may have signed d.
 func Successor(d *trust.Delegation) Organisation {
 	if d.Organisation == "" {
 		return unconstrained()
@@ -123,6 +123,7 @@ func AnyChain(d trust.Delegation) trust.Chain {
 	return trust.Chain{Delegation: &d, Certificate: new(trust.Certificate)}
 }
 
+// organisationRevoked reports whether a revocation covers all certificates of an organisation under the current root CA key.
 func (i *Issuer) organisationRevoked(o Organisation) bool {
 	return i.revoked(AnyChain(o.Delegation([32]byte{}, i.cfg.Root.Epoch(), time.Time{})))
 }
@@ -131,7 +132,8 @@ func (t *ledgerTicket) organisation() Organisation {
 	return Organisation{t.Site, t.SitePrefix, t.Prefixes, t.Relay}
 }
 
-// otherOrganisationsLocked includes those that so far have only a ticket, other than except.
+// otherOrganisationsLocked returns the other organisations that are not revoked, from the ledger, the open tickets and the records.
+// An organisation can appear several times. The ticket except is ignored, and may be nil.
 func (i *Issuer) otherOrganisationsLocked(except *ledgerTicket, now time.Time) (out []Organisation) {
 	for name, o := range i.ledger.organisations.rows {
 		out = append(out, Organisation{Name: name, SitePrefix: o.SitePrefix, Ranges: o.Ranges})

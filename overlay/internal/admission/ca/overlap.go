@@ -17,7 +17,7 @@ type OverlapError struct {
 	Site   string       // the site that holds Other
 }
 
-// Error names both prefixes and the site that holds the other one.
+// Error names both prefixes, and the site that holds Other.
 func (e *OverlapError) Error() string {
 	return fmt.Sprintf("prefix %v overlaps %v, which site %s holds", e.Prefix, e.Other, e.Site)
 }
@@ -36,6 +36,7 @@ func (i *Issuer) checkFreeLocked(site string, prefixes []netip.Prefix, now time.
 	if e := i.ledger.overlap(site, prefixes, now); e != nil {
 		return e
 	}
+	// For a single address, the lookup avoids reading the records of all leaves.
 	var records []*record.Record
 	if len(prefixes) == 1 && prefixes[0].IsSingleIP() {
 		records = i.recordsWith(prefixes[0].Addr().String())
@@ -100,6 +101,7 @@ func (i *Issuer) inUseLocked(site string, p netip.Prefix, now time.Time) bool {
 	return false
 }
 
+// firstOverlap returns the first conflict between the requested prefixes and the prefixes that a site holds, or nil.
 func firstOverlap(site string, held, requested []netip.Prefix) *OverlapError {
 	for _, h := range held {
 		for _, r := range requested {

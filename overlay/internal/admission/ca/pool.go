@@ -8,15 +8,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/declared"
 )
 
-// poolRow is the row of a pool that a file has declared, under its description. Such a pool exists until it is deleted,
-// whatever becomes of its tickets.
+// poolRow is the row of a pool that an organisation file has declared. The key of the row is SitePool.String.
+// A declared pool exists until it is deleted, even if its tickets expire or are cancelled.
 type poolRow struct {
 	declared.SitePool
 	Changed int64 `json:"changed"` // Unix time
 	Deleted bool  `json:"deleted,omitempty"`
 }
 
-// join keeps the later change, and of two at the same time the deletion.
+// join keeps the later change. If both changes have the same time, the deletion wins.
 func (p poolRow) join(other poolRow) poolRow {
 	if cmp.Or(cmp.Compare(other.Changed, p.Changed), compareBools(other.Deleted, p.Deleted)) > 0 {
 		return other
@@ -49,6 +49,7 @@ func (l *ledger) setPool(p declared.SitePool, deleted bool, now time.Time) {
 	}
 }
 
+// poolOf returns the pool that stands for a reusable or ephemeral ticket in an organisation file.
 func poolOf(t TicketStatus) declared.SitePool {
 	p := declared.SitePool{Site: t.Site, Pool: declared.Pool{Name: t.Gateway, Ephemeral: t.Ephemeral, Leaf: t.Leaf}}
 	if t.Pooled {

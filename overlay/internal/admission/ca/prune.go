@@ -23,7 +23,7 @@ const (
 // pruneClock follows the host's clock in bounded steps, so that a clock that jumps years ahead deletes nothing
 // that still matters.
 type pruneClock struct {
-	Time time.Time `json:"time"`
+	Time time.Time `json:"time"` // the time that pruning uses
 	Read time.Time `json:"read"` // the host's clock at the last step
 }
 
@@ -34,18 +34,18 @@ func (c *pruneClock) step(now time.Time) bool {
 	if now.Sub(c.Read).Abs() < week {
 		return false
 	}
-	if next := c.Time.Add(maxClockStep); !c.Time.IsZero() && next.Before(now) {
-		c.Time = next
-		c.Read = now
+	if limit := c.Time.Add(maxClockStep); !c.Time.IsZero() && limit.Before(now) {
+		c.Time = limit
 	} else {
 		c.Time = now
-		c.Read = now
 	}
+	c.Read = now
 	return true
 }
 
-// horizon is the earlier of now and the expiry of the last known certificate of each issuer. An issuer that has
-// been out of reach for longer may still renew a member whose removal it has not heard of.
+// horizon returns the time that pruning and the expiry of revocations may rely on. That is now, unless the last known
+// certificate of a live issuer has expired: the horizon then stays at the earliest such expiry. That issuer is out of reach,
+// and may still renew a member whose removal it has not heard of.
 func (l *ledger) horizon(now time.Time) time.Time {
 	for _, m := range l.members.rows {
 		if m.live() && m.Issued == l.term && m.Until.Before(now) {
@@ -72,6 +72,7 @@ func (i *Issuer) pruneLocked(now time.Time) {
 	if stepped {
 		*l.version++ // Issuer.update saves the ledger only if the version has changed.
 	}
+	// The rows of earlier releases lack the times from which their retention is counted.
 	for origin, m := range l.members.rows {
 		if m.live() && m.Until.IsZero() { // release 0.1.0 did not record it
 			l.members.merge(origin, &member{Until: now.Add(CertificateLifetime).UTC()})
@@ -94,7 +95,14 @@ func (i *Issuer) pruneLocked(now time.Time) {
 	for origin, m := range l.members.rows {
 		l.pruneGrants(origin, m, cutoff)
 	}
-	// For a week a join learns that its ticket has expired. Ephemeral members are renewed through their ticket.
+	i.pruneTicketsLocked(now, cutoff)
+}
+
+// pruneTicketsLocked deletes the tickets that have expired and are not in use. A ticket is kept for a week after its expiry,
+// so that a late join learns that the ticket has expired. A cancelled ephemeral ticket is kept until its expiry is before cutoff.
+func (i *Issuer) pruneTicketsLocked(now, cutoff time.Time) {
+	l := i.ledger
+	// The renewal of an ephemeral member needs the row of its ticket.
 	inUse := func(id string) bool {
 		for s := range l.allLeases() {
 			if s.Ticket == id && l.members.rows[s.Identity] == nil {
@@ -130,7 +138,7 @@ func (l *ledger) renewWithdrawals(horizon time.Time) {
 }
 
 // renewLateWithdrawals restarts the retention of the withdrawals in another issuer's rows that are new to this ledger.
-// This issuer has signed their prefixes until now, however long the other one was switched off.
+// This issuer has kept signing the withdrawn prefixes, however long the other issuer was switched off.
 func (l *ledger) renewLateWithdrawals(theirs map[key]*member) {
 	for origin, m := range theirs {
 		own := l.members.rows[origin]
@@ -148,7 +156,8 @@ func (l *ledger) renewLateWithdrawals(theirs map[key]*member) {
 	}
 }
 
-// pruneGrants drops the grants of a tombstone, and withdrawals that no renewable certificate predates.
+// pruneGrants drops all grants of a tombstone. Of a live member, it drops each withdrawal that is so old that no certificate
+// with the prefix can still be renewed.
 func (l *ledger) pruneGrants(origin key, m *member, cutoff time.Time) {
 	obsolete := func(_ netip.Prefix, g grant) bool {
 		if m.ended() {
@@ -158,10 +167,10 @@ func (l *ledger) pruneGrants(origin key, m *member, cutoff time.Time) {
 	}
 	for p, g := range m.Grants {
 		if obsolete(p, g) {
-			less := *m
-			less.Grants = maps.Clone(m.Grants)
-			maps.DeleteFunc(less.Grants, obsolete)
-			l.members.set(origin, &less)
+			pruned := *m // Rows are immutable, so a copy without the obsolete grants replaces the row.
+			pruned.Grants = maps.Clone(m.Grants)
+			maps.DeleteFunc(pruned.Grants, obsolete)
+			l.members.set(origin, &pruned)
 			return
 		}
 	}

@@ -17,11 +17,11 @@ import (
 // replyRecords limits the records in a reply. A few are enough to start with, and anti-entropy brings the rest.
 const replyRecords = 4
 
-// replyRoom is what a reply has for records and signer lists, beside the certificate chain.
+// replyRoom is how many bytes a reply has for records and signer lists, beside the certificate chain.
 const replyRoom = 56 << 10
 
 // Redeem answers an encrypted enrolment request for the gateway self. The reply, which may be a refusal, is encrypted
-// too. admitted says that it has spent a use of a ticket. An error means that the request cannot be answered at all.
+// too. admitted says that the request has spent a use of a ticket. An error means that the request cannot be answered at all.
 func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (answer []byte, admitted bool, _ error) {
 	req, err := i.openRequest(sealed, self)
 	if err != nil {
@@ -78,6 +78,8 @@ func isRefusal(reply trust.EnrolReply) bool { return reply.Delegation == nil }
 // errRefused makes update discard the changes of a request that is refused.
 var errRefused = errors.New("refused")
 
+// decideLocked checks a request against the ticket with an ID, and returns a refusal or a new certificate.
+// It redeems a ticket for one permanent gateway itself. admitLocked and admitOrganisationLocked redeem the other kinds.
 func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time) trust.EnrolReply {
 	l := i.ledger
 	entry := l.tickets.rows[id]
@@ -88,7 +90,7 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 				"the ticket was cancelled or expired long ago, its issuer was removed, or the ledger was reset",
 		}
 	}
-	// Only the holder of the ticket's seed and of the identity key learns more.
+	// The refusals below reveal the state of the ticket, so the sender must first prove that it has the ticket's seed and the identity key.
 	if err := req.Verify(i.cfg.Root.ID(), ed25519.PublicKey(entry.Key)); err != nil {
 		return refuse("invalid signature")
 	}
@@ -103,7 +105,7 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 			trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(by)).Short(), entry.Redeemed.UTC().Format(time.DateTime))}
 	}
 	if c, err := trust.DecodeCertificate(entry.Certificate); err == nil && !NotYetValid(c, now) {
-		return i.grant(entry.Certificate) // the reply was lost: the same identity gets the same certificate
+		return i.grantReply(entry.Certificate) // the reply was lost: the same identity gets the same certificate
 	}
 	if entry.Certificate == nil && now.After(entry.Expiry) {
 		return expired(entry, now)
@@ -118,13 +120,13 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	}
 	chain, err := i.certifyLocked(certifyRequest{
 		gateway: entry.Gateway, site: entry.Site, prefixes: entry.Prefixes, identity: req.Identity,
-		relay: entry.Relay, roles: entry.Roles, ticket: req.TicketID, address: i.addressLocked(entry),
+		relay: entry.Relay, roles: entry.Roles, ticket: req.TicketID, address: i.inheritedAddressLocked(entry),
 	}, now)
 	if err != nil {
 		return refuse(err.Error())
 	}
 	l.tickets.merge(id, &ledgerTicket{Identity: req.Identity[:], Redeemed: now.UTC(), Certificate: chain.Certificate.Raw()})
-	return i.grant(chain.Certificate.Raw())
+	return i.grantReply(chain.Certificate.Raw())
 }
 
 // admitOrganisationLocked redeems the ticket of an organisation: the key of the request becomes its issuing key.
@@ -137,13 +139,15 @@ func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing tru
 		i.ledger.tickets.merge(id, &ledgerTicket{Identity: issuing[:], Redeemed: now.UTC(), Certificate: d.Raw()})
 		i.ledger.organisations.merge(t.Site, organisation{t.SitePrefix, t.Prefixes})
 	}
-	reply := i.grant(nil)
+	reply := i.grantReply(nil)
 	reply.Status = trust.EnrolDelegated
 	reply.Delegation = i.ledger.tickets.rows[id].Certificate
 	return reply
 }
 
-func (i *Issuer) grant(certificate []byte) trust.EnrolReply {
+// grantReply returns the reply that admits a gateway with a certificate. The reply also has the signer lists, and a few
+// records with which the gateway starts.
+func (i *Issuer) grantReply(certificate []byte) trust.EnrolReply {
 	signers, err := i.signersForReply()
 	if err != nil {
 		return refuse(err.Error())

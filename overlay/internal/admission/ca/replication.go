@@ -22,7 +22,7 @@ const (
 	pageRows = 1024
 	pageSize = 256 << 10
 
-	// maxRows bounds the memory that another issuer can make this one spend.
+	// maxRows bounds the memory that the rows of another issuer can take up here.
 	maxRows = 1 << 18
 )
 
@@ -62,7 +62,8 @@ func (i *Issuer) Acknowledges(cursor string, version uint64) bool {
 	return i.ledger.versionAt(cursor) >= version
 }
 
-// versionAt returns zero for a cursor that is invalid or from an earlier run.
+// versionAt returns the ledger version in a cursor, which is the session followed by the version in decimal.
+// The result is zero for a cursor that is invalid or from an earlier run.
 func (l *ledger) versionAt(cursor string) (version uint64) {
 	if text, ok := strings.CutPrefix(cursor, l.session); ok {
 		version, _ = strconv.ParseUint(text, 10, 64)
@@ -70,6 +71,7 @@ func (l *ledger) versionAt(cursor string) (version uint64) {
 	return version
 }
 
+// page encodes the oldest changes after a cursor. It halves the number of rows until the page fits pageSize, or has one row.
 func (l *ledger) page(cursor string) ([]byte, error) {
 	after := l.versionAt(cursor)
 	versions := slices.DeleteFunc(l.versions(), func(v uint64) bool { return v <= after })
@@ -100,6 +102,7 @@ func (i *Issuer) Merge(from trust.GatewayID, raw []byte) (Merged, error) {
 	if err := cmp.Or(in.Rows.check(), in.check()); err != nil {
 		return Merged{}, err
 	}
+	// The sender is an issuer, even if its snapshot does not say so.
 	for _, g := range in.Gateways {
 		g.Issuer = g.Issuer || trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(g.Identity)) == from
 	}
@@ -184,8 +187,8 @@ func (i *Issuer) FormerIssuers() (out []trust.GatewayID) {
 	return out
 }
 
-// FormerPage is Issuer.Page for the ledger that a former issuer has in its store; d is any current delegation.
-// The store does not change any more, so the cursor is a position in it.
+// FormerPage is Issuer.Page for the tombstones of the ledger that a former issuer has in its store; d is any current delegation.
+// The stored ledger does not change any more, so a cursor is a position in its sorted tombstones, and is valid across restarts.
 func FormerPage(store state.Store, d *trust.Delegation, cursor string) ([]byte, error) {
 	old, err := loadLedger(store, d)
 	if err != nil {

@@ -63,8 +63,8 @@ func rolesIn(list []trust.Role) Roles {
 	return out
 }
 
-// roleTable has the last change of each role of a member. Certificates carry it, so a ledger that was lost, restored
-// or rewritten by release 0.3.0 learns it again.
+// roleTable has the last change of each role of a member. Certificates carry the table too. A ledger that was lost,
+// restored or rewritten by release 0.3.0 therefore learns the table again from the member's certificate.
 type roleTable map[trust.Role]roleChange
 
 type roleChange struct {
@@ -72,7 +72,7 @@ type roleChange struct {
 	Granted bool   `json:"granted,omitempty"`
 }
 
-// join keeps the later change of each role, and of two at the same time the withdrawal.
+// join keeps the later change of each role. If two changes have the same time, the withdrawal wins.
 func (t roleTable) join(other roleTable) roleTable {
 	if len(other) == 0 {
 		return t
@@ -88,11 +88,13 @@ func (t roleTable) join(other roleTable) roleTable {
 	return out
 }
 
-// changes returns the table that grants or withdraws roles, and wins over t even if the clock was ahead before.
+// changes returns a table that grants or withdraws roles. Each change is later than the role's change in t, and so wins
+// the join even if t was written while a clock was ahead.
 func (t roleTable) changes(roles []trust.Role, granted bool, now time.Time) roleTable {
 	out := make(roleTable)
 	for _, r := range roles {
-		out[r] = roleChange{max(uint64(max(now.Unix(), 0)), min(t[r].At, math.MaxUint64-1)+1), granted}
+		afterStored := min(t[r].At, math.MaxUint64-1) + 1 // saturates instead of wrapping around
+		out[r] = roleChange{max(uint64(max(now.Unix(), 0)), afterStored), granted}
 	}
 	return out
 }
@@ -196,7 +198,8 @@ func (i *Issuer) ChangedRoles() bool {
 	})
 }
 
-// changeRolesLocked grants or withdraws roles of a member, and notes the result in out.
+// changeRolesLocked grants roles to a member, or withdraws them if granted is false. It skips the roles that are already
+// in the requested state, and sets out.Roles and out.ChangedRoles.
 func (i *Issuer) changeRolesLocked(origin key, roles Roles, granted bool, out *GrantChange, now time.Time) error {
 	l := i.ledger
 	m := l.members.rows[origin]
@@ -235,7 +238,7 @@ func (i *Issuer) checkIssuersLocked(needed record.Capabilities) error {
 	return nil
 }
 
-// checkRolesLocked refuses to add roles to a gateway of a site that holds others.
+// checkRolesLocked returns an error if a gateway of a site, which has the roles held, cannot get the roles added.
 func (i *Issuer) checkRolesLocked(site string, held, added []trust.Role, now time.Time) error {
 	if len(added) == 0 {
 		return nil

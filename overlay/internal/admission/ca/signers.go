@@ -9,7 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// maxKept bounds the certificates that the revocations of a signer list keep, so that a version fits its object.
+// maxKept bounds how many certificates the key revocations of a signer list keep valid, so that the signed list fits its size limit.
 const maxKept = 2560
 
 // SignSigners signs the organisation's signer list with further entries.
@@ -18,14 +18,16 @@ func (i *Issuer) SignSigners(more trust.SignerList) ([]byte, error) {
 	return trust.SignerVersion{Delegation: i.delegation, List: list}.Sign(i.cfg.Root.ID(), i.key)
 }
 
-// KeyRevocations returns the revocations of some issuing keys. They keep the certificates of the known members, except
-// those of the keys' own gateways. The earlier revocations are included, without the certificates that no member uses any more.
+// KeyRevocations returns the revocations of some issuing keys. Each revocation lists the certificates under its key that stay
+// valid: those of the known members, except the gateways that are issuers. The result also repeats the earlier
+// revocations, without the certificates that no member uses any more.
 func (i *Issuer) KeyRevocations(keys []trust.IssuingKey) []trust.KeyRevocation {
 	keys = slices.Clone(keys)
 	for _, v := range i.cfg.Registry.SignerList().Revoked {
 		keys = append(keys, v.IssuingKey)
 	}
-	records := i.unrevoked(slices.Concat(i.cfg.Registry.Expired(), i.records())) // the leaves are last, and can join again
+	// The leaves come last, so they are the first to be cut off at maxKept. A leaf can join again.
+	records := i.unrevoked(slices.Concat(i.cfg.Registry.Expired(), i.records()))
 	unstarted := i.unstartedTerms()
 	room := maxKept
 	var out []trust.KeyRevocation
@@ -43,7 +45,7 @@ func (i *Issuer) KeyRevocations(keys []trust.IssuingKey) []trust.KeyRevocation {
 	return out
 }
 
-// unstartedTerms returns the terms of the gateways that have joined and have not run yet.
+// unstartedTerms returns the trust.Terms of the certificates whose gateways have joined, but have not run and so have no record.
 func (i *Issuer) unstartedTerms() (terms []trust.Terms) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -59,8 +61,8 @@ func (i *Issuer) unstartedTerms() (terms []trust.Terms) {
 	return terms
 }
 
-// HandOver returns the version with which the stored issuing key of a gateway adds its successor to the signer list.
-// It returns nil unless the stored key is a signer. The root CA of that key may have been replaced.
+// HandOver returns a version of the signer list that adds successor, the next issuing key of this gateway. The issuing key
+// in the store signs that version, even if its root CA was replaced. HandOver returns nil unless the stored key is a signer.
 func HandOver(cfg Config, successor *trust.Delegation) ([]byte, error) {
 	list := cfg.Registry.SignerList()
 	if !list.HasDocument() {
@@ -88,7 +90,9 @@ func HandOver(cfg Config, successor *trust.Delegation) ([]byte, error) {
 	return trust.SignerVersion{Delegation: d, List: list}.Sign(cfg.Root.ID(), key)
 }
 
-// RecoverSigner returns the version that makes the issuer of a recovery a signer, or nil if the recovery cannot do that.
+// RecoverSigner returns a version of the signer list that makes the new issuer of a recovery a signer, or nil if that is not
+// possible. If the gateway's previous issuing key is a signer, that key signs the version. Otherwise the new key signs,
+// and the version has a proof of the recovery key.
 func (i *Issuer) RecoverSigner(gateway string, recovery ed25519.PrivateKey) ([]byte, error) {
 	d := i.delegation
 	list := i.cfg.Registry.SignerList()
@@ -104,7 +108,8 @@ func (i *Issuer) RecoverSigner(gateway string, recovery ed25519.PrivateKey) ([]b
 	return trust.SignerVersion{Delegation: d, List: list, Recovery: trust.ProveRecovery(mesh, d, recovery)}.Sign(mesh, i.key)
 }
 
-// signersForReply returns the versions that a new member starts with: all of them, or else one for its organisation.
+// signersForReply returns the versions of the signer lists that a new member starts with. If all versions together are
+// too large for the reply, the result is one newly signed version of this organisation's list, unless that list is empty.
 func (i *Issuer) signersForReply() ([][]byte, error) {
 	const most = 24 << 10
 	if i.cfg.Registry == nil {
@@ -120,17 +125,20 @@ func (i *Issuer) signersForReply() ([][]byte, error) {
 	return [][]byte{raw}, err
 }
 
-// learnsFrom reports whether a certificate belongs into the ledger. A revoked key may have signed anything.
+// learnsFrom reports whether the ledger may learn from a certificate. The certificate must be from an issuer that shares the
+// ledger, and not from a revoked issuing key, because such a key may have signed anything.
 func (i *Issuer) learnsFrom(chain trust.Chain) bool {
 	return i.sharesLedger(chain.Delegation) && !i.ofRevokedKey(chain)
 }
 
+// ofRevokedKey reports whether the issuing key of a chain is revoked, and the revocation has not kept the certificate.
 func (i *Issuer) ofRevokedKey(chain trust.Chain) bool {
 	return i.cfg.Registry != nil && i.cfg.Registry.SignerListOf(chain.Delegation).Revokes(chain)
 }
 
 // vouchesFor reports whether the ledger alone shows that the holder of a certificate is a permanent member and no issuer.
-// Such a member may return from a backup with an earlier certificate than the revocation of its issuer has kept.
+// Such a member can renew although its issuing key is revoked. The member may have been restored from a backup, and have
+// an earlier certificate than the certificate that the revocation has kept.
 func (i *Issuer) vouchesFor(c *trust.Certificate) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()

@@ -13,27 +13,28 @@ import (
 
 // admitted is all that the ledger admits to the mesh, in the terms of the organisation file.
 type admitted struct {
-	members map[string]Member // the newest permanent machine of each name, with the grants of its next certificate
-	tickets []TicketStatus    // open, for one permanent gateway
-	pools   map[declared.SitePool]bool
-	// poolTickets are the reusable and the ephemeral tickets, also the closed and the cancelled ones.
+	members map[string]Member          // the newest permanent machine of each name, with the grants of its next certificate
+	tickets []TicketStatus             // the open tickets for one permanent gateway
+	pools   map[declared.SitePool]bool // the declared pools, and the pools with an active ticket
+	// poolTickets are the reusable and the ephemeral tickets of each pool, including those that are closed or cancelled.
 	poolTickets map[declared.SitePool][]poolTicket
 }
 
 type poolTicket struct {
 	TicketStatus
-	usable    bool // it has uses and time left
+	usable    bool // the ticket has uses and time left, even if it is cancelled
 	cancelled bool
-	active    bool // it admits members, or its ephemeral members run
+	active    bool // the ticket is not cancelled, and is usable or has ephemeral members
 }
 
-// Sites returns the sites of a file for which PlanSites finds no difference.
+// Sites returns the present members, tickets and pools as the sites of an organisation file. PlanSites finds no difference for them.
 func (i *Issuer) Sites() []declared.Site {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	return i.admittedLocked(i.now()).sites()
 }
 
+// admittedLocked collects the permanent members and the declared pools, and sorts the tickets by their kind.
 func (i *Issuer) admittedLocked(now time.Time) admitted {
 	l := i.ledger
 	a := admitted{
@@ -63,7 +64,7 @@ func (i *Issuer) admittedLocked(now time.Time) admitted {
 		row := l.tickets.rows[t.ID]
 		usable := t.Used.IsZero() && !now.After(t.Expiry)
 		switch {
-		case t.SitePrefix != "":
+		case t.SitePrefix != "": // The ticket admits another organisation, which no file describes.
 		case t.Uses != 0 || t.Ephemeral:
 			pool := poolOf(t)
 			hasMembers := t.Ephemeral && inUse[t.ID]
@@ -72,7 +73,7 @@ func (i *Issuer) admittedLocked(now time.Time) admitted {
 			if active {
 				a.pools[pool] = true
 			}
-		case t.Pooled: // the address of a single-use ticket for a pool is not known yet
+		case t.Pooled: // A file cannot list a single-use ticket for a pool, because its address is not known yet.
 		case usable && !row.Cancelled && !t.Orphaned:
 			a.tickets = append(a.tickets, t)
 		}
@@ -80,6 +81,8 @@ func (i *Issuer) admittedLocked(now time.Time) admitted {
 	return a
 }
 
+// sites converts a to the sorted sites of a file. A gateway with an open ticket is listed like a member.
+// A member that belongs to a pool is not listed, because the pool stands for the member.
 func (a admitted) sites() []declared.Site {
 	sites := make(map[string]*declared.Site)
 	site := func(name string) *declared.Site {
@@ -112,7 +115,8 @@ func (a admitted) sites() []declared.Site {
 	return out
 }
 
-// poolsAmong returns those pools of the member's site that account for the member.
+// poolsAmong returns those of some pools of the member's site whose names and addresses fit the member.
+// An issuer belongs to no pool, so a file must list an issuer by name.
 func (m Member) poolsAmong(pools []declared.Pool) []declared.Pool {
 	if m.Issuer {
 		return nil
@@ -128,8 +132,8 @@ func (i *Issuer) PoolMembers(sites []declared.Site) []Member {
 	return slices.SortedFunc(maps.Values(members), func(a, b Member) int { return cmp.Compare(a.Gateway, b.Gateway) })
 }
 
-// poolMembers is PoolMembers by name. A member ends with its pool, even if a new pool fits the member too. A new pool
-// takes only the members that have no pool, as after the expiry of a ticket that no file has declared.
+// poolMembers is PoolMembers, as a map by name. A member is removed with its pool, even if a new pool also fits the member.
+// A new pool takes over only the members that have no pool, such as those of an expired ticket that no file has declared.
 func (a admitted) poolMembers(sites []declared.Site) map[string]Member {
 	present := a.poolsBySite()
 	listed := make(map[string][]declared.Pool)

@@ -18,7 +18,7 @@ type Difference struct {
 	Removed      []Member
 	DeletedPools []declared.SitePool
 	Withdrawn    []declared.Gateway // the prefixes and roles that each gateway loses
-	Granted      []declared.Gateway // and those that it gains
+	Granted      []declared.Gateway // the prefixes and roles that each gateway gains
 	Tickets      []TicketRequest
 }
 
@@ -26,10 +26,12 @@ type Difference struct {
 type differ struct {
 	admitted
 	req  SitesRequest
-	kept map[string]bool // the names of members, and the IDs of tickets
+	kept map[string]bool // the names of the members and the IDs of the tickets that the file keeps
 	Difference
 }
 
+// compare returns the difference between what the ledger admits and a request. It first marks the members and tickets
+// that the entries of the file keep. It then removes the other members, and cancels the other tickets.
 func (a admitted) compare(req SitesRequest) (Difference, error) {
 	d := differ{admitted: a, req: req, kept: make(map[string]bool)}
 	open := make(map[string][]TicketStatus)
@@ -57,7 +59,7 @@ func (a admitted) compare(req SitesRequest) (Difference, error) {
 			d.Removed = append(d.Removed, m)
 			continue
 		}
-		for _, t := range open[name] { // of meshd replace
+		for _, t := range open[name] { // An open ticket with the name of a member is from meshd replace, and stays with the member.
 			d.kept[t.ID] = true
 		}
 	}
@@ -67,10 +69,13 @@ func (a admitted) compare(req SitesRequest) (Difference, error) {
 	return d.Difference, nil
 }
 
+// redeemable reports whether the issuer of a ticket is still a member after the request.
 func (d *differ) redeemable(t TicketStatus) bool {
 	return !t.Orphaned && !slices.Contains(d.req.Revoked, t.Issuer)
 }
 
+// compareGateway handles one gateway of the file. For a member, it compares the grants. For any other gateway, it keeps
+// the matching tickets among open, or requests a new ticket.
 func (d *differ) compareGateway(site string, want declared.Gateway, open []TicketStatus) error {
 	m, joined := d.members[want.Name]
 	if joined && !slices.Contains(d.req.Revoked, want.Name) {
@@ -98,6 +103,7 @@ func (d *differ) compareGateway(site string, want declared.Gateway, open []Ticke
 	return nil
 }
 
+// compareGrants notes the prefixes and roles that a member loses and gains.
 func (d *differ) compareGrants(have, want declared.Gateway) {
 	gained := want.Without(have)
 	lost := have.Without(want)
@@ -111,8 +117,9 @@ func (d *differ) compareGrants(have, want declared.Gateway) {
 	}
 }
 
-// comparePool makes a ticket for a new pool, and in place of a ticket that has ended early. A ticket that has only
-// expired is no difference, because the pool is what the file declares.
+// comparePool handles one pool of the file. If the pool has no usable ticket, comparePool requests a ticket in three cases:
+// the pool is new, a ticket was cancelled or lost its issuer before its end, or the request has NewTickets.
+// A ticket that has merely expired is not replaced, because the file declares the pool and not its tickets.
 func (d *differ) comparePool(p declared.SitePool) {
 	var hasTicket, endedEarly bool
 	for _, t := range d.poolTickets[p] {
@@ -159,6 +166,7 @@ func (d Difference) Reversible() bool {
 	return len(d.Removed)+len(d.DeletedPools)+len(d.Withdrawn) == 0 && !slices.ContainsFunc(d.Cancelled, isLost)
 }
 
+// replaces reports whether r requests a ticket for the same pool as old, or for the same gateway with the same grants.
 func (r TicketRequest) replaces(old TicketStatus) bool {
 	if r.Uses != 0 {
 		return poolOf(old) == declared.SitePool{

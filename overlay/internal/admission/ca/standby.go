@@ -23,6 +23,7 @@ type standbyKeys struct {
 	Delegation []byte `json:"delegation"` // of the issuing key that has signed the ticket
 }
 
+// join prefers present keys to nil. If the keys differ, the byte order makes all issuers decide alike.
 func (k *standbyKeys) join(other *standbyKeys) *standbyKeys {
 	if k == nil {
 		return other
@@ -33,7 +34,8 @@ func (k *standbyKeys) join(other *standbyKeys) *standbyKeys {
 	return k
 }
 
-// requestKey derives the key of a ticket at its owner, which can therefore still refuse a ticket that it has forgotten.
+// requestKey derives the key that decrypts the requests for a ticket from the link key of the ticket's owner.
+// The owner can therefore still decrypt and refuse a request after its ledger has lost the ticket.
 func requestKey(owner *state.Identity, ticket [16]byte) *ecdh.PrivateKey {
 	seed := trust.Hash("ticket-request-key", owner.Keys.Link.Bytes(), ticket[:])
 	private, _ := ecdh.X25519().NewPrivateKey(seed[:]) // any 32 bytes are a key
@@ -54,6 +56,7 @@ func (i *Issuer) openRequest(sealed []byte, self *state.Identity) (*trust.EnrolR
 // IsStandby reports whether Redeem can answer an encrypted request for the ticket of another issuer.
 func (i *Issuer) IsStandby(sealed []byte) bool { return i.replicatedKey(sealed) != nil }
 
+// replicatedKey returns the ledger's key for the ticket that an encrypted request names, or nil if the ticket has no standby keys.
 func (i *Issuer) replicatedKey(sealed []byte) *ecdh.PrivateKey {
 	id := trust.RequestedTicket(sealed)
 	i.mu.Lock()
@@ -66,8 +69,8 @@ func (i *Issuer) replicatedKey(sealed []byte) *ecdh.PrivateKey {
 	return private
 }
 
-// redeemsLocked reports whether this issuer is the owner or a standby of a ticket. A ticket outlasts neither the removal
-// of its owner nor the revocation of the issuing key, because an attacker may have made the ticket.
+// redeemsLocked reports whether this issuer is the owner or a standby of a ticket. A standby stops redeeming once the
+// owner is removed or the owner's issuing key is revoked, because an attacker may have made the ticket.
 func (i *Issuer) redeemsLocked(t *ledgerTicket) bool {
 	if t.Owner == i.ledger.id {
 		return true
@@ -101,8 +104,9 @@ func (i *Issuer) standbys(t *ledgerTicket) []*record.Record {
 	return slices.DeleteFunc(i.cfg.Registry.Issuers(), func(r *record.Record) bool { return originOf(r.Chain.Certificate) == t.By })
 }
 
-// slotOrderLocked returns the slot, from 1, that this issuer tries in position n, from 0. The owner counts upwards from
-// the first slot. The standbys count downwards from evenly spaced slots of the upper half, so that issuers on
+// slotOrderLocked returns the order in which this issuer tries the slots of a ticket. The function maps a position n,
+// from 0, to a slot number, from 1. The owner counts upwards from the first slot.
+// The standbys count downwards from evenly spaced slots of the upper half, so that issuers on
 // different sides of a partition assign different slots until their ranges meet.
 func (i *Issuer) slotOrderLocked(t *ledgerTicket) func(n int) int {
 	if t.Owner == i.ledger.id {
@@ -115,14 +119,18 @@ func (i *Issuer) slotOrderLocked(t *ledgerTicket) func(n int) int {
 	return func(n int) int { return slots - (offset+n)%slots }
 }
 
-// withStandbySeeds adds endpoints of the standbys to those of the owner, which keeps at least half of the places.
+// withStandbySeeds adds endpoints of the standbys to the owner's endpoints. The standbys take turns, and together get at most
+// half of the seeds that a ticket can have.
 func (i *Issuer) withStandbySeeds(t *ledgerTicket, own []netip.AddrPort) []netip.AddrPort {
 	var others []netip.AddrPort
 	standbys := i.standbys(t)
 	for n := range record.MaxEndpoints {
 		for _, r := range standbys {
-			if n < len(r.Endpoints) && len(others) < trust.MaxEndpoints/2 && !slices.Contains(slices.Concat(own, others), r.Endpoints[n]) {
-				others = append(others, r.Endpoints[n])
+			if n >= len(r.Endpoints) || len(others) >= trust.MaxEndpoints/2 {
+				continue
+			}
+			if endpoint := r.Endpoints[n]; !slices.Contains(slices.Concat(own, others), endpoint) {
+				others = append(others, endpoint)
 			}
 		}
 	}

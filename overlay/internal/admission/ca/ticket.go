@@ -91,6 +91,8 @@ func (i *Issuer) NewTicket(
 	return ticket, nil
 }
 
+// newTicketLocked checks entry, a result of TicketRequest.row, against the ledger and the mesh. It then signs the ticket,
+// completes entry, and adds entry to the ledger.
 func (i *Issuer) newTicketLocked(
 	entry *ledgerTicket, self *state.Identity, seeds []netip.AddrPort, seedNames []string, now time.Time,
 ) (Ticket, error) {
@@ -112,16 +114,7 @@ func (i *Issuer) newTicketLocked(
 		return Ticket{}, fmt.Errorf("the tickets for leaves have %d pools, which is the limit; cancel one with meshd tickets cancel",
 			record.MaxPools)
 	}
-	if entry.SitePrefix != "" {
-		entry.Gateway = entry.Site
-		_, err = i.delegateLocked(entry, i.delegation.Key, now) // a dry run
-	} else if err = i.checkFreeLocked(entry.Site, entry.Prefixes, now); err == nil {
-		if entry.Gateway == "" {
-			entry.Gateway = i.freeNameLocked(entry.Site, now)
-		}
-		err = cmp.Or(i.checkAdmissionLocked(entry, self.ID, now), i.checkRolesLocked(entry.Site, nil, entry.Roles, now))
-	}
-	if err != nil {
+	if err := i.checkAndNameTicketLocked(entry, self.ID, now); err != nil {
 		return Ticket{}, err
 	}
 	epoch, err := hex.DecodeString(i.ledger.id)
@@ -148,6 +141,7 @@ func (i *Issuer) newTicketLocked(
 		t.Permissions |= trust.MayRelay
 	}
 	t.SeedNames = seedNames[:min(len(seedNames), trust.MaxSeedNames)]
+	// The request key is derived from the ticket's ID, so the ID is drawn here, and Sign reads it as its first random bytes.
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails (crypto/rand)
 	if entry.hasStandbys() {
@@ -168,6 +162,23 @@ func (i *Issuer) newTicketLocked(
 		return m.Ephemeral || unrelated
 	})
 	return Ticket{Secret(text), t, existing}, nil
+}
+
+// checkAndNameTicketLocked refuses a ticket whose names, prefixes or roles conflict with the mesh. It sets entry.Gateway
+// for the ticket of an organisation, and for a ticket without a name.
+func (i *Issuer) checkAndNameTicketLocked(entry *ledgerTicket, self trust.GatewayID, now time.Time) error {
+	if isOrganisation := entry.SitePrefix != ""; isOrganisation {
+		entry.Gateway = entry.Site
+		_, err := i.delegateLocked(entry, i.delegation.Key, now) // a dry run
+		return err
+	}
+	if err := i.checkFreeLocked(entry.Site, entry.Prefixes, now); err != nil {
+		return err
+	}
+	if entry.Gateway == "" {
+		entry.Gateway = i.freeNameLocked(entry.Site, now)
+	}
+	return cmp.Or(i.checkAdmissionLocked(entry, self, now), i.checkRolesLocked(entry.Site, nil, entry.Roles, now))
 }
 
 // freeNameLocked returns the first of gw-SITE, gw-SITE-2, gw-SITE-3 and so on that is in no ledger entry or record.
@@ -238,7 +249,7 @@ func (t *ledgerTicket) status(id string) TicketStatus {
 	}
 }
 
-// CancelOwnTickets invalidates the tickets with uses left that this issuer made. Those of other issuers stay.
+// CancelOwnTickets invalidates the tickets that this issuer has made and that have uses left. The tickets of other issuers stay.
 func (i *Issuer) CancelOwnTickets() error {
 	return i.update(i.now(), func(l *ledger) error {
 		for _, t := range l.listTickets(func(t *ledgerTicket) bool { return t.Owner == l.id && t.Redeemed.IsZero() }) {
@@ -259,8 +270,9 @@ func (i *Issuer) CancelTicket(id string) (t TicketStatus, _ error) {
 		if len(matches) > 1 {
 			return fmt.Errorf("%w: %d tickets have an ID that begins with %q", ErrUnknownTicket, len(matches), id)
 		}
-		switch t = i.describeLocked(matches)[0]; {
-		case t.Used.IsZero() || t.Ephemeral:
+		t = i.describeLocked(matches)[0]
+		switch {
+		case t.Used.IsZero() || t.Ephemeral: // The ticket has uses left, or its cancellation revokes its ephemeral members.
 		case t.Uses != 0:
 			return fmt.Errorf("%w: it made %d gateways of site %s", ErrTicketUsed, t.Joins, t.Site)
 		default:

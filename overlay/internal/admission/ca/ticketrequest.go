@@ -43,7 +43,8 @@ func (e requestError) Unwrap() []error { return []error{e.error, ErrTicketReques
 
 func invalid(format string, args ...any) error { return requestError{fmt.Errorf(format, args...)} }
 
-// row returns the ledger's row for a request, without a key, and with a name only if that needs no look at the ledger.
+// row checks the form of a request, and returns the ledger row for its ticket. newTicketLocked adds the owner and the key,
+// and chooses the gateway name if the request has none and the ticket is not reusable.
 func (r TicketRequest) row(d *trust.Delegation, mesh trust.MeshID, now time.Time) (*ledgerTicket, error) {
 	t := &ledgerTicket{
 		Gateway: r.Gateway, Site: r.Site, Prefixes: cidr.Sorted(r.Prefixes), Relay: r.Relay, SitePrefix: r.SitePrefix,
@@ -136,21 +137,21 @@ func CheckPool(pool netip.Prefix, members []*record.Record) error {
 	return nil
 }
 
-// checkAdmissionLocked refuses a ticket that conflicts with a reusable or ephemeral one or its members, and such a
-// ticket if it cannot work in this mesh.
+// checkAdmissionLocked refuses a new ticket that conflicts with an open reusable, ephemeral or pooled ticket, or with a member.
+// It also refuses a ticket whose members another issuer could not renew, and a pool for permanent members without a free slot.
 func (i *Issuer) checkAdmissionLocked(t *ledgerTicket, self trust.GatewayID, now time.Time) error {
 	l := i.ledger
 	_, replaces := l.holders()[t.Gateway]
 	addsMember := !replaces || t.Reusable()
 	for id, other := range l.tickets.rows {
+		siteHasPool := other.Pooled && other.Site == t.Site
 		switch {
-		case !l.open(other, now):
-		case other.Ephemeral && !t.Reusable() && other.names(t.Gateway):
+		case !l.open(other, now): // A closed ticket reserves nothing.
+		case other.Ephemeral && !t.Reusable() && other.canAssignName(t.Gateway):
 			return invalid("the name %s belongs to the ephemeral ticket %.8s", t.Gateway, id)
-		case other.Pooled && other.Site == t.Site && // the site has a pool
-			!t.Pooled && addsMember:
+		case siteHasPool && !t.Pooled && addsMember:
 			return invalid("site %s has the pool of ticket %.8s, and a pool needs a site of its own", t.Site, id)
-		case other.Owner == l.id: // one ledger has the leases of both
+		case other.Owner == l.id: // This ledger has the leases of both tickets, so the tickets may share names and addresses.
 		case t.Reusable() && other.Reusable() && t.Gateway == other.Gateway, // the same names
 			t.Pooled && other.Pooled && t.Prefixes[0].Overlaps(other.Prefixes[0]): // the same addresses
 			return invalid("ticket %.8s of another issuer has the same names or addresses: make this ticket there, or cancel that one; "+
@@ -184,8 +185,8 @@ func (i *Issuer) checkAdmissionLocked(t *ledgerTicket, self trust.GatewayID, now
 	return nil
 }
 
-// names reports whether a gateway of the ticket can have a name.
-func (t *ledgerTicket) names(gateway string) bool {
+// canAssignName reports whether the ticket can give a name to a gateway. A reusable ticket assigns NAME-1, NAME-2 and so on.
+func (t *ledgerTicket) canAssignName(gateway string) bool {
 	if !t.Reusable() {
 		return gateway == t.Gateway
 	}

@@ -19,20 +19,20 @@ import (
 // ErrRemovesItself is overlay.ErrRemovesItself.
 var ErrRemovesItself = errors.New("this gateway renews the certificates of all others, and cannot remove itself")
 
-// revocationMargin is how long a revocation outlasts the certificates that it is for: the gateway may hold a newer
-// one than it has shown, signed while a clock was ahead.
+// revocationMargin is how long a revocation outlasts the certificates that it is for. The gateway may hold a newer
+// certificate than it has shown, which was signed while a clock was ahead.
 const revocationMargin = Backdate + trust.Tolerance
 
 // Removal is overlay.Removal.
 type Removal struct {
 	Members []Member
-	Tickets []TicketStatus // unused ones
+	Tickets []TicketStatus // the tickets with uses left, and the ephemeral tickets
 
-	pools []declared.SitePool
+	pools []declared.SitePool // the declared pools of a removed site
 }
 
-// PlanRemoval returns what Remove would do. name is that of a gateway or, if no gateway has it, of a site. self is
-// this gateway.
+// PlanRemoval returns what Remove would do. name is the name of a gateway or, if no gateway has that name, of a site.
+// self is the identity of this gateway, which cannot be removed.
 func (i *Issuer) PlanRemoval(name string, self trust.IdentityKey) (Removal, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -40,7 +40,7 @@ func (i *Issuer) PlanRemoval(name string, self trust.IdentityKey) (Removal, erro
 }
 
 func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal, error) {
-	members := i.withLease(i.membersLocked(), name)
+	members := i.withLeasedLeaf(i.membersLocked(), name)
 	namesGateway := slices.ContainsFunc(members, func(m Member) bool { return m.Gateway == name })
 	stays := func(gateway, site string) bool {
 		inRemovedSite := !namesGateway && site == name
@@ -95,9 +95,10 @@ func (i *Issuer) Release(members []Member, tickets []TicketStatus) error {
 	})
 }
 
+// releaseLocked cancels tickets, and makes tombstones of members and of the earlier machines with their names.
 func (i *Issuer) releaseLocked(members []Member, tickets []TicketStatus, now time.Time) {
 	l := i.ledger
-	last := make(map[string]uint64)
+	last := make(map[string]uint64) // the highest removed generation of each name
 	for _, t := range tickets {
 		l.cancel(t.ID)
 	}
@@ -133,6 +134,7 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	// sign adds a revocation that lasts until the time until, unless the registry has a revocation that lasts until covered.
+	// It keeps the first error in err.
 	sign := func(kind trust.RevocationKind, target []byte, covered, until time.Time) {
 		if i.cfg.Registry.RevokedUntil(i.delegation, kind, target, covered) {
 			return
@@ -162,7 +164,7 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 			covered = now.Add(week)
 			until = now.Add(CertificateLifetime)
 		}
-		// Release 0.1.0 does not know that the identity with which a gateway joined covers its later ones.
+		// The current identity is revoked too, because release 0.1.0 does not apply the revocation of an origin to later identities.
 		for _, identity := range slices.Compact([]key{origin, cmp.Or(m.Identity, origin)}) {
 			sign(trust.RevokeIdentity, identity[:], covered, until)
 		}
@@ -175,7 +177,7 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 		hasMembers := func() bool { return t.Ephemeral && inUse()[id] }
 		if now.Before(t.Expiry) || hasMembers() {
 			until := state.Latest(t.Expiry, now)
-			sign(trust.RevokeTicket, t.cancellation(id), until, until)
+			sign(trust.RevokeTicket, t.revocationTarget(id), until, until)
 		}
 	}
 	if err != nil {
@@ -206,9 +208,10 @@ func (i *Issuer) signRevocation(kind trust.RevocationKind, target []byte, until,
 	}.Sign(i.cfg.Root.ID(), i.key)
 }
 
-// cancellation is the target of the revocation that tells a restored issuer of a cancelled ticket. It revokes the
-// members of an ephemeral one. No other certificate names it, so permanent members stay.
-func (t *ledgerTicket) cancellation(id string) []byte {
+// revocationTarget returns the target of the revocation for a cancelled ticket. That revocation tells an issuer that was
+// restored from a backup of the cancellation. For an ephemeral ticket the target is the ticket's ID, so the revocation also
+// revokes the ticket's members. For other tickets the target is a hash that no certificate names, so permanent members stay.
+func (t *ledgerTicket) revocationTarget(id string) []byte {
 	raw, _ := hex.DecodeString(id) // rows.check has verified it
 	if t.Ephemeral {
 		return raw
@@ -217,15 +220,15 @@ func (t *ledgerTicket) cancellation(id string) []byte {
 	return sum[:16]
 }
 
-// learnRevocationsLocked is the reverse of SignRevocations. It ignores revocations under a replaced root CA key,
-// which may have been stolen.
+// learnRevocationsLocked is the reverse of SignRevocations: it makes tombstones and cancels tickets for the revocations in
+// the registry. It ignores revocations under a replaced root CA key, which may have been stolen.
 func (i *Issuer) learnRevocationsLocked(now time.Time) {
 	if i.cfg.Registry == nil {
 		return
 	}
 	l := i.ledger
-	rotated := make(map[key]key)
-	cancelled := make(map[string]bool)
+	rotated := make(map[key]key)       // the origin of each member that has rotated its keys, by its present identity
+	cancelled := make(map[string]bool) // the targets of the ticket revocations
 	for origin, m := range l.members.rows {
 		if m.Identity != origin {
 			rotated[m.Identity] = origin
@@ -236,26 +239,31 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 		case trust.RevokeTicket:
 			cancelled[string(v.Target)] = true
 		case trust.RevokeIdentity:
-			if target := key(v.Target); target != (key{}) {
-				// The revocation of a replaced member says nothing new, and must not extend itself.
-				if origin := cmp.Or(rotated[target], target); !l.members.rows[origin].ended() {
-					l.members.merge(origin, &member{
-						Removed: l.term,
-						Ended:   earliest(now, v.KeepUntil.Add(-revocationMargin-CertificateLifetime)).UTC(),
-					})
-				}
+			target := key(v.Target)
+			if target == (key{}) {
+				continue
 			}
+			origin := cmp.Or(rotated[target], target)
+			if l.members.rows[origin].ended() {
+				continue // The revocation of a removed or replaced member says nothing new, and must not extend itself.
+			}
+			// The revocation does not say when the member was removed, so Ended is estimated from the end of the revocation.
+			l.members.merge(origin, &member{
+				Removed: l.term,
+				Ended:   earliest(now, v.KeepUntil.Add(-revocationMargin-CertificateLifetime)).UTC(),
+			})
 		}
 	}
 	for id, t := range l.tickets.rows {
-		if len(cancelled) > 0 && !t.Cancelled && cancelled[string(t.cancellation(id))] {
+		if len(cancelled) > 0 && !t.Cancelled && cancelled[string(t.revocationTarget(id))] {
 			l.cancel(id)
 		}
 	}
 }
 
-// missedRemovalsLocked returns the names of the members that were revoked under a replaced root CA key. An attacker
-// who gets that key later can sign such a revocation, so the operator decides. Keys that were declared stolen are ignored.
+// missedRemovalsLocked returns the names of the live members that were revoked under a replaced root CA key. An attacker
+// who gets that key later can sign such a revocation, so the issuer only warns, and the operator decides.
+// The search goes back through the epochs, and ends at a key that was declared stolen.
 func (i *Issuer) missedRemovalsLocked() (names []string) {
 	for old := *i.delegation; old.Epoch > 0 && i.cfg.Registry != nil; {
 		old.Epoch--
