@@ -63,16 +63,10 @@ func resultOf(root *trust.Root, c *trust.Certificate) Result {
 }
 
 // Join generates keys, has them certified with a ticket, and writes the gateway to an empty store.
+// If the store already has a gateway that joined with the same reusable or ephemeral ticket, Join returns that gateway.
+// An ephemeral member that was removed joins again with new keys.
 func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options) (_ Result, err error) {
-	switch {
-	case t == nil:
-		err = errors.New("join: empty ticket")
-	case t.SitePrefix != "":
-		err = opts.First.Check(t.Root, ca.Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes})
-	case opts.First.Site+opts.First.Gateway != "" || len(opts.First.Prefixes) > 0 || opts.First.Closed:
-		err = errors.New("join: this ticket names site, gateway and prefixes itself")
-	}
-	if err != nil {
+	if err := checkFirstGateway(t, opts.First); err != nil {
 		return Result{}, err
 	}
 	joined, unlock, err := state.LockForJoin(store, t, opts.Now())
@@ -117,7 +111,9 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 	if err != nil {
 		return Result{}, fmt.Errorf("reply of the issuer: %w", err)
 	}
-	if c := chain.Certificate; state.CheckEphemeral(c, opts.Now()) != nil { // else every start would spend a use
+	// An ephemeral certificate that has already expired by this clock is refused. Otherwise every start of the gateway
+	// would join again, and spend a use of the ticket.
+	if c := chain.Certificate; state.CheckEphemeral(c, opts.Now()) != nil {
 		return Result{}, fmt.Errorf("the new certificate ends %s, and the clock here says %s: correct this clock or the issuer's",
 			c.NotAfter.Format(time.DateTime), opts.Now().UTC().Format(time.DateTime))
 	}
@@ -125,6 +121,20 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 		return Result{}, err
 	}
 	return resultOf(t.Root, chain.Certificate), nil
+}
+
+// checkFirstGateway checks that Options.First suits the ticket. The ticket of an organisation needs a valid first gateway.
+// Any other ticket names its gateway itself, so first must be empty.
+func checkFirstGateway(t *trust.Ticket, first ca.FirstGateway) error {
+	switch {
+	case t == nil:
+		return errors.New("join: empty ticket")
+	case t.SitePrefix != "":
+		return first.Check(t.Root, ca.Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes})
+	case first.Site != "" || first.Gateway != "" || len(first.Prefixes) > 0 || first.Closed:
+		return errors.New("join: this ticket names site, gateway and prefixes itself")
+	}
+	return nil
 }
 
 // isRemoved reports whether the gateway in a store has received its own revocation.
@@ -140,7 +150,7 @@ func isRemoved(store state.Store, now func() time.Time) (bool, error) {
 	return registry.Revoked(self.Chain()), nil
 }
 
-// PublicKey returns the identity key with which Join will ask from an empty store, in base64.
+// PublicKey returns the identity key, in base64, that a later Join with this empty store will use. It creates the keys if necessary.
 func PublicKey(store state.Store) (string, error) {
 	unlock, err := state.LockEmpty(store)
 	if err != nil {
@@ -153,7 +163,8 @@ func PublicKey(store state.Store) (string, error) {
 	return ca.FormatPublicKey(state.PublicKey(keys.Identity)), nil
 }
 
-// loadOrCreateKeys returns the keys of an attempt whose reply was lost, or new ones, which it stores before any use.
+// loadOrCreateKeys returns the stored keys, or generates and stores new keys. The keys are stored before any use,
+// so that an attempt whose reply was lost can be repeated with the same keys.
 func loadOrCreateKeys(store state.Store) (state.Keys, error) {
 	keys, err := state.LoadKeys(store)
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -165,7 +176,7 @@ func loadOrCreateKeys(store state.Store) (state.Keys, error) {
 	return keys, state.SaveFiles(store, keys.Files()...)
 }
 
-// refusal returns the error for a reply without a certificate.
+// refusal returns nil for a reply that grants a certificate, and otherwise the error for the reply's status.
 func refusal(reply *trust.EnrolReply) error {
 	switch reply.Status {
 	case trust.EnrolGranted:
@@ -180,7 +191,7 @@ func refusal(reply *trust.EnrolReply) error {
 	return fmt.Errorf("%w: %s", ErrTicketRefused, reply.Reason)
 }
 
-// save writes the certificate last: with it the store holds a gateway.
+// save writes the state files of the new gateway. The certificate comes last, because that file marks the store as complete.
 func save(store state.Store, t *trust.Ticket, chain trust.Chain, reply *trust.EnrolReply) error {
 	seeds, err := json.Marshal(t.Seeds)
 	if err != nil {

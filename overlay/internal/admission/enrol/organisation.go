@@ -27,8 +27,9 @@ func JoinSigned(store state.Store, r ca.SigningRequest, first ca.FirstGateway) (
 	return joinAsOrganisation(store, r.Root, reply, r.Payload.Seeds, Options{First: first, Now: time.Now})
 }
 
-// joinAsOrganisation makes the key of the request the organisation's issuing key. The gateway gets new keys, which
-// that key certifies.
+// joinAsOrganisation creates the first gateway of an organisation from the delegation in a reply. The stored identity key,
+// for which the delegation was requested, becomes the organisation's issuing key. The gateway gets new keys, which
+// the issuing key certifies.
 func joinAsOrganisation(
 	store state.Store, root *trust.Root, reply *trust.EnrolReply, seeds []netip.AddrPort, opts Options,
 ) (Result, error) {

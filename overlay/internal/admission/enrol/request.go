@@ -30,7 +30,7 @@ const (
 	roundPause  = 500 * time.Millisecond // between two rounds over all seeds, on average
 )
 
-// request opens a temporary port and returns the issuer's reply.
+// request opens a temporary port, sends the join request to the ticket's seeds, and returns the issuer's reply.
 func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, opts Options) (*trust.EnrolReply, error) {
 	port, err := link.Open(ctx, link.Config{
 		Mesh:         t.Root.ID(),
@@ -50,6 +50,7 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 	}
 	running, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
+	// The errors of both loops are ignored, because the join depends only on whether a seed answers.
 	wg.Go(func() { _ = port.Run(running) })
 	wg.Go(func() { _ = streams.Run(running) })
 	defer func() {
@@ -67,7 +68,8 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 	return reply, err
 }
 
-// askSeeds sends the encrypted request on all paths until one brings a reply. [Server.Handle] is the other end.
+// askSeeds sends the encrypted request on all paths, in rounds, until a path brings a reply or ctx ends.
+// [Server.Handle] is the other end.
 // An invalid HTTPS_PROXY ends the attempt after one round, in which UDP and a direct TLS connection may still succeed.
 func askSeeds(
 	ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey, paths []via.Path, proxyErr func() error,
@@ -94,25 +96,32 @@ func askSeeds(
 		return reply, nil
 	}
 	for {
-		reply, last := firstReply(ctx, paths, ask)
-		if last == nil {
+		reply, err := firstReply(ctx, paths, ask)
+		if err == nil {
 			return reply, nil
 		}
 		if errors.Is(proxyErr(), tlstunnel.ErrInvalidProxy) || !loop.Sleep(ctx, roundPause/2+mathrand.N(roundPause)) {
-			if errors.Is(last, net.ErrClosed) { // as all errors of a quic-go connection are; a caller would take its own gateway for closed
-				last = errors.New(last.Error())
-			}
-			if discovery.AllPrivate(t.Seeds) {
-				last = fmt.Errorf("%w; all these addresses are private, so if the issuer is behind a NAT, "+
-					"configure its public endpoint as a seed here", last)
-			}
-			if t.Ephemeral && t.Reusable() {
-				last = fmt.Errorf("%w; if the issuer that made the ticket is down, start it, "+
-					"because other issuers answer only after they have received the ticket from it", last)
-			}
-			return nil, fmt.Errorf("no answer from %v: %w: %w", t.Seeds, peers.ErrNoPath, last)
+			return nil, noAnswerError(t, err)
 		}
 	}
+}
+
+// noAnswerError returns the error of a join that no seed has answered, with advice for the operator. last is the last seed's error.
+func noAnswerError(t *trust.Ticket, last error) error {
+	// Every error of a quic-go connection matches net.ErrClosed, from which a caller would conclude that its own gateway
+	// is closed. Only the text of such an error is kept.
+	if errors.Is(last, net.ErrClosed) {
+		last = errors.New(last.Error())
+	}
+	if discovery.AllPrivate(t.Seeds) {
+		last = fmt.Errorf("%w; all these addresses are private, so if the issuer is behind a NAT, "+
+			"configure its public endpoint as a seed here", last)
+	}
+	if t.Ephemeral && t.Reusable() {
+		last = fmt.Errorf("%w; if the issuer that made the ticket is down, start it, "+
+			"because other issuers answer only after they have received the ticket from it", last)
+	}
+	return fmt.Errorf("no answer from %v: %w: %w", t.Seeds, peers.ErrNoPath, last)
 }
 
 // firstReply asks all seeds with staggered starts, and returns the first reply or the last error.

@@ -42,6 +42,7 @@ func seedsFor(ctx context.Context, t *trust.Ticket, opts Options) (seeds []netip
 	return seeds, errors.Join(errs...)
 }
 
+// lookUp resolves a seed of the form host:port to at most maxNameAddrs endpoints with global unicast or loopback addresses.
 func (o Options) lookUp(ctx context.Context, name string) (seeds []netip.AddrPort, _ error) {
 	host, port, err := discovery.ParseHostPort(name)
 	if err != nil {

@@ -32,7 +32,7 @@ type Config struct {
 	Membership *membership.Service
 }
 
-// Server receives the requests of joining machines. Every gateway has one, issuer or not.
+// Server receives the requests of joining machines. Every gateway has a Server, even if the gateway is no issuer.
 type Server struct{ cfg Config }
 
 // New returns a Server.
@@ -43,6 +43,7 @@ const standbyTimeout = 2 * time.Second
 
 // Handle is stream.Config.Enrol. It answers an encrypted request for one of this gateway's tickets, and forwards
 // any other request to the issuer that has made the ticket. While that issuer is down, a standby of the ticket answers.
+// A standby is another issuer of the organisation that has the key of a reusable ephemeral ticket.
 func (s *Server) Handle(ctx context.Context, sealed []byte, from via.Path) ([]byte, error) {
 	owner, err := trust.Redeemer(sealed)
 	if err != nil {
@@ -55,20 +56,22 @@ func (s *Server) Handle(ctx context.Context, sealed []byte, from via.Path) ([]by
 	if i := s.cfg.Membership.Issuer(); i == nil || !i.IsStandby(sealed) {
 		return s.forward(ctx, owner, sealed, from)
 	}
-	if _, err := s.cfg.Membership.ReadyIssuer(ctx); err != nil { // after a start, no peer has answered yet
+	// Just after a start, no peer has answered yet, and the owner would seem to be down. ReadyIssuer waits for the peers.
+	if _, err := s.cfg.Membership.ReadyIssuer(ctx); err != nil {
 		return nil, err
 	}
-	if s.answers(owner) {
-		s.cfg.Prober.ProbeCurrent(owner) // the joining machine has tried the owner first
+	if s.isAlive(owner) {
+		s.cfg.Prober.ProbeCurrent(owner) // The joining machine has tried the owner first, so the owner may have just failed.
 		return s.forward(ctx, owner, sealed, from)
 	}
-	// The standby with the lowest ID counts the uses for all standbys that reach it.
+	// The reachable standby with the lowest ID answers, so that one issuer counts the uses of the ticket.
+	// This gateway answers itself if no standby with a lower ID does.
 	issuers := s.cfg.Registry.Issuers()
 	slices.SortFunc(issuers, func(a, b *record.Record) int { return a.ID.Compare(b.ID) })
 	forwarding, cancel := context.WithTimeout(ctx, standbyTimeout)
 	defer cancel()
 	for _, r := range issuers {
-		if r.ID.Compare(s.cfg.Self.ID) < 0 && s.answers(r.ID) {
+		if r.ID.Compare(s.cfg.Self.ID) < 0 && s.isAlive(r.ID) {
 			if reply, err := s.forward(forwarding, r.ID, sealed, from); err == nil || ctx.Err() != nil {
 				return reply, err
 			}
@@ -77,11 +80,14 @@ func (s *Server) Handle(ctx context.Context, sealed []byte, from via.Path) ([]by
 	return s.redeem(ctx, sealed, from)
 }
 
-func (s *Server) answers(id trust.GatewayID) bool {
+// isAlive reports whether the prober has a live path to a gateway.
+func (s *Server) isAlive(id trust.GatewayID) bool {
 	p, _ := s.cfg.Prober.Path(id)
 	return p.Alive
 }
 
+// redeem answers a request with the issuer of this gateway. A request that admits a member raises the handshake allowance
+// of its source address, so that many machines behind one NAT can join at once.
 func (s *Server) redeem(ctx context.Context, sealed []byte, from via.Path) ([]byte, error) {
 	issuer, err := s.cfg.Membership.ReadyIssuer(ctx)
 	if err != nil {
@@ -96,8 +102,8 @@ func (s *Server) redeem(ctx context.Context, sealed []byte, from via.Path) ([]by
 	return reply, err
 }
 
-// forward passes a request to an issuer, unread. The issuer counts each request that admits no member against this
-// gateway's address, so a request that the issuer has answered does not count against its source here.
+// forward passes a request to an issuer without decrypting it. The issuer counts each request that admits no member against
+// the rate limit for this gateway's address. If the issuer answers, forward therefore refunds the handshake to the source here.
 func (s *Server) forward(ctx context.Context, issuer trust.GatewayID, sealed []byte, from via.Path) ([]byte, error) {
 	to, ok := s.cfg.Prober.Path(issuer)
 	if !ok {
