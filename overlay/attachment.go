@@ -11,11 +11,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// Attachment is an interface of this host with a part of its site behind it:
-// the inside of a tunnel to a router that is not a gateway.
+// Attachment is an interface of this host with a part of its site behind it, namely the inner interface of a tunnel to
+// a router that is not a gateway.
 type Attachment struct {
-	// Interface is its name. It belongs to the caller of SetAttachments, who
-	// creates it before and deletes it after it is named there.
+	// Interface is the name of the interface. The caller owns the interface: the caller creates it before passing it to
+	// SetAttachments, and deletes it afterwards.
 	Interface string
 
 	// MTU of the interface in bytes, 576 to 65455. With IPv6 at least 1280.
@@ -45,17 +45,18 @@ type Attachment struct {
 	Certificates map[string][]netip.Prefix
 
 	// HostTunnel, if not nil, leaves the packets of the interface to the routes, the firewall and the NAT of the host.
-	// The mesh then filters only what enters or leaves the overlay, and what a rule denies that names an address or a
-	// certificate behind the interface. Prefixes are not routed: they are the part that belongs to the mesh, and without them
-	// no packet passes between the interface and the overlay.
+	// The mesh then filters only the packets that enter or leave the overlay, and applies the deny rules that name an
+	// address or a certificate behind the interface.
+	// Prefixes are not routed in this mode. They say which addresses behind the interface belong to the mesh, and without
+	// them no packet passes between the interface and the overlay.
 	// ClampMTU, Peers and PeerSources must be zero.
 	HostTunnel *HostTunnel
 }
 
-// HostTunnel has the addresses and routes of an interface, as ip(8) would set them. They end with the interface, and
-// must not change while the interface exists.
+// HostTunnel has the addresses and routes of an interface, as ip(8) would set them. They disappear with the interface,
+// and must not change while the interface exists.
 type HostTunnel struct {
-	// Addresses have the length of their subnets.
+	// Addresses are the addresses of the interface, each with the prefix length of its subnet.
 	Addresses []netip.Prefix
 	// Peer is the other end of a point-to-point IPv4 address, or zero.
 	Peer netip.Addr
@@ -72,6 +73,7 @@ type TunnelRoute struct {
 	Metric int        // 0 means the kernel's default
 }
 
+// model converts a to its form in the site model.
 func (a Attachment) model() site.Attachment {
 	m := site.Attachment{
 		Interface: a.Interface, MTU: a.MTU, ClampMTU: a.ClampMTU, Local: a.Local, Peers: a.Peers, Prefixes: a.Prefixes,
@@ -84,13 +86,14 @@ func (a Attachment) model() site.Attachment {
 	return m
 }
 
-// SetAttachments replaces the attached interfaces: all, or none if one of them
-// is not valid in itself. The host follows within a second: addresses, routes,
-// forwarding between the interface, the overlay and the LANs, and rules that
-// let a router send into the overlay, to other attachments and to what this
-// gateway announces, and nowhere else. What the host refuses shows as a warning
-// in Status. The interfaces themselves stay; Close takes all the rest away.
-// Returns ErrUnsupported without DeviceTUN, and ErrClosed.
+// SetAttachments replaces the attached interfaces. If one of them is invalid, nothing changes.
+//
+// Within a second, the gateway configures the host: addresses, routes, and forwarding between each interface, the overlay
+// and the LANs. Rules let an attached router send only into the overlay, to other attachments and to the prefixes that
+// this gateway announces. A setting that the host refuses shows as a warning in Status. Close removes this configuration,
+// but not the interfaces themselves.
+//
+// SetAttachments returns ErrUnsupported without DeviceTUN, and ErrClosed.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetAttachments(list []Attachment) error {
@@ -115,15 +118,15 @@ func (m *Mesh) AwaitCertificates(ctx context.Context) (named bool, _ error) {
 	return m.reconciler.AwaitCertificates(ctx)
 }
 
-// TakesFrom reports whether a part of a network is behind the attached prefix p, so that the network is not announced by
-// default. A single address takes nothing: the network around it stays where it is.
+// TakesFrom reports whether a part of a network lies behind the attached prefix p. Such a network is not announced by
+// default. A single address within a larger network does not count, because the rest of the network stays where it is.
 //
 // Deprecated: Only meshd needs this function. It keeps working.
 func TakesFrom(p, network netip.Prefix) bool {
 	return p.Overlaps(network) && (!p.IsSingleIP() || p == network)
 }
 
-// behindAttachment reports whether one of Config.AttachedPrefixes takes from a network.
+// behindAttachment reports whether a part of a network lies behind one of Config.AttachedPrefixes; see TakesFrom.
 func (c Config) behindAttachment(network netip.Prefix) bool {
 	return slices.ContainsFunc(c.AttachedPrefixes, func(p netip.Prefix) bool { return TakesFrom(p, network) })
 }
@@ -154,7 +157,8 @@ func (m *Mesh) AttachedElsewhere() map[netip.Prefix]bool {
 	out := make(map[netip.Prefix]bool)
 	for _, other := range m.reconciler.Site().Others {
 		for _, a := range other.Attached {
-			out[a.Prefix] = out[a.Prefix] || a.Connected && other.Alive
+			reachable := a.Connected && other.Alive
+			out[a.Prefix] = out[a.Prefix] || reachable
 		}
 	}
 	return out

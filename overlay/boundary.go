@@ -15,12 +15,12 @@ import (
 )
 
 // Import is an entry of the import filter, for a prefix or for a domain. A filter that is not empty imports only the
-// domains that it lists. It restricts the routes if it lists a prefix.
+// domains that it lists. The filter restricts the routes only if it lists a prefix.
 type Import struct {
 	// Prefix accepts the routes that lie within it.
 	Prefix netip.Prefix `json:"prefix,omitzero"`
-	// From is the organisation that must announce them; the founder's has the name of the mesh. Grants of other
-	// organisations then win no conflict against these routes here. Empty means any organisation.
+	// From is the organisation that must announce the routes. The founder's organisation has the name of the mesh. At this
+	// gateway, grants of other organisations then win no conflict against these routes. Empty means any organisation.
 	From string `json:"from,omitempty"`
 	// Domain accepts the granted DNS domains that lie within it, in place of Prefix. It is in lower case, without the final dot.
 	Domain string `json:"domain,omitempty"`
@@ -43,21 +43,26 @@ func (m *Mesh) SetImports(imports []Import) error {
 	return nil
 }
 
-// InitialGrants returns the granted prefixes that this gateway already had at its start; with Config.Strict, at its first
-// start with Config.Strict. A strict gateway announces other grants only if Config.Routes or SetRoutes lists them.
+// InitialGrants returns the granted prefixes that this gateway already had at its start. With Config.Strict, these are
+// the prefixes of its first start with Config.Strict. A strict gateway announces other grants only if Config.Routes or
+// SetRoutes lists them.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) InitialGrants() []netip.Prefix { return m.publisher.InitialGrants() }
 
+// allImports merges Config.Accept and Config.Imports into one filter.
 func allImports(accept []netip.Prefix, imports []Import) []Import {
 	return append(convert(accept, func(p netip.Prefix) Import { return Import{Prefix: p} }), imports...)
 }
 
+// engineImports returns the import filter for routes, which consists of the entries that have a prefix.
 func engineImports(accept []netip.Prefix, imports []Import) []engine.Import {
 	prefixes := slices.DeleteFunc(allImports(accept, imports), func(i Import) bool { return i.Domain != "" })
 	return convert(prefixes, func(i Import) engine.Import { return engine.Import{Prefix: i.Prefix, From: i.From} })
 }
 
+// domainImports returns the import filter for domains. An entry for a prefix stays in the result without a domain, because
+// any entry makes the filter restrict the domains.
 func domainImports(accept []netip.Prefix, imports []Import) []names.Import {
 	return convert(allImports(accept, imports), func(i Import) names.Import { return names.Import{Domain: i.Domain, From: i.From} })
 }
@@ -73,14 +78,17 @@ func checkImports(imports []Import) error {
 		case !p.IsValid() || p != p.Masked():
 			errs = append(errs, fmt.Errorf("accept %v: want a prefix without host bits", p))
 		}
-		if err := wire.CheckName(i.From); i.From != "" && err != nil {
+		if i.From == "" {
+			continue
+		}
+		if err := wire.CheckName(i.From); err != nil {
 			errs = append(errs, fmt.Errorf("accept %s from %q: %w", cmp.Or(i.Domain, i.Prefix.String()), i.From, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// checkBoundary validates the settings that say what other gateways may do here.
+// checkBoundary validates the settings that limit what other gateways may do here: the import filter and TrustEphemeral.
 func (c Config) checkBoundary() error {
 	errs := []error{checkImports(allImports(c.Accept, c.Imports))}
 	for _, site := range c.TrustEphemeral {

@@ -25,6 +25,7 @@ func (c Compatibility) validate() error {
 	return nil
 }
 
+// defaults returns the defaults that the release keeps. The zero result stands for the latest defaults.
 func (c Compatibility) defaults() site.Compatibility {
 	if c == Compatibility04 {
 		return site.Release04
@@ -32,13 +33,15 @@ func (c Compatibility) defaults() site.Compatibility {
 	return site.Compatibility{}
 }
 
-// loadCompatibility returns the configured release, or else the release whose defaults the last run had. last is the
-// record of that run, or nil. Every release writes that record, also after a downgrade. The record is in a cache, so
-// state.FileCompatibility repeats the result.
+// loadCompatibility returns the configured release, or else the release whose defaults the last run had.
+//
+// last is this gateway's record from the last run, or nil. The record is the best evidence, because every release writes
+// it, also after a downgrade. The record is only cached, however, and may get lost. loadCompatibility therefore also
+// keeps state.FileCompatibility in the store for as long as the result is Compatibility04.
 func loadCompatibility(self *state.Identity, configured Compatibility, last *record.Record) (Compatibility, error) {
 	var stored Compatibility
 	if err := state.LoadJSON(self.Store, state.FileCompatibility, &stored); err != nil {
-		stored = Compatibility04 // only that release has the file
+		stored = Compatibility04 // the file is unreadable, but it exists only with these defaults
 		if err := self.Tolerate(state.FileCompatibility, err); err != nil {
 			return "", err
 		}
@@ -49,14 +52,16 @@ func loadCompatibility(self *state.Identity, configured Compatibility, last *rec
 		result = configured
 	case last == nil && stored != "":
 		result = Compatibility04
-	case last == nil:
-	case last.Capabilities&record.FollowsDocument == 0, last.Capabilities&record.KeepsDefaults04 != 0:
+	case last == nil: // a new member gets the latest defaults
+	case last.Capabilities&record.FollowsDocument == 0: // the last run was of a release before 0.5.0
+		result = Compatibility04
+	case last.Capabilities&record.KeepsDefaults04 != 0:
 		result = Compatibility04
 	}
-	// The status warns until a change is written.
+	// The errors are ignored, because SaveOrRetry repeats a failed write, and the status warns until the write succeeds.
 	switch {
 	case result == Compatibility04 && stored == "":
-		b, _ := json.Marshal(result) // a string
+		b, _ := json.Marshal(result) // never fails for a string
 		_ = self.SaveOrRetry(state.File{Name: state.FileCompatibility, Data: b})
 	case result != Compatibility04 && stored != "":
 		_ = self.SaveOrRetry(state.Deleted(state.FileCompatibility))

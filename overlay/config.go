@@ -39,8 +39,8 @@ type Datapath string
 
 // The data paths.
 const (
-	// DatapathAuto is the kernel's WireGuard where there is one and where it can do what
-	// is configured, else DatapathUserspace.
+	// DatapathAuto is DatapathKernel if the kernel has WireGuard and supports the configuration, and otherwise
+	// DatapathUserspace.
 	DatapathAuto Datapath = "auto"
 	// DatapathKernel is the kernel's WireGuard. It keeps forwarding if the process
 	// is killed, and the next process adopts the interface.
@@ -75,7 +75,7 @@ const (
 	// DefaultMTU is the largest inner packet, in bytes: 1500 − 40 (IPv6) − 8
 	// (UDP) − 32 (WireGuard), the value wg-quick uses as well.
 	DefaultMTU = 1420
-	// maxSeeds bounds the introductions that a start begins with.
+	// maxSeeds limits Config.SeedNames, and so the introductions that a gateway sends at its start.
 	maxSeeds = 64
 )
 
@@ -93,7 +93,7 @@ type Config struct {
 	// DatapathUserspace. Ignored by other devices, which refuse DatapathKernel.
 	Datapath Datapath
 
-	// Offload turns segmentation and receive offloads off. It does not reach the kernel's WireGuard.
+	// Offload turns segmentation and receive offloads off. It has no effect on the kernel's WireGuard.
 	Offload Offload
 
 	// CopyDSCP copies the DSCP of each packet to its outer header, where the underlay can read it.
@@ -116,9 +116,8 @@ type Config struct {
 	// free port for others.
 	Port uint16
 
-	// Endpoints are underlay addresses under which this gateway is reached
-	// from outside, such as the public side of a forwarded port. They are
-	// announced before those that are found. At most 8.
+	// Endpoints are underlay addresses under which this gateway is reached from outside, such as the public side of a
+	// forwarded port. They are announced before the endpoints that the gateway discovers. At most 8.
 	Endpoints []netip.AddrPort
 
 	// PortMapping says whether the NAT router in front of this host is asked to forward Port;
@@ -134,22 +133,19 @@ type Config struct {
 	// besides those of the ticket and of stored records.
 	Seeds []netip.AddrPort
 
-	// EndpointNames and SeedNames are host names with a port, such as
-	// gw.example.org:17946, whose addresses are used like those of Endpoints and
-	// Seeds. They are looked up at the start, which does not wait for it, again
-	// while a gateway is not reached, and every few minutes. At most 8,
-	// with Endpoints, and 64. Peers learn the first four EndpointNames, and
-	// look them up while this gateway is unreachable.
+	// EndpointNames and SeedNames are host names with a port, such as gw.example.org:17946. Their addresses are used like
+	// Endpoints and Seeds. The gateway looks the names up in the background at the start, again while a gateway is
+	// unreachable, and every few minutes. Peers learn the first four EndpointNames, and look them up while this gateway
+	// is unreachable. EndpointNames and Endpoints together have at most 8 entries, and SeedNames at most 64.
 	EndpointNames, SeedNames []string
 
 	// LookupHost finds the addresses of a host name; nil means the resolver of
 	// this host. It must return when ctx ends.
 	LookupHost func(ctx context.Context, host string) ([]netip.Addr, error)
 
-	// Routes are the prefixes to announce at first, each within the grant of
-	// the certificate. Nil means all granted prefixes, also when the grant
-	// changes, except those from which AttachedPrefixes take; an empty slice none.
-	// SetRoutes changes them later.
+	// Routes are the prefixes to announce at first, each within the grant of the certificate. SetRoutes changes them later.
+	// An empty slice announces nothing. Nil announces all granted prefixes, also when the grant changes, except those
+	// that lie partly behind AttachedPrefixes (see TakesFrom).
 	Routes []Route
 
 	// AttachedPrefixes are the prefixes of all peers behind the interfaces of SetAttachments, connected or not. While
@@ -165,7 +161,8 @@ type Config struct {
 	Imports []Import
 
 	// PolicySigners are the issuers whose ACLs this gateway accepts, beside its own. An issuer stays listed through key
-	// rotations. Empty means all issuers of the organisation, or with Strict those known at the first start with Strict.
+	// rotations. Empty means all issuers of the organisation. With Strict, empty means the issuers that were known at the
+	// first start with Strict.
 	PolicySigners []GatewayID
 
 	// ACL has local rules, which precede the signed ACL of the organisation. Each is one line in the syntax of
@@ -176,16 +173,16 @@ type Config struct {
 	// leaves this site. docs/reference/overrides.md lists these defaults.
 	Strict bool
 
-	// Compatibility chooses the defaults of a release. Empty means those of the last run, or for a new member the
-	// latest defaults, so that an upgrade changes no reach.
+	// Compatibility chooses the defaults of a release. Empty means the defaults of the last run, so that an upgrade does
+	// not change who reaches whom. For a new member, empty means the latest defaults.
 	Compatibility Compatibility
 
 	// TrustEphemeral lists the sites whose ephemeral members may request here what permanent members
 	// may, such as measurements and impairments. A site of another organisation is ORGANISATION/SITE.
 	TrustEphemeral []string
 
-	// Map gives LANs other prefixes in the mesh, for sites with the same subnet. Grants, Routes and the ACL have
-	// those of the mesh. It needs DeviceTUN, without KeepHost.
+	// Map gives LANs other prefixes in the mesh, for sites with the same subnet. Grants, Routes and the ACL use the
+	// prefixes that the LANs have in the mesh. Map needs DeviceTUN, without KeepHost.
 	Map PrefixMap
 
 	// SNAT lists the announced prefixes whose hosts see this gateway's address as the source of connections from the
@@ -198,8 +195,8 @@ type Config struct {
 	OfferExit bool
 
 	// ExitNode is the site through which the LANs and the attached peers of this gateway, or the sockets of
-	// DeviceNetstack, reach the internet. A site of another organisation is ORGANISATION/SITE. While that site is no
-	// exit or is down, they do not reach the internet. Empty means none. It does not work with KeepHost or OfferExit.
+	// DeviceNetstack, reach the internet. A site of another organisation is ORGANISATION/SITE. While that site is down
+	// or offers no exit, the internet is unreachable. Empty means none. ExitNode does not work with KeepHost or OfferExit.
 	ExitNode string
 
 	// ExitFallbacks are further sites like ExitNode. The gateway uses the first site that works, and returns to an earlier
@@ -229,25 +226,25 @@ type Config struct {
 	// Paths pin or forbid direct and relayed paths to peers; none means the best path to each.
 	// SetPaths changes them later.
 	Paths []PathRule
-	// ImpairAllow are the organisations whose gateways may impair what this one sends, or
-	// Everywhere. By default none may, not even this gateway's. The founder's has the name of the mesh.
+	// ImpairAllow are the organisations whose gateways may impair the packets that this gateway sends, or Everywhere.
+	// By default no organisation may, not even that of this gateway. The founder's organisation has the name of the mesh.
 	ImpairAllow []string
-	// CertificateLifetime is that of the certificates that this gateway issues, from two minutes
-	// to 30 days; zero means 30 days.
+	// CertificateLifetime is the lifetime of the certificates that this gateway issues, from two minutes to 30 days;
+	// zero means 30 days.
 	CertificateLifetime time.Duration
 
 	// LocalAddrs returns the underlay addresses of this host; nil means
 	// those of its interfaces.
 	LocalAddrs func() []netip.Addr
 
-	// ListenPacket opens the one UDP port; nil means a real one. In-process
-	// networks put theirs here. Addresses must be *net.UDPAddr.
+	// ListenPacket opens the gateway's UDP port; nil means a socket of the host. An in-process network supplies its own
+	// socket here. Addresses must be *net.UDPAddr.
 	ListenPacket func(ctx context.Context, port uint16) (net.PacketConn, error)
 
-	// Takeover holds the files that Mesh.CloseForTakeover returned in the previous process; nil
-	// means none. Open closes them, also if it fails. It uses the interface if gateway, Interface,
-	// Datapath and KeepHost are the same; then the routes and LAN routes of the previous process
-	// replace Routes, until SetRoutes and SetLANRoutes are called.
+	// Takeover holds the files that Mesh.CloseForTakeover returned in the previous process; nil means none. Open closes
+	// the files, also if it fails. Open takes over the interface if the gateway, Interface, Datapath and KeepHost are
+	// unchanged. The routes and LAN routes of the previous process then replace Routes, until SetRoutes and SetLANRoutes
+	// are called.
 	Takeover map[string]*os.File
 
 	// Now reads the wall clock that validity is judged by; nil means
@@ -407,7 +404,7 @@ func (r Relaying) check() error {
 	return nil
 }
 
-// limits returns nil if relaying is off.
+// limits returns the relay limits with the defaults filled in, or nil if relaying is off.
 func (r Relaying) limits() *link.RelayLimits {
 	if r.Off {
 		return nil

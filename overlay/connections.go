@@ -18,17 +18,19 @@ var ErrUndelivered = netstack.ErrUndelivered
 // mesh is closed when it returns. If ctx has ended the wait, the error matches ErrUndelivered and the error of ctx.
 // The first call of Close or Shutdown decides how long both wait.
 func (m *Mesh) Shutdown(ctx context.Context) error {
-	_ = m.drainUntil(ctx, math.MaxInt64) // Close returns it
+	_ = m.drainUntil(ctx, math.MaxInt64) // no stall timeout; Close returns the same error again
 	return m.Close()
 }
 
 // stallTimeout is how long Close waits while the peers acknowledge nothing.
 const stallTimeout = 5 * time.Second
 
-// drain is the wait of Close.
+// drain is drainUntil for Close, which has no deadline but gives up after stallTimeout without progress.
 func (m *Mesh) drain() error { return m.drainUntil(context.Background(), stallTimeout) }
 
-// drainUntil ends the program's connections while packets still flow. Every call returns the same.
+// drainUntil closes the program's connections while the device still forwards, and waits until the peers have acknowledged
+// the written data. It gives up when ctx ends, or when the peers acknowledge nothing for the time stall. Afterwards it
+// lets a due renewal of the certificate finish. Every call returns the same error. Without a netstack it does nothing.
 func (m *Mesh) drainUntil(ctx context.Context, stall time.Duration) error {
 	stack := m.device.Netstack()
 	if stack == nil {
@@ -60,7 +62,9 @@ func (m *Mesh) buildTeardown() {
 	m.teardown = teardown.New(cfg)
 }
 
-// portClosed uses a socket of the host, which neither a virtual underlay nor the bypass routes know.
+// portClosed reports whether a peer's endpoint answers with ICMP "port unreachable". The test needs a separate socket of
+// the host. A virtual underlay does not carry the packets of that socket, and the bypass routes do not apply to them.
+// In these two cases portClosed sends nothing and returns false.
 func (m *Mesh) portClosed(ctx context.Context, endpoint netip.AddrPort) bool {
 	entersMesh := m.host.Managed() && m.discovery.InsideMesh(endpoint.Addr())
 	return m.cfg.ListenPacket == nil && !entersMesh && teardown.PortClosed(ctx, endpoint)

@@ -11,10 +11,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// damageShown is how long the status warns of a damaged file that needs no operator. The disk may be failing.
-const damageShown = 24 * time.Hour
+// damageWarningPeriod is how long the status warns of a damaged file that the gateway restores or can do without.
+// Such damage is still worth a warning, because the disk may be failing.
+const damageWarningPeriod = 24 * time.Hour
 
-// warnOfDamage reports the files of some roles that this run could not read, and the revocations that it lacks.
+// warnOfDamage updates two warnings in the status. The first lists the files with the given roles that this run could not
+// read. The second says whether the gateway has lost its revocations.
 func (m *Mesh) warnOfDamage(roles ...state.Role) {
 	var found []finding.Finding
 	damaged := m.self.Damaged()
@@ -27,7 +29,7 @@ func (m *Mesh) warnOfDamage(roles ...state.Role) {
 	}
 	m.report.Set("state-damaged", found...)
 	if !m.registry.AwaitsRevocations() {
-		m.report.Set("revocations-missing")
+		m.report.Set("revocations-missing") // clears the warning
 		return
 	}
 	m.report.Set("revocations-missing", finding.Finding{
@@ -36,6 +38,7 @@ func (m *Mesh) warnOfDamage(roles ...state.Role) {
 	})
 }
 
+// damageFindings has the warning for a damaged file of each role.
 var damageFindings = map[state.Role]finding.Finding{
 	state.Cache:      {Cause: "this gateway has started without a cache file", Fix: "check the disk"},
 	state.Replicated: {Cause: "this gateway has started without a file whose content its peers restore", Fix: "check the disk"},
@@ -45,14 +48,15 @@ var damageFindings = map[state.Role]finding.Finding{
 	},
 }
 
-// repairState restores what the store has lost, and ends the warnings about that.
+// repairState fetches lost revocations from the peers, which lets the gateway open tunnels again. After
+// damageWarningPeriod, it ends the warnings about damaged files, except for the files that no peer can restore.
 func (m *Mesh) repairState(ctx context.Context) error {
 	if m.antiEntropy.RestoreRevocations(ctx) {
 		m.warnOfDamage(state.Cache, state.Replicated, state.Local)
 		m.reconciler.Trigger()
 		m.publisher.RoutesChanged()
 	}
-	if len(m.self.Damaged()) > 0 && loop.Sleep(ctx, damageShown) {
+	if len(m.self.Damaged()) > 0 && loop.Sleep(ctx, damageWarningPeriod) {
 		m.warnOfDamage(state.Local)
 	}
 	return nil

@@ -19,7 +19,7 @@ import (
 // has no source address. It is also syscall.ENETUNREACH.
 var ErrNoIPv4 = netstack.ErrNoIPv4
 
-// The head start of an attempt over that to the next address (RFC 8305, section 5).
+// The bounds of the delay between the connection attempts to two addresses of a host (RFC 8305, section 5).
 const (
 	minAttemptDelay = 250 * time.Millisecond
 	maxAttemptDelay = 2 * time.Second
@@ -31,17 +31,18 @@ const maxTried = 64
 // synTimeout is the time until TCP repeats a SYN (RFC 6298, section 2.1).
 const synTimeout = time.Second
 
-// DialContext connects through the mesh. The host of address is a gateway's name, a site's name,
-// HOST.SITE.MESH.internal, or an address: the overlay address of a gateway, or one behind it. It needs
-// DeviceNetstack: else ErrUnsupported, since the host's own sockets do it.
+// DialContext connects through the mesh. The host of address is a gateway's name, a site's name, HOST.SITE.MESH.internal,
+// the overlay address of a gateway, or an address behind a gateway. DialContext needs DeviceNetstack, and otherwise
+// returns ErrUnsupported: with a TUN device, the host's own sockets reach the mesh.
 //
 // A name stands for the addresses that Resolver returns. A TCP dial tries the next address when one fails or is slow,
 // and returns the first connection, or else the error of the first address. A UDP dial takes the first address.
 //
-// After Open it waits until a gateway is reached, for ten seconds at most.
-// Errors are *net.OpError. In it is an *UnreachableError, which is also the
-// error of ctx, where no gateway has the host, the one that has it does not
-// answer, or an ACL is known to deny the connection; else ErrNoIPv4, or a syscall.Errno such as ECONNREFUSED.
+// After Open, a dial waits until a gateway is reached, for ten seconds at most.
+//
+// Errors are *net.OpError. The OpError wraps an *UnreachableError if no gateway has the host, if the host's gateway does
+// not answer, or if an ACL is known to deny the connection. The UnreachableError also matches the error of ctx.
+// In other cases the OpError wraps ErrNoIPv4, or a syscall.Errno such as ECONNREFUSED.
 //
 // The connection behaves like a *net.TCPConn or a *net.UDPConn and has their methods, except those that need a file
 // descriptor. Keep-alive is on, as with net.Dial.
@@ -52,9 +53,9 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 	}
 	host, port, err := net.SplitHostPort(address)
 	if err != nil || host == "" {
-		return stack.DialContext(ctx, network, address) // which knows what is wrong
+		return stack.DialContext(ctx, network, address) // the stack reports what is wrong with the address
 	}
-	q := query{host: host, network: network, limited: true, spread: true}
+	q := query{host: host, network: network, dialTimeouts: true, randomOrder: true}
 	began := time.Now()
 	addrs, err := m.resolve(ctx, q)
 	if err != nil {
@@ -66,104 +67,131 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 	dial := func(ctx context.Context, to netip.Addr) (net.Conn, error) {
 		return m.dialAddr(ctx, stack, network, host, to, port)
 	}
-	if _, notAnAddress := netip.ParseAddr(host); notAnAddress == nil || !strings.HasPrefix(network, "tcp") {
+	if isIPLiteral(host) || !strings.HasPrefix(network, "tcp") {
 		return dial(ctx, addrs[0])
 	}
-	ofMembers := len(m.named(host)) > 0 // the last known member may leave during the dial
+	// This check precedes the dial, because the last known member may leave during the dial.
+	namesMembers := len(m.membersNamed(host)) > 0
 	conn, err := firstConnection(ctx, addrs, m.attemptDelay, dial)
+	if err == nil || errors.Is(err, ErrDenied) || !namesMembers {
+		return conn, err
+	}
+
 	// The name may have further members: those to which this gateway had no path yet, and leaves that it did not know.
-	for q.tried = addrs; err != nil && !errors.Is(err, ErrDenied) && len(q.tried) < maxTried && ofMembers; q.tried = append(q.tried, addrs...) {
-		if addrs, _ = m.resolve(ctx, q); len(addrs) == 0 || ctx.Err() != nil {
+	// If these members fail too, the caller gets the error of the first attempt.
+	q.tried = addrs
+	for len(q.tried) < maxTried {
+		further, _ := m.resolve(ctx, q)
+		if len(further) == 0 || ctx.Err() != nil {
 			break
 		}
-		if conn, failed := firstConnection(ctx, addrs, m.attemptDelay, dial); failed == nil {
+		if conn, retryErr := firstConnection(ctx, further, m.attemptDelay, dial); retryErr == nil {
 			return conn, nil
 		}
+		q.tried = append(q.tried, further...)
 	}
-	return conn, err
+	return nil, err
 }
 
-// firstConnection dials the addresses in order, each when an earlier attempt has failed or the delay of the last one
-// is over (RFC 8305, section 5). It returns the first connection, or else the error of the first address.
-func firstConnection(ctx context.Context, addrs []netip.Addr, delay func(netip.Addr) time.Duration, dial func(context.Context, netip.Addr) (net.Conn, error)) (winner net.Conn, _ error) {
+// firstConnection dials the addresses in order (Happy Eyeballs, RFC 8305, section 5). It starts the next attempt when an
+// earlier attempt has failed, or when the delay of the latest attempt is over. The first connection cancels the other
+// attempts. When all attempts have ended, firstConnection returns that connection, or else the error of the first address.
+func firstConnection(
+	ctx context.Context, addrs []netip.Addr,
+	delay func(netip.Addr) time.Duration, dial func(context.Context, netip.Addr) (net.Conn, error),
+) (winner net.Conn, _ error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conns, errs, ended := make([]net.Conn, len(addrs)), make([]error, len(addrs)), make(chan int, len(addrs))
-	for started, running := 0, 0; ; {
-		var next <-chan time.Time
+	conns := make([]net.Conn, len(addrs))
+	errs := make([]error, len(addrs))
+	ended := make(chan int, len(addrs)) // carries the index of each attempt that has ended
+	started, running := 0, 0
+	for {
+		var delayOver <-chan time.Time
+		// The first attempt starts even if ctx has ended, so that errs[0] has an error to return.
 		if i := started; i < len(addrs) && (i == 0 || ctx.Err() == nil) {
 			go func() { // ends with ctx, and the loop waits for it
 				conns[i], errs[i] = dial(ctx, addrs[i])
 				ended <- i
 			}()
-			started, running, next = started+1, running+1, time.After(delay(addrs[i]))
+			started++
+			running++
+			delayOver = time.After(delay(addrs[i]))
 		}
-		if running == 0 && winner == nil {
-			return nil, errs[0]
-		} else if running == 0 {
+		if running == 0 {
+			if winner == nil {
+				return nil, errs[0]
+			}
 			return winner, nil
 		}
 		select {
-		case <-next:
+		case <-delayOver:
 		case i := <-ended:
-			if running--; errs[i] == nil && winner == nil {
+			running--
+			switch {
+			case errs[i] != nil: // the next iteration tries the next address
+			case winner == nil:
 				winner = conns[i]
 				cancel()
-			} else if errs[i] == nil {
+			default: // another attempt has connected first
 				_ = conns[i].Close()
 			}
 		}
 	}
 }
 
-// attemptDelay allows a round trip each for the handshakes of WireGuard and of TCP.
+// attemptDelay returns how long a dial waits for an address before it also tries the next address. The delay allows one
+// round trip for the WireGuard handshake and one for the TCP handshake. Without a known path, it is minAttemptDelay.
 func (m *Mesh) attemptDelay(to netip.Addr) time.Duration {
 	id, _ := m.reconciler.PeerFor(to)
 	p, _ := m.prober.Path(id)
 	return min(minAttemptDelay+2*p.RTT, maxAttemptDelay)
 }
 
-// dialAddr connects to one address of host. An ACL drops packets without a reply, so it looks for a denial when the
-// second SYN too has no answer.
+// dialAddr connects to one address of host. If the destination does not answer, the error explains why.
 func (m *Mesh) dialAddr(ctx context.Context, stack *netstack.Stack, network, host string, to netip.Addr, port string) (net.Conn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer time.AfterFunc(synTimeout+m.attemptDelay(to), func() {
-		number, _ := net.LookupPort("tcp", port) // the stack has accepted it
-		if err := m.denied(ctx, host, netip.AddrPortFrom(to, uint16(number))); err != nil {
+	// An ACL drops packets without a reply. If the second SYN gets no answer either, the dial looks for a denial.
+	denialCheck := time.AfterFunc(synTimeout+m.attemptDelay(to), func() {
+		number, _ := net.LookupPort("tcp", port) // the stack has already accepted the port
+		if err := m.aclDenial(ctx, host, netip.AddrPortFrom(to, uint16(number))); err != nil {
 			cancel(err)
 		}
-	}).Stop()
-	defer time.AfterFunc(dialTimeout, func() { // TCP would repeat its SYN for two minutes
+	})
+	defer denialCheck.Stop()
+	// TCP would repeat its SYN for two minutes. The dial ends earlier if the destination's gateway is down.
+	livenessCheck := time.AfterFunc(dialTimeout, func() {
 		if id, routed := m.reconciler.PeerFor(to); routed && !m.peers.Alive(id) {
 			cancel(ErrNoPath)
 		}
-	}).Stop()
+	})
+	defer livenessCheck.Stop()
 	conn, err := stack.DialContext(ctx, network, net.JoinHostPort(to.String(), port))
 	op, failed := errors.AsType[*net.OpError](err)
 	noAnswer := isTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
 	switch {
-	case !failed:
+	case !failed: // there is no OpError to explain
 	case errors.Is(context.Cause(ctx), ErrNoPath):
-		op.Err = m.unreachable(m.subject(host, to), nil)
+		op.Err = m.unreachableError(m.errorSubject(host, to), nil)
 	case errors.Is(context.Cause(ctx), ErrDenied):
 		op.Err = context.Cause(ctx)
 	case noAnswer && !errors.Is(err, ErrNoIPv4) && !m.isLocal(to):
-		op.Err = m.unreachable(m.subject(host, to), op.Err)
+		op.Err = m.unreachableError(m.errorSubject(host, to), op.Err)
 	}
 	return conn, err
 }
 
-// subject returns host if that names gateways, and else its address.
-func (m *Mesh) subject(host string, to netip.Addr) string {
-	if len(m.named(host)) == 0 {
+// errorSubject returns what the error of a dial explains: host if it names gateways, and otherwise the dialled address.
+func (m *Mesh) errorSubject(host string, to netip.Addr) string {
+	if len(m.membersNamed(host)) == 0 {
 		return to.String()
 	}
 	return host
 }
 
-// source returns the address from which this gateway's dials of a family come; not valid if it has none.
-func (m *Mesh) source(ipv4 bool) netip.Addr {
+// sourceAddr returns the source address of this gateway's dials in an address family, or the zero Addr if there is none.
+func (m *Mesh) sourceAddr(ipv4 bool) netip.Addr {
 	addrs := m.Addrs()
 	if i := slices.IndexFunc(addrs, func(a netip.Addr) bool { return a.Is4() == ipv4 }); i >= 0 {
 		return addrs[i]
@@ -171,23 +199,24 @@ func (m *Mesh) source(ipv4 bool) netip.Addr {
 	return netip.Addr{}
 }
 
-// owners returns the address, if host is one, and the peers that have it; else the gateways of that name.
+// owners returns the members that a host belongs to. If host is an IP address, owners returns that address and the other
+// members that have it. If host is a name, owners returns the zero Addr and the members with that name.
 func (m *Mesh) owners(host string) (netip.Addr, []*record.Record) {
 	addr, err := netip.ParseAddr(host)
 	if err != nil {
-		return addr, m.named(host)
+		return addr, m.membersNamed(host)
 	}
 	addr = addr.Unmap()
 	return addr, slices.DeleteFunc(m.registry.Members(), func(r *record.Record) bool { return r.ID == m.self.ID || !r.HasAddress(addr) })
 }
 
-// isLocal reports whether addr is that of this gateway, or behind it.
+// isLocal reports whether addr is this gateway's overlay address, is unspecified, or lies in a prefix that this gateway announces.
 func (m *Mesh) isLocal(addr netip.Addr) bool {
 	return addr == m.self.Overlay || addr.IsUnspecified() ||
 		slices.ContainsFunc(m.publisher.Routes(), func(r record.Route) bool { return r.Prefix.Contains(addr) })
 }
 
-// isUp reports whether a gateway answers and the device knows it.
+// isUp reports whether a gateway answers probes and is a peer of the WireGuard device.
 func (m *Mesh) isUp(id GatewayID) bool { return m.reconciler.HasPeer(id) && m.peers.Alive(id) }
 
 func isTimeout(err error) bool {
@@ -195,9 +224,10 @@ func isTimeout(err error) bool {
 	return ok && e.Timeout()
 }
 
-// Listen listens for TCP connections from the mesh. The host of address is the overlay address, a name of this
-// gateway for it, or any address of an announced prefix. An empty host means all of them; the listener's Addr is then
-// the overlay address, or with "tcp4" the gateway's IPv4 address. Errors as DialContext.
+// Listen listens for TCP connections from the mesh. The host of address is the overlay address, a name of this gateway
+// (which stands for the overlay address), or any address of an announced prefix. An empty host means all these addresses.
+// The listener's Addr is then the overlay address, or with "tcp4" the gateway's IPv4 address.
+// The errors are as for DialContext.
 func (m *Mesh) Listen(network, address string) (net.Listener, error) {
 	stack, err := m.stack()
 	if err != nil {
@@ -218,7 +248,8 @@ func (m *Mesh) ListenPacket(network, address string) (net.PacketConn, error) {
 // withoutOwnName replaces a name of this gateway in an address by the overlay address.
 func (m *Mesh) withoutOwnName(address string) string {
 	host, port, err := net.SplitHostPort(address)
-	if err != nil || !slices.ContainsFunc(m.named(host), func(r *record.Record) bool { return r.ID == m.self.ID }) {
+	isSelf := func(r *record.Record) bool { return r.ID == m.self.ID }
+	if err != nil || !slices.ContainsFunc(m.membersNamed(host), isSelf) {
 		return address
 	}
 	return net.JoinHostPort(m.self.Overlay.String(), port)
@@ -226,7 +257,7 @@ func (m *Mesh) withoutOwnName(address string) string {
 
 // stack returns the network stack inside of this process.
 func (m *Mesh) stack() (*netstack.Stack, error) {
-	if err := m.closed(); err != nil {
+	if err := m.errIfClosed(); err != nil {
 		return nil, err
 	}
 	stack := m.device.Netstack()

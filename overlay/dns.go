@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// DNS publishes the host names of this site, and answers for those of all sites: HOST.SITE.MESH.internal
-// (docs/dns.md). DialContext, Lookup and WaitReachable resolve these names without it. Safe for concurrent use.
+// DNS publishes the host names of this site, and answers queries for the names of all sites: HOST.SITE.MESH.internal
+// (docs/dns.md). DialContext, Lookup and WaitReachable resolve these names on their own. Safe for concurrent use.
 type DNS struct{ m *Mesh }
 
 // MaxNames is the maximum length of Names.Hosts.
@@ -51,6 +51,7 @@ type HostName struct {
 // Validate says why h cannot be published.
 func (h HostName) Validate() error { return names.Host(h).Validate() }
 
+// settings converts n to its internal form, which has one list of servers with Server first.
 func (n Names) settings() names.Settings {
 	servers := n.BackupServers
 	if n.Server != (netip.AddrPort{}) {
@@ -60,7 +61,7 @@ func (n Names) settings() names.Settings {
 	return names.Settings{Hosts: hosts, Gateway: n.Gateway, Servers: servers, Domains: n.Domains, Upstream: n.Upstream}
 }
 
-// resolverFile returns the resolv.conf(5) of the host; none for a gateway in a simulated network.
+// resolverFile returns the path of the host's resolv.conf(5), or "" for a gateway in a simulated network.
 func (c Config) resolverFile() string {
 	if c.ListenPacket != nil {
 		return ""
@@ -107,7 +108,8 @@ func (d DNS) Domain() string { return d.m.names.Domain() }
 // GrantedDomains returns the domains of other sites that this gateway imports, sorted, for split DNS.
 func (d DNS) GrantedDomains() []string { return d.m.names.Domains() }
 
-// Publish replaces Config.Names: all, or none if one is invalid or there are too many. Other sites follow within seconds.
+// Publish replaces Config.Names. If a name is invalid or there are too many, nothing changes. Other sites learn the new
+// names within seconds.
 func (d DNS) Publish(n Names) error {
 	settings := n.settings()
 	if err := cmp.Or(loop.Closed(d.m.stopped), settings.Validate()); err != nil {
@@ -127,7 +129,9 @@ func (d DNS) List(ctx context.Context) []SiteNames {
 	})
 }
 
-// Serve answers DNS queries on both sockets until ctx ends, which returns nil, or until one fails. It closes both.
+// Serve answers DNS queries on both sockets until ctx ends or a socket fails, and then closes both sockets. It returns nil
+// if ctx has ended.
+//
 // It refuses clients outside this host, this site and the mesh. It resolves names outside the mesh and the granted
 // domains only for the clients at this site, including attached peers.
 func (d DNS) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {

@@ -37,11 +37,13 @@ type Signer struct {
 
 // DocumentOptions say how a Document is applied. JSON-stable.
 type DocumentOptions struct {
-	// Revoke has the Key of each signer in DocumentPlan.Revoked, as the consent to its revocation.
+	// Revoke lists the Key of each signer in DocumentPlan.Revoked. The operator thereby consents to these revocations.
 	Revoke []string `json:"revoke,omitempty"`
-	// ConfirmWithin, unless it is zero, rolls back all but Issuers as SetPolicyUnconfirmed does.
+	// ConfirmWithin, unless it is zero, is the time to confirm the Document, as in SetPolicyUnconfirmed. The rollback
+	// restores everything but Issuers.
 	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"`
-	// TakeOver lets an issuer that is no signer sign. Only members that have it in Config.PolicySigners follow it.
+	// TakeOver lets an issuer sign although it is not a signer. Only the members that list this issuer in
+	// Config.PolicySigners accept the result.
 	TakeOver bool `json:"takeOver,omitempty"`
 	// Members, unless it is nil, has all members that the organisation will have. The tests, the bindings and
 	// DocumentPlan.Connections then assume these members. The caller changes the membership, through Issuer.
@@ -57,6 +59,7 @@ type DeclaredMember struct {
 	Domains  []string       `json:"domains,omitempty"`
 }
 
+// internal validates the prefixes of the members, and converts o to its internal form.
 func (o DocumentOptions) internal() (acl.Options, error) {
 	out := acl.Options{Revoke: o.Revoke, ConfirmWithin: o.ConfirmWithin, TakeOver: o.TakeOver}
 	for _, m := range o.Members {
@@ -74,12 +77,12 @@ func (o DocumentOptions) internal() (acl.Options, error) {
 type DocumentPlan struct {
 	First       bool               `json:"first,omitempty"`    // the organisation has no Document yet
 	Signs       bool               `json:"signs,omitempty"`    // a new version of the ACL, the default and the imports is signed
-	Added       []Signer           `json:"added,omitempty"`    // become signers
-	Revoked     []Signer           `json:"revoked,omitempty"`  // lose their issuing keys
+	Added       []Signer           `json:"added,omitempty"`    // the issuers that become signers
+	Revoked     []Signer           `json:"revoked,omitempty"`  // the signers that lose their issuing keys
 	Removed     []string           `json:"removed,omitempty"`  // the gateways that use those keys, and so leave the mesh
 	Waiting     []string           `json:"waiting,omitempty"`  // listed gateways that are not issuers yet
 	Unlisted    []string           `json:"unlisted,omitempty"` // issuers that the Document leaves out, and that stay issuers
-	Reason      string             `json:"reason,omitempty"`   // for Signs
+	Reason      string             `json:"reason,omitempty"`   // explains Signs
 	Digest      string             `json:"digest"`             // the SHA-256 in the audit event of this version
 	Connections []ConnectionChange `json:"connections,omitempty"`
 	Warnings    []string           `json:"warnings,omitempty"`
@@ -102,7 +105,7 @@ func (t *Trust) Document(ctx context.Context) (Document, error) {
 
 func publicDocument(d acl.Document) Document {
 	out := Document{Organisation: d.Organisation, Issuers: publicSigners(d.Issuers), DefaultDeny: d.Boundary.Deny, ACL: d.ACL}
-	if d.Boundary.Imports != nil {
+	if d.Boundary.Imports != nil { // nil imports everything, and empty imports nothing
 		out.Imports = append([]Import{}, convert(d.Boundary.Imports, func(i policy.Import) Import { return Import(i) })...)
 	}
 	return out
@@ -121,8 +124,17 @@ func (t *Trust) PlanDocument(ctx context.Context, d Document, opts DocumentOptio
 
 func publicPlan(p acl.Plan) DocumentPlan {
 	return DocumentPlan{
-		First: p.First, Signs: p.Signs, Added: publicSigners(p.Added), Revoked: publicSigners(p.Revoked), Removed: p.Removed, Waiting: p.Waiting,
-		Unlisted: p.Unlisted, Reason: p.Reason, Digest: p.Digest, Connections: publicConnections(p.Connections), Warnings: p.Warnings,
+		First:       p.First,
+		Signs:       p.Signs,
+		Added:       publicSigners(p.Added),
+		Revoked:     publicSigners(p.Revoked),
+		Removed:     p.Removed,
+		Waiting:     p.Waiting,
+		Unlisted:    p.Unlisted,
+		Reason:      p.Reason,
+		Digest:      p.Digest,
+		Connections: publicConnections(p.Connections),
+		Warnings:    p.Warnings,
 	}
 }
 
@@ -130,8 +142,9 @@ func publicConnections(changes []policy.Change) []ConnectionChange {
 	return convert(changes, func(c policy.Change) ConnectionChange { return ConnectionChange(c) })
 }
 
-// ApplyDocument signs a Document, and changes no membership; ApplyFile does both. Policy shows which members lack it. Errors are those of PlanDocument and of the store;
-// after the latter, another call does the rest.
+// ApplyDocument signs a Document. Unlike ApplyFile, it changes no membership. Policy shows which members lack the Document.
+//
+// The errors are those of PlanDocument and of the store. After an error of the store, another call completes the change.
 func (t *Trust) ApplyDocument(ctx context.Context, d Document, opts DocumentOptions) error {
 	if opts.ConfirmWithin < 0 {
 		return fmt.Errorf("time to confirm the document %v: want zero or more", opts.ConfirmWithin)
@@ -155,7 +168,7 @@ func (t *Trust) RevokeIssuer(ctx context.Context, gateway string) error {
 func (d Document) internal() acl.Document {
 	out := acl.Document{Organisation: d.Organisation, ACL: d.ACL, Boundary: policy.Boundary{Deny: d.DefaultDeny}}
 	out.Issuers = convert(d.Issuers, func(s Signer) acl.Issuer { return acl.Issuer(s) })
-	if d.Imports != nil {
+	if d.Imports != nil { // nil imports everything, and empty imports nothing
 		out.Boundary.Imports = append([]policy.Import{}, convert(d.Imports, func(i Import) policy.Import { return policy.Import(i) })...)
 	}
 	return out

@@ -35,7 +35,7 @@ var (
 	// ErrStateInUse says that another process has locked the store.
 	ErrStateInUse = errors.New("state is in use by another process")
 
-	// ErrStateCorrupt says that a stored file is not what was written.
+	// ErrStateCorrupt says that a stored file differs from what was written.
 	ErrStateCorrupt = state.ErrCorrupt
 
 	// ErrStateExposed says that other users may read a key file.
@@ -50,13 +50,12 @@ var (
 	// ErrNoStandby is returned by Mesh.SetDrained if no other gateway can take over.
 	ErrNoStandby = failover.ErrNoStandby
 
-	// ErrUnsupported says that this host or build cannot do it. It is also
-	// errors.ErrUnsupported.
+	// ErrUnsupported says that this host or build cannot do what was requested. It also matches errors.ErrUnsupported.
 	ErrUnsupported = router.ErrUnsupported
 )
 
-// closed returns nil while the mesh runs. Afterwards it returns ErrClosed, with the cause if the mesh has ended by itself.
-func (m *Mesh) closed() error {
+// errIfClosed returns nil while the mesh runs. Afterwards it returns ErrClosed, with the cause if the mesh has ended by itself.
+func (m *Mesh) errIfClosed() error {
 	err := loop.Closed(m.stopped)
 	if err != nil && m.err != nil {
 		return fmt.Errorf("%w: %w", err, m.err)
@@ -95,20 +94,21 @@ func (e *OverlapError) Error() string { return (*ca.OverlapError)(e).Error() }
 //	func (e *SettingsError) Unwrap() error // returns Err
 type SettingsError = hostnet.SettingsError
 
-// publicError replaces the internal forms of GrantError and OverlapError, which come alone or within errors.Join.
-// An OverlapError may also follow the name of a gateway.
+// publicError replaces the internal forms of GrantError and OverlapError with the public types, so that errors.As finds
+// them. The text of the error stays the same.
 func publicError(err error) error {
 	switch e := err.(type) {
 	case *state.GrantError:
 		return (*GrantError)(e)
 	case *ca.OverlapError:
 		return (*OverlapError)(e)
-	case interface{ Unwrap() []error }:
-		_, grant := errors.AsType[*state.GrantError](err)
-		if _, overlap := errors.AsType[*ca.OverlapError](err); grant || overlap {
+	case interface{ Unwrap() []error }: // the result of errors.Join
+		_, hasGrantError := errors.AsType[*state.GrantError](err)
+		_, hasOverlapError := errors.AsType[*ca.OverlapError](err)
+		if hasGrantError || hasOverlapError {
 			return errors.Join(convert(e.Unwrap(), publicError)...)
 		}
-	case interface{ Unwrap() error }:
+	case interface{ Unwrap() error }: // an OverlapError may follow the name of a gateway
 		if overlap, ok := e.Unwrap().(*ca.OverlapError); ok {
 			return fmt.Errorf("%s%w", strings.TrimSuffix(err.Error(), overlap.Error()), (*OverlapError)(overlap))
 		}

@@ -59,8 +59,8 @@ type Event struct {
 	Text    string         `json:"text,omitempty"`  // the reason, human-readable
 }
 
-// Watch returns the events from now on. The channel is closed when ctx or the
-// mesh ends. A reader that falls 256 events behind loses some.
+// Watch returns the events from now on. The channel is closed when ctx or the mesh ends. A reader that falls 256 events
+// behind loses events.
 func (m *Mesh) Watch(ctx context.Context) <-chan Event {
 	return telemetry.Watch(ctx, m.report, publicEvent)
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
+// checkExit validates OfferExit, ExitNode, ExitFallbacks and ExitNetworks.
 func (c Config) checkExit() error {
 	switch {
 	case c.OfferExit && (c.Device != DeviceTUN || c.KeepHost):
@@ -63,11 +64,11 @@ func RestoreKillSwitch(store *DirStore) (bool, error) {
 	return router.RestoreKillSwitch(stateDir(store))
 }
 
-// exitUsers returns SelfStatus.ExitUsers.
+// exitUsers returns the sites that have connections through this exit node, for SelfStatus.ExitUsers.
 func (m *Mesh) exitUsers() (sites []string) {
 	for _, addr := range m.host.NATUsage().ExitUsers {
 		id, routed := m.reconciler.PeerFor(addr)
-		if !routed { // an attached peer
+		if !routed { // the address is that of an attached peer, which belongs to this site
 			id = m.self.ID
 		}
 		if r, ok := m.registry.Get(id); ok {
@@ -78,7 +79,8 @@ func (m *Mesh) exitUsers() (sites []string) {
 	return slices.Compact(sites)
 }
 
-// usesExit reports whether an address belongs to Config.ExitNode, because no member announces it.
+// usesExit reports whether packets for an address belong to Config.ExitNode. That is so for an internet address that the
+// device routes to no member.
 func (m *Mesh) usesExit(addr netip.Addr) bool {
 	if !m.reconciler.Site().UsesExit(addr) {
 		return false

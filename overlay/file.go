@@ -70,7 +70,8 @@ type FileOptions struct {
 	// Copy names the working copy of the file, such as its user and directory. A file is not stale for the changes that
 	// were applied with the same Copy and from the same export.
 	Copy string `json:"copy,omitempty"`
-	// Origin tells apart the files of one Copy, as their names do. A file needs consent to undo a change of another Origin.
+	// Origin distinguishes the files of one Copy, for example by their file names. A file needs consent to undo a change
+	// that came from another Origin.
 	Origin string `json:"origin,omitempty"`
 	// ConfirmWithin, unless it is zero, rolls the file back as SetPolicyUnconfirmed does. New signers wait for the confirmation.
 	ConfirmWithin time.Duration `json:"confirmWithinNanos,omitempty"`
@@ -78,7 +79,7 @@ type FileOptions struct {
 	TakeOver bool `json:"takeOver,omitempty"`
 	// NewTickets replaces the open tickets of single gateways, and the expired tickets of pools.
 	NewTickets bool `json:"newTickets,omitempty"`
-	// TTL is that of the new tickets; zero means DefaultTicketTTL.
+	// TTL is the lifetime of the new tickets; zero means DefaultTicketTTL.
 	TTL time.Duration `json:"ttlNanos,omitempty"`
 	// Reviewed is the ID of the FilePlan that the operator has seen. It is required if that plan has NeedsConsent.
 	Reviewed string `json:"reviewed,omitempty"`
@@ -92,8 +93,8 @@ type FilePlan struct {
 	// NeedsConsent says that the file revokes, withdraws or cancels something, adds a signer, or has Readmitted or Misspelt.
 	// It is also set if the file undoes a change of another file in the same place, or has a base that the issuer does not know.
 	NeedsConsent bool `json:"needsConsent,omitempty"`
-	// Reversals are the changes since the base that the file would undo. ApplyFile refuses such a file. With Base in
-	// place of its own base, the file is no longer stale.
+	// Reversals are the changes since the file's base that the file would undo. ApplyFile refuses such a file as stale.
+	// To undo these changes on purpose, replace the base of the file with Base.
 	Reversals []string `json:"reversals,omitempty"`
 	Base      string   `json:"base"`
 
@@ -125,14 +126,15 @@ func (t *Trust) ExportFile(ctx context.Context) (OrganisationFile, error) {
 	return OrganisationFile{Document: publicDocument(f.Document), Sites: convert(f.Sites, publicSite), Base: f.Base.String()}, nil
 }
 
-// OutsideFile describes what decides about access, and what no file sets: the attached peers and the local rules of the
-// organisation's gateways, the further grants of pools, and the bindings of the ACL. Its lines are for people.
+// OutsideFile describes the settings that affect access but that no organisation file sets. These are the attached peers
+// and the local rules of the organisation's gateways, the further grants of pools, and the bindings of the ACL.
+// The lines are for people.
 func (t *Trust) OutsideFile(ctx context.Context) []string { return t.m.acl.OutsideFile(ctx) }
 
 // DescribeAttached sets the function that names this gateway's attached peers for OutsideFile, one in each line.
 func (t *Trust) DescribeAttached(lines func() []string) { t.m.acl.DescribeAttached(lines) }
 
-// PlanFile runs a file on a copy of the issuer's state. It ends early with ctx.
+// PlanFile returns what ApplyFile would do, by applying the file to a copy of the issuer's state. It ends early with ctx.
 //
 // Errors: those of PlanDocument, and those with which the single commands would refuse a grant, a ticket or a removal.
 func (t *Trust) PlanFile(ctx context.Context, f OrganisationFile, opts FileOptions) (FilePlan, error) {
@@ -157,9 +159,9 @@ func (t *Trust) PlanFile(ctx context.Context, f OrganisationFile, opts FileOptio
 	}, nil
 }
 
-// ApplyFile commits the plan of a file as one transaction. After an error nothing has changed. Otherwise the issuer carries
-// out all of the plan, also after a restart: it withdraws, signs, and adds grants and tickets once the running gateways
-// enforce the rules. Policy shows the progress.
+// ApplyFile commits the plan of a file as one transaction. After an error nothing has changed. Otherwise the issuer
+// carries out all of the plan, also after a restart. The issuer first withdraws what the file removes, and then signs the
+// Document. It adds grants and tickets once the running gateways enforce the rules. Policy shows the progress.
 //
 // Errors: those of PlanFile, ErrStaleFile, ErrNotReviewed, or that of the store.
 func (t *Trust) ApplyFile(ctx context.Context, f OrganisationFile, opts FileOptions) (AppliedFile, error) {
@@ -170,11 +172,11 @@ func (t *Trust) ApplyFile(ctx context.Context, f OrganisationFile, opts FileOpti
 	p, err := t.m.acl.ApplyFile(ctx, file, opts.internal())
 	var out AppliedFile
 	for _, ticket := range p.NewTickets {
-		public, _ := publicTicket(ticket, nil)
+		public, _ := publicTicket(ticket, nil) // fails only if it is given an error
 		out.Tickets = append(out.Tickets, public)
 	}
 	for _, change := range p.Grants {
-		public, _ := publicChange(change, nil)
+		public, _ := publicChange(change, nil) // fails only if it is given an error
 		out.Grants = append(out.Grants, public)
 	}
 	return out, publicError(err)
@@ -224,9 +226,10 @@ func (o FileOptions) internal() acl.FileOptions {
 	}
 }
 
+// internal validates f and converts it to its internal form.
 func (f OrganisationFile) internal() (acl.File, error) {
 	out := acl.File{Document: f.Document.internal()}
-	if f.Sites != nil {
+	if f.Sites != nil { // nil says nothing about membership, unlike an empty list
 		out.Sites = append([]declared.Site{}, convert(f.Sites, DeclaredSite.internal)...)
 	}
 	var err error
@@ -234,6 +237,7 @@ func (f OrganisationFile) internal() (acl.File, error) {
 	return out, cmp.Or(err, checkImports(f.Imports), declared.Check(out.Sites))
 }
 
+// internal converts s to its internal form. A pool without a name gets the name of the site, and leaves are ephemeral.
 func (s DeclaredSite) internal() declared.Site {
 	return declared.Site{
 		Name:     s.Name,
@@ -252,6 +256,7 @@ func publicSite(s declared.Site) DeclaredSite {
 	}
 }
 
+// plannedTicket describes a ticket that a plan would make. The ticket has no ID and no expiry yet.
 func plannedTicket(r ca.TicketRequest) TicketStatus {
 	t := TicketStatus{
 		Gateway: r.Gateway, Site: r.Site, Prefixes: r.Prefixes, Uses: r.Uses, Ephemeral: r.Ephemeral, Leaf: r.Leaf,

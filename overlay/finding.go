@@ -6,14 +6,14 @@ import "github.com/planetmesh/planetmesh/internal/diagnostics/finding"
 type Finding struct {
 	// Check names the check that found it, such as "forwarding". The names are stable (docs/troubleshooting.md).
 	Check string `json:"check"`
-	// Note says that it is worth knowing but not known to break anything. Other findings are warnings.
+	// Note says that the finding is worth knowing, but is not known to break anything. Other findings are warnings.
 	Note bool `json:"note,omitempty"`
 	// Cause is one line for people. It may quote other gateways.
 	Cause string `json:"cause"`
 	// Fix says what to do; missing if Cause or Command says it.
 	Fix string `json:"fix,omitempty"`
-	// Command is a shell command that ends it; missing if that takes a decision. Names in it are quoted, and it
-	// contains no other text of other gateways.
+	// Command is a shell command that fixes the problem; missing if the fix takes a decision. Names in the command are
+	// quoted, and the command contains no other text from other gateways.
 	Command string `json:"command,omitempty"`
 	// Host is where to run Command: the name of a gateway or the address of a host; missing for this gateway.
 	Host string `json:"host,omitempty"`

@@ -19,7 +19,7 @@ type InitRequest struct {
 	Gateway string
 	// Prefixes are what the first gateway may announce.
 	Prefixes []netip.Prefix
-	// Closed begins the organisation with a Document as that of Document.Closed, whose only signer is this gateway.
+	// Closed starts the organisation with a default-deny Document (see Document.Closed), whose only signer is this gateway.
 	Closed bool
 	// Now reads the wall clock; nil means time.Now.
 	Now func() time.Time
@@ -48,12 +48,23 @@ func Init(store Store, req InitRequest) (InitResult, error) {
 		req.Now = time.Now
 	}
 	r, err := ca.Init(store, ca.InitRequest{
-		Mesh: req.Mesh, First: ca.FirstGateway{Site: req.Site, Gateway: req.Gateway, Prefixes: req.Prefixes, Closed: req.Closed},
-		Now: req.Now, Authorities: req.Authorities, Organisation: ca.Organisation(req.Organisation),
+		Mesh:         req.Mesh,
+		First:        ca.FirstGateway{Site: req.Site, Gateway: req.Gateway, Prefixes: req.Prefixes, Closed: req.Closed},
+		Now:          req.Now,
+		Authorities:  req.Authorities,
+		Organisation: ca.Organisation(req.Organisation),
 	})
 	c := r.Certificate
 	if c == nil {
 		return InitResult{}, err
 	}
-	return InitResult{Mesh: req.Mesh, MeshID: r.MeshID, Gateway: c.Gateway, Site: c.Site, GatewayID: trust.IDOf(r.MeshID, c.Identity), Recovery: Secret{r.Recovery}}, err
+	// The mesh exists, so the caller gets the recovery secret even if err reports that the store was not unlocked.
+	return InitResult{
+		Mesh:      req.Mesh,
+		MeshID:    r.MeshID,
+		Gateway:   c.Gateway,
+		Site:      c.Site,
+		GatewayID: trust.IDOf(r.MeshID, c.Identity),
+		Recovery:  Secret{r.Recovery},
+	}, err
 }

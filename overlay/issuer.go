@@ -49,18 +49,19 @@ type Member struct {
 	// Exit and Domains are as in Roles.
 	Exit    bool     `json:"exit,omitempty"`
 	Domains []string `json:"domains,omitempty"`
-	// Ephemeral says that it is a member only while it runs.
+	// Ephemeral says that the gateway is a member only while it runs.
 	Ephemeral bool `json:"ephemeral,omitempty"`
-	// Leaf says that it is a leaf; see TicketRequest.
+	// Leaf says that the member is a leaf; see TicketRequest.
 	Leaf bool `json:"leaf,omitempty"`
-	// NotAfter is the expiry of the certificate that it runs with. It is missing if the gateway never ran, or
+	// NotAfter is the expiry of the certificate that the gateway runs with. It is missing if the gateway never ran, or
 	// has been down past that expiry.
 	NotAfter time.Time `json:"notAfter,omitzero"`
 }
 
 func publicMember(m ca.Member) Member {
 	return Member{
-		Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes, Issuer: m.Issuer, NotAfter: m.NotAfter, Ephemeral: m.Ephemeral, Leaf: m.Leaf,
+		Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes,
+		Issuer: m.Issuer, NotAfter: m.NotAfter, Ephemeral: m.Ephemeral, Leaf: m.Leaf,
 		Relay: m.Roles.Relay, Exit: m.Roles.Exit, Domains: m.Roles.Domains,
 	}
 }
@@ -94,7 +95,8 @@ type TicketStatus struct {
 	Expiry   time.Time      `json:"expiry"`
 	Used     time.Time      `json:"used,omitzero"` // when its last use was spent
 
-	// Uses, Ephemeral, Pooled and Leaf are as in TicketRequest. Uses is missing for one; Prefixes has the pool.
+	// Uses, Ephemeral, Pooled and Leaf are as in TicketRequest. Uses is missing for a single-use ticket. With Pooled,
+	// Prefixes has the pool.
 	Uses      int  `json:"uses,omitempty"`
 	Ephemeral bool `json:"ephemeral,omitempty"`
 	Pooled    bool `json:"pooled,omitempty"`
@@ -109,8 +111,8 @@ type TicketStatus struct {
 	Exit       bool     `json:"exit,omitempty"`
 	Domains    []string `json:"domains,omitempty"`
 
-	// Issuer is set if another gateway has made the ticket. Orphaned says that this issuer was removed or replaced, so that
-	// no gateway redeems the ticket.
+	// Issuer names the gateway that has made the ticket, if that is another gateway. Orphaned says that the ticket's issuer
+	// was removed or replaced, so that no gateway redeems the ticket.
 	Issuer   string `json:"issuer,omitempty"`
 	Orphaned bool   `json:"orphaned,omitempty"`
 }
@@ -126,8 +128,8 @@ func (i *Issuer) OtherTickets() []TicketStatus {
 	return convert(i.issuer.OtherTickets(), publicTicketStatus)
 }
 
-// Cancel invalidates a ticket, and frees the name and prefixes that it reserved. id is its ID, or a unique start of
-// it. The members of an ephemeral ticket are revoked with it; permanent members stay.
+// Cancel invalidates a ticket, and frees the name and prefixes that the ticket reserved. id is the ticket's ID, or a
+// unique prefix of the ID. The members of an ephemeral ticket are revoked with the ticket; permanent members stay.
 //
 // Errors: ErrUnknownTicket, ErrTicketUsed, or an error of the store.
 func (i *Issuer) Cancel(id string) (TicketStatus, error) {
@@ -138,7 +140,7 @@ func (i *Issuer) Cancel(id string) (TicketStatus, error) {
 // Removal is what the revocation of a gateway or a site covers. JSON-stable.
 type Removal struct {
 	Members []Member       `json:"members"`
-	Tickets []TicketStatus `json:"tickets"` // unused ones
+	Tickets []TicketStatus `json:"tickets"` // the unused tickets
 }
 
 func publicRemoval(r membership.Revocation, err error) (Removal, error) {
@@ -154,7 +156,7 @@ func (i *Issuer) Removal(name string) (Removal, error) {
 // Remove revokes a gateway or a site, and so every copy of its state. Each gateway drops the sessions and routes
 // when the revocation arrives; names and prefixes are free at once. A revoked machine needs a new ticket and new keys.
 //
-// Errors are those of Removal and of the store; after the latter, another call does the rest.
+// The errors are those of Removal and of the store. After an error of the store, another call completes the removal.
 func (i *Issuer) Remove(name string) (Removal, error) {
 	return publicRemoval(i.service.Revoke(i.issuer, name))
 }
@@ -165,7 +167,7 @@ type WidenRequest struct {
 	Gateway string
 	// Site guards against mistakes: if it is not empty, the member must belong to that site.
 	Site string
-	// Prefixes are what it may announce in addition. A prefix replaces the granted ones that it covers.
+	// Prefixes are what the member may announce in addition. A prefix replaces the granted prefixes that it covers.
 	Prefixes []netip.Prefix
 	// Roles are refused while an issuer of the organisation runs release 0.3.0 or an earlier one.
 	Roles Roles
@@ -181,10 +183,10 @@ type Widened struct {
 	Site    string
 	// Prefixes are all that the member may announce from now on.
 	Prefixes []netip.Prefix
-	// Added are those that were not granted before; none if the request changed nothing.
+	// Added are the prefixes that were not granted before; none if the request changed nothing.
 	Added []netip.Prefix
-	// Pending says why the member does not have its new certificate yet; nil if it has. The member gets it when
-	// it is reachable again, or renews.
+	// Pending says why the member does not have its new certificate yet; nil if it has. The member gets the certificate
+	// when the member is reachable again, or at its next renewal.
 	Pending error
 	// Roles are all that the member has from now on, and ChangedRoles those that the request has granted or withdrawn.
 	Roles, ChangedRoles Roles
@@ -194,10 +196,10 @@ func publicChange(c ca.GrantChange, err error) (Widened, error) {
 	return Widened{c.Gateway, c.Site, c.Prefixes, c.Added, c.Pending, Roles(c.Roles), Roles(c.ChangedRoles)}, publicError(err)
 }
 
-// WidenGrant lets a member that this gateway certified announce more prefixes, or take roles. The wider grant is on disk before it
-// returns; nothing is withdrawn. The member, which may be this gateway, is told to fetch a certificate of the next
-// generation, without an interruption. If it cannot be reached, that is Widened.Pending and not an error. ctx bounds
-// telling it.
+// WidenGrant lets a member that this gateway certified announce more prefixes, or take roles. It withdraws nothing, and
+// stores the wider grant before it returns. It then tells the member, which may be this gateway, to fetch a certificate
+// of the next generation; the member's traffic is not interrupted. ctx bounds only this notification. If the member
+// cannot be reached, WidenGrant sets Widened.Pending and returns no error.
 //
 // Errors: ErrNotIssuer without an issuing key, ErrUnknownGateway if the member was not certified here, an
 // *OverlapError if another site holds a prefix, or what is wrong with the request.

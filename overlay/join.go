@@ -19,8 +19,8 @@ var (
 	// ErrTicketExpired says that the ticket has expired by the clock of its issuer.
 	ErrTicketExpired = enrol.ErrTicketExpired
 
-	// ErrPoolExhausted says that every name or address of the ticket is in use. One is free again a quarter of an
-	// hour after its ephemeral member has stopped, or when its permanent member is removed.
+	// ErrPoolExhausted says that every name or address of the ticket is in use. A name or address is free again a quarter
+	// of an hour after its ephemeral member has stopped, or when its permanent member is removed.
 	ErrPoolExhausted = enrol.ErrPoolExhausted
 
 	// ErrTicketUsed says that other identities have spent all uses of the ticket.
@@ -42,8 +42,8 @@ type JoinOptions struct {
 	Now func() time.Time
 	// First is required with the ticket of an organisation, and refused with other tickets.
 	First FirstGateway
-	// Seeds and SeedNames are tried beside the seeds of the ticket, and their addresses are stored with those. They and
-	// LookupHost are as in Config.
+	// Seeds and SeedNames are tried beside the seeds of the ticket, and their addresses are stored with the ticket's seeds.
+	// Seeds, SeedNames and LookupHost are as in Config.
 	Seeds      []netip.AddrPort
 	SeedNames  []string
 	LookupHost func(ctx context.Context, host string) ([]netip.Addr, error)
@@ -71,31 +71,32 @@ type JoinResult struct {
 // answered, or an error of the store. A second call after a lost reply uses the same keys and spends no further use.
 //
 // With a reusable or ephemeral ticket, Join can precede every Open: if the gateway in the store has joined with that
-// ticket, Join changes nothing and describes it. The store of an ephemeral member counts as empty if it has expired or
-// was revoked, or if the ticket is another ephemeral one. That of a revoked permanent member gives ErrStateExists.
+// ticket, Join changes nothing and describes the gateway. The store of an ephemeral member counts as empty if the member
+// has expired or was revoked, or if Join gets another ephemeral ticket. The store of a revoked permanent member gives
+// ErrStateExists.
 func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (JoinResult, error) {
 	if opts.Now == nil {
 		opts.Now = time.Now
 	}
-	r, err := enrol.Join(ctx, store, ticket.t, enrol.Options{
+	r, err := enrol.Join(ctx, store, ticket.parsed, enrol.Options{
 		Port: opts.Port, ListenPacket: opts.ListenPacket, Logger: opts.Logger, Now: opts.Now, First: ca.FirstGateway(opts.First),
 		Seeds: opts.Seeds, SeedNames: opts.SeedNames, LookupHost: opts.LookupHost,
 	})
 	return JoinResult(r), err
 }
 
-// Joined describes the gateway in a store if it has joined with this ticket and knows of no revocation of itself. It
-// changes nothing and takes no lock, so the gateway may be running. Call it before Join to make a join with any
-// ticket repeatable.
+// Joined describes the gateway in a store, and reports whether that gateway has joined with this ticket and is not known
+// to be revoked. Joined changes nothing and takes no lock, so the gateway may be running. Call Joined before Join to make
+// a join with any ticket repeatable.
 //
 // Deprecated: Only meshd needs this function. It keeps working.
 func Joined(store Store, ticket Ticket) (JoinResult, bool) {
-	r, ok := enrol.Joined(store, ticket.t, time.Now)
+	r, ok := enrol.Joined(store, ticket.parsed, time.Now)
 	return JoinResult(r), ok
 }
 
-// Existing describes the gateway in a store, however it was made. The gateway may be running. A store that cannot be
-// read counts as empty.
+// Existing describes the gateway in a store, however that gateway was made, and returns false for an empty store. The
+// gateway may be running. A store that cannot be read counts as empty.
 //
 // Deprecated: Only meshd needs this function. It keeps working.
 func Existing(store Store) (JoinResult, bool) {
@@ -107,14 +108,15 @@ func Existing(store Store) (JoinResult, bool) {
 // It returns ErrStateExists if the store holds a gateway.
 func JoinKey(store Store) (string, error) { return enrol.PublicKey(store) }
 
-// IdentityKey is JoinKey, and returns the public identity key of the gateway if the store holds one, which may be running.
+// IdentityKey returns the public identity key of the gateway in a store. The gateway may be running. If the store holds
+// no gateway, IdentityKey is JoinKey.
 func IdentityKey(store Store) (string, error) {
 	key, err := JoinKey(store)
 	if !errors.Is(err, ErrStateExists) && !errors.Is(err, ErrStateInUse) {
 		return key, err
 	}
 	switch keys, loadErr := state.LoadKeys(store); {
-	case errors.Is(loadErr, fs.ErrNotExist): // the process that has the lock has yet to make them
+	case errors.Is(loadErr, fs.ErrNotExist): // the process that holds the lock has not generated the keys yet
 		return "", err
 	case loadErr != nil:
 		return "", loadErr

@@ -15,9 +15,12 @@ type Limit struct {
 	Max  int
 }
 
-// Limits returns the use of the size limits that apply to this gateway. An issuer also has those that stop new tickets.
+// Limits returns the use of the size limits that apply to this gateway. On an issuer, the result also has the limits
+// that stop new tickets.
 func (m *Mesh) Limits() []Limit {
-	chain, own, acl := m.self.Chain(), m.publisher.Own(), m.registry.Policy()
+	chain := m.self.Chain()
+	own := m.publisher.Own()
+	acl := m.registry.Policy()
 	out := []Limit{
 		{"gateways", m.registry.Running(chain.Delegation), record.MaxPerDelegation},
 		{"granted_prefixes", len(chain.Certificate.Prefixes()), trust.MaxGrants},

@@ -39,7 +39,7 @@ type CellState string
 const (
 	CellUp      CellState = "up"
 	CellDown    CellState = "down"
-	CellUnknown CellState = "unknown" // the row's gateway did not answer in time, or may not ping the host for this one
+	CellUnknown CellState = "unknown" // the row's gateway did not answer in time, or may not ping the host for this gateway
 	CellSelf    CellState = "self"
 )
 
@@ -74,7 +74,7 @@ type HostMatrix struct {
 	Cells    [][]MatrixCell  `json:"cells"`
 }
 
-// Matrix collects the measurements of every gateway. One that does not answer within 2 s has a row of unknown cells.
+// Matrix collects the measurements of every gateway. A gateway that does not answer within 2 s has a row of unknown cells.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Matrix(ctx context.Context) Matrix {
@@ -82,8 +82,8 @@ func (m *Mesh) Matrix(ctx context.Context) Matrix {
 	return Matrix{Version: StatusVersion, Gateways: matrixGateways(gateways), Cells: convert(cells, matrixRow)}
 }
 
-// MatrixRow returns one peer's row of the Matrix, by destination. It takes one request, where Matrix takes one for
-// each gateway; the peer sends no probes for it.
+// MatrixRow returns one peer's row of the Matrix, by destination. It sends one request, whereas Matrix sends a request to
+// each gateway. The peer sends no probes for the row.
 //
 // Errors: ErrUnknownGateway, or why the peer did not answer within 2 s.
 //

@@ -53,15 +53,15 @@ import (
 // Mesh is a running gateway: this site's end of the network of all sites. All
 // its methods are safe for concurrent use.
 type Mesh struct {
-	compatibility Compatibility // as loaded at the start
+	compatibility Compatibility // the release whose defaults are in effect, as loaded at the start
 
-	cfg      Config
-	hooks    *simhook.Hooks
-	boot     trust.BootID
+	cfg      Config         // with the defaults filled in
+	hooks    *simhook.Hooks // the simulator's hooks; outside a simulation, their fields are zero
+	boot     trust.BootID   // random for each run, so that peers can detect a restart
 	started  time.Time
-	datapath router.Datapath
+	datapath router.Datapath // the WireGuard implementation that Open has chosen
 	trust    Trust
-	localACL atomic.Pointer[[]string] // of SetACL; nil before
+	localACL atomic.Pointer[[]string] // the rules of the last SetACL; nil before the first call
 
 	// The components (docs/dev/architecture.md). open*.go build them; wiring.go passes their events on.
 	self        *state.Identity
@@ -106,19 +106,20 @@ type Mesh struct {
 	diagnose    *diagnose.Service
 
 	hostConnections *router.Connections // nil without a TUN device
-	certificateDue  loop.Trigger        // wakes upkeep
+	certificateDue  loop.Trigger        // makes upkeep check this gateway's certificate at once
 
-	stop      context.CancelFunc
-	restarts  atomic.Bool // the host keeps the unreachable routes for the next run
-	handOver  sync.Once
-	successor atomic.Bool   // the next process takes over the interface and the host's configuration
-	fds       *fdset.Set    // the descriptors for that; nil without a TUN device
-	overloads atomic.Uint64 // of the UDP port, for the netstack
-	unlock    func() error
-	ending    sync.Once
-	finished  chan struct{} // closed when the goroutines have ended too, which is later only in a simulated crash
-	stopped   chan struct{} // closed when the mesh has ended
-	err       error         // valid once stopped is closed
+	// The fields for the end of a run. Close calls stop, and finish runs when the last loop has returned.
+	stop         context.CancelFunc // ends the loops of all components
+	willRestart  atomic.Bool        // the gateway will start again, so the host keeps the unreachable routes
+	handOverOnce sync.Once          // hands the conntrack entries to the other gateways of the site
+	hasSuccessor atomic.Bool        // the next process takes over the interface and the host's configuration
+	fds          *fdset.Set         // the descriptors for such a takeover; nil without a TUN device
+	overloads    atomic.Uint64      // counts overloads of the UDP port, on which the netstack shrinks its receive windows
+	unlock       func() error       // releases the lock of the store
+	stopOnce     sync.Once          // sets err and closes stopped
+	finished     chan struct{}      // closed when the goroutines have ended; later than stopped only in a simulated crash
+	stopped      chan struct{}      // closed when the mesh has ended
+	err          error              // why the mesh has ended; valid once stopped is closed
 }
 
 // GatewayID identifies a gateway within its mesh: a hash of its identity key. It is a comparable array of 16 bytes:
@@ -136,28 +137,28 @@ type GatewayID = trust.GatewayID
 type MeshID = trust.MeshID
 
 // Close stops the gateway, waits for its goroutines and restores the host.
-// It may be called more than once; every call returns the same.
+// Close may be called more than once; every call returns the same error.
 //
 // With DeviceNetstack it first closes the program's sockets, and waits until the peers have acknowledged
 // what was written to them. After 5 s without progress it returns ErrUndelivered; see also Shutdown.
 func (m *Mesh) Close() error {
 	undelivered := m.drain()
-	m.handOver.Do(func() { m.connsync.HandOver(context.Background()) })
+	m.handOverOnce.Do(func() { m.connsync.HandOver(context.Background()) })
 	m.stop()
 	<-m.finished
 	return cmp.Or(m.err, undelivered)
 }
 
-// CloseToRestart is Close for a gateway that starts again at once, as for an
-// upgrade. Until then, packets of this host and its LANs for the other sites are
-// answered with "unreachable" instead of following the default route unencrypted;
-// everything else is restored. A reboot ends that too, and so does Close of the
-// next run. A mesh that ends because of an error leaves the host in the same
-// state. Without DeviceTUN it is Close.
+// CloseToRestart is Close for a gateway that starts again at once, as for an upgrade. It restores the host, except
+// that packets from this host and its LANs to the other sites are answered with "unreachable". These packets would
+// otherwise follow the default route unencrypted. A reboot removes the unreachable routes, and so does Close of the
+// next run.
+//
+// A mesh that ends because of an error leaves the host in the same state. Without DeviceTUN, CloseToRestart is Close.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CloseToRestart() error {
-	m.restarts.Store(true)
+	m.willRestart.Store(true)
 	return m.Close()
 }
 
@@ -171,11 +172,11 @@ func (m *Mesh) Wait() error {
 // Done is closed when the mesh has ended.
 func (m *Mesh) Done() <-chan struct{} { return m.stopped }
 
-// Resolve returns the gateways that a name means: a gateway name, the ID of a
-// gateway, or a site, which may have several. ErrUnknownGateway if none.
+// Resolve returns the gateways that a name refers to. The name is that of a gateway, the ID of a gateway, or that of a
+// site, which may have several gateways. Resolve returns ErrUnknownGateway if no gateway matches.
 func (m *Mesh) Resolve(name string) ([]GatewayID, error) { return m.registry.Resolve(name) }
 
-// start runs the loops of all components in one group: the first error ends all.
+// start runs the loops of all components in one group. The first error ends all loops.
 func (m *Mesh) start() {
 	ctx, stop := context.WithCancel(context.Background())
 	m.stop = stop
@@ -239,7 +240,7 @@ func (m *Mesh) start() {
 			return nil
 		})
 	}
-	// Ends after the last loop; Close and Wait wait for it.
+	// This goroutine ends after the last loop. Close and Wait wait for its call of finish.
 	go func() {
 		err := group.Wait()
 		stop()
@@ -247,48 +248,55 @@ func (m *Mesh) start() {
 	}()
 }
 
-// save stores what changes in the background. It returns the first error.
+// save stores the state that changes in the background. It returns the first error.
 func (m *Mesh) save() error {
 	m.self.UpdateInventory()
 	return cmp.Or(m.self.Flush(), m.registry.Save(), m.peers.Save(), m.self.SaveTime())
 }
 
-// finish saves the state, undoes Open in reverse order and wakes Wait.
+// finish saves the state, undoes Open in reverse order and wakes Wait. cause is the error that has ended the loops,
+// or nil after Close.
 func (m *Mesh) finish(cause error) {
 	errs := []error{cause}
 	if cause != nil {
-		m.restarts.Store(true) // a service manager restarts it
+		m.willRestart.Store(true) // after an error, a service manager restarts the gateway
 	}
 	if err := errors.Join(m.save(), m.report.AuditSaver().Save()); err != nil {
 		errs = append(errs, fmt.Errorf("save state: %w", err))
 	}
+	// After a key rotation, the peers get the record with the new keys before the next run starts.
 	if next := m.membership.NextRecord(); next != nil {
 		m.site.Notify(next, 0)
 	}
-	if m.self.Certificate().Ephemeral && !m.restarts.Load() {
+	// An ephemeral member that will not restart tells its peers that it has left.
+	if m.self.Certificate().Ephemeral && !m.willRestart.Load() {
 		left, err := m.publisher.LeftRecord()
-		if m.report.WarnIf("leave", "peers drop this gateway only when its certificate expires", err); err == nil {
+		m.report.WarnIf("leave", "peers drop this gateway only when its certificate expires", err)
+		if err == nil {
 			m.site.Notify(left, 0)
 		}
 	}
+	// An ephemeral member that was revoked or replaced discards its identity, so that the next start joins again.
 	if m.self.Certificate().Ephemeral && m.publisher.Excluded() {
-		errs = append(errs, m.self.Forget()) // the next start joins again
+		errs = append(errs, m.self.Forget())
 	}
-	errs = append(errs, m.closeDataPath(cause == nil && m.successor.Load()), m.unlock())
+	takeover := cause == nil && m.hasSuccessor.Load()
+	errs = append(errs, m.closeDataPath(takeover), m.unlock())
 	m.report.Close()
-	m.end(errors.Join(errs...))
+	m.markStopped(errors.Join(errs...))
 	close(m.finished)
 }
 
-// end wakes Wait. The first cause stays.
-func (m *Mesh) end(cause error) {
-	m.ending.Do(func() {
+// markStopped records why the mesh has ended, and wakes Wait. Only the first call has an effect.
+func (m *Mesh) markStopped(cause error) {
+	m.stopOnce.Do(func() {
 		m.err = cause
 		close(m.stopped)
 	})
 }
 
-// closeDataPath closes device, host and port. For a takeover it leaves them in the kernel.
+// closeDataPath closes the device, the host and the port. For a takeover, it leaves the interface, the host's
+// configuration and the sockets in the kernel, unless the state for the next process cannot be saved.
 func (m *Mesh) closeDataPath(takeover bool) error {
 	m.diagnose.Close()
 	var err error
@@ -298,7 +306,7 @@ func (m *Mesh) closeDataPath(takeover bool) error {
 	if !takeover || err != nil {
 		m.fds.Close()
 		defer m.fds.Close() // a device that closes reopens the UDP sockets, which adds them again
-		return errors.Join(err, m.device.Close(), m.host.Close(m.restarts.Load()), m.port.Close())
+		return errors.Join(err, m.device.Close(), m.host.Close(m.willRestart.Load()), m.port.Close())
 	}
 	if kernel, ok := m.device.(wgdev.KernelDevice); ok {
 		kernel.KeepInterface()

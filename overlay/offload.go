@@ -14,9 +14,9 @@ type OffloadMode string
 const (
 	// OffloadAuto uses the offload, except on kernel versions where it is known to lose packets.
 	OffloadAuto OffloadMode = "auto"
-	// OffloadOn uses it on those too, for a kernel that has the fix backported.
+	// OffloadOn uses the offload on every kernel version, for a kernel that has the fix backported.
 	OffloadOn OffloadMode = "on"
-	// OffloadOff never uses it.
+	// OffloadOff never uses the offload.
 	OffloadOff OffloadMode = "off"
 )
 
@@ -44,5 +44,10 @@ func (o Offload) check() error {
 }
 
 func (o Offload) switches() offload.Switches {
-	return offload.Switches{UDPGSO: offload.Mode(o.UDPGSO), UDPGRO: offload.Mode(o.UDPGRO), TUNGSO: offload.Mode(o.TUNGSO), TUNGRO: offload.Mode(o.TUNGRO)}
+	return offload.Switches{
+		UDPGSO: offload.Mode(o.UDPGSO),
+		UDPGRO: offload.Mode(o.UDPGRO),
+		TUNGSO: offload.Mode(o.TUNGSO),
+		TUNGRO: offload.Mode(o.TUNGRO),
+	}
 }

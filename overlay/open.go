@@ -67,8 +67,9 @@ func newMesh(ctx context.Context, cfg Config) *Mesh {
 	return m
 }
 
-// open builds the components and applies the first state. Afterwards only the device runs. The store is read
-// before the host is configured, so that a bad state does not disturb a kernel interface that still forwards.
+// open builds the components and applies the first state. When open returns, the device runs, but the loops of the
+// components have not started. The store is read before the host is configured, so that a bad state does not disturb
+// a kernel interface that still forwards.
 func (m *Mesh) open(ctx context.Context) error {
 	last, err := m.load()
 	if err != nil {
@@ -129,7 +130,7 @@ func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) err
 		return err
 	}
 	if m.hooks.Opened != nil {
-		m.hooks.Opened(inside{m})
+		m.hooks.Opened(simulatorView{m})
 	}
 	m.registry.Restore()
 	m.registry.LimitSigners(m.cfg.PolicySigners, m.cfg.Strict)
@@ -149,9 +150,9 @@ func (m *Mesh) applyFirstState(ctx context.Context, previous *takeoverState) err
 
 // lastRun is stored state for the components that are built after the host.
 type lastRun struct {
-	sequence *state.Sequence
-	exports  announce.Exports
-	drained  bool
+	sequence *state.Sequence  // the sequence numbers of this gateway's records
+	exports  announce.Exports // the grants that the gateway announces by default
+	drained  bool             // see Mesh.SetDrained
 }
 
 // load reads the store and checks the configured routes against the certificate.

@@ -51,7 +51,8 @@ func (m *Mesh) openDatapath(ctx context.Context, configured <-chan struct{}, und
 	if err != nil {
 		return err
 	}
-	undo.add(func() error { return m.host.Close(m.cfg.ExitNode != "") }) // the kill switch stays
+	keepKillSwitch := m.cfg.ExitNode != "" // a failed Open must not release the internet traffic to the uplink
+	undo.add(func() error { return m.host.Close(keepKillSwitch) })
 	if inKernel {
 		m.device, err = m.openDevice(configured)
 		if err != nil {

@@ -173,7 +173,7 @@ func (m *Mesh) buildReplication(e events) {
 		Listener:    e,
 		Metered:     m.cfg.Metered,
 	})
-	watched := replicas.Config{Report: m.report, Leaves: m.leaves, Prober: m.prober, Named: m.named}
+	watched := replicas.Config{Report: m.report, Leaves: m.leaves, Prober: m.prober, Named: m.membersNamed}
 	if stack := m.device.Netstack(); stack != nil {
 		watched.Stack = stack
 	}
@@ -303,7 +303,7 @@ func (m *Mesh) buildSessionServices() {
 	})
 }
 
-// presharer returns nil if the device has no preshared keys.
+// presharer returns the device's interface for preshared keys, or nil if the device has no preshared keys.
 func (m *Mesh) presharer() wgdev.Presharer {
 	if m.hooks.NoPresharedKeys {
 		return nil

@@ -37,9 +37,9 @@ func (m *Mesh) PeerFindings(ctx context.Context) []GatewayFindings {
 	return convert(m.overview.Warned(ctx), m.publicFindings)
 }
 
-// ShareFindings makes source the origin of the findings that this organisation can request, in place of
-// Status.Findings. From then on the mesh calls source every few seconds, and sets PeerStatus.HasWarnings at its peers.
-// source must not call AllFindings. An ephemeral member shares nothing.
+// ShareFindings sets the function that supplies this gateway's findings to the other members of its organisation, in place
+// of Status.Findings. From then on the mesh calls source every few seconds, and tells its peers whether there are
+// warnings (PeerStatus.HasWarnings). source must not call AllFindings. An ephemeral member shares nothing.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) ShareFindings(source func() []Finding) {

@@ -20,9 +20,10 @@ type Paper struct {
 	Key          string
 	Organisation Organisation
 	Until        time.Time
-	Missing      int // signatures
+	Missing      int // the number of signatures that are still needed
 
-	// With a multi-party root CA: its public keys, those that have signed, and the founder's constraints.
+	// These fields are set with a multi-party root CA. Authorities are its public keys, Signers are the keys that have
+	// signed, and Founder has the constraints of the founder's organisation.
 	Authorities, Signers []string
 	Founder              Organisation
 
@@ -53,7 +54,7 @@ func (p *Paper) Sign(authority AuthorityKey) (*Paper, error) {
 // PaperRequest says what the root CA is asked to sign. The zero value makes this gateway an issuer of its
 // organisation. JSON-stable.
 type PaperRequest struct {
-	// Organisation is a new one. Without a name, its Ranges are added to those of this gateway's organisation.
+	// Organisation describes a new organisation. If it has no name, its Ranges are added to this gateway's organisation.
 	Organisation Organisation `json:"organisation,omitzero"`
 	// For is the JoinKey of the first machine of a new organisation.
 	For string `json:"for,omitempty"`
@@ -63,7 +64,8 @@ type PaperRequest struct {
 
 // Request writes a signing request. Nothing changes until it is signed and installed.
 func (t *Trust) Request(req PaperRequest) (*Paper, error) {
-	return publicPaper(t.m.membership.NewSigningRequest(membership.Proposal{Organisation: ca.Organisation(req.Organisation), For: req.For, Remove: req.Remove}))
+	proposal := membership.Proposal{Organisation: ca.Organisation(req.Organisation), For: req.For, Remove: req.Remove}
+	return publicPaper(t.m.membership.NewSigningRequest(proposal))
 }
 
 // Install applies a completely signed request: this gateway becomes an issuer, or an organisation is revoked. The

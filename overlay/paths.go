@@ -15,7 +15,7 @@ import (
 // A peer that has no permitted path is unreachable. JSON-stable.
 type PathRule struct {
 	// To is the name of a gateway or a site, or "*" for all peers. The most specific rule applies.
-	// A rule for all that demands a relay does not apply to the relays.
+	// If the rule for "*" demands a relay, that rule does not apply to the paths to the relays themselves.
 	To string `json:"to"`
 	// Use is the kind of path; empty means PathUseAuto.
 	Use PathUse `json:"use"`
@@ -85,7 +85,8 @@ func validatePaths(rules []PathRule) error {
 		case r.Via == r.To:
 			problem = "via: want another gateway"
 		}
-		if seen[r.To] = true; problem != "" {
+		seen[r.To] = true
+		if problem != "" {
 			errs = append(errs, fmt.Errorf("paths to %q: %s", r.To, problem))
 		}
 	}
@@ -99,15 +100,22 @@ func proberRules(rules []PathRule) (out []path.Rule) {
 	return out
 }
 
+// traitsOf returns the properties that the prober needs from a peer's record.
 func traitsOf(r *record.Record) path.Traits {
 	c := r.Chain.Certificate
 	return path.Traits{
-		Gateway: c.Gateway, Site: c.Site, ReportsDefects: r.Capabilities&record.ReportsDefects != 0,
-		Metered: r.Capabilities&record.Metered != 0, KnowsMetered: r.Capabilities&record.KnowsMetered != 0, Leaf: c.Leaf,
-		ServesLeaves: r.Serves(),
+		Gateway:        c.Gateway,
+		Site:           c.Site,
+		ReportsDefects: r.Capabilities&record.ReportsDefects != 0,
+		Metered:        r.Capabilities&record.Metered != 0,
+		KnowsMetered:   r.Capabilities&record.KnowsMetered != 0,
+		Leaf:           c.Leaf,
+		ServesLeaves:   r.Serves(),
 	}
 }
 
+// These tables translate the defect of a path for the status: into PeerStatus.PathReason if the prober avoids the path,
+// and into PathStatus.State.
 var (
 	avoidedReasons = map[path.Defect]PathReason{path.Slow: PathLatency, path.Lossy: PathLoss, path.Blocked: PathBlocked}
 	defectStates   = map[path.Defect]string{path.NoDefect: "up", path.Slow: "slow", path.Lossy: "lossy", path.Blocked: "blocked"}
@@ -119,7 +127,7 @@ func (m *Mesh) addPaths(s *PeerStatus, id GatewayID) {
 	switch {
 	case m.prober.RuleFor(id).Use != path.UseAuto:
 		s.PathReason = PathPinned
-	case !p.Alive:
+	case !p.Alive: // no path works, so there is no choice to explain
 	case p.Avoided != path.NoDefect:
 		s.PathReason = avoidedReasons[p.Avoided]
 	case p.Via.IsDirect():
@@ -150,7 +158,8 @@ func (m *Mesh) addPaths(s *PeerStatus, id GatewayID) {
 	}
 }
 
-// checkPathRules warns of rules that name no peer or no relay. The peer may join later, so that is no error.
+// checkPathRules warns of rules that match no peer or no relay. Such a rule is not an error, because the gateway that it
+// names may join later.
 func (m *Mesh) checkPathRules() {
 	m.report.WarnIf("paths", "a rule in paths matches no peer or permits no path; correct it, unless the gateway has yet to join", m.prober.CheckRules())
 }

@@ -23,7 +23,7 @@ var (
 	// ErrDenied is returned by Mesh.Ping and Mesh.DialContext if the ACL of the destination denies this gateway.
 	ErrDenied = measure.ErrDenied
 
-	// ErrInvalidFlow says that a Flow has an unknown protocol, or a port that does not go with it.
+	// ErrInvalidFlow says that a Flow has an unknown protocol, or a port that does not fit the protocol.
 	ErrInvalidFlow = acl.ErrInvalidFlow
 
 	// ErrNothingToConfirm says that the ACL was confirmed, replaced or rolled back already, or was set at another issuer.
@@ -52,7 +52,8 @@ type Policy struct {
 
 	// RollbackAt is the deadline of SetPolicyUnconfirmed, at the issuer that has signed Text.
 	RollbackAt time.Time `json:"rollbackAt,omitzero"`
-	// Unconfirmed says at every gateway that the issuer By rolls Text back unless it is confirmed there.
+	// Unconfirmed says that the issuer named in By will roll Text back unless Text is confirmed at that issuer. Unlike
+	// RollbackAt, it is set at every gateway.
 	Unconfirmed bool `json:"unconfirmed,omitempty"`
 
 	// DefaultDeny and Signers are those of the Document. Without a Document there are no Signers.
@@ -68,7 +69,7 @@ type Policy struct {
 	// Conflict names a concurrent version that this version has replaced here since the gateway started.
 	Conflict string `json:"conflict,omitempty"`
 
-	// Applying says what this issuer waits for, until it has carried out the last file of Trust.ApplyFile.
+	// Applying says what this issuer is waiting for. It is empty once the issuer has carried out the last Trust.ApplyFile.
 	Applying string `json:"applying,omitempty"`
 	// ApplyError says which part of that file the issuer has not carried out.
 	ApplyError string `json:"applyError,omitempty"`
@@ -98,7 +99,7 @@ func (t *Trust) Policy() Policy { return Policy(t.m.acl.Status()) }
 type RuleHits struct {
 	Line    int    `json:"line,omitempty"` // zero for a rule that is not of the signed policy
 	Rule    string `json:"rule"`
-	Packets uint64 `json:"packets"` // that the rule has decided: the first of an allowed connection, and all denied ones
+	Packets uint64 `json:"packets"` // counts the first packet of an allowed connection, and every denied packet
 }
 
 // PolicyHits returns the counters of all rules that this gateway enforces, in their order. A counter starts with the
@@ -136,8 +137,8 @@ func (m *Mesh) SetACL(rules []string) error {
 // ACL returns the local rules: those of the last SetACL, or else Config.ACL.
 func (m *Mesh) ACL() []string { return slices.Clone(*cmp.Or(m.localACL.Load(), &m.cfg.ACL)) }
 
-// CheckPolicy validates an ACL without applying it. The error lists its syntax errors or failed tests, and warnings its
-// rules that have no effect in the mesh as it is now. Each message begins with file.
+// CheckPolicy validates an ACL without applying it. The error lists the syntax errors or the failed tests. The warnings
+// list the rules that have no effect in the mesh as it is now. Each message begins with file.
 func (t *Trust) CheckPolicy(file, text string) (warnings []string, _ error) {
 	return t.CheckPolicyContext(context.Background(), file, text)
 }
@@ -166,7 +167,7 @@ func (t *Trust) SetPolicyUnconfirmed(text string, within time.Duration) error {
 func (t *Trust) ConfirmPolicy() error { return t.m.acl.Confirm() }
 
 // Judge evaluates the ACL for a flow at the gateway of its destination. A gateway of another organisation answers
-// only for flows that come from this one.
+// only for flows that come from this gateway's organisation.
 func (t *Trust) Judge(ctx context.Context, f Flow) (Verdict, error) {
 	verdict, err := t.m.acl.Evaluate(ctx, peerapi.Flow(f))
 	return Verdict(verdict), err
@@ -181,12 +182,13 @@ func (t *Trust) TryPolicy(file, text string, f Flow) (Verdict, error) {
 	return Verdict(verdict), err
 }
 
-// PolicyBoundaries returns the addresses at which the verdict of an ACL may change: the first of each prefix that a
-// rule or one of routes names, and the first after it. A text with syntax errors has none of its own.
+// PolicyBoundaries returns the addresses at which the verdict of an ACL may change. For each prefix in routes or in a
+// rule, these are the first address of the prefix and the first address after the prefix. A text with syntax errors
+// contributes no addresses.
 //
 // Deprecated: Only meshd needs this function. It keeps working.
 func PolicyBoundaries(text string, routes ...netip.Prefix) (boundaries []netip.Addr) {
-	rules, _ := policy.Parse("", text) // CheckPolicy and TryPolicy report them
+	rules, _ := policy.Parse("", text) // CheckPolicy and TryPolicy report the syntax errors
 	prefixes := slices.Clone(routes)
 	for _, r := range rules {
 		prefixes = append(prefixes, r.From.Prefix, r.To.Prefix)
@@ -203,12 +205,16 @@ func PolicyBoundaries(text string, routes ...netip.Prefix) (boundaries []netip.A
 	return boundaries
 }
 
-// RulesFor returns the allow rules whose source is one of some sites, or lies within one of some prefixes. Each rule
+// RulesFor returns the allow rules whose source is one of the sites, or lies within one of the prefixes. Each rule
 // begins with the number of its line.
 func (p Policy) RulesFor(sites []string, prefixes []netip.Prefix) (lines []string) {
 	rules, _ := policy.Parse("", p.Text) // a signed text has no errors
 	for _, r := range rules {
-		if r.Allow && (r.From.Site != "" && slices.Contains(sites, r.From.Site) || cidr.CoveredBy(r.From.Prefix, prefixes)) {
+		if !r.Allow {
+			continue
+		}
+		fromSite := r.From.Site != "" && slices.Contains(sites, r.From.Site)
+		if fromSite || cidr.CoveredBy(r.From.Prefix, prefixes) {
 			lines = append(lines, r.Place()+": "+r.Text)
 		}
 	}

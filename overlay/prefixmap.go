@@ -10,8 +10,8 @@ import (
 // PrefixMapping gives each host of a LAN the address with the same host bits in another prefix of the same length
 // (1:1 NAT, docs/overlapping-lans.md). JSON-stable.
 type PrefixMapping struct {
-	LAN  netip.Prefix `json:"lan"`  // what the hosts have
-	Mesh netip.Prefix `json:"mesh"` // what is granted and announced, and what other sites and the ACL use
+	LAN  netip.Prefix `json:"lan"`  // the prefix that the hosts are configured with
+	Mesh netip.Prefix `json:"mesh"` // the prefix that is granted and announced, and that other sites and the ACL use
 }
 
 // PrefixMap is the mappings of a gateway: up to 64, which do not overlap. The zero value maps nothing.
@@ -26,7 +26,7 @@ func (p PrefixMap) ToMesh(a netip.Addr) netip.Addr { return p.table().ToMesh(a) 
 // ToLAN is the inverse of ToMesh.
 func (p PrefixMap) ToLAN(a netip.Addr) netip.Addr { return p.table().ToLAN(a) }
 
-// Behind returns what announced prefixes are on the gateway's host: their mapped parts replaced by the LANs.
+// Behind translates announced prefixes to the prefixes that the gateway's host sees. Each mapped part is replaced by its LAN.
 func (p PrefixMap) Behind(announced []netip.Prefix) []netip.Prefix {
 	return p.table().OnHost(announced)
 }

@@ -12,10 +12,10 @@ import (
 // ProxyLAN serves the hosts of a LAN without privileges. For each TCP connection and UDP flow from the mesh to an
 // address in prefixes, it calls dial, such as net.Dialer.DialContext, and copies the data. The hosts see this machine
 // as the client. Only announced addresses receive traffic, the ACL applies, and a socket of Listen or ListenPacket
-// comes first. ICMP is not proxied.
+// takes precedence over the proxy. ICMP is not proxied.
 //
-// stop ends it and resets its connections; so does Close. One can run at a time. It needs DeviceNetstack, else it
-// returns ErrUnsupported.
+// stop ends the proxy and resets its connections; so does Close. Only one proxy can run at a time. ProxyLAN needs
+// DeviceNetstack, and otherwise returns ErrUnsupported.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, network, address string) (net.Conn, error)) (stop func(), err error) {
@@ -31,7 +31,8 @@ func (m *Mesh) ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, 
 			return nil, fmt.Errorf("proxy LAN %v: want a prefix without host bits, outside of the overlay addresses", p)
 		}
 	}
-	if stop, err = stack.ProxyLAN(slices.Clone(prefixes), dial); err == nil {
+	stop, err = stack.ProxyLAN(slices.Clone(prefixes), dial)
+	if err == nil {
 		m.publisher.SetStandalone(false) // this machine is connected to the networks of its site
 	}
 	return stop, err

@@ -11,8 +11,8 @@ import (
 )
 
 // Resolver has the methods of net.Resolver that return addresses, for libraries that look up a host before they dial.
-// It is no *net.Resolver, because that reads the hosts file and the search list of this machine. Its errors are
-// *net.DNSError, which wrap the error of the function.
+// It is not a *net.Resolver, because that type reads the hosts file and the search list of this machine. The methods
+// return a *net.DNSError, which wraps the error of the Resolver function.
 type Resolver func(ctx context.Context, network, host string) ([]netip.Addr, error)
 
 // Resolver resolves the hosts of DialContext, and waits for a gateway as a dial does. It returns the addresses that
@@ -24,7 +24,7 @@ type Resolver func(ctx context.Context, network, host string) ([]netip.Addr, err
 //   - HOST.SITE.MESH.internal, or a name in a granted domain, has its published addresses, in random order within each family.
 func (m *Mesh) Resolver() Resolver {
 	return func(ctx context.Context, network, host string) ([]netip.Addr, error) {
-		return m.resolve(ctx, query{host: host, network: network, limited: true, spread: true})
+		return m.resolve(ctx, query{host: host, network: network, dialTimeouts: true, randomOrder: true})
 	}
 }
 
@@ -63,7 +63,8 @@ type Destinations struct {
 	Default  bool           // all other destinations go to an exit node
 }
 
-// Destinations includes the members that are down, and on a leaf the gateways with which it has no session.
+// Destinations returns the names and addresses that belong to the mesh. The result includes the members that are down.
+// On a leaf, it also includes the gateways with which the leaf has no session.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Destinations() Destinations {

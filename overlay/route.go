@@ -26,9 +26,8 @@ func (m *Mesh) Routes() []Route {
 	return convert(m.publisher.Routes(), func(r record.Route) Route { return Route(r) })
 }
 
-// SetRoutes replaces the announced prefixes: all, or none if one of them is
-// not within the grant, which is a *GrantError, or is not a valid set of
-// routes. Other sites follow within seconds.
+// SetRoutes replaces the announced prefixes. Other sites learn the change within seconds. Nothing changes if the routes
+// are not a valid set, or if a route lies outside the grant. In the latter case the error is a *GrantError.
 func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
 	if err := cmp.Or(loop.Closed(m.stopped), validateRoutes(routes)); err != nil {
 		return err
@@ -36,24 +35,24 @@ func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
 	return publicError(m.publisher.SetRoutes(recordRoutes(routes)))
 }
 
-// Carrier returns the name of the active gateway for a prefix that this one announces: the
-// best live gateway of this site, as the other sites choose it. This gateway does not count as
-// active while no gateway of another site answers here, nor for some seconds after a start that
-// follows a crash. Empty for other prefixes.
+// Carrier returns the name of the active gateway for a prefix that this gateway announces, and "" for other prefixes.
+// The active gateway is the best live gateway of this site, as the other sites choose it. This gateway does not count as
+// active while no gateway of another site answers here, nor for some seconds after a start that follows a crash.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Carrier(prefix netip.Prefix) string { return m.site.Active(prefix) }
 
-// SetDrained fails all prefixes of this gateway over to the other gateways of its site, or undoes
-// that. It persists over restarts. This gateway keeps forwarding what it receives, and becomes
-// active again if no other can. It returns when all live peers have the change.
+// SetDrained fails all prefixes of this gateway over to the other gateways of its site, or undoes that. The setting
+// persists over restarts. A drained gateway keeps forwarding what it receives, and becomes active again if no other
+// gateway can be active. SetDrained returns when all live peers have the change.
 //
-// Errors: ErrNoStandby, and nothing has changed; ErrNoPath if it is in effect and a peer could
-// not be told, which learns it by gossip; what the store reports; ErrClosed.
+// After ErrNoStandby nothing has changed. After ErrNoPath the change is in effect, but a peer could not be told and
+// learns the change by gossip. The other errors are those of the store, and ErrClosed.
 func (m *Mesh) SetDrained(ctx context.Context, drained bool) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
+	// The conntrack entries are copied before the routes move, so that established connections survive.
 	if drained {
 		m.connsync.HandOver(ctx)
 	} else {
@@ -62,7 +61,7 @@ func (m *Mesh) SetDrained(ctx context.Context, drained bool) error {
 	return m.site.SetDrained(ctx, drained)
 }
 
-// validateRoutes reports every error in routes that needs no certificate to find.
+// validateRoutes reports every error in routes that can be found without the certificate.
 func validateRoutes(routes []Route) error {
 	var errs []error
 	if len(routes) > record.MaxRoutes {
@@ -109,10 +108,9 @@ type LANRoute struct {
 	Via netip.Addr `json:"via"`
 }
 
-// CheckLANRoutes reports every reason why this host cannot have the routes now,
-// joined: a next hop that it is in no network with, a prefix that it has or
-// routes elsewhere itself. Nothing changes. Returns ErrUnsupported without
-// DeviceTUN unless there are none, and ErrClosed.
+// CheckLANRoutes returns, joined, every reason why this host cannot have the routes now. Examples are a next hop outside
+// the host's networks, and a prefix that the host has itself or routes elsewhere. CheckLANRoutes changes nothing.
+// It returns ErrUnsupported if there are routes and the device is not DeviceTUN, and ErrClosed.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
@@ -122,11 +120,13 @@ func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
 	return publicError(m.reconciler.CheckLANRoutes(hostRoutes(routes)))
 }
 
-// SetLANRoutes replaces the routes through hosts of the LANs: all, or none if
-// one is not valid in itself, given twice, or not within the grant, which is a
-// *GrantError. The host follows within a second, and repairs what others change;
-// what it refuses shows as a warning in Status. Close takes the routes away.
-// Returns ErrUnsupported without DeviceTUN unless there are none, and ErrClosed.
+// SetLANRoutes replaces the routes through hosts of the LANs. Nothing changes if a route is invalid, is given twice, or
+// lies outside the grant. In the last case the error is a *GrantError.
+//
+// The gateway installs the routes within a second, and repairs them if another program changes them. A route that the
+// host refuses shows as a warning in Status. Close removes the routes.
+//
+// SetLANRoutes returns ErrUnsupported if there are routes and the device is not DeviceTUN, and ErrClosed.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) SetLANRoutes(routes []LANRoute) error {

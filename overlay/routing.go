@@ -14,7 +14,7 @@ const MaxDistance = 127
 // table (docs/routing.md). It needs DeviceTUN. The zero value exchanges nothing.
 type Routing struct {
 	// Redistribute gives the routes to other sites the next hop 169.254.0.109 or fe80::109 while this is the active
-	// gateway of its site. The daemon's filter selects them by that.
+	// gateway of its site. The daemon's filter selects the routes by that next hop.
 	Redistribute bool
 	// Learn announces the daemon's routes that lie within the grant, beside Config.Routes.
 	Learn bool

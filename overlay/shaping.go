@@ -13,9 +13,9 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Shaping limits what a gateway sends into its tunnels, so that the queue forms in the gateway, where flows are kept
-// apart, and not in the modem (docs/queueing.md). The zero value sets no limit. Shaping needs DatapathUserspace, and
-// Auto a device other than DeviceNone.
+// Shaping limits what a gateway sends into its tunnels. The queue then forms in the gateway, which keeps flows apart,
+// and not in the modem (docs/queueing.md). The zero value sets no limit. Shaping needs DatapathUserspace. Auto also
+// needs a device other than DeviceNone.
 type Shaping struct {
 	// Upload is the limit for all peers, relayed traffic and the users of Mesh.Shape together, in bits a second, with the
 	// headers of WireGuard, UDP, IP and Ethernet: MinUpload to MaxUpload. Zero means none.
@@ -44,7 +44,7 @@ func (s Shaping) String() string {
 	return planet.FormatRate(s.Upload)
 }
 
-// check returns why a gateway with a device and a data path cannot shape so.
+// check returns an error if s is invalid, or if the device or the data path does not support s.
 func (s Shaping) check(device DeviceKind, datapath Datapath) error {
 	switch {
 	case s == Shaping{}:
@@ -52,7 +52,8 @@ func (s Shaping) check(device DeviceKind, datapath Datapath) error {
 	case s.Auto && s.Upload != 0:
 		return errors.New("shaping: want a rate or auto, not both")
 	case s.Minimum != 0 && (!s.Auto || s.Minimum < MinUpload || s.Minimum > MaxUpload):
-		return fmt.Errorf("shaping: minimum of %d bit/s: want auto, and %s to %s", s.Minimum, planet.FormatRate(MinUpload), planet.FormatRate(MaxUpload))
+		return fmt.Errorf("shaping: minimum of %d bit/s: want auto, and %s to %s",
+			s.Minimum, planet.FormatRate(MinUpload), planet.FormatRate(MaxUpload))
 	case !s.Auto && (s.Upload < MinUpload || s.Upload > MaxUpload):
 		return fmt.Errorf("shaping: upload of %d bit/s: want %s to %s", s.Upload, planet.FormatRate(MinUpload), planet.FormatRate(MaxUpload))
 	case device == DeviceNone && s.Auto:
@@ -88,17 +89,17 @@ func (m *Mesh) SetShaping(s Shaping) error {
 // ReadFunc reads IP packets from an interface, as Read of wireguard-go's tun.Device does.
 type ReadFunc = func(bufs [][]byte, sizes []int, offset int) (n int, err error)
 
-// Shape puts the packets of another tunnel on the same uplink under Shaping.Upload. The returned function, which is for
-// one goroutine, gives the packets of read after they have passed the gateway's flow queues. The tunnel gets the share
-// of one peer. Close the tunnel before the Mesh.
+// Shape puts the packets of another tunnel on the same uplink under Shaping.Upload. The returned function yields the
+// packets of read after they have passed the gateway's flow queues, and only one goroutine may call it. The tunnel gets
+// the share of one peer. Close the tunnel before the Mesh.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) Shape(read ReadFunc) ReadFunc { return m.egress.Shape(read) }
 
 // QueueStatus describes the send queue for one peer, or all of them together.
 type QueueStatus struct {
-	// Rate is the limit in bits a second; missing without one. For all peers it is Shaping.Upload, for one what
-	// Shaping.Auto found.
+	// Rate is the limit in bits a second; missing without a limit. For all peers together it is Shaping.Upload. For one
+	// peer it is the limit that Shaping.Auto has found.
 	Rate int64 `json:"rateBitsPerSecond,omitempty"`
 	// Bottleneck says that the limit which Shaping.Auto found for a peer has held packets back within the last second.
 	Bottleneck bool `json:"bottleneck,omitempty"`
@@ -115,28 +116,35 @@ func queueStatus(s fq.Stats) *QueueStatus {
 	return &QueueStatus{Rate: s.Rate, Delay: s.Delay, Bytes: s.Bytes, Drops: s.Drops, Marks: s.Marks}
 }
 
-// addQueues fills in the send queues and their counters, if the data path has them or the gateway has used them.
+// addQueues fills in the send queues and their counters. If the device has no queues of its own, addQueues reports the
+// egress queues instead, but only if shaping is on or these queues have dropped or marked a packet.
 func (m *Mesh) addQueues(s *Status) {
 	var state wgdev.QueueState
 	setting := Shaping(m.shaping.Setting())
 	if queues := wgdev.QueuesOf(m.device); queues != nil {
 		state = queues.State()
-	} else if state.Counters, state.Drops, state.Marks = m.egress.Counters(); state.Drops+state.Marks == 0 && setting == (Shaping{}) {
-		return
+	} else {
+		state.Counters, state.Drops, state.Marks = m.egress.Counters()
+		if state.Drops+state.Marks == 0 && setting == (Shaping{}) {
+			return
+		}
 	}
 	all := &QueueStatus{Rate: setting.Upload, Drops: state.Drops, Marks: state.Marks}
 	byID := make(map[string]*QueueStatus, len(state.Peers))
 	for _, r := range m.registry.All() {
 		if stats, ok := state.Peers[r.WireGuard]; ok {
-			byID[r.ID.String()] = queueStatus(stats)
-			byID[r.ID.String()].Bottleneck = m.shaping.IsBottleneck(r.ID)
-			all.Delay, all.Bytes = max(all.Delay, stats.Delay), all.Bytes+stats.Bytes
+			queue := queueStatus(stats)
+			queue.Bottleneck = m.shaping.IsBottleneck(r.ID)
+			byID[r.ID.String()] = queue
+			all.Delay = max(all.Delay, stats.Delay)
+			all.Bytes += stats.Bytes
 		}
 	}
 	for i := range s.Peers {
 		s.Peers[i].Queue = byID[s.Peers[i].ID]
 	}
-	if s.Self.Queue = all; setting != (Shaping{}) {
+	s.Self.Queue = all
+	if setting != (Shaping{}) {
 		s.Self.Shaping = setting.String()
 	}
 	for name, n := range state.Counters {

@@ -109,7 +109,7 @@ func (p PeerStatus) Trouble(now time.Time) string {
 	case PeerUnreachable:
 		text := "it does not answer"
 		if !p.Since.IsZero() {
-			text = "it has not answered for " + span(now.Sub(p.Since))
+			text = "it has not answered for " + formatDuration(now.Sub(p.Since))
 		}
 		if p.Path.IsValid() {
 			text += "; its last endpoint was " + p.Path.String()
@@ -122,8 +122,8 @@ func (p PeerStatus) Trouble(now time.Time) string {
 	return "it has not answered since this gateway started, at " + textfmt.Abbreviate(p.Endpoints, 3, ", ", ", ")
 }
 
-// span formats a rounded duration: 12s, 5m0s, 1h30m.
-func span(d time.Duration) string {
+// formatDuration formats a rounded duration: 12s, 5m0s, 1h30m.
+func formatDuration(d time.Duration) string {
 	if d < time.Hour {
 		return max(d, 0).Round(time.Second).String()
 	}
@@ -218,7 +218,7 @@ func (m *Mesh) addPeerState(p *PeerStatus, r *record.Record, now time.Time) {
 		p.State = PeerExpired
 	case r.Left:
 		p.State = PeerLeft
-	case alive && m.peers.StoppedSince(r.ID, p.LastSeen):
+	case alive && m.peers.StoppedSince(r.ID, p.LastSeen): // the peer has announced its shutdown, before the probes show it
 		p.State = PeerUnreachable
 		p.Since = p.LastSeen
 	case alive && m.reconciler.HasPeer(r.ID):

@@ -89,6 +89,7 @@ func (m *Mesh) addRoutes(s *Status) {
 	}
 	for _, r := range desired.Refused {
 		refused := RefusedStatus{Prefix: r.Prefix, Gateway: r.Name, Reason: r.Reason, Filtered: r.Filtered}
+		// The status offers to delete a colliding route, except the route of a HostTunnel, which the gateway would add again.
 		hostRoute, collides := facts.Collision(r.Prefix)
 		if collides && hostRoute.Prefix == r.Prefix && !m.reconciler.Site().IsTunnelRoute(hostRoute.Interface, r.Prefix) {
 			refused.Command = hostRoute.DeleteCommand()

@@ -35,11 +35,11 @@ type Store interface {
 	Lock() (unlock func() error, err error)
 }
 
-// secretFile reports whether a state file must be readable by its owner only.
-func secretFile(name string) bool { return strings.HasSuffix(name, ".key") }
+// isSecretFile reports whether a state file must be readable by its owner only.
+func isSecretFile(name string) bool { return strings.HasSuffix(name, ".key") }
 
-// DirStore keeps state in a directory of mode 0700, one file a name, mode
-// 0600. Every file begins with a line that holds the SHA-256 of the rest.
+// DirStore keeps state in a directory of mode 0700, with one file of mode 0600 for each name. Every file begins with a
+// line that holds the SHA-256 of the rest.
 //
 // Load refuses a key that other users can read. On a Kubernetes volume it
 // accepts the group access that fsGroup adds, and removes it. On Windows, files
@@ -48,7 +48,8 @@ func secretFile(name string) bool { return strings.HasSuffix(name, ".key") }
 type DirStore struct {
 	dir string
 
-	replacing sync.RWMutex // Windows cannot replace or remove a file that Load has open
+	// replacing keeps Save and Delete apart from Load, because Windows cannot replace or remove a file that is open.
+	replacing sync.RWMutex
 }
 
 // OpenDir returns the store in dir. The directory is made by the first Save.
@@ -74,7 +75,7 @@ func (s *DirStore) Load(name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if secretFile(name) {
+	if isSecretFile(name) {
 		if err := checkPrivate(f, info); err != nil {
 			return nil, err
 		}
@@ -94,11 +95,10 @@ func (s *DirStore) Load(name string) ([]byte, error) {
 	return b, nil
 }
 
-// maxStateFile bounds what is read: 4,096 records of 8 KiB, doubled.
+// maxStateFile is the size of the largest file that Load reads: 4,096 records of 8 KiB, doubled.
 const maxStateFile = 64 << 20
 
-// Save implements Store: a temporary file, fsync, rename, fsync of the
-// directory.
+// Save implements Store. It writes and syncs a temporary file, renames that file, and syncs the directory.
 func (s *DirStore) Save(name string, b []byte) error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return fmt.Errorf("make state directory: %w", err)
@@ -119,7 +119,8 @@ func (s *DirStore) Save(name string, b []byte) error {
 	return nil
 }
 
-// temporaryLetters are those of rand.Text, and the digits of earlier releases.
+// temporaryLetters are the characters in the random suffix of a temporary file: those of rand.Text, and the digits that
+// earlier releases used.
 const temporaryLetters = "ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
 
 // Delete implements Store. It also deletes the temporary files of name that a
@@ -132,8 +133,9 @@ func (s *DirStore) Delete(name string) error {
 		return nil
 	}
 	for _, e := range entries {
-		suffix, temporary := strings.CutPrefix(e.Name(), "."+name+".")
-		if e.Name() == name || temporary && strings.Trim(suffix, temporaryLetters) == "" {
+		suffix, hasPrefix := strings.CutPrefix(e.Name(), "."+name+".")
+		isTemporary := hasPrefix && strings.Trim(suffix, temporaryLetters) == ""
+		if e.Name() == name || isTemporary {
 			err = errors.Join(err, os.Remove(filepath.Join(s.dir, e.Name())))
 		}
 	}
@@ -151,7 +153,7 @@ func (s *DirStore) Lock() (func() error, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
 	if errors.Is(err, syscall.EROFS) { // flock(2) needs no write access
 		f, err = os.Open(path)
-		if errors.Is(err, fs.ErrNotExist) {
+		if errors.Is(err, fs.ErrNotExist) { // the lock file cannot be created, so the directory is locked instead
 			f, err = os.Open(s.dir)
 		}
 	}
@@ -175,6 +177,7 @@ func addChecksum(name string, b []byte) []byte {
 	return append([]byte(fmt.Sprintf("planetmesh/1 %s sha256:%x\n", name, sum)), b...)
 }
 
+// verifyChecksum checks the name and the checksum in the header line of a file, and returns the content after that line.
 func verifyChecksum(name string, content []byte) ([]byte, error) {
 	line, b, ok := bytes.Cut(content, []byte("\n"))
 	if !ok {
@@ -195,8 +198,9 @@ func verifyChecksum(name string, content []byte) ([]byte, error) {
 // MemStore keeps state in memory: for programs whose gateway does not outlive
 // them, and for simulations. The zero value is ready.
 type MemStore struct {
-	mu     sync.Mutex                       // guards all below
-	files  map[string]unique.Handle[string] // equal ones share memory: the gateways of a simulation store the same records
+	mu sync.Mutex // guards all below
+	// files has the contents by name. Equal contents share memory, because the gateways of a simulation store the same records.
+	files  map[string]unique.Handle[string]
 	locked bool
 }
 

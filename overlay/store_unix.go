@@ -39,24 +39,26 @@ func checkPrivate(f *os.File, info fs.FileInfo) error {
 	if !changedByFSGroup(f.Name(), info) {
 		return fmt.Errorf("%s has mode %04o, want 0600: %w", f.Name(), info.Mode().Perm(), ErrStateExposed)
 	}
-	_ = f.Chmod(0o600) // fails if the pod has another user ID than at its last start, and then needs the group's access
+	// Chmod fails if the pod has another user ID than at its last start. The pod then needs the group's access anyway.
+	_ = f.Chmod(0o600)
 	return nil
 }
 
-// changedByFSGroup reports whether a file looks as the kubelet leaves it. For a pod with fsGroup, it gives every file
-// of a volume to that group and adds mode 0660, sets the setgid bit of every directory, and adds the group to the pod's
-// processes (pkg/volume/volume_linux.go in Kubernetes).
+// changedByFSGroup reports whether a file looks as the kubelet leaves it. For a pod with fsGroup, the kubelet gives every
+// file of a volume to that group and adds mode 0660. It also sets the setgid bit of every directory, and adds the group
+// to the pod's processes (pkg/volume/volume_linux.go in Kubernetes).
 func changedByFSGroup(path string, file fs.FileInfo) bool {
 	dir, err := os.Stat(filepath.Dir(path))
 	if err != nil || file.Mode().Perm() != 0o660 || dir.Mode()&fs.ModeSetgid == 0 {
 		return false
 	}
 	gid := groupOf(file)
-	groups, _ := os.Getgroups() // without them the key is refused
+	groups, _ := os.Getgroups() // after an error only the effective group counts, so a key of another group is refused
 	member := gid == os.Getegid() || slices.Contains(groups, gid)
-	return member && gid == groupOf(dir) && !sharedGroup(gid)
+	return member && gid == groupOf(dir) && !isSharedGroup(gid)
 }
 
+// groupOf returns the group ID of a file, or -1 if it is unknown.
 func groupOf(info fs.FileInfo) int {
 	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
 		return int(stat.Gid)
@@ -64,9 +66,10 @@ func groupOf(info fs.FileInfo) int {
 	return -1
 }
 
-// sharedGroup reports whether other users may be in a group, as with a team's directory, which has the same modes as
-// a volume. A pod has no other users, and a group of one user has that user's name.
-func sharedGroup(gid int) bool {
+// isSharedGroup reports whether other users may be in a group. The directory of a team has the same modes as a Kubernetes
+// volume, and only the group tells them apart. A group is not shared within a pod, which has no other users. A private
+// group, which has the name of its only user, is not shared either.
+func isSharedGroup(gid int) bool {
 	if os.Getenv("KUBERNETES_SERVICE_HOST") != "" { // the kubelet sets it in every container
 		return false
 	}

@@ -53,11 +53,11 @@ func TestKeysOnAVolumeWithFSGroup(t *testing.T) {
 func TestGroupOfTheHostIsSharedOutsideAPod(t *testing.T) {
 	const system, unnamed = 1, 54321 // group 1 is daemon or bin
 	t.Setenv("KUBERNETES_SERVICE_HOST", "")
-	if !sharedGroup(system) || sharedGroup(unnamed) {
-		t.Errorf("shared: group %d %v, group %d %v; want true and false", system, sharedGroup(system), unnamed, sharedGroup(unnamed))
+	if !isSharedGroup(system) || isSharedGroup(unnamed) {
+		t.Errorf("shared: group %d %v, group %d %v; want true and false", system, isSharedGroup(system), unnamed, isSharedGroup(unnamed))
 	}
 	t.Setenv("KUBERNETES_SERVICE_HOST", "kubernetes.invalid")
-	if sharedGroup(system) {
+	if isSharedGroup(system) {
 		t.Errorf("group %d is shared in a pod", system)
 	}
 }

@@ -38,6 +38,8 @@ func createPrivate(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+	// In SDDL, this is a protected DACL (D:P) that allows full access (FA) to the user, the system (SY) and the
+	// administrators (BA).
 	descriptor, err := windows.SecurityDescriptorFromString("D:P(A;;FA;;;" + self.String() + ")(A;;FA;;;SY)(A;;FA;;;BA)")
 	if err != nil {
 		return nil, err
@@ -54,8 +56,8 @@ func createPrivate(path string) (*os.File, error) {
 	return os.NewFile(uintptr(handle), path), nil
 }
 
-// checkPrivate returns ErrStateExposed if the ACL of a key file lets any account read or write it that createPrivate
-// does not name.
+// checkPrivate returns ErrStateExposed if the ACL of a key file gives read or write access to any account other than
+// this user, the system and the administrators.
 func checkPrivate(f *os.File, _ fs.FileInfo) error {
 	const access = windows.FILE_READ_DATA | windows.FILE_WRITE_DATA | windows.WRITE_DAC | windows.GENERIC_READ | windows.GENERIC_WRITE | windows.GENERIC_ALL
 	self, err := currentUser()

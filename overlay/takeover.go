@@ -18,17 +18,18 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// CloseForTakeover is CloseToRestart without a gap. It leaves interface, addresses, routes, sysctls and nftables
-// tables as they are, and returns the descriptors that keep them and the UDP port. Pass them under their names to
-// Config.Takeover of the next process, for example through systemd's file descriptor store, and close them. Packets
-// wait in the kernel meanwhile. They hold no keys: peers make new sessions with the next process.
+// CloseForTakeover is CloseToRestart without a gap in forwarding. It leaves the interface, addresses, routes, sysctls and
+// nftables tables as they are. It returns the file descriptors that keep this configuration and the UDP port alive.
+// Pass the files under their names to Config.Takeover of the next process, for example through systemd's file descriptor
+// store, and then close them. Packets wait in the kernel meanwhile. The files hold no keys, so peers make new sessions
+// with the next process.
 //
-// If no process takes them, the host is as after a crash; the next Open or Cleanup restores it. Without DeviceTUN, or if
-// the mesh has ended already, it returns no files. Files are valid even with an error.
+// If no process takes the files, the host is as after a crash, and the next Open or Cleanup restores the host. Without
+// DeviceTUN, or if the mesh has ended already, CloseForTakeover returns no files. The files are valid even with an error.
 //
 // Deprecated: Only meshd needs this method. It keeps working.
 func (m *Mesh) CloseForTakeover() (map[string]*os.File, error) {
-	m.successor.Store(m.fds != nil)
+	m.hasSuccessor.Store(m.fds != nil)
 	err := m.CloseToRestart()
 	return m.fds.Files(), err
 }
@@ -53,11 +54,11 @@ type takeoverRoute struct {
 const (
 	// takeoverVersion changes when a process cannot use the TUN device of its predecessor, as with other IFF_ flags.
 	takeoverVersion = 1
-	takeoverFile    = "state"
-	maxTakeover     = 16 << 20 // bytes; a peer takes about 120
+	takeoverFile    = "state"  // the name of the descriptor that holds the takeoverState
+	maxTakeover     = 16 << 20 // the size limit of that state in bytes; a peer takes about 120
 )
 
-// saveTakeover adds the state to the descriptors. The loops have ended.
+// saveTakeover adds the takeoverState to the descriptors for the next process. Call it after the loops have ended.
 func (m *Mesh) saveTakeover() error {
 	s := takeoverState{
 		Version: takeoverVersion, Gateway: m.self.ID.String(), Interface: m.cfg.Interface, Datapath: m.cfg.Datapath, KeepHost: m.cfg.KeepHost,
@@ -76,8 +77,9 @@ func (m *Mesh) saveTakeover() error {
 	return m.fds.PutData(takeoverFile, data)
 }
 
-// loadTakeover returns the state of the previous process, or nil if there is none that fits the configuration. Then
-// it closes that process's interface, and the start goes on as after a crash.
+// loadTakeover returns the state of the previous process, and replaces Config.Routes with the routes of that process if
+// they are still valid and granted. It returns nil if there is no such process. If the state is unusable or does not fit
+// the configuration, loadTakeover closes that process's interface and returns nil. The start then goes on as after a crash.
 func (m *Mesh) loadTakeover() *takeoverState {
 	if len(m.cfg.Takeover) == 0 || m.fds == nil {
 		return nil
@@ -93,8 +95,8 @@ func (m *Mesh) loadTakeover() *takeoverState {
 		return nil
 	}
 	m.report.Log.Info("taking over from the previous process", "peers", len(s.Peers))
-	if routes := recordRoutes(s.Routes); validateRoutes(s.Routes) == nil && announce.CheckGranted(m.self, routes) == nil {
-		m.cfg.Routes = append([]Route{}, s.Routes...)
+	if validateRoutes(s.Routes) == nil && announce.CheckGranted(m.self, recordRoutes(s.Routes)) == nil {
+		m.cfg.Routes = append([]Route{}, s.Routes...) // never nil, which would announce all grants
 	}
 	return s
 }
@@ -114,8 +116,9 @@ func parseTakeover(data []byte, cfg Config, id GatewayID) (*takeoverState, error
 // cleanupLastRun removes the rules and routes that the last run has left under another configuration.
 func (m *Mesh) cleanupLastRun() {
 	cfg := cleanupConfig(m.cfg, m.self.ID)
-	if cfg.Log = m.report.Log; m.cfg.Device != DeviceTUN {
-		cfg.Interface = ""
+	cfg.Log = m.report.Log
+	if m.cfg.Device != DeviceTUN {
+		cfg.Interface = "" // this run has no interface
 	}
 	m.report.WarnIf("takeover", "rules and routes of the previous process were not removed", router.CleanupLastRun(cfg))
 }
@@ -140,13 +143,14 @@ func (s *takeoverState) check(cfg Config, id GatewayID) error {
 // resume gives the reconciler the peers and LAN routes of the previous process, so that its first pass removes no route.
 func (m *Mesh) resume(s *takeoverState) {
 	m.reconciler.Adopt(s.Peers)
-	if err := m.reconciler.SetLANRoutes(convert(s.LAN, func(r takeoverRoute) hostnet.LANRoute { return hostnet.LANRoute(r) })); err != nil {
+	routes := convert(s.LAN, func(r takeoverRoute) hostnet.LANRoute { return hostnet.LANRoute(r) })
+	if err := m.reconciler.SetLANRoutes(routes); err != nil {
 		m.report.Log.Warn("lan routes of the previous process are not taken over", "err", err)
 	}
 }
 
-// openDescriptors returns the set of descriptors for the next process, with those of the previous one. It is nil
-// without a TUN device.
+// openDescriptors returns the set of descriptors for the next process, filled with the descriptors of the previous
+// process. Without a TUN device there is no takeover, so openDescriptors closes the inherited files and returns nil.
 func openDescriptors(cfg Config) (*fdset.Set, error) {
 	if cfg.Device == DeviceTUN {
 		return fdset.New(cfg.Takeover)
@@ -164,8 +168,8 @@ func closeFiles(files map[string]*os.File) {
 // Cleanup removes what a gateway with DeviceTUN left on the host when it crashed or was closed for a restart: routes,
 // sysctls, its nftables table and the kernel's WireGuard interface. It uses Store, Interface, KeepHost and Logger of cfg.
 //
-// It returns ErrNoState, ErrStateInUse, or os.ErrExist if another process has the interface, and changes nothing of that
-// interface then.
+// Cleanup returns ErrNoState, ErrStateInUse, or os.ErrExist. os.ErrExist says that another process has the interface,
+// which Cleanup then leaves unchanged.
 //
 // Deprecated: Only meshd needs this function. It keeps working.
 func Cleanup(cfg Config) (err error) {

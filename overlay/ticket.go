@@ -25,10 +25,10 @@ var ErrTicketRequest = ca.ErrTicketRequest
 type TicketRequest struct {
 	// Site is the site of the new gateway. Required.
 	Site string
-	// Gateway is its name; empty means a free one: "gw-" and the site, then with "-2", "-3" and so on. A name in
-	// use replaces that gateway when the ticket is redeemed.
+	// Gateway is the name of the new gateway. Empty means a free name: "gw-" and the site, then with "-2", "-3" and so on.
+	// If a gateway already has the name, the new gateway replaces it when the ticket is redeemed.
 	Gateway string
-	// Prefixes are what it may announce, at most 64.
+	// Prefixes are what the gateway may announce, at most 64.
 	Prefixes []netip.Prefix
 	// TTL is how long the ticket can be redeemed; zero means DefaultTicketTTL.
 	TTL time.Duration
@@ -36,22 +36,22 @@ type TicketRequest struct {
 	Relay bool
 	// For binds the ticket to one identity key, in base64; empty means the first gateway that presents it.
 	For string
-	// SitePrefix makes it a ticket for an organisation: Site is its name, Prefixes are its ranges, and its site
-	// names begin with SitePrefix. The gateway that joins with it is the organisation's first issuer. The root CA
-	// key must stay on this gateway until then.
+	// SitePrefix, if set, makes the ticket one for a new organisation. Site is then the organisation's name, Prefixes are
+	// its ranges, and its site names begin with SitePrefix. The gateway that joins with the ticket is the organisation's
+	// first issuer. The root CA key must stay on this gateway until then.
 	SitePrefix string
 
 	// Uses is how many gateways can join with the ticket in all, or UnlimitedUses; zero means one. With more than
 	// one, Gateway is how their names begin, by default the site: "ci" gives ci-1, ci-2 and so on.
 	Uses int
-	// Ephemeral makes gateways that are members only while they run. Their certificates last ten minutes. Peers drop
-	// one at once after Close, and within a quarter of an hour after a crash. Issuer.Cancel revokes them all.
+	// Ephemeral makes gateways that are members only while they run. Their certificates last ten minutes. Peers drop such a
+	// member at once after Close, and within a quarter of an hour after a crash. Issuer.Cancel revokes all these members.
 	Ephemeral bool
 	// Pool, in place of Prefixes, grants each gateway one address of this prefix. The site must have no other
 	// kind of gateway.
 	Pool netip.Prefix
-	// Leaf makes ephemeral members that pay only for the peers that they use: each keeps sessions with two gateways,
-	// and connects to other members on demand (docs/leaves.md). It excludes Prefixes and Relay.
+	// Leaf makes ephemeral members that spend resources only on the peers that they use. A leaf keeps sessions with two
+	// gateways, and connects to other members on demand (docs/leaves.md). Leaf excludes Prefixes and Relay.
 	Leaf bool
 
 	// Exit and Domains are as in Roles. They need a ticket for one permanent gateway.
@@ -59,48 +59,48 @@ type TicketRequest struct {
 	Domains []string
 }
 
-// Ticket is a join token, for one use unless Uses says otherwise. Its text is all that a machine needs to join, so it prints as "[redacted]"
-// except through Text.
+// Ticket is a join token, for one use unless Uses says otherwise. Its text is all that a machine needs to join, so a
+// Ticket prints as "[redacted]" except through Text.
 type Ticket struct {
 	Secret
-	t        *trust.Ticket
-	existing *[]Member // a pointer keeps Ticket comparable
+	parsed   *trust.Ticket
+	existing *[]Member // the result of Existing; a pointer keeps Ticket comparable
 }
 
 // Text returns the ticket for the operator of the new site.
 func (t Ticket) Text() string { return t.Reveal() }
 
 // ID returns what Issuer.Tickets lists and Issuer.Cancel takes. It is not secret.
-func (t Ticket) ID() string { return hex.EncodeToString(t.t.ID[:]) }
+func (t Ticket) ID() string { return hex.EncodeToString(t.parsed.ID[:]) }
 
 // Uses returns how many gateways can join with the ticket in all, or UnlimitedUses.
-func (t Ticket) Uses() int { return cmp.Or(t.t.Uses, 1) }
+func (t Ticket) Uses() int { return cmp.Or(t.parsed.Uses, 1) }
 
 // Ephemeral reports whether its gateways are ephemeral members; see TicketRequest.
-func (t Ticket) Ephemeral() bool { return t.t.Ephemeral }
+func (t Ticket) Ephemeral() bool { return t.parsed.Ephemeral }
 
 // Leaf reports whether its members are leaves; see TicketRequest.
-func (t Ticket) Leaf() bool { return t.t.Leaf }
+func (t Ticket) Leaf() bool { return t.parsed.Leaf }
 
 // Pool returns the prefix of which each gateway is granted one address; the zero value if there is none.
 func (t Ticket) Pool() netip.Prefix {
-	if !t.t.Pooled {
+	if !t.parsed.Pooled {
 		return netip.Prefix{}
 	}
-	return t.t.Prefixes[0]
+	return t.parsed.Prefixes[0]
 }
 
 // Gateway returns the name of the new gateway, or how the names begin if the ticket is reusable.
-func (t Ticket) Gateway() string { return t.t.Gateway }
+func (t Ticket) Gateway() string { return t.parsed.Gateway }
 
-// Site returns the site of that gateway.
-func (t Ticket) Site() string { return t.t.Site }
+// Site returns the site of the new gateway.
+func (t Ticket) Site() string { return t.parsed.Site }
 
 // SitePrefix is empty unless it is the ticket of an organisation; see TicketRequest.
-func (t Ticket) SitePrefix() string { return t.t.SitePrefix }
+func (t Ticket) SitePrefix() string { return t.parsed.SitePrefix }
 
-// Existing returns the permanent members that had the ticket's site or gateway name when it was made. Its use replaces
-// the one with that name. The result of ParseTicket has none.
+// Existing returns the permanent members that had the ticket's site or gateway name when the ticket was made. A join with
+// the ticket replaces the member that has the gateway name. For a ticket from ParseTicket, Existing returns nil.
 func (t Ticket) Existing() []Member {
 	if t.existing == nil {
 		return nil
@@ -109,19 +109,19 @@ func (t Ticket) Existing() []Member {
 }
 
 // Mesh returns the name of the mesh.
-func (t Ticket) Mesh() string { return t.t.Root.Genesis.Name }
+func (t Ticket) Mesh() string { return t.parsed.Root.Genesis.Name }
 
 // MeshID returns the ID of the mesh.
-func (t Ticket) MeshID() MeshID { return t.t.Root.ID() }
+func (t Ticket) MeshID() MeshID { return t.parsed.Root.ID() }
 
 // Prefixes returns what the new gateway may announce, or the pool.
-func (t Ticket) Prefixes() []netip.Prefix { return slices.Clone(t.t.Prefixes) }
+func (t Ticket) Prefixes() []netip.Prefix { return slices.Clone(t.parsed.Prefixes) }
 
 // Expiry returns when the ticket expires, by the clock of its issuer.
-func (t Ticket) Expiry() time.Time { return t.t.Expiry }
+func (t Ticket) Expiry() time.Time { return t.parsed.Expiry }
 
 // Seeds returns the endpoints that the new gateway contacts first.
-func (t Ticket) Seeds() []netip.AddrPort { return slices.Clone(t.t.Seeds) }
+func (t Ticket) Seeds() []netip.AddrPort { return slices.Clone(t.parsed.Seeds) }
 
 // ParseTicket reads a ticket's text and verifies every signature in it. It ignores words around the ticket, and the
 // line breaks and quotation marks that mail and chat programs insert. The error never repeats the text.
@@ -134,14 +134,17 @@ func ParseTicket(text string) (Ticket, error) {
 	if err != nil {
 		return Ticket{}, err
 	}
-	return Ticket{Secret: Secret{ca.Secret(text)}, t: t}, nil
+	return Ticket{Secret: Secret{ca.Secret(text)}, parsed: t}, nil
 }
 
-// Ticket makes a ticket for a new gateway. Only this gateway redeems it, except that the other issuers of the organisation
-// redeem a reusable ephemeral ticket while this gateway is down. Ticket waits up to five seconds until they have such a
-// ticket, and otherwise logs a warning. It returns ErrNotIssuer without an issuing
-// key, ErrTicketRequest for a ticket that cannot work, and an *OverlapError if another site holds one of the prefixes.
+// Ticket makes a ticket for a new gateway. As a rule, only this gateway redeems the ticket. The exception is a reusable
+// ephemeral ticket, which the other issuers of the organisation redeem while this gateway is down. Ticket waits up to five
+// seconds until these issuers have such a ticket, and otherwise logs a warning.
+//
 // With PortMappingAuto, a call in the first seconds after Open waits until it is known whether the router forwards the port.
+//
+// Ticket returns ErrNotIssuer without an issuing key, ErrTicketRequest for a ticket that cannot work, and an *OverlapError
+// if another site holds one of the prefixes.
 func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
 	return publicTicket(m.membership.NewTicket(ca.TicketRequest(req)))
 }

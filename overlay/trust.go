@@ -13,7 +13,7 @@ var (
 	// ErrNoAuthority says that the root CA key is not in the state of this gateway.
 	ErrNoAuthority = ca.ErrNoRootKey
 
-	// ErrRecoverySecret says that a secret is not the one that can replace the root CA key now.
+	// ErrRecoverySecret says that a secret is not the current recovery secret, and so cannot replace the root CA key.
 	ErrRecoverySecret = ca.ErrRecoverySecret
 
 	// ErrRecoveryUnfinished says that the disk failed after a recovery was stored. RecoverRequest.Next is the secret
@@ -46,8 +46,10 @@ func (t *Trust) Leave(ctx context.Context) error {
 	return t.m.membership.Leave(ctx)
 }
 
-// AddIssuer makes a member an intermediate CA of its organisation, and a signer if that is this gateway's organisation and
-// has a Document. It returns when the member is an issuer. Errors: ErrNotIssuer, ErrNotSigner, ErrNoAuthority, ErrUnknownGateway, or the member's error.
+// AddIssuer makes a member an intermediate CA of the member's organisation. If that is this gateway's organisation and it
+// has a Document, the member also becomes a signer. AddIssuer returns when the member is an issuer.
+//
+// Errors: ErrNotIssuer, ErrNotSigner, ErrNoAuthority, ErrUnknownGateway, or the member's error.
 func (t *Trust) AddIssuer(ctx context.Context, gateway string) error {
 	if err := t.m.membership.AddIssuer(ctx, gateway); err != nil {
 		return err
@@ -77,7 +79,8 @@ type RootCA struct {
 // RootCA describes the root CA. It reads the store.
 func (t *Trust) RootCA() RootCA {
 	r := t.m.membership.DescribeRootCA()
-	return RootCA{r.KeyHere, r.Parties, r.PendingKey, convert(r.Organisations, func(o ca.Organisation) Organisation { return Organisation(o) }), r.Revoked}
+	organisations := convert(r.Organisations, func(o ca.Organisation) Organisation { return Organisation(o) })
+	return RootCA{KeyHere: r.KeyHere, Parties: r.Parties, PendingKey: r.PendingKey, Organisations: organisations, Revoked: r.Revoked}
 }
 
 // Authority exports the root CA key, or returns ErrNoAuthority.
@@ -86,8 +89,8 @@ func (t *Trust) Authority() (AuthorityKey, error) {
 	return AuthorityKey{Secret{key}}, err
 }
 
-// KeepAuthority imports the root CA key into the state, or deletes it there. Both need the key, so that an operator
-// cannot delete the last copy.
+// KeepAuthority imports the root CA key into the state if here is true, and otherwise deletes the key from the state.
+// The deletion needs the key too, so that an operator cannot delete the last copy.
 func (t *Trust) KeepAuthority(authority AuthorityKey, here bool) error {
 	return t.m.membership.KeepRootKey(authority.text, here)
 }
@@ -100,14 +103,14 @@ func (t *Trust) RemoveOrganisation(ctx context.Context, name string) error {
 
 // RecoverRequest says how the root CA key is replaced.
 type RecoverRequest struct {
-	// Secret is that of Init, or Next of the previous recovery.
+	// Secret is the current recovery secret: InitResult.Recovery, or Next of the previous recovery.
 	Secret Secret
 	// Without are gateways to revoke.
 	Without []string
 	// Stolen revokes all that the old keys have signed or will sign, after ten seconds at most. Members that have
-	// not renewed by then need new tickets. Without it they renew when they return.
+	// not renewed by then need new tickets. Without Stolen, such members renew when they return.
 	Stolen bool
-	// KeepIssuers gives the other issuers of this organisation new keys. Those of other organisations always get them.
+	// KeepIssuers gives the other issuers of this organisation new keys. The issuers of other organisations always get new keys.
 	KeepIssuers bool
 
 	// Next replaces Secret. Store it before the call.

@@ -11,19 +11,20 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/model/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// UnreachableError says why a host of the mesh is unreachable. It matches ErrNoPath if its
-// gateway is down, ErrUnknownGateway if no gateway announces the host, ErrDenied if an ACL
-// denies the connection, and Err.
+// UnreachableError says why a host of the mesh is unreachable. With errors.Is, it matches ErrNoPath if the host's gateway
+// is down, ErrUnknownGateway if no gateway announces the host, and ErrDenied if an ACL denies the connection. It also
+// matches Err.
 type UnreachableError struct {
 	Host     string   // what was asked for: a name or an address
-	Gateways []string // names of the gateways that should have it; none if there are none
+	Gateways []string // names of the gateways that should have the host; empty if there are none
 	Reason   string   // what is wrong, in words
 	Err      error    // what ended the waiting, such as context.DeadlineExceeded; may be nil
 
-	is error
+	sentinel error // ErrNoPath, ErrUnknownGateway or ErrDenied; nil if the gateways are up and only the host is silent
 }
 
 // Error names the host, the gateways that are down, and why.
@@ -37,81 +38,92 @@ func (e *UnreachableError) Error() string {
 
 // Unwrap returns the errors that this one matches.
 func (e *UnreachableError) Unwrap() []error {
-	return slices.DeleteFunc([]error{e.is, e.Err}, func(err error) bool { return err == nil })
+	return slices.DeleteFunc([]error{e.sentinel, e.Err}, func(err error) bool { return err == nil })
 }
 
 // Timeout reports whether the dial waited for a gateway, as in net.Error.
 func (e *UnreachableError) Timeout() bool {
-	return len(e.Gateways) > 0 && !errors.Is(e.is, ErrDenied) || isTimeout(e.Err)
+	waitedForGateway := len(e.Gateways) > 0 && !errors.Is(e.sentinel, ErrDenied)
+	return waitedForGateway || isTimeout(e.Err)
 }
 
 // Temporary is Timeout, as in net.Error.
 func (e *UnreachableError) Temporary() bool { return e.Timeout() }
 
-// unreachable says why a host is not reached. cause ended the waiting, or is nil.
-func (m *Mesh) unreachable(host string, cause error) error {
-	e := &UnreachableError{Host: host, Err: cause}
+// unreachableError says why a host is not reached. cause is the error that ended the wait, or nil. It looks for the reason
+// first at this gateway, then in the search for the host's gateways, and last at those gateways.
+func (m *Mesh) unreachableError(host string, cause error) error {
+	because := func(sentinel error, reason string) error {
+		return &UnreachableError{Host: host, Reason: reason, Err: cause, sentinel: sentinel}
+	}
 	if why := m.publisher.Exclusion(); why != "" {
-		e.is, e.Reason = ErrNoPath, "this gateway was "+string(why)+", and needs a new ticket and an empty store"
-		return e
+		return because(ErrNoPath, "this gateway was "+string(why)+", and needs a new ticket and an empty store")
 	}
 	if m.self.Expired() {
-		e.is, e.Reason = ErrNoPath, "the certificate of this gateway ended "+m.self.Certificate().NotAfter.UTC().Format(time.RFC3339)+", and no issuer has renewed it"
-		return e
+		notAfter := m.self.Certificate().NotAfter.UTC().Format(time.RFC3339)
+		return because(ErrNoPath, "the certificate of this gateway ended "+notAfter+", and no issuer has renewed it")
 	}
-	addr, named := m.owners(host)
-	if why := m.leaves.Obstacle(named...); why != nil {
-		e.is, e.Reason = ErrNoPath, why.Error()
-		return e
+	addr, owners := m.owners(host)
+	if why := m.leaves.Obstacle(owners...); why != nil {
+		return because(ErrNoPath, why.Error())
 	}
-	if len(named) == 0 && m.usesExit(addr) {
-		e.is, e.Reason = ErrNoPath, fmt.Sprintf("exit node %s: %s", m.reconciler.ActiveExitNode(), cmp.Or(m.exitTrouble(addr), "it is up, and the host does not answer or is not reached through an exit"))
-		return e
+	switch {
+	case len(owners) > 0:
+		return m.explainGateways(host, addr, owners, cause)
+	case m.usesExit(addr):
+		exit := m.reconciler.ActiveExitNode()
+		trouble := cmp.Or(m.exitTrouble(addr), "it is up, and the host does not answer or is not reached through an exit")
+		return because(ErrNoPath, fmt.Sprintf("exit node %s: %s", exit, trouble))
+	case !m.knowsMembers():
+		return because(ErrNoPath, "this gateway does not know the host, and no other gateway has sent it the members of the mesh since its start")
+	case addr.IsValid():
+		return because(ErrUnknownGateway, "no gateway of the mesh announces this address")
+	case m.isAmbiguous(host):
+		return because(ErrUnknownGateway,
+			"several other organisations use this name, another organisation has used it, or strict does not resolve it; use the ID or an address of the gateway")
 	}
-	if len(named) == 0 && !m.knowsMembers() {
-		e.is, e.Reason = ErrNoPath, "this gateway does not know the host, and no other gateway has sent it the members of the mesh since its start"
-		return e
-	}
-	if len(named) == 0 {
-		e.is, e.Reason = ErrUnknownGateway, "no gateway or site of the mesh has this name"
-		if addr.IsValid() {
-			e.Reason = "no gateway of the mesh announces this address"
-		} else if m.isAmbiguous(host) {
-			e.Reason = "several other organisations use this name, another organisation has used it, or strict does not resolve it; use the ID or an address of the gateway"
-		}
-		return e
-	}
+	return because(ErrUnknownGateway, "no gateway or site of the mesh has this name")
+}
+
+// explainGateways is unreachableError for a host that belongs to known gateways. The error gives a reason for each of
+// these gateways. addr is the zero Addr if host is a name.
+func (m *Mesh) explainGateways(host string, addr netip.Addr, gateways []*record.Record, cause error) error {
+	e := &UnreachableError{Host: host, Err: cause}
 	status := make(map[string]PeerStatus)
 	for _, p := range m.peerStatuses(m.self.Now()) {
 		status[p.ID] = p
 	}
 	var reasons []string
-	active := m.activeInstead(addr)
-	for _, r := range named {
-		p, name := status[r.ID.String()], r.Chain.Certificate.Gateway
+	otherActive := m.otherActiveMember(addr)
+	for _, r := range gateways {
+		name := r.Chain.Certificate.Gateway
 		e.Gateways = append(e.Gateways, name)
-		trouble := p.Trouble(m.self.Now())
+		trouble := status[r.ID.String()].Trouble(m.self.Now())
 		switch {
 		case trouble != "":
-			e.is = ErrNoPath
+			e.sentinel = ErrNoPath
 		case addr.IsValid() && !m.routesVia(r.ID, addr):
-			e.is, trouble = ErrNoPath, m.notInstalled(addr)
-		case active != "":
-			e.is, trouble = ErrNoPath, "it is up, and accepts the source address of this member only from "+active
+			e.sentinel = ErrNoPath
+			trouble = m.whyNotRouted(addr)
+		case otherActive != "":
+			e.sentinel = ErrNoPath
+			trouble = "it is up, and accepts the source address of this member only from " + otherActive
 		default:
 			trouble = "it is up, and the host behind it does not answer"
 		}
 		reasons = append(reasons, fmt.Sprintf("gateway %s of site %s: %s", name, r.Chain.Certificate.Site, trouble))
 	}
 	e.Reason = strings.Join(reasons, "; ")
-	if e.Err == nil && e.is == nil {
+	if e.Err == nil && e.sentinel == nil { // the mesh works, and only the host is silent
 		e.Err = syscall.ETIMEDOUT
 	}
 	return e
 }
 
-// activeInstead returns the other member of this site that is active for this gateway's source address towards to, or "".
-func (m *Mesh) activeInstead(to netip.Addr) string {
+// otherActiveMember returns the name of another member of this site that is active for the source address with which
+// this gateway sends to an address. Peers accept that source only from the active member. The result is "" if there is no
+// such member.
+func (m *Mesh) otherActiveMember(to netip.Addr) string {
 	self := m.reconciler.Site().Self
 	i := slices.IndexFunc(self.Announced, func(p netip.Prefix) bool { return p.Addr().Is4() })
 	if i < 0 || !to.Is4() { // the source of IPv6 packets is the overlay address
@@ -123,8 +135,8 @@ func (m *Mesh) activeInstead(to netip.Addr) string {
 	return ""
 }
 
-// notInstalled says why an address of a gateway that is up is not reached.
-func (m *Mesh) notInstalled(addr netip.Addr) string {
+// whyNotRouted says why the device does not send packets for addr to a gateway that has the address and is up.
+func (m *Mesh) whyNotRouted(addr netip.Addr) string {
 	desired := m.reconciler.Desired()
 	for _, r := range desired.Refused {
 		if r.Prefix.Contains(addr) {
@@ -144,9 +156,9 @@ func (m *Mesh) notInstalled(addr netip.Addr) string {
 	return "it is up, and another gateway is active for the address"
 }
 
-// denied returns an *UnreachableError if an ACL is known to deny TCP connections to an address of host, else nil.
-func (m *Mesh) denied(ctx context.Context, host string, to netip.AddrPort) error {
-	from := m.source(to.Addr().Is4())
+// aclDenial returns an *UnreachableError if an ACL is known to deny TCP connections to an address of host, else nil.
+func (m *Mesh) aclDenial(ctx context.Context, host string, to netip.AddrPort) error {
+	from := m.sourceAddr(to.Addr().Is4())
 	v, denied := m.acl.Denial(ctx, peerapi.Flow{From: from, To: to.Addr(), Protocol: "tcp", Port: to.Port()})
 	if !denied {
 		return nil
@@ -155,7 +167,7 @@ func (m *Mesh) denied(ctx context.Context, host string, to netip.AddrPort) error
 		v.Rule = fmt.Sprintf("line %d: %s", v.Line, v.Rule)
 	}
 	return &UnreachableError{
-		Host: host, Gateways: []string{v.Gateway}, is: ErrDenied,
+		Host: host, Gateways: []string{v.Gateway}, sentinel: ErrDenied,
 		Reason: fmt.Sprintf("the ACL of %s at gateway %s denies TCP port %d from %v: %.300q", v.Organisation, v.Gateway, to.Port(), from, v.Rule),
 	}
 }

@@ -7,9 +7,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// upkeep drops what has expired and renews certificates. It returns an error when an ephemeral member has ended.
+// upkeep is the loop that drops expired records and revocations, and renews certificates. It runs every loop.Upkeep, and
+// also when this gateway's own certificate needs attention. It returns an error, which ends the mesh, when this gateway
+// is an ephemeral member that has expired or was excluded.
 func (m *Mesh) upkeep(ctx context.Context) error {
-	audited := make(map[string]uint64)
+	audited := make(map[string]uint64) // the flood counters as far as AuditFloods has logged them
 	next := time.After(loop.Aligned(loop.Upkeep))
 	expire := func() {
 		m.report.AuditFloods(audited, m.streams.Counters(), m.gossip.Counters())
@@ -18,7 +20,7 @@ func (m *Mesh) upkeep(ctx context.Context) error {
 		}
 		m.publisher.CheckMembership()
 		m.reconciler.Trigger()
-		next = nil
+		next = nil // the loop starts a new period when the rest of this pass is done
 	}
 	for {
 		select {
@@ -28,8 +30,9 @@ func (m *Mesh) upkeep(ctx context.Context) error {
 			expire()
 		case <-m.publisher.OnRemoval():
 			expire()
-		case <-m.certificateDue: // after a suspend, the records of peers get time to arrive before they expire
-		case <-m.ephemeralExpiry():
+		case <-m.certificateDue:
+			// This case skips expire. After a suspend, new records of the peers get time to arrive before the old ones are dropped.
+		case <-m.ephemeralExpiry(): // CheckEphemeral below ends the mesh
 		}
 		m.membership.Upkeep(ctx)
 		if err := m.membership.CheckEphemeral(m.publisher.Excluded()); err != nil {
@@ -50,7 +53,8 @@ func (m *Mesh) ephemeralExpiry() <-chan time.Time {
 	return time.After(max(0, c.AcceptedUntil().Sub(m.self.Now())) + time.Millisecond)
 }
 
-// awaitExpiry lets an ephemeral member end if its certificate has expired unnoticed, as in a suspend.
+// awaitExpiry wakes upkeep and waits for the end of the mesh, if this gateway is an ephemeral member whose certificate has
+// expired unnoticed, as during a suspend. Otherwise it returns at once.
 func (m *Mesh) awaitExpiry(ctx context.Context) {
 	if m.membership.CheckEphemeral(false) == nil {
 		return

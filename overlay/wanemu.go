@@ -28,8 +28,8 @@ const (
 // ErrImpairment is wrapped by the errors for an invalid ImpairRequest.
 var ErrImpairment = wanemu.ErrImpairment
 
-// Impairment degrades the traffic that gateways send. One applies to each packet: the one with the longest matching
-// prefix, else the one for the destination site, else the one for Everywhere. JSON-stable.
+// Impairment degrades the traffic that gateways send. At most one impairment applies to a packet: the impairment with the
+// longest matching prefix, else that for the destination site, else that for Everywhere. JSON-stable.
 type Impairment struct {
 	// From is the site whose gateways apply it. Empty means this gateway, or every gateway with ImpairRequest.All.
 	From string `json:"from,omitempty"`
@@ -42,11 +42,11 @@ type Impairment struct {
 
 // ImpairRequest changes impairments; the zero value only lists them. JSON-stable.
 type ImpairRequest struct {
-	// Impairments replace those with the same To.
+	// Impairments replace the existing impairments with the same To.
 	Impairments []Impairment `json:"impairments,omitempty"`
-	// For is how long they last, up to MaxImpairTime. They also end when their gateway stops.
+	// For is how long the impairments last, up to MaxImpairTime. They also end when their gateway stops.
 	For time.Duration `json:"forNanos,omitempty"`
-	// Clear removes those with the same To instead. It removes all if Impairments or a To is empty.
+	// Clear removes the impairments with the same To instead. It removes all impairments if Impairments or a To is empty.
 	Clear bool `json:"clear,omitempty"`
 	// All sends the request to every gateway.
 	All bool `json:"all,omitempty"`
@@ -73,19 +73,22 @@ type ImpairmentStatus struct {
 // SetAllow replaces Config.ImpairAllow. The impairments of an organisation that is no longer listed end.
 func (t *TestBed) SetAllow(organisations []string) { t.m.wanemu.SetAllow(organisations) }
 
-// Impair sends a request to the gateways that it concerns, and returns the impairments that each has afterwards.
-// Each applies all of its part or nothing, independently of the others: see Impaired.Error.
+// Impair sends a request to the gateways that it concerns, and returns the impairments that each gateway has afterwards.
+// Each gateway applies all of its part or nothing, independently of the others: see Impaired.Error.
 // The error wraps ErrImpairment and means that no request was sent.
 func (t *TestBed) Impair(ctx context.Context, req ImpairRequest) ([]Impaired, error) {
 	results, err := t.m.wanemu.Impair(ctx, peerapi.ImpairRequest{
 		Impairments: convert(req.Impairments, func(i Impairment) peerapi.Impairment { return peerapi.Impairment(i) }),
 		For:         req.For, Clear: req.Clear, All: req.All,
 	})
-	return convert(results, func(r wanemu.Result) Impaired {
-		return Impaired{r.Gateway, r.Site, r.Error, convert(r.Impairments, func(s peerapi.ImpairmentStatus) ImpairmentStatus {
-			return ImpairmentStatus{Impairment(s.Impairment), s.By, s.Left, s.Packets, s.Lost, s.Overflow}
-		})}
-	}), err
+	return convert(results, publicImpaired), err
+}
+
+func publicImpaired(r wanemu.Result) Impaired {
+	impairments := convert(r.Impairments, func(s peerapi.ImpairmentStatus) ImpairmentStatus {
+		return ImpairmentStatus{Impairment(s.Impairment), s.By, s.Left, s.Packets, s.Lost, s.Overflow}
+	})
+	return Impaired{Gateway: r.Gateway, Site: r.Site, Error: r.Error, Impairments: impairments}
 }
 
 // Measure asks all gateways to measure their paths; planet.Record turns the results into a recording.

@@ -23,12 +23,20 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// events is the listener of every component. A component calls those below it directly; whatever goes up or
-// sideways passes through a method in this file.
+// events is the listener of every component. A component calls the components below it directly. Every call to a
+// component above it or beside it passes through a method in this file.
+//
+// The methods are grouped by their caller. The heading of a group names the interface or the Config that documents when
+// each method is called. Two calls recur:
+//
+//   - Trigger schedules a pass of a component's loop, and does not wait for the pass.
+//   - activity.Note records that the gateway is not idle, so that the polling loops run at their full rate.
 type events struct{ m *Mesh }
 
 // From the registry: peers.RegistryListener.
 
+// RecordAccepted passes a new record of another member to the components, schedules its storage, and forwards it to
+// the peers.
 func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	m := e.m
 	if m.hooks.Accepted != nil {
@@ -37,34 +45,38 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	if m.leaves.IsPeer(r) {
 		m.peers.Set(r)
 	}
-	if r.Leaf() { // nothing of a leaf is stored or gossiped
+	if r.Leaf() { // the record of a leaf is neither stored nor gossiped
 		m.reconciler.Trigger()
 		return
 	}
 	m.leaves.GatewayAccepted(r)
 	m.membership.RecordAccepted(r)
 	m.connsync.RecordAccepted(r)
-	if r.Policy != (trust.PolicyStamp{}) || r.Signers != (record.SignerDigests{}) || len(m.registry.RolledBack()) > 0 {
+	// The record may show that its gateway has a newer ACL or newer signer lists.
+	advertisesPolicy := r.Policy != (trust.PolicyStamp{}) || r.Signers != (record.SignerDigests{})
+	if advertisesPolicy || len(m.registry.RolledBack()) > 0 {
 		m.acl.Trigger()
 	}
-	if r.Chain.Certificate.Gateway == m.self.Certificate().Gateway {
+	if r.Chain.Certificate.Gateway == m.self.Certificate().Gateway { // another machine may have replaced this gateway
 		m.publisher.CheckMembership()
 	}
 	m.reconciler.Trigger()
 	if m.registry.ChangesMembership(r) {
-		m.saver.Dirty.Fire()
+		m.saver.Dirty.Fire() // the change must survive a crash
 	} else {
-		m.saver.Stale.Fire()
+		m.saver.Stale.Fire() // a crash may lose the change
 	}
 	m.broadcaster.ForwardRecord(r, from)
 }
 
 func (e events) LeafAccepted(r *record.Record) { e.m.leaves.LeafAccepted(r) }
 
+// GatewayRemoved drops a peer whose certificate was revoked or has expired. It first tells a revoked peer of the revocation.
 func (e events) GatewayRemoved(id GatewayID) {
 	m := e.m
 	if r, ok := m.registry.Get(id); ok && m.peers.Knows(id) { // an expired gateway has no record any more
-		if c := r.Chain.Certificate; !c.Ephemeral { // one cancelled ticket may have hundreds
+		// Ephemeral members are not reported, because one cancelled ticket may revoke hundreds of them.
+		if c := r.Chain.Certificate; !c.Ephemeral {
 			m.report.Log.Warn("gateway was removed from the mesh", "peer", c.Gateway, "site", c.Site)
 			m.report.Emit(telemetry.Event{Kind: telemetry.Removed, Gateway: c.Gateway, Site: c.Site, Text: "its certificate is revoked"})
 		}
@@ -82,13 +94,15 @@ func (e events) RevocationsAdded(raws [][]byte) {
 }
 
 func (e events) SignersChanged() {
-	e.m.leaves.RevocationsAdded()
+	e.m.leaves.RevocationsAdded() // a signer list may revoke gateways too
 	e.m.publisher.CheckMembership()
 	e.m.membership.Trigger()
 	e.m.acl.Trigger()
 	e.PolicyChanged()
 }
 
+// OwnRecordSeen handles a record of this gateway that is newer than any that this run has signed, as after a restore
+// from a backup.
 func (e events) OwnRecordSeen(r *record.Record) {
 	e.m.reconciler.Trigger()
 	e.m.membership.OwnRecordSeen(r)
@@ -116,12 +130,13 @@ func (e events) PeerRemoved(id GatewayID) {
 	e.m.teardown.PeerRemoved(id)
 }
 
+// PeerAlive handles a peer that has started or stopped answering probes.
 func (e events) PeerAlive(id GatewayID, alive bool) {
 	e.m.activity.Note()
 	if e.m.hooks.Reachable != nil {
 		e.m.hooks.Reachable(id, alive)
 	}
-	if awaited := e.m.leaves.PeerAlive(id, alive); awaited {
+	if awaited := e.m.leaves.PeerAlive(id, alive); awaited { // a program waits for the peer
 		e.m.reconciler.Expedite()
 	}
 	e.m.replicas.Trigger()
@@ -129,7 +144,8 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 	if alive {
 		e.m.membership.PeerUp(id)
 		r, known := e.m.registry.Get(id)
-		if known && r.Signers != (record.SignerDigests{}) || len(e.m.registry.RolledBack()) > 0 {
+		hasSignerLists := known && r.Signers != (record.SignerDigests{})
+		if hasSignerLists || len(e.m.registry.RolledBack()) > 0 {
 			e.m.acl.Trigger()
 		}
 		return
@@ -138,6 +154,8 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 	e.m.uplinks.Trigger()
 }
 
+// PeerRestarted handles a peer that has lost its WireGuard session. It drops the preshared key, renews the session, and
+// tells the teardown service that the peer's previous run has ended.
 func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
 	e.m.activity.Note()
 	e.m.psk.Forget(id)
@@ -150,6 +168,7 @@ func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
 	e.m.settle()
 }
 
+// PeersChanged schedules a pass of the reconciler. idle says that only an unused path went down, so the pass can wait.
 func (e events) PeersChanged(idle bool) {
 	e.m.activity.Note()
 	if idle {
@@ -166,6 +185,8 @@ func (e events) PeerIntroduced(r *record.Record) {
 
 func (e events) PeerReached() { e.m.antiEntropy.Trigger() } // either side may have missed records
 
+// EndpointsUnsaved schedules a write of the peer table. The write is urgent if this gateway would otherwise not know the
+// peer's current endpoint after a crash.
 func (e events) EndpointsUnsaved(id GatewayID) {
 	if e.m.peers.HasUnsavedEndpoint(id) {
 		e.m.saver.Dirty.Fire()
@@ -183,10 +204,13 @@ func (e events) InDevice(id GatewayID) bool { return e.m.reconciler.HasPeer(id) 
 
 // From the UDP port: link.Handler and link.Users.
 
+// Probe handles a reply to a probe, and reports whether the reply answers an outstanding challenge. The measurement and
+// the shaper send probes of their own, so they get the reply before the prober does.
 func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 	if e.m.measure.ProbeReply(peer, p.Challenge) || e.m.shaping.ProbeReply(peer, p) {
 		return true
 	}
+	// p.Defect holds both the defect of the path, for the prober, and NoTunnelFlag, for the health monitor.
 	e.m.prober.OnReport(peer, p.Challenge, path.Defect(p.Defect&^health.NoTunnelFlag))
 	if !e.m.prober.Reply(from, peer, p.Challenge, p.Boot, p.Observed) {
 		return false
@@ -198,6 +222,8 @@ func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 
 var _ link.Responder = events{}
 
+// Answer decides whether a peer's probe gets a reply, and which defect the reply reports. It adds NoTunnelFlag if this
+// gateway has no live path to the peer, or if the device lacks the peer.
 func (e events) Answer(peer GatewayID, from via.Path) (defect uint8, reply bool) {
 	d, reply := e.m.prober.Answer(peer, from)
 	if !e.m.peers.Alive(peer) || !e.m.reconciler.HasPeer(peer) {
@@ -213,6 +239,7 @@ func (e events) OnProbe(peer GatewayID, boot trust.BootID) {
 
 func (e events) OnProbeFrom(peer GatewayID, from via.Path) { e.m.prober.OnProbeFrom(peer, from) }
 
+// Gossip delivers a gossip datagram of a peer. A simulation may replace the datagram with any number of others.
 func (e events) Gossip(peer GatewayID, _ trust.BootID, b []byte) {
 	if e.m.hooks.GossipIn == nil {
 		e.m.gossip.Packet(peer, b)
@@ -223,6 +250,7 @@ func (e events) Gossip(peer GatewayID, _ trust.BootID, b []byte) {
 	}
 }
 
+// peerUsed is called for the first packet that is sent to a peer after each probe. It must not block.
 func (e events) peerUsed(id GatewayID) {
 	e.m.activity.Note()
 	e.m.prober.Used(id)
@@ -234,12 +262,14 @@ func (e events) peerUsed(id GatewayID) {
 
 // From the prober: path.Config.
 
+// pathChanged handles a change of the selected path to a peer. ok is false if the peer has no path any more.
 func (e events) pathChanged(id GatewayID, p path.Path, ok bool) {
 	e.m.peers.PathChanged(id, p, ok)
 	e.m.health.PathChanged(id, p, ok)
 	if r, known := e.m.registry.Get(id); known && ok && r.TLS != 0 { // a private address may be validated now
 		e.m.prober.SetTLSPaths(id, e.m.discovery.TLSPaths(r))
 	}
+	// A route depends on a watched path, and must fail over at once if the path is not steady.
 	if p.Watched && !p.Steady {
 		e.m.reconciler.Expedite()
 	}
@@ -251,14 +281,17 @@ func (e events) pathChanged(id GatewayID, p path.Path, ok bool) {
 	}
 }
 
+// bootSeen handles the first boot ID of a peer, and every new boot ID.
 func (e events) bootSeen(id GatewayID, boot trust.BootID) {
 	e.m.peers.BootSeen(id, boot)
 	e.m.teardown.PeerStarted(id)
 	e.m.peers.ClearStopped(id)
 }
 
-// peerStopped takes a shutdown notice. If two machines have the peer's identity, the session and the preshared key may
-// be those of the one that stopped, and the other one's boot ID would not show that.
+// peerStopped handles the shutdown notice of a peer.
+//
+// If two machines have the peer's identity, the session and the preshared key may belong to the machine that has stopped.
+// The boot ID of the other machine would not show that loss, so peerStopped treats the notice as a restart.
 func (e events) peerStopped(id GatewayID) {
 	e.m.peers.Stopped(id)
 	p, _ := e.m.prober.Path(id)
@@ -271,6 +304,7 @@ func (e events) observed(id GatewayID, reflexive netip.AddrPort) { e.m.peers.Obs
 func (e events) untranslated(a netip.AddrPort) bool              { return e.m.discovery.Untranslated(a) }
 func (e events) candidateAllowed(c path.Candidate) bool          { return e.m.discovery.Allowed(c) }
 
+// secondPort returns the path to an address of a peer from another UDP port, or the zero Path if there is none.
 func (e events) secondPort(id GatewayID, to netip.AddrPort) via.Path {
 	if e.m.discovery.InsideMesh(to.Addr()) { // only the gateway's own port has bypass routes
 		return via.Path{}
@@ -286,6 +320,7 @@ func (e events) introduced(identity trust.IdentityKey, b []byte, from via.Path) 
 	return e.m.introducer.Verify(identity, b, from)
 }
 
+// enrolment answers a request on an enrolment stream, which carries both renewals and joins.
 func (e events) enrolment(ctx context.Context, request []byte, from via.Path) ([]byte, error) {
 	if trust.IsRenewalRequest(request) {
 		return e.m.membership.HandleRenewalRequest(ctx, request)
@@ -304,6 +339,8 @@ func (e events) antiEntropyStream(_ context.Context, peer GatewayID, s stream.St
 func (e events) directoryStream(_ context.Context, peer GatewayID, s stream.Stream) {
 	e.m.leaves.ServeDirectory(peer, s)
 }
+
+// gossipStream serves a gossip stream, unless this member or the peer is a leaf. Leaves do not gossip.
 func (e events) gossipStream(ctx context.Context, peer GatewayID, s stream.Stream) {
 	if e.m.registry.OnDemand(peer) {
 		e.m.report.Count("leaf.gossip-refused")
@@ -320,6 +357,8 @@ func (e events) dnsStream(ctx context.Context, peer GatewayID, s stream.Stream) 
 
 // From gossip: gossip.Config.
 
+// gossipReceived dispatches a gossip message by its first byte. Signals belong to package leaves. All other messages go
+// to the broadcaster.
 func (e events) gossipReceived(from GatewayID, b []byte) {
 	if b[0] == byte(wire.Signal) {
 		e.m.leaves.Receive(from, b)
@@ -328,6 +367,7 @@ func (e events) gossipReceived(from GatewayID, b []byte) {
 	}
 }
 
+// memberChanged handles a hint from gossip that a peer has come or gone. Only probes decide whether the peer is up.
 func (e events) memberChanged(peer GatewayID, _ bool) {
 	e.m.activity.Note()
 	e.m.prober.ProbeAll(peer)
@@ -337,6 +377,7 @@ func (e events) openGossipStream(ctx context.Context, peer GatewayID) (net.Conn,
 	return e.m.streams.OpenStream(ctx, peer, stream.TypeGossip)
 }
 
+// SendGossip sends a gossip datagram to a peer. A simulation may replace the datagram with any number of others.
 func (e events) SendGossip(peer GatewayID, b []byte) error {
 	if e.m.hooks.GossipOut == nil {
 		return e.m.port.SendGossip(peer, b)
@@ -349,7 +390,7 @@ func (e events) SendGossip(peer GatewayID, b []byte) error {
 	return nil
 }
 
-// Handle implements peerapi.Handler.
+// Handle implements peerapi.Handler. It dispatches the request of a peer to the component that serves the operation.
 func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	switch m := e.m; req.Op {
 	case peerapi.OpRenew, peerapi.OpRotate:
@@ -431,7 +472,8 @@ func (e events) HostChanged() {
 	e.m.publisher.Trigger()
 }
 
-// AnnouncementChanged may be called while the host opens, before the publisher exists. The first record then has the change.
+// AnnouncementChanged schedules a new record of this gateway. The host may call it while it opens, before the publisher
+// exists. The first record then contains the change.
 func (e events) AnnouncementChanged() {
 	if e.m.publisher != nil {
 		e.m.publisher.Trigger()
@@ -451,7 +493,7 @@ func (e events) OthersForwarding(ctx context.Context, query peerapi.ForwardingQu
 func (e events) EndpointsChanged() {
 	e.m.activity.Note()
 	e.m.publisher.Trigger()
-	if e.m.cfg.OfferExit { // an exit closes its own endpoints
+	if e.m.cfg.OfferExit { // an exit node keeps its users away from its own endpoints
 		e.m.reconciler.Trigger()
 	}
 }
@@ -461,6 +503,7 @@ func (e events) BypassChanged() {
 	e.m.reconciler.Trigger()
 }
 
+// Resumed handles the end of a suspend, during which certificates and records may have expired.
 func (e events) Resumed() {
 	e.m.certificateDue.Fire()
 	e.m.antiEntropy.Trigger()
@@ -478,6 +521,7 @@ func (e events) homes() []GatewayID          { return e.m.leaves.Homes() }
 
 func (e events) LedgerChanged() { e.m.publisher.Trigger() }
 
+// pools returns the address pools of leaves, which only an issuer announces.
 func (e events) pools() []netip.Prefix {
 	if i := e.m.membership.Issuer(); i != nil {
 		return i.LeafPools()
@@ -492,12 +536,14 @@ func (e events) RecordPublished(r *record.Record) {
 
 func (e events) LocalRoutesChanged() {
 	e.m.connsync.RoutesChanged()
-	_ = e.m.reconciler.UpdateStack() // the next pass reports an error
+	// A program can listen on a new prefix at once. If the update fails, the next pass repeats it and reports the error.
+	_ = e.m.reconciler.UpdateStack()
 	e.m.reconciler.Trigger()
 }
 
 // From the introducer: introduce.Listener.
 
+// IntroductionAnswered exchanges records with a seed or an unreachable peer that has answered, and joins its gossip.
 func (e events) IntroductionAnswered(ctx context.Context, id GatewayID) {
 	if e.m.registry.OnDemand(id) { // a leaf syncs when it attaches
 		return
@@ -516,13 +562,16 @@ func (e events) attached() bool           { return e.m.leaves.Attached() }
 
 func (e events) HomeAttached() { e.m.acl.Trigger() }
 
+// Remotes returns the addresses with which the program has connections. If a connection uses the exit node, the result
+// includes the overlay address of the exit gateway.
 func (e events) Remotes() []netip.Addr {
 	stack := e.m.device.Netstack()
 	if stack == nil {
 		return nil
 	}
 	remotes := stack.Remotes()
-	if exit, ok := e.m.registry.Get(e.m.reconciler.Desired().Exit.Peer); ok && slices.ContainsFunc(remotes, e.m.usesExit) {
+	exit, hasExit := e.m.registry.Get(e.m.reconciler.Desired().Exit.Peer)
+	if hasExit && slices.ContainsFunc(remotes, e.m.usesExit) {
 		remotes = append(remotes, exit.Overlay)
 	}
 	return remotes
@@ -530,6 +579,7 @@ func (e events) Remotes() []netip.Addr {
 
 // From the reconciler: reconcile.Listener.
 
+// Path returns the prober's path to a peer, with the MTU that an impairment may have lowered.
 func (e events) Path(id GatewayID) (path.Path, bool) {
 	p, ok := e.m.prober.Path(id)
 	return e.m.wanemu.LimitMTU(id, p), ok
@@ -544,8 +594,9 @@ func (e events) Applied(d engine.Desired) {
 
 // From certificates, failover and the ACL: membership.Listener, failover.Listener and acl.Listener.
 
+// CertificateChanged handles a new certificate of this gateway. before are the grants of the previous certificate.
 func (e events) CertificateChanged(before []netip.Prefix) error {
-	e.m.publisher.CheckMembership() // the last certificate may have been of a revoked key
+	e.m.publisher.CheckMembership() // the previous certificate may have been signed by a revoked key
 	e.m.acl.Trigger()
 	e.m.reconciler.Trigger()
 	return e.m.publisher.CertificateChanged(before)
@@ -553,7 +604,8 @@ func (e events) CertificateChanged(before []netip.Prefix) error {
 
 func (e events) siteModel() *site.Model { return e.m.reconciler.Site() }
 
-// PolicyChanged leaves the publisher to the reconciler, so that the next record shows the ACL in force.
+// PolicyChanged schedules a pass of the reconciler. The reconciler triggers the publisher only after that pass, so that
+// the next record shows the ACL that is in force.
 func (e events) PolicyChanged() { e.m.reconciler.PolicyChanged() }
 
 func (e events) SequenceExhausted() bool { return e.m.publisher.SequenceExhausted() }
@@ -562,42 +614,44 @@ func (e events) Deliver(ctx context.Context, peer GatewayID) error {
 	return e.m.antiEntropy.Deliver(ctx, peer)
 }
 
-// settle lets a simulation finish a handshake before the next packet is sent.
+// settle lets a simulation finish a handshake before the next packet is sent. Outside a simulation it does nothing.
 func (m *Mesh) settle() {
 	if m.hooks.Settle != nil {
 		m.hooks.Settle()
 	}
 }
 
-// inside implements seam.Inside for the simulator.
-type inside struct{ m *Mesh }
+// simulatorView implements simhook.Inside, through which the simulator inspects and manipulates a mesh.
+type simulatorView struct{ m *Mesh }
 
-func (i inside) ID() GatewayID                             { return i.m.self.ID }
-func (i inside) Records() []*record.Record                 { return i.m.registry.All() }
-func (i inside) Summary() [32]byte                         { return i.m.registry.Summary() }
-func (i inside) Device() wgdev.Device                      { return i.m.device }
-func (i inside) Desired() engine.Desired                   { return i.m.reconciler.Desired() }
-func (i inside) SendGossip(peer GatewayID, b []byte) error { return i.m.port.SendGossip(peer, b) }
+func (i simulatorView) ID() GatewayID             { return i.m.self.ID }
+func (i simulatorView) Records() []*record.Record { return i.m.registry.All() }
+func (i simulatorView) Summary() [32]byte         { return i.m.registry.Summary() }
+func (i simulatorView) Device() wgdev.Device      { return i.m.device }
+func (i simulatorView) Desired() engine.Desired   { return i.m.reconciler.Desired() }
+func (i simulatorView) SendGossip(peer GatewayID, b []byte) error {
+	return i.m.port.SendGossip(peer, b)
+}
 
-func (i inside) Answers(peer GatewayID) bool {
+func (i simulatorView) Answers(peer GatewayID) bool {
 	p, ok := i.m.prober.Path(peer)
 	return ok && p.Alive
 }
 
-func (i inside) ProbeAfresh(peer GatewayID) { i.m.prober.ProbeAfresh(peer) }
+func (i simulatorView) ProbeAfresh(peer GatewayID) { i.m.prober.ProbeAfresh(peer) }
 
-func (i inside) Crash(cause error) {
+func (i simulatorView) Crash(cause error) {
 	if stack := i.m.device.Netstack(); stack != nil {
 		stack.EndSockets()
 	}
-	i.m.end(cause)
+	i.m.markStopped(cause)
 }
 
-func (i inside) OpenStream(ctx context.Context, peer GatewayID, kind byte) (net.Conn, error) {
+func (i simulatorView) OpenStream(ctx context.Context, peer GatewayID, kind byte) (net.Conn, error) {
 	return i.m.streams.OpenStream(ctx, peer, kind)
 }
 
-func (i inside) Sign(change func(*record.Record)) ([]byte, error) {
+func (i simulatorView) Sign(change func(*record.Record)) ([]byte, error) {
 	r := i.m.publisher.Draft()
 	r.Sequence = i.m.publisher.Own().Sequence
 	change(&r)
