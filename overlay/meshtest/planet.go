@@ -133,8 +133,11 @@ func newPlanet(t testing.TB, o Options) *Planet {
 
 func (p *Planet) addMachines() error {
 	for site, n := range p.options.Members {
-		if !slices.Contains(p.Sites(), site) || n < 1 {
-			return fmt.Errorf("the option Members has %d for %q; want at least 1, for one of the sites %v", n, site, p.Sites())
+		if !slices.Contains(p.Sites(), site) {
+			return fmt.Errorf("the option Members names %q, but the planet has no such site; want one of %v", site, p.Sites())
+		}
+		if n < 1 {
+			return fmt.Errorf("the option Members has %d for %q; want at least 1", n, site)
 		}
 	}
 	for _, site := range p.Sites() {
@@ -237,15 +240,20 @@ func namesOf(machines []*machine) (names []string) {
 }
 
 // Partition drops the packets between groups of members, and replaces an earlier partition. A site stands for all its
-// members. The members that are in no group form one more group.
+// members. The members that are in no group form one more group. A member in two groups ends the test.
 //
 // If a member is cut off for more than 40 s, a group of two or more members takes it for dead, and resets its connections.
 func (p *Planet) Partition(groups ...[]string) {
 	p.t.Helper()
 	hosts := make([][]netip.Addr, len(groups))
+	groupOf := make(map[*machine]int)
 	for i, group := range groups {
 		for _, name := range group {
 			for _, m := range p.named(name) {
+				if other, isListed := groupOf[m]; isListed && other != i {
+					p.t.Fatalf("meshtest: the member %s is in two groups of the partition; want each member in at most one group", m.name)
+				}
+				groupOf[m] = i
 				hosts[i] = append(hosts[i], m.host.Addr())
 			}
 		}

@@ -198,6 +198,7 @@ func TestMistakesEndTheTestWithTheirCause(t *testing.T) {
 		want  string
 	}{
 		{nil, nil, "at least one site"},
+		{[]planet.Site{{Name: "a"}, {Name: "b"}}, func(p *Planet) { p.Partition([]string{"a", "b"}, []string{"b"}) }, "b is in two groups"},
 		{[]planet.Site{{Name: "a"}, {Name: "São_Paulo"}}, nil, "site São_Paulo: "},
 		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.Partition([]string{"b"}) }, `no site "b"; want one of [a]`},
 		{[]planet.Site{{Name: "a"}}, func(p *Planet) { p.InjectFaults(time.Minute, nil) }, "needs two running members"},
