@@ -54,7 +54,7 @@ docker load and skopeo. This needs no cluster.`,
 		},
 	}
 	cmd.Flags().StringVar(&tag, "tag", "", "the full `NAME` of the image")
-	cmd.Flags().StringVar(&out, "out", "", "the `FILE` to create")
+	cmd.Flags().StringVarP(&out, "out", "o", "", "the `FILE` to create")
 	return cmd
 }
 

@@ -24,6 +24,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/project"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
@@ -72,8 +73,14 @@ The command is a program that ends. With --duration or --client, it is a server,
 			if err != nil {
 				return err
 			}
-			if err := outfile.Create(d.file(), text, 0o644); err != nil {
+			if err := outfile.Create(d.file(), text, 0o644); errors.Is(err, os.ErrExist) {
+				return cli.Hint(err, "choose another name, or delete that file")
+			} else if err != nil {
 				return err
+			}
+			if d.Limited {
+				fmt.Fprintln(cmd.ErrOrStderr(), "note: this directory is your home or is large, so the pods get only the files that the "+
+					"command names; add further files to project.include")
 			}
 			_, err = fmt.Fprintf(cmd.OutOrStdout(), "wrote %s; run it with: %s run %[1]s\n", d.file(), cmd.Root().DisplayName())
 			return err
@@ -124,7 +131,8 @@ func (d *draft) text() ([]byte, error) {
 	command := func(words []string) string { return strings.ReplaceAll(list(words), "$$", "$$$$") } // Kubernetes turns $$ into $
 	var text bytes.Buffer
 	text.WriteString(yamldoc.Modeline("experiment"))
-	err := template.Must(template.New("").Funcs(template.FuncMap{"list": list, "command": command}).Parse(firstExperiment)).Execute(&text, d)
+	functions := template.FuncMap{"list": list, "command": command, "duration": textfmt.Duration}
+	err := template.Must(template.New("").Funcs(functions).Parse(firstExperiment)).Execute(&text, d)
 	return text.Bytes(), err
 }
 

@@ -15,7 +15,7 @@ metadata: {name: "{{.Name}}"}
 spec:
   runs: 1
 {{- with .Duration}}
-  duration: {{.}}
+  duration: {{duration .}}
 {{- end}}
 {{- if .Limited}}
   project: # this directory is your home or is large, so the pods and the archive get only these paths
@@ -69,6 +69,7 @@ apiVersion: batch/v1
 kind: Job
 metadata: {name: "{{.Name}}-client"}
 spec:
+  # For clients in several cities, add "parallelism: 4" here, and delete the label. The clients then take the cities in their order.
   template:
     metadata: {labels: {planetmesh.io/location: london}}
     spec:

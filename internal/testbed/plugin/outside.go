@@ -62,8 +62,8 @@ func (s *snapshot) resolveCommands(checked manifest.Checked, env []string) {
 	s.info.Record = s.observe(b.Paths(env))
 
 	if private := s.info.Private(); len(private) > 0 {
-		s.doubt("the archive lacks these programs and files outside the snapshot, so a replay by another user runs without them: %s",
-			abbreviate(private))
+		s.doubt("the archive lacks these programs and files outside the snapshot, so a replay runs without them: %s; "+
+			"move them into the project, or replay on this machine with --allow-host", abbreviate(private))
 	}
 	if hidden := append(dangling, b.Hidden()...); len(hidden) > 0 {
 		s.warn("the pods cannot read %s, which the snapshot lacks; move the files into the project, and check spec.project and %s",

@@ -57,12 +57,12 @@ Without a kubeconfig, the pods run on this machine, in Linux namespaces and with
 		RunE: func(cmd *cobra.Command, args []string) error { return run(cmd, c, args[0], f) },
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&f.out, "out", "", "`DIRECTORY` for the results (default NAME-results, for an archive NAME-replay)")
+	flags.StringVarP(&f.out, "out", "o", "", "`DIRECTORY` for the results (default NAME-results, for an archive NAME-replay)")
 	flags.StringVar(&f.backend, "backend", "", "`WHERE` the pods run: local or cluster (default: cluster if there is a kubeconfig, otherwise local)")
 	flags.IntVar(&f.runs, "runs", 0, "`N` runs for each combination, instead of spec.runs")
 	flags.IntVar(&f.streams, "streams", 256, "record at most `N` pods while they run, each with a kubectl process, and the others at the end")
 	flags.StringArrayVar(&f.set, "set", nil, "replace the values of a parameter: `NAME=VALUE,...`")
-	flags.Float64Var(&f.tolerance, "tolerance", 0, "exit with 3 if a result differs from the archive's by more than `PERCENT`")
+	flags.Float64Var(&f.tolerance, "tolerance", 0, "exit with 3 if a mean differs from the archive's by more than `PERCENT`")
 	flags.BoolVar(&f.significant, "significant", false, "exit with 3 only if the confidence interval of a difference is beyond --tolerance (default 0)")
 	flags.BoolVar(&f.unpinned, "unpinned", false, "take the images of an archive by their names, not by their digests")
 	flags.BoolVar(&f.allowHost, "allow-host", false, "let an archive see your own programs, and with $(planet.host) the working directory")

@@ -362,7 +362,7 @@ func (e *Experiment) Set(parameters ...Parameter) error {
 	for _, p := range parameters {
 		at := e.parameter(p.Name)
 		if at < 0 {
-			return fmt.Errorf("%s has no parameter %s", e.file, yamldoc.Quote(p.Name))
+			return fmt.Errorf("%s has no parameter %s; add it to spec.parameters, and use it as $(params.NAME)", e.file, yamldoc.Quote(p.Name))
 		}
 		if len(p.Values) == 0 || len(p.Values) > maxCombinations {
 			return fmt.Errorf("%d values; want 1 to %d", len(p.Values), maxCombinations)
