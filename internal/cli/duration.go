@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"time"
+
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
@@ -14,8 +16,11 @@ func acceptDays(cmd *cobra.Command) {
 			return
 		}
 		f.Value = durationValue{f.Value}
-		if f.DefValue == "0s" {
+		switch d, _ := time.ParseDuration(f.DefValue); { // pflag has formatted the default
+		case f.DefValue == "0s":
 			f.DefValue = "0" // the zero that pflag leaves out of the help for a type that is not its own
+		case d > 0:
+			f.DefValue = textfmt.Duration(d)
 		}
 	}
 	cmd.Flags().VisitAll(wrap)

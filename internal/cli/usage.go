@@ -79,9 +79,10 @@ func flagsBetween(text, before, after string) (flags []string) {
 	return flags
 }
 
-// acceptOutAndOutput makes --out and --output the same flag, in cmd and its subcommands.
+// acceptOutAndOutput makes --out and --output names of the flag for the output file, in cmd and its subcommands.
+// A packet capture declares that flag as --write, because tcpdump has -w.
 func acceptOutAndOutput(cmd *cobra.Command) {
-	for _, declared := range []string{"out", "output"} {
+	for _, declared := range []string{"out", "output", "write"} {
 		if cmd.Flags().Lookup(declared) == nil {
 			continue
 		}

@@ -65,10 +65,10 @@ func lines(c *cobra.Command) []string {
 	}
 	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		line := path + " --" + f.Name + " " + f.Value.Type()
-		if f.Shorthand != "" {
-			line += " -" + f.Shorthand
-		}
 		out = append(out, line)
+		if f.Shorthand != "" { // a line of its own, because a released flag may get a shorthand later
+			out = append(out, line+" -"+f.Shorthand)
+		}
 	})
 	for _, sub := range c.Commands() {
 		out = append(out, lines(sub)...)

@@ -41,7 +41,7 @@ workstation: no backup can be read without it. The last seven backups in the fil
 	}
 	addInventory(cmd, &b.File)
 	addIdentity(cmd, &b.Identity)
-	cmd.Flags().StringVar(&b.Out, "out", "", "`FILE` to write, with mode 0600")
+	cmd.Flags().StringVarP(&b.Out, "out", "o", "", "`FILE` to write, with mode 0600")
 	cmd.Flags().StringArrayVar(&b.Recipients, "recipient", nil, "encrypt to this age public `KEY` instead; can be repeated")
 	cmd.MarkFlagsMutuallyExclusive("identity", "recipient")
 	if err := cmd.MarkFlagRequired("out"); err != nil {

@@ -54,7 +54,7 @@ dependencies, are installed on nodes that have no version of them.`,
 	flags := cmd.Flags()
 	flags.StringVar(&c.Version, "version", "", "Kubernetes `VERSION`, including the patch level")
 	flags.StringVar(&c.Arch, "arch", runtime.GOARCH, "CPU architecture (`ARCH`) of the nodes, as in GOARCH")
-	flags.StringVar(&c.Out, "out", "", "the bundle's `FILE`")
+	flags.StringVarP(&c.Out, "out", "o", "", "the bundle's `FILE`")
 	flags.StringArrayVar(&c.Binaries, "binaries", nil, "`DIR` with binaries, CNI plug-ins and units; may be repeated")
 	flags.StringArrayVar(&c.Images, "image", nil, "image archive `FILE`, or a directory of archives; may be repeated")
 	flags.BoolVar(&c.Pull, "pull", false, "pull the images that kubeadm needs")

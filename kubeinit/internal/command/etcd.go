@@ -38,7 +38,7 @@ FILE.previous-N.`,
 		},
 	}
 	addInventory(cmd, &file)
-	cmd.Flags().StringVar(&out, "out", "", "`FILE` to write, with mode 0600")
+	cmd.Flags().StringVarP(&out, "out", "o", "", "`FILE` to write, with mode 0600")
 	if err := cmd.MarkFlagRequired("out"); err != nil {
 		panic(err) // the flag is defined above
 	}

@@ -30,7 +30,7 @@ func addInventory(cmd *cobra.Command, file *string) {
 			return nil
 		}
 		if !slices.Contains(firstCommands, cmd.Name()) {
-			return cli.Usage(cli.Hint(errors.New("missing --file"), cmd.CommandPath()+" --help"))
+			return cmd.MarkFlagRequired("file") // cobra then names all missing flags at once
 		}
 		if _, err := os.Stat(defaultInventory); errors.Is(err, fs.ErrNotExist) {
 			const hint = "name the inventory with -f FILE, or write it: kubeinit init ADDRESS..."

@@ -38,6 +38,6 @@ which only the nodes resolve. --server names another address, which must be in t
 	addInventory(cmd, &file)
 	flags.StringVar(&o.Server, "server", "", "`NAME` or address of the API, with or without a port")
 	flags.DurationVar(&o.TTL, "ttl", 24*time.Hour, "lifetime of the certificate, at least 10m")
-	flags.StringVar(&out, "out", "", "write to `FILE`, with mode 0600, instead of standard output; an existing kubeconfig is merged")
+	flags.StringVarP(&out, "out", "o", "", "write to `FILE`, with mode 0600, instead of standard output; an existing kubeconfig is merged")
 	return cmd
 }

@@ -34,7 +34,7 @@ func addGrantFlags(cmd *cobra.Command, g *cluster.TenantGrant) {
 	flags.StringVar(&g.Limits.Pods, "pods", g.Limits.Pods, "most pods at a time, a `NUMBER`")
 	flags.StringVar(&g.Limits.Storage, "storage", g.Limits.Storage, "sum of the PersistentVolumeClaims, as a `SIZE`")
 	flags.DurationVar(&g.TTL, "ttl", g.TTL, "lifetime of the tenant and of its kubeconfig from now, at least 10m")
-	flags.StringVar(&g.Out, "out", "", "write the kubeconfig to `FILE`, with mode 0600 (default: NAME.kubeconfig)")
+	flags.StringVarP(&g.Out, "out", "o", "", "write the kubeconfig to `FILE`, with mode 0600 (default: NAME.kubeconfig)")
 	flags.StringVar(&g.Server, "server", "", "`NAME` or address of the API in the kubeconfig, with or without a port (default: the first of externalNames, the load balancer or a control plane)")
 }
 

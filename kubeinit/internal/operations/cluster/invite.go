@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/system/outfile"
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/components/lent"
@@ -84,7 +85,9 @@ func (i *Invite) checkAddress(inv *inventory.Inventory, site *inventory.Site) er
 	case !slices.ContainsFunc(site.Prefixes, func(p netip.Prefix) bool {
 		return p.Contains(i.Address) && !inventory.IsNetworkOrBroadcast(i.Address, p)
 	}):
-		return cli.Hint(fmt.Errorf("--address: want the server's address in %v, the LAN of site %s", site.Prefixes, site.Name), "for a server elsewhere, name a site with mesh: node")
+		lans := textfmt.List(site.Prefixes, len(site.Prefixes))
+		return cli.Hint(fmt.Errorf("--address: want the server's address in %s, the LAN of site %s", lans, site.Name),
+			"for a server elsewhere, name a site with mesh: node")
 	case taken >= 0:
 		return fmt.Errorf("--address %s is that of the host %s", i.Address, inv.Hosts[taken].Name)
 	}

@@ -122,7 +122,7 @@ func (p *renderer) findings(findings []Finding) {
 		counts[f.Severity]++
 		colour := map[Severity]textfmt.Colour{SeverityError: textfmt.Red, SeverityWarning: textfmt.Yellow}[f.Severity]
 		p.put(colour, fmt.Sprintf("%-8s", f.Severity.label()))
-		p.line(textfmt.NoColour, f.Text)
+		p.line(textfmt.NoColour, fmt.Sprintf("%s [%s]", f.Text, f.ID))
 		p.put(textfmt.Dim, "  fix   ")
 		p.line(textfmt.NoColour, f.Fix)
 	}
