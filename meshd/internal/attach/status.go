@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
@@ -188,7 +189,8 @@ func (s *Status) setConnection(e openvpn.Status) {
 func Describe(all []Status) (lines []string) {
 	kinds := map[string]string{"wireguard": "WireGuard peer", ModeServer: "OpenVPN server", ModeClient: "OpenVPN client"}
 	for _, s := range all {
-		lines = append(lines, fmt.Sprintf("%s %s with %v", cmp.Or(kinds[s.Mode], "OpenVPN router"), s.Name, s.Prefixes))
+		kind := cmp.Or(kinds[s.Mode], "OpenVPN router")
+		lines = append(lines, fmt.Sprintf("%s %s with %s", kind, s.Name, cmp.Or(textfmt.List(s.Prefixes, len(s.Prefixes)), "no prefix")))
 	}
 	return lines
 }

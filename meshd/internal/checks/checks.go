@@ -45,7 +45,7 @@ var startEntries = []finding.Entry{{
 }, {
 	Name:  "reload",
 	Cause: "The last reload has failed, and the previous configuration is in effect.",
-	Fix:   "Remove the cause that the warning names, and run `meshd reload`.",
+	Fix:   "Correct the line that the warning names, or free the port that a new entry needs. Then run `meshd reload`.",
 }, {
 	Name:  "reload-pending",
 	Cause: "`meshd.yaml`, a `server.conf` or one of its keys has changed since meshd read the file.",
@@ -153,7 +153,8 @@ var hostEntries = []finding.Entry{{
 }, {
 	Name:  "apply",
 	Cause: "meshd could not install all peers, addresses or routes.",
-	Fix:   "Remove the cause that the warning names. meshd tries again by itself.",
+	Fix: "The warning has the error of the kernel, such as a route or an address that another program has installed. " +
+		"Remove that conflict; meshd tries again by itself.",
 }, {
 	Name:  "source-address",
 	Cause: "The host has no address in an announced prefix, so its own programs cannot reach other sites over IPv4.",
@@ -173,7 +174,8 @@ var hostEntries = []finding.Entry{{
 }, {
 	Name:  "teardown",
 	Cause: "meshd could not reset the connections of LAN hosts with members that have ended.",
-	Fix:   "Remove the cause that the warning names. Until then, the programs wait for their own timeouts.",
+	Fix: "Give meshd CAP_NET_RAW, which it needs to send the resets, or correct the error that the warning names. " +
+		"Until then, the programs wait for their own timeouts.",
 }, {
 	Name:  "ipv6",
 	Cause: "IPv6 is switched off on this host, so only IPv4 prefixes work.",
@@ -215,12 +217,13 @@ var siteEntries = []finding.Entry{{
 }, {
 	Name:  "conntrack-sync",
 	Cause: "The gateways of the site do not share their connections, which may stall after a failover.",
-	Fix:   "Remove the cause that the warning names.",
+	Fix:   "Check that the other gateway of the site is up, and that the kernel of both gateways has nf_conntrack_netlink.",
 }, {
 	Name: "site",
 	Cause: "A prefix does not work at this site as configured: `snat` names a foreign prefix, for example, or two members share " +
 		"an address.",
-	Fix: "Follow the printed fix, which depends on the prefix.",
+	Fix: "Let `snat` list only prefixes that this gateway announces. Give each member its own address, as with `meshd ticket --pool`. " +
+		"If the record has no room for more attached peers, attach some peers to another gateway.",
 }}
 
 var peerEntries = []finding.Entry{{
@@ -458,7 +461,7 @@ var aclEntries = []finding.Entry{{
 }, {
 	Name:  "policy",
 	Cause: "The gateway could not update its ACL, which may be outdated.",
-	Fix:   "Remove the cause that the warning names. `meshd policy show` lists the gateways that lack the ACL.",
+	Fix:   "Free space if the disk is full, or start a gateway that has the ACL. `meshd policy show` lists the gateways that lack the ACL.",
 }, {
 	Name:  "policy-missing",
 	Cause: "The gateway lacks the current ACL, and denies all new connections from the mesh.",
@@ -502,7 +505,7 @@ var aclEntries = []finding.Entry{{
 }, {
 	Name:  "signer-list",
 	Cause: "The new key of this issuer could not be entered into the list of signers.",
-	Fix:   "Remove the cause that the warning names, and check the issuers in `meshd export`.",
+	Fix:   "Correct the error that the warning names, such as a full disk, and check the issuers in `meshd export`.",
 }}
 
 var certificateEntries = []finding.Entry{{
@@ -560,7 +563,7 @@ var certificateEntries = []finding.Entry{{
 }, {
 	Name:  "revocations",
 	Cause: "The issuer could not publish the revocations of removed gateways.",
-	Fix:   "Remove the cause that the warning names, and check in `meshd status` that those gateways are `revoked`.",
+	Fix:   "Correct the error that the warning names, such as a full disk. Then check in `meshd status` that those gateways are `revoked`.",
 }, {
 	Name:  "rotate",
 	Cause: "Tickets from before a key rotation do not work, but still reserve their names and prefixes.",
@@ -568,7 +571,7 @@ var certificateEntries = []finding.Entry{{
 }, {
 	Name:  "recovery",
 	Cause: "The last recovery is not finished, so the replaced keys are still accepted.",
-	Fix:   "Remove the cause that the warning names. meshd tries again by itself.",
+	Fix:   "Correct the error that the warning names, such as a full disk. meshd tries again by itself.",
 }, {
 	Name:  "fork",
 	Cause: "`meshd recover` ran twice with one secret, and the mesh is split.",
@@ -628,7 +631,7 @@ var attachmentEntries = []finding.Entry{{
 }, {
 	Name:  "openvpn-server",
 	Cause: "An [OpenVPN server](openvpn-server.md) does not run.",
-	Fix:   "Remove the cause that the warning names, and run `meshd check` and `meshd reload`.",
+	Fix:   "Run `meshd check`, and correct the file that it names, or stop the program that has the port. Then run `meshd reload`.",
 }, {
 	Name:  "openvpn-push",
 	Cause: "A server pushes a route or a DNS server that its clients do not reach.",

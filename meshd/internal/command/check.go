@@ -142,6 +142,14 @@ func checkTolerated(cmd *cobra.Command, c *conf.Config) error {
 	if lenient, _ := cmd.Flags().GetBool("lenient"); !lenient {
 		return c.Tolerated
 	}
-	printWarnings(cmd.ErrOrStderr(), strings.Split(c.Tolerated.Error(), "\n"), false)
+	printWarnings(cmd.ErrOrStderr(), toleratedErrors(c), false)
 	return nil
+}
+
+// toleratedErrors returns the text of each error with which a gateway still starts.
+func toleratedErrors(c *conf.Config) (texts []string) {
+	for _, e := range c.Tolerated {
+		texts = append(texts, e.Error())
+	}
+	return texts
 }

@@ -22,6 +22,8 @@ type newFile struct {
 	data []byte
 }
 
+var errFileExists = errors.New("exists already")
+
 // writeConfig writes a configuration and the keys that it names, all or none. It creates
 // their directory, and overwrites nothing.
 func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) (err error) {
@@ -44,7 +46,7 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 			return err
 		}
 		if err = outfile.Create(name, f.data, mode); errors.Is(err, os.ErrExist) {
-			return cli.Hint(fmt.Errorf("%s exists already; nothing was written", name), "use another -o FILE, in an empty directory")
+			return cli.Hint(fmt.Errorf("%s %w; nothing was written", name, errFileExists), "use another -o FILE, in an empty directory")
 		}
 		if err != nil {
 			return err

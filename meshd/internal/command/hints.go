@@ -68,8 +68,8 @@ func fix(err error, p *paths) string {
 				list += `, or "meshRoutes: true" from an entry without prefixes`
 			}
 		}
-		return fmt.Sprintf("remove %v from %s; to announce it, run meshd grants add NAME %v on an issuer, and try again",
-			grant.Prefix, list, grant.Prefix)
+		return fmt.Sprintf("on an issuer, run meshd grants add NAME %v with the name of this gateway, and try again; or remove %v from %s",
+			grant.Prefix, grant.Prefix, list)
 	}
 	if overlap, ok := errors.AsType[*overlay.OverlapError](err); ok {
 		return fmt.Sprintf("renumber the LAN, or ask site %s to release %v; to keep both LANs, grant each site an unused prefix of that length, "+

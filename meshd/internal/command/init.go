@@ -43,10 +43,15 @@ The prefixes are the subnets of the LANs behind this gateway.`,
 			if err != nil {
 				return err
 			}
-			if old, ok := overlay.Existing(overlay.OpenDir(c.State)); ok && ifMissing {
+			old, isGateway := overlay.Existing(overlay.OpenDir(c.State))
+			if isGateway && ifMissing {
 				return checkFounded(cmd.OutOrStdout(), req, old)
 			}
 			result, err := overlay.Init(overlay.OpenDir(c.State), req)
+			if isGateway && errors.Is(err, overlay.ErrStateInUse) {
+				running := fmt.Errorf("this machine already runs gateway %s of site %s in mesh %s", old.Gateway, old.Site, old.Mesh)
+				return cli.Hint(running, "a gateway needs init or join only once, so skip this command; "+secondGateway)
+			}
 			if err != nil {
 				return explain(err, &p)
 			}

@@ -39,7 +39,7 @@ the state directory. It prints the command that starts the gateway.
 
 With "-" it prompts for the ticket or reads it from standard input, which keeps it out of the
 process list and the shell history. Quoting and line breaks added by mail or chat programs are
-ignored.
+ignored. Join tries the addresses in the ticket, and the "seeds" of the configuration.
 
 Join is idempotent, also while the gateway runs: if this machine has joined with the same ticket, it
 changes nothing, prints "already joined" and succeeds. It replaces an ephemeral gateway that has
@@ -82,6 +82,10 @@ func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.Fir
 	if errors.Is(err, overlay.ErrStateInUse) {
 		return cli.Hint(err, "a gateway runs here that has joined with another ticket, or was revoked (meshd status); to replace it, stop it, move "+
 			textfmt.ShellWord(c.State)+" away and join with a new ticket; "+secondGateway)
+	}
+	if errors.Is(err, overlay.ErrNoPath) && allPrivate(ticket.Seeds()) && inputerr.CodeOf(err) != inputerr.ProxySetting {
+		return cli.Hint(err, fmt.Sprintf(`check that meshd runs there; if a router forwards a port to that gateway, `+
+			`put seeds: ["PUBLIC-ADDRESS:PORT"] into %s here, and join again`, cmp.Or(c.File, defaultLocations().config)))
 	}
 	if err != nil {
 		return explainJoin(err, p)

@@ -162,19 +162,6 @@ func prefixesOrNothing(prefixes []netip.Prefix) string {
 	return joinPrefixes(prefixes)
 }
 
-// pendingMeshChanges is meshChanges for the configuration file of the running gateway.
-func pendingMeshChanges(ctx context.Context, client *ctl.Client) []string {
-	about, err := client.About(ctx)
-	if err != nil || about.Config == "" {
-		return nil
-	}
-	c, err := conf.LoadWithState(about.Config, about.State)
-	if err != nil { // the reload reports it
-		return nil
-	}
-	return meshChanges(ctx, client, c)
-}
-
 // openVPNWarnings returns what meshd check says about a valid configuration.
 func openVPNWarnings(ctx context.Context, client *ctl.Client, c *conf.Config) (lines []string) {
 	for _, o := range c.OpenVPN {

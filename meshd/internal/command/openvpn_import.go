@@ -290,7 +290,12 @@ func (im *serverImport) write(output, addTo string) error {
 		return cli.Hint(fmt.Errorf("the configuration needs the new files %s", textfmt.List(im.result.Files, len(im.result.Files))),
 			"--add-to FILE or -o FILE writes them beside FILE")
 	}
-	return emitImported(im.cmd, output, &im.result)
+	err := emitImported(im.cmd, output, &im.result)
+	if _, statErr := os.Stat(output); errors.Is(err, errFileExists) && statErr == nil {
+		return cli.Hint(fmt.Errorf("%s %w; nothing was written", output, errFileExists),
+			"to add the servers to that file, replace -o by --add-to")
+	}
+	return err
 }
 
 // conclude lets the unit write the files of the servers, and names the next step. config is the file that was written.

@@ -90,7 +90,8 @@ func ping(cmd *cobra.Command, p *paths, req ctl.PingRequest, count int, interval
 	if total.answered < total.sent {
 		hint := "meshd status shows the state of every path"
 		if total.denied {
-			hint = `the path works; ping needs "allow from any to any icmp" at the top of the ACL (meshd policy set, on an issuer of that organisation)`
+			hint = `the path works, and an ACL denies ping; an issuer of that organisation can put "allow from org:NAME to any icmp" ` +
+				"at the top of its rules, with the name of your organisation"
 		}
 		return cli.Hint(fmt.Errorf("%d of %d probes were not answered", total.sent-total.answered, total.sent), hint)
 	}

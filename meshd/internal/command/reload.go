@@ -2,6 +2,7 @@ package command
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -9,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
@@ -20,10 +22,10 @@ the file has an error, nothing changes and the exit code is 1. It names the chan
 effect only at the next start.`,
 		Example: "  meshd check && meshd reload",
 	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Reloaded, error) {
-		changes := pendingMeshChanges(cmd.Context(), p.client())
+		warnings := reloadWarnings(cmd.Context(), p.client())
 		result, err := ctl.Reload.Do(cmd.Context(), p.client(), ctl.None{})
 		if err == nil {
-			printWarnings(cmd.ErrOrStderr(), changes, false)
+			printWarnings(cmd.ErrOrStderr(), warnings, false)
 		}
 		if _, refused := errors.AsType[*ctl.Error](err); refused {
 			err = fmt.Errorf("%w\nthe previous configuration stays in effect", err)
@@ -35,4 +37,18 @@ effect only at the next start.`,
 			printLines(w, []string{"changes of " + strings.Join(r.Restart, ", ") + " take effect at the next start: " + ctl.RestartCommand}, colour)
 		}
 	})
+}
+
+// reloadWarnings reads the configuration file of the daemon. It returns the errors that a reload tolerates, and what the
+// reload changes for the clients of OpenVPN servers.
+func reloadWarnings(ctx context.Context, client *ctl.Client) []string {
+	about, err := client.About(ctx)
+	if err != nil || about.Config == "" {
+		return nil
+	}
+	c, err := conf.LoadWithState(about.Config, about.State)
+	if err != nil { // the reload reports it
+		return nil
+	}
+	return append(toleratedErrors(c), meshChanges(ctx, client, c)...)
 }

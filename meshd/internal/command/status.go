@@ -473,7 +473,7 @@ func postQuantum(peers []overlay.PeerStatus) string {
 	case len(without) == 0:
 		return "in every session"
 	case len(with) == 0:
-		return "in no session yet"
+		return "not negotiated yet"
 	case len(with) < len(without):
 		return "only with " + strings.Join(with, ", ")
 	}

@@ -48,11 +48,21 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	if t.Leaf && t.Pooled {
 		fmt.Fprintln(w, "all gateways route its pool into the mesh from now on")
 	}
-	if t.Ephemeral {
+	if t.Ephemeral || !hasLAN(t) {
 		fmt.Fprintln(w, "a Go program takes the ticket as meshnet.Config.Ticket")
+	}
+	if allPrivate(t.Seeds) {
+		fmt.Fprintf(w, "note: the ticket has only private addresses (%s); for a gateway outside this network, "+
+			"put the public ADDRESS:PORT into \"endpoints:\" of meshd.yaml here, restart meshd, and make a new ticket\n", endpointList(t.Seeds))
 	}
 	fmt.Fprintln(w, "next,", next)
 	return nil
+}
+
+// allPrivate reports whether there are endpoints, and all of them have addresses of RFC 1918 or RFC 4193.
+func allPrivate(endpoints []netip.AddrPort) bool {
+	isPublic := func(e netip.AddrPort) bool { return !e.Addr().IsPrivate() }
+	return len(endpoints) > 0 && !slices.ContainsFunc(endpoints, isPublic)
 }
 
 // ticketHolders names the gateways that join with a ticket.
@@ -93,6 +103,9 @@ func printTicketNotes(w io.Writer, t ctl.Ticket) {
 	if old, replaces := replacedMember(t); replaces {
 		fmt.Fprintf(w, "warning: %s is a member of site %s; the machine that joins with this ticket replaces it, and the old one is out of the mesh\n", t.Gateway, old.Site)
 		fmt.Fprintf(w, "to grant %s a further prefix instead, cancel the ticket and run: meshd grants add %s CIDR\n", t.Gateway, t.Gateway)
+	} else if holder, address, isShared := holderOfAddress(t); isShared {
+		fmt.Fprintf(w, "warning: %s already has %v, and only one member can use an address at a time; to replace that member, cancel the ticket "+
+			"and add --gateway %[1]s; for replicas, use --pool\n", holder, address)
 	} else if len(site) > 0 && !t.Pooled {
 		fmt.Fprintf(w, "note: site %s exists, with %s; gateways of one site share a LAN, and do not route to each other's prefixes\n", t.Site, strings.Join(site, ", "))
 	}
@@ -104,4 +117,25 @@ func printTicketNotes(w io.Writer, t ctl.Ticket) {
 	if t.Uses != 0 && !t.Pooled && slices.ContainsFunc(t.Prefixes, netip.Prefix.IsSingleIP) {
 		fmt.Fprintln(w, "warning: all members get the same address, which only one member can use at a time; --pool gives each member its own")
 	}
+}
+
+// holderOfAddress returns an existing member that has a single address of the ticket, and that address.
+// The two gateways of a pair share a LAN on purpose, so a ticket with a LAN has no such member.
+func holderOfAddress(t ctl.Ticket) (gateway string, address netip.Prefix, found bool) {
+	if t.Pooled || hasLAN(t) {
+		return "", netip.Prefix{}, false
+	}
+	for _, m := range t.Existing {
+		for _, p := range t.Prefixes {
+			if slices.Contains(m.Prefixes, p) {
+				return m.Gateway, p, true
+			}
+		}
+	}
+	return "", netip.Prefix{}, false
+}
+
+// hasLAN reports whether a ticket grants more than single addresses.
+func hasLAN(t ctl.Ticket) bool {
+	return slices.ContainsFunc(t.Prefixes, func(p netip.Prefix) bool { return !p.IsSingleIP() })
 }

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -25,13 +26,15 @@ func (p *plan) laterGrants() []overlay.Finding {
 		return slices.ContainsFunc(p.initial, func(i netip.Prefix) bool { return i.Bits() <= g.Bits() && i.Contains(g.Addr()) })
 	})
 	f := overlay.Finding{Check: "later-grant", Note: true}
+	listed := textfmt.List(later, len(later))
 	switch {
 	case len(later) == 0:
 		return nil
 	case p.conf.Strict:
-		f.Cause, f.Fix = fmt.Sprintf("an issuer has granted %v, which strict does not announce", later), "list all prefixes to export in announce"
+		f.Cause = fmt.Sprintf("an issuer has granted %s, which strict does not announce", listed)
+		f.Fix = "list all prefixes to export in announce"
 	default:
-		f.Cause = fmt.Sprintf("an issuer has granted %v, so this gateway announces it and forwards to it", later)
+		f.Cause = fmt.Sprintf("an issuer has granted %s, so this gateway announces it and forwards to it", listed)
 		f.Fix = "to decide that here, list the prefixes to export in announce, or set strict: true"
 	}
 	return []overlay.Finding{f}

@@ -138,6 +138,9 @@ func (d Doctor) running(ctx context.Context, r *Report, about ctl.About, req ctl
 		}
 		if c, err := d.Load(about.Config); err == nil {
 			acknowledged = c.Acknowledged
+			if len(c.Tolerated) > 0 {
+				r.add(d.badConfig("", c.Tolerated)...)
+			}
 		} else if errors.Is(err, fs.ErrPermission) {
 			r.skip("the configuration: %v", err)
 		} else {

@@ -281,6 +281,9 @@ func (r *reader) readClients() {
 		s.MaxClients = openvpn.MaxClients
 		r.warn(limit, fmt.Sprintf("meshd serves at most %d clients at once", s.MaxClients), "")
 	}
+	if o := r.last("user"); o.isSet() {
+		r.warn(o, "meshd does not change to this user", "the unit of meshd limits the privileges of the process instead")
+	}
 	s.clientDir = clientDir{exclusive: r.has("ccd-exclusive"), user: r.last("user").arg(0), group: r.last("group").arg(0)}
 	if o := r.last("client-config-dir"); o.isSet() {
 		s.clientDir.path, s.clientDir.base = r.laterPath(o)

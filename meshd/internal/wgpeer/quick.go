@@ -15,7 +15,7 @@ func (o *Remote) quick(p *printer) {
 	p.note("/etc/wireguard/%s.conf of %s, mode 0600; then: systemctl enable --now wg-quick@%s", o.Interface, o.Name, o.Interface)
 	p.line("[Interface]")
 	if o.Key.IsZero() {
-		p.note("wg genkey makes the key; what wg pubkey makes of it is publicKey of %s at the gateway", o.Name)
+		p.note("--show-key prints a key that the gateway stores; for your own key from wg genkey, set publicKey of %s at the gateway", o.Name)
 	}
 	p.line("PrivateKey = %s", key)
 	p.line("Address = %s", strings.Join(singles(o.Addresses), ", "))

@@ -69,9 +69,9 @@ func run(ctx context.Context, out io.Writer) error {
 func readCommands() (string, error) {
 	readme, err := os.ReadFile("README.md")
 	_, section, _ := strings.Cut(string(readme), "\n## Replace an OpenVPN server\n")
-	section, _, found := strings.Cut(section, "    systemctl disable --now openvpn-server@server && systemctl enable --now meshd\n")
-	_, commands, _ := strings.Cut(section, "\n\n    ")
-	if !found || commands == "" {
+	_, firstBlock, _ := strings.Cut(section, "\n\n    ")
+	commands, _, _ := strings.Cut(firstBlock, "\n\n")
+	if !strings.Contains(commands, "meshd openvpn --import") {
 		return "", errors.Join(err, errors.New("README.md lacks the commands that replace a server"))
 	}
 	return commands, nil

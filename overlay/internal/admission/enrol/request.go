@@ -115,7 +115,7 @@ func noAnswerError(t *trust.Ticket, last error) error {
 	}
 	if discovery.AllPrivate(t.Seeds) {
 		last = fmt.Errorf("%w; all these addresses are private, so if the issuer is behind a NAT, "+
-			"configure its public endpoint as a seed here", last)
+			`add its public endpoint to "seeds" of meshd.yaml, or to Config.Overlay.Seeds of a Go program`, last)
 	}
 	if t.Ephemeral && t.Reusable() {
 		last = fmt.Errorf("%w; if the issuer that made the ticket is down, start it, "+
