@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -112,6 +113,16 @@ func TestDiagramsAreDrawn(t *testing.T) {
 		if diagrams := strings.Count(text, "```mermaid"); diagrams > 0 {
 			tab.Navigate(url)
 			tab.Await(fmt.Sprintf("location.href === %q && $$('.diagram > svg:has(.node)').length === %d", url, diagrams))
+		}
+	}
+}
+
+// GitHub shows a block that is indented below a list item as code. MkDocs joins its lines into a paragraph.
+func TestNoCodeBlockIsBelowAListItem(t *testing.T) {
+	nestedBlock := regexp.MustCompile(`(?m)^(\d+\.|-) .*\n( {2,3}\S.*\n)*\n {4,}\S.*`)
+	for url, text := range pages(t) {
+		if block := nestedBlock.FindString(text); block != "" {
+			t.Errorf("%s: end the list with a sentence before this code:\n%s", url, block)
 		}
 	}
 }
