@@ -21,7 +21,8 @@ import (
 
 var errNotCertified = errors.New("the issuing key is stored, and takes effect once the gateway can store a new certificate")
 
-// AddIssuer makes a member an issuer of its organisation. This gateway needs the root CA key.
+// AddIssuer makes a member an issuer of the member's organisation. gateway is the member's name or full ID.
+// This gateway needs the root CA key.
 func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
 	s.awaitNewMember(ctx, gateway)
 	ids, err := s.registry.Resolve(gateway)
@@ -34,17 +35,22 @@ func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
 	return s.appoint(ctx, ids[0])
 }
 
-// awaitNewMember gives a member that has joined, and has no record yet, catchUpWait to start and to answer.
+// awaitNewMember waits for a member that the ledger lists, but that has published no record yet because it has only
+// just joined. The member has catchUpWait to start and to answer.
 func (s *Service) awaitNewMember(ctx context.Context, gateway string) {
 	i := s.Issuer()
 	hasName := func(m ca.Member) bool { return m.Gateway == gateway }
-	if _, err := s.registry.Resolve(gateway); err == nil || i == nil || !slices.ContainsFunc(i.Members(), hasName) {
+	if _, err := s.registry.Resolve(gateway); err == nil {
+		return
+	}
+	if i == nil || !slices.ContainsFunc(i.Members(), hasName) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpWait)
 	defer cancel()
 	for loop.Sleep(ctx, roundPause) {
-		if ids, _ := s.registry.Resolve(gateway); slices.ContainsFunc(ids, s.peers.Alive) {
+		ids, _ := s.registry.Resolve(gateway) // fails until the record arrives
+		if slices.ContainsFunc(ids, s.peers.Alive) {
 			return
 		}
 	}
@@ -59,6 +65,8 @@ func (s *Service) CheckAppointment(i *ca.Issuer, r *record.Record) error {
 	return checkCandidate(i, r)
 }
 
+// checkCandidate returns an error if the member r cannot be an issuer: it is ephemeral, or its release lacks a feature
+// that the ledger of i uses.
 func checkCandidate(i *ca.Issuer, r *record.Record) error {
 	if r.Chain.Certificate.Ephemeral {
 		return fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", r.Chain.Certificate.Gateway)
@@ -79,8 +87,8 @@ func checkCandidate(i *ca.Issuer, r *record.Record) error {
 	return nil
 }
 
-// appoint asks a member for the public half of a new key (HandleCandidate), signs its delegation and sends that
-// (HandleAppoint). The private key never leaves the member.
+// appoint makes a member an issuer. It asks the member for a new public key (HandleCandidate), signs a delegation for
+// that key, and sends the delegation (HandleAppoint). The private key never leaves the member.
 func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	i := s.Issuer()
 	if i == nil {
@@ -112,6 +120,7 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 		return err
 	}
 	req := peerapi.Request{Op: peerapi.OpAppoint, Object: d.Raw()}
+	// The new issuer must know which certificates of a replaced root CA it may renew.
 	for _, member := range s.registry.Members() {
 		if member.Chain.Delegation.Kin(d) && i.CarriedOver(member.Chain) {
 			req.Carried = append(req.Carried, new(member.Chain.Key())[:]...)
@@ -138,7 +147,8 @@ func (s *Service) HandleCandidate(_ context.Context, from trust.GatewayID, req p
 	return nil
 }
 
-// HandleAppoint answers peerapi.OpAppoint, which brings the delegation of that key.
+// HandleAppoint answers peerapi.OpAppoint, which carries the delegation for the key of HandleCandidate. This gateway
+// becomes an issuer, and delivers its new record to the sender.
 func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req peerapi.Request, _ *peerapi.Response) error {
 	if err := s.requireIssuer(from, req); err != nil {
 		return err
@@ -152,7 +162,8 @@ func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req p
 	if i := s.Issuer(); i != nil && bytes.Equal(i.Delegation().Raw(), d.Raw()) && !s.outdated() {
 		return s.listener.Deliver(ctx, from) // peerapi.API.Ask repeats a request whose connection was replaced
 	}
-	kept := slices.DeleteFunc(s.registry.All(), func(r *record.Record) bool { return !bytes.Contains(req.Carried, new(r.Chain.Key())[:]) })
+	notCarriedOver := func(r *record.Record) bool { return !bytes.Contains(req.Carried, new(r.Chain.Key())[:]) }
+	kept := slices.DeleteFunc(s.registry.All(), notCarriedOver)
 	if err := s.becomeIssuer(ctx, s.candidate, d, kept, s.registry.NameOf(from)); err != nil {
 		s.report.Count("api.refused")
 		return err
@@ -162,8 +173,10 @@ func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req p
 	return s.listener.Deliver(ctx, from)
 }
 
-// becomeIssuer installs an issuing key, in one commit with more. A gateway that is an issuer already keeps its
-// ledger. The caller holds keyMu.
+// becomeIssuer verifies the delegation d, installs the issuing key, and renews this gateway's certificate under that key.
+// The issuer renews the members in kept even if a replaced root CA has certified them. by names the appointer in the
+// audit log. The files in more are stored in the same commit as the key.
+// A gateway that is an issuer already keeps its ledger. The caller holds keyMu.
 func (s *Service) becomeIssuer(
 	ctx context.Context, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record, by string, more ...state.File,
 ) error {
@@ -175,13 +188,15 @@ func (s *Service) becomeIssuer(
 	if d.Epoch != root.Epoch() || root.VerifyDelegation(d) != nil || !i.Renews(s.self.Chain()) {
 		return errors.New("this delegation is not from the root CA that has certified this gateway")
 	}
-	if now := s.self.Now(); d.NotBefore.After(now.Add(trust.Tolerance)) { // this gateway's clock would follow it
+	// A delegation that begins in the future would move this gateway's clock forward.
+	if now := s.self.Now(); d.NotBefore.After(now.Add(trust.Tolerance)) {
 		return fmt.Errorf("the delegation begins %s, and it is %s here: correct the wrong clock",
 			d.NotBefore.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))
 	}
 	if previous := s.Issuer(); previous != nil {
 		i = i.WithLedgerOf(previous)
 	}
+	// If the previous issuing key is on the signer list, that key adds its successor to the list.
 	handOver, err := ca.HandOver(s.issuerConfig(), d)
 	if err == nil && handOver != nil {
 		err = s.registry.StoreSigners(handOver)
@@ -197,13 +212,14 @@ func (s *Service) becomeIssuer(
 	c := s.self.Certificate()
 	s.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "appointed by %s", by)
 	if err := s.renew(ctx); err != nil && s.outdated() { // else a concurrent renewal was faster
-		s.stale.Fire()
+		s.nextRound.Fire()
 		return fmt.Errorf("%w: %w", errNotCertified, err)
 	}
 	return nil
 }
 
-// countersign signs the signer list with a new key of a signer, for the gateways that have no version under the old key.
+// countersign signs the signer list with the new issuing key of i, if the list names that key as a signer. The signature
+// is for the gateways that have no version of the list under the old key.
 func (s *Service) countersign(i *ca.Issuer) {
 	if _, signs := s.registry.SignerList().Signer(i.Delegation().IssuingKey()); !signs {
 		return

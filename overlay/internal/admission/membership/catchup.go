@@ -15,18 +15,20 @@ import (
 )
 
 const (
-	// catchUpWait is how long after its start an issuer waits for the mesh. What it hears later is merged as well,
-	// but it may have granted something by then.
+	// catchUpWait is how long after its start an issuer waits for the mesh. Data that arrives later is merged as well,
+	// but the issuer may have granted something by then.
 	catchUpWait = 5 * time.Second
-	// catchUpPeers is how many peers it asks for records and revocations: one may have been restored with it.
+	// catchUpPeers is how many peers an issuer asks for records and revocations. A single peer is not enough, because
+	// that peer may have been restored from a backup too.
 	catchUpPeers = 3
-	// revocationPeers is how many it asks for an expired revocation, which those that joined later never had.
+	// revocationPeers is how many members an issuer asks for an expired revocation. Members that joined after the expiry
+	// never had the revocation.
 	revocationPeers = 8
 )
 
-// ReadyIssuer is Issuer for a caller that is about to grant or renew. After a start it first waits until the issuer
-// has the records and revocations of its peers and the ledgers of the other issuers, since its own may be from a
-// backup. It returns ca.ErrNotIssuer in place of nil, or the error of ctx.
+// ReadyIssuer returns the issuer for a caller that is about to grant or renew. The state of the issuer may be from a
+// backup. After a start, ReadyIssuer therefore waits up to catchUpWait for the records and revocations of the peers and
+// for the ledgers of the other issuers. It returns ca.ErrNotIssuer if this gateway is no issuer, or the error of ctx.
 func (s *Service) ReadyIssuer(ctx context.Context) (*ca.Issuer, error) {
 	for s.Issuer() != nil && !s.caughtUp.Load() && loop.Closed(s.stopped) == nil {
 		if time.Since(s.opened) >= catchUpWait || s.catchUp(ctx) {
@@ -41,7 +43,8 @@ func (s *Service) ReadyIssuer(ctx context.Context) (*ca.Issuer, error) {
 	return nil, ca.ErrNotIssuer
 }
 
-// catchUp reports whether a peer and all other issuers have answered.
+// catchUp synchronises with some peers and pulls the ledgers. It reports whether at least one peer and all other issuers
+// have answered.
 func (s *Service) catchUp(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 	defer cancel()
@@ -55,8 +58,9 @@ func (s *Service) catchUp(ctx context.Context) bool {
 	return slices.Contains(synced, true) && s.pullLedgers(ctx)
 }
 
-// fetchRevocations passes the renewal request of an expired gateway to some members, which answer with the
-// revocations of it that they have. Expired ones are not replicated, and a restored ledger may lack the tombstone.
+// fetchRevocations passes the renewal request of an expired gateway to some members, and merges the revocations of that
+// gateway with which they answer. The issuer may not know of the removal otherwise: expired revocations are not
+// replicated, and a restored ledger may lack the tombstone.
 func (s *Service) fetchRevocations(ctx context.Context, request []byte) {
 	members := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool {
 		return r.Issues || r.Chain.Certificate.Ephemeral || !s.peers.Alive(r.ID)
@@ -64,7 +68,7 @@ func (s *Service) fetchRevocations(ctx context.Context, request []byte) {
 	ask := peerapi.Same(peerapi.Request{Op: peerapi.OpRenewExpired, Object: request})
 	for _, result := range s.api.AskAll(ctx, peerapi.Timeout/2, peers.Sample(members, revocationPeers), ask) {
 		if reply, err := trust.DecodeRenewalReply(result.Response.Object); err == nil {
-			_ = s.registry.MergeRevocations(reply.Revocations) // the registry counts a bad one
+			_ = s.registry.MergeRevocations(reply.Revocations) // the registry counts an invalid revocation
 		}
 	}
 }

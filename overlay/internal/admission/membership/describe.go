@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// RootCA is overlay.RootCA.
+// RootCA is what this gateway knows about the root CA. overlay.RootCA documents the fields.
 type RootCA struct {
 	KeyHere       bool
 	Parties       int
@@ -17,7 +17,7 @@ type RootCA struct {
 	Revoked       []string
 }
 
-// DescribeRootCA reads the store and the records. It changes nothing and is not audited.
+// DescribeRootCA describes the root CA from the store and the records. It changes nothing and is not audited.
 func (s *Service) DescribeRootCA() RootCA {
 	_, err := ca.LoadRootKey(s.self.Store, s.self.Root)
 	out := RootCA{KeyHere: err == nil, Parties: len(s.self.Root.Genesis.RootKeys)}
@@ -27,12 +27,12 @@ func (s *Service) DescribeRootCA() RootCA {
 	records := s.registry.All()
 	// An organisation's latest delegation has its current address ranges.
 	slices.SortStableFunc(records, newestDelegationFirst)
-	seen := map[string]bool{"": true}
+	seen := map[string]bool{"": true} // the founder's organisation is not listed if it has no name
 	for _, r := range records {
 		switch d := r.Chain.Delegation; {
 		case s.registry.KeyRevoked(d):
 			continue
-		case seen[d.Organisation]:
+		case seen[d.Organisation]: // a later delegation has described the organisation
 		case s.registry.Revoked(ca.AnyChain(*d)):
 			out.Revoked = append(out.Revoked, d.Organisation)
 		default:

@@ -2,6 +2,10 @@
 // rotation, new issuers, ledger replication between issuers, and recovery of the root CA. Package ca signs; this
 // package decides when, and talks to the other gateways through the peer API.
 //
+// An issuer is a gateway with an issuing key, which the root CA has signed in a delegation. Each issuer has a ledger
+// of tickets and members. A removed member stays in the ledger as a tombstone, for which issuers sign revocations.
+// A recovery replaces the root CA key and begins a new epoch.
+//
 // # States
 //
 // The certificate of this gateway is in one of five states (Service.renewIfDue). A renewal makes the certificate fresh.

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// firstRenewalTimeout is how long after its start a gateway that stops waits for a renewal. An introduction, a probe and
-// the request take about five round trips.
+// firstRenewalTimeout bounds the wait of AwaitFirstRenewal, and counts from the start of the gateway. An introduction,
+// a probe and the renewal request take about five round trips.
 const firstRenewalTimeout = 5 * time.Second
 
 // pastHalfLife reports whether half of the lifetime of this gateway's certificate is over.

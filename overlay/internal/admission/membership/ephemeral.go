@@ -8,14 +8,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// ErrEphemeralEnded is overlay.ErrEphemeralEnded.
+// ErrEphemeralEnded says that the certificate of this ephemeral member was revoked, or has expired without renewal.
+// Package overlay exports it under the same name.
 var ErrEphemeralEnded = errors.New("this ephemeral member is out of the mesh")
 
-// errEphemeral refuses what would outlast an ephemeral member.
+// errEphemeral refuses an operation whose effect would outlast an ephemeral member.
 var errEphemeral = errors.New("an ephemeral member cannot do that: it has no lasting identity, and leaves the mesh by stopping")
 
 // CheckEphemeral returns ErrEphemeralEnded if this gateway is ephemeral and cannot become a member again. excluded
-// says that it was revoked or replaced.
+// says that this gateway was revoked or replaced.
 func (s *Service) CheckEphemeral(excluded bool) error {
 	switch c := s.self.Certificate(); {
 	case !c.Ephemeral:
@@ -28,18 +29,23 @@ func (s *Service) CheckEphemeral(excluded bool) error {
 	return nil
 }
 
-// expireLeases follows each round of Run; complete says that all other issuers have answered in it. Their records
-// take up to a period of anti-entropy longer than their ledgers.
+// expireLeases frees the names and addresses of the ephemeral members that have stopped. Run calls it after each round;
+// complete says that all other issuers have answered in that round.
+//
+// Another issuer may have renewed a member. Records arrive up to one period of anti-entropy later than ledgers, so
+// the records count as complete only after all issuers have answered for that long.
 func (s *Service) expireLeases(complete bool) {
 	i := s.Issuer()
 	if i == nil {
 		return
 	}
 	if !complete {
-		s.incomplete = time.Now()
+		s.lastIncompleteRound = time.Now()
 	}
 	alone := len(s.registry.Issuers()) <= 1
-	recordsArrived := func() bool { return time.Since(s.incomplete) >= loop.Upkeep && time.Since(s.opened) >= loop.Upkeep }
+	recordsArrived := func() bool {
+		return time.Since(s.lastIncompleteRound) >= loop.Upkeep && time.Since(s.opened) >= loop.Upkeep
+	}
 	err := i.ExpireLeases(s.self.Now(), complete && (alone || recordsArrived()))
 	s.report.WarnIf("leases", "the addresses of ephemeral members that have stopped are not free", err)
 }

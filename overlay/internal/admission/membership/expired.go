@@ -27,7 +27,7 @@ func (s *Service) RenewalRequest() ([]byte, error) {
 	return trust.RenewalRequest{Chain: s.self.Chain(), Time: s.self.Now().Truncate(time.Second)}.Sign(s.self.Mesh, s.self.Keys.Identity)
 }
 
-// removed reports whether this gateway is revoked, and not only the issuing key of its certificate.
+// removed reports whether a revocation covers this gateway itself. A revoked issuing key alone does not count.
 func (s *Service) removed() bool { return len(s.registry.RevocationsAgainst(s.self.Chain())) > 0 }
 
 // AcceptRenewalReply verifies and applies the reply to a RenewalRequest. It returns nil if the certificate is renewed.
@@ -46,6 +46,8 @@ func (s *Service) AcceptRenewalReply(raw []byte) error {
 	return err
 }
 
+// acceptReply applies the epochs, the revocations and the successor's record in a renewal reply, and then adopts the
+// new certificate. A reply without a certificate is an error.
 func (s *Service) acceptReply(raw []byte) error {
 	reply, err := trust.DecodeRenewalReply(raw)
 	if err != nil {
@@ -56,7 +58,7 @@ func (s *Service) acceptReply(raw []byte) error {
 		return err
 	}
 	if reply.Successor != nil {
-		_, _ = s.registry.Offer(reply.Successor, peers.FromIntroduction) // the registry counts a bad one
+		_, _ = s.registry.Offer(reply.Successor, peers.FromIntroduction) // the registry counts an invalid record
 	}
 	if reply.Certificate == nil {
 		return fmt.Errorf("a peer answered %q", reply.Reason)
@@ -82,14 +84,19 @@ func (s *Service) HandleRenewalRequest(ctx context.Context, raw []byte) ([]byte,
 	return s.answerRenewal(ctx, raw, true)
 }
 
-// HandleRenewExpired answers peerapi.OpRenewExpired, with which a member forwards a RenewalRequest, or a leaf sends its own.
+// HandleRenewExpired answers peerapi.OpRenewExpired. The sender is either a member that forwards the RenewalRequest of
+// another gateway, or a leaf with its own request. Only the request of a leaf may be forwarded again.
 func (s *Service) HandleRenewExpired(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) (err error) {
 	r, known := s.registry.Get(from)
-	resp.Object, err = s.answerRenewal(ctx, req.Object, known && r.Leaf())
+	mayForward := known && r.Leaf()
+	resp.Object, err = s.answerRenewal(ctx, req.Object, mayForward)
 	return err
 }
 
-func (s *Service) answerRenewal(ctx context.Context, raw []byte, forward bool) ([]byte, error) {
+// answerRenewal returns the encoded reply to a RenewalRequest. This gateway renews the certificate if it can, and else
+// passes the request to an issuer if mayForward is set. A refusal is a reply with a reason; only a request that is
+// malformed or fails verification gets no reply.
+func (s *Service) answerRenewal(ctx context.Context, raw []byte, mayForward bool) ([]byte, error) {
 	q, err := trust.DecodeRenewalRequest(raw)
 	if err == nil {
 		err = q.Verify(s.self.Root)
@@ -100,17 +107,17 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, forward bool) (
 	}
 	var reply trust.RenewalReply
 	if q.Chain.Certificate.Leaf {
-		reply, err = s.answerLeaf(ctx, q.Chain, raw, forward)
+		reply, err = s.answerLeaf(ctx, q.Chain, raw, mayForward)
 	} else {
 		reply, err = s.checkRenewal(q)
 	}
 	switch i := s.Issuer(); {
-	case err != nil || q.Chain.Certificate.Leaf:
-	case i != nil && i.Delegation().Kin(q.Chain.Delegation) && !s.registry.Revoked(s.self.Chain()):
+	case err != nil || q.Chain.Certificate.Leaf: // the answer is final
+	case i != nil && s.canRenew(i, q.Chain):
 		reply, err = s.renewExpired(ctx, q.Chain, raw)
-	case forward:
+	case mayForward:
 		reply, err = s.forwardRenewal(ctx, q.Chain, raw)
-	default: // no refusal: an issuer may only want to know of revocations
+	default: // not counted as a refusal, because the sender may be an issuer that only wants revocations (fetchRevocations)
 		reply.Reason = ca.ErrNotIssuer.Error()
 	}
 	if err != nil {
@@ -123,7 +130,13 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, forward bool) (
 	return reply.Encode()
 }
 
-// checkRenewal refuses what needs no issuer to refuse. The reply has the proof.
+// canRenew reports whether this gateway's issuer i is responsible for a chain, and this gateway is not revoked.
+func (s *Service) canRenew(i *ca.Issuer, chain trust.Chain) bool {
+	return i.Delegation().Kin(chain.Delegation) && !s.registry.Revoked(s.self.Chain())
+}
+
+// checkRenewal does the checks of a renewal request that need no ledger, so that any gateway can refuse the request.
+// If the requester was removed or replaced, the reply has the revocations or the successor's record as proof.
 func (s *Service) checkRenewal(q *trust.RenewalRequest) (trust.RenewalReply, error) {
 	c := q.Chain.Certificate
 	now := s.self.Now()
@@ -135,7 +148,9 @@ func (s *Service) checkRenewal(q *trust.RenewalRequest) (trust.RenewalReply, err
 		return trust.RenewalReply{}, fmt.Errorf("the clock of %s says %s", s.self.Certificate().Gateway, now.UTC().Format(time.DateTime))
 	}
 	for _, r := range s.registry.Members() {
-		if other := r.Chain.Certificate; other.Gateway == c.Gateway && other.Identity != c.Identity && r.Supersedes(asking) {
+		other := r.Chain.Certificate
+		sameNameOtherKey := other.Gateway == c.Gateway && other.Identity != c.Identity
+		if sameNameOtherKey && r.Supersedes(asking) {
 			return trust.RenewalReply{Successor: r.Raw}, errors.New("another machine has replaced this gateway")
 		}
 	}
@@ -171,7 +186,8 @@ func (s *Service) renewExpired(ctx context.Context, old trust.Chain, request []b
 	return trust.RenewalReply{Delegation: chain.Delegation.Raw(), Certificate: c.Raw()}, nil
 }
 
-// forwardRenewal asks the issuers of the chain's organisation that are up, until one decides.
+// forwardRenewal passes a renewal request to the running issuers of the chain's organisation, one after the other,
+// until an issuer answers with a certificate or with revocations. Otherwise it returns the last result.
 func (s *Service) forwardRenewal(ctx context.Context, chain trust.Chain, raw []byte) (reply trust.RenewalReply, err error) {
 	err = fmt.Errorf("%s reaches no issuer; fix: start one, or recover the mesh (meshd recover, or Trust.Recover in Go)",
 		s.self.Certificate().Gateway)
@@ -185,7 +201,10 @@ func (s *Service) forwardRenewal(ctx context.Context, chain trust.Chain, raw []b
 		cancel()
 		if failed != nil {
 			err = fmt.Errorf("issuer %s: %s", r.Chain.Certificate.Gateway, peerapi.Explain(failed))
-		} else if reply, err = trust.DecodeRenewalReply(resp.Object); reply.Certificate != nil || reply.Revocations != nil {
+			continue
+		}
+		reply, err = trust.DecodeRenewalReply(resp.Object)
+		if reply.Certificate != nil || reply.Revocations != nil {
 			break
 		}
 	}

@@ -27,6 +27,7 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 	}
 	s.pullLedgers(ctx)
 	defer s.ledgerChanged()
+	// Refuse a revoked gateway, unless another machine has taken over its name.
 	for _, r := range s.registry.All() {
 		isNamed := r.Chain.Certificate.Gateway == req.Gateway && s.registry.SameOrganisation(r)
 		isSuccessor := func(m ca.Member) bool { return m.Gateway == req.Gateway && m.ID != r.ID.String() }
@@ -47,7 +48,8 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 	return out, nil
 }
 
-// Narrow withdraws grants of a member at i and tells the member to fetch its new certificate.
+// Narrow withdraws prefixes and roles from a member's grant in the ledger of i, and tells the member to fetch its new
+// certificate.
 func (s *Service) Narrow(ctx context.Context, i *ca.Issuer, req ca.WidenRequest) (ca.GrantChange, error) {
 	if err := s.checkCurrent(i); err != nil {
 		return ca.GrantChange{}, err
@@ -100,8 +102,8 @@ func (s *Service) remind(ctx context.Context) {
 	}
 }
 
-// deliverGrants makes a gateway renew unless its certificate grants these prefixes and its current roles. An error
-// says why it has not yet.
+// deliverGrants makes a gateway renew, unless its certificate already has these prefixes and its current roles.
+// An error says why the gateway has not renewed yet.
 func (s *Service) deliverGrants(ctx context.Context, i *ca.Issuer, id trust.GatewayID, prefixes []netip.Prefix) error {
 	if id == s.self.ID {
 		if sameGrants(prefixes, s.self.Granted()) && i.HasCurrentRoles(s.self.Certificate()) {
@@ -121,7 +123,7 @@ func (s *Service) deliverGrants(ctx context.Context, i *ca.Issuer, id trust.Gate
 
 func sameGrants(a, b []netip.Prefix) bool { return slices.Equal(cidr.Normalize(a), cidr.Normalize(b)) }
 
-// askToRenew sends the request that HandleWidened answers.
+// askToRenew tells a member to renew its certificate. HandleWidened answers the request.
 func (s *Service) askToRenew(ctx context.Context, id trust.GatewayID) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout) // the member makes its own request before it responds
 	defer cancel()

@@ -13,7 +13,7 @@ import (
 
 // A leaf has no session with an issuer. It sends a RenewalRequest to a home gateway, which forwards it.
 
-// renewLeaf gets the next certificate of this leaf.
+// renewLeaf gets the next certificate of this leaf. It tries up to record.MaxHomes home gateways that are up.
 func (s *Service) renewLeaf(ctx context.Context) error {
 	request, err := s.RenewalRequest()
 	if err != nil {
@@ -36,15 +36,16 @@ func (s *Service) renewLeaf(ctx context.Context) error {
 	return err
 }
 
-// answerLeaf is answerRenewal for the verified request of a leaf.
-func (s *Service) answerLeaf(ctx context.Context, old trust.Chain, request []byte, forward bool) (reply trust.RenewalReply, err error) {
+// answerLeaf answers the verified renewal request of a leaf, whose certificate need not have expired. This gateway renews
+// the certificate if it can, and else passes the request to an issuer if mayForward is set.
+func (s *Service) answerLeaf(ctx context.Context, old trust.Chain, request []byte, mayForward bool) (reply trust.RenewalReply, err error) {
 	reply.Revocations = s.registry.RevocationsAgainst(old)
 	if len(reply.Revocations) > 0 {
 		return reply, errors.New("this leaf was removed from the mesh")
 	}
 	i, err := s.ReadyIssuer(ctx)
-	if err != nil || !i.Delegation().Kin(old.Delegation) || s.registry.Revoked(s.self.Chain()) {
-		if !forward {
+	if err != nil || !s.canRenew(i, old) {
+		if !mayForward {
 			return reply, ca.ErrNotIssuer
 		}
 		return s.forwardRenewal(ctx, old, request)

@@ -40,8 +40,8 @@ func (s *Service) Leave(ctx context.Context) error {
 	return s.self.Store.Delete(state.FileIssuer)
 }
 
-// HandleLeave answers peerapi.OpLeave with the revocation of the gateway that asks. It stores the revocation;
-// enforcing it now would close the stream before the response is sent.
+// HandleLeave answers peerapi.OpLeave with the revocation of the gateway that asks. It only stores the revocation, and
+// leaves the rest to enforceLeaves: enforcement would close the stream before the response is sent.
 func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
 	s.leaveMu.Lock()
 	defer s.leaveMu.Unlock()

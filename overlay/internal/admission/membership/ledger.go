@@ -19,10 +19,10 @@ import (
 
 // position is how much of another issuer's ledger is merged.
 type position struct {
-	cursor   string
-	hash     []byte // of the last snapshot, for release 0.2.0
-	failures int    // of the pulls since the last one that succeeded
-	err      error  // of the last pull
+	cursor   string // names the next page to request
+	hash     []byte // the hash of the last snapshot, for an issuer of release 0.2.0, which has no pages
+	failures int    // how many pulls in a row have failed
+	err      error  // the error of the last pull
 }
 
 // warnAfter is how many pulls in a row must fail for a warning. One or two fail whenever an issuer restarts.
@@ -31,7 +31,7 @@ const warnAfter = 3
 // ledgerChanged makes the next round of Run ask the other issuers to pull this ledger.
 func (s *Service) ledgerChanged() {
 	s.unreplicated.Store(true)
-	s.stale.Fire()
+	s.nextRound.Fire()
 }
 
 // RecordAccepted starts a round of Run if a record is that of an issuer, or has a certificate that the ledger lacks.
@@ -39,7 +39,7 @@ func (s *Service) RecordAccepted(r *record.Record) {
 	i := s.Issuer()
 	ledgerLacks := func() bool { return i != nil && !i.Knows(r) }
 	if r.Issues || ledgerLacks() {
-		s.stale.Fire()
+		s.nextRound.Fire()
 	}
 }
 
@@ -56,11 +56,12 @@ func (s *Service) PeerUp(id trust.GatewayID) {
 	}
 	wasIssuer := func() bool { return i.Delegation().Epoch > 0 && slices.Contains(i.FormerIssuers(), id) }
 	if s.isOwnIssuer(id) || wasIssuer() {
-		s.stale.Fire()
+		s.nextRound.Fire()
 	}
 }
 
-// OwnRecordSeen takes a record of this gateway that is newer than its state, as after a restore.
+// OwnRecordSeen merges a record of this gateway into the ledger. The record is newer than the gateway's stored state,
+// as happens after a restore from a backup.
 func (s *Service) OwnRecordSeen(r *record.Record) {
 	if i := s.Issuer(); i != nil && !i.Knows(r) {
 		s.report.WarnIf("ledger", "the ledger is behind the mesh", i.Learn(r, s.self.Now()))
@@ -68,24 +69,25 @@ func (s *Service) OwnRecordSeen(r *record.Record) {
 }
 
 // pullLedgers merges the ledgers of the organisation's other issuers that are up, and signs the revocations that
-// the result calls for. It does not wait for the other issuers: a name or prefix that is assigned twice meanwhile
-// is resolved by a later merge. It reports whether it has the ledgers of all issuers.
+// the result calls for. It does not wait for issuers that are down: a name or prefix that is assigned twice meanwhile
+// is resolved by a later merge. It reports whether the ledgers of all other issuers were merged.
 func (s *Service) pullLedgers(ctx context.Context) (complete bool) {
 	i := s.Issuer()
 	if i == nil {
 		s.warnOfLedger(nil, nil)
 		return true
 	}
-	s.reconcile(i) // not after the pulls alone: a removed gateway may be back, and they can take seconds
+	// Reconcile before the pulls too, because they can take seconds, and a removed gateway may be back.
+	s.reconcile(i)
 	issuers := slices.DeleteFunc(s.registry.Issuers(), func(r *record.Record) bool { return r.ID == s.self.ID })
 	pulled := make([]bool, len(issuers))
-	back := s.unreplicated.Swap(false)
+	pullBack := s.unreplicated.Swap(false)
 	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for n, r := range issuers {
 		if s.peers.Alive(r.ID) {
-			wg.Go(func() { pulled[n] = s.pullLedger(ctx, r.ID, back, i.Merge) == nil })
+			wg.Go(func() { pulled[n] = s.pullLedger(ctx, r.ID, pullBack, i.Merge) == nil })
 		}
 	}
 	wg.Wait()
@@ -96,14 +98,16 @@ func (s *Service) pullLedgers(ctx context.Context) (complete bool) {
 	return !slices.Contains(pulled, false)
 }
 
-// pullLedger merges the pages of one issuer that it has not merged yet. back asks that issuer to pull in turn.
+// pullLedger fetches the new pages of the ledger of issuer id, and passes each page to merge. pullBack asks that issuer to
+// pull this gateway's ledger in turn. A failure starts another round of Run, unless the pulls keep failing without progress.
 func (s *Service) pullLedger(
-	ctx context.Context, id trust.GatewayID, back bool, merge func(trust.GatewayID, []byte) (ca.Merged, error),
+	ctx context.Context, id trust.GatewayID, pullBack bool, merge func(trust.GatewayID, []byte) (ca.Merged, error),
 ) error {
 	at := s.position(id)
 	more := true
 	for pages := 0; more; pages++ {
-		resp, err := s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpLedger, Object: at.hash, Cursor: at.cursor, Back: back && pages == 0})
+		req := peerapi.Request{Op: peerapi.OpLedger, Object: at.hash, Cursor: at.cursor, Back: pullBack && pages == 0}
+		resp, err := s.api.Ask(ctx, id, req)
 		var m ca.Merged
 		if err == nil && resp.Ledger != nil {
 			m, err = merge(id, resp.Ledger)
@@ -113,9 +117,9 @@ func (s *Service) pullLedger(
 			s.report.Log.Debug("ledger of another issuer not merged", "peer", s.registry.NameOf(id), "err", err)
 			at.failures++
 			at.err = err
-			s.merged.Store(id, at)
+			s.mergedPositions.Store(id, at)
 			if pages > 0 || at.failures < warnAfter {
-				s.stale.Fire()
+				s.nextRound.Fire()
 			}
 			return err
 		}
@@ -126,16 +130,16 @@ func (s *Service) pullLedger(
 		switch {
 		case m.Cursor != "":
 			at.cursor = m.Cursor
-		case resp.Ledger != nil:
+		case resp.Ledger != nil: // a snapshot from release 0.2.0
 			at.hash = new(sha256.Sum256(resp.Ledger))[:]
 		}
-		s.merged.Store(id, at)
+		s.mergedPositions.Store(id, at)
 	}
 	return nil
 }
 
 func (s *Service) position(id trust.GatewayID) position {
-	if at, ok := s.merged.Load(id); ok {
+	if at, ok := s.mergedPositions.Load(id); ok {
 		return at.(position)
 	}
 	return position{cursor: ca.FirstPage}
@@ -151,7 +155,7 @@ func (s *Service) reportConflicts(conflicts []telemetry.Event) {
 // warnOfLedger warns of limits that are near, and of issuers that are up but whose ledgers cannot be merged.
 func (s *Service) warnOfLedger(i *ca.Issuer, issuers []*record.Record) {
 	var failing, limits []string
-	revoked := s.registry.Revoked(s.self.Chain()) // has a warning of its own
+	revoked := s.registry.Revoked(s.self.Chain()) // a revoked gateway has another warning already
 	for _, r := range issuers {
 		if at := s.position(r.ID); at.failures >= warnAfter && s.peers.Alive(r.ID) && !revoked {
 			failing = append(failing, fmt.Sprintf("the ledger of issuer %s cannot be merged, so both may assign one name or prefix: %s",
@@ -166,7 +170,7 @@ func (s *Service) warnOfLedger(i *ca.Issuer, issuers []*record.Record) {
 }
 
 // collectTombstones fetches the tombstones of the gateways that were issuers before the root CA key was replaced.
-// After a recovery from theft their ledgers are not trusted.
+// If the recovery was for a stolen key, the ledgers of those gateways are not trusted.
 func (s *Service) collectTombstones(ctx context.Context) {
 	i := s.Issuer()
 	if i == nil || !s.keyMu.TryLock() { // a recovery in progress has yet to revoke the stolen key
@@ -179,12 +183,15 @@ func (s *Service) collectTombstones(ctx context.Context) {
 		previous := *i.Delegation()
 		previous.Epoch--
 		var err error
-		switch r, known := s.registry.Get(id); {
-		case id == s.self.ID, s.registry.Revoked(ca.AnyChain(previous)), known && r.Capabilities&record.Tombstones == 0:
-			_, err = i.Inherit(id, nil)
+		r, known := s.registry.Get(id)
+		hasNoTombstones := known && r.Capabilities&record.Tombstones == 0
+		previousEpochRevoked := func() bool { return s.registry.Revoked(ca.AnyChain(previous)) }
+		switch {
+		case id == s.self.ID, previousEpochRevoked(), hasNoTombstones:
+			_, err = i.Inherit(id, nil) // records that there is nothing to fetch
 		case s.peers.Alive(id):
 			err = s.pullLedger(ctx, id, false, i.Inherit)
-			s.merged.Delete(id) // it may become an issuer again, with another ledger
+			s.mergedPositions.Delete(id) // the gateway may become an issuer again, with another ledger
 		}
 		if err != nil {
 			s.report.Log.Debug("tombstones of a former issuer not merged", "peer", s.registry.NameOf(id), "err", err)
@@ -203,13 +210,13 @@ func (s *Service) HandleLedger(_ context.Context, from trust.GatewayID, req peer
 		return err
 	}
 	if req.Back {
-		s.stale.Fire()
+		s.nextRound.Fire()
 	}
 	switch {
 	case i == nil:
 		resp.Ledger, err = ca.FormerPage(s.self.Store, s.self.Chain().Delegation, req.Cursor)
 	case req.Cursor != "":
-		s.requested.Store(from, req.Cursor)
+		s.requestedCursors.Store(from, req.Cursor)
 		resp.Ledger, err = i.Page(req.Cursor)
 	default:
 		resp.Ledger, err = s.snapshot(i, from, req.Object)
@@ -217,7 +224,8 @@ func (s *Service) HandleLedger(_ context.Context, from trust.GatewayID, req peer
 	return err
 }
 
-// snapshot returns nil if the ledger has the hash that the other issuer knows.
+// snapshot returns the whole ledger for an issuer of release 0.2.0, or nil if that issuer has it already: known is the
+// hash of its last snapshot. It warns when the ledger nears the size limit of a response.
 func (s *Service) snapshot(i *ca.Issuer, from trust.GatewayID, known []byte) ([]byte, error) {
 	raw, err := i.Snapshot(s.self.Now())
 	var warning string

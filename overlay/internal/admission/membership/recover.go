@@ -25,7 +25,7 @@ type RecoverRequest struct {
 	Plan                string
 }
 
-// Recovery is overlay.Recovery.
+// Recovery is the plan or the result of Recover. overlay.Recovery documents the fields.
 type Recovery struct {
 	Members       []ca.Member
 	Plan          string
@@ -46,7 +46,7 @@ func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, er
 		return Recovery{}, err
 	}
 	kept, dropped, err := s.splitMembers(req.Without)
-	if err := errors.Join(err, s.ending()); err != nil {
+	if err := errors.Join(err, s.errIfEnding()); err != nil {
 		return Recovery{}, err
 	}
 	issuers, err := s.issuersAfter(kept, req)
@@ -64,16 +64,17 @@ func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, er
 	if err != nil || next.Equal(recovery) {
 		return out, errors.New("want a new secret for the next recovery")
 	}
-	e := epoch{state.NewSigningKey(), s.self.Root.Epoch() + 1, s.self.Now()}
-	rest, err := s.remainingSteps(e, kept[1:], dropped, issuers, req.Stolen)
+	e := epoch{rootKey: state.NewSigningKey(), number: s.self.Root.Epoch() + 1, now: s.self.Now()}
+	others := kept[1:] // kept[0] is this gateway
+	rest, err := s.remainingSteps(e, others, dropped, issuers, req.Stolen)
 	if err != nil {
 		return out, err
 	}
 	if err := s.beginEpoch(e, recovery, next, kept, &rest); err != nil {
 		return out, fmt.Errorf("nothing was changed, and the old secret stays valid: %w", err)
 	}
-	// There is no rollback, and stolen keys must be revoked.
-	behind, err := s.finishRecovery(context.WithoutCancel(ctx), rest, kept[1:], recoveryWait)
+	// The rest ignores the cancellation of ctx: there is no rollback, and stolen keys must be revoked.
+	behind, err := s.finishRecovery(context.WithoutCancel(ctx), rest, others, recoveryWait)
 	out.Behind = peers.Names(behind)
 	if err != nil {
 		s.recovering.Fire()
@@ -82,6 +83,7 @@ func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, er
 	return out, nil
 }
 
+// recoveryKey derives the signing key from a recovery secret, and checks that the key can recover the current epoch.
 func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
 	root := s.self.Root
 	if root.Genesis.RootKeys != nil {
@@ -105,17 +107,18 @@ func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
 	return nil, fmt.Errorf("%w: %s", ca.ErrRecoverySecret, why)
 }
 
-// splitMembers returns the members that stay, this gateway first, and those that are revoked. A member
-// whose certificate has expired is one of them for as long as it can be renewed.
+// splitMembers divides the members into those that a recovery keeps and those that it revokes. kept[0] is this gateway.
+// The recovery revokes the members that without names, and other holders of this gateway's name.
+// A gateway whose certificate has expired counts as a member for as long as the certificate can be renewed.
 func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record, err error) {
 	members := append(s.registry.Members(), s.registry.Expired()...)
 	excluded, err := s.resolveOthers(members, without)
 	for _, r := range members {
 		switch name := r.Chain.Certificate.Gateway; {
-		case r.ID == s.self.ID:
+		case r.ID == s.self.ID: // inserted below
 		case excluded[r.ID], s.registry.SameOrganisation(r) && name == s.self.Certificate().Gateway:
 			dropped = append(dropped, r)
-		case r.Chain.Certificate.Ephemeral: // it ends with its ticket
+		case r.Chain.Certificate.Ephemeral: // neither kept nor revoked: the member ends with its ticket
 		case r.Capabilities&record.Recovers == 0 && r.ValidAt(s.self.Now()):
 			err = errors.Join(err, fmt.Errorf("the version of %s cannot follow a recovery: upgrade it first, or go on without it", name))
 		default:
@@ -126,7 +129,7 @@ func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record
 }
 
 // resolveOthers returns the other gateways that have these names or IDs. Each organisation names its own gateways,
-// so a name means one of this organisation if it has one.
+// so a name may be ambiguous. A gateway of this organisation has priority; any other ambiguity is an error.
 func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map[trust.GatewayID]bool, err error) {
 	ids := make(map[trust.GatewayID]bool)
 	for _, name := range names {
@@ -153,19 +156,21 @@ func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map
 	return ids, err
 }
 
-// issuersAfter returns the other gateways that get new issuing keys.
+// issuersAfter returns the current issuers that get new issuing keys in a recovery: those of other organisations and,
+// with req.KeepIssuers, those of this organisation. With req.Stolen, it fails if an organisation with a valid member
+// would have no issuer.
 func (s *Service) issuersAfter(kept []*record.Record, req RecoverRequest) (map[trust.GatewayID]bool, error) {
 	issuers := make(map[trust.GatewayID]bool)
-	served := map[string]bool{s.registry.OrganisationOf(kept[0]): true}
+	hasIssuer := map[string]bool{s.registry.OrganisationOf(kept[0]): true} // by organisation
 	for _, r := range kept {
 		isValidIssuer := r.Issues && !s.registry.KeyRevoked(r.Chain.Delegation) && r.ValidAt(s.self.Now())
 		if isValidIssuer && (req.KeepIssuers || !s.registry.SameOrganisation(r)) {
 			issuers[r.ID] = true
-			served[s.registry.OrganisationOf(r)] = true
+			hasIssuer[s.registry.OrganisationOf(r)] = true
 		}
 	}
 	for _, r := range kept {
-		if name := s.registry.OrganisationOf(r); req.Stolen && !served[name] && r.ValidAt(s.self.Now()) {
+		if name := s.registry.OrganisationOf(r); req.Stolen && !hasIssuer[name] && r.ValidAt(s.self.Now()) {
 			return nil, fmt.Errorf("organisation %s would have no issuer: recover at one of its gateways, or without them", name)
 		}
 	}
@@ -213,7 +218,8 @@ type epoch struct {
 func (e epoch) overlapUntil() time.Time { return e.now.Add(ca.CertificateLifetime + ca.Backdate) }
 
 // beginEpoch stores the epoch, its root CA key, a new issuer and the remaining steps in one commit, and then
-// distributes the epoch. After an error nothing has changed.
+// distributes the epoch. recovery is the key that signs this recovery, and next is the key for the next recovery.
+// After an error nothing has changed.
 func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []*record.Record, rest *recoverySteps) error {
 	signed, err := trust.Epoch{
 		Number: e.number, Key: state.PublicKey(e.rootKey), OverlapUntil: e.overlapUntil(),
@@ -242,6 +248,6 @@ func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []
 		return err
 	}
 	s.activate(i)
-	_ = s.registry.MergeRevocations([][]byte{signed}) // it is valid and stored
+	_ = s.registry.MergeRevocations([][]byte{signed}) // the epoch is valid and already stored
 	return nil
 }

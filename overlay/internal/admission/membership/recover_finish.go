@@ -18,7 +18,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/state"
 )
 
-// ErrRecoveryUnfinished is overlay.ErrRecoveryUnfinished.
+// ErrRecoveryUnfinished says that a step failed after the commit of a recovery. Package overlay exports it under the
+// same name.
 var ErrRecoveryUnfinished = errors.New("the recovery is stored and the new secret is valid, but it is not finished; " +
 	"the gateway retries by itself")
 
@@ -32,6 +33,14 @@ const (
 	resumedWait  = time.Minute
 )
 
+// These are the values of trust.Revocation.Number for what the root CA revokes. Over the quota, the revocations with
+// the lowest numbers stay.
+const (
+	epochRevocationNumber        = 1
+	memberRevocationNumber       = 2
+	organisationRevocationNumber = 3
+)
+
 // recoverySteps is what a recovery does after its commit. Every step can be repeated.
 type recoverySteps struct {
 	Epoch   uint32   `json:"epoch"`
@@ -42,7 +51,8 @@ type recoverySteps struct {
 	Signers []byte   `json:"signers,omitempty"` // the version of the signer list that has the new issuing key
 }
 
-// remainingSteps signs the revocations of a recovery. It keeps those of an earlier one that is not finished.
+// remainingSteps returns the steps that follow the commit of epoch e. It signs the revocations of the dropped members
+// and, if stolen is set, of all earlier epochs. It keeps the revocations of an earlier recovery that is not finished.
 func (s *Service) remainingSteps(
 	e epoch, members, dropped []*record.Record, issuers map[trust.GatewayID]bool, stolen bool,
 ) (recoverySteps, error) {
@@ -58,16 +68,23 @@ func (s *Service) remainingSteps(
 		c := r.Chain.Certificate
 		for _, identity := range slices.Compact([]trust.IdentityKey{c.Identity, cmp.Or(c.Origin, c.Identity)}) {
 			steps.Without = append(steps.Without, sign(trust.Revocation{
-				Kind: trust.RevokeIdentity, Target: identity[:], KeepUntil: e.overlapUntil().Add(2 * trust.Tolerance), Number: 2,
+				Kind:      trust.RevokeIdentity,
+				Target:    identity[:],
+				KeepUntil: e.overlapUntil().Add(2 * trust.Tolerance),
+				Number:    memberRevocationNumber,
 			}))
 		}
 	}
-	// These outlast every delegation of their epochs, because expired certificates can be renewed. Over the quota the
-	// lowest numbers stay.
-	for old := uint32(0); old < e.number && stolen; old++ {
-		steps.Stolen = append(steps.Stolen, sign(trust.Revocation{
-			Kind: trust.RevokeEpoch, Target: trust.EpochTarget(old), KeepUntil: e.now.Add(ca.DelegationLifetime), Number: 1,
-		}))
+	if stolen {
+		// These revocations outlast every delegation of their epochs, because expired certificates can be renewed.
+		for old := range e.number {
+			steps.Stolen = append(steps.Stolen, sign(trust.Revocation{
+				Kind:      trust.RevokeEpoch,
+				Target:    trust.EpochTarget(old),
+				KeepUntil: e.now.Add(ca.DelegationLifetime),
+				Number:    epochRevocationNumber,
+			}))
+		}
 	}
 	for _, r := range members {
 		if s.peers.Alive(r.ID) {
@@ -80,7 +97,9 @@ func (s *Service) remainingSteps(
 	return steps, err
 }
 
-// finishRecovery performs the steps, and returns the members that have not renewed. The caller holds keyMu.
+// finishRecovery performs the steps after the commit of a recovery. It revokes the dropped members, renews this gateway's
+// certificate, gives the members up to wait to renew, revokes the stolen epochs, and deletes fileRecovery.
+// It returns the members that have not renewed. The caller holds keyMu.
 func (s *Service) finishRecovery(
 	ctx context.Context, steps recoverySteps, members []*record.Record, wait time.Duration,
 ) (behind []*record.Record, err error) {
@@ -100,7 +119,7 @@ func (s *Service) finishRecovery(
 	if err := cmp.Or(ctx.Err(), loop.Closed(s.stopped)); err != nil {
 		return behind, err
 	}
-	// A full disk here keeps members from renewing. Revoking their epoch would cut them all off.
+	// SaveTime tests the disk. A full disk here keeps members from renewing, and revoking their epoch would cut them all off.
 	if err := s.self.SaveTime(); err != nil && len(behind) > 0 {
 		return behind, err
 	}
@@ -110,7 +129,7 @@ func (s *Service) finishRecovery(
 	return behind, cmp.Or(s.self.Store.Delete(fileRecovery), s.self.Checkpoint())
 }
 
-// resumeRecovery takes in the revocations of an unfinished recovery before any peer is known, and leaves the other
+// resumeRecovery loads the revocations of an unfinished recovery before any peer is known, and leaves the other
 // steps to RunRecovery.
 func (s *Service) resumeRecovery() error {
 	var steps recoverySteps
@@ -142,6 +161,7 @@ func (s *Service) RunRecovery(ctx context.Context) error {
 	}
 }
 
+// retryRecovery runs finishRecovery with the stored steps. It does nothing if no recovery is pending.
 func (s *Service) retryRecovery(ctx context.Context) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
@@ -156,10 +176,11 @@ func (s *Service) retryRecovery(ctx context.Context) error {
 	return err
 }
 
-// awaitMembers notifies the other members until all that are or were up have renewed, and once more so that they
-// have each other's new records. It returns those that have not renewed.
+// awaitMembers delivers the new epoch to the other members, and appoints those in steps.Issuers. It repeats that for up to
+// wait, until all members that are or were up have renewed. A last delivery gives the members each other's new records.
+// It returns the members that have not renewed.
 func (s *Service) awaitMembers(ctx context.Context, steps recoverySteps, members []*record.Record, wait time.Duration) []*record.Record {
-	issues := func(r *record.Record) bool { return slices.Contains(steps.Issuers, r.ID.String()) }
+	becomesIssuer := func(r *record.Record) bool { return slices.Contains(steps.Issuers, r.ID.String()) }
 	awaited := func(r *record.Record) bool {
 		return s.peers.Alive(r.ID) || slices.Contains(steps.Awaited, r.ID.String())
 	}
@@ -169,7 +190,7 @@ func (s *Service) awaitMembers(ctx context.Context, steps recoverySteps, members
 		for _, r := range records {
 			if s.peers.Alive(r.ID) {
 				g.Go(func() error {
-					if err := s.listener.Deliver(ctx, r.ID); err != nil || !issues(r) {
+					if err := s.listener.Deliver(ctx, r.ID); err != nil || !becomesIssuer(r) {
 						return err
 					}
 					return s.appoint(ctx, r.ID)
@@ -185,9 +206,9 @@ func (s *Service) awaitMembers(ctx context.Context, steps recoverySteps, members
 		notify(waiting, behind)
 		loop.Sleep(waiting, roundPause)
 		behind = slices.DeleteFunc(behind, func(r *record.Record) bool {
-			now, ok := s.registry.Get(r.ID)
-			renewed := ok && now.Chain.Delegation.Epoch == steps.Epoch
-			return renewed && (now.Issues || !issues(r))
+			current, ok := s.registry.Get(r.ID)
+			renewed := ok && current.Chain.Delegation.Epoch == steps.Epoch
+			return renewed && (current.Issues || !becomesIssuer(r))
 		})
 	}
 	ctx, cancel = context.WithTimeout(ctx, peerapi.Timeout)

@@ -19,12 +19,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// renewPause is the minimum time between two renewals for age. A gateway whose clock is ahead finds every
-// certificate old.
+// renewPause is the minimum time between two renewals that are due to the certificate's age. Without the pause, a
+// gateway whose clock is ahead would renew all the time, because every certificate looks old there.
 const renewPause = 12 * time.Hour
 
-// renewBurst is how many certificates a member gets at once: one for each prefix that can be granted. Each costs
-// a signature and a disk write.
+// renewBurst is the burst of a member's rate limit for renewals. It allows one certificate for each prefix that can be
+// granted. Each certificate costs a signature and a disk write.
 const renewBurst = 64
 
 // renewIfDue replaces this gateway's certificate at half of its lifetime, or when it can no longer be used.
@@ -40,7 +40,7 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	old := s.pastHalfLife() || heldForHalfLife()
 	due := old && time.Since(s.lastRenewal) >= min(renewPause, lifetime/4)
 	if !urgent && !due {
-		s.report.Warn("renew", "") // it may have been renewed for another reason
+		s.report.Warn("renew", "") // the certificate may have been renewed for another reason
 		return
 	}
 	if s.self.Expired() && s.Issuer() == nil {
@@ -132,7 +132,7 @@ func (s *Service) renewAt(ctx context.Context, issuer trust.GatewayID) error {
 	return s.adopt(s.registry.NameOf(issuer), chain)
 }
 
-// fetchChain requests a certificate chain and does not verify it.
+// fetchChain requests a certificate chain from an issuer. The caller must verify the chain.
 func (s *Service) fetchChain(ctx context.Context, issuer trust.GatewayID, req peerapi.Request) (trust.Chain, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
 	defer cancel()
@@ -145,7 +145,7 @@ func (s *Service) fetchChain(ctx context.Context, issuer trust.GatewayID, req pe
 	return trust.DecodeChain(delegation, certificate)
 }
 
-// adopt verifies a renewed certificate and makes it the current one.
+// adopt verifies and stores a renewed certificate, and tells the listener. from names the issuer in the audit log.
 func (s *Service) adopt(from string, chain trust.Chain) error {
 	before := s.self.Granted()
 	if err := s.store(from, chain); err != nil {
@@ -154,7 +154,7 @@ func (s *Service) adopt(from string, chain trust.Chain) error {
 	return s.listener.CertificateChanged(before)
 }
 
-// store is adopt without the listener.
+// store verifies a renewed certificate and makes it the current one. It does not tell the listener.
 func (s *Service) store(from string, chain trust.Chain) error {
 	if s.registry.KeyRevoked(chain.Delegation) {
 		return fmt.Errorf("the issuing key of the new certificate is %w", trust.ErrRevoked)
@@ -171,13 +171,17 @@ func (s *Service) store(from string, chain trust.Chain) error {
 	return nil
 }
 
-// tryIssuers calls ask for the other issuers until it succeeds, first for those that answer probes.
+// tryIssuers calls ask for each other issuer until a call succeeds. Issuers that answer probes come first.
+// If all calls fail, the error lists the reason of each issuer.
 func (s *Service) tryIssuers(ask func(trust.GatewayID) error) error {
 	var ids []trust.GatewayID
 	for _, r := range s.registry.Issuers() {
-		if r.ID != s.self.ID && s.peers.Alive(r.ID) {
+		if r.ID == s.self.ID {
+			continue
+		}
+		if s.peers.Alive(r.ID) {
 			ids = slices.Insert(ids, 0, r.ID)
-		} else if r.ID != s.self.ID {
+		} else {
 			ids = append(ids, r.ID)
 		}
 	}
@@ -203,7 +207,7 @@ func (s *Service) tryIssuers(ask func(trust.GatewayID) error) error {
 }
 
 // isOwnIssuer reports whether a gateway can renew this gateway's certificate. The founder may run a version whose
-// record does not say so.
+// record does not show that it issues, so the gateway that enrolled this gateway also counts until the first recovery.
 func (s *Service) isOwnIssuer(id trust.GatewayID) bool {
 	if r, ok := s.registry.Get(id); ok && s.registry.IsOwnIssuer(r) {
 		return true
@@ -237,10 +241,8 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 	}
 	identity := r.Chain.Certificate.Identity
 	kind := telemetry.Certified
-	if n := len(identity); req.Op == peerapi.OpRotate {
-		// The zero key means "none" in certificates and the ledger. It has a small order, so a signature proves nothing.
-		if len(req.Object) < n || trust.IdentityKey(req.Object) == (trust.IdentityKey{}) ||
-			!ed25519.Verify(req.Object[:n], trust.RotationProof(s.self.Mesh, identity), req.Object[n:]) {
+	if req.Op == peerapi.OpRotate {
+		if !s.provesNewKey(req.Object, identity) {
 			s.report.Count("api.refused")
 			s.report.Refuse(name, "it asked for a key that it does not have")
 			return trust.ErrSignature
@@ -263,9 +265,20 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 	return nil
 }
 
-// limitRenewals returns an error if a member has had too many certificates.
+// provesNewKey verifies the object of a peerapi.OpRotate request: a new identity key, followed by that key's signature
+// over the rotation proof for the current key.
+func (s *Service) provesNewKey(object []byte, current trust.IdentityKey) bool {
+	const keySize = len(current)
+	// The zero key means "none" in certificates and the ledger. It has a small order, so a signature proves nothing.
+	if len(object) < keySize || trust.IdentityKey(object) == (trust.IdentityKey{}) {
+		return false
+	}
+	return ed25519.Verify(object[:keySize], trust.RotationProof(s.self.Mesh, current), object[keySize:])
+}
+
+// limitRenewals counts a renewal against a member's rate limit, and returns an error if the limit is exceeded.
 func (s *Service) limitRenewals(name string) error {
-	limit, _ := s.renewals.LoadOrStore(name, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
+	limit, _ := s.renewalLimits.LoadOrStore(name, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
 	if !limit.(*rate.Limiter).Allow() {
 		s.report.Count("api.limited")
 		return errors.New("too many renewals; there is one more each minute")

@@ -16,14 +16,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// ErrRevokesItself is overlay.ErrRemovesItself.
+// ErrRevokesItself says that a removal would include the issuer that signs it. Package overlay exports it as
+// ErrRemovesItself.
 var ErrRevokesItself = ca.ErrRemovesItself
 
-// errFlooded cannot follow from tickets, which stop before the quota does.
+// errFlooded says that the organisation has exceeded its quota of revocations. Tickets cannot cause that, because their
+// own limit is reached first.
 var errFlooded = errors.New("peers drop its revocation, because an issuing key of this organisation has signed too many others: " +
 	"recover the mesh")
 
-// Revocation is overlay.Removal.
+// Revocation describes the removal of a gateway or a site. overlay.Removal documents the fields.
 type Revocation = ca.Removal
 
 // PlanRevocation returns what Revoke would do. name is that of a gateway or, if no gateway has it, of a site.
@@ -31,8 +33,8 @@ func (s *Service) PlanRevocation(i *ca.Issuer, name string) (Revocation, error) 
 	return i.PlanRemoval(name, s.self.Certificate().Identity)
 }
 
-// Revoke removes a gateway or a site with the key of i, and frees its names and prefixes. The tombstones in the
-// ledger are the removal: after an error of the store nothing has changed, and the revocations follow from them.
+// Revoke removes a gateway or a site with the key of i, and frees its names and prefixes. The removal is committed when
+// the tombstones are in the ledger; if that write fails, nothing has changed. The revocations are derived from the tombstones.
 func (s *Service) Revoke(i *ca.Issuer, name string) (Revocation, error) {
 	if err := s.checkCurrent(i); err != nil {
 		return Revocation{}, err
@@ -82,7 +84,7 @@ func (s *Service) DeliverToAPeer() {
 func (s *Service) reconcile(i *ca.Issuer) {
 	conflicts, err := i.CatchUp(s.self.Now())
 	s.reportConflicts(conflicts)
-	if !errors.Is(err, ca.ErrNotIssuer) { // a recovery has just replaced it
+	if !errors.Is(err, ca.ErrNotIssuer) { // that error only means that a recovery has just replaced i
 		s.report.WarnIf("ledger", "the ledger is behind the mesh", err)
 	}
 	if err != nil {
@@ -96,8 +98,8 @@ func (s *Service) reconcile(i *ca.Issuer) {
 	s.registry.EnforceRevocations(fresh)
 }
 
-// signRevocations signs and stores the missing revocations, for the caller to enforce. A failed write is no error:
-// the registry repeats it, and after a restart they are signed again.
+// signRevocations signs and stores the revocations that the tombstones lack, and returns them for the caller to enforce.
+// A failed write is no error: the registry repeats the write, and after a restart the revocations are signed again.
 func (s *Service) signRevocations(i *ca.Issuer) (fresh [][]byte, _ error) {
 	s.signMu.Lock()
 	defer s.signMu.Unlock()
@@ -112,7 +114,8 @@ func (s *Service) signRevocations(i *ca.Issuer) (fresh [][]byte, _ error) {
 	return fresh, err
 }
 
-// oldQuotaWarning names the gateways whose release keeps too few revocations to enforce further removals.
+// oldQuotaWarning returns a warning when the number of revocations nears the quota of earlier releases. The warning names
+// the gateways that run such a release, because they would not enforce further removals.
 func (s *Service) oldQuotaWarning(i *ca.Issuer) []string {
 	n := len(s.registry.RevocationsUnder(i.Delegation()))
 	if n < trust.OldRevocationQuota*4/5 {

@@ -29,15 +29,15 @@ func (s *Service) ExportRootKey() (ca.Secret, error) {
 	return ca.SecretOf(key), nil
 }
 
-// KeepRootKey stores the root CA key, or deletes it from the store. Both need the key, so that an operator cannot
-// delete the last copy.
+// KeepRootKey stores the root CA key if here is set, and else deletes the key from the store. The caller must present
+// the key in both cases, so that an operator cannot delete the last copy.
 func (s *Service) KeepRootKey(rootKey ca.Secret, here bool) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
 	text := "its key has left this machine"
 	key, err := rootKey.SigningKey()
 	switch {
-	case s.ending() != nil:
+	case s.errIfEnding() != nil:
 		return loop.ErrClosed
 	case s.self.Root.Genesis.RootKeys != nil:
 		return errors.New("in a mesh of equals no gateway holds the authority")
@@ -55,7 +55,7 @@ func (s *Service) KeepRootKey(rootKey ca.Secret, here bool) error {
 	return err
 }
 
-// Proposal is overlay.PaperRequest: what the root CA is asked to sign.
+// Proposal is what the root CA is asked to sign. overlay.PaperRequest documents the fields.
 type Proposal struct {
 	Organisation ca.Organisation
 	For          string
@@ -66,7 +66,7 @@ type Proposal struct {
 func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
-	if err := s.ending(); err != nil {
+	if err := s.errIfEnding(); err != nil {
 		return ca.SigningRequest{}, err
 	}
 	m, err := s.encodeProposal(p)
@@ -76,26 +76,27 @@ func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
 	return ca.Payload{Genesis: s.self.Root.Genesis.Raw(), Epochs: s.self.Root.Epochs(), Seeds: s.listener.Endpoints(), Proposal: m}.Verify()
 }
 
+// encodeProposal checks p and returns the unsigned object. That is the revocation of another organisation, the
+// delegation for a new organisation or, if p names no organisation, the delegation for this gateway's candidate key.
 func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
 	o := p.Organisation
 	others := s.registry.Members()
 	own := ca.OrganisationOf(s.self.Chain().Delegation)
 	key, err := ca.ParsePublicKey(p.For)
 	switch {
-	case err != nil:
+	case err != nil: // returned below
 	case p.Remove && (o.Name == "" || o.Name == own.Name):
 		err = errors.New("want the name of another organisation than this gateway's")
 	case p.Remove:
-		// Its number comes after those of a recovery.
 		return trust.Revocation{
 			Kind:      trust.RevokeOrganisation,
 			Target:    []byte(o.Name),
 			KeepUntil: s.self.Now().Add(2 * ca.DelegationLifetime),
-			Number:    3,
+			Number:    organisationRevocationNumber,
 		}.Proposal()
 	case (o.Name == "") != (p.For == ""):
 		err = errors.New("a new organisation needs both a name and the key of its first machine")
-	case o.Name == "":
+	case o.Name == "": // p extends this gateway's organisation, so only other organisations can conflict
 		own.Ranges = cidr.Normalize(slices.Concat(own.Ranges, o.Ranges))
 		own.Relay = own.Relay || o.Relay
 		o = own
@@ -112,7 +113,7 @@ func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
 	return d.Proposal()
 }
 
-// storedCandidate returns the public half of fileCandidate, which it generates if there is none.
+// storedCandidate returns the public key of fileCandidate. It generates and stores the key if the file does not exist.
 func (s *Service) storedCandidate() ([32]byte, error) {
 	key, err := state.LoadSigningKey(s.self.Store, fileCandidate)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -129,7 +130,7 @@ func (s *Service) storedCandidate() ([32]byte, error) {
 func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
-	if err := errors.Join(r.CheckSigned(), s.ending()); err != nil {
+	if err := errors.Join(r.CheckSigned(), s.errIfEnding()); err != nil {
 		return err
 	}
 	if r.Root.ID() != s.self.Mesh || r.Root.Epoch() != s.self.Root.Epoch() {

@@ -16,10 +16,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/telemetry"
 )
 
-// fileNextIdentity is kept until the rotation is finished, because the issuer's response may be lost.
+// fileNextIdentity holds the new identity key until the rotation is finished. The issuer's response may be lost, and
+// the next attempt must then use the same key.
 const fileNextIdentity = "next-identity.key"
 
-// ErrRotated is overlay.ErrRotated.
+// ErrRotated ends the run of a gateway after Rotate. Package overlay exports it under the same name.
 var ErrRotated = errors.New("this gateway has new keys")
 
 // Rotate generates new identity, link and WireGuard keys, has them certified and stores them for the next run.
@@ -27,7 +28,7 @@ var ErrRotated = errors.New("this gateway has new keys")
 func (s *Service) Rotate(ctx context.Context) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
-	if err := s.ending(); err != nil {
+	if err := s.errIfEnding(); err != nil {
 		return err
 	}
 	if s.self.Certificate().Ephemeral {
@@ -47,6 +48,7 @@ func (s *Service) Rotate(ctx context.Context) error {
 	if !ok {
 		return loop.ErrClosed
 	}
+	// Prepare the first record of the next run (NextRecord).
 	next := *own
 	next.Chain = chain
 	next.Sequence = 1
@@ -78,8 +80,9 @@ func (s *Service) Rotate(ctx context.Context) error {
 	return nil
 }
 
-// ending returns loop.ErrClosed once this run may change no keys: it has stopped, or the store has the keys of the next one.
-func (s *Service) ending() error {
+// errIfEnding returns loop.ErrClosed if this run must not change keys, because the mesh has ended or because Rotate has
+// stored the keys of the next run.
+func (s *Service) errIfEnding() error {
 	if s.nextRecord.Load() != nil {
 		return loop.ErrClosed
 	}
@@ -90,7 +93,8 @@ func (s *Service) ending() error {
 // fails, the next start repeats it.
 func (s *Service) finishRotation() {
 	next, err := state.LoadSigningKey(s.self.Store, fileNextIdentity)
-	if current, _ := state.LoadSigningKey(s.self.Store, state.FileIdentity); err != nil || !next.Equal(current) {
+	current, _ := state.LoadSigningKey(s.self.Store, state.FileIdentity) // an unreadable key equals no other key
+	if err != nil || !next.Equal(current) {
 		return
 	}
 	if i := s.Issuer(); i != nil {
@@ -120,7 +124,8 @@ func (s *Service) NextRecord() []byte {
 	return nil
 }
 
-// nextKeys generates keys. The identity key is that of an interrupted rotation, if there was one.
+// nextKeys generates the keys for a rotation, and stores the identity key in fileNextIdentity. If an interrupted
+// rotation has left an identity key there, nextKeys returns that key instead of a new identity key.
 func nextKeys(store state.Store) (state.Keys, error) {
 	keys, err := state.NewKeys()
 	if err != nil {
@@ -140,6 +145,7 @@ func nextKeys(store state.Store) (state.Keys, error) {
 // certifyNext gets a certificate for the new identity key. An issuer signs its own.
 func (s *Service) certifyNext(ctx context.Context, identity ed25519.PrivateKey) (chain trust.Chain, err error) {
 	i, err := s.ReadyIssuer(ctx) // after a restore, peers may have a later certificate of the old key
+	// A gateway that is no issuer asks an issuer, and proves that it holds the new key (provesNewKey).
 	if errors.Is(err, ca.ErrNotIssuer) {
 		proof := append(new(state.PublicKey(identity))[:],
 			ed25519.Sign(identity, trust.RotationProof(s.self.Mesh, s.self.Certificate().Identity))...)

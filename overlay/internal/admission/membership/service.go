@@ -21,7 +21,7 @@ import (
 
 // Listener is what a Service needs from the components above it. overlay/wiring.go implements it.
 type Listener interface {
-	// CertificateChanged reports a new certificate of this gateway, and what the previous one granted.
+	// CertificateChanged reports a new certificate of this gateway. before has the prefixes of the previous certificate.
 	CertificateChanged(before []netip.Prefix) error
 	// SequenceExhausted reports whether the current certificate has no record sequence numbers left.
 	SequenceExhausted() bool
@@ -29,13 +29,13 @@ type Listener interface {
 	Endpoints() []netip.AddrPort
 	// AwaitPortMapping returns when the first port mapping attempt is over, or the mesh has ended.
 	AwaitPortMapping()
-	// LedgerChanged reports that the tickets may have changed, whose pools an issuer announces.
+	// LedgerChanged reports that the tickets may have changed. An issuer announces the address pools of its tickets.
 	LedgerChanged()
 	// Deliver returns when a peer has this gateway's current record.
 	Deliver(ctx context.Context, peer trust.GatewayID) error
 }
 
-// Config is what a Service works with.
+// Config has the dependencies and the settings of a Service.
 type Config struct {
 	Self     *state.Identity
 	Report   *telemetry.Reporter
@@ -46,10 +46,12 @@ type Config struct {
 	Lifetime time.Duration   // of the certificates that this gateway signs; zero means ca.CertificateLifetime
 	Stopped  <-chan struct{} // closed when the mesh has ended
 
-	SeedNames []string // for tickets, as "host:port"
+	SeedNames []string // the "host:port" names that new tickets list as seeds
 }
 
-// Service runs on every gateway, issuer or not. Safe for concurrent use.
+// Service manages the certificate and the keys of this gateway and, on an issuer, those of the other members.
+// It runs on every gateway. Run, RunRenewal, RunRecovery and Upkeep do the background work, and the Handle methods
+// answer the requests of peers. It is safe for concurrent use.
 type Service struct {
 	self     *state.Identity
 	report   *telemetry.Reporter
@@ -62,47 +64,60 @@ type Service struct {
 
 	seedNames []string
 
-	issuer   atomic.Pointer[ca.Issuer] // nil without an issuing key
-	renewals sync.Map                  // a *rate.Limiter by gateway name, so that key rotation does not reset it
+	issuer        atomic.Pointer[ca.Issuer] // nil without an issuing key
+	renewalLimits sync.Map                  // a *rate.Limiter by gateway name, so that key rotation does not reset it
 
-	stale        loop.Trigger // issuers, their ledgers or revocations may have changed
-	unreplicated atomic.Bool  // the other issuers should pull this ledger
-	merged       sync.Map     // the position in the ledger of each other issuer, by gateway ID
-	requested    sync.Map     // the last cursor in this ledger that each other issuer has requested, by gateway ID
-	retryLedger  atomic.Bool  // a write of the ledger has failed
-	opened       time.Time
-	caughtUp     atomic.Bool // see ReadyIssuer
-	signMu       sync.Mutex  // held while revocations are signed and stored, so that each is signed once
+	nextRound        loop.Trigger // starts a round of Run, because issuers, their ledgers or revocations may have changed
+	unreplicated     atomic.Bool  // the other issuers should pull this ledger
+	mergedPositions  sync.Map     // a position by gateway ID: how much of each other issuer's ledger is merged here
+	requestedCursors sync.Map     // the last cursor in this ledger that each other issuer has requested, by gateway ID
+	retryLedger      atomic.Bool  // a write of the ledger has failed, so Run shortens its next wait
+	opened           time.Time    // when Open was called
+	caughtUp         atomic.Bool  // ReadyIssuer need not wait for the peers
+	signMu           sync.Mutex   // held while revocations are signed and stored, so that each is signed once
 
-	recovering loop.Trigger // fileRecovery exists, and RunRecovery must finish it
+	recovering loop.Trigger // fileRecovery exists, and RunRecovery must finish the recovery
 
-	incomplete time.Time // when an issuer last missed a round of Run, which alone uses it
+	lastIncompleteRound time.Time // when a round of Run last lacked the ledger of another issuer; only Run uses the field
 
-	rotated    loop.Trigger
+	rotated    loop.Trigger           // Rotate has stored new keys; wakes AwaitRotation
 	nextRecord atomic.Pointer[[]byte] // signed with the keys of the next run; nil until Rotate
 
 	issuerUp       loop.Trigger // a renewal is due, and an issuer has begun to answer
-	renewalTried   loop.Trigger // RunRenewal has tried it
+	renewalTried   loop.Trigger // RunRenewal has tried that renewal
 	renewalAwaited atomic.Bool  // AwaitFirstRenewal was called
 
-	renewMu     lock // held by renewIfDue; guards lastRenewal and refusal
-	lastRenewal time.Time
-	refusal     error // the last reply to a renewal request, while the certificate is expired
+	renewMu     lock      // held by renewIfDue and AcceptRenewalReply; guards lastRenewal and refusal
+	lastRenewal time.Time // when one of those two last renewed the certificate
+	refusal     error     // why the last reply to a RenewalRequest has not renewed the expired certificate
 
 	leaveMu sync.Mutex // guards leaving
 	leaving [][]byte   // revocations that are stored, and enforced once their gateways have the response
 
 	keyMu     lock               // allows one change of keys at a time; guards candidate
-	candidate ed25519.PrivateKey // the issuing key that HandleCandidate offered; nil before
+	candidate ed25519.PrivateKey // the issuing key that HandleCandidate has offered; nil without a pending appointment
 }
 
 // Open loads the gateway's issuer, if it has one. It starts nothing and does not call the listener.
 func Open(cfg Config) (*Service, error) {
 	s := &Service{
-		self: cfg.Self, report: cfg.Report, registry: cfg.Registry, peers: cfg.Peers, api: cfg.API, listener: cfg.Listener,
-		lifetime: cfg.Lifetime, stopped: cfg.Stopped, stale: loop.NewTrigger(), rotated: loop.NewTrigger(), recovering: loop.NewTrigger(),
-		opened: time.Now(), renewMu: newLock(), keyMu: newLock(), issuerUp: loop.NewTrigger(), renewalTried: loop.NewTrigger(),
-		seedNames: cfg.SeedNames,
+		self:         cfg.Self,
+		report:       cfg.Report,
+		registry:     cfg.Registry,
+		peers:        cfg.Peers,
+		api:          cfg.API,
+		listener:     cfg.Listener,
+		lifetime:     cfg.Lifetime,
+		stopped:      cfg.Stopped,
+		seedNames:    cfg.SeedNames,
+		nextRound:    loop.NewTrigger(),
+		rotated:      loop.NewTrigger(),
+		recovering:   loop.NewTrigger(),
+		opened:       time.Now(),
+		renewMu:      newLock(),
+		keyMu:        newLock(),
+		issuerUp:     loop.NewTrigger(),
+		renewalTried: loop.NewTrigger(),
 	}
 	i, err := ca.Load(s.issuerConfig())
 	if err != nil {
@@ -130,12 +145,13 @@ func (s *Service) issuerConfig() ca.Config {
 // activate makes this gateway an issuer.
 func (s *Service) activate(i *ca.Issuer) {
 	s.self.Root.Issue(i.Delegation())
-	s.merged.Clear()
+	s.mergedPositions.Clear()
 	s.self.SetIssuingKey(i.Key())
 	s.issuer.Store(i)
 }
 
-// Issuer returns nil without an issuing key, or if the root CA that delegated to it was replaced.
+// Issuer returns this gateway's issuer. It returns nil if the gateway has no issuing key, or if the root CA that
+// signed the delegation was replaced.
 func (s *Service) Issuer() *ca.Issuer {
 	if i := s.issuer.Load(); i != nil && i.Delegation().Epoch == s.self.Root.Epoch() {
 		return i
@@ -143,7 +159,7 @@ func (s *Service) Issuer() *ca.Issuer {
 	return nil
 }
 
-// SyncedIssuer is ReadyIssuer after pulling the ledgers of the other issuers, for up to peerapi.Timeout.
+// SyncedIssuer calls ReadyIssuer, and then pulls the ledgers of the other issuers for up to peerapi.Timeout.
 func (s *Service) SyncedIssuer() (*ca.Issuer, error) {
 	i, err := s.ReadyIssuer(context.Background())
 	if err != nil {
@@ -155,7 +171,8 @@ func (s *Service) SyncedIssuer() (*ca.Issuer, error) {
 	return i, nil
 }
 
-// checkCurrent returns an error if an earlier result of SyncedIssuer may no longer change anything.
+// checkCurrent returns an error if i, an earlier result of SyncedIssuer, must not make changes: either i has been
+// replaced, or the mesh has ended.
 func (s *Service) checkCurrent(i *ca.Issuer) error {
 	if s.Issuer() != i {
 		return ca.ErrNotIssuer
@@ -163,8 +180,8 @@ func (s *Service) checkCurrent(i *ca.Issuer) error {
 	return loop.Closed(s.stopped)
 }
 
-// Upkeep renews this gateway's certificate if that is due, and tells members to fetch pending ones. Call it every
-// loop.Upkeep.
+// Upkeep renews this gateway's certificate if that is due, and tells members to fetch their pending certificates.
+// Call it every loop.Upkeep.
 func (s *Service) Upkeep(ctx context.Context) {
 	s.renewIfDue(ctx)
 	s.remind(ctx)
@@ -173,12 +190,12 @@ func (s *Service) Upkeep(ctx context.Context) {
 
 // forgetIdle drops unused rate limits, and the positions in the ledgers of issuers that are gone.
 func (s *Service) forgetIdle() {
-	for name, limit := range s.renewals.Range {
+	for name, limit := range s.renewalLimits.Range {
 		if limit.(*rate.Limiter).Tokens() >= renewBurst {
-			s.renewals.Delete(name)
+			s.renewalLimits.Delete(name)
 		}
 	}
-	for _, positions := range []*sync.Map{&s.merged, &s.requested} {
+	for _, positions := range []*sync.Map{&s.mergedPositions, &s.requestedCursors} {
 		for id := range positions.Range {
 			if _, known := s.registry.Get(id.(trust.GatewayID)); !known {
 				positions.Delete(id)
@@ -188,19 +205,20 @@ func (s *Service) forgetIdle() {
 }
 
 // Trigger tells Run that an issuer's record or the revocations have changed.
-func (s *Service) Trigger() { s.stale.Fire() }
+func (s *Service) Trigger() { s.nextRound.Fire() }
 
 // roundPause lets a burst of changes share one round of Run.
 const roundPause = 200 * time.Millisecond
 
 // Run replicates the ledger, enforces the revocations of gateways that have left, and replaces this gateway's
-// certificate after a change of CA keys, until ctx ends.
+// certificate after a change of CA keys, until ctx ends. It does a round after each trigger, and at least every
+// loop.Upkeep. While the certificate is outdated, the rounds repeat with exponential backoff.
 func (s *Service) Run(ctx context.Context) error {
 	for backoff := time.Second; ; {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-s.stale:
+		case <-s.nextRound:
 			backoff = time.Second
 		case <-time.After(backoff):
 			backoff = min(2*backoff, loop.Upkeep)
@@ -212,7 +230,8 @@ func (s *Service) Run(ctx context.Context) error {
 			backoff = loop.Upkeep
 		}
 		s.collectTombstones(ctx)
-		s.expireLeases(s.pullLedgers(ctx))
+		hasAllLedgers := s.pullLedgers(ctx)
+		s.expireLeases(hasAllLedgers)
 		if s.retryLedger.Swap(false) {
 			backoff = min(backoff, loop.Retry)
 		}

@@ -16,7 +16,7 @@ import (
 // parallelRenewals is how many members are told at once to fetch a new certificate.
 const parallelRenewals = 16
 
-// PlanSites is ca.Issuer.PlanSites with the identity and the endpoints of this gateway.
+// PlanSites calls ca.Issuer.PlanSites with the identity and the endpoints of this gateway.
 func (s *Service) PlanSites(ctx context.Context, i *ca.Issuer, req ca.SitesRequest) (ca.SitesPlan, error) {
 	req.Self = s.self
 	req.SeedNames = s.seedNames
@@ -27,7 +27,7 @@ func (s *Service) PlanSites(ctx context.Context, i *ca.Issuer, req ca.SitesReque
 	return i.PlanSites(ctx, req)
 }
 
-// Commit merges a step into the ledger. Publish then tells the mesh.
+// Commit merges a step of a plan from PlanSites into the ledger, and audits the step's events. Publish then tells the mesh.
 func (s *Service) Commit(i *ca.Issuer, step ca.Step) error {
 	if step.IsEmpty() {
 		return nil
@@ -53,7 +53,7 @@ func (s *Service) Publish(i *ca.Issuer, step ca.Step) {
 	}
 }
 
-// Outdated returns those of some gateways whose records do not show the grants of the ledger.
+// Outdated returns the records of those named gateways whose certificates differ from their grants in the ledger.
 func (s *Service) Outdated(i *ca.Issuer, gateways []string) []*record.Record {
 	return slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool {
 		c := r.Chain.Certificate
@@ -65,7 +65,8 @@ func (s *Service) Outdated(i *ca.Issuer, gateways []string) []*record.Record {
 	})
 }
 
-// AskToRenew tells the running gateways among some gateways to fetch their next certificates. Upkeep repeats a failed request.
+// AskToRenew tells the given gateways to fetch their next certificates, and skips gateways that are down. Upkeep repeats
+// a failed request.
 func (s *Service) AskToRenew(ctx context.Context, i *ca.Issuer, gateways []*record.Record) {
 	var g errgroup.Group
 	g.SetLimit(parallelRenewals)

@@ -12,7 +12,7 @@ import (
 // standbyWait is how long NewTicket waits for the other issuers to acknowledge a ticket.
 const standbyWait = 5 * time.Second
 
-// NewTicket makes a ticket with this gateway's endpoints as seeds. enrol.Server.Handle receives its use.
+// NewTicket makes a ticket with this gateway's endpoints as seeds. A new gateway presents the ticket to enrol.Server.Handle.
 func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 	if err := loop.Closed(s.stopped); err != nil {
 		return ca.Ticket{}, err
@@ -40,7 +40,8 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 	return ticket, err
 }
 
-// replicateToStandbys follows the new tickets of a site, which the other issuers redeem too.
+// replicateToStandbys waits until the other issuers have the new tickets of a site, because they redeem those tickets too.
+// It logs a warning for each issuer that does not acknowledge the tickets in time.
 func (s *Service) replicateToStandbys(i *ca.Issuer, site string) {
 	for _, name := range s.awaitStandbys(i, i.Version()) {
 		s.report.Log.Warn("another issuer has not acknowledged the ticket; "+
@@ -58,7 +59,7 @@ func (s *Service) awaitStandbys(i *ca.Issuer, version uint64) []string {
 			if r.ID == s.self.ID {
 				continue
 			}
-			cursor, ok := s.requested.Load(r.ID)
+			cursor, ok := s.requestedCursors.Load(r.ID)
 			if !ok || !i.Acknowledges(cursor.(string), version) {
 				missing = append(missing, r.Chain.Certificate.Gateway)
 			}
@@ -90,9 +91,11 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 	return t, err
 }
 
-// TicketRedeemed implements ca.Listener. Ephemeral members have their own kind of event, so that they evict no other
-// admission. The join of a leaf waits for the next round of Run, which reads all leases, unless the other issuers
-// need the count of a limited ticket.
+// TicketRedeemed implements ca.Listener: it reports the join and starts the replication of the ledger.
+// Ephemeral members have their own kind of event, so that their many joins evict no other admission.
+//
+// A round of Run reads all leases, so the join of a leaf starts no round and waits for the next one. The exception is
+// a ticket with limited uses (uses > 0), whose count the other issuers need.
 func (s *Service) TicketRedeemed(m ca.Member, uses int) {
 	s.report.Log.Info("ticket redeemed", "peer", m.Gateway, "site", m.Site)
 	if m.Ephemeral {
