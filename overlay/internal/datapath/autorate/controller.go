@@ -26,14 +26,14 @@ const (
 	// Capacities agree if they differ by less than this share.
 	agreement = 0.25
 
-	// While a queue drains, the rate is drainShare of the capacity, less a hundredth for each hundredth of
-	// drainTime that the queue is long, and at least half. Afterwards it starts from cruiseShare.
+	// While a queue drains, the rate is capacity * (drainShare - delay/drainTime), and at least half of the capacity.
+	// After the drain, the rate starts at cruiseShare of the capacity.
 	drainShare  = 0.92
 	drainTime   = 200 * time.Millisecond
 	cruiseShare = 0.95
 	// Above nearShare of a trusted capacity, a queue is expected.
 	nearShare = 0.97
-	// maxCut bounds the decrease within one drain, which may be in vain.
+	// maxCut is the largest factor by which one drain lowers the capacity, because the decrease may not help.
 	maxCut = 16
 	// A delay below certainDelay may be the variation of a link, and the rate that arrives during such a delay is only
 	// what we sent. So that these measurements do not compound, the capacity of a link that varies has a floor:
@@ -47,9 +47,10 @@ const (
 	maxGrowth = 8
 
 	// suspension is how long there is no limit once other traffic has been found to keep the queue full. Yielding
-	// to it would starve the tunnel, and not lower the delay.
+	// to that traffic would starve the tunnel, and not lower the delay.
 	suspension = 20 * time.Second
-	// unusedTime ends a limit that is not reached, unless two drains in a row have found the same capacity.
+	// unusedTime is how long a limit lasts while the traffic does not reach it. The limit stays if two drains in a row
+	// have found the same capacity.
 	unusedTime = time.Second
 )
 
@@ -64,39 +65,39 @@ type Controller struct {
 	Min int64
 
 	limit
-	last      Sample
-	gap       time.Duration // between last and its predecessor
-	queued    []Sample      // the last ones in a row above the threshold
-	since     time.Duration // the beginning of that row, or the last variation in it
-	variation variation
+	last        Sample        // the previous sample
+	gap         time.Duration // the time between last and its predecessor
+	queued      []Sample      // the latest samples in a row above the threshold, or of the drain; at most rateSamples
+	queuedSince time.Duration // when that row began, or when the delay last fell because of variation
+	variation   variation
 
-	drain     drain
-	failures  int // drains in a row that did not end
-	limitedAt time.Duration
-	suspended time.Duration // until then
+	drain          drain
+	failures       int           // how many drains in a row were given up with a long delay
+	limitedAt      time.Duration // when the traffic last reached the limit, or a drain ended
+	suspendedUntil time.Duration // no drain begins before this time
 }
 
 // limit is the state that a drain changes.
 type limit struct {
-	rate      float64 // bits a second; 0: no limit
-	capacity  float64
+	rate      float64       // bits a second; 0: no limit
+	capacity  float64       // bits a second
 	floor     float64       // the least capacity while the link varies
-	confirmed bool          // the last two drains agree on it
+	confirmed bool          // the last two drains agree on the capacity
 	trusted   bool          // this capacity or the previous one was confirmed: the delay follows our load
 	doubtful  bool          // the only drain so far began with a delay that may have been variation
 	growth    time.Duration // time at the limit since the last drain
 }
 
-// drain is the time from a decrease until the queue is gone.
+// drain is the state from a decrease of the rate until the queue is gone.
 type drain struct {
-	active   bool
-	began    time.Duration
-	before   limit
-	measured float64 // the capacity by the probes that were sent before the decrease
-	peak     time.Duration
-	samples  int
-	spared   time.Duration // by how much the limit would have shortened a queue
-	vain     bool          // the delay stood although spared had exceeded the peak
+	active       bool
+	began        time.Duration // one RTT after the sample that caused the decrease; earlier probes do not show its effect
+	before       limit         // the limit before the decrease, which undo restores
+	measured     float64       // the capacity by the probes that were sent before the decrease
+	peak         time.Duration // the largest delay so far
+	samples      int
+	expectedFall time.Duration // by how much the lower rate should have shortened a queue of ours
+	ineffective  bool          // the delay has stayed although expectedFall exceeded peak, so the decrease has not helped
 }
 
 // Rate is the limit in bits a second, 0 for none.
@@ -109,46 +110,65 @@ func (c *Controller) Rate() int64 {
 
 func (c *Controller) minimum() float64 { return float64(cmp.Or(c.Min, MinRate)) }
 
-// Add takes the next probe.
+// Add updates the rate from the next probe.
 func (c *Controller) Add(p Probe) {
 	s := c.Sample(p)
 	fall := c.variation.add(s)
 	above := s.Delay > c.threshold()
 	if !c.drain.active && (!above || c.paused(s)) {
 		c.queued = c.queued[:0]
-		c.since = s.Sent
+		c.queuedSince = s.Sent
 	}
 	if fall > minThreshold {
-		c.since = s.Sent
+		c.queuedSince = s.Sent
 	}
 	if above || c.drain.active {
-		c.queued = append(c.queued[max(len(c.queued)+1-rateSamples, 0):], s)
+		excess := max(len(c.queued)+1-rateSamples, 0)
+		c.queued = append(c.queued[excess:], s)
 	}
+	if c.drain.active {
+		c.stepDrain(s, fall)
+	} else {
+		c.stepOutsideDrain(s, above)
+	}
+	c.gap = s.Sent - c.last.Sent
+	c.last = s
+}
+
+// stepDrain continues, ends or undoes the active drain. fall is the result of variation.add for the sample.
+func (c *Controller) stepDrain(s Sample, fall time.Duration) {
 	drained := s.Delay <= c.threshold()-hysteresis
 	switch {
-	case c.drain.active && c.stalled() == queueSamples-1:
+	case c.stalled() == queueSamples-1: // the delay was a stall
 		c.undo(s)
-	case c.drain.active && !drained:
+	case !drained:
 		c.continueDrain(s)
-	case c.drain.active && c.drain.vain && c.drain.peak <= minThreshold+maxVariation:
+	case c.drain.ineffective && c.drain.peak <= minThreshold+maxVariation: // the delay was variation
 		c.variation.note(c.drain.peak)
 		c.undo(s)
-	case c.drain.active && c.endedByItself(s, fall):
+	case c.endedByItself(s, fall):
 		c.undo(s)
-	case c.drain.active:
+	default:
 		c.endDrain(s)
-	case s.Sent < c.suspended:
-	case c.doubtful && len(c.queued) >= queueSamples && c.rate < c.capacity: // the delay returns although we send less
+	}
+}
+
+// stepOutsideDrain begins a drain, raises the rate or removes the limit. above says that the delay of the sample is
+// above the threshold.
+func (c *Controller) stepOutsideDrain(s Sample, above bool) {
+	delayDespiteLowerRate := len(c.queued) >= queueSamples && c.rate < c.capacity
+	switch {
+	case s.Sent < c.suspendedUntil: // the path stays unlimited
+	case c.doubtful && delayDespiteLowerRate: // the only drain has measured variation, and no capacity
 		c.limit = limit{}
 	case c.isQueue(s):
 		c.beginDrain(s)
 	case !above && c.rate > 0:
 		c.grow(s)
 	}
-	c.gap = s.Sent - c.last.Sent
-	c.last = s
 }
 
+// threshold returns the delay above which a sample counts towards a queue. The comment of queueSamples explains its terms.
 func (c *Controller) threshold() time.Duration {
 	threshold := minThreshold + c.variation.allowance()
 	if c.capacity > 0 {
@@ -170,19 +190,19 @@ func (c *Controller) isQueue(s Sample) bool {
 		return false
 	}
 	first := c.queued[len(c.queued)-queueSamples]
-	if s.Delay < first.Delay-minThreshold || c.stalled() > 0 { // it drains by itself
+	if s.Delay < first.Delay-minThreshold || c.stalled() > 0 { // the delay is already falling by itself
 		return false
 	}
 	tolerated := minThreshold + maxVariation
 	switch {
-	case c.trusted && s.Limited && c.rate > c.capacity*nearShare:
+	case c.trusted && s.Limited && c.rate > c.capacity*nearShare: // the rate explains the delay
 		return true
 	case c.trusted && s.Sent-c.limitedAt < unusedTime: // when the capacity falls, TCP no longer reaches the limit
 		tolerated = min(tolerated, 2*c.threshold())
 	case s.Limited:
 		tolerated = min(tolerated, 2*(c.threshold()+c.variation.most))
 	}
-	return min(first.Delay, s.Delay) > tolerated || s.Sent-c.since > patience
+	return min(first.Delay, s.Delay) > tolerated || s.Sent-c.queuedSince > patience
 }
 
 // stalled counts those of the last probes that arrived almost together with their predecessor, because the link had
@@ -198,12 +218,15 @@ func (c *Controller) stalled() (n int) {
 	return n
 }
 
+// beginDrain saves the limit for undo, and makes the first decrease.
 func (c *Controller) beginDrain(s Sample) {
 	c.queued = slices.Delete(c.queued, 0, len(c.queued)-queueSamples)
 	c.drain = drain{active: true, began: s.Sent + s.RTT, before: c.limit}
 	c.continueDrain(s)
 }
 
+// continueDrain updates the capacity and the rate from a sample that still shows the queue. It gives up a drain that
+// lasts too long.
 func (c *Controller) continueDrain(s Sample) {
 	d := &c.drain
 	delivered := max(deliveryRate(c.queued[0], s), c.minimum())
@@ -212,12 +235,12 @@ func (c *Controller) continueDrain(s Sample) {
 	sent := sendRate(c.last, s)
 	atLimit := s.Limited && sent > c.rate*drainShare
 	if c.last.Sent >= d.began && atLimit {
-		d.spared += time.Duration(float64(s.Sent-c.last.Sent) * (1 - sent/c.capacity))
+		d.expectedFall += time.Duration(float64(s.Sent-c.last.Sent) * (1 - sent/c.capacity))
 	}
-	shouldHaveDrained := d.spared > d.peak
+	shouldHaveDrained := d.expectedFall > d.peak
 	delayStands := s.Delay > d.peak/2 && s.Delay < c.queued[0].Delay+minThreshold
 	if shouldHaveDrained && delayStands {
-		d.vain = true
+		d.ineffective = true
 	}
 	c.updateCapacity(s, delivered)
 	if d.peak >= certainDelay {
@@ -228,10 +251,16 @@ func (c *Controller) continueDrain(s Sample) {
 		capacity = c.floored()
 	}
 	c.rate = capacity * max(drainShare-float64(s.Delay)/float64(drainTime), 0.5)
-	if s.Sent-d.began < time.Second+4*d.peak || d.samples < 2*rateSamples {
-		return
+	overdue := s.Sent-d.began >= time.Second+4*d.peak
+	if overdue && d.samples >= 2*rateSamples {
+		c.giveUpDrain(s)
 	}
-	// Sending less has not helped: the route has changed, or the queue is that of other traffic.
+}
+
+// giveUpDrain undoes a drain in which sending less has not helped: the route has changed, or the queue is that of other
+// traffic. The lowest RTT of the last samples becomes the latency of the path.
+// A second failure in a row with a long delay suspends the limit.
+func (c *Controller) giveUpDrain(s Sample) {
 	c.Reset(s.Sent, slices.MinFunc(c.queued, func(a, b Sample) int { return cmp.Compare(a.RTT, b.RTT) }).RTT)
 	c.undo(s)
 	c.variation.top = Sample{}
@@ -242,7 +271,7 @@ func (c *Controller) continueDrain(s Sample) {
 	c.failures++
 	if c.failures > 1 {
 		c.rate = 0
-		c.suspended = s.Sent + suspension
+		c.suspendedUntil = s.Sent + suspension
 	}
 }
 
@@ -268,7 +297,8 @@ func (c *Controller) updateCapacity(s Sample, delivered float64) {
 	}
 }
 
-// floored is the capacity without the decreases that variation may have caused, also before the link was known to vary.
+// floored returns the capacity, but at least the floor if the link varies. That cancels the decreases that variation may
+// have caused, including those from before the link was known to vary.
 func (c *Controller) floored() float64 {
 	if c.variation.varies() {
 		return max(c.capacity, c.floor)
@@ -283,7 +313,7 @@ func (c *Controller) endedByItself(s Sample, fall time.Duration) bool {
 	return max(fall, beyondClock) > max(c.drain.peak/2, minThreshold)
 }
 
-// undo ends a drain that has not helped.
+// undo ends a drain that has not helped, and restores the limit from before the drain.
 func (c *Controller) undo(s Sample) {
 	c.limit = c.drain.before
 	c.drain = drain{}
@@ -291,6 +321,8 @@ func (c *Controller) undo(s Sample) {
 	c.limitedAt = s.Sent
 }
 
+// endDrain ends a drain that has emptied the queue. It compares the new capacity with the previous capacity, updates the
+// floor, and sets the rate just below the capacity.
 func (c *Controller) endDrain(s Sample) {
 	c.failures = 0
 	c.queued = c.queued[:0]
@@ -299,7 +331,8 @@ func (c *Controller) endDrain(s Sample) {
 	if !c.variation.varies() {
 		c.floor *= floorDecay
 	}
-	c.floor = max(c.floor, min(c.capacity, cmp.Or(c.drain.before.capacity, c.capacity))*floorShare)
+	lesserOfTwoDrains := min(c.capacity, cmp.Or(c.drain.before.capacity, c.capacity))
+	c.floor = max(c.floor, lesserOfTwoDrains*floorShare)
 	c.trusted = c.confirmed || c.drain.before.confirmed
 	c.drain = drain{}
 	c.growth = 0
@@ -307,8 +340,9 @@ func (c *Controller) endDrain(s Sample) {
 	c.rate = c.capacity * cruiseShare
 }
 
-// grow raises the rate while it is used. It passes the capacity after 1.7 s, and has doubled after 4.2 s; on a path
-// with a long RTT, where a queue is noticed later, that takes longer.
+// grow raises the rate while the traffic reaches the limit. The rate passes the capacity after 1.7 s, and has doubled
+// after 4.2 s. Growth is slower on a path with a long RTT, where a queue is noticed later.
+// grow removes a limit that is unconfirmed and unused, or that has grown to maxGrowth times the capacity.
 func (c *Controller) grow(s Sample) {
 	if !s.Limited {
 		if !c.confirmed && s.Sent-c.limitedAt > unusedTime {

@@ -38,16 +38,17 @@ const baseWindow = 5 * time.Minute
 // Estimator separates the queueing delay towards the peer from the path's latency, and from a queue in the other
 // direction.
 type Estimator struct {
-	least, before time.Duration // RTT in this window and the previous one; 0: none
-	window        time.Duration // its start
-	oneWay        time.Duration // least one-way delay, plus the offset of the clocks
+	least, before time.Duration // the least RTT in this window and in the previous window; 0: none
+	window        time.Duration // when this window began
+	oneWay        time.Duration // the least one-way delay, plus the offset between the two clocks
 	hasOneWay     bool
 }
 
 // Reset takes rtt as that of the path without a queue, until a probe is faster. 0 means unknown.
 func (e *Estimator) Reset(now, rtt time.Duration) { *e = Estimator{least: rtt, window: now} }
 
-// Sample measures a probe.
+// Sample returns a probe with its queueing delay. That is the rise of the one-way delay above its least value or, if the
+// peer reports no arrival time, the rise of the RTT.
 func (e *Estimator) Sample(p Probe) Sample {
 	if p.Sent-e.window > baseWindow {
 		e.before = e.least
@@ -64,8 +65,8 @@ func (e *Estimator) Sample(p Probe) Sample {
 	if p.Arrived == 0 {
 		return Sample{p, max(rise, 0)}
 	}
-	// The delay in one direction lies between 0 and the rise of the RTT. Holding it there corrects drift and steps
-	// of either clock, and bounds what a peer can claim.
+	// The delay in one direction lies between 0 and the rise of the RTT. Clamping the delay to that range corrects drift
+	// and steps of either clock, and bounds what a peer can claim.
 	oneWay := p.Arrived - p.Sent
 	delay := max(rise, 0)
 	if e.hasOneWay {

@@ -14,16 +14,17 @@ const (
 
 // Detector recognises bufferbloat. The zero value is ready.
 type Detector struct {
+	// The fields describe the current series of samples with a steady delay of at least bloatDelay.
 	first       Sample
 	samples     int
-	total       time.Duration
-	least, most time.Duration
+	total       time.Duration // the sum of the delays
+	least, most time.Duration // the extremes of the delays
 }
 
 // Bloat is a standing queue.
 type Bloat struct {
 	Delay time.Duration // mean
-	Rate  int64         // that arrived meanwhile, in bits a second
+	Rate  int64         // the delivery rate during the period, in bits a second
 }
 
 // Add reports whether a sample completes a period of bufferbloat.
@@ -45,5 +46,6 @@ func (d *Detector) Add(s Sample) (Bloat, bool) {
 	delay := d.total / time.Duration(d.samples)
 	rate := deliveryRate(d.first, s)
 	*d = Detector{}
-	return Bloat{delay, int64(rate)}, delay.Seconds()*rate/8 >= bloatBytes
+	ownQueuedBytes := delay.Seconds() * rate / 8
+	return Bloat{delay, int64(rate)}, ownQueuedBytes >= bloatBytes
 }

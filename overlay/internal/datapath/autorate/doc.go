@@ -18,15 +18,15 @@
 //
 // A Controller is in one of four states. "Previous" means that Controller.undo restores the limit from before the drain.
 //
-//	STATE      FIELDS              EVENT                                         NEXT STATE
-//	unlimited  rate == 0           a queue builds                                draining
-//	draining   drain.active        the decrease has emptied the queue            limited
-//	                               the delay was a stall or variation            previous
-//	                               the delay outlasts 1 s plus 4 times its peak  previous
-//	                               a delay above 45 ms outlasts a second drain   suspended
-//	limited    rate > 0            a queue builds                                draining
-//	                               the rate has grown to 8 times the capacity    unlimited
-//	                               an unconfirmed limit is not reached for 1 s   unlimited
-//	                               the delay returns below a doubtful capacity   unlimited
-//	suspended  suspended is ahead  20 s without a limit have passed              unlimited
+//	STATE      FIELDS                   EVENT                                         NEXT STATE
+//	unlimited  rate == 0                a queue builds                                draining
+//	draining   drain.active             the decrease has emptied the queue            limited
+//	                                    the delay was a stall or variation            previous
+//	                                    the delay outlasts 1 s plus 4 times its peak  previous
+//	                                    a delay above 45 ms outlasts a second drain   suspended
+//	limited    rate > 0                 a queue builds                                draining
+//	                                    the rate has grown to 8 times the capacity    unlimited
+//	                                    an unconfirmed limit is not reached for 1 s   unlimited
+//	                                    the delay returns below a doubtful capacity   unlimited
+//	suspended  suspendedUntil is ahead  20 s without a limit have passed              unlimited
 package autorate

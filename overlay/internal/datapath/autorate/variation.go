@@ -28,12 +28,12 @@ type variation struct {
 	most  time.Duration // the largest fall in periods
 
 	periods [variationPeriods]time.Duration // the largest fall in each; the present period is first
-	began   time.Duration                   // the present period
+	began   time.Duration                   // when the present period began
 
 	recent [rateSamples]Sample // newest first
 	last   time.Duration       // the delay of the previous sample, as add has filtered it
 	top    Sample              // the last maximum of that delay
-	rate   float64             // at which we sent while the delay rose to top, in bits a second
+	rate   float64             // our send rate while the delay rose to top, in bits a second
 }
 
 // add takes the next sample, and returns by how much its delay is lower than a queue of ours could be.
@@ -63,7 +63,8 @@ func (v *variation) leastOwnQueue(s Sample) time.Duration {
 
 // updateTop makes a sample the new top if the delay rises, or if the top is old. ours is the result of leastOwnQueue.
 func (v *variation) updateTop(s Sample, ours time.Duration) {
-	first := queueSamples - 1 // since then a queue of ours has not run empty
+	// Find the oldest recent sample since which a queue of ours has not run empty.
+	first := queueSamples - 1
 	for first+1 < len(v.recent) && v.recent[first+1].Delay > hysteresis {
 		first++
 	}
@@ -97,7 +98,7 @@ func (v *variation) updatePeriods() {
 	}
 }
 
-// note counts a delay that was no queue of ours.
+// note records a delay that was no queue of ours as a fall in the present period.
 func (v *variation) note(d time.Duration) { v.periods[0] = max(v.periods[0], min(d, maxVariation)) }
 
 func (v *variation) varies() bool { return v.value > calmVariation }
