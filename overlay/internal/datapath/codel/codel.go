@@ -14,23 +14,26 @@ const (
 
 // State is the AQM state of one queue (RFC 8289, section 5). The zero value is ready.
 type State struct {
-	above      bool // the delay is above the target
-	aboveSince time.Duration
-	dropping   bool
-	lastDue    time.Duration // of the last signal
-	count      int
-	lastCount  int
+	above      bool          // the delay is above the target
+	aboveSince time.Duration // when the delay rose above the target
+	dropping   bool          // CoDel is in its drop state
+	lastDue    time.Duration // when the last signal was due
+	count      int           // the signal count of the control law: signals are interval/sqrt(count) apart
+	lastCount  int           // count at the start of the latest drop state
 }
 
-// Signals reports whether the packet at the head of the queue is to be dropped or marked. It has waited for delay;
-// last says that no other is behind it. interval should exceed the RTT of its flow, and may differ from packet to packet.
+// Signals reports whether the packet at the head of the queue is to be dropped or marked. The packet has waited for delay,
+// and last says that no other packet is behind it. interval should exceed the RTT of the packet's flow, and may differ from
+// packet to packet.
 func (c *State) Signals(now, delay, target, interval time.Duration, last bool) bool {
 	switch {
 	case delay < target || last:
-		c.above, c.dropping = false, false
+		c.above = false
+		c.dropping = false
 		return false
 	case !c.above:
-		c.above, c.aboveSince = true, now
+		c.above = true
+		c.aboveSince = now
 		return false
 	case now-c.aboveSince < interval:
 		return false
@@ -38,11 +41,15 @@ func (c *State) Signals(now, delay, target, interval time.Duration, last bool) b
 	due := c.lastDue + time.Duration(float64(interval)/math.Sqrt(float64(max(c.count, 1))))
 	switch {
 	case !c.dropping:
+		// Enter the drop state. If the last drop state ended recently, resume near the signal rate that it had reached.
 		recent := c.count - c.lastCount
-		if c.count = 1; recent > 1 && now-due < 16*interval {
+		c.count = 1
+		if recent > 1 && now-due < 16*interval {
 			c.count = recent
 		}
-		c.dropping, c.lastCount, due = true, c.count, now
+		c.dropping = true
+		c.lastCount = c.count
+		due = now
 	case now < due:
 		return false
 	default:
