@@ -39,6 +39,7 @@ func Fastest() Implementation { return fastest().implementation }
 // OfXCrypto returns the implementation that x/crypto uses, and therefore wireguard-go.
 func OfXCrypto() Implementation { return xcrypto().implementation }
 
+// fastest chooses Tailscale's fork only where x/crypto has no assembly.
 func fastest() choice {
 	if fork, available := tailscale(); available && OfXCrypto() == Generic {
 		return fork
