@@ -19,7 +19,10 @@ type Sink interface {
 	Overhead() int
 }
 
-// Outlet is a queue of packets that leave as they are. Its methods are safe for concurrent use.
+// Outlet is a Destination that passes its packets unchanged to a Sink. Its methods are safe for concurrent use.
+//
+// Send queues packets. When the Sender gives the Outlet its turn, SendBurstLocked dequeues a burst and writes it to the
+// sink. If the sink is full, a separate goroutine waits for room and writes the rest.
 type Outlet struct {
 	sender *Sender
 	sink   Sink
@@ -31,8 +34,8 @@ type Outlet struct {
 	// The one burst that is on its way to the sink. The queue is paused meanwhile, which keeps the order.
 	runs    []fq.Run[Packet]
 	packets [][]byte
-	classes []byte // the TOS byte of each
-	sent    int    // packets
+	classes []byte // the TOS byte of each packet
+	sent    int    // how many of the packets the sink has taken
 }
 
 // NewOutlet returns an empty Outlet. It needs no closing.
@@ -42,14 +45,18 @@ func (s *Sender) NewOutlet(sink Sink) *Outlet {
 	return o
 }
 
-// Send queues copies of packets of one flow, and sends if it may. If tos is ECN-capable, the AQM marks them instead of dropping them.
+// Send queues copies of the packets of one flow, and sends a burst if a queue is ready. If tos is ECN-capable, the AQM
+// marks the packets instead of dropping them.
 func (o *Outlet) Send(packets [][]byte, flow uint32, tos byte) {
 	var few [4]*segments
 	list := few[:0]
 	for len(packets) > 0 {
 		s := newSegments(packets)
-		s.Flow, s.tos, s.ECT = flow, tos, tos&udp.ECNMask != udp.NotECT
-		list, packets = append(list, s), packets[s.Segments:]
+		s.Flow = flow
+		s.tos = tos
+		s.ECT = tos&udp.ECNMask != udp.NotECT
+		list = append(list, s)
+		packets = packets[s.Segments:]
 	}
 	o.sender.Lock()
 	defer o.sender.Unlock()
@@ -62,7 +69,8 @@ func (o *Outlet) Send(packets [][]byte, flow uint32, tos byte) {
 
 // SendBurstLocked implements Destination.
 func (o *Outlet) SendBurstLocked(now time.Duration) {
-	s, bytes := o.sender, 0
+	s := o.sender
+	bytes := 0
 	var full bool
 	o.runs, _, full = s.DequeueLocked(&o.queue, now, o.limit, o.sink.Overhead(), o.runs)
 	for _, r := range o.runs {
@@ -73,7 +81,9 @@ func (o *Outlet) SendBurstLocked(now time.Duration) {
 		}
 		for i := r.First; i < r.First+r.Count; i++ {
 			packet := p.data[i*p.Size : min((i+1)*p.Size, len(p.data))]
-			o.packets, o.classes, bytes = append(o.packets, packet), append(o.classes, class), bytes+len(packet)
+			o.packets = append(o.packets, packet)
+			o.classes = append(o.classes, class)
+			bytes += len(packet)
 		}
 	}
 	s.Queues.Pause(&o.queue, true)
@@ -88,45 +98,55 @@ func (o *Outlet) SendBurstLocked(now time.Duration) {
 	s.Go(o.writeRest) // ends when the sink has taken the burst
 }
 
-// writeLocked releases the lock meanwhile, and reports false if the sink is full before the last packet.
+// writeLocked writes the rest of the burst to the sink, and reports whether the sink has taken all of it.
+// It releases the Sender's lock during the write.
 func (o *Outlet) writeLocked() bool {
 	o.sender.Unlock()
 	defer o.sender.Lock()
 	return WriteByClass(o.packets, o.classes, &o.sent, o.sink.Write)
 }
 
-// writeRest waits for the sink on a goroutine that serves no other queue.
+// writeRest waits until the sink has taken the rest of the burst, or the Sender is closed. It runs on its own goroutine,
+// so that a full sink holds up no other queue.
 func (o *Outlet) writeRest() {
 	s := o.sender
-	for done := false; !done; s.Unlock() {
+	for done := false; !done; {
 		o.sink.Wait()
 		s.Lock()
-		if done = o.writeLocked() || s.closed; done {
+		done = o.writeLocked() || s.closed
+		if done {
 			o.finishLocked()
 			s.WakeLocked()
 		}
+		s.Unlock()
 	}
 }
 
+// finishLocked releases the buffers of the burst, and resumes the queue.
 func (o *Outlet) finishLocked() {
 	for _, r := range o.runs {
-		r.Value.Drop(r.Count, fq.Trimmed)
+		r.Value.Drop(r.Count, fq.Trimmed) // only returns the buffer to its pool; no drop is counted
 	}
 	clear(o.runs)
 	clear(o.packets)
-	o.runs, o.packets, o.classes, o.sent = o.runs[:0], o.packets[:0], o.classes[:0], 0
+	o.runs = o.runs[:0]
+	o.packets = o.packets[:0]
+	o.classes = o.classes[:0]
+	o.sent = 0
 	o.sender.Queues.Pause(&o.queue, false)
 }
 
-// WriteByClass writes the packets from *sent on, those with one TOS byte together, and advances *sent. It reports false
-// if write has not taken all.
+// WriteByClass writes packets[*sent:] and advances *sent. classes has the TOS byte of each packet, and consecutive packets
+// with the same TOS byte share one call of write. It reports whether write has taken all packets.
 func WriteByClass(packets [][]byte, classes []byte, sent *int, write func(packets [][]byte, tos byte) int) bool {
 	for *sent < len(packets) {
-		class, end := classes[*sent], *sent+1
+		class := classes[*sent]
+		end := *sent + 1
 		for end < len(packets) && classes[end] == class {
 			end++
 		}
-		if *sent += write(packets[*sent:end], class); *sent < end {
+		*sent += write(packets[*sent:end], class)
+		if *sent < end {
 			return false
 		}
 	}
@@ -146,31 +166,43 @@ const (
 	segmentsOverhead = 128 // about the size of the struct, for the memory limit
 )
 
-// segmentPools has segments by the binary logarithm of their capacity.
+// segmentPools has unused segments. The index is the binary logarithm of their buffer's capacity.
 var segmentPools [bits.UintSize]sync.Pool
 
-// newSegments copies one or more packets from the first on.
+// newSegments copies as many of the leading packets as fit into one segments value, and at least one packet.
 func newSegments(packets [][]byte) *segments {
-	n, size, total := 1, len(packets[0]), len(packets[0])
-	for ; n < len(packets) && len(packets[n-1]) == size && len(packets[n]) <= size && total+size <= maxSegmentBytes; n++ {
+	size := len(packets[0])
+	total := size
+	n := 1
+	for ; n < len(packets); n++ {
+		previousIsShort := len(packets[n-1]) != size // only the last segment may be shorter
+		if previousIsShort || len(packets[n]) > size || total+size > maxSegmentBytes {
+			break
+		}
 		total += len(packets[n])
 	}
-	class := bits.Len(uint(max(total, 1) - 1))
-	s, ok := segmentPools[class].Get().(*segments)
+	pool := bits.Len(uint(max(total, 1) - 1))
+	s, ok := segmentPools[pool].Get().(*segments)
 	if !ok {
-		s = &segments{data: make([]byte, 1<<class)}
+		s = &segments{data: make([]byte, 1<<pool)}
 	}
 	s.data = s.data[:0]
 	for _, p := range packets[:n] {
 		s.data = append(s.data, p...)
 	}
-	s.Value, s.Segments, s.pending, s.Size, s.LastSize, s.Memory = s, n, n, size, len(packets[n-1]), cap(s.data)+segmentsOverhead
+	s.Value = s
+	s.Segments = n
+	s.pending = n
+	s.Size = size
+	s.LastSize = len(packets[n-1])
+	s.Memory = cap(s.data) + segmentsOverhead
 	return s
 }
 
-// Drop implements Packet.
+// Drop implements Packet. It returns the buffer to its pool when no segment is pending.
 func (s *segments) Drop(n int, _ fq.Reason) {
-	if s.pending -= n; s.pending == 0 {
+	s.pending -= n
+	if s.pending == 0 {
 		segmentPools[bits.Len(uint(cap(s.data)-1))].Put(s)
 	}
 }

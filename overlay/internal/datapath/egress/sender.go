@@ -43,24 +43,24 @@ type Queue = fq.Queue[Destination, Packet]
 // The goroutine that brings packets also sends them, so a packet on an idle link waits for no other goroutine. Workers
 // exist only while there is a backlog.
 type Sender struct {
-	CPUs int // that the reader and the workers use at most; set before use
+	CPUs int // the most CPUs that the interface's reader and the workers use together; set before use
 	// OneFlow puts all packets for a Destination into one flow queue; set before use. A repeatable simulation needs that,
 	// because random ports and the random key of FlowHash decide which flows share a queue.
 	OneFlow bool
 
-	began   time.Time
-	worker  func() // work, made once: a function value is memory
-	running sync.WaitGroup
-	limited atomic.Bool // SetRate has set a limit
-	drops   [fq.Trimmed]atomic.Uint64
+	began   time.Time                 // the origin of Now
+	worker  func()                    // the method value s.work, stored so that starting a worker does not allocate it
+	running sync.WaitGroup            // the workers, and the goroutines of Go
+	limited atomic.Bool               // SetRate has set a limit
+	drops   [fq.Trimmed]atomic.Uint64 // dropped segments by fq.Reason, without fq.Trimmed
 	marks   atomic.Uint64
 
 	sync.Mutex  // guards the rest, and every Queue
 	Queues      *fq.Scheduler[Destination, Packet]
 	workers     int
-	readerWaits bool // the reader of the interface is in a read that may block
-	timer       *time.Timer
-	timerDue    time.Duration // 0: it is not set
+	readerWaits bool          // the reader of the interface is in a read that may block
+	timer       *time.Timer   // starts a worker when a rate limit allows the next burst
+	timerDue    time.Duration // when timer fires; 0 if it is not set
 	closed      bool
 }
 
@@ -69,7 +69,7 @@ func NewSender() *Sender {
 	s := &Sender{CPUs: min(runtime.GOMAXPROCS(0), maxCPUs), began: time.Now()}
 	s.worker = s.work
 	s.Queues = fq.New[Destination](memlimit.Scale(queueMemory), func(p Packet, segments int, why fq.Reason) {
-		if why != fq.Trimmed { // the Destination that trims knows why
+		if why != fq.Trimmed { // only the Destination that trims knows the reason for such a drop
 			s.drops[why].Add(uint64(segments))
 		}
 		p.Drop(segments, why)
@@ -77,13 +77,17 @@ func NewSender() *Sender {
 	return s
 }
 
-// Now is the clock of the queues.
+// Now is the clock of the queues. It never returns 0, which stands for "no time".
 func (s *Sender) Now() time.Duration { return time.Since(s.began) + 1 }
 
 // Counters returns the drops by reason, and the ECN marks. The names are stable: docs/reference/queueing.md explains them.
 func (s *Sender) Counters() (byName map[string]uint64, drops, marks uint64) {
-	codel, overflow, expired, marks := s.drops[fq.Congested].Load(), s.drops[fq.Overflow].Load(), s.drops[fq.Expired].Load(), s.marks.Load()
-	return map[string]uint64{"codel": codel, "overflow": overflow, "expired": expired, "ecn_marked": marks}, codel + overflow + expired, marks
+	codel := s.drops[fq.Congested].Load()
+	overflow := s.drops[fq.Overflow].Load()
+	expired := s.drops[fq.Expired].Load()
+	marks = s.marks.Load()
+	byName = map[string]uint64{"codel": codel, "overflow": overflow, "expired": expired, "ecn_marked": marks}
+	return byName, codel + overflow + expired, marks
 }
 
 // SetRate limits all queues together, in bits a second with the overhead of the underlay. 0 removes the limit.
@@ -95,19 +99,25 @@ func (s *Sender) SetRate(rate int64) {
 	s.WakeLocked()
 }
 
-// ServeLocked sends for the reader of the interface, which has queued packets; more says that further ones wait there.
-// A reader that cannot poll sends all that may leave. One that can sends one burst, and again says whether it has to
-// come back without waiting.
+// ServeLocked sends on the goroutine that reads the interface, after that reader has queued packets.
+//
+// more says that further packets wait in the interface. While the backlog is small, the reader then leaves the sending
+// to the workers and reads ahead.
+//
+// polls says that the reader can read without blocking. Such a reader sends one burst, and again tells it to come back
+// without waiting, because another burst is ready. Any other reader sends all bursts that are ready.
 func (s *Sender) ServeLocked(more, polls bool) (again bool) {
 	s.readerWaits = false
 	for s.nextLocked(s.Now()) != nil {
-		if more && s.CPUs > 1 && s.Queues.Memory() < s.CPUs*2*fq.MaxBurst { // read ahead for the workers
+		readAhead := more && s.CPUs > 1 && s.Queues.Memory() < s.CPUs*2*fq.MaxBurst
+		if readAhead {
 			if s.workers == 0 {
 				s.startWorkerLocked()
 			}
 			break
 		}
-		if s.sendBurstLocked(); polls {
+		s.sendBurstLocked()
+		if polls {
 			again = s.nextLocked(s.Now()) != nil
 			break
 		}
@@ -116,7 +126,8 @@ func (s *Sender) ServeLocked(more, polls bool) (again bool) {
 	return again
 }
 
-// SendLocked is ServeLocked for other goroutines: it sends one burst, and leaves the rest to a worker.
+// SendLocked sends one burst, and leaves the rest to a worker. Goroutines other than the interface's reader call it after
+// they have queued packets.
 func (s *Sender) SendLocked() {
 	s.sendBurstLocked()
 	s.WakeLocked()
@@ -130,18 +141,21 @@ func (s *Sender) WakeLocked() {
 }
 
 // DequeueLocked appends the next burst of q to runs. overhead is what the underlay adds to each segment. full says that
-// a limit has ended the burst. There are no segments if all were dropped.
-func (s *Sender) DequeueLocked(q *Queue, now time.Duration, limit BurstLimit, overhead int, runs []fq.Run[Packet]) (_ []fq.Run[Packet], segments int, full bool) {
+// a limit has ended the burst. segments is 0 if all queued packets were dropped.
+func (s *Sender) DequeueLocked(
+	q *Queue, now time.Duration, limit BurstLimit, overhead int, runs []fq.Run[Packet],
+) (_ []fq.Run[Packet], segments int, full bool) {
 	runs, full = s.Queues.Dequeue(q, now, fq.Budget{Segments: maxSegments, Bytes: int(limit), Overhead: overhead}, runs)
 	for _, r := range runs {
-		if segments += r.Count; r.Mark {
+		segments += r.Count
+		if r.Mark {
 			s.marks.Add(1)
 		}
 	}
 	return runs, segments, full
 }
 
-// Go runs f, which must end soon after ClosedLocked has become true.
+// Go runs f on a goroutine for which Close waits. f must end soon after ClosedLocked has become true.
 func (s *Sender) Go(f func()) { s.running.Go(f) }
 
 // ClosedLocked reports whether Close was called.
@@ -158,14 +172,18 @@ func (s *Sender) Close() {
 	s.running.Wait()
 }
 
-// nextLocked returns the Destination whose turn it is. If a rate limit holds all back, it sets the timer.
+// nextLocked returns the Destination whose turn it is, or nil. If rate limits hold back all queues, it sets the timer.
 func (s *Sender) nextLocked(now time.Duration) Destination {
 	q, due := s.Queues.Next(now)
 	if q != nil {
 		return q.Peer
 	}
-	if due != 0 && !s.closed && (s.timerDue == 0 || due < s.timerDue) {
-		if s.timerDue = due; s.timer == nil {
+	if due == 0 || s.closed {
+		return nil
+	}
+	if s.timerDue == 0 || due < s.timerDue {
+		s.timerDue = due
+		if s.timer == nil {
 			s.timer = time.AfterFunc(due-now, s.expire)
 		} else {
 			s.timer.Reset(due - now)
@@ -181,7 +199,7 @@ func (s *Sender) expire() {
 	s.WakeLocked()
 }
 
-// sendBurstLocked reports false if no queue was ready.
+// sendBurstLocked lets the next Destination send one burst. It reports false if no queue was ready.
 func (s *Sender) sendBurstLocked() bool {
 	now := s.Now()
 	d := s.nextLocked(now)
@@ -191,28 +209,36 @@ func (s *Sender) sendBurstLocked() bool {
 	return d != nil
 }
 
+// startWorkerLocked starts a worker if there is none, or if a CPU is free. The reader occupies a CPU unless it waits.
 func (s *Sender) startWorkerLocked() {
-	cpus := s.workers
-	if !s.readerWaits {
-		cpus++
+	if s.closed {
+		return
 	}
-	if !s.closed && (s.workers == 0 || cpus < s.CPUs) {
+	busyCPUs := s.workers
+	if !s.readerWaits {
+		busyCPUs++
+	}
+	if s.workers == 0 || busyCPUs < s.CPUs {
 		s.workers++
 		s.running.Add(1)
 		go s.worker() // ends when no burst may leave
 	}
 }
 
+// work sends bursts until no queue is ready. While the workers occupy all CPUs and the reader waits, a worker yields
+// after each burst. After workerSlice it ends instead, unless it is the only worker.
 func (s *Sender) work() {
 	defer s.running.Done()
 	s.Lock()
 	defer s.Unlock()
-	for end := s.Now() + workerSlice; s.sendBurstLocked(); {
-		if !s.readerWaits || s.workers < s.CPUs {
+	sliceEnd := s.Now() + workerSlice
+	for s.sendBurstLocked() {
+		readerNeedsCPU := s.readerWaits && s.workers >= s.CPUs
+		if !readerNeedsCPU {
 			continue
 		}
-		if s.workers > 1 && s.Now() > end {
-			break // another worker starts the next
+		if s.workers > 1 && s.Now() > sliceEnd {
+			break // one of the remaining workers starts a replacement
 		}
 		s.Unlock()
 		runtime.Gosched() // to the reader, if it has packets
@@ -228,7 +254,8 @@ type BurstLimit int
 // burstStep is the least BurstLimit, and its additive increase: a full packet.
 const burstStep = 1400
 
-// Decrease halves the limit after a burst of so many bytes has found the socket full.
+// Decrease halves the limit after a burst of so many bytes has found the socket full. The new limit is no larger than
+// that burst, and at least burstStep.
 func (l *BurstLimit) Decrease(bytes int) { *l = max(min(*l, BurstLimit(2*bytes))/2, burstStep) }
 
 // Increase raises the limit after the socket has taken a full burst.

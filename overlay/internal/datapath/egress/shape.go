@@ -15,8 +15,9 @@ type ReadFunc = func(bufs [][]byte, sizes []int, offset int) (int, error)
 // tunnelOverhead is about what WireGuard or OpenVPN, UDP, IP and Ethernet add to a packet.
 const tunnelOverhead = 90
 
-// Shape returns a function, for one goroutine, that gives the packets of read after they have passed an Outlet. Until the
-// Sender first has a rate limit there is no queue, and the function calls read itself.
+// Shape returns a ReadFunc that delivers the packets of read through an Outlet, so that the Sender's queueing and rate
+// limit apply to them. Until the Sender first has a rate limit, the result calls read directly. Only one goroutine may
+// call the result.
 func (s *Sender) Shape(read ReadFunc) ReadFunc {
 	var r *shapedReader
 	return func(bufs [][]byte, sizes []int, offset int) (int, error) {
@@ -31,16 +32,19 @@ func (s *Sender) Shape(read ReadFunc) ReadFunc {
 	}
 }
 
-// shapedReader is the Sink of Shape.
+// shapedReader is the Sink of Shape. Packets go from fill through the Outlet to Write, and from there through ready to read.
 type shapedReader struct {
-	ready  chan []byte
-	failed chan struct{}
-	err    error // valid once failed is closed
+	ready  chan []byte   // the packets that have left the Outlet
+	failed chan struct{} // closed when fill has ended
+	err    error         // valid once failed is closed
 }
 
+// fill passes the packets of read to the Outlet until read fails. It reads into count buffers of size bytes each.
 func (r *shapedReader) fill(o *Outlet, read ReadFunc, count, size, offset int) {
 	defer close(r.failed)
-	bufs, sizes, seed := make([][]byte, count), make([]int, count), maphash.MakeSeed()
+	bufs := make([][]byte, count)
+	sizes := make([]int, count)
+	seed := maphash.MakeSeed()
 	for i := range bufs {
 		bufs[i] = make([]byte, size)
 	}
@@ -54,6 +58,7 @@ func (r *shapedReader) fill(o *Outlet, read ReadFunc, count, size, offset int) {
 	}
 }
 
+// read waits for the first packet, and adds as many further packets as are ready and fit into bufs.
 func (r *shapedReader) read(bufs [][]byte, sizes []int, offset int) (n int, _ error) {
 	for ; n < len(bufs) && (n == 0 || len(r.ready) > 0); n++ {
 		select {
