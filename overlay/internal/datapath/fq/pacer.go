@@ -24,7 +24,8 @@ type pacer struct {
 }
 
 func (p *pacer) setRate(rate int64) {
-	if p.rate = rate; rate == 0 {
+	p.rate = rate
+	if rate == 0 {
 		p.next = 0
 	}
 }
@@ -37,6 +38,7 @@ func (p *pacer) duration(bytes int) time.Duration {
 	return time.Duration(int64(bytes) * 8 * int64(time.Second) / p.rate)
 }
 
+// charge postpones the next burst by the time that the sent bytes take at the rate.
 func (p *pacer) charge(now time.Duration, bytes int) {
 	if p.rate > 0 {
 		p.next = max(p.next, now-lateness) + p.duration(bytes)

@@ -22,15 +22,15 @@ type Packet[T any] struct {
 
 	next     *Packet[T]
 	enqueued time.Duration
-	number   uint64 // in the order of arrival
-	removed  int    // segments
+	number   uint64 // counts the Scheduler's packets in the order of arrival
+	removed  int    // how many segments have been dequeued or dropped
 }
 
 // Run is consecutive segments of a Packet.
 type Run[T any] struct {
 	Value        T
 	First, Count int
-	Mark         bool // with Congestion Experienced
+	Mark         bool // the caller must mark the segments with Congestion Experienced
 }
 
 // flow is the FIFO of one flow.
@@ -44,24 +44,24 @@ type flow[T any] struct {
 
 // Queue has the flows of one peer. The zero value is empty.
 type Queue[P, T any] struct {
-	// Peer is for the caller.
+	// Peer identifies the owner of the queue for the caller. This package does not use it.
 	Peer P
 
-	member member[*Queue[P, T]]
-	flows  map[uint32]*flow[T]
-	round  drr[*flow[T]]
-	pacer  pacer
-	paused bool
-	paced  bool // it is in Scheduler.paced
+	member member[*Queue[P, T]] // the queue's place in the round robin between the peers
+	flows  map[uint32]*flow[T]  // the active flows by bucket
+	round  drr[*flow[T]]        // the round robin between those flows
+	pacer  pacer                // the queue's own rate limit
+	paused bool                 // set by Scheduler.Pause
+	paced  bool                 // the queue is in Scheduler.paced
 
-	newFlow   bool // it is in Scheduler.newFlows
-	outOfTurn bool // Next has returned it for its sparse flows only
+	newFlow   bool // the queue is in Scheduler.newFlows
+	outOfTurn bool // Next has returned the queue for its sparse flows only
 
-	segments, bytes, memory int
-	index                   int // in Scheduler.backlogged, while segments > 0
+	segments, bytes, memory int // the backlog
+	index                   int // the position in Scheduler.backlogged, while segments > 0
 
 	stats    Stats
-	dequeued time.Duration // when stats.Delay was updated
+	dequeued time.Duration // the time of the last Dequeue, which updated stats.Delay
 }
 
 // Stats describe a Queue.
@@ -80,14 +80,15 @@ const idleAfter = 2 * time.Second
 // Stats returns the state and the totals.
 func (q *Queue[P, T]) Stats(now time.Duration) Stats {
 	s := q.stats
-	s.Rate, s.Bytes = q.pacer.rate, q.bytes
+	s.Rate = q.pacer.rate
+	s.Bytes = q.bytes
 	if now-q.dequeued > idleAfter {
 		s.Delay = 0
 	}
 	return s
 }
 
-// Sent is Stats.Sent.
+// Sent returns the bytes that were sent, as in Stats.Sent.
 func (q *Queue[P, T]) Sent() uint64 { return q.stats.Sent }
 
 // Len is the number of segments in the queue.
@@ -113,10 +114,15 @@ func (q *Queue[P, T]) oldest() *flow[T] {
 	return q.best(func(a, b *flow[T]) bool { return a.head.number < b.head.number })
 }
 
+// best returns the non-empty flow that is better than all others, or nil if all flows are empty.
 func (q *Queue[P, T]) best(better func(a, b *flow[T]) bool) (best *flow[T]) {
 	for _, m := range [...]*member[*flow[T]]{q.round.sparse.head, q.round.bulk.head} {
 		for ; m != nil; m = m.next {
-			if f := m.value; f.head != nil && (best == nil || better(f, best)) {
+			f := m.value
+			if f.head == nil {
+				continue
+			}
+			if best == nil || better(f, best) {
 				best = f
 			}
 		}

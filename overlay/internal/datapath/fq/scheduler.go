@@ -30,21 +30,25 @@ const (
 )
 
 // Scheduler decides which segments leave next. P identifies a peer, T a packet.
+//
+// The caller adds packets with Enqueue. To send, it calls Next, which chooses a peer's Queue, and then Dequeue, which
+// takes one burst from the flows of that Queue.
 type Scheduler[P, T any] struct {
-	limit int
+	limit int // the most bytes that the packets may occupy
 	drop  func(packet T, segments int, why Reason)
 
-	round      drr[*Queue[P, T]]
-	pacer      pacer
-	paced      []*Queue[P, T] // wait for their own pacer
-	newFlows   []*Queue[P, T] // have got a sparse flow while the common rate is limited, oldest first
-	backlogged []*Queue[P, T]
-	spare      []*flow[T]
-	memory     int
-	arrivals   uint64
+	round      drr[*Queue[P, T]] // the round robin between the peers
+	pacer      pacer             // the rate limit for all queues together
+	paced      []*Queue[P, T]    // the queues that wait for their own pacer
+	newFlows   []*Queue[P, T]    // the queues that have got a sparse flow while the common rate is limited, oldest first
+	backlogged []*Queue[P, T]    // the queues that have packets, in no order
+	spare      []*flow[T]        // unused flows, kept for reuse
+	memory     int               // how many bytes the packets occupy
+	arrivals   uint64            // the last Packet.number
 }
 
-// New returns a Scheduler whose packets occupy at most limit bytes. drop must not call the Scheduler.
+// New returns a Scheduler whose packets occupy at most limit bytes. The Scheduler calls drop for all segments that it
+// drops; drop must not call the Scheduler.
 func New[P, T any](limit int, drop func(packet T, segments int, why Reason)) *Scheduler[P, T] {
 	return &Scheduler[P, T]{limit: limit, drop: drop}
 }
@@ -61,7 +65,10 @@ func (s *Scheduler[P, T]) Memory() int { return s.memory }
 // Enqueue adds a packet. Above the memory limit, the fattest flow of the fattest queue loses its oldest packets.
 func (s *Scheduler[P, T]) Enqueue(q *Queue[P, T], p *Packet[T], now time.Duration) {
 	s.arrivals++
-	p.next, p.enqueued, p.number, p.removed = nil, now, s.arrivals, 0
+	p.next = nil
+	p.enqueued = now
+	p.number = s.arrivals
+	p.removed = 0
 	f := s.flow(q, p.Flow%flowBuckets)
 	if f.head == nil {
 		f.head = p
@@ -70,7 +77,8 @@ func (s *Scheduler[P, T]) Enqueue(q *Queue[P, T], p *Packet[T], now time.Duratio
 	}
 	f.tail = p
 	if q.segments == 0 {
-		q.index, s.backlogged = len(s.backlogged), append(s.backlogged, q)
+		q.index = len(s.backlogged)
+		s.backlogged = append(s.backlogged, q)
 	}
 	q.segments += p.Segments
 	q.bytes += p.bytes(p.Segments)
@@ -83,31 +91,36 @@ func (s *Scheduler[P, T]) Enqueue(q *Queue[P, T], p *Packet[T], now time.Duratio
 	}
 }
 
-// flow returns the flow of a bucket, and makes it active.
+// flow returns the flow of a bucket. If the bucket has no flow, it adds a new flow to the sparse list of q.
 func (s *Scheduler[P, T]) flow(q *Queue[P, T], bucket uint32) *flow[T] {
 	if f := q.flows[bucket]; f != nil {
 		return f
 	}
 	var f *flow[T]
 	if n := len(s.spare); n > 0 {
-		f, s.spare = s.spare[n-1], s.spare[:n-1]
+		f = s.spare[n-1]
+		s.spare = s.spare[:n-1]
 	} else {
 		f = new(flow[T])
 	}
 	if q.flows == nil {
 		q.flows = make(map[uint32]*flow[T])
 	}
-	f.value, f.bucket, q.flows[bucket] = f, bucket, f
+	f.value = f
+	f.bucket = bucket
+	q.flows[bucket] = f
 	q.round.activate(&f.member, min(s.burst(q), maxQuantum))
 	if s.pacer.rate > 0 && !q.newFlow {
-		q.newFlow, s.newFlows = true, append(s.newFlows, q)
+		q.newFlow = true
+		s.newFlows = append(s.newFlows, q)
 	}
 	return f
 }
 
-// skip passes over the current flow of q, which is empty.
+// skip passes over f, the current flow of q, which is empty. If f thereby becomes inactive, skip frees it.
 func (s *Scheduler[P, T]) skip(q *Queue[P, T], f *flow[T]) {
-	if !q.round.skip() {
+	inactive := q.round.skip()
+	if !inactive {
 		return
 	}
 	delete(q.flows, f.bucket)
@@ -117,8 +130,10 @@ func (s *Scheduler[P, T]) skip(q *Queue[P, T], f *flow[T]) {
 	}
 }
 
+// burst returns how many bytes q may send back to back under both rate limits.
 func (s *Scheduler[P, T]) burst(q *Queue[P, T]) int { return min(s.pacer.burst(), q.pacer.burst()) }
 
+// activate adds q to the round robin between the peers, if q has packets and may send them.
 func (s *Scheduler[P, T]) activate(q *Queue[P, T]) {
 	if q.segments > 0 && !q.paused && !q.paced {
 		q.member.value = q
@@ -126,15 +141,16 @@ func (s *Scheduler[P, T]) activate(q *Queue[P, T]) {
 	}
 }
 
-// Pause keeps Next from returning q, or lets it again.
+// Pause pauses or resumes q. Next does not return a paused queue.
 func (s *Scheduler[P, T]) Pause(q *Queue[P, T], paused bool) {
 	q.paused = paused
 	s.activate(q)
 }
 
-// Next returns the queue whose turn it is. If there is none, wake is when a rate limit lets the next one send, or 0
-// if none waits for that.
+// Next returns the queue whose turn it is. If no queue may send, q is nil, and wake is the time at which a rate limit
+// lets the next queue send. wake is 0 if no queue waits for a rate limit.
 func (s *Scheduler[P, T]) Next(now time.Duration) (q *Queue[P, T], wake time.Duration) {
+	// Reactivate the queues whose own pacers let them send again.
 	s.paced = slices.DeleteFunc(s.paced, func(q *Queue[P, T]) bool {
 		q.paced = q.pacer.next > now
 		s.activate(q)
@@ -148,13 +164,14 @@ func (s *Scheduler[P, T]) Next(now time.Duration) (q *Queue[P, T], wake time.Dur
 		switch q := m.value; {
 		case q.segments == 0 || q.paused || q.paced:
 			s.round.skip()
-		case q.pacer.next > now:
-			q.paced, s.paced = true, append(s.paced, q)
+		case q.pacer.next > now: // the next iteration skips q
+			q.paced = true
+			s.paced = append(s.paced, q)
 			q.stats.Paced++
 		case s.pacer.next > now:
 			return nil, s.pacer.next
 		default:
-			return s.sparseOr(q, now), 0
+			return s.preferSparse(q, now), 0
 		}
 	}
 	for _, q := range s.paced {
@@ -165,10 +182,10 @@ func (s *Scheduler[P, T]) Next(now time.Duration) (q *Queue[P, T], wake time.Dur
 	return nil, wake
 }
 
-// sparseOr returns a queue with a sparse flow, or else next. A round of many peers is long at a limited rate, so a
-// sparse flow does not wait for the turn of its peer. The bytes are charged to the peer's later turns, and a peer that
-// is too far ahead waits: new flows do not raise its share.
-func (s *Scheduler[P, T]) sparseOr(next *Queue[P, T], now time.Duration) *Queue[P, T] {
+// preferSparse returns a queue with a sparse flow, or else next, the queue whose turn it is. At a limited rate, a round
+// of many peers takes long, so a sparse flow does not wait for the turn of its peer. The bytes are charged to the peer's
+// later turns. A peer that is too far ahead must wait, so that new flows do not raise its share.
+func (s *Scheduler[P, T]) preferSparse(next *Queue[P, T], now time.Duration) *Queue[P, T] {
 	for len(s.newFlows) > 0 {
 		q := s.newFlows[0]
 		ready := q.segments > 0 && q.round.sparse.head != nil && !q.paused && q.pacer.next <= now
@@ -176,7 +193,8 @@ func (s *Scheduler[P, T]) sparseOr(next *Queue[P, T], now time.Duration) *Queue[
 			q.outOfTurn = q != next
 			return q
 		}
-		q.newFlow, s.newFlows = false, slices.Delete(s.newFlows, 0, 1)
+		q.newFlow = false
+		s.newFlows = slices.Delete(s.newFlows, 0, 1)
 	}
 	next.outOfTurn = false
 	return next
@@ -189,16 +207,21 @@ type Budget struct {
 	Overhead int // bytes that the link adds to each segment
 }
 
-// Dequeue appends one burst of q, which Next returned, to runs. full says that the budget or a rate limit ended it.
-// It may append nothing, if all that was queued is dropped.
+// Dequeue appends one burst of q, which Next returned, to runs. full says that the budget or a rate limit ended the burst.
+// Dequeue appends nothing if it drops all queued packets.
 func (s *Scheduler[P, T]) Dequeue(q *Queue[P, T], now time.Duration, b Budget, runs []Run[T]) (_ []Run[T], full bool) {
 	burst := min(b.Bytes, s.burst(q))
 	// The target must exceed the time of a full packet (RFC 8290, section 5.2.2).
 	target := max(codel.Target, s.pacer.duration(fullPacket*3/2), q.pacer.duration(fullPacket*3/2))
-	sent, longest := 0, time.Duration(0)
+	interval := codel.Interval + target - codel.Target // grows by as much as the target
+	sent := 0                                          // bytes, with the overhead
+	var longestDelay time.Duration
 	for b.Segments > 0 && sent < burst {
 		m := q.round.current(min(burst, maxQuantum))
-		if m == nil || q.outOfTurn && m != q.round.sparse.head {
+		if m == nil {
+			break
+		}
+		if q.outOfTurn && m != q.round.sparse.head { // bulk flows wait for the peer's turn
 			break
 		}
 		f := m.value
@@ -207,32 +230,38 @@ func (s *Scheduler[P, T]) Dequeue(q *Queue[P, T], now time.Duration, b Budget, r
 			s.skip(q, f)
 			continue
 		}
-		delay, size := now-p.enqueued, p.Size+b.Overhead
+		delay := now - p.enqueued
 		if delay > maxTargets*target {
 			s.discard(q, f, p.left(), Expired)
 			continue
 		}
-		run := Run[T]{Value: p.Value, First: p.removed, Count: min(p.left(), b.Segments, (burst-sent+size-1)/size)}
-		if f.codel.Signals(now, delay, target, codel.Interval+target-codel.Target, p.next == nil && p.left() == 1) {
+		size := p.Size + b.Overhead
+		segmentsToFillBurst := (burst - sent + size - 1) / size // rounded up
+		run := Run[T]{Value: p.Value, First: p.removed, Count: min(p.left(), b.Segments, segmentsToFillBurst)}
+		lastInFlow := p.next == nil && p.left() == 1
+		if f.codel.Signals(now, delay, target, interval, lastInFlow) {
 			if !p.ECT {
 				s.discard(q, f, 1, Congested)
 				continue
 			}
-			run.Count, run.Mark = 1, true
+			run.Count = 1
+			run.Mark = true
 			q.stats.Marks++
 		}
 		bytes := s.remove(q, f, run.Count) + run.Count*b.Overhead
 		runs = append(runs, run)
 		f.deficit -= bytes
 		b.Segments -= run.Count
-		sent, longest = sent+bytes, max(longest, delay)
+		sent += bytes
+		longestDelay = max(longestDelay, delay)
 	}
 	q.member.deficit -= sent
 	q.pacer.charge(now, sent)
 	s.pacer.charge(now, sent)
 	q.stats.Sent += uint64(sent)
 	average := q.Stats(now).Delay
-	q.stats.Delay, q.dequeued = average+(longest-average)/16, now
+	q.stats.Delay = average + (longestDelay-average)/16
+	q.dequeued = now
 	return runs, b.Segments == 0 || sent >= burst
 }
 
@@ -241,6 +270,7 @@ func (s *Scheduler[P, T]) Trim(q *Queue[P, T], keep int) {
 	for q.segments > keep {
 		f := q.oldest()
 		s.discard(q, f, min(f.head.left(), q.segments-keep), Trimmed)
+		// If all segments go, empty the flow without another search for the oldest packet.
 		for keep == 0 && f.head != nil {
 			s.discard(q, f, f.head.left(), Trimmed)
 		}
@@ -251,11 +281,13 @@ func (s *Scheduler[P, T]) Trim(q *Queue[P, T], keep int) {
 func (s *Scheduler[P, T]) shed() {
 	q := slices.MaxFunc(s.backlogged, func(a, b *Queue[P, T]) int { return a.memory - b.memory })
 	f := q.fattest()
-	for n, half := 0, f.memory/2; n < overflowBatch && f.memory > half; n++ {
+	half := f.memory / 2
+	for n := 0; n < overflowBatch && f.memory > half; n++ {
 		s.discard(q, f, f.head.left(), Overflow)
 	}
 }
 
+// discard drops n segments from the first packet of f, counts them, and calls the drop function.
 func (s *Scheduler[P, T]) discard(q *Queue[P, T], f *flow[T], n int, why Reason) {
 	value := f.head.Value
 	s.remove(q, f, n)
@@ -268,13 +300,19 @@ func (s *Scheduler[P, T]) remove(q *Queue[P, T], f *flow[T], n int) int {
 	p := f.head
 	bytes := p.bytes(n)
 	q.bytes -= bytes
-	if q.segments -= n; q.segments == 0 {
+	q.segments -= n
+	if q.segments == 0 {
+		// Take q out of backlogged, by moving the last queue into its place.
 		last := s.backlogged[len(s.backlogged)-1]
-		last.index, s.backlogged[q.index] = q.index, last
+		s.backlogged[q.index] = last
+		last.index = q.index
 		s.backlogged = slices.Delete(s.backlogged, len(s.backlogged)-1, len(s.backlogged))
 	}
-	if p.removed += n; p.left() == 0 {
-		if f.head, p.next = p.next, nil; f.head == nil {
+	p.removed += n
+	if p.left() == 0 {
+		f.head = p.next
+		p.next = nil
+		if f.head == nil {
 			f.tail = nil
 		}
 		f.memory -= p.Memory
