@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// timerFile is a timerfd(2). An idle Go program sleeps in whole milliseconds (netpoll in
-// runtime/netpoll_epoll.go), but a file wakes it at once.
+// timerFile is an alarm that uses timerfd(2), which is more precise than a Go timer. An idle Go program sleeps in whole
+// milliseconds (netpoll in runtime/netpoll_epoll.go), but a readable file wakes the program at once.
 type timerFile struct {
 	*os.File
 	raw syscall.RawConn
@@ -27,8 +27,9 @@ func newAlarm() (alarm, error) {
 }
 
 func (t timerFile) set(in time.Duration) {
-	_ = t.raw.Control(func(fd uintptr) { // fails once it is closed
-		_ = unix.TimerfdSettime(int(fd), 0, &unix.ItimerSpec{Value: unix.NsecToTimespec(max(1, int64(in)))}, nil) // zero would stop it
+	expiry := unix.NsecToTimespec(max(1, int64(in))) // zero would disarm the timer
+	_ = t.raw.Control(func(fd uintptr) {             // fails once the file is closed
+		_ = unix.TimerfdSettime(int(fd), 0, &unix.ItimerSpec{Value: expiry}, nil)
 	})
 }
 

@@ -21,48 +21,51 @@ import (
 
 // Class is a traffic class: its packets share a rate and keep their order.
 type Class struct {
-	Rule string
-	Site string
+	Rule string // the target of the impairment rule, by which Counts groups the classes
+	Site string // the destination site; empty if the rule is for a prefix
 }
 
 // Plan assigns packets to traffic classes. A class without a link is not impaired.
 type Plan struct {
 	Links    map[Class]planet.Link
-	Prefixes map[netip.Prefix]Class // the longest counts
-	Peers    map[trust.GatewayID]Peer
+	Prefixes map[netip.Prefix]Class   // for IP packets, by destination; the longest prefix wins
+	Peers    map[trust.GatewayID]Peer // for probes, replies and gossip
 }
 
-// Peer says what becomes of datagrams for a gateway.
+// Peer says how the probes, replies and gossip for a gateway are impaired.
 type Peer struct {
 	Class
-	Control bool // all of them, not only those that measure
+	Control bool // impair all of them, not only the probes that measure the path for the packets of hosts
 }
 
-// Counts are packets.
+// Counts are the packet counters of a rule. Overflow counts the drops at a full queue.
 type Counts struct{ Packets, Lost, Overflow uint64 }
 
 // batch is how many packets are sent at a time.
 const batch = 64
 
-// Shaper is the shaper of a gateway. Safe for concurrent use, but for Set and Close.
+// Shaper impairs the traffic of one gateway. IP packets come from the WireGuard device (take), and control datagrams from
+// package link (Hold). Both wait in the queues of package shaper, until an alarm wakes a goroutine that sends them.
+//
+// Set and Close must not run concurrently. The other methods are safe for concurrent use.
 type Shaper struct {
 	interceptor wgdev.Interceptor
-	diverted    []netip.Prefix
+	diverted    []netip.Prefix // the sorted destinations that interceptor diverts
 	alarm       alarm
 	began       time.Time
 	running     sync.WaitGroup
 
 	mu      sync.Mutex // guards all below
 	plan    Plan
-	classes *lpm.Table[Class] // of its prefixes
-	paths   map[Class]*shaper.Path
+	classes *lpm.Table[Class]      // plan.Prefixes, for longest prefix matches
+	paths   map[Class]*shaper.Path // the state of each impaired class
 	shaper  *shaper.Shaper
-	wakes   time.Duration // by when send looks again
+	wakeAt  time.Duration // the deadline for which the alarm is set; math.MaxInt64 if there is none
 }
 
-// Open returns one that impairs nothing yet. virtual says that time may be that of testing/synctest.
+// Open returns a Shaper that impairs nothing yet. virtual says that the clock may be that of testing/synctest.
 func Open(device wgdev.Device, virtual bool) (_ *Shaper, err error) {
-	l := &Shaper{began: time.Now(), classes: new(lpm.Table[Class]), shaper: shaper.New(rand.Uint64()), wakes: math.MaxInt64}
+	l := &Shaper{began: time.Now(), classes: new(lpm.Table[Class]), shaper: shaper.New(rand.Uint64()), wakeAt: math.MaxInt64}
 	if virtual {
 		l.alarm = newTimer()
 	} else if l.alarm, err = newAlarm(); err != nil {
@@ -79,10 +82,10 @@ func Open(device wgdev.Device, virtual bool) (_ *Shaper, err error) {
 	return l, nil
 }
 
-// Close sends the delayed packets at once.
+// Close ends the impairment, and sends the delayed packets at once.
 func (l *Shaper) Close() error {
 	err := l.Set(Plan{})
-	l.adopt(Plan{})
+	l.adopt(Plan{}) // also if Set has failed
 	err = errors.Join(err, l.alarm.Close())
 	l.running.Wait()
 	l.send(func() time.Duration { return math.MaxInt64 })
@@ -91,10 +94,11 @@ func (l *Shaper) Close() error {
 
 // Set replaces the plan, unless there is an error. Classes that stay keep their queues and counts.
 func (l *Shaper) Set(p Plan) error {
-	wanted := slices.DeleteFunc(slices.SortedFunc(maps.Keys(p.Prefixes), netip.Prefix.Compare), func(prefix netip.Prefix) bool {
+	unimpaired := func(prefix netip.Prefix) bool {
 		_, impaired := p.Links[p.Prefixes[prefix]]
 		return !impaired
-	})
+	}
+	wanted := slices.DeleteFunc(slices.SortedFunc(maps.Keys(p.Prefixes), netip.Prefix.Compare), unimpaired)
 	if !slices.Equal(wanted, l.diverted) {
 		if err := l.interceptor.Divert(wanted); err != nil {
 			return err
@@ -105,6 +109,7 @@ func (l *Shaper) Set(p Plan) error {
 	return nil
 }
 
+// adopt makes p the current plan, without a change to the diverted prefixes.
 func (l *Shaper) adopt(p Plan) {
 	classes := new(lpm.Table[Class])
 	for prefix, class := range p.Prefixes {
@@ -114,15 +119,19 @@ func (l *Shaper) adopt(p Plan) {
 	defer l.mu.Unlock()
 	paths := make(map[Class]*shaper.Path, len(p.Links))
 	for class, link := range p.Links {
-		if paths[class] = l.paths[class]; paths[class] == nil {
-			paths[class] = new(shaper.Path)
+		path := l.paths[class]
+		if path == nil {
+			path = new(shaper.Path)
 		}
-		paths[class].Link = link
+		path.Link = link
+		paths[class] = path
 	}
-	l.plan, l.classes, l.paths = p, classes, paths
+	l.plan = p
+	l.classes = classes
+	l.paths = paths
 }
 
-// Counts are those of each rule.
+// Counts returns the counters by rule, summed over the rule's classes.
 func (l *Shaper) Counts() map[string]Counts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -134,14 +143,15 @@ func (l *Shaper) Counts() map[string]Counts {
 	return out
 }
 
-// MTU is that of the link to a gateway.
+// MTU returns the MTU that the plan sets for the link to a gateway, or 0.
 func (l *Shaper) MTU(peer trust.GatewayID) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.plan.Links[l.plan.Peers[peer].Class].MTU
 }
 
-// Hold is a link.Holder.
+// Hold is a link.Holder. If the plan impairs the datagram, Hold reports true and later passes a copy to send, unless the
+// datagram is lost. Otherwise the caller sends the datagram.
 func (l *Shaper) Hold(peer trust.GatewayID, measuring bool, datagram []byte, send func([]byte)) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -149,6 +159,7 @@ func (l *Shaper) Hold(peer trust.GatewayID, measuring bool, datagram []byte, sen
 	return (measuring || p.Control) && l.arriveLocked(p.Class, shaper.Packet{Data: datagram, Send: send})
 }
 
+// take is the interceptor's callback. It reports whether the Shaper has taken the IP packet, which the device must then not send.
 func (l *Shaper) take(packet []byte) bool {
 	to := wgfast.Destination(packet)
 	l.mu.Lock()
@@ -157,6 +168,7 @@ func (l *Shaper) take(packet []byte) bool {
 	return ok && l.arriveLocked(class, shaper.Packet{Data: packet})
 }
 
+// arriveLocked passes a packet to the shaper. It reports false, and does nothing, if the class is not impaired.
 func (l *Shaper) arriveLocked(class Class, packet shaper.Packet) bool {
 	p := l.paths[class]
 	if p == nil {
@@ -167,14 +179,15 @@ func (l *Shaper) arriveLocked(class Class, packet shaper.Packet) bool {
 	return true
 }
 
+// wakeLocked sets the alarm for the next packet, unless the alarm already fires early enough.
 func (l *Shaper) wakeLocked() {
-	if at, ok := l.shaper.Next(); ok && at < l.wakes {
-		l.wakes = at
+	if at, ok := l.shaper.Next(); ok && at < l.wakeAt {
+		l.wakeAt = at
 		l.alarm.set(shaper.Nap(at - time.Since(l.began)))
 	}
 }
 
-// send sends all that is due.
+// send sends all packets that are due: control datagrams through their own functions, IP packets through the interceptor.
 func (l *Shaper) send(now func() time.Duration) {
 	var packets [][]byte
 	for due := l.due(now()); len(due) > 0; due = l.due(now()) {
@@ -192,12 +205,13 @@ func (l *Shaper) send(now func() time.Duration) {
 	}
 }
 
+// due dequeues a batch of the packets that are due. If there are none, it sets the alarm for the next packet.
 func (l *Shaper) due(now time.Duration) []shaper.Packet {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	due := l.shaper.Leave(now, batch)
 	if len(due) == 0 {
-		l.wakes = math.MaxInt64
+		l.wakeAt = math.MaxInt64
 		l.wakeLocked()
 	}
 	return due

@@ -15,7 +15,7 @@ import (
 
 func TestProbesAreDelayedOnlyIfThePlanSaysSo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &Shaper{began: time.Now(), classes: new(lpm.Table[Class]), shaper: shaper.New(1), wakes: math.MaxInt64, alarm: newTimer()}
+		s := &Shaper{began: time.Now(), classes: new(lpm.Table[Class]), shaper: shaper.New(1), wakeAt: math.MaxInt64, alarm: newTimer()}
 		defer s.alarm.Close()
 		far, near, class := trust.GatewayID{1}, trust.GatewayID{2}, Class{Rule: "far"}
 		s.adopt(Plan{Links: map[Class]planet.Link{class: {Delay: 50 * time.Millisecond}}, Peers: map[trust.GatewayID]Peer{far: {Class: class}}})
@@ -34,7 +34,7 @@ func TestProbesAreDelayedOnlyIfThePlanSaysSo(t *testing.T) {
 }
 
 func TestLongestPrefixChoosesTheClass(t *testing.T) {
-	s := &Shaper{began: time.Now(), shaper: shaper.New(1), wakes: math.MaxInt64, alarm: newTimer()}
+	s := &Shaper{began: time.Now(), shaper: shaper.New(1), wakeAt: math.MaxInt64, alarm: newTimer()}
 	defer s.alarm.Close()
 	slow := Class{Rule: "slow"}
 	s.adopt(Plan{
