@@ -27,10 +27,10 @@ type TUN struct {
 	once    sync.Once
 }
 
-// New returns an interface with an MTU in bytes; zero means 1420. deliver gets
-// every packet that came from a peer. It is called by the goroutines of the
-// device, several at a time, must not block for long, must not keep the packet
-// and may call Inject. Nil drops what arrives.
+// New returns an interface with an MTU in bytes; zero means 1420.
+//
+// deliver gets every packet that came from a peer; if deliver is nil, those packets are dropped. Several goroutines of the
+// device call deliver at a time. It must not block for long and must not keep the packet. It may call Inject.
 func New(mtu int, deliver func(packet []byte)) *TUN {
 	if mtu == 0 {
 		mtu = defaultMTU
@@ -111,5 +111,5 @@ func (*TUN) Name() (string, error) { return "memory", nil }
 // Events implements tun.Device: there are none.
 func (t *TUN) Events() <-chan tun.Event { return t.events }
 
-// BatchSize implements tun.Device. One keeps the buffers of the device small.
+// BatchSize implements tun.Device. A batch size of 1 keeps the buffers of the device small.
 func (*TUN) BatchSize() int { return 1 }
