@@ -29,7 +29,7 @@ func TestStrangerCostsNoMemory(t *testing.T) {
 	for name, datagram := range map[string][]byte{
 		"short": probe[:7], "wrong tag": wrongTag, "unknown key": member, "unknown type": retag([]byte("\xC0\x01        and more")),
 	} {
-		if got := testing.AllocsPerRun(1000, func() { a.divert(datagram, from) }); got != 0 {
+		if got := testing.AllocsPerRun(1000, func() { a.receiveControl(datagram, from) }); got != 0 {
 			t.Errorf("%s: %v allocations, want 0", name, got)
 		}
 	}

@@ -17,20 +17,20 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// Endpoint is the virtual endpoint of a peer: WireGuard keeps it for ever, and SetPath decides where
-// it leads. One per gateway and Port.
+// Endpoint is the virtual endpoint of a peer. WireGuard keeps it permanently, and SetPath decides where it leads.
+// A Port has one Endpoint for each gateway.
 type Endpoint struct {
-	port *Port
-	peer trust.GatewayID
-	path atomic.Pointer[route]
-	leg  atomic.Pointer[route] // see Port.SetLeg
-	use  use
-	fits atomic.Int32 // longer packets are fragmented; 0: none are
-	ecn  atomic.Bool  // PeerKeys.ECN
+	port         *Port
+	peer         trust.GatewayID
+	path         atomic.Pointer[route] // where the peer's packets go; nil without a path
+	leg          atomic.Pointer[route] // a path without a relay, for relayed datagrams while path is relayed (Port.SetLeg)
+	use          use
+	fragmentSize atomic.Int32 // longer packets are fragmented; 0 turns fragmentation off
+	ecn          atomic.Bool  // the peer passes CE marks on (PeerKeys.ECN)
 
-	queue *egress.Outlet // see bind.Send
+	queue *egress.Outlet // queues the data for a path through a relay or over TLS (bind.Send)
 
-	response atomic.Pointer[[]byte] // see keepResponse
+	response atomic.Pointer[[]byte] // a handshake response that waits for a path (keepResponse)
 }
 
 // endpointPrefix begins the text of a virtual endpoint.
@@ -40,16 +40,16 @@ const endpointPrefix = "peer:"
 // configuration takes as endpoint.
 func EndpointText(peer trust.GatewayID) string { return endpointPrefix + peer.String() }
 
-// EndpointText is the function of the same name.
+// EndpointText calls the package-level function EndpointText.
 func (*Port) EndpointText(peer trust.GatewayID) string { return EndpointText(peer) }
 
 // ClearSrc does nothing: the source address is part of the path, which probes validate.
 func (*Endpoint) ClearSrc() {}
 
-// SrcToString is empty: WireGuard has no say in the source.
+// SrcToString returns an empty string, because WireGuard does not choose the source address.
 func (*Endpoint) SrcToString() string { return "" }
 
-// SrcIP is not valid, as SrcToString.
+// SrcIP returns the zero address, because WireGuard does not choose the source address.
 func (*Endpoint) SrcIP() netip.Addr { return netip.Addr{} }
 
 // DstToString is the address of the path, for people and for programs that read
@@ -73,7 +73,7 @@ func (e *Endpoint) addr() netip.AddrPort {
 // pathOf is the return path of a received datagram.
 func pathOf(e conn.Endpoint) via.Path { return via.Named(endpointAddr(e)) }
 
-// endpointAddr is the address that names that path.
+// endpointAddr returns the address that names the path of an endpoint (via.Path.Name), or the zero value for a virtual Endpoint.
 func endpointAddr(e conn.Endpoint) netip.AddrPort {
 	switch e := e.(type) {
 	case *udp.Endpoint:
@@ -88,6 +88,7 @@ func endpointAddr(e conn.Endpoint) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
+// endpointLocked returns the virtual endpoint of a gateway, and creates the endpoint on first use.
 func (p *Port) endpointLocked(id trust.GatewayID) *Endpoint {
 	e := p.endpoints[id]
 	if e == nil {
@@ -107,10 +108,10 @@ type bind struct {
 	port *Port
 
 	mu   sync.Mutex // guards open; Open and Close are rare
-	open *opening
+	open *opening   // nil while the bind is closed
 }
 
-// opening is the time between an Open and the next Close.
+// opening is the state of the bind from one Open to the next Close.
 type opening struct {
 	port   *Port
 	closed chan struct{}
@@ -127,8 +128,7 @@ func (o *opening) isClosed() bool {
 	}
 }
 
-// Open gives the receive functions to the device. The port is the one that the
-// Port has; another one cannot be asked for.
+// Open gives the device one receive function for each lane. port must be 0 or the UDP port that the Port already has.
 func (b *bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	p := b.port
 	if port != 0 && port != p.LocalPort() {
@@ -152,9 +152,8 @@ func (b *bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	return fns, p.LocalPort(), nil
 }
 
-// Close stops the receive functions; they return net.ErrClosed. On a real socket that
-// takes closing it, and it is opened again on the same port before Close
-// returns.
+// Close stops the receive functions, which then return net.ErrClosed. Only closing a real socket interrupts a blocked
+// read, so Close closes the socket and reopens it on the same port before it returns.
 func (b *bind) Close() error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -174,13 +173,13 @@ func (b *bind) Close() error {
 	return err
 }
 
-// SetMark marks what the socket sends.
+// SetMark sets the firewall mark of the packets that the socket sends.
 func (b *bind) SetMark(mark uint32) error { return b.port.sock.setMark(mark) }
 
 // BatchSize is the most that one call of a receive function or of Send handles.
 func (b *bind) BatchSize() int { return b.port.batch }
 
-// ParseEndpoint reads the text of a virtual endpoint; there are no others.
+// ParseEndpoint parses the text of a virtual endpoint. It refuses any other endpoint, such as an IP address.
 func (b *bind) ParseEndpoint(s string) (conn.Endpoint, error) {
 	text, ok := strings.CutPrefix(s, endpointPrefix)
 	if !ok {
@@ -195,10 +194,11 @@ func (b *bind) ParseEndpoint(s string) (conn.Endpoint, error) {
 	return b.port.endpointLocked(id), nil
 }
 
-// Send sends packets of WireGuard to a peer, or back to where a packet came
-// from. Without a path or room in the send buffer they are dropped, as a network does; that is counted and
-// no error, because WireGuard would log each. A TLS connection, also that to a relay, holds only
-// a few packets, so data for relayed paths and TLS is queued.
+// Send sends WireGuard packets to a peer, or back to where a packet came from.
+//
+// Without a path, or without room in the send buffer, Send drops and counts the packets. That is no error, because
+// WireGuard would log each packet. A TLS connection, including a connection to a relay, holds only a few packets.
+// Send therefore queues the data for paths through a relay or over TLS.
 func (b *bind) Send(bufs [][]byte, to conn.Endpoint) error {
 	if e, ok := to.(*Endpoint); ok && udp.ClassOf(bufs) == udp.Data {
 		if r := e.path.Load(); r != nil && (r.path.IsRelayed() || r.path.IsTLS()) {
@@ -217,7 +217,7 @@ func (b *bind) Send(bufs [][]byte, to conn.Endpoint) error {
 type peerSink struct{ *Endpoint }
 
 func (s peerSink) Write(bufs [][]byte, tos byte) int {
-	taken, _ := s.port.bind.SendBatch(bufs, s.Endpoint, tos) // counted
+	taken, _ := s.port.bind.SendBatch(bufs, s.Endpoint, tos) // bind.write counts the losses
 	return taken
 }
 
@@ -237,7 +237,7 @@ func (b *bind) WaitWritable(to conn.Endpoint) {
 	}
 }
 
-// write returns how many packets were taken, and counts those of them that are lost.
+// write sends packets, and returns how many the socket has taken. It counts the packets that were taken but lost.
 func (b *bind) write(bufs [][]byte, to conn.Endpoint, o udp.Options) (int, error) {
 	r, err := b.port.sendPackets(bufs, to, o)
 	if r.Lost > 0 {
@@ -246,6 +246,8 @@ func (b *bind) write(bufs [][]byte, to conn.Endpoint, o udp.Options) (int, error
 	return r.Taken, err
 }
 
+// sendPackets sends WireGuard packets to an endpoint. For a virtual endpoint, it looks up the path, reports the use of
+// the path, and fragments packets that are too long. Without a path, the packets count as taken.
 func (p *Port) sendPackets(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.Result, error) {
 	e, ok := to.(*Endpoint)
 	if !ok {
@@ -266,32 +268,32 @@ func (p *Port) sendPackets(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.
 		longest = max(longest, len(b))
 	}
 	e.Sent(longest)
-	if fits := int(e.fits.Load()); fits > 0 && longest > fits {
+	if fits := int(e.fragmentSize.Load()); fits > 0 && longest > fits {
 		return p.sendFragmented(bufs, fits, r.endpoint, o)
 	}
 	return p.sock.write(bufs, r.endpoint, o)
 }
 
-// receiver is one receive function of an opening. Used by one goroutine.
+// receiver is the state of one receive function of an opening. Only one goroutine uses it.
 type receiver struct {
 	opening *opening
 	lane    *lane
-	number  int
+	number  int // the index of lane
 
-	holds      bool // the lane
-	raw        conn.ReceiveFunc
-	generation uint64
+	holdsLane  bool             // the receiver has the lane's token
+	raw        conn.ReceiveFunc // the socket's receive function for the lane
+	generation uint64           // the socket generation to which raw belongs
 }
 
-// receive is a conn.ReceiveFunc: what is not WireGuard is taken out of the
-// batch by setting its size to zero. It ends with the socket alone: wireguard-go
-// stops reading for good after an error (RoutineReceiveIncoming).
+// receive is a conn.ReceiveFunc. It removes the datagrams that are not WireGuard from the batch, by setting their size
+// to zero. It returns an error only if the bind or the socket is closed, and retries after other errors, because
+// wireguard-go stops reading permanently after an error (RoutineReceiveIncoming).
 func (r *receiver) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	p := r.opening.port
 	if err := r.acquire(); err != nil {
 		return 0, err
 	}
-	if len(r.lane.left) > 0 {
+	if len(r.lane.leftovers) > 0 {
 		return r.lane.take(bufs, sizes, eps), nil
 	}
 	for failed := 1; ; failed++ {
@@ -308,30 +310,32 @@ func (r *receiver) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int
 			p.afterReadError(failed, err, r.opening.closed)
 			continue
 		}
-		if !r.refresh() { // else the socket was renewed for another reason than closing us
+		// The socket was closed while the bind is open. If that was a renewal, continue with the new generation.
+		if !r.refresh() {
 			r.release()
 			return 0, err
 		}
 	}
 }
 
-// acquire waits until the lane is ours, once.
+// acquire waits for the lane's token, unless the receiver has it already. It returns net.ErrClosed if the bind or the
+// socket is closed.
 func (r *receiver) acquire() error {
 	if r.opening.isClosed() {
 		r.release()
 		return net.ErrClosed
 	}
-	if r.holds {
+	if r.holdsLane {
 		return nil
 	}
 	select {
-	case <-r.lane.turn:
+	case <-r.lane.token:
 	case <-r.opening.closed:
 		return net.ErrClosed
 	case <-r.opening.port.done:
 		return net.ErrClosed
 	}
-	r.holds = true
+	r.holdsLane = true
 	if r.opening.isClosed() || !r.refresh() {
 		r.release()
 		return net.ErrClosed
@@ -339,8 +343,7 @@ func (r *receiver) acquire() error {
 	return nil
 }
 
-// refresh takes the receive function of the present generation of the socket
-// and reports whether it is another than before.
+// refresh fetches the receive function of the socket's current generation, and reports whether the generation has changed.
 func (r *receiver) refresh() bool {
 	raw, generation, err := r.opening.port.sock.receiver(r.number)
 	if err != nil || generation == r.generation {
@@ -351,10 +354,11 @@ func (r *receiver) refresh() bool {
 	return true
 }
 
+// release returns the lane's token, so that Run or the next opening can read.
 func (r *receiver) release() {
-	if r.holds {
-		r.holds = false
+	if r.holdsLane {
+		r.holdsLane = false
 		r.generation = 0
-		r.lane.turn <- struct{}{}
+		r.lane.token <- struct{}{}
 	}
 }

@@ -2,9 +2,8 @@ package link
 
 import "sync/atomic"
 
-// Counters are totals since Open. Every datagram that is refused or dropped is
-// in exactly one of the fields below the first group. A copy; owned by the
-// caller.
+// Counters is a snapshot of the totals since Open. Every datagram that is refused or dropped is counted in exactly one of
+// the fields below the first group.
 type Counters struct {
 	Probes        uint64 `json:"probes"`         // valid probes answered
 	Replies       uint64 `json:"replies"`        // valid probe replies given to the handler

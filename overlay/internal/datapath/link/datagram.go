@@ -19,7 +19,7 @@ import (
 //	| type | version |   mesh tag[8]   | …
 //	+------+---------+-----------------+------
 const (
-	typeTransport = 4 // of WireGuard
+	typeTransport = 4 // WireGuard's message type for transport data
 
 	typeProbe  = 0x80
 	typeGossip = 0x90
@@ -48,11 +48,11 @@ const (
 // isWireGuard reports whether b is for the WireGuard device: message types 1 to
 // 4, a byte followed by three zeros (WireGuard paper, section 5.4).
 func isWireGuard(b []byte) bool {
-	return len(b) >= 4 && binary.LittleEndian.Uint32(b)-1 < 4
+	return len(b) >= 4 && binary.LittleEndian.Uint32(b)-1 < 4 // type 0 wraps around
 }
 
-// isData reports whether b is a transport message of WireGuard or a fragment of one, relayed or not. A framed probe
-// is no data: if an overloaded gateway dropped such probes, its peers would take the path for filtered.
+// isData reports whether b is a transport message of WireGuard or a fragment of such a message, relayed or not. A framed
+// probe is no data: if an overloaded gateway dropped such probes, its peers would conclude that the path is filtered.
 func isData(b []byte) bool {
 	if len(b) > relayAt && isRelayed(b) {
 		b = b[relayAt:]
@@ -83,8 +83,8 @@ func newTagger(mesh trust.MeshID) *tagger {
 	return t
 }
 
-// sum writes the tag of b into st. b is at least headerLen long. A hash never
-// returns an error.
+// compute returns the tag of b, which is at least headerLen long. The result is valid until the next use of st.
+// Writes to a hash never fail.
 func (st *tagState) compute(b []byte) []byte {
 	st.mac.Reset()
 	_, _ = st.mac.Write(b[:tagAt])
@@ -92,8 +92,8 @@ func (st *tagState) compute(b []byte) []byte {
 	return st.mac.Sum(st.sum[:0])[:tagSize]
 }
 
-// holds reports whether the tag in b is right. b is at least headerLen long.
-func (t *tagger) holds(b []byte) bool {
+// verify reports whether b has the correct tag. b is at least headerLen long.
+func (t *tagger) verify(b []byte) bool {
 	st := t.states.Get().(*tagState)
 	ok := subtle.ConstantTimeCompare(st.compute(b), b[tagAt:headerLen]) == 1
 	t.states.Put(st)
@@ -107,24 +107,24 @@ func (t *tagger) put(b []byte) {
 	t.states.Put(st)
 }
 
-// associated makes the associated data of a sealed datagram out of everything
-// before its ciphertext: with zeros in the place of the tag, which itself covers
-// the ciphertext and therefore is written last and checked first.
-func associated(header []byte) []byte {
+// associatedData clears the mesh tag in header, and returns header as the associated data of an encrypted datagram.
+// header is everything before the ciphertext. The mesh tag is left out because it covers the ciphertext: the sender
+// writes the tag last, and the receiver checks it first.
+func associatedData(header []byte) []byte {
 	clear(header[tagAt:headerLen])
 	return header
 }
 
-// packet is the buffer of one outgoing datagram, or of one in the queue of the stream connection.
+// packet is the buffer for one outgoing datagram, or for one datagram in the queue of the stream connection.
 type packet struct {
 	data [MaxDatagram]byte
-	list [1][]byte // what a socket's send takes
+	list [1][]byte // the argument for socket.send, which saves an allocation
 }
 
 var packets = sync.Pool{New: func() any { return new(packet) }}
 
-// begin writes the header without the tag.
-func begin(b []byte, typ byte) {
+// writeHeader writes the type and the version. The caller adds the mesh tag when the datagram is complete.
+func writeHeader(b []byte, typ byte) {
 	b[0] = typ
 	b[1] = version
 }

@@ -222,12 +222,12 @@ func TestBadContentUnderGoodSealIsCounted(t *testing.T) {
 	keys := b.peer(a.own.ID).sendKeys()
 	sealed := func(size int, kind byte, edit func(plain []byte)) []byte {
 		d := make([]byte, size)
-		begin(d, typeProbe)
+		writeHeader(d, typeProbe)
 		copy(d[headerLen:], keys.sendID[:])
 		plain := d[sealedAt : size-sealOverhead]
 		encodeProbe(plain, kind, &Probe{Observed: a.addr})
 		edit(plain)
-		keys.send.Seal(plain[:0], d[nonceAt:sealedAt], plain, associated(d[:sealedAt]))
+		keys.send.Seal(plain[:0], d[nonceAt:sealedAt], plain, associatedData(d[:sealedAt]))
 		return retag(d)
 	}
 	none := func([]byte) {}
@@ -243,7 +243,7 @@ func TestBadContentUnderGoodSealIsCounted(t *testing.T) {
 		}),
 	} {
 		before := a.Counters().Format
-		a.divert(d, a.sock.endpoint(b.addr))
+		a.receiveControl(d, a.sock.endpoint(b.addr))
 		if got := a.Counters().Format - before; got != 1 || len(a.gotReplies()) != 0 {
 			t.Errorf("%s: counted %d times, handed on %d", name, got, len(a.gotReplies()))
 		}
@@ -354,7 +354,7 @@ func TestGossipWindow(t *testing.T) {
 		from := b.sock.endpoint(a.addr)
 		push := func(i int) bool {
 			before := b.Counters().Gossip
-			b.divert(bytes.Clone(wire[i].b), from)
+			b.receiveControl(bytes.Clone(wire[i].b), from)
 			return b.Counters().Gossip > before
 		}
 		if !push(sent - 1) {
@@ -418,7 +418,7 @@ func TestGossipOfOldStartEndsSoon(t *testing.T) {
 		wire := n.sentBy(a.addr)
 		push := func(i int) bool {
 			before := b.Counters().Gossip
-			b.divert(bytes.Clone(wire[i].b), b.sock.endpoint(a.addr))
+			b.receiveControl(bytes.Clone(wire[i].b), b.sock.endpoint(a.addr))
 			return b.Counters().Gossip > before
 		}
 		setBoot := func(boot trust.BootID) {
@@ -484,7 +484,7 @@ func TestKeysAreThoseOfTheProtocol(t *testing.T) {
 			t.Fatal(err)
 		}
 		const k = "1960b69124f043946bdc29ec3e770de2a6928bc6c6eed1c2fc42df279497d884"
-		if got := hex.EncodeToString(keys[0].k[:]); got != k {
+		if got := hex.EncodeToString(keys[0].key[:]); got != k {
 			t.Errorf("%s: K %s, want %s", side.name, got, k)
 		}
 		var got []string

@@ -18,7 +18,7 @@ func (p *Port) SendDelayProbe(peer trust.GatewayID, challenge [16]byte) {
 	b := pk.data[:ProbeSize]
 	clear(b)
 	p.sealProbe(b, pe.sendKeys(), kindProbe, &Probe{Challenge: challenge, Boot: p.own.Boot})
-	_ = p.write(pk, b, r.endpoint, &p.counters.probesSent) // counted
+	_ = p.write(pk, b, r.endpoint, &p.counters.probesSent) // write counts a failure
 }
 
 // Bytes that the underlay adds to a datagram. An Ethernet header is included, as in the rates of tc(8).

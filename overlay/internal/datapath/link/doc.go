@@ -11,34 +11,38 @@
 //   - Stream carriers: QUIC packets, in and out of the net.PacketConn of
 //     [Port.StreamConn].
 //
+// A boot is one run of a gateway, from a start to the next stop, and has a random boot ID. Probes are encrypted under the
+// pair key, and gossip under keys for the current boots of both gateways (keys.go, gossip.go).
+//
 // # Unauthenticated traffic
 //
-// Whatever is not WireGuard must carry the tag of the mesh. It is checked first, costs no memory and
-// no public-key work, and a datagram that fails is counted and dropped silently. Key agreement happens
-// in [Port.SetPeer] only.
+// Every datagram that is not WireGuard must carry the tag of the mesh. The Port checks the tag first, which needs no
+// allocation and no public-key operation. A datagram that fails the check is counted and dropped silently.
+// Key agreement happens in [Port.SetPeer] only.
 //
 // # Peers are identities
 //
-// WireGuard peers are configured with a virtual endpoint, the text of [EndpointText]. Where it leads
-// is decided by [Port.SetPath] alone, which the prober of package path calls after an authenticated
-// reply. For that to hold WireGuard must not move endpoints by itself: package wgdev calls
-// DisableSomeRoamingForBrokenMobileSemantics before the first peer is added and names the endpoint in
-// the same operation that creates the peer; otherwise wireguard-go replaces the endpoint by the source
-// of any packet that it accepts, among them replayed handshakes.
+// WireGuard peers are configured with a virtual endpoint, the text of [EndpointText]. Only [Port.SetPath] decides where
+// that endpoint leads. The prober of package path calls SetPath after an authenticated reply.
+//
+// WireGuard must therefore not move endpoints by itself. By default, wireguard-go replaces the endpoint by the source of
+// any packet that it accepts, including a replayed handshake. To prevent that, package wgdev calls
+// DisableSomeRoamingForBrokenMobileSemantics before it adds the first peer, and names the endpoint in the same operation
+// that creates the peer.
 //
 // # Source addresses
 //
-// A path is an address of the peer and one of ours. Replies leave from the local address that the
-// request arrived at. So does everything else to a peer, once a reply to a probe has come in there;
-// where the kernel picks that address anyway, the choice stays with it. On systems other than Linux it
-// always is the kernel's. An uplink failover resets the choice ([Port.ResetSources]).
+// A path is a remote address and a local address. A reply leaves from the local address at which the request arrived.
+// All other traffic to a peer leaves from the local address at which the reply to a probe has arrived. If the kernel
+// would pick that address anyway, the Port leaves the choice to the kernel. On systems other than Linux, the kernel
+// always chooses. An uplink failover resets the choice ([Port.ResetSources]).
 //
 // # States
 //
 // Package path has the states of a path. A Port keeps only the state of keys and sockets.
 //
 // While a gateway changes its keys, a pair of gateways has several pair keys. The replies of the peer decide which key the
-// Port uses (peer.hear).
+// Port uses (peer.noteReply).
 //
 //	STATE    GOSSIP USES     PROBES USE                 EVENT                                       NEXT STATE
 //	unheard  the newest key  each key in turn           a reply under key K                         heard K

@@ -27,30 +27,30 @@ type RelayTraffic struct {
 }
 
 const (
-	// forwardedFor is how long an idle pair is remembered: longer than the probe interval of a path in
-	// use.
-	forwardedFor = 2 * time.Minute
-	// forwardBurst is the burst of a gateway, in seconds of its rate.
+	// pairIdleTimeout is how long an idle pair is remembered. It exceeds the probe interval of a path in use.
+	pairIdleTimeout = 2 * time.Minute
+	// forwardBurst is the burst that a sending gateway is allowed, in seconds of its rate.
 	forwardBurst = 0.25
 )
 
-// forwarder relays datagrams between other gateways.
+// forwarder has the limits and the accounting with which this gateway relays datagrams between other gateways.
+// Port.receiveRelayed authenticates such a datagram, and passes it to Port.forward.
 type forwarder struct {
-	mu      sync.Mutex // guards all below
-	limits  *RelayLimits
-	senders map[trust.GatewayID]*sender
-	pruned  time.Time
+	mu      sync.Mutex   // guards all below
+	limits  *RelayLimits // nil if this gateway is no relay
+	senders map[trust.GatewayID]*relaySender
+	pruned  time.Time // when prune last ran
 }
 
-// sender is a gateway whose datagrams are relayed.
-type sender struct {
-	used float64 // bytes above the rate
-	at   time.Time
-	to   map[trust.GatewayID]*pair
+// relaySender is a gateway whose datagrams are relayed. A leaky bucket limits its rate.
+type relaySender struct {
+	used float64                        // the level of the bucket, in bytes
+	at   time.Time                      // when the level was last updated
+	to   map[trust.GatewayID]*relayPair // by receiver
 }
 
-// pair is the traffic from one gateway to another, and the egress.Sink of its queue.
-type pair struct {
+// relayPair is the traffic from one gateway to another, and the egress.Sink of the queue for that traffic.
+type relayPair struct {
 	RelayTraffic // guarded by forwarder.mu, but for From and To
 	port         *Port
 	queue        *egress.Outlet
@@ -64,8 +64,8 @@ func (p *Port) Relay(limits *RelayLimits) {
 	p.forwarder.limits = limits
 }
 
-// RelayTraffic returns the traffic relayed in the last minutes, in the order of names. Safe for concurrent
-// use.
+// RelayTraffic returns the traffic of the pairs that were active in the last minutes, sorted by sender and receiver.
+// Safe for concurrent use.
 func (p *Port) RelayTraffic() []RelayTraffic {
 	c := &p.forwarder
 	c.mu.Lock()
@@ -83,12 +83,12 @@ func (p *Port) RelayTraffic() []RelayTraffic {
 	return out
 }
 
-// prune forgets idle senders. The caller holds mu.
+// prune forgets idle pairs, and senders without a pair. The caller holds mu.
 func (c *forwarder) prune(now time.Time) {
 	c.pruned = now
 	for id, s := range c.senders {
 		for to, pair := range s.to {
-			if now.Sub(pair.Last) > forwardedFor {
+			if now.Sub(pair.Last) > pairIdleTimeout {
 				delete(s.to, to)
 			}
 		}
@@ -98,8 +98,9 @@ func (c *forwarder) prune(now time.Time) {
 	}
 }
 
-// admit counts a datagram and returns its pair, or nil if it is not relayed.
-func (p *Port) admit(from, to trust.GatewayID, size int, now time.Time) *pair {
+// admitRelayed charges a datagram to the sender's limits, and returns the datagram's pair. If relaying is off or a limit
+// is exceeded, it counts the drop and returns nil.
+func (p *Port) admitRelayed(from, to trust.GatewayID, size int, now time.Time) *relayPair {
 	c := &p.forwarder
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,14 +108,14 @@ func (p *Port) admit(from, to trust.GatewayID, size int, now time.Time) *pair {
 		p.counters.relayRefused.Add(1)
 		return nil
 	}
-	if now.Sub(c.pruned) > forwardedFor {
+	if now.Sub(c.pruned) > pairIdleTimeout {
 		c.prune(now)
 	}
 	s := c.senders[from]
 	if s == nil {
-		s = &sender{at: now, to: make(map[trust.GatewayID]*pair)}
+		s = &relaySender{at: now, to: make(map[trust.GatewayID]*relayPair)}
 		if c.senders == nil {
-			c.senders = make(map[trust.GatewayID]*sender)
+			c.senders = make(map[trust.GatewayID]*relaySender)
 		}
 		c.senders[from] = s
 	}
@@ -128,7 +129,7 @@ func (p *Port) admit(from, to trust.GatewayID, size int, now time.Time) *pair {
 		return nil
 	}
 	if r == nil {
-		r = &pair{RelayTraffic: RelayTraffic{From: from, To: to}, port: p}
+		r = &relayPair{RelayTraffic: RelayTraffic{From: from, To: to}, port: p}
 		r.queue = p.egress.NewOutlet(r)
 		s.to[to] = r
 	}
@@ -141,9 +142,9 @@ func (p *Port) admit(from, to trust.GatewayID, size int, now time.Time) *pair {
 
 // forward relays a datagram if there is a direct path to its receiver. Data is queued with the rest of its batch. Probes
 // and handshakes leave at once, through a send buffer that the data cannot fill.
-func (p *Port) forward(e *envelopes, b []byte, from, to trust.GatewayID, tos byte) {
-	if e.pair == nil || e.pair.To != to {
-		if _, ok := p.direct(to); !ok {
+func (p *Port) forward(e *relayBatch, b []byte, from, to trust.GatewayID, tos byte) {
+	if e.pair == nil || e.pair.To != to { // else the path was checked earlier in this batch
+		if _, ok := p.directLeg(to); !ok {
 			p.counters.relayNoPath.Add(1)
 			return
 		}
@@ -151,16 +152,16 @@ func (p *Port) forward(e *envelopes, b []byte, from, to trust.GatewayID, tos byt
 	if e.now.IsZero() {
 		e.now = time.Now()
 	}
-	r := p.admit(from, to, len(b)-relayAt, e.now)
+	r := p.admitRelayed(from, to, len(b)-relayAt, e.now)
 	switch {
-	case r == nil:
+	case r == nil: // admitRelayed has counted the drop
 	case !isData(b):
 		if r.write([][]byte{b}, udp.Options{TOS: tos, Flow: flowOf(from) + 1}) == 0 {
 			p.counters.sendBufferFull.Add(1)
 		}
 	default:
 		if e.pair != r || e.tos != tos {
-			e.release()
+			e.queueCollected()
 		}
 		e.pair = r
 		e.tos = tos
@@ -168,8 +169,9 @@ func (p *Port) forward(e *envelopes, b []byte, from, to trust.GatewayID, tos byt
 	}
 }
 
-// release queues the datagrams that forward has collected. The flows within them cannot be told apart.
-func (e *envelopes) release() {
+// queueCollected queues the datagrams that forward has collected. They count as one flow, because the inner flows are
+// encrypted.
+func (e *relayBatch) queueCollected() {
 	if len(e.list) > 0 {
 		e.pair.queue.Send(e.list, 0, e.tos)
 		clear(e.list)
@@ -177,33 +179,34 @@ func (e *envelopes) release() {
 	}
 }
 
-func (r *pair) Write(datagrams [][]byte, tos byte) int {
+func (r *relayPair) Write(datagrams [][]byte, tos byte) int {
 	return r.write(datagrams, udp.Options{Class: udp.Queued, TOS: tos, Flow: flowOf(r.From)})
 }
 
-func (r *pair) write(datagrams [][]byte, o udp.Options) (taken int) {
+// write seals datagrams for the leg to the pair's receiver, and sends them. Datagrams that it drops count as taken.
+func (r *relayPair) write(datagrams [][]byte, o udp.Options) (taken int) {
 	c := &r.port.counters
-	next, ok := r.port.direct(r.To)
+	next, ok := r.port.directLeg(r.To)
 	if !ok {
 		c.relayNoPath.Add(uint64(len(datagrams)))
 		return len(datagrams)
 	}
-	if o.TOS&udp.ECNMask == udp.CE && !next.carriesECN() { // the receiver learns of the congestion by the loss
+	if o.TOS&udp.ECNMask == udp.CE && !next.carriesECN() { // the mark would be lost, so a drop signals the congestion
 		c.congestionMark.Add(uint64(len(datagrams)))
 		return len(datagrams)
 	}
-	e := manyEnvelopes.Get().(*envelopes)
-	defer e.put()
-	result, _ := r.port.sendLeg(e, datagrams, next, o) // counted
+	e := relayBatches.Get().(*relayBatch)
+	defer e.recycle()
+	result, _ := r.port.sendLeg(e, datagrams, next, o) // result.Lost covers the error
 	c.relayed.Add(uint64(result.Taken - result.Lost))
 	c.sendErrors.Add(uint64(result.Lost))
 	return result.Taken
 }
 
-func (r *pair) Wait() {
-	if next, ok := r.port.direct(r.To); ok {
+func (r *relayPair) Wait() {
+	if next, ok := r.port.directLeg(r.To); ok {
 		r.port.sock.wait(next.endpoint, flowOf(r.From))
 	}
 }
 
-func (*pair) Overhead() int { return overheadV6 }
+func (*relayPair) Overhead() int { return overheadV6 }

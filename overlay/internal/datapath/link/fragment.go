@@ -19,8 +19,9 @@ import (
 //	| 0xA1 | version |   mesh tag[8]   | name[8] | length | number | count | …
 //	+------+---------+-----------------+---------+--------+--------+-------+------
 //
-// The name is the end of the packet, a part of WireGuard's authentication tag. Nothing here is
-// trusted: WireGuard authenticates the reassembled packet.
+// The name identifies the packet. It is the packet's last 8 bytes, which are a part of WireGuard's authentication tag.
+// length is that of the whole packet, number is the index of this fragment, and count is the number of fragments.
+// Nothing here is trusted: WireGuard authenticates the reassembled packet.
 const (
 	typeFragment = 0xA1
 
@@ -43,7 +44,7 @@ func (p *Port) SetFragmentSize(id trust.GatewayID, size int) {
 		size = min(max(size, longPacket), MaxProbe)
 	}
 	if pe := p.peer(id); pe != nil {
-		pe.endpoint.fits.Store(int32(size)) // bounded above
+		pe.endpoint.fragmentSize.Store(int32(size)) // bounded above
 	}
 }
 
@@ -52,11 +53,11 @@ func fragmentBounds(length, number, count int) (from, to int) {
 	return length * number / count, length * (number + 1) / count
 }
 
-// sendFragmented sends packets, fragmenting those that are longer than fits. A packet is taken if all its
-// fragments are. They are not ECN-capable, since reassembly would lose a mark.
+// sendFragmented sends packets, and fragments those that are longer than fits. A packet counts as taken if the socket has
+// taken all its fragments. The datagrams are not ECN-capable, because reassembly would lose a mark.
 func (p *Port) sendFragmented(bufs [][]byte, fits int, to conn.Endpoint, o udp.Options) (udp.Result, error) {
-	e := manyEnvelopes.Get().(*envelopes)
-	defer e.put()
+	e := relayBatches.Get().(*relayBatch)
+	defer e.recycle()
 	for _, b := range bufs {
 		count := fragmentCount(len(b), fits)
 		if count == 1 {
@@ -69,15 +70,17 @@ func (p *Port) sendFragmented(bufs [][]byte, fits int, to conn.Endpoint, o udp.O
 			e.data = append(e.data, b[len(b)-fragmentNameLen:]...)
 			e.data = binary.BigEndian.AppendUint16(e.data, uint16(len(b))) // at most MaxProbe
 			from, until := fragmentBounds(len(b), number, count)
-			e.data = append(append(e.data, byte(number), byte(count)), b[from:until]...)
+			e.data = append(e.data, byte(number), byte(count))
+			e.data = append(e.data, b[from:until]...)
 			d := e.data[start:len(e.data):len(e.data)]
-			begin(d, typeFragment)
+			writeHeader(d, typeFragment)
 			p.tags.put(d[:fragmentAt])
 			e.list = append(e.list, d)
 		}
 	}
 	o.TOS &^= udp.ECNMask
 	fragments, err := p.sock.write(e.list, to, o)
+	// Convert the result from fragments to packets.
 	var r udp.Result
 	for _, b := range bufs {
 		fragments.Taken -= fragmentCount(len(b), fits)
@@ -97,24 +100,25 @@ func fragmentCount(length, fits int) int {
 	return (length-1)/(fits-fragmentAt) + 1
 }
 
-// reassembler holds incomplete packets. A new one evicts the old one in its slot.
+// reassembler holds incomplete packets. The name of a packet selects its slot, and a new packet evicts the slot's old packet.
 type reassembler struct {
 	mu    sync.Mutex // guards slots
 	slots [maxReassemblies]reassembly
 }
 
+// reassembly is one packet whose fragments are arriving.
 type reassembly struct {
 	name    uint64
-	count   int
-	missing uint32 // a bit for each fragment
+	count   int    // the number of fragments
+	missing uint32 // a bit for each fragment that has not arrived; 0 if the slot is free
 	packet  []byte
 }
 
-// reassemble takes a fragment. If that completes a WireGuard packet, it writes the packet to into,
-// which may overlap the fragment, and returns its size.
+// reassemble stores a fragment. If the fragment completes a WireGuard packet, reassemble copies the packet to into and
+// returns its size; otherwise it returns 0. into may overlap the fragment.
 func (p *Port) reassemble(fragment, into []byte) int {
 	c := &p.counters
-	if !p.headed(fragment, fragmentAt) {
+	if !p.checkHeader(fragment, fragmentAt) {
 		return 0
 	}
 	name := binary.BigEndian.Uint64(fragment[headerLen:])
@@ -139,7 +143,7 @@ func (p *Port) reassemble(fragment, into []byte) int {
 		if inProgress {
 			c.incomplete.Add(1)
 		}
-		*s = reassembly{name, count, 1<<count - 1, append(s.packet[:0], make([]byte, length)...)}
+		*s = reassembly{name: name, count: count, missing: 1<<count - 1, packet: append(s.packet[:0], make([]byte, length)...)}
 	}
 	copy(s.packet[from:], fragment[fragmentAt:])
 	s.missing &^= 1 << number

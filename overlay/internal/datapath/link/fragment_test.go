@@ -57,7 +57,7 @@ func FuzzJoin(f *testing.F) {
 	g := newGateway(f, newMemNet(), 1)
 	f.Fuzz(func(t *testing.T, rest []byte) {
 		fragment, into := append(make([]byte, headerLen), rest...), make([]byte, 2000)
-		begin(fragment, typeFragment)
+		writeHeader(fragment, typeFragment)
 		if g.reassemble(fragment, into) != 0 {
 			t.Error("a piece without the tag of the mesh was taken")
 		}

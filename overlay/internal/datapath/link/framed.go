@@ -9,6 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
+// frame is the WireGuard message type that a probe imitates, or unframed.
+//
 // A framed probe has the header and the length of a WireGuard message, so that a firewall which filters
 // WireGuard drops it too. Its reply has the same frame.
 //
@@ -29,6 +31,7 @@ const (
 	framedEnd = framedAt + ProbeSize
 )
 
+// length returns the length of a datagram in this frame, or 0 if f is no frame.
 func (f frame) length() int {
 	switch f {
 	case handshakeFrame:
@@ -42,10 +45,10 @@ func (f frame) length() int {
 
 // isFramedProbe reports whether b, which begins like a WireGuard message, is a framed probe or reply.
 func (p *Port) isFramedProbe(b []byte) bool {
-	return hasProbeFrame(b) && p.tags.holds(b[framedAt:framedEnd])
+	return hasProbeFrame(b) && p.tags.verify(b[framedAt:framedEnd])
 }
 
-// hasProbeFrame is isFramedProbe without the check of the tag.
+// hasProbeFrame reports whether b has the layout of a framed probe. It does not check the mesh tag.
 func hasProbeFrame(b []byte) bool {
 	return len(b) == frame(b[0]).length() &&
 		b[framedAt] == typeProbe &&
@@ -53,8 +56,8 @@ func hasProbeFrame(b []byte) bool {
 		[12]byte(b[framedEnd:]) == [12]byte{} // the padding
 }
 
-// SendFramedProbe is SendProbe in the frame of a handshake initiation, or else of a transport message. It is
-// for validated addresses of a peer with the capability for it.
+// SendFramedProbe sends a probe in the frame of a handshake initiation if handshake is set, and else in the frame of a
+// transport message. Use it only for a validated address of a peer that supports framed probes.
 func (p *Port) SendFramedProbe(id trust.GatewayID, to via.Path, challenge [16]byte, handshake bool) error {
 	pe := p.peer(id)
 	if pe == nil {
@@ -65,11 +68,13 @@ func (p *Port) SendFramedProbe(id trust.GatewayID, to via.Path, challenge [16]by
 		f = handshakeFrame
 	}
 	pr := &Probe{Challenge: challenge, Boot: p.own.Boot}
-	return p.sendInFrame(id, pe.sendKeys(), kindProbe, pr, f, p.sources.to(p.sock, to.Name()), &p.counters.probesSent)
+	return p.sendInFrame(id, pe.sendKeys(), kindProbe, pr, f, p.sources.forTraffic(p.sock, to.Name()), &p.counters.probesSent)
 }
 
-// sendInFrame sends a probe or a reply of ProbeSize bytes.
-func (p *Port) sendInFrame(id trust.GatewayID, keys *pairKeys, kind byte, pr *Probe, f frame, to conn.Endpoint, sent *atomic.Uint64) error {
+// sendInFrame sends a probe or a reply of ProbeSize bytes in frame f, which may be unframed. sent, if not nil, counts it.
+func (p *Port) sendInFrame(
+	id trust.GatewayID, keys *pairKeys, kind byte, pr *Probe, f frame, to conn.Endpoint, sent *atomic.Uint64,
+) error {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
 	b := pk.data[:ProbeSize]
@@ -81,7 +86,7 @@ func (p *Port) sendInFrame(id trust.GatewayID, keys *pairKeys, kind byte, pr *Pr
 	clear(b)
 	b[0] = byte(f)
 	p.sealProbe(inner, keys, kind, pr)
-	if p.held(id, measures(pr.Challenge), b, to, sent) {
+	if p.takenByHolder(id, measures(pr.Challenge), b, to, sent) {
 		return nil
 	}
 	return p.write(pk, b, to, sent)

@@ -5,7 +5,7 @@ import "testing"
 func TestReceiveQueueDoesNotTakeAFramedProbeForData(t *testing.T) {
 	b := make([]byte, dataFrame.length())
 	b[0] = byte(dataFrame)
-	begin(b[framedAt:framedEnd], typeProbe)
+	writeHeader(b[framedAt:framedEnd], typeProbe)
 	if isData(b) {
 		t.Error("a framed probe counts as data")
 	}

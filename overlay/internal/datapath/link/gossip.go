@@ -22,36 +22,34 @@ const (
 	// probe may be in flight.
 	bootOverlap = 5 * time.Second
 
-	// bootMemory is how many starts of a peer we keep keys and replay windows
-	// for. One that comes back finds its window, so nothing of it can be
-	// replayed.
+	// bootMemory is for how many boots of a peer the Port keeps keys and replay windows. If one of those boot IDs becomes
+	// current again, its replay window still exists, so its old datagrams cannot be replayed.
 	bootMemory = 4
 )
 
-// session is gossip with one start of a peer under one pair key.
+// session has the keys and the replay state for gossip with one boot of a peer, under one pair key.
 type session struct {
 	boot trust.BootID
 	pair *pairKeys
 	keys *gossipKeys
 
-	mu      sync.Mutex // guards all below
-	through uint64     // all counters up to this one were seen
-	// window is the replay window, 8,128 datagrams wide (the protocol asks for 2,048 at least); nil
-	// until a datagram arrives out of order, which for most peers of a large mesh never happens.
+	mu          sync.Mutex // guards all below
+	seenThrough uint64     // all counters up to this value were seen
+	// window is the replay window, 8,128 datagrams wide (the protocol asks for 2,048 at least). It is nil until a datagram
+	// arrives out of order, which never happens for most peers of a large mesh.
 	window *replay.Filter
 }
 
-// fresh reports whether counter was not seen before. Call it for authenticated
-// datagrams only.
-func (s *session) fresh(counter uint64) bool {
+// acceptCounter records a counter as seen, and reports whether the counter is new. Call it for authenticated datagrams only.
+func (s *session) acceptCounter(counter uint64) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case counter <= s.through:
+	case counter <= s.seenThrough:
 		return false
-	case s.window != nil:
-	case counter == s.through+1:
-		s.through++
+	case s.window != nil: // the window decides
+	case counter == s.seenThrough+1:
+		s.seenThrough++
 		return true
 	default:
 		s.window = new(replay.Filter)
@@ -59,18 +57,16 @@ func (s *session) fresh(counter uint64) bool {
 	return s.window.ValidateCounter(counter, math.MaxUint64)
 }
 
-// start is what we keep of one start of a peer: a session per pair key.
-type start struct {
+// peerBoot has the sessions with one boot of a peer: one session for each pair key.
+type peerBoot struct {
 	boot     trust.BootID
 	sessions []*session
-	until    time.Time // when it is no longer accepted; zero for the present one
+	until    time.Time // when gossip of this boot stops being accepted; zero for the current boot
 }
 
-// SetBoot says which start of a peer is the present one, as learnt from an
-// authenticated reply or introduction, and so enables gossip in both
-// directions. Gossip of the start before is accepted for five more seconds. The
-// zero boot ID ends gossip. Errors: ErrUnknownPeer, failed key derivation. Safe for
-// concurrent use.
+// SetBoot sets the current boot ID of a peer, which enables gossip in both directions. The caller has learnt the ID from
+// an authenticated reply or introduction. Gossip of the previous boot is accepted for five more seconds. The zero boot ID
+// ends gossip. Errors: ErrUnknownPeer, failed key derivation. Safe for concurrent use.
 func (p *Port) SetBoot(peer trust.GatewayID, boot trust.BootID) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -78,7 +74,7 @@ func (p *Port) SetBoot(peer trust.GatewayID, boot trust.BootID) error {
 	if pe == nil {
 		return ErrUnknownPeer
 	}
-	if len(pe.starts) > 0 && pe.starts[0].boot == boot && pe.starts[0].until.IsZero() {
+	if current := pe.currentBootLocked(); current != nil && current.boot == boot {
 		return nil
 	}
 	if err := pe.setBootLocked(p.own.Boot, boot); err != nil {
@@ -88,36 +84,45 @@ func (p *Port) SetBoot(peer trust.GatewayID, boot trust.BootID) error {
 	return nil
 }
 
-// setBootLocked moves boot to the front of the starts that we know.
+// currentBootLocked returns the peer's current boot, or nil if SetBoot has not named one or has ended gossip.
+func (pe *peer) currentBootLocked() *peerBoot {
+	if len(pe.boots) == 0 || !pe.boots[0].until.IsZero() {
+		return nil
+	}
+	return pe.boots[0]
+}
+
+// setBootLocked lets the peer's current boot expire, and makes boot the current boot unless boot is zero. A boot that is
+// still remembered keeps its sessions. own is the boot ID of this gateway.
 func (pe *peer) setBootLocked(own, boot trust.BootID) error {
-	if len(pe.starts) > 0 && pe.starts[0].until.IsZero() {
-		pe.starts[0].until = time.Now().Add(bootOverlap)
+	if current := pe.currentBootLocked(); current != nil {
+		current.until = time.Now().Add(bootOverlap)
 	}
 	if (boot == trust.BootID{}) {
 		return nil
 	}
-	var st *start
-	for i, s := range pe.starts {
+	var st *peerBoot
+	for i, s := range pe.boots {
 		if s.boot == boot {
 			st = s
-			pe.starts = append(pe.starts[:i], pe.starts[i+1:]...)
+			pe.boots = append(pe.boots[:i], pe.boots[i+1:]...)
 			break
 		}
 	}
 	if st == nil {
-		st = &start{boot: boot}
+		st = &peerBoot{boot: boot}
 	}
 	st.until = time.Time{}
 	if err := st.derive(own, pe.keys); err != nil {
 		return fmt.Errorf("gossip keys: %w", err)
 	}
-	pe.starts = append([]*start{st}, pe.starts...)
-	pe.starts = pe.starts[:min(len(pe.starts), bootMemory)]
+	pe.boots = append([]*peerBoot{st}, pe.boots...)
+	pe.boots = pe.boots[:min(len(pe.boots), bootMemory)]
 	return nil
 }
 
-// under returns the session of a pair key; nil if there is none.
-func (st *start) under(k *pairKeys) *session {
+// sessionFor returns the session under a pair key, or nil.
+func (st *peerBoot) sessionFor(k *pairKeys) *session {
 	for _, s := range st.sessions {
 		if s.pair == k {
 			return s
@@ -126,12 +131,11 @@ func (st *start) under(k *pairKeys) *session {
 	return nil
 }
 
-// derive makes the sessions that are missing and forgets those of keys that are
-// gone.
-func (st *start) derive(own trust.BootID, keys []*pairKeys) error {
+// derive makes the sessions match keys: it derives the missing sessions, and forgets the sessions of other keys.
+func (st *peerBoot) derive(own trust.BootID, keys []*pairKeys) error {
 	sessions := make([]*session, len(keys))
 	for i, k := range keys {
-		s := st.under(k)
+		s := st.sessionFor(k)
 		if s == nil {
 			g, err := k.gossip(own, st.boot)
 			if err != nil {
@@ -145,8 +149,8 @@ func (st *start) derive(own trust.BootID, keys []*pairKeys) error {
 	return nil
 }
 
-// gossipCounter counts the gossip datagrams to one peer. It outlives keys,
-// starts and the peer itself, so that no key ever meets a counter twice.
+// gossipCounter counts the gossip datagrams to one peer, and is their nonce. It outlives changes of keys, boots and the
+// removal of the peer, so that no nonce is used twice under one key.
 type gossipCounter struct{ atomic.Uint64 }
 
 // SendGossip encrypts b and sends it over the path of peer. b is at most MaxGossip bytes long and may
@@ -170,20 +174,20 @@ func (p *Port) SendGossip(peer trust.GatewayID, b []byte) error {
 	defer packets.Put(pk)
 	d := pk.data[:gossipAt+len(b)+sealOverhead]
 	clear(d[:gossipAt])
-	begin(d, typeGossip)
+	writeHeader(d, typeGossip)
 	copy(d[headerLen:], s.keys.sendID[:])
 	counter := pe.counter.Add(1)
 	binary.BigEndian.PutUint64(d[counterAt:], counter)
 	nonce := gossipNonce(counter)
-	s.keys.send.Seal(d[gossipAt:gossipAt], nonce[:], b, associated(d[:gossipAt]))
+	s.keys.send.Seal(d[gossipAt:gossipAt], nonce[:], b, associatedData(d[:gossipAt]))
 	p.tags.put(d)
-	if p.held(peer, false, d, to.endpoint, &p.counters.gossipSent) {
+	if p.takenByHolder(peer, false, d, to.endpoint, &p.counters.gossipSent) {
 		return nil
 	}
 	return p.write(pk, d, to.endpoint, &p.counters.gossipSent)
 }
 
-// gossipSession finds what a datagram to peer is sealed with.
+// gossipSession returns a peer and the session that encrypts datagrams to that peer.
 func (p *Port) gossipSession(id trust.GatewayID) (*peer, *session, error) {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
@@ -191,38 +195,37 @@ func (p *Port) gossipSession(id trust.GatewayID) (*peer, *session, error) {
 	if pe == nil {
 		return nil, nil, ErrUnknownPeer
 	}
-	if len(pe.starts) == 0 || !pe.starts[0].until.IsZero() {
+	current := pe.currentBootLocked()
+	if current == nil {
 		return nil, nil, ErrNoBoot
 	}
-	s := pe.starts[0].under(pe.sendKeys())
+	s := current.sessionFor(pe.sendKeys())
 	if s == nil { // the key was dropped a moment ago
-		s = pe.starts[0].under(pe.keys[0])
+		s = current.sessionFor(pe.keys[0])
 	}
 	return pe, s, nil
 }
 
-// receiveGossip handles a gossip datagram whose tag holds.
+// receiveGossip decrypts a gossip datagram, checks for a replay, and calls the handler. The caller has verified the mesh tag.
 func (p *Port) receiveGossip(b []byte) {
 	if len(b) < gossipAt+sealOverhead {
 		p.counters.short.Add(1)
 		return
 	}
 	owner, ok := p.lookup(keyID(b[headerLen:counterAt]))
-	if !ok ||
-		owner.session == nil || // the key is for probes
-		(!owner.until.IsZero() && time.Now().After(owner.until)) { // the key of the peer's previous start has expired
+	if !ok || !owner.hasLiveSession() {
 		p.counters.unknownKey.Add(1)
 		return
 	}
 	s := owner.session
 	counter := binary.BigEndian.Uint64(b[counterAt:])
 	nonce := gossipNonce(counter)
-	plain, err := s.keys.receive.Open(b[gossipAt:gossipAt], nonce[:], b[gossipAt:], associated(b[:gossipAt]))
+	plain, err := s.keys.receive.Open(b[gossipAt:gossipAt], nonce[:], b[gossipAt:], associatedData(b[:gossipAt]))
 	if err != nil {
 		p.counters.seal.Add(1)
 		return
 	}
-	if !s.fresh(counter) {
+	if !s.acceptCounter(counter) {
 		p.counters.replay.Add(1)
 		return
 	}

@@ -9,25 +9,32 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Holder is the impairment hook: it may take a probe, a reply or gossip for a peer, and send a copy
-// later or never. measuring marks a probe that stands for the packets of hosts. It must not block.
+// Holder is the impairment hook. The Port offers it each probe, reply and gossip datagram for a peer. If the Holder returns
+// true, it has taken the datagram, and passes a copy to send later or never. measuring marks a probe that stands for the
+// packets of hosts. A Holder must not block.
 type Holder func(peer trust.GatewayID, measuring bool, datagram []byte, send func([]byte)) bool
 
 // Hold sets the Holder; nil removes it. Streams are never held, because they carry the request that
 // ends an impairment.
 func (p *Port) Hold(h *Holder) { p.holder.Store(h) }
 
-func (p *Port) held(peer trust.GatewayID, measuring bool, b []byte, to conn.Endpoint, sent *atomic.Uint64) bool {
+// takenByHolder offers a datagram to the Holder, and reports whether the Holder has taken it. The caller must then not send it.
+func (p *Port) takenByHolder(peer trust.GatewayID, measuring bool, b []byte, to conn.Endpoint, sent *atomic.Uint64) bool {
 	h := p.holder.Load()
-	return h != nil && (*h)(peer, measuring, b, func(b []byte) { _ = p.sent(p.sock.sendWhole(b, to), sent) }) // counted
+	if h == nil {
+		return false
+	}
+	send := func(b []byte) { _ = p.countSend(p.sock.sendWhole(b, to), sent) } // countSend counts a failure
+	return (*h)(peer, measuring, b, send)
 }
 
-// measuringMark begins the challenges of probes that measure for a recording.
+// measuringMark is the prefix of the challenge in a probe that measures a path for a recording.
 const measuringMark = "feel"
 
-// MeasuringChallenge is a fresh one for such a probe.
+// MeasuringChallenge returns a random challenge that marks its probe as measuring (see Holder).
 func MeasuringChallenge() (c [16]byte) {
-	_, _ = rand.Read(c[copy(c[:], measuringMark):]) // never fails (crypto/rand)
+	n := copy(c[:], measuringMark)
+	_, _ = rand.Read(c[n:]) // never fails (crypto/rand)
 	return c
 }
 

@@ -15,40 +15,41 @@ import (
 
 // The kernel's WireGuard can only send whole packets to UDP addresses. A peer that is reached through
 // a relay, over TLS or with fragmentation therefore gets a hop: a loopback socket that the kernel uses
-// as the peer's endpoint. It is connected to the gateway's port, which the kernel's packets come from
+// as the peer's endpoint. The hop is connected to the gateway's port, which the kernel's packets come from
 // and go to (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 
-// wholeIPv6 is the smallest path MTU that needs no fragmentation: 1,280 bytes in WireGuard.
-const wholeIPv6 = 1280 + 32
+// minUnfragmented is the smallest path MTU that needs no fragmentation: an IPv6 packet of 1,280 bytes in a WireGuard message.
+const minUnfragmented = 1280 + 32
 
-// hopBuffer is what the kernel may send at once to a hop, in bytes.
+// hopBuffer is the size of a hop's receive buffer in bytes, which absorbs the bursts of the kernel.
 const hopBuffer = 4 << 20
 
-// hops are those of a Port that is Shared.
+// hops has the hop sockets of a Port with Config.Shared. Its methods setPath and close accept a nil receiver.
 type hops struct {
-	running sync.WaitGroup
+	running sync.WaitGroup // the goroutines that read the sockets
 
-	mu    sync.Mutex // guards all below
-	of    map[trust.GatewayID]*net.UDPConn
-	whose map[netip.AddrPort]trust.GatewayID // by the address of a path
-	paths map[trust.GatewayID]netip.AddrPort // the reverse of whose
+	mu      sync.Mutex // guards all below
+	sockets map[trust.GatewayID]*net.UDPConn
+	peerAt  map[netip.AddrPort]trust.GatewayID // the peer whose path has an address
+	paths   map[trust.GatewayID]netip.AddrPort // the reverse of peerAt
 }
 
 func newHops() *hops {
 	return &hops{
-		of:    make(map[trust.GatewayID]*net.UDPConn),
-		whose: make(map[netip.AddrPort]trust.GatewayID), paths: make(map[trust.GatewayID]netip.AddrPort),
+		sockets: make(map[trust.GatewayID]*net.UDPConn),
+		peerAt:  make(map[netip.AddrPort]trust.GatewayID),
+		paths:   make(map[trust.GatewayID]netip.AddrPort),
 	}
 }
 
-// Address is where a device that does not send through the Bind has to send packets for the
-// peer; the zero value if there is no path.
+// Address returns where a device that does not send through the Bind must send the peer's packets: to the peer directly,
+// or to the peer's hop. It returns the zero value if there is no path.
 func (e *Endpoint) Address() netip.AddrPort {
 	r := e.path.Load()
 	switch {
 	case r == nil:
 		return netip.AddrPort{}
-	case r.path.IsDirect() && !e.narrow():
+	case r.path.IsDirect() && !e.needsFragmentation():
 		return r.path.Addr()
 	}
 	if hop := e.port.hop(e.peer); hop != nil {
@@ -57,9 +58,10 @@ func (e *Endpoint) Address() netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-func (e *Endpoint) narrow() bool {
-	fits := e.fits.Load()
-	return fits > 0 && fits < wholeIPv6
+// needsFragmentation reports whether the path is too narrow for an IPv6 packet of the minimum MTU.
+func (e *Endpoint) needsFragmentation() bool {
+	fits := e.fragmentSize.Load()
+	return fits > 0 && fits < minUnfragmented
 }
 
 // FragmentedPeers returns the addresses of peers that have a hop because of fragmentation, ascending. Packets
@@ -71,7 +73,7 @@ func (p *Port) FragmentedPeers() (out []netip.AddrPort) {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	for _, e := range p.endpoints {
-		if r := e.path.Load(); r != nil && r.path.IsDirect() && e.narrow() {
+		if r := e.path.Load(); r != nil && r.path.IsDirect() && e.needsFragmentation() {
 			out = append(out, r.path.Addr())
 		}
 	}
@@ -79,9 +81,9 @@ func (p *Port) FragmentedPeers() (out []netip.AddrPort) {
 	return out
 }
 
-// hop returns that of a peer, which is made if it has none; nil if it cannot be. It stays for
-// as long as the peer does, and always leads along the present path: the kernel answers to
-// where the last packet came from.
+// hop returns the hop of a peer, and opens it on first use. It returns nil if no hop can be opened.
+// The hop survives changes of the path, and always forwards along the current path. That is necessary because the kernel
+// replies to the address from which the last packet came.
 func (p *Port) hop(id trust.GatewayID) *net.UDPConn {
 	h := p.hops
 	if h == nil {
@@ -89,7 +91,7 @@ func (p *Port) hop(id trust.GatewayID) *net.UDPConn {
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if c := h.of[id]; c != nil {
+	if c := h.sockets[id]; c != nil {
 		return c
 	}
 	pe := p.peer(id)
@@ -101,13 +103,13 @@ func (p *Port) hop(id trust.GatewayID) *net.UDPConn {
 		p.counters.noHop.Add(1)
 		return nil
 	}
-	_ = c.SetReadBuffer(memlimit.Scale(hopBuffer)) // what the host allows
-	h.of[id] = c
+	_ = c.SetReadBuffer(memlimit.Scale(hopBuffer)) // best effort: the host may allow less
+	h.sockets[id] = c
 	h.running.Go(func() { p.fromKernel(c, pe.endpoint) }) // ends with the socket
 	return c
 }
 
-// fromKernel sends on what the kernel sends to a hop.
+// fromKernel reads the kernel's packets from a hop and sends them to the peer, until the hop is closed.
 func (p *Port) fromKernel(hop *net.UDPConn, to *Endpoint) {
 	buf := make([]byte, MaxProbe+1)
 	list := make([][]byte, 1)
@@ -116,7 +118,7 @@ func (p *Port) fromKernel(hop *net.UDPConn, to *Endpoint) {
 		switch {
 		case errors.Is(err, net.ErrClosed):
 			return
-		case err != nil: // ICMP about a packet of ours, told once
+		case err != nil: // the socket reports an ICMP error for an earlier packet, once
 			p.counters.receiveErrors.Add(1)
 		case n > MaxProbe:
 			p.counters.oversize.Add(1)
@@ -124,13 +126,13 @@ func (p *Port) fromKernel(hop *net.UDPConn, to *Endpoint) {
 			p.counters.typ.Add(1)
 		default:
 			list[0] = buf[:n]
-			_ = p.bind.Send(list, to) // counted
+			_ = p.bind.Send(list, to) // Send counts the losses
 		}
 	}
 }
 
-// toKernel hands over a packet that did not come to the kernel by itself, and reports
-// whether it could.
+// toKernel passes a WireGuard packet that the Port has received to the kernel, through the hop of the packet's sender.
+// It reports whether that has succeeded.
 func (p *Port) toKernel(b []byte, from conn.Endpoint) bool {
 	if p.hops == nil {
 		return false
@@ -147,46 +149,46 @@ func (p *Port) toKernel(b []byte, from conn.Endpoint) bool {
 	return err == nil
 }
 
-// sender is the peer that a packet seems to come from; the zero ID: none.
+// sender returns the peer that a packet seems to come from, or the zero ID.
 func (h *hops) sender(from conn.Endpoint) trust.GatewayID {
 	if e, ok := from.(*relayed); ok {
 		return e.peer
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.whose[endpointAddr(from)]
+	return h.peerAt[endpointAddr(from)]
 }
 
-// note takes in the path of a peer. The zero value takes its hop away.
-func (h *hops) note(id trust.GatewayID, path netip.AddrPort) {
+// setPath records the address of a peer's path. The zero address closes the peer's hop.
+func (h *hops) setPath(id trust.GatewayID, path netip.AddrPort) {
 	if h == nil {
 		return
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if before := h.paths[id]; h.whose[before] == id {
-		delete(h.whose, before)
+	if before := h.paths[id]; h.peerAt[before] == id {
+		delete(h.peerAt, before)
 	}
 	if path.IsValid() {
-		h.whose[path] = id
+		h.peerAt[path] = id
 		h.paths[id] = path
 		return
 	}
-	if c := h.of[id]; c != nil {
-		_ = c.Close() // datagrams leave nothing behind
+	if c := h.sockets[id]; c != nil {
+		_ = c.Close() // a UDP socket has nothing to flush
 	}
-	delete(h.of, id)
+	delete(h.sockets, id)
 	delete(h.paths, id)
 }
 
-// close ends all hops. The Port is closed, so that there are no new ones.
+// close closes all hops and waits for their readers. The Port must be closed already, so that it opens no new hop.
 func (h *hops) close() {
 	if h == nil {
 		return
 	}
 	h.mu.Lock()
-	for _, c := range h.of {
-		_ = c.Close() // datagrams leave nothing behind
+	for _, c := range h.sockets {
+		_ = c.Close() // a UDP socket has nothing to flush
 	}
 	h.mu.Unlock()
 	h.running.Wait()

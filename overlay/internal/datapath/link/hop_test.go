@@ -47,7 +47,7 @@ func TestHopTakesPacketsOfTheKernelAlone(t *testing.T) {
 		t.Errorf("with a direct path the kernel sends to %v", end.Address())
 	}
 	a.SetPath(b.own.ID, via.Relayed(relay.own.ID, b.own.ID))
-	if a.RemovePeer(b.own.ID); end.Address().IsValid() || len(a.hops.of) > 0 || len(a.hops.whose) != 1 { // the relay
+	if a.RemovePeer(b.own.ID); end.Address().IsValid() || len(a.hops.sockets) > 0 || len(a.hops.peerAt) != 1 { // the relay
 		t.Error("the hop outlives its peer")
 	}
 }

@@ -15,13 +15,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// OwnKeys are the keys of this gateway. Private keys may be nil on a gateway
-// that only carries streams, as one that has not enrolled yet; it can have no
-// peers.
+// OwnKeys are the keys of this gateway. The private keys may be nil on a gateway that only carries streams, such as a
+// gateway that has not enrolled yet. That gateway can have no peers.
 type OwnKeys struct {
 	ID       trust.GatewayID
 	Identity trust.IdentityKey
-	Boot     trust.BootID // of this start, random
+	Boot     trust.BootID // random, and new at each start
 
 	Link, WireGuard *ecdh.PrivateKey // X25519
 
@@ -47,7 +46,7 @@ type PeerKeys struct {
 	// change of the peer; zero otherwise.
 	PreviousLink, PreviousWireGuard trust.ExchangeKey
 
-	// Relays says that the gateway may bring us what others send.
+	// Relays says that the gateway may relay the datagrams of other gateways to this gateway.
 	Relays bool
 	// ECN says that the gateway does not discard a CE mark of the outer header, also as a relay.
 	ECN bool
@@ -58,26 +57,25 @@ type PeerKeys struct {
 // keyID names the key of one direction on the wire.
 type keyID [keyIDLen]byte
 
-// pairKeys is one key K of a pair of gateways with what is derived from it for
-// probes. A pair has more than one while a gateway changes its keys. Immutable.
+// pairKeys is one pair key K of two gateways, with the probe keys that are derived from K. Two gateways have several pair
+// keys while one of them changes its keys. Immutable.
 type pairKeys struct {
-	k                 [32]byte
-	extracted         [32]byte // of k: the first step of HKDF, which all that is derived shares
+	key               [32]byte // K
+	extracted         [32]byte // HKDF-Extract of K, from which all probe and gossip keys are expanded
 	own, peer         trust.IdentityKey
-	peerWireGuard     trust.ExchangeKey // that the peer has proven with every datagram under k
+	peerWireGuard     trust.ExchangeKey // every datagram under K proves that the peer holds this key
 	sendID, receiveID keyID
 	send, receive     cipher.AEAD // XChaCha20-Poly1305
 }
 
-// gossipKeys are the keys for gossip between one start of ours and one of the
-// peer.
+// gossipKeys are the keys for gossip between one boot of this gateway and one boot of the peer.
 type gossipKeys struct {
 	sendID, receiveID keyID
 	send, receive     cipher.AEAD // ChaCha20-Poly1305
 }
 
-// agree derives every pair key of own and peer, the one of the newest keys
-// first. This is the only public-key work of the package.
+// agree derives a pair key for each combination of the current and previous keys of both gateways. The pair key of the
+// current keys comes first. agree does the only public-key operations of the package.
 func agree(mesh trust.MeshID, own *OwnKeys, peer *PeerKeys) ([]*pairKeys, error) {
 	if own.Link == nil || own.WireGuard == nil {
 		return nil, errors.New("no private keys")
@@ -86,11 +84,11 @@ func agree(mesh trust.MeshID, own *OwnKeys, peer *PeerKeys) ([]*pairKeys, error)
 	if shared == nil {
 		shared = (*ecdh.PrivateKey).ECDH
 	}
-	links, err := products(shared, own.Link, own.PreviousLink, peer.Link, peer.PreviousLink)
+	links, err := dhResults(shared, own.Link, own.PreviousLink, peer.Link, peer.PreviousLink)
 	if err != nil {
 		return nil, fmt.Errorf("link key: %w", err)
 	}
-	wgs, err := products(shared, own.WireGuard, own.PreviousWireGuard, peer.WireGuard, peer.PreviousWireGuard)
+	wgs, err := dhResults(shared, own.WireGuard, own.PreviousWireGuard, peer.WireGuard, peer.PreviousWireGuard)
 	if err != nil {
 		return nil, fmt.Errorf("wireguard key: %w", err)
 	}
@@ -107,16 +105,16 @@ func agree(mesh trust.MeshID, own *OwnKeys, peer *PeerKeys) ([]*pairKeys, error)
 	return all, nil
 }
 
-// product is one X25519 agreement.
-type product struct {
+// dhResult is the result of one X25519 key agreement.
+type dhResult struct {
 	own, peer []byte // public keys
 	secret    []byte
 }
 
-// products computes the agreements between the present and previous keys of
-// both sides, the present ones first. ECDH refuses all-zero results.
-func products(shared Agreement, own, ownBefore *ecdh.PrivateKey, peer, peerBefore trust.ExchangeKey) ([]product, error) {
-	var all []product
+// dhResults computes the agreements between the current and previous keys of both sides, with the current keys first.
+// It fails for a key of low order, because ECDH refuses an all-zero result.
+func dhResults(shared Agreement, own, ownBefore *ecdh.PrivateKey, peer, peerBefore trust.ExchangeKey) ([]dhResult, error) {
+	var all []dhResult
 	for _, private := range []*ecdh.PrivateKey{own, ownBefore} {
 		if private == nil {
 			continue
@@ -134,14 +132,16 @@ func products(shared Agreement, own, ownBefore *ecdh.PrivateKey, peer, peerBefor
 			if err != nil {
 				return nil, err
 			}
-			all = append(all, product{own: private.PublicKey().Bytes(), peer: key[:], secret: secret})
+			all = append(all, dhResult{own: private.PublicKey().Bytes(), peer: key[:], secret: secret})
 		}
 	}
 	return all, nil
 }
 
-// newPairKeys derives K and the probe keys of both directions.
-func newPairKeys(mesh trust.MeshID, own, peer trust.IdentityKey, l, w product) (*pairKeys, error) {
+// newPairKeys derives K and the probe keys of both directions. l is the agreement of the link keys, and w is the agreement
+// of the WireGuard keys.
+func newPairKeys(mesh trust.MeshID, own, peer trust.IdentityKey, l, w dhResult) (*pairKeys, error) {
+	// The gateway with the lower identity key comes first, so that both sides derive the same K.
 	info := []byte("planetmesh/1/pair\x00")
 	if bytes.Compare(own[:], peer[:]) < 0 {
 		info = concat(info, own[:], peer[:], l.own, l.peer, w.own, w.peer)
@@ -156,7 +156,7 @@ func newPairKeys(mesh trust.MeshID, own, peer trust.IdentityKey, l, w product) (
 	if err != nil {
 		return nil, err
 	}
-	p := &pairKeys{k: [32]byte(k), extracted: [32]byte(extracted), own: own, peer: peer, peerWireGuard: trust.ExchangeKey(w.peer)}
+	p := &pairKeys{key: [32]byte(k), extracted: [32]byte(extracted), own: own, peer: peer, peerWireGuard: trust.ExchangeKey(w.peer)}
 	p.sendID, p.send, err = p.direction("planetmesh/1/probe\x00", chacha20poly1305.NewX, own[:], peer[:])
 	if err != nil {
 		return nil, err
@@ -168,7 +168,7 @@ func newPairKeys(mesh trust.MeshID, own, peer trust.IdentityKey, l, w product) (
 	return p, nil
 }
 
-// gossip derives the gossip keys for a pair of starts.
+// gossip derives the gossip keys for a boot of this gateway and a boot of the peer.
 func (p *pairKeys) gossip(own, peer trust.BootID) (*gossipKeys, error) {
 	const label = "planetmesh/1/gossip\x00"
 	var g gossipKeys

@@ -141,7 +141,7 @@ func TestSetPeerAgainKeepsWindows(t *testing.T) {
 			t.Fatal(err)
 		}
 		d := n.sentBy(a.addr)[0].b
-		push := func() { b.divert(append([]byte(nil), d...), b.sock.endpoint(a.addr)) }
+		push := func() { b.receiveControl(append([]byte(nil), d...), b.sock.endpoint(a.addr)) }
 		push()
 		introduce(t, a, b)
 		push()

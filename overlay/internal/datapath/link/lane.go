@@ -9,22 +9,21 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// lane is the right to read from one of the socket's receive functions. It is held by Run or by a
-// device, never by both.
+// lane is the right to read from one of the socket's receive functions. Either Run or a device holds a lane, never both.
 type lane struct {
-	turn chan struct{} // holds one token; its holder owns the lane
-	left []leftover    // for the device; guarded by the token
+	token     chan struct{} // has the token while the lane is free; the goroutine that takes the token owns the lane
+	leftovers []leftover    // packets that wait for the device; guarded by the token
 }
 
 // leftover is a WireGuard packet that Run read after a device had opened.
 type leftover struct {
-	b    []byte
+	data []byte
 	from conn.Endpoint
 }
 
 func newLane() *lane {
-	l := &lane{turn: make(chan struct{}, 1)}
-	l.turn <- struct{}{}
+	l := &lane{token: make(chan struct{}, 1)}
+	l.token <- struct{}{}
 	return l
 }
 
@@ -32,39 +31,38 @@ func newLane() *lane {
 func (l *lane) keep(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
 	for i, size := range sizes {
 		if size > 0 {
-			l.left = append(l.left, leftover{b: append([]byte(nil), bufs[i][:size]...), from: eps[i]})
+			l.leftovers = append(l.leftovers, leftover{data: append([]byte(nil), bufs[i][:size]...), from: eps[i]})
 		}
 	}
 }
 
 // take moves leftovers into the device's buffers.
 func (l *lane) take(bufs [][]byte, sizes []int, eps []conn.Endpoint) int {
-	n := min(len(l.left), len(bufs))
+	n := min(len(l.leftovers), len(bufs))
 	for i := range n {
-		sizes[i] = copy(bufs[i], l.left[i].b)
-		eps[i] = l.left[i].from
+		sizes[i] = copy(bufs[i], l.leftovers[i].data)
+		eps[i] = l.leftovers[i].from
 	}
-	l.left = append([]leftover(nil), l.left[n:]...)
+	l.leftovers = append([]leftover(nil), l.leftovers[n:]...)
 	return n
 }
 
-// Run reads from the socket while no device does: before a device has opened
-// the Bind, after it has closed it, and for good in a gateway without one. The
-// change is without loss: a reader that is waiting when a device opens goes on
-// until its next batch and leaves the WireGuard packets of it to the device. Run
-// ends with nil when ctx is done or the Port is closed, or with the reason why
-// the port could not be opened again. Call it once.
+// Run reads from the socket while no device does: before a device has opened the Bind, after the device has closed the
+// Bind, and permanently on a gateway without a device. The handover loses no packet. A reader that is blocked when a
+// device opens still receives its next batch, and leaves the WireGuard packets of that batch to the device.
+//
+// Run returns nil when ctx is done or the Port is closed, or else the reason why the port could not be reopened. Call it once.
 func (p *Port) Run(ctx context.Context) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	errs := make([]error, len(p.lanes))
-	read := make(chan struct{}) // closed when no lane is read any more
+	readersDone := make(chan struct{})
 	var readers, waker sync.WaitGroup
 	waker.Go(func() { // ends with ctx or the readers
 		select {
 		case <-ctx.Done():
 			p.wakeReaders()
-		case <-read:
+		case <-readersDone:
 		}
 	})
 	for i := range p.lanes {
@@ -76,21 +74,20 @@ func (p *Port) Run(ctx context.Context) error {
 		})
 	}
 	readers.Wait()
-	close(read)
+	close(readersDone)
 	waker.Wait()
 	return errors.Join(errs...)
 }
 
-// wakeReaders gets Run out of the socket. A device that reads meanwhile goes on
-// with the renewed one, so that a packet may be lost; where Run does not read,
-// nothing happens.
+// wakeReaders interrupts the blocked reads of Run by renewing the socket. A device that reads meanwhile continues with the
+// renewed socket, and may lose a packet. wakeReaders therefore does nothing unless Run is reading.
 func (p *Port) wakeReaders() {
 	if p.reading.Load() > 0 && !p.isClosed() {
-		_ = p.sock.renew() // its error comes back from the next receiver
+		_ = p.sock.renew() // the next call of socket.receiver returns the error
 	}
 }
 
-// readLane takes the lane whenever no device is open.
+// readLane reads from a lane whenever no device is open, until ctx ends or the Port is closed.
 func (p *Port) readLane(ctx context.Context, number int) error {
 	l := p.lanes[number]
 	batch := newBatch(p.batch)
@@ -103,16 +100,16 @@ func (p *Port) readLane(ctx context.Context, number int) error {
 			return nil
 		}
 		select {
-		case <-l.turn:
+		case <-l.token:
 		case <-ctx.Done():
 			return nil
 		case <-p.done:
 			return nil
 		}
-		p.reading.Add(1) // before ctx is looked at: see wakeReaders
+		p.reading.Add(1) // before readUntilDevice checks ctx, so that wakeReaders cannot miss this reader
 		err := p.readUntilDevice(ctx, number, batch)
 		p.reading.Add(-1)
-		l.turn <- struct{}{}
+		l.token <- struct{}{}
 		if err != nil {
 			return err
 		}
@@ -121,16 +118,16 @@ func (p *Port) readLane(ctx context.Context, number int) error {
 
 // After an error the socket is read again at once, then after pauses that double.
 const (
-	readPause     = 10 * time.Millisecond
-	maxReadPause  = 64 * readPause
-	tellReadError = 5 // in a row
+	readPause           = 10 * time.Millisecond
+	maxReadPause        = 64 * readPause
+	warnAfterReadErrors = 5 // so many errors in a row are logged as a warning
 )
 
-// afterReadError counts the failed-th error in a row and waits before the next
-// try, unless stop or the Port is closed.
+// afterReadError counts a read error and waits before the next try. failed is the number of errors in a row.
+// The wait ends early if stop or the Port is closed.
 func (p *Port) afterReadError(failed int, err error, stop <-chan struct{}) {
 	p.counters.receiveErrors.Add(1)
-	if failed == tellReadError {
+	if failed == warnAfterReadErrors {
 		p.log.Warn("udp port cannot be read; trying again", "port", p.LocalPort(), "err", err)
 	}
 	if failed == 1 {
@@ -161,8 +158,10 @@ func (p *Port) readUntilDevice(ctx context.Context, number int, ba *batch) error
 		if p.isClosed() || ctx.Err() != nil {
 			return nil
 		}
+		// If the socket was renewed, that explains the error. The next iteration handles a failed renewal.
 		before := generation
-		if raw, generation, err = p.sock.receiver(number); err != nil || generation != before {
+		raw, generation, err = p.sock.receiver(number)
+		if err != nil || generation != before {
 			continue
 		}
 		failed++
@@ -171,7 +170,8 @@ func (p *Port) readUntilDevice(ctx context.Context, number int, ba *batch) error
 	return nil
 }
 
-// passOn does what can be done with WireGuard packets that Run read.
+// passOn delivers the WireGuard packets of a batch that Run has read: to a device that has opened meanwhile, or else to
+// the kernel. It counts the packets that neither gets.
 func (p *Port) passOn(ba *batch, n int, l *lane) {
 	if p.deviceOpen() {
 		l.keep(ba.bufs, ba.sizes[:n], ba.eps)
@@ -205,7 +205,7 @@ func newBatch(n int) *batch {
 	n = min(n, maxControlBatch)
 	ba := &batch{bufs: make([][]byte, n), sizes: make([]int, n), eps: make([]conn.Endpoint, n)}
 	for i := range ba.bufs {
-		ba.bufs[i] = make([]byte, MaxProbe+1) // what is longer is seen to be
+		ba.bufs[i] = make([]byte, MaxProbe+1) // the extra byte reveals a datagram that is too long
 	}
 	return ba
 }

@@ -9,64 +9,67 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// multiSocket is a socket that also sends through relays, over TLS and from second ports, and delivers what
-// arrives on the last two as one more lane.
+// multiSocket wraps the UDP socket, and adds the paths through relays, over TLS and from second ports. The type of the
+// endpoint selects how a datagram is sent. Datagrams that arrive over TLS or at a second port form one more lane.
 type multiSocket struct {
 	socket
-	of    *Port
-	inbox *inbox // nil: nothing goes over TLS
+	owner *Port
+	inbox *inbox // that additional lane; nil if the Port has neither TLS nor second ports
 }
 
 func (o *multiSocket) endpoint(to netip.AddrPort) conn.Endpoint {
 	switch way := via.Named(to); {
 	case way.IsRelayed():
-		return o.of.relayEndpoints.find(to)
+		return o.owner.relayEndpoints.find(to)
 	case way.IsTLS(), way.IsSecondPort():
 		return &tlsEndpoint{to}
 	}
 	return o.socket.endpoint(to)
 }
 
-func (o *multiSocket) back(from conn.Endpoint) conn.Endpoint {
+func (o *multiSocket) replyEndpoint(from conn.Endpoint) conn.Endpoint {
 	switch from.(type) {
 	case *relayed, *tlsEndpoint:
 		return from
 	}
-	return o.socket.back(from)
+	return o.socket.replyEndpoint(from)
 }
 
 func (o *multiSocket) send(bufs [][]byte, to conn.Endpoint) error { return sendControl(o, bufs, to) }
 
+// write sends through a relay, from a second port, over TLS or on the UDP socket. If a TLS path has no connection, the
+// datagrams are dropped and count as taken.
 func (o *multiSocket) write(bufs [][]byte, to conn.Endpoint, options udp.Options) (udp.Result, error) {
 	switch e := to.(type) {
 	case *relayed:
-		return o.of.sendRelayed(bufs, e, options)
+		return o.owner.sendRelayed(bufs, e, options)
 	case *tlsEndpoint:
 		if path := via.Named(e.addr); path.IsSecondPort() {
-			return udp.Result{Taken: len(bufs), Lost: o.of.secondPorts.send(path, bufs)}, nil
+			return udp.Result{Taken: len(bufs), Lost: o.owner.secondPorts.send(path, bufs)}, nil
 		}
 		if len(bufs) > 0 && !isData(bufs[0]) { // also the probes and handshakes that this gateway relays
 			options.Class = udp.Control
 		}
-		if o.of.tunnels != nil {
-			if taken, ok := o.of.tunnels.Send(via.Named(e.addr), bufs, options.Class); ok {
+		if o.owner.tunnels != nil {
+			if taken, ok := o.owner.tunnels.Send(via.Named(e.addr), bufs, options.Class); ok {
 				return udp.Result{Taken: taken}, nil
 			}
 		}
-		o.of.counters.noPath.Add(uint64(len(bufs)))
+		o.owner.counters.noPath.Add(uint64(len(bufs)))
 		return udp.All(len(bufs), nil)
 	}
 	return o.socket.write(bufs, to, options)
 }
 
+// wait waits for the socket or the TLS connection that carries the path. For a relayed path, that is the leg to the relay.
 func (o *multiSocket) wait(to conn.Endpoint, flow uint64) {
 	if e, ok := to.(*relayed); ok {
-		relay, _ := o.of.direct(e.relay)
+		relay, _ := o.owner.directLeg(e.relay) // without a leg, the endpoint is nil
 		to = relay.endpoint
 		flow = flowOf(e.peer)
 	}
-	if e, ok := to.(*tlsEndpoint); ok && o.of.tunnels != nil {
-		o.of.tunnels.Wait(via.Named(e.addr))
+	if e, ok := to.(*tlsEndpoint); ok && o.owner.tunnels != nil {
+		o.owner.tunnels.Wait(via.Named(e.addr))
 		return
 	}
 	o.socket.wait(to, flow)
@@ -104,8 +107,8 @@ func (o *multiSocket) renew() error {
 func (o *multiSocket) close() error {
 	if o.inbox != nil {
 		o.inbox.close()
-		o.of.tunnels.Close()
-		o.of.secondPorts.close()
+		o.owner.tunnels.Close()
+		o.owner.secondPorts.close()
 	}
 	return o.socket.close()
 }

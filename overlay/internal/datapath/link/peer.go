@@ -14,89 +14,89 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// peer is another gateway with whom we share keys.
+// peer is another gateway with which this gateway shares keys.
 type peer struct {
 	id       trust.GatewayID
-	public   PeerKeys    // that keys were derived from; guarded by Port.mu
-	indexed  []keyID     // its entries in Port.index; guarded by Port.mu
+	public   PeerKeys    // the argument of the last SetPeer; guarded by Port.mu
+	indexed  []keyID     // the peer's entries in Port.index; guarded by Port.mu
 	keys     []*pairKeys // never empty, newest first; guarded by Port.mu
 	endpoint *Endpoint
 	counter  *gossipCounter
-	starts   []*start // the present one first; guarded by Port.mu
+	boots    []*peerBoot // the latest boot first; guarded by Port.mu
 
-	// heard says under which key replies come, nil before the first. What we
-	// send uses it, so that a peer which has not learnt of our new keys, or of
-	// whose new keys we have not learnt, is understood.
-	heard     atomic.Pointer[heard]
-	relays    atomic.Bool                 // it may deliver relayed datagrams
-	relayData atomic.Bool                 // PeerKeys.RelayData
-	turn      atomic.Uint32               // of probes over all keys
-	asked     atomic.Int64                // when its last probe was answered, in Unix nanoseconds; 0: never
-	all       atomic.Pointer[[]*pairKeys] // keys, to be read without Port.mu
+	// heard has the pair key under which the peer replies, and is nil before the first reply. The Port sends under that
+	// key, so that both sides understand each other while only one of them knows of a key change.
+	heard        atomic.Pointer[heard]
+	relays       atomic.Bool                 // the peer may deliver relayed datagrams
+	relayData    atomic.Bool                 // the peer accepts typeRelayData
+	probeTurn    atomic.Uint32               // counts probes, to rotate through the keys
+	lastProbed   atomic.Int64                // when a probe of the peer was last answered, in Unix nanoseconds; 0: never
+	keysSnapshot atomic.Pointer[[]*pairKeys] // the same as keys, for readers without Port.mu
 }
 
-// heard is the key of replies that count, and when the last of them came.
+// heard is the pair key of a peer's valid replies, and the time of the last reply under that key.
 type heard struct {
 	keys *pairKeys
 	at   time.Time
 }
 
-// heardFor is how long a key must have been silent before an older one takes its
-// place: two probes of a path in use.
-const heardFor = 10 * time.Second
+// keyFallbackDelay is how long no reply must have used a pair key before an older key replaces it. A path in use is probed
+// twice in that time.
+const keyFallbackDelay = 10 * time.Second
 
-// sendKeys picks the key for gossip.
+// sendKeys returns the pair key of the peer's replies, or the newest key before the first reply.
 func (pe *peer) sendKeys() *pairKeys {
 	if h := pe.heard.Load(); h != nil {
 		return h.keys
 	}
-	return (*pe.all.Load())[0]
+	return (*pe.keysSnapshot.Load())[0]
 }
 
-// probeKeys picks the keys for a probe. There are two during a key change, once the peer was heard:
-// that of its replies, and the others in turn; the newer one first. Before that, and to addresses that
-// have not answered yet, one.
+// probeKeys returns the pair keys for the next probe. The caller sends one probe under each key that is not nil.
+//
+// There are two keys only during a key change, after the peer has replied: the key of those replies, and one of the
+// other keys in turn. The newer key is first. Before the peer has replied, first rotates through all keys.
 func (pe *peer) probeKeys() (first, second *pairKeys) {
-	all := *pe.all.Load()
+	all := *pe.keysSnapshot.Load()
 	h := pe.heard.Load()
 	if len(all) == 1 {
 		return all[0], nil
 	}
-	turn := int(pe.turn.Add(1) - 1)
+	turn := int(pe.probeTurn.Add(1) - 1)
 	if h == nil {
 		return all[turn%len(all)], nil
 	}
-	at := slices.Index(all, h.keys)
-	other := turn % (len(all) - 1)
-	if other >= at {
+	heardIndex := slices.Index(all, h.keys)
+	other := turn % (len(all) - 1) // an index into all without h.keys
+	if other >= heardIndex {
 		return h.keys, all[other+1]
 	}
 	return all[other], h.keys
 }
 
-// hear notes that a reply under keys counted. A newer key replaces an older one
-// at once, an older one only a key that has fallen silent.
-func (pe *peer) hear(keys *pairKeys) {
+// noteReply records that a valid reply has arrived under keys. A newer key replaces the key in use at once. An older key
+// replaces the key in use only if no reply has used that key for keyFallbackDelay.
+func (pe *peer) noteReply(keys *pairKeys) {
 	now := time.Now()
-	all := *pe.all.Load()
+	all := *pe.keysSnapshot.Load()
 	h := pe.heard.Load()
 	if !slices.Contains(all, keys) {
-		return // dropped meanwhile
+		return // SetPeer has dropped the key meanwhile
 	}
-	if h != nil && now.Sub(h.at) < heardFor && slices.Index(all, keys) > slices.Index(all, h.keys) {
+	if h != nil && now.Sub(h.at) < keyFallbackDelay && slices.Index(all, keys) > slices.Index(all, h.keys) {
 		return
 	}
 	pe.heard.Store(&heard{keys, now})
 }
 
-// LastProbed returns when a probe of a peer was answered last, zero if none was. A
-// replayed probe counts too, so it is a hint only. Safe for concurrent use.
+// LastProbed returns when this gateway last answered a probe of a peer, or the zero time. A replayed probe counts too, so
+// the result is only a hint. Safe for concurrent use.
 func (p *Port) LastProbed(id trust.GatewayID) time.Time {
 	pe := p.peer(id)
 	if pe == nil {
 		return time.Time{}
 	}
-	at := pe.asked.Load()
+	at := pe.lastProbed.Load()
 	if at == 0 {
 		return time.Time{}
 	}
@@ -108,7 +108,15 @@ type keyOwner struct {
 	peer    *peer
 	keys    *pairKeys
 	session *session
-	until   time.Time // zero: no end
+	until   time.Time // when the key expires; zero if it does not
+}
+
+// hasLiveSession reports whether the key is a gossip key that is still accepted. The keys of a peer's previous boot expire.
+func (o *keyOwner) hasLiveSession() bool {
+	if o.session == nil {
+		return false
+	}
+	return o.until.IsZero() || !time.Now().After(o.until)
 }
 
 // lookup finds the owner of a key ID.
@@ -125,15 +133,14 @@ func (p *Port) peer(id trust.GatewayID) *peer {
 	return p.peers[id]
 }
 
-// SetPeer makes a gateway a peer, or changes the keys of one. It agrees on the
-// pair key, two X25519 operations (up to eight during key changes), and is the
-// only place where that happens. Keys that stay keep their state. It fails for
-// keys of low order and for this gateway itself. Safe for concurrent use.
+// SetPeer makes a gateway a peer, or changes the keys of a peer. It is the only place of key agreement, which takes two
+// X25519 operations, and up to eight during key changes. Pair keys that stay keep their state. SetPeer fails for keys of
+// low order, and for the keys of this gateway. Safe for concurrent use.
 func (p *Port) SetPeer(keys PeerKeys) error {
 	if keys.Identity == p.own.Identity || keys.ID == p.own.ID {
 		return fmt.Errorf("peer %s: %w", keys.ID.Short(), errOwnKeys)
 	}
-	if p.has(keys) {
+	if p.hasPeerKeys(keys) {
 		return nil
 	}
 	agreed, err := agree(p.mesh, &p.own, &keys)
@@ -158,9 +165,9 @@ func (p *Port) SetPeer(keys PeerKeys) error {
 	return nil
 }
 
-// has reports whether a peer has exactly these keys. Most records of a gateway
-// differ in other things.
-func (p *Port) has(keys PeerKeys) bool {
+// hasPeerKeys reports whether a peer already has exactly these keys. That is the usual case, because most new records of
+// a gateway change something other than the keys.
+func (p *Port) hasPeerKeys(keys PeerKeys) bool {
 	pe := p.peer(keys.ID)
 	if pe == nil {
 		return false
@@ -172,22 +179,22 @@ func (p *Port) has(keys PeerKeys) bool {
 
 var errOwnKeys = errors.New("keys of this gateway")
 
-// setKeysLocked replaces the keys and keeps those that are the same.
+// setKeysLocked replaces the peer's pair keys by agreed. A key that stays keeps its object, and thereby its sessions.
 func (pe *peer) setKeysLocked(agreed []*pairKeys, own trust.BootID) error {
 	for i, k := range agreed {
 		for _, before := range pe.keys {
-			if before.k == k.k {
+			if before.key == k.key {
 				agreed[i] = before
 			}
 		}
 	}
-	for _, st := range pe.starts {
+	for _, st := range pe.boots {
 		if err := st.derive(own, agreed); err != nil {
 			return err
 		}
 	}
 	pe.keys = agreed
-	pe.all.Store(&agreed)
+	pe.keysSnapshot.Store(&agreed)
 	if h := pe.heard.Load(); h != nil && !slices.Contains(agreed, h.keys) {
 		pe.heard.Store(nil)
 	}
@@ -197,7 +204,7 @@ func (pe *peer) setKeysLocked(agreed []*pairKeys, own trust.BootID) error {
 // RemovePeer forgets the keys and the path of a peer. Its virtual endpoint stays
 // valid and leads nowhere. Safe for concurrent use.
 func (p *Port) RemovePeer(id trust.GatewayID) {
-	defer p.hops.note(id, netip.AddrPort{})
+	defer p.hops.setPath(id, netip.AddrPort{})
 	defer p.secondPorts.forget(id, via.Path{})
 	if p.tunnels != nil {
 		p.tunnels.Expel(id)
@@ -214,7 +221,8 @@ func (p *Port) RemovePeer(id trust.GatewayID) {
 	}
 }
 
-// indexLocked rebuilds the entries of a peer in the table of key IDs.
+// indexLocked rebuilds the entries of a peer in the table of key IDs: the probe keys, and the gossip keys of the two
+// latest boots.
 func (p *Port) indexLocked(pe *peer) {
 	p.unindexLocked(pe)
 	put := func(id keyID, o keyOwner) {
@@ -224,7 +232,7 @@ func (p *Port) indexLocked(pe *peer) {
 	for _, k := range pe.keys {
 		put(k.receiveID, keyOwner{peer: pe, keys: k})
 	}
-	for i, st := range pe.starts {
+	for i, st := range pe.boots {
 		isPresent := i == 0
 		isPrevious := i == 1 && !st.until.IsZero()
 		if !isPresent && !isPrevious {
@@ -246,6 +254,7 @@ func (p *Port) unindexLocked(pe *peer) {
 	pe.indexed = pe.indexed[:0]
 }
 
+// gossipCounterLocked returns the counter for a gateway, and creates the counter on first use.
 func (p *Port) gossipCounterLocked(id trust.GatewayID) *gossipCounter {
 	c := p.gossipCounters[id]
 	if c == nil {
@@ -260,37 +269,39 @@ func (p *Port) gossipCounterLocked(id trust.GatewayID) *gossipCounter {
 // concurrent use.
 func (p *Port) SetPath(id trust.GatewayID, way via.Path) {
 	to := way.Name()
-	p.reveal(id, way)
-	p.hops.note(id, to)
+	p.resolveRelay(id, way)
+	p.hops.setPath(id, to)
 	var r *route
 	p.mu.Lock()
 	e := p.endpointLocked(id)
 	if to.IsValid() && to.Port() != 0 {
-		r = &route{path: way, endpoint: p.sources.to(p.sock, to)}
+		r = &route{path: way, endpoint: p.sources.forTraffic(p.sock, to)}
 	}
 	e.path.Store(r)
 	p.mu.Unlock()
 	e.sendResponse()
 }
 
-// SetLeg sets the path without a relay that carries relayed datagrams to a peer while its own path is relayed;
-// the zero value: none. Only the prober calls it. Safe for concurrent use.
+// SetLeg sets a path without a relay to a peer whose own path is relayed. Relayed datagrams to or through that peer use
+// the leg, because a datagram passes at most one relay. The zero value removes the leg.
+// Only the prober calls SetLeg. Safe for concurrent use.
 func (p *Port) SetLeg(id trust.GatewayID, leg via.Path) {
 	var r *route
 	if leg.IsValid() {
-		r = &route{path: leg, endpoint: p.sources.to(p.sock, leg.Name())}
+		r = &route{path: leg, endpoint: p.sources.forTraffic(p.sock, leg.Name())}
 	}
 	if pe := p.peer(id); pe != nil {
 		pe.endpoint.leg.Store(r)
 	}
 }
 
-// follow makes the path of a peer use the local address at which its reply arrived.
-func (p *Port) follow(pe *peer, from conn.Endpoint) {
-	back := p.sources.answered(p.sock, from)
+// adoptSource records the local address at which a valid reply has arrived. If the reply came on the peer's current path,
+// the path sends from that address.
+func (p *Port) adoptSource(pe *peer, from conn.Endpoint) {
+	back := p.sources.noteReply(p.sock, from)
 	r := pe.endpoint.path.Load()
 	if r != nil && r.path == pathOf(from) && r.endpoint != back {
-		pe.endpoint.path.CompareAndSwap(r, &route{path: r.path, endpoint: back}) // else SetPath was faster
+		pe.endpoint.path.CompareAndSwap(r, &route{path: r.path, endpoint: back}) // a concurrent SetPath wins
 	}
 }
 
@@ -301,9 +312,9 @@ func (p *Port) ClearSources() {
 	p.sources.invalidate()
 }
 
-// ResetSources leaves the source address for these remote addresses to the kernel again, because their packets
-// take another uplink now. That uplink would drop packets from the address of the last one (RFC 2827), and with them
-// the ARP requests that they cause (arp_announce in the kernel's ip-sysctl.rst). Safe for concurrent use.
+// ResetSources lets the kernel choose the source address again for the remote addresses that rerouted selects, because
+// their packets take another uplink. The new uplink would drop packets from the old uplink's address (RFC 2827), and also
+// the ARP requests that those packets cause (arp_announce in the kernel's ip-sysctl.rst). Safe for concurrent use.
 func (p *Port) ResetSources(rerouted func(netip.Addr) bool) {
 	p.stream.forgetSources()
 	p.sources.forget(rerouted)
@@ -312,7 +323,7 @@ func (p *Port) ResetSources(rerouted func(netip.Addr) bool) {
 	for _, e := range p.endpoints {
 		for _, current := range [...]*atomic.Pointer[route]{&e.path, &e.leg} {
 			if r := current.Load(); r != nil && rerouted(r.path.Name().Addr()) {
-				current.CompareAndSwap(r, &route{path: r.path, endpoint: p.sock.endpoint(r.path.Name())}) // else a reply was faster
+				current.CompareAndSwap(r, &route{path: r.path, endpoint: p.sock.endpoint(r.path.Name())}) // a concurrent reply wins
 			}
 		}
 	}

@@ -40,7 +40,7 @@ type Config struct {
 	// must honour read deadlines, and its addresses are *net.UDPAddr.
 	ListenPacket func(ctx context.Context, port uint16) (net.PacketConn, error)
 
-	// Shared says that WireGuard's packets to the port go to the kernel.
+	// Shared says that the kernel's WireGuard shares the port, and gets the WireGuard packets that arrive there (hop.go).
 	Shared bool
 
 	// Offload has the switches of UDP GSO and GRO.
@@ -53,17 +53,18 @@ type Config struct {
 	// marked packets, so that their sender slows down all the same.
 	ECN bool
 
-	// TLS enables paths over TLS, see TLSPath. Not with ListenPacket, which they would bypass.
+	// TLS enables paths over TLS (see TLSPath) and from second ports. It is ignored with ListenPacket, which those paths
+	// would bypass.
 	TLS bool
 
 	// Egress has the queues of relayed datagrams. The Port closes it. With nil, the Port has queues of its own.
 	Egress *egress.Sender
 
-	// FewSockets and Overloads are those of udp.Config.
+	// FewSockets and Overloads are passed on to udp.Config, which documents them.
 	FewSockets bool
 	Overloads  *atomic.Uint64
 
-	// Files is udp.Config.Files.
+	// Files is passed on to udp.Config too.
 	Files udp.Files
 
 	// Logger may be nil for silence.
@@ -73,13 +74,11 @@ type Config struct {
 // Handler gets what arrives for this gateway. Its methods are called from
 // receive goroutines, several at a time, and must not block.
 type Handler interface {
-	// Probe is called for an authenticated probe reply and reports whether it
-	// answered a challenge that is outstanding. Only then it may change
-	// anything. from is unauthenticated.
+	// Probe is called for an authenticated probe reply, and reports whether the reply answers an outstanding challenge.
+	// Only such a reply may change any state. from is unauthenticated.
 	Probe(from via.Path, peer trust.GatewayID, p Probe) (counts bool)
-	// OnProbe is called for an authenticated probe of a peer, which is answered
-	// whatever it does. boot is the start of the peer that sent it. The probe may
-	// be a replay: it is a hint only.
+	// OnProbe is called after the Port has answered an authenticated probe of a peer. boot is the boot ID in the probe.
+	// The probe may be a replay, so the call is only a hint.
 	OnProbe(peer trust.GatewayID, boot trust.BootID)
 	// OnProbeFrom is called after OnProbe with the address that the probe came from.
 	OnProbeFrom(peer trust.GatewayID, from via.Path)
@@ -88,22 +87,24 @@ type Handler interface {
 	Gossip(peer trust.GatewayID, boot trust.BootID, b []byte)
 }
 
-// Port is the one UDP port of a gateway. Make one with Open. All methods are
-// safe for concurrent use.
+// Port is the one UDP port of a gateway. Make one with Open. All methods are safe for concurrent use.
+//
+// A WireGuard device (bind.go) or Run (lane.go) reads batches from the socket. Both pass each batch to demux, which handles
+// the mesh's own datagrams and leaves the WireGuard packets. Everything that is sent goes through sock, a multiSocket.
 type Port struct {
 	mesh   trust.MeshID
 	own    OwnKeys
 	log    *slog.Logger
 	sock   socket
 	egress *egress.Sender
-	batch  int
-	ecn    bool // Config.ECN
+	batch  int  // the socket's batch size
+	ecn    bool // the device passes CE marks inwards (Config.ECN)
 	tags   *tagger
 	rtts   *rttCache
 	bind   bind
 	lanes  []*lane
 
-	reading atomic.Int32 // lanes that Run reads from
+	reading atomic.Int32 // how many lanes Run is reading from
 
 	handler atomic.Pointer[Handler]
 
@@ -116,7 +117,7 @@ type Port struct {
 	reassembler    reassembler
 	hops           *hops           // nil unless Shared
 	tunnels        *tlstunnel.Pool // nil: no paths over TLS
-	secondPorts    *secondPorts    // nil like tunnels
+	secondPorts    *secondPorts    // nil whenever tunnels is nil
 	stream         streamConn
 	counters       counters
 
@@ -128,16 +129,15 @@ type Port struct {
 	peers          map[trust.GatewayID]*peer
 	endpoints      map[trust.GatewayID]*Endpoint      // only ever grows: WireGuard holds on to them
 	gossipCounters map[trust.GatewayID]*gossipCounter // only ever grows
-	index          map[keyID]keyOwner
+	index          map[keyID]keyOwner                 // the keys of received datagrams
 
 	deviceMu sync.Mutex    // guards the fields below
 	device   bool          // the bind is open
 	idle     chan struct{} // closed while device is false
 }
 
-// Open opens the port. From then on the socket takes in packets; they are read
-// by Run, or by a WireGuard device once it has opened the Bind. A port in use is
-// reported with its number and is syscall.EADDRINUSE. A host without IPv6, or
+// Open opens the UDP port. Received packets wait in the socket until Run reads them, or a WireGuard device that has opened
+// the Bind. If the port is in use, the error has the port number and matches syscall.EADDRINUSE. A host without IPv6, or
 // without IPv4, is fine. ctx bounds Open only.
 func Open(ctx context.Context, cfg Config) (*Port, error) {
 	rtts := newRTTCache()
@@ -161,13 +161,13 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 	if p.egress == nil {
 		p.egress = egress.NewSender()
 	}
-	out := &multiSocket{socket: sock, of: p}
+	out := &multiSocket{socket: sock, owner: p}
 	if cfg.TLS && cfg.ListenPacket == nil {
 		out.inbox = newInbox(sock.lanes())
-		p.secondPorts = &secondPorts{inbox: out.inbox, of: make(map[via.Path]*secondPort)}
+		p.secondPorts = &secondPorts{inbox: out.inbox, byPath: make(map[via.Path]*secondPort)}
 		p.tunnels = tlstunnel.New(tlstunnel.Config{
 			Receive: out.inbox.put,
-			Ours:    p.tagged,
+			Ours:    p.ofMesh,
 			Proxy:   tlstunnel.ProxyFromEnvironment,
 			Logger:  p.log,
 		})
@@ -185,13 +185,14 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 	return p, nil
 }
 
+// openSocket opens real UDP, or the connection of cfg.ListenPacket if that is set.
 func openSocket(ctx context.Context, cfg *Config, rtts *rttCache) (socket, error) {
 	if cfg.ListenPacket == nil {
 		options := udp.Config{
 			Offload:    cfg.Offload,
 			DSCP:       cfg.DSCP,
 			IsData:     isData,
-			RTT:        rtts.of,
+			RTT:        rtts.lookup,
 			Files:      cfg.Files,
 			FewSockets: cfg.FewSockets,
 			Overloads:  cfg.Overloads,
@@ -229,7 +230,7 @@ func (p *Port) isClosed() bool {
 	}
 }
 
-// LocalPort is the UDP port that we have.
+// LocalPort returns the number of the UDP port.
 func (p *Port) LocalPort() uint16 { return p.sock.port() }
 
 // Handle sets the receiver of replies and gossip. With nil they are counted and dropped.
@@ -269,16 +270,17 @@ func (p *Port) deviceOpen() bool {
 	return p.device
 }
 
-// write sends one datagram of ours. sent, if not nil, counts it.
+// write sends the control datagram b, with pk as scratch space. sent, if not nil, counts the datagram.
 func (p *Port) write(pk *packet, b []byte, to conn.Endpoint, sent *atomic.Uint64) error {
 	pk.list[0] = b
 	err := p.sock.send(pk.list[:], to)
 	pk.list[0] = nil
-	return p.sent(err, sent)
+	return p.countSend(err, sent)
 }
 
-// sent counts a datagram of ours and what became of it.
-func (p *Port) sent(err error, sent *atomic.Uint64) error {
+// countSend counts the result of sending a control datagram: a failure as a send error, and a success in sent, if that is
+// not nil. It returns err, or net.ErrClosed for a failure on a closed Port.
+func (p *Port) countSend(err error, sent *atomic.Uint64) error {
 	if err != nil {
 		p.counters.sendErrors.Add(1)
 		if p.isClosed() {
@@ -295,7 +297,7 @@ func (p *Port) sent(err error, sent *atomic.Uint64) error {
 // demux handles the mesh's own datagrams in a batch and removes them by setting their size to zero.
 // WireGuard packets that came through a relay stay, without the relay header.
 func (p *Port) demux(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
-	var e *envelopes
+	var e *relayBatch
 	for i, size := range sizes {
 		b := bufs[i][:size]
 		if isWireGuard(b) {
@@ -307,27 +309,27 @@ func (p *Port) demux(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
 		}
 		sizes[i] = 0
 		switch {
-		case size == 0, size == 1 && b[0] == keepalive:
+		case size == 0, size == 1 && b[0] == keepalive: // ignored
 		case b[0] == typeFragment:
 			sizes[i] = p.reassemble(b, bufs[i])
 		case isRelayed(b):
 			if e == nil {
-				e = manyEnvelopes.Get().(*envelopes)
+				e = relayBatches.Get().(*relayBatch)
 			}
-			if n, from := p.relay(e, b, udp.TOSOf(eps[i])); n > 0 {
-				if b[0] == typeFragment {
+			if n, from := p.receiveRelayed(e, b, udp.TOSOf(eps[i])); n > 0 {
+				if b[0] == typeFragment { // receiveRelayed has moved the inner datagram to the start of b
 					n = p.reassemble(b[:n], bufs[i])
 				}
 				sizes[i] = n
 				eps[i] = from
 			}
 		default:
-			p.divert(b, eps[i])
+			p.receiveControl(b, eps[i])
 		}
 	}
 	if e != nil {
-		e.release()
-		e.put()
+		e.queueCollected()
+		e.recycle()
 	}
 	if !p.ecn {
 		p.dropMarked(sizes, eps)
@@ -344,13 +346,13 @@ func (p *Port) dropMarked(sizes []int, eps []conn.Endpoint) {
 	}
 }
 
-// headed reports whether a datagram is ours whose tag covers a header of n bytes alone, and
-// counts it if not.
-func (p *Port) headed(b []byte, n int) bool {
+// checkHeader checks a datagram whose mesh tag covers only its header of n bytes. It reports whether the datagram has a
+// payload, the correct tag and the known version. Otherwise it counts the reason.
+func (p *Port) checkHeader(b []byte, n int) bool {
 	switch c := &p.counters; {
 	case len(b) <= n:
 		c.short.Add(1)
-	case !p.tags.holds(b[:n]):
+	case !p.tags.verify(b[:n]):
 		c.tag.Add(1)
 	case b[1] != version:
 		c.version.Add(1)
@@ -360,16 +362,16 @@ func (p *Port) headed(b []byte, n int) bool {
 	return false
 }
 
-// divert handles one datagram that is not WireGuard. The tag is checked before anything that costs
-// more than a length check.
-func (p *Port) divert(b []byte, from conn.Endpoint) {
+// receiveControl checks a probe, a gossip datagram or a stream carrier, and dispatches it by type. The tag is checked
+// before anything that costs more than a length check.
+func (p *Port) receiveControl(b []byte, from conn.Endpoint) {
 	c := &p.counters
 	switch {
 	case len(b) < headerLen:
 		c.short.Add(1)
-	case len(b) > MaxDatagram && (b[0] != typeProbe || len(b) > MaxProbe):
+	case len(b) > MaxDatagram && (b[0] != typeProbe || len(b) > MaxProbe): // only MTU probes may be longer
 		c.oversize.Add(1)
-	case !p.tags.holds(b):
+	case !p.tags.verify(b):
 		c.tag.Add(1)
 	case b[1] != version:
 		c.version.Add(1)

@@ -315,11 +315,11 @@ func TestAnswersUseTheEndpointThatAsked(t *testing.T) {
 	if got := write(); got == conn.Endpoint(from) || endpointAddr(got) != peer {
 		t.Errorf("before a packet came: sent to %v", got)
 	}
-	p.divert(retag([]byte("\xB0\x01        packet")), from)
+	p.receiveControl(retag([]byte("\xB0\x01        packet")), from)
 	if got := write(); got != conn.Endpoint(from) {
 		t.Errorf("sent to %v, want the endpoint that the packet came with", got)
 	}
-	p.divert(retag([]byte("\xB0\x01        packet")), from)
+	p.receiveControl(retag([]byte("\xB0\x01        packet")), from)
 	p.ClearSources()
 	if got := write(); got == conn.Endpoint(from) || endpointAddr(got) != peer {
 		t.Errorf("after sources were cleared: sent to %v", got)

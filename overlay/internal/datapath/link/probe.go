@@ -24,15 +24,15 @@ import (
 type Probe struct {
 	// Challenge is chosen by the prober and echoed by the reply.
 	Challenge [16]byte
-	// Boot names the present start of the sender.
+	// Boot is the current boot ID of the sender.
 	Boot trust.BootID
 	// Observed is, in a reply, the source address of the probe as the peer saw it: the reflexive
 	// address of STUN. Not valid in a probe.
 	Observed netip.AddrPort
 	// Defect is, in a reply, what the peer has found wrong with the path: a path.Defect.
 	Defect uint8
-	// WireGuard is, in a reply that was received, the WireGuard key of the
-	// peer whose private half made it: the present or the previous one.
+	// WireGuard is set in a received reply. It is the peer's WireGuard key from which the reply's pair key was derived:
+	// either the current or the previous key.
 	WireGuard trust.ExchangeKey
 	// Time is, in a reply, when the probe arrived: Unix microseconds on the peer's clock. 0 before release 0.3.
 	Time int64
@@ -68,7 +68,7 @@ const (
 
 var errFormat = errors.New("bad format")
 
-// encodeProbe fills b, which is zero, with a probe or a reply.
+// encodeProbe writes the plaintext of a probe or a reply into b, which must be zeroed.
 func encodeProbe(b []byte, kind byte, pr *Probe) {
 	b[0] = kind
 	copy(b[challengeAt:], pr.Challenge[:])
@@ -94,8 +94,7 @@ func encodeProbe(b []byte, kind byte, pr *Probe) {
 	copy(o[3:], a[:])
 }
 
-// decodeProbe reads what encodeProbe wrote. Padding is not looked at: it is authenticated, and only
-// its length matters.
+// decodeProbe parses what encodeProbe wrote. It ignores the padding, which is authenticated and only adds length.
 func decodeProbe(b []byte) (kind byte, pr Probe, err error) {
 	if len(b) < probeMin {
 		return 0, pr, errFormat
@@ -116,6 +115,8 @@ func decodeProbe(b []byte) (kind byte, pr Probe, err error) {
 	return 0, pr, errFormat
 }
 
+// decodeObserved parses the observed address: the IP version in one byte, the port, and 16 bytes of address. An IPv4
+// address is followed by zeros.
 func decodeObserved(o []byte) (netip.AddrPort, error) {
 	port := binary.BigEndian.Uint16(o[1:])
 	var addr netip.Addr
@@ -134,15 +135,14 @@ func decodeObserved(o []byte) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(addr, port), nil
 }
 
-// sealProbe makes b, which is zero and as long as the datagram shall be, a probe
-// or a reply under keys.
+// sealProbe writes an encrypted probe or reply into b. b must be zeroed, and its length is the length of the datagram.
 func (p *Port) sealProbe(b []byte, keys *pairKeys, kind byte, pr *Probe) {
-	begin(b, typeProbe)
+	writeHeader(b, typeProbe)
 	copy(b[headerLen:], keys.sendID[:])
 	_, _ = rand.Read(b[nonceAt:sealedAt]) // never fails (crypto/rand)
 	plain := b[sealedAt : len(b)-sealOverhead]
 	encodeProbe(plain, kind, pr)
-	keys.send.Seal(plain[:0], b[nonceAt:sealedAt], plain, associated(b[:sealedAt]))
+	keys.send.Seal(plain[:0], b[nonceAt:sealedAt], plain, associatedData(b[:sealedAt]))
 	p.tags.put(b)
 }
 
@@ -168,13 +168,13 @@ func (p *Port) SendProbe(peer trust.GatewayID, way via.Path, challenge [16]byte,
 	if err := p.secondPorts.keepOpen(way); err != nil {
 		return err
 	}
-	p.reveal(peer, way)
-	pe.endpoint.use.any.Store(false)
+	p.resolveRelay(peer, way)
+	pe.endpoint.use.any.Store(false) // the next packet is reported to Users.Any
 	var e conn.Endpoint
 	if size == ProbeSize && !measures(challenge) {
 		e = p.sources.forProbe(p.sock, to)
-	} else { // losing it says nothing about the path
-		e = p.sources.to(p.sock, to)
+	} else { // the loss of an MTU probe or a measuring probe says nothing about the path's source address
+		e = p.sources.forTraffic(p.sock, to)
 	}
 	first, second := pe.probeKeys()
 	err := p.sendProbe(peer, first, e, challenge, size)
@@ -184,6 +184,7 @@ func (p *Port) SendProbe(peer trust.GatewayID, way via.Path, challenge [16]byte,
 	return err
 }
 
+// sendProbe sends one probe under one pair key.
 func (p *Port) sendProbe(peer trust.GatewayID, keys *pairKeys, to conn.Endpoint, challenge [16]byte, size int) error {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
@@ -193,28 +194,29 @@ func (p *Port) sendProbe(peer trust.GatewayID, keys *pairKeys, to conn.Endpoint,
 	}
 	clear(b)
 	p.sealProbe(b, keys, kindProbe, &Probe{Challenge: challenge, Boot: p.own.Boot})
-	if p.held(peer, measures(challenge), b, to, &p.counters.probesSent) {
+	if p.takenByHolder(peer, measures(challenge), b, to, &p.counters.probesSent) {
 		return nil
 	}
 	if size == ProbeSize {
 		return p.write(pk, b, to, &p.counters.probesSent)
 	}
-	return p.sent(p.sock.sendWhole(b, to), &p.counters.probesSent)
+	return p.countSend(p.sock.sendWhole(b, to), &p.counters.probesSent)
 }
 
-// receiveProbe handles a probe or a reply whose tag holds.
+// receiveProbe decrypts a probe or a reply, whose mesh tag the caller has verified. It answers a probe in the same frame f,
+// and passes a reply to the handler.
 func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 	if len(b) < ProbeSize {
 		p.counters.short.Add(1)
 		return
 	}
 	owner, ok := p.lookup(keyID(b[headerLen:nonceAt]))
-	if !ok || owner.session != nil {
+	if !ok || owner.session != nil { // a key with a session is for gossip
 		p.counters.unknownKey.Add(1)
 		return
 	}
 	keys := owner.keys
-	plain, err := keys.receive.Open(b[sealedAt:sealedAt], b[nonceAt:sealedAt], b[sealedAt:], associated(b[:sealedAt]))
+	plain, err := keys.receive.Open(b[sealedAt:sealedAt], b[nonceAt:sealedAt], b[sealedAt:], associatedData(b[:sealedAt]))
 	if err != nil {
 		p.counters.seal.Add(1)
 		return
@@ -224,18 +226,18 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 	case err != nil:
 		p.counters.format.Add(1)
 	case kind == kindProbe:
-		defect, answer := p.decide(owner.peer.id, pathOf(from))
+		defect, answer := p.askResponder(owner.peer.id, pathOf(from))
 		if !answer {
 			return
 		}
-		owner.peer.asked.Store(time.Now().UnixNano())
-		p.sources.heard(p.sock, from)
+		owner.peer.lastProbed.Store(time.Now().UnixNano())
+		p.sources.noteProbe(p.sock, from)
 		p.reply(owner.peer.id, keys, &Probe{Challenge: pr.Challenge, Defect: defect}, f, from)
 		if h := p.handler.Load(); h != nil {
 			(*h).OnProbe(owner.peer.id, pr.Boot)
 			(*h).OnProbeFrom(owner.peer.id, pathOf(from))
 		}
-	case len(b) != ProbeSize:
+	case len(b) != ProbeSize: // a reply always has this size
 		p.counters.format.Add(1)
 	default:
 		pr.WireGuard = keys.peerWireGuard
@@ -243,7 +245,7 @@ func (p *Port) receiveProbe(b []byte, f frame, from conn.Endpoint) {
 	}
 }
 
-// reply answers a probe to where it came from. The answer is never longer than the probe.
+// reply completes answer, and sends it to where the probe came from. The reply is never longer than the probe.
 func (p *Port) reply(peer trust.GatewayID, keys *pairKeys, answer *Probe, f frame, from conn.Endpoint) {
 	observed := endpointAddr(from)
 	if remote := p.secondPorts.find(pathOf(from)).remote; remote.IsValid() {
@@ -256,16 +258,17 @@ func (p *Port) reply(peer trust.GatewayID, keys *pairKeys, answer *Probe, f fram
 	answer.Boot = p.own.Boot
 	answer.Observed = observed
 	answer.Time = time.Now().UnixMicro()
-	_ = p.sendInFrame(peer, keys, kindReply, answer, f, from, nil) // counted; a lost answer is asked for again
+	_ = p.sendInFrame(peer, keys, kindReply, answer, f, from, nil) // a failure is counted, and the peer probes again
 }
 
-// Responder is a Handler that decides about the reply to each authenticated probe. Without one, all are answered.
+// Responder is an optional interface of a Handler, which decides about the reply to each authenticated probe. Without a
+// Responder, the Port answers all probes.
 type Responder interface {
-	// Answer returns Probe.Defect, and false if there is to be no reply. Then the Handler is not called either.
+	// Answer returns the reply's Probe.Defect. If reply is false, the Port sends no reply and calls neither OnProbe nor OnProbeFrom.
 	Answer(peer trust.GatewayID, from via.Path) (defect uint8, reply bool)
 }
 
-func (p *Port) decide(peer trust.GatewayID, from via.Path) (defect uint8, reply bool) {
+func (p *Port) askResponder(peer trust.GatewayID, from via.Path) (defect uint8, reply bool) {
 	if h := p.handler.Load(); h != nil {
 		if r, ok := (*h).(Responder); ok {
 			return r.Answer(peer, from)
@@ -274,8 +277,8 @@ func (p *Port) decide(peer trust.GatewayID, from via.Path) (defect uint8, reply 
 	return 0, true
 }
 
-// receiveReply gives a reply to the handler. If it counts, the peer holds these
-// keys, and what we send uses them from now on.
+// receiveReply passes a reply to the handler. If the reply answers an outstanding challenge, it proves that the peer holds
+// the pair key and that the path works. The Port then prefers that key and the reply's local address.
 func (p *Port) receiveReply(owner keyOwner, pr Probe, from conn.Endpoint) {
 	h := p.handler.Load()
 	if h == nil {
@@ -283,7 +286,7 @@ func (p *Port) receiveReply(owner keyOwner, pr Probe, from conn.Endpoint) {
 		return
 	}
 	if !pathOf(from).IsDirect() {
-		pr.Observed = netip.AddrPort{} // only the peer's name for this path
+		pr.Observed = netip.AddrPort{} // no reflexive address, only the peer's name for this path
 	}
 	if !(*h).Probe(pathOf(from), owner.peer.id, pr) {
 		p.counters.challenge.Add(1)
@@ -292,7 +295,7 @@ func (p *Port) receiveReply(owner keyOwner, pr Probe, from conn.Endpoint) {
 	if way := pathOf(from); way.IsTLS() && p.tunnels != nil {
 		p.tunnels.Identify(way, owner.peer.id)
 	}
-	owner.peer.hear(owner.keys)
-	p.follow(owner.peer, from)
+	owner.peer.noteReply(owner.keys)
+	p.adoptSource(owner.peer, from)
 	p.counters.replies.Add(1) // last, so that a reader of the counter sees the effects of the reply
 }

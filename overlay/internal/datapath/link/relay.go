@@ -15,9 +15,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// A relayed datagram (docs/dev/protocol.md, section 6). Its seal is that of gossip between the
-// two ends of this leg, over everything and with nothing inside: what is relayed has been
-// sealed for its receiver.
+// A relayed datagram travels two legs: from its sender to the relay, and from the relay to its receiver
+// (docs/dev/protocol.md, section 6). On each leg it has a seal, which is an AEAD tag under the gossip key of the leg's two
+// ends. The seal authenticates the whole datagram and encrypts nothing, because the inner datagram is already encrypted
+// for its receiver.
 //
 // A transport message of WireGuard is authenticated from end to end. With typeRelayData it has no mesh tag, and the seal
 // covers only its length, header and authentication tag (docs/decisions/0013-relay-authenticates-headers.md).
@@ -52,15 +53,15 @@ func isTransport(b []byte) bool {
 type relayed struct {
 	relay, peer trust.GatewayID
 	addr        netip.AddrPort
-	ecn         byte         // of the datagram that it came with
-	variants    *[4]*relayed // by ecn
+	ecn         byte         // the ECN bits of the datagram that this endpoint was returned with
+	variants    *[4]*relayed // the same endpoint for each value of ecn, so that receiving allocates nothing
 }
 
 // TOS is what udp.TOSOf returns.
 func (e *relayed) TOS() byte { return e.ecn }
 
-// with returns the endpoint for a datagram with a TOS byte. e is from relayEndpoints.note.
-func (e *relayed) with(tos byte) *relayed { return e.variants[tos&udp.ECNMask] }
+// withTOS returns the variant of e for a datagram with a TOS byte. e must come from relayEndpoints.add.
+func (e *relayed) withTOS(tos byte) *relayed { return e.variants[tos&udp.ECNMask] }
 
 func (*relayed) ClearSrc()             {}
 func (*relayed) SrcToString() string   { return "" }
@@ -69,54 +70,55 @@ func (e *relayed) DstToString() string { return e.addr.String() }
 func (e *relayed) DstToBytes() []byte  { return addrPortBytes(e.addr) }
 func (e *relayed) DstIP() netip.Addr   { return e.addr.Addr() }
 
-// relayEndpoints are the endpoints behind relays that were in use, by their address.
+// relayEndpoints maps the address of a relayed path (via.Path.Name) to its endpoint, for the paths that have been used.
 type relayEndpoints struct {
-	mu sync.RWMutex // guards at
-	at map[netip.AddrPort]*relayed
+	mu     sync.RWMutex // guards byAddr
+	byAddr map[netip.AddrPort]*relayed
 }
 
-// find returns the endpoint of an address; an unknown one leads nowhere.
+// find returns the endpoint of an address. For an unknown address, it returns an endpoint whose datagrams are dropped.
 func (d *relayEndpoints) find(addr netip.AddrPort) *relayed {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
-	if e := d.at[addr]; e != nil {
+	if e := d.byAddr[addr]; e != nil {
 		return e
 	}
 	return &relayed{addr: addr}
 }
 
-// note makes an endpoint known.
-func (d *relayEndpoints) note(relay, peer trust.GatewayID) *relayed {
+// add returns the endpoint of a peer behind a relay, and creates the endpoint on first use.
+func (d *relayEndpoints) add(relay, peer trust.GatewayID) *relayed {
 	addr := via.Relayed(relay, peer).Name()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if known := d.at[addr]; known != nil {
+	if known := d.byAddr[addr]; known != nil {
 		return known
 	}
-	if d.at == nil {
-		d.at = make(map[netip.AddrPort]*relayed)
+	if d.byAddr == nil {
+		d.byAddr = make(map[netip.AddrPort]*relayed)
 	}
 	variants := new([4]*relayed)
 	for ecn := range byte(len(variants)) {
 		variants[ecn] = &relayed{relay: relay, peer: peer, addr: addr, ecn: ecn, variants: variants}
 	}
-	d.at[addr] = variants[udp.NotECT]
-	return d.at[addr]
+	d.byAddr[addr] = variants[udp.NotECT]
+	return d.byAddr[addr]
 }
 
-// forget drops what has to do with a gateway.
+// forget removes the endpoints in which a gateway is the relay or the peer.
 func (d *relayEndpoints) forget(id trust.GatewayID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	for addr, e := range d.at {
+	for addr, e := range d.byAddr {
 		if e.relay == id || e.peer == id {
-			delete(d.at, addr)
+			delete(d.byAddr, addr)
 		}
 	}
 }
 
-// reveal finds the relay, if any, of a path to a peer.
-func (p *Port) reveal(peer trust.GatewayID, way via.Path) {
+// resolveRelay adds the endpoint for a relayed path to a peer, unless the endpoint is known. A via.Path does not reveal its
+// relay, so resolveRelay tries each peer as the relay. It does nothing for other paths.
+func (p *Port) resolveRelay(peer trust.GatewayID, way via.Path) {
 	if !way.IsRelayed() || p.relayEndpoints.find(way.Name()).peer == peer {
 		return
 	}
@@ -129,49 +131,52 @@ func (p *Port) reveal(peer trust.GatewayID, way via.Path) {
 	}
 	p.mu.RUnlock()
 	if relay != (trust.GatewayID{}) {
-		p.relayEndpoints.note(relay, peer)
+		p.relayEndpoints.add(relay, peer)
 	}
 }
 
-// envelopes is the buffer of a batch that is sent to or through a relay, or received from one.
-type envelopes struct {
-	data    []byte
-	list    [][]byte
+// relayBatch is the scratch space for a batch of relayed datagrams, either sent or received. sendFragmented also uses its
+// buffers. Values come from the pool relayBatches.
+type relayBatch struct {
+	data    []byte   // the memory of the datagrams that are built for sending
+	list    [][]byte // the datagrams to send, or those that forward has collected
 	mac     [sealOverhead]byte
 	nonce   [chacha20poly1305.NonceSize]byte
 	covered [relayAt + transportHeader + transportTag + 2]byte // what the seal of typeRelayData covers
 
-	// What was looked up for the last datagram of a received batch.
+	// These fields cache the lookups for the last datagram of a received batch.
 	key   keyID
-	owner keyOwner
-	from  *relayed
-	pair  *pair // of list
-	tos   byte  // of list
-	now   time.Time
+	owner keyOwner   // the owner of key
+	from  *relayed   // the source of the last datagram for this gateway
+	pair  *relayPair // the pair of the datagrams in list
+	tos   byte       // the TOS byte of the datagrams in list
+	now   time.Time  // read once for each batch
 }
 
-// leg leads from here to one gateway, directly.
+// leg is a path from this gateway to a peer without a relay, with the session that seals relayed datagrams on it.
 type leg struct {
 	peer     *peer
 	session  *session
 	endpoint conn.Endpoint
 }
 
+// carriesECN reports whether a CE mark survives the leg. It does not over TLS, from a second port, or if the peer discards it.
 func (l leg) carriesECN() bool {
 	_, tls := l.endpoint.(*tlsEndpoint)
 	return !tls && l.peer.endpoint.ecn.Load()
 }
 
-var manyEnvelopes = sync.Pool{New: func() any { return new(envelopes) }}
+var relayBatches = sync.Pool{New: func() any { return new(relayBatch) }}
 
-func (e *envelopes) put() {
+// recycle resets e and returns it to the pool.
+func (e *relayBatch) recycle() {
 	clear(e.list)
-	*e = envelopes{data: e.data[:0], list: e.list[:0]}
-	manyEnvelopes.Put(e)
+	*e = relayBatch{data: e.data[:0], list: e.list[:0]}
+	relayBatches.Put(e)
 }
 
-// direct is the path to a gateway without a relay, if there is one.
-func (p *Port) direct(to trust.GatewayID) (leg, bool) {
+// directLeg returns the leg to a gateway. It reports false without a gossip session, or without a path that has no relay.
+func (p *Port) directLeg(to trust.GatewayID) (leg, bool) {
 	pe, s, err := p.gossipSession(to)
 	if err != nil {
 		return leg{}, false
@@ -189,7 +194,7 @@ func (p *Port) direct(to trust.GatewayID) (leg, bool) {
 // sendRelayed sends datagrams through a relay. Without a path to the relay they are dropped, as a
 // network does.
 func (p *Port) sendRelayed(bufs [][]byte, to *relayed, o udp.Options) (udp.Result, error) {
-	relay, ok := p.direct(to.relay)
+	relay, ok := p.directLeg(to.relay)
 	if !ok {
 		p.counters.noPath.Add(uint64(len(bufs)))
 		return udp.All(len(bufs), nil)
@@ -199,8 +204,8 @@ func (p *Port) sendRelayed(bufs [][]byte, to *relayed, o udp.Options) (udp.Resul
 	for _, b := range bufs {
 		size += relayAt + len(b)
 	}
-	e := manyEnvelopes.Get().(*envelopes)
-	defer e.put()
+	e := relayBatches.Get().(*relayBatch)
+	defer e.recycle()
 	e.data = slices.Grow(e.data, size)[:size]
 	rest := e.data
 	for _, b := range bufs {
@@ -215,7 +220,7 @@ func (p *Port) sendRelayed(bufs [][]byte, to *relayed, o udp.Options) (udp.Resul
 }
 
 // sendLeg seals relayed datagrams for one leg, and sends them.
-func (p *Port) sendLeg(e *envelopes, datagrams [][]byte, l leg, o udp.Options) (udp.Result, error) {
+func (p *Port) sendLeg(e *relayBatch, datagrams [][]byte, l leg, o udp.Options) (udp.Result, error) {
 	if !l.carriesECN() {
 		o.TOS &^= udp.ECNMask
 	}
@@ -225,13 +230,14 @@ func (p *Port) sendLeg(e *envelopes, datagrams [][]byte, l leg, o udp.Options) (
 	return p.sock.write(datagrams, l.endpoint, o)
 }
 
-// flowOf is the udp.Options.Flow of what is relayed to or from a gateway. It is even and not zero.
+// flowOf returns the udp.Options.Flow for the data that is relayed to or from a gateway. The result is even and not zero.
+// forward uses the following odd number for probes and handshakes.
 func flowOf(id trust.GatewayID) uint64 { return binary.BigEndian.Uint64(id[:])<<2 | 2 }
 
 // seal writes the part of a relayed datagram's header that belongs to one leg.
-func (p *Port) seal(e *envelopes, d []byte, l leg) {
+func (p *Port) seal(e *relayBatch, d []byte, l leg) {
 	clear(d[:relayFromAt])
-	begin(d, typeRelay)
+	writeHeader(d, typeRelay)
 	if l.peer.relayData.Load() && isTransport(d[relayAt:]) {
 		d[0] = typeRelayData
 	}
@@ -239,29 +245,31 @@ func (p *Port) seal(e *envelopes, d []byte, l leg) {
 	counter := l.peer.counter.Add(1)
 	binary.BigEndian.PutUint64(d[counterAt:], counter)
 	e.nonce = gossipNonce(counter)
-	l.session.keys.send.Seal(e.mac[:0], e.nonce[:], nil, e.cover(d))
+	l.session.keys.send.Seal(e.mac[:0], e.nonce[:], nil, e.sealedBytes(d))
 	copy(d[relaySealAt:], e.mac[:])
 	if d[0] == typeRelay {
 		p.tags.put(d[:relayAt])
 	}
 }
 
-// cover returns what the seal of a relayed datagram covers.
-func (e *envelopes) cover(d []byte) []byte {
+// sealedBytes returns what the seal of a relayed datagram covers: all of a typeRelay datagram. For typeRelayData, that is
+// the relay header, the header and the authentication tag of the transport message, and the length.
+func (e *relayBatch) sealedBytes(d []byte) []byte {
 	if d[0] == typeRelay {
 		return d
 	}
-	b := append(append(e.covered[:0], d[:relayAt+transportHeader]...), d[len(d)-transportTag:]...)
+	b := append(e.covered[:0], d[:relayAt+transportHeader]...)
+	b = append(b, d[len(d)-transportTag:]...)
 	return binary.BigEndian.AppendUint16(b, uint16(len(d)))
 }
 
-// authenticate checks the seal of a relayed datagram, which it overwrites. It returns the sender of this leg, or the
-// zero value after it has counted the datagram.
-func (p *Port) authenticate(e *envelopes, b []byte) keyOwner {
+// authenticate verifies the seal of a relayed datagram, and zeroes the seal in b. It returns the owner of the key, who is
+// the sender on this leg. If the datagram is invalid, authenticate counts it and returns the zero value.
+func (p *Port) authenticate(e *relayBatch, b []byte) keyOwner {
 	c := &p.counters
 	switch {
 	case b[0] == typeRelay:
-		if !p.headed(b, relayAt) {
+		if !p.checkHeader(b, relayAt) {
 			return keyOwner{}
 		}
 		clear(b[tagAt:headerLen])
@@ -270,9 +278,8 @@ func (p *Port) authenticate(e *envelopes, b []byte) keyOwner {
 		return keyOwner{}
 	}
 	if key := keyID(b[headerLen:counterAt]); e.owner.session == nil || key != e.key {
-		owner, _ := p.lookup(key)
-		if owner.session == nil || // the key is unknown, or for probes
-			(!owner.until.IsZero() && time.Now().After(owner.until)) { // the key of the peer's previous start has expired
+		owner, _ := p.lookup(key) // an unknown key has no session
+		if !owner.hasLiveSession() {
 			c.unknownKey.Add(1)
 			return keyOwner{}
 		}
@@ -282,47 +289,50 @@ func (p *Port) authenticate(e *envelopes, b []byte) keyOwner {
 	e.nonce = gossipNonce(binary.BigEndian.Uint64(b[counterAt:]))
 	copy(e.mac[:], b[relaySealAt:])
 	clear(b[relaySealAt:relayFromAt])
-	if _, err := e.owner.session.keys.receive.Open(nil, e.nonce[:], e.mac[:], e.cover(b)); err != nil {
+	if _, err := e.owner.session.keys.receive.Open(nil, e.nonce[:], e.mac[:], e.sealedBytes(b)); err != nil {
 		c.seal.Add(1)
 		return keyOwner{}
 	}
 	return e.owner
 }
 
-// relay handles one relayed datagram. A packet of WireGuard for this gateway, or a fragment of one, is
-// left at the beginning of b, with its size and where it came from.
-func (p *Port) relay(e *envelopes, b []byte, tos byte) (size int, from conn.Endpoint) {
+// receiveRelayed authenticates one relayed datagram, and forwards it if it is for another gateway. If the inner datagram is
+// a WireGuard packet or a fragment for this gateway, receiveRelayed moves it to the start of b, and returns its size and
+// its source. In all other cases size is 0.
+func (p *Port) receiveRelayed(e *relayBatch, b []byte, tos byte) (size int, from conn.Endpoint) {
 	c := &p.counters
 	owner := p.authenticate(e, b)
 	if owner.session == nil {
 		return 0, nil
 	}
-	last := owner.peer
+	lastHop := owner.peer
 	source := trust.GatewayID(b[relayFromAt:])
 	to := trust.GatewayID(b[relayToAt:])
 	inner := b[relayAt:]
-	known := e.from != nil && e.from.relay == last.id && e.from.peer == source
+	forUs := to == p.own.ID
+	firstLeg := source == lastHop.id
+	cached := e.from != nil && e.from.relay == lastHop.id && e.from.peer == source
 	switch {
-	case !owner.session.fresh(binary.BigEndian.Uint64(b[counterAt:])):
+	case !owner.session.acceptCounter(binary.BigEndian.Uint64(b[counterAt:])):
 		c.replay.Add(1)
-	case isRelayed(inner):
+	case isRelayed(inner): // a datagram passes at most one relay
 		c.format.Add(1)
-	case to != p.own.ID && source != last.id, to == p.own.ID && source == last.id:
+	case !forUs && !firstLeg, forUs && firstLeg: // a relay gets only first legs, and a receiver only second legs
 		c.format.Add(1) // spoofed sender
-	case to != p.own.ID:
+	case !forUs:
 		p.forward(e, b, source, to, tos)
-	case !last.relays.Load():
+	case !lastHop.relays.Load():
 		c.relayRefused.Add(1)
-	case !known && p.peer(source) == nil:
+	case !cached && p.peer(source) == nil:
 		c.unknownKey.Add(1)
 	default:
-		if !known {
-			e.from = p.relayEndpoints.note(last.id, source)
+		if !cached {
+			e.from = p.relayEndpoints.add(lastHop.id, source)
 		}
 		if isWireGuard(inner) || inner[0] == typeFragment {
-			return copy(b, inner), e.from.with(tos)
+			return copy(b, inner), e.from.withTOS(tos)
 		}
-		p.divert(inner, e.from)
+		p.receiveControl(inner, e.from)
 	}
 	return 0, nil
 }

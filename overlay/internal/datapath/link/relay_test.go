@@ -38,7 +38,7 @@ func hide(t testing.TB, a, relay, b *gateway) {
 func address(sender *gateway, d []byte, l leg, from, to *gateway) {
 	copy(d[relayFromAt:], from.own.ID[:])
 	copy(d[relayToAt:], to.own.ID[:])
-	sender.seal(new(envelopes), d, l)
+	sender.seal(new(relayBatch), d, l)
 }
 
 func TestEverythingPassesARelay(t *testing.T) {
@@ -113,7 +113,7 @@ func TestHostileRelayCanOnlyDrop(t *testing.T) {
 		again := func(to *gateway, change func(inner []byte) []byte) {
 			inner := change(bytes.Clone(last[relayAt:]))
 			d := append(make([]byte, relayAt), inner...)
-			next, ok := relay.direct(to.own.ID)
+			next, ok := relay.directLeg(to.own.ID)
 			if !ok {
 				t.Fatal("no way")
 			}
@@ -179,7 +179,7 @@ func TestOnlyWhoMayRelaysAndOnlyForItsSender(t *testing.T) {
 		}
 		// In the name of somebody else.
 		d := append(make([]byte, relayAt), "inner"...)
-		next, _ := a.direct(relay.own.ID)
+		next, _ := a.directLeg(relay.own.ID)
 		address(a, d, next, b, b)
 		before := relay.Counters().Format
 		n.inject(a.addr, relay.addr, d)
@@ -196,7 +196,7 @@ func TestRelayKeepsItsLimits(t *testing.T) {
 		p.Relay(&RelayLimits{Rate: 1000, Pairs: 2})
 		const forwards, exceeded = true, false
 		admit := func(from, to trust.GatewayID, size int, now time.Time) bool {
-			return p.admit(from, to, size, now) != nil
+			return p.admitRelayed(from, to, size, now) != nil
 		}
 		now, from := time.Now(), trust.GatewayID{1}
 		var got []bool
@@ -238,7 +238,7 @@ func TestSealOfRelayedDataCoversAllButThePayload(t *testing.T) {
 		if err := a.SetPeer(keys); err != nil {
 			t.Fatal(err)
 		}
-		next, _ := a.direct(relay.own.ID)
+		next, _ := a.directLeg(relay.own.ID)
 		sealed := func(inner []byte) []byte {
 			d := append(make([]byte, relayAt), inner...)
 			address(a, d, next, a, older)
@@ -251,7 +251,7 @@ func TestSealOfRelayedDataCoversAllButThePayload(t *testing.T) {
 			return relay.Counters().Relayed > before
 		}
 		d := sealed(transport(100))
-		if !relay.tagged(d) || !relays(d) || relays(d) {
+		if !relay.ofMesh(d) || !relays(d) || relays(d) {
 			t.Error("want a datagram to admit a TLS connection, and to be relayed exactly once")
 		}
 		if sent := n.sentBy(relay.addr); d[0] != typeRelayData || sent[len(sent)-1].b[0] != typeRelay || older.Counters().NoDevice != 1 {
@@ -260,7 +260,7 @@ func TestSealOfRelayedDataCoversAllButThePayload(t *testing.T) {
 		for i := range d {
 			changed := sealed(transport(100))
 			changed[i] ^= 2
-			if payload := i >= relayAt+transportHeader && i < len(d)-transportTag; relay.tagged(changed) != payload || relays(changed) != payload {
+			if payload := i >= relayAt+transportHeader && i < len(d)-transportTag; relay.ofMesh(changed) != payload || relays(changed) != payload {
 				t.Errorf("byte %d is changed: want relayed to be %v", i, payload)
 			}
 		}

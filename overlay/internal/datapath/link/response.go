@@ -8,17 +8,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// keepResponse keeps a handshake response until its peer has a path, and reports whether bufs is one. After a restart,
-// the peer may validate its path and initiate before this side has validated its own. If the response were dropped, the
-// peer would wait a second or more. Initiations are not kept: a late one would cross that of the peer.
+// keepResponse reports whether bufs is a handshake response, and if so keeps the response until the peer has a path.
+// After a restart, the peer may validate its path and initiate before this side has validated its own path. If the
+// response were dropped, the peer would wait a second or more. Initiations are not kept, because a late initiation would
+// cross the peer's initiation.
 func (e *Endpoint) keepResponse(bufs [][]byte) bool {
 	if len(bufs) != 1 || len(bufs[0]) != device.MessageResponseSize || bufs[0][0] != device.MessageResponseType {
 		return false
 	}
-	if e.response.Swap(new(bytes.Clone(bufs[0]))) != nil { // the peer accepts only the latest
+	replaced := e.response.Swap(new(bytes.Clone(bufs[0]))) // the peer accepts only the latest response
+	if replaced != nil {
 		e.port.counters.noPath.Add(1)
 	}
-	e.sendResponse() // SetPath may have been faster
+	e.sendResponse() // SetPath may have set a path since the caller looked
 	return true
 }
 

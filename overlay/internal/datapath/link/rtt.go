@@ -9,8 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// rttCache has the RTTs of the direct paths that were probed last, for the AQM of the receive buffer. Paths with
-// traffic are probed most often; one that was displaced gets the AQM's default.
+// rttCache has the RTTs of the direct paths that were probed last, for the AQM of the receive buffer. A hash of the address
+// selects the slot. Paths with traffic are probed most often, so they tend to stay. An evicted path gets the AQM's default.
 type rttCache struct {
 	seed maphash.Seed
 
@@ -29,8 +29,9 @@ func (c *rttCache) slot(addr netip.AddrPort) *rttSlot {
 	return &c.slots[maphash.Comparable(c.seed, addr)%uint64(len(c.slots))]
 }
 
-// of implements udp.Config.RTT. The RTT to a relay says nothing about the flows that it forwards.
-func (c *rttCache) of(datagram []byte, from netip.AddrPort) time.Duration {
+// lookup implements udp.Config.RTT, and returns 0 if the RTT is unknown. That includes relayed datagrams, because the RTT to
+// a relay says nothing about the flows that the relay forwards.
+func (c *rttCache) lookup(datagram []byte, from netip.AddrPort) time.Duration {
 	if len(datagram) == 0 || isRelayed(datagram) {
 		return 0
 	}

@@ -17,31 +17,34 @@ import (
 // another flow: a socket with an ephemeral port, connected to one peer. It has no batching and no offloads.
 
 const (
-	// secondPortIdle is how long a socket stays open without a datagram from the peer. The next probe opens another
-	// one, in case this flow is stuck too. The prober's longest pause on a path that answers is 25 s.
+	// secondPortIdle is how long a socket stays open without a datagram from the peer. The next probe opens a new
+	// socket, in case this flow is blocked too. The prober's longest pause on a path that answers is 25 s.
 	secondPortIdle = time.Minute
 	// secondPortWait bounds the time that a full send buffer delays the sender.
 	secondPortWait = 5 * time.Millisecond
 )
 
-// secondPorts are those of a Port that has an inbox.
+// secondPorts has the paths from second ports. The datagrams that they receive go to the inbox. A Port without TLS has a
+// nil *secondPorts, on which find, keepOpen and forget do nothing.
 type secondPorts struct {
 	inbox   *inbox
 	running sync.WaitGroup
 
 	mu     sync.Mutex // guards all below, and secondPort.conn
-	of     map[via.Path]*secondPort
+	byPath map[via.Path]*secondPort
 	closed bool
 }
 
+// secondPort is the state of one path from a second port.
 type secondPort struct {
 	peer   trust.GatewayID
 	remote netip.AddrPort
-	conn   *net.UDPConn // nil while it is not probed
+	conn   *net.UDPConn // nil until the path is probed, and again after secondPortIdle without a datagram
 }
 
-// SecondPort returns the path to an address of a peer from another UDP port, and forgets an earlier one to
-// another address. The socket is open while the path is probed and answers. Without real sockets there is no such path.
+// SecondPort returns the path from another UDP port to an address of a peer. It forgets the peer's earlier such path to
+// another address. The socket is open while the path is probed and answers. Without real sockets, SecondPort returns the
+// zero value.
 func (p *Port) SecondPort(id trust.GatewayID, to netip.AddrPort) via.Path {
 	s := p.secondPorts
 	if s == nil {
@@ -51,8 +54,8 @@ func (p *Port) SecondPort(id trust.GatewayID, to netip.AddrPort) via.Path {
 	s.forget(id, path)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.of[path] == nil {
-		s.of[path] = &secondPort{peer: id, remote: to}
+	if s.byPath[path] == nil {
+		s.byPath[path] = &secondPort{peer: id, remote: to}
 	}
 	return path
 }
@@ -64,7 +67,7 @@ func (s *secondPorts) find(path via.Path) secondPort {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if sp := s.of[path]; sp != nil {
+	if sp := s.byPath[path]; sp != nil {
 		return *sp
 	}
 	return secondPort{}
@@ -77,7 +80,7 @@ func (s *secondPorts) keepOpen(path via.Path) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	sp := s.of[path]
+	sp := s.byPath[path]
 	switch {
 	case s.closed:
 		return net.ErrClosed
@@ -88,18 +91,22 @@ func (s *secondPorts) keepOpen(path via.Path) error {
 		if err != nil {
 			return err
 		}
-		_ = c.SetReadBuffer(memlimit.Scale(hopBuffer)) // what the host allows
+		_ = c.SetReadBuffer(memlimit.Scale(hopBuffer)) // best effort: the host may allow less
 		sp.conn = c
 		s.running.Go(func() { s.read(sp, c, path) }) // ends with the socket or its deadline
 	}
 	return nil
 }
 
+// read passes the datagrams of a socket to the inbox. It ends, and closes the socket, when nothing has arrived for
+// secondPortIdle or the path is forgotten.
 func (s *secondPorts) read(sp *secondPort, c *net.UDPConn, path via.Path) {
 	buf := make([]byte, 1<<16)
 	var extended time.Time
-	for heard := true; ; {
-		if now := time.Now(); heard && now.Sub(extended) > time.Second {
+	received := true // sets the first deadline
+	for {
+		// A received datagram extends the deadline, at most once a second.
+		if now := time.Now(); received && now.Sub(extended) > time.Second {
 			extended = now
 			_ = c.SetReadDeadline(now.Add(secondPortIdle)) // fails only if it is closed, which Read reports
 		}
@@ -107,18 +114,18 @@ func (s *secondPorts) read(sp *secondPort, c *net.UDPConn, path via.Path) {
 		if errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}
-		heard = err == nil
-		if heard { // else ICMP about a datagram of ours
+		received = err == nil // any other error reports ICMP about a datagram that was sent
+		if received {
 			s.inbox.put(buf[:n], path)
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sp.conn = nil
-	_ = c.Close() // datagrams leave nothing behind
+	_ = c.Close() // a UDP socket has nothing to flush
 }
 
-// send returns how many datagrams were not sent.
+// send sends datagrams from the socket of a path, and returns how many were not sent.
 func (s *secondPorts) send(path via.Path, bufs [][]byte) (lost int) {
 	c := s.find(path).conn
 	if c == nil {
@@ -127,8 +134,8 @@ func (s *secondPorts) send(path via.Path, bufs [][]byte) (lost int) {
 	return writeUntil(c, bufs, time.Now().Add(secondPortWait))
 }
 
-// writeUntil returns how many datagrams were not sent. The deadline applies only once the send buffer is full, because
-// on a busy machine the deadline can pass before the first write.
+// writeUntil sends datagrams, and returns how many were not sent. The deadline applies only once the send buffer is full,
+// because on a busy machine the deadline can pass before the first write.
 func writeUntil(c *net.UDPConn, bufs [][]byte, deadline time.Time) (lost int) {
 	bufs = bufs[writeWithoutWaiting(c, bufs):]
 	if len(bufs) == 0 || c.SetWriteDeadline(deadline) != nil {
@@ -142,32 +149,32 @@ func writeUntil(c *net.UDPConn, bufs [][]byte, deadline time.Time) (lost int) {
 	return lost
 }
 
-// forget closes the paths to a peer, except one.
+// forget closes and removes all paths to a peer other than except.
 func (s *secondPorts) forget(id trust.GatewayID, except via.Path) {
 	if s == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for path, sp := range s.of {
+	for path, sp := range s.byPath {
 		if sp.peer == id && path != except {
 			sp.close()
-			delete(s.of, path)
+			delete(s.byPath, path)
 		}
 	}
 }
 
 func (sp *secondPort) close() {
 	if sp.conn != nil {
-		_ = sp.conn.Close() // datagrams leave nothing behind
+		_ = sp.conn.Close() // a UDP socket has nothing to flush
 	}
 }
 
-// close closes all sockets. The inbox must be closed, or a reader may wait for it.
+// close closes all sockets and waits for their readers. Close the inbox first, because a reader may be blocked in inbox.put.
 func (s *secondPorts) close() {
 	s.mu.Lock()
 	s.closed = true
-	for _, sp := range s.of {
+	for _, sp := range s.byPath {
 		sp.close()
 	}
 	s.mu.Unlock()

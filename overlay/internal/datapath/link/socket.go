@@ -14,19 +14,24 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// socket is what a Port reads from and writes to.
+// socket is what a Port reads from and writes to. udpSocket is real UDP, packetSocket is a simulated network, and
+// multiSocket adds the indirect paths to either.
+//
+// A socket has one receive function for each lane. To interrupt blocked reads, renew starts a new generation of those
+// functions.
 type socket interface {
-	// receiver returns the receive function of a lane and the generation it
-	// belongs to. renew ends the functions of all earlier generations: they
-	// return net.ErrClosed, also those that are blocked.
+	// receiver returns the receive function of a lane, and the generation to which the function belongs.
 	receiver(lane int) (conn.ReceiveFunc, uint64, error)
 	lanes() int
+	// renew starts a new generation. The receive functions of all earlier generations return net.ErrClosed, also those
+	// that are blocked.
 	renew() error
+	// endpoint returns the endpoint for an address, without a choice of the source address.
 	endpoint(to netip.AddrPort) conn.Endpoint
-	// back is the endpoint for what leads back to where a datagram came from, from
-	// the address of ours that it came to.
-	back(from conn.Endpoint) conn.Endpoint
-	// send is write for control datagrams.
+	// replyEndpoint returns the endpoint that sends to the source of a received datagram, from the local address at which
+	// the datagram arrived.
+	replyEndpoint(from conn.Endpoint) conn.Endpoint
+	// send writes control datagrams. Unlike write, it returns an error if the send buffer is full.
 	send(bufs [][]byte, to conn.Endpoint) error
 	// write never blocks; see udp.Conn.Write.
 	write(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.Result, error)
@@ -51,13 +56,13 @@ const (
 // family.
 type udpSocket struct {
 	bind conn.Bind
-	num  uint16
+	num  uint16 // the port number
 
-	mu         sync.Mutex // guards the fields below
-	fns        []conn.ReceiveFunc
+	mu         sync.Mutex         // guards the fields below
+	fns        []conn.ReceiveFunc // by lane
 	generation uint64
-	mark       uint32
-	err        error // why there are no receive functions
+	mark       uint32 // the firewall mark, which renew sets again
+	err        error  // why there are no receive functions
 	closed     bool
 	renewing   chan struct{} // closed at the end of the renewal in progress; nil: none
 }
@@ -90,7 +95,7 @@ func (s *udpSocket) receiver(lane int) (conn.ReceiveFunc, uint64, error) {
 	return s.fns[lane], s.generation, nil
 }
 
-// lockIdle locks s.mu while no renewal is in progress.
+// lockIdle waits until no renewal is in progress, and returns with s.mu locked.
 func (s *udpSocket) lockIdle() {
 	for {
 		s.mu.Lock()
@@ -156,9 +161,9 @@ func (*udpSocket) endpoint(to netip.AddrPort) conn.Endpoint {
 	return udp.EndpointOf(to)
 }
 
-// back leaves the source to the kernel where it picks the same anyway: then packets
-// follow the routes of the host at once.
-func (*udpSocket) back(from conn.Endpoint) conn.Endpoint {
+// replyEndpoint leaves the source address to the kernel if the kernel picks the same address anyway. Packets then follow a
+// change of the host's routes at once.
+func (*udpSocket) replyEndpoint(from conn.Endpoint) conn.Endpoint {
 	if e, ok := from.(*udp.Endpoint); ok && e.SrcIP().IsValid() && e.SrcIP() == udp.SourceTo(e.AddrPort()) {
 		return udp.EndpointOf(e.AddrPort())
 	}
@@ -226,16 +231,16 @@ func (s *udpSocket) close() error {
 	return s.bind.Close()
 }
 
-// packetSocket is any net.PacketConn, as the in-memory network of a simulation. One
-// lane, one packet at a time.
+// packetSocket is a socket on any net.PacketConn, such as the in-memory network of a simulation. It has one lane, and
+// handles one packet at a time.
 type packetSocket struct {
 	pc  net.PacketConn
-	num uint16
+	num uint16 // the port number
 
-	mu      sync.Mutex // guards the fields below
-	current *packetReader
-	number  uint64
-	closed  bool
+	mu         sync.Mutex // guards the fields below
+	current    *packetReader
+	generation uint64
+	closed     bool
 }
 
 func newPacketSocket(pc net.PacketConn) (*packetSocket, error) {
@@ -243,13 +248,12 @@ func newPacketSocket(pc net.PacketConn) (*packetSocket, error) {
 	if local.Port() == 0 {
 		return nil, errors.Join(fmt.Errorf("packet connection has no port: %v", pc.LocalAddr()), pc.Close())
 	}
-	s := &packetSocket{pc: pc, num: local.Port(), number: 1}
+	s := &packetSocket{pc: pc, num: local.Port(), generation: 1}
 	s.current = &packetReader{socket: s, stop: make(chan struct{})}
 	return s, nil
 }
 
-// packetReader is one generation of a packetSocket. Only one goroutine reads at
-// a time, over all generations: the one that holds the lane.
+// packetReader is one generation of a packetSocket. Over all generations, only the goroutine that holds the lane reads.
 type packetReader struct {
 	socket  *packetSocket
 	stop    chan struct{} // closed by renew
@@ -267,8 +271,8 @@ func (r *packetReader) stopped() bool {
 
 func (r *packetReader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	if !r.started {
-		// Clear the deadline that stopped the previous generation. renew marks a reader stopped before
-		// it sets a deadline, so none is lost.
+		// Clear the deadline that stopped the previous generation. That cannot undo the stop of this generation, because
+		// renew closes stop before it sets a deadline, and stop is checked below.
 		if err := r.socket.pc.SetReadDeadline(time.Time{}); err != nil {
 			return 0, err
 		}
@@ -295,7 +299,7 @@ func (s *packetSocket) receiver(lane int) (conn.ReceiveFunc, uint64, error) {
 	if s.closed || lane > 0 {
 		return nil, 0, net.ErrClosed
 	}
-	return s.current.receive, s.number, nil
+	return s.current.receive, s.generation, nil
 }
 
 func (*packetSocket) lanes() int { return 1 }
@@ -308,15 +312,15 @@ func (s *packetSocket) renew() error {
 	}
 	close(s.current.stop)
 	s.current = &packetReader{socket: s, stop: make(chan struct{})}
-	s.number++
-	return s.pc.SetReadDeadline(time.Unix(1, 0))
+	s.generation++
+	return s.pc.SetReadDeadline(time.Unix(1, 0)) // a deadline in the past interrupts a blocked read
 }
 
 func (*packetSocket) endpoint(to netip.AddrPort) conn.Endpoint {
 	return &packetEndpoint{addr: to, udp: net.UDPAddrFromAddrPort(to)}
 }
 
-func (*packetSocket) back(from conn.Endpoint) conn.Endpoint { return from }
+func (*packetSocket) replyEndpoint(from conn.Endpoint) conn.Endpoint { return from }
 
 func (s *packetSocket) sendWhole(b []byte, to conn.Endpoint) error { return s.send([][]byte{b}, to) }
 
@@ -370,7 +374,7 @@ func (e *packetEndpoint) DstToBytes() []byte  { return addrPortBytes(e.addr) }
 func (e *packetEndpoint) DstIP() netip.Addr   { return e.addr.Addr() }
 func (*packetEndpoint) SrcIP() netip.Addr     { return netip.Addr{} }
 
-// addrPortBytes is what WireGuard's cookies are bound to.
+// addrPortBytes encodes an address for DstToBytes. WireGuard binds its cookies to these bytes.
 func addrPortBytes(a netip.AddrPort) []byte {
 	b, _ := a.MarshalBinary() // never fails
 	return b

@@ -15,136 +15,144 @@ import (
 // A reply to a probe validates both addresses. Until then probes alternate between the local address
 // that the peer probes and the one that the kernel picks.
 type sourceTable struct {
-	mu sync.Mutex // guards at
-	at map[netip.AddrPort]*sourceEntry
+	mu      sync.Mutex // guards entries
+	entries map[netip.AddrPort]*sourceEntry
 }
 
 // sourceEntry is the state of one remote address. Endpoints without a source leave the choice to the
 // kernel.
 type sourceEntry struct {
-	validated, asked localAddr
-	silent           int // probes since the last reply
+	validated, probed localAddr // where the last valid reply arrived, and where a probe of the peer arrived
+	unanswered        int       // how many probes were sent since the last reply
 }
 
-// localAddr is a local address at which datagrams arrived, and the endpoint that replies from it.
+// localAddr is a local address at which datagrams arrived, and the endpoint that replies from that address.
 type localAddr struct {
-	own   netip.Addr
-	back  conn.Endpoint
-	stale bool // the kernel may pick other addresses than when back was made
+	addr     netip.Addr
+	endpoint conn.Endpoint // nil if no address is known
+	stale    bool          // the host's addresses or routes have changed since the endpoint was made
 }
 
 const (
 	// maxSourceEntries bounds the memory. An evicted entry costs a probe.
 	maxSourceEntries = 8192
-	// trustSilent is how many probes in a row may go unanswered before other sources are tried.
-	trustSilent = 2
+	// maxUnanswered is how many probes in a row may go unanswered before other sources are tried.
+	maxUnanswered = 2
 )
 
-// forProbe returns the endpoint of the next probe to an address.
+// forProbe returns the endpoint for the next probe to an address, and counts that probe as unanswered. The validated source
+// is used until maxUnanswered probes are lost. Otherwise probes alternate between sourceEntry.candidate and the kernel's choice.
 func (w *sourceTable) forProbe(s socket, to netip.AddrPort) conn.Endpoint {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	a := w.at[to]
+	a := w.entries[to]
 	if a == nil {
 		return s.endpoint(to)
 	}
-	turn := a.silent
-	a.silent++
-	if a.validated.back != nil && turn < trustSilent {
-		return a.validated.back
+	turn := a.unanswered
+	a.unanswered++
+	if a.validated.endpoint != nil && turn < maxUnanswered {
+		return a.validated.endpoint
 	}
-	if e := a.best(); turn%2 == 0 {
-		return e
+	if turn%2 == 0 {
+		return a.candidate()
 	}
 	return s.endpoint(to)
 }
 
-// best is the validated source, else the one at which the peer's probes arrive.
-func (a *sourceEntry) best() conn.Endpoint {
-	if a.asked.back != nil {
-		return a.asked.back
+// candidate returns the source at which the peer's probes arrive, or else the validated source.
+func (a *sourceEntry) candidate() conn.Endpoint {
+	if a.probed.endpoint != nil {
+		return a.probed.endpoint
 	}
-	return a.validated.back
+	return a.validated.endpoint
 }
 
-// to is the endpoint for everything else.
-func (w *sourceTable) to(s socket, to netip.AddrPort) conn.Endpoint {
+// forTraffic returns the endpoint for all datagrams other than the probes of forProbe. The source is the validated address,
+// else the address at which the peer's probes arrive, else the kernel's choice.
+func (w *sourceTable) forTraffic(s socket, to netip.AddrPort) conn.Endpoint {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch a := w.at[to]; {
+	switch a := w.entries[to]; {
 	case a == nil:
 		return s.endpoint(to)
-	case a.validated.back != nil:
-		return a.validated.back
+	case a.validated.endpoint != nil:
+		return a.validated.endpoint
 	default:
-		return a.asked.back
+		return a.probed.endpoint
 	}
 }
 
-// heard records where an authenticated probe arrived. It may be a replay, so it never replaces a
-// validated source, and costs nothing while replies come.
-func (w *sourceTable) heard(s socket, from conn.Endpoint) {
+// noteProbe records where an authenticated probe arrived. The probe may be a replay, so it never replaces a validated
+// source. noteProbe does nothing while replies arrive at the validated source.
+func (w *sourceTable) noteProbe(s socket, from conn.Endpoint) {
 	w.mu.Lock()
-	a := w.at[endpointAddr(from)]
-	answers := a != nil && a.validated.back != nil && a.silent <= trustSilent
+	a := w.entries[endpointAddr(from)]
+	answers := a != nil && a.validated.endpoint != nil && a.unanswered <= maxUnanswered
 	w.mu.Unlock()
 	if !answers {
 		w.learn(s, from, false)
 	}
 }
 
-// answered records where a valid reply arrived, and returns the endpoint that sends from there.
-func (w *sourceTable) answered(s socket, from conn.Endpoint) conn.Endpoint {
+// noteReply records where a valid reply arrived, and returns the endpoint that sends from there.
+func (w *sourceTable) noteReply(s socket, from conn.Endpoint) conn.Endpoint {
 	return w.learn(s, from, true)
 }
 
+// learn stores the local address at which a datagram arrived, and returns the endpoint that sends from there. proven says
+// that the datagram is a valid reply, which validates the address. The stored endpoint is reused if it is still correct.
 func (w *sourceTable) learn(s socket, from conn.Endpoint, proven bool) conn.Endpoint {
 	addr := endpointAddr(from)
 	next := w.localAddr(addr, proven)
-	if next.back == nil || next.stale || next.own != from.SrcIP() {
-		next = localAddr{own: from.SrcIP(), back: s.back(from)} // asks the kernel: not under the lock
+	if next.endpoint == nil || next.stale || next.addr != from.SrcIP() {
+		next = localAddr{addr: from.SrcIP(), endpoint: s.replyEndpoint(from)} // asks the kernel: not under the lock
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	a := w.entryLocked(addr)
 	if proven {
 		a.validated = next
-		a.silent = 0
+		a.unanswered = 0
 	} else {
-		a.asked = next
+		a.probed = next
 	}
-	return next.back
+	return next.endpoint
 }
 
+// localAddr returns the stored local address for a remote address: the validated address if proven is set, and else the
+// probed address.
 func (w *sourceTable) localAddr(addr netip.AddrPort, proven bool) localAddr {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	switch a := w.at[addr]; {
+	switch a := w.entries[addr]; {
 	case a == nil:
 		return localAddr{}
 	case proven:
 		return a.validated
 	default:
-		return a.asked
+		return a.probed
 	}
 }
 
+// entryLocked returns the entry for a remote address, and creates it if necessary. A full table first loses its entries
+// that are not validated and, if that does not make room, all entries.
 func (w *sourceTable) entryLocked(addr netip.AddrPort) *sourceEntry {
-	if a := w.at[addr]; a != nil {
+	if a := w.entries[addr]; a != nil {
 		return a
 	}
-	if len(w.at) >= maxSourceEntries {
-		for addr, a := range w.at {
-			if a.validated.back == nil {
-				delete(w.at, addr)
+	if len(w.entries) >= maxSourceEntries {
+		for addr, a := range w.entries {
+			if a.validated.endpoint == nil {
+				delete(w.entries, addr)
 			}
 		}
 	}
-	if w.at == nil || len(w.at) >= maxSourceEntries {
-		w.at = make(map[netip.AddrPort]*sourceEntry)
+	if w.entries == nil || len(w.entries) >= maxSourceEntries {
+		w.entries = make(map[netip.AddrPort]*sourceEntry)
 	}
 	a := new(sourceEntry)
-	w.at[addr] = a
+	w.entries[addr] = a
 	return a
 }
 
@@ -152,7 +160,7 @@ func (w *sourceTable) entryLocked(addr netip.AddrPort) *sourceEntry {
 func (w *sourceTable) forget(remote func(netip.Addr) bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	maps.DeleteFunc(w.at, func(to netip.AddrPort, _ *sourceEntry) bool { return remote(to.Addr()) })
+	maps.DeleteFunc(w.entries, func(to netip.AddrPort, _ *sourceEntry) bool { return remote(to.Addr()) })
 }
 
 // invalidate has all endpoints rebuilt with the next datagram, since the kernel may pick other
@@ -160,8 +168,8 @@ func (w *sourceTable) forget(remote func(netip.Addr) bool) {
 func (w *sourceTable) invalidate() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, a := range w.at {
+	for _, a := range w.entries {
 		a.validated.stale = true
-		a.asked.stale = true
+		a.probed.stale = true
 	}
 }

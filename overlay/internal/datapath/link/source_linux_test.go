@@ -50,7 +50,7 @@ func TestPathLeavesFromTheAddressThatWasAsked(t *testing.T) {
 		t.Errorf("asked at %v, the path leaves from %v", other.Addr(), got)
 	}
 	a.sources.mu.Lock()
-	_, known := a.sources.at[other]
+	_, known := a.sources.entries[other]
 	a.sources.mu.Unlock()
 	if !known {
 		t.Errorf("nobody asked from %v", other)
@@ -76,18 +76,18 @@ func TestProbesTryOtherSources(t *testing.T) {
 	if got := source(a.sources.forProbe(a.sock, to)); got != "" {
 		t.Errorf("nothing is known, asked from %s", got)
 	}
-	a.sources.heard(a.sock, fixed("127.0.0.7"))
+	a.sources.noteProbe(a.sock, fixed("127.0.0.7"))
 	for i, want := range []string{"127.0.0.7", "", "127.0.0.7", ""} {
 		if got := source(a.sources.forProbe(a.sock, to)); got != want {
 			t.Errorf("try %d from %q, want %q", i, got, want)
 		}
 	}
-	a.sources.answered(a.sock, fixed("127.0.0.8"))
+	a.sources.noteReply(a.sock, fixed("127.0.0.8"))
 	for i, want := range []string{"127.0.0.8", "127.0.0.8", "127.0.0.7", "", "127.0.0.7"} {
 		if got := source(a.sources.forProbe(a.sock, to)); got != want {
 			t.Errorf("silent %d times, asked from %q, want %q", i, got, want)
 		}
-		if got := source(a.sources.to(a.sock, to)); got != "127.0.0.8" {
+		if got := source(a.sources.forTraffic(a.sock, to)); got != "127.0.0.8" {
 			t.Errorf("silent %d times, the path leaves from %q", i, got)
 		}
 	}
@@ -122,7 +122,7 @@ func TestReplayedProbeDoesNotMoveSource(t *testing.T) {
 	probe := make([]byte, ProbeSize)
 	a.sealProbe(probe, a.peer(b.own.ID).sendKeys(), kindProbe, &Probe{Boot: a.own.Boot})
 	for range 10 {
-		b.divert(append([]byte(nil), probe...), udp.NewEndpoint(a.addr, netip.MustParseAddr("127.0.0.66")))
+		b.receiveControl(append([]byte(nil), probe...), udp.NewEndpoint(a.addr, netip.MustParseAddr("127.0.0.66")))
 		mustProbe(t, b, a, a.addr)
 		if got := b.source(t, a); got != netip.MustParseAddr("127.0.0.7") {
 			t.Fatalf("a replay moved the path to %v", got)
@@ -133,11 +133,11 @@ func TestReplayedProbeDoesNotMoveSource(t *testing.T) {
 func TestWaysAreBounded(t *testing.T) {
 	a := newGateway(t, newMemNet(), 1)
 	proven := netip.MustParseAddrPort("192.0.2.1:1")
-	a.sources.answered(a.sock, a.sock.endpoint(proven))
+	a.sources.noteReply(a.sock, a.sock.endpoint(proven))
 	for i := range 3 * maxSourceEntries {
-		a.sources.heard(a.sock, a.sock.endpoint(netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)}), uint16(i>>16+1))))
+		a.sources.noteProbe(a.sock, a.sock.endpoint(netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)}), uint16(i>>16+1))))
 	}
-	if len(a.sources.at) > maxSourceEntries || a.sources.at[proven] == nil {
-		t.Errorf("%d remembered, the proven one %t", len(a.sources.at), a.sources.at[proven] != nil)
+	if len(a.sources.entries) > maxSourceEntries || a.sources.entries[proven] == nil {
+		t.Errorf("%d remembered, the proven one %t", len(a.sources.entries), a.sources.entries[proven] != nil)
 	}
 }

@@ -13,22 +13,20 @@ import (
 const (
 	// streamQueue is how many QUIC packets wait for the reader: 640 kB.
 	streamQueue = 512
-	// maxSources is how many addresses we remember the local address for, that
-	// they wrote to. Above it all are forgotten, which costs nothing on hosts
-	// with one address.
+	// maxSources bounds streamConn.sources. At the bound, all entries are forgotten, which does no harm on a host with a
+	// single address.
 	maxSources = 1024
 )
 
-// StreamConn is the connection for QUIC. Its packets travel in stream carriers,
-// its addresses are *net.UDPAddr. It has a queue of bounded length: the newest
-// packet is dropped if the reader is too slow. Closing it closes it for good and
-// leaves the Port open.
+// StreamConn returns the connection for QUIC. Its packets travel in stream carriers, and its addresses are *net.UDPAddr.
+// The receive queue is bounded: if the reader is too slow, the newest packet is dropped. Close closes the connection
+// permanently, and leaves the Port open.
 //
-// It deliberately has no SyscallConn, ReadMsgUDP or WriteMsgUDP: quic-go would
-// use them to get at the socket. Setting buffer sizes does nothing and succeeds.
+// The connection deliberately has no SyscallConn, ReadMsgUDP or WriteMsgUDP, because quic-go would use those methods to
+// access the socket directly. Setting buffer sizes does nothing and succeeds.
 func (p *Port) StreamConn() net.PacketConn { return &p.stream }
 
-// streamConn is one per Port.
+// streamConn is the net.PacketConn of StreamConn. Each Port has exactly one.
 type streamConn struct {
 	port  *Port
 	queue chan streamPacket
@@ -38,11 +36,11 @@ type streamConn struct {
 
 	deadline deadline
 
-	mu      sync.Mutex // guards sources
-	sources map[netip.AddrPort]conn.Endpoint
+	mu      sync.Mutex                       // guards sources
+	sources map[netip.AddrPort]conn.Endpoint // by remote address: replies from the local address that the remote side wrote to
 }
 
-// streamPacket is a QUIC packet in the queue; its memory is from packets.
+// streamPacket is a QUIC packet in the queue. Its buffer comes from the pool packets.
 type streamPacket struct {
 	pk   *packet
 	size int
@@ -83,7 +81,7 @@ func (s *streamConn) push(b []byte, from conn.Endpoint) {
 	}
 }
 
-// remember keeps the local address that from wrote to.
+// remember stores the endpoint of a received packet, so that WriteTo replies from the same local address.
 func (s *streamConn) remember(addr netip.AddrPort, from conn.Endpoint) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -109,6 +107,7 @@ func (s *streamConn) forgetSources() {
 // ReadFrom takes the next packet from the queue. The error is net.ErrClosed
 // after Close and os.ErrDeadlineExceeded after the read deadline.
 func (s *streamConn) ReadFrom(b []byte) (int, net.Addr, error) {
+	// A close or an expired deadline has priority over a queued packet.
 	select {
 	case <-s.closed:
 		return 0, nil, net.ErrClosed
@@ -132,9 +131,9 @@ func (s *streamConn) ReadFrom(b []byte) (int, net.Addr, error) {
 	}
 }
 
-// WriteTo sends one packet of at most MaxStream bytes, from the local address that the other side
-// wrote to, if it did. What the socket refuses is counted and lost, as on the network: quic-go ends a
-// connection, without telling the peer, after any error here (sendQueue.Run).
+// WriteTo sends one packet of at most MaxStream bytes. If the remote side has sent a packet, WriteTo sends from the local
+// address at which that packet arrived. A packet that the socket refuses is counted and lost without an error, because
+// after any error here quic-go ends the connection without telling the peer (sendQueue.Run).
 func (s *streamConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	p := s.port
 	select {
@@ -153,12 +152,12 @@ func (s *streamConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
 	d := pk.data[:headerLen+len(b)]
-	begin(d, typeStream)
+	writeHeader(d, typeStream)
 	copy(d[headerLen:], b)
 	p.tags.put(d)
 	e, ok := s.source(addr)
 	if !ok {
-		e = p.sources.to(p.sock, addr)
+		e = p.sources.forTraffic(p.sock, addr)
 	}
 	if err := p.write(pk, d, e, &p.counters.streamSent); err != nil && p.isClosed() {
 		return 0, net.ErrClosed
@@ -180,7 +179,7 @@ func (s *streamConn) LocalAddr() net.Addr {
 // SetDeadline is SetReadDeadline: writing never waits.
 func (s *streamConn) SetDeadline(t time.Time) error { return s.SetReadDeadline(t) }
 
-// SetReadDeadline ends a ReadFrom that waits at t. The zero time: never.
+// SetReadDeadline makes ReadFrom fail from t on, also a call that is already waiting. The zero time removes the deadline.
 func (s *streamConn) SetReadDeadline(t time.Time) error {
 	s.deadline.set(t)
 	return nil
@@ -195,11 +194,11 @@ func (*streamConn) SetReadBuffer(int) error { return nil }
 // SetWriteBuffer does nothing.
 func (*streamConn) SetWriteBuffer(int) error { return nil }
 
-// deadline is a moment that can be moved.
+// deadline is a read deadline that can be changed while a reader waits for it.
 type deadline struct {
 	mu    sync.Mutex // guards the fields below
 	timer *time.Timer
-	ended chan struct{} // closed when the moment has passed
+	ended chan struct{} // closed when the deadline has passed
 }
 
 func (d *deadline) init() { d.ended = make(chan struct{}) }
@@ -210,8 +209,8 @@ func (d *deadline) passed() <-chan struct{} {
 	return d.ended
 }
 
-// set moves the deadline. The channel stays the same until its moment has
-// passed, so that a reader that waits already follows.
+// set moves the deadline. The channel is replaced only after it was closed, so the new deadline also applies to a reader
+// that is already waiting.
 func (d *deadline) set(t time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -51,7 +51,7 @@ func TestStreamQueueIsBounded(t *testing.T) {
 	d := retag([]byte("\xB0\x01        packet"))
 	for i := range 2000 {
 		from := netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)}), 1)
-		a.divert(d, a.sock.endpoint(from))
+		a.receiveControl(d, a.sock.endpoint(from))
 	}
 	c := a.Counters()
 	if c.Stream != streamQueue || c.QueueFull != 2000-streamQueue {
@@ -63,7 +63,7 @@ func TestStreamQueueIsBounded(t *testing.T) {
 	if err := a.StreamConn().Close(); err != nil {
 		t.Fatal(err)
 	}
-	a.divert(d, a.sock.endpoint(a.addr))
+	a.receiveControl(d, a.sock.endpoint(a.addr))
 	if got := a.Counters().NoReader; got != 1 {
 		t.Errorf("%d counted without reader, want 1", got)
 	}

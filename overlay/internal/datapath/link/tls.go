@@ -55,40 +55,41 @@ func (p *Port) ServeTLS(ctx context.Context, listener net.Listener) error {
 	return p.tunnels.Serve(ctx, listener)
 }
 
-// tagged reports whether a datagram that is not WireGuard's has the tag of the mesh, or a peer's seal in its place.
-func (p *Port) tagged(b []byte) bool {
+// ofMesh reports whether b proves that its sender belongs to the mesh: b has the mesh tag or, for typeRelayData,
+// the seal of a peer. A WireGuard message has neither.
+func (p *Port) ofMesh(b []byte) bool {
 	switch {
 	case len(b) < headerLen || isWireGuard(b):
 		return false
 	case b[0] == typeRelayData:
-		return p.authenticate(new(envelopes), slices.Clone(b)).session != nil
+		return p.authenticate(new(relayBatch), slices.Clone(b)).session != nil
 	case b[0] == typeRelay:
-		return len(b) > relayAt && p.tags.holds(b[:relayAt])
+		return len(b) > relayAt && p.tags.verify(b[:relayAt])
 	default:
-		return p.tags.holds(b)
+		return p.tags.verify(b)
 	}
 }
 
-// inboxLength is how many datagrams wait for the reader. Then the connections wait.
+// inboxLength is how many datagrams can wait for the reader. When the inbox is full, the connections that fill it block.
 const inboxLength = 256
 
-// inbox is a lane for what does not come from the socket.
+// inbox is the lane for the datagrams that arrive over TLS or at a second port. It has generations, as a socket does.
 type inbox struct {
-	lane  int // its number
+	lane  int // the lane's index
 	queue chan delivery
-	held  delivery     // begins the next batch, if b is set; used by the holder of the lane
+	held  delivery     // the first datagram of the next batch, if its data is set; used by the holder of the lane
 	last  *tlsEndpoint // the source of the last datagram, which saves an allocation; used by the holder of the lane
 
-	mu         sync.Mutex // guards the fields below
-	stop       chan struct{}
+	mu         sync.Mutex    // guards the fields below
+	stop       chan struct{} // closed when the current generation ends
 	generation uint64
 	closed     bool
 	ended      chan struct{} // closed by close
 }
 
-// delivery is a datagram; its memory is from deliveries.
+// delivery is a datagram in the inbox. Its buffer comes from the pool deliveries.
 type delivery struct {
-	b    *[]byte
+	data *[]byte
 	from netip.AddrPort
 }
 
@@ -98,17 +99,17 @@ func newInbox(lane int) *inbox {
 	return &inbox{lane: lane, queue: make(chan delivery, inboxLength), stop: make(chan struct{}), generation: 1, ended: make(chan struct{})}
 }
 
-// put queues a datagram, and waits if there are too many.
+// put queues a copy of a datagram. It blocks while the inbox is full and not closed.
 func (i *inbox) put(b []byte, from via.Path) {
 	d := delivery{deliveries.Get().(*[]byte), from.Name()}
-	*d.b = append((*d.b)[:0], b...)
+	*d.data = append((*d.data)[:0], b...)
 	select {
 	case i.queue <- d:
 	case <-i.ended:
 	}
 }
 
-// receiver is that of a socket.
+// receiver implements socket.receiver for the inbox's lane.
 func (i *inbox) receiver() (conn.ReceiveFunc, uint64, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -122,7 +123,7 @@ func (i *inbox) receiver() (conn.ReceiveFunc, uint64, error) {
 			return 0, net.ErrClosed
 		default:
 		}
-		if d := i.held; d.b != nil {
+		if d := i.held; d.data != nil {
 			i.held = delivery{}
 			return i.fill(d, bufs, sizes, eps), nil
 		}
@@ -135,8 +136,9 @@ func (i *inbox) receiver() (conn.ReceiveFunc, uint64, error) {
 	}, i.generation, nil
 }
 
-// fill hands out a datagram and those behind it. One that is too long for the first buffer is
-// handed out with the size zero, as what is not for the reader. One that is too long for a later buffer is held.
+// fill copies d and the datagrams that are queued behind it into a batch, and returns their number.
+// If d is too long for the first buffer, it gets the size zero, which makes the reader skip it.
+// A datagram that is too long for a later buffer is held for the next batch.
 func (i *inbox) fill(d delivery, bufs [][]byte, sizes []int, eps []conn.Endpoint) int {
 	for n := 0; ; {
 		if i.last == nil || i.last.addr != d.from {
@@ -144,17 +146,17 @@ func (i *inbox) fill(d delivery, bufs [][]byte, sizes []int, eps []conn.Endpoint
 		}
 		sizes[n] = 0
 		eps[n] = i.last
-		if len(*d.b) <= len(bufs[n]) {
-			sizes[n] = copy(bufs[n], *d.b)
+		if len(*d.data) <= len(bufs[n]) {
+			sizes[n] = copy(bufs[n], *d.data)
 		}
-		deliveries.Put(d.b)
+		deliveries.Put(d.data)
 		n++
 		if n == len(bufs) {
 			return n
 		}
 		select {
 		case d = <-i.queue:
-			if len(*d.b) > len(bufs[n]) {
+			if len(*d.data) > len(bufs[n]) {
 				i.held = d
 				return n
 			}
@@ -164,7 +166,7 @@ func (i *inbox) fill(d delivery, bufs [][]byte, sizes []int, eps []conn.Endpoint
 	}
 }
 
-// renew ends the receivers so far.
+// renew starts a new generation. The earlier receive functions return net.ErrClosed.
 func (i *inbox) renew() {
 	i.mu.Lock()
 	defer i.mu.Unlock()

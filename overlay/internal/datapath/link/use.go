@@ -7,17 +7,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// use is what the traffic to a peer says about its path: that it is in use, and that its MTU matters.
+// use tracks what the traffic to a peer says about its path: that the path is in use, and that its MTU matters.
 type use struct {
-	any, long atomic.Bool   // reported; not again until they are read
-	longs     atomic.Uint32 // times that long was reported
+	// any and long say that Users.Any and Users.Long were called. They suppress further calls, until a probe or AwaitUse
+	// clears any, and Port.Long clears long.
+	any, long atomic.Bool
+	longs     atomic.Uint32 // how often long was set
 }
 
-// longPacket is the least length of packets for which the MTU of a path matters, in bytes:
-// the smallest that paths are measured for, 1,024, in WireGuard.
+// longPacket is the least length in bytes of a packet for which the MTU of a path matters. It is the smallest MTU that
+// paths are measured for, 1,024, plus the overhead of WireGuard.
 const longPacket = 1024 + 32
 
-// Users are called for packets to a peer, by the sending goroutine. They must not block.
+// Users has the callbacks that report traffic to a peer. The sending goroutine calls them, so they must not block.
 type Users struct {
 	// Any is called for the first packet after each probe.
 	Any func(trust.GatewayID)
@@ -28,11 +30,12 @@ type Users struct {
 // OnUse sets the callbacks.
 func (p *Port) OnUse(u Users) { p.users.Store(&u) }
 
-// Sent notes that packets of up to so many bytes went to the peer. It is for a device that
-// does not send through the Bind.
+// Sent reports that packets of up to longest bytes went to the peer, and calls the Users. The Bind calls Sent by itself;
+// a device that does not send through the Bind must call it.
 func (e *Endpoint) Sent(longest int) {
 	u := &e.use
 	users := e.port.users.Load()
+	// Load comes before Swap, so that the usual packet causes no atomic write.
 	if !u.any.Load() && !u.any.Swap(true) && users != nil {
 		users.Any(e.peer)
 	}
@@ -44,7 +47,7 @@ func (e *Endpoint) Sent(longest int) {
 	}
 }
 
-// AwaitUse has the next packet to a peer reported to Users.Any. Safe for concurrent use.
+// AwaitUse makes the Port report the next packet to a peer to Users.Any. Safe for concurrent use.
 func (p *Port) AwaitUse(peer trust.GatewayID) {
 	if pe := p.peer(peer); pe != nil {
 		pe.endpoint.use.any.Store(false)
@@ -71,5 +74,5 @@ func (p *Port) SendKeepalive(to via.Path) {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
 	pk.data[0] = keepalive
-	_ = p.write(pk, pk.data[:1], p.sources.to(p.sock, to.Name()), nil) // counted
+	_ = p.write(pk, pk.data[:1], p.sources.forTraffic(p.sock, to.Name()), nil) // write counts a failure
 }

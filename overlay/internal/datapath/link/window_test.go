@@ -18,7 +18,7 @@ func TestCounterIsFreshOnceWithAndWithoutAWindow(t *testing.T) {
 			case 1, 2, 3, 4:
 				counter = random.Uint64N(next)
 			}
-			if fresh := s.fresh(counter); fresh == seen[counter] {
+			if fresh := s.acceptCounter(counter); fresh == seen[counter] {
 				t.Fatalf("seed %d: counter %d: fresh %v", seed, counter, fresh)
 			}
 			seen[counter], next = true, max(next, counter+1)

@@ -319,6 +319,6 @@ func BenchmarkStranger(b *testing.B) {
 	b.SetBytes(MaxDatagram)
 	b.ReportAllocs()
 	for b.Loop() {
-		a.divert(d, from)
+		a.receiveControl(d, from)
 	}
 }
