@@ -21,14 +21,14 @@ const (
 // segment would stall a large window for seconds. The next ACK that passes repeats the block. Safe for concurrent use.
 type ackFilter struct {
 	mu     sync.Mutex
-	passed [ackSlots]selectiveACK
+	passed [ackSlots]selectiveACK // the last ACK that passed, indexed by a hash of the ports
 }
 
 // selectiveACK is a segment without data that has SACK blocks.
 type selectiveACK struct {
 	flow       policy.Flow
 	sourcePort uint16
-	number     uint32
+	number     uint32 // the acknowledgement number
 	window     uint16
 	block      header.SACKBlock // the first block, which has the latest segment (RFC 2018, section 4)
 }
@@ -49,9 +49,11 @@ func (f *ackFilter) drops(flow policy.Flow, packet []byte) bool {
 	return false
 }
 
+// addsLittleTo reports whether the only news in a, compared with last, is a small growth of the first SACK block.
 func (a selectiveACK) addsLittleTo(last selectiveACK) bool {
 	sameConnection := a.flow == last.flow && a.sourcePort == last.sourcePort
-	if !sameConnection || a.number != last.number || a.window > last.window || a.block.Start != last.block.Start {
+	duplicate := a.number == last.number && a.window <= last.window
+	if !sameConnection || !duplicate || a.block.Start != last.block.Start {
 		return false
 	}
 	if a.block.Start.LessThan(seqnum.Value(a.number)) { // a D-SACK (RFC 2883)
@@ -61,6 +63,7 @@ func (a selectiveACK) addsLittleTo(last selectiveACK) bool {
 	return growth > 0 && growth < last.block.Start.Size(last.block.End)/sackGrowthDivisor
 }
 
+// parseSelectiveACK reports false unless the packet is a pure ACK with at least one SACK block.
 func parseSelectiveACK(flow policy.Flow, packet []byte) (selectiveACK, bool) {
 	network, ok := tcpStart(packet)
 	if !ok || len(packet) <= network+header.TCPMinimumSize {

@@ -20,37 +20,44 @@ const (
 	maxFlows = 16 << 10
 )
 
-// acl enforces the mesh's ACL in front of a Stack. TCP needs no state of its own: only a SYN opens a connection, and
-// the stack knows which ones it has accepted.
+// acl enforces the mesh's ACL in front of a Stack: sends checks the packets for peers, and admits the
+// packets from peers. The side that opens a connection determines whether the inbound or the outbound rules apply.
+//
+// TCP needs no connection tracking: only a SYN opens a connection, and the stack knows which connections it has
+// accepted. UDP flows are tracked in two generations, which expire without a timer for each flow.
 type acl struct {
 	filter atomic.Pointer[policy.Filter] // nil: allow all
 	denied atomic.Pointer[map[flow]bool] // established TCP connections that the filter denies; nil: none
 
-	mu         sync.Mutex // guards the rest
-	young, old map[flow]udpFlow
-	turned     time.Time
+	mu         sync.Mutex       // guards the rest
+	young, old map[flow]udpFlow // the flows with a packet since the last rotation, and in the period before
+	rotated    time.Time        // when young last became old
 }
 
-type flow struct{ far, near netip.AddrPort }
+// flow identifies a TCP connection or a UDP flow, in both directions.
+type flow struct{ remote, local netip.AddrPort }
 
-// opened returns the first packet of the flow, and the part of a filter that applies to that packet.
-func (f flow) opened(p policy.Protocol, inbound bool, filter *policy.Filter) (policy.Flow, policy.Filter) {
+// opening returns the first packet of the flow, and the part of a filter that applies to that packet. inbound says
+// that the peer has opened the flow.
+func (f flow) opening(p policy.Protocol, inbound bool, filter *policy.Filter) (policy.Flow, policy.Filter) {
 	if inbound {
-		return policy.Flow{From: f.far.Addr(), To: f.near.Addr(), Protocol: p, Port: f.near.Port()}, *filter
+		return policy.Flow{From: f.remote.Addr(), To: f.local.Addr(), Protocol: p, Port: f.local.Port()}, *filter
 	}
-	return policy.Flow{From: f.near.Addr(), To: f.far.Addr(), Protocol: p, Port: f.far.Port()}, filter.Outbound()
+	return policy.Flow{From: f.local.Addr(), To: f.remote.Addr(), Protocol: p, Port: f.remote.Port()}, filter.Outbound()
 }
 
-// filters reports whether a filter, which may be nil, has rules for the connections of one direction.
-func filters(filter *policy.Filter, inbound bool) bool {
+// hasRules reports whether a filter, which may be nil, has rules for the connections of one direction.
+func hasRules(filter *policy.Filter, inbound bool) bool {
 	return filter != nil && (inbound || len(filter.OutboundRules) > 0)
 }
 
-// udpFlow is the state of a UDP flow. Flows are tracked also without a filter, which must know who has opened them.
+// udpFlow is the state of a UDP flow. Flows are tracked also without a filter, because a later filter must know which
+// side has opened them.
 type udpFlow struct {
-	inbound, denied bool
-	received        bool           // the peer has sent a packet
-	checked         *policy.Filter // the last filter that the flow has met
+	inbound  bool           // the peer has opened the flow
+	denied   bool           // the filter in checked denies the flow
+	received bool           // the peer has sent a packet
+	checked  *policy.Filter // the filter at the flow's last packet
 }
 
 // SetFilter sets the ACL, also for the connections that are established.
@@ -63,17 +70,23 @@ func (s *Stack) SetFilter(f policy.Filter) {
 	s.stopDenied()
 }
 
-// stopDenied applies the filter to the established TCP connections.
+// stopDenied applies the filter to the established TCP connections, and records the denied connections in acl.denied.
+// Their packets are then dropped in both directions.
 func (s *Stack) stopDenied() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	filter, before, denied := s.acl.filter.Load(), s.acl.denied.Load(), make(map[flow]bool)
+	filter := s.acl.filter.Load()
+	deniedBefore := s.acl.denied.Load()
+	denied := make(map[flow]bool)
 	for _, c := range s.conns {
-		if filters(filter, c.inbound) {
-			f := c.flow()
-			if first, rules := f.opened(policy.TCP, c.inbound, filter); rules.Stops(first, before != nil && (*before)[f]) {
-				denied[f] = true
-			}
+		if !hasRules(filter, c.inbound) {
+			continue
+		}
+		f := c.flow()
+		first, rules := f.opening(policy.TCP, c.inbound, filter)
+		wasDenied := deniedBefore != nil && (*deniedBefore)[f]
+		if rules.Stops(first, wasDenied) {
+			denied[f] = true
 		}
 	}
 	if len(denied) == 0 {
@@ -93,61 +106,74 @@ func (c *tcpConn) flow() flow {
 
 // checkEstablished applies the filter to a connection whose SYN may be older than that filter.
 func (s *Stack) checkEstablished(c *tcpConn) {
-	if filter := s.acl.filter.Load(); filters(filter, c.inbound) {
-		if first, rules := c.flow().opened(policy.TCP, c.inbound, filter); !rules.Match(first).Allow {
+	if filter := s.acl.filter.Load(); hasRules(filter, c.inbound) {
+		if first, rules := c.flow().opening(policy.TCP, c.inbound, filter); !rules.Match(first).Allow {
 			s.stopDenied()
 		}
 	}
 }
 
-// dissect returns the flow of a packet and its transport header. Non-first fragments have none, and
-// are useless without the first.
-func dissect(b []byte) (c policy.Flow, transport []byte, later bool) {
+// dissect returns the addresses and the protocol of an IP packet, and the payload from the transport header on. For an
+// invalid packet, all results are zero. laterFragment says that the packet is a fragment other than the first. Such a
+// fragment has no transport header, and is useless without the first fragment.
+func dissect(b []byte) (c policy.Flow, transport []byte, laterFragment bool) {
 	if ip := header.IPv4(b); ip.IsValid(len(b)) {
-		c = policy.Flow{From: netip.AddrFrom4(ip.SourceAddress().As4()), To: netip.AddrFrom4(ip.DestinationAddress().As4()), Protocol: policy.Protocol(ip.Protocol())}
+		c = policy.Flow{
+			From:     netip.AddrFrom4(ip.SourceAddress().As4()),
+			To:       netip.AddrFrom4(ip.DestinationAddress().As4()),
+			Protocol: policy.Protocol(ip.Protocol()),
+		}
 		return c, ip.Payload(), ip.FragmentOffset() != 0
 	}
 	ip := header.IPv6(b)
 	if !ip.IsValid(len(b)) {
 		return c, nil, false
 	}
-	c = policy.Flow{From: netip.AddrFrom16(ip.SourceAddress().As16()), To: netip.AddrFrom16(ip.DestinationAddress().As16()), Protocol: policy.Protocol(ip.NextHeader())}
-	if piece := header.IPv6Fragment(ip.Payload()); c.Protocol == header.IPv6FragmentHeader && piece.IsValid() {
-		c.Protocol = policy.Protocol(piece.NextHeader())
-		return c, piece.Payload(), piece.FragmentOffset() != 0
+	c = policy.Flow{
+		From:     netip.AddrFrom16(ip.SourceAddress().As16()),
+		To:       netip.AddrFrom16(ip.DestinationAddress().As16()),
+		Protocol: policy.Protocol(ip.NextHeader()),
+	}
+	if fragment := header.IPv6Fragment(ip.Payload()); c.Protocol == header.IPv6FragmentHeader && fragment.IsValid() {
+		c.Protocol = policy.Protocol(fragment.NextHeader())
+		return c, fragment.Payload(), fragment.FragmentOffset() != 0
 	}
 	return c, ip.Payload(), false
 }
 
-func ends(c policy.Flow, transport []byte) (from, to netip.AddrPort) {
-	return netip.AddrPortFrom(c.From, binary.BigEndian.Uint16(transport)), netip.AddrPortFrom(c.To, binary.BigEndian.Uint16(transport[2:]))
+// addrPortsOf returns the source and the destination of a packet. The ports are meaningful only for TCP and UDP.
+func addrPortsOf(c policy.Flow, transport []byte) (from, to netip.AddrPort) {
+	from = netip.AddrPortFrom(c.From, binary.BigEndian.Uint16(transport))
+	to = netip.AddrPortFrom(c.To, binary.BigEndian.Uint16(transport[2:]))
+	return from, to
 }
 
-// sends applies the ACL to a packet for a peer, and tracks UDP flows so that their replies are admitted.
+// sends reports whether the ACL lets a packet leave for a peer. It tracks UDP flows, so that their replies
+// are admitted.
 func (g *acl) sends(b []byte) bool {
-	c, transport, later := dissect(b)
-	if later || len(transport) < header.UDPMinimumSize {
+	c, transport, laterFragment := dissect(b)
+	if laterFragment || len(transport) < header.UDPMinimumSize {
 		return true
 	}
-	near, far := ends(c, transport)
+	local, remote := addrPortsOf(c, transport)
 	switch {
 	case c.Protocol == policy.UDP:
-		return g.track(flow{far, near}, false)
-	case c.Protocol == policy.TCP && g.stopped(flow{far, near}):
+		return g.track(flow{remote, local}, false)
+	case c.Protocol == policy.TCP && g.stopped(flow{remote, local}):
 		return false
 	}
 	filter := g.filter.Load()
-	if !filters(filter, false) || !opens(c.Protocol, transport) {
+	if !hasRules(filter, false) || !opensFlow(c.Protocol, transport) {
 		return true
 	}
 	if c.Protocol == policy.TCP {
-		c.Port = far.Port()
+		c.Port = remote.Port()
 	}
 	return filter.Outbound().Admits(c)
 }
 
-// opens reports whether a packet of TCP, ICMP or ICMPv6 is a SYN or an echo request.
-func opens(p policy.Protocol, transport []byte) bool {
+// opensFlow reports whether a packet of TCP, ICMP or ICMPv6 is a SYN or an echo request.
+func opensFlow(p policy.Protocol, transport []byte) bool {
 	if p == policy.TCP {
 		const both = header.TCPFlagSyn | header.TCPFlagAck
 		return len(transport) >= header.TCPMinimumSize && header.TCP(transport).Flags()&both == header.TCPFlagSyn
@@ -161,36 +187,34 @@ func (g *acl) stopped(f flow) bool {
 	return denied != nil && (*denied)[f]
 }
 
-// track reports whether a UDP packet belongs to an allowed flow or may start one, and then tracks it. A flow
-// meets each new filter once. A denied flow stays tracked, or its next outgoing packet would start an outbound flow.
+// track reports whether a UDP packet belongs to an allowed flow or may start a flow, and then tracks the flow. inbound
+// is the direction of this packet. Each new filter is applied once to a flow. A flow that becomes denied stays tracked,
+// because its next outgoing packet would otherwise start an outbound flow.
 func (g *acl) track(f flow, inbound bool) bool {
 	filter := g.filter.Load()
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if age := time.Since(g.turned); age > flowTime || len(g.young) >= maxFlows {
-		if g.young, g.old, g.turned = make(map[flow]udpFlow), g.young, time.Now(); age > 2*flowTime {
-			g.old = nil
-		}
-	}
+	g.rotateLocked()
 	state, tracked := g.young[f]
 	if !tracked {
 		state, tracked = g.old[f]
 	}
 	switch {
-	case !tracked:
-		if filters(filter, inbound) {
-			if first, rules := f.opened(policy.UDP, inbound, filter); !rules.Admits(first) {
+	case !tracked: // The packet opens the flow.
+		if hasRules(filter, inbound) {
+			if first, rules := f.opening(policy.UDP, inbound, filter); !rules.Admits(first) {
 				return false
 			}
 		}
 		state.inbound = inbound
-	case !filters(filter, state.inbound):
+	case !hasRules(filter, state.inbound):
 		state.denied = false
-	case state.checked != filter:
-		first, rules := f.opened(policy.UDP, state.inbound, filter)
+	case state.checked != filter: // The filter has changed since the flow's last packet.
+		first, rules := f.opening(policy.UDP, state.inbound, filter)
 		if state.received || state.denied {
 			state.denied = rules.Stops(first, state.denied)
-		} else if rule := rules.Match(first); !rule.Allow { // still new: the flow may have begun before its peer had a session
+		} else if rule := rules.Match(first); !rule.Allow {
+			// A flow without a reply counts as new, because it may have begun before its peer had a session.
 			rules.Report(first, rule)
 			state.denied = true
 		}
@@ -201,28 +225,46 @@ func (g *acl) track(f flow, inbound bool) bool {
 	return !state.denied
 }
 
-// admits applies the ACL to a packet from a peer. With a filter it drops what it cannot parse.
-func (g *acl) admits(c policy.Flow, transport []byte, later bool) bool {
-	f := g.filter.Load()
-	if later || len(transport) < header.UDPMinimumSize {
-		return later || f == nil
+// rotateLocked starts a new generation of UDP flows if the young generation is too old or full.
+func (g *acl) rotateLocked() {
+	age := time.Since(g.rotated)
+	if age <= flowTime && len(g.young) < maxFlows {
+		return
 	}
-	far, near := ends(c, transport)
+	g.old = g.young
+	g.young = make(map[flow]udpFlow)
+	g.rotated = time.Now()
+	if age > 2*flowTime { // Both generations have expired.
+		g.old = nil
+	}
+}
+
+// admits reports whether the ACL admits a packet from a peer. The arguments are the results of dissect. With a
+// filter, a packet that cannot be parsed is dropped.
+func (g *acl) admits(c policy.Flow, transport []byte, laterFragment bool) bool {
+	f := g.filter.Load()
+	if laterFragment {
+		return true
+	}
+	if len(transport) < header.UDPMinimumSize {
+		return f == nil
+	}
+	remote, local := addrPortsOf(c, transport)
 	if c.Protocol == policy.UDP {
-		return g.track(flow{far, near}, true)
+		return g.track(flow{remote, local}, true)
 	}
 	if f == nil {
 		return true
 	}
-	c.Port = near.Port()
+	c.Port = local.Port()
 	switch c.Protocol {
 	case policy.TCP:
-		if g.stopped(flow{far, near}) {
+		if g.stopped(flow{remote, local}) {
 			return false
 		}
-		return len(transport) >= header.TCPMinimumSize && (!opens(c.Protocol, transport) || f.Admits(c))
+		return len(transport) >= header.TCPMinimumSize && (!opensFlow(c.Protocol, transport) || f.Admits(c))
 	case policy.ICMP, policy.ICMPv6:
-		return !opens(c.Protocol, transport) || f.Admits(c)
+		return !opensFlow(c.Protocol, transport) || f.Admits(c)
 	}
 	return false
 }

@@ -28,16 +28,19 @@ func (c slotClock) AfterFunc(d time.Duration, f func()) tcpip.Timer {
 	return slotTimer{c.Clock.AfterFunc(c.align(d), f), c}
 }
 
-// align extends a timeout to 7/9 of a slot, which is no round number and so not the delay of a link.
+// align extends a timeout so that it expires at 7/9 of a slot. That is no round number, so it does not coincide with
+// the delay of a link.
 func (c slotClock) align(d time.Duration) time.Duration {
 	slot := time.Duration(c.link.slot.Load())
 	if slot == 0 {
 		return d
 	}
 	due := time.Now().Add(d)
-	return d + (slot+slot*7/9-due.Sub(due.Truncate(slot)))%slot
+	intoSlot := due.Sub(due.Truncate(slot))
+	return d + (slot+slot*7/9-intoSlot)%slot
 }
 
+// slotTimer is a timer of slotClock. It aligns the timeout of each Reset, too.
 type slotTimer struct {
 	tcpip.Timer
 	clock slotClock

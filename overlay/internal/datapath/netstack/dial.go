@@ -36,6 +36,7 @@ func (s *Stack) DialContext(ctx context.Context, network, address string) (net.C
 	return conn, nil
 }
 
+// dial returns a connected socket. For TCP, it waits for the end of the handshake.
 func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
@@ -49,7 +50,7 @@ func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (ne
 	queue.EventRegister(&ready)
 	defer queue.EventUnregister(&ready)
 	ep, err := s.endpoint(network, to.Addr(), queue, func(ep tcpip.Endpoint) error {
-		if from := s.local.Load().source(to.Addr()); from.IsValid() {
+		if from := s.local.Load().dialSource(to.Addr()); from.IsValid() {
 			if err := ep.Bind(fullAddress(netip.AddrPortFrom(from, 0))); err != nil {
 				return syscallError("bind", err)
 			}
@@ -70,7 +71,7 @@ func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (ne
 	select {
 	case <-ctx.Done():
 		err = ctx.Err()
-	case <-s.closing:
+	case <-s.closing: // The check below sets the error.
 	case <-connected:
 		err = syscallError("connect", ep.LastError())
 	}
@@ -84,16 +85,20 @@ func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (ne
 	return s.newTCPConn(ep, queue, network, to, false), nil
 }
 
-// destination checks that the stack can send to an address. As in package net, the wildcard is this host.
+// destination returns the address to send to, or an error if the stack has no address of that family. As in package
+// net, the wildcard stands for this host: destination replaces it with the first assigned address.
 func (s *Stack) destination(network string, to netip.AddrPort) (netip.AddrPort, error) {
 	local := s.local.Load()
-	v4 := to.Addr().Is4() || strings.HasSuffix(network, "4")
+	onlyV4 := strings.HasSuffix(network, "4")
+	v4 := to.Addr().Is4() || onlyV4
 	if isWildcard(to.Addr()) {
-		v4 = strings.HasSuffix(network, "4") || v4 && local.first(true).IsValid()
-		to = netip.AddrPortFrom(local.first(v4), to.Port())
+		if v4 && !onlyV4 { // 0.0.0.0 falls back to IPv6 on a stack without an IPv4 address.
+			v4 = local.firstAssigned(true).IsValid()
+		}
+		to = netip.AddrPortFrom(local.firstAssigned(v4), to.Port())
 	}
 	switch {
-	case local.first(v4).IsValid():
+	case local.firstAssigned(v4).IsValid():
 		return to, nil
 	case v4:
 		return to, ErrNoIPv4
@@ -101,7 +106,8 @@ func (s *Stack) destination(network string, to netip.AddrPort) (netip.AddrPort, 
 	return to, syscall.ENETUNREACH
 }
 
-// endpoint makes an endpoint for the family of addr, and closes it again if prepare fails.
+// endpoint creates a gVisor endpoint for the family of addr and calls prepare with it. If prepare fails, the endpoint
+// is closed again. A wildcard address gets a dual-stack endpoint, unless network names a family.
 func (s *Stack) endpoint(network string, addr netip.Addr, queue *waiter.Queue, prepare func(tcpip.Endpoint) error) (tcpip.Endpoint, error) {
 	s.opening.RLock()
 	defer s.opening.RUnlock()
@@ -112,11 +118,12 @@ func (s *Stack) endpoint(network string, addr netip.Addr, queue *waiter.Queue, p
 	if isUDP(network) {
 		transport = udp.ProtocolNumber
 	}
-	number := ipv6.ProtocolNumber
-	if addr.Is4() && !addr.IsUnspecified() || strings.HasSuffix(network, "4") {
-		number = ipv4.ProtocolNumber
+	family := ipv6.ProtocolNumber
+	specificV4 := addr.Is4() && !addr.IsUnspecified()
+	if specificV4 || strings.HasSuffix(network, "4") {
+		family = ipv4.ProtocolNumber
 	}
-	ep, err := s.stack.NewEndpoint(transport, number, queue)
+	ep, err := s.stack.NewEndpoint(transport, family, queue)
 	if err != nil {
 		return nil, syscallError("socket", err)
 	}
@@ -157,8 +164,14 @@ func resolve(network, address string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(addr.Unmap(), uint16(port)), checkFamily(network, addr.Unmap())
 }
 
+// checkFamily returns an error if network names a family and addr is of the other family. "::" suits every network.
 func checkFamily(network string, addr netip.Addr) error {
-	if addr != netip.IPv6Unspecified() && (strings.HasSuffix(network, "4") && !addr.Is4() || strings.HasSuffix(network, "6") && !addr.Is6()) {
+	if addr == netip.IPv6Unspecified() {
+		return nil
+	}
+	lacksV4 := strings.HasSuffix(network, "4") && !addr.Is4()
+	lacksV6 := strings.HasSuffix(network, "6") && !addr.Is6()
+	if lacksV4 || lacksV6 {
 		return &net.AddrError{Err: "not an address of " + network, Addr: addr.String()}
 	}
 	return nil

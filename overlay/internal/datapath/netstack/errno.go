@@ -9,7 +9,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip"
 )
 
-// syscallError is an error of gVisor as package net has that of a system call.
+// syscallError wraps an error of gVisor as package net wraps the error of a system call. nil stays nil.
 func syscallError(call string, err tcpip.Error) error { return os.NewSyscallError(call, errno(err)) }
 
 // errno returns the error that Linux has for an error of gVisor.

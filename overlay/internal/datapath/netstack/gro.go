@@ -7,23 +7,31 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 )
 
-// coalesce does generic receive offload (GRO): it returns a copy of the first packet of bufs, merged with the
-// n-1 following ones that continue its TCP stream. If n > 1, their checksums are verified, and that of the
-// result means nothing.
+// coalesce does generic receive offload (GRO). It returns a copy of the first packet of bufs, merged with the following
+// packets that continue its TCP stream. n is the number of packets in the result. If n > 1, coalesce has verified their
+// checksums, and the TCP checksum of the result is meaningless.
 //
 // gVisor's own GRO (pkg/tcpip/stack/gro) needs a packet buffer for each segment, and its verdict on
 // checksums is lost on the way through the interface.
 func coalesce(bufs [][]byte, offset int) (packet buffer.Buffer, n int) {
 	first := bufs[0][offset:]
 	network, headers, ok := dataSegment(first)
-	size, last := len(first), first
+	size := len(first) // the length of the merged packet
+	last := first
 	for n = 1; ok && n < len(bufs); n++ {
 		b := bufs[n][offset:]
-		if size+len(b)-headers > maxPacket || !continues(last, b, network, headers) ||
-			n == 1 && !intact(first, network) || !intact(b, network) {
+		payloadSize := len(b) - headers
+		if size+payloadSize > maxPacket || !continues(last, b, network, headers) {
 			break
 		}
-		size, last = size+len(b)-headers, b
+		if n == 1 && !checksumsValid(first, network) { // The first packet is verified only if there is a packet to merge.
+			break
+		}
+		if !checksumsValid(b, network) {
+			break
+		}
+		size += payloadSize
+		last = b
 	}
 	if n == 1 {
 		return buffer.MakeWithData(first), 1
@@ -40,18 +48,23 @@ func coalesce(bufs [][]byte, offset int) (packet buffer.Buffer, n int) {
 	return packet, n
 }
 
-// dataSegment returns the length of the IP header and of both headers, if a packet is a TCP segment with data, ACK
-// and no other flag than PSH.
+// dataSegment reports whether a packet is a TCP segment with data, ACK and no other flag than PSH. If so, network is
+// the length of the IP header, and headers is the length of the IP and TCP headers together.
 func dataSegment(packet []byte) (network, headers int, ok bool) {
-	if network, ok = tcpStart(packet); !ok || len(packet) < network+header.TCPMinimumSize {
+	network, ok = tcpStart(packet)
+	if !ok || len(packet) < network+header.TCPMinimumSize {
 		return 0, 0, false
 	}
 	segment := header.TCP(packet[network:])
 	headers = network + int(segment.DataOffset())
-	return network, headers, segment.Flags()&^header.TCPFlagPsh == header.TCPFlagAck && headers >= network+header.TCPMinimumSize && headers < len(packet)
+	onlyACK := segment.Flags()&^header.TCPFlagPsh == header.TCPFlagAck
+	validOffset := headers >= network+header.TCPMinimumSize
+	hasData := headers < len(packet)
+	return network, headers, onlyACK && validOffset && hasData
 }
 
-// tcpStart returns where the TCP segment of a whole packet begins.
+// tcpStart returns the offset of the TCP header in an IP packet. It reports false for another protocol, for a fragment,
+// and for a packet whose length differs from the length in its header.
 func tcpStart(packet []byte) (int, bool) {
 	if ip := header.IPv4(packet); ip.IsValid(len(packet)) {
 		return int(ip.HeaderLength()), int(ip.TotalLength()) == len(packet) &&
@@ -62,7 +75,8 @@ func tcpStart(packet []byte) (int, bool) {
 		ip.TransportProtocol() == header.TCPProtocolNumber
 }
 
-// continues reports whether b is the segment after a. Their headers may differ in lengths, checksums, the IPv4
+// continues reports whether packet b has the TCP segment that follows the segment in packet a. network and headers are
+// the results of dataSegment for a. The headers of the packets may differ in lengths, checksums, the IPv4
 // identification, the sequence number and PSH.
 func continues(a, b []byte, network, headers int) bool {
 	if n, h, ok := dataSegment(b); !ok || n != network || h != headers {
@@ -70,19 +84,23 @@ func continues(a, b []byte, network, headers int) bool {
 	}
 	same := func(from, to int) bool { return bytes.Equal(a[from:to], b[from:to]) }
 	if header.IPVersion(a) == header.IPv4Version {
+		// Version to TOS; flags to protocol; addresses and options.
 		if !same(0, 2) || !same(6, 10) || !same(12, network) {
 			return false
 		}
-	} else if !same(0, 4) || !same(6, network) {
+	} else if !same(0, 4) || !same(6, network) { // All of the IPv6 header but the payload length.
 		return false
 	}
 	before, after := header.TCP(a[network:]), header.TCP(b[network:])
 	return after.SequenceNumber() == before.SequenceNumber()+uint32(len(a)-headers) && // below maxPacket
-		same(network, network+header.TCPSeqNumOffset) && after.AckNumber() == before.AckNumber() && after.WindowSize() == before.WindowSize() &&
-		same(network+header.TCPMinimumSize, headers)
+		same(network, network+header.TCPSeqNumOffset) && // the ports
+		after.AckNumber() == before.AckNumber() &&
+		after.WindowSize() == before.WindowSize() &&
+		same(network+header.TCPMinimumSize, headers) // the options
 }
 
-// intact verifies the checksums of a TCP packet. WireGuard does not protect it on the LAN that it came from.
-func intact(packet []byte, network int) bool {
-	return (header.IPVersion(packet) == header.IPv6Version || header.IPv4(packet).IsChecksumValid()) && tcpSum(packet, network) == 0xffff
+// checksumsValid verifies the checksums of a TCP packet. WireGuard does not protect the packet on the LAN that it came from.
+func checksumsValid(packet []byte, network int) bool {
+	validIPHeader := header.IPVersion(packet) == header.IPv6Version || header.IPv4(packet).IsChecksumValid()
+	return validIPHeader && tcpSum(packet, network) == 0xffff
 }

@@ -8,20 +8,22 @@ import (
 )
 
 // segmenter copies a packet of gVisor into the buffers of the WireGuard device. It does generic segmentation
-// offload (GSO): gVisor's TCP runs once for up to 64 KiB, and leaves segmentation and checksums to it.
+// offload (GSO): gVisor's TCP runs once for up to 64 KiB, and leaves segmentation and checksums to the segmenter.
+// The caller calls begin for a packet, and then next for as long as more reports true.
 type segmenter struct {
-	pkt     *stack.PacketBuffer // nil: done
-	headers []byte              // IP and TCP; empty if the packet is copied as it is
+	pkt     *stack.PacketBuffer // nil after the last segment
+	headers []byte              // the IP and TCP headers, which each segment repeats; empty if the packet is copied as it is
 	network int                 // length of the IP header
-	mss     int
+	mss     int                 // the maximum payload of a segment
 
-	view *buffer.View // the one after unread
-	// unread begins the left bytes of the payload that are not yet copied, after done segments.
-	unread     []byte
-	left, done int
+	// gVisor stores a packet as a list of views.
+	view   *buffer.View // the next view to read
+	unread []byte       // the rest of the current view
+	left   int          // bytes of the payload that are not copied yet
+	done   int          // the number of segments so far
 }
 
-// begin takes over a packet.
+// begin takes over a packet and its reference, and moves to the start of the payload.
 func (g *segmenter) begin(pkt *stack.PacketBuffer) {
 	views, skip := pkt.AsViewList()
 	*g = segmenter{pkt: pkt, headers: g.headers[:0], view: views.Front(), left: pkt.Size(), mss: pkt.Size()}
@@ -39,19 +41,24 @@ func (g *segmenter) begin(pkt *stack.PacketBuffer) {
 
 func (g *segmenter) more() bool { return g.pkt != nil }
 
-// next writes the next segment and returns its size. It drops one that does not fit, and returns 0.
+// next writes the next segment and returns its size. If the segment does not fit, next drops the rest of the packet
+// and returns 0.
 func (g *segmenter) next(to []byte) int {
 	payload := min(g.left, g.mss)
 	size := len(g.headers) + payload
-	if g.left -= payload; size > len(to) {
-		size, g.left = 0, 0
+	g.left -= payload
+	if size > len(to) {
+		size = 0
+		g.left = 0
 	} else {
-		g.read(to[copy(to, g.headers):], payload)
+		copy(to, g.headers)
+		g.read(to[len(g.headers):], payload)
 		if len(g.headers) > 0 {
 			g.finish(to[:size])
 		}
 	}
-	if g.done++; g.left == 0 {
+	g.done++
+	if g.left == 0 {
 		g.pkt.DecRef()
 		g.pkt, g.view, g.unread = nil, nil, nil
 	}
@@ -62,10 +69,14 @@ func (g *segmenter) next(to []byte) int {
 func (g *segmenter) read(to []byte, n int) {
 	for n > 0 {
 		if len(g.unread) == 0 {
-			g.unread, g.view = g.view.AsSlice(), g.view.Next()
+			g.unread = g.view.AsSlice()
+			g.view = g.view.Next()
 		}
 		part := g.unread[:min(n, len(g.unread))]
-		to, g.unread, n = to[copy(to, part):], g.unread[len(part):], n-len(part)
+		copied := copy(to, part)
+		to = to[copied:]
+		g.unread = g.unread[len(part):]
+		n -= len(part)
 	}
 }
 
@@ -73,7 +84,7 @@ func (g *segmenter) read(to []byte, n int) {
 func (g *segmenter) finish(packet []byte) {
 	segment := header.TCP(packet[g.network:])
 	segment.SetSequenceNumber(segment.SequenceNumber() + uint32(g.done*g.mss)) // below maxPacket
-	if g.left > 0 {
+	if g.left > 0 {                                                            // Only the last segment keeps PSH and FIN.
 		segment.SetFlags(uint8(segment.Flags() &^ (header.TCPFlagPsh | header.TCPFlagFin)))
 	}
 	if header.IPVersion(packet) == header.IPv4Version {
@@ -84,7 +95,7 @@ func (g *segmenter) finish(packet []byte) {
 	setTCPChecksum(packet, g.network)
 }
 
-// setLength writes the size of an IP packet into its header.
+// setLength writes the size of an IP packet into its header, and updates the header checksum of IPv4.
 func setLength(ipHeader []byte, size int) {
 	if header.IPVersion(ipHeader) == header.IPv6Version {
 		header.IPv6(ipHeader).SetPayloadLength(uint16(size - header.IPv6MinimumSize)) // at most maxPacket

@@ -26,8 +26,9 @@ const (
 	lanDialTimeout = 30 * time.Second
 )
 
-// lanProxy terminates the connections to some prefixes, and makes its own to the same addresses. It gets only packets
-// that have passed the ACL, are for an announced address, and belong to no socket.
+// lanProxy terminates the connections from the mesh to some prefixes. For each connection, it dials the same address on
+// the LAN and copies the data. It gets only packets that have passed the ACL, are for an announced address, and belong
+// to no socket. In the ID of a flow, the local address is the LAN host and the remote address is the client.
 type lanProxy struct {
 	stack    *Stack
 	prefixes []netip.Prefix
@@ -35,16 +36,18 @@ type lanProxy struct {
 
 	mu       sync.Mutex // guards the rest
 	tcp, udp map[stack.TransportEndpointID]*proxiedFlow
-	started  uint64
+	started  uint64 // the number of flows so far
 	stopped  bool
 }
 
+// proxiedFlow is a TCP connection or a UDP flow of the proxy.
 type proxiedFlow struct {
-	number uint64 // in the order of their start
+	number uint64 // lanProxy.started at the start of the flow; the oldest flow has the lowest number
 	cancel context.CancelFunc
 }
 
-// ProxyLAN is overlay.Mesh.ProxyLAN.
+// ProxyLAN proxies the TCP connections and UDP flows from the mesh to prefixes through dial, until stop is called. Only
+// one proxy can run at a time. See overlay.Mesh.ProxyLAN.
 func (s *Stack) ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, network, address string) (net.Conn, error)) (stop func(), err error) {
 	p := &lanProxy{
 		stack: s, prefixes: prefixes, dial: dial,
@@ -73,13 +76,14 @@ func (p *lanProxy) stop() {
 	}
 }
 
-// serves reports whether a packet is for a proxied host; never on nil.
+// serves reports whether a packet is for a proxied host. A nil proxy serves no host.
 func (p *lanProxy) serves(id stack.TransportEndpointID) bool {
 	to := netipAddr(id.LocalAddress)
 	return p != nil && to.IsGlobalUnicast() && slices.ContainsFunc(p.prefixes, func(q netip.Prefix) bool { return q.Contains(to) })
 }
 
-// beginLocked registers a flow. Its context ends with end or with the proxy.
+// beginLocked registers a flow in flows. The returned context ends when the flow is evicted, the proxy stops, or the
+// caller calls end, which also unregisters the flow.
 func (p *lanProxy) beginLocked(flows map[stack.TransportEndpointID]*proxiedFlow, id stack.TransportEndpointID) (_ context.Context, end func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	if p.stopped {
@@ -98,18 +102,23 @@ func (p *lanProxy) beginLocked(flows map[stack.TransportEndpointID]*proxiedFlow,
 	}
 }
 
-// handleSYN reports whether it takes a connection. It completes the handshake only when the host has accepted, so the
-// client sees a closed port and a missing host as it would through a router.
+// handleSYN starts to proxy a connection, and reports whether it has consumed the SYN. Otherwise gVisor sends a reset.
+// The handshake completes only when the LAN host has accepted, so the client sees a closed port and a missing host as
+// it would through a router.
 func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
 	p.mu.Lock()
-	if repeated := p.tcp[id] != nil; repeated || len(p.tcp) >= maxProxiedTCP {
+	if p.tcp[id] != nil { // The SYN is a retransmission.
 		p.mu.Unlock()
-		return repeated
+		return true
+	}
+	if len(p.tcp) >= maxProxiedTCP {
+		p.mu.Unlock()
+		return false
 	}
 	ctx, end := p.beginLocked(p.tcp, id)
 	p.mu.Unlock()
 
-	syn := pkt.Clone()
+	syn := pkt.Clone()                                                                            // An ICMP error quotes the SYN.
 	taken := tcp.NewForwarder(p.stack.stack, minReceiveBuffer, 1, func(r *tcp.ForwarderRequest) { // in a goroutine, which ends with ctx
 		defer end()
 		host, err := p.connect(ctx, "tcp", id)
@@ -118,7 +127,7 @@ func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuff
 		}
 		syn.DecRef()
 		if err != nil {
-			r.Complete(netcopy.IsRefused(err))
+			r.Complete(netcopy.IsRefused(err)) // With true, Complete sends a reset.
 			return
 		}
 		queue := new(waiter.Queue)
@@ -137,7 +146,8 @@ func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuff
 	return taken
 }
 
-// handleDatagram starts a flow, whose endpoint gets the later datagrams.
+// handleDatagram starts to proxy a UDP flow, and reports whether it has consumed the datagram. The later datagrams go to
+// the flow's endpoint. If the LAN host refuses the flow or cannot be dialled, the client gets an ICMP error.
 func (p *lanProxy) handleDatagram(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
 	return newUDPForwarder(udp.NewForwarder, p.stack.stack, func(r *udp.ForwarderRequest) {
 		queue := new(waiter.Queue)
@@ -171,6 +181,7 @@ func (p *lanProxy) handleDatagram(id stack.TransportEndpointID, pkt *stack.Packe
 	}).HandlePacket(id, pkt)
 }
 
+// evictOldestLocked ends the UDP flow that started first.
 func (p *lanProxy) evictOldestLocked() {
 	var oldest stack.TransportEndpointID
 	number := p.started

@@ -28,7 +28,7 @@ const (
 // link is the interface of the stack as gVisor sees it: a queue of outgoing packets, with segmentation offload.
 type link struct {
 	*channel.Endpoint
-	queued loop.Trigger
+	queued loop.Trigger   // fired when gVisor has queued a packet
 	idle   atomic.Bool    // the device has sent what it took, and waits
 	slot   atomic.Int64   // the time.Duration of SendInOrder, or 0
 	events chan tun.Event // never used, closed with the stack
@@ -47,6 +47,7 @@ func (*link) GSOMaxSize() uint32 { return maxPacket }
 // WriteNotify is called by gVisor when there is a packet to send.
 func (l *link) WriteNotify() { l.queued.Fire() }
 
+// flushed reports whether the device has sent all packets of the stack.
 func (l *link) flushed() bool { return l.NumQueued() == 0 && l.idle.Load() }
 
 // stackDevice is the stack as the WireGuard device sees it: a tun.Device.
@@ -75,11 +76,13 @@ func (d *stackDevice) Read(bufs [][]byte, sizes []int, offset int) (int, error) 
 	}
 }
 
-// take returns how many packets there were, without waiting for one.
+// take fills bufs with the outgoing packets that the ACL allows, and returns their number. It does not wait. A packet
+// for a local address goes back into the stack instead.
 func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
 	for n < len(bufs) {
 		if d.segmenter.more() {
-			if sizes[n] = d.segmenter.next(bufs[n][offset:]); sizes[n] > 0 && d.s.acl.sends(bufs[n][offset:][:sizes[n]]) {
+			sizes[n] = d.segmenter.next(bufs[n][offset:])
+			if sizes[n] > 0 && d.s.acl.sends(bufs[n][offset:][:sizes[n]]) {
 				n++
 			}
 			continue
@@ -98,27 +101,33 @@ func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
 	return n
 }
 
-// Write gives the stack what came from peers, and may change it. It drops what is not for a local address.
+// Write gives the stack the packets from peers, and may modify the buffers. It drops the packets that are not for a
+// local address, that the ACL denies, or that the ACK filter finds redundant.
 func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
 	if isDone(d.s.closed) {
 		return 0, os.ErrClosed
 	}
 	local := d.s.local.Load()
 	for rest := bufs; len(rest) > 0; {
-		b, n := rest[0][offset:], 1
-		flow, transport, later := dissect(b)
-		if local.accepts(flow, transport, later) && d.s.acl.admits(flow, transport, later) && !d.acks.drops(flow, b) {
-			v4 := flow.To.Is4()
-			if flow.Protocol == policy.ICMPv6 && !later {
-				generalizeUnreachable(transport)
-			}
-			if ack := d.zeroWindow.acknowledgement(b); ack != nil {
-				d.s.inject(buffer.MakeWithData(ack), v4, false)
-			}
-			var packet buffer.Buffer
-			packet, n = coalesce(rest, offset)
-			d.s.inject(packet, v4, n > 1)
+		b := rest[0][offset:]
+		flow, transport, laterFragment := dissect(b)
+		wanted := local.accepts(flow, transport, laterFragment) &&
+			d.s.acl.admits(flow, transport, laterFragment) &&
+			!d.acks.drops(flow, b)
+		if !wanted {
+			rest = rest[1:]
+			continue
 		}
+		v4 := flow.To.Is4()
+		if flow.Protocol == policy.ICMPv6 && !laterFragment {
+			generalizeUnreachable(transport)
+		}
+		if ack := d.zeroWindow.acknowledgement(b); ack != nil {
+			d.s.inject(buffer.MakeWithData(ack), v4, false)
+		}
+		// The merged packets continue the connection of b, so the checks above cover them too.
+		packet, n := coalesce(rest, offset)
+		d.s.inject(packet, v4, n > 1)
 		rest = rest[n:]
 	}
 	return len(bufs), nil
@@ -126,13 +135,19 @@ func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
 
 // accepts reports whether a packet from a peer is for this stack, and does not claim to be from it. Only an
 // address in use answers a ping.
-func (l *localAddresses) accepts(flow policy.Flow, transport []byte, later bool) bool {
+func (l *localAddresses) accepts(flow policy.Flow, transport []byte, laterFragment bool) bool {
 	if !l.contains(flow.To) || l.inUse(flow.From) {
 		return false
 	}
-	ping := !later && len(transport) > 0 && (flow.Protocol == policy.ICMP && transport[0] == byte(header.ICMPv4Echo) ||
-		flow.Protocol == policy.ICMPv6 && transport[0] == byte(header.ICMPv6EchoRequest))
-	return !ping || l.inUse(flow.To)
+	if laterFragment || len(transport) == 0 {
+		return true
+	}
+	ping4 := flow.Protocol == policy.ICMP && transport[0] == byte(header.ICMPv4Echo)
+	ping6 := flow.Protocol == policy.ICMPv6 && transport[0] == byte(header.ICMPv6EchoRequest)
+	if ping4 || ping6 {
+		return l.inUse(flow.To)
+	}
+	return true
 }
 
 // generalizeUnreachable turns an ICMPv6 "destination unreachable" that gVisor would ignore into "no route"
@@ -144,8 +159,8 @@ func generalizeUnreachable(message header.ICMPv6) {
 	}
 }
 
-// inject gives an IP packet to gVisor, which does not verify the checksums of a verified one. The path through the
-// interface could only say that for all packets.
+// inject gives an IP packet to gVisor. If verified is set, gVisor skips the checksums. inject bypasses gVisor's
+// interface, which could skip the checksums only for all packets or for none.
 func (s *Stack) inject(packet buffer.Buffer, v4, verified bool) {
 	pkt := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: packet})
 	pkt.RXChecksumValidated = verified

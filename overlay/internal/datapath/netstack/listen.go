@@ -19,9 +19,11 @@ const listenBacklog = 4096
 // Listen accepts TCP connections that come in through the device. Networks are tcp, tcp4 and tcp6; an empty or
 // unspecified host means all local addresses, port 0 a free port. Errors as with DialContext.
 func (s *Stack) Listen(network, address string) (net.Listener, error) {
-	l, queue := new(tcpListener), new(waiter.Queue)
+	l := new(tcpListener)
+	queue := new(waiter.Queue)
 	ep, local, err := s.bind(isTCP(network), network, address, queue, func(ep tcpip.Endpoint, at netip.AddrPort) error {
-		l.at, l.family = at, network
+		l.at = at
+		l.family = network
 		if !s.addListener(l) {
 			return os.NewSyscallError("bind", syscall.EADDRINUSE)
 		}
@@ -47,11 +49,14 @@ func (s *Stack) ListenPacket(network, address string) (net.PacketConn, error) {
 	return s.newUDPConn(ep, queue, network, local, netip.AddrPort{}), nil
 }
 
-// bind makes a bound endpoint and calls then with it. In the address that it returns, the wildcard is replaced by an
-// assigned address: programs tell that address to their peers.
-func (s *Stack) bind(known bool, network, address string, queue *waiter.Queue, then func(tcpip.Endpoint, netip.AddrPort) error) (tcpip.Endpoint, netip.AddrPort, error) {
+// bind creates an endpoint, binds it to address, and calls afterBind with the endpoint and its address. validNetwork
+// says whether the caller supports network. In the address that bind returns, the wildcard is replaced by an assigned
+// address, because programs tell that address to their peers.
+func (s *Stack) bind(
+	validNetwork bool, network, address string, queue *waiter.Queue, afterBind func(tcpip.Endpoint, netip.AddrPort) error,
+) (tcpip.Endpoint, netip.AddrPort, error) {
 	at, err := resolve(network, address)
-	if !known {
+	if !validNetwork {
 		err = net.UnknownNetworkError(network)
 	}
 	if err != nil {
@@ -61,7 +66,7 @@ func (s *Stack) bind(known bool, network, address string, queue *waiter.Queue, t
 		if !isWildcard(at.Addr()) && !s.local.Load().contains(at.Addr()) {
 			return os.NewSyscallError("bind", syscall.EADDRNOTAVAIL)
 		}
-		if strings.HasSuffix(network, "4") && !s.local.Load().first(true).IsValid() {
+		if strings.HasSuffix(network, "4") && !s.local.Load().firstAssigned(true).IsValid() {
 			return ErrNoIPv4
 		}
 		ep.SocketOptions().SetReuseAddress(isTCP(network)) // as package net: connections do not block the port
@@ -70,7 +75,7 @@ func (s *Stack) bind(known bool, network, address string, queue *waiter.Queue, t
 		}
 		bound, _ := ep.GetLocalAddress() // never fails
 		at = netip.AddrPortFrom(at.Addr(), bound.Port)
-		return then(ep, at)
+		return afterBind(ep, at)
 	})
 	if err != nil {
 		return nil, at, &net.OpError{Op: "listen", Net: network, Addr: netAddr(network, at), Err: err}
@@ -90,8 +95,8 @@ type tcpListener struct {
 	family string         // tcp, tcp4 or tcp6
 }
 
-// addListener reports false if the address of l overlaps that of another listener. With SO_REUSEADDR gVisor, unlike
-// Linux, lets a wildcard listener and a specific one share a port.
+// addListener registers l, or reports false if the address of l overlaps that of another listener. The check is needed
+// because with SO_REUSEADDR gVisor, unlike Linux, lets a wildcard listener and a specific listener share a port.
 func (s *Stack) addListener(l *tcpListener) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +111,8 @@ func (s *Stack) addListener(l *tcpListener) bool {
 
 // covers reports whether l is a wildcard listener that accepts for a specific address.
 func (l *tcpListener) covers(a netip.Addr) bool {
-	return isWildcard(l.at.Addr()) && !isWildcard(a) && (l.family == "tcp" || strings.HasSuffix(l.family, "4") == a.Is4())
+	acceptsFamily := l.family == "tcp" || strings.HasSuffix(l.family, "4") == a.Is4()
+	return isWildcard(l.at.Addr()) && !isWildcard(a) && acceptsFamily
 }
 
 func (s *Stack) removeListener(l *tcpListener) {
@@ -122,7 +128,7 @@ func (l *tcpListener) Accept() (accepted net.Conn, err error) {
 		if err == nil {
 			accepted = l.stack.newTCPConn(ep, queue, l.network, addrPort(from), true)
 		}
-		return result("accept", err)
+		return tryError("accept", err)
 	})
 	if err != nil {
 		return nil, &net.OpError{Op: "accept", Net: l.network, Addr: l.local, Err: err}

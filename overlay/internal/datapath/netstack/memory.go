@@ -35,22 +35,23 @@ const (
 // A buffer may be as large as the memory that then stays free, so new connections find room and busy ones converge
 // to equal shares (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches").
 type memory struct {
-	limit, used atomic.Int64
-	checked     atomic.Pointer[time.Time] // the last search for idle buffers
+	limit, used atomic.Int64              // in bytes; used is the sum of tcpBuffer.charged
+	checked     atomic.Pointer[time.Time] // the time of the last search for idle buffers
 
 	overloads *atomic.Uint64 // see SetOverloads; nil: none
 
 	mu sync.Mutex // held while used changes; guards tcpBuffer.released
 }
 
-// tcpBuffer is the send or the receive buffer of a connection.
+// tcpBuffer is the accounting for the send or the receive buffer of a connection. gVisor has the buffer itself. Each
+// Read and Write lets gVisor tune the size, cuts the size down to allowedSize, and charges the result to memory.
 type tcpBuffer struct {
-	least    int64
-	wanted   int64        // the size without a limit; guarded by the turn of its direction
-	charged  atomic.Int64 // its part of memory.used
-	active   atomic.Bool  // it was used since the last search for idle buffers
+	minSize  int64        // the size that the buffer always may have, and that is not charged
+	wanted   int64        // the size that the buffer would have without a limit; guarded by direction.lock
+	charged  atomic.Int64 // the buffer's part of memory.used
+	active   atomic.Bool  // the buffer was used since the last search for idle buffers
 	fixed    atomic.Bool  // the program has set the size
-	released bool
+	released bool         // the buffer is never charged again
 }
 
 // SetMemoryLimit limits the growth of all TCP buffers together, in bytes. Zero means 128 MiB, or less on a small machine.
@@ -69,9 +70,10 @@ func (c *tcpConn) receiveCeiling(size int64, n int) int64 {
 	c.untilDecrease -= int64(n)
 	if counter := c.stack.memory.overloads; counter != nil && counter.Load() != c.overloads {
 		c.overloads = counter.Load()
-		if c.ceiling != 0 && c.untilDecrease <= 0 {
+		firstCall := c.ceiling == 0 // The overloads so far are older than the connection's first Read.
+		if !firstCall && c.untilDecrease <= 0 {
 			c.ceiling = max(min(c.ceiling, size)*3/4, bulkBuffer)
-			c.untilDecrease = c.ceiling / 2
+			c.untilDecrease = c.ceiling / 2 // The window is half of the buffer.
 		}
 	}
 	c.ceiling = min(cmp.Or(c.ceiling, maxBuffer)+int64(n/8), maxBuffer)
@@ -80,7 +82,7 @@ func (c *tcpConn) receiveCeiling(size int64, n int) int64 {
 
 // charge accounts for a buffer that may hold size bytes.
 func (m *memory) charge(b *tcpBuffer, size int64) {
-	extra := max(size-b.least, 0)
+	extra := max(size-b.minSize, 0)
 	if extra == b.charged.Load() {
 		return
 	}
@@ -91,7 +93,7 @@ func (m *memory) charge(b *tcpBuffer, size int64) {
 	}
 }
 
-// release frees the memory of a buffer whose connection has ended.
+// release permanently stops charging for a buffer, because its connection has ended or the program has set its size.
 func (m *memory) release(b *tcpBuffer) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -99,39 +101,60 @@ func (m *memory) release(b *tcpBuffer) {
 	m.used.Add(-b.charged.Swap(0))
 }
 
-// allowedSize returns the size that a buffer should have. size is its present size, which gVisor's tuning may have raised.
+// allowedSize returns the size that a buffer should have: the wanted size, but at most the minimum plus half of the
+// memory that other buffers leave free. size is the present size, which gVisor's tuning may have raised.
 func (s *Stack) allowedSize(b *tcpBuffer, size int64) int64 {
 	b.active.Store(true)
 	b.wanted = max(b.wanted, size)
-	if b.wanted-b.least > b.charged.Load() {
+	if b.wanted-b.minSize > b.charged.Load() {
 		s.checkIdleBuffers()
 	}
 	free := s.memory.limit.Load() - s.memory.used.Load() + b.charged.Load()
-	return min(b.wanted, b.least+max(free/2, 0))
+	return min(b.wanted, b.minSize+max(free/2, 0))
 }
 
 // checkIdleBuffers stops charging for buffers that are empty and unused. An idle receive buffer keeps its size, because
 // the window was offered (RFC 9293, section 3.8.6), and is charged again once it has data.
 func (s *Stack) checkIdleBuffers() {
 	last := s.memory.checked.Load()
-	if last != nil && time.Since(*last) < idleCheckPause || !s.memory.checked.CompareAndSwap(last, new(time.Now())) {
+	if last != nil && time.Since(*last) < idleCheckPause {
+		return
+	}
+	if !s.memory.checked.CompareAndSwap(last, new(time.Now())) { // Another goroutine does the search.
 		return
 	}
 	s.mu.Lock()
 	conns := slices.Collect(maps.Values(s.conns))
 	s.mu.Unlock()
 	for _, c := range conns {
-		if b := &c.sendBuffer; !b.active.Swap(false) && b.charged.Load() > 0 && !c.sending() && c.sendQueueBelow(b.least) {
-			s.memory.charge(b, 0)
-		}
-		if b := &c.receiveBuffer; !b.active.Swap(false) && !b.fixed.Load() {
-			size := c.ep.SocketOptions().GetReceiveBufferSize()
-			if c.ep.Readiness(waiter.ReadableEvents)&waiter.ReadableEvents == 0 {
-				size = 0
-			}
-			s.memory.charge(b, size)
-		}
+		c.checkIdleSendBuffer()
+		c.checkIdleReceiveBuffer()
 	}
+}
+
+// checkIdleSendBuffer stops charging for a send buffer that was not used since the last search, once the queued data
+// fits into the minimum size.
+func (c *tcpConn) checkIdleSendBuffer() {
+	b := &c.sendBuffer
+	wasActive := b.active.Swap(false)
+	if !wasActive && b.charged.Load() > 0 && !c.sending() && c.sendQueueBelow(b.minSize) {
+		c.stack.memory.charge(b, 0)
+	}
+}
+
+// checkIdleReceiveBuffer updates the charge of a receive buffer that was not read since the last search. The buffer
+// costs its full size if it has data, and nothing if it is empty.
+func (c *tcpConn) checkIdleReceiveBuffer() {
+	b := &c.receiveBuffer
+	wasActive := b.active.Swap(false)
+	if wasActive || b.fixed.Load() {
+		return
+	}
+	size := c.ep.SocketOptions().GetReceiveBufferSize()
+	if c.ep.Readiness(waiter.ReadableEvents)&waiter.ReadableEvents == 0 {
+		size = 0
+	}
+	c.stack.memory.charge(b, size)
 }
 
 // startReceiveBuffer gives a new connection bulkBuffer while such buffers fill a quarter of the limit at most. A peer can
@@ -157,24 +180,28 @@ func (c *tcpConn) tuneReceiveBuffer(n int) {
 	before := ep.SocketOptions().GetReceiveBufferSize()
 	ep.ModerateRecvBuf(n)
 	tuned := ep.SocketOptions().GetReceiveBufferSize()
-	if c.readSinceWrite.Add(int64(n)) >= bulkRead || tuned > b.least {
+	bulkTransfer := c.readSinceWrite.Add(int64(n)) >= bulkRead
+	if bulkTransfer || tuned > b.minSize {
 		b.wanted = max(b.wanted, bulkBuffer)
 	}
+	target := min(c.stack.allowedSize(b, tuned), c.receiveCeiling(before, n))
 	// The buffer shrinks by no more than was read, so that it still holds the window that was offered.
-	size := max(min(c.stack.allowedSize(b, tuned), c.receiveCeiling(before, n)), before-min(int64(n), before/8))
+	maxShrink := min(int64(n), before/8)
+	size := max(target, before-maxShrink)
 	c.stack.memory.charge(b, size)
 	if size == tuned {
 		return
 	}
-	// Only with notify does gVisor reopen a closed window. It then turns its tuning off (OnSetReceiveBufferSize in
-	// pkg/tcpip/transport/tcp).
+	// gVisor reopens a closed window only if notify, the second argument, is set. gVisor then also turns its tuning off
+	// (OnSetReceiveBufferSize in pkg/tcpip/transport/tcp), so the lines after the call turn the tuning on again.
 	ep.SocketOptions().SetReceiveBufferSize(size, true)
 	ep.LockUser()
 	defer ep.UnlockUser()
 	ep.RcvAutoParams.Disabled = b.fixed.Load()
 }
 
-// writeLimited queues as much of the source as the send buffer may hold.
+// writeLimited resizes the send buffer within the memory limit, and queues as much of c.source as fits. It returns the
+// number of queued bytes.
 func (c *tcpConn) writeLimited() (int64, tcpip.Error) {
 	b, ep := &c.sendBuffer, c.ep.(*tcp.Endpoint)
 	c.readSinceWrite.Store(0)
@@ -184,9 +211,11 @@ func (c *tcpConn) writeLimited() (int64, tcpip.Error) {
 	tuned := ep.SocketOptions().GetSendBufferSize()
 	size := c.stack.allowedSize(b, tuned)
 	if size < b.wanted && !c.sendTuningOff {
-		// gVisor would raise the size again at each ACK. Its tuning cannot be turned on again, so only the limit remains.
+		// gVisor would raise the size again at each ACK, so this call turns its tuning off. The tuning cannot be turned
+		// on again, so from here on only the memory limit determines the size.
 		ep.OnSetSendBufferSize(size)
-		c.sendTuningOff, b.wanted = true, maxBuffer
+		c.sendTuningOff = true
+		b.wanted = maxBuffer
 	}
 	if size != tuned {
 		ep.LockUser() // see sendQueueBelow
@@ -194,11 +223,13 @@ func (c *tcpConn) writeLimited() (int64, tcpip.Error) {
 		ep.UnlockUser()
 	}
 	written, err := ep.Write(&c.source, tcpip.WriteOptions{})
-	if written > 0 { // so the queue is no longer than size
+	if written > 0 { // The write shows that the queue holds at most size bytes.
 		c.stack.memory.charge(b, size)
 	}
 	if _, full := err.(*tcpip.ErrWouldBlock); full && b.wanted < bulkBuffer {
-		b.wanted, err = bulkBuffer, nil // the caller tries again
+		// A full buffer indicates a bulk transfer. Without an error, the caller tries again with the larger buffer.
+		b.wanted = bulkBuffer
+		err = nil
 	}
 	return written, err
 }

@@ -17,14 +17,15 @@ func (s *Stack) SendInOrder(slot time.Duration) { s.link.slot.Store(int64(slot))
 // sendOrder sorts the packets of a time slot. Only the goroutine that reads the device uses it.
 type sendOrder struct {
 	flows  map[flowEnds]flowAge
-	opened uint64
-	sorted []agedPacket
+	opened uint64       // the number of flows so far
+	sorted []agedPacket // the packets of the last slot that are not sent yet
 }
 
 type flowEnds struct{ from, to netip.AddrPort }
 
+// flowAge is the position of a flow in the send order.
 type flowAge struct {
-	serial uint64
+	serial uint64 // sendOrder.opened at the flow's first packet
 	syn    uint32 // the initial sequence number, which tells a new connection on the same ports from a retransmission
 }
 
@@ -40,7 +41,7 @@ func (o *sendOrder) next(l *link) *stack.PacketBuffer {
 		o.sorted = o.sorted[1:]
 		return first.packet
 	}
-	if l.slot.Load() != 0 {
+	if l.slot.Load() != 0 { // Newer packets wait for collect.
 		return nil
 	}
 	return l.Read()
@@ -60,7 +61,8 @@ func (o *sendOrder) collect(l *link) {
 	slices.SortStableFunc(o.sorted, func(a, b agedPacket) int { return cmp.Compare(a.serial, b.serial) })
 }
 
-// serialOf numbers the flows in the order of their first packets. Ports are random, so they cannot order the flows.
+// serialOf returns the serial of a packet's flow, or 0 for a packet without ports. Flows are numbered in the order of
+// their first packets. Ports are random, so they cannot order the flows.
 func (o *sendOrder) serialOf(packet *stack.PacketBuffer) uint64 {
 	transport := packet.TransportHeader().Slice()
 	if len(transport) < header.UDPMinimumSize {

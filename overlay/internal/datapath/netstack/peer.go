@@ -28,6 +28,8 @@ type connection struct {
 	conn          *tcpConn // nil while it is dialled or waits to be accepted
 }
 
+// connections iterates over gVisor's TCP endpoints, except for listeners. Unlike Stack.conns, it includes the
+// connections that the program does not have yet.
 func (s *Stack) connections() iter.Seq[connection] {
 	return func(yield func(connection) bool) {
 		for _, registered := range s.stack.RegisteredEndpoints() {
@@ -37,7 +39,7 @@ func (s *Stack) connections() iter.Seq[connection] {
 			}
 			id := ep.Info().(*stack.TransportEndpointInfo).ID
 			s.mu.Lock()
-			c := connection{ep, netip.AddrPortFrom(netipAddr(id.LocalAddress), id.LocalPort), netip.AddrPortFrom(netipAddr(id.RemoteAddress), id.RemotePort), s.conns[ep]}
+			c := connection{ep: ep, local: localOf(id), remote: remoteOf(id), conn: s.conns[ep]}
 			s.mu.Unlock()
 			if c.remote.IsValid() && !yield(c) {
 				return
@@ -61,24 +63,25 @@ func (s *Stack) Remotes() (remotes []netip.Addr) {
 	return remotes
 }
 
-// Probe makes the connections to the hosts of a gateway that restarted send a segment. A host that has lost
-// its connection answers with a reset. One that has kept it, such as a host of a LAN, is not disturbed.
+// Probe makes each connection to a host behind a restarted gateway send a segment. A host that has lost its connection
+// answers with a reset. A host that has kept its connection, such as a host of a LAN, is not disturbed.
 func (s *Stack) Probe(behindGateway func(netip.Addr) bool) {
-	var doubted []connection
+	var affected []connection
 	for c := range s.connections() {
 		if behindGateway(c.remote.Addr()) {
-			doubted = append(doubted, c)
+			affected = append(affected, c)
 			if c.conn != nil {
-				c.conn.doubted.Store(true)
+				c.conn.peerLostState.Store(true)
 			}
 		}
 	}
-	slices.SortFunc(doubted, func(a, b connection) int { return byAge(a.conn, b.conn) })
-	s.probe(doubted, firstProbePause)
+	slices.SortFunc(affected, func(a, b connection) int { return byAge(a.conn, b.conn) })
+	s.probe(affected, firstProbePause)
 }
 
-// probe gives each connection a SYN, which makes it send a challenge ACK (RFC 5961, section 4.2). gVisor
-// has no call that sends an ACK, and no keep-alive while data is in flight.
+// probe injects a SYN into each open connection, which makes gVisor send a challenge ACK (RFC 5961, section 4.2). gVisor
+// has no call that sends an ACK, and no keep-alive while data is in flight. probe runs again after pause, until the
+// pause has reached lastProbePause.
 func (s *Stack) probe(list []connection, pause time.Duration) {
 	if len(list) == 0 || isDone(s.closed) {
 		return
@@ -87,9 +90,10 @@ func (s *Stack) probe(list []connection, pause time.Duration) {
 	for _, c := range list {
 		switch c.ep.EndpointState() {
 		case tcp.StateEstablished, tcp.StateFinWait1, tcp.StateFinWait2, tcp.StateCloseWait, tcp.StateClosing, tcp.StateLastAck:
-			s.inject(buffer.MakeWithData(tcpPacket(c.remote, c.local, header.TCPFlagSyn|header.TCPFlagAck)), c.local.Addr().Is4(), true)
+			syn := tcpPacket(c.remote, c.local, header.TCPFlagSyn|header.TCPFlagAck)
+			s.inject(buffer.MakeWithData(syn), c.local.Addr().Is4(), true)
 			open = append(open, c)
-		default:
+		default: // The connection is not established yet, or has ended.
 		}
 	}
 	if pause < lastProbePause {
@@ -97,7 +101,7 @@ func (s *Stack) probe(list []connection, pause time.Duration) {
 	}
 }
 
-// Reset ends the connections to hosts that are dead, or that the mesh has no more.
+// Reset ends the connections to hosts that are dead, or that have left the mesh.
 // Their readers get what has arrived, and then ECONNRESET.
 func (s *Stack) Reset(gone func(netip.Addr) bool) {
 	s.reset(func(_, remote netip.Addr) bool { return gone(remote) })
@@ -126,21 +130,24 @@ func (c connection) outbound() bool {
 	return c.conn != nil && !c.conn.inbound && !c.conn.broken.Load() && !c.conn.ended()
 }
 
-func (s *Stack) reset(ends func(local, remote netip.Addr) bool) {
+// reset resets the connections whose addresses match, except for those in TIME-WAIT.
+func (s *Stack) reset(matches func(local, remote netip.Addr) bool) {
 	for c := range s.connections() {
-		if c.ep.EndpointState() != tcp.StateTimeWait && ends(c.local.Addr(), c.remote.Addr()) {
+		if c.ep.EndpointState() != tcp.StateTimeWait && matches(c.local.Addr(), c.remote.Addr()) {
 			c.reset()
 		}
 	}
 }
 
+// reset makes the connection fail. gVisor's Abort drops unread data. A connection that the program can still read is
+// therefore only marked as broken, and is aborted when it is closed.
 func (c connection) reset() {
 	if c.conn != nil {
-		c.conn.doubted.Store(true)
+		c.conn.peerLostState.Store(true)
 		c.conn.broken.Store(true)
 		c.conn.socket.NotifyEvent(waiter.EventErr)
 	}
-	if c.conn == nil || c.conn.closedError() != nil { // Abort drops unread data
+	if c.conn == nil || c.conn.closedError() != nil {
 		c.ep.Abort()
 	}
 }

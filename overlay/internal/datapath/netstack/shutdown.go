@@ -28,18 +28,21 @@ const (
 var ErrUndelivered = errors.New("written data was not delivered")
 
 // Shutdown closes all sockets and ends their connections, as the kernel does for a process that exits. It waits until
-// the peers have acknowledged what was written. It returns ErrUndelivered if ctx ends first, or if they acknowledge
-// nothing for the time stall. A peer that resets its connection has refused the data, which is no error unless it
-// restarted or was removed. Call it while the device still runs. Later calls return the same.
+// the peers have acknowledged what was written. It returns ErrUndelivered if ctx ends first, or if the peers acknowledge
+// nothing for the duration stall. A peer that resets its connection has refused the data, which is no error unless the
+// peer restarted or was removed. Call Shutdown while the device still runs. Later calls return the same result.
 func (s *Stack) Shutdown(ctx context.Context, stall time.Duration) error {
 	s.shutdown.Do(func() {
-		if s.undelivered = s.drain(ctx, stall); s.undelivered != nil && ctx.Err() != nil {
+		s.undelivered = s.drain(ctx, stall)
+		if s.undelivered != nil && ctx.Err() != nil {
 			s.undelivered = fmt.Errorf("%w: %w", s.undelivered, ctx.Err())
 		}
 	})
 	return s.undelivered
 }
 
+// drain does the work of Shutdown. It closes the sending half of each connection, waits for the delivery of the data and
+// briefly for the peers' FINs, resets the remaining connections, and waits until the device has sent the resets.
 func (s *Stack) drain(ctx context.Context, stall time.Duration) error {
 	s.EndSockets()
 	s.mu.Lock()
@@ -54,9 +57,8 @@ func (s *Stack) drain(ctx context.Context, stall time.Duration) error {
 	}
 	s.awaitDelivery(ctx, stall, conns)
 	lost := slices.DeleteFunc(slices.Clone(conns), func(c *tcpConn) bool { return !c.undelivered() })
-	s.poll(finTimeout, func() bool {
-		return ctx.Err() != nil || !slices.ContainsFunc(conns, func(c *tcpConn) bool { return !c.ended() })
-	})
+	isOpen := func(c *tcpConn) bool { return !c.ended() }
+	s.poll(finTimeout, func() bool { return ctx.Err() != nil || !slices.ContainsFunc(conns, isOpen) })
 	for _, ep := range s.stack.RegisteredEndpoints() {
 		if t, ok := ep.(*tcp.Endpoint); ok && t.EndpointState() != tcp.StateTimeWait {
 			t.Abort()
@@ -82,16 +84,18 @@ func (s *Stack) awaitDelivery(ctx context.Context, stall time.Duration, conns []
 		return ctx.Err() != nil || isDone(s.closed) || !slices.ContainsFunc(conns, (*tcpConn).sending)
 	}
 	last := make([]tcpip.TCPInfoOption, len(conns))
-	for progress := time.Now(); !over() && time.Since(progress) < stall; s.poll(progressPause, over) {
+	lastProgress := time.Now()
+	for !over() && time.Since(lastProgress) < stall {
 		for i, c := range conns {
 			var info tcpip.TCPInfoOption
 			if c.sending() && c.ep.GetSockOpt(&info) == nil {
 				if info.RTT != last[i].RTT || info.RTTVar != last[i].RTTVar || info.SndCwnd > last[i].SndCwnd {
-					progress = time.Now()
+					lastProgress = time.Now()
 				}
 				last[i] = info
 			}
 		}
+		s.poll(progressPause, over)
 	}
 }
 
@@ -101,8 +105,9 @@ func (c *tcpConn) undelivered() bool {
 	if !c.backlog.Load() || c.state() != tcp.StateError {
 		return c.sending()
 	}
+	// The connection has failed with data left. A reset counts as a refusal, unless the peer has lost its state.
 	_, timedOut := c.ep.LastError().(*tcpip.ErrTimeout)
-	return timedOut || c.doubted.Load()
+	return timedOut || c.peerLostState.Load()
 }
 
 // poll waits until done reports true, the timeout has passed or the device is closed.

@@ -24,25 +24,25 @@ type socket struct {
 
 	reading, writing direction
 	events           waiter.Entry
-	closing          atomic.Bool
-	closed           chan struct{}
+	closing          atomic.Bool   // set by the first Close
+	closed           chan struct{} // closed right after that, to wake the calls that wait
 }
 
 // direction is the reading or the writing half of a socket.
 type direction struct {
-	turn     chan struct{} // a mutex that a testing/synctest bubble can wait for
-	ready    loop.Trigger
+	lock     chan struct{} // a mutex that a testing/synctest bubble can wait for; held during a call of await
+	ready    loop.Trigger  // fired when the endpoint has an event for this direction
 	deadline deadline
 }
 
-// errWouldBlock is returned by a try of socket.await.
+// errWouldBlock tells socket.await to wait for an event and to try again.
 var errWouldBlock = errors.New("operation would block")
 
 func (s *Stack) newSocket(ep tcpip.Endpoint, network string, local, remote net.Addr) *socket {
 	return &socket{
 		stack: s, ep: ep, network: network, local: local, remote: remote, closed: make(chan struct{}),
-		reading: direction{turn: make(chan struct{}, 1), ready: loop.NewTrigger()},
-		writing: direction{turn: make(chan struct{}, 1), ready: loop.NewTrigger()},
+		reading: direction{lock: make(chan struct{}, 1), ready: loop.NewTrigger()},
+		writing: direction{lock: make(chan struct{}, 1), ready: loop.NewTrigger()},
 	}
 }
 
@@ -52,7 +52,7 @@ func (c *socket) watch(queue *waiter.Queue, listener waiter.EventListener) {
 	queue.EventRegister(&c.events)
 }
 
-// NotifyEvent implements waiter.EventListener.
+// NotifyEvent implements waiter.EventListener. An error or a hang-up wakes both directions.
 func (c *socket) NotifyEvent(events waiter.EventMask) {
 	if events&^waiter.WritableEvents != 0 {
 		c.reading.ready.Fire()
@@ -62,10 +62,11 @@ func (c *socket) NotifyEvent(events waiter.EventMask) {
 	}
 }
 
-// await repeats try while it returns errWouldBlock. One call at a time runs in each direction.
+// await turns the non-blocking operation try into a blocking call. It repeats try after each event for as long as try
+// returns errWouldBlock, until the deadline passes or the socket is closed. One call at a time runs in each direction.
 func (c *socket) await(d *direction, try func() error) error {
-	d.turn <- struct{}{} // its holder ends for the same reasons as this call
-	defer func() { <-d.turn }()
+	d.lock <- struct{}{} // This wait needs no select: the same deadline or Close ends the call that holds the lock.
+	defer func() { <-d.lock }()
 	for {
 		expired := d.deadline.done()
 		if err := c.closedError(); err != nil {
@@ -80,6 +81,7 @@ func (c *socket) await(d *direction, try func() error) error {
 		case !errors.Is(err, errWouldBlock) && c.closedError() == nil:
 			return err
 		}
+		// If try failed because the socket is closed, the next iteration returns closedError instead.
 		select {
 		case <-d.ready:
 		case <-expired:
@@ -89,14 +91,15 @@ func (c *socket) await(d *direction, try func() error) error {
 	}
 }
 
-// result converts the error of a call of gVisor for await.
-func result(call string, err tcpip.Error) error {
+// tryError converts an error of gVisor into the result of a try function of await.
+func tryError(call string, err tcpip.Error) error {
 	if _, blocks := err.(*tcpip.ErrWouldBlock); blocks {
 		return errWouldBlock
 	}
 	return syscallError(call, err)
 }
 
+// closedError returns an error if the socket or its stack is closed, and nil otherwise.
 func (c *socket) closedError() error {
 	switch {
 	case c.closing.Load():
@@ -115,7 +118,7 @@ func (c *socket) opError(op string, err error) error {
 	return &net.OpError{Op: op, Net: c.network, Source: c.local, Addr: c.remote, Err: err}
 }
 
-// close wakes the calls that wait and runs release, the first time.
+// close wakes the calls that wait, and runs release. Later calls only return an error.
 func (c *socket) close(release func()) error {
 	if c.closing.Swap(true) {
 		return c.opError("close", net.ErrClosed)

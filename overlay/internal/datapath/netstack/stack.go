@@ -2,6 +2,15 @@
 // programs that join a mesh without privileges. Programs get sockets that behave like those of
 // package net; the device gets a tun.Device; the mesh's ACL is enforced between the two.
 //
+// The parts are:
+//
+//   - Sockets (socket.go, dial.go, listen.go, tcp.go, udp.go) add blocking calls and deadlines to gVisor's endpoints.
+//   - The link (link.go) moves packets between gVisor and the device. On the way, packets pass the ACL (acl.go) and
+//     segmentation or receive offload (gso.go, gro.go).
+//   - address.go defines which addresses are local. A packet for a local address without a socket goes to the LAN
+//     proxy or is rejected (unclaimed.go, lanproxy.go).
+//   - clock.go, order.go and synctest.go serve only simulations in a testing/synctest bubble.
+//
 // Paths in comments that begin with pkg/ are gVisor's.
 package netstack
 
@@ -59,14 +68,14 @@ type Stack struct {
 	shutdown    sync.Once
 	undelivered error // result of Shutdown
 
-	// opening is held for reading while an endpoint is made, and for writing
-	// to close closing: what is made after that would never end.
+	// opening is held for reading while an endpoint is created, and for writing while the channel closing is closed.
+	// An endpoint that was created after that would never end.
 	opening sync.RWMutex
 
 	addressing sync.Mutex // held while local is replaced
 	local      atomic.Pointer[localAddresses]
 
-	lan atomic.Pointer[lanProxy] // nil: none
+	lan atomic.Pointer[lanProxy] // nil while no LAN proxy runs
 
 	mu        sync.Mutex                  // guards the rest; gVisor is not called under it
 	conns     map[tcpip.Endpoint]*tcpConn // open, or closed and still sending
@@ -105,6 +114,7 @@ func New(mtu int, addresses []netip.Addr) (*Stack, error) {
 	return s, nil
 }
 
+// configure sets gVisor's TCP options, and creates the interface with its default routes.
 func (s *Stack) configure() (err tcpip.Error) {
 	for _, option := range []tcpip.SettableTransportProtocolOption{
 		new(tcpip.TCPSACKEnabled(true)),
@@ -118,6 +128,7 @@ func (s *Stack) configure() (err tcpip.Error) {
 			return err
 		}
 	}
+	// gVisor limits the rate of challenge ACKs. The limit must let each round of Stack.probe get its ACK.
 	if err := s.stack.SetOption(stack.TCPInvalidRateLimitOption(firstProbePause / 2)); err != nil {
 		return err
 	}
@@ -126,7 +137,8 @@ func (s *Stack) configure() (err tcpip.Error) {
 	if err := s.stack.CreateNIC(nic, s.link); err != nil {
 		return err
 	}
-	// gVisor takes any address for its own. localAddresses decides which packets it sees.
+	// With these two modes, gVisor receives for any address and sends from any address. localAddresses decides which
+	// packets reach gVisor.
 	if err := s.stack.SetPromiscuousMode(nic, true); err != nil {
 		return err
 	}
@@ -150,11 +162,11 @@ func (s *Stack) SetRouteMTUs(mtus map[netip.Prefix]int) {
 	var routes []tcpip.Route
 	for p, mtu := range mtus {
 		to := tcpip.AddressWithPrefix{Address: stackAddr(p.Addr()), PrefixLen: p.Bits()}
-		head := header.IPv6MinimumSize // the MTU of a route is without it (Route.MTU, pkg/tcpip/stack/route.go)
+		ipHeader := header.IPv6MinimumSize // The MTU of a route excludes the IP header (Route.MTU, pkg/tcpip/stack/route.go).
 		if p.Addr().Is4() {
-			head = header.IPv4MinimumSize
+			ipHeader = header.IPv4MinimumSize
 		}
-		routes = append(routes, tcpip.Route{Destination: to.Subnet(), NIC: nic, MTU: uint32(mtu - head)})
+		routes = append(routes, tcpip.Route{Destination: to.Subnet(), NIC: nic, MTU: uint32(mtu - ipHeader)})
 	}
 	// The stack puts longer prefixes first.
 	s.stack.SetRouteTable(append(routes,

@@ -16,11 +16,13 @@ import (
 //
 // A nil stepper does nothing.
 type stepper struct {
-	due           loop.Trigger
-	stopped, done chan struct{}
+	due     loop.Trigger  // fired by step
+	stopped chan struct{} // closed by stop
+	done    chan struct{} // closed when run has returned
 }
 
-// inBubble reports whether time.Now has no monotonic reading (time_runtimeNow in runtime/time.go), which Round(0) strips.
+// inBubble reports whether the caller runs in a testing/synctest bubble. There, time.Now has no monotonic reading
+// (time_runtimeNow in runtime/time.go), so Round(0) has nothing to strip.
 func inBubble() bool {
 	now := time.Now()
 	return now == now.Round(0)
@@ -36,8 +38,8 @@ func startStepper(gvisor *stack.Stack) *stepper {
 	return p
 }
 
-// run steps after each trigger, and then a few times more: gVisor queues a segment later if the program holds
-// its socket's lock when it arrives.
+// run resumes the stack briefly after each trigger, and again after pauses of 1 µs, 1 ms and 1 s. The repetitions are
+// needed because gVisor queues a segment later if the program holds the socket's lock when the segment arrives.
 func (p *stepper) run(gvisor *stack.Stack) {
 	defer close(p.done)
 	for pause := time.Duration(0); !isDone(p.stopped); {
@@ -64,7 +66,7 @@ func (p *stepper) step() {
 	}
 }
 
-// stop leaves the stack running.
+// stop ends the stepper, and leaves the stack running.
 func (p *stepper) stop() {
 	if p != nil {
 		close(p.stopped)

@@ -27,31 +27,34 @@ const (
 // tcpConn is a TCP connection with the methods of *net.TCPConn.
 type tcpConn struct {
 	conn
-	source bytes.Reader      // of the Write that has the turn
-	sink   tcpip.SliceWriter // of the Read that has the turn
+	source bytes.Reader      // the data of the current Write; guarded by writing.lock
+	sink   tcpip.SliceWriter // the buffer of the current Read; guarded by reading.lock
 
+	// These fields size the buffers; see memory.go.
 	sendBuffer, receiveBuffer tcpBuffer
-	readSinceWrite            atomic.Int64 // bytes
-	sendTuningOff             bool         // guarded by the turn of Write
-	ceiling                   int64        // of the receive buffer; guarded by the turn of Read, like the next two fields
+	readSinceWrite            atomic.Int64 // bytes read since the last Write
+	sendTuningOff             bool         // gVisor does not tune the send buffer; guarded by writing.lock
+	ceiling                   int64        // see receiveCeiling; guarded by reading.lock, like the next two fields
 	untilDecrease             int64        // the bytes to read before the ceiling may fall again
 	overloads                 uint64       // the last value of memory.overloads
 
-	serial     uint64 // orders the connections of a stack by age
-	inbound    bool   // the peer has opened it
-	readClosed atomic.Bool
-	doubted    atomic.Bool // the peer restarted or was removed
-	broken     atomic.Bool // the peer was removed, or is a replica that is down
+	serial        uint64      // orders the connections of a stack by age
+	inbound       bool        // the peer has opened the connection
+	readClosed    atomic.Bool // CloseRead was called
+	peerLostState atomic.Bool // the peer restarted or was removed, so its reset does not mean that it has refused the data
+	broken        atomic.Bool // the peer was removed or is a replica that is down, or the local address was removed
 
-	sendClosed sync.Once
+	sendClosed sync.Once   // runs noteBacklog when the sending half is closed
 	backlog    atomic.Bool // data was not yet acknowledged when the sending half was closed
 }
 
 // newTCPConn wraps an endpoint that has been connected to remote.
 func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network string, remote netip.AddrPort, inbound bool) *tcpConn {
 	local, _ := ep.GetLocalAddress() // never fails
-	c := &tcpConn{inbound: inbound, conn: conn{s.newSocket(ep, network, net.TCPAddrFromAddrPort(addrPort(local)), net.TCPAddrFromAddrPort(remote))}}
-	c.sendBuffer.least, c.receiveBuffer.least = minSendBuffer, minReceiveBuffer
+	sock := s.newSocket(ep, network, net.TCPAddrFromAddrPort(addrPort(local)), net.TCPAddrFromAddrPort(remote))
+	c := &tcpConn{inbound: inbound, conn: conn{sock}}
+	c.sendBuffer.minSize = minSendBuffer
+	c.receiveBuffer.minSize = minReceiveBuffer
 	c.startReceiveBuffer()
 	c.watch(queue, c)
 	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) // fails only if the stack is closed
@@ -64,7 +67,8 @@ func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network strin
 	return c
 }
 
-// byAge makes the order of the segments of several connections repeatable in a simulation. nil comes first.
+// byAge orders connections from the oldest to the newest, with nil first. It makes the order of the segments of
+// several connections repeatable in a simulation.
 func byAge(a, b *tcpConn) int {
 	serial := func(c *tcpConn) uint64 {
 		if c == nil {
@@ -83,6 +87,7 @@ func (c *tcpConn) NotifyEvent(events waiter.EventMask) {
 	}
 }
 
+// forgetIfEnded removes the connection from the stack once the program has closed it and TCP has finished.
 func (c *tcpConn) forgetIfEnded() {
 	if c.closing.Load() && c.ended() {
 		c.stack.memory.release(&c.sendBuffer)
@@ -128,7 +133,7 @@ func (c *tcpConn) Read(b []byte) (n int, err error) {
 				return io.EOF
 			}
 		}
-		return result("read", err)
+		return tryError("read", err)
 	})
 	if errors.Is(err, io.EOF) {
 		return 0, io.EOF
@@ -145,8 +150,9 @@ func (c *tcpConn) Write(b []byte) (n int, err error) {
 		for {
 			c.source.Reset(b[n:])
 			written, err := c.writeLimited()
-			if n += int(written); err != nil || n == len(b) {
-				return result("write", err)
+			n += int(written)
+			if err != nil || n == len(b) {
+				return tryError("write", err)
 			}
 		}
 	})
@@ -173,16 +179,18 @@ func (c *tcpConn) closeWrite() tcpip.Error {
 	return c.ep.Shutdown(tcpip.ShutdownWrite)
 }
 
-// noteBacklog finds out whether data is not yet acknowledged.
+// noteBacklog records whether any written data is not yet acknowledged.
 func (c *tcpConn) noteBacklog() { c.backlog.Store(!c.sendQueueBelow(1)) }
 
 // sendQueueBelow reports whether fewer than n bytes are not yet acknowledged, or the sending half is closed. gVisor has
-// no SIOCOUTQ, but a socket is writable only if its queue is shorter than its send buffer.
+// no SIOCOUTQ, but a socket is writable only if its queue is shorter than its send buffer. So the function sets the
+// buffer size to n for a moment.
 func (c *tcpConn) sendQueueBelow(n int64) bool {
 	ep := c.ep.(*tcp.Endpoint)
 	ep.LockUser() // stops the tuning of the buffer
 	defer ep.UnlockUser()
-	defer ep.SocketOptions().SetSendBufferSize(ep.SocketOptions().GetSendBufferSize(), false)
+	size := ep.SocketOptions().GetSendBufferSize()
+	defer ep.SocketOptions().SetSendBufferSize(size, false)
 	ep.SocketOptions().SetSendBufferSize(n, false)
 	return ep.Readiness(waiter.WritableEvents)&waiter.WritableEvents != 0
 }

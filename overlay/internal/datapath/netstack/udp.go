@@ -58,8 +58,9 @@ func (c *udpConn) ReadFromUDP(b []byte) (int, *net.UDPAddr, error) {
 func (c *udpConn) ReadFromUDPAddrPort(b []byte) (n int, from netip.AddrPort, err error) {
 	err = c.await(&c.reading, func() error {
 		got, err := c.ep.Read(new(tcpip.SliceWriter(b)), tcpip.ReadOptions{NeedRemoteAddr: true})
-		if _, empty := err.(*tcpip.ErrBadBuffer); err != nil && !empty {
-			return result("read", err)
+		_, emptyBuffer := err.(*tcpip.ErrBadBuffer) // b has no room. gVisor has consumed the datagram, so this is no error.
+		if err != nil && !emptyBuffer {
+			return tryError("read", err)
 		}
 		n, from = got.Count, addrPort(got.RemoteAddr)
 		return nil
@@ -99,6 +100,7 @@ func (c *udpConn) WriteToUDPAddrPort(b []byte, to netip.AddrPort) (int, error) {
 	return n, nil
 }
 
+// sendTo checks the destination of an unconnected socket, and sends a datagram to it.
 func (c *udpConn) sendTo(b []byte, to netip.AddrPort) (int, error) {
 	switch {
 	case c.peer.IsValid():
@@ -116,10 +118,11 @@ func (c *udpConn) sendTo(b []byte, to netip.AddrPort) (int, error) {
 	return c.send(b, to.Addr(), new(fullAddress(to)))
 }
 
+// send sends a datagram. to is nil on a connected socket. The family of host, the destination, sets the size limit.
 func (c *udpConn) send(b []byte, host netip.Addr, to *tcpip.FullAddress) (n int, err error) {
 	limit := maxPacket - header.UDPMinimumSize
 	if host.Is4() {
-		limit -= header.IPv4MinimumSize // unlike that of IPv6, it counts for the length
+		limit -= header.IPv4MinimumSize // Unlike the IPv6 header, the IPv4 header counts for the packet length.
 	}
 	err = c.await(&c.writing, func() error {
 		if len(b) > limit {
@@ -129,7 +132,7 @@ func (c *udpConn) send(b []byte, host netip.Addr, to *tcpip.FullAddress) (n int,
 		if _, full := err.(*tcpip.ErrNoBufferSpace); full { // a full queue is packet loss, as on Linux (send(2))
 			return nil
 		}
-		return result("write", err)
+		return tryError("write", err)
 	})
 	if err != nil {
 		return 0, err

@@ -10,15 +10,17 @@ import (
 // gVisor calls the two handlers below for a packet that has passed the ACL and that no socket takes. If they report
 // false, it answers with a reset or with "port unreachable".
 
+// unclaimedTCP passes a SYN to the LAN proxy, or rejects a SYN for an unused address.
 func (s *Stack) unclaimedTCP(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
 	segment := header.TCP(pkt.TransportHeader().Slice())
-	opens := segment.Flags()&(header.TCPFlagSyn|header.TCPFlagAck|header.TCPFlagRst) == header.TCPFlagSyn
-	if lan := s.lan.Load(); opens && lan.serves(id) {
+	isSYN := segment.Flags()&(header.TCPFlagSyn|header.TCPFlagAck|header.TCPFlagRst) == header.TCPFlagSyn
+	if lan := s.lan.Load(); isSYN && lan.serves(id) {
 		return lan.handleSYN(id, pkt)
 	}
-	return opens && s.rejectUnused(id, pkt)
+	return isSYN && s.rejectUnused(id, pkt)
 }
 
+// unclaimedUDP passes a datagram to the LAN proxy, or rejects a datagram for an unused address.
 func (s *Stack) unclaimedUDP(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
 	if lan := s.lan.Load(); lan.serves(id) {
 		return lan.handleDatagram(id, pkt)
@@ -44,7 +46,7 @@ func (s *Stack) rejectPort(pkt *stack.PacketBuffer) {
 	s.reject(pkt, stack.RejectIPv4WithICMPPortUnreachable, stack.RejectIPv6WithICMPPortUnreachable)
 }
 
-// reject answers a packet with an ICMP error, which is not sent again.
+// reject answers a packet with an ICMP error. A failure is ignored, because ICMP errors are not retransmitted.
 func (s *Stack) reject(pkt *stack.PacketBuffer, v4 stack.RejectIPv4WithICMPType, v6 stack.RejectIPv6WithICMPType) {
 	if pkt.NetworkProtocolNumber == ipv4.ProtocolNumber {
 		_ = s.stack.NetworkProtocolInstance(ipv4.ProtocolNumber).(stack.RejectIPv4WithHandler).SendRejectionError(pkt, v4, true)

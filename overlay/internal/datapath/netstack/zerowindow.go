@@ -22,18 +22,17 @@ type zeroWindowFix struct {
 	last atomic.Uint64 // ports and sequence number of the last small segment
 }
 
-// acknowledgement returns the packet without its data if it carries a small
-// segment that came twice in a row, and else nil. gVisor accepts that one
-// whatever the window is. Segments that come once are left alone, because a
-// second acknowledgement of the same data looks like a loss.
+// acknowledgement returns a copy of the packet without its data, if the packet has a small segment that came twice in
+// a row. Otherwise it returns nil. gVisor accepts a segment without data whatever the window is. Segments that come
+// once are left alone, because a second acknowledgement of the same data looks like a loss.
 func (p *zeroWindowFix) acknowledgement(packet []byte) []byte {
 	network, headers, ok := dataSegment(packet)
 	if !ok || len(packet)-headers >= windowUnit {
 		return nil
 	}
 	segment := header.TCP(packet[network:])
-	this := uint64(segment.SourcePort())<<48 | uint64(segment.DestinationPort())<<32 | uint64(segment.SequenceNumber())
-	if p.last.Swap(this) != this {
+	id := uint64(segment.SourcePort())<<48 | uint64(segment.DestinationPort())<<32 | uint64(segment.SequenceNumber())
+	if previous := p.last.Swap(id); previous != id {
 		return nil
 	}
 	ack := slices.Clone(packet[:headers])
