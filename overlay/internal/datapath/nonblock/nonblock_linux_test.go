@@ -39,7 +39,7 @@ func TestYieldRunsTheReadersOfOtherDescriptors(t *testing.T) {
 			t.Fatal(errno)
 		}
 		for ; read.Load() <= i; turns[i]++ {
-			y.since = time.Now().Add(-slice)
+			y.since = time.Now().Add(-timeSlice)
 			y.Yield()
 		}
 	}
