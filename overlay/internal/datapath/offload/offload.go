@@ -29,7 +29,7 @@ type Disabled struct {
 	TUNGROForUDP bool
 }
 
-// Names lists them as the configuration names them.
+// Names lists the disabled offloads by their names in the configuration.
 func (d Disabled) Names() (names []string) {
 	add := func(off bool, name string) {
 		if off {
@@ -44,7 +44,7 @@ func (d Disabled) Names() (names []string) {
 	return names
 }
 
-// version is that of Linux: major, minor, patch level.
+// version is a Linux version. It packs major, minor and patch level, so that versions compare as numbers.
 type version int
 
 func linux(major, minor, patch int) version { return version(major<<20 | minor<<10 | min(patch, 1023)) }
@@ -52,12 +52,16 @@ func linux(major, minor, patch int) version { return version(major<<20 | minor<<
 // Resolve applies the switches on the running kernel.
 func (s Switches) Resolve() Disabled { return s.resolve(kernelRelease()) }
 
+// resolve applies the switches for a kernel release as uname -r prints it. A release that cannot be parsed counts as
+// not faulty.
 func (s Switches) resolve(release string) Disabled {
 	var major, minor, patch int
 	n, _ := fmt.Sscanf(release, "%d.%d.%d", &major, &minor, &patch) // the patch level may be missing
 	v := linux(major, minor, patch)
+	// off reports whether to disable an offload that is faulty from version from up to, but excluding, version fixed.
 	off := func(m Mode, from, fixed version) bool {
-		return m == Off || m != On && n >= 2 && v >= from && v < fixed
+		faulty := n >= 2 && v >= from && v < fixed
+		return m == Off || (faulty && m != On)
 	}
 	return Disabled{
 		// Commit b10b446 made the kernel write wrong UDP lengths and checksums for some network cards;
