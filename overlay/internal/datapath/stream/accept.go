@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// serveAccepted serves an accepted connection: first its introduction, then its streams, or one
-// enrolment.
+// serveAccepted serves an accepted connection until it ends. The connection carries either an introduction and then
+// further streams, or a single enrolment.
 func (t *Transport) serveAccepted(q *quic.Conn) {
 	if pausedInHandshake(q) {
 		t.drop(q, codeClosed, "idle")
@@ -34,12 +34,12 @@ func (t *Transport) serveAccepted(q *quic.Conn) {
 		t.drop(q, code, "refused")
 		return
 	}
-	if c == nil { // an enrolment, and it is over
+	if c == nil { // The connection was for an enrolment, which is over.
 		t.drop(q, codeClosed, "done")
 		return
 	}
-	leave(q.Context())
-	t.guard.rate.chargeMember(sourceOf(addrPort(q.RemoteAddr()).Addr()), c.peer)
+	releaseSlot(q.Context())
+	t.filter.rate.chargeMember(sourceOf(addrPort(q.RemoteAddr()).Addr()), c.peer)
 	t.log.Debug("connection accepted", "peer", c.peer, "endpoint", addrPort(q.RemoteAddr()))
 	t.serve(c)
 }
@@ -47,8 +47,8 @@ func (t *Transport) serveAccepted(q *quic.Conn) {
 // firstStream serves the first stream of a connection. It returns the
 // registered connection after an introduction, nil after an enrolment.
 func (t *Transport) firstStream(q *quic.Conn) (*conn, error) {
-	born := time.Now()
-	deadline := born.Add(introduceTimeout)
+	start := time.Now()
+	deadline := start.Add(introduceTimeout)
 	ctx, cancel := context.WithDeadline(q.Context(), deadline)
 	defer cancel()
 	s, err := q.AcceptStream(ctx)
@@ -67,7 +67,7 @@ func (t *Transport) firstStream(q *quic.Conn) (*conn, error) {
 	case TypeIntroduction:
 		return t.acceptIntroduction(q, s)
 	case TypeEnrolment:
-		return nil, t.acceptEnrolment(q, s, born.Add(enrolTimeout))
+		return nil, t.acceptEnrolment(q, s, start.Add(enrolTimeout))
 	default:
 		t.count.add(refusedFirstStream)
 		return nil, fmt.Errorf("first stream has type %d", typ[0])
@@ -86,11 +86,11 @@ func (t *Transport) acceptIntroduction(q *quic.Conn, s *quic.Stream) (*conn, err
 		t.count.add(refusedIntroduction)
 		return nil, err
 	}
-	// Registered before the dialler has the answer: register relies on it.
+	// Register the connection before the dialler gets the answer. The rule for crossed dials in register relies on that.
 	if _, err := t.register(c, 0); err != nil {
 		return nil, err
 	}
-	if err := finish(s, t.cfg.Introduce()); err != nil {
+	if err := writeLastMessage(s, t.cfg.Introduce()); err != nil {
 		t.unregister(c)
 		return nil, fmt.Errorf("answer introduction: %w", err)
 	}
@@ -98,15 +98,16 @@ func (t *Transport) acceptIntroduction(q *quic.Conn, s *quic.Stream) (*conn, err
 	return c, nil
 }
 
-// finish writes the last message of a stream.
-func finish(s *quic.Stream, b []byte) error {
+// writeLastMessage writes a message, and closes the sending direction of the stream.
+func writeLastMessage(s *quic.Stream, b []byte) error {
 	if _, err := s.Write(appendMessage(nil, b)); err != nil {
 		return err
 	}
 	return s.Close()
 }
 
-// verify asks the owner whether an introduction is good. All errors are ErrRefused.
+// verify checks an introduction with Config.Verify, and returns the connection, which is not registered yet. All errors
+// match ErrRefused.
 func (t *Transport) verify(q *quic.Conn, intro []byte) (*conn, error) {
 	if t.cfg.Verify == nil || t.cfg.Introduce == nil {
 		return nil, fmt.Errorf("%w: introductions are not accepted here", ErrRefused)
@@ -119,31 +120,31 @@ func (t *Transport) verify(q *quic.Conn, intro []byte) (*conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
-	return &conn{q: q, peer: peer, identity: identity, via: t.provenAt(peer)}, nil
+	return &conn{quicConn: q, peer: peer, identity: identity, via: t.validatedAddress(peer)}, nil
 }
 
-// acceptEnrolment serves a connection that is for an enrolment only. It stays
-// until the client has its answer and closes, half a minute at most; a second
-// stream ends it.
+// acceptEnrolment serves a connection that is only for an enrolment. It returns when the client has closed the
+// connection, and at end at the latest. A second stream ends the connection.
 func (t *Transport) acceptEnrolment(q *quic.Conn, s *quic.Stream, end time.Time) error {
 	ctx, cancel := context.WithDeadline(q.Context(), end)
 	defer cancel()
-	second := make(chan struct{})
-	if !t.goTracked(func() {
-		defer close(second)
+	over := make(chan struct{})
+	refuseSecondStream := func() {
+		defer close(over)
 		if _, err := q.AcceptStream(ctx); err == nil {
 			t.count.add(refusedStream)
 			t.drop(q, codeProtocol, "one stream only")
 		}
-	}) {
+	}
+	if !t.goTracked(refuseSecondStream) {
 		return ErrClosed
 	}
 	t.serveEnrolment(ctx, q, s)
-	<-second // the client closed, time is up, or there was a second stream
+	<-over // the client closed, time is up, or there was a second stream
 	return nil
 }
 
-// serveEnrolment answers one encrypted request.
+// serveEnrolment answers one encrypted request within the time limits, and resets the stream if that fails.
 func (t *Transport) serveEnrolment(ctx context.Context, q *quic.Conn, s *quic.Stream) {
 	ctx, cancel := context.WithTimeout(ctx, enrolTimeout)
 	defer cancel()
@@ -176,5 +177,5 @@ func (t *Transport) answerEnrolment(ctx context.Context, q *quic.Conn, s *quic.S
 		return fmt.Errorf("reply: %w: %d bytes", errFrame, len(reply))
 	}
 	s.CancelRead(codeClosed)
-	return finish(s, reply)
+	return writeLastMessage(s, reply)
 }

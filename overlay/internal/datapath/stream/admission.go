@@ -43,14 +43,15 @@ func newAdmission(cfg Config, count *counters) *admission {
 	}
 }
 
-// needsRetry demands a Retry from all but validated addresses. Those can be spoofed as well: when half
-// of their slots are taken, they need one too, so that spoofed packets never use up the other half.
+// needsRetry reports whether a client must answer a Retry, which only clients at validated addresses need not. Those
+// addresses can be spoofed as well. So once half of their slots are taken, they need a Retry too, and spoofed packets
+// never use up the other half.
 func (a *admission) needsRetry(addr net.Addr) bool {
 	return !a.proven(addrPort(addr)) || a.known.halfFull()
 }
 
-// enter gives a client a place until its connection ends or leave is called
-// with the connection's context.
+// enter takes a slot for a new client, or refuses the client. The slot is freed when the connection ends, or when
+// releaseSlot is called with the connection's context.
 func (a *admission) enter(ctx context.Context, info *quic.ClientInfo) (context.Context, error) {
 	from := addrPort(info.RemoteAddr)
 	p := a.unauthenticated
@@ -65,23 +66,24 @@ func (a *admission) enter(ctx context.Context, info *quic.ClientInfo) (context.C
 		return nil, errPending
 	}
 	a.count.add(handshakes)
-	leave := sync.OnceFunc(func() { p.release(source) })
-	context.AfterFunc(ctx, leave)
-	return context.WithValue(ctx, placeKey{}, leave), nil
+	release := sync.OnceFunc(func() { p.release(source) })
+	context.AfterFunc(ctx, release)
+	return context.WithValue(ctx, slotKey{}, release), nil
 }
 
-type placeKey struct{}
+// slotKey is the context key of the function that frees a connection's slot.
+type slotKey struct{}
 
-// leave frees the place of an accepted connection.
-func leave(ctx context.Context) {
-	if f, ok := ctx.Value(placeKey{}).(func()); ok {
+// releaseSlot frees the slot of a connection whose introduction was accepted. ctx is the connection's context.
+func releaseSlot(ctx context.Context) {
+	if f, ok := ctx.Value(slotKey{}).(func()); ok {
 		f()
 	}
 }
 
-// pool counts clients in all and for each source.
+// pool has the slots for pending clients.
 type pool struct {
-	total, each int
+	total, perSource int // the limits for all sources together, and for one source
 
 	mu      sync.Mutex // guards the rest
 	taken   int
@@ -89,13 +91,14 @@ type pool struct {
 }
 
 func newPool(total int) *pool {
-	return &pool{total: total, each: max(1, total/4), sources: make(map[netip.Addr]int)}
+	return &pool{total: total, perSource: max(1, total/4), sources: make(map[netip.Addr]int)}
 }
 
+// take takes a slot for a source, and reports false if a limit is reached.
 func (p *pool) take(source netip.Addr) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.taken >= p.total || p.sources[source] >= p.each {
+	if p.taken >= p.total || p.sources[source] >= p.perSource {
 		return false
 	}
 	p.taken++
@@ -107,7 +110,8 @@ func (p *pool) release(source netip.Addr) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.taken--
-	if p.sources[source]--; p.sources[source] == 0 {
+	p.sources[source]--
+	if p.sources[source] == 0 {
 		delete(p.sources, source)
 	}
 }
@@ -118,13 +122,15 @@ func (p *pool) halfFull() bool {
 	return 2*p.taken >= p.total
 }
 
-// limiter is a bucket for each source in a table that never grows: sources share a bucket by a secret
-// hash. An attacker who spoofs very many sources makes others wait with some probability, and cannot
-// fill a table or choose whom it hits.
+// limiter has a token bucket for each source, in a table that never grows: sources share a bucket by a secret hash. An
+// attacker who spoofs very many sources makes others wait with some probability, but cannot fill a table or choose
+// the victims.
+//
+// A bucket is stored as the time at which it is full again. Each event moves that time ahead by interval.
 type limiter struct {
 	start    time.Time
-	interval time.Duration // one event
-	slack    time.Duration // how far ahead of time a bucket may be: the burst
+	interval time.Duration // the time in which a bucket regains one token
+	slack    time.Duration // a bucket is empty if its time is further ahead than this; it determines the burst
 	seed     maphash.Seed
 	buckets  [limiterBuckets]atomic.Int64 // time since start at which the bucket is full again
 }
@@ -145,7 +151,7 @@ func newLimiter(rate int) *limiter {
 // allow counts an event of a source and reports whether it is within the rate.
 func (l *limiter) allow(source netip.Addr) bool { return l.take(l.bucket(source), 1) }
 
-// take counts n events in a bucket, unless the bucket is empty.
+// take removes n tokens from a bucket, which may overdraw the bucket. If the bucket is empty, take only reports false.
 func (l *limiter) take(bucket *atomic.Int64, n int64) bool {
 	now := int64(time.Since(l.start))
 	for {
@@ -163,10 +169,10 @@ func (l *limiter) take(bucket *atomic.Int64, n int64) bool {
 // creditPackets is what a new member needs for its join and its introduction, with some retransmissions.
 const creditPackets = 16
 
-// Credit lets the source of a path begin further handshakes at once, because one from there has made a member. So
-// the joins of many machines behind one NAT are limited by their ticket, and not by the rate for unknown hosts.
+// Credit lets the source of a path begin further handshakes at once, because a handshake from that source has enrolled a
+// member. So the joins of many machines behind one NAT are limited by their ticket, and not by the rate for unknown hosts.
 func (t *Transport) Credit(from via.Path) {
-	t.guard.rate.give(sourceOf(from.Name().Addr()), creditPackets)
+	t.filter.rate.give(sourceOf(from.Name().Addr()), creditPackets)
 }
 
 // handshakePackets is how many packets of one handshake count against the rate: a ClientHello of two packets before
@@ -175,13 +181,14 @@ const handshakePackets = 6
 
 // Refund returns the cost of one handshake to the source of a path, because another limit has counted that handshake.
 func (t *Transport) Refund(from via.Path) {
-	t.guard.rate.give(sourceOf(from.Name().Addr()), handshakePackets)
+	t.filter.rate.give(sourceOf(from.Name().Addr()), handshakePackets)
 }
 
 // chargeMember moves the cost of an authenticated handshake from its source to its member, as long as the member stays
 // within the rate. The members behind one NAT therefore do not share a limit.
 func (l *limiter) chargeMember(source netip.Addr, member trust.GatewayID) {
-	if l.take(&l.buckets[maphash.Comparable(l.seed, member)%limiterBuckets], handshakePackets) {
+	memberBucket := &l.buckets[maphash.Comparable(l.seed, member)%limiterBuckets]
+	if l.take(memberBucket, handshakePackets) {
 		l.give(source, handshakePackets)
 	}
 }
@@ -193,7 +200,7 @@ func (l *limiter) bucket(source netip.Addr) *atomic.Int64 {
 	return &l.buckets[maphash.Comparable(l.seed, source)%limiterBuckets]
 }
 
-// sourceOf returns what is one source: an IPv4 address or an IPv6 /64.
+// sourceOf returns the source that the limits count an address for: the IPv4 address itself, or its IPv6 /64.
 func sourceOf(a netip.Addr) netip.Addr {
 	a = a.Unmap().WithZone("")
 	if !a.Is6() {
@@ -206,7 +213,7 @@ func sourceOf(a netip.Addr) netip.Addr {
 	return p.Addr()
 }
 
-// addrPort reads the address of a packet; the zero value if it is of no kind we know.
+// addrPort converts the address of a packet. It returns the zero value for a type without the method AddrPort.
 func addrPort(addr net.Addr) netip.AddrPort {
 	a, ok := addr.(interface{ AddrPort() netip.AddrPort }) // *net.UDPAddr has it
 	if !ok {

@@ -35,11 +35,11 @@ type attacker struct {
 
 func newAttacker(tb testing.TB, n *memnet, addr string) *attacker {
 	tb.Helper()
-	wrapper, err := wrap(newKey(tb))
+	wrapper, err := selfSignedCertificate(newKey(tb))
 	if err != nil {
 		tb.Fatal(err)
 	}
-	tr := &quic.Transport{Conn: newGuard(n.listen(addr), 1e6, new(counters)), ConnectionIDLength: 8}
+	tr := &quic.Transport{Conn: newPacketFilter(n.listen(addr), 1e6, new(counters)), ConnectionIDLength: 8}
 	tb.Cleanup(func() { tr.Close() })
 	return &attacker{tr: tr, tls: &tls.Config{
 		Certificates:       []tls.Certificate{wrapper},
@@ -397,7 +397,7 @@ func TestResetStreamsCountUntilTheirHandlersReturn(t *testing.T) {
 		c := a.current(b.id)
 		for range 3 * maxStreams {
 			ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-			if s, err := c.q.OpenStreamSync(ctx); err == nil {
+			if s, err := c.quicConn.OpenStreamSync(ctx); err == nil {
 				_, _ = s.Write([]byte{TypeAPI})
 				time.Sleep(50 * time.Millisecond)
 				s.CancelWrite(0)

@@ -17,34 +17,34 @@ import (
 
 // conn is a connection whose introduction was accepted.
 type conn struct {
-	q        *quic.Conn
+	quicConn *quic.Conn
 	peer     trust.GatewayID
 	identity trust.IdentityKey
-	ours     bool   // we dialled
+	dialled  bool   // this gateway has dialled the connection
 	serial   uint64 // order of registration
-	// via is the proven address of the peer when the connection was made; not
-	// valid: there was none. Guarded by Transport.mu.
+	// via is the validated address of the peer when the connection was made. It is invalid if the peer had none.
+	// Guarded by Transport.mu.
 	via netip.AddrPort
 
-	streams atomic.Int64 // in use, of both sides
-	heeded  atomic.Bool  // listenTo looks after it
+	streams atomic.Int64 // the number of open streams, whichever side has opened them
+	watched atomic.Bool  // detectDeadPeer is running for the connection
 }
 
-// limited is a Stream with its limits.
-type limited struct {
-	s     *quic.Stream
-	q     *quic.Conn
-	end   time.Time    // of the stream's life
-	left  atomic.Int64 // bytes that may still be read
-	count *counters
-	ended func() // called once, by Close
+// limitedStream is a Stream that enforces a Limit.
+type limitedStream struct {
+	stream   *quic.Stream
+	quicConn *quic.Conn
+	end      time.Time    // when the stream's lifetime ends
+	left     atomic.Int64 // bytes that may still be read
+	count    *counters
+	ended    func() // subtracts the stream from conn.streams, at the first Close
 
 	writing sync.Mutex // held while a Write is in quic-go, which forbids Close meanwhile
 }
 
-func newLimited(c *conn, s *quic.Stream, l Limit, count *counters) *limited {
+func newLimitedStream(c *conn, s *quic.Stream, l Limit, count *counters) *limitedStream {
 	c.streams.Add(1)
-	st := &limited{s: s, q: c.q, end: time.Now().Add(l.Lifetime), count: count}
+	st := &limitedStream{stream: s, quicConn: c.quicConn, end: time.Now().Add(l.Lifetime), count: count}
 	st.ended = sync.OnceFunc(func() { c.streams.Add(-1) })
 	st.left.Store(l.Bytes)
 	_ = s.SetDeadline(st.end) // never fails
@@ -52,85 +52,90 @@ func newLimited(c *conn, s *quic.Stream, l Limit, count *counters) *limited {
 }
 
 // Read reads at most as many bytes as the stream may still carry.
-func (s *limited) Read(p []byte) (int, error) {
+func (s *limitedStream) Read(p []byte) (int, error) {
 	left := s.left.Load()
 	if left <= 0 && len(p) > 0 {
 		return s.readEnd()
 	}
-	n, err := s.s.Read(p[:min(int64(len(p)), left)])
+	n, err := s.stream.Read(p[:min(int64(len(p)), left)])
 	s.left.Add(-int64(n))
 	return n, err
 }
 
-// readEnd tells a stream that ends at its limit from one that goes on.
-func (s *limited) readEnd() (int, error) {
+// readEnd is Read at the byte limit. It reads one more byte, to tell a stream that ends exactly at the limit (io.EOF)
+// from a stream that exceeds the limit (ErrTooMuch).
+func (s *limitedStream) readEnd() (int, error) {
 	var b [1]byte
-	n, err := s.s.Read(b[:])
+	n, err := s.stream.Read(b[:])
 	if n == 0 && err != nil {
 		return 0, err
 	}
 	s.count.add(refusedBytes)
-	s.s.CancelRead(codeProtocol)
+	s.stream.CancelRead(codeProtocol)
 	return 0, ErrTooMuch
 }
 
 // Write writes p.
-func (s *limited) Write(p []byte) (int, error) {
+func (s *limitedStream) Write(p []byte) (int, error) {
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	return s.s.Write(p)
+	return s.stream.Write(p)
 }
 
 // CloseWrite ends the direction from here to the peer.
-func (s *limited) CloseWrite() error {
+func (s *limitedStream) CloseWrite() error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	return s.s.Close()
+	return s.stream.Close()
 }
 
 // Close ends both directions. What was written before still goes out, unless a Write is in progress.
-func (s *limited) Close() error {
+func (s *limitedStream) Close() error {
 	defer s.ended()
-	s.s.CancelRead(codeClosed)
+	s.stream.CancelRead(codeClosed)
 	if !s.writing.TryLock() {
-		s.s.CancelWrite(codeClosed)
+		s.stream.CancelWrite(codeClosed)
 		return nil
 	}
 	defer s.writing.Unlock()
-	return s.s.Close()
+	return s.stream.Close()
 }
 
 // LocalAddr is the address of the packet connection.
-func (s *limited) LocalAddr() net.Addr { return s.q.LocalAddr() }
+func (s *limitedStream) LocalAddr() net.Addr { return s.quicConn.LocalAddr() }
 
 // RemoteAddr is the underlay address of the peer.
-func (s *limited) RemoteAddr() net.Addr { return s.q.RemoteAddr() }
+func (s *limitedStream) RemoteAddr() net.Addr { return s.quicConn.RemoteAddr() }
 
 // SetDeadline sets both deadlines, at latest the end of the stream's life.
-func (s *limited) SetDeadline(t time.Time) error { return s.s.SetDeadline(s.clamp(t)) }
+func (s *limitedStream) SetDeadline(t time.Time) error { return s.stream.SetDeadline(s.clamp(t)) }
 
 // SetReadDeadline sets the read deadline, at latest the end of the stream's life.
-func (s *limited) SetReadDeadline(t time.Time) error { return s.s.SetReadDeadline(s.clamp(t)) }
+func (s *limitedStream) SetReadDeadline(t time.Time) error {
+	return s.stream.SetReadDeadline(s.clamp(t))
+}
 
 // SetWriteDeadline sets the write deadline, at latest the end of the stream's life.
-func (s *limited) SetWriteDeadline(t time.Time) error { return s.s.SetWriteDeadline(s.clamp(t)) }
+func (s *limitedStream) SetWriteDeadline(t time.Time) error {
+	return s.stream.SetWriteDeadline(s.clamp(t))
+}
 
-func (s *limited) clamp(t time.Time) time.Time {
+func (s *limitedStream) clamp(t time.Time) time.Time {
 	if t.IsZero() || t.After(s.end) {
 		return s.end
 	}
 	return t
 }
 
-// pair holds the connections of one peer.
-type pair struct {
+// peerConns holds the connections of one peer.
+type peerConns struct {
 	current  *conn // used for new streams
 	draining *conn // replaced a moment ago; still serves
 }
 
-// register makes c the connection of its peer, if it is. since is the serial
-// that was the latest when c was dialled. It returns the connection to use: c,
-// or one that the peer dialled at the same time and that wins.
+// register makes c the current connection of its peer, lets the previous connection drain, and returns c. The exception
+// is a dial that crossed with the peer's dial and loses (see the package comment): register then closes c, and returns
+// the peer's connection. since is Transport.serial at the start of the dial, and is unused for an accepted connection.
 func (t *Transport) register(c *conn, since uint64) (*conn, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -139,35 +144,38 @@ func (t *Transport) register(c *conn, since uint64) (*conn, error) {
 	}
 	p := t.peers[c.peer]
 	if p == nil {
-		p = new(pair)
+		p = new(peerConns)
 		t.peers[c.peer] = p
 	}
-	if old := p.current; c.ours && old != nil && !old.ours && old.serial > since && t.yieldsTo(old.identity) {
+	old := p.current
+	acceptedDuringDial := c.dialled && old != nil && !old.dialled && old.serial > since
+	if acceptedDuringDial && t.yieldsTo(old.identity) {
 		t.count.add(crossed)
-		t.wg.Go(func() { t.drop(c.q, codeReplaced, "replaced") })
+		t.wg.Go(func() { t.drop(c.quicConn, codeReplaced, "replaced") })
 		return old, nil
 	}
 	t.serial++
 	c.serial = t.serial
 	if p.draining != nil {
 		oldest := p.draining
-		t.wg.Go(func() { t.drop(oldest.q, codeReplaced, "replaced") })
+		t.wg.Go(func() { t.drop(oldest.quicConn, codeReplaced, "replaced") })
 	}
 	if p.current != nil {
 		t.count.add(replaced)
 		t.drainLocked(p.current)
 	}
-	p.draining, p.current = p.current, c
+	p.draining = p.current
+	p.current = c
 	return c, nil
 }
 
-// yieldsTo says whose dial stays when two gateways dial each other: that of the smaller key.
+// yieldsTo reports whether the other gateway's connection stays when both gateways dial each other. The smaller key wins.
 func (t *Transport) yieldsTo(other trust.IdentityKey) bool {
 	return string(other[:]) < string(t.identity[:])
 }
 
-// drainLocked closes a replaced connection when it has no streams any more, at
-// latest after drainLimit, unless it becomes the current one again.
+// drainLocked starts a goroutine that closes a replaced connection once the connection has no streams, and after
+// drainLimit at the latest. The goroutine leaves the connection open if it becomes the current connection again.
 func (t *Transport) drainLocked(c *conn) {
 	t.wg.Go(func() {
 		ticker := time.NewTicker(drainInterval)
@@ -175,7 +183,7 @@ func (t *Transport) drainLocked(c *conn) {
 		for range drainLimit / drainInterval {
 			select {
 			case <-ticker.C:
-			case <-c.q.Context().Done():
+			case <-c.quicConn.Context().Done():
 				return
 			case <-t.done:
 				return
@@ -187,7 +195,7 @@ func (t *Transport) drainLocked(c *conn) {
 				break
 			}
 		}
-		t.drop(c.q, codeReplaced, "replaced")
+		t.drop(c.quicConn, codeReplaced, "replaced")
 	})
 }
 
@@ -198,11 +206,11 @@ func (t *Transport) isDraining(c *conn) bool {
 	return p != nil && p.draining == c
 }
 
-// unregister forgets a connection that has ended.
+// unregister forgets a connection that has ended. If it was the current connection, the draining connection takes over.
 func (t *Transport) unregister(c *conn) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	delete(t.open, c.q)
+	delete(t.open, c.quicConn)
 	p := t.peers[c.peer]
 	if p == nil {
 		return
@@ -218,27 +226,28 @@ func (t *Transport) unregister(c *conn) {
 	}
 }
 
-// current returns the connection for new streams to a peer, or nil. A client's connection does not
-// follow a server that moved (RFC 9000, section 9) and gives up after a minute: one that was made on
-// another path only serves the streams it has.
+// current returns the connection for new streams to a peer, or nil if a dial is needed. A connection that was made on
+// another path than the present path only serves the streams that it has. The reason is that a QUIC client does not
+// follow a server that has moved (RFC 9000, section 9), and gives up only after a minute.
 func (t *Transport) current(peer trust.GatewayID) *conn {
-	at := t.provenAt(peer)
+	at := t.validatedAddress(peer)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.peers[peer]
-	if p == nil || p.current.q.Context().Err() != nil || !p.current.leadsTo(at) {
+	if p == nil || p.current.quicConn.Context().Err() != nil || !p.current.leadsTo(at) {
 		return nil
 	}
 	return p.current
 }
 
-// leadsTo reports whether the connection is on the current path to its peer. One that was made before
-// any path was validated counts as being on the first.
+// leadsTo reports whether the connection is on the path to at, the peer's validated address. Without such an address,
+// any connection will do. A connection that was made before any path was validated adopts the first validated address.
+// The caller holds Transport.mu.
 func (c *conn) leadsTo(at netip.AddrPort) bool {
 	if !c.via.IsValid() {
 		c.via = at
 	}
-	return !at.IsValid() || c.via == at || addrPort(c.q.RemoteAddr()) == at
+	return !at.IsValid() || c.via == at || addrPort(c.quicConn.RemoteAddr()) == at
 }
 
 // Connected returns the peers that have a connection now, in no order.
@@ -258,9 +267,9 @@ func (t *Transport) Connected() []trust.GatewayID {
 func (t *Transport) Disconnect(peer trust.GatewayID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if cl := t.calls[peer]; cl != nil && !cl.answered {
-		delete(t.calls, peer)
-		cl.cancel(errOutdated)
+	if shared := t.sharedDials[peer]; shared != nil && !shared.answered { // An answered dial has reached the peer's present run.
+		delete(t.sharedDials, peer)
+		shared.cancel(errOutdated)
 	}
 	p := t.peers[peer]
 	if p == nil || t.closed {
@@ -270,20 +279,20 @@ func (t *Transport) Disconnect(peer trust.GatewayID) {
 	t.count.add(disconnected)
 	for _, c := range []*conn{p.current, p.draining} {
 		if c != nil {
-			t.wg.Go(func() { t.drop(c.q, codeClosed, "closed") })
+			t.wg.Go(func() { t.drop(c.quicConn, codeClosed, "closed") })
 		}
 	}
 }
 
 // serve runs the streams that the peer opens until the connection ends.
 func (t *Transport) serve(c *conn) {
-	defer t.drop(c.q, codeClosed, "closed")
+	defer t.drop(c.quicConn, codeClosed, "closed")
 	defer t.unregister(c)
-	ctx := c.q.Context()
+	ctx := c.quicConn.Context()
 	for {
-		s, err := c.q.AcceptStream(ctx)
+		s, err := c.quicConn.AcceptStream(ctx)
 		if err != nil {
-			if isGoodbye(err) && t.cfg.Stopped != nil {
+			if isPeerStopping(err) && t.cfg.Stopped != nil {
 				t.cfg.Stopped(c.peer)
 			}
 			return
@@ -294,12 +303,12 @@ func (t *Transport) serve(c *conn) {
 	}
 }
 
-// stopping is the reason that a transport gives for closing its connections when it ends. An older
-// peer sees a connection that was closed.
+// stopping is the reason with which a Transport closes its connections when Run ends. An older release does not know
+// this reason, and sees an ordinary close.
 const stopping = "stopping"
 
-// isGoodbye reports whether the other end closed a connection because it ends.
-func isGoodbye(err error) bool {
+// isPeerStopping reports whether the peer has closed a connection because the peer is shutting down.
+func isPeerStopping(err error) bool {
 	app, ok := errors.AsType[*quic.ApplicationError](err)
 	return ok && app.Remote && app.ErrorCode == codeClosed && app.ErrorMessage == stopping
 }
@@ -314,7 +323,7 @@ func (t *Transport) serveStream(ctx context.Context, c *conn, s *quic.Stream) {
 		return
 	}
 	if typ[0] == TypeEnrolment {
-		t.serveEnrolment(ctx, c.q, s)
+		t.serveEnrolment(ctx, c.quicConn, s)
 		return
 	}
 	handler := t.cfg.Handlers[typ[0]]
@@ -323,7 +332,7 @@ func (t *Transport) serveStream(ctx context.Context, c *conn, s *quic.Stream) {
 		return
 	}
 	t.count.add(streamsServed)
-	st := newLimited(c, s, t.limit(typ[0]), &t.count)
+	st := newLimitedStream(c, s, t.limit(typ[0]), &t.count)
 	handler(ctx, c.peer, st)
 	_ = st.Close() // the handler may have closed it
 }
@@ -338,12 +347,12 @@ func (t *Transport) refuseStream(s *quic.Stream) {
 func (t *Transport) openStream(ctx context.Context, c *conn, typ byte) (Stream, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
-	s, err := c.q.OpenStreamSync(ctx)
+	s, err := c.quicConn.OpenStreamSync(ctx)
 	if err != nil {
 		return nil, err
 	}
-	st := newLimited(c, s, t.limit(typ), &t.count)
-	t.listenTo(c)
+	st := newLimitedStream(c, s, t.limit(typ), &t.count)
+	t.watchPeer(c)
 	if _, err := st.Write([]byte{typ}); err != nil {
 		return nil, errors.Join(err, st.Close())
 	}
@@ -351,8 +360,8 @@ func (t *Transport) openStream(ctx context.Context, c *conn, typ byte) (Stream, 
 	return st, nil
 }
 
-// Retryable reports whether a stream failed because its connection was outdated: a newer one replaced it, or the peer
-// has restarted and sent a stateless reset (RFC 9000, section 10.3). Another try uses a new connection.
+// Retryable reports whether a stream failed because its connection was outdated: a newer connection replaced it, or the
+// peer has restarted and sent a stateless reset (RFC 9000, section 10.3). Another try uses a new connection.
 func Retryable(err error) bool {
 	if _, reset := errors.AsType[*quic.StatelessResetError](err); reset {
 		return true

@@ -6,57 +6,73 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// silentFor is how long a connection may send without any answer while one of our
-// streams is open, and at least silentTrips round trips: quic-go repeats a packet
-// three times meanwhile. By itself it would wait for the whole idle time-out.
 const (
+	// A peer counts as dead if packets stay unanswered for silentFor, and for at least silentTrips round trips. quic-go
+	// retransmits a packet three times meanwhile. By itself, quic-go would wait for the whole idle timeout.
 	silentFor   = 1500 * time.Millisecond
 	silentTrips = 4
-	listenEvery = 250 * time.Millisecond
+	// checkInterval is the time between two checks of a connection's packet counters.
+	checkInterval = 250 * time.Millisecond
 )
 
-// listenTo is dead peer detection while there are streams: it ends the connection when the peer falls
-// silent, so that waiting streams fail and the next one dials again.
-func (t *Transport) listenTo(c *conn) {
-	if c.heeded.CompareAndSwap(false, true) && !t.goTracked(func() { t.awaitSilence(c) }) {
-		c.heeded.Store(false)
+// watchPeer starts dead peer detection for a connection, unless the detection is running. It is called when this
+// gateway opens a stream.
+func (t *Transport) watchPeer(c *conn) {
+	if !c.watched.CompareAndSwap(false, true) {
+		return
+	}
+	if !t.goTracked(func() { t.detectDeadPeer(c) }) {
+		c.watched.Store(false)
 	}
 }
 
-func (t *Transport) awaitSilence(c *conn) {
-	heard := c.q.ConnectionStats()
-	owed := uint64(1) // the acknowledgement of what just came, which gets no reply
+// detectDeadPeer closes the connection if packets are sent and none are received, so that waiting streams fail and the
+// next stream dials again. It runs for as long as the connection has streams.
+func (t *Transport) detectDeadPeer(c *conn) {
+	baseline := c.quicConn.ConnectionStats() // the counters at the last check at which no reply was outstanding
+	// ackAllowance is how many packets since baseline need no reply. After a received packet, that is its acknowledgement.
+	ackAllowance := uint64(1)
 	// Silence is counted in checks and not by the clock: after a long pause, the first unanswered packet may have just left.
 	var silent time.Duration
-	for began := time.Now(); ; {
-		pause := listenEvery
-		if owed == 0 && time.Since(began) > silentFor && c.q.ConnectionStats().PacketsSent == heard.PacketsSent {
+	began := time.Now()
+	for {
+		pause := checkInterval
+		if ackAllowance == 0 && time.Since(began) > silentFor && c.quicConn.ConnectionStats().PacketsSent == baseline.PacketsSent {
 			pause = loop.Coarse(time.Second) // an idle stream, such as the long poll of a leaf
 		}
 		select {
 		case <-time.After(pause):
-		case <-c.q.Context().Done():
+		case <-c.quicConn.Context().Done():
 			return
 		case <-t.done:
 			return
 		}
-		now := c.q.ConnectionStats()
-		switch silent += listenEvery; {
-		case now.PacketsReceived != heard.PacketsReceived:
-			heard, silent, owed = now, 0, 1
-		case now.PacketsSent <= heard.PacketsSent+owed:
-			heard, silent, owed = now, 0, 0
-		case silent >= max(silentFor, silentTrips*now.SmoothedRTT):
+		stats := c.quicConn.ConnectionStats()
+		silent += checkInterval
+		switch {
+		case stats.PacketsReceived != baseline.PacketsReceived: // The peer is alive.
+			baseline = stats
+			silent = 0
+			ackAllowance = 1
+		case stats.PacketsSent <= baseline.PacketsSent+ackAllowance: // No packet waits for a reply.
+			baseline = stats
+			silent = 0
+			ackAllowance = 0
+		case silent >= max(silentFor, silentTrips*stats.SmoothedRTT):
 			t.count.add(silenced)
-			t.drop(c.q, codeClosed, "no answer")
+			t.drop(c.quicConn, codeClosed, "no answer")
 			return
 		}
 		if c.streams.Load() > 0 {
 			continue
 		}
-		c.heeded.Store(false)
-		if c.streams.Load() == 0 || !c.heeded.CompareAndSwap(false, true) {
-			return // else a stream was opened just now and needs watching
+		c.watched.Store(false)
+		// A stream that was opened just before the Store has started no detection, so this goroutine must go on.
+		if c.streams.Load() == 0 {
+			return
+		}
+		if !c.watched.CompareAndSwap(false, true) { // watchPeer has started another goroutine.
+			return
 		}
 	}
 }

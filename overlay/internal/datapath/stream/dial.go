@@ -14,9 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/via"
 )
 
-// Introduce dials along a path, accepting any gateway, and exchanges introductions. The connection
-// becomes the one of that peer. Errors: ErrClosed, ErrRefused (they refused us, or we them), the
-// context's, and whatever ends a dial.
+// Introduce dials along a path, exchanges introductions with whichever gateway answers, and returns that gateway's ID.
+// The connection becomes the current connection to that peer. The error is ErrClosed, ErrRefused (either side refused
+// the other), the error of ctx, or the error of the dial.
 func (t *Transport) Introduce(ctx context.Context, to via.Path) (trust.GatewayID, error) {
 	c, err := t.connect(ctx, to.Name(), nil)
 	if err != nil {
@@ -45,25 +45,27 @@ func (t *Transport) OpenStream(ctx context.Context, peer trust.GatewayID, typ by
 func (t *Transport) tryStream(ctx context.Context, peer trust.GatewayID, typ byte) (_ Stream, again bool, err error) {
 	c := t.current(peer)
 	if c == nil {
-		if c, err = t.reach(ctx, peer); err != nil {
+		c, err = t.reach(ctx, peer)
+		if err != nil {
 			return nil, errors.Is(err, errOutdated), err
 		}
 	}
 	s, err := t.openStream(ctx, c, typ)
 	if errors.Is(err, net.ErrClosed) { // quic-go ends the streams of a connection a moment before its context
 		select {
-		case <-c.q.Context().Done():
+		case <-c.quicConn.Context().Done():
 		case <-ctx.Done():
 		}
 	}
 	if err != nil {
-		return nil, c.q.Context().Err() != nil, err
+		connectionEnded := c.quicConn.Context().Err() != nil
+		return nil, connectionEnded, err
 	}
 	return s, false, nil
 }
 
-// provenAt is the proven address of a peer, not valid if there is none.
-func (t *Transport) provenAt(peer trust.GatewayID) netip.AddrPort {
+// validatedAddress returns the address of a peer's validated path, or an invalid address if there is no such path.
+func (t *Transport) validatedAddress(peer trust.GatewayID) netip.AddrPort {
 	if t.cfg.Path == nil {
 		return netip.AddrPort{}
 	}
@@ -94,14 +96,14 @@ func (t *Transport) Enrol(ctx context.Context, to via.Path, sealed []byte) ([]by
 	return reply, nil
 }
 
-// call is a dial that several callers wait for.
-type call struct {
+// sharedDial is a dial to a peer for which several callers of OpenStream may wait.
+type sharedDial struct {
 	peer     trust.GatewayID
 	to       netip.AddrPort
 	cancel   context.CancelCauseFunc
-	answered bool          // by the present start of the peer; guarded by Transport.mu
+	answered bool          // the peer's present run has sent its introduction; guarded by Transport.mu
 	done     chan struct{} // closed when c and err are set
-	c        *conn
+	conn     *conn
 	err      error
 }
 
@@ -110,21 +112,22 @@ var errOutdated = errors.New("the peer restarted or moved meanwhile")
 
 // reach returns a connection to a peer, dialling its proven address.
 func (t *Transport) reach(ctx context.Context, peer trust.GatewayID) (*conn, error) {
-	cl, err := t.callFor(peer)
+	shared, err := t.joinDial(peer)
 	if err != nil {
 		return nil, err
 	}
 	select {
-	case <-cl.done:
-		return cl.c, cl.err
+	case <-shared.done:
+		return shared.conn, shared.err
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 }
 
-// callFor joins the dial to a peer, or begins it.
-func (t *Transport) callFor(peer trust.GatewayID) (*call, error) {
-	to := t.provenAt(peer)
+// joinDial returns the dial in flight to the peer's validated address, and starts that dial if there is none. It cancels
+// a dial to an outdated address of the peer.
+func (t *Transport) joinDial(peer trust.GatewayID) (*sharedDial, error) {
+	to := t.validatedAddress(peer)
 	if !to.IsValid() {
 		return nil, ErrNoPath
 	}
@@ -133,32 +136,34 @@ func (t *Transport) callFor(peer trust.GatewayID) (*call, error) {
 	if t.closed {
 		return nil, ErrClosed
 	}
-	if cl := t.calls[peer]; cl != nil {
-		if cl.to == to {
-			return cl, nil
+	if shared := t.sharedDials[peer]; shared != nil {
+		if shared.to == to {
+			return shared, nil
 		}
-		cl.cancel(errOutdated)
+		shared.cancel(errOutdated)
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
-	cl := &call{peer: peer, to: to, cancel: cancel, done: make(chan struct{})}
-	t.calls[peer] = cl
-	t.wg.Go(func() { // ends with the dial, which Run's end and dialTimeout end
+	shared := &sharedDial{peer: peer, to: to, cancel: cancel, done: make(chan struct{})}
+	t.sharedDials[peer] = shared
+	t.wg.Go(func() { // ends with the dial: after dialTimeout or with Run at the latest
 		defer cancel(nil)
-		if cl.c, cl.err = t.connect(ctx, to, cl); cl.err != nil && errors.Is(context.Cause(ctx), errOutdated) {
-			cl.err = errOutdated
+		shared.conn, shared.err = t.connect(ctx, to, shared)
+		if shared.err != nil && errors.Is(context.Cause(ctx), errOutdated) {
+			shared.err = errOutdated
 		}
 		t.mu.Lock()
-		if t.calls[peer] == cl {
-			delete(t.calls, peer)
+		if t.sharedDials[peer] == shared {
+			delete(t.sharedDials, peer)
 		}
 		t.mu.Unlock()
-		close(cl.done)
+		close(shared.done)
 	})
-	return cl, nil
+	return shared, nil
 }
 
-// connect dials, introduces and registers. cl is nil if any gateway may answer.
-func (t *Transport) connect(ctx context.Context, to netip.AddrPort, cl *call) (*conn, error) {
+// connect dials an address, exchanges introductions, and registers and serves the connection. It returns the connection
+// to use, which is the peer's own if two dials have crossed. shared names the expected peer, or is nil if any gateway may answer.
+func (t *Transport) connect(ctx context.Context, to netip.AddrPort, shared *sharedDial) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	t.mu.Lock()
@@ -169,14 +174,14 @@ func (t *Transport) connect(ctx context.Context, to netip.AddrPort, cl *call) (*
 		t.count.add(dialFailed)
 		return nil, err
 	}
-	c, err := t.introduce(ctx, q, cl)
+	c, err := t.introduce(ctx, q, shared)
 	if err != nil {
 		t.count.add(dialFailed)
 		t.drop(q, codeRefused, "refused")
 		return nil, err
 	}
-	c.ours = true
-	if cl != nil {
+	c.dialled = true
+	if shared != nil {
 		c.via = to
 	}
 	use, err := t.register(c, since)
@@ -194,7 +199,8 @@ func (t *Transport) connect(ctx context.Context, to netip.AddrPort, cl *call) (*
 	return use, nil
 }
 
-// dial makes a connection to an address and remembers it. Own dials are bounded.
+// dial does the QUIC handshake with an address, and tracks the connection. It first waits until Run has begun and
+// fewer than maxDials dials are in flight.
 func (t *Transport) dial(ctx context.Context, to netip.AddrPort) (*quic.Conn, error) {
 	select {
 	case <-t.started:
@@ -202,14 +208,14 @@ func (t *Transport) dial(ctx context.Context, to netip.AddrPort) (*quic.Conn, er
 		return nil, ctx.Err()
 	}
 	select {
-	case t.dials <- struct{}{}:
-		defer func() { <-t.dials }()
+	case t.dialSlots <- struct{}{}:
+		defer func() { <-t.dialSlots }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	to = netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
-	t.guard.expect(to)
-	defer t.guard.forget(to)
+	t.filter.expect(to)
+	defer t.filter.forget(to)
 	q, err := t.quic.Dial(ctx, net.UDPAddrFromAddrPort(to), t.client, quicConfig())
 	if err != nil {
 		return nil, t.translate(err)
@@ -226,7 +232,7 @@ func (t *Transport) dial(ctx context.Context, to netip.AddrPort) (*quic.Conn, er
 }
 
 // introduce sends our introduction and verifies the answer.
-func (t *Transport) introduce(ctx context.Context, q *quic.Conn, cl *call) (*conn, error) {
+func (t *Transport) introduce(ctx context.Context, q *quic.Conn, shared *sharedDial) (*conn, error) {
 	if t.cfg.Introduce == nil {
 		return nil, errors.New("no introduction of our own")
 	}
@@ -234,17 +240,17 @@ func (t *Transport) introduce(ctx context.Context, q *quic.Conn, cl *call) (*con
 	if err != nil {
 		return nil, t.translate(err)
 	}
-	if cl != nil {
-		// What it says may be the first that we hear of a restart: see Disconnect.
+	if shared != nil {
+		// The introduction may be the first news of the peer's restart. A Disconnect for that restart must not cancel this dial.
 		t.mu.Lock()
-		cl.answered = true
+		shared.answered = true
 		t.mu.Unlock()
 	}
 	c, err := t.verify(q, intro)
 	if err != nil {
 		return nil, err
 	}
-	if cl != nil && c.peer != cl.peer {
+	if shared != nil && c.peer != shared.peer {
 		return nil, fmt.Errorf("%w: %s", ErrWrongPeer, c.peer.Short())
 	}
 	return c, nil
@@ -261,7 +267,7 @@ func exchange(ctx context.Context, q *quic.Conn, typ byte, b []byte, limit int) 
 	if _, err := s.Write([]byte{typ}); err != nil {
 		return nil, err
 	}
-	if err := finish(s, b); err != nil {
+	if err := writeLastMessage(s, b); err != nil {
 		return nil, err
 	}
 	reply, err := readMessage(s, limit)

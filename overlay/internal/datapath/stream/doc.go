@@ -12,22 +12,24 @@
 // # One connection for each peer
 //
 // A connection is made when a stream is requested, or by [Transport.Introduce], and closes after a
-// minute without traffic. The newer connection wins. The one it replaces goes on for some seconds, a
-// minute at most, until its streams have ended, and takes over again if the newer one dies. When two
-// gateways dial each other at the same time, each connection would be the newer one for one side; then
-// the dial of the smaller identity key stays and the dialler of the other one closes it:
+// minute without traffic. A newer connection to a peer replaces the older connection. The older
+// connection drains: it stays open until its streams have ended, for some seconds and a minute at
+// most. If the newer connection dies meanwhile, the older connection takes over again.
 //
-//	dial of A finishes while a connection that B dialled was accepted
-//	during the dial: A closes its own if B's key is smaller.
+// When two gateways dial each other at the same time, the two sides could disagree on which connection
+// is newer. So the connection that the gateway with the smaller identity key has dialled stays:
 //
-// The accepting side never closes anything at once, so at no time both ends close different
-// connections.
+//	If A has accepted a connection from B while A's own dial was in flight,
+//	A closes its own connection if B's key is smaller.
+//
+// The accepting side never closes a connection at once, so the two ends never close different
+// connections at the same time.
 //
 // # Limits on unauthenticated clients
 //
-// A packet reaches QUIC only if it looks like version 1; the packets that can open a connection pass a
-// bucket for each source first. An address that is not validated gets a stateless Retry and no more.
-// Only a client that answers it (or comes from a validated address) causes public-key work, and only a
-// bounded number of such clients exists at a time, in all and for each source, from the first packet
-// until their introduction is accepted.
+// A packet reaches QUIC only if it looks like version 1. The packets that can open a connection must
+// first pass a rate limit for each source (guard.go). An address that is not validated gets only a
+// stateless Retry. Only a client that answers the Retry, or comes from a validated address, causes
+// public-key work. The number of such clients is limited, in total and for each source (admission.go).
+// A client counts from its first packet until its introduction is accepted.
 package stream

@@ -16,7 +16,7 @@ var errFrame = errors.New("message has a forbidden length")
 //	|  length  | bytes …
 //	+----------+---------
 //
-// Empty messages and such above limit are refused before anything is allocated for them.
+// A message that is empty or longer than limit is refused before memory is allocated for it.
 func readMessage(r io.Reader, limit int) ([]byte, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

@@ -35,7 +35,7 @@ func FuzzGuardPasses(f *testing.F) {
 	from := netip.MustParseAddrPort("[2001:db8::1]:7000")
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var count counters
-		g := newGuard(nil, 1, &count)
+		g := newPacketFilter(nil, 1, &count)
 		passed := 0
 		for range 3 {
 			if g.passes(b, from) {
@@ -51,7 +51,7 @@ func FuzzGuardPasses(f *testing.F) {
 
 func BenchmarkGuardForged(b *testing.B) {
 	var count counters
-	g := newGuard(nil, 20, &count)
+	g := newPacketFilter(nil, 20, &count)
 	packet := append([]byte{0xc0, 0, 0, 0, 1, 8}, make([]byte, 1194)...)
 	b.ReportAllocs()
 	i := uint32(0)

@@ -21,9 +21,9 @@ const serverName = "planetmesh"
 
 var errCertificate = errors.New("peer did not present exactly one Ed25519 certificate")
 
-// wrap makes the X.509 certificate around an identity key. Its dates are never checked, so they depend
-// on no clock; the end is the one that RFC 5280, section 4.1.2.5 gives to certificates without end.
-func wrap(identity ed25519.PrivateKey) (tls.Certificate, error) {
+// selfSignedCertificate returns the X.509 certificate that carries an identity key in TLS. The dates are never checked,
+// so they depend on no clock. NotAfter is the value for a certificate without expiry (RFC 5280, section 4.1.2.5).
+func selfSignedCertificate(identity ed25519.PrivateKey) (tls.Certificate, error) {
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),
 		NotBefore:    time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC),

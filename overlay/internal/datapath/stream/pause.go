@@ -19,14 +19,14 @@ var errPaused = errors.New("handshake was interrupted for longer than the idle t
 // idleCloser calls closeAll before it returns the first packet after a gap longer than the idle timeout.
 // No connection has received anything during the gap, so all have expired. For one reader at a time.
 type idleCloser struct {
-	*guard
+	*packetFilter
 	closeAll func()
-	last     time.Time // of the latest packet
+	last     time.Time // when the latest packet arrived
 }
 
-// ReadFrom returns the next packet that the guard lets pass.
+// ReadFrom returns the next packet that the filter lets pass.
 func (c *idleCloser) ReadFrom(b []byte) (int, net.Addr, error) {
-	n, addr, err := c.guard.ReadFrom(b)
+	n, addr, err := c.packetFilter.ReadFrom(b)
 	if err != nil {
 		return n, addr, err
 	}
@@ -48,6 +48,6 @@ func (t *Transport) closeIdle() {
 	}
 }
 
-// pausedInHandshake reports whether a new connection has measured a pause as its RTT. closeIdle could not
-// close it, and it must not carry data.
+// pausedInHandshake reports whether a new connection has measured a pause as its RTT. Such a connection must not carry
+// data. closeIdle could not close it, because its handshake was not complete.
 func pausedInHandshake(q *quic.Conn) bool { return q.ConnectionStats().SmoothedRTT > idleTimeout }

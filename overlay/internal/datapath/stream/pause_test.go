@@ -21,7 +21,7 @@ func TestConnectionsEndBeforeTheFirstPacketAfterAPause(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 			synctest.Wait()
-			old := a.current(b.id).q
+			old := a.current(b.id).quicConn
 			received := old.ConnectionStats().PacketsReceived
 			a.quic.Conn.(*idleCloser).last = time.Now().Add(-gap)
 

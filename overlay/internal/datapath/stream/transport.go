@@ -42,8 +42,8 @@ const (
 	enrolTimeout     = 30 * time.Second // life of a connection for enrolment (section 4)
 	openTimeout      = 10 * time.Second // until a peer lets us open one more stream
 	typeTimeout      = 10 * time.Second // until the first byte of a stream is there
-	drainInterval    = 5 * time.Second  // between looks whether a connection that was replaced is out of use
-	drainLimit       = 60 * time.Second // life of a connection that was replaced: the longest that a stream lives
+	drainInterval    = 5 * time.Second  // between two checks whether a replaced connection still has streams
+	drainLimit       = 60 * time.Second // life of a replaced connection; no stream lives longer
 	maxDials         = 64               // own dials in flight
 )
 
@@ -69,11 +69,9 @@ const (
 	codeProtocol = 3 // rules of section 4 broken, or too slow
 )
 
-// Stream is one stream of a connection. Close ends both directions and frees
-// the stream; CloseWrite only says that nothing more will be written. Every
-// stream has a deadline and a byte limit of its own ([Limits]); the deadlines
-// that a caller sets can only be sooner. Safe for one reader and one writer at
-// a time; Close may be called at any time.
+// Stream is one stream of a connection. Close ends both directions and frees the stream. CloseWrite only says that
+// nothing more will be written. Every stream has its own deadline and byte limit ([Limit]), and a caller can only set
+// earlier deadlines. A Stream is safe for one reader and one writer at a time; Close may be called at any time.
 type Stream interface {
 	net.Conn
 	// CloseWrite ends the direction from here to the peer.
@@ -110,15 +108,17 @@ type Config struct {
 	Conn net.PacketConn
 	// Identity is the key that TLS proves.
 	Identity ed25519.PrivateKey
-	// Introduce returns our introduction object, at most MaxIntroduction bytes. nil: a joiner that has none and only uses Enrol.
+	// Introduce returns our introduction object, at most MaxIntroduction bytes. It is nil on a joining machine, which
+	// has no introduction yet and only calls Transport.Enrol.
 	Introduce func() []byte
-	// Verify checks an introduction that came over a connection whose end proved identity. An error
-	// refuses it and closes the connection. It is called with our own identity too, if another machine
-	// has it. nil refuses all.
+	// Verify checks an introduction, and returns the gateway that it introduces. identity is the key that the other end
+	// has proven with TLS. An error refuses the introduction and closes the connection. Verify is called with our own
+	// identity too, if another machine has that key. If Verify is nil, all introductions are refused.
 	Verify func(identity trust.IdentityKey, intro []byte, from via.Path) (trust.GatewayID, error)
-	// Path returns the validated path of a peer, for OpenStream. nil knows none.
+	// Path returns the validated path of a peer, for OpenStream. If Path is nil, no peer has a path.
 	Path func(peer trust.GatewayID) (via.Path, bool)
-	// Proven reports whether an address was proven recently, so that a connection from it needs no Retry. nil proves none.
+	// Proven reports whether an address was validated recently, so that a connection from it needs no Retry. If Proven
+	// is nil, every client gets a Retry.
 	Proven func(addr netip.AddrPort) bool
 	// Stopped is called when a peer announces that it is shutting down. It may be nil.
 	Stopped func(peer trust.GatewayID)
@@ -128,11 +128,11 @@ type Config struct {
 	Handlers map[byte]Handler
 	// Limits replaces the limits of stream types, for streams of both directions.
 	Limits map[byte]Limit
-	// PerSource is how many packets that could open a connection one source (IPv4 /32, IPv6 /64) may send in a
-	// second; twice as many at once. An honest handshake takes three. Zero means 20.
+	// PerSource is how many Initial packets one source (IPv4 /32, IPv6 /64) may send in a second. The burst is twice as
+	// large. A regular handshake takes three such packets. Zero means 20.
 	PerSource int
-	// Pending is how many clients may be between first packet and accepted introduction, in all; a quarter of it
-	// for one source. Clients at proven addresses are counted apart, with the same limits. Zero means 64.
+	// Pending is how many clients may be between their first packet and their accepted introduction. One source gets a
+	// quarter of that number. Clients at proven addresses are counted separately, with the same limits. Zero means 64.
 	Pending int
 	// Logger gets debug lines about connections; nil is silent.
 	Logger *slog.Logger
@@ -142,27 +142,27 @@ type Config struct {
 // nothing; Run serves until its context ends. All methods are safe for
 // concurrent use; those that dial wait until Run has begun.
 type Transport struct {
-	cfg      Config
-	log      *slog.Logger
-	identity trust.IdentityKey
-	server   *tls.Config
-	client   *tls.Config
-	guard    *guard
-	admit    *admission
-	count    counters
-	dials    chan struct{} // holds a token for each own dial in flight
-	started  chan struct{} // closed when quic is set
-	done     chan struct{} // closed when Run is ending
-	quic     *quic.Transport
+	cfg       Config
+	log       *slog.Logger
+	identity  trust.IdentityKey
+	server    *tls.Config
+	client    *tls.Config
+	filter    *packetFilter
+	admit     *admission
+	count     counters
+	dialSlots chan struct{} // holds a token for each own dial in flight
+	started   chan struct{} // closed when quic is set
+	done      chan struct{} // closed when Run is ending
+	quic      *quic.Transport
 
-	mu      sync.Mutex // guards everything below; never held over I/O or callbacks
-	running bool
-	closed  bool
-	wg      sync.WaitGroup // all goroutines of Run; Add only under mu while not closed
-	open    map[*quic.Conn]struct{}
-	peers   map[trust.GatewayID]*pair
-	calls   map[trust.GatewayID]*call
-	serial  uint64 // of the latest registered connection
+	mu          sync.Mutex // guards everything below; never held over I/O or callbacks
+	running     bool
+	closed      bool
+	wg          sync.WaitGroup                  // all goroutines of Run; Add only under mu while not closed
+	open        map[*quic.Conn]struct{}         // every connection past its handshake, also before its introduction
+	peers       map[trust.GatewayID]*peerConns  // the connections whose introduction was accepted
+	sharedDials map[trust.GatewayID]*sharedDial // the dials in flight for OpenStream
+	serial      uint64                          // conn.serial of the latest registered connection
 }
 
 // New returns a Transport that does nothing yet.
@@ -189,23 +189,23 @@ func New(cfg Config) (*Transport, error) {
 		log = slog.New(slog.DiscardHandler)
 	}
 	t := &Transport{
-		cfg:     cfg,
-		log:     log,
-		dials:   make(chan struct{}, maxDials),
-		started: make(chan struct{}),
-		done:    make(chan struct{}),
-		open:    make(map[*quic.Conn]struct{}),
-		peers:   make(map[trust.GatewayID]*pair),
-		calls:   make(map[trust.GatewayID]*call),
+		cfg:         cfg,
+		log:         log,
+		dialSlots:   make(chan struct{}, maxDials),
+		started:     make(chan struct{}),
+		done:        make(chan struct{}),
+		open:        make(map[*quic.Conn]struct{}),
+		peers:       make(map[trust.GatewayID]*peerConns),
+		sharedDials: make(map[trust.GatewayID]*sharedDial),
 	}
 	copy(t.identity[:], cfg.Identity.Public().(ed25519.PublicKey))
-	wrapper, err := wrap(cfg.Identity)
+	wrapper, err := selfSignedCertificate(cfg.Identity)
 	if err != nil {
 		return nil, err
 	}
 	t.server, t.client = serverTLS(wrapper), clientTLS(wrapper)
-	t.guard = newGuard(cfg.Conn, cfg.PerSource, &t.count)
-	t.guard.ids = newConnIDs(cfg.Identity)
+	t.filter = newPacketFilter(cfg.Conn, cfg.PerSource, &t.count)
+	t.filter.ids = newConnIDs(cfg.Identity)
 	t.admit = newAdmission(cfg, &t.count)
 	return t, nil
 }
@@ -230,6 +230,7 @@ func (t *Transport) Run(ctx context.Context) error {
 	return fmt.Errorf("accept connections: %w", err)
 }
 
+// listen sets up quic-go on the packet connection. A second call fails.
 func (t *Transport) listen() (*quic.Listener, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -239,8 +240,8 @@ func (t *Transport) listen() (*quic.Listener, error) {
 	t.running = true
 	// The token key stays nil: quic-go draws one, so that tokens of an earlier start are worthless.
 	t.quic = &quic.Transport{
-		Conn:                             &idleCloser{guard: t.guard, closeAll: t.closeIdle, last: time.Now()},
-		ConnectionIDGenerator:            t.guard.ids,
+		Conn:                             &idleCloser{packetFilter: t.filter, closeAll: t.closeIdle, last: time.Now()},
+		ConnectionIDGenerator:            t.filter.ids,
 		StatelessResetKey:                resetKey(t.cfg.Identity),
 		MaxTokenAge:                      2 * handshakeIdle,
 		DisableVersionNegotiationPackets: true,
@@ -304,7 +305,7 @@ func (t *Transport) shutdown(listener *quic.Listener) {
 	t.wg.Wait()
 }
 
-// goTracked runs f in a goroutine that Run waits for, unless Run is ending.
+// goTracked runs f in a goroutine that Run waits for. If Run is ending, goTracked reports false and does not run f.
 func (t *Transport) goTracked(f func()) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -315,7 +316,7 @@ func (t *Transport) goTracked(f func()) bool {
 	return true
 }
 
-// track remembers a connection, so that shutdown can close it.
+// track remembers a connection, so that shutdown can close it. It reports false if Run is ending.
 func (t *Transport) track(q *quic.Conn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -340,16 +341,15 @@ func (t *Transport) limit(typ byte) Limit {
 	if !ok {
 		l = fallbackLimit
 	}
-	own := t.cfg.Limits[typ]
-	if own.Lifetime > 0 {
-		l.Lifetime = own.Lifetime
+	override := t.cfg.Limits[typ]
+	if override.Lifetime > 0 {
+		l.Lifetime = override.Lifetime
 	}
-	if own.Bytes > 0 {
-		l.Bytes = own.Bytes
+	if override.Bytes > 0 {
+		l.Bytes = override.Bytes
 	}
 	return l
 }
 
-// Counters returns how often each thing happened that an operator may ask
-// about, by name. All names are always present.
+// Counters returns the event counters by name; see eventNames. All names are always present.
 func (t *Transport) Counters() map[string]uint64 { return t.count.snapshot() }
