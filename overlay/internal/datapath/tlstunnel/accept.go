@@ -13,32 +13,35 @@ import (
 )
 
 const (
-	// maxAccepted limits the anonymous connections in total, and maxOfOne those from one address.
-	maxAccepted = 512
-	maxOfOne    = 16
-	// maxOfMember limits the connections of one member. It dials each public endpoint of a relay, which has 8 at most.
-	maxOfMember = 8
-	expelTime   = 2 * time.Second
+	// An accepted connection is anonymous until Identify names its member. maxAccepted limits the anonymous connections
+	// in total, and maxPerNetwork limits those from one clientNetwork.
+	maxAccepted   = 512
+	maxPerNetwork = 16
+	// maxPerMember limits the connections of one member. A member dials each public endpoint of a relay, and a relay has
+	// 8 endpoints at most.
+	maxPerMember = 8
+	// expelTime is how long Expel leaves a connection open.
+	expelTime = 2 * time.Second
 )
 
-// take serves an accepted connection, within the limits.
-func (l *Pool) take(conn net.Conn, cfg *tls.Config) {
+// accept serves a new connection in a goroutine, or closes the connection if it exceeds a limit.
+func (l *Pool) accept(conn net.Conn, cfg *tls.Config) {
 	remote, ok := conn.RemoteAddr().(*net.TCPAddr)
 	if !ok {
 		_ = conn.Close()
 		return
 	}
 	end := netip.AddrPortFrom(remote.AddrPort().Addr().Unmap(), remote.AddrPort().Port())
-	who := network(end.Addr())
+	client := clientNetwork(end.Addr())
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.closed || l.total >= maxAccepted || l.accepted[who] >= maxOfOne {
+	if l.closed || l.anonymousTotal >= maxAccepted || l.anonymous[client] >= maxPerNetwork {
 		l.refused.Add(1)
 		_ = conn.Close()
 		return
 	}
-	l.total++
-	l.accepted[who]++
+	l.anonymousTotal++
+	l.anonymous[client]++
 	c := newTunnel(l, via.TLS(end), end)
 	ctx, stop := context.WithCancel(l.ctx)
 	c.stop = stop
@@ -57,30 +60,34 @@ func (l *Pool) take(conn net.Conn, cfg *tls.Config) {
 // releaseLocked takes an accepted connection out of the limit that it counts against.
 func (l *Pool) releaseLocked(c *tunnel) {
 	if !c.member.IsZero() {
-		if l.members[c.member] = slices.DeleteFunc(l.members[c.member], func(other *tunnel) bool { return other == c }); len(l.members[c.member]) == 0 {
+		l.members[c.member] = slices.DeleteFunc(l.members[c.member], func(other *tunnel) bool { return other == c })
+		if len(l.members[c.member]) == 0 {
 			delete(l.members, c.member)
 		}
 		return
 	}
-	l.total--
-	who := network(c.end.Addr())
-	if l.accepted[who]--; l.accepted[who] == 0 {
-		delete(l.accepted, who)
+	l.anonymousTotal--
+	client := clientNetwork(c.remote.Addr())
+	l.anonymous[client]--
+	if l.anonymous[client] == 0 {
+		delete(l.anonymous, client)
 	}
 }
 
 // Identify notes that a member has answered a fresh challenge on a path. If that is an accepted connection, it counts
 // against the limit of that member from now on, and no longer against that of its address.
-func (l *Pool) Identify(way via.Path, member trust.GatewayID) {
+func (l *Pool) Identify(path via.Path, member trust.GatewayID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c := l.open[way]
-	if c == nil || c.stop == nil || !c.member.IsZero() {
+	c := l.open[path]
+	isAccepted := c != nil && c.stop != nil
+	if !isAccepted || !c.member.IsZero() {
 		return
 	}
 	l.releaseLocked(c)
-	c.member, l.members[member] = member, append(l.members[member], c)
-	if all := l.members[member]; len(all) > maxOfMember { // the oldest may be left from before a restart
+	c.member = member
+	l.members[member] = append(l.members[member], c)
+	if all := l.members[member]; len(all) > maxPerMember { // Close the oldest connection, which may be left from before a restart.
 		l.refused.Add(1)
 		all[0].stop()
 		l.releaseLocked(all[0])
@@ -99,8 +106,8 @@ func (l *Pool) Expel(member trust.GatewayID) {
 // Refused is how many connections were closed because of a limit.
 func (l *Pool) Refused() uint64 { return l.refused.Load() }
 
-// network is the unit of the per-client limit: in IPv6 one host has a whole /64.
-func network(a netip.Addr) netip.Addr {
+// clientNetwork returns the unit of the per-client limit: an IPv4 address, or an IPv6 /64, which one host may have.
+func clientNetwork(a netip.Addr) netip.Addr {
 	if a.Is4() {
 		return a
 	}

@@ -20,14 +20,15 @@ import (
 const (
 	// controlQueue is how many control datagrams wait for the connection.
 	controlQueue = 128
-	// deviceQueue is the same for data, on a fast connection; see tunnel.batch.
-	deviceQueue = 2 * maxBatch
+	// dataQueue is the capacity of the queue for data. Only a fast connection uses all of it; see tunnel.batch.
+	dataQueue = 2 * maxBatch
 	// tunnel.batch begins at initialBatch, and grows up to maxBatch only while a backlog fills the writes.
 	initialBatch, maxBatch = 12, 64
 	// A write that takes less than fastWrite adds one to tunnel.batch, and a write that takes more than slowWrite halves it.
 	fastWrite, slowWrite = 250 * time.Microsecond, 3 * time.Millisecond
 	// largeWrite replaces slowWrite above initialBatch.
 	largeWrite = time.Millisecond
+	// fullPacket is the size of a full datagram in bytes, for converting tunnel.batch to bytes.
 	fullPacket = 1500
 	// roomWait is the longest wait of udp.Sender.WaitWritable.
 	roomWait = 10 * time.Millisecond
@@ -35,28 +36,30 @@ const (
 	maxRecord = 16 << 10 // the plaintext of a TLS record (RFC 8446, section 5.1)
 )
 
-// tunnel is one TLS connection.
+// tunnel is one TLS connection. Senders push datagrams into two queues. One goroutine writes them in batches, control
+// datagrams first, and another goroutine reads.
 type tunnel struct {
-	of   *Pool
-	path via.Path
-	end  netip.AddrPort // the address of the other end
+	pool   *Pool
+	path   via.Path
+	remote netip.AddrPort // the address of the other end
 
-	stop   context.CancelFunc // ends an accepted connection; nil for others
+	stop   context.CancelFunc // ends an accepted connection; nil for a dialled connection
 	member trust.GatewayID    // see Pool.Identify; guarded by Pool.mu
 
-	control, queued chan *[]byte // each keeps its order
-	room            loop.Trigger // queued has at most one batch
-	// batch is the most datagrams of one write. Two batches may be queued, and about one is unsent in the kernel. It follows
-	// the rate of the connection, so that the backlog stays in the flow queues of package egress.
+	control, queued chan *[]byte // the send queues of control datagrams and of data, each in order
+	room            loop.Trigger // fired when queued holds at most one batch
+	// batch is the maximum number of datagrams in one write. Two batches may be queued, and about one batch is unsent in
+	// the kernel. batch follows the rate of the connection, so that the backlog stays in the flow queues of package egress.
 	batch atomic.Int32
 }
 
+// datagrams has the buffers for queued datagrams.
 var datagrams = sync.Pool{New: func() any { return new([]byte) }}
 
-func newTunnel(l *Pool, way via.Path, end netip.AddrPort) *tunnel {
+func newTunnel(l *Pool, path via.Path, end netip.AddrPort) *tunnel {
 	c := &tunnel{
-		of: l, path: way, end: end, room: loop.NewTrigger(),
-		control: make(chan *[]byte, controlQueue), queued: make(chan *[]byte, deviceQueue),
+		pool: l, path: path, remote: end, room: loop.NewTrigger(),
+		control: make(chan *[]byte, controlQueue), queued: make(chan *[]byte, dataQueue),
 	}
 	c.batch.Store(initialBatch)
 	return c
@@ -64,7 +67,8 @@ func newTunnel(l *Pool, way via.Path, end netip.AddrPort) *tunnel {
 
 func (c *tunnel) hasRoom() bool { return len(c.queued) <= int(c.batch.Load()) }
 
-// push queues a datagram, and reports false if it is data that is left to the caller. Of control datagrams the newest are kept.
+// push queues a copy of a datagram. It reports false if the datagram is data and its queue is full; the caller then
+// keeps the datagram. A full queue of control datagrams drops its oldest datagram instead.
 func (c *tunnel) push(b []byte, class udp.Class) bool {
 	if class != udp.Control && len(c.queued) >= 2*int(c.batch.Load()) {
 		return false
@@ -77,13 +81,13 @@ func (c *tunnel) push(b []byte, class udp.Class) bool {
 	for len(c.control) == controlQueue {
 		select {
 		case old := <-c.control:
-			c.of.dropped.Add(1)
+			c.pool.dropped.Add(1)
 			datagrams.Put(old)
 		default:
 		}
 	}
 	if !offer(c.control, d) {
-		c.of.dropped.Add(1)
+		c.pool.dropped.Add(1)
 	}
 	return true
 }
@@ -101,21 +105,22 @@ func offer(queue chan<- *[]byte, d *[]byte) bool {
 
 // dial connects and forwards until the connection ends.
 func (c *tunnel) dial(ctx context.Context) error {
-	conn, err := c.of.connect(ctx, c.end)
+	conn, err := c.pool.connect(ctx, c.remote)
 	if err != nil {
 		return err
 	}
-	making, cancel := context.WithTimeout(ctx, dialTime)
+	handshakeCtx, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
 	secured := tls.Client(newTransport(conn), clientConfig())
-	if err := errors.Join(secured.HandshakeContext(making), conn.SetReadDeadline(time.Now().Add(idleTime))); err != nil {
+	if err := errors.Join(secured.HandshakeContext(handshakeCtx), conn.SetReadDeadline(time.Now().Add(idleTime))); err != nil {
 		return errors.Join(err, conn.Close())
 	}
-	return c.pump(ctx, secured, func([]byte) bool { return true })
+	admitAll := func([]byte) bool { return true }
+	return c.forward(ctx, secured, admitAll)
 }
 
-// serve is dial for an accepted connection. It becomes a return path once the client has sent a
-// datagram with the tag of the mesh.
+// serve does the TLS handshake of an accepted connection, and forwards until the connection ends. The connection becomes
+// a return path once the client has sent a datagram with the tag of the mesh.
 func (c *tunnel) serve(ctx context.Context, conn *tls.Conn) error {
 	if err := conn.SetDeadline(time.Now().Add(greetTime)); err != nil {
 		return errors.Join(err, conn.Close())
@@ -124,19 +129,19 @@ func (c *tunnel) serve(ctx context.Context, conn *tls.Conn) error {
 		return errors.Join(err, conn.Close())
 	}
 	known := false
-	return c.pump(ctx, conn, func(b []byte) bool {
-		if !known && (c.of.cfg.Ours == nil || c.of.cfg.Ours(b)) {
+	return c.forward(ctx, conn, func(b []byte) bool {
+		if !known && (c.pool.cfg.Ours == nil || c.pool.cfg.Ours(b)) {
 			known = true
-			c.of.mu.Lock()
-			c.of.open[c.path] = c
-			c.of.mu.Unlock()
+			c.pool.mu.Lock()
+			c.pool.open[c.path] = c
+			c.pool.mu.Unlock()
 		}
 		return known
 	})
 }
 
-// pump reads and writes until one of them fails or ctx ends.
-func (c *tunnel) pump(ctx context.Context, conn *tls.Conn, admit func([]byte) bool) error {
+// forward reads and writes until one direction fails or ctx ends. It delivers only the datagrams that admit accepts.
+func (c *tunnel) forward(ctx context.Context, conn *tls.Conn, admit func([]byte) bool) error {
 	ctx, stop := context.WithCancel(ctx)
 	tcp := conn.NetConn().(*transport)
 	var writer sync.WaitGroup
@@ -151,9 +156,10 @@ func (c *tunnel) pump(ctx context.Context, conn *tls.Conn, admit func([]byte) bo
 	return err
 }
 
-// read delivers the incoming datagrams. Until the first datagram is admitted, the deadline of the greeting holds.
+// read delivers the incoming datagrams. The initial deadline holds until the first datagram is admitted. Admitted
+// datagrams then extend the read deadline to idleTime, at most once in a quarter of that time.
 func (c *tunnel) read(conn *tls.Conn, tcp *transport, admit func([]byte) bool) error {
-	var extended time.Time
+	var extended time.Time // when the deadline was last extended
 	frames := newFrameReader(func(b []byte) {
 		if !admit(b) {
 			return
@@ -164,7 +170,7 @@ func (c *tunnel) read(conn *tls.Conn, tcp *transport, admit func([]byte) bool) e
 			_ = conn.SetReadDeadline(extended.Add(idleTime))
 			_ = conn.SetWriteDeadline(time.Time{})
 		}
-		c.of.cfg.Receive(b, c.path)
+		c.pool.cfg.Receive(b, c.path)
 	})
 	tcp.beforeWait = frames.flush
 	return frames.readAll(conn)
@@ -173,15 +179,18 @@ func (c *tunnel) read(conn *tls.Conn, tcp *transport, admit func([]byte) bool) e
 // write sends what is queued, control datagrams first. An error ends the connection, and the
 // reader reports why.
 func (c *tunnel) write(ctx context.Context, conn io.Writer, limitUnsent func(bytes int)) {
-	var record []byte
-	for batch, limited := c.batch.Load(), int32(0); ; c.batch.Store(batch) {
-		if batch != limited {
-			limited = batch
+	var frames []byte
+	batch := c.batch.Load()
+	limitedFor := int32(0) // the batch for which the kernel's limit of unsent bytes was set
+	for {
+		if batch != limitedFor {
+			limitedFor = batch
 			limitUnsent(int(batch+1) * fullPacket)
 		}
-		record = record[:0]
+		frames = frames[:0]
 		n := int32(0)
-		for ; n == 0 || n < batch && len(record) < int(batch)*fullPacket && len(c.control)+len(c.queued) > 0; n++ {
+		// Wait for the first datagram, and then take only what is queued already.
+		for {
 			var d *[]byte
 			select {
 			case d = <-c.control:
@@ -193,17 +202,24 @@ func (c *tunnel) write(ctx context.Context, conn io.Writer, limitUnsent func(byt
 				case d = <-c.queued:
 				}
 			}
-			record = append(binary.BigEndian.AppendUint16(record, uint16(len(*d))), *d...) // Send refuses what is longer
+			frames = binary.BigEndian.AppendUint16(frames, uint16(len(*d))) // Send refuses what is longer
+			frames = append(frames, *d...)
 			datagrams.Put(d)
+			n++
+			batchFull := n >= batch || len(frames) >= int(batch)*fullPacket
+			if batchFull || len(c.control)+len(c.queued) == 0 {
+				break
+			}
 		}
 		if c.hasRoom() {
 			c.room.Fire()
 		}
 		began := time.Now()
-		if _, err := conn.Write(record); err != nil {
+		if _, err := conn.Write(frames); err != nil {
 			return
 		}
 		batch = nextBatch(batch, n, time.Since(began))
+		c.batch.Store(batch)
 	}
 }
 

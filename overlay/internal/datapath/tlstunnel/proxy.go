@@ -30,8 +30,8 @@ const (
 	// maxRefusalPause: a directory locks the account after a few wrong passwords. That makes four in the first hour.
 	minRefusalPause = time.Minute
 	maxRefusalPause = time.Hour
-	// turnTime is how long a request with credentials that may be wrong holds back the next one. A proxy refuses at
-	// once, and is slow if the server is.
+	// turnTime is how long a request with credentials that may be wrong holds back the next request. A proxy refuses
+	// credentials at once, so a slower reply is due to the server.
 	turnTime = 500 * time.Millisecond
 )
 
@@ -47,10 +47,10 @@ var (
 
 // proxyState is the result of the requests to the proxy so far.
 type proxyState struct {
-	err      error         // of the last one
-	accepted bool          // the credentials, and has not refused them since
-	pause    time.Duration // after the last refusal
-	retry    time.Time     // the end of pause
+	err      error         // the error of the last request
+	accepted bool          // the proxy has accepted the credentials, and has not refused them since
+	pause    time.Duration // the pause after the last refusal of the credentials
+	retry    time.Time     // the end of that pause
 }
 
 // note records the result of a request.
@@ -71,15 +71,19 @@ func (s *proxyState) note(err error, now time.Time) {
 func ProxyFromEnvironment(server netip.AddrPort) (*url.URL, error) {
 	env := httpproxy.FromEnvironment()
 	proxy, _ := env.ProxyFunc()(&url.URL{Scheme: "https", Host: server.String()}) // fails only for the scheme http
-	// httpproxy ignores a value that it cannot parse, or takes a part of the credentials for the host.
-	set, _ := (&httpproxy.Config{HTTPSProxy: env.HTTPSProxy}).ProxyFunc()(&url.URL{Scheme: "https", Host: "relay.invalid"})
-	if env.HTTPSProxy != "" && set == nil || proxy != nil && (proxy.Scheme != "http" || len(proxy.Path) > 1 || proxy.RawQuery+proxy.Fragment != "") {
+	// httpproxy ignores a value that it cannot parse. A lookup without NO_PROXY tells that case from an excluded server.
+	parsed, _ := (&httpproxy.Config{HTTPSProxy: env.HTTPSProxy}).ProxyFunc()(&url.URL{Scheme: "https", Host: "relay.invalid"})
+	if env.HTTPSProxy != "" && parsed == nil {
+		return nil, ErrInvalidProxy
+	}
+	// httpproxy may also take a part of the credentials for the host. The rest then shows as a path, query or fragment.
+	if proxy != nil && (proxy.Scheme != "http" || len(proxy.Path) > 1 || proxy.RawQuery+proxy.Fragment != "") {
 		return nil, ErrInvalidProxy
 	}
 	return proxy, nil
 }
 
-// ProxyError says why the last connection through a proxy failed; nil if it did not. It has no credentials.
+// ProxyError says why the last connection through a proxy failed, or is nil. The error contains no credentials.
 func (l *Pool) ProxyError() error { return l.proxyResult().err }
 
 func (l *Pool) proxyResult() proxyState {
@@ -97,7 +101,8 @@ func (l *Pool) connect(ctx context.Context, server netip.AddrPort) (net.Conn, er
 	})
 }
 
-// dialWithFallback returns the first connection of two attempts. direct begins when proxied has returned nil, or after fallbackDelay.
+// dialWithFallback races two attempts, and returns the first connection. proxied starts at once. direct starts when
+// proxied has returned nil, or after fallbackDelay. If both succeed, the connection through the proxy wins.
 func dialWithFallback(ctx context.Context, proxied func(context.Context) net.Conn, direct func(context.Context) (net.Conn, error)) (net.Conn, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -131,37 +136,41 @@ func dialWithFallback(ctx context.Context, proxied func(context.Context) net.Con
 	return tunnel, nil
 }
 
-// tryProxy returns a connection through the proxy, or nil. ProxyError then has the cause.
-func (l *Pool) tryProxy(ctx context.Context, server netip.AddrPort) (conn net.Conn) {
+// tryProxy returns a connection through the proxy. It returns nil if the server has no proxy, during the pause after a
+// refusal, and after a failure, whose cause ProxyError then has.
+func (l *Pool) tryProxy(ctx context.Context, server netip.AddrPort) net.Conn {
 	if l.cfg.Proxy == nil {
 		return nil
 	}
 	proxy, err := l.cfg.Proxy(server)
-	if proxy == nil && err == nil {
+	if proxy == nil {
+		if err != nil {
+			l.noteProxy(err)
+		}
 		return nil
 	}
-	if proxy != nil {
-		if proxy.User != nil && !l.proxyResult().accepted {
-			defer l.awaitTurn(ctx)()
-		}
-		if ctx.Err() != nil || time.Now().Before(l.proxyResult().retry) {
-			return nil
-		}
-		explain := func(err error) error {
-			return fmt.Errorf("HTTP proxy %s does not connect to %v: %w", proxy.Host, server, err)
-		}
-		noted := make(chan struct{})
-		slow := time.AfterFunc(fallbackDelay, func() { // a join may end before proxyTime, and must name the proxy
-			l.noteProxy(explain(errSlowProxy))
-			close(noted)
-		})
-		conn, err = throughProxy(ctx, proxy, server)
-		if !slow.Stop() {
-			<-noted
-		}
-		if err != nil {
-			err = explain(cmp.Or(context.Cause(ctx), err))
-		}
+	if proxy.User != nil && !l.proxyResult().accepted {
+		endTurn := l.awaitTurn(ctx)
+		defer endTurn()
+	}
+	if ctx.Err() != nil || time.Now().Before(l.proxyResult().retry) {
+		return nil
+	}
+	explain := func(err error) error {
+		return fmt.Errorf("HTTP proxy %s does not connect to %v: %w", proxy.Host, server, err)
+	}
+	// Record a slow proxy early: a join may end before proxyTime, and its error must name the proxy.
+	noted := make(chan struct{})
+	slow := time.AfterFunc(fallbackDelay, func() {
+		l.noteProxy(explain(errSlowProxy))
+		close(noted)
+	})
+	conn, err := throughProxy(ctx, proxy, server)
+	if !slow.Stop() {
+		<-noted // The final result must be recorded last.
+	}
+	if err != nil {
+		err = explain(cmp.Or(context.Cause(ctx), err))
 	}
 	l.noteProxy(err)
 	return conn
@@ -173,8 +182,8 @@ func (l *Pool) noteProxy(err error) {
 	l.proxy.note(err, time.Now())
 }
 
-// awaitTurn keeps the connections to several servers from sending a wrong password once each. The turn ends with
-// done, or after turnTime.
+// awaitTurn lets one request at a time try the credentials, so that the connections to several servers do not each send
+// a wrong password. The turn ends when the caller calls done, or after turnTime.
 func (l *Pool) awaitTurn(ctx context.Context) (done func()) {
 	select {
 	case l.proxyTurn <- struct{}{}:
@@ -197,7 +206,8 @@ func throughProxy(ctx context.Context, proxy *url.URL, server netip.AddrPort) (n
 	if err != nil {
 		return nil, err
 	}
-	keep := context.AfterFunc(ctx, func() { _ = conn.Close() }) // also at a return with an error
+	// The connection is closed when ctx ends, and so at every return, unless cancelClose has succeeded.
+	cancelClose := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	request := &http.Request{Method: http.MethodConnect, URL: &url.URL{Opaque: server.String()}, Host: server.String(), Header: http.Header{}}
 	if proxy.User != nil {
 		password, _ := proxy.User.Password()
@@ -215,7 +225,7 @@ func throughProxy(ctx context.Context, proxy *url.URL, server netip.AddrPort) (n
 	case status/100 != 2:
 		return nil, fmt.Errorf("status %d %s: want a proxy that allows CONNECT to that address and port, and a relay with relayTLS there",
 			status, http.StatusText(status))
-	case !keep():
+	case !cancelClose():
 		return nil, ctx.Err()
 	}
 	return conn, nil

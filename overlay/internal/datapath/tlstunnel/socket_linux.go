@@ -14,11 +14,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/nonblock"
 )
 
-// lostTime is how long the other end may acknowledge nothing. A firewall that forgot
-// the connection says nothing, and the system would try for a quarter of an hour.
-const lostTime = 5 * time.Second
+// userTimeout is how long the other end may acknowledge nothing. A firewall that has forgotten the connection drops
+// packets silently, and the kernel would retransmit for a quarter of an hour.
+const userTimeout = 5 * time.Second
 
-// rawSocket is a TCP connection that notices its end, and keeps little unsent data: no packet can overtake that data.
+// rawSocket is a TCP connection that detects a dead peer quickly. It keeps little unsent data in the kernel, because no
+// packet can overtake that data.
 // It makes its system calls with package nonblock. One goroutine may read while another writes.
 type rawSocket struct {
 	raw        syscall.RawConn
@@ -26,7 +27,7 @@ type rawSocket struct {
 	beforeWait func() // of the current read
 	in, out    transfer
 
-	// receive and send are stored because each method value allocates.
+	// These are the methods receive and send, stored because each method value allocates.
 	receiveFunc, sendFunc func(fd uintptr) bool
 }
 
@@ -46,15 +47,16 @@ func newSocket(conn net.Conn) socket {
 	s := &rawSocket{raw: raw, yielder: nonblock.NewYielder()}
 	s.receiveFunc = s.receive
 	s.sendFunc = s.send
-	s.set(unix.TCP_USER_TIMEOUT, int(lostTime/time.Millisecond)) // tcp(7)
+	s.set(unix.TCP_USER_TIMEOUT, int(userTimeout/time.Millisecond)) // tcp(7)
 	return s
 }
 
 // limitUnsent sets tcp_notsent_lowat (ip-sysctl.rst).
 func (s *rawSocket) limitUnsent(bytes int) { s.set(unix.TCP_NOTSENT_LOWAT, bytes) }
 
+// set sets a TCP option. It ignores errors, because the connection is only slower without the option.
 func (s *rawSocket) set(option, value int) {
-	_ = s.raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value) }) // without it, the connection is only slower
+	_ = s.raw.Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value) })
 }
 
 func (s *rawSocket) read(b []byte, beforeWait func()) (int, error) {
@@ -91,7 +93,9 @@ func (s *rawSocket) Write(b []byte) (int, error) {
 	return s.out.done, cmp.Or(err, s.out.err)
 }
 
-// send writes with MSG_EOR. Otherwise the kernel appends up to 64 KiB to the last unsent buffer before it looks at
+// send writes the rest of s.out. If it reports false, the runtime calls it again when the socket is writable.
+//
+// Without MSG_EOR, the kernel would append up to 64 KiB to the last unsent buffer before it looks at
 // TCP_NOTSENT_LOWAT (tcp_sendmsg_locked in net/ipv4/tcp.c).
 func (s *rawSocket) send(fd uintptr) bool {
 	out := &s.out
@@ -102,7 +106,7 @@ func (s *rawSocket) send(fd uintptr) bool {
 			out.done += n
 		case unix.EAGAIN:
 			return false
-		case unix.EINTR:
+		case unix.EINTR: // Try again.
 		default:
 			out.err = os.NewSyscallError("sendto", errno)
 		}

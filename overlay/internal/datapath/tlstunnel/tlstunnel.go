@@ -24,17 +24,16 @@ import (
 )
 
 const (
-	// MaxDatagram is the longest that is carried, in bytes.
+	// MaxDatagram is the length of the longest datagram that a tunnel carries, in bytes.
 	MaxDatagram = 1<<16 - 1
 
-	// maxServers is how many remote ends are remembered at least, and half as many as at most: a relay
-	// may announce ever new ones. A caller that still needs one names it again.
+	// maxServers is the size of each of the two generations of known servers. The limit is needed because a relay may
+	// keep announcing new addresses. A caller that still needs a forgotten server calls To again.
 	maxServers = 4096
 
 	// greetTime is how long a new client may take to send the first datagram of the mesh.
 	greetTime = 10 * time.Second
-	// idleTime is how long a connection may bring nothing: several times the longest pause
-	// between probes.
+	// idleTime is how long a connection may receive nothing: several times the longest pause between probes.
 	idleTime = 5 * time.Minute
 	// dialTime bounds a direct TCP handshake and the TLS handshake, and redialPause is the pause after a failure.
 	dialTime    = 8 * time.Second
@@ -46,8 +45,8 @@ type Config struct {
 	// Receive takes an incoming datagram, which is valid during the call only. from is the return
 	// path: see package via. It may block, and is called by several goroutines.
 	Receive func(b []byte, from via.Path)
-	// Ours reports whether a datagram shows that its sender knows the mesh. Connections of
-	// others end unless they begin with one; nil: all do.
+	// Ours reports whether a datagram shows that its sender knows the mesh. An accepted connection delivers nothing
+	// before such a datagram, and ends if none arrives in time. If Ours is nil, every datagram qualifies.
 	Ours func(b []byte) bool
 	// Proxy returns the HTTP proxy for a server, or nil for none. It may be nil.
 	Proxy func(server netip.AddrPort) (*url.URL, error)
@@ -67,22 +66,22 @@ type Pool struct {
 	dropped, refused atomic.Uint64
 	proxyTurn        chan struct{} // capacity 1: see awaitTurn
 
-	mu       sync.Mutex // guards the fields below
-	closed   bool
-	proxy    proxyState
-	servers  map[via.Path]netip.AddrPort   // the remote ends to dial, by path
-	older    map[via.Path]netip.AddrPort   // servers, when that was full last
-	open     map[via.Path]*tunnel          // by path
-	accepted map[netip.Addr]int            // anonymous connections, by client network
-	total    int                           // of accepted
-	members  map[trust.GatewayID][]*tunnel // oldest first
+	mu             sync.Mutex // guards the fields below
+	closed         bool
+	proxy          proxyState
+	servers        map[via.Path]netip.AddrPort   // the addresses to dial for the paths that To has returned
+	older          map[via.Path]netip.AddrPort   // the previous generation of servers
+	open           map[via.Path]*tunnel          // the connections that Send can use, dialled or accepted
+	anonymous      map[netip.Addr]int            // the number of accepted connections without a known member, by clientNetwork
+	anonymousTotal int                           // the sum of anonymous
+	members        map[trust.GatewayID][]*tunnel // the accepted connections of each member, oldest first; see Identify
 }
 
-// New makes Pool without any connection.
+// New returns a Pool without any connection.
 func New(cfg Config) *Pool {
 	l := &Pool{
 		cfg: cfg, log: cfg.Logger, proxyTurn: make(chan struct{}, 1),
-		servers: make(map[via.Path]netip.AddrPort), open: make(map[via.Path]*tunnel), accepted: make(map[netip.Addr]int),
+		servers: make(map[via.Path]netip.AddrPort), open: make(map[via.Path]*tunnel), anonymous: make(map[netip.Addr]int),
 		members: make(map[trust.GatewayID][]*tunnel),
 	}
 	if l.log == nil {
@@ -104,30 +103,32 @@ func (l *Pool) Close() {
 // To returns the path to a server. The connection is dialled when something is sent.
 func (l *Pool) To(server netip.AddrPort) via.Path {
 	server = netip.AddrPortFrom(server.Addr().Unmap(), server.Port())
-	way := via.TLS(server)
+	path := via.TLS(server)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.servers) >= maxServers {
-		l.older, l.servers = l.servers, make(map[via.Path]netip.AddrPort)
+		l.older = l.servers
+		l.servers = make(map[via.Path]netip.AddrPort)
 	}
-	l.servers[way] = server
-	return way
+	l.servers[path] = server
+	return path
 }
 
 // End is the remote address of a path; the zero value if unknown.
-func (l *Pool) End(way via.Path) netip.AddrPort {
+func (l *Pool) End(path via.Path) netip.AddrPort {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c := l.open[way]; c != nil {
-		return c.end
+	if c := l.open[path]; c != nil {
+		return c.remote
 	}
-	return cmp.Or(l.servers[way], l.older[way])
+	return cmp.Or(l.servers[path], l.older[path])
 }
 
-// Send sends datagrams as a socket does, and returns how many it has taken and whether the path exists. A full queue
-// leaves the rest of the data to the caller, and drops the oldest control datagrams.
-func (l *Pool) Send(way via.Path, bufs [][]byte, class udp.Class) (taken int, ok bool) {
-	c := l.find(way)
+// Send queues datagrams for a path, and returns how many it has taken and whether the path exists. If the queue for data
+// is full, the caller keeps bufs[taken:]. If the queue for control datagrams is full, its oldest datagrams are dropped.
+// A datagram that exceeds MaxDatagram or has no path counts as taken, and is dropped.
+func (l *Pool) Send(path via.Path, bufs [][]byte, class udp.Class) (taken int, ok bool) {
+	c := l.findOrDial(path)
 	if c == nil {
 		return len(bufs), false
 	}
@@ -140,9 +141,9 @@ func (l *Pool) Send(way via.Path, bufs [][]byte, class udp.Class) (taken int, ok
 }
 
 // Wait returns when a connection has room for data again, and after 10 ms at the latest.
-func (l *Pool) Wait(way via.Path) {
+func (l *Pool) Wait(path via.Path) {
 	l.mu.Lock()
-	c := l.open[way]
+	c := l.open[path]
 	l.mu.Unlock()
 	for late := time.After(roomWait); c != nil && !c.hasRoom(); {
 		select {
@@ -156,23 +157,25 @@ func (l *Pool) Wait(way via.Path) {
 // Dropped is how many datagrams found the queue of their connection full.
 func (l *Pool) Dropped() uint64 { return l.dropped.Load() }
 
-// find returns the connection of a path, and dials it if this side is the client.
-func (l *Pool) find(way via.Path) *tunnel {
+// findOrDial returns the connection of a path. If there is none and the path leads to a known server, findOrDial starts
+// a dial, and returns a tunnel that queues datagrams meanwhile. Otherwise the result is nil.
+func (l *Pool) findOrDial(path via.Path) *tunnel {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if c := l.open[way]; c != nil || l.closed {
+	if c := l.open[path]; c != nil || l.closed {
 		return c
 	}
-	server := cmp.Or(l.servers[way], l.older[way])
+	server := cmp.Or(l.servers[path], l.older[path])
 	if !server.IsValid() {
 		return nil
 	}
-	c := newTunnel(l, way, server)
-	l.open[way] = c
+	c := newTunnel(l, path, server)
+	l.open[path] = c
 	l.wg.Go(func() { // ends with the connection, or with Close
 		err := c.dial(l.ctx)
 		if err != nil && l.ctx.Err() == nil {
 			l.log.Debug("no connection over TLS", "endpoint", server, "err", err)
+			// The failed tunnel stays in l.open during the pause, which keeps Send from dialling again.
 			select {
 			case <-l.ctx.Done():
 			case <-time.After(redialPause):
@@ -193,7 +196,8 @@ func (l *Pool) forget(c *tunnel) {
 
 // Serve accepts connections until ctx ends, and closes the listener.
 func (l *Pool) Serve(ctx context.Context, listener net.Listener) error {
-	defer context.AfterFunc(ctx, func() { _ = listener.Close() })() // Accept reports it
+	stop := context.AfterFunc(ctx, func() { _ = listener.Close() }) // makes Accept return
+	defer stop()
 	defer func() { _ = listener.Close() }()
 	cfg, err := serverConfig()
 	if err != nil {
@@ -209,13 +213,13 @@ func (l *Pool) Serve(ctx context.Context, listener net.Listener) error {
 			return nil
 		case errors.Is(err, net.ErrClosed):
 			return err
-		case err != nil: // as too many open files
+		case err != nil: // for example, too many open files
 			l.log.Warn("connection not accepted", "err", err)
 			time.Sleep(pause)
 			pause = min(2*pause, time.Second)
 			continue
 		}
 		pause = time.Millisecond
-		l.take(conn, cfg)
+		l.accept(conn, cfg)
 	}
 }

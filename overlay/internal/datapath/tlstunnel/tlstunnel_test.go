@@ -157,7 +157,7 @@ func TestOneHostHasFewConnections(t *testing.T) {
 	server := newEnd(t, nil)
 	at, _ := server.listen(t, "127.0.0.1:0")
 	var open []net.Conn
-	for range maxOfOne + 4 {
+	for range maxPerNetwork + 4 {
 		c, err := new(net.Dialer).DialContext(t.Context(), "tcp", at.String())
 		if err != nil {
 			t.Fatal(err)
@@ -165,15 +165,15 @@ func TestOneHostHasFewConnections(t *testing.T) {
 		defer c.Close()
 		open = append(open, c)
 	}
-	for i, c := range open[maxOfOne:] {
+	for i, c := range open[maxPerNetwork:] {
 		_ = c.SetReadDeadline(time.Now().Add(testwait.Deadline))
 		if _, err := c.Read(make([]byte, 1)); err == nil || isTimeout(err) {
 			t.Errorf("connection %d above the limit is open: %v", i, err)
 		}
 	}
 	server.Pool.mu.Lock()
-	if got := server.Pool.total; got != maxOfOne { // so greetTime has not closed the others
-		t.Errorf("%d connections are open, want %d", got, maxOfOne)
+	if got := server.Pool.anonymousTotal; got != maxPerNetwork { // so greetTime has not closed the others
+		t.Errorf("%d connections are open, want %d", got, maxPerNetwork)
 	}
 	server.Pool.mu.Unlock()
 	if got := server.Refused(); got != 4 {
@@ -185,7 +185,7 @@ func TestOneHostHasFewConnections(t *testing.T) {
 	testwait.True(t, "room again", func() bool {
 		server.Pool.mu.Lock()
 		defer server.Pool.mu.Unlock()
-		return server.Pool.total == 0 && len(server.accepted) == 0
+		return server.Pool.anonymousTotal == 0 && len(server.anonymous) == 0
 	})
 }
 
@@ -201,10 +201,10 @@ func TestMembersAreLimitedByIdentity(t *testing.T) {
 		return back
 	}
 	var ways []via.Path
-	for member := range byte(maxOfOne + 4) {
+	for member := range byte(maxPerNetwork + 4) {
 		ways = append(ways, connect(1+member))
 	}
-	for range maxOfMember {
+	for range maxPerMember {
 		connect(1)
 	}
 	server.Expel(trust.GatewayID{2})
@@ -226,13 +226,13 @@ func TestFullQueueDropsByClass(t *testing.T) {
 	for i := range controlQueue + 1 {
 		c.push(fmt.Append(nil, i), udp.Control)
 	}
-	for i := range deviceQueue + 1 {
+	for i := range dataQueue + 1 {
 		if got := c.push(nil, udp.Queued); got != (i < 2*initialBatch) {
 			t.Errorf("packet %d of the device is taken: %v", i, got)
 		}
 	}
-	if probe := string(*<-c.control); probe != "1" || c.of.Dropped() != 1 {
-		t.Errorf("the oldest probe is %q; %d dropped", probe, c.of.Dropped())
+	if probe := string(*<-c.control); probe != "1" || c.pool.Dropped() != 1 {
+		t.Errorf("the oldest probe is %q; %d dropped", probe, c.pool.Dropped())
 	}
 }
 
@@ -245,7 +245,7 @@ func TestPacketsStayInOrderAndOnlyControlOvertakes(t *testing.T) {
 		}
 		way, want := client.To(netip.MustParseAddrPort(l.Addr().String())), []string{"probe"}
 		var rest [][]byte
-		for i := range 4 * deviceQueue {
+		for i := range 4 * dataQueue {
 			rest = append(rest, fmt.Append(make([]byte, i%2*1200), i))
 			want = append(want, string(rest[i]))
 		}
@@ -274,7 +274,7 @@ func (l line) Write(b []byte) (int, error) {
 }
 
 func TestBacklogFollowsTheRateOfTheConnection(t *testing.T) {
-	for perByte, want := range map[line]int{0: deviceQueue, line(time.Microsecond): 4, line(10 * time.Microsecond): 2} {
+	for perByte, want := range map[line]int{0: dataQueue, line(time.Microsecond): 4, line(10 * time.Microsecond): 2} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newTunnel(New(Config{}), via.Path{}, netip.AddrPort{})
 			ctx, stop := context.WithCancel(t.Context())
@@ -282,7 +282,7 @@ func TestBacklogFollowsTheRateOfTheConnection(t *testing.T) {
 			var writer sync.WaitGroup
 			writer.Go(func() { c.write(ctx, perByte, func(bytes int) { unsent.Store(int64(bytes)) }) })
 			for range 1000 {
-				for range deviceQueue {
+				for range dataQueue {
 					c.push(make([]byte, 1400), udp.Queued)
 				}
 				time.Sleep(time.Millisecond)

@@ -26,7 +26,9 @@ func (s portableSocket) read(b []byte, beforeWait func()) (int, error) {
 
 func (portableSocket) limitUnsent(int) {}
 
-// transport is the connection below TLS. Package tls reads and writes one record at a time, and a batch has several.
+// transport is the TCP connection below TLS. Package tls reads and writes one record at a time, but a batch of datagrams
+// has several records. So transport collects the records of a write (cork), and tells the reader when no further
+// record is waiting (beforeWait).
 type transport struct {
 	net.Conn
 	socket     socket
@@ -60,6 +62,7 @@ func (t *transport) cork() {
 	t.corked = true
 }
 
+// uncork sends the records that were held back, in one write.
 func (t *transport) uncork() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
