@@ -5,9 +5,9 @@ import (
 	"math/bits"
 )
 
-// sum adds up b in 16-bit words, in the byte order of this machine: which order it
-// is makes no difference until the end (RFC 1071, section 2). b begins at an even
-// place of what is summed up.
+// sum adds b to initial in one's complement arithmetic; fold reduces the result to 16 bits. It reads words in the byte
+// order of this machine, which gives the right checksum if that is stored in the same order (RFC 1071, section 2).
+// b must begin at an even offset of the checksummed data.
 func sum(b []byte, initial uint64) uint64 {
 	if !hasVectors || len(b) < 2*vectorBlock {
 		return sumPortable(b, initial)
@@ -51,7 +51,7 @@ func sumPortable(b []byte, initial uint64) uint64 {
 	return ac + carry
 }
 
-// fold makes a checksum out of a sum, before its complement is taken.
+// fold reduces a sum to 16 bits. The checksum is the complement of the result.
 func fold(ac uint64) uint16 {
 	ac = ac>>32 + ac&0xffffffff
 	ac = ac>>16 + ac&0xffff
@@ -59,7 +59,7 @@ func fold(ac uint64) uint16 {
 	return uint16(ac>>16 + ac&0xffff)
 }
 
-// lengthOf is the length of an IP packet by its header.
+// lengthOf returns the total length of an IP packet according to its header.
 func lengthOf(b []byte) int {
 	if b[0]>>4 == 6 {
 		return ipv6Header + int(binary.BigEndian.Uint16(b[4:]))
@@ -67,10 +67,11 @@ func lengthOf(b []byte) int {
 	return int(binary.BigEndian.Uint16(b[2:]))
 }
 
-// pseudoOf is the sum of the pseudo header of TCP or UDP, which begins at start (RFC
-// 9293, section 3.1; RFC 8200, section 8.1). The lengths in the packet are right.
-func pseudoOf(b []byte, start int, protocol byte) uint64 {
-	addresses, length := b[12:20], lengthOf(b)-start
+// pseudoHeaderSum returns the sum of the pseudo header of TCP or UDP (RFC 9293, section 3.1; RFC 8200, section 8.1).
+// start is the offset of the transport header in packet b. The length in the IP header must be correct.
+func pseudoHeaderSum(b []byte, start int, protocol byte) uint64 {
+	addresses := b[12:20]
+	length := lengthOf(b) - start
 	if b[0]>>4 == 6 {
 		addresses = b[8:40]
 	}

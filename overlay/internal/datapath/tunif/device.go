@@ -11,8 +11,8 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// Device is a TUN interface of the kernel. Its Read returns packets,
-// tun.ErrTooManySegments, or that the interface is gone.
+// Device is a TUN interface of the kernel. Its Read counts and skips the packets that cannot be read. So the only
+// errors of Read are tun.ErrTooManySegments and a failure of the interface itself.
 type Device struct {
 	tun.Device
 	refused atomic.Uint64
@@ -28,24 +28,24 @@ func (d *Device) Refused() uint64 { return d.refused.Load() }
 func (d *Device) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	for {
 		n, err := d.Device.Read(bufs, sizes, offset)
-		if err == nil || errors.Is(err, tun.ErrTooManySegments) || !aboutPacket(err) {
+		if err == nil || errors.Is(err, tun.ErrTooManySegments) || !isPacketError(err) {
 			return n, err
 		}
 		d.refused.Add(1)
 	}
 }
 
-// aboutPacket tells errors about one packet, which is gone from the queue then,
-// from those of the interface. wireguard-go's own are about a form that it does not
-// know (handleVirtioRead in tun_linux.go). Of the kernel's, EINVAL is about a packet
-// whose form it cannot describe (tun_put_user in drivers/net/tun.c).
-func aboutPacket(err error) bool {
+// isPacketError reports whether a read error concerns only one packet, which has then left the queue, and not the
+// interface. The kernel returns EINVAL for a packet that it cannot describe in a virtio header (tun_put_user in
+// drivers/net/tun.c). wireguard-go returns an error of its own for a packet format that it does not know
+// (handleVirtioRead in tun_linux.go).
+func isPacketError(err error) bool {
 	if errors.Is(err, fs.ErrClosed) {
 		return false
 	}
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return errno == syscall.EINVAL
 	}
-	_, ok := errors.AsType[*fs.PathError](err)
-	return !ok
+	_, fromFile := errors.AsType[*fs.PathError](err)
+	return !fromFile
 }

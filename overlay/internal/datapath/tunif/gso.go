@@ -2,12 +2,14 @@ package tunif
 
 import "encoding/binary"
 
-// GSO says how a packet of the interface is segmented. The zero value is for a packet that is complete.
+// GSO says how to turn a packet from the interface into complete IP packets. With offloads, the kernel leaves two jobs to
+// the reader: splitting a long packet into segments, and computing the transport checksum. The zero value is for a
+// packet that needs neither.
 type GSO struct {
 	Segment  int // bytes after the headers in each segment but the last; 0: one segment
 	headers  int // bytes that each segment repeats; 0: the segments are whole packets
-	ip       int // length of the IP header
-	checksum int // offset of the transport checksum; 0: it is complete
+	ipLen    int // length of the IP header
+	checksum int // offset of the transport checksum in the packet; 0: the checksum is complete
 }
 
 // Sizes and protocol numbers of IP: RFC 791, section 3.1; RFC 8200, section 3.
@@ -19,7 +21,7 @@ const (
 	protocolUDP = 17
 )
 
-// Flags of TCP (RFC 9293, section 3.1) and where they are.
+// Header sizes, field offsets and flags of TCP (RFC 9293, section 3.1) and UDP.
 const (
 	tcpHeader   = 20
 	tcpFlags    = 13
@@ -47,7 +49,7 @@ func (g GSO) SegmentSize(packet []byte, i int) int {
 	return min(g.headers+g.Segment, len(packet)-i*g.Segment)
 }
 
-// Cut writes segment i to out, which has its size. It leaves the packet unchanged, so that several
+// Cut writes segment i to out, whose length must be SegmentSize. It leaves the packet unchanged, so that several
 // goroutines can cut one packet.
 func (g GSO) Cut(out, packet []byte, i int) {
 	copy(out, packet[:g.headers])
@@ -67,40 +69,43 @@ func (g GSO) CutInPlace(packet []byte, i int) []byte {
 	return segment
 }
 
-// finish completes the headers of segment i.
+// finish completes the headers in b, which is segment i of packet: lengths, IPv4 identification, TCP sequence number and
+// flags, and checksums.
 func (g GSO) finish(b, packet []byte, i int) {
 	if g.checksum == 0 {
 		return
 	}
-	t := b[g.ip:]
-	if g.headers == 0 { // the sum of the pseudo header is there already
-		binary.NativeEndian.PutUint16(b[g.checksum:], complement(sum(t, 0)))
+	transport := b[g.ipLen:]
+	if g.headers == 0 { // Only the checksum is missing. Its field has the sum of the pseudo header.
+		binary.NativeEndian.PutUint16(b[g.checksum:], complement(sum(transport, 0)))
 		return
 	}
 	if b[0]>>4 == 4 {
-		binary.BigEndian.PutUint16(b[2:], uint16(len(b)))
-		binary.BigEndian.PutUint16(b[4:], binary.BigEndian.Uint16(b[4:])+uint16(i))
-		b[10], b[11] = 0, 0
-		binary.NativeEndian.PutUint16(b[10:], ^fold(sum(b[:g.ip], 0)))
+		binary.BigEndian.PutUint16(b[2:], uint16(len(b)))                           // total length
+		binary.BigEndian.PutUint16(b[4:], binary.BigEndian.Uint16(b[4:])+uint16(i)) // identification
+		b[10], b[11] = 0, 0                                                         // header checksum
+		binary.NativeEndian.PutUint16(b[10:], ^fold(sum(b[:g.ipLen], 0)))
 	} else {
-		binary.BigEndian.PutUint16(b[4:], uint16(len(b)-ipv6Header))
+		binary.BigEndian.PutUint16(b[4:], uint16(len(b)-ipv6Header)) // payload length
 	}
 	protocol := byte(protocolUDP)
-	if g.checksum-g.ip == tcpChecksum {
+	if g.checksum-g.ipLen == tcpChecksum { // The offset of the checksum tells TCP from UDP.
 		protocol = protocolTCP
-		binary.BigEndian.PutUint32(t[4:], binary.BigEndian.Uint32(t[4:])+uint32(i*g.Segment))
-		if i*g.Segment+len(b) < len(packet) {
-			t[tcpFlags] &^= flagPush | flagFin
+		sequence := binary.BigEndian.Uint32(transport[4:]) + uint32(i*g.Segment)
+		binary.BigEndian.PutUint32(transport[4:], sequence)
+		isLast := i*g.Segment+len(b) >= len(packet)
+		if !isLast {
+			transport[tcpFlags] &^= flagPush | flagFin
 		}
 	} else {
-		binary.BigEndian.PutUint16(t[4:], uint16(len(t)))
+		binary.BigEndian.PutUint16(transport[4:], uint16(len(transport))) // UDP length
 	}
 	b[g.checksum], b[g.checksum+1] = 0, 0
-	binary.NativeEndian.PutUint16(b[g.checksum:], complement(sum(t, pseudoOf(b, g.ip, protocol))))
+	binary.NativeEndian.PutUint16(b[g.checksum:], complement(sum(transport, pseudoHeaderSum(b, g.ipLen, protocol))))
 }
 
-// complement is the checksum of a sum. UDP writes 0 as its complement, because 0
-// says that there is none; for TCP both are the same (RFC 768).
+// complement returns the transport checksum for a sum. It returns 0xffff instead of 0, because in UDP 0 means that there
+// is no checksum (RFC 768). For TCP, the two values are equivalent.
 func complement(ac uint64) uint16 {
 	if c := ^fold(ac); c != 0 {
 		return c

@@ -141,7 +141,7 @@ func cutAll(read []byte, most int) (parts [][]byte) {
 
 // join joins packets as long as that goes, and returns what is written.
 func join(parts [][]byte) (frame []byte, n int) {
-	var w joining
+	var w groPacket
 	n = 1
 	if w.begin(parts[0], true) {
 		for n < len(parts) && w.add(parts[0], parts[n]) {

@@ -23,15 +23,15 @@ type Packets struct {
 	writeMu sync.Mutex // guards writer
 	writer  *Writer
 
-	readMu  sync.Mutex // guards the rest
-	yielder *nonblock.Yielder
-	drain   func(fd uintptr) bool // made once: a function value is memory
-	buf     []byte
-	packet  []byte // within buf
-	gso     GSO
-	left    int // segments of packet that are not returned yet
+	readMu   sync.Mutex // guards the rest
+	yielder  *nonblock.Yielder
+	fillFunc func(fd uintptr) bool // fill, stored because each method value allocates
+	buf      []byte                // the virtio header and the packet of the last read(2)
+	packet   []byte                // the packet within buf
+	gso      GSO                   // how to segment packet
+	left     int                   // segments of packet that are not returned yet
 
-	// Of the present call of Read.
+	// The arguments and the result of the current call of Read.
 	bufs  [][]byte
 	sizes []int
 	count int
@@ -43,24 +43,27 @@ func NewPackets(t tun.Device) (*Packets, error) {
 	if p.raw == nil {
 		return nil, errors.New("the interface has no virtio headers")
 	}
-	p.writer, p.drain = NewWriter(p.raw, offload.Switches{}.Resolve(), &p.dev.refused, new(atomic.Uint64)), p.fill
+	p.writer = NewWriter(p.raw, offload.Switches{}.Resolve(), &p.dev.refused, new(atomic.Uint64))
+	p.fillFunc = p.fill
 	return p, nil
 }
 
-// Read waits for a packet, and returns those that wait, until it has more than 32 KiB. A packet that exceeds its buffer is dropped.
-// After Close the error is os.ErrClosed.
+// Read waits for a packet, and then also returns the packets that are queued, until it has more than 32 KiB. A packet
+// that exceeds its buffer is dropped. After Close the error is os.ErrClosed.
 func (p *Packets) Read(bufs [][]byte, sizes []int) (int, error) {
 	p.readMu.Lock()
 	defer p.readMu.Unlock()
 	p.bufs, p.sizes, p.count = bufs, sizes, 0
 	p.yielder.Yield()
-	if _ = p.raw.Read(p.drain); p.count == 0 {
-		return p.dev.Read(bufs, sizes, 0) // which says what the failure means
+	_ = p.raw.Read(p.fillFunc)
+	if p.count == 0 { // The read has failed. Device.Read repeats it, and returns the proper error.
+		return p.dev.Read(bufs, sizes, 0)
 	}
 	return p.count, nil
 }
 
-// fill reports false to be called again when there is a packet.
+// fill reads packets and puts their segments into p.bufs. If there is no packet at all, fill reports false, and the
+// runtime calls it again when the interface is readable.
 func (p *Packets) fill(fd uintptr) bool {
 	for bytes := 0; p.count < len(p.bufs); {
 		if p.left > 0 {
@@ -74,21 +77,23 @@ func (p *Packets) fill(fd uintptr) bool {
 		switch errno {
 		case 0:
 			var ok bool
-			if p.gso, ok = ParseGSO(p.buf[:n]); !ok {
+			p.gso, ok = ParseGSO(p.buf[:n])
+			if !ok {
 				p.dev.refused.Add(1)
 				continue
 			}
-			p.packet, bytes = p.buf[HeaderSize:n], bytes+n
+			p.packet = p.buf[HeaderSize:n]
+			bytes += n
 			p.left = p.gso.Segments(p.packet)
 		case unix.EAGAIN:
 			if p.count == 0 {
 				p.yielder.Idle()
 			}
 			return p.count > 0
-		case unix.EINVAL: // see aboutPacket
+		case unix.EINVAL: // see isPacketError
 			p.dev.refused.Add(1)
-		case unix.EINTR:
-		default:
+		case unix.EINTR: // Try again.
+		default: // The interface has failed.
 			return true
 		}
 	}

@@ -22,7 +22,7 @@ func TestReadKeepsSegmentsBeyondTheBatchAndCountsBadPackets(t *testing.T) {
 	defer kernel.Close()
 	p := &Packets{dev: New(nil), yielder: nonblock.NewYielder(), buf: make([]byte, HeaderSize+maxPacket)}
 	p.raw, _ = ours.SyscallConn()
-	p.drain = p.fill
+	p.fillFunc = p.fill
 
 	r := rand.New(rand.NewPCG(1, 2))
 	segmented, single := flow{tcp: true, segment: 100, payload: 950}.frame(r), flow{segment: 100, payload: 10}.frame(r)

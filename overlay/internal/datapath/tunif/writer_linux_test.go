@@ -16,13 +16,13 @@ import (
 type picky struct {
 	syscall.RawConn
 	j       *Writer
-	refuses func(*joining) bool
+	refuses func(*groPacket) bool
 	took    int
 	alone   [][]byte
 }
 
 func (k *picky) Write(func(uintptr) bool) error {
-	w := &k.j.joining
+	w := &k.j.packet
 	if k.j.errno = 0; len(w.pieces) > 2 && k.refuses(w) {
 		k.j.errno = unix.EINVAL
 	} else {
@@ -37,18 +37,18 @@ func (k *picky) Write(func(uintptr) bool) error {
 func TestWhatTheKernelRefusesJoinedArrivesSingly(t *testing.T) {
 	for name, c := range map[string]struct {
 		flow    flow
-		refuses func(*joining) bool
+		refuses func(*groPacket) bool
 	}{
 		"UDP_MAX_SEGMENTS is 64": {
 			flow{segment: 100, payload: 100 * 100},
-			func(w *joining) bool { return !w.isTCP() && len(w.pieces)-1 > 64 },
+			func(w *groPacket) bool { return !w.isTCP() && len(w.pieces)-1 > 64 },
 		},
 		"Linux 6.6.44, a short last segment": {
 			flow{tcp: true, segment: 1368, payload: 10*1368 + 10},
-			func(w *joining) bool { return (w.length-w.all)%w.segment != 0 },
+			func(w *groPacket) bool { return (w.length-w.headersLen)%w.segment != 0 },
 		},
 	} {
-		j := &Writer{udp: true, dropped: new(atomic.Uint64), singly: new(atomic.Uint64)}
+		j := &Writer{groUDP: true, dropped: new(atomic.Uint64), singly: new(atomic.Uint64)}
 		k := &picky{j: j, refuses: c.refuses}
 		j.raw = k
 		parts := cutAll(c.flow.frame(rand.New(rand.NewPCG(1, 2))), maxBatch)
@@ -66,8 +66,8 @@ func TestPacketsWrittenSinglyAreUnchanged(t *testing.T) {
 	r := rand.New(rand.NewPCG(3, 4))
 	for _, f := range flows(r) {
 		for _, off := range []bool{false, true} {
-			j := &Writer{udp: true, off: off, dropped: new(atomic.Uint64), singly: new(atomic.Uint64)}
-			k := &picky{j: j, refuses: func(*joining) bool { return true }}
+			j := &Writer{groUDP: true, groOff: off, dropped: new(atomic.Uint64), singly: new(atomic.Uint64)}
+			k := &picky{j: j, refuses: func(*groPacket) bool { return true }}
 			j.raw = k
 			frame := f.frame(r)
 			want := cutAll(slices.Clone(frame), maxBatch)
