@@ -9,6 +9,10 @@ import (
 
 // aqm bounds the time that datagrams wait in the receive buffer when the reader cannot keep up. The buffer is
 // large enough for bursts, and CoDel prevents a standing queue. Only data datagrams are marked or dropped.
+//
+// The AQM has two stages. First, CoDel signals congestion with single marks or drops. If the queue still stands, the
+// senders count as unresponsive, and all datagrams beyond a delay limit are dropped. Both stages spare the senders with
+// less than an average share of the queue.
 type aqm struct {
 	// grace is how much longer than codel.Interval a queue must stand before its senders count as unresponsive.
 	grace time.Duration
@@ -69,7 +73,7 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 		interval = min(max(2*rtt, minInterval), interval)
 	}
 	signal := a.codel.Signals(now, delay, receiveTarget, interval, false)
-	if delay < receiveTarget {
+	if delay < receiveTarget { // There is no standing queue, so start over.
 		*a = aqm{grace: a.grace, codel: a.codel}
 		return
 	}
@@ -82,7 +86,7 @@ func (a *aqm) observe(now, delay, rtt time.Duration, size int) {
 	}
 }
 
-// loaded reports whether observe uses the RTT.
+// loaded reports whether loadedBytes have passed since the delay rose above the target. Only then does observe use the RTT.
 func (a *aqm) loaded() bool { return a.bytes == loadedBytes }
 
 // observeEmpty records that the receive buffer is empty.
@@ -96,7 +100,9 @@ func (a *aqm) decide(size int, tos byte, belowAverage bool) action {
 	switch {
 	case belowAverage && a.standingDelay <= maxSparedDelay:
 		return pass
-	case a.standingDelay > maxDelay && a.messages > floodMessages, a.standingDelay > maxBulkDelay && size >= bulkSize:
+	case a.standingDelay > maxDelay && a.messages > floodMessages: // A flood loses datagrams of every size.
+		return drop
+	case a.standingDelay > maxBulkDelay && size >= bulkSize:
 		return drop
 	case !a.signalPending || size < bulkSize:
 		return pass

@@ -28,7 +28,7 @@ type Batch struct {
 // spareBuffers is the number of GRO messages of a Batch that are not copied. Two or three full messages fill a batch.
 const spareBuffers = 4
 
-// batchMarker tells the buffers of a Batch by its address.
+// batchMarker is the buffer whose address shows sparesOf that a slice of buffers belongs to a Batch.
 var batchMarker [1]byte
 
 // NewBatch returns a Batch for one datagram in each buffer. No buffer may be shorter than the last buffer.
@@ -42,7 +42,7 @@ func (b *Batch) Size() int { return len(b.own) }
 
 // Receive calls receive once, and returns the number of datagrams.
 func (b *Batch) Receive(receive conn.ReceiveFunc) (_ int, err error) {
-	copy(b.bufs[:b.count], b.own)
+	copy(b.bufs[:b.count], b.own) // The last call may have replaced these buffers with parts of a GRO message.
 	b.count, err = receive(b.bufs, b.sizes, b.from)
 	return b.count, err
 }

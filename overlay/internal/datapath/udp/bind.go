@@ -186,6 +186,7 @@ func (b *Bind) SendWhole(p []byte, to conn.Endpoint) error {
 	return c.SendWhole(p, e)
 }
 
+// resolve returns the open port, and to as an Endpoint of this package.
 func (b *Bind) resolve(to conn.Endpoint) (*Conn, *Endpoint, error) {
 	e, ok := to.(*Endpoint)
 	if !ok {

@@ -28,6 +28,8 @@ const openTries = 100
 // family, and syscall.EAFNOSUPPORT if the host has neither family.
 func Listen(local netip.AddrPort) (*Conn, error) { return openConn(listen, local, &Config{}) }
 
+// openConn is Listen with an opener and a configuration. For port 0, it tries again if the port that the system chose
+// for IPv4 is taken in IPv6.
 func openConn(open opener, local netip.AddrPort, cfg *Config) (*Conn, error) {
 	var c *Conn
 	err := error(syscall.EADDRINUSE)

@@ -27,7 +27,8 @@ const (
 	senderSlots = 1024
 )
 
-// Reader reads datagrams from a socket. It is not safe for concurrent use.
+// Reader reads datagrams from a socket. One recvmmsg fills several message slots. Next then returns their datagrams one
+// by one, and the AQM may mark or drop them on the way. A Reader is not safe for concurrent use.
 type Reader struct {
 	socket   *socket
 	seed     maphash.Seed
@@ -47,7 +48,7 @@ type Reader struct {
 
 	aqm          aqm
 	shares       shares
-	belowAverage bool      // the share of the current message's sender
+	belowAverage bool      // the sender of the current message has less than an average share of the queue
 	started      time.Time // the origin of the AQM's clock
 	dropped      uint32    // the last value of ancillary.dropped
 
@@ -182,7 +183,9 @@ func (r *Reader) nextFits(size, count int) bool {
 		return false
 	}
 	left := int(r.messages[r.current].length) - r.offset
-	return min(r.segment, left) <= size && (r.offset > 0 || left <= count*r.segment)
+	fitsBuffer := min(r.segment, left) <= size
+	started := r.offset > 0
+	return fitsBuffer && (started || left <= count*r.segment)
 }
 
 // fill waits for the next batch of messages.
@@ -217,7 +220,8 @@ func (r *Reader) recvmmsg(fd uintptr) bool {
 			r.aqm.observeEmpty()
 			r.yielder.Idle()
 			return false
-		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED: // ICMP errors for a packet that was sent, and ss -K
+		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED:
+			// Try again. The latter two report an ICMP error for a packet that was sent, and ss -K.
 		default:
 			r.errno = errno
 			return true
@@ -243,21 +247,28 @@ func (r *Reader) startMessage() {
 		r.dropped = control.dropped
 	}
 	if control.arrival != 0 && r.socket.isData != nil {
-		now := time.Now()
-		rtt := time.Duration(0)
-		if r.aqm.loaded() && r.socket.rtt != nil {
-			rtt = r.socket.rtt(r.bufs[r.current][:m.length], r.from.to)
-		}
-		clock := now.Sub(r.started)
-		delay := time.Duration(now.UnixNano() - control.arrival)
-		r.aqm.observe(clock, delay, rtt, int(m.length))
-		if delay >= receiveTarget {
-			r.belowAverage = r.shares.add(clock, r.senderSlot(r.from.to), int(m.length))
-		}
-		if r.aqm.signalPending && r.socket.overloads != nil {
-			r.aqm.signalPending = false
-			r.socket.overloads.Add(1)
-		}
+		r.observeDelay(control.arrival)
+	}
+}
+
+// observeDelay passes the queueing delay of the current message to the AQM, and updates its sender's share. arrival is
+// the kernel's timestamp in Unix nanoseconds. With Config.Overloads, a signal of CoDel is counted instead of applied.
+func (r *Reader) observeDelay(arrival int64) {
+	size := int(r.messages[r.current].length)
+	now := time.Now()
+	rtt := time.Duration(0)
+	if r.aqm.loaded() && r.socket.rtt != nil {
+		rtt = r.socket.rtt(r.bufs[r.current][:size], r.from.to)
+	}
+	clock := now.Sub(r.started)
+	delay := time.Duration(now.UnixNano() - arrival)
+	r.aqm.observe(clock, delay, rtt, size)
+	if delay >= receiveTarget {
+		r.belowAverage = r.shares.add(clock, r.senderSlot(r.from.to), size)
+	}
+	if r.aqm.signalPending && r.socket.overloads != nil {
+		r.aqm.signalPending = false
+		r.socket.overloads.Add(1)
 	}
 }
 

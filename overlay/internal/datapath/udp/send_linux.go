@@ -98,7 +98,9 @@ func (s *socket) sendWhole(b []byte, e *Endpoint) (Result, error) {
 	return s.sendWith(w, func() error { return s.raw.Write(w.writeWholeFunc) }, [][]byte{b}, e)
 }
 
-// sendWith calls write for the messages of w until all datagrams are taken or the buffer is full.
+// sendWith builds messages in w and calls write for them, until all datagrams are taken or the buffer is full. If the
+// kernel refuses a message, sendWith retries without the option that may be the cause (see fallBack). If no option is
+// left, the message is lost, and after a routing error so are all remaining datagrams.
 func (s *socket) sendWith(w *writer, write func() error, bufs [][]byte, e *Endpoint) (r Result, err error) {
 	defer clear(w.iovecs[:min(len(bufs), batchSize)]) // drops the references to the datagrams
 	w.v6 = s.v6
@@ -127,10 +129,11 @@ func (s *socket) sendWith(w *writer, write func() error, bufs [][]byte, e *Endpo
 		if isRoutingError(w.errno) {
 			n = len(bufs) - r.Taken
 		}
-		r.Taken = r.Taken + n
-		r.Lost = r.Lost + n
+		r.Taken += n
+		r.Lost += n
 	}
-	if r.Taken > r.Lost && options != initial {
+	sentAny := r.Taken > r.Lost
+	if sentAny && options != initial {
 		e.rememberRefusal(initial, options)
 	}
 	return r, err
@@ -183,7 +186,8 @@ func (w *writer) fill(bufs [][]byte, options *sendOptions) {
 func gather(iovecs []unix.Iovec, bufs [][]byte) (n int) {
 	var last []byte
 	for _, b := range bufs {
-		if len(b) > 0 && cap(last)-len(last) >= len(b) && &last[:len(last)+1][len(last)] == &b[0] {
+		adjacent := len(b) > 0 && cap(last)-len(last) >= len(b) && &last[:len(last)+1][len(last)] == &b[0]
+		if adjacent {
 			last = last[:len(last)+len(b)]
 		} else {
 			last = b
@@ -195,7 +199,7 @@ func gather(iovecs []unix.Iovec, bufs [][]byte) (n int) {
 	return n
 }
 
-// countSegments returns how many leading datagrams can form one GSO message.
+// countSegments returns how many leading datagrams can form one GSO message. segment is the maximum segment size.
 func countSegments(bufs [][]byte, segment int) int {
 	size := len(bufs[0])
 	total := len(bufs[0])

@@ -95,6 +95,7 @@ func (s *sendBuffers) findEmptyLocked() *sendBuffer {
 		if oldest == nil || backlog(oldest.fd) == 0 {
 			return oldest
 		}
+		// The buffer has a backlog. Mark it as just used, so that the next iteration tries another buffer.
 		s.clock++
 		oldest.lastUsed = s.clock
 	}
@@ -152,7 +153,8 @@ func backlog(fd int) int {
 
 // resize sizes the buffer for a batch. The caller holds mu.
 func (b *sendBuffer) resize(key bufferKey, class Class) {
-	if b.owner != key || b.limit.class != class || b.limit.size == 0 {
+	needsNewLimit := b.owner != key || b.limit.class != class || b.limit.size == 0
+	if needsNewLimit {
 		b.owner = key
 		b.limit = newBufferLimit(class)
 	} else if b.limit.backlogged() && backlog(b.fd) == 0 {

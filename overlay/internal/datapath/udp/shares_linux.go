@@ -36,9 +36,10 @@ func (s *shares) halve(times int64) {
 	}
 }
 
+// set sets the count of a slot, and keeps total and senders consistent with it.
 func (s *shares) set(slot uint32, bytes int64) {
 	before := s.bytes[slot]
 	s.bytes[slot] = bytes
 	s.total += bytes - before
-	s.senders += min(bytes, 1) - min(before, 1)
+	s.senders += min(bytes, 1) - min(before, 1) // A slot counts as a sender while it has bytes.
 }

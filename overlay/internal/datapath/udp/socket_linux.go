@@ -113,6 +113,8 @@ type socket struct {
 	writers    sync.Pool // of *writer
 }
 
+// newSocket turns on the offloads and control messages of a bound socket, as far as the kernel has them. For a socket
+// on all addresses, it also opens the send sockets.
 func newSocket(c *net.UDPConn, v6 bool, cfg *Config) *socket {
 	s := &socket{
 		conn:      c,
@@ -127,10 +129,12 @@ func newSocket(c *net.UDPConn, v6 bool, cfg *Config) *socket {
 	disabled := cfg.Offload.Resolve()
 	_ = s.raw.Control(func(f uintptr) { // fails only for a closed socket
 		fd := int(f)
-		gro := 1
-		if _, err := unix.GetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT); err == nil && !disabled.UDPGSO {
+		_, err := unix.GetsockoptInt(fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT)
+		kernelHasGSO := err == nil
+		if kernelHasGSO && !disabled.UDPGSO {
 			s.maxSegment = maxPayload
 		}
+		gro := 1
 		if disabled.UDPGRO {
 			gro = 0
 		}
@@ -138,7 +142,7 @@ func newSocket(c *net.UDPConn, v6 bool, cfg *Config) *socket {
 		if s.isData != nil {
 			_ = enable(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPNS) // without timestamps, only the buffer bounds the queue
 		}
-		_ = enable(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL)
+		_ = enable(fd, unix.SOL_SOCKET, unix.SO_RXQ_OVFL) // only Counters.BufferFull needs it
 		s.sendSize, _ = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUF)
 		if c.LocalAddr().(*net.UDPAddr).IP.IsUnspecified() {
 			s.buffers.all = openSendSockets(fd, s.port(), v6, cfg.FewSockets)
