@@ -69,8 +69,8 @@ type PeerStats struct {
 	LastHandshake time.Time // zero if there was none
 }
 
-// with adds the counters from before the peer was recreated.
-func (s PeerStats) with(before PeerStats) PeerStats {
+// plus adds the counters from before the peer was recreated.
+func (s PeerStats) plus(before PeerStats) PeerStats {
 	s.Rx += before.Rx
 	s.Tx += before.Tx
 	if s.LastHandshake.IsZero() {
@@ -153,7 +153,7 @@ type Config struct {
 	// testing/synctest bubble: otherwise a garbage collection during or after
 	// the bubble ends the process.
 	Bubble bool
-	// Egress is wgfast.Config.Egress.
+	// Egress has the send queues of the wgfast driver; see wgfast.Config.Egress. It may be nil.
 	Egress *egress.Sender
 	// Library selects wireguard-go as the driver instead of package wgfast.
 	Library bool
@@ -164,12 +164,12 @@ type Config struct {
 	Offload offload.Switches
 	// Files has the TUN device of the previous process under TUNFile, or gets the new one. It may be nil.
 	Files *fdset.Set
-	// Start, if not nil, keeps a TUN device from reading packets until it is closed. An interface that was taken
-	// over is up, and has packets waiting.
+	// Start, if not nil, keeps a TUN device from reading packets until the channel is closed. It is for an interface that
+	// was taken over from the previous process, which is up already and has packets waiting.
 	Start <-chan struct{}
-	// NoRoute is wgfast.Config.NoRoute. The other drivers do not call it.
+	// NoRoute is called with a destination that is in no peer's allowed IPs; see wgfast.Config.NoRoute. Only wgfast calls it.
 	NoRoute func(netip.Addr)
-	// Now is wgfast.Config.Now. The other drivers read the system clock.
+	// Now is the clock for the timestamps of wgfast's handshakes; see wgfast.Config.Now. The other drivers read the system clock.
 	Now func() time.Time
 	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
@@ -194,7 +194,9 @@ func (c Config) validate() error {
 	default:
 		fault("kind %q: want tun, netstack, given or none", c.Kind)
 	}
-	if (c.Name != "" || c.Kind == TUN) && (!validName.MatchString(c.Name) || c.Name == "." || c.Name == "..") {
+	needsName := c.Name != "" || c.Kind == TUN
+	badName := !validName.MatchString(c.Name) || c.Name == "." || c.Name == ".."
+	if needsName && badName {
 		fault("interface %q: want 1 to 15 of a–z A–Z 0–9 _ = + . -", c.Name)
 	}
 	if c.MTU != 0 && (c.MTU < minMTU || c.MTU > maxMTU) {

@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// Driver is a WireGuard implementation in this process. The Device around it validates
-// changes, retries handshakes and ends it in order. Its methods must be safe for concurrent use.
+// Driver is a WireGuard implementation in this process. The Device around the Driver validates changes, retries
+// handshakes, and closes the Driver last. The methods must be safe for concurrent use.
 type Driver interface {
 	// Up starts forwarding.
 	Up() error
@@ -35,11 +35,12 @@ type Driver interface {
 	// preshare sets the preshared key of a peer.
 	preshare(key trust.ExchangeKey, secret [32]byte) error
 	// states returns the endpoint, the counters and the allowed IPs of each peer.
-	states() (map[trust.ExchangeKey]*state, error)
+	states() (map[trust.ExchangeKey]*peerState, error)
 	// write writes the state as wg(8) reads it.
 	write(w io.Writer) error
-	// divert and sender are the two ends of an Interceptor.
+	// divert sets the function that sees each outgoing packet before encryption, for an Interceptor. nil removes it.
 	divert(*takeFunc)
+	// sender returns the function with which an Interceptor reinjects packets. They bypass the function of divert.
 	sender() func([][]byte)
 }
 

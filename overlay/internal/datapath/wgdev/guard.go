@@ -10,26 +10,26 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/egress"
 )
 
-// guard wraps the tun.Device of a driver. When the interface fails, wireguard-go would close itself
-// while it is still in use; the guard reports the failure instead and blocks until it is closed in
-// order.
-type guard struct {
+// guardedTUN wraps the tun.Device of a driver, and hides a failure of the interface from the driver. After a read error,
+// wireguard-go would close itself while it is still in use. So Read signals the failure to the Device instead, and blocks
+// until the Device closes the driver.
+type guardedTUN struct {
 	tun.Device
-	read     egress.ReadFunc
-	failed   chan struct{} // closed when the interface has failed
-	cause    error         // valid once failed is closed
-	closed   chan struct{}
-	started  chan struct{} // closed when packets may be read; nil: at once
-	closeErr error
+	read     egress.ReadFunc // Device.Read, or PlainConfig.Shape around it
+	failed   chan struct{}   // closed when the interface has failed
+	cause    error           // the read error; valid once failed is closed
+	closed   chan struct{}   // closed by Close
+	started  chan struct{}   // closed when packets may be read; nil: at once
+	closeErr error           // the result of Close, which the drivers do not pass on
 	failOnce sync.Once
 }
 
-func newGuard(t tun.Device) *guard {
-	return &guard{Device: t, read: t.Read, failed: make(chan struct{}), closed: make(chan struct{})}
+func newGuardedTUN(t tun.Device) *guardedTUN {
+	return &guardedTUN{Device: t, read: t.Read, failed: make(chan struct{}), closed: make(chan struct{})}
 }
 
 // AwaitStart returns when packets may be read, or the device is closed. A driver that reads the file itself calls it first.
-func (g *guard) AwaitStart() {
+func (g *guardedTUN) AwaitStart() {
 	if g.started == nil {
 		return
 	}
@@ -40,7 +40,7 @@ func (g *guard) AwaitStart() {
 }
 
 // Read is called by one goroutine of wireguard-go.
-func (g *guard) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
+func (g *guardedTUN) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	g.AwaitStart()
 	n, err := g.read(bufs, sizes, offset)
 	if err == nil || errors.Is(err, tun.ErrTooManySegments) {
@@ -48,7 +48,7 @@ func (g *guard) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	}
 	g.failOnce.Do(func() {
 		select {
-		case <-g.closed:
+		case <-g.closed: // Close has caused the error, so the interface has not failed.
 		default:
 			g.cause = err
 			close(g.failed)
@@ -59,7 +59,7 @@ func (g *guard) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 }
 
 // Close is called once, by wireguard-go.
-func (g *guard) Close() error {
+func (g *guardedTUN) Close() error {
 	close(g.closed)
 	g.closeErr = g.Device.Close()
 	return g.closeErr

@@ -28,8 +28,9 @@ const (
 	labelMAC1    = "mac1----"
 )
 
-// initiationSender returns the public key of the sender of a handshake initiation addressed to own. It
-// shows that the sender has that key, not that the message is fresh: an initiation can be replayed.
+// initiationSender returns the public key of the sender of a handshake initiation that is addressed to own. It does the
+// responder's steps of the whitepaper, section 5.4.2, and keeps no state. A valid result shows that the sender has that
+// key, but not that the message is fresh: an initiation can be replayed.
 func initiationSender(own *ecdh.PrivateKey, b []byte) (from trust.ExchangeKey, ok bool) {
 	if len(b) != initiationSize || b[0] != typeInitiation {
 		return from, false
@@ -45,23 +46,26 @@ func initiationSender(own *ecdh.PrivateKey, b []byte) (from trust.ExchangeKey, o
 	if !hmac.Equal(mac.Sum(nil), mac1) {
 		return from, false
 	}
+	// chain is the chaining key, and h is the hash of the handshake so far.
 	chain := blake2s.Sum256([]byte(construction))
 	h := digest(chain[:], []byte(identifier))
 	h = digest(h[:], public)
 	h = digest(h[:], ephemeral)
 	chain = derive(chain, ephemeral)[0]
-	opened, ok := openField(own, &chain, h, ephemeral, static)
+	senderKey, ok := openField(own, &chain, h, ephemeral, static)
 	if !ok {
 		return from, false
 	}
 	h = digest(h[:], static)
-	if _, ok := openField(own, &chain, h, opened, timestamp); !ok {
+	// Anyone can name a key in static. Only the holder of its private key can encrypt the timestamp.
+	if _, ok := openField(own, &chain, h, senderKey, timestamp); !ok {
 		return from, false
 	}
-	return trust.ExchangeKey(opened), true
+	return trust.ExchangeKey(senderKey), true
 }
 
-// openField decrypts a field of an initiation with the shared secret of own and public.
+// openField mixes the shared secret of own and public into the chaining key, and decrypts a field of an initiation with
+// the resulting key. It reports false if the field is not authentic.
 func openField(own *ecdh.PrivateKey, chain *[blake2s.Size]byte, h [blake2s.Size]byte, public, field []byte) ([]byte, bool) {
 	remote, err := ecdh.X25519().NewPublicKey(public)
 	if err != nil {
@@ -81,11 +85,12 @@ func openField(own *ecdh.PrivateKey, chain *[blake2s.Size]byte, h [blake2s.Size]
 	return opened, err == nil
 }
 
+// digest returns the hash of a followed by b.
 func digest(a, b []byte) [blake2s.Size]byte {
 	return blake2s.Sum256(append(append(make([]byte, 0, len(a)+len(b)), a...), b...))
 }
 
-// derive is HKDF as the handshake uses it.
+// derive is KDF2 of the whitepaper, which is HKDF with BLAKE2s. It returns the next chaining key and an encryption key.
 func derive(chain [blake2s.Size]byte, input []byte) (keys [2][blake2s.Size]byte) {
 	sum := func(key []byte, parts ...[]byte) (out [blake2s.Size]byte) {
 		m := hmac.New(newHash, key)

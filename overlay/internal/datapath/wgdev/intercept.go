@@ -14,14 +14,14 @@ import (
 // network impairment. After encryption destinations could not be told apart, and the peer would drop
 // duplicates.
 type Interceptor interface {
-	// Divert sets the destinations to intercept; packets to others may be shown too.
+	// Divert sets the destinations to intercept. The take function may also see packets to other destinations.
 	Divert([]netip.Prefix) error
 	// Send reinjects copies of packets. Only one goroutine may call it.
 	Send(packets [][]byte)
 	Close() error
 }
 
-// takeFunc reports true for a packet that must not be sent now. It does not keep the slice.
+// takeFunc sees an outgoing packet, and reports true if the device must not send the packet. It must not keep the slice.
 type takeFunc = func(packet []byte) bool
 
 // Intercept opens the single Interceptor of a device. take must not block.
@@ -38,6 +38,7 @@ func Intercept(d Device, take func(packet []byte) bool) (Interceptor, error) {
 	return nil, errors.New("this gateway forwards no packets")
 }
 
+// driverInterceptor is the Interceptor of a userspace device. It sees all packets, so Divert has nothing to do.
 type driverInterceptor struct {
 	driver Driver
 	send   func([][]byte)
@@ -50,24 +51,25 @@ func (s driverInterceptor) Close() error {
 	return nil
 }
 
-// interceptTUN wraps the interface of wireguard-go, which sends only what it reads itself. While an
-// Interceptor is open, Read waits for reinjected packets and for the interface together.
+// interceptTUN wraps the interface of wireguard-go, which sends only what it reads itself. Reinjected packets must
+// therefore come out of Read. While an Interceptor is open, a goroutine reads the interface in the background, so that
+// Read can wait for reinjected packets and for the interface together.
 type interceptTUN struct {
 	tun.Device
-	take   atomic.Pointer[takeFunc]
-	back   chan [][]byte
-	closed chan struct{}
+	take       atomic.Pointer[takeFunc] // nil without an Interceptor
+	reinjected chan [][]byte            // the packets on their way from send to Read
+	closed     chan struct{}
 
 	// Used by the reader only.
-	rest  [][]byte   // reinjected, and did not fit into the last batch
-	ahead chan error // not nil while the interface is read into the fields below
+	rest  [][]byte   // reinjected packets that did not fit into the last batch
+	ahead chan error // receives the result of the background read into the fields below; nil if there is no such read
 	bufs  [][]byte
 	sizes []int
-	n     int
+	n     int // the number of packets in bufs
 }
 
 func newInterceptTUN(t tun.Device) *interceptTUN {
-	return &interceptTUN{Device: t, back: make(chan [][]byte), closed: make(chan struct{})}
+	return &interceptTUN{Device: t, reinjected: make(chan [][]byte), closed: make(chan struct{})}
 }
 
 // Close is called once, by wireguard-go.
@@ -76,33 +78,35 @@ func (j *interceptTUN) Close() error {
 	return j.Device.Close()
 }
 
-// send is called only after Read has seen take, so that the reader listens.
+// send hands copies of packets to Read. It is called only after Read has seen take, so Read is waiting for them.
 func (j *interceptTUN) send(packets [][]byte) {
 	copies := make([][]byte, len(packets))
 	for i, b := range packets {
 		copies[i] = slices.Clone(b)
 	}
 	select {
-	case j.back <- copies:
+	case j.reinjected <- copies:
 	case <-j.closed:
 	}
 }
 
-// Read sets the size of an intercepted packet to zero, which wireguard-go skips (RoutineReadFromTUN).
+// Read returns reinjected packets, or packets from the interface. It sets the size of an intercepted packet to zero, so
+// that wireguard-go skips the packet (RoutineReadFromTUN).
 func (j *interceptTUN) Read(bufs [][]byte, sizes []int, offset int) (n int, err error) {
 	switch {
 	case len(j.rest) > 0:
 		return j.readReinjected(bufs, sizes, offset), nil
-	case j.ahead == nil && j.take.Load() == nil:
+	case j.ahead == nil && j.take.Load() == nil: // There is no Interceptor, and no background read is left.
 		n, err = j.Device.Read(bufs, sizes, offset)
 	default:
 		select {
 		case <-j.closed:
 			return 0, os.ErrClosed
-		case j.rest = <-j.back:
+		case j.rest = <-j.reinjected:
 			return j.readReinjected(bufs, sizes, offset), nil
 		case err = <-j.readAhead(bufs, offset):
-			for j.ahead = nil; n < j.n; n++ {
+			j.ahead = nil
+			for ; n < j.n; n++ {
 				sizes[n] = copy(bufs[n][offset:], j.bufs[n][offset:offset+j.sizes[n]])
 			}
 		}
@@ -126,12 +130,15 @@ func (j *interceptTUN) readReinjected(bufs [][]byte, sizes []int, offset int) in
 	return n
 }
 
+// readAhead starts a background read of the interface, unless one is running, and returns the channel for its result.
+// The read uses buffers of its own, with the sizes of those in like.
 func (j *interceptTUN) readAhead(like [][]byte, offset int) <-chan error {
 	if j.ahead != nil {
 		return j.ahead
 	}
 	for _, b := range like[len(j.bufs):] {
-		j.bufs, j.sizes = append(j.bufs, make([]byte, len(b))), append(j.sizes, 0)
+		j.bufs = append(j.bufs, make([]byte, len(b)))
+		j.sizes = append(j.sizes, 0)
 	}
 	done := make(chan error, 1)
 	go func() { // ends with a packet, or with the interface

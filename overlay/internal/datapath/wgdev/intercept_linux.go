@@ -25,22 +25,25 @@ type kernelInterceptor struct {
 	reading sync.WaitGroup
 }
 
+// intercept creates the TUN interface of a kernelInterceptor, and starts to read it. Packets that take does not want
+// are reinjected at once.
 func (d *kernel) intercept(take takeFunc) (Interceptor, error) {
-	main, err := net.InterfaceByName(d.name)
+	wgInterface, err := net.InterfaceByName(d.name)
 	if err != nil {
 		return nil, err
 	}
-	own := fmt.Sprintf("pmimp%d", main.Index)
-	fd, err := cloneTUN(own, 0) // without offloads: single packets with their checksums
+	tunName := fmt.Sprintf("pmimp%d", wgInterface.Index)
+	fd, err := cloneTUN(tunName, 0) // without offloads: single packets with their checksums
 	if err != nil {
-		return nil, fmt.Errorf("interface %s: %w", own, err)
+		return nil, fmt.Errorf("interface %s: %w", tunName, err)
 	}
-	s := &kernelInterceptor{file: os.NewFile(uintptr(fd), own)}
-	_, queueErr := interfaceIoctl(unix.SIOCSIFTXQLEN, own, func(r *unix.Ifreq) { r.SetUint32(interceptQueue) })
-	_, upErr := interfaceIoctl(unix.SIOCSIFFLAGS, own, func(r *unix.Ifreq) { r.SetUint16(unix.IFF_UP | unix.IFF_NOARP) })
-	beside, err := net.InterfaceByName(own)
-	if err = errors.Join(err, queueErr, upErr, setMTU(own, d.mtu)); err == nil {
-		s.Diversion, err = fw.NewDiversion(main, beside)
+	s := &kernelInterceptor{file: os.NewFile(uintptr(fd), tunName)}
+	_, queueErr := interfaceIoctl(unix.SIOCSIFTXQLEN, tunName, func(r *unix.Ifreq) { r.SetUint32(interceptQueue) })
+	_, upErr := interfaceIoctl(unix.SIOCSIFFLAGS, tunName, func(r *unix.Ifreq) { r.SetUint16(unix.IFF_UP | unix.IFF_NOARP) })
+	tunInterface, err := net.InterfaceByName(tunName)
+	err = errors.Join(err, queueErr, upErr, setMTU(tunName, d.mtu))
+	if err == nil {
+		s.Diversion, err = fw.NewDiversion(wgInterface, tunInterface)
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.file.Close())

@@ -8,8 +8,8 @@ import (
 
 // KernelConfig is what OpenKernel needs beyond Config.
 type KernelConfig struct {
-	// Owner distinguishes the gateways of a host and is the same in every run of one: after a crash a
-	// gateway adopts its own interface and no other. Required.
+	// Owner distinguishes the gateways of a host, and is the same in every run of a gateway. After a crash, a gateway
+	// therefore adopts its own interface and no other. Required.
 	Owner string
 }
 

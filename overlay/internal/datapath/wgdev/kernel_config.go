@@ -14,13 +14,13 @@ import (
 
 // kernelBatch translates changes into wgctrl peer configurations, in order.
 //
-// Kernels before 6.16 cannot remove a single allowed IP: they replace the whole list, and a packet in
-// between finds no owner. So the prefix is moved to a dummy peer, which is then removed.
+// Kernels before 6.16 cannot remove a single allowed IP. They can only replace a peer's whole list, and meanwhile packets
+// find no peer. So the batch moves the prefix to a dummy peer, and removes that peer at the end.
 type kernelBatch struct {
-	dummy   wgtypes.Key
-	secrets secrets
-	steps   []wgtypes.PeerConfig
-	taken   bool // the dummy peer owns a prefix
+	dummy     wgtypes.Key // the public key of the dummy peer
+	secrets   secrets     // the preshared keys for added peers
+	steps     []wgtypes.PeerConfig
+	dummyUsed bool // the dummy peer owns a prefix
 }
 
 // add appends validated changes that start from the table before.
@@ -31,33 +31,41 @@ func (p *kernelBatch) add(before *table, changes engine.Changes, endpoints map[t
 		switch c.Op {
 		case engine.AddPeer:
 			// Set a zero key too: a peer adopted from an earlier run has that run's preshared key.
-			p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: key, PresharedKey: new(wgtypes.Key(p.secrets[c.Peer])), Endpoint: kernelEndpoint(endpoints[c.Peer])})
+			p.steps = append(p.steps, wgtypes.PeerConfig{
+				PublicKey:    key,
+				PresharedKey: new(wgtypes.Key(p.secrets[c.Peer])),
+				Endpoint:     kernelEndpoint(endpoints[c.Peer]),
+			})
 		case engine.RemovePeer:
 			p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: key, Remove: true})
 		case engine.AddPrefix:
-			p.give(key, c.Prefix)
+			p.assignPrefix(key, c.Prefix)
 		case engine.RemovePrefix:
 			if t.owner[c.Prefix] == c.Key {
-				p.take(c.Prefix)
+				p.removePrefix(c.Prefix)
 			}
 		}
 		_ = t.change(c) // already validated
 	}
 }
 
-// give moves a prefix to a peer atomically.
-func (p *kernelBatch) give(key wgtypes.Key, prefix netip.Prefix) {
+// assignPrefix moves a prefix to a peer atomically. It extends the last step if that step configures the same peer.
+func (p *kernelBatch) assignPrefix(key wgtypes.Key, prefix netip.Prefix) {
 	network := net.IPNet{IP: prefix.Addr().AsSlice(), Mask: net.CIDRMask(prefix.Bits(), prefix.Addr().BitLen())}
-	if n := len(p.steps); n > 0 && p.steps[n-1].PublicKey == key && !p.steps[n-1].Remove && len(p.steps[n-1].AllowedIPs) < maxStep {
-		p.steps[n-1].AllowedIPs = append(p.steps[n-1].AllowedIPs, network)
-		return
+	if len(p.steps) > 0 {
+		last := &p.steps[len(p.steps)-1]
+		if last.PublicKey == key && !last.Remove && len(last.AllowedIPs) < maxStep {
+			last.AllowedIPs = append(last.AllowedIPs, network)
+			return
+		}
 	}
 	p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: key, UpdateOnly: key != p.dummy, AllowedIPs: []net.IPNet{network}})
 }
 
-func (p *kernelBatch) take(prefix netip.Prefix) {
-	p.taken = true
-	p.give(p.dummy, prefix)
+// removePrefix takes a prefix from its peer, by moving the prefix to the dummy peer.
+func (p *kernelBatch) removePrefix(prefix netip.Prefix) {
+	p.dummyUsed = true
+	p.assignPrefix(p.dummy, prefix)
 }
 
 // keepalive makes the kernel send a keepalive, and start a handshake if there is no session: it does
@@ -76,13 +84,14 @@ const maxStep = 16
 // requests splits the steps into requests that wgctrl passes on unchanged.
 func (p *kernelBatch) requests() [][]wgtypes.PeerConfig {
 	steps := p.steps
-	if p.taken {
+	if p.dummyUsed {
 		steps = append(steps, wgtypes.PeerConfig{PublicKey: p.dummy, Remove: true})
 	}
 	var out [][]wgtypes.PeerConfig
 	for len(steps) > 0 {
 		n := min(len(steps), maxStep)
-		out, steps = append(out, steps[:n]), steps[n:]
+		out = append(out, steps[:n])
+		steps = steps[n:]
 	}
 	return out
 }
@@ -91,7 +100,7 @@ func (p *kernelBatch) requests() [][]wgtypes.PeerConfig {
 type externalEndpoint interface {
 	// Address is where to send.
 	Address() netip.AddrPort
-	// Sent reports that packets of up to so many bytes were sent.
+	// Sent tells the endpoint that packets were sent, none of them longer than longest bytes.
 	Sent(longest int)
 }
 
@@ -100,7 +109,7 @@ func kernelEndpoint(e conn.Endpoint) *net.UDPAddr {
 	if e == nil {
 		return nil
 	}
-	to, _ := netip.ParseAddrPort(e.DstToString()) // else it has no port
+	to, _ := netip.ParseAddrPort(e.DstToString()) // After an error the port is 0, which is checked below.
 	if o, ok := e.(externalEndpoint); ok {
 		to = o.Address()
 	}

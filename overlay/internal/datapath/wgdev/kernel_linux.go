@@ -33,19 +33,19 @@ type kernel struct {
 	log      *slog.Logger
 	client   kernelClient
 	bind     conn.Bind
-	endpoint func(trust.GatewayID) string
-	dummy    wgtypes.Key
+	endpoint func(trust.GatewayID) string // Config.EndpointText
+	dummy    wgtypes.Key                  // see kernelBatch
 	retrier  *retrier
 	table    atomic.Pointer[table]
 
-	applying sync.Mutex // guards all up to the empty line; one change at a time
-	adopted  bool       // peers of an earlier run may still be configured
-	before   map[trust.ExchangeKey]PeerStats
-	suspects map[trust.ExchangeKey]suspectSession
+	applying sync.Mutex                           // allows one change at a time, and guards the next four fields
+	adopted  bool                                 // peers of an earlier run may still be configured
+	before   map[trust.ExchangeKey]PeerStats      // counters of peers from before they were recreated
+	suspects map[trust.ExchangeKey]suspectSession // added by Restart, and resolved by checkSuspects
 	secrets  secrets
 
-	endpointsMu sync.Mutex // guards endpoints
-	endpoints   map[trust.ExchangeKey]conn.Endpoint
+	endpointsMu sync.Mutex                          // guards endpoints
+	endpoints   map[trust.ExchangeKey]conn.Endpoint // the virtual endpoints, which know the validated paths
 
 	applied chan struct{}         // capacity 1: endpoints may have changed
 	sent    map[wgtypes.Key]int64 // bytes at the last poll; used by run only
@@ -61,8 +61,8 @@ type kernel struct {
 
 // suspectSession is a session that the peer may have lost in a restart.
 type suspectSession struct {
-	since time.Time
-	had   PeerStats
+	since time.Time // when Restart was called
+	stats PeerStats // the peer's counters at that time
 }
 
 const (
@@ -113,13 +113,14 @@ func newKernel(c Config, client kernelClient, mtu int, found bool) (_ *kernel, e
 			err = errors.Join(err, client.Close())
 		}
 	}()
-	own, dummy := wgtypes.Key(c.PrivateKey.Bytes()), wgtypes.Key{}
-	if dummy, err = wgtypes.GenerateKey(); err != nil {
+	privateKey := wgtypes.Key(c.PrivateKey.Bytes())
+	dummy, err := wgtypes.GenerateKey()
+	if err != nil {
 		return nil, err
 	}
 	have, err := client.Device(c.Name)
-	if err == nil && have.PrivateKey != own { // sessions end with another key
-		err = client.ConfigureDevice(c.Name, wgtypes.Config{PrivateKey: &own})
+	if err == nil && have.PrivateKey != privateKey { // An adopted interface keeps its sessions only with the same key.
+		err = client.ConfigureDevice(c.Name, wgtypes.Config{PrivateKey: &privateKey})
 	}
 	if err != nil {
 		return nil, err
@@ -147,8 +148,8 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	now := d.table.Load()
-	next, err := now.with(changes)
+	current := d.table.Load()
+	next, err := current.with(changes)
 	if err != nil {
 		return err
 	}
@@ -158,7 +159,7 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 	}
 	d.trackEndpoints(changes, endpoints)
 	p := &kernelBatch{dummy: d.dummy, secrets: d.secrets}
-	p.add(now, changes, endpoints)
+	p.add(current, changes, endpoints)
 	if d.adopted {
 		if err := d.removeLeftovers(p, next); err != nil {
 			return err
@@ -210,7 +211,7 @@ func (d *kernel) removeLeftovers(p *kernelBatch, next *table) error {
 		}
 		for _, prefix := range prefixesOf(peer) {
 			if _, owned := next.owner[prefix]; !owned {
-				p.take(prefix)
+				p.removePrefix(prefix)
 			}
 		}
 	}
@@ -227,6 +228,7 @@ func (d *kernel) configure(p *kernelBatch) error {
 	return nil
 }
 
+// Peers reads the allowed IPs back from the kernel. It omits the peers of an earlier run.
 func (d *kernel) Peers() []Peer {
 	have := d.readPeers()
 	known := d.table.Load()
@@ -235,7 +237,8 @@ func (d *kernel) Peers() []Peer {
 	for _, peer := range have {
 		key := trust.ExchangeKey(peer.PublicKey)
 		if id, ok := known.peers[key]; ok {
-			ids[key], allowed[key] = id, prefixesOf(peer)
+			ids[key] = id
+			allowed[key] = prefixesOf(peer)
 		}
 	}
 	return (&table{peers: ids}).listWith(allowed)
@@ -249,7 +252,7 @@ func (d *kernel) Stats() map[trust.ExchangeKey]PeerStats {
 	defer d.applying.Unlock()
 	for _, peer := range have {
 		key := trust.ExchangeKey(peer.PublicKey)
-		out[key] = statsOf(peer).with(d.before[key])
+		out[key] = statsOf(peer).plus(d.before[key])
 	}
 	return out
 }
@@ -287,17 +290,17 @@ func prefixesOf(p wgtypes.Peer) []netip.Prefix {
 }
 
 func (d *kernel) Initiate(key trust.ExchangeKey) error {
-	if err := d.has(key); err != nil {
+	if err := d.checkPeer(key); err != nil {
 		return err
 	}
 	d.retrier.request(key, false)
 	return nil
 }
 
-// Restart keeps the session if it still works: the peer may use the kernel's WireGuard too, whose
-// sessions survive a restart of the process.
+// Restart only marks the session as suspect, and checkSuspects discards the session if it does not work. The peer may
+// use the kernel's WireGuard too, whose sessions survive a restart of the process.
 func (d *kernel) Restart(key trust.ExchangeKey) error {
-	if err := d.has(key); err != nil {
+	if err := d.checkPeer(key); err != nil {
 		return err
 	}
 	had := d.Stats()[key]
@@ -309,7 +312,8 @@ func (d *kernel) Restart(key trust.ExchangeKey) error {
 	return nil
 }
 
-func (d *kernel) has(key trust.ExchangeKey) error {
+// checkPeer returns ErrClosed or ErrNoPeer, unless the device is open and has the peer.
+func (d *kernel) checkPeer(key trust.ExchangeKey) error {
 	if d.isClosed() {
 		return ErrClosed
 	}
@@ -343,7 +347,7 @@ func (d *kernel) isClosed() bool {
 	}
 }
 
-// Close deletes the interface.
+// Close deletes the interface, unless KeepInterface was called.
 func (d *kernel) Close() error {
 	d.once.Do(func() {
 		close(d.closing)

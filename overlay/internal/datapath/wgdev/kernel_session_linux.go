@@ -17,7 +17,7 @@ func (d *kernel) syncEndpoints(have []wgtypes.Peer) {
 	d.endpointsMu.Lock()
 	for _, peer := range have {
 		to := kernelEndpoint(d.endpoints[trust.ExchangeKey(peer.PublicKey)])
-		if to != nil && (peer.Endpoint == nil || to.AddrPort() != unmapped(peer)) {
+		if to != nil && (peer.Endpoint == nil || to.AddrPort() != unmappedEndpoint(peer)) {
 			p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: peer.PublicKey, UpdateOnly: true, Endpoint: to})
 		}
 	}
@@ -27,8 +27,8 @@ func (d *kernel) syncEndpoints(have []wgtypes.Peer) {
 	}
 }
 
-// reportSent tells endpoints about their traffic. The kernel counts only bytes, so all of them may
-// have been one packet.
+// reportSent tells each virtual endpoint whether the kernel has sent to its peer since the last poll. The kernel counts
+// only bytes, so the longest packet may have had all of those bytes.
 func (d *kernel) reportSent(have []wgtypes.Peer) {
 	sent := make(map[wgtypes.Key]int64, len(have))
 	for _, peer := range have {
@@ -43,8 +43,8 @@ func (d *kernel) reportSent(have []wgtypes.Peer) {
 	d.sent = sent
 }
 
-// checkSuspects keeps a suspect session that has received something since, and restarts one that has
-// not.
+// checkSuspects resolves the sessions that Restart has marked. A session that has since received data or completed a
+// handshake stays. Any other session is restarted after suspectTime.
 func (d *kernel) checkSuspects(have []wgtypes.Peer) {
 	d.applying.Lock()
 	defer d.applying.Unlock()
@@ -54,9 +54,9 @@ func (d *kernel) checkSuspects(have []wgtypes.Peer) {
 		if !in {
 			continue
 		}
-		now := statsOf(peer).with(d.before[key])
+		stats := statsOf(peer).plus(d.before[key])
 		switch {
-		case now.Rx > suspect.had.Rx, now.LastHandshake.After(suspect.had.LastHandshake):
+		case stats.Rx > suspect.stats.Rx, stats.LastHandshake.After(suspect.stats.LastHandshake):
 			delete(d.suspects, key)
 		case time.Since(suspect.since) >= suspectTime:
 			delete(d.suspects, key)
@@ -82,13 +82,13 @@ func (d *kernel) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), er
 	}, nil
 }
 
-// initiate recreates a peer to discard its session: the kernel offers nothing else for a single peer,
-// or for a second handshake within 5 s.
+// initiate starts a handshake by means of a keepalive. With restart, it first recreates the peer. The kernel has no other
+// way to discard the session of a single peer, or to send a second handshake within 5 s.
 func (d *kernel) initiate(key trust.ExchangeKey, restart bool) bool {
 	if restart {
 		d.recreate(key)
 	}
-	if d.has(key) != nil {
+	if d.checkPeer(key) != nil {
 		return false
 	}
 	p := &kernelBatch{dummy: d.dummy}
@@ -99,21 +99,21 @@ func (d *kernel) initiate(key trust.ExchangeKey, restart bool) bool {
 func (d *kernel) recreate(key trust.ExchangeKey) {
 	d.applying.Lock()
 	defer d.applying.Unlock()
-	now := d.table.Load()
-	changes := now.recreation(key)
+	current := d.table.Load()
+	changes := current.recreation(key)
 	if len(changes) == 0 {
 		return
 	}
 	for _, peer := range d.readPeers() {
 		if trust.ExchangeKey(peer.PublicKey) == key {
-			d.before[key] = statsOf(peer).with(d.before[key])
+			d.before[key] = statsOf(peer).plus(d.before[key])
 		}
 	}
 	d.endpointsMu.Lock()
 	end := d.endpoints[key]
 	d.endpointsMu.Unlock()
 	p := &kernelBatch{dummy: d.dummy, secrets: d.secrets}
-	p.add(now, changes, map[trust.GatewayID]conn.Endpoint{changes[0].Peer: end})
+	p.add(current, changes, map[trust.GatewayID]conn.Endpoint{changes[0].Peer: end})
 	if err := d.configure(p); err != nil {
 		d.log.Debug("peer not recreated", "err", err)
 	}
@@ -123,8 +123,8 @@ func (d *kernel) recreate(key trust.ExchangeKey) {
 func (d *kernel) rekey(trust.ExchangeKey)                        {}
 func (d *kernel) initiator([]byte) (_ trust.ExchangeKey, _ bool) { return trust.ExchangeKey{}, false }
 
-// unmapped is where the kernel sends packets for a peer.
-func unmapped(p wgtypes.Peer) netip.AddrPort {
+// unmappedEndpoint returns the kernel's endpoint for a peer, without IPv4 mapping and zone.
+func unmappedEndpoint(p wgtypes.Peer) netip.AddrPort {
 	to := p.Endpoint.AddrPort()
 	return netip.AddrPortFrom(to.Addr().Unmap().WithZone(""), to.Port())
 }
@@ -135,9 +135,11 @@ func (d *kernel) Preshare(id trust.GatewayID, secret [32]byte) error {
 	if d.isClosed() {
 		return ErrClosed
 	}
-	return d.secrets.note(d.table.Load(), id, secret, func(key trust.ExchangeKey, secret [32]byte) error {
-		return d.configure(&kernelBatch{steps: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(key), UpdateOnly: true, PresharedKey: new(wgtypes.Key(secret))}}})
+	return d.secrets.update(d.table.Load(), id, secret, func(key trust.ExchangeKey, secret [32]byte) error {
+		step := wgtypes.PeerConfig{PublicKey: wgtypes.Key(key), UpdateOnly: true, PresharedKey: new(wgtypes.Key(secret))}
+		return d.configure(&kernelBatch{steps: []wgtypes.PeerConfig{step}})
 	})
 }
 
+// Rekey does nothing, because the kernel cannot be forced to rekey; see Presharer.
 func (d *kernel) Rekey(trust.ExchangeKey) {}

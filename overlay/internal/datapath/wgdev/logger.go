@@ -14,14 +14,13 @@ import (
 // that cannot be reached would otherwise fill the log every five seconds.
 const errorEvery = 10 * time.Second
 
-// newLogger makes wireguard-go write to log: what it calls verbose at debug
-// level, what it calls errors as warnings, because each is about one packet or
-// one peer and the device goes on.
+// newLogger returns a logger for wireguard-go that writes to log. Verbose messages get the debug level. Errors become
+// rate-limited warnings, because each error concerns one packet or one peer, and the device goes on.
 func newLogger(log *slog.Logger) *device.Logger {
 	var (
 		mu         sync.Mutex // guards the two below
-		last       time.Time
-		suppressed int
+		last       time.Time  // when the last warning was logged
+		suppressed int        // the number of errors since then
 	)
 	return &device.Logger{
 		Verbosef: func(format string, args ...any) {
@@ -32,18 +31,15 @@ func newLogger(log *slog.Logger) *device.Logger {
 		Errorf: func(format string, args ...any) {
 			mu.Lock()
 			now := time.Now()
-			quiet := !last.IsZero() && now.Sub(last) < errorEvery
-			if quiet {
+			if !last.IsZero() && now.Sub(last) < errorEvery {
 				suppressed++
-			}
-			n := suppressed
-			if !quiet {
-				last, suppressed = now, 0
-			}
-			mu.Unlock()
-			if quiet {
+				mu.Unlock()
 				return
 			}
+			n := suppressed
+			last = now
+			suppressed = 0
+			mu.Unlock()
 			log.Warn("wireguard", "err", fmt.Sprintf(format, args...), "suppressed", n)
 		},
 	}

@@ -63,7 +63,8 @@ func (n *none) Close() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.closed {
-		n.closed, n.table = true, &table{}
+		n.closed = true
+		n.table = &table{}
 		close(n.done)
 	}
 	return nil

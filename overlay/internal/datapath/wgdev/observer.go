@@ -14,9 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// handshakeObserver wraps the Bind of a device. It reports the handshakes that the device starts by
-// itself when it has a packet to send, so that those are retried like requested ones. It also reports
-// incoming initiations, since the device is silent about those it does not answer.
+// handshakeObserver wraps the Bind of a device, and reports handshake messages to the retrier. It reports the handshakes
+// that the device starts by itself when it has a packet to send, so that they are retried like requested handshakes. It
+// also reports incoming initiations and the device's responses, because the device drops some initiations silently.
 //
 // Without it, two gateways that start sending to each other within the one-way latency, both with more
 // to follow, may have no session for minutes: each answers the other's handshake and drops its own,
@@ -45,7 +45,7 @@ func newHandshakeObserver(b conn.Bind, s *retrier) *handshakeObserver {
 	return &handshakeObserver{Bind: b, Sender: udp.SenderOf(b), retrier: s, peers: make(map[conn.Endpoint]*observedPeer)}
 }
 
-// trackEndpoints must be called with changes before the driver gets them.
+// trackEndpoints records which peer is behind each virtual endpoint. It must get the changes before the driver does.
 func (s *handshakeObserver) trackEndpoints(changes engine.Changes, endpoints map[trust.GatewayID]conn.Endpoint) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -78,7 +78,7 @@ func parseEndpoints(b conn.Bind, text func(trust.GatewayID) string, changes engi
 	return endpoints, nil
 }
 
-// Open implements conn.Bind.
+// Open implements conn.Bind. The receive functions pass a copy of each incoming initiation to the retrier.
 func (s *handshakeObserver) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	receive, port, err := s.Bind.Open(port)
 	for i, f := range receive {
@@ -108,25 +108,27 @@ func (s *handshakeObserver) Send(bufs [][]byte, to conn.Endpoint) error {
 	return s.Bind.Send(bufs, to)
 }
 
+// initiated records that the device sends an initiation. Only the first initiation of a series is reported to the retrier.
 func (s *handshakeObserver) initiated(to conn.Endpoint) {
 	now := time.Now()
 	s.mu.Lock()
-	at := s.peers[to]
-	first := at != nil && now.Sub(at.last) > quietTime
-	if at != nil {
-		at.last = now
+	peer := s.peers[to]
+	startsSeries := peer != nil && now.Sub(peer.last) > quietTime
+	if peer != nil {
+		peer.last = now
 	}
 	s.mu.Unlock()
-	if first {
-		s.retrier.onInitiationSent(at.key) // key does not change
+	if startsSeries {
+		s.retrier.onInitiationSent(peer.key) // The key never changes, so it needs no lock.
 	}
 }
 
+// responded tells the retrier that the device sends a handshake response.
 func (s *handshakeObserver) responded(to conn.Endpoint) {
 	s.mu.Lock()
-	at := s.peers[to]
+	peer := s.peers[to]
 	s.mu.Unlock()
-	if at != nil {
-		s.retrier.onResponseSent(at.key)
+	if peer != nil {
+		s.retrier.onResponseSent(peer.key)
 	}
 }

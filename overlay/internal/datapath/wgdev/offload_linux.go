@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 )
 
-// withOffloads turns offloads of a TUN interface off, of which wireguard-go has turned on all. It closes
-// t if it fails.
+// withOffloads turns off the disabled offloads of a TUN interface, on which wireguard-go has turned on all offloads. It
+// closes t if it fails.
 func withOffloads(t tun.Device, disabled offload.Disabled) (tun.Device, error) {
 	if disabled.TUNGSO {
 		raw, err := t.File().SyscallConn()
@@ -34,15 +34,15 @@ func withOffloads(t tun.Device, disabled offload.Disabled) (tun.Device, error) {
 // Package wgfast writes to the descriptor itself.
 type groLimiter struct {
 	tun.Device
-	udpAlone bool
-	allAlone atomic.Bool
+	udpAlone bool        // UDP packets must not be coalesced
+	allAlone atomic.Bool // no packet may be coalesced
 }
 
-// Write stops coalescing for good once the kernel has refused a batch. That batch cannot be written
+// Write stops coalescing permanently once the kernel has refused a batch. That batch cannot be written
 // again: wireguard-go has overwritten its packets.
 func (g *groLimiter) Write(bufs [][]byte, offset int) (total int, last error) {
 	for len(bufs) > 0 {
-		count := g.together(bufs, offset)
+		count := g.batchLength(bufs, offset)
 		n, err := g.Device.Write(bufs[:count], offset)
 		if err != nil {
 			last = err
@@ -50,20 +50,40 @@ func (g *groLimiter) Write(bufs [][]byte, offset int) (total int, last error) {
 				g.allAlone.Store(true)
 			}
 		}
-		total, bufs = total+n, bufs[count:]
+		total += n
+		bufs = bufs[count:]
 	}
 	return total, last
 }
 
-// together is how many packets, from the first on, may be written in one call.
-func (g *groLimiter) together(bufs [][]byte, offset int) int {
+// batchLength returns how many leading packets may be written in one call. If UDP must not be coalesced, a batch ends
+// with its first UDP packet.
+func (g *groLimiter) batchLength(bufs [][]byte, offset int) int {
 	if g.allAlone.Load() {
 		return 1
 	}
-	for i := 0; g.udpAlone && i < len(bufs); i++ {
-		if b := bufs[i][offset:]; len(b) > 9 && (b[0]>>4 == 4 && b[9] == unix.IPPROTO_UDP || b[0]>>4 == 6 && b[6] == unix.IPPROTO_UDP) {
+	if !g.udpAlone {
+		return len(bufs)
+	}
+	for i, b := range bufs {
+		if isUDPPacket(b[offset:]) {
 			return i + 1
 		}
 	}
 	return len(bufs)
+}
+
+// isUDPPacket reports whether UDP directly follows the IP header of a packet.
+func isUDPPacket(b []byte) bool {
+	const ipv4Protocol, ipv6NextHeader = 9, 6 // offsets in the headers
+	if len(b) <= ipv4Protocol {
+		return false
+	}
+	switch b[0] >> 4 {
+	case 4:
+		return b[ipv4Protocol] == unix.IPPROTO_UDP
+	case 6:
+		return b[ipv6NextHeader] == unix.IPPROTO_UDP
+	}
+	return false
 }

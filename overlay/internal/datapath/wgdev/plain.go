@@ -23,17 +23,17 @@ import (
 // are configured by the caller. Its methods are safe for concurrent use.
 type Plain struct {
 	dev      *device.Device
-	tun      *guard
+	tun      *guardedTUN
 	uapi     *uapiServer
 	refusals *refusals
 
 	mu     sync.RWMutex // read-locked while dev is in use; wireguard-go panics if it is closed meanwhile
 	closed bool
 
-	answering sync.WaitGroup // uapi.run
-	once      sync.Once
-	done      chan struct{}
-	err       error // of Close; valid once done is closed
+	uapiRunning sync.WaitGroup // uapi.run
+	once        sync.Once
+	done        chan struct{}
+	err         error // of Close; valid once done is closed
 }
 
 // PlainConfig is what OpenPlain needs.
@@ -51,7 +51,7 @@ type PlainConfig struct {
 	// Device is the packet interface; nil means a kernel TUN interface with that name. OpenPlain owns
 	// it, also when it fails.
 	Device tun.Device
-	// Shape is wireguard.Config.Shape.
+	// Shape wraps the function that reads packets from the interface; see wireguard.Config.Shape. It may be nil.
 	Shape func(egress.ReadFunc) egress.ReadFunc
 	// Refused is called for each packet whose source is outside its peer's allowed IPs. It may be nil.
 	Refused func(ipv6 bool)
@@ -74,7 +74,10 @@ func OpenPlain(c PlainConfig) (*Plain, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
-	check := Config{Kind: TUN, Name: c.Name, MTU: c.MTU, Bind: c.Bind, PrivateKey: c.PrivateKey, EndpointText: func(trust.GatewayID) string { return "" }}
+	check := Config{
+		Kind: TUN, Name: c.Name, MTU: c.MTU, Bind: c.Bind, PrivateKey: c.PrivateKey,
+		EndpointText: func(trust.GatewayID) string { return "" }, // unused, but validate requires it
+	}
 	if err := check.validate(); err != nil {
 		if c.Device != nil {
 			err = errors.Join(err, c.Device.Close())
@@ -91,11 +94,11 @@ func OpenPlain(c PlainConfig) (*Plain, error) {
 			return nil, fmt.Errorf("interface %s: %w", c.Name, err)
 		}
 	}
-	p := &Plain{tun: newGuard(t), refusals: newRefusals(c.Refused), done: make(chan struct{})}
+	p := &Plain{tun: newGuardedTUN(t), refusals: newRefusals(c.Refused), done: make(chan struct{})}
 	if c.Shape != nil {
 		p.tun.read = c.Shape(t.Read)
 	}
-	p.dev = device.NewDevice(p.tun, c.Bind, p.refusals.from(newLogger(c.Logger)))
+	p.dev = device.NewDevice(p.tun, c.Bind, p.refusals.wrapLogger(newLogger(c.Logger)))
 	// The interface may still be down; a port in use must be reported now.
 	err := p.dev.IpcSet(fmt.Sprintf("private_key=%x\nlisten_port=%d\n", c.PrivateKey.Bytes(), c.Port))
 	if err == nil {
@@ -108,27 +111,27 @@ func OpenPlain(c PlainConfig) (*Plain, error) {
 	if p.uapi, err = listenUAPI(uapiDir, c.Name, p.dev.IpcGetOperation); err != nil {
 		c.Logger.Warn("no control socket for wg", "interface", c.Name, "err", err)
 	} else {
-		p.answering.Go(p.uapi.run)
+		p.uapiRunning.Go(p.uapi.run)
 	}
-	go p.watch() // ends with the device
+	go p.closeOnFailure() // ends with the device
 	return p, nil
 }
 
 // Set changes the device by lines of WireGuard's configuration protocol
 // (https://www.wireguard.com/xplatform/).
 func (p *Plain) Set(lines string) error {
-	return p.use(func() error { return p.dev.IpcSet(lines) })
+	return p.whileOpen(func() error { return p.dev.IpcSet(lines) })
 }
 
 // Peers returns the state of each peer. Empty when closed.
 func (p *Plain) Peers() map[trust.ExchangeKey]PlainPeer {
 	out := make(map[trust.ExchangeKey]PlainPeer)
-	_ = p.use(func() error { // a closed device has no peers
+	_ = p.whileOpen(func() error { // a closed device has no peers
 		var b bytes.Buffer
 		if err := p.dev.IpcGetOperation(&b); err != nil {
 			return err
 		}
-		states, err := parse(b.Bytes())
+		states, err := parseUAPI(b.Bytes())
 		current := make(map[*device.Peer]bool, len(states))
 		for key, s := range states {
 			peer := p.dev.LookupPeer(device.NoisePublicKey(key))
@@ -143,7 +146,7 @@ func (p *Plain) Peers() map[trust.ExchangeKey]PlainPeer {
 
 // Initiate starts a handshake with a peer whose endpoint is known, as a liveness probe.
 func (p *Plain) Initiate(key trust.ExchangeKey) error {
-	return p.use(func() error {
+	return p.whileOpen(func() error {
 		peer := p.dev.LookupPeer(device.NoisePublicKey(key))
 		if peer == nil {
 			return ErrNoPeer
@@ -152,7 +155,8 @@ func (p *Plain) Initiate(key trust.ExchangeKey) error {
 	})
 }
 
-func (p *Plain) use(f func() error) error {
+// whileOpen calls f, and keeps the device open meanwhile. It returns ErrClosed for a closed device.
+func (p *Plain) whileOpen(f func() error) error {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	if p.closed {
@@ -186,7 +190,7 @@ func (p *Plain) Close() error {
 		p.closed = true
 		p.mu.Unlock()
 		p.dev.Close()
-		p.answering.Wait()
+		p.uapiRunning.Wait()
 		p.err = errors.Join(append(errs, p.tun.closeErr)...)
 		close(p.done)
 	})
@@ -194,7 +198,8 @@ func (p *Plain) Close() error {
 	return p.err
 }
 
-func (p *Plain) watch() {
+// closeOnFailure closes the device if its interface fails.
+func (p *Plain) closeOnFailure() {
 	select {
 	case <-p.tun.failed:
 		_ = p.Close() // later calls return its error

@@ -11,12 +11,12 @@ import (
 	"golang.zx2c4.com/wireguard/tai64n"
 )
 
-// refusals learns from wireguard-go's log what it has refused, since it has no counters for that.
+// refusals learns from wireguard-go's log which packets wireguard-go has refused, because the library has no counters for that.
 type refusals struct {
 	source func(ipv6 bool) // called for a source outside the allowed IPs
 
-	mu    sync.Mutex // guards stale
-	stale map[*device.Peer]time.Time
+	mu    sync.Mutex                 // guards stale
+	stale map[*device.Peer]time.Time // the timestamp in each peer's last initiation that was refused as a replay
 }
 
 // Parts of wireguard-go's log messages.
@@ -35,8 +35,8 @@ func newRefusals(source func(ipv6 bool)) *refusals {
 	return &refusals{source: source, stale: make(map[*device.Peer]time.Time)}
 }
 
-// from returns a logger that reads the messages on their way to l.
-func (r *refusals) from(l *device.Logger) *device.Logger {
+// wrapLogger returns a logger that inspects the messages on their way to l.
+func (r *refusals) wrapLogger(l *device.Logger) *device.Logger {
 	return &device.Logger{Errorf: l.Errorf, Verbosef: func(format string, args ...any) {
 		switch {
 		case strings.Contains(format, logDisallowed):
@@ -44,8 +44,10 @@ func (r *refusals) from(l *device.Logger) *device.Logger {
 		case strings.Contains(format, logReplay) && len(args) == 2:
 			peer, _ := args[0].(*device.Peer)
 			if stamp, ok := args[1].(tai64n.Timestamp); ok {
+				seconds := int64(binary.BigEndian.Uint64(stamp[:8]) - tai64Epoch)
+				nanoseconds := int64(binary.BigEndian.Uint32(stamp[8:]))
 				r.mu.Lock()
-				r.stale[peer] = time.Unix(int64(binary.BigEndian.Uint64(stamp[:8])-tai64Epoch), int64(binary.BigEndian.Uint32(stamp[8:])))
+				r.stale[peer] = time.Unix(seconds, nanoseconds)
 				r.mu.Unlock()
 			}
 		}

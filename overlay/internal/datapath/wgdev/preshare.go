@@ -21,9 +21,11 @@ type Presharer interface {
 // secrets are the preshared keys of a Presharer.
 type secrets map[trust.GatewayID][32]byte
 
-// note keeps a secret, and hands it to set if its gateway is a peer.
-func (s secrets) note(t *table, id trust.GatewayID, secret [32]byte, set func(trust.ExchangeKey, [32]byte) error) (err error) {
-	if s[id] = secret; secret == [32]byte{} {
+// update stores the preshared key of a gateway, or deletes it if secret is zero. If the gateway is a peer in t, update
+// also calls set to configure the key.
+func (s secrets) update(t *table, id trust.GatewayID, secret [32]byte, set func(trust.ExchangeKey, [32]byte) error) (err error) {
+	s[id] = secret
+	if secret == [32]byte{} {
 		delete(s, id)
 	}
 	for key, owner := range t.peers {
@@ -40,9 +42,9 @@ func (d *userspace) Preshare(id trust.GatewayID, secret [32]byte) error {
 	if d.isClosed() {
 		return ErrClosed
 	}
-	return d.secrets.note(d.table.Load(), id, secret, func(key trust.ExchangeKey, secret [32]byte) error {
+	return d.secrets.update(d.table.Load(), id, secret, func(key trust.ExchangeKey, secret [32]byte) error {
 		if secret != [32]byte{} {
-			defer d.retrier.onPresharedKey(key)
+			defer d.retrier.onPresharedKey(key) // The retry must come after the driver has the key.
 		}
 		return d.driver.preshare(key, secret)
 	})

@@ -51,7 +51,7 @@ type Load struct {
 	fq.Stats
 }
 
-// Busy receives when TakeBusy has a peer to return.
+// Busy returns a channel that signals when TakeBusy has a peer to return.
 func (q *Queues) Busy() <-chan struct{} { return q.fast.Busy() }
 
 // TakeBusy returns the peers to which 8 KiB or more were sent since it last returned them.

@@ -35,23 +35,27 @@ const (
 	arriveRate = 100
 )
 
-// retrier starts and retries handshakes in a goroutine of its own: its callers must not wait for the
-// device, because the device may be waiting for them.
+// retrier starts and retries handshakes in a goroutine of its own. Its callers must not wait for the device, because the
+// device may be waiting for them. So request and the on… methods only record an event, and run handles the event.
+//
+// A handshake that the retrier watches is an attempt. An attempt begins on request, when the device initiates without a
+// usable session, or when a peer without a usable session initiates. It ends when the device reports a new handshake
+// time, or after maxRetries retries.
 type retrier struct {
 	dev  handshaker
 	own  trust.ExchangeKey
-	wake chan struct{} // capacity 1
-	// Incoming initiations to inspect. When it is full they are dropped; the peer retransmits.
+	wake chan struct{} // capacity 1; signals an entry in the four maps under mu
+	// arrived has the incoming initiations to inspect. When it is full, initiations are dropped; the peer retransmits.
 	arrived chan []byte
-	allowed *rate.Limiter // of arrived
-	// How long to wait for a handshake, on the side with the smaller key and
-	// on the other; not changed once there are peers.
+	allowed *rate.Limiter // limits the initiations that enter arrived
+	// first is the retry delay if this side has the smaller key, and second is the delay otherwise. They do not change
+	// once there are peers.
 	first, second time.Duration
 
-	mu       sync.Mutex                 // guards the four below
-	wanted   map[trust.ExchangeKey]bool // true: discard the old session
-	begun    map[trust.ExchangeKey]bool // the device has initiated by itself
-	answered map[trust.ExchangeKey]bool // the peer has initiated
+	mu       sync.Mutex                 // guards the four maps below, which have the events that run has yet to handle
+	wanted   map[trust.ExchangeKey]bool // a handshake was requested; the value says whether to discard the old session
+	begun    map[trust.ExchangeKey]bool // the device has sent an initiation
+	answered map[trust.ExchangeKey]bool // the device has answered an initiation of the peer
 	newPSK   map[trust.ExchangeKey]bool // the peer's preshared key has changed
 
 	// Used by run only.
@@ -61,8 +65,8 @@ type retrier struct {
 
 // incoming tracks the initiations of a peer that has a session with this device.
 type incoming struct {
-	since    time.Time // the first one that was not answered
-	answered time.Time // the last response
+	since    time.Time // when the first unanswered initiation arrived
+	answered time.Time // when the device last sent a response
 }
 
 // handshaker is a device that can start handshakes.
@@ -83,8 +87,8 @@ type handshaker interface {
 
 // attempt is a handshake in progress.
 type attempt struct {
-	before        time.Time // the previous handshake; a different time means success
-	due           time.Time
+	before        time.Time // the time of the previous handshake; a different time means success
+	due           time.Time // the time of the next retry
 	retries       int
 	peerInitiates bool // the peer is initiating too
 }
@@ -143,25 +147,28 @@ func (r *retrier) onPresharedKey(key trust.ExchangeKey) {
 	r.wakeUp()
 }
 
+// expedite makes the attempts with these peers due at once, and gives them all retries again.
 func (r *retrier) expedite(keys map[trust.ExchangeKey]bool) {
 	for key := range keys {
 		if a := r.pending[key]; a != nil {
-			a.due, a.retries = time.Now(), 0
+			a.due = time.Now()
+			a.retries = 0
 		}
 	}
 }
 
+// postpone records that the device has answered these peers. It delays their retries, which would discard the new session.
 func (r *retrier) postpone(answered map[trust.ExchangeKey]bool) {
 	now := time.Now()
 	for key := range answered {
 		if a := r.pending[key]; a != nil {
-			a.due = now.Add(r.wait(key))
+			a.due = now.Add(r.retryDelay(key))
 		}
 		r.incomingOf(key).answered = now
 	}
 }
 
-// onInitiationReceived is called for incoming initiations. Those of a peer with a session need no
+// onInitiationReceived queues an incoming initiation for inspect. The initiations of a peer with a session need no
 // attention while the device answers them.
 //
 // A gateway whose clock was set back cannot initiate to peers that know its later timestamps, and they
@@ -198,21 +205,28 @@ func (r *retrier) run(closing <-chan struct{}) {
 		case b := <-r.arrived:
 			r.inspect(b)
 		case <-r.wake:
-			r.mu.Lock()
-			wanted, begun, answered, newPSK := r.wanted, r.begun, r.answered, r.newPSK
-			r.wanted, r.begun = make(map[trust.ExchangeKey]bool), make(map[trust.ExchangeKey]bool)
-			r.answered, r.newPSK = make(map[trust.ExchangeKey]bool), make(map[trust.ExchangeKey]bool)
-			r.mu.Unlock()
-			r.postpone(answered)
-			r.expedite(newPSK)
-			r.beginAll(wanted, begun)
+			r.handleEvents()
 		case <-timer.C:
 			r.retry(time.Now())
 		}
-		if next, some := r.next(); some {
+		if next, ok := r.next(); ok {
 			timer.Reset(time.Until(next))
 		}
 	}
+}
+
+// handleEvents takes the recorded events, and updates the attempts.
+func (r *retrier) handleEvents() {
+	r.mu.Lock()
+	wanted, begun, answered, newPSK := r.wanted, r.begun, r.answered, r.newPSK
+	r.wanted = make(map[trust.ExchangeKey]bool)
+	r.begun = make(map[trust.ExchangeKey]bool)
+	r.answered = make(map[trust.ExchangeKey]bool)
+	r.newPSK = make(map[trust.ExchangeKey]bool)
+	r.mu.Unlock()
+	r.postpone(answered)
+	r.expedite(newPSK)
+	r.beginAll(wanted, begun)
 }
 
 // expired reports whether the session of a handshake is too old to use. The device reports wall-clock
@@ -223,6 +237,7 @@ func expired(handshake, now time.Time) bool {
 	return age >= rejectAfterTime || age < 0
 }
 
+// beginAll starts the handshakes in wanted, and adds attempts for the handshakes in begun, which the device has started.
 func (r *retrier) beginAll(wanted, begun map[trust.ExchangeKey]bool) {
 	latest, err := r.dev.lastHandshakes()
 	if err != nil {
@@ -230,11 +245,12 @@ func (r *retrier) beginAll(wanted, begun map[trust.ExchangeKey]bool) {
 	}
 	for _, key := range ascending(wanted) {
 		last, known := latest(key)
+		restart := wanted[key]
 		switch a := r.pending[key]; {
-		case !known:
-		case a == nil || !last.Equal(a.before):
-			r.begin(key, wanted[key], last)
-		case wanted[key]: // the retries so far went to the peer's previous run
+		case !known: // The peer was removed.
+		case a == nil || !last.Equal(a.before): // There is no attempt, or the attempt has succeeded.
+			r.begin(key, restart, last)
+		case restart: // The retries so far went to the peer's previous run.
 			a.retries = 0
 		}
 	}
@@ -242,12 +258,13 @@ func (r *retrier) beginAll(wanted, begun map[trust.ExchangeKey]bool) {
 	for key := range begun {
 		// Never discard a usable session.
 		if last, known := latest(key); known && r.pending[key] == nil && expired(last, now) {
-			r.pending[key] = &attempt{before: last, due: now.Add(r.wait(key))}
+			r.pending[key] = &attempt{before: last, due: now.Add(r.retryDelay(key))}
 		}
 	}
 }
 
-// inspect gives a peer that initiates time to finish, and initiates from this side if it does not.
+// inspect handles an incoming initiation. If the peer has a usable session, inspect rekeys from this side once the peer's
+// initiations stay unanswered. Otherwise it adds an attempt, which gives the peer time to finish before this side initiates.
 func (r *retrier) inspect(initiation []byte) {
 	key, ok := r.dev.initiator(initiation)
 	if !ok {
@@ -271,7 +288,7 @@ func (r *retrier) inspect(initiation []byte) {
 	}
 	a := r.pending[key]
 	if a == nil {
-		a = &attempt{before: last, due: now.Add(r.wait(key))}
+		a = &attempt{before: last, due: now.Add(r.retryDelay(key))}
 		r.pending[key] = a
 	}
 	a.peerInitiates = true
@@ -281,11 +298,14 @@ func (r *retrier) inspect(initiation []byte) {
 // repeats them every 5 s at least.
 const unansweredLimit = rekeyTimeout - time.Second
 
-// unanswered reports whether a peer keeps initiating without a response from the device.
+// unanswered records an initiation of a peer, and reports whether the peer has been initiating for unansweredLimit
+// without a response from the device. After it has reported true, the time starts over.
 func (r *retrier) unanswered(key trust.ExchangeKey, now time.Time) bool {
 	c := r.incomingOf(key)
 	// A response may be reported a moment before its initiation.
-	if c.since.IsZero() || !c.answered.Before(c.since.Add(-time.Second)) || now.Sub(c.since) > quietTime {
+	wasAnswered := !c.answered.Before(c.since.Add(-time.Second))
+	newSeries := c.since.IsZero() || now.Sub(c.since) > quietTime
+	if newSeries || wasAnswered {
 		c.since = now
 		return false
 	}
@@ -305,16 +325,19 @@ func (r *retrier) incomingOf(key trust.ExchangeKey) *incoming {
 	return c
 }
 
+// begin starts a requested handshake, and adds an attempt if a new session is needed. last is the time of the peer's
+// previous handshake.
 func (r *retrier) begin(key trust.ExchangeKey, restart bool, last time.Time) {
 	now := time.Now()
 	delete(r.pending, key)
 	// Without restart, any session that is not too old to send is good enough.
 	if r.dev.initiate(key, restart) && (restart || expired(last, now)) {
-		r.pending[key] = &attempt{before: last, due: now.Add(r.wait(key))}
+		r.pending[key] = &attempt{before: last, due: now.Add(r.retryDelay(key))}
 	}
 }
 
-// retry handles the attempts that are due.
+// retry handles the attempts that are due. It ends those that have succeeded or used up their retries, and restarts the
+// handshake of the others.
 func (r *retrier) retry(now time.Time) {
 	latest, err := r.dev.lastHandshakes()
 	if err != nil {
@@ -326,42 +349,44 @@ func (r *retrier) retry(now time.Time) {
 			continue
 		}
 		last, known := latest(key)
-		if !known || !last.Equal(a.before) {
+		succeeded := !last.Equal(a.before)
+		if !known || succeeded {
 			delete(r.pending, key)
 			continue
 		}
 		if a.retries == maxRetries {
 			delete(r.pending, key)
-			if a.peerInitiates {
+			if a.peerInitiates { // Both clocks may have been set back; see onInitiationReceived.
 				r.dev.recreate(key)
 				r.dev.initiate(key, false)
 			}
 			continue
 		}
 		a.retries++
-		a.due = now.Add(r.wait(key))
+		a.due = now.Add(r.retryDelay(key))
 		r.dev.initiate(key, true)
 	}
 }
 
-// ascending makes the order the same in every run of a simulation.
+// ascending returns the sorted keys of m, so that the order is the same in every run of a simulation.
 func ascending[V any](m map[trust.ExchangeKey]V) []trust.ExchangeKey {
 	return slices.SortedFunc(maps.Keys(m), func(a, b trust.ExchangeKey) int { return bytes.Compare(a[:], b[:]) })
 }
 
-func (r *retrier) wait(key trust.ExchangeKey) time.Duration {
+// retryDelay returns how long to wait for a handshake with a peer. The two sides get different delays.
+func (r *retrier) retryDelay(key trust.ExchangeKey) time.Duration {
 	if bytes.Compare(r.own[:], key[:]) < 0 {
 		return r.first
 	}
 	return r.second
 }
 
-// next is when the first attempt is due.
-func (r *retrier) next() (next time.Time, some bool) {
+// next returns when the first attempt is due. It reports false if there is no attempt.
+func (r *retrier) next() (next time.Time, ok bool) {
 	for _, a := range r.pending {
-		if !some || a.due.Before(next) {
-			next, some = a.due, true
+		if !ok || a.due.Before(next) {
+			next, ok = a.due, true
 		}
 	}
-	return next, some
+	return next, ok
 }

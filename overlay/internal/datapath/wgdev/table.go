@@ -14,9 +14,9 @@ import (
 // table is the configured peers and allowed IPs of a device. Once published it is never changed, only
 // replaced.
 type table struct {
-	own   trust.ExchangeKey // no peer may have it; zero if there is none
+	own   trust.ExchangeKey // the device's public key, which no peer may have; zero if there is none
 	peers map[trust.ExchangeKey]trust.GatewayID
-	owner map[netip.Prefix]trust.ExchangeKey
+	owner map[netip.Prefix]trust.ExchangeKey // the peer that has each allowed IP
 }
 
 // clone returns a copy that the caller may change.
@@ -42,6 +42,7 @@ func (t *table) with(changes engine.Changes) (*table, error) {
 	return next, nil
 }
 
+// change validates one change, and applies it to t in place. Removing a peer or a prefix that is absent is no error.
 func (t *table) change(c engine.Change) error {
 	id, known := t.peers[c.Key]
 	switch c.Op {
@@ -69,7 +70,7 @@ func (t *table) change(c engine.Change) error {
 			return fmt.Errorf("%v: %w", p, ErrNoPeer)
 		case c.Op == engine.AddPrefix:
 			t.owner[p] = c.Key
-		case t.owner[p] == c.Key:
+		case t.owner[p] == c.Key: // RemovePrefix leaves a prefix alone that has moved to another peer.
 			delete(t.owner, p)
 		}
 	default:

@@ -25,6 +25,7 @@ const (
 	shortRing = 256
 )
 
+// hasBackpressure reports whether the kernel supports iffBackpressure.
 func hasBackpressure(fd int) bool {
 	features, err := unix.IoctlGetUint32(fd, unix.TUNGETFEATURES)
 	return err == nil && features&iffBackpressure != 0

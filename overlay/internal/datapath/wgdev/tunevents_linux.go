@@ -41,8 +41,8 @@ func withEvents(t tun.Device, name string, start <-chan struct{}) *tunEvents {
 
 func (e *tunEvents) Events() <-chan tun.Event { return e.events }
 
-// started waits for Config.Start. It returns false if the device is closed first.
-func (e *tunEvents) started() bool {
+// awaitStart waits for Config.Start. It returns false if the device is closed first.
+func (e *tunEvents) awaitStart() bool {
 	if e.start == nil {
 		return true
 	}
@@ -63,14 +63,15 @@ func (e *tunEvents) Close() error {
 	return e.err
 }
 
+// run polls the interface after each notification, and sends an event for each change of its state or MTU.
 func (e *tunEvents) run() {
 	defer close(e.events)
-	if !e.started() {
+	if !e.awaitStart() {
 		return
 	}
-	news := e.listen()
+	changed := e.listen()
 	var wasUp bool
-	var last int
+	var lastMTU int
 	for {
 		// If the interface is gone, the packet reader gets the error.
 		if up, err := isUp(e.name); err == nil && up != wasUp {
@@ -78,27 +79,28 @@ func (e *tunEvents) run() {
 			if up {
 				event = tun.EventUp
 			}
-			if !e.tell(event) {
+			if !e.sendEvent(event) {
 				return
 			}
 			wasUp = up
 		}
-		if mtu, err := e.MTU(); err == nil && mtu != last {
-			if !e.tell(tun.EventMTUUpdate) {
+		if mtu, err := e.MTU(); err == nil && mtu != lastMTU {
+			if !e.sendEvent(tun.EventMTUUpdate) {
 				return
 			}
-			last = mtu
+			lastMTU = mtu
 		}
 		select {
 		case <-e.stop:
 			return
-		case <-news:
+		case <-changed:
 		case <-time.After(loop.Aligned(linkPollInterval)):
 		}
 	}
 }
 
-func (e *tunEvents) tell(event tun.Event) bool {
+// sendEvent passes an event to the driver. It reports false if the device is closed first.
+func (e *tunEvents) sendEvent(event tun.Event) bool {
 	select {
 	case e.events <- event:
 		return true
@@ -107,19 +109,20 @@ func (e *tunEvents) tell(event tun.Event) bool {
 	}
 }
 
-// listen returns a channel that signals a change of any interface. Without it, polling remains.
+// listen returns a channel that signals a change of any interface. If the netlink socket fails, the channel stays silent,
+// and only the periodic poll remains.
 func (e *tunEvents) listen() <-chan struct{} {
-	news := make(chan struct{}, 1)
+	changed := make(chan struct{}, 1)
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
 	if err != nil {
-		return news
+		return changed
 	}
 	if err := unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: unix.RTMGRP_LINK}); err != nil {
 		_ = unix.Close(fd)
-		return news
+		return changed
 	}
 	socket := os.NewFile(uintptr(fd), "netlink")
-	e.ended.Go(func() { // ends with the other one
+	e.ended.Go(func() { // ends in Close, and ends the reader below
 		<-e.stop
 		_ = socket.Close()
 	})
@@ -129,12 +132,12 @@ func (e *tunEvents) listen() <-chan struct{} {
 				return
 			}
 			select { // also after an overflow: the poll sees the current state
-			case news <- struct{}{}:
+			case changed <- struct{}{}:
 			default:
 			}
 		}
 	})
-	return news
+	return changed
 }
 
 // isUp reports whether an interface is administratively up.
@@ -146,7 +149,6 @@ func isUp(name string) (bool, error) {
 	return request.Uint16()&unix.IFF_UP != 0, nil
 }
 
-// setMTU sets that of an interface.
 func setMTU(name string, mtu int) error {
 	_, err := interfaceIoctl(unix.SIOCSIFMTU, name, func(r *unix.Ifreq) { r.SetUint32(uint32(mtu)) })
 	if err != nil {

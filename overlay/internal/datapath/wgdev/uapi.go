@@ -19,7 +19,7 @@ import (
 // one allowed prefix).
 func render(changes engine.Changes, endpoint func(trust.GatewayID) string) string {
 	var b strings.Builder
-	var current trust.ExchangeKey // of the peer that lines are about
+	var current trust.ExchangeKey // the peer to which the next lines apply
 	begin := func(key trust.ExchangeKey) {
 		fmt.Fprintf(&b, "public_key=%x\n", key[:])
 		current = key
@@ -27,7 +27,7 @@ func render(changes engine.Changes, endpoint func(trust.GatewayID) string) strin
 	for _, c := range changes {
 		if c.Op == engine.AddPeer {
 			// Roaming is switched off when the first block ends. A packet that arrived before that may
-			// have moved the endpoint; the second block restores it for good.
+			// have moved the endpoint; the second block restores the endpoint permanently.
 			begin(c.Key)
 			fmt.Fprintf(&b, "endpoint=%s\n", endpoint(c.Peer))
 			begin(c.Key)
@@ -51,20 +51,19 @@ func render(changes engine.Changes, endpoint func(trust.GatewayID) string) strin
 	return b.String()
 }
 
-// state is a peer as a driver reports it.
-type state struct {
+// peerState is a peer as a driver reports it.
+type peerState struct {
 	endpoint string
 	stats    PeerStats
 	allowed  []netip.Prefix
 }
 
-// parse reads the answer of a device to "get". Keys that it does not know are
-// left out.
-func parse(text []byte) (map[trust.ExchangeKey]*state, error) {
-	out := make(map[trust.ExchangeKey]*state)
-	var peer *state
-	var sec, nsec int64
-	end := func() {
+// parseUAPI returns the peers in a device's answer to a "get" request. It ignores unknown keys.
+func parseUAPI(text []byte) (map[trust.ExchangeKey]*peerState, error) {
+	out := make(map[trust.ExchangeKey]*peerState)
+	var peer *peerState
+	var sec, nsec int64 // the current peer's handshake time, which takes two lines
+	finishPeer := func() {
 		if peer != nil && (sec != 0 || nsec != 0) {
 			peer.stats.LastHandshake = time.Unix(sec, nsec)
 		}
@@ -74,16 +73,17 @@ func parse(text []byte) (map[trust.ExchangeKey]*state, error) {
 	for lines.Scan() {
 		key, value, _ := strings.Cut(lines.Text(), "=")
 		if key == "public_key" {
-			end()
+			finishPeer()
 			var k trust.ExchangeKey
-			if n, err := hex.Decode(k[:], []byte(value[:min(len(value), 2*len(k))])); err != nil || n != len(k) || len(value) != 2*n {
+			digits := value[:min(len(value), 2*len(k))] // More digits would overflow k.
+			if n, err := hex.Decode(k[:], []byte(digits)); err != nil || n != len(k) || len(value) != 2*n {
 				return nil, fmt.Errorf("public key of a peer is not %d hex digits", 2*len(k))
 			}
-			peer = new(state)
+			peer = new(peerState)
 			out[k] = peer
 			continue
 		}
-		if peer == nil {
+		if peer == nil { // The lines before the first peer describe the device.
 			continue
 		}
 		var err error
@@ -107,6 +107,6 @@ func parse(text []byte) (map[trust.ExchangeKey]*state, error) {
 			return nil, fmt.Errorf("%s of a peer: %w", key, err)
 		}
 	}
-	end()
+	finishPeer()
 	return out, lines.Err()
 }

@@ -33,10 +33,10 @@ const errnoEPERM = -1
 // from the records.
 type uapiServer struct {
 	listener net.Listener
-	get      func(io.Writer) error
-	remove   func() error // unlinks the socket
+	get      func(io.Writer) error // writes the state of the device
+	remove   func() error          // unlinks the socket
 	clients  sync.WaitGroup
-	slots    chan struct{}
+	slots    chan struct{} // holds a token for each client, and one for the pending Accept
 
 	mu     sync.Mutex // guards the two below
 	conns  map[net.Conn]bool
@@ -88,6 +88,7 @@ func (c *uapiServer) pause() bool {
 	return !c.closed
 }
 
+// register remembers a client, so that close can disconnect it. It reports false if the server is closed.
 func (c *uapiServer) register(conn net.Conn) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -170,7 +171,8 @@ func (c *uapiServer) close() error {
 	return errors.Join(c.remove(), c.listener.Close())
 }
 
-// RemoveControlSocket deletes the socket for wg(8) that a killed process left for an interface. One that answers stays.
+// RemoveControlSocket deletes the socket for wg(8) that a killed process left for an interface. A socket on which a
+// process still listens stays.
 func RemoveControlSocket(name string) error {
 	path := filepath.Join(uapiDir, name+".sock")
 	conn, err := net.Dial("unix", path)

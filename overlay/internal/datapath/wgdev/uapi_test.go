@@ -71,11 +71,11 @@ rx_bytes=0
 `
 
 func TestParseReadsPeers(t *testing.T) {
-	got, err := parse([]byte(answer))
+	got, err := parseUAPI([]byte(answer))
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := map[trust.ExchangeKey]*state{
+	want := map[trust.ExchangeKey]*peerState{
 		{2}: {
 			endpoint: "192.0.2.2:51820",
 			stats:    PeerStats{Rx: 92, Tx: 1<<64 - 1, LastHandshake: time.Unix(1700000000, 5)},
@@ -83,7 +83,7 @@ func TestParseReadsPeers(t *testing.T) {
 		},
 		{3}: {},
 	}
-	if diff := cmp.Diff(want, got, cmp.AllowUnexported(state{}), samePrefix); diff != "" {
+	if diff := cmp.Diff(want, got, cmp.AllowUnexported(peerState{}), samePrefix); diff != "" {
 		t.Errorf("-want +got:\n%s", diff)
 	}
 }
@@ -95,7 +95,7 @@ func TestParseRefusesNonsense(t *testing.T) {
 		key + "rx_bytes=-1\n", key + "tx_bytes\n", key + "last_handshake_time_sec=x\n", key + "allowed_ip=10.0.0.0\n",
 		key + strings.Repeat("x", 1<<17),
 	} {
-		if got, err := parse([]byte(text)); err == nil {
+		if got, err := parseUAPI([]byte(text)); err == nil {
 			t.Errorf("%.80q: got %v, want an error", text, got)
 		}
 	}
@@ -106,7 +106,7 @@ func FuzzParse(f *testing.F) {
 	f.Add([]byte("public_key=" + strings.Repeat("02", 32) + "\nrx_bytes=1"))
 	f.Add([]byte("errno=0\n\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		peers, err := parse(b)
+		peers, err := parseUAPI(b)
 		if err != nil && peers != nil && len(peers) > 0 && len(b) < 1000 {
 			t.Errorf("peers %v beside the error %v", peers, err)
 		}

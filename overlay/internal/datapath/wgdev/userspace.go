@@ -16,14 +16,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/trust"
 )
 
-// userspace is a Device in this process, around a Driver.
+// userspace is a Device whose WireGuard runs in this process. The Driver forwards the packets. userspace validates changes
+// against its table, and wraps both ends of the Driver: the Bind to observe handshakes for the retrier, and the
+// interface to notice its failure.
 type userspace struct {
 	name     string
 	mtu      int
 	bind     *handshakeObserver
-	endpoint func(trust.GatewayID) string
+	endpoint func(trust.GatewayID) string // Config.EndpointText
 	driver   Driver
-	tun      *guard
+	tun      *guardedTUN
 	stack    *netstack.Stack // nil unless in process
 	uapi     *uapiServer     // nil without a control socket
 	table    atomic.Pointer[table]
@@ -32,14 +34,14 @@ type userspace struct {
 	counting sync.Mutex                      // guards before
 	before   map[trust.ExchangeKey]PeerStats // counters of peers from before they were recreated
 
-	applying  sync.Mutex // one Apply at a time; guards secrets
-	secrets   secrets
-	beginning sync.WaitGroup // retrier.run and startAfter
-	answering sync.WaitGroup // uapi.run
-	closing   chan struct{}
-	once      sync.Once
-	done      chan struct{}
-	err       error // of Close; valid once done is closed
+	applying    sync.Mutex // one Apply at a time; guards secrets
+	secrets     secrets
+	starters    sync.WaitGroup // retrier.run and startAfter
+	uapiRunning sync.WaitGroup // uapi.run
+	closing     chan struct{}
+	once        sync.Once
+	done        chan struct{}
+	err         error // of Close; valid once done is closed
 }
 
 // openUserspace takes over t, also when it fails.
@@ -49,7 +51,7 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 		endpoint: c.EndpointText,
 		stack:    stack,
 		secrets:  make(secrets),
-		tun:      newGuard(t),
+		tun:      newGuardedTUN(t),
 		closing:  make(chan struct{}),
 		done:     make(chan struct{}),
 		before:   make(map[trust.ExchangeKey]PeerStats),
@@ -80,14 +82,14 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 		}
 	}
 	// All end in Close; the last one closes the device if its interface goes away.
-	d.beginning.Go(func() { d.retrier.run(d.closing) })
+	d.starters.Go(func() { d.retrier.run(d.closing) })
 	if c.Start != nil {
-		d.beginning.Go(func() { d.startAfter(c.Start) })
+		d.starters.Go(func() { d.startAfter(c.Start) })
 	}
 	if d.uapi != nil {
-		d.answering.Go(d.uapi.run)
+		d.uapiRunning.Go(d.uapi.run)
 	}
-	go d.watch()
+	go d.closeOnFailure()
 	return d, nil
 }
 
@@ -95,7 +97,7 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 func (d *userspace) startAfter(start <-chan struct{}) {
 	select {
 	case <-start:
-		_ = d.driver.Up() // the event of the interface repeats it, and logs an error
+		_ = d.driver.Up() // The interface's up event repeats the call, and logs an error.
 		close(d.tun.started)
 	case <-d.closing:
 	}
@@ -103,9 +105,13 @@ func (d *userspace) startAfter(start <-chan struct{}) {
 
 // Resume prepares a TUN device that was taken over for the handshakes that its peers start when they see the restart.
 // Call it before any path is validated. It opens the port, so that no initiation is lost. It also sends this side's
-// initiations, which have no path yet: WireGuard then holds back further ones, which would collide with the peers'.
+// initiations, which have no path yet. WireGuard then holds back further initiations, which would collide with the peers'.
 func Resume(d Device) {
-	if u, ok := d.(*userspace); ok && u.driver.Up() == nil { // the event of the interface logs an error
+	u, ok := d.(*userspace)
+	if !ok {
+		return
+	}
+	if u.driver.Up() == nil { // After an error, the interface's up event repeats the call, and logs the error.
 		for key := range u.table.Load().peers {
 			u.driver.Initiate(key, false)
 		}
@@ -160,7 +166,8 @@ func (d *userspace) Peers() []Peer {
 	ids := make(map[trust.ExchangeKey]trust.GatewayID, len(states))
 	known := d.table.Load()
 	for key, s := range states {
-		ids[key], allowed[key] = known.peers[key], s.allowed
+		ids[key] = known.peers[key]
+		allowed[key] = s.allowed
 	}
 	return (&table{peers: ids}).listWith(allowed)
 }
@@ -170,12 +177,13 @@ func (d *userspace) Stats() map[trust.ExchangeKey]PeerStats {
 	d.counting.Lock()
 	defer d.counting.Unlock()
 	for key, s := range out {
-		out[key] = s.with(d.before[key])
+		out[key] = s.plus(d.before[key])
 	}
 	return out
 }
 
-// driverStats is empty when the driver is closed.
+// driverStats returns the driver's own counters, which start over when a peer is recreated. The result is empty when the
+// driver is closed.
 func (d *userspace) driverStats() map[trust.ExchangeKey]PeerStats {
 	out := make(map[trust.ExchangeKey]PeerStats, len(d.table.Load().peers))
 	_ = d.driver.Stats(func(key trust.ExchangeKey, rx, tx uint64, handshake time.Time) {
@@ -205,15 +213,15 @@ func (d *userspace) recreate(key trust.ExchangeKey) {
 		return
 	}
 	d.counting.Lock()
-	d.before[key] = stats.with(d.before[key])
+	d.before[key] = stats.plus(d.before[key])
 	d.counting.Unlock()
 	_ = d.set(changes) // fails only when the device is closed
 }
 
-func (d *userspace) Restart(key trust.ExchangeKey) error  { return d.session(key, true) }
-func (d *userspace) Initiate(key trust.ExchangeKey) error { return d.session(key, false) }
+func (d *userspace) Restart(key trust.ExchangeKey) error  { return d.requestSession(key, true) }
+func (d *userspace) Initiate(key trust.ExchangeKey) error { return d.requestSession(key, false) }
 
-func (d *userspace) session(key trust.ExchangeKey, restart bool) error {
+func (d *userspace) requestSession(key trust.ExchangeKey, restart bool) error {
 	if d.isClosed() {
 		return ErrClosed
 	}
@@ -238,18 +246,18 @@ func (d *userspace) Err() error {
 	}
 }
 
-// Close stops what uses the device before the device: a handshake that is begun
-// while wireguard-go closes would write to a closed queue.
+// Close stops the users of the driver before it closes the driver. A handshake that begins while wireguard-go closes
+// would write to a closed queue.
 func (d *userspace) Close() error {
 	d.once.Do(func() {
 		close(d.closing)
-		d.beginning.Wait()
+		d.starters.Wait()
 		var errs []error
 		if d.uapi != nil {
 			errs = append(errs, d.uapi.close())
 		}
 		d.driver.Close()
-		d.answering.Wait()
+		d.uapiRunning.Wait()
 		d.err = errors.Join(append(errs, d.tun.closeErr)...)
 		close(d.done)
 	})
@@ -266,7 +274,8 @@ func (d *userspace) isClosed() bool {
 	}
 }
 
-func (d *userspace) watch() {
+// closeOnFailure closes the device if its interface fails.
+func (d *userspace) closeOnFailure() {
 	select {
 	case <-d.tun.failed:
 		_ = d.Close() // later calls return its error

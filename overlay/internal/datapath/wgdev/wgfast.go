@@ -36,7 +36,7 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 }
 
 func (f *fast) Up() error               { return f.dev.Up() }
-func (f *fast) Close()                  { _ = f.dev.Close() } // the guard around the interface keeps the error
+func (f *fast) Close()                  { _ = f.dev.Close() } // guardedTUN keeps the error
 func (f *fast) divert(t *takeFunc)      { f.dev.Divert(t) }
 func (f *fast) sender() func([][]byte)  { return f.dev.Sender() }
 func (f *fast) write(w io.Writer) error { return f.dev.WriteState(w) }
@@ -80,14 +80,14 @@ func (f *fast) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), erro
 	return func(key trust.ExchangeKey) (time.Time, bool) { at, ok := last[key]; return at, ok }, err
 }
 
-func (f *fast) states() (map[trust.ExchangeKey]*state, error) {
+func (f *fast) states() (map[trust.ExchangeKey]*peerState, error) {
 	peers, err := f.dev.Peers()
 	if err != nil {
 		return nil, err
 	}
-	out := make(map[trust.ExchangeKey]*state, len(peers))
+	out := make(map[trust.ExchangeKey]*peerState, len(peers))
 	for _, p := range peers {
-		out[trust.ExchangeKey(p.Public)] = &state{p.Endpoint, PeerStats{p.Rx, p.Tx, p.Handshake}, p.Allowed}
+		out[trust.ExchangeKey(p.Public)] = &peerState{p.Endpoint, PeerStats{p.Rx, p.Tx, p.Handshake}, p.Allowed}
 	}
 	return out, nil
 }

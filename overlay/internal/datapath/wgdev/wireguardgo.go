@@ -25,9 +25,15 @@ type wireguardGo struct {
 }
 
 func newWireGuardGo(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
-	j := newInterceptTUN(t)
-	l := &wireguardGo{tun: j, dev: device.NewDevice(j, bind, newLogger(c.Logger)), endpoint: c.EndpointText, private: c.PrivateKey, bubble: c.Bubble}
-	l.dev.DisableSomeRoamingForBrokenMobileSemantics()
+	wrapped := newInterceptTUN(t)
+	l := &wireguardGo{
+		tun:      wrapped,
+		dev:      device.NewDevice(wrapped, bind, newLogger(c.Logger)),
+		endpoint: c.EndpointText,
+		private:  c.PrivateKey,
+		bubble:   c.Bubble,
+	}
+	l.dev.DisableSomeRoamingForBrokenMobileSemantics() // Peers keep their virtual endpoints.
 	if err := l.dev.SetPrivateKey(device.NoisePrivateKey(c.PrivateKey.Bytes())); err != nil {
 		l.dev.Close()
 		return nil, fmt.Errorf("set private key: %w", err)
@@ -91,12 +97,12 @@ func (l *wireguardGo) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool
 	}, err
 }
 
-func (l *wireguardGo) states() (map[trust.ExchangeKey]*state, error) {
+func (l *wireguardGo) states() (map[trust.ExchangeKey]*peerState, error) {
 	var b bytes.Buffer
 	if err := l.dev.IpcGetOperation(&b); err != nil {
 		return nil, err
 	}
-	return parse(b.Bytes())
+	return parseUAPI(b.Bytes())
 }
 
 func (l *wireguardGo) Initiate(key trust.ExchangeKey, restart bool) bool {
