@@ -26,12 +26,16 @@ func (t *allowedIPs) find(a netip.Addr) *Peer {
 	return p
 }
 
-// allows reports whether a peer may send from an address.
+// allows reports whether a peer may send from an address: the peer owns or shares the longest prefix that matches.
 func (t *allowedIPs) allows(a netip.Addr, p *Peer) bool {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	if owner, ok := t.owners.Lookup(a); !ok || owner == p {
-		return ok
+	owner, ok := t.owners.Lookup(a)
+	if !ok {
+		return false
+	}
+	if owner == p {
+		return true
 	}
 	prefix, _, _ := t.owners.LookupPrefix(netip.PrefixFrom(a, a.BitLen()))
 	return slices.Contains(t.shared[prefix], p)

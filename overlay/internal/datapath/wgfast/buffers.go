@@ -9,6 +9,7 @@ const cacheOffset = 1536
 // buffers returns n buffers of the given size. The buffers share one allocation, of which only the used pages
 // become resident.
 func buffers(n, size int) [][]byte {
+	// The stride is the smallest distance of at least size bytes that is a whole number of pages plus cacheOffset.
 	stride := (size-cacheOffset+pageSize-1)&^(pageSize-1) + cacheOffset
 	all := make([]byte, n*stride)
 	out := make([][]byte, n)

@@ -17,7 +17,7 @@ const paddingMultiple = 16
 // burst holds up to maxBatch packets to one peer, between the queue and the socket. One goroutine encrypts the
 // whole burst.
 type burst struct {
-	runs    []fq.Run[egress.Packet]
+	runs    []fq.Run[egress.Packet] // the dequeued segments; a run is a range of the segments of one frame
 	session *session
 	counter uint64 // the counter of the first message
 
@@ -28,13 +28,14 @@ type burst struct {
 	sent     int    // the number of messages that the socket has taken
 
 	// Guarded by the sender's lock.
-	encrypted bool
-	full      bool // the queue held more than the burst limit
-	next      *burst
+	encrypted bool   // the messages are ready for the socket
+	full      bool   // the queue held more than the burst limit
+	next      *burst // the following burst to the same peer
 }
 
 var burstPool = sync.Pool{New: func() any { return new(burst) }}
 
+// free returns the burst to the pool. The burst keeps its buffers for the next use.
 func (b *burst) free() {
 	clear(b.runs)
 	*b = burst{runs: b.runs[:0], data: b.data[:0], messages: b.messages[:0], classes: b.classes[:0]}
@@ -50,8 +51,11 @@ func messageSize(packet, mtu int) int {
 	return overhead + padded
 }
 
-// encrypt segments, marks and encrypts the runs. It reports whether the burst has a packet other than a keepalive.
+// encrypt turns each segment of the runs into a transport message, and fills data, messages and classes. It sets the
+// ECN codepoint CE in the segments that the queue has marked. It reports whether the burst has a packet other than a
+// keepalive.
 func (b *burst) encrypt(mtu int) (hasData bool) {
+	// Reserve room for all messages. No segment of a frame is longer than the first, and an MTU of 0 means full padding.
 	maxSize := 0
 	for _, r := range b.runs {
 		maxSize += r.Count * messageSize(r.Value.(*frame).segmentSize(0), 0)
@@ -67,7 +71,7 @@ func (b *burst) encrypt(mtu int) (hasData bool) {
 			class := byte(0)
 			padded := message[headerSize : len(message)-tagSize]
 			plaintext := f.paddedSegment(padded, i, i > r.First)
-			if size > 0 {
+			if size > 0 { // not a keepalive
 				if r.Mark {
 					setCE(plaintext)
 				}
@@ -88,7 +92,8 @@ func (b *burst) encrypt(mtu int) (hasData bool) {
 }
 
 // send passes the messages to the socket, in batches with the same TOS byte. It reports false if the socket fills
-// up before the last message.
+// up before the last message, and the next call then continues with the remaining messages. After the last message,
+// send starts a handshake if the session is due for rekeying.
 func (b *burst) send(p *Peer) bool {
 	d := p.device
 	write := func(messages [][]byte, class byte) int {

@@ -4,7 +4,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
-// sameFlow reports true only for packets with the same egress.FlowHash and trafficClass.
+// sameFlow compares the headers of two IP packets. If it reports true, the packets have the same egress.FlowHash and
+// trafficClass. It may report false for packets of one flow, such as short packets or packets with IPv4 options.
 func sameFlow(a, b []byte) bool {
 	switch {
 	case len(a) < ipv6Header+portsSize || len(b) < ipv6Header+portsSize:

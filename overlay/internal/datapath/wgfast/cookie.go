@@ -51,9 +51,9 @@ func newCookieChecker(public *Key) *cookieChecker {
 
 // validMAC1 verifies mac1, which proves that the sender knows this device's public key.
 func (c *cookieChecker) validMAC1(b []byte) bool {
-	covered, rest := macInputs(b)
+	covered, throughMAC1 := macInputs(b)
 	sum := mac(c.mac1Key[:], covered)
-	return hmac.Equal(sum[:], rest[len(covered):])
+	return hmac.Equal(sum[:], throughMAC1[len(covered):])
 }
 
 // validMAC2 verifies mac2, which proves that the sender has received a cookie at its source address.
@@ -88,7 +88,8 @@ func (c *cookieChecker) createReply(b, address []byte) []byte {
 	_, _ = rand.Read(nonce[:]) // never fails
 	out = append(out, nonce[:]...)
 	mac1Input, mac2Input := macInputs(b)
-	return newXAEAD(&c.cookieKey).Seal(out, nonce[:], cookie[:], mac2Input[len(mac1Input):])
+	mac1 := mac2Input[len(mac1Input):] // as additional data, mac1 binds the reply to the message
+	return newXAEAD(&c.cookieKey).Seal(out, nonce[:], cookie[:], mac1)
 }
 
 func newXAEAD(key *Key) aead {
@@ -123,7 +124,7 @@ func (c *cookieState) addMACs(b []byte, peer *Key) {
 }
 
 // consumeReply stores the cookie of a cookie reply for the next handshake message. The reply triggers no
-// retransmission (paper, section 6.6).
+// retransmission (paper, section 6.6). consumeReply reports whether b is an authentic reply to the last message sent.
 func (c *cookieState) consumeReply(b []byte, peer *Key) bool {
 	if !c.sent || binary.LittleEndian.Uint32(b[cookieReceiver:]) != c.lastSender {
 		return false

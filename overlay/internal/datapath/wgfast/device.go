@@ -30,7 +30,7 @@ type Config struct {
 	// Compact sizes the packet buffers by the MTU of Interface, which must not change then. Bind must end a batch
 	// before a datagram that does not fit its buffer. Otherwise each buffer takes the largest packet.
 	Compact bool
-	// Offload has the switch of TUN GRO.
+	// Offload says whether the device may coalesce the packets that it writes to Interface (TUN GRO).
 	Offload offload.Switches
 	// Private is the static private key.
 	Private Key
@@ -44,7 +44,7 @@ type Config struct {
 
 // Device is a WireGuard device. Its methods are safe for concurrent use.
 type Device struct {
-	take atomic.Pointer[func([]byte) bool] // see Divert
+	take atomic.Pointer[func([]byte) bool] // the callback of Divert; nil while no packets are diverted
 
 	identity      identity
 	cookieChecker *cookieChecker
@@ -66,10 +66,10 @@ type Device struct {
 	allowedIPs allowedIPs
 	sender     *sender
 
-	handshakeQueue chan queuedHandshake
-	underLoadUntil atomic.Int64 // on the monotonic clock of the device
-	limiter        ratelimiter.Ratelimiter
-	refunds        refunds
+	handshakeQueue chan queuedHandshake    // from the receivers to the handshake workers
+	underLoadUntil atomic.Int64            // on the monotonic clock of the device
+	limiter        ratelimiter.Ratelimiter // limits the handshake messages of each IP address under load
+	refunds        refunds                 // the tokens of limiter that authentic handshakes have earned back
 
 	configuring sync.RWMutex // held by Configure
 
@@ -80,7 +80,7 @@ type Device struct {
 	port      uint16
 	receivers sync.WaitGroup // the goroutines that read the open bind
 
-	background sync.WaitGroup
+	background sync.WaitGroup // the goroutines that New starts
 }
 
 // writer writes packets to the interface.
@@ -91,7 +91,7 @@ type writer interface {
 // ErrClosed is returned by a closed device.
 var ErrClosed = fmt.Errorf("wireguard device: %w", os.ErrClosed)
 
-// New makes a device without peers. It takes over the interface, also if it fails.
+// New makes a device without peers. The device owns the interface, and New closes the interface if it fails.
 func New(c Config) (*Device, error) {
 	id, err := newIdentity(c.Private)
 	if err != nil {
@@ -151,7 +151,8 @@ func (d *Device) reportError(operation string, err error) {
 	}
 }
 
-// watchInterface opens the bind while the interface is up.
+// watchInterface follows the events of the interface. It tracks the MTU, and keeps the bind open while the interface
+// is up.
 func (d *Device) watchInterface() {
 	for event := range d.tun.Events() {
 		if event&tun.EventMTUUpdate != 0 {
@@ -237,8 +238,8 @@ func (d *Device) Close() error {
 	return err
 }
 
-// Configure runs change, and answers no initiation meanwhile. A peer that had a session before its prefixes
-// would lose its first packets.
+// Configure runs change, and the device answers no initiation meanwhile. Otherwise a new peer could get a session
+// before its allowed IPs, and the device would drop the peer's first packets.
 func (d *Device) Configure(change func() error) error {
 	d.configuring.Lock()
 	defer d.configuring.Unlock()

@@ -1,6 +1,7 @@
 package wgfast
 
-// divert calls take for each segment of frames, and appends the segments that take declines to kept.
+// divert calls take for each segment of frames. It appends the segments that take declines to kept, each in a frame
+// of its own, and frees the original frames.
 func divert(kept, frames []*frame, take func([]byte) bool) []*frame {
 	for _, f := range frames {
 		for i := range f.segments() {

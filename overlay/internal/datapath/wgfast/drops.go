@@ -18,7 +18,7 @@ const (
 	dropHandshakeLoad                    // under load: no cookie, or above the rate limit
 	dropHandshake                        // handshake message that is not authentic, not expected or a replay
 	offloadRefused                       // not a drop: the interface refused a coalesced packet, so its segments were written singly
-	dropReasons
+	dropReasons                          // the number of reasons
 )
 
 // dropNames are the keys of Device.Drops. They are counter names, which must not change.

@@ -12,12 +12,12 @@ import (
 // encrypted. An empty frame is a keepalive.
 type frame struct {
 	fq.Packet[egress.Packet]
-	gso       tunif.GSO
-	buf       []byte // the whole buffer
-	packet    []byte // a slice of buf
-	sizeClass int    // an index into frameSizes
-	peer      *Peer
-	pending   int // segments that are neither encrypted nor dropped; guarded by the sender's lock
+	gso       tunif.GSO // how packet divides into segments
+	buf       []byte    // the whole buffer
+	packet    []byte    // a slice of buf
+	sizeClass int       // an index into frameSizes
+	peer      *Peer     // the destination; nil if no peer has the destination address
+	pending   int       // segments that are neither encrypted nor dropped; guarded by the sender's lock
 }
 
 // frameSizes are the buffer sizes of frames: for a TCP acknowledgement, a full packet, and GSO packets. The last
@@ -70,8 +70,11 @@ func (f *frame) segmentSize(i int) int { return f.gso.SegmentSize(f.packet, i) }
 
 func (f *frame) copySegment(out []byte, i int) { f.gso.Cut(out, f.packet, i) }
 
-// paddedSegment returns segment i with padding to the length of buf: within the frame if possible, and else in buf.
-// ownsPrevious says that the caller has encrypted segment i-1. Other goroutines may be reading any other segment.
+// paddedSegment returns segment i, padded to the length of buf. A segment that needs no padding is built in place if
+// possible. Any other segment is copied to buf.
+//
+// Building in place overwrites the end of segment i-1 with headers. ownsPrevious permits that: it says that the caller
+// has already encrypted segment i-1. Other goroutines may be reading any other segment.
 func (f *frame) paddedSegment(buf []byte, i int, ownsPrevious bool) []byte {
 	size := f.segmentSize(i)
 	if ownsPrevious && size == len(buf) {

@@ -22,6 +22,7 @@ type peerKeys struct {
 	preshared    Key // zero if there is none (paper, section 5.2)
 }
 
+// precompute returns the long-term keys for a peer. It fails for a public key of low order.
 func (id *identity) precompute(public, preshared Key) (peerKeys, error) {
 	shared, err := dh(&id.private, public[:])
 	return peerKeys{public, shared, preshared}, err
@@ -75,7 +76,8 @@ type responderState struct {
 	timestamp []byte // encrypted
 }
 
-// consumeInitiation decrypts the initiator's static public key.
+// consumeInitiation decrypts the initiator's static public key, by which the caller finds the peer. It reports false
+// if the key does not decrypt.
 func (id *identity) consumeInitiation(b []byte) (*responderState, bool) {
 	h := &responderState{
 		state:     newSymmetricState(&id.public),

@@ -26,7 +26,7 @@ type queuedHandshake struct {
 // enqueueHandshake passes a copy of a message to the handshake workers, so that transport messages do not wait for
 // public-key work. It drops the message if the queue is full.
 func (d *Device) enqueueHandshake(b []byte, from conn.Endpoint) {
-	if len(d.handshakeQueue) == cap(d.handshakeQueue) {
+	if len(d.handshakeQueue) == cap(d.handshakeQueue) { // saves the copy of a message that would be dropped
 		d.drops.add(dropHandshakeQueue, 1)
 		return
 	}
@@ -37,7 +37,8 @@ func (d *Device) enqueueHandshake(b []byte, from conn.Endpoint) {
 	}
 }
 
-// underLoad reports whether handshake messages need a valid mac2 (paper, section 5.3).
+// underLoad reports whether handshake messages need a valid mac2 (paper, section 5.3). The device is under load while
+// the handshake queue is long, and for underLoadDuration afterwards.
 func (d *Device) underLoad() bool {
 	now := d.now()
 	if len(d.handshakeQueue) >= underLoadQueueSize {
@@ -51,23 +52,33 @@ func (d *Device) underLoad() bool {
 func (d *Device) runHandshakeWorker() {
 	for h := range d.handshakeQueue {
 		if typeOf(h.message) == typeCookie {
-			if p := d.indices.find(binary.LittleEndian.Uint32(h.message[cookieReceiver:])).peer; p != nil {
-				p.mu.Lock()
-				p.cookie.consumeReply(h.message, &p.keys.public)
-				p.mu.Unlock()
-			}
+			d.handleCookieReply(h.message)
 			continue
 		}
-		switch {
-		case !d.cookieChecker.validMAC1(h.message):
+		if !d.cookieChecker.validMAC1(h.message) {
 			d.drops.add(dropHandshake, 1)
-		case d.underLoad() && !d.admitUnderLoad(h):
+			continue
+		}
+		if d.underLoad() && !d.admitUnderLoad(h) {
 			d.drops.add(dropHandshakeLoad, 1)
-		case !d.handleHandshake(h.message):
+			continue
+		}
+		if !d.handleHandshake(h.message) {
 			d.drops.add(dropHandshake, 1)
-		case d.underLoad():
+			continue
+		}
+		if d.underLoad() { // an accepted handshake does not count against the rate limit of its source address
 			d.refunds.add(h.from.DstIP())
 		}
+	}
+}
+
+// handleCookieReply stores the cookie of a reply with the peer that owns the receiver index. It ignores an invalid reply.
+func (d *Device) handleCookieReply(b []byte) {
+	if p := d.indices.find(binary.LittleEndian.Uint32(b[cookieReceiver:])).peer; p != nil {
+		p.mu.Lock()
+		p.cookie.consumeReply(b, &p.keys.public)
+		p.mu.Unlock()
 	}
 }
 
@@ -87,7 +98,7 @@ func (d *Device) handleHandshake(b []byte) bool {
 }
 
 // admitUnderLoad reports whether a message may be processed under load. A sender without a valid cookie gets a
-// cookie reply (paper, section 5.3).
+// cookie reply (paper, section 5.3). A sender with a valid cookie needs a token, from refunds or from the rate limiter.
 func (d *Device) admitUnderLoad(h queuedHandshake) bool {
 	address := h.from.DstToBytes()
 	if !d.cookieChecker.validMAC2(h.message, address) {

@@ -69,7 +69,7 @@ func typeOf(b []byte) byte {
 		want = responseSize
 	case typeCookie:
 		want = cookieSize
-	case typeTransport:
+	case typeTransport: // any size from that of a keepalive is valid
 	default:
 		return typeInvalid
 	}

@@ -81,6 +81,7 @@ func (s *symmetricState) decryptAndHash(key *Key, ciphertext []byte) ([]byte, bo
 // erase zeroes the state.
 func (s *symmetricState) erase() { *s = symmetricState{} }
 
+// kdf2 is Kdf2 of the paper: HKDF with two outputs.
 func kdf2(chain *Key, b []byte) (first, second Key) {
 	prk := hmacOf(chain[:], b)
 	first = hmacOf(prk[:], []byte{1})

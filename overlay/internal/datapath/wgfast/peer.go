@@ -20,13 +20,15 @@ const (
 )
 
 // Peer is a WireGuard peer. It costs no goroutine, and little memory while there is no session.
+//
+// A peer has up to three sessions. The device sends under current, and also receives under previous and next.
 type Peer struct {
 	device   *Device
 	endpoint conn.Endpoint
 
 	rx, tx             atomic.Uint64           // bytes of messages
 	lastHandshakeNanos atomic.Int64            // when the last handshake completed, in Unix nanoseconds; 0 if none has
-	current            atomic.Pointer[session] // written under mu
+	current            atomic.Pointer[session] // the session for sending, or nil; written under mu
 	timers             timers
 	delivery           sequencer   // keeps received packets in order
 	timerCallback      func()      // runTimers, stored because each method value allocates
@@ -37,18 +39,19 @@ type Peer struct {
 	keys            peerKeys
 	removed         bool
 	cookie          cookieState
-	handshake       *initiatorState // the handshake that this device initiated; nil if none is in progress
-	retransmissions int32           // of the initiation, since the last reason for a handshake
-	lastSent        time.Duration   // when this device last sent an initiation or a response
-	hasSent         bool
-	lastAccepted    time.Duration // when this device last accepted an initiation
-	hasAccepted     bool
+	handshake       *initiatorState  // the handshake that this device initiated; nil if none is in progress
+	retransmissions int32            // of the initiation, since the last reason for a handshake
+	lastSent        time.Duration    // when this device last sent an initiation or a response
+	hasSent         bool             // lastSent is valid
+	lastAccepted    time.Duration    // when this device last accepted an initiation
+	hasAccepted     bool             // lastAccepted is valid
 	lastTimestamp   tai64n.Timestamp // the greatest timestamp of an accepted initiation
 	next            *session         // a session that the peer initiated and has not confirmed yet
-	previous        *session
+	previous        *session         // the session before current, for messages that are still in flight
 }
 
 // sendInitiation starts a handshake, unless a handshake message was sent within rekeyTimeout (paper, section 6.1).
+// retransmission is false if there is a new reason for a handshake, which restarts the count of retransmissions.
 func (p *Peer) sendInitiation(retransmission bool) {
 	d := p.device
 	p.mu.Lock()
@@ -56,7 +59,8 @@ func (p *Peer) sendInitiation(retransmission bool) {
 		p.retransmissions = 0
 	}
 	now := d.now()
-	if p.removed || !d.running.Load() || p.hasSent && now-p.lastSent < rekeyTimeout {
+	sentRecently := p.hasSent && now-p.lastSent < rekeyTimeout
+	if p.removed || !d.running.Load() || sentRecently {
 		p.mu.Unlock()
 		return
 	}
@@ -90,6 +94,7 @@ func (p *Peer) abortHandshakeLocked() {
 
 // handleInitiation responds to an initiation, and reports whether it did. It refuses an initiation that is not
 // authentic, is a replay, or exceeds the rate limit (paper, sections 5.1 and 5.4.2).
+// size is the length of the initiation, for the byte counter.
 func (p *Peer) handleInitiation(handshake *responderState, size int) bool {
 	d := p.device
 	p.mu.Lock()
@@ -130,7 +135,7 @@ func (p *Peer) handleInitiation(handshake *responderState, size int) bool {
 }
 
 // handleResponse completes the handshake that this device initiated. It reports false if b is not the response to
-// that handshake.
+// that handshake. receiver and sender are the indices in b.
 func (p *Peer) handleResponse(b []byte, receiver, sender uint32) bool {
 	d := p.device
 	p.mu.Lock()
@@ -172,6 +177,7 @@ func (p *Peer) rotateLocked(s *session) {
 	p.previous = p.current.Swap(s)
 }
 
+// dropSessionLocked removes the index of a session, so that incoming messages cannot find the session. s may be nil.
 func (p *Peer) dropSessionLocked(s *session) {
 	if s != nil {
 		p.device.indices.remove(s.localIndex)
@@ -185,7 +191,9 @@ func (p *Peer) confirmSession(s *session) {
 		p.mu.Unlock()
 		return
 	}
-	if p.handshake != nil && p.lastSent == p.lastAccepted { // this device's handshake was in progress when the peer initiated
+	// handleInitiation sets both times to the same value, and a later initiation of this device advances lastSent.
+	// Equal times therefore mean that this device's handshake was already in progress when the peer initiated.
+	if p.handshake != nil && p.lastSent == p.lastAccepted {
 		p.abortHandshakeLocked()
 	}
 	p.dropSessionLocked(p.previous)
@@ -211,7 +219,7 @@ func (p *Peer) handshakeCompleted() {
 func (p *Peer) restart() {
 	p.mu.Lock()
 	p.abortHandshakeLocked()
-	p.hasSent = false
+	p.hasSent = false // so that sendInitiation does not wait for rekeyTimeout
 	if s := p.current.Load(); s != nil {
 		s.expire()
 	}
@@ -282,6 +290,7 @@ func (p *Peer) retransmitInitiation() {
 		return
 	}
 	p.mu.Unlock()
+	// Give up: drop the waiting packets, and make sure that the remaining keys are erased later.
 	p.device.sender.purge(p)
 	p.timers.clear(keepaliveTimer)
 	if !p.timers.isSet(eraseKeysTimer) {

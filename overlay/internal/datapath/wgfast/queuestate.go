@@ -10,11 +10,11 @@ import (
 type sendCounter int
 
 const (
-	dropNoSession sendCounter = iota
-	dropNoRoute
-	dropBadOffload
-	dropSocketClosed
-	sendCounters
+	dropNoSession    sendCounter = iota // the packet was queued for a peer that has no usable session
+	dropNoRoute                         // no peer has the destination, or the peer was removed
+	dropBadOffload                      // the virtio header is invalid, or the kernel could not describe the packet
+	dropSocketClosed                    // the socket was full, and the sender was closed or the peer was removed
+	sendCounters                        // the number of counters
 )
 
 // sendCounterNames are stable: docs/reference/queueing.md explains them.
@@ -76,17 +76,21 @@ func (d *Device) SetPeerRate(public Key, rate int64) {
 	})
 }
 
-// busyBytes is the number of bytes sent after which a peer is busy. One delay probe for so many bytes adds 2 %.
+// busyBytes is the number of bytes sent after which a peer is busy, so that package shaping probes the delay of its
+// path. One probe for so many bytes adds 2 % of traffic.
 const busyBytes = 8 << 10
 
+// noteBusyLocked lists a peer for TakeBusy, once busyBytes were sent to the peer since TakeBusy last returned that peer.
 func (s *sender) noteBusyLocked(p *Peer) {
-	if out := &p.out; !out.busy && !out.removed && out.queue.Sent()-out.reported >= busyBytes {
-		out.busy = true
-		s.busy = append(s.busy, p)
-		select {
-		case s.busySignal <- struct{}{}:
-		default:
-		}
+	out := &p.out
+	if out.busy || out.removed || out.queue.Sent()-out.reported < busyBytes {
+		return
+	}
+	out.busy = true
+	s.busy = append(s.busy, p)
+	select {
+	case s.busySignal <- struct{}{}:
+	default: // a signal is already pending
 	}
 }
 

@@ -13,6 +13,8 @@ import (
 
 // receiver decrypts batches of messages and writes their packets to the interface. Each receiver belongs to one
 // goroutine. Across receivers, the packets of a peer stay in the order of the calls to add.
+//
+// For each batch, the goroutine calls begin, then add for each message, and then finish.
 type receiver struct {
 	device *Device
 	out    writer
@@ -59,6 +61,8 @@ func (r *receiver) add(b []byte, from conn.Endpoint) {
 	}
 }
 
+// addTransport appends a transport message to the last run, or starts a run if the message is of another session. A new
+// run takes a ticket, which fixes its place in the delivery order of the peer.
 func (r *receiver) addTransport(b []byte, ecn byte) {
 	index := binary.LittleEndian.Uint32(b[transportReceiver:])
 	if len(r.runs) == 0 || r.runs[len(r.runs)-1].session.localIndex != index {
@@ -105,7 +109,8 @@ func (r *receiver) decrypt(s *session, messages []transportMessage) {
 	}
 }
 
-// deliver checks decrypted messages and writes their packets. The caller has entered the peer's sequencer.
+// deliver checks decrypted messages against the replay window and the allowed IPs, applies the outer ECN field, and
+// writes the packets to the interface. The caller has entered the peer's sequencer.
 func (r *receiver) deliver(s *session, messages []transportMessage) {
 	var (
 		drops   = &r.device.drops
@@ -122,6 +127,7 @@ func (r *receiver) deliver(s *session, messages []transportMessage) {
 			drops.add(dropReplay, 1)
 			continue
 		}
+		// The first authentic message confirms a session that the peer initiated. Load saves an atomic write for the rest.
 		if s.unconfirmed.Load() && s.unconfirmed.Swap(false) {
 			s.peer.confirmSession(s)
 		}
@@ -179,7 +185,8 @@ func (p *Peer) recordReceived(bytes uint64, hasData bool, now time.Duration) {
 	}
 	// The session may expire before the send path has a reason to rekey (paper, section 6.2).
 	s := p.current.Load()
-	if s != nil && s.initiator && now-s.created > rekeyOnReceiveTime && !p.rekeyedOnReceive.Swap(true) {
+	expiresSoon := s != nil && s.initiator && now-s.created > rekeyOnReceiveTime
+	if expiresSoon && !p.rekeyedOnReceive.Swap(true) {
 		p.sendInitiation(false)
 	}
 }

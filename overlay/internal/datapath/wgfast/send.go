@@ -18,30 +18,33 @@ const bulkSegments = 32
 // sender queues the packets for all peers, encrypts on all CPUs, and sends the packets of each peer in order. A
 // goroutine dequeues one burst at a time, and reserves the burst's counters and its position in the peer's send
 // order in the same step.
+//
+// A frame passes classify and enqueueLocked into the queue of its peer. egress.Sender picks the next peer and calls
+// Peer.SendBurstLocked, which dequeues and encrypts a burst. transmitLocked then sends the bursts in dequeue order.
 type sender struct {
 	*egress.Sender // its lock guards busy and Peer.out, and is taken after Peer.mu
 
 	device     *Device
 	socket     udp.Sender
-	seed       maphash.Seed
+	seed       maphash.Seed // the key of the flow hash
 	counters   [sendCounters]atomic.Uint64
 	busySignal chan struct{} // see Device.Busy
-	busy       []*Peer
+	busy       []*Peer       // the peers that the next Device.TakeBusy returns
 }
 
 // sendState is the sending state of a peer.
 type sendState struct {
 	queue egress.Queue
 
-	first, last  *burst // the list of bursts that are dequeued and not yet sent
-	bursts       int    // the length of that list
-	transmitting bool   // a goroutine is sending the bursts
-	socketFull   bool
-	burstLimit   egress.BurstLimit
+	first, last  *burst            // the list of bursts that are dequeued and not yet sent
+	bursts       int               // the length of that list
+	transmitting bool              // a goroutine is sending the bursts
+	socketFull   bool              // the socket did not take a whole burst; set until no encrypted burst is left
+	burstLimit   egress.BurstLimit // bytes; shrinks when the socket is full, and grows while the socket takes full bursts
 
-	noSession        bool // the queue is paused until there is a session
-	waitedForSession bool // noSession was set since the last dequeue
-	removed          bool
+	noSession        bool   // the queue is paused until there is a session
+	waitedForSession bool   // noSession was set since the last dequeue
+	removed          bool   // the peer was removed, so nothing more is queued
 	busy             bool   // the peer is in sender.busy
 	reported         uint64 // bytes sent, at the last Device.TakeBusy
 }
@@ -56,7 +59,8 @@ func newSender(d *Device, queues *egress.Sender) *sender {
 	}
 }
 
-// serve queues the frames from the interface reader, and sends; see egress.Sender.ServeLocked.
+// serve queues the frames from the interface reader, and sends. more and polls are those of frameSource. again tells
+// the reader to read without waiting and to call serve again; see egress.Sender.ServeLocked.
 func (s *sender) serve(frames []*frame, more, polls bool) (again bool) {
 	s.classify(frames)
 	s.Lock()
@@ -74,7 +78,7 @@ func (s *sender) inject(frames []*frame) {
 	s.SendLocked()
 }
 
-// classify finds the peer and the flow of each frame.
+// classify finds the peer and the flow of each frame. Consecutive frames to one address share one lookup.
 func (s *sender) classify(frames []*frame) {
 	var (
 		last netip.Addr
@@ -103,6 +107,7 @@ func (s *sender) flowOf(packet []byte) uint32 {
 	return egress.FlowHash(s.seed, packet)
 }
 
+// enqueueLocked adds classified frames to the queues of their peers. It drops and counts a frame that has no peer.
 func (s *sender) enqueueLocked(frames []*frame) {
 	now := s.Now()
 	mtu := int(s.device.mtu.Load())
@@ -121,7 +126,8 @@ func (s *sender) enqueueLocked(frames []*frame) {
 		f.Size = messageSize(f.segmentSize(0), mtu)
 		f.LastSize = messageSize(f.segmentSize(n-1), mtu)
 		s.Queues.Enqueue(&p.out.queue, &f.Packet, now)
-		if p.out.noSession { // each new packet is a reason for a handshake
+		// Each new packet is a reason for a handshake. Resuming the queue lets SendBurstLocked start that handshake.
+		if p.out.noSession {
 			p.out.noSession = false
 			s.updatePauseLocked(p)
 		}
@@ -134,13 +140,14 @@ func (s *sender) enqueueLocked(frames []*frame) {
 func (s *sender) updatePauseLocked(p *Peer) {
 	out := &p.out
 	maxBursts := 2 * s.CPUs
-	if out.burstLimit < fq.MaxBurst/4 {
+	if out.burstLimit < fq.MaxBurst/4 { // a full socket has lowered the burst limit
 		maxBursts = 1
 	}
 	s.Queues.Pause(&out.queue, out.noSession || out.socketFull || out.bursts >= maxBursts)
 }
 
-// SendBurstLocked dequeues, encrypts and sends one burst. It implements egress.Destination.
+// SendBurstLocked dequeues, encrypts and sends one burst, and releases the lock meanwhile. Without a usable session, it
+// pauses the queue and starts a handshake instead. It implements egress.Destination.
 func (p *Peer) SendBurstLocked(now time.Duration) {
 	s := p.device.sender
 	out := &p.out
@@ -170,6 +177,7 @@ func (p *Peer) SendBurstLocked(now time.Duration) {
 		r.Value.(*frame).release(r.Count)
 	}
 	b.encrypted = true
+	// One goroutine at a time transmits for a peer. If another goroutine is transmitting, it also sends this burst.
 	if !out.transmitting {
 		out.transmitting = true
 		if !s.transmitLocked(p) {
@@ -179,10 +187,10 @@ func (p *Peer) SendBurstLocked(now time.Duration) {
 }
 
 // dequeueLocked dequeues the next burst of a peer, reserves its counters, and appends the burst to the peer's
-// list. It returns nil if all packets were dropped.
+// list. count is the number of segments in the burst. The burst is nil if all packets were dropped.
 func (s *sender) dequeueLocked(p *Peer, session *session, now time.Duration) (b *burst, count int) {
 	out := &p.out
-	if out.waitedForSession {
+	if out.waitedForSession { // the wait for a handshake must not count as congestion
 		out.waitedForSession = false
 		out.queue.ResetAge(now)
 	}
@@ -212,7 +220,7 @@ func (s *sender) dequeueLocked(p *Peer, session *session, now time.Duration) (b 
 
 // transmitLocked sends the encrypted bursts at the head of a peer's list, and releases the lock meanwhile. It
 // reports false if encrypted bursts remain, because the socket is full or other goroutines encrypt faster than
-// this goroutine sends.
+// this goroutine sends. The caller has set transmitting, and must call transmitLocked again after a result of false.
 func (s *sender) transmitLocked(p *Peer) (done bool) {
 	out := &p.out
 	for n := 0; out.first != nil && out.first.encrypted; n++ {
@@ -224,9 +232,9 @@ func (s *sender) transmitLocked(p *Peer) (done bool) {
 		sent := b.send(p)
 		s.Lock()
 		switch {
-		case !sent && (s.ClosedLocked() || out.removed):
+		case !sent && (s.ClosedLocked() || out.removed): // drop the rest of the burst instead of waiting for the socket
 			s.count(dropSocketClosed, len(b.messages)-b.sent)
-		case !sent:
+		case !sent: // the burst stays at the head of the list until the socket has room
 			if !out.socketFull {
 				out.socketFull = true
 				out.burstLimit.Decrease(len(b.data))
@@ -250,7 +258,8 @@ func (s *sender) transmitLocked(p *Peer) (done bool) {
 	return true
 }
 
-// transmitRest continues transmitLocked on a goroutine that may wait, because it serves no other peer.
+// transmitRest calls transmitLocked until no encrypted burst is left. It runs on a goroutine that serves no other peer,
+// and so it may wait for a full socket.
 func (s *sender) transmitRest(p *Peer) {
 	s.Lock()
 	defer s.Unlock()
@@ -314,7 +323,7 @@ func (p *Peer) recordSent(bytes int, hasData bool) {
 	}
 }
 
-// linkOverhead is how many bytes the underlay adds to a message, if the endpoint knows.
+// linkOverhead returns how many bytes the underlay adds to a message, or 0 if the endpoint does not report that.
 func (p *Peer) linkOverhead() int {
 	if e, ok := p.endpoint.(interface{ Overhead() int }); ok {
 		return e.Overhead()

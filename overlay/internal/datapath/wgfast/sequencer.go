@@ -8,11 +8,11 @@ import (
 // sequencer is a ticket lock: goroutines that decrypt in parallel deliver in the order in which they
 // took their tickets. The zero value is ready.
 type sequencer struct {
-	issued  atomic.Uint64
-	serving atomic.Uint64 // written under mu
+	issued  atomic.Uint64 // the next ticket to hand out
+	serving atomic.Uint64 // the ticket whose holder may enter; written under mu
 
 	mu      sync.Mutex
-	changed sync.Cond
+	changed sync.Cond // signalled when serving advances
 }
 
 // ticket returns the next ticket. The caller must call enter with the ticket, and then leave.
@@ -33,6 +33,7 @@ func (s *sequencer) enter(ticket uint64) {
 	}
 }
 
+// leave lets the holder of the next ticket enter.
 func (s *sequencer) leave() {
 	s.mu.Lock()
 	s.serving.Add(1)

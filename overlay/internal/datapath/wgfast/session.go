@@ -32,6 +32,7 @@ type session struct {
 	replayWindow              replay.Filter // guarded by peer.delivery
 }
 
+// newSession returns the session of a completed handshake, with its local and remote index. It erases keys.
 func newSession(p *Peer, keys *transportKeys, local, remote uint32, initiator bool) *session {
 	s := &session{
 		peer:          p,
@@ -71,7 +72,8 @@ func (s *session) canSend(now time.Duration) bool {
 
 // needsRekey reports whether the sender should start a handshake after sending (paper, section 6.2).
 func (s *session) needsRekey(now time.Duration) bool {
-	return s.initiator && now-s.created > rekeyAfterTime || s.counter.Load() > rekeyAfterMessages
+	tooOld := s.initiator && now-s.created > rekeyAfterTime
+	return tooOld || s.counter.Load() > rekeyAfterMessages
 }
 
 // acceptCounter records the counter of an authentic message in the replay window, and reports false for a replay.

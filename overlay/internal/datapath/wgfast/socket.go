@@ -53,7 +53,7 @@ func (d *Device) serveSocket(receive conn.ReceiveFunc) {
 	s.readToken <- struct{}{}
 	r := d.newReceiver()
 	b := s.newBatch(idleBatch)
-	for n := 0; n >= 0; {
+	for n := 0; n != readEnded; {
 		n = s.serveBatch(r, b)
 	}
 }
@@ -72,7 +72,8 @@ func (s *socket) runWorker() {
 	}
 }
 
-// serveBatch reads and delivers one batch. It returns the number of datagrams, or readEnded.
+// serveBatch reads and delivers one batch. It returns the number of datagrams, or readEnded. It holds the read token
+// until the messages have their place in the delivery order, and decrypts while the next goroutine reads.
 func (s *socket) serveBatch(r *receiver, b *udp.Batch) int {
 	if _, open := <-s.readToken; !open {
 		return readEnded
@@ -92,7 +93,7 @@ func (s *socket) serveBatch(r *receiver, b *udp.Batch) int {
 	}
 	s.readToken <- struct{}{}
 	r.finish()
-	if n == b.Size() && n < s.batchSize {
+	if n == b.Size() && n < s.batchSize { // the read has filled the small initial batch, so change to a full batch
 		*b = *s.newBatch(s.batchSize)
 	}
 	return n

@@ -43,6 +43,7 @@ type timers struct {
 	running sync.Mutex // held while expired timers are handled
 }
 
+// set makes a timer expire after delay. callback is the function of the runtime timer, and must call runExpired.
 func (t *timers) set(id timerID, now, delay time.Duration, callback func()) {
 	at := int64(now + delay)
 	t.deadlines[id].Store(at)
@@ -51,6 +52,7 @@ func (t *timers) set(id timerID, now, delay time.Duration, callback func()) {
 	}
 }
 
+// clear cancels a timer. The runtime timer stays scheduled.
 func (t *timers) clear(id timerID) {
 	if t.deadlines[id].Load() != 0 {
 		t.deadlines[id].Store(0)
@@ -63,7 +65,9 @@ func (t *timers) isSet(id timerID) bool { return t.deadlines[id].Load() != 0 }
 func (t *timers) schedule(now time.Duration, at int64, callback func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if next := t.next.Load(); t.stopped || next != 0 && next <= at {
+	next := t.next.Load()
+	firesInTime := next != 0 && next <= at
+	if t.stopped || firesInTime {
 		return
 	}
 	t.next.Store(at)
@@ -81,7 +85,9 @@ func (t *timers) runExpired(now func() time.Duration, handle func(timerID), call
 	t.next.Store(0) // before the deadlines are read, so that a concurrent set schedules the runtime timer
 	at := now()
 	for id := range timerCount {
-		if due := t.deadlines[id].Load(); due != 0 && due <= int64(at) && t.deadlines[id].CompareAndSwap(due, 0) {
+		due := t.deadlines[id].Load()
+		expired := due != 0 && due <= int64(at)
+		if expired && t.deadlines[id].CompareAndSwap(due, 0) { // the swap fails if the timer was just set or cleared
 			handle(id)
 		}
 	}

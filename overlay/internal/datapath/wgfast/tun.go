@@ -9,8 +9,8 @@ import (
 
 // frameSource reads the interface. It is not safe for concurrent use.
 type frameSource interface {
-	// read appends packets to frames. more says that further packets are probably waiting. Without wait, a source that
-	// polls may return no packet.
+	// read appends packets to frames. more says that further packets are probably waiting. If wait is false, a source
+	// that polls returns at once, even without a packet.
 	read(frames []*frame, wait bool) (_ []*frame, more bool, err error)
 	// polls reports whether read can return without a packet.
 	polls() bool
@@ -30,6 +30,7 @@ func newDeviceSource(d *Device) *deviceSource {
 
 func (*deviceSource) polls() bool { return false }
 
+// read implements frameSource. It always waits for a packet.
 func (s *deviceSource) read(frames []*frame, _ bool) ([]*frame, bool, error) {
 	n, err := s.tun.Read(s.bufs, s.sizes, headerSize)
 	for i := 0; i < n; {
@@ -37,7 +38,7 @@ func (s *deviceSource) read(frames []*frame, _ bool) ([]*frame, bool, error) {
 		frames = append(frames, f)
 		i = i + f.segments()
 	}
-	if errors.Is(err, tun.ErrTooManySegments) {
+	if errors.Is(err, tun.ErrTooManySegments) { // segments were lost, but the interface still works
 		err = nil
 	}
 	return frames, n >= bulkSegments, err
@@ -45,8 +46,9 @@ func (s *deviceSource) read(frames []*frame, _ bool) ([]*frame, bool, error) {
 
 func (s *deviceSource) packet(i int) []byte { return s.bufs[i][headerSize:][:s.sizes[i]] }
 
-// coalesce copies packet i into a frame, together with the following packets before n that could be segments of
-// the same GSO packet. The queue then handles one frame, and another CPU reads contiguous memory.
+// coalesce copies packet i of the n packets of a read into a frame. It appends the following packets as long as they
+// could be segments of the same GSO packet: they are of the same flow and size, and only the last may be shorter. The
+// queue then handles one frame, and another CPU reads contiguous memory.
 func (s *deviceSource) coalesce(i, n int) *frame {
 	first := s.packet(i)
 	end := i + 1
@@ -73,7 +75,7 @@ func (d *Device) readInterface() {
 	var (
 		in     = newFrameSource(d)
 		frames []*frame
-		spare  []*frame
+		spare  []*frame // swaps with frames during a diversion, to save an allocation
 	)
 	for wait := true; ; {
 		var more bool
@@ -84,7 +86,8 @@ func (d *Device) readInterface() {
 			spare = frames
 			frames = kept
 		}
-		wait = !d.sender.serve(frames, more, in.polls())
+		again := d.sender.serve(frames, more, in.polls())
+		wait = !again
 		clear(frames)
 		if err != nil {
 			if !errors.Is(err, os.ErrClosed) {

@@ -29,16 +29,16 @@ type kernelSource struct {
 	device  *Device
 	next    *frame // the buffer for the next read
 	yielder *nonblock.Yielder
-	readAll func(fd uintptr) bool
+	readAll func(fd uintptr) bool // drain, as the callback of raw.Read
 
-	hasRead       bool // a packet since the last wait
+	hasRead       bool // a packet was read since the last wait for the interface
 	singleWakeups int  // the successive wake-ups for a single packet, up to sparseWakeups
 
 	// These fields belong to the current call of read.
-	frames []*frame
-	wait   bool
-	more   bool
-	failed bool
+	frames []*frame // the result so far
+	wait   bool     // the caller waits for a packet if the interface is empty
+	more   bool     // drain has stopped at a limit, so further packets are probably waiting
+	failed bool     // a read has failed
 }
 
 // newFrameSource returns a kernelSource if the interface has virtio headers.
@@ -67,7 +67,8 @@ func newWriter(t tun.Device, disabled offload.Disabled, d *drops) writer {
 
 func (*kernelSource) polls() bool { return true }
 
-// read repeats a failed read through the tun.Device, whose wrappers decide what the error means.
+// read implements frameSource. If the raw read fails without a packet and the caller waits, read repeats the read
+// through the tun.Device, whose wrappers decide what the error means.
 func (s *kernelSource) read(frames []*frame, wait bool) ([]*frame, bool, error) {
 	s.frames = frames
 	s.wait = wait
@@ -97,7 +98,7 @@ func (s *kernelSource) drain(fd uintptr) bool {
 			if s.countPacket() {
 				return true
 			}
-		case unix.EAGAIN:
+		case unix.EAGAIN: // the interface is empty
 			if len(s.frames) > 0 || !s.wait {
 				return true
 			}
@@ -106,7 +107,7 @@ func (s *kernelSource) drain(fd uintptr) bool {
 			return false
 		case unix.EINVAL: // a packet that the kernel cannot describe (tun_put_user in drivers/net/tun.c)
 			s.device.sender.count(dropBadOffload, 1)
-		case unix.EINTR:
+		case unix.EINTR: // read again
 		default:
 			s.failed = true
 			return true
@@ -116,7 +117,8 @@ func (s *kernelSource) drain(fd uintptr) bool {
 	return true
 }
 
-// countPacket reports whether the packet that was just read is probably the only packet of this wake-up.
+// countPacket updates singleWakeups for the packet that was just read. It reports whether that packet is probably the
+// only packet of this wake-up.
 func (s *kernelSource) countPacket() (single bool) {
 	if s.hasRead {
 		s.singleWakeups = 0
