@@ -1,6 +1,10 @@
 // Package flowtrace sends the packets of a test flow and observes what this host does with them
 // (docs/reference/doctor.md). A packet socket sees them arrive and leave, package fw traces them through netfilter, and
-// the kernel's counters say why it has dropped them elsewhere. The package reports observations and draws no conclusion.
+// the kernel's counters say why the kernel has dropped them elsewhere. The package reports observations and draws no
+// conclusion.
+//
+// A [Probe] builds and recognises the packets of the flow, a [Sender] injects them, and an [Observer] records a [Fate] for
+// each kind of packet. [Examine], [Solicit] and [Overhear] test or listen to the hosts of a LAN.
 package flowtrace
 
 import (
@@ -21,18 +25,19 @@ type Config struct {
 	Probe
 	IPv6  bool
 	Link  string   // the overlay interface
-	Links []string // those on which the packets are expected
+	Links []string // the interfaces on which the packets are expected
 	// KeepHost leaves nftables alone, so that only arrivals and departures are seen.
 	KeepHost bool
 	// Contain drops the packets that are about to enter the overlay.
 	Contain bool
 }
 
-// Fate is what has become of the packets of one Kind.
+// Fate records what this host did with the packets of one Kind.
 type Fate struct {
-	In, Out     string // the interfaces on which they have arrived and left
-	First, Last Packet // before and after NAT
-	// The following are those of fw.Passage, for a packet that was dropped or else for the one that got furthest.
+	In, Out     string // the interfaces on which the packets arrived and left; "" if the capture did not see that
+	First, Last Packet // the headers before and after NAT
+	// The remaining fields come from the fw.Passage of a packet that a rule dropped, or else of the packet that got
+	// furthest. Routed is the name of the interface that routing chose. Changes has the rules of all passages.
 	Hook           fw.Hook
 	Passed         bool
 	Routed         string
@@ -40,7 +45,7 @@ type Fate struct {
 	Drops, Changes []fw.Rule
 }
 
-// Seen reports whether there was such a packet.
+// Seen reports whether a packet of this Kind was observed.
 func (f Fate) Seen() bool { return f.First.Kind != Other }
 
 // Delivered reports whether the packet has passed the input hook.
@@ -52,8 +57,8 @@ type Fates [kinds]Fate
 // Observation is the result of an Observer.
 type Observation struct {
 	Fates    Fates
-	Untraced error    // why netfilter was not traced
-	Counters []string // the kernel's counters that have risen, of all traffic
+	Untraced error    // why netfilter was not traced; nil if it was traced
+	Counters []string // the names of the kernel's counters that have risen; they count all traffic of the host
 	IPsec    []string // the policies that apply to the packets
 }
 
@@ -66,21 +71,21 @@ type Sender interface {
 // Observer watches the packets of a Probe. Safe for concurrent use.
 type Observer struct {
 	cfg      Config
-	counters map[string]uint64
-	names    map[int]string
+	counters map[string]uint64 // the kernel's counters at the start
+	names    map[int]string    // a cache of interface names, by index
 
 	mu       sync.Mutex // guards all below
 	capture  *capture   // nil after Finish
-	tracer   *fw.Tracer
-	untraced error
+	tracer   *fw.Tracer // nil if the trace could not start
+	untraced error      // why netfilter is not traced
 	fates    Fates
-	timer    *time.Timer // empties the sockets
+	timer    *time.Timer // calls Captured after each Interval, which empties the sockets
 }
 
 const (
-	// Interval is that at which an Observer has news.
+	// Interval is how often an Observer reads its sockets.
 	Interval = 20 * time.Millisecond
-	// settling lets a packet that is on its way through the host arrive.
+	// settling is how long to wait for packets that are still on their way through the host.
 	settling = 50 * time.Millisecond
 )
 
@@ -100,6 +105,7 @@ func Observe(cfg Config) (*Observer, error) {
 	return o, nil
 }
 
+// trace starts a netfilter trace of the probe's packets, unless cfg.KeepHost forbids that.
 func trace(cfg Config) (*fw.Tracer, error) {
 	if cfg.KeepHost {
 		return nil, errKeepHost
@@ -118,16 +124,24 @@ func (o *Observer) Captured() Fates {
 	return o.fates
 }
 
-// read adds the waiting frames. A frame passes a port before its bridge or VLAN, and leaves in the opposite order.
+// read adds the waiting frames to the fates, and lets the tracer read its events.
+//
+// An incoming frame passes a port before its bridge or VLAN, and an outgoing frame passes them in the opposite order.
+// read keeps the last arrival and the first departure, so that a Fate names the bridge or the VLAN.
 func (o *Observer) read() {
 	for frame := range o.capture.frames {
 		p, link := o.cfg.parse(frame.data), o.nameOf(frame.link)
 		switch f := &o.fates[p.Kind]; {
-		case strings.HasPrefix(link, hostnet.InjectorPrefix), frame.outgoing && link == loopback:
+		case strings.HasPrefix(link, hostnet.InjectorPrefix): // the interface of the Sender, which is not part of the flow's path
+		case frame.outgoing && link == loopback: // the packet stays on this host
 		case !frame.outgoing:
-			f.In, f.First, f.Last = link, p, cmp.Or(f.Last, p)
+			f.In = link
+			f.First = p
+			f.Last = cmp.Or(f.Last, p)
 		case f.Out == "":
-			f.Out, f.First, f.Last = link, cmp.Or(f.First, p), p
+			f.Out = link
+			f.First = cmp.Or(f.First, p)
+			f.Last = p
 		}
 	}
 	if o.tracer != nil {
@@ -137,6 +151,7 @@ func (o *Observer) read() {
 
 const loopback = "lo"
 
+// nameOf returns the name of the interface with an index, or "" if there is no such interface.
 func (o *Observer) nameOf(index int) string {
 	if _, known := o.names[index]; !known {
 		o.names[index] = ""
@@ -155,7 +170,8 @@ func (o *Observer) Finish() (result Observation) {
 	o.timer.Stop()
 	o.read()
 	o.capture.close()
-	if o.capture = nil; o.tracer != nil {
+	o.capture = nil
+	if o.tracer != nil {
 		var passages []fw.Passage
 		passages, o.untraced = o.tracer.Passages()
 		_ = o.tracer.Close() // the next start removes a table that remains, which changes no packet
@@ -175,10 +191,14 @@ func (o *Observer) Finish() (result Observation) {
 	}
 	slices.Sort(result.Counters)
 	slices.Sort(result.IPsec)
-	result.Fates, result.Untraced, result.IPsec = o.fates, o.untraced, slices.Compact(result.IPsec)
+	result.IPsec = slices.Compact(result.IPsec)
+	result.Fates = o.fates
+	result.Untraced = o.untraced
 	return result
 }
 
+// addPassage merges the netfilter trace of one packet into the Fate of its Kind. The Fate keeps the first passage that a
+// rule dropped, or else the passage that got furthest.
 func (o *Observer) addPassage(p fw.Passage) {
 	first := o.cfg.parse(p.First)
 	f := &o.fates[first.Kind]
@@ -187,11 +207,20 @@ func (o *Observer) addPassage(p fw.Passage) {
 			f.Changes = append(f.Changes, r)
 		}
 	}
-	further := p.Hook > f.Hook || p.Hook == f.Hook && p.Passed
-	if len(f.Drops) > 0 || len(p.Drops) == 0 && (!further || o.nameOf(p.Out) == loopback) {
+	if len(f.Drops) > 0 {
 		return
 	}
-	f.Hook, f.Passed, f.Routed, f.Mark, f.Drops = p.Hook, p.Passed, o.nameOf(p.Out), p.Mark, p.Drops
+	if len(p.Drops) == 0 {
+		further := p.Hook > f.Hook || (p.Hook == f.Hook && p.Passed)
+		if !further || o.nameOf(p.Out) == loopback {
+			return
+		}
+	}
+	f.Hook, f.Passed = p.Hook, p.Passed
+	f.Routed = o.nameOf(p.Out)
+	f.Mark = p.Mark
+	f.Drops = p.Drops
+	// The headers from the trace stand in for an arrival or a departure that the capture did not see.
 	if f.In == "" {
 		f.First = first
 	}

@@ -29,12 +29,12 @@ func Overhear(ctx context.Context, duration time.Duration) (senders map[string][
 	senders = make(map[string][]netip.Addr)
 	for f := range c.frames {
 		at := slices.IndexFunc(links, func(i net.Interface) bool { return i.Index == f.link })
-		fromThisHost := slices.ContainsFunc(links, func(i net.Interface) bool { return slices.Equal([]byte(i.HardwareAddr), f.from[:]) })
+		fromThisHost := f.sentByOneOf(links)
 		if at < 0 || f.outgoing || fromThisHost || len(f.data) < arpSize {
 			continue
 		}
 		name := links[at].Name
-		sender := netip.AddrFrom4([4]byte(f.data[14:]))
+		sender := netip.AddrFrom4([4]byte(f.data[arpSenderIP:]))
 		// ARP probes have no sender (RFC 5227), and a link-local sender belongs to no subnet.
 		if sender.IsGlobalUnicast() && len(senders[name]) < maxOverheard && !slices.Contains(senders[name], sender) {
 			senders[name] = append(senders[name], sender)

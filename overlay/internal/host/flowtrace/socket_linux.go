@@ -14,15 +14,18 @@ import (
 
 // capture is a packet socket on all interfaces. It sees a packet arrive before tc and netfilter do, and leave after
 // the qdisc (__netif_receive_skb_core and xmit_one in net/core/dev.c).
-type capture struct{ in, out int } // a socket does not see the packets that it sends
+//
+// A socket does not see the packets that it sends itself, so capture receives on the socket in and sends on the socket out.
+type capture struct{ in, out int }
 
 const (
 	// snapLength covers the headers that parse reads.
 	snapLength = 96
-	// maxFrames bounds the work of one reading.
+	// maxFrames is the number of frames that one call of frames reads at most.
 	maxFrames = 256
 )
 
+// openCapture captures the packets of the probe, and with arp also all ARP packets.
 func openCapture(cfg Config, arp bool) (*capture, error) {
 	return openFiltered(filter(cfg, arp))
 }
@@ -32,29 +35,31 @@ func captureNeighbours() (*capture, error) {
 	const nextHeader = 6 // RFC 8200
 	return openFiltered([]bpf.Instruction{
 		bpf.LoadExtension{Num: bpf.ExtProto},
-		bpf.JumpIf{Val: unix.ETH_P_ARP, SkipTrue: 5},
-		bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipFalse: 5},
+		bpf.JumpIf{Val: unix.ETH_P_ARP, SkipTrue: 5},   // accept ARP
+		bpf.JumpIf{Val: unix.ETH_P_IPV6, SkipFalse: 5}, // reject unless IPv6
 		bpf.LoadAbsolute{Off: nextHeader, Size: 1},
-		bpf.JumpIf{Val: unix.IPPROTO_ICMPV6, SkipFalse: 3},
-		bpf.LoadAbsolute{Off: header6, Size: 1},
+		bpf.JumpIf{Val: unix.IPPROTO_ICMPV6, SkipFalse: 3}, // reject unless ICMPv6
+		bpf.LoadAbsolute{Off: header6, Size: 1},            // the ICMPv6 type
 		bpf.JumpIf{Val: neighbourAdvertisement, SkipFalse: 1},
-		bpf.RetConstant{Val: snapLength},
-		bpf.RetConstant{},
+		bpf.RetConstant{Val: snapLength}, // accept
+		bpf.RetConstant{},                // reject
 	})
 }
 
-// captureUntaggedARP captures ARP packets. On a trunk, a packet socket also sees the frames of all other VLANs.
+// captureUntaggedARP captures the ARP packets that have no VLAN tag. On a trunk, a packet socket would otherwise also
+// see the frames of all other VLANs.
 func captureUntaggedARP() (*capture, error) {
 	return openFiltered([]bpf.Instruction{
 		bpf.LoadExtension{Num: bpf.ExtProto},
 		bpf.JumpIf{Val: unix.ETH_P_ARP, SkipFalse: 3},
 		bpf.LoadExtension{Num: bpf.ExtVLANTagPresent},
 		bpf.JumpIf{Val: 0, SkipFalse: 1},
-		bpf.RetConstant{Val: snapLength},
-		bpf.RetConstant{},
+		bpf.RetConstant{Val: snapLength}, // accept
+		bpf.RetConstant{},                // reject
 	})
 }
 
+// openFiltered opens a capture that receives the packets which a classic BPF program accepts.
 func openFiltered(filter []bpf.Instruction) (*capture, error) {
 	program, err := bpf.Assemble(filter)
 	if err != nil {
@@ -71,8 +76,9 @@ func openFiltered(filter []bpf.Instruction) (*capture, error) {
 			return nil, fmt.Errorf("open a packet socket, which needs CAP_NET_RAW and AF_PACKET in the unit's RestrictAddressFamilies: %w", err)
 		}
 	}
+	socketFilter := &unix.SockFprog{Len: uint16(len(instructions)), Filter: &instructions[0]}
 	err = errors.Join(
-		unix.SetsockoptSockFprog(c.in, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(instructions)), Filter: &instructions[0]}),
+		unix.SetsockoptSockFprog(c.in, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, socketFilter),
 		unix.Bind(c.in, &unix.SockaddrLinklayer{Protocol: htons(unix.ETH_P_ALL)}))
 	if err != nil {
 		c.close()
@@ -81,9 +87,12 @@ func openFiltered(filter []bpf.Instruction) (*capture, error) {
 	return c, nil
 }
 
-// filter accepts the packets with a word of the probe. A load beyond the end of a packet rejects that packet.
+// filter returns a BPF program that accepts the packets with one of the words of Probe.words, and with arp also all ARP
+// packets. A load beyond the end of a packet rejects that packet, so the program relies on the ascending offsets of the
+// words.
 func filter(cfg Config, arp bool) []bpf.Instruction {
 	accept, reject := bpf.RetConstant{Val: snapLength}, bpf.RetConstant{}
+	// skipHeader loads the length of the IP header into register X, to which LoadIndirect adds the offset of a word.
 	family, skipHeader := uint32(unix.ETH_P_IP), bpf.Instruction(bpf.LoadMemShift{})
 	if cfg.IPv6 {
 		family, skipHeader = unix.ETH_P_IPV6, bpf.LoadConstant{Dst: bpf.RegX, Val: header6}
@@ -110,7 +119,13 @@ func (c *capture) frames(yield func(frame) bool) {
 		if err != nil || !ok {
 			return
 		}
-		f := frame{at.Ifindex, at.Pkttype == unix.PACKET_OUTGOING, at.Protocol == htons(unix.ETH_P_ARP), hostnet.MAC(at.Addr[:]), b[:n]}
+		f := frame{
+			link:     at.Ifindex,
+			outgoing: at.Pkttype == unix.PACKET_OUTGOING,
+			arp:      at.Protocol == htons(unix.ETH_P_ARP),
+			from:     hostnet.MAC(at.Addr[:]),
+			data:     b[:n],
+		}
 		if at.Pkttype != unix.PACKET_OTHERHOST && !yield(f) {
 			return
 		}
@@ -119,6 +134,7 @@ func (c *capture) frames(yield func(frame) bool) {
 
 // send sends an IP or ARP packet to a neighbour.
 func (c *capture) send(link int, to hostnet.MAC, packet []byte) {
+	// The first four bits are the IP version. In an ARP packet they are zero.
 	protocol := map[byte]uint16{0: unix.ETH_P_ARP, 4: unix.ETH_P_IP, 6: unix.ETH_P_IPV6}[packet[0]>>4]
 	at := &unix.SockaddrLinklayer{Ifindex: link, Protocol: htons(protocol), Halen: uint8(len(to))}
 	copy(at.Addr[:], to[:])
@@ -127,8 +143,8 @@ func (c *capture) send(link int, to hostnet.MAC, packet []byte) {
 
 func (c *capture) close() { _, _ = unix.Close(c.in), unix.Close(c.out) }
 
-// NewSender returns a Sender of packets for an address. They arrive on an interface from a neighbour, or with the
-// interface "" they are this host's own.
+// NewSender returns a Sender of packets for the address to. The packets arrive on the interface link as if the neighbour
+// with the MAC address from had sent them. If link is "", this host sends the packets itself.
 func NewSender(link string, from hostnet.MAC, to netip.Addr) (Sender, error) {
 	if link != "" {
 		return hostnet.Inject(link, from)
@@ -144,6 +160,7 @@ func NewSender(link string, from hostnet.MAC, to netip.Addr) (Sender, error) {
 	return s, nil
 }
 
+// rawSender sends complete IP packets through a raw socket, as packets of this host.
 type rawSender struct {
 	fd int
 	to unix.Sockaddr

@@ -14,8 +14,8 @@ import (
 )
 
 // Solicit sends an ARP request or a neighbour solicitation from Own to the Hop of each host, and reports for each Link
-// whether any host has answered. A host answers whatever its firewall does with other packets. The result lacks the
-// links that are not Ethernet.
+// whether any host has answered. A host answers such a request even if its firewall drops other packets. The result
+// lacks the links that are not Ethernet.
 func Solicit(ctx context.Context, hosts []Host) (answered map[string]bool, _ error) {
 	links, err := net.Interfaces()
 	if err != nil {
@@ -29,7 +29,8 @@ func Solicit(ctx context.Context, hosts []Host) (answered map[string]bool, _ err
 	answered = make(map[string]bool)
 	for _, link := range links {
 		for _, h := range hosts {
-			if h.Link == link.Name && len(link.HardwareAddr) == len(h.MAC) {
+			isEthernet := len(link.HardwareAddr) == len(h.MAC)
+			if h.Link == link.Name && isEthernet {
 				answered[h.Link] = false
 				to, request := solicitation(link.HardwareAddr, h.Own, h.Hop)
 				c.send(link.Index, to, request)
@@ -42,7 +43,7 @@ func Solicit(ctx context.Context, hosts []Host) (answered map[string]bool, _ err
 			break
 		}
 		for f := range c.frames {
-			if slices.ContainsFunc(links, func(i net.Interface) bool { return slices.Equal([]byte(i.HardwareAddr), f.from[:]) }) {
+			if f.sentByOneOf(links) {
 				continue // another interface of this host is in the same LAN
 			}
 			sender, requester := f.neighbourReply()
@@ -56,21 +57,29 @@ func Solicit(ctx context.Context, hosts []Host) (answered map[string]bool, _ err
 	return answered, ctx.Err()
 }
 
-// solicitation returns an ARP request (RFC 826) or a neighbour solicitation (RFC 4861, section 4.3), and its destination.
+// sentByOneOf reports whether the source MAC address of the frame belongs to one of the interfaces.
+func (f frame) sentByOneOf(links []net.Interface) bool {
+	return slices.ContainsFunc(links, func(i net.Interface) bool { return slices.Equal([]byte(i.HardwareAddr), f.from[:]) })
+}
+
+// solicitation returns a destination MAC address, and an ARP request (RFC 826) or a neighbour solicitation (RFC 4861,
+// section 4.3) for target. mac and own are the addresses of the requester.
 func solicitation(mac net.HardwareAddr, own, target netip.Addr) (hostnet.MAC, []byte) {
 	if target.Is4() {
 		broadcast := hostnet.MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}
-		return broadcast, slices.Concat([]byte{0, 1, 8, 0, 6, 4, 0, 1}, mac, own.AsSlice(), make([]byte, len(mac)), target.AsSlice())
+		arpHeader := []byte{0, 1, 8, 0, 6, 4, 0, 1} // Ethernet, IPv4, the sizes of their addresses, and the operation "request"
+		return broadcast, slices.Concat(arpHeader, mac, own.AsSlice(), make([]byte, len(mac)), target.AsSlice())
 	}
 	source := tcpip.AddrFrom16(own.As16())
 	group := header.SolicitedNodeAddr(tcpip.AddrFrom16(target.As16()))
-	sourceOption := slices.Concat([]byte{1, 1}, mac)
+	sourceOption := slices.Concat([]byte{1, 1}, mac) // the option "source link-layer address", of 8 bytes
 	icmp := header.ICMPv6(slices.Concat(make([]byte, header.ICMPv6MinimumSize), target.AsSlice(), sourceOption))
 	icmp.SetType(header.ICMPv6NeighborSolicit)
 	icmp.SetChecksum(header.ICMPv6Checksum(header.ICMPv6ChecksumParams{Header: icmp, Src: source, Dst: group}))
 	ip := make(header.IPv6, header6)
 	ip.Encode(&header.IPv6Fields{
-		PayloadLength: uint16(len(icmp)), TransportProtocol: header.ICMPv6ProtocolNumber, HopLimit: header.NDPHopLimit, SrcAddr: source, DstAddr: group,
+		PayloadLength: uint16(len(icmp)), TransportProtocol: header.ICMPv6ProtocolNumber, HopLimit: header.NDPHopLimit,
+		SrcAddr: source, DstAddr: group,
 	})
 	return hostnet.MAC([]byte(header.EthernetAddressFromMulticastIPv6Address(group))), append(ip, icmp...)
 }
@@ -81,16 +90,25 @@ const (
 	neighbourAdvertisement = 136
 )
 
+// These are offsets in an ARP packet for IPv4 over Ethernet (RFC 826).
+const (
+	arpOperation = 7 // the low byte
+	arpSenderMAC = 8
+	arpSenderIP  = 14
+	arpTargetIP  = 24
+)
+
 // neighbourReply returns the address that a frame of captureNeighbours answers for, and the address of the requester.
 // It returns zero values if the frame is no incoming reply.
 func (f frame) neighbourReply() (sender, requester netip.Addr) {
-	const target = header6 + header.ICMPv6MinimumSize
+	// These are the offsets of the IPv6 destination address, and of the target address of a neighbour advertisement.
+	const destination, target = 24, header6 + header.ICMPv6MinimumSize
 	switch {
-	case f.outgoing:
-	case f.arp && len(f.data) >= arpSize && f.data[7] == arpReply:
-		return netip.AddrFrom4([4]byte(f.data[14:])), netip.AddrFrom4([4]byte(f.data[24:]))
+	case f.outgoing: // not a reply to this host
+	case f.arp && len(f.data) >= arpSize && f.data[arpOperation] == arpReply:
+		return netip.AddrFrom4([4]byte(f.data[arpSenderIP:])), netip.AddrFrom4([4]byte(f.data[arpTargetIP:]))
 	case !f.arp && len(f.data) >= target+header.IPv6AddressSize:
-		return netip.AddrFrom16([16]byte(f.data[target:])), netip.AddrFrom16([16]byte(f.data[24:]))
+		return netip.AddrFrom16([16]byte(f.data[target:])), netip.AddrFrom16([16]byte(f.data[destination:]))
 	}
 	return sender, requester
 }
