@@ -14,25 +14,27 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 )
 
-// acl is the stage of the ACL for a flow that has entered the tunnel.
+// acl is the stage that evaluates the ACL for a flow that has entered the tunnel. Only a denial ends the trace.
 func (t *tracer) acl(ctx context.Context) bool {
 	if !t.alive(t.far) {
-		return t.stage(stageACL, unknown, "%s cannot be asked", nameOf(t.far))
+		return t.addStage(stageACL, unknown, "%s cannot be asked", nameOf(t.far))
 	}
 	v, err := t.verdict(ctx)
 	switch {
 	case err != nil:
-		return t.stage(stageACL, unknown, "%v", err)
+		return t.addStage(stageACL, unknown, "%v", err)
 	case v.Allow:
-		return t.stage(stageACL, passed, "allowed by %s: %s", v.Organisation, ruleOf(v))
+		return t.addStage(stageACL, passed, "allowed by %s: %s", v.Organisation, ruleOf(v))
 	}
 	t.deny(v)
 	return false
 }
 
-// droppedByACL reports whether a chain of meshd has dropped a flow that the ACL denies, and then fails the stage of the ACL.
+// droppedByACL reports whether a firewall chain of meshd on this gateway has dropped the flow, and the ACL denies the
+// flow. In that case it also adds the failed ACL stage.
 func (t *tracer) droppedByACL(ctx context.Context) bool {
-	if !slices.ContainsFunc(t.here.Fates[flowtrace.Request].Drops, func(r fw.Rule) bool { return r.Ours && !r.RejectsSource() }) {
+	mayEnforceACL := func(r fw.Rule) bool { return r.Ours && !r.RejectsSource() }
+	if !slices.ContainsFunc(t.here.Fates[flowtrace.Request].Drops, mayEnforceACL) {
 		return false
 	}
 	v, err := t.verdict(ctx)
@@ -49,7 +51,7 @@ func (t *tracer) verdict(ctx context.Context) (peerapi.Verdict, error) {
 	return t.cfg.ACL.Evaluate(ctx, t.Flow)
 }
 
-// deny fails the stage of the ACL at the gateway of a verdict.
+// deny adds a failed ACL stage and its finding. The stage names the gateway that gave the verdict.
 func (t *tracer) deny(v peerapi.Verdict) {
 	t.Stages = append(t.Stages, Stage{stageACL, failed, "denied", v.Gateway})
 	t.add(finding.Finding{
@@ -58,12 +60,13 @@ func (t *tracer) deny(v peerapi.Verdict) {
 	})
 }
 
+// howToAllow returns the advice that lets the denied flow pass. The advice depends on the rule that denied the flow.
 func (t *tracer) howToAllow(v peerapi.Verdict) string {
 	allow := fmt.Sprintf("allow from %v to %v %s", t.Flow.From, t.Flow.To, t.Flow.Protocol)
 	if t.Flow.Port != 0 {
 		allow += fmt.Sprintf(" %d", t.Flow.Port)
 	}
-	if v.Organisation != t.cfg.Registry.OrganisationOf(t.far) {
+	if v.Organisation != t.cfg.Registry.OrganisationOf(t.far) { // the source's organisation has denied the flow
 		allow = "outbound " + allow
 	}
 	switch {
@@ -75,14 +78,15 @@ func (t *tracer) howToAllow(v peerapi.Verdict) string {
 		return "wait for the policy, or run meshd policy set on an issuer of " + v.Organisation
 	case policy.IsLocal(v.Rule):
 		return fmt.Sprintf("put %q before that rule in the meshd.yaml of %s", allow, v.Gateway)
-	case v.Line == 0:
+	case v.Line == 0: // no rule has matched
 		return fmt.Sprintf("add %q to the ACL, and run meshd policy set on an issuer of %s", allow, v.Organisation)
 	}
 	return fmt.Sprintf("put %q before that rule, and run meshd policy set on an issuer of %s", allow, v.Organisation)
 }
 
+// ruleOf describes the rule of a verdict, with its line if it has a line.
 func ruleOf(v peerapi.Verdict) string {
-	rule := fmt.Sprintf("%.200q", v.Rule) // the text of another gateway
+	rule := fmt.Sprintf("%.200q", v.Rule) // shortened and quoted, because the text may come from another gateway
 	if v.Line != 0 {
 		return fmt.Sprintf("line %d: %s", v.Line, rule)
 	}

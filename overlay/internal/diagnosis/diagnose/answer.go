@@ -21,14 +21,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peers"
 )
 
+// This file has the far gateway's part of a trace. The requester starts an observation with OpObserve, sends its test
+// packets, and fetches the result with OpObserved. A requester without such an observation sends OpTrace instead.
+
 var (
-	// errNotPermitted is the same for every reason, so that it tells nothing.
+	// errNotPermitted is the same for every reason, so that the requester does not learn the reason.
 	errNotPermitted = errors.New("only a flow from the asking gateway to this site that the ACL allows may be traced")
 	errTooOften     = errors.New("too many flows were traced; try again in ten seconds")
 	errNotObserving = errors.New("this gateway does not observe that flow")
 )
 
-// The values of peerapi.Trace.Checks besides those of blocking.
+// These are the values of peerapi.Trace.Checks, besides those in blockingChecks.
 const (
 	checkNoRouteBack = "no-route-back"
 	checkNoRoute     = "no-route-to-host"
@@ -37,9 +40,10 @@ const (
 // watchLimit ends an observation whose result the requester does not fetch.
 const watchLimit = 10 * time.Second
 
-// watches are the observations for peers. Their rates and watchLimit bound their number: 18 of this organisation, 4 of others.
+// watches are the observations that this gateway runs for peers. The rate limits and watchLimit bound their number to 18
+// for this organisation and 4 for all other organisations.
 type watches struct {
-	own, others *rate.Limiter
+	own, others *rate.Limiter // for requesters of this organisation, and of other organisations
 
 	mu      sync.Mutex // guards running
 	running map[watchKey]*watch
@@ -50,22 +54,24 @@ type watchKey struct {
 	token     uint32
 }
 
+// watch is one running observation for a peer.
 type watch struct {
 	*crossing
 	observer Observer
-	expiry   *time.Timer
+	expiry   *time.Timer // ends the observation after watchLimit
 }
 
 func newWatches() *watches {
 	return &watches{own: rate.NewLimiter(1, 8), others: rate.NewLimiter(0.1, 3), running: make(map[watchKey]*watch)}
 }
 
-// take removes an observation from the running ones. The caller must finish it.
+// take removes and returns a running observation, or returns nil. The caller must finish its observer.
 func (w *watches) take(key watchKey) *watch {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	found := w.running[key]
-	if delete(w.running, key); found != nil {
+	delete(w.running, key)
+	if found != nil {
 		found.expiry.Stop()
 	}
 	return found
@@ -83,12 +89,15 @@ func (s *Service) Close() {
 	}
 }
 
-// requester returns the record of a gateway that may learn about a flow: one from its own addresses to this gateway's
-// or through its exit, which the ACL allows.
-func (s *Service) requester(id trust.GatewayID, flow peerapi.Flow) (*record.Record, error) {
+// authorize returns the record of the gateway id if that gateway may learn about a flow. The flow must come from an
+// address that is granted to that gateway, must go to this gateway's addresses or through its exit, and must be allowed
+// by the ACL. authorize counts a refusal.
+func (s *Service) authorize(id trust.GatewayID, flow peerapi.Flow) (*record.Record, error) {
 	requester, known := s.cfg.Registry.Get(id)
 	own, published := s.cfg.Registry.Get(s.cfg.Self.ID)
-	if !known || !published || !isGranted(requester, flow.From) || !s.forwardsTo(own, flow.To) || !s.cfg.ACL.Permits(requester, flow) {
+	permitted := known && published &&
+		isGranted(requester, flow.From) && s.forwardsTo(own, flow.To) && s.cfg.ACL.Permits(requester, flow)
+	if !permitted {
 		s.cfg.Report.Count("api.refused")
 		return nil, errNotPermitted
 	}
@@ -97,17 +106,18 @@ func (s *Service) requester(id trust.GatewayID, flow peerapi.Flow) (*record.Reco
 
 // forwardsTo reports whether this gateway announces an address, or is an exit for that address.
 func (s *Service) forwardsTo(own *record.Record, addr netip.Addr) bool {
-	return announces(own, addr).IsValid() || s.exitsTo(addr)
+	return announcedPrefix(own, addr).IsValid() || s.exitsTo(addr)
 }
 
+// exitsTo reports whether this gateway is an exit for an address: an internet address that no member announces.
 func (s *Service) exitsTo(addr netip.Addr) bool {
 	return s.cfg.Reconciler.Site().Self.Exit.Has(cidr.Host(addr)) && site.IsInternet(addr) && s.announcer(addr) == nil
 }
 
-// HandleObserve answers peerapi.OpObserve. This gateway chooses the token, so that the requester can select no packets
-// but those which it sends itself.
+// HandleObserve answers peerapi.OpObserve: it starts to observe a flow, and returns the token that the test packets must
+// carry. This gateway chooses the token, so that the requester can select no packets but those which it sends itself.
 func (s *Service) HandleObserve(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
-	requester, err := s.requester(from, req.Flow)
+	requester, err := s.authorize(from, req.Flow)
 	if err != nil {
 		return err
 	}
@@ -120,15 +130,17 @@ func (s *Service) HandleObserve(_ context.Context, from trust.GatewayID, req pee
 		return errTooOften
 	}
 	key := watchKey{from, newToken()}
-	w := &watch{crossing: s.cross(req.Flow, key.token)}
-	w.in, w.config.KeepHost = s.cfg.Interface, s.cfg.KeepHost
+	w := &watch{crossing: s.newCrossing(req.Flow, key.token)}
+	w.in = s.cfg.Interface // the flow arrives through the tunnel
+	w.config.KeepHost = s.cfg.KeepHost
 	if w.observer, err = s.cfg.Network.Observe(w.config); err != nil {
 		s.cfg.Report.Log.Debug("cannot observe a flow", "peer", nameOf(requester), "err", err)
 		return errNotObserving
 	}
 	s.watches.mu.Lock()
 	defer s.watches.mu.Unlock()
-	s.watches.running[key], resp.Trace.Token = w, key.token
+	s.watches.running[key] = w
+	resp.Trace.Token = key.token
 	w.expiry = time.AfterFunc(watchLimit, func() {
 		if s.watches.take(key) != nil {
 			w.observer.Finish()
@@ -137,8 +149,8 @@ func (s *Service) HandleObserve(_ context.Context, from trust.GatewayID, req pee
 	return nil
 }
 
-// HandleObserved answers peerapi.OpObserved. Another organisation learns only whether the flow stops at this gateway,
-// and no packet is sent for it.
+// HandleObserved answers peerapi.OpObserved: it ends an observation and returns the findings. Another organisation
+// learns only whether the flow stops at this gateway, and this gateway sends no test packet for such a requester.
 func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	w := s.watches.take(watchKey{from, req.Token})
 	if w == nil {
@@ -146,14 +158,16 @@ func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req 
 		return errNotObserving
 	}
 	w.Observation = w.observer.Finish()
-	requester, err := s.requester(from, w.flow)
+	requester, err := s.authorize(from, w.flow)
 	if err != nil {
 		return err
 	}
 	t := peerapi.Trace{Arrived: w.Fates[flowtrace.Request].In != "", Replied: w.Fates[flowtrace.Reply].Out == s.cfg.Interface}
-	findings := w.requests()
+
+	// Find where the requests stop at this gateway. If they pass, find where the replies stop.
+	findings := w.requestFindings()
 	if !slices.ContainsFunc(findings, isWarning) {
-		for _, f := range w.replies() {
+		for _, f := range w.replyFindings() {
 			// A gateway that is the LAN's bridge also sees replies to another machine, and does not route them.
 			if w.Fates[flowtrace.Reply].Routed == "" && s.cfg.Registry.SameOrganisation(requester) {
 				f = s.withKnownCause(ctx, f, s.cfg.Map.ToLAN(w.flow.To), w.out)
@@ -161,16 +175,20 @@ func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req 
 			findings = append(findings, f)
 		}
 	}
-	t.Blocked = slices.ContainsFunc(findings, func(f finding.Finding) bool { return !f.Note && gatewayFixes[f.Check] != "" })
+	t.Blocked = slices.ContainsFunc(findings, func(f finding.Finding) bool { return isWarning(f) && isAboutGateway(f) })
 	if !t.Blocked && !t.Replied && !s.routesBack(requester, w.flow.From) {
-		t.Blocked, t.Checks = true, []string{checkNoRouteBack}
+		t.Blocked = true
+		t.Checks = []string{checkNoRouteBack}
 	}
 	if !s.cfg.Registry.SameOrganisation(requester) {
 		resp.Trace = peerapi.Trace{Blocked: t.Blocked}
 		return nil
 	}
+
+	// If nothing is wrong at this gateway, test the destination host.
 	if !t.Blocked && !slices.ContainsFunc(findings, isWarning) {
-		findings = append(findings, w.server(ctx, s.cfg.ACL.Permits(requester, peerapi.Flow{From: w.flow.From, To: w.flow.To, Protocol: "icmp"}))...)
+		mayPing := s.cfg.ACL.Permits(requester, peerapi.Flow{From: w.flow.From, To: w.flow.To, Protocol: "icmp"})
+		findings = append(findings, w.examineServer(ctx, mayPing)...)
 	}
 	for _, f := range findings {
 		t.Findings = append(t.Findings, peerapi.Observed{Check: f.Check, Note: f.Note, Cause: f.Cause})
@@ -187,7 +205,7 @@ func (s *Service) HandleObserved(ctx context.Context, from trust.GatewayID, req 
 // Another organisation learns only whether a warning of this gateway may stop the flow.
 func (s *Service) HandleTrace(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	flow := req.Flow
-	requester, err := s.requester(from, flow)
+	requester, err := s.authorize(from, flow)
 	if err != nil {
 		return err
 	}
@@ -196,17 +214,19 @@ func (s *Service) HandleTrace(_ context.Context, from trust.GatewayID, req peera
 		t.Checks = append(t.Checks, checkNoRouteBack)
 	}
 	t.Blocked = len(t.Checks) > 0
-	for _, f := range s.warnings(blocking) { // they do not block the overlay address, but the requester wants to know
+	// These warnings do not block a flow to the overlay address, but the requester wants to know them in any case.
+	for _, f := range s.warnings(blockingChecks) {
 		t.Checks = append(t.Checks, f.Check)
 	}
 	if flow.To != s.cfg.Self.Overlay {
 		switch r, err := s.cfg.Network.Route(flow.To); {
-		case errors.Is(err, errors.ErrUnsupported):
+		case errors.Is(err, errors.ErrUnsupported): // this gateway has no TUN device, and so no routes to check
 		case err != nil:
 			t.Checks = append(t.Checks, checkNoRoute)
 		default:
-			neighbours, _ := s.cfg.Network.Neighbours(s.cfg.Host.Facts()) // without them the host is not known to be absent
-			t.Absent = slices.Contains(neighbours, hostnet.Neighbour{Addr: s.cfg.Map.ToLAN(flow.To), Interface: r.Interface, Failed: true})
+			neighbours, _ := s.cfg.Network.Neighbours(s.cfg.Host.Facts()) // after an error, the host does not count as absent
+			unresolved := hostnet.Neighbour{Addr: s.cfg.Map.ToLAN(flow.To), Interface: r.Interface, Failed: true}
+			t.Absent = slices.Contains(neighbours, unresolved)
 			t.NextHop = s.nextHopFor(flow.To, r)
 		}
 		t.Blocked = len(t.Checks) > 0
@@ -219,14 +239,17 @@ func (s *Service) HandleTrace(_ context.Context, from trust.GatewayID, req peera
 	return nil
 }
 
-// routesBack reports whether packets for an address go to the site of a gateway.
+// routesBack reports whether this gateway sends the packets for addr through the tunnel to the site of the gateway to.
 func (s *Service) routesBack(to *record.Record, addr netip.Addr) bool {
 	id, routed := s.cfg.Reconciler.PeerFor(addr)
 	if r, ok := s.cfg.Registry.Get(id); !routed || !ok || !peers.SameSite(r.Chain, to.Chain) {
 		return false
 	}
 	r, err := s.cfg.Network.Route(addr)
-	return errors.Is(err, errors.ErrUnsupported) || err == nil && r.Interface == s.cfg.Interface
+	if errors.Is(err, errors.ErrUnsupported) { // without a TUN device, no route of the host can interfere
+		return true
+	}
+	return err == nil && r.Interface == s.cfg.Interface
 }
 
 // isGranted reports whether a gateway may send from an address.
@@ -234,8 +257,9 @@ func isGranted(r *record.Record, addr netip.Addr) bool {
 	return addr == r.Overlay || slices.ContainsFunc(r.Chain.Certificate.Prefixes(), func(p netip.Prefix) bool { return p.Contains(addr) })
 }
 
-// announces returns the longest prefix of a gateway that contains an address, or the zero value.
-func announces(r *record.Record, addr netip.Addr) (longest netip.Prefix) {
+// announcedPrefix returns the longest prefix that a gateway announces for an address, or the zero value. The gateway's
+// overlay address counts as a host route.
+func announcedPrefix(r *record.Record, addr netip.Addr) (longest netip.Prefix) {
 	if addr == r.Overlay {
 		return netip.PrefixFrom(addr, addr.BitLen())
 	}
@@ -247,30 +271,36 @@ func announces(r *record.Record, addr netip.Addr) (longest netip.Prefix) {
 	return longest
 }
 
-// announcer returns the member with the longest prefix for an address, this gateway before others; or nil.
+// announcer returns the member that announces the longest prefix for an address, or nil. This gateway wins a tie.
 func (s *Service) announcer(addr netip.Addr) (best *record.Record) {
-	bits := -1
+	bits := -1 // the length of the zero Prefix
 	for _, r := range s.cfg.Registry.Members() {
-		if p := announces(r, addr); p.Bits() > bits || p.IsValid() && p.Bits() == bits && r.ID == s.cfg.Self.ID {
+		p := announcedPrefix(r, addr)
+		winsTie := p.IsValid() && p.Bits() == bits && r.ID == s.cfg.Self.ID
+		if p.Bits() > bits || winsTie {
 			best, bits = r, p.Bits()
 		}
 	}
 	return best
 }
 
-// peerFor returns the peer to which an address is routed. The default route to an exit node does not take this site's networks.
+// peerFor returns the peer to which an address is routed, which may be the exit node. It reports false if there is none.
+// The default route to an exit node does not apply to this site's networks.
 func (s *Service) peerFor(addr netip.Addr) (trust.GatewayID, bool) {
 	id, routed := s.cfg.Reconciler.PeerFor(addr)
-	if exit := s.cfg.Reconciler.Desired().Exit; !routed && cidr.CoveredBy(cidr.Host(addr), exit.Prefixes) && s.cfg.Reconciler.Site().UsesExit(addr) {
+	exit := s.cfg.Reconciler.Desired().Exit
+	if !routed && cidr.CoveredBy(cidr.Host(addr), exit.Prefixes) && s.cfg.Reconciler.Site().UsesExit(addr) {
 		id, routed = exit.Peer, true
 	}
-	if r, ok := s.cfg.Registry.Get(id); routed && ok && announces(r, addr).Bits() <= 0 && s.inLAN(s.cfg.Map.ToLAN(addr)) {
+	r, known := s.cfg.Registry.Get(id)
+	byDefaultRoute := routed && known && announcedPrefix(r, addr).Bits() <= 0
+	if byDefaultRoute && s.inLAN(s.cfg.Map.ToLAN(addr)) {
 		return trust.GatewayID{}, false
 	}
 	return id, routed
 }
 
-// own returns what isGranted needs of this gateway's record.
-func (s *Service) own() *record.Record {
+// ownRecord returns a record of this gateway that has only the fields which isGranted reads.
+func (s *Service) ownRecord() *record.Record {
 	return &record.Record{Chain: s.cfg.Self.Chain(), Overlay: s.cfg.Self.Overlay}
 }

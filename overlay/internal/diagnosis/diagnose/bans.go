@@ -12,21 +12,25 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// bans notes the input rules of this host that drop the packets of a single peer without a direct path, as fail2ban's rules do.
+// bans looks for input rules of this host that drop the packets of a single peer, as the rules of fail2ban do. It checks
+// only peers without a direct path, and returns notes.
 func (s *Service) bans(context.Context, []*record.Record) (out Result) {
 	uplinks := s.linksOf(Listener{Public: true})
 	if s.cfg.Port == 0 || len(uplinks) == 0 {
 		return out
 	}
 	dropping := func(from netip.Addr) []fw.Finding {
-		chains, _ := fw.DiagnosePort(s.cfg.Interface, fw.Port{Number: s.cfg.Port, From: from}, uplinks) // an unreadable chain is no finding
+		port := fw.Port{Number: s.cfg.Port, From: from}
+		chains, _ := fw.DiagnosePort(s.cfg.Interface, port, uplinks) // an unreadable chain is no finding
 		return chains
 	}
 	indirect := slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
 		p, _ := s.cfg.Prober.Path(r.ID)
-		return r.ID == s.cfg.Self.ID || p.Alive && p.Via.IsDirect() || s.cfg.Registry.OnDemand(r.ID)
+		direct := p.Alive && p.Via.IsDirect()
+		return r.ID == s.cfg.Self.ID || direct || s.cfg.Registry.OnDemand(r.ID)
 	})
-	if len(indirect) == 0 || len(dropping(netip.Addr{})) > 0 { // the status names a port that is closed for all peers
+	// The zero address stands for any sender. The status already reports a port that is closed for all peers.
+	if len(indirect) == 0 || len(dropping(netip.Addr{})) > 0 {
 		return out
 	}
 	for _, r := range indirect[:min(len(indirect), maxNamed)] {
@@ -35,8 +39,9 @@ func (s *Service) bans(context.Context, []*record.Record) (out Result) {
 				c := chains[0]
 				out.add(finding.Finding{
 					Check: router.CheckPort, Note: true,
-					Cause: fmt.Sprintf("a firewall of this host blocks the endpoint %v of %s: %s %s %s: %s", e.Addr(), nameOf(r), c.Family, c.Table, c.Chain, c.Why),
-					Fix:   "accept that address; if a program such as fail2ban has added the rule, exempt the address there",
+					Cause: fmt.Sprintf("a firewall of this host blocks the endpoint %v of %s: %s %s %s: %s",
+						e.Addr(), nameOf(r), c.Family, c.Table, c.Chain, c.Why),
+					Fix: "accept that address; if a program such as fail2ban has added the rule, exempt the address there",
 				})
 				break
 			}

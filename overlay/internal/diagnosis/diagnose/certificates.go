@@ -10,14 +10,18 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// caNotice is how long before its end the certificate of an intermediate CA is reported: it may need an offline key.
+// caNotice is how long before its expiry the certificate of an intermediate CA is reported. The notice is long because
+// the renewal may need an offline key.
 const caNotice = 60 * 24 * time.Hour
 
-// certificates finds those that will soon expire. This gateway's own is not among them: package membership warns from
-// the first renewal on that fails.
+// certificates reports certificates that will soon expire: that of this gateway's intermediate CA, and those of peers of
+// this organisation whose renewal is overdue. It leaves out this gateway's own certificate, because package membership
+// warns as soon as a renewal fails.
 func (s *Service) certificates(context.Context, []*record.Record) (out Result) {
 	now := s.cfg.Self.Now()
-	if d := s.cfg.Self.Chain().Delegation; d.NotAfter.Sub(now) < min(caNotice, d.NotAfter.Sub(d.NotBefore)/4) {
+	d := s.cfg.Self.Chain().Delegation
+	notice := min(caNotice, d.NotAfter.Sub(d.NotBefore)/4)
+	if d.NotAfter.Sub(now) < notice {
 		out.add(finding.Finding{
 			Check: "certificate-expiring", Cause: "the certificate of the intermediate CA that renews this gateway ends " + dateText(d.NotAfter),
 			Fix: "have the root CA sign a new one for that issuer: meshd certificate request --help",
@@ -25,15 +29,20 @@ func (s *Service) certificates(context.Context, []*record.Record) (out Result) {
 	}
 	for _, r := range s.cfg.Registry.Members() {
 		c := r.Chain.Certificate
+		if r.ID == s.cfg.Self.ID || c.Ephemeral || !s.cfg.Registry.SameOrganisation(r) {
+			continue
+		}
 		lifetime := c.NotAfter.Sub(c.NotBefore)
 		overdue := now.Sub(c.NotBefore.Add(lifetime / 2)) // a gateway renews at half of the lifetime, with its next upkeep
-		if r.ID == s.cfg.Self.ID || c.Ephemeral || !s.cfg.Registry.SameOrganisation(r) || now.After(c.NotAfter) || overdue < max(lifetime/4, 5*loop.Upkeep) {
+		grace := max(lifetime/4, 5*loop.Upkeep)
+		if expired := now.After(c.NotAfter); expired || overdue < grace {
 			continue
 		}
 		if len(out.Findings) < maxNamed {
 			out.add(doctorOn(r, finding.Finding{
-				Check: "certificate-expiring", Cause: fmt.Sprintf("the certificate of %s ends %s, and its renewal is overdue", c.Gateway, dateText(c.NotAfter)),
-				Fix: "that gateway must run and reach an issuer",
+				Check: "certificate-expiring",
+				Cause: fmt.Sprintf("the certificate of %s ends %s, and its renewal is overdue", c.Gateway, dateText(c.NotAfter)),
+				Fix:   "that gateway must run and reach an issuer",
 			}))
 		}
 	}

@@ -13,7 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// maxSkew is more than any clock with NTP is off, and well below trust.EphemeralTolerance.
+// maxSkew is the largest difference between two clocks that is not reported. It is more than the error of any clock with
+// NTP, and well below trust.EphemeralTolerance.
 const maxSkew = time.Minute
 
 // HandleTime answers peerapi.OpTime.
@@ -22,7 +23,8 @@ func (s *Service) HandleTime(_ context.Context, _ trust.GatewayID, _ peerapi.Req
 	return nil
 }
 
-// clocks compares the clock of this host with its certificate and with the clocks of peers.
+// clocks compares the clock of this host with its certificate and with the clocks of peers. If most peers differ from
+// this host, it reports this host's clock. Otherwise it reports the clocks of the peers that differ.
 func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) {
 	wrong := func(host, cause string) finding.Finding {
 		return finding.Finding{
@@ -30,28 +32,33 @@ func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) 
 			Fix: "synchronise that clock; certificates and tickets tolerate two hours of skew, ephemeral members five minutes",
 		}
 	}
+	// Self.Now is ahead of the host's clock if that clock is set to a time before the certificate was issued.
 	if now := s.cfg.Clock(); s.cfg.Self.Now().Sub(now) > maxSkew {
 		out.add(wrong("", "the clock of this host says "+now.UTC().Format(time.DateTime)+" UTC, which is before its certificate was issued"))
 		return out
 	}
 	type answer struct {
-		skew time.Duration
+		skew time.Duration // how far the peer's clock is ahead of this host's
 		err  error
 	}
 	var skewed []finding.Finding
-	var own time.Duration
-	answers, failed := 0, make(map[string][]string)
-	for i, a := range each(up, func(r *record.Record) answer {
+	var ownSkew time.Duration // how far this host's clock is ahead of that of the last peer in skewed
+	answers := 0
+	failed := make(map[string][]string) // the names of peers, by the text of their error
+	results := inParallel(up, func(r *record.Record) answer {
 		resp, err := s.ask(ctx, r, peerapi.Request{Op: peerapi.OpTime})
 		return answer{resp.Time.Sub(s.cfg.Clock()), err} // off by at most peerapi.Timeout
-	}) {
+	})
+	for i, a := range results {
 		if a.err != nil {
 			failed[peerapi.Explain(a.err)] = append(failed[peerapi.Explain(a.err)], nameOf(up[i]))
 			continue
 		}
-		if answers++; a.skew.Abs() > maxSkew {
-			own = -max(a.skew, -maxDuration)
-			skewed = append(skewed, wrong(nameOf(up[i]), fmt.Sprintf("the clock of %s is %s that of this host", nameOf(up[i]), skewText(a.skew))))
+		answers++
+		if a.skew.Abs() > maxSkew {
+			ownSkew = -max(a.skew, -maxDuration)
+			name := nameOf(up[i])
+			skewed = append(skewed, wrong(name, fmt.Sprintf("the clock of %s is %s that of this host", name, skewText(a.skew))))
 		}
 	}
 	switch silent := failed[errNoAnswer.Error()]; {
@@ -64,7 +71,7 @@ func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) 
 		skewed[0].Cause += "; either may be the wrong one"
 		out.add(skewed...)
 	case 2*len(skewed) > answers:
-		out.add(wrong("", fmt.Sprintf("the clock of this host is %s those of %d of %d peers", skewText(own), len(skewed), answers)))
+		out.add(wrong("", fmt.Sprintf("the clock of this host is %s those of %d of %d peers", skewText(ownSkew), len(skewed), answers)))
 	default:
 		out.add(skewed[:min(len(skewed), maxNamed)]...)
 	}
@@ -74,7 +81,7 @@ func (s *Service) clocks(ctx context.Context, up []*record.Record) (out Result) 
 	return out
 }
 
-// maxDuration can be negated.
+// maxDuration is the largest Duration. A skew is limited to -maxDuration, because negating the smallest Duration overflows.
 const maxDuration = time.Duration(1<<63 - 1)
 
 func skewText(d time.Duration) string {

@@ -14,14 +14,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// crossing is a flow as it was observed at this gateway. Its findings name the gateway, because a peer may show them.
+// crossing is one flow on its way through this gateway, with what the gateway has observed of it. The client is the
+// source of the flow, and the server is its destination. The methods turn the observation into findings. The findings
+// name the gateway, because a peer may show them.
 type crossing struct {
 	*Service
-	flow    peerapi.Flow
-	in, out string // the interfaces towards its source and its destination; "" for an address of this host
+	flow peerapi.Flow
+	// in and out are the interfaces on which the requests should arrive and leave; the replies go the opposite way.
+	// in is "" if the source is an address of this host, and out is "" if the destination is.
+	in, out string
 	config  flowtrace.Config
 	flowtrace.Observation
-	// clientResets and clientPings say that the source has sent this gateway a reset, or an echo reply, for the destination.
+	// clientResets and clientPings say that the client has sent a TCP reset, or an echo reply, for the server to this
+	// gateway. Either packet shows that the client routes the server's address through this gateway.
 	clientResets, clientPings bool
 }
 
@@ -39,7 +44,8 @@ const (
 	checkNotForwarded   = "not-forwarded"
 )
 
-// gatewayFixes has the fix for each check about a gateway. A peer's finding of any other check is ignored.
+// gatewayFixes has the fix for each check about a gateway. A peer's finding is ignored unless its check is in this map or
+// in lanFixes.
 var gatewayFixes = map[string]string{
 	checkFirewallRule:       "if the flow should pass, accept it before that rule, also in the firewall's saved rules",
 	checkDestinationNAT:     "unless that is intended, limit the rule to its interface or address, also in the firewall's saved rules",
@@ -66,12 +72,15 @@ var dropCounters = map[string]string{
 
 func (s *Service) name() string { return s.cfg.Self.Certificate().Gateway }
 
-// found returns a finding with the fix of its check.
-func found(check, format string, args ...any) finding.Finding {
+// newFinding returns a warning with a formatted cause and the standard fix of its check.
+func newFinding(check, format string, args ...any) finding.Finding {
 	return finding.Finding{Check: check, Cause: fmt.Sprintf(format, args...), Fix: cmp.Or(gatewayFixes[check], lanFixes[check])}
 }
 
 func isWarning(f finding.Finding) bool { return !f.Note }
+
+// isAboutGateway reports whether a finding is about a gateway, as opposed to a LAN or its hosts.
+func isAboutGateway(f finding.Finding) bool { return gatewayFixes[f.Check] != "" }
 
 // answered reports whether the destination has accepted the flow.
 func (c *crossing) answered() bool {
@@ -79,47 +88,72 @@ func (c *crossing) answered() bool {
 	return reply.Seen() && !reply.First.Refused
 }
 
-// requests returns what keeps the packets of the client from crossing this gateway, and notes about their translation.
-func (c *crossing) requests() (all []finding.Finding) {
+// requestFindings returns what keeps the packets of the client from crossing this gateway, and notes about NAT rules that
+// have changed those packets.
+func (c *crossing) requestFindings() (all []finding.Finding) {
 	f, out := c.Fates[flowtrace.Request], c.out
 	if !f.Seen() {
 		return nil
 	}
-	to := netip.AddrPortFrom(c.cfg.Map.ToLAN(c.flow.To), c.flow.Port)
-	if rules := withAction(f.Changes, "DNAT", "REDIRECT", "NETMAP", "rewrite"); f.Last.To.Addr() != f.First.To.Addr() && f.Last.To.Addr() != to.Addr() || len(rules) > 0 && f.Last.To != to {
-		nat := found(checkDestinationNAT, "%s changes the destination of %v to %v%s", c.name(), f.First, f.Last.To, by(rules))
-		published := c.out == "" // a port of this host, which may lead to a container
-		if nat.Note = published || c.answered() && f.Out != "" && (f.Out == c.out || c.out != c.cfg.Interface); len(rules) == 1 && !nat.Note {
-			nat.Command = rules[0].Accept(c.match(f.First, false))
-		}
-		if all, out = append(all, nat), cmp.Or(f.Out, f.Routed); !nat.Note {
+	if nat, translated := c.destinationNAT(f); translated {
+		all = append(all, nat)
+		if !nat.Note {
 			return all
 		}
+		out = cmp.Or(f.Out, f.Routed) // the new destination may be behind another interface
 	}
 	if !c.Fates[flowtrace.Reply].Seen() && c.unrouted(f.Last.To.Addr()) {
-		return append(all, found(router.CheckLANLink, "%s announces the network of %v, but has no interface in that network, and no route to it within the site", c.name(), c.flow.To))
+		return append(all, newFinding(router.CheckLANLink,
+			"%s announces the network of %v, but has no interface in that network, and no route to it within the site",
+			c.name(), c.flow.To))
 	}
-	all = append(all, c.follow(out, flowtrace.Request)...)
-	if all = append(all, c.sourceNAT(f)...); slices.ContainsFunc(all, isWarning) {
+	all = append(all, c.firstLoss(out, flowtrace.Request)...)
+	all = append(all, c.sourceNAT(f)...)
+	if slices.ContainsFunc(all, isWarning) {
 		return all
 	}
-	return append(all, c.follow(out, flowtrace.LargeRequest)...)
+	return append(all, c.firstLoss(out, flowtrace.LargeRequest)...)
 }
 
-// replies returns what keeps the packets of the server from crossing this gateway.
-func (c *crossing) replies() []finding.Finding {
-	if f := c.Fates[flowtrace.TooBig]; len(f.Drops) > 0 {
-		return []finding.Finding{c.dropped(f)}
+// destinationNAT reports whether the destination of the requests was changed other than by the mapping of LANs, and
+// returns the finding for that change. The finding is a note if the change seems intended.
+func (c *crossing) destinationNAT(f flowtrace.Fate) (nat finding.Finding, translated bool) {
+	expected := netip.AddrPortFrom(c.cfg.Map.ToLAN(c.flow.To), c.flow.Port)
+	rules := withAction(f.Changes, "DNAT", "REDIRECT", "NETMAP", "rewrite")
+	addressChanged := f.Last.To.Addr() != f.First.To.Addr() && f.Last.To.Addr() != expected.Addr()
+	changedByRule := len(rules) > 0 && f.Last.To != expected
+	if !addressChanged && !changedByRule {
+		return nat, false
 	}
-	return c.follow(c.in, flowtrace.Reply, flowtrace.LargeReply)
+	nat = newFinding(checkDestinationNAT, "%s changes the destination of %v to %v%s", c.name(), f.First, f.Last.To, byRules(rules))
+	published := c.out == "" // a port of this host, which may lead to a container
+	divertedFromMesh := c.out == c.cfg.Interface && f.Out != c.out
+	works := c.answered() && f.Out != "" && !divertedFromMesh
+	nat.Note = published || works
+	if len(rules) == 1 && !nat.Note {
+		nat.Command = rules[0].Accept(c.match(f.First, false))
+	}
+	return nat, true
 }
 
-// follow returns why the first of some kinds of packets that was lost has not left through an interface.
-func (c *crossing) follow(want string, kinds ...flowtrace.Kind) []finding.Finding {
+// replyFindings returns what keeps the packets of the server from crossing this gateway.
+func (c *crossing) replyFindings() []finding.Finding {
+	if f := c.Fates[flowtrace.TooBig]; len(f.Drops) > 0 {
+		return []finding.Finding{c.explainDrop(f)}
+	}
+	return c.firstLoss(c.in, flowtrace.Reply, flowtrace.LargeReply)
+}
+
+// firstLoss checks that the packets of each kind have left through the interface want. It returns the finding for the
+// first kind that was lost, or nil.
+func (c *crossing) firstLoss(want string, kinds ...flowtrace.Kind) []finding.Finding {
 	for _, kind := range kinds {
-		discovered := c.Fates[flowtrace.TooBig].Seen() && (kind == flowtrace.LargeRequest || kind == flowtrace.LargeReply) // the path MTU
-		if f := c.Fates[kind]; f.Seen() && !discovered {
-			if loss := c.loss(f, want); loss.Check != "" {
+		large := kind == flowtrace.LargeRequest || kind == flowtrace.LargeReply
+		if large && c.Fates[flowtrace.TooBig].Seen() {
+			continue // path MTU discovery works, so the loss of a large packet is no fault
+		}
+		if f := c.Fates[kind]; f.Seen() {
+			if loss := c.explainLoss(f, want); loss.Check != "" {
 				return []finding.Finding{loss}
 			}
 		}
@@ -127,125 +161,166 @@ func (c *crossing) follow(want string, kinds ...flowtrace.Kind) []finding.Findin
 	return nil
 }
 
-// hops is by how much the two gateways lower the TTL.
-const hops = 2
+// gatewayHops is by how much the two gateways lower the TTL.
+const gatewayHops = 2
 
-// loss describes the last place at which a packet was seen. It returns the zero value if the packet has left, or waits for ARP.
-func (c *crossing) loss(f flowtrace.Fate, want string) (none finding.Finding) {
+// explainLoss returns a finding about the last place at which a packet was seen. The packet should leave through the
+// interface want, or be delivered to this host if want is "". explainLoss returns the zero value if the packet has done
+// so, or waits for ARP.
+func (c *crossing) explainLoss(f flowtrace.Fate, want string) (none finding.Finding) {
 	name, through := c.name(), cmp.Or(f.Out, f.Routed)
+	intoMesh := want == c.cfg.Interface
+	untraced := c.Untraced != nil
+	passedPostrouting := f.Hook == fw.Postrouting && f.Passed
 	var loss finding.Finding
 	switch {
 	case through != "" && through != want && want != "":
-		loss = found(checkRouting, "%s routes %v through %s instead of %s", name, f.Last, through, want)
+		loss = newFinding(checkRouting, "%s routes %v through %s instead of %s", name, f.Last, through, want)
 	case len(f.Drops) > 0:
-		return c.dropped(f)
-	case want == c.cfg.Interface && f.In != "" && f.First.TTL <= hops:
-		return found(checkTTL, "%v arrives at %s with a TTL of %d, too little for two gateways", f.First, name, f.First.TTL)
-	case want == c.cfg.Interface && f.Out != "" && f.Last.TTL < hops:
-		loss = found(checkFirewallRule, "%s lowers the TTL of %v to %d, too little for the other gateway", name, f.Last, f.Last.TTL)
+		return c.explainDrop(f)
+	case intoMesh && f.In != "" && f.First.TTL <= gatewayHops:
+		return newFinding(checkTTL, "%v arrives at %s with a TTL of %d, too little for two gateways", f.First, name, f.First.TTL)
+	case intoMesh && f.Out != "" && f.Last.TTL < gatewayHops:
+		loss = newFinding(checkFirewallRule, "%s lowers the TTL of %v to %d, too little for the other gateway", name, f.Last, f.Last.TTL)
 		loss.Fix = "exempt the mesh's traffic from that rule"
-	case f.Out != "", want == "" && (f.Delivered() || c.Untraced != nil):
+	case f.Out != "": // the packet has left
+		return none
+	case want == "" && (f.Delivered() || untraced): // without a trace, a packet for this host counts as delivered
 		return none
 	case f.Delivered():
-		loss = found(checkRouting, "%s delivers %v to itself instead of forwarding it through %s", name, f.Last, want)
-	case (c.Untraced != nil || f.Hook == fw.Postrouting && f.Passed) && want != c.cfg.Interface && !c.neighbour(f.Last.To.Addr(), want).resolved():
-		return none
-	case c.Untraced != nil:
-		loss = found(checkNotForwarded, "%v enters %s and does not leave through %s; the firewall was not traced: %v", f.First, name, want, c.Untraced)
+		loss = newFinding(checkRouting, "%s delivers %v to itself instead of forwarding it through %s", name, f.Last, want)
+	case (untraced || passedPostrouting) && !intoMesh && !c.neighbour(f.Last.To.Addr(), want).resolved():
+		return none // the packet waits for ARP
+	case untraced:
+		loss = newFinding(checkNotForwarded, "%v enters %s and does not leave through %s; the firewall was not traced: %v",
+			f.First, name, want, c.Untraced)
 	case f.Hook <= fw.Ingress && f.In == "": // netfilter has seen a frame that the capture has left out as another host's
-		loss = found(checkNeighbour, "%v reaches %s in a frame for another MAC address: the sender has a wrong ARP entry for its gateway",
-			f.First, name)
+		loss = newFinding(checkNeighbour,
+			"%v reaches %s in a frame for another MAC address: the sender has a wrong ARP entry for its gateway", f.First, name)
 		loss.Fix = "delete that entry on the sender, or on its router"
 		return loss
 	case f.Hook <= fw.Ingress:
-		return found(checkTrafficControl, "%v arrives on %s of %s, and is dropped before netfilter's prerouting hook, where tc filters and bridges act", f.First, f.In, name)
+		return newFinding(checkTrafficControl,
+			"%v arrives on %s of %s, and is dropped before netfilter's prerouting hook, where tc filters and bridges act",
+			f.First, f.In, name)
 	case !f.Passed:
-		loss = found(checkFirewallRule, "%s drops %v in netfilter's %v hook; no rule of nftables or iptables has reported it", name, f.Last, f.Hook)
+		loss = newFinding(checkFirewallRule, "%s drops %v in netfilter's %v hook; no rule of nftables or iptables has reported it",
+			name, f.Last, f.Hook)
 		loss.Fix = "look at what else acts in that hook, such as conntrack, NAT, IPVS or a BPF program"
 	case f.Hook == fw.Postrouting:
-		return found(checkTrafficControl, "%v passes the firewall of %s, and is dropped before it leaves %s, where tc filters and the qdisc act", f.Last, name, through)
+		return newFinding(checkTrafficControl,
+			"%v passes the firewall of %s, and is dropped before it leaves %s, where tc filters and the qdisc act",
+			f.Last, name, through)
 	default:
-		loss = found(checkRouting, "%s drops %v at the routing decision, after the %v hook", name, f.Last, f.Hook)
+		loss = newFinding(checkRouting, "%s drops %v at the routing decision, after the %v hook", name, f.Last, f.Hook)
 	}
 	return c.withEvidence(loss, f)
 }
 
-// withEvidence adds the mark, the rules that have changed the packet, the kernel's counters and IPsec policies.
+// withEvidence adds to the cause of a loss the packet's mark, the rules that have changed the packet, and the kernel's
+// drop counters. If an IPsec policy may have taken the packet, it returns a finding about that policy instead.
 func (c *crossing) withEvidence(loss finding.Finding, f flowtrace.Fate) finding.Finding {
 	if f.Mark != 0 {
 		loss.Cause += fmt.Sprintf("; its mark is %#x", f.Mark)
 	}
 	if len(f.Changes) > 0 {
-		loss.Cause += "; it was changed" + by(f.Changes)
+		loss.Cause += "; it was changed" + byRules(f.Changes)
 	}
-	ipsec := f.Out != "" // an encrypted packet is not counted as dropped
+	ipsecSuspected := f.Out != "" // no counter rises for a packet that IPsec has encrypted and sent
 	for _, counter := range c.Counters {
-		if ipsec = ipsec || strings.HasPrefix(counter, "Xfrm"); dropCounters[counter] != "" && f.Routed == "" {
+		if strings.HasPrefix(counter, "Xfrm") {
+			ipsecSuspected = true
+		}
+		if dropCounters[counter] != "" && f.Routed == "" {
 			loss.Cause += fmt.Sprintf("; the counter %s has risen (%s)", counter, dropCounters[counter])
 		}
 	}
-	if len(c.IPsec) > 0 && (ipsec || f.Routed != "") {
-		return found(checkIPsec, "%s; an IPsec policy applies to the flow: %s", loss.Cause, list(c.IPsec))
+	if len(c.IPsec) > 0 && (ipsecSuspected || f.Routed != "") {
+		return newFinding(checkIPsec, "%s; an IPsec policy applies to the flow: %s", loss.Cause, list(c.IPsec))
 	}
 	return loss
 }
 
-// dropped describes a packet that a rule has dropped.
-func (c *crossing) dropped(f flowtrace.Fate) finding.Finding {
-	r, reply := f.Drops[0], f.Last.Kind == flowtrace.Reply || f.Last.Kind == flowtrace.LargeReply
-	where := map[bool]string{false: "in", true: "after"}[f.Passed] // as a chain of family netdev or bridge does
-	drop := found(checkFirewallRule, "%s drops %v %s the %v hook%s", c.name(), f.Last, where, f.Hook, by(f.Drops))
-	switch notrack := withAction(slices.Concat(f.Changes, c.Fates[flowtrace.Request].Changes), "NOTRACK", "CT"); {
+// explainDrop returns the finding for a packet that a firewall rule has dropped. If possible, the finding has a command
+// that accepts the flow.
+func (c *crossing) explainDrop(f flowtrace.Fate) finding.Finding {
+	r := f.Drops[0]
+	reply := f.Last.Kind == flowtrace.Reply || f.Last.Kind == flowtrace.LargeReply
+	where := "in"
+	if f.Passed { // a chain of family netdev or bridge can drop a packet that has passed the hook
+		where = "after"
+	}
+	drop := newFinding(checkFirewallRule, "%s drops %v %s the %v hook%s", c.name(), f.Last, where, f.Hook, byRules(f.Drops))
+	notrack := withAction(slices.Concat(f.Changes, c.Fates[flowtrace.Request].Changes), "NOTRACK", "CT")
+	// A rule that accepts replies may need conntrack, which the ingress hook and the family netdev do not have.
+	hasConntrack := f.Hook > fw.Ingress && r.Family != "netdev"
+	canAccept := len(f.Drops) == 1 && f.Last.Kind != flowtrace.TooBig && r.Family != "bridge"
+	switch {
 	case r.RejectsSource():
 		from := f.Last.From.Addr()
-		drop = found(router.CheckUnannounced, "%s rejects %v, because it announces no prefix with that source", c.name(), f.Last)
-		if subnet := c.subnetOf(from); subnet.IsValid() && !isGranted(c.own(), c.cfg.Map.ToMesh(from)) {
+		drop = newFinding(router.CheckUnannounced, "%s rejects %v, because it announces no prefix with that source", c.name(), f.Last)
+		if subnet := c.subnetOf(from); subnet.IsValid() && !isGranted(c.ownRecord(), c.cfg.Map.ToMesh(from)) {
 			drop.Fix += ": " + finding.Command("meshd", "grants", "add", c.name(), subnet.String()) + " on an issuer"
 		}
 	case len(notrack) > 0 && reply:
-		drop = found(checkUntracked, "%s; the flow is exempted from conntrack%s, so its replies count as new connections", drop.Cause, by(notrack))
+		drop = newFinding(checkUntracked, "%s; the flow is exempted from conntrack%s, so its replies count as new connections",
+			drop.Cause, byRules(notrack))
 	case r.StopsLeak():
-		drop = found(checkRouting, "%s has no route that names the destination of %v, and does not send packets of the mesh to an uplink", c.name(), f.Last)
+		drop = newFinding(checkRouting,
+			"%s has no route that names the destination of %v, and does not send packets of the mesh to an uplink",
+			c.name(), f.Last)
 	case r.Ours:
 		drop.Fix = "that is meshd's own table: see meshd policy test for the ACL, and meshd routes for the announced prefixes"
-	case len(f.Drops) == 1 && f.Last.Kind != flowtrace.TooBig && r.Family != "bridge" && (!reply || f.Hook > fw.Ingress && r.Family != "netdev"): // a reply may need conntrack
+	case canAccept && (!reply || hasConntrack):
 		m := c.match(f.Last, reply)
-		if drop.Command = r.Accept(m); drop.Command != "" && f.Last.Kind == flowtrace.Request && f.Hook == fw.Forward && r.Policy {
-			m.From, m.To, m.Reply = netip.PrefixFrom(m.To, m.To.BitLen()), m.From.Addr(), true
+		drop.Command = r.Accept(m)
+		// The policy of a forward chain would also drop the replies, so a second command accepts those.
+		if drop.Command != "" && f.Last.Kind == flowtrace.Request && f.Hook == fw.Forward && r.Policy {
+			m.From, m.To = netip.PrefixFrom(m.To, m.To.BitLen()), m.From.Addr()
+			m.Reply = true
 			drop.Command += " && " + r.Accept(m)
 		}
 	}
 	return drop
 }
 
-// match describes the packets of the flow that are like p, and no others.
+// match returns a firewall match for just the addresses of p, the protocol and the server's port. reply says that p comes
+// from the server.
 func (c *crossing) match(p flowtrace.Packet, reply bool) fw.Match {
-	m := fw.Match{From: netip.PrefixFrom(p.From.Addr(), p.From.Addr().BitLen()), To: p.To.Addr(), Protocol: c.flow.Protocol, Port: p.To.Port(), Reply: reply}
+	m := fw.Match{
+		From:     netip.PrefixFrom(p.From.Addr(), p.From.Addr().BitLen()),
+		To:       p.To.Addr(),
+		Protocol: c.flow.Protocol,
+		Port:     p.To.Port(),
+		Reply:    reply,
+	}
 	if reply {
 		m.Port = p.From.Port()
 	}
 	return m
 }
 
-// sourceNAT describes a foreign rule that has changed the source. That may be intended, and so is a note, unless the
-// replies cannot come back.
+// sourceNAT returns a finding if a rule of another program has changed the source of the requests. The change may be
+// intended, so the finding is a note unless the replies cannot come back.
 func (c *crossing) sourceNAT(f flowtrace.Fate) []finding.Finding {
-	rules, from, to := withAction(f.Changes, "SNAT", "MASQUERADE", "NETMAP", "rewrite"), f.First.From.Addr(), f.Last.From.Addr()
-	if len(rules) == 0 || to == from || to == c.flow.From {
+	rules := withAction(f.Changes, "SNAT", "MASQUERADE", "NETMAP", "rewrite")
+	oldSource, newSource := f.First.From.Addr(), f.Last.From.Addr()
+	if len(rules) == 0 || newSource == oldSource || newSource == c.flow.From {
 		return nil
 	}
-	nat := found(checkSourceNAT, "%s changes the source of %v to %v%s", c.name(), f.First, to, by(rules))
+	nat := newFinding(checkSourceNAT, "%s changes the source of %v to %v%s", c.name(), f.First, newSource, byRules(rules))
 	switch intoMesh := c.out == c.cfg.Interface; {
-	case intoMesh && !isGranted(c.own(), to):
+	case intoMesh && !isGranted(c.ownRecord(), newSource):
 		nat.Cause += "; that address is not granted to this gateway, so other sites drop the packet"
-	case !intoMesh && !c.Fates[flowtrace.Reply].Seen() && c.interfaceWith(to) == "":
+	case !intoMesh && !c.Fates[flowtrace.Reply].Seen() && c.interfaceWith(newSource) == "":
 		nat.Cause += "; that is no address of the gateway, and no reply comes back"
 	default:
-		nat.Note, nat.Cause = true, nat.Cause+", so the destination does not see the address of the host"
+		nat.Note = true
+		nat.Cause += ", so the destination does not see the address of the host"
 	}
 	m := c.match(flowtrace.Packet{From: f.First.From, To: f.Last.To}, false)
 	if c.config.Contain { // the packet stands for all traffic of its subnet into the mesh
-		m = fw.Match{From: cmp.Or(c.subnetOf(from), m.From), Out: c.out}
+		m = fw.Match{From: cmp.Or(c.subnetOf(oldSource), m.From), Out: c.out}
 	}
 	if len(rules) == 1 {
 		nat.Command = rules[0].Accept(m)
@@ -253,12 +328,14 @@ func (c *crossing) sourceNAT(f flowtrace.Fate) []finding.Finding {
 	return []finding.Finding{nat}
 }
 
+// withAction returns the rules that have one of the actions.
 func withAction(rules []fw.Rule, actions ...string) []fw.Rule {
 	return slices.DeleteFunc(slices.Clone(rules), func(r fw.Rule) bool { return !slices.Contains(actions, r.Action) })
 }
 
-// by names rules. There are several if the counters of iptables-legacy leave a choice.
-func by(rules []fw.Rule) string {
+// byRules returns a phrase such as " by RULE" for the end of a cause, or "" without rules. There are several rules if the
+// counters of iptables-legacy do not show which rule has matched.
+func byRules(rules []fw.Rule) string {
 	var names []string
 	for _, r := range rules {
 		names = append(names, r.String())

@@ -1,6 +1,13 @@
 // Package diagnose has the checks of meshd doctor that send packets or ask peers, and so run only on request: clocks,
 // UDP reachability, loss, MTU, the return routes of LAN hosts, and the trace of one destination. Checks that only read the
 // host are in package router, and run all the time.
+//
+// [Service.Run] runs the general checks. [Service.Trace] follows one flow stage by stage (trace.go). The trace sends test
+// packets, which this gateway and the gateway of the destination, the far gateway, both observe with package flowtrace.
+// Each gateway turns its observation into findings (crossing.go), and tests the LAN host at its end (host.go). The
+// handlers of the far gateway are in answer.go.
+//
+// A finding is either a warning or a note. Only a warning means that something is broken.
 package diagnose
 
 import (
@@ -84,13 +91,13 @@ type Config struct {
 	Probe      func(context.Context, trust.GatewayID) error // one round trip on the path to a peer
 	Excluded   func() bool                                  // whether this gateway was revoked or replaced
 
-	Map       netmap.Table     // that of Network, if it is Mapped
-	Clock     func() time.Time // of the host, which Self.Now may correct
-	Started   time.Time        // by Clock
-	Interface string
-	MTU       int
-	Port      uint16 // the local UDP port
-	KeepHost  bool
+	Map       netmap.Table     // the mapping between LAN and mesh addresses; the same as in Network, if Network is Mapped
+	Clock     func() time.Time // the clock of the host; Self.Now may return a corrected time
+	Started   time.Time        // when this gateway started, by Clock
+	Interface string           // the overlay interface
+	MTU       int              // of the overlay interface
+	Port      uint16           // the local UDP port
+	KeepHost  bool             // an observation for a peer must not change nftables
 }
 
 // Service checks on request; it has no background loop. Safe for concurrent use.
@@ -106,11 +113,12 @@ func New(cfg Config) *Service { return &Service{cfg, newWatches()} }
 type Result struct {
 	Findings []finding.Finding
 	Skipped  []string
-	MTU      int // the largest that passes, if that is less than the configured one
+	MTU      int // the largest packet size that passes, if that is less than the configured MTU; otherwise 0
 }
 
 func (r *Result) add(f ...finding.Finding) { r.Findings = append(r.Findings, f...) }
 
+// skip records what was not checked, and why.
 func (r *Result) skip(format string, args ...any) {
 	r.Skipped = append(r.Skipped, fmt.Sprintf(format, args...))
 }
@@ -122,33 +130,35 @@ const (
 	maxNamed = 8
 )
 
-// Run has the host checked again, which updates the status, and returns the result of the checks of this package.
-// It takes up to 10 s.
+// Run lets package router check the host again, which updates the status. Run then runs the checks of this package
+// concurrently, and returns their results. It takes up to 10 s.
 func (s *Service) Run(ctx context.Context) (all Result) {
 	s.cfg.Host.Check()
 	if s.cfg.Excluded() {
 		all.skip("paths, clocks, MTU and LAN hosts: peers do not answer a gateway that was revoked or replaced")
 		return all
 	}
-	up := s.answering()
+	up := s.peersUp()
 	if len(up) > maxPeers {
 		all.skip("clocks and MTU of %d of the %d peers that are up: run meshd doctor there", len(up)-maxPeers, len(up))
 		up = up[:maxPeers]
 	}
-	checks := []func(context.Context, []*record.Record) Result{s.clocks, s.certificates, s.reachability, s.losses, s.mtus, s.lanHosts, s.duplicates, s.bans, s.translations}
-	for _, r := range each(checks, func(check func(context.Context, []*record.Record) Result) Result { return check(ctx, up) }) {
+	type check = func(context.Context, []*record.Record) Result
+	checks := []check{s.clocks, s.certificates, s.reachability, s.losses, s.mtus, s.lanHosts, s.duplicates, s.bans, s.translations}
+	for _, r := range inParallel(checks, func(run check) Result { return run(ctx, up) }) {
 		all.add(r.Findings...)
-		all.Skipped, all.MTU = append(all.Skipped, r.Skipped...), max(all.MTU, r.MTU)
+		all.Skipped = append(all.Skipped, r.Skipped...)
+		all.MTU = max(all.MTU, r.MTU)
 	}
 	return all
 }
 
-// answering returns the peers that answer probes, those of this organisation first.
-func (s *Service) answering() []*record.Record {
+// peersUp returns the peers that answer probes. The peers of this organisation come first.
+func (s *Service) peersUp() []*record.Record {
 	var own, others []*record.Record
 	for _, r := range s.cfg.Registry.Members() {
 		switch {
-		case !s.alive(r):
+		case !s.alive(r): // left out
 		case s.cfg.Registry.SameOrganisation(r):
 			own = append(own, r)
 		default:
@@ -163,10 +173,11 @@ func (s *Service) alive(r *record.Record) bool {
 	return ok && p.Alive
 }
 
-// ask sends one request to a peer.
+// ask sends one request to a peer. Any error other than an error response of the peer becomes errNoAnswer.
 func (s *Service) ask(ctx context.Context, r *record.Record, req peerapi.Request) (peerapi.Response, error) {
 	timeout := peerapi.Timeout
-	if req.Op == peerapi.OpObserve || req.Op == peerapi.OpObserved { // they are work, and the path may be the fault
+	// The peer needs time for these requests, and the path that carries them may be the fault under test.
+	if req.Op == peerapi.OpObserve || req.Op == peerapi.OpObserved {
 		timeout *= 2
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -178,16 +189,16 @@ func (s *Service) ask(ctx context.Context, r *record.Record, req peerapi.Request
 	return resp, err
 }
 
-// errNoAnswer replaces the many ways in which QUIC says so.
+// errNoAnswer replaces the many errors with which QUIC reports a peer that does not answer.
 var errNoAnswer = errors.New("it does not answer")
 
-// warnings returns the current warnings of some checks.
+// warnings returns those warnings in this gateway's status that come from the given checks.
 func (s *Service) warnings(checks []string) []finding.Finding {
 	return slices.DeleteFunc(s.cfg.Report.Findings(), func(f finding.Finding) bool { return f.Note || !slices.Contains(checks, f.Check) })
 }
 
-// each calls f for all items concurrently, and returns the results in their order.
-func each[In, Out any](items []In, f func(In) Out) []Out {
+// inParallel calls f for all items concurrently, and returns the results in the order of the items.
+func inParallel[In, Out any](items []In, f func(In) Out) []Out {
 	out := make([]Out, len(items))
 	var wg sync.WaitGroup
 	for i, item := range items {
@@ -199,12 +210,12 @@ func each[In, Out any](items []In, f func(In) Out) []Out {
 
 func nameOf(r *record.Record) string { return r.Chain.Certificate.Gateway }
 
-// list joins the first names.
+// list joins up to maxNamed names for the text of a finding.
 func list(names []string) string {
 	return textfmt.List(names, maxNamed)
 }
 
-// doctorOn makes f say that another gateway has the fix.
+// doctorOn sets the command of f to meshd doctor on the gateway r, which can name the fix.
 func doctorOn(r *record.Record, f finding.Finding) finding.Finding {
 	f.Command, f.Host = "meshd doctor", nameOf(r)
 	return f

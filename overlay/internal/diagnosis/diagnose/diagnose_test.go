@@ -111,7 +111,7 @@ func (g *gateway) handle(ctx context.Context, from trust.GatewayID, req peerapi.
 	case req.Op == peerapi.OpVerdict:
 		return g.service.cfg.ACL.(*acl.Service).HandleVerdict(ctx, from, req, resp)
 	case req.Op == peerapi.OpRow:
-		for _, r := range g.service.answering() {
+		for _, r := range g.service.peersUp() {
 			resp.Cells = append(resp.Cells, peerapi.Cell{Gateway: r.ID.String(), State: cellUp})
 		}
 	case g.old, g.previous && req.Op != peerapi.OpTrace && req.Op != peerapi.OpTime:
@@ -136,7 +136,7 @@ func (g *gateway) Path(id trust.GatewayID) (path.Path, bool) {
 
 func (g *gateway) Owner(a netip.Addr) (trust.GatewayID, bool) {
 	for _, r := range g.Registry.All() {
-		if announces(r, a).IsValid() {
+		if announcedPrefix(r, a).IsValid() {
 			return r.ID, true
 		}
 	}

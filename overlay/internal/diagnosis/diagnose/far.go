@@ -13,57 +13,59 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peering/peerapi"
 )
 
-// farGateway says what the destination's gateway has observed. One that has not observed is asked for its warnings.
+// farGateway is the stage that reports what the destination's gateway has observed. If that gateway has not observed the
+// flow, farGateway asks for its warnings instead.
 func (t *tracer) farGateway(ctx context.Context) bool {
 	name := nameOf(t.far)
-	if !t.watched {
+	if !t.farObserved {
 		resp, err := t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpTrace, Flow: t.Flow})
-		if t.there = resp.Trace; err != nil {
-			t.unasked = err
+		t.farTrace = resp.Trace
+		if err != nil {
+			t.farErr = err
 		}
 	}
-	t.there.Local = t.there.Local || t.Flow.To == t.far.Overlay || t.Flow.To == t.there.NextHop
+	if t.Flow.To == t.far.Overlay || t.Flow.To == t.farTrace.NextHop { // both are addresses of the far gateway itself
+		t.farTrace.Local = true
+	}
 	findings := t.farFindings(gatewayFixes)
-	if t.there.Local { // the destination is that gateway
+	if t.farTrace.Local { // the destination is that gateway
 		findings = append(findings, t.farFindings(lanFixes)...)
 	}
+	answered := t.replyErr == nil
 	switch {
 	case t.stopsAt(stageFarGateway, stageFarGateway, findings):
 		return false
-	case t.watched && t.there.Blocked:
+	case t.farObserved && t.farTrace.Blocked:
 		return t.stop(stageFarGateway, "the flow stops at "+name, t.farProblem())
-	case t.watched && t.there.Arrived && t.there.Local:
-		return t.stage(stageFarGateway, passed, "the packets arrive at %s", name)
-	case t.watched && t.there.Arrived && !t.prefix.IsValid():
-		return t.stage(stageFarGateway, passed, "the packets arrive at %s, which forwards them to the internet", name)
-	case t.watched && t.there.Arrived:
-		return t.stage(stageFarGateway, passed, "the packets arrive at %s, which forwards them into its LAN", name)
-	case t.reply == nil && t.there.Local && len(t.there.Checks) > 0:
+	case t.farObserved && t.farTrace.Arrived && t.farTrace.Local:
+		return t.addStage(stageFarGateway, passed, "the packets arrive at %s", name)
+	case t.farObserved && t.farTrace.Arrived && !t.prefix.IsValid():
+		return t.addStage(stageFarGateway, passed, "the packets arrive at %s, which forwards them to the internet", name)
+	case t.farObserved && t.farTrace.Arrived:
+		return t.addStage(stageFarGateway, passed, "the packets arrive at %s, which forwards them into its LAN", name)
+	case answered && t.farTrace.Local && len(t.farTrace.Checks) > 0:
 		return t.stop(stageFarGateway, name+" answers, but may drop the packets of its LAN", t.farProblem())
-	case t.reply == nil:
-		return t.stage(stageFarGateway, passed, "%s passes packets in both directions", name)
-	case t.watched:
-		return t.stage(stageFarGateway, unknown, "%s has not seen the flow stop on its host, and says no more", name)
-	case t.there.Blocked:
+	case answered:
+		return t.addStage(stageFarGateway, passed, "%s passes packets in both directions", name)
+	case t.farObserved:
+		return t.addStage(stageFarGateway, unknown, "%s has not seen the flow stop on its host, and says no more", name)
+	case t.farTrace.Blocked:
 		t.add(t.farProblem())
 	}
-	return t.stage(stageFarGateway, unknown, "%s has not observed the flow: %s", name, peerapi.Explain(t.unasked))
+	return t.addStage(stageFarGateway, unknown, "%s has not observed the flow: %s", name, peerapi.Explain(t.farErr))
 }
 
-// farFindings returns the findings of the far gateway that are about some checks. Only their causes are its text.
+// farFindings returns those findings of the far gateway whose checks are keys of fixes. Only the causes are text from the
+// far gateway. This gateway supplies the fixes and the commands.
 func (t *tracer) farFindings(fixes map[string]string) (all []finding.Finding) {
-	for _, o := range t.there.Findings[:min(len(t.there.Findings), maxNamed)] {
+	for _, o := range t.farTrace.Findings[:min(len(t.farTrace.Findings), maxNamed)] {
 		if fixes[o.Check] == "" {
 			continue
 		}
-		f := found(o.Check, "%.600s", strings.Map(func(r rune) rune {
-			if unicode.IsPrint(r) {
-				return r
-			}
-			return ' '
-		}, o.Cause))
-		if f.Note = o.Note; gatewayFixes[o.Check] != "" && !f.Note {
-			f = t.followThere(f)
+		f := newFinding(o.Check, "%.600s", printable(o.Cause))
+		f.Note = o.Note
+		if isAboutGateway(f) && isWarning(f) {
+			f = t.withFarTrace(f)
 		}
 		attached := slices.ContainsFunc(t.far.Attached, func(a record.Attached) bool { return a.Prefix.Contains(t.Flow.To) })
 		switch {
@@ -71,17 +73,27 @@ func (t *tracer) farFindings(fixes map[string]string) (all []finding.Finding) {
 			f.Fix = fixAttachedRoutes
 		case attached && f.Check == checkNoAnswer:
 			f.Fix = "the destination is within the prefix of an attached peer, and only " + nameOf(t.far) + " knows the state of that peer's session"
-			f = t.followThere(f)
-		case isGranted(t.far, t.there.NextHop) && t.there.NextHop.Is4() == t.Flow.To.Is4():
-			f = t.withRoutes(f, t.Flow.To, t.there.NextHop, t.far.Chain.Certificate.Site)
+			f = t.withFarTrace(f)
+		case isGranted(t.far, t.farTrace.NextHop) && t.farTrace.NextHop.Is4() == t.Flow.To.Is4(): // the reported next hop is plausible
+			f = t.withRoutes(f, t.Flow.To, t.farTrace.NextHop, t.far.Chain.Certificate.Site)
 		}
 		all = append(all, f)
 	}
 	return all
 }
 
-// followThere adds the command with which the far gateway follows the flow itself, and prints its fix.
-func (t *tracer) followThere(f finding.Finding) finding.Finding {
+// printable replaces the characters of a peer's text that are not printable with spaces.
+func printable(text string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsPrint(r) {
+			return r
+		}
+		return ' '
+	}, text)
+}
+
+// withFarTrace sets the command of f to a trace of the same flow on the far gateway, which prints the fix there.
+func (t *tracer) withFarTrace(f finding.Finding) finding.Finding {
 	words := []string{"meshd", "doctor", "--from", t.Flow.From.String(), "--to", t.Flow.To.String()}
 	if t.Flow.Port != 0 {
 		words = append(words, "--port", strconv.Itoa(int(t.Flow.Port)))
@@ -93,38 +105,45 @@ func (t *tracer) followThere(f finding.Finding) finding.Finding {
 	return f
 }
 
-// farProblem is the finding for a far gateway that has given no cause, with the command that explains it there.
+// farProblem returns the finding for a far gateway that reports a problem without its cause. The finding has the command
+// that explains the problem on that gateway.
 func (t *tracer) farProblem() finding.Finding {
-	name, checks := nameOf(t.far), t.there.Checks
+	name, checks := nameOf(t.far), t.farTrace.Checks
 	f := doctorOn(t.far, finding.Finding{
-		Check: "far-gateway", Cause: name + " reports a problem on its host" + reasons(checks), Fix: "its operator gets the cause and the fix there",
+		Check: "far-gateway", Cause: name + " reports a problem on its host" + reasons(checks),
+		Fix: "its operator gets the cause and the fix there",
 	})
 	switch {
-	case slices.Equal(checks, []string{checkNoRouteBack}): // without --to, a route for a part of a prefix is at most a note
+	case slices.Equal(checks, []string{checkNoRouteBack}):
+		// Without --to, doctor reports a route for a part of a prefix at most as a note.
 		f.Command += " --to " + t.Flow.From.String()
-	case t.watched:
+	case t.farObserved:
 		f.Cause = name + " has seen the flow or its replies stop on its host"
-		f = t.followThere(f)
+		f = t.withFarTrace(f)
 	}
 	return f
 }
 
-// reasons lists those checks of an answer that this release knows, so that no text of the peer is shown.
+// reasons lists the checks of a peer's answer for the end of a cause. It names only checks that this release knows, so
+// that no text of the peer is shown.
 func reasons(checks []string) string {
-	known := slices.DeleteFunc(append([]string{checkNoRouteBack, checkNoRoute, checkFirewallRule}, blocking...), func(c string) bool { return !slices.Contains(checks, c) })
+	known := append([]string{checkNoRouteBack, checkNoRoute, checkFirewallRule}, blockingChecks...)
+	known = slices.DeleteFunc(known, func(c string) bool { return !slices.Contains(checks, c) })
 	if len(known) == 0 {
 		return ""
 	}
 	return ": " + strings.Join(known, ", ")
 }
 
-// farLAN says what the destination has answered.
+// farLAN is the stage that reports what the destination host has answered.
 func (t *tracer) farLAN(context.Context) bool {
 	to, name := t.Flow.To, nameOf(t.far)
+	// If a reply has arrived although the far gateway has missed it, the reply has passed another gateway of that site.
+	// Of the findings about the LAN, only a low TTL still counts then.
 	findings := slices.DeleteFunc(t.farFindings(lanFixes), func(f finding.Finding) bool {
-		return t.reply == nil && f.Check != checkTTL // the reply has passed another gateway of that site
+		return t.replyErr == nil && f.Check != checkTTL
 	})
-	if t.here != nil && len(findings) == 0 && !t.there.Blocked {
+	if t.here != nil && len(findings) == 0 && !t.farTrace.Blocked {
 		findings = t.here.refusal()
 	}
 	switch {
@@ -134,16 +153,17 @@ func (t *tracer) farLAN(context.Context) bool {
 			Cause: fmt.Sprintf("packets of %d bytes reach %s, but %v answers only smaller ones: it or a link in that LAN has a lower MTU, or a firewall drops large pings", t.cfg.MTU, name, to),
 			Fix:   fmt.Sprintf("give that host, the switches and the LAN interface of %s the same MTU", name),
 		})
-	case t.reply == nil && t.there.Local && t.prefix.IsValid():
-		return t.stage(stageFarLAN, unknown, "not tested: that address is the gateway's own; give --to the address of a LAN host")
-	case len(findings) > 0 && !t.watched: // the far gateway may have sent the refusal in the host's name
-		t.stage(stageFarLAN, unknown, "the flow is refused by %v, or by %s in its name", to, name)
+	case t.replyErr == nil && t.farTrace.Local && t.prefix.IsValid():
+		return t.addStage(stageFarLAN, unknown, "not tested: that address is the gateway's own; give --to the address of a LAN host")
+	case len(findings) > 0 && !t.farObserved: // the far gateway may have sent the refusal in the host's name
+		t.addStage(stageFarLAN, unknown, "the flow is refused by %v, or by %s in its name", to, name)
 		t.add(findings...)
 		return false
 	case t.stopsAt(stageFarGateway, stageFarLAN, findings):
 		return false
-	case t.there.Absent && t.reply != nil:
-		return t.stop(stageFarLAN, "the host is not there", found(checkHostDown, "%v does not answer ARP or neighbour discovery in the LAN of %s", to, name))
+	case t.farTrace.Absent && t.replyErr != nil:
+		return t.stop(stageFarLAN, "the host is not there",
+			newFinding(checkHostDown, "%v does not answer ARP or neighbour discovery in the LAN of %s", to, name))
 	}
-	return t.answer(stageFarLAN)
+	return t.destinationStage(stageFarLAN)
 }

@@ -28,7 +28,7 @@ const (
 	checkNoAnswer     = "no-answer"
 )
 
-// lanFixes is gatewayFixes for the checks about a LAN.
+// lanFixes has the fix for each check about a LAN or its hosts.
 var lanFixes = map[string]string{
 	checkHostDown:     "check its address, its cable and that it runs",
 	checkHostFirewall: "accept the flow in the firewall of that host",
@@ -49,21 +49,22 @@ var lanFixes = map[string]string{
 const fixAttachedRoutes = "reconnect an OpenVPN client, which gets its routes when it connects; with \"reconnectForRoutes: true\" the server does that for each new prefix. " +
 	"Give another attached peer, and the hosts behind that peer, routes for the other sites' prefixes (WireGuard: also AllowedIPs)"
 
-// neighbour is a host with the entry of its next hop in the neighbour cache.
+// neighbour is a LAN host, with what the neighbour cache (ARP or NDP) has for its next hop.
 type neighbour struct {
 	flowtrace.Host
-	static bool
+	static bool // the cache entry is static
 }
 
 func (n neighbour) resolved() bool { return n.MAC != hostnet.MAC{} }
 
-// neighbour looks up a host of a LAN, by its address there.
+// neighbour looks up the route and the neighbour cache entry for a host on link. addr is the host's address in its LAN.
 func (s *Service) neighbour(addr netip.Addr, link string) neighbour {
 	n := neighbour{Host: flowtrace.Host{Addr: addr, Hop: addr, Link: link}}
 	if r, err := s.cfg.Network.Route(addr); err == nil {
-		n.Own, n.Hop = s.cfg.Map.ToLAN(r.Source), cmp.Or(r.NextHop, addr)
+		n.Own = s.cfg.Map.ToLAN(r.Source)
+		n.Hop = cmp.Or(r.NextHop, addr)
 	}
-	entries, _ := s.cfg.Network.Neighbours(s.cfg.Host.Facts()) // without them no host is resolved
+	entries, _ := s.cfg.Network.Neighbours(s.cfg.Host.Facts()) // after an error, the host counts as unresolved
 	for _, e := range entries {
 		if e.Addr == n.Hop && e.Interface == link && !e.Failed {
 			n.MAC, n.static = e.MAC, e.Static
@@ -72,75 +73,92 @@ func (s *Service) neighbour(addr netip.Addr, link string) neighbour {
 	return n
 }
 
-// refusal describes an answer that is a TCP reset or an ICMP error.
+// refusal returns a finding if the flow was answered with a TCP reset or an ICMP error.
 func (c *crossing) refusal() []finding.Finding {
-	reply, icmp, to := c.Fates[flowtrace.Reply].First, c.Fates[flowtrace.Error].First, c.Fates[flowtrace.Request].Last.To.Addr()
+	reply, icmp := c.Fates[flowtrace.Reply].First, c.Fates[flowtrace.Error].First
+	noAnswer := reply.Kind == flowtrace.Other && icmp.Kind == flowtrace.Other
+	fromHost := icmp.From.Addr() == c.Fates[flowtrace.Request].Last.To.Addr()
 	var f finding.Finding
-	switch fromHost := icmp.From.Addr() == to; {
-	case c.answered() || reply.Kind == flowtrace.Other && icmp.Kind == flowtrace.Other:
+	switch {
+	case c.answered() || noAnswer:
 		return nil
 	case reply.Refused:
-		f = found(checkPortClosed, "%v is reached, and refuses connections to TCP port %d", c.flow.To, c.flow.Port)
+		f = newFinding(checkPortClosed, "%v is reached, and refuses connections to TCP port %d", c.flow.To, c.flow.Port)
 	case fromHost && icmp.Refused && c.flow.Protocol == "udp":
-		f = found(checkPortClosed, "%v is reached, and answers that UDP port %d is unreachable", c.flow.To, c.flow.Port)
+		f = newFinding(checkPortClosed, "%v is reached, and answers that UDP port %d is unreachable", c.flow.To, c.flow.Port)
 	case fromHost:
-		f = found(checkHostFirewall, "%v is reached, and its firewall rejects the flow with ICMP type %d, code %d", c.flow.To, icmp.Type, icmp.Code)
-	case c.interfaceWith(icmp.From.Addr()) != "": // ARP has failed
+		f = newFinding(checkHostFirewall, "%v is reached, and its firewall rejects the flow with ICMP type %d, code %d",
+			c.flow.To, icmp.Type, icmp.Code)
+	case c.interfaceWith(icmp.From.Addr()) != "": // this gateway has sent the error itself, because ARP has failed
 		return nil
 	default:
-		f = found(checkRejected, "%v, on the way to %v, rejects the flow with ICMP type %d, code %d", icmp.From.Addr(), c.flow.To, icmp.Type, icmp.Code)
+		f = newFinding(checkRejected, "%v, on the way to %v, rejects the flow with ICMP type %d, code %d",
+			icmp.From.Addr(), c.flow.To, icmp.Type, icmp.Code)
 	}
 	return []finding.Finding{f}
 }
 
-// server returns why the destination, a host of this site, has not accepted the flow. mayPing says whether the source
-// may ping the host, and so whether this gateway does it in the source's name.
-func (c *crossing) server(ctx context.Context, mayPing bool) []finding.Finding {
+// examineServer returns why the destination, a host of this site, has not accepted the flow. mayPing says whether the
+// source may ping the host. Only then does this gateway ping the host from the source's address.
+func (c *crossing) examineServer(ctx context.Context, mayPing bool) []finding.Finding {
 	request := c.Fates[flowtrace.Request]
-	if refusal := c.refusal(); c.answered() || len(refusal) > 0 || !request.Seen() || cmp.Or(request.Out, request.Routed, c.out) == "" {
+	refusal := c.refusal()
+	toThisHost := cmp.Or(request.Out, request.Routed, c.out) == ""
+	if c.answered() || len(refusal) > 0 || !request.Seen() || toThisHost {
 		return refusal
 	}
 	resend := flowtrace.Request
 	if c.flow.Protocol == "icmp" {
-		resend = flowtrace.Other
+		resend = flowtrace.Other // the examination sends pings in any case
 	}
-	return c.examine(ctx, request, c.out, resend, mayPing, c.flow.Protocol != "udp")
+	mustAnswer := c.flow.Protocol != "udp"
+	return c.examine(ctx, request, c.out, resend, mayPing, mustAnswer)
 }
 
-// unrouted reports whether a host of this site is in no connected subnet, and has no route but a default route that
-// leads out of the site.
+// unrouted reports whether a host of this site is in no connected subnet, and has either no route or only a default route
+// that leads out of the site.
 func (s *Service) unrouted(host netip.Addr) bool {
 	if !s.inLAN(host) || s.subnetOf(host).IsValid() || s.interfaceWith(host) != "" {
 		return false
 	}
 	r, err := s.cfg.Network.Route(host)
-	for covering := range s.cfg.Host.Facts().Routes.Covering(cidr.Host(host)) { // the longest prefix comes first
-		return covering.Prefix.Bits() == 0 && r.NextHop.IsGlobalUnicast() && !s.inLAN(r.NextHop)
+	// Only the first covering route counts, because it has the longest prefix.
+	for covering := range s.cfg.Host.Facts().Routes.Covering(cidr.Host(host)) {
+		isDefault := covering.Prefix.Bits() == 0
+		return isDefault && r.NextHop.IsGlobalUnicast() && !s.inLAN(r.NextHop)
 	}
 	return err != nil
 }
 
-// inLAN reports whether an address on this host's side of the mapping is in an announced network.
+// inLAN reports whether an address is in a network that this gateway announces. For a mapped LAN, addr is the address in
+// the LAN, not the address in the mesh.
 func (s *Service) inLAN(addr netip.Addr) bool {
 	return slices.ContainsFunc(s.lans(), func(p netip.Prefix) bool { return p.Contains(s.cfg.Map.ToMesh(addr)) })
 }
 
-// client returns what keeps the source, a host of this site, from sending the flow to this gateway.
-func (c *crossing) client(ctx context.Context) []finding.Finding {
+// examineClient returns what keeps the source, a host of this site, from sending the flow to this gateway.
+func (c *crossing) examineClient(ctx context.Context) []finding.Finding {
 	resend := flowtrace.Other
 	if c.flow.Protocol == "tcp" && c.answered() {
-		resend = flowtrace.Reply // which a host without the connection resets, unless its firewall drops it
+		resend = flowtrace.Reply // a host answers an unexpected SYN-ACK with a reset, unless its firewall drops the SYN-ACK
 	}
 	return c.examine(ctx, c.Fates[flowtrace.Reply], c.in, resend, true, false)
 }
 
-// examine tests the host to which a packet was sent without an answer. must says that a healthy host would have answered.
-func (c *crossing) examine(ctx context.Context, sent flowtrace.Fate, link string, resend flowtrace.Kind, mayPing, must bool) []finding.Finding {
+// examine tests a LAN host that has not answered the packets in sent, and returns at most one finding.
+//
+// link is the expected interface towards the host. resend is the kind of packet that the test repeats from this gateway's
+// address. mayPing permits a ping from the source address of sent. mustAnswer says that a healthy host would have answered
+// the packets in sent.
+func (c *crossing) examine(
+	ctx context.Context, sent flowtrace.Fate, link string, resend flowtrace.Kind, mayPing, mustAnswer bool,
+) []finding.Finding {
 	n := c.neighbour(sent.Last.To.Addr(), cmp.Or(sent.Out, sent.Routed, link))
-	if n.Resend = resend; mayPing {
+	n.Resend = resend
+	if mayPing {
 		n.Remote = sent.Last.From.Addr()
 	}
-	if !n.Own.IsValid() {
+	if !n.Own.IsValid() { // this gateway has no address from which to test the host
 		return nil
 	}
 	answers, err := c.cfg.Network.Examine(ctx, c.config, []flowtrace.Host{n.Host})
@@ -148,7 +166,7 @@ func (c *crossing) examine(ctx context.Context, sent flowtrace.Fate, link string
 		return nil
 	}
 	c.clientPings = link == c.in && answers[0].Remote
-	f := c.explainHost(n, answers[0], sent.Out != "", must)
+	f := c.explainHost(n, answers[0], sent.Out != "", mustAnswer)
 	if f.Check == "" {
 		return nil
 	}
@@ -158,52 +176,75 @@ func (c *crossing) examine(ctx context.Context, sent flowtrace.Fate, link string
 	return []finding.Finding{f}
 }
 
-// explainHost describes the answers of a host. left says that the packet of the flow has left the interface.
-func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, must bool) (none finding.Finding) {
-	name, host, silent := s.name(), n.Addr.String(), !a.Own && !a.Remote && !a.Resent
+// explainHost returns the finding that fits the answers of an examined host, or the zero value if nothing is wrong. left
+// says that the packet of the flow has left the interface. mustAnswer says that a healthy host would have answered that
+// packet.
+//
+// The host was sent an ARP request (a.ARP), a ping from this gateway's address (a.Own), a ping from an address of another
+// site (a.Remote), and a packet of the flow from this gateway's address (a.Resent). The cases check the link layer
+// first, then the host's route back, and then its firewall.
+func (s *Service) explainHost(n neighbour, a flowtrace.Answers, left, mustAnswer bool) (none finding.Finding) {
+	name, host := s.name(), n.Addr.String()
+	silent := !a.Own && !a.Remote && !a.Resent
+	goneSinceCached := silent && len(a.ARP) == 0 && n.resolved() && n.Hop.Is4() // the next hop is cached, and ignores ARP
 	hop := host
 	if n.Hop != n.Addr {
 		hop = fmt.Sprintf("%v, the router towards %v,", n.Hop, n.Addr)
 	}
 	switch {
 	case !a.Sent:
-		return found(checkTrafficControl, "no packet of %s for %s leaves %s: the interface is down, or a tc filter or the qdisc drops the packets", name, host, n.Link)
+		return newFinding(checkTrafficControl,
+			"no packet of %s for %s leaves %s: the interface is down, or a tc filter or the qdisc drops the packets", name, host, n.Link)
 	case len(a.ARP) > 1:
-		return found(checkDuplicate, "%v and %v both answer ARP for %v in the LAN of %s", a.ARP[0], a.ARP[1], n.Hop, name)
+		return newFinding(checkDuplicate, "%v and %v both answer ARP for %v in the LAN of %s", a.ARP[0], a.ARP[1], n.Hop, name)
 	case len(a.ARP) == 1 && n.resolved() && n.MAC != a.ARP[0] && (n.static || silent):
-		f := found(checkNeighbour, "the ARP cache of %s has %v for %v, but %v answers for that address", name, n.MAC, n.Hop, a.ARP[0])
+		f := newFinding(checkNeighbour, "the ARP cache of %s has %v for %v, but %v answers for that address", name, n.MAC, n.Hop, a.ARP[0])
 		f.Command = finding.Command("ip", "neighbour", "del", n.Hop.String(), "dev", n.Link)
 		return f
 	case len(a.ARP) == 1 && !n.resolved():
-		return found(checkNeighbour, "%s answers ARP on %s, but the kernel of %s does not resolve that address", hop, n.Link, name)
-	case !left || silent && len(a.ARP) == 0 && n.resolved() && n.Hop.Is4():
+		return newFinding(checkNeighbour, "%s answers ARP on %s, but the kernel of %s does not resolve that address", hop, n.Link, name)
+	case !left || goneSinceCached:
 		if n.Hop != n.Addr {
-			return found(checkNextHop, "%s routes %s through %v, which does not answer ARP or neighbour discovery on %s", name, host, n.Hop, n.Link)
+			return newFinding(checkNextHop, "%s routes %s through %v, which does not answer ARP or neighbour discovery on %s",
+				name, host, n.Hop, n.Link)
 		}
-		return found(checkHostDown, "%s does not answer ARP or neighbour discovery on %s of %s", hop, n.Link, name)
+		return newFinding(checkHostDown, "%s does not answer ARP or neighbour discovery on %s of %s", hop, n.Link, name)
 	case a.Remote && a.Resent && a.Back != a.Direct:
-		return found(checkAsymmetric, "asymmetric routing: %s sends packets to %s directly, but the host sends those for %v through the router %v. "+
-			"Pings come back that way and the flow does not, although the host answers it from %v: a stateful router drops flows of which it sees one direction",
+		return newFinding(checkAsymmetric,
+			"asymmetric routing: %s sends packets to %s directly, but the host sends those for %v through the router %v. "+
+				"Pings come back that way and the flow does not, although the host answers it from %v: a stateful router drops flows of which it sees one direction",
 			name, host, n.Remote, a.Back, n.Own)
 	case a.AsksForRemote && !a.Remote:
-		f := found(checkReturnRoute, "%s asks by ARP for %v instead of sending to %s: its netmask is too short, or a route lacks its next hop", host, n.Remote, name)
+		f := newFinding(checkReturnRoute,
+			"%s asks by ARP for %v instead of sending to %s: its netmask is too short, or a route lacks its next hop", host, n.Remote, name)
 		f.Fix = "correct the netmask or that route on the host"
 		return f
 	case !a.Remote && n.Remote.IsValid() && !silent:
-		return found(checkReturnRoute, "%s answers its gateway %s, but no reply to packets from %v comes back: the host or its router sends the replies elsewhere, "+
-			"or a filter in the LAN or on the host drops them, as a stateful router does with asymmetric routing", host, name, n.Remote)
-	case a.Resent && !a.Remote:
-		return found(checkReturnRoute, "%s answers the flow from the address of its gateway %s, but no reply to the other site comes back", host, name)
+		return newFinding(checkReturnRoute,
+			"%s answers its gateway %s, but no reply to packets from %v comes back: the host or its router sends the replies elsewhere, "+
+				"or a filter in the LAN or on the host drops them, as a stateful router does with asymmetric routing", host, name, n.Remote)
+	case a.Resent && !a.Remote: // no ping was sent from the other site's address
+		return newFinding(checkReturnRoute,
+			"%s answers the flow from the address of its gateway %s, but no reply to the other site comes back", host, name)
 	case a.Resent:
-		return found(checkHostFirewall, "%s answers the flow from %v, and pings from %v, but not the flow from there: a firewall on the host or in front of it drops the flow", host, n.Own, n.Remote)
-	case !must || a.Remote && n.Resend == flowtrace.Other:
+		return newFinding(checkHostFirewall,
+			"%s answers the flow from %v, and pings from %v, but not the flow from there: a firewall on the host or in front of it drops the flow",
+			host, n.Own, n.Remote)
+	case !mustAnswer:
+		return none
+	case a.Remote && n.Resend == flowtrace.Other: // only pings were tested, and the ping from the other site is answered
 		return none
 	case !silent:
-		return found(checkHostFirewall, "the flow leaves %s for %s, which answers pings but not the flow: a firewall on the host or in front of it drops the flow", name, host)
+		return newFinding(checkHostFirewall,
+			"the flow leaves %s for %s, which answers pings but not the flow: a firewall on the host or in front of it drops the flow",
+			name, host)
 	case len(a.ARP) == 1 && n.Hop == n.Addr:
-		return found(checkHostFirewall, "the flow leaves %s for %s, which answers ARP and nothing else: its firewall drops the packets, or it has a wrong ARP entry for %v", name, host, n.Own)
+		return newFinding(checkHostFirewall,
+			"the flow leaves %s for %s, which answers ARP and nothing else: its firewall drops the packets, or it has a wrong ARP entry for %v",
+			name, host, n.Own)
 	}
-	return found(checkNoAnswer, "the flow leaves %s through %s for the next hop %v, and neither the flow nor a ping is answered", name, n.Link, n.Hop)
+	return newFinding(checkNoAnswer,
+		"the flow leaves %s through %s for the next hop %v, and neither the flow nor a ping is answered", name, n.Link, n.Hop)
 }
 
 // interfaceWith returns the interface of this host that has an address, or "".
@@ -216,9 +257,9 @@ func (s *Service) interfaceWith(addr netip.Addr) string {
 	return ""
 }
 
-// subnetOf returns the directly connected subnet with an address of a LAN, or the zero value.
+// subnetOf returns the directly connected subnet that contains a LAN address, or the zero value.
 func (s *Service) subnetOf(addr netip.Addr) netip.Prefix {
-	link, _ := s.cfg.Host.Facts().OnLink(addr) // an error has no addresses
+	link, _ := s.cfg.Host.Facts().OnLink(addr) // after an error, link has no addresses
 	for _, a := range link.Addresses {
 		if a.Prefix.Masked().Contains(addr) {
 			return a.Prefix.Masked()
@@ -227,8 +268,11 @@ func (s *Service) subnetOf(addr netip.Addr) netip.Prefix {
 	return netip.Prefix{}
 }
 
-// linkTo returns the interface behind which an address should be, whatever foreign routes say; "" for this host.
-// Only within the prefix of an attached peer does a longer route count, because that prefix can summarise this host's LANs.
+// linkTo returns the interface behind which an address should be, whatever the routes of other programs say. It returns ""
+// for an address of this host, and noInterface if there is no route.
+//
+// A longer route of the host counts only within the prefix of an attached peer, because that prefix can summarise this
+// host's LANs.
 func (s *Service) linkTo(addr netip.Addr) string {
 	model := s.cfg.Reconciler.Site()
 	switch at := model.Locate(addr); {
@@ -238,16 +282,22 @@ func (s *Service) linkTo(addr netip.Addr) string {
 		return at.Interface
 	}
 	_, routed := s.peerFor(addr)
-	link, notOnLink := s.cfg.Host.Facts().OnLink(s.cfg.Map.ToLAN(addr))
-	r, noRoute := s.cfg.Network.Route(addr)
-	switch own, _ := s.cfg.Registry.Get(s.cfg.Self.ID); {
+	link, onLinkErr := s.cfg.Host.Facts().OnLink(s.cfg.Map.ToLAN(addr))
+	r, routeErr := s.cfg.Network.Route(addr)
+	own, _ := s.cfg.Registry.Get(s.cfg.Self.ID) // nil until this gateway has published its record
+	entersTunnel := routed && r.Interface == s.cfg.Interface
+	announcedHere := own != nil && announcedPrefix(own, addr).IsValid()
+	switch {
 	case addr == s.cfg.Self.Overlay || s.interfaceWith(addr) != "":
 		return ""
-	case notOnLink == nil && (!routed || r.Interface != s.cfg.Interface):
+	case onLinkErr == nil && !entersTunnel:
 		return link.Name
-	case routed || (own == nil || !announces(own, addr).IsValid()) && s.announcer(addr) != nil:
+	case routed:
 		return s.cfg.Interface
-	case noRoute != nil:
+	case !announcedHere && s.announcer(addr) != nil: // a peer announces the address, although it is not routed here
+		return s.cfg.Interface
+	case routeErr != nil:
+		// The lookup has no source address, so it misses the source-specific route of an exit's uplink.
 		for _, uplink := range s.cfg.Host.Facts().Uplinks() {
 			if uplink.SourceSpecific && uplink.Prefix.Contains(addr) && s.exitsTo(addr) {
 				return uplink.Interface

@@ -16,8 +16,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// blocking are the checks whose warnings mean that a gateway may not forward between its LAN and the mesh.
-var blocking = []string{
+// blockingChecks are the checks whose warnings mean that a gateway may fail to forward between its LAN and the mesh.
+var blockingChecks = []string{
 	router.CheckFirewall, router.CheckPolicyRouting, router.CheckForwarding, router.CheckReversePath, router.CheckConntrack, router.CheckLANLink,
 	"apply", "membership", "impair",
 }
@@ -29,12 +29,12 @@ const (
 	maxPrefixes = 64
 )
 
-// knownHosts returns the hosts in the neighbour cache for which this gateway is the active one, ascending, with their
-// addresses in the mesh. Routers that this host uses are left out: the one to the internet is often in the LAN, and
-// needs no route to the mesh for itself.
+// knownHosts returns the sorted mesh addresses of the hosts in the neighbour cache for which this gateway is the active
+// gateway. It leaves out the gateways of this site, and the routers that this host uses. The router to the internet is
+// often in the LAN, and needs no route to the mesh for itself.
 func (s *Service) knownHosts() (hosts []netip.Addr) {
 	facts := s.cfg.Host.Facts()
-	neighbours, _ := s.cfg.Network.Neighbours(facts) // a gateway without them routes no LAN
+	neighbours, _ := s.cfg.Network.Neighbours(facts) // a gateway without a neighbour cache routes no LAN
 	routers := facts.Routers()
 	for _, n := range neighbours {
 		host := s.cfg.Map.ToMesh(n.Addr)
@@ -66,8 +66,8 @@ func (s *Service) duplicates(ctx context.Context, _ []*record.Record) Result {
 
 // duplicatesOn is duplicates for one interface, or for all interfaces if link is empty.
 func (s *Service) duplicatesOn(ctx context.Context, link string) (out Result) {
-	var own []flowtrace.Host
-	var subnets []netip.Prefix
+	var own []flowtrace.Host   // the ARP probes, which have the sender address 0.0.0.0
+	var subnets []netip.Prefix // the subnet of each probed address
 	for _, i := range s.cfg.Host.Facts().Interfaces {
 		if link != "" && i.Name != link {
 			continue
@@ -83,11 +83,13 @@ func (s *Service) duplicatesOn(ctx context.Context, link string) (out Result) {
 		answered, _ := s.cfg.Network.Solicit(ctx, []flowtrace.Host{h}) // lanHosts reports a missing packet socket
 		return answered[h.Link]
 	}
-	for i, answered := range each(own, answers) {
-		control := own[i] // only an ARP proxy answers for the network address
+	for i, answered := range inParallel(own, answers) {
+		// An ARP proxy answers for any address. Only such a proxy also answers for the network address of the subnet.
+		control := own[i]
 		control.Hop = subnets[i].Addr()
 		if answered && !answers(control) {
-			out.add(found(checkDuplicate, "another machine on %s answers ARP for %v, which is an address of %s", own[i].Link, own[i].Hop, s.name()))
+			out.add(newFinding(checkDuplicate, "another machine on %s answers ARP for %v, which is an address of %s",
+				own[i].Link, own[i].Hop, s.name()))
 		}
 	}
 	return out
@@ -100,7 +102,9 @@ func (s *Service) withKnownCause(ctx context.Context, f finding.Finding, host ne
 		return f
 	}
 	if f.Check == checkReturnRoute && cidr.CoveredBy(cidr.Host(s.cfg.Map.ToMesh(host)), s.cfg.Host.RoutedToStandby()) {
-		return found(router.CheckMisrouted, "the replies of %v do not reach the active gateway %s: hosts of that LAN send their packets for other sites to the standby gateway", host, s.name())
+		return newFinding(router.CheckMisrouted,
+			"the replies of %v do not reach the active gateway %s: hosts of that LAN send their packets for other sites to the standby gateway",
+			host, s.name())
 	}
 	if host.Is4() && link != "" {
 		if duplicates := s.duplicatesOn(ctx, link).Findings; len(duplicates) > 0 {
@@ -110,17 +114,20 @@ func (s *Service) withKnownCause(ctx context.Context, f finding.Finding, host ne
 	return f
 }
 
-// isGateway reports whether an address is an endpoint of a peer, such as the standby gateway of this site.
+// isGateway reports whether an address is an endpoint of a gateway of this site, such as the standby gateway.
 func (s *Service) isGateway(addr netip.Addr) bool {
+	hasAddr := func(e netip.AddrPort) bool { return e.Addr() == addr }
 	return slices.ContainsFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
-		return peers.SameSite(r.Chain, s.cfg.Self.Chain()) && slices.ContainsFunc(r.Endpoints, func(e netip.AddrPort) bool { return e.Addr() == addr })
+		return peers.SameSite(r.Chain, s.cfg.Self.Chain()) && slices.ContainsFunc(r.Endpoints, hasAddr)
 	})
 }
 
-// returnRoutes pings hosts of one address family from this gateway's address, and from an address of another site.
+// returnRoutes pings hosts of one address family from this gateway's address, and from an address of another site. It adds
+// a finding to out for each host whose replies to the other site are missing, or whose ARP entry here is wrong.
 func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Record, hosts []netip.Addr) {
 	masqueraded := s.cfg.Reconciler.Site().Masqueraded() // in SNAT mode a host needs no return route
-	if hosts = slices.DeleteFunc(hosts, func(a netip.Addr) bool { return cidr.CoveredBy(cidr.Host(a), masqueraded) }); len(hosts) == 0 {
+	hosts = slices.DeleteFunc(hosts, func(a netip.Addr) bool { return cidr.CoveredBy(cidr.Host(a), masqueraded) })
+	if len(hosts) == 0 {
 		return
 	}
 	remote := s.remoteHost(up, hosts[0])
@@ -133,7 +140,8 @@ func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Re
 	for _, host := range hosts {
 		n := s.neighbour(s.cfg.Map.ToLAN(host), s.linkTo(host))
 		n.Remote = remote
-		neighbours, examined = append(neighbours, n), append(examined, n.Host)
+		neighbours = append(neighbours, n)
+		examined = append(examined, n.Host)
 	}
 	config := flowtrace.Config{Probe: flowtrace.Probe{Protocol: "icmp", Token: newToken()}, IPv6: remote.Is6(), Link: s.cfg.Interface}
 	answers, err := s.cfg.Network.Examine(ctx, config, examined)
@@ -141,16 +149,21 @@ func (s *Service) returnRoutes(ctx context.Context, out *Result, up []*record.Re
 		out.skip("the return routes of LAN hosts: %v", err)
 	}
 	for i, a := range answers {
-		if f := s.explainHost(neighbours[i], a, true, false); len(out.Findings) < maxNamed && (f.Check == checkReturnRoute || f.Command != "") {
+		const left, mustAnswer = true, false // there is no flow whose packets could be missing
+		f := s.explainHost(neighbours[i], a, left, mustAnswer)
+		relevant := f.Check == checkReturnRoute || f.Command != ""
+		if relevant && len(out.Findings) < maxNamed {
 			out.add(s.withOwnRoutes(f, hosts[i]))
 		}
 	}
 }
 
-// withOwnRoutes is withRoutes for a host of this site. Where another gateway may get the replies, a missing one is a note.
+// withOwnRoutes is withRoutes for a host of this site. If the site has another gateway that may get the replies, it turns a
+// finding about missing replies into a note.
 func (s *Service) withOwnRoutes(f finding.Finding, host netip.Addr) finding.Finding {
 	if shared, _ := s.cfg.Site.Rank(host); shared && f.Check == checkReturnRoute {
-		f.Note, f.Cause = true, f.Cause+"; or they go to the site's other gateway"
+		f.Note = true
+		f.Cause += "; or they go to the site's other gateway"
 	}
 	if f.Check == checkReturnRoute && s.cfg.Reconciler.Site().Locate(host).Kind == site.AttachedPeer {
 		f.Fix = fixAttachedRoutes
@@ -160,8 +173,8 @@ func (s *Service) withOwnRoutes(f finding.Finding, host netip.Addr) finding.Find
 	return s.withRoutes(f, s.cfg.Map.ToLAN(host), s.nextHopFor(host, r), s.cfg.Self.Certificate().Site)
 }
 
-// nextHopFor returns the address through which a host, to which this gateway has route r, must send to the mesh. It is
-// the zero value if that is not known: behind a router, and at a site whose gateways share a virtual address.
+// nextHopFor returns the next hop that a host must use for the mesh, given this gateway's route r to that host. It returns
+// the zero value if the next hop is not known: behind a router, and at a site whose gateways share a virtual address.
 func (s *Service) nextHopFor(host netip.Addr, r hostnet.HostRoute) netip.Addr {
 	if shared, _ := s.cfg.Site.Rank(host); shared || r.NextHop.IsValid() {
 		return netip.Addr{}
@@ -169,7 +182,9 @@ func (s *Service) nextHopFor(host netip.Addr, r hostnet.HostRoute) netip.Addr {
 	return s.cfg.Map.ToLAN(r.Source)
 }
 
-// withRoutes adds to a finding about the return route of a host the commands that route other sites through nextHop.
+// withRoutes adds a command to a finding about the return route of a host at the site siteName. The command, to be run on
+// that host, routes the prefixes of all other sites through nextHop. The finding stays unchanged if nextHop is not known,
+// or if there are too many prefixes.
 func (s *Service) withRoutes(f finding.Finding, host, nextHop netip.Addr, siteName string) finding.Finding {
 	if f.Check != checkReturnRoute && f.Check != checkAsymmetric {
 		return f

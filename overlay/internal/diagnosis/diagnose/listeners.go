@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// Listener is overlay.Listener.
+// Listener is a port on which the program of a gateway receives packets. overlay.Listener documents the fields.
 type Listener struct {
 	Name   string
 	Addr   netip.AddrPort
@@ -18,7 +18,7 @@ type Listener struct {
 	Public bool
 }
 
-// Listeners returns the input chains of other firewalls that certainly drop every packet for a listener.
+// Listeners returns a finding for each input chain of another firewall that certainly drops every packet for a listener.
 func (s *Service) Listeners(listeners []Listener) (all []finding.Finding) {
 	for _, l := range listeners {
 		chains, err := fw.DiagnosePort(s.cfg.Interface, fw.Port{Number: l.Addr.Port(), TCP: l.TCP, Any: !l.Public}, s.linksOf(l))
@@ -27,27 +27,39 @@ func (s *Service) Listeners(listeners []Listener) (all []finding.Finding) {
 		}
 		for _, c := range chains {
 			all = append(all, finding.Finding{
-				Check: "port-filtered", Cause: fmt.Sprintf("a firewall of this host closes the port of %s: %s %s %s: %s", l.Name, c.Family, c.Table, c.Chain, c.Why),
-				Fix: "accept that port from its clients, also in the firewall's saved rules", Command: c.Fix,
+				Check: "port-filtered",
+				Cause: fmt.Sprintf("a firewall of this host closes the port of %s: %s %s %s: %s",
+					l.Name, c.Family, c.Table, c.Chain, c.Why),
+				Fix:   "accept that port from its clients, also in the firewall's saved rules", Command: c.Fix,
 			})
 		}
 	}
 	return all
 }
 
-// linksOf returns the interfaces on which the clients of a listener may arrive: for a public one the uplinks, which are
-// those with a default route or, if there is none, those without an announced address.
+// linksOf returns the interfaces and addresses on which the clients of a listener may arrive.
+//
+// A listener that is bound to an address has only that address. Otherwise a public listener has the uplinks, and any other
+// listener has the LAN interfaces. The uplinks are the interfaces with a default route or, if the host has no default
+// route, the interfaces without an announced address.
 func (s *Service) linksOf(l Listener) (links []fw.Uplink) {
 	facts, bound := s.cfg.Host.Facts(), l.Addr.Addr()
 	defaults := facts.Routes.Defaults()
 	for _, i := range facts.Interfaces {
 		for _, a := range i.Addresses {
 			addr := a.Prefix.Addr()
-			uplink := slices.ContainsFunc(defaults, func(r hostnet.HostRoute) bool { return r.Interface == i.Name })
+			hasDefaultRoute := slices.ContainsFunc(defaults, func(r hostnet.HostRoute) bool { return r.Interface == i.Name })
 			inLAN := s.inLAN(addr)
-			wanted := addr == bound
-			if !bound.IsValid() || bound.IsUnspecified() {
-				wanted = !l.Public && inLAN && !i.Ours || l.Public && (uplink || len(defaults) == 0 && !inLAN && i.Reach == hostnet.ReachWire)
+			var wanted bool
+			switch {
+			case bound.IsValid() && !bound.IsUnspecified():
+				wanted = addr == bound
+			case !l.Public:
+				wanted = inLAN && !i.Ours
+			case len(defaults) > 0:
+				wanted = hasDefaultRoute
+			default:
+				wanted = !inLAN && i.Reach == hostnet.ReachWire
 			}
 			if wanted && addr.IsGlobalUnicast() {
 				links = append(links, fw.Uplink{Name: i.Name, Index: i.Index, Addr: addr})

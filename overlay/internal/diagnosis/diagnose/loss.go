@@ -11,8 +11,8 @@ import (
 )
 
 // The loss in the status is a moving average, which lags behind a path that has just become lossy or has just come
-// back. So doctor sends lossProbes probes, lossGap apart, and warns from lossLimit lost ones on. With independent
-// losses, that misses a loss of 30 % once in 1,700 runs, and reports one of 1 % once in 1,400.
+// back. So doctor sends lossProbes probes, lossGap apart, and warns if at least lossLimit probes are lost. With
+// independent losses, that misses a loss of 30 % once in 1,700 runs, and reports a loss of 1 % once in 1,400 runs.
 const (
 	lossProbes, lossLimit = 40, 4
 	lossGap               = 5 * time.Millisecond
@@ -26,7 +26,11 @@ func (s *Service) lostProbes(ctx context.Context, r *record.Record) (lost int) {
 	for i := range delays {
 		delays[i] = time.Duration(i) * lossGap
 	}
-	for _, err := range each(delays, func(delay time.Duration) error { loop.Sleep(ctx, delay); return s.cfg.Probe(ctx, r.ID) }) {
+	results := inParallel(delays, func(delay time.Duration) error {
+		loop.Sleep(ctx, delay)
+		return s.cfg.Probe(ctx, r.ID)
+	})
+	for _, err := range results {
 		if err != nil {
 			lost++
 		}
@@ -34,17 +38,19 @@ func (s *Service) lostProbes(ctx context.Context, r *record.Record) (lost int) {
 	return lost
 }
 
-// losses measures the paths to peers. A path that loses every probe is left to the checks of reachability.
+// losses measures the packet loss on the paths to peers. A path that loses every probe is left to the checks of reachability.
 func (s *Service) losses(ctx context.Context, up []*record.Record) (out Result) {
 	var lossy []string
-	for i, lost := range each(up, func(r *record.Record) int { return s.lostProbes(ctx, r) }) {
+	for i, lost := range inParallel(up, func(r *record.Record) int { return s.lostProbes(ctx, r) }) {
 		if lost >= lossLimit && lost < lossProbes {
 			lossy = append(lossy, fmt.Sprintf("%d%% to %s", 100*lost/lossProbes, nameOf(up[i])))
 		}
 	}
 	if len(lossy) > 0 {
 		out.add(finding.Finding{
-			Check: "packet-loss", Cause: fmt.Sprintf("the underlay loses packets: of %d probes from %s, the round-trip loss is %s", lossProbes, s.name(), list(lossy)),
+			Check: "packet-loss",
+			Cause: fmt.Sprintf("the underlay loses packets: of %d probes from %s, the round-trip loss is %s",
+				lossProbes, s.name(), list(lossy)),
 			Fix: "meshd matrix shows whether all paths of one gateway lose packets; if so check its uplink, else the route between the two with mtr",
 		})
 	}

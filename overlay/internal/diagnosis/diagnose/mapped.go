@@ -9,8 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/netmap"
 )
 
-// Mapped is the Network of a gateway with mapped LANs. Its own methods take and return the addresses of the mesh. The
-// others are about packets on the host, which have the addresses of the LANs.
+// Mapped is the Network of a gateway whose LANs have other addresses in the mesh. Route, Echo and DialContext take and
+// return the addresses of the mesh. The other methods are about packets on the host, and use the addresses of the LANs.
 type Mapped struct {
 	Network
 	Map netmap.Table

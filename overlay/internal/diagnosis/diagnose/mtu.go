@@ -14,9 +14,9 @@ import (
 )
 
 const (
-	// smallTimeout is how long a host has to answer at all.
+	// smallTimeout is how long a host has to answer a small packet.
 	smallTimeout = 2 * time.Second
-	// largeTimeout is that of each of the two rounds of large packets. The first also starts path MTU discovery.
+	// largeTimeout is the timeout of each of the two rounds of large packets. The first round also starts path MTU discovery.
 	largeTimeout = 3 * time.Second
 )
 
@@ -29,34 +29,36 @@ func (s *Service) echo(ctx context.Context, to netip.Addr, size int, timeout tim
 	return s.cfg.Network.Echo(ctx, to, size)
 }
 
-// largest returns the largest size that gets an answer from a host that answers small packets: most, one of usualMTUs,
-// or 0 for none of them.
-func (s *Service) largest(ctx context.Context, to netip.Addr, most int) int {
-	if s.echo(ctx, to, most, largeTimeout) == nil {
-		return most
+// largestPassingSize returns the largest size of ping that a host answers: limit, one of usualMTUs, or 0 if the host answers
+// only small pings. The caller has checked that the host answers small pings.
+func (s *Service) largestPassingSize(ctx context.Context, to netip.Addr, limit int) int {
+	if s.echo(ctx, to, limit, largeTimeout) == nil {
+		return limit
 	}
-	sizes := slices.Concat([]int{most}, slices.DeleteFunc(slices.Clone(usualMTUs), func(n int) bool { return n >= most }), []int{0})
-	passed := each(sizes, func(size int) bool { return s.echo(ctx, to, size, largeTimeout) == nil })
+	smaller := slices.DeleteFunc(slices.Clone(usualMTUs), func(n int) bool { return n >= limit })
+	sizes := slices.Concat([]int{limit}, smaller, []int{0}) // descending
+	passed := inParallel(sizes, func(size int) bool { return s.echo(ctx, to, size, largeTimeout) == nil })
 	if i := slices.Index(passed, true); i >= 0 {
 		return sizes[i]
 	}
-	return most // the host has stopped answering, which says nothing about sizes
+	return limit // the host has stopped answering, which says nothing about sizes
 }
 
-// mtus sends packets of the device's MTU through the tunnels.
+// mtus sends pings of the device's MTU through the tunnels, and reports the peers that only smaller packets reach.
 func (s *Service) mtus(ctx context.Context, up []*record.Record) (out Result) {
-	const noAnswer, unsupported = -1, -2
+	const noAnswer, unsupported = -1, -2 // results in place of a size
 	var silent, lossy []string
 	smallest := s.cfg.MTU
-	for i, size := range each(up, func(r *record.Record) int {
+	sizes := inParallel(up, func(r *record.Record) int {
 		switch err := s.echo(ctx, r.Overlay, 0, smallTimeout); {
 		case errors.Is(err, errors.ErrUnsupported):
 			return unsupported
 		case err != nil:
 			return noAnswer
 		}
-		return s.largest(ctx, r.Overlay, s.cfg.MTU)
-	}) {
+		return s.largestPassingSize(ctx, r.Overlay, s.cfg.MTU)
+	})
+	for i, size := range sizes {
 		switch {
 		case size == unsupported:
 			out.skip("MTU: this gateway cannot ping without device tun and CAP_NET_RAW")
@@ -64,7 +66,8 @@ func (s *Service) mtus(ctx context.Context, up []*record.Record) (out Result) {
 		case size == noAnswer:
 			silent = append(silent, nameOf(up[i]))
 		case size < s.cfg.MTU:
-			lossy, smallest = append(lossy, nameOf(up[i])), min(smallest, size)
+			lossy = append(lossy, nameOf(up[i]))
+			smallest = min(smallest, size)
 		}
 	}
 	if len(silent) > 0 {
@@ -77,10 +80,16 @@ func (s *Service) mtus(ctx context.Context, up []*record.Record) (out Result) {
 	return out
 }
 
+// blackHole returns the finding for a path MTU black hole towards to. passes is the result of largestPassingSize.
 func (s *Service) blackHole(to string, passes int) finding.Finding {
-	f := finding.Finding{Check: "mtu", Cause: fmt.Sprintf("small packets reach %s, but those of %d bytes are lost without an ICMP error", to, s.cfg.MTU)}
-	if f.Fix = fmt.Sprintf("set \"mtu: %d\" in the configuration, and restart meshd", passes); passes == 0 {
-		f.Fix = fmt.Sprintf("not even %d bytes pass: find the link with the low MTU with tracepath, and let ICMP \"packet too big\" pass there", mtu.Min)
+	f := finding.Finding{
+		Check: "mtu",
+		Cause: fmt.Sprintf("small packets reach %s, but those of %d bytes are lost without an ICMP error", to, s.cfg.MTU),
+		Fix:   fmt.Sprintf("set \"mtu: %d\" in the configuration, and restart meshd", passes),
+	}
+	if passes == 0 {
+		f.Fix = fmt.Sprintf(
+			"not even %d bytes pass: find the link with the low MTU with tracepath, and let ICMP \"packet too big\" pass there", mtu.Min)
 	}
 	return f
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// Network sends this gateway's own packets. A method that the device does not have returns errors.ErrUnsupported.
+// Network sends and observes test packets, and reads the routes of this host. A method that this gateway's kind of device
+// does not support returns errors.ErrUnsupported.
 type Network interface {
 	// Route says how a packet for an address leaves this host.
 	Route(to netip.Addr) (hostnet.HostRoute, error)
@@ -32,7 +33,7 @@ type Network interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// Observer is flowtrace.Observer.
+// Observer has the methods of flowtrace.Observer.
 type Observer interface {
 	Captured() flowtrace.Fates
 	Finish() flowtrace.Observation

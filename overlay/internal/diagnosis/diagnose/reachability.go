@@ -14,11 +14,12 @@ import (
 const (
 	// settling is how long after its start a gateway may lack paths to peers that are up.
 	settling = 10 * time.Second
-	// maxRows bounds the peers that are asked for their paths, each of which may have thousands.
+	// maxRows bounds the number of peers that are asked for their paths. Each peer may have thousands of paths.
 	maxRows = 4
 )
 
-// reachability asks peers whether they reach the gateways that do not answer here. If so, those run, and UDP is blocked.
+// reachability asks peers whether they reach the gateways that do not answer this gateway. A gateway that a peer reaches
+// is running, so UDP is blocked between that gateway and this gateway.
 func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Result) {
 	silent := slices.DeleteFunc(s.cfg.Registry.Members(), func(r *record.Record) bool {
 		return r.ID == s.cfg.Self.ID || s.alive(r) || s.cfg.Registry.Intermittent(r) || s.cfg.Registry.OnDemand(r.ID)
@@ -27,7 +28,7 @@ func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Re
 		return out
 	}
 	up = up[:min(len(up), maxRows)]
-	reachedBy := make(map[string][]string)
+	reachedBy := make(map[string][]string) // for each gateway ID, the names of the peers that reach that gateway
 	for i, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, up, peerapi.Same(peerapi.Request{Op: peerapi.OpRow})) {
 		if result.Err != nil {
 			out.skip("which gateways %s reaches: %s", nameOf(up[i]), peerapi.Explain(result.Err))
@@ -49,7 +50,7 @@ func (s *Service) reachability(ctx context.Context, up []*record.Record) (out Re
 	return out
 }
 
-// The values of peerapi.Cell.State that are an answer.
+// These are the values of peerapi.Cell.State for a path whose state is known.
 const (
 	cellUp   = "up"
 	cellDown = "down"

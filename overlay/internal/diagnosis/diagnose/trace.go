@@ -23,7 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 )
 
-// Stage is overlay.Stage.
+// Stage is one step of a packet towards its destination. overlay.Stage documents the fields.
 type Stage struct {
 	Name    string
 	State   string
@@ -51,36 +51,41 @@ const (
 // sessionLifetime is WireGuard's Reject-After-Time (WireGuard paper, section 6.1).
 const sessionLifetime = 180 * time.Second
 
-// Trace is what became of a flow, stage by stage.
+// Trace is the result of following a flow, stage by stage.
 type Trace struct {
 	Result
 	Flow   peerapi.Flow
 	Stages []Stage
 }
 
-// tracer follows one flow. Each stage returns whether the next one is worth a look.
+// tracer follows one flow. Service.Trace calls its stage methods in order. Each stage method adds its Stage and findings
+// to the Trace, and returns whether the trace continues.
+//
+// The route stage finds the far gateway, and the forwarding stage sends the flow. The later stages evaluate what the two
+// gateways have observed.
 type tracer struct {
 	*Service
 	Trace
-	chosen bool // the operator has named the source
-	far    *record.Record
-	prefix netip.Prefix // of far, with the destination
+	sourceNamed bool           // the operator has named the source; otherwise the tracer picks a source
+	far         *record.Record // the gateway of the destination; for a destination at this site, a gateway of this site
+	prefix      netip.Prefix   // the prefix that far announces for the destination; invalid if far is only the exit node
 
-	here     *crossing     // nil if this gateway cannot observe
-	there    peerapi.Trace // the answer of far
-	watched  bool          // far has observed the flow
-	unasked  error         // why far has not observed the flow
-	reply    error         // nil if the flow was accepted; else errLost, a refusal, or why it was not sent
-	tooLarge bool          // large packets reach far, and not the destination
+	here        *crossing     // the observation at this gateway; nil if this gateway cannot observe
+	farTrace    peerapi.Trace // the answer of far
+	farObserved bool          // far has observed the flow
+	farErr      error         // why far has not observed the flow
+	replyErr    error         // nil if the destination has accepted the flow; else errLost, a refusal, or why the flow was not sent
+	tooLarge    bool          // large packets reach far, but not the destination
 }
 
 var errLost = errors.New("no answer")
 
-// Trace follows a flow whose source may be missing. It takes up to 20 s.
+// Trace follows a flow. If the flow has no source, Trace picks a source. It takes up to 20 s.
 func (s *Service) Trace(ctx context.Context, flow peerapi.Flow) Trace {
 	s.cfg.Host.Check()
-	t := &tracer{Service: s, Trace: Trace{Flow: flow}, chosen: flow.From.IsValid()}
-	for _, stage := range []func(context.Context) bool{t.source, t.route, t.forwarding, t.acl, t.path, t.farGateway, t.farLAN, t.back} {
+	t := &tracer{Service: s, Trace: Trace{Flow: flow}, sourceNamed: flow.From.IsValid()}
+	stages := []func(context.Context) bool{t.source, t.route, t.forwarding, t.acl, t.path, t.farGateway, t.farLAN, t.returnPath}
+	for _, stage := range stages {
 		if !stage(ctx) {
 			break
 		}
@@ -88,7 +93,9 @@ func (s *Service) Trace(ctx context.Context, flow peerapi.Flow) Trace {
 	return t.Trace
 }
 
-func (t *tracer) stage(name, state, format string, args ...any) bool {
+// addStage appends a Stage, with the machine at which that stage takes place. It always returns true, so that a stage
+// method can return the call to continue the trace.
+func (t *tracer) addStage(name, state, format string, args ...any) bool {
 	machine := t.name()
 	switch name {
 	case stageACL, stageFarGateway:
@@ -104,9 +111,10 @@ func (t *tracer) stage(name, state, format string, args ...any) bool {
 	return true
 }
 
-// stop ends the trace at a stage, for the reasons of at least one finding.
+// stop adds a failed stage, and adds the findings as warnings. There must be at least one finding. stop always returns
+// false, so that a stage method can return the call to end the trace.
 func (t *tracer) stop(name, text string, findings ...finding.Finding) bool {
-	t.stage(name, failed, "%s", text)
+	t.addStage(name, failed, "%s", text)
 	for _, f := range findings {
 		f.Note = false
 		t.add(f)
@@ -114,39 +122,44 @@ func (t *tracer) stop(name, text string, findings ...finding.Finding) bool {
 	return false
 }
 
-// stopsAt adds the findings of an observation, and reports whether one of them fails a stage: that of a LAN, or else
-// that of a gateway.
-func (t *tracer) stopsAt(gateway, lan string, findings []finding.Finding) bool {
+// stopsAt adds the findings of an observation, and reports whether they include a warning. For the first warning it adds a
+// failed stage: lanStage if the warning is about a LAN, and gatewayStage otherwise.
+func (t *tracer) stopsAt(gatewayStage, lanStage string, findings []finding.Finding) bool {
 	t.add(findings...)
 	at := slices.IndexFunc(findings, isWarning)
 	if at < 0 {
 		return false
 	}
-	stage, where := gateway, ""
-	if lanFixes[findings[at].Check] != "" && lan != gateway {
-		stage, where = lan, " or in its LAN"
+	warning := findings[at]
+	stage, where := gatewayStage, ""
+	if lanFixes[warning.Check] != "" && lanStage != gatewayStage {
+		stage, where = lanStage, " or in its LAN"
 	}
-	t.stage(stage, failed, "%s", findings[at].Check)
+	t.addStage(stage, failed, "%s", warning.Check)
 	last := &t.Stages[len(t.Stages)-1]
 	last.Text = "the flow stops at " + last.Machine + where + ": " + last.Text
-	if check := findings[at].Check; last.Machine == t.name() && (check == checkRouting || check == checkFirewallRule && findings[at].Command == "") {
-		t.add(t.warnings(blocking)...) // which may have the command
+	// The warnings in this gateway's status may have the command that the finding lacks.
+	lacksCommand := warning.Check == checkRouting || (warning.Check == checkFirewallRule && warning.Command == "")
+	if last.Machine == t.name() && lacksCommand {
+		t.add(t.warnings(blockingChecks)...)
 	}
 	return true
 }
 
 // source ends the trace if the operator has named a source whose packets cannot arrive on any interface.
 func (t *tracer) source(context.Context) bool {
-	if !t.chosen || !t.cfg.Host.Managed() || t.linkTo(t.Flow.From) != noInterface {
+	if !t.sourceNamed || !t.cfg.Host.Managed() || t.linkTo(t.Flow.From) != noInterface {
 		return true
 	}
 	return t.stop(stageRoute, "no route to the source", finding.Finding{
-		Check: "no-route", Cause: fmt.Sprintf("%s has no route to the source %v, and no other gateway announces that address", t.name(), t.Flow.From),
-		Fix: "correct the address after --from; if it is right, give this gateway a route to that network",
+		Check: "no-route",
+		Cause: fmt.Sprintf("%s has no route to the source %v, and no other gateway announces that address", t.name(), t.Flow.From),
+		Fix:   "correct the address after --from; if it is right, give this gateway a route to that network",
 	})
 }
 
-// warnings leaves out the command for loose mode, which would admit more than the flow on a whole interface.
+// warnings is Service.warnings without the sysctl command that sets the reverse path filter to loose mode. That command
+// would admit more than the traced flow, on a whole interface.
 func (t *tracer) warnings(checks []string) []finding.Finding {
 	all := t.Service.warnings(checks)
 	for i, f := range all {
@@ -178,14 +191,17 @@ func (t *tracer) absentPeers(addr netip.Addr) (found []finding.Finding) {
 	return found
 }
 
+// route is the stage that finds the far gateway, and checks that this host routes the destination into the tunnel. For a
+// destination at this site, it runs the remaining stages through ownLAN and ends the trace.
 func (t *tracer) route(ctx context.Context) bool {
 	to := t.Flow.To
 	id, routed := t.peerFor(to)
-	if t.far = t.announcer(to); routed {
+	t.far = t.announcer(to)
+	if routed {
 		t.far, _ = t.cfg.Registry.Get(id)
 	}
 	if t.far != nil {
-		t.prefix = announces(t.far, to)
+		t.prefix = announcedPrefix(t.far, to)
 	} else if found := t.absentPeers(to); len(found) > 0 {
 		return t.stop(stageRoute, "no route", found...)
 	}
@@ -199,10 +215,10 @@ func (t *tracer) route(ctx context.Context) bool {
 			Fix: "announce it at that site; if the address lies outside the mesh, list the prefixes to import in accept, or add a route for it",
 		})
 	case t.far == nil && cidr.CoveredBy(cidr.Host(to), model.HostRouted):
-		t.stage(stageRoute, unknown, "not tested: a route of this host for %v wins over the exit node", to)
+		t.addStage(stageRoute, unknown, "not tested: a route of this host for %v wins over the exit node", to)
 		return false
-	case !t.prefix.IsValid() && model.UsesExit(to) && t.chosen && !model.InExitNetworks(t.Flow.From):
-		t.stage(stageRoute, unknown, "not tested: %v is not in exitNetworks, so its packets follow the routes of this host", t.Flow.From)
+	case !t.prefix.IsValid() && model.UsesExit(to) && t.sourceNamed && !model.InExitNetworks(t.Flow.From):
+		t.addStage(stageRoute, unknown, "not tested: %v is not in exitNetworks, so its packets follow the routes of this host", t.Flow.From)
 		return false
 	case t.far == nil && model.UsesExit(to):
 		return t.stop(stageRoute, "the exit node is unavailable", t.exitFaults()...)
@@ -212,25 +228,34 @@ func (t *tracer) route(ctx context.Context) bool {
 			Fix: "if the address is right, grant its prefix to its site's gateway and announce it there; meshd routes lists the prefixes",
 		})
 	case !routed && peers.SameSite(t.far.Chain, t.cfg.Self.Chain()):
-		t.stage(stageRoute, passed, "%v is at this site", t.prefix)
+		t.addStage(stageRoute, passed, "%v is at this site", t.prefix)
 		return t.ownLAN(ctx)
-	case t.chosen && t.linkTo(t.Flow.From) == t.cfg.Interface:
+	case t.sourceNamed && t.linkTo(t.Flow.From) == t.cfg.Interface:
 		return t.stop(stageRoute, "the flow does not pass this gateway", finding.Finding{
 			Check: "no-route", Cause: fmt.Sprintf("neither %v nor %v is at this site", t.Flow.From, to), Fix: "run this command on the gateway of one of the two",
 		})
 	}
 	refused := t.cfg.Reconciler.Desired().Refused
 	if at := slices.IndexFunc(refused, func(r engine.Refused) bool { return r.Prefix.Contains(to) }); at >= 0 && !routed {
-		return t.stop(stageRoute, "the route is not installed", t.collision(fmt.Sprintf("%v of %s is not installed here: %s", refused[at].Prefix, refused[at].Name, refused[at].Reason)))
+		cause := fmt.Sprintf("%v of %s is not installed here: %s", refused[at].Prefix, refused[at].Name, refused[at].Reason)
+		return t.stop(stageRoute, "the route is not installed", t.collision(cause))
 	}
-	if !routed && !t.alive(t.far) {
-		return t.stage(stageRoute, passed, "%v is announced by %s", t.prefix, nameOf(t.far)) && t.path(ctx)
+	if !routed && !t.alive(t.far) { // the path stage explains why the far gateway is down
+		t.addStage(stageRoute, passed, "%v is announced by %s", t.prefix, nameOf(t.far))
+		return t.path(ctx)
 	}
 	if !t.prefix.IsValid() {
-		return t.stage(stageRoute, passed, "the default route, through the exit node %s", nameOf(t.far))
+		return t.addStage(stageRoute, passed, "the default route, through the exit node %s", nameOf(t.far))
 	}
+	return t.hostRoute(routed)
+}
+
+// hostRoute completes the route stage for a destination that the far gateway announces. It checks that the routes of this
+// host lead into the tunnel. routed says whether the mesh routes the destination to a peer.
+func (t *tracer) hostRoute(routed bool) bool {
+	to := t.Flow.To
 	switch r, err := t.cfg.Network.Route(to); {
-	case routed && errors.Is(err, errors.ErrUnsupported):
+	case routed && errors.Is(err, errors.ErrUnsupported): // without a TUN device, there is no route of the host to check
 	case routed && err == nil && r.Interface == t.cfg.Interface:
 		t.Flow.From = cmp.Or(t.Flow.From, r.Source)
 	default:
@@ -244,7 +269,7 @@ func (t *tracer) route(ctx context.Context) bool {
 		}
 		return t.stop(stageRoute, "packets do not enter the tunnel", found...)
 	}
-	return t.stage(stageRoute, passed, "%v through %s of site %s", t.prefix, nameOf(t.far), t.far.Chain.Certificate.Site)
+	return t.addStage(stageRoute, passed, "%v through %s of site %s", t.prefix, nameOf(t.far), t.far.Chain.Certificate.Site)
 }
 
 // exitFaults says why no exit node takes the packets for the destination.
@@ -260,7 +285,8 @@ func (t *tracer) exitFaults() []finding.Finding {
 	}}
 }
 
-// collision adds to a cause the fix for the route of this host that has the destination.
+// collision returns the finding for a destination that this host does not route into the tunnel. If a route of this host
+// overrides the mesh's route and may be deleted, the finding has the command for that.
 func (t *tracer) collision(cause string) finding.Finding {
 	f := finding.Finding{
 		Check: "route-collision", Cause: cause,
@@ -268,15 +294,17 @@ func (t *tracer) collision(cause string) finding.Finding {
 	}
 	r, ok := t.cfg.Host.Facts().Overrides(t.Flow.To, t.prefix)
 	if ok && r.DeleteCommand() != "" && !t.cfg.Reconciler.Site().IsTunnelRoute(r.Interface, r.Prefix) {
-		f.Fix, f.Command = "delete the route of this host, unless that address is meant to be reached without the mesh", r.DeleteCommand()
+		f.Fix = "delete the route of this host, unless that address is meant to be reached without the mesh"
+		f.Command = r.DeleteCommand()
 	}
 	return f
 }
 
-// forwarding sends the flow, which both gateways observe, and says whether it has entered the tunnel.
+// forwarding is the stage that sends the flow while both gateways observe it, and reports whether the flow has entered the
+// tunnel. If the operator has named no source, it tries the address of a LAN host, and then this gateway's own address.
 func (t *tracer) forwarding(ctx context.Context) bool {
 	own := t.ownSource()
-	if !t.chosen {
+	if !t.sourceNamed {
 		t.Flow.From = cmp.Or(t.lanSource(), own)
 	}
 	if !t.Flow.From.IsValid() {
@@ -286,7 +314,7 @@ func (t *tracer) forwarding(ctx context.Context) bool {
 		})
 	}
 	err := t.observe(ctx, true)
-	if err != nil && !t.chosen && t.Flow.From != own && own.IsValid() {
+	if err != nil && !t.sourceNamed && t.Flow.From != own && own.IsValid() {
 		t.skip("the packets of LAN hosts, in place of which this gateway sends its own: %v", err)
 		t.Flow.From = own
 		err = t.observe(ctx, true)
@@ -294,17 +322,17 @@ func (t *tracer) forwarding(ctx context.Context) bool {
 	if err != nil {
 		return t.unobserved(ctx, err)
 	}
-	if t.droppedByACL(ctx) || t.stopsAt(stageForwarding, stageForwarding, t.here.requests()) {
+	if t.droppedByACL(ctx) || t.stopsAt(stageForwarding, stageForwarding, t.here.requestFindings()) {
 		return false
 	}
 	if f := t.here.Fates[flowtrace.Request]; f.Out == "" {
 		return t.notSent(stageForwarding)
 	}
-	return t.stage(stageForwarding, passed, "%s", t.crossed(t.here.in, t.here.out))
+	return t.addStage(stageForwarding, passed, "%s", t.crossingText(t.here.in, t.here.out))
 }
 
-// crossed says through which interfaces packets were seen to pass this gateway.
-func (t *tracer) crossed(in, out string) string {
+// crossingText describes through which interfaces packets have passed this gateway. "" stands for this host itself.
+func (t *tracer) crossingText(in, out string) string {
 	switch {
 	case in == "" && out == "":
 		return "the packets stay on " + t.name()
@@ -318,15 +346,16 @@ func (t *tracer) crossed(in, out string) string {
 
 // notSent ends a trace whose packets were not seen at all.
 func (t *tracer) notSent(stage string) bool {
-	t.stage(stage, unknown, "no packet could be sent")
-	t.add(t.warnings(blocking)...)
-	t.add(found(checkNoAnswer, "the packets from %v did not enter %s: the interface towards that address may be down", t.Flow.From, t.name()))
+	t.addStage(stage, unknown, "no packet could be sent")
+	t.add(t.warnings(blockingChecks)...)
+	t.add(newFinding(checkNoAnswer, "the packets from %v did not enter %s: the interface towards that address may be down",
+		t.Flow.From, t.name()))
 	return false
 }
 
 // ownSource returns the address from which this gateway's own packets reach the destination, or the zero value.
 func (t *tracer) ownSource() netip.Addr {
-	if isGranted(t.own(), t.Flow.From) {
+	if isGranted(t.ownRecord(), t.Flow.From) {
 		return t.Flow.From
 	}
 	for _, p := range t.cfg.Self.Granted() {
@@ -340,12 +369,14 @@ func (t *tracer) ownSource() netip.Addr {
 	return netip.Addr{}
 }
 
-// lanSource returns a host whose packets stand for those of the LAN, or the zero value.
+// lanSource returns the address of a LAN host that can serve as the source of the flow, or the zero value. It prefers hosts
+// in the neighbour cache to guessed addresses.
 func (t *tracer) lanSource() netip.Addr {
 	hosts := t.knownHosts()
 	for _, lan := range t.lans() {
 		hosts = append(hosts, hostOf(lan), hostOf(lan).Next())
 	}
+	// If exitNetworks is set, only its hosts send through the exit node.
 	if model := t.cfg.Reconciler.Site(); !t.prefix.IsValid() && len(model.ExitNetworks) > 0 {
 		var selected []netip.Addr
 		for _, p := range model.ExitNetworks {
@@ -354,43 +385,51 @@ func (t *tracer) lanSource() netip.Addr {
 		hosts = slices.DeleteFunc(append(hosts, selected...), func(a netip.Addr) bool { return !model.InExitNetworks(a) })
 	}
 	for _, host := range hosts {
-		if _, active := t.cfg.Site.Rank(host); !active || host.Is4() != t.Flow.To.Is4() || t.Flow.To == t.far.Overlay || !t.cfg.Host.Managed() {
+		_, active := t.cfg.Site.Rank(host)
+		sameFamily := host.Is4() == t.Flow.To.Is4()
+		if !active || !sameFamily || t.Flow.To == t.far.Overlay || !t.cfg.Host.Managed() {
 			continue
 		}
-		if link := t.linkTo(host); link != "" && link != noInterface && link != t.cfg.Interface {
+		if t.isLANLink(t.linkTo(host)) {
 			return host
 		}
 	}
 	return netip.Addr{}
 }
 
-// observe sends the flow and watches it here and, if remote, at the far gateway.
-func (t *tracer) observe(ctx context.Context, remote bool) error {
-	c := t.cross(t.Flow, newToken())
-	sender, err := c.sender()
+// observe sends the flow and observes it at this gateway. With askFar, the far gateway also observes the flow. observe
+// stores the results in t, and returns an error if this gateway cannot send or observe.
+func (t *tracer) observe(ctx context.Context, askFar bool) error {
+	c := t.newCrossing(t.Flow, newToken())
+	sender, err := c.openSender()
 	if err != nil {
 		return err
 	}
 	defer sender.Close()
 	var rtt time.Duration
-	t.unasked = errNoAnswer
-	if p, _ := t.cfg.Prober.Path(t.far.ID); remote && p.Alive {
+	t.farErr = errNoAnswer
+	if p, _ := t.cfg.Prober.Path(t.far.ID); askFar && p.Alive {
 		var resp peerapi.Response
-		if resp, t.unasked = t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpObserve, Flow: t.Flow}); t.unasked == nil {
-			c.config.Token, t.watched = resp.Trace.Token, true
+		resp, t.farErr = t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpObserve, Flow: t.Flow})
+		if t.farErr == nil {
+			c.config.Token = resp.Trace.Token // the far gateway recognises only its own token
+			t.farObserved = true
 		}
 		rtt = p.RTT
 	}
-	if err = c.run(ctx, sender, rtt); t.watched {
+	err = c.sendAndObserve(ctx, sender, rtt)
+	if t.farObserved { // also after an error, because the request ends the far gateway's observation
 		var resp peerapi.Response
-		resp, t.unasked = t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpObserved, Token: c.config.Token})
-		t.there, t.watched = resp.Trace, t.unasked == nil && err == nil
+		resp, t.farErr = t.ask(ctx, t.far, peerapi.Request{Op: peerapi.OpObserved, Token: c.config.Token})
+		t.farTrace = resp.Trace
+		t.farObserved = t.farErr == nil && err == nil
 	}
 	if err != nil {
 		return err
 	}
-	if t.here = c; !c.answered() {
-		t.reply = errLost
+	t.here = c
+	if !c.answered() {
+		t.replyErr = errLost
 	}
 	if c.Untraced != nil {
 		t.skip("the firewall rules of %s: %v", t.name(), c.Untraced)
@@ -398,31 +437,36 @@ func (t *tracer) observe(ctx context.Context, remote bool) error {
 	return nil
 }
 
-// unobserved is forwarding for a gateway that cannot observe. It sends its own ping, or opens a connection and closes it.
+// unobserved replaces the forwarding stage on a gateway that cannot observe, for the reason why. It sends an ordinary ping,
+// or opens a TCP connection and closes it, and stores the outcome in t.replyErr. It always continues the trace.
 func (t *tracer) unobserved(ctx context.Context, why error) bool {
-	if t.unasked = why; t.cfg.Host.Managed() || t.chosen {
-		t.stage(stageForwarding, unknown, "%s cannot observe packets: %v", t.name(), why)
-		t.add(t.warnings(blocking)...)
+	t.farErr = why
+	if t.cfg.Host.Managed() || t.sourceNamed {
+		t.addStage(stageForwarding, unknown, "%s cannot observe packets: %v", t.name(), why)
+		t.add(t.warnings(blockingChecks)...)
 	}
 	ctx, cancel := context.WithTimeout(ctx, smallTimeout)
 	defer cancel()
 	switch {
-	case t.Flow.Protocol == "udp" || t.chosen && t.linkTo(t.Flow.From) != "":
-		t.reply = errors.ErrUnsupported
+	case t.Flow.Protocol == "udp":
+		t.replyErr = errors.ErrUnsupported
+	case t.sourceNamed && t.linkTo(t.Flow.From) != "": // an ordinary socket cannot send from the address of another host
+		t.replyErr = errors.ErrUnsupported
 	case t.Flow.Protocol == "icmp":
-		t.reply = t.cfg.Network.Echo(ctx, t.Flow.To, 0)
+		t.replyErr = t.cfg.Network.Echo(ctx, t.Flow.To, 0)
 	default:
 		var conn net.Conn
-		if conn, t.reply = t.cfg.Network.DialContext(ctx, "tcp", netip.AddrPortFrom(t.Flow.To, t.Flow.Port).String()); t.reply == nil {
-			_ = conn.Close() // it has answered
+		conn, t.replyErr = t.cfg.Network.DialContext(ctx, "tcp", netip.AddrPortFrom(t.Flow.To, t.Flow.Port).String())
+		if t.replyErr == nil {
+			_ = conn.Close() // only the handshake matters
 		}
 	}
 	return true
 }
 
-// ownLAN has the stages for a destination at this site.
+// ownLAN runs the stages for a destination at this site: forwarding, lan and return.
 func (t *tracer) ownLAN(ctx context.Context) bool {
-	if r, err := t.cfg.Network.Route(t.Flow.To); !t.chosen && err == nil {
+	if r, err := t.cfg.Network.Route(t.Flow.To); !t.sourceNamed && err == nil {
 		t.Flow.From = r.Source
 	}
 	err := errors.New("it has no route to the host")
@@ -430,81 +474,91 @@ func (t *tracer) ownLAN(ctx context.Context) bool {
 		err = t.observe(ctx, false)
 	}
 	if err != nil {
-		return t.unobserved(ctx, err) && t.answer(stageLAN)
+		return t.unobserved(ctx, err) && t.destinationStage(stageLAN)
 	}
 	c := t.here
 	if !c.Fates[flowtrace.Request].Seen() {
 		return t.notSent(stageForwarding)
 	}
-	if t.droppedByACL(ctx) || t.stopsAt(stageForwarding, stageForwarding, c.requests()) {
+	if t.droppedByACL(ctx) || t.stopsAt(stageForwarding, stageForwarding, c.requestFindings()) {
 		return false
 	}
-	findings := c.server(ctx, true)
+	findings := c.examineServer(ctx, true)
 	for i, f := range findings {
 		findings[i] = t.withOwnRoutes(f, t.Flow.To)
 	}
-	if !slices.ContainsFunc(findings, func(f finding.Finding) bool { return gatewayFixes[f.Check] != "" }) {
-		t.stage(stageForwarding, passed, "%s", t.crossed(c.in, c.out))
+	if !slices.ContainsFunc(findings, isAboutGateway) {
+		t.addStage(stageForwarding, passed, "%s", t.crossingText(c.in, c.out))
 	}
-	if _, active := t.cfg.Site.Rank(t.Flow.To); active && c.answered() && !t.chosen && c.out != "" {
+	// The host answers this gateway's own address. Test whether its replies to other sites also come back.
+	if _, active := t.cfg.Site.Rank(t.Flow.To); active && c.answered() && !t.sourceNamed && c.out != "" {
 		var result Result
-		t.returnRoutes(ctx, &result, t.answering(), []netip.Addr{t.Flow.To})
+		t.returnRoutes(ctx, &result, t.peersUp(), []netip.Addr{t.Flow.To})
 		for i, f := range result.Findings {
 			result.Findings[i] = t.withKnownCause(ctx, f, t.cfg.Map.ToLAN(t.Flow.To), c.out)
 		}
-		findings, t.Skipped = result.Findings, append(t.Skipped, result.Skipped...)
+		findings = result.Findings
+		t.Skipped = append(t.Skipped, result.Skipped...)
 	}
-	return !t.stopsAt(stageForwarding, stageLAN, findings) && t.answer(stageLAN) && t.back(ctx)
+	if t.stopsAt(stageForwarding, stageLAN, findings) {
+		return false
+	}
+	return t.destinationStage(stageLAN) && t.returnPath(ctx)
 }
 
-// answer is the stage of the destination, if nothing has explained a missing reply.
-func (t *tracer) answer(stage string) bool {
+// destinationStage adds the stage of the destination host when no finding has ended the trace. It reports whether the
+// destination has accepted the flow.
+func (t *tracer) destinationStage(stage string) bool {
 	switch to := t.Flow.To; {
-	case t.reply == nil:
-		return t.stage(stage, passed, "%v answers", to)
-	case netcopy.IsRefused(t.reply):
-		t.stage(stage, unknown, "the flow is refused, and no gateway has seen by whom")
-		t.add(found(checkPortClosed, "%v, or a firewall on the way, refuses connections to TCP port %d", to, t.Flow.Port))
-	case errors.Is(t.reply, errors.ErrUnsupported):
-		t.stage(stage, unknown, "not tested: this gateway cannot send such packets; without device tun, give a TCP port with --port")
+	case t.replyErr == nil:
+		return t.addStage(stage, passed, "%v answers", to)
+	case netcopy.IsRefused(t.replyErr):
+		t.addStage(stage, unknown, "the flow is refused, and no gateway has seen by whom")
+		t.add(newFinding(checkPortClosed, "%v, or a firewall on the way, refuses connections to TCP port %d", to, t.Flow.Port))
+	case errors.Is(t.replyErr, errors.ErrUnsupported):
+		t.addStage(stage, unknown, "not tested: this gateway cannot send such packets; without device tun, give a TCP port with --port")
 	case t.Flow.Protocol == "udp":
-		t.stage(stage, unknown, "%v sends no reply, as many UDP services do for a datagram that they do not understand", to)
+		t.addStage(stage, unknown, "%v sends no reply, as many UDP services do for a datagram that they do not understand", to)
 	default:
-		t.stage(stage, unknown, "no reply comes back, and where the packets stop was not seen")
+		t.addStage(stage, unknown, "no reply comes back, and where the packets stop was not seen")
 		if !slices.ContainsFunc(t.Findings, isWarning) {
-			t.add(found(checkNoAnswer, "%v does not answer, and no gateway has seen where the flow stops", to))
+			t.add(newFinding(checkNoAnswer, "%v does not answer, and no gateway has seen where the flow stops", to))
 		}
 	}
 	return false
 }
 
-// back has the stages of the replies: through this gateway, and at the source if the operator has named it.
-func (t *tracer) back(ctx context.Context) bool {
+// returnPath runs the last stages, which follow the replies: through this gateway, and at the source host if the operator
+// has named the source. It always ends the trace.
+func (t *tracer) returnPath(ctx context.Context) bool {
 	c := t.here
-	if c == nil || t.stopsAt(stageReturn, stageReturn, c.replies()) {
+	if c == nil || t.stopsAt(stageReturn, stageReturn, c.replyFindings()) {
 		return false
 	}
-	reply, inLAN := c.Fates[flowtrace.Reply], c.in != "" && c.in != t.cfg.Interface
+	reply := c.Fates[flowtrace.Reply]
+	sourceInLAN := c.in != "" && c.in != t.cfg.Interface
 	var findings []finding.Finding
-	if inLAN && !c.clientResets && (t.chosen || reply.Out == "") {
-		findings = c.client(ctx)
+	// Test the source if the operator has named it, or if the replies did not leave towards it. A reset from the source
+	// has already shown its route.
+	if sourceInLAN && !c.clientResets && (t.sourceNamed || reply.Out == "") {
+		findings = c.examineClient(ctx)
 	}
-	if slices.ContainsFunc(findings, func(f finding.Finding) bool { return gatewayFixes[f.Check] != "" }) {
+	if slices.ContainsFunc(findings, isAboutGateway) {
 		return !t.stopsAt(stageReturn, stageNearLAN, findings)
 	}
 	if reply.Out == "" && c.in != "" {
-		t.stage(stageReturn, passed, "the replies pass %s up to %s", t.name(), c.in)
+		t.addStage(stageReturn, passed, "the replies pass %s up to %s", t.name(), c.in)
 	} else {
-		t.stage(stageReturn, passed, "%s", strings.Replace(t.crossed(c.out, c.in), "packets", "replies", 1))
+		t.addStage(stageReturn, passed, "%s", strings.Replace(t.crossingText(c.out, c.in), "packets", "replies", 1))
 	}
 	for i, f := range findings {
 		findings[i] = t.withOwnRoutes(f, t.Flow.From)
 	}
 	switch {
-	case !inLAN:
-	case !t.chosen:
+	case !sourceInLAN: // there is no source host to report on
+	case !t.sourceNamed:
 		t.skip("the routes and the firewall of the source host, which --from names")
-	case t.stopsAt(stageReturn, stageNearLAN, findings):
+	case t.stopsAt(stageReturn, stageNearLAN, findings): // stopsAt has added the failed stage
 	case c.clientResets || c.clientPings:
 		t.untestedSource(fmt.Sprintf("routes %v through %s", t.Flow.To, t.name()))
 	default:
@@ -513,9 +567,10 @@ func (t *tracer) back(ctx context.Context) bool {
 	return false
 }
 
-// untestedSource is the stage of a source in whose name the flow was sent, so that its own firewall has had no part.
+// untestedSource adds the stage of the source host. This gateway has sent the flow with that host's address, so the host's
+// own firewall was not tested. seen says what is known about the host's routes.
 func (t *tracer) untestedSource(seen string) {
-	t.stage(stageNearLAN, unknown, "%v %s; whether its own firewall passes the flow was not seen", t.Flow.From, seen)
+	t.addStage(stageNearLAN, unknown, "%v %s; whether its own firewall passes the flow was not seen", t.Flow.From, seen)
 	test := "run the application there"
 	switch t.Flow.Protocol {
 	case "tcp":
@@ -526,12 +581,15 @@ func (t *tracer) untestedSource(seen string) {
 	t.skip("the firewall of %v, in whose name %s has sent the flow; to test it, %s", t.Flow.From, t.name(), test)
 }
 
+// path is the stage of the tunnel between the two gateways. It checks that the far gateway answers probes, that there is a
+// WireGuard session, that neither the underlay nor the tunnel loses packets, and that large packets pass.
 func (t *tracer) path(ctx context.Context) bool {
 	name := nameOf(t.far)
 	p, ok := t.cfg.Prober.Path(t.far.ID)
 	if !ok || !p.Alive {
 		found := slices.DeleteFunc(t.cfg.Report.Findings(), func(f finding.Finding) bool {
-			return f.Check != router.CheckPort && f.Check != router.CheckUplink && f.Check != router.CheckReversePath && !mentions(f, name)
+			aboutUnderlay := f.Check == router.CheckPort || f.Check == router.CheckUplink || f.Check == router.CheckReversePath
+			return !aboutUnderlay && !mentions(f, name)
 		})
 		return t.stop(stagePath, name+" does not answer", append(found, doctorOn(t.far, finding.Finding{
 			Check: "peer-down", Cause: name + " answers no probe, neither directly nor through a relay",
@@ -552,7 +610,7 @@ func (t *tracer) path(ctx context.Context) bool {
 	}
 	if loss := t.losses(ctx, []*record.Record{t.far}).Findings; len(loss) > 0 {
 		t.stop(stagePath, "the underlay loses packets", loss...)
-		return t.reply == nil || t.there.Arrived // there may be a second fault
+		return t.replyErr == nil || t.farTrace.Arrived // continue if packets get through, because there may be a second fault
 	}
 	if missing := t.lostInTunnel(); missing != "" {
 		return t.stop(stagePath, "the tunnel loses the packets", append(t.warnings([]string{"impair"}), finding.Finding{
@@ -569,25 +627,28 @@ func (t *tracer) path(ctx context.Context) bool {
 	} else if p.Via.IsTLS() {
 		kind = "over TLS"
 	}
-	return t.stage(stagePath, passed, "%s, RTT %v, loss %.0f%%", kind, p.RTT.Round(10*time.Microsecond), 100*p.Loss)
+	return t.addStage(stagePath, passed, "%s, RTT %v, loss %.0f%%", kind, p.RTT.Round(10*time.Microsecond), 100*p.Loss)
 }
 
-// lostInTunnel describes a packet that one gateway has seen enter the tunnel, and the other has not seen arrive.
+// lostInTunnel describes packets that one gateway has seen enter the tunnel, and the other has not seen arrive. It returns
+// "" if the observations show no such loss.
 func (t *tracer) lostInTunnel() string {
 	const text = "%s sends the %s into the tunnel, and they do not arrive at %s"
 	shared, active := t.cfg.Site.Rank(t.Flow.From)
 	switch {
-	case !t.watched || !t.cfg.Registry.SameOrganisation(t.far) || t.there.Blocked || !t.lost():
-	case !t.there.Arrived:
+	case !t.farObserved || !t.cfg.Registry.SameOrganisation(t.far): // the far gateway has not said what arrived
+	case t.farTrace.Blocked || !t.lost(): // the far gateway stops the flow, or an answer has come back
+	case !t.farTrace.Arrived:
 		return fmt.Sprintf(text, t.name(), "packets", nameOf(t.far))
-	case t.there.Replied && (!shared || active): // else the replies go to the active gateway
+	case t.farTrace.Replied && (!shared || active): // on a standby, the replies are missing because they go to the active gateway
 		return fmt.Sprintf(text, nameOf(t.far), "replies", t.name())
 	}
 	return ""
 }
 
-// passesLarge pings a destination that has answered with the largest packets of the flow. If they are lost it pings
-// the far gateway itself, and ends the trace unless they pass that far.
+// passesLarge pings a destination that has answered, with packets of the largest size that the flow would use. If those
+// pings are lost, it pings the far gateway itself. If large packets reach the far gateway, it sets t.tooLarge for the
+// farLAN stage. Otherwise it fails the path stage. It reports whether the trace continues.
 func (t *tracer) passesLarge(ctx context.Context) bool {
 	most := t.cfg.MTU
 	if t.here != nil {
@@ -595,20 +656,22 @@ func (t *tracer) passesLarge(ctx context.Context) bool {
 			most = min(most, reply.MSS+2*20) // with the headers of IPv4 and TCP; IPv6 has 20 bytes more
 		}
 	}
-	if t.reply != nil || t.there.Blocked || t.echo(ctx, t.Flow.To, 0, smallTimeout/2) != nil {
+	if t.replyErr != nil || t.farTrace.Blocked || t.echo(ctx, t.Flow.To, 0, smallTimeout/2) != nil {
 		return true
 	}
-	size := t.largest(ctx, t.Flow.To, most)
+	size := t.largestPassingSize(ctx, t.Flow.To, most)
 	if size == most {
 		return true
 	}
 	f := t.blackHole(t.Flow.To.String(), size)
 	if t.Flow.To != t.far.Overlay {
-		switch answers := each([]int{t.cfg.MTU, 0}, func(size int) bool { return t.echo(ctx, t.far.Overlay, size, smallTimeout) == nil }); {
-		case answers[0]:
+		answers := inParallel([]int{t.cfg.MTU, 0}, func(size int) bool { return t.echo(ctx, t.far.Overlay, size, smallTimeout) == nil })
+		answersLarge, answersSmall := answers[0], answers[1]
+		switch {
+		case answersLarge:
 			t.tooLarge = true
 			return true
-		case !answers[1]:
+		case !answersSmall:
 			f.Cause += fmt.Sprintf("; %s itself answers no ping, so the lower MTU may also be in its LAN", nameOf(t.far))
 		}
 	}
@@ -621,7 +684,7 @@ func (t *tracer) lost() bool {
 	if t.here != nil {
 		return !t.here.Fates[flowtrace.Reply].Seen() && !t.here.Fates[flowtrace.Error].Seen()
 	}
-	return t.reply != nil && !errors.Is(t.reply, errors.ErrUnsupported) && !netcopy.IsRefused(t.reply)
+	return t.replyErr != nil && !errors.Is(t.replyErr, errors.ErrUnsupported) && !netcopy.IsRefused(t.replyErr)
 }
 
 // mentions reports whether the cause of a finding has the name of a gateway as a word.

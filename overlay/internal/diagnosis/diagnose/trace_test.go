@@ -294,7 +294,7 @@ func TestDropInOwnTableNamesTheRuleOfTheACL(t *testing.T) {
 
 func TestFixOfADenialSaysWhereTheRuleBelongs(t *testing.T) {
 	s := newMesh(t)[1].service
-	trace := tracer{Service: s, far: s.own()}
+	trace := tracer{Service: s, far: s.ownRecord()}
 	for rule, want := range map[string]string{"no rule allows this source": "to the ACL", "local rule 1: deny from any to any": "meshd.yaml"} {
 		if got := trace.howToAllow(peerapi.Verdict{Rule: rule}); !strings.Contains(got, want) {
 			t.Errorf("%s: %s", rule, got)
@@ -348,9 +348,9 @@ func TestTraceNamesTheGatewayOfAnAbsentRouter(t *testing.T) {
 
 func TestSilentAttachedPeerOfAnotherGatewayIsTracedThere(t *testing.T) {
 	s := newMesh(t)[2].service
-	trace := tracer{Service: s, far: s.own()}
+	trace := tracer{Service: s, far: s.ownRecord()}
 	trace.far.Attached = []record.Attached{{Prefix: netip.MustParsePrefix("10.2.8.0/24"), Connected: true}}
-	trace.there.Findings = []peerapi.Observed{{Check: checkNoAnswer}}
+	trace.farTrace.Findings = []peerapi.Observed{{Check: checkNoAnswer}}
 	for to, want := range map[string]string{"10.2.8.2": "meshd doctor --from 10.1.0.2 --to 10.2.8.2", "10.2.0.9": ""} {
 		trace.Flow = peerapi.Flow{From: addr("10.1.0.2"), To: addr(to)}
 		if got := trace.farFindings(lanFixes)[0].Command; got != want {
