@@ -28,7 +28,7 @@ func ICMPEcho(ctx context.Context, addr netip.Addr) (time.Duration, error) {
 	return SizedEcho(ctx, addr, 0)
 }
 
-// SizedEcho is ICMPEcho with IP packets of a size in bytes, or of the smallest one that has a token.
+// SizedEcho is ICMPEcho with IP packets of size bytes. A size that is too small, such as 0, means a payload of minToken bytes.
 func SizedEcho(ctx context.Context, addr netip.Addr, size int) (time.Duration, error) {
 	const echoHeader = 8 // RFC 792, RFC 4443
 	network, proto, header := "ip4:icmp", 1, ipv4.HeaderLen
@@ -41,6 +41,7 @@ func SizedEcho(ctx context.Context, addr netip.Addr, size int) (time.Duration, e
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", errors.ErrUnsupported, err)
 	}
+	// A deadline in the past interrupts a waiting read. Setting it fails only if the socket is already closed.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
 	defer conn.Close()
@@ -64,11 +65,12 @@ type echoer struct {
 	conn           *icmp.PacketConn
 	addr           netip.Addr
 	request, reply icmp.Type
-	proto          int
-	token          []byte
-	sent           [64]time.Time
+	proto          int           // the IP protocol number of ICMP or ICMPv6
+	token          []byte        // the random payload of all requests
+	sent           [64]time.Time // when each request was sent, by sequence number
 }
 
+// run sends a request after each echoInterval until any request is answered, and returns the round-trip time of that request.
 func (e *echoer) run(ctx context.Context) (time.Duration, error) {
 	buf := make([]byte, 1500+len(e.token))
 	for seq := range len(e.sent) {

@@ -110,7 +110,7 @@ func (s *Service) HandleRow(_ context.Context, _ trust.GatewayID, _ peerapi.Requ
 }
 
 // HandleHosts answers peerapi.OpHosts. It pings only hosts in the mesh that the ACLs would let the requester ping
-// itself, so that peers cannot use it to scan others.
+// itself, so that a peer cannot use the request to scan other hosts.
 func (s *Service) HandleHosts(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	if len(req.Hosts) > maxHosts {
 		return errTooManyHosts
@@ -125,7 +125,7 @@ func (s *Service) HandleHosts(ctx context.Context, from trust.GatewayID, req pee
 		if !s.inMesh(host) || !slices.Contains(allowed, host) {
 			continue
 		}
-		if s.echoes.Add(1) > maxHosts { // concurrent requests share the sockets of one
+		if s.echoes.Add(1) > maxHosts { // all concurrent requests together may use as many sockets as one full request
 			s.echoes.Add(-1)
 			s.cfg.Report.Count("api.limited")
 			continue

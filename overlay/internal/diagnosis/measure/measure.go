@@ -61,11 +61,11 @@ type Config struct {
 type Service struct {
 	cfg Config
 
-	echoes  atomic.Int32 // in progress for OpHosts, each with a socket
-	surveys atomic.Int32 // in progress for OpMeasure
+	echoes  atomic.Int32 // the pings in progress for OpHosts; each ping has a socket
+	surveys atomic.Int32 // the OpMeasure requests in progress
 
 	mu      sync.Mutex                // guards pending
-	pending map[[16]byte]pendingProbe // by challenge
+	pending map[[16]byte]pendingProbe // the probes that wait for a reply, by challenge
 }
 
 // New returns a Service.

@@ -15,10 +15,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
-// ErrDenied is overlay.ErrDenied.
+// ErrDenied says that an ACL denies the echo requests. Package overlay exports it as overlay.ErrDenied.
 var ErrDenied = errors.New("denied by the ACL")
 
-// PingResult is overlay.PingResult.
+// PingResult is the result of one Ping. overlay.PingResult documents the fields.
 type PingResult struct {
 	Gateway string
 	Site    string
@@ -48,19 +48,23 @@ func (s *Service) Ping(ctx context.Context, id trust.GatewayID) (PingResult, err
 	if !ok {
 		return out, fmt.Errorf("ping %s: %w", c.Gateway, peers.ErrNoPath)
 	}
-	out.Path, out.Relayed, out.PathRTT, out.RTT, out.Via = s.cfg.Peers.NextHop(p), p.Relay != (trust.GatewayID{}), rtt, rtt, "probe"
-	data, err := s.cfg.Echo(ctx, r.Overlay)
+	out.Path = s.cfg.Peers.NextHop(p)
+	out.Relayed = p.Relay != (trust.GatewayID{})
+	out.PathRTT = rtt
+	out.RTT, out.Via = rtt, "probe"
+	echoRTT, err := s.cfg.Echo(ctx, r.Overlay)
 	switch {
 	case err == nil:
-		out.RTT, out.Via = data, "data"
-	case errors.Is(err, errors.ErrUnsupported):
+		out.RTT, out.Via = echoRTT, "data"
+	case errors.Is(err, errors.ErrUnsupported): // this gateway cannot send echo requests, so the result of the probe stands
 	default:
 		return out, fmt.Errorf("ping %s: %w", c.Gateway, s.explainLoss(ctx, r.Overlay, err))
 	}
 	return out, nil
 }
 
-// explainLoss asks a gateway that did not answer echo requests whether its ACL is the cause. ctx has usually expired.
+// explainLoss returns the error for a gateway that answers probes but not echo requests. It asks whether that gateway's ACL
+// is the cause. The question gets its own timeout, because ctx has usually expired.
 func (s *Service) explainLoss(ctx context.Context, to netip.Addr, loss error) error {
 	if !errors.Is(loss, context.Canceled) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), peerapi.Timeout)
@@ -107,12 +111,13 @@ func (s *Service) probe(ctx context.Context, id trust.GatewayID) (time.Duration,
 	}
 }
 
+// pendingProbe is a probe that waits for its reply.
 type pendingProbe struct {
 	peer  trust.GatewayID
-	reply chan time.Time
+	reply chan time.Time // receives the arrival time of the reply; buffered
 }
 
-// ProbeReply consumes the reply to a probe of this package. It returns false for other replies, which are the prober's.
+// ProbeReply consumes the reply to a probe of this package. It returns false for other replies, which belong to path.Prober.
 func (s *Service) ProbeReply(peer trust.GatewayID, challenge [16]byte) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

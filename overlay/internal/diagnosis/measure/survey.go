@@ -20,12 +20,14 @@ import (
 )
 
 const (
-	maxProbeRate = 2000            // per second and survey: 2.5 Mbit/s
-	maxSurveys   = 4               // at a time: two recordings, whose surveys overlap
+	maxProbeRate = 2000            // probes per second in one survey, which is 2.5 Mbit/s
+	maxSurveys   = 4               // concurrent surveys: enough for two recordings whose successive surveys overlap
 	probeTimeout = 3 * time.Second // a later reply counts as lost
 
 	// Bandwidth is estimated from packet trains: back-to-back probes that fit every MTU and that the bottleneck spaces out.
-	trainProbes, trainProbeSize, trains = 48, 1024, 3
+	trainProbes    = 48   // probes in a train
+	trainProbeSize = 1024 // bytes
+	trains         = 3    // trains to each gateway
 )
 
 // Survey asks every gateway to measure its paths to all other sites.
@@ -33,11 +35,13 @@ func (s *Service) Survey(ctx context.Context, survey planet.Survey) (planet.Find
 	if err := survey.Check(); err != nil {
 		return planet.Findings{}, err
 	}
-	gateways, sites := s.cfg.Registry.Members(), make(map[string]bool)
+	gateways := s.cfg.Registry.Members()
+	sites := make(map[string]bool)
 	for _, r := range gateways {
 		sites[r.Chain.Certificate.Site] = true
 	}
-	out, req := planet.Findings{Absent: make(map[string]string)}, peerapi.Request{Op: peerapi.OpMeasure, Survey: survey}
+	out := planet.Findings{Absent: make(map[string]string)}
+	req := peerapi.Request{Op: peerapi.OpMeasure, Survey: survey}
 	for i, result := range s.cfg.API.AskAll(ctx, planet.Window+probeTimeout+wanemu.Timeout, gateways, peerapi.Same(req)) {
 		c := gateways[i].Chain.Certificate
 		if slices.ContainsFunc(result.Response.Series, func(series planet.Series) bool { return !plausible(survey, series) }) {
@@ -48,7 +52,8 @@ func (s *Service) Survey(ctx context.Context, survey planet.Survey) (planet.Find
 			continue
 		}
 		for _, series := range result.Response.Series {
-			if series.From = c.Site; sites[series.To] && series.To != c.Site { // a gateway reports only for its own site
+			series.From = c.Site // a gateway may report only for its own site
+			if sites[series.To] && series.To != c.Site {
 				out.Series = append(out.Series, series)
 			}
 		}
@@ -56,12 +61,19 @@ func (s *Service) Survey(ctx context.Context, survey planet.Survey) (planet.Find
 	return out, ctx.Err()
 }
 
+// plausible reports whether a series from a peer has the requested number of probes, and only possible values.
 func plausible(survey planet.Survey, series planet.Series) bool {
-	return len(series.RTTs) == survey.Probes && planet.Link{MTU: series.MTU, Rate: series.Rate}.Check() == nil &&
-		!slices.ContainsFunc(series.RTTs, func(rtt time.Duration) bool { return rtt < 0 || rtt > probeTimeout })
+	if len(series.RTTs) != survey.Probes {
+		return false
+	}
+	if err := (planet.Link{MTU: series.MTU, Rate: series.Rate}).Check(); err != nil {
+		return false
+	}
+	return !slices.ContainsFunc(series.RTTs, func(rtt time.Duration) bool { return rtt < 0 || rtt > probeTimeout })
 }
 
-// HandleMeasure answers peerapi.OpMeasure. Measuring bandwidth saturates the uplink, so it needs permission to impair.
+// HandleMeasure answers peerapi.OpMeasure: it measures the paths to all gateways of other sites. Measuring bandwidth
+// saturates the uplink, so the requester needs the same permission as for impairing this gateway.
 func (s *Service) HandleMeasure(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	if err := req.Survey.Check(); err != nil {
 		return err
@@ -100,11 +112,12 @@ func (s *Service) latency(ctx context.Context, r *record.Record, survey planet.S
 	loop.Sleep(ctx, rand.N(min(survey.Gap, time.Second))) // without jitter all probes of the mesh would queue behind each other
 	for i, t := range s.roundTrips(ctx, r.ID, survey.Probes, survey.Gap, link.ProbeSize) {
 		if rtt := t.received.Sub(t.sent); !t.received.IsZero() && rtt <= probeTimeout {
-			out.RTTs[i] = max(1, rtt)
+			out.RTTs[i] = max(1, rtt) // 0 means that the probe was lost
 		}
 	}
 	p, _ := s.cfg.Prober.Path(r.ID)
-	if p = s.cfg.WANEmu.LimitMTU(r.ID, p); p.MTU > 0 && p.MTU < s.cfg.MTU+mtu.Overhead {
+	p = s.cfg.WANEmu.LimitMTU(r.ID, p)
+	if p.MTU > 0 && p.MTU < s.cfg.MTU+mtu.Overhead { // the path MTU is known, and too small for a full packet of the device
 		out.MTU = p.MTU + wanemu.OuterHeaders
 	}
 	return out
@@ -113,8 +126,11 @@ func (s *Service) latency(ctx context.Context, r *record.Record, survey planet.S
 // roundTrip is one probe; received is zero if it was lost.
 type roundTrip struct{ sent, received time.Time }
 
+// roundTrips sends n probes of size bytes to a gateway, gap apart. It then waits up to probeTimeout for the replies.
 func (s *Service) roundTrips(ctx context.Context, id trust.GatewayID, n int, gap time.Duration, size int) []roundTrip {
-	out, replies, start := make([]roundTrip, n), make([]<-chan time.Time, n), time.Now()
+	out := make([]roundTrip, n)
+	replies := make([]<-chan time.Time, n)
+	start := time.Now()
 	for i := 0; i < n && ctx.Err() == nil; i++ {
 		loop.Sleep(ctx, time.Duration(i)*gap-time.Since(start))
 		challenge := link.MeasuringChallenge()
@@ -130,7 +146,7 @@ func (s *Service) roundTrips(ctx context.Context, id trust.GatewayID, n int, gap
 		select {
 		case out[i].received = <-reply:
 		case <-ctx.Done():
-			if len(reply) > 0 {
+			if len(reply) > 0 { // select may choose the timeout although the reply is waiting
 				out[i].received = <-reply
 			}
 		}
@@ -138,7 +154,8 @@ func (s *Service) roundTrips(ctx context.Context, id trust.GatewayID, n int, gap
 	return out
 }
 
-// bandwidth takes the median of several trains. They start at random times, because two that share a link look slower.
+// bandwidth estimates the rate to each target as the median of several packet trains. Each train starts at a random time
+// in its own slot, because two trains that share a link at the same time both look slower.
 func (s *Service) bandwidth(ctx context.Context, targets []*record.Record) []planet.Series {
 	var wg sync.WaitGroup
 	rates := make([][trains]int64, len(targets))
@@ -160,11 +177,13 @@ func (s *Service) bandwidth(ctx context.Context, targets []*record.Record) []pla
 	return out
 }
 
-// trainRate returns bits per second, or 0 if the path was not clearly slower than the sender.
+// trainRate estimates the bottleneck rate from the spacing of a train's replies, in bits per second and rounded down to
+// whole kbit/s. It returns 0 if too few replies have arrived, or if the path was not clearly slower than the sender.
 func trainRate(train []roundTrip) int64 {
+	const minReplies = 8
 	sending := train[len(train)-1].sent.Sub(train[0].sent)
 	train = slices.DeleteFunc(train, func(t roundTrip) bool { return t.received.IsZero() })
-	if len(train) < 8 {
+	if len(train) < minReplies {
 		return 0
 	}
 	slices.SortFunc(train, func(a, b roundTrip) int { return a.received.Compare(b.received) })
@@ -172,5 +191,6 @@ func trainRate(train []roundTrip) int64 {
 	if arriving <= max(2*sending, time.Millisecond) {
 		return 0
 	}
-	return int64(float64((len(train)-1)*(trainProbeSize+wanemu.OuterHeaders)*8)/arriving.Seconds()) / 1000 * 1000
+	bits := (len(train) - 1) * (trainProbeSize + wanemu.OuterHeaders) * 8 // of the probes after the first arrival
+	return int64(float64(bits)/arriving.Seconds()) / 1000 * 1000
 }
