@@ -25,22 +25,24 @@ import (
 )
 
 const (
-	// samplePause is the interval at which a gateway looks at its own findings. Its record follows two equal samples.
+	// samplePause is the interval at which a gateway samples its own findings. Its record changes only after two successive
+	// samples agree.
 	samplePause = 5 * time.Second
-	// idleSamplePause is that interval for an idle gateway whose components report no change. A sample builds the whole status.
+	// idleSamplePause is the interval for an idle gateway whose components report no change. It is long because a sample
+	// builds the whole status.
 	idleSamplePause = time.Minute
-	// answerAge is how long the own findings are reused, which bounds the work that peers can cause.
+	// answerAge is how long this gateway reuses its own findings, which bounds the work that peers can cause.
 	answerAge = time.Second
 	// cacheAge is how long Warned reuses the answer of a peer.
 	cacheAge = 15 * time.Second
 
-	maxRequests = 32 // at a time
-	maxWarned   = 64 // gateways that Warned asks
-	maxFindings = 32 // of one gateway
-	maxText     = 600
+	maxRequests = 32  // concurrent requests to peers
+	maxWarned   = 64  // gateways that Warned asks
+	maxFindings = 32  // findings of one gateway
+	maxText     = 600 // bytes in one text of a finding
 )
 
-// aboutPeers are the checks that many gateways report at once about another one. They do not change the record.
+// aboutPeers are the checks that many gateways report at once about another gateway. They do not count for HasWarnings.
 var aboutPeers = []string{"peer-down", "peer-stopped", "silent-gateways", "route-conflict", "fork"}
 
 // Config has the dependencies of a Service.
@@ -51,7 +53,7 @@ type Config struct {
 	Registry *peers.Registry
 	Peers    *peers.Table
 	API      *peerapi.API
-	Changed  func() // HasWarnings has another result
+	Changed  func() // called when the result of HasWarnings has changed
 }
 
 // Gateway is what one gateway has answered.
@@ -59,25 +61,25 @@ type Gateway struct {
 	Record   *record.Record
 	Findings []finding.Finding
 	Err      error
-	asked    time.Time
+	asked    time.Time // when the request was made, for the cache
 }
 
 // ErrDown is the Err of a gateway that does not answer probes, or the request for its findings.
 var ErrDown = errors.New("it does not answer")
 
-// Service answers for this gateway and asks the others. Safe for concurrent use.
+// Service answers requests for this gateway's findings, and asks other gateways for theirs. Safe for concurrent use.
 type Service struct {
 	cfg    Config
-	shared loop.Trigger
-	warns  atomic.Bool
+	shared loop.Trigger // fired by Share; Run waits for it
+	warns  atomic.Bool  // the result of HasWarnings
 
-	reading sync.Mutex // guards source, own and read; held while source runs
-	source  func() []finding.Finding
-	own     []finding.Finding
-	read    time.Time
+	reading sync.Mutex               // guards source, own and readAt; held while source runs
+	source  func() []finding.Finding // returns this gateway's findings
+	own     []finding.Finding        // the last result of source
+	readAt  time.Time                // when source was last called
 
-	mu    sync.Mutex // guards cache
-	cache map[trust.GatewayID]Gateway
+	mu    sync.Mutex                  // guards cache
+	cache map[trust.GatewayID]Gateway // the last result of Warned; the map is replaced, never changed
 }
 
 // New returns a Service that answers with the findings of cfg.Report.
@@ -85,24 +87,26 @@ func New(cfg Config) *Service {
 	return &Service{cfg: cfg, shared: loop.NewTrigger(), source: cfg.Report.Findings}
 }
 
-// Share replaces the source of the own findings, and lets Run begin.
+// Share replaces the source of this gateway's findings, and lets Run begin.
 func (s *Service) Share(source func() []finding.Finding) {
 	s.reading.Lock()
 	defer s.reading.Unlock()
-	s.source, s.read = source, time.Time{}
+	s.source = source
+	s.readAt = time.Time{} // discards the cached findings
 	s.shared.Fire()
 }
 
+// findings returns this gateway's findings, which may be up to answerAge old.
 func (s *Service) findings() []finding.Finding {
 	s.reading.Lock()
 	defer s.reading.Unlock()
-	if time.Since(s.read) >= answerAge {
-		s.own, s.read = s.source(), time.Now()
+	if time.Since(s.readAt) >= answerAge {
+		s.own, s.readAt = s.source(), time.Now()
 	}
 	return s.own
 }
 
-// HasWarnings is the value of record.HasWarnings.
+// HasWarnings reports whether this gateway's record should have the flag record.HasWarnings.
 func (s *Service) HasWarnings() bool { return s.warns.Load() }
 
 // Run updates HasWarnings from the first call of Share until ctx ends.
@@ -111,22 +115,27 @@ func (s *Service) Run(ctx context.Context) error {
 	case <-ctx.Done():
 	case <-s.shared:
 	}
-	var sampled time.Time
-	var reported []finding.Finding
-	for last := false; loop.Sleep(ctx, loop.Aligned(s.cfg.Registry.Scale(samplePause))); {
+	var (
+		sampled    time.Time         // when the last sample was taken
+		reported   []finding.Finding // the findings of the components at that time, which are cheap to read
+		lastSample bool              // whether the last sample had warnings
+	)
+	for loop.Sleep(ctx, loop.Aligned(s.cfg.Registry.Scale(samplePause))) {
 		_, idle := s.cfg.Activity.Idle()
 		current := s.cfg.Report.Findings()
-		settled := last == s.warns.Load() && slices.Equal(current, reported)
+		settled := lastSample == s.warns.Load() && slices.Equal(current, reported)
 		if idle && settled && time.Since(sampled) < idleSamplePause {
 			continue
 		}
 		sampled = time.Now()
 		reported = current
 		warns := slices.ContainsFunc(s.findings(), func(f finding.Finding) bool { return !f.Note && !slices.Contains(aboutPeers, f.Check) })
-		if warns == last && s.warns.Swap(warns) != warns {
-			s.cfg.Changed()
+		if warns == lastSample { // two successive samples agree
+			if before := s.warns.Swap(warns); before != warns {
+				s.cfg.Changed()
+			}
 		}
-		last = warns
+		lastSample = warns
 	}
 	return nil
 }
@@ -141,8 +150,8 @@ func (s *Service) HandleFindings(_ context.Context, from trust.GatewayID, _ peer
 	return err
 }
 
-// bounded returns the first warnings and then notes, as short printable texts. It leaves out the commands, because an
-// operator must not paste what another machine has written.
+// bounded returns up to maxFindings findings, warnings before notes, with short and printable texts. It leaves out the
+// commands, because an operator must not paste what another machine has written.
 func bounded(all []finding.Finding) (out []finding.Finding) {
 	clean := func(text string) string {
 		return strings.Map(func(r rune) rune {
@@ -191,6 +200,8 @@ func (s *Service) Warned(ctx context.Context) []Gateway {
 	return out
 }
 
+// ask returns the findings of each gateway in records. It reuses answers in cache that are younger than cacheAge, and asks
+// the other peers concurrently. cache may be nil.
 func (s *Service) ask(ctx context.Context, records []*record.Record, cache map[trust.GatewayID]Gateway) []Gateway {
 	out := make([]Gateway, len(records))
 	var group errgroup.Group
@@ -215,6 +226,8 @@ func (s *Service) ask(ctx context.Context, records []*record.Record, cache map[t
 	return out
 }
 
+// fetch asks one peer for its findings. A failed request returns ErrDown, unless the peer does not know the request or ctx
+// has ended.
 func (s *Service) fetch(ctx context.Context, id trust.GatewayID) ([]finding.Finding, error) {
 	asking, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
 	defer cancel()
