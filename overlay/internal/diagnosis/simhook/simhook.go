@@ -16,11 +16,12 @@ import (
 )
 
 // TimeSlot is the resolution of the time at which a program's packet is sent in a repeatable run. The scheduler can delay
-// a packet by microseconds, as when a segment finds its socket locked, and that must change neither its fate nor its arrival.
+// a packet by microseconds, as when a TCP segment finds its socket locked. Such a delay must change neither whether the
+// packet arrives nor when it arrives.
 const TimeSlot = 100 * time.Microsecond
 
-// Hooks are called by the goroutines of a mesh, several at a time; they must
-// be quick and must not call it back. Each may be nil.
+// Hooks are called by the goroutines of a mesh, several at a time. A hook must be quick, and must not call the mesh.
+// Each hook may be nil.
 type Hooks struct {
 	// Device opens the WireGuard device; nil means wgdev.Open.
 	Device func(wgdev.Config) (wgdev.Device, error)
@@ -28,14 +29,14 @@ type Hooks struct {
 	GossipIn func(peer trust.GatewayID, b []byte) [][]byte
 	// GossipOut returns what goes to a peer in place of a packet of memberlist.
 	GossipOut func(peer trust.GatewayID, b []byte) [][]byte
-	// Accepted is called for every record of another gateway that became the current one.
+	// Accepted is called whenever a record of another gateway becomes the current record of that gateway.
 	Accepted func(*record.Record)
 	// Applied is called for every desired state that was applied.
 	Applied func(engine.Desired)
 	// Reachable is called when a peer starts or stops answering probes.
 	Reachable func(peer trust.GatewayID, alive bool)
-	// Records and Agree spare the gateways of a large world the public-key work that grows with
-	// the square of their number.
+	// Records and Agree spare the gateways of a large simulation the public-key work that grows with the square of their
+	// number. Records is a cache of verified records that the gateways share, and Agree replaces the ECDH key agreement.
 	Records *record.Memo
 	Agree   func(*ecdh.PrivateKey, *ecdh.PublicKey) ([]byte, error)
 	// Shuffle orders the addresses of a name for a lookup that began at some time; nil means rand.Shuffle.
@@ -44,21 +45,22 @@ type Hooks struct {
 	Debounce time.Duration
 	// Settle is called between the steps that follow the restart of a peer, and may wait for the packets of the last step.
 	Settle func()
-	// Resolved is called when a dial has its addresses, with the time that it has waited and may wait. It may delay the dial.
+	// Resolved is called when a dial has resolved its addresses. waited is how long the dial has waited, and limit is how
+	// long it may wait. The hook may delay the dial.
 	Resolved func(waited, limit time.Duration)
-	// NoPresharedKeys turns the exchange of preshared keys off. Both sides then never replace a session at one instant.
+	// NoPresharedKeys turns the exchange of preshared keys off, so that two peers never replace a session at the same instant.
 	NoPresharedKeys bool
 	// OneFlow is egress.Sender.OneFlow.
 	OneFlow bool
-	// Opened gets the inside of the mesh before anything of it runs.
+	// Opened receives the internal state of the mesh before any part of the mesh runs.
 	Opened func(Inside)
 }
 
 // Inside exposes the internal state of a mesh. Its methods are safe for concurrent use.
 type Inside interface {
-	// ID is the own gateway.
+	// ID returns the ID of this gateway.
 	ID() trust.GatewayID
-	// Records are the current records, the own one included, ascending by ID.
+	// Records returns the current records, including this gateway's, ascending by ID.
 	Records() []*record.Record
 	// Summary is equal for two meshes exactly if their Records are.
 	Summary() [32]byte
@@ -76,8 +78,8 @@ type Inside interface {
 	SendGossip(peer trust.GatewayID, b []byte) error
 	// OpenStream opens a stream of a type to a peer.
 	OpenStream(ctx context.Context, peer trust.GatewayID, kind byte) (net.Conn, error)
-	// Sign returns the own record after change, signed, without accepting or gossiping it. The caller
-	// manages sequence numbers.
+	// Sign applies change to this gateway's record and returns the signed result, without accepting or gossiping it. The
+	// caller manages sequence numbers.
 	Sign(change func(*record.Record)) ([]byte, error)
 }
 
@@ -88,7 +90,7 @@ func NewContext(ctx context.Context, h *Hooks) context.Context {
 	return context.WithValue(ctx, key{}, h)
 }
 
-// FromContext returns the hooks of ctx; without any, those that do nothing.
+// FromContext returns the hooks of ctx, or empty Hooks if ctx has none.
 func FromContext(ctx context.Context) *Hooks {
 	if h, ok := ctx.Value(key{}).(*Hooks); ok {
 		return h
