@@ -15,34 +15,36 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Everywhere, MaxImpairments and MaxDuration are overlay.Everywhere, overlay.MaxImpairments and overlay.MaxImpairTime.
+// Package overlay exports these constants as Everywhere, MaxImpairments and MaxImpairTime.
 const (
-	Everywhere     = "*"
-	MaxImpairments = planet.MaxSites
-	MaxDuration    = 30 * 24 * time.Hour
+	Everywhere     = "*"                 // all other sites as a destination, and all organisations in Config.Allow
+	MaxImpairments = planet.MaxSites     // on one gateway
+	MaxDuration    = 30 * 24 * time.Hour // of an impairment
 )
 
 // Timeout is how long a gateway has to answer a request for WAN emulation.
 const Timeout = 5 * time.Second
 
-// ErrImpairment is overlay.ErrImpairment.
+// ErrImpairment is wrapped by the errors for an invalid impairment. Package overlay exports it as overlay.ErrImpairment.
 var ErrImpairment = errors.New("impairment")
 
-// Result is overlay.Impaired.
+// Result is the answer of one gateway to Impair. overlay.Impaired documents the fields.
 type Result struct {
 	Gateway, Site, Error string
 	Impairments          []peerapi.ImpairmentStatus
 }
 
-// Impair splits a request by gateway, sends each its part, and returns their impairments afterwards.
+// Impair splits a request by gateway, and sends each gateway its part. It returns the impairments that those gateways have
+// afterwards.
 func (s *Service) Impair(ctx context.Context, req peerapi.ImpairRequest) ([]Result, error) {
 	if err := s.check(req); err != nil {
 		return nil, err
 	}
-	bySite := make(map[string][]peerapi.Impairment)
+	bySite := make(map[string][]peerapi.Impairment) // by From; "" has the impairments that name no site
 	for _, i := range req.Impairments {
 		from := i.From
-		if i.To == cmp.Or(from, s.cfg.Self.Certificate().Site) && (from != "" || !req.All) {
+		fromAllSites := from == "" && req.All
+		if i.To == cmp.Or(from, s.cfg.Self.Certificate().Site) && !fromAllSites {
 			return nil, fmt.Errorf("%w from %s to itself: want another site", ErrImpairment, i.To)
 		}
 		i.From = ""
@@ -51,17 +53,23 @@ func (s *Service) Impair(ctx context.Context, req peerapi.ImpairRequest) ([]Resu
 	var gateways []*record.Record
 	var parts []peerapi.ImpairRequest
 	for _, r := range s.cfg.Registry.Members() {
-		site, addressed := r.Chain.Certificate.Site, req.All || r.ID == s.cfg.Self.ID // by impairments without From
+		site := r.Chain.Certificate.Site
+		// Impairments without From, and requests without impairments, go to this gateway, or with All to every gateway.
+		isDefaultTarget := req.All || r.ID == s.cfg.Self.ID
 		part := peerapi.ImpairRequest{For: req.For, Clear: req.Clear, Impairments: bySite[site]}
-		if addressed {
-			part.Impairments = slices.DeleteFunc(slices.Concat(bySite[""], bySite[site]), func(i peerapi.Impairment) bool { return i.To == site })
+		if isDefaultTarget {
+			toOwnSite := func(i peerapi.Impairment) bool { return i.To == site }
+			part.Impairments = slices.DeleteFunc(slices.Concat(bySite[""], bySite[site]), toOwnSite)
 		}
-		if len(part.Impairments) > 0 || addressed && len(req.Impairments) == 0 {
-			gateways, parts = append(gateways, r), append(parts, part)
+		listsOrClearsAll := isDefaultTarget && len(req.Impairments) == 0
+		if len(part.Impairments) > 0 || listsOrClearsAll {
+			gateways = append(gateways, r)
+			parts = append(parts, part)
 		}
 	}
 	out := make([]Result, len(gateways))
-	for i, result := range s.cfg.API.AskAll(ctx, Timeout, gateways, func(i int) peerapi.Request { return peerapi.Request{Op: peerapi.OpImpair, Impair: parts[i]} }) {
+	requestFor := func(i int) peerapi.Request { return peerapi.Request{Op: peerapi.OpImpair, Impair: parts[i]} }
+	for i, result := range s.cfg.API.AskAll(ctx, Timeout, gateways, requestFor) {
 		c := gateways[i].Chain.Certificate
 		out[i] = Result{Gateway: c.Gateway, Site: c.Site, Error: peerapi.Explain(result.Err), Impairments: result.Response.Impairments}
 	}
@@ -73,7 +81,7 @@ func (s *Service) check(req peerapi.ImpairRequest) error {
 	if err := checkValues(req); err != nil {
 		return err
 	}
-	known := map[string]bool{"": true}
+	known := map[string]bool{"": true} // the sites of the mesh; From may also be empty
 	for _, r := range s.cfg.Registry.Members() {
 		known[r.Chain.Certificate.Site] = true
 	}
@@ -81,13 +89,15 @@ func (s *Service) check(req peerapi.ImpairRequest) error {
 		if !known[i.From] {
 			return fmt.Errorf("%w from %.64q: want a site of this mesh", ErrImpairment, i.From)
 		}
-		if !req.Clear && !known[i.To] && i.To != Everywhere && !prefixOf(i).IsValid() {
+		validTo := known[i.To] || i.To == Everywhere || prefixOf(i).IsValid()
+		if !req.Clear && !validTo {
 			return fmt.Errorf("%w to %.64q: want a site of this mesh, or a prefix", ErrImpairment, i.To)
 		}
 	}
 	return nil
 }
 
+// checkValues validates the duration and the impairments of a request that adds impairments.
 func checkValues(req peerapi.ImpairRequest) error {
 	if req.Clear || len(req.Impairments) == 0 {
 		return nil
@@ -103,9 +113,10 @@ func checkValues(req peerapi.ImpairRequest) error {
 	return nil
 }
 
+// checkImpairment validates the form of the destination, and the properties of the link.
 func checkImpairment(i peerapi.Impairment) error {
 	switch p := prefixOf(i); {
-	case !p.IsValid() && (i.To == "" || strings.ContainsAny(i.To, "/:")):
+	case !p.IsValid() && (i.To == "" || strings.ContainsAny(i.To, "/:")): // missing, or a malformed prefix
 		return errors.New("want a site, or a prefix such as 192.168.20.0/24")
 	case p.IsValid() && p.Masked().String() != i.To:
 		return fmt.Errorf("want %v", p.Masked())
@@ -115,7 +126,7 @@ func checkImpairment(i peerapi.Impairment) error {
 	return i.Link.Check()
 }
 
-// prefixOf returns the zero Prefix if the destination is not a prefix.
+// prefixOf returns the destination of an impairment as a prefix, or the zero Prefix if the destination is not a prefix.
 func prefixOf(i peerapi.Impairment) netip.Prefix {
 	p, _ := netip.ParsePrefix(i.To)
 	return p

@@ -42,24 +42,24 @@ type Config struct {
 	Device     wgdev.Device
 	API        *peerapi.API
 	Reconciler *reconcile.Reconciler
-	Allow      []string // overlay.Config.ImpairAllow
+	Allow      []string // the organisations that may impair this gateway; see overlay.Config.ImpairAllow
 	Virtual    bool     // the underlay is simulated in this process
 }
 
 // Port is the part of link.Port that diverts datagrams to the shaper.
 type Port interface{ Hold(*link.Holder) }
 
-// Service holds the impairments of this gateway, in memory only. While there are none, it is not on the packet path.
-// Safe for concurrent use.
+// Service holds the impairments of this gateway, in memory only. While there are no impairments, no packet passes through
+// the shaper. Safe for concurrent use.
 type Service struct {
 	cfg     Config
-	trigger loop.Trigger
+	trigger loop.Trigger                  // wakes Run
 	shaper  atomic.Pointer[impair.Shaper] // nil without rules
 
-	mu      sync.Mutex // guards all below; held during a change
-	allow   []string
-	rules   map[string]rule // by To
-	stopped bool
+	mu      sync.Mutex      // guards all below; held during a change
+	allow   []string        // the organisations that may impair this gateway
+	rules   map[string]rule // by Impairment.To
+	stopped bool            // Run has ended, so changes are refused
 }
 
 // rule is an impairment in effect.
@@ -72,8 +72,8 @@ type rule struct {
 // requester is the gateway that requested an impairment.
 type requester struct {
 	gateway, organisation string
-	local                 bool        // it is this gateway
-	chain                 trust.Chain // of another gateway; its revocation ends the impairment
+	local                 bool        // the requester is this gateway
+	chain                 trust.Chain // the certificates of another gateway; their revocation ends the impairment
 }
 
 // New returns a Service without impairments.
@@ -92,7 +92,7 @@ func (s *Service) SetAllow(organisations []string) {
 	s.Trigger()
 }
 
-// Authorize returns nil if a gateway may impair this one. It counts and audits a refusal.
+// Authorize returns nil if the gateway from may impair this gateway. It counts and audits a refusal.
 func (s *Service) Authorize(from trust.GatewayID) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -117,9 +117,13 @@ func (s *Service) authorizeLocked(from trust.GatewayID) (requester, error) {
 	return by, nil
 }
 
+// allowsLocked reports whether a requester may impair this gateway.
 func (s *Service) allowsLocked(by requester) bool {
+	if by.local {
+		return true
+	}
 	allowed := slices.Contains(s.allow, Everywhere) || slices.Contains(s.allow, by.organisation)
-	return by.local || allowed && !s.cfg.Registry.Revoked(by.chain)
+	return allowed && !s.cfg.Registry.Revoked(by.chain)
 }
 
 // HandleImpair answers peerapi.OpImpair. It makes all changes of a request or none. Any peer may list impairments.
@@ -136,13 +140,15 @@ func (s *Service) HandleImpair(_ context.Context, from trust.GatewayID, req peer
 		for _, to := range slices.Sorted(maps.Keys(s.rules)) {
 			r, c := s.rules[to], counts[to]
 			resp.Impairments = append(resp.Impairments, peerapi.ImpairmentStatus{
-				Impairment: r.Impairment, By: r.by.gateway, Left: time.Until(r.until), Packets: c.Packets, Lost: c.Lost, Overflow: c.Overflow,
+				Impairment: r.Impairment, By: r.by.gateway, Left: time.Until(r.until),
+				Packets: c.Packets, Lost: c.Lost, Overflow: c.Overflow,
 			})
 		}
 	}
 	return nil
 }
 
+// changeLocked authorizes and validates a request of the gateway from, and then adds or clears its impairments.
 func (s *Service) changeLocked(from trust.GatewayID, req peerapi.ImpairRequest) error {
 	by, err := s.authorizeLocked(from)
 	switch {
@@ -157,11 +163,12 @@ func (s *Service) changeLocked(from trust.GatewayID, req peerapi.ImpairRequest) 
 		return err
 	}
 	rules := make(map[string]rule)
-	if len(req.Impairments) > 0 {
+	if len(req.Impairments) > 0 { // Clear without impairments keeps no rule
 		maps.Copy(rules, s.rules)
 	}
 	for _, i := range req.Impairments {
-		switch i.From = ""; {
+		i.From = ""
+		switch {
 		case !req.Clear:
 			rules[i.To] = rule{Impairment: i, by: by, until: time.Now().Add(req.For)}
 		case i.To == "":
@@ -177,7 +184,8 @@ func (s *Service) changeLocked(from trust.GatewayID, req peerapi.ImpairRequest) 
 	return s.applyLocked(rules)
 }
 
-// applyLocked puts rules into effect. If the shaper refuses them, the previous rules stay.
+// applyLocked puts rules into effect, logs the changes, and updates the warning in the status. If the shaper refuses the
+// rules, the previous rules stay. Without rules, it closes the shaper.
 func (s *Service) applyLocked(rules map[string]rule) (err error) {
 	if len(rules) > 0 {
 		if err = s.shapeLocked(rules); err != nil {
@@ -191,7 +199,9 @@ func (s *Service) applyLocked(rules map[string]rule) (err error) {
 	}
 	var warning []finding.Finding
 	for to, r := range rules {
-		warning = []finding.Finding{{Cause: "what this gateway sends is impaired on purpose (meshd impair show)", Command: "meshd impair clear"}}
+		warning = []finding.Finding{{ // one warning, however many rules there are
+			Cause: "what this gateway sends is impaired on purpose (meshd impair show)", Command: "meshd impair clear",
+		}}
 		if _, had := s.rules[to]; !had {
 			s.cfg.Report.Log.Info("impairment begins", "to", to, "link", r.Link.String(), "peer", r.by.gateway)
 		}
@@ -201,6 +211,7 @@ func (s *Service) applyLocked(rules map[string]rule) (err error) {
 			s.cfg.Report.Log.Info("impairment ends", "to", to)
 		}
 	}
+	// The results of LimitMTU may have changed.
 	if !maps.EqualFunc(rules, s.rules, func(a, b rule) bool { return a.Link.MTU == b.Link.MTU }) {
 		s.cfg.Reconciler.Trigger()
 	}
@@ -209,6 +220,7 @@ func (s *Service) applyLocked(rules map[string]rule) (err error) {
 	return err
 }
 
+// shapeLocked gives the rules to the shaper. If there is no shaper, it first opens a shaper and diverts the port to it.
 func (s *Service) shapeLocked(rules map[string]rule) error {
 	if s.shaper.Load() == nil {
 		shaper, err := impair.Open(s.cfg.Device, s.cfg.Virtual)
@@ -221,17 +233,27 @@ func (s *Service) shapeLocked(rules map[string]rule) error {
 	return s.shaper.Load().Set(classify(rules, s.cfg.Reconciler.Desired(), s.cfg.Self.Certificate().Site))
 }
 
-// classify assigns prefixes and peers to rules. It also lists routes without a rule, which may lie within an impaired one.
+// classify builds the shaper's plan, which assigns destination prefixes and peers to rules. A rule for a prefix wins over
+// the rule for a site, which wins over the rule for Everywhere. The plan also lists routes without a rule, with the zero
+// Class, because such a route may lie within an impaired route.
 func classify(rules map[string]rule, d engine.Desired, ownSite string) impair.Plan {
-	plan := impair.Plan{Links: make(map[impair.Class]planet.Link), Prefixes: make(map[netip.Prefix]impair.Class), Peers: make(map[trust.GatewayID]impair.Peer)}
-	var named []netip.Prefix
+	plan := impair.Plan{
+		Links:    make(map[impair.Class]planet.Link),
+		Prefixes: make(map[netip.Prefix]impair.Class),
+		Peers:    make(map[trust.GatewayID]impair.Peer),
+	}
+	var rulePrefixes []netip.Prefix
 	for _, r := range rules {
-		if p, class := prefixOf(r.Impairment), (impair.Class{Rule: r.To}); p.IsValid() {
-			plan.Links[class], plan.Prefixes[p], named = r.Link, class, append(named, p)
+		if p := prefixOf(r.Impairment); p.IsValid() {
+			class := impair.Class{Rule: r.To}
+			plan.Links[class] = r.Link
+			plan.Prefixes[p] = class
+			rulePrefixes = append(rulePrefixes, p)
 		}
 	}
+	// addRoute gives a route the class of its peer, unless the prefix of a rule covers the route.
 	addRoute := func(p netip.Prefix, peer trust.GatewayID) {
-		if p.IsValid() && !cidr.CoveredBy(p, named) {
+		if p.IsValid() && !cidr.CoveredBy(p, rulePrefixes) {
 			plan.Prefixes[p] = plan.Peers[peer].Class
 		}
 	}
@@ -240,8 +262,10 @@ func classify(rules map[string]rule, d engine.Desired, ownSite string) impair.Pl
 		if !ok {
 			r, ok = rules[Everywhere]
 		}
-		if class := (impair.Class{Rule: r.To, Site: p.Site}); ok && p.Site != ownSite {
-			plan.Links[class], plan.Peers[p.ID] = r.Link, impair.Peer{Class: class, Control: r.Control}
+		if ok && p.Site != ownSite {
+			class := impair.Class{Rule: r.To, Site: p.Site}
+			plan.Links[class] = r.Link
+			plan.Peers[p.ID] = impair.Peer{Class: class, Control: r.Control}
 		}
 		addRoute(netip.PrefixFrom(p.Overlay, 128), p.ID)
 	}
@@ -261,7 +285,8 @@ func (s *Service) LimitMTU(id trust.GatewayID, p path.Path) path.Path {
 	return p
 }
 
-// Run follows route changes and ends impairments that have expired or are no longer allowed. When ctx ends, all do.
+// Run follows route changes, and ends impairments that have expired or whose requester has lost its permission. When ctx
+// ends, Run ends all impairments.
 func (s *Service) Run(ctx context.Context) error {
 	var expiry <-chan time.Time
 	for stopped := false; !stopped; {
@@ -276,20 +301,26 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
+// refresh applies the rules that are still valid to the current routes; with stopped, no rule is valid. It returns a
+// channel that fires when the next rule expires, or nil if there were no rules.
 func (s *Service) refresh(stopped bool) (expiry <-chan time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped = stopped; len(s.rules) == 0 {
+	s.stopped = stopped
+	if len(s.rules) == 0 {
 		return nil
 	}
-	rules, next := make(map[string]rule), MaxDuration
+	rules := make(map[string]rule)
+	next := MaxDuration
 	for to, r := range s.rules {
 		if left := time.Until(r.until); left > 0 && !stopped && s.allowsLocked(r.by) {
-			rules[to], next = r, min(next, left)
+			rules[to] = r
+			next = min(next, left)
 		}
 	}
 	if err := s.applyLocked(rules); err != nil {
-		s.cfg.Report.Log.Error("cannot update impairments; all are cleared", "err", errors.Join(err, s.applyLocked(nil)))
+		err = errors.Join(err, s.applyLocked(nil))
+		s.cfg.Report.Log.Error("cannot update impairments; all are cleared", "err", err)
 	}
 	return time.After(next)
 }
