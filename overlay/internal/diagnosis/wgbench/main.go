@@ -1,7 +1,8 @@
 //go:build linux
 
-// Wgbench prints the bit/s of package wgfast or of wireguard-go, fed from memory, for `make bench SECTIONS=cores`.
-// It is no part of a release, and lives here because it imports packages that are internal to overlay.
+// Wgbench prints the throughput in bit/s of package wgfast or of wireguard-go, fed from memory, for
+// `make bench SECTIONS=cores`. It is no part of a release, and lives here because it imports packages that are internal
+// to overlay.
 package main
 
 import (
@@ -21,11 +22,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgfast"
 )
 
-// settings are the only argument, as JSON. Keys are derived from the numbers, which
-// is fine where nothing is secret.
+// settings are the program's only argument, as JSON.
 type settings struct {
 	MTU     int
-	Library bool
+	Library bool // measure wireguard-go instead of wgfast
 	Memory  memory
 	Profile string // file for a CPU profile; empty: none
 }
@@ -66,6 +66,7 @@ func run() error {
 	return nil
 }
 
+// key returns the private key of device number n. A predictable key is fine, because nothing in the benchmark is secret.
 func key(n byte) *ecdh.PrivateKey {
 	k, err := ecdh.X25519().NewPrivateKey([]byte{1: n, 7: 200, 31: 64})
 	if err != nil {
@@ -81,8 +82,8 @@ type peer struct {
 	allowed  netip.Prefix
 }
 
-// openOurs starts a device of package wgfast.
-func openOurs(t tun.Device, bind conn.Bind, own byte, peers ...peer) error {
+// openWgfast starts a device of package wgfast. own is the number of that device.
+func openWgfast(t tun.Device, bind conn.Bind, own byte, peers ...peer) error {
 	d, err := wgfast.New(wgfast.Config{
 		Interface: t, Bind: bind, Private: wgfast.Key(key(own).Bytes()),
 		OnError: func(what string, err error) { fmt.Println(what, err) },
@@ -104,8 +105,8 @@ func openOurs(t tun.Device, bind conn.Bind, own byte, peers ...peer) error {
 	return d.Up()
 }
 
-// openLibrary is openOurs with wireguard-go.
-func openLibrary(t tun.Device, bind conn.Bind, own byte, peers ...peer) error {
+// openWireguardGo is openWgfast for a device of wireguard-go.
+func openWireguardGo(t tun.Device, bind conn.Bind, own byte, peers ...peer) error {
 	d := device.NewDevice(t, bind, device.NewLogger(device.LogLevelError, ""))
 	var config strings.Builder
 	fmt.Fprintf(&config, "private_key=%x\n", key(own).Bytes())

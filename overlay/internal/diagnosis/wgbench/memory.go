@@ -19,24 +19,28 @@ import (
 
 // memory is a measurement of one device without sockets and without a TUN interface. Its peers are
 // devices of wireguard-go, which are idle while the clock runs.
+//
+// The measurement consists of passes. Each pass feeds the device a fixed number of batches, and times how long the device
+// takes to put them out. To measure encryption, the batches are packets from memoryTUN. To measure decryption, they are
+// messages from memoryBind, which the peers have encrypted before the pass.
 type memory struct {
-	Decrypt  bool // the direction
+	Decrypt  bool // measure decryption instead of encryption
 	Peers    int
 	Duration time.Duration
 }
 
 const (
-	batch    = 45         // packets of one read: a GSO packet of 64 KiB
-	flows    = 4          // for each peer
-	inFlight = 16 * batch // what the device may hold before its source waits, as a TCP sender would
-	maxPass  = 2048       // batches
-	patience = 200 * time.Millisecond
-	overhead = 32 // of a transport message
+	batch       = 45                     // packets of one read: a GSO packet of 64 KiB
+	flows       = 4                      // for each peer
+	inFlight    = 16 * batch             // packets that the device may hold before its source waits, as a TCP sender would
+	maxPass     = 2048                   // batches in one pass
+	lossTimeout = 200 * time.Millisecond // after this time without output, the packets in the device count as lost
+	overhead    = 32                     // bytes that a transport message adds to a packet
 )
 
-// pass is the number of batches for each peer between two readings of the clock. The messages of a pass
+// batchesPerPeer returns the number of batches for each peer in one pass. For decryption, the messages of a pass
 // are encrypted ahead of time, which takes up to 128 MiB.
-func (m memory) pass() int {
+func (m memory) batchesPerPeer() int {
 	return max(1, min(maxPass, int(m.Duration/(200*time.Microsecond)))/m.Peers)
 }
 
@@ -52,20 +56,20 @@ func (m memory) run(s settings) (float64, error) {
 	var peers []peer
 	for _, n := range nodes[1:] {
 		peers = append(peers, n.peer())
-		if err := openLibrary(memoryTUN{n}, memoryBind{n}, n.number, nodes[0].peer()); err != nil {
+		if err := openWireguardGo(memoryTUN{n}, memoryBind{n}, n.number, nodes[0].peer()); err != nil {
 			return 0, err
 		}
 	}
-	open := openOurs
+	open := openWgfast
 	if s.Library {
-		open = openLibrary
+		open = openWireguardGo
 	}
 	if err := open(memoryTUN{nodes[0]}, memoryBind{nodes[0]}, 0, peers...); err != nil {
 		return 0, err
 	}
 	device := nodes[0]
 	for _, n := range nodes[1:] { // a short packet completes the handshake
-		n.packets <- read{to: 0, count: 1, size: 100}
+		n.packets <- tunRead{to: 0, count: 1, size: 100}
 		select {
 		case <-device.connected:
 		case <-time.After(20 * time.Second):
@@ -74,9 +78,9 @@ func (m memory) run(s settings) (float64, error) {
 	}
 	var packets int64
 	var elapsed time.Duration
-	for warm := false; elapsed < m.Duration; warm = true {
+	for warm := false; elapsed < m.Duration; warm = true { // the first pass only warms up
 		feed := func(i int) {
-			device.packets <- read{to: byte(1 + i%m.Peers), flow: byte(i / m.Peers % flows), count: batch, size: s.MTU}
+			device.packets <- tunRead{to: byte(1 + i%m.Peers), flow: byte(i / m.Peers % flows), count: batch, size: s.MTU}
 		}
 		if m.Decrypt {
 			if err := m.encryptAhead(nodes[1:]); err != nil {
@@ -87,26 +91,27 @@ func (m memory) run(s settings) (float64, error) {
 				device.messages <- datagrams{n.number, n.stored[i/m.Peers*batch:][:batch]}
 			}
 		}
-		n, d := device.passed.measure(m.pass()*m.Peers, feed)
+		n, d := device.passed.measure(m.batchesPerPeer()*m.Peers, feed)
 		if n == 0 {
 			return 0, errors.New("no packet passed the device")
 		}
 		if warm {
-			packets, elapsed = packets+n, elapsed+d
+			packets += n
+			elapsed += d
 		}
 	}
 	return float64(packets) * float64(s.MTU) * 8 / elapsed.Seconds(), nil
 }
 
-// encryptAhead fills the store of each peer with new messages: the device would refuse the old ones as replays.
+// encryptAhead fills the store of each peer with new messages, because the device would refuse used messages as replays.
 func (m memory) encryptAhead(peers []*node) error {
 	for _, n := range peers {
-		batches := m.pass()
+		batches := m.batchesPerPeer()
 		for len(n.stored) < batches*batch {
 			n.stored = append(n.stored, make([]byte, n.mtu+overhead))
 		}
 		n.filled.Store(0)
-		n.passed.measure(batches, func(i int) { n.packets <- read{flow: byte(i % flows), count: batch, size: n.mtu} })
+		n.passed.measure(batches, func(i int) { n.packets <- tunRead{flow: byte(i % flows), count: batch, size: n.mtu} })
 		for end := time.Now().Add(10 * time.Second); n.passed.count.Load() < int64(len(n.stored)); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
 				return fmt.Errorf("peer %d lost packets", n.number)
@@ -118,13 +123,14 @@ func (m memory) encryptAhead(peers []*node) error {
 
 // meter counts the full-sized packets that enter and leave a device.
 type meter struct {
-	count   atomic.Int64  // that left
-	entered atomic.Int64  // less those that were lost
-	room    chan struct{} // for admit; capacity 1
-	done    chan struct{} // for measure; capacity 1
-	total   atomic.Int64  // of the pass
+	count   atomic.Int64  // the packets that have left the device in this pass
+	entered atomic.Int64  // the packets that admit has let in, less those that were lost
+	room    chan struct{} // tells admit that packets have left; capacity 1
+	done    chan struct{} // tells measure that count has reached total; capacity 1
+	total   atomic.Int64  // the packets of the whole pass
 }
 
+// add records that n packets have left the device.
 func (m *meter) add(n int) {
 	if n == 0 {
 		return
@@ -142,21 +148,21 @@ func notify(c chan struct{}) {
 	}
 }
 
-// admit waits until the device has room for a batch. It is called by the device's reader: a goroutine that fed the device
-// would need a core of its own.
+// admit waits until the device has room for a batch. The device's own reader calls admit, because a separate goroutine
+// that paced the device would need a core of its own.
 func (m *meter) admit() {
 	for m.entered.Load()-m.count.Load() >= inFlight {
 		select {
 		case <-m.room:
-		case <-time.After(patience):
-			m.entered.Store(m.count.Load())
+		case <-time.After(lossTimeout):
+			m.entered.Store(m.count.Load()) // the missing packets are lost
 		}
 	}
 	m.entered.Add(batch)
 }
 
-// measure queues batches for the device, and returns how many packets left it and how long that took. A device
-// that drops packets is charged the wait for them.
+// measure runs one pass: it calls feed for each batch, and returns how many packets left the device and how long that took.
+// If the device drops packets, the time includes the wait for those packets.
 func (m *meter) measure(batches int, feed func(i int)) (int64, time.Duration) {
 	m.count.Store(0)
 	m.entered.Store(0)
@@ -165,57 +171,61 @@ func (m *meter) measure(batches int, feed func(i int)) (int64, time.Duration) {
 	for i := range batches {
 		feed(i)
 	}
+	// Wait until all packets have left, or until the count stops rising.
 	for before := int64(-1); before != m.count.Load() && m.count.Load() < m.total.Load(); {
 		before = m.count.Load()
 		select {
 		case <-m.done:
-			before = -1 // it may be of the pass before
-		case <-time.After(2 * patience):
+			before = -1 // check the count again, because the signal may be left over from the previous pass
+		case <-time.After(2 * lossTimeout):
 		}
 	}
 	return m.count.Load(), time.Since(began)
 }
 
-// read is what one read of the interface returns.
-type read struct {
-	to, flow    byte
-	count, size int
+// tunRead describes the packets that one read of the interface returns.
+type tunRead struct {
+	to, flow    byte // the number of the destination node, and of the flow
+	count, size int  // the number of packets, and the bytes of each
 }
 
 // datagrams is one GRO message of the socket.
 type datagrams struct {
-	from     byte
+	from     byte // the number of the sending node
 	messages [][]byte
 }
 
-// node is the surroundings of a device. Number n has 10.n.0.0/16 and the endpoint 192.0.2.n.
+// node is the simulated interface and socket of one device. Node n has the prefix 10.n.0.0/16 and the endpoint 192.0.2.n.
+// Node 0 belongs to the measured device.
 type node struct {
 	number    byte
 	mtu       int
-	network   []*node
-	packets   chan read
-	messages  chan datagrams
-	connected chan struct{} // a short packet has reached the interface
+	network   []*node        // all nodes, by number
+	packets   chan tunRead   // what the device reads from its interface
+	messages  chan datagrams // what the device reads from its socket
+	connected chan struct{}  // a short packet has reached the interface
 	events    chan tun.Event
 	passed    meter
-	payload   []byte
+	payload   []byte // zeros, of the size of the MTU
 
-	stores bool     // full-sized messages are kept, not discarded
-	stored [][]byte // of which so many are new:
-	filled atomic.Int64
+	stores bool         // full-sized messages are kept in stored, not discarded
+	stored [][]byte     // the messages that were encrypted ahead of a pass
+	filled atomic.Int64 // the number of new messages in stored
 
-	mu     sync.Mutex
-	closed chan struct{} // of the open socket
+	mu     sync.Mutex    // guards closed
+	closed chan struct{} // closing it ends the reads of the open socket; nil while no socket is open
 }
 
 func newNode(number byte, mtu int, network []*node, stores bool) *node {
 	return &node{
 		number: number, mtu: mtu, network: network, stores: stores, payload: make([]byte, mtu),
 		passed:  meter{room: make(chan struct{}, 1), done: make(chan struct{}, 1)},
-		packets: make(chan read, maxPass), messages: make(chan datagrams, maxPass), connected: make(chan struct{}, len(network)), events: make(chan tun.Event),
+		packets: make(chan tunRead, maxPass), messages: make(chan datagrams, maxPass),
+		connected: make(chan struct{}, len(network)), events: make(chan tun.Event),
 	}
 }
 
+// peer returns the node as the other devices configure it.
 func (n *node) peer() peer {
 	return peer{n.number, fmt.Sprintf("192.0.2.%d:51820", n.number), netip.PrefixFrom(netip.AddrFrom4([4]byte{10, n.number}), 16)}
 }
@@ -229,9 +239,14 @@ func (t memoryTUN) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	if r.size == t.mtu {
 		t.passed.admit()
 	}
-	header := [28]byte{0: 0x45, 8: 64, 9: 17, 12: 10, 13: t.number, 15: 1, 16: 10, 17: r.to, 19: 1, 20: 4, 21: r.flow, 22: 4}
-	binary.BigEndian.PutUint16(header[2:], uint16(r.size))
-	binary.BigEndian.PutUint16(header[24:], uint16(r.size-20))
+	header := [28]byte{
+		0: 0x45, 8: 64, 9: 17, // IPv4, the TTL, UDP
+		12: 10, 13: t.number, 15: 1, // the source address
+		16: 10, 17: r.to, 19: 1, // the destination address
+		20: 4, 21: r.flow, 22: 4, // the ports
+	}
+	binary.BigEndian.PutUint16(header[2:], uint16(r.size))     // the total length
+	binary.BigEndian.PutUint16(header[24:], uint16(r.size-20)) // the UDP length
 	for i := range r.count {
 		sizes[i] = copy(bufs[i][offset:], t.payload[:r.size])
 		copy(bufs[i][offset:], header[:])
@@ -239,6 +254,7 @@ func (t memoryTUN) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	return r.count, nil
 }
 
+// Write counts and discards full-sized packets. A shorter packet signals a completed handshake.
 func (t memoryTUN) Write(bufs [][]byte, offset int) (int, error) {
 	full := 0
 	for _, b := range bufs {
@@ -272,7 +288,8 @@ func (b memoryBind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 		endpoints[i] = &conn.StdNetEndpoint{AddrPort: netip.MustParseAddrPort(n.peer().endpoint)}
 	}
 	return []conn.ReceiveFunc{func(bufs [][]byte, sizes []int, from []conn.Endpoint) (n int, _ error) {
-		for n == 0 || len(b.messages) > 0 && n+batch <= len(bufs) { // like recvmmsg, all that wait and fit
+		// Like recvmmsg, wait for the first message, and then take all further messages that wait and fit.
+		for n == 0 || (len(b.messages) > 0 && n+batch <= len(bufs)) {
 			select {
 			case <-closed:
 				return 0, net.ErrClosed
@@ -297,14 +314,18 @@ func (b memoryBind) Close() error {
 	return nil
 }
 
+// Send delivers short messages, such as handshakes, to their node. It only counts full-sized messages, and keeps them if the
+// node stores messages.
 func (b memoryBind) Send(bufs [][]byte, to conn.Endpoint) error {
 	full := 0
 	for _, m := range bufs {
 		if len(m) != b.mtu+overhead {
-			b.network[to.DstIP().As4()[3]].messages <- datagrams{b.number, [][]byte{append([]byte(nil), m...)}}
+			target := b.network[to.DstIP().As4()[3]] // the last byte of an endpoint's address is the number of its node
+			target.messages <- datagrams{b.number, [][]byte{append([]byte(nil), m...)}}
 			continue
 		}
-		if full++; b.stores {
+		full++
+		if b.stores {
 			copy(b.stored[b.filled.Add(1)-1], m)
 		}
 	}
