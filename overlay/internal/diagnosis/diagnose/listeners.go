@@ -30,7 +30,7 @@ func (s *Service) Listeners(listeners []Listener) (all []finding.Finding) {
 				Check: "port-filtered",
 				Cause: fmt.Sprintf("a firewall of this host closes the port of %s: %s %s %s: %s",
 					l.Name, c.Family, c.Table, c.Chain, c.Why),
-				Fix:   "accept that port from its clients, also in the firewall's saved rules", Command: c.Fix,
+				Fix: "accept that port from its clients, also in the firewall's saved rules", Command: c.Fix,
 			})
 		}
 	}
