@@ -10,12 +10,13 @@ import (
 // localAddresses relates the addresses that an ACL names to the addresses that packets have inside the site, before
 // NAT. The zero value translates nothing.
 type localAddresses struct {
-	mapping    netmap.Table
-	source     netip.Addr // of the containers, in the mesh
-	containers []netip.Prefix
+	mapping    netmap.Table   // the 1:1 NAT between the LANs and the mesh
+	source     netip.Addr     // the address that the containers have in the mesh
+	containers []netip.Prefix // the subnets whose sources are translated to source
 }
 
-// prefixesOf returns the addresses that the hosts of a prefix of the mesh have before and after the mapping.
+// prefixesOf returns the local addresses for a prefix p of the mesh: the LAN side of each mapping within p, and p itself
+// without the mapped LANs, whose hosts have other addresses in the mesh. An invalid p stands for all addresses.
 func (l localAddresses) prefixesOf(p netip.Prefix) []netip.Prefix {
 	if !p.IsValid() || len(l.mapping) == 0 {
 		return []netip.Prefix{p}
@@ -30,7 +31,7 @@ func (l localAddresses) prefixesOf(p netip.Prefix) []netip.Prefix {
 	return append(cidr.Subtract(p, lans), mapped...)
 }
 
-// sourcesOf returns the local source addresses for a prefix of the mesh, which may include the containers.
+// sourcesOf is prefixesOf for the source of a rule. It adds the containers if p contains their address in the mesh.
 func (l localAddresses) sourcesOf(p netip.Prefix) []netip.Prefix {
 	if p.Contains(l.source) {
 		return append(l.prefixesOf(p), l.containers...)

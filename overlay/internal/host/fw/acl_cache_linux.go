@@ -19,27 +19,31 @@ import (
 type verdictKind int
 
 const (
-	inboundVerdict verdictKind = iota
-	outboundVerdict
-	siteVerdict
-	publicVerdict
-	verdictKinds
+	inboundVerdict  verdictKind = iota // meshRules
+	outboundVerdict                    // outboundRules
+	siteVerdict                        // siteRules and clientRules
+	publicVerdict                      // publicRules and publicSiteRules
+	verdictKinds                       // the number of kinds, and so of the labels in a slot
 )
 
 // generationSlots is how many generations have room below the labels with a fixed meaning.
 const generationSlots = 15
 
-// labelsOf returns the labels of a slot.
+// labelsOf returns all labels of a slot. Slot 1 has the lowest verdictKinds bits, slot 2 the next bits, and so on.
 func labelsOf(slot int) hostnet.Labels {
 	return (1<<verdictKinds - 1) << ((slot - 1) * int(verdictKinds))
 }
 
+// label returns the label with which this generation caches one kind of verdict.
 func (g generation) label(kind verdictKind) hostnet.Labels {
 	return 1 << ((g.slot-1)*int(verdictKinds) + int(kind))
 }
 
-// acceptCached returns the rule that accepts the packets of a flow that has a verdict, and none of the labels in unless.
-// The denial of a parent overrides a verdict, because the flow may get its verdict before meshd has stored that denial.
+// acceptCached returns the rule that accepts the packets of a flow that has a cached verdict, and none of the labels in
+// unless. Without a cache it returns no rule.
+//
+// The rule also skips a flow that a conntrack helper has expected for a denied connection (acl_expected_linux.go). Such a
+// flow may have got its verdict before meshd has stored the denial.
 func (d Desired) acceptCached(kind verdictKind, unless hostnet.Labels) [][]expr.Any {
 	if d.generation.slot == 0 {
 		return nil
@@ -48,6 +52,7 @@ func (d Desired) acceptCached(kind verdictKind, unless hostnet.Labels) [][]expr.
 	return oneRule(matchLabels(allowed|unless|hostnet.LabelParentDenied, allowed), accept())
 }
 
+// cacheVerdict returns the rule that labels a flow as allowed. Without a cache it returns no rule.
 func (d Desired) cacheVerdict(kind verdictKind) [][]expr.Any {
 	if d.generation.slot == 0 {
 		return nil
@@ -59,6 +64,7 @@ func (d Desired) cacheVerdict(kind verdictKind) [][]expr.Any {
 // host learn the generation of a table.
 const markerFormat = "generation-%d-%s"
 
+// marker returns the empty chain that markerFormat names, or no chain for the zero value.
 func (g generation) marker() []chainRules {
 	if g.slot == 0 {
 		return nil
@@ -71,14 +77,16 @@ func installedGenerations(chains []*nftables.Chain) (all []generation) {
 	for _, c := range chains {
 		var g generation
 		_, err := fmt.Sscanf(c.Name, markerFormat, &g.slot, &g.rules)
-		if err == nil && strings.HasPrefix(c.Table.Name, TableName("")) && 1 <= g.slot && g.slot <= generationSlots {
+		isMarker := err == nil && strings.HasPrefix(c.Table.Name, TableName(""))
+		if isMarker && 1 <= g.slot && g.slot <= generationSlots {
 			all = append(all, g)
 		}
 	}
 	return all
 }
 
-// rulesDigest identifies the chains of the ACL. It is derived from those chains, so no input of a verdict can be missing.
+// rulesDigest identifies the rules of the ACL. It hashes the encoded chains instead of fields of d, so the digest covers
+// everything that a verdict depends on.
 func rulesDigest(link string, d Desired) string {
 	d.generation = generation{}
 	d.missing = 0
@@ -96,8 +104,11 @@ func rulesDigest(link string, d Desired) string {
 	return fmt.Sprintf("%x", sum.Sum(nil)[:12])
 }
 
-// generationFor returns the generation of the rules of d. New rules get a slot that no table uses, whose labels are cleared
-// first. If the kernel's state is unknown or the labels cannot be cleared, every packet meets the rules.
+// generationFor returns the generation for the ACL of d. Rules that are already installed keep their generation. New rules
+// get a slot that no table uses, whose labels generationFor clears first.
+//
+// have is nil if the ruleset could not be read. New rules then get the zero value, which turns the cache off. They also
+// get the zero value if no slot is free, or if the labels cannot be cleared.
 func (f *Firewall) generationFor(d Desired, have *kernelState) generation {
 	if !d.Policy.Denies() || f.missing.has(featureLabels) {
 		return generation{}
@@ -117,7 +128,8 @@ func (f *Firewall) generationFor(d Desired, have *kernelState) generation {
 		f.cache.last = have.generations[i]
 		return f.cache.last
 	}
-	for n := range generationSlots { // the slot after the last has had the longest time to lose its flows
+	// The search begins after the last slot that was used, because the flows of that next slot have had the longest time to end.
+	for n := range generationSlots {
 		next := generation{slot: (f.cache.last.slot+n)%generationSlots + 1, rules: f.cache.rules}
 		if slices.ContainsFunc(have.generations, func(g generation) bool { return g.slot == next.slot }) {
 			continue
@@ -134,7 +146,7 @@ func (f *Firewall) generationFor(d Desired, have *kernelState) generation {
 
 // verdictCache is what generationFor keeps between its calls.
 type verdictCache struct {
-	state string // the digest of the last desired state
-	rules string // the result of rulesDigest for that state
-	last  generation
+	state string     // the digest of the last desired state
+	rules string     // the result of rulesDigest for that state
+	last  generation // the last result of generationFor that had a slot
 }

@@ -9,13 +9,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// No rule can read the parent of a flow that a conntrack helper has expected, so hostnet.Conntrack.FollowParents stores
-// the denial of the parent in the entry of the flow. The gateway drops the packets of that entry in both directions,
-// whichever host has opened the flow: the gateway at the other end may still admit the flow as expected.
+// A conntrack helper, such as that of FTP or TFTP, expects further flows for a connection, which is their "parent".
+// No rule can read the parent of such a flow, so hostnet.Conntrack.FollowParents stores the denial of the parent in the
+// entry of the flow. The gateway drops the packets of that entry in both directions, whichever host has opened the flow,
+// because the gateway at the other end may still admit the flow as expected.
 
 // parentDeniedChain drops the packets of an expected flow whose parent is denied, and returns for other packets.
 const parentDeniedChain = "parent-denied"
 
+// parentDeniedRules returns parentDeniedChain. The mark repeats the label, for kernels and entries without labels.
 func parentDeniedRules(d Desired) chainRules {
 	drop := withVerdict(expr.VerdictDrop)
 	rules := oneRule(matchConnMark(hostnet.MarkParentDenied), drop)

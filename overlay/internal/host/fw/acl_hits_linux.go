@@ -15,12 +15,14 @@ import (
 
 // hitCounters report the hits of the ACL rules in the main table to the Observer of the ACL.
 type hitCounters struct {
-	digest   string                               // of the table
-	sets     []aclRules                           // none without an Observer or a deny rule
-	chains   map[string]countingChain[aclCounter] // for each set
-	reported map[string][]uint64                  // for each rule of each set
+	digest   string                               // the digest of the installed table, which readCounters checks for every chain
+	sets     []aclRules                           // the lists of rules that have an Observer; empty if the ACL denies nothing
+	chains   map[string]countingChain[aclCounter] // the chain for the requests of each list, by the name of the list
+	reported map[string][]uint64                  // the hits reported so far, by the name of the list and the index of the rule
 }
 
+// newHitCounters returns the hitCounters for a table that was built from d. It compiles the rules again to learn the
+// positions of their counters.
 func newHitCounters(d Desired) hitCounters {
 	h := hitCounters{
 		digest:   d.digest(),
@@ -55,18 +57,19 @@ func (f *Firewall) countHits() error {
 		}
 		reported := f.hits.reported[set.name]
 		for i, r := range set.rules {
-			n := packets[aclCounter{rule: i}]
-			n -= min(n, packets[aclCounter{rule: i, returned: true}])
-			if n > reported[i] {
-				set.filter.Observer.Hit(r, n-reported[i])
-				reported[i] = n
+			// A packet that has returned from the rule's jump has got no verdict there, and is not a hit.
+			hits := packets[aclCounter{rule: i}]
+			hits -= min(hits, packets[aclCounter{rule: i, returned: true}])
+			if hits > reported[i] {
+				set.filter.Observer.Hit(r, hits-reported[i])
+				reported[i] = hits
 			}
 		}
 	}
 	return nil
 }
 
-// logDenial is the rule that reports denied packets, with the name of their aclRules.
+// logDenial returns the rule that reports denied packets to an NFLOG group. The log prefix is set, the name of an aclRules.
 func logDenial(group uint16, set string) []expr.Any {
 	const headers = 60 + 4 // IPv4 with options, and the ports
 	return []expr.Any{
@@ -104,18 +107,20 @@ func (h *hitCounters) reportDenial(m netlink.Message) {
 }
 
 // flowOf reads the headers of an IPv4 (RFC 791) or IPv6 packet (RFC 8200). It does not follow extension headers.
-func flowOf(b []byte) (c policy.Flow) {
+// For other data it returns the zero value.
+func flowOf(b []byte) (flow policy.Flow) {
 	var transport []byte
 	switch {
 	case len(b) >= 20 && b[0]>>4 == 4:
-		c = policy.Flow{From: netip.AddrFrom4([4]byte(b[12:])), To: netip.AddrFrom4([4]byte(b[16:])), Protocol: policy.Protocol(b[9])}
-		transport = b[min(len(b), 4*int(b[0]&0xf)):]
+		flow = policy.Flow{From: netip.AddrFrom4([4]byte(b[12:])), To: netip.AddrFrom4([4]byte(b[16:])), Protocol: policy.Protocol(b[9])}
+		headerLen := 4 * int(b[0]&0xf)
+		transport = b[min(len(b), headerLen):]
 	case len(b) >= 40 && b[0]>>4 == 6:
-		c = policy.Flow{From: netip.AddrFrom16([16]byte(b[8:])), To: netip.AddrFrom16([16]byte(b[24:])), Protocol: policy.Protocol(b[6])}
+		flow = policy.Flow{From: netip.AddrFrom16([16]byte(b[8:])), To: netip.AddrFrom16([16]byte(b[24:])), Protocol: policy.Protocol(b[6])}
 		transport = b[40:]
 	}
-	if c.Protocol.HasPorts() && len(transport) >= destinationPort+2 {
-		c.Port = binary.BigEndian.Uint16(transport[destinationPort:])
+	if flow.Protocol.HasPorts() && len(transport) >= destinationPort+2 {
+		flow.Port = binary.BigEndian.Uint16(transport[destinationPort:])
 	}
-	return c
+	return flow
 }

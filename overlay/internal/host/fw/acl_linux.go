@@ -9,27 +9,33 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/host/hostnet"
 )
 
-// This file decides which rules of the ACL a packet meets. The interface and the direction of the conntrack entry say who
-// has opened the flow. A request travels from the initiator, and a reply towards the initiator.
-// A packet skips the rules only if its entry has the cached verdict of these rules (docs/decisions/0018-verdicts-are-a-cache.md).
+// This file decides which list of ACL rules applies to a packet; acl_rules_linux.go builds the lists. The interface and
+// the direction of the conntrack entry say who has opened the flow. That host is the initiator, and the other host is the
+// responder. A request travels from the initiator, and a reply towards the initiator.
+//
+// A packet skips a list only if its entry has the cached verdict of that list (docs/decisions/0018-verdicts-are-a-cache.md).
+// An entry is "midstream" if conntrack has not seen the SYN of the connection, so that the initiator is unknown.
 
 // beforeLeavingACL precedes both copies of the ACL in the postrouting hook, which precede the confirmation of conntrack entries.
 const beforeLeavingACL = afterAll - 3
 
 // aclBuilder collects the chains of one copy of the ACL.
 type aclBuilder struct {
-	link string
-	d    Desired
+	link    string // the overlay interface
+	desired Desired
 	// early precedes foreign DNAT, and late follows all NAT. At both priorities, a packet has its addresses in the mesh.
 	early, late nftables.ChainPriority
 	chains      []chainRules
 }
 
-// aclChains returns the chains of the ACL. With counted, the rules have hit counters.
+// aclChains returns the chains of the ACL. priority is that of mangle for the main table, and one more for the owned
+// table. With counted, the rules have hit counters.
 //
 // An ACL that denies nothing only tracks connections, so that its first deny rule knows who has opened them.
 func aclChains(link string, d Desired, priority nftables.ChainPriority, counted bool) []chainRules {
-	b := &aclBuilder{link: link, d: d, early: priority, late: beforeLeavingACL + 1 + priority - *nftables.ChainPriorityMangle}
+	b := &aclBuilder{link: link, desired: d, early: priority}
+	offset := priority - *nftables.ChainPriorityMangle // keeps the two copies in the same order at the postrouting hook
+	b.late = beforeLeavingACL + 1 + offset
 	if !d.Policy.Denies() {
 		b.track()
 		return b.chains
@@ -44,18 +50,18 @@ func aclChains(link string, d Desired, priority nftables.ChainPriority, counted 
 	return slices.Concat(b.chains, relatedChains(d), d.generation.marker())
 }
 
-func (b *aclBuilder) chain(name string, rules ...[][]expr.Any) {
+func (b *aclBuilder) addChain(name string, rules ...[][]expr.Any) {
 	b.chains = append(b.chains, chainRules{&nftables.Chain{Name: name}, slices.Concat(rules...)})
 }
 
-func (b *aclBuilder) hook(name string, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...[][]expr.Any) {
+func (b *aclBuilder) addBaseChain(name string, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...[][]expr.Any) {
 	b.chains = append(b.chains, chainRules{baseChain(name, hook, priority), slices.Concat(rules...)})
 }
 
 // oneRule returns a list with the rule that consists of some parts.
 func oneRule(parts ...[]expr.Any) [][]expr.Any { return [][]expr.Any{slices.Concat(parts...)} }
 
-// onEach returns one rule for each link.
+// onEach returns one rule for each link. The rule consists of match(link) and the parts.
 func onEach(links []string, match func(link string) []expr.Any, parts ...[]expr.Any) (rules [][]expr.Any) {
 	for _, l := range links {
 		rules = append(rules, slices.Concat(match(l), slices.Concat(parts...)))
@@ -65,49 +71,66 @@ func onEach(links []string, match func(link string) []expr.Any, parts ...[]expr.
 
 func accept() []expr.Any { return withVerdict(expr.VerdictAccept) }
 
-func (b *aclBuilder) attachedLinks() []string { return b.d.tunnels(b.link)[1:] }
+func (b *aclBuilder) attachedLinks() []string { return b.desired.tunnels(b.link)[1:] }
 
+// track adds the chains that only keep conntrack on for the tunnels, and mark midstream entries.
 func (b *aclBuilder) track() {
-	tunnels := b.d.tunnels(b.link)
-	b.hook("arriving", nftables.ChainHookPrerouting, b.early, onEach(tunnels, matchInput, b.d.markMidstream()))
-	b.hook("leaving", nftables.ChainHookPostrouting, b.late, onEach(tunnels, matchOutput, b.d.markMidstream()))
+	tunnels := b.desired.tunnels(b.link)
+	b.addBaseChain("arriving", nftables.ChainHookPrerouting, b.early, onEach(tunnels, matchInput, b.desired.markMidstream()))
+	b.addBaseChain("leaving", nftables.ChainHookPostrouting, b.late, onEach(tunnels, matchOutput, b.desired.markMidstream()))
 }
 
-// requests adds a chain that sends the requests among its packets to the chain target, unless a rule of cached accepts them.
-// Every SYN counts as a request, because an entry may outlive its connection. So does every segment of a connection
-// whose initiator is unknown. The rules of first come before these segments are recognised.
-func (b *aclBuilder) requests(name string, cached, first [][]expr.Any, target string) {
-	b.chain(name, cached, oneRule(matchTCP(), jumpTo(name+"-tcp")), b.d.acceptUnlessParentDenied(matchReply()), oneRule(goTo(target)))
-	b.chain(name+"-tcp", oneRule(matchTCPFlags(tcpSYN|tcpACK, tcpSYN), goTo(target)), first, b.d.ifMidstream(goTo(target)))
+// addRequestChains adds the chain name, which sends requests on to the chain target, and accepts replies. The rules in
+// cached come first, and accept the flows with a cached verdict.
+//
+// Every SYN counts as a request, because an entry may outlive its connection. So does every segment of a midstream entry.
+// The rules in first run before the check for a midstream entry, so that they can mark the entry or accept the segment.
+func (b *aclBuilder) addRequestChains(name string, cached, first [][]expr.Any, target string) {
+	b.addChain(name,
+		cached,
+		oneRule(matchTCP(), jumpTo(name+"-tcp")),
+		b.desired.acceptUnlessParentDenied(matchReply()),
+		oneRule(goTo(target)))
+	b.addChain(name+"-tcp", oneRule(matchTCPFlags(tcpSYN|tcpACK, tcpSYN), goTo(target)), first, b.desired.ifMidstream(goTo(target)))
 }
 
 // inbound applies the rules for the connections that other sites open. A connection whose initiator is unknown counts
 // as such a connection.
 func (b *aclBuilder) inbound() {
-	cached := b.d.acceptCached(inboundVerdict, 0)
-	mark := oneRule(b.d.markMidstream())
-	pickUp := b.d.pickUpRules()
-	b.hook("arriving", nftables.ChainHookPrerouting, b.early,
-		oneRule(matchInput(b.link), goTo("from-mesh")), onEach(b.attachedLinks(), matchInput, goTo("from-attached")))
-	b.requests("from-mesh", cached, slices.Concat(pickUp.arriving, mark), meshRules)
+	cached := b.desired.acceptCached(inboundVerdict, 0)
+	mark := oneRule(b.desired.markMidstream())
+	pickUp := b.desired.pickUpRules()
 
-	b.hook("leaving", nftables.ChainHookPostrouting, b.late,
-		oneRule(matchOutput(b.link), goTo("to-mesh")), onEach(b.attachedLinks(), matchOutput, goTo("to-attached-initiator")))
-	b.chain("to-mesh", pickUp.unanswered, cached, oneRule(matchTCP(), jumpTo("to-mesh-tcp")),
-		b.d.acceptUnlessParentDenied(matchRequest()), oneRule(matchReply(), goTo(replies.chain(meshRules))))
-	b.chain("to-mesh-tcp", pickUp.leaving, mark, b.d.ifMidstream(goTo(replies.chain(meshRules))))
+	// The requests come out of the overlay. The two base chains also lead to the chains that attached adds.
+	b.addBaseChain("arriving", nftables.ChainHookPrerouting, b.early,
+		oneRule(matchInput(b.link), goTo("from-mesh")),
+		onEach(b.attachedLinks(), matchInput, goTo("from-attached")))
+	b.addRequestChains("from-mesh", cached, slices.Concat(pickUp.arriving, mark), meshRules)
+
+	// The replies go into the overlay. A request in that direction is left to the chains that outbound adds.
+	b.addBaseChain("leaving", nftables.ChainHookPostrouting, b.late,
+		oneRule(matchOutput(b.link), goTo("to-mesh")),
+		onEach(b.attachedLinks(), matchOutput, goTo("to-attached-initiator")))
+	b.addChain("to-mesh",
+		pickUp.unanswered,
+		cached,
+		oneRule(matchTCP(), jumpTo("to-mesh-tcp")),
+		b.desired.acceptUnlessParentDenied(matchRequest()),
+		oneRule(matchReply(), goTo(replies.chainName(meshRules))))
+	b.addChain("to-mesh-tcp", pickUp.leaving, mark, b.desired.ifMidstream(goTo(replies.chainName(meshRules))))
 }
 
 // outbound applies the rules for the connections that this site opens.
 func (b *aclBuilder) outbound() {
-	if len(b.d.Policy.OutboundRules) == 0 {
+	if len(b.desired.Policy.OutboundRules) == 0 {
 		return
 	}
-	cached := b.d.acceptCached(outboundVerdict, 0)
-	b.hook("outbound-hook", nftables.ChainHookPostrouting, b.late, oneRule(matchOutput(b.link), goTo("outbound-requests")))
-	b.chain("outbound-requests", cached, oneRule(matchReply(), accept()), oneRule(goTo(outboundRules)))
-	b.hook("outbound-replies-hook", nftables.ChainHookPrerouting, b.early, oneRule(matchInput(b.link), goTo("outbound-replies")))
-	b.chain("outbound-replies", cached, oneRule(matchReply(), goTo(replies.chain(outboundRules))))
+	cached := b.desired.acceptCached(outboundVerdict, 0)
+	b.addBaseChain("outbound-hook", nftables.ChainHookPostrouting, b.late, oneRule(matchOutput(b.link), goTo("outbound-requests")))
+	b.addChain("outbound-requests", cached, oneRule(matchReply(), accept()), oneRule(goTo(outboundRules)))
+	b.addBaseChain("outbound-replies-hook", nftables.ChainHookPrerouting, b.early,
+		oneRule(matchInput(b.link), goTo("outbound-replies")))
+	b.addChain("outbound-replies", cached, oneRule(matchReply(), goTo(replies.chainName(outboundRules))))
 }
 
 // attached applies the rules for the connections from and to attached peers. The gateway of another site decides about
@@ -120,55 +143,67 @@ func (b *aclBuilder) attached() {
 	if len(links) == 0 {
 		return
 	}
+	// These chains choose the list of rules by the other end of the connection: another site, or this site.
 	for _, v := range views {
-		leaving := allowChain(siteRules)
-		if b.d.Policy.FromClients != nil {
-			leaving = v.chain(clientRules)
+		leavingSite := allowChain(siteRules)
+		if b.desired.Policy.FromClients != nil {
+			leavingSite = v.chainName(clientRules)
 		}
 		var toOtherSite, fromOtherSite [][]expr.Any
-		for _, p := range b.d.OtherSites {
-			toOtherSite = append(toOtherSite, slices.Concat(matchAddress(p, v.responder), goTo(leaving)))
-			fromOtherSite = append(fromOtherSite, slices.Concat(matchAddress(p, v.initiator), goTo(v.chain(meshRules))))
+		for _, p := range b.desired.OtherSites {
+			toOtherSite = append(toOtherSite, slices.Concat(matchAddress(p, v.responder), goTo(leavingSite)))
+			fromOtherSite = append(fromOtherSite, slices.Concat(matchAddress(p, v.initiator), goTo(v.chainName(meshRules))))
 		}
-		b.chain(v.chain("opened-by-attached"), toOtherSite, oneRule(goTo(v.chain(siteRules))))
-		b.chain(v.chain("opened-to-attached"), fromOtherSite, oneRule(goTo(v.chain(siteRules))))
+		b.addChain(v.chainName("opened-by-attached"), toOtherSite, oneRule(goTo(v.chainName(siteRules))))
+		b.addChain(v.chainName("opened-to-attached"), fromOtherSite, oneRule(goTo(v.chainName(siteRules))))
 	}
-	mark := oneRule(b.d.markMidstream())
-	cached := b.d.acceptCached(siteVerdict, hostnet.LabelMidstream)
-	b.requests("from-attached", cached, mark, "opened-by-attached")
-	b.chain("to-attached-initiator", mark, cached,
-		b.d.acceptUnlessParentDenied(matchRequest()), oneRule(matchReply(), goTo(replies.chain("opened-by-attached"))))
 
-	// A flow between two tunnels has met the rules at the interface of its initiator.
-	tunnels := b.d.tunnels(b.link)
-	cached = slices.Concat(cached, b.d.acceptCached(inboundVerdict, hostnet.LabelMidstream))
-	b.requests("to-attached", cached, nil, "opened-to-attached")
-	b.chain("from-attached-responder",
-		cached, onEach(tunnels, matchOutput, accept()), oneRule(matchReply(), goTo(replies.chain("opened-to-attached"))))
+	// An attached peer is the initiator. The base chains that inbound adds lead to these chains.
+	mark := oneRule(b.desired.markMidstream())
+	cached := b.desired.acceptCached(siteVerdict, hostnet.LabelMidstream)
+	b.addRequestChains("from-attached", cached, mark, "opened-by-attached")
+	b.addChain("to-attached-initiator",
+		mark,
+		cached,
+		b.desired.acceptUnlessParentDenied(matchRequest()),
+		oneRule(matchReply(), goTo(replies.chainName("opened-by-attached"))))
+
+	// An attached peer is the responder. A flow between two tunnels has already been through the rules at the interface of
+	// its initiator, so these chains accept replies into a tunnel, and packets out of the overlay.
+	tunnels := b.desired.tunnels(b.link)
+	cached = slices.Concat(cached, b.desired.acceptCached(inboundVerdict, hostnet.LabelMidstream))
+	b.addRequestChains("to-attached", cached, nil, "opened-to-attached")
+	b.addChain("from-attached-responder",
+		cached,
+		onEach(tunnels, matchOutput, accept()),
+		oneRule(matchReply(), goTo(replies.chainName("opened-to-attached"))))
 	fromResponder := onEach(links, matchInput, goTo("from-attached-responder"))
 	toResponder := onEach(links, matchOutput, goTo("to-attached"))
-	b.hook("forward-attached", nftables.ChainHookForward, b.early, fromResponder, oneRule(matchInput(b.link), accept()), toResponder)
-	b.hook("input-attached", nftables.ChainHookInput, b.early, fromResponder)
-	b.hook("output-attached", nftables.ChainHookOutput, b.early, toResponder)
+	b.addBaseChain("forward-attached", nftables.ChainHookForward, b.early,
+		fromResponder, oneRule(matchInput(b.link), accept()), toResponder)
+	b.addBaseChain("input-attached", nftables.ChainHookInput, b.early, fromResponder)
+	b.addBaseChain("output-attached", nftables.ChainHookOutput, b.early, toResponder)
 }
 
-// public applies policy.Filter.Public, except to the reflected ports and to the connections that DNAT has translated.
+// public applies policy.Filter.Public, which closes the public addresses of an exit. The filter does not apply to the
+// reflected ports (port_forward_linux.go), or to the connections that DNAT has translated.
 func (b *aclBuilder) public() {
-	if b.d.Policy.Public == nil {
+	if b.desired.Policy.Public == nil {
 		return
 	}
-	passed := slices.Concat(b.d.acceptCached(publicVerdict, 0), oneRule(matchStatus(ctDestinationNAT, true), accept()))
+	exempt := slices.Concat(b.desired.acceptCached(publicVerdict, 0), oneRule(matchStatus(ctDestinationNAT, true), accept()))
 	var arriving, leaving [][]expr.Any
+	// apply adds the chains that send the packets of some links to the list of rules named set.
 	apply := func(set string, links []string) {
 		for _, v := range views {
 			var reflected [][]expr.Any
-			for _, p := range b.d.reflected {
+			for _, p := range b.desired.reflected {
 				reflected = append(reflected, slices.Concat(p.match(v), accept()))
 			}
-			b.chain(v.chain(set+"-ports"), reflected, oneRule(goTo(v.chain(set))))
+			b.addChain(v.chainName(set+"-ports"), reflected, oneRule(goTo(v.chainName(set))))
 		}
-		b.requests(set+"-requests", passed, nil, set+"-ports")
-		b.chain(set+"-replies", passed, oneRule(matchReply(), goTo(replies.chain(set+"-ports"))))
+		b.addRequestChains(set+"-requests", exempt, nil, set+"-ports")
+		b.addChain(set+"-replies", exempt, oneRule(matchReply(), goTo(replies.chainName(set+"-ports"))))
 		arriving = append(arriving, onEach(links, matchInput, goTo(set+"-requests"))...)
 		leaving = append(leaving, onEach(links, matchOutput, goTo(set+"-replies"))...)
 	}
@@ -176,17 +211,18 @@ func (b *aclBuilder) public() {
 	if links := b.attachedLinks(); len(links) > 0 {
 		apply(publicSiteRules, links)
 	}
-	b.hook("public-hook", nftables.ChainHookPrerouting, beforeForeignDNAT, arriving)
-	b.hook("public-replies-hook", nftables.ChainHookPostrouting, b.late, leaving)
+	b.addBaseChain("public-hook", nftables.ChainHookPrerouting, beforeForeignDNAT, arriving)
+	b.addBaseChain("public-replies-hook", nftables.ChainHookPostrouting, b.late, leaving)
 
-	// A reflected port must not lead to a service of this host while the NAT rules are flushed.
+	// While another program has flushed the NAT rules, a packet for a reflected port would reach a service of this host
+	// instead. These chains drop the first packet of such a connection.
 	var untranslated [][]expr.Any
-	for _, p := range b.d.reflected {
+	for _, p := range b.desired.reflected {
 		if p.translates() {
 			untranslated = append(untranslated, slices.Concat(p.match(requests), withVerdict(expr.VerdictDrop)))
 		}
 	}
-	b.chain("public-untranslated", untranslated)
-	b.hook("public-input", nftables.ChainHookInput, *nftables.ChainPriorityMangle,
-		onEach(b.d.tunnels(b.link), matchInput, matchStatus(ctConfirmed|ctDestinationNAT, false), jumpTo("public-untranslated")))
+	b.addChain("public-untranslated", untranslated)
+	b.addBaseChain("public-input", nftables.ChainHookInput, *nftables.ChainPriorityMangle,
+		onEach(b.desired.tunnels(b.link), matchInput, matchStatus(ctConfirmed|ctDestinationNAT, false), jumpTo("public-untranslated")))
 }

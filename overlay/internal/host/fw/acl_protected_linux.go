@@ -16,14 +16,15 @@ import (
 // be owned itself: with the kernel's WireGuard it has to outlive this process.
 type protectedACL struct {
 	table  *ownedTable // nil while the ACL denies nothing and no subnet is blocked
-	digest string      // of its content
-	err    error       // of the last change
+	digest string      // identifies the content of the table; "" after an error, so that the next update tries again
+	err    error       // the error of the last update; see Unprotected
 }
 
-// protect updates the owned table.
-func (f *Firewall) protect(d Desired) {
+// updateProtected creates, replaces or deletes the owned table as d requires. It stores an error in f.protected.err.
+func (f *Firewall) updateProtected(d Desired) {
 	p := &f.protected
-	if !d.Policy.Denies() && len(d.outbound.blocked) == 0 { // an owned table makes nft refuse a saved ruleset
+	if !d.Policy.Denies() && len(d.outbound.blocked) == 0 {
+		// The table exists only while it is needed, because nft refuses to load a saved ruleset that contains an owned table.
 		p.err = p.close()
 		return
 	}
@@ -48,9 +49,11 @@ func (f *Firewall) protect(d Desired) {
 	}
 }
 
-// replaceProtected sets the chains of the owned table, which has to load on every kernel.
+// replaceProtected sets the chains of the owned table. The table has to load on every kernel, so it never uses the
+// statement reject. If the kernel refuses the chains, replaceProtected tries again without conntrack labels.
 func (f *Firewall) replaceProtected(d Desired) (err error) {
-	for _, missing := range []features{f.missing&featureLabels | featureReject, featureLabels | featureReject} {
+	labelsIfMissing := f.missing & featureLabels
+	for _, missing := range []features{labelsIfMissing | featureReject, featureLabels | featureReject} {
 		err = f.protected.table.replace(withEarlyAccept(protectedChains(f.link, d.without(missing), f.foreignNAT)))
 		if !errors.Is(kernelError(err), errors.ErrUnsupported) {
 			break
@@ -59,7 +62,8 @@ func (f *Firewall) replaceProtected(d Desired) (err error) {
 	return err
 }
 
-// inheritProtected takes over the copy of the previous process, which stays in force until protect replaces it.
+// inheritProtected takes over the owned table of the previous process, if Config.Files has its socket. That table stays
+// in force until updateProtected replaces it.
 func (f *Firewall) inheritProtected() error {
 	name := protectedName(f.link)
 	fd, err := f.files.Get(name)
@@ -74,7 +78,8 @@ func (f *Firewall) inheritProtected() error {
 	return errors.Join(err, unix.Close(fd))
 }
 
-// protectedChains come just after the chains of the main table, whose counters therefore show the drops.
+// protectedChains returns the chains of the owned table. They run just after their copies in the main table, so the main
+// table drops a packet first, and its counters show the drop.
 func protectedChains(link string, d Desired, foreign foreignNAT) []chainRules {
 	priority := *nftables.ChainPriorityMangle + 1
 	var all []chainRules

@@ -15,19 +15,20 @@ import (
 
 // The chains with the rules of policy.Filter and of its parts Inside, FromClients, Outbound and Public.
 const (
-	meshRules       = "judged"
-	siteRules       = "judged-site"
-	clientRules     = "judged-clients"
-	outboundRules   = "judged-outbound"
-	publicRules     = "public"
-	publicSiteRules = "public-site"
+	meshRules       = "judged"          // for connections from other sites
+	siteRules       = "judged-site"     // for connections from and to attached peers that stay within the site
+	clientRules     = "judged-clients"  // for connections from OpenVPN clients to other sites
+	outboundRules   = "judged-outbound" // for connections that this site opens
+	publicRules     = "public"          // for connections from other sites to the public addresses of an exit
+	publicSiteRules = "public-site"     // for connections from attached peers to those addresses
 )
 
-// view says where the packets of one direction have the fields that a rule names.
+// view says where the packets of one direction have the fields that a rule names. A rule describes a connection, so each
+// list of rules exists twice: for requests, and with source and destination swapped for replies.
 type view struct {
 	initiator, responder addressField
 	port                 uint32 // the offset of the responder's port
-	suffix               string // of the chains for these packets
+	suffix               string // ends the names of the chains for this direction
 }
 
 var (
@@ -36,8 +37,10 @@ var (
 	views    = []view{requests, replies}
 )
 
-func (v view) chain(name string) string { return name + v.suffix }
+// chainName returns the name that a chain has for this direction.
+func (v view) chainName(name string) string { return name + v.suffix }
 
+// matchRule matches the packets of this direction whose connection has the protocol, ports and prefixes of r.
 func (v view) matchRule(r policy.Rule) (match []expr.Any) {
 	if r.Protocol != 0 {
 		match = matchProtocol(byte(r.Protocol))
@@ -59,12 +62,13 @@ func (v view) matchRule(r policy.Rule) (match []expr.Any) {
 // aclRules is one list of rules. Its chains end with a verdict for every packet.
 type aclRules struct {
 	name    string
-	verdict verdictKind
+	verdict verdictKind // selects the label that caches the verdict "allow"
 	filter  policy.Filter
-	local   localAddresses
-	rules   []policy.Rule // the rules of filter, each with one protocol number and with local addresses
+	local   localAddresses // translates the addresses in filter to the addresses in the packets
+	rules   []policy.Rule  // the rules of filter, each with one protocol number and with local addresses
 }
 
+// aclRulesOf returns the lists of rules that d needs.
 func aclRulesOf(d Desired) []aclRules {
 	attached := len(d.Attached) > 0
 	sets := []aclRules{newACLRules(meshRules, inboundVerdict, d.Policy, localAddresses{})}
@@ -86,6 +90,8 @@ func aclRulesOf(d Desired) []aclRules {
 	return sets
 }
 
+// newACLRules expands each rule of f to one rule for each local source prefix, local destination prefix and protocol
+// number. A rule for ICMP covers ICMPv6 too.
 func newACLRules(name string, verdict verdictKind, f policy.Filter, local localAddresses) aclRules {
 	set := aclRules{name: name, verdict: verdict, filter: f, local: local}
 	for _, r := range f.Rules {
@@ -111,7 +117,7 @@ func newACLRules(name string, verdict verdictKind, f policy.Filter, local localA
 // allowChain names the chain that caches and gives the verdict "allow" of a list of rules.
 func allowChain(rules string) string { return rules + "-allow" }
 
-// chains returns the rules for requests and for replies. With counted, the rules for requests count and log.
+// chains returns the chains of the list, for requests and for replies. With counted, the rules for requests count and log.
 func (s aclRules) chains(d Desired, counted bool) []chainRules {
 	all := []chainRules{{&nftables.Chain{Name: allowChain(s.name)}, slices.Concat(d.cacheVerdict(s.verdict), oneRule(accept()))}}
 	for _, v := range views {
@@ -127,20 +133,24 @@ type aclCounter struct {
 	returned bool // the counter has the packets to which the target of the rule has given no verdict
 }
 
-// compile returns the chain of the rules, and the targets of its jumps. A group of addresses has a chain of its own, so
-// that the number of rules is the sum of ACL lines and prefixes, not their product. The lines share that chain, so
-// each line has two counters: before the jump, and after a return.
+// compile returns the chain of the rules for one direction, and the chains that these rules jump to.
+//
+// A group of addresses has a chain of its own, so that the number of rules is the sum of ACL lines and prefixes, not
+// their product. Several lines share that chain, so the chain cannot count the hits of one line. Such a line has two
+// counters instead, before the jump and after a return, and its hits are the difference.
 func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[aclCounter], targets []chainRules) {
-	name := v.chain(s.name)
-	target := func(suffix string, rules [][]expr.Any) []expr.Any {
+	name := v.chainName(s.name)
+	// addTarget adds a chain to targets, and returns the jump to that chain.
+	addTarget := func(suffix string, rules [][]expr.Any) []expr.Any {
 		targets = append(targets, chainRules{&nftables.Chain{Name: name + suffix}, rules})
 		return jumpTo(name + suffix)
 	}
 	allow := goTo(allowChain(s.name))
 	deny := withVerdict(expr.VerdictDrop)
 	if counted && d.logGroup != 0 && s.filter.Observer != nil {
-		deny = target("-drop", [][]expr.Any{logDenial(d.logGroup, s.name), deny})
+		deny = addTarget("-drop", [][]expr.Any{logDenial(d.logGroup, s.name), deny})
 	}
+	// groups has the jump to the chain of each group. A key has only the fields of a rule that decide what the chain contains.
 	groups := make(map[policy.Rule][]expr.Any)
 	// viaGroup returns the jump to a chain that gives a verdict to the addresses of a group.
 	viaGroup := func(key policy.Rule, prefixes []netip.Prefix, field addressField, verdict []expr.Any) []expr.Any {
@@ -149,20 +159,21 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 			for _, p := range prefixes {
 				rules = append(rules, slices.Concat(matchAddress(p, field), verdict))
 			}
-			groups[key] = target(fmt.Sprint("-group-", len(groups)), rules)
+			groups[key] = addTarget(fmt.Sprint("-group-", len(groups)), rules)
 		}
 		return groups[key]
 	}
 
 	chain = newCountingChain[aclCounter](&nftables.Chain{Name: name})
+	// The rules of the list apply neither to a flow that a conntrack helper has expected, nor to errors about a flow.
 	chain.addUnnamed(matchStatus(ctExpected, true), jumpTo(parentDeniedChain))
 	chain.addUnnamed(matchStatus(ctExpected, true), allow)
-	chain.addUnnamed(matchRelated(), goTo(icmpErrorChain))
+	chain.addUnnamed(matchRelated(), goTo(relatedErrorChain))
 	for i, r := range s.rules {
 		verdict := allow
 		switch {
 		case r.NewOnly:
-			verdict = target(fmt.Sprint("-new-", i), s.denyNew(d, deny))
+			verdict = addTarget(fmt.Sprint("-new-", i), s.denyNew(d, deny))
 		case !r.Allow:
 			verdict = deny
 		}
@@ -171,36 +182,39 @@ func (s aclRules) compile(d Desired, v view, counted bool) (chain countingChain[
 		if toGroup {
 			key.To = r.To
 			verdict = viaGroup(key, s.local.withoutLANs(destinations), v.responder, verdict)
-			r.To = policy.Who{}
+			r.To = policy.Who{} // the chain of the group matches the destination
 		}
 		sources, fromGroup := s.filter.Groups[r.From]
 		if fromGroup {
 			key.From = r.From
 			verdict = viaGroup(key, sources, v.initiator, verdict)
-			r.From = policy.Who{}
+			r.From = policy.Who{} // the chain of the group matches the source
 		}
 		match := v.matchRule(r)
 		hit := match
 		switch {
 		case !counted:
 			chain.addUnnamed(match, verdict)
-		case r.Allow: // a connection counts once, although it meets each new generation of the rules
+		case r.Allow:
+			// Only the first packet counts, because a connection passes the rules again for each new generation.
 			hit = slices.Concat(match, matchStatus(ctConfirmed, false))
 			chain.add(aclCounter{rule: i}, hit, count())
 			chain.addUnnamed(match, verdict)
 		default:
 			chain.add(aclCounter{rule: i}, match, count(), verdict)
 		}
-		if counted && (toGroup || fromGroup || r.NewOnly) {
+		mayReturn := toGroup || fromGroup || r.NewOnly
+		if counted && mayReturn {
 			chain.add(aclCounter{rule: i, returned: true}, hit, count())
 		}
 	}
-	chain.addUnnamed(allow)
+	chain.addUnnamed(allow) // no rule has matched
 	return chain, targets
 }
 
-// denyNew returns the rules of policy.Rule.NewOnly. An outbound flow is new until it has a reply, because its first packet
-// may have taken another route.
+// denyNew returns the rules for policy.Rule.NewOnly. They return for an established flow, and deny a new flow and a flow
+// whose initiator is unknown. An outbound flow is new until it has a reply, because its first packet may have taken
+// another route.
 func (s aclRules) denyNew(d Desired, deny []expr.Any) [][]expr.Any {
 	established := matchStatus(ctConfirmed, true)
 	if s.verdict == outboundVerdict {
@@ -209,17 +223,20 @@ func (s aclRules) denyNew(d Desired, deny []expr.Any) [][]expr.Any {
 	return slices.Concat(d.ifMidstream(deny), oneRule(established, withVerdict(expr.VerdictReturn)), oneRule(deny))
 }
 
-// icmpErrorChain has the ICMP errors and resets about a flow without a cached verdict. The packet that an error is about
-// has met the rules, so the error passes only if the entry cannot hold that verdict.
-const icmpErrorChain = "unjudged-errors"
+// relatedErrorChain decides about the ICMP errors and resets for a flow without a cached verdict. The packet that caused
+// the error has been through the rules, so an allowed flow would have a verdict. The chain therefore drops the error,
+// unless the conntrack entry cannot hold a verdict, or the flow was picked up without the rules (see pickUp).
+const relatedErrorChain = "unjudged-errors"
 
+// relatedChains returns relatedErrorChain and parentDeniedChain, which all lists of rules share.
 func relatedChains(d Desired) []chainRules {
 	var rules [][]expr.Any
 	if d.generation.slot != 0 {
+		// The first rule tries to set a label. If the second rule finds that label, the entry could hold a verdict too.
 		rules = [][]expr.Any{
 			setLabels(hostnet.LabelWritable),
 			slices.Concat(matchLabels(hostnet.LabelWritable|hostnet.LabelPickedUp, hostnet.LabelWritable), countAndDrop()),
 		}
 	}
-	return []chainRules{{&nftables.Chain{Name: icmpErrorChain}, append(rules, accept())}, parentDeniedRules(d)}
+	return []chainRules{{&nftables.Chain{Name: relatedErrorChain}, append(rules, accept())}, parentDeniedRules(d)}
 }

@@ -17,24 +17,27 @@ const (
 	ctAssured = 1 << 2
 )
 
-// pickUp has the rules for the outbound connections that another gateway has not handed over: the connections of the
-// last second before its failure, or all connections of a gateway of 0.3.0.
+// pickUp has the rules for the outbound TCP connections that another gateway of the site has not handed over: the
+// connections of the last second before its failure, or all connections of a gateway of 0.3.0. Without a conntrack entry,
+// the ACL would take such a connection for an inbound connection. These rules recognise it by its ports instead.
 type pickUp struct {
-	arriving, leaving [][]expr.Any // for TCP segments
+	arriving, leaving [][]expr.Any // for TCP segments out of the overlay, and into the overlay
 	// unanswered drops a reset or an ICMP error in reply to a segment that was picked up, because that reply would tell a
 	// denied site which hosts exist.
 	unanswered [][]expr.Any
 }
 
-// pickUpRules picks up connections while policy.Filter.Unsynced is set. These connections stay allowed afterwards.
+// pickUpRules returns rules that pick up connections while policy.Filter.Unsynced is set, and that keep allowing those
+// connections afterwards. The rules need conntrack labels.
 func (d Desired) pickUpRules() (rules pickUp) {
 	if d.missing.has(featureLabels) {
 		return rules
 	}
 	pickedUp := matchLabels(hostnet.LabelPickedUp, hostnet.LabelPickedUp)
 	if d.Policy.Unsynced {
+		// firstSegment matches an ACK without a conntrack entry, between a client port and a lower port of the server.
 		firstSegment := func(v view) []expr.Any {
-			client := sourcePort + destinationPort - v.port
+			client := sourcePort + destinationPort - v.port // the offset of the other port
 			return slices.Concat(matchStatus(ctConfirmed, false), matchTCPFlags(tcpSYN|tcpACK, tcpACK),
 				comparePort(client, expr.CmpOpGte, clientPorts), comparePort(v.port, expr.CmpOpLt, clientPorts))
 		}

@@ -28,11 +28,11 @@ const (
 	backoffReset     = 3 * time.Minute
 )
 
-// backoff says when to restore a table that another process has changed, so that two programs do not
-// fight over it.
+// backoff says when to restore a table that another process has changed, so that two programs do not keep overwriting
+// each other. Each such change is a "loss". After immediateRepairs losses, the delay doubles with each further loss.
 type backoff struct {
-	losses int
-	last   time.Time // of the last loss
+	losses int       // starts again from zero after backoffReset without a loss
+	last   time.Time // the time of the last loss
 	until  time.Time // the table is not restored before this time; zero once it has been restored
 }
 
@@ -53,7 +53,8 @@ func (p *backoff) lost(now time.Time) time.Duration {
 	if p.losses <= immediateRepairs {
 		return 0
 	}
-	wait := min(minBackoff<<min(p.losses-immediateRepairs-1, 10), maxBackoff)
+	doublings := min(p.losses-immediateRepairs-1, 10) // the limit keeps the shift from overflowing
+	wait := min(minBackoff<<doublings, maxBackoff)
 	p.until = now.Add(wait)
 	return wait
 }

@@ -24,19 +24,19 @@ type chainRules struct {
 
 // comments returns the comment of each rule of the chains, in the order in which the kernel lists the rules.
 func comments(d Desired, chains []chainRules) []string {
-	of := 0
+	total := 0
 	for _, ch := range chains {
-		of += len(ch.rules)
+		total += len(ch.rules)
 	}
 	var all []string
 	digest := d.digest()
-	for n := range of {
-		all = append(all, comment(digest, n+1, of))
+	for n := range total {
+		all = append(all, comment(digest, n+1, total))
 	}
 	return all
 }
 
-// chains turns the desired state into chains.
+// chains returns all chains of the main table for a desired state.
 func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 	all := slices.Concat(
 		f.forwardChains(d, foreign),
@@ -65,6 +65,7 @@ func (f *Firewall) chains(d Desired, foreign foreignNAT) []chainRules {
 	if d.onlyTracks() {
 		all = append(all, trackingChains(f.link, d)...)
 	} else if d.Policy.Denies() || !d.missing.has(featureConntrack) {
+		// A deny rule is never left out. On a kernel without conntrack, the table then fails to load.
 		all = append(all, aclChains(f.link, d, *nftables.ChainPriorityMangle, true)...)
 	}
 	return withEarlyAccept(append(all, expiryChains(f.link, d.Expiries)...))
@@ -75,6 +76,8 @@ func baseChain(name string, hook *nftables.ChainHook, priority nftables.ChainPri
 	return &nftables.Chain{Name: name, Type: nftables.ChainTypeFilter, Policy: new(nftables.ChainPolicyAccept), Hooknum: hook, Priority: &priority}
 }
 
+// forwardChains returns the base chain "forward" and the chains that clamp the MSS. With d.Restrict, it also returns the
+// chains that restrict forwarding, the counter of the input hook, and the SNAT chain "source" if that chain has rules.
 func (f *Firewall) forwardChains(d Desired, foreign foreignNAT) []chainRules {
 	clamp := clampChain(f.link, d)
 	segments := chainRules{
@@ -86,16 +89,17 @@ func (f *Firewall) forwardChains(d Desired, foreign foreignNAT) []chainRules {
 	}
 	toSegments := slices.Concat(matchTCP(), jumpTo(segments.chain.Name))
 	forward := chainRules{chain: baseChain(forwardChain, nftables.ChainHookForward, *nftables.ChainPriorityMangle)}
-	var ofOverlay [][]expr.Any
-	if d.Restrict && len(d.Attached) == 0 { // the packets of other interfaces need not meet the rule
-		ofOverlay = append(ofOverlay, toSegments)
+	var overlayOnly [][]expr.Any // the first rules of the chains "inbound" and "outbound"
+	if d.Restrict && len(d.Attached) == 0 {
+		// Only the packets of the overlay need the clamp, so the packets of other interfaces can skip this rule.
+		overlayOnly = append(overlayOnly, toSegments)
 	} else {
 		forward.rules = append(forward.rules, toSegments)
 	}
 	if !d.Restrict {
 		return []chainRules{forward, segments, clamp}
 	}
-	jumps, restricted := restrictions(f.link, d, foreign, ofOverlay)
+	jumps, restricted := restrictions(f.link, d, foreign, overlayOnly)
 	forward.rules = append(forward.rules, jumps...)
 	all := []chainRules{forward, segments, clamp, localCounter(f.link)}
 	if c := f.sourceChain(d, foreign); len(c.rules) > 0 {
@@ -107,7 +111,7 @@ func (f *Firewall) forwardChains(d Desired, foreign foreignNAT) []chainRules {
 // restrictions returns the chains that limit forwarding to and from d.Prefixes, and the rules of a forward chain that jump there.
 // The chains "inbound" and "outbound" begin with the rules in first.
 func restrictions(link string, d Desired, foreign foreignNAT, first [][]expr.Any) (jumps [][]expr.Any, chains []chainRules) {
-	var allowed [][]expr.Any
+	var allowed [][]expr.Any // the rules that let further packets pass the chains "inbound" and "attached"
 	if foreign.present {
 		allowed = allowOriginalDestinations(d)
 	}
@@ -128,7 +132,8 @@ func restrictions(link string, d Desired, foreign foreignNAT, first [][]expr.Any
 	for _, a := range d.meshAttached() {
 		jumps = append(jumps, slices.Concat(matchInput(a.Link), jumpTo("attached")))
 		for _, s := range d.outbound.blocked {
-			jumps = append(jumps, slices.Concat(matchOutput(a.Link), matchInput(s.Link), matchAddress(s.Prefix, source), jumpTo(rejectChain)))
+			fromBlocked := slices.Concat(matchInput(s.Link), matchAddress(s.Prefix, source))
+			jumps = append(jumps, slices.Concat(matchOutput(a.Link), fromBlocked, jumpTo(rejectChain)))
 		}
 	}
 	jumps = append(jumps, meshOnlyRules(d)...)
@@ -136,21 +141,27 @@ func restrictions(link string, d Desired, foreign foreignNAT, first [][]expr.Any
 	return jumps, append(chains, restrictTo("attached", d.joinedTunnels(link), slices.Concat(d.Prefixes, d.AttachedElsewhere), allowed))
 }
 
-// withdrawnChains keep the hosts of a LAN that is granted and not announced away from the attached peers, which cannot
-// answer them. A connection that a rule of the host translates is the choice of the operator.
+// withdrawnChains returns the chains that drop the packets from a withdrawn LAN to the attached peers, which cannot
+// answer them. A LAN is withdrawn if it is granted and not announced. A connection that a NAT rule of the host translates
+// still passes, because that rule is the choice of the operator. The exception is a source in Desired.Unmapped.
 func withdrawnChains(link string, d Desired) []chainRules {
 	withdrawn := cidr.Difference(d.Granted, slices.Concat(d.Prefixes, d.AttachedElsewhere))
-	attached := d.meshTunnels(link)[1:]
+	attached := d.meshTunnels(link)[1:] // without the overlay interface
 	if len(withdrawn) == 0 || len(attached) == 0 {
 		return nil
 	}
 	tunnels := d.tunnels(link)
-	c := chainRules{&nftables.Chain{Name: "withdrawn"}, slices.Concat(oneRule(matchLocal(true), accept()), onEach(tunnels, matchInput, accept()))}
+	c := chainRules{&nftables.Chain{Name: "withdrawn"}, slices.Concat(
+		oneRule(matchLocal(true), accept()),
+		onEach(tunnels, matchInput, accept()),
+	)}
 	for _, p := range d.Unmapped {
 		c.rules = append(c.rules, slices.Concat(matchAddress(p, source), countAndDrop()))
 	}
 	if !d.missing.has(featureConntrack) {
-		c.rules = append(c.rules, slices.Concat(matchStatus(ctSourceNAT, true), accept()), slices.Concat(matchStatus(ctDestinationNAT, true), accept()))
+		c.rules = append(c.rules,
+			slices.Concat(matchStatus(ctSourceNAT, true), accept()),
+			slices.Concat(matchStatus(ctDestinationNAT, true), accept()))
 	}
 	for _, p := range withdrawn {
 		c.rules = append(c.rules, slices.Concat(matchAddress(p, source), countAndDrop()))

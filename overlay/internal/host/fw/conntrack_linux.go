@@ -42,8 +42,7 @@ func matchState(bit uint32) []expr.Any {
 	}
 }
 
-// matchStatus matches connections that have, or do not have, a bit of their
-// status.
+// matchStatus matches the connections in whose status all given bits are set, or with !set, all of them are clear.
 func matchStatus(bit uint32, set bool) []expr.Any {
 	mask := hostOrder(bit)
 	want := make([]byte, 4)
@@ -65,6 +64,8 @@ func loadConnMark(mask, xor uint32) []expr.Any {
 	}
 }
 
+// matchConnMark matches the connections that have a mark. Like matchOtherConnMark and setConnMark, it leaves the bits
+// outside of hostnet.MarkMask to other programs.
 func matchConnMark(mark hostnet.Mark) []expr.Any {
 	return append(loadConnMark(hostnet.MarkMask, 0), &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: hostOrder(uint32(mark))})
 }
@@ -87,7 +88,7 @@ func matchLabels(mask, want hostnet.Labels) []expr.Any {
 	}
 }
 
-// setLabels adds labels to an entry of zone 0. For another entry, it ends the rule.
+// setLabels adds labels to a conntrack entry of zone 0. For an entry of another zone, the rule stops matching here.
 func setLabels(labels hostnet.Labels) []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Register: 1, Key: expr.CtKeyZONE},

@@ -24,11 +24,11 @@ var ipVersions = [2]ipVersion{
 	{family: unix.NFPROTO_IPV6, icmp: unix.IPPROTO_ICMPV6, unreachable: 1}, // RFC 4443
 }
 
-// countingChain is a chain whose counters are read by name. The names exist only in this process,
-// so the counters of an adopted table can be read too.
+// countingChain is a chain whose counters are read by name. The kernel does not store the names: a name stands for the
+// position of a counter in the chain. A process that builds the same chain can therefore read an adopted table too.
 type countingChain[Name comparable] struct {
 	chainRules
-	positions map[Name]int // among the counters
+	positions map[Name]int // the index of each named counter among the counters of the chain
 	counters  int          // how many rules have a counter
 }
 
@@ -91,7 +91,7 @@ func readChains[Name comparable](f *Firewall, chains ...countingChain[Name]) (ma
 func (f *Firewall) readCounters(c *nftables.Conn, chain string) (packets []uint64, _ error) {
 	rules, err := c.GetRules(&nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}, &nftables.Chain{Name: chain})
 	for _, r := range rules {
-		if !bytes.Contains(r.UserData, []byte(f.hits.digest)) {
+		if !bytes.Contains(r.UserData, []byte(f.hits.digest)) { // the comment of each installed rule contains the digest
 			return nil, nil
 		}
 		for _, e := range r.Exprs {

@@ -19,14 +19,15 @@ import (
 // makes a finding uncertain. The interfaces need not exist. Diagnose returns the same errors as Open, except
 // ErrForeignTable, together with the findings so far.
 func Diagnose(link string, attached, lans []string) (found []Finding, err error) {
-	for _, own := range append([]string{link}, attached...) {
-		more, e := diagnoseLink(link, own, lans)
+	for _, tunnel := range append([]string{link}, attached...) {
+		more, e := diagnoseLink(link, tunnel, lans)
 		found = append(found, more...)
 		err = errors.Join(err, e)
 	}
 	return found, err
 }
 
+// diagnoseLink is Diagnose for one interface, link. overlay is the overlay interface, whose name identifies our own tables.
 func diagnoseLink(overlay, link string, lans []string) ([]Finding, error) {
 	if err := checkLink(link); err != nil {
 		return nil, fmt.Errorf("firewall: %w", err)
@@ -63,6 +64,8 @@ func diagnoseChains(link string, check chainCheck) (found []Finding, err error) 
 	return found, err
 }
 
+// diagnose is one attempt of diagnoseChains. Of the errors in reading rules, it returns only a transient error, so that
+// the caller tries again. After another error, the check has evaluated unreadableRule instead of the rules.
 func (k kernel) diagnose(link string, check chainCheck) ([]Finding, error) {
 	c, err := k.conn()
 	if err != nil {
@@ -116,10 +119,11 @@ func isAtHook(c *nftables.Chain, hook *nftables.ChainHook) bool {
 	return false
 }
 
-// diagnoseChain evaluates a chain for both directions and for each address family that the chain sees.
+// diagnoseChain evaluates a chain for both directions and for each address family that the chain sees. It returns false
+// if the chain drops none of these packets.
 func diagnoseChain(rs *ruleset, base *nftables.Chain, link string, lans []string) (Finding, bool) {
 	f := Finding{Family: familyName(base.Table.Family), Table: base.Table.Name, Chain: base.Name}
-	var in, out bool
+	var in, out bool // the chain drops the packets from link, and the packets to link
 	var why string
 	for _, p := range packetsFor(base.Table.Family, link) {
 		o := rs.evaluateForLANs(base, p, lans)
@@ -128,8 +132,10 @@ func diagnoseChain(rs *ruleset, base *nftables.Chain, link string, lans []string
 		}
 		in = in || p.in == link
 		out = out || p.out == link
-		f.Certain4 = f.Certain4 || !o.mayAccept && p.family == unix.NFPROTO_IPV4
-		f.Certain6 = f.Certain6 || !o.mayAccept && p.family == unix.NFPROTO_IPV6
+		if !o.mayAccept {
+			f.Certain4 = f.Certain4 || p.family == unix.NFPROTO_IPV4
+			f.Certain6 = f.Certain6 || p.family == unix.NFPROTO_IPV6
+		}
 		f.Certain = f.Certain4 || f.Certain6
 		if why == "" {
 			why = o.why
@@ -204,6 +210,7 @@ func familyName(f nftables.TableFamily) string {
 	return fmt.Sprint(byte(f))
 }
 
+// packetsFor returns a packet from link and a packet to link, for each address family that a table of the family sees.
 func packetsFor(family nftables.TableFamily, link string) []packet {
 	families := []byte{unix.NFPROTO_IPV4, unix.NFPROTO_IPV6}
 	switch family {
@@ -246,7 +253,8 @@ func fixCommand(rs *ruleset, base *nftables.Chain, link string, in, out bool) st
 	return joinCommands(insertRule(base, `iifname "`+link+`"`), insertRule(base, `oifname "`+link+`"`), in, out)
 }
 
-// iptables returns the program that would manage a chain with a name of iptables, or "" for a table of both families.
+// iptables returns the iptables program for the family of a chain, or "" for a table of both families. The caller checks
+// whether the table and the chain have the names of iptables.
 func (rs *ruleset) iptables(base *nftables.Chain) string {
 	return cmp.Or(rs.legacy, map[nftables.TableFamily]string{
 		nftables.TableFamilyIPv4: "iptables", nftables.TableFamilyIPv6: "ip6tables",
@@ -258,6 +266,7 @@ func insertRule(c *nftables.Chain, match string) string {
 	return finding.Command("nft", fmt.Sprintf("insert rule %s %s %s %s accept", familyName(c.Table.Family), c.Table.Name, c.Name, match))
 }
 
+// insertCommands returns the iptables commands that accept the packets from link (in) and to link (out) at the start of a chain.
 func insertCommands(iptables, chain, link string, in, out bool) string {
 	return joinCommands(
 		fmt.Sprintf("%s -I %s -i %s -j ACCEPT", iptables, chain, link),

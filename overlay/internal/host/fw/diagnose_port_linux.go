@@ -22,12 +22,15 @@ func DiagnosePort(link string, port Port, uplinks []Uplink) ([]Finding, error) {
 		if !slices.Contains(legacyTables(l), "filter") {
 			continue
 		}
-		for _, hook := range []legacyHook{{"filter", "INPUT", nftables.ChainHookInput}, {"filter", "OUTPUT", nftables.ChainHookOutput}} {
+		input := legacyHook{"filter", "INPUT", nftables.ChainHookInput}
+		output := legacyHook{"filter", "OUTPUT", nftables.ChainHookOutput}
+		for _, hook := range []legacyHook{input, output} {
 			rs, base, err := l.read(hook)
 			if err != nil {
 				continue // Diagnose reports a table that cannot be read
 			}
-			if f, ok := diagnosePort(rs, base, *hook.hook == *nftables.ChainHookOutput, port, uplinks); ok {
+			out := *hook.hook == *nftables.ChainHookOutput
+			if f, ok := diagnosePort(rs, base, out, port, uplinks); ok {
 				f.Family = l.command
 				found = append(found, f)
 			}
@@ -40,22 +43,25 @@ func DiagnosePort(link string, port Port, uplinks []Uplink) ([]Finding, error) {
 		}
 		return diagnosePort(rs, base, out, port, uplinks)
 	})
-	if errors.Is(err, errors.ErrUnsupported) {
+	if errors.Is(err, errors.ErrUnsupported) { // without nftables there are no nftables rules
 		err = nil
 	}
 	return append(found, more...), err
 }
 
+// diagnosePort evaluates one base chain, of the output hook if out is set, or else of the input hook. The finding names
+// the first uplink on which the chain certainly drops the port's packets. With port.Any, there is a finding only if the
+// chain does so on every uplink.
 func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplinks []Uplink) (f Finding, found bool) {
 	for _, u := range uplinks {
 		if port.From.IsValid() && port.From.Is4() != u.Addr.Is4() {
 			continue
 		}
-		p := packet{family: familyOf(cidr.Host(u.Addr)), udp: port.Number}
+		p := packet{family: familyOf(cidr.Host(u.Addr)), udpPort: port.Number}
 		protocol := "UDP"
 		if port.TCP {
-			p.udp = 0
-			p.tcp = port.Number
+			p.udpPort = 0
+			p.tcpPort = port.Number
 			protocol = "TCP"
 		}
 		what := fmt.Sprintf("%s port %d on %s", protocol, port.Number, u.Name)
@@ -71,21 +77,26 @@ func diagnosePort(rs *ruleset, base *nftables.Chain, out bool, port Port, uplink
 			p.to = u.Addr
 			what = "to " + what
 		}
-		if !(foreignChain{rs, base}).sees(p) || out && !port.Sends {
+		if !(foreignChain{rs, base}).sees(p) {
 			continue
 		}
-		switch o := rs.evaluate(base, p); {
-		case o.drop && !o.mayAccept && !found:
+		if out && !port.Sends { // the port sends only replies
+			continue
+		}
+		o := rs.evaluate(base, p)
+		certainDrop := o.drop && !o.mayAccept
+		switch {
+		case certainDrop && !found:
 			found = true
 			f = Finding{
 				Family: familyName(base.Table.Family), Table: base.Table.Name, Chain: base.Name, Certain: true,
 				Why: o.why + " drops packets " + what, Fix: openPortCommand(rs, base, out, strings.ToLower(protocol), port.Number),
 			}
-		case (!o.drop || o.mayAccept) && port.Any:
+		case !certainDrop && port.Any:
 			return Finding{}, false
 		}
 	}
-	if port.Any { // the operator decides on which interface
+	if port.Any { // only the operator can decide on which interface to open the port
 		f.Fix = ""
 	}
 	return f, found

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// reinjectedMark marks packets between the two interfaces. WireGuard resets the mark (send4 in
-	// drivers/net/wireguard/socket.c).
+	// reinjectedMark marks the packets that the auxiliary interface has returned, so that they are not diverted again.
+	// WireGuard resets the mark (send4 in drivers/net/wireguard/socket.c).
 	reinjectedMark = 0x706d696d
 	// maxDiverted limits the prefixes that get a rule each. With more prefixes, all packets are diverted.
 	maxDiverted = 64
@@ -38,8 +38,12 @@ func NewDiversion(main, auxiliary *net.Interface) (*Diversion, error) {
 	}
 	d := &Diversion{table: t, auxiliary: auxiliary}
 	err = t.commit(
-		t.chain(&nftables.Chain{Name: "out", Hooknum: nftables.ChainHookEgress, Priority: nftables.ChainPriorityFilter, Device: main.Name}),
-		t.chain(&nftables.Chain{Name: "back", Hooknum: nftables.ChainHookIngress, Priority: nftables.ChainPriorityFilter, Device: auxiliary.Name}),
+		t.chainMessage(&nftables.Chain{
+			Name: "out", Hooknum: nftables.ChainHookEgress, Priority: nftables.ChainPriorityFilter, Device: main.Name,
+		}),
+		t.chainMessage(&nftables.Chain{
+			Name: "back", Hooknum: nftables.ChainHookIngress, Priority: nftables.ChainPriorityFilter, Device: auxiliary.Name,
+		}),
 		d.forward("back", main, setMeta(expr.MetaKeyMARK, hostOrder(reinjectedMark))...))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf(unsupportedFormat, err), t.close())
@@ -50,7 +54,7 @@ func NewDiversion(main, auxiliary *net.Interface) (*Diversion, error) {
 // Close deletes the table.
 func (d *Diversion) Close() error { return d.table.close() }
 
-// Set replaces the destinations, in one step.
+// Set replaces the destinations whose packets are diverted, in one transaction.
 func (d *Diversion) Set(to []netip.Prefix) error {
 	notReinjected := compareMeta(expr.MetaKeyMARK, expr.CmpOpNeq, hostOrder(reinjectedMark))
 	flush := d.table.message(unix.NFT_MSG_DELRULE, 0, func(a *netlink.AttributeEncoder) {
@@ -77,12 +81,14 @@ func (d *Diversion) Set(to []netip.Prefix) error {
 	return d.table.commit(batch...)
 }
 
-// forward is a rule that ends in "fwd to" an interface.
+// forward returns the message that appends a rule to a chain. The rule has the expressions in first, and then "fwd to"
+// the interface.
 func (d *Diversion) forward(chain string, to *net.Interface, first ...expr.Any) netlink.Message {
 	first = append(slices.Clip(first), &expr.Immediate{Register: 1, Data: hostOrder(uint32(to.Index))})
-	return d.table.rule(chain, first, fwdToRegister)
+	return d.table.ruleMessage(chain, first, fwdToRegister)
 }
 
+// fwdToRegister encodes the expression "fwd", which sends the packet through the interface whose index is in register 1.
 func fwdToRegister(a *netlink.AttributeEncoder) error {
 	a.String(unix.NFTA_EXPR_NAME, "fwd")
 	a.Nested(unix.NFTA_EXPR_DATA, func(a *netlink.AttributeEncoder) error {

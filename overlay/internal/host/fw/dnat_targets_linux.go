@@ -11,7 +11,7 @@ import (
 )
 
 // DNATTargets returns the addresses to which foreign rules translate arriving packets, ascending. complete is false if a
-// rule cannot be read, or if its target is no constant. DNATTargets changes nothing.
+// rule cannot be read, or if the target of a rule is not a constant. DNATTargets changes nothing.
 func DNATTargets(link string) (targets []netip.Addr, complete bool, err error) {
 	var k kernel
 	err = k.readConsistently(func() error {
@@ -28,7 +28,7 @@ func DNATTargets(link string) (targets []netip.Addr, complete bool, err error) {
 		complete = complete && len(rs.errs) == 0
 		return nil
 	})
-	if errors.Is(err, errors.ErrUnsupported) { // without nftables, Egress drops nothing
+	if errors.Is(err, errors.ErrUnsupported) { // the caller asks which targets Egress would drop, and Egress needs nftables
 		return nil, true, nil
 	}
 	if err != nil {
@@ -37,7 +37,8 @@ func DNATTargets(link string) (targets []netip.Addr, complete bool, err error) {
 	return targets, complete, nil
 }
 
-// destinationNAT returns foreignRules with only the chains for DNAT, of nftables and of iptables-legacy.
+// destinationNAT returns foreignRules with only the chains for DNAT, of nftables and of iptables-legacy. It leaves out a
+// legacy chain that cannot be read.
 func destinationNAT(link string, rs *ruleset, chains []*nftables.Chain) (rules foreignRules) {
 	for _, c := range chains {
 		if c.Type == nftables.ChainTypeNAT && isAtHook(c, nftables.ChainHookPrerouting) && !isOurs(c.Table.Name, link) {
@@ -55,6 +56,8 @@ func destinationNAT(link string, rs *ruleset, chains []*nftables.Chain) (rules f
 	return rules
 }
 
+// dnatTargets returns the results of DNATTargets. It evaluates the rules for a packet of which only the address family is
+// known, and so finds every DNAT rule that some packet may reach.
 func (r foreignRules) dnatTargets() (targets []netip.Addr, complete bool) {
 	unchanged := netip.IPv6Loopback() // stands for the target of REDIRECT, and of a rule that translates only the port
 	complete = true

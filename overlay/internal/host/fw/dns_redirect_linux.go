@@ -16,13 +16,14 @@ import (
 // dnsPort is the port of DNS (RFC 1035, section 4.2).
 const dnsPort = 53
 
-// RedirectDNS makes the next Apply or Repair deliver the UDP and TCP packets for port 53 that no socket takes to the
-// listener with the same address. The port stays free for other programs. As with joinPorts, firewalls and conntrack
-// see only that port.
+// RedirectDNS makes the next Apply or Repair redirect the UDP and TCP packets for port 53 that no socket takes. Such a
+// packet goes to the port of the listener with the packet's destination address. Port 53 thus stays free for other
+// programs. As with joinPorts, firewalls and conntrack see only port 53.
 func (f *Firewall) RedirectDNS(listeners []netip.AddrPort) error {
 	f.lock()
 	defer f.unlock()
-	if !f.canRedirect { // a rule that the kernel refuses must not get into the main table
+	if !f.canRedirect {
+		// A rule that the kernel refuses would make the whole main table fail, so a temporary table tries the rule first.
 		t, err := f.openOwned(nftables.TableFamilyINet, f.table+"/probe")
 		if err == nil {
 			err = errors.Join(t.replace([]chainRules{unclaimedChain()}), t.close())
@@ -36,10 +37,11 @@ func (f *Firewall) RedirectDNS(listeners []netip.AddrPort) error {
 	return nil
 }
 
-// unclaimedChain returns a chain that only packets without a socket pass to the end.
+// unclaimedChain returns a chain that returns for every packet for which the host has a socket. The rules that a caller
+// appends therefore see only the packets without a socket.
 func unclaimedChain() chainRules {
 	c := chainRules{chain: &nftables.Chain{Name: "dns-unclaimed"}}
-	for _, transparent := range []byte{0, 1} { // neither rule matches without a socket
+	for _, transparent := range []byte{0, 1} { // every socket has one of these values, and neither rule matches without a socket
 		c.rules = append(c.rules, append([]expr.Any{
 			&expr.Socket{Key: expr.SocketKeyTransparent, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{transparent}},
 		}, withVerdict(expr.VerdictReturn)...))
@@ -47,6 +49,8 @@ func unclaimedChain() chainRules {
 	return c
 }
 
+// redirectChains returns the chains of RedirectDNS. They rewrite the destination port of queries from port to that of a
+// listener, and the source port of the listener's replies back to port.
 func redirectChains(port uint16, listeners []netip.AddrPort) []chainRules {
 	if len(listeners) == 0 {
 		return nil
@@ -60,6 +64,7 @@ func redirectChains(port uint16, listeners []netip.AddrPort) []chainRules {
 	for _, l := range listeners {
 		to := matchAddress(cidr.Host(l.Addr()), destination)
 		from := matchAddress(cidr.Host(l.Addr()), source)
+		// The first rule is for a UDP datagram without a checksum, whose checksum field must stay zero.
 		unclaimed.rules = append(unclaimed.rules,
 			slices.Concat(to, matchUDPPort(destinationPort, port), matchChecksum(expr.CmpOpEq), setPort(destinationPort, l.Port(), noChecksum)),
 			slices.Concat(to, matchUDPPort(destinationPort, port), setPort(destinationPort, l.Port(), udpChecksum)),

@@ -1,6 +1,13 @@
 // Package fw keeps one nftables table of our own for an overlay interface, and diagnoses foreign
 // firewall rules that block the overlay.
 //
+// "Foreign" rules, chains and tables are those of other programs. An "attached" interface is a further tunnel of this
+// gateway with routers or clients behind it. "Tunnels" are the overlay interface and the attached interfaces.
+//
+// Firewall.Apply reads the ruleset of the kernel, turns a Desired into chains (chains_linux.go), and replaces the table
+// if the table differs. Some of our rules depend on what foreign rules do with a packet. The files evaluate_*.go find
+// that out by interpreting the foreign rules, without sending a packet.
+//
 // The table clamps the maximum segment size of TCP connections that are forwarded into and out of the
 // overlay, because the hosts at both ends do not know that the path MTU is below that of their LAN. On
 // request it also limits the destinations of packets out of the overlay. Its base chain "forward"
@@ -44,9 +51,9 @@
 // the chains "arriving" and "leaving" replace them. acl_linux.go has the chains that choose the rules for a packet.
 // The rules are in the chains that begin with "judged" or "public", once for requests and once for replies.
 // Chain "parent-denied" drops the flows that a conntrack helper has expected for a denied connection.
-// A second table, which no other process can
-// delete, has a copy of these chains and of "inbound", "outbound" and "attached"
-// (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
+//
+// A second table, which no other process can delete, has a copy of the chains of the ACL and of "inbound", "outbound"
+// and "attached" (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
 //
 // The chains that begin with "egress" keep the packets of the mesh off the uplinks, and chain "leak" counts the drops.
 // Only these chains stay in the table during a restart, so their rules must not jump to other chains.
@@ -69,8 +76,8 @@
 //
 // A Tracer has a table of its own for a few seconds, in which it shows what netfilter does with some packets.
 //
-// Watch reports changes, and Repair restores the table: at once the first times, then with backoff, so
-// that two programs do not fight.
+// Watch reports changes, and Repair restores the table. The first repairs are immediate. Later repairs back off, so
+// that two programs do not keep overwriting each other.
 //
 // Everything happens in the network namespace of the calling thread.
 package fw

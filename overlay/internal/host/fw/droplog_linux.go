@@ -38,10 +38,10 @@ const (
 
 // dropLog has the sources that the last rule of chain "outbound" drops. The kernel reports them through NFLOG.
 type dropLog struct {
-	conn   *netlink.Conn // nil if no group is bound; constant
-	group  uint16        // 0 if the rules do not log
-	digest string        // of the rules that have dropped the sources
-	seen   map[netip.Addr]time.Time
+	conn   *netlink.Conn            // nil if no group is bound; does not change after Open
+	group  uint16                   // 0 if the rules do not log
+	digest string                   // identifies the rules that have dropped the sources
+	seen   map[netip.Addr]time.Time // the time of the last drop of each source
 }
 
 // openDropLog binds a free NFLOG group.
@@ -93,6 +93,8 @@ func (l *dropLog) setRules(digest string) {
 	}
 }
 
+// add records the source of the packet in an NFLOG message of logDrop. It ignores other messages, and a new source while
+// maxDropped sources are known.
 func (l *dropLog) add(m netlink.Message) {
 	if len(m.Data) < nfgenmsgLen {
 		return
@@ -103,7 +105,8 @@ func (l *dropLog) add(m netlink.Message) {
 	}
 	from := netip.Addr{}
 	digest := ""
-	at := loadAddress(m.Data[0], source)
+	family := m.Data[0]
+	at := loadAddress(family, source) // only for the offset and the length of the source address
 	for d.Next() {
 		if b := d.Bytes(); d.Type() == nflogPayload && len(b) >= int(at.Offset+at.Len) {
 			from, _ = netip.AddrFromSlice(b[at.Offset:][:at.Len])
@@ -111,7 +114,10 @@ func (l *dropLog) add(m netlink.Message) {
 			digest = d.String()
 		}
 	}
-	if _, known := l.seen[from]; from.IsValid() && digest == l.digest && (known || len(l.seen) < maxDropped) {
+	if !from.IsValid() || digest != l.digest {
+		return
+	}
+	if _, known := l.seen[from]; known || len(l.seen) < maxDropped {
 		l.seen[from] = time.Now()
 	}
 }
@@ -123,8 +129,8 @@ func (f *Firewall) Dropped() []netip.Addr {
 	return slices.SortedFunc(maps.Keys(f.drops.seen), netip.Addr.Compare)
 }
 
-// WatchDrops keeps Dropped current and calls changed after each update, until ctx ends. It returns nil at once if the
-// drops are not logged.
+// WatchDrops keeps Dropped current and calls changed after each update, until ctx ends. It also reports the denied packets
+// to the Observer of the ACL. It returns nil at once if the drops are not logged.
 func (f *Firewall) WatchDrops(ctx context.Context, changed func()) error {
 	l := &f.drops
 	if l.conn == nil {
@@ -132,7 +138,8 @@ func (f *Firewall) WatchDrops(ctx context.Context, changed func()) error {
 	}
 	defer context.AfterFunc(ctx, l.close)() // ends Receive
 	for {
-		_ = l.conn.SetReadDeadline(time.Now().Add(time.Minute)) // Receive reports a closed socket
+		// The deadline lets old sources expire while no message arrives. If the socket is closed, Receive reports that.
+		_ = l.conn.SetReadDeadline(time.Now().Add(time.Minute))
 		messages, err := l.conn.Receive()
 		if err != nil && !transient(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
 			return fmt.Errorf("firewall: read dropped packets: %w", err)

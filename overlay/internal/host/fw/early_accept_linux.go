@@ -19,6 +19,8 @@ func withEarlyAccept(chains []chainRules) []chainRules {
 	return chains
 }
 
+// earlyAccept rewrites the rules of one chain for withEarlyAccept. It returns the rules unchanged if a rule does not
+// begin with the match of an interface, or if no two rules have the same match.
 func earlyAccept(rules [][]expr.Any) [][]expr.Any {
 	var links []linkMatch
 	var remainders [][]expr.Any
@@ -39,7 +41,7 @@ func earlyAccept(rules [][]expr.Any) [][]expr.Any {
 	for _, link := range links {
 		others = append(others, compareMeta(link.key, expr.CmpOpNeq, []byte(link.name))...)
 	}
-	if len(links) == 1 { // only packets of that interface pass the new rule
+	if len(links) == 1 { // only packets of that interface get past the new rule, so the other rules need not match it again
 		rules = remainders
 	}
 	return append([][]expr.Any{slices.Concat(others, withVerdict(expr.VerdictAccept))}, rules...)
@@ -51,7 +53,7 @@ type linkMatch struct {
 	name string // padded with zeros
 }
 
-// cutLinkMatch splits a rule that begins with matchInput or matchOutput.
+// cutLinkMatch splits a rule into its leading matchInput or matchOutput and the remainder. ok is false for other rules.
 func cutLinkMatch(rule []expr.Any) (_ linkMatch, remainder []expr.Any, ok bool) {
 	if len(rule) <= 2 {
 		return linkMatch{}, nil, false
@@ -61,5 +63,6 @@ func cutLinkMatch(rule []expr.Any) (_ linkMatch, remainder []expr.Any, ok bool) 
 	if !isMeta || !isCmp || compare.Op != expr.CmpOpEq {
 		return linkMatch{}, nil, false
 	}
-	return linkMatch{load.Key, string(compare.Data)}, rule[2:], load.Key == expr.MetaKeyIIFNAME || load.Key == expr.MetaKeyOIFNAME
+	isLink := load.Key == expr.MetaKeyIIFNAME || load.Key == expr.MetaKeyOIFNAME
+	return linkMatch{load.Key, string(compare.Data)}, rule[2:], isLink
 }

@@ -3,12 +3,12 @@ package fw
 import "net/netip"
 
 // Egress drops the packets for the mesh, and from the mesh, that are about to leave through an uplink unencrypted.
-// Every interface that is neither a tunnel nor in Inner counts as an uplink, so the rule precedes a new line.
-// The zero value drops nothing.
+// Every interface that is neither a tunnel nor in Inner counts as an uplink, so the rules already cover an uplink that
+// appears later. The zero value drops nothing.
 type Egress struct {
 	// Uplinks are the interfaces with a default route.
 	Uplinks []string
-	// Inner are the other interfaces that such packets may take. A name that ends with * is a pattern, as in nft.
+	// Inner are the other interfaces, through which packets of the mesh may leave. A name that ends with * is a pattern, as in nft.
 	Inner []string
 	// IntoSite are the Uplinks behind which hosts of Own may be.
 	IntoSite []string
@@ -17,13 +17,15 @@ type Egress struct {
 	// Own are the destinations that no packet out of a tunnel may have on an uplink.
 	Own []netip.Prefix
 	// Named are the parts of Mesh and Own that have a route of the operator, or a connected network, on an uplink.
+	// Packets for these destinations may leave through that uplink.
 	Named []Subnet
 	// Routed are the private networks that have a route of the operator, or are connected, on one of Uplinks.
 	// DNAT may send a packet out of a tunnel to no other private address on Uplinks, except on those of IntoSite.
 	Routed []Subnet
 	// Ports are the UDP ports from which this host sends its encrypted packets.
 	Ports []uint16
-	// Addresses are those of the uplinks that are not in the mesh. A reply from such an address is not for the mesh.
+	// Addresses are the addresses of the uplinks, as far as they are not in the mesh. A reply from such an address is not
+	// meant for the mesh, and may leave.
 	Addresses []netip.Prefix
 }
 

@@ -23,6 +23,13 @@ const (
 
 // egressChains returns the chains of d.Egress. The base chain comes after the routing decision and after all NAT, so the
 // result does not depend on how a packet has got to an uplink. Postrouting knows the incoming interface since Linux 5.5.
+//
+// A packet takes this way through the chains:
+//   - "egress-hook" accepts the packets for the tunnels and for Egress.Inner, and sends all others to "egress".
+//   - "egress" accepts this host's encrypted packets, and sends the packets for Egress.Mesh to "egress-named".
+//   - "egress-own" does the same for the packets from a tunnel to Egress.Own.
+//   - "egress-dnat" drops the requests from a tunnel that DNAT has sent to a private address outside of Egress.Routed.
+//   - "egress-named" accepts the exceptions in Egress.Named and Egress.Addresses, and leakChain drops the rest.
 func egressChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
 	e := d.Egress
 	if !e.applies() {
@@ -32,6 +39,7 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	chain := func(name string, rules ...[][]expr.Any) {
 		all = append(all, chainRules{&nftables.Chain{Name: name}, slices.Concat(rules...)})
 	}
+	// toEach returns the rules that send the packets for the prefixes to the chain target.
 	toEach := func(prefixes []netip.Prefix, target string) (rules [][]expr.Any) {
 		for _, p := range prefixes {
 			rules = append(rules, slices.Concat(matchAddress(p, destination), goTo(target)))
@@ -47,7 +55,7 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	// Only DNAT gives a request out of a tunnel a private destination outside of Own: the forward chain drops the others.
 	var translated, routed [][]expr.Any
 	if !d.missing.has(featureConntrack) {
-		translated = onEach(e.Uplinks, matchOutput, slices.Concat(matchStatus(ctDestinationNAT, true), matchRequest(), goTo("egress-dnat")))
+		translated = onEach(e.Uplinks, matchOutput, matchStatus(ctDestinationNAT, true), matchRequest(), goTo("egress-dnat"))
 	}
 	for _, s := range e.Routed {
 		routed = append(routed, slices.Concat(matchOutput(s.Link), matchAddress(s.Prefix, destination), withVerdict(expr.VerdictReturn)))
@@ -55,26 +63,27 @@ func egressChains(link string, d Desired, priority nftables.ChainPriority) []cha
 	chain("egress-own", onEach(e.IntoSite, matchOutput, withVerdict(expr.VerdictReturn)), toEach(e.Own, "egress-named"), translated)
 	chain("egress-dnat", routed, toEach(site.Private, leakChain))
 
-	// The private prefixes have a chain of their own, so that their number costs the packets for the internet nothing.
+	// The private prefixes of the mesh have a chain of their own, which a packet enters only if its destination is in one
+	// of the private ranges that contain them. A packet for the internet thus skips these rules, however many there are.
 	private := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, site.Private) })
 	public := slices.DeleteFunc(slices.Clone(e.Mesh), func(p netip.Prefix) bool { return cidr.CoveredBy(p, site.Private) })
 	ranges := slices.DeleteFunc(slices.Clone(site.Private), func(p netip.Prefix) bool { return !slices.ContainsFunc(private, p.Overlaps) })
 	chain("egress", encrypted, fromTunnel, toEach(public, "egress-named"), toEach(ranges, "egress-private"))
 	chain("egress-private", toEach(private, "egress-named"))
 
-	var chosen [][]expr.Any
+	var exceptions [][]expr.Any
 	for _, s := range e.Named {
-		chosen = append(chosen, slices.Concat(matchOutput(s.Link), matchAddress(s.Prefix, destination), accept()))
+		exceptions = append(exceptions, slices.Concat(matchOutput(s.Link), matchAddress(s.Prefix, destination), accept()))
 	}
 	if !d.missing.has(featureConntrack) {
 		for _, p := range e.Addresses {
-			chosen = append(chosen, slices.Concat(matchAddress(p, source), matchReply(), accept()))
+			exceptions = append(exceptions, slices.Concat(matchAddress(p, source), matchReply(), accept()))
 		}
 	}
-	chain("egress-named", chosen, oneRule(goTo(leakChain)))
+	chain("egress-named", exceptions, oneRule(goTo(leakChain)))
 
 	hook := chainRules{baseChain("egress-hook", nftables.ChainHookPostrouting, priority), slices.Concat(
-		onEach(e.Uplinks, matchOutput, goTo("egress")), // a pattern may match the name of an uplink
+		onEach(e.Uplinks, matchOutput, goTo("egress")), // first, because a pattern in Inner may match the name of an uplink
 		onEach(slices.Concat(d.tunnels(link), e.Inner), matchOutputPattern, accept()),
 		oneRule(goTo("egress")),
 	)}
@@ -89,7 +98,8 @@ func matchOutputPattern(pattern string) []expr.Any {
 	return matchOutput(pattern)
 }
 
-// matchLocal matches the packets that this host has sent, or else the packets that it forwards.
+// matchLocal matches the packets that this host has sent, or with !local the packets that it forwards. Only a forwarded
+// packet has an incoming interface.
 func matchLocal(local bool) []expr.Any {
 	if local {
 		return compareMeta(expr.MetaKeyIIF, expr.CmpOpEq, hostOrder(0))
@@ -97,6 +107,7 @@ func matchLocal(local bool) []expr.Any {
 	return compareMeta(expr.MetaKeyIIF, expr.CmpOpNeq, hostOrder(0))
 }
 
+// leakCounters returns leakChain, which drops every packet and counts it by its origin.
 func leakCounters(link string) countingChain[leakKind] {
 	c := newCountingChain[leakKind](&nftables.Chain{Name: leakChain})
 	c.add(leakFromTunnel, matchInput(link), countAndDrop())
@@ -113,5 +124,10 @@ func (f *Firewall) Leaks() (Leaks, error) {
 		return Leaks{Generation: f.installed}, nil
 	}
 	packets, err := leakCounters(f.link).read(f)
-	return Leaks{FromMesh: packets[leakFromTunnel], Forwarded: packets[leakForwarded], Local: packets[leakLocal], Generation: f.installed}, err
+	return Leaks{
+		FromMesh:   packets[leakFromTunnel],
+		Forwarded:  packets[leakForwarded],
+		Local:      packets[leakLocal],
+		Generation: f.installed,
+	}, err
 }

@@ -20,7 +20,7 @@ type dnatRule struct {
 func (r foreignRules) dnatRules(p packet) (found []dnatRule) {
 	for _, c := range r.destinationNAT {
 		if c.sees(p) {
-			search := dnatSearch{traversal: &traversal{rs: c.rules, p: p, rulesLeft: ruleLimit}}
+			search := dnatSearch{traversal: &traversal{ruleset: c.rules, packet: p, rulesLeft: ruleLimit}}
 			search.visit(c.base, true, depthLimit)
 			found = append(found, search.found...)
 		}
@@ -28,21 +28,22 @@ func (r foreignRules) dnatRules(p packet) (found []dnatRule) {
 	return found
 }
 
-// dnatSearch follows a packet through one base chain.
+// dnatSearch follows a packet through one base chain, and collects the DNAT rules that the packet may match.
+// traversal.mayAccept says that an earlier rule may have ended the base chain, so that later rules are not certain.
 type dnatSearch struct {
 	*traversal
 	found []dnatRule
-	ended bool // the packet has left the base chain
+	ended bool // the packet has certainly left the base chain
 }
 
-// visit reads a chain. reached is false if the packet may not get to the chain.
+// visit searches a chain and the targets of its jumps. reached is true if the packet certainly gets to the chain.
 func (s *dnatSearch) visit(c *nftables.Chain, reached bool, depth int) {
-	for _, r := range s.rs.rulesOf(c) {
+	for _, r := range s.ruleset.rulesOf(c) {
 		s.rulesLeft--
 		if s.ended || s.rulesLeft < 0 || depth == 0 {
 			return
 		}
-		m := &matcher{traversal: s.traversal, table: c.Table, regs: make(map[uint32]value)}
+		m := s.newMatcher(c)
 		matched := m.rule(r)
 		if matched == noMatch {
 			continue
@@ -53,24 +54,22 @@ func (s *dnatSearch) visit(c *nftables.Chain, reached bool, depth int) {
 			s.ended = certain
 			continue
 		}
-		v, ok := verdictOf(r)
-		if m.verdict != nil {
-			v = *m.verdict
-		} else if !ok {
+		v, ok := m.ruleVerdict(r)
+		if !ok {
 			s.mayAccept = s.mayAccept || slices.ContainsFunc(r.Exprs, hasUnknownVerdict)
 			continue
 		}
-		if next := s.rs.chains[keyOf(c.Table, v.Chain)]; next != nil {
+		if next := s.ruleset.chains[keyOf(c.Table, v.Chain)]; next != nil {
 			s.visit(next, certain, depth-1)
 		}
 		switch v.Kind {
-		case expr.VerdictContinue, expr.VerdictJump:
+		case expr.VerdictContinue, expr.VerdictJump: // the packet continues with the next rule
 		case expr.VerdictReturn, expr.VerdictGoto:
 			if matched == certainMatch {
 				return
 			}
-			reached = false
-		default:
+			reached = false // the packet may have left this chain
+		default: // a final verdict, such as accept or drop
 			s.ended = certain
 			s.mayAccept = true
 		}
@@ -95,10 +94,12 @@ type dnatTarget struct {
 	ports portRange
 }
 
-// destination returns portForward.To for the first of some ports, and narrows the ports to those with the same result.
-// The kernel keeps a port that lies in the range of the target (get_unique_tuple in net/netfilter/nf_nat_core.c).
+// destination returns portForward.To for the port ports.low, and narrows ports to the range with the same result.
+//
+// If the target is a range of ports, the kernel keeps a port that lies in that range (get_unique_tuple in
+// net/netfilter/nf_nat_core.c). For another port the result is the zero value, because the kernel's choice is unknown.
 func (t dnatTarget) destination(ports *portRange) netip.AddrPort {
-	if t.ports.low >= t.ports.high {
+	if t.ports.low >= t.ports.high { // the target has one port, or keeps the port
 		return netip.AddrPortFrom(t.addr, t.ports.low)
 	}
 	ports.splitAt(t.ports.low, t.ports.high)
@@ -108,10 +109,13 @@ func (t dnatTarget) destination(ports *portRange) netip.AddrPort {
 	return netip.AddrPortFrom(t.addr, 0)
 }
 
-// target returns the zero value unless the rule has constants. original is the destination of the packet, and primary is
-// the address of the incoming interface, to which REDIRECT leads (iptables-extensions(8)).
+// target returns the destination to which the rule translates, or the zero value if that destination is not a constant.
+// original is the destination of the packet, and primary is the address of the incoming interface, to which REDIRECT
+// leads (iptables-extensions(8)).
 func (r dnatRule) target(original, primary netip.Addr) dnatTarget {
-	constants := map[uint32][]byte{0: {0, 0}} // register 0 stands for an absent port
+	// constants has the data that the rule loads into each register. A NAT statement without a port names register 0.
+	constants := map[uint32][]byte{0: {0, 0}}
+	// withPorts returns a target whose ports are in the registers low and high.
 	withPorts := func(addr netip.Addr, low, high uint32) dnatTarget {
 		if len(constants[low]) != 2 || len(constants[high]) != 2 {
 			return dnatTarget{}
@@ -127,9 +131,9 @@ func (r dnatRule) target(original, primary netip.Addr) dnatTarget {
 		case *expr.NAT:
 			addr := original
 			if e.RegAddrMin != 0 {
-				addr, _ = netip.AddrFromSlice(constants[e.RegAddrMin])
+				addr, _ = netip.AddrFromSlice(constants[e.RegAddrMin]) // not valid if the register has no constant
 			}
-			if !e.Prefix {
+			if !e.Prefix { // a translation to a prefix has no single target
 				return withPorts(addr, e.RegProtoMin, e.RegProtoMax)
 			}
 		case *expr.Target:

@@ -8,19 +8,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// inboundFilters are the foreign filter chains that a packet from an uplink may traverse. Unlike ruleset.evaluate, which
-// looks for a certain drop, they take every rule that cannot be evaluated for a drop.
+// inboundFilters are the foreign filter chains that a packet from an uplink may traverse. NAT reflection uses them to open
+// only the ports that are certainly open to the internet. So a rule that cannot be evaluated counts as a drop here,
+// unlike in ruleset.evaluate, which looks for a certain drop.
 type inboundFilters struct {
+	// A packet passes beforeDNAT and afterDNAT, and then either input or forward. forward includes the postrouting hook.
 	beforeDNAT, afterDNAT, input, forward []foreignChain
-	unreadable                            bool
+	unreadable                            bool // a table of iptables-legacy could not be read, so no packet certainly passes
 }
 
-// add files a chain under its hook. A chain of iptables-legacy has no priority, and its tables raw and mangle precede DNAT.
+// add appends a chain to the list for its hook. A chain with the same priority as DNAT may run before or after DNAT, and
+// is in both lists. A chain of iptables-legacy has no priority, and its tables raw and mangle precede DNAT.
 func (f *inboundFilters) add(c foreignChain) {
 	base := c.base
+	if base.Hooknum == nil || base.Type == nftables.ChainTypeNAT { // not a base chain, or not a filter
+		return
+	}
+	netdevIngress := base.Table.Family == nftables.TableFamilyNetdev && *base.Hooknum == *nftables.ChainHookIngress
 	switch {
-	case base.Hooknum == nil || base.Type == nftables.ChainTypeNAT:
-	case base.Table.Family == nftables.TableFamilyNetdev && *base.Hooknum == *nftables.ChainHookIngress, *base.Hooknum == inetIngress:
+	case netdevIngress, *base.Hooknum == inetIngress:
 		f.beforeDNAT = append(f.beforeDNAT, c)
 	case isAtHook(base, nftables.ChainHookPrerouting):
 		if base.Priority == nil || *base.Priority <= *nftables.ChainPriorityNATDest {
@@ -71,14 +77,16 @@ func (f *inboundFilters) admit(before, after packet) bool {
 	return !f.unreadable && pass(f.beforeDNAT, before) && pass(f.afterDNAT, after) && pass(last, after)
 }
 
-// mayDrop reports whether the chain may drop any of the packets that p stands for.
+// mayDrop reports whether the chain may drop any packet with the known properties of p.
 func (c foreignChain) mayDrop(p packet) bool {
 	if !c.sees(p) && c.base.Table.Family != nftables.TableFamilyNetdev {
 		return false
 	}
-	w := &traversal{rs: c.rules, p: p, rulesLeft: ruleLimit}
+	w := &traversal{ruleset: c.rules, packet: p, rulesLeft: ruleLimit}
 	drops, returns := w.possibleVerdicts(c.base, depthLimit)
-	return drops || len(c.rules.errs) > 0 || returns && c.base.Policy != nil && *c.base.Policy == nftables.ChainPolicyDrop
+	unreadable := len(c.rules.errs) > 0
+	droppedByPolicy := returns && c.base.Policy != nil && *c.base.Policy == nftables.ChainPolicyDrop
+	return drops || unreadable || droppedByPolicy
 }
 
 // possibleVerdicts reports whether a chain may drop the packet, and otherwise whether the packet may return from the chain.
@@ -86,12 +94,12 @@ func (w *traversal) possibleVerdicts(c *nftables.Chain, depth int) (drops, retur
 	if c == nil || depth == 0 {
 		return true, false
 	}
-	for _, r := range w.rs.rulesOf(c) {
+	for _, r := range w.ruleset.rulesOf(c) {
 		w.rulesLeft--
 		if w.rulesLeft < 0 {
 			return true, false
 		}
-		m := &matcher{traversal: w, table: c.Table, regs: make(map[uint32]value)}
+		m := w.newMatcher(c)
 		matched := m.rule(r)
 		v, ok := verdictOf(r)
 		switch {
@@ -107,11 +115,11 @@ func (w *traversal) possibleVerdicts(c *nftables.Chain, depth int) (drops, retur
 		switch v.Kind {
 		case expr.VerdictContinue:
 			continue
-		case expr.VerdictAccept:
+		case expr.VerdictAccept: // the packet is neither dropped, nor does it return
 		case expr.VerdictReturn:
 			returns = true
 		case expr.VerdictJump, expr.VerdictGoto:
-			targetDrops, targetReturns := w.possibleVerdicts(w.rs.chains[keyOf(c.Table, v.Chain)], depth-1)
+			targetDrops, targetReturns := w.possibleVerdicts(w.ruleset.chains[keyOf(c.Table, v.Chain)], depth-1)
 			if targetDrops {
 				return true, false
 			}
@@ -119,10 +127,10 @@ func (w *traversal) possibleVerdicts(c *nftables.Chain, depth int) (drops, retur
 				continue
 			}
 			returns = returns || targetReturns
-		default:
+		default: // drop, or a verdict such as queue that may end in a drop
 			return true, false
 		}
-		if matched == certainMatch {
+		if matched == certainMatch { // the packet reaches no later rule
 			return false, returns
 		}
 	}

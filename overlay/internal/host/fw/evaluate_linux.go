@@ -11,16 +11,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// packet has the known properties of the first packet of a forwarded TCP connection. With udp, it describes the
-// first packet between the ports of two gateways instead.
+// This file interprets foreign rules for an imagined packet, of which only some properties are known. A traversal follows
+// the packet through the chains, and a matcher runs the expressions of one rule on a model of the kernel's registers.
+// A match on an unknown property gives unknownMatch. The traversal then continues with the next rule, and notes that
+// the packet may have been accepted. The other files evaluate_*.go use the same matcher to answer other questions.
+
+// packet has the known properties of the first packet of a connection. Without a port, it stands for a forwarded TCP
+// connection. With udpPort and without ports, it is the first packet between the ports of two gateways.
 type packet struct {
 	family            byte       // NFPROTO_IPV4 or NFPROTO_IPV6
-	in, out           string     // "" if unknown
+	in, out           string     // the incoming and the outgoing interface; "" if unknown
 	inIndex, outIndex uint32     // 0 if unknown
 	from, to          netip.Addr // not valid if unknown
-	unmarked          bool       // the packet has no mark
-	udp               uint16     // source and destination port; 0 for a forwarded packet
-	tcp               uint16     // destination port; 0 if unknown
+	unmarked          bool       // the packet is known to have no mark
+	udpPort           uint16     // the UDP destination port, and without ports also the source port; 0 if unknown
+	tcpPort           uint16     // the TCP destination port; 0 if unknown
 
 	// ports is set for a packet from the internet, whose source port is unknown. The evaluation narrows the range to the
 	// destination ports that have the same result.
@@ -38,10 +43,10 @@ type outcome struct {
 	drops        []dropRule // the rules that may drop the packet
 }
 
-// dropRule is a rule that drops some or all of the packets that a packet stands for.
+// dropRule is a rule that may drop the evaluated packet, depending on the packet's unknown properties.
 type dropRule struct {
 	rule        *nftables.Rule
-	namesSender bool
+	namesSender bool // the rule matches the incoming interface or the source address
 }
 
 // matchResult is the result of a match. The values are ordered, so that min combines the matches of a rule.
@@ -60,6 +65,7 @@ func matchIf(b bool) matchResult {
 	return noMatch
 }
 
+// inverted swaps noMatch and certainMatch. unknownMatch stays unknown.
 func (a matchResult) inverted() matchResult { return certainMatch - a }
 
 // ruleLimit bounds the number of rules that are evaluated for one packet. A packet that reaches the limit counts as
@@ -71,7 +77,7 @@ const depthLimit = 16
 
 // evaluate returns the verdict of a base chain for a packet.
 func (rs *ruleset) evaluate(base *nftables.Chain, p packet) outcome {
-	w := &traversal{rs: rs, p: p, rulesLeft: ruleLimit}
+	w := &traversal{ruleset: rs, packet: p, rulesLeft: ruleLimit}
 	o := w.chain(base, depthLimit)
 	o.mayAccept = o.mayAccept || w.mayAccept
 	o.drops = w.drops
@@ -84,27 +90,29 @@ func (rs *ruleset) evaluate(base *nftables.Chain, p packet) outcome {
 
 // traversal is the state of one packet that traverses the rules.
 type traversal struct {
-	rs        *ruleset
-	p         packet
+	ruleset   *ruleset
+	packet    packet
 	rulesLeft int
-	drops     []dropRule
-	mayAccept bool // some rule may have accepted the packet
+	drops     []dropRule // the rules so far that may drop the packet
+	mayAccept bool       // some rule may have accepted the packet
 }
 
+// newMatcher returns a matcher with empty registers, for one rule of the chain c.
+func (w *traversal) newMatcher(c *nftables.Chain) *matcher {
+	return &matcher{traversal: w, table: c.Table, regs: make(map[uint32]value)}
+}
+
+// chain evaluates the rules of c, without its policy. depth is how many levels of chains the traversal may still enter.
 func (w *traversal) chain(c *nftables.Chain, depth int) outcome {
-	for n, r := range w.rs.rulesOf(c) {
+	for n, r := range w.ruleset.rulesOf(c) {
 		w.rulesLeft--
 		if w.rulesLeft < 0 || depth == 0 {
 			w.mayAccept = true
 			return outcome{accept: true}
 		}
-		m := &matcher{traversal: w, table: c.Table, regs: make(map[uint32]value)}
+		m := w.newMatcher(c)
 		matched := m.rule(r)
-		v, ok := verdictOf(r)
-		if m.verdict != nil {
-			v = *m.verdict
-			ok = true
-		}
+		v, ok := m.ruleVerdict(r)
 		if !ok || matched == noMatch {
 			continue
 		}
@@ -122,7 +130,8 @@ func (w *traversal) chain(c *nftables.Chain, depth int) outcome {
 	return outcome{}
 }
 
-// verdict applies the verdict of a rule. done is false if the packet continues with the next rule.
+// verdict applies the verdict of a rule in the chain c. certain says that the rule certainly matches. done is false if
+// the packet continues with the next rule, which it always does after an uncertain match.
 func (w *traversal) verdict(c *nftables.Chain, v expr.Verdict, certain bool, depth int) (o outcome, done bool) {
 	switch v.Kind {
 	case expr.VerdictAccept, expr.VerdictQueue, expr.VerdictStolen, expr.VerdictStop:
@@ -134,7 +143,7 @@ func (w *traversal) verdict(c *nftables.Chain, v expr.Verdict, certain bool, dep
 		w.mayAccept = w.mayAccept || !certain // a drop that follows may not be reached
 		return outcome{}, certain
 	case expr.VerdictJump, expr.VerdictGoto:
-		target := w.rs.chains[keyOf(c.Table, v.Chain)]
+		target := w.ruleset.chains[keyOf(c.Table, v.Chain)]
 		if target == nil {
 			return outcome{}, false
 		}
@@ -156,13 +165,14 @@ const (
 	kindExact             // data is the value
 	kindIfname            // data is the value, padded to IFNAMSIZ
 	kindCtState           // conntrack state of a new connection
-	kindL4Proto
+	kindL4Proto           // the transport protocol of a packet without a known port: TCP or UDP
 )
 
+// value is the content of a register. The zero value is unknown.
 type value struct {
 	kind     valueKind
 	data     []byte
-	property property
+	property property // the property of the packet that was loaded, if it is sender or egress
 }
 
 // property is a set of the properties of a packet that a rule can name.
@@ -181,9 +191,9 @@ var metaProperties = map[expr.MetaKey]property{
 type matcher struct {
 	traversal *traversal
 	table     *nftables.Table
-	regs      map[uint32]value
-	verdict   *expr.Verdict // from a map
-	named     property      // the properties that the rule matches without a negation
+	regs      map[uint32]value // a register without an entry has an unknown value
+	verdict   *expr.Verdict    // the verdict that a verdict map has given; nil if none has
+	named     property         // the properties that the rule matches without a negation
 }
 
 // rule returns noMatch if any match fails, and certainMatch if all matches hold. Otherwise the rule depends on an
@@ -191,7 +201,7 @@ type matcher struct {
 func (m *matcher) rule(r *nftables.Rule) matchResult {
 	result := certainMatch
 	for _, e := range r.Exprs {
-		if m.traversal.p.ports != nil {
+		if m.traversal.packet.ports != nil {
 			m.narrowPorts(e)
 		}
 		result = min(result, m.expression(e))
@@ -202,6 +212,17 @@ func (m *matcher) rule(r *nftables.Rule) matchResult {
 	return result
 }
 
+// ruleVerdict returns the verdict of the rule r, after rule has evaluated r. It is verdictOf, but also knows the verdict
+// from a verdict map.
+func (m *matcher) ruleVerdict(r *nftables.Rule) (v expr.Verdict, ok bool) {
+	if m.verdict != nil {
+		return *m.verdict, true
+	}
+	return verdictOf(r)
+}
+
+// expression evaluates one expression. A load stores its value in a register, or clears the register if the value is
+// unknown. Only a comparison, a lookup or another match can give a result other than certainMatch.
 func (m *matcher) expression(e expr.Any) matchResult {
 	switch e := e.(type) {
 	case *expr.Meta:
@@ -212,7 +233,7 @@ func (m *matcher) expression(e expr.Any) matchResult {
 		}
 	case *expr.Ct:
 		if !e.SourceRegister {
-			m.regs[e.Register] = m.traversal.p.ctValue(e.Key)
+			m.regs[e.Register] = m.traversal.packet.ctValue(e.Key)
 		}
 	case *expr.Payload:
 		if e.DestRegister != 0 {
@@ -224,7 +245,9 @@ func (m *matcher) expression(e expr.Any) matchResult {
 		delete(m.regs, e.DestRegister)
 	case *expr.Fib:
 		delete(m.regs, e.Register)
-		if p := m.traversal.p; p.ports != nil && !p.forwarded && e.ResultADDRTYPE && e.FlagDADDR {
+		p := m.traversal.packet
+		fromInternetToHost := p.ports != nil && !p.forwarded
+		if fromInternetToHost && e.ResultADDRTYPE && e.FlagDADDR { // "fib daddr type"
 			m.regs[e.Register] = value{kind: kindExact, data: hostOrder(unix.RTN_LOCAL)}
 		}
 	case *expr.Hash:
@@ -236,11 +259,11 @@ func (m *matcher) expression(e expr.Any) matchResult {
 		if e.Op == expr.CmpOpGte { // nft compiles a range to one load and two comparisons
 			m.regs[e.Register] = v
 		}
-		a := v.compare(e.Op, e.Data)
-		if a == certainMatch && e.Op == expr.CmpOpEq {
+		result := v.compare(e.Op, e.Data)
+		if result == certainMatch && e.Op == expr.CmpOpEq {
 			m.named |= v.property
 		}
-		return a
+		return result
 	case *expr.Lookup:
 		return m.lookup(e)
 	case *expr.Match:
@@ -258,8 +281,8 @@ func (m *matcher) expression(e expr.Any) matchResult {
 	return certainMatch // a statement, such as a counter or a verdict
 }
 
-// take returns the value of a register and clears the register. The library omits loads that it cannot decode, and
-// a stale value must not pass for the result of such a load.
+// take returns the value of a register and clears the register. The library omits loads that it cannot decode, so a
+// later comparison would otherwise use the stale value in place of the result of such a load.
 func (m *matcher) take(register uint32) value {
 	v := m.regs[register]
 	delete(m.regs, register)
@@ -267,7 +290,7 @@ func (m *matcher) take(register uint32) value {
 }
 
 func (m *matcher) meta(key expr.MetaKey) value {
-	p := m.traversal.p
+	p := m.traversal.packet
 	switch key {
 	case expr.MetaKeyIIFNAME:
 		return ifnameValue(p.in)
@@ -291,9 +314,9 @@ func (m *matcher) meta(key expr.MetaKey) value {
 
 func (p packet) protocol() value {
 	switch {
-	case p.udp != 0:
+	case p.udpPort != 0:
 		return value{kind: kindExact, data: []byte{unix.IPPROTO_UDP}}
-	case p.tcp != 0:
+	case p.tcpPort != 0:
 		return value{kind: kindExact, data: []byte{unix.IPPROTO_TCP}}
 	}
 	return value{kind: kindL4Proto}
@@ -318,6 +341,7 @@ func indexValue(index uint32) value {
 // ctStateNew is NF_CT_STATE_BIT(IP_CT_NEW) of nf_conntrack_common.h.
 const ctStateNew = 8
 
+// ctValue returns what "ct state" or "ct status" loads for the first packet of a connection. Other keys are unknown.
 func (p packet) ctValue(key expr.CtKey) value {
 	switch key {
 	case expr.CtKeySTATE:
@@ -331,23 +355,38 @@ func (p packet) ctValue(key expr.CtKey) value {
 	return value{}
 }
 
-// payload loads the known ports and addresses of the packet, or the protocol field: byte 9 of IPv4 (RFC 791) and
-// byte 6 of IPv6 (RFC 8200). A rule may load only the leading bytes of an address.
+// payload returns the value that an expression loads from the headers of the packet.
 func (m *matcher) payload(e *expr.Payload) value {
-	p := m.traversal.p
-	if e.Base == expr.PayloadBaseTransportHeader && p.udp != 0 && p.ports == nil && e.Offset+e.Len <= 4 { // the two ports (RFC 768)
-		ports := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, p.udp), p.udp)
+	switch e.Base {
+	case expr.PayloadBaseTransportHeader:
+		return m.traversal.packet.transportField(e)
+	case expr.PayloadBaseNetworkHeader:
+		return m.traversal.packet.networkField(e)
+	}
+	return value{}
+}
+
+// transportField loads the known ports of the packet, or its TCP flags (RFC 768, and RFC 9293, section 3.1).
+func (p packet) transportField(e *expr.Payload) value {
+	bothPortsKnown := p.udpPort != 0 && p.ports == nil
+	if bothPortsKnown && e.Offset+e.Len <= 4 {
+		ports := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, p.udpPort), p.udpPort)
 		return value{kind: kindExact, data: ports[e.Offset:][:e.Len]}
 	}
-	if port := max(p.tcp, p.udp); e.Base == expr.PayloadBaseTransportHeader && port != 0 && e.Offset == 2 && e.Len == 2 { // RFC 9293, section 3.1
+	loadsDestinationPort := e.Offset == destinationPort && e.Len == 2
+	if port := max(p.tcpPort, p.udpPort); port != 0 && loadsDestinationPort {
 		return value{kind: kindExact, data: binary.BigEndian.AppendUint16(nil, port)}
 	}
-	if e.Base == expr.PayloadBaseTransportHeader && p.tcp != 0 && p.ports != nil && e.Offset == 13 && e.Len == 1 { // the flags
+	loadsTCPFlags := e.Offset == 13 && e.Len == 1
+	if p.tcpPort != 0 && p.ports != nil && loadsTCPFlags {
 		return value{kind: kindExact, data: []byte{tcpSYN}}
 	}
-	if e.Base != expr.PayloadBaseNetworkHeader {
-		return value{}
-	}
+	return value{}
+}
+
+// networkField loads the known addresses of the packet, or the protocol field: byte 9 of IPv4 (RFC 791) and byte 6 of
+// IPv6 (RFC 8200). A rule may load only the leading bytes of an address.
+func (p packet) networkField(e *expr.Payload) value {
 	protocol := uint32(9)
 	from := source.offset4
 	to := destination.offset4
@@ -357,7 +396,7 @@ func (m *matcher) payload(e *expr.Payload) value {
 		to = destination.offset6
 	}
 	addr := netip.Addr{}
-	of := property(0)
+	loaded := property(0)
 	switch e.Offset {
 	case protocol:
 		if e.Len == 1 {
@@ -365,18 +404,20 @@ func (m *matcher) payload(e *expr.Payload) value {
 		}
 	case from:
 		addr = p.from
-		of = sender
+		loaded = sender
 	case to:
 		addr = p.to
 	}
 	if b := addr.AsSlice(); addr.IsValid() && int(e.Len) <= len(b) {
-		return value{kind: kindExact, data: b[:e.Len], property: of}
+		return value{kind: kindExact, data: b[:e.Len], property: loaded}
 	}
 	return value{}
 }
 
+// masked returns (v & mask) ^ xor, as the expression "bitwise" does.
 func (v value) masked(mask, xor []byte) value {
-	if (v.kind != kindExact && v.kind != kindCtState) || len(mask) != len(v.data) || len(xor) != len(v.data) {
+	known := v.kind == kindExact || v.kind == kindCtState
+	if !known || len(mask) != len(v.data) || len(xor) != len(v.data) {
 		return value{}
 	}
 	data := make([]byte, len(v.data))
@@ -386,6 +427,7 @@ func (v value) masked(mask, xor []byte) value {
 	return value{kind: kindExact, data: data, property: v.property}
 }
 
+// compare evaluates "v op data". It knows == and != for all values, and >= and <= for ports.
 func (v value) compare(op expr.CmpOp, data []byte) matchResult {
 	isPort := v.kind == kindExact && len(v.data) == 2 && len(data) == 2
 	if isPort && op == expr.CmpOpGte {
@@ -397,11 +439,11 @@ func (v value) compare(op expr.CmpOp, data []byte) matchResult {
 	if op != expr.CmpOpEq && op != expr.CmpOpNeq {
 		return unknownMatch
 	}
-	a := v.equals(data)
+	equal := v.equals(data)
 	if op == expr.CmpOpNeq {
-		return a.inverted()
+		return equal.inverted()
 	}
-	return a
+	return equal
 }
 
 func (v value) equals(data []byte) matchResult {
@@ -414,7 +456,7 @@ func (v value) equals(data []byte) matchResult {
 		}
 		return matchIf(bytes.Equal(v.data, data))
 	case kindL4Proto:
-		// Rules for TCP or UDP alone are rules about particular packets.
+		// A rule for another protocol does not match. A rule for TCP or UDP alone is about particular packets, and may match.
 		if len(data) == 1 && data[0] != unix.IPPROTO_TCP && data[0] != unix.IPPROTO_UDP {
 			return noMatch
 		}
@@ -426,7 +468,7 @@ func (v value) equals(data []byte) matchResult {
 // verdict for the packet. If the key is unknown, any accept in the map may apply.
 func (m *matcher) lookup(e *expr.Lookup) matchResult {
 	v := m.take(e.SourceRegister)
-	elements := m.traversal.rs.elementsOf(m.table, e.SetName)
+	elements := m.traversal.ruleset.elementsOf(m.table, e.SetName)
 	toVerdict := e.IsDestRegSet && e.DestRegister == unix.NFT_REG_VERDICT
 	if in := inIntervals(elements, v); in != unknownMatch && !e.IsDestRegSet {
 		if e.Invert {
@@ -436,8 +478,11 @@ func (m *matcher) lookup(e *expr.Lookup) matchResult {
 		return in
 	}
 	for _, el := range elements {
-		if len(v.data) == 0 || len(el.Key) != len(v.data) || el.IntervalEnd || len(el.KeyEnd) > 0 {
-			m.traversal.mayAccept = m.traversal.mayAccept || toVerdict && hasAccept(elements)
+		isInterval := el.IntervalEnd || len(el.KeyEnd) > 0
+		if !v.fitsKey(el) || isInterval {
+			if toVerdict && hasAccept(elements) {
+				m.traversal.mayAccept = true
+			}
 			if e.IsDestRegSet {
 				delete(m.regs, e.DestRegister)
 			}
@@ -447,8 +492,8 @@ func (m *matcher) lookup(e *expr.Lookup) matchResult {
 			if !e.Invert {
 				m.named |= v.property
 			}
-			if v, ok := decodeVerdict(el.Val); toVerdict && ok {
-				m.verdict = &v
+			if verdict, ok := decodeVerdict(el.Val); toVerdict && ok {
+				m.verdict = &verdict
 			}
 			return matchIf(!e.Invert)
 		}
@@ -456,17 +501,26 @@ func (m *matcher) lookup(e *expr.Lookup) matchResult {
 	return matchIf(e.Invert)
 }
 
+// fitsKey reports whether v is known, and has the size of the element's key.
+func (v value) fitsKey(el nftables.SetElement) bool {
+	return len(v.data) > 0 && len(el.Key) == len(v.data)
+}
+
 // inIntervals looks a value up in a set of intervals, and returns unknownMatch for other sets. The kernel lists the
-// first value of each interval, and the first value after the interval.
+// first value of each interval, and the first value after the interval. So v is in the set if the highest key that is
+// not above v begins an interval.
 func inIntervals(elements []nftables.SetElement, v value) matchResult {
-	below := nftables.SetElement{IntervalEnd: true}
+	below := nftables.SetElement{IntervalEnd: true} // the element with that key
 	intervals := false
 	for _, el := range elements {
-		if len(v.data) == 0 || len(el.Key) != len(v.data) || len(el.KeyEnd) > 0 {
+		if !v.fitsKey(el) || len(el.KeyEnd) > 0 {
 			return unknownMatch
 		}
 		intervals = intervals || el.IntervalEnd
-		if order := bytes.Compare(el.Key, below.Key); bytes.Compare(el.Key, v.data) <= 0 && (order > 0 || order == 0 && !el.IntervalEnd) {
+		order := bytes.Compare(el.Key, below.Key)
+		beginsAtSameKey := order == 0 && !el.IntervalEnd // an interval may begin where another ends
+		closer := order > 0 || beginsAtSameKey
+		if closer && bytes.Compare(el.Key, v.data) <= 0 {
 			below = el
 		}
 	}
@@ -476,6 +530,7 @@ func inIntervals(elements []nftables.SetElement, v value) matchResult {
 	return matchIf(!below.IntervalEnd)
 }
 
+// hasAccept reports whether any element of a verdict map may lead to an accept.
 func hasAccept(elements []nftables.SetElement) bool {
 	for _, el := range elements {
 		if v, ok := decodeVerdict(el.Val); ok && v.Kind != expr.VerdictDrop && v.Kind != expr.VerdictReturn {
@@ -506,7 +561,8 @@ func decodeVerdict(b []byte) (v expr.Verdict, ok bool) {
 		case unix.NFTA_VERDICT_CHAIN:
 			v.Chain = string(bytes.TrimRight(data, "\x00"))
 		}
-		b = b[min(len(b), (size+header-1)&^(header-1)):]
+		padded := (size + header - 1) &^ (header - 1)
+		b = b[min(len(b), padded):]
 	}
 	return v, ok
 }

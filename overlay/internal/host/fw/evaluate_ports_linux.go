@@ -7,10 +7,15 @@ import (
 	"github.com/google/nftables/xt"
 )
 
+// NAT reflection needs the result of the foreign rules for all 65,535 ports. Instead of evaluating each port, it evaluates
+// the first port of a range, and shortens the range at every constant with which a rule may compare the port. The result
+// then holds for all ports that remain in the range.
+
 // portRange includes both of its ends.
 type portRange struct{ low, high uint16 }
 
-// splitAt shortens the range, so that all its ports compare with each of the constants as its first port does.
+// splitAt lowers r.high until no constant separates the ports of the range: each constant is then below all these ports,
+// above all of them, or equal to the only port.
 func (r *portRange) splitAt(constants ...uint16) {
 	for _, c := range constants {
 		switch {
@@ -24,7 +29,7 @@ func (r *portRange) splitAt(constants ...uint16) {
 
 // narrowPorts splits packet.ports at the 16-bit constants of an expression that is about to be evaluated.
 func (m *matcher) narrowPorts(e expr.Any) {
-	ports := m.traversal.p.ports
+	ports := m.traversal.packet.ports
 	split := func(data []byte) {
 		if len(data) == 2 {
 			ports.splitAt(binary.BigEndian.Uint16(data))
@@ -32,7 +37,7 @@ func (m *matcher) narrowPorts(e expr.Any) {
 	}
 	switch e := e.(type) {
 	case *expr.Bitwise:
-		if e.Len == 2 { // the ports that match a mask need not be a range
+		if e.Len == 2 { // the ports that match a mask need not be a range, so the masked value becomes unknown
 			delete(m.regs, e.SourceRegister)
 		}
 	case *expr.Cmp:
@@ -41,7 +46,7 @@ func (m *matcher) narrowPorts(e expr.Any) {
 		split(e.FromData)
 		split(e.ToData)
 	case *expr.Lookup:
-		for _, element := range m.traversal.rs.elementsOf(m.table, e.SetName) {
+		for _, element := range m.traversal.ruleset.elementsOf(m.table, e.SetName) {
 			split(element.Key)
 		}
 	case *expr.Match:

@@ -26,25 +26,28 @@ const (
 	endOfBaseChain                 // past all rules of the base chain
 )
 
-// snatChain evaluates a chain until the source of the packet is decided.
+// snatChain evaluates a chain until the source of the packet is decided, or the packet returns from the chain.
 func (w *traversal) snatChain(c *nftables.Chain, depth int) (snatResult, nextStep) {
-	for _, r := range w.rs.rulesOf(c) {
+	for _, r := range w.ruleset.rulesOf(c) {
 		w.rulesLeft--
 		if w.rulesLeft < 0 || depth == 0 {
 			return snatUnknown, endOfBaseChain
 		}
-		m := &matcher{traversal: w, table: c.Table, regs: make(map[uint32]value)}
+		m := w.newMatcher(c)
 		matched := m.rule(r)
 		if matched == noMatch {
 			continue
 		}
-		f, t := w.snatRule(r, m, depth)
+		result, next := w.snatRule(r, m, depth)
 		switch {
-		case t == nextRule, matched == unknownMatch && f == snatMasquerade: // a later rule may masquerade the packet for certain
+		case next == nextRule:
+			continue
+		case matched == unknownMatch && result == snatMasquerade:
+			continue // a later rule may masquerade the packet for certain
 		case matched == unknownMatch:
 			return snatUnknown, endOfBaseChain
 		default:
-			return f, t
+			return result, next
 		}
 	}
 	return snatNone, returnToCaller
@@ -58,11 +61,7 @@ func (w *traversal) snatRule(r *nftables.Rule, m *matcher, depth int) (snatResul
 	if slices.ContainsFunc(r.Exprs, translatesSource) {
 		return snatOther, endOfBaseChain
 	}
-	v, ok := verdictOf(r)
-	if m.verdict != nil {
-		v = *m.verdict
-		ok = true
-	}
+	v, ok := m.ruleVerdict(r)
 	if !ok {
 		return snatNone, nextRule
 	}
@@ -72,15 +71,15 @@ func (w *traversal) snatRule(r *nftables.Rule, m *matcher, depth int) (snatResul
 	case expr.VerdictReturn:
 		return snatNone, returnToCaller
 	case expr.VerdictJump, expr.VerdictGoto:
-		target := w.rs.chains[keyOf(m.table, v.Chain)]
+		target := w.ruleset.chains[keyOf(m.table, v.Chain)]
 		if target == nil {
 			return snatUnknown, endOfBaseChain
 		}
-		f, t := w.snatChain(target, depth-1)
-		if t == returnToCaller && v.Kind == expr.VerdictJump {
-			t = nextRule
+		result, next := w.snatChain(target, depth-1)
+		if next == returnToCaller && v.Kind == expr.VerdictJump {
+			next = nextRule
 		}
-		return f, t
+		return result, next
 	}
 	return snatNone, endOfBaseChain
 }
@@ -112,8 +111,9 @@ func (r foreignRules) snatResultOf(p packet) (all snatResult) {
 	p.unmarked = true
 	for _, c := range r.sourceNAT {
 		if c.sees(p) {
-			f, _ := (&traversal{rs: c.rules, p: p, rulesLeft: ruleLimit}).snatChain(c.base, depthLimit)
-			all = max(all, f)
+			w := &traversal{ruleset: c.rules, packet: p, rulesLeft: ruleLimit}
+			result, _ := w.snatChain(c.base, depthLimit)
+			all = max(all, result)
 		}
 	}
 	return all

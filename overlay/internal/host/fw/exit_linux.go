@@ -12,7 +12,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/policy"
 )
 
-// exitChains returns the chains of an exit. toInternet are the last rules before the drop of the chains "inbound" and
+// This file has the rules for both ends of an exit: the exit node, which forwards connections from the mesh to the
+// internet, and its client, which sends its connections to the internet through the mesh.
+
+// exitChains returns the chains of an exit node. Chain "internet" lets only the destinations in e.Internet pass, and
+// chain "from-uplink" only replies. toInternet are the last rules before the drop of the chains "inbound" and
 // "attached", and jumps are rules of the forward chain.
 func exitChains(e Exit) (toInternet, jumps [][]expr.Any, chains []chainRules) {
 	if len(e.Uplinks) == 0 {
@@ -44,7 +48,9 @@ func (d Desired) notInternet() []netip.Prefix {
 	return d.Prefixes // a LAN may be on the uplink
 }
 
-// exitCounters returns chain exitOffered or exitPassed. The field does not change the positions of the counters.
+// exitCounters returns chain exitOffered or exitPassed, with a counter for each IP version. These counters leave out the
+// packets whose address in field is in except. field does not change the positions of the counters, so a caller that only
+// reads them may pass either field.
 func exitCounters(name string, except []netip.Prefix, field addressField) countingChain[ipVersion] {
 	c := newCountingChain[ipVersion](&nftables.Chain{Name: name})
 	for _, p := range except {
@@ -56,6 +62,8 @@ func exitCounters(name string, except []netip.Prefix, field addressField) counti
 	return c
 }
 
+// exitCounterChains returns the chains exitOffered and exitPassed with their base chains. At an exit node they count the
+// packets from a tunnel to an uplink, and at a client the packets that come from the internet out of the overlay.
 func exitCounterChains(link string, d Desired) (chains []chainRules) {
 	var matches [][]expr.Any
 	for _, in := range d.meshTunnels(link) {
@@ -90,8 +98,8 @@ func exitCounterChains(link string, d Desired) (chains []chainRules) {
 func (f *Firewall) ExitTransit() (out [2]Direction) {
 	f.lock()
 	defer f.unlock()
-	offered, offeredErr := exitCounters(exitOffered, f.lans, destination).read(f)
-	passed, passedErr := exitCounters(exitPassed, f.lans, destination).read(f)
+	offered, offeredErr := exitCounters(exitOffered, f.notInternet, destination).read(f)
+	passed, passedErr := exitCounters(exitPassed, f.notInternet, destination).read(f)
 	if offeredErr != nil || passedErr != nil {
 		return out
 	}
@@ -101,8 +109,8 @@ func (f *Firewall) ExitTransit() (out [2]Direction) {
 	return out
 }
 
-// BlocksExit reports whether foreign forward chains certainly drop every new connection from the overlay to each of some
-// default routes. Rules that cannot be read are not certain.
+// BlocksExit reports whether foreign forward chains certainly drop every new connection from the overlay to the internet,
+// on each of the default routes in uplinks. It returns false if there is no such route, or if the rules cannot be read.
 func (f *Firewall) BlocksExit(uplinks []hostnet.HostRoute) bool {
 	f.lock()
 	defer f.unlock()
@@ -128,15 +136,18 @@ func (f *Firewall) BlocksExit(uplinks []hostnet.HostRoute) bool {
 	return len(uplinks) > 0
 }
 
-// exitClientChains keep the connections that came in by an uplink, as through a forwarded port, on that uplink. The
-// incoming packets need the mark for the reverse path filter. The direction of a conntrack entry does not show who has
-// opened the connection, so its replies get the mark only after DNAT or with hostnet.MarkInbound.
+// exitClientChains returns the chains of an exit's client. A connection that came in by an uplink, as through a forwarded
+// port, must be answered on that uplink and not through the exit. Chain "exit-replies" therefore gives hostnet.ReplyMark
+// to its replies. The packets from the uplink need the mark too, for the reverse path filter.
+//
+// The direction of a conntrack entry does not prove who has opened the connection. So a reply gets the mark only if its
+// entry has hostnet.MarkInbound, or has no mark and was translated by DNAT.
 func exitClientChains(link string, c ExitClient) []chainRules {
 	if !c.Enabled {
 		return nil
 	}
 	mark := setPacketMark(hostnet.ReplyMark)
-	inbound := inboundChain(c)
+	inbound := exitInboundChain(c)
 	replies := chainRules{chain: baseChain("exit-replies", nftables.ChainHookPrerouting, *nftables.ChainPriorityFilter), rules: [][]expr.Any{
 		slices.Concat(matchInput(link), withVerdict(expr.VerdictAccept)),
 		slices.Concat(matchStatus(ctConfirmed, false), jumpTo(inbound.chain.Name)),
@@ -149,7 +160,8 @@ func exitClientChains(link string, c ExitClient) []chainRules {
 	return slices.Concat(exitErrorChains(link, c), reversePathChains(link, c), []chainRules{inbound, replies})
 }
 
-// reversePathChains set hostnet.FromExitMark, before the table raw, which is the first place of a reverse path filter.
+// reversePathChains returns the chains that give hostnet.FromExitMark to the packets that come from the internet out of
+// the overlay. They run before the table raw, which is the first place where a firewall may have a reverse path filter.
 func reversePathChains(link string, c ExitClient) []chainRules {
 	mark := chainRules{chain: &nftables.Chain{Name: "from-exit"}}
 	for _, p := range c.Local {
@@ -178,25 +190,28 @@ func setPacketMark(mark uint32) []expr.Any {
 	return append(loadPacketMark(^hostnet.MarkMask, mark), &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1})
 }
 
-// lastSystemPort ends the ports of servers, from which no client picks its source port (RFC 6335, section 6).
+// lastSystemPort is the highest of the system ports, from which no client picks its source port (RFC 6335, section 6).
 const lastSystemPort = 1023
 
-// inboundChain classifies the first packet that conntrack sees of a connection from the internet. A TCP segment
-// without SYN or a datagram may come from the server of a connection that is older than the conntrack entry.
-func inboundChain(c ExitClient) chainRules {
+// exitInboundChain returns the chain for the first packet of a conntrack entry. It sets hostnet.MarkInbound if the packet
+// comes from the internet and opens a connection: a SYN, an ICMP request, or a datagram from a client port to a system
+// port. A TCP segment without SYN or another datagram may come from the server of a connection that is older than the entry.
+func exitInboundChain(c ExitClient) chainRules {
 	inbound := chainRules{chain: &nftables.Chain{Name: "exit-inbound"}}
 	for _, p := range slices.Concat(c.Local, c.Senders) {
 		inbound.rules = append(inbound.rules, slices.Concat(matchAddress(p, source), withVerdict(expr.VerdictReturn)))
 	}
 	for _, opens := range [][]expr.Any{
 		slices.Concat(matchTCP(), matchTCPFlags(tcpSYN|tcpACK, tcpSYN)),
-		requests.matchRule(policy.Rule{Protocol: policy.ICMP}), requests.matchRule(policy.Rule{Protocol: policy.ICMPv6}), // only a request makes an entry
+		requests.matchRule(policy.Rule{Protocol: policy.ICMP}), // only an ICMP request creates an entry
+		requests.matchRule(policy.Rule{Protocol: policy.ICMPv6}),
 		slices.Concat(requests.matchRule(policy.Rule{Protocol: policy.UDP, Low: 1, High: lastSystemPort}),
 			comparePort(sourcePort, expr.CmpOpGt, lastSystemPort)),
 	} {
 		inbound.rules = append(inbound.rules, slices.Concat(opens, setConnMark(hostnet.MarkInbound)))
 	}
-	inbound.rules = append(inbound.rules, slices.Concat(matchMidstreamStart(), setConnMark(hostnet.MarkMidstream))) // also after DNAT
+	// This mark keeps hostnet.ReplyMark from the replies of an entry whose initiator is unknown, also after DNAT.
+	inbound.rules = append(inbound.rules, slices.Concat(matchMidstreamStart(), setConnMark(hostnet.MarkMidstream)))
 	return inbound
 }
 
@@ -206,8 +221,9 @@ const (
 	quotedDestination6 = 8 + 24
 )
 
-// exitErrorChains drop this host's ICMP errors about replies that came through the exit. They would take the uplink, and
-// show the server the public address of the site and a part of the packet.
+// exitErrorChains drop this host's ICMP errors about replies that came through the exit. Such an error would take the
+// uplink, and show the server the public address of the site and a part of the packet. The rules recognise the error by
+// the packet that it quotes, whose destination is in c.Senders.
 func exitErrorChains(link string, c ExitClient) []chainRules {
 	local := restrictTo("exit-error", []string{link}, c.Local, nil)
 	output := chainRules{chain: baseChain("exit-errors", nftables.ChainHookOutput, *nftables.ChainPriorityFilter), rules: [][]expr.Any{

@@ -48,6 +48,8 @@ func dropAfter(t time.Time, p netip.Prefix, f addressField) []expr.Any {
 	return slices.Concat(matchAddress(p, f), matchAfter(t), countAndDrop())
 }
 
+// matchAfter matches every packet once the host's clock is past t, in whole seconds. The kernel compares bytes, so the
+// rule first converts the time to big-endian.
 func matchAfter(t time.Time) []expr.Any {
 	const latest = 1 << 33 // in seconds, the year 2242; later times would overflow
 	return []expr.Any{

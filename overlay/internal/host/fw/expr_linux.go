@@ -9,6 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// The functions of this file return parts of nftables rules, which slices.Concat joins to a rule. A match loads a value
+// into register 1 and compares it. Quoted text in the comments is the same part in the syntax of nft.
+
 func withVerdict(kind expr.VerdictKind) []expr.Any { return []expr.Any{&expr.Verdict{Kind: kind}} }
 
 func jumpTo(chain string) []expr.Any {
@@ -152,6 +155,7 @@ const (
 // tcpChecksum is the offset of the checksum in a TCP header (RFC 9293, section 3.1).
 const tcpChecksum = 16
 
+// noChecksum tells setPort to update no checksum.
 const noChecksum = 0
 
 // matchChecksum compares the checksum of a UDP datagram with zero.
@@ -159,7 +163,8 @@ func matchChecksum(op expr.CmpOp) []expr.Any {
 	return compareTransport(udpChecksum, op, []byte{0, 0})
 }
 
-// setPort rewrites a port, and updates the checksum at an offset unless that is noChecksum.
+// setPort rewrites the port at an offset of the transport header. checksum is the offset of the checksum that the kernel
+// updates, or noChecksum.
 func setPort(offset uint32, port uint16, checksum uint32) []expr.Any {
 	write := &expr.Payload{
 		OperationType: expr.PayloadWrite, SourceRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2,
@@ -194,7 +199,7 @@ const (
 	tcpACK = 0x10
 )
 
-// matchTCPFlags compares some bits of byte 13 of a TCP header (RFC 9293, section 3.1).
+// matchTCPFlags matches if the flags within mask are want. The flags are byte 13 of a TCP header (RFC 9293, section 3.1).
 func matchTCPFlags(mask, want byte) []expr.Any {
 	return []expr.Any{
 		loadTransport(13, 1),

@@ -11,17 +11,18 @@ var optionalFeatures = map[features]string{
 	featureConntrack: "connections are not tracked, so an ACL cannot be enforced; that needs the module nft_ct",
 }
 
-// install sets the table, without the optional features that the kernel lacks. The kernel does not name such a feature,
-// so install tries each set of features. In ascending order, a set comes before every set that contains it.
+// install replaces the main table, without the optional features that the kernel lacks. The kernel's error does not name
+// the missing feature, so install tries to leave out each set of features until the table loads. It tries the bit masks
+// in ascending order, in which a set comes before every set that contains it, and so leaves out no more than necessary.
 func (f *Firewall) install(d Desired, foreign foreignNAT) (err error) {
 	for missing := range features(allFeatures + 1) {
-		if !missing.has(f.missing) {
+		if !missing.has(f.missing) { // this attempt would use a feature that the kernel has refused before
 			continue
 		}
 		without := d.without(missing)
 		chains := f.chains(without, foreign)
 		want := comments(without, chains)
-		err = f.set(chains, want)
+		err = f.replaceTable(chains, want)
 		if errors.Is(err, errors.ErrUnsupported) {
 			continue
 		}
@@ -39,7 +40,7 @@ func (f *Firewall) install(d Desired, foreign foreignNAT) (err error) {
 		f.rejected.read = 0
 		f.ruleComments = want
 		f.hits = newHitCounters(without)
-		f.lans = d.notInternet()
+		f.notInternet = d.notInternet()
 		f.installed++
 		f.log.Info("firewall table set", "table", f.table, "rules", len(want))
 		return nil

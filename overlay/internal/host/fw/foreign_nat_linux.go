@@ -9,30 +9,43 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Container engines and operators may add NAT rules on this host. Our table has the rules of this file only where
-// they are needed.
+// Container engines and operators may add NAT rules on this host. This file reads those rules, and builds the rules that
+// our table needs next to them: sourceChain chooses the source address of packets for the overlay before a foreign rule
+// does, and allowOriginalDestinations passes the packets whose destination a foreign rule has translated.
+// A host without foreign NAT gets none of these rules, unless Desired.Own needs SNAT.
 
-// foreignNAT describes the NAT rules of other programs.
+// foreignNAT is what our table needs to know about the rules of other programs, mainly about their NAT rules.
+// Every Apply and Repair derives it again from the ruleset, because those programs may change their rules at any time.
 type foreignNAT struct {
-	present   bool // a foreign rule does NAT
-	outbound  outbound
+	// present says that another program has a NAT chain in nftables, or has loaded the nat table of iptables-legacy.
+	present bool
+	// outbound says which unannounced sources may enter the overlay, and which sources a foreign rule masquerades.
+	outbound outbound
+	// reflected are the port forwards of an exit's public addresses, which our table repeats for packets from the tunnels.
 	reflected []portForward
-	offloaded string // see Firewall.Offloaded
+	// offloaded names a foreign chain whose flowtable may bypass the ACL. It is "" if there is no such chain, or if the ACL
+	// denies nothing.
+	offloaded string
 }
 
+// readForeignNAT reads the foreign rules and evaluates them for f.desired. chains are all nftables chains of the host.
+// Before the first Apply there is no desired state, and the result has only the field present.
 func (f *Firewall) readForeignNAT(c *nftables.Conn, chains []*nftables.Chain) foreignNAT {
 	rules, hasNAT := f.readForeignRules(c, chains)
-	t := foreignNAT{present: hasNAT}
+	nat := foreignNAT{present: hasNAT}
 	if f.desired != nil {
-		t.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
-		t.reflected = rules.uplinkForwards(*f.desired)
+		nat.outbound = rules.outbound(f.link, *f.desired, f.foreignNAT.outbound.blocked)
+		nat.reflected = rules.uplinkForwards(*f.desired)
 		if f.desired.Policy.Denies() {
-			t.offloaded = rules.offloadingChain(f.desired.tunnels(f.link))
+			nat.offloaded = rules.offloadingChain(f.desired.tunnels(f.link))
 		}
 	}
-	return t
+	return nat
 }
 
+// readForeignRules groups the base chains of other programs by their hook: first those among chains, which are all
+// nftables chains of the host, and then those of iptables-legacy. hasNAT is the value for foreignNAT.present.
+// The rules of an nftables chain are read through c only when an evaluation reaches that chain.
 func (f *Firewall) readForeignRules(c *nftables.Conn, chains []*nftables.Chain) (rules foreignRules, hasNAT bool) {
 	rs := newRuleset(c, chains)
 	for _, ch := range chains {
@@ -55,23 +68,34 @@ func (f *Firewall) readForeignRules(c *nftables.Conn, chains []*nftables.Chain) 
 	}
 	for _, l := range []legacy{legacy4, legacy6} {
 		tables := legacyTables(l)
-		read := func(hook legacyHook) []foreignChain {
-			if slices.Contains(tables, hook.table) {
-				if rs, base, err := l.read(hook); err == nil {
-					return []foreignChain{{rs, base}}
-				}
-			}
-			return nil
-		}
 		hasNAT = hasNAT || slices.Contains(tables, legacyPostrouting.table)
-		rules.sourceNAT = append(rules.sourceNAT, read(legacyPostrouting)...)
-		rules.forward = append(rules.forward, read(legacyForward)...)
+		rules.sourceNAT = append(rules.sourceNAT, l.readIfLoaded(legacyPostrouting, tables)...)
+		rules.forward = append(rules.forward, l.readIfLoaded(legacyForward, tables)...)
+		// Only uplinkForwards uses the DNAT chains and the filters, and it evaluates them only for the addresses of
+		// Policy.Public. Each legacy chain costs a copy of its whole table, so other hosts skip these chains.
 		if f.desired != nil && f.desired.Policy.Public != nil {
-			rules.destinationNAT = append(rules.destinationNAT, read(legacyPrerouting)...)
+			rules.destinationNAT = append(rules.destinationNAT, l.readIfLoaded(legacyPrerouting, tables)...)
 			rules.filters.addLegacy(l, tables)
 		}
 	}
 	return rules, hasNAT
+}
+
+// readIfLoaded returns the base chain of iptables-legacy for a hook, or nothing if its table is not among the loaded tables.
+//
+// A chain that cannot be read counts as absent, because an error would keep Apply from installing the main table at all.
+// Without the chain, our table still rejects unannounced sources by default, and reflects none of the chain's port
+// forwards. But it does not see that the chain restricts containers, and admits them.
+// The next Apply or Repair reads the chain again, and Diagnose reports an unreadable filter table.
+func (l legacy) readIfLoaded(hook legacyHook, loaded []string) []foreignChain {
+	if !slices.Contains(loaded, hook.table) {
+		return nil
+	}
+	rs, base, err := l.read(hook)
+	if err != nil {
+		return nil
+	}
+	return []foreignChain{{rs, base}}
 }
 
 // beforeSourceNAT is before NF_IP_PRI_NAT_SRC (netfilter_ipv4.h), where iptables and other programs do
@@ -90,11 +114,13 @@ func (f *Firewall) sourceChain(d Desired, foreign foreignNAT) chainRules {
 		return c
 	}
 	for _, p := range d.Prefixes {
-		if !slices.ContainsFunc(d.outbound.selected, func(s selector) bool { return s.namesOverlay && s.from.Overlaps(p) }) {
+		// A foreign rule that names the overlay interface translates its sources on purpose.
+		translatesOnPurpose := func(s selector) bool { return s.namesOverlay && s.from.Overlaps(p) }
+		if !slices.ContainsFunc(d.outbound.selected, translatesOnPurpose) {
 			c.rules = append(c.rules, keepSource(f.link, p))
 		}
 	}
-	translate := func(link string, subnets []netip.Prefix) {
+	translateToSource := func(link string, subnets []netip.Prefix) {
 		for _, p := range subnets {
 			c.rules = append(c.rules, slices.Concat(matchOutput(link), matchAddress(p, source), []expr.Any{
 				&expr.Immediate{Register: 1, Data: d.Source.AsSlice()},
@@ -102,22 +128,30 @@ func (f *Firewall) sourceChain(d Desired, foreign foreignNAT) chainRules {
 			}))
 		}
 	}
-	translate(f.link, slices.Concat(d.Own, d.outbound.masqueraded))
+	translateToSource(f.link, slices.Concat(d.Own, d.outbound.masqueraded))
 	for _, a := range d.meshAttached() {
-		translate(a.Link, d.containerSubnets())
+		translateToSource(a.Link, d.containerSubnets())
 	}
 	return c
 }
 
-// containerSubnets returns the unannounced subnets of containers. They reach attached peers with the address Source.
+// containerSubnets returns the unannounced subnets of containers that a foreign rule masquerades. These containers reach
+// attached peers with the address Source.
 func (d Desired) containerSubnets() []netip.Prefix {
 	return slices.DeleteFunc(slices.Clone(d.outbound.masqueraded), func(p netip.Prefix) bool {
-		return slices.ContainsFunc(d.Prefixes, p.Overlaps) || !slices.ContainsFunc(d.Networks, func(n Network) bool {
-			return slices.Contains(n.Subnets, p) && slices.Contains(d.outbound.containers, n.Link)
-		})
+		announced := slices.ContainsFunc(d.Prefixes, p.Overlaps)
+		return announced || !d.isOnContainerLink(p)
 	})
 }
 
+// isOnContainerLink reports whether p is a subnet of an interface that leads to containers or virtual machines.
+func (d Desired) isOnContainerLink(p netip.Prefix) bool {
+	return slices.ContainsFunc(d.Networks, func(n Network) bool {
+		return slices.Contains(n.Subnets, p) && slices.Contains(d.outbound.containers, n.Link)
+	})
+}
+
+// needsNAT reports whether chain "source" is needed: to precede foreign SNAT, or to translate the addresses in Own.
 func (d Desired) needsNAT(foreign foreignNAT) bool { return foreign.present || len(d.Own) > 0 }
 
 // keepSource translates the sources of this site's packets into the overlay to themselves, so that a rule which

@@ -34,7 +34,8 @@ type Config struct {
 	Keep bool
 	// Port is the UDP port of this run. Without Keep, the Egress of an earlier run lets the packets from Port pass.
 	Port uint16
-	// Files has the socket that owns the ACL's table after a takeover, and gets the socket from Detach. It may be nil.
+	// Files passes the socket that owns the ACL's table from one process to the next. Open takes the socket from Files,
+	// and Detach puts the socket there. Files may be nil.
 	Files *fdset.Set
 	// LogDrops lets the kernel report dropped sources to WatchDrops.
 	LogDrops bool
@@ -47,9 +48,8 @@ type Desired struct {
 	// MTU of the overlay interface in bytes, for the clamp that does not
 	// depend on a route; 0 for none. At least 576.
 	MTU int
-	// Restrict says that packets out of the overlay are forwarded to
-	// Prefixes only, and packets into it from allowed sources only. Packets for
-	// and from this host itself are not concerned.
+	// Restrict says that packets out of the overlay are forwarded only to Prefixes, and that packets into the overlay are
+	// forwarded only from allowed sources. Restrict does not apply to packets for and from this host itself.
 	Restrict bool
 	// Prefixes are the destinations that Restrict allows, normally the prefixes that this site announces.
 	Prefixes []netip.Prefix
@@ -61,7 +61,7 @@ type Desired struct {
 	// published port of a container.
 	Address netip.Addr
 	// Source is the IPv4 address that other sites and attached peers see where a foreign rule masquerades one of
-	// Networks. Other sites must accept it from this gateway. Not valid: the kernel chooses an address.
+	// Networks. Other sites must accept Source from this gateway. If Source is not valid, the kernel chooses an address.
 	Source netip.Addr
 	// Own are addresses of this host that are translated to Source too.
 	Own []netip.Prefix
@@ -98,7 +98,7 @@ type Desired struct {
 	Egress Egress
 	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
 	Ports Ports
-	// Unjoined are senders whose packets all stay at the port of the gateway.
+	// Unjoined are the senders that are exempt from Ports: their WireGuard packets stay at the port of the gateway too.
 	Unjoined []netip.AddrPort
 	// Map translates between the LANs and the mesh. Prefixes has the LAN side of the mapping.
 	Map netmap.Table
@@ -106,8 +106,8 @@ type Desired struct {
 	Policy policy.Filter
 	// OtherSites are the addresses of Remote that are not of this site or host. Only a Policy with Attached needs them.
 	OtherSites []netip.Prefix
-	// MeshOnly4 and MeshOnly6 are the interfaces whose packets the host would not forward without this gateway. They then
-	// reach only the mesh and its prefixes. Both need Restrict and an entry in Attached.
+	// MeshOnly4 and MeshOnly6 are the interfaces whose packets the host would not forward without this gateway. Those packets
+	// reach only the mesh and its prefixes. Both fields need Restrict and at least one entry in Attached.
 	MeshOnly4, MeshOnly6 []string
 	// CountTransit adds the counters of Firewall.Transit.
 	CountTransit bool
@@ -118,6 +118,7 @@ type Desired struct {
 	// Expiries end the access of peers to and from the overlay.
 	Expiries []Expiry
 
+	// The Firewall fills in the remaining fields before it builds the rules.
 	outbound     outbound         // derived from the fields above and from foreign rules
 	reflected    []portForward    // see foreignRules.uplinkForwards
 	dns          []netip.AddrPort // see RedirectDNS
@@ -127,32 +128,36 @@ type Desired struct {
 	logGroup     uint16           // the NFLOG group for dropped sources; 0 for none
 }
 
-// generation says where the rules of an ACL cache their verdicts. With the zero value, every packet meets the rules.
+// generation identifies one version of the ACL's rules, and the conntrack labels in which these rules cache their
+// verdicts (acl_cache_linux.go). With the zero value, nothing is cached and the rules evaluate every packet.
 type generation struct {
-	slot  int    // selects the conntrack labels, from 1
-	rules string // a digest
+	slot  int    // selects the conntrack labels; from 1 to generationSlots
+	rules string // the result of rulesDigest
 }
 
 // Exit lets connections out of the overlay and from attached interfaces go to the internet, masqueraded. The zero value
-// lets none.
+// allows no such connection.
 type Exit struct {
-	Uplinks  []string
-	Internet []netip.Prefix
-	// RepliesOnly are the uplinks, each with an address family, that forward only because of the exit.
+	Uplinks  []string       // the interfaces through which the connections leave
+	Internet []netip.Prefix // the allowed destinations
+	// RepliesOnly are the uplinks whose packets the host forwards only because of the exit. Our table lets only replies
+	// pass from there. Of each Prefix, only the address family counts.
 	RepliesOnly []Subnet
 }
 
-// ExitClient gives hostnet.ReplyMark to the packets of connections that came in from outside of the mesh.
+// ExitClient describes a host that sends to the internet through an exit node. Connections that came in from outside of
+// the mesh must not use the exit node, so our table gives hostnet.ReplyMark to their packets.
 type ExitClient struct {
 	Enabled bool
-	Uplinks []string       // without the uplinks that are a LAN too
-	Senders []netip.Prefix // whose connections to the internet use the exit
+	Uplinks []string       // the uplinks, except those that are a LAN too
+	Senders []netip.Prefix // the sources whose connections to the internet use the exit node
 	Local   []netip.Prefix // the destinations that are not the internet
 }
 
 // KillSwitch rejects the forwarded packets that belong to an exit node and are about to leave through another interface
 // than the overlay. It does not depend on routes or routing rules. The zero value rejects nothing.
 type KillSwitch struct {
+	// Senders are the sources whose connections to the internet use the exit node.
 	Senders []hostnet.Sender `json:"senders"`
 	// Except are the parts of site.Global that follow the routes of the host.
 	Except []netip.Prefix `json:"except"`
@@ -168,21 +173,22 @@ type portForward struct {
 	Protocol  policy.Protocol
 	Public    netip.Addr
 	Low, High uint16
-	To        netip.AddrPort // with port 0 if the port stays
+	To        netip.AddrPort // the destination after DNAT; port 0 means that DNAT keeps the port
 }
 
 // features is a set of nftables features that a kernel may lack.
 type features uint8
 
 const (
-	featureNAT features = 1 << iota // in tables of family inet
-	featureLog
-	featureReject
-	featureLabels    // of conntrack
-	featureConntrack // optional only while the ACL denies nothing
+	featureNAT       features = 1 << iota // NAT chains in tables of family inet
+	featureLog                            // the statements log and limit
+	featureReject                         // the statement reject
+	featureLabels                         // conntrack labels and zones
+	featureConntrack                      // conntrack itself, which is optional only while the ACL denies nothing
 	allFeatures      = 1<<iota - 1
 )
 
+// has reports whether f contains all features of other.
 func (f features) has(other features) bool { return f&other == other }
 
 // selector describes packets into the overlay. A prefix of length 0 stands for all addresses.
@@ -212,12 +218,13 @@ type Subnet struct {
 	Prefix netip.Prefix
 }
 
-// outbound classifies the unannounced sources of packets for the overlay.
+// outbound classifies the unannounced sources of packets for the overlay. foreignRules.outbound derives the classes
+// from the rules of other programs, and outboundChain turns them into our rules.
 type outbound struct {
-	selected    []selector     // by foreign rules that name the overlay interface or a remote destination
-	containers  []string       // the interfaces of containers and virtual machines
-	blocked     []Subnet       // neither selected nor container subnets, although a foreign rule translates them
-	masqueraded []netip.Prefix // get Desired.Source
+	selected    []selector     // admitted, because a foreign rule names the overlay interface or a remote destination
+	containers  []string       // admitted: the interfaces of containers and virtual machines
+	blocked     []Subnet       // rejected: a foreign rule translates these subnets, but they are neither selected nor containers
+	masqueraded []netip.Prefix // the sources that a foreign rule masquerades, and that our table translates to Desired.Source
 }
 
 // String is the input of the digest. Package fmt calls no method of an unexported field, and would print the pointer
@@ -293,7 +300,7 @@ const (
 )
 
 // digest identifies a desired state. The comment of each rule contains the digest, so that the next process can
-// adopt a table that is already as desired.
+// adopt a table that is already as desired. Each step hashes the previous sum together with some more fields.
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
@@ -336,7 +343,7 @@ func (d Desired) digestPolicy() string {
 	return fmt.Sprintf("%x", sum.Sum(nil))
 }
 
-// tableVersion changes whenever the same desired state is made into other rules.
+// tableVersion is an input of the digest. Change it whenever the same desired state results in other rules.
 const tableVersion = "15"
 
 // rejectChain counts and rejects the packets whose source may not enter the overlay.
@@ -363,7 +370,7 @@ type Port struct {
 	TCP    bool
 	// Sends says that this host also sends the first packet from the port, as it does to its peers.
 	Sends bool
-	// Any says that the port is of use if it is open on any interface, and not only if it is open on all.
+	// Any says that the port needs to be open on only one of the interfaces. Otherwise it must be open on all of them.
 	Any bool
 	// From is the sender of the incoming packets. The zero value stands for an unknown sender.
 	From netip.Addr
@@ -396,8 +403,9 @@ func (f Finding) String() string {
 
 // checkLink refuses an invalid interface name before the name gets into rules and commands.
 func checkLink(link string) error {
-	if link == "" || len(link) > 15 || link == "." || link == ".." ||
-		strings.ContainsFunc(link, func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune("/:\"'\\*$`;&|<>(){}", r) }) {
+	isUnsafe := func(r rune) bool { return r <= ' ' || r > '~' || strings.ContainsRune("/:\"'\\*$`;&|<>(){}", r) }
+	badLength := link == "" || len(link) > 15 // IFNAMSIZ, without the final zero byte
+	if badLength || link == "." || link == ".." || strings.ContainsFunc(link, isUnsafe) {
 		return fmt.Errorf("link %q: not an interface name that can stand in a rule", link)
 	}
 	return nil

@@ -19,36 +19,37 @@ import (
 
 // Firewall is our table in the kernel. Open returns a Firewall. Its methods are safe for concurrent use.
 type Firewall struct {
-	table string
-	link  string
+	table string // the name of the main table
+	link  string // the overlay interface
 	log   *slog.Logger
-	files *fdset.Set
+	files *fdset.Set // Config.Files
 	kernel
-	admitted atomic.Pointer[outbound] // for Admits
+	admitted atomic.Pointer[outbound] // a copy of foreignNAT.outbound, which Admits reads without the lock
 
-	semaphore    chan struct{} // see lock; guards the table and all fields below
-	closed       bool          // by Close or Detach
-	desired      *Desired      // the argument of the last Apply
-	ruleComments []string      // of the rules that we have installed or adopted
+	semaphore    chan struct{} // the lock, which protects the table and all fields below
+	closed       bool          // Close or Detach was called
+	desired      *Desired      // the argument of the last Apply; nil before the first Apply
+	ruleComments []string      // the comments of the rules that we have installed or adopted; nil before that
 	wanted       wantedTable
 	backoff      backoff
-	installed    uint64     // see Generation
-	foreignNAT   foreignNAT // at the last listing
+	installed    uint64     // how often the table was installed; see Generation
+	foreignNAT   foreignNAT // from the last time that apply could read the ruleset
 	protected    protectedACL
 	cache        verdictCache
 	drops        dropLog
 	hits         hitCounters
-	lans         []netip.Prefix   // Desired.notInternet of the table whose counters are read
-	dns          []netip.AddrPort // see RedirectDNS
+	notInternet  []netip.Prefix   // Desired.notInternet of the installed table, by which ExitTransit finds its counters
+	dns          []netip.AddrPort // the listeners of RedirectDNS
 	canRedirect  bool             // the kernel is known to support the rules for dns
-	countTransit bool             // see CountTransit
+	countTransit bool             // the argument of CountTransit
 	rejected     rejections
 	missing      features // the features that the kernel has refused
 }
 
-// wantedTable has the comments of the main table for a state. Most passes change nothing, and then build no rules.
+// wantedTable caches the rule comments that the main table should have. Most calls of Apply and Repair change nothing.
+// Such a call compares these comments with those in the kernel, and builds no rules.
 type wantedTable struct {
-	state    string
+	state    string // the cache key: the digest of the desired state, and foreignNAT.present
 	comments []string
 }
 
@@ -84,14 +85,15 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 			return err
 		}
 	}
-	if err := handleLeftover(); err != nil && !transient(err) && !errors.Is(err, errRulesetChanging) { // Apply replaces a table that remains
+	err := handleLeftover()
+	temporary := transient(err) || errors.Is(err, errRulesetChanging) // harmless, because Apply replaces a table that remains
+	if err != nil && !temporary {
 		return nil, fmt.Errorf("firewall: %w", err)
 	}
 	if err := f.inheritProtected(); err != nil {
 		return nil, fmt.Errorf("firewall: %w", err)
 	}
 	if cfg.LogDrops {
-		var err error
 		f.drops, err = k.openDropLog()
 		if err != nil {
 			f.log.Info("dropped sources and denials are not reported; that needs the module nfnetlink_log", "err", err)
@@ -101,8 +103,7 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 }
 
 // Apply makes the table as desired, in one transaction, unless the table is already as desired. It returns
-// *ContestedError, ErrClosed or the same errors as Open. After an error of the last two kinds, the table is
-// unchanged.
+// *ContestedError, ErrClosed or the same errors as Open. After ErrClosed or an error of Open, the table is unchanged.
 func (f *Firewall) Apply(d Desired) error {
 	if err := d.validate(); err != nil {
 		return fmt.Errorf("firewall: %w", err)
@@ -124,6 +125,8 @@ func (f *Firewall) Repair() error {
 	return f.repair()
 }
 
+// repair applies f.desired. While the table counts as contested, repair returns *ContestedError even if the table is as
+// desired. The caller holds the lock.
 func (f *Firewall) repair() error {
 	if f.closed {
 		return ErrClosed
@@ -140,8 +143,11 @@ func (f *Firewall) repair() error {
 	return nil
 }
 
+// apply reads the ruleset, completes d from the foreign rules, and updates our three tables: the owned table, the kill
+// switch and the main table. If the ruleset cannot be read, apply updates only the owned table, with the foreign rules
+// of the last reading.
 func (f *Firewall) apply(d Desired) error {
-	var known *kernelState
+	var known *kernelState // nil if the ruleset cannot be read
 	have, err := f.readState()
 	if err == nil {
 		known = &have
@@ -151,7 +157,7 @@ func (f *Firewall) apply(d Desired) error {
 	d.reflected = f.foreignNAT.reflected
 	d.generation = f.generationFor(d, known)
 	f.admitted.Store(new(d.outbound))
-	f.protect(d) // also if the main table cannot be read or set
+	f.updateProtected(d) // also if the main table cannot be read or set
 	if err != nil {
 		return err
 	}
@@ -161,7 +167,7 @@ func (f *Firewall) apply(d Desired) error {
 	return errors.Join(err, f.applyMain(d, have))
 }
 
-// applyMain makes the main table as desired.
+// applyMain makes the main table as desired. It compares tables by the comments of their rules, which contain the digest.
 func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	d.dns = f.dns
 	d.CountTransit = d.CountTransit || f.countTransit
@@ -175,25 +181,29 @@ func (f *Firewall) applyMain(d Desired, have kernelState) error {
 	}
 	want := f.wanted.comments
 	if have.exists && slices.Equal(have.comments, want) {
-		if f.ruleComments == nil { // the table of the previous process
+		if f.ruleComments == nil { // this process adopts the table of the previous process
 			f.hits = newHitCounters(d)
-			f.lans = d.notInternet()
+			f.notInternet = d.notInternet()
 		}
 		f.ruleComments = want
 		return nil
 	}
-	if f.ruleComments != nil && !slices.Equal(have.comments, f.ruleComments) {
-		if wait := f.backoff.lost(time.Now()); wait > 0 && f.protected.err == nil { // the only copy of the ACL does not wait
+	changedByOthers := f.ruleComments != nil && !slices.Equal(have.comments, f.ruleComments)
+	if changedByOthers {
+		wait := f.backoff.lost(time.Now())
+		// If the owned table has failed, the main table has the only copy of the ACL, and is restored at once.
+		if wait > 0 && f.protected.err == nil {
 			return &ContestedError{Table: f.table, Wait: wait}
 		}
 	}
+	// The new table counts from zero, so the counters of the old table are read a last time.
 	f.readRejected()
-	_ = f.countHits() // the new table counts from zero; without the old table there is nothing to count
+	_ = f.countHits() // without the old table there is nothing to count
 	return f.install(d, have.foreignNAT)
 }
 
-// set replaces the table in one transaction.
-func (f *Firewall) set(chains []chainRules, comments []string) error {
+// replaceTable replaces the table in one transaction. comments has one comment for each rule of the chains, in order.
+func (f *Firewall) replaceTable(chains []chainRules, comments []string) error {
 	c, err := f.conn()
 	if err != nil {
 		return err
@@ -282,15 +292,16 @@ func (f *Firewall) deleteTable() error {
 
 // kernelState describes the ruleset of the kernel.
 type kernelState struct {
-	exists      bool              // our table exists
+	exists      bool              // the main table exists
 	killSwitch  bool              // the table of the kill switch exists
-	comments    []string          // of the rules in our table, in order
-	chains      []*nftables.Chain // of our table
-	generations []generation
+	comments    []string          // the comments of the rules in the main table, in order
+	chains      []*nftables.Chain // the chains of the main table
+	generations []generation      // the generations of the ACLs of all gateways on this host
 	foreignNAT  foreignNAT
 }
 
-// readState reads one generation of the ruleset. A table with a rule that lacks our comment is not ours.
+// readState reads a consistent snapshot of the ruleset. It returns ErrForeignTable if the table with our name has a rule
+// that lacks our comment.
 func (f *Firewall) readState() (have kernelState, err error) {
 	err = f.readConsistently(func() (err error) {
 		have, err = f.readStateOnce()

@@ -24,7 +24,11 @@ func (d Desired) joinedTunnels(link string) []string {
 }
 
 // hostTunnelRules returns the rules of the forward chain for the host tunnels. An isolated tunnel exchanges no packet with
-// the overlay. Where only this gateway has enabled forwarding, a tunnel gains nothing but the mesh from that.
+// the overlay.
+//
+// The host may forward an address family only because this gateway has enabled forwarding. That must not open anything
+// but the mesh to a host tunnel. In such a family, an isolated tunnel forwards nothing. Another host tunnel reaches only
+// what chain "attached" allows, and its peers do not reach each other.
 func hostTunnelRules(link string, d Desired) (rules [][]expr.Any) {
 	add := func(parts ...[]expr.Any) { rules = append(rules, slices.Concat(parts...)) }
 	for _, a := range d.Attached {
@@ -61,6 +65,7 @@ func meshOnlyRules(d Desired) (rules [][]expr.Any) {
 	restrict := func(links []string, family byte) {
 		for _, link := range links {
 			// With br_netfilter, the packets between the ports of a bridge pass this hook without being routed.
+			// The rule therefore matches only the packets that leave through another interface.
 			leaves := compareMeta(expr.MetaKeyOIFNAME, expr.CmpOpNeq, append([]byte(link), 0))
 			rules = append(rules, slices.Concat(matchInput(link), leaves, matchFamily(family), jumpTo("attached")))
 		}

@@ -18,33 +18,33 @@ import (
 // legacy is the kernel interface of iptables-legacy for one address family. Its tables are read whole and converted
 // to nftables rules, so that the same code evaluates both kinds of rule.
 type legacy struct {
-	command string // of the tools
-	names   string // file with the names of the tables that are loaded, for the namespace of the calling thread
-	family  nftables.TableFamily
-	domain  int // of the socket for getsockopt
-	level   int // of the socket options
+	command   string // the name of the program that manages these rules
+	namesFile string // file with the names of the tables that are loaded, for the namespace of the calling thread
+	family    nftables.TableFamily
+	domain    int // of the socket for getsockopt
+	level     int // of the socket options
 
 	// Layout of struct ipt_entry (netfilter_ipv4/ip_tables.h) and of struct
 	// ip6t_entry (netfilter_ipv6/ip6_tables.h).
-	addresses int // the size of the addresses and masks at the start of an entry
-	offsets   int // the offset of target_offset and next_offset
-	header    int // the size of the struct
+	addressesSize int // the size of the addresses and masks at the start of an entry
+	offsetsAt     int // the offset of target_offset and next_offset
+	headerSize    int // the size of the struct
 }
 
 var (
 	legacy4 = legacy{
-		command: "iptables-legacy", names: "/proc/thread-self/net/ip_tables_names", family: nftables.TableFamilyIPv4,
-		domain: unix.AF_INET, level: unix.SOL_IP, addresses: 4 * 4, offsets: 88, header: 112,
+		command: "iptables-legacy", namesFile: "/proc/thread-self/net/ip_tables_names", family: nftables.TableFamilyIPv4,
+		domain: unix.AF_INET, level: unix.SOL_IP, addressesSize: 4 * 4, offsetsAt: 88, headerSize: 112,
 	}
 	legacy6 = legacy{
-		command: "ip6tables-legacy", names: "/proc/thread-self/net/ip6_tables_names", family: nftables.TableFamilyIPv6,
-		domain: unix.AF_INET6, level: unix.SOL_IPV6, addresses: 4 * 16, offsets: 140, header: 168,
+		command: "ip6tables-legacy", namesFile: "/proc/thread-self/net/ip6_tables_names", family: nftables.TableFamilyIPv6,
+		domain: unix.AF_INET6, level: unix.SOL_IPV6, addressesSize: 4 * 16, offsetsAt: 140, headerSize: 168,
 	}
 )
 
 // legacyTables returns the names of the tables that are loaded. Reading any other table would load that table.
 func legacyTables(l legacy) []string {
-	b, err := os.ReadFile(l.names)
+	b, err := os.ReadFile(l.namesFile)
 	if err != nil {
 		return nil // the kernel does not have the legacy interface, or it is unused
 	}
@@ -69,9 +69,9 @@ const (
 // legacyInfo is struct ipt_getinfo.
 type legacyInfo struct {
 	name                  [nameLen]byte
-	hooks                 uint32
-	entry, underflow      [5]uint32
-	entryCount, entrySize uint32
+	hooks                 uint32    // a bit for each hook that has a base chain in the table
+	entry, underflow      [5]uint32 // for each hook, the offsets of the first rule and of the policy
+	entryCount, entrySize uint32    // entrySize is the size of all entries together
 }
 
 // legacyEntries is the head of struct ipt_get_entries; the entries follow at a
@@ -103,7 +103,7 @@ func (l legacy) read(h legacyHook) (*ruleset, *nftables.Chain, error) {
 	return l.decode(h, b, info.entry[*h.hook], info.underflow[*h.hook])
 }
 
-// load returns the entries of a table as the kernel has them.
+// load returns the entries of a table as the kernel has them. It first asks for their size, and then for the entries.
 func (l legacy) load(table string) (legacyInfo, []byte, error) {
 	fd, err := unix.Socket(l.domain, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 	if err != nil {
@@ -146,11 +146,11 @@ var errEntries = errors.New("entries of the old iptables interface in an unknown
 
 // legacyEntry is one entry of a table, split into its parts.
 type legacyEntry struct {
-	offset int
-	head   []byte
+	offset int    // from the start of the table; a jump names its destination by this offset
+	head   []byte // struct ipt_entry or struct ip6t_entry
 	match  []byte // all matches
-	target string
-	data   []byte // of the target
+	target string // the name of the target; "" for a standard verdict or a jump
+	data   []byte // the data of the target
 }
 
 // split cuts a table into its entries.
@@ -158,16 +158,16 @@ func (l legacy) split(table []byte) ([]legacyEntry, error) {
 	var all []legacyEntry
 	for at := 0; at < len(table); {
 		e := table[at:]
-		if len(e) < l.header {
+		if len(e) < l.headerSize {
 			return nil, errEntries
 		}
-		target := int(binary.NativeEndian.Uint16(e[l.offsets:]))
-		next := int(binary.NativeEndian.Uint16(e[l.offsets+2:]))
-		if target < l.header || next < target+extHeader || next > len(e) {
+		target := int(binary.NativeEndian.Uint16(e[l.offsetsAt:]))
+		next := int(binary.NativeEndian.Uint16(e[l.offsetsAt+2:]))
+		if target < l.headerSize || next < target+extHeader || next > len(e) {
 			return nil, errEntries
 		}
 		all = append(all, legacyEntry{
-			offset: at, head: e[:l.header], match: e[l.header:target],
+			offset: at, head: e[:l.headerSize], match: e[l.headerSize:target],
 			target: cString(e[target+2 : target+extHeader-1]), data: e[target+extHeader : next],
 		})
 		at += next
@@ -199,7 +199,7 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 			rs.chains[keyOf(t, name)] = &nftables.Chain{Table: t, Name: name}
 		}
 	}
-	current := ""
+	current := "" // the chain of the entry; "" for the entries of other base chains, which are left out
 	for _, e := range entries {
 		if e.target == "ERROR" {
 			current = ""
@@ -232,7 +232,7 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 	if base.Policy == nil {
 		return nil, nil, errEntries
 	}
-	for k := range rs.chains { // an empty chain is known, too
+	for k := range rs.chains { // an empty chain needs an entry too, or rulesOf would ask nftables for its rules
 		rs.rules[k] = append([]*nftables.Rule{}, rs.rules[k]...)
 	}
 	return rs, base, nil
@@ -242,10 +242,11 @@ func (l legacy) decode(h legacyHook, table []byte, entry, underflow uint32) (*ru
 // Revision 0 is shorter.
 const natRangeSize = 40
 
-// rule converts an entry to an nftables rule.
+// rule converts an entry to an nftables rule. names has the user-defined chains by the offset of their first rule.
 func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error) {
 	r := &nftables.Rule{}
-	links := e.head[l.addresses:]
+	// After the addresses, the head has two interface names, their two masks, the protocol, and two bytes of flags.
+	links := e.head[l.addressesSize:]
 	protocol := binary.NativeEndian.Uint16(links[4*unix.IFNAMSIZ:])
 	flags := links[4*unix.IFNAMSIZ+2]
 	inverted := links[4*unix.IFNAMSIZ+3]
@@ -253,11 +254,11 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 		flags = links[4*unix.IFNAMSIZ+3]
 		inverted = links[4*unix.IFNAMSIZ+4]
 	}
-	size := l.addresses / 4 // source, destination, and their masks
+	size := l.addressesSize / 4 // the head begins with the source, the destination, and their two masks
 	for i, f := range []addressField{source, destination} {
 		addr := e.head[i*size:][:size]
 		mask := e.head[(2+i)*size:][:size]
-		if len(bytes.Trim(mask, "\x00")) > 0 {
+		if len(bytes.Trim(mask, "\x00")) > 0 { // a mask of zeros matches every address
 			r.Exprs = append(r.Exprs, loadAddress(byte(l.family), f),
 				&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(size), Mask: mask, Xor: make([]byte, size)},
 				&expr.Cmp{Op: cmpOp(inverted&(invertFrom<<i) != 0), Register: 1, Data: addr})
@@ -265,7 +266,7 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 	}
 	for i, key := range []expr.MetaKey{expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME} {
 		mask := links[(2+i)*unix.IFNAMSIZ:][:unix.IFNAMSIZ]
-		if n := bytes.Count(mask, []byte{0xff}); n > 0 {
+		if n := bytes.Count(mask, []byte{0xff}); n > 0 { // the mask covers the bytes of the name that must match
 			name := links[i*unix.IFNAMSIZ:][:n]
 			r.Exprs = append(r.Exprs, compareMeta(key, cmpOp(inverted&(invertIn<<i) != 0), name)...)
 		}
@@ -273,28 +274,13 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 	if protocol != 0 {
 		r.Exprs = append(r.Exprs, compareMeta(expr.MetaKeyL4PROTO, cmpOp(inverted&invertProto != 0), []byte{byte(protocol)})...)
 	}
-	for rest := e.match; len(rest) > 0; {
-		if len(rest) < extHeader {
-			return nil, errEntries
-		}
-		size := int(binary.NativeEndian.Uint16(rest))
-		if size < extHeader || size > len(rest) {
-			return nil, errEntries
-		}
-		m := &expr.Match{Name: cString(rest[2 : extHeader-1]), Rev: uint32(rest[extHeader-1])}
-		m.Info, _ = xt.Unmarshal(m.Name, xt.TableFamily(l.family), m.Rev, rest[extHeader:size]) // a match that cannot be decoded gives unknownMatch
-		r.Exprs = append(r.Exprs, m)
-		rest = rest[size:]
+	matches, err := l.matches(e.match)
+	if err != nil {
+		return nil, err
 	}
+	r.Exprs = append(r.Exprs, matches...)
 	if e.target != "" {
-		target := &expr.Target{Name: e.target}
-		if e.target == "DNAT" && len(e.data) >= natRangeSize {
-			target.Info, _ = xt.Unmarshal(e.target, xt.TableFamily(l.family), 1, e.data) // without it, the rule is not reflected
-		}
-		if e.target == "REDIRECT" {
-			target.Info, _ = xt.Unmarshal(e.target, xt.TableFamily(l.family), 0, e.data)
-		}
-		r.Exprs = append(r.Exprs, target)
+		r.Exprs = append(r.Exprs, l.target(e))
 		return r, nil
 	}
 	if len(e.data) < 4 {
@@ -304,7 +290,7 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 	if l.family == nftables.TableFamilyIPv6 {
 		isGoto = flags&flagGoto6 != 0
 	}
-	v := int(int32(binary.NativeEndian.Uint32(e.data)))
+	v := int(int32(binary.NativeEndian.Uint32(e.data))) // a verdict if it is negative, or else the offset of a rule
 	switch name, isChain := names[v]; {
 	case v == xtReturn:
 		r.Exprs = append(r.Exprs, &expr.Verdict{Kind: expr.VerdictReturn})
@@ -316,6 +302,39 @@ func (l legacy) rule(e legacyEntry, names map[int]string) (*nftables.Rule, error
 		r.Exprs = append(r.Exprs, &expr.Verdict{Kind: expr.VerdictJump, Chain: name})
 	} // a rule without a verdict only counts
 	return r, nil
+}
+
+// matches converts the matches of an entry, each of which is a struct xt_entry_match with its data.
+func (l legacy) matches(data []byte) ([]expr.Any, error) {
+	var all []expr.Any
+	for rest := data; len(rest) > 0; {
+		if len(rest) < extHeader {
+			return nil, errEntries
+		}
+		size := int(binary.NativeEndian.Uint16(rest))
+		if size < extHeader || size > len(rest) {
+			return nil, errEntries
+		}
+		m := &expr.Match{Name: cString(rest[2 : extHeader-1]), Rev: uint32(rest[extHeader-1])}
+		// A match that cannot be decoded evaluates to unknownMatch.
+		m.Info, _ = xt.Unmarshal(m.Name, xt.TableFamily(l.family), m.Rev, rest[extHeader:size])
+		all = append(all, m)
+		rest = rest[size:]
+	}
+	return all, nil
+}
+
+// target converts the named target of an entry. It decodes the data only for DNAT and REDIRECT, whose destination NAT
+// reflection needs. If that data cannot be decoded, the rule is not reflected.
+func (l legacy) target(e legacyEntry) *expr.Target {
+	target := &expr.Target{Name: e.target}
+	if e.target == "DNAT" && len(e.data) >= natRangeSize {
+		target.Info, _ = xt.Unmarshal(e.target, xt.TableFamily(l.family), 1, e.data)
+	}
+	if e.target == "REDIRECT" {
+		target.Info, _ = xt.Unmarshal(e.target, xt.TableFamily(l.family), 0, e.data)
+	}
+	return target
 }
 
 func cmpOp(inverted bool) expr.CmpOp {

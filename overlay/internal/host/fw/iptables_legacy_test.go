@@ -23,18 +23,18 @@ func verdict(v int32) []byte { return binary.NativeEndian.AppendUint32(nil, uint
 // encode returns the table and where each entry begins.
 func (l legacy) encode(rules []oldRule) (table []byte, at []uint32) {
 	for _, r := range rules {
-		e := make([]byte, l.header+extHeader)
+		e := make([]byte, l.headerSize+extHeader)
 		for i, name := range []string{r.in, r.out} {
-			copy(e[l.addresses+i*unix.IFNAMSIZ:], name)
+			copy(e[l.addressesSize+i*unix.IFNAMSIZ:], name)
 			if name != "" {
-				copy(e[l.addresses+(2+i)*unix.IFNAMSIZ:], slices.Repeat([]byte{0xff}, len(name)+1))
+				copy(e[l.addressesSize+(2+i)*unix.IFNAMSIZ:], slices.Repeat([]byte{0xff}, len(name)+1))
 			}
 		}
-		copy(e[l.header+2:], r.target)
+		copy(e[l.headerSize+2:], r.target)
 		e = append(e, r.data...)
 		e = append(e, make([]byte, -len(e)&7)...)
-		binary.NativeEndian.PutUint16(e[l.offsets:], uint16(l.header))
-		binary.NativeEndian.PutUint16(e[l.offsets+2:], uint16(len(e)))
+		binary.NativeEndian.PutUint16(e[l.offsetsAt:], uint16(l.headerSize))
+		binary.NativeEndian.PutUint16(e[l.offsetsAt+2:], uint16(len(e)))
 		at = append(at, uint32(len(table)))
 		table = append(table, e...)
 	}

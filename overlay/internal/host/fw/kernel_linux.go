@@ -17,9 +17,10 @@ import (
 
 // kernel opens netlink connections to nftables. The zero value uses the real kernel.
 type kernel struct {
-	fake nltest.Func // of a test
+	fake nltest.Func // answers in place of the kernel in a test
 }
 
+// conn returns a connection of the nftables library.
 func (k kernel) conn(options ...nftables.ConnOption) (*nftables.Conn, error) {
 	c, err := nftables.New(append(options, nftables.WithTestDial(k.fake), nftables.WithSockOptions(growBuffers))...)
 	if err != nil {
@@ -46,6 +47,7 @@ func growBuffers(c *netlink.Conn) error {
 	return nil
 }
 
+// dial returns a plain netlink socket, for the messages that the nftables library cannot encode or decode.
 func (k kernel) dial() (*netlink.Conn, error) {
 	if k.fake != nil {
 		return nltest.Dial(k.fake), nil
@@ -84,17 +86,17 @@ var errRulesetChanging = errors.New("the rules change faster than they can be re
 func (k kernel) readConsistently(list func() error) error {
 	err := errRulesetChanging
 	for range maxReadAttempts {
-		before, e := k.generation()
-		if e == nil {
-			e = list()
+		before, listErr := k.rulesetGeneration()
+		if listErr == nil {
+			listErr = list()
 		}
-		if transient(e) {
-			err = e
+		if transient(listErr) {
+			err = listErr
 			continue
 		}
-		after, e2 := k.generation()
-		if before == after || e2 != nil {
-			return errors.Join(e, e2)
+		after, afterErr := k.rulesetGeneration()
+		if before == after || afterErr != nil {
+			return errors.Join(listErr, afterErr)
 		}
 	}
 	return err
@@ -111,14 +113,14 @@ func transient(err error) bool {
 	return false
 }
 
-// generation returns the generation ID of the ruleset, which each transaction increments.
-func (k kernel) generation() (uint32, error) {
+// rulesetGeneration returns the generation ID of the ruleset, which each transaction increments.
+func (k kernel) rulesetGeneration() (uint32, error) {
 	replies, err := k.request(unix.NFT_MSG_GETGEN, 0, nftables.TableFamilyUnspecified)
 	if err != nil {
 		return 0, fmt.Errorf("count changes: %w", err)
 	}
 	for _, a := range replies {
-		if id, ok := generationOf(a); ok {
+		if id, ok := rulesetGenerationOf(a); ok {
 			return id, nil
 		}
 	}
@@ -143,12 +145,12 @@ func (k kernel) comments(table string) ([]string, error) {
 		if err != nil {
 			return nil, fmt.Errorf("list rules: %w", err)
 		}
-		in := ""
+		ruleTable := ""
 		comment := ""
 		for d.Next() {
 			switch d.Type() {
 			case unix.NFTA_RULE_TABLE:
-				in = d.String()
+				ruleTable = d.String()
 			case unix.NFTA_RULE_USERDATA:
 				comment, _ = userdata.GetString(d.Bytes(), userdata.TypeComment)
 			}
@@ -156,7 +158,7 @@ func (k kernel) comments(table string) ([]string, error) {
 		if err := d.Err(); err != nil {
 			return nil, fmt.Errorf("list rules: %w", err)
 		}
-		if in == table { // old kernels list the rules of all tables
+		if ruleTable == table { // old kernels list the rules of all tables
 			all = append(all, comment)
 		}
 	}
@@ -171,8 +173,9 @@ func nftablesMessage(kind uint16) netlink.HeaderType {
 	return netlink.HeaderType(unix.NFNL_SUBSYS_NFTABLES<<8 | kind)
 }
 
-// generationOf reads the message with which the kernel ends a transaction.
-func generationOf(m netlink.Message) (id uint32, ok bool) {
+// rulesetGenerationOf returns the generation ID in the message with which the kernel ends a transaction. ok is false for
+// every other message.
+func rulesetGenerationOf(m netlink.Message) (id uint32, ok bool) {
 	if m.Header.Type != nftablesMessage(unix.NFT_MSG_NEWGEN) || len(m.Data) < nfgenmsgLen {
 		return 0, false
 	}
@@ -197,9 +200,9 @@ func kernelError(err error) error {
 		return nil
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("no permission to change the firewall (run as root or grant CAP_NET_ADMIN): %w", err)
-		// These errors come from a kernel without nfnetlink, nf_tables, the inet family or a type of expression.
 	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.EPROTONOSUPPORT),
 		errors.Is(err, unix.EAFNOSUPPORT), errors.Is(err, unix.ENOENT):
+		// These errors come from a kernel without nfnetlink, nf_tables, the inet family or a type of expression.
 		return fmt.Errorf("kernel lacks nftables, or a part that is needed (nft_rt, nft_exthdr): %w: %w", errors.ErrUnsupported, err)
 	}
 	return err

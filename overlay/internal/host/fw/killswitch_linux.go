@@ -23,8 +23,9 @@ func SetKillSwitch(link string, s KillSwitch) error {
 // killSwitchName is the name of the table. No process owns the table, so it outlasts a crash.
 func killSwitchName(link string) string { return TableName(link) + "/exit" }
 
+// setKillSwitch makes the table of the kill switch as s describes it, unless the table is already so.
 func (k kernel) setKillSwitch(link string, s KillSwitch) error {
-	table := &Firewall{table: killSwitchName(link), link: link, kernel: k}
+	table := &Firewall{table: killSwitchName(link), link: link, kernel: k} // only for its methods that read and write a table
 	if len(s.Senders) == 0 {
 		return table.remove()
 	}
@@ -42,7 +43,7 @@ func (k kernel) setKillSwitch(link string, s KillSwitch) error {
 		if slices.Equal(have, want) {
 			return nil
 		}
-		err = table.set(chains, want)
+		err = table.replaceTable(chains, want)
 		if !errors.Is(err, errors.ErrUnsupported) {
 			break
 		}
@@ -50,6 +51,10 @@ func (k kernel) setKillSwitch(link string, s KillSwitch) error {
 	return err
 }
 
+// chains returns the chains of the kill switch. The base chain lets the packets from and to the overlay pass, and the
+// packets with hostnet.ReplyMark. It sends the other packets of s.Senders to "kill-switch-destinations". That chain rejects
+// the packets for s.Mesh on an uplink, and the packets for the internet unless s.Except or s.Exempt covers them.
+// With withICMP, the sender gets an ICMP error.
 func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICMP bool) []chainRules {
 	if len(s.Senders) == 0 {
 		return nil
@@ -89,6 +94,7 @@ func (s KillSwitch) chains(link string, priority nftables.ChainPriority, withICM
 	return []chainRules{forward, destinations, mesh, reject}
 }
 
+// matchSelector matches the packets that a routing rule selects.
 func matchSelector(s hostnet.Selector) (match []expr.Any) {
 	if s.From.IsValid() {
 		match = append(match, matchAddress(s.From, source)...)

@@ -21,8 +21,8 @@ func isEgressChain(c *nftables.Chain) bool {
 	return strings.HasPrefix(c.Name, "egress") || c.Name == leakChain
 }
 
-// reduceToEgress deletes the other chains of the main table in one transaction, and lets the packets from a local UDP
-// port pass, unless port is 0. It deletes a table that has no chain of Egress.
+// reduceToEgress deletes all chains of the main table except those of Egress, in one transaction. Unless port is 0, it
+// also lets the packets from that local UDP port pass. It deletes a table that has no chain of Egress.
 func (f *Firewall) reduceToEgress(port uint16) error {
 	have, err := f.readState()
 	if err != nil || !have.exists {

@@ -49,6 +49,7 @@ func Marks(link string) (uint32, error) {
 	return bits | more, nil
 }
 
+// marks is Marks for the rules of nftables. A chain that cannot be read may set any mark.
 func (k kernel) marks(link string) (uint32, error) {
 	c, err := k.conn()
 	if err != nil {
@@ -77,14 +78,15 @@ func (k kernel) marks(link string) (uint32, error) {
 	return bits, nil
 }
 
-// marksOf returns the bits that a rule can set. It ignores a mark that the rule copies from a connection, because
-// another rule has set that mark.
+// marksOf returns the bits that a rule can set. In a rule that sets a mark, every constant of 32 bits counts as a part of
+// that mark, and a value from a map, a number generator or a hash counts as anyMark. marksOf ignores a mark that the rule
+// copies from a connection, because another rule has set that mark.
 func marksOf(r *nftables.Rule) uint32 {
-	sets := slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
+	setsMark := slices.ContainsFunc(r.Exprs, func(e expr.Any) bool {
 		switch e := e.(type) {
 		case *expr.Meta:
 			return e.SourceRegister && e.Key == expr.MetaKeyMARK
-		case *expr.Ct: // the library reads the register of a load alone
+		case *expr.Ct: // the library decodes the register only for a load, so register 0 means "ct mark set"
 			return e.Key == expr.CtKeyMARK && e.Register == 0
 		}
 		return false
@@ -97,19 +99,19 @@ func marksOf(r *nftables.Rule) uint32 {
 				bits |= markOfTarget(e.Name, *info)
 			}
 		case *expr.Immediate:
-			if sets && len(e.Data) == 4 {
+			if setsMark && len(e.Data) == 4 {
 				bits |= binary.NativeEndian.Uint32(e.Data)
 			}
 		case *expr.Bitwise:
-			if sets && len(e.Xor) == 4 {
+			if setsMark && len(e.Xor) == 4 {
 				bits |= binary.NativeEndian.Uint32(e.Xor)
 			}
 		case *expr.Lookup:
-			if sets && e.IsDestRegSet && e.DestRegister != unix.NFT_REG_VERDICT {
+			if setsMark && e.IsDestRegSet && e.DestRegister != unix.NFT_REG_VERDICT {
 				return anyMark
 			}
 		case *expr.Numgen, *expr.Hash:
-			if sets {
+			if setsMark {
 				return anyMark
 			}
 		}

@@ -8,8 +8,10 @@ import (
 )
 
 // snatChains masquerade the connections that come out of a tunnel and go to Desired.Masquerade or to the internet. The ACL
-// has seen their real source by then. Attached peers see real sources too, also through another gateway of the site, and so does
-// that gateway: while it restarts, the packets of its own connections come through this gateway.
+// has seen their real source by then.
+//
+// Attached peers see the real sources, also if they are attached to another gateway of the site. That gateway sees the
+// real sources too, because the packets of its own connections come through this gateway while it restarts.
 //
 // The postrouting hook knows the incoming interface since Linux 5.5 (commit 28f8bfd1ac94).
 func snatChains(link string, d Desired) []chainRules {
@@ -31,7 +33,7 @@ func snatChains(link string, d Desired) []chainRules {
 	for _, p := range d.Masquerade {
 		hide.rules = append(hide.rules, append(matchAddress(p, destination), &expr.Counter{}, &expr.Masq{}))
 	}
-	for _, p := range d.Prefixes { // a LAN may be on the uplink
+	for _, p := range d.Prefixes { // a LAN may be on the uplink, and its hosts are not the internet
 		hide.rules = append(hide.rules, slices.Concat(matchAddress(p, destination), withVerdict(expr.VerdictReturn)))
 	}
 	for _, uplink := range d.Exit.Uplinks {
@@ -40,7 +42,7 @@ func snatChains(link string, d Desired) []chainRules {
 	return []chainRules{base, hide}
 }
 
-// tunnels returns the overlay interface and the attached interfaces.
+// tunnels returns the overlay interface, followed by the attached interfaces.
 func (d Desired) tunnels(link string) []string {
 	links := []string{link}
 	for _, a := range d.Attached {

@@ -12,6 +12,7 @@ import (
 // clampChain returns the chain that clamps the MSS of the segments that matchSYN has matched.
 func clampChain(link string, d Desired) chainRules {
 	c := chainRules{chain: &nftables.Chain{Name: "clamp"}}
+	// clamp adds the rule that clamps to the route, and unless mtu is 0, the rules that clamp to that MTU.
 	clamp := func(match []expr.Any, mtu int) {
 		c.rules = append(c.rules, slices.Concat(match, clampToRoute()))
 		if mtu != 0 {
@@ -33,8 +34,10 @@ func clampChain(link string, d Desired) chainRules {
 // after two bytes (RFC 9293, section 3.2).
 const tcpOptionMSS = 2
 
+// writeMSS writes register 1 to the MSS option of a segment. The kernel never raises the MSS.
 var writeMSS = &expr.Exthdr{SourceRegister: 1, Type: tcpOptionMSS, Offset: 2, Len: 2, Op: expr.ExthdrOpTcpopt}
 
+// clampToRoute is "tcp option maxseg size set rt mtu".
 func clampToRoute() []expr.Any {
 	return []expr.Any{
 		&expr.Rt{Register: 1, Key: expr.RtTCPMSS},

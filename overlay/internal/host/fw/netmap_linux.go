@@ -97,7 +97,8 @@ func mapTo(p netip.Prefix, f addressField, kind expr.NATType) []expr.Any {
 	return append(loadMapped(p, f), &expr.NAT{Type: kind, Family: uint32(familyOf(p)), RegAddrMin: 1})
 }
 
-// rewriteDestination is mapTo for one packet, without conntrack. It ends the chain.
+// rewriteDestination rewrites the destination as mapTo does, but only in this packet and without conntrack. It then
+// accepts the packet, which ends the chain.
 func rewriteDestination(p netip.Prefix) []expr.Any {
 	const headerChecksum = 10 // RFC 791
 	write := loadAddress(familyOf(p), destination)
@@ -115,13 +116,13 @@ func rewriteDestination(p netip.Prefix) []expr.Any {
 	return append(loadMapped(p, destination), write, &expr.Verdict{Kind: expr.VerdictAccept})
 }
 
-// loadMapped puts the address with the same host bits in p into register 1.
+// loadMapped loads an address of the packet into register 1, and replaces its network bits with those of p.
 func loadMapped(p netip.Prefix, f addressField) []expr.Any {
 	network := p.Addr().AsSlice()
 	zero, _ := netip.AddrFromSlice(make([]byte, len(network)))
-	host := cidr.Last(netip.PrefixFrom(zero, p.Bits())).AsSlice()
+	hostMask := cidr.Last(netip.PrefixFrom(zero, p.Bits())).AsSlice()
 	return []expr.Any{
 		loadAddress(familyOf(p), f),
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(len(network)), Mask: host, Xor: network},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(len(network)), Mask: hostMask, Xor: network},
 	}
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// sourceCounters counts the packets that the LANs send into the overlay, by the longest prefix that has their source.
+// sourceCounters returns the chain that counts the packets that the LANs send into the overlay. A packet counts for the
+// longest of d.Prefixes that contains its source. Test packets and packets from tunnels count for no prefix.
 func sourceCounters(link string, d Desired) countingChain[netip.Prefix] {
 	c := newCountingChain[netip.Prefix](baseChain("transit-sources", nftables.ChainHookForward, afterAll))
 	c.addUnnamed(matchOutput(link), matchUDPPayload(TestOutbound), countAndAccept())
@@ -40,8 +41,8 @@ func (d Desired) needsConntrack() bool {
 	return d.Policy.Denies() || len(d.Map) > 0 || len(d.Masquerade) > 0 || len(d.Exit.Uplinks) > 0
 }
 
-// untrackedCounter counts the packets out of the overlay that a notrack rule has matched, before the ACL drops them.
-// The counter has the name of the link.
+// untrackedCounter returns the chain that counts the packets out of the overlay that a notrack rule has matched, before
+// the ACL drops them. The only named counter has the name of the link.
 func untrackedCounter(link string) countingChain[string] {
 	c := newCountingChain[string](baseChain("transit-untracked", nftables.ChainHookPrerouting, *nftables.ChainPriorityConntrack+1))
 	c.addUnnamed(matchInput(link), matchUDPPayload(TestInbound), countAndAccept())
@@ -61,7 +62,8 @@ func (f *Firewall) Untracked() (packets uint64, needed bool, _ error) {
 	return counters[f.link], true, err
 }
 
-// localCounter counts the packets out of the overlay for this host. Forwarded packets do not pass its hook.
+// localCounter returns the chain that counts the packets out of the overlay for this host. Forwarded packets do not pass
+// its hook.
 func localCounter(link string) chainRules {
 	return chainRules{baseChain(inputChain, nftables.ChainHookInput, beforeAll), [][]expr.Any{slices.Concat(matchInput(link), count())}}
 }
@@ -77,6 +79,7 @@ func (f *Firewall) Routed() (Routed, error) {
 	defer func() { _ = conn.CloseLasting() }()
 	forwarded, errForwarded := f.readCounters(conn, forwardChain)
 	local, errLocal := f.readCounters(conn, inputChain)
+	// The forward chain counts at its jumps to "inbound" and "outbound", and the input chain has one counter.
 	if len(forwarded) != 2 || len(local) != 1 {
 		return Routed{}, fmt.Errorf("read counters: %w", cmp.Or(errForwarded, errLocal, errChainChanged))
 	}

@@ -23,7 +23,8 @@ func (f *Firewall) Offloaded() string {
 	return f.foreignNAT.offloaded
 }
 
-// offloadingChain searches the forward chains and the targets of their jumps.
+// offloadingChain names the first foreign chain that may offload the connections of one of the tunnels, or returns "".
+// It searches the forward chains and the targets of their jumps.
 func (r foreignRules) offloadingChain(tunnels []string) string {
 	for _, c := range r.forward {
 		if found := c.offloadingChain(c.base, tunnels, make(map[*nftables.Chain]bool)); found != nil {
@@ -33,6 +34,7 @@ func (r foreignRules) offloadingChain(tunnels []string) string {
 	return ""
 }
 
+// offloadingChain returns the first chain with such a rule, among chain and the chains that it jumps to, or nil.
 func (c foreignChain) offloadingChain(chain *nftables.Chain, tunnels []string, visited map[*nftables.Chain]bool) *nftables.Chain {
 	if chain == nil || visited[chain] {
 		return nil
@@ -63,7 +65,8 @@ func offloads(e expr.Any) bool {
 	return false
 }
 
-// mayMatchLink is false if a rule compares the names of both interfaces so that neither interface can be link.
+// mayMatchLink reports whether a rule may match a packet from or to link. It is false only if the rule's comparisons of
+// interface names exclude link both as the incoming and as the outgoing interface.
 func mayMatchLink(r *nftables.Rule, link string) bool {
 	name := append([]byte(link), 0)
 	excluded := make(map[expr.MetaKey]bool)
@@ -75,7 +78,8 @@ func mayMatchLink(r *nftables.Rule, link string) bool {
 		}
 		// A name with a wildcard has no final NUL.
 		equal := bytes.HasPrefix(name, compare.Data) || bytes.HasPrefix(compare.Data, name)
-		if equal == (compare.Op == expr.CmpOpNeq) {
+		negated := compare.Op == expr.CmpOpNeq
+		if equal == negated { // the comparison fails for link
 			excluded[load.Key] = true
 		}
 	}

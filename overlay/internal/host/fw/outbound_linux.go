@@ -11,8 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/model/cidr"
 )
 
-// outboundChain rejects the sources that may not enter the overlay. Other sites accept only announced sources, but
-// a masquerade rule gives such a source to any packet, so this host must filter before SNAT.
+// outboundChain returns the chain that rejects the sources that may not enter the overlay. Other sites accept only
+// announced sources, but a masquerade rule gives such a source to any packet, so this host must filter before SNAT.
+// The first rule that matches decides, and the last rule rejects the rest.
 func outboundChain(d Desired, foreign foreignNAT) chainRules {
 	c := chainRules{chain: &nftables.Chain{Name: "outbound"}}
 	pass := func(match []expr.Any) {
@@ -21,6 +22,7 @@ func outboundChain(d Desired, foreign foreignNAT) chainRules {
 	reject := func(match []expr.Any) {
 		c.rules = append(c.rules, slices.Concat(match, count(), jumpTo(rejectChain)))
 	}
+	// passPrefixes passes the prefixes that contain d.Address, or with !withAddress, the prefixes that do not.
 	passPrefixes := func(withAddress bool) {
 		for _, p := range d.Prefixes {
 			if p.Contains(d.Address) == withAddress {
@@ -36,12 +38,13 @@ func outboundChain(d Desired, foreign foreignNAT) chainRules {
 	for _, a := range d.meshAttached() { // their endpoints check the sources
 		pass(matchInput(a.Link))
 	}
-	for _, uplink := range d.Exit.Uplinks {
+	for _, uplink := range d.Exit.Uplinks { // the replies from the internet at an exit node
 		pass(slices.Concat(matchInput(uplink), matchReply(), matchStatus(ctSourceNAT, true)))
 	}
 	if foreign.present { // published ports, port forwards and Kubernetes services
 		pass(matchStatus(ctDestinationNAT, true))
 	}
+	// A selector with a source prefix overrides the blocked subnets. A selector for any source does not.
 	for _, s := range d.outbound.selected {
 		if s.from.Bits() > 0 {
 			pass(s.match())
@@ -76,9 +79,14 @@ func (f *Firewall) Blocked() []Subnet {
 // network that a foreign rule has selected.
 func (f *Firewall) Admits(link string, from netip.Addr) bool {
 	o := f.admitted.Load()
-	return o != nil && (slices.Contains(o.containers, link) || slices.ContainsFunc(o.selected, func(s selector) bool {
-		return (s.link == link || s.link == "" && s.from.Bits() > 0) && s.from.Contains(from)
-	}))
+	if o == nil {
+		return false
+	}
+	selects := func(s selector) bool {
+		namesSource := s.link == "" && s.from.Bits() > 0 // a selector for every interface and every source does not count
+		return (s.link == link || namesSource) && s.from.Contains(from)
+	}
+	return slices.Contains(o.containers, link) || slices.ContainsFunc(o.selected, selects)
 }
 
 // foreignRules are the base chains of other programs that a forwarded packet passes.
@@ -87,16 +95,18 @@ type foreignRules struct {
 	filters                            inboundFilters // complete only at an exit
 }
 
-// outbound classifies the unannounced sources. wasBlocked is from the previous call.
+// outbound classifies the unannounced sources, by evaluating the foreign rules for a packet from each directly connected
+// subnet to the overlay. wasBlocked is the field blocked of the previous result.
 func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o outbound) {
 	overlay := Network{Link: link, Index: int(indexOf(link))}
-	// translate evaluates the SNAT rules for the packet of a subnet. In doubt, the foreign rules do the translation.
-	translate := func(subnet netip.Prefix, p packet) snatResult {
-		f := r.snatResultOf(p)
-		if f == snatMasquerade && subnet.Addr().Is4() && d.Source.IsValid() {
+	// evaluateSNAT evaluates the SNAT rules for a packet of a subnet, and adds a masqueraded IPv4 subnet to o.masqueraded.
+	// If the result is uncertain, our table leaves the translation to the foreign rules.
+	evaluateSNAT := func(subnet netip.Prefix, p packet) snatResult {
+		snat := r.snatResultOf(p)
+		if snat == snatMasquerade && subnet.Addr().Is4() && d.Source.IsValid() {
 			o.masqueraded = append(o.masqueraded, subnet)
 		}
-		return f
+		return snat
 	}
 	o.selected = r.selectedBySNAT(overlay, d)
 	for _, s := range o.selected {
@@ -105,7 +115,7 @@ func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o o
 			to = s.to.Addr()
 		}
 		if s.from.Bits() > 0 {
-			translate(s.from, packetFrom(Network{Link: s.link}, s.from).towards(overlay, to))
+			evaluateSNAT(s.from, packetFrom(Network{Link: s.link}, s.from).towards(overlay, to))
 		}
 	}
 	for _, n := range d.Networks {
@@ -115,12 +125,27 @@ func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o o
 		for _, prefix := range n.Subnets {
 			subnet := Subnet{n.Link, prefix}
 			p := packetFrom(n, prefix).towards(overlay, d.remoteAddress(prefix))
-			switch f := translate(prefix, p); {
-			case n.Uplink || cidr.CoveredBy(prefix, d.Prefixes):
-			case len(r.sourceNAT) == 0 && slices.Contains(wasBlocked, subnet): // between the flush and the load of a firewall restart
+			snat := evaluateSNAT(prefix, p)
+			if n.Uplink || cidr.CoveredBy(prefix, d.Prefixes) { // an uplink or an announced subnet gets no class
+				continue
+			}
+			// A firewall that restarts has no NAT rules between its flush and its load. The subnet stays blocked meanwhile.
+			if len(r.sourceNAT) == 0 && slices.Contains(wasBlocked, subnet) {
 				o.blocked = append(o.blocked, subnet)
-			case r.mayHaveContainers(n, prefix, f, d) && r.admitContainers(&o, n, prefix, overlay, d):
-			case (f == snatMasquerade || f == snatOther) && len(ruleSearch{d.Remote, isSourceNAT}.in(r.sourceNAT, p, prefix)) == 0:
+				continue
+			}
+			if r.mayHaveContainers(n, prefix, snat, d) {
+				admitted := r.admitContainers(&o, n, prefix, overlay, d)
+				if admitted {
+					continue
+				}
+			}
+			if snat != snatMasquerade && snat != snatOther {
+				continue
+			}
+			// SNAT would give the subnet another source. The subnet is blocked unless a rule does that on purpose for the mesh.
+			selected := ruleSearch{d.Remote, isSourceNAT}.find(r.sourceNAT, p, prefix)
+			if len(selected) == 0 {
 				o.blocked = append(o.blocked, subnet)
 			}
 		}
@@ -130,11 +155,14 @@ func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o o
 	return o
 }
 
-// mayHaveContainers reports whether a subnet appears to have containers or virtual machines. intoOverlay is the
-// effect of SNAT on the subnet's packets for other sites.
+// mayHaveContainers reports whether an unannounced subnet appears to have containers or virtual machines. intoOverlay is
+// the effect of SNAT on the subnet's packets for other sites.
 func (r foreignRules) mayHaveContainers(n Network, subnet netip.Prefix, intoOverlay snatResult, d Desired) bool {
-	virtual := n.Virtual == hostnet.VirtualNetwork || n.Virtual == hostnet.VirtualCable && intoOverlay != snatNone
-	if n.Virtual == hostnet.VirtualNested && intoOverlay != snatNone {
+	hasSNAT := intoOverlay != snatNone
+	vethWithSNAT := n.Virtual == hostnet.VirtualCable && hasSNAT
+	virtual := n.Virtual == hostnet.VirtualNetwork || vethWithSNAT
+	if n.Virtual == hostnet.VirtualNested && hasSNAT {
+		// This host is a container itself, so the veth may lead to a LAN or to a nested container.
 		// A container engine exempts the packets within its network from its NAT rule, by interface or by destination.
 		virtual = r.snatResultOf(packetFrom(n, subnet).towards(n, lastHost(subnet))) == snatNone
 	}
@@ -142,15 +170,16 @@ func (r foreignRules) mayHaveContainers(n Network, subnet netip.Prefix, intoOver
 }
 
 // admitContainers adds to o the packets that a container subnet may send into the overlay, and reports whether
-// there is any such packet. A restriction of one subnet holds for the whole interface, and so for both address
-// families.
+// there is any such packet. It admits the whole interface, unless the firewall restricts one of the interface's subnets.
+// That restriction then holds for the whole interface, and so for both address families. Of a restricted interface,
+// admitContainers admits only the packets that a forward rule accepts for the mesh.
 func (r foreignRules) admitContainers(o *outbound, n Network, subnet netip.Prefix, overlay Network, d Desired) bool {
 	from := func(s netip.Prefix) packet { return packetFrom(n, s).towards(overlay, d.remoteAddress(s)) }
 	if !slices.ContainsFunc(n.Subnets, func(s netip.Prefix) bool { return r.restricted(from(s), d) }) {
 		o.containers = append(o.containers, n.Link)
 		return true
 	}
-	accepted := ruleSearch{d.Remote, acceptsSender}.in(r.forward, from(subnet), subnet)
+	accepted := ruleSearch{d.Remote, acceptsSender}.find(r.forward, from(subnet), subnet)
 	for _, s := range accepted {
 		s.link = n.Link
 		o.selected = append(o.selected, s)
@@ -158,22 +187,25 @@ func (r foreignRules) admitContainers(o *outbound, n Network, subnet netip.Prefi
 	return len(accepted) > 0
 }
 
-// restricted reports whether the firewall restricts the sender of p towards an announced LAN. Such a sender must not
-// appear at other sites with an address of that LAN. Container engines isolate their bridges from each other, so
-// announced bridges count only if no LAN is open to the sender. While no LAN is announced, the granted LANs count.
+// restricted reports whether the firewall keeps the sender of p out of an announced LAN. Such a sender must not appear at
+// other sites with an address of that LAN.
+//
+// Container engines isolate their bridges from each other, so a drop towards an announced bridge counts only if no LAN is
+// open to the sender. While no LAN is announced, the granted LANs count instead.
 func (r foreignRules) restricted(p packet, d Desired) bool {
 	for _, prefixes := range [][]netip.Prefix{d.Prefixes, d.Granted} {
-		var open, closed bool
+		var open, closed bool // the sender reaches some LAN; the sender is kept out of some bridge
 		for _, lan := range d.Networks {
 			for _, subnet := range lan.Subnets {
 				at := slices.IndexFunc(prefixes, subnet.Overlaps)
 				if lan.Link == p.in || familyOf(subnet) != p.family || at < 0 {
 					continue
 				}
-				if prefixes[at].Bits() > subnet.Bits() {
+				if prefixes[at].Bits() > subnet.Bits() { // only a part of the subnet is in the mesh
 					subnet = prefixes[at]
 				}
-				drops := slices.ContainsFunc(r.forward, func(c foreignChain) bool { return c.restricts(p.towards(lan, lastHost(subnet)), p) })
+				toLAN := p.towards(lan, lastHost(subnet))
+				drops := slices.ContainsFunc(r.forward, func(c foreignChain) bool { return c.restricts(toLAN, p) })
 				if drops && lan.Virtual != hostnet.VirtualNetwork {
 					return true
 				}
@@ -188,8 +220,9 @@ func (r foreignRules) restricted(p packet, d Desired) bool {
 	return false
 }
 
-// restricts reports whether the chain drops packets for a LAN by default, whatever its exceptions are, or has a drop
-// rule for the sender that does not apply towards the overlay. An ipset cannot be read here, and may contain the LAN.
+// restricts reports whether the chain keeps a sender out of a LAN. toLAN and toOverlay are packets of that sender.
+// The chain does so if it drops the packets for the LAN by default, whatever its exceptions are. It also does so if it has
+// a drop rule for the sender that may apply towards the LAN, and does not apply towards the overlay.
 func (c foreignChain) restricts(toLAN, toOverlay packet) bool {
 	if !c.sees(toLAN) {
 		return false
@@ -197,7 +230,9 @@ func (c foreignChain) restricts(toLAN, toOverlay packet) bool {
 	lan := c.rules.evaluate(c.base, toLAN)
 	overlay := c.rules.evaluate(c.base, toOverlay)
 	return lan.drop || slices.ContainsFunc(lan.drops, func(d dropRule) bool {
-		return d.namesSender && (!slices.Contains(overlay.drops, d) || slices.ContainsFunc(d.rule.Exprs, matchesIPSet))
+		onlyTowardsLAN := !slices.Contains(overlay.drops, d)
+		usesIPSet := slices.ContainsFunc(d.rule.Exprs, matchesIPSet) // an ipset cannot be read here, and may contain the LAN
+		return d.namesSender && (onlyTowardsLAN || usesIPSet)
 	})
 }
 

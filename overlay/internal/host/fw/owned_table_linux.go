@@ -21,24 +21,25 @@ type ownedTable struct {
 	conn   *netlink.Conn
 	family nftables.TableFamily
 	name   string
-	err    error // of encoding
+	err    error // the errors of encoding messages, which commit returns
 }
 
-// openOwned creates an empty table.
+// openOwned opens a socket, and creates an empty table that this socket owns.
 func (k kernel) openOwned(family nftables.TableFamily, name string) (*ownedTable, error) {
 	conn, err := k.dial()
 	if err != nil {
 		return nil, err
 	}
 	t := &ownedTable{conn: conn, family: family, name: name}
-	if err := errors.Join(growBuffers(conn), t.commit(t.create())); err != nil {
+	if err := errors.Join(growBuffers(conn), t.commit(t.createMessage())); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
 	return t, nil
 }
 
-// inheritOwned returns the table that the socket fd owns. The library cannot wrap a socket, so fd replaces a socket
-// of the library. The runtime then does not poll the socket, but commit needs no polling.
+// inheritOwned returns the table that the socket fd owns. The library cannot wrap an existing socket, so inheritOwned
+// lets the library open a socket and duplicates fd over that descriptor. The Go runtime then does not poll the socket,
+// but commit needs no polling.
 func (k kernel) inheritOwned(family nftables.TableFamily, name string, fd int) (*ownedTable, error) {
 	conn, err := k.dial()
 	if err != nil {
@@ -46,9 +47,9 @@ func (k kernel) inheritOwned(family nftables.TableFamily, name string, fd int) (
 	}
 	raw, err := conn.SyscallConn()
 	if err == nil {
-		var replaced error
-		err = raw.Control(func(own uintptr) { replaced = unix.Dup3(fd, int(own), unix.O_CLOEXEC) })
-		err = errors.Join(err, replaced)
+		var dupErr error
+		err = raw.Control(func(own uintptr) { dupErr = unix.Dup3(fd, int(own), unix.O_CLOEXEC) })
+		err = errors.Join(err, dupErr)
 	}
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
@@ -56,38 +57,39 @@ func (k kernel) inheritOwned(family nftables.TableFamily, name string, fd int) (
 	return &ownedTable{conn: conn, family: family, name: name}, nil
 }
 
-// close deletes the table first, because a child process has a copy of the socket until its exec.
+// close deletes the table and closes the socket. Closing alone may leave the table in force, because a child process has
+// a copy of the socket until its exec.
 func (t *ownedTable) close() error {
-	_ = t.commit(t.delete()) // after an error, the table ends with the socket
+	_ = t.commit(t.deleteMessage()) // after an error, the table ends with the socket
 	return t.conn.Close()
 }
 
 // replace sets the content of the table, in one transaction.
 func (t *ownedTable) replace(chains []chainRules) error {
-	batch := []netlink.Message{t.delete(), t.create()}
+	batch := []netlink.Message{t.deleteMessage(), t.createMessage()}
 	for _, c := range chains {
-		batch = append(batch, t.chain(c.chain))
+		batch = append(batch, t.chainMessage(c.chain))
 	}
 	for _, c := range chains {
 		for _, exprs := range c.rules {
-			batch = append(batch, t.rule(c.chain.Name, exprs))
+			batch = append(batch, t.ruleMessage(c.chain.Name, exprs))
 		}
 	}
 	return t.commit(batch...)
 }
 
-func (t *ownedTable) create() netlink.Message {
+func (t *ownedTable) createMessage() netlink.Message {
 	return t.message(unix.NFT_MSG_NEWTABLE, netlink.Create|netlink.Excl, func(a *netlink.AttributeEncoder) {
 		a.Uint32(unix.NFTA_TABLE_FLAGS, tableOwner)
 	})
 }
 
-func (t *ownedTable) delete() netlink.Message {
+func (t *ownedTable) deleteMessage() netlink.Message {
 	return t.message(unix.NFT_MSG_DELTABLE, 0, func(*netlink.AttributeEncoder) {})
 }
 
-// chain adds a chain; a base chain is of type filter, with the policy accept.
-func (t *ownedTable) chain(c *nftables.Chain) netlink.Message {
+// chainMessage returns the message that adds a chain. A base chain is of type filter, with the policy accept.
+func (t *ownedTable) chainMessage(c *nftables.Chain) netlink.Message {
 	return t.message(unix.NFT_MSG_NEWCHAIN, netlink.Create, func(a *netlink.AttributeEncoder) {
 		a.String(unix.NFTA_CHAIN_NAME, c.Name)
 		if c.Hooknum == nil {
@@ -105,8 +107,11 @@ func (t *ownedTable) chain(c *nftables.Chain) netlink.Message {
 	})
 }
 
-// rule appends a rule to a chain. The functions in last encode expressions that the library does not know.
-func (t *ownedTable) rule(chain string, exprs []expr.Any, last ...func(*netlink.AttributeEncoder) error) netlink.Message {
+// ruleMessage returns the message that appends a rule to a chain. The functions in last encode further expressions, which
+// the library does not know.
+func (t *ownedTable) ruleMessage(
+	chain string, exprs []expr.Any, last ...func(*netlink.AttributeEncoder) error,
+) netlink.Message {
 	return t.message(unix.NFT_MSG_NEWRULE, netlink.Create|netlink.Append, func(a *netlink.AttributeEncoder) {
 		a.String(unix.NFTA_RULE_CHAIN, chain)
 		a.Nested(unix.NFTA_RULE_EXPRESSIONS, func(a *netlink.AttributeEncoder) error {
@@ -135,8 +140,8 @@ func (t *ownedTable) message(kind uint16, flags netlink.HeaderFlags, fill func(*
 	}
 }
 
-// commit makes all changes or none. The kernel answers before the write returns: with an error for each message that
-// fails, or else with the one acknowledgement that is requested.
+// commit sends a batch as one transaction, which makes all changes or none. The kernel answers before the write returns:
+// with an error for each message that fails, or else with the acknowledgement that commit requests for the last message.
 func (t *ownedTable) commit(batch ...netlink.Message) error {
 	delimiter := func(kind netlink.HeaderType) []netlink.Message {
 		return []netlink.Message{{Header: netlink.Header{Type: kind, Flags: netlink.Request}, Data: []byte{0, 0, 0, unix.NFNL_SUBSYS_NFTABLES}}}
@@ -145,7 +150,8 @@ func (t *ownedTable) commit(batch ...netlink.Message) error {
 		return t.err
 	}
 	batch[len(batch)-1].Header.Flags |= netlink.Acknowledge
-	if _, err := t.conn.SendMessages(slices.Concat(delimiter(unix.NFNL_MSG_BATCH_BEGIN), batch, delimiter(unix.NFNL_MSG_BATCH_END))); err != nil {
+	transaction := slices.Concat(delimiter(unix.NFNL_MSG_BATCH_BEGIN), batch, delimiter(unix.NFNL_MSG_BATCH_END))
+	if _, err := t.conn.SendMessages(transaction); err != nil {
 		return err
 	}
 	_, err := t.conn.Receive()
@@ -162,6 +168,7 @@ func (t *ownedTable) discardReplies() {
 	if err != nil {
 		return
 	}
+	// The loop ends with EAGAIN when the socket is empty. Control fails only for a closed socket, which has no replies.
 	_ = raw.Control(func(fd uintptr) {
 		for err == nil || errors.Is(err, unix.ENOBUFS) {
 			_, _, err = unix.Recvfrom(int(fd), make([]byte, 1), unix.MSG_DONTWAIT)

@@ -34,12 +34,15 @@ func (f *Firewall) ForwardsPort(flow policy.Flow) (bool, error) {
 const maxPortRanges = 1024
 
 // uplinkForwards returns the ports of an exit's public addresses that foreign rules forward and admit for every source.
+// It considers only the public addresses that this host has itself, because the rules of a NAT router in front of the host
+// are unknown. If there is only one uplink, it also stands for the public addresses on other interfaces.
 func (r foreignRules) uplinkForwards(d Desired) (all []portForward) {
 	uplinks := slices.DeleteFunc(slices.Clone(d.Networks), func(n Network) bool { return !slices.Contains(d.Exit.Uplinks, n.Link) })
 	public := d.Policy.PublicAddresses()
-	for _, own := range d.Addresses { // the rules of a NAT in front of the host are unknown
+	for _, own := range d.Addresses {
 		for _, n := range uplinks {
-			if slices.Contains(public, own.Prefix) && (own.Link == n.Link || len(uplinks) == 1) {
+			arrivesHere := own.Link == n.Link || len(uplinks) == 1
+			if arrivesHere && slices.Contains(public, own.Prefix) {
 				all = append(all, r.forwardsAt(d, n, policy.TCP, own.Prefix.Addr())...)
 				all = append(all, r.forwardsAt(d, n, policy.UDP, own.Prefix.Addr())...)
 			}
@@ -48,7 +51,8 @@ func (r foreignRules) uplinkForwards(d Desired) (all []portForward) {
 	return all
 }
 
-// forwardsAt evaluates the first port of each range that the rules treat alike.
+// forwardsAt returns the port forwards of one public address and protocol. It goes through the ports in ascending ranges:
+// openTarget evaluates the first port that remains, and ends the range where the rules may give another result.
 func (r foreignRules) forwardsAt(d Desired, uplink Network, protocol policy.Protocol, public netip.Addr) (all []portForward) {
 	var ports portRange
 	for range maxPortRanges {
@@ -58,8 +62,8 @@ func (r foreignRules) forwardsAt(d Desired, uplink Network, protocol policy.Prot
 		ports = portRange{ports.high + 1, math.MaxUint16}
 		to := r.openTarget(d, uplink, protocol, public, &ports)
 		switch last := len(all) - 1; {
-		case !to.IsValid():
-		case last >= 0 && all[last].To == to && all[last].High+1 == ports.low:
+		case !to.IsValid(): // the ports stay closed
+		case last >= 0 && all[last].To == to && all[last].High+1 == ports.low: // the range continues the previous forward
 			all[last].High = ports.high
 		default:
 			all = append(all, portForward{protocol, public, ports.low, ports.high, to})
@@ -68,8 +72,9 @@ func (r foreignRules) forwardsAt(d Desired, uplink Network, protocol policy.Prot
 	return all
 }
 
-// openTarget returns portForward.To, or the zero value unless every source of the internet certainly reaches that
-// destination. It narrows ports to the range for which the result holds.
+// openTarget returns portForward.To for the port ports.low of a public address. It returns the zero value unless every
+// source of the internet certainly reaches that destination: exactly one DNAT rule must match, with a constant target,
+// and no filter may drop the packet. openTarget narrows ports to the range for which the result holds.
 func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Protocol, public netip.Addr, ports *portRange) netip.AddrPort {
 	before := packetTo(uplink, protocol, netip.AddrPortFrom(public, ports.low), ports)
 	found := r.dnatRules(before)
@@ -77,7 +82,7 @@ func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Prot
 		return netip.AddrPort{}
 	}
 	onUplink := func(s Subnet) bool { return s.Link == uplink.Link && s.Prefix.Addr().Is4() == public.Is4() }
-	var primary netip.Addr
+	var primary netip.Addr // the first address of the uplink, to which REDIRECT leads
 	if i := slices.IndexFunc(d.Addresses, onUplink); i >= 0 {
 		primary = d.Addresses[i].Prefix.Addr()
 	}
@@ -85,6 +90,8 @@ func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Prot
 	if !to.Addr().IsGlobalUnicast() || to.Addr().Is4() != public.Is4() {
 		return netip.AddrPort{}
 	}
+
+	// The filters after DNAT see the new destination, and the outgoing interface if only one interface is connected to it.
 	host := cidr.Host(to.Addr())
 	after := packetTo(uplink, protocol, netip.AddrPortFrom(to.Addr(), cmp.Or(to.Port(), ports.low)), ports)
 	after.translated = true
@@ -94,7 +101,9 @@ func (r foreignRules) openTarget(d Desired, uplink Network, protocol policy.Prot
 		after.out = connected[0].Link
 		after.outIndex = uint32(connected[0].Index)
 	}
-	if after.forwarded && slices.ContainsFunc(d.Exit.RepliesOnly, onUplink) || !r.filters.admit(before, after) {
+	// On an uplink in RepliesOnly, our own table forwards no new connection from the internet.
+	droppedByUs := after.forwarded && slices.ContainsFunc(d.Exit.RepliesOnly, onUplink)
+	if droppedByUs || !r.filters.admit(before, after) {
 		return netip.AddrPort{}
 	}
 	return to
@@ -111,10 +120,12 @@ func (p portForward) match(v view) []expr.Any {
 
 // translates reports whether DNAT changes the address or the port of the packets.
 func (p portForward) translates() bool {
-	keepsPort := p.To.Port() == 0 || p.Low <= p.To.Port() && p.To.Port() <= p.High
+	targetInRange := p.Low <= p.To.Port() && p.To.Port() <= p.High
+	keepsPort := p.To.Port() == 0 || targetInRange
 	return p.To.Addr() != p.Public || !keepsPort
 }
 
+// reflectionChains returns the chains that do the DNAT of d.reflected for the packets from the tunnels.
 func reflectionChains(link string, d Desired) []chainRules {
 	if len(d.reflected) == 0 {
 		return nil
@@ -142,9 +153,9 @@ func packetTo(n Network, protocol policy.Protocol, to netip.AddrPort, ports *por
 	p := packet{family: familyOf(cidr.Host(to.Addr())), in: n.Link, inIndex: uint32(n.Index), to: to.Addr(), ports: ports}
 	switch protocol {
 	case policy.TCP:
-		p.tcp = to.Port()
+		p.tcpPort = to.Port()
 	case policy.UDP:
-		p.udp = to.Port()
+		p.udpPort = to.Port()
 	}
 	return p
 }

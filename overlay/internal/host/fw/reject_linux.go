@@ -12,6 +12,7 @@ const (
 	icmpv6SourcePolicy = 5  // source address failed ingress/egress policy (RFC 4443, section 3.1)
 )
 
+// rejectSource returns rejectChain, which counts and drops every packet. With withICMP, the sender gets an ICMP error.
 func rejectSource(withICMP bool) chainRules {
 	c := chainRules{chain: &nftables.Chain{Name: rejectChain}, rules: [][]expr.Any{{&expr.Counter{}}}}
 	if withICMP {
@@ -39,8 +40,8 @@ func (f *Firewall) TakeRejected() (packets uint64) {
 	return packets
 }
 
-// readRejected adds the packets that the kernel has counted since the last call.
-// After an error the next call catches up.
+// readRejected adds the packets that the kernel has counted since the last call to f.rejected.pending. It ignores errors,
+// because the next call catches up.
 func (f *Firewall) readRejected() {
 	if f.ruleComments == nil || f.closed {
 		return

@@ -14,7 +14,7 @@ type ruleset struct {
 	chains map[chainKey]*nftables.Chain
 	rules  map[chainKey][]*nftables.Rule
 	sets   map[setKey][]nftables.SetElement
-	errs   []error
+	errs   []error // the failed reads of rules and sets
 }
 
 type chainKey struct {
@@ -39,14 +39,16 @@ func newRuleset(c *nftables.Conn, chains []*nftables.Chain) *ruleset {
 
 func keyOf(t *nftables.Table, name string) chainKey { return chainKey{t.Family, t.Name, name} }
 
-// hasChain reports whether a chain of that name is in the same table.
+// hasChain reports whether the table of the chain beside also has a chain with the given name.
 func (rs *ruleset) hasChain(beside *nftables.Chain, name string) bool {
 	return rs.chains[keyOf(beside.Table, name)] != nil
 }
 
-// unreadableRule stands for rules that cannot be read. Such rules may accept any packet.
+// unreadableRule stands for rules that cannot be read. Such rules may accept any packet. The empty Range expresses that,
+// because it compares a register that nothing has loaded, and therefore evaluates to unknownMatch.
 var unreadableRule = &nftables.Rule{Exprs: []expr.Any{&expr.Range{}, &expr.Verdict{Kind: expr.VerdictAccept}}}
 
+// rulesOf returns the rules of a chain. If they cannot be read, it records the error and returns only unreadableRule.
 func (rs *ruleset) rulesOf(c *nftables.Chain) []*nftables.Rule {
 	k := keyOf(c.Table, c.Name)
 	rules, ok := rs.rules[k]
@@ -62,6 +64,7 @@ func (rs *ruleset) rulesOf(c *nftables.Chain) []*nftables.Rule {
 	return rules
 }
 
+// elementsOf returns the elements of a set or map. If they cannot be read, it records the error and returns no elements.
 func (rs *ruleset) elementsOf(t *nftables.Table, set string) []nftables.SetElement {
 	k := setKey(keyOf(t, set))
 	elements, ok := rs.sets[k]

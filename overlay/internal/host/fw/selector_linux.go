@@ -13,23 +13,25 @@ import (
 )
 
 // A foreign rule that names the overlay interface or a destination at another site is there on purpose, unlike a
-// rule that was meant for the internet. Such a rule selects its packets for the mesh.
+// rule that was meant for the internet. Such a rule "selects" its packets for the mesh, and our table then lets these
+// packets enter the overlay even if their source is not announced. This file finds such rules.
 
 // unnamedNetwork stands for the interfaces that no rule names. No interface name has a slash.
 var unnamedNetwork = Network{Link: "/", Index: math.MaxInt32}
 
-// selectedBySNAT returns the packets that SNAT rules select, from any source.
+// selectedBySNAT returns the packets that SNAT rules select, from any source. It searches once for an interface that no
+// rule names, and once for each of d.Networks. A selector that only the second search finds is limited to that interface.
 func (r foreignRules) selectedBySNAT(overlay Network, d Desired) (found []selector) {
 	for _, unspecified := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
 		all := netip.PrefixFrom(unspecified, 0)
-		from := func(n Network) []selector {
+		selectedFrom := func(n Network) []selector {
 			p := packet{family: familyOf(all), in: n.Link, inIndex: uint32(n.Index)}
-			return ruleSearch{d.Remote, isSourceNAT}.in(r.sourceNAT, p.towards(overlay, netip.Addr{}), all)
+			return ruleSearch{d.Remote, isSourceNAT}.find(r.sourceNAT, p.towards(overlay, netip.Addr{}), all)
 		}
-		general := from(unnamedNetwork)
+		general := selectedFrom(unnamedNetwork)
 		found = append(found, general...)
 		for _, n := range d.Networks {
-			for _, s := range from(n) {
+			for _, s := range selectedFrom(n) {
 				if !slices.Contains(general, s) {
 					s.link = n.Link
 					found = append(found, s)
@@ -42,7 +44,9 @@ func (r foreignRules) selectedBySNAT(overlay Network, d Desired) (found []select
 
 // ruleSearch finds the rules that select packets for the mesh.
 type ruleSearch struct {
-	remote  []netip.Prefix
+	remote []netip.Prefix // Desired.Remote
+	// selects reports whether a rule with the verdict v is of the kind that is searched. named are the properties of the
+	// packet that the rule, or a jump that leads to the rule, matches.
 	selects func(r *nftables.Rule, v expr.Verdict, named property) bool
 }
 
@@ -50,26 +54,29 @@ func isSourceNAT(r *nftables.Rule, _ expr.Verdict, _ property) bool {
 	return slices.ContainsFunc(r.Exprs, translatesSource)
 }
 
-// acceptsSender leaves out a rule that accepts everything for the overlay, which every restrictive firewall needs.
+// acceptsSender reports whether a rule accepts the packets of a particular interface or source address. A rule that
+// accepts everything for the overlay does not count, because every restrictive firewall needs such a rule.
 func acceptsSender(r *nftables.Rule, v expr.Verdict, named property) bool {
 	return r != unreadableRule && v.Kind == expr.VerdictAccept && named&sender != 0
 }
 
-// in returns the packets that the chains select, among the packets like p that go from a prefix to any destination.
-func (c ruleSearch) in(chains []foreignChain, p packet, from netip.Prefix) (found []selector) {
+// find returns the packets that the chains select. It considers the packets with the interfaces of p, a source in from,
+// and any destination.
+func (c ruleSearch) find(chains []foreignChain, p packet, from netip.Prefix) (found []selector) {
 	p.to = netip.Addr{}
 	all := selector{from: from, to: netip.PrefixFrom(from.Addr(), 0).Masked()}
 	for _, ch := range chains {
 		if ch.sees(p) {
-			found = append(found, c.search(&traversal{rs: ch.rules, p: p, rulesLeft: ruleLimit}, ch.base, all, 0, depthLimit)...)
+			found = append(found, c.search(&traversal{ruleset: ch.rules, packet: p, rulesLeft: ruleLimit}, ch.base, all, 0, depthLimit)...)
 		}
 	}
 	return found
 }
 
-// search reads a chain. within and named come from the rules that have jumped to the chain.
+// search returns the packets that a chain and the targets of its jumps select. The rules that have jumped to the chain
+// have limited the packets to within, and have matched the properties in named.
 func (c ruleSearch) search(w *traversal, chain *nftables.Chain, within selector, named property, depth int) (found []selector) {
-	for _, r := range w.rs.rulesOf(chain) {
+	for _, r := range w.ruleset.rulesOf(chain) {
 		w.rulesLeft--
 		if w.rulesLeft < 0 || depth == 0 {
 			break
@@ -78,21 +85,24 @@ func (c ruleSearch) search(w *traversal, chain *nftables.Chain, within selector,
 		if m.rule(r) == noMatch {
 			continue
 		}
-		v, _ := verdictOf(r)
-		if m.verdict != nil {
-			v = *m.verdict
+		v, _ := m.ruleVerdict(r) // a rule without a verdict may still do SNAT
+		s := selector{
+			from:         matchedPrefix(r, source, within.from),
+			to:           matchedPrefix(r, destination, within.to),
+			namesOverlay: m.named&egress != 0,
 		}
-		s := selector{from: matchedPrefix(r, source, within.from), to: matchedPrefix(r, destination, within.to), namesOverlay: m.named&egress != 0}
-		if c.selects(r, v, m.named) && (s.namesOverlay || c.isRemote(s.to)) {
+		namesMesh := s.namesOverlay || c.isRemote(s.to)
+		if c.selects(r, v, m.named) && namesMesh {
 			found = append(found, s)
 		}
-		if next := w.rs.chains[keyOf(chain.Table, v.Chain)]; next != nil {
+		if next := w.ruleset.chains[keyOf(chain.Table, v.Chain)]; next != nil {
 			found = append(found, c.search(w, next, s, m.named, depth-1)...)
 		}
 	}
 	return found
 }
 
+// isRemote reports whether a destination lies within a prefix that is routed into the overlay. A default route does not count.
 func (c ruleSearch) isRemote(to netip.Prefix) bool {
 	return to.Bits() > 0 && slices.ContainsFunc(c.remote, func(p netip.Prefix) bool { return p.Bits() > 0 && cidr.Covers(p, to) })
 }
@@ -116,9 +126,9 @@ func (s selector) match() []expr.Any {
 // the leading bytes of the address, may mask them, and compares them.
 func matchedPrefix(r *nftables.Rule, f addressField, within netip.Prefix) netip.Prefix {
 	load := loadAddress(familyOf(within), f)
-	length := 0
+	length := 0 // how many leading bits of the address the current expression leaves in the register
 	for _, e := range r.Exprs {
-		loaded := length
+		loaded := length // the same for the previous expression
 		length = 0
 		switch e := e.(type) {
 		case *expr.Payload:
@@ -130,7 +140,8 @@ func matchedPrefix(r *nftables.Rule, f addressField, within netip.Prefix) netip.
 			length = min(loaded, ones)
 		case *expr.Cmp:
 			if e.Op == expr.CmpOpEq && loaded > within.Bits() {
-				addr, _ := netip.AddrFromSlice(slices.Concat(e.Data, make([]byte, load.Len))[:load.Len])
+				padded := slices.Concat(e.Data, make([]byte, load.Len))[:load.Len]
+				addr, _ := netip.AddrFromSlice(padded) // cannot fail for 4 or 16 bytes
 				within = netip.PrefixFrom(addr, loaded).Masked()
 			}
 		}

@@ -12,8 +12,8 @@ import (
 type TraceConfig struct {
 	Link  string   // the overlay interface
 	Links []string // the interfaces whose ingress hook is traced too
-	IPv6  bool
-	Words []Word // a packet must match one of the words
+	IPv6  bool     // the Tracer follows IPv6 packets instead of IPv4 packets
+	Words []Word   // a packet must match one of the words
 	// Contain drops the packets that are about to enter the overlay.
 	Contain bool
 }
@@ -57,9 +57,9 @@ type Rule struct {
 	Family, Table, Chain string // as in Finding
 	Position             int    // in the chain, from 1; 0 if it is not known
 	Handle               uint64 // only for nftables
-	Policy               bool
-	Action               string // of a rule that changes packets, as an iptables target: DNAT, MARK, NOTRACK
-	Ours                 bool
+	Policy               bool   // the Rule is the policy of the chain
+	Action               string // what a rule that changes packets does, as an iptables target: DNAT, MARK, NOTRACK
+	Ours                 bool   // the rule is in one of our tables
 	Iptables             string // the program that manages the chain; "" for nft
 }
 
@@ -87,7 +87,7 @@ func (r Rule) StopsLeak() bool { return r.Ours && r.Chain == leakChain }
 type Match struct {
 	From     netip.Prefix
 	To       netip.Addr
-	Out      string
+	Out      string // the outgoing interface
 	Protocol string // tcp, udp or icmp
 	Port     uint16 // of the server
 	Reply    bool   // the packets of the server, none of which opens a connection
@@ -114,6 +114,7 @@ func (r Rule) Accept(m Match) string {
 		port = "sport"
 		echo = "echo-reply"
 	}
+	// The command is built in both syntaxes: words for iptables, and nft for nft.
 	words := []string{r.Iptables, "-t", r.Table, "-I", r.Chain}
 	nft := fmt.Sprintf("insert rule %s %s %s", r.Family, r.Table, r.Chain)
 	add := func(applies bool, forNft string, forIptables ...string) {

@@ -22,13 +22,13 @@ import (
 // that enters a hook and does not reach its end without such a report was dropped by something else, such as
 // iptables-legacy. Not safe for concurrent use.
 type Tracer struct {
-	link     string
-	table    *nftables.Table
-	events   int // the socket
-	counted  map[Rule]legacyCounter
-	passages []*Passage
-	byID     map[uint32]*Passage
-	err      error // events were lost
+	link     string                 // the overlay interface
+	table    *nftables.Table        // the Tracer's own table
+	events   int                    // the netlink socket that receives the trace events
+	counted  map[Rule]legacyCounter // the counters of iptables-legacy at the start of the trace
+	passages []*Passage             // in the order of their first events
+	byID     map[uint32]*Passage    // the latest Passage for each trace ID
+	err      error                  // set if events were lost
 }
 
 const (
@@ -43,8 +43,9 @@ const (
 	verdictMask   = 0xff
 	// endSuffix ends the name of the chain at the end of a hook.
 	endSuffix = "-end"
-	// containedClass is the traffic class (skb->priority) of a forwarded packet that a Tracer is going to drop, by which
-	// Transit leaves the packet out. A mark would change what the rules of the host do, and the packet reaches no qdisc.
+	// containedClass is the traffic class (skb->priority) of a forwarded packet that a Tracer is going to drop. Transit
+	// does not count such a packet. A mark could change what the rules of the host do. The class has no effect, because the
+	// packet reaches no qdisc.
 	containedClass = 0xfffe706d
 )
 
@@ -67,7 +68,7 @@ func Trace(cfg TraceConfig) (*Tracer, error) {
 	err = unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1 << (unix.NFNLGRP_NFTRACE - 1)})
 	if err == nil {
 		err = t.install(cfg)
-		if err != nil { // without the ingress hook
+		if err != nil { // the kernel may lack the ingress hook, so the second attempt does without that hook
 			cfg.Links = nil
 			err = t.install(cfg)
 		}
@@ -78,6 +79,8 @@ func Trace(cfg TraceConfig) (*Tracer, error) {
 	return t, nil
 }
 
+// install creates the Tracer's table, with a chain at the ingress hook of each of cfg.Links, and a chain at the beginning
+// and at the end of every other hook.
 func (t *Tracer) install(cfg TraceConfig) error {
 	c, err := kernel{}.conn()
 	if err != nil {
@@ -88,6 +91,7 @@ func (t *Tracer) install(cfg TraceConfig) error {
 		family = unix.NFPROTO_IPV6
 	}
 	c.AddTable(t.table)
+	// add adds a base chain, with one rule for each combination of cfg.Words and actions.
 	add := func(name string, hook Hook, priority nftables.ChainPriority, device string, actions ...[]expr.Any) {
 		chain := baseChain(name, new(hookNumbers[hook]), priority)
 		chain.Table = t.table
@@ -130,21 +134,22 @@ func RemoveTraces(link string) error {
 	return deleteTables(func(name string) bool { return strings.HasPrefix(name, tracePrefix(link)) })
 }
 
-func deleteTables(named func(string) bool) error {
+// deleteTables deletes the tables of family inet whose names match.
+func deleteTables(matches func(name string) bool) error {
 	c, err := kernel{}.conn()
 	if err != nil {
 		return err
 	}
 	tables, err := c.ListTablesOfFamily(nftables.TableFamilyINet)
 	for _, table := range tables {
-		if named(table.Name) {
+		if matches(table.Name) {
 			c.DelTable(table)
 		}
 	}
 	return kernelError(errors.Join(err, c.Flush()))
 }
 
-// Read takes the waiting events from the socket. It must be called often enough for the socket's buffer.
+// Read takes the waiting events from the socket. It must be called often enough that the socket's buffer does not overflow.
 func (t *Tracer) Read() {
 	b := make([]byte, 4096)
 	for {
@@ -155,7 +160,8 @@ func (t *Tracer) Read() {
 			t.err = fmt.Errorf("read the trace: %w", err)
 			return
 		case n > unix.NLMSG_HDRLEN+nfgenmsgLen:
-			t.add(decodeTraceEvent(nftables.TableFamily(b[unix.NLMSG_HDRLEN]), b[unix.NLMSG_HDRLEN+nfgenmsgLen:n]))
+			family := nftables.TableFamily(b[unix.NLMSG_HDRLEN]) // the first byte of struct nfgenmsg
+			t.add(decodeTraceEvent(family, b[unix.NLMSG_HDRLEN+nfgenmsgLen:n]))
 		}
 	}
 }
@@ -163,9 +169,9 @@ func (t *Tracer) Read() {
 // traceEvent is a message NFT_MSG_TRACE. Only the first event of a base chain has headers and interfaces.
 type traceEvent struct {
 	Rule
-	id, kind, mark, out uint32
-	verdict             int32
-	headers             []byte
+	id, kind, mark, out uint32 // the packet's trace ID, an NFT_TRACETYPE, the packet's mark, and its outgoing interface
+	verdict             int32  // negative for the verdicts within nftables, such as jump and continue
+	headers             []byte // the network header, followed by the transport header
 }
 
 func decodeTraceEvent(family nftables.TableFamily, attributes []byte) traceEvent {
@@ -207,23 +213,32 @@ func decodeTraceEvent(family nftables.TableFamily, attributes []byte) traceEvent
 	return e
 }
 
-// add assigns an event to its packet. The kernel derives the ID from the address of the packet's buffer, so a
-// retransmission may have the same ID. The ID changes where a bridge passes a packet up, which begins a further Passage.
+// add records an event in the Passage of its packet.
+//
+// The trace ID alone does not identify a packet. The kernel derives the ID from the address of the packet's buffer, so a
+// retransmission may have the same ID. A new Passage therefore begins when an ID enters a hook that it has already reached.
+// The ID changes where a bridge passes a packet up, which also begins a new Passage.
 func (t *Tracer) add(e traceEvent) {
 	p := t.byID[e.id]
-	checkpoint := e.Table == t.table.Name
+	checkpoint := e.Table == t.table.Name // the event is from the Tracer's own chain at the beginning or the end of a hook
 	hook := Postrouting
-	for checkpoint && hook > Ingress && !strings.HasPrefix(e.Chain, hook.String()) {
+	for checkpoint && hook > Ingress && !strings.HasPrefix(e.Chain, hook.String()) { // the chain's name begins with its hook
 		hook--
 	}
 	end := strings.HasSuffix(e.Chain, endSuffix)
-	if checkpoint && !end && e.kind == unix.NFT_TRACETYPE_RULE && (p == nil || hook <= p.Hook) {
+	entersHook := checkpoint && !end && e.kind == unix.NFT_TRACETYPE_RULE
+	if entersHook && (p == nil || hook <= p.Hook) {
 		p = &Passage{First: e.headers}
 		t.byID[e.id] = p
 		t.passages = append(t.passages, p)
 	}
-	if p == nil || checkpoint && hook < p.Hook || !checkpoint && strings.HasPrefix(e.Table, tracePrefix(t.link)) {
-		return // the packet of another trace, or the same buffer after IPsec
+	if p == nil { // the packet of another trace
+		return
+	}
+	earlierHook := checkpoint && hook < p.Hook // as for the same buffer after IPsec
+	otherTracer := !checkpoint && strings.HasPrefix(e.Table, tracePrefix(t.link))
+	if earlierHook || otherTracer {
+		return
 	}
 	p.Mark = e.mark
 	if len(e.headers) > 0 {
@@ -231,15 +246,17 @@ func (t *Tracer) add(e traceEvent) {
 		p.Out = cmp.Or(int(e.out), p.Out)
 	}
 	e.Ours = isOurs(e.Table, t.link)
-	switch verdict := e.verdict & verdictMask; {
+	verdict := e.verdict & verdictMask
+	endsPassage := verdict == verdictDrop || verdict == verdictStolen || verdict == verdictQueue
+	switch {
 	case checkpoint:
 		p.Hook = hook
 		p.Passed = end
-		p.Drops = nil // a queue has returned the packet
-	case e.verdict >= 0 && (verdict == verdictDrop || verdict == verdictStolen || verdict == verdictQueue):
+		p.Drops = nil // if a rule has queued the packet, the queue has returned it
+	case e.verdict >= 0 && endsPassage:
 		p.Drops = []Rule{e.Rule}
 	case e.kind == unix.NFT_TRACETYPE_RULE && !e.Ours:
-		p.Changes = append(p.Changes, e.Rule) // Passages keeps the rules with an action
+		p.Changes = append(p.Changes, e.Rule) // Passages keeps only the rules with an action
 	}
 }
 
@@ -263,11 +280,14 @@ func (t *Tracer) Passages() (all []Passage, _ error) {
 		p := *found
 		p.Drops = rs.describe(p.Drops)
 		p.Changes = slices.DeleteFunc(rs.describe(p.Changes), func(r Rule) bool { return r.Action == "" })
+		// iptables-legacy sends no events, so its rules count as involved if their counters have increased.
 		unexplained := !p.Passed && len(p.Drops) == 0
+		isIPv6 := len(p.First) > 0 && p.First[0]>>4 == 6
 		for _, r := range increased {
+			atLastHook := r.hooks&(1<<hookNumbers[p.Hook]) != 0
 			if r.Action != "" {
 				p.Changes = append(p.Changes, r.Rule)
-			} else if unexplained && r.hooks&(1<<hookNumbers[p.Hook]) != 0 && r.ipv6 == (len(p.First) > 0 && p.First[0]>>4 == 6) {
+			} else if unexplained && atLastHook && r.ipv6 == isIPv6 {
 				p.Drops = append(p.Drops, r.Rule)
 			}
 		}

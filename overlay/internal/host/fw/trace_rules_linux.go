@@ -19,6 +19,7 @@ func (rs *ruleset) describe(rules []Rule) []Rule {
 			if familyName(c.Table.Family) != r.Family || c.Table.Name != r.Table {
 				continue
 			}
+			// iptables manages the table if the table and one of its base chains have the names of iptables.
 			if c.Hooknum != nil && slices.Contains(builtinChains, c.Name) && slices.Contains(builtinTables, r.Table) {
 				r.Iptables = rs.iptables(c)
 			}
@@ -75,7 +76,7 @@ func actionOf(r *nftables.Rule) (action string) {
 	return action
 }
 
-// legacyCounter is a rule of iptables-legacy that drops or changes packets.
+// legacyCounter is a rule of iptables-legacy that drops or changes packets, with its packet counter.
 type legacyCounter struct {
 	Rule
 	ipv6    bool
@@ -91,39 +92,52 @@ func legacyCounters() map[Rule]legacyCounter {
 		for _, table := range legacyTables(l) {
 			info, b, _ := l.load(table) // a rule that cannot be read is not named
 			entries, _ := l.split(b)
-			r := Rule{Family: l.command, Table: table, Iptables: l.command}
+			r := Rule{Family: l.command, Table: table, Iptables: l.command} // Chain and Position carry over from entry to entry
 			for _, e := range entries {
 				r.Position++
 				r.Policy = false
 				r.Action = ""
 				for hook, name := range builtinChains {
-					if info.hooks&(1<<hook) != 0 && e.offset == int(info.entry[hook]) {
+					if info.hooks&(1<<hook) == 0 { // the table has no chain at this hook
+						continue
+					}
+					if e.offset == int(info.entry[hook]) {
 						r.Chain = name
 						r.Position = 1
 					}
-					r.Policy = r.Policy || info.hooks&(1<<hook) != 0 && e.offset == int(info.underflow[hook])
+					if e.offset == int(info.underflow[hook]) {
+						r.Policy = true
+					}
 				}
 				switch {
-				case e.target == "ERROR":
+				case e.target == "ERROR": // this entry begins a user-defined chain, and has its name
 					r.Chain = cString(e.data)
 					r.Position = 0
 					continue
 				case slices.Contains(changingTargets, e.target):
 					r.Action = e.target
-				case e.target == "REJECT", e.target == "NFQUEUE":
-				case e.target != "" || len(e.data) < 4 || int32(binary.NativeEndian.Uint32(e.data)) != -verdictDrop-1:
+				case !e.drops():
 					continue
 				}
 				all[r] = legacyCounter{
 					Rule:    r,
 					ipv6:    l.family == nftables.TableFamilyIPv6,
-					hooks:   binary.NativeEndian.Uint32(e.head[l.offsets+4:]),
-					packets: binary.NativeEndian.Uint64(e.head[l.header-16:]),
+					hooks:   binary.NativeEndian.Uint32(e.head[l.offsetsAt+4:]),
+					packets: binary.NativeEndian.Uint64(e.head[l.headerSize-16:]),
 				}
 			}
 		}
 	}
 	return all
+}
+
+// drops reports whether the entry drops, rejects or queues its packets.
+func (e legacyEntry) drops() bool {
+	if e.target != "" {
+		return e.target == "REJECT" || e.target == "NFQUEUE"
+	}
+	// A standard target stores a verdict as -verdict - 1.
+	return len(e.data) >= 4 && int32(binary.NativeEndian.Uint32(e.data)) == -verdictDrop-1
 }
 
 // legacyIncreased returns the rules that have counted packets since an earlier reading.

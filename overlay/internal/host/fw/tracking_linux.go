@@ -12,18 +12,22 @@ import (
 // midstreamChain marks the conntrack entries whose initiator is unknown.
 const midstreamChain = "midstream"
 
-// onlyTracks reports whether trackingChains replace aclChains.
+// onlyTracks reports whether the table only tracks connections with trackingChains, in place of aclChains.
 func (d Desired) onlyTracks() bool {
 	return !d.Policy.Denies() && len(d.Attached) == 0 && !d.missing.has(featureConntrack)
 }
 
-// trackingChains keep conntrack on, so that the first deny rule knows who has opened each connection. Unlike aclChains,
-// they add no base chain to the path of a forwarded packet, because forwardChains have the jump. The input hook needs no
-// chain: the ACL takes an entry that begins there for an inbound connection, with or without a mark.
+// trackingChains keep conntrack on while the ACL denies nothing, so that a later deny rule knows who has opened each
+// connection. Unlike aclChains, they add no base chain to the path of a forwarded packet: forwardChains already have the
+// jump to midstreamChain. The input hook needs no chain, because the ACL treats an entry that begins there as an inbound
+// connection, with or without a mark.
 func trackingChains(link string, d Desired) []chainRules {
 	return []chainRules{
 		{baseChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityMangle), [][]expr.Any{jumpToMidstream()}},
-		{&nftables.Chain{Name: midstreamChain}, slices.Concat(oneRule(matchInput(link), d.markMidstream()), oneRule(matchOutput(link), d.markMidstream()))},
+		{&nftables.Chain{Name: midstreamChain}, slices.Concat(
+			oneRule(matchInput(link), d.markMidstream()),
+			oneRule(matchOutput(link), d.markMidstream()),
+		)},
 	}
 }
 
@@ -38,7 +42,8 @@ func matchMidstreamStart() []expr.Any {
 	return slices.Concat(matchStatus(ctConfirmed, false), matchTCP(), matchTCPFlags(tcpSYN, 0))
 }
 
-// markMidstream returns the rule that notes in such an entry that its initiator is unknown.
+// markMidstream returns the rule that marks the conntrack entry of a packet that matchMidstreamStart matches. The mark,
+// and a label if the kernel has labels, say that the initiator of the connection is unknown.
 func (d Desired) markMidstream() []expr.Any {
 	rule := slices.Concat(matchMidstreamStart(), setConnMark(hostnet.MarkMidstream))
 	if d.missing.has(featureLabels) {
@@ -47,7 +52,7 @@ func (d Desired) markMidstream() []expr.Any {
 	return append(rule, setLabels(hostnet.LabelMidstream)...)
 }
 
-// ifMidstream returns the rules that give a verdict to the packets of such an entry.
+// ifMidstream returns the rules that give a verdict to the packets of an entry that markMidstream has marked.
 func (d Desired) ifMidstream(verdict []expr.Any) [][]expr.Any {
 	rules := oneRule(matchConnMark(hostnet.MarkMidstream), verdict)
 	if d.missing.has(featureLabels) {

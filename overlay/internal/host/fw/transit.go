@@ -22,9 +22,9 @@ type Direction struct {
 	Tests         int64 // test packets that have passed the last rule, or that the forward hook has dropped; no other field counts them
 }
 
-// Since returns the increase of the counters since last, and advances last.
+// Since returns the increase of the counters since last, and stores the current counters in last.
 func (t Transit) Since(last *Transit) Transit {
-	t.In.Offered = max(t.In.Offered, last.In.Offered)
+	t.In.Offered = max(t.In.Offered, last.In.Offered) // this counter can decrease
 	was := *last
 	*last = t
 	return Transit{
@@ -45,8 +45,9 @@ func (p Direction) minus(q Direction) Direction {
 	}
 }
 
-// The UDP payloads of test packets. The table drops a test packet after the last rule of the host. A peer gains
-// nothing by sending test packets, because they count only where a test packet of the gateway would count.
+// The UDP payloads of the packets with which a gateway tests its own forwarding (docs/dev/forwarding-test.md). The table
+// drops a test packet after the last rule of the host. A peer gains nothing by sending test packets, because they count
+// only where a test packet of the gateway would count.
 const (
 	testPayload  = "planetmesh-test"
 	TestInbound  = testPayload + "i"

@@ -8,6 +8,9 @@ import (
 	"github.com/google/nftables/expr"
 )
 
+// The transit chains count the packets of the overlay before and after the rules of the host at each hook. The differences
+// show where the host drops packets (docs/dev/forwarding-test.md). Test packets have counters of their own.
+
 // The priorities of the chains that count. Only conntrack's confirmation comes later (NF_IP_PRI_CONNTRACK_CONFIRM).
 const (
 	beforeAll nftables.ChainPriority = math.MinInt32 + 1
@@ -20,10 +23,10 @@ const (
 type transitCounter int
 
 const (
-	inPrerouting transitCounter = iota
-	inBeforeACL
-	inAfterACL
-	inLocal // for this host
+	inPrerouting transitCounter = iota // at the start of the prerouting hook
+	inBeforeACL                        // just before the ACL in that hook
+	inAfterACL                         // just after the ACL
+	inLocal                            // at the start of the input hook, and so for this host
 
 	// These counters are at the start of the forward hook.
 	inEntered
@@ -65,13 +68,16 @@ type transitRule struct {
 	match, action []expr.Any
 }
 
+// newTransitChains builds the chains. With acl, they also count the packets that the ACL denies.
 func newTransitChains(link string, acl bool) *transitChains {
 	t := new(transitChains)
 	t.countInbound(link, inPrerouting, baseChain("transit-offered", nftables.ChainHookPrerouting, afterDefrag))
 	t.countInbound(link, inLocal, baseChain("transit-local", nftables.ChainHookInput, beforeAll))
 	t.countForward(link)
 	t.countPostrouting(link)
-	if acl { // these chains surround both copies of the chain "arriving"; this order of reading never underestimates the denials
+	if acl {
+		// These two chains surround both copies of the chain "arriving". Transit reads the later chain first, so a packet that
+		// arrives between the two readings counts as denied, and the denials are never underestimated.
 		t.countInbound(link, inAfterACL, baseChain("transit-allowed", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle+2))
 		t.countInbound(link, inBeforeACL, baseChain("transit-judged", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle-1))
 	}
@@ -126,7 +132,7 @@ func (t *transitChains) countForward(link string) {
 // precede the ACL, so that a denied packet counts as passed, and not as a fault of the host.
 func (t *transitChains) countPostrouting(link string) {
 	passed := chainRules{chain: baseChain("transit-passed", nftables.ChainHookPostrouting, beforeLeavingACL)}
-	// Before Linux 5.5 postrouting does not know the incoming interface.
+	// Before Linux 5.5, postrouting does not know the incoming interface, so only the payload identifies a test packet.
 	t.branch(&passed, "-tests", matchUDPPayload(testPayload), func(ipVersion) []transitRule {
 		return []transitRule{
 			{inTestsPassed, matchUDPPayload(TestInbound), countAndDrop()},
@@ -140,7 +146,8 @@ func (t *transitChains) countPostrouting(link string) {
 	t.selecting = append(t.selecting, passed)
 }
 
-// branch adds a counting chain, to which base jumps for the packets that match.
+// branch adds a counting chain, to which base jumps for the packets that match. The chain has the name of base with the
+// suffix, and has the given rules once for each IP version.
 func (t *transitChains) branch(base *chainRules, suffix string, match []expr.Any, rules func(ipVersion) []transitRule) {
 	c := newCountingChain[transitKey](&nftables.Chain{Name: base.chain.Name + suffix})
 	for _, v := range ipVersions {
@@ -169,7 +176,8 @@ func (f *Firewall) CountTransit(on bool) {
 func (f *Firewall) Transit() (out [2]Transit, generation uint64, _ error) {
 	f.lock()
 	defer f.unlock()
-	packets, err := readChains(f, newTransitChains(f.link, f.desired != nil && f.desired.Policy.Denies()).counting...)
+	hasACL := f.desired != nil && f.desired.Policy.Denies()
+	packets, err := readChains(f, newTransitChains(f.link, hasACL).counting...)
 	if err != nil {
 		return out, 0, err
 	}

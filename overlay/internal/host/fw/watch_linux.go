@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watch calls changed as soon as it listens, after every nftables transaction including our own, and after the
+// Watch calls changed once when it begins to listen, after every nftables transaction including our own, and after the
 // socket has overflowed. changed must not block. iptables-legacy sends no notifications. Watch returns the error of
 // ctx when ctx ends, or the same errors as Open if it cannot receive notifications.
 func Watch(ctx context.Context, changed func()) error {
@@ -37,7 +37,7 @@ func Watch(ctx context.Context, changed func()) error {
 			return fmt.Errorf("firewall: watch: %w", kernelError(err))
 		}
 		for _, m := range messages {
-			if _, ok := generationOf(m); ok {
+			if _, ok := rulesetGenerationOf(m); ok {
 				changed()
 			}
 		}

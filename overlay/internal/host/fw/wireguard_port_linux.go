@@ -19,14 +19,17 @@ const (
 	afterFilters    = 400
 )
 
-// joinPorts returns the chains that let the kernel's WireGuard share the port of the gateway.
+// joinPorts returns the chains that let the kernel's WireGuard share the port of the gateway. Chain "port-in" rewrites the
+// destination port of WireGuard messages from p.Outer to p.Inner, and chain "port-out" rewrites the source port back.
+// Framed probes, and all packets from the senders in unjoined, stay at p.Outer.
 func joinPorts(p Ports, unjoined ...netip.AddrPort) []chainRules {
 	in := chainRules{chain: baseChain("port-in", nftables.ChainHookInput, afterFilters)}
 	for _, from := range unjoined {
 		in.rules = append(in.rules, slices.Concat(matchAddress(netip.PrefixFrom(from.Addr(), from.Addr().BitLen()), source),
 			matchUDPPort(sourcePort, from.Port()), withVerdict(expr.VerdictReturn)))
 	}
-	in.rules = append(in.rules, slices.Concat(matchUDPPort(destinationPort, p.Outer), matchFramedProbe(), withVerdict(expr.VerdictReturn)))
+	in.rules = append(in.rules,
+		slices.Concat(matchUDPPort(destinationPort, p.Outer), matchFramedProbe(), withVerdict(expr.VerdictReturn)))
 	wireGuard := slices.Concat(matchUDPPort(destinationPort, p.Outer), matchWireGuard())
 	in.rules = append(in.rules, // a datagram may have no checksum
 		slices.Concat(wireGuard, matchChecksum(expr.CmpOpEq), setPort(destinationPort, p.Inner, noChecksum)),
@@ -50,7 +53,8 @@ func matchWireGuard() []expr.Any {
 	}
 }
 
-// matchFramedProbe matches a probe in the frame of a WireGuard message (docs/dev/protocol.md, section 3).
+// matchFramedProbe matches a probe in the frame of a WireGuard message (docs/dev/protocol.md, section 3). After the 4 bytes
+// of WireGuard's type, such a datagram has a probe of 128 bytes, which begins with its type and version, and then zeros.
 func matchFramedProbe() []expr.Any {
 	return slices.Concat(
 		compareTransport(udpPayload+4, expr.CmpOpEq, []byte{0x80, 1}),
@@ -58,8 +62,8 @@ func matchFramedProbe() []expr.Any {
 	)
 }
 
-// CanJoin checks that this host can rewrite ports and match the time, as the kernel's WireGuard needs. It returns
-// the same errors as Open.
+// CanJoin checks that this host can rewrite ports and match the time, as the kernel's WireGuard needs. It installs a
+// temporary table with such rules, and deletes that table again. It returns the same errors as Open.
 func CanJoin(link string) error {
 	f := &Firewall{table: TableName(link) + "-try"}
 	chains := joinPorts(Ports{Outer: 1, Inner: 1}) // a rule for a port that is unused here
@@ -70,7 +74,7 @@ func CanJoin(link string) error {
 			comments = append(comments, commentPrefix+"try")
 		}
 	}
-	err := f.set(chains, comments)
+	err := f.replaceTable(chains, comments)
 	if err == nil {
 		err = f.remove()
 	}
