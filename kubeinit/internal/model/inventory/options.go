@@ -13,6 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
@@ -66,9 +67,18 @@ func wholes(want string, form *regexp.Regexp) kind {
 	})
 }
 
-func isSpan(text string) bool {
-	d, err := time.ParseDuration(text)
-	return err == nil && d >= 0
+// kubernetesDuration converts a duration with days to hours, because Kubernetes does not know days.
+// It returns every other duration as written, because a changed text would change the configuration of an existing cluster.
+func kubernetesDuration(text string) (string, bool) {
+	d, err := textfmt.ParseDuration(text)
+	if strings.Contains(text, "d") {
+		text = d.String()
+	}
+	return text, err == nil && d >= 0
+}
+
+func matching(form *regexp.Regexp) func(text string) (string, bool) {
+	return func(text string) (string, bool) { return text, form.MatchString(text) }
 }
 
 func oneOf(words ...string) kind {
@@ -76,7 +86,7 @@ func oneOf(words ...string) kind {
 }
 
 // mapOf is a mapping whose keys are known, with values of one form.
-func mapOf(want string, ok func(value string) bool, keys ...string) kind {
+func mapOf(want string, read func(text string) (string, bool), keys ...string) kind {
 	return kind{"a mapping of " + strings.Join(keys, ", ") + " to " + want, func(n *yaml.Node) (any, bool) {
 		out := map[string]string{}
 		if n.Kind != yaml.MappingNode || len(n.Content) == 0 {
@@ -84,10 +94,11 @@ func mapOf(want string, ok func(value string) bool, keys ...string) kind {
 		}
 		for i := 0; i+1 < len(n.Content); i += 2 {
 			k, v := n.Content[i], n.Content[i+1]
-			if _, twice := out[k.Value]; twice || !slices.Contains(keys, k.Value) || v.Kind != yaml.ScalarNode || !ok(v.Value) {
+			value, ok := read(v.Value)
+			if _, twice := out[k.Value]; twice || !slices.Contains(keys, k.Value) || v.Kind != yaml.ScalarNode || !ok {
 				return nil, false
 			}
-			out[k.Value] = v.Value
+			out[k.Value] = value
 		}
 		return out, true
 	}}
@@ -98,7 +109,7 @@ var (
 	https   = formed("a URL that begins with https://", httpsForm)
 	count   = wholes("a whole number", numberForm)
 	percent = wholes("a whole number from 0 to 100", percentForm)
-	span    = scalarOf("a duration with its unit, such as 10m", func(text string) (any, bool) { return text, isSpan(text) })
+	span    = scalarOf("a duration with its unit, such as 10m", func(text string) (any, bool) { return kubernetesDuration(text) })
 	amount  = formed("a quantity, such as 50Mi", quantityForm)
 	onOff   = scalarOf("true or false", func(text string) (any, bool) { return text == "true", text == "true" || text == "false" })
 	// files are read where kubeinit runs, and lie on every control plane.
@@ -118,10 +129,10 @@ var (
 		}
 		return out, n.Kind != yaml.MappingNode && len(out) > 0
 	}}
-	reserved   = mapOf("quantities", quantityForm.MatchString, "cpu", "memory", "ephemeral-storage", "pid")
+	reserved   = mapOf("quantities", matching(quantityForm), "cpu", "memory", "ephemeral-storage", "pid")
 	signals    = []string{"memory.available", "nodefs.available", "nodefs.inodesFree", "imagefs.available", "imagefs.inodesFree", "containerfs.available", "containerfs.inodesFree", "pid.available"}
-	thresholds = mapOf("quantities or percentages", thresholdForm.MatchString, signals...)
-	spans      = mapOf("durations", isSpan, signals...)
+	thresholds = mapOf("quantities or percentages", matching(thresholdForm), signals...)
+	spans      = mapOf("durations", kubernetesDuration, signals...)
 )
 
 // apiServerOptions are flags of kube-apiserver (k8s.io/apiserver/pkg/server/options and pkg/kubeapiserver/options)

@@ -84,10 +84,34 @@ func TestOptionsThatAreWrongAreNamedWithLineAndFix(t *testing.T) {
 		{"kubelet: {maxParallelImagePulls: 4}", "serializeImagePulls: false"},
 		{"kubelet: {shutdownGracePeriodCriticalPods: 10s}", "a shorter one"},
 		{"kubelet: {maxPods: 1, maxPods: 2}", "twice"},
+		{"kubelet: {imageMaximumGCAge: -1d}", "want a duration"},
+		{"kubelet: {shutdownGracePeriod: 23h, shutdownGracePeriodCriticalPods: 1d}", "a shorter one"},
+		{"etcd: {election: 1d}", "is more than etcd accepts"},
 	} {
 		_, err := Parse("f.yaml", []byte("cluster:\n  name: planet\n  "+tt.lines+"\n"+clusterOfOne))
 		if err == nil || !strings.Contains(err.Error(), tt.want) || !strings.HasPrefix(err.Error(), "f.yaml:3: ") {
 			t.Errorf("%s: got %v, want %q", tt.lines, err, tt.want)
 		}
+	}
+}
+
+func TestOnlyDurationsWithDaysAreConverted(t *testing.T) {
+	inv, err := Parse("f.yaml", []byte(`cluster:
+  name: planet
+  apiServer: {event-ttl: 2d, request-timeout: 90s}
+  kubelet:
+    imageMaximumGCAge: 7d
+    imageMinimumGCAge: 0
+    evictionSoftGracePeriod: {memory.available: 1d30m, nodefs.available: 1.5h}
+`+clusterOfOne))
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := []Options{{"event-ttl": "48h0m0s", "request-timeout": "90s"}, {
+		"imageMaximumGCAge": "168h0m0s", "imageMinimumGCAge": "0",
+		"evictionSoftGracePeriod": map[string]string{"memory.available": "24h30m0s", "nodefs.available": "1.5h"},
+	}}
+	if diff := cmp.Diff(want, []Options{inv.Cluster.APIServer, inv.Cluster.Kubelet}); diff != "" {
+		t.Errorf("-want +got:\n%s", diff)
 	}
 }

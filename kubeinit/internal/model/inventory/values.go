@@ -11,6 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/text/textfmt"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/model/semver"
 )
@@ -122,7 +123,7 @@ func (p *parser) duration(out *time.Duration, such string) yamldoc.Read {
 		if !ok {
 			return
 		}
-		d, err := time.ParseDuration(text)
+		d, err := textfmt.ParseDuration(text)
 		_, bare := strconv.Atoi(text)
 		switch {
 		case bare == nil:
