@@ -3,6 +3,7 @@ package yamldoc
 import (
 	"encoding/json"
 	"slices"
+	"strings"
 )
 
 // Schema is the part of JSON Schema (draft 7) that describes our files. The zero value accepts every value.
@@ -23,10 +24,12 @@ type Schema struct {
 	Required             []string           `json:"required,omitempty"`
 	AdditionalProperties *bool              `json:"additionalProperties,omitempty"`
 	Properties           map[string]*Schema `json:"properties,omitempty"`
+	PatternProperties    map[string]*Schema `json:"patternProperties,omitempty"`
 
 	AnyOf []*Schema `json:"anyOf,omitempty"`
 	If    *Schema   `json:"if,omitempty"`
 	Then  *Schema   `json:"then,omitempty"`
+	Else  *Schema   `json:"else,omitempty"`
 }
 
 // OfFile returns s as the schema of a whole file.
@@ -34,6 +37,15 @@ func (s Schema) OfFile(title string) *Schema {
 	s.Dialect = "http://json-schema.org/draft-07/schema#"
 	s.Title = title
 	return &s
+}
+
+// LinkKeys adds the address of docs/reference/PAGE.md to the description of each key of s, and returns s.
+func (s *Schema) LinkKeys(page string) *Schema {
+	address := "https://github.com/planetmesh/planetmesh/blob/main/docs/reference/" + page + ".md"
+	for name, value := range s.Properties {
+		value.Description = strings.TrimSpace(value.Description + "\n\nThe reference describes " + name + ": " + address)
+	}
+	return s
 }
 
 // Allow lets each single value below s match another schema instead of its own schema.

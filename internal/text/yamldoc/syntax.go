@@ -31,6 +31,22 @@ func (r *Reader) Keyword(n *yaml.Node, words ...string) bool {
 	return slices.Contains(words, n.Value)
 }
 
+// Offer declares words that an editor completes for n, beside the other values that the caller accepts.
+func (r *Reader) Offer(n *yaml.Node, words ...string) { r.recordWords(n, words) }
+
+// IsFreeMapping reports whether n is a mapping, and declares that the user chooses its keys. want says what n should be.
+func (r *Reader) IsFreeMapping(n *yaml.Node, want string) bool {
+	r.Declare(func() *Schema { return &Schema{Description: want, Types: []string{"object"}} })
+	return n.Kind == yaml.MappingNode
+}
+
+// Declare gives the schema of the current value, for a function that walks the nodes itself. Only Schema calls build.
+func (r *Reader) Declare(build func() *Schema) {
+	if r.recording != nil {
+		r.recording.declared = build()
+	}
+}
+
 // valueSyntax is what a Reader has recorded about one value.
 type valueSyntax struct {
 	samples []string // the YAML texts that the value's function gets
@@ -43,6 +59,8 @@ type valueSyntax struct {
 
 	keys     map[string]*valueSyntax
 	required []string // the keys that every variant requires
+
+	declared *Schema
 }
 
 // record adds to s what read does with each sample.
@@ -123,6 +141,9 @@ func (s *valueSyntax) schema() *Schema {
 			properties[name] = value.schema()
 		}
 		forms = append(forms, &Schema{Types: []string{"object"}, Required: s.required, AdditionalProperties: new(false), Properties: properties})
+	}
+	if s.declared != nil {
+		forms = append(forms, s.declared)
 	}
 	if len(forms) == 1 {
 		return forms[0]

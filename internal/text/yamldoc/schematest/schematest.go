@@ -29,9 +29,11 @@ const mutations = 1500
 
 // Compare checks that the schema accepts each text that parse accepts. The texts are the YAML files of the repository, the
 // YAML blocks of its pages, and random changes of both. The schema must refuse each example after a key is misspelt.
+// Each top-level key of the schema must link to a page.
 func Compare(t *testing.T, repository string, schema *yamldoc.Schema, parse func(file string, text []byte) error) {
 	t.Helper()
 	isRefused := func(s sample) bool { return parse(s.file, s.text) != nil }
+	checkLinks(t, repository, schema)
 	examples := slices.DeleteFunc(readSamples(t, repository), isRefused)
 	if len(examples) < 2 {
 		t.Fatalf("the parser accepts %d examples, want more", len(examples))
@@ -60,7 +62,39 @@ func Compare(t *testing.T, repository string, schema *yamldoc.Schema, parse func
 	}
 }
 
-// sample is a YAML text whose first document is a mapping.
+// checkLinks checks that the description of each top-level key links to a page that the repository has.
+func checkLinks(t *testing.T, repository string, schema *yamldoc.Schema) {
+	t.Helper()
+	if schema == nil {
+		return
+	}
+	for name, value := range schema.Properties {
+		_, page, hasLink := strings.Cut(value.Description, "/blob/main/")
+		if _, err := os.Stat(path.Join(repository, page)); !hasLink || err != nil {
+			t.Errorf("%s: the description %q links to no page", name, value.Description)
+		}
+	}
+	checkLinks(t, repository, schema.Then)
+	checkLinks(t, repository, schema.Else)
+}
+
+// Agree checks that both the schema and parse accept the texts that are marked true, and that both refuse the other texts.
+func Agree(t *testing.T, schema *yamldoc.Schema, parse func(file string, text []byte) error, isValid map[string]bool) {
+	t.Helper()
+	var samples []sample
+	for text := range isValid {
+		samples = append(samples, sample{"f.yaml", []byte(text)})
+	}
+	for i, problem := range validate(t, schema, samples) {
+		s := samples[i]
+		want := isValid[string(s.text)]
+		if err := parse(s.file, s.text); (err == nil) != want || (problem == "") != want {
+			t.Errorf("the parser says %v and the schema says %q, want valid = %t, for\n%s", err, problem, want, s.text)
+		}
+	}
+}
+
+// sample is a YAML text. The first document of a sample that Compare changes is a mapping.
 type sample struct {
 	file string
 	text []byte
