@@ -19,6 +19,7 @@ func (p *parser) acknowledged(out *[]string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		p.List(n, field, "a list of findings", maxAccept, func(n *yaml.Node, field string) {
 			var entry string
+			p.Offer(n, checks.Catalogue().Names()...)
 			p.Matched(&entry, "the name of a check as meshd doctor prints it, optionally followed by words of its cause", acknowledgement.MatchString)(n, field)
 			p.warnOfUnknownCheck(entry, field)
 			*out = append(*out, entry)

@@ -114,7 +114,7 @@ func parseDNSAddress(text string) (netip.AddrPort, error) {
 
 // pairs calls read for each entry of a mapping whose keys are data.
 func (p *parser) pairs(n *yaml.Node, field, want string, read func(key, value *yaml.Node, field string)) {
-	if n.Kind != yaml.MappingNode {
+	if !p.IsFreeMapping(n, want) {
 		p.Fault(field, yamldoc.Describe(n), want)
 		return
 	}

@@ -39,7 +39,7 @@ func (p *parser) schema(c *Config) []setting {
 		declare("accept", onReload, &c.Imports, resultOf(p.accept)),
 		declare("acl", onReload, &c.ACL, p.acl),
 		declare("strict", onRestart, &c.Strict, p.Bool),
-		declare("compatibility", onRestart, &c.Compatibility, scalar(p, "0.4 or 0.5", parseCompatibility)),
+		declare("compatibility", onRestart, &c.Compatibility, p.compatibility),
 		declare("trustEphemeral", onRestart, &c.TrustEphemeral, p.trustEphemeral),
 		declare("policySigners", onRestart, &c.PolicySigners, p.policySigners),
 		declare("map", onRestart, &c.Map, p.prefixMap),
@@ -75,7 +75,9 @@ func (p *parser) schema(c *Config) []setting {
 func JSONSchema() *yamldoc.Schema {
 	p := new(parser)
 	file := p.section("", "", p.schema(Default())...)
-	return p.Schema(file.read).OfFile("meshd.yaml")
+	s := p.Schema(file.read)
+	s.Types = append(s.Types, "null") // the parser accepts a file that is empty or has only comments
+	return s.LinkKeys("configuration").OfFile("meshd.yaml")
 }
 
 // effect says when the change of a key takes effect.

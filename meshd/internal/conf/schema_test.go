@@ -3,8 +3,12 @@ package conf
 import (
 	"os"
 	"regexp"
+	"strings"
 	"testing"
 
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/checks"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -20,5 +24,17 @@ func TestReferenceSaysWhenEachKeyTakesEffect(t *testing.T) {
 		if !row.Match(page) {
 			t.Errorf("docs/reference/configuration.md has no row for %s that ends with %q", s.name, s.effect)
 		}
+	}
+}
+
+func TestSchemaOffersTheNamesOfTheChecks(t *testing.T) {
+	var offered []string
+	for _, form := range JSONSchema().Properties["acknowledged"].Items.AnyOf {
+		for _, word := range form.Enum {
+			offered = append(offered, strings.Trim(string(word), `"`))
+		}
+	}
+	if diff := cmp.Diff(checks.Catalogue().Names(), offered); diff != "" {
+		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

@@ -161,12 +161,9 @@ func oneOf[T ~string](p *parser, words ...T) func(*T) yamldoc.Read {
 	return func(out *T) yamldoc.Read { return yamldoc.Word(&p.Reader, out, words...) }
 }
 
-// parseCompatibility is not oneOf, which would take an unknown release for a misspelt release.
-func parseCompatibility(text string) (overlay.Compatibility, error) {
-	if c := overlay.Compatibility(text); c == overlay.Compatibility04 || c == overlay.Compatibility05 {
-		return c, nil
-	}
-	return "", errors.New("no such release")
+// compatibility is not oneOf, which would take an unknown release for a misspelt release.
+func (p *parser) compatibility(out *overlay.Compatibility) yamldoc.Read {
+	return yamldoc.ExactWord(&p.Reader, out, overlay.Compatibility04, overlay.Compatibility05)
 }
 
 // scalar is the parser of a single value that parse accepts.

@@ -75,7 +75,8 @@ func Parse(name string, text []byte) (File, error) {
 // JSONSchema describes the organisation file for editors.
 func JSONSchema() *yamldoc.Schema {
 	p := new(parser)
-	return p.Schema(func(n *yaml.Node, _ string) { p.file(new(File), n) }).OfFile("The organisation file of meshd")
+	s := p.Schema(func(n *yaml.Node, _ string) { p.file(new(File), n) })
+	return s.LinkKeys("organisation-file").OfFile("The organisation file of meshd")
 }
 
 func (p *parser) file(f *File, root *yaml.Node) {
