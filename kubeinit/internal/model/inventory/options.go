@@ -218,6 +218,7 @@ func optionNames(table []option) []string {
 // all of them back.
 func (p *parser) options(table []option, out *Options) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
+		p.Declare(func() *yamldoc.Schema { return optionsSchema(table) })
 		*out = Options{}
 		if n.Kind != yaml.MappingNode && !yamldoc.IsNull(n) {
 			p.Fault(field, yamldoc.Describe(n), "lines such as \""+table[0].name+": …\" below it")

@@ -267,8 +267,9 @@ func ParseJump(text string) (SSH, bool) {
 
 // labels reads a mapping of labels to their values.
 func (p *parser) labels(n *yaml.Node, field string) map[string]string {
-	if n.Kind != yaml.MappingNode {
-		p.Fault(field, yamldoc.Describe(n), "lines such as \"disk: ssd\" below it")
+	const want = `lines such as "disk: ssd" below it`
+	if !p.IsFreeMapping(n, want) {
+		p.Fault(field, yamldoc.Describe(n), want)
 		return nil
 	}
 	out := map[string]string{}
