@@ -26,6 +26,9 @@ var (
 	manifest []byte
 )
 
+// CRD returns YAML documents, one of which is the CustomResourceDefinition of Planet.
+func CRD() string { return string(crd) }
+
 // ControlPlaneLabel is on the nodes of a control plane. A managed cluster has no such nodes.
 const ControlPlaneLabel = "node-role.kubernetes.io/control-plane"
 

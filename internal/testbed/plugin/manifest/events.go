@@ -152,7 +152,7 @@ func (e *Experiment) planReaders(r *yamldoc.Reader, run *Run) map[string]yamldoc
 // named reads a mapping whose keys the user chooses.
 func named(r *yamldoc.Reader, want string, valid func(string) bool, read func(name string, n *yaml.Node, field string)) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
-		if n.Kind != yaml.MappingNode || len(n.Content) > 2*maxNames {
+		if !r.IsFreeMapping(n, want) || len(n.Content) > 2*maxNames {
 			r.Fault(field, yamldoc.Describe(n), fmt.Sprintf("at most %d %s", maxNames, want))
 			return
 		}

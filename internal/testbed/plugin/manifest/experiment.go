@@ -302,8 +302,9 @@ func (e *Experiment) Revision() int { return map[string]int{V1alpha3: 1, V1alpha
 func (e *Experiment) Accepts(c Criterion) bool { return slices.Contains(e.Accept, c) }
 
 func (e *Experiment) readParameters(r *yamldoc.Reader, n *yaml.Node, field string) {
-	if n.Kind != yaml.MappingNode || len(n.Content) > 2*maxParameters {
-		r.Fault(field, yamldoc.Describe(n), fmt.Sprintf("at most %d lines such as \"count: [4, 20]\"", maxParameters))
+	const want = `lines such as "count: [4, 20]"`
+	if !r.IsFreeMapping(n, want) || len(n.Content) > 2*maxParameters {
+		r.Fault(field, yamldoc.Describe(n), fmt.Sprintf("at most %d %s", maxParameters, want))
 		return
 	}
 	for i := 0; i+1 < len(n.Content); i += 2 {

@@ -133,6 +133,9 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 		}
 		if delete(o.at("metadata"), "namespace"); o.text("kind") == planetapi.Kind {
 			planetSource = source
+			if err := x.checkKeys(d.Node, "", planetSchema()); err != nil {
+				return nil, err
+			}
 		} else if o.text("kind") == "Secret" {
 			r.warn("%s: %s goes into the archive", source, o)
 		}

@@ -3,11 +3,12 @@ package manifest
 import (
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 )
 
-// JSONSchema describes the documents of an experiment file for editors. The schema accepts each document of another kind
-// than Experiment.
+// JSONSchema describes the documents of an experiment file for editors.
+// The schema accepts each document of another kind than Experiment and Planet.
 func JSONSchema() *yamldoc.Schema {
 	r := new(yamldoc.Reader)
 	e := &Experiment{plan: map[string]*yaml.Node{}}
@@ -23,7 +24,22 @@ func JSONSchema() *yamldoc.Schema {
 
 	isExperiment := &yamldoc.Schema{
 		Types:      []string{"object"},
-		Properties: map[string]*yamldoc.Schema{"kind": header.Properties["kind"]},
+		Properties: map[string]*yamldoc.Schema{"kind": wordSchema("Experiment")},
 	}
-	return yamldoc.Schema{If: isExperiment, Then: header}.OfFile("An experiment of planet")
+	isPlanet := &yamldoc.Schema{
+		Types:      []string{"object"},
+		Required:   []string{"kind"},
+		Properties: map[string]*yamldoc.Schema{"kind": wordSchema(planetapi.Kind)},
+	}
+	return yamldoc.Schema{
+		If:   isExperiment,
+		Then: header.LinkKeys("experiments"),
+		Else: &yamldoc.Schema{If: isPlanet, Then: planetSchema()},
+	}.OfFile("An experiment of planet")
+}
+
+// wordSchema accepts only one word.
+func wordSchema(word string) *yamldoc.Schema {
+	r := new(yamldoc.Reader)
+	return r.Schema(yamldoc.Word(r, new(string), word))
 }
