@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/diagnostics/inputerr"
 	"github.com/planetmesh/planetmesh/internal/text/plaintext"
 	"github.com/planetmesh/planetmesh/internal/text/textfmt"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 	"github.com/planetmesh/planetmesh/meshd/internal/imported"
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 )
@@ -46,7 +47,7 @@ func (v *vyosCommand) importRouter(cmd *cobra.Command) error {
 func emitImported(cmd *cobra.Command, output string, im *imported.Result) error {
 	notes := cmd.ErrOrStderr()
 	if output == "" {
-		fmt.Fprintf(cmd.OutOrStdout(), "%s", im.Config)
+		fmt.Fprintf(cmd.OutOrStdout(), "%s%s", yamldoc.Modeline("meshd"), im.Config)
 		for _, f := range im.Files {
 			fmt.Fprintf(notes, "note: %v is in the router's configuration; -o FILE writes it beside FILE\n", f)
 		}
