@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/organisation.json
 organisation: acme
 issuers: [gw-zurich, gw-lagos]
 default: deny

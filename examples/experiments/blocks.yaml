@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # Block gossip, as in Bitcoin: each node mines one block, and announces every block that it gets to its neighbours.
 # How does the time until a node has a block grow with the number of nodes? Each pod is at another university.
 #

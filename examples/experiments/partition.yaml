@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # Three pods ping each other while Kyoto is cut off for four seconds. Two of the three pairs have that outage.
 #
 #   kubectl planet run partition.yaml

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # The reference experiment: the time until 4, 20 and 100 containers are ready, at three delays between three sites.
 #
 # A Planet delays pods, never kubelets. So this measures how fast the cluster, over its real network, starts pods and

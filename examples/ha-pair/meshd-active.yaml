@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/meshd.json
 # /etc/meshd/meshd.yaml of the preferred gateway of a site with two. docs/keepalived.md describes the failover.
 # Each gateway joins with its own ticket for the same site and prefix:
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/meshd.json
 # /etc/meshd/meshd.yaml of the standby gateway.
 
 announce:

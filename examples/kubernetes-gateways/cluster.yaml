@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/inventory.json
 # One Kubernetes cluster across the two sites of examples/two-sites. docs/reference/kubeinit-inventory.md has every key.
 # The mesh is up, and hosts accept SSH, as root unless ssh: says otherwise.
 # Nodes have containerd, kubeadm, kubelet and kubectl installed.

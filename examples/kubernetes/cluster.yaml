@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/inventory.json
 # One Kubernetes cluster on three empty machines in two sites; see docs/kubernetes/tutorial.md.
 # Replace the public addresses. Each nodeIP is any unused address: the host gets it inside the mesh.
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # A BitTorrent swarm with aria2 and opentracker: six peers fetch 4 MiB from a seeder. Behind NATs, the peers cannot
 # connect to each other, so the seeder sends all six copies, which takes at least 6 × 33.6 Mbit ÷ 3.85 Mbit/s = 52 s.
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # A blockchain of four CometBFT validators, all equally far apart. A block needs a proposal and two rounds of votes, so
 # it takes at least three one-way delays. The times are CometBFT's own Prometheus metrics.
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # How long does etcd take to replace a leader that has crashed? Five members are 20 ms apart, and the leader is killed every 3 s.
 # The report shows the distribution of the election times for each timeout, beside that of a model.
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # etcd in five cities. After 20 s, whichever member is the leader is cut off. A commit needs two followers,
 # so it should take the RTT from the leader to its second nearest member. The times are etcd's own Prometheus metrics.
 #

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # 30 Serf members in five cities. For 30 s, a member is killed every 5 s on average, and starts again 25 s later.
 # Each member writes the number of every member that it suspects or declares failed, so samples.csv and events.csv give the time
 # until each kill is detected.

@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/experiment.json
 # One server with an uplink of 10 Mbit/s sends a file of 2 MB to 4 and to 16 clients at once. The last client should
 # finish after size × clients ÷ goodput, where the goodput of TCP is 96.2 % of the rate.
 #

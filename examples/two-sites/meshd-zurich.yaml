@@ -1,3 +1,4 @@
+# yaml-language-server: $schema=https://raw.githubusercontent.com/planetmesh/planetmesh/main/docs/schemas/meshd.json
 # /etc/meshd/meshd.yaml of the first gateway. Its LAN is 192.168.10.0/24. Peers reach it at 203.0.113.10, UDP port 17946.
 # docs/reference/configuration.md has every key. As root, with meshd.service in /etc/systemd/system:
 #

@@ -16,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/system/meshunit"
+	"github.com/planetmesh/planetmesh/internal/text/yamldoc"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -76,6 +77,24 @@ func TestEveryFileIsChecked(t *testing.T) {
 		t.Errorf("nothing checks examples/%s; add its pattern to checks", name)
 		return nil
 	}))
+}
+
+func TestExamplesPointEditorsToTheirSchemas(t *testing.T) {
+	for pattern, schema := range map[string]string{
+		"*/meshd*.yaml":       "meshd",
+		"*/organisation.yaml": "organisation",
+		"*/cluster.yaml":      "inventory",
+		"experiments/*.yaml":  "experiment",
+		"studies/*.yaml":      "experiment",
+	} {
+		names, err := fs.Glob(examples, pattern)
+		must(t, err)
+		for _, name := range names {
+			if want := yamldoc.Modeline(schema); !strings.HasPrefix(read(t, "examples/"+name), want) {
+				t.Errorf("examples/%s must begin with %s", name, want)
+			}
+		}
+	}
 }
 
 func linksEveryExample(t *testing.T, _, _, text string) {
