@@ -16,9 +16,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
+// This file is the leaf's side of the attachment. Each of the wantedHomes runHome loops claims a gateway, opens a
+// session with that gateway, and sends one watch request (a long poll) after another. A response has the members that
+// call this leaf, and a summary of the gateway's records and revocations. serve.go is the gateway's side.
+
 const (
 	// StaleAfter is how long a leaf that reaches no home gateway keeps its sessions. That covers a restart of all
-	// gateways, and bounds how late a revocation or an ACL can take effect there.
+	// gateways, and bounds how late a revocation or an ACL can take effect at the leaf.
 	StaleAfter = 5 * time.Minute
 
 	wantedHomes = 2
@@ -26,8 +30,8 @@ const (
 	attachTimeout = 5 * time.Second
 	// seedsAfter is how long a leaf that starts tries the gateways of its records before it tries the seeds too.
 	seedsAfter = 1500 * time.Millisecond
-	// A gateway that has failed is tried again after a pause that doubles up to longestRetry, and before those that rank
-	// lower after failureMemory.
+	// A gateway that has failed is tried again after a pause that doubles up to longestRetry. The failure is forgotten
+	// after failureMemory, and the gateway then regains its rank among the other gateways.
 	longestRetry  = 16 * time.Second
 	failureMemory = 10 * time.Minute
 )
@@ -36,9 +40,15 @@ var errSilent = errors.New("it does not answer")
 
 // candidate is a gateway to which this leaf is or was attached, or has tried to attach.
 type candidate struct {
-	detach   context.CancelFunc // nil unless a loop has it
-	failures int
-	failed   time.Time
+	detach      context.CancelFunc // ends the attachment; nil unless a runHome loop has claimed the gateway
+	failures    int                // failures since the gateway last brought this leaf up to date
+	lastFailure time.Time          // time of the last failure
+}
+
+// retryPause returns how long after its last failure the gateway may be tried again.
+func (c *candidate) retryPause() time.Duration {
+	doublings := min(c.failures, 8) // The limit keeps the shift from overflowing.
+	return min((time.Second/2)<<doublings, longestRetry)
 }
 
 // Homes returns the gateways to which this leaf is attached.
@@ -48,31 +58,35 @@ func (s *Service) Homes() []trust.GatewayID {
 	return slices.Clone(s.homes)
 }
 
-// Attached is introduce.Config.Attached.
+// Attached reports whether this member is a leaf that needs no seeds now, because the leaf has a home gateway or has
+// only just started. Attached implements introduce.Config.Attached.
 func (s *Service) Attached() bool {
 	return s.leaf && (len(s.Homes()) > 0 || time.Since(s.started) < seedsAfter)
 }
 
-// cutOff reports whether this is a leaf whose records and revocations may be out of date, as after its start.
+// cutOff reports whether this member is a leaf that no home gateway has brought up to date within StaleAfter, as after
+// its start. The leaf's records and revocations may then be out of date.
 func (s *Service) cutOff() bool {
 	if !s.leaf {
 		return false
 	}
-	now := s.cfg.Self.Now().Round(0) // the monotonic clock stops in a suspend
+	now := s.cfg.Self.Now().Round(0) // Round selects the wall clock, because the monotonic clock stops in a suspend.
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return now.Sub(s.current).Abs() > StaleAfter
+	return now.Sub(s.lastConfirmed).Abs() > StaleAfter
 }
 
-// afterOutage reports whether this leaf has lately been without a home gateway. The other leaves may have been too, and
-// a gateway that has restarted knows only those that have attached again.
+// afterOutage reports whether this leaf has no home gateway, or has lately had none. Other leaves may have lost their
+// home gateways too, and a gateway that has restarted knows only the leaves that have attached again.
 func (s *Service) afterOutage() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.leaf && len(s.homes) == 0 || time.Since(s.reattached) < 2*longestRetry
+	detached := s.leaf && len(s.homes) == 0
+	return detached || time.Since(s.reattached) < 2*longestRetry
 }
 
-// checkLeaf warns of a leaf without a home gateway, and removes a peer whose record arrived while its session was closed.
+// checkLeaf sets or clears the warning that this leaf has no home gateway. checkLeaf also removes each peer that has no
+// session. Such a peer remains if its record arrived while its session was being closed.
 func (s *Service) checkLeaf() {
 	switch {
 	case len(s.Homes()) > 0 || time.Since(s.started) < 2*attachTimeout:
@@ -82,10 +96,10 @@ func (s *Service) checkLeaf() {
 	default:
 		s.cfg.Report.WarnIf("leaf", "no new session can be opened, and the others end within "+StaleAfter.String(), errCutOff)
 	}
-	s.switching.Lock()
-	defer s.switching.Unlock()
+	s.switchMu.Lock()
+	defer s.switchMu.Unlock()
 	for id := range s.cfg.Peers.All() {
-		if !s.update(id, func(*session, time.Time) {}) {
+		if !s.hasSession(id) {
 			s.closeLocked(id)
 		}
 	}
@@ -97,9 +111,12 @@ func (s *Service) runHome(ctx context.Context) {
 		attachment, detach := context.WithCancel(ctx)
 		if r := s.claim(detach); r == nil {
 			loop.Sleep(ctx, loop.Coarse(time.Second))
-		} else if err := s.attach(attachment, r); ctx.Err() == nil { // the last record of a leaf still names its home gateways
-			s.cfg.Report.Log.Debug("not attached to a gateway", "peer", r.Chain.Certificate.Gateway, "err", err)
-			s.release(r.ID)
+		} else {
+			err := s.attach(attachment, r)
+			if ctx.Err() == nil { // A leaf that stops keeps its home gateways, so that its last record still names them.
+				s.cfg.Report.Log.Debug("not attached to a gateway", "peer", r.Chain.Certificate.Gateway, "err", err)
+				s.release(r.ID)
+			}
 		}
 		detach()
 	}
@@ -110,7 +127,7 @@ func (s *Service) answering() []*record.Record {
 	return slices.DeleteFunc(s.cfg.Registry.Find(s.isServer), func(r *record.Record) bool { return !s.cfg.Peers.Alive(r.ID) })
 }
 
-// hasBetterChoice reports whether a leaf without a home gateway has not tried one that answers.
+// hasBetterChoice reports whether this leaf has no home gateway, while a gateway that the leaf has not tried answers probes.
 func (s *Service) hasBetterChoice() bool {
 	answering := s.answering()
 	s.mu.Lock()
@@ -118,59 +135,77 @@ func (s *Service) hasBetterChoice() bool {
 	return len(s.homes) == 0 && slices.ContainsFunc(answering, func(r *record.Record) bool { return s.candidates[r.ID] == nil })
 }
 
-// claim returns the preferred gateway among those that have not failed, or else the gateway whose failure is longest ago,
-// or nil if no gateway is due. A leaf without a home gateway takes any gateway that answers.
+// claim reserves a gateway for the calling runHome loop, and returns its record, or nil if no gateway is due. detach
+// must end the attachment to that gateway.
+//
+// Gateways that have not failed come first, in the order of Registry.HomesFor, and then the gateway whose failure is
+// longest ago. A leaf without a home gateway prefers any gateway that already answers probes.
 func (s *Service) claim(detach context.CancelFunc) *record.Record {
-	all, answering := s.cfg.Registry.HomesFor(s.cfg.Self.Chain()), s.answering()
+	all := s.cfg.Registry.HomesFor(s.cfg.Self.Chain())
+	answering := s.answering()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	maps.DeleteFunc(s.candidates, func(_ trust.GatewayID, c *candidate) bool {
-		return c.detach == nil && time.Since(c.failed) > failureMemory
+		return c.detach == nil && time.Since(c.lastFailure) > failureMemory
 	})
-	of := func(r *record.Record) *candidate { return cmp.Or(s.candidates[r.ID], new(candidate)) }
-	slices.SortStableFunc(all, func(a, b *record.Record) int { return of(a).failed.Compare(of(b).failed) })
+	candidateOf := func(r *record.Record) *candidate { return cmp.Or(s.candidates[r.ID], new(candidate)) }
+	slices.SortStableFunc(all, func(a, b *record.Record) int { return candidateOf(a).lastFailure.Compare(candidateOf(b).lastFailure) })
 	if len(s.homes) == 0 {
 		all = append(answering, all...)
 	}
 	for _, r := range all {
-		if c := of(r); c.detach == nil && time.Since(c.failed) >= min(time.Second/2<<min(c.failures, 8), longestRetry) {
-			c.detach, s.candidates[r.ID] = detach, c
+		if c := candidateOf(r); c.detach == nil && time.Since(c.lastFailure) >= c.retryPause() {
+			c.detach = detach
+			s.candidates[r.ID] = c
 			return r
 		}
 	}
 	return nil
 }
 
+// release undoes claim after an attachment has failed. The next record of this leaf leaves the gateway out.
 func (s *Service) release(id trust.GatewayID) {
 	s.mu.Lock()
 	c := s.candidates[id]
-	c.detach, c.failures, c.failed = nil, c.failures+1, time.Now()
+	c.detach = nil
+	c.failures++
+	c.lastFailure = time.Now()
 	s.homes = slices.DeleteFunc(s.homes, func(home trust.GatewayID) bool { return home == id })
 	s.mu.Unlock()
 	s.cfg.Publisher.Trigger()
 }
 
-// attach reaches a gateway and watches it until that fails.
+// attach opens a session with a gateway, waits until the gateway answers probes, and then watches the gateway. attach
+// returns when any step fails.
 func (s *Service) attach(ctx context.Context, r *record.Record) error {
-	if err := s.open(r.ID, func(se *session, now time.Time) { se.need(now); se.dialled(now) }); err != nil {
+	if err := s.open(r.ID, func(se *session, now time.Time) { se.markNeeded(now); se.recordCall(now) }); err != nil {
 		return err
 	}
 	introducing, stop := context.WithCancel(ctx)
 	var wg sync.WaitGroup
-	wg.Go(func() { s.cfg.Introducer.Reach(introducing, r) }) // behind a NAT, the gateway is called through another instead
+	// An introduction does not reach a gateway behind a NAT. That gateway is called through another gateway instead.
+	wg.Go(func() { s.cfg.Introducer.Reach(introducing, r) })
 	s.await(ctx, attachTimeout, func() bool { return s.cfg.Peers.Alive(r.ID) || s.hasBetterChoice() })
 	stop()
-	if wg.Wait(); !s.cfg.Peers.Alive(r.ID) {
+	wg.Wait()
+	if !s.cfg.Peers.Alive(r.ID) {
 		return errSilent
 	}
+	return s.watchHome(ctx, r)
+}
+
+// watchHome sends a gateway one watch request after another and acts on each response, until a request or an update
+// fails. The first response makes the gateway a home gateway.
+func (s *Service) watchHome(ctx context.Context, r *record.Record) error {
 	for since := uint64(0); ; {
 		asking, cancel := context.WithTimeout(ctx, watchHold+2*peerapi.Timeout)
 		resp, err := s.cfg.API.Ask(asking, r.ID, peerapi.Request{Op: peerapi.OpWatch, Since: since})
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return err
 		}
 		for _, caller := range s.offer(resp.Records, maxCallers) {
-			s.answer(caller.ID)
+			s.answerCall(caller.ID)
 		}
 		s.learnSites(resp.Sites)
 		if err := s.catchUp(ctx, r.ID, resp.Object); err != nil {
@@ -183,15 +218,16 @@ func (s *Service) attach(ctx context.Context, r *record.Record) error {
 	}
 }
 
-// catchUp fetches the records of gateways and the revocations, if the summary of a home gateway differs.
+// catchUp fetches the records of gateways and the revocations, if the summary of a home gateway differs from this leaf's.
 func (s *Service) catchUp(ctx context.Context, home trust.GatewayID, summary []byte) error {
 	if bytes.Equal(summary, s.cfg.AntiEntropy.Summary()) {
 		return nil
 	}
-	// One exchange at a time saves the second. A gateway that stalls its own must not delay those of the other.
+	// Wait for a running exchange with the other home gateway, because that exchange may make this one unnecessary.
+	// The wait ends after a second, so that a gateway which stalls its exchange cannot block the other gateway.
 	for range 10 {
-		if s.syncing.TryLock() {
-			defer s.syncing.Unlock()
+		if s.syncMu.TryLock() {
+			defer s.syncMu.Unlock()
 			break
 		}
 		if !loop.Sleep(ctx, 100*time.Millisecond) || bytes.Equal(summary, s.cfg.AntiEntropy.Summary()) {
@@ -201,43 +237,47 @@ func (s *Service) catchUp(ctx context.Context, home trust.GatewayID, summary []b
 	return s.cfg.AntiEntropy.Sync(ctx, home)
 }
 
-// confirm notes that a home gateway has brought this leaf up to date, and reports whether that gateway is new.
+// confirm records that a gateway has brought this leaf up to date, and reports whether that gateway is a new home gateway.
 func (s *Service) confirm(home trust.GatewayID) bool {
-	s.update(home, (*session).keep)
-	now := s.cfg.Self.Now().Round(0)
+	s.update(home, (*session).markPeerNeeds)
+	now := s.cfg.Self.Now().Round(0) // the wall clock; see cutOff
 	s.mu.Lock()
-	known, first := slices.Contains(s.homes, home), len(s.homes) == 0
-	if first && !s.current.IsZero() {
+	isNew := !slices.Contains(s.homes, home)
+	hadNoHome := len(s.homes) == 0
+	if hadNoHome && !s.lastConfirmed.IsZero() {
 		s.reattached = time.Now()
 	}
-	if s.current, s.candidates[home].failures = now, 0; !known {
+	s.lastConfirmed = now
+	s.candidates[home].failures = 0
+	if isNew {
 		s.homes = append(s.homes, home)
 	}
-	s.broadcastLocked()
+	s.wakeWaitersLocked()
 	s.mu.Unlock()
-	if first { // no member can call this leaf until then; the publisher repeats a failure
-		_ = s.cfg.Publisher.PublishIfChanged()
+	if hadNoHome { // No member can call this leaf until its record names a home gateway.
+		_ = s.cfg.Publisher.PublishIfChanged() // The publisher retries after a failure.
 	}
-	if !known {
+	if isNew {
 		s.cfg.Publisher.Trigger()
 	}
-	return !known
+	return isNew
 }
 
-// runRegistration delivers each new record of this leaf to its home gateways.
+// runRegistration delivers each new record of this leaf to its home gateways, and retries a second after a failure.
 func (s *Service) runRegistration(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.unregistered:
+		case <-s.wakeRegistration:
 		}
 		homes := s.Homes()
 		records := s.cfg.Registry.Find(func(r *record.Record) bool { return slices.Contains(homes, r.ID) })
 		request := peerapi.Same(peerapi.Request{Op: peerapi.OpRegister, Object: s.cfg.Publisher.Own().Raw})
-		if slices.ContainsFunc(s.cfg.API.AskAll(ctx, 2*peerapi.Timeout, records, request), func(r peerapi.Result) bool { return r.Err != nil }) {
+		results := s.cfg.API.AskAll(ctx, 2*peerapi.Timeout, records, request)
+		if slices.ContainsFunc(results, func(r peerapi.Result) bool { return r.Err != nil }) {
 			loop.Sleep(ctx, time.Second)
-			s.unregistered.Fire()
+			s.wakeRegistration.Fire()
 		}
 	}
 }

@@ -61,7 +61,7 @@ func newMember(t *testing.T, role func(*trust.Certificate)) *member {
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Prober: m, Publisher: m, Listener: m, API: m.network.Add(t.Context(), l.Self, l.Report, nil),
 		AntiEntropy: replicate.NewAntiEntropy(replication), Directory: replicate.NewDirectoryAntiEntropy(replication),
 	})
-	m.current = time.Now()
+	m.lastConfirmed = time.Now()
 	return m
 }
 
@@ -193,19 +193,19 @@ func TestLeafVerifiesTheAnswerToALookup(t *testing.T) {
 		"revoked":         {"revoked", revoked.Record(knowsLeaves)},
 	} {
 		answer = c.answer
-		if m.connect(t.Context(), target{host: c.host}, (*session).use, true); m.Sessions() > 0 {
+		if m.connect(t.Context(), target{host: c.host}, (*session).markUsed, true); m.Sessions() > 0 {
 			t.Fatalf("%s: a session was opened", name)
 		}
 	}
 	answer = valid.Record(knowsLeaves)
-	if m.connect(t.Context(), target{host: "db"}, (*session).use, true); !m.has(valid) {
+	if m.connect(t.Context(), target{host: "db"}, (*session).markUsed, true); !m.has(valid) {
 		t.Error("no session with a valid leaf")
 	}
 }
 
 func TestLeafThatIsCutOffAdmitsOnlyGatewaysThatCanServeIt(t *testing.T) {
 	m := newMember(t, asLeaf)
-	m.current = time.Now().Add(-StaleAfter - time.Second)
+	m.lastConfirmed = time.Now().Add(-StaleAfter - time.Second)
 	server := m.know("server", asGateway)
 	for name, g := range map[string]*statetest.Gateway{"leaf": m.know("leaf", asLeaf), "ephemeral member": m.know("job", asEphemeral)} {
 		if err := m.Admit(g.ID); !errors.Is(err, errCutOff) {
@@ -309,16 +309,16 @@ func TestCallsBeyondTheLimitComeFirstInTheNextPass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := newMember(t, asGateway)
 		for n := range 2 * maxCalls {
-			statetest.Must(m, m.open(m.know(fmt.Sprint("leaf-", n), asLeaf).ID, (*session).need))
+			statetest.Must(m, m.open(m.know(fmt.Sprint("leaf-", n), asLeaf).ID, (*session).markNeeded))
 		}
 		called := make(map[trust.GatewayID]bool)
 		for range 2 {
 			calls, _ := m.maintain()
 			for _, id := range calls[:maxCalls] {
 				called[id] = true
-				m.update(id, (*session).dialled)
+				m.update(id, (*session).recordCall)
 			}
-			time.Sleep(lastRecall) // virtual
+			time.Sleep(maxCallBackoff) // virtual
 		}
 		if len(called) != 2*maxCalls {
 			t.Errorf("%d of %d leaves were called in two passes", len(called), 2*maxCalls)

@@ -36,7 +36,8 @@ type Unrouted chan netip.Addr
 // NewUnrouted returns an Unrouted for Config.
 func NewUnrouted() Unrouted { return make(Unrouted, maxCalls) }
 
-// Report does not block. It drops the destination if too many wait, and the next packet reports it again.
+// Report queues a destination for a lookup, and does not block. If the queue is full, Report drops the destination,
+// and the next packet reports the destination again.
 func (u Unrouted) Report(to netip.Addr) {
 	select {
 	case u <- to:
@@ -44,80 +45,112 @@ func (u Unrouted) Report(to netip.Addr) {
 	}
 }
 
-// target is what a lookup asks for: the members for a host, except those with one of some addresses.
+// target is what a lookup asks for: the members that host means, without the members that have an address in except.
 type target struct {
 	host   string
 	except []netip.Addr
 }
 
-// lookup is the latest request for a target.
+// lookup is the latest request for a target. Calls of Find within lookupPause share one lookup.
 type lookup struct {
 	began time.Time
-	done  chan struct{}
+	done  chan struct{} // closed when the lookup has ended
 }
 
-// Find opens the sessions that packets to a host need. host is an address, a gateway ID, the name of a member or site, or a
-// DNS name of the mesh or of a granted domain, in lower case. When Find returns, the registry has the members; their paths may take longer.
-// If host is a site of replicas, those with an address in tried do not count.
+// Find opens the sessions that packets to a host need. host is in lower case, and is an address, a gateway ID, the name
+// of a member or site, or a DNS name of the mesh or of a granted domain. If host is a site of replicas, Find leaves out
+// the replicas that have an address in tried.
+//
+// Find looks the host up only if the known members do not suffice. When Find returns, the registry has the members;
+// their paths may take longer.
 func (s *Service) Find(ctx context.Context, host string, tried ...netip.Addr) {
 	if !s.meshHasLeaves() {
 		return
 	}
-	if own := s.cfg.Publisher.Own(); s.hostMatcher(host)(own) && !(s.leaf && own.Chain.Certificate.Site == host) {
-		return
+	own := s.cfg.Publisher.Own()
+	if s.hostMatcher(host)(own) {
+		// The host is this member. Only the site of a leaf needs a lookup even so, because the site may have other leaves.
+		isOwnLeafSite := s.leaf && own.Chain.Certificate.Site == host
+		if !isOwnLeafSite {
+			return
+		}
 	}
-	if s.leaf && time.Since(s.started) < 2*attachTimeout {
+	if s.leaf && time.Since(s.started) < 2*attachTimeout { // A leaf that has just started waits for its first home gateway.
 		s.await(ctx, 2*attachTimeout-time.Since(s.started), func() bool { return !s.cutOff() })
 	}
 	known := s.preferOwn(s.cfg.Registry.Find(s.hostMatcher(host)), s.cfg.Self.Chain().Delegation)
-	_, err := netip.ParseAddr(host)
-	settled, opened := false, 0
-	var up, silent []*record.Record // the replicas that this member probes
-	for _, r := range known {
-		// A leaf of this organisation may have the name that is known only from another.
-		final := err == nil || s.cfg.Registry.SameOrganisation(r)
-		onlyServer := len(known) == 1 && !r.Chain.Certificate.Ephemeral
-		switch state := s.Reachability(r.ID); {
-		case !IsReplica(r, host) || onlyServer:
-			if !r.Leaf() && s.leaf && opened < maxTargets && s.open(r.ID, (*session).use) == nil {
-				opened++
-				s.needSite(r)
-			}
-			settled = settled || final && (!r.Leaf() || state == Up)
-		case state == Unknown || slices.ContainsFunc(tried, r.HasAddress):
-		case state == Up:
-			up = append(up, r)
-			settled = settled || final
-		default:
-			silent = append(silent, r)
-		}
-	}
-	// A site that a leaf does not know yet may have a longer domain.
-	if settled && !(s.leaf && slices.ContainsFunc(known, func(r *record.Record) bool { return hasDomainOf(r, host) })) {
+	up, silent, sufficient := s.useKnown(known, host, tried)
+	// If a granted domain matches the host, a site that this leaf does not know yet may have a longer matching domain.
+	mayMissDomain := s.leaf && slices.ContainsFunc(known, func(r *record.Record) bool { return hasDomainOf(r, host) })
+	if sufficient && !mayMissDomain {
 		if len(up) > 0 && len(up) < maxReplicas {
 			s.resample(target{host, overlayAddrs(append(up, silent...))})
 		}
 		return
 	}
 	t := target{host, tried}
-	if len(silent) >= firstReplicas { // an answer might have no other replica
+	if len(silent) >= firstReplicas { // The answer might otherwise consist of the silent replicas alone.
 		t.except = slices.Concat(tried, overlayAddrs(silent))
 	}
 	for _, r := range silent {
-		s.update(r.ID, (*session).use) // maintain calls the replica again
+		s.update(r.ID, (*session).markUsed) // The use makes maintain call the replica again.
 	}
-	key := fmt.Sprint(host, slices.SortedFunc(slices.Values(tried), netip.Addr.Compare))
+	s.lookUpOnce(ctx, t, tried, len(known) == 0)
+}
+
+// useKnown goes through the members for a host that the registry already has. At a leaf, useKnown opens sessions with
+// the gateways among them. up and silent are the untried replicas that this member probes, and that do or do not answer.
+// sufficient reports that a known member can serve the host.
+func (s *Service) useKnown(known []*record.Record, host string, tried []netip.Addr) (up, silent []*record.Record, sufficient bool) {
+	_, err := netip.ParseAddr(host)
+	isAddress := err == nil
+	opened := 0
+	for _, r := range known {
+		// A name that is known only from another organisation may also be the name of a leaf of this organisation.
+		unambiguous := isAddress || s.cfg.Registry.SameOrganisation(r)
+		onlyServer := len(known) == 1 && !r.Chain.Certificate.Ephemeral
+		switch state := s.Reachability(r.ID); {
+		case !IsReplica(r, host) || onlyServer:
+			leafToGateway := !r.Leaf() && s.leaf
+			if leafToGateway && opened < maxTargets {
+				if s.open(r.ID, (*session).markUsed) == nil {
+					opened++
+					s.needSite(r)
+				}
+			}
+			usable := !r.Leaf() || state == Up // A leaf that does not answer must be called.
+			if unambiguous && usable {
+				sufficient = true
+			}
+		case state == Unknown || slices.ContainsFunc(tried, r.HasAddress):
+			// The replica has no session, or the caller has tried the replica already.
+		case state == Up:
+			up = append(up, r)
+			if unambiguous {
+				sufficient = true
+			}
+		default:
+			silent = append(silent, r)
+		}
+	}
+	return up, silent, sufficient
+}
+
+// lookUpOnce runs connect for a target. If a lookup with the same host and tried addresses began within lookupPause,
+// lookUpOnce only waits for the end of that lookup. askOthers is the argument of connect.
+func (s *Service) lookUpOnce(ctx context.Context, t target, tried []netip.Addr, askOthers bool) {
+	key := fmt.Sprint(t.host, slices.SortedFunc(slices.Values(tried), netip.Addr.Compare))
 	s.mu.Lock()
 	maps.DeleteFunc(s.lookups, func(_ string, l *lookup) bool { return time.Since(l.began) >= lookupPause })
 	l, running := s.lookups[key]
 	if !running {
 		l = &lookup{time.Now(), make(chan struct{})}
 		s.lookups[key] = l
-		s.noteSampleLocked(host)
+		s.noteSampleLocked(t.host)
 	}
 	s.mu.Unlock()
 	if !running {
-		s.connect(ctx, t, (*session).dial, len(known) == 0)
+		s.connect(ctx, t, (*session).markDialled, askOthers)
 		close(l.done)
 	}
 	select {
@@ -126,7 +159,8 @@ func (s *Service) Find(ctx context.Context, host string, tried ...netip.Addr) {
 	}
 }
 
-// resample has further replicas of a site looked up in the background, so that later dials spread over new ones too.
+// resample queues a background lookup for further replicas of a site, so that later dials spread over new replicas too.
+// resample does nothing if the site was looked up within resampleAfter.
 func (s *Service) resample(t target) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -136,10 +170,11 @@ func (s *Service) resample(t target) {
 	select {
 	case s.resamples <- t:
 		s.noteSampleLocked(t.host)
-	default: // the next dial repeats it
+	default: // The queue is full, and the next dial calls resample again.
 	}
 }
 
+// noteSampleLocked records that a host is looked up now, and forgets the lookups that are older than resampleAfter.
 func (s *Service) noteSampleLocked(host string) {
 	maps.DeleteFunc(s.sampled, func(_ string, at time.Time) bool { return time.Since(at) >= resampleAfter })
 	s.sampled[host] = time.Now()
@@ -159,52 +194,59 @@ func (s *Service) meshHasLeaves() bool {
 
 func hasLeaves(r *record.Record) bool { return r.Capabilities&record.HasLeaves != 0 }
 
-// connect has the members for a host called, and opens sessions with them. A gateway that has the directory asks
-// other gateways only with doubt.
-func (s *Service) connect(ctx context.Context, t target, why func(*session, time.Time), doubt bool) {
+// connect finds and calls the members for a target, opens sessions with them, and applies mark to each session.
+// A gateway that serves leaves searches its own directory, and asks other gateways only if askOthers is set and the
+// search finds nothing. Every other member always asks a gateway.
+func (s *Service) connect(ctx context.Context, t target, mark func(*session, time.Time), askOthers bool) {
 	var found []*record.Record
 	if s.serves {
 		found, _ = s.callMembers(s.cfg.Publisher.Own(), t)
 	}
-	if len(found) == 0 && (doubt || !s.serves) {
+	if len(found) == 0 && (askOthers || !s.serves) {
 		found = s.ask(ctx, t)
 	}
 	for _, r := range found {
-		if s.open(r.ID, why) == nil {
+		if s.open(r.ID, mark) == nil {
 			s.cfg.Prober.ProbeAll(r.ID)
 		}
 	}
 }
 
-// ask sends peerapi.OpConnect, and returns the verified members of the first answer that has any for the host.
+// ask sends peerapi.OpConnect to up to askedGateways gateways in turn: the home gateways, and then random serving
+// gateways that answer probes. ask returns the verified members of the first response that has any for the target.
 func (s *Service) ask(ctx context.Context, t target) (found []*record.Record) {
 	servers := s.Homes()
-	for _, r := range peers.Sample(s.cfg.Registry.Find(func(r *record.Record) bool { return s.isServer(r) && (s.leaf || hasLeaves(r)) }), MaxSessions) {
+	worthAsking := func(r *record.Record) bool { return s.isServer(r) && (s.leaf || hasLeaves(r)) }
+	for _, r := range peers.Sample(s.cfg.Registry.Find(worthAsking), MaxSessions) {
 		if !slices.Contains(servers, r.ID) && s.cfg.Peers.Alive(r.ID) {
 			servers = append(servers, r.ID)
 		}
 	}
-	matches, answered := s.matcher(t), false
+	matches := s.matcher(t)
+	answered := false
 	defer func() { s.lookupFailed.Store(!answered && ctx.Err() == nil) }()
 	for _, id := range servers[:min(len(servers), askedGateways)] {
 		asking, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout)
 		resp, err := s.cfg.API.Ask(asking, id, peerapi.Request{Op: peerapi.OpConnect, Host: t.host, Hosts: t.except})
 		answered = answered || err == nil
-		if cancel(); err != nil && ctx.Err() == nil {
+		cancel()
+		if err != nil && ctx.Err() == nil {
 			s.cfg.Report.Count("leaf.lookup-failed")
 			s.cfg.Prober.ProbeCurrent(id)
 		}
-		if found = slices.DeleteFunc(s.offer(resp.Records, maxTargets), func(r *record.Record) bool { return !matches(r) }); len(found) > 0 {
+		accepted := s.offer(resp.Records, maxTargets)
+		found = slices.DeleteFunc(accepted, func(r *record.Record) bool { return !matches(r) })
+		if len(found) > 0 {
 			break
 		}
 	}
 	return found
 }
 
-// offer gives up to n records to the registry, and returns the members that it has accepted.
+// offer gives up to n records to the registry, and returns the records that the registry has not refused.
 func (s *Service) offer(raws [][]byte, n int) (accepted []*record.Record) {
 	for _, raw := range raws[:min(len(raws), n)] {
-		if r, err := s.cfg.Registry.Offer(raw, peers.FromLookup); err == nil { // the registry counts a bad one
+		if r, err := s.cfg.Registry.Offer(raw, peers.FromLookup); err == nil { // The registry counts an invalid record.
 			accepted = append(accepted, r)
 		}
 	}
@@ -222,28 +264,39 @@ func (s *Service) matcher(t target) func(*record.Record) bool {
 	return func(r *record.Record) bool { return matches(r) && !slices.ContainsFunc(t.except, r.HasAddress) }
 }
 
+// hostMatcher returns the test for the members that a host may mean. Find lists the forms of host. A DNS name never
+// matches a leaf.
 func (s *Service) hostMatcher(host string) func(*record.Record) bool {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return func(r *record.Record) bool { return r.HasAddress(addr.Unmap()) }
 	}
 	id, _ := trust.ParseGatewayID(host)
-	inZone, isDNS := strings.CutSuffix("."+host, "."+s.cfg.Self.Root.Genesis.Name+".internal")
+	subdomain, inMeshZone := strings.CutSuffix("."+host, "."+s.cfg.Self.Root.Genesis.Name+".internal")
 	return func(r *record.Record) bool {
 		c := r.Chain.Certificate
-		return r.ID == id || c.Gateway == host || c.Site == host || !c.Leaf && (isDNS && strings.HasSuffix(inZone, "."+c.Site) || hasDomainOf(r, host))
+		if r.ID == id || c.Gateway == host || c.Site == host {
+			return true
+		}
+		if c.Leaf {
+			return false
+		}
+		inSiteZone := inMeshZone && strings.HasSuffix(subdomain, "."+c.Site)
+		return inSiteZone || hasDomainOf(r, host)
 	}
 }
 
+// hasDomainOf reports whether a DNS name lies in a domain that the certificate of a member grants.
 func hasDomainOf(r *record.Record, name string) bool {
 	return slices.ContainsFunc(r.Chain.Certificate.Domains, func(domain string) bool { return trust.InDomain(name, domain) })
 }
 
-// preferOwn returns the valid members of a list, and only those of one organisation if it has any.
+// preferOwn returns the other current members in a list. If any of them belongs to the organisation of own, preferOwn
+// leaves out the other organisations. The function reuses the memory of list.
 func (s *Service) preferOwn(list []*record.Record, own *trust.Delegation) []*record.Record {
-	list = slices.DeleteFunc(list, func(r *record.Record) bool { return !s.valid(r) })
-	foreign := func(r *record.Record) bool { return !r.Chain.Delegation.Kin(own) }
-	if slices.ContainsFunc(list, func(r *record.Record) bool { return !foreign(r) }) {
-		return slices.DeleteFunc(list, foreign)
+	list = slices.DeleteFunc(list, func(r *record.Record) bool { return !s.isOtherMember(r) })
+	isOwn := func(r *record.Record) bool { return r.Chain.Delegation.Kin(own) }
+	if slices.ContainsFunc(list, isOwn) {
+		return slices.DeleteFunc(list, func(r *record.Record) bool { return !isOwn(r) })
 	}
 	return list
 }

@@ -29,7 +29,7 @@ const (
 	Down                           // the member does not answer probes
 )
 
-// Reachability returns that of a member.
+// Reachability returns what this member has observed of the member with an ID.
 func (s *Service) Reachability(id trust.GatewayID) Reachability {
 	since := s.started
 	s.update(id, func(se *session, _ time.Time) { since = se.opened })
@@ -44,8 +44,8 @@ func (s *Service) Reachability(id trust.GatewayID) Reachability {
 	return Down
 }
 
-// choose returns a random sample of the members for a target. The sample has replicas that are down only if all are
-// down, because the caller may reach a replica that this gateway does not reach.
+// choose returns a random sample of the members that were found for a target. The sample leaves out the replicas that
+// are down, unless all are down: the caller may reach a replica that this gateway does not reach.
 func (s *Service) choose(found []*record.Record, t target) []*record.Record {
 	if slices.ContainsFunc(found, func(r *record.Record) bool { return !IsReplica(r, t.host) }) {
 		return peers.Sample(found, maxTargets)
@@ -54,6 +54,7 @@ func (s *Service) choose(found []*record.Record, t target) []*record.Record {
 	if others := slices.DeleteFunc(slices.Clone(found), down); len(others) > 0 {
 		found = others
 	}
-	// Each session costs its replica handshakes and probes, so the sample grows with the replicas that the caller has.
+	// Each session costs its replica handshakes and probes. The sample therefore starts small, and grows with the number
+	// of replicas that the caller already has and lists in t.except.
 	return peers.Sample(found, min(max(firstReplicas, len(t.except)), maxTargets))
 }

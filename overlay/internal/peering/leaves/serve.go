@@ -18,8 +18,13 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
+// This file is the side of a gateway that serves leaves. Each attached leaf keeps one watch request (a long poll) open.
+// A connect request looks up the members for a host, and has each of them called: the call travels as a signal to the
+// home gateways of the member, which answer the member's watch request with the caller's record.
+
 const (
-	// watchHold is how long a watch request waits at most: less than the idle timeout of its connection, and than recentFor.
+	// watchHold is the longest time that a watch request waits. It is below the idle timeout of the request's connection,
+	// and below recentFor.
 	watchHold = 40 * time.Second
 	// maxCallers bounds the calls that wait for one leaf. Their records fit into a response.
 	maxCallers = 64
@@ -38,12 +43,14 @@ var (
 // newConnectLimit returns the limit for the lookups of one leaf, or of all other members together.
 func newConnectLimit() *rate.Limiter { return rate.NewLimiter(50, 200) }
 
-// call is a caller of which an attached leaf has not heard yet.
+// call says that a member wants a session with an attached leaf. The call is kept until a watch request of the leaf
+// acknowledges its version.
 type call struct {
 	caller  trust.GatewayID
 	version uint64
 }
 
+// wake makes the waiting watch request of a leaf return, if there is such a request.
 func (se *session) wake() {
 	if se.watch != nil {
 		close(se.watch)
@@ -51,10 +58,11 @@ func (se *session) wake() {
 	}
 }
 
-// client returns the sender of a request if this gateway serves it.
+// client returns the record of the sender of a request, or errNotServed if this gateway does not serve the sender.
 func (s *Service) client(from trust.GatewayID, mustBeLeaf bool) (*record.Record, error) {
 	r, ok := s.member(from)
-	if !s.serves || !ok || !s.cfg.Registry.SameOrganisation(r) || mustBeLeaf && !r.Leaf() {
+	served := s.serves && ok && s.cfg.Registry.SameOrganisation(r)
+	if !served || (mustBeLeaf && !r.Leaf()) {
 		s.cfg.Report.Count("api.refused")
 		return nil, errNotServed
 	}
@@ -76,14 +84,18 @@ func (s *Service) HandleWatch(ctx context.Context, from trust.GatewayID, req pee
 		return err
 	}
 	woken := make(chan struct{})
-	if !s.update(from, func(se *session, now time.Time) {
-		se.wake()
-		se.kept, se.watch = now, woken
+	hasSession := s.update(from, func(se *session, now time.Time) {
+		se.wake() // This request replaces any earlier request.
+		se.lastNeededByPeer = now
+		se.watch = woken
 		se.calls = slices.DeleteFunc(se.calls, func(c call) bool { return c.version <= req.Since })
-		if len(se.calls) > 0 || req.Since < s.urgent || req.Since > s.version {
+		missedEvent := req.Since < s.wakeAllVersion
+		unknownVersion := req.Since > s.version
+		if len(se.calls) > 0 || missedEvent || unknownVersion {
 			se.wake()
 		}
-	}) {
+	})
+	if !hasSession {
 		return errNotServed
 	}
 	select {
@@ -95,7 +107,7 @@ func (s *Service) HandleWatch(ctx context.Context, from trust.GatewayID, req pee
 	s.update(from, func(se *session, _ time.Time) {
 		calls = slices.Clone(se.calls)
 		resp.Version = s.version
-		if req.Since < s.sitesChanged {
+		if req.Since < s.sitesVersion {
 			resp.Sites = s.sites
 		}
 	})
@@ -108,25 +120,28 @@ func (s *Service) HandleWatch(ctx context.Context, from trust.GatewayID, req pee
 	return nil
 }
 
-// RevocationsAdded ends the watch requests of all attached leaves.
+// RevocationsAdded answers the watch requests of all attached leaves, and has the sessions with revoked members closed.
 func (s *Service) RevocationsAdded() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.wakeAllLocked()
-	s.due.Fire()
+	s.wakeSessions.Fire()
 }
 
+// wakeAllLocked records an event that concerns all leaves, and makes all waiting watch requests return.
 func (s *Service) wakeAllLocked() {
 	s.version++
-	s.urgent = s.version
+	s.wakeAllVersion = s.version
 	for _, se := range s.sessions {
 		se.wake()
 	}
 }
 
-// GatewayAccepted ends them if a record shows that an issuer or this gateway has a new ACL or signer list.
+// GatewayAccepted answers the watch requests of all attached leaves if a record shows that this gateway has another ACL
+// or signer list, or that an issuer of this organisation has a newer ACL.
 func (s *Service) GatewayAccepted(r *record.Record) {
-	own, issues := r.ID == s.cfg.Self.ID, s.cfg.Registry.IsOwnIssuer(r)
+	own := r.ID == s.cfg.Self.ID
+	issues := s.cfg.Registry.IsOwnIssuer(r)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
@@ -141,42 +156,52 @@ func (s *Service) GatewayAccepted(r *record.Record) {
 	s.wakeAllLocked()
 }
 
-// HandleConnect answers peerapi.OpConnect.
+// HandleConnect answers peerapi.OpConnect: it calls the members for the requested host, and returns their records.
 func (s *Service) HandleConnect(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	caller, err := s.client(from, false)
 	if err != nil {
 		return err
 	}
-	limit := s.connects
-	if s.update(from, func(se *session, _ time.Time) { limit = se.connects }); !limit.Allow() {
+	limit := s.connectLimit // A sender with a session has its own limit, and all other senders share this limit.
+	s.update(from, func(se *session, _ time.Time) { limit = se.connectLimit })
+	if !limit.Allow() {
 		s.cfg.Report.Count("api.limited")
 		return errLimited
 	}
-	found, lead := s.callMembers(caller, target{req.Host, req.Hosts[:min(len(req.Hosts), peerapi.MaxHosts)]})
+	found, delay := s.callMembers(caller, target{req.Host, req.Hosts[:min(len(req.Hosts), peerapi.MaxHosts)]})
 	for _, r := range found {
 		resp.Records = append(resp.Records, r.Raw)
 	}
-	// A call to a leaf has one hop more than this response. Both ends are to send their first probe at the same time,
-	// as in libp2p's DCUtR: an earlier probe is dropped.
-	loop.Sleep(ctx, lead)
+	// The call to a leaf takes one hop more than this response, so the response waits for that hop. Both ends then send
+	// their first probe at the same time, as in libp2p's DCUtR. An earlier probe would be dropped.
+	loop.Sleep(ctx, delay)
 	return nil
 }
 
-// callMembers tells the members for a host that a caller wants a session. It returns them, and the delay to the nearest
-// home gateway.
-func (s *Service) callMembers(caller *record.Record, t target) (found []*record.Record, lead time.Duration) {
-	registry, matches := s.cfg.Registry, s.matcher(t)
-	other := func(r *record.Record) bool { return r.ID != caller.ID && matches(r) }
-	found = slices.DeleteFunc(registry.Directory().Leaves(t.host), func(r *record.Record) bool { return !other(r) })
+// callMembers chooses members for a target, tells them that caller wants a session, and returns them. Only a leaf gets
+// gateways as results, because gateways are always peers of each other. delay is the result of sendCalls.
+func (s *Service) callMembers(caller *record.Record, t target) (found []*record.Record, delay time.Duration) {
+	registry := s.cfg.Registry
+	matches := s.matcher(t)
+	wanted := func(r *record.Record) bool { return r.ID != caller.ID && matches(r) }
+	found = slices.DeleteFunc(registry.Directory().Leaves(t.host), func(r *record.Record) bool { return !wanted(r) })
 	if caller.Leaf() {
-		found = append(found, registry.Find(func(r *record.Record) bool { return !r.Leaf() && other(r) })...)
+		found = append(found, registry.Find(func(r *record.Record) bool { return !r.Leaf() && wanted(r) })...)
 	}
+	// This gateway may be the target itself. It answers here, because preferOwn removes its record from found.
 	if own := s.cfg.Publisher.Own(); caller.Leaf() && matches(own) {
 		s.deliver(caller.ID, own.ID)
 	}
 	found = s.choose(s.preferOwn(found, caller.Chain.Delegation), t)
-	lead = math.MaxInt64
-	for _, r := range found {
+	return found, s.sendCalls(caller, found)
+}
+
+// sendCalls sends a call to each gateway among the callees, and to the home gateways of each leaf among them. It returns
+// the one-way delay to the nearest home gateway. The delay is zero if a call is delivered here, if no home gateway
+// answers probes, or if the delay exceeds half of peerapi.Timeout.
+func (s *Service) sendCalls(caller *record.Record, callees []*record.Record) (delay time.Duration) {
+	delay = math.MaxInt64
+	for _, r := range callees {
 		through := r.Homes
 		if !r.Leaf() {
 			through = []trust.GatewayID{r.ID}
@@ -185,66 +210,71 @@ func (s *Service) callMembers(caller *record.Record, t target) (found []*record.
 			gateway, ok := s.member(id)
 			switch p, _ := s.cfg.Prober.Path(id); {
 			case id == s.cfg.Self.ID:
-				lead = 0
+				delay = 0
 				s.deliver(caller.ID, r.ID)
 			case ok && p.Alive && gateway.Capabilities&record.KnowsLeaves != 0:
 				if r.Leaf() {
-					lead = min(lead, p.RTT/2)
+					delay = min(delay, p.RTT/2)
 				}
-				s.send(id, caller.Raw) // the directory there may not have it yet
+				s.send(id, caller.Raw) // The directory of that gateway may not have the caller's record yet.
 				s.signal(id, signalCall, caller.ID, r.ID)
 			}
 		}
 	}
-	if lead > peerapi.Timeout/2 {
-		lead = 0
+	if delay > peerapi.Timeout/2 {
+		delay = 0
 	}
-	return found, lead
+	return delay
 }
 
-// deliver passes a call to its target: this gateway, or a leaf that is attached here.
+// deliver passes a call to the callee, which is this gateway or a leaf that is attached here. A call for a leaf is
+// queued for the leaf's watch request, and replaces an earlier call of the same caller.
 func (s *Service) deliver(caller, callee trust.GatewayID) {
 	if callee == s.cfg.Self.ID {
-		s.answer(caller)
+		s.answerCall(caller)
 		return
 	}
 	queued := false
 	s.update(callee, func(se *session, _ time.Time) {
 		se.calls = slices.DeleteFunc(se.calls, func(c call) bool { return c.caller == caller })
-		if queued = len(se.calls) < maxCallers; queued {
+		queued = len(se.calls) < maxCallers
+		if queued {
 			s.version++
 			se.calls = append(se.calls, call{caller, s.version})
 			se.wake()
 		}
 	})
 	if !queued {
-		s.cfg.Report.Count("leaf.call-lost") // the caller repeats it
+		s.cfg.Report.Count("leaf.call-lost") // The caller repeats the call.
 	}
 }
 
-// answer opens a session with a caller, and probes it at once: the probes of both sides open their NATs.
-func (s *Service) answer(caller trust.GatewayID) {
-	if s.open(caller, (*session).called) == nil {
+// answerCall opens a session with a caller, and probes the caller at once. The probes of both sides open their NATs.
+func (s *Service) answerCall(caller trust.GatewayID) {
+	if s.open(caller, (*session).markCalledByPeer) == nil {
 		s.cfg.Prober.ProbeAll(caller)
 	}
 }
 
-// LeafAccepted updates the session with a leaf. The first home gateway of the leaf sends the record to the others.
+// LeafAccepted handles a new record of a leaf, and updates or closes the session with that leaf. If this gateway is the
+// first home gateway of the leaf, LeafAccepted sends the record to all gateways that serve leaves.
 func (s *Service) LeafAccepted(r *record.Record) {
-	s.switching.Lock()
+	s.switchMu.Lock()
 	if current, ok := s.cfg.Registry.Directory().Get(r.ID); ok && s.IsPeer(r) {
-		if s.cfg.Registry.Activate(current); current.Left {
+		s.cfg.Registry.Activate(current)
+		if current.Left {
 			s.closeLocked(r.ID)
 		}
 	}
-	s.switching.Unlock()
+	s.switchMu.Unlock()
 	if !s.serves {
 		return
 	}
 	if own := s.cfg.Publisher.Own(); own != nil && !hasLeaves(own) {
-		s.cfg.Publisher.Trigger()
+		s.cfg.Publisher.Trigger() // This gateway's record must announce record.HasLeaves.
 	}
-	if len(r.Homes) > 0 && r.Homes[0] == s.cfg.Self.ID && s.floods.Allow() {
+	isFirstHome := len(r.Homes) > 0 && r.Homes[0] == s.cfg.Self.ID
+	if isFirstHome && s.floodLimit.Allow() {
 		for _, gateway := range s.cfg.Registry.Find((*record.Record).Serves) {
 			s.send(gateway.ID, r.Raw)
 		}
@@ -263,7 +293,8 @@ func (s *Service) ServeDirectory(peer trust.GatewayID, conn net.Conn) {
 // PeerRemoved drops the state of a member that is no longer a peer.
 func (s *Service) PeerRemoved(id trust.GatewayID) { s.cfg.Directory.Forget(id) }
 
-// runDirectory opens exchanges of the directory. A mesh without leaves has none.
+// runDirectory periodically exchanges the directory with one random gateway that serves leaves and answers probes.
+// While the directory is empty, only gateways that announce leaves are chosen, so a mesh without leaves has no exchanges.
 func (s *Service) runDirectory(ctx context.Context) {
 	for {
 		pause := loop.Coarse(directoryInterval/2 + rand.N(directoryInterval))
@@ -273,16 +304,17 @@ func (s *Service) runDirectory(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.unsynced:
+		case <-s.wakeDirectory:
 		case <-time.After(pause):
 		}
 		s.listSites()
 		empty := s.cfg.Registry.Directory().Len() == 0
 		if empty && hasLeaves(s.cfg.Publisher.Own()) {
-			s.cfg.Publisher.Trigger()
+			s.cfg.Publisher.Trigger() // This gateway's record must withdraw record.HasLeaves.
 		}
 		partners := s.cfg.Registry.Find(func(r *record.Record) bool { return r.Serves() && (!empty || hasLeaves(r)) })
-		for _, r := range peers.Sample(slices.DeleteFunc(partners, func(r *record.Record) bool { return !s.cfg.Peers.Alive(r.ID) }), 1) {
+		partners = slices.DeleteFunc(partners, func(r *record.Record) bool { return !s.cfg.Peers.Alive(r.ID) })
+		for _, r := range peers.Sample(partners, 1) {
 			err := s.cfg.Directory.Sync(ctx, r.ID)
 			if err != nil && ctx.Err() == nil {
 				s.cfg.Report.Count("entropy.failed")

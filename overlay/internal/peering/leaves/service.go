@@ -1,9 +1,10 @@
 // Package leaves connects leaves: members that take no part in gossip, and have sessions only with the members that
 // they use (docs/leaves.md; docs/dev/protocol.md, section 9). It runs on every member.
 //
-// A leaf attaches to two home gateways, which tell it of revocations and of members that call it (home.go). The
-// gateways that serve leaves replicate a directory of their records (serve.go). A member looks a leaf up there, and both
-// then open a session (lookup.go). Within a session a leaf is a peer like any other (session.go).
+// A leaf attaches to two home gateways, which tell the leaf of revocations and of callers (home.go). To call a member
+// means to ask that member, through a gateway, to open a session. The gateways that serve leaves replicate a directory
+// of the leaves' records (serve.go). A member looks a leaf up in that directory, the gateway calls the leaf, and both
+// ends then open a session (lookup.go). Within a session a leaf is a peer like any other (session.go).
 package leaves
 
 import (
@@ -72,51 +73,58 @@ type Config struct {
 	Metered     bool // overlay.Config.Metered
 }
 
-// Service is safe for concurrent use.
+// Service holds the sessions of this member. At a leaf, the Service also keeps the home gateways. At a gateway that
+// serves leaves, the Service also answers their requests. Service is safe for concurrent use.
 type Service struct {
-	cfg          Config
-	leaf, serves bool // what this member is; an ephemeral or metered gateway is neither
-	started      time.Time
+	cfg     Config
+	leaf    bool // this member is a leaf
+	serves  bool // this member serves leaves; an ephemeral or metered gateway neither is a leaf nor serves leaves
+	started time.Time
 
-	due, unregistered, unsynced loop.Trigger // wake runSessions, runRegistration and runDirectory
-	resamples                   chan target
-	lookupFailed                atomic.Bool // no gateway answered the last lookup
-	floods, connects            *rate.Limiter
-	syncing                     sync.Mutex // lets one home gateway at a time bring a leaf up to date
-	switching                   sync.Mutex // held while a session is opened, updated or closed
+	wakeSessions     loop.Trigger  // wakes runSessions
+	wakeRegistration loop.Trigger  // wakes runRegistration
+	wakeDirectory    loop.Trigger  // wakes runDirectory
+	resamples        chan target   // the lookups that resample has queued for runSessions
+	lookupFailed     atomic.Bool   // no gateway answered the last lookup
+	floodLimit       *rate.Limiter // limits the records of leaves that this gateway sends to all serving gateways
+	connectLimit     *rate.Limiter // limits the connect requests of all members that have no session here
+	syncMu           sync.Mutex    // lets one home gateway at a time bring a leaf up to date
+	switchMu         sync.Mutex    // held while a session is opened, updated or closed
 
 	mu       sync.Mutex // guards all below and the sessions; nothing is called under it
 	sessions map[trust.GatewayID]*session
-	lookups  map[string]*lookup
-	sampled  map[string]time.Time // see resample
-	changed  chan struct{}        // closed and replaced when a peer answers or a leaf is up to date
-	sites    []string             // see Sites; replaced, and never changed
+	lookups  map[string]*lookup   // the recent lookups, by host and tried addresses; see lookUpOnce
+	sampled  map[string]time.Time // when each host was last looked up; see resample
+	changed  chan struct{}        // closed and replaced when a peer answers or a leaf is up to date; see await
+	sites    []string             // see Sites; the slice is replaced, and never changed
 
-	// Of a leaf.
-	homes      []trust.GatewayID
-	candidates map[trust.GatewayID]*candidate
-	current    time.Time // when a home gateway last confirmed its records and revocations, by the wall clock
-	reattached time.Time // when the leaf last got a home gateway after it had lost all
+	// These fields apply to a leaf.
+	homes         []trust.GatewayID // the gateways to which this leaf is attached
+	candidates    map[trust.GatewayID]*candidate
+	lastConfirmed time.Time // when a home gateway last confirmed the leaf's records and revocations, by the wall clock
+	reattached    time.Time // when the leaf last got a home gateway after it had lost all
 
-	// Of a gateway that serves leaves.
-	version, urgent   uint64 // of the last event, and of the last that concerns all leaves
-	sitesChanged      uint64 // the version at which sites last changed
-	ownACL, newestACL trust.PolicyStamp
-	ownSigners        record.SignerDigests
-	hasDirectory      bool // an exchange of the directory has succeeded
+	// These fields apply to a gateway that serves leaves. Each event that a watch response reports gets the next version.
+	version        uint64               // the version of the last event
+	wakeAllVersion uint64               // the version of the last event that wakes all leaves
+	sitesVersion   uint64               // the version at which sites last changed
+	ownACL         trust.PolicyStamp    // the ACL in this gateway's latest record
+	newestACL      trust.PolicyStamp    // the newest ACL in the record of any issuer of this organisation
+	ownSigners     record.SignerDigests // the signer lists in this gateway's latest record
+	hasDirectory   bool                 // an exchange of the directory has succeeded
 }
 
 // New returns a Service.
 func New(cfg Config) *Service {
 	c, now := cfg.Self.Certificate(), time.Now()
-	version := uint64(now.UnixMicro()) // above those of the last run
+	version := uint64(now.UnixMicro()) // The clock puts the first version above the versions of the last run.
 	return &Service{
 		cfg: cfg, leaf: c.Leaf, serves: !c.Ephemeral && !cfg.Metered, started: now,
-		due: loop.NewTrigger(), unregistered: loop.NewTrigger(), unsynced: loop.NewTrigger(),
-		floods: rate.NewLimiter(floodRate, 2*floodRate), connects: newConnectLimit(),
+		wakeSessions: loop.NewTrigger(), wakeRegistration: loop.NewTrigger(), wakeDirectory: loop.NewTrigger(),
+		floodLimit: rate.NewLimiter(floodRate, 2*floodRate), connectLimit: newConnectLimit(),
 		sessions: make(map[trust.GatewayID]*session), lookups: make(map[string]*lookup), candidates: make(map[trust.GatewayID]*candidate),
 		resamples: make(chan target, maxCalls), sampled: make(map[string]time.Time),
-		changed: make(chan struct{}), version: version, urgent: version,
+		changed: make(chan struct{}), version: version, wakeAllVersion: version,
 	}
 }
 
@@ -137,16 +145,17 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// member returns the record of another leaf or gateway that is in the mesh now.
+// member returns the record of another leaf or gateway, and reports whether that member is in the mesh now.
 func (s *Service) member(id trust.GatewayID) (*record.Record, bool) {
 	r, known := s.cfg.Registry.Get(id)
 	if !known || r.Leaf() {
 		r, known = s.cfg.Registry.Directory().Get(id)
 	}
-	return r, known && s.valid(r)
+	return r, known && s.isOtherMember(r)
 }
 
-func (s *Service) valid(r *record.Record) bool {
+// isOtherMember reports whether a record belongs to a current member other than this member.
+func (s *Service) isOtherMember(r *record.Record) bool {
 	return r.ID != s.cfg.Self.ID && s.cfg.Registry.IsMember(r)
 }
 
@@ -155,7 +164,7 @@ func (s *Service) Count() int {
 	return len(s.cfg.Registry.Directory().Find(s.cfg.Registry.SameOrganisation))
 }
 
-// await waits until ok returns true, or the timeout is over.
+// await waits until ok returns true, the timeout is over, or ctx ends. Each wakeWaitersLocked makes await call ok again.
 func (s *Service) await(ctx context.Context, timeout time.Duration, ok func() bool) {
 	for over := time.After(timeout); ; {
 		s.mu.Lock()
@@ -174,7 +183,8 @@ func (s *Service) await(ctx context.Context, timeout time.Duration, ok func() bo
 	}
 }
 
-func (s *Service) broadcastLocked() {
+// wakeWaitersLocked makes all running calls of await test their conditions again.
+func (s *Service) wakeWaitersLocked() {
 	close(s.changed)
 	s.changed = make(chan struct{})
 }

@@ -16,12 +16,13 @@ import (
 //	+------+------+------------+------------+
 const (
 	signalKeep  = 1 // the sender needs its session with the receiver
-	signalClose = 2 // the sender has closed it
-	signalCall  = 3 // the caller wants a session with the target: the receiver, or a leaf that is attached there
+	signalClose = 2 // the sender has closed that session
+	signalCall  = 3 // the caller wants a session with the target: the receiver, or a leaf that is attached to the receiver
 
 	idLen = len(trust.GatewayID{})
 )
 
+// signal sends a signal to a peer. ids are the caller and the target of a signalCall.
 func (s *Service) signal(to trust.GatewayID, kind byte, ids ...trust.GatewayID) {
 	b := []byte{byte(wire.Signal), kind}
 	for _, id := range ids {
@@ -35,7 +36,7 @@ func (s *Service) send(to trust.GatewayID, message []byte) {
 	if packet, err := gossip.Datagram(message); err != nil {
 		s.cfg.Report.Count("gossip.not-broadcast")
 	} else if s.cfg.Peers.Alive(to) {
-		_ = s.cfg.Listener.SendGossip(to, packet) // the port counts errors
+		_ = s.cfg.Listener.SendGossip(to, packet) // The port counts errors.
 	}
 }
 
@@ -43,7 +44,7 @@ func (s *Service) send(to trust.GatewayID, message []byte) {
 func (s *Service) Receive(from trust.GatewayID, b []byte) {
 	switch {
 	case len(b) == 2 && b[1] == signalKeep:
-		s.update(from, (*session).keep)
+		s.update(from, (*session).markPeerNeeds)
 	case len(b) == 2 && b[1] == signalClose:
 		s.receiveClose(from)
 	case len(b) == 2+2*idLen && b[1] == signalCall:
@@ -53,25 +54,28 @@ func (s *Service) Receive(from trust.GatewayID, b []byte) {
 	}
 }
 
-// receiveClose closes this side too. With an open connection the session stays, and the peer is called again.
+// receiveClose closes this side of a session that the peer has closed. If the program still has a connection to the
+// peer, the session stays open, and the peer is called again.
 func (s *Service) receiveClose(from trust.GatewayID) {
 	r, known := s.cfg.Registry.Get(from)
 	switch {
 	case !known || !s.cfg.Registry.OnDemand(from):
 		s.cfg.Report.Count("leaf.signal-refused")
 	case slices.ContainsFunc(s.cfg.Listener.Remotes(), r.HasAddress):
-		s.update(from, (*session).use)
+		s.update(from, (*session).markUsed)
 		s.cfg.Prober.ProbeCurrent(from)
 	default:
 		s.close(from)
 	}
 }
 
-// receiveCall accepts a call only from a gateway that serves the caller's organisation.
+// receiveCall delivers a call if the sender is a gateway that serves the caller's organisation. A leaf refuses every
+// call signal, because a leaf gets its calls in watch responses.
 func (s *Service) receiveCall(from, caller, callee trust.GatewayID) {
-	sender, valid := s.member(from)
-	r, ok := s.member(caller)
-	if !ok || !valid || !sender.Serves() || !sender.Chain.Delegation.Kin(r.Chain.Delegation) || s.leaf {
+	sender, senderIsMember := s.member(from)
+	r, callerIsMember := s.member(caller)
+	servesCaller := callerIsMember && senderIsMember && sender.Serves() && sender.Chain.Delegation.Kin(r.Chain.Delegation)
+	if !servesCaller || s.leaf {
 		s.cfg.Report.Count("leaf.signal-refused")
 		return
 	}

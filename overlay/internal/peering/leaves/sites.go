@@ -13,7 +13,7 @@ func (s *Service) Sites() []string {
 	return slices.Clone(s.sites)
 }
 
-// listSites reads the names from the directory. After a change, each leaf gets the names with its next watch response.
+// listSites updates Sites from the directory. After a change, each leaf gets the names with its next watch response.
 func (s *Service) listSites() {
 	var names []string
 	for _, site := range s.cfg.Registry.LeafSites() {
@@ -26,11 +26,11 @@ func (s *Service) listSites() {
 	if !slices.Equal(names, s.sites) {
 		s.version++
 		s.sites = names
-		s.sitesChanged = s.version
+		s.sitesVersion = s.version
 	}
 }
 
-// learnSites stores the names of a watch response, which has none if the names have not changed.
+// learnSites stores the site names of a watch response. A response has no names if the names have not changed.
 func (s *Service) learnSites(names []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
